@@ -39,7 +39,7 @@ const (
 	ProofLease  SequencerProof = "lease"
 )
 
-// The values of Config.ClientTransport: gRPC's own server, and the default, which needs less CPU.
+// The values of Config.ClientTransport: gRPC's own server, and ours, which needs less CPU.
 const (
 	TransportGRPCGo  = "grpc-go"
 	TransportPontoon = "pontoon"
@@ -309,7 +309,7 @@ func Default() Config {
 		ElectionTimeout:   time.Second,
 		SequencerProof:    ProofQuorum,
 		LeaderPolicy:      LeadersAuto,
-		ClientTransport:   TransportPontoon,
+		ClientTransport:   TransportGRPCGo,
 		SlowRequest:       300 * time.Millisecond,
 		Audit:             audit.Changes,
 		Tracing:           Tracing{Address: "localhost:4317", Service: "etcd"},
