@@ -172,7 +172,7 @@ func (d *decoder) finish() error {
 // ParseIdentities reads a file of identities, as age-keygen writes it.
 func ParseIdentities(r io.Reader) ([]age.Identity, error) { return age.ParseIdentities(r) }
 
-// ParseRecipients parses public keys of age, such as age1….
+// ParseRecipients parses age public keys, such as age1…, and checks that they can be used together.
 func ParseRecipients(keys []string) ([]age.Recipient, error) {
 	if len(keys) == 0 {
 		return nil, nil
@@ -180,6 +180,10 @@ func ParseRecipients(keys []string) ([]age.Recipient, error) {
 	out, err := age.ParseRecipients(strings.NewReader(strings.Join(keys, "\n")))
 	if err != nil {
 		return nil, fmt.Errorf("a recipient is a public key of age, as age-keygen prints it: %w", err)
+	}
+	// age parses a mix of post-quantum and classic keys, but refuses to encrypt for it.
+	if _, err := age.Encrypt(io.Discard, out...); err != nil {
+		return nil, fmt.Errorf("failed to encrypt for these recipients: %w", err)
 	}
 	return out, nil
 }

@@ -87,12 +87,14 @@ func (a *Archive) write(
 	defer cancel()
 	var up *upload
 	var events *encoder
+	var startErr error // of newEncoder
 	err = backup.ReadSpan(ctx, history, log, span, floor, ids.Revision(t.To), func(ev *kvevent.Event) error {
 		if up == nil { // most ranges do not change between two backups
 			up = a.upload(ctx, pieceName(t, len(recipients) > 0))
-			if events, err = newEncoder(up, recipients); err != nil {
-				return err
-			}
+			events, startErr = newEncoder(up, recipients)
+		}
+		if startErr != nil {
+			return startErr
 		}
 		return events.add(ev)
 	})
@@ -105,9 +107,12 @@ func (a *Archive) write(
 	if err = up.finish(err); err == nil {
 		err = a.readBack(ctx, up)
 	}
+	if err != nil {
+		return nil, err // events is nil if the encoder failed to start
+	}
 	return &pontoonpb.BackupPiece{
 		From: t.From, Name: up.name, Size: up.size, Sha256: up.sum.Sum(nil), Versions: events.versions,
-	}, err
+	}, nil
 }
 
 // pieceName returns a name that no other piece has. Two nodes may write the same keys at the same revision:
