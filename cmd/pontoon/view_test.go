@@ -5,12 +5,12 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net"
 	"os"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testport"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -69,12 +69,7 @@ func TestPlain(t *testing.T) {
 
 // TestLoginUnreachable: with a user, the reason is told as well as without.
 func TestLoginUnreachable(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_ = l.Close()
-	got := runLine(t, "node list --user root:secret --command-timeout 300ms", l.Addr().String())
+	got := runLine(t, "node list --user root:secret --command-timeout 300ms", testport.Addr(t))
 	if !strings.Contains(got, "cannot be reached: dial tcp") {
 		t.Error(got)
 	}

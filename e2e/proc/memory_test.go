@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -23,10 +22,9 @@ func TestMemoryWithoutCgo(t *testing.T) {
 	}
 	const cache, values, size = 256 << 20, 500, 1 << 20
 	dir := t.TempDir()
-	_, self, _, _ := runtime.Caller(0)
 	bin := filepath.Join(dir, "pontoon")
 	build := exec.Command("go", "build", "-o", bin, "./cmd/pontoon")
-	build.Dir = filepath.Join(filepath.Dir(self), "..", "..")
+	build.Dir = filepath.Join("..", "..")
 	build.Env = append(build.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)

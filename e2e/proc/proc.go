@@ -6,39 +6,40 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strconv"
 	"strings"
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
+	"github.com/pontoon-kv/pontoon/internal/testport"
 )
 
 // Build builds the pontoon binary into dir and returns its path.
 func Build(dir string) (string, error) {
-	_, self, _, _ := runtime.Caller(0)
+	root, err := checkout.Root()
+	if err != nil {
+		return "", err
+	}
 	bin := filepath.Join(dir, "pontoon")
 	cmd := exec.Command("go", "build", "-o", bin, "./cmd/pontoon")
-	cmd.Dir = filepath.Join(filepath.Dir(self), "..", "..")
+	cmd.Dir = root
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("go build: %w\n%s", err, out)
 	}
 	return bin, nil
 }
 
-// FreePort returns a TCP port of the loopback interface that was free when it was called.
+// FreePort returns a TCP port of the loopback interface. It stays reserved until this process exits, so a
+// node finds it free whenever it starts or restarts.
 func FreePort() (int, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return 0, err
-	}
-	defer func() { _ = l.Close() }()
-	return l.Addr().(*net.TCPAddr).Port, nil
+	port, _, err := testport.Reserve()
+	return port, err
 }
 
 // Cluster is a cluster whose nodes are processes.
@@ -132,19 +133,28 @@ func (c *Cluster) Endpoints() (urls []string) {
 	return urls
 }
 
-// Start starts all nodes and waits until each is ready.
+// Start starts all nodes and waits until each is ready. It fails as soon as one of them exits.
 func (c *Cluster) Start(ctx context.Context) error {
 	for _, n := range c.Nodes {
 		if err := n.Start(); err != nil {
 			return err
 		}
 	}
+	// Nodes wait for each other to bootstrap, so the first to fail has the cause.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	results := make(chan error, len(c.Nodes))
 	for _, n := range c.Nodes {
-		if err := n.WaitReady(ctx); err != nil {
-			return err
+		go func() { results <- n.WaitReady(ctx) }()
+	}
+	var first error
+	for range c.Nodes {
+		if err := <-results; err != nil && first == nil {
+			first = err
+			cancel()
 		}
 	}
-	return nil
+	return first
 }
 
 // Stop asks all nodes to stop and waits for them. It kills those that take longer than a few seconds.

@@ -3,6 +3,7 @@ package proc
 import (
 	"context"
 	"os"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -56,4 +57,20 @@ func start(t *testing.T, bin string, n int, args ...string) (*Cluster, context.C
 		t.Fatal(err)
 	}
 	return c, ctx
+}
+
+// TestStartReportsExitedNode checks that the harness names a node that exits during bootstrap, instead of
+// waiting for the others, which cannot become ready without it.
+func TestStartReportsExitedNode(t *testing.T) {
+	c, err := NewCluster(binary(t), t.TempDir(), 2)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Stop)
+	c.Nodes[1].args = append(c.Nodes[1].args, "--no-such-flag")
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if err := c.Start(ctx); err == nil || !strings.Contains(err.Error(), "n2 has ended by itself") {
+		t.Errorf("Start returned %v, want the exit of n2", err)
+	}
 }

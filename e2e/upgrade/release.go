@@ -6,8 +6,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
+
+	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
 )
 
 // lastRelease is the commit from which clusters are upgraded.
@@ -19,8 +20,10 @@ var errNoHistory = errors.New("the commit of the last release, " + lastRelease +
 // buildLast builds the last release from the repository's history. The program never changes, so it stays in
 // the user's cache for the next time. dir is for temporary files.
 func buildLast(dir string) (bin string, err error) {
-	_, self, _, _ := runtime.Caller(0)
-	root := filepath.Join(filepath.Dir(self), "..", "..")
+	root, err := checkout.Root()
+	if err != nil {
+		return "", err
+	}
 	if err := run(root, "git", "cat-file", "-e", lastRelease+"^{commit}"); err != nil {
 		return "", errNoHistory
 	}

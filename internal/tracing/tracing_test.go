@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	collector "go.opentelemetry.io/proto/otlp/collector/trace/v1"
@@ -231,14 +232,9 @@ func TestSampling(t *testing.T) {
 
 // A collector that is not there costs nothing but a line in the log.
 func TestNoCollector(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	l.Close() // the port is free now
 	core, log := observer.New(zap.WarnLevel)
 	tracer, err := New(t.Context(), Config{
-		Address: l.Addr().String(), Service: "etcd", PerMillion: Million, Logger: zap.New(core),
+		Address: testport.Addr(t), Service: "etcd", PerMillion: Million, Logger: zap.New(core),
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 )
@@ -50,12 +51,7 @@ func putOver(t *testing.T, endpoint, key string) {
 // port. The socket of a dead process is replaced.
 func TestClientURLs(t *testing.T) {
 	dir := t.TempDir()
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	port := free.Addr().String()
-	_ = free.Close()
+	port := testport.Addr(t)
 	stale, err := net.Listen("unix", filepath.Join(dir, "a"))
 	if err != nil {
 		t.Fatal(err)

@@ -6,19 +6,22 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 )
 
 // Build builds etcd, the benchmark and pontoon into a directory. It returns their files by these names.
 func Build(dir string) (map[string]string, error) {
-	_, self, _, _ := runtime.Caller(0)
-	peers := filepath.Join(filepath.Dir(self), "..")
+	root, err := checkout.Root()
+	if err != nil {
+		return nil, err
+	}
+	peers := filepath.Join(root, "e2e", "peers")
 	bins := map[string]string{}
 	for _, b := range []struct{ name, module, pkg string }{
 		{"etcd", "tools", "go.etcd.io/etcd/server/v3"},
@@ -31,7 +34,6 @@ func Build(dir string) (map[string]string, error) {
 			return nil, fmt.Errorf("building %s: %w\n%s", b.name, err, out)
 		}
 	}
-	var err error
 	bins["pontoon"], err = proc.Build(dir)
 	return bins, err
 }

@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/transporttest"
@@ -54,7 +55,7 @@ func (n *network) listen(t testing.TB, id ids.NodeID) net.Listener {
 	t.Helper()
 	addr, ok := n.resolve(id)
 	if !ok {
-		addr = "127.0.0.1:0"
+		addr = testport.Addr(t)
 	}
 	lis, err := net.Listen("tcp", addr)
 	if err != nil {
