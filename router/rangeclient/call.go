@@ -47,25 +47,44 @@ func (c *Client) call(ctx context.Context, to ids.NodeID, kind CallKind, req, re
 }
 
 // CallAny calls one other node with a replica of a range after the other, until one answers or says that the
-// route is wrong. It returns the node that was called last.
+// route is wrong. It returns the node that was called last. The call must be idempotent: a node that cannot
+// be reached yields an ids.UnavailableError, and does not hide the error of a node that did respond.
 func (c *Client) CallAny(
 	ctx context.Context, r *Route, kind CallKind, req, reply proto.Message,
 ) (node ids.NodeID, err error) {
 	err = &ids.UnavailableError{Range: r.desc.ID, Reason: "no other node has a replica"}
+	responded := false
 	for _, node = range c.candidates(r) {
 		one, cancel := context.WithTimeout(ctx, c.CallTimeout())
-		err = c.call(one, node, kind, req, reply)
+		failure := c.call(one, node, kind, req, reply)
 		cancel()
-		if err == nil {
+		switch {
+		case failure == nil:
 			return node, nil
+		case ctx.Err() != nil:
+			err = ctx.Err()
+		case isResponse(failure):
+			err, responded = failure, true
+		case !responded:
+			err = unreachable(r.desc.ID, node, failure)
 		}
 		before := c.cache.lookup(r.desc.Span.Start)
-		c.HandleError(err, r, node)
+		c.HandleError(failure, r, node)
 		if ctx.Err() != nil || c.cache.lookup(r.desc.Span.Start) != before {
 			break
 		}
 	}
 	return node, err
+}
+
+// isResponse reports whether the error of a call came from the other node, rather than from the transport or
+// a timeout.
+func isResponse(err error) bool { return ids.Retryable(err) || IsStatus(err) }
+
+// unreachable returns the error of an idempotent call that got no response. It is retryable, because the
+// range's other replicas may well have a quorum.
+func unreachable(id ids.RangeID, node ids.NodeID, cause error) error {
+	return &ids.UnavailableError{Range: id, Reason: fmt.Sprintf("no response from node %v: %v", node, cause)}
 }
 
 // CallTimeout is how long a node may take to answer before the next one is asked.

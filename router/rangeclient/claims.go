@@ -2,6 +2,7 @@ package rangeclient
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"time"
 
@@ -65,6 +66,9 @@ func (c *Client) Claims(ranges []*ids.Descriptor, done func(*Claimed)) {
 func (c *Client) claimed(r *Route, by ids.NodeID, claim rangegroup.Claim, err error, done func(*Claimed)) {
 	if err != nil {
 		c.HandleError(err, r, by)
+		if errors.Is(err, errExpired) || by != c.self && !isResponse(err) {
+			err = unreachable(r.desc.ID, by, err)
+		}
 	} else {
 		r.leader.CompareAndSwap(0, uint64(by)) // the leader was a guess, and has answered
 	}
