@@ -26,6 +26,11 @@ type Options struct {
 	Location   string   // of the archive, for the nodes
 	Recipients []string // public keys of age; empty: the pieces are not encrypted
 	Full       bool     // begin a new chain
+	// AllowPlaintext permits a backup without Recipients although the newest backup is encrypted.
+	AllowPlaintext bool
+	// Scheduled permits finishing an interrupted backup whose revision is older than the call. The caller
+	// must then go by Manifest.Time to decide when the next backup is due.
+	Scheduled bool
 	// Leases returns the leases with their granted times to live.
 	Leases func(ctx context.Context) ([]Lease, error)
 	// Auth returns the users and roles; see backup.Config. nil: there are none.
@@ -40,6 +45,10 @@ type Options struct {
 	Progress func(Progress)
 	Logger   *zap.Logger
 }
+
+// ErrPlaintext is the error of Run for an unencrypted backup to an encrypted location.
+var ErrPlaintext = errors.New("the backups at this location are encrypted, and no recipient was given: " +
+	"add --recipient, or --no-encryption to store unencrypted backups here")
 
 // Progress says how far a backup is.
 type Progress struct {
