@@ -21,6 +21,9 @@ func TestHistoryWithoutMemory(t *testing.T) {
 		for range 400 {
 			last = s.put("k", strings.Repeat("v", 10<<10))
 		}
+		// The fake cluster applies writes asynchronously. A watcher that comes first gets them live, and then
+		// holds no memory for history.
+		time.Sleep(time.Second)
 		slow, other := openStream(s.srv, 0), openStream(s.srv, 0)
 		for _, st := range []*fakeStream{slow, other} {
 			st.create(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 1})
