@@ -68,6 +68,9 @@ type Config struct {
 	Balance    balancer.Settings
 	Logger     *zap.Logger
 	Registerer prometheus.Registerer
+
+	// Deprecated: use Executor, which takes precedence.
+	Carrier Carrier
 }
 
 // ClientConfig configures a Client.

@@ -129,6 +129,9 @@ func New(cfg Config) (*Service, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
+	if cfg.Executor == nil && cfg.Carrier != nil {
+		cfg.Executor = carrierExecutor{cfg.Carrier}
+	}
 	s := &Service{cfg: cfg, log: cfg.Logger, waiters: map[uint64]waiter{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	if err := s.load(); err != nil {

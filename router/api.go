@@ -169,4 +169,7 @@ type Deps struct {
 	Heat      *heat.Ring        // nil: this node cannot tell which keys were busy
 	Locks     Locks             // nil: no transaction is shown
 	Process   Process           // nil: nothing is known of it
+
+	// Deprecated: use Placement, which takes precedence.
+	Steering PlacementAdmin
 }

@@ -84,6 +84,9 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
+	if deps.Placement == nil {
+		deps.Placement = deps.Steering
+	}
 	rt := &Router{
 		client: deps.Client, cfg: cfg, self: cfg.Node, timeout: 5*time.Second + 2*cfg.ElectionTimeout,
 		ranges: deps.Ranges, dir: deps.Directory, cluster: deps.Cluster, store: deps.Store,

@@ -84,6 +84,8 @@ type ServerConfig struct {
 	Registerer prometheus.Registerer // nil: no metrics
 	// ExtensiveMetrics adds a histogram of the duration of all calls, as --metrics=extensive of etcd does.
 	ExtensiveMetrics bool
+	// Options are added to those of gRPC's own server. Setting any implies GRPCGo.
+	Options []grpc.ServerOption
 }
 
 // Server is the server that clients connect to: gRPC and HTTP on the same ports.
@@ -146,7 +148,7 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	s.grpc = grpc.NewServer(s.options(unary, stream, seen)...)
 	rt.Register(s.grpc)
 	s.direct = s.grpc
-	if !cfg.GRPCGo {
+	if !cfg.GRPCGo && len(cfg.Options) == 0 {
 		s.fast = s.newFast(in, unary, stream, seen)
 		rt.Register(s.fast)
 		s.direct = s.fast
@@ -276,7 +278,7 @@ func (s *Server) options(
 			Time: c.KeepAliveInterval, Timeout: c.KeepAliveTimeout,
 		}))
 	}
-	return opts
+	return append(opts, c.Options...)
 }
 
 // Serve serves gRPC and HTTP on a listener until the listener or the server is closed. If the server was

@@ -119,6 +119,8 @@ type Config struct {
 	// FanInBytes bounds, for one run of ranges, the events that wait until other ranges are resolved. It also
 	// bounds the events of a run that no worker has handled yet (default 8 MiB, each).
 	FanInBytes int64
+	// Deprecated: use FanInBytes, which takes precedence.
+	MergeBytes int64
 	// WindowBytes is the size that one pass over history should have while the watcher is near the present
 	// (default 1 MiB). A pass holds at most twice as much in memory, unless a single revision is larger.
 	// CatchUps passes run at once.

@@ -67,6 +67,7 @@ func New(cfg Config, src Source) (*Hub, error) {
 	}
 	setDefault(&cfg.BufferBytes, 256<<20)
 	setDefault(&cfg.StreamBytes, 4<<20)
+	setDefault(&cfg.FanInBytes, cfg.MergeBytes)
 	setDefault(&cfg.FanInBytes, 8<<20)
 	setDefault(&cfg.WindowBytes, 1<<20)
 	setDefault(&cfg.HistoryBytes, 64<<20)
