@@ -1,5 +1,5 @@
-// Package upgrade upgrades a cluster of processes from the last release to this one, node by node and under
-// load, and back. The last release is built from the repository's history.
+// Package upgrade upgrades a cluster of processes from each release to the current code, node by node and
+// under load, and rolls it back. The releases are built from the repository's history.
 //
-// cluster_test.go has the steps of docs/upgrade.md, and load.go the clients that must not notice them.
+// upgrade_test.go has the steps of docs/upgrade.md, and load.go the clients that must not notice them.
 package upgrade

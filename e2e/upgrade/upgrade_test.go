@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 	"github.com/pontoon-kv/pontoon/e2e/recipes"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -24,7 +25,7 @@ import (
 )
 
 var (
-	wanted  = flag.Bool("upgrade.run", false, "run the test, which takes two minutes")
+	wanted  = flag.Bool("upgrade.run", false, "run the test, which takes a few minutes")
 	etcdctl = flag.String("upgrade.etcdctl", "", "program that is one of the clients")
 )
 
@@ -36,20 +37,17 @@ type cluster struct {
 	ctx context.Context
 }
 
-// binaries are of the last release and of this one.
+// binaries are those of a release and of the current code.
 type binaries struct{ last, now string }
 
-// built builds them, in the first test. TestMain removes builtIn.
+// built builds the current code, in the first test. TestMain removes builtIn.
 var (
 	builtIn string
-	built   = sync.OnceValues(func() (b binaries, err error) {
+	built   = sync.OnceValues(func() (bin string, err error) {
 		if builtIn, err = os.MkdirTemp("", "pontoon-upgrade-"); err != nil {
-			return b, err
+			return "", err
 		}
-		if b.last, err = buildLast(builtIn); err == nil {
-			b.now, err = proc.Build(builtIn)
-		}
-		return b, err
+		return proc.Build(builtIn)
 	})
 )
 
@@ -61,22 +59,26 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// start builds both releases, and starts nodes of one of them.
-func start(t *testing.T, nodes int, release func(c *cluster) string) *cluster {
+// start builds a released commit and the current code, and starts nodes of one of them.
+func start(t *testing.T, commit string, nodes int, release func(c *cluster) string) *cluster {
 	t.Helper()
 	if !*wanted {
 		t.Skip("only with -upgrade.run, as .ci/upgrade has it")
 	}
-	b, err := built()
-	if errors.Is(err, errNoHistory) {
+	last, err := checkout.Build(commit, t.TempDir())
+	if errors.Is(err, checkout.ErrNoHistory) {
 		t.Skip(err)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
+	now, err := built()
+	if err != nil {
+		t.Fatal(err)
+	}
 	splits := slices.Concat(recipes.Splits, prefixes)
 	slices.Sort(splits)
-	c := &cluster{binaries: b, t: t}
+	c := &cluster{binaries: binaries{last, now}, t: t}
 	args := []string{"--initial-splits", strings.Join(splits, ","), "--log-level", "warn"}
 	pc, err := proc.NewCluster(release(c), t.TempDir(), nodes, args...)
 	if err != nil {
@@ -214,10 +216,16 @@ func (c *cluster) startRecipes() *recipes.Run {
 	return run
 }
 
-// TestUpgrade upgrades a cluster, goes back half-way and then completely, and upgrades it again. Clients
-// notice nothing.
+// TestUpgrade upgrades a cluster of the first release.
 func TestUpgrade(t *testing.T) {
-	c := start(t, 3, func(c *cluster) string { return c.last })
+	c := start(t, checkout.Release1, 3, func(c *cluster) string { return c.last })
+	c.upgradeUnderLoad(c.mixed, c.finish)
+}
+
+// upgradeUnderLoad upgrades two of three nodes, rolls them back, and then upgrades all, while clients must
+// notice nothing. It calls mixed with the upgraded nodes after each stage, and finish at the end.
+func (c *cluster) upgradeUnderLoad(mixed func(upgraded []*proc.Node), finish func()) {
+	t := c.t
 	l, err := startLoad(c.Endpoints())
 	if err != nil {
 		t.Fatal(err)
@@ -227,18 +235,18 @@ func TestUpgrade(t *testing.T) {
 	}
 	run := c.startRecipes()
 	c.move(0, c.now)
-	c.mixed(c.Nodes[:1])
+	mixed(c.Nodes[:1])
 	c.move(1, c.now)
-	c.mixed(c.Nodes[:2])
+	mixed(c.Nodes[:2])
 	c.move(1, c.last)
 	c.move(0, c.last)
 	for i := range c.Nodes {
 		c.restart(i, c.now) // without drain
 		c.well()
 	}
-	c.mixed(c.Nodes)
+	mixed(c.Nodes)
 	c.well()
-	c.finish()
+	finish()
 	c.equal()
 	report, err := run.Finish()
 	if err != nil {
@@ -431,7 +439,7 @@ func (c *cluster) equal() {
 
 // TestNewCluster: a cluster that is new from this release needs no end of an upgrade.
 func TestNewCluster(t *testing.T) {
-	c := start(t, 1, func(c *cluster) string { return c.now })
+	c := start(t, checkout.Release1, 1, func(c *cluster) string { return c.now })
 	if out := c.must("cluster", "finish-upgrade"); !strings.Contains(out, "nothing to finish") {
 		t.Errorf("finish-upgrade says: %s", out)
 	}
