@@ -1,0 +1,116 @@
+package api
+
+import (
+	"errors"
+	"fmt"
+	"go/token"
+	"go/types"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
+	"golang.org/x/exp/apidiff"
+	"golang.org/x/tools/go/packages"
+	"golang.org/x/tools/go/types/typeutil"
+)
+
+const module = "github.com/pontoon-kv/pontoon"
+
+// TestCompatible compares every public package with each release: names, signatures, methods and fields.
+func TestCompatible(t *testing.T) {
+	root, err := checkout.Root()
+	if err != nil {
+		t.Fatal(err)
+	}
+	current := load(t, root)
+	for _, release := range checkout.Releases() {
+		t.Run(release, func(t *testing.T) {
+			source, err := checkout.Export(release, t.TempDir())
+			if err != nil {
+				t.Fatal(err)
+			}
+			released, known := load(t, source), knownChanges(t, release)
+			changes := append(apidiff.ModuleChanges(released, current).Changes, lostMembers(released, current)...)
+			for _, c := range changes {
+				short, _, _ := strings.Cut(c.Message, " from ")
+				if !c.Compatible && !slices.Contains(known, short) {
+					t.Error(c.Message)
+				}
+			}
+		})
+	}
+}
+
+// knownChanges returns the lines of a release's file in testdata, if it has one.
+func knownChanges(t *testing.T, release string) []string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join("testdata", release+".txt"))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		t.Fatal(err)
+	}
+	return strings.Split(string(text), "\n")
+}
+
+// lostMembers returns the fields and methods that types have lost by becoming aliases. apidiff does not
+// follow a type into another package.
+func lostMembers(released, current *apidiff.Module) (lost []apidiff.Change) {
+	for _, old := range released.Packages {
+		i := slices.IndexFunc(current.Packages, func(p *types.Package) bool { return p.Path() == old.Path() })
+		if i < 0 {
+			continue // apidiff reports it
+		}
+		for _, name := range old.Scope().Names() {
+			alias, ok := current.Packages[i].Scope().Lookup(name).(*types.TypeName)
+			if !ok || !alias.IsAlias() || !alias.Exported() {
+				continue
+			}
+			now := members(alias.Type())
+			for _, m := range members(old.Scope().Lookup(name).Type()) {
+				if token.IsExported(m) && !slices.Contains(now, m) {
+					what := fmt.Sprintf(".%s.%s.%s: removed", strings.TrimPrefix(old.Path(), module), name, m)
+					lost = append(lost, apidiff.Change{Message: what})
+				}
+			}
+		}
+	}
+	return lost
+}
+
+func members(typ types.Type) (names []string) {
+	for _, m := range typeutil.IntuitiveMethodSet(typ, nil) {
+		names = append(names, m.Obj().Name())
+	}
+	if s, ok := typ.Underlying().(*types.Struct); ok {
+		for f := range s.Fields() {
+			names = append(names, f.Name())
+		}
+	}
+	return names
+}
+
+// load returns the packages of a source tree that other modules can import.
+func load(t *testing.T, dir string) *apidiff.Module {
+	t.Helper()
+	mode := packages.NeedName | packages.NeedTypes | packages.NeedImports | packages.NeedDeps
+	pkgs, err := packages.Load(&packages.Config{Dir: dir, Mode: mode}, "./...")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if packages.PrintErrors(pkgs) > 0 {
+		t.Fatalf("%s does not compile", dir)
+	}
+	m := &apidiff.Module{Path: module}
+	for _, p := range pkgs {
+		if p.Name != "main" && !slices.Contains(strings.Split(p.PkgPath, "/"), "internal") {
+			m.Packages = append(m.Packages, p.Types)
+		}
+	}
+	if len(m.Packages) == 0 {
+		t.Fatalf("%s has no public packages", dir)
+	}
+	return m
+}
