@@ -30,6 +30,8 @@ const (
 	MethodBackup                       // cmd/pontoon/node: pontoonpb.BackupWrite
 	MethodAuthNotice                   // placement: users and roles have changed; no content
 	MethodPing                         // transport: measures the round trip; no content
+	MethodRelay                        // mesh: pontoonpb.Relayed
+	MethodRelayBulk                    // mesh: the same for snapshots, feeds and backups
 )
 
 // These are the errors of Call. Errors that the callee returned are typed errors of ids or gRPC status errors
@@ -68,7 +70,8 @@ type Transport interface {
 	// afterwards.
 	SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool
 	// Go sends a call at most once. done is called exactly once, from a goroutine of the transport. It must
-	// not block. Calls to one node with one method are delivered in the order of the calls of Go.
+	// not block. Calls to one node with one method are delivered in the order of the calls of Go,
+	// unless the route to the node changes in between: see package mesh.
 	//
 	// If the context ends, the call fails with the context's error, and its outcome is unknown. The payload
 	// must not be changed afterwards. done owns the payload of the answer.

@@ -2168,6 +2168,8 @@ type NodeReport struct {
 	Snapshots     []*SnapshotProgress    `protobuf:"bytes,25,rep,name=snapshots,proto3" json:"snapshots,omitempty"`                               // that it sends
 	Cpus          float64                `protobuf:"fixed64,26,opt,name=cpus,proto3" json:"cpus,omitempty"`                                       // that it may use; a control group can have less than one; 0: unknown
 	UsedCpus      float64                `protobuf:"fixed64,27,opt,name=used_cpus,json=usedCpus,proto3" json:"used_cpus,omitempty"`               // that it has used since the last report
+	Links         []*LinkReport          `protobuf:"bytes,40,rep,name=links,proto3" json:"links,omitempty"`
+	SyncUs        int64                  `protobuf:"varint,41,opt,name=sync_us,json=syncUs,proto3" json:"sync_us,omitempty"` // median latency of its recent Raft log syncs; 0: too few
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2321,6 +2323,89 @@ func (x *NodeReport) GetUsedCpus() float64 {
 	return 0
 }
 
+func (x *NodeReport) GetLinks() []*LinkReport {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+func (x *NodeReport) GetSyncUs() int64 {
+	if x != nil {
+		return x.SyncUs
+	}
+	return 0
+}
+
+// LinkReport is the state of the direct link from the reporting node to another.
+type LinkReport struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	RoundTripUs   int64                  `protobuf:"varint,2,opt,name=round_trip_us,json=roundTripUs,proto3" json:"round_trip_us,omitempty"` // 70th percentile of the recent probes; 0: unknown
+	BrokenMs      int64                  `protobuf:"varint,3,opt,name=broken_ms,json=brokenMs,proto3" json:"broken_ms,omitempty"`            // how long probes have failed; 0: they succeed, or have not failed for long
+	Via           uint64                 `protobuf:"varint,4,opt,name=via,proto3" json:"via,omitempty"`                                      // the node that relays around the broken link; 0: none
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LinkReport) Reset() {
+	*x = LinkReport{}
+	mi := &file_placement_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LinkReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LinkReport) ProtoMessage() {}
+
+func (x *LinkReport) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LinkReport.ProtoReflect.Descriptor instead.
+func (*LinkReport) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *LinkReport) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *LinkReport) GetRoundTripUs() int64 {
+	if x != nil {
+		return x.RoundTripUs
+	}
+	return 0
+}
+
+func (x *LinkReport) GetBrokenMs() int64 {
+	if x != nil {
+		return x.BrokenMs
+	}
+	return 0
+}
+
+func (x *LinkReport) GetVia() uint64 {
+	if x != nil {
+		return x.Via
+	}
+	return 0
+}
+
 // Rates are of the last seconds.
 type Rates struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2336,7 +2421,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_placement_proto_msgTypes[23]
+	mi := &file_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2348,7 +2433,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[23]
+	mi := &file_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2361,7 +2446,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{23}
+	return file_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Rates) GetWrites() float64 {
@@ -2420,7 +2505,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2432,7 +2517,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2445,7 +2530,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{24}
+	return file_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SnapshotProgress) GetRangeId() uint64 {
@@ -2496,7 +2581,7 @@ type QuotaDemand struct {
 
 func (x *QuotaDemand) Reset() {
 	*x = QuotaDemand{}
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2508,7 +2593,7 @@ func (x *QuotaDemand) String() string {
 func (*QuotaDemand) ProtoMessage() {}
 
 func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2521,7 +2606,7 @@ func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaDemand.ProtoReflect.Descriptor instead.
 func (*QuotaDemand) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{25}
+	return file_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *QuotaDemand) GetQuota() string {
@@ -2564,7 +2649,7 @@ type QuotaUse struct {
 
 func (x *QuotaUse) Reset() {
 	*x = QuotaUse{}
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2576,7 +2661,7 @@ func (x *QuotaUse) String() string {
 func (*QuotaUse) ProtoMessage() {}
 
 func (x *QuotaUse) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2589,7 +2674,7 @@ func (x *QuotaUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaUse.ProtoReflect.Descriptor instead.
 func (*QuotaUse) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{26}
+	return file_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *QuotaUse) GetQuota() string {
@@ -2632,7 +2717,7 @@ type QuotaState struct {
 
 func (x *QuotaState) Reset() {
 	*x = QuotaState{}
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2644,7 +2729,7 @@ func (x *QuotaState) String() string {
 func (*QuotaState) ProtoMessage() {}
 
 func (x *QuotaState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2657,7 +2742,7 @@ func (x *QuotaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaState.ProtoReflect.Descriptor instead.
 func (*QuotaState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{27}
+	return file_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *QuotaState) GetQuota() string {
@@ -2749,7 +2834,7 @@ type RangeReport struct {
 
 func (x *RangeReport) Reset() {
 	*x = RangeReport{}
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2761,7 +2846,7 @@ func (x *RangeReport) String() string {
 func (*RangeReport) ProtoMessage() {}
 
 func (x *RangeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2774,7 +2859,7 @@ func (x *RangeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeReport.ProtoReflect.Descriptor instead.
 func (*RangeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{28}
+	return file_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RangeReport) GetRangeId() uint64 {
@@ -2867,7 +2952,7 @@ type PlanQuery struct {
 
 func (x *PlanQuery) Reset() {
 	*x = PlanQuery{}
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2879,7 +2964,7 @@ func (x *PlanQuery) String() string {
 func (*PlanQuery) ProtoMessage() {}
 
 func (x *PlanQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2892,7 +2977,7 @@ func (x *PlanQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanQuery.ProtoReflect.Descriptor instead.
 func (*PlanQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{29}
+	return file_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PlanQuery) GetRangeId() uint64 {
@@ -2945,7 +3030,7 @@ type PlanReply struct {
 
 func (x *PlanReply) Reset() {
 	*x = PlanReply{}
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2957,7 +3042,7 @@ func (x *PlanReply) String() string {
 func (*PlanReply) ProtoMessage() {}
 
 func (x *PlanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2970,7 +3055,7 @@ func (x *PlanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReply.ProtoReflect.Descriptor instead.
 func (*PlanReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{30}
+	return file_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PlanReply) GetSteps() []*PlanStep {
@@ -3091,7 +3176,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3103,7 +3188,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3116,7 +3201,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{31}
+	return file_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -3223,7 +3308,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3235,7 +3320,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3248,7 +3333,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{32}
+	return file_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -3349,7 +3434,7 @@ type BookQuery struct {
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3361,7 +3446,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3374,7 +3459,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{33}
+	return file_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -3486,15 +3571,16 @@ type PlacementReply struct {
 	AuthError     *Error                 `protobuf:"bytes,22,opt,name=auth_error,json=authError,proto3" json:"auth_error,omitempty"`          // why it was refused: that is an answer, too
 	AuthResponse  []byte                 `protobuf:"bytes,20,opt,name=auth_response,json=authResponse,proto3" json:"auth_response,omitempty"` // and etcd's response, without its header
 	AuthChanges   []*AuthChange          `protobuf:"bytes,21,rep,name=auth_changes,json=authChanges,proto3" json:"auth_changes,omitempty"`
-	Quotas        []*QuotaState          `protobuf:"bytes,23,rep,name=quotas,proto3" json:"quotas,omitempty"` // of a report
-	Shown         []byte                 `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`   // OverviewResponse or RangesResponse
+	Quotas        []*QuotaState          `protobuf:"bytes,23,rep,name=quotas,proto3" json:"quotas,omitempty"`                   // of a report
+	Unreachable   []uint64               `protobuf:"varint,50,rep,packed,name=unreachable,proto3" json:"unreachable,omitempty"` // of a report: live nodes that lead ranges and that the reporter cannot reach
+	Shown         []byte                 `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                     // OverviewResponse or RangesResponse
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3506,7 +3592,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3519,7 +3605,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{34}
+	return file_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -3690,6 +3776,13 @@ func (x *PlacementReply) GetQuotas() []*QuotaState {
 	return nil
 }
 
+func (x *PlacementReply) GetUnreachable() []uint64 {
+	if x != nil {
+		return x.Unreachable
+	}
+	return nil
+}
+
 func (x *PlacementReply) GetShown() []byte {
 	if x != nil {
 		return x.Shown
@@ -3711,7 +3804,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3723,7 +3816,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3736,7 +3829,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{35}
+	return file_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -3942,7 +4035,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x0efinish_upgrade\x18\x10 \x01(\v2\x18.pontoonpb.FinishUpgradeH\x00R\rfinishUpgrade\x12\x1c\n" +
 	"\boverview\x18\x14 \x01(\fH\x00R\boverview\x12\x18\n" +
 	"\x06ranges\x18\x15 \x01(\fH\x00R\x06rangesB\x06\n" +
-	"\x04kind\"\xac\x04\n" +
+	"\x04kind\"\xf2\x04\n" +
 	"\n" +
 	"NodeReport\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12%\n" +
@@ -3964,7 +4057,15 @@ const file_placement_proto_rawDesc = "" +
 	"\x04left\x18\x18 \x03(\x04R\x04left\x129\n" +
 	"\tsnapshots\x18\x19 \x03(\v2\x1b.pontoonpb.SnapshotProgressR\tsnapshots\x12\x12\n" +
 	"\x04cpus\x18\x1a \x01(\x01R\x04cpus\x12\x1b\n" +
-	"\tused_cpus\x18\x1b \x01(\x01R\busedCpus\"\xb3\x01\n" +
+	"\tused_cpus\x18\x1b \x01(\x01R\busedCpus\x12+\n" +
+	"\x05links\x18( \x03(\v2\x15.pontoonpb.LinkReportR\x05links\x12\x17\n" +
+	"\async_us\x18) \x01(\x03R\x06syncUs\"s\n" +
+	"\n" +
+	"LinkReport\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x12\"\n" +
+	"\rround_trip_us\x18\x02 \x01(\x03R\vroundTripUs\x12\x1b\n" +
+	"\tbroken_ms\x18\x03 \x01(\x03R\bbrokenMs\x12\x10\n" +
+	"\x03via\x18\x04 \x01(\x04R\x03via\"\xb3\x01\n" +
 	"\x05Rates\x12\x16\n" +
 	"\x06writes\x18\x01 \x01(\x01R\x06writes\x12\x14\n" +
 	"\x05reads\x18\x02 \x01(\x01R\x05reads\x12\x16\n" +
@@ -4086,7 +4187,7 @@ const file_placement_proto_rawDesc = "" +
 	"\fauth_changes\x18\n" +
 	" \x01(\bR\vauthChanges\x12\x1b\n" +
 	"\tauth_have\x18\v \x01(\bR\bauthHave\x12\x1b\n" +
-	"\tauth_from\x18\f \x01(\x04R\bauthFrom\"\xdc\x06\n" +
+	"\tauth_from\x18\f \x01(\x04R\bauthFrom\"\xfe\x06\n" +
 	"\x0ePlacementReply\x12\x1f\n" +
 	"\vfirst_range\x18\x01 \x01(\x04R\n" +
 	"firstRange\x12+\n" +
@@ -4117,7 +4218,8 @@ const file_placement_proto_rawDesc = "" +
 	"auth_error\x18\x16 \x01(\v2\x10.pontoonpb.ErrorR\tauthError\x12#\n" +
 	"\rauth_response\x18\x14 \x01(\fR\fauthResponse\x128\n" +
 	"\fauth_changes\x18\x15 \x03(\v2\x15.pontoonpb.AuthChangeR\vauthChanges\x12-\n" +
-	"\x06quotas\x18\x17 \x03(\v2\x15.pontoonpb.QuotaStateR\x06quotas\x12\x14\n" +
+	"\x06quotas\x18\x17 \x03(\v2\x15.pontoonpb.QuotaStateR\x06quotas\x12 \n" +
+	"\vunreachable\x182 \x03(\x04R\vunreachable\x12\x14\n" +
 	"\x05shown\x18( \x01(\fR\x05shown\"\xa7\x01\n" +
 	"\fGossipNotice\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x1b\n" +
@@ -4146,7 +4248,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -4173,25 +4275,26 @@ var file_placement_proto_goTypes = []any{
 	(*Standing)(nil),            // 22: pontoonpb.Standing
 	(*PlacementCall)(nil),       // 23: pontoonpb.PlacementCall
 	(*NodeReport)(nil),          // 24: pontoonpb.NodeReport
-	(*Rates)(nil),               // 25: pontoonpb.Rates
-	(*SnapshotProgress)(nil),    // 26: pontoonpb.SnapshotProgress
-	(*QuotaDemand)(nil),         // 27: pontoonpb.QuotaDemand
-	(*QuotaUse)(nil),            // 28: pontoonpb.QuotaUse
-	(*QuotaState)(nil),          // 29: pontoonpb.QuotaState
-	(*RangeReport)(nil),         // 30: pontoonpb.RangeReport
-	(*PlanQuery)(nil),           // 31: pontoonpb.PlanQuery
-	(*PlanReply)(nil),           // 32: pontoonpb.PlanReply
-	(*PlanStep)(nil),            // 33: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 34: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 35: pontoonpb.BookQuery
-	(*PlacementReply)(nil),      // 36: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 37: pontoonpb.GossipNotice
-	nil,                         // 38: pontoonpb.NodeRecord.LabelsEntry
-	(*Descriptor)(nil),          // 39: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 40: pontoonpb.AuthCommand
-	(*AuthDelta)(nil),           // 41: pontoonpb.AuthDelta
-	(*Error)(nil),               // 42: pontoonpb.Error
-	(*AuthChange)(nil),          // 43: pontoonpb.AuthChange
+	(*LinkReport)(nil),          // 25: pontoonpb.LinkReport
+	(*Rates)(nil),               // 26: pontoonpb.Rates
+	(*SnapshotProgress)(nil),    // 27: pontoonpb.SnapshotProgress
+	(*QuotaDemand)(nil),         // 28: pontoonpb.QuotaDemand
+	(*QuotaUse)(nil),            // 29: pontoonpb.QuotaUse
+	(*QuotaState)(nil),          // 30: pontoonpb.QuotaState
+	(*RangeReport)(nil),         // 31: pontoonpb.RangeReport
+	(*PlanQuery)(nil),           // 32: pontoonpb.PlanQuery
+	(*PlanReply)(nil),           // 33: pontoonpb.PlanReply
+	(*PlanStep)(nil),            // 34: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 35: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 36: pontoonpb.BookQuery
+	(*PlacementReply)(nil),      // 37: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 38: pontoonpb.GossipNotice
+	nil,                         // 39: pontoonpb.NodeRecord.LabelsEntry
+	(*Descriptor)(nil),          // 40: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 41: pontoonpb.AuthCommand
+	(*AuthDelta)(nil),           // 42: pontoonpb.AuthDelta
+	(*Error)(nil),               // 43: pontoonpb.Error
+	(*AuthChange)(nil),          // 44: pontoonpb.AuthChange
 }
 var file_placement_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -4199,7 +4302,7 @@ var file_placement_proto_depIdxs = []int32{
 	5,  // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,  // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	39, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	40, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	7,  // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	8,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
@@ -4208,9 +4311,9 @@ var file_placement_proto_depIdxs = []int32{
 	11, // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
 	12, // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	40, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	41, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
 	14, // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	38, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	39, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
 	0,  // 17: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
 	0,  // 18: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
 	12, // 19: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
@@ -4221,46 +4324,47 @@ var file_placement_proto_depIdxs = []int32{
 	8,  // 24: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
 	7,  // 25: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 26: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	39, // 27: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	35, // 28: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	40, // 27: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	36, // 28: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
 	24, // 29: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
 	8,  // 30: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
 	9,  // 31: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
 	10, // 32: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
 	11, // 33: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	31, // 34: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	32, // 34: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
 	12, // 35: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 36: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	40, // 37: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	41, // 37: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
 	14, // 38: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	30, // 39: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	27, // 40: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	25, // 41: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	26, // 42: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	28, // 43: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	9,  // 44: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	33, // 45: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	33, // 46: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	10, // 47: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	34, // 48: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	33, // 49: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	29, // 50: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	33, // 51: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	8,  // 52: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	8,  // 53: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	39, // 54: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	16, // 55: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	32, // 56: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	10, // 57: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	41, // 58: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	42, // 59: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	43, // 60: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	29, // 61: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	62, // [62:62] is the sub-list for method output_type
-	62, // [62:62] is the sub-list for method input_type
-	62, // [62:62] is the sub-list for extension type_name
-	62, // [62:62] is the sub-list for extension extendee
-	0,  // [0:62] is the sub-list for field type_name
+	31, // 39: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	28, // 40: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	26, // 41: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	27, // 42: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	25, // 43: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	29, // 44: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	9,  // 45: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
+	34, // 46: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	34, // 47: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	10, // 48: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	35, // 49: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	34, // 50: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	30, // 51: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	34, // 52: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	8,  // 53: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	8,  // 54: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	40, // 55: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	16, // 56: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	33, // 57: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	10, // 58: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	42, // 59: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	43, // 60: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	44, // 61: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	30, // 62: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	63, // [63:63] is the sub-list for method output_type
+	63, // [63:63] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -4314,7 +4418,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   37,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

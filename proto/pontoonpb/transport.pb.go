@@ -23,6 +23,55 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type RelayedReply_Outcome int32
+
+const (
+	RelayedReply_LOST      RelayedReply_Outcome = 0 // the destination may have run the call
+	RelayedReply_NOT_SENT  RelayedReply_Outcome = 1 // the destination never runs it
+	RelayedReply_DELIVERED RelayedReply_Outcome = 2 // payload and error are the destination's
+)
+
+// Enum value maps for RelayedReply_Outcome.
+var (
+	RelayedReply_Outcome_name = map[int32]string{
+		0: "LOST",
+		1: "NOT_SENT",
+		2: "DELIVERED",
+	}
+	RelayedReply_Outcome_value = map[string]int32{
+		"LOST":      0,
+		"NOT_SENT":  1,
+		"DELIVERED": 2,
+	}
+)
+
+func (x RelayedReply_Outcome) Enum() *RelayedReply_Outcome {
+	p := new(RelayedReply_Outcome)
+	*p = x
+	return p
+}
+
+func (x RelayedReply_Outcome) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (RelayedReply_Outcome) Descriptor() protoreflect.EnumDescriptor {
+	return file_transport_proto_enumTypes[0].Descriptor()
+}
+
+func (RelayedReply_Outcome) Type() protoreflect.EnumType {
+	return &file_transport_proto_enumTypes[0]
+}
+
+func (x RelayedReply_Outcome) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use RelayedReply_Outcome.Descriptor instead.
+func (RelayedReply_Outcome) EnumDescriptor() ([]byte, []int) {
+	return file_transport_proto_rawDescGZIP(), []int{6, 0}
+}
+
 type Frame struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Raft          []*RaftMessage         `protobuf:"bytes,1,rep,name=raft,proto3" json:"raft,omitempty"`
@@ -381,6 +430,184 @@ func (x *Reply) GetError() *Error {
 	return nil
 }
 
+// Relayed is a call, or a batch of Raft messages, that travels through a third node because the direct link is broken.
+// Both legs carry the same message.
+type Relayed struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	From          uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
+	To            uint64                 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"`
+	DiskId        uint64                 `protobuf:"varint,3,opt,name=disk_id,json=diskId,proto3" json:"disk_id,omitempty"`         // the sender's, as in Hello
+	Incarnation   uint64                 `protobuf:"varint,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`             // the sender's
+	ToDiskId      uint64                 `protobuf:"varint,5,opt,name=to_disk_id,json=toDiskId,proto3" json:"to_disk_id,omitempty"` // the disk that the sender expects at the destination; 0 in probes
+	Method        uint32                 `protobuf:"varint,6,opt,name=method,proto3" json:"method,omitempty"`                       // 0: Raft messages
+	Payload       []byte                 `protobuf:"bytes,7,opt,name=payload,proto3" json:"payload,omitempty"`
+	Raft          []*RaftMessage         `protobuf:"bytes,8,rep,name=raft,proto3" json:"raft,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Relayed) Reset() {
+	*x = Relayed{}
+	mi := &file_transport_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Relayed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Relayed) ProtoMessage() {}
+
+func (x *Relayed) ProtoReflect() protoreflect.Message {
+	mi := &file_transport_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Relayed.ProtoReflect.Descriptor instead.
+func (*Relayed) Descriptor() ([]byte, []int) {
+	return file_transport_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Relayed) GetFrom() uint64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *Relayed) GetTo() uint64 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
+func (x *Relayed) GetDiskId() uint64 {
+	if x != nil {
+		return x.DiskId
+	}
+	return 0
+}
+
+func (x *Relayed) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *Relayed) GetToDiskId() uint64 {
+	if x != nil {
+		return x.ToDiskId
+	}
+	return 0
+}
+
+func (x *Relayed) GetMethod() uint32 {
+	if x != nil {
+		return x.Method
+	}
+	return 0
+}
+
+func (x *Relayed) GetPayload() []byte {
+	if x != nil {
+		return x.Payload
+	}
+	return nil
+}
+
+func (x *Relayed) GetRaft() []*RaftMessage {
+	if x != nil {
+		return x.Raft
+	}
+	return nil
+}
+
+type RelayedReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Outcome       RelayedReply_Outcome   `protobuf:"varint,1,opt,name=outcome,proto3,enum=pontoonpb.RelayedReply_Outcome" json:"outcome,omitempty"`
+	Payload       []byte                 `protobuf:"bytes,2,opt,name=payload,proto3" json:"payload,omitempty"`
+	Error         *Error                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	DiskId        uint64                 `protobuf:"varint,4,opt,name=disk_id,json=diskId,proto3" json:"disk_id,omitempty"` // the destination's, if delivered
+	Incarnation   uint64                 `protobuf:"varint,5,opt,name=incarnation,proto3" json:"incarnation,omitempty"`     // the destination's, if delivered
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RelayedReply) Reset() {
+	*x = RelayedReply{}
+	mi := &file_transport_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RelayedReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RelayedReply) ProtoMessage() {}
+
+func (x *RelayedReply) ProtoReflect() protoreflect.Message {
+	mi := &file_transport_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RelayedReply.ProtoReflect.Descriptor instead.
+func (*RelayedReply) Descriptor() ([]byte, []int) {
+	return file_transport_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RelayedReply) GetOutcome() RelayedReply_Outcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return RelayedReply_LOST
+}
+
+func (x *RelayedReply) GetPayload() []byte {
+	if x != nil {
+		return x.Payload
+	}
+	return nil
+}
+
+func (x *RelayedReply) GetError() *Error {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+func (x *RelayedReply) GetDiskId() uint64 {
+	if x != nil {
+		return x.DiskId
+	}
+	return 0
+}
+
+func (x *RelayedReply) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
 // Error is one of ids' typed errors, or an etcd error (code and text), on the wire.
 type Error struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -400,7 +627,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_transport_proto_msgTypes[5]
+	mi := &file_transport_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -412,7 +639,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[5]
+	mi := &file_transport_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -425,7 +652,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{5}
+	return file_transport_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Error) GetKind() isError_Kind {
@@ -554,7 +781,7 @@ type NotLeader struct {
 
 func (x *NotLeader) Reset() {
 	*x = NotLeader{}
-	mi := &file_transport_proto_msgTypes[6]
+	mi := &file_transport_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -566,7 +793,7 @@ func (x *NotLeader) String() string {
 func (*NotLeader) ProtoMessage() {}
 
 func (x *NotLeader) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[6]
+	mi := &file_transport_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -579,7 +806,7 @@ func (x *NotLeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotLeader.ProtoReflect.Descriptor instead.
 func (*NotLeader) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{6}
+	return file_transport_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *NotLeader) GetRangeId() uint64 {
@@ -606,7 +833,7 @@ type WrongRange struct {
 
 func (x *WrongRange) Reset() {
 	*x = WrongRange{}
-	mi := &file_transport_proto_msgTypes[7]
+	mi := &file_transport_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -618,7 +845,7 @@ func (x *WrongRange) String() string {
 func (*WrongRange) ProtoMessage() {}
 
 func (x *WrongRange) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[7]
+	mi := &file_transport_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -631,7 +858,7 @@ func (x *WrongRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WrongRange.ProtoReflect.Descriptor instead.
 func (*WrongRange) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{7}
+	return file_transport_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *WrongRange) GetRangeId() uint64 {
@@ -658,7 +885,7 @@ type NotAppended struct {
 
 func (x *NotAppended) Reset() {
 	*x = NotAppended{}
-	mi := &file_transport_proto_msgTypes[8]
+	mi := &file_transport_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -670,7 +897,7 @@ func (x *NotAppended) String() string {
 func (*NotAppended) ProtoMessage() {}
 
 func (x *NotAppended) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[8]
+	mi := &file_transport_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -683,7 +910,7 @@ func (x *NotAppended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotAppended.ProtoReflect.Descriptor instead.
 func (*NotAppended) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{8}
+	return file_transport_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *NotAppended) GetRangeId() uint64 {
@@ -710,7 +937,7 @@ type Ambiguous struct {
 
 func (x *Ambiguous) Reset() {
 	*x = Ambiguous{}
-	mi := &file_transport_proto_msgTypes[9]
+	mi := &file_transport_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -722,7 +949,7 @@ func (x *Ambiguous) String() string {
 func (*Ambiguous) ProtoMessage() {}
 
 func (x *Ambiguous) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[9]
+	mi := &file_transport_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -735,7 +962,7 @@ func (x *Ambiguous) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ambiguous.ProtoReflect.Descriptor instead.
 func (*Ambiguous) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{9}
+	return file_transport_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Ambiguous) GetRangeId() uint64 {
@@ -761,7 +988,7 @@ type AuthOld struct {
 
 func (x *AuthOld) Reset() {
 	*x = AuthOld{}
-	mi := &file_transport_proto_msgTypes[10]
+	mi := &file_transport_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -773,7 +1000,7 @@ func (x *AuthOld) String() string {
 func (*AuthOld) ProtoMessage() {}
 
 func (x *AuthOld) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[10]
+	mi := &file_transport_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -786,7 +1013,7 @@ func (x *AuthOld) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthOld.ProtoReflect.Descriptor instead.
 func (*AuthOld) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{10}
+	return file_transport_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AuthOld) GetVersion() uint64 {
@@ -806,7 +1033,7 @@ type Unavailable struct {
 
 func (x *Unavailable) Reset() {
 	*x = Unavailable{}
-	mi := &file_transport_proto_msgTypes[11]
+	mi := &file_transport_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -818,7 +1045,7 @@ func (x *Unavailable) String() string {
 func (*Unavailable) ProtoMessage() {}
 
 func (x *Unavailable) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[11]
+	mi := &file_transport_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -831,7 +1058,7 @@ func (x *Unavailable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unavailable.ProtoReflect.Descriptor instead.
 func (*Unavailable) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{11}
+	return file_transport_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Unavailable) GetRangeId() uint64 {
@@ -859,7 +1086,7 @@ type Status struct {
 
 func (x *Status) Reset() {
 	*x = Status{}
-	mi := &file_transport_proto_msgTypes[12]
+	mi := &file_transport_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -871,7 +1098,7 @@ func (x *Status) String() string {
 func (*Status) ProtoMessage() {}
 
 func (x *Status) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[12]
+	mi := &file_transport_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -884,7 +1111,7 @@ func (x *Status) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Status.ProtoReflect.Descriptor instead.
 func (*Status) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{12}
+	return file_transport_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Status) GetCode() uint32 {
@@ -919,7 +1146,7 @@ type Descriptor struct {
 
 func (x *Descriptor) Reset() {
 	*x = Descriptor{}
-	mi := &file_transport_proto_msgTypes[13]
+	mi := &file_transport_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -931,7 +1158,7 @@ func (x *Descriptor) String() string {
 func (*Descriptor) ProtoMessage() {}
 
 func (x *Descriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[13]
+	mi := &file_transport_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -944,7 +1171,7 @@ func (x *Descriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Descriptor.ProtoReflect.Descriptor instead.
 func (*Descriptor) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{13}
+	return file_transport_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Descriptor) GetId() uint64 {
@@ -1028,7 +1255,7 @@ type Merge struct {
 
 func (x *Merge) Reset() {
 	*x = Merge{}
-	mi := &file_transport_proto_msgTypes[14]
+	mi := &file_transport_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1040,7 +1267,7 @@ func (x *Merge) String() string {
 func (*Merge) ProtoMessage() {}
 
 func (x *Merge) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[14]
+	mi := &file_transport_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1053,7 +1280,7 @@ func (x *Merge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Merge.ProtoReflect.Descriptor instead.
 func (*Merge) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{14}
+	return file_transport_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Merge) GetLeft() uint64 {
@@ -1082,7 +1309,7 @@ type ReplicaDescriptor struct {
 
 func (x *ReplicaDescriptor) Reset() {
 	*x = ReplicaDescriptor{}
-	mi := &file_transport_proto_msgTypes[15]
+	mi := &file_transport_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1094,7 +1321,7 @@ func (x *ReplicaDescriptor) String() string {
 func (*ReplicaDescriptor) ProtoMessage() {}
 
 func (x *ReplicaDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[15]
+	mi := &file_transport_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1107,7 +1334,7 @@ func (x *ReplicaDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaDescriptor.ProtoReflect.Descriptor instead.
 func (*ReplicaDescriptor) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{15}
+	return file_transport_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ReplicaDescriptor) GetNode() uint64 {
@@ -1172,7 +1399,27 @@ const file_transport_proto_rawDesc = "" +
 	"\x05Reply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\apayload\x18\x02 \x01(\fR\apayload\x12&\n" +
-	"\x05error\x18\x03 \x01(\v2\x10.pontoonpb.ErrorR\x05error\"\x8d\x03\n" +
+	"\x05error\x18\x03 \x01(\v2\x10.pontoonpb.ErrorR\x05error\"\xe4\x01\n" +
+	"\aRelayed\x12\x12\n" +
+	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
+	"\x02to\x18\x02 \x01(\x04R\x02to\x12\x17\n" +
+	"\adisk_id\x18\x03 \x01(\x04R\x06diskId\x12 \n" +
+	"\vincarnation\x18\x04 \x01(\x04R\vincarnation\x12\x1c\n" +
+	"\n" +
+	"to_disk_id\x18\x05 \x01(\x04R\btoDiskId\x12\x16\n" +
+	"\x06method\x18\x06 \x01(\rR\x06method\x12\x18\n" +
+	"\apayload\x18\a \x01(\fR\apayload\x12*\n" +
+	"\x04raft\x18\b \x03(\v2\x16.pontoonpb.RaftMessageR\x04raft\"\xf8\x01\n" +
+	"\fRelayedReply\x129\n" +
+	"\aoutcome\x18\x01 \x01(\x0e2\x1f.pontoonpb.RelayedReply.OutcomeR\aoutcome\x12\x18\n" +
+	"\apayload\x18\x02 \x01(\fR\apayload\x12&\n" +
+	"\x05error\x18\x03 \x01(\v2\x10.pontoonpb.ErrorR\x05error\x12\x17\n" +
+	"\adisk_id\x18\x04 \x01(\x04R\x06diskId\x12 \n" +
+	"\vincarnation\x18\x05 \x01(\x04R\vincarnation\"0\n" +
+	"\aOutcome\x12\b\n" +
+	"\x04LOST\x10\x00\x12\f\n" +
+	"\bNOT_SENT\x10\x01\x12\r\n" +
+	"\tDELIVERED\x10\x02\"\x8d\x03\n" +
 	"\x05Error\x125\n" +
 	"\n" +
 	"not_leader\x18\x01 \x01(\v2\x14.pontoonpb.NotLeaderH\x00R\tnotLeader\x128\n" +
@@ -1246,48 +1493,55 @@ func file_transport_proto_rawDescGZIP() []byte {
 	return file_transport_proto_rawDescData
 }
 
-var file_transport_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_transport_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_transport_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_transport_proto_goTypes = []any{
-	(*Frame)(nil),             // 0: pontoonpb.Frame
-	(*Hello)(nil),             // 1: pontoonpb.Hello
-	(*RaftMessage)(nil),       // 2: pontoonpb.RaftMessage
-	(*Call)(nil),              // 3: pontoonpb.Call
-	(*Reply)(nil),             // 4: pontoonpb.Reply
-	(*Error)(nil),             // 5: pontoonpb.Error
-	(*NotLeader)(nil),         // 6: pontoonpb.NotLeader
-	(*WrongRange)(nil),        // 7: pontoonpb.WrongRange
-	(*NotAppended)(nil),       // 8: pontoonpb.NotAppended
-	(*Ambiguous)(nil),         // 9: pontoonpb.Ambiguous
-	(*AuthOld)(nil),           // 10: pontoonpb.AuthOld
-	(*Unavailable)(nil),       // 11: pontoonpb.Unavailable
-	(*Status)(nil),            // 12: pontoonpb.Status
-	(*Descriptor)(nil),        // 13: pontoonpb.Descriptor
-	(*Merge)(nil),             // 14: pontoonpb.Merge
-	(*ReplicaDescriptor)(nil), // 15: pontoonpb.ReplicaDescriptor
+	(RelayedReply_Outcome)(0), // 0: pontoonpb.RelayedReply.Outcome
+	(*Frame)(nil),             // 1: pontoonpb.Frame
+	(*Hello)(nil),             // 2: pontoonpb.Hello
+	(*RaftMessage)(nil),       // 3: pontoonpb.RaftMessage
+	(*Call)(nil),              // 4: pontoonpb.Call
+	(*Reply)(nil),             // 5: pontoonpb.Reply
+	(*Relayed)(nil),           // 6: pontoonpb.Relayed
+	(*RelayedReply)(nil),      // 7: pontoonpb.RelayedReply
+	(*Error)(nil),             // 8: pontoonpb.Error
+	(*NotLeader)(nil),         // 9: pontoonpb.NotLeader
+	(*WrongRange)(nil),        // 10: pontoonpb.WrongRange
+	(*NotAppended)(nil),       // 11: pontoonpb.NotAppended
+	(*Ambiguous)(nil),         // 12: pontoonpb.Ambiguous
+	(*AuthOld)(nil),           // 13: pontoonpb.AuthOld
+	(*Unavailable)(nil),       // 14: pontoonpb.Unavailable
+	(*Status)(nil),            // 15: pontoonpb.Status
+	(*Descriptor)(nil),        // 16: pontoonpb.Descriptor
+	(*Merge)(nil),             // 17: pontoonpb.Merge
+	(*ReplicaDescriptor)(nil), // 18: pontoonpb.ReplicaDescriptor
 }
 var file_transport_proto_depIdxs = []int32{
-	2,  // 0: pontoonpb.Frame.raft:type_name -> pontoonpb.RaftMessage
-	3,  // 1: pontoonpb.Frame.calls:type_name -> pontoonpb.Call
-	4,  // 2: pontoonpb.Frame.replies:type_name -> pontoonpb.Reply
-	1,  // 3: pontoonpb.Frame.hello:type_name -> pontoonpb.Hello
-	5,  // 4: pontoonpb.Reply.error:type_name -> pontoonpb.Error
-	6,  // 5: pontoonpb.Error.not_leader:type_name -> pontoonpb.NotLeader
-	7,  // 6: pontoonpb.Error.wrong_range:type_name -> pontoonpb.WrongRange
-	8,  // 7: pontoonpb.Error.not_appended:type_name -> pontoonpb.NotAppended
-	9,  // 8: pontoonpb.Error.ambiguous:type_name -> pontoonpb.Ambiguous
-	11, // 9: pontoonpb.Error.unavailable:type_name -> pontoonpb.Unavailable
-	12, // 10: pontoonpb.Error.status:type_name -> pontoonpb.Status
-	10, // 11: pontoonpb.Error.auth_old:type_name -> pontoonpb.AuthOld
-	13, // 12: pontoonpb.WrongRange.descriptors:type_name -> pontoonpb.Descriptor
-	15, // 13: pontoonpb.Descriptor.replicas:type_name -> pontoonpb.ReplicaDescriptor
-	14, // 14: pontoonpb.Descriptor.frozen:type_name -> pontoonpb.Merge
-	0,  // 15: pontoonpb.Peer.Connect:input_type -> pontoonpb.Frame
-	0,  // 16: pontoonpb.Peer.Connect:output_type -> pontoonpb.Frame
-	16, // [16:17] is the sub-list for method output_type
-	15, // [15:16] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	3,  // 0: pontoonpb.Frame.raft:type_name -> pontoonpb.RaftMessage
+	4,  // 1: pontoonpb.Frame.calls:type_name -> pontoonpb.Call
+	5,  // 2: pontoonpb.Frame.replies:type_name -> pontoonpb.Reply
+	2,  // 3: pontoonpb.Frame.hello:type_name -> pontoonpb.Hello
+	8,  // 4: pontoonpb.Reply.error:type_name -> pontoonpb.Error
+	3,  // 5: pontoonpb.Relayed.raft:type_name -> pontoonpb.RaftMessage
+	0,  // 6: pontoonpb.RelayedReply.outcome:type_name -> pontoonpb.RelayedReply.Outcome
+	8,  // 7: pontoonpb.RelayedReply.error:type_name -> pontoonpb.Error
+	9,  // 8: pontoonpb.Error.not_leader:type_name -> pontoonpb.NotLeader
+	10, // 9: pontoonpb.Error.wrong_range:type_name -> pontoonpb.WrongRange
+	11, // 10: pontoonpb.Error.not_appended:type_name -> pontoonpb.NotAppended
+	12, // 11: pontoonpb.Error.ambiguous:type_name -> pontoonpb.Ambiguous
+	14, // 12: pontoonpb.Error.unavailable:type_name -> pontoonpb.Unavailable
+	15, // 13: pontoonpb.Error.status:type_name -> pontoonpb.Status
+	13, // 14: pontoonpb.Error.auth_old:type_name -> pontoonpb.AuthOld
+	16, // 15: pontoonpb.WrongRange.descriptors:type_name -> pontoonpb.Descriptor
+	18, // 16: pontoonpb.Descriptor.replicas:type_name -> pontoonpb.ReplicaDescriptor
+	17, // 17: pontoonpb.Descriptor.frozen:type_name -> pontoonpb.Merge
+	1,  // 18: pontoonpb.Peer.Connect:input_type -> pontoonpb.Frame
+	1,  // 19: pontoonpb.Peer.Connect:output_type -> pontoonpb.Frame
+	19, // [19:20] is the sub-list for method output_type
+	18, // [18:19] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_transport_proto_init() }
@@ -1295,7 +1549,7 @@ func file_transport_proto_init() {
 	if File_transport_proto != nil {
 		return
 	}
-	file_transport_proto_msgTypes[5].OneofWrappers = []any{
+	file_transport_proto_msgTypes[7].OneofWrappers = []any{
 		(*Error_NotLeader)(nil),
 		(*Error_WrongRange)(nil),
 		(*Error_NotAppended)(nil),
@@ -1309,13 +1563,14 @@ func file_transport_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_transport_proto_rawDesc), len(file_transport_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   16,
+			NumEnums:      1,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_transport_proto_goTypes,
 		DependencyIndexes: file_transport_proto_depIdxs,
+		EnumInfos:         file_transport_proto_enumTypes,
 		MessageInfos:      file_transport_proto_msgTypes,
 	}.Build()
 	File_transport_proto = out.File
