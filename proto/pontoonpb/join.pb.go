@@ -29,7 +29,9 @@ type IntroduceRequest struct {
 	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	PeerUrls []string               `protobuf:"bytes,2,rep,name=peer_urls,json=peerUrls,proto3" json:"peer_urls,omitempty"`
 	// Enter the node into the cluster's catalog if it is not there; without it an operator has to have added it before.
-	Add           bool `protobuf:"varint,3,opt,name=add,proto3" json:"add,omitempty"`
+	Add bool `protobuf:"varint,3,opt,name=add,proto3" json:"add,omitempty"`
+	// With add: the node is listed in its own --initial-cluster, so it counts toward the replication factor.
+	Declared      bool `protobuf:"varint,10,opt,name=declared,proto3" json:"declared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -85,12 +87,20 @@ func (x *IntroduceRequest) GetAdd() bool {
 	return false
 }
 
+func (x *IntroduceRequest) GetDeclared() bool {
+	if x != nil {
+		return x.Declared
+	}
+	return false
+}
+
 type Introduction struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId     uint64                 `protobuf:"varint,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
 	Nodes         []*NodeRecord          `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	Placement     []uint64               `protobuf:"varint,4,rep,packed,name=placement,proto3" json:"placement,omitempty"` // nodes of the placement group
+	Layout        uint64                 `protobuf:"varint,10,opt,name=layout,proto3" json:"layout,omitempty"`             // see Bootstrap.layout in package node; cluster_id includes it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -153,22 +163,33 @@ func (x *Introduction) GetPlacement() []uint64 {
 	return nil
 }
 
+func (x *Introduction) GetLayout() uint64 {
+	if x != nil {
+		return x.Layout
+	}
+	return 0
+}
+
 var File_join_proto protoreflect.FileDescriptor
 
 const file_join_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"join.proto\x12\tpontoonpb\x1a\x0fplacement.proto\"U\n" +
+	"join.proto\x12\tpontoonpb\x1a\x0fplacement.proto\"q\n" +
 	"\x10IntroduceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tpeer_urls\x18\x02 \x03(\tR\bpeerUrls\x12\x10\n" +
-	"\x03add\x18\x03 \x01(\bR\x03add\"\x8c\x01\n" +
+	"\x03add\x18\x03 \x01(\bR\x03add\x12\x1a\n" +
+	"\bdeclared\x18\n" +
+	" \x01(\bR\bdeclared\"\xa4\x01\n" +
 	"\fIntroduction\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12+\n" +
 	"\x05nodes\x18\x03 \x03(\v2\x15.pontoonpb.NodeRecordR\x05nodes\x12\x1c\n" +
-	"\tplacement\x18\x04 \x03(\x04R\tplacement2K\n" +
+	"\tplacement\x18\x04 \x03(\x04R\tplacement\x12\x16\n" +
+	"\x06layout\x18\n" +
+	" \x01(\x04R\x06layout2K\n" +
 	"\x04Door\x12C\n" +
 	"\tIntroduce\x12\x1b.pontoonpb.IntroduceRequest\x1a\x17.pontoonpb.Introduction\"\x00B/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
 

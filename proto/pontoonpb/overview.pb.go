@@ -141,6 +141,7 @@ type OverviewResponse struct {
 	Fills         string       `protobuf:"bytes,23,opt,name=fills,proto3" json:"fills,omitempty"`       // how full the disks are, and when the first one is full
 	Speed         string       `protobuf:"bytes,24,opt,name=speed,proto3" json:"speed,omitempty"`       // rates
 	Leaders       *LeaderState `protobuf:"bytes,25,opt,name=leaders,proto3" json:"leaders,omitempty"`
+	Advice        []*Problem   `protobuf:"bytes,30,rep,name=advice,proto3" json:"advice,omitempty"` // about the configuration; a cluster with advice is still healthy
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -346,6 +347,13 @@ func (x *OverviewResponse) GetSpeed() string {
 func (x *OverviewResponse) GetLeaders() *LeaderState {
 	if x != nil {
 		return x.Leaders
+	}
+	return nil
+}
+
+func (x *OverviewResponse) GetAdvice() []*Problem {
+	if x != nil {
+		return x.Advice
 	}
 	return nil
 }
@@ -1334,7 +1342,7 @@ var File_overview_proto protoreflect.FileDescriptor
 const file_overview_proto_rawDesc = "" +
 	"\n" +
 	"\x0eoverview.proto\x12\tpontoonpb\x1a\x0fplacement.proto\x1a\x0ftransport.proto\"\x11\n" +
-	"\x0fOverviewRequest\"\xbf\x06\n" +
+	"\x0fOverviewRequest\"\xeb\x06\n" +
 	"\x10OverviewResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x1a\n" +
@@ -1362,7 +1370,8 @@ const file_overview_proto_rawDesc = "" +
 	"\bsurvives\x18\x16 \x01(\tR\bsurvives\x12\x14\n" +
 	"\x05fills\x18\x17 \x01(\tR\x05fills\x12\x14\n" +
 	"\x05speed\x18\x18 \x01(\tR\x05speed\x120\n" +
-	"\aleaders\x18\x19 \x01(\v2\x16.pontoonpb.LeaderStateR\aleaders\"i\n" +
+	"\aleaders\x18\x19 \x01(\v2\x16.pontoonpb.LeaderStateR\aleaders\x12*\n" +
+	"\x06advice\x18\x1e \x03(\v2\x12.pontoonpb.ProblemR\x06advice\"i\n" +
 	"\vLeaderState\x12\x16\n" +
 	"\x06spread\x18\x01 \x01(\bR\x06spread\x12\x1c\n" +
 	"\tautomatic\x18\x02 \x01(\bR\tautomatic\x12\x10\n" +
@@ -1495,18 +1504,19 @@ var file_overview_proto_depIdxs = []int32{
 	18, // 6: pontoonpb.OverviewResponse.jobs:type_name -> pontoonpb.JobRecord
 	7,  // 7: pontoonpb.OverviewResponse.events:type_name -> pontoonpb.Event
 	3,  // 8: pontoonpb.OverviewResponse.leaders:type_name -> pontoonpb.LeaderState
-	7,  // 9: pontoonpb.EventLog.events:type_name -> pontoonpb.Event
-	19, // 10: pontoonpb.NodeOverview.standing:type_name -> pontoonpb.NodeStanding
-	16, // 11: pontoonpb.NodeOverview.rates:type_name -> pontoonpb.Rates
-	0,  // 12: pontoonpb.RangesRequest.order:type_name -> pontoonpb.RangesRequest.Order
-	12, // 13: pontoonpb.RangesResponse.ranges:type_name -> pontoonpb.RangeRow
-	20, // 14: pontoonpb.RangeRow.range:type_name -> pontoonpb.Descriptor
-	15, // 15: pontoonpb.KeysResponse.children:type_name -> pontoonpb.KeyChild
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	4,  // 9: pontoonpb.OverviewResponse.advice:type_name -> pontoonpb.Problem
+	7,  // 10: pontoonpb.EventLog.events:type_name -> pontoonpb.Event
+	19, // 11: pontoonpb.NodeOverview.standing:type_name -> pontoonpb.NodeStanding
+	16, // 12: pontoonpb.NodeOverview.rates:type_name -> pontoonpb.Rates
+	0,  // 13: pontoonpb.RangesRequest.order:type_name -> pontoonpb.RangesRequest.Order
+	12, // 14: pontoonpb.RangesResponse.ranges:type_name -> pontoonpb.RangeRow
+	20, // 15: pontoonpb.RangeRow.range:type_name -> pontoonpb.Descriptor
+	15, // 16: pontoonpb.KeysResponse.children:type_name -> pontoonpb.KeyChild
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_overview_proto_init() }

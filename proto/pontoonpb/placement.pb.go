@@ -2942,10 +2942,11 @@ func (x *RangeReport) GetQuotasUnknown() bool {
 // PlanQuery asks the placement leader what it would do, and why.
 type PlanQuery struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"` // explain this range
-	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`                      // or this node; neither: the whole plan
-	Suppose       *SetNodeState          `protobuf:"bytes,3,opt,name=suppose,proto3" json:"suppose,omitempty"`                 // as if this had been said
-	Quotas        bool                   `protobuf:"varint,4,opt,name=quotas,proto3" json:"quotas,omitempty"`                  // only the quotas, without a plan
+	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`        // explain this range
+	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`                             // or this node; neither: the whole plan
+	Suppose       *SetNodeState          `protobuf:"bytes,3,opt,name=suppose,proto3" json:"suppose,omitempty"`                        // as if this had been said
+	Quotas        bool                   `protobuf:"varint,4,opt,name=quotas,proto3" json:"quotas,omitempty"`                         // only the quotas, without a plan
+	AwaitNode     uint64                 `protobuf:"varint,10,opt,name=await_node,json=awaitNode,proto3" json:"await_node,omitempty"` // only the nodes, the jobs, and what is pending for this node; placement plans faster meanwhile
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3008,6 +3009,13 @@ func (x *PlanQuery) GetQuotas() bool {
 	return false
 }
 
+func (x *PlanQuery) GetAwaitNode() uint64 {
+	if x != nil {
+		return x.AwaitNode
+	}
+	return 0
+}
+
 type PlanReply struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Steps          []*PlanStep            `protobuf:"bytes,1,rep,name=steps,proto3" json:"steps,omitempty"`
@@ -3023,6 +3031,8 @@ type PlanReply struct {
 	Stuck          []*PlanStep            `protobuf:"bytes,10,rep,name=stuck,proto3" json:"stuck,omitempty"`                                      // replicas that the supposed state cannot move off the node, and why: a few of them
 	Unfinished     []string               `protobuf:"bytes,12,rep,name=unfinished,proto3" json:"unfinished,omitempty"`                            // what waits for the end of an upgrade, in words
 	UnfinishedWhy  string                 `protobuf:"bytes,13,opt,name=unfinished_why,json=unfinishedWhy,proto3" json:"unfinished_why,omitempty"` // why the upgrade cannot be finished now; empty: it can
+	Pending        uint32                 `protobuf:"varint,30,opt,name=pending,proto3" json:"pending,omitempty"`                                 // with await_node: ranges that lack the replicas that the node's membership implies
+	PendingReason  string                 `protobuf:"bytes,31,opt,name=pending_reason,json=pendingReason,proto3" json:"pending_reason,omitempty"` // what one of them waits for
 	Says           []string               `protobuf:"bytes,20,rep,name=says,proto3" json:"says,omitempty"`                                        // sentences that say what the supposed state would change
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -3145,6 +3155,20 @@ func (x *PlanReply) GetUnfinished() []string {
 func (x *PlanReply) GetUnfinishedWhy() string {
 	if x != nil {
 		return x.UnfinishedWhy
+	}
+	return ""
+}
+
+func (x *PlanReply) GetPending() uint32 {
+	if x != nil {
+		return x.Pending
+	}
+	return 0
+}
+
+func (x *PlanReply) GetPendingReason() string {
+	if x != nil {
+		return x.PendingReason
 	}
 	return ""
 }
@@ -4119,12 +4143,15 @@ const file_placement_proto_rawDesc = "" +
 	"\ahot_key\x18\t \x01(\bR\x06hotKey\x12+\n" +
 	"\x06quotas\x18\n" +
 	" \x03(\v2\x13.pontoonpb.QuotaUseR\x06quotas\x12%\n" +
-	"\x0equotas_unknown\x18\v \x01(\bR\rquotasUnknown\"\x85\x01\n" +
+	"\x0equotas_unknown\x18\v \x01(\bR\rquotasUnknown\"\xa4\x01\n" +
 	"\tPlanQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x121\n" +
 	"\asuppose\x18\x03 \x01(\v2\x17.pontoonpb.SetNodeStateR\asuppose\x12\x16\n" +
-	"\x06quotas\x18\x04 \x01(\bR\x06quotas\"\xa9\x04\n" +
+	"\x06quotas\x18\x04 \x01(\bR\x06quotas\x12\x1d\n" +
+	"\n" +
+	"await_node\x18\n" +
+	" \x01(\x04R\tawaitNode\"\xea\x04\n" +
 	"\tPlanReply\x12)\n" +
 	"\x05steps\x18\x01 \x03(\v2\x13.pontoonpb.PlanStepR\x05steps\x12/\n" +
 	"\brefusals\x18\x02 \x03(\v2\x13.pontoonpb.PlanStepR\brefusals\x12\x14\n" +
@@ -4141,7 +4168,9 @@ const file_placement_proto_rawDesc = "" +
 	"\n" +
 	"unfinished\x18\f \x03(\tR\n" +
 	"unfinished\x12%\n" +
-	"\x0eunfinished_why\x18\r \x01(\tR\runfinishedWhy\x12\x12\n" +
+	"\x0eunfinished_why\x18\r \x01(\tR\runfinishedWhy\x12\x18\n" +
+	"\apending\x18\x1e \x01(\rR\apending\x12%\n" +
+	"\x0epending_reason\x18\x1f \x01(\tR\rpendingReason\x12\x12\n" +
 	"\x04says\x18\x14 \x03(\tR\x04says\"\xb2\x02\n" +
 	"\bPlanStep\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x19\n" +
