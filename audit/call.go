@@ -46,6 +46,14 @@ type Call struct {
 // messages are those of LeaseRevoke.
 const LeaseExpired = "LeaseExpired"
 
+// The methods of events on the peer port. MemberJoin is the request of a new node to join the cluster; its
+// messages are those of Door/Introduce. MemberConnect is a connection that was rejected in the TLS handshake;
+// its Request is the error.
+const (
+	MemberJoin    = "Peer/MemberJoin"
+	MemberConnect = "Peer/MemberConnect"
+)
+
 // levels has, by their short names, the methods that are not recorded at the level Changes: those that only
 // read (Off), and those that change keys or leases. A method that is not listed here counts as an
 // operator's change, so that a new one is not forgotten.

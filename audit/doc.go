@@ -19,7 +19,8 @@
 //	log.go      the Log, its ring and its writer
 //	call.go     which calls are recorded, and how they ended
 //	subject.go  what a line says about a request
+//	setting.go  the same for settings
 //	line.go     the format of a line
 //	files.go    the files, and their rotation
-//	read.go     queries
+//	read.go     queries; methods.go validates their method
 package audit

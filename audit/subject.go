@@ -131,6 +131,13 @@ func (s *subject) describeCluster(req, resp any) bool {
 			s.say("member", nodeText(added.Member.GetID()))
 		}
 		s.say("peerURLs", hostsText(r.PeerURLs))
+	case *pontoonpb.IntroduceRequest:
+		if joined, _ := resp.(*pontoonpb.Introduction); joined != nil {
+			s.say("member", nodeText(joined.Node))
+		}
+		s.say("name", r.Name, "peerURLs", hostsText(r.PeerUrls))
+	case error:
+		s.say("reason", strings.TrimPrefix(r.Error(), "tls: "))
 	case *pb.MemberRemoveRequest:
 		s.say("member", nodeText(r.ID))
 	case *pb.MemberUpdateRequest:
@@ -168,7 +175,7 @@ func (s *subject) describeAdmin(req any) {
 	case *pontoonpb.EndJob:
 		s.say("job", strconv.FormatUint(r.Id, 10))
 	case *pontoonpb.SettingRecord:
-		s.say("setting", r.Name)
+		s.describeSetting(r)
 	case *pontoonpb.NodeLogRequest:
 		s.say("node", nodeText(r.Node), "level", r.Level)
 	}

@@ -18,6 +18,9 @@ const auditTimeout = 20 * time.Second
 func (s *adminServer) Audit(
 	parent context.Context, r *pontoonpb.AuditRequest,
 ) (*pontoonpb.AuditResponse, error) {
+	if err := audit.CheckMethod(r.Method); err != nil {
+		return nil, status.Error(codes.InvalidArgument, "pontoon: "+err.Error())
+	}
 	rt, wait := s.rt, auditTimeout
 	if end, ok := parent.Deadline(); ok {
 		// A silent node must not cost the client the lines of the others.

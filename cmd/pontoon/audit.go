@@ -82,6 +82,9 @@ func (o *auditOptions) read(args []string, now time.Time) (err error) {
 	case o.prefix != "":
 		o.req.Key, o.req.RangeEnd = []byte(o.prefix), []byte(clientv3.GetPrefixRangeEnd(o.prefix))
 	}
+	if err := audit.CheckMethod(o.req.Method); err != nil {
+		return fmt.Errorf("--method: %w", err)
+	}
 	if o.req.Limit < 1 {
 		return errors.New("--limit has to be above 0")
 	}

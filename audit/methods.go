@@ -1,0 +1,54 @@
+package audit
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+)
+
+// methods returns the methods that a line can have, sorted. Reads are among them, because a denied call is
+// always recorded.
+func methods() []string {
+	all := append(slices.Collect(maps.Keys(levels)), MemberJoin, MemberConnect)
+	for _, d := range []*grpc.ServiceDesc{
+		&pb.KV_ServiceDesc, &pb.Watch_ServiceDesc, &pb.Lease_ServiceDesc, &pb.Cluster_ServiceDesc,
+		&pb.Maintenance_ServiceDesc, &pb.Auth_ServiceDesc, &pontoonpb.Admin_ServiceDesc,
+	} {
+		for _, m := range d.Methods {
+			all = append(all, shortName(d.ServiceName)+"/"+m.MethodName)
+		}
+		for _, m := range d.Streams {
+			all = append(all, shortName(d.ServiceName)+"/"+m.StreamName)
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// CheckMethod returns an error that lists the methods if a query for name could never match. Without it, a
+// typo would look like proof that nothing has happened.
+func CheckMethod(name string) error {
+	all := methods()
+	if slices.ContainsFunc(all, func(m string) bool { return hasName(m, name) }) {
+		return nil
+	}
+	var list strings.Builder
+	last := ""
+	for _, m := range all {
+		service, method, ok := strings.Cut(m, "/")
+		if !ok { // LeaseExpired, which sorts after the methods of Lease
+			service, method = last, m
+		}
+		if service != last {
+			fmt.Fprintf(&list, "\n  %s:", service)
+		}
+		last = service
+		list.WriteString(" " + method)
+	}
+	return fmt.Errorf("invalid method %q: expected one of%s", name, list.String())
+}

@@ -1,0 +1,66 @@
+package audit
+
+import (
+	"encoding/json"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// fieldsMax limits the fields of a setting in one line.
+const fieldsMax = 32
+
+var (
+	// ownSettings are the settings that Pontoon defines. Others may hold anything, so only their size is recorded.
+	ownSettings = regexp.MustCompile(`^(balance|leaders|paused|events)$|^(quota|backup)/`)
+	fieldName   = regexp.MustCompile(`^[A-Za-z]\w{0,31}$`)
+	secretText  = regexp.MustCompile(`(?i)passw|token|secret|credential|private`)
+	// urlExtras are the parts of a URL that may hold credentials.
+	urlExtras = regexp.MustCompile(`(://)[^/\s"]*@|\?[^\s"]*`)
+	// durationFields are stored in nanoseconds.
+	durationFields = regexp.MustCompile(`^(every|full|keep|holdMax|\w+After)$`)
+)
+
+// describeSetting records the name of a setting and what it is set to. Each field of a JSON object is a fact
+// of its own, so that the limit on texts does not cut off the later ones.
+func (s *subject) describeSetting(r *pontoonpb.SettingRecord) {
+	s.say("setting", withoutCredentials(r.Name))
+	var fields map[string]json.RawMessage
+	switch {
+	case len(r.Value) == 0:
+		s.say("value", "(removed)")
+	case !ownSettings.MatchString(r.Name):
+		s.say("value", "("+strconv.Itoa(len(r.Value))+" bytes)")
+	case json.Unmarshal(r.Value, &fields) != nil || len(fields) == 0:
+		s.say("value", fieldText("", r.Value))
+	default:
+		names := slices.Sorted(maps.Keys(fields))
+		names = slices.DeleteFunc(names, func(name string) bool { return !fieldName.MatchString(name) })
+		for _, name := range names[:min(len(names), fieldsMax)] {
+			s.say("value."+name, fieldText(name, fields[name]))
+		}
+	}
+}
+
+func fieldText(name string, value []byte) string {
+	text := string(value)
+	if secretText.MatchString(name) || secretText.MatchString(text) {
+		return "(hidden)"
+	}
+	if n, err := strconv.ParseInt(text, 10, 64); err == nil && durationFields.MatchString(name) {
+		return time.Duration(n).String()
+	}
+	return strings.ReplaceAll(withoutCredentials(text), `"`, "")
+}
+
+func withoutCredentials(text string) string {
+	if !strings.Contains(text, "://") {
+		return text
+	}
+	return urlExtras.ReplaceAllString(text, "$1")
+}
