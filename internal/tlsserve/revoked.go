@@ -1,7 +1,6 @@
 package tlsserve
 
 import (
-	"crypto/x509"
 	"fmt"
 	"os"
 	"sync"
@@ -40,13 +39,9 @@ func (c *Clients) CloseRevoked(file string) error {
 	if err != nil {
 		return err
 	}
-	list, err := x509.ParseRevocationList(text)
+	revoked, err := ParseCRLs(text, nil)
 	if err != nil {
 		return fmt.Errorf("%s: %w", file, err)
-	}
-	revoked := make(map[string]bool, len(list.RevokedCertificateEntries))
-	for _, e := range list.RevokedCertificateEntries {
-		revoked[string(e.SerialNumber.Bytes())] = true
 	}
 	for _, conn := range c.open() {
 		for _, cert := range conn.ConnectionState().PeerCertificates {

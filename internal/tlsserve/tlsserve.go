@@ -1,8 +1,10 @@
 // Package tlsserve serves TLS, and logs refused connections with the reason. Go's HTTP server, gRPC and cmux
-// either drop these errors or print them without limit.
+// either drop these errors or print them without limit. Trust keeps changing CA and CRL files in force, for
+// new and established connections.
 package tlsserve
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"io"
@@ -22,12 +24,15 @@ import (
 func Refused(log *zap.Logger, endpoint string) func(from net.Addr, why error) {
 	log = Limited(log)
 	return func(from net.Addr, why error) {
-		if errors.Is(why, io.EOF) || errors.Is(why, net.ErrClosed) {
-			return // a probe that only connects, or the node stops
+		if Abandoned(why) {
+			return
 		}
 		log.Warn("rejected connection on "+endpoint+" endpoint", zap.Stringer("remote-addr", from), zap.Error(why))
 	}
 }
+
+// Abandoned reports whether a handshake failed because a probe only connected, or the node stops.
+func Abandoned(why error) bool { return errors.Is(why, io.EOF) || errors.Is(why, net.ErrClosed) }
 
 // ErrProxy is the error for connections that begin with one of ProxyHeaders.
 var ErrProxy = errors.New(
@@ -46,7 +51,46 @@ func Limited(log *zap.Logger) *zap.Logger {
 
 // Credentials returns gRPC's TLS credentials for a server. They call refused for every handshake that fails.
 func Credentials(c *tls.Config, refused func(from net.Addr, why error)) credentials.TransportCredentials {
-	return &creds{credentials.NewTLS(c), refused}
+	c = c.Clone()
+	if !slices.Contains(c.NextProtos, "h2") {
+		c.NextProtos = append(slices.Clone(c.NextProtos), "h2")
+	}
+	return &creds{credentials.NewTLS(serving(c)), refused}
+}
+
+// serving returns a listener's copy of c. A configuration for one connection inherits the listener's
+// protocols if it has none.
+func serving(c *tls.Config) *tls.Config {
+	c = c.Clone() // cloned once: a clone for each connection would not know the session tickets of the others
+	ask := c.GetConfigForClient
+	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if raw, ok := hello.Conn.(*rawConn); ok {
+			raw.greeted, raw.offered = true, hello.SupportedProtos
+		}
+		if ask == nil {
+			return nil, nil
+		}
+		own, err := ask(hello)
+		if own != nil && len(own.NextProtos) == 0 {
+			own = own.Clone()
+			own.NextProtos = c.NextProtos
+		}
+		return own, err
+	}
+	return c
+}
+
+// Tracked returns a listener whose connections a Trust can close. Listen needs none.
+func Tracked(l net.Listener) net.Listener { return tracked{l} }
+
+type tracked struct{ net.Listener }
+
+func (l tracked) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return &rawConn{Conn: conn}, nil
 }
 
 type creds struct {
@@ -79,18 +123,7 @@ type listener struct {
 func Listen(
 	l net.Listener, c *tls.Config, refused func(from net.Addr, why error), clients *Clients,
 ) net.Listener {
-	c = c.Clone() // cloned once: a clone for each connection would not know the session tickets of the others
-	ask := c.GetConfigForClient
-	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if raw, ok := hello.Conn.(*rawConn); ok {
-			raw.greeted, raw.offered = true, hello.SupportedProtos
-		}
-		if ask == nil {
-			return nil, nil
-		}
-		return ask(hello)
-	}
-	return &listener{l, c, refused, clients}
+	return &listener{l, serving(c), refused, clients}
 }
 
 func (l *listener) Accept() (net.Conn, error) {
@@ -108,6 +141,36 @@ type rawConn struct {
 	net.Conn
 	greeted bool
 	offered []string
+
+	mu      sync.Mutex
+	closed  bool   // guarded by mu
+	untrack func() // guarded by mu
+}
+
+// onClose calls f when the connection is closed, or at once if it already is.
+func (c *rawConn) onClose(f func()) {
+	c.mu.Lock()
+	closed := c.closed
+	if before := c.untrack; before != nil {
+		c.untrack = func() { before(); f() }
+	} else {
+		c.untrack = f
+	}
+	c.mu.Unlock()
+	if closed {
+		f()
+	}
+}
+
+func (c *rawConn) Close() error {
+	c.mu.Lock()
+	untrack := c.untrack
+	c.closed, c.untrack = true, nil
+	c.mu.Unlock()
+	if untrack != nil {
+		untrack()
+	}
+	return c.Conn.Close()
 }
 
 // Conn is a connection with TLS.
@@ -147,3 +210,26 @@ func (c *Conn) Close() error {
 
 // Offers reports whether the client could speak a protocol. It is known after the first Read.
 func (c *Conn) Offers(proto string) bool { return slices.Contains(c.raw.offered, proto) }
+
+// DialCredentials returns gRPC's TLS credentials for a client. prepare, such as Trust.Client, is called for
+// each connection.
+func DialCredentials(
+	c *tls.Config, prepare func(*tls.Config, net.Conn) (net.Conn, *tls.Config),
+) credentials.TransportCredentials {
+	return dialCreds{credentials.NewTLS(c), c, prepare}
+}
+
+type dialCreds struct {
+	credentials.TransportCredentials
+	config  *tls.Config
+	prepare func(*tls.Config, net.Conn) (net.Conn, *tls.Config)
+}
+
+func (d dialCreds) ClientHandshake(
+	ctx context.Context, authority string, raw net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
+	raw, c := d.prepare(d.config, raw)
+	return credentials.NewTLS(c).ClientHandshake(ctx, authority, raw)
+}
+
+func (d dialCreds) Clone() credentials.TransportCredentials { return d }

@@ -3,14 +3,14 @@ package node
 import (
 	"context"
 	"crypto/x509"
-	"encoding/pem"
-	"errors"
 	"fmt"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
@@ -20,15 +20,24 @@ import (
 const (
 	// certificateEvery is how often the files are read for the metrics. certificateWarnEvery is how often a
 	// warning is logged again.
-	certificateEvery     = time.Minute
+	certificateEvery     = 10 * time.Second
 	certificateWarnEvery = 12 * time.Hour
 	// certificateNotice is how long before its expiry a certificate should be renewed. For a certificate with
 	// a short lifetime it is the last fifth of that lifetime.
 	certificateNotice = 21 * 24 * time.Hour
 )
 
-// runCertificates warns of certificates that other nodes and clients refuse now or will refuse soon.
+// runCertificates keeps the CA and CRL files in force, and warns of certificates that other nodes and clients
+// reject now or will reject soon.
 func (n *Node) runCertificates(ctx context.Context) {
+	n.warnUnsafeTLS()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for _, t := range []*tlsserve.Trust{n.trust.client, n.trust.peer} {
+		if t != nil {
+			wg.Go(func() { t.Run(ctx) })
+		}
+	}
 	files := []string{
 		n.cfg.ClientTLS.CertFile, n.cfg.ClientTLS.ClientCertFile, n.cfg.ClientTLS.TrustedCAFile,
 		n.cfg.PeerTLS.CertFile, n.cfg.PeerTLS.ClientCertFile, n.cfg.PeerTLS.TrustedCAFile,
@@ -44,14 +53,15 @@ func (n *Node) runCertificates(ctx context.Context) {
 		now := time.Now()
 		warn := now.Sub(warned) >= certificateWarnEvery
 		for _, f := range files {
-			c, err := readCertificate(f)
+			c, err := n.firstToExpire(f)
 			m.set(f, c, now)
+			subject := ""
 			if err == nil {
-				err = certificateFault(c, now)
+				subject, err = c.Subject.String(), certificateFault(c, now)
 			}
 			if err != nil && warn {
 				n.log.Warn("renew a certificate; a new file is used without a restart",
-					zap.String("file", f), zap.Error(err))
+					zap.String("file", f), zap.String("subject", subject), zap.Error(err))
 			}
 		}
 		if warn {
@@ -75,7 +85,7 @@ func newCertificateMetrics(reg prometheus.Registerer) certificateMetrics {
 		return g
 	}
 	return certificateMetrics{
-		expires:  gauge("expires_seconds", "Time until a certificate of this node expires."),
+		expires:  gauge("expires_seconds", "Time until the first certificate in use from the file expires."),
 		lifetime: gauge("lifetime_seconds", "Time for which a certificate was issued."),
 	}
 }
@@ -90,17 +100,35 @@ func (m certificateMetrics) set(file string, c *x509.Certificate, now time.Time)
 	m.lifetime.WithLabelValues(file).Set(lifetime.Seconds())
 }
 
-// readCertificate returns the first certificate of a file.
+// firstToExpire returns the certificate in use from a file that expires first. A CA file that has become
+// corrupt is represented by its last good content, which is still in force.
+func (n *Node) firstToExpire(file string) (*x509.Certificate, error) {
+	var cas []*x509.Certificate
+	if n.trust.client != nil && file == n.cfg.ClientTLS.TrustedCAFile {
+		cas = n.trust.client.CAs()
+	}
+	if n.trust.peer != nil && file == n.cfg.PeerTLS.TrustedCAFile {
+		cas = slices.Concat(cas, n.trust.peer.CAs())
+	}
+	if len(cas) > 0 {
+		return slices.MinFunc(cas, byExpiry), nil
+	}
+	return readCertificate(file)
+}
+
+func byExpiry(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
+
+// readCertificate returns the certificate of a bundle or chain that expires first.
 func readCertificate(file string) (*x509.Certificate, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
-	block, _ := pem.Decode(text)
-	if block == nil {
-		return nil, errors.New("it has no certificate in PEM form")
+	certs, err := tlsserve.ParseCertificates(text)
+	if err != nil {
+		return nil, err
 	}
-	return x509.ParseCertificate(block.Bytes)
+	return slices.MinFunc(certs, byExpiry), nil
 }
 
 // certificateFault returns why a certificate is refused now or will be soon. It returns nil if the

@@ -241,7 +241,7 @@ func (f *front) newServer() (*router.Server, error) {
 		MaxConcurrentStreams: c.MaxConcurrentStreams, KeepAliveMinTime: c.KeepAliveMinTime,
 		KeepAliveInterval: c.KeepAliveInterval, KeepAliveTimeout: c.KeepAliveTimeout,
 		NoGateway: !c.Gateway, Origins: c.Origins, Hosts: c.Hosts, Handlers: handlers, Pages: pages,
-		Stuck: f.n.stuck, Ready: f.n.ready, CRLFile: c.ClientTLS.CRLFile,
+		Stuck: f.n.stuck, Ready: f.n.ready,
 		GRPCGo: c.ClientTransport == TransportGRPCGo,
 		Logger: f.n.log, Registerer: c.Registerer, ExtensiveMetrics: c.ExtensiveMetrics,
 	}
@@ -250,7 +250,7 @@ func (f *front) newServer() (*router.Server, error) {
 	}
 	if !c.ClientTLS.Empty() &&
 		slices.ContainsFunc(slices.Concat(c.ClientListeners, c.HTTPListeners, c.MetricsListeners), secure) {
-		t, err := serverTLS(&c.ClientTLS)
+		t, err := f.n.clientListenerTLS()
 		if err != nil {
 			return nil, fmt.Errorf("client TLS: %w", err)
 		}

@@ -11,7 +11,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -20,7 +22,6 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 )
@@ -77,7 +78,7 @@ func (n *Node) introduce() (identity, error) {
 			if refusedForGood(err) && c.SameForAll() {
 				return identity{}, n.alreadyBootstrapped(status.Convert(err).Message())
 			}
-			if refusedForGood(err) || status.Code(err) == codes.NotFound {
+			if refusedForGood(err) || status.Code(err) == codes.NotFound || status.Code(err) == codes.PermissionDenied {
 				return identity{}, last
 			}
 		}
@@ -86,8 +87,11 @@ func (n *Node) introduce() (identity, error) {
 			n.log.Warn("waiting for a node of the cluster that this one is to join", zap.Error(last))
 		}
 		if !clock.Sleep(ctx, 500*time.Millisecond) {
-			return identity{}, invalid("join", "nobody introduces this node to the cluster: %v", last).
-				fix("name the peer address of a node that runs")
+			err := invalid("join", "nobody introduces this node to the cluster: %v", last)
+			if last != nil && tlsFailed(last.Error()) {
+				return identity{}, err.fix("use a node's certificate; the log of the other node says why it was rejected")
+			}
+			return identity{}, err.fix("name the peer address of a node that runs")
 		}
 	}
 }
@@ -134,15 +138,11 @@ func (n *Node) askDoor(
 	creds := insecure.NewCredentials()
 	addr, secure := n.cfg.hostOf(addr)
 	if secure {
-		t, err := n.cfg.PeerTLS.ClientConfig()
+		t, trust, err := n.cfg.peerDialTLS(zap.NewNop())
 		if err != nil {
 			return nil, fmt.Errorf("peer TLS: %w", err)
 		}
-		if n.cfg.PeerAutoTLS {
-			t = t.Clone()
-			t.InsecureSkipVerify = true // as between all nodes in that case, see net.go
-		}
-		creds = credentials.NewTLS(withHTTP2(t))
+		creds = tlsserve.DialCredentials(withHTTP2(t), trust.Client)
 	}
 	// The environment's proxy is ignored, as in package grpcnet.
 	opts = append(opts, grpc.WithTransportCredentials(creds), grpc.WithNoProxy())
@@ -170,6 +170,21 @@ func (n *Node) Introduce(ctx context.Context, req *pontoonpb.IntroduceRequest) (
 	if !n.isReady() {
 		return nil, status.Error(codes.Unavailable, "pontoon: the node is starting")
 	}
+	var m *pontoonpb.Introduction
+	var err error
+	from, cert := peerOf(ctx)
+	if cert != nil && n.belongsToUser(cert) {
+		err = status.Error(codes.PermissionDenied, "pontoon: the certificate belongs to a user, not to a node: use a "+
+			"node's certificate, or list the nodes with --peer-cert-allowed-cn")
+	} else {
+		m, err = n.admit(ctx, req)
+	}
+	n.auditPeer(audit.Call{Method: audit.MemberJoin, Request: req, Response: m, Err: err}, from, cert)
+	return m, err
+}
+
+// admit finds the member that a new node is to become, or adds one.
+func (n *Node) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
 	for try := range 3 {
 		nodes, err := n.client.Nodes(ctx)
 		if err != nil {

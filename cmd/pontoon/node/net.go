@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	tlsinfo "go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 )
@@ -34,27 +34,10 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 	}
 	l, ok := c.PeerListeners[0].(*Listener)
 	secure := ok && l.Secure()
-	if secure {
-		server, err := serverTLS(&c.PeerTLS)
-		if err != nil {
-			return nil, fmt.Errorf("peer TLS: %w", err)
-		}
-		cfg.ServerTLS = withHTTP2(server)
-	}
-	client, err := c.PeerTLS.ClientConfig()
-	switch {
-	case err == nil:
-		cfg.ClientTLS = client
-	case secure:
+	if err := n.setPeerTLS(&cfg, secure); err != nil && secure {
 		return nil, fmt.Errorf("peer TLS: %w", err)
-	default:
+	} else if err != nil {
 		n.log.Warn("nodes with https:// peer URLs cannot be reached", zap.Error(err))
-	}
-	if c.PeerAutoTLS && client != nil {
-		// Other nodes cannot check a certificate that this node has generated itself. Such a certificate
-		// encrypts, but it does not identify the node.
-		cfg.ClientTLS = client.Clone()
-		cfg.ClientTLS.InsecureSkipVerify = true
 	}
 	if secureURL(c.AdvertisePeerURLs[0]) == secure { // else the URLs of other nodes may be as wrong
 		cfg.Secure = p.Secure
@@ -62,13 +45,23 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 	return grpcnet.New(cfg)
 }
 
-// serverTLS returns the TLS configuration for incoming connections.
-func serverTLS(info *tlsinfo.TLSInfo) (*tls.Config, error) {
-	c, err := info.ServerConfig()
-	if err == nil {
-		info.ConfigureCRLVerification(c) // etcd does this in its own listener
+// setPeerTLS sets up TLS for outgoing connections, and for the listener if it is secure.
+func (n *Node) setPeerTLS(cfg *grpcnet.Config, secure bool) error {
+	dial, trust, err := n.cfg.peerDialTLS(n.log)
+	if err != nil {
+		return err
 	}
-	return c, err
+	n.trust.peer, cfg.ClientTLS, cfg.PrepareDial = trust, dial, trust.Client
+	if !secure {
+		return nil
+	}
+	server, err := n.cfg.PeerTLS.ServerConfig()
+	if err != nil {
+		return err
+	}
+	cfg.ServerTLS, cfg.Listener = trust.Server(server, n.admitPeer(dial)), tlsserve.Tracked(cfg.Listener)
+	cfg.OnHandshakeError = (&rejections{n: n}).record
+	return nil
 }
 
 func withHTTP2(c *tls.Config) *tls.Config {

@@ -74,6 +74,7 @@ type Node struct {
 	}
 	doorstep doorstep
 	address  address
+	trust    trusts
 
 	run struct { // background loops
 		ctx    context.Context
@@ -260,7 +261,7 @@ func (n *Node) openPlacement() (err error) {
 		return err
 	}
 	n.users = newUsers(n.client, n.log)
-	n.users.openPeers = !c.PeerTLS.ClientCertAuth
+	n.users.openPeers = c.openPeerPort()
 	n.net.Handle(transport.MethodAuthNotice, n.client.HandleAuthNotice)
 	return nil
 }

@@ -5,12 +5,14 @@ import (
 	"crypto/x509"
 	"os"
 
+	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	tlsinfo "go.etcd.io/etcd/client/pkg/v3/transport"
 )
 
 // checkTLSFiles checks the files by which certificates are judged. Without this check a node would begin to
 // serve, and refuse every client. prefix is that of the flags.
 func checkTLSFiles(prefix string, info *tlsinfo.TLSInfo) error {
+	var cas []*x509.Certificate
 	if info.TrustedCAFile != "" {
 		flag := prefix + "trusted-ca-file"
 		text, err := os.ReadFile(info.TrustedCAFile)
@@ -20,6 +22,9 @@ func checkTLSFiles(prefix string, info *tlsinfo.TLSInfo) error {
 		if !x509.NewCertPool().AppendCertsFromPEM(text) {
 			return invalid(flag, "%s has no certificate", info.TrustedCAFile).
 				fix("name a file with the certificates of the authority, in PEM")
+		}
+		if cas, err = tlsserve.ParseCertificates(text); err != nil {
+			return invalid(flag, "%s: %v", info.TrustedCAFile, err).fix("repair or remove that certificate")
 		}
 	}
 	if info.CRLFile != "" {
@@ -35,7 +40,7 @@ func checkTLSFiles(prefix string, info *tlsinfo.TLSInfo) error {
 			return invalid(flag, "%s is in PEM", info.CRLFile).
 				fix("convert it: openssl crl -in %s -outform DER -out FILE", info.CRLFile)
 		}
-		if _, err := x509.ParseRevocationList(text); err != nil {
+		if _, err := tlsserve.ParseCRLs(text, cas); err != nil {
 			return invalid(
 				flag, "%s: %v", info.CRLFile, err,
 			).fix("name a list of revoked certificates, in DER")

@@ -110,8 +110,7 @@ func (u *users) fetch(ctx context.Context) error {
 	}
 	u.copy.Store(next)
 	if next.Enabled() && !old.Enabled() && u.openPeers {
-		u.log.Warn("auth is on, but whatever reaches the peer port needs no password: " +
-			"set --peer-client-cert-auth and --peer-trusted-ca-file")
+		u.log.Warn("auth is on, but whatever reaches the peer port needs no password: " + openPeerPortRemedy)
 	}
 	u.mu.Lock()
 	close(u.renewed)

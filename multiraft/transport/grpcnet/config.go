@@ -42,6 +42,12 @@ type Config struct {
 	// ServerTLS makes Listener serve TLS, and needs ClientTLS. ClientTLS is for connections to nodes with
 	// TLS.
 	ServerTLS, ClientTLS *tls.Config
+	// PrepareDial, if set, is called with ClientTLS before the handshake of each outgoing connection, and
+	// returns the connection and the configuration to use. It lets CAs and revocations change at run time.
+	PrepareDial func(*tls.Config, net.Conn) (net.Conn, *tls.Config)
+	// OnHandshakeError, if set, is called when the TLS handshake of an incoming connection fails. It must not
+	// block.
+	OnHandshakeError func(from net.Addr, err error)
 	// Secure reports whether the address of a node is one with TLS. Without it, all nodes are like this one.
 	// It must not block.
 	Secure func(ids.NodeID) bool
@@ -90,6 +96,9 @@ func (c *Config) check() error {
 	}
 	if c.CheckPeer == nil {
 		c.CheckPeer = func(ids.NodeID, uint64) error { return nil }
+	}
+	if c.PrepareDial == nil {
+		c.PrepareDial = func(base *tls.Config, conn net.Conn) (net.Conn, *tls.Config) { return conn, base }
 	}
 	setDefault(&c.LivenessTimeout, time.Second)
 	setDefault(&c.DialTimeout, 2*time.Second)

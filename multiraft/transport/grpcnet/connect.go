@@ -10,12 +10,12 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 )
@@ -136,7 +136,7 @@ const socketPrefix, socketName = "unix:", "localhost"
 func (l *link) dialOptions() []grpc.DialOption {
 	creds := insecure.NewCredentials()
 	if c := l.clientTLS(); c != nil {
-		creds = credentials.NewTLS(c)
+		creds = tlsserve.DialCredentials(c, l.p.t.cfg.PrepareDial)
 	}
 	return []grpc.DialOption{
 		grpc.WithTransportCredentials(creds),

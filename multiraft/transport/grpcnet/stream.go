@@ -75,11 +75,15 @@ func (l *link) dialPlain(s *stream, addr string) error {
 	if err != nil {
 		return err
 	}
+	c := l.clientTLS()
+	if c != nil {
+		raw, c = l.p.t.cfg.PrepareDial(c, raw)
+	}
 	l.plainTries++ // until a hello comes
 	s.conn, s.plain = raw, true
 	context.AfterFunc(s.ctx, func() { _ = raw.Close() }) // ends a Write or Read that waits
 	conn := raw
-	if c := l.clientTLS(); c != nil {
+	if c != nil {
 		secure := tls.Client(raw, plainTLS(c, addr))
 		if err := secure.HandshakeContext(s.ctx); err != nil {
 			return err
@@ -121,7 +125,13 @@ func newPort(t *Transport) credentials.TransportCredentials {
 	if !t.cfg.onlyGRPC {
 		c.NextProtos = append([]string{framenet.Protocol}, c.NextProtos...)
 	}
-	return &port{tlsserve.Credentials(c, tlsserve.Refused(t.log, "peer")), t, log}
+	logRefused := tlsserve.Refused(t.log, "peer")
+	return &port{tlsserve.Credentials(c, func(from net.Addr, err error) {
+		logRefused(from, err)
+		if t.cfg.OnHandshakeError != nil {
+			t.cfg.OnHandshakeError(from, err)
+		}
+	}), t, log}
 }
 
 // Clone implements credentials.TransportCredentials.

@@ -18,6 +18,8 @@ spec:
         - {name: PONTOON_PEER_TRUSTED_CA_FILE, value: /tls/peers/ca.crt}
         - {name: PONTOON_PEER_CLIENT_CERT_AUTH, value: "true"}
         - {name: PONTOON_PEER_CERT_ALLOWED_CN, value: pontoon-peer}
+        # The common name identifies nodes. Checking addresses too would reject a new pod until DNS has its IP.
+        - {name: PONTOON_PEER_SKIP_CLIENT_SAN_VERIFICATION, value: "true"}
         # For pontoon and etcdctl, when they run in the pod.
         - {name: ETCDCTL_CACERT, value: /tls/clients/ca.crt}
         - {name: ETCDCTL_CERT, value: /tls/clients/tls.crt}

@@ -1,0 +1,107 @@
+package tlsserve
+
+import (
+	"bytes"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// ParseCertificates returns all certificates of a PEM bundle. Other blocks, such as a key, are skipped. A
+// truncated bundle is an error, so that a file that is being written does not drop a CA.
+func ParseCertificates(text []byte) ([]*x509.Certificate, error) {
+	var certs []*x509.Certificate
+	for {
+		block, rest := pem.Decode(text)
+		if block == nil {
+			break
+		}
+		if text = rest; block.Type != "CERTIFICATE" {
+			continue
+		}
+		c, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			return nil, err
+		}
+		certs = append(certs, c)
+	}
+	switch {
+	case len(certs) == 0:
+		return nil, errors.New("no certificate in PEM format")
+	case bytes.Contains(text, []byte("-----BEGIN")):
+		return nil, errors.New("the last PEM block is truncated")
+	}
+	return certs, nil
+}
+
+// ParseCRLs returns the revoked serial numbers of one or more concatenated CRLs in DER format. A CRL whose
+// issuer is among cas must have its signature: a flipped bit would otherwise reinstate a certificate.
+func ParseCRLs(der []byte, cas []*x509.Certificate) (map[string]bool, error) {
+	revoked := map[string]bool{}
+	for {
+		list, err := x509.ParseRevocationList(der)
+		if err != nil {
+			return nil, err
+		}
+		if err := checkSignature(list, cas); err != nil {
+			return nil, err
+		}
+		for _, e := range list.RevokedCertificateEntries {
+			revoked[string(e.SerialNumber.Bytes())] = true
+		}
+		if der = der[len(list.Raw):]; len(bytes.TrimSpace(der)) == 0 {
+			return revoked, nil
+		}
+	}
+}
+
+func checkSignature(list *x509.RevocationList, cas []*x509.Certificate) (err error) {
+	for _, ca := range cas {
+		otherKey := len(list.AuthorityKeyId) > 0 && !bytes.Equal(list.AuthorityKeyId, ca.SubjectKeyId)
+		if otherKey || !bytes.Equal(ca.RawSubject, list.RawIssuer) {
+			continue
+		}
+		// CheckSignatureFrom would also demand a key usage that many CAs lack.
+		bad := ca.CheckSignature(list.SignatureAlgorithm, list.RawTBSRevocationList, list.Signature)
+		if _, weak := errors.AsType[x509.InsecureAlgorithmError](bad); bad == nil || weak {
+			return nil
+		}
+		err = fmt.Errorf("invalid signature of the CRL of %q: %w", list.Issuer, bad)
+	}
+	return err
+}
+
+// authorities is a parsed CA file.
+type authorities struct {
+	text  []byte
+	certs []*x509.Certificate
+	pool  *x509.CertPool
+}
+
+func parseAuthorities(text []byte) (*authorities, error) {
+	certs, err := ParseCertificates(text)
+	if err != nil {
+		return nil, err
+	}
+	a := &authorities{text: text, certs: certs, pool: x509.NewCertPool()}
+	for _, c := range certs {
+		a.pool.AddCert(c)
+	}
+	return a, nil
+}
+
+// has reports whether c is in the file, or a renewal of it with the same name and key.
+func (a *authorities) has(c *x509.Certificate) bool {
+	return slices.ContainsFunc(a.certs, func(ca *x509.Certificate) bool {
+		return bytes.Equal(ca.RawSubject, c.RawSubject) &&
+			bytes.Equal(ca.RawSubjectPublicKeyInfo, c.RawSubjectPublicKeyInfo)
+	})
+}
+
+// revocations is a parsed CRL file. As in etcd, a serial number is revoked whichever CA has issued it.
+type revocations struct {
+	text    []byte
+	serials map[string]bool
+}
