@@ -1,30 +1,60 @@
 package store
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
 // directory is a Store in a directory, which may be mounted from elsewhere. An object is written to a
 // temporary file first. The names of those begin with a dot.
-type directory struct{ root string }
+type directory struct{ syscalls }
 
-func (d directory) path(name string) string { return filepath.Join(d.root, filepath.FromSlash(name)) }
+// Work is divided into steps of these sizes, so that none takes long unless the file system has stalled.
+const (
+	chunkBytes = 128 << 10
+	syncBytes  = 16 << 20
+	statBatch  = 128
+)
+
+func (d *directory) path(name string) string { return filepath.Join(d.root, filepath.FromSlash(name)) }
+
+// run is syscalls.do for the first step of an operation.
+func (d *directory) run(ctx context.Context, f func() error, release func()) error {
+	if err := d.admit(ctx); err != nil {
+		return err
+	}
+	_, err := d.do(ctx, f, release)
+	return err
+}
+
+func (d *directory) exists(ctx context.Context) (bool, error) {
+	err := d.run(ctx, func() error {
+		_, err := os.Stat(d.root)
+		return err
+	}, nil)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil, err
+}
 
 // Put implements Store.
-func (d directory) Put(ctx context.Context, name string, from io.Reader) error {
+func (d *directory) Put(ctx context.Context, name string, from io.Reader) error {
 	return d.write(ctx, name, from, os.Rename)
 }
 
 // PutIfAbsent implements Store.
-func (d directory) PutIfAbsent(ctx context.Context, name string, data []byte) error {
-	return d.write(ctx, name, strings.NewReader(string(data)), func(temporary, path string) error {
+func (d *directory) PutIfAbsent(ctx context.Context, name string, data []byte) error {
+	return d.write(ctx, name, bytes.NewReader(data), func(temporary, path string) error {
 		err := os.Link(temporary, path)
 		switch {
 		case errors.Is(err, fs.ErrExist):
@@ -37,26 +67,63 @@ func (d directory) PutIfAbsent(ctx context.Context, name string, data []byte) er
 }
 
 // write writes and syncs a temporary file. finish gives it its name.
-func (d directory) write(
+func (d *directory) write(
 	ctx context.Context, name string, from io.Reader, finish func(temporary, path string) error,
 ) error {
 	path := d.path(name)
-	f, err := create(path)
-	if err != nil {
+	var f *os.File
+	discard := func() {
+		if f != nil {
+			_ = f.Close()
+			_ = os.Remove(f.Name())
+		}
+	}
+	if err := d.run(ctx, func() (err error) { f, err = create(path); return err }, discard); err != nil {
 		return err
 	}
-	_, err = io.Copy(f, withContext{ctx, from})
+	abandoned, err := d.fill(ctx, f, from, discard)
 	if err == nil {
-		err = f.Sync()
+		abandoned, err = d.do(ctx, func() error {
+			if err := errors.Join(f.Sync(), f.Close()); err != nil {
+				return err
+			}
+			if err := finish(f.Name(), path); err != nil {
+				return err
+			}
+			return syncDir(filepath.Dir(path))
+		}, discard)
 	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = finish(f.Name(), path)
+	if err != nil && !abandoned {
+		_, _ = d.do(ctx, func() error { discard(); return nil }, nil)
 	}
-	if err != nil {
-		_ = os.Remove(f.Name())
-		return err
+	return err
+}
+
+// fill copies from a reader to a file. Waiting for the reader does not count as a stall.
+func (d *directory) fill(
+	ctx context.Context, f *os.File, from io.Reader, release func(),
+) (abandoned bool, err error) {
+	buf := make([]byte, chunkBytes)
+	for unsynced := 0; ctx.Err() == nil; {
+		n, readErr := from.Read(buf)
+		if readErr != nil && readErr != io.EOF {
+			return false, readErr
+		}
+		abandoned, err = d.do(ctx, func() error {
+			if _, err := f.Write(buf[:n]); err != nil {
+				return err
+			}
+			if unsynced += n; unsynced < syncBytes {
+				return nil
+			}
+			unsynced = 0
+			return f.Sync()
+		}, release)
+		if err != nil || readErr == io.EOF {
+			return abandoned, err
+		}
 	}
-	return syncDir(filepath.Dir(path))
+	return false, ctx.Err()
 }
 
 // create makes a temporary file for a path. Delete may remove its directory meanwhile, while that is empty.
@@ -102,80 +169,126 @@ func syncDir(path string) error {
 	return f.Close()
 }
 
-// withContext is a reader that fails when its context has ended.
-type withContext struct {
-	ctx  context.Context
-	from io.Reader
-}
-
-func (r withContext) Read(p []byte) (int, error) {
-	if err := r.ctx.Err(); err != nil {
-		return 0, err
-	}
-	return r.from.Read(p)
-}
-
 // Get implements Store.
-func (d directory) Get(ctx context.Context, name string, offset int64) (io.ReadCloser, error) {
-	f, err := os.Open(d.path(name))
+func (d *directory) Get(ctx context.Context, name string, offset int64) (io.ReadCloser, error) {
+	r := &fileReader{d: d, ctx: ctx}
+	err := d.run(ctx, func() (err error) {
+		if r.f, err = os.Open(d.path(name)); err != nil {
+			return err
+		}
+		if _, err = r.f.Seek(offset, io.SeekStart); err != nil {
+			r.release()
+		}
+		return err
+	}, r.release)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%s: %w", d.path(name), ErrNotFound)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if _, err := f.Seek(offset, io.SeekStart); err != nil {
-		return nil, errors.Join(err, f.Close())
+	return r, nil
+}
+
+// fileReader reads into a buffer of its own, because an abandoned read may still write to it.
+type fileReader struct {
+	d         *directory
+	ctx       context.Context
+	f         *os.File
+	buf       []byte
+	abandoned error // set once a hung read owns f and buf
+}
+
+func (r *fileReader) release() { _ = r.f.Close() }
+
+func (r *fileReader) Read(p []byte) (int, error) {
+	if err := errors.Join(r.abandoned, r.ctx.Err()); err != nil {
+		return 0, err
 	}
-	return struct {
-		io.Reader
-		io.Closer
-	}{withContext{ctx, f}, f}, nil
+	size := min(len(p), chunkBytes)
+	r.buf = slices.Grow(r.buf[:0], size)[:size]
+	n := 0
+	abandoned, err := r.d.do(r.ctx, func() (err error) { n, err = r.f.Read(r.buf); return err }, r.release)
+	if abandoned {
+		r.abandoned = err
+		return 0, err
+	}
+	return copy(p, r.buf[:n]), err
+}
+
+func (r *fileReader) Close() error {
+	if r.abandoned != nil {
+		return nil
+	}
+	_, err := r.d.do(r.ctx, r.f.Close, nil)
+	return err
 }
 
 // List implements Store.
-func (d directory) List(ctx context.Context, prefix string, fn func(Object) error) error {
-	return filepath.WalkDir(d.path(prefix), func(path string, e fs.DirEntry, err error) error {
-		switch {
-		case errors.Is(err, fs.ErrNotExist):
-			return nil // nothing was put there, or it was deleted meanwhile
-		case err != nil:
-			return err
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case strings.HasPrefix(e.Name(), ".") && path != d.root:
-			if e.IsDir() {
-				return fs.SkipDir // such as .snapshot on some file servers
-			}
-			return nil
-		case !e.Type().IsRegular():
-			return nil
-		}
-		info, err := e.Info()
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		name, err := filepath.Rel(d.root, path)
-		if err != nil {
-			return err
-		}
-		return fn(Object{Name: filepath.ToSlash(name), Size: info.Size(), Modified: info.ModTime()})
-	})
-}
-
-// Delete implements Store. It leaves no empty directories behind.
-func (d directory) Delete(_ context.Context, name string) error {
-	path := d.path(name)
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+func (d *directory) List(ctx context.Context, prefix string, fn func(Object) error) error {
+	var entries []fs.DirEntry
+	err := d.run(ctx, func() (err error) { entries, err = os.ReadDir(d.path(prefix)); return err }, nil)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil // nothing was put there, or it was deleted meanwhile
+	}
+	if err != nil {
 		return err
 	}
-	for path != d.root {
-		if path = filepath.Dir(path); path == d.root || os.Remove(path) != nil { // it has other objects
-			break
+	// Temporary files, and directories such as .snapshot on some file servers.
+	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return strings.HasPrefix(e.Name(), ".") })
+	for batch := range slices.Chunk(entries, statBatch) {
+		var files []Object
+		if err := d.run(ctx, func() (err error) { files, err = stat(prefix, batch); return err }, nil); err != nil {
+			return err
+		}
+		for _, o := range files {
+			if err := fn(o); err != nil {
+				return err
+			}
+		}
+	}
+	for _, e := range entries {
+		if !e.IsDir() {
+			continue
+		}
+		if err := d.List(ctx, path.Join(prefix, e.Name())+"/", fn); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// stat describes the regular files among the entries of a directory.
+func stat(prefix string, entries []fs.DirEntry) (files []Object, err error) {
+	for _, e := range entries {
+		if !e.Type().IsRegular() {
+			continue
+		}
+		info, err := e.Info()
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		name := path.Join(prefix, e.Name())
+		files = append(files, Object{Name: name, Size: info.Size(), Modified: info.ModTime()})
+	}
+	return files, nil
+}
+
+// Delete implements Store. It leaves no empty directories behind.
+func (d *directory) Delete(ctx context.Context, name string) error {
+	return d.run(ctx, func() error {
+		path := d.path(name)
+		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		for path != d.root {
+			if path = filepath.Dir(path); path == d.root || os.Remove(path) != nil { // it has other objects
+				break
+			}
+		}
+		return nil
+	}, nil)
 }

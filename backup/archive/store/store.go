@@ -9,7 +9,6 @@ import (
 	"io"
 	"net/url"
 	"path/filepath"
-	"strings"
 	"time"
 )
 
@@ -47,43 +46,40 @@ var (
 	ErrExists   = errors.New("the object exists")
 )
 
-// Clean returns the form in which a location is stored and compared: a URL of a bucket, or an absolute path.
-// It refuses a location that Open cannot open on another node.
-func Clean(location string) (string, error) {
-	scheme, rest, isURL := strings.Cut(location, "://")
-	word, _, colon := strings.Cut(location, ":")
-	switch {
-	case !isURL && colon && !strings.Contains(word, "/"):
-		// Taken as a directory, s3:/backups would fill a disk of the nodes.
-		return "", fmt.Errorf("%s: write s3://BUCKET/PREFIX, or begin the path of a directory with /",
-			location)
-	case isURL && scheme == "s3":
-		_, err := parseBucket(location)
-		return strings.TrimRight(location, "/"), err
-	case isURL && scheme == "file":
-		location = rest
-	case isURL:
-		return "", fmt.Errorf("%s: backups go to a directory or to s3://BUCKET/PREFIX, not to %s://",
-			location, scheme)
-	}
-	if location == "" {
-		return "", errors.New("name a directory, or s3://BUCKET/PREFIX")
-	}
-	return filepath.Abs(location)
-}
+// ErrStalled is wrapped by the error of a call that was cancelled because the location made no progress.
+var ErrStalled = errors.New("the backup location has not responded")
 
-// Open returns the store at a location: the absolute path of a directory, which is made when something is
-// put there, or s3://BUCKET/PREFIX.
+// Open returns the store at a location: the absolute path of a directory, which is created by the first
+// write, or s3://BUCKET/PREFIX. Its calls return when their context ends or the location stalls, even on a
+// dead network mount.
 //
-// Parameters of the URL are the endpoint (https://minio.example:9000; else that of the variable
-// AWS_ENDPOINT_URL, else Amazon's) and the region. Keys come from the variables AWS_ACCESS_KEY_ID and
-// AWS_SECRET_ACCESS_KEY, or from the file ~/.aws/credentials.
-func Open(location string) (Store, error) {
+// Parameters of the URL are endpoint (https://minio.example:9000; default: the variable AWS_ENDPOINT_URL, or
+// Amazon's), region, and credentials (iam or anonymous). By default, credentials come from AWS_ACCESS_KEY_ID
+// and AWS_SECRET_ACCESS_KEY, from ~/.aws/credentials, or from an IAM role that the environment names.
+func Open(location string) (Store, error) { return open(location, stallTimeout) }
+
+func open(location string, stall time.Duration) (Store, error) {
 	if u, err := url.Parse(location); err == nil && u.Scheme == "s3" {
-		return openBucket(location)
+		return openBucket(location, stall)
 	}
 	if !filepath.IsAbs(location) {
 		return nil, fmt.Errorf("%s: the path of a directory for backups has to begin with /", location)
 	}
-	return directory{root: location}, nil
+	return &directory{syscalls{root: filepath.Clean(location), timeout: stall}}, nil
+}
+
+// Exists reports whether there is a directory at a location, or any object under the prefix of a bucket.
+func Exists(ctx context.Context, location string) (bool, error) {
+	s, err := Open(location)
+	if err != nil {
+		return false, err
+	}
+	if d, ok := s.(*directory); ok {
+		return d.exists(ctx)
+	}
+	err = s.List(ctx, "", func(Object) error { return ErrExists })
+	if errors.Is(err, ErrExists) {
+		return true, nil
+	}
+	return false, err
 }
