@@ -2711,6 +2711,7 @@ type QuotaState struct {
 	Counting          bool                   `protobuf:"varint,8,opt,name=counting,proto3" json:"counting,omitempty"`                                             // some ranges have not counted yet
 	WriteShare        float64                `protobuf:"fixed64,9,opt,name=write_share,json=writeShare,proto3" json:"write_share,omitempty"`                      // writes per second that the asking node may take
 	WatchersElsewhere int64                  `protobuf:"varint,10,opt,name=watchers_elsewhere,json=watchersElsewhere,proto3" json:"watchers_elsewhere,omitempty"` // of other nodes than the asking one
+	Id                string                 `protobuf:"bytes,11,opt,name=id,proto3" json:"id,omitempty"`                                                         // opaque: the label of its metric. Empty from the leader of an earlier release
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -2813,6 +2814,13 @@ func (x *QuotaState) GetWatchersElsewhere() int64 {
 		return x.WatchersElsewhere
 	}
 	return 0
+}
+
+func (x *QuotaState) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
 }
 
 type RangeReport struct {
@@ -4114,7 +4122,7 @@ const file_placement_proto_rawDesc = "" +
 	"\bQuotaUse\x12\x14\n" +
 	"\x05quota\x18\x01 \x01(\tR\x05quota\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x12\n" +
-	"\x04keys\x18\x03 \x01(\x04R\x04keys\"\x98\x02\n" +
+	"\x04keys\x18\x03 \x01(\x04R\x04keys\"\xa8\x02\n" +
 	"\n" +
 	"QuotaState\x12\x14\n" +
 	"\x05quota\x18\x01 \x01(\tR\x05quota\x12\x16\n" +
@@ -4128,7 +4136,8 @@ const file_placement_proto_rawDesc = "" +
 	"\vwrite_share\x18\t \x01(\x01R\n" +
 	"writeShare\x12-\n" +
 	"\x12watchers_elsewhere\x18\n" +
-	" \x01(\x03R\x11watchersElsewhere\"\xc7\x02\n" +
+	" \x01(\x03R\x11watchersElsewhere\x12\x0e\n" +
+	"\x02id\x18\v \x01(\tR\x02id\"\xc7\x02\n" +
 	"\vRangeReport\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
