@@ -97,7 +97,8 @@ func (n *Node) askEach(ctx context.Context, addrs []string) (answers []error) {
 			} else {
 				_, err = n.askDoor(ctx, addr, req, opts...)
 			}
-			if err != nil && !strings.HasPrefix(status.Convert(err).Message(), "pontoon: ") {
+			// A node that rejects the handshake runs, and may have data.
+			if why := status.Convert(err).Message(); err != nil && !strings.HasPrefix(why, "pontoon: ") && !tlsFailed(why) {
 				return // not by a node
 			}
 			mu.Lock()

@@ -294,3 +294,17 @@ func TestClientCARotation(t *testing.T) {
 		}
 	}
 }
+
+// TestRejectionIsAnAnswer: a node with an empty disk must not bootstrap a second cluster because the first one
+// rejects its certificate.
+func TestRejectionIsAnAnswer(t *testing.T) {
+	n := &Node{cfg: Default()}
+	for text, want := range map[string]int{"remote error: tls: bad certificate": 1, "connection refused": 0} {
+		n.cfg.Introduce = func(context.Context, string, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+			return nil, status.Error(codes.Unavailable, text)
+		}
+		if answers := n.askEach(t.Context(), []string{"n2:2380"}); len(answers) != want {
+			t.Errorf("%s: answers %v", text, answers)
+		}
+	}
+}
