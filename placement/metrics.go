@@ -29,7 +29,8 @@ var (
 	descHoldAge = prometheus.NewDesc("pontoon_hold_age_seconds",
 		"For how long the placement leader has known a hold of history; 0 elsewhere.", holdLabels, nil)
 	descQuota = prometheus.NewDesc("pontoon_quota_used_ratio",
-		"How much of a quota is used, by the limit that is used most; only at the placement leader.",
+		"How much of a quota is used, by the limit that is used most; only at the placement leader. "+
+			"The label is the ID in pontoon quota list.",
 		[]string{"quota"}, nil)
 )
 
@@ -66,8 +67,8 @@ func (m *serviceMetrics) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(descHoldAge, prometheus.GaugeValue, ages[i].Seconds(), labels...)
 	}
 	if s.leads() {
-		for name, used := range s.reports.quotaUse() {
-			ch <- prometheus.MustNewConstMetric(descQuota, prometheus.GaugeValue, used, name)
+		for id, used := range s.reports.quotaUse() {
+			ch <- prometheus.MustNewConstMetric(descQuota, prometheus.GaugeValue, used, id)
 		}
 		s.findings.collect(ch)
 	}

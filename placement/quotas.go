@@ -94,7 +94,9 @@ func (s *reports) addUpLocked(now time.Duration, k *catalog.Catalog, listening b
 	sums := make(map[string]*pontoonpb.QuotaState, len(q.list))
 	for i := range q.list {
 		name := q.list[i].Setting()
-		sums[name] = &pontoonpb.QuotaState{Quota: name, Limits: q.list[i].Value(), Counting: listening}
+		sums[name] = &pontoonpb.QuotaState{
+			Quota: name, Id: k.Auth().Pseudonym(name), Limits: q.list[i].Value(), Counting: listening,
+		}
 	}
 	counted := map[string]bool{}
 	for id, r := range s.ranges {
@@ -218,7 +220,7 @@ func writeShare(limit, asked, askedByAll float64, nodes int) float64 {
 	return quotaFloor*limit/float64(nodes) + (1-quotaFloor)*limit*asked/askedByAll
 }
 
-// quotaUse returns how much of each quota is used, by name. Only the placement leader knows that.
+// quotaUse returns how much of each quota is used, by its opaque ID. Only the placement leader knows that.
 func (s *reports) quotaUse() map[string]float64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -226,7 +228,7 @@ func (s *reports) quotaUse() map[string]float64 {
 	for i := range s.quotas.list {
 		q := &s.quotas.list[i]
 		if st := s.quotas.states[q.Setting()]; st != nil {
-			out[q.String()] = usedRatio(q, st)
+			out[st.GetId()] = usedRatio(q, st)
 		}
 	}
 	return out

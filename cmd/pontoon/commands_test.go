@@ -26,7 +26,8 @@ func init() { time.Local = time.UTC }
 //
 //	pontoon            runs the command of each input line
 //	cluster WORD…      causes a fault: silent=NODE, alarm, deaf, stuck, error=TEXT,
-//	                   or new (n1 has not reported to placement's leader yet); well ends all faults.
+//	                   new (n1 has not reported to placement's leader yet), or reporting (it is about to);
+//	                   well ends all faults.
 //	                   upgrade=STATE: see fakeCluster.upgrade
 func TestCommands(t *testing.T) {
 	datadriven.Walk(t, "testdata/commands", func(t *testing.T, path string) {
@@ -59,6 +60,8 @@ func (f *fakeCluster) harm(words []datadriven.CmdArg) {
 			f.silent = uint64(strings.Index("1234", w.Vals[0][1:]) + 10)
 		case "new":
 			f.unheard = 10
+		case "reporting":
+			f.unheard, f.reportsIn = 10, 3
 		case "alarm":
 			f.alarm = true
 		case "deaf":

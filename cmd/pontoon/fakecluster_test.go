@@ -36,12 +36,13 @@ type fakeCluster struct {
 	nextID   uint64
 	nextJob  uint64
 	// What may be wrong.
-	silent  uint64 // node
-	unheard uint64 // node that has not reported to placement yet
-	errors  []string
-	alarm   bool
-	planErr error
-	stuck   bool // placement makes no progress
+	silent    uint64 // node
+	unheard   uint64 // node that has not reported to placement yet
+	reportsIn int    // plans until it has; 0: never
+	errors    []string
+	alarm     bool
+	planErr   error
+	stuck     bool // placement makes no progress
 	// debugging is for how long a node's log level has changed, in milliseconds.
 	debugging int64
 	// upgrade is how far an upgrade is: "old" (the last node runs an earlier release), "leader" (all do) or
@@ -294,6 +295,9 @@ func (f *fakeCluster) RangeMove(_ context.Context, r *pontoonpb.RangeMoveRequest
 func (f *fakeCluster) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if f.reportsIn--; f.reportsIn == 0 {
+		f.unheard = 0
+	}
 	if f.planErr != nil {
 		return nil, f.planErr
 	}
@@ -320,6 +324,9 @@ func (f *fakeCluster) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoonp
 			}
 		}
 		if n.Node.Id == f.unheard {
+			if f.reportsIn > 0 {
+				n.Node.DiskId = 1 // it has registered, so a report is to be expected
+			}
 			n.CapacityBytes, n.FreeBytes, n.Leaders, n.Writes, n.Reads = 0, 0, 0, 0, 0
 		}
 		p.Nodes = append(p.Nodes, n)
@@ -434,7 +441,7 @@ func (f *fakeCluster) quotasLocked() (all []*pontoonpb.QuotaState) {
 	for _, name := range slices.Sorted(maps.Keys(f.settings)) {
 		if strings.HasPrefix(name, "quota/") && len(f.settings[name]) > 0 {
 			all = append(all, &pontoonpb.QuotaState{
-				Quota: name, Limits: f.settings[name], Bytes: 3 << 20, Keys: 1000, Writes: 12.7, Watchers: 2,
+				Id: "7c1e09b4a2f0", Quota: name, Limits: f.settings[name], Bytes: 3 << 20, Keys: 1000, Writes: 12.7, Watchers: 2,
 				Full: 1,
 			})
 		}

@@ -193,6 +193,7 @@ type quotaTable struct {
 }
 
 type quotaView struct {
+	ID     string       `json:"id,omitempty"` // the label of its metric
 	Prefix string       `json:"prefix,omitempty"`
 	User   string       `json:"user,omitempty"`
 	Limits quota.Limits `json:"limits"`
@@ -218,7 +219,7 @@ func showQuotas(ctx context.Context, a *admin) (answer, error) {
 			continue // of a newer version
 		}
 		v := quotaView{
-			Prefix: q.Prefix, User: q.User, Limits: q.Limits, name: q.String(),
+			ID: s.GetId(), Prefix: q.Prefix, User: q.User, Limits: q.Limits, name: q.String(),
 			Used: quota.Limits{
 				Bytes: int64(
 					s.GetBytes(),
@@ -235,7 +236,7 @@ func showQuotas(ctx context.Context, a *admin) (answer, error) {
 }
 
 func (l *quotaTable) print(w io.Writer, wide bool) error {
-	t := newTable(w, wide, []string{"QUOTA", "BYTES", "KEYS", "WRITES/S", "WATCHERS", "STATE"})
+	t := newTable(w, wide, []string{"QUOTA", "BYTES", "KEYS", "WRITES/S", "WATCHERS", "STATE", "ID"})
 	size := func(n int64) string { return sizeText(uint64(n)) }
 	number := func(n int64) string { return fmt.Sprint(n) }
 	for _, q := range l.Quotas {
@@ -256,6 +257,7 @@ func (l *quotaTable) print(w io.Writer, wide bool) error {
 			),
 			of(q.Used.Watchers, q.Limits.Watchers, number),
 			q.State,
+			orNone(q.ID),
 		)
 	}
 	return t.end()

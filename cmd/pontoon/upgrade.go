@@ -50,11 +50,11 @@ var errOldLeader = errors.New(
 const reportsWithin = 8 * time.Second
 
 // reportedPlan returns the plan when all nodes have reported. Before that, a placement leader that has just
-// begun knows no versions. A silent node is waited for only for a while.
-func (a *admin) reportedPlan(ctx context.Context) (*pontoonpb.PlanReply, error) {
+// begun knows no versions. Unreachable nodes are waited for only if all is set, and only for a while.
+func (a *admin) reportedPlan(ctx context.Context, all bool) (*pontoonpb.PlanReply, error) {
 	missing := func(n *pontoonpb.NodeStanding) bool {
 		return n.GetNode().GetState() != pontoonpb.NodeState_NODE_GONE && n.GetNode().GetDiskId() != 0 &&
-			n.GetCapacityBytes() == 0
+			n.GetCapacityBytes() == 0 && (all || n.GetLive())
 	}
 	for end := time.Now().Add(reportsWithin); ; {
 		p, err := a.plan(ctx, &pontoonpb.PlanQuery{})
@@ -68,7 +68,7 @@ func (a *admin) reportedPlan(ctx context.Context) (*pontoonpb.PlanReply, error) 
 }
 
 func (o *changeOptions) finishUpgrade(ctx context.Context, cmd *cobra.Command, a *admin) error {
-	p, err := a.reportedPlan(ctx)
+	p, err := a.reportedPlan(ctx, true)
 	if err != nil {
 		return err
 	}
@@ -166,7 +166,7 @@ func addClusterVersions(cmd *cobra.Command, output *string) {
 			return own(cmd, args)
 		}
 		return o.withAdmin(cmd.Context(), func(ctx context.Context, a *admin) error {
-			p, err := a.plan(ctx, &pontoonpb.PlanQuery{})
+			p, err := a.reportedPlan(ctx, false)
 			if err != nil {
 				return err
 			}

@@ -54,7 +54,7 @@ func (q *Quota) Value() []byte {
 	return b
 }
 
-// String returns the quota's name for people and metrics. Two quotas never have the same.
+// String returns the quota's name for people. Two quotas never have the same.
 func (q *Quota) String() string {
 	if q.User != "" {
 		return "user " + q.User
