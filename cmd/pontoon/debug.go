@@ -1,11 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -14,6 +16,8 @@ import (
 	"github.com/spf13/cobra"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -40,9 +44,9 @@ func newDebugBundleCommand() *cobra.Command {
 		Long: `Collect what the nodes know, and write it to one archive of at most 50 MB. It takes about ten
 seconds. Nodes that do not answer are left out; --data-dir adds what one of them has left on its disk.
 
-The archive has no values, passwords, tokens or key files. Of the keys it has the first two parts
-(/registry/pods); a hash stands for the rest, the same one in all its files. The command lists the
-files before it writes them.`,
+The archive has no values, passwords, tokens or key files. Keys, prefixes and the names of users and
+roles are replaced with hashes, the same ones in all its files. The command lists the files before it
+writes them. With auth enabled, it needs the role root.`,
 		Example: `  pontoon debug bundle
   pontoon debug bundle --data-dir /var/lib/pontoon  # if a node does not start`,
 		Args:              noArgs,
@@ -76,15 +80,17 @@ func (o *bundleOptions) run(cmd *cobra.Command) error {
 	}
 	o.timeout = max(o.timeout, bundleTimeout)
 	fmt.Fprintln(cmd.ErrOrStderr(), "asking the nodes; this takes about ten seconds")
+	c := collector{archive: archive}
 	err := o.withAdmin(cmd.Context(), func(ctx context.Context, a *admin) error {
-		c := collector{a: a, archive: archive}
+		c.a = a
 		return c.collect(ctx)
 	})
 	switch {
-	case cmd.Context().Err() != nil || err != nil && len(o.dirs) == 0:
+	case cmd.Context().Err() != nil || err != nil && len(o.dirs) == 0 || c.denied != nil:
 		return err
 	case err != nil: // what is on the disks is worth an archive, too
 		archive.Miss("the cluster", err)
+		fmt.Fprintf(cmd.ErrOrStderr(), "warning: the archive has only the data directories: %v\n", err)
 	}
 	files := archive.Files()
 	if err := printFiles(cmd.OutOrStdout(), files); err != nil {
@@ -132,9 +138,11 @@ type collector struct {
 	a       *admin
 	mu      sync.Mutex
 	archive *bundle.Archive // guarded by mu
+	denied  error           // guarded by mu; the user lacks the role root
 }
 
-// collect asks the cluster and each of its nodes. It fails only if no node answers at all.
+// collect asks the cluster and each of its nodes. It fails only if no node answers at all, or if the user
+// may not ask.
 func (c *collector) collect(ctx context.Context) error {
 	members, err := c.a.members.MemberList(ctx, &pb.MemberListRequest{})
 	if err != nil {
@@ -150,7 +158,17 @@ func (c *collector) collect(ctx context.Context) error {
 		wg.Go(func() { c.askNode(ctx, m.ID) })
 	}
 	wg.Wait()
-	return ctx.Err()
+	return cmp.Or(ctx.Err(), c.denied)
+}
+
+// miss notes that a part is missing.
+func (c *collector) miss(what string, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if status.Code(err) == codes.PermissionDenied {
+		c.denied = err
+	}
+	c.archive.Miss(what, errors.New(plain(err)))
 }
 
 // question is a call that any node can answer for the cluster.
@@ -186,12 +204,12 @@ func (c *collector) questions() []question {
 func (c *collector) askCluster(ctx context.Context) {
 	for _, q := range c.questions() {
 		m, err := q.ask(ctx)
-		c.mu.Lock()
 		if err != nil {
-			c.archive.Miss(q.name, errors.New(plain(err)))
-		} else {
-			c.archive.AddMessage(q.name, q.what, m)
+			c.miss(q.name, err)
+			continue
 		}
+		c.mu.Lock()
+		c.archive.AddMessage(q.name, q.what, m)
 		c.mu.Unlock()
 	}
 }
@@ -199,20 +217,15 @@ func (c *collector) askCluster(ctx context.Context) {
 // askNode collects the parts of a node.
 func (c *collector) askNode(ctx context.Context, id uint64) {
 	node := c.a.node(id)
-	miss := func(what string, err error) {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.archive.Miss("node "+node+what, errors.New(plain(err)))
-	}
 	about, err := c.a.NodeDebug(ctx, &pontoonpb.NodeDebugRequest{Node: id})
 	if err != nil {
-		miss("", err)
+		c.miss("node "+node, err)
 		return
 	}
-	for _, p := range about.Parts {
+	for _, p := range slices.Backward(about.Parts) { // the flags first: they say which paths the log may show
 		resp, err := c.a.NodeDebug(ctx, &pontoonpb.NodeDebugRequest{Node: id, Part: p.Name})
 		if err != nil {
-			miss(", "+p.Name, err)
+			c.miss("node "+node+", "+p.Name, err)
 			continue
 		}
 		c.mu.Lock()
@@ -220,6 +233,10 @@ func (c *collector) askNode(ctx context.Context, id uint64) {
 		switch p.Name {
 		case "log.json":
 			add = c.archive.AddLog
+		case "metrics.txt":
+			add = c.archive.AddMetrics
+		case "settings.txt":
+			add = c.archive.AddFlags
 		case "goroutines.txt", "heap.pprof", "cpu.pprof", "limits.txt", "engine.txt":
 			add = c.archive.AddProfile
 		}

@@ -8,8 +8,9 @@
 //	                                       Redactor (redact.go) ──► Archive ──► file
 //
 // Nothing reaches the archive but through the Redactor. An archive never has values, passwords, tokens or the
-// content of key files, because no source of it reads any. Keys of clients are in many places. The Redactor
-// leaves their first two segments, and puts a hash in the place of the rest.
+// content of key files, because no source of it reads any. Keys, prefixes and the names of users and roles are
+// in many places. The Redactor finds them by the field that holds them (redact.go) or by the quotes around them
+// (text.go), and replaces them with hashes (hash.go).
 package bundle
 
 import (
@@ -59,6 +60,14 @@ func (a *Archive) AddLog(name, what string, lines []byte) { a.add(name, what, a.
 func (a *Archive) AddText(name, what string, text []byte) {
 	a.add(name, what, []byte(a.Redactor.Text(string(text))))
 }
+
+// AddMetrics adds metrics in the text format of Prometheus.
+func (a *Archive) AddMetrics(name, what string, text []byte) {
+	a.add(name, what, a.Redactor.Metrics(text))
+}
+
+// AddFlags adds a node's flags. Files that are added later show paths below its data directory.
+func (a *Archive) AddFlags(name, what string, text []byte) { a.add(name, what, a.Redactor.Flags(text)) }
 
 // AddProfile adds a file about the program itself. It has names of functions and numbers, and no data.
 func (a *Archive) AddProfile(name, what string, data []byte) { a.add(name, what, data) }

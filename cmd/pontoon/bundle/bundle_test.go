@@ -4,50 +4,50 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/protobuf/proto"
 )
 
 var anyHash = regexp.MustCompile(`#[0-9a-f]{10}`)
 
-// TestRedact: of keys two segments stay, wherever they are. What is no key stays as it is.
+// TestRedact: keys are hashed, wherever they are. What is no key stays as it is.
 func TestRedact(t *testing.T) {
 	r := NewRedactor()
 	r.Keep = []string{"/var/lib/pontoon"}
-	long := strings.Repeat("x", segmentMax+1)
 	for _, tc := range []struct{ kind, in, out string }{
 		{"key", "/registry/pods/default/web-1", "/registry/pods/#"},
 		{"key", "/registry/pods/", "/registry/pods/"},
-		{"key", "/registry/pods0", "/registry/pods0"},
-		{"key", "registry/pods/x", "registry/pods/#"},
-		{"key", "session:alice:4f9a", "session:alice:#"},
-		{"key", "a|b|c", "a|b|#"},
-		{"key", "plain", "plain"},
+		{"key", "/registry/pods0", "/registry/#"},
+		{"key", "/registry/acme.example/x/y", "/registry/#/#"},
+		{"key", "registry/pods/x/y", "#/#/#"},
+		{"key", "session:alice:4f9a", "#"},
+		{"key", "a.b.c.d", "#"},
 		{"key", "", ""},
 		{"key", "/", "/"},
-		{"key", "//a/b/c", "//a/#"},
-		{"key", "/a/" + long, "/a/#"},
-		{"key", long, "#"},
+		{"key", "/a/", "/#/"},
 
-		{"text", `no range has the key "/a/b/c/d"`, `no range has the key "/a/b/#"`},
-		{"text", `keys ["/a/b/c", "/a/b/d") of alice`, `keys ["/a/b/#", "/a/b/#") of alice`},
-		{"text", "range 7 (/a/b/c) is cut", "range 7 (/a/b/#) is cut"},
-		{"text", `it is "session:alice:4f9a"`, `it is "session:alice:#"`},
-		{"text", `an end that is missing: "/a/b/c`, `an end that is missing: "/a/b/#`},
+		{"text", `no range has the key "/a/b/c/d"`, `no range has the key "/#/#/#"`},
+		{"text", `keys ["a b", "a\"c") of n1`, `keys ["#", "#") of n1`},
+		{"text", "range 7 (/a/b/cn=c,d/) is cut", "range 7 (/#/#/#) is cut"},
+		{"text", `an end that is missing: "a b`, `an end that is missing: "#"`},
+		{"text", `"4111111111111111" "10.0.0.7:2380" "http://a" "/var/lib/pontoon"`, `"#" "#" "#/#/#" "/#/#/#"`},
+		{"text", `connection error: desc = "transport: no \"a\""`, `connection error: desc = "transport: no \"#\""`},
+		{"text", "the setting quota/user/a b is not a quota: x", "the setting (left out) is not a quota: x"},
+		{"text", "pebble: keys out of order: alice#12,SET", "pebble: keys out of order: #"},
+		{"text", "KV/Put at /src/router/kv.go:12 +0x1", "KV/Put at /src/router/kv.go:12 +0x1"},
 		{"text", "nothing can be written to Pods x/web", "nothing can be written to (left out)"},
 		{"text", "8,120 writes/s, p99 11 ms", "8,120 writes/s, p99 11 ms"},
-		{"text", `go_info{version="go1.26.0",le="0.25"} 1`, `go_info{version="go1.26.0",le="0.25"} 1`},
-		{"text", `at "2026-12-23T14:31:07.5Z"`, `at "2026-12-23T14:31:07.5Z"`},
-		{"text", `from "10.0.0.7:2380"`, `from "10.0.0.7:2380"`},
-		{"text", `"[fd00::17:1:2]:2380" is silent`, `"[fd00::17:1:2]:2380" is silent`},
 		{"text", "at http://10.0.0.7:2380,https://n1:2379/", "at http://10.0.0.7:2380,https://n1:2379/"},
-		{"text", "to s3://alice:s3cr3t@bucket/prod?secret=s3cr3t", "to s3://bucket/prod"},
+		{"text", "to s3://alice:s3cr3t@bucket/prod?secret=s3cr3t", "to s3://bucket/#"},
 		{"text", "proxy alice:s3cr3t@10.0.0.1:80", "proxy 10.0.0.1:80"},
 		{"text", "/var/lib/pontoon/data/12.sst: no space", "/var/lib/pontoon/data/12.sst: no space"},
 	} {
@@ -72,10 +72,11 @@ func TestRedactStructures(t *testing.T) {
 	key := r.Key("/a/b/secret")
 	message := string(r.Message(&pontoonpb.SettingsResponse{Settings: []*pontoonpb.SettingRecord{
 		{
-			Name:  "quota//a/b/secret",
+			Name:  "quota/prefix//a/b/secret",
 			Value: []byte(`{"prefix":"/a/b/secret","bytes":9007199254740993,"password":"secret"}`),
 		},
-		{Name: "policy", Value: []byte("spread")},
+		{Name: "balance", Value: []byte(`{"LeaderPolicy":"spread"}`)},
+		{Name: "secret", Value: []byte(`"secret"`)},
 	}})) + string(r.Message(&pontoonpb.RangesResponse{Ranges: []*pontoonpb.RangeRow{
 		{
 			What: "Secrets secret",
@@ -103,6 +104,51 @@ func TestRedactStructures(t *testing.T) {
 	}
 	if first, _, _ := strings.Cut(log, "\n"); !json.Valid([]byte(first)) || !strings.HasPrefix(first, head) {
 		t.Errorf("a log line has become %s", first)
+	}
+}
+
+// TestRedactRandomNames puts names of any form into each kind of file.
+func TestRedactRandomNames(t *testing.T) {
+	const canary = "CANARY"
+	pieces := []string{
+		canary, canary, "/", ".", ":", "|", "=", " ", ",", `"`, `\`, "\n", "\xff", "(", ")", "7", "://", "@",
+		"/registry/", "/var/lib/pontoon", "/s", ".go:1", "KV/", "…",
+	}
+	seed := rand.Uint64()
+	rnd := rand.New(rand.NewPCG(seed, 0))
+	r := NewRedactor()
+	r.Keep = []string{"/var/lib/pontoon"}
+	for range 2000 {
+		name := ""
+		for range 1 + rnd.IntN(6) {
+			name += pieces[rnd.IntN(len(pieces))]
+		}
+		q := strconv.Quote(name)
+		escaped := q[1 : len(q)-1]
+		line, err := json.Marshal(map[string]any{
+			"msg": "no key " + q, "error": "truncated: " + q[:len(q)-1], "keys": []string{q, "[" + q + ", end)"},
+			"prefix": name, "user": escaped, "certificate": escaped,
+			"request": map[string]any{"role": escaped, "setting": "quota/user/" + escaped, "key": escaped},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		files := [][]byte{r.Log(line), r.Metrics([]byte("m{quota=" + q + "} 1\n"))}
+		for _, m := range []proto.Message{
+			&pontoonpb.SlowRequest{Key: []byte(name), What: name, User: name, Error: "failed at " + q},
+			&pontoonpb.MemoryFlow{Client: name, Prefix: []byte(name)},
+			&pontoonpb.Paused{By: name, Text: "paused by " + name},
+			&pontoonpb.RangesResponse{Next: name},
+			&pontoonpb.SettingRecord{Name: "quota/prefix/" + name, Value: []byte(name)},
+			&pontoonpb.SettingRecord{Name: name, Value: []byte(q)},
+		} {
+			files = append(files, r.Message(m))
+		}
+		for _, f := range files {
+			if bytes.Contains(f, []byte(canary)) {
+				t.Fatalf("seed %d: %q leaks in %s", seed, name, f)
+			}
+		}
 	}
 }
 

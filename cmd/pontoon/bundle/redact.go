@@ -2,155 +2,70 @@ package bundle
 
 import (
 	"bytes"
-	"crypto/hmac"
-	"crypto/rand"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"net/netip"
-	"net/url"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Redactor puts hashes in the place of what clients may have written. Equal texts get equal hashes, so that a
-// key can be followed through the files. The hashes depend on a secret that only this value has. So they
-// cannot be found out by trying names.
-type Redactor struct {
-	secret []byte
-	// Keep has the beginnings of paths on disks that are shown as they are.
-	Keep []string
-}
-
-// NewRedactor returns a Redactor with a secret of its own.
-func NewRedactor() *Redactor {
-	secret := make([]byte, 32)
-	_, _ = rand.Read(secret) // it never fails
-	return &Redactor{secret: secret}
-}
-
-const (
-	segmentsKept = 2
-	// segmentMax bounds a segment that is kept. Longer ones are no names.
-	segmentMax = 40
-	hashLength = 10 // hexadecimal digits: equal ones by chance are rare among a million keys
-)
-
-func (r *Redactor) hash(s string) string {
-	h := hmac.New(sha256.New, r.secret)
-	h.Write([]byte(s))
-	return "#" + hex.EncodeToString(h.Sum(nil))[:hashLength]
-}
-
-// Key returns a key with its first two segments, and a hash of the rest.
-func (r *Redactor) Key(key string) string {
-	sep := "/"
-	for _, other := range []string{":", "|"} {
-		if !strings.Contains(key, sep) {
-			sep = other
-		}
-	}
-	from := 0
-	if strings.HasPrefix(key, sep) {
-		from = 1
-	}
-	for n := 0; from < len(key); n++ {
-		if n == segmentsKept {
-			return key[:from] + r.hash(key[from:])
-		}
-		end := strings.Index(key[from:], sep)
-		if end < 0 {
-			end = len(key) - from
-		}
-		if end > segmentMax {
-			return key[:from] + r.hash(key[from:])
-		}
-		from = min(from+end+1, len(key))
-	}
-	return key
-}
-
-// addressed is Key for the keys of ranges, which have a byte for their space in front.
-func (r *Redactor) addressed(key []byte) string {
-	if len(key) > 0 && key[0] < ' ' {
-		return readable(string(key[:1])) + readable(r.Key(string(key[1:])))
-	}
-	return readable(r.Key(string(key)))
-}
-
-// readable returns a text with escapes for what cannot be printed.
-func readable(s string) string {
-	q := strconv.Quote(s)
-	return strings.ReplaceAll(q[1:len(q)-1], `\"`, `"`)
-}
-
+// What a text is follows from the name of its field, in messages, settings and log lines alike.
 var (
-	// quoted are texts as fmt's %q writes them, which is how keys are written in messages.
-	quoted = regexp.MustCompile(`"(?:[^"\\\n]|\\.)*"`)
-	// bare are URLs, and words with slashes.
-	bare = regexp.MustCompile(`[A-Za-z][\w+.-]*://[^\s"'(),;<>]+|[^\s"'(),;=\[\]{}]*/[^\s"'(),;=\[\]{}]*`)
-	// wordsAfter is what stands before words for keys in a text; see worded.
-	wordsAfter = regexp.MustCompile(`(nothing can be written to ).*`)
-	// userinfo is a user with a password in an address.
-	userinfo = regexp.MustCompile(`[^\s/:@"]+:[^\s/@"]+@`)
-	// secrets are names of fields whose content is left out.
-	secrets = regexp.MustCompile(`(?i)passw|token|secret|credential|private|authorization|values?$`)
-	// numeric are versions, times and addresses.
-	numeric = regexp.MustCompile(`^v?[\d.:TZ+-]+$`)
-	// keyed are names of fields whose texts are keys.
-	keyed = regexp.MustCompile(`(?i)^(keys?|prefix|prefixes|anchor|span|start|end|range_end|below)$`)
+	// secrets are fields whose content is left out.
+	secrets = regexp.MustCompile(`(?i)passw|token|secret|credential|private|authorization|values?$|^value\.`)
+	// keyed are fields with keys.
+	keyed = regexp.MustCompile(`(?i)^(keys?|prefix|prefixes|anchor|span|start|end|range_end|below|next|after)$`)
+	// named are fields with users and roles, or with what identifies a user.
+	named = regexp.MustCompile(`(?i)^(users?|roles?|by|certificate|subject)$`)
+	// spanText is what remains of a formatted key or span without its quoted parts.
+	spanText = regexp.MustCompile(`^([\[\](), …-]|system:|end|max|\(\d+ bytes\))*$`)
+	// ownSettings are the settings that Pontoon defines, and the parts of their names that it has chosen.
+	ownSettings = regexp.MustCompile(`^(balance|leaders|paused|events)$|^(quota/(prefix|user)|backup/[a-z]+)/`)
 )
 
 const (
 	leftOut = "(left out)"
-	// worded is the name of fields with words for keys, such as "Pods default/web". These say more of a key
-	// than its first two segments. The text of a problem may end with such words.
+	// worded is the name of message fields with words for keys, such as "Pods default/web".
 	worded = "what"
 )
 
-// Text returns a text in which everything that may be a key is redacted: what is quoted, and words with
-// several slashes.
-func (r *Redactor) Text(s string) string {
-	s = wordsAfter.ReplaceAllString(userinfo.ReplaceAllString(s, ""), "${1}"+leftOut)
-	var out strings.Builder
-	for {
-		at := quoted.FindStringIndex(s)
-		if at == nil {
-			out.WriteString(r.words(s))
-			return out.String()
+// field redacts the text of a field.
+func (r *Redactor) field(name, text string) string {
+	switch {
+	case keyed.MatchString(name):
+		if rest := quoted.ReplaceAllString(text, ""); rest != text && spanText.MatchString(rest) {
+			return r.Text(text)
 		}
-		out.WriteString(r.words(s[:at[0]]))
-		inner, err := strconv.Unquote(s[at[0]:at[1]])
-		if err != nil {
-			inner = s[at[0]+1 : at[1]-1]
+		return r.Key(audit.Unescape(text))
+	case named.MatchString(name):
+		return r.name(text)
+	case name == "client": // an address, or a user if there is one
+		if _, err := netip.ParseAddrPort(text); err == nil {
+			return text
 		}
-		out.WriteString(strconv.Quote(r.word(inner)))
-		s = s[at[1]:]
+		return r.name(text)
+	case name == "setting", name == "quota":
+		return r.settingName(text)
 	}
+	return r.Text(text)
 }
 
-func (r *Redactor) words(s string) string { return bare.ReplaceAllStringFunc(s, r.word) }
-
-// word redacts a word that may be a key, a path on a disk or a URL.
-func (r *Redactor) word(s string) string {
-	if u, err := url.Parse(s); err == nil && u.Host != "" && u.Scheme != "" {
-		return (&url.URL{Scheme: u.Scheme, Host: u.Host, Path: r.Key(u.Path)}).String()
+// settingName redacts the name of a setting, which may end with a prefix, a user or a backup location.
+func (r *Redactor) settingName(name string) string {
+	own := ownSettings.FindString(name)
+	rest := name[len(own):]
+	if own == "quota/user/" {
+		return own + r.name(rest)
 	}
-	for _, dir := range r.Keep {
-		if dir != "" && strings.HasPrefix(s, dir) {
-			return s
-		}
-	}
-	if _, err := netip.ParseAddrPort(s); err == nil || numeric.MatchString(s) {
-		return s
-	}
-	return r.Key(s)
+	return own + r.Key(rest)
 }
 
 // Message returns a message as JSON. All its bytes are taken for keys.
@@ -164,18 +79,21 @@ func (r *Redactor) Message(m proto.Message) []byte {
 
 func (r *Redactor) message(m protoreflect.Message) map[string]any {
 	out := map[string]any{}
-	setting := m.Descriptor().Name() == "SettingRecord"
+	setting, _ := m.Interface().(*pontoonpb.SettingRecord)
+	_, paused := m.Interface().(*pontoonpb.Paused) // its text repeats the user
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		name := string(f.Name())
 		switch {
-		case setting && name == "value":
-			out[name] = r.setting(v.Bytes())
-		case secrets.MatchString(name) || name == worded:
+		case setting != nil && name == "name":
+			out[name] = r.settingName(setting.Name)
+		case setting != nil && name == "value":
+			out[name] = r.setting(setting)
+		case secrets.MatchString(name), name == worded, paused && name == "text":
 			out[name] = leftOut
 		case f.IsMap():
 			of := map[string]any{}
 			v.Map().Range(func(k protoreflect.MapKey, v protoreflect.Value) bool {
-				of[r.word(k.String())] = r.scalar(f.MapValue(), v)
+				of[r.Text(k.String())] = r.scalar(f.MapValue(), v)
 				return true
 			})
 			out[name] = of
@@ -200,7 +118,7 @@ func (r *Redactor) scalar(f protoreflect.FieldDescriptor, v protoreflect.Value) 
 	case protoreflect.BytesKind:
 		return r.addressed(v.Bytes())
 	case protoreflect.StringKind:
-		return r.Text(v.String())
+		return r.field(string(f.Name()), v.String())
 	case protoreflect.EnumKind:
 		if e := f.Enum().Values().ByNumber(v.Enum()); e != nil {
 			return string(e.Name())
@@ -210,12 +128,12 @@ func (r *Redactor) scalar(f protoreflect.FieldDescriptor, v protoreflect.Value) 
 	return v.Interface()
 }
 
-// setting returns the value of a setting of the cluster, which is JSON or a plain text.
-func (r *Redactor) setting(value []byte) any {
-	if v, ok := parse(value); ok {
+// setting returns the value of a setting of the cluster. Only Pontoon's own JSON has a known structure.
+func (r *Redactor) setting(s *pontoonpb.SettingRecord) any {
+	if v, ok := parse(s.Value); ok && ownSettings.MatchString(s.Name) {
 		return r.json("", v)
 	}
-	return r.Text(strings.ToValidUTF8(string(value), "?"))
+	return fmt.Sprintf("(%d bytes left out)", len(s.Value))
 }
 
 // parse reads JSON without changing its numbers.
@@ -232,10 +150,7 @@ func (r *Redactor) json(name string, v any) any {
 	}
 	switch v := v.(type) {
 	case string:
-		if keyed.MatchString(name) && !strings.Contains(v, `"`) {
-			return r.Key(v)
-		}
-		return r.Text(v)
+		return r.field(name, v)
 	case []any:
 		for i := range v {
 			v[i] = r.json(name, v[i])
@@ -243,7 +158,7 @@ func (r *Redactor) json(name string, v any) any {
 	case map[string]any:
 		out := map[string]any{}
 		for k, of := range v {
-			out[r.word(k)] = r.json(k, of)
+			out[r.Text(k)] = r.json(k, of)
 		}
 		return out
 	}
