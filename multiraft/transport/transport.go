@@ -32,6 +32,7 @@ const (
 	MethodPing                         // transport: measures the round trip; no content
 	MethodRelay                        // mesh: pontoonpb.Relayed
 	MethodRelayBulk                    // mesh: the same for snapshots, feeds and backups
+	MethodRecovery                     // recovery: one step of the recovery of ranges that lost quorum
 )
 
 // These are the errors of Call. Errors that the callee returned are typed errors of ids or gRPC status errors
