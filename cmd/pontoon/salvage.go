@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/salvage"
@@ -17,19 +18,20 @@ import (
 func newSalvageCommand() *cobra.Command {
 	var (
 		out     string
+		scratch string
 		partial bool
 		verbose bool
 	)
 	cmd := &cobra.Command{
 		Use:   "salvage DIR…",
-		Short: "Save what is left of a cluster that has lost its majority",
-		Long: `DIR are the data directories of all nodes that are left. Stop these nodes first. One is enough.
+		Short: "Save the data directories of a stopped cluster to a snapshot file",
+		Long: `DIR are the data directories of all surviving nodes of one cluster. Stop these nodes first.
 
-The command says what may be missing, and then writes a snapshot file. It changes nothing in the directories.
-It works on copies beside them, which share the large files where the disk allows it.
+The command reports what may be missing, and then writes a snapshot file. It does not change the directories.
+It works on copies, which share the large files with the originals if they are on the same file system.
 
-Wherever a majority of a range's replicas is left, nothing that was acknowledged is missing. If a majority of
-the nodes can still be started, start them instead: they repair the cluster by themselves.`,
+No acknowledged write is missing from a range if a majority of its replicas is in the directories. If the lost
+nodes can still be started, start them instead. If the surviving nodes still run, see pontoon range recover.`,
 		Example: `  pontoon salvage /var/lib/pontoon --out rest.db
   pontoon import rest.db --bump-revision 1000000000 --mark-compacted …`,
 		Args: func(_ *cobra.Command, args []string) error {
@@ -45,7 +47,7 @@ the nodes can still be started, start them instead: they repair the cluster by t
 			if _, err := os.Stat(out); err == nil {
 				return fmt.Errorf("%s exists: name another file, or remove it", out)
 			}
-			o := salvage.Options{Logger: zap.NewNop()}
+			o := salvage.Options{Logger: zap.NewNop(), Scratch: scratch, Partial: partial}
 			for _, dir := range args {
 				o.Dirs = append(o.Dirs, filepath.Clean(dir))
 			}
@@ -76,7 +78,8 @@ the nodes can still be started, start them instead: they repair the cluster by t
 		},
 	}
 	cmd.Flags().StringVar(&out, "out", "", "the snapshot file to write")
-	cmd.Flags().BoolVar(&partial, "partial", false, "write the file although whole ranges are lost")
+	cmd.Flags().StringVar(&scratch, "scratch-dir", "", "directory for the working copies (default: next to each DIR)")
+	cmd.Flags().BoolVar(&partial, "partial", false, "write the file even if some ranges have no replica in any DIR")
 	cmd.Flags().BoolVar(&verbose, "verbose", false, "print the log of the nodes that read the copies")
 	return cmd
 }
@@ -101,6 +104,8 @@ func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
 		return err
 	}
 	switch {
+	case unsure == 0 && (len(s.Lost) > 0 || s.Missing != nil):
+		fmt.Fprintln(w)
 	case unsure == 0:
 		fmt.Fprintln(w, "\nA majority of each range is left: nothing that was acknowledged is missing.")
 	default:
@@ -110,7 +115,16 @@ func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
 	for _, l := range s.Lost {
 		fmt.Fprintf(w, "No replica is left of the keys from %s to %s.\n", ids.KeyString(l.Start), spanEnd(l))
 	}
-	if len(s.Lost) > 0 && !partial {
+	if l := &s.Leases; l.ID != 0 && !l.Whole() {
+		fmt.Fprintf(w, "The system range has %d of %s left: recent lease grants and revocations may be missing.\n",
+			l.Found, countText(l.Votes, "replica"))
+	}
+	if s.Missing != nil {
+		for line := range strings.SplitSeq(s.Missing.Error(), "\n") {
+			fmt.Fprintf(w, "Warning: %s.\n", line)
+		}
+	}
+	if (len(s.Lost) > 0 || s.Missing != nil) && !partial {
 		return errors.New("whole ranges are lost: add the directories of other nodes, or say --partial")
 	}
 	return nil

@@ -5,10 +5,16 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage"
 )
 
 // copyDir copies a node's data. Tables never change, so they are linked where the disk allows it.
@@ -58,21 +64,147 @@ func copyFile(disk vfs.FS, from, to string) (err error) {
 	return errors.Join(err, dst.Close())
 }
 
-// checkDir returns an error if a directory is not that of a node which has stopped.
+// checkDir returns an error unless dir is the data directory of a stopped node.
 func checkDir(disk vfs.FS, dir string) error {
-	cfg := node.Config{DataDir: dir}
-	for _, engine := range []string{cfg.EngineDir(), cfg.PlacementDir()} {
-		names, err := disk.List(engine)
-		if err != nil || len(names) == 0 {
-			return fmt.Errorf("%s is not the data directory of a node: %s has nothing in it", dir, engine)
+	engine := (&node.Config{DataDir: dir}).EngineDir()
+	names, err := disk.List(engine)
+	if errors.Is(err, fs.ErrPermission) {
+		return fmt.Errorf("failed to read %s: %w", dir, err)
+	}
+	if err != nil || len(names) == 0 {
+		return fmt.Errorf("%s is not the data directory of a node: %s is missing or empty", dir, engine)
+	}
+	lock, err := disk.Lock(disk.PathJoin(engine, "LOCK"))
+	switch {
+	case errors.Is(err, syscall.EROFS): // a disk that was mounted read-only to rescue it
+		return nil
+	case err != nil:
+		return fmt.Errorf("%s is in use: stop its node first (%w)", dir, err)
+	}
+	return lock.Close()
+}
+
+// copied is the copy of a node's data directory.
+type copied struct {
+	dir        string // the original
+	cfg        node.Config
+	origin     node.Origin
+	data, meta *storage.Engine // nil while closed; meta is the placement engine
+}
+
+func (c *copied) unusable(err error) error {
+	return fmt.Errorf("failed to read %s: %w; retry without this directory", c.dir, err)
+}
+
+// engineCacheBytes is the block cache of one copy. All copies are open at once, and each block is read once.
+const engineCacheBytes = 64 << 20
+
+// copyAll copies and opens the directories. The caller removes the copies that it returns, even after an error.
+func (o *Options) copyAll() (copies []*copied, err error) {
+	for i, dir := range o.Dirs {
+		if slices.Contains(o.Dirs[:i], dir) {
+			return copies, fmt.Errorf("%s is named twice", dir)
 		}
-		lock, err := disk.Lock(disk.PathJoin(engine, "LOCK"))
-		if err != nil {
-			return fmt.Errorf("%s is in use: stop its node first (%w)", dir, err)
+		if err := checkDir(o.FS, dir); err != nil {
+			return copies, err
 		}
-		if err := lock.Close(); err != nil {
-			return err
+		c := &copied{dir: dir, cfg: node.Default()}
+		c.cfg.FS, c.cfg.Logger, c.cfg.Headless, c.cfg.CacheBytes = o.FS, o.Logger, true, engineCacheBytes
+		if c.cfg.DataDir, err = o.scratchFor(i); err != nil {
+			return copies, err
 		}
+		copies = append(copies, c)
+		if err := copyDir(o.FS, dir, c.cfg.DataDir); err != nil {
+			return copies, fmt.Errorf("failed to copy %s: %w; use --scratch-dir to work elsewhere", dir, err)
+		}
+		if err := c.open(); err != nil {
+			return copies, c.unusable(err)
+		}
+		for _, other := range copies[:i] {
+			if err := c.belongsWith(other); err != nil {
+				return copies, err
+			}
+		}
+	}
+	return copies, nil
+}
+
+// scratchFor returns the directory for the copy of Dirs[i].
+func (o *Options) scratchFor(i int) (string, error) {
+	to := o.Dirs[i] + ".salvage"
+	if o.Scratch != "" {
+		to = o.FS.PathJoin(o.Scratch, fmt.Sprintf("%d.salvage", i+1))
+	}
+	for _, dir := range o.Dirs {
+		if within(to, dir) {
+			return "", fmt.Errorf("invalid scratch directory %s: expected one outside of %s; use --scratch-dir", to, dir)
+		}
+	}
+	if names, err := o.FS.List(to); err == nil && len(names) > 0 {
+		return "", fmt.Errorf("%s exists: another salvage is using it, or was killed; if so, remove it", to)
+	}
+	return to, nil
+}
+
+func within(path, dir string) bool {
+	path, _ = filepath.Abs(path) // without a working directory, the copy fails anyway
+	dir, _ = filepath.Abs(dir)
+	rel, err := filepath.Rel(dir, path)
+	return err == nil && filepath.IsLocal(rel)
+}
+
+func (c *copied) open() (err error) {
+	cfg := storage.Config{Dir: c.cfg.EngineDir(), FS: c.cfg.FS, CacheBytes: engineCacheBytes, Logger: c.cfg.Logger}
+	if c.data, err = storage.Open(cfg); err != nil {
+		return err
+	}
+	cfg.Dir = c.cfg.PlacementDir()
+	if c.meta, err = storage.Open(cfg); err != nil {
+		return err
+	}
+	if c.origin, err = node.OriginOf(c.data); err != nil {
+		return err
+	}
+	if _, there, err := c.meta.Range(ids.PlacementRange); err != nil || !there {
+		return err
+	}
+	k, _, err := recovery.ReadCatalog(c.meta)
+	if err != nil {
+		return err
+	}
+	for _, n := range k.Nodes() {
+		if n.DiskID != 0 && n.ID != c.origin.Node {
+			c.origin.Disks[n.ID] = n.DiskID
+		}
+	}
+	return nil
+}
+
+func (c *copied) close() (err error) {
+	for _, e := range []*storage.Engine{c.data, c.meta} {
+		if e != nil {
+			err = errors.Join(err, e.Close())
+		}
+	}
+	c.data, c.meta = nil, nil
+	return err
+}
+
+// belongsWith returns an error unless two directories are of different nodes of one cluster.
+func (c *copied) belongsWith(other *copied) error {
+	same := c.origin.ClusterID == other.origin.ClusterID
+	for id, disk := range c.origin.Disks {
+		if known, ok := other.origin.Disks[id]; ok && known != disk {
+			same = false // a node never changes its disk
+		}
+	}
+	switch {
+	case !same:
+		return fmt.Errorf("%s and %s belong to different clusters: name the directories of one cluster only",
+			other.dir, c.dir)
+	case c.origin.Node == other.origin.Node:
+		return fmt.Errorf("%s and %s are copies of the same node, %s: name only the newer one",
+			other.dir, c.dir, c.origin.Name)
 	}
 	return nil
 }

@@ -1,14 +1,11 @@
-// Package salvage saves what is left of a cluster that has lost its majority.
+// Package salvage saves the data in any set of data directories of one cluster to a snapshot file.
 //
-// It gets the data directories of the nodes that are left. Raft itself then finds the replica of each range
-// that knows most: the directories are copied, every group in the copies is left to the replicas that are
-// there, and the nodes are started on the copies, connected in memory. The longest log wins the election,
-// undecided transactions are ended, and the cluster can be read as ever:
+// It copies the directories, picks the most up-to-date replica of each range, and makes it the range's only
+// voter. It then runs nodes on the copies, connected in memory and with a new placement group, so that
+// undecided transactions are resolved and the cluster can be read as usual:
 //
-//	directories ──copy──► nodes in memory ──Survey──► what may be missing
-//	                             │
-//	                             └──backup.Service──► snapshot file, for pontoon import
+//	directories ─► copies ─► log tails replayed ─► Survey ─► ranges rebuilt ─► nodes ─► snapshot file
 //
-// The directories themselves are never written to. Where to start reading: Save in salvage.go; copy.go makes
-// the copies, and survey.go finds out what each range lacks.
+// The directories themselves are never written to. Start with Save in salvage.go. copy.go makes the copies,
+// survey.go reports what each range lacks, and rebuild.go changes the copies.
 package salvage

@@ -3,16 +3,13 @@ package salvage
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
-	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/storage/kvevent"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"go.uber.org/zap"
 )
 
@@ -25,19 +22,23 @@ type Options struct {
 	Confirm func(*Survey) error
 	// Progress may be called often, with the bytes that were read.
 	Progress func(read int64)
+	// Scratch is the directory for the copies. By default each is next to its original.
+	Scratch string
+	// Partial accepts a Survey with Missing set.
+	Partial bool
 }
 
-const (
-	// roundsMax bounds how often the groups are left to the replicas that are there. One round is enough
-	// unless a log ends with a change of the replicas.
-	roundsMax = 5
-	// standstill is the time without progress after which a group is taken to wait for lost replicas.
-	standstill = 15 * time.Second
-)
+// standstill is the time without progress after which salvage fails.
+const standstill = time.Minute
 
-// Save passes a snapshot of what the directories have to use. The copies that it works on lie beside them,
-// and are removed in the end.
+var errStandstill = errors.New("failed to read the copies: no progress for a minute; --verbose shows why")
+
+// Save passes a snapshot of the data in the directories to use. It works on copies, and removes them at the
+// end.
 func Save(ctx context.Context, o Options, use func(*backup.Snapshot) error) (err error) {
+	if len(o.Dirs) == 0 {
+		return errors.New("no data directories to salvage")
+	}
 	if o.FS == nil {
 		o.FS = vfs.Default
 	}
@@ -47,75 +48,38 @@ func Save(ctx context.Context, o Options, use func(*backup.Snapshot) error) (err
 	copies, err := o.copyAll()
 	defer func() {
 		for _, c := range copies {
-			err = errors.Join(err, o.FS.RemoveAll(c.cfg.DataDir))
+			err = errors.Join(err, c.close(), o.FS.RemoveAll(c.cfg.DataDir))
 		}
 	}()
 	if err != nil {
 		return err
 	}
-	s, err := survey(copies)
+	v, err := findSurvivors(ctx, copies)
+	if err != nil {
+		return err
+	}
+	s, err := v.survey()
 	if err != nil {
 		return err
 	}
 	if err := o.Confirm(s); err != nil {
 		return err
 	}
-	if s.Missing != nil {
+	if s.Missing != nil && !o.Partial {
 		return s.Missing
 	}
-	for round := 1; ; round++ {
-		err := o.run(ctx, copies, s, use)
-		if !errors.Is(err, errStandstill) || round == roundsMax {
-			return err
-		}
-		o.Logger.Info("some ranges wait for lost replicas, which a change had added: once more without these")
+	err = v.rebuild()
+	for _, c := range copies {
+		err = errors.Join(err, c.close())
 	}
-}
-
-func (o *Options) copyAll() (copies []*copied, err error) {
-	for i, dir := range o.Dirs {
-		if slices.Contains(o.Dirs[:i], dir) {
-			return copies, fmt.Errorf("%s is named twice", dir)
-		}
-		if err := checkDir(o.FS, dir); err != nil {
-			return copies, err
-		}
-		c := &copied{cfg: node.Default()}
-		c.cfg.DataDir, c.cfg.FS, c.cfg.Logger, c.cfg.Headless = dir+".salvage", o.FS, o.Logger, true
-		if names, err := o.FS.List(c.cfg.DataDir); err == nil && len(names) > 0 {
-			const text = "%s exists: another salvage works there, or was killed; if so, remove it"
-			return copies, fmt.Errorf(text, c.cfg.DataDir)
-		}
-		copies = append(copies, c)
-		if err := copyDir(o.FS, dir, c.cfg.DataDir); err != nil {
-			return copies, fmt.Errorf("%s cannot be copied: %w", dir, err)
-		}
-		if c.id, err = node.IdentityOf(&c.cfg); err != nil {
-			return copies, fmt.Errorf("%s: %w", dir, err)
-		}
-		if slices.ContainsFunc(copies[:len(copies)-1], func(o *copied) bool { return o.id == c.id }) {
-			return copies, fmt.Errorf("%s is the directory of a node that was named already", dir)
-		}
+	if err != nil {
+		return err
 	}
-	return copies, nil
+	return o.run(ctx, copies, use)
 }
-
-// errStandstill says that a group has no leader although all its replicas that are left run.
-var errStandstill = errors.New("no replica of a range can become its leader")
 
 // run starts the nodes on their copies and takes a snapshot.
-func (o *Options) run(
-	ctx context.Context, copies []*copied, s *Survey, use func(*backup.Snapshot) error,
-) (err error) {
-	var nodes []ids.NodeID
-	for _, c := range copies {
-		nodes = append(nodes, c.id)
-	}
-	for _, c := range copies {
-		if _, err := c.leaveTo(nodes); err != nil {
-			return err
-		}
-	}
+func (o *Options) run(ctx context.Context, copies []*copied, use func(*backup.Snapshot) error) (err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	idle := time.AfterFunc(standstill, func() { cancel(errStandstill) })
@@ -139,7 +103,6 @@ func (o *Options) run(
 	}
 	cfg := running[0].BackupConfig()
 	cfg.Dir, cfg.Space = cfg.FS.PathJoin(copies[0].cfg.DataDir, "salvage"), nil
-	cfg.Cluster = remains{Cluster: cfg.Cluster, lost: s.Lost}
 	service, err := backup.New(cfg)
 	if err != nil {
 		return err
@@ -162,6 +125,10 @@ func (o *Options) run(
 func startAll(ctx context.Context, copies []*copied, net *simnet.Network) (running []*node.Node, err error) {
 	for _, c := range copies {
 		cfg := c.cfg
+		cfg.Balance.Paused = map[string]bool{}
+		for _, name := range balancer.Schedulers() {
+			cfg.Balance.Paused[name] = true // new replicas would only take disk space
+		}
 		cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
 			return net.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID)), nil
 		}
@@ -186,31 +153,4 @@ func startAll(ctx context.Context, copies []*copied, net *simnet.Network) (runni
 		}
 	}
 	return running, nil
-}
-
-// remains is a cluster without the ranges of which nothing is left. They are read as if they were empty.
-type remains struct {
-	backup.Cluster
-	lost []ids.Span
-}
-
-func (r remains) gone(d *ids.Descriptor) bool {
-	return slices.ContainsFunc(r.lost, func(s ids.Span) bool { return s.Covers(d.Span) })
-}
-
-func (r remains) Resolved(ctx context.Context, d *ids.Descriptor, at ids.Revision) (uint64, error) {
-	if r.gone(d) {
-		return 0, nil
-	}
-	return r.Cluster.Resolved(ctx, d, at)
-}
-
-func (r remains) History(
-	ctx context.Context, d *ids.Descriptor, span ids.Span, floor, to ids.Revision, index uint64,
-	fn func(*kvevent.Event) bool,
-) error {
-	if r.gone(d) {
-		return nil
-	}
-	return r.Cluster.History(ctx, d, span, floor, to, index, fn)
 }

@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -22,6 +23,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -49,6 +51,7 @@ func start(t *testing.T, count int) *cluster {
 			t.Fatal(err)
 		}
 		cfg.Name, cfg.DataDir, cfg.AdvertisePeerURLs = m.Name, dirOf(i), []url.URL{*u}
+		cfg.CacheBytes, cfg.MemTableBytes = 1<<20, 1<<20
 		cfg.FS, cfg.Headless, cfg.InitialSplits = c.disk, true, [][]byte{[]byte("k3"), []byte("k6")}
 		cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
 			return c.net.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID)), nil
@@ -229,6 +232,118 @@ func TestRefused(t *testing.T) {
 			o := Options{FS: c.disk, Dirs: []string{dirs}, Confirm: func(*Survey) error { return no }}
 			if err := Save(t.Context(), o, use); err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: %v", dirs, err)
+			}
+		}
+	})
+}
+
+// save salvages directories, and returns the survey and the file.
+func save(o Options) (s *Survey, file []byte, err error) {
+	var b bytes.Buffer
+	o.Confirm = func(got *Survey) error { s = got; return nil }
+	err = Save(context.Background(), o, func(s *backup.Snapshot) error { _, err := s.WriteTo(&b); return err })
+	return s, b.Bytes(), err
+}
+
+// TestAnySubset salvages subsets of seven nodes. A key is in the file exactly if a directory has its range.
+func TestAnySubset(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t, 7)
+		keys := []string{"k1", "k4", "k7"}
+		for _, key := range keys {
+			c.put(t, key, "value of "+key)
+		}
+		time.Sleep(time.Second)
+		holders, placed := map[string][]int{}, map[int]bool{}
+		directory, err := c.nodes[0].Directory(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i, n := range c.nodes {
+			for _, d := range directory {
+				if _, ok := d.On(n.ID()); !ok {
+					continue
+				}
+				placed[i] = placed[i] || d.ID == ids.PlacementRange
+				for _, key := range keys {
+					if d.Span.Contains(ids.UserKey([]byte(key))) {
+						holders[key] = append(holders[key], i)
+					}
+				}
+			}
+		}
+		disk := c.crash()
+		for _, left := range [][]int{{0}, {1}, {2}, {3}, {4}, {5}, {6}, {2, 3, 4, 0, 1}, {6, 5, 4}} {
+			o := Options{FS: disk, Scratch: "/scratch", Partial: true}
+			for _, i := range left {
+				o.Dirs = append(o.Dirs, dirOf(i))
+			}
+			s, file, err := save(o)
+			if err != nil {
+				t.Fatalf("%v: %v", left, err)
+			}
+			for _, key := range keys {
+				want := slices.ContainsFunc(left, func(i int) bool { return slices.Contains(holders[key], i) })
+				lost := slices.ContainsFunc(s.Lost, func(l ids.Span) bool { return l.Contains(ids.UserKey([]byte(key))) })
+				if got := bytes.Contains(file, []byte("value of "+key)); got != want || lost == want {
+					t.Errorf("%v: %s is on %v; saved: %v, reported as lost: %v", left, key, holders[key], got, lost)
+				}
+			}
+			if !slices.ContainsFunc(left, func(i int) bool { return placed[i] }) {
+				o.Partial = false
+				if _, _, err := save(o); !errors.Is(err, errNoPlacement) {
+					t.Errorf("%v, without Partial: %v", left, err)
+				}
+			}
+		}
+		if names, _ := disk.List("/scratch"); len(names) > 0 {
+			t.Errorf("left in the scratch directory: %v", names)
+		}
+	})
+}
+
+// TestTwoClusters mixes two clusters that were bootstrapped with the same flags, and so have the same id.
+func TestTwoClusters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var disks []*vfs.MemFS
+		for range 2 {
+			c := start(t, 3)
+			c.put(t, "k", "v")
+			disks = append(disks, c.crash())
+		}
+		if _, err := vfs.Clone(disks[1], disks[0], dirOf(1), "/other"); err != nil {
+			t.Fatal(err)
+		}
+		s, _, err := save(Options{FS: disks[0], Dirs: []string{dirOf(0), "/other"}})
+		if s != nil || err == nil || !strings.Contains(err.Error(), "different clusters") {
+			t.Errorf("survey %+v, error %v", s, err)
+		}
+		_, _, err = save(Options{FS: disks[0], Dirs: []string{dirOf(0)}, Scratch: dirOf(0) + "/tmp"})
+		if err == nil || !strings.Contains(err.Error(), "invalid scratch directory") {
+			t.Errorf("scratch directory inside of the data directory: %v", err)
+		}
+	})
+}
+
+// TestRemovedNode: the disk of a node that was removed adds no vote, and is no obstacle.
+func TestRemovedNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t, 3)
+		c.put(t, "k", "early value")
+		_ = c.nodes[2].Close()
+		time.Sleep(5 * time.Second)
+		if err := c.nodes[0].SetNodeState(t.Context(), c.nodes[2].ID(), pontoonpb.NodeState_NODE_GONE); err != nil {
+			t.Fatal(err)
+		}
+		c.put(t, "k", "late value")
+		time.Sleep(time.Second)
+		s, file, err := save(Options{FS: c.crash(), Dirs: []string{dirOf(2), dirOf(1)}})
+		if err != nil || !bytes.Contains(file, []byte("late value")) {
+			t.Fatalf("the last write is missing: %v", err)
+		}
+		for _, r := range s.Ranges {
+			if r.Found != 1 {
+				t.Errorf("%+v", r)
 			}
 		}
 	})

@@ -1,0 +1,14 @@
+// Package recovery rebuilds ranges that lost quorum from their surviving replicas. Online recovery does so in
+// a running cluster; salvage uses the same planner and the same rewrite on copies of data directories.
+//
+//	survey ─► fence ─► rebuild placement ─► compact ─► replay tails ─► rebuild ranges ─► reconcile leases
+//
+// docs/backup.md gives the reason for each step. Every step is durable and can be repeated, and the plan is
+// computed from the replicas alone, so an interrupted recovery resumes by running it again.
+//
+//	replica.go      what is read from a replica
+//	plan.go         which replica of each range survives, and with which keys
+//	rewrite.go      the changes to a stopped replica
+//	coordinator.go  the steps, on the node that the operator called; survey.go finds the lost nodes
+//	member.go       each node's part of the steps; fence.go has its durable state
+package recovery

@@ -1,0 +1,159 @@
+package recovery
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// Range is a range with its surviving replicas.
+type Range struct {
+	ID ids.RangeID
+	// Span is the range's keys. It is narrower than the survivor's if that missed a split.
+	Span     ids.Span
+	Replicas []*Replica
+	// Survivor has the most up-to-date log, and so every entry that any of the others knows to be committed.
+	// Newest has the newest descriptor. Once the survivor's tail is applied, their descriptors are the same.
+	Survivor, Newest *Replica
+}
+
+// Quorum reports whether the voters on the given nodes are a majority. A joint configuration needs one of
+// both halves.
+func (r *Range) Quorum(up func(ids.NodeID) bool) bool {
+	n := r.Newest
+	majority := func(voters []uint64) bool {
+		left := 0
+		for _, v := range voters {
+			if node, ok := n.Desc.NodeOf(ids.ReplicaID(v)); ok && up(node) {
+				left++
+			}
+		}
+		return len(voters) == 0 || left > len(voters)/2
+	}
+	return majority(n.Voters) && majority(n.Outgoing)
+}
+
+// VotersLeft counts the voters of a descriptor whose replicas survive. Replicas that were replaced do not
+// count, and neither do those on nodes for which trusted is false.
+func (r *Range) VotersLeft(d *ids.Descriptor, trusted func(ids.NodeID) bool) (left int) {
+	for _, have := range r.Replicas {
+		want, ok := d.On(have.Node)
+		if ok && want.Replica == have.ID && !want.Learner && !want.Leaving && trusted(have.Node) {
+			left++
+		}
+	}
+	return left
+}
+
+func anyNode(ids.NodeID) bool { return true }
+
+// intact reports whether a majority of the range's replicas exists, and not only of their nodes.
+func (r *Range) intact() bool {
+	d := r.Newest.Desc
+	return d.Frozen == nil && r.VotersLeft(d, anyNode) > d.Voters()/2
+}
+
+// Plan is the surviving replicas of a cluster, arranged into ranges that do not overlap.
+type Plan struct {
+	Placement *Range   // nil if no replica survives
+	Ranges    []*Range // system and user ranges, in key order
+	Gaps      []ids.Span
+}
+
+// NewPlan arranges replicas. They may be of any age: some have missed splits and merges, and some were removed
+// from their ranges.
+func NewPlan(replicas []*Replica) *Plan {
+	byID := map[ids.RangeID]*Range{}
+	var all []*Range
+	for _, r := range replicas {
+		g := byID[r.Desc.ID]
+		if g == nil {
+			g = &Range{ID: r.Desc.ID, Survivor: r, Newest: r}
+			if byID[g.ID] = g; g.ID != ids.PlacementRange {
+				all = append(all, g)
+			}
+		}
+		g.Replicas = append(g.Replicas, r)
+		if compareLogs(r, g.Survivor) > 0 {
+			g.Survivor = r
+		}
+		if r.Desc.Generation > g.Newest.Desc.Generation {
+			g.Newest = r
+		}
+		g.Span = g.Newest.Desc.Span
+	}
+	slices.SortFunc(all, func(a, b *Range) int {
+		return cmp.Or(bytes.Compare(a.Span.Start, b.Span.Start),
+			cmp.Compare(b.Newest.Desc.Generation, a.Newest.Desc.Generation), cmp.Compare(a.ID, b.ID))
+	})
+	p := &Plan{Placement: byID[ids.PlacementRange], Ranges: disjoint(all)}
+	p.Gaps = append(gaps(p.Ranges, ids.SystemSpan), gaps(p.Ranges, ids.UserSpace)...)
+	return p
+}
+
+// disjoint resolves the overlaps of ranges that are sorted by their first key. If a range contains the first
+// key of another one, it has either absorbed that one or missed the split that created it.
+func disjoint(sorted []*Range) (out []*Range) {
+	for _, r := range sorted {
+		if len(out) == 0 || !out[len(out)-1].Span.Contains(r.Span.Start) {
+			out = append(out, r)
+			continue
+		}
+		left := out[len(out)-1]
+		sameStart := bytes.Equal(left.Span.Start, r.Span.Start)
+		absorbed := sameStart || left.Newest.Desc.Outlives(r.Newest.Desc)
+		if left.intact() != r.intact() {
+			// A replayed tail may contain a split that never committed. Generations that come from it must
+			// not displace a range that has its quorum.
+			absorbed = left.intact()
+		}
+		switch {
+		case absorbed:
+		case sameStart:
+			out[len(out)-1] = r
+		default:
+			left.Span.End = r.Span.Start
+			out = append(out, r)
+		}
+	}
+	return out
+}
+
+// gaps returns the parts of a key space that no range covers.
+func gaps(ranges []*Range, space ids.Span) (out []ids.Span) {
+	at := space.Start
+	for _, r := range ranges {
+		if !space.Covers(r.Span) {
+			continue
+		}
+		if bytes.Compare(at, r.Span.Start) < 0 {
+			out = append(out, ids.Span{Start: at, End: r.Span.Start})
+		}
+		at = r.Span.End
+	}
+	if bytes.Compare(at, space.End) < 0 {
+		out = append(out, ids.Span{Start: at, End: space.End})
+	}
+	return out
+}
+
+// Rebuilt returns the descriptor with which the survivor becomes the only replica of a range in the plan.
+func (p *Plan) Rebuilt(r *Range) *ids.Descriptor {
+	d := *r.Survivor.Desc
+	d.Generation = r.Newest.Desc.Generation + skip
+	d.NextReplica = max(r.Newest.Desc.NewReplica(), r.Survivor.ID+1) + replicaSkip
+	d.Replicas = []ids.ReplicaDesc{{Node: r.Survivor.Node, Replica: r.Survivor.ID}}
+	if r == p.Placement {
+		return &d
+	}
+	i, found := slices.BinarySearchFunc(p.Ranges, r.Span.End, func(o *Range, key []byte) int {
+		return bytes.Compare(o.Span.Start, key)
+	})
+	if found && !bytes.Equal(d.Span.End, r.Span.End) {
+		d.EndSince = p.Ranges[i].Newest.Desc.StartSince // so that the two can merge later
+	}
+	d.Span = r.Span
+	return &d
+}

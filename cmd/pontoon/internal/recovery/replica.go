@@ -1,0 +1,203 @@
+package recovery
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
+	"github.com/pontoon-kv/pontoon/storage"
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+)
+
+// Replica is the stored state of a replica, as far as the plan depends on it.
+type Replica struct {
+	Node             ids.NodeID
+	ID               ids.ReplicaID
+	Desc             *ids.Descriptor
+	Voters, Outgoing []uint64        // Outgoing is set in a joint configuration
+	Last             storage.EntryID // of the log
+	Applied          uint64
+	MaxRevision      ids.Revision
+	GCFloor          ids.Revision
+}
+
+// HasTail reports whether the log has entries that are not applied.
+func (r *Replica) HasTail() bool { return r.Applied < r.Last.Index }
+
+// compareLogs orders replicas as a Raft election does. The lowest node id breaks ties, so that the choice does
+// not change while the tail is replayed.
+func compareLogs(a, b *Replica) int {
+	return cmp.Or(cmp.Compare(a.Last.Term, b.Last.Term), cmp.Compare(a.Last.Index, b.Last.Index),
+		cmp.Compare(b.Node, a.Node))
+}
+
+// Scan returns the replicas in a node's engines, which may be in use.
+func Scan(node ids.NodeID, engines ...*storage.Engine) (out []*Replica, err error) {
+	for _, e := range engines {
+		states, err := e.Ranges()
+		if err != nil {
+			return nil, err
+		}
+		for _, s := range states {
+			r, err := describe(e, node, &s)
+			if err != nil { // a running replica may have truncated its log, or be gone
+				var there bool
+				if s, there, err = e.Range(s.Descriptor.ID); err == nil && !there {
+					continue
+				} else if err == nil {
+					r, err = describe(e, node, &s)
+				}
+			}
+			if err != nil {
+				return nil, err
+			}
+			out = append(out, r)
+		}
+	}
+	return out, nil
+}
+
+func describe(e *storage.Engine, node ids.NodeID, s *storage.RangeState) (r *Replica, err error) {
+	r = &Replica{
+		Node: node, ID: s.Replica, Desc: s.Descriptor, Applied: s.Applied.Index,
+		Voters: s.ConfState.GetVoters(), Outgoing: s.ConfState.GetVotersOutgoing(),
+		Last:        storage.EntryID{Term: s.Applied.Term, Index: s.Last},
+		MaxRevision: s.Applied.MaxRevision, GCFloor: s.Applied.GCFloor,
+	}
+	if r.HasTail() {
+		r.Last.Term, err = e.Term(s.Descriptor.ID, s.Last)
+	}
+	return r, err
+}
+
+// Content is what a replica has, for the operator.
+type Content struct {
+	// Final is a revision at or below which no write is missing. Last is the newest write.
+	Final, Last ids.Revision
+	Undecided   int // cross-range transactions that hold locks
+	Leases      int
+}
+
+// Inspect returns the content of a replica of a system or user range.
+func Inspect(e *storage.Engine, id ids.RangeID) (c Content, err error) {
+	s, there, err := e.Range(id)
+	if err != nil || !there {
+		return c, cmp.Or(err, errChanged)
+	}
+	view, span := e.View(), s.Descriptor.Span
+	defer view.Close()
+	if !ids.UserSpace.Covers(span) {
+		err = view.ScanSystem(span, func(key, _ []byte) bool {
+			if _, start, ok := ids.ParseLeaseKey(key); ok && start == nil {
+				c.Leases++
+			}
+			return true
+		})
+		return c, err
+	}
+	// Writes arrive in revision order, except those of transactions that hold locks.
+	c.Final, c.Last = s.Applied.MaxRevision, s.Applied.MaxRevision
+	var corrupt error
+	err = view.ScanKeyed(storage.KeyedLock, span, func(_, _, value []byte) bool {
+		var lock pontoonpb.PreparedRecord
+		corrupt = proto.Unmarshal(value, &lock)
+		c.Undecided, c.Final = c.Undecided+1, min(c.Final, ids.Revision(lock.Floor))
+		return corrupt == nil
+	})
+	leases := map[int64]bool{}
+	err = errors.Join(err, corrupt, scanRegistrations(view, span, func(r *pontoonpb.LeaseRegistration) {
+		leases[r.Id] = true
+	}))
+	c.Leases = len(leases)
+	err = errors.Join(err, c.addLog(e, &s))
+	return c, err
+}
+
+// addLog adds what the log proves. Entries after a pending split or merge say nothing about the present span.
+func (c *Content) addLog(e *storage.Engine, s *storage.RangeState) error {
+	sameSpan := true
+	return eachEntry(e, s, s.Applied.Index+1, func(ent *raftpb.Entry) error {
+		if ent.GetType() != raftpb.EntryNormal || len(ent.GetData()) == 0 {
+			return nil
+		}
+		switch kind := logentry.Kind(ent.GetData()[0]); {
+		case kind == logentry.Change:
+			sameSpan = false
+		case kind == logentry.Writes, kind.Steps():
+			h, _, err := logentry.Decode(ent.GetData())
+			if c.Last = max(c.Last, h.Last, h.TxnLast); sameSpan {
+				c.Final = max(c.Final, h.Resolved)
+			}
+			return err
+		}
+		return nil
+	})
+}
+
+func scanRegistrations(view *storage.View, span ids.Span, fn func(*pontoonpb.LeaseRegistration)) error {
+	var corrupt error
+	err := view.ScanKeyed(storage.KeyedLease, span, func(_, _, value []byte) bool {
+		r := &pontoonpb.LeaseRegistration{}
+		if corrupt = proto.Unmarshal(value, r); corrupt == nil {
+			fn(r)
+		}
+		return corrupt == nil
+	})
+	return errors.Join(err, corrupt)
+}
+
+// entriesBytesMax limits the log entries that are in memory at once.
+const entriesBytesMax = 16 << 20
+
+func eachEntry(e *storage.Engine, s *storage.RangeState, from uint64, fn func(*raftpb.Entry) error) error {
+	for from <= s.Last {
+		entries, err := e.Entries(s.Descriptor.ID, from, s.Last+1, entriesBytesMax)
+		if err != nil || len(entries) == 0 {
+			return fmt.Errorf("failed to read the log of range %d: %w", s.Descriptor.ID, cmp.Or(err, errChanged))
+		}
+		for _, ent := range entries {
+			if err := fn(ent); err != nil {
+				return err
+			}
+		}
+		from += uint64(len(entries))
+	}
+	return nil
+}
+
+// ReadCatalog returns the catalog of a placement replica with its log tail applied, and the records that the
+// tail changes. Configuration changes are skipped, because a rebuild replaces the configuration.
+func ReadCatalog(e *storage.Engine) (k *catalog.Catalog, changed []catalog.Record, err error) {
+	s, there, err := e.Range(ids.PlacementRange)
+	if err != nil || !there {
+		return nil, nil, cmp.Or(err, errChanged)
+	}
+	view, loader := e.View(), catalog.NewLoader()
+	defer view.Close()
+	var corrupt error
+	err = view.ScanSystem(ids.SystemSpan, func(key, value []byte) bool {
+		corrupt = loader.Add(key, value)
+		return corrupt == nil
+	})
+	if err = errors.Join(err, corrupt); err != nil {
+		return nil, nil, err
+	}
+	k = loader.Catalog()
+	err = eachEntry(e, &s, s.Applied.Index+1, func(ent *raftpb.Entry) error {
+		if ent.GetType() != raftpb.EntryNormal || len(ent.GetData()) == 0 {
+			return nil
+		}
+		c, err := catalog.DecodeCommand(ent.GetData())
+		if err == nil {
+			_, records := k.Apply(c)
+			changed = append(changed, records...)
+		}
+		return err
+	})
+	return k, changed, err
+}

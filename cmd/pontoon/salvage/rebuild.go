@@ -1,0 +1,189 @@
+package salvage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
+	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup"
+	"github.com/pontoon-kv/pontoon/storage"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// findSurvivors picks the survivor of each range and applies its log tail. A tail may split or merge ranges,
+// so this repeats until no survivor has one.
+func findSurvivors(ctx context.Context, copies []*copied) (*survivors, error) {
+	v := &survivors{copies: copies, catalog: catalog.NewLoader().Catalog()}
+	for again := true; again; {
+		var all []*recovery.Replica
+		for _, c := range copies {
+			replicas, err := recovery.Scan(c.origin.Node, c.data, c.meta)
+			if err != nil {
+				return nil, c.unusable(err)
+			}
+			all = append(all, replicas...)
+		}
+		v.plan, again = recovery.NewPlan(all), false
+		tails := map[*copied][]*recovery.Replica{}
+		for _, r := range v.plan.Ranges {
+			if s := r.Survivor; s.HasTail() {
+				c := v.on(s.Node)
+				tails[c], again = append(tails[c], s), true
+			}
+		}
+		for c, replicas := range tails {
+			if err := c.replay(ctx, replicas); err != nil {
+				return nil, c.unusable(err)
+			}
+		}
+	}
+	if p := v.plan.Placement; p != nil {
+		var err error
+		c := v.on(p.Survivor.Node)
+		if v.catalog, _, err = recovery.ReadCatalog(c.meta); err != nil {
+			return nil, c.unusable(err)
+		}
+	}
+	return v, nil
+}
+
+// replay applies the log tails of replicas. It runs them without peers, elections or a sequencer.
+func (c *copied) replay(ctx context.Context, tails []*recovery.Replica) (err error) {
+	for _, r := range tails {
+		if err := recovery.CommitTail(c.data, r); err != nil {
+			return err
+		}
+	}
+	states, err := c.data.Ranges()
+	if err != nil {
+		return err
+	}
+	self, net := c.origin.Node, simnet.New(simnet.Options{})
+	defer net.Close()
+	alone := net.Join(self, 1)
+	seq, err := placement.NewClient(placement.ClientConfig{Node: self, Nodes: []ids.NodeID{self}, Transport: alone})
+	if err != nil {
+		return err
+	}
+	groups, err := multiraft.New(multiraft.Config{
+		Node: self, Engine: c.data, Transport: alone, ElectionTimeout: 24 * time.Hour, Logger: c.cfg.Logger,
+	})
+	if err != nil {
+		return err
+	}
+	ranges, err := rangegroup.New(rangegroup.Config{Node: self, Logger: c.cfg.Logger},
+		rangegroup.Deps{Engine: c.data, Groups: groups, Sequencer: seq, Clock: clock.Machine{}})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, groups.Close(), ranges.Close(), seq.Close(), alone.Close()) }()
+	for _, s := range states { // all of them, because a merge needs its neighbor
+		if err := ranges.Add(s, false); err != nil {
+			return err
+		}
+	}
+	if err := groups.Start(); err != nil {
+		return err
+	}
+	for _, r := range tails {
+		if err := recovery.AwaitApplied(ctx, ranges, r.Desc.ID, r.Last.Index); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// rebuild turns the copies into a cluster in which each range has one replica. The first copy gets a new
+// placement group, and an empty range for each gap. The new catalog has no settings, so that the copies run no
+// scheduled backups.
+func (v *survivors) rebuild() error {
+	home, counters := v.copies[0], v.catalog.Counters()
+	boot := placement.Bootstrap{Auth: v.catalog.Auth()}
+	keep := map[ids.RangeID]ids.NodeID{}
+	for _, r := range v.plan.Ranges {
+		d, s := v.plan.Rebuilt(r), r.Survivor
+		d.Frozen = nil // the survivor of the left neighbor did not absorb it
+		if err := recovery.Rebuild(v.on(s.Node).data, s, d, 0); err != nil {
+			return fmt.Errorf("failed to rebuild range %d: %w", r.ID, err)
+		}
+		keep[r.ID], boot.Ranges = s.Node, append(boot.Ranges, d)
+		counters.Floor = max(counters.Floor, s.GCFloor)
+		counters.Revision = max(counters.Revision, s.MaxRevision, s.GCFloor)
+	}
+	if counters.Floor == 0 {
+		counters.Floor = catalog.NoFloor
+	}
+	for _, c := range v.copies {
+		last, err := c.keepOnly(keep)
+		if err = errors.Join(err, node.Readmit(c.data, home.origin.Node)); err != nil {
+			return c.unusable(err)
+		}
+		counters.NextRange = max(counters.NextRange, last+1)
+		boot.Nodes = append(boot.Nodes, placement.NodeInfo{ID: c.origin.Node, Name: c.origin.Name})
+	}
+	b := home.data.NewBatch()
+	defer b.Close()
+	for _, gap := range v.plan.Gaps {
+		s := soleVoter(counters.NextRange, gap, home.origin.Node)
+		b.CreateRange(s)
+		boot.Ranges, counters.NextRange = append(boot.Ranges, s.Descriptor), counters.NextRange+1
+	}
+	if err := b.Commit(true); err != nil {
+		return err
+	}
+	return home.createPlacement(boot, counters)
+}
+
+// keepOnly deletes the placement replica of a copy, and the replicas that are not survivors. It returns the
+// highest range id in the copy.
+func (c *copied) keepOnly(keep map[ids.RangeID]ids.NodeID) (last ids.RangeID, err error) {
+	for _, e := range []*storage.Engine{c.data, c.meta} {
+		states, err := e.Ranges()
+		if err != nil {
+			return 0, err
+		}
+		b := e.NewBatch()
+		for _, s := range states {
+			d := s.Descriptor
+			if last = max(last, d.ID); keep[d.ID] != c.origin.Node {
+				b.RemoveRange(d.ID, s.Replica, d.Span)
+			}
+		}
+		err = b.Commit(true)
+		if b.Close(); err != nil {
+			return 0, err
+		}
+	}
+	return last, nil
+}
+
+func (c *copied) createPlacement(boot placement.Bootstrap, counters catalog.Counters) error {
+	s := soleVoter(ids.PlacementRange, ids.Span{}, c.origin.Node)
+	boot.Ranges = append(slices.Clip(boot.Ranges), s.Descriptor)
+	if err := placement.InitEngine(c.meta, s, boot); err != nil {
+		return err
+	}
+	counters.Epoch = max(counters.Epoch, 1)
+	b := c.meta.NewBatch()
+	defer b.Close()
+	if err := recovery.WriteRecords(b, catalog.New(boot).Advance(counters)); err != nil {
+		return err
+	}
+	return b.Commit(true)
+}
+
+// soleVoter returns the initial state of a range with one replica.
+func soleVoter(id ids.RangeID, span ids.Span, on ids.NodeID) storage.RangeState {
+	d := &ids.Descriptor{ID: id, Span: span, Generation: 1, Replicas: []ids.ReplicaDesc{{Node: on, Replica: 1}}}
+	return rangegroup.InitialState(d, 1, &raftpb.ConfState{Voters: []uint64{1}})
+}
