@@ -808,6 +808,7 @@ type SetNodeState struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	State         NodeState              `protobuf:"varint,2,opt,name=state,proto3,enum=pontoonpb.NodeState" json:"state,omitempty"`
+	Force         bool                   `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"` // Admin.NodeState only: remove the node even if ranges cannot regain quorum without it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -854,6 +855,13 @@ func (x *SetNodeState) GetState() NodeState {
 		return x.State
 	}
 	return NodeState_NODE_UP
+}
+
+func (x *SetNodeState) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
 }
 
 // JobRecord is something that an operator asked for and that takes a while: placement goes on with it whoever leads it.
@@ -3955,10 +3963,11 @@ const file_placement_proto_rawDesc = "" +
 	"\bfeatures\x18\t \x03(\tR\bfeatures\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"N\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"d\n" +
 	"\fSetNodeState\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12*\n" +
-	"\x05state\x18\x02 \x01(\x0e2\x14.pontoonpb.NodeStateR\x05state\"\x91\x01\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x14.pontoonpb.NodeStateR\x05state\x12\x14\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\"\x91\x01\n" +
 	"\tJobRecord\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x19\n" +
