@@ -3,12 +3,14 @@ package job
 import (
 	"context"
 	"errors"
-	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -36,74 +38,168 @@ const (
 	lookEvery = time.Second
 	// placementTimeout ends a call to placement while that has no leader.
 	placementTimeout = 5 * time.Second
-	// pruneEvery is the time between two prunes of an archive.
-	pruneEvery = 6 * time.Hour
-	// A failed backup is tried again after a pause, which doubles from the first value to the second.
+	// A failed backup is retried after a pause, which doubles from the first value to the second.
 	retryFirst = 5 * time.Second
 	retryMax   = 5 * time.Minute
 	// holdMin is the least time for which history is held without a renewal: the nodes may restart meanwhile.
 	holdMin = 10 * time.Minute
+	// scheduledMax and requestedMax limit the backups that run at once. Requests have a limit of their own,
+	// so that an operator can make a backup however many schedules are stalled.
+	scheduledMax = 8
+	requestedMax = 4
 )
 
-// Keeper makes backups while its node leads.
+// The reasons for which the keeper cancels a backup.
+var (
+	errDeposed     = errors.New("this node does not make the backups any more")
+	errUnscheduled = errors.New("the schedule was turned off or moved")
+)
+
+// Keeper makes backups while its node leads. Each backup runs on a goroutine of its own, at most one for each
+// location, so that a stalled location delays no other.
 type Keeper struct {
 	cfg     Config
 	moments moments
-	tries   map[string]*tries // by location
+	// locations is keyed by store.Identity, and belongs to Run. A new leader begins without any.
+	locations map[string]*location
+	wg        sync.WaitGroup
 }
 
-// tries says when a location is next touched. A new leader begins without them.
-type tries struct {
-	failed int
-	next   time.Time // of the next try, after a failure
-	held   time.Time // when the hold was last renewed
+// location is what the keeper remembers of a backup location.
+type location struct {
+	running  *attempt  // nil: none
+	began    time.Time // of the last attempt
+	failures int       // in a row
+	retry    time.Time // no scheduled attempt begins before this
+	since    time.Time // of the schedule that the failures were counted for
+	renewed  time.Time // when the hold was last renewed
+	holding  string    // the spelling for which this keeper has renewed a hold; empty: none
 }
 
 // New makes a keeper.
-func New(cfg Config) *Keeper { return &Keeper{cfg: cfg, tries: map[string]*tries{}} }
+func New(cfg Config) *Keeper { return &Keeper{cfg: cfg, locations: map[string]*location{}} }
 
-// Run works until ctx ends.
+// Run works until ctx ends. It survives panics.
 func (k *Keeper) Run(ctx context.Context) {
-	for clock.Rest(ctx, lookEvery) {
-		k.moments.look(time.Now(), k.cfg.Current())
-		if !k.cfg.Leads() {
-			clear(k.tries)
-			k.cfg.Metrics.forget()
-			continue
+	defer k.wg.Wait()
+	tasks.Supervise(ctx, k.cfg.Logger, "backups", func(ctx context.Context) {
+		for clock.Rest(ctx, lookEvery) {
+			k.tick(ctx)
 		}
-		once, cancel := context.WithTimeout(ctx, placementTimeout)
-		settings, err := k.cfg.Settings(once)
-		cancel()
-		if err != nil {
-			continue // placement has no leader at the moment
+	})
+}
+
+func (k *Keeper) tick(ctx context.Context) {
+	k.moments.look(time.Now(), k.cfg.Current())
+	// This precedes reading the settings, which therefore include the result of each finished attempt.
+	for _, l := range k.locations {
+		l.reap()
+	}
+	if !k.cfg.Leads() {
+		k.resign()
+		return
+	}
+	once, cancel := context.WithTimeout(ctx, placementTimeout)
+	settings, err := k.cfg.Settings(once)
+	cancel()
+	if err != nil {
+		return // placement has no leader at the moment
+	}
+	all := byIdentity(Targets(settings))
+	for id := range all {
+		if k.locations[id] == nil {
+			k.locations[id] = &location{}
 		}
-		for _, t := range Targets(settings) {
-			k.look(ctx, t)
-		}
+	}
+	// At the limit, the location that has waited longest goes first.
+	for _, id := range slices.SortedFunc(maps.Keys(all), func(a, b string) int {
+		return k.locations[a].began.Compare(k.locations[b].began)
+	}) {
+		k.look(ctx, k.locations[id], all[id])
 	}
 }
 
-// look makes a backup if one is due.
-func (k *Keeper) look(ctx context.Context, t *Target) {
-	tries := k.tries[t.Location]
-	if tries == nil {
-		tries = newTries()
-		k.tries[t.Location] = tries
+// reap takes note of a finished attempt.
+func (l *location) reap() {
+	if l.running == nil || !l.running.done.Load() {
+		return
 	}
-	now := time.Now()
+	if l.running.failed {
+		l.retry = time.Now().Add(min(retryFirst<<min(l.failures, 10), retryMax))
+		l.failures++
+	} else {
+		l.failures, l.retry = 0, time.Time{}
+	}
+	l.running = nil
+}
+
+// resign cancels all backups, which the next leader resumes.
+func (k *Keeper) resign() {
+	for id, l := range k.locations {
+		if l.running != nil {
+			l.running.cancel(errDeposed)
+		} else {
+			delete(k.locations, id)
+		}
+	}
+	k.cfg.Metrics.forget()
+}
+
+// look begins a backup if one is due.
+func (k *Keeper) look(ctx context.Context, l *location, aliases []*Target) {
+	t, now := aliases[0], time.Now()
 	k.cfg.Metrics.look(now, t)
-	switch {
-	case t.Request != nil && t.Request.ID != t.Status.Request:
-		k.backup(ctx, t, tries, t.Request)
-	case t.Schedule == nil || now.Before(tries.next):
-	case now.Sub(t.Status.Last.Time) >= t.Schedule.Every:
-		k.backup(ctx, t, tries, nil)
-	default:
-		k.hold(ctx, t, tries, now)
+	k.hold(ctx, l, t, now)
+	if s := t.Schedule; s != nil && !l.since.Equal(s.Since) { // the edit may have fixed the cause
+		l.since, l.failures, l.retry = s.Since, 0, time.Time{}
+	}
+	if a := l.running; a != nil {
+		if a.request == nil && (t.Schedule == nil || t.Location != a.primary.Location) {
+			a.cancel(errUnscheduled)
+		}
+		return
+	}
+	for _, asked := range aliases {
+		if asked.Request != nil && asked.Request.ID != asked.Status.Request {
+			k.start(ctx, l, &attempt{primary: t, target: *asked, request: asked.Request})
+			return
+		}
+	}
+	if t.Schedule == nil {
+		return
+	}
+	due := t.Status.Error != "" || now.Sub(t.Status.Last.Time) >= t.Schedule.Every
+	if due && !now.Before(l.retry) {
+		k.start(ctx, l, &attempt{primary: t, target: *t})
 	}
 }
 
-func newTries() *tries { return &tries{} }
+// start begins an attempt, unless too many of its kind are running.
+func (k *Keeper) start(ctx context.Context, l *location, a *attempt) {
+	free := scheduledMax
+	if a.request != nil {
+		free = requestedMax
+	}
+	for _, other := range k.locations {
+		if other.running != nil && (other.running.request == nil) == (a.request == nil) {
+			free--
+		}
+	}
+	if free <= 0 {
+		return
+	}
+	a.k, a.log = k, k.cfg.Logger.With(zap.String("archive", a.target.Location))
+	ctx, a.cancel = context.WithCancelCause(ctx)
+	l.running, l.began = a, time.Now()
+	k.wg.Go(func() {
+		defer a.done.Store(true)
+		defer a.cancel(nil)
+		if err := tasks.Protect(func() error { a.run(ctx); return nil }); err != nil {
+			a.failed = true
+			a.log.Error("failed to record a backup", zap.Error(err), tasks.Stack(err))
+		}
+	})
+}
 
 // holdFor is how long history is held for the next backup, without a renewal.
 func (k *Keeper) holdFor(t *Target) time.Duration {
@@ -113,196 +209,38 @@ func (k *Keeper) holdFor(t *Target) time.Duration {
 	return max(2*t.Schedule.Every, holdMin)
 }
 
-// hold renews the hold for the next backup, or ends it if history takes the disks' last space.
-func (k *Keeper) hold(ctx context.Context, t *Target, tries *tries, now time.Time) {
-	if now.Sub(tries.held) < holdMin/4 {
-		return
-	}
-	tries.held = now
+// holdExpired reports whether backups have failed for so long that history is no longer held for them.
+func holdExpired(t *Target, now time.Time) bool {
+	return t.Schedule != nil && t.Late(now) > t.Schedule.HoldMax
+}
+
+// hold renews the hold for the next backup, also while backups run or fail. It ends the hold if the schedule
+// has gone, or if history takes the disks' last space.
+func (k *Keeper) hold(ctx context.Context, l *location, t *Target, now time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, placementTimeout)
 	defer cancel()
+	cluster := k.cfg.Backup.Cluster
 	var err error
-	if d := k.holdFor(t); d > 0 {
-		_, err = k.cfg.Backup.Cluster.PutHold(ctx, holdID(t.Location), d, "the next backup")
-	} else {
-		err = k.cfg.Backup.Cluster.EndHold(ctx, holdID(t.Location))
+	switch d := k.holdFor(t); {
+	case l.holding != "" && (d == 0 || l.holding != t.Location):
+		if l.running != nil && t.Schedule == nil {
+			return // it may still move the hold
+		}
+		if err = cluster.EndHold(ctx, holdID(l.holding)); err == nil {
+			l.holding, l.renewed = "", time.Time{}
+		}
+	case t.Schedule == nil, now.Sub(l.renewed) < holdMin/4 && (d == 0 || l.holding != ""):
+	case d == 0: // an earlier leader may have left one
+		l.renewed = now
+		err = cluster.EndHold(ctx, holdID(t.Location))
+	case !holdExpired(t, now):
+		l.holding, l.renewed = t.Location, now
+		// A location that has never worked has nothing to build on, and must not pin history.
+		if !t.Status.Last.Time.IsZero() || !t.Status.Advanced.IsZero() {
+			_, err = cluster.PutHold(ctx, holdID(t.Location), d, "the next backup")
+		}
 	}
 	if err != nil && ctx.Err() == nil {
-		k.cfg.Logger.Warn("history for the next backup is not held", zap.Error(err))
+		k.cfg.Logger.Warn("failed to update the hold for the next backup", zap.Error(err))
 	}
-}
-
-// backup makes a backup and writes down how it went. Without a request it is one of the schedule.
-func (k *Keeper) backup(ctx context.Context, t *Target, tries *tries, asked *Request) {
-	log := k.cfg.Logger.With(zap.String("archive", t.Location))
-	st := &t.Status
-	result, err := k.make(ctx, t, asked)
-	if ctx.Err() != nil || errors.Is(err, errDeposed) {
-		return // another node goes on with it
-	}
-	st.Running, st.Error = false, ""
-	switch {
-	case errors.Is(err, archive.ErrOvertaken):
-		return
-	case err != nil:
-		log.Warn("a backup failed", zap.Error(err))
-		st.Error = fmt.Sprintf("%s: %v", k.cfg.Node, err)
-		tries.next = time.Now().Add(min(retryFirst<<min(tries.failed, 10), retryMax))
-		tries.failed++
-	default:
-		log.Info("a backup was made", zap.Int64("revision", int64(result.Revision)),
-			zap.Int64("base", int64(result.Base)), zap.Int64("bytes", result.Bytes),
-			zap.Duration("took", result.Took))
-		*tries = *newTries()
-		st.Last = result
-		k.cfg.Metrics.made(&result)
-		if result.Base == 0 && !result.Unchanged {
-			st.LastFull = result.Time
-		}
-		k.prune(ctx, t, log)
-	}
-	if asked != nil {
-		st.Request = asked.ID
-	}
-	if err := k.tell(ctx, t); err != nil && ctx.Err() == nil {
-		log.Warn("the result of a backup was not written down", zap.Error(err))
-	}
-}
-
-// errDeposed says that another node makes the backups now.
-var errDeposed = errors.New("this node does not make the backups any more")
-
-func (k *Keeper) make(ctx context.Context, t *Target, asked *Request) (r Result, err error) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	began := time.Now()
-	o := k.cfg.Backup
-	o.Location, o.Logger = t.Location, k.cfg.Logger
-	o.Hold, o.HoldFor, o.Moments = holdID(t.Location), k.holdFor(t), k.moments.after
-	if s := t.Schedule; s != nil {
-		o.Recipients = s.Recipients
-		o.Full = asked == nil && began.Sub(t.Status.LastFull) >= s.Full
-		if began.Sub(t.Status.Last.Time) > s.HoldMax && began.Sub(s.Since) > s.HoldMax {
-			// The hold begins anew. Otherwise history would grow until a backup succeeds. If the call arrives
-			// late, it ends the hold of another node's backup.
-			once, cancel := context.WithTimeout(ctx, placementTimeout)
-			err := o.Cluster.EndHold(once, o.Hold)
-			if cancel(); err != nil {
-				return r, err
-			}
-		}
-	}
-	if asked != nil {
-		o.Full = asked.Full
-		if len(asked.Recipients) > 0 {
-			o.Recipients = asked.Recipients
-		}
-	}
-	var now latest
-	o.Progress = now.set
-	var wg sync.WaitGroup
-	wg.Go(func() { k.follow(ctx, cancel, t, &now) })
-	defer wg.Wait()
-	defer cancel(nil)
-	a, err := k.cfg.Open(t.Location)
-	if err != nil {
-		return r, err
-	}
-	m, err := a.Run(ctx, o)
-	if errors.Is(context.Cause(ctx), errDeposed) {
-		return r, errDeposed
-	}
-	if err != nil {
-		return r, err
-	}
-	p, _ := now.get()
-	return Result{
-		Revision: m.Revision, Base: m.Base, Time: began, Took: time.Since(began), Ranges: p.Total,
-		Changed: m.Changed(), Bytes: m.Size(), Unchanged: p.Total == 0,
-	}, nil
-}
-
-// latest is the latest progress. Run reports it while it holds a lock, so it is only stored.
-type latest struct {
-	mu sync.Mutex
-	p  archive.Progress // guarded by mu
-	n  int              // guarded by mu: how often it has changed
-}
-
-func (l *latest) set(p archive.Progress) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.p = p
-	l.n++
-}
-
-func (l *latest) get() (archive.Progress, int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.p, l.n
-}
-
-// follow tells the cluster how far a backup is, and cancels it if another node is to make it.
-func (k *Keeper) follow(ctx context.Context, cancel context.CancelCauseFunc, t *Target, now *latest) {
-	told := 0
-	running := *t
-	for clock.Rest(ctx, lookEvery) {
-		k.moments.look(time.Now(), k.cfg.Current())
-		k.cfg.Metrics.look(time.Now(), t)
-		if !k.cfg.Leads() {
-			cancel(errDeposed)
-			return
-		}
-		p, n := now.get()
-		if n == told {
-			continue
-		}
-		told = n
-		st := &running.Status
-		st.Running, st.Revision, st.Done, st.Total, st.Bytes = true, p.Revision, p.Done, p.Total, p.Bytes
-		if err := k.tell(ctx, &running); err != nil && ctx.Err() == nil {
-			k.cfg.Logger.Info("the progress of a backup was not written down", zap.Error(err))
-		}
-	}
-}
-
-func (k *Keeper) tell(ctx context.Context, t *Target) error {
-	ctx, cancel := context.WithTimeout(ctx, placementTimeout)
-	defer cancel()
-	return k.cfg.PutSetting(ctx, statusPrefix+t.Location, encode(&t.Status))
-}
-
-// prune drops old backups now and then.
-func (k *Keeper) prune(ctx context.Context, t *Target, log *zap.Logger) {
-	if t.Schedule == nil || t.Schedule.Keep == 0 || time.Since(t.Status.Pruned) < pruneEvery {
-		return
-	}
-	a, err := k.cfg.Open(t.Location)
-	var p archive.Pruned
-	if err == nil {
-		p, err = a.Prune(ctx, t.Schedule.Keep, false)
-	}
-	if err != nil {
-		log.Warn("old backups were not removed", zap.Error(err))
-		return
-	}
-	t.Status.Pruned = time.Now()
-	if len(p.Backups)+p.Objects > 0 {
-		log.Info("old backups were removed",
-			zap.Int("backups", len(p.Backups)), zap.Int("objects", p.Objects))
-	}
-}
-
-// Check returns an error if a schedule makes no sense.
-func (s *Schedule) Check() error {
-	switch {
-	case s.Every < 10*time.Second:
-		return fmt.Errorf("--every: %v is too short; at least 10s", s.Every)
-	case s.Full < s.Every:
-		return fmt.Errorf("--full: %v is shorter than --every (%v)", s.Full, s.Every)
-	case s.Keep != 0 && s.Keep < s.Every:
-		return fmt.Errorf("--keep: %v is shorter than --every (%v)", s.Keep, s.Every)
-	}
-	_, err := archive.ParseRecipients(s.Recipients)
-	return err
 }

@@ -1,6 +1,7 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -20,6 +21,8 @@ import (
 // cluster is one in which a key is written every second. Its nodes share a directory.
 type cluster struct {
 	a        *archive.Archive
+	at       map[string]*archive.Archive // guarded by mu: the locations that are not a
+	metrics  *Metrics
 	began    time.Time
 	mu       sync.Mutex
 	settings map[string][]byte       // guarded by mu
@@ -97,7 +100,20 @@ func (c *cluster) Writers(*ids.Descriptor) []ids.NodeID { return []ids.NodeID{1}
 func (c *cluster) Write(
 	ctx context.Context, _ ids.NodeID, t *pontoonpb.BackupWrite,
 ) (*pontoonpb.BackupPiece, error) {
-	return c.a.Write(ctx, c, zap.NewNop(), t)
+	a, err := c.open(t.Location)
+	if err != nil {
+		return nil, err
+	}
+	return a.Write(ctx, c, zap.NewNop(), t)
+}
+
+func (c *cluster) open(location string) (*archive.Archive, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.down {
+		return nil, errors.New("the store does not answer")
+	}
+	return cmp.Or(c.at[location], c.a), nil
 }
 
 func (c *cluster) put(_ context.Context, name string, value []byte) error {
@@ -137,14 +153,7 @@ func (c *cluster) keeper(node int) *Keeper {
 	return New(Config{
 		Settings: c.get, PutSetting: c.put, Current: c.current, Logger: zap.NewNop(),
 		Leads: is(func() bool { return c.leader == node }), NoSpace: is(func() bool { return c.full }),
-		Open: func(string) (*archive.Archive, error) {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			if c.down {
-				return nil, errors.New("the store does not answer")
-			}
-			return c.a, nil
-		},
+		Open: c.open, Metrics: c.metrics,
 		Backup: archive.Options{Cluster: c, Nodes: c, ClusterID: 1,
 			Leases: func(context.Context) ([]archive.Lease, error) { return nil, nil }},
 	})

@@ -8,35 +8,38 @@ import (
 
 // Metrics are those of backups. Only the node that makes them has values. Methods of nil do nothing.
 type Metrics struct {
-	success, late *prometheus.GaugeVec
-	bytes         *prometheus.CounterVec
+	success, late, interval, failed *prometheus.GaugeVec
+	bytes                           *prometheus.CounterVec
 }
 
 // NewMetrics registers the metrics.
 func NewMetrics(r prometheus.Registerer) *Metrics {
+	gauge := func(name, help string) *prometheus.GaugeVec {
+		return prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: name, Help: help}, []string{"archive"})
+	}
 	m := &Metrics{
-		success: prometheus.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "pontoon_backup_last_success_timestamp_seconds",
-			Help: "When the last successful backup to an archive began.",
-		}, []string{"archive"}),
-		late: prometheus.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "pontoon_backup_late_seconds",
-			Help: "For how long a scheduled backup to an archive has been due; 0: it is not.",
-		}, []string{"archive"}),
+		success: gauge("pontoon_backup_last_success_timestamp_seconds",
+			"When the last successful backup to a location began."),
+		late: gauge("pontoon_backup_late_seconds",
+			"For how long a scheduled backup to a location has been due; 0: it is not."),
+		interval: gauge("pontoon_backup_interval_seconds", "Time between two scheduled backups to a location."),
+		failed:   gauge("pontoon_backup_failed", "1 if the last backup to a location with a schedule failed."),
 		bytes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "pontoon_backup_bytes_total",
 			Help: "Size of the backups that were made, by kind: full or increment.",
 		}, []string{"kind"}),
 	}
-	r.MustRegister(m.success, m.late, m.bytes)
+	r.MustRegister(m.success, m.late, m.interval, m.failed, m.bytes)
 	return m
 }
 
 // forget removes the values of a node that does not make backups any more.
 func (m *Metrics) forget() {
-	if m != nil {
-		m.success.Reset()
-		m.late.Reset()
+	if m == nil {
+		return
+	}
+	for _, g := range []*prometheus.GaugeVec{m.success, m.late, m.interval, m.failed} {
+		g.Reset()
 	}
 }
 
@@ -44,19 +47,23 @@ func (m *Metrics) look(now time.Time, t *Target) {
 	if m == nil {
 		return
 	}
-	last := t.Status.Last.Time
-	if !last.IsZero() {
-		m.success.WithLabelValues(t.Location).Set(float64(last.UnixMilli()) / 1e3)
+	id := t.ID()
+	if last := t.Status.Last.Time; !last.IsZero() {
+		m.success.WithLabelValues(id).Set(float64(last.UnixMilli()) / 1e3)
 	}
 	if t.Schedule == nil {
-		m.late.DeleteLabelValues(t.Location)
+		for _, g := range []*prometheus.GaugeVec{m.late, m.interval, m.failed} {
+			g.DeleteLabelValues(id)
+		}
 		return
 	}
-	due := last.Add(t.Schedule.Every)
-	if due.Before(t.Schedule.Since) {
-		due = t.Schedule.Since
+	failed := 0.0
+	if t.Status.Error != "" {
+		failed = 1
 	}
-	m.late.WithLabelValues(t.Location).Set(max(now.Sub(due), 0).Seconds())
+	m.late.WithLabelValues(id).Set(t.Late(now).Seconds())
+	m.interval.WithLabelValues(id).Set(t.Schedule.Every.Seconds())
+	m.failed.WithLabelValues(id).Set(failed)
 }
 
 func (m *Metrics) made(r *Result) {

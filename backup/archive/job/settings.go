@@ -8,11 +8,13 @@ package job
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"hash/fnv"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -34,13 +36,31 @@ type Schedule struct {
 	// HoldMax is how long history is kept for a backup that does not succeed.
 	HoldMax    time.Duration `json:"holdMax"`
 	Recipients []string      `json:"recipients,omitempty"` // see archive.Options
+	// Plaintext says that an operator has turned encryption off, so that unencrypted backups may follow
+	// encrypted ones.
+	Plaintext bool `json:"plaintext,omitempty"`
+}
+
+// Check returns an error if a schedule is invalid.
+func (s *Schedule) Check() error {
+	switch {
+	case s.Every < 10*time.Second:
+		return fmt.Errorf("--every: %v is too short; at least 10s", s.Every)
+	case s.Full < s.Every:
+		return fmt.Errorf("--full: %v is shorter than --every (%v)", s.Full, s.Every)
+	case s.Keep != 0 && s.Keep < s.Every:
+		return fmt.Errorf("--keep: %v is shorter than --every (%v)", s.Keep, s.Every)
+	}
+	_, err := archive.ParseRecipients(s.Recipients) // includes a trial encryption
+	return err
 }
 
 // Request asks for one backup.
 type Request struct {
 	ID         uint64   `json:"id,string"`
 	Full       bool     `json:"full,omitempty"`
-	Recipients []string `json:"recipients,omitempty"`
+	Recipients []string `json:"recipients,omitempty"` // empty: those of the schedule
+	Plaintext  bool     `json:"plaintext,omitempty"`  // do not encrypt, whatever the schedule and earlier backups do
 }
 
 // Status says what has become of schedule and request. The node that makes the backups sets it.
@@ -56,6 +76,12 @@ type Status struct {
 	Last     Result       `json:"last"`            // the last success
 	LastFull time.Time    `json:"lastFull"`
 	Pruned   time.Time    `json:"pruned"`
+	// RequestError is the error of Request. Unlike Error, it outlasts later scheduled backups.
+	RequestError string `json:"requestError,omitempty"`
+	// Advanced is when the running backup last finished a range.
+	Advanced time.Time `json:"advanced,omitzero"`
+	// PruneError is the error of the last attempt to remove old backups.
+	PruneError string `json:"pruneError,omitempty"`
 }
 
 // Result describes a backup that succeeded.
@@ -68,9 +94,10 @@ type Result struct {
 	Changed   int           `json:"changed"`
 	Bytes     int64         `json:"bytes"`
 	Unchanged bool          `json:"unchanged,omitempty"` // nothing was written since the backup before
+	Encrypted bool          `json:"encrypted,omitempty"`
 }
 
-// Target is all that the cluster knows of the backups to one location.
+// Target is all that the cluster knows of the backups to one spelling of a location. See Aliases.
 type Target struct {
 	Location string
 	Schedule *Schedule // nil: there is none

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -9,9 +10,11 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -27,18 +30,27 @@ type archiver struct {
 	ctx    context.Context // of the pieces that are being written
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	free   chan struct{} // has a place for each piece that is being written
 
-	mu     sync.Mutex
-	closed bool   // guarded by mu
-	where  string // guarded by mu: location of open
-	open   *archive.Archive
+	mu        sync.Mutex
+	closed    bool                       // guarded by mu
+	locations map[string]*backupLocation // guarded by mu
+}
+
+// backupLocation is an open archive, with its connections and its share of the node. No location can take
+// all of the node's capacity, so that a stalled one does not block the others.
+type backupLocation struct {
+	archive *archive.Archive
+	writing chan struct{} // a semaphore for the pieces that hold memory
+	pieces  int           // guarded by archiver.mu: being written, or waiting for that
+	used    time.Time     // guarded by archiver.mu
 }
 
 const (
-	// piecesMax is how many pieces a node writes at once. A keeper asks for two. So there is a place for
-	// those of an earlier one.
+	// piecesMax is how many pieces a node accepts at once for a location. A keeper asks for two, which
+	// leaves room for those of an earlier one.
 	piecesMax = 4
+	// locationsMax is how many locations a node keeps open. It is more than a keeper uses at once.
+	locationsMax = 32
 	// pieceBytes is the memory that a piece takes: two parts of an upload.
 	pieceBytes = 32 << 20
 	// pieceTimeout ends a piece that the node was asked for, if the store hangs.
@@ -57,7 +69,7 @@ func (v archiveView) MoveHold(
 }
 
 func (n *Node) openArchiver(f *front) *archiver {
-	a := &archiver{n: n, free: make(chan struct{}, piecesMax)}
+	a := &archiver{n: n, locations: map[string]*backupLocation{}}
 	a.cluster = archiveView{cutView{Source: f.source, placement: n.client}}
 	a.ctx, a.cancel = context.WithCancel(auth.AsNode(context.Background()))
 	a.keeper = job.New(job.Config{
@@ -82,21 +94,66 @@ func (n *Node) openArchiver(f *front) *archiver {
 	return a
 }
 
-// archive opens an archive. The last one stays open, with its connections.
+// archive returns the archive at a location.
 func (a *archiver) archive(location string) (*archive.Archive, error) {
-	if given := a.n.cfg.Archive; given != nil {
-		return given, nil
+	l, err := a.enter(location, 0)
+	if err != nil {
+		return nil, err
+	}
+	return l.archive, nil
+}
+
+// enter opens a location if necessary, and counts some pieces for it.
+func (a *archiver) enter(location string, pieces int) (*backupLocation, error) {
+	// Opening may read CA certificates, so it is not done under the lock.
+	a.mu.Lock()
+	l := a.locations[location]
+	a.mu.Unlock()
+	if l == nil {
+		_, share := a.pieceMemory()
+		l = &backupLocation{archive: a.n.cfg.Archive, writing: make(chan struct{}, share)}
+		if l.archive == nil {
+			var err error
+			if l.archive, err = archive.Open(location); err != nil {
+				return nil, err
+			}
+		}
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.open == nil || a.where != location {
-		opened, err := archive.Open(location)
-		if err != nil {
-			return nil, err
-		}
-		a.open, a.where = opened, location
+	if known := a.locations[location]; known != nil {
+		l = known
+	} else if len(a.locations) >= locationsMax && !a.evictLocked() {
+		return nil, &ids.UnavailableError{Reason: "writing backups to too many locations"}
 	}
-	return a.open, nil
+	if l.pieces+pieces > piecesMax {
+		return nil, &ids.UnavailableError{Reason: "writing other pieces of backups"}
+	}
+	a.locations[location] = l
+	l.pieces += pieces
+	l.used = time.Now()
+	return l, nil
+}
+
+// evictLocked forgets the least recently used idle location, and reports whether there was one.
+func (a *archiver) evictLocked() (found bool) {
+	oldest := ""
+	for name, l := range a.locations {
+		if l.pieces == 0 && (!found || l.used.Before(a.locations[oldest].used)) {
+			oldest, found = name, true
+		}
+	}
+	if found {
+		delete(a.locations, oldest)
+	}
+	return found
+}
+
+// pieceMemory returns the memory for a piece, and how many pieces fit into a location's share: half of what
+// backups may have.
+func (a *archiver) pieceMemory() (bytes int64, pieces int) {
+	half := a.n.memory.Most(budget.Backups) / 2
+	return min(pieceBytes, half), int(min(max(half/pieceBytes, 1), piecesMax))
 }
 
 // handle serves transport.MethodBackup.
@@ -112,17 +169,8 @@ func (a *archiver) handle(_ ids.NodeID, payload []byte, reply func([]byte, error
 		reply(nil, &ids.UnavailableError{Reason: "closing"})
 		return
 	}
-	select {
-	case a.free <- struct{}{}:
-	default:
-		reply(nil, &ids.UnavailableError{Reason: "writing other pieces of backups"})
-		return
-	}
-	a.wg.Go(func() {
-		defer func() { <-a.free }()
-		ctx, cancel := context.WithTimeout(a.ctx, pieceTimeout)
-		defer cancel()
-		p, err := a.write(ctx, &t)
+	a.wg.Go(func() { // write rejects at once what exceeds the limits
+		p, err := a.write(a.ctx, &t)
 		if err != nil {
 			reply(nil, err)
 			return
@@ -131,19 +179,36 @@ func (a *archiver) handle(_ ids.NodeID, payload []byte, reply func([]byte, error
 	})
 }
 
-func (a *archiver) write(ctx context.Context, t *pontoonpb.BackupWrite) (*pontoonpb.BackupPiece, error) {
-	to, err := a.archive(t.Location)
+// write writes a piece on this node. A panic fails the backup.
+func (a *archiver) write(ctx context.Context, t *pontoonpb.BackupWrite) (p *pontoonpb.BackupPiece, err error) {
+	l, err := a.enter(t.Location, 1)
 	if err != nil {
 		return nil, err
 	}
-	g, err := a.n.memory.Take(
-		ctx, budget.Backups, budget.Flow{}, min(pieceBytes, a.n.memory.Most(budget.Backups)/2),
-	)
+	defer func() {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		l.pieces--
+	}()
+	ctx, cancel := context.WithTimeout(ctx, pieceTimeout)
+	defer cancel()
+	select {
+	case l.writing <- struct{}{}:
+		defer func() { <-l.writing }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	bytes, _ := a.pieceMemory()
+	g, err := a.n.memory.Take(ctx, budget.Backups, budget.Flow{}, bytes)
 	if err != nil {
 		return nil, err
 	}
 	defer g.Done()
-	p, err := to.Write(ctx, a.cluster, a.n.log, t)
+	err = tasks.Protect(func() (err error) { p, err = l.archive.Write(ctx, a.cluster, a.n.log, t); return err })
+	if panicked := (*tasks.PanicError)(nil); errors.As(err, &panicked) {
+		a.n.log.Error("failed to write a piece of a backup", zap.Error(err), tasks.Stack(err))
+		return nil, status.Errorf(codes.FailedPrecondition, "%s: %v", a.n.cfg.Name, err)
+	}
 	if refused := archive.Refusal(err); refused != nil {
 		return nil, status.Error(codes.FailedPrecondition, refused.Reason)
 	}

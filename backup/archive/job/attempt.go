@@ -1,0 +1,203 @@
+package job
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
+	"go.uber.org/zap"
+)
+
+const (
+	// progressTimeout is how long a backup may finish no range before it fails. Stores notice their own
+	// stalls much sooner; this catches all other causes, and leaves time for a large range on a slow link.
+	progressTimeout = 30 * time.Minute
+	// pruneEvery is the time between two prunes of an archive.
+	pruneEvery = 6 * time.Hour
+	// pruneTimeout limits for how long pruning delays the next backup. The next prune does the rest.
+	pruneTimeout = 10 * time.Minute
+)
+
+var errNoProgress = fmt.Errorf("the backup has made no progress for %v", progressTimeout)
+
+// attempt is one try to make a backup.
+type attempt struct {
+	k       *Keeper
+	log     *zap.Logger
+	primary *Target  // the alias that has the schedule and the hold; read-only
+	target  Target   // the alias whose status is written; belongs to run
+	request *Request // nil: the backup is scheduled
+	cancel  context.CancelCauseFunc
+
+	progress atomic.Pointer[archive.Progress] // nil: none was reported
+	failed   bool                             // valid once done is set
+	done     atomic.Bool
+}
+
+// run makes a backup and records how it went.
+func (a *attempt) run(ctx context.Context) {
+	st := &a.target.Status
+	var result Result
+	err := tasks.Protect(func() (err error) { result, err = a.backup(ctx); return err })
+	st.Running, st.Advanced = false, time.Time{}
+	switch {
+	case errors.Is(context.Cause(ctx), errUnscheduled):
+		a.record(context.WithoutCancel(ctx), st)
+		return
+	case ctx.Err() != nil, errors.Is(err, archive.ErrOvertaken):
+		return // another node resumes it, or has finished it
+	case err != nil:
+		a.log.Warn("a backup failed", zap.Error(err), tasks.Stack(err))
+		a.failed, st.Error = true, fmt.Sprintf("%s: %v", a.k.cfg.Node, err)
+	default:
+		a.log.Info("a backup was made", zap.Int64("revision", int64(result.Revision)),
+			zap.Int64("base", int64(result.Base)), zap.Int64("bytes", result.Bytes),
+			zap.Duration("took", result.Took))
+		st.Last, st.Error = result, ""
+		a.k.cfg.Metrics.made(&result)
+		if result.Base == 0 && !result.Unchanged {
+			st.LastFull = result.Time
+		}
+	}
+	if a.request != nil {
+		st.Request, st.RequestError = a.request.ID, st.Error
+	}
+	a.record(ctx, st)
+	if s := a.target.Schedule; err == nil && s != nil && s.Keep > 0 && time.Since(st.Pruned) >= pruneEvery {
+		a.prune(ctx, s.Keep)
+	}
+}
+
+// options returns how to make the backup.
+func (a *attempt) options(now time.Time) archive.Options {
+	k, t := a.k, a.primary
+	o := k.cfg.Backup
+	o.Location, o.Logger, o.Scheduled = a.target.Location, k.cfg.Logger, a.request == nil
+	o.Hold, o.HoldFor, o.Moments = holdID(t.Location), k.holdFor(t), k.moments.after
+	o.Progress = func(p archive.Progress) { a.progress.Store(&p) }
+	if s := t.Schedule; s != nil {
+		o.Recipients, o.Full = s.Recipients, now.Sub(t.Status.LastFull) >= s.Full
+		// An unencrypted schedule that works is not stopped by a single encrypted backup in between.
+		o.AllowPlaintext = s.Plaintext || len(s.Recipients) == 0 && t.Status.Last.Time.After(s.Since)
+	}
+	if r := a.request; r != nil {
+		o.Full = r.Full
+		if len(r.Recipients) > 0 || r.Plaintext {
+			o.Recipients, o.AllowPlaintext = r.Recipients, r.Plaintext
+		}
+	}
+	return o
+}
+
+func (a *attempt) backup(ctx context.Context) (r Result, err error) {
+	began := time.Now()
+	o := a.options(began)
+	ctx, cancel := context.WithCancelCause(ctx)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel(nil)
+	wg.Go(func() { cancel(tasks.Protect(func() error { return a.follow(ctx) })) })
+	if holdExpired(a.primary, began) {
+		// The hold begins from scratch. Otherwise history would grow until a backup succeeds. If the call
+		// arrives late, it ends the hold of another node's backup.
+		once, cancel := context.WithTimeout(ctx, placementTimeout)
+		err := o.Cluster.EndHold(once, o.Hold)
+		if cancel(); err != nil {
+			return r, err
+		}
+	}
+	to, err := a.k.cfg.Open(o.Location)
+	if err != nil {
+		return r, err
+	}
+	m, err := to.Run(ctx, o)
+	if err != nil && ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	if err != nil {
+		return r, err
+	}
+	r = Result{
+		Revision: m.Revision, Base: m.Base, Time: began, Took: time.Since(began), Changed: m.Changed(),
+		Bytes: m.Size(), Unchanged: true, Encrypted: len(o.Recipients) > 0,
+	}
+	if p := a.progress.Load(); p != nil {
+		r.Ranges, r.Unchanged = p.Total, false
+		if m.Time.Before(began) { // a resumed backup is only as recent as its revision
+			r.Time = m.Time
+		}
+	}
+	return r, nil
+}
+
+// follow publishes the progress of the backup until ctx ends. It returns an error if there is none.
+func (a *attempt) follow(ctx context.Context) error {
+	st := a.target.Status
+	advanced := time.Now()
+	var seen *archive.Progress
+	for stale := true; clock.Rest(ctx, lookEvery); {
+		if p := a.progress.Load(); p != seen {
+			seen, stale, advanced = p, true, time.Now()
+		}
+		if time.Since(advanced) > progressTimeout {
+			return errNoProgress
+		}
+		if !stale {
+			continue
+		}
+		st.Running, st.Revision, st.Done, st.Total, st.Bytes = true, 0, 0, 0, 0
+		if seen != nil {
+			st.Revision, st.Done, st.Total, st.Bytes = seen.Revision, seen.Done, seen.Total, seen.Bytes
+		}
+		if st.Done > 0 {
+			st.Advanced = advanced
+		}
+		// A cancelled write could be applied after that of the result, and replace it.
+		stale = !a.record(context.WithoutCancel(ctx), &st)
+	}
+	return nil
+}
+
+// record writes a status, and reports whether that succeeded.
+func (a *attempt) record(ctx context.Context, st *Status) bool {
+	once, cancel := context.WithTimeout(ctx, placementTimeout)
+	defer cancel()
+	err := a.k.cfg.PutSetting(once, statusPrefix+a.target.Location, encode(st))
+	if err != nil && ctx.Err() == nil {
+		a.log.Warn("failed to record the status of a backup", zap.Error(err))
+	}
+	return err == nil
+}
+
+// prune removes old backups. If it fails, as in a bucket that forbids deletes, the backup still counts.
+func (a *attempt) prune(ctx context.Context, keep time.Duration) {
+	var p archive.Pruned
+	err := tasks.Protect(func() error {
+		ctx, cancel := context.WithTimeout(ctx, pruneTimeout)
+		defer cancel()
+		to, err := a.k.cfg.Open(a.target.Location)
+		if err == nil {
+			p, err = to.Prune(ctx, keep, false)
+		}
+		return err
+	})
+	switch st := &a.target.Status; {
+	case ctx.Err() != nil:
+		return
+	case err != nil:
+		a.log.Warn("failed to remove old backups", zap.Error(err), tasks.Stack(err))
+		st.PruneError = fmt.Sprintf("%s: %v", a.k.cfg.Node, err)
+	default:
+		st.Pruned, st.PruneError = time.Now(), ""
+		if len(p.Backups)+p.Objects > 0 {
+			a.log.Info("old backups were removed", zap.Int("backups", len(p.Backups)), zap.Int("objects", p.Objects))
+		}
+	}
+	a.record(ctx, &a.target.Status)
+}
