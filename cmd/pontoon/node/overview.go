@@ -16,7 +16,11 @@ import (
 var _ router.Overviews = placementAdmin{}
 
 func (s placementAdmin) Overview(ctx context.Context) (*pontoonpb.OverviewResponse, error) {
-	return s.n.client.Overview(ctx)
+	out, err := s.n.client.Overview(ctx)
+	if err == nil {
+		s.n.addBackupProblems(ctx, out)
+	}
+	return out, err
 }
 
 func (s placementAdmin) Ranges(
