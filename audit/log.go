@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
@@ -94,7 +95,9 @@ func New(cfg Config) *Log {
 		l.cancel()
 		return l
 	}
-	l.wg.Go(func() { (&writer{log: l}).run(ctx) })
+	l.wg.Go(func() {
+		tasks.Supervise(ctx, cfg.Logger, "audit log", func(ctx context.Context) { (&writer{log: l}).run(ctx) })
+	})
 	return l
 }
 

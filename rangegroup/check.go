@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -113,7 +114,10 @@ func (r *Replica) takeHash(e *raftpb.Entry) {
 	}
 	started := r.host.inBackground(func(ctx context.Context) {
 		defer x.Close()
-		c.sum, c.err = hash(ctx, x, slowly)
+		c.err = tasks.Protect(func() (err error) { c.sum, err = hash(ctx, x, slowly); return err })
+		if p := (*tasks.PanicError)(nil); errors.As(c.err, &p) {
+			r.log.Error("failed to hash a replica", zap.Error(p), tasks.Stack(p))
+		}
 		close(c.taken)
 	})
 	if !started {

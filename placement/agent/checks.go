@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -38,6 +39,10 @@ func (a *Agent) runSettings(ctx context.Context) {
 
 // runChecks checks the ranges that this node leads, until the node stops.
 func (a *Agent) runChecks(ctx context.Context) {
+	tasks.Supervise(ctx, a.log, "replica checks", a.checkRanges)
+}
+
+func (a *Agent) checkRanges(ctx context.Context) {
 	last, rest := ids.RangeID(0), checkEvery
 	for clock.Sleep(ctx, rest) {
 		rest = checkEvery

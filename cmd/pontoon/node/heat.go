@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -37,7 +38,8 @@ type heatKeeper struct {
 // openHeat reads the history of heat.
 func (n *Node) openHeat() {
 	path := filepath.Join(n.cfg.DataDir, heatFile)
-	history, err := readHeat(n.cfg.disk(), path)
+	var history *heat.Ring
+	err := tasks.Protect(func() (err error) { history, err = readHeat(n.cfg.disk(), path); return err })
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		n.log.Warn("the history of heat cannot be read, and begins anew",
 			zap.String("file", path), zap.Error(err))
@@ -70,11 +72,24 @@ func (n *Node) runHeat(ctx context.Context) {
 		if !clock.Sleep(ctx, now.Truncate(time.Minute).Add(time.Minute).Sub(now)) {
 			return
 		}
-		n.foldHeat(time.Now().Truncate(time.Minute))
-		if time.Since(saved) >= heatSavedEvery {
+		save := time.Since(saved) >= heatSavedEvery
+		if save {
 			saved = time.Now()
+		}
+		n.recordHeat(time.Now().Truncate(time.Minute), save)
+	}
+}
+
+// recordHeat ends the current column, and optionally saves the history. A panic costs only that column.
+func (n *Node) recordHeat(now time.Time, save bool) {
+	err := tasks.Protect(func() error {
+		if n.foldHeat(now); save {
 			n.saveHeat()
 		}
+		return nil
+	})
+	if err != nil {
+		n.log.Error("failed to record heat", zap.Error(err), tasks.Stack(err))
 	}
 }
 
@@ -90,8 +105,7 @@ func (n *Node) foldHeat(now time.Time) {
 // closeHeat ends the last column and saves all. No more requests are served.
 func (n *Node) closeHeat() {
 	if n.heat.running {
-		n.foldHeat(time.Now())
-		n.saveHeat()
+		n.recordHeat(time.Now(), true)
 	}
 }
 
