@@ -8,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
@@ -16,13 +17,25 @@ const (
 	// asked again, so that no node works for a client that has gone.
 	collectTimeout = 2 * time.Second
 	collectPause   = 50 * time.Millisecond
+	// heldPatience is how long a physical compaction waits for history that is held. That of a schedule is
+	// held until its next backup, which may be hours away.
+	heldPatience = 10 * time.Second
 )
 
 // collectAll returns when all live nodes have removed the history that a compaction at a revision frees
 // (etcd's physical compaction). Without that, history stays for some minutes, for reads under way. Only the
-// caller's deadline bounds the wait, as in etcd.
+// caller's deadline bounds the wait, as in etcd, unless a backup or snapshot holds the history.
 func (rt *Router) collectAll(ctx context.Context, floor int64) error {
+	patience := time.Now().Add(heldPatience)
+	if deadline, ok := ctx.Deadline(); ok && deadline.Before(patience.Add(2*collectTimeout)) {
+		patience = deadline.Add(-2 * collectTimeout) // the reason has to arrive in time
+	}
 	for {
+		if time.Now().After(patience) {
+			if err := rt.checkHeld(ctx, ids.Revision(floor)); err != nil {
+				return err
+			}
+		}
 		members, err := rt.cluster.Members(ctx, false)
 		if err != nil {
 			return rt.clusterError(ctx, err)
@@ -43,6 +56,28 @@ func (rt *Router) collectAll(ctx context.Context, floor int64) error {
 			return status.FromContextError(ctx.Err()).Err()
 		}
 	}
+}
+
+// holder is a Cluster that knows the least revision that is held for a backup or snapshot; 0: none is.
+type holder interface {
+	Held(ctx context.Context) (ids.Revision, error)
+}
+
+// checkHeld returns an error if history below a compaction floor cannot be removed yet.
+func (rt *Router) checkHeld(ctx context.Context, floor ids.Revision) error {
+	h, ok := rt.cluster.(holder)
+	if !ok {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
+	defer cancel()
+	held, err := h.Held(ctx)
+	if err != nil || held == 0 || held >= floor {
+		return nil // after an error, the next round asks again
+	}
+	return status.Errorf(codes.FailedPrecondition, "pontoon: compacted at revision %d, but the history after "+
+		"revision %d stays on disk until a backup or snapshot has read it, and is then removed automatically; "+
+		"omit --physical, or run pontoon backup create before compacting", floor, held)
 }
 
 // nodeCollect removes history from this node.
