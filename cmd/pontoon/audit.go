@@ -55,7 +55,7 @@ A transaction is found by the first four of its keys; those that it may write co
 	fs.StringVar(&o.prefix, "prefix", "", "calls with keys that begin like this")
 	fs.StringVar(&o.req.User, "by", "", "calls of this user; of this certificate's name, if auth is off")
 	fs.StringVar(&o.req.Method, "method", "", "calls of this method: Put, Txn, UserAdd, …")
-	fs.StringVar(&o.since, "since", "", "how long ago (1h30m), or from when on (21:30, 2026-12-18 21:30)")
+	fs.StringVar(&o.since, "since", "", "how long ago (1h30m, 2d), or from when on (21:30, 2026-12-18 21:30)")
 	fs.StringVar(&o.until, "until", "", "the same for the end")
 	fs.Int64Var(&o.req.Limit, "limit", 1000, "the last lines, if there are more")
 	return cmd
@@ -100,12 +100,9 @@ func parseAgo(flag, text string, now time.Time) (int64, error) {
 	if text == "" {
 		return 0, nil
 	}
-	if d, err := time.ParseDuration(text); err == nil && d >= 0 {
-		return now.Add(-d).UnixNano(), nil
-	}
 	t, err := parseMoment(text, now)
 	if err != nil {
-		return 0, fmt.Errorf("--%s=%q: %w; or say how long ago, as in 1h30m", flag, text, err)
+		return 0, fmt.Errorf("--%s: %w", flag, err)
 	}
 	return t.UnixNano(), nil
 }

@@ -1,12 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"strconv"
 	"strings"
 	"time"
 
@@ -26,8 +26,9 @@ any moment since the first full one. The nodes write the backups themselves, so 
 place: a directory that all of them have mounted, or a bucket.
 
 A bucket is written as s3://BUCKET/PREFIX. ?endpoint=https://minio.example:9000 behind it names a store
-other than Amazon's. Its keys come from the environment of each node and of this command:
-AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or the file ~/.aws/credentials.`,
+other than Amazon's. Credentials come from the environment of each node and of this command:
+AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the file ~/.aws/credentials, or the IAM role of a pod.
+Add ?credentials=iam for the role of an EC2 instance, or ?credentials=anonymous for unsigned requests.`,
 		Example: `  pontoon backup schedule s3://backups/prod --every 5m --keep 720h
   pontoon backup list s3://backups/prod
   pontoon backup restore /mnt/backups --prefix /app/ --at 21:30 --dry-run`,
@@ -74,7 +75,8 @@ func newBackupCreateCommand() *cobra.Command {
 		Use:   "create PLACE",
 		Short: "Make a backup now",
 		Long: `Make a backup now. If there is one already, the new one has only what has changed since. If
-this command ends early, the cluster goes on with the backup.`,
+this command exits early, the cluster finishes the backup. If the location has an encrypted schedule, the
+backup is encrypted for the same recipients.`,
 		Example: `  pontoon backup create /mnt/backups
   pontoon backup create s3://backups/prod --full`,
 		Args: oneArg(archiveArg),
@@ -83,8 +85,8 @@ this command ends early, the cluster goes on with the backup.`,
 			if err != nil {
 				return err
 			}
-			if _, err := archive.ParseRecipients(ask.Recipients); err != nil {
-				return &usageError{fmt.Errorf("--recipient: %w", err)}
+			if err := checkEncryption(cmd, ask.Recipients, ask.Plaintext); err != nil {
+				return err
 			}
 			return o.withAdmin(cmd.Context(), func(ctx context.Context, a *admin) error {
 				return createBackup(ctx, cmd, a, &o, location, ask)
@@ -94,57 +96,105 @@ this command ends early, the cluster goes on with the backup.`,
 	o.adminOptions.register(cmd.Flags())
 	cmd.Flags().BoolVar(&o.noWait, "no-wait", false, "begin it, and leave it to the cluster")
 	cmd.Flags().BoolVar(&ask.Full, "full", false, "write everything, so that older backups can go")
-	recipientFlag(cmd, &ask.Recipients)
+	encryptionFlags(cmd, &ask.Recipients, &ask.Plaintext)
 	return cmd
 }
 
-func recipientFlag(cmd *cobra.Command, to *[]string) {
-	cmd.Flags().StringSliceVar(to, "recipient", nil,
+func encryptionFlags(cmd *cobra.Command, recipients *[]string, plaintext *bool) {
+	cmd.Flags().StringSliceVar(recipients, "recipient", nil,
 		"encrypt for this public key of age (age1…); the cluster itself cannot read the backup then")
+	cmd.Flags().BoolVar(plaintext, "no-encryption", false,
+		"write unencrypted backups, even if the schedule or the last backup is encrypted")
 }
 
-// unheardMax is how long the cluster may take to begin a backup.
+// checkEncryption validates the flags of encryptionFlags.
+func checkEncryption(cmd *cobra.Command, recipients []string, plaintext bool) error {
+	switch {
+	case len(recipients) > 0 && plaintext:
+		return &usageError{errors.New("--recipient and --no-encryption are mutually exclusive")}
+	case len(recipients) == 0 && cmd.Flags().Changed("recipient"): // such as an unset shell variable
+		return &usageError{errors.New("--recipient is empty: pass a public key of age, or --no-encryption")}
+	}
+	if _, err := archive.ParseRecipients(recipients); err != nil {
+		return &usageError{fmt.Errorf("--recipient: %w", err)}
+	}
+	return nil
+}
+
+// unheardMax is how long the cluster may take to begin a backup while it makes no other.
 const unheardMax = 30 * time.Second
 
 func createBackup(
 	ctx context.Context, cmd *cobra.Command, a *admin, o *changeOptions, location string, ask job.Request,
 ) error {
+	all, err := a.targets(ctx)
+	if err != nil {
+		return err
+	}
 	ask.ID = rand.Uint64() | 1
-	if _, err := a.SettingPut(ctx, job.RequestSetting(location, &ask)); err != nil {
+	w := &backupWait{a: a, location: spelling(location, job.Aliases(all, location)), ask: ask}
+	if err := w.submit(ctx); err != nil {
 		return err
 	}
 	if o.noWait {
 		fmt.Fprintln(cmd.OutOrStdout(), "The cluster makes the backup; pontoon backup list shows it.")
 		return nil
 	}
-	var st job.Status
-	asked := time.Now()
-	err := o.await(ctx, cmd, func(ctx context.Context) (stage, error) {
-		t, err := a.target(ctx, location)
-		if err != nil {
-			return stage{}, err
-		}
-		st = t.Status
-		s := stage{text: "waiting for the cluster"}
-		switch {
-		case st.Request == ask.ID && st.Error != "":
-			return s, &exitError{1, errors.New(st.Error)}
-		case st.Request == ask.ID:
-			return stage{share: 1, text: "done", done: true}, nil
-		case st.Running:
-			asked = time.Now()
-			s.share = float64(st.Done) / float64(max(st.Total, 1))
-			s.text = fmt.Sprintf("revision %d: %d of %s, %s",
-				st.Revision, st.Done, countText(st.Total, "range"), sizeText(uint64(st.Bytes)))
-		case time.Since(asked) > unheardMax:
-			return s, errors.New("no node has begun the backup: is the sequencer's node of an older release?")
-		}
-		return s, nil
-	})
-	if err == nil {
-		fmt.Fprintln(cmd.OutOrStdout(), resultText(&st.Last))
+	if err := o.await(ctx, cmd, w.look); err != nil {
+		return err
 	}
+	fmt.Fprintln(cmd.OutOrStdout(), resultText(&w.result))
+	return nil
+}
+
+// backupWait follows a request for a backup.
+type backupWait struct {
+	a        *admin
+	location string
+	ask      job.Request
+	heard    time.Time // when the request was submitted, or a backup was last seen running
+	result   job.Result
+}
+
+func (w *backupWait) submit(ctx context.Context) error {
+	w.heard = time.Now()
+	_, err := w.a.SettingPut(ctx, job.RequestSetting(w.location, &w.ask))
 	return err
+}
+
+func (w *backupWait) look(ctx context.Context) (stage, error) {
+	s := stage{text: "waiting for the cluster"}
+	all, err := w.a.targets(ctx)
+	if err != nil {
+		return s, err
+	}
+	t := &job.Target{}
+	for _, other := range all {
+		if other.Location == w.location {
+			t = other
+		}
+		if other.Status.Running {
+			w.heard = time.Now()
+		}
+	}
+	switch st := &t.Status; {
+	case st.Request == w.ask.ID && st.RequestError+st.Error != "": // earlier releases set only Error
+		return s, &exitError{1, errors.New(cmp.Or(st.RequestError, st.Error))}
+	case st.Request == w.ask.ID:
+		w.result = st.Last
+		return stage{share: 1, text: "done", done: true}, nil
+	case t.Request != nil && t.Request.ID != w.ask.ID && t.Request.ID == st.Request:
+		// A location has one request at a time. Another has replaced this one, and may have had other flags.
+		return s, w.submit(ctx)
+	case st.Running && st.Total > 0:
+		s.share = float64(st.Done) / float64(st.Total)
+		s.text = fmt.Sprintf("revision %d: %d of %s, %s",
+			st.Revision, st.Done, countText(st.Total, "range"), sizeText(uint64(st.Bytes)))
+	case time.Since(w.heard) > unheardMax:
+		return s, fmt.Errorf("no node has begun the backup within %v, and it stays queued: "+
+			"check pontoon cluster status, and whether the sequencer's node runs an older release", unheardMax)
+	}
+	return s, nil
 }
 
 // resultText describes a backup that was made.
@@ -170,17 +220,6 @@ func (a *admin) targets(ctx context.Context) ([]*job.Target, error) {
 	return job.Targets(settings), err
 }
 
-// target returns what the cluster knows of the backups to a location.
-func (a *admin) target(ctx context.Context, location string) (*job.Target, error) {
-	all, err := a.targets(ctx)
-	for _, t := range all {
-		if t.Location == location {
-			return t, err
-		}
-	}
-	return &job.Target{Location: location}, err
-}
-
 // daysValue is a duration that may be given in days.
 type daysValue struct{ d *time.Duration }
 
@@ -202,14 +241,7 @@ func (v daysValue) String() string {
 }
 
 func (v daysValue) Set(text string) (err error) {
-	if days, ok := strings.CutSuffix(text, "d"); ok {
-		n, err := strconv.ParseUint(days, 10, 16)
-		*v.d = time.Duration(n) * 24 * time.Hour
-		return err
-	}
-	if *v.d, err = time.ParseDuration(text); err == nil && *v.d < 0 {
-		err = errors.New("it is negative")
-	}
+	*v.d, err = parseDays(text)
 	return err
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -13,8 +14,11 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/putback"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -48,8 +52,8 @@ revisions start anew then.`,
 			if cmd.Flags().Changed("prefix") == (o.output != "") {
 				return &usageError{errors.New("say either --prefix, for the running cluster, or --output")}
 			}
-			if o.at != "" && o.revision != 0 {
-				return &usageError{errors.New("say either --at or --revision")}
+			if err := o.checkPointInTime(cmd); err != nil {
+				return err
 			}
 			a, err := openArchive(args[0], o.identity)
 			if err != nil {
@@ -71,11 +75,26 @@ revisions start anew then.`,
 	fs.StringVar(&o.prefix, "prefix", "", "which keys; an empty prefix means all")
 	fs.StringVar(&o.output, "output", "", "write a snapshot file instead")
 	fs.StringVar(&o.at, "at", "",
-		"the moment, such as 21:30 or \"2026-12-18 21:30\" (default: the last backup)")
+		"point in time, such as 21:30, \"2026-12-18 21:30\", or 5m for that long ago (default: the last backup)")
 	fs.Int64Var(&o.revision, "revision", 0, "the revision, instead of --at")
 	fs.StringVar(&o.identity, "identity", "", "file with your age identity, if the backups are encrypted")
 	fs.BoolVar(&o.deletions, "delete", false, "delete the keys that did not exist then")
 	return cmd
+}
+
+// checkPointInTime rejects values that would silently select the last backup, such as an unset shell variable.
+func (o *restoreOptions) checkPointInTime(cmd *cobra.Command) error {
+	switch {
+	case o.at != "" && o.revision != 0:
+		return &usageError{errors.New("say either --at or --revision")}
+	case o.revision < 0:
+		return &usageError{fmt.Errorf("invalid --revision %d: expected a positive number", o.revision)}
+	case cmd.Flags().Changed("at"):
+		if _, err := parseMoment(o.at, time.Now()); err != nil {
+			return &usageError{fmt.Errorf("--at: %w", err)}
+		}
+	}
+	return nil
 }
 
 // findRevision turns --at into a revision, and says which it is.
@@ -147,7 +166,30 @@ func (o *restoreOptions) putBack(
 		fmt.Fprintf(out, "%s changed meanwhile and left alone: run the command again to see them.\n",
 			countText(int(done.Changed), "key"))
 	}
+	if errors.Is(rpctypes.Error(err), rpctypes.ErrNoSpace) {
+		return noSpaceError(ctx, c, o.prefix)
+	}
 	return err
+}
+
+// noSpaceError explains why a restore of a prefix was rejected. A quota and a full disk share etcd's error.
+func noSpaceError(ctx context.Context, c *admin, prefix string) error {
+	var full []string
+	// Without permission to see the quotas, the general hint remains.
+	p, _ := c.plan(ctx, &pontoonpb.PlanQuery{Quotas: true})
+	for _, s := range p.GetQuotas() {
+		q, ok, err := quota.Parse(s.GetQuota(), s.GetLimits())
+		overlaps := strings.HasPrefix(q.Prefix, prefix) || strings.HasPrefix(prefix, q.Prefix)
+		if ok && err == nil && overlaps && quota.Level(s.GetFull()) != quota.HasSpace {
+			full = append(full, fmt.Sprintf("%s (%s)", q.String(), limitsText(&q.Limits)))
+		}
+	}
+	if len(full) == 0 {
+		return fmt.Errorf("%w: a quota or a node is full; see pontoon quota list and pontoon cluster status",
+			rpctypes.ErrNoSpace)
+	}
+	return fmt.Errorf("%w: the quota of %s is full; raise it with pontoon quota set, and run this command again",
+		rpctypes.ErrNoSpace, strings.Join(full, " and of "))
 }
 
 func changesText(c *putback.Counts, deletions bool) string {

@@ -5,23 +5,37 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 )
 
+// scheduleOptions are the flags of backup schedule.
+type scheduleOptions struct {
+	viewOptions
+	named job.Schedule // has the defaults for the flags that are not given
+	off   bool
+}
+
+// scheduleFlags are the flags that set a field of a schedule.
+var scheduleFlags = []string{"every", "full", "keep", "hold-max", "recipient", "no-encryption"}
+
 func newBackupScheduleCommand() *cobra.Command {
-	var o viewOptions
-	s := job.Schedule{Every: 5 * time.Minute, Full: 7 * 24 * time.Hour, HoldMax: 24 * time.Hour}
-	off := false
+	o := &scheduleOptions{
+		named: job.Schedule{Every: 5 * time.Minute, Full: 7 * 24 * time.Hour, HoldMax: 24 * time.Hour},
+	}
 	cmd := &cobra.Command{
 		Use:   "schedule [PLACE]",
-		Short: "Let the cluster make backups by itself, or show the schedules",
-		Long: `Let the cluster make backups by itself. Without a PLACE, show the schedules and their last
-backups.
+		Short: "Create, edit or list backup schedules",
+		Long: `Create or edit the backup schedule of a location. An edit changes only the fields whose flags are given;
+the defaults apply to new schedules. Without a PLACE, list the schedules and their last backups.
 
-Between two backups the cluster keeps the history that the next one needs, also if it is compacted.`,
+Between two backups the cluster keeps the history that the next one needs, even if it is compacted.`,
 		Example: `  pontoon backup schedule s3://backups/prod --every 5m --full 7d --keep 30d
   pontoon backup schedule
   pontoon backup schedule s3://backups/prod --off`,
@@ -31,42 +45,134 @@ Between two backups the cluster keeps the history that the next one needs, also 
 			}
 			return oneArg(archiveArg)(cmd, args)
 		},
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return o.show(cmd, showSchedules)
-			}
-			location, err := archiveAt(args[0])
-			if err != nil {
-				return err
-			}
-			to := &s
-			if s.Since = time.Now().UTC(); off {
-				to = nil
-			} else if err := s.Check(); err != nil {
-				return &usageError{err}
-			}
-			return o.withAdmin(cmd.Context(), func(ctx context.Context, a *admin) error {
-				if _, err := a.SettingPut(ctx, job.ScheduleSetting(location, to)); err != nil {
-					return err
-				}
-				text := fmt.Sprintf("Backups to %s: %s.", location, scheduleText(&s))
-				if off {
-					text = fmt.Sprintf("No more backups to %s. Those that are there stay.", location)
-				}
-				fmt.Fprintln(cmd.OutOrStdout(), text)
-				return nil
-			})
-		},
+		RunE: o.run,
 	}
 	o.register(cmd)
-	fs := cmd.Flags()
+	fs, s := cmd.Flags(), &o.named
 	fs.Var(daysValue{&s.Every}, "every", "time between two backups; this much can be lost with the cluster")
 	fs.Var(daysValue{&s.Full}, "full", "time between two full backups")
 	fs.Var(daysValue{&s.Keep}, "keep", "how far back a restore can go; 0 keeps all backups")
 	fs.Var(daysValue{&s.HoldMax}, "hold-max", "how long history is kept for a backup that does not succeed")
-	fs.BoolVar(&off, "off", false, "end the schedule")
-	recipientFlag(cmd, &s.Recipients)
+	fs.BoolVar(&o.off, "off", false, "remove the schedule; existing backups stay")
+	encryptionFlags(cmd, &s.Recipients, &s.Plaintext)
 	return cmd
+}
+
+func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
+	edits := slices.ContainsFunc(scheduleFlags, cmd.Flags().Changed)
+	switch {
+	case len(args) == 0 && (edits || o.off):
+		return &usageError{errors.New("missing backup location; without flags, this command lists the schedules")}
+	case len(args) == 0:
+		return o.show(cmd, showSchedules)
+	}
+	location, err := archiveAt(args[0])
+	if err != nil {
+		return err
+	}
+	if err := checkEncryption(cmd, o.named.Recipients, o.named.Plaintext); err != nil {
+		return err
+	}
+	return o.withAdmin(cmd.Context(), func(ctx context.Context, a *admin) error {
+		all, err := a.targets(ctx)
+		if err != nil {
+			return err
+		}
+		if o.off {
+			return unschedule(ctx, cmd.OutOrStdout(), a, all, location)
+		}
+		aliases := job.Aliases(all, location)
+		s, err := o.edited(cmd.Flags(), aliases)
+		if err != nil {
+			return err
+		}
+		location = spelling(location, aliases)
+		if _, err := a.SettingPut(ctx, job.ScheduleSetting(location, s)); err != nil {
+			return err
+		}
+		if err := a.removeSchedules(ctx, aliases, location); err != nil {
+			return err
+		}
+		fmt.Fprintf(cmd.OutOrStdout(), "Backups to %s: %s.\n", location, scheduleText(s))
+		return nil
+	})
+}
+
+// edited returns a location's schedule with the given flags applied.
+func (o *scheduleOptions) edited(fs *pflag.FlagSet, aliases []*job.Target) (*job.Schedule, error) {
+	s := o.named
+	encryptionNamed := len(s.Recipients) > 0 || s.Plaintext
+	switch {
+	case len(aliases) == 0:
+	case aliases[0].Schedule != nil:
+		old := aliases[0].Schedule
+		keep := func(flag string, field *time.Duration, value time.Duration) {
+			if !fs.Changed(flag) {
+				*field = value
+			}
+		}
+		keep("every", &s.Every, old.Every)
+		keep("full", &s.Full, old.Full)
+		keep("keep", &s.Keep, old.Keep)
+		keep("hold-max", &s.HoldMax, old.HoldMax)
+		if !encryptionNamed {
+			s.Recipients, s.Plaintext = old.Recipients, old.Plaintext
+		}
+	case aliases[0].Status.Last.Encrypted && !encryptionNamed:
+		return nil, &usageError{errors.New("the last backup to this location is encrypted: " +
+			"pass --recipient, or --no-encryption to turn encryption off")}
+	}
+	s.Since = time.Now().UTC()
+	if err := s.Check(); err != nil {
+		return nil, &usageError{err}
+	}
+	return &s, nil
+}
+
+// spelling returns the name of a location's settings. That is the one in use, unless the operator names
+// another region or other credentials.
+func spelling(location string, aliases []*job.Target) string {
+	for _, t := range aliases {
+		stored, _ := store.Clean(t.Location) // if that fails, it is not the same
+		if stored == location || t.Schedule != nil && location == store.Identity(location) {
+			return t.Location
+		}
+	}
+	return location
+}
+
+// removeSchedules removes the schedules of all aliases except one.
+func (a *admin) removeSchedules(ctx context.Context, aliases []*job.Target, except string) error {
+	// The schedule in effect goes last, so that no unencrypted one takes its place meanwhile.
+	for _, t := range slices.Backward(aliases) {
+		if t.Schedule == nil || t.Location == except {
+			continue
+		}
+		if _, err := a.SettingPut(ctx, job.ScheduleSetting(t.Location, nil)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func unschedule(ctx context.Context, out io.Writer, a *admin, all []*job.Target, location string) error {
+	aliases := job.Aliases(all, location)
+	if len(aliases) == 0 || aliases[0].Schedule == nil {
+		var others []string
+		for _, t := range job.Scheduled(all) {
+			others = append(others, t.Location)
+		}
+		if len(others) == 0 {
+			return fmt.Errorf("there is no schedule for %s, nor for any other location", location)
+		}
+		return fmt.Errorf("there is no schedule for %s; there are schedules for %s",
+			location, strings.Join(others, ", "))
+	}
+	if err := a.removeSchedules(ctx, aliases, ""); err != nil {
+		return err
+	}
+	fmt.Fprintf(out, "No more backups to %s. Those that are there stay.\n", location)
+	return nil
 }
 
 func scheduleText(s *job.Schedule) string {
@@ -86,29 +192,30 @@ type scheduleTable struct {
 }
 
 type scheduleView struct {
-	Place    string       `json:"place"`
-	Schedule job.Schedule `json:"schedule"`
-	Last     job.Result   `json:"last"`
-	Error    string       `json:"error,omitempty"`
-	Running  bool         `json:"running"`
+	Place      string       `json:"place"`
+	ID         string       `json:"id"` // the label of its metrics
+	Schedule   job.Schedule `json:"schedule"`
+	Last       job.Result   `json:"last"`
+	Error      string       `json:"error,omitempty"`
+	PruneError string       `json:"pruneError,omitempty"`
+	Running    bool         `json:"running"`
+	Overdue    bool         `json:"overdue"`
 }
 
 func showSchedules(ctx context.Context, a *admin) (answer, error) {
 	all, err := a.targets(ctx)
 	out := &scheduleTable{Schedules: []scheduleView{}}
-	for _, t := range all {
-		if t.Schedule != nil {
-			out.Schedules = append(out.Schedules, scheduleView{
-				Place: t.Location, Schedule: *t.Schedule, Last: t.Status.Last, Error: t.Status.Error,
-				Running: t.Status.Running,
-			})
-		}
+	for _, t := range job.Scheduled(all) {
+		out.Schedules = append(out.Schedules, scheduleView{
+			Place: t.Location, ID: t.ID(), Schedule: *t.Schedule, Last: t.Status.Last, Error: t.Status.Error,
+			PruneError: t.Status.PruneError, Running: t.Status.Running, Overdue: t.Overdue(time.Now()),
+		})
 	}
 	return out, err
 }
 
 func (l *scheduleTable) print(w io.Writer, wide bool) error {
-	t := newTable(w, wide, []string{"PLACE", "SCHEDULE", "LAST", "STATE"}, "REVISION")
+	t := newTable(w, wide, []string{"PLACE", "SCHEDULE", "LAST", "STATE"}, "REVISION", "ID")
 	for _, s := range l.Schedules {
 		last, state := "-", "ok"
 		if !s.Last.Time.IsZero() {
@@ -117,12 +224,14 @@ func (l *scheduleTable) print(w io.Writer, wide bool) error {
 		switch {
 		case s.Error != "":
 			state = "failed"
+		case s.Overdue:
+			state = "overdue"
 		case s.Running:
 			state = "being made"
 		case s.Last.Time.IsZero():
 			state = "not yet"
 		}
-		t.row(s.Place, scheduleText(&s.Schedule), last, state, s.Last.Revision)
+		t.row(s.Place, scheduleText(&s.Schedule), last, state, s.Last.Revision, s.ID)
 	}
 	return t.end()
 }
@@ -132,29 +241,9 @@ func (l *scheduleTable) warnings() (out []string) {
 		if s.Error != "" {
 			out = append(out, s.Place+": "+s.Error)
 		}
+		if s.PruneError != "" && s.Schedule.Keep > 0 {
+			out = append(out, s.Place+": failed to remove old backups: "+s.PruneError)
+		}
 	}
 	return out
-}
-
-func timeText(t time.Time) string { return t.Local().Format(time.DateTime) }
-
-// parseMoment reads a time: one of today, such as 21:30, or with a date. A time of today that has not come
-// yet is one of yesterday.
-func parseMoment(text string, now time.Time) (time.Time, error) {
-	for _, layout := range []string{"15:04", "15:04:05"} {
-		if t, err := time.ParseInLocation(layout, text, now.Location()); err == nil {
-			y, m, d := now.Date()
-			t = time.Date(y, m, d, t.Hour(), t.Minute(), t.Second(), 0, now.Location())
-			if t.After(now) {
-				t = time.Date(y, m, d-1, t.Hour(), t.Minute(), t.Second(), 0, now.Location())
-			}
-			return t, nil
-		}
-	}
-	for _, layout := range []string{"2006-01-02 15:04", time.DateTime, time.RFC3339} {
-		if t, err := time.ParseInLocation(layout, text, now.Location()); err == nil {
-			return t, nil
-		}
-	}
-	return time.Time{}, errors.New("write a time as 21:30, 2026-12-18 21:30 or 2026-12-18T21:30:00Z")
 }

@@ -22,7 +22,9 @@ func newBackupVerifyCommand() *cobra.Command {
 		Long: `Read all backups back, and compare them with what was written. The cluster need not run.
 
 With --restore, the last backup is also restored into a temporary directory, and its hash compared with
-that of the running cluster at the same revision.`,
+that of the running cluster at the same revision.
+
+The exit code is 1 if a backup is corrupt or differs from the cluster, and 3 if --restore could not compare it.`,
 		Example: "  pontoon backup verify s3://backups/prod --restore",
 		Args:    oneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -35,16 +37,12 @@ that of the running cluster at the same revision.`,
 				return err
 			}
 			if restore {
-				if how, err = verifyHash(cmd, a, &o); err != nil {
-					return err
-				}
+				how, err = verifyHash(cmd, a, &o)
 			}
-			refs, err := a.Backups(cmd.Context())
-			if err != nil || len(refs) == 0 {
-				return err
+			if how != "" {
+				recordVerified(cmd, a, how)
 			}
-			found := archive.Checked{Time: time.Now().UTC(), How: how}
-			return a.SetChecked(cmd.Context(), refs[len(refs)-1], found)
+			return err
 		},
 	}
 	o.register(cmd.Flags())
@@ -52,6 +50,17 @@ that of the running cluster at the same revision.`,
 	fs.BoolVar(&restore, "restore", false, "restore the last backup for a test, and compare its hash")
 	fs.StringVar(&identity, "identity", "", "file with your age identity, if the backups are encrypted")
 	return cmd
+}
+
+// recordVerified notes the result for backup list. A read-only location is no reason to fail.
+func recordVerified(cmd *cobra.Command, a *archive.Archive, how string) {
+	refs, err := a.Backups(cmd.Context())
+	if err == nil && len(refs) > 0 {
+		err = a.SetChecked(cmd.Context(), refs[len(refs)-1], archive.Checked{Time: time.Now().UTC(), How: how})
+	}
+	if err != nil {
+		fmt.Fprintf(cmd.ErrOrStderr(), "warning: failed to record the result for backup list: %s\n", oneLine(err))
+	}
 }
 
 func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error) {
@@ -79,7 +88,8 @@ func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error)
 	return "files", nil
 }
 
-// verifyHash restores the last backup, and compares it with the cluster.
+// verifyHash restores the last backup, and compares it with the cluster. how says what was verified, which
+// may be something despite an error.
 func verifyHash(cmd *cobra.Command, a *archive.Archive, o *adminOptions) (how string, err error) {
 	ctx := cmd.Context()
 	p, err := a.Point(ctx, ids.UserSpace, 0)
@@ -109,8 +119,8 @@ func compareHash(
 	fmt.Fprintf(out, "Revision %d was restored; its hash is %d", h.Revision, h.Sum)
 	switch {
 	case unknown != nil:
-		fmt.Fprintf(out, ". It was not compared with the cluster: %s\n", plain(unknown))
-		return "restored", nil
+		fmt.Fprintln(out, ".")
+		return "restored", &exitError{exitUnwell, fmt.Errorf("it was not compared with the cluster: %s", plain(unknown))}
 	case live.Hash != h.Sum:
 		fmt.Fprintln(out)
 		return "", fmt.Errorf("the cluster's hash at revision %d is %d: the backup differs",

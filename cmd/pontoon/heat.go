@@ -151,7 +151,7 @@ func (b *busyPrefixes) print(w io.Writer, wide bool) error {
 	t := newTable(w, wide, []string{"PREFIX", strings.ToUpper(b.By) + "/S", "SHARE", "PEAK/S", "PEAK AT"})
 	for _, p := range b.Prefixes {
 		t.row(fmt.Sprintf("%q", p.Prefix), text(p.PerSecond), fmt.Sprintf("%.0f %%", 100*p.Share),
-			text(p.Peak), p.PeakAt.Format("2006-01-02 15:04"))
+			text(p.Peak), p.PeakAt.Format("2006-01-02 15:04Z07:00"))
 	}
 	return t.end()
 }

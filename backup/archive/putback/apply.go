@@ -5,9 +5,12 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"os"
+	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/status"
@@ -17,6 +20,9 @@ const (
 	// txnOpsMax and txnBytesMax are what a transaction may have, with the defaults of a server.
 	txnOpsMax   = 128
 	txnBytesMax = 1 << 20
+	// A throttled transaction is retried after throttlePause, for up to throttleMax.
+	throttlePause = 250 * time.Millisecond
+	throttleMax   = 10 * time.Minute
 )
 
 // Applied says what has become of the changes.
@@ -28,7 +34,7 @@ type Applied struct {
 
 // Apply makes the changes, in transactions. Deletions are left out unless they are asked for. Each change
 // requires that the key is as it was compared. After an error, a new comparison finds what is left to do.
-// progress may be nil.
+// Under a write quota it slows down. progress may be nil.
 func (c *Changes) Apply(
 	ctx context.Context, kv pb.KVClient, deletions bool, progress func(Applied),
 ) (done Applied, err error) {
@@ -36,10 +42,11 @@ func (c *Changes) Apply(
 	if err != nil {
 		return done, err
 	}
+	w := &writer{kv: kv, done: &done, ops: txnOpsMax}
 	var batch []change
 	size := 0
 	flush := func() error {
-		if err := apply(ctx, kv, batch, &done); err != nil {
+		if err := w.apply(ctx, batch); err != nil {
 			return err
 		}
 		if batch, size = batch[:0], 0; progress != nil {
@@ -50,7 +57,8 @@ func (c *Changes) Apply(
 	for {
 		ch, err := next()
 		if errors.Is(err, io.EOF) {
-			return done, flush()
+			err = flush()
+			return done, err
 		}
 		if err != nil {
 			return done, err
@@ -59,7 +67,7 @@ func (c *Changes) Apply(
 			continue
 		}
 		n := len(ch.value) + 2*len(ch.key)
-		if len(batch) == txnOpsMax || len(batch) > 0 && size+n > txnBytesMax {
+		if len(batch) >= w.ops || len(batch) > 0 && size+n > txnBytesMax {
 			if err := flush(); err != nil {
 				return done, err
 			}
@@ -68,8 +76,35 @@ func (c *Changes) Apply(
 	}
 }
 
+// writer sends the transactions of a restore.
+type writer struct {
+	kv   pb.KVClient
+	done *Applied
+	// ops is the size of the next batch. A quota admits a large transaction and then rejects all writers of
+	// the prefix until it is paid off, so batches shrink when they are throttled.
+	ops int
+}
+
+// send sends a transaction, and retries it while it is throttled. A throttled request has had no effect.
+func (w *writer) send(ctx context.Context, txn *pb.TxnRequest) (*pb.TxnResponse, error) {
+	for began, first := time.Now(), true; ; first = false {
+		r, err := w.kv.Txn(ctx, txn)
+		switch {
+		case !is(err, rpctypes.ErrGRPCRequestTooManyRequests):
+			w.ops = min(w.ops+1, txnOpsMax)
+			return r, err
+		case time.Since(began) > throttleMax:
+			return nil, fmt.Errorf("writes were throttled for %v; see pontoon quota list: %v", throttleMax, err)
+		case !clock.Sleep(ctx, throttlePause):
+			return nil, ctx.Err()
+		case first:
+			w.ops = max(w.ops/4, 1)
+		}
+	}
+}
+
 // apply makes changes in one transaction. If a key has changed, the halves are tried by themselves.
-func apply(ctx context.Context, kv pb.KVClient, batch []change, done *Applied) error {
+func (w *writer) apply(ctx context.Context, batch []change) error {
 	if len(batch) == 0 {
 		return nil
 	}
@@ -89,29 +124,32 @@ func apply(ctx context.Context, kv pb.KVClient, batch []change, done *Applied) e
 		}
 		txn.Success = append(txn.Success, op)
 	}
-	r, err := kv.Txn(ctx, txn)
+	r, err := w.send(ctx, txn)
 	switch {
 	case err == nil && r.Succeeded:
-		done.Done += int64(len(batch))
+		w.done.Done += int64(len(batch))
 		return nil
 	case err != nil && (len(batch) == 1 || !tooMany(err)):
 		return err
 	case len(batch) == 1:
-		done.Changed++
+		w.done.Changed++
 		return nil
 	}
 	half := len(batch) / 2
-	if err := apply(ctx, kv, batch[:half], done); err != nil {
+	if err := w.apply(ctx, batch[:half]); err != nil {
 		return err
 	}
-	return apply(ctx, kv, batch[half:], done)
+	return w.apply(ctx, batch[half:])
 }
 
 // tooMany reports whether a server takes only smaller transactions.
 func tooMany(err error) bool {
-	text := status.Convert(err).Message()
-	return text == status.Convert(rpctypes.ErrGRPCTooManyOps).Message() ||
-		text == status.Convert(rpctypes.ErrGRPCRequestTooLarge).Message()
+	return is(err, rpctypes.ErrGRPCTooManyOps) || is(err, rpctypes.ErrGRPCRequestTooLarge)
+}
+
+// is compares an error with one of etcd's, which only its message identifies.
+func is(err, etcds error) bool {
+	return err != nil && status.Convert(err).Message() == status.Convert(etcds).Message()
 }
 
 // change is a change of a key.

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -78,4 +80,45 @@ func TestApply(t *testing.T) {
 				deletions, done, err, len(s.done), len(want))
 		}
 	}
+}
+
+// throttled is a store with a write quota: after a transaction it rejects others until that is paid off.
+type throttled struct {
+	store
+	perWrite time.Duration
+	until    time.Time
+}
+
+func (s *throttled) Txn(ctx context.Context, r *pb.TxnRequest, _ ...grpc.CallOption) (*pb.TxnResponse, error) {
+	if time.Now().Before(s.until) {
+		return nil, rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	s.until = time.Now().Add(time.Duration(len(r.Success)) * s.perWrite)
+	return s.store.Txn(ctx, r)
+}
+
+func TestApplyUnderWriteQuota(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var c Changes
+		if err := c.spool.open(); err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		for i := range 600 {
+			if err := c.add(change{key: fmt.Appendf(nil, "%03d", i)}, "create"); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := c.spool.flush(); err != nil {
+			t.Fatal(err)
+		}
+		s := &throttled{store: store{max: txnOpsMax}, perWrite: time.Second}
+		if done, err := c.Apply(t.Context(), s, false, nil); err != nil || done.Done != 600 || len(s.done) != 600 {
+			t.Errorf("%+v, %v; %d keys were written", done, err, len(s.done))
+		}
+		s.until = time.Now().Add(24 * time.Hour)
+		if _, err := c.Apply(t.Context(), s, false, nil); err == nil || !strings.Contains(err.Error(), "quota") {
+			t.Errorf("throttled for good: %v", err)
+		}
+	})
 }
