@@ -68,7 +68,15 @@ func TestUnitIsFenced(t *testing.T) {
 	t.Log(out[max(0, len(out)-200):])
 }
 
-// TestSysusers makes the unit's user.
+// TestUnitCanWriteBackups: ProtectSystem=strict must leave the manual's backup directory writable.
+func TestUnitCanWriteBackups(t *testing.T) {
+	unit, err := os.ReadFile(units + "/pontoon.service")
+	if err != nil || !strings.Contains(string(unit), "\nReadWritePaths=-/mnt/backups\n") {
+		t.Errorf("the unit has no ReadWritePaths for /mnt/backups (%v)", err)
+	}
+}
+
+// TestSysusers makes the unit's user, whose uid is the same on all machines.
 func TestSysusers(t *testing.T) {
 	if _, err := exec.LookPath("systemd-sysusers"); err != nil || os.Getuid() != 0 {
 		cannot(t, "this needs systemd, and root")
@@ -85,7 +93,7 @@ func TestSysusers(t *testing.T) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	users, err := os.ReadFile(filepath.Join(root, "etc/passwd"))
-	if err != nil || !strings.Contains(string(users), "pontoon:x:") {
+	if err != nil || !strings.Contains(string(users), "pontoon:x:65532:65532:") {
 		t.Errorf("%s%v", users, err)
 	}
 }
