@@ -129,6 +129,44 @@ groups:
           summary: a certificate expires soon
           description: '{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#connections
+      - alert: PontoonBackupFailing
+        expr: |-
+          max by (cluster, namespace, job, archive) (pontoon_backup_late_seconds)
+          >
+          3 * max by (cluster, namespace, job, archive) (pontoon_backup_interval_seconds)
+          or
+          max by (cluster, namespace, job, archive) (pontoon_backup_failed) == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: scheduled backups fail or are overdue
+          description: 'Backups of {{ $labels.job }} to the location with the ID {{ $labels.archive }} fail or are overdue.'
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+      - alert: PontoonBackupOld
+        expr: |-
+          time() - max by (cluster, namespace, job) (pontoon_backup_last_success_timestamp_seconds) > 2 * 24 * 3600
+          unless
+          min by (cluster, namespace, job) (pontoon_backup_interval_seconds) > 24 * 3600
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: there is no recent backup
+          description: 'The newest backup of {{ $labels.job }} is more than two days old.'
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+      - alert: PontoonHistoryHeld
+        expr: |-
+          max by (cluster, namespace, job, reader) (pontoon_hold_age_seconds) > 3600
+          unless
+          max by (cluster, namespace, job, reader) (pontoon_hold_age_seconds{reader="the next backup"})
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: a reader keeps compacted history on disk
+          description: 'Compacted history of {{ $labels.job }} has been held for {{ $labels.reader }} for more than an hour.'
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
       - alert: PontoonBalancePaused
         expr: max by (cluster, namespace, job, scheduler) (pontoon_balance_paused) == 1
         for: 1d

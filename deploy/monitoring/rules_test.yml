@@ -195,6 +195,68 @@ tests:
               summary: a certificate expires soon
               description: 'server.crt on n1 expires in 6d 22h 21m 0s.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#connections
+  - name: PontoonBackupFailing
+    interval: 5m
+    input_series:
+      - series: 'pontoon_backup_late_seconds{job="pontoon-etcd", instance="n1", archive="stalled"}'
+        values: 0+300x12
+      - series: 'pontoon_backup_interval_seconds{job="pontoon-etcd", instance="n1", archive="stalled"}'
+        values: 300x12
+      - series: 'pontoon_backup_failed{job="pontoon-etcd", instance="n1", archive="stalled"}'
+        values: 0x12
+      - series: 'pontoon_backup_failed{job="pontoon-etcd", instance="n1", archive="daily"}'
+        values: 0x3 1x9
+    alert_rule_test:
+      - {alertname: PontoonBackupFailing, eval_time: 30m}
+      - alertname: PontoonBackupFailing
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: pontoon-etcd, archive: stalled, severity: warning}
+            exp_annotations:
+              summary: scheduled backups fail or are overdue
+              description: 'Backups of pontoon-etcd to the location with the ID stalled fail or are overdue.'
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+          - exp_labels: {job: pontoon-etcd, archive: daily, severity: warning}
+            exp_annotations:
+              summary: scheduled backups fail or are overdue
+              description: 'Backups of pontoon-etcd to the location with the ID daily fail or are overdue.'
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+  - name: PontoonBackupOld
+    interval: 5m
+    input_series:
+      - series: 'pontoon_backup_last_success_timestamp_seconds{job="pontoon-etcd", instance="n1", archive="a"}'
+        values: 0x600
+      - series: 'pontoon_backup_last_success_timestamp_seconds{job="weekly", instance="n1", archive="b"}'
+        values: 0x600
+      - series: 'pontoon_backup_interval_seconds{job="weekly", instance="n1", archive="b"}'
+        values: 604800x600
+    alert_rule_test:
+      - {alertname: PontoonBackupOld, eval_time: 47h}
+      - alertname: PontoonBackupOld
+        eval_time: 49h
+        exp_alerts:
+          - exp_labels: {job: pontoon-etcd, severity: warning}
+            exp_annotations:
+              summary: there is no recent backup
+              description: 'The newest backup of pontoon-etcd is more than two days old.'
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+  - name: PontoonHistoryHeld
+    interval: 5m
+    input_series:
+      - series: 'pontoon_hold_age_seconds{job="pontoon-etcd", instance="n1", id="1", reader="the next backup"}'
+        values: 7200+300x20
+      - series: 'pontoon_hold_age_seconds{job="pontoon-etcd", instance="n1", id="3", reader="a backup"}'
+        values: 0+300x20
+    alert_rule_test:
+      - {alertname: PontoonHistoryHeld, eval_time: 55m}
+      - alertname: PontoonHistoryHeld
+        eval_time: 75m
+        exp_alerts:
+          - exp_labels: {job: pontoon-etcd, reader: a backup, severity: warning}
+            exp_annotations:
+              summary: a reader keeps compacted history on disk
+              description: 'Compacted history of pontoon-etcd has been held for a backup for more than an hour.'
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
   - name: PontoonBalancePaused
     interval: 5m
     input_series:

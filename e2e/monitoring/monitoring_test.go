@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 )
 
@@ -76,6 +77,7 @@ func TestRulesOnCluster(t *testing.T) {
 	a := &alarms{t: t, rules: slices.Concat(etcdAlerts(t), ours)}
 	nodes := startCluster(t, 3, func(cfg *node.Config) { cfg.InitialSplits = [][]byte{[]byte("m")} })
 	load := startLoad(t, nodes...)
+	scheduleBackups(t, nodes[0])
 	a.p = startPrometheus(t, nodes)
 	a.awaitData(recordings)
 	a.expect("at rest")
@@ -120,6 +122,17 @@ func TestRulesOnCluster(t *testing.T) {
 		t.Error("a put succeeds without a majority")
 	}
 	a.await("the failed put to be counted", `sum(etcd_server_proposals_failed_total) == 1`)
+}
+
+// scheduleBackups sets a schedule, without which backups have no metrics.
+func scheduleBackups(t *testing.T, n *testNode) {
+	t.Helper()
+	s := job.ScheduleSetting(t.TempDir(), &job.Schedule{
+		Since: time.Now(), Every: time.Hour, Full: time.Hour, HoldMax: time.Hour,
+	})
+	if err := n.node.PutSetting(t.Context(), s.Name, s.Value); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // await waits until an expression is true.

@@ -145,6 +145,47 @@ spec:
       for: 1h
       labels:
         severity: critical
+    - alert: PontoonBackupFailing
+      annotations:
+        description: Backups of {{ $labels.job }} to the location with the ID {{ $labels.archive
+          }} fail or are overdue.
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+        summary: scheduled backups fail or are overdue
+      expr: |-
+        max by (cluster, namespace, job, archive) (pontoon_backup_late_seconds)
+        >
+        3 * max by (cluster, namespace, job, archive) (pontoon_backup_interval_seconds)
+        or
+        max by (cluster, namespace, job, archive) (pontoon_backup_failed) == 1
+      for: 15m
+      labels:
+        severity: warning
+    - alert: PontoonBackupOld
+      annotations:
+        description: The newest backup of {{ $labels.job }} is more than two days
+          old.
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+        summary: there is no recent backup
+      expr: |-
+        time() - max by (cluster, namespace, job) (pontoon_backup_last_success_timestamp_seconds) > 2 * 24 * 3600
+        unless
+        min by (cluster, namespace, job) (pontoon_backup_interval_seconds) > 24 * 3600
+      for: 15m
+      labels:
+        severity: warning
+    - alert: PontoonHistoryHeld
+      annotations:
+        description: Compacted history of {{ $labels.job }} has been held for {{ $labels.reader
+          }} for more than an hour.
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+        summary: a reader keeps compacted history on disk
+      expr: |-
+        max by (cluster, namespace, job, reader) (pontoon_hold_age_seconds) > 3600
+        unless
+        max by (cluster, namespace, job, reader) (pontoon_hold_age_seconds{reader="the next backup"})
+      for: 5m
+      labels:
+        severity: warning
     - alert: PontoonBalancePaused
       annotations:
         description: The scheduler {{ $labels.scheduler }} of {{ $labels.job }} has
