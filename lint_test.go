@@ -25,7 +25,7 @@ const module = "github.com/pontoon-kv/pontoon/"
 var packages = map[string][]string{
 	"cmd/pontoon": {
 		"router", "audit", "auth", "backup", "txn", "watch", "lease", "rangegroup", "placement", "multiraft",
-		"storage", "proto",
+		"internal/mesh", "storage", "proto",
 	},
 	"client": {"proto/callspb"}, // programs of others import it
 	"e2e": {
@@ -72,6 +72,7 @@ var packages = map[string][]string{
 	"proto":     {},
 
 	"multiraft/transport/framenet": {},
+	"internal/mesh":                {"multiraft/transport", "proto"},
 }
 
 // outside says which packages may touch a module of others; packages below it that all may use are listed as
