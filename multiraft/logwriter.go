@@ -46,6 +46,7 @@ type logWriter struct {
 	host    *Host
 	backlog atomic.Int64 // bytes of mu.jobs and of the batch being written
 	writing activity     // a batch on its way to the disk
+	syncs   recentSyncs
 	mu      struct {
 		sync.Mutex
 		jobs    []appendJob
@@ -166,7 +167,9 @@ func (w *logWriter) write(jobs []appendJob) {
 	err := b.Commit(sync)
 	w.writing.end()
 	if sync && err == nil {
-		m.syncSeconds.Observe(time.Since(start).Seconds())
+		took := time.Since(start)
+		w.syncs.observe(start, took)
+		m.syncSeconds.Observe(took.Seconds())
 		m.syncGroups.Observe(float64(len(jobs)))
 		m.syncEntries.Observe(float64(entries))
 	}

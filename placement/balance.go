@@ -70,6 +70,7 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 			continue
 		}
 		began := time.Now()
+		s.judgeNodes()
 		c := s.cluster()
 		s.chooseLeaders(&chooser, c)
 		steps := s.jobSteps(c)
@@ -236,6 +237,7 @@ func (s *Service) nodeLocked(now time.Duration, n catalog.Node) balancer.Node {
 		out.CapacityBytes, out.FreeBytes = st.report.GetCapacityBytes(), st.report.GetFreeBytes()
 		out.CPUs, out.UsedCPUs = st.report.GetCpus(), st.report.GetUsedCpus()
 	}
+	out.Unfit = s.reports.fitness.unfit[n.ID]
 	out.Silent = now - s.reports.heardLocked(now, n)
 	out.Live = out.Silent < silentAfter // a node that has not reported to a new leader yet is not dead
 	if n.ID != s.cfg.Node && s.cfg.Transport != nil && !s.cfg.Transport.Alive(n.ID) {

@@ -204,14 +204,14 @@ func (s *Service) fillState(out *overview.State, nodes []catalog.Node) {
 		c.Nodes = append(c.Nodes, s.nodeLocked(now, n))
 		more := overview.Node{Record: catalog.NodeToProto(n), Silent: now - st.heardLocked(now, n)}
 		if r := st.nodes[n.ID]; r != nil {
-			more.Report = r.report
+			more.Report, more.Slow = r.report, st.fitness.slow(n.ID)
 		}
 		if first, ok := st.seen.leaving[n.ID]; ok {
 			more.Had, more.LeavingFor = first.replicas, now-first.at
 		}
 		out.Nodes = append(out.Nodes, more)
 	}
-	out.Leaderless, out.Behind = st.seen.leaderless, st.seen.behind
+	out.Leaderless, out.Behind, out.Broken = st.seen.leaderless, st.seen.behind, st.fitness.broken
 	out.Plan, out.Begun = st.plan, map[ids.RangeID]overview.Doing{}
 	for id, d := range st.seen.begun {
 		d.For = now - d.For

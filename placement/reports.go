@@ -27,12 +27,15 @@ type reports struct {
 	calm   time.Duration                // guarded by mu: until then planHurry is not used
 	quotas quotas                       // guarded by mu
 	seen   seen                         // guarded by mu
+
+	fitness fitness // guarded by mu
 }
 
 // nodeReport is the newest report of a node, and when it came.
 type nodeReport struct {
 	report *pontoonpb.NodeReport
 	heard  time.Duration
+	steady time.Duration // since when the node has reported without falling silent
 }
 
 // met is when this leader first saw a node with this disk. Before a node's first start its disk is 0.
@@ -65,7 +68,7 @@ func (s *reports) forget() {
 	s.nodes, s.met = map[ids.NodeID]*nodeReport{}, map[ids.NodeID]met{}
 	s.ranges = map[ids.RangeID]*rangeReport{}
 	s.doing, s.marks, s.plan = map[ids.RangeID]*doing{}, map[ids.RangeID]mark{}, nil
-	s.quotas = quotas{}
+	s.quotas, s.fitness = quotas{}, fitness{}
 	s.seen = seen{history: &overview.History{}}
 }
 
@@ -101,7 +104,11 @@ func (s *reports) take(now time.Duration, r *pontoonpb.NodeReport) (whole bool) 
 	if known == nil && !r.GetWhole() {
 		return true
 	}
-	s.nodes[node] = &nodeReport{report: r, heard: now}
+	steady := now
+	if known != nil && now-known.heard < silentAfter {
+		steady = known.steady
+	}
+	s.nodes[node] = &nodeReport{report: r, heard: now, steady: steady}
 	led := make(map[ids.RangeID]bool, len(r.GetRanges()))
 	for _, rr := range r.GetRanges() {
 		id := ids.RangeID(rr.GetRangeId())

@@ -78,6 +78,9 @@ func (s *Server) reachesSequencer(ctx context.Context) error {
 	if rangeclient.IsContext(err) {
 		return fmt.Errorf("the sequencer has not answered in time")
 	}
+	if c, ok := s.rt.cluster.(interface{ ReachesLeaders() error }); ok && err == nil {
+		return c.ReachesLeaders()
+	}
 	return err
 }
 

@@ -1,8 +1,11 @@
 package sim
 
 import (
+	"context"
+	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -65,6 +68,40 @@ func (c *Cluster) SlowLink(from, to int, delay, jitter time.Duration) {
 	c.net.SetDelay(c.Node(from).id, c.Node(to).id, delay, jitter)
 }
 
+// SlowNetwork delays everything to and from a node. 0 restores the delay of Options.
+func (c *Cluster) SlowNetwork(i int, delay time.Duration) {
+	for j := 1; j <= c.Size(); j++ {
+		if j != i {
+			c.SlowLink(i, j, delay, delay/10)
+			c.SlowLink(j, i, delay, delay/10)
+		}
+	}
+}
+
+// SlowDisk adds a delay to each sync of a node.
+func (c *Cluster) SlowDisk(i int, delay time.Duration) {
+	c.Logf("syncs of %d take %v more", i, delay)
+	c.Node(i).syncs.extra.Store(int64(delay))
+}
+
+// Starve makes a node look as if it lacked CPU: in each period, its messages move only for the duration runs.
+// stop ends that.
+func (c *Cluster) Starve(i int, runs, period time.Duration) (stop func()) {
+	c.Logf("node %d runs %v of every %v", i, runs, period)
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for clock.Sleep(ctx, runs) {
+			c.net.Isolate(c.Node(i).id)
+			clock.Sleep(ctx, period-runs)
+			c.net.Reconnect(c.Node(i).id)
+		}
+	})
+	stop = func() { cancel(); wg.Wait() }
+	c.t.Cleanup(stop)
+	return stop
+}
+
 // DropRaft drops a share of the Raft messages.
 func (c *Cluster) DropRaft(share float64) { c.Logf("drop %v of Raft", share); c.net.SetDropRaft(share) }
 
@@ -100,6 +137,7 @@ func (c *Cluster) JumpClock(i int, d time.Duration) {
 func (c *Cluster) Heal() {
 	for _, n := range c.all() {
 		n.resume()
+		n.syncs.extra.Store(0)
 	}
 	c.HealNetwork()
 	c.net.SetDropRaft(0)

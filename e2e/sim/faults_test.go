@@ -29,6 +29,16 @@ func TestFaults(t *testing.T) {
 	}
 }
 
+// TestFaultsAtAnySize is TestFaults for 1 to 9 nodes, with partial failures too.
+func TestFaultsAtAnySize(t *testing.T) {
+	seeds(t, func(t *testing.T, seed uint64) {
+		c := New(t, anySize(seed))
+		w := c.StartClients(ClientOptions{Clients: 6, Think: 30 * time.Millisecond, Compact: true})
+		c.Nemesis(*durationFlag, AllFaults|Partial)
+		t.Log(c.Verify(w))
+	})
+}
+
 // TestHotKeys has many clients write and read two keys at once, through elections. So reads and writes of a
 // key share exchanges (schedule 5 of the design's review), and conditions meet pending revisions.
 func TestHotKeys(t *testing.T) {

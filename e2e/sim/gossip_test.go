@@ -12,7 +12,7 @@ import (
 // sequencer. It is not replaced while other nodes reach it.
 func TestOneBrokenLink(t *testing.T) {
 	seeds(t, func(t *testing.T, seed uint64) {
-		c := New(t, Options{Seed: seed, Nodes: 4, Configure: func(_ int, cfg *node.Config) { cfg.Balance.RepairAfter = 10 * time.Second }})
+		c := New(t, Options{Seed: seed, Nodes: 4, NoRelay: AllNodes, Configure: func(_ int, cfg *node.Config) { cfg.Balance.RepairAfter = 10 * time.Second }})
 		time.Sleep(10 * time.Second)
 		s := c.Sequencer()
 		lost, third := s%4+1, (s+1)%4+1

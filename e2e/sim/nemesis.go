@@ -21,6 +21,7 @@ const (
 	Splits                       // splits of ranges
 	Moves                        // replicas added, replaced and removed
 	Merges                       // merges of neighbours
+	Partial                      // one direction of one link cut; nodes with a slow CPU, disk or network
 
 	AllFaults = Kills | PowerLoss | Restarts | Cuts | Suspends | SlowLinks | Transfers
 )
@@ -103,12 +104,16 @@ func (n *nemesis) victim() int {
 
 // act begins one fault.
 func (n *nemesis) act() {
-	kinds := []struct {
+	type nodeFault struct {
 		kind Faults
 		do   func(i int) func()
-	}{
+	}
+	kinds := []nodeFault{
 		{Kills, n.kill}, {Kills, n.kill}, {PowerLoss, n.powerOff}, {Restarts, n.restart},
 		{Cuts, n.isolate}, {Cuts, n.isolate}, {Cuts, n.cutOneWay}, {Cuts, n.cutPair}, {Suspends, n.suspend},
+	}
+	if n.faults&Partial != 0 {
+		kinds = append(kinds, nodeFault{Partial, n.cutDirection}, nodeFault{Partial, n.slowNode})
 	}
 	strangers := []struct {
 		kind Faults
@@ -194,6 +199,27 @@ func (n *nemesis) cutPair(i int) func() {
 	n.c.Cut(i, j)
 	n.c.Cut(j, i)
 	return func() { n.c.Mend(i, j); n.c.Mend(j, i) }
+}
+
+// cutDirection cuts what a node sends to one other node.
+func (n *nemesis) cutDirection(i int) func() {
+	j := 1 + n.rng.IntN(n.c.Size())
+	n.c.Cut(i, j)
+	return func() { n.c.Mend(i, j) }
+}
+
+// slowNode slows down the CPU, the disk or the network of a node.
+func (n *nemesis) slowNode(i int) func() {
+	switch delay := n.between(50*time.Millisecond, 300*time.Millisecond); n.rng.IntN(3) {
+	case 0:
+		return n.c.Starve(i, 30*time.Millisecond, 2*delay)
+	case 1:
+		n.c.SlowDisk(i, delay)
+		return func() { n.c.SlowDisk(i, 0) }
+	default:
+		n.c.SlowNetwork(i, delay)
+		return func() { n.c.SlowNetwork(i, 0) }
+	}
 }
 
 func (n *nemesis) suspend(i int) func() {

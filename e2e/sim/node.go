@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -266,14 +267,15 @@ func (n *Node) gate(ctx context.Context, enter bool) (*process, error) {
 
 // syncs sets the duration of syncs.
 type syncs struct {
-	mean time.Duration
+	mean  time.Duration
+	extra atomic.Int64 // added to each sync, see Cluster.SlowDisk
 
 	mu  sync.Mutex
 	rng *rand.Rand // guarded by mu
 }
 
 func (s *syncs) wait() {
-	if s.mean == 0 {
+	if s.mean == 0 && s.extra.Load() == 0 {
 		return
 	}
 	s.mu.Lock()
@@ -282,5 +284,5 @@ func (s *syncs) wait() {
 		d += 30 * s.mean
 	}
 	s.mu.Unlock()
-	time.Sleep(d)
+	time.Sleep(d + time.Duration(s.extra.Load()))
 }

@@ -87,7 +87,7 @@ func TestDeposedLeaderAfterSequencerFailover(t *testing.T) {
 	for k := range 6 {
 		seed := *seedFlag + uint64(k) + 1
 		synctest.Test(t, func(t *testing.T) {
-			c := New(t, Options{Seed: seed, Nodes: 5, Splits: 9, Policy: node.LeadersSpread})
+			c := New(t, Options{Seed: seed, Nodes: 5, Splits: 9, Policy: node.LeadersSpread, NoRelay: AllNodes})
 			s := c.Sequencer()
 			for r := range 10 { // until a range without a replica on the sequencer's node is found
 				old := c.Leader(RangeID(r))
@@ -251,7 +251,7 @@ func TestCutOffFromSequencer(t *testing.T) {
 	for _, policy := range []node.LeaderPolicy{node.LeadersGathered, node.LeadersSpread} {
 		t.Run(string(policy), func(t *testing.T) {
 			seeds(t, func(t *testing.T, seed uint64) {
-				c := New(t, Options{Seed: seed, Policy: policy})
+				c := New(t, Options{Seed: seed, Policy: policy, NoRelay: AllNodes})
 				time.Sleep(2 * time.Second) // until the leaders are where the policy puts them
 				s := c.Sequencer()
 				leader, third := s%3+1, (s+1)%3+1

@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -41,6 +42,10 @@ type Options struct {
 	// Disk returns the first content of the disk of node i, counted from 1. The node's directory is /n<i>.
 	// nil: empty disks.
 	Disk func(i int) *vfs.MemFS
+
+	// NoRelay reports whether node i is of a release that neither relays nor accepts relayed messages. nil: all
+	// nodes do.
+	NoRelay func(i int) bool
 
 	// Configure may change a node's configuration before each of its starts. i counts nodes from 1.
 	Configure func(i int, cfg *node.Config)
@@ -188,14 +193,30 @@ func (c *Cluster) config(n *Node) *node.Config {
 	cfg.Logger = c.logs.logger(n.index)
 	cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
 		n.id = p.Self
-		return c.net.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID), simnet.WithCheckPeer(p.CheckPeer),
-			simnet.WithOnRefused(p.OnRefused)), nil
+		direct := c.net.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID), simnet.WithCheckPeer(p.CheckPeer),
+			simnet.WithOnRefused(p.OnRefused))
+		if c.opt.NoRelay != nil && c.opt.NoRelay(n.index) {
+			return withoutRelay{direct}, nil
+		}
+		return direct, nil
 	}
 	if c.opt.Configure != nil {
 		c.opt.Configure(n.index, &cfg)
 	}
 	return &cfg
 }
+
+// withoutRelay is a transport that does not know the relay methods.
+type withoutRelay struct{ node.PeerTransport }
+
+func (w withoutRelay) Handle(m transport.Method, h transport.Handler) {
+	if m != transport.MethodRelay && m != transport.MethodRelayBulk {
+		w.PeerTransport.Handle(m, h)
+	}
+}
+
+// AllNodes is an Options.NoRelay for tests in which a cut link has to separate its two nodes.
+func AllNodes(int) bool { return true }
 
 func peerURL(i int) string { return fmt.Sprintf("http://10.0.0.%d:2380", i) }
 

@@ -30,7 +30,8 @@ type Agent struct {
 	descriptions descriptions
 	frozen       descriptions // ranges that have long waited for the outcome of a merge
 	alarms       alarms
-	compactAt    chan ids.Revision // capacity 1: the engine is to be compacted once this floor is collected
+	compactAt    chan ids.Revision        // capacity 1: the engine is to be compacted once this floor is collected
+	unreachable  atomic.Pointer[[]uint64] // see pontoonpb.PlacementReply
 }
 
 // New returns an agent that does nothing until Run.

@@ -56,6 +56,9 @@ type Deps struct {
 	// CPUs returns how many CPUs this process has used since the last call, and how many it may use. Only the
 	// reports call it. nil: unknown.
 	CPUs func() (used, cpus float64)
+	// Links returns the state of the links to other nodes, and SyncLatency that of the Raft log. nil: unknown.
+	Links       func() []*pontoonpb.LinkReport
+	SyncLatency func() time.Duration
 }
 
 // RangeClient sends requests to the leaders of ranges, wherever they are. Keys are addressed keys.

@@ -79,6 +79,7 @@ func (a *Agent) runReports(ctx context.Context) {
 		}
 		r.leave(reply.Gone)
 		a.alarms.setFull(reply.Full, reply.Listening)
+		a.unreachable.Store(&reply.Unreachable)
 		a.deps.Quotas.Update(reply.Quotas)
 		r.splitBytes, r.splitLoad = reply.SplitBytes, reply.SplitLoad
 		for _, id := range reply.Wanted {
@@ -107,6 +108,7 @@ func (r *reporter) report(whole bool) *pontoonpb.NodeReport {
 	m.FreeBytes, m.CapacityBytes, m.Full = a.measureSpace(free, capacity)
 	m.Quotas = a.quotaDemand()
 	r.figures(m)
+	a.measurements(m)
 	led := make(map[ids.RangeID]bool)
 	for _, id := range a.leadership.led() {
 		s, here := a.ranges.Status(id)

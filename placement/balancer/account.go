@@ -40,6 +40,8 @@ type account struct {
 	removed bool
 	// learns says that the node is a learner, which is live or away.
 	learns bool
+	// evicted says that the node is unfit to lead, and so is planned as if it were draining.
+	evicted bool
 	// refuses is the reason why the node gets no new replicas, or "" if it does.
 	refuses string
 	// share is the node's share of the work: its capacity in units of the mean.
@@ -93,6 +95,7 @@ func (p *Planner) open() {
 			a.share = float64(n.CapacityBytes) * known / capacity
 		}
 		a.refuses = p.refusesNew(&a)
+		a.evictIfUnfit()
 		// A leaving node may be away for a moment.
 		if (a.condition == fine || a.condition == away) && n.State != Leaving && !a.learns {
 			p.usable++

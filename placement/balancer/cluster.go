@@ -33,7 +33,7 @@ func (c *Cluster) TransferTarget(r *Range) (target ids.NodeID) {
 		if !ok || rep.Learner || n.ID == r.Leader || !n.Live || !slices.Contains(r.CaughtUp, n.ID) {
 			continue
 		}
-		if n.State == Up {
+		if n.State == Up && n.Unfit == "" {
 			return n.ID
 		}
 		target = n.ID
@@ -80,6 +80,8 @@ type Node struct {
 	CPUs, UsedCPUs float64
 	// Incoming is the number of snapshots on their way to the node.
 	Incoming int
+	// Unfit says why a live node should not lead ranges, such as "is slow", or is empty. It still gets replicas.
+	Unfit string
 }
 
 // Range is a range as its leader last reported it.

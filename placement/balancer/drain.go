@@ -13,6 +13,30 @@ func (p *Planner) drain() {
 		}
 		g := p.groupOf(i)
 		leader := &p.nodes[g.leader]
-		p.handOver(g, p.transferTarget(g, Up), leader.title()+" is "+leader.State.String())
+		to := p.transferTarget(g, Up)
+		if to < 0 && !leader.evicted {
+			// An operator is about to stop the leader's node, so an unfit node is better than none.
+			if last := p.transferTarget(g, Draining); last >= 0 && p.nodes[last].evicted {
+				to = last
+			}
+		}
+		p.handOver(g, to, leader.title()+" "+leader.standing())
 	}
+}
+
+// evictIfUnfit makes an unfit node lose its leaders as a draining one does.
+func (a *account) evictIfUnfit() {
+	if a.Unfit != "" && a.State == Up {
+		drained := *a.Node
+		drained.State = Draining
+		a.Node, a.evicted = &drained, true
+	}
+}
+
+// standing completes a sentence about the node's state, such as "is draining".
+func (a *account) standing() string {
+	if a.evicted {
+		return a.Unfit
+	}
+	return "is " + a.State.String()
 }

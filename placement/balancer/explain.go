@@ -62,7 +62,7 @@ func ExplainNode(c *Cluster, id ids.NodeID) []string {
 	}
 	a := &p.nodes[n]
 	lines := []string{
-		fmt.Sprintf("%s (%s) is %v%s: %d replicas", a.title(), p.whereabouts(n), a.State, silence(a), a.replicas),
+		fmt.Sprintf("%s (%s) %s%s: %d replicas", a.title(), p.whereabouts(n), a.standing(), silence(a), a.replicas),
 	}
 	lines = append(lines, p.levels(n)...)
 	if a.refuses != "" {
@@ -105,7 +105,7 @@ func (p *Planner) describe(n int32, g *group, learner bool) string {
 	if p.little[byBytes] {
 		fill = p.level(n, byCount)
 	}
-	return fmt.Sprintf("%s (%s): %s; the node is %v%s, with %s of the mean", a.title(), p.whereabouts(n), role, a.State, silence(a), percent(fill))
+	return fmt.Sprintf("%s (%s): %s; the node %s%s, with %s of the mean", a.title(), p.whereabouts(n), role, a.standing(), silence(a), percent(fill))
 }
 
 // levels compares a node with the mean, in what the cluster has enough of.

@@ -71,6 +71,8 @@ var told = map[string][2]string{
 	KindFull:        {"%s is full", "%s takes data again"},
 	KindCorrupt:     {"replicas of a range differ", "all replicas are equal again"},
 	KindSilent:      {"%s is silent", "%s answers again"},
+	KindLink:        {"%s has a broken link to another node", "the links of %s work again"},
+	KindSlow:        {"%s is slow", "%s is no longer slow"},
 	KindFewReplicas: {"ranges have too few replicas", "all ranges have their replicas again"},
 	KindNoMargin:    {"no further node may fail", "a node may fail again"},
 	KindDrained:     {"%s is drained", "%s is back in service"},

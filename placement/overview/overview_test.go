@@ -17,8 +17,9 @@ import (
 // state is one of:
 //
 //	n1 WORD…                 a node: silent=41s heard draining leaving gone expected full free=40%
-//	                         grows=1GiB had=20 for=1m
+//	                         grows=1GiB had=20 for=1m slow
 //	range 3 FROM TO NODE…    a range. n1* leads it, n1+ is a learner, n1~ is behind, and n1- is leaving
+//	broken n1 n2 [n3]        n1 reports that its link to n2 is broken, and that n3 relays
 //	leaderless 3 14s         no leader has been known for so long
 //	set NAME=VALUE           replicas=, paused=, or any other setting of the cluster
 //	alone | listening        there is no placement leader, or it is new
@@ -71,7 +72,7 @@ func parseState(t testing.TB, text string) *State {
 			Settings: balancer.Settings{Paused: map[string]bool{}},
 		}, Leader: 1,
 		Leaderless: map[ids.RangeID]time.Duration{}, Behind: map[ids.RangeID]time.Duration{},
-		Settings: map[string][]byte{}, Plan: &balancer.Plan{},
+		Settings: map[string][]byte{}, Plan: &balancer.Plan{}, Broken: map[ids.NodeID][]*pontoonpb.LinkReport{},
 	}
 	for _, line := range strings.Split(text, "\n") {
 		words := strings.Fields(line)
@@ -84,6 +85,12 @@ func parseState(t testing.TB, text string) *State {
 			}
 		case "leaderless":
 			s.Leaderless[ids.RangeID(number(t, words[1]))] = testNow - span(t, words[2])
+		case "broken":
+			from, l := nodeID(t, words[1]), &pontoonpb.LinkReport{Node: uint64(nodeID(t, words[2])), BrokenMs: 9000}
+			if len(words) > 3 {
+				l.Via = uint64(nodeID(t, words[3]))
+			}
+			s.Broken[from] = append(s.Broken[from], l)
 		case "alone":
 			s.Leader = 0
 		case "listening":
@@ -161,6 +168,8 @@ func parseNode(t testing.TB, words []string) (balancer.Node, Node) {
 			n.Silent = more.Silent
 		case "heard": // by other nodes
 			heard = true
+		case "slow":
+			more.Slow = "response time 240ms (median node: 1ms)"
 		case "draining":
 			n.State = balancer.Draining
 		case "leaving":

@@ -270,6 +270,7 @@ func (v *view) problems() []*pontoonpb.Problem {
 	p.ranges()
 	p.corrupt()
 	p.nodes()
+	p.degraded()
 	p.margin()
 	slices.SortStableFunc(p.all, byRank)
 	return p.all
@@ -425,7 +426,7 @@ func fullIn(r *pontoonpb.NodeReport) (d time.Duration, known bool) {
 func rank(kind string) int {
 	return slices.Index([]string{
 		KindNoLeader, KindNoMajority, KindLeaderless, KindFull, KindCorrupt, KindSilent, KindExpected,
-		KindFewReplicas, KindBehind, KindNoMargin, KindFills, KindDrained,
+		KindLink, KindSlow, KindFewReplicas, KindBehind, KindNoMargin, KindFills, KindDrained,
 	}, kind)
 }
 

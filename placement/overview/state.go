@@ -42,6 +42,8 @@ type State struct {
 	Jobs     []*pontoonpb.JobRecord
 	Settings map[string][]byte
 	Events   []*pontoonpb.Event // the oldest first
+	// Broken has the broken links of each node to the others.
+	Broken map[ids.NodeID][]*pontoonpb.LinkReport
 	// Unfinished says that an upgrade is not finished, see catalog.Unfinished.
 	Unfinished bool
 
@@ -57,6 +59,7 @@ type Node struct {
 	// balancer.Node.Silent it counts although other nodes may hear the node.
 	Silent time.Duration
 	Report *pontoonpb.NodeReport // the last one; nil: none
+	Slow   string                // in what way the node is slow; empty: it is not
 	// A leaving node had Had replicas when placement first saw that, LeavingFor ago. 0: unknown.
 	Had        int
 	LeavingFor time.Duration

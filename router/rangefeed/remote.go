@@ -16,6 +16,9 @@ import (
 // feedSilence is how long a feed from another node may stay without any answer before it is ended.
 const feedSilence = 3 * feedIdle
 
+// feedStay is how long a feed stays with a node before it may move to the range's leader.
+const feedStay = 5 * time.Second
+
 // remoteFeed is a subscription to another node's replica. Only one call is under way at a time, so events
 // arrive in order. If an answer is lost, the subscription ends, and its subscriber reads the missed events
 // from the history.
@@ -23,6 +26,8 @@ type remoteFeed struct {
 	s      *Source
 	node   ids.NodeID
 	id     uint64 // the subscription's id on the other node
+	key    []byte // the start of the range
+	opened time.Time
 	sink   watch.Sink
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -44,7 +49,7 @@ func (s *Source) subscribeRemote(
 	if err != nil {
 		return watch.Subscription{}, err
 	}
-	f := &remoteFeed{s: s, node: node, id: reply.GetOpened().GetId(), sink: sink}
+	f := &remoteFeed{s: s, node: node, id: reply.GetOpened().GetId(), key: d.Span.Start, opened: time.Now(), sink: sink}
 	f.ctx, f.cancel = context.WithCancel(s.tasks.Context())
 	f.mu.asked = time.Now()
 	if !s.enter(func() { s.mu.remote[f] = struct{}{} }) {
@@ -120,9 +125,13 @@ func (f *remoteFeed) stop() {
 	f.mu.ended = true
 	f.mu.Unlock()
 	f.leave()
-	if ended {
-		return
+	if !ended {
+		f.unsubscribe()
 	}
+}
+
+// unsubscribe tells the other node that the feed has ended.
+func (f *remoteFeed) unsubscribe() {
 	payload, err := proto.Marshal(&pontoonpb.FeedCall{Close: &pontoonpb.FeedClose{Id: f.id}})
 	if err == nil {
 		ctx, cancel := context.WithTimeout(f.s.tasks.Context(), tellTimeout)
@@ -137,9 +146,18 @@ func (f *remoteFeed) leave() {
 	f.s.mu.Unlock()
 }
 
-// checkRemote ends feeds whose nodes have not answered for long.
+// outdated reports whether the range's leader has moved from the feed's node to a third one. The old node
+// delivers events later than the leader, and may have lost the leadership because it is slow.
+func (f *remoteFeed) outdated() bool {
+	_, leader := f.s.client.Leader(f.key)
+	return leader != 0 && leader != f.node && leader != f.s.self && time.Since(f.opened) > feedStay &&
+		f.s.client.Alive(leader)
+}
+
+// checkRemote ends feeds whose nodes have not answered for long or no longer lead. Their subscribers
+// subscribe again.
 func (s *Source) checkRemote() {
-	var dead []*remoteFeed
+	var dead, live []*remoteFeed
 	s.mu.Lock()
 	for f := range s.mu.remote {
 		f.mu.Lock()
@@ -147,11 +165,19 @@ func (s *Source) checkRemote() {
 		f.mu.Unlock()
 		if silent || !s.client.Alive(f.node) {
 			dead = append(dead, f)
+		} else {
+			live = append(live, f)
 		}
 	}
 	s.mu.Unlock()
 	for _, f := range dead {
 		f.end(&ids.UnavailableError{Reason: "nothing is heard of the other node"})
+	}
+	for _, f := range live {
+		if f.outdated() {
+			f.end(&ids.UnavailableError{Reason: "the leader has moved"})
+			f.unsubscribe()
+		}
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/cpu"
+	"github.com/pontoon-kv/pontoon/internal/mesh"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -52,7 +53,7 @@ type Node struct {
 	incarnation     uint64
 	data            *storage.Engine
 	placementEngine *storage.Engine
-	net             PeerTransport
+	net             *mesh.Mesh
 	gossip          *gossip.Gossip
 	placementGroups *multiraft.Host // runs range 1 on placementEngine
 	placement       *placement.Service
@@ -171,12 +172,7 @@ func (n *Node) openTransport() (err error) {
 		Resolve: n.peers.resolve, Secure: n.peers.secure, CheckPeer: n.checkPeer,
 		LivenessTimeout: n.cfg.ElectionTimeout, OnRefused: n.refused,
 	}
-	if n.cfg.Transport != nil {
-		n.net, err = n.cfg.Transport(p)
-	} else {
-		n.net, err = n.newGRPCTransport(p)
-	}
-	if err != nil {
+	if n.net, err = n.newMesh(p); err != nil {
 		return err
 	}
 	n.net.HandleRaft(func(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
@@ -309,6 +305,7 @@ func (n *Node) openAgent() {
 		Transport: n.net, CheckRange: n.front.router.CheckRange, CorruptAlarms: router.CorruptAlarms,
 		Quotas: &n.quotas, CountWatchers: n.front.router.CountWatchers,
 		Rates: n.front.router.Rates, Sending: n.groups.Sending, CPUs: cpus,
+		Links: n.net.Links, SyncLatency: n.groups.SyncLatency,
 	})
 }
 
@@ -334,6 +331,7 @@ func (n *Node) startServices() error {
 	n.spawn(n.users.run)
 	n.spawn(n.runRegistration)
 	n.spawn(n.runGossip)
+	n.spawn(n.net.Run)
 	n.spawn(n.agent.Run)
 	n.spawn(n.runAutoCompaction)
 	n.spawn(n.front.pieces.keeper.Run)

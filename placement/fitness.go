@@ -1,0 +1,242 @@
+package placement
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// The placement leader finds the nodes that are alive but unfit to lead ranges, and the balancer moves their
+// leaders away. A node is unfit if it is slow, or if a broken link keeps it from serving other nodes.
+//
+// Slowness is relative to the median node. So a cluster that is uniformly busy or distant has no slow node,
+// and only a minority can be slow.
+const (
+	// A node is slow if its latency is slowFactor times the median node's, and slowMargin above it.
+	slowFactor = 5
+	slowMargin = 50 * time.Millisecond
+	// A node that uses at least busyCPUs, and busyFactor times the CPUs of the median node, may be slow only
+	// because it does most of the work, and so would its successor. It gets busyMargin instead.
+	busyCPUs, busyFactor = 0.25, 1.5
+	busyMargin           = 200 * time.Millisecond
+	// slowAfter is how long a node must be slow before it loses its leaders.
+	slowAfter = 5 * time.Second
+	// recoverAfter is how long a slow node must stay below half of the limits before it may lead again. The
+	// time doubles, up to recoverMax, if the node has recovered within recoverMax before.
+	recoverAfter = 30 * time.Second
+	recoverMax   = 10 * time.Minute
+	// steadyFor is how long a node must have been reporting when another one reports that it cannot reach it.
+	// Otherwise the node was probably down, and the link is fine.
+	steadyFor = 4 * time.Second
+)
+
+// fitness has the verdicts on the live nodes.
+type fitness struct {
+	slowness map[ids.NodeID]*slowness               // nil before the first verdict
+	broken   map[ids.NodeID][]*pontoonpb.LinkReport // replaced by each verdict, so overviews may keep it
+	unfit    map[ids.NodeID]string                  // see balancer.Node.Unfit
+}
+
+// slowness is the history of one node. Times are on the service's clock.
+type slowness struct {
+	why       string        // not empty while the node is slow
+	changing  bool          // the reports contradict the verdict
+	since     time.Duration // of changing
+	hold      time.Duration // how long recovery takes; 0: it was never slow
+	recovered time.Duration
+}
+
+// judgeNodes updates the verdicts from the newest reports.
+func (s *Service) judgeNodes() {
+	now := s.cfg.Clock.Now()
+	s.mu.Lock()
+	nodes := s.mu.catalog.Nodes()
+	s.mu.Unlock()
+	st := &s.reports
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	live := map[ids.NodeID]*nodeReport{}
+	for _, n := range nodes {
+		if b := s.nodeLocked(now, n); b.Live && b.State != balancer.Gone && st.nodes[n.ID] != nil {
+			live[n.ID] = st.nodes[n.ID]
+		}
+	}
+	st.fitness.judge(now, s.cfg.Node, live)
+}
+
+func (f *fitness) judge(now time.Duration, sequencer ids.NodeID, live map[ids.NodeID]*nodeReport) {
+	f.unfit, f.broken = map[ids.NodeID]string{}, map[ids.NodeID][]*pontoonpb.LinkReport{}
+	f.judgeLinks(sequencer, live)
+	f.judgeSpeed(now, live)
+}
+
+// judgeLinks finds the broken links between live nodes. Leaders belong on nodes with a direct link to the
+// sequencer: every other such node then reaches them, through the sequencer's node at worst.
+func (f *fitness) judgeLinks(sequencer ids.NodeID, live map[ids.NodeID]*nodeReport) {
+	for from, r := range live {
+		direct := true
+		for _, l := range r.report.GetLinks() {
+			to := live[ids.NodeID(l.Node)]
+			if l.BrokenMs > 0 && to != nil && (l.Via != 0 || r.heard-to.steady >= steadyFor) {
+				f.broken[from] = append(f.broken[from], l)
+				direct = direct && ids.NodeID(l.Node) != sequencer
+			}
+		}
+		if !direct {
+			f.unfit[from] = "has no direct link to the sequencer"
+			continue
+		}
+		for _, l := range f.broken[from] {
+			if to := ids.NodeID(l.Node); l.Via == 0 {
+				f.unfit[to] = cmp.Or(f.unfit[to], "is unreachable for another node")
+			}
+		}
+	}
+	delete(f.unfit, sequencer)
+}
+
+// judgeSpeed finds the slow nodes.
+func (f *fitness) judgeSpeed(now time.Duration, live map[ids.NodeID]*nodeReport) {
+	after := slowAfter
+	if f.slowness == nil {
+		// The previous placement leader may have stepped down because it is slow, and its verdict is lost.
+		f.slowness, after = map[ids.NodeID]*slowness{}, 0
+	}
+	maps.DeleteFunc(f.slowness, func(n ids.NodeID, s *slowness) bool {
+		return live[n] == nil && (s.why == "" || now-s.since > recoverMax)
+	})
+	slow := 0
+	for n := range live {
+		f.slowness[n] = cmp.Or(f.slowness[n], &slowness{})
+		slow += b2i(f.slowness[n].why != "")
+	}
+	m := measure(live)
+	for _, n := range slices.Sorted(maps.Keys(live)) {
+		switch s := f.slowness[n]; {
+		case s.why != "":
+			if s.lasted(now, m.slow(n, 2) == "", s.hold) {
+				s.why, s.recovered = "", now
+			}
+		case s.lasted(now, m.slow(n, 1) != "" && 2*(slow+1) < len(live), after):
+			if now-s.recovered > recoverMax {
+				s.hold = 0
+			}
+			s.why, s.hold = m.slow(n, 1), min(max(2*s.hold, recoverAfter), recoverMax)
+			slow++
+		}
+		if f.slowness[n].why != "" {
+			f.unfit[n] = "is slow"
+		}
+	}
+}
+
+// lasted reports whether a condition has held in all calls for the duration d. It then starts over.
+func (s *slowness) lasted(now time.Duration, holds bool, d time.Duration) bool {
+	if !holds || !s.changing {
+		s.changing, s.since = holds, now
+	}
+	if !holds || now-s.since < d {
+		return false
+	}
+	s.changing = false
+	return true
+}
+
+// slow returns why a node counts as slow, or "".
+func (f *fitness) slow(n ids.NodeID) string {
+	if s := f.slowness[n]; s != nil {
+		return s.why
+	}
+	return ""
+}
+
+// measures has the latencies and the CPU use of the nodes for which they are known.
+type measures struct {
+	response, sync measured[time.Duration]
+	cpus           measured[float64]
+}
+
+type measured[T time.Duration | float64] struct {
+	of     map[ids.NodeID]T
+	median T
+}
+
+func newMeasured[T time.Duration | float64](of map[ids.NodeID]T) measured[T] {
+	m := measured[T]{of: of}
+	if len(of) > 0 {
+		m.median = slices.Sorted(maps.Values(of))[len(of)/2]
+	}
+	return m
+}
+
+// measure condenses the reports. A node's response time is the one that most other nodes observe, so neither
+// a slow observer nor a single slow link counts against it.
+func measure(live map[ids.NodeID]*nodeReport) *measures {
+	observed := map[ids.NodeID][]time.Duration{}
+	response, sync := map[ids.NodeID]time.Duration{}, map[ids.NodeID]time.Duration{}
+	cpus := map[ids.NodeID]float64{}
+	for n, r := range live {
+		for _, l := range r.report.GetLinks() {
+			if to := ids.NodeID(l.Node); l.RoundTripUs > 0 && live[to] != nil {
+				observed[to] = append(observed[to], time.Duration(l.RoundTripUs)*time.Microsecond)
+			}
+		}
+		if us := r.report.GetSyncUs(); us > 0 {
+			sync[n] = time.Duration(us) * time.Microsecond
+		}
+		cpus[n] = r.report.GetUsedCpus()
+	}
+	for n, times := range observed {
+		if slices.Sort(times); len(times) >= 2 {
+			response[n] = times[(len(times)-1)/2]
+		}
+	}
+	return &measures{newMeasured(response), newMeasured(sync), newMeasured(cpus)}
+}
+
+// slow returns in what way a node exceeds the limits divided by strictness, or "" if it does not.
+func (m *measures) slow(n ids.NodeID, strictness time.Duration) string {
+	margin := slowMargin
+	if m.cpus.of[n] >= max(busyCPUs, busyFactor*m.cpus.median) {
+		margin = busyMargin
+	}
+	describe := func(what string, l measured[time.Duration]) string {
+		if l.of[n] <= max(slowFactor*l.median/strictness, l.median+margin/strictness) {
+			return ""
+		}
+		return fmt.Sprintf("%s %v (median node: %v)", what,
+			l.of[n].Round(time.Millisecond), l.median.Round(10*time.Microsecond))
+	}
+	return cmp.Or(describe("response time", m.response), describe("disk sync latency", m.sync))
+}
+
+// unreachableLeaders returns the live nodes that lead ranges and to which a node has no route. A report
+// that says so has just come, so links that have healed since the last verdict do not count.
+func (s *reports) unreachableLeaders(r *pontoonpb.NodeReport) (nodes []uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range s.fitness.broken[ids.NodeID(r.GetNode())] {
+		still := slices.ContainsFunc(r.GetLinks(), func(now *pontoonpb.LinkReport) bool {
+			return now.Node == l.Node && now.BrokenMs > 0 && now.Via == 0
+		})
+		if still && s.leadsAnyLocked(ids.NodeID(l.Node)) {
+			nodes = append(nodes, l.Node)
+		}
+	}
+	return nodes
+}
+
+func (s *reports) leadsAnyLocked(n ids.NodeID) bool {
+	for _, r := range s.ranges {
+		if r.leader == n {
+			return true
+		}
+	}
+	return false
+}

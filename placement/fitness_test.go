@@ -1,0 +1,126 @@
+package placement
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// fleet has the reports of nodes 1 to n. Node 1 is the sequencer's.
+type fleet map[ids.NodeID]*nodeReport
+
+// newFleet returns nodes whose round trips and syncs all take the same time.
+func newFleet(n int, latency time.Duration) fleet {
+	f := fleet{}
+	for from := range n {
+		r := &pontoonpb.NodeReport{Node: uint64(from + 1), SyncUs: latency.Microseconds(), UsedCpus: 0.1}
+		for to := range n {
+			if to != from {
+				r.Links = append(r.Links, &pontoonpb.LinkReport{Node: uint64(to + 1), RoundTripUs: latency.Microseconds()})
+			}
+		}
+		f[ids.NodeID(from+1)] = &nodeReport{report: r, heard: time.Minute}
+	}
+	return f
+}
+
+func (f fleet) link(from, to ids.NodeID) *pontoonpb.LinkReport {
+	links := f[from].report.Links
+	return links[slices.IndexFunc(links, func(l *pontoonpb.LinkReport) bool { return l.Node == uint64(to) })]
+}
+
+// delay slows down all links of some nodes, in both directions.
+func (f fleet) delay(d time.Duration, nodes ...ids.NodeID) fleet {
+	for _, n := range nodes {
+		for other := range f {
+			if other != n {
+				f.link(n, other).RoundTripUs, f.link(other, n).RoundTripUs = d.Microseconds(), d.Microseconds()
+			}
+		}
+	}
+	return f
+}
+
+func (f fleet) cut(from, to, via ids.NodeID) {
+	l := f.link(from, to)
+	l.RoundTripUs, l.BrokenMs, l.Via = 0, 9000, uint64(via)
+}
+
+func TestUnfitNodes(t *testing.T) {
+	const ms = time.Millisecond
+	for _, tc := range []struct {
+		name    string
+		nodes   int
+		latency time.Duration
+		change  func(f fleet)
+		want    []ids.NodeID
+	}{
+		{"uniformly slow", 5, 400 * ms, func(fleet) {}, nil},
+		{"one is slow", 5, ms, func(f fleet) { f.delay(100*ms, 2) }, []ids.NodeID{2}},
+		{"one of three", 3, ms, func(f fleet) { f.delay(100*ms, 1) }, []ids.NodeID{1}},
+		{"two of five", 5, ms, func(f fleet) { f.delay(100*ms, 2, 3) }, []ids.NodeID{2, 3}},
+		{"a majority", 5, ms, func(f fleet) { f.delay(100*ms, 2, 3, 4) }, nil},
+		{"one of two", 2, ms, func(f fleet) { f[2].report.SyncUs = 900_000 }, nil},
+		{"within the margin", 5, ms, func(f fleet) { f.delay(40*ms, 2) }, nil},
+		{"within the factor", 5, 40 * ms, func(f fleet) { f.delay(150*ms, 2) }, nil},
+		{"one slow link", 3, ms, func(f fleet) { f.link(1, 2).RoundTripUs, f.link(2, 1).RoundTripUs = 5e5, 5e5 }, nil},
+		{"slow disk", 3, ms, func(f fleet) { f[3].report.SyncUs = 100_000 }, []ids.NodeID{3}},
+		{"busy", 5, ms, func(f fleet) { f.delay(100*ms, 1)[1].report.UsedCpus = 2 }, nil},
+		{"busy and slow", 5, ms, func(f fleet) { f.delay(400*ms, 1)[1].report.UsedCpus = 2 }, []ids.NodeID{1}},
+		{"relayed link", 5, ms, func(f fleet) { f.cut(2, 3, 4) }, nil},
+		{"relayed to the sequencer", 5, ms, func(f fleet) { f.cut(2, 1, 4); f.cut(1, 2, 4) }, []ids.NodeID{2}},
+		{"no relay", 5, ms, func(f fleet) { f.cut(2, 3, 0) }, []ids.NodeID{3}},
+		{"it was down", 5, ms, func(f fleet) { f.cut(2, 3, 0); f[3].steady = f[3].heard }, nil},
+	} {
+		f, verdict := newFleet(tc.nodes, tc.latency), fitness{}
+		tc.change(f)
+		verdict.judge(time.Minute, 1, f)
+		if got := slices.Sorted(maps.Keys(verdict.unfit)); !slices.Equal(got, tc.want) {
+			t.Errorf("%s: unfit %v, want %v", tc.name, verdict.unfit, tc.want)
+		}
+	}
+}
+
+func TestSlownessHysteresis(t *testing.T) {
+	verdict, now := fitness{}, time.Hour
+	for i, step := range []struct {
+		latencyMs, seconds int
+		slow               bool
+	}{
+		{1, 10, false},
+		{100, 4, false}, {1, 1, false}, {100, 4, false}, // short stalls do not add up
+		{100, 2, true},
+		{40, 120, true}, // below the limit, but above half of it
+		{1, 29, true}, {1, 2, false},
+		{100, 6, true}, {1, 59, true}, {1, 2, false}, // a relapse doubles the time
+		{1, 700, false}, {100, 6, true}, {1, 31, false},
+	} {
+		for range step.seconds {
+			now += time.Second
+			verdict.judge(now, 1, newFleet(5, time.Millisecond).delay(time.Duration(step.latencyMs)*time.Millisecond, 2))
+		}
+		if got := verdict.slow(2); (got != "") != step.slow {
+			t.Fatalf("step %d, %+v: slow is %q", i, step, got)
+		}
+	}
+}
+
+func TestUnreachableLeaders(t *testing.T) {
+	f, st := newFleet(5, time.Millisecond), &reports{}
+	f.cut(2, 3, 0)
+	f.cut(2, 4, 0) // it leads nothing
+	f.cut(2, 5, 1)
+	st.ranges = map[ids.RangeID]*rangeReport{3: {leader: 3}, 4: {leader: 5}}
+	st.fitness.judge(time.Minute, 1, f)
+	if got := fmt.Sprint(st.unreachableLeaders(f[2].report)); got != "[3]" {
+		t.Errorf("unreachable leaders: %s", got)
+	}
+	if got := st.unreachableLeaders(newFleet(5, time.Millisecond)[2].report); got != nil {
+		t.Errorf("after the links have healed: %v", got)
+	}
+}

@@ -1,0 +1,74 @@
+package overview
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// The kinds of problems of nodes that are alive.
+const (
+	KindLink = "link-broken"
+	KindSlow = "node-slow"
+)
+
+// degraded adds the slow nodes and the broken links between live nodes.
+func (p *problems) degraded() {
+	links, visited := 0, map[ids.NodeID]bool{}
+	for i := range p.Cluster.Nodes {
+		from := p.Cluster.Nodes[i].ID
+		if !p.held[from].live {
+			continue
+		}
+		visited[from] = true
+		if why := p.Nodes[i].Slow; why != "" {
+			p.slow(from, why)
+		}
+		for _, l := range p.Broken[from] {
+			to := ids.NodeID(l.Node)
+			both := slices.ContainsFunc(p.Broken[to], func(back *pontoonpb.LinkReport) bool {
+				return back.Node == uint64(from) && (back.Via == 0) == (l.Via == 0)
+			})
+			if held := p.held[to]; held == nil || !held.live || both && visited[to] {
+				continue
+			}
+			if links++; links <= nodesNamed {
+				p.link(from, l, both)
+			}
+		}
+	}
+	if links > nodesNamed {
+		p.add(KindLink, &pontoonpb.Problem{Text: grouped(links-nodesNamed) + " more links are broken"})
+	}
+}
+
+func (p *problems) link(from ids.NodeID, l *pontoonpb.LinkReport, both bool) {
+	a, b := p.name(from), p.name(ids.NodeID(l.Node))
+	text := fmt.Sprintf("the link from %s to %s is broken", a, b)
+	if both {
+		text = fmt.Sprintf("the link between %s and %s is broken", a, b)
+	}
+	if l.Via != 0 {
+		text += ": traffic is relayed through " + p.name(ids.NodeID(l.Via))
+	} else {
+		text += ", and no node relays around it"
+	}
+	p.add(KindLink, &pontoonpb.Problem{
+		Text: text, Node: uint64(from), SinceMs: l.BrokenMs,
+		Remedy: fmt.Sprintf("check firewalls and routes between the peer URLs of %s and %s", a, b),
+		Severe: l.Via == 0 && (p.held[ids.NodeID(l.Node)].leaders > 0 || both && p.held[from].leaders > 0),
+	})
+}
+
+func (p *problems) slow(n ids.NodeID, why string) {
+	leads := "it leads no ranges"
+	if led := p.held[n].leaders; led > 0 {
+		leads = "it still leads " + count(led, "range")
+	}
+	p.add(KindSlow, &pontoonpb.Problem{
+		Text: fmt.Sprintf("%s is slow: %s; %s", p.name(n), why, leads), Node: uint64(n),
+		Remedy: "check its CPU, memory, disk and network; it gets leaders again once it has recovered",
+	})
+}
