@@ -23,7 +23,9 @@ type call struct {
 	message  message
 	early    proto.Message // the request of a unary call, if it was decoded before its handler was called
 	received int64
-	credit   uint32 // of a unary call: bytes that the client does not know to be read
+	discards bool   // the call has ended, and the rest of its request is dropped
+	behind   bool   // the connection had unsent responses when the handler started
+	list     bool   // by Config.IsList
 	inbox    *inbox // of a stream; nil: the call is unary
 
 	// These are guarded by conn.mu.
@@ -34,6 +36,8 @@ type call struct {
 	trailer      metadata.MD
 	headersSent  bool
 	outbox
+	inflow
+	laneState
 }
 
 // serve calls the handler.
@@ -45,6 +49,7 @@ func (s *call) serve() {
 	}
 	if m.stream != nil {
 		err := s.serveStream()
+		s.inbox.close()
 		s.conn.returned(s)
 		s.conn.finish(s, nil, statusOf(err))
 		s.conn.flush()
@@ -60,10 +65,12 @@ func (s *call) serve() {
 	resp, err := m.unary.Handler(m.impl, s, func(into any) error {
 		if s.early != nil {
 			proto.Merge(into.(proto.Message), s.early)
-			return nil
+			s.early = nil
+		} else if err := s.decode(s.message, into); err != nil {
+			return err
 		}
-		defer s.message.free()
-		return s.decode(s.message, into)
+		s.message.free()
+		return s.awaitTurn(into)
 	}, s.conn.srv.cfg.Unary)
 	s.message.free()
 	s.conn.returned(s)
@@ -119,7 +126,7 @@ func (s *call) sendHeader(md metadata.MD) error {
 	s.header = metadata.Join(s.header, md)
 	c.sendHeaders(s)
 	c.mu.Unlock()
-	c.flush()
+	c.flushOnce()
 	return nil
 }
 
@@ -186,9 +193,12 @@ func (t serverStream) RecvMsg(into any) error {
 				return err
 			}
 			defer m.free()
-			if s.giveBack(0) {
-				s.conn.flush()
+			defer m.body.Done()
+			s.conn.mu.Lock()
+			if s.widen() {
+				s.conn.startWriter()
 			}
+			s.conn.mu.Unlock()
 			return s.decode(m, into)
 		}
 		select {

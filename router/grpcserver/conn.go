@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/intake"
 	"golang.org/x/net/http2"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
@@ -35,7 +36,7 @@ type conn struct {
 	ctx    context.Context // has the client; it ends with the connection
 	cancel context.CancelFunc
 	frames atomic.Uint64 // read so far
-	credit atomic.Uint32 // bytes of data that the client does not know to be read
+	sender *intake.Sender
 
 	// These belong to the reader.
 	r       *bufio.Reader
@@ -44,18 +45,19 @@ type conn struct {
 	recent  *call  // that of the last headers: mostly the next data is its
 	block   block  // headers that are not complete
 	useless int
-	wakes   bool // there is something to write
+	credit  uint32 // bytes of data that the client does not know to be read
+	wakes   bool   // there is something to write
 	pings   pingPolicy
 
 	mu       sync.Mutex
-	changed  sync.Cond        // signalled when a handler has returned, and at the end
-	calls    map[uint32]*call // guarded by mu: those without the end of their answer
-	newest   uint32           // guarded by mu: the greatest stream with a call
-	resets   int              // guarded by mu: handlers of calls that are not in calls any more
-	held     []*call          // guarded by mu: they wait until the client has taken answers
-	draining bool             // guarded by mu: new calls are left to another connection
-	left     bool             // guarded by mu: the last call has ended, too
-	output                    // guarded by mu
+	changed  sync.Cond         // signalled when the reader may be able to continue
+	calls    map[uint32]*call  // guarded by mu: those without the end of their answer
+	newest   uint32            // guarded by mu: the greatest stream with a call
+	resets   int               // guarded by mu: handlers of calls that are not in calls any more
+	lanes    map[laneKey]*lane // guarded by mu: those that are in use
+	draining bool              // guarded by mu: new calls are left to another connection
+	left     bool              // guarded by mu: the last call has ended, too
+	output                     // guarded by mu
 }
 
 // block is the beginning of a block of headers.
@@ -67,11 +69,12 @@ type block struct {
 
 func newConn(s *Server, nc net.Conn, info credentials.AuthInfo) *conn {
 	c := &conn{srv: s, nc: nc, r: bufio.NewReaderSize(nc, readBuffer), calls: map[uint32]*call{}}
-	c.changed.L = &c.mu
+	c.changed.L, c.lanes, c.sender = &c.mu, map[laneKey]*lane{}, s.cfg.Intake.NewSender()
 	c.ctx, c.cancel = context.WithCancel(peer.NewContext(context.Background(), &peer.Peer{
 		Addr: nc.RemoteAddr(), LocalAddr: nc.LocalAddr(), AuthInfo: info,
 	}))
 	c.headers = newHeaderDecoder(s, c.ctx)
+	c.pings.idleAllowed = info != nil && info.AuthType() == "tls"
 	c.output.init()
 	return c
 }
@@ -103,7 +106,7 @@ func (c *conn) fail(err error) {
 		c.failed = err
 	}
 	calls := c.calls
-	c.calls, c.held = map[uint32]*call{}, nil
+	c.calls = map[uint32]*call{}
 	c.changed.Broadcast()
 	c.mu.Unlock()
 	_ = c.nc.Close()
@@ -124,11 +127,7 @@ func (c *conn) read() error {
 	}
 	c.greet()
 	for first := true; ; first = false {
-		if c.wakes && c.r.Buffered() < frameHeader {
-			c.wakes = false
-			c.srv.run(c.flush) // the reader never writes: a client may not read before it has written
-		}
-		b, err := c.r.Peek(frameHeader)
+		b, err := c.peek(frameHeader)
 		if err != nil {
 			return err
 		}
@@ -136,7 +135,7 @@ func (c *conn) read() error {
 		if f.length > frameMax {
 			return breaks(http2.ErrCodeFrameSize, "a frame is too large")
 		}
-		if b, err = c.r.Peek(frameHeader + f.length); err != nil {
+		if b, err = c.peek(frameHeader + f.length); err != nil {
 			return err
 		}
 		if first && (f.kind != http2.FrameSettings || f.flags.Has(http2.FlagSettingsAck)) {
@@ -152,6 +151,25 @@ func (c *conn) read() error {
 	}
 }
 
+// peek returns the next n bytes. Before it waits for the client, it has pending frames written, because the
+// client may be waiting for them.
+func (c *conn) peek(n int) ([]byte, error) {
+	if c.wakes && c.r.Buffered() < n {
+		c.wakes = false
+		c.flushLater() // the reader never writes: a client may not read before it has written
+	}
+	return c.r.Peek(n)
+}
+
+// throttle stops the reader while a client reads not even headers and control frames, or has cancelled many
+// calls whose handlers still run. conn.mu must be held.
+func (c *conn) throttle() {
+	for c.failed == nil && (c.resets > resetMax || len(c.out) > outStop) {
+		c.startWriter()
+		c.changed.Wait()
+	}
+}
+
 // greet sends the server's settings.
 func (c *conn) greet() {
 	cfg := &c.srv.cfg
@@ -161,7 +179,7 @@ func (c *conn) greet() {
 	if cfg.MaxConcurrentStreams > 0 {
 		s = appendSetting(s, http2.SettingMaxConcurrentStreams, cfg.MaxConcurrentStreams)
 	}
-	s = appendSetting(s, http2.SettingInitialWindowSize, cfg.StreamWindow)
+	s = appendSetting(s, http2.SettingInitialWindowSize, c.srv.initialWindow)
 	s = appendSetting(s, http2.SettingMaxHeaderListSize, headersMax)
 	c.out = append(appendFrame(c.out, len(s), http2.FrameSettings, 0, 0), s...)
 	c.out = appendWindowUpdate(c.out, 0, cfg.ConnWindow-windowStart)
@@ -266,9 +284,7 @@ func (c *conn) open(f frame, p []byte) error {
 	}
 	s := &call{conn: c, id: f.stream, head: h}
 	c.mu.Lock()
-	for c.resets > resetMax && c.failed == nil {
-		c.changed.Wait()
-	}
+	c.throttle()
 	refused := c.srv.cfg.MaxConcurrentStreams > 0 && len(c.calls) >= int(c.srv.cfg.MaxConcurrentStreams)
 	switch {
 	case c.failed != nil || c.draining:
@@ -278,7 +294,7 @@ func (c *conn) open(f frame, p []byte) error {
 		c.mu.Unlock()
 		return c.reply(func(b []byte) []byte { return appendReset(b, f.stream, http2.ErrCodeRefusedStream) })
 	}
-	s.window = c.initial
+	s.window, s.allowed = c.initial, int64(c.srv.initialWindow)
 	c.calls[f.stream], c.newest = s, f.stream
 	s.requestEnded = end && h.refusal != nil
 	c.mu.Unlock()
@@ -319,11 +335,10 @@ func (c *conn) onData(f frame, p []byte) error {
 	if f.stream == 0 || f.stream > c.last {
 		return breaks(http2.ErrCodeProtocol, "data of a stream that is not open")
 	}
-	if c.credit.Add(uint32(f.length)) >= c.srv.cfg.ConnWindow/4 {
+	if c.credit += uint32(f.length); c.credit >= c.srv.cfg.ConnWindow/4 {
 		c.mu.Lock()
-		if len(c.held) == 0 { // else release does it
-			c.out, c.wakes = appendWindowUpdate(c.out, 0, c.credit.Swap(0)), true
-		}
+		c.throttle()
+		c.out, c.credit, c.wakes = appendWindowUpdate(c.out, 0, c.credit), 0, true
 		c.mu.Unlock()
 	}
 	data, err := unpad(f, p)
@@ -342,19 +357,28 @@ func (c *conn) onData(f frame, p []byte) error {
 	if s.requestEnded {
 		return c.reset(s, http2.ErrCodeStreamClosed)
 	}
-	s.received += int64(len(data))
-	if err := s.take(data); err != nil {
-		c.finish(s, nil, statusOf(err))
-		c.recent, c.wakes = nil, true
+	if s.discards {
 		return nil
 	}
-	if s.giveBack(uint32(f.length)) {
-		c.wakes = true
+	s.received += int64(len(data))
+	if err := s.take(data); err != nil {
+		c.reject(s, err)
+		return nil
 	}
 	if f.flags.Has(http2.FlagDataEndStream) {
 		return c.requestEnds(s)
 	}
+	if !s.arrive(f.length) {
+		return c.reset(s, http2.ErrCodeFlowControl)
+	}
 	return nil
+}
+
+// reject ends a call whose request cannot be taken. It is called by the reader.
+func (c *conn) reject(s *call, err error) {
+	c.finish(s, nil, statusOf(err))
+	s.message.free()
+	s.discards, c.recent, c.wakes = true, nil, true
 }
 
 // requestEnds handles the end of a request.
@@ -362,28 +386,27 @@ func (c *conn) requestEnds(s *call) error {
 	c.mu.Lock()
 	s.requestEnded = true
 	c.mu.Unlock()
-	if s.head.length >= 0 && s.head.length != s.received {
+	switch {
+	case s.discards:
+	case s.head.length >= 0 && s.head.length != s.received:
 		return c.reset(s, http2.ErrCodeProtocol)
-	}
-	if s.inbox != nil {
+	case s.inbox != nil:
 		s.inbox.end(io.EOF)
-		return nil
+	case !s.message.body.Complete():
+		c.reject(s, errNoMemory)
+	default:
+		c.begin(s)
 	}
-	c.begin(s)
 	return nil
 }
 
-// begin has a worker call the handler, unless the client has to take answers first.
+// begin starts the handler.
 func (c *conn) begin(s *call) {
 	c.mu.Lock()
-	if s.inbox == nil && c.clogged() {
-		c.held = append(c.held, s)
-		c.mu.Unlock()
-		return
-	}
-	s.running = true
+	s.running, s.behind = true, len(c.lanes) > 0
+	waits := s.behind && c.blocking(s) != nil
 	c.mu.Unlock()
-	if q := s.head.method.quick; q != nil && s.quick(q) {
+	if q := s.head.method.quick; q != nil && !waits && s.quick(q) {
 		return
 	}
 	c.srv.run(s.serve)
@@ -394,6 +417,7 @@ func (c *conn) returned(s *call) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s.running = false
+	s.dropBody()
 	if s.orphan {
 		c.resets--
 		c.changed.Broadcast()
@@ -435,6 +459,7 @@ func (c *conn) forget(s *call) {
 			c.resets++
 		}
 	}
+	c.wakes = c.wakes || c.draining // it may have been the last call
 	c.mu.Unlock()
 	s.end(context.Canceled)
 	c.dropQueue(s)

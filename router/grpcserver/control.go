@@ -175,6 +175,8 @@ func (c *conn) onPing(f frame, p []byte) error {
 type pingPolicy struct {
 	last    time.Time
 	strikes int
+	// idleAllowed lets a client without calls ping as often as others. etcd does so over TLS.
+	idleAllowed bool
 }
 
 const (
@@ -184,7 +186,7 @@ const (
 
 // allow reports whether the client may go on. spoke says that something was sent to it since the last ping.
 func (p *pingPolicy) allow(least time.Duration, calls int, spoke bool, now time.Time) bool {
-	if calls == 0 {
+	if calls == 0 && !p.idleAllowed {
 		least = idlePing
 	}
 	if spoke {

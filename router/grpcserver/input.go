@@ -6,6 +6,7 @@ import (
 	"io"
 	"sync"
 
+	"github.com/pontoon-kv/pontoon/internal/intake"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
@@ -16,14 +17,14 @@ import (
 // prefixLen is the length of what gRPC puts before each message: whether it is compressed, and its length.
 const prefixLen = 5
 
-// firstBytes is how much memory a message gets before its data arrives.
-const firstBytes = 64 << 10
-
 // message is a message of a client as it arrives.
 type message struct {
-	prefix [prefixLen]byte
-	got    int     // of the prefix
-	data   *[]byte // nil: the prefix is not complete
+	prefix   [prefixLen]byte
+	got      int     // of the prefix
+	data     *[]byte // nil: the prefix is not complete
+	pooled   bool
+	body     *intake.Body // nil: it needs no admission
+	admitted bool         // as of the last frame
 }
 
 func (m *message) length() int { return int(binary.BigEndian.Uint32(m.prefix[1:])) }
@@ -33,10 +34,23 @@ func (m *message) whole() bool { return m.data != nil && len(*m.data) == m.lengt
 
 // free gives back the memory.
 func (m *message) free() {
-	if m.data != nil {
+	if m.data != nil && m.pooled {
 		mem.DefaultBufferPool().Put(m.data)
-		m.data = nil
 	}
+	m.data = nil
+}
+
+// add appends data to a message of at most total bytes. The buffer gets that size only if the memory is
+// reserved, so that an announced length alone costs nothing.
+func (m *message) add(p []byte, total int) {
+	if need := len(*m.data) + len(p); need > cap(*m.data) {
+		size := min(max(need, 2*cap(*m.data)), total)
+		if m.body != nil && m.admitted {
+			size = total
+		}
+		*m.data = append(make([]byte, 0, max(size, need)), *m.data...)
+	}
+	*m.data = append(*m.data, p...)
 }
 
 // take takes data of a request. An error ends the call.
@@ -60,13 +74,23 @@ func (s *call) take(p []byte) error {
 				return s.refused(status.Errorf(codes.ResourceExhausted,
 					"grpc: received message larger than max (%d vs. %d)", m.length(), limit))
 			}
-			m.data = mem.DefaultBufferPool().Get(min(m.length(), firstBytes))
-			*m.data = (*m.data)[:0]
+			if m.pooled = m.length() <= len(p); m.pooled {
+				m.data = mem.DefaultBufferPool().Get(m.length())
+				*m.data = (*m.data)[:0]
+			} else if m.data = new([]byte); s.inbox == nil || m.length() > intake.Free {
+				s.announce(int64(m.length()))
+			}
 		}
 		n := min(len(p), m.length()-len(*m.data))
-		*m.data = append(*m.data, p[:n]...)
+		if !m.body.Receive(int64(n)) {
+			return errNoMemory
+		}
+		m.add(p[:n], m.length())
 		p = p[n:]
 		if s.inbox != nil && m.whole() {
+			if !m.body.Complete() {
+				return errNoMemory
+			}
 			s.inbox.put(*m)
 			*m = message{}
 		}
@@ -81,29 +105,6 @@ func (s *call) refused(err error) error {
 	}
 	s.inbox.end(err)
 	return nil
-}
-
-// giveBack lets the client send as much as has arrived, but for messages that the handler has not taken.
-// It returns true if there is something to write.
-func (s *call) giveBack(n uint32) bool {
-	window := s.conn.srv.cfg.StreamWindow
-	if s.inbox != nil {
-		n = s.inbox.due(n, window)
-	} else if s.credit += n; s.credit >= window/4 {
-		n, s.credit = s.credit, 0
-	} else {
-		n = 0
-	}
-	if n == 0 {
-		return false
-	}
-	c := s.conn
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !s.requestEnded && c.calls[s.id] == s {
-		c.out = appendWindowUpdate(c.out, s.id, n)
-	}
-	return true
 }
 
 // decode reads a message of a client.
@@ -148,15 +149,29 @@ type inbox struct {
 	messages []message // guarded by mu
 	bytes    int       // guarded by mu
 	err      error     // guarded by mu: what comes after the messages
-	credit   uint32    // guarded by mu: bytes that the client does not know to be read
+	closed   bool      // guarded by mu: the handler has returned
 }
 
 func (in *inbox) put(m message) {
 	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.closed {
+		m.body.Done()
+		return
+	}
 	in.messages = append(in.messages, m)
-	in.bytes += m.length()
-	in.mu.Unlock()
+	in.bytes += prefixLen + m.length()
 	in.signal()
+}
+
+// close drops the messages that the handler has left.
+func (in *inbox) close() {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	for _, m := range in.messages {
+		m.body.Done()
+	}
+	in.messages, in.closed = nil, true
 }
 
 func (in *inbox) end(err error) {
@@ -175,15 +190,10 @@ func (in *inbox) signal() {
 	}
 }
 
-// due notes that n bytes more have arrived. It returns how many the client may send now.
-func (in *inbox) due(n, window uint32) uint32 {
+func (in *inbox) size() int64 {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if in.credit += n; in.credit < window/4 || in.bytes > int(window/2) {
-		return 0
-	}
-	n, in.credit = in.credit, 0
-	return n
+	return int64(in.bytes)
 }
 
 // next returns the next message, or what comes after all of them. If there is nothing yet, ok is false.
@@ -198,6 +208,6 @@ func (in *inbox) next() (m message, err error, ok bool) {
 	if in.messages = in.messages[1:]; len(in.messages) == 0 {
 		in.messages = nil
 	}
-	in.bytes -= m.length()
+	in.bytes -= prefixLen + m.length()
 	return m, nil, true
 }

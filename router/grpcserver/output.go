@@ -3,6 +3,7 @@ package grpcserver
 import (
 	"bytes"
 	"encoding/binary"
+	"math"
 	"net/http"
 	"slices"
 
@@ -19,15 +20,18 @@ const (
 	writeMax = 64 << 10
 	// unsentMax is how much of its messages a stream may have waiting before SendMsg waits.
 	unsentMax = 64 << 10
-	// While a client has not taken cloggedAnswers with cloggedBytes, its next requests wait.
-	cloggedAnswers = 16
-	cloggedBytes   = 16 << 20
+	// outMax limits the messages in out, whatever the client's windows allow. Others wait in their outboxes.
+	outMax = 64 << 10
+	// outStop limits the other frames in out: at this size the reader stops.
+	outStop = 1 << 20
+	// responseMax is gRPC's limit for a message.
+	responseMax = math.MaxInt32
 )
 
 // output is what a connection has to write.
 //
 //	small answers, headers, replies ─► out ────────────────┐
-//	messages beyond the client's windows ─► outbox ─► take ┴─► one write
+//	large messages, or no room for them ─► outbox ─► take ┴─► one write
 type output struct {
 	out, spare []byte // what is written next, and the buffer of the last write
 	writing    bool   // one goroutine at a time
@@ -39,8 +43,6 @@ type output struct {
 	window     int64   // what the client takes of all streams
 	initial    int64   // the window of new streams
 	ready      []*call // those with something in their outbox, and a window
-	unsent     int     // bytes in all outboxes
-	answers    int     // unary calls among them
 	bandwidth  ping    // a ping of the client that measures its bandwidth
 	pieces     []piece // belongs to the goroutine that writes
 }
@@ -70,8 +72,24 @@ func (o *output) init() {
 	o.encoder.limit = tableDefault
 }
 
-// clogged reports whether the client has to take answers before it gets others. conn.mu must be held.
-func (o *output) clogged() bool { return o.answers >= cloggedAnswers && o.unsent >= cloggedBytes }
+// fits reports whether n bytes of a call's data can be appended to out. conn.mu must be held.
+func (o *output) fits(s *call, n int) bool {
+	return len(o.out) < outMax && int64(n) <= min(o.window, s.window)
+}
+
+// remove forgets a call whose last frame is on its way. conn.mu must be held.
+func (c *conn) remove(s *call) {
+	delete(c.calls, s.id)
+	c.leaveLane(s)
+}
+
+// enqueued counts a change of a call's outbox. conn.mu must be held.
+func (c *conn) enqueued(s *call, bytes int) {
+	s.queued += bytes
+	if s.head.method.unary == nil {
+		c.srv.streamed.Add(int64(bytes))
+	}
+}
 
 // answer appends the answer of a unary call to the output.
 func (c *conn) answer(s *call, resp any, err error) {
@@ -98,15 +116,15 @@ func (c *conn) answer(s *call, resp any, err error) {
 	c.finish(s, &data, status.New(codes.OK, ""))
 }
 
-// answerNow appends a whole answer of n bytes to the output. It returns false if the client's windows are too
-// small for it, or if it has other headers than most.
+// answerNow appends a whole answer of n bytes to the output. It returns false if there is no room for
+// it, or if it has other headers than most.
 func (c *conn) answerNow(s *call, m proto.Message, n int) (bool, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.calls[s.id] != s {
 		return true, nil // the client does not wait any more
 	}
-	if s.headersSent || s.header != nil || s.trailer != nil || int64(n) > min(c.window, s.window) {
+	if s.headersSent || s.header != nil || s.trailer != nil || !c.fits(s, n) {
 		return false, nil
 	}
 	was, at := c.encoder, len(c.out)
@@ -122,13 +140,18 @@ func (c *conn) answerNow(s *call, m proto.Message, n int) (bool, error) {
 	b = appendFrame(b, 0, http2.FrameHeaders, http2.FlagHeadersEndStream, s.id)
 	c.out = endBlock(c.encoder.good(b), at)
 	c.window, c.spoke = c.window-int64(n), true
-	delete(c.calls, s.id)
+	c.remove(s)
 	c.srv.cfg.Sent.Add(float64(n - prefixLen))
 	return true, nil
 }
 
 func marshalError(err error) error {
 	return status.Errorf(codes.Internal, "grpc: error while marshaling: %v", err)
+}
+
+func tooLarge(n int) error {
+	return status.Errorf(codes.ResourceExhausted,
+		"grpc: trying to send message larger than max (%d vs. %d)", n, responseMax)
 }
 
 func appendPrefix(b []byte, flag byte, n int) []byte {
@@ -139,6 +162,9 @@ func appendPrefix(b []byte, flag byte, n int) []byte {
 func (srv *Server) encode(m any, comp encoding.Compressor) (e encoded, err error) {
 	if msg, ok := m.(proto.Message); ok && comp == nil {
 		n := proto.Size(msg)
+		if n > responseMax {
+			return e, tooLarge(n)
+		}
 		buf := mem.DefaultBufferPool().Get(prefixLen + n)
 		*buf, err = proto.MarshalOptions{
 			UseCachedSize: true,
@@ -177,6 +203,10 @@ func (srv *Server) encode(m any, comp encoding.Compressor) (e encoded, err error
 		data = mem.BufferSlice{mem.SliceBuffer(packed.Bytes())}
 	}
 	n := data.Len()
+	if n > responseMax {
+		data.Free()
+		return e, tooLarge(n)
+	}
 	prefix := mem.SliceBuffer(appendPrefix(make([]byte, 0, prefixLen), flag, n))
 	return encoded{data: append(mem.BufferSlice{prefix}, data...), bytes: prefixLen + n}, nil
 }
@@ -202,6 +232,8 @@ func (c *conn) trailersOf(b []byte, s *call) []byte {
 	}
 	b = appendFrame(b, 0, http2.FrameHeaders, http2.FlagHeadersEndStream, s.id)
 	switch {
+	case s.head.web != nil && s.status.Message() != "": // errNoMemory
+		b = c.encoder.status(b, http.StatusTooManyRequests)
 	case s.head.web != nil: // its body is too large
 		b = c.encoder.status(b, http.StatusRequestEntityTooLarge)
 	case !s.headersSent && s.head.refusal != nil:
@@ -242,14 +274,15 @@ func (c *conn) finish(s *call, last *encoded, st *status.Status) {
 		}
 	}
 	s.status = st
+	s.dropBody()
 	if last != nil {
 		c.push(s, *last)
 	}
 	if s.queued == 0 {
 		c.out = c.trailersOf(c.out, s)
-		delete(c.calls, s.id)
+		c.remove(s)
 	} else if s.inbox == nil {
-		c.answers++
+		c.charge(s)
 	}
 	c.mu.Unlock()
 }
@@ -264,7 +297,8 @@ func (c *conn) refuse(s *call) {
 	c.wakes = true
 }
 
-// send sends a message of a stream. It waits while the client takes too little.
+// send sends a message of a stream. It waits while the client takes too little. If the outboxes of all
+// streams are full, each may have only one message.
 func (c *conn) send(s *call, m encoded) error {
 	c.mu.Lock()
 	if c.calls[s.id] != s || s.status != nil {
@@ -277,10 +311,10 @@ func (c *conn) send(s *call, m encoded) error {
 	}
 	c.push(s, m)
 	c.mu.Unlock()
-	c.flush()
+	c.flushOnce()
 	for {
 		c.mu.Lock()
-		if s.queued <= unsentMax {
+		if s.queued == 0 || s.queued <= unsentMax && c.srv.streamed.Load() <= int64(c.srv.cfg.UnsentBytes/4) {
 			c.mu.Unlock()
 			return nil
 		}
@@ -300,7 +334,8 @@ func (c *conn) send(s *call, m encoded) error {
 // push appends a message to the output, or to the outbox of its call. conn.mu must be held.
 func (c *conn) push(s *call, m encoded) {
 	c.spoke = true
-	if m.plain && s.queued == 0 && m.bytes <= frameMax && int64(m.bytes) <= min(c.window, s.window) {
+	small := m.plain && m.bytes <= frameMax
+	if small && s.queued == 0 && len(c.ready) == 0 && c.fits(s, m.bytes) { // else it takes its turn
 		c.out = appendFrame(c.out, m.bytes, http2.FrameData, 0, s.id)
 		for _, b := range m.data {
 			c.out = append(c.out, b.ReadOnlyData()...)
@@ -309,8 +344,13 @@ func (c *conn) push(s *call, m encoded) {
 		c.window, s.window = c.window-int64(m.bytes), s.window-int64(m.bytes)
 		return
 	}
-	s.queue = append(s.queue, m.data...)
-	s.queued, c.unsent = s.queued+m.bytes, c.unsent+m.bytes
+	if small { // a pooled buffer may be many times as large as its message
+		s.queue = append(s.queue, mem.SliceBuffer(m.data.Materialize()))
+		m.data.Free()
+	} else {
+		s.queue = append(s.queue, m.data...)
+	}
+	c.enqueued(s, m.bytes)
 	c.makeReady(s)
 }
 
@@ -322,15 +362,14 @@ func (c *conn) makeReady(s *call) {
 	}
 }
 
-// dropQueue frees what a call has not sent.
+// dropQueue frees all that a cancelled call holds.
 func (c *conn) dropQueue(s *call) {
 	c.mu.Lock()
 	queue := s.queue
-	c.unsent -= s.queued
-	if s.queued > 0 && s.status != nil && s.inbox == nil {
-		c.answers--
-	}
-	s.queue, s.queued, s.offset = nil, 0, 0
+	c.enqueued(s, -s.queued)
+	s.queue, s.offset = nil, 0
+	s.dropBody()
+	c.leaveLane(s)
 	if i := slices.Index(c.ready, s); i >= 0 {
 		c.ready, s.queues = slices.Delete(c.ready, i, i+1), false
 	}
@@ -344,13 +383,14 @@ func (c *conn) take() []piece {
 	c.pieces = c.pieces[:0]
 	for room := writeMax; room > 0 && c.window > 0 && len(c.ready) > 0; {
 		s := c.ready[0]
-		c.ready, s.queues = slices.Delete(c.ready, 0, 1), false
+		c.ready[0], c.ready, s.queues = nil, c.ready[1:], false
 		if s.window <= 0 { // the client has made it smaller
 			continue
 		}
 		n := int(min(int64(s.queued), frameMax, c.window, s.window))
 		c.window, s.window = c.window-int64(n), s.window-int64(n)
-		s.queued, c.unsent, room = s.queued-n, c.unsent-n, room-n
+		c.enqueued(s, -n)
+		room -= n
 		first := len(c.pieces)
 		for left := n; left > 0; {
 			b := s.queue[0]
@@ -368,11 +408,8 @@ func (c *conn) take() []piece {
 		case s.queued > 0:
 			c.makeReady(s)
 		case s.status != nil:
-			if s.inbox == nil {
-				c.answers--
-			}
 			c.pieces[len(c.pieces)-1].tail = c.trailersOf(nil, s)
-			delete(c.calls, s.id)
+			c.remove(s)
 		}
 		if s.queued <= unsentMax/2 && s.room != nil {
 			select {
@@ -395,20 +432,4 @@ func (p *piece) appendTo(b []byte) []byte {
 	b = append(b, p.tail...)
 	*p = piece{}
 	return b
-}
-
-// release returns the calls that need not wait for the client any more. conn.mu must be held.
-func (c *conn) release() (held []*call) {
-	if len(c.held) == 0 || c.clogged() {
-		return nil
-	}
-	held, c.held = c.held, nil
-	if n := c.credit.Swap(0); n > 0 {
-		c.out = appendWindowUpdate(c.out, 0, n)
-	}
-	held = slices.DeleteFunc(held, func(s *call) bool { return c.calls[s.id] != s })
-	for _, s := range held {
-		s.running = true
-	}
-	return held
 }

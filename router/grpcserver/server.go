@@ -9,8 +9,10 @@ import (
 	"reflect"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/intake"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/encoding"
@@ -36,6 +38,13 @@ type Config struct {
 	MaxConcurrentStreams uint32
 	// StreamWindow and ConnWindow bound what a client may send before the server has read it.
 	StreamWindow, ConnWindow uint32
+	// Intake admits requests by their announced length, and may make StreamWindow smaller; nil: no limit.
+	Intake *intake.Gate
+	// UnsentBytes limits the responses that wait for clients: those to each kind of unary call on a
+	// connection. All streams of the server together get a quarter as much. 0: 16 MiB.
+	UnsentBytes int
+	// IsList reports whether a request may have a very large response. Such calls are a kind of their own.
+	IsList func(req any) bool
 	// A client that pings more often than MinPing is disconnected; 0: five minutes.
 	MinPing time.Duration
 	// Keepalive has the server's own pings: Time and Timeout. 0: two hours and 20 s.
@@ -58,6 +67,10 @@ type Server struct {
 	work    chan func()        // to idle workers
 	done    chan struct{}      // closed by Stop
 	wg      sync.WaitGroup     // readers, workers, and calls without a handler
+
+	// Each call begins with initialWindow. One with many requests then gets streamWindow.
+	initialWindow, streamWindow uint32
+	streamed                    atomic.Int64 // bytes in the outboxes of streams
 
 	mu        sync.Mutex
 	closed    bool          // guarded by mu: no connection is accepted any more
@@ -92,7 +105,15 @@ func New(cfg Config) *Server {
 	if cfg.Received == nil {
 		cfg.Received = uncounted{}
 	}
+	if cfg.UnsentBytes <= 0 {
+		cfg.UnsentBytes = 16 << 20
+	}
+	initial := cfg.StreamWindow
+	if cfg.Intake != nil {
+		initial = min(initial, cfg.Intake.Window())
+	}
 	return &Server{
+		initialWindow: initial, streamWindow: uint32(min(uint64(cfg.StreamWindow), 8*uint64(initial))),
 		cfg: cfg, methods: map[string]*method{}, work: make(chan func()), done: make(chan struct{}),
 		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{}, empty: make(chan struct{}),
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/intake"
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 	"google.golang.org/grpc/codes"
@@ -49,14 +50,33 @@ func newWeb(fields []hpack.HeaderField) *web {
 func (s *call) takeBody(p []byte) error {
 	m := &s.message
 	if m.data == nil {
-		m.data = mem.DefaultBufferPool().Get(firstBytes)
-		*m.data = (*m.data)[:0]
+		m.data = new([]byte)
 	}
-	if len(*m.data)+len(p) > 2*s.conn.srv.cfg.MaxRequestBytes { // JSON is longer than what it stands for
+	had := len(*m.data)
+	if had+len(p) > s.conn.srv.webMax() {
 		return status.Error(codes.ResourceExhausted, "")
 	}
-	*m.data = append(*m.data, p...)
+	counted := len(p)
+	if had <= intake.Free && had+len(p) > intake.Free {
+		s.announce(intake.JSONCopies * int64(s.webLength()))
+		counted += had
+	}
+	if !m.body.Receive(int64(counted)) {
+		return errNoMemory
+	}
+	m.add(p, s.webLength())
 	return nil
+}
+
+// webMax limits a body. JSON is longer than what it stands for.
+func (srv *Server) webMax() int { return 2 * srv.cfg.MaxRequestBytes }
+
+// webLength returns how long the body can get.
+func (s *call) webLength() int {
+	if most := s.conn.srv.webMax(); s.head.length < 0 || s.head.length > int64(most) {
+		return most
+	}
+	return int(s.head.length)
 }
 
 // serveWeb has Config.HTTP answer a request that is not gRPC.

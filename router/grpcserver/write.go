@@ -13,9 +13,19 @@ const (
 )
 
 // flush writes until nothing can be written. If another goroutine writes already, it leaves the rest to that.
-func (c *conn) flush() {
+func (c *conn) flush() { c.write(false) }
+
+// flushOnce is flush for the handler of a stream, which has its own work to do. It writes at most once, and
+// leaves the data of other calls to a worker: a lease must not expire because its handler writes lists.
+func (c *conn) flushOnce() { c.write(true) }
+
+func (c *conn) write(once bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if once && len(c.ready) > 0 {
+		c.startWriter()
+		return
+	}
 	c.due = false
 	if c.writing {
 		return
@@ -24,18 +34,22 @@ func (c *conn) flush() {
 	c.mu.Unlock()
 	runtime.Gosched() // others may have an answer, too
 	c.mu.Lock()
-	for c.failed == nil {
+	for first := true; c.failed == nil; first = false {
+		if once && (len(c.ready) > 0 || !first && len(c.out) > 0) {
+			c.writing = false
+			c.startWriter()
+			return
+		}
 		pieces := c.take()
 		if len(c.out) == 0 && len(pieces) == 0 {
 			break
 		}
 		b := c.bandwidth.join(c.out, pieces)
-		c.out, c.spare, c.replies = c.spare[:0], nil, 0
-		held := c.release()
-		c.mu.Unlock()
-		for _, s := range held {
-			c.srv.run(s.serve)
+		if len(c.out) > outStop {
+			c.changed.Broadcast()
 		}
+		c.out, c.spare, c.replies = c.spare[:0], nil, 0
+		c.mu.Unlock()
 		for i := range pieces {
 			b = pieces[i].appendTo(b)
 		}
@@ -46,6 +60,7 @@ func (c *conn) flush() {
 		}
 		if err != nil && c.failed == nil {
 			c.failed = err
+			c.changed.Broadcast()
 			_ = c.nc.Close() // the reader ends, and clears up
 		}
 	}
@@ -71,6 +86,14 @@ func (c *conn) flushLater() {
 	c.due = c.due || begins
 	c.mu.Unlock()
 	if begins {
+		c.srv.run(c.flush)
+	}
+}
+
+// startWriter is flushLater with conn.mu held.
+func (c *conn) startWriter() {
+	if !c.due && !c.writing {
+		c.due = true
 		c.srv.run(c.flush)
 	}
 }

@@ -1,0 +1,321 @@
+// Package intake limits the memory of request bodies, from their first byte until they have been served.
+//
+// A transport announces the length of a body, and lets the client send the rest once the body is admitted.
+//
+// # Rules
+//
+//   - A body is admitted as a whole, and admission waits only for other bodies. So every admitted body can
+//     finish, and there is no deadlock.
+//   - Connections take turns, and the bodies in transit on one connection get at most half of the memory.
+//   - What a client sends before admission is the backlog. If that is full, bodies are rejected, first those
+//     of the connections with most of it.
+//   - A body that stalls is evicted if others need its memory. A slow client loses nothing otherwise.
+//
+// All bytes are counted as budget.Writes, so that lists and backups leave room for them.
+package intake
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+)
+
+// Free is the size up to which a body needs no admission: the router admits such a request soon enough.
+const Free = 16 << 10
+
+// JSONCopies is how often a body in JSON is in memory on its way through the gateway.
+const JSONCopies = 3
+
+const (
+	// A body stalls if nothing of it arrives for stallAfter, or if its connection delivers less than
+	// progressBytes in that time.
+	stallAfter    = 3 * time.Second
+	progressBytes = 64 << 10
+	// patience applies instead if only bodies of the same connection wait. It is also how long a complete
+	// body keeps others waiting: a call such as Lock may take hours.
+	patience   = 10 * time.Second
+	sweepEvery = time.Second / 2
+	// bodyOverhead is what a body in the backlog costs besides its data.
+	bodyOverhead = 1 << 10
+
+	windowMin, windowMax = 32 << 10, 1 << 20
+)
+
+// Gate admits the request bodies of a node. A nil Gate has no limit, and returns nil senders.
+type Gate struct {
+	memory *budget.Broker
+	share  int64 // for admitted bodies
+	// Above backlogSoft only connections with less than their fair part may add to the backlog.
+	backlogSoft, backlogHard int64
+
+	mu       sync.Mutex
+	reserved int64              // guarded by mu
+	backlog  int64              // guarded by mu
+	admitted map[*Body]struct{} // guarded by mu
+	turns    []*Sender          // guarded by mu: those with waiting bodies
+	sweeping bool               // guarded by mu: a timer will call sweep
+}
+
+// New returns the gate for a node's memory, or nil if that has no limit.
+func New(memory *budget.Broker) *Gate {
+	limit := memory.Limit()
+	if limit == 0 {
+		return nil
+	}
+	return &Gate{
+		memory: memory, share: limit / 8, backlogSoft: limit / 16 * 3, backlogHard: limit / 4,
+		admitted: map[*Body]struct{}{},
+	}
+}
+
+// Window returns how much of a body a client should be allowed to send before admission. It leaves room for
+// about 750 waiting bodies. A larger body costs one more round trip.
+func (g *Gate) Window() uint32 {
+	if g == nil {
+		return windowMax
+	}
+	return uint32(min(max(g.backlogHard/1024, windowMin), windowMax))
+}
+
+// Sender is a client connection. It needs no cleanup.
+type Sender struct {
+	gate *Gate
+	// These are guarded by gate.mu.
+	waiting   []*Body
+	inTransit int64 // reserved for incomplete bodies
+	backlog   int64
+	progress  int64     // bytes since moved
+	moved     time.Time // when it last delivered progressBytes
+}
+
+// NewSender returns the state for a new connection.
+func (g *Gate) NewSender() *Sender {
+	if g == nil {
+		return nil
+	}
+	return &Sender{gate: g}
+}
+
+type state uint8
+
+const (
+	waiting state = iota
+	inTransit
+	complete
+	detached // complete, and only counted
+	ended
+)
+
+// Body is a request body. A nil Body is always admitted.
+type Body struct {
+	sender *Sender
+	bytes  int64
+	notify func(admitted bool)
+	// These are guarded by gate.mu.
+	state    state
+	received int64
+	backlog  int64
+	moved    time.Time
+}
+
+// Announce asks for the memory of a body. If admitted is false, notify(true) is called on admission.
+// notify(false) is called on eviction: the request must then be rejected. Each call has its own goroutine.
+// The caller must call Done.
+func (s *Sender) Announce(bytes int64, notify func(admitted bool)) (b *Body, admitted bool) {
+	if s == nil {
+		return nil, true
+	}
+	g := s.gate
+	b = &Body{sender: s, bytes: bytes, notify: notify}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if len(s.waiting) == 0 {
+		g.turns = append(g.turns, s)
+	}
+	s.waiting = append(s.waiting, b)
+	g.admit(b)
+	if b.state == waiting && !g.sweeping {
+		g.sweeping = true
+		time.AfterFunc(sweepEvery, g.sweep)
+	}
+	return b, b.state == inTransit
+}
+
+// Receive counts bytes that have arrived. If it returns false, the request must be rejected.
+func (b *Body) Receive(bytes int64) bool {
+	if b == nil {
+		return true
+	}
+	s, g := b.sender, b.sender.gate
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if b.state > inTransit {
+		return b.state != ended
+	}
+	b.received, b.moved = b.received+bytes, time.Now()
+	if s.progress += bytes; s.progress >= progressBytes {
+		s.progress, s.moved = 0, b.moved
+	}
+	b.countBacklog()
+	fair := g.backlogSoft / int64(len(g.turns)+1)
+	if b.backlog > 0 && (g.backlog > g.backlogHard || g.backlog > g.backlogSoft && s.backlog > fair) {
+		b.end()
+		g.admit(nil)
+		return false
+	}
+	return true
+}
+
+// Complete notes that the whole body has arrived. It returns false if the body was evicted or rejected.
+// An admitted body keeps its memory until Done, which paces a burst of large writes.
+func (b *Body) Complete() bool {
+	if b == nil {
+		return true
+	}
+	g := b.sender.gate
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	switch b.state {
+	case ended:
+		return false
+	case waiting: // it fitted into the window
+		b.end()
+		b.state, b.bytes = detached, 0
+	case inTransit:
+		b.sender.inTransit -= b.bytes
+		b.state, b.moved = complete, time.Now()
+	}
+	g.admit(nil)
+	return true
+}
+
+// Done releases the memory of a body. It may be called more than once.
+func (b *Body) Done() {
+	if b == nil {
+		return
+	}
+	g := b.sender.gate
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	b.end()
+	g.admit(nil)
+}
+
+// countBacklog counts what has arrived without a reservation.
+func (b *Body) countBacklog() {
+	var bytes int64
+	switch b.state {
+	case waiting:
+		bytes = b.received + bodyOverhead
+	case inTransit:
+		bytes = max(0, b.received-b.bytes)
+	}
+	if change := bytes - b.backlog; change != 0 {
+		g := b.sender.gate
+		b.backlog, b.sender.backlog, g.backlog = bytes, b.sender.backlog+change, g.backlog+change
+		g.memory.Count(budget.Writes, change)
+	}
+}
+
+func (b *Body) end() {
+	s, g := b.sender, b.sender.gate
+	switch b.state {
+	case waiting:
+		s.waiting = slices.DeleteFunc(s.waiting, func(other *Body) bool { return other == b })
+		if len(s.waiting) == 0 {
+			g.turns = slices.DeleteFunc(g.turns, func(other *Sender) bool { return other == s })
+		}
+	case inTransit:
+		s.inTransit -= b.bytes
+		fallthrough
+	case complete:
+		g.reserved -= b.bytes
+		delete(g.admitted, b)
+		fallthrough
+	case detached:
+		g.memory.Count(budget.Writes, -b.bytes)
+	}
+	b.state = ended
+	b.countBacklog()
+}
+
+// next returns the position of the sender whose turn it is, or -1 if all wait for their own bodies.
+func (g *Gate) next() int {
+	return slices.IndexFunc(g.turns, func(s *Sender) bool {
+		return s.inTransit == 0 || s.inTransit+s.waiting[0].bytes <= g.share/2
+	})
+}
+
+// admit admits bodies while there is memory. The caller of Announce is not notified of its own body.
+func (g *Gate) admit(announced *Body) {
+	for i := g.next(); i >= 0; i = g.next() {
+		s := g.turns[i]
+		b := s.waiting[0]
+		if g.reserved > 0 && g.reserved+b.bytes > g.share {
+			return
+		}
+		s.waiting[0], s.waiting = nil, s.waiting[1:]
+		if g.turns = slices.Delete(g.turns, i, i+1); len(s.waiting) > 0 {
+			g.turns = append(g.turns, s)
+		}
+		b.state, b.moved = inTransit, time.Now()
+		if s.inTransit == 0 {
+			s.progress, s.moved = 0, b.moved
+		}
+		s.inTransit, g.reserved = s.inTransit+b.bytes, g.reserved+b.bytes
+		g.admitted[b] = struct{}{}
+		g.memory.Count(budget.Writes, b.bytes)
+		b.countBacklog()
+		if b != announced {
+			go b.notify(true)
+		}
+	}
+}
+
+// sweep takes memory back from bodies that keep others waiting. It repeats while any body waits.
+func (g *Gate) sweep() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for b := range g.admitted {
+		s := b.sender
+		limit := stallAfter
+		if g.next() < 0 {
+			if limit = patience; len(s.waiting) == 0 {
+				continue // nobody needs its memory
+			}
+		}
+		switch {
+		case b.state == complete && time.Since(b.moved) >= patience:
+			g.reserved, b.state = g.reserved-b.bytes, detached
+			delete(g.admitted, b)
+		case b.state == inTransit && time.Since(s.moved) >= limit:
+			g.evictAll(s) // otherwise its next bodies would take the memory, and stall as well
+		case b.state == inTransit && time.Since(b.moved) >= limit:
+			b.evict()
+		default:
+			continue
+		}
+		g.admit(nil)
+	}
+	if g.sweeping = len(g.turns) > 0; g.sweeping {
+		time.AfterFunc(sweepEvery, g.sweep)
+	}
+}
+
+func (g *Gate) evictAll(s *Sender) {
+	for _, b := range slices.Clone(s.waiting) {
+		b.evict()
+	}
+	for b := range g.admitted {
+		if b.sender == s && b.state == inTransit {
+			b.evict()
+		}
+	}
+}
+
+func (b *Body) evict() {
+	b.end()
+	go b.notify(false)
+}
