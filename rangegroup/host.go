@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/quota"
@@ -39,8 +40,9 @@ type Deps struct {
 	// Transactions is told of locks that requests wait for. If it is nil, only a transaction's coordinator
 	// ends its locks.
 	Transactions Transactions
-	Quotas       *quota.Table  // nil: there are none
-	Heat         *heat.Sampler // gets the keys of some requests; may be nil
+	Quotas       *quota.Table   // nil: there are none
+	Memory       *budget.Broker // for large responses of writes; nil: no limit
+	Heat         *heat.Sampler  // gets the keys of some requests; may be nil
 	// Full reports whether a node is full. Then history goes as soon as a compaction allows it. Nil: never.
 	Full func() bool
 	// Led, if set, is called when the leader of a range with a replica here has changed. It must not block.
@@ -123,7 +125,7 @@ func New(cfg Config, deps Deps) (*Host, error) {
 		}
 	}
 	h.pipelines = pipeline.NewDeps(deps.Engine, deps.Sequencer, deps.Clock, deps.Metrics.pipeline, h.after)
-	h.pipelines.Transactions, h.pipelines.Quotas = deps.Transactions, deps.Quotas
+	h.pipelines.Transactions, h.pipelines.Quotas, h.pipelines.Memory = deps.Transactions, deps.Quotas, deps.Memory
 	h.mu.replicas = make(map[ids.RangeID]*Replica)
 	h.mu.timers = make(map[*time.Timer]struct{})
 	h.mu.removing = make(map[ids.RangeID]chan struct{})

@@ -8,10 +8,12 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -74,6 +76,15 @@ func (rt *Router) admitNow(c budget.Class, size, bytes int64) (a admission, ok b
 	return a, ok
 }
 
+// covers reports whether the admission has the memory for the response of a small read, or gets it at once.
+func (a *admission) covers(resp *pb.RangeResponse) bool {
+	if sizeOf(resp) < countedBytes {
+		return true
+	}
+	more := int64(proto.Size(resp)) - a.grant.Bytes()
+	return more <= 0 || a.grant.More(more)
+}
+
 func (a *admission) done() {
 	a.grant.Done()
 	if rt := a.rt; rt.cfg.InFlightMax > 0 || rt.cfg.InFlightBytes > 0 {
@@ -102,7 +113,7 @@ func (rt *Router) refused(ctx context.Context, err error) error {
 func tooLarge(bytes, most int64) error {
 	return status.Errorf(codes.ResourceExhausted,
 		"pontoon: the answer takes %d MiB or more, and this node has %d MiB for one: "+
-			"ask for parts with a limit, or use RangeStream",
+			"ask for parts with a limit, use RangeStream, or raise --memory-limit",
 		bytes>>20, most>>20)
 }
 

@@ -81,6 +81,9 @@ func (rt *Router) mutate(ctx context.Context, m *rangeclient.Mutation, size int)
 		return nil, err
 	}
 	m.Txner = rt.txner
+	if len(m.Spans.Writes) == 0 && len(m.Spans.Reads) > 0 {
+		return rt.readTxn(ctx, m)
+	}
 	return rt.client.Write(ctx, m)
 }
 

@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"runtime"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
@@ -28,19 +31,35 @@ const (
 	chunkBytes = 4 << 20
 )
 
-// isSmall reports whether a read has few keys in its answer.
+// isSmall reports whether a read has few keys in memory. One that sorts before it applies its limit has all.
 func isSmall(r *pb.RangeRequest) bool {
-	return len(r.RangeEnd) == 0 || r.CountOnly || r.Limit > 0 && r.Limit <= smallKeys
+	return len(r.RangeEnd) == 0 || r.CountOnly || r.Limit > 0 && r.Limit <= smallKeys && !readsAll(r)
+}
+
+// readsAll reports whether a read needs all keys of its span, whatever its limit.
+func readsAll(r *pb.RangeRequest) bool { return eval.PlanRange(r).Limit == 0 }
+
+// isList reports whether a request of any kind is a read that may have a large answer.
+func isList(req any) bool {
+	r, ok := req.(*pb.RangeRequest)
+	return ok && !isSmall(r)
 }
 
 // small serves a read with few keys.
 func (rt *Router) small(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
-	a, err := rt.admit(ctx, budget.Reads, 0, readBytes)
-	if err != nil {
-		return nil, err
+	for bytes := int64(readBytes); ; {
+		a, err := rt.admit(ctx, budget.Reads, 0, bytes)
+		if err != nil {
+			return nil, err
+		}
+		resp, err := rt.client.Read(ctx, r)
+		fits := err != nil || a.covers(resp)
+		a.done()
+		if fits {
+			return resp, err
+		}
+		bytes = int64(proto.Size(resp)) // its values are large: it waits for their memory without them
 	}
-	defer a.done()
-	return rt.client.Read(ctx, r)
 }
 
 // list serves a read that may have a large answer. Most answers are small all the same.
@@ -151,12 +170,16 @@ func (l *list) read(ctx context.Context) (*pb.RangeResponse, error) {
 }
 
 func (l *list) readWhole(ctx context.Context) (*pb.RangeResponse, error) {
-	resp, err := l.rt.client.Read(ctx, l.req)
-	if err != nil {
+	most := max(1, l.grant.Bytes()/wholeCopies)
+	if l.rt.memory.Limit() == 0 {
+		most = math.MaxInt
+	}
+	resp, bytes, err := l.rt.client.ReadWithin(ctx, l.req, int(most))
+	if l.bytes = int64(bytes); err != nil {
 		return nil, err
 	}
-	l.bytes = int64(proto.Size(resp))
-	if !l.holds() {
+	if resp == nil {
+		l.bytes = max(l.bytes, most+1)
 		return nil, errMore
 	}
 	if l.out == nil {
@@ -165,4 +188,22 @@ func (l *list) readWhole(ctx context.Context) (*pb.RangeResponse, error) {
 	}
 	l.out.answer = l.out.u.newAnswer(ctx, l.grant, nil)
 	return resp, nil
+}
+
+// readTxn serves a Txn that only reads. Like a list, it never waits while it holds memory: if that is short,
+// it drops what it has read, waits for twice as much, and begins again.
+func (rt *Router) readTxn(ctx context.Context, m *rangeclient.Mutation) (proto.Message, error) {
+	memory := &eval.Allowance{Broker: rt.memory}
+	for m.Memory = memory; ; {
+		resp, err := rt.client.Write(ctx, m)
+		memory.Grant.Done()
+		if err == nil || memory.Short == 0 {
+			return resp, err
+		}
+		flow, bytes := rt.flowOf(ctx, ids.EtcdKey(m.Span.Start)), min(2*memory.Short, rt.memory.Most(budget.Lists))
+		if memory.Grant, err = rt.memory.Take(ctx, budget.Lists, flow, bytes); err != nil {
+			return nil, rt.refused(ctx, err)
+		}
+		memory.Reuse()
+	}
 }

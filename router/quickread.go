@@ -47,13 +47,20 @@ func (g *quickRead) done(resp *pb.RangeResponse) {
 	if !g.wins() {
 		return
 	}
-	if resp == nil {
+	rt := g.in.rt
+	if resp == nil || sizeOf(resp) >= countedBytes && !rt.hasRoom(resp) {
 		g.call.Run(g.ordinary)
 		return
 	}
-	rt := g.in.rt
 	rt.fill(resp.Header)
 	g.succeed(resp, &rt.pace.reads)
+}
+
+// hasRoom reports whether there is memory for a response until it is sent.
+func (rt *Router) hasRoom(resp *pb.RangeResponse) bool {
+	g, ok := rt.memory.TakeNow(budget.Reads, int64(proto.Size(resp)))
+	g.Done()
+	return ok
 }
 
 // Ended implements grpcserver.Ender: the client has given up, or its time is over.

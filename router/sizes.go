@@ -26,6 +26,7 @@ type listKey struct {
 	key, end string
 	limit    int64
 	keysOnly bool
+	all      bool // the limit is applied after all keys are read
 }
 
 type listSize struct {
@@ -40,7 +41,7 @@ const (
 )
 
 func keyOfList(r *pb.RangeRequest) listKey {
-	return listKey{string(r.Key), string(r.RangeEnd), r.Limit, r.KeysOnly}
+	return listKey{string(r.Key), string(r.RangeEnd), r.Limit, r.KeysOnly, readsAll(r)}
 }
 
 // expect returns the expected size of an answer. each is the size of a key with its value.
@@ -55,7 +56,7 @@ func (s *sizes) expect(r *pb.RangeRequest, each int64) int64 {
 	if s.span != nil && !r.KeysOnly {
 		bytes = max(bytes, int64(float64(s.span(ids.UserSpan(r.Key, r.RangeEnd)))*max(ratio, 1)))
 	}
-	if r.Limit > 0 {
+	if !readsAll(r) {
 		bytes = min(bytes, r.Limit*each)
 	}
 	return bytes

@@ -204,7 +204,7 @@ func (u *unsent) unary(next grpc.UnaryServerInterceptor) grpc.UnaryServerInterce
 		ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
 	) (any, error) {
 		var list *pending
-		if r, ok := req.(*pb.RangeRequest); ok && !isSmall(r) {
+		if isList(req) {
 			list = &pending{u: u}
 			ctx = context.WithValue(ctx, pendingKey{}, list)
 		}
@@ -267,11 +267,11 @@ func (s *countedStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(m)
 }
 
-// relieve makes memory free as long as lists wait for some. It drops the blocks of lists that clients do not
+// relieve makes memory free while requests wait for some. It drops the blocks of lists that clients do not
 // take. If that is not possible, it closes the connections of such clients, one at a time.
 func (u *unsent) relieve(ctx context.Context) {
 	for clock.Rest(ctx, relieveEvery) {
-		if u.budget.Waiting(budget.Lists) == 0 {
+		if u.budget.Waiting(budget.Lists)+u.budget.Waiting(budget.Reads)+u.budget.Waiting(budget.Writes) == 0 {
 			continue
 		}
 		now := time.Now()

@@ -47,6 +47,8 @@ type Env struct {
 	DeletesMax int
 	// Full are the prefixes that take no new keys, or no changes, because their quota is used up.
 	Full []quota.Full
+	// Memory limits the keys that a txn or a delete returns; nil: no limit.
+	Memory *Allowance
 }
 
 // ErrManyWrites says that a request writes more than one log entry holds.

@@ -20,6 +20,8 @@ type evaluator struct {
 	spanDeletes []SpanDelete
 	ops         int // ordinals that are used up: one for each write, and for each key of a span delete
 	late        []deferredRange
+	// kept is the size of the keys in the response, and charged what Env.Memory has counted for them.
+	kept, charged int64
 
 	// memo is the last key read from the state before the request, as a txn mostly compares and writes the
 	// same key.

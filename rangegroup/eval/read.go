@@ -29,7 +29,7 @@ type Query struct {
 	// rest.
 	SkipCount bool
 	// Bytes ends a part with the key that makes it larger than that (see KVSize). It does not end a part with
-	// its first key, and does not count if a limit takes the last keys. 0 is no bound.
+	// its first key, and counts only with Partial if a limit takes the last keys. 0 is no bound.
 	Bytes int
 	// Partial leaves out of the count what lies beyond Bytes, for a reader that does not use such a part.
 	Partial bool
@@ -135,7 +135,7 @@ func ReadPart(view Reader, span ids.Span, at ids.Revision, q Query) (Part, error
 func readSpan(view Reader, span ids.Span, at ids.Revision, q Query) (Part, error) {
 	c := collector{q: &q}
 	opt := storage.ScanOptions{Reverse: q.Reverse && q.Limit > 0, WithoutValue: !q.WithValue}
-	if opt.Reverse {
+	if opt.Reverse && !q.Partial {
 		q.Bytes = 0 // it would leave out the first keys
 	}
 	if err := view.Scan(span, at, opt, c.addCopy); err != nil {

@@ -289,6 +289,9 @@ func (e *evaluator) put(r *pb.PutRequest) (*pb.ResponseOp, error) {
 	b.header.Revision = int64(e.env.Self)
 	if r.PrevKv && live {
 		b.resp.PrevKv = keyValue(key, &prev)
+		if err := e.keep(KVSize(b.resp.PrevKv)); err != nil {
+			return nil, err
+		}
 	}
 	e.replace(key, &prev)
 	e.write(putWrite(e.env.Self, key, r, &prev, live))
@@ -297,10 +300,12 @@ func (e *evaluator) put(r *pb.PutRequest) (*pb.ResponseOp, error) {
 
 func (e *evaluator) deleteRange(r *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
 	resp := &pb.DeleteRangeResponse{Header: &pb.ResponseHeader{}}
+	var short error
 	gone := func(key []byte, v *storage.Version) Write {
 		resp.Deleted++
 		if r.PrevKv {
-			resp.PrevKvs = append(resp.PrevKvs, keyValue(key, v))
+			kv := keyValue(key, v)
+			resp.PrevKvs, short = append(resp.PrevKvs, kv), e.keep(KVSize(kv))
 		}
 		e.replace(key, v)
 		return Write{Key: key, PrevLease: v.Lease, Version: storage.Version{Mod: e.env.Self, Tombstone: true}}
@@ -323,7 +328,7 @@ func (e *evaluator) deleteRange(r *pb.DeleteRangeRequest) (*pb.DeleteRangeRespon
 			own.Value = bytes.Clone(v.Value)
 			writes = append(writes, gone(bytes.Clone(key), &own))
 			size += len(key) + writeOverhead
-			return most == 0 || size <= most
+			return short == nil && (most == 0 || size <= most)
 		})
 		if err != nil {
 			return nil, err
@@ -334,6 +339,9 @@ func (e *evaluator) deleteRange(r *pb.DeleteRangeRequest) (*pb.DeleteRangeRespon
 		for i := range writes {
 			e.write(writes[i])
 		}
+	}
+	if short != nil {
+		return nil, short
 	}
 	resp.Header.Revision = int64(e.revision())
 	return resp, nil
@@ -417,6 +425,9 @@ func (e *evaluator) read(r *pb.RangeRequest, q *Query) (Part, error) {
 		if live {
 			c.add(key, &v)
 		}
+		if err := e.keep(c.size); err != nil {
+			return Part{}, err
+		}
 		return c.part()
 	}
 	span := ids.UserSpan(r.Key, r.RangeEnd)
@@ -439,7 +450,14 @@ func (e *evaluator) read(r *pb.RangeRequest, q *Query) (Part, error) {
 	if q.Reverse {
 		q.Limit = 0
 	}
-	err := scan(span, q.WithValue, c.addCopy)
+	var short error
+	err := scan(span, q.WithValue, func(key []byte, v *storage.Version) bool {
+		had := c.size
+		more := c.addCopy(key, v)
+		short = e.keep(c.size - had)
+		return more && short == nil
+	})
+	err = cmp.Or(err, short)
 	if rest := (ids.Span{Start: ids.Next(c.lastKey), End: span.End}); err == nil && c.full && !rest.Empty() {
 		err = scan(rest, false, func([]byte, *storage.Version) bool {
 			c.count++

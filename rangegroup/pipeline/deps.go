@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -26,6 +27,7 @@ type Deps struct {
 	Transactions Transactions                    // nil: only a transaction's coordinator ends its locks
 	Leases       Leases                          // nil: no lease exists
 	Quotas       *quota.Table                    // nil: there are none
+	Memory       *budget.Broker                  // for large responses; nil: no limit
 
 	BatchMin   BatchMin
 	RetryPause time.Duration // after an exchange or an append that was refused

@@ -97,6 +97,7 @@ type Pipeline struct {
 	queue   []*Proposal // waiting to be evaluated
 	batches []*batch    // in order; appended ones first
 	overlay overlay
+	memory  eval.Allowance // for the responses of the batch that is being evaluated
 	nextSeq int64
 	// revs[i] is the revision of mutation revBase+i. Only revisions that an open batch may still refer to are
 	// kept.
@@ -251,7 +252,9 @@ func (pl *Pipeline) evaluate() *batch {
 		LeaseExists: names.exists,
 		DeletesMax:  writesMax,
 		Full:        pl.deps.Quotas.Full(pl.owner.Descriptor().Span),
+		Memory:      pl.allowance(),
 	}
+	defer pl.releaseMemory()
 	if o := pl.firstOpen(); o != nil {
 		// The revisions of the open batch may be on their way here already, and less than what is current by
 		// now.
@@ -301,6 +304,18 @@ func (pl *Pipeline) evaluate() *batch {
 	}
 	pl.batches = append(pl.batches, s)
 	return s
+}
+
+// allowance returns the memory for the responses of a batch.
+func (pl *Pipeline) allowance() *eval.Allowance {
+	pl.memory.Broker = pl.deps.Memory
+	return &pl.memory
+}
+
+// releaseMemory ends the evaluation of a batch. The router counts the responses again when it gets them.
+func (pl *Pipeline) releaseMemory() {
+	pl.memory.Grant.Done()
+	pl.memory.Reuse()
 }
 
 // outdated returns why a request is not evaluated any more, or nil.

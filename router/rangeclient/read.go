@@ -46,16 +46,16 @@ type reader struct {
 
 // Read executes a range request that has passed the checks. The response's header has only the revision.
 func (c *Client) Read(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
-	resp, _, err := c.read(ctx, req, 0)
+	resp, _, err := c.read(ctx, req, some{})
 	return resp, err
 }
 
-// read is ReadSome, or Read if most is 0.
+// read is Read within a bound. The response is nil if the bound is exceeded.
 func (c *Client) read(
-	ctx context.Context, req *pb.RangeRequest, most int,
-) (resp *pb.RangeResponse, each int, err error) {
+	ctx context.Context, req *pb.RangeRequest, bound some,
+) (resp *pb.RangeResponse, _ some, err error) {
 	rd := &reader{client: c, req: req, span: userSpan(req.Key, req.RangeEnd), q: eval.PlanRange(req)}
-	rd.readSome(most)
+	rd.readSome(bound)
 	rd.t.start = time.Now()
 	rd.ctx = deadlineContext{Context: ctx, at: rd.t.start.Add(c.timeout)}
 	defer rd.ctx.release()
@@ -72,12 +72,12 @@ func (c *Client) read(
 	rd.t.ranges = rd.routes
 	c.finish(ctx, &rd.t, req, err)
 	if err != nil || rd.some.exceeded {
-		return nil, rd.some.have / max(rd.some.keys, 1), err
+		return nil, rd.some, err
 	}
 	resp = eval.Assemble(req, rd.parts)
 	resp.Header.Revision = int64(rd.t.revision)
 	c.NoteAnswered(resp.Header.Revision)
-	return resp, 0, nil
+	return resp, rd.some, nil
 }
 
 // untilDone repeats an attempt until it succeeds, fails for good, or the time is up. try returns the range
@@ -169,8 +169,8 @@ func (rd *reader) readParts(at ids.Revision) (*Route, ids.NodeID, error) {
 	n := len(rd.routes)
 	rd.some.have, rd.some.keys = 0, 0
 	rd.parts = append(rd.parts[:0], make([]eval.Part, n)...)
-	remote, failed, asked, err := rd.askRemote(at)
-	if err != nil {
+	remote := remoteParts{at: at}
+	if failed, asked, err := remote.ask(rd); err != nil {
 		return failed, asked, err
 	}
 	rd.beginSettles(at)
@@ -189,6 +189,12 @@ func (rd *reader) readParts(at ids.Revision) (*Route, ids.NodeID, error) {
 		}
 		if rd.some.add(rd.parts[i].KVs) {
 			return nil, 0, nil
+		}
+		if failed, asked, err := remote.ask(rd); err != nil {
+			return failed, asked, err
+		}
+		if rd.some.most > 0 {
+			q.Bytes = max(1, rd.some.most-rd.some.have)
 		}
 		if q.Limit > 0 {
 			if q.Limit -= int64(len(rd.parts[i].KVs)); q.Limit <= 0 {
@@ -232,35 +238,41 @@ type remoteParts struct {
 	answers map[int]chan answer
 	asked   map[int]ids.NodeID
 	at      ids.Revision
+	next    int // the parts before it, in the order of reading, are local or were asked for
 }
 
-// askRemote asks for all parts without a local replica.
-func (rd *reader) askRemote(at ids.Revision) (p remoteParts, failed *Route, asked ids.NodeID, err error) {
-	for i, r := range rd.routes {
+// ask asks for the parts without a local replica: all of them, or as many as the read's bound allows.
+func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err error) {
+	for n := len(rd.routes); p.next < n && len(p.answers) < rd.some.ahead(n); p.next++ {
+		i := p.next
+		if rd.q.Reverse {
+			i = n - 1 - i
+		}
+		r := rd.routes[i]
 		if rd.here(r) {
 			continue
 		}
 		if p.answers == nil {
-			p = remoteParts{make(map[int]chan answer), make(map[int]ids.NodeID), at}
+			p.answers, p.asked = make(map[int]chan answer), make(map[int]ids.NodeID)
 		}
 		node := rd.client.leaderOf(r, rd.t.attempts)
 		if node == rd.client.self {
-			return p, r, node, errNoLeader // same as in ask
+			return r, node, errNoLeader // same as in ask
 		}
 		call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, rd.req, callPart{
-			auth: permittedBy(&rd.ctx), trace: rd.client.traceOf(&rd.ctx), at: at, span: rd.sub(i),
+			auth: permittedBy(&rd.ctx), trace: rd.client.traceOf(&rd.ctx), at: p.at, span: rd.sub(i),
 			skipCount: rd.q.SkipCount,
-			bytes:     rd.some.most,
+			bytes:     rd.some.remoteBytes(),
 		})
 		if err != nil {
-			return p, r, node, err
+			return r, node, err
 		}
 		ch := make(chan answer, 1)
 		p.answers[i], p.asked[i] = ch, node
 		rd.client.sender.Go(rd.ctx.real(), node, CallRange, call,
 			func(b []byte, err error) { ch <- answer{bytes: b, err: err} })
 	}
-	return p, nil, 0, nil
+	return nil, 0, nil
 }
 
 // take waits for a part and stores it.
@@ -269,6 +281,7 @@ func (p *remoteParts) take(rd *reader, i int) (asked ids.NodeID, err error) {
 	defer func() { rd.t.remote.add(time.Since(begun), rd.routes[i], p.asked[i]) }()
 	select {
 	case a := <-p.answers[i]:
+		delete(p.answers, i)
 		if a.err != nil {
 			return p.asked[i], a.err
 		}
@@ -321,7 +334,8 @@ func (rd *reader) ask(ctx *deadlineContext, req *pb.RangeRequest, attempt int) (
 		return r, node, errNoLeader
 	}
 	begun := time.Now()
-	resp, err := client.readThere(ctx, r, node, req, callPart{bytes: rd.some.most})
+	rd.some.have, rd.some.keys = 0, 0
+	resp, err := client.readThere(ctx, r, node, req, callPart{bytes: rd.some.remoteBytes()})
 	rd.t.remote.add(time.Since(begun), r, node)
 	if err != nil {
 		return r, node, err
@@ -333,6 +347,7 @@ func (rd *reader) ask(ctx *deadlineContext, req *pb.RangeRequest, attempt int) (
 	if err := rd.readRest(ctx, r, node, req, rd.span, at, resp); err != nil {
 		return r, node, err
 	}
+	rd.some.add(resp.Kvs)
 	rd.parts = append(rd.parts[:0], eval.Part{KVs: resp.Kvs, Count: resp.Count})
 	rd.t.revision = ids.Revision(resp.Header.GetRevision())
 	return nil, 0, nil

@@ -18,9 +18,9 @@ import (
 // claims of all its ranges, and reads everything at the least of their revisions. The response is nil if the
 // Txn would have to write.
 func (c *Client) readOnlyTxn(
-	ctx context.Context, req *pb.TxnRequest, spans []ids.Span, t *timing,
+	ctx context.Context, req *pb.TxnRequest, spans []ids.Span, memory *eval.Allowance, t *timing,
 ) (proto.Message, error) {
-	x := &roTxn{reader: reader{client: c, t: *t}, txn: req, spans: spans}
+	x := &roTxn{reader: reader{client: c, t: *t}, txn: req, spans: spans, memory: memory}
 	x.ctx = deadlineContext{Context: ctx, at: t.start.Add(c.timeout)}
 	defer x.ctx.release()
 	var resp proto.Message
@@ -41,7 +41,9 @@ func (c *Client) readOnlyTxn(
 func (c *Client) ReadTxn(ctx context.Context, req *pb.TxnRequest) (resp *pb.TxnResponse, ok bool, err error) {
 	touched := eval.TxnSpans(req)
 	t := timing{start: time.Now()}
-	msg, err := c.readOnlyTxn(ctx, req, slices.Concat(touched.Reads, touched.Writes), &t)
+	memory := &eval.Allowance{Broker: c.memory}
+	defer memory.Grant.Done()
+	msg, err := c.readOnlyTxn(ctx, req, slices.Concat(touched.Reads, touched.Writes), memory, &t)
 	if err != nil || msg == nil {
 		return nil, false, err
 	}
@@ -52,8 +54,9 @@ func (c *Client) ReadTxn(ctx context.Context, req *pb.TxnRequest) (resp *pb.TxnR
 // and context of reader.
 type roTxn struct {
 	reader
-	txn   *pb.TxnRequest
-	spans []ids.Span // everything that the Txn may read
+	txn    *pb.TxnRequest
+	spans  []ids.Span // everything that the Txn may read
+	memory *eval.Allowance
 
 	at ids.Revision
 	// early has reads of single keys that other nodes were asked for before the Txn needs them. So a Txn with
@@ -104,8 +107,9 @@ func (x *roTxn) try(attempt int) (proto.Message, error) {
 	}
 	begun = time.Now()
 	leased := false
+	x.memory.Reuse()
 	env := eval.Env{
-		State: x, Self: x.at + 1, Current: x.at, Floor: floor, Fresh: true,
+		State: x, Self: x.at + 1, Current: x.at, Floor: floor, Fresh: true, Memory: x.memory,
 		LeaseExists: func(int64) bool {
 			// The Txn would put a key. Only the range of that key knows whether the lease exists.
 			leased = true
@@ -200,23 +204,19 @@ func (x *roTxn) askEarly() {
 
 // otherRead is a read by another node, which runs until its answer is taken.
 type otherRead struct {
-	req    *pb.RangeRequest
-	span   ids.Span
-	at     ids.Revision
 	asked  ids.NodeID
 	answer chan answer // has a buffer for one answer
 	taken  bool
+	more   bool // the other node has cut its answer short
 	kvs    []*mvccpb.KeyValue
 }
 
-// askOther asks another node for the first keys of a span. The answer has more than limit keys if the span
-// has more.
+// askOther asks another node for the first keys of a span. If the span has more, the answer has more than
+// limit keys, or is cut short.
 func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, limit int64) *otherRead {
 	// The call has the span of the part. The request's own span only has to be valid.
 	req := &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Limit: limit}
-	o := &otherRead{
-		req: req, span: s, at: at, asked: x.client.leaderOf(r, x.t.attempts), answer: make(chan answer, 1),
-	}
+	o := &otherRead{asked: x.client.leaderOf(r, x.t.attempts), answer: make(chan answer, 1)}
 	if o.asked == x.client.self {
 		// The local replica is gone or never existed, so the other replicas are asked in turn.
 		o.answer <- answer{err: errNoLeader}
@@ -250,31 +250,29 @@ func (x *roTxn) takeOther(r *Route, o *otherRead) ([]*mvccpb.KeyValue, error) {
 	if a.err == nil {
 		a.err = decodeReply(a.bytes, &resp)
 	}
-	if a.err == nil {
-		a.err = x.client.readRest(&x.ctx, r, o.asked, o.req, o.span, o.at, &resp)
-	}
 	if a.err != nil {
 		return nil, x.fail(r, o.asked, a.err)
 	}
-	o.taken, o.kvs = true, resp.Kvs
+	o.taken, o.kvs, o.more = true, resp.Kvs, resp.More
 	return o.kvs, nil
 }
 
-// part reads the first keys of a span within a range. It returns more than limit keys only if there may be
-// more.
+// part reads the first keys of a span within a range: up to one more than limit, and fewer if they are large.
 func (x *roTxn) part(
 	r *Route, s ids.Span, at ids.Revision, limit int64, withValue bool,
-) ([]*mvccpb.KeyValue, error) {
+) (kvs []*mvccpb.KeyValue, more bool, err error) {
 	if !x.here(r) {
 		// Values are always read here, because without them the leases would be missing too.
-		return x.takeOther(r, x.askOther(r, s, at, limit))
+		o := x.askOther(r, s, at, limit)
+		kvs, err = x.takeOther(r, o)
+		return kvs, o.more || int64(len(kvs)) > limit, err
 	}
-	q := eval.Query{WithValue: withValue, Limit: limit + 1, SkipCount: true}
+	q := eval.Query{WithValue: withValue, Limit: limit + 1, SkipCount: true, Bytes: 2 * scanBytes}
 	part, err := x.client.ranges.Read(&x.ctx, r.desc.ID, s, at, q)
 	if err != nil {
-		return nil, x.fail(r, x.client.self, err)
+		return nil, false, x.fail(r, x.client.self, err)
 	}
-	return part.KVs, nil
+	return part.KVs, int64(len(part.KVs)) > limit || sizeOf(part.KVs) > q.Bytes, nil
 }
 
 // Latest implements eval.State. If a key is deleted at the revision, Latest reports that it does not exist.
@@ -287,7 +285,7 @@ func (x *roTxn) Latest(key []byte, withValue bool) (v eval.Version, ok bool, err
 	if o := x.early[string(key)]; o != nil {
 		kvs, err = x.takeOther(r, o)
 	} else {
-		kvs, err = x.part(r, ids.Span{Start: key, End: ids.Next(key)}, x.at, 1, withValue)
+		kvs, _, err = x.part(r, ids.Span{Start: key, End: ids.Next(key)}, x.at, 1, withValue)
 	}
 	if err != nil || len(kvs) == 0 {
 		return v, false, err
@@ -319,7 +317,7 @@ func (x *roTxn) ScanAt(
 			return ErrNoRoute
 		}
 		piece := s.Intersect(r.desc.Span)
-		kvs, err := x.part(r, piece, at, limit, withValue)
+		kvs, more, err := x.part(r, piece, at, limit, withValue)
 		if err != nil {
 			return err
 		}
@@ -332,7 +330,7 @@ func (x *roTxn) ScanAt(
 			}
 		}
 		s.Start = piece.End
-		if int64(len(kvs)) > limit {
+		if more {
 			s.Start = ids.Next(ids.UserKey(kvs[len(kvs)-1].Key))
 		}
 		limit = nextChunk(limit, size, scanBytes)

@@ -72,7 +72,7 @@ func (c *Client) serveRead(ctx context.Context, call *pontoonpb.RangeCall) (*pb.
 		return nil, &ids.UnavailableError{Range: id, Reason: "other nodes read too much here"}
 	}
 	defer g.Done()
-	part, err := c.ranges.Read(ctx, id, span, at, q)
+	part, err := c.readPiece(ctx, id, span, at, q)
 	if err != nil {
 		return nil, err
 	}
@@ -83,6 +83,26 @@ func (c *Client) serveRead(ctx context.Context, call *pontoonpb.RangeCall) (*pb.
 		cutAnswer(resp, most)
 	}
 	return resp, nil
+}
+
+// readPiece reads about q.Bytes of a part. If a limit takes the last keys, the piece has the first of those,
+// so they are found without their values first.
+func (c *Client) readPiece(
+	ctx context.Context, id ids.RangeID, span ids.Span, at ids.Revision, q eval.Query,
+) (eval.Part, error) {
+	if !q.Reverse || q.Limit <= fewKeys+1 || !q.WithValue || q.Bytes == 0 || q.Partial {
+		return c.ranges.Read(ctx, id, span, at, q)
+	}
+	bare := q
+	bare.WithValue, bare.KeysOnly = false, true
+	keys, err := c.ranges.Read(ctx, id, span, at, bare)
+	if err != nil || len(keys.KVs) == 0 {
+		return keys, err
+	}
+	span.Start, q.Reverse, q.SkipCount = ids.UserKey(keys.KVs[0].Key), false, true
+	part, err := c.ranges.Read(ctx, id, span, at, q)
+	part.Count = keys.Count
+	return part, err
 }
 
 // readAnswerBytes bounds an answer to another node, which must fit into a message. Only a single larger key
@@ -123,27 +143,6 @@ func cutAnswer(resp *pb.RangeResponse, most int) {
 			return
 		}
 	}
-}
-
-// readRest asks another node for the keys that did not fit into its answer. It reads them at the revision of
-// the first answer.
-func (c *Client) readRest(
-	ctx *deadlineContext, r *Route, node ids.NodeID, req *pb.RangeRequest, span ids.Span, at ids.Revision,
-	resp *pb.RangeResponse,
-) error {
-	for resp.More {
-		next := proto.CloneOf(req)
-		if next.Limit > 0 {
-			next.Limit = max(1, req.Limit-int64(len(resp.Kvs)))
-		}
-		span.Start = ids.Next(ids.UserKey(resp.Kvs[len(resp.Kvs)-1].Key))
-		more, err := c.readThere(ctx, r, node, next, callPart{at: at, span: span, skipCount: true})
-		if err != nil {
-			return err
-		}
-		resp.Kvs, resp.More = append(resp.Kvs, more.Kvs...), more.More
-	}
-	return nil
 }
 
 // served is a read for another node. It waits for a claim that the local replica has applied.

@@ -24,6 +24,10 @@ const (
 	settleAgain = time.Millisecond
 	// chunkKeysMax bounds the keys of a chunk. It matters for keys without values.
 	chunkKeysMax = 1 << 16
+	// The number of keys in a chunk is a guess. If they turn out to have more than chunkExcess times the
+	// target size, and more than chunkExcessMin bytes, the chunk is read again with fewer.
+	chunkExcess    = 8
+	chunkExcessMin = 4 << 20
 )
 
 // Stream executes a range request that has passed the checks. It sends the range in chunks, all at one
@@ -61,6 +65,7 @@ type stream struct {
 
 	at, current ids.Revision // 0 until the first chunk
 	sent        int64
+	fewer       int64 // if not 0, the last read was too large, and this many keys should fit
 }
 
 func (st *stream) run() error {
@@ -76,6 +81,10 @@ func (st *stream) run() error {
 		kvs, end, err := st.read(want)
 		if err != nil {
 			return err
+		}
+		if st.fewer > 0 {
+			chunk, st.fewer = st.fewer, 0
+			continue
 		}
 		// One key more than wanted shows that there are more.
 		more := int64(len(kvs)) > want
@@ -180,6 +189,9 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 	q := eval.PlanRange(st.req) // it has values if the chunk is to be sorted by them
 	q.Limit, q.SkipCount = want+1, true
 	rd := st.reader(q)
+	if want > 1 {
+		rd.readSome(some{most: max(chunkExcess*st.chunkBytes, chunkExcessMin)})
+	}
 	defer rd.ctx.release()
 	if st.at == 0 {
 		err = rd.untilDone(func(attempt int) (*Route, ids.NodeID, error) { return st.begin(rd, attempt) })
@@ -202,6 +214,10 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 	})
 	if err != nil {
 		return nil, false, err
+	}
+	if rd.some.exceeded {
+		st.fewer = max(1, min(want, int64(rd.some.keys))/2)
+		return nil, false, nil
 	}
 	kvs = rd.parts[0].KVs
 	if !end && int64(len(kvs)) <= want {

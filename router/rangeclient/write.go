@@ -41,6 +41,8 @@ type Mutation struct {
 	Txner Txner
 	// First is the first attempt, if there was one already and Failed has said that Write can continue.
 	First *First
+	// Memory is for the response of a Txn that only reads; nil: no limit.
+	Memory *eval.Allowance
 }
 
 // PutMutation makes a mutation of a request that has passed the checks.
@@ -100,7 +102,7 @@ func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, er
 			t.on(r)
 			if m.Kind == pontoonpb.RangeCall_TXN && len(m.Spans.Writes) == 0 && len(m.Spans.Reads) > 0 {
 				// A Txn that only reads waits neither for the pipeline nor for locks.
-				return c.readOnlyTxn(ctx, m.Op.(*pb.TxnRequest), m.Spans.Reads, &t)
+				return c.readOnlyTxn(ctx, m.Op.(*pb.TxnRequest), m.Spans.Reads, m.Memory, &t)
 			}
 			if !m.Span.Empty() && !r.desc.Span.Covers(m.Span) {
 				return c.overSeveral(ctx, m, &t)

@@ -35,6 +35,8 @@ type Cluster struct {
 	NoDirectory atomic.Bool
 	// KeysRead counts the keys that nodes have read from their replicas.
 	KeysRead atomic.Int64
+	// ValueBytesRead is the size of their values.
+	ValueBytesRead atomic.Int64
 
 	t  testing.TB
 	mu struct {

@@ -323,6 +323,9 @@ func (n *Node) Read(
 	}
 	part, err := eval.ReadPart(n.c.mu.store.View(), span, at, q)
 	n.c.KeysRead.Add(int64(len(part.KVs)))
+	for _, kv := range part.KVs {
+		n.c.ValueBytesRead.Add(int64(len(kv.Value)))
+	}
 	return part, err
 }
 

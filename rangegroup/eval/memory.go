@@ -1,0 +1,60 @@
+package eval
+
+import (
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+const (
+	// freeBytes is how large a response may get before it needs memory of the budget for lists.
+	freeBytes = 128 << 10
+	// responseCopies is how often a response is in memory: as keys, encoded, and as garbage.
+	responseCopies = 3
+)
+
+// Allowance is the memory for the keys that requests return. Evaluation takes more as it reads, never waits
+// for it, and stops if there is none. A nil Allowance has no limit. One goroutine at a time may use it.
+type Allowance struct {
+	Broker *budget.Broker
+	// Grant is what it holds, of budget.Lists. The owner may set it beforehand, and must release it.
+	Grant budget.Grant
+	// Short is what a request needed when it failed for lack of memory, and 0 if none did.
+	Short int64
+	used  int64
+}
+
+// Reuse makes the grant available again, after all responses were dropped.
+func (a *Allowance) Reuse() {
+	if a != nil {
+		a.used, a.Short = 0, 0
+	}
+}
+
+// keep accounts for more bytes in the response.
+func (e *evaluator) keep(bytes int) error {
+	a := e.env.Memory
+	if e.kept += int64(bytes); a == nil || a.Broker.Limit() == 0 || e.kept <= freeBytes {
+		return nil
+	}
+	need, most := responseCopies*e.kept, a.Broker.Most(budget.Lists)
+	if need > most {
+		return status.Errorf(codes.ResourceExhausted,
+			"pontoon: the response exceeds the %d MiB that this node's --memory-limit allows for a transaction: "+
+				"set a limit on its ranges, or read them outside the transaction", most/responseCopies>>20)
+	}
+	a.used, e.charged = a.used+need-e.charged, need
+	more := a.used - a.Grant.Bytes()
+	if more <= 0 {
+		return nil
+	}
+	if a.Grant.Bytes() == 0 {
+		a.Grant = a.Broker.Hold(budget.Lists, budget.Flow{}, 0)
+	}
+	if a.Grant.More(more+freeBytes) || a.Grant.More(more) {
+		return nil
+	}
+	a.Short = need
+	return rpctypes.ErrGRPCRequestTooManyRequests
+}
