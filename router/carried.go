@@ -13,7 +13,7 @@ import (
 func (s *Server) newCarry(unary grpc.UnaryServerInterceptor) *carry.Server {
 	c := carry.New(carry.Config{
 		Unary: unary, Codec: newCodec(), Node: uint64(s.rt.self), Locate: s.rt.locate,
-		Shutdown: s.rt.shutdown, MaxCalls: int(s.cfg.MaxConcurrentStreams),
+		Shutdown: s.rt.shutdown, MaxCalls: int(s.cfg.MaxConcurrentStreams), MaxBytes: s.memoryShare(16),
 	})
 	s.rt.Register(c)
 	return c

@@ -73,7 +73,7 @@ func newJSONMux() *gw.ServeMux {
 		MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
 		UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
 	}
-	return gw.NewServeMux(gw.WithMarshalerOption(gw.MIMEWildcard,
+	return gw.NewServeMux(gw.WithErrorHandler(jsonError), gw.WithMarshalerOption(gw.MIMEWildcard,
 		&gw.HTTPBodyMarshaler{Marshaler: boundedJSON{json, jsonBytesMax}}))
 }
 
@@ -93,6 +93,9 @@ func (j boundedJSON) NewDecoder(r io.Reader) gw.Decoder {
 	d := j.JSONPb.NewDecoder(bounded)
 	return gw.DecoderFunc(func(v any) error {
 		bounded.left = j.max
+		if body, ok := r.(*jsonBody); ok {
+			return body.decode(func() error { return d.Decode(v) })
+		}
 		return d.Decode(v)
 	})
 }

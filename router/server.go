@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/intake"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
@@ -101,6 +102,7 @@ type Server struct {
 	refused func(net.Addr, error)
 	clients tlsserve.Clients // those with a certificate
 	unsent  *unsent
+	intake  *intake.Gate // nil: memory has no limit
 	calls   *callMetrics
 	grpc    *grpc.Server
 	// the same services, for connections on which clients speak only gRPC; or nil
@@ -137,7 +139,7 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 		cfg.Logger = zap.NewNop()
 	}
 	s := &Server{rt: rt, cfg: cfg, log: cfg.Logger, limited: tlsserve.Limited(cfg.Logger), refused: tlsserve.Refused(cfg.Logger, "client")}
-	s.unsent = newUnsent(rt.memory, s.limited)
+	s.unsent, s.intake = newUnsent(rt.memory, s.limited), intake.New(rt.memory)
 	rt.unsent.Store(s.unsent)
 	s.calls = newCallMetrics(cfg.Registerer, cfg.ExtensiveMetrics)
 	in, seen := newInterceptor(rt, s.log, s.calls), newTraffic(cfg.Registerer)
@@ -145,8 +147,7 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	if cfg.Trace != nil {
 		unary, stream = beforeUnary(unary, cfg.Trace), beforeStream(stream, cfg.TraceStream)
 	}
-	s.grpc = grpc.NewServer(s.options(unary, stream, seen)...)
-	rt.Register(s.grpc)
+	s.grpc = s.newGRPCGo(unary, stream, seen)
 	s.direct = s.grpc
 	if !cfg.GRPCGo && len(cfg.Options) == 0 {
 		s.fast = s.newFast(in, unary, stream, seen)
@@ -216,7 +217,7 @@ func (s *Server) openHTTP() (err error) {
 	}
 	mux = http.NewServeMux()
 	s.handleOps(mux)
-	gateway := s.unsent.known(s.gateway.mux)
+	gateway := s.gatedJSON(s.unsent.known(s.gateway.mux))
 	mux.Handle(adminPath, gateway) // operators need it most while the cluster is not ready
 	v3 := s.onceReady(s.sockets(gateway))
 	mux.Handle("/v3/", v3)
@@ -253,32 +254,6 @@ func beforeStream(first, second grpc.StreamServerInterceptor) grpc.StreamServerI
 			return second(srv, ss, info, handler)
 		})
 	}
-}
-
-func (s *Server) options(
-	unary grpc.UnaryServerInterceptor, stream grpc.StreamServerInterceptor, seen traffic,
-) []grpc.ServerOption {
-	c := &s.cfg
-	opts := []grpc.ServerOption{
-		grpc.Creds(s.unsent.credentials(guard.Credentials())),
-		grpc.UnaryInterceptor(unary), grpc.StreamInterceptor(stream),
-		grpc.ForceServerCodecV2(countingCodec{newCodec(), seen}),
-		grpc.MaxRecvMsgSize(s.rt.cfg.Limits.MaxRequestBytes + requestOverhead),
-		grpc.MaxSendMsgSize(math.MaxInt32),
-		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(connWindow),
-	}
-	if c.MaxConcurrentStreams > 0 {
-		opts = append(opts, grpc.MaxConcurrentStreams(c.MaxConcurrentStreams))
-	}
-	if c.KeepAliveMinTime > 0 {
-		opts = append(opts, grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: c.KeepAliveMinTime}))
-	}
-	if c.KeepAliveInterval > 0 && c.KeepAliveTimeout > 0 {
-		opts = append(opts, grpc.KeepaliveParams(keepalive.ServerParameters{
-			Time: c.KeepAliveInterval, Timeout: c.KeepAliveTimeout,
-		}))
-	}
-	return append(opts, c.Options...)
 }
 
 // Serve serves gRPC and HTTP on a listener until the listener or the server is closed. If the server was
@@ -447,14 +422,18 @@ func (s *Server) newFast(
 		MaxConcurrentStreams: c.MaxConcurrentStreams,
 		StreamWindow:         streamWindow, ConnWindow: connWindow, MinPing: c.KeepAliveMinTime,
 		Keepalive: keepalive.ServerParameters{Time: c.KeepAliveInterval, Timeout: c.KeepAliveTimeout},
-		Sent:      seen.sent, Received: seen.received,
+		Intake:    s.intake, UnsentBytes: s.memoryShare(4), IsList: isList,
+		Sent: seen.sent, Received: seen.received,
 	})
 }
+
+// memoryShare returns one of n parts of the memory for requests. Without a limit it assumes 1 GiB.
+func (s *Server) memoryShare(n int64) int { return int(cmp.Or(s.rt.memory.Limit(), 1<<30) / n) }
 
 // begin registers a listener, so that Close can close it.
 func (s *Server) begin(l net.Listener, h http.Handler) (*http.Server, bool) {
 	hs := &http.Server{
-		Handler: s.parting(h), ConnContext: markTLS,
+		Handler: s.parting(h), ConnContext: s.connContext,
 		ReadHeaderTimeout: 30 * time.Second, ErrorLog: log.New(httpErrors{s.limited}, "", 0),
 		Protocols: new(http.Protocols), HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams:      int(min(cmp.Or(s.cfg.MaxConcurrentStreams, math.MaxInt32), math.MaxInt32)),
@@ -475,7 +454,7 @@ func (s *Server) begin(l net.Listener, h http.Handler) (*http.Server, bool) {
 
 // withGRPC sends gRPC requests that arrive over Go's HTTP/2 to the gRPC server, and all others to h.
 func (s *Server) withGRPC(h http.Handler) http.Handler {
-	grpc := s.onceReady(s.unsent.known(s.grpc))
+	grpc := s.onceReady(s.gatedGRPC(s.unsent.known(s.grpc)))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
 			if c, ok := r.Context().Value(tlsKey{}).(*tlsserve.Conn); ok {

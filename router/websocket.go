@@ -156,6 +156,9 @@ func (a *socketAnswer) WriteHeader(int) {}
 // Flush implements http.Flusher. A message is sent when it is complete.
 func (a *socketAnswer) Flush() {}
 
+// SetReadDeadline is for http.ResponseController.
+func (a *socketAnswer) SetReadDeadline(t time.Time) error { return a.conn.NetConn().SetReadDeadline(t) }
+
 // SetWriteDeadline is for http.ResponseController.
 func (a *socketAnswer) SetWriteDeadline(t time.Time) error {
 	return a.conn.NetConn().SetWriteDeadline(t)

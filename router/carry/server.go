@@ -35,6 +35,8 @@ type Config struct {
 	Shutdown context.Context
 	// MaxCalls bounds the calls of a stream that are served at the same time; 0: a default.
 	MaxCalls int
+	// MaxBytes bounds their requests, of which one may exceed it; 0: no bound.
+	MaxBytes int
 }
 
 // callsMax is the default of Config.MaxCalls. A client that sends more waits.

@@ -37,6 +37,7 @@ type stream struct {
 	changed sync.Cond        // signalled when there may be space for another call
 	calls   map[uint64]*call // guarded by mu: those that are served; clients choose the ids
 	serving int              // guarded by mu: how many there are
+	bytes   int              // guarded by mu: the size of their requests
 	ended   bool             // guarded by mu: the client has gone
 	output                   // guarded by mu
 }
@@ -136,7 +137,8 @@ func (c *stream) cancel(ids []uint64) {
 func (c *stream) await() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for !c.ended && (c.serving >= c.srv.cfg.MaxCalls || c.unsent > unsentMax) {
+	cfg := &c.srv.cfg
+	for !c.ended && (c.serving >= cfg.MaxCalls || c.unsent > unsentMax || cfg.MaxBytes > 0 && c.bytes > cfg.MaxBytes) {
 		c.changed.Wait()
 	}
 }
@@ -162,7 +164,7 @@ func (c *stream) begin(r *callspb.Request) *call {
 		one.cancel()
 	}
 	c.calls[r.Id] = one
-	c.serving++
+	c.serving, c.bytes = c.serving+1, c.bytes+len(r.Message)
 	return one
 }
 
@@ -226,7 +228,7 @@ func (c *stream) serve(one *call) {
 	one.cancel()
 	c.mu.Lock()
 	delete(c.calls, one.req.Id)
-	c.serving--
+	c.serving, c.bytes = c.serving-1, c.bytes-len(one.req.Message)
 	c.changed.Signal()
 	c.mu.Unlock()
 	c.send(a)
