@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"hash"
@@ -47,25 +46,35 @@ const ownerName = "cluster.json"
 type NotOursError struct{ Owner, Cluster string }
 
 func (e *NotOursError) Error() string {
+	if e.Owner == e.Cluster {
+		return fmt.Sprintf("it has the backups of cluster %s, which is another cluster with the same ID "+
+			"(this one was rebuilt or restored with the same flags): use another directory or prefix", e.Owner)
+	}
 	return fmt.Sprintf("it has the backups of cluster %s, and this is %s: "+
 		"use a directory or prefix of its own for each cluster (a restored cluster is a new one)",
 		e.Owner, e.Cluster)
 }
 
-// claim makes the archive that of a cluster, or returns a *NotOursError.
-func (a *Archive) claim(ctx context.Context, cluster string) error {
-	mine, err := json.Marshal(owner{Format: format, Cluster: cluster, Since: time.Now().UTC()})
+// claim makes the archive that of a cluster, or returns a *NotOursError. newest may be nil. If the owner's
+// file is missing or damaged, newest says whose the archive is.
+func (a *Archive) claim(ctx context.Context, cluster string, newest *Manifest) error {
+	mine, err := marshal(ownerName, owner{Format: format, Cluster: cluster, Since: time.Now().UTC()})
 	if err != nil {
 		return err
 	}
 	var o owner
-	err = a.getJSON(ctx, ownerName, &o)
-	if errors.Is(err, store.ErrNotFound) {
-		err = a.store.PutIfAbsent(ctx, ownerName, mine)
-		if err != nil && !errors.Is(err, store.ErrExists) {
-			return err
+	if err = a.getJSON(ctx, ownerName, &o); isDamaged(err) {
+		switch {
+		case newest != nil && newest.Cluster != cluster:
+			return &NotOursError{Owner: newest.Cluster, Cluster: cluster}
+		case errors.Is(err, store.ErrNotFound):
+			err = a.store.PutIfAbsent(ctx, ownerName, mine)
+		default:
+			err = a.store.Put(ctx, ownerName, bytes.NewReader(mine))
 		}
-		err = a.getJSON(ctx, ownerName, &o) // another cluster may have come first
+		if err == nil || errors.Is(err, store.ErrExists) {
+			err = a.getJSON(ctx, ownerName, &o) // another cluster may have come first
+		}
 	}
 	switch {
 	case err != nil:
@@ -88,6 +97,11 @@ const (
 	readPause = 100 * time.Millisecond
 )
 
+// exhausted reports whether a read has failed often enough. A stalled one has taken long, and is retried once.
+func exhausted(tries int, err error) bool {
+	return tries >= readTries || tries > 1 && errors.Is(err, store.ErrStalled)
+}
+
 // object reads an object of the store. After an error it goes on from where it was.
 type object struct {
 	a      *Archive
@@ -105,9 +119,6 @@ type object struct {
 func (a *Archive) open(ctx context.Context, name string) *object {
 	return &object{a: a, ctx: ctx, name: name, sum: sha256.New()}
 }
-
-// is reports whether the whole object was read and has a sum.
-func (o *object) is(sum []byte) bool { return o.ended && bytes.Equal(sum, o.sum.Sum(nil)) }
 
 // Read implements io.Reader.
 func (o *object) Read(p []byte) (int, error) {
@@ -142,7 +153,7 @@ func (o *object) Read(p []byte) (int, error) {
 			return 0, &DamagedError{Object: o.name, Cause: err}
 		}
 		o.failed++
-		if o.failed == readTries || !clock.Sleep(o.ctx, readPause<<o.failed) {
+		if exhausted(o.failed, err) || !clock.Sleep(o.ctx, readPause<<o.failed) {
 			return 0, fmt.Errorf("%s: %w", o.name, err)
 		}
 	}

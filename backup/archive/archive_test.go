@@ -215,7 +215,7 @@ func TestAt(t *testing.T) {
 		want ids.Revision
 	}{
 		{began.Add(3 * time.Microsecond), 3}, {began.Add(5500 * time.Nanosecond), 5},
-		{last.Time, last.Revision}, {last.Time.Add(time.Hour), last.Revision},
+		{last.Time, last.Revision}, {time.Now(), last.Revision}, {last.Time.Add(time.Hour), 0},
 		{began, 2}, {began.Add(-time.Hour), 0},
 	} {
 		got, err := a.At(t.Context(), tc.at)

@@ -6,11 +6,13 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
@@ -50,7 +52,9 @@ const (
 	perNode    = 2
 	// stuckAfter is how long nothing may succeed before a backup is given up.
 	stuckAfter = 2 * time.Minute
-	pauseMax   = 5 * time.Second
+	// unwritableAfter replaces stuckAfter once every writer has failed twice to write to the location.
+	unwritableAfter = 10 * time.Second
+	pauseMax        = 5 * time.Second
 )
 
 // collect has nodes write the pieces that are missing.
@@ -85,7 +89,7 @@ func (r *run) collect(ctx context.Context) error {
 				if !ok {
 					return
 				}
-				if err := c.write(ctx, t); err != nil {
+				if err := tasks.Protect(func() error { return c.write(ctx, t) }); err != nil {
 					cancel(err)
 					return
 				}
@@ -176,8 +180,10 @@ func (c *collector) write(ctx context.Context, t task) error {
 	}
 	failed := map[ids.NodeID]bool{}
 	var err error = &ids.UnavailableError{Range: t.desc.ID, Reason: "no node with a replica can be reached"}
+	unwritable := 0 // consecutive failures to write to the location
 	for pause := 10 * time.Millisecond; ; {
-		node := c.pick(r.o.Nodes.Writers(t.desc), failed)
+		writers := r.o.Nodes.Writers(t.desc)
+		node := c.pick(writers, failed)
 		var p Piece
 		if node != 0 { // else the last error stands
 			p, err = r.ask(ctx, node, req)
@@ -185,13 +191,19 @@ func (c *collector) write(ctx context.Context, t task) error {
 		if err == nil {
 			return c.add(ctx, node, p)
 		}
+		patience := stuckAfter
+		if !strings.Contains(err.Error(), putFailed) {
+			unwritable = 0
+		} else if unwritable++; unwritable > 2*(len(writers)+1) { // each round ends with node 0
+			patience = unwritableAfter
+		}
 		if failed[node] = true; node == 0 { // all have failed
 			clear(failed)
 			if pause = min(2*pause, pauseMax); !clock.Sleep(ctx, pause) {
 				return ctx.Err()
 			}
 		}
-		if err := c.fail(ctx, node, err); err != nil {
+		if err := c.fail(ctx, node, err, patience); err != nil {
 			return err
 		}
 	}
@@ -214,7 +226,7 @@ func (r *run) ask(ctx context.Context, node ids.NodeID, req *pontoonpb.BackupWri
 }
 
 // fail counts a failure. It returns the error that ends the backup, if any.
-func (c *collector) fail(ctx context.Context, node ids.NodeID, err error) error {
+func (c *collector) fail(ctx context.Context, node ids.NodeID, err error, patience time.Duration) error {
 	c.mu.Lock()
 	c.busy[node]--
 	since := time.Since(c.last)
@@ -223,7 +235,7 @@ func (c *collector) fail(ctx context.Context, node ids.NodeID, err error) error 
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case errors.As(err, &refused), since > stuckAfter:
+	case errors.As(err, &refused), since > patience:
 		if c.r.overtaken(ctx) {
 			return ErrOvertaken
 		}

@@ -16,12 +16,18 @@
 // # Files
 //
 //	cluster.json                                the cluster that the archive belongs to
-//	manifests/REVISION-BASE.json                a backup; a full one has the base 0
+//	latest.json                                 the newest backup, so that its loss is detected
+//	manifests/NAME.json                         a backup
 //	data/FROM-TO/SPAN-RANDOM.zst[.age]          a piece; see piece.go
 //	data/FROM-TO/users-RANDOM.json[.age]        users and roles; see users.go
+//	data/FROM-TO/settings-RANDOM.json[.age]     quotas and other settings; see settings.go
 //	unfinished/REVISION-BASE-RUN.json           a backup that is being made, with its pieces so far
-//	dropped/REVISION-BASE.json                  a backup that was pruned and whose pieces go next
-//	checked/REVISION-BASE.json                  when a backup was verified
+//	dropped/NAME.json                           a backup that was pruned and whose pieces go next
+//	checked/NAME.json                           when a backup was verified
+//	corrupt/NAME.json                           a backup in which a bad file was found
+//
+// NAME is REVISION-BASE, or REVISION-BASE-SEQ for further backups of one revision. A full backup has the base
+// 0. Manifests have the checksums of the data files, and the other JSON files their own; see checksum.go.
 //
 // # Rules
 //
@@ -31,10 +37,14 @@
 //     proves that before it reads.
 //   - D3: a piece has a name of its own and is never overwritten, even if two nodes write the same keys.
 //   - D4: a manifest names only pieces that were read back, and that are there when it is written.
-//   - D5: an archive belongs to one cluster. A restored cluster is another one.
+//   - D5: an archive belongs to one cluster, and a chain to one history; see Witness. A rebuilt or restored
+//     cluster is another one, even with the same ID.
+//   - D6: a manifest is never rewritten, and an increment names the fingerprint of its base.
+//   - D7: all backups of a chain have the same recipients.
 //
 // # Where to start reading
 //
 // Archive.Run in run.go makes a backup, on one node. It asks other nodes to write the pieces, which is
-// Archive.Write. plan.go finds the pieces for a revision, and read.go merges them.
+// Archive.Write. begin.go decides what it builds on. plan.go finds the pieces for a revision, and
+// read.go merges them.
 package archive

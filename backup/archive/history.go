@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// BumpDefault is how far a restored cluster begins behind the last revision of the archive. The old
-	// cluster may have been at later revisions than that, and clients remember them.
+	// BumpDefault is how far ahead of the restored revision a new cluster begins. The old cluster may have
+	// been at later revisions than its last backup, and clients remember them.
 	BumpDefault = 1_000_000_000
 	// orphanTTL is the time to live in seconds of a lease that a key names and that no backup has. Without a
 	// record, nothing would ever delete the key.
@@ -33,20 +33,24 @@ type History struct {
 
 var _ restore.Source = (*History)(nil)
 
-// Restore prepares the restore of a new cluster from a point for all keys. The cluster begins bump revisions
-// behind the last backup, without a past. With bump 0 it keeps its revisions and its past; only the last
-// backup allows that, because clients have seen later revisions than those of others. auth are the users and
-// roles of the new cluster, such as those that Archive.Auth returns.
+// Restore prepares the restore of a new cluster from a point for all keys, and verifies every piece of it. The
+// cluster begins bump revisions ahead of the point, without history. With bump 0 it keeps its revisions and
+// its history; only the last backup allows that, because clients have seen later revisions than those of
+// others. auth are the users and roles of the new cluster, such as those that Archive.AuthAt returns.
 func (a *Archive) Restore(
 	ctx context.Context, p *Point, bump ids.Revision, auth etcdfile.Auth,
 ) (*History, error) {
-	refs, err := a.Backups(ctx)
+	l, err := a.list(ctx)
 	if err != nil {
 		return nil, err
 	}
-	last := refs[len(refs)-1].Revision
+	last := max(l.newest.Revision, p.Revision)
+	if bump < 0 || bump > revisionMax-last {
+		return nil, fmt.Errorf("invalid revision bump: too large for a backup at revision %d", last)
+	}
 	h := &History{a: a, point: p}
-	h.header = restore.Header{Revision: last + bump, Floor: last + bump, Auth: auth}
+	first := firstRevision(p.Revision, last, bump)
+	h.header = restore.Header{Revision: first, Floor: first, Auth: auth}
 	if bump == 0 {
 		if p.Revision != last {
 			return nil, fmt.Errorf("revisions can be kept only from the last backup, at %d: clients have "+
@@ -72,12 +76,8 @@ func (a *Archive) Restore(
 		h.header.Leases = append(h.header.Leases, restore.Lease{ID: id, TTL: ttl})
 	}
 	slices.SortFunc(h.header.Leases, func(a, b restore.Lease) int { return cmp.Compare(a.ID, b.ID) })
-	var o owner
-	if err := a.getJSON(ctx, ownerName, &o); err != nil {
-		return nil, err
-	}
-	id := fmt.Appendf(nil, "%s %d %d %d %v",
-		o.Cluster, p.Revision, h.header.Revision, h.header.Floor, h.header.Leases)
+	id := fmt.Appendf(nil, "%s%s %d %d %d %v",
+		p.top.Cluster, p.top.History, p.Revision, h.header.Revision, h.header.Floor, h.header.Leases)
 	if !auth.IsZero() {
 		users, err := json.Marshal(auth)
 		if err != nil {
@@ -87,6 +87,29 @@ func (a *Archive) Restore(
 	}
 	h.header.ID = sha256.Sum256(id)
 	return h, nil
+}
+
+// revisionMax leaves room for the writes of the new cluster.
+const revisionMax = 1 << 62
+
+// firstRevision returns the revision at which a cluster begins that is restored from at. Its nodes are
+// imported one at a time, perhaps while the old cluster still makes backups, and all must get the same
+// result. So it depends on the last backup only if that has used up half of the bump, and then in large steps.
+func firstRevision(at, last, bump ids.Revision) ids.Revision {
+	first := at + bump
+	if short := last + bump/2 - first; short > 0 || short == 0 && last > at {
+		first += (short/BumpDefault + 1) * BumpDefault
+	}
+	return first
+}
+
+// SetSettings gives the new cluster settings. They become part of its identity.
+func (h *History) SetSettings(settings map[string][]byte) {
+	if len(settings) == 0 {
+		return
+	}
+	h.header.Settings = settings
+	h.header.ID = sha256.Sum256(fmt.Appendf(nil, "%x %q", h.header.ID, settings)) // fmt sorts the keys
 }
 
 // Header implements restore.Source.

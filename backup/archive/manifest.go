@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
-	"io"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,7 +14,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// format is the version of manifests. A reader refuses a later one.
+// format is the version of manifests. A reader refuses a later one. Fields that an earlier release can ignore
+// do not change it, so that backups stay readable after a rollback.
 const format = 1
 
 // Manifest describes a backup.
@@ -24,7 +23,7 @@ type Manifest struct {
 	Format  int    `json:"format"`
 	Cluster string `json:"cluster"` // its id, as etcdctl prints it
 	// Revision is the last one that the backup has. Base is that of the backup before it; 0: this one is
-	// full.
+	// full. If the two are equal, only users or settings have changed.
 	Revision ids.Revision `json:"revision"`
 	Base     ids.Revision `json:"base"`
 	// Time is when Revision was current. Moments has earlier revisions and their times, since the base.
@@ -33,6 +32,31 @@ type Manifest struct {
 	Leases  []Lease   `json:"leases,omitempty"`
 	Users   *Users    `json:"users,omitempty"` // nil: there are no users and roles
 	Pieces  []Piece   `json:"pieces"`          // in key order; together they are all keys
+
+	// Legacy manifests have none of the following fields; see legacy.go.
+
+	Seq int `json:"seq,omitempty"` // see Ref
+	// History is equal in backups that are proven to be of one history. Origin and Token are the evidence;
+	// see Witness.
+	History string `json:"history,omitempty"`
+	Origin  string `json:"origin,omitempty"`
+	Token   string `json:"token,omitempty"`
+	Parent  string `json:"parent,omitempty"` // the fingerprint of the base
+	// Recipients are the age public keys of the whole chain, sorted; empty: it is not encrypted.
+	Recipients []string  `json:"recipients,omitempty"`
+	Settings   *Settings `json:"settings,omitempty"` // nil: there are none
+}
+
+func (m *Manifest) ref() Ref { return Ref{Revision: m.Revision, Base: m.Base, Seq: m.Seq} }
+
+func (m *Manifest) sameHistory(other *Manifest) bool {
+	return other != nil && m.History == other.History && m.Cluster == other.Cluster
+}
+
+// encrypted reports whether a restore of the backup needs an identity.
+func (m *Manifest) encrypted() bool {
+	return len(m.Recipients) > 0 ||
+		slices.ContainsFunc(m.files(), func(f file) bool { return encrypted(f.name) })
 }
 
 // Piece is a rectangle of keys and revisions. It has all versions of its keys behind From.
@@ -144,6 +168,14 @@ func compact(pieces []Piece) []Piece {
 type Ref struct {
 	Revision, Base ids.Revision
 	Written        time.Time // by the clock of the store
+	// Seq orders the backups of one revision. A backup is never rewritten, so a change of users, settings or
+	// recipients, or a repeated full backup, adds one even if no key has changed.
+	Seq int
+}
+
+// compareRefs orders backups from old to new. Within one revision and Seq, the full backup is the later one.
+func compareRefs(a, b Ref) int {
+	return cmp.Or(cmp.Compare(a.Revision, b.Revision), cmp.Compare(a.Seq, b.Seq), cmp.Compare(b.Base, a.Base))
 }
 
 // The folders of an archive.
@@ -153,10 +185,16 @@ const (
 	unfinishedDir = "unfinished/"
 	droppedDir    = "dropped/"
 	checkedDir    = "checked/"
+	corruptDir    = "corrupt/"
 )
 
 // name is the name of the backup in a folder. Names sort by revision.
-func (r Ref) name(dir string) string { return fmt.Sprintf("%s%014d-%d.json", dir, r.Revision, r.Base) }
+func (r Ref) name(dir string) string {
+	if r.Seq > 0 {
+		return fmt.Sprintf("%s%014d-%d-%d.json", dir, r.Revision, r.Base, r.Seq)
+	}
+	return fmt.Sprintf("%s%014d-%d.json", dir, r.Revision, r.Base)
+}
 
 // parseName reads the revisions in a name. rest is what follows them.
 func parseName(name, dir string) (r Ref, rest string, ok bool) {
@@ -171,35 +209,38 @@ func parseName(name, dir string) (r Ref, rest string, ok bool) {
 		rest = words[2]
 	}
 	r.Revision, r.Base = ids.Revision(revision), ids.Revision(base)
-	return r, rest, err1 == nil && err2 == nil && r.Base >= 0 && r.Revision > r.Base
+	return r, rest, err1 == nil && err2 == nil && r.Base >= 0 && r.Revision >= max(r.Base, 1)
 }
 
-// refs lists the backups in a folder, by revision; of those of one revision, a full one comes first.
+// refs lists the backups in a folder, oldest first.
 func (a *Archive) refs(ctx context.Context, dir string) (out []Ref, err error) {
 	err = a.store.List(ctx, dir, func(o store.Object) error {
-		if r, _, ok := parseName(o.Name, dir); ok {
+		r, rest, ok := parseName(o.Name, dir)
+		r.Seq, _ = strconv.Atoi(rest) // a name that is not canonical is skipped
+		if ok && r.name(dir) == o.Name {
 			r.Written = o.Modified
 			out = append(out, r)
 		}
 		return nil
 	})
-	slices.SortFunc(out, func(a, b Ref) int {
-		return cmp.Or(cmp.Compare(a.Revision, b.Revision), cmp.Compare(a.Base, b.Base))
-	})
+	slices.SortFunc(out, compareRefs)
 	return out, err
 }
 
-// Backups lists all backups by revision.
+// Backups lists all backups, oldest first.
 func (a *Archive) Backups(ctx context.Context) ([]Ref, error) { return a.refs(ctx, manifestsDir) }
 
 // Manifest reads a backup's manifest and checks it.
 func (a *Archive) Manifest(ctx context.Context, r Ref) (*Manifest, error) {
 	m := &Manifest{}
-	if err := a.getJSON(ctx, r.name(manifestsDir), m); err != nil {
+	checksummed, err := a.readJSON(ctx, r.name(manifestsDir), m)
+	if err != nil {
 		return nil, err
 	}
-	err := m.check()
-	if err == nil && (m.Revision != r.Revision || m.Base != r.Base) {
+	if err = m.check(); err == nil && !checksummed {
+		err = m.checkLegacy()
+	}
+	if err == nil && compareRefs(m.ref(), r) != 0 {
 		err = fmt.Errorf("it is that of revisions %d to %d", m.Base, m.Revision)
 	}
 	if err != nil {
@@ -217,14 +258,3 @@ type DamagedError struct {
 func (e *DamagedError) Error() string { return fmt.Sprintf("%s: %v", e.Object, e.Cause) }
 
 func (e *DamagedError) Unwrap() error { return e.Cause }
-
-// getJSON reads a small object.
-func (a *Archive) getJSON(ctx context.Context, name string, v any) error {
-	data, err := io.ReadAll(a.open(ctx, name))
-	if err == nil {
-		if err = json.Unmarshal(data, v); err != nil {
-			err = &DamagedError{Object: name, Cause: err}
-		}
-	}
-	return err
-}

@@ -1,9 +1,7 @@
 package archive
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -35,10 +33,7 @@ type coverage struct{ backups, increments, whole, reads, refusals, damaged, resu
 // which die. A restore to any revision then gives what the cluster had, or an error. The same seed mostly,
 // but not always, gives the same schedule, because goroutines take turns.
 func TestModel(t *testing.T) {
-	first := *seedFlag
-	if first == 0 {
-		first = rand.Uint64()
-	}
+	first := firstSeed()
 	var c coverage
 	for i := range *seedsFlag {
 		seed := first + uint64(i)
@@ -118,11 +113,7 @@ func (m *trial) lose(ctx context.Context) error {
 			}
 			i := m.rng.IntN(len(list.Pieces))
 			list.Pieces = slices.Delete(list.Pieces, i, i+1)
-			data, err := json.Marshal(&list)
-			if err != nil {
-				return err
-			}
-			return m.s.Put(ctx, o.Name, bytes.NewReader(data))
+			return m.a.putJSON(ctx, o.Name, &list) // with a valid checksum, as if a writer had a bug
 		}
 		return nil
 	})
@@ -180,7 +171,7 @@ func unless(err error, expected ...error) error {
 func (m *trial) backup(ctx context.Context, cluster uint64, full, alone bool) error {
 	o := Options{
 		Cluster: m, Nodes: m, ClusterID: cluster, Full: full, Hold: nextHold, HoldFor: time.Hour,
-		Logger: zap.NewNop(),
+		Logger: zap.NewNop(), Scheduled: !m.calm,
 		Leases: func(context.Context) ([]Lease, error) { return nil, nil },
 		Auth:   m.users,
 	}

@@ -7,10 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -23,8 +21,18 @@ type Point struct {
 	// between two backups.
 	Leases []Lease
 	Bytes  int64 // of the pieces
+	// Time is when the revision is known to have been current; zero if that was not recorded.
+	Time time.Time
+	// StateTime is the time of the backup that provides users and settings, which have no revisions.
+	StateTime time.Time
 
-	layers []layer // newest first
+	layers []layer   // newest first
+	top    *Manifest // the newest backup of the layers
+	// suspect says that reading is likely to fail: a backup is marked as corrupt, or is for other recipients.
+	suspect bool
+	// state provides users and settings. If it cannot be read, stateErr says why; keys can still be restored.
+	state    *Manifest
+	stateErr error
 }
 
 // layer is what one backup contributes: parts of its pieces, in key order.
@@ -49,55 +57,126 @@ func (e *GoneError) Error() string {
 }
 
 // Point finds the pieces for some keys at a revision, and proves that they have all of the history. 0 is the
-// newest revision.
+// newest backup.
 //
-// The first backup that has the revision need not serve: its chain may be broken, or a compaction may have
-// come between. A later one can have the same history.
+// Of several backups of a revision it takes the first, so that later backups do not change the result.
 func (a *Archive) Point(ctx context.Context, span ids.Span, at ids.Revision) (*Point, error) {
-	refs, err := a.Backups(ctx)
+	l, err := a.list(ctx)
+	switch {
+	case err != nil:
+		return nil, err
+	case l.lost != nil && (at == 0 || firstAt(l.refs, at) == len(l.refs)):
+		return nil, l.lost
+	case len(l.refs) == 0:
+		return nil, &GoneError{Revision: at}
+	case at < 0 || at > l.newest.Revision:
+		return nil, &GoneError{Revision: at, Oldest: l.refs[0].Revision, Newest: l.newest.Revision}
+	case at > 0:
+		return a.pointOf(ctx, l.refs, span, at)
+	}
+	m, err := a.Manifest(ctx, l.newest)
 	if err != nil {
 		return nil, err
 	}
-	if len(refs) == 0 {
-		return nil, &GoneError{Revision: at}
+	p, err := a.search(ctx, l.refs, l.newest, span, m.Revision, m.sameHistory)
+	if err != nil {
+		return nil, err
 	}
-	newest := refs[len(refs)-1].Revision
-	if at == 0 {
-		at = newest
+	p.Time, p.state, p.StateTime = m.Time, m, m.Time
+	return p, nil
+}
+
+// pointOf is Point for a revision that is not above the last backup.
+func (a *Archive) pointOf(ctx context.Context, refs []Ref, span ids.Span, at ids.Revision) (*Point, error) {
+	i := firstAt(refs, at)
+	first, firstErr := a.Manifest(ctx, refs[i])
+	before, beforeErr := first, firstErr // the last backup up to the revision
+	if refs[i].Revision > at {
+		if before, beforeErr = nil, nil; i > 0 {
+			before, beforeErr = a.Manifest(ctx, refs[i-1])
+		}
 	}
-	first := slices.IndexFunc(refs, func(r Ref) bool { return r.Revision >= at })
-	if first < 0 || at < 0 {
-		return nil, &GoneError{Revision: at, Oldest: refs[0].Revision, Newest: newest}
+	for _, err := range []error{firstErr, beforeErr} {
+		if err != nil && !isDamaged(err) {
+			return nil, err
+		}
+	}
+	p, err := a.search(ctx, refs, refs[i], span, at, func(m *Manifest) bool {
+		return m.Revision == at || m.sameHistory(cmp.Or(first, before))
+	})
+	switch {
+	case err != nil:
+		return nil, err
+	case p.top.Revision == at:
+		p.Time = p.top.Time
+		a.setState(p, nil)
+	case beforeErr != nil:
+		p.stateErr = beforeErr
+	default:
+		a.setState(p, before)
+	}
+	return p, nil
+}
+
+// setState chooses the backup that provides users and settings. That is before, the last backup up to the
+// point, unless it is nil, of another history, or for other recipients.
+func (a *Archive) setState(p *Point, before *Manifest) {
+	p.state = before
+	if before == nil || compareRefs(p.top.ref(), before.ref()) > 0 &&
+		(!p.top.sameHistory(before) || !a.canDecrypt(before) && a.canDecrypt(p.top)) {
+		p.state = p.top
+	}
+	p.StateTime = p.state.Time
+}
+
+// search returns the point from the chain of first, or of another backup that accept allows.
+//
+// The first backup that has the revision need not serve: its chain may be broken or for a lost key, or a
+// compaction may have come between. Another one can have the same history.
+func (a *Archive) search(
+	ctx context.Context, refs []Ref, first Ref, span ids.Span, at ids.Revision, accept func(*Manifest) bool,
+) (*Point, error) {
+	corrupt, err := a.Corrupt(ctx)
+	if err != nil {
+		return nil, err
+	}
+	tops := []Ref{first}
+	for _, r := range refs[firstAt(refs, at):] {
+		if r.Base < at && compareRefs(r, first) != 0 { // else its chain comes through another one of these
+			tops = append(tops, r)
+		}
 	}
 	var why error
-	for i := first; i < len(refs); i++ {
-		if i > first && refs[i].Base >= at { // this chain comes through the one before
-			continue
-		}
-		p, err := a.point(ctx, refs, refs[i], span, at)
-		var damaged *DamagedError
-		var gone *GoneError
+	var suspect *Point
+	for i, top := range tops {
+		p, err := a.point(ctx, refs, corrupt, top, span, at)
 		switch {
-		case err == nil:
-			return p, nil
-		case !errors.As(err, &damaged) && !errors.As(err, &gone):
+		case err != nil && !isDamaged(err) && !errors.As(err, new(*GoneError)):
 			return nil, err
-		case why == nil:
-			why = err
+		case err != nil:
+			why = cmp.Or(why, err)
+		case i > 0 && !accept(p.top):
+		case !p.suspect:
+			return p, nil
+		default:
+			suspect = cmp.Or(suspect, p)
 		}
+	}
+	if suspect != nil {
+		return suspect, nil // the bad file may not be needed, and reading it gives the best error
 	}
 	return nil, why
 }
 
 // point is Point with the chain of one backup.
 func (a *Archive) point(
-	ctx context.Context, refs []Ref, top Ref, span ids.Span, at ids.Revision,
+	ctx context.Context, refs, corrupt []Ref, top Ref, span ids.Span, at ids.Revision,
 ) (*Point, error) {
 	p := &Point{Revision: at}
 	open := []ids.Span{span} // keys whose history is not whole yet
-	var last *Manifest
 	err := a.chain(ctx, refs, top, func(m *Manifest) (more bool) {
-		last = m
+		p.top = cmp.Or(p.top, m)
+		p.suspect = p.suspect || hasRef(corrupt, m.ref())
 		if len(p.layers) < 2 { // the backups on both sides of the revision
 			p.Leases = append(p.Leases, m.Leases...)
 		}
@@ -116,18 +195,11 @@ func (a *Archive) point(
 	if p.Floor > at {
 		return nil, &GoneError{Revision: at, Oldest: p.Floor, Newest: refs[len(refs)-1].Revision}
 	}
-	if len(open) > 0 {
-		return nil, &DamagedError{
-			Object: last.ref().name(manifestsDir),
-			Cause:  errNoBase,
-		}
-	}
+	p.suspect = p.suspect || !a.canDecrypt(p.top)
 	slices.SortStableFunc(p.Leases, func(a, b Lease) int { return cmp.Compare(a.ID, b.ID) })
 	p.Leases = slices.CompactFunc(p.Leases, func(a, b Lease) bool { return a.ID == b.ID })
 	return p, nil
 }
-
-func (m *Manifest) ref() Ref { return Ref{Revision: m.Revision, Base: m.Base} }
 
 // cover returns the parts of the pieces that lie in spans, which are in key order. rest are the spans for
 // which the base is needed, too.
@@ -157,78 +229,4 @@ func (m *Manifest) cover(spans []ids.Span) (l layer, rest []ids.Span) {
 		}
 	}
 	return l, rest
-}
-
-// manifestsAhead is how many manifests are read at once.
-const manifestsAhead = 16
-
-// chain calls fn for a backup, its base, the base of that, and so on, until fn returns false or there is
-// none.
-func (a *Archive) chain(ctx context.Context, refs []Ref, top Ref, fn func(*Manifest) (more bool)) error {
-	for more := true; more && top.Revision > 0; {
-		var next []Ref
-		for ; top.Revision > 0 && len(next) < manifestsAhead; top = baseOf(refs, top) {
-			next = append(next, top)
-		}
-		found := make([]*Manifest, len(next))
-		errs := make([]error, len(next))
-		var wg sync.WaitGroup
-		for i, r := range next {
-			wg.Go(func() { found[i], errs[i] = a.Manifest(ctx, r) })
-		}
-		wg.Wait()
-		for i := 0; i < len(next) && more; i++ {
-			if errs[i] != nil {
-				return errs[i]
-			}
-			more = fn(found[i])
-		}
-	}
-	return nil
-}
-
-// baseOf returns the backup before one, or none. If there are two of its revision, the full one is enough.
-func baseOf(refs []Ref, r Ref) Ref {
-	i := slices.IndexFunc(refs, func(b Ref) bool { return b.Revision == r.Base })
-	if r.Base == 0 || i < 0 {
-		return Ref{}
-	}
-	return refs[i]
-}
-
-var errNoBase = errors.New("it is no full backup, and the one before it is missing")
-
-// At returns the revision that was current at a time, and when it was.
-func (a *Archive) At(ctx context.Context, t time.Time) (Moment, error) {
-	refs, err := a.Backups(ctx)
-	if err != nil {
-		return Moment{}, err
-	}
-	if len(refs) == 0 {
-		return Moment{}, &GoneError{}
-	}
-	// Backups are written after the time of their revision, and about in the same order.
-	i, _ := slices.BinarySearchFunc(refs, t, func(r Ref, t time.Time) int { return r.Written.Compare(t) })
-	best := Moment{}
-	for i = max(i-2, 0); i < len(refs); i++ {
-		m, err := a.Manifest(ctx, refs[i])
-		if errors.Is(err, store.ErrNotFound) {
-			continue // it was pruned meanwhile
-		}
-		if err != nil {
-			return Moment{}, err
-		}
-		for _, at := range append(m.Moments, Moment{Time: m.Time, Revision: m.Revision}) {
-			if !at.Time.After(t) && at.Revision > best.Revision {
-				best = at
-			}
-		}
-		if m.Time.After(t) {
-			break
-		}
-	}
-	if best.Revision == 0 {
-		return best, fmt.Errorf("%s is before the first backup", t.Format(time.DateTime))
-	}
-	return best, nil
 }

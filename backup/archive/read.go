@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 
 	"filippo.io/age"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -45,18 +46,20 @@ func (s *layerStream) next() (*kvevent.Event, error) {
 			if len(s.parts) == 0 {
 				return nil, nil
 			}
-			if err := s.open(s.parts[0].piece.Name); err != nil {
+			if err := s.open(s.parts[0].piece.file()); err != nil {
 				return nil, err
 			}
 		}
 		ev, err := s.piece.next()
-		span := s.parts[0].span
+		span, f := s.parts[0].span, s.parts[0].piece.file()
 		switch {
 		case err != nil:
-			return nil, s.object.explain(err)
-		case ev == nil && !s.object.is(s.parts[0].piece.SHA256):
-			return nil, &DamagedError{Object: s.object.name, Cause: errors.New("it is not what was written")}
+			return nil, s.object.explain(f, err)
 		case ev == nil, bytes.Compare(ev.Key, span.End) >= 0:
+			// The checksum covers the whole piece, so the part after the span has to be read, too.
+			if err := s.object.verify(f); err != nil {
+				return nil, err
+			}
 			s.close()
 			s.parts = s.parts[1:]
 		case ev.Rev <= s.to && span.Contains(ev.Key):
@@ -65,16 +68,16 @@ func (s *layerStream) next() (*kvevent.Event, error) {
 	}
 }
 
-func (s *layerStream) open(name string) (err error) {
-	s.object = s.a.open(s.ctx, name)
-	identities, err := s.a.identitiesFor(name)
+func (s *layerStream) open(f file) (err error) {
+	s.object = s.a.open(s.ctx, f.name)
+	identities, err := s.a.identitiesFor(f.name)
 	if err != nil {
 		return err
 	}
 	if s.piece, err = newDecoder(s.object, identities); err != nil {
-		_ = s.object.Close()
+		defer func() { _ = s.object.Close() }()
 	}
-	return s.object.explain(err)
+	return s.object.explain(f, err)
 }
 
 // identitiesFor returns what decrypts an object; nothing if it is not encrypted.
@@ -88,19 +91,36 @@ func (a *Archive) identitiesFor(name string) ([]age.Identity, error) {
 	return a.identities, nil
 }
 
+// canDecrypt reports whether the identities may open a backup. Legacy manifests name no recipients.
+func (a *Archive) canDecrypt(m *Manifest) bool {
+	return !m.encrypted() || slices.ContainsFunc(a.identities, func(id age.Identity) bool {
+		switch id := id.(type) {
+		case *age.X25519Identity:
+			return m.legacy() || slices.Contains(m.Recipients, id.Recipient().String())
+		case *age.HybridIdentity:
+			return m.legacy() || slices.Contains(m.Recipients, id.Recipient().String())
+		}
+		return true
+	})
+}
+
 // ErrEncrypted says that an identity is missing.
 var ErrEncrypted = errors.New(
 	"the backups are encrypted: name the file with your age identity (--identity FILE)")
 
 // explain tells what is damaged from what is only out of reach. err is that of reading the content.
-func (o *object) explain(err error) error {
+func (o *object) explain(f file, err error) error {
 	var damaged *DamagedError
 	var other *age.NoIdentityMatchError
 	switch {
 	case err == nil:
 		return nil
 	case errors.As(err, &other):
-		return fmt.Errorf("%s is encrypted for other identities than those that were named", o.name)
+		if err := o.verify(f); err != nil { // a corrupt header matches no identity either
+			return err
+		}
+		return fmt.Errorf("%s is encrypted for other identities than those that were named: "+
+			"`pontoon backup list -o json` shows the recipients of each backup", o.name)
 	case o.ctx.Err() != nil || errors.As(err, &damaged) || o.failed > 0:
 		return err
 	}
@@ -279,6 +299,9 @@ func (l layer) within(span ids.Span) (out layer) {
 // each key at or below it, unless that is a tombstone below it. They come in key order, each key's newest
 // version first. fn may keep the event. It returns false to end the call. The span lies in that of the point,
 // and the floor is not below the point's.
+//
+// A piece is verified when it has been read to its end. So the caller must not act on any event until History
+// has run to completion and returned nil.
 func (a *Archive) History(
 	ctx context.Context, p *Point, span ids.Span, floor ids.Revision, fn func(*kvevent.Event) bool,
 ) error {

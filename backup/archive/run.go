@@ -1,19 +1,17 @@
 package archive
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"path"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -35,6 +33,10 @@ type Options struct {
 	Leases func(ctx context.Context) ([]Lease, error)
 	// Auth returns the users and roles; see backup.Config. nil: there are none.
 	Auth func(ctx context.Context) (etcdfile.Auth, error)
+	// Settings returns the cluster's settings that a backup saves. nil: there are none.
+	Settings func(ctx context.Context) (map[string][]byte, error)
+	// Witness ties the backups to the cluster's history. nil: only ClusterID is compared.
+	Witness Witness
 	// Moments returns what is known of the revisions behind the first one. nil: nothing.
 	Moments func(after ids.Revision) []Moment
 	// Hold is the id of the hold that keeps history until the next backup, and HoldFor is how long it lasts
@@ -73,8 +75,8 @@ const (
 type run struct {
 	a    *Archive
 	o    *Options
-	name string    // of this object
-	base *Manifest // nil: the backup is full
+	at   *position
+	name string // of this object; empty if no key has changed
 
 	Cluster        string
 	Revision, Base ids.Revision
@@ -83,11 +85,19 @@ type run struct {
 	Hold           uint64
 	Held           ids.Revision // what the hold keeps
 	Pieces         []Piece
+
+	Seq                    int // these are as in Manifest
+	History, Token, Parent string
+	Recipients             []string
 }
 
-// Run makes a backup and returns its manifest. If nothing has changed since the last one, that is the result.
+// Run makes a backup and returns its manifest. It has everything that was written before the call, unless
+// o.Scheduled is set. If nothing has changed since the last backup, that is the result.
 //
-// After an error, a call on any node goes on where this one was, within a few minutes.
+// The backup is an increment only if the last one is proven to be of the cluster's history, has the same
+// recipients, and passes a check of its chain. Otherwise it is full.
+//
+// After an error, a call on any node resumes where this one was, within a few minutes.
 func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 	ctx, cancel := context.WithTimeout(ctx, runMax)
 	defer cancel()
@@ -97,10 +107,8 @@ func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 	if _, err := ParseRecipients(o.Recipients); err != nil {
 		return nil, err
 	}
-	if err := a.claim(ctx, ClusterName(o.ClusterID)); err != nil {
-		return nil, err
-	}
-	refs, err := a.Backups(ctx)
+	o.Recipients = recipientSet(o.Recipients)
+	at, err := a.locate(ctx, &o)
 	if err != nil {
 		return nil, err
 	}
@@ -112,9 +120,13 @@ func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 			return nil, fmt.Errorf("history cannot be held: %w", err)
 		}
 	}
-	r, last, err := a.begin(ctx, &o, refs, held)
-	if r == nil || err != nil {
-		return last, err
+	r, err := a.begin(ctx, &o, at, held)
+	if err != nil {
+		return nil, err
+	}
+	if r.Revision == r.Base {
+		defer r.release(ctx)
+		return r.saveState(ctx)
 	}
 	stop := r.renewHold(ctx)
 	defer stop()
@@ -124,7 +136,10 @@ func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 		}
 		return nil, err
 	}
-	m, err := r.finish(ctx)
+	m, err := r.manifest(ctx)
+	if err == nil {
+		m, err = r.commit(ctx, m)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -132,122 +147,21 @@ func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 	return m, r.end(ctx, m)
 }
 
-// begin goes on with an unfinished backup, or begins one. If there is nothing to do, r is nil. held is what
-// the next backup will find.
-func (a *Archive) begin(
-	ctx context.Context, o *Options, refs []Ref, held ids.Revision,
-) (r *run, last *Manifest, err error) {
-	var newest ids.Revision
-	if len(refs) > 0 {
-		newest = refs[len(refs)-1].Revision
-		if last, err = a.lastWhole(ctx, refs); err != nil {
-			if damaged := (*DamagedError)(nil); !errors.As(err, &damaged) {
-				return nil, nil, err
-			}
-			o.Logger.Warn("the last backup is damaged, so the next one is full", zap.Error(err))
+// recipientSet returns keys in the form in which manifests have them.
+func recipientSet(keys []string) (out []string) {
+	for line := range strings.Lines(strings.Join(keys, "\n")) {
+		if key := strings.TrimSpace(line); key != "" && !strings.HasPrefix(key, "#") {
+			out = append(out, key)
 		}
 	}
-	base := last
-	if o.Full {
-		base = nil
-	}
-	if r, err := a.resume(ctx, o, max(newest+1, held), base); r != nil || err != nil {
-		return r, nil, err
-	}
-	r = &run{a: a, o: o, base: base, Cluster: ClusterName(o.ClusterID), Hold: rand.Uint64() | 1}
-	if base != nil {
-		r.Base = base.Revision
-	}
-	// What is compacted between these two calls is above the hold, or at most the floor that the second one
-	// returns.
-	if r.Held, err = o.Cluster.PutHold(ctx, r.Hold, runHoldTTL, holdNote); err != nil {
-		return nil, nil, fmt.Errorf("history cannot be held: %w", err)
-	}
-	if r.Revision, r.Floor, err = o.Cluster.Confirm(ctx); err != nil {
-		return nil, nil, err
-	}
-	r.Time = time.Now().UTC() // a restore to a moment has nothing that was written later
-	if r.Base == 0 && held > 0 {
-		// History since the last backup is held, even if it is compacted. Without it, the moments between
-		// that backup and the compaction floor would be lost.
-		r.Floor = min(r.Floor, held)
-	}
-	r.Floor = max(r.Floor, 1) // no version has revision 1, which is that of an empty store
-	switch {
-	case r.Revision < newest:
-		return nil, nil, fmt.Errorf("there is a backup of revision %d, and the cluster is at %d: "+
-			"its data must be older; use another directory or prefix", newest, r.Revision)
-	case r.Revision == newest && last != nil && (!o.Full || last.Base == 0):
-		last, err = a.renewUsers(ctx, o, last)
-		return nil, last, errors.Join(err, o.Cluster.EndHold(ctx, r.Hold))
-	}
-	r.name = fmt.Sprintf("%s%014d-%d-%x.json", unfinishedDir, r.Revision, r.Base, r.Hold)
-	return r, nil, r.note(ctx)
-}
-
-// lastWhole returns the last backup, if its chain is there.
-func (a *Archive) lastWhole(ctx context.Context, refs []Ref) (*Manifest, error) {
-	last := refs[len(refs)-1]
-	for r := last; r.Base > 0; {
-		base := baseOf(refs, r)
-		if base.Revision == 0 {
-			return nil, &DamagedError{Object: r.name(manifestsDir), Cause: errNoBase}
-		}
-		r = base
-	}
-	return a.Manifest(ctx, last)
+	slices.Sort(out)
+	return slices.Compact(out)
 }
 
 const holdNote = "a backup"
 
-// resume looks for a backup of at least a revision that another node began, and whose history is still held.
-func (a *Archive) resume(
-	ctx context.Context, o *Options, least ids.Revision, base *Manifest,
-) (*run, error) {
-	var names []string
-	var from ids.Revision
-	if base != nil {
-		from = base.Revision
-	}
-	err := a.store.List(ctx, unfinishedDir, func(f store.Object) error {
-		if r, _, ok := parseName(f.Name, unfinishedDir); ok && r.Base == from && r.Revision >= least {
-			names = append(names, f.Name)
-		}
-		return nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	slices.Sort(names)
-	for _, name := range slices.Backward(names) {
-		r := &run{a: a, o: o, base: base, name: name}
-		if err := a.getJSON(ctx, name, r); err != nil || time.Since(r.Time) > runMax {
-			continue // it was finished meanwhile, or its pieces may be deleted
-		}
-		held, err := o.Cluster.PutHold(ctx, r.Hold, runHoldTTL, holdNote)
-		if err != nil {
-			return nil, fmt.Errorf("history cannot be held: %w", err)
-		}
-		if held == r.Held {
-			o.Logger.Info("going on with a backup", zap.Int64("revision", int64(r.Revision)),
-				zap.Int("pieces", len(r.Pieces)))
-			return r, nil
-		}
-		if err := o.Cluster.EndHold(ctx, r.Hold); err != nil {
-			return nil, err
-		}
-	}
-	return nil, nil
-}
-
 // note writes down how far the backup is.
-func (r *run) note(ctx context.Context) error {
-	data, err := json.Marshal(r)
-	if err != nil {
-		return err
-	}
-	return r.a.store.Put(ctx, r.name, bytes.NewReader(data))
-}
+func (r *run) note(ctx context.Context) error { return r.a.putJSON(ctx, r.name, r) }
 
 // renewHold renews the hold until the returned function is called, perhaps twice.
 func (r *run) renewHold(ctx context.Context) (stop func()) {
@@ -257,7 +171,10 @@ func (r *run) renewHold(ctx context.Context) (stop func()) {
 		defer close(done)
 		for clock.Sleep(ctx, runHoldRenewal) {
 			once, cancel := context.WithTimeout(ctx, runHoldRenewal)
-			_, err := r.o.Cluster.PutHold(once, r.Hold, runHoldTTL, holdNote)
+			err := tasks.Protect(func() error {
+				_, err := r.o.Cluster.PutHold(once, r.Hold, runHoldTTL, holdNote)
+				return err
+			})
 			if cancel(); err != nil && ctx.Err() == nil {
 				r.o.Logger.Warn("the hold of a backup was not renewed", zap.Error(err))
 			}
@@ -269,23 +186,49 @@ func (r *run) renewHold(ctx context.Context) (stop func()) {
 	}
 }
 
-// finish writes the manifest. Only with it the pieces count.
-func (r *run) finish(ctx context.Context) (*Manifest, error) {
+// saveState makes the backup of a cluster in which no key has changed. It adds a backup without pieces if
+// users or settings have changed, and returns the last backup otherwise.
+func (r *run) saveState(ctx context.Context) (*Manifest, error) {
+	r.Pieces = []Piece{{Start: ids.UserSpace.Start, End: ids.UserSpace.End, From: r.Base}}
+	m, err := r.manifest(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if base := r.at.base; m.Users == base.Users && m.Settings == base.Settings {
+		return base, r.a.setLatest(ctx, base)
+	}
+	if err := r.record(ctx); err != nil {
+		return nil, err
+	}
+	return r.commit(ctx, m)
+}
+
+// manifest saves the users and settings, and returns the manifest.
+func (r *run) manifest(ctx context.Context) (*Manifest, error) {
 	m := &Manifest{
 		Format: format, Cluster: r.Cluster, Revision: r.Revision, Base: r.Base, Time: r.Time,
-		Pieces: compact(r.Pieces),
+		Pieces: compact(r.Pieces), Seq: r.Seq, History: r.History, Origin: r.at.evidence.origin(),
+		Token: r.Token, Parent: r.Parent, Recipients: r.Recipients,
 	}
 	// A lease that is granted later than this has no key at the revision.
 	var err error
 	if m.Leases, err = r.o.Leases(ctx); err != nil {
 		return nil, err
 	}
-	if m.Users, err = r.a.saveUsers(ctx, r.o, m, r.base); err != nil {
+	if m.Users, err = r.a.saveUsers(ctx, r.o, m, r.at.base); err != nil {
+		return nil, err
+	}
+	if m.Settings, err = r.a.saveSettings(ctx, r.o, m, r.at.base); err != nil {
 		return nil, err
 	}
 	if r.o.Moments != nil {
-		for _, at := range r.o.Moments(max(r.Base, r.Floor-1)) {
-			if at.Revision < r.Revision {
+		// A compaction since the base hides nothing, unless a piece had to start from scratch.
+		after := r.Base
+		if slices.ContainsFunc(m.Pieces, func(p Piece) bool { return p.From == 0 }) {
+			after = max(after, r.Floor-1)
+		}
+		for _, at := range r.o.Moments(after) {
+			if at.Revision <= r.Revision && at.Time.Before(r.Time) {
 				m.Moments = append(m.Moments, at)
 			}
 		}
@@ -293,55 +236,34 @@ func (r *run) finish(ctx context.Context) (*Manifest, error) {
 	if err := m.check(); err != nil {
 		return nil, fmt.Errorf("the pieces do not fit together: %w", err)
 	}
-	if err := r.a.present(ctx, m); err != nil {
-		if damaged := (*DamagedError)(nil); errors.As(err, &damaged) {
+	return m, nil
+}
+
+// commit writes the manifest and reads it back. Only with it the pieces count.
+func (r *run) commit(ctx context.Context, m *Manifest) (*Manifest, error) {
+	if err := r.a.present(ctx, m.files()); err != nil {
+		if isDamaged(err) && r.name != "" {
 			err = errors.Join(err, r.a.store.Delete(ctx, r.name)) // the next try begins anew
 		}
 		return nil, err
 	}
-	data, err := json.Marshal(m)
+	name := m.ref().name(manifestsDir)
+	data, err := marshal(name, m)
 	if err != nil {
 		return nil, err
 	}
-	err = r.a.store.PutIfAbsent(ctx, m.ref().name(manifestsDir), data)
-	if errors.Is(err, store.ErrExists) {
-		// It is of another node, or of a call whose answer was lost.
-		if m, err = r.a.Manifest(ctx, m.ref()); err == nil {
-			m, err = r.a.renewUsers(ctx, r.o, m)
-		}
+	// An existing one is of another node, or of a call whose response was lost.
+	if err := r.a.store.PutIfAbsent(ctx, name, data); err != nil && !errors.Is(err, store.ErrExists) {
+		return nil, err
 	}
-	return m, err
-}
-
-// present checks that the store has all pieces of a manifest, with their sizes.
-func (a *Archive) present(ctx context.Context, m *Manifest) error {
-	missing := map[string]int64{}
-	dirs := map[string]bool{}
-	for i := range m.Pieces {
-		if p := &m.Pieces[i]; p.Name != "" {
-			missing[p.Name] = p.Size
-			dirs[pieceDir(p.From, m.Revision)] = true
-		}
+	if m, err = r.a.Manifest(ctx, m.ref()); err != nil {
+		return nil, err
 	}
-	if u := m.Users; u != nil {
-		missing[u.Name] = u.Size
-		dirs[path.Dir(u.Name)+"/"] = true
+	if m.Token != r.Token {
+		r.release(ctx)
+		return nil, ErrOvertaken // its recipients, users or history may differ
 	}
-	for dir := range dirs {
-		err := a.store.List(ctx, dir, func(o store.Object) error {
-			if size, ok := missing[o.Name]; ok && size == o.Size {
-				delete(missing, o.Name)
-			}
-			return nil
-		})
-		if err != nil {
-			return err
-		}
-	}
-	for name := range missing {
-		return &DamagedError{Object: name, Cause: errors.New("it is gone, or its size differs")}
-	}
-	return nil
+	return m, r.a.setLatest(ctx, m)
 }
 
 // end lets the history go that only this backup needed.
@@ -352,13 +274,18 @@ func (r *run) end(ctx context.Context, m *Manifest) error {
 			return err
 		}
 	}
-	if err := r.o.Cluster.EndHold(ctx, r.Hold); err != nil {
-		r.o.Logger.Info("the hold of a backup could not be ended, and ends by itself", zap.Error(err))
-	}
+	r.release(ctx)
 	if err := r.a.store.Delete(ctx, r.name); err != nil {
 		r.o.Logger.Info("a note of a backup was not removed, and goes later", zap.Error(err))
 	}
 	return nil
+}
+
+// release ends the hold of this backup.
+func (r *run) release(ctx context.Context) {
+	if err := r.o.Cluster.EndHold(ctx, r.Hold); err != nil {
+		r.o.Logger.Info("the hold of a backup could not be ended, and ends by itself", zap.Error(err))
+	}
 }
 
 const holdNextNote = "the next backup"

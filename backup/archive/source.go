@@ -46,7 +46,7 @@ func (p Past) Leases(context.Context) (out []etcdfile.Lease, err error) {
 
 // Auth returns the users and roles for a snapshot.
 func (p Past) Auth(ctx context.Context) (etcdfile.Auth, error) {
-	return p.Archive.Auth(ctx, p.Point.Revision)
+	return p.Archive.AuthAt(ctx, p.Point)
 }
 
 // Locate implements backup.Cluster. All keys are in one range.

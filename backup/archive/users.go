@@ -1,14 +1,12 @@
 package archive
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"slices"
 
 	"filippo.io/age"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
@@ -28,19 +26,30 @@ func (a *Archive) saveUsers(ctx context.Context, o *Options, m, base *Manifest) 
 	if err != nil || auth.IsZero() {
 		return nil, err
 	}
-	if base != nil && base.Users != nil && encrypted(base.Users.Name) == (len(o.Recipients) > 0) &&
-		base.Users.Enabled == auth.Enabled && base.Users.Revision == auth.Revision {
+	if base != nil && base.Users != nil && base.Users.describes(&auth) {
 		return base.Users, nil
 	}
 	data, err := json.Marshal(auth)
 	if err != nil {
 		return nil, err
 	}
-	recipients, err := ParseRecipients(o.Recipients)
+	f, err := a.writeFile(ctx, m, "users", data)
+	return &Users{
+		Enabled: auth.Enabled, Revision: auth.Revision, Name: f.name, Size: f.size, SHA256: f.sha256,
+	}, err
+}
+
+func (u *Users) describes(auth *etcdfile.Auth) bool {
+	return u.Enabled == auth.Enabled && u.Revision == auth.Revision
+}
+
+// writeFile writes a small data file of a backup, and reads it back.
+func (a *Archive) writeFile(ctx context.Context, m *Manifest, kind string, data []byte) (file, error) {
+	recipients, err := ParseRecipients(m.Recipients)
 	if err != nil {
-		return nil, err
+		return file{}, err
 	}
-	name := fmt.Sprintf("%susers-%016x.json", pieceDir(m.Base, m.Revision), rand.Uint64())
+	name := fmt.Sprintf("%s%s-%016x.json", pieceDir(m.Base, m.Revision), kind, rand.Uint64())
 	if len(recipients) > 0 {
 		name += sealedExt
 	}
@@ -48,9 +57,7 @@ func (a *Archive) saveUsers(ctx context.Context, o *Options, m, base *Manifest) 
 	if err = up.finish(writeSealed(up, data, recipients)); err == nil {
 		err = a.readBack(ctx, up)
 	}
-	return &Users{
-		Enabled: auth.Enabled, Revision: auth.Revision, Name: name, Size: up.size, SHA256: up.sum.Sum(nil),
-	}, err
+	return file{name, up.size, up.sum.Sum(nil)}, err
 }
 
 // writeSealed writes data, encrypted if there are recipients.
@@ -67,24 +74,40 @@ func writeSealed(w io.Writer, data []byte, recipients []age.Recipient) error {
 	return errors.Join(err, sealed.Close())
 }
 
-// renewUsers brings the last backup up to date if users and roles have changed since, and no key has. There
-// can be no second backup of the same revision.
-func (a *Archive) renewUsers(ctx context.Context, o *Options, last *Manifest) (*Manifest, error) {
-	users, err := a.saveUsers(ctx, o, last, last)
-	if err != nil || users == last.Users {
-		return last, err
-	}
-	renewed := *last
-	renewed.Users = users
-	data, err := json.Marshal(&renewed)
+// readFile reads what writeFile has written.
+func (a *Archive) readFile(ctx context.Context, f file, to any) error {
+	identities, err := a.identitiesFor(f.name)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return &renewed, a.store.Put(ctx, last.ref().name(manifestsDir), bytes.NewReader(data))
+	o := a.open(ctx, f.name)
+	defer func() { _ = o.Close() }()
+	var r io.Reader = o
+	if len(identities) > 0 {
+		if r, err = age.Decrypt(o, identities...); err != nil {
+			return o.explain(f, err)
+		}
+	}
+	data, err := io.ReadAll(r)
+	if err == nil {
+		err = o.verify(f)
+	}
+	if err == nil {
+		err = json.Unmarshal(data, to)
+	}
+	return o.explain(f, err)
+}
+
+// AuthAt returns the users and roles at a point.
+func (a *Archive) AuthAt(ctx context.Context, p *Point) (etcdfile.Auth, error) {
+	if p.stateErr != nil {
+		return etcdfile.Auth{}, p.stateErr
+	}
+	return a.authOf(ctx, p.state)
 }
 
 // Auth returns the users and roles of the last backup up to a revision. If there is none, they are those of
-// the first one after it.
+// the first one after it. A restore uses AuthAt, because several backups can have the same revision.
 func (a *Archive) Auth(ctx context.Context, at ids.Revision) (auth etcdfile.Auth, err error) {
 	refs, err := a.Backups(ctx)
 	if err != nil {
@@ -93,54 +116,23 @@ func (a *Archive) Auth(ctx context.Context, at ids.Revision) (auth etcdfile.Auth
 	if len(refs) == 0 {
 		return auth, &GoneError{Revision: at}
 	}
-	after := slices.IndexFunc(refs, func(r Ref) bool { return r.Revision > at })
-	of := refs[len(refs)-1].Revision
-	if after >= 0 {
-		of = refs[max(after-1, 0)].Revision
+	m, err := a.Manifest(ctx, refs[max(firstAt(refs, at+1)-1, 0)])
+	if err != nil {
+		return auth, err
 	}
-	var newest *Users
-	for _, r := range refs {
-		if r.Revision != of {
-			continue
-		}
-		m, err := a.Manifest(ctx, r)
-		if err != nil {
-			return auth, err
-		}
-		if u := m.Users; u != nil && (newest == nil || u.after(newest)) {
-			newest = u
-		}
+	return a.authOf(ctx, m)
+}
+
+func (a *Archive) authOf(ctx context.Context, m *Manifest) (auth etcdfile.Auth, err error) {
+	u := m.Users
+	if m.legacy() {
+		u, err = a.legacyUsers(ctx, m)
 	}
-	if newest != nil {
-		err = a.readUsers(ctx, newest, &auth)
+	if u == nil || err != nil {
+		return auth, err
+	}
+	if err = a.readFile(ctx, u.file(), &auth); err == nil && !u.describes(&auth) {
+		err = &DamagedError{Object: u.Name, Cause: errors.New("its auth revision differs from the manifest")}
 	}
 	return auth, err
-}
-
-// after reports whether u is newer. Only turning auth on does not raise the revision.
-func (u *Users) after(v *Users) bool {
-	return u.Revision > v.Revision || u.Revision == v.Revision && u.Enabled && !v.Enabled
-}
-
-func (a *Archive) readUsers(ctx context.Context, u *Users, to *etcdfile.Auth) error {
-	identities, err := a.identitiesFor(u.Name)
-	if err != nil {
-		return err
-	}
-	o := a.open(ctx, u.Name)
-	defer func() { _ = o.Close() }()
-	var r io.Reader = o
-	if len(identities) > 0 {
-		if r, err = age.Decrypt(o, identities...); err != nil {
-			return o.explain(err)
-		}
-	}
-	data, err := io.ReadAll(r)
-	if err == nil && !o.is(u.SHA256) {
-		err = errors.New("it is not what was written")
-	}
-	if err == nil {
-		err = json.Unmarshal(data, to)
-	}
-	return o.explain(err)
 }

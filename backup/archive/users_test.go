@@ -119,7 +119,7 @@ func TestEncryptedUsers(t *testing.T) {
 		}
 		seen[h.Header().ID] = true
 	}
-	o.Recipients = nil
+	o.Recipients, o.AllowPlaintext = nil, true
 	w.put("a", "2", 0)
 	save(t, a, o)
 	if n := readable(); n != 1 { // the search finds what it looks for

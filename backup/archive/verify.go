@@ -1,15 +1,11 @@
 package archive
 
 import (
-	"bytes"
+	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -38,85 +34,130 @@ func (v *Verified) problem(err error) {
 	}
 }
 
-// Verify reads all backups, newest first, and compares the pieces with their sums. It also proves that each
-// backup has all keys, and that its chain goes back to a full backup. The error says that the store does not
-// answer. progress may be nil.
+// Verify reads all backups, newest first, and compares their files with the checksums. It also proves that
+// each backup has all keys, and that its chain goes back to a full backup. The error says that the store does
+// not answer. progress may be nil.
+//
+// If the location is writable, Verify marks backups with bad files, so that the next backup does not build on
+// them. It removes the mark once the files are repaired.
 func (a *Archive) Verify(ctx context.Context, progress func(*Verified)) (*Verified, error) {
-	v := &Verified{}
-	refs, err := a.Backups(ctx)
+	v := &verifier{a: a, shared: map[string]error{}}
+	l, err := a.list(ctx)
 	if err != nil {
-		return v, err
+		return &v.Verified, err
 	}
-	for _, r := range slices.Backward(refs) {
-		m, err := a.Manifest(ctx, r)
-		if err == nil && r.Base > 0 && baseOf(refs, r).Revision == 0 {
-			err = &DamagedError{Object: r.name(manifestsDir), Cause: errNoBase}
-		}
-		if errors.Is(err, store.ErrNotFound) {
-			continue // pruned meanwhile
-		}
-		if damaged := (*DamagedError)(nil); errors.As(err, &damaged) {
-			v.problem(err)
-			continue
-		}
-		if err != nil {
-			return v, err
-		}
-		if err := a.verify(ctx, m, v); err != nil {
-			return v, err
-		}
-		v.Backups++
-		if progress != nil {
-			progress(v)
+	v.refs = l.refs
+	if v.marked, err = a.Corrupt(ctx); err == nil {
+		err = v.checkRoot(ctx, l)
+	}
+	for i := len(l.refs) - 1; i >= 0 && err == nil; i-- {
+		if err = v.checkBackup(ctx, l.refs[i]); err == nil && progress != nil {
+			progress(&v.Verified)
 		}
 	}
-	return v, nil
+	return &v.Verified, err
 }
 
-// verify reads the pieces of one backup.
-func (a *Archive) verify(ctx context.Context, m *Manifest, v *Verified) error {
-	var mu sync.Mutex // guards v and failed
-	var failed error
+type verifier struct {
+	Verified
+	a            *Archive
+	refs, marked []Ref
+	cluster      string           // the owner; empty if unknown
+	shared       map[string]error // results for users and settings, which several backups name
+}
+
+// count counts err as a problem if it says that something is damaged, and returns it otherwise.
+func (v *verifier) count(err error) error {
+	if isDamaged(err) {
+		v.problem(err)
+		return nil
+	}
+	return err
+}
+
+// checkRoot checks the files that belong to no single backup. The next backup repairs them.
+func (v *verifier) checkRoot(ctx context.Context, l *listing) error {
+	if l.newest.Revision == 0 {
+		return nil
+	}
+	_ = v.count(l.lost)
+	var o owner
+	if err := v.a.getJSON(ctx, ownerName, &o); err == nil {
+		v.cluster = o.Cluster
+	} else if err := v.count(err); err != nil {
+		return err
+	}
+	if err := v.a.getJSON(ctx, latestName, &latest{}); !errors.Is(err, store.ErrNotFound) {
+		return v.count(err)
+	}
+	return nil // earlier releases did not write it
+}
+
+func (v *verifier) checkBackup(ctx context.Context, r Ref) error {
+	m, err := v.a.Manifest(ctx, r)
+	if errors.Is(err, store.ErrNotFound) {
+		return nil // pruned meanwhile
+	}
+	if err != nil {
+		return v.count(err)
+	}
+	if v.cluster != "" && m.Cluster != v.cluster {
+		v.problem(&DamagedError{Object: r.name(manifestsDir),
+			Cause: fmt.Errorf("it is of cluster %s, and %s names %s", m.Cluster, ownerName, v.cluster)})
+	}
+	if m.Base > 0 {
+		// A damaged base is reported when its own turn comes.
+		_, err := baseOf(ctx, v.refs, m, v.a.Manifest)
+		if errors.Is(err, errNoBase) {
+			v.problem(err)
+		} else if err != nil && !isDamaged(err) {
+			return err
+		}
+	}
+	bad, err := v.checkFiles(ctx, m)
+	if err != nil {
+		return err
+	}
+	if bad != nil {
+		v.a.markCorrupt(ctx, r, bad)
+	} else if hasRef(v.marked, r) {
+		_ = v.a.store.Delete(ctx, r.name(corruptDir)) // the location may be read-only
+	}
+	v.Backups++
+	return nil
+}
+
+// checkFiles reads the data files of one backup. bad says what is wrong with one of them.
+func (v *verifier) checkFiles(ctx context.Context, m *Manifest) (bad, err error) {
+	files := slices.DeleteFunc(m.files(), func(f file) bool {
+		result, seen := v.shared[f.name]
+		bad = cmp.Or(bad, result)
+		return seen
+	})
+	results := make([]error, len(files))
 	var wg sync.WaitGroup
 	free := make(chan struct{}, readersMax)
-	objects := m.Pieces
-	// Users that the base has as well are compared there.
-	if u := m.Users; u != nil && strings.HasPrefix(u.Name, pieceDir(m.Base, m.Revision)) {
-		objects = append(slices.Clone(objects), Piece{Name: u.Name, Size: u.Size, SHA256: u.SHA256})
-	}
-	for _, p := range objects {
-		if p.Name == "" {
-			continue
-		}
+	for i, f := range files {
 		free <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-free }()
-			err := a.compare(ctx, &p)
-			mu.Lock()
-			defer mu.Unlock()
-			v.Pieces++
-			v.Bytes += p.Size
-			if damaged := (*DamagedError)(nil); errors.As(err, &damaged) {
-				v.problem(err)
-			} else if err != nil {
-				failed = err
-			}
+			results[i] = v.a.compare(ctx, f)
 		})
 	}
 	wg.Wait()
-	return failed
-}
-
-// compare compares a piece with its manifest.
-func (a *Archive) compare(ctx context.Context, p *Piece) error {
-	sum := sha256.New()
-	n, err := io.Copy(sum, a.open(ctx, p.Name))
-	if err == nil && (n != p.Size || !bytes.Equal(sum.Sum(nil), p.SHA256)) {
-		err = &DamagedError{
-			Object: p.Name, Cause: fmt.Errorf("it is not what was written (%d of %d bytes)", n, p.Size),
+	pieces := m.Changed() // they come first
+	for i, f := range files {
+		v.Pieces++
+		v.Bytes += f.size
+		if err := v.count(results[i]); err != nil {
+			return nil, err
+		}
+		bad = cmp.Or(bad, results[i])
+		if i >= pieces {
+			v.shared[f.name] = results[i]
 		}
 	}
-	return err
+	return bad, nil
 }
 
 // Checked says when a backup was found to be good, and how.
@@ -127,17 +168,13 @@ type Checked struct {
 
 // SetChecked writes down that a backup is good.
 func (a *Archive) SetChecked(ctx context.Context, r Ref, c Checked) error {
-	data, err := json.Marshal(c)
-	if err != nil {
-		return err
-	}
-	return a.store.Put(ctx, r.name(checkedDir), bytes.NewReader(data))
+	return a.putJSON(ctx, r.name(checkedDir), c)
 }
 
-// Checked returns what is known of a backup; the zero value if it was never checked.
+// Checked returns what is known of a backup; the zero value if it was never checked, or the record is damaged.
 func (a *Archive) Checked(ctx context.Context, r Ref) (c Checked, err error) {
-	if err = a.getJSON(ctx, r.name(checkedDir), &c); errors.Is(err, store.ErrNotFound) {
-		err = nil
+	if err = a.getJSON(ctx, r.name(checkedDir), &c); isDamaged(err) {
+		return Checked{}, nil
 	}
 	return c, err
 }

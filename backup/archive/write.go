@@ -13,6 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
@@ -118,12 +119,17 @@ func (a *Archive) write(
 // pieceName returns a name that no other piece has. Two nodes may write the same keys at the same revision:
 // the content can differ then, for the floor has risen between the two.
 func pieceName(t *pontoonpb.BackupWrite, sealed bool) string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%x-%x", t.Start, t.End))
-	name := fmt.Sprintf("%s%x-%016x.zst", pieceDir(t.From, t.To), sum[:8], rand.Uint64())
+	prefix := piecePrefix(ids.Span{Start: t.Start, End: t.End}, ids.Revision(t.From), ids.Revision(t.To))
+	name := fmt.Sprintf("%s%016x.zst", prefix, rand.Uint64())
 	if sealed {
 		name += sealedExt
 	}
 	return name
+}
+
+// piecePrefix is the part of a piece's name that follows from its keys and revisions.
+func piecePrefix(span ids.Span, from, to ids.Revision) string {
+	return pieceDir(from, to) + shortHash(fmt.Sprintf("%x-%x", span.Start, span.End)) + "-"
 }
 
 const sealedExt = ".age"
@@ -132,6 +138,10 @@ const sealedExt = ".age"
 func encrypted(name string) bool { return strings.HasSuffix(name, sealedExt) }
 
 func pieceDir[T ~int64](from, to T) string { return fmt.Sprintf("%s%d-%d/", dataDir, from, to) }
+
+// putFailed starts the error of a failed upload. The node that makes the backup matches on it, because only
+// the text of an error travels between nodes.
+const putFailed = "failed to write to the backup location"
 
 // upload writes an object while its content is being made.
 type upload struct {
@@ -147,7 +157,10 @@ func (a *Archive) upload(ctx context.Context, name string) *upload {
 	r, w := io.Pipe()
 	u := &upload{name: name, sum: sha256.New(), pipe: w, done: make(chan error, 1)}
 	go func() {
-		err := a.store.Put(ctx, name, r)
+		err := tasks.Protect(func() error { return a.store.Put(ctx, name, r) })
+		if err != nil {
+			err = fmt.Errorf("%s: %w", putFailed, err)
+		}
 		_ = r.CloseWithError(err) // the writer ends, too
 		u.done <- err
 	}()

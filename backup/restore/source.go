@@ -27,6 +27,8 @@ type Header struct {
 	Revision, Floor ids.Revision
 	Leases          []Lease // in any order
 	Auth            etcdfile.Auth
+	// Settings are cluster settings, such as quotas, by name.
+	Settings map[string][]byte
 	// Bytes is about how much data the versions are. It is used for progress, and to see whether the disk is
 	// large enough.
 	Bytes int64

@@ -1,0 +1,254 @@
+package archive
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/backup/archive/store"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.uber.org/zap"
+)
+
+// position says where the next backup joins the archive.
+type position struct {
+	refs     []Ref
+	evidence *evidence
+	tip      *Manifest // the newest backup, if it is proven to be of this cluster's history
+	base     *Manifest // tip, if the next backup may be an increment
+}
+
+// lookBack limits the search for a manifest that says whose backups these are.
+const lookBack = 64
+
+// locate checks that the cluster may write to the archive, and decides whether the backup is full.
+func (a *Archive) locate(ctx context.Context, o *Options) (p *position, err error) {
+	p = &position{}
+	if p.refs, err = a.Backups(ctx); err != nil {
+		return nil, err
+	}
+	if p.evidence, err = readEvidence(ctx, o); err != nil {
+		return nil, err
+	}
+	var newest, signed *Manifest // the newest that can be read, and the newest with an origin
+	for i := len(p.refs) - 1; i >= max(len(p.refs)-lookBack, 0) && signed == nil; i-- {
+		m, err := a.Manifest(ctx, p.refs[i])
+		if isDamaged(err) {
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		if newest == nil {
+			newest = m
+		}
+		if !m.legacy() {
+			signed = m
+		}
+	}
+	cluster := ClusterName(o.ClusterID)
+	if signed != nil && (signed.Cluster != cluster || p.evidence.foreign(signed)) {
+		return nil, &NotOursError{Owner: signed.Cluster, Cluster: cluster}
+	}
+	if err := a.claim(ctx, cluster, newest); err != nil {
+		return nil, err
+	}
+	if len(p.refs) == 0 {
+		return p, nil
+	}
+	if err := a.guardEncryption(ctx, o, p.refs, newest); err != nil {
+		return nil, err
+	}
+	return p, a.chooseBase(ctx, o, p, newest)
+}
+
+// guardEncryption rejects an unencrypted backup to an encrypted location. newest is the newest manifest that
+// can be read, or nil. For the backups after it, the names of the data files decide.
+func (a *Archive) guardEncryption(ctx context.Context, o *Options, refs []Ref, newest *Manifest) error {
+	if len(o.Recipients) > 0 || o.AllowPlaintext {
+		return nil
+	}
+	var after ids.Revision
+	if newest != nil {
+		if newest.encrypted() {
+			return ErrPlaintext
+		}
+		if compareRefs(newest.ref(), refs[len(refs)-1]) == 0 {
+			return nil
+		}
+		after = newest.Revision
+	}
+	return a.store.List(ctx, dataDir, func(f store.Object) error {
+		if encrypted(f.Name) && revisionOf(f.Name) >= after {
+			return ErrPlaintext
+		}
+		return nil
+	})
+}
+
+// chooseBase sets p.tip and p.base.
+func (a *Archive) chooseBase(ctx context.Context, o *Options, p *position, newest *Manifest) error {
+	last := p.refs[len(p.refs)-1]
+	full := func(reason string, fields ...zap.Field) error {
+		o.Logger.Warn("the next backup is full: "+reason, fields...)
+		return nil
+	}
+	switch {
+	case newest == nil || compareRefs(newest.ref(), last) != 0:
+		return full("the manifest of the last one is damaged")
+	case newest.legacy():
+		return full("an earlier release wrote the last one")
+	case !p.evidence.has(newest.Token):
+		return full("the cluster has no record of the last one, so its data may have been rolled back")
+	}
+	p.tip = newest
+	if o.Full {
+		return nil
+	}
+	if !slices.Equal(newest.Recipients, o.Recipients) {
+		return full("the recipients have changed")
+	}
+	culprit, err := a.scrub(ctx, p.refs, last)
+	if culprit != nil {
+		a.markCorrupt(ctx, *culprit, err)
+	}
+	if isDamaged(err) {
+		return full("the last one cannot be restored", zap.Error(err))
+	}
+	p.base = newest
+	return err
+}
+
+// newest returns the revision of the last backup, or 0.
+func (p *position) newest() ids.Revision {
+	if len(p.refs) == 0 {
+		return 0
+	}
+	return p.refs[len(p.refs)-1].Revision
+}
+
+// seq returns the sequence number that makes a new backup sort after all others of its revision.
+func (p *position) seq(revision, base ids.Revision) int {
+	if revision != p.newest() {
+		return 0
+	}
+	last := p.refs[len(p.refs)-1]
+	if base == 0 && last.Seq == 0 && last.Base > 0 {
+		return 0 // this name is free, and earlier releases can read it
+	}
+	return last.Seq + 1
+}
+
+// newRun returns a backup without a revision yet.
+func (a *Archive) newRun(o *Options, p *position) *run {
+	r := &run{
+		a: a, o: o, at: p, Cluster: ClusterName(o.ClusterID), Hold: rand.Uint64() | 1,
+		Token: newToken(), History: newToken(), Recipients: o.Recipients,
+	}
+	if p.tip != nil {
+		r.History = p.tip.History
+	}
+	if p.base != nil {
+		r.Base, r.Parent = p.base.Revision, p.base.fingerprint()
+	}
+	return r
+}
+
+// begin resumes an interrupted backup, or begins one. held is what the hold for the next backup keeps.
+func (a *Archive) begin(ctx context.Context, o *Options, p *position, held ids.Revision) (*run, error) {
+	r := a.newRun(o, p)
+	if old, err := r.resume(ctx, max(p.newest(), held)); old != nil || err != nil {
+		return old, err
+	}
+	// What is compacted between these two calls is above the hold, or at most the floor that the second one
+	// returns.
+	var err error
+	if r.Held, err = o.Cluster.PutHold(ctx, r.Hold, runHoldTTL, holdNote); err != nil {
+		return nil, fmt.Errorf("history cannot be held: %w", err)
+	}
+	if r.Revision, r.Floor, err = o.Cluster.Confirm(ctx); err != nil {
+		return nil, err
+	}
+	r.Time = time.Now().UTC() // a restore to a point in time has nothing that was written later
+	if r.Base == 0 && held > 0 {
+		// History since the last backup is held, even if it is compacted. Without it, the points in time
+		// between that backup and the compaction floor would be lost.
+		r.Floor = min(r.Floor, held)
+	}
+	r.Floor = max(r.Floor, 1) // no version has revision 1, which is that of an empty store
+	r.Seq = p.seq(r.Revision, r.Base)
+	if r.Revision < p.newest() {
+		r.release(ctx)
+		return nil, fmt.Errorf("there is a backup of revision %d, and the cluster is at %d: "+
+			"its data must be older; use another directory or prefix", p.newest(), r.Revision)
+	}
+	if r.Revision == r.Base {
+		return r, nil // no key has changed, so there is nothing to resume later
+	}
+	if err := r.record(ctx); err != nil {
+		return nil, err
+	}
+	r.name = fmt.Sprintf("%s%014d-%d-%x.json", unfinishedDir, r.Revision, r.Base, r.Hold)
+	return r, r.note(ctx)
+}
+
+// record stores the backup's token in the cluster.
+func (r *run) record(ctx context.Context) error {
+	tip := ""
+	if r.at.tip != nil {
+		tip = r.at.tip.Token
+	}
+	return r.at.evidence.record(ctx, r.Token, tip)
+}
+
+// resume looks for an interrupted backup that can stand in for r: one of at least a revision, whose history
+// is still held.
+func (r *run) resume(ctx context.Context, least ids.Revision) (*run, error) {
+	var names []string
+	err := r.a.store.List(ctx, unfinishedDir, func(f store.Object) error {
+		if n, _, ok := parseName(f.Name, unfinishedDir); ok && n.Base == r.Base && n.Revision >= least {
+			names = append(names, f.Name)
+		}
+		return nil
+	})
+	if err != nil || len(names) == 0 {
+		return nil, err
+	}
+	if !r.o.Scheduled { // the caller relies on everything that was written before the call
+		if least, _, err = r.o.Cluster.Confirm(ctx); err != nil {
+			return nil, err
+		}
+	}
+	slices.Sort(names)
+	for _, name := range slices.Backward(names) {
+		old := &run{a: r.a, o: r.o, at: r.at, name: name}
+		if err := r.a.getJSON(ctx, name, old); err != nil || time.Since(old.Time) > runMax {
+			continue // it was finished meanwhile, or its pieces may be deleted
+		}
+		if old.Revision < least || !old.standsInFor(r) {
+			continue
+		}
+		held, err := r.o.Cluster.PutHold(ctx, old.Hold, runHoldTTL, holdNote)
+		if err != nil {
+			return nil, fmt.Errorf("history cannot be held: %w", err)
+		}
+		if held == old.Held {
+			r.o.Logger.Info("resuming a backup", zap.Int64("revision", int64(old.Revision)),
+				zap.Int("pieces", len(old.Pieces)))
+			return old, nil
+		}
+		if err := r.o.Cluster.EndHold(ctx, old.Hold); err != nil {
+			return nil, err
+		}
+	}
+	return nil, nil
+}
+
+// standsInFor reports whether an interrupted backup is of the same history, base and recipients as a new one.
+func (r *run) standsInFor(fresh *run) bool {
+	p := fresh.at
+	return p.evidence.has(r.Token) && r.Cluster == fresh.Cluster && r.Parent == fresh.Parent &&
+		slices.Equal(r.Recipients, fresh.Recipients) && r.Seq == p.seq(r.Revision, r.Base) &&
+		(p.tip == nil || r.History == p.tip.History)
+}

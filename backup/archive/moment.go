@@ -1,0 +1,110 @@
+package archive
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+const (
+	timeLayout = "2006-01-02 15:04:05Z07:00"
+	// futureSlack is how far a point in time may be ahead of this machine's clock.
+	futureSlack = 2 * time.Second
+)
+
+// At returns the last known revision that was current at a time, and when that was observed. The answer can
+// be much older than t, so callers show Moment.Time to the operator. A time in the future is an error.
+func (a *Archive) At(ctx context.Context, t time.Time) (Moment, error) {
+	l, err := a.list(ctx)
+	if err != nil {
+		return Moment{}, err
+	}
+	at, _, _, err := a.momentAt(ctx, l, t)
+	return at, err
+}
+
+// PointAt is Point for the revision that At returns. Users and settings are those of the last backup up to t.
+func (a *Archive) PointAt(ctx context.Context, span ids.Span, t time.Time) (*Point, error) {
+	l, err := a.list(ctx)
+	if err != nil {
+		return nil, err
+	}
+	at, in, before, err := a.momentAt(ctx, l, t)
+	if err != nil {
+		return nil, err
+	}
+	p, err := a.search(ctx, l.refs, in.ref(), span, at.Revision, in.sameHistory)
+	if err != nil {
+		return nil, err
+	}
+	p.Time = at.Time
+	a.setState(p, before)
+	return p, nil
+}
+
+// momentAt also returns the backup that recorded the moment, and the last backup up to t, which may be nil.
+func (a *Archive) momentAt(
+	ctx context.Context, l *listing, t time.Time,
+) (at Moment, in, before *Manifest, err error) {
+	if l.newest.Revision == 0 {
+		return at, nil, nil, &GoneError{}
+	}
+	before, after, err := a.around(ctx, l.refs, t)
+	if before != nil {
+		if at, in = (Moment{Time: before.Time, Revision: before.Revision}), before; at.Time.Equal(t) {
+			return at, in, before, nil
+		}
+	}
+	switch {
+	case err != nil:
+	case after == nil && time.Until(t) > futureSlack:
+		err = fmt.Errorf("invalid point in time %s: it is in the future", t.Format(timeLayout))
+	case after == nil:
+		err = l.lost
+	case after.Base > 0: // a lost base may have had the moment
+		_, err = baseOf(ctx, l.refs, after, a.Manifest)
+	}
+	if err != nil {
+		return Moment{}, nil, nil, err
+	}
+	if after != nil {
+		for _, m := range after.Moments {
+			later := m.Revision > at.Revision || in == before && !after.sameHistory(before)
+			if later && m.Time.After(at.Time) && !m.Time.After(t) {
+				at, in = m, after
+			}
+		}
+	}
+	if in == nil {
+		return at, nil, nil, fmt.Errorf("%s is before the first backup, which was made at %s",
+			t.Format(timeLayout), after.Time.In(t.Location()).Format(timeLayout))
+	}
+	return at, in, before, nil
+}
+
+// around returns the last backup up to a time and the first one after it; either may be nil. It goes by the
+// times in the manifests, because copying an archive changes those of the files. If damaged manifests lie
+// between the two, it also returns an error.
+func (a *Archive) around(ctx context.Context, refs []Ref, t time.Time) (before, after *Manifest, err error) {
+	for len(refs) > 0 {
+		var m *Manifest
+		i := 0
+		for n := range refs { // from the middle on, the first that can be read
+			i = (len(refs)/2 + n) % len(refs)
+			if m, err = a.Manifest(ctx, refs[i]); !isDamaged(err) {
+				break
+			}
+		}
+		switch {
+		case err != nil:
+			return before, after, err
+		case m.Time.After(t):
+			after, refs = m, refs[:i]
+		default:
+			before, refs = m, refs[i+1:]
+		}
+	}
+	return before, after, nil
+}

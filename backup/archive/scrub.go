@@ -1,0 +1,135 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"path"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/backup/archive/store"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+)
+
+// Before a backup extends a chain, it checks that the chain can be restored. Reading a week of increments
+// each time would cost too much, so the work is limited, and a random part of a long chain is checked.
+const (
+	// scrubBackups is how many increments are checked besides the newest ones and the full backup.
+	scrubBackups = 16
+	// scrubFiles and scrubBytes limit the files that are read. The others are checked by their size.
+	scrubFiles = 32
+	scrubBytes = 8 << 20
+)
+
+var errMissing = errors.New("it is gone, or its size differs")
+
+// scrub returns a *DamagedError if it finds that a backup cannot be restored. culprit is then the backup
+// with a bad data file, if that is the reason.
+func (a *Archive) scrub(ctx context.Context, refs []Ref, top Ref) (culprit *Ref, err error) {
+	chain, err := a.chainRefs(ctx, refs, top)
+	if err != nil {
+		return nil, err
+	}
+	marked, err := a.refs(ctx, corruptDir)
+	if err != nil {
+		return nil, err
+	}
+	if i := slices.IndexFunc(chain, func(r Ref) bool { return hasRef(marked, r) }); i >= 0 {
+		return nil, &DamagedError{Object: chain[i].name(manifestsDir), Cause: errMarked}
+	}
+	owners := map[string]Ref{} // the oldest backup that names a file
+	var files []file
+	sample := func(from, n int) error {
+		return a.chain(ctx, refs, chain[from], func(m *Manifest) bool {
+			for _, f := range m.files() {
+				if _, seen := owners[f.name]; !seen {
+					files = append(files, f)
+				}
+				owners[f.name] = m.ref()
+			}
+			n--
+			return n > 0
+		})
+	}
+	if len(chain) <= scrubBackups+3 {
+		err = sample(0, len(chain))
+	} else if err = sample(0, 2); err == nil {
+		if err = sample(1+rand.IntN(len(chain)-scrubBackups), scrubBackups); err == nil {
+			err = sample(len(chain)-1, 1)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err = a.present(ctx, files); err == nil {
+		err = a.readSome(ctx, files)
+	}
+	if damaged := (*DamagedError)(nil); errors.As(err, &damaged) {
+		owner := owners[damaged.Object]
+		return &owner, err
+	}
+	return nil, err
+}
+
+func hasRef(refs []Ref, r Ref) bool {
+	_, ok := slices.BinarySearchFunc(refs, r, compareRefs)
+	return ok
+}
+
+// readSome compares a random sample of files with their checksums.
+func (a *Archive) readSome(ctx context.Context, files []file) error {
+	count, size := 0, int64(0)
+	for _, i := range rand.Perm(len(files)) {
+		if f := files[i]; count < scrubFiles && size+f.size <= scrubBytes {
+			count, size = count+1, size+f.size
+			if err := a.compare(ctx, f); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// present checks that the store has files, with their sizes.
+func (a *Archive) present(ctx context.Context, files []file) error {
+	sizes := map[string]int64{}
+	listed := map[string]bool{}
+	for _, f := range files {
+		if dir := path.Dir(f.name) + "/"; !listed[dir] {
+			listed[dir] = true
+			if err := a.listSizes(ctx, dir, sizes); err != nil {
+				return err
+			}
+		}
+		if size, ok := sizes[f.name]; !ok || size != f.size {
+			return &DamagedError{Object: f.name, Cause: errMissing}
+		}
+	}
+	return nil
+}
+
+// listSizes retries, because a backup makes many of these calls and must not fail with any one of them.
+func (a *Archive) listSizes(ctx context.Context, dir string, sizes map[string]int64) error {
+	for try := 1; ; try++ {
+		err := a.store.List(ctx, dir, func(o store.Object) error {
+			sizes[o.Name] = o.Size
+			return nil
+		})
+		if err == nil || exhausted(try, err) || !clock.Sleep(ctx, readPause<<try) {
+			return err
+		}
+	}
+}
+
+var errMarked = errors.New("an earlier check found a damaged file in this backup: see `pontoon backup verify`")
+
+// markCorrupt records that a backup has a bad data file. No increment builds on it afterwards, and restores
+// prefer other backups. A read-only location cannot record that, which is no reason to fail.
+func (a *Archive) markCorrupt(ctx context.Context, r Ref, why error) {
+	_ = a.putJSON(ctx, r.name(corruptDir), struct {
+		Problem string `json:"problem"`
+	}{why.Error()})
+}
+
+// Corrupt lists the backups in which Verify or a later backup has found a bad data file.
+func (a *Archive) Corrupt(ctx context.Context) ([]Ref, error) { return a.refs(ctx, corruptDir) }

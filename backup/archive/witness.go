@@ -1,0 +1,127 @@
+package archive
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+)
+
+// Witness is the state of a cluster that ties backups to its history. The cluster ID cannot do that: it is
+// computed from flags, so a rebuilt cluster has the same one, as do two restores of one backup.
+//
+//   - A manifest names one of the cluster's disk IDs, which are random. A cluster that has never had that
+//     disk is another cluster, and is rejected.
+//   - Each backup stores a random token in the cluster's settings after it has chosen its revision, and the
+//     same token in its manifest. A cluster that has the token has the history up to that revision. One
+//     without it, such as a cluster whose data directories were rolled back, starts a new chain.
+type Witness interface {
+	// Disks returns the disk IDs of all nodes that the cluster has ever had; 0 for those without one.
+	Disks(ctx context.Context) ([]uint64, error)
+	Settings(ctx context.Context) (map[string][]byte, error)
+	PutSetting(ctx context.Context, name string, value []byte) error
+}
+
+const (
+	// tokenSettingPrefix is followed by a hash of the location. The value is a list of tokens.
+	tokenSettingPrefix = "backup/chain/"
+	// tokensMax is how many tokens a setting keeps. Settings have no compare-and-swap, so concurrent backups
+	// can lose a token. The only consequence is a full backup.
+	tokensMax = 8
+)
+
+// evidence is what a Witness has said. It is nil without a Witness, and then believes everything.
+type evidence struct {
+	witness Witness
+	setting string
+	origins []string            // hashes of the disk IDs
+	tokens  map[string][]string // by setting, newest first. A location may have been moved or have aliases.
+}
+
+func readEvidence(ctx context.Context, o *Options) (*evidence, error) {
+	if o.Witness == nil {
+		return nil, nil
+	}
+	disks, err := o.Witness.Disks(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("failed to list the cluster's nodes: %w", err)
+	}
+	settings, err := o.Witness.Settings(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("failed to read the cluster's settings: %w", err)
+	}
+	e := &evidence{
+		witness: o.Witness, setting: tokenSettingPrefix + shortHash(o.Location), tokens: map[string][]string{},
+	}
+	for _, d := range disks {
+		if d != 0 {
+			e.origins = append(e.origins, shortHash(fmt.Sprint(d)))
+		}
+	}
+	if len(e.origins) == 0 {
+		return nil, errors.New("no node has registered with the cluster yet: retry in a few seconds")
+	}
+	for name, value := range settings {
+		if strings.HasPrefix(name, tokenSettingPrefix) {
+			e.tokens[name] = strings.Fields(string(value))
+		}
+	}
+	return e, nil
+}
+
+func shortHash(s string) string {
+	sum := sha256.Sum256([]byte(s))
+	return fmt.Sprintf("%x", sum[:8])
+}
+
+func newToken() string { return fmt.Sprintf("%016x", rand.Uint64()) }
+
+// origin is what a manifest says about the cluster that wrote it.
+func (e *evidence) origin() string {
+	if e == nil {
+		return ""
+	}
+	return e.origins[0]
+}
+
+// has reports whether the cluster has the history of the backup with a token.
+func (e *evidence) has(token string) bool {
+	if e == nil || token == "" {
+		return token != ""
+	}
+	for _, tokens := range e.tokens {
+		if slices.Contains(tokens, token) {
+			return true
+		}
+	}
+	return false
+}
+
+// foreign reports whether another cluster wrote a manifest.
+func (e *evidence) foreign(m *Manifest) bool {
+	return e != nil && m.Origin != "" && !slices.Contains(e.origins, m.Origin) && !e.has(m.Token)
+}
+
+// record stores the token of a new backup. That of the newest backup, tip, stays however many attempts fail;
+// it is empty if the cluster does not have it.
+func (e *evidence) record(ctx context.Context, token, tip string) error {
+	if e == nil {
+		return nil
+	}
+	tokens := []string{token}
+	if tip != "" {
+		tokens = append(tokens, tip)
+	}
+	for _, t := range e.tokens[e.setting] {
+		if t != tip && len(tokens) < tokensMax {
+			tokens = append(tokens, t)
+		}
+	}
+	if err := e.witness.PutSetting(ctx, e.setting, []byte(strings.Join(tokens, " "))); err != nil {
+		return fmt.Errorf("failed to record the backup in the cluster: %w", err)
+	}
+	return nil
+}
