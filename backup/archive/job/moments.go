@@ -1,17 +1,22 @@
 package job
 
 import (
+	"context"
+	"encoding/binary"
+	"errors"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.uber.org/zap"
 )
 
 const (
 	momentEvery = 10 * time.Second
-	// momentsMax is how many moments a node remembers: those of a day. Backups are made more often.
+	// momentsMax is how many moments a node remembers: those of a day. Beyond that, the older ones are thinned.
 	momentsMax = int(24 * time.Hour / momentEvery)
 )
 
@@ -31,7 +36,11 @@ func (m *moments) look(now time.Time, current ids.Revision) {
 		}
 	}
 	if len(m.list) >= momentsMax {
-		m.list = slices.Delete(m.list, 0, momentsMax/10)
+		half := len(m.list) / 2
+		for i := range half / 2 {
+			m.list[i] = m.list[2*i]
+		}
+		m.list = slices.Delete(m.list, half/2, half)
 	}
 	m.list = append(m.list, archive.Moment{Time: now.UTC(), Revision: current})
 }
@@ -45,4 +54,80 @@ func (m *moments) after(r ids.Revision) []archive.Moment {
 		return nil
 	}
 	return slices.Clone(m.list[i:])
+}
+
+// NodeValues is a node's own durable metadata.
+type NodeValues interface {
+	GetNodeValue(name string) (value []byte, ok bool, err error)
+	SetNodeValue(name string, value []byte) error
+}
+
+// Moments are stored in two values, so that the frequent write is small: all of them are written after
+// recentMax new ones, and only the new ones in between.
+const (
+	momentsName = "moments"
+	recentName  = "moments-recent"
+	recentMax   = 60
+)
+
+// PersistMoments keeps the moments across restarts of the node, until ctx ends. A restore to a point in time
+// before a restart would otherwise fall back to the backup before it.
+func (k *Keeper) PersistMoments(ctx context.Context, disk NodeValues) {
+	all, _, err1 := disk.GetNodeValue(momentsName)
+	recent, _, err2 := disk.GetNodeValue(recentName)
+	if err := errors.Join(err1, err2); err != nil {
+		k.cfg.Logger.Warn("failed to load the points in time for backups", zap.Error(err))
+	}
+	k.moments.prepend(slices.Concat(decodeMoments(all), decodeMoments(recent)))
+	var whole, saved ids.Revision // the last revisions in momentsName, and in either value
+	for clock.Rest(ctx, momentEvery) {
+		name, list := recentName, k.moments.after(whole)
+		if len(list) == 0 || list[len(list)-1].Revision == saved {
+			continue
+		}
+		if whole == 0 || len(list) > recentMax {
+			name, list = momentsName, k.moments.after(0)
+		}
+		if err := disk.SetNodeValue(name, encodeMoments(list)); err != nil {
+			k.cfg.Logger.Warn("failed to save the points in time for backups", zap.Error(err))
+			continue
+		}
+		if saved = list[len(list)-1].Revision; name == momentsName {
+			whole = saved
+		}
+	}
+}
+
+// prepend adds moments of an earlier process. It skips any whose revision does not increase.
+func (m *moments) prepend(older []archive.Moment) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	all := append(older, m.list...)
+	m.list = nil
+	for _, at := range all {
+		if n := len(m.list); n == 0 || at.Revision > m.list[n-1].Revision {
+			m.list = append(m.list, at)
+		}
+	}
+}
+
+// momentBytes is the size of a stored moment: Unix time in nanoseconds and revision, both big-endian.
+const momentBytes = 16
+
+func encodeMoments(list []archive.Moment) (out []byte) {
+	for _, at := range list {
+		out = binary.BigEndian.AppendUint64(out, uint64(at.Time.UnixNano()))
+		out = binary.BigEndian.AppendUint64(out, uint64(at.Revision))
+	}
+	return out
+}
+
+func decodeMoments(data []byte) (out []archive.Moment) {
+	for ; len(data) >= momentBytes; data = data[momentBytes:] {
+		out = append(out, archive.Moment{
+			Time:     time.Unix(0, int64(binary.BigEndian.Uint64(data))).UTC(),
+			Revision: ids.Revision(binary.BigEndian.Uint64(data[8:])),
+		})
+	}
+	return out
 }
