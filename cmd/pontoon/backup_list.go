@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/spf13/cobra"
 )
 
@@ -21,11 +23,11 @@ func newBackupListCommand() *cobra.Command {
 		Example: "  pontoon backup list s3://backups/prod --limit 0",
 		Args:    oneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a, err := openArchive(args[0], "")
-			if err != nil {
+			if err := o.checkOutput(); err != nil {
 				return err
 			}
-			if err := o.checkOutput(); err != nil {
+			a, err := openExisting(cmd.Context(), args[0])
+			if err != nil {
 				return err
 			}
 			list, err := listBackups(cmd.Context(), a, limit)
@@ -38,6 +40,20 @@ func newBackupListCommand() *cobra.Command {
 	o.registerOutput(cmd)
 	cmd.Flags().IntVar(&limit, "limit", 20, "at most so many, the newest; 0: all")
 	return cmd
+}
+
+// openExisting opens a backup location, and fails if there is none: a typo must not look like an empty list.
+func openExisting(ctx context.Context, arg string) (*archive.Archive, error) {
+	location, err := archiveAt(arg)
+	if err != nil {
+		return nil, err
+	}
+	if ok, err := store.Exists(ctx, location); err != nil {
+		return nil, err
+	} else if !ok {
+		return nil, fmt.Errorf("backup location %s does not exist: check its name, and that it is mounted", arg)
+	}
+	return archive.Open(location)
 }
 
 // backupTable is the output of backup list.
@@ -54,10 +70,16 @@ type backupView struct {
 	Changed  int       `json:"changed"`
 	Problem  string    `json:"problem,omitempty"`
 	Checked  string    `json:"checked,omitempty"`
+	// Recipients are the age public keys. Backups of earlier releases do not name theirs.
+	Recipients []string `json:"recipients,omitempty"`
 }
 
 func listBackups(ctx context.Context, a *archive.Archive, limit int) (*backupTable, error) {
 	refs, err := a.Backups(ctx)
+	if err != nil {
+		return nil, err
+	}
+	corrupt, err := a.Corrupt(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -74,14 +96,16 @@ func listBackups(ctx context.Context, a *archive.Archive, limit int) (*backupTab
 		free <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-free }()
-			out.Backups[i], errs[i] = viewBackup(ctx, a, r)
+			out.Backups[i], errs[i] = viewBackup(ctx, a, r, corrupt)
 		})
 	}
 	wg.Wait()
 	return out, errors.Join(errs...)
 }
 
-func viewBackup(ctx context.Context, a *archive.Archive, r archive.Ref) (v backupView, err error) {
+func viewBackup(
+	ctx context.Context, a *archive.Archive, r archive.Ref, corrupt []archive.Ref,
+) (v backupView, err error) {
 	v = backupView{Revision: int64(r.Revision), Base: int64(r.Base), Time: r.Written}
 	m, err := a.Manifest(ctx, r)
 	if damaged := (*archive.DamagedError)(nil); errors.As(err, &damaged) {
@@ -91,7 +115,11 @@ func viewBackup(ctx context.Context, a *archive.Archive, r archive.Ref) (v backu
 	if err != nil {
 		return v, err
 	}
-	v.Time, v.Size, v.Changed = m.Time, m.Size(), m.Changed()
+	v.Time, v.Size, v.Changed, v.Recipients = m.Time, m.Size(), m.Changed(), m.Recipients
+	if slices.ContainsFunc(corrupt, func(c archive.Ref) bool { c.Written = r.Written; return c == r }) {
+		v.Problem = fmt.Sprintf("the backup of revision %d has a damaged file: see pontoon backup verify",
+			r.Revision)
+	}
 	c, err := a.Checked(ctx, r)
 	if !c.Time.IsZero() {
 		v.Checked = timeText(c.Time) + ", " + c.How
@@ -106,11 +134,13 @@ func (l *backupTable) print(w io.Writer, wide bool) error {
 	}
 	for _, b := range l.Backups {
 		kind := "incr"
-		if b.Base == 0 {
-			kind = "full"
-		}
-		if b.Problem != "" {
+		switch {
+		case b.Problem != "":
 			kind = "damaged"
+		case b.Base == 0:
+			kind = "full"
+		case b.Base == b.Revision:
+			kind = "config" // only users or settings have changed
 		}
 		size := sizeText(uint64(b.Size))
 		t.row(b.Revision, timeText(b.Time), kind, size, orNone(b.Checked), b.Base, b.Changed)
@@ -133,15 +163,15 @@ func newBackupPruneCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "prune PLACE --keep TIME",
 		Short: "Remove old backups that no restore needs; a schedule with --keep does it by itself",
-		Long: `Remove the backups that no restore to a moment within the last TIME needs. Their files go an
-hour later, with the next prune.`,
+		Long: `Remove the backups that no restore to a point in time within the last TIME needs. The last intact
+backup before that window stays. Data files are deleted by a later prune, after at least an hour.`,
 		Example: "  pontoon backup prune s3://backups/prod --keep 30d",
 		Args:    oneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed("keep") {
 				return &usageError{errors.New("--keep: say how far back a restore has to go, such as 30d")}
 			}
-			a, err := openArchive(args[0], "")
+			a, err := openExisting(cmd.Context(), args[0])
 			if err != nil {
 				return err
 			}

@@ -52,14 +52,14 @@ revisions start anew then.`,
 			if cmd.Flags().Changed("prefix") == (o.output != "") {
 				return &usageError{errors.New("say either --prefix, for the running cluster, or --output")}
 			}
+			if o.deletions && o.output != "" {
+				return &usageError{errors.New("--delete applies only to --prefix: remove it")}
+			}
 			if err := o.checkPointInTime(cmd); err != nil {
 				return err
 			}
 			a, err := openArchive(args[0], o.identity)
 			if err != nil {
-				return err
-			}
-			if err := o.findRevision(cmd, a); err != nil {
 				return err
 			}
 			if o.output != "" {
@@ -97,25 +97,13 @@ func (o *restoreOptions) checkPointInTime(cmd *cobra.Command) error {
 	return nil
 }
 
-// findRevision turns --at into a revision, and says which it is.
-func (o *restoreOptions) findRevision(cmd *cobra.Command, a *archive.Archive) error {
-	if o.revision != 0 {
-		return nil
+// point finds the point to restore, and says which it is.
+func (o *restoreOptions) point(cmd *cobra.Command, a *archive.Archive, span ids.Span) (*archive.Point, error) {
+	p, text, err := findPoint(cmd.Context(), a, span, o.at, o.revision)
+	if err == nil {
+		fmt.Fprintln(cmd.OutOrStdout(), text)
 	}
-	t := time.Now()
-	if o.at != "" {
-		var err error
-		if t, err = parseMoment(o.at, t); err != nil {
-			return &usageError{fmt.Errorf("--at: %w", err)}
-		}
-	}
-	m, err := a.At(cmd.Context(), t)
-	if err != nil {
-		return err
-	}
-	o.revision = int64(m.Revision)
-	fmt.Fprintf(cmd.OutOrStdout(), "Revision %d, which was current at %s.\n", m.Revision, timeText(m.Time))
-	return nil
+	return p, err
 }
 
 // putBack restores keys into the running cluster.
@@ -126,7 +114,7 @@ func (o *restoreOptions) putBack(
 	if o.prefix != "" {
 		span = ids.UserSpan([]byte(o.prefix), []byte(clientv3.GetPrefixRangeEnd(o.prefix)))
 	}
-	p, err := a.Point(ctx, span, ids.Revision(o.revision))
+	p, err := o.point(cmd, a, span)
 	if err != nil {
 		return err
 	}
@@ -236,7 +224,7 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	if _, err := os.Stat(o.output); err == nil {
 		return fmt.Errorf("%s exists: name another file", o.output)
 	}
-	p, err := a.Point(cmd.Context(), ids.UserSpace, ids.Revision(o.revision))
+	p, err := o.point(cmd, a, ids.UserSpace)
 	if err != nil {
 		return err
 	}
@@ -263,6 +251,7 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(cmd.OutOrStdout(), "%s: revision %d, %s\n", o.output, o.revision, sizeText(uint64(size)))
+	fmt.Fprintf(cmd.OutOrStdout(), "%s: revision %d, %s\n", o.output, p.Revision, sizeText(uint64(size)))
+	fmt.Fprintf(cmd.OutOrStdout(), "A snapshot file does not contain %s.\n", allSettings)
 	return nil
 }

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
@@ -48,17 +47,7 @@ func openPast(ctx context.Context, o *importOptions) (restore.Source, string, er
 	if err != nil {
 		return nil, "", err
 	}
-	at := archive.Moment{Revision: ids.Revision(o.past.revision)}
-	if o.past.at != "" {
-		t, err := parseMoment(o.past.at, time.Now())
-		if err != nil {
-			return nil, "", &usageError{fmt.Errorf("--at: %w", err)}
-		}
-		if at, err = a.At(ctx, t); err != nil {
-			return nil, "", err
-		}
-	}
-	p, err := a.Point(ctx, ids.UserSpace, at.Revision)
+	p, taken, err := findPoint(ctx, a, ids.UserSpace, o.past.at, o.past.revision)
 	if err != nil {
 		return nil, "", err
 	}
@@ -71,10 +60,10 @@ func openPast(ctx context.Context, o *importOptions) (restore.Source, string, er
 	}
 	var auth etcdfile.Auth
 	if !o.WithoutAuth {
-		if auth, err = a.Auth(ctx, p.Revision); err != nil {
+		if auth, err = a.AuthAt(ctx, p); err != nil {
 			return nil, "", fmt.Errorf("users and roles: %w (--without-auth leaves them out)", err)
 		}
 	}
 	h, err := a.Restore(ctx, p, bump, auth)
-	return h, fmt.Sprintf("%s: revision %d, %s", o.file, p.Revision, sizeText(uint64(p.Bytes))), err
+	return h, fmt.Sprintf("%s: revision %d, %s\n%s", o.file, p.Revision, sizeText(uint64(p.Bytes)), taken), err
 }

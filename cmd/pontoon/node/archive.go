@@ -78,7 +78,7 @@ func (n *Node) openArchiver(f *front) *archiver {
 		Leads:   func() bool { return n.Sequencer() == n.id.Node },
 		Current: n.client.Current, NoSpace: func() bool { return n.agent.AnyFull() }, Open: a.archive,
 		Backup: archive.Options{
-			Auth:    n.users.save,
+			Auth: n.users.save, Settings: n.operatorSettings, Witness: backupWitness{n.client},
 			Cluster: a.cluster, Nodes: a, ClusterID: n.id.ClusterID,
 			Leases: func(ctx context.Context) (out []archive.Lease, err error) {
 				granted, err := f.leases.Grants(ctx)
@@ -89,6 +89,12 @@ func (n *Node) openArchiver(f *front) *archiver {
 			},
 		},
 		Metrics: job.NewMetrics(n.cfg.Registerer), Logger: n.log,
+	})
+	a.wg.Go(func() {
+		err := tasks.Protect(func() error { a.keeper.PersistMoments(a.ctx, n.data); return nil })
+		if err != nil {
+			n.log.Error("points in time for backups are no longer saved", zap.Error(err), tasks.Stack(err))
+		}
 	})
 	n.net.Handle(transport.MethodBackup, a.handle)
 	return a

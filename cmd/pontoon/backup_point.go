@@ -1,0 +1,41 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// findPoint returns the point that --at or --revision selects; without either, the last backup. The text says
+// which point that is, because backups may not have the very time that was requested.
+func findPoint(
+	ctx context.Context, a *archive.Archive, span ids.Span, at string, revision int64,
+) (p *archive.Point, text string, err error) {
+	var requested time.Time
+	if at == "" {
+		p, err = a.Point(ctx, span, ids.Revision(revision))
+	} else if requested, err = parseMoment(at, time.Now()); err != nil {
+		err = &usageError{fmt.Errorf("--at: %w", err)}
+	} else {
+		p, err = a.PointAt(ctx, span, requested)
+	}
+	if err != nil {
+		return nil, "", err
+	}
+	text = fmt.Sprintf("Revision %d", p.Revision)
+	if !p.Time.IsZero() {
+		text += ", which was current at " + timeText(p.Time)
+	}
+	text += "."
+	if gap := requested.Sub(p.Time); at != "" && gap >= time.Second {
+		text += fmt.Sprintf(" That is %v before the requested time; the backups record nothing in between.",
+			gap.Round(time.Second))
+	}
+	return p, text, nil
+}
+
+// allSettings names what a cluster has beside its keys, leases and users.
+const allSettings = "quotas, balance settings and backup schedules"
