@@ -39,7 +39,7 @@ const (
 	planEvery  = time.Second
 	planWithin = 10 * time.Second
 	planRest   = 100
-	// planHurry replaces planEvery while a node is being removed, because the caller of the removal waits.
+	// planHurry replaces planEvery while a caller waits for a node to be removed, or to get its replicas.
 	planHurry   = planEvery / 5
 	stepTimeout = 15 * time.Second
 	stepsMax    = 64
@@ -86,8 +86,8 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 	}
 }
 
-// rest waits until the next plan is due. It waits less if a node is being removed and no step has failed
-// lately.
+// rest waits until the next plan is due. It waits less if a caller waits for a member's replicas, or if a node
+// is being removed and no step has failed lately.
 func (s *Service) rest(ctx context.Context, rest time.Duration) bool {
 	look := planHurry
 	if !s.leads() {
@@ -101,7 +101,9 @@ func (s *Service) rest(ctx context.Context, rest time.Duration) bool {
 		hurry := rest == planEvery && s.mu.leading && s.mu.catalog.Leaving()
 		s.mu.Unlock()
 		s.reports.mu.Lock()
-		hurry = hurry && s.cfg.Clock.Now() >= s.reports.calm
+		now := s.cfg.Clock.Now()
+		hurry = hurry && now >= s.reports.calm ||
+			now < s.reports.awaited && time.Since(began) >= (rest-planHurry/2)/(planEvery/planHurry)
 		s.reports.mu.Unlock()
 		if hurry {
 			return true
@@ -155,7 +157,7 @@ func (s *Service) settings(b *catalog.Catalog) balancer.Settings {
 	if err != nil {
 		s.log.Warn("the settings of the balance cannot be read; the defaults hold", zap.Error(err))
 	}
-	set.Home = s.cfg.Node
+	set.Home, set.FollowMembers = s.cfg.Node, followsMembers(b)
 	return set
 }
 

@@ -43,6 +43,9 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	if q.GetQuotas() {
 		return s.quotaList(), nil
 	}
+	if node := q.GetAwaitNode(); node != 0 {
+		return s.pending(ids.NodeID(node)), nil
+	}
 	c := s.cluster()
 	out := &pontoonpb.PlanReply{}
 	margin := balancer.Tolerance(c)

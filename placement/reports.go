@@ -28,6 +28,8 @@ type reports struct {
 	quotas quotas                       // guarded by mu
 	seen   seen                         // guarded by mu
 
+	awaited time.Duration // guarded by mu: until then a caller waits for a member's replicas
+
 	fitness fitness // guarded by mu
 }
 

@@ -11,15 +11,15 @@ import (
 
 // This file is the leader's part in upgrades. catalog/features.go says what waits for their end.
 
-// foundingLocked returns the command that puts all features in force in a new cluster. It is proposed before
-// the first lease of a sequencer. So no client is served before it, and it is in the log, which all replicas
-// have, whatever release has written their first state.
+// foundingLocked returns the commands that give a new cluster the defaults and the features of this release.
+// They are proposed before the first lease of a sequencer. So no client is served before them, and they are in
+// the log, which all replicas have, whatever release has written their first state.
 func (s *Service) foundingLocked() []*pontoonpb.PlacementCommand {
 	k := s.mu.catalog
 	if !k.IsNew() || len(k.Unfinished()) == 0 {
 		return nil
 	}
-	return []*pontoonpb.PlacementCommand{{Kind: &pontoonpb.PlacementCommand_FinishUpgrade{
+	return []*pontoonpb.PlacementCommand{followMembersCommand(), {Kind: &pontoonpb.PlacementCommand_FinishUpgrade{
 		FinishUpgrade: &pontoonpb.FinishUpgrade{Features: catalog.Features()}}}}
 }
 

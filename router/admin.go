@@ -319,7 +319,7 @@ func (rt *Router) nodeStatus(ctx context.Context, req *pontoonpb.NodeStatusReque
 // has none. The placement group is not a range of keys and has no revisions.
 func (rt *Router) placementStatus() []*pontoonpb.ReplicaStatus {
 	st := rt.cluster.Raft()
-	if st.Term == 0 {
+	if st.Commit == 0 {
 		return nil
 	}
 	return []*pontoonpb.ReplicaStatus{{

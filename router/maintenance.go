@@ -28,13 +28,15 @@ type maintenanceServer struct {
 func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
 	rt := s.rt
 	raft := rt.cluster.Raft()
+	header := rt.header()
+	index := rt.logIndex(ctx, header)
 	resp := &pb.StatusResponse{
-		Header:           rt.header(),
+		Header:           header,
 		Version:          version.Version,
 		StorageVersion:   storageVersion,
 		Leader:           uint64(raft.Leader),
-		RaftIndex:        raft.Commit,
-		RaftAppliedIndex: raft.Applied,
+		RaftIndex:        index,
+		RaftAppliedIndex: index,
 		RaftTerm:         raft.Term,
 		DbSizeQuota:      rt.cfg.QuotaBytes,
 		DowngradeInfo:    &pb.DowngradeInfo{},
@@ -53,6 +55,19 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 		resp.Errors = append(resp.Errors, a.String())
 	}
 	return resp, nil
+}
+
+// logIndex stands in for the index of etcd's single Raft log, which scripts compare across members and use as
+// an upper bound of the revision. As in etcd, every write and every election raises it. A member whose replicas
+// are still catching up after its start reports less than the others.
+func (rt *Router) logIndex(ctx context.Context, h *pb.ResponseHeader) uint64 {
+	index := uint64(max(h.Revision, int64(rt.cluster.Current()))) + h.RaftTerm
+	ctx, cancel := context.WithTimeout(ctx, catchUpEvery) // a status must not wait for an unreachable leader
+	defer cancel()
+	if index > 0 && rt.caughtUp(ctx) != nil {
+		index--
+	}
+	return index
 }
 
 // Alarm implements etcdserverpb.MaintenanceServer. A client can only list alarms: each is raised and cleared

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -323,8 +324,8 @@ func newBalanceSettingsCommand() *cobra.Command {
 			set = append(set, args...)
 			if len(set) == 0 {
 				return o.show(cmd, func(ctx context.Context, a *admin) (answer, error) {
-					s, err := a.balanceSettings(ctx)
-					return s.table(), err
+					r, err := a.replication(ctx)
+					return r.table(), err
 				})
 			}
 			c.adminOptions = o.adminOptions
@@ -339,10 +340,11 @@ func newBalanceSettingsCommand() *cobra.Command {
 }
 
 func (o *changeOptions) changeBalance(ctx context.Context, cmd *cobra.Command, a *admin, changes []string) error {
-	set, err := a.balanceSettings(ctx)
+	set, err := a.replication(ctx)
 	if err != nil {
 		return err
 	}
+	old, _ := set.settings() // if they are invalid, the defaults apply, and this change may repair them
 	for _, change := range changes {
 		name, value, ok := strings.Cut(change, "=")
 		if !ok {
@@ -358,10 +360,20 @@ func (o *changeOptions) changeBalance(ctx context.Context, cmd *cobra.Command, a
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), "%s is to be %s instead of %s.\n", s.name, set.text(s), before)
 	}
+	wanted, _ := set.settings()
+	if err := a.previewReplicas(ctx, cmd.OutOrStdout(), old, wanted); err != nil {
+		return err
+	}
 	if ok, err := o.agreed(cmd); !ok {
 		return err
 	}
-	if err := a.putBalanceSettings(ctx, set); err != nil {
+	if wanted.FollowMembers && !old.FollowMembers { // first, so that the factor does not drop in between
+		follow := &pontoonpb.SettingRecord{Name: placement.ReplicationSetting, Value: []byte(placement.FollowMembers)}
+		if _, err := a.SettingPut(ctx, follow); err != nil {
+			return err
+		}
+	}
+	if err := a.putBalanceSettings(ctx, set.set); err != nil {
 		return err
 	}
 	fmt.Fprintln(cmd.OutOrStdout(), "Done.")
@@ -372,17 +384,23 @@ func (o *changeOptions) changeBalance(ctx context.Context, cmd *cobra.Command, a
 const balanceSetting = "balance"
 
 func (a *admin) balanceSettings(ctx context.Context) (settingsOfBalance, error) {
+	r, err := a.replication(ctx)
+	return r.set, err
+}
+
+func (a *admin) replication(ctx context.Context) (replication, error) {
+	r := replication{set: settingsOfBalance{}}
 	resp, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
 	if err != nil {
-		return nil, err
+		return r, err
 	}
-	set := settingsOfBalance{}
 	for _, s := range resp.Settings {
-		if s.Name == balanceSetting && json.Unmarshal(s.Value, &set) != nil {
-			return nil, errors.New("the settings of the balance are no JSON that this version reads; was a newer one here?")
+		r.follows = r.follows || s.Name == placement.ReplicationSetting && string(s.Value) == placement.FollowMembers
+		if s.Name == balanceSetting && json.Unmarshal(s.Value, &r.set) != nil {
+			return r, errors.New("the settings of the balance are no JSON that this version reads; was a newer one here?")
 		}
 	}
-	return set, nil
+	return r, nil
 }
 
 func (a *admin) putBalanceSettings(ctx context.Context, set settingsOfBalance) error {

@@ -38,8 +38,8 @@ type balanceSettingInfo struct {
 }
 
 var balanceSettings = []balanceSettingInfo{
-	{"replicas", aCount, "3", 1, 9, "voters of a range, if there are as many nodes; an even number counts as the odd one below it"},
-	{"placementReplicas", aCount, "5", 1, 9, "the same of the placement group"},
+	{"replicas", aCount, "3", 1, 9, "copies of each range, if there are as many nodes; auto: one for each member, up to 5"},
+	{"placementReplicas", aCount, "5", 1, 9, "copies of the placement group, if there are as many nodes"},
 	{"splitBytes", aSize, "64 MiB", 1 << 20, 1 << 40, "size at which a range is split"},
 	{"mergeBytes", aSize, "splitBytes / 4", 1, 1 << 40, "size that two neighbours have together at most when they are merged; half of splitBytes at most"},
 	{"splitLoad", aRate, "10000", 10, 1e9, "requests per second at which a range is split"},
@@ -226,12 +226,12 @@ type settingTable struct {
 	Paused   []string      `json:"paused"` // schedulers
 }
 
-func (s settingsOfBalance) table() *settingTable {
-	is := s.paused()
+func (r replication) table() *settingTable {
+	is := r.set.paused()
 	out := &settingTable{Paused: slices.DeleteFunc(schedulerNames(), func(name string) bool { return !is[name] })}
 	for i := range balanceSettings {
-		info := &balanceSettings[i]
-		out.Settings = append(out.Settings, settingView{info.name, s.text(info), info.standard, info.meaning})
+		info := r.withDefault(&balanceSettings[i])
+		out.Settings = append(out.Settings, settingView{info.name, r.set.text(info), info.standard, info.meaning})
 	}
 	return out
 }

@@ -86,6 +86,7 @@ type clusterView struct {
 	Leaders     *leadersView      `json:"leaders,omitempty"`
 	Versions    map[string]string `json:"versions,omitempty"` // by node
 	Missing     []string          `json:"missing,omitempty"`  // what this answer lacks, and why
+	Advice      []string          `json:"advice,omitempty"`   // does not affect the exit code
 
 	silent   []string // nodes that a problem names already
 	small    bool     // with this few nodes or wanted replicas, no node may fail anyway
@@ -162,12 +163,11 @@ func (a *admin) clusterView(o *pontoonpb.OverviewResponse) *clusterView {
 	for _, c := range o.Next {
 		v.Next = append(v.Next, overview.ComingText(c))
 	}
+	for _, p := range o.Advice {
+		v.Advice = append(v.Advice, withRemedy(p))
+	}
 	for _, p := range o.Problems {
-		text := p.Text
-		if p.Remedy != "" {
-			text += "; " + p.Remedy
-		}
-		v.Problems = append(v.Problems, text)
+		v.Problems = append(v.Problems, withRemedy(p))
 		d := problemView{
 			Text: p.Text, Kind: p.Kind, Remedy: p.Remedy, Ranges: p.Ranges, SinceMillis: p.SinceMs,
 			Severe: p.Severe,
@@ -178,6 +178,13 @@ func (a *admin) clusterView(o *pontoonpb.OverviewResponse) *clusterView {
 		v.Details = append(v.Details, d)
 	}
 	return v
+}
+
+func withRemedy(p *pontoonpb.Problem) string {
+	if p.Remedy == "" {
+		return p.Text
+	}
+	return p.Text + "; " + p.Remedy
 }
 
 // learnOverview records the names of the nodes in an overview.
@@ -217,6 +224,9 @@ func (v *clusterView) print(w io.Writer, wide bool) error {
 	}
 	for _, text := range v.Next {
 		p.entry("Next", text)
+	}
+	for _, text := range v.Advice {
+		p.entry("Advice", text)
 	}
 	fmt.Fprintln(w)
 	if len(v.Problems) == 0 {

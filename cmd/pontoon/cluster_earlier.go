@@ -94,7 +94,7 @@ func (v *clusterView) lookAtPlan(ctx context.Context, a *admin) (target int) {
 	if err != nil {
 		v.problem("the settings could not be read: %s", plain(err))
 	} else {
-		v.Paused = set.table().Paused
+		v.Paused = replication{set: set}.table().Paused
 	}
 	target = 3
 	if n, err := strconv.Atoi(set.text(&balanceSettings[0])); err == nil {

@@ -46,7 +46,7 @@ func (o *serverOptions) importFlags(fs *pflag.FlagSet) {
 // that one command line can serve for both.
 var importHelp = []string{
 	"name", "data-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls",
-	"initial-splits", "config-file", "skip-hash-check", "bump-revision", "mark-compacted", "without-auth",
+	"initial-splits", "replicas", "config-file", "skip-hash-check", "bump-revision", "mark-compacted", "without-auth",
 }
 
 func newImportCommand() *cobra.Command {

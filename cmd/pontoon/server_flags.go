@@ -112,6 +112,7 @@ func (o *serverOptions) clusterFlags(fs *pflag.FlagSet) {
 	fs.Var(labelsValue{&c.Labels}, "node-labels", "where this node is (region=eu,zone=a,rack=7): replicas are spread over these")
 	fs.StringVar(&c.InitialClusterToken, "initial-cluster-token", c.InitialClusterToken, "tells clusters with the same addresses apart")
 	fs.Var(splitsValue{&c.InitialSplits}, "initial-splits", "cut the user keys into n ranges, or at these keys (k1,k2,…)")
+	fs.IntVar(&c.Replicas, "replicas", 0, "replication factor of a new cluster (default: one copy for each member, up to 5)")
 }
 
 func (o *serverOptions) limitFlags(fs *pflag.FlagSet) {

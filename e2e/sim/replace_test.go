@@ -71,7 +71,10 @@ type replacer struct {
 
 func replaceMembers(t *testing.T, seed uint64, did map[string]int) {
 	r := &replacer{t: t, rng: rand.New(rand.NewPCG(seed, 5)), later: map[int]bool{}, dead: map[int]bool{}, did: did}
-	r.c = New(t, Options{Seed: seed, Nodes: []int{1, 3, 3, 5}[r.rng.IntN(4)], Splits: -1, Configure: r.configure})
+	r.c = New(t, Options{
+		Seed: seed, Nodes: []int{1, 3, 3, 5}[r.rng.IntN(4)], Replicas: []int{-1, -1, 3}[r.rng.IntN(3)], Splits: -1,
+		Configure: r.configure,
+	})
 	r.check("the start")
 	for range replaceSteps {
 		time.Sleep(silence)

@@ -23,6 +23,9 @@ import (
 // Options are the parameters of a cluster. The zero value of a field means its default.
 type Options struct {
 	Nodes int // default 3
+	// Replicas is the value of --replicas. With more than three nodes it defaults to 3, so that every node lacks
+	// some ranges. Negative: the flag is not set, and the replication factor follows the members.
+	Replicas int
 	// Splits is the number of keys at which the user space is split at the start. They are spread evenly over
 	// the keys of the workload, see Key. One key makes two ranges. Default 4; negative: none.
 	Splits int
@@ -62,6 +65,9 @@ func (o Options) withDefaults() Options {
 	set(&o.Sync, 500*time.Microsecond)
 	if o.Nodes == 0 {
 		o.Nodes = 3
+	}
+	if o.Replicas == 0 && o.Nodes > 3 {
+		o.Replicas = 3
 	}
 	if o.Splits == 0 {
 		o.Splits = 4
@@ -168,7 +174,7 @@ func (c *Cluster) config(n *Node) *node.Config {
 		cfg.InitialCluster = append(cfg.InitialCluster, node.Member{Name: fmt.Sprintf("n%d", i+1), PeerURLs: []string{u}})
 	}
 	cfg.Name = fmt.Sprintf("n%d", n.index)
-	cfg.DataDir = "/" + cfg.Name
+	cfg.DataDir, cfg.Replicas = "/"+cfg.Name, max(c.opt.Replicas, 0)
 	cfg.AdvertisePeerURLs = parseURL(peerURL(n.index))
 	cfg.Introduce = c.door
 	if n.index > c.opt.Nodes {

@@ -27,6 +27,7 @@ type Agent struct {
 
 	leadership   *leadership
 	gathers      atomic.Uint32 // which leaders this node gathers: gathersNone, gathersNew or gathersAll
+	seeding      atomic.Int32  // number of early reports that are due because a range led here has a new learner
 	descriptions descriptions
 	frozen       descriptions // ranges that have long waited for the outcome of a merge
 	alarms       alarms

@@ -43,12 +43,19 @@ func (p *descriptions) take() map[ids.RangeID]*ids.Descriptor {
 	return ds
 }
 
+// seedingReports is the number of early reports after a range has got a learner. Placement promotes a learner
+// only when a report says that it has caught up, which takes milliseconds for a small range.
+const seedingReports = 5
+
 // Changed is called when the ranges of local replicas have changed. The client of ranges learns
 // the change at once, the directory soon after.
 func (a *Agent) Changed(leads bool, ds ...*ids.Descriptor) {
 	a.client.Learn(ds...)
 	if leads && ds[0].Frozen == nil { // the fate of a frozen range will be known soon
 		a.descriptions.add(ds...)
+	}
+	if leads && changing(ds[0]) {
+		a.seeding.Store(seedingReports)
 	}
 }
 

@@ -111,6 +111,10 @@ func (a *Agent) awaitReport(ctx context.Context) bool {
 		if !clock.Rest(ctx, reportEvery/looks) {
 			return false
 		}
+		if a.seeding.Load() > 0 {
+			a.seeding.Add(-1)
+			return true
+		}
 		if a.engine.Written()-written > enough || a.placement.SequencerNode() != leader ||
 			a.alarms.full() != full {
 			return true

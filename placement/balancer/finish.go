@@ -46,9 +46,11 @@ func (p *Planner) finishOne(g *group, ready []int32) {
 	case short && len(g.leave) > 0:
 		out := g.first(g.leave)
 		p.promote(g, l, out, "replaces the replica on "+p.nodes[out].title()+", which leaves")
-	case short && len(g.voters)%2 == 1 && len(ready) == 1:
+	case short && len(g.voters)%2 == 1 && len(ready) == 1 && len(g.voters)+1 < g.target &&
+		len(g.voters) >= p.factor.declared:
 		// An even number of voters survives no more failures than the odd number below it, and has one more
-		// node that can fail. So two learners become voters right after each other.
+		// node that can fail. So two learners become voters right after each other, unless the even number
+		// is the target, or is what a declared member is waiting for.
 		p.refuse(g.i, l, "waits for another new replica, as an even number of voters is worse")
 	case short:
 		p.promote(g, l, -1, "the range has too few voters")

@@ -210,6 +210,8 @@ func (p *Planner) grow(g *group, reason string) {
 	switch {
 	case !s.exists():
 		p.refuse(g.i, -1, "there is no other node that takes replicas")
+	case p.usable <= g.target && p.seeds(g.i, s.node): // every node needs a copy, so there is no better place
+		p.addLearner(g.i, s.node, reason)
 	case !free:
 		p.waitForCopies()
 		p.refuse(g.i, s.node, "waits: the nodes where it belongs take as many snapshots as they may")
@@ -219,6 +221,22 @@ func (p *Planner) grow(g *group, reason string) {
 	default:
 		p.addLearner(g.i, s.node, reason)
 	}
+}
+
+const (
+	// A range below tinyBytes costs round trips rather than bandwidth to copy. So a node that needs a copy of
+	// every range gets tinyPerMove times as many of these at once.
+	tinyBytes   = 256 << 10
+	tinyPerMove = 16
+)
+
+// seeds reports whether range i may be copied now to a node that needs a copy of every range.
+func (p *Planner) seeds(i, to int32) bool {
+	limit, leader := p.set.MovesPerNode, p.survey.leaders[i]
+	if p.ranges[i].Bytes < tinyBytes {
+		limit *= tinyPerMove
+	}
+	return leader >= 0 && p.nodes[leader].out < limit && p.nodes[to].in < limit && p.slotsLeft()
 }
 
 // waitForCopies counts a range for which there is no free place now.

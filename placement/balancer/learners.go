@@ -2,7 +2,6 @@ package balancer
 
 import (
 	"fmt"
-	"math"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -18,8 +17,8 @@ func asLearner(n *Node) *Node {
 	return &drained
 }
 
-// teach gives learners as many replicas as other nodes have. It never copies the placement group, which few
-// nodes have anyway.
+// teach gives learners a copy of every range and of the placement group. So a learner's disk alone can restore
+// the cluster, and a promotion has no data left to copy.
 func (p *Planner) teach() {
 	for n := range p.nodes {
 		if a := &p.nodes[n]; a.learns {
@@ -41,21 +40,19 @@ func (p *Planner) teachOne(n int32) {
 	if behind := p.survey.arriving[n]; behind > 0 {
 		p.refuse(-1, n, fmt.Sprintf("%d replicas of the learner are not up to date yet", behind))
 	}
-	lacks := int(math.Ceil(p.mean[byCount]*a.share)) - a.replicas
-	for i := int32(0); int(i) < len(p.ranges) && lacks > 0; i++ {
-		if p.full() || !p.slotsLeft() || a.in >= p.set.MovesPerNode {
-			return
-		}
-		if p.survey.marks[i]&^fresh != 0 || !p.sends(i) {
+	for i := int32(0); int(i) < len(p.ranges) && !p.full(); i++ {
+		if p.survey.marks[i]&(taken|busy|learning) != 0 || !p.seeds(i, n) {
 			continue
 		}
-		if _, has := p.ranges[i].Desc.On(a.ID); !has {
+		if _, has := p.ranges[i].Desc.On(a.ID); has {
+			continue
+		}
+		if g := p.groupOf(i); g.live >= quorum(len(g.voters)) {
 			reason := a.title() + " is a learner, and gets a copy without a vote"
 			p.step(i, Step{Kind: AddLearner, Node: a.ID, Reason: reason})
 			a.in++
-			p.nodes[p.survey.leaders[i]].out++
+			p.nodes[g.leader].out++
 			p.moves++
-			lacks--
 		}
 	}
 }

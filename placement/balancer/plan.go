@@ -121,6 +121,7 @@ type Planner struct {
 	cutOff                          bool // most nodes are silent
 	moves                           int  // number of snapshots under way
 
+	factor factor
 	survey survey
 	group  group
 
@@ -134,14 +135,7 @@ type Planner struct {
 
 // Plan returns the next steps for a cluster.
 func (p *Planner) Plan(c *Cluster) *Plan {
-	p.c, p.set, p.plan = c, c.Settings.withDefaults(), &Plan{}
-	if p.survey.outgoing == nil {
-		p.survey.outgoing = map[int32]int32{}
-	}
-	p.ranges = inKeyOrder(c.Ranges)
-	p.open()
-	p.places.grow(p.nodes, p.set.SpreadBy)
-	p.look()
+	p.prepare(c)
 	p.foresee()
 	for _, s := range schedulers {
 		p.by, p.steps, p.refused, p.waits = s.name, 0, 0, 0
@@ -152,6 +146,18 @@ func (p *Planner) Plan(c *Cluster) *Plan {
 		s.run(p)
 	}
 	return p.plan
+}
+
+// prepare surveys the nodes and ranges of a cluster.
+func (p *Planner) prepare(c *Cluster) {
+	p.c, p.set, p.plan = c, c.Settings.withDefaults(), &Plan{}
+	if p.survey.outgoing == nil {
+		p.survey.outgoing = map[int32]int32{}
+	}
+	p.ranges = inKeyOrder(c.Ranges)
+	p.open()
+	p.places.grow(p.nodes, p.set.SpreadBy)
+	p.look()
 }
 
 // inKeyOrder returns the ranges in key order. It copies them only if they are in another order. The placement

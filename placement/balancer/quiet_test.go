@@ -58,8 +58,8 @@ func newWorld(seed uint64) *world {
 	w := &world{Rand: rand.New(rand.NewPCG(seed, 1)), nextNode: 10, nextRange: 10, pending: map[ids.RangeID]work{}}
 	w.Now = 1000 * time.Hour
 	w.Settings = Settings{
-		Replicas: []int{1, 3, 3, 3, 5}[w.IntN(5)], MergeAfter: 10 * time.Minute, LeaderPolicy: LeaderPolicy(w.IntN(2)),
-		MovesPerNode: 1 + w.IntN(4), StepsMax: 1 + w.IntN(100),
+		Replicas: []int{0, 0, 1, 2, 3, 3, 4, 5}[w.IntN(8)], MergeAfter: 10 * time.Minute, LeaderPolicy: LeaderPolicy(w.IntN(2)),
+		MovesPerNode: 1 + w.IntN(4), StepsMax: 1 + w.IntN(100), FollowMembers: w.IntN(2) == 0,
 	}
 	w.zones = w.IntN(5)
 	for range 1 + w.IntN(12) {
@@ -348,14 +348,14 @@ func (w *world) settled() error {
 		usable += b2i(n.State == Up && n.Live)
 		silent += b2i(!n.Live)
 	}
+	f := w.factor()
+	ranges, placement := f.on(usable)
 	for _, r := range w.Ranges {
-		wanted := w.Settings.Replicas
-		if r.Desc.ID == ids.PlacementRange {
-			wanted = 5
-		}
 		// If there are too few nodes, all replicas stay, because their nodes may come back.
-		few := usable < oddBelow(wanted)
-		wanted = oddBelow(min(wanted, usable))
+		wanted, few := ranges, usable < f.ranges
+		if r.Desc.ID == ids.PlacementRange {
+			wanted, few = placement, usable < f.placement
+		}
 		if len(r.Desc.Replicas) < wanted || !few && len(r.Desc.Replicas) > wanted {
 			return fmt.Errorf("%v has %d replicas, not %d: %q", r.Desc, len(r.Desc.Replicas), wanted, Explain(&w.Cluster, r.Desc.ID))
 		}

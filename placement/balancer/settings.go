@@ -34,9 +34,10 @@ func (p *LeaderPolicy) UnmarshalJSON(text []byte) error {
 // Settings are the parameters of the schedulers. Zero values mean the defaults, which are in parentheses.
 type Settings struct {
 	// Replicas is the number of voters of a range (3). PlacementReplicas is that of the placement group (5).
-	// Both are lower if there are fewer nodes. An even number counts as the odd one below it, which survives
-	// as many failures.
+	// Both are lower if there are fewer nodes: see Cluster.Voters.
 	Replicas, PlacementReplicas int
+	// FollowMembers gives ranges a voter for each declared member, up to Replicas, or up to five if that is 0.
+	FollowMembers bool `json:"-"`
 	// SplitBytes is the size above which a range is split (64 MiB). Neighbours are merged if they have less
 	// than MergeBytes together (a quarter of SplitBytes). MergeBytes is at most half of SplitBytes, because a
 	// larger range would be split again.
@@ -80,7 +81,7 @@ func (s Settings) Effective() Settings { return s.withDefaults() }
 
 // withDefaults replaces zero values by the defaults.
 func (s Settings) withDefaults() Settings {
-	def(&s.Replicas, 3)
+	def(&s.Replicas, defaultReplicas)
 	def(&s.PlacementReplicas, 5)
 	def(&s.SplitBytes, 64<<20)
 	def(&s.MergeBytes, s.SplitBytes/4)

@@ -239,11 +239,10 @@ func (p *Planner) seatsOf(i int32) []seat {
 	return p.survey.seats[p.survey.offsets[i]:p.survey.offsets[i+1]]
 }
 
-// setTargets sets the number of voters that ranges should have. It is odd. So with two nodes a range has one
-// replica, not two, because of two voters neither may fail.
+// setTargets sets the number of voters that ranges should have.
 func (p *Planner) setTargets() {
-	p.target = oddBelow(min(p.set.Replicas, p.usable))
-	p.placementTarget = oddBelow(min(p.set.PlacementReplicas, p.usable))
+	p.factor = p.c.factor()
+	p.target, p.placementTarget = p.factor.on(p.usable)
 }
 
 func (p *Planner) targetOf(r *Range) int {
@@ -256,17 +255,14 @@ func (p *Planner) targetOf(r *Range) int {
 // limited reports whether a range should have fewer voters than configured, because there are too few nodes.
 func (p *Planner) limited(r *Range) bool {
 	if r.Desc.ID == ids.PlacementRange {
-		return p.usable < oddBelow(p.set.PlacementReplicas)
+		return p.usable < p.factor.placement
 	}
 	return p.fewNodes()
 }
 
-func (p *Planner) fewNodes() bool { return p.usable < oddBelow(p.set.Replicas) }
+func (p *Planner) fewNodes() bool { return p.usable < p.factor.ranges }
 
 func (p *Planner) isPlacement(i int32) bool { return p.ranges[i].Desc.ID == ids.PlacementRange }
-
-// oddBelow returns the greatest odd number up to n, and at least 1.
-func oddBelow(n int) int { return max((n-1)|1, 1) }
 
 func b2i(b bool) int {
 	if b {

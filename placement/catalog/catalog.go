@@ -63,6 +63,8 @@ type Bootstrap struct {
 	Ranges []*ids.Descriptor
 	// Auth are the users and roles of an imported history; nil: there are none.
 	Auth *auth.State
+	// Settings are the first values of settings, by name.
+	Settings map[string][]byte
 }
 
 // NoFloor is the compaction floor of a store that was never compacted.
@@ -92,6 +94,7 @@ func New(b Bootstrap) *Catalog {
 	if b.Auth != nil {
 		k.auth = b.Auth
 	}
+	maps.Copy(k.settings, b.Settings)
 	for _, n := range b.Nodes {
 		k.nodes[n.ID] = n
 	}

@@ -20,6 +20,9 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 		MayFail: uint32(v.mayFail), Small: v.small, Ranges: uint32(len(s.Cluster.Ranges)),
 		Paused: s.paused(), UnderWay: s.underWay(), Jobs: s.Jobs, Leaders: s.leaders(),
 	}
+	if s.Leader != 0 { // else the settings may be unknown
+		out.Advice = Advice(s.Cluster)
+	}
 	if h != nil {
 		h.complete(s.Cluster.Now, out.Problems)
 	}

@@ -94,16 +94,5 @@ func (s *State) name(id ids.NodeID) string {
 // counts reports whether a node belongs to the cluster: it was started, and not removed.
 func counts(n *balancer.Node) bool { return n.State != balancer.Gone && !n.Expected }
 
-// targets returns how many voters a range should have, and how many the placement group. An even number
-// survives no more failures than the odd number below it.
-func (s *State) targets() (ranges, placement int) {
-	able := 0
-	for i := range s.Cluster.Nodes {
-		if n := &s.Cluster.Nodes[i]; counts(n) && n.State != balancer.Leaving && !ids.IsLearner(n.Labels) {
-			able++
-		}
-	}
-	set := s.Cluster.Settings.Effective()
-	odd := func(n int) int { return max((n-1)|1, 1) }
-	return odd(min(set.Replicas, able)), odd(min(set.PlacementReplicas, able))
-}
+// targets returns how many voters a range should have, and how many the placement group.
+func (s *State) targets() (ranges, placement int) { return s.Cluster.Voters() }

@@ -3,11 +3,13 @@ package node
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -110,11 +112,24 @@ func (c clusterView) UpdateMember(ctx context.Context, id ids.NodeID, peerURLs [
 func (c clusterView) Raft() router.RaftStatus {
 	g := c.n.placementGroups.Group(ids.PlacementRange)
 	if g == nil {
-		return router.RaftStatus{Leader: c.n.client.Leader()}
+		return router.RaftStatus{Leader: c.n.client.Leader(), Term: c.n.peers.term.raise(rangegroup.InitialTerm)}
 	}
 	s := g.Status()
 	leader, _ := g.ReplicaNode(s.Leader)
-	return router.RaftStatus{Leader: leader, Term: s.Term, Commit: s.Commit, Applied: s.Applied}
+	return router.RaftStatus{Leader: leader, Term: c.n.peers.term.raise(s.Term), Commit: s.Commit, Applied: s.Applied}
+}
+
+// newestTerm is the greatest term of the placement group that this node knows, from its own replica or from
+// gossip. Clients take a member whose term is 0, or goes back, for a stale one.
+type newestTerm struct{ term atomic.Uint64 }
+
+// raise records a term, and returns the greatest.
+func (t *newestTerm) raise(term uint64) uint64 {
+	for {
+		if known := t.term.Load(); term <= known || t.term.CompareAndSwap(known, term) {
+			return max(known, term)
+		}
+	}
 }
 
 func (c clusterView) Current() ids.Revision { return c.n.client.Current() }

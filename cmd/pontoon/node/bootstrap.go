@@ -8,19 +8,16 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-const (
-	// placementReplicasMax bounds the placement group. Five replicas survive two failures; more would only
-	// slow the sequencer.
-	placementReplicasMax = 5
-	// replicationFactor is the number of replicas of every other range.
-	replicationFactor = 3
-)
+// replicasMax is the largest replication factor.
+const replicasMax = 9
 
 // BootstrapNode is one node of a new cluster.
 type BootstrapNode struct {
@@ -32,8 +29,8 @@ type BootstrapNode struct {
 }
 
 // Bootstrap is the description of a new cluster. Every node computes it from the same configuration, without
-// asking the others, and gets the same result. The cluster id covers all values that went into it. So nodes
-// that were started with different values refuse each other's connections.
+// asking the others, and gets the same result. The cluster id and the layout cover all values that went into
+// it. So nodes that were started with different values refuse each other's connections.
 type Bootstrap struct {
 	ClusterID uint64
 	Self      ids.NodeID
@@ -41,6 +38,13 @@ type Bootstrap struct {
 	Ranges    []*ids.Descriptor // in order of id: placement, system, then the user ranges in key order
 
 	history *importedHistory // with which the cluster begins; nil: it begins empty
+
+	// factor is the value of --replicas. voters and placementVoters are the sizes of the first Raft groups.
+	factor, voters, placementVoters int
+	// layout identifies these three. It is 0 for the first state that earlier releases compute from the same
+	// flags. Nodes combine it with the cluster id when they connect (see identity.wireID), so clients still see
+	// the id that etcd would have.
+	layout uint64
 }
 
 // NewBootstrap computes the description of a new cluster from a validated configuration.
@@ -69,6 +73,9 @@ func newBootstrap(c *Config, h *importedHistory) (*Bootstrap, error) {
 		}
 	}
 	b.ClusterID = clusterID(b.Nodes, c.InitialSplits, h)
+	if err := b.setLayout(c.Replicas); err != nil {
+		return nil, err
+	}
 	b.Ranges = b.ranges(c.InitialSplits)
 	for _, d := range b.Ranges {
 		if err := d.Validate(); err != nil {
@@ -76,6 +83,34 @@ func newBootstrap(c *Config, h *importedHistory) (*Bootstrap, error) {
 		}
 	}
 	return b, nil
+}
+
+// setLayout chooses the sizes of the first Raft groups, as placement would.
+func (b *Bootstrap) setLayout(factor int) error {
+	if factor < 0 || factor > replicasMax {
+		return invalid("replicas", "%d is out of range", factor).
+			fix("expected 1 to %d, or 0 to follow the number of members", replicasMax)
+	}
+	c := balancer.Cluster{Nodes: make([]balancer.Node, len(b.Nodes))}
+	b.voters, b.placementVoters = c.Voters()
+	if factor == 0 && b.history != nil && b.history.Layout == 0 {
+		return nil // the ranges are on disk already, perhaps from an earlier release; placement adds replicas
+	}
+	c.Settings = balancer.Settings{Replicas: factor, FollowMembers: true}
+	voters, placementVoters := c.Voters()
+	if factor != 0 || voters != b.voters || placementVoters != b.placementVoters {
+		b.layout = uint64(factor<<16 | voters<<8 | placementVoters)
+	}
+	b.factor, b.voters, b.placementVoters = factor, voters, placementVoters
+	return nil
+}
+
+// settings returns the first settings of the cluster.
+func (b *Bootstrap) settings() map[string][]byte {
+	if b.factor == 0 {
+		return nil
+	}
+	return map[string][]byte{placement.BalanceSetting: fmt.Appendf(nil, `{"replicas":%d}`, b.factor)}
 }
 
 // memberID computes a member id as etcd does: the first 8 bytes of a hash over the sorted peer URLs and the
@@ -112,8 +147,8 @@ func clusterID(nodes []BootstrapNode, splits [][]byte, history *importedHistory)
 
 func (b *Bootstrap) ranges(splits [][]byte) []*ids.Descriptor {
 	out := []*ids.Descriptor{
-		{ID: ids.PlacementRange, Generation: 1, Replicas: b.replicas(0, placementReplicasMax)},
-		{ID: ids.SystemRange, Span: ids.SystemSpan, Generation: 1, Replicas: b.replicas(0, replicationFactor)},
+		{ID: ids.PlacementRange, Generation: 1, Replicas: b.replicas(0, b.placementVoters)},
+		{ID: ids.SystemRange, Span: ids.SystemSpan, Generation: 1, Replicas: b.replicas(0, b.voters)},
 	}
 	cuts := splits
 	if b.history != nil {
@@ -130,7 +165,7 @@ func (b *Bootstrap) ranges(splits [][]byte) []*ids.Descriptor {
 			Span:       ids.Span{Start: start, End: end},
 			Generation: 1,
 			Kept:       i > 0 && asked(splits, cuts[i-1]),
-			Replicas:   b.replicas(i, replicationFactor),
+			Replicas:   b.replicas(i, b.voters),
 		})
 		start = end
 	}
@@ -143,14 +178,11 @@ func asked(splits [][]byte, key []byte) bool {
 	return ok
 }
 
-// replicas places up to n replicas, always an odd number, on consecutive nodes, beginning at node first. The
+// replicas places n replicas on consecutive nodes, beginning at node first. The
 // last node is followed by the first one. Consecutive ranges begin at consecutive nodes, so each node's
 // number of replicas is within n of its even share. If every node gets a replica, the order is that of the
 // nodes. The first replica in the list is the range's preferred first leader.
 func (b *Bootstrap) replicas(first, n int) []ids.ReplicaDesc {
-	// An even number has no advantage, as in the balance: of two voters none may fail, and of four only one,
-	// as of three.
-	n = (min(n, len(b.Nodes)) - 1) | 1
 	if len(b.Nodes) == n {
 		first = 0
 	}

@@ -125,10 +125,12 @@ func TestReplicasSpread(t *testing.T) {
 		for i := range 10*n - 1 {
 			splits = append(splits, fmt.Sprintf("k%03d", i))
 		}
-		b := bootstrap(t, cluster(t, n, 1, splits...))
+		c := cluster(t, n, 1, splits...)
+		c.Replicas = 3
+		b := bootstrap(t, c)
 		replicas, first := map[ids.NodeID]int{}, map[ids.NodeID]int{}
 		for _, d := range b.Ranges[2:] {
-			if len(d.Replicas) != replicationFactor {
+			if len(d.Replicas) != c.Replicas {
 				t.Fatalf("%v has %d replicas", d, len(d.Replicas))
 			}
 			first[d.Replicas[0].Node]++
@@ -146,7 +148,7 @@ func TestReplicasSpread(t *testing.T) {
 
 // TestReplicasAtBootstrap checks the table in docs/placement.md.
 func TestReplicasAtBootstrap(t *testing.T) {
-	for n, want := range map[int][2]int{1: {1, 1}, 2: {1, 1}, 3: {3, 3}, 4: {3, 3}, 5: {3, 5}, 6: {3, 5}} {
+	for n, want := range map[int][2]int{1: {1, 1}, 2: {2, 2}, 3: {3, 3}, 4: {4, 4}, 5: {5, 5}, 6: {5, 5}} {
 		b := bootstrap(t, cluster(t, n, 1))
 		if got := [2]int{len(b.Ranges[2].Replicas), len(b.Ranges[0].Replicas)}; got != want {
 			t.Errorf("%d nodes: a range has %d replicas, and the placement group %d; want %v", n, got[0], got[1], want)
@@ -154,18 +156,17 @@ func TestReplicasAtBootstrap(t *testing.T) {
 	}
 }
 
-// TestTwoNodesSurviveTheSecond: in a new cluster of two nodes, one may fail. With a replica on each node,
-// neither might.
+// TestTwoNodesSurviveTheSecond: with --replicas=1, the node without replicas may fail.
 func TestTwoNodesSurviveTheSecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := startNodes(t, 2)
-		if err := nodes[1].Close(); err != nil {
-			t.Fatal(err)
-		}
+		ms := machines(t, 2)
+		ms[0].cfg.Replicas, ms[1].cfg.Replicas = 1, 1
+		startAll(ms)
+		ms[1].stop()
 		time.Sleep(10 * time.Second)
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		if _, err := nodes[0].KV().Put(ctx, &pb.PutRequest{Key: []byte("a")}); err != nil {
+		if _, err := ms[0].n.KV().Put(ctx, &pb.PutRequest{Key: []byte("a")}); err != nil {
 			t.Error(err)
 		}
 	})

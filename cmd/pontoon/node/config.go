@@ -137,6 +137,8 @@ type Bootstrapping struct {
 	// InitialSplits are the user keys at which the user space is split at bootstrap, in strictly ascending
 	// order. n keys make n+1 ranges.
 	InitialSplits [][]byte
+	// Replicas is the replication factor. 0 means that it follows the number of members, up to five.
+	Replicas int
 }
 
 // Member is one node of the initial cluster.

@@ -70,6 +70,7 @@ func (n *Node) Gossip() []gossip.Member { return n.gossip.Members() }
 // heard is called when gossip has news about a node.
 func (n *Node) heard(old, now gossip.Member) {
 	n.peers.set(now.Node, now.PeerURLs, now.Incarnation)
+	n.peers.term.raise(now.LeadsTerm)
 	switch {
 	case !now.Alive:
 		if !n.net.Alive(now.Node) { // else the own connection proves that it lives

@@ -29,7 +29,15 @@ type identity struct {
 	Joined bool `json:"joined,omitempty"`
 	// Removed says that the cluster has removed the node. This is final.
 	Removed bool `json:"removed,omitempty"`
+	// AddedAsVoter says that the node joined as a declared voting member: see awaitFirstReplicas.
+	AddedAsVoter bool `json:"added_as_voter,omitempty"`
+	// Layout is that of the cluster's Bootstrap.
+	Layout uint64 `json:"layout,omitempty"`
 }
+
+// wireID is the cluster id by which nodes recognize each other. It is also what is stored as the cluster id,
+// and sent to joining nodes, because earlier releases know no layout.
+func (id *identity) wireID() uint64 { return id.ClusterID ^ id.Layout }
 
 // The names of the node-local values.
 const (
@@ -53,13 +61,16 @@ func loadValue(e *storage.Engine, name string) (id identity, ok bool, err error)
 	if err := json.Unmarshal(v, &id); err != nil {
 		return id, false, fmt.Errorf("the node's identity cannot be read: %w", err)
 	}
+	id.ClusterID ^= id.Layout // see wireID
 	return id, true, nil
 }
 
 func (id *identity) save(e *storage.Engine) error { return id.saveAs(e, identityName) }
 
 func (id *identity) saveAs(e *storage.Engine, name string) error {
-	v, err := json.Marshal(id)
+	stored := *id
+	stored.ClusterID = id.wireID()
+	v, err := json.Marshal(&stored)
 	if err != nil {
 		return err
 	}
@@ -70,7 +81,7 @@ func (id *identity) saveAs(e *storage.Engine, name string) error {
 func newIdentity(c *Config, b *Bootstrap) identity {
 	id := identity{
 		ClusterID: b.ClusterID, Node: b.Self, Name: c.Name, DiskID: randomID(), Members: b.Nodes,
-		Advertised: urlStrings(c.AdvertisePeerURLs),
+		Advertised: urlStrings(c.AdvertisePeerURLs), Layout: b.layout,
 	}
 	for _, d := range b.Ranges {
 		if d.ID == ids.PlacementRange {

@@ -35,6 +35,7 @@ type importedHistory struct {
 	Floor     ids.Revision `json:"floor"`
 	Cuts      [][]byte     `json:"cuts"` // user keys at which ranges begin, but for the first
 	ClusterID uint64       `json:"cluster_id"`
+	Layout    uint64       `json:"layout,omitempty"` // see Bootstrap
 	// Auth are the users and roles. The first start passes them to the placement group, and forgets them.
 	Auth etcdfile.Auth `json:"auth,omitzero"`
 }
@@ -85,8 +86,8 @@ func (h *importedHistory) hash(w io.Writer) {
 // mismatch returns the error for a first start with other flags than the import had.
 func (h *importedHistory) mismatch(c *Config) error {
 	return invalid("initial-cluster", "%s has an import for another cluster", c.DataDir).
-		fix("start with the --name, --initial-cluster, --initial-cluster-token and --initial-splits that " +
-			"`pontoon import` had, or remove the directory and import again")
+		fix("start with the --name, --initial-cluster, --initial-cluster-token, --initial-splits and " +
+			"--replicas that `pontoon import` had, or remove the directory and import again")
 }
 
 // initPlacement brings the first state of the placement group to the revision and the floor of the history.
@@ -158,11 +159,11 @@ func Import(
 			Dir: c.EngineDir(), FS: c.FS, CacheBytes: importCacheBytes, DiskFree: c.DiskFree,
 			Logger: c.Logger, Name: "data",
 		},
-		Has:       func(i int) bool { return has(b.replicas(i, replicationFactor)) },
-		HasSystem: has(b.replicas(0, replicationFactor)),
+		Has:       func(i int) bool { return has(b.replicas(i, b.voters)) },
+		HasSystem: has(b.replicas(0, b.voters)),
 		Finish: func(r *restore.Result) ([]storage.RangeState, map[string][]byte, error) {
 			begin := &importedHistory{
-				ID: h.ID[:], Revision: h.Revision, Floor: h.Floor, Cuts: r.Cuts, Auth: h.Auth,
+				ID: h.ID[:], Revision: h.Revision, Floor: h.Floor, Cuts: r.Cuts, Auth: h.Auth, Layout: b.layout,
 			}
 			b, err := newBootstrap(c, begin)
 			if err != nil {

@@ -56,6 +56,7 @@ func (n *Node) introduce() (identity, error) {
 		defer cancel()
 	}
 	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: urlStrings(c.AdvertisePeerURLs), Add: len(c.Join) > 0}
+	req.Declared = slices.ContainsFunc(c.InitialCluster, func(m Member) bool { return m.Name == c.Name })
 	addrs := slices.Clone(c.Join)
 	for _, m := range c.InitialCluster {
 		if m.Name != c.Name {
@@ -98,8 +99,8 @@ func (n *Node) introduce() (identity, error) {
 
 // introduced makes the identity of a node that joins.
 func introduced(c *Config, m *pontoonpb.Introduction) identity {
-	id := identity{ClusterID: m.GetClusterId(), Node: ids.NodeID(m.GetNode()), Name: c.Name, DiskID: randomID(), Joined: true,
-		Advertised: urlStrings(c.AdvertisePeerURLs)}
+	id := identity{ClusterID: m.GetClusterId() ^ m.GetLayout(), Node: ids.NodeID(m.GetNode()), Name: c.Name, DiskID: randomID(), Joined: true,
+		Advertised: urlStrings(c.AdvertisePeerURLs), Layout: m.GetLayout(), AddedAsVoter: addedAsVoter(m)}
 	for _, r := range m.GetNodes() {
 		id.Members = append(id.Members, BootstrapNode{ID: ids.NodeID(r.GetId()), Name: r.GetName(), PeerURLs: r.GetPeerUrls()})
 	}
@@ -212,7 +213,11 @@ func (n *Node) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pon
 			return nil, status.Errorf(codes.NotFound, "pontoon: no member has the peer URL %s: add it first with etcdctl member add, "+
 				"or start the node with --join", strings.Join(req.GetPeerUrls(), ","))
 		}
-		if _, err := n.AddMember(ctx, req.GetName(), req.GetPeerUrls()); err != nil && !errors.Is(err, rpctypes.ErrGRPCPeerURLExist) {
+		var labels map[string]string
+		if !req.GetDeclared() {
+			labels = map[string]string{ids.JoinedLabel: "true"}
+		}
+		if _, err := n.addNode(ctx, req.GetName(), req.GetPeerUrls(), labels); err != nil && !errors.Is(err, rpctypes.ErrGRPCPeerURLExist) {
 			return nil, err
 		}
 	}
@@ -232,7 +237,7 @@ func (n *Node) introduction(ctx context.Context, who placement.NodeInfo, nodes [
 		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: member %v %s"+hasDataText+": bring its data "+
 			"directory back, or remove the member first", who.ID, who.Name)
 	}
-	out := &pontoonpb.Introduction{ClusterId: n.id.ClusterID, Node: uint64(who.ID)}
+	out := &pontoonpb.Introduction{ClusterId: n.id.wireID(), Layout: n.id.Layout, Node: uint64(who.ID)}
 	for _, m := range nodes {
 		if m.State != pontoonpb.NodeState_NODE_GONE {
 			out.Nodes = append(out.Nodes, catalog.NodeToProto(m))
@@ -250,6 +255,12 @@ func (n *Node) introduction(ctx context.Context, who placement.NodeInfo, nodes [
 
 // AddMember enters a future node in the catalog.
 func (n *Node) AddMember(ctx context.Context, name string, peerURLs []string) (placement.NodeInfo, error) {
+	return n.addNode(ctx, name, peerURLs, nil)
+}
+
+func (n *Node) addNode(
+	ctx context.Context, name string, peerURLs []string, labels map[string]string,
+) (placement.NodeInfo, error) {
 	urls := slices.Clone(peerURLs)
 	slices.Sort(urls)
 	h := sha1.New()
@@ -261,7 +272,7 @@ func (n *Node) AddMember(ctx context.Context, name string, peerURLs []string) (p
 	for _, u := range urls {
 		h.Write([]byte(u))
 	}
-	m := placement.NodeInfo{ID: ids.NodeID(binary.BigEndian.Uint64(h.Sum(nil)[:8])), Name: name, PeerURLs: urls}
+	m := placement.NodeInfo{ID: ids.NodeID(binary.BigEndian.Uint64(h.Sum(nil)[:8])), Name: name, PeerURLs: urls, Labels: labels}
 	return m, n.client.AddNode(ctx, m)
 }
 

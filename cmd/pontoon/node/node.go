@@ -168,7 +168,7 @@ func (n *Node) openTransport() (err error) {
 		n.peers.set(m.ID, m.PeerURLs, 0)
 	}
 	p := TransportParams{
-		ClusterID: n.id.ClusterID, Self: n.id.Node, DiskID: n.id.DiskID, Incarnation: n.incarnation,
+		ClusterID: n.id.wireID(), Self: n.id.Node, DiskID: n.id.DiskID, Incarnation: n.incarnation,
 		Resolve: n.peers.resolve, Secure: n.peers.secure, CheckPeer: n.checkPeer,
 		LivenessTimeout: n.cfg.ElectionTimeout, OnRefused: n.refused,
 	}
@@ -429,7 +429,7 @@ func (n *Node) runRegistration(ctx context.Context) {
 		cancel()
 		switch {
 		case err == nil:
-			close(n.ready)
+			n.spawn(n.admitClients)
 			n.runNodes(ctx)
 			return
 		case ctx.Err() != nil:

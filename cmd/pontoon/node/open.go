@@ -97,7 +97,7 @@ func (n *Node) openFirst() (err error) {
 	if err != nil {
 		return err
 	}
-	if history != nil && history.ClusterID != b.ClusterID {
+	if history != nil && (history.ClusterID != b.ClusterID || history.Layout != b.layout) {
 		return history.mismatch(c)
 	}
 	if err := n.clearUnfounded(b); err != nil {
@@ -119,7 +119,7 @@ func (n *Node) openFirst() (err error) {
 	if first == nil {
 		return nil
 	}
-	pb := placement.Bootstrap{Ranges: b.Ranges}
+	pb := placement.Bootstrap{Ranges: b.Ranges, Settings: b.settings()}
 	for _, m := range b.Nodes {
 		pb.Nodes = append(pb.Nodes, placement.NodeInfo{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs})
 	}
@@ -185,7 +185,7 @@ func (n *Node) clearUnfounded(b *Bootstrap) error {
 	if !remains || b != nil && b.history != nil {
 		return nil
 	}
-	if ok && b != nil && draft.ClusterID == b.ClusterID && draft.Node == b.Self {
+	if ok && b != nil && draft.ClusterID == b.ClusterID && draft.Layout == b.layout && draft.Node == b.Self {
 		return nil
 	}
 	n.log.Info("clearing away what an earlier start did not finish", zap.String("data-dir", n.cfg.DataDir))

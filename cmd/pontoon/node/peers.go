@@ -13,6 +13,8 @@ import (
 
 // peers has the addresses and states of the other nodes, as far as this node knows them.
 type peers struct {
+	term newestTerm
+
 	mu        sync.Mutex
 	addr      map[ids.NodeID]peerAddr // guarded by mu
 	processes map[ids.NodeID]uint64   // guarded by mu: the newest incarnation seen running

@@ -81,11 +81,13 @@ func (n *Node) info() placement.NodeInfo {
 // register enters this process in the catalog. If the flags do not change the node's address, the one in the
 // catalog counts. An operator may have changed it while the node was down.
 func (n *Node) register(ctx context.Context) error {
+	labels := n.cfg.Labels
 	if n.boot == nil {
 		m, err := n.record(ctx)
 		if err != nil {
 			return err
 		}
+		labels = keepJoined(labels, m.Labels)
 		if m.Incarnation > n.incarnation || m.Incarnation == n.incarnation && !n.registered {
 			return status.Errorf(codes.FailedPrecondition, "pontoon: %s is an old copy of the data directory of member %v %s, which has run %d times since: "+
 				"bring the newest one back, or replace the member", n.cfg.DataDir, n.id.Node, n.id.Name, m.Incarnation-n.incarnation+1)
@@ -97,7 +99,9 @@ func (n *Node) register(ctx context.Context) error {
 		}
 	}
 	n.registered = true // maybe; so this process's own entry does not look like another process
-	if err := n.client.RegisterNode(ctx, n.info()); err != nil || !n.unsaved {
+	info := n.info()
+	info.Labels = labels
+	if err := n.client.RegisterNode(ctx, info); err != nil || !n.unsaved {
 		return err
 	}
 	// The identity is saved only now. If a start fails before this point, it has changed nothing, and the

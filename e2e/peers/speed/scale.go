@@ -56,9 +56,11 @@ func scale(o *options) ([]*figure, error) {
 
 // limited returns the puts per second of some nodes, each with its share of a core.
 func (o *options) limited(round int, store string, nodes int) (float64, error) {
-	c, err := o.start(fmt.Sprintf(
-		"%s-%d-%d", store, nodes, round,
-	), store, nodes, "--initial-splits", fmt.Sprint(scaleRanges))
+	args := []string{"--initial-splits", fmt.Sprint(scaleRanges)}
+	if store == "pontoon" { // the older release lacks the flag, and always has three replicas
+		args = append(args, "--replicas", "3")
+	}
+	c, err := o.start(fmt.Sprintf("%s-%d-%d", store, nodes, round), store, nodes, args...)
 	if err != nil {
 		return 0, err
 	}

@@ -237,8 +237,8 @@ func (t *Transport) judge(h *pontoonpb.Hello, want ids.NodeID) string {
 	switch {
 	case h.GetClusterId() != t.cfg.ClusterID:
 		return fmt.Sprintf("node %v is of cluster %x and node %v of cluster %x; if they belong together, "+
-			"clear the data directory of the new one, and start it with the same --initial-cluster and "+
-			"--initial-cluster-token, and the same --import if the cluster began with one; "+
+			"clear the data directory of the new one, and start it with the same --initial-cluster, "+
+			"--initial-cluster-token, --initial-splits and --replicas, and the same --import if the cluster began with one; "+
 			"else correct the peer address that leads from one to the other",
 			from, h.GetClusterId(), t.cfg.Self, t.cfg.ClusterID)
 	case from == 0 || from == t.cfg.Self || (want != 0 && from != want):

@@ -1,0 +1,66 @@
+package balancer
+
+import (
+	"cmp"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+const (
+	// defaultReplicas is the replication factor that any cluster reaches as it grows, also by --join alone.
+	defaultReplicas = 3
+	// followedMembersMax limits how far members raise the replication factor. More voters slow down every
+	// write, so only an operator chooses that.
+	followedMembersMax = 5
+)
+
+// factor has the numbers of voters that the settings and the members ask for, given enough nodes.
+type factor struct {
+	ranges, placement int
+	// declared is the number of copies that the declared members imply, as they do in etcd. It applies even
+	// if it is an even number below the configured one.
+	declared int
+}
+
+func (c *Cluster) factor() factor {
+	set := c.Settings.withDefaults()
+	f := factor{ranges: set.Replicas, placement: set.PlacementReplicas}
+	if !set.FollowMembers {
+		return f
+	}
+	for i := range c.Nodes {
+		n := &c.Nodes[i]
+		f.declared += b2i(n.Votes() && n.Labels[ids.JoinedLabel] == "")
+	}
+	f.declared = min(f.declared, cmp.Or(c.Settings.Replicas, followedMembersMax))
+	f.ranges = max(f.ranges, f.declared)
+	return f
+}
+
+// on returns the numbers of voters if only so many nodes can hold replicas.
+func (f factor) on(nodes int) (ranges, placement int) {
+	fit := func(wanted int) int {
+		if nodes >= wanted {
+			return wanted
+		}
+		return oddBelow(nodes) // an even number tolerates no more failures than the odd one below it
+	}
+	ranges = max(fit(f.ranges), min(f.declared, nodes))
+	// Copies of the ranges are of no use without a copy of the catalog.
+	return ranges, max(fit(f.placement), min(ranges, f.placement))
+}
+
+// Votes reports whether a node can hold voters: it has started, is no learner, and stays in the cluster.
+func (n *Node) Votes() bool { return n.State < Leaving && !n.Expected && !ids.IsLearner(n.Labels) }
+
+// Voters returns how many voters each range and the placement group should have while all nodes are up.
+func (c *Cluster) Voters() (ranges, placement int) {
+	nodes := 0
+	for i := range c.Nodes {
+		nodes += b2i(c.Nodes[i].Votes())
+	}
+	return c.factor().on(nodes)
+}
+
+// oddBelow returns the greatest odd number up to n, and at least 1.
+func oddBelow(n int) int { return max((n-1)|1, 1) }

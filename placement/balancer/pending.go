@@ -1,0 +1,71 @@
+package balancer
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// Pending counts the ranges that lack the replicas that a node's membership implies, and says what the first
+// of them waits for. A learner needs an up-to-date copy of every range. A voting member implies that every
+// range has its full number of voters.
+func Pending(c *Cluster, id ids.NodeID) (ranges int, reason string) {
+	var p Planner
+	p.prepare(c)
+	n := p.node(id)
+	lacks, scheduler := p.lacksVoters, Repair
+	if p.nodes[n].learns {
+		lacks, scheduler = p.lacksCopy, Replicas
+	}
+	accepting := 0
+	for i := range p.nodes {
+		accepting += b2i(p.nodes[i].refuses == "")
+	}
+	for i := range p.ranges {
+		if !lacks(p.groupOf(int32(i)), n, accepting) {
+			continue
+		}
+		if ranges++; ranges == 1 {
+			reason = fmt.Sprintf("range %d is being replicated", p.ranges[i].Desc.ID)
+		}
+	}
+	a := &p.nodes[n]
+	switch {
+	case ranges == 0:
+	case p.set.Paused[scheduler] || p.set.Paused[Finish]:
+		reason = "replication is paused: run `pontoon balance resume`"
+	case p.lacksSpace(a):
+		reason = "the member's disk is nearly full"
+	case !a.learns && a.refuses != "":
+		reason = "the member gets no replicas because " + a.refuses
+	}
+	return ranges, reason
+}
+
+// lacksCopy reports whether learner n has yet to catch up with a range.
+func (p *Planner) lacksCopy(g *group, n int32, _ int) bool {
+	a := &p.nodes[n]
+	if _, has := g.r.Desc.On(a.ID); !has && p.lacksSpace(a) && p.usable > g.target {
+		// The data of a large cluster may not fit on one node. As a voter, it will hold only its share.
+		return false
+	}
+	return !p.caughtUp(g.r, n)
+}
+
+// lacksVoters reports whether a range has too few voters, and node n or one of the nodes that accept replicas
+// can still become one. So a new member waits neither for an unreachable node nor for a range without a
+// quorum, which it cannot help.
+func (p *Planner) lacksVoters(g *group, n int32, accepting int) bool {
+	if g.live < quorum(len(g.voters)) {
+		return false
+	}
+	votes := slices.Contains(g.voters, n)
+	if votes && slices.ContainsFunc(g.r.Desc.Replicas, func(r ids.ReplicaDesc) bool { return r.Leaving }) {
+		return true // a joint configuration still needs a quorum of the old voters
+	}
+	for _, v := range g.voters {
+		accepting -= b2i(p.nodes[v].refuses == "")
+	}
+	return len(g.stay) < g.target && (!votes || accepting > 0)
+}

@@ -1,0 +1,49 @@
+package placement
+
+import (
+	"time"
+
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// The replication factor follows the members if ReplicationSetting has the value FollowMembers. The first
+// leader of a new cluster sets it. Clusters from earlier releases lack it, and keep their factor until an
+// operator sets it. It is not part of BalanceSetting, because clients replace that value as a whole.
+const (
+	ReplicationSetting = "replication"
+	FollowMembers      = "members"
+)
+
+// followsMembers reports whether the replication factor follows the members. A new cluster does so even
+// before the setting is applied, because a plan made until then would remove its fourth and fifth replicas.
+func followsMembers(k *catalog.Catalog) bool {
+	value, _ := k.Setting(ReplicationSetting)
+	return string(value) == FollowMembers || k.IsNew()
+}
+
+func followMembersCommand() *pontoonpb.PlacementCommand {
+	return &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{
+		PutSetting: &pontoonpb.SettingRecord{Name: ReplicationSetting, Value: []byte(FollowMembers)}}}
+}
+
+// awaitedFor is how long plans are made faster after a caller has asked what is pending for a node.
+const awaitedFor = 2 * planHurry
+
+// pending answers a caller that waits for a node's replicas.
+func (s *Service) pending(node ids.NodeID) *pontoonpb.PlanReply {
+	s.awaited(s.cfg.Clock.Now() + awaitedFor)
+	c := s.cluster()
+	ranges, reason := balancer.Pending(c, node)
+	out := &pontoonpb.PlanReply{Pending: uint32(ranges), PendingReason: reason}
+	s.describeNodes(c, out)
+	return out
+}
+
+func (s *Service) awaited(until time.Duration) {
+	s.reports.mu.Lock()
+	defer s.reports.mu.Unlock()
+	s.reports.awaited = until
+}
