@@ -193,7 +193,7 @@ func (l *list) readWhole(ctx context.Context) (*pb.RangeResponse, error) {
 // readTxn serves a Txn that only reads. Like a list, it never waits while it holds memory: if that is short,
 // it drops what it has read, waits for twice as much, and begins again.
 func (rt *Router) readTxn(ctx context.Context, m *rangeclient.Mutation) (proto.Message, error) {
-	memory := &eval.Allowance{Broker: rt.memory}
+	memory := &eval.Allowance{Broker: rt.memory, Class: budget.Lists}
 	for m.Memory = memory; ; {
 		resp, err := rt.client.Write(ctx, m)
 		memory.Grant.Done()

@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// freeBytes is how large a response may get before it needs memory of the budget for lists.
+	// freeBytes is how large a response may get before it needs memory of the budget.
 	freeBytes = 128 << 10
 	// responseCopies is how often a response is in memory: as keys, encoded, and as garbage.
 	responseCopies = 3
@@ -18,7 +18,10 @@ const (
 // for it, and stops if there is none. A nil Allowance has no limit. One goroutine at a time may use it.
 type Allowance struct {
 	Broker *budget.Broker
-	// Grant is what it holds, of budget.Lists. The owner may set it beforehand, and must release it.
+	// Class is budget.Lists if the owner can wait and try again. Otherwise it is budget.Writes, for which
+	// lists always leave room.
+	Class budget.Class
+	// Grant is what it holds. The owner may set it beforehand, and must release it.
 	Grant budget.Grant
 	// Short is what a request needed when it failed for lack of memory, and 0 if none did.
 	Short int64
@@ -50,7 +53,7 @@ func (e *evaluator) keep(bytes int) error {
 		return nil
 	}
 	if a.Grant.Bytes() == 0 {
-		a.Grant = a.Broker.Hold(budget.Lists, budget.Flow{}, 0)
+		a.Grant = a.Broker.Hold(a.Class, budget.Flow{}, 0)
 	}
 	if a.Grant.More(more+freeBytes) || a.Grant.More(more) {
 		return nil

@@ -47,7 +47,7 @@ func TestAllowance(t *testing.T) {
 		"delete": then(&pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte("b"), PrevKv: true}),
 	} {
 		for _, inUse := range []int64{0, 4 << 20} {
-			state, memory := &largeValues{}, &eval.Allowance{Broker: budget.New(8 << 20)} // 32 keys fit
+			state, memory := &largeValues{}, &eval.Allowance{Broker: budget.New(8 << 20), Class: budget.Writes} // 32 keys fit
 			memory.Broker.Count(budget.Writes, inUse)
 			_, err := eval.Txn(&eval.Env{State: state, Self: 2, Current: 1, Memory: memory}, req)
 			retry := errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -308,7 +309,7 @@ func (pl *Pipeline) evaluate() *batch {
 
 // allowance returns the memory for the responses of a batch.
 func (pl *Pipeline) allowance() *eval.Allowance {
-	pl.memory.Broker = pl.deps.Memory
+	pl.memory.Broker, pl.memory.Class = pl.deps.Memory, budget.Writes
 	return &pl.memory
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -41,7 +42,7 @@ func (c *Client) readOnlyTxn(
 func (c *Client) ReadTxn(ctx context.Context, req *pb.TxnRequest) (resp *pb.TxnResponse, ok bool, err error) {
 	touched := eval.TxnSpans(req)
 	t := timing{start: time.Now()}
-	memory := &eval.Allowance{Broker: c.memory}
+	memory := &eval.Allowance{Broker: c.memory, Class: budget.Writes}
 	defer memory.Grant.Done()
 	msg, err := c.readOnlyTxn(ctx, req, slices.Concat(touched.Reads, touched.Writes), memory, &t)
 	if err != nil || msg == nil {

@@ -280,7 +280,7 @@ func (n *Node) openRanges() (err error) {
 	cfg := rangegroup.Config{Node: n.id.Node, Retention: c.Retention, Logger: n.log}
 	n.ranges, err = rangegroup.New(cfg, rangegroup.Deps{
 		Engine: n.data, Groups: n.groups, Sequencer: n.client, Clock: c.Clock,
-		Metrics: rangegroup.NewMetrics(c.Registerer), Quotas: &n.quotas, Heat: n.heat.sampler,
+		Metrics: rangegroup.NewMetrics(c.Registerer), Quotas: &n.quotas, Heat: n.heat.sampler, Memory: n.memory,
 		// The agent is created later than the ranges. Before Start, nothing calls these functions.
 		Changed: func(leads bool, ds ...*ids.Descriptor) { n.agent.Changed(leads, ds...) },
 		Led:     func(c rangegroup.Led) { n.agent.Led(c) },
