@@ -32,7 +32,7 @@ func BenchmarkSmallCalls(b *testing.B) {
 			}
 			defer nc.Close()
 			var out bytes.Buffer
-			c := &rawClient{fr: http2.NewFramer(&out, bufio.NewReader(nc))}
+			c := &rawClient{t: b, fr: http2.NewFramer(&out, bufio.NewReader(nc))}
 			c.enc = hpack.NewEncoder(&c.head)
 			_, _ = io.WriteString(&out, http2.ClientPreface)
 			_ = c.fr.WriteSettings()

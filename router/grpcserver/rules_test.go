@@ -25,7 +25,7 @@ import (
 
 // rawClient speaks HTTP/2 frame by frame.
 type rawClient struct {
-	t    *testing.T
+	t    testing.TB
 	nc   net.Conn
 	fr   *http2.Framer
 	enc  *hpack.Encoder
