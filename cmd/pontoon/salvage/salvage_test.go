@@ -39,6 +39,7 @@ func start(t *testing.T, count int) *cluster {
 	t.Cleanup(func() { time.Sleep(10 * time.Second) }) // questions of the gossip wait for answers
 	c := &cluster{disk: vfs.NewCrashableMem(), net: simnet.New(simnet.Options{})}
 	cfg := node.Default()
+	cfg.Replicas = 3 // so that most directories of a large cluster lack a given range
 	for i := range count {
 		cfg.InitialCluster = append(cfg.InitialCluster, node.Member{
 			Name: fmt.Sprintf("n%d", i+1), PeerURLs: []string{fmt.Sprintf("http://10.0.0.%d:2380", i+1)},
