@@ -5,12 +5,12 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"expvar"
 	"fmt"
 	"net/http"
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/cmdline"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/version"
@@ -55,7 +55,7 @@ func (s *Server) handleOps(mux *http.ServeMux) {
 		{"non_learner", s.rt.notLearner},
 	})
 	mux.HandleFunc("/version", getOnly(serveVersion))
-	mux.HandleFunc("/debug/vars", getOnly(expvar.Handler().ServeHTTP))
+	mux.HandleFunc("/debug/vars", getOnly(cmdline.Vars))
 	for path, h := range s.cfg.Handlers {
 		mux.Handle(path, h)
 	}

@@ -179,7 +179,7 @@ func publicPages(ctx context.Context, t *testing.T, c *Cluster, list func() stri
 		var found [][][]byte
 		for _, n := range c.Nodes {
 			for _, path := range []string{
-				"/metrics", "/health", "/livez?verbose", "/readyz?verbose", "/version", "/console/",
+				"/metrics", "/health", "/livez?verbose", "/readyz?verbose", "/version", "/debug/vars", "/console/",
 				"/debug/pprof/", "/debug/pprof/cmdline", "/debug/pprof/goroutine?debug=2", "/pontoon/v1/overview",
 				"/pontoon/v1/ranges", "/pontoon/v1/settings", "/pontoon/v1/watchers", "/pontoon/v1/slow",
 			} {
