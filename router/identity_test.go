@@ -236,7 +236,9 @@ func testCertificateWithoutCertAuth(t *testing.T) {
 func TestRevokedOnOpenConnection(t *testing.T) { overBoth(t, testRevokedOnOpenConnection) }
 
 func testRevokedOnOpenConnection(t *testing.T) {
-	g, a := runCertified(t, true)
+	file := filepath.Join(t.TempDir(), "crl")
+	newAuthority(t).revoke(file)
+	g, a := runCertified(t, true, func(c *ServerConfig) { c.CRLFile = file })
 	open := func(name string) (net.Conn, *x509.Certificate) {
 		c := a.client(name)
 		conn, err := tls.Dial("tcp", g.tls, c)
@@ -255,12 +257,8 @@ func testRevokedOnOpenConnection(t *testing.T) {
 	defer alice.Close()
 	bob, _ := open("bob")
 	defer bob.Close()
-	file := filepath.Join(t.TempDir(), "crl")
-	if err := g.s.clients.CloseRevoked(file); err == nil {
-		t.Error("a list that is not there")
-	}
 	a.revoke(file, revoked)
-	if err := g.s.clients.CloseRevoked(file); err != nil {
+	if err := g.s.trust.Enforce(); err != nil {
 		t.Fatal(err)
 	}
 	_ = alice.SetReadDeadline(time.Now().Add(20 * time.Second))

@@ -55,8 +55,7 @@ type ServerConfig struct {
 	KeepAliveMinTime, KeepAliveInterval, KeepAliveTimeout time.Duration
 	// TLS is for the listeners given to ServeTLS, ServeHTTP and ServeGateway; nil: none.
 	TLS *tls.Config
-	// CRLFile has certificates that were revoked. Connections that use one of them are closed. TLS has to
-	// refuse new ones.
+	// CRLFile lists revoked certificates. New connections that use one are rejected, and open ones are closed.
 	CRLFile string
 	// Handlers are added to the HTTP paths of every listener: "/metrics", "/debug/pprof/".
 	Handlers map[string]http.Handler
@@ -100,7 +99,7 @@ type Server struct {
 	log     *zap.Logger
 	limited *zap.Logger // for messages that clients can cause
 	refused func(net.Addr, error)
-	clients tlsserve.Clients // those with a certificate
+	trust   *tlsserve.Trust // nil without ServerConfig.CRLFile
 	unsent  *unsent
 	intake  *intake.Gate // nil: memory has no limit
 	calls   *callMetrics
@@ -139,6 +138,9 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 		cfg.Logger = zap.NewNop()
 	}
 	s := &Server{rt: rt, cfg: cfg, log: cfg.Logger, limited: tlsserve.Limited(cfg.Logger), refused: tlsserve.Refused(cfg.Logger, "client")}
+	if err := s.loadCRL(); err != nil {
+		return nil, err
+	}
 	s.unsent, s.intake = newUnsent(rt.memory, s.limited), intake.New(rt.memory)
 	rt.unsent.Store(s.unsent)
 	s.calls = newCallMetrics(cfg.Registerer, cfg.ExtensiveMetrics)
@@ -185,8 +187,8 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	s.wg.Go(func() { _ = s.grpc.Serve(s.loop.pipe) })
 	s.wg.Go(func() { _ = s.grpc.Serve(s.own.pipe) })
 	s.wg.Go(func() { s.unsent.relieve(rt.shutdown) })
-	if s.cfg.CRLFile != "" {
-		s.wg.Go(s.watchRevoked)
+	if s.trust != nil {
+		s.wg.Go(func() { s.trust.Run(rt.shutdown) })
 	}
 	s.wg.Go(func() {
 		if s.awaitReady() {
@@ -390,20 +392,18 @@ func (s *Server) secure(l net.Listener) (net.Listener, error) {
 	}
 	c := s.cfg.TLS.Clone()
 	c.NextProtos = []string{"h2", "http/1.1"}
-	return tlsserve.Listen(l, c, s.refused, &s.clients), nil
+	return tlsserve.Listen(l, c, s.refused), nil
 }
 
-// revokedEvery is how often the list of revoked certificates is compared with the open connections.
-const revokedEvery = time.Minute
-
-// watchRevoked closes the connections whose certificates are revoked, until the server is closed.
-func (s *Server) watchRevoked() {
-	for clock.Sleep(s.rt.shutdown, revokedEvery) {
-		if err := s.clients.CloseRevoked(s.cfg.CRLFile); err != nil {
-			s.limited.Warn("the revoked certificates cannot be read: connections that use them stay open",
-				zap.Error(err))
-		}
+// loadCRL puts ServerConfig.CRLFile in force.
+func (s *Server) loadCRL() (err error) {
+	if s.cfg.CRLFile == "" || s.cfg.TLS == nil {
+		return nil
 	}
+	if s.trust, err = tlsserve.NewTrust("", s.cfg.CRLFile, s.log); err == nil {
+		s.cfg.TLS = s.trust.Server(s.cfg.TLS, nil)
+	}
+	return err
 }
 
 // newFast makes the server that needs less CPU than gRPC's own.

@@ -115,15 +115,12 @@ type listener struct {
 	net.Listener
 	config  *tls.Config
 	refused func(net.Addr, error)
-	clients *Clients
 }
 
 // Listen serves TLS on a plain listener. Its connections are *Conn; refused is called for every handshake
-// that fails. clients gets the connections whose clients show a certificate.
-func Listen(
-	l net.Listener, c *tls.Config, refused func(from net.Addr, why error), clients *Clients,
-) net.Listener {
-	return &listener{l, serving(c), refused, clients}
+// that fails.
+func Listen(l net.Listener, c *tls.Config, refused func(from net.Addr, why error)) net.Listener {
+	return &listener{l, serving(c), refused}
 }
 
 func (l *listener) Accept() (net.Conn, error) {
@@ -132,7 +129,7 @@ func (l *listener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	r := &rawConn{Conn: raw}
-	return &Conn{Conn: tls.Server(r, l.config), raw: r, refused: l.refused, clients: l.clients}, nil
+	return &Conn{Conn: tls.Server(r, l.config), raw: r, refused: l.refused}, nil
 }
 
 // rawConn is the connection below TLS. It records whether the client has begun a handshake, and which
@@ -179,8 +176,6 @@ type Conn struct {
 	raw     *rawConn
 	shake   sync.Once
 	refused func(net.Addr, error)
-	clients *Clients
-	closed  bool // guarded by clients.mu
 }
 
 // Read makes the handshake first.
@@ -195,17 +190,9 @@ func (c *Conn) Read(b []byte) (int, error) {
 				err = io.EOF // load balancers end their probes in this way, too
 			}
 			c.refused(c.RemoteAddr(), err)
-		} else if len(c.ConnectionState().PeerCertificates) > 0 {
-			c.clients.add(c)
 		}
 	})
 	return c.Conn.Read(b)
-}
-
-// Close closes the connection.
-func (c *Conn) Close() error {
-	c.clients.remove(c)
-	return c.Conn.Close()
 }
 
 // Offers reports whether the client could speak a protocol. It is known after the first Read.
