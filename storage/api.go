@@ -28,10 +28,10 @@ type Config struct {
 	MaxCompactions int
 	// OnFatal is called at most once, when the engine can no longer make writes durable. The cause is a
 	// failed write or sync of the WAL or the manifest, or detected corruption. From then on every Commit
-	// fails.
+	// and every new View fails.
 	//
 	// OnFatal may be called with Pebble's locks held. So it must not block and must not call the engine. The
-	// process should stop.
+	// owner should close the engine.
 	OnFatal func(error)
 	// DiskFree, if set, returns the free and the total bytes of the disk, in place of FS.
 	DiskFree func() (free, total uint64, err error)

@@ -7,8 +7,10 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
 )
 
 // benchEngine returns an engine on the disk with keys × 256 B, half of them rewritten. All but the newest
@@ -180,3 +182,14 @@ func BenchmarkEntry(b *testing.B) {
 }
 
 func ptr[T any](v T) *T { return &v }
+
+// BenchmarkChecksumUpdate measures what the checksum file adds to each sync of the WAL.
+func BenchmarkChecksumUpdate(b *testing.B) {
+	w := must(newSumsWriter(vfs.Default, b.TempDir(), &sums{}, zap.NewNop()))
+	x, group := extent{num: 1}, make([]byte, 4<<10)
+	for b.Loop() {
+		x.extend(group)
+		w.walSynced(x)
+	}
+	check(b, w.close())
+}

@@ -1,6 +1,9 @@
 package storage
 
-import "context"
+import (
+	"cmp"
+	"context"
+)
 
 // Compact rewrites the whole engine, so that deleted data takes no space any more. It waits until that is
 // done. It reads and writes everything, so it is meant for operators and not for regular use.
@@ -8,5 +11,10 @@ func (e *Engine) Compact(ctx context.Context) error {
 	if err := e.Flush(); err != nil {
 		return err
 	}
-	return e.wrap(e.db.Compact(ctx, []byte{0}, []byte{0xff, 0}, false))
+	// Pebble retries a compaction of a corrupt table forever, and this one would wait behind it.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(e.working, cancel)()
+	err := e.guard(func() error { return e.db.Compact(ctx, []byte{0}, []byte{0xff, 0}, false) })
+	return cmp.Or(e.Err(), err)
 }

@@ -34,6 +34,8 @@ type compactions struct {
 	waits    bool      // guarded by mu: Pebble may have a compaction that waits
 	granting bool      // guarded by mu: a goroutine asks Pebble for compactions
 	closed   bool      // guarded by mu
+	// Guarded by mu: none may start yet. If pebble.Open fails, it frees what running compactions use.
+	held bool
 }
 
 var _ pebble.CompactionScheduler = (*compactions)(nil)
@@ -68,6 +70,10 @@ func (c *compactions) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 	if c.closed {
 		return false, nil
 	}
+	if c.held {
+		c.waits = true
+		return false, nil
+	}
 	if c.running < c.db.GetAllowedWithoutPermission() {
 		c.running++
 		return true, c
@@ -82,9 +88,17 @@ func (c *compactions) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 func (c *compactions) UpdateGetAllowedWithoutPermission() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.waits && !c.closed {
+	if c.waits && !c.closed && !c.held {
 		c.timer.Reset(0) // not here, because Pebble holds its locks
 	}
+}
+
+// release lets compactions start.
+func (c *compactions) release() {
+	c.mu.Lock()
+	c.held = false
+	c.mu.Unlock()
+	c.UpdateGetAllowedWithoutPermission()
 }
 
 // Started implements pebble.CompactionGrantHandle.

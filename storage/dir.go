@@ -4,12 +4,14 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
+	"go.uber.org/zap"
 )
 
 // CreatingName is a file that marks a directory whose engine is being created. It exists from before the
@@ -51,48 +53,61 @@ func syncDir(f vfs.FS, dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// prepareDir prepares the locked directory for Pebble. It marks an empty directory as being created, and does
-// not change one with an engine. It refuses a directory that has data files but no engine, because Pebble
-// would delete them.
-func (e *Engine) prepareDir() error {
+// prepareDir prepares the locked directory for Pebble: it verifies an existing engine, or marks an empty
+// directory as being created.
+func (e *Engine) prepareDir() (creating bool, w *sumsWriter, err error) {
 	names, err := e.fs.List(e.dir)
 	if err != nil {
-		return fmt.Errorf("read data directory %s: %w", e.dir, err)
+		return false, nil, err
 	}
-	creating, data := false, ""
-	for _, name := range names {
-		creating = creating || name == CreatingName
-		if strings.HasSuffix(name, ".sst") || strings.HasSuffix(name, ".log") {
-			data = name
-		}
-	}
-	if creating {
-		return e.emptyDir(names)
-	}
-	// Pebble stores the version of its own format in the name of a marker file. Its error says "unknown" only
-	// in its text.
-	if v, err := atomicfs.ReadMarker(e.fs, e.dir, "format-version"); err == nil && v != "" {
-		if found, err := strconv.ParseUint(v, 10, 64); err == nil && found > uint64(pebble.FormatNewest) {
-			return &FormatError{Dir: e.dir, Cause: fmt.Errorf("format %d of Pebble", found)}
-		}
-	}
-	desc, err := pebble.Peek(e.dir, e.fs)
+	s := &sums{tables: map[uint64]uint32{}}
 	switch {
-	case err != nil:
-		return &CorruptError{Dir: e.dir, Cause: err}
-	case desc.Exists:
-		return nil
-	case data != "":
-		return &CorruptError{Dir: e.dir, Cause: fmt.Errorf("it holds %s but no manifest", data)}
+	case slices.Contains(names, CreatingName):
+		creating, err = true, e.emptyDir(names)
+	case !slices.ContainsFunc(names, isEngineFile):
+		creating, err = true, e.markCreating()
+	default:
+		if err = e.checkPebbleFormat(); err == nil {
+			s, err = verify(e.fs, e.dir)
+		}
 	}
-	mark, err := e.fs.Create(e.fs.PathJoin(e.dir, CreatingName), vfs.WriteCategoryUnspecified)
 	if err != nil {
-		return fmt.Errorf("create data directory %s: %w", e.dir, err)
+		return false, nil, err
 	}
-	if err := errors.Join(mark.Sync(), mark.Close(), syncDir(e.fs, e.dir)); err != nil {
-		return fmt.Errorf("create data directory %s: %w", e.dir, err)
+	if s.partial {
+		e.log.Warn("the checksum file is missing or incomplete, so the end of the WAL may be unverified; "+
+			"this is expected after an upgrade or a power failure", zap.String("file", sumsName))
+	}
+	w, err = newSumsWriter(e.fs, e.dir, s, e.rare)
+	return creating, w, err
+}
+
+// isEngineFile reports whether a file shows that the directory has had an engine. Pebble would create an
+// empty one next to such remains, and delete them.
+func isEngineFile(name string) bool {
+	return isWAL(name) || isTable(name) || isManifest(name) || isMarker(name) ||
+		strings.HasPrefix(name, "OPTIONS-") || name == sumsName || name == corruptName
+}
+
+// checkPebbleFormat reads the version of Pebble's own format from the name of a marker file. Pebble's error
+// says "unknown" only in its text.
+func (e *Engine) checkPebbleFormat() error {
+	v, err := atomicfs.ReadMarker(e.fs, e.dir, "format-version")
+	if err != nil {
+		return err
+	}
+	if found, err := strconv.ParseUint(v, 10, 64); err == nil && found > uint64(pebble.FormatNewest) {
+		return &FormatError{Dir: e.dir, Cause: fmt.Errorf("format %d of Pebble", found)}
 	}
 	return nil
+}
+
+func (e *Engine) markCreating() error {
+	mark, err := e.fs.Create(e.fs.PathJoin(e.dir, CreatingName), vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	return errors.Join(mark.Sync(), mark.Close(), syncDir(e.fs, e.dir))
 }
 
 // emptyDir deletes the files that an incomplete creation has left. It keeps directories, the lock and the

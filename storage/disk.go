@@ -1,9 +1,7 @@
 package storage
 
 import (
-	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -13,18 +11,24 @@ import (
 //
 //   - If a table could not be written, there is a pause before the next one. Pebble itself would retry at
 //     once, forever.
-//   - If a log file cannot be created or closed, the engine fails. Pebble would panic, below a deferred
-//     unlock of a mutex that it does not hold. That would end the process before the owner gets the cause.
+//   - What was synced is recorded in the checksum file.
+//   - A write error on any file other than a table fails the engine, and is hidden from Pebble. Pebble would
+//     panic or call Fatalf with its locks held, and could then neither continue nor be closed.
+//
+// Once the engine has failed, the directory is frozen as if the process had been killed: those files are no
+// longer written, and nothing is deleted or renamed. Pebble sees success, so the calls in flight return, and
+// Engine.guard turns their results into the engine's error. Pebble may still write tables; no MANIFEST on the
+// disk refers to them, and the next Open deletes them.
 type disk struct {
 	vfs.FS
-	e *Engine
-
-	open, halted atomic.Bool
+	e    *Engine
+	sums *sumsWriter
 
 	mu      sync.Mutex
-	pause   time.Duration // guarded by mu: after the last failure; 0 if a table was written since
-	next    time.Time     // guarded by mu: no table is created before
-	closing chan struct{} // closed with the engine
+	pause   time.Duration   // guarded by mu: after the last failure; 0 if a table was written since
+	next    time.Time       // guarded by mu: no table is created before
+	orphans map[string]bool // guarded by mu: tables created while frozen
+	closing chan struct{}   // closed with the engine
 }
 
 // These bound the pause after a failure, which doubles each time.
@@ -33,8 +37,8 @@ const (
 	retryPauseMax = 10 * time.Second
 )
 
-func newDisk(fs vfs.FS, e *Engine) *disk {
-	return &disk{FS: fs, e: e, closing: make(chan struct{})}
+func newDisk(e *Engine, sums *sumsWriter) *disk {
+	return &disk{FS: e.fs, e: e, sums: sums, orphans: map[string]bool{}, closing: make(chan struct{})}
 }
 
 // Unwrap implements vfs.FS.
@@ -54,89 +58,186 @@ func (d *disk) written() {
 	d.pause, d.next = 0, time.Time{}
 }
 
-// Create implements vfs.FS.
-func (d *disk) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	if strings.HasSuffix(name, ".sst") {
-		d.mu.Lock()
-		wait := time.Until(d.next)
-		d.mu.Unlock()
-		if wait > 0 {
-			select {
-			case <-time.After(wait):
-			case <-d.closing:
-			}
-		}
+func (d *disk) frozen() bool { return d.e.Err() != nil }
+
+// critical runs an operation whose failure Pebble cannot survive. It reports whether it ran and succeeded.
+func (d *disk) critical(op func() error) bool {
+	if d.frozen() {
+		return false
 	}
-	return d.log(name)(d.FS.Create(name, category))
-}
-
-// ReuseForWrite implements vfs.FS.
-func (d *disk) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return d.log(newname)(d.FS.ReuseForWrite(oldname, newname, category))
-}
-
-// log wraps a file if it belongs to the log.
-func (d *disk) log(name string) func(vfs.File, error) (vfs.File, error) {
-	return func(f vfs.File, err error) (vfs.File, error) {
-		if err == nil && strings.HasSuffix(name, ".log") {
-			f = &logFile{File: f, d: d}
-		}
-		return f, err
-	}
-}
-
-// logFile is a file of the log.
-type logFile struct {
-	vfs.File
-	d      *disk
-	failed atomic.Pointer[error] // error of its first failed operation
-}
-
-func (f *logFile) note(err error) error {
+	err := op()
 	if err != nil {
-		f.failed.CompareAndSwap(nil, &err)
+		d.e.fail(err)
+	}
+	return err == nil
+}
+
+// Create implements vfs.FS.
+func (d *disk) Create(path string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	create := func() (vfs.File, error) { return d.FS.Create(path, category) }
+	if isTable(path) {
+		return d.createTable(path, create)
+	}
+	return d.createCritical(d.PathBase(path), create)
+}
+
+// ReuseForWrite implements vfs.FS. Pebble uses it for WALs only.
+func (d *disk) ReuseForWrite(oldpath, path string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	return d.createCritical(d.PathBase(path), func() (vfs.File, error) {
+		return d.FS.ReuseForWrite(oldpath, path, category)
+	})
+}
+
+// OpenDir implements vfs.FS.
+func (d *disk) OpenDir(path string) (vfs.File, error) {
+	f, err := d.FS.OpenDir(path)
+	if err != nil {
+		return nil, err
+	}
+	return &criticalFile{File: f, d: d}, nil
+}
+
+// Link implements vfs.FS. Pebble links the tables that it ingests.
+func (d *disk) Link(oldpath, path string) error {
+	err := d.FS.Link(oldpath, path)
+	if err == nil && isTable(path) {
+		d.sums.addTable(d.FS, path)
 	}
 	return err
+}
+
+// Rename implements vfs.FS.
+func (d *disk) Rename(oldpath, path string) error {
+	d.critical(func() error { return d.FS.Rename(oldpath, path) })
+	return nil
+}
+
+// Remove implements vfs.FS.
+func (d *disk) Remove(path string) error {
+	d.mu.Lock()
+	orphan := d.orphans[path]
+	delete(d.orphans, path)
+	d.mu.Unlock()
+	if d.frozen() && !orphan {
+		return nil
+	}
+	// Ingestion also removes its source files, which have the same kind of name in a subdirectory.
+	if num, ok := fileNumber(d.PathBase(path)); ok && path == d.PathJoin(d.e.dir, tableName(num)) {
+		d.sums.removeTable(num)
+	}
+	return d.FS.Remove(path)
+}
+
+func (d *disk) createTable(path string, create func() (vfs.File, error)) (vfs.File, error) {
+	d.mu.Lock()
+	wait := time.Until(d.next)
+	d.mu.Unlock()
+	if wait > 0 {
+		select {
+		case <-time.After(wait):
+		case <-d.closing:
+		}
+	}
+	f, err := create()
+	if err != nil {
+		return nil, err
+	}
+	if d.frozen() {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.orphans[path] = true
+	}
+	return &tableFile{File: f, d: d, path: path}, nil
+}
+
+// tableFile is a table that is being written.
+type tableFile struct {
+	vfs.File
+	d      *disk
+	path   string
+	synced bool // since the last write
+	failed bool // a sync has failed, so a later one proves nothing
 }
 
 // Write implements vfs.File.
-func (f *logFile) Write(p []byte) (int, error) { n, err := f.File.Write(p); return n, f.note(err) }
+func (f *tableFile) Write(p []byte) (int, error) {
+	f.synced = false
+	return f.File.Write(p)
+}
 
 // Sync implements vfs.File.
-func (f *logFile) Sync() error { return f.note(f.File.Sync()) }
+func (f *tableFile) Sync() error { return f.noteSync(f.File.Sync()) }
 
 // SyncData implements vfs.File.
-func (f *logFile) SyncData() error { return f.note(f.File.SyncData()) }
+func (f *tableFile) SyncData() error { return f.noteSync(f.File.SyncData()) }
 
-// SyncTo implements vfs.File.
-func (f *logFile) SyncTo(n int64) (bool, error) {
-	full, err := f.File.SyncTo(n)
-	return full, f.note(err)
+func (f *tableFile) noteSync(err error) error {
+	f.synced, f.failed = true, f.failed || err != nil
+	return err
 }
 
 // Close implements vfs.File.
-func (f *logFile) Close() error {
-	err := f.note(f.File.Close())
-	if p := f.failed.Load(); p != nil {
-		f.d.halt(*p)
+func (f *tableFile) Close() error {
+	err := f.File.Close()
+	if err == nil && f.synced && !f.failed {
+		f.d.sums.addTable(f.d.FS, f.path)
 	}
 	return err
 }
 
-// halt makes the engine fail. It then blocks the calling goroutine for good, because Pebble would panic on
-// it. While the engine is being opened or closed, halt returns, because Pebble then returns the error.
-func (d *disk) halt(err error) {
-	if !d.open.Load() {
-		return
+func (d *disk) createCritical(name string, create func() (vfs.File, error)) (_ vfs.File, err error) {
+	f := &criticalFile{d: d}
+	if !d.critical(func() (err error) { f.File, err = create(); return err }) {
+		f.File, err = vfs.NewMem().Create(name, vfs.WriteCategoryUnspecified) // a stand-in, never written
+		return f, err
 	}
-	d.halted.Store(true)
-	d.e.fail(err)
-	select {}
+	if isManifest(name) || isMarker(name) {
+		// Pebble creates a MANIFEST, creates its marker and removes the old marker before it syncs the
+		// directory. A file system that reorders those could leave a marker without its MANIFEST.
+		d.critical(func() error { return syncDir(d.FS, d.e.dir) })
+	}
+	f.written.num, _ = fileNumber(name)
+	switch {
+	case isWAL(name):
+		f.onSync = d.sums.walSynced
+	case isManifest(name):
+		f.onSync = d.sums.manifestSynced
+	}
+	return f, nil
 }
 
-// close ends all pauses. It reports whether Pebble can be closed: after a halt, that would take forever.
-func (d *disk) close() (ok bool) {
-	d.open.Store(false)
-	close(d.closing)
-	return !d.halted.Load()
+// criticalFile is a directory, or any file but a table. Its errors go to the engine instead of Pebble.
+type criticalFile struct {
+	vfs.File
+	d       *disk
+	written extent
+	onSync  func(extent) // may be nil
+}
+
+// Write implements vfs.File.
+func (f *criticalFile) Write(p []byte) (int, error) {
+	f.written.extend(p) // first, because Write may modify p
+	f.d.critical(func() error { _, err := f.File.Write(p); return err })
+	return len(p), nil
+}
+
+// Sync implements vfs.File.
+func (f *criticalFile) Sync() error { return f.sync(f.File.Sync) }
+
+// SyncData implements vfs.File.
+func (f *criticalFile) SyncData() error { return f.sync(f.File.SyncData) }
+
+func (f *criticalFile) sync(op func() error) error {
+	if f.d.critical(op) && f.onSync != nil {
+		f.onSync(f.written)
+	}
+	return nil
+}
+
+// Close implements vfs.File.
+func (f *criticalFile) Close() error {
+	if err := f.File.Close(); err != nil {
+		f.d.e.fail(err)
+	}
+	return nil
 }

@@ -12,7 +12,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 )
@@ -36,7 +35,7 @@ type closeFile struct{ vfs.File }
 func (f closeFile) Close() error { return errors.Join(f.File.Close(), syscall.EMFILE) }
 
 // TestLogCannotBeRotated makes the creation of the next log file fail. Pebble would end the process with
-// "unlock of unlocked mutex". Instead, the owner must get the cause, and be able to end the process cleanly.
+// "unlock of unlocked mutex". Instead, the owner must get the cause, and be able to close the engine.
 func TestLogCannotBeRotated(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -70,12 +69,10 @@ func TestLogCannotBeRotated(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			go func() { // it hangs until the process ends
-				for i := 0; e.Err() == nil; i++ {
-					failing.Store(i >= c.after)
-					put(t, e, fmt.Sprint(i), ids.Revision(i+2), make([]byte, 100<<10))
-				}
-			}()
+			for i := 0; err == nil; i++ {
+				failing.Store(i >= c.after)
+				err = e.SetNodeValue(fmt.Sprint(i), make([]byte, 100<<10))
+			}
 			select {
 			case err := <-fatal:
 				if !errors.Is(err, syscall.EMFILE) {

@@ -23,7 +23,7 @@
 //
 // # Goroutines and virtual time
 //
-// The engine starts no goroutines of its own. Pebble does, and stops them in Close.
+// The engine has no background goroutines of its own. Pebble does, and stops them in Close.
 //
 // The engine works in a testing/synctest bubble if it is opened and closed there. Its file system must then
 // never sleep during a call. Pebble holds mutexes during some calls, and virtual time stands still while a
@@ -38,5 +38,7 @@
 //	export.go     snapshots; import.go receives them
 //	load.go       the first data of a new engine, for many ranges at once
 //	gc.go         removal of old versions; spandelete.go: deletion of whole spans
-//	open.go       how an engine is opened, closed, and fails; options.go: Pebble's options, with reasons
+//	open.go       how an engine is opened and closed; options.go: Pebble's options, with reasons
+//	failure.go    how an engine fails; disk.go: the file system that Pebble sees
+//	verify.go     the checks before Pebble opens a directory; checksums.go: what they compare with
 package storage

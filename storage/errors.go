@@ -3,6 +3,7 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"strings"
 	"syscall"
 
@@ -52,11 +53,15 @@ type CorruptError struct {
 }
 
 func (e *CorruptError) Error() string {
+	return fmt.Sprintf("data directory %s is corrupt (%s): check the disk and replace the node: "+
+		"run `pontoon node decommission NAME --lost`, move the damaged --data-dir aside, and restart with `--join PEER_URL`; "+
+		"if there is no quorum without this node, run `pontoon salvage`",
+		e.Dir, e.cause())
+}
+
+func (e *CorruptError) cause() string {
 	cause, _, _ := strings.Cut(e.Cause.Error(), "\n") // Pebble's second line is for programs
-	return fmt.Sprintf("data directory %s is damaged (%s): check the disk, move the directory away, "+
-		"remove the node from the cluster and let it join again as a new one; "+
-		"if the cluster has no majority without it, pontoon salvage saves what the other nodes have",
-		e.Dir, cause)
+	return cause
 }
 
 func (e *CorruptError) Unwrap() error { return e.Cause }
@@ -78,4 +83,31 @@ func (e *Engine) wrap(err error) error {
 		return fmt.Errorf("%w (%w)", ErrNoSpace, err)
 	}
 	return err
+}
+
+// isIOError reports whether the file system failed, which says nothing about the content of the files.
+func isIOError(err error) bool {
+	var (
+		path  *fs.PathError
+		errno syscall.Errno
+	)
+	return (errors.As(err, &path) || errors.As(err, &errno)) && !errors.Is(err, fs.ErrNotExist)
+}
+
+// openError classifies an error from opening a directory. Pebble marks only some of its complaints about
+// files as corruption, so everything counts as corruption unless it is known to be something else.
+func openError(dir string, err error) error {
+	var (
+		corrupt *CorruptError
+		format  *FormatError
+	)
+	switch {
+	case err == nil, errors.As(err, &corrupt), errors.As(err, &format):
+		return err
+	case !isIOError(err):
+		return &CorruptError{Dir: dir, Cause: err}
+	case errors.Is(err, syscall.ENOSPC) && !errors.Is(err, ErrNoSpace):
+		err = fmt.Errorf("%w (%w)", ErrNoSpace, err)
+	}
+	return fmt.Errorf("failed to open data directory %s: %w", dir, err)
 }

@@ -9,9 +9,7 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// pebbleLogger writes Pebble's log messages to the engine's log. Pebble calls Fatalf when it cannot continue,
-// and expects that the process ends. Here the engine is marked as failed instead. No later commit reports
-// success, and neither does the one that met the error. The owner decides what to do.
+// pebbleLogger writes Pebble's log messages to the engine's log.
 type pebbleLogger struct{ e *Engine }
 
 func (l pebbleLogger) Infof(format string, args ...any) {
@@ -24,6 +22,8 @@ func (l pebbleLogger) Errorf(format string, args ...any) {
 	l.e.rare.Warn("the storage engine complains", zap.String("what", fmt.Sprintf(format, args...)))
 }
 
+// Fatalf never returns: Pebble undoes nothing before the call, and would go on to destroy the store. Write
+// errors do not get here (see disk), which leaves violations of Pebble's own invariants.
 func (l pebbleLogger) Fatalf(format string, args ...any) {
 	err := fmt.Errorf(format, args...)
 	for _, a := range args {
@@ -32,7 +32,7 @@ func (l pebbleLogger) Fatalf(format string, args ...any) {
 			break
 		}
 	}
-	l.e.fail(err)
+	l.e.halt(err)
 }
 
 // rareEvery is the interval in which the log has the same message of a failing engine once. Otherwise it
@@ -52,6 +52,10 @@ func (e *Engine) eventListener() *pebble.EventListener {
 	return &pebble.EventListener{
 		BackgroundError: func(err error) {
 			e.disk.failed()
+			if pebble.IsCorruptionError(err) {
+				e.fail(err)
+				return
+			}
 			e.rare.Error("background work of the engine failed; it will be tried again", zap.Error(e.wrap(err)))
 		},
 		FlushEnd: func(i pebble.FlushInfo) {
@@ -61,7 +65,12 @@ func (e *Engine) eventListener() *pebble.EventListener {
 		},
 		WALCreated: func(i pebble.WALCreateInfo) {
 			if i.Err != nil {
-				e.disk.halt(i.Err)
+				e.halt(i.Err) // Pebble would panic below a deferred unlock of a mutex that it does not hold
+			}
+		},
+		ManifestCreated: func(i pebble.ManifestCreateInfo) {
+			if i.Err == nil && !e.disk.frozen() {
+				e.disk.sums.manifestSwitched()
 			}
 		},
 		DataCorruption: func(i pebble.DataCorruptionInfo) {

@@ -1,11 +1,11 @@
 package storage
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"sync"
 	"sync/atomic"
 
@@ -36,12 +36,20 @@ type Engine struct {
 	disk       *disk     // opts.FS without Pebble's health checks
 	diskChecks io.Closer // closes these health checks
 
+	compactions *compactions
+
 	syncs   syncWindow
 	written atomic.Uint64 // bytes of all batches committed
 	freed   atomic.Uint64 // bytes that GC has deleted since it last asked for a flush
 	imports atomic.Uint64 // used in the names of imports' directories
 
-	failed atomic.Pointer[error] // set once, before onFatal is called
+	failed     atomic.Pointer[error]        // set once, before onFatal is called
+	corruption atomic.Pointer[CorruptError] // the first one found while running
+	marked     sync.Once                    // writes the file corruptName
+	halted     chan struct{}                // closed when a goroutine of Pebble is blocked permanently
+	halting    sync.Once
+	working    context.Context // canceled when failed is set
+	stopWork   context.CancelFunc
 
 	mu struct {
 		sync.Mutex
@@ -55,10 +63,11 @@ func Open(cfg Config) (*Engine, error) {
 	cfg = cfg.withDefaults()
 	e := &Engine{
 		dir: cfg.Dir, fs: cfg.FS, onFatal: cfg.OnFatal, diskFree: cfg.DiskFree, delay: cfg.SyncDelay,
-		etcd: cfg.Etcd,
+		etcd: cfg.Etcd, halted: make(chan struct{}),
 	}
 	e.log = cfg.Logger.With(zap.String("engine", cfg.Name), zap.String("dir", cfg.Dir))
 	e.rare = seldom(e.log)
+	e.working, e.stopWork = context.WithCancel(context.Background())
 	if cfg.Dir == "" {
 		return nil, errors.New("storage: no data directory given")
 	}
@@ -70,44 +79,70 @@ func Open(cfg Config) (*Engine, error) {
 		return nil, &LockedError{Dir: cfg.Dir, Cause: err}
 	}
 	e.lock = lock
-	if err := e.prepareDir(); err != nil {
-		return nil, errors.Join(err, lock.Close())
+	creating, sums, err := e.prepareDir()
+	if err != nil {
+		return nil, errors.Join(openError(e.dir, err), lock.Close())
 	}
 	cfg.fit(e.DiskFree)
+	e.disk = newDisk(e, sums)
 	e.opts = e.options(cfg)
 	e.opts.Lock = lock
-	if e.db, err = pebble.Open(cfg.Dir, e.opts); err != nil {
-		return nil, errors.Join(e.openError(err), e.diskChecks.Close(), lock.Close())
+	if err = e.openPebble(); err == nil {
+		err = e.start(creating)
 	}
-	err = e.start()
 	if err == nil && !cfg.loading {
 		err = e.finishDir()
 	}
-	if err != nil {
-		return nil, errors.Join(err, e.db.Close(), e.diskChecks.Close(), lock.Close())
-	}
-	e.disk.open.Store(true)
-	if cfg.Registerer != nil {
+	if err == nil && cfg.Registerer != nil {
 		e.collector = newCollector(e, cfg.Name)
-		if err := cfg.Registerer.Register(e.collector); err != nil {
-			return nil, errors.Join(err, e.db.Close(), e.diskChecks.Close(), lock.Close())
+		if err = cfg.Registerer.Register(e.collector); err == nil {
+			e.registerer = cfg.Registerer
 		}
-		e.registerer = cfg.Registerer
 	}
+	if err != nil {
+		_ = e.Close() // it would repeat the cause
+		return nil, err
+	}
+	e.compactions.release()
 	return e, nil
 }
 
-// openError converts an error of pebble.Open.
-func (e *Engine) openError(err error) error {
-	switch {
-	case pebble.IsCorruptionError(err), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, fs.ErrNotExist):
-		return &CorruptError{Dir: e.dir, Cause: err}
+// openPebble opens Pebble, and records the checksums of tables that have none yet.
+func (e *Engine) openPebble() error {
+	if err := e.opts.Validate(); err != nil {
+		return fmt.Errorf("invalid storage options: %w", err)
 	}
-	return fmt.Errorf("open data directory %s: %w", e.dir, e.wrap(err))
+	var db *pebble.DB
+	returned, err := e.unlessHalted(func() (err error) {
+		defer func() {
+			if p := recover(); p != nil { // Pebble panics on some inconsistent MANIFESTs
+				err = panicError(p)
+			}
+		}()
+		db, err = pebble.Open(e.dir, e.opts)
+		return err
+	})
+	if returned {
+		e.db = db
+	}
+	if failed := e.Err(); failed != nil {
+		err = failed
+	}
+	if err != nil {
+		return openError(e.dir, err)
+	}
+	levels, err := e.db.SSTables()
+	for _, tables := range levels {
+		for _, t := range tables {
+			e.disk.sums.addTable(e.fs, e.fs.PathJoin(e.dir, tableName(uint64(t.BackingSSTNum))))
+		}
+	}
+	e.disk.sums.saveTables()
+	return e.wrap(err)
 }
 
 // start checks the format, and deletes files that a crash has left.
-func (e *Engine) start() error {
+func (e *Engine) start(creating bool) error {
 	v, ok, err := e.GetNodeValue(formatName)
 	switch {
 	case err != nil:
@@ -120,14 +155,9 @@ func (e *Engine) start() error {
 		if found > formatVersion {
 			return &FormatError{Dir: e.dir, Found: found}
 		}
+	case !creating:
+		return e.corrupt("the format version is missing")
 	default:
-		empty, err := e.empty()
-		if err != nil {
-			return err
-		}
-		if !empty {
-			return e.corrupt("it holds data but no format version")
-		}
 		if err := e.SetNodeValue(formatName, binary.AppendUvarint(nil, formatVersion)); err != nil {
 			return err
 		}
@@ -135,19 +165,9 @@ func (e *Engine) start() error {
 	return e.fs.RemoveAll(e.importRoot())
 }
 
-// empty reports whether the engine has no keys at all.
-func (e *Engine) empty() (bool, error) {
-	it, err := e.db.NewIter(nil)
-	if err != nil {
-		return false, e.wrap(err)
-	}
-	empty := !it.First()
-	return empty, e.wrap(errors.Join(it.Error(), it.Close()))
-}
-
 // Close stops Pebble and releases the directory. It does not flush memtables, because the WAL has their
-// content. If the log could not be written, Close does not wait for Pebble, and the process has to end. Close
-// may be called twice. All views, exports and imports must be closed before.
+// content. If the engine has failed, Close returns the cause. Close may be called twice. All views, exports
+// and imports must be closed before.
 func (e *Engine) Close() error {
 	e.mu.Lock()
 	closed := e.mu.closed
@@ -159,54 +179,13 @@ func (e *Engine) Close() error {
 	if e.registerer != nil {
 		e.registerer.Unregister(e.collector)
 	}
-	if !e.disk.close() {
-		return errors.Join(e.Err(), e.lock.Close())
+	close(e.disk.closing)
+	var err error
+	if e.db != nil {
+		_, err = e.unlessHalted(e.db.Close)
 	}
-	return errors.Join(e.wrap(e.db.Close()), e.diskChecks.Close(), e.lock.Close())
-}
-
-// fail makes the engine refuse all further commits, and calls OnFatal once.
-func (e *Engine) fail(err error) {
-	err = e.wrap(err)
-	if !e.failed.CompareAndSwap(nil, &err) {
-		return
-	}
-	e.log.Error("storage engine failed; the node must stop", zap.Error(err))
-	if e.onFatal != nil {
-		e.onFatal(err)
-	}
-}
-
-// guard runs a write of Pebble. If Pebble cannot write its log, it panics or calls Fatalf. Both make the
-// engine fail, and the write returns an error. Pebble's locks may stay held then, and other writes may wait
-// forever. So the owner must end the process.
-func (e *Engine) guard(write func() error) (err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			cause, ok := p.(error)
-			if !ok {
-				cause = fmt.Errorf("%v", p)
-			}
-			if errors.Is(cause, pebble.ErrClosed) {
-				err = ErrClosed
-				return
-			}
-			e.fail(cause)
-			err = e.Err()
-		}
-	}()
-	if err := write(); err != nil {
-		return e.wrap(err)
-	}
-	return e.Err()
-}
-
-// Err returns the reason why the engine failed, or nil while it works.
-func (e *Engine) Err() error {
-	if p := e.failed.Load(); p != nil {
-		return *p
-	}
-	return nil
+	e.markCorrupt() // waits for a reader that is still writing the mark
+	return errors.Join(e.Err(), e.wrap(err), e.diskChecks.Close(), e.disk.sums.close(), e.lock.Close())
 }
 
 // GetNodeValue returns a value of the node's own metadata.
@@ -247,4 +226,4 @@ func (e *Engine) DiskFree() (free, total uint64, err error) {
 }
 
 // Flush writes the memtables to tables and waits until that is done.
-func (e *Engine) Flush() error { return e.wrap(e.db.Flush()) }
+func (e *Engine) Flush() error { return e.guard(e.db.Flush) }

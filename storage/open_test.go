@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -115,8 +116,11 @@ func TestOpenDamaged(t *testing.T) {
 func TestCorruptBlock(t *testing.T) {
 	fs := vfs.NewMem()
 	e := openTest(t, fs)
+	random := rand.NewChaCha8([32]byte{})
 	for i := range 1000 {
-		put(t, e, fmt.Sprintf("%04d", i), 2, make([]byte, 100))
+		value := make([]byte, 100) // incompressible, because Open verifies small tables completely
+		_, _ = random.Read(value)
+		put(t, e, fmt.Sprintf("%04d", i), 2, value)
 	}
 	if err := errors.Join(e.Flush(), e.Close()); err != nil {
 		t.Fatal(err)

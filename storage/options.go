@@ -72,7 +72,6 @@ func (c *Config) fit(disk func() (free, total uint64, err error)) {
 
 // options returns Pebble's options, with the reason for each. docs/storage.md repeats them with figures.
 func (e *Engine) options(cfg Config) *pebble.Options {
-	e.disk = newDisk(cfg.FS, e)
 	listener := e.eventListener()
 	fs, checks := vfs.WithDiskHealthChecks(e.disk, slowDiskAfter, nil, listener.DiskSlow)
 	e.diskChecks = checks
@@ -117,7 +116,9 @@ func (e *Engine) options(cfg Config) *pebble.Options {
 	o.Experimental.EnableDeleteOnlyCompactionExcises = func() bool { return false }
 	// Only writes cause compactions. So an idle or read-only node stays idle.
 	o.Experimental.ReadSamplingMultiplier = -1
-	o.Experimental.CompactionScheduler = newCompactions()
+	e.compactions = newCompactions()
+	e.compactions.held = true // until Open is done
+	o.Experimental.CompactionScheduler = e.compactions
 	o.Experimental.SpanPolicyFunc = tablesByClass
 	// Each shard has one goroutine, and a development cluster has six engines in one process.
 	o.Experimental.FileCacheShards = 2

@@ -37,6 +37,9 @@ var viewPool = sync.Pool{New: func() any { return new(View) }}
 func (e *Engine) View() *View {
 	v := viewPool.Get().(*View)
 	v.e = e
+	if v.err = e.Err(); v.err != nil { // the memtables may hold commits that were never durable
+		return v
+	}
 	it, err := e.db.NewIter(&pebble.IterOptions{UseL6Filters: true})
 	v.err = e.wrap(err)
 	if v.err != nil {
