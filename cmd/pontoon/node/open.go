@@ -59,6 +59,9 @@ func (n *Node) openEngines() error {
 	if err != nil {
 		return err
 	}
+	if err := n.pairEngines(known && !id.Removed); err != nil {
+		return err
+	}
 	n.incarnation, err = nextIncarnation(n.data)
 	return err
 }
