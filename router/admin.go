@@ -233,7 +233,7 @@ func (rt *Router) askNode(
 	done func(*pontoonpb.NodeStatusResponse, error),
 ) {
 	if node == rt.self {
-		if !rt.served.Run(func(ctx context.Context) { done(rt.nodeStatus(ctx, req), nil) }) {
+		if !rt.served.Run(func(ctx context.Context) { done(rt.answerNode(ctx, req)) }) {
 			done(nil, &ids.UnavailableError{Reason: "closing, or overloaded"})
 		}
 		return
@@ -260,7 +260,15 @@ func (rt *Router) HandleNode(_ ids.NodeID, payload []byte, reply func([]byte, er
 		reply(nil, status.Errorf(codes.InvalidArgument, "malformed node status request: %v", err))
 		return
 	}
-	if !rt.served.Run(func(ctx context.Context) { reply(proto.Marshal(rt.nodeStatus(ctx, &req))) }) {
+	answer := func(ctx context.Context) {
+		resp, err := rt.answerNode(ctx, &req)
+		if err != nil {
+			reply(nil, err)
+			return
+		}
+		reply(proto.Marshal(resp))
+	}
+	if !rt.served.Run(answer) {
 		reply(nil, &ids.UnavailableError{Reason: "closing, or overloaded"})
 	}
 }

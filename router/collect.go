@@ -44,12 +44,12 @@ func (rt *Router) collectAll(ctx context.Context, floor int64) error {
 			return m.ID != rt.self && !rt.client.Alive(m.ID)
 		})
 		left := false
-		rt.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Collect: floor},
+		failed := rt.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Collect: floor},
 			func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
 				left = left || resp.Refused != ""
 				return nil
 			})
-		if !left && ctx.Err() == nil {
+		if !left && len(failed) == 0 && ctx.Err() == nil {
 			return nil
 		}
 		if !clock.Sleep(ctx, collectPause) {
