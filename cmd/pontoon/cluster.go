@@ -331,7 +331,7 @@ type eventTable struct {
 func (l *eventTable) print(w io.Writer, wide bool) error {
 	t := newTable(w, wide, []string{"TIME", "WHAT"}, "KIND")
 	for _, e := range l.Events {
-		t.row(e.Time.Format("2006-01-02 15:04:05"), printable(e.Text), e.Kind)
+		t.row(e.Time.Format(timeLayout), printable(e.Text), e.Kind)
 	}
 	return t.end()
 }

@@ -3,12 +3,15 @@ package node
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io/fs"
 	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	backupstore "github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -217,6 +220,9 @@ func (a *archiver) write(ctx context.Context, t *pontoonpb.BackupWrite) (p *pont
 	}
 	if refused := archive.Refusal(err); refused != nil {
 		return nil, status.Error(codes.FailedPrecondition, refused.Reason)
+	}
+	if path := (*fs.PathError)(nil); errors.Is(err, backupstore.ErrStalled) || errors.As(err, &path) {
+		err = fmt.Errorf("on %s: %w", a.n.cfg.Name, err) // the mount may be broken on this node only
 	}
 	return p, err
 }
