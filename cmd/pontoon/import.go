@@ -59,8 +59,9 @@ func newImportCommand() *cobra.Command {
 (etcdctl snapshot save), or the data directory of a member that was stopped. Revisions, versions, leases,
 users and roles stay as they are.
 
-FILE can also be a place with the backups of a cluster (pontoon backup). The new cluster's revisions begin
-far behind those of the old one then, so that clients notice the change.
+FILE can also be a backup location (pontoon backup). The new cluster then begins 10^9 revisions ahead of the
+restored one, so that clients notice the change. Quotas and balance settings are restored; backup
+schedules are only listed.
 
 Run it for every node of the new cluster, with the same file and the same --initial-cluster. Then start
 the nodes with the same flags.`,
@@ -80,6 +81,9 @@ the nodes with the same flags.`,
 			}
 			for _, w := range warnings {
 				fmt.Fprintln(cmd.ErrOrStderr(), w)
+			}
+			if cmd.Flags().Changed("import") && o.imports.file != args[0] {
+				return &usageError{errors.New("--import names another source than the argument: remove it")}
 			}
 			o.imports.file, o.imports.past = args[0], past
 			bar := progress{w: cmd.ErrOrStderr(), redraws: isTerminal(cmd.ErrOrStderr())}
@@ -127,12 +131,19 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(s
 	if err := o.cfg.CheckImport(); err != nil { // before the file is read, which may take long
 		return err
 	}
+	if err := o.imports.checkFlags(); err != nil {
+		return &usageError{err}
+	}
 	var from restore.Source
+	omitted := []string{allSettings + " of a Pontoon cluster: snapshot files do not contain them"}
 	var etcd *restore.Etcd // nil: the history is that of backups
 	var text string
 	var err error
 	if isArchive(o.imports.file) {
-		from, text, err = openPast(ctx, &o.imports)
+		var past *pastSource
+		if past, err = openPast(ctx, o); err == nil {
+			from, text, omitted = past, past.text, past.omitted
+		}
 	} else if etcd, err = openEtcd(ctx, o, tell); err == nil {
 		defer etcd.Close()
 		from, text = etcd, fileText(etcd)
@@ -170,7 +181,7 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(s
 		}
 		fmt.Fprintf(out, "%s; authentication is %s\n", text, state)
 	}
-	if notes := notTaken(etcd, result); len(notes) > 0 {
+	if notes := append(notTaken(etcd, result), omitted...); len(notes) > 0 {
 		fmt.Fprintln(out, "Not taken over:")
 		for _, n := range notes {
 			fmt.Fprintln(out, "  "+n)

@@ -30,7 +30,8 @@ func (n *Node) operatorSettings(ctx context.Context) (map[string][]byte, error) 
 	all, err := n.client.Settings(ctx)
 	maps.DeleteFunc(all, func(name string, value []byte) bool {
 		switch name {
-		case overview.EventsSetting, overview.PausedSetting, placement.LeadersSetting, "replication":
+		case overview.EventsSetting, overview.PausedSetting, placement.LeadersSetting,
+			placement.ReplicationSetting:
 			return true
 		}
 		return len(value) == 0 || strings.HasPrefix(name, "corrupt/") ||

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"path/filepath"
 	"slices"
 
@@ -38,6 +39,8 @@ type importedHistory struct {
 	Layout    uint64       `json:"layout,omitempty"` // see Bootstrap
 	// Auth are the users and roles. The first start passes them to the placement group, and forgets them.
 	Auth etcdfile.Auth `json:"auth,omitzero"`
+	// Settings are cluster settings, such as quotas. The first start passes them to the placement group.
+	Settings map[string][]byte `json:"settings,omitempty"`
 }
 
 // importedName is the key of the node's own metadata.
@@ -108,6 +111,11 @@ func (h *importedHistory) initPlacement(e *storage.Engine, pb placement.Bootstra
 			Kind: &pontoonpb.PlacementCommand_Compact{Compact: floor},
 		})
 	}
+	for _, name := range slices.Sorted(maps.Keys(h.Settings)) {
+		commands = append(commands, &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{
+			PutSetting: &pontoonpb.SettingRecord{Name: name, Value: h.Settings[name]},
+		}})
+	}
 	for _, c := range commands {
 		if r, _ := k.Apply(c); r.Err != nil {
 			return r.Err
@@ -164,6 +172,7 @@ func Import(
 		Finish: func(r *restore.Result) ([]storage.RangeState, map[string][]byte, error) {
 			begin := &importedHistory{
 				ID: h.ID[:], Revision: h.Revision, Floor: h.Floor, Cuts: r.Cuts, Auth: h.Auth, Layout: b.layout,
+				Settings: h.Settings,
 			}
 			b, err := newBootstrap(c, begin)
 			if err != nil {

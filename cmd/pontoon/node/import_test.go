@@ -26,10 +26,11 @@ type pastOf struct {
 	revision ids.Revision
 	fails    bool
 	auth     etcdfile.Auth
+	settings map[string][]byte
 }
 
 func (p pastOf) Header() restore.Header {
-	return restore.Header{ID: [32]byte{byte(p.revision)}, Revision: p.revision, Auth: p.auth}
+	return restore.Header{ID: [32]byte{byte(p.revision)}, Revision: p.revision, Auth: p.auth, Settings: p.settings}
 }
 
 func (p pastOf) Versions(_ context.Context, fn func(*restore.Version) error) error {
@@ -99,6 +100,21 @@ func TestImportThenStart(t *testing.T) {
 			t.Context(), &pontoonpb.PlanQuery{},
 		); err != nil || len(p.Unfinished) > 0 {
 			t.Errorf("a new cluster waits for the end of an upgrade: %q, %v", p.GetUnfinished(), err)
+		}
+	})
+}
+
+func TestImportSettings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := machines(t, 1)[0]
+		want := map[string][]byte{"quota/prefix//t/": []byte(`{"keys":3}`), "balance": []byte(`{"replicas":5}`)}
+		if _, err := Import(t.Context(), m.cfg, pastOf{revision: 40, settings: want}, nil); err != nil {
+			t.Fatal(err)
+		}
+		m.start()
+		m.ready(10 * time.Second)
+		if got, err := m.n.operatorSettings(t.Context()); err != nil || !reflect.DeepEqual(got, want) {
+			t.Errorf("got %q, want %q: %v", got, want, err)
 		}
 	})
 }
