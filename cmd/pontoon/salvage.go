@@ -112,6 +112,9 @@ func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
 		const text = "\n%d of %s have no majority left. Changes after these revisions may be missing.\n"
 		fmt.Fprintf(w, text, unsure, countText(len(s.Ranges), "range"))
 	}
+	for _, damage := range s.Damage {
+		fmt.Fprintf(w, "Warning: %s. Its replicas are read, but not counted.\n", damage)
+	}
 	for _, l := range s.Lost {
 		fmt.Fprintf(w, "No replica is left of the keys from %s to %s.\n", ids.KeyString(l.Start), spanEnd(l))
 	}

@@ -15,10 +15,11 @@ const pairName = "pair"
 // or another node's, would not have this node's votes. established says that the data engine had an identity
 // before this start; until then, a crash may leave either engine without the other.
 func (n *Node) pairEngines(established bool) error {
-	want, paired, err := n.data.GetNodeValue(pairName)
+	want, _, err := n.data.GetNodeValue(pairName)
 	if err != nil {
 		return err
 	}
+	paired := len(want) > 0
 	got, _, err := n.placementEngine.GetNodeValue(pairName)
 	switch {
 	case err != nil:
@@ -35,3 +36,7 @@ func (n *Node) pairEngines(established bool) error {
 	}
 	return n.data.SetNodeValue(pairName, want)
 }
+
+// Unpair lets a data engine start with any placement engine. It is for salvage, whose copies never rejoin
+// their cluster.
+func Unpair(data *storage.Engine) error { return data.SetNodeValue(pairName, nil) }

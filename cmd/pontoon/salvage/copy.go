@@ -90,9 +90,14 @@ type copied struct {
 	cfg        node.Config
 	origin     node.Origin
 	data, meta *storage.Engine // nil while closed; meta is the placement engine
+	damage     []string        // corruption that was found; the copy may lack acknowledged writes
 }
 
 func (c *copied) unusable(err error) error {
+	if corrupt := new(storage.CorruptError); errors.As(err, &corrupt) { // its remedy is this command
+		return fmt.Errorf("failed to read %s, which is corrupt: %w; retry without this directory, or restore a backup",
+			c.dir, corrupt.Cause)
+	}
 	return fmt.Errorf("failed to read %s: %w; retry without this directory", c.dir, err)
 }
 
@@ -153,13 +158,39 @@ func within(path, dir string) bool {
 	return err == nil && filepath.IsLocal(rel)
 }
 
+// openEngine opens one engine of the copy, with as much of its data as can be trusted.
+func (c *copied) openEngine(dir string) (*storage.Engine, error) {
+	if names, _ := c.cfg.FS.List(dir); len(names) > 0 { // otherwise Open creates it, or reports the error
+		damage, err := storage.PrepareSalvage(c.cfg.FS, dir)
+		if err != nil {
+			return nil, err
+		}
+		if damage != "" {
+			c.noteDamage(dir, damage)
+		}
+	}
+	return storage.Open(storage.Config{Dir: dir, FS: c.cfg.FS, CacheBytes: engineCacheBytes, Logger: c.cfg.Logger})
+}
+
+func (c *copied) noteDamage(engine, what string) {
+	c.damage = append(c.damage, fmt.Sprintf("%s is corrupt: %s", c.cfg.FS.PathJoin(c.dir, c.cfg.FS.PathBase(engine)), what))
+}
+
 func (c *copied) open() (err error) {
-	cfg := storage.Config{Dir: c.cfg.EngineDir(), FS: c.cfg.FS, CacheBytes: engineCacheBytes, Logger: c.cfg.Logger}
-	if c.data, err = storage.Open(cfg); err != nil {
+	if c.data, err = c.openEngine(c.cfg.EngineDir()); err != nil {
 		return err
 	}
-	cfg.Dir = c.cfg.PlacementDir()
-	if c.meta, err = storage.Open(cfg); err != nil {
+	c.meta, err = c.openEngine(c.cfg.PlacementDir())
+	if corrupt := new(storage.CorruptError); errors.As(err, &corrupt) { // the keys do not depend on it
+		c.noteDamage(c.cfg.PlacementDir(), fmt.Sprintf("left out: %v", corrupt.Cause))
+		if err = c.cfg.FS.RemoveAll(c.cfg.PlacementDir()); err == nil {
+			c.meta, err = c.openEngine(c.cfg.PlacementDir())
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if err := node.Unpair(c.data); err != nil {
 		return err
 	}
 	if c.origin, err = node.OriginOf(c.data); err != nil {

@@ -35,6 +35,8 @@ type Survey struct {
 	Lost []ids.Span
 	// Missing says that no directory has a replica of the placement group, or of the system range.
 	Missing error
+	// Damage describes the corrupt directories. Their replicas are read, but not counted as Found.
+	Damage []string
 }
 
 // survivors are the replicas in the copies.
@@ -49,10 +51,11 @@ func (v *survivors) on(node ids.NodeID) *copied {
 }
 
 // trusted reports whether a node's replicas count as votes. A removed node may have been replaced in ways that
-// none of the directories has recorded.
+// none of the directories has recorded, and a corrupt one may have lost writes that it acknowledged.
 func (v *survivors) trusted(node ids.NodeID) bool {
 	n, _ := v.catalog.Node(node)
-	return !v.on(node).origin.Removed && n.State != pontoonpb.NodeState_NODE_GONE
+	c := v.on(node)
+	return !c.origin.Removed && len(c.damage) == 0 && n.State != pontoonpb.NodeState_NODE_GONE
 }
 
 func (v *survivors) count(r *recovery.Range) Range {
@@ -66,6 +69,9 @@ func (v *survivors) count(r *recovery.Range) Range {
 // survey reports what each range lacks.
 func (v *survivors) survey() (*Survey, error) {
 	s := &Survey{}
+	for _, c := range v.copies {
+		s.Damage = append(s.Damage, c.damage...)
+	}
 	for _, r := range v.plan.Ranges {
 		out := v.count(r)
 		if !ids.UserSpace.Covers(r.Span) {
