@@ -246,8 +246,18 @@ func (s *adminServer) NodeState(ctx context.Context, r *pontoonpb.SetNodeState) 
 				}
 			}
 		}
+		if c, ok := p.(removalChecker); ok && r.State == pontoonpb.NodeState_NODE_GONE && !r.Force {
+			if err := c.CheckRemoval(ctx, node); err != nil {
+				return nil, err
+			}
+		}
 		return &pontoonpb.Recorded{}, p.SetNodeState(ctx, node, r.State)
 	})
+}
+
+// removalChecker is a PlacementAdmin that can tell whether ranges need a node to regain their quorum.
+type removalChecker interface {
+	CheckRemoval(ctx context.Context, node ids.NodeID) error
 }
 
 // failedWithin is longer than a node that has just failed may still count as connected.

@@ -79,6 +79,17 @@ func (s *survey) takenAway(node uint64) []uint64 {
 	return slices.DeleteFunc(s.lost(node), func(r uint64) bool { return slices.Contains(before, r) })
 }
 
+// needing returns the ranges that have a replica on a node, and no majority without it.
+func (s *survey) needing(node uint64) (out []uint64) {
+	for _, r := range s.ranges {
+		if _, has := wire.DescriptorFromProto(r.GetRange()).On(ids.NodeID(node)); has && !hasMajority(r, node) {
+			out = append(out, r.GetRange().GetId())
+		}
+	}
+	slices.Sort(out)
+	return out
+}
+
 // hasMajority reports whether enough voters of a range answer, without those on the nodes that are away.
 func hasMajority(r *pontoonpb.RangeInfo, away ...uint64) bool {
 	answers := map[ids.NodeID]bool{}

@@ -344,8 +344,13 @@ func (o *changeOptions) want(
 	ctx context.Context, cmd *cobra.Command, a *admin, n *pontoonpb.NodeStanding, state pontoonpb.NodeState,
 	intro string,
 ) (bool, error) {
+	return o.setState(ctx, cmd, a, &pontoonpb.SetNodeState{Node: n.Node.Id, State: state}, intro)
+}
+
+func (o *changeOptions) setState(
+	ctx context.Context, cmd *cobra.Command, a *admin, set *pontoonpb.SetNodeState, intro string,
+) (bool, error) {
 	out := cmd.OutOrStdout()
-	set := &pontoonpb.SetNodeState{Node: n.Node.Id, State: state}
 	p, err := a.plan(ctx, &pontoonpb.PlanQuery{Suppose: set})
 	if err != nil {
 		return false, err
@@ -357,7 +362,7 @@ func (o *changeOptions) want(
 				"Failures that every range survives: %d now, %d afterwards.", p.Tolerance, p.ToleranceAfter,
 			))
 		for _, r := range p.Refusals {
-			if r.Scheduler == servedBy[state] {
+			if r.Scheduler == servedBy[set.State] {
 				lines = append(lines, fmt.Sprintf("In the way, for range %d: %s", r.RangeId, r.Reason))
 			}
 		}
@@ -454,8 +459,8 @@ func newNodeUndrainCommand() *cobra.Command {
 
 func newNodeDecommissionCommand() *cobra.Command {
 	var (
-		o    changeOptions
-		lost bool
+		o           changeOptions
+		lost, force bool
 	)
 	cmd := &cobra.Command{
 		Use:   "decommission NODE",
@@ -463,20 +468,24 @@ func newNodeDecommissionCommand() *cobra.Command {
 		Long: `Move the replicas of a node to the others, then take it out of the cluster: it is not let in again under its old
 identity. Until it has nothing left, pontoon node undrain turns back.
 
-A node that is dead and never comes back has nothing to give: with --lost its replicas are replaced at once.`,
+A node that is dead and never comes back has nothing to give: with --lost its replicas are replaced at once.
+This is rejected while a range with a replica on the node has lost quorum; see pontoon range recover.`,
 		Example: `  pontoon node decommission n2
   pontoon node decommission n2 --dry-run     # what may still fail afterwards
   pontoon node decommission n2 --lost        # its disk is gone`,
 		Args:              oneArg(nodeArg),
 		ValidArgsFunction: first(o.nodeNames()),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if force && !lost {
+				return &usageError{errors.New("--force requires --lost")}
+			}
 			return o.withAdmin(cmd.Context(), func(ctx context.Context, a *admin) error {
 				n, _, err := a.standing(ctx, args[0])
 				if err != nil {
 					return err
 				}
 				if lost {
-					return o.giveUp(ctx, cmd, a, n)
+					return o.giveUp(ctx, cmd, a, n, force)
 				}
 				return o.decommission(ctx, cmd, a, n)
 			})
@@ -484,6 +493,7 @@ A node that is dead and never comes back has nothing to give: with --lost its re
 	}
 	o.register(cmd, true)
 	cmd.Flags().BoolVar(&lost, "lost", false, "the node is dead and never comes back")
+	cmd.Flags().BoolVar(&force, "force", false, "with --lost: remove the node even if ranges need it to regain quorum")
 	return cmd
 }
 
@@ -536,15 +546,31 @@ func (a *admin) emptied(ctx context.Context, was *pontoonpb.NodeStanding) (stage
 }
 
 // giveUp declares a node dead.
-func (o *changeOptions) giveUp(ctx context.Context, cmd *cobra.Command, a *admin, n *pontoonpb.NodeStanding) error {
+func (o *changeOptions) giveUp(
+	ctx context.Context, cmd *cobra.Command, a *admin, n *pontoonpb.NodeStanding, force bool,
+) error {
 	out, name := cmd.OutOrStdout(), a.node(n.Node.Id)
 	if n.Live {
 		return fmt.Errorf("%s lives: decommission it without --lost", name)
 	}
 	intro := fmt.Sprintf("%s, silent for %s, is to be given up: what it had, %s, is replaced from others, and it is never let in again.",
 		name, durationText(time.Duration(n.SilentMs)*time.Millisecond), countText(n.Replicas, "replica"))
-	if ok, err := o.want(ctx, cmd, a, n, pontoonpb.NodeState_NODE_GONE, intro); !ok {
+	s, err := a.survey(ctx)
+	if err != nil {
 		return err
+	}
+	stranded := s.needing(n.Node.Id)
+	if len(stranded) > 0 {
+		fmt.Fprintf(out, "Warning: without %s, %s (%s). Removing it can make this outage permanent, and needs --force.\n",
+			name, noMajority(stranded), someIDs(stranded))
+	}
+	set := &pontoonpb.SetNodeState{Node: n.Node.Id, State: pontoonpb.NodeState_NODE_GONE, Force: force}
+	if ok, err := o.setState(ctx, cmd, a, set, intro); !ok {
+		return err
+	}
+	if force && len(stranded) > 0 {
+		fmt.Fprintf(out, "%s is out of the cluster. pontoon range recover rebuilds the ranges without quorum.\n", name)
+		return nil
 	}
 	fmt.Fprintf(out, "%s is out of the cluster. pontoon cluster status tells when all ranges have their replicas again.\n", name)
 	return nil

@@ -11,7 +11,8 @@ func TestTolerance(t *testing.T) {
 	for _, tc := range []struct{ nodes, ranges, want string }{
 		{"a b c", "a* b c", "any 1 more node may fail"},
 		{"a b:silent c", "a* b c | a* c d", "no further node may fail: 2 ranges would stand still"},
-		{"a b:lost c:lost", "a* b c", "no further node may fail: 0 ranges would stand still; 1 ranges have no quorum now"},
+		{"a b:lost c:lost", "a* b c", "no further node may fail; 1 ranges have no quorum now"},
+		{"a b:lost c:lost d e", "a* b c | a* d e", "no further node may fail; 1 ranges have no quorum now"},
 		{"a b c d e", "a* b c d e", "any 2 more nodes may fail"},
 		{"a/1 b/1 c/2", "a* b c", "any 1 more node may fail; may fail as a whole: zone 2; must not: zone 1 (1 ranges)"},
 		{"a/1 b/2 c/3", "a* b c-", "no further node may fail: 1 ranges would stand still; may fail as a whole: zone 3; must not: zone 1 (1 ranges), zone 2 (1 ranges)"},

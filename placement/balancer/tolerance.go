@@ -12,7 +12,7 @@ import (
 // Margin says what may still fail before ranges lose their quorum.
 type Margin struct {
 	// Nodes is the number of further nodes, whichever they are, that may fail before a range loses its
-	// quorum.
+	// quorum. It is 0 if a range has lost it already.
 	Nodes int
 	// Weakest are some of the ranges that lose their quorum if one more node fails. WeakestCount is the
 	// number of all of them.
@@ -58,6 +58,9 @@ func Tolerance(c *Cluster) *Margin {
 		t.countDomains(spare)
 	}
 	m.Nodes = max(m.Nodes, 0)
+	if m.Lost > 0 && m.Nodes > 0 {
+		m.Nodes, m.Weakest, m.WeakestCount = 0, nil, 0
+	}
 	m.Domains = t.list()
 	return m
 }
@@ -65,10 +68,12 @@ func Tolerance(c *Cluster) *Margin {
 // String describes the margin in a line or two.
 func (m *Margin) String() string {
 	var b strings.Builder
-	switch m.Nodes {
-	case 0:
+	switch {
+	case m.Lost > 0 && m.WeakestCount == 0:
+		b.WriteString("no further node may fail")
+	case m.Nodes == 0:
 		fmt.Fprintf(&b, "no further node may fail: %d ranges would stand still", m.WeakestCount)
-	case 1:
+	case m.Nodes == 1:
 		b.WriteString("any 1 more node may fail")
 	default:
 		fmt.Fprintf(&b, "any %d more nodes may fail", m.Nodes)

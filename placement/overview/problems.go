@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -185,8 +186,23 @@ type census struct {
 type group struct {
 	ranges []uint64
 	total  int
-	first  *ids.Descriptor
-	since  time.Duration // the longest time without a leader
+	first  []*ids.Descriptor // at most spansNamed
+	since  time.Duration     // the longest time without a leader
+}
+
+// spansNamed limits the ranges whose keys a problem names.
+const spansNamed = 3
+
+// keys returns the keys of the first ranges in words.
+func (g *group) keys() string {
+	words := make([]string, len(g.first))
+	for i, d := range g.first {
+		words[i] = What(d)
+	}
+	if more := g.total - len(g.first); more > 0 {
+		words = append(words, count(more, "more range"))
+	}
+	return strings.Join(words, "; ")
 }
 
 // census makes one pass over all ranges. With many of them, the time goes into fetching them from memory.
@@ -207,13 +223,13 @@ func (j *judge) census() *census {
 		if g.total++; g.total <= rangesNamed {
 			g.ranges = append(g.ranges, uint64(r.Desc.ID))
 		}
-		if g.first == nil {
-			g.first = r.Desc
+		if len(g.first) < spansNamed {
+			g.first = append(g.first, r.Desc)
 		}
 		g.since = max(g.since, missing)
 	}
-	if c.mayFail == math.MaxInt {
-		c.mayFail = 0 // there are no ranges, or none has a majority
+	if c.mayFail == math.MaxInt || c.of[lost].total > 0 {
+		c.mayFail = 0 // there are no ranges, or one has lost its majority already
 	}
 	return c
 }
@@ -289,7 +305,7 @@ func (p *problems) add(kind string, m *pontoonpb.Problem) {
 
 // ranges adds the problems of ranges.
 func (p *problems) ranges() {
-	const saves = "start the silent nodes again, or save what is left with pontoon salvage"
+	const saves = "start the silent nodes again, or, if they are lost, run pontoon range recover"
 	add := func(t trouble, kind, remedy, one, many string) {
 		g := &p.of[t]
 		if g.total == 0 {
@@ -298,8 +314,9 @@ func (p *problems) ranges() {
 		text := fmt.Sprintf(one, g.ranges[0])
 		if g.total > 1 {
 			text = fmt.Sprintf(many, grouped(g.total)) + ": " + some(g.ranges, g.total)
-		} else if t >= leaderless {
-			text += ": nothing can be written to " + What(g.first)
+		}
+		if t == lost || t == leaderless && g.total == 1 {
+			text += ": nothing can be written to " + g.keys()
 		}
 		p.add(kind, &pontoonpb.Problem{
 			Text: text, Remedy: remedy, Ranges: g.ranges, RangesTotal: uint32(g.total),
@@ -308,7 +325,7 @@ func (p *problems) ranges() {
 	}
 	since := lasting(p.of[leaderless].since)
 	add(lost, KindNoMajority, saves, "range %d has no majority",
-		"%s ranges have no majority, and cannot be written")
+		"%s ranges have no majority")
 	add(leaderless, KindLeaderless, "pontoon range explain says what is in the way",
 		"range %d has had no leader for "+since, "%s ranges have had no leader, one of them for "+since)
 	add(few, KindFewReplicas, "", "range %d has too few replicas", "%s ranges have too few replicas")
