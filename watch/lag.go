@@ -61,10 +61,12 @@ func (a *ages) of(now time.Time, r ids.Revision) time.Duration {
 }
 
 func (h *Hub) keepAges() {
+	var stalls map[*fanIn]stall
 	for begun := time.Now(); clock.Rest(h.ctx, ageEvery); {
 		now := time.Now()
 		h.ages.note(now, h.src.Current())
 		h.period.Store(uint32(now.Sub(begun) / ratePeriod))
+		stalls = h.failBlocked(stalls, now) // here, so that an idle node wakes only once for both
 	}
 }
 

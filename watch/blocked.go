@@ -1,0 +1,94 @@
+package watch
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/metadata"
+)
+
+// blockedAfter is how long a frontier may be stuck before streams that require a leader fail. It is much longer
+// than an election, because the error ends all watches of the stream.
+const blockedAfter = 8 * time.Second
+
+// quorumSource is a Source that can tell when a range may have lost quorum. An idle fan-in sends no requests,
+// so it would not notice by itself.
+type quorumSource interface {
+	MayLackQuorum(d *ids.Descriptor) bool
+}
+
+// stall says since when a fan-in has been waiting at a frontier.
+type stall struct {
+	frontier ids.Revision
+	since    time.Time
+}
+
+// failBlocked ends the streams that require a leader and have a watcher that a range has blocked for too long.
+// It gets the stalls that its last call returned.
+func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fanIn]stall) {
+	var blocked map[*fanIn]bool
+	for _, m := range h.runs() {
+		if !m.stalled() {
+			continue
+		}
+		s, ok := last[m]
+		if at := m.at(); !ok || s.frontier != at {
+			s = stall{at, now}
+		}
+		if stalls == nil {
+			stalls, blocked = map[*fanIn]stall{}, map[*fanIn]bool{}
+		}
+		if stalls[m] = s; now.Sub(s.since) >= blockedAfter {
+			blocked[m] = true
+		}
+	}
+	if len(blocked) == 0 {
+		return stalls
+	}
+	h.open.Lock()
+	streams := slices.Collect(maps.Keys(h.open.streams))
+	h.open.Unlock()
+	for _, st := range streams {
+		if st.requiresLeader() && st.watchesAny(blocked) {
+			st.fail(rpctypes.ErrGRPCNoLeader)
+		}
+	}
+	return stalls
+}
+
+// stalled reports whether the fan-in is waiting for a range. If a range may have lost quorum, it makes the fan-in
+// ask, so that a later call can tell.
+func (m *fanIn) stalled() bool {
+	src, canTell := m.h.src.(quorumSource)
+	current := m.h.src.Current()
+	m.mu.Lock()
+	waits := !m.mu.born || len(m.mu.waiting.events) > 0 || m.at() < max(m.mu.spillTo, m.mu.resolveTo)
+	var inputs []*input
+	if canTell && !waits && m.at() < current {
+		inputs = slices.Clone(m.mu.inputs)
+	}
+	m.mu.Unlock()
+	if slices.ContainsFunc(inputs, func(l *input) bool { return src.MayLackQuorum(l.desc) }) {
+		m.resolve(current, nil)
+	}
+	return waits
+}
+
+func (st *stream) requiresLeader() bool {
+	v := metadata.ValueFromIncomingContext(st.ctx, rpctypes.MetadataRequireLeaderKey)
+	return len(v) > 0 && v[0] == rpctypes.MetadataHasLeader
+}
+
+func (st *stream) watchesAny(fanIns map[*fanIn]bool) bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	for _, w := range st.mu.watchers {
+		if w.state < dead && fanIns[w.m] {
+			return true
+		}
+	}
+	return false
+}
