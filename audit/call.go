@@ -107,6 +107,8 @@ var levels = map[string]Level{
 	"Admin/Transactions": Off,
 	"Admin/NodeDebug":    Off,
 
+	"Recovery/RecoveryPlan": Off,
+
 	"Calls/Carry": Off, // the calls that it carries are recorded
 
 	"Health/Check": Off,

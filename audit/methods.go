@@ -17,7 +17,7 @@ func methods() []string {
 	all := append(slices.Collect(maps.Keys(levels)), MemberJoin, MemberConnect)
 	for _, d := range []*grpc.ServiceDesc{
 		&pb.KV_ServiceDesc, &pb.Watch_ServiceDesc, &pb.Lease_ServiceDesc, &pb.Cluster_ServiceDesc,
-		&pb.Maintenance_ServiceDesc, &pb.Auth_ServiceDesc, &pontoonpb.Admin_ServiceDesc,
+		&pb.Maintenance_ServiceDesc, &pb.Auth_ServiceDesc, &pontoonpb.Admin_ServiceDesc, &pontoonpb.Recovery_ServiceDesc,
 	} {
 		for _, m := range d.Methods {
 			all = append(all, shortName(d.ServiceName)+"/"+m.MethodName)

@@ -172,6 +172,15 @@ func (s *subject) describeAdmin(req any) {
 		s.say("range", rangeText(r.RangeId))
 	case *pontoonpb.SetNodeState:
 		s.say("node", nodeText(r.Node), "state", strings.TrimPrefix(r.State.String(), "NODE_"))
+		if r.Force {
+			s.say("force", "true")
+		}
+	case *pontoonpb.RecoveryRequest:
+		lost := make([]string, len(r.Lost))
+		for i, id := range r.Lost {
+			lost[i] = nodeText(id)
+		}
+		s.say("lost", strings.Join(lost, ","))
 	case *pontoonpb.EndJob:
 		s.say("job", strconv.FormatUint(r.Id, 10))
 	case *pontoonpb.SettingRecord:

@@ -1,6 +1,7 @@
 package rangegroup
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -30,6 +31,7 @@ type simSequencer struct {
 type simSeqNode struct {
 	s         *simSequencer
 	seen      ids.Revision
+	floor     ids.Revision // 0: nothing is compacted
 	joins     []Join
 	delivered []func()
 }
@@ -37,7 +39,7 @@ type simSeqNode struct {
 func (n *simSeqNode) Join(j Join)           { n.joins = append(n.joins, j) }
 func (n *simSeqNode) Known() uint64         { return 1 }
 func (n *simSeqNode) Current() ids.Revision { return n.seen }
-func (n *simSeqNode) Floor() ids.Revision   { return -1 }
+func (n *simSeqNode) Floor() ids.Revision   { return cmp.Or(n.floor, -1) }
 func (n *simSeqNode) AuthBar() uint64       { return 0 }
 func (n *simSeqNode) KeepsReplaced() bool   { return true }
 

@@ -87,14 +87,16 @@ func newCallMetrics(reg prometheus.Registerer, extensive bool) *callMetrics {
 // takesLong has the unary methods that take long by design. They wait for other clients, or their work grows
 // with the data.
 var takesLong = map[string]bool{
-	"/v3lockpb.Lock/Lock":                        true,
-	"/v3electionpb.Election/Campaign":            true,
-	pb.Maintenance_Defragment_FullMethodName:     true,
-	pb.Maintenance_Hash_FullMethodName:           true,
-	pb.Maintenance_HashKV_FullMethodName:         true,
-	pb.Maintenance_MoveLeader_FullMethodName:     true,
-	pontoonpb.Admin_RangeCheck_FullMethodName:    true,
-	pontoonpb.Admin_RangeTransfer_FullMethodName: true,
+	"/v3lockpb.Lock/Lock":                          true,
+	"/v3electionpb.Election/Campaign":              true,
+	pb.Maintenance_Defragment_FullMethodName:       true,
+	pb.Maintenance_Hash_FullMethodName:             true,
+	pb.Maintenance_HashKV_FullMethodName:           true,
+	pb.Maintenance_MoveLeader_FullMethodName:       true,
+	pontoonpb.Recovery_RecoveryPlan_FullMethodName: true,
+	pontoonpb.Recovery_RangeRecover_FullMethodName: true,
+	pontoonpb.Admin_RangeCheck_FullMethodName:      true,
+	pontoonpb.Admin_RangeTransfer_FullMethodName:   true,
 }
 
 // proposes reports whether a request needs a commit.

@@ -168,6 +168,13 @@ func (rt *Router) Register(s grpc.ServiceRegistrar) {
 	pb.RegisterWatchServer(s, rt.watch)
 	pb.RegisterLeaseServer(s, rt.Lease())
 	pontoonpb.RegisterAdminServer(s, rt.Admin())
+	var recovery pontoonpb.RecoveryServer = pontoonpb.UnimplementedRecoveryServer{}
+	if p, ok := rt.placement.(interface {
+		Recovery() pontoonpb.RecoveryServer
+	}); ok {
+		recovery = p.Recovery()
+	}
+	pontoonpb.RegisterRecoveryServer(s, recovery)
 }
 
 // KV returns etcd's KV service. Callers in the same process may use it too.

@@ -26,7 +26,7 @@ RANGE is a range's id, or a key in it. A key that could be an id is put in quote
   pontoon range show /registry/pods/default/web`,
 	}, newRangeListCommand(), newRangeShowCommand(), newRangeHotCommand(), newRangeExplainCommand(),
 		newRangeSplitCommand(), newRangeMergeCommand(), newRangeMoveCommand(), newRangeTransferCommand(),
-		newRangeCheckCommand())
+		newRangeCheckCommand(), newRangeRecoverCommand())
 }
 
 func newRangeListCommand() *cobra.Command {

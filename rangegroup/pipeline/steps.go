@@ -397,6 +397,10 @@ func (pl *Pipeline) evaluateResolve(t *txnTable, env *eval.Env, it *item, op *po
 		if reply.Dropped = op.DropLease; reply.Dropped {
 			it.step.drops = pl.revokesHere(h)
 		}
+	case ids.Revision(op.Revision) <= min(h.commitAfter, pl.deps.Sequencer.Floor()-1):
+		// Readers were promised a later revision, so the anchor's range has been recovered and contradicts itself.
+		// The revision is below the recovery's compaction, and the effects here are lost with the recovery.
+		it.step = &step{reply: reply, entry: true, ends: h}
 	default:
 		rev := ids.Revision(op.Revision)
 		if rev <= h.commitAfter {

@@ -123,6 +123,9 @@ var rules = map[string]*Rule{
 	pontoonpb.Admin_SettingPut_FullMethodName:    {root, nil},
 	pontoonpb.Admin_FinishUpgrade_FullMethodName: {root, nil},
 
+	pontoonpb.Recovery_RecoveryPlan_FullMethodName: {root, nil},
+	pontoonpb.Recovery_RangeRecover_FullMethodName: {root, nil},
+
 	callspb.Calls_Carry_FullMethodName: {open, nil}, // each call that it carries has its own rule
 
 	healthpb.Health_Check_FullMethodName: {open, nil},

@@ -321,6 +321,9 @@ func (n *Node) askCatalog(ctx context.Context, of ids.NodeID) ([]*pontoonpb.Node
 
 // checkPeer refuses a node that has another disk than the one by which this node or the catalog knows it.
 func (n *Node) checkPeer(peer ids.NodeID, disk uint64) error {
+	if err := n.checkFenced(peer); err != nil {
+		return err
+	}
 	for _, m := range n.id.Peers { // as known when this process started; a node never changes its disk
 		if m.ID == peer && m.DiskID != 0 && m.DiskID != disk {
 			return catalog.DiskError(peer, m.Name, m.DiskID, disk)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/console"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
 	"github.com/pontoon-kv/pontoon/internal/cmdline"
 	"github.com/pontoon-kv/pontoon/internal/tracing"
 	"github.com/pontoon-kv/pontoon/lease"
@@ -49,6 +50,7 @@ type front struct {
 	close1 sync.Once
 
 	learning learning
+	recovery *recovery.Service
 }
 
 // openFront makes the services for clients, each after those that it needs. Then it installs the handlers
@@ -101,6 +103,10 @@ func (n *Node) openFront() (err error) {
 		return err
 	}
 	opened = append(opened, f.backup)
+	if err = n.openRecovery(f); err != nil {
+		return err
+	}
+	opened = append(opened, f.recovery)
 	if f.router, err = f.newRouter(); err != nil {
 		return err
 	}
@@ -334,7 +340,7 @@ func (f *front) close() error {
 	f.close1.Do(func() {
 		// The watches are closed first: they never end by themselves, and the server waits for all calls that
 		// are under way.
-		err = f.hub.Close()
+		err = errors.Join(f.hub.Close(), f.recovery.Close())
 		if f.server != nil {
 			err = errors.Join(err, f.server.Close())
 		}

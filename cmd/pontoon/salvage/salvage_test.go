@@ -52,7 +52,7 @@ func start(t *testing.T, count int) *cluster {
 			t.Fatal(err)
 		}
 		cfg.Name, cfg.DataDir, cfg.AdvertisePeerURLs = m.Name, dirOf(i), []url.URL{*u}
-		cfg.CacheBytes, cfg.MemTableBytes = 1<<20, 1<<20
+		cfg.CacheBytes, cfg.MemTableBytes, cfg.Replicas = 1<<20, 1<<20, min(count, 3)
 		cfg.FS, cfg.Headless, cfg.InitialSplits = c.disk, true, [][]byte{[]byte("k3"), []byte("k6")}
 		cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
 			return c.net.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID)), nil

@@ -35,6 +35,12 @@ func (r *Range) Quorum(up func(ids.NodeID) bool) bool {
 	return majority(n.Voters) && majority(n.Outgoing)
 }
 
+// has reports whether the replica that the newest descriptor lists for a node exists there.
+func (r *Range) has(node ids.NodeID) bool {
+	want, _ := r.Newest.Desc.On(node)
+	return slices.ContainsFunc(r.Replicas, func(o *Replica) bool { return o.Node == node && o.ID == want.Replica })
+}
+
 // VotersLeft counts the voters of a descriptor whose replicas survive. Replicas that were replaced do not
 // count, and neither do those on nodes for which trusted is false.
 func (r *Range) VotersLeft(d *ids.Descriptor, trusted func(ids.NodeID) bool) (left int) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -29,11 +30,17 @@ type Replica struct {
 // HasTail reports whether the log has entries that are not applied.
 func (r *Replica) HasTail() bool { return r.Applied < r.Last.Index }
 
-// compareLogs orders replicas as a Raft election does. The lowest node id breaks ties, so that the choice does
-// not change while the tail is replayed.
+// compareLogs orders replicas as a Raft election does. Ties go to a voter, and then to the lowest node id.
 func compareLogs(a, b *Replica) int {
 	return cmp.Or(cmp.Compare(a.Last.Term, b.Last.Term), cmp.Compare(a.Last.Index, b.Last.Index),
-		cmp.Compare(b.Node, a.Node))
+		cmp.Compare(a.votes(), b.votes()), cmp.Compare(b.Node, a.Node))
+}
+
+func (r *Replica) votes() int {
+	if slices.Contains(r.Voters, uint64(r.ID)) {
+		return 1
+	}
+	return 0
 }
 
 // Scan returns the replicas in a node's engines, which may be in use.

@@ -1,0 +1,436 @@
+package recovery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/keynames"
+	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/sequencer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+const (
+	// retryFor is how long a step is retried. It covers an election and the search for the new sequencer.
+	retryFor   = 30 * time.Second
+	retryPause = 200 * time.Millisecond
+	// starvedFor is how long a range must be starved before it is rebuilt.
+	starvedFor = 5 * time.Second
+	// backupChains is the prefix of the settings that link the next incremental backup to the last one.
+	backupChains = "backup/chain/"
+)
+
+// run is one recovery, on its coordinator.
+type run struct {
+	s *Service
+	*survey
+	ballot uint64
+	// doomed has the ranges that were found without quorum. Once a tail is replayed, its range and those that it
+	// splits off must be rebuilt, even if the tail leads to a configuration that has a quorum.
+	doomed []*Range
+	report *pontoonpb.RecoveryReport
+}
+
+// RecoveryPlan implements pontoonpb.RecoveryServer.
+func (s *Service) RecoveryPlan(ctx context.Context, _ *pontoonpb.RecoveryRequest) (*pontoonpb.RecoveryReport, error) {
+	r, err := s.prepare(ctx)
+	if err != nil {
+		return nil, asStatus(err, "failed to plan the recovery: %s; nothing was changed")
+	}
+	return r.report, nil
+}
+
+// RangeRecover implements pontoonpb.RecoveryServer.
+func (s *Service) RangeRecover(ctx context.Context, req *pontoonpb.RecoveryRequest) (*pontoonpb.RecoveryReport, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(s.work.Context(), cancel)()
+	r, err := s.prepare(ctx)
+	if err == nil {
+		err = r.checkConfirmed(req.GetLost())
+	}
+	if err != nil {
+		return nil, asStatus(err, "failed to plan the recovery: %s; nothing was changed")
+	}
+	if len(r.report.Ranges) == 0 && !r.report.Interrupted {
+		return r.report, nil
+	}
+	if err := r.execute(ctx); err != nil {
+		s.cfg.Logger.Error("recovery failed", zap.Error(err))
+		return nil, asStatus(err, "failed to finish the recovery: %s; run pontoon range recover again to resume it")
+	}
+	return r.report, nil
+}
+
+func asStatus(err error, format string) error {
+	if status.Code(err) == codes.FailedPrecondition {
+		return err
+	}
+	return refuse(format, strings.TrimPrefix(message(err), "pontoon: "))
+}
+
+// prepare surveys the cluster and checks that it can be recovered. It changes nothing.
+func (s *Service) prepare(ctx context.Context) (*run, error) {
+	r := &run{s: s}
+	if err := r.refresh(ctx); err != nil {
+		return nil, err
+	}
+	if first := r.starved(); len(first) > 0 { // a range is also starved for a moment after its split
+		if !clock.Sleep(ctx, starvedFor) {
+			return nil, ctx.Err()
+		}
+		if err := r.refresh(ctx); err != nil {
+			return nil, err
+		}
+		r.doomed = slices.DeleteFunc(r.starved(), func(g *Range) bool {
+			return !slices.ContainsFunc(first, func(was *Range) bool {
+				return was.ID == g.ID && was.Survivor.Last == g.Survivor.Last
+			})
+		})
+	}
+	r.report = &pontoonpb.RecoveryReport{Interrupted: r.unfinished}
+	targets := r.targets()
+	if r.placementLost() {
+		targets = slices.Insert(targets, 0, r.Placement)
+	}
+	if len(targets) == 0 && !r.unfinished {
+		return r, nil // unreachable nodes may return, and are replaced otherwise
+	}
+	for _, id := range r.unreachable {
+		r.report.Lost = append(r.report.Lost, r.node(id))
+	}
+	var err error
+	r.report.Ranges, err = r.describe(ctx, targets)
+	return r, err
+}
+
+func (r *run) node(id ids.NodeID) *pontoonpb.RecoveryNode {
+	return &pontoonpb.RecoveryNode{Id: uint64(id), Name: r.name(id)}
+}
+
+const useSalvage = "start a node that has one, or stop the surviving nodes and run pontoon salvage --partial"
+
+// refresh surveys the cluster again.
+func (r *run) refresh(ctx context.Context) error {
+	v, err := r.s.survey(ctx)
+	switch {
+	case err != nil:
+		return err
+	case v.Placement == nil:
+		return refuse("no replica of the placement group is reachable: " + useSalvage)
+	case len(v.Gaps) > 0:
+		return refuse("no replica of %s is reachable: "+useSalvage, keynames.Range(v.Gaps[0]))
+	case r.ballot != 0 && len(v.unreachable) > 0:
+		return errors.New("node " + v.name(v.unreachable[0]) + " became unreachable")
+	}
+	// The fence rejects only new connections, and a node may have returned just before it.
+	for from, report := range v.reports {
+		for _, id := range report.Connected {
+			if r.ballot != 0 && slices.Contains(report.Fence.Lost, id) {
+				return fmt.Errorf("lost node %s is connected to %s, and has to be stopped", v.name(id), v.name(from))
+			}
+		}
+	}
+	r.survey = v
+	return nil
+}
+
+func (r *run) placementLost() bool { return !r.Placement.Quorum(r.up) }
+
+// targets returns the system and user ranges that have to be rebuilt.
+func (r *run) targets() (out []*Range) {
+	for _, g := range r.Ranges {
+		pending := func(was *Range) bool {
+			return was.Span.Contains(g.Span.Start) && g.Newest.Desc.Generation < was.Newest.Desc.Generation+skip
+		}
+		if !g.Quorum(r.up) || slices.ContainsFunc(r.doomed, pending) {
+			out = append(out, g)
+		}
+	}
+	return out
+}
+
+// checkConfirmed makes sure that no node is fenced that the operator has not seen in the plan.
+func (r *run) checkConfirmed(lost []uint64) error {
+	for _, id := range lost {
+		if r.up(ids.NodeID(id)) {
+			return refuse("node %s is reachable again, so the plan is outdated; nothing was changed", r.name(ids.NodeID(id)))
+		}
+	}
+	for _, n := range r.report.Lost {
+		if !slices.Contains(lost, n.Id) {
+			return refuse("node %s is unreachable too, so the plan is outdated; nothing was changed", n.Name)
+		}
+	}
+	return nil
+}
+
+// describe inspects the survivors of ranges.
+func (r *run) describe(ctx context.Context, ranges []*Range) (out []*pontoonpb.RecoveredRange, err error) {
+	resps, err := r.onSurvivors(ctx, stepInspect, ranges)
+	if err != nil {
+		return nil, err
+	}
+	for _, g := range ranges {
+		resp, d := resps[g.Survivor.Node], *g.Newest.Desc
+		if d.Span = g.Span; g == r.Placement {
+			d.Span = ids.Span{}
+			if err := r.checkCatalog(resp); err != nil {
+				return nil, err
+			}
+		}
+		c := resp.Contents[g.ID]
+		out = append(out, &pontoonpb.RecoveredRange{
+			Range: wire.DescriptorToProto(&d), Survivor: r.node(g.Survivor.Node),
+			Voters: uint32(d.Voters()), VotersLeft: uint32(g.VotersLeft(&d, anyNode)),
+			CompleteThrough: int64(c.Final), LastRevision: int64(c.Last),
+			Undecided: uint32(c.Undecided), Leases: uint32(c.Leases),
+		})
+	}
+	return out, nil
+}
+
+// checkCatalog rejects a placement survivor that lacks changes which running nodes cannot unlearn.
+func (r *run) checkCatalog(inspected *response) error {
+	const remedy = "start a lost node, or stop the surviving nodes and run pontoon salvage"
+	if inspected.AuthVersion < r.authVersion {
+		return refuse("the surviving placement replicas lack a change of users or roles that is in effect: " + remedy)
+	}
+	for id := range r.reports {
+		if !slices.Contains(inspected.Members, Member{ID: id}) {
+			return refuse("the surviving placement replicas do not know that node %s joined: "+remedy, r.name(id))
+		}
+	}
+	return nil
+}
+
+// onSurvivors executes a step for ranges on the nodes of their survivors.
+func (r *run) onSurvivors(ctx context.Context, step string, ranges []*Range) (map[ids.NodeID]*response, error) {
+	reqs := map[ids.NodeID]*request{}
+	for _, g := range ranges {
+		r.addTarget(reqs, step, target{g.Survivor, r.Rebuilt(g)})
+	}
+	resps, errs := r.s.callEach(ctx, reqs)
+	return resps, r.stepError(step, errs)
+}
+
+func (r *run) addTarget(reqs map[ids.NodeID]*request, step string, t target) {
+	node := t.Replica.Node
+	if reqs[node] == nil {
+		reqs[node] = &request{Step: step, Ballot: r.ballot, Seen: r.seen}
+	}
+	reqs[node].Targets = append(reqs[node].Targets, t)
+}
+
+// onAll executes a step on all surviving nodes.
+func (r *run) onAll(ctx context.Context, req request) (map[ids.NodeID]*response, error) {
+	reqs := map[ids.NodeID]*request{}
+	req.Ballot = r.ballot
+	for id := range r.reports {
+		reqs[id] = &req
+	}
+	resps, errs := r.s.callEach(ctx, reqs)
+	return resps, r.stepError(req.Step, errs)
+}
+
+// retry repeats an idempotent step until it succeeds or is rejected.
+func retry(ctx context.Context, step func(context.Context) error) error {
+	for began := time.Now(); ; {
+		err := step(ctx)
+		if err == nil || status.Code(err) == codes.FailedPrecondition || time.Since(began) > retryFor ||
+			!clock.Sleep(ctx, retryPause) {
+			return err
+		}
+	}
+}
+
+func (r *run) execute(ctx context.Context) error {
+	lost := slices.Clone(r.unreachable)
+	for id, m := range r.members {
+		if m.Removed {
+			lost = append(lost, id)
+		}
+	}
+	r.s.cfg.Logger.Warn("recovering ranges that lost quorum",
+		zap.Stringers("lost-nodes", lost), zap.Int("ranges", len(r.report.Ranges)))
+	r.ballot = r.survey.ballot + 1
+	if _, err := r.onAll(ctx, request{Step: stepFence, Lost: lost}); err != nil {
+		return err
+	}
+	r.report.Ranges = nil // the plan's are replaced by those that are rebuilt
+	for _, step := range []func(context.Context) error{
+		r.recoverPlacement,
+		r.dropReplaced,
+		func(ctx context.Context) error { return r.removeNodes(ctx, lost) },
+		r.recoverRanges,
+		r.dropReplaced,
+		r.reconcileLeases,
+	} {
+		if err := retry(ctx, step); err != nil {
+			return err
+		}
+	}
+	_, err := r.onAll(ctx, request{Step: stepFinish})
+	return err
+}
+
+// rebuild rebuilds ranges whose tails are applied, and adds them to the report.
+func (r *run) rebuild(ctx context.Context, ranges []*Range) error {
+	described, err := r.describe(ctx, ranges)
+	if err != nil {
+		return err
+	}
+	for _, d := range described { // first, because a step that fails may have rebuilt some
+		same := func(o *pontoonpb.RecoveredRange) bool { return o.Range.Id == d.Range.Id }
+		r.report.Ranges = append(slices.DeleteFunc(r.report.Ranges, same), d)
+	}
+	_, err = r.onSurvivors(ctx, stepRebuild, ranges)
+	return err
+}
+
+// recoverPlacement starts with a new survey, because logs could still grow before the fence.
+func (r *run) recoverPlacement(ctx context.Context) error {
+	if err := r.refresh(ctx); err != nil || !r.placementLost() {
+		return err
+	}
+	return r.rebuild(ctx, []*Range{r.Placement})
+}
+
+// dropReplaced removes the other surviving replicas of rebuilt ranges. They would serve stale reads.
+func (r *run) dropReplaced(ctx context.Context) error {
+	if err := r.refresh(ctx); err != nil {
+		return err
+	}
+	reqs := map[ids.NodeID]*request{}
+	for _, g := range append([]*Range{r.Placement}, r.Ranges...) {
+		for _, old := range g.Replicas {
+			d := g.Newest.Desc
+			if _, member := d.NodeOf(old.ID); !member && old.Desc.Generation+skip <= d.Generation {
+				r.addTarget(reqs, stepDrop, target{Replica: old})
+			}
+		}
+	}
+	_, errs := r.s.callEach(ctx, reqs)
+	return r.stepError(stepDrop, errs)
+}
+
+// removeNodes records in the catalog that the lost nodes are gone, so that their replicas are replaced.
+func (r *run) removeNodes(ctx context.Context, lost []ids.NodeID) error {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	r.s.cfg.Client.Hint(r.Placement.Survivor.Node)
+	for _, id := range lost {
+		err := r.s.cfg.Client.SetNodeState(ctx, id, pontoonpb.NodeState_NODE_GONE)
+		if err != nil && status.Code(err) != codes.NotFound {
+			return err
+		}
+	}
+	return nil
+}
+
+// recoverRanges replays the tails of the survivors, which may split and merge ranges, and then rebuilds them.
+func (r *run) recoverRanges(ctx context.Context) error {
+	for {
+		if err := r.refresh(ctx); err != nil {
+			return err
+		}
+		targets := r.targets()
+		r.doomed = targets
+		if r.report.Compacted == 0 && slices.ContainsFunc(targets, isUser) {
+			if err := r.compact(ctx); err != nil {
+				return err
+			}
+		}
+		tails := slices.DeleteFunc(slices.Clone(targets), func(g *Range) bool { return !g.Survivor.HasTail() })
+		if len(tails) == 0 {
+			r.seen.Floor = ids.Revision(r.report.Compacted)
+			return r.rebuildAndPublish(ctx, targets)
+		}
+		if _, err := r.onSurvivors(ctx, stepReplay, tails); err != nil {
+			return err
+		}
+	}
+}
+
+func isUser(g *Range) bool { return ids.UserSpace.Covers(g.Span) }
+
+func (r *run) rebuildAndPublish(ctx context.Context, targets []*Range) error {
+	if err := r.rebuild(ctx, targets); err != nil {
+		return err
+	}
+	for _, g := range targets { // leaders would report them too, but seconds later
+		once, cancel := context.WithTimeout(ctx, surveyTimeout)
+		err := r.s.cfg.Client.UpdateRange(once, r.Rebuilt(g))
+		if cancel(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// compact discards the history that may differ from what clients have seen. It runs before any user range
+// serves again, so that no watcher resumes across the lost writes.
+func (r *run) compact(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	client := r.s.cfg.Client
+	// A client that has seen the current revision resumes at the next one, and that must be below the floor.
+	const unused = 2
+	answer := make(chan placement.Answer, 1)
+	client.Join(placement.Join{Want: unused, Auth: sequencer.Internal, Done: func(a placement.Answer) { answer <- a }})
+	var floor ids.Revision
+	select {
+	case a := <-answer:
+		if floor = a.First + unused - 1; a.Err != nil {
+			return a.Err
+		}
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if err := client.Compact(ctx, floor); err != nil && !errors.Is(err, rpctypes.ErrGRPCCompacted) {
+		return err
+	}
+	if _, err := r.onAll(ctx, request{Step: stepConfirm}); err != nil {
+		return err
+	}
+	settings, err := client.Settings(ctx)
+	for name, value := range settings {
+		if strings.HasPrefix(name, backupChains) && len(value) > 0 {
+			err = errors.Join(err, client.PutSetting(ctx, name, nil))
+		}
+	}
+	if err == nil {
+		r.report.Compacted = int64(floor)
+	}
+	return err
+}
+
+// reconcileLeases checks the rebuilt user ranges. It checks all if the lease records may have changed.
+func (r *run) reconcileLeases(ctx context.Context) error {
+	var spans []ids.Span
+	all := r.report.Interrupted
+	for _, g := range r.report.Ranges {
+		if d := wire.DescriptorFromProto(g.Range); d.ID != ids.PlacementRange {
+			spans, all = append(spans, d.Span), all || !ids.UserSpace.Covers(d.Span)
+		}
+	}
+	if all {
+		spans = []ids.Span{ids.UserSpace}
+	}
+	resps, err := r.onAll(ctx, request{Step: stepLeases, Spans: spans})
+	for _, resp := range resps {
+		r.report.OrphanedKeys += resp.Deleted
+	}
+	return err
+}

@@ -1,0 +1,67 @@
+package recovery
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// fenceName is the node-local value that holds the fence.
+const fenceName = "recovery"
+
+// fence is a node's durable state. It does not depend on the catalog, which may have no quorum, and which a
+// node without a placement replica does not check its peers against.
+type fence struct {
+	// Ballot names the only recovery that the node obeys. A recovery proceeds once all surviving nodes have
+	// accepted its ballot, so two of them cannot pick different survivors for a range.
+	Ballot uint64       `json:"ballot"`
+	Lost   []ids.NodeID `json:"lost"` // never admitted again
+	// Unfinished is set until the recovery has completed all steps.
+	Unfinished bool `json:"unfinished"`
+}
+
+func (s *Service) loadFence() error {
+	f := &fence{}
+	value, ok, err := s.cfg.Data.GetNodeValue(fenceName)
+	if ok && err == nil {
+		err = json.Unmarshal(value, f)
+	}
+	if err != nil {
+		return fmt.Errorf("failed to read the fenced nodes: %w", err)
+	}
+	s.fence.Store(f)
+	return nil
+}
+
+func (s *Service) saveFence(f fence) error {
+	value, err := json.Marshal(f)
+	if err == nil {
+		err = s.cfg.Data.SetNodeValue(fenceName, value)
+	}
+	if err == nil {
+		s.fence.Store(&f)
+	}
+	return err
+}
+
+// Fenced reports whether a recovery has declared a node lost. Nothing from such a node may be accepted: with
+// the replicas that a recovery leaves behind, it could form a second quorum.
+func (s *Service) Fenced(node ids.NodeID) bool { return slices.Contains(s.fence.Load().Lost, node) }
+
+var errSuperseded = status.Error(codes.FailedPrecondition,
+	"pontoon: another recovery has started: wait for it, then run pontoon range recover again")
+
+// raiseFence accepts a ballot and fences the lost nodes.
+func (s *Service) raiseFence(ballot uint64, lost []ids.NodeID) error {
+	old := s.fence.Load()
+	if ballot <= old.Ballot {
+		return errSuperseded
+	}
+	all := slices.Concat(old.Lost, lost)
+	slices.Sort(all)
+	return s.saveFence(fence{Ballot: ballot, Lost: slices.Compact(all), Unfinished: true})
+}
