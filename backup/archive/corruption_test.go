@@ -16,6 +16,9 @@ import (
 	"time"
 
 	"filippo.io/age"
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -278,5 +281,31 @@ func TestPrefixOfLargePiece(t *testing.T) {
 	}
 	if !isDamaged(err) {
 		t.Errorf("got %.100v, want a damaged piece", err)
+	}
+}
+
+func TestNoSnapshotFileFromCorruptBackup(t *testing.T) {
+	c, a := inMemory()
+	c.auth = 2
+	c.write(5)
+	for _, f := range save(t, a, c.options()).files() {
+		overwrite(t, a, f.name, flipLast)
+		p, err := a.Point(t.Context(), ids.UserSpace, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		from := Past{Archive: a, Point: p}
+		s, err := backup.New(backup.Config{
+			FS: vfs.NewMem(), Dir: "tmp", Cluster: from, Leases: from.Leases, Auth: from.Auth,
+			Members: func(context.Context) ([]etcdfile.Record, error) { return nil, nil },
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = s.Snapshot(t.Context(), backup.Options{}, func(*backup.Snapshot) error { return nil })
+		if !isDamaged(errors.Join(err, s.Close())) {
+			t.Errorf("with %s corrupt: %v", f.name, err)
+		}
+		overwrite(t, a, f.name, flipLast)
 	}
 }
