@@ -94,6 +94,13 @@ func startClusterAt(t *testing.T, splits string) *proc.Cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
+	start(t, c)
+	return c
+}
+
+// start starts a cluster, and stops it when the test ends.
+func start(t *testing.T, c *proc.Cluster) {
+	t.Helper()
 	t.Cleanup(func() {
 		c.Stop()
 		if t.Failed() {
@@ -107,7 +114,6 @@ func startClusterAt(t *testing.T, splits string) *proc.Cluster {
 	if err := c.Start(ctx); err != nil {
 		t.Fatal(err)
 	}
-	return c
 }
 
 // killLoop kills one node after the other. It returns the times, on the clients' clock.

@@ -169,6 +169,9 @@ func (c *Cluster) Stop() {
 // Use gives the node another binary, from its next start on.
 func (n *Node) Use(bin string) { n.bin = bin }
 
+// AddFlags adds flags to the node's command line, from its next start on. They override earlier ones.
+func (n *Node) AddFlags(args ...string) { n.args = append(n.args, args...) }
+
 // Start starts the node's process.
 func (n *Node) Start() error { return n.run(exec.Command(n.bin, n.args...)) }
 
