@@ -232,6 +232,18 @@ func (s *reports) unreachableLeaders(r *pontoonpb.NodeReport) (nodes []uint64) {
 	return nodes
 }
 
+// evicted returns the unfit nodes that have lost all their leaders.
+func (s *reports) evicted() (nodes []uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for n := range s.fitness.unfit {
+		if !s.leadsAnyLocked(n) {
+			nodes = append(nodes, uint64(n))
+		}
+	}
+	return nodes
+}
+
 func (s *reports) leadsAnyLocked(n ids.NodeID) bool {
 	for _, r := range s.ranges {
 		if r.leader == n {

@@ -137,6 +137,10 @@ func TestSlowNode(t *testing.T) {
 				s.reqs <- watchAll()
 				<-s.Responses
 				normal, _ := c.p99(healthy, s)
+				idle := healthy%5 + 1 // it learns the leaders now, and makes no request while they move
+				for k := range Keys {
+					putWithin(t, c, idle, Key(k), time.Second)
+				}
 				undo := slowDown(c, slow)
 				for k, end := 0, time.Now().Add(30*time.Second); time.Now().Before(end); k++ {
 					putWithin(t, c, healthy, Key(k%Keys), 10*time.Second)
@@ -145,6 +149,9 @@ func TestSlowNode(t *testing.T) {
 				c.expectStatus(healthy, fmt.Sprintf("n%d is slow", slow))
 				if n := c.led(slow); n > 0 || c.Sequencer() == slow {
 					t.Errorf("the slow node %d leads %d ranges; node %d is the sequencer", slow, n, c.Sequencer())
+				}
+				for k := range Keys {
+					putWithin(t, c, idle, Key(k), 25*time.Millisecond)
 				}
 				if now, event := c.p99(healthy, s); now > 2*normal || event > 50*time.Millisecond {
 					t.Errorf("p99 is %v, and was %v; events take another %v", now, normal, event)

@@ -20,8 +20,9 @@ func anySize(seed uint64) Options {
 	rng := rand.New(rand.NewPCG(seed, 24))
 	return Options{
 		Seed: seed, Nodes: 1 + rng.IntN(9), Splits: 5,
-		Policy: []node.LeaderPolicy{node.LeadersGathered, node.LeadersSpread}[rng.IntN(2)],
-		Proof:  []node.SequencerProof{node.ProofQuorum, node.ProofLease}[rng.IntN(2)],
+		Replicas: []int{-1, 0}[rng.IntN(2)],
+		Policy:   []node.LeaderPolicy{node.LeadersGathered, node.LeadersSpread}[rng.IntN(2)],
+		Proof:    []node.SequencerProof{node.ProofQuorum, node.ProofLease}[rng.IntN(2)],
 	}
 }
 
@@ -36,7 +37,7 @@ func TestLiveness(t *testing.T) {
 				n := &nemesis{c: c, rng: rand.New(rand.NewPCG(seed, 2))}
 				w := c.StartClients(ClientOptions{Clients: 3, Think: 300 * time.Millisecond})
 				time.Sleep(n.between(time.Second, 4*time.Second))
-				victim, undo, out, slow := n.victim(), func() {}, 0, false
+				victim, undo, out, slow := n.victim(), func() {}, []int{}, false
 				switch {
 				case name == "slow":
 					undo, slow = n.slowNode(victim), true
@@ -45,12 +46,16 @@ func TestLiveness(t *testing.T) {
 					n.cutLinks(victim)
 				default:
 					undo = []func(int) func(){n.kill, n.isolate, n.cutOneWay}[n.rng.IntN(3)](victim)
-					out = victim
+					out = append(out, victim)
+					if second := victim%c.Size() + 1; c.Size() >= 5 && c.opt.Replicas < 0 { // five replicas
+						c.Kill(second)
+						out = append(out, second)
+					}
 				}
 				time.Sleep(10 * time.Second)
 				var wg sync.WaitGroup
 				for i := 1; i <= c.Size(); i++ {
-					if i != out {
+					if !slices.Contains(out, i) {
 						wg.Go(func() { c.checkServes(w, i, slow) })
 					}
 				}

@@ -212,7 +212,7 @@ func (n *nemesis) cutDirection(i int) func() {
 func (n *nemesis) slowNode(i int) func() {
 	switch delay := n.between(50*time.Millisecond, 300*time.Millisecond); n.rng.IntN(3) {
 	case 0:
-		return n.c.Starve(i, 30*time.Millisecond, 2*delay)
+		return n.c.Starve(i, 30*time.Millisecond, 100*time.Millisecond+delay) // longer stalls break connections
 	case 1:
 		n.c.SlowDisk(i, delay)
 		return func() { n.c.SlowDisk(i, 0) }

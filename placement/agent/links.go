@@ -17,6 +17,21 @@ func (a *Agent) measurements(m *pontoonpb.NodeReport) {
 	}
 }
 
+// avoider is an optional part of RangeClient.
+type avoider interface{ Avoid(nodes []ids.NodeID) }
+
+// takeVerdicts applies what the placement leader has concluded from the measurements of all nodes.
+func (a *Agent) takeVerdicts(reply *pontoonpb.PlacementReply) {
+	a.unreachable.Store(&reply.Unreachable)
+	if client, ok := a.client.(avoider); ok {
+		var evicted []ids.NodeID
+		for _, n := range reply.Evicted {
+			evicted = append(evicted, ids.NodeID(n))
+		}
+		client.Avoid(evicted)
+	}
+}
+
 // ReachesLeaders returns an error if ranges are led by a live node that this one cannot reach, even through a
 // relay. Requests for these ranges fail here and succeed on other nodes.
 func (a *Agent) ReachesLeaders() error {

@@ -3613,6 +3613,7 @@ type PlacementReply struct {
 	AuthChanges   []*AuthChange          `protobuf:"bytes,21,rep,name=auth_changes,json=authChanges,proto3" json:"auth_changes,omitempty"`
 	Quotas        []*QuotaState          `protobuf:"bytes,23,rep,name=quotas,proto3" json:"quotas,omitempty"`                   // of a report
 	Unreachable   []uint64               `protobuf:"varint,50,rep,packed,name=unreachable,proto3" json:"unreachable,omitempty"` // of a report: live nodes that lead ranges and that the reporter cannot reach
+	Evicted       []uint64               `protobuf:"varint,51,rep,packed,name=evicted,proto3" json:"evicted,omitempty"`         // of a report: nodes that are unfit to lead, and no longer do
 	Shown         []byte                 `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                     // OverviewResponse or RangesResponse
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3819,6 +3820,13 @@ func (x *PlacementReply) GetQuotas() []*QuotaState {
 func (x *PlacementReply) GetUnreachable() []uint64 {
 	if x != nil {
 		return x.Unreachable
+	}
+	return nil
+}
+
+func (x *PlacementReply) GetEvicted() []uint64 {
+	if x != nil {
+		return x.Evicted
 	}
 	return nil
 }
@@ -4234,7 +4242,7 @@ const file_placement_proto_rawDesc = "" +
 	"\fauth_changes\x18\n" +
 	" \x01(\bR\vauthChanges\x12\x1b\n" +
 	"\tauth_have\x18\v \x01(\bR\bauthHave\x12\x1b\n" +
-	"\tauth_from\x18\f \x01(\x04R\bauthFrom\"\xfe\x06\n" +
+	"\tauth_from\x18\f \x01(\x04R\bauthFrom\"\x98\a\n" +
 	"\x0ePlacementReply\x12\x1f\n" +
 	"\vfirst_range\x18\x01 \x01(\x04R\n" +
 	"firstRange\x12+\n" +
@@ -4266,7 +4274,8 @@ const file_placement_proto_rawDesc = "" +
 	"\rauth_response\x18\x14 \x01(\fR\fauthResponse\x128\n" +
 	"\fauth_changes\x18\x15 \x03(\v2\x15.pontoonpb.AuthChangeR\vauthChanges\x12-\n" +
 	"\x06quotas\x18\x17 \x03(\v2\x15.pontoonpb.QuotaStateR\x06quotas\x12 \n" +
-	"\vunreachable\x182 \x03(\x04R\vunreachable\x12\x14\n" +
+	"\vunreachable\x182 \x03(\x04R\vunreachable\x12\x18\n" +
+	"\aevicted\x183 \x03(\x04R\aevicted\x12\x14\n" +
 	"\x05shown\x18( \x01(\fR\x05shown\"\xa7\x01\n" +
 	"\fGossipNotice\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x1b\n" +

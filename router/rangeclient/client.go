@@ -37,6 +37,8 @@ type Client struct {
 	confirms confirmer
 	served   *tasks.Group // reads for other nodes, and directory look-ups
 
+	avoided atomic.Pointer[[]ids.NodeID] // see Avoid
+
 	// answered is the greatest revision in the header of any response of this node. So clients of this node
 	// may have seen it.
 	answered atomic.Int64

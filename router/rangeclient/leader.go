@@ -1,6 +1,10 @@
 package rangeclient
 
-import "github.com/pontoon-kv/pontoon/proto/ids"
+import (
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
 
 // Leader returns the range that holds an addressed key and the node that probably leads it, or 0 if this node
 // does not know that. It asks no other node.
@@ -18,4 +22,29 @@ func (c *Client) Leader(key []byte) (span ids.Span, leader ids.NodeID) {
 		}
 	}
 	return r.desc.Span, 0
+}
+
+// Avoid names the slow nodes that lead nothing, replacing the previous ones. The cache forgets that they led.
+// Otherwise the first request to each of their former ranges would wait for their redirect.
+func (c *Client) Avoid(nodes []ids.NodeID) {
+	c.avoided.Store(&nodes)
+	for _, n := range nodes {
+		for _, r := range *c.cache.table.Load() {
+			r.leader.CompareAndSwap(uint64(n), 0)
+		}
+	}
+}
+
+// guessLeader returns one replica of a range after the other, by attempt. The first round skips avoided
+// nodes.
+func (c *Client) guessLeader(r *Route, attempt int) ids.NodeID {
+	replicas := r.desc.Replicas
+	if avoided := c.avoided.Load(); avoided != nil && attempt < len(replicas) {
+		for i := range replicas {
+			if n := replicas[(attempt+i)%len(replicas)].Node; !slices.Contains(*avoided, n) {
+				return n
+			}
+		}
+	}
+	return replicas[attempt%len(replicas)].Node
 }

@@ -117,7 +117,7 @@ func (c *Client) leaderOf(r *Route, attempt int) ids.NodeID {
 			return st.Leader
 		}
 	}
-	return r.desc.Replicas[attempt%len(r.desc.Replicas)].Node
+	return c.guessLeader(r, attempt)
 }
 
 // handleError updates the cache from the error of a node that was asked for a range. If retry is set, the
