@@ -23,14 +23,14 @@ const (
 const credentialsTimeout = 10 * time.Second
 
 var errNoCredentials = errors.New("no credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, " +
-	"or add credentials=iam (the machine's IAM role) or credentials=anonymous to the URL")
+	"or add credentials=iam to the URL to use the machine's IAM role")
 
 // credentialsFor returns the credentials for a bucket.
 func credentialsFor(b bucketURL) *credentials.Credentials {
 	if b.credentials == anonymous {
 		return credentials.NewStatic("", "", "", credentials.SignatureAnonymous)
 	}
-	c := &chain{}
+	c := &chain{optional: b.credentials != iamCredentials}
 	if b.credentials != iamCredentials {
 		c.sources = []source{
 			{"the environment", &credentials.EnvAWS{}},
@@ -75,11 +75,13 @@ func roleSource(b bucketURL) (_ source, ok bool) {
 	return source{}, false
 }
 
-// chain uses the first source that has credentials. Unlike credentials.Chain, it reports why there are none
-// rather than sending unsigned requests. credentials.Credentials serializes its calls.
+// chain uses the first source that has credentials. Unlike credentials.Chain, it reports a source that
+// fails rather than falling back to unsigned requests. credentials.Credentials serializes its calls.
 type chain struct {
 	sources []source
 	current credentials.Provider
+	// optional allows unsigned requests if no source is configured: a bucket may admit clients by network.
+	optional bool
 }
 
 // RetrieveWithCredContext implements credentials.Provider.
@@ -96,6 +98,9 @@ func (c *chain) RetrieveWithCredContext(cc *credentials.CredContext) (credential
 		case err != nil && !(isFile && errors.Is(err, fs.ErrNotExist)):
 			failed = fmt.Errorf("%w; failed to get them from %s: %v", failed, s.name, err)
 		}
+	}
+	if c.optional && failed == errNoCredentials {
+		return credentials.Value{SignerType: credentials.SignatureAnonymous}, nil
 	}
 	return credentials.Value{}, failed
 }

@@ -61,6 +61,7 @@ func (b *bucket) explain(ctx context.Context, name string, err error) error {
 	}
 	at := fmt.Sprintf("s3://%s/%s%s", b.where.name, b.where.prefix, name)
 	r := minio.ToErrorResponse(err)
+	denied := r.StatusCode == http.StatusForbidden || r.StatusCode == http.StatusUnauthorized
 	switch cause := context.Cause(ctx); {
 	case errors.Is(cause, ErrStalled):
 		return fmt.Errorf("%s: %w", at, cause)
@@ -68,11 +69,19 @@ func (b *bucket) explain(ctx context.Context, name string, err error) error {
 		return fmt.Errorf("%s: %w", at, ErrNotFound)
 	case r.Code == minio.NoSuchBucket:
 		return fmt.Errorf("there is no bucket %s at %s: create it first", b.where.name, b.endpoint)
-	case r.StatusCode == http.StatusForbidden, r.StatusCode == http.StatusUnauthorized:
+	case denied && b.unsigned():
+		return fmt.Errorf("%s: %w; the request was unsigned; %w", at, err, errNoCredentials)
+	case denied:
 		return fmt.Errorf("%s: %w (check this process's credentials, and the bucket's policy and "+
 			"retention rules)", at, err)
 	}
 	return fmt.Errorf("%s: %w", at, err)
+}
+
+// unsigned reports whether requests are sent without credentials.
+func (b *bucket) unsigned() bool {
+	v, err := b.client.GetCreds()
+	return err == nil && v.SignerType.IsAnonymous()
 }
 
 func (b *bucket) put(

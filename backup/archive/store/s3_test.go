@@ -166,8 +166,9 @@ func TestCredentials(t *testing.T) {
 	static := "AWS_ACCESS_KEY_ID=static AWS_SECRET_ACCESS_KEY=s "
 	pod := "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=" + token + " AWS_CONTAINER_CREDENTIALS_FULL_URI=" + mock
 	for name, tc := range map[string]struct{ env, query, want string }{
-		"none":         {"", "", "no credentials found"},
-		"half a key":   {"AWS_ACCESS_KEY_ID=static", "", "no credentials found"},
+		"none":         {"", "", "signed by ; <nil>"},
+		"none, denied": {"", "", "no credentials found"},
+		"half, denied": {"AWS_ACCESS_KEY_ID=static", "", "no credentials found"},
 		"anonymous":    {static, "&credentials=anonymous", "signed by ;"},
 		"static first": {static + imds + mock, "", "Credential=static/"},
 		"irsa": {
@@ -178,13 +179,17 @@ func TestCredentials(t *testing.T) {
 		"denied role":  {pod + "/other", "", "the container's role: 403"},
 		"ec2":          {imds + mock, "", "Credential=ec2/"},
 		"ec2 by URL":   {static + imds + mock, "&credentials=iam", "Credential=ec2/"},
-		"ec2 disabled": {imds + mock + " AWS_EC2_METADATA_DISABLED=true", "", "no credentials found"},
+		"ec2 disabled": {imds + mock + " AWS_EC2_METADATA_DISABLED=true", "&credentials=iam", "no credentials found"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var signature atomic.Value
-			location := interceptS3(t, func(_ http.ResponseWriter, r *http.Request) bool {
+			denied := strings.HasSuffix(name, ", denied")
+			location := interceptS3(t, func(w http.ResponseWriter, r *http.Request) bool {
 				signature.Store(r.Header.Get("Authorization"))
-				return false
+				if denied {
+					w.WriteHeader(http.StatusForbidden)
+				}
+				return denied
 			})
 			for _, v := range os.Environ() {
 				if name, _, _ := strings.Cut(v, "="); strings.HasPrefix(name, "AWS_") {
@@ -197,7 +202,7 @@ func TestCredentials(t *testing.T) {
 				t.Setenv(name, value)
 			}
 			err := open(t, location+tc.query).Put(t.Context(), "a", strings.NewReader("x"))
-			if err != nil && signature.Load() != nil {
+			if err != nil && !denied && signature.Load() != nil {
 				t.Errorf("a request was sent despite %v", err)
 			}
 			if got := fmt.Sprintf("signed by %v; %v", signature.Load(), err); !strings.Contains(got, tc.want) {
