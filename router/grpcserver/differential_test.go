@@ -258,12 +258,10 @@ func compare(t *testing.T, p clientPlan, got, want []result) {
 	}
 	slices.Sort(ours)
 	slices.Sort(theirs)
-	// A call can just miss a write, and then waits for the next one: 64 KiB in each direction.
-	slack := 2 * 64 << 10 * time.Second / time.Duration(p.rate)
 	for _, percentile := range []int{50, 90, 100} {
 		i := (len(ours) - 1) * percentile / 100
 		t.Logf("%v, window %d: p%d of small calls %v, with gRPC's server %v", p.link, p.window, percentile, ours[i], theirs[i])
-		if ours[i] > max(2*theirs[i], theirs[i]+slack) {
+		if ours[i] > 2*theirs[i] {
 			t.Errorf("p%d of small calls is more than twice that of gRPC's server", percentile)
 		}
 	}
