@@ -26,6 +26,8 @@ const (
 	memTableShare = 8
 	// placementShare is the size of the placement group's engine, as a part of the node's.
 	placementShare = 16
+	// binaryBytes is about how much of the binary is resident.
+	binaryBytes = 40 << 20
 )
 
 // memoryParts are the parts of a memory limit, without the reserve.
@@ -54,8 +56,8 @@ func (c *Config) HeapLimit(outside bool) int64 {
 	if c.MemoryLimit <= 0 {
 		return 0
 	}
-	// The C library keeps some of what the cache has freed.
-	heap := c.MemoryLimit - min(c.MemoryLimit/16, smallReserve)
+	// The C library keeps some of what the cache has freed. With a small limit, the binary matters more.
+	heap := c.MemoryLimit - max(min(c.MemoryLimit/16, smallReserve), binaryBytes)
 	if outside {
 		cache := c.memoryParts().cache
 		heap -= cache + cache/placementShare
