@@ -39,7 +39,7 @@ const (
 	ProofLease  SequencerProof = "lease"
 )
 
-// The values of Config.ClientTransport: gRPC's own server, and ours, which needs less CPU.
+// The values of Config.ClientTransport: gRPC's own server, and the default, which needs less CPU.
 const (
 	TransportGRPCGo  = "grpc-go"
 	TransportPontoon = "pontoon"
@@ -311,7 +311,7 @@ func Default() Config {
 		ElectionTimeout:   time.Second,
 		SequencerProof:    ProofQuorum,
 		LeaderPolicy:      LeadersAuto,
-		ClientTransport:   TransportGRPCGo,
+		ClientTransport:   TransportPontoon,
 		SlowRequest:       300 * time.Millisecond,
 		Audit:             audit.Changes,
 		Tracing:           Tracing{Address: "localhost:4317", Service: "etcd"},
