@@ -261,7 +261,8 @@ func compare(t *testing.T, p clientPlan, got, want []result) {
 	for _, percentile := range []int{50, 90, 100} {
 		i := (len(ours) - 1) * percentile / 100
 		t.Logf("%v, window %d: p%d of small calls %v, with gRPC's server %v", p.link, p.window, percentile, ours[i], theirs[i])
-		if ours[i] > 2*theirs[i] {
+		// Below 2 ms, it only matters whether a call has just missed a write.
+		if ours[i] > max(2*theirs[i], theirs[i]+2*time.Millisecond) {
 			t.Errorf("p%d of small calls is more than twice that of gRPC's server", percentile)
 		}
 	}
