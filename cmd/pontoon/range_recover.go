@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -98,7 +99,7 @@ func printRecoveryPlan(w io.Writer, plan *pontoonpb.RecoveryReport) error {
 	for _, n := range plan.Lost {
 		names = append(names, printable(n.Name))
 	}
-	if len(names) > 0 {
+	if slices.Sort(names); len(names) > 0 {
 		fmt.Fprintf(w, "Unreachable nodes will be removed permanently: %s.\n"+
 			"If they can still be started, start them instead: then nothing is lost. Otherwise keep them stopped.\n",
 			strings.Join(names, ", "))

@@ -426,6 +426,38 @@ func TestRecoverPicksNewest(t *testing.T) {
 	}
 }
 
+// TestRecoverFromLearner: a standby learner is all that is left, and becomes a voting member.
+func TestRecoverFromLearner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{Configure: func(i int, cfg *node.Config) {
+			if i == 4 {
+				cfg.Join, cfg.InitialClusterState = nil, node.ClusterExisting
+				cfg.InitialCluster = []node.Member{{Name: "n4", PeerURLs: []string{peerURL(4)}}, {Name: "n1", PeerURLs: []string{peerURL(1)}}}
+			}
+		}})
+		ctx := context.Background()
+		c.must(errorOf(c.Node(1).Process().Cluster().MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{peerURL(4)}, IsLearner: true})))
+		learner := c.Join()
+		time.Sleep(30 * time.Second)
+		mustPut(t, c, 1, Key(0), "kept")
+		time.Sleep(time.Second)
+		c.lose(1, 2, 3)
+		time.Sleep(noticed)
+		c.mustRecover(learner)
+		c.awaitAllServe(noticed)
+		if v, err := get(c, learner, Key(0)); v != "kept" {
+			t.Errorf("%q, %v", v, err)
+		}
+		c.Eventually(noticed, "promoted", func() error {
+			list, err := c.Node(learner).Process().Cluster().MemberList(ctx, &pb.MemberListRequest{})
+			if err == nil && (len(list.Members) != 1 || list.Members[0].IsLearner) {
+				err = fmt.Errorf("members: %v", list.Members)
+			}
+			return err
+		})
+	})
+}
+
 // loneLeader returns a cluster in which losing two nodes takes the quorum of one key's range, but not that of the
 // placement group or the system range. The survivor leads the range.
 func loneLeader(t *testing.T, seed uint64) (c *Cluster, key string, survivor int, lost []int) {

@@ -273,6 +273,7 @@ func (r *run) execute(ctx context.Context) error {
 		r.recoverPlacement,
 		r.dropReplaced,
 		func(ctx context.Context) error { return r.removeNodes(ctx, lost) },
+		r.promoteLearners,
 		r.recoverRanges,
 		r.dropReplaced,
 		r.reconcileLeases,
@@ -333,6 +334,25 @@ func (r *run) removeNodes(ctx context.Context, lost []ids.NodeID) error {
 	for _, id := range lost {
 		err := r.s.cfg.Client.SetNodeState(ctx, id, pontoonpb.NodeState_NODE_GONE)
 		if err != nil && status.Code(err) != codes.NotFound {
+			return err
+		}
+	}
+	return nil
+}
+
+// promoteLearners promotes the surviving learners if no voting member survives. A learner serves neither clients
+// nor the request to promote it.
+func (r *run) promoteLearners(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	nodes, err := r.s.cfg.Client.Nodes(ctx)
+	nodes = slices.DeleteFunc(nodes, func(m placement.NodeInfo) bool { return !r.up(m.ID) })
+	if err != nil || slices.ContainsFunc(nodes, func(m placement.NodeInfo) bool { return !ids.IsLearner(m.Labels) }) {
+		return err
+	}
+	for _, m := range nodes {
+		m.Labels = nil // see catalog.Catalog.promote
+		if err := r.s.cfg.Client.AddNode(ctx, m); err != nil {
 			return err
 		}
 	}
