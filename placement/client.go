@@ -76,6 +76,7 @@ type connection struct {
 	epoch  uint64        // of the newest session
 	failed int           // attempts in a row
 	notAt  time.Duration // no attempt before this
+	late   time.Duration // how long the last abandoned opening request took; 0 while there is a session
 }
 
 // outgoing is a request and its destination.
@@ -370,6 +371,9 @@ func (c *Client) receive(o outgoing, a sequencer.Answer) {
 	n := o.req.Session.N
 	c.mu.Lock()
 	if cur, _, _ := c.mu.x.Session(); cur != n {
+		if o.req.Seq == 0 && !c.mu.conn.opened {
+			c.mu.conn.late = c.now() - o.at
+		}
 		c.mu.Unlock()
 		return // from a session that was replaced: dropped
 	}
@@ -412,7 +416,7 @@ func (c *Client) openedLocked(epoch uint64) {
 		k.epoch = epoch
 		c.metrics.leaderChanges.Inc()
 	}
-	k.opened, k.failed, k.hint = true, 0, 0
+	k.opened, k.failed, k.hint, k.late = true, 0, 0, 0
 }
 
 // broke handles the failure of the connection of session n.

@@ -36,6 +36,8 @@ func (c *Client) tend() time.Duration {
 	_, _, ready := c.mu.x.Session()
 	k := &c.mu.conn
 	next, silent := d/4, now-max(c.mu.heard, c.mu.sent)
+	// A late response shows that the network is slow. With a fixed timeout no session would ever open.
+	patience := min(max(d/2, 2*k.late), 2*d)
 	switch {
 	case ready && c.mu.x.InFlight() > 0 && silent > 2*d:
 		c.log.Warn("the sequencer is silent: giving the session up")
@@ -48,8 +50,8 @@ func (c *Client) tend() time.Duration {
 	case ready && c.mu.x.InFlight() == 0:
 		next = max(next, d-silent)
 	case ready:
-	case k.since != 0 && now-k.since < d/2:
-		next = k.since + d/2 - now // an opening request is under way
+	case k.since != 0 && now-k.since < patience:
+		next = k.since + patience - now // an opening request is under way
 	case now >= k.notAt:
 		c.openLocked(now)
 	default:

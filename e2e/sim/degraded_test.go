@@ -189,3 +189,21 @@ func TestNoFalseAlarms(t *testing.T) {
 		observe(15 * time.Second)
 	})
 }
+
+// TestSessionOverSlowNetwork: a node opens a session with the sequencer although its round trips take longer
+// than the first attempt waits.
+func TestSessionOverSlowNetwork(t *testing.T) {
+	seeds(t, func(t *testing.T, seed uint64) {
+		c := New(t, Options{Seed: seed})
+		time.Sleep(2 * time.Second)
+		slow := c.Sequencer()%3 + 1
+		c.Isolate(slow)
+		c.SlowNetwork(slow, 270*time.Millisecond)
+		time.Sleep(5 * time.Second)
+		c.Reconnect(slow)
+		c.Eventually(time.Minute, "a linearizable member list", func() error {
+			req := &pb.MemberListRequest{Linearizable: true}
+			return errorOf(c.Node(slow).Process().Cluster().MemberList(t.Context(), req))
+		})
+	})
+}

@@ -208,16 +208,17 @@ func (n *nemesis) cutDirection(i int) func() {
 	return func() { n.c.Mend(i, j) }
 }
 
-// slowNode slows down the CPU, the disk or the network of a node.
+// slowNode slows down the CPU, the disk or the network of a node. Round trips stay below 400 ms, above which
+// idle connections break and the node is dead rather than slow.
 func (n *nemesis) slowNode(i int) func() {
 	switch delay := n.between(50*time.Millisecond, 300*time.Millisecond); n.rng.IntN(3) {
 	case 0:
-		return n.c.Starve(i, 30*time.Millisecond, 100*time.Millisecond+delay) // longer stalls break connections
+		return n.c.Starve(i, 30*time.Millisecond, 100*time.Millisecond+delay)
 	case 1:
 		n.c.SlowDisk(i, delay)
 		return func() { n.c.SlowDisk(i, 0) }
 	default:
-		n.c.SlowNetwork(i, delay)
+		n.c.SlowNetwork(i, delay/2)
 		return func() { n.c.SlowNetwork(i, 0) }
 	}
 }
