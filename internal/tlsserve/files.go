@@ -36,10 +36,11 @@ func ParseCertificates(text []byte) ([]*x509.Certificate, error) {
 	return certs, nil
 }
 
-// ParseCRLs returns the revoked serial numbers of one or more concatenated CRLs in DER format. A CRL whose
-// issuer is among cas must have its signature: a flipped bit would otherwise reinstate a certificate.
-func ParseCRLs(der []byte, cas []*x509.Certificate) (map[string]bool, error) {
-	revoked := map[string]bool{}
+// ParseCRLs reads one or more concatenated CRLs in DER format, and returns the issuers that have revoked each
+// serial number. A CRL whose issuer is among cas must have its signature: a flipped bit would otherwise
+// reinstate a certificate.
+func ParseCRLs(der []byte, cas []*x509.Certificate) (map[string][]string, error) {
+	revoked := map[string][]string{}
 	for {
 		list, err := x509.ParseRevocationList(der)
 		if err != nil {
@@ -48,8 +49,10 @@ func ParseCRLs(der []byte, cas []*x509.Certificate) (map[string]bool, error) {
 		if err := checkSignature(list, cas); err != nil {
 			return nil, err
 		}
+		issuer := string(list.RawIssuer)
 		for _, e := range list.RevokedCertificateEntries {
-			revoked[string(e.SerialNumber.Bytes())] = true
+			serial := string(e.SerialNumber.Bytes())
+			revoked[serial] = append(revoked[serial], issuer)
 		}
 		if der = der[len(list.Raw):]; len(bytes.TrimSpace(der)) == 0 {
 			return revoked, nil
@@ -100,8 +103,26 @@ func (a *authorities) has(c *x509.Certificate) bool {
 	})
 }
 
-// revocations is a parsed CRL file. As in etcd, a serial number is revoked whichever CA has issued it.
+// revocations is a parsed CRL file.
 type revocations struct {
 	text    []byte
-	serials map[string]bool
+	issuers map[string][]string // by serial number
+}
+
+// find returns a revoked certificate of a credential, or nil. As in etcd, one that was presented is revoked
+// whichever CA has listed its serial number. An intermediate of the CA file is revoked only by its own issuer,
+// and a root never: CAs that count from a fixed number give their first certificate their own serial number.
+func (r *revocations) find(c credential) *x509.Certificate {
+	for _, cert := range c.certs {
+		if len(r.issuers[string(cert.SerialNumber.Bytes())]) > 0 {
+			return cert
+		}
+	}
+	for _, cert := range slices.Concat(c.chains...) {
+		root := bytes.Equal(cert.RawIssuer, cert.RawSubject)
+		if !root && slices.Contains(r.issuers[string(cert.SerialNumber.Bytes())], string(cert.RawIssuer)) {
+			return cert
+		}
+	}
+	return nil
 }

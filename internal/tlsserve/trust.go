@@ -133,10 +133,8 @@ func (t *Trust) Enforce() error {
 
 func (t *Trust) check(c credential) error {
 	if r := t.revoked.Load(); r != nil {
-		for _, cert := range slices.Concat(c.certs, slices.Concat(c.chains...)) {
-			if r.serials[string(cert.SerialNumber.Bytes())] {
-				return fmt.Errorf("tls: certificate serial %x revoked", cert.SerialNumber)
-			}
+		if cert := r.find(c); cert != nil {
+			return fmt.Errorf("tls: certificate serial %x revoked", cert.SerialNumber)
 		}
 	}
 	if a := t.cas.Load(); a != nil && len(c.chains) > 0 && !slices.ContainsFunc(slices.Concat(c.chains...), a.has) {

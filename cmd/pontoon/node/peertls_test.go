@@ -266,6 +266,32 @@ func TestBadCRL(t *testing.T) {
 	}
 }
 
+// TestSerialNumberOfCA: revoking a certificate that has the same serial number as a CA does not revoke the CA.
+func TestSerialNumberOfCA(t *testing.T) {
+	t.Parallel()
+	root := newCA(t, "root", 30)
+	ca := signCertificate(t, root, "intermediate", 30, &x509.Certificate{
+		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+	})
+	c := secured(t, ca, ca.node("n1"))
+	writeTLSFile(t, c.PeerTLS.TrustedCAFile, slices.Concat(root.text, ca.text))
+	n := start(t, c)
+	for _, tc := range []struct {
+		name     string
+		crl      []byte
+		admitted bool
+	}{
+		{"the root lists its own number", root.crl(root), true},
+		{"the intermediate lists its own number", ca.crl(ca), true},
+		{"the root revokes the intermediate", root.crl(ca), false},
+	} {
+		writeTLSFile(t, c.PeerTLS.CRLFile, tc.crl)
+		if _, err := handshake(t, n.ClientAddr(), "h2", ca.node("alice")); (err == nil) != tc.admitted {
+			t.Errorf("%s: %v", tc.name, err)
+		}
+	}
+}
+
 // TestClientCARotation follows the documented procedure, and checks what the expiry metric is computed from.
 func TestClientCARotation(t *testing.T) {
 	old, next := newCA(t, "old", 1), newCA(t, "new", 3650)
