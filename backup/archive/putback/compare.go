@@ -8,13 +8,18 @@ import (
 	"bytes"
 	"context"
 	"math"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // Counts says how many keys differ, and how.
@@ -153,7 +158,7 @@ const (
 	pageBytes = 16 << 20
 )
 
-// pages reads keys of the cluster in order, as of one revision.
+// pages reads keys of the cluster in order, as of one revision until that is compacted.
 type pages struct {
 	ctx      context.Context
 	kv       pb.KVClient
@@ -182,13 +187,7 @@ func (p *pages) load() error {
 	if len(p.kvs) > 0 || p.next == nil {
 		return nil
 	}
-	start := p.next
-	if len(start) == 0 {
-		start = []byte{0} // etcd's first key
-	}
-	r, err := p.kv.Range(p.ctx, &pb.RangeRequest{
-		Key: start, RangeEnd: p.end, Limit: p.limit, Revision: p.revision,
-	}, grpc.MaxCallRecvMsgSize(math.MaxInt32)) // the limit follows the size of values, but only later
+	r, err := p.fetch()
 	if err != nil {
 		return err
 	}
@@ -209,4 +208,29 @@ func (p *pages) load() error {
 		p.limit = min(p.limit*2, pageMax)
 	}
 	return nil
+}
+
+// fetch reads the next page. It retries, with fewer keys, while the node is busy or lacks the memory.
+func (p *pages) fetch() (*pb.RangeResponse, error) {
+	start := p.next
+	if len(start) == 0 {
+		start = []byte{0} // etcd's first key
+	}
+	for began := time.Now(); ; {
+		r, err := p.kv.Range(p.ctx, &pb.RangeRequest{
+			Key: start, RangeEnd: p.end, Limit: p.limit, Revision: p.revision,
+		}, grpc.MaxCallRecvMsgSize(math.MaxInt32)) // the limit follows the size of values, but only later
+		switch {
+		case is(err, rpctypes.ErrGRPCCompacted) && p.revision != 0:
+			p.revision = 0 // safe, because each change is guarded by its key's own revision
+		case is(err, rpctypes.ErrGRPCRequestTooManyRequests) && time.Since(began) < throttleMax:
+			if p.limit = max(p.limit/2, 1); !clock.Sleep(p.ctx, throttlePause) {
+				return nil, p.ctx.Err()
+			}
+		case status.Code(err) == codes.ResourceExhausted && p.limit > 1:
+			p.limit = max(p.limit/4, 1)
+		default:
+			return r, err
+		}
+	}
 }

@@ -10,8 +10,11 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // store takes transactions. It refuses those with more than max operations, and those with a key in changed.
@@ -119,6 +122,51 @@ func TestApplyUnderWriteQuota(t *testing.T) {
 		s.until = time.Now().Add(24 * time.Hour)
 		if _, err := c.Apply(t.Context(), s, false, nil); err == nil || !strings.Contains(err.Error(), "quota") {
 			t.Errorf("throttled for good: %v", err)
+		}
+	})
+}
+
+// strained is a store that is often busy, has memory for 20 keys, and compacts after every fourth call.
+type strained struct {
+	pb.KVClient
+	keys  []string
+	calls int64
+}
+
+func (s *strained) Range(_ context.Context, r *pb.RangeRequest, _ ...grpc.CallOption) (*pb.RangeResponse, error) {
+	s.calls++
+	revision := 1 + s.calls/4
+	switch {
+	case s.calls%7 == 0:
+		return nil, rpctypes.ErrGRPCRequestTooManyRequests
+	case r.Revision != 0 && r.Revision < revision:
+		return nil, rpctypes.ErrGRPCCompacted
+	case r.Limit > 20:
+		return nil, status.Error(codes.ResourceExhausted, "too large")
+	}
+	from, _ := slices.BinarySearch(s.keys, string(r.Key))
+	to := min(from+int(r.Limit), len(s.keys))
+	out := &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: revision}, More: to < len(s.keys)}
+	for _, key := range s.keys[from:to] {
+		out.Kvs = append(out.Kvs, &mvccpb.KeyValue{Key: []byte(key)})
+	}
+	return out, nil
+}
+
+func TestPagesOfStrainedCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &strained{}
+		for i := range 500 {
+			s.keys = append(s.keys, fmt.Sprintf("%03d", i))
+		}
+		live := pages{ctx: t.Context(), kv: s, next: []byte{}, limit: firstPage}
+		var got []string
+		err := live.load()
+		for ; err == nil && live.head() != nil; err = live.skip() {
+			got = append(got, string(live.head().Key))
+		}
+		if err != nil || !slices.Equal(got, s.keys) {
+			t.Errorf("read %d of %d keys: %v", len(got), len(s.keys), err)
 		}
 	})
 }
