@@ -40,7 +40,7 @@ func TestBackupOperations(t *testing.T) {
 	for name, scenario := range map[string]func(*backupRun, string){
 		"edit": (*backupRun).editSchedule, "failing": (*backupRun).failingSchedule,
 		"verify": (*backupRun).verifyExitCodes, "quota": (*backupRun).restoreIntoFullQuota,
-		"concurrent": (*backupRun).concurrentCreates,
+		"concurrent": (*backupRun).concurrentCreates, "meanwhile": (*backupRun).backupDuringVerify,
 	} {
 		wg.Go(func() {
 			t.Run(name, func(t *testing.T) { scenario(&backupRun{t: t, cli: cli}, filepath.Join(dir, name)) })
@@ -111,6 +111,25 @@ func (r *backupRun) verifyExitCodes(place string) {
 	if code := run(args, strings.NewReader(""), &out, &out); code != exitUnwell {
 		r.t.Errorf("without a cluster to compare with: code %d\n%s", code, out.String())
 	}
+}
+
+// onWrite calls a function for each write.
+type onWrite func()
+
+func (f onWrite) Write(p []byte) (int, error) {
+	f()
+	return len(p), nil
+}
+
+// backupDuringVerify: a backup that appears after verify has read the files is not listed as checked.
+func (r *backupRun) backupDuringVerify(place string) {
+	r.does(0, "backup", "create", place)
+	summary := onWrite(sync.OnceFunc(func() { r.does(0, "backup", "create", place, "--full") }))
+	var errs strings.Builder
+	if code := run([]string{"backup", "verify", place}, strings.NewReader(""), summary, &errs); code != 0 {
+		r.t.Fatalf("code %d\n%s", code, errs.String())
+	}
+	r.says(`, files *\n.* - *\n$`, 0, "backup", "list", place)
 }
 
 func (r *backupRun) restoreIntoFullQuota(place string) {

@@ -32,6 +32,14 @@ The exit code is 1 if a backup is corrupt or differs from the cluster, and 3 if 
 			if err != nil {
 				return err
 			}
+			if identity != "" && !restore {
+				fmt.Fprintln(cmd.ErrOrStderr(), "warning: --identity is not tested without --restore")
+			}
+			// A schedule may add backups while this command runs, and those are not verified.
+			refs, err := a.Backups(cmd.Context())
+			if err != nil {
+				return err
+			}
 			how, err := verifyFiles(cmd, a)
 			if err != nil {
 				return err
@@ -39,8 +47,8 @@ The exit code is 1 if a backup is corrupt or differs from the cluster, and 3 if 
 			if restore {
 				how, err = verifyHash(cmd, a, &o)
 			}
-			if how != "" {
-				recordVerified(cmd, a, how)
+			if how != "" && len(refs) > 0 {
+				recordVerified(cmd, a, refs[len(refs)-1], how)
 			}
 			return err
 		},
@@ -53,12 +61,8 @@ The exit code is 1 if a backup is corrupt or differs from the cluster, and 3 if 
 }
 
 // recordVerified notes the result for backup list. A read-only location is no reason to fail.
-func recordVerified(cmd *cobra.Command, a *archive.Archive, how string) {
-	refs, err := a.Backups(cmd.Context())
-	if err == nil && len(refs) > 0 {
-		err = a.SetChecked(cmd.Context(), refs[len(refs)-1], archive.Checked{Time: time.Now().UTC(), How: how})
-	}
-	if err != nil {
+func recordVerified(cmd *cobra.Command, a *archive.Archive, r archive.Ref, how string) {
+	if err := a.SetChecked(cmd.Context(), r, archive.Checked{Time: time.Now().UTC(), How: how}); err != nil {
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: failed to record the result for backup list: %s\n", oneLine(err))
 	}
 }
