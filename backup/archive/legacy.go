@@ -40,7 +40,8 @@ func (m *Manifest) checkLegacy() error {
 		}
 	}
 	for i, at := range m.Moments {
-		if at.Revision <= m.Base || at.Revision >= m.Revision ||
+		// It can equal the backup's revision if an earlier release has rewritten a newer manifest.
+		if at.Revision <= m.Base || at.Revision > m.Revision ||
 			i > 0 && at.Revision <= m.Moments[i-1].Revision {
 			return fmt.Errorf("invalid point in time at revision %d: the file is damaged", at.Revision)
 		}

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
@@ -112,7 +113,11 @@ func TestMixedReleases(t *testing.T) {
 		t.Error("an earlier release cannot read the backup")
 	}
 	c.write(2)
+	c.moments = []Moment{{Time: time.Now().Add(-time.Second).UTC(), Revision: c.at}}
 	second := save(t, a, c.options())
+	if len(second.Moments) != 1 {
+		t.Fatalf("points in time: %v", second.Moments)
+	}
 	c.auth++
 	save(t, a, c.options())
 	asLegacy(t, a, second)
