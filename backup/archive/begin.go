@@ -109,7 +109,11 @@ func (a *Archive) chooseBase(ctx context.Context, o *Options, p *position, newes
 	if !slices.Equal(newest.Recipients, o.Recipients) {
 		return full("the recipients have changed")
 	}
-	culprit, err := a.scrub(ctx, p.refs, last)
+	limit := deepScrub
+	if o.Scheduled {
+		limit = quickScrub
+	}
+	culprit, err := a.scrub(ctx, p.refs, last, limit)
 	if culprit != nil {
 		a.markCorrupt(ctx, *culprit, err)
 	}

@@ -193,3 +193,21 @@ func (a *Archive) list(ctx context.Context) (*listing, error) {
 	}
 	return l, nil
 }
+
+// Missing returns a problem for each manifest that the archive lacks: the newest one, and bases of increments.
+// It goes by names, so it is much cheaper than Verify.
+func (a *Archive) Missing(ctx context.Context) (problems []error, err error) {
+	l, err := a.list(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range l.refs {
+		if r.Base > 0 && len(bases(l.refs, r)) == 0 {
+			problems = append(problems, &DamagedError{Object: r.name(manifestsDir), Cause: errNoBase})
+		}
+	}
+	if l.lost != nil {
+		problems = append(problems, l.lost)
+	}
+	return problems, nil
+}

@@ -68,7 +68,7 @@ func (a *Archive) firstNeeded(ctx context.Context, refs []Ref, since time.Time) 
 	}
 	// A backup that cannot be restored must not displace the last one that can.
 	for i := first; i >= 0; {
-		_, err := a.scrub(ctx, refs, refs[i])
+		_, err := a.scrub(ctx, refs, refs[i], deepScrub)
 		if err == nil {
 			first = i
 			break

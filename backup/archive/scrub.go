@@ -11,21 +11,31 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 )
 
-// Before a backup extends a chain, it checks that the chain can be restored. Reading a week of increments
-// each time would cost too much, so the work is limited, and a random part of a long chain is checked.
-const (
-	// scrubBackups is how many increments are checked besides the newest ones and the full backup.
-	scrubBackups = 16
-	// scrubFiles and scrubBytes limit the files that are read. The others are checked by their size.
-	scrubFiles = 32
-	scrubBytes = 8 << 20
+// scrubLimits limit the check that a chain can be restored. Reading a week of increments each time would cost
+// too much, so a random part of a long chain is checked.
+type scrubLimits struct {
+	// backups is how many increments are checked besides the newest ones and the full backup.
+	backups int
+	// files and bytes limit the files that are read. The others are checked by their size.
+	files int
+	bytes int64
+}
+
+// scrubBackups is the size of the smallest sample.
+const scrubBackups = 16
+
+var (
+	// quickScrub precedes a scheduled increment. Those are frequent, so their samples add up.
+	quickScrub = scrubLimits{backups: scrubBackups, files: 32, bytes: 8 << 20}
+	// deepScrub precedes a backup that an operator is about to rely on, and the removal of older ones.
+	deepScrub = scrubLimits{backups: 16 * scrubBackups, files: 128, bytes: 32 << 20}
 )
 
 var errMissing = errors.New("it is gone, or its size differs")
 
 // scrub returns a *DamagedError if it finds that a backup cannot be restored. culprit is then the backup
 // with a bad data file, if that is the reason.
-func (a *Archive) scrub(ctx context.Context, refs []Ref, top Ref) (culprit *Ref, err error) {
+func (a *Archive) scrub(ctx context.Context, refs []Ref, top Ref, limit scrubLimits) (culprit *Ref, err error) {
 	chain, err := a.chainRefs(ctx, refs, top)
 	if err != nil {
 		return nil, err
@@ -51,10 +61,10 @@ func (a *Archive) scrub(ctx context.Context, refs []Ref, top Ref) (culprit *Ref,
 			return n > 0
 		})
 	}
-	if len(chain) <= scrubBackups+3 {
+	if len(chain) <= limit.backups+3 {
 		err = sample(0, len(chain))
 	} else if err = sample(0, 2); err == nil {
-		if err = sample(1+rand.IntN(len(chain)-scrubBackups), scrubBackups); err == nil {
+		if err = sample(1+rand.IntN(len(chain)-limit.backups), limit.backups); err == nil {
 			err = sample(len(chain)-1, 1)
 		}
 	}
@@ -62,7 +72,7 @@ func (a *Archive) scrub(ctx context.Context, refs []Ref, top Ref) (culprit *Ref,
 		return nil, err
 	}
 	if err = a.present(ctx, files); err == nil {
-		err = a.readSome(ctx, files)
+		err = a.readSome(ctx, files, limit)
 	}
 	if damaged := (*DamagedError)(nil); errors.As(err, &damaged) {
 		owner := owners[damaged.Object]
@@ -77,10 +87,10 @@ func hasRef(refs []Ref, r Ref) bool {
 }
 
 // readSome compares a random sample of files with their checksums.
-func (a *Archive) readSome(ctx context.Context, files []file) error {
+func (a *Archive) readSome(ctx context.Context, files []file, limit scrubLimits) error {
 	count, size := 0, int64(0)
 	for _, i := range rand.Perm(len(files)) {
-		if f := files[i]; count < scrubFiles && size+f.size <= scrubBytes {
+		if f := files[i]; count < limit.files && size+f.size <= limit.bytes {
 			count, size = count+1, size+f.size
 			if err := a.compare(ctx, f); err != nil {
 				return err

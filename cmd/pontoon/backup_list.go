@@ -60,6 +60,8 @@ func openExisting(ctx context.Context, arg string) (*archive.Archive, error) {
 type backupTable struct {
 	Backups []backupView `json:"backups"`
 	More    int          `json:"more"` // older ones that are not listed
+	// Missing describes lost manifests. The increments that build on one cannot be restored.
+	Missing []string `json:"missing,omitempty"`
 }
 
 type backupView struct {
@@ -83,7 +85,14 @@ func listBackups(ctx context.Context, a *archive.Archive, limit int) (*backupTab
 	if err != nil {
 		return nil, err
 	}
+	missing, err := a.Missing(ctx)
+	if err != nil {
+		return nil, err
+	}
 	out := &backupTable{Backups: []backupView{}}
+	for _, problem := range missing {
+		out.Missing = append(out.Missing, problem.Error())
+	}
 	if limit > 0 && len(refs) > limit {
 		out.More = len(refs) - limit
 		refs = refs[out.More:]
@@ -154,7 +163,7 @@ func (l *backupTable) warnings() (out []string) {
 			out = append(out, b.Problem)
 		}
 	}
-	return out
+	return append(out, l.Missing...)
 }
 
 func newBackupPruneCommand() *cobra.Command {
