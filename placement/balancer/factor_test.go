@@ -71,6 +71,8 @@ func TestFollowMembers(t *testing.T) {
 		{"a removed member lowers the factor", "a b c d e:leaving", "a* b c d e", "10 remove -e"},
 		{"a lost one does not", "a b c d e:lost", "a* b c d e", ""},
 		{"unless fewer voters tolerate more", "a b c d:lost", "a* b c d", "10 remove -d"},
+		{"a repair does not wait for an unreachable node", "a b c d e:gone f:silent g", "a* b c d e f-", "10 remove -f"},
+		{"unless no other can take the replica", "a b c d e:gone f:silent", "a* b c d e f-", ""},
 		{"a sixth member replaces a lost one", "a b c d e:lost f", "a* b c d e", "10 add f"},
 	} {
 		c := members(t, tc.nodes, tc.ranges, "", "")
@@ -132,6 +134,13 @@ func TestPending(t *testing.T) {
 		got, reason := Pending(members(t, tc.nodes, tc.ranges, "", tc.learners), nodeID("d"))
 		if got != tc.want || (reason == "") != (got == 0) {
 			t.Errorf("%s: %d ranges pending (%s), want %d", tc.name, got, reason, tc.want)
+		}
+	}
+	for nodes, want := range map[string]int{"a b c d e": 1, "a b c d e:silent": 0} {
+		c := members(t, nodes, "a* b c d+", "d e", "")
+		c.Settings.Replicas = 5
+		if got, _ := Pending(c, nodeID("d")); got != want {
+			t.Errorf("%s, and two voters are added together: %d ranges pending, want %d", nodes, got, want)
 		}
 	}
 	c := members(t, "a b", "a*", "", "")

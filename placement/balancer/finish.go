@@ -21,6 +21,10 @@ func (p *Planner) finish() {
 				p.remove(g, l, "its node "+a.title()+" failed or leaves before it could vote")
 				return
 			}
+			if a.condition == away && len(g.stay) < g.target && p.places.find(slices.Concat(g.stay, g.learners)).exists() {
+				p.remove(g, l, "its node "+a.title()+" is unreachable, and the range needs a voter now")
+				return
+			}
 			if p.caughtUp(g.r, l) {
 				ready = append(ready, l)
 			}
@@ -46,11 +50,7 @@ func (p *Planner) finishOne(g *group, ready []int32) {
 	case short && len(g.leave) > 0:
 		out := g.first(g.leave)
 		p.promote(g, l, out, "replaces the replica on "+p.nodes[out].title()+", which leaves")
-	case short && len(g.voters)%2 == 1 && len(ready) == 1 && len(g.voters)+1 < g.target &&
-		len(g.voters) >= p.factor.declared:
-		// An even number of voters survives no more failures than the odd number below it, and has one more
-		// node that can fail. So two learners become voters right after each other, unless the even number
-		// is the target, or is what a declared member is waiting for.
+	case short && len(ready) == 1 && p.growsByTwo(g):
 		p.refuse(g.i, l, "waits for another new replica, as an even number of voters is worse")
 	case short:
 		p.promote(g, l, -1, "the range has too few voters")
@@ -63,6 +63,14 @@ func (p *Planner) finishOne(g *group, ready []int32) {
 	default:
 		p.finishMove(g, l)
 	}
+}
+
+// growsByTwo reports whether a range's next voter has to wait for a second one. An even number of voters
+// tolerates no more failures than the odd number below it, and has one more node that can fail. So it is
+// skipped, unless it is the target, or the declared members imply it.
+func (p *Planner) growsByTwo(g *group) bool {
+	voters := len(g.voters)
+	return len(g.stay) == voters && voters%2 == 1 && voters+1 < g.target && voters >= p.factor.declared
 }
 
 // finishMove replaces the voter whose removal helps most by the learner. If the move no longer helps, it

@@ -67,5 +67,8 @@ func (p *Planner) lacksVoters(g *group, n int32, accepting int) bool {
 	for _, v := range g.voters {
 		accepting -= b2i(p.nodes[v].refuses == "")
 	}
+	if p.growsByTwo(g) && accepting < 2 {
+		return false // the second new voter is unreachable, and one alone would add no tolerance
+	}
 	return len(g.stay) < g.target && (!votes || accepting > 0)
 }
