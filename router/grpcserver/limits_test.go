@@ -131,15 +131,18 @@ func TestStreamBesideBulk(t *testing.T) {
 		defer wg.Wait()
 		for i := range 5 {
 			begun := time.Now()
-			// The first response takes 10 ms to write, and the list's is ready meanwhile.
-			create := &pb.WatchCreateRequest{Key: make([]byte, 10000)}
+			// Each direction takes 200 ms. The list is requested while the first response is being written.
+			create := &pb.WatchCreateRequest{Key: make([]byte, 200000)}
 			if err := ss.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err != nil {
 				t.Fatal(err)
 			}
 			if i == 0 {
-				wg.Go(func() { wantCode(t, "the list", transfer(t.Context(), c, "bytes:5000000"), codes.OK) })
+				wg.Go(func() {
+					time.Sleep(250 * time.Millisecond)
+					wantCode(t, "the list", transfer(t.Context(), c, "bytes:5000000"), codes.OK)
+				})
 			}
-			if _, err := ss.Recv(); err != nil || time.Since(begun) > time.Second/2 {
+			if _, err := ss.Recv(); err != nil || time.Since(begun) > 2*time.Second {
 				t.Errorf("echo %d: %v after %v", i, err, time.Since(begun))
 			}
 		}
