@@ -551,6 +551,32 @@ func TestRecoverLostRevocation(t *testing.T) {
 	})
 }
 
+// TestRecoverFence: a lost node is rejected even by a node that has no catalog to check it against.
+func TestRecoverFence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _, survivor, lost := loneLeader(t, 1)
+		withCatalog := map[ids.NodeID]bool{}
+		c.must(c.eachRange(survivor, func(d *ids.Descriptor) error {
+			for _, r := range d.Replicas {
+				withCatalog[r.Node] = withCatalog[r.Node] || d.ID == ids.PlacementRange
+			}
+			return nil
+		}))
+		c.lose(lost...)
+		time.Sleep(noticed)
+		i := slices.IndexFunc(c.staying(), func(n *Node) bool { return !withCatalog[n.id] })
+		if i < 0 {
+			t.Fatal("every survivor has a replica of the placement group")
+		}
+		pair := []int{lost[0], c.staying()[i].index}
+		c.mustRecover(survivor)
+		c.Partition(pair, slices.DeleteFunc([]int{1, 2, 3, 4, 5, 6, 7}, func(i int) bool { return slices.Contains(pair, i) }))
+		if err := c.Node(lost[0]).RestartToFail(noticed); !errors.Is(err, node.ErrRemoved) {
+			t.Errorf("a lost node came back: %v", err)
+		}
+	})
+}
+
 // TestRecoverInterrupted runs two recoveries at once, and cuts the power of a node at a random point. Running
 // the command again completes the recovery.
 func TestRecoverInterrupted(t *testing.T) {
