@@ -421,17 +421,36 @@ func (r *run) compact(ctx context.Context) error {
 	if err := client.Compact(ctx, floor); err != nil && !errors.Is(err, rpctypes.ErrGRPCCompacted) {
 		return err
 	}
-	if _, err := r.onAll(ctx, request{Step: stepConfirm}); err != nil {
-		return err
+	resps, err := r.onAll(ctx, request{Step: stepConfirm})
+	if err == nil {
+		err = r.restartBackups(ctx, resps, floor)
+	}
+	if err == nil {
+		r.report.Compacted = int64(floor)
+	}
+	return err
+}
+
+// restartBackups makes the next backup a full one that begins at the floor. It ends the holds on older history,
+// because a backup would ask for all that is held, and the rebuilt ranges reject that.
+func (r *run) restartBackups(ctx context.Context, confirmed map[ids.NodeID]*response, floor ids.Revision) error {
+	client, ended := r.s.cfg.Client, map[uint64]bool{}
+	for _, resp := range confirmed {
+		for _, h := range resp.Holds {
+			if h.Revision >= floor || ended[h.ID] {
+				continue
+			}
+			if err := client.EndHold(ctx, h.ID); err != nil {
+				return err
+			}
+			ended[h.ID] = true
+		}
 	}
 	settings, err := client.Settings(ctx)
 	for name, value := range settings {
 		if strings.HasPrefix(name, backupChains) && len(value) > 0 {
 			err = errors.Join(err, client.PutSetting(ctx, name, nil))
 		}
-	}
-	if err == nil {
-		r.report.Compacted = int64(floor)
 	}
 	return err
 }

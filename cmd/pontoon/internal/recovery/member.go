@@ -118,6 +118,7 @@ type response struct {
 	AuthVersion uint64
 	Contents    map[ids.RangeID]Content // inspect
 	Deleted     int64                   // leases
+	Holds       []catalog.Hold          // confirm
 }
 
 func (s *Service) handle(from ids.NodeID, payload []byte, reply func([]byte, error)) {
@@ -151,8 +152,7 @@ func (s *Service) execute(ctx context.Context, req *request) (*response, error) 
 	case stepInspect:
 		return s.inspect(req.Targets)
 	case stepConfirm:
-		_, _, err := s.cfg.Client.Confirm(ctx)
-		return &response{}, err
+		return s.confirm(ctx)
 	case stepLeases:
 		deleted, err := s.reconcileLeases(ctx, req.Spans)
 		return &response{Deleted: deleted}, err
@@ -214,6 +214,18 @@ func (s *Service) report() (*response, error) {
 		}
 	}
 	return resp, err
+}
+
+// confirm makes the node learn the compaction floor. It returns the holds in its placement replica, if it has one.
+func (s *Service) confirm(ctx context.Context) (*response, error) {
+	if _, _, err := s.cfg.Client.Confirm(ctx); err != nil || !s.cfg.Placement.Present() {
+		return &response{}, err
+	}
+	k, _, err := ReadCatalog(s.cfg.Meta)
+	if err != nil {
+		return nil, err
+	}
+	return &response{Holds: k.Holds()}, nil
 }
 
 func (s *Service) inspect(targets []target) (resp *response, err error) {
