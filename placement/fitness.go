@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -25,6 +26,10 @@ const (
 	// because it does most of the work, and so would its successor. It gets busyMargin instead.
 	busyCPUs, busyFactor = 0.25, 1.5
 	busyMargin           = 200 * time.Millisecond
+	// A node outside the majority's region is far away by design. Its response time must also be remoteFactor
+	// times its own best.
+	regionLabel  = "region"
+	remoteFactor = 2
 	// slowAfter is how long a node must be slow before it loses its leaders.
 	slowAfter = 5 * time.Second
 	// recoverAfter is how long a slow node must stay below half of the limits before it may lead again. The
@@ -41,6 +46,7 @@ type fitness struct {
 	slowness map[ids.NodeID]*slowness               // nil before the first verdict
 	broken   map[ids.NodeID][]*pontoonpb.LinkReport // replaced by each verdict, so overviews may keep it
 	unfit    map[ids.NodeID]string                  // see balancer.Node.Unfit
+	remote   map[ids.NodeID]bool                    // see remoteNodes
 }
 
 // slowness is the history of one node. Times are on the service's clock.
@@ -50,6 +56,7 @@ type slowness struct {
 	since     time.Duration // of changing
 	hold      time.Duration // how long recovery takes; 0: it was never slow
 	recovered time.Duration
+	best      time.Duration // the lowest response time; 0: unknown
 }
 
 // judgeNodes updates the verdicts from the newest reports.
@@ -67,7 +74,26 @@ func (s *Service) judgeNodes() {
 			live[n.ID] = st.nodes[n.ID]
 		}
 	}
+	st.fitness.remote = remoteNodes(nodes)
 	st.fitness.judge(now, s.cfg.Node, live)
+}
+
+// remoteNodes returns the nodes that are labeled with a region in which no majority of the nodes is.
+func remoteNodes(nodes []catalog.Node) map[ids.NodeID]bool {
+	members, inRegion := 0, map[string]int{}
+	for _, n := range nodes {
+		if n.State != pontoonpb.NodeState_NODE_GONE {
+			members++
+			inRegion[n.Labels[regionLabel]]++
+		}
+	}
+	remote := map[ids.NodeID]bool{}
+	for _, n := range nodes {
+		if region := n.Labels[regionLabel]; region != "" && inRegion[region] <= members/2 {
+			remote[n.ID] = true
+		}
+	}
+	return remote
 }
 
 func (f *fitness) judge(now time.Duration, sequencer ids.NodeID, live map[ids.NodeID]*nodeReport) {
@@ -117,6 +143,7 @@ func (f *fitness) judgeSpeed(now time.Duration, live map[ids.NodeID]*nodeReport)
 		slow += b2i(f.slowness[n].why != "")
 	}
 	m := measure(live)
+	f.discountDistance(m)
 	for _, n := range slices.Sorted(maps.Keys(live)) {
 		switch s := f.slowness[n]; {
 		case s.why != "":
@@ -132,6 +159,17 @@ func (f *fitness) judgeSpeed(now time.Duration, live map[ids.NodeID]*nodeReport)
 		}
 		if f.slowness[n].why != "" {
 			f.unfit[n] = "is slow"
+		}
+	}
+}
+
+// discountDistance drops the response times that a node's distance explains.
+func (f *fitness) discountDistance(m *measures) {
+	for n, took := range m.response.of {
+		s := f.slowness[n]
+		s.best = min(cmp.Or(s.best, took), took)
+		if f.remote[n] && took < remoteFactor*s.best {
+			delete(m.response.of, n)
 		}
 	}
 }

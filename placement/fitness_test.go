@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -106,6 +107,31 @@ func TestSlownessHysteresis(t *testing.T) {
 		}
 		if got := verdict.slow(2); (got != "") != step.slow {
 			t.Fatalf("step %d, %+v: slow is %q", i, step, got)
+		}
+	}
+}
+
+// TestRemoteNodeIsNotSlow: the distance of a node in another region is no problem, but a slowdown on top of it is.
+func TestRemoteNodeIsNotSlow(t *testing.T) {
+	const ms = time.Millisecond
+	var nodes []catalog.Node
+	for i, region := range []string{"east", "east", "east", "east", "west"} {
+		nodes = append(nodes, catalog.Node{ID: ids.NodeID(i + 1), Labels: map[string]string{regionLabel: region}})
+	}
+	verdict, now := fitness{remote: remoteNodes(nodes)}, time.Hour
+	if want := map[ids.NodeID]bool{5: true}; !maps.Equal(verdict.remote, want) {
+		t.Fatalf("remote nodes: %v, want %v", verdict.remote, want)
+	}
+	for _, step := range []struct {
+		latency time.Duration
+		slow    bool
+	}{{80 * ms, false}, {120 * ms, false}, {400 * ms, true}, {80 * ms, false}} {
+		for range 40 {
+			now += time.Second
+			verdict.judge(now, 1, newFleet(5, ms).delay(step.latency, 5))
+		}
+		if got := verdict.slow(5); (got != "") != step.slow {
+			t.Errorf("at %v: slow is %q", step.latency, got)
 		}
 	}
 }
