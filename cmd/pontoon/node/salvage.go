@@ -42,5 +42,6 @@ func Readmit(data *storage.Engine, placement ids.NodeID) error {
 		return err
 	}
 	id.Removed, id.Placement, id.Peers = false, []ids.NodeID{placement}, nil
+	id.AddedAsVoter = false // salvage adds no replicas, so a new member would wait for its votes forever
 	return id.save(data)
 }
