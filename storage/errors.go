@@ -54,7 +54,8 @@ type CorruptError struct {
 
 func (e *CorruptError) Error() string {
 	return fmt.Sprintf("data directory %s is corrupt (%s): check the disk and replace the node: "+
-		"run `pontoon node decommission NAME --lost`, move the damaged --data-dir aside, and restart with `--join PEER_URL`; "+
+		"run `etcdctl member remove` and `etcdctl member add`, move the damaged --data-dir aside, and restart with "+
+		"`--initial-cluster-state=existing` (a node that was added with --join needs only the removal); "+
 		"if there is no quorum without this node, run `pontoon salvage`",
 		e.Dir, e.cause())
 }

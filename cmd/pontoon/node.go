@@ -367,6 +367,9 @@ func (o *changeOptions) setState(
 			}
 		}
 	}
+	if note := factorNote(p.Nodes, set); note != "" {
+		lines = append(lines, note)
+	}
 	for _, line := range lines {
 		fmt.Fprintln(out, printable(line))
 	}
