@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha1"
 	"encoding/binary"
@@ -64,7 +65,8 @@ func (n *Node) introduce() (identity, error) {
 		}
 	}
 	ask := n.asker()
-	var last error
+	// A rejected handshake often shows only as a broken pipe, so the last TLS error is kept apart.
+	var last, rejected error
 	said := time.Now()
 	for {
 		for _, addr := range addrs {
@@ -76,6 +78,9 @@ func (n *Node) introduce() (identity, error) {
 			}
 			// The operator reads the error without the text that gRPC adds.
 			last = fmt.Errorf("%s: %s", addr, strings.TrimPrefix(status.Convert(err).Message(), "pontoon: "))
+			if tlsFailed(last.Error()) {
+				rejected = last
+			}
 			if refusedForGood(err) && c.SameForAll() {
 				return identity{}, n.alreadyBootstrapped(status.Convert(err).Message())
 			}
@@ -88,8 +93,8 @@ func (n *Node) introduce() (identity, error) {
 			n.log.Warn("waiting for a node of the cluster that this one is to join", zap.Error(last))
 		}
 		if !clock.Sleep(ctx, 500*time.Millisecond) {
-			err := invalid("join", "nobody introduces this node to the cluster: %v", last)
-			if last != nil && tlsFailed(last.Error()) {
+			err := invalid("join", "nobody introduces this node to the cluster: %v", cmp.Or(rejected, last))
+			if rejected != nil {
 				return identity{}, err.fix("use a node's certificate; the log of the other node says why it was rejected")
 			}
 			return identity{}, err.fix("name the peer address of a node that runs")

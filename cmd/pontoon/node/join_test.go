@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"net"
+	"strings"
 	"testing"
 	"time"
 
@@ -34,6 +35,25 @@ func TestJoinRefused(t *testing.T) {
 	}
 	if _, err := New(c); err == nil || err.Error() != "10.0.0.1:2380: remove the member first" {
 		t.Errorf("%v", err)
+	}
+}
+
+// TestJoinRejectedByTLS checks that a rejected certificate is reported even if later attempts see only the
+// closed connection.
+func TestJoinRejectedByTLS(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	n, attempts := &Node{cfg: Default(), log: zap.NewNop()}, 0
+	n.cfg.Context, n.cfg.Join = ctx, []string{"n1:2380"}
+	n.cfg.Introduce = func(context.Context, string, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+		if attempts++; attempts == 1 {
+			return nil, status.Error(codes.Unavailable, "remote error: tls: bad certificate")
+		}
+		cancel()
+		return nil, status.Error(codes.Unavailable, "write: broken pipe")
+	}
+	if _, err := n.introduce(); err == nil || !strings.Contains(err.Error(), "use a node's certificate") {
+		t.Errorf("got %v, want the remedy for a rejected certificate", err)
 	}
 }
 
