@@ -112,7 +112,10 @@ func (o *adminOptions) config() (cfg clientv3.Config, err error) {
 		return cfg, &usageError{errors.New("--endpoints: is empty; name a node's client address")}
 	}
 	cfg = clientv3.Config{Endpoints: o.endpoints, Logger: zap.NewNop()}
-	if o.tls.TrustedCAFile != "" || o.tls.CertFile != "" || o.trusting || strings.HasPrefix(o.endpoints[0], "https://") {
+	first := o.endpoints[0]
+	secure := o.tls.TrustedCAFile != "" || o.tls.CertFile != "" || o.trusting || strings.HasPrefix(first, "https://")
+	// A node's owner socket never uses TLS, whatever the operator's environment sets for its ports.
+	if owner := strings.HasPrefix(first, "unix:") && strings.HasSuffix(first, "owner.sock"); secure && !owner {
 		tls, err := o.tls.ClientConfig()
 		if err != nil {
 			return cfg, &usageError{fmt.Errorf("--cacert, --cert, --key: %w", err)}

@@ -166,3 +166,14 @@ func TestDiscovery(t *testing.T) {
 		}
 	}
 }
+
+// TestOwnerSocketWithoutTLS checks that TLS settings, which operators keep in their environment, do not
+// close the emergency path.
+func TestOwnerSocketWithoutTLS(t *testing.T) {
+	for endpoint, secure := range map[string]bool{"unix:///data/owner.sock": false, "unix:///run/clients": true} {
+		o := adminOptions{endpoints: []string{endpoint}, trusting: true}
+		if cfg, err := o.config(); err != nil || (cfg.TLS != nil) != secure {
+			t.Errorf("%s: TLS %v, %v", endpoint, cfg.TLS != nil, err)
+		}
+	}
+}

@@ -43,7 +43,7 @@ func checkTLSFiles(prefix string, info *tlsinfo.TLSInfo) error {
 		if _, err := tlsserve.ParseCRLs(text, cas); err != nil {
 			return invalid(
 				flag, "%s: %v", info.CRLFile, err,
-			).fix("name a list of revoked certificates, in DER")
+			).fix("use a version 2 CRL in DER format; openssl ca writes version 2 if its configuration sets crlnumber")
 		}
 	}
 	return nil
