@@ -20,6 +20,7 @@ import (
 type Archive struct {
 	store      store.Store
 	identities []age.Identity
+	prefix     string // of its files within the location that the nodes open; see Incomplete
 }
 
 // Open opens the archive at a location; see store.Open. identities are needed to read encrypted pieces.

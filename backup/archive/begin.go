@@ -89,6 +89,12 @@ func (a *Archive) guardEncryption(ctx context.Context, o *Options, refs []Ref, n
 
 // chooseBase sets p.tip and p.base.
 func (a *Archive) chooseBase(ctx context.Context, o *Options, p *position, newest *Manifest) error {
+	if newest != nil && newest.Gaps != nil { // nothing builds on it
+		if a.prefix == "" {
+			return errIncompleteLocation
+		}
+		return nil
+	}
 	last := p.refs[len(p.refs)-1]
 	full := func(reason string, fields ...zap.Field) error {
 		o.Logger.Warn("the next backup is full: "+reason, fields...)

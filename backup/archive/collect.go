@@ -175,8 +175,8 @@ func (c *collector) pick(nodes []ids.NodeID, failed map[ids.NodeID]bool) (best i
 func (c *collector) write(ctx context.Context, t task) error {
 	r := c.r
 	req := &pontoonpb.BackupWrite{
-		Location: r.o.Location, Recipients: r.o.Recipients, Run: r.name, Start: t.span.Start, End: t.span.End,
-		From: int64(r.Base), Floor: int64(r.Floor), To: int64(r.Revision),
+		Location: r.o.Location, Recipients: r.o.Recipients, Run: r.a.prefix + r.name,
+		Start: t.span.Start, End: t.span.End, From: int64(r.Base), Floor: int64(r.Floor), To: int64(r.Revision),
 	}
 	failed := map[ids.NodeID]bool{}
 	var err error = &ids.UnavailableError{Range: t.desc.ID, Reason: "no node with a replica can be reached"}

@@ -25,6 +25,7 @@
 //	dropped/NAME.json                           a backup that was pruned and whose pieces go next
 //	checked/NAME.json                           when a backup was verified
 //	corrupt/NAME.json                           a backup in which a bad file was found
+//	incomplete/…                                an archive of backups that lack ranges; see incomplete.go
 //
 // NAME is REVISION-BASE, or REVISION-BASE-SEQ for further backups of one revision. A full backup has the base
 // 0. Manifests have the checksums of the data files, and the other JSON files their own; see checksum.go.
@@ -41,6 +42,7 @@
 //     cluster is another one, even with the same ID.
 //   - D6: a manifest is never rewritten, and an increment names the fingerprint of its base.
 //   - D7: all backups of a chain have the same recipients.
+//   - D8: an incomplete backup is never among the complete ones, and is never a base.
 //
 // # Where to start reading
 //

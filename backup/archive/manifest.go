@@ -45,6 +45,8 @@ type Manifest struct {
 	// Recipients are the age public keys of the whole chain, sorted; empty: it is not encrypted.
 	Recipients []string  `json:"recipients,omitempty"`
 	Settings   *Settings `json:"settings,omitempty"` // nil: there are none
+	// Gaps is nil unless the backup is incomplete. The pieces of its keys are empty.
+	Gaps *Gaps `json:"gaps,omitempty"`
 }
 
 func (m *Manifest) ref() Ref { return Ref{Revision: m.Revision, Base: m.Base, Seq: m.Seq} }
@@ -120,7 +122,7 @@ func (m *Manifest) Changed() (n int) {
 
 // check proves that the pieces tile the keys, and that each continues the base or needs none.
 func (m *Manifest) check() error {
-	if m.Format > format {
+	if m.Format > format && (m.Format != incompleteFormat || m.Gaps == nil) {
 		return fmt.Errorf("it has format %d, and this release reads up to %d: use a newer one",
 			m.Format, format)
 	}

@@ -25,6 +25,8 @@ type Point struct {
 	Time time.Time
 	// StateTime is the time of the backup that provides users and settings, which have no revisions.
 	StateTime time.Time
+	// Gaps is nil unless the point is of an incomplete backup. The missing keys read as if they did not exist.
+	Gaps *Gaps
 
 	layers []layer   // newest first
 	top    *Manifest // the newest backup of the layers
@@ -195,7 +197,7 @@ func (a *Archive) point(
 	if p.Floor > at {
 		return nil, &GoneError{Revision: at, Oldest: p.Floor, Newest: refs[len(refs)-1].Revision}
 	}
-	p.suspect = p.suspect || !a.canDecrypt(p.top)
+	p.suspect, p.Gaps = p.suspect || !a.canDecrypt(p.top), p.top.Gaps
 	slices.SortStableFunc(p.Leases, func(a, b Lease) int { return cmp.Compare(a.ID, b.ID) })
 	p.Leases = slices.CompactFunc(p.Leases, func(a, b Lease) bool { return a.ID == b.ID })
 	return p, nil

@@ -101,13 +101,9 @@ type run struct {
 func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 	ctx, cancel := context.WithTimeout(ctx, runMax)
 	defer cancel()
-	if o.Progress == nil {
-		o.Progress = func(Progress) {}
-	}
-	if _, err := ParseRecipients(o.Recipients); err != nil {
+	if err := o.prepare(); err != nil {
 		return nil, err
 	}
-	o.Recipients = recipientSet(o.Recipients)
 	at, err := a.locate(ctx, &o)
 	if err != nil {
 		return nil, err
@@ -145,6 +141,16 @@ func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 	}
 	stop()
 	return m, r.end(ctx, m)
+}
+
+// prepare validates the options and fills in defaults.
+func (o *Options) prepare() error {
+	if o.Progress == nil {
+		o.Progress = func(Progress) {}
+	}
+	_, err := ParseRecipients(o.Recipients)
+	o.Recipients = recipientSet(o.Recipients)
+	return err
 }
 
 // recipientSet returns keys in the form in which manifests have them.

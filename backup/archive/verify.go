@@ -18,6 +18,7 @@ type Verified struct {
 	Bytes           int64
 	Problems        []error // the first ones
 	More            int     // further problems
+	Incomplete      int     // of the backups; see Gaps
 }
 
 const (
@@ -123,7 +124,9 @@ func (v *verifier) checkBackup(ctx context.Context, r Ref) error {
 	} else if hasRef(v.marked, r) {
 		_ = v.a.store.Delete(ctx, r.name(corruptDir)) // the location may be read-only
 	}
-	v.Backups++
+	if v.Backups++; m.Gaps != nil {
+		v.Incomplete++
+	}
 	return nil
 }
 

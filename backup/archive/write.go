@@ -61,6 +61,9 @@ func (a *Archive) Write(
 	if err := run.Close(); err != nil {
 		return nil, err
 	}
+	if strings.HasPrefix(t.Run, incompleteDir) {
+		a = a.Incomplete()
+	}
 	p, err := a.write(ctx, cl, log, t)
 	var gone *kvevent.CompactedError
 	if t.From > 0 && errors.As(err, &gone) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -33,6 +34,9 @@ func newBackupListCommand() *cobra.Command {
 			list, err := listBackups(cmd.Context(), a, limit)
 			if err != nil {
 				return err
+			}
+			if hasNewerIncomplete(cmd.Context(), a, list.Backups) {
+				list.Incomplete = archive.IncompleteLocation(args[0])
 			}
 			return o.write(cmd.OutOrStdout(), cmd.ErrOrStderr(), list)
 		},
@@ -62,6 +66,8 @@ type backupTable struct {
 	More    int          `json:"more"` // older ones that are not listed
 	// Missing describes lost manifests. The increments that build on one cannot be restored.
 	Missing []string `json:"missing,omitempty"`
+	// Incomplete is the location of incomplete backups that are newer than all of these.
+	Incomplete string `json:"incomplete,omitempty"`
 }
 
 type backupView struct {
@@ -74,6 +80,8 @@ type backupView struct {
 	Checked  string    `json:"checked,omitempty"`
 	// Recipients are the age public keys. Backups of earlier releases do not name theirs.
 	Recipients []string `json:"recipients,omitempty"`
+	// Gaps describes what an incomplete backup lacks.
+	Gaps []string `json:"gaps,omitempty"`
 }
 
 func listBackups(ctx context.Context, a *archive.Archive, limit int) (*backupTable, error) {
@@ -112,6 +120,14 @@ func listBackups(ctx context.Context, a *archive.Archive, limit int) (*backupTab
 	return out, errors.Join(errs...)
 }
 
+// hasNewerIncomplete reports whether an incomplete backup follows the listed ones. It is only a hint, so an
+// error does not fail the list.
+func hasNewerIncomplete(ctx context.Context, a *archive.Archive, listed []backupView) bool {
+	refs, err := a.Incomplete().Backups(ctx)
+	return err == nil && len(refs) > 0 &&
+		(len(listed) == 0 || int64(refs[len(refs)-1].Revision) > listed[len(listed)-1].Revision)
+}
+
 func viewBackup(
 	ctx context.Context, a *archive.Archive, r archive.Ref, corrupt []archive.Ref,
 ) (v backupView, err error) {
@@ -125,6 +141,7 @@ func viewBackup(
 		return v, err
 	}
 	v.Time, v.Size, v.Changed, v.Recipients = m.Time, m.Size(), m.Changed(), m.Recipients
+	v.Gaps = m.Gaps.Lines()
 	if slices.ContainsFunc(corrupt, func(c archive.Ref) bool { c.Written = r.Written; return c == r }) {
 		v.Problem = fmt.Sprintf("the backup of revision %d has a damaged file: see pontoon backup verify",
 			r.Revision)
@@ -146,6 +163,8 @@ func (l *backupTable) print(w io.Writer, wide bool) error {
 		switch {
 		case b.Problem != "":
 			kind = "damaged"
+		case len(b.Gaps) > 0:
+			kind = "incomplete"
 		case b.Base == 0:
 			kind = "full"
 		case b.Base == b.Revision:
@@ -162,6 +181,13 @@ func (l *backupTable) warnings() (out []string) {
 		if b.Problem != "" {
 			out = append(out, b.Problem)
 		}
+		if len(b.Gaps) > 0 {
+			out = append(out, fmt.Sprintf("the backup of revision %d is missing %s",
+				b.Revision, strings.Join(b.Gaps, ", ")))
+		}
+	}
+	if l.Incomplete != "" {
+		out = append(out, "there are newer, incomplete backups in "+l.Incomplete)
 	}
 	return append(out, l.Missing...)
 }

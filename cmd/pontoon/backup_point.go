@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
@@ -34,7 +35,19 @@ func findPoint(
 		text += fmt.Sprintf(" That is %v before the requested time; the backups record nothing in between.",
 			gap.Round(time.Second))
 	}
+	if p.Gaps != nil {
+		text += "\n" + gapsText(p.Gaps)
+	}
 	return p, text, nil
+}
+
+// gapsText says what a restore from an incomplete backup lacks.
+func gapsText(g *archive.Gaps) string {
+	text := "This backup is INCOMPLETE. Missing:\n  " + strings.Join(g.Lines(), "\n  ")
+	if g.Leases {
+		text += "\nIn a new cluster, keys with a lease expire after 60s unless it is renewed."
+	}
+	return text
 }
 
 // allSettings names what a cluster has beside its keys, leases and users.

@@ -118,6 +118,10 @@ func (o *restoreOptions) putBack(
 	if err != nil {
 		return err
 	}
+	if o.deletions && p.Gaps.Overlaps(span) {
+		return errors.New("--delete would delete the keys that this backup is missing: " +
+			"remove the flag, or choose a prefix outside of them")
+	}
 	changes, err := putback.Compare(ctx, c.kv, a, p, span)
 	if err != nil {
 		return err

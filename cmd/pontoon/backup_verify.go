@@ -89,6 +89,11 @@ func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error)
 	}
 	fmt.Fprintf(out, "%s with %s (%s) are as they were written.\n",
 		countText(v.Backups, "backup"), countText(v.Pieces, "file"), sizeText(uint64(v.Bytes)))
+	if v.Incomplete > 0 {
+		return "", &exitError{exitUnwell, fmt.Errorf(
+			"the location has %s: pontoon backup list shows what is missing",
+			countText(v.Incomplete, "incomplete backup"))}
+	}
 	return "files", nil
 }
 

@@ -52,14 +52,19 @@ func (a *attempt) run(ctx context.Context) {
 		return
 	case ctx.Err() != nil, errors.Is(err, archive.ErrOvertaken):
 		return // another node resumes it, or has finished it
+	case errors.Is(err, errStillIncomplete):
+		a.failed = true // the last error stands: it says what is missing
 	case err != nil:
 		a.log.Warn("a backup failed", zap.Error(err), tasks.Stack(err))
+		if rest := (*incompleteError)(nil); errors.As(err, &rest) {
+			st.Incomplete = rest.result
+		}
 		a.failed, st.Error = true, fmt.Sprintf("%s: %v", a.k.cfg.Node, err)
 	default:
 		a.log.Info("a backup was made", zap.Int64("revision", int64(result.Revision)),
 			zap.Int64("base", int64(result.Base)), zap.Int64("bytes", result.Bytes),
 			zap.Duration("took", result.Took))
-		st.Last, st.Error = result, ""
+		st.Last, st.Error, st.Incomplete = result, "", Result{}
 		a.k.cfg.Metrics.made(&result)
 		if result.Base == 0 && !result.Unchanged {
 			st.LastFull = result.Time
@@ -116,7 +121,7 @@ func (a *attempt) backup(ctx context.Context) (r Result, err error) {
 	if err != nil {
 		return r, err
 	}
-	m, err := to.Run(ctx, o)
+	m, err := a.runOrSaveRest(ctx, to, o)
 	if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)
 	}

@@ -82,6 +82,8 @@ type Status struct {
 	Advanced time.Time `json:"advanced,omitzero"`
 	// PruneError is the error of the last attempt to remove old backups.
 	PruneError string `json:"pruneError,omitempty"`
+	// Incomplete is the last backup that lacks ranges; zero if a complete one has followed it.
+	Incomplete Result `json:"incomplete,omitzero"`
 }
 
 // Result describes a backup that succeeded.

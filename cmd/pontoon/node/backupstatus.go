@@ -10,7 +10,11 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// addBackupProblems adds failed and overdue scheduled backups to placement's overview.
+// incompleteShown is how long an incomplete backup to a location without a schedule is a problem. The location
+// may never be used again.
+const incompleteShown = 24 * time.Hour
+
+// addBackupProblems adds failed, overdue and incomplete backups to placement's overview.
 func (n *Node) addBackupProblems(ctx context.Context, out *pontoonpb.OverviewResponse) {
 	settings, err := n.client.Settings(ctx)
 	if err != nil {
@@ -36,6 +40,16 @@ func backupProblems(all []*job.Target, now time.Time) (out []*pontoonpb.Problem)
 			continue
 		}
 		out = append(out, p)
+	}
+	for _, t := range all {
+		age := now.Sub(t.Status.Incomplete.Time)
+		if t.Schedule == nil && t.Status.Error != "" && age < incompleteShown {
+			out = append(out, &pontoonpb.Problem{
+				Kind: overview.KindBackupFailed, SinceMs: max(age, 0).Milliseconds(),
+				Text:   fmt.Sprintf("the last backup to %s failed: %s", t.Location, t.Status.Error),
+				Remedy: "run pontoon backup create again once all ranges have quorum",
+			})
+		}
 	}
 	return out
 }
