@@ -125,20 +125,27 @@ func (a *Archive) chain(ctx context.Context, refs []Ref, top Ref, fn func(*Manif
 func (a *Archive) chainRefs(ctx context.Context, refs []Ref, top Ref) ([]Ref, error) {
 	out := []Ref{top}
 	for r := top; r.Base > 0; out = append(out, r) {
-		if only := bases(refs, r); len(only) == 1 {
-			r = only[0]
-			continue
-		}
-		m, err := a.Manifest(ctx, r)
-		if err == nil {
-			m, err = baseOf(ctx, refs, m, a.Manifest)
-		}
-		if err != nil {
+		var err error
+		if r, err = a.baseRef(ctx, refs, r); err != nil {
 			return out, err
 		}
-		r = m.ref()
 	}
 	return out, nil
+}
+
+// baseRef returns the base of an increment. It reads manifests only if the names are ambiguous.
+func (a *Archive) baseRef(ctx context.Context, refs []Ref, r Ref) (Ref, error) {
+	if only := bases(refs, r); len(only) == 1 {
+		return only[0], nil
+	}
+	m, err := a.Manifest(ctx, r)
+	if err == nil {
+		m, err = baseOf(ctx, refs, m, a.Manifest)
+	}
+	if err != nil {
+		return Ref{}, err
+	}
+	return m.ref(), nil
 }
 
 // latestName is the file that names the newest backup. Without it, a restore would silently return an older

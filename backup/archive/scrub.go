@@ -133,7 +133,7 @@ func (a *Archive) listSizes(ctx context.Context, dir string, sizes map[string]in
 
 var errMarked = errors.New("an earlier check found a damaged file in this backup: see `pontoon backup verify`")
 
-// markCorrupt records that a backup has a bad data file. No increment builds on it afterwards, and restores
+// markCorrupt records that a backup has a bad file. No increment builds on it afterwards, and restores
 // prefer other backups. A read-only location cannot record that, which is no reason to fail.
 func (a *Archive) markCorrupt(ctx context.Context, r Ref, why error) {
 	_ = a.putJSON(ctx, r.name(corruptDir), struct {
@@ -141,5 +141,5 @@ func (a *Archive) markCorrupt(ctx context.Context, r Ref, why error) {
 	}{why.Error()})
 }
 
-// Corrupt lists the backups in which Verify or a later backup has found a bad data file.
+// Corrupt lists the backups in which Verify or a later backup has found a bad file.
 func (a *Archive) Corrupt(ctx context.Context) ([]Ref, error) { return a.refs(ctx, corruptDir) }

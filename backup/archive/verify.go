@@ -18,7 +18,10 @@ type Verified struct {
 	Bytes           int64
 	Problems        []error // the first ones
 	More            int     // further problems
-	Incomplete      int     // of the backups; see Gaps
+	// NewestIntact says that no problem concerns the newest backup, those that it builds on, or the location
+	// as a whole.
+	NewestIntact bool
+	Incomplete   int // of the backups; see Gaps
 }
 
 const (
@@ -51,10 +54,24 @@ func (a *Archive) Verify(ctx context.Context, progress func(*Verified)) (*Verifi
 	if v.marked, err = a.Corrupt(ctx); err == nil {
 		err = v.checkRoot(ctx, l)
 	}
+	rootIntact := len(v.Problems) == 0
+	var damaged []Ref
 	for i := len(l.refs) - 1; i >= 0 && err == nil; i-- {
+		before := len(v.Problems) + v.More
 		if err = v.checkBackup(ctx, l.refs[i]); err == nil && progress != nil {
 			progress(&v.Verified)
 		}
+		if len(v.Problems)+v.More > before {
+			damaged = append(damaged, l.refs[i])
+		}
+	}
+	if err == nil && rootIntact && len(l.refs) > 0 {
+		slices.Reverse(damaged)
+		chain, err := a.chainRefs(ctx, l.refs, l.newest)
+		if err != nil && !isDamaged(err) {
+			return &v.Verified, err
+		}
+		v.NewestIntact = err == nil && !slices.ContainsFunc(chain, func(r Ref) bool { return hasRef(damaged, r) })
 	}
 	return &v.Verified, err
 }
@@ -98,6 +115,9 @@ func (v *verifier) checkBackup(ctx context.Context, r Ref) error {
 	m, err := v.a.Manifest(ctx, r)
 	if errors.Is(err, store.ErrNotFound) {
 		return nil // pruned meanwhile
+	}
+	if isDamaged(err) {
+		v.a.markCorrupt(ctx, r, err) // the next backup reads only a sample of the manifests
 	}
 	if err != nil {
 		return v.count(err)

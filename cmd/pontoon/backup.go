@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -133,7 +134,7 @@ func createBackup(
 	}
 	ask.ID = rand.Uint64() | 1
 	w := &backupWait{a: a, location: spelling(location, job.Aliases(all, location)), ask: ask}
-	if err := w.submit(ctx); err != nil {
+	if err := w.submit(ctx, w.target(all)); err != nil {
 		return err
 	}
 	if o.noWait {
@@ -144,6 +145,9 @@ func createBackup(
 		return err
 	}
 	fmt.Fprintln(cmd.OutOrStdout(), resultText(&w.result))
+	if w.lost != nil {
+		fmt.Fprintf(cmd.ErrOrStderr(), "warning: %s: %s\n", w.location, lossText(w.lost))
+	}
 	return nil
 }
 
@@ -154,11 +158,20 @@ type backupWait struct {
 	ask      job.Request
 	heard    time.Time // when the request was submitted, or a backup was last seen running
 	result   job.Result
+	lost     *job.Loss
 }
 
-func (w *backupWait) submit(ctx context.Context) error {
+// target returns what the cluster knows of the request's location.
+func (w *backupWait) target(all []*job.Target) *job.Target {
+	if i := slices.IndexFunc(all, func(t *job.Target) bool { return t.Location == w.location }); i >= 0 {
+		return all[i]
+	}
+	return &job.Target{}
+}
+
+func (w *backupWait) submit(ctx context.Context, t *job.Target) error {
 	w.heard = time.Now()
-	_, err := w.a.SettingPut(ctx, job.RequestSetting(w.location, &w.ask))
+	_, err := w.a.SettingPut(ctx, job.RequestSetting(w.location, t.NextRequest(w.ask)))
 	return err
 }
 
@@ -168,11 +181,8 @@ func (w *backupWait) look(ctx context.Context) (stage, error) {
 	if err != nil {
 		return s, err
 	}
-	t := &job.Target{}
+	t := w.target(all)
 	for _, other := range all {
-		if other.Location == w.location {
-			t = other
-		}
 		if other.Status.Running {
 			w.heard = time.Now()
 		}
@@ -181,11 +191,11 @@ func (w *backupWait) look(ctx context.Context) (stage, error) {
 	case st.Request == w.ask.ID && st.RequestError+st.Error != "": // earlier releases set only Error
 		return s, &exitError{1, errors.New(cmp.Or(st.RequestError, st.Error))}
 	case st.Request == w.ask.ID:
-		w.result = st.Last
+		w.result, w.lost = st.Last, t.RecentLoss(time.Now())
 		return stage{share: 1, text: "done", done: true}, nil
 	case t.Request != nil && t.Request.ID != w.ask.ID && t.Request.ID == st.Request:
 		// A location has one request at a time. Another has replaced this one, and may have had other flags.
-		return s, w.submit(ctx)
+		return s, w.submit(ctx, t)
 	case st.Running && st.Total > 0:
 		s.share = float64(st.Done) / float64(st.Total)
 		s.text = fmt.Sprintf("revision %d: %d of %s, %s",
@@ -210,14 +220,27 @@ func resultText(r *job.Result) string {
 		r.Changed, countText(r.Ranges, "range"), sizeText(uint64(r.Bytes)), durationText(r.Took))
 }
 
+// lossText describes backups that have vanished from their location.
+func lossText(l *job.Loss) string {
+	return fmt.Sprintf("earlier backups are gone: at %s, the location no longer had that of revision %d (%s). "+
+		"Check that it is mounted; pontoon backup list shows what is left",
+		timeText(l.Noticed), l.Revision, timeText(l.Time))
+}
+
 // targets returns what the cluster knows of its backups.
 func (a *admin) targets(ctx context.Context) ([]*job.Target, error) {
+	settings, err := a.settingValues(ctx)
+	return job.Targets(settings), err
+}
+
+// settingValues returns the cluster's settings by name.
+func (a *admin) settingValues(ctx context.Context) (map[string][]byte, error) {
 	r, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
 	settings := map[string][]byte{}
 	for _, s := range r.GetSettings() {
 		settings[s.Name] = s.Value
 	}
-	return job.Targets(settings), err
+	return settings, err
 }
 
 // daysValue is a duration that may be given in days.

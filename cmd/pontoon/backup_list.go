@@ -27,7 +27,7 @@ func newBackupListCommand() *cobra.Command {
 			if err := o.checkOutput(); err != nil {
 				return err
 			}
-			a, err := openExisting(cmd.Context(), args[0])
+			a, err := openExisting(cmd.Context(), args[0], "")
 			if err != nil {
 				return err
 			}
@@ -47,7 +47,11 @@ func newBackupListCommand() *cobra.Command {
 }
 
 // openExisting opens a backup location, and fails if there is none: a typo must not look like an empty list.
-func openExisting(ctx context.Context, arg string) (*archive.Archive, error) {
+func openExisting(ctx context.Context, arg, identityFile string) (*archive.Archive, error) {
+	a, err := openArchive(arg, identityFile)
+	if err != nil {
+		return nil, err
+	}
 	location, err := archiveAt(arg)
 	if err != nil {
 		return nil, err
@@ -57,7 +61,7 @@ func openExisting(ctx context.Context, arg string) (*archive.Archive, error) {
 	} else if !ok {
 		return nil, fmt.Errorf("backup location %s does not exist: check its name, and that it is mounted", arg)
 	}
-	return archive.Open(location)
+	return a, nil
 }
 
 // backupTable is the output of backup list.
@@ -78,6 +82,8 @@ type backupView struct {
 	Changed  int       `json:"changed"`
 	Problem  string    `json:"problem,omitempty"`
 	Checked  string    `json:"checked,omitempty"`
+	// Broken says that it builds on a damaged or missing backup.
+	Broken bool `json:"broken,omitempty"`
 	// Recipients are the age public keys. Backups of earlier releases do not name theirs.
 	Recipients []string `json:"recipients,omitempty"`
 	// Gaps describes what an incomplete backup lacks.
@@ -103,13 +109,13 @@ func listBackups(ctx context.Context, a *archive.Archive, limit int) (*backupTab
 	}
 	if limit > 0 && len(refs) > limit {
 		out.More = len(refs) - limit
-		refs = refs[out.More:]
 	}
-	out.Backups = make([]backupView, len(refs))
-	errs := make([]error, len(refs))
+	listed := refs[out.More:]
+	out.Backups = make([]backupView, len(listed))
+	errs := make([]error, len(listed))
 	free := make(chan struct{}, 16)
 	var wg sync.WaitGroup
-	for i, r := range refs {
+	for i, r := range listed {
 		free <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-free }()
@@ -117,7 +123,31 @@ func listBackups(ctx context.Context, a *archive.Archive, limit int) (*backupTab
 		})
 	}
 	wg.Wait()
-	return out, errors.Join(errs...)
+	if err := errors.Join(errs...); err != nil {
+		return nil, err
+	}
+	return out, out.markBroken(ctx, a, refs, corrupt)
+}
+
+// markBroken marks the backups that build on a damaged one, and drops the checks that the damage has outdated.
+// refs includes the backups that are not listed.
+func (l *backupTable) markBroken(ctx context.Context, a *archive.Archive, refs, damaged []archive.Ref) error {
+	for i, b := range l.Backups {
+		if b.Problem != "" {
+			damaged = append(damaged, refs[l.More+i])
+		}
+	}
+	broken, err := a.Dependents(ctx, refs, damaged)
+	if err != nil {
+		return err
+	}
+	for i := range l.Backups {
+		b := &l.Backups[i]
+		if b.Broken = broken[l.More+i]; b.Broken || b.Problem != "" {
+			b.Checked = ""
+		}
+	}
+	return nil
 }
 
 // hasNewerIncomplete reports whether an incomplete backup follows the listed ones. It is only a hint, so an
@@ -163,6 +193,8 @@ func (l *backupTable) print(w io.Writer, wide bool) error {
 		switch {
 		case b.Problem != "":
 			kind = "damaged"
+		case b.Broken:
+			kind = "broken"
 		case len(b.Gaps) > 0:
 			kind = "incomplete"
 		case b.Base == 0:
@@ -189,6 +221,9 @@ func (l *backupTable) warnings() (out []string) {
 	if l.Incomplete != "" {
 		out = append(out, "there are newer, incomplete backups in "+l.Incomplete)
 	}
+	if slices.ContainsFunc(l.Backups, func(b backupView) bool { return b.Broken }) {
+		out = append(out, "broken backups build on a damaged or missing one: see pontoon backup verify")
+	}
 	return append(out, l.Missing...)
 }
 
@@ -206,7 +241,7 @@ backup before that window stays. Data files are deleted by a later prune, after 
 			if !cmd.Flags().Changed("keep") {
 				return &usageError{errors.New("--keep: say how far back a restore has to go, such as 30d")}
 			}
-			a, err := openExisting(cmd.Context(), args[0])
+			a, err := openExisting(cmd.Context(), args[0], "")
 			if err != nil {
 				return err
 			}

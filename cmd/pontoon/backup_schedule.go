@@ -1,18 +1,22 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 // scheduleOptions are the flags of backup schedule.
@@ -59,9 +63,9 @@ Between two backups the cluster keeps the history that the next one needs, even 
 }
 
 func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
-	edits := slices.ContainsFunc(scheduleFlags, cmd.Flags().Changed)
+	edits := slices.DeleteFunc(slices.Clone(scheduleFlags), func(f string) bool { return !cmd.Flags().Changed(f) })
 	switch {
-	case len(args) == 0 && (edits || o.off):
+	case len(args) == 0 && (len(edits) > 0 || o.off):
 		return &usageError{errors.New("missing backup location; without flags, this command lists the schedules")}
 	case len(args) == 0:
 		return o.show(cmd, showSchedules)
@@ -79,6 +83,9 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 			return err
 		}
 		if o.off {
+			if len(edits) > 0 {
+				fmt.Fprintf(cmd.ErrOrStderr(), "warning: --off ignores --%s\n", strings.Join(edits, ", --"))
+			}
 			return unschedule(ctx, cmd.OutOrStdout(), a, all, location)
 		}
 		aliases := job.Aliases(all, location)
@@ -87,6 +94,9 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 			return err
 		}
 		location = spelling(location, aliases)
+		if err := a.vetLocation(ctx, cmd.ErrOrStderr(), location, aliases); err != nil {
+			return err
+		}
 		if _, err := a.SettingPut(ctx, job.ScheduleSetting(location, s)); err != nil {
 			return err
 		}
@@ -96,6 +106,55 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 		fmt.Fprintf(cmd.OutOrStdout(), "Backups to %s: %s.\n", location, scheduleText(s))
 		return nil
 	})
+}
+
+// ownerTimeout limits the check of a location, which this machine may have no access to.
+const ownerTimeout = 5 * time.Second
+
+// vetLocation rejects a location that belongs to another cluster, and warns if it cannot tell.
+func (a *admin) vetLocation(ctx context.Context, warn io.Writer, location string, aliases []*job.Target) error {
+	if len(aliases) > 0 {
+		t := aliases[0]
+		if l := t.RecentLoss(time.Now()); l != nil { // setting the schedule dismisses this warning
+			fmt.Fprintf(warn, "warning: %s: %s\n", location, lossText(l))
+		}
+		if t.Schedule != nil && t.Status.Error == "" && !t.Status.Last.Time.IsZero() {
+			return nil // the nodes check it with each backup
+		}
+	}
+	err := a.checkOwner(ctx, location)
+	if errors.As(err, new(*archive.NotOursError)) {
+		return fmt.Errorf("failed to schedule backups to %s: %w", location, err)
+	}
+	if err != nil {
+		fmt.Fprintf(warn, "warning: failed to verify that the cluster can use %s: %s. "+
+			"Run pontoon backup schedule to see whether the first backup succeeds\n", location, oneLine(err))
+	}
+	return nil
+}
+
+func (a *admin) checkOwner(ctx context.Context, location string) error {
+	ctx, cancel := context.WithTimeout(ctx, ownerTimeout)
+	defer cancel()
+	// An empty prefix of a bucket is unused, but a directory may be mounted on the nodes only.
+	if filepath.IsAbs(location) {
+		if ok, err := store.Exists(ctx, location); !ok {
+			return cmp.Or(err, errors.New("it does not exist on this machine"))
+		}
+	}
+	to, err := archive.Open(location)
+	if err != nil {
+		return err
+	}
+	st, err := a.maintenance.Status(ctx, &pb.StatusRequest{})
+	if err != nil {
+		return err
+	}
+	settings, err := a.settingValues(ctx)
+	if err != nil {
+		return err
+	}
+	return to.CheckOwner(ctx, st.Header.ClusterId, settings)
 }
 
 // edited returns a location's schedule with the given flags applied.
@@ -200,6 +259,7 @@ type scheduleView struct {
 	PruneError string       `json:"pruneError,omitempty"`
 	Running    bool         `json:"running"`
 	Overdue    bool         `json:"overdue"`
+	Lost       *job.Loss    `json:"lost,omitempty"`
 }
 
 func showSchedules(ctx context.Context, a *admin) (answer, error) {
@@ -209,6 +269,7 @@ func showSchedules(ctx context.Context, a *admin) (answer, error) {
 		out.Schedules = append(out.Schedules, scheduleView{
 			Place: t.Location, ID: t.ID(), Schedule: *t.Schedule, Last: t.Status.Last, Error: t.Status.Error,
 			PruneError: t.Status.PruneError, Running: t.Status.Running, Overdue: t.Overdue(time.Now()),
+			Lost: t.RecentLoss(time.Now()),
 		})
 	}
 	return out, err
@@ -240,6 +301,9 @@ func (l *scheduleTable) warnings() (out []string) {
 	for _, s := range l.Schedules {
 		if s.Error != "" {
 			out = append(out, s.Place+": "+s.Error)
+		}
+		if s.Lost != nil {
+			out = append(out, s.Place+": "+lossText(s.Lost))
 		}
 		if s.PruneError != "" && s.Schedule.Keep > 0 {
 			out = append(out, s.Place+": failed to remove old backups: "+s.PruneError)

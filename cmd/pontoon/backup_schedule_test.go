@@ -41,6 +41,8 @@ func TestBackupOperations(t *testing.T) {
 		"edit": (*backupRun).editSchedule, "failing": (*backupRun).failingSchedule,
 		"verify": (*backupRun).verifyExitCodes, "quota": (*backupRun).restoreIntoFullQuota,
 		"concurrent": (*backupRun).concurrentCreates, "meanwhile": (*backupRun).backupDuringVerify,
+		"vanished": (*backupRun).vanishedLocation, "foreign": (*backupRun).foreignLocation,
+		"damaged": (*backupRun).damagedChain, "replaced": (*backupRun).replacedFullRequest,
 	} {
 		wg.Go(func() {
 			t.Run(name, func(t *testing.T) { scenario(&backupRun{t: t, cli: cli}, filepath.Join(dir, name)) })

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -28,7 +29,7 @@ The exit code is 1 if a backup is corrupt or differs from the cluster, and 3 if 
 		Example: "  pontoon backup verify s3://backups/prod --restore",
 		Args:    oneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a, err := openArchive(args[0], identity)
+			a, err := openExisting(cmd.Context(), args[0], identity)
 			if err != nil {
 				return err
 			}
@@ -40,9 +41,9 @@ The exit code is 1 if a backup is corrupt or differs from the cluster, and 3 if 
 			if err != nil {
 				return err
 			}
-			how, err := verifyFiles(cmd, a)
-			if err != nil {
-				return err
+			how, older := verifyFiles(cmd, a)
+			if how == "" {
+				return older
 			}
 			if restore {
 				how, err = verifyHash(cmd, a, &o)
@@ -50,7 +51,10 @@ The exit code is 1 if a backup is corrupt or differs from the cluster, and 3 if 
 			if how != "" && len(refs) > 0 {
 				recordVerified(cmd, a, refs[len(refs)-1], how)
 			}
-			return err
+			if older != nil && err != nil { // corruption decides the exit code
+				return fmt.Errorf("%s; also, %s", err.Error(), older.Error())
+			}
+			return cmp.Or(older, err)
 		},
 	}
 	o.register(cmd.Flags())
@@ -67,6 +71,7 @@ func recordVerified(cmd *cobra.Command, a *archive.Archive, r archive.Ref, how s
 	}
 }
 
+// verifyFiles reads all files. how is set if the newest chain is intact, even if the error reports older backups.
 func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error) {
 	bar := progress{w: cmd.ErrOrStderr(), redraws: isTerminal(cmd.ErrOrStderr())}
 	v, err := a.Verify(cmd.Context(), func(v *archive.Verified) {
@@ -80,7 +85,11 @@ func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error)
 	for _, p := range v.Problems {
 		fmt.Fprintln(out, oneLine(p))
 	}
-	if n := len(v.Problems) + v.More; n > 0 {
+	if n := len(v.Problems) + v.More; n > 0 && v.NewestIntact && v.Incomplete == 0 {
+		return "files", fmt.Errorf("%s in older backups; the files of the newest chain are intact. Pruning removes "+
+			"the damaged ones once they are past the retention (pontoon backup prune PLACE --keep TIME)",
+			countText(n, "problem"))
+	} else if n > 0 {
 		return "", fmt.Errorf("%s: make a full backup now (pontoon backup create PLACE --full)",
 			countText(n, "problem"))
 	}

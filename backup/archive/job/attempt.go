@@ -36,6 +36,7 @@ type attempt struct {
 	cancel  context.CancelCauseFunc
 
 	progress atomic.Pointer[archive.Progress] // nil: none was reported
+	lost     atomic.Pointer[Loss]             // nil: Status.Lost stays as it is
 	failed   bool                             // valid once done is set
 	done     atomic.Bool
 }
@@ -46,6 +47,7 @@ func (a *attempt) run(ctx context.Context) {
 	var result Result
 	err := tasks.Protect(func() (err error) { result, err = a.backup(ctx); return err })
 	st.Running, st.Advanced = false, time.Time{}
+	a.noteLoss(st)
 	switch {
 	case errors.Is(context.Cause(ctx), errUnscheduled):
 		a.record(context.WithoutCancel(ctx), st)
@@ -92,7 +94,7 @@ func (a *attempt) options(now time.Time) archive.Options {
 		o.AllowPlaintext = s.Plaintext || len(s.Recipients) == 0 && t.Status.Last.Time.After(s.Since)
 	}
 	if r := a.request; r != nil {
-		o.Full = r.Full
+		o.Full = r.wantsFull(&a.target.Status)
 		if len(r.Recipients) > 0 || r.Plaintext {
 			o.Recipients, o.AllowPlaintext = r.Recipients, r.Plaintext
 		}
@@ -117,11 +119,14 @@ func (a *attempt) backup(ctx context.Context) (r Result, err error) {
 			return r, err
 		}
 	}
+	var m *archive.Manifest
 	to, err := a.k.cfg.Open(o.Location)
-	if err != nil {
-		return r, err
+	if err == nil {
+		err = a.detectLoss(ctx, to)
 	}
-	m, err := a.runOrSaveRest(ctx, to, o)
+	if err == nil {
+		m, err = a.runOrSaveRest(ctx, to, o)
+	}
 	if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)
 	}
@@ -163,6 +168,7 @@ func (a *attempt) follow(ctx context.Context) error {
 		if st.Done > 0 {
 			st.Advanced = advanced
 		}
+		a.noteLoss(&st)
 		// A cancelled write could be applied after that of the result, and replace it.
 		stale = !a.record(context.WithoutCancel(ctx), &st)
 	}

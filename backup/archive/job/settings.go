@@ -61,6 +61,8 @@ type Request struct {
 	Full       bool     `json:"full,omitempty"`
 	Recipients []string `json:"recipients,omitempty"` // empty: those of the schedule
 	Plaintext  bool     `json:"plaintext,omitempty"`  // do not encrypt, whatever the schedule and earlier backups do
+	// FullFor is the replaced request from which this one has Full; 0 if it is its own. See Target.NextRequest.
+	FullFor uint64 `json:"fullFor,string,omitempty"`
 }
 
 // Status says what has become of schedule and request. The node that makes the backups sets it.
@@ -82,6 +84,8 @@ type Status struct {
 	Advanced time.Time `json:"advanced,omitzero"`
 	// PruneError is the error of the last attempt to remove old backups.
 	PruneError string `json:"pruneError,omitempty"`
+	// Lost is the last time that backups had vanished from the location. See Target.RecentLoss.
+	Lost Loss `json:"lost,omitzero"`
 	// Incomplete is the last backup that lacks ranges; zero if a complete one has followed it.
 	Incomplete Result `json:"incomplete,omitzero"`
 }

@@ -1,0 +1,57 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+)
+
+// CheckOwner predicts whether a cluster with the given settings may write to the archive, and writes nothing.
+// It returns a *NotOursError if it may not. Any other error leaves the question open.
+func (a *Archive) CheckOwner(ctx context.Context, clusterID uint64, settings map[string][]byte) error {
+	cluster := ClusterName(clusterID)
+	var o owner
+	switch err := a.getJSON(ctx, ownerName, &o); {
+	case err == nil && o.Cluster != cluster:
+		return &NotOursError{Owner: o.Cluster, Cluster: cluster}
+	case err != nil && !isDamaged(err):
+		return err
+	}
+	refs, err := a.Backups(ctx)
+	if err != nil || len(refs) == 0 {
+		return err
+	}
+	m, err := a.Manifest(ctx, refs[len(refs)-1])
+	if err != nil {
+		return err
+	}
+	if m.Cluster != cluster {
+		return &NotOursError{Owner: m.Cluster, Cluster: cluster}
+	}
+	for name, tokens := range settings {
+		if strings.HasPrefix(name, tokenSettingPrefix) && slices.Contains(strings.Fields(string(tokens)), m.Token) {
+			return nil
+		}
+	}
+	return errors.New("the cluster has no record of the newest backup, " +
+		"which may be that of another cluster with the same ID")
+}
+
+// Dependents reports for each of refs whether it builds on a missing backup or on one of damaged, directly or
+// not. refs is the result of Backups. Manifests are read only where names are ambiguous.
+func (a *Archive) Dependents(ctx context.Context, refs, damaged []Ref) ([]bool, error) {
+	damaged = slices.SortedFunc(slices.Values(damaged), compareRefs)
+	out := make([]bool, len(refs))
+	for i, r := range refs {
+		if r.Base == 0 {
+			continue
+		}
+		base, err := a.baseRef(ctx, refs, r)
+		if err != nil && !isDamaged(err) {
+			return nil, err
+		}
+		out[i] = err != nil || hasRef(damaged, base) || out[indexOf(refs, base)]
+	}
+	return out, nil
+}
