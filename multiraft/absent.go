@@ -10,18 +10,19 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// absentReplicas has groups without a replica on this node, although their leader sends messages to one. The
+// absentReplicas has groups without a replica on this node, although other replicas send messages to one. The
 // replica will soon be created, by a snapshot or by a split that this node has not applied yet. Until then
-// the host answers the leader, which would otherwise not continue:
+// the host answers the sender, which would otherwise not continue:
 //
 //	append    ──► refused, as by a replica with an empty log; then the leader sends a snapshot
 //	heartbeat ──► answered; then the leader tries again after a snapshot that was turned away
+//	pre-vote  ──► noteAbsent; then the candidate sends a snapshot (seed.go)
 //
-// Neither answer promises anything, so no state has to be kept. An answer to a heartbeat without its context
+// No answer promises anything, so no state has to be kept. An answer to a heartbeat without its context
 // proves no leadership. If the replica was here and was removed, there is no answer.
 type absentReplicas struct {
 	mu    sync.Mutex
-	since map[ids.RangeID]time.Time // guarded by mu: when the first append came
+	since map[ids.RangeID]time.Time // guarded by mu: when the first append or pre-vote came
 }
 
 // absentReplicasMax bounds the groups in since.
@@ -40,17 +41,22 @@ func (a *absentReplicas) answer(h *Host, from ids.NodeID, m *pontoonpb.RaftMessa
 		return
 	}
 	reply := &raftpb.Message{To: msg.From, From: proto.Uint64(m.GetToReplica()), Term: msg.Term}
+	var payload []byte
 	switch {
 	case msg.GetType() == raftpb.MsgHeartbeat:
 		reply.Type = raftpb.MsgHeartbeatResp.Enum()
+		payload = encodeMessage(reply)
 	case msg.GetType() == raftpb.MsgApp && a.patient(ids.RangeID(m.GetRangeId()), h.cfg.HeartbeatInterval):
 		reply.Type = raftpb.MsgAppResp.Enum()
 		reply.Index, reply.Reject, reply.RejectHint = msg.Index, proto.Bool(true), proto.Uint64(0)
+		payload = encodeMessage(reply)
+	case msg.GetType() == raftpb.MsgPreVote && a.patient(ids.RangeID(m.GetRangeId()), h.cfg.ElectionTimeout):
+		payload = note{kind: noteAbsent, from: m.GetToReplica()}.encode()
 	default:
 		return
 	}
 	h.cfg.Transport.SendRaft(from, []*pontoonpb.RaftMessage{{
-		RangeId: m.GetRangeId(), ToReplica: msg.GetFrom(), Message: encodeMessage(reply),
+		RangeId: m.GetRangeId(), ToReplica: msg.GetFrom(), Message: payload,
 	}})
 }
 

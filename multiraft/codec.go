@@ -27,6 +27,8 @@ const (
 	noteWake
 	// noteGone tells a replica that it was removed from its group.
 	noteGone
+	// noteAbsent answers a pre-vote for a replica that was never created on its node; see seed.go.
+	noteAbsent
 )
 
 // note is a message between replicas about sleeping.
@@ -52,7 +54,7 @@ func (n note) encode() []byte {
 var errMalformed = errors.New("malformed message")
 
 func decodeNote(b []byte) (n note, err error) {
-	if len(b) < 2 || b[0] != 0 || b[1] < byte(noteSleep) || b[1] > byte(noteGone) {
+	if len(b) < 2 || b[0] != 0 || b[1] < byte(noteSleep) || b[1] > byte(noteAbsent) {
 		return n, errMalformed
 	}
 	n.kind = noteKind(b[1])

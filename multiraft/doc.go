@@ -44,6 +44,7 @@
 //	sleep.go      groups without work: no ticks, no messages
 //	pulse.go      groups without work that stay awake: fewer heartbeats
 //	snapshot.go   how a replica catches up without the log
+//	seed.go       how a voter gets its replica while there is no leader
 //	replicas.go   how the replicas of a group change
 //	stall.go      disks that hang; prove.go: a quick proof of leadership
 //

@@ -50,6 +50,10 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 		if n.kind != noteGone && g.sawNode(n.from, in.from) {
 			return false
 		}
+		if n.kind == noteAbsent {
+			g.seed(ids.ReplicaID(n.from))
+			return false
+		}
 		return g.readNote(n)
 	}
 	m, err := decodeMessage(in.payload)

@@ -80,8 +80,8 @@ func SnapshotRange(payload []byte) ids.RangeID {
 
 // snapshotHeader is the body of begin.
 type snapshotHeader struct {
-	from, to ids.ReplicaID
-	term     uint64             // of the leader
+	from, to ids.ReplicaID      // from is 0 in a seed
+	term     uint64             // of the leader; in a seed, of the last applied entry
 	state    storage.RangeState // Descriptor, ConfState, Applied
 }
 
@@ -128,7 +128,7 @@ func decodeSnapshotHeader(b []byte) (h snapshotHeader, err error) {
 		Index: v[3], Term: v[4], GCFloor: ids.Revision(v[5]), MaxRevision: ids.Revision(v[6]),
 		Collected: ids.Revision(v[5]), // a snapshot has no versions below the floor
 	}
-	if h.state.Descriptor == nil || h.from == 0 || h.to == 0 || h.term < v[4] || v[3] == 0 || v[4] == 0 {
+	if h.state.Descriptor == nil || h.to == 0 || h.term < v[4] || v[3] == 0 || v[4] == 0 {
 		return h, errMalformed
 	}
 	return h, h.state.Descriptor.Validate()

@@ -104,6 +104,7 @@ func (v *snapshotReceiver) begin(from ids.NodeID, t trailer, part snapshotPart) 
 		host: v.host, from: from, session: t.session, header: header, parts: make(chan snapshotPart, windowMax+2),
 		stop: make(chan struct{}),
 	}
+	obsolete := v.superseded(im)
 	v.host.mu.RLock()
 	defer v.host.mu.RUnlock()
 	if v.host.mu.closed { // otherwise Close waits for the goroutine
@@ -111,9 +112,7 @@ func (v *snapshotReceiver) begin(from ids.NodeID, t trailer, part snapshotPart) 
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if old := v.mu.imports[t.r]; old != nil && old.header.term <= header.term && !old.stopped {
-		// A leader sends one snapshot at a time, and none after it was deposed. So the old one will not be
-		// completed.
+	if old := v.mu.imports[t.r]; old != nil && old == obsolete && !old.stopped {
 		old.stopped = true
 		close(old.stop)
 	}
@@ -134,6 +133,26 @@ func (v *snapshotReceiver) begin(from ids.NodeID, t trailer, part snapshotPart) 
 		v.mu.Unlock()
 		im.refuseRest(err)
 	})
+	return nil
+}
+
+// superseded returns the snapshot in flight that has to give way to im, or nil.
+func (v *snapshotReceiver) superseded(im *snapshotImport) *snapshotImport {
+	v.mu.Lock()
+	old := v.mu.imports[im.header.state.Descriptor.ID]
+	v.mu.Unlock()
+	switch {
+	case old == nil:
+	case im.header.isSeed():
+		// Candidates retry with every election, so no long transfer would finish if they could interrupt it.
+		if old.from == im.from || !v.host.alive(old.from) {
+			return old
+		}
+	case old.header.term <= im.header.term:
+		// A leader sends one snapshot at a time, and none after it was deposed. So the old one will not be
+		// completed.
+		return old
+	}
 	return nil
 }
 
@@ -178,6 +197,9 @@ func (im *snapshotImport) run() error {
 // ranges that its range has absorbed. sm is set if the replica has to be created.
 func (im *snapshotImport) admit() (sm StateMachine, err error) {
 	h, d := im.host, im.header.state.Descriptor
+	if err := im.checkSeed(); err != nil {
+		return nil, err
+	}
 	for _, g := range h.all() {
 		other := g.desc.Load()
 		if g.r != d.ID && other.Span.Overlaps(d.Span) && (h.cfg.Displace == nil || !d.Outlives(other)) {
@@ -289,6 +311,9 @@ func (im *snapshotImport) displace() ([]ids.RangeID, error) {
 // finish asks raft about a complete snapshot, and installs it if raft accepts it.
 func (im *snapshotImport) finish(i *storage.Import, sm StateMachine) error {
 	h, s := im.host, im.header.state
+	if err := im.checkSeed(); err != nil {
+		return err
+	}
 	g := h.Group(s.Descriptor.ID)
 	if sm != nil {
 		if g != nil {

@@ -35,6 +35,7 @@ type snapshotJob struct {
 	to    ids.ReplicaID
 	node  ids.NodeID
 	term  uint64
+	seed  bool // sent by a candidate, not requested by raft
 }
 
 // snapshotSender sends snapshots, a few at once.
@@ -44,6 +45,7 @@ type snapshotSender struct {
 	mu    struct {
 		sync.Mutex
 		jobs    []snapshotJob
+		seeds   map[snapshotJob]bool // queued or in flight
 		session uint64
 		next    time.Time // when the rate allows the next byte
 		closed  bool
@@ -53,6 +55,7 @@ type snapshotSender struct {
 
 func newSnapshotSender(h *Host) *snapshotSender {
 	s := &snapshotSender{host: h}
+	s.mu.seeds = make(map[snapshotJob]bool)
 	s.work.L = &s.mu.Mutex
 	return s
 }
@@ -117,14 +120,21 @@ func (s *snapshotSender) run() {
 				zap.Stringer("to", job.node), zap.Error(err))
 		}
 		s.host.metrics.snapshots.WithLabelValues("sent", result).Inc()
-		job.report(err)
+		if job.seed {
+			s.seedDone(job)
+		} else {
+			job.report(err)
+		}
 	}
 }
 
 // send streams one snapshot and waits for its outcome.
 func (s *snapshotSender) send(job *snapshotJob, session uint64) error {
 	g := job.group
-	if st := g.Status(); st.Role != Leader || st.Term != job.term || g.removing.Load() {
+	switch st := g.Status(); {
+	case job.seed && (st.Leader != 0 || g.removing.Load()):
+		return errors.New("no longer a candidate")
+	case !job.seed && (st.Role != Leader || st.Term != job.term || g.removing.Load()):
 		return errors.New("not the leader any more")
 	}
 	ctx, cancel := context.WithCancelCause(s.host.ctx)
@@ -135,6 +145,9 @@ func (s *snapshotSender) send(job *snapshotJob, session uint64) error {
 	}
 	defer x.Close()
 	header := snapshotHeader{from: g.replica, to: job.to, term: job.term, state: x.State}
+	if job.seed {
+		header.from, header.term = 0, x.State.Applied.Term
+	}
 	body, err := header.encode()
 	if err != nil {
 		return err

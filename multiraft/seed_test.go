@@ -1,0 +1,144 @@
+package multiraft
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage"
+)
+
+// seedTest sends snapshots by hand to node 3, which has no replica of the range.
+type seedTest struct {
+	t     *testing.T
+	c     *cluster
+	n     *testNode
+	state storage.RangeState
+}
+
+func newSeedTest(t *testing.T) *seedTest {
+	c := newCluster(t, 3, 0, simnet.Options{Seed: 1, Delay: time.Millisecond})
+	t.Cleanup(c.close)
+	s := &seedTest{t: t, c: c, n: c.nodes[2], state: c.initial(77, 3)}
+	s.n.host.cfg.AcceptSnapshot = func(state storage.RangeState) (StateMachine, error) {
+		return &machine{c: c, node: s.n, r: 77, state: state, mine: make(map[uint64]string)}, nil
+	}
+	s.write(c.nodes[0], func(b *storage.Batch) { b.CreateRange(c.initial(77, 1)) })
+	c.eventually(5*time.Second, "a connection", func() bool { return s.n.net.Alive(1) })
+	return s
+}
+
+func (s *seedTest) write(n *testNode, edit func(*storage.Batch)) {
+	b := n.engine.NewBatch()
+	defer b.Close()
+	edit(b)
+	if err := b.Commit(true); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *seedTest) call(from ids.NodeID, kind snapshotKind, body []byte) error {
+	answer := make(chan error, 1)
+	s.n.host.HandleSnapshot(from, trailer{77, 1, kind}.append(body), func(_ []byte, err error) { answer <- err })
+	defer synctest.Wait()
+	return <-answer
+}
+
+// begin starts a seed, or the snapshot of a leader if its term is not 0.
+func (s *seedTest) begin(from ids.NodeID, leaderTerm uint64) error {
+	header := snapshotHeader{to: 3, term: s.state.Applied.Term, state: s.state}
+	if leaderTerm != 0 {
+		header.from, header.term = ids.ReplicaID(from), leaderTerm
+	}
+	body, err := header.encode()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return s.call(from, snapshotBegin, body)
+}
+
+func (s *seedTest) end(from ids.NodeID) error {
+	x, err := s.c.nodes[0].engine.NewExport(77)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer x.Close()
+	if err := x.Send(context.Background(), func(chunk []byte) error { return s.call(from, snapshotChunk, chunk) }); err != nil {
+		return err
+	}
+	return s.call(from, snapshotEnd, nil)
+}
+
+// TestSeedNeverReplacesReplica: a seed would erase the vote and the log of a replica that is or was here, even
+// if that replica is not running, or appears while the seed is in flight.
+func TestSeedNeverReplacesReplica(t *testing.T) {
+	for _, want := range []string{"exists", "removed"} {
+		for _, inFlight := range []bool{false, true} {
+			t.Run(fmt.Sprint(want, "/", inFlight), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					s := newSeedTest(t)
+					send := func() error { return s.begin(1, 0) }
+					if inFlight {
+						if err := send(); err != nil {
+							t.Fatal(err)
+						}
+						send = func() error { return s.end(1) }
+					}
+					s.write(s.n, func(b *storage.Batch) {
+						b.CreateRange(s.state)
+						b.SetHardState(77, newHardState(6, 2, 10))
+						if want == "removed" {
+							b.RemoveRange(77, 3, s.state.Descriptor.Span)
+						}
+					})
+					if err := send(); err == nil || !strings.Contains(err.Error(), want) {
+						t.Fatalf("got %v, expected an error with %q", err, want)
+					}
+					got, exists, err := s.n.engine.Range(77)
+					if err != nil || exists != (want == "exists") || exists && got.HardState.GetVote() != 2 {
+						t.Fatalf("the state is now %+v, %v", got, err)
+					}
+				})
+			})
+		}
+	}
+}
+
+// TestSeedPrecedence: a seed interrupts only a snapshot that cannot finish, and a leader interrupts any seed.
+func TestSeedPrecedence(t *testing.T) {
+	for name, tc := range map[string]struct {
+		first, second uint64 // terms of leaders; 0: a seed
+		dies          bool   // the first sender
+		winner        ids.NodeID
+	}{
+		"seed after leader":      {first: 5, winner: 1},
+		"seed after seed":        {winner: 1},
+		"leader after seed":      {second: 6, winner: 2},
+		"seed after dead leader": {first: 6, dies: true, winner: 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newSeedTest(t)
+				if err := s.begin(1, tc.first); err != nil {
+					t.Fatal(err)
+				}
+				if tc.dies {
+					s.c.net.Isolate(1)
+					time.Sleep(3 * time.Second)
+				}
+				_ = s.begin(2, tc.second) // rejected at least once, while the first snapshot ends
+				if err := s.begin(2, tc.second); (err == nil) != (tc.winner == 2) {
+					t.Fatalf("the second snapshot: %v", err)
+				}
+				if err := s.end(tc.winner); err != nil || s.n.host.Group(77) == nil {
+					t.Fatalf("no replica was created: %v", err)
+				}
+			})
+		})
+	}
+}
