@@ -99,7 +99,10 @@ func (r *Replica) checkChange(g group, op proto.Message) (moves bool, err error)
 	case *pontoonpb.FreezeRequest:
 		return true, r.checkFreeze(g, op)
 	case *pontoonpb.AbsorbRequest:
-		return true, r.checkAbsorb(op)
+		if err := r.checkAbsorb(op); err != nil {
+			return true, err
+		}
+		return true, r.checkReplicasExist(g)
 	case *pontoonpb.ThawRequest:
 		return false, r.checkThaw(op)
 	}

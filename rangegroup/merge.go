@@ -106,6 +106,17 @@ func (r *Replica) checkAbsorb(op *pontoonpb.AbsorbRequest) error {
 	return Mergeable(r.desc, right)
 }
 
+// checkReplicasExist rejects an Absorb unless all replicas are known to exist. A node without one drops its
+// frozen replica of the right range (see leftBehind), and could not apply the entry after an earlier snapshot.
+func (r *Replica) checkReplicasExist(g group) error {
+	for _, rep := range r.desc.Replicas {
+		if _, ok := g.Behind(rep.Replica); !ok && rep.Replica != r.replica {
+			return errNotNow(r.id, fmt.Sprintf("its replica on node %v is behind", rep.Node))
+		}
+	}
+	return nil
+}
+
 // checkThaw refuses a Thaw after another merge than the one that the range is frozen for.
 func (r *Replica) checkThaw(op *pontoonpb.ThawRequest) error {
 	m := ids.Merge{Left: ids.RangeID(op.Merge.GetLeft()), Generation: ids.Generation(op.Merge.GetGeneration())}

@@ -212,6 +212,22 @@ func TestMergeRefused(t *testing.T) {
 	w.put(w.right, "n", "4")
 }
 
+// TestMergeNeedsLeftReplicas: a range absorbs nothing while one of its replicas may not exist yet.
+func TestMergeNeedsLeftReplicas(t *testing.T) {
+	w := newMergeWorld(t)
+	absorb := w.freeze()
+	w.left.leader().g.absent = true
+	early := w.ask(w.left, absorb)
+	w.run(w.left)
+	if early.err == nil {
+		t.Fatal("absorbed although a replica is missing")
+	}
+	w.left.leader().g.absent = false
+	retry := w.ask(w.left, absorb)
+	w.run(w.left)
+	w.answered(retry)
+}
+
 // TestMergeRules plays a schedule for each rule of a merge. The patches in testdata/mutants break these
 // rules.
 func TestMergeRules(t *testing.T) {

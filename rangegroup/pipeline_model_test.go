@@ -98,6 +98,7 @@ type fakeGroup struct {
 	first  uint64
 	commit uint64 // and applied
 	refuse bool
+	absent bool // the other replicas have acknowledged nothing
 
 	applying uint64 // what was applied before
 	reads    []string
@@ -120,7 +121,7 @@ func (g *fakeGroup) SetDescriptor(*ids.Descriptor) {}
 // Later takes back the committed entries that were not applied.
 func (g *fakeGroup) Later(n int) { g.commit = g.applying + uint64(n) }
 
-func (g *fakeGroup) Behind(ids.ReplicaID) (uint64, bool) { return 0, true }
+func (g *fakeGroup) Behind(ids.ReplicaID) (uint64, bool) { return 0, !g.absent }
 
 func (g *fakeGroup) ProposeConfChange(cc raftpb.ConfChangeI) (uint64, error) {
 	kind, data, err := raftpb.MarshalConfChange(cc)
