@@ -28,7 +28,7 @@ type awaited struct {
 	// missing is how many more acknowledgements commit the entry. If it is 0 or less, further ones need no
 	// turn.
 	missing int
-	// whole is set if all other replicas have the leader's whole log.
+	// whole is set if all live replicas have the leader's whole log.
 	whole bool
 }
 

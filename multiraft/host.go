@@ -72,6 +72,7 @@ type Host struct {
 	stop     context.CancelFunc // ends the ticker and snapshots
 	ctx      context.Context
 	ticks    atomic.Int64   // counted by the ticker since the start, from 1 on
+	spread   atomic.Int64   // ticks over which the latest WakeNode has spread its elections
 	stalls   stallWatch     // belongs to the ticker
 	turns    []activity     // of the workers
 	loops    sync.WaitGroup // ticker and snapshots
@@ -348,8 +349,9 @@ func (h *Host) WakeNode(n ids.NodeID) {
 			led = append(led, g)
 		}
 	}
-	spread := min(time.Duration(len(led))*wakeSpread, h.cfg.ElectionTimeout)
+	spread := min(time.Duration(len(led))*wakeSpread, h.cfg.ElectionTimeout/2)
 	ticks := int(spread / h.cfg.HeartbeatInterval)
+	h.spread.Store(int64(ticks))
 	for _, g := range led {
 		delay := 0
 		if ticks > 0 {

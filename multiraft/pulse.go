@@ -20,6 +20,9 @@ import (
 //
 // Followers count the ticks until they miss their leader. If it sends only every third heartbeat, the loss of
 // a few is enough for that. So an answer that takes more than a tick ends the rest for an election timeout.
+//
+// Replicas on dead nodes do not end the rest. All groups of such a node stay awake until it is back or replaced,
+// and their heartbeats would crowd out the elections that its death has caused.
 
 // restBeats is how many ticks pass between two heartbeats of a leader at rest.
 const restBeats = 3
@@ -37,7 +40,7 @@ type pulse struct {
 // beat is called with every tick of a leader, before raft's.
 func (g *Group) beat() {
 	p := &g.pulse
-	if p.hurry = max(0, p.hurry-1); len(p.missing) > 0 {
+	if p.hurry = max(0, p.hurry-1); slices.ContainsFunc(p.missing, g.lives) {
 		p.hurry = g.host.electionTicks
 	}
 	if p.left {
@@ -48,16 +51,16 @@ func (g *Group) beat() {
 	p.spare = p.hurry == 0 && g.settled()
 }
 
-// settled reports whether all other replicas have the whole log, and have been sent its commit index.
+// settled reports whether all live replicas have the whole log, and have been sent its commit index.
 func (g *Group) settled() bool {
 	return g.status.Commit == g.status.Last && len(g.held) == 0 && !g.transferring && g.followed()
 }
 
-// followed reports whether all other replicas have the whole log.
+// followed reports whether all live replicas have the whole log.
 func (g *Group) followed() bool {
 	all := true
-	g.peers(func(_ uint64, pr *tracker.Progress) {
-		all = all && pr.Match == g.status.Last && pr.State == tracker.StateReplicate
+	g.peers(func(id uint64, pr *tracker.Progress) {
+		all = all && (pr.Match == g.status.Last && pr.State == tracker.StateReplicate || !g.lives(id))
 	})
 	return all
 }

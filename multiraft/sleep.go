@@ -36,8 +36,9 @@ const (
 	// votingMax bounds how long a replica waits for the votes of others, in election timeouts.
 	votingMax = 3
 	// wakeSpread is the delay between the elections of two groups after the node that led them has died. All
-	// of them begin within an election timeout.
-	wakeSpread = 200 * time.Microsecond
+	// of them begin within half an election timeout, so that they end before other replicas time out. A longer
+	// delay saves no work, because the groups are ticked while they wait.
+	wakeSpread = 50 * time.Microsecond
 )
 
 // sleeper is the sleep state of a group.
@@ -52,6 +53,7 @@ type sleeper struct {
 	campaignIn int
 	campaigns  int
 	votes      int  // ticks for which this replica does not campaign, see voting
+	deferTicks int  // ticks for which this replica leaves the election to another, see deferring
 	asked      bool // this replica has asked the others for the leader
 	shown      bool // since the last tick, this leader has answered such a question
 }
@@ -108,7 +110,7 @@ func (g *Group) tick() {
 		return // it fell asleep while the tick was under way
 	}
 	g.writePending()
-	if g.voting() {
+	if g.voting() || g.deferring() {
 		return
 	}
 	// Some ticks of raft make it treat the followers as dead until they answer. Their log must not be
@@ -160,6 +162,17 @@ func (g *Group) voting() bool {
 		return true
 	}
 	return false
+}
+
+// deferring reports whether this replica still leaves the election to the preferred one, and counts the tick.
+// A node that runs thousands of elections falls behind. If the other replicas timed out meanwhile, they would
+// split the votes and add to the backlog.
+func (g *Group) deferring() bool {
+	if g.sleep.deferTicks == 0 {
+		return false
+	}
+	g.sleep.deferTicks--
+	return true
 }
 
 // removed reports whether this replica was removed from its group. It stays until another replica confirms
@@ -220,6 +233,7 @@ func (g *Group) releaseHeld() {
 // campaign starts an election, and schedules another one in case it fails.
 func (g *Group) campaign() {
 	_ = g.raft.Campaign()
+	g.sleep.deferTicks = 0
 	if g.sleep.campaigns++; g.sleep.campaigns < campaignsMax {
 		g.sleep.campaignIn = campaignTicks
 	}
@@ -230,12 +244,18 @@ func (g *Group) leaderDied(node ids.NodeID, delay int) {
 	if g.status.Role == Leader || g.status.Leader != 0 && g.nodeOf(g.status.Leader) != node {
 		return
 	}
+	slept := !g.sleep.awake
 	g.wake()
 	_ = g.raft.ForgetLeader()
 	g.takeReady()
 	g.changed() // a tick in the same turn must not see the dead leader
-	if g.shouldLead() {
-		g.sleep.campaigns, g.sleep.campaignIn = 0, 1+delay
+	switch {
+	case g.shouldLead():
+		g.sleep.campaigns, g.sleep.campaignIn, g.sleep.deferTicks = 0, 1+delay, 0
+	case slept && !g.host.alive(node):
+		// The logs of a sleeping group are equal, so the preferred replica can win. In an awake group it may be
+		// behind, and after a restart it may be on the node that is still starting.
+		g.sleep.deferTicks = 2 * int(g.host.spread.Load())
 	}
 }
 
@@ -243,12 +263,16 @@ func (g *Group) leaderDied(node ids.NodeID, delay int) {
 func (g *Group) shouldLead() bool {
 	lowest := uint64(0)
 	for _, id := range g.log.conf.GetVoters() {
-		lives := id == uint64(g.replica) || g.host.alive(g.nodeOf(ids.ReplicaID(id)))
-		if lives && (lowest == 0 || id < lowest) {
+		if g.lives(id) && (lowest == 0 || id < lowest) {
 			lowest = id
 		}
 	}
 	return lowest == uint64(g.replica)
+}
+
+// lives reports whether the node of a replica is alive.
+func (g *Group) lives(id uint64) bool {
+	return id == uint64(g.replica) || g.host.alive(g.nodeOf(ids.ReplicaID(id)))
 }
 
 // quiet reports whether all entries in the log are committed, durable and applied.

@@ -35,6 +35,9 @@ import (
 // disks may return after half a minute.
 const stuckAfter = time.Minute
 
+// handOverSpread is the delay between the transfers of two leaderships away from a stalled node.
+const handOverSpread = 200 * time.Microsecond
+
 // activity has the tick in which a goroutine began its current operation, or 0.
 type activity struct{ since atomic.Int64 }
 
@@ -112,7 +115,7 @@ func (h *Host) watchStalls() {
 			}
 		}
 	}
-	n := min(len(w.led), max(1, int(h.cfg.HeartbeatInterval/wakeSpread)))
+	n := min(len(w.led), max(1, int(h.cfg.HeartbeatInterval/handOverSpread)))
 	for _, g := range w.led[:n] {
 		if w.held && g.Status().Asleep {
 			g.pass(w.round)

@@ -313,7 +313,7 @@ func (g *Group) changed() {
 	g.leaderNode.Store(uint64(g.nodeOf(s.Leader)))
 	g.noteElectorate()
 	if s.Leader != 0 {
-		g.sleep.campaigns = 0
+		g.sleep.campaigns, g.sleep.deferTicks = 0, 0
 	}
 	g.publish()
 	g.callback(func() error { g.sm.Changed(g, s); return nil })

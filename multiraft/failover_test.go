@@ -1,0 +1,111 @@
+package multiraft
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
+)
+
+// With ticks of shortTick, 200 groups are paced as 10,000 are with the default ticks.
+const shortTick = 2 * time.Millisecond
+
+// crashLeaderOfMany crashes node 3 while it leads 200 sleeping groups. It returns in the tick in which the
+// others notice that. Node 1 has the preferred replicas.
+func crashLeaderOfMany(t *testing.T) *cluster {
+	c := newClusterWith(t, 3, 200, simnet.Options{Seed: 1, Delay: shortTick / 100}, func(n *testNode) {
+		n.adjust = func(cfg *Config) { cfg.HeartbeatInterval, cfg.ElectionTimeout = shortTick, 10*shortTick }
+	})
+	t.Cleanup(c.close)
+	c.eventually(5*time.Second, "leaders", c.allLed)
+	for _, r := range c.ranges {
+		c.leader(r).host.Group(r).TransferLeader(3)
+	}
+	c.eventually(5*time.Second, "node 3 leads sleeping groups", func() bool {
+		return c.nodes[2].inRole(Leader) == len(c.ranges) && c.asleep() == 3*len(c.ranges)
+	})
+	c.nodes[2].crash()
+	for c.nodes[0].host.alive(3) || c.nodes[1].host.alive(3) {
+		time.Sleep(shortTick)
+	}
+	return c
+}
+
+// inRole counts the node's replicas that have a role.
+func (n *testNode) inRole(role Role) (replicas int) {
+	synctest.Wait()
+	for _, r := range n.c.ranges {
+		if n.host.Group(r).Status().Role == role {
+			replicas++
+		}
+	}
+	return replicas
+}
+
+// TestMassFailoverIsPaced checks that the elections are spread out, but end before any election timeout.
+func TestMassFailoverIsPaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := crashLeaderOfMany(t)
+		time.Sleep(2 * shortTick)
+		if got := c.nodes[0].inRole(Leader); got == len(c.ranges) {
+			t.Errorf("all %d elections ran at once", got)
+		}
+		time.Sleep(5 * shortTick)
+		if got := c.nodes[0].inRole(Leader); got != len(c.ranges) {
+			t.Errorf("%d of %d groups have a leader after 7 ticks", got, len(c.ranges))
+		}
+	})
+}
+
+// TestMassFailoverDefersToPreferredReplica keeps the preferred replicas from winning. The others must not
+// compete with them at first, but must not wait forever either.
+func TestMassFailoverDefersToPreferredReplica(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := crashLeaderOfMany(t)
+		c.net.Cut(2, 1)
+		other, open := c.nodes[1], len(c.ranges)
+		time.Sleep(18 * shortTick)
+		if got := other.inRole(Candidate); got != 0 {
+			t.Errorf("%d replicas compete with the preferred ones after 18 ticks", got)
+		}
+		time.Sleep(14 * shortTick)
+		open -= c.nodes[0].inRole(Leader)
+		if got := other.inRole(Candidate); got < open/2 || open == 0 {
+			t.Errorf("%d replicas campaign after 32 ticks, in %d groups without a leader", got, open)
+		}
+		c.net.HealAll()
+		c.eventually(5*time.Second, "leaders", c.allLed)
+	})
+}
+
+// TestLeaderRestsWithDeadFollower checks that a dead replica, which keeps its group awake, does not cause
+// heartbeats with every tick, and that it catches up when it returns.
+func TestLeaderRestsWithDeadFollower(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond})
+		defer c.close()
+		r := c.ranges[0]
+		c.eventually(5*time.Second, "asleep", func() bool { return c.asleep() == 3 })
+		dead := c.leader(r)
+		dead.crash()
+		c.eventually(5*time.Second, "a new leader", c.allLed)
+		time.Sleep(2 * time.Second)
+		leader := c.leader(r).host
+		term, before := leader.Group(r).Status().Term, count(leader.metrics.sentMessages)
+		const ticks, followers = 90, 2
+		time.Sleep(ticks * leader.cfg.HeartbeatInterval)
+		synctest.Wait()
+		if sent := count(leader.metrics.sentMessages) - before; sent > followers*(ticks/restBeats+1) {
+			t.Errorf("the leader sent %v messages in %d idle ticks", sent, ticks)
+		}
+		if s := leader.Group(r).Status(); s.Role != Leader || s.Term != term {
+			t.Errorf("the leader of term %d was deposed: %+v", term, s)
+		}
+		c.propose(r, "x")
+		c.eventually(100*time.Millisecond, "a commit", func() bool { return c.acked(r, "x") })
+		dead.restart()
+		c.eventually(5*time.Second, "asleep with the node back", func() bool { return c.asleep() == 3 })
+		c.verify()
+	})
+}
