@@ -185,6 +185,11 @@ func (g *Group) propose(step func() error) (uint64, error) {
 // StateMachine.Apply calls it for each change that it does not reject.
 func (g *Group) ApplyConfChange(cc raftpb.ConfChangeI) *raftpb.ConfState {
 	_ = g.inRaft(func() error { g.log.conf = g.raft.ApplyConfChange(cc); return nil })
+	if g.status.Role == Leader {
+		// From now on this leader tells a removed replica to stop. If it then failed before the followers had
+		// learned of the commit, they would wait forever for that replica's vote.
+		g.TellCommit(g.status.Commit)
+	}
 	g.noteElectorate()
 	g.readAlone()
 	return g.log.conf

@@ -53,6 +53,36 @@ func TestRemovedHasMore(t *testing.T) {
 	})
 }
 
+// TestConfChangeCommitIsNotDelayed checks that followers learn of a committed configuration change at once,
+// not with the next heartbeat: a removed replica may be gone by then, and the leader too.
+func TestConfChangeCommitIsNotDelayed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond})
+		defer c.close()
+		r := c.ranges[0]
+		c.eventually(10*time.Second, "a leader", func() bool { return c.leader(r) != nil && c.converged() })
+		// Several rounds, so that a heartbeat cannot fall into each by chance.
+		for learner := uint64(7); learner < 12; learner++ {
+			var index uint64
+			c.leader(r).inspect(r, func(g *Group, _ *machine) {
+				var err error
+				index, err = g.ProposeConfChange(&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{
+					{Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: proto.Uint64(learner)},
+				}})
+				if err != nil {
+					t.Error(err)
+				}
+			})
+			time.Sleep(15 * time.Millisecond)
+			for _, n := range c.nodes {
+				if commit := n.host.Group(r).Status().Commit; commit < index {
+					t.Fatalf("node %d has commit index %d, want %d", n.id, commit, index)
+				}
+			}
+		}
+	})
+}
+
 // TestCandidateHearsWhatIsCommitted: a candidate learns from another replica that an entry is committed. The
 // votes that arrive after that must still count.
 func TestCandidateHearsWhatIsCommitted(t *testing.T) {
