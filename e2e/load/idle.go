@@ -13,7 +13,7 @@ import (
 const (
 	idleShareMax  = 0.05 // of one core, for each node
 	restartMax    = 10 * time.Second
-	reelectionMax = 3 * time.Second
+	reelectionMax = 2 * time.Second
 )
 
 // idle measures many ranges without load, then the restart and the death of nodes.
