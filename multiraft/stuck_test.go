@@ -35,6 +35,8 @@ func TestStuckWorkers(t *testing.T) {
 		end.Store(time.Now().Add(40 * time.Second).UnixNano())
 		for _, r := range c.ranges[:4] {
 			c.propose(r, "stuck")
+			// One worker could take two of these ranges in a batch, and another would stay free.
+			time.Sleep(20 * time.Millisecond)
 		}
 		c.eventually(5*time.Second, "other leaders", func() bool {
 			return !slices.ContainsFunc(c.ranges, func(r ids.RangeID) bool {
