@@ -85,7 +85,8 @@ func newest(f vfs.FS, kind func(string) bool) (string, []byte) {
 
 func overwrite(t testing.TB, f vfs.FS, name string, content []byte) {
 	t.Helper()
-	check(t, replaceFile(f, "data", name, bytes.NewReader(content)))
+	// Under the race detector, Pebble's in-memory files scramble the buffer that they are given.
+	check(t, replaceFile(f, "data", name, bytes.NewReader(slices.Clone(content))))
 }
 
 func flipped(b []byte, at int) []byte {
