@@ -51,7 +51,7 @@ func (c *Client) tend() time.Duration {
 		next = max(next, d-silent)
 	case ready:
 	case k.since != 0 && now-k.since < patience:
-		next = k.since + patience - now // an opening request is under way
+		next = k.since + patience - now // an opening request is in flight
 	case now >= k.notAt:
 		c.openLocked(now)
 	default:

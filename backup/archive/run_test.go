@@ -255,7 +255,7 @@ func TestEarlierBackupKeepsUsersAndSettings(t *testing.T) {
 	})
 }
 
-// TestRestoreIsRepeatable imports one revision while the cluster goes on making backups.
+// TestRestoreIsRepeatable imports one revision while the cluster keeps making backups.
 func TestRestoreIsRepeatable(t *testing.T) {
 	c, a := inMemory()
 	c.write(3)

@@ -48,7 +48,7 @@ func (c *Cluster) holders(through int, key string) (nodes []int) {
 	return nodes
 }
 
-// lose powers nodes off for good.
+// lose powers nodes off permanently.
 func (c *Cluster) lose(nodes ...int) {
 	for _, i := range nodes {
 		n := c.Node(i)

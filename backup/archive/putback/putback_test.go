@@ -121,7 +121,7 @@ func TestApplyUnderWriteQuota(t *testing.T) {
 		}
 		s.until = time.Now().Add(24 * time.Hour)
 		if _, err := c.Apply(t.Context(), s, false, nil); err == nil || !strings.Contains(err.Error(), "quota") {
-			t.Errorf("throttled for good: %v", err)
+			t.Errorf("throttled permanently: %v", err)
 		}
 	})
 }
