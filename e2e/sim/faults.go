@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -47,6 +48,28 @@ func (c *Cluster) Partition(groups ...[]int) {
 				c.net.Cut(c.Node(i).id, c.Node(j).id)
 			}
 		}
+	}
+}
+
+// PartitionPlacement drops the placement group's Raft messages between the given nodes and all others, until
+// heal is called. Everything else passes, so a sequencer among these nodes is deposed while its node keeps
+// leading its ranges.
+func (c *Cluster) PartitionPlacement(nodes ...int) (heal func()) {
+	set := func(r ids.RangeID) {
+		for _, inside := range nodes {
+			for _, n := range c.all() {
+				if !slices.Contains(nodes, n.index) {
+					c.net.MuteRange(c.Node(inside).id, n.id, r)
+					c.net.MuteRange(n.id, c.Node(inside).id, r)
+				}
+			}
+		}
+	}
+	c.Logf("partition the placement group: %v", nodes)
+	set(ids.PlacementRange)
+	return func() {
+		c.Logf("heal the placement group: %v", nodes)
+		set(0)
 	}
 }
 

@@ -50,6 +50,7 @@ type weather struct {
 	cut           bool
 	delay, jitter time.Duration
 	rng           *rand.Rand
+	muted         ids.RangeID // see MuteRange
 }
 
 // Network is the in-memory network of one cluster. Its one lock guards everything in the package, unless a
@@ -160,6 +161,14 @@ func (n *Network) SetDropRaft(share float64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.mu.dropRaft = share
+}
+
+// MuteRange drops the Raft messages of one range from one node to another, and lets all other traffic pass.
+// Range 0 ends that.
+func (n *Network) MuteRange(from, to ids.NodeID, r ids.RangeID) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.weatherLocked(from, to).muted = r
 }
 
 // Crash ends a node's process as kill -9 does. Its frames under way are lost. Calls to it fail with ErrLost,

@@ -164,11 +164,15 @@ func (d *Node) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
 	case n.mu.dropRaft > 0 && n.weatherLocked(d.id, to).rng.Float64() < n.mu.dropRaft:
 		return true
 	}
-	copied := make([]*pontoonpb.RaftMessage, len(msgs))
-	for i, m := range msgs {
-		copied[i] = &pontoonpb.RaftMessage{
-			RangeId: m.GetRangeId(), ToReplica: m.GetToReplica(), Message: bytes.Clone(m.GetMessage()),
+	copied := make([]*pontoonpb.RaftMessage, 0, len(msgs))
+	muted := n.weatherLocked(d.id, to).muted
+	for _, m := range msgs {
+		if muted != 0 && ids.RangeID(m.GetRangeId()) == muted {
+			continue
 		}
+		copied = append(copied, &pontoonpb.RaftMessage{
+			RangeId: m.GetRangeId(), ToReplica: m.GetToReplica(), Message: bytes.Clone(m.GetMessage()),
+		})
 	}
 	l.pushLocked(c, calls.Raft, size, func() { c.to.raftHandler(d.id, copied) })
 	return true
