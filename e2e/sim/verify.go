@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/e2e/history"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
 // ProgressWithin is the longest time after the last fault until a cluster serves every key on every node, in
@@ -134,14 +135,36 @@ func (c *Cluster) replay(cl *client) int64 {
 	return last
 }
 
-// revisions returns, in order, all revisions of answers that are not compacted.
+// revisions returns, in order, the revisions of all responses and of all unanswered writes that committed,
+// unless they are compacted. A read at the latter shows the checker where such a write belongs in the order.
 func (cl *client) revisions() (revs []int64) {
+	cl.c.t.Helper()
 	ops, _ := cl.rec.Finish()
+	unanswered := map[string]bool{}
 	for _, op := range ops {
-		if op.Outcome == history.OK && op.Revision >= max(2, cl.compactAsked.Load()) {
+		switch {
+		case op.Outcome == history.OK:
 			revs = append(revs, op.Revision)
+		case op.Outcome == history.Unknown && op.Value != "":
+			unanswered[op.Value] = true
 		}
 	}
+	for _, n := range cl.c.staying() {
+		p := n.Process()
+		if p == nil || len(unanswered) == 0 {
+			continue
+		}
+		err := p.Versions(func(kv *mvccpb.KeyValue, _ uint32, _ bool) {
+			if unanswered[string(kv.Value)] && kv.ModRevision <= cl.known {
+				revs = append(revs, kv.ModRevision)
+			}
+		})
+		if err != nil {
+			cl.c.t.Errorf("failed to read the versions of node %d: %v", n.index, err)
+		}
+	}
+	oldest := max(2, cl.compactAsked.Load())
+	revs = slices.DeleteFunc(revs, func(rev int64) bool { return rev < oldest })
 	slices.Sort(revs)
 	return slices.Compact(revs)
 }
