@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"filippo.io/age"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -33,9 +34,9 @@ func (r *backupRun) eventually(pattern string, code int, args ...string) {
 
 // TestBackupOperations runs independent scenarios on one cluster at once, since they mostly wait.
 func TestBackupOperations(t *testing.T) {
-	d := startDev(t, &devOptions{nodes: 1})
-	defer d.stop(t)
-	cli, dir := d.client(t), t.TempDir()
+	d := startDev(t, "--nodes=1")
+	defer d.Stop(t)
+	cli, dir := d.Client(t), t.TempDir()
 	var wg sync.WaitGroup
 	for name, scenario := range map[string]func(*backupRun, string){
 		"edit": (*backupRun).editSchedule, "failing": (*backupRun).failingSchedule,
@@ -92,7 +93,7 @@ func (r *backupRun) failingSchedule(place string) {
 		r.t.Fatal(err)
 	}
 	r.does(0, "backup", "schedule", place+"/below")
-	r.eventually(`(?s)backup-failed.*not a directory|not a directory.*backup-failed`, exitUnwell,
+	r.eventually(`(?s)backup-failed.*not a directory|not a directory.*backup-failed`, cli.ExitUnwell,
 		"cluster", "status", "-o", "json")
 	r.does(0, "backup", "schedule", place+"/below", "--off")
 	r.eventually(``, 0, "cluster", "status")
@@ -110,7 +111,7 @@ func (r *backupRun) verifyExitCodes(place string) {
 	args := []string{
 		"backup", "verify", place, "--restore", "--endpoints=unix://" + place + ".sock", "--command-timeout=200ms",
 	}
-	if code := run(args, strings.NewReader(""), &out, &out); code != exitUnwell {
+	if code := run(args, strings.NewReader(""), &out, &out); code != cli.ExitUnwell {
 		r.t.Errorf("without a cluster to compare with: code %d\n%s", code, out.String())
 	}
 }

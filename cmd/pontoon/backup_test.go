@@ -64,9 +64,9 @@ func (r *backupRun) state(prefix string) string {
 
 // TestBackup makes backups of a cluster of three nodes, and restores from them.
 func TestBackup(t *testing.T) {
-	d := startDev(t, &devOptions{nodes: 3, splits: [][]byte{[]byte("f"), []byte("m")}})
-	defer d.stop(t)
-	r := &backupRun{t: t, cli: d.client(t)}
+	d := startDev(t, "--nodes=3", "--splits=f,m")
+	defer d.Stop(t)
+	r := &backupRun{t: t, cli: d.Client(t)}
 	place := filepath.Join(t.TempDir(), "backups")
 	r.says("there is no backup yet", 1, "backup", "restore", place, "--prefix=")
 	for i := range 150 { // more than a restore reads at once

@@ -31,9 +31,9 @@ func TestImportRejectsIneffectiveFlags(t *testing.T) {
 
 // TestImportReport restores a cluster with settings.
 func TestImportReport(t *testing.T) {
-	d := startDev(t, &devOptions{nodes: 1})
-	defer d.stop(t)
-	r := &backupRun{t: t, cli: d.client(t)}
+	d := startDev(t, "--nodes=1")
+	defer d.Stop(t)
+	r := &backupRun{t: t, cli: d.Client(t)}
 	tmp := t.TempDir()
 	location := filepath.Join(tmp, "backups")
 	r.says(`does not exist`, 1, "backup", "list", location)
@@ -52,8 +52,8 @@ func TestImportReport(t *testing.T) {
 	r.says(`in the future`, 1, "import", location, "--data-dir", filepath.Join(tmp, "c"),
 		"--at", time.Now().Add(time.Hour).Format(time.RFC3339))
 
-	rebuilt := startDev(t, &devOptions{nodes: 1})
-	defer rebuilt.stop(t)
-	r = &backupRun{t: t, cli: rebuilt.client(t)}
+	rebuilt := startDev(t, "--nodes=1")
+	defer rebuilt.Stop(t)
+	r = &backupRun{t: t, cli: rebuilt.Client(t)}
 	r.says(`it has the backups of cluster`, 1, "backup", "create", location)
 }

@@ -40,5 +40,5 @@ func TestEtcdctlFlags(t *testing.T) {
 		zero := map[string]string{"": "false", "int": "0"}[m[2]]
 		fmt.Fprintln(&list, strings.TrimSpace(m[1]+" "+cmp.Or(m[3], zero)))
 	}
-	golden.Check(t, "../../../../cmd/pontoon/testdata/etcdctl-flags.txt", list.String())
+	golden.Check(t, "../../../../cmd/pontoon/internal/admincmd/testdata/etcdctl-flags.txt", list.String())
 }

@@ -18,5 +18,5 @@ func TestFlags(t *testing.T) {
 	embed.NewConfig().AddFlags(fs)
 	var list strings.Builder
 	fs.VisitAll(func(f *flag.Flag) { fmt.Fprintf(&list, "%s=%s\n", f.Name, f.DefValue) })
-	golden.Check(t, "../../../../cmd/pontoon/testdata/etcd-flags.txt", list.String())
+	golden.Check(t, "../../../../cmd/pontoon/internal/servercmd/testdata/etcd-flags.txt", list.String())
 }

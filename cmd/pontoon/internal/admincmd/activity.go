@@ -1,0 +1,331 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+)
+
+// activityOptions are the options of the commands that show what the nodes are busy with.
+type activityOptions struct {
+	cli.ViewOptions
+	limit uint32
+}
+
+// command completes a command of this kind.
+func (o *activityOptions) command(
+	cmd *cobra.Command,
+	look func(ctx context.Context, a *cli.Conn, r *pontoonpb.ActivityRequest) (cli.Answer, error),
+) *cobra.Command {
+	cmd.Args, cmd.ValidArgsFunction = cli.NoArgs, cli.NoFile
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+			_ = a.LearnNames(ctx)
+			return look(ctx, a, &pontoonpb.ActivityRequest{Limit: o.limit})
+		})
+	}
+	o.Register(cmd)
+	cmd.Flags().Uint32Var(&o.limit, "limit", 20, "how many to show, up to 1000")
+	return cmd
+}
+
+func newSlowCommand() *cobra.Command {
+	return new(activityOptions).command(&cobra.Command{
+		Use:   "slow",
+		Short: "See the last slow requests, and where their time went",
+		Long: `See the last requests that took longer than --warning-unary-request-duration of their node,
+the newest first. Below each are the parts of its time, with the range and the node that took most of it.`,
+		Example: "  pontoon slow\n  pontoon slow -o wide                 # with their clients, too",
+	}, func(ctx context.Context, a *cli.Conn, r *pontoonpb.ActivityRequest) (cli.Answer, error) {
+		resp, err := a.Slow(ctx, r)
+		return newSlowView(a, resp), err
+	})
+}
+
+func newWatchersCommand() *cobra.Command {
+	return new(activityOptions).command(&cobra.Command{
+		Use:   "watchers",
+		Short: "See the watchers that are furthest behind, and the busiest ones",
+		Long: `See the watchers of all nodes. LATE is the age of the oldest event that a client has
+not got yet. The busiest watchers follow those that are late.`,
+		Example: "  pontoon watchers\n  pontoon watchers --watch",
+	}, func(ctx context.Context, a *cli.Conn, r *pontoonpb.ActivityRequest) (cli.Answer, error) {
+		resp, err := a.Watchers(ctx, r)
+		return newWatchersView(a, resp), err
+	})
+}
+
+func newTransactionsCommand() *cobra.Command {
+	return new(activityOptions).command(&cobra.Command{
+		Use:   "transactions",
+		Short: "See transactions that have held locks for long, and what happens to them next",
+		Long: `See the transactions over several ranges that have held locks for more than 2 s. Other writes
+of their keys wait meanwhile. The range ANCHOR decides whether a transaction commits.`,
+		Example: "  pontoon transactions",
+	}, func(ctx context.Context, a *cli.Conn, r *pontoonpb.ActivityRequest) (cli.Answer, error) {
+		resp, err := a.Transactions(ctx, r)
+		return newTransactionsView(a, resp), err
+	})
+}
+
+// newSlowView is the output of slow.
+type slowView struct {
+	Requests []slowRequest `json:"requests"`
+	Errors   []string      `json:"errors,omitempty"`
+}
+
+type slowRequest struct {
+	Time     time.Time  `json:"time"` // of its end
+	Node     string     `json:"node"`
+	Method   string     `json:"method"`
+	Key      string     `json:"key"`
+	RangeEnd string     `json:"rangeEnd,omitempty"`
+	What     string     `json:"what"`
+	Took     float64    `json:"tookSeconds"`
+	Parts    []slowPart `json:"parts"`
+	Client   string     `json:"client,omitempty"`
+	User     string     `json:"user,omitempty"`
+	Error    string     `json:"error,omitempty"`
+}
+
+type slowPart struct {
+	Text  string  `json:"text"`
+	Took  float64 `json:"tookSeconds"`
+	Range uint64  `json:"range,omitempty"`
+	Node  string  `json:"node,omitempty"`
+}
+
+func newSlowView(a *cli.Conn, resp *pontoonpb.SlowResponse) *slowView {
+	v := &slowView{Requests: []slowRequest{}, Errors: resp.GetErrors()}
+	for _, r := range resp.GetRequests() {
+		row := slowRequest{
+			Time: time.UnixMilli(r.TimeUnixMs).
+				UTC(),
+			Node: a.NodeName(r.Node), Method: r.Method, Key: string(r.Key),
+			RangeEnd: string(r.RangeEnd), What: r.What, Took: micros(r.TookUs).Seconds(), Parts: []slowPart{},
+			Client: r.Client, User: r.User, Error: r.Error,
+		}
+		for _, p := range r.Parts {
+			part := slowPart{Text: p.Text, Took: micros(p.TookUs).Seconds(), Range: p.RangeId}
+			if p.Node != 0 {
+				part.Node = a.NodeName(p.Node)
+			}
+			row.Parts = append(row.Parts, part)
+		}
+		v.Requests = append(v.Requests, row)
+	}
+	return v
+}
+
+func micros(n int64) time.Duration { return time.Duration(n) * time.Microsecond }
+
+func (v *slowView) Warnings() []string { return v.Errors }
+
+// lineMax is the width that tables should have.
+const lineMax = 80
+
+func (v *slowView) Print(w io.Writer, wide bool) error {
+	if len(v.Requests) == 0 {
+		_, err := fmt.Fprintln(w, "No request was slow lately.")
+		return err
+	}
+	const format = "01-02 15:04:05"
+	t := term.NewTable(w, wide, []string{"TIME", "TOOK", "REQUEST, AND WHERE ITS TIME WENT"}, "NODE", "CLIENT",
+		"USER", "ERROR")
+	text := func(s string) string {
+		if wide {
+			return s
+		}
+		return term.Shortened(s, cmp.Or(term.WidthOf(w), lineMax)-len(format)-len("  999ms  "))
+	}
+	for _, r := range v.Requests {
+		_, method, _ := strings.Cut(r.Method, "/")
+		t.Row(r.Time.Local().Format(format), tookText(r.Took), text(method+" "+r.What),
+			r.Node, cli.OrNone(r.Client), cli.OrNone(r.User), cli.OrNone(withoutCode(r.Error)))
+		for _, p := range r.Parts {
+			if p.Took < r.Took/10 {
+				continue
+			}
+			where := ""
+			if p.Range != 0 {
+				where = fmt.Sprintf(", range %d", p.Range)
+			}
+			if p.Node != "" {
+				where += " on " + p.Node
+			}
+			t.Row("", tookText(p.Took), text("  "+p.Text+where), "", "", "", "")
+		}
+		if r.Error != "" && !wide {
+			t.Row("", "", text("  error: "+withoutCode(r.Error)), "", "", "", "")
+		}
+	}
+	return t.End()
+}
+
+// withoutCode returns the text of an error without what gRPC puts before it.
+func withoutCode(text string) string {
+	if _, said, ok := strings.Cut(text, " desc = "); ok && strings.HasPrefix(text, "rpc error: ") {
+		return said
+	}
+	return text
+}
+
+// tookText prints a duration with two digits.
+func tookText(s float64) string {
+	d := seconds(s)
+	if d >= 10*time.Second {
+		return cli.DurationText(d)
+	}
+	if d >= time.Second {
+		return fmt.Sprintf("%.1fs", s)
+	}
+	return d.Round(time.Millisecond).String()
+}
+
+// newWatchersView is the output of watchers.
+type watchersView struct {
+	Total    int64        `json:"total"`
+	Watchers []watcherRow `json:"watchers"`
+	Errors   []string     `json:"errors,omitempty"`
+}
+
+type watcherRow struct {
+	Node     string  `json:"node"`
+	Client   string  `json:"client"`
+	User     string  `json:"user,omitempty"`
+	Key      string  `json:"key"`
+	RangeEnd string  `json:"rangeEnd,omitempty"`
+	What     string  `json:"what"`
+	Late     float64 `json:"lateSeconds"` // 0: it has all events
+	Revision int64   `json:"revision"`
+	Events   float64 `json:"eventsPerSecond"`
+}
+
+func newWatchersView(a *cli.Conn, resp *pontoonpb.WatchersResponse) *watchersView {
+	v := &watchersView{Total: resp.GetTotal(), Watchers: []watcherRow{}, Errors: resp.GetErrors()}
+	for _, r := range resp.GetWatchers() {
+		v.Watchers = append(v.Watchers, watcherRow{
+			Node: a.NodeName(
+				r.Node,
+			), Client: r.Client, User: r.User, Key: string(r.Key), RangeEnd: string(r.RangeEnd),
+			What: r.What, Late: (time.Duration(r.LateMs) * time.Millisecond).Seconds(), Revision: r.Revision,
+			Events: r.Events,
+		})
+	}
+	return v
+}
+
+func (v *watchersView) Warnings() []string { return v.Errors }
+
+func (v *watchersView) Print(w io.Writer, wide bool) error {
+	if v.Total == 0 {
+		_, err := fmt.Fprintln(w, "There are no watchers.")
+		return err
+	}
+	t := term.NewTable(w, wide, []string{"LATE", "EVENTS/S", "NODE", "CLIENT", "WATCHES"}, "REVISION", "USER")
+	for _, r := range v.Watchers {
+		late, what := "-", r.What
+		if r.Late > 0 {
+			late = tookText(r.Late)
+		}
+		if !wide {
+			what = term.Shortened(what, 36)
+		}
+		t.Row(late, cli.RateText(r.Events), r.Node, cli.OrNone(r.Client), what, r.Revision, cli.OrNone(r.User))
+	}
+	if err := t.End(); err != nil || int(v.Total) == len(v.Watchers) {
+		return err
+	}
+	_, err := fmt.Fprintf(w, "\n%d of %d watchers; --limit shows more\n", len(v.Watchers), v.Total)
+	return err
+}
+
+// newTransactionsView is the output of transactions.
+type transactionsView struct {
+	Transactions []transactionRow `json:"transactions"`
+	Errors       []string         `json:"errors,omitempty"`
+}
+
+type transactionRow struct {
+	ID      string   `json:"id"`
+	Node    string   `json:"node"` // that leads the range
+	Range   uint64   `json:"range"`
+	Anchor  uint64   `json:"anchor"`
+	Age     float64  `json:"ageSeconds"`
+	Locks   uint32   `json:"locks"`
+	Keys    []string `json:"keys"` // some of them
+	Waiting uint32   `json:"waiting"`
+	State   string   `json:"state"`
+}
+
+func newTransactionsView(a *cli.Conn, resp *pontoonpb.TransactionsResponse) *transactionsView {
+	v := &transactionsView{Transactions: []transactionRow{}, Errors: resp.GetErrors()}
+	for _, r := range resp.GetTransactions() {
+		row := transactionRow{
+			ID: r.Id, Node: a.NodeName(r.Node), Range: r.RangeId, Anchor: r.Anchor,
+			Age: (time.Duration(r.AgeMs) * time.Millisecond).Seconds(), Locks: r.Locks, Keys: []string{},
+			Waiting: r.Waiting, State: r.State,
+		}
+		for _, k := range r.Keys {
+			row.Keys = append(row.Keys, string(k))
+		}
+		v.Transactions = append(v.Transactions, row)
+	}
+	return v
+}
+
+func (v *transactionsView) Warnings() []string { return v.Errors }
+
+func (v *transactionsView) Print(w io.Writer, wide bool) error {
+	if len(v.Transactions) == 0 {
+		_, err := fmt.Fprintln(w, "No transaction has held locks for more than 2 s.")
+		return err
+	}
+	t := term.NewTable(w, wide, []string{"ID", "AGE", "RANGE", "NODE", "ANCHOR", "LOCKS", "WAITING", "KEYS"})
+	for _, r := range v.Transactions {
+		keys := strings.Trim(fmt.Sprintf("%q", r.Keys), "[]")
+		if !wide && len(r.Keys) > 1 {
+			keys = strconv.Quote(r.Keys[0])
+		}
+		if more := int(r.Locks); more > len(r.Keys) || !wide && more > 1 {
+			keys += " …"
+		}
+		t.Row(r.ID, tookText(r.Age), r.Range, r.Node, r.Anchor, r.Locks, r.Waiting, keys)
+	}
+	if err := t.End(); err != nil {
+		return err
+	}
+	var told []string
+	for _, r := range v.Transactions {
+		line := r.ID + "  " + r.State
+		if !slices.Contains(told, line) {
+			told = append(told, line)
+			fmt.Fprintln(w)
+			wrapped(w, len(r.ID)+2, line)
+		}
+	}
+	return nil
+}
+
+// wrapped prints a text in lines of a terminal's width. All but the first are indented.
+func wrapped(w io.Writer, indent int, text string) {
+	line := ""
+	for _, word := range strings.SplitAfter(text, " ") {
+		if len(line)+len(strings.TrimRight(word, " ")) > lineMax {
+			fmt.Fprintln(w, strings.TrimRight(line, " "))
+			line = strings.Repeat(" ", indent)
+		}
+		line += word
+	}
+	fmt.Fprintln(w, line)
+}

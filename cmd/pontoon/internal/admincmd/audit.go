@@ -1,0 +1,192 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// auditOptions say which lines of the audit log are wanted.
+type auditOptions struct {
+	cli.ViewOptions
+	prefix, since, until string
+	req                  pontoonpb.AuditRequest
+}
+
+func newAuditCommand() *cobra.Command {
+	var o auditOptions
+	cmd := &cobra.Command{
+		Use:   "audit [KEY]",
+		Short: "See which client has changed what",
+		Long: `Search the audit logs of all nodes. They have the changes of users, roles, members and
+settings, compactions, snapshots, and all calls that were refused. Nodes with --audit=writes also
+record every put, delete and transaction, and the leases.
+
+A transaction is found by the first four of its keys; those that it may write come first.`,
+		Example: `  pontoon audit --since 1h
+  pontoon audit /registry/pods/default/web --since 1h     # or with --key
+  pontoon audit --prefix /registry/secrets/ --method DeleteRange
+  pontoon audit --by alice --since 21:30 --until 21:45 -o json`,
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := o.read(args, time.Now()); err != nil {
+				return &cli.UsageError{Err: err}
+			}
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				return newAuditTable(ctx, a, &o.req)
+			})
+		},
+	}
+	o.Register(cmd)
+	fs := cmd.Flags()
+	fs.Lookup("key").Usage = "with --cert: its key; without: the same as KEY"
+	fs.StringVar(&o.prefix, "prefix", "", "calls with keys that begin like this")
+	fs.StringVar(&o.req.User, "by", "", "calls of this user; of this certificate's name, if auth is off")
+	fs.StringVar(&o.req.Method, "method", "", "calls of this method: Put, Txn, UserAdd, …")
+	fs.StringVar(&o.since, "since", "", "how long ago (1h30m, 2d), or from when on (21:30, 2026-12-18 21:30)")
+	fs.StringVar(&o.until, "until", "", "the same for the end")
+	fs.Int64Var(&o.req.Limit, "limit", 1000, "the last lines, if there are more")
+	return cmd
+}
+
+// read completes the request from the arguments and flags.
+func (o *auditOptions) read(args []string, now time.Time) (err error) {
+	// All commands have --key for the key of the client's certificate. Without a certificate it makes no
+	// sense, and here it is the obvious name for something else.
+	if f := o.Flags.Lookup("key"); f.Changed && !o.Flags.Changed("cert") {
+		args = append(args, f.Value.String())
+		f.Changed = false // so that the environment can still set it
+		if err := f.Value.Set(""); err != nil {
+			return err
+		}
+	}
+	switch {
+	case len(args) > 1, len(args) == 1 && o.prefix != "":
+		return errors.New("name one key, or one --prefix")
+	case len(args) == 1:
+		if o.req.Key, err = parseKey(args[0]); err != nil {
+			return err
+		}
+	case o.prefix != "":
+		o.req.Key, o.req.RangeEnd = []byte(o.prefix), []byte(clientv3.GetPrefixRangeEnd(o.prefix))
+	}
+	if err := audit.CheckMethod(o.req.Method); err != nil {
+		return fmt.Errorf("--method: %w", err)
+	}
+	if o.req.Limit < 1 {
+		return errors.New("--limit has to be above 0")
+	}
+	if o.req.SinceNs, err = parseAgo("since", o.since, now); err != nil {
+		return err
+	}
+	o.req.UntilNs, err = parseAgo("until", o.until, now)
+	return err
+}
+
+// parseAgo reads a time, or how long ago it was. It returns Unix nanoseconds, and 0 for an empty text.
+func parseAgo(flag, text string, now time.Time) (int64, error) {
+	if text == "" {
+		return 0, nil
+	}
+	t, err := cli.ParseMoment(text, now)
+	if err != nil {
+		return 0, fmt.Errorf("--%s: %w", flag, err)
+	}
+	return t.UnixNano(), nil
+}
+
+// newAuditTable is the output of audit.
+type auditTable struct {
+	Records []audit.Record `json:"records"` // as in the nodes' files
+	More    bool           `json:"more"`    // there are older ones
+	Errors  []string       `json:"errors,omitempty"`
+}
+
+func newAuditTable(ctx context.Context, a *cli.Conn, req *pontoonpb.AuditRequest) (*auditTable, error) {
+	resp, err := a.Audit(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	t := &auditTable{Records: []audit.Record{}, More: resp.More, Errors: resp.Errors}
+	for _, line := range resp.Lines {
+		var r audit.Record
+		if err := json.Unmarshal(line, &r); err != nil {
+			return nil, fmt.Errorf("a line of the audit log makes no sense: %w", err)
+		}
+		t.Records = append(t.Records, r)
+	}
+	return t, nil
+}
+
+func (t *auditTable) Warnings() []string {
+	if !t.More {
+		return t.Errors
+	}
+	return append([]string{"there are older lines; ask for a shorter time, or raise --limit"}, t.Errors...)
+}
+
+func (t *auditTable) Print(w io.Writer, wide bool) error {
+	head := []string{"TIME", "NODE", "USER", "ADDRESS", "METHOD", "WHAT", "REVISION", "OUTCOME"}
+	out := term.NewTable(w, wide, head, "CODE", "CERTIFICATE", "SERIAL")
+	out.Spare, out.Prose = []string{"REVISION", "NODE", "ADDRESS"}, "WHAT"
+	for i := range t.Records {
+		r := &t.Records[i]
+		if r.Lost > 0 {
+			what := cli.CountText(int(r.Lost), "record") + " lost before this"
+			out.Row(cli.TimeText(r.Time), r.Node, "-", "-", "-", what, "-", "-", "-", "-", "-")
+		}
+		if r.Method == "" && r.Refusals == 0 {
+			continue
+		}
+		what, outcome := whatText(r), cmp.Or(r.Outcome, "done")
+		if r.Refusals > 0 {
+			what, outcome = cli.CountText(int(r.Refusals), "more call")+" within a second", audit.Refused
+		}
+		revision := "-"
+		if r.Revision > 0 {
+			revision = fmt.Sprint(r.Revision)
+		}
+		user := cli.OrNone(cmp.Or(r.User, r.Certificate))
+		out.Row(cli.TimeText(r.Time), r.Node, user, cli.OrNone(r.Address), cli.OrNone(r.Method), what,
+			revision, outcome, cli.OrNone(r.Code), cli.OrNone(r.Certificate), cli.OrNone(r.Serial))
+	}
+	return out.End()
+}
+
+// whatText prints the keys of a call, and what else it names.
+func whatText(r *audit.Record) string {
+	var parts []string
+	for _, k := range r.Keys {
+		text := `"` + k.Key + `"`
+		if k.End == `\x00` {
+			text = "[" + text + ", end)"
+		} else if k.End != "" {
+			text = "[" + text + `, "` + k.End + `")`
+		}
+		if k.Bytes > 0 {
+			text += fmt.Sprintf("… (%d bytes)", k.Bytes)
+		}
+		parts = append(parts, text)
+	}
+	if r.MoreKeys > 0 {
+		parts = append(parts, fmt.Sprintf("and %d more", r.MoreKeys))
+	}
+	for _, name := range slices.Sorted(maps.Keys(r.Request)) {
+		parts = append(parts, name+"="+r.Request[name])
+	}
+	return cli.OrNone(strings.Join(parts, " "))
+}

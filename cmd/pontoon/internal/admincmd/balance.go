@@ -1,0 +1,412 @@
+package admincmd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+)
+
+func newBalanceCommand() *cobra.Command {
+	return cli.NewNoun(&cobra.Command{
+		Use:   "balance",
+		Short: "See what placement plans, and steer it",
+		Long: `Placement decides where ranges live: it replaces lost replicas, splits what is large or hot, merges what is small,
+and keeps nodes evenly loaded. Each concern is a scheduler that can be paused.`,
+		Example: `  pontoon balance plan
+  pontoon balance pause replicas
+  pontoon balance settings splitBytes=128MiB`,
+	}, newBalancePlanCommand(), newBalancePauseCommand(), newBalanceResumeCommand(), newBalanceSettingsCommand())
+}
+
+func newBalancePlanCommand() *cobra.Command {
+	var o cli.ViewOptions
+	cmd := &cobra.Command{
+		Use:               "plan",
+		Short:             "List what is under way, what comes next, and what is refused and why",
+		Example:           "  pontoon balance plan\n  pontoon balance plan --watch",
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+				return newPlanView(a, p), err
+			})
+		},
+	}
+	o.Register(cmd)
+	return cmd
+}
+
+// newStepView is a step of the plan, or a step that was refused, as it is printed.
+type stepView struct {
+	Kind        string `json:"kind,omitempty"`
+	Range       uint64 `json:"range,omitempty"`
+	To          string `json:"to,omitempty"`
+	Without     string `json:"without,omitempty"` // the node that loses its replica
+	At          string `json:"at,omitempty"`      // the key of a split
+	With        uint64 `json:"with,omitempty"`    // the neighbour of a merge
+	Scheduler   string `json:"scheduler"`
+	Reason      string `json:"reason"`
+	SinceMillis int64  `json:"sinceMillis,omitempty"`
+	DoneBytes   uint64 `json:"doneBytes,omitempty"` // of a copy that is on its way
+	TotalBytes  uint64 `json:"totalBytes,omitempty"`
+	Text        string `json:"text,omitempty"` // what it does
+}
+
+func newStepView(a *cli.Conn, s *pontoonpb.PlanStep) stepView {
+	v := stepView{Kind: s.Kind, Range: s.RangeId, With: s.Other, Scheduler: s.Scheduler, Reason: s.Reason, SinceMillis: s.SinceMs,
+		DoneBytes: s.DoneBytes, TotalBytes: s.TotalBytes, Text: s.Text}
+	if s.Node != 0 {
+		v.To = a.NodeName(s.Node)
+	}
+	if s.Remove != 0 {
+		v.Without = a.NodeName(s.Remove)
+	}
+	if len(s.Key) > 0 {
+		v.At = ids.KeyString(s.Key)
+	}
+	return v
+}
+
+// what describes a step, without its kind.
+func (s *stepView) what() string {
+	var parts []string
+	for _, p := range [][2]string{{"at", s.At}, {"to", s.To}, {"without", s.Without}} {
+		if p[1] != "" {
+			parts = append(parts, p[0]+" "+p[1])
+		}
+	}
+	if s.With != 0 {
+		parts = append(parts, fmt.Sprintf("with %d", s.With))
+	}
+	return cli.OrNone(strings.Join(parts, " "))
+}
+
+// progressText says what a step does, how far it is, and why it is taken.
+func (s *stepView) progressText() string {
+	text := s.Text
+	if text == "" {
+		text = fmt.Sprintf("range %d: %s %s", s.Range, s.Kind, s.what())
+	}
+	return fmt.Sprintf("%s, for %s (%s: %s)", text, s.forText(), s.Scheduler, s.Reason)
+}
+
+// forText says for how long a step has been under way, and how much of its copy has come.
+func (s *stepView) forText() string {
+	text := cli.DurationText(time.Duration(s.SinceMillis) * time.Millisecond)
+	if s.TotalBytes > 0 {
+		done := 100 * float64(s.DoneBytes) / float64(s.TotalBytes)
+		text += fmt.Sprintf(", %.0f %% of %s", done, cli.SizeText(s.TotalBytes))
+	}
+	return text
+}
+
+// printSteps prints steps. For running steps it also prints since when they run.
+func printSteps(w io.Writer, wide bool, steps []stepView, running bool) error {
+	head := []string{"RANGE", "STEP", "WHAT", "SCHEDULER", "WHY"}
+	if running {
+		head = append(head[:4:4], "FOR", "WHY")
+	}
+	t := term.NewTable(w, wide, head)
+	for _, s := range steps {
+		cells := []any{s.Range, s.Kind, s.what(), s.Scheduler, s.Reason}
+		if running {
+			cells = append(cells[:4:4], s.forText(), s.Reason)
+		}
+		t.Row(cells...)
+	}
+	return t.End()
+}
+
+// newPlanView is the output of balance plan.
+type planView struct {
+	Tolerance    uint32     `json:"tolerance"` // how many more nodes may fail
+	UnderWay     []stepView `json:"underWay"`
+	Steps        []stepView `json:"steps"`
+	Refusals     []stepView `json:"refusals"`
+	MoreRefusals uint32     `json:"moreRefusals"`
+}
+
+func newPlanView(a *cli.Conn, p *pontoonpb.PlanReply) *planView {
+	all := func(steps []*pontoonpb.PlanStep) []stepView {
+		out := make([]stepView, len(steps))
+		for i, s := range steps {
+			out[i] = newStepView(a, s)
+		}
+		return out
+	}
+	return &planView{
+		Tolerance: p.GetTolerance(), UnderWay: all(p.GetUnderWay()), Steps: all(p.GetSteps()), Refusals: all(p.GetRefusals()),
+		MoreRefusals: p.GetMoreRefusals(),
+	}
+}
+
+// stepsShown is how many steps and refusals are printed unless all are asked for.
+const stepsShown = 20
+
+// notNow is the heading of steps that have to wait. Most of them wait until a copy is complete.
+const notNow = "Not now"
+
+func (p *planView) Print(w io.Writer, wide bool) error {
+	fmt.Fprintf(w, "Failures that every range survives: %d\n", p.Tolerance)
+	for _, part := range []struct {
+		title string
+		steps []stepView
+		more  int
+	}{
+		{"Under way", p.UnderWay, 0}, {"Next", p.Steps, 0}, {notNow, p.Refusals, int(p.MoreRefusals)},
+	} {
+		if len(part.steps) == 0 {
+			fmt.Fprintf(w, "\n%s: nothing\n", part.title)
+			continue
+		}
+		shown := part.steps
+		if !wide {
+			shown = shown[:min(stepsShown, len(shown))]
+		}
+		fmt.Fprintf(w, "\n%s:\n", part.title)
+		var err error
+		if part.title == notNow {
+			err = printRefusals(w, wide, shown)
+		} else {
+			err = printSteps(w, wide, shown, part.title == "Under way")
+		}
+		if err != nil {
+			return err
+		}
+		if more := len(part.steps) - len(shown) + part.more; more > 0 {
+			fmt.Fprintf(w, "and %d more\n", more)
+		}
+	}
+	return nil
+}
+
+func printRefusals(w io.Writer, wide bool, refusals []stepView) error {
+	t := term.NewTable(w, wide, []string{"RANGE", "NODE", "SCHEDULER", "WHY"})
+	for _, r := range refusals {
+		id := "-"
+		if r.Range != 0 {
+			id = fmt.Sprint(r.Range)
+		}
+		t.Row(id, cli.OrNone(r.To), r.Scheduler, r.Reason)
+	}
+	return t.End()
+}
+
+// schedulers are those of placement, most urgent first, each with its purpose.
+var schedulers = [][2]string{
+	{"finish", "completes moves that have begun"},
+	{"repair", "replaces lost replicas"},
+	{"drain", "takes leaderships off draining nodes"},
+	{"decommission", "takes replicas off leaving nodes"},
+	{"split", "splits what is large or hot"},
+	{"spread", "spreads replicas over zones, racks and hosts"},
+	{"replicas", "gives every node its share of replicas"},
+	{"hot", "gives every node its share of writes"},
+	{"leaders", "has leaders where they belong"},
+	{"merge", "merges small neighbours"},
+}
+
+func schedulerNames() []string {
+	names := make([]string, len(schedulers))
+	for i, s := range schedulers {
+		names[i] = s[0]
+	}
+	return names
+}
+
+func newBalancePauseCommand() *cobra.Command {
+	list := make([]string, len(schedulers))
+	for i, s := range schedulers {
+		list[i] = fmt.Sprintf("  %-14s%s", s[0], s[1])
+	}
+	return newPauseCommand(&cobra.Command{
+		Use:   "pause [SCHEDULER…]",
+		Short: "Have placement plan nothing, or not for some concerns",
+		Long: "Have the named schedulers plan nothing until they are resumed; without a name, all but finish, so that\n" +
+			"moves which have begun are completed.\n\n" +
+			strings.Join(list, "\n"),
+		Example: "  pontoon balance pause                  # nothing moves, nothing is repaired\n  pontoon balance pause replicas hot     # no moves for the sake of balance",
+	}, true)
+}
+
+func newBalanceResumeCommand() *cobra.Command {
+	return newPauseCommand(&cobra.Command{
+		Use:     "resume [SCHEDULER…]",
+		Short:   "Have paused schedulers plan again; without a name, all",
+		Example: "  pontoon balance resume\n  pontoon balance resume replicas",
+	}, false)
+}
+
+// newPauseCommand completes a command that pauses or resumes schedulers.
+func newPauseCommand(cmd *cobra.Command, paused bool) *cobra.Command {
+	var o cli.ChangeOptions
+	cmd.ValidArgsFunction = func(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+		names := slices.DeleteFunc(schedulerNames(), func(s string) bool { return slices.Contains(args, s) })
+		return names, cobra.ShellCompDirectiveNoFileComp
+	}
+	cmd.Args = func(_ *cobra.Command, args []string) error {
+		for _, arg := range args {
+			if !slices.Contains(schedulerNames(), arg) {
+				return &cli.UsageError{Err: fmt.Errorf("%q is not a scheduler; there are %s", arg, strings.Join(schedulerNames(), ", "))}
+			}
+		}
+		return nil
+	}
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if len(args) == 0 {
+			// Without names, a pause leaves the scheduler `finish` running: a move that has begun should be
+			// completed.
+			args = slices.DeleteFunc(schedulerNames(), func(name string) bool { return paused && name == "finish" })
+		}
+		return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+			set, err := getBalanceSettings(ctx, a)
+			if err != nil {
+				return err
+			}
+			is := set.paused()
+			for _, name := range args {
+				is[name] = paused
+			}
+			names := slices.DeleteFunc(schedulerNames(), func(s string) bool { return !is[s] })
+			text := strings.Join(names, ", ")
+			if len(names) == 0 {
+				text = "none"
+			}
+			fmt.Fprintf(cmd.OutOrStdout(), "Paused schedulers are to be: %s.\n", text)
+			if slices.Contains(names, "repair") {
+				fmt.Fprintln(cmd.OutOrStdout(), "While repair is paused, lost replicas are not replaced.")
+			}
+			if ok, err := o.Agreed(cmd); !ok {
+				return err
+			}
+			set.setPaused(names)
+			if err := putBalanceSettings(ctx, a, set); err != nil {
+				return err
+			}
+			fmt.Fprintln(cmd.OutOrStdout(), "Done.")
+			return nil
+		})
+	}
+	o.Register(cmd, false)
+	return cmd
+}
+
+func newBalanceSettingsCommand() *cobra.Command {
+	var (
+		o   cli.ViewOptions
+		c   cli.ChangeOptions
+		set []string
+	)
+	cmd := &cobra.Command{
+		Use:   "settings [NAME=VALUE…]",
+		Short: "Show the settings of the balance with what they mean, or change some",
+		Example: `  pontoon balance settings
+  pontoon balance settings splitBytes=128MiB repairAfter=10m
+  pontoon balance settings splitBytes=             # the default again`,
+		ValidArgsFunction: func(*cobra.Command, []string, string) (words []string, _ cobra.ShellCompDirective) {
+			for _, s := range balanceSettings {
+				words = append(words, s.name+"=\t"+s.meaning)
+			}
+			return words, cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveNoSpace
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			set = append(set, args...)
+			if len(set) == 0 {
+				return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+					r, err := getReplication(ctx, a)
+					return r.table(), err
+				})
+			}
+			c.ConnOptions = o.ConnOptions
+			return c.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error { return changeBalance(ctx, &c, cmd, a, set) })
+		},
+	}
+	o.Register(cmd)
+	cmd.Flags().StringArrayVar(&set, "set", nil, "the same as NAME=VALUE")
+	cmd.Flags().BoolVarP(&c.Yes, "yes", "y", false, "do not ask before a change")
+	cmd.Flags().BoolVar(&c.DryRun, "dry-run", false, "say what would change, and change nothing")
+	return cmd
+}
+
+func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, changes []string) error {
+	set, err := getReplication(ctx, a)
+	if err != nil {
+		return err
+	}
+	old, _ := set.settings() // if they are invalid, the defaults apply, and this change may repair them
+	for _, change := range changes {
+		name, value, ok := strings.Cut(change, "=")
+		if !ok {
+			return &cli.UsageError{Err: fmt.Errorf("%q: write NAME=VALUE", change)}
+		}
+		s, err := balanceSettingNamed(name)
+		if err != nil {
+			return err
+		}
+		before := set.text(s)
+		if err := set.change(s, value); err != nil {
+			return &cli.UsageError{Err: fmt.Errorf("%s: %w", s.name, err)}
+		}
+		fmt.Fprintf(cmd.OutOrStdout(), "%s is to be %s instead of %s.\n", s.name, set.text(s), before)
+	}
+	wanted, _ := set.settings()
+	if err := previewReplicas(ctx, a, cmd.OutOrStdout(), old, wanted); err != nil {
+		return err
+	}
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	if wanted.FollowMembers && !old.FollowMembers { // first, so that the factor does not drop in between
+		follow := &pontoonpb.SettingRecord{Name: placement.ReplicationSetting, Value: []byte(placement.FollowMembers)}
+		if _, err := a.SettingPut(ctx, follow); err != nil {
+			return err
+		}
+	}
+	if err := putBalanceSettings(ctx, a, set.set); err != nil {
+		return err
+	}
+	fmt.Fprintln(cmd.OutOrStdout(), "Done.")
+	return nil
+}
+
+func getBalanceSettings(ctx context.Context, a *cli.Conn) (settingsOfBalance, error) {
+	r, err := getReplication(ctx, a)
+	return r.set, err
+}
+
+func getReplication(ctx context.Context, a *cli.Conn) (replication, error) {
+	r := replication{set: settingsOfBalance{}}
+	resp, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
+	if err != nil {
+		return r, err
+	}
+	for _, s := range resp.Settings {
+		r.follows = r.follows || s.Name == placement.ReplicationSetting && string(s.Value) == placement.FollowMembers
+		if s.Name == cli.BalanceSetting && json.Unmarshal(s.Value, &r.set) != nil {
+			return r, errors.New("the settings of the balance are no JSON that this version reads; was a newer one here?")
+		}
+	}
+	return r, nil
+}
+
+func putBalanceSettings(ctx context.Context, a *cli.Conn, set settingsOfBalance) error {
+	value, err := json.Marshal(set)
+	if err != nil {
+		return err
+	}
+	_, err = a.SettingPut(ctx, &pontoonpb.SettingRecord{Name: cli.BalanceSetting, Value: value})
+	return err
+}

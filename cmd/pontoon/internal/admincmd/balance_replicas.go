@@ -1,0 +1,93 @@
+package admincmd
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+const (
+	replicasSetting = "replicas"
+	// autoReplicas makes the replication factor follow the members. The cluster stores it as the absence of
+	// replicasSetting, together with placement.ReplicationSetting.
+	autoReplicas = "auto"
+)
+
+// replication is the configuration that determines the replication factor.
+type replication struct {
+	set     settingsOfBalance
+	follows bool // see placement.ReplicationSetting
+}
+
+// text is settingsOfBalance.text, with the default of replicas that applies to this cluster.
+func (r replication) text(info *balanceSettingInfo) string {
+	return r.set.text(r.withDefault(info))
+}
+
+func (r replication) withDefault(info *balanceSettingInfo) *balanceSettingInfo {
+	if info.name != replicasSetting || !r.follows {
+		return info
+	}
+	auto := *info
+	auto.standard = autoReplicas
+	return &auto
+}
+
+// change is settingsOfBalance.change, and also accepts replicas=auto.
+func (r *replication) change(info *balanceSettingInfo, text string) error {
+	if info.name == replicasSetting && text == autoReplicas {
+		r.follows, text = true, ""
+	}
+	return r.set.change(info, text)
+}
+
+// settings returns the settings as placement reads them.
+func (r replication) settings() (balancer.Settings, error) {
+	raw, err := json.Marshal(r.set)
+	if err != nil {
+		return balancer.Settings{}, err
+	}
+	return placement.SettingsOf(balancer.Settings{FollowMembers: r.follows}, raw, nil)
+}
+
+// previewReplicas prints what a change of the settings means for copies and fault tolerance, if anything.
+func previewReplicas(ctx context.Context, a *cli.Conn, w io.Writer, before, after balancer.Settings) error {
+	if before.Replicas == after.Replicas && before.PlacementReplicas == after.PlacementReplicas &&
+		before.FollowMembers == after.FollowMembers {
+		return nil
+	}
+	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+	if err != nil {
+		return err
+	}
+	var c balancer.Cluster
+	for _, m := range p.GetNodes() {
+		r := m.GetNode()
+		c.Nodes = append(c.Nodes, balancer.Node{
+			Labels: r.GetLabels(), State: balancer.NodeState(r.GetState()),
+			Expected: r.GetDiskId() == 0 && m.GetReplicas() == 0,
+		})
+	}
+	effect := func(set balancer.Settings) (copies, tolerated int) {
+		c.Settings = set
+		ranges, catalog := c.Voters()
+		return ranges, (min(ranges, catalog) - 1) / 2
+	}
+	copiesNow, toleratedNow := effect(before)
+	copies, tolerated := effect(after)
+	fmt.Fprintf(w, "Copies of each range: %d now, %d afterwards.\n", copiesNow, copies)
+	fmt.Fprintf(w, "Node failures that the cluster survives: %d now, %d afterwards.\n", toleratedNow, tolerated)
+	switch copies {
+	case 1:
+		fmt.Fprintln(w, "With a single copy, a lost disk loses data.")
+	case 2:
+		fmt.Fprintln(w, "With two copies, a range is unavailable while either of its nodes is down.")
+	}
+	return nil
+}

@@ -1,0 +1,336 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+func newClusterCommand() *cobra.Command {
+	return cli.NewNoun(&cobra.Command{
+		Use:     "cluster",
+		Short:   "See how the cluster is as a whole",
+		Example: "  pontoon cluster status\n  pontoon cluster status --watch",
+	}, newClusterStatusCommand(), newClusterEventsCommand(), newClusterSettingsCommand(),
+		newFinishUpgradeCommand())
+}
+
+func newClusterStatusCommand() *cobra.Command {
+	var o cli.ViewOptions
+	cmd := &cobra.Command{
+		Use:   "status",
+		Short: "Show what is wrong, what happens next, what may still fail, and how full and fast it is",
+		Long: `Show what is wrong and what to do about it, what the cluster will do by itself, what is under way, how many more
+nodes may fail, and how full and how fast the cluster is.
+
+The exit code is 3 if something is wrong: a node is silent or drained, a range has no leader or lacks replicas, no further
+node may fail, an alarm is raised.`,
+		Example:           "  pontoon cluster status\n  pontoon cluster status --watch\n  pontoon cluster status -o json",
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			var last *clusterView
+			err := o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				found, err := getCluster(ctx, a)
+				last = found
+				return found, err
+			})
+			if err == nil && o.Watch == 0 && len(last.Problems) > 0 {
+				return &cli.ExitError{Code: cli.ExitUnwell, Err: errors.New(cli.CountText(len(last.Problems), "problem"))}
+			}
+			return err
+		},
+	}
+	o.Register(cmd)
+	return cmd
+}
+
+// newClusterView is the output of cluster status. If a value could not be read, it is absent, and a problem says
+// so.
+type clusterView struct {
+	ClusterID string     `json:"clusterId"`
+	Revision  int64      `json:"revision"`
+	Sequencer string     `json:"sequencer"`
+	Nodes     int        `json:"nodes"`
+	Live      *int       `json:"liveNodes,omitempty"`
+	Ranges    *int       `json:"ranges,omitempty"`
+	Tolerance *uint32    `json:"tolerance,omitempty"`
+	Alarms    []string   `json:"alarms"`
+	UnderWay  []stepView `json:"underWay"`
+	Jobs      int        `json:"jobs"`
+	Paused    []string   `json:"paused,omitzero"` // schedulers
+	Problems  []string   `json:"problems"`
+
+	// Clusters of earlier releases do not say what follows.
+	Details []problemView `json:"problemDetails,omitempty"`
+	Next    []string      `json:"next,omitempty"` // what the cluster will do by itself
+	Disks   string        `json:"disks,omitempty"`
+	// until the first disk is full; absent: not soon
+	FullSeconds int64             `json:"fullInSeconds,omitempty"`
+	Speed       string            `json:"speed,omitempty"`
+	Leaders     *leadersView      `json:"leaders,omitempty"`
+	Versions    map[string]string `json:"versions,omitempty"` // by node
+	Missing     []string          `json:"missing,omitempty"`  // what this answer lacks, and why
+	Advice      []string          `json:"advice,omitempty"`   // does not affect the exit code
+
+	silent   []string // nodes that a problem names already
+	small    bool     // with this few nodes or wanted replicas, no node may fail anyway
+	verdict  string   // the server's last line, if there is no problem
+	survives string
+	pauses   []string // with the user and the time
+}
+
+// leadersView says where the leaders of ranges belong.
+type leadersView struct {
+	State     string `json:"state"`     // spread or gathered
+	Automatic bool   `json:"automatic"` // the cluster decides it by itself
+	Why       string `json:"why,omitempty"`
+
+	text string
+}
+
+// problemView is a problem with what to do about it.
+type problemView struct {
+	Text        string   `json:"text"`
+	Kind        string   `json:"kind"`
+	Remedy      string   `json:"remedy,omitempty"`
+	Node        string   `json:"node,omitempty"`
+	Ranges      []uint64 `json:"ranges,omitempty"` // some of them
+	SinceMillis int64    `json:"sinceMillis,omitempty"`
+	Severe      bool     `json:"severe"` // clients notice it
+}
+
+// getCluster asks for the overview of the cluster. Only a cluster that does not answer at all is an error.
+func getCluster(ctx context.Context, a *cli.Conn) (*clusterView, error) {
+	o, err := a.Overview(ctx, &pontoonpb.OverviewRequest{})
+	if status.Code(err) == codes.Unimplemented {
+		return earlierCluster(ctx, a)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return newClusterView(a, o), nil
+}
+
+func newClusterView(a *cli.Conn, o *pontoonpb.OverviewResponse) *clusterView {
+	learnOverview(a, o)
+	live, ranges := int(o.Live), int(o.Ranges)
+	v := &clusterView{
+		ClusterID: fmt.Sprintf("%x", o.ClusterId), Revision: o.Revision, Sequencer: a.NodeName(o.Sequencer),
+		Live: &live, Ranges: &ranges, Tolerance: &o.MayFail, Alarms: []string{}, UnderWay: []stepView{},
+		Jobs: len(o.Jobs), Paused: []string{}, Problems: []string{},
+		Disks: o.Fills, FullSeconds: o.FullInSeconds, Speed: o.Speed, Versions: map[string]string{},
+		Missing: o.Errors,
+		verdict: o.Verdict, survives: o.Survives,
+	}
+	if l := o.Leaders; l != nil {
+		v.Leaders = &leadersView{"gathered", l.Automatic, l.Why, l.Text}
+		if l.Spread {
+			v.Leaders.State = "spread"
+		}
+	}
+	v.Alarms = append(v.Alarms, o.Alarms...)
+	for _, n := range o.Nodes {
+		if r := n.GetStanding().GetNode(); r.GetState() != pontoonpb.NodeState_NODE_GONE {
+			v.Nodes++
+			if n.Version != "" {
+				v.Versions[a.NodeName(r.GetId())] = n.Version
+			}
+		}
+	}
+	for _, s := range o.UnderWay {
+		v.UnderWay = append(v.UnderWay, newStepView(a, s))
+	}
+	for _, p := range o.Paused {
+		v.Paused = append(v.Paused, p.Scheduler)
+		v.pauses = append(v.pauses, strings.Replace(p.Text, " is paused", "", 1))
+	}
+	for _, c := range o.Next {
+		v.Next = append(v.Next, overview.ComingText(c))
+	}
+	for _, p := range o.Advice {
+		v.Advice = append(v.Advice, withRemedy(p))
+	}
+	for _, p := range o.Problems {
+		v.Problems = append(v.Problems, withRemedy(p))
+		d := problemView{
+			Text: p.Text, Kind: p.Kind, Remedy: p.Remedy, Ranges: p.Ranges, SinceMillis: p.SinceMs,
+			Severe: p.Severe,
+		}
+		if p.Node != 0 {
+			d.Node = a.NodeName(p.Node)
+		}
+		v.Details = append(v.Details, d)
+	}
+	return v
+}
+
+func withRemedy(p *pontoonpb.Problem) string {
+	if p.Remedy == "" {
+		return p.Text
+	}
+	return p.Text + "; " + p.Remedy
+}
+
+// learnOverview records the names of the nodes in an overview.
+func learnOverview(a *cli.Conn, o *pontoonpb.OverviewResponse) {
+	for _, n := range o.GetNodes() {
+		r := n.GetStanding().GetNode()
+		a.Names[r.GetId()], a.Gone[r.GetId()] = r.GetName(), r.GetState() == pontoonpb.NodeState_NODE_GONE
+	}
+}
+
+func (v *clusterView) Warnings() []string { return v.Missing }
+
+func (v *clusterView) Print(w io.Writer, wide bool) error {
+	if v.verdict == "" {
+		return v.printEarlier(w, wide)
+	}
+	p := page{w: w}
+	p.entry("Cluster", fmt.Sprintf("%s, at revision %d", v.ClusterID, v.Revision))
+	p.entry("Sequencer", v.Sequencer)
+	p.entry("Nodes", fmt.Sprintf("%d, %d live%s", v.Nodes, *v.Live, v.versionText()))
+	p.entry("Ranges", fmt.Sprint(*v.Ranges))
+	if v.Leaders != nil {
+		p.entry("Leaders", v.Leaders.text)
+	}
+	p.entry("May fail", v.survives)
+	p.entry("Disks", v.Disks)
+	p.entry("Clients", v.Speed)
+	p.entry("Alarms", cli.OrNone(strings.Join(v.Alarms, ", ")))
+	p.entry("Paused", cli.OrNone(strings.Join(v.pauses, ", ")))
+	p.entry("Under way", cli.CountText(len(v.UnderWay), "step")+", "+cli.CountText(v.Jobs, "job"))
+	shown := v.UnderWay
+	if !wide {
+		shown = shown[:min(stepsShown, len(shown))]
+	}
+	for i := range shown {
+		p.entry("", shown[i].progressText())
+	}
+	for _, text := range v.Next {
+		p.entry("Next", text)
+	}
+	for _, text := range v.Advice {
+		p.entry("Advice", text)
+	}
+	fmt.Fprintln(w)
+	if len(v.Problems) == 0 {
+		fmt.Fprintln(w, v.verdict)
+	}
+	for _, text := range v.Problems {
+		p.entry("PROBLEM", text)
+	}
+	return p.err
+}
+
+// versionText returns the versions of the nodes. An upgrade that has stopped half-way shows here.
+func (v *clusterView) versionText() string {
+	by := map[string][]string{}
+	for node, version := range v.Versions {
+		by[version] = append(by[version], node)
+	}
+	var parts []string
+	for _, version := range slices.Sorted(maps.Keys(by)) {
+		if len(by) == 1 {
+			return "; all run " + version
+		}
+		slices.Sort(by[version])
+		parts = append(parts, version+" on "+strings.Join(by[version], ", "))
+	}
+	if parts == nil {
+		return ""
+	}
+	return "; " + strings.Join(parts, "; ")
+}
+
+// page prints entries with a name in front.
+type page struct {
+	w   io.Writer
+	err error
+}
+
+// entryIndent is the width of the names.
+const entryIndent = 11
+
+func (p *page) entry(name, text string) {
+	if _, err := fmt.Fprintf(p.w, "%-*s%s\n", entryIndent, name, term.Printable(text)); err != nil {
+		p.err = err
+	}
+}
+
+// newClusterEventsCommand shows what placement remembers.
+func newClusterEventsCommand() *cobra.Command {
+	var o cli.ViewOptions
+	cmd := &cobra.Command{
+		Use:   "events",
+		Short: "List what has happened to the cluster in the last days",
+		Long: `List what has happened to the cluster in the last days: problems that began and ended, nodes that were restarted,
+joined or left, jobs, and schedulers that were paused. pontoon audit lists what clients have changed.`,
+		Example:           "  pontoon cluster events\n  pontoon cluster events -o json",
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				resp, err := a.Overview(ctx, &pontoonpb.OverviewRequest{})
+				if err != nil {
+					return nil, err
+				}
+				learnOverview(a, resp)
+				out := &eventTable{Events: []eventView{}}
+				// They come with the newest one first, but those of one moment in their order.
+				slices.SortStableFunc(resp.Events, func(x, y *pontoonpb.Event) int {
+					return cmp.Compare(x.TimeUnixMs, y.TimeUnixMs)
+				})
+				for _, e := range resp.Events {
+					v := eventView{
+						Time:  time.UnixMilli(e.TimeUnixMs).UTC(),
+						Kind:  e.Kind,
+						Text:  e.Text,
+						Ended: e.Ended,
+					}
+					if e.Node != 0 {
+						v.Node = a.NodeName(e.Node)
+					}
+					out.Events = append(out.Events, v)
+				}
+				return out, nil
+			})
+		},
+	}
+	o.Register(cmd)
+	return cmd
+}
+
+type eventView struct {
+	Time  time.Time `json:"time"`
+	Kind  string    `json:"kind"`
+	Text  string    `json:"text"`
+	Node  string    `json:"node,omitempty"`
+	Ended bool      `json:"ended,omitempty"` // the problem is over
+}
+
+type eventTable struct {
+	Events []eventView `json:"events"` // the oldest first
+}
+
+func (l *eventTable) Print(w io.Writer, wide bool) error {
+	t := term.NewTable(w, wide, []string{"TIME", "WHAT"}, "KIND")
+	for _, e := range l.Events {
+		t.Row(e.Time.Format(cli.TimeLayout), term.Printable(e.Text), e.Kind)
+	}
+	return t.End()
+}

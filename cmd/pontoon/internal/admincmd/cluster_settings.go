@@ -1,0 +1,106 @@
+package admincmd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+)
+
+func newClusterSettingsCommand() *cobra.Command {
+	var (
+		o cli.ViewOptions
+		c cli.ChangeOptions
+	)
+	cmd := &cobra.Command{
+		Use:   "settings [NAME=VALUE…]",
+		Short: "Show what is set for the whole cluster, or change it",
+		Long: `Show what is set for the whole cluster, or change it. The settings of the balance are one of them;
+pontoon balance settings explains and checks these.`,
+		Example:           "  pontoon cluster settings\n  pontoon cluster settings -o json",
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+					resp, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
+					return clusterSettingsOf(resp), err
+				})
+			}
+			c.ConnOptions = o.ConnOptions
+			return c.WithConn(
+				cmd.Context(),
+				func(ctx context.Context, a *cli.Conn) error { return setCluster(ctx, &c, cmd, a, args) },
+			)
+		},
+	}
+	o.Register(cmd)
+	cmd.Flags().BoolVarP(&c.Yes, "yes", "y", false, "do not ask before a change")
+	cmd.Flags().BoolVar(&c.DryRun, "dry-run", false, "say what would change, and change nothing")
+	return cmd
+}
+
+func setCluster(
+	ctx context.Context, o *cli.ChangeOptions,
+	cmd *cobra.Command,
+	a *cli.Conn,
+	changes []string,
+) error {
+	for _, change := range changes {
+		name, value, ok := strings.Cut(change, "=")
+		switch {
+		case !ok || name == "":
+			return &cli.UsageError{Err: fmt.Errorf("%q: write NAME=VALUE", change)}
+		case name == cli.BalanceSetting:
+			return &cli.UsageError{
+				Err: errors.New("pontoon balance settings changes those of the balance, one by one"),
+			}
+		}
+		fmt.Fprintf(cmd.OutOrStdout(), "%s is to be %q.\n", name, value)
+	}
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	for _, change := range changes {
+		name, value, _ := strings.Cut(change, "=")
+		if _, err := a.SettingPut(
+			ctx, &pontoonpb.SettingRecord{Name: name, Value: []byte(value)},
+		); err != nil {
+			return err
+		}
+	}
+	fmt.Fprintln(cmd.OutOrStdout(), "Done.")
+	return nil
+}
+
+// clusterSettings is the output of cluster settings. Values that are JSON are printed as JSON, others as
+// text.
+type clusterSettings map[string]any
+
+func clusterSettingsOf(resp *pontoonpb.SettingsResponse) clusterSettings {
+	out := clusterSettings{}
+	for _, s := range resp.GetSettings() {
+		if json.Valid(s.Value) {
+			out[s.Name] = json.RawMessage(s.Value)
+		} else {
+			out[s.Name] = string(s.Value)
+		}
+	}
+	return out
+}
+
+func (s clusterSettings) Print(w io.Writer, wide bool) error {
+	t := term.NewTable(w, wide, []string{"SETTING", "VALUE"})
+	for _, name := range slices.Sorted(maps.Keys(s)) {
+		t.Row(name, fmt.Sprintf("%s", s[name]))
+	}
+	return t.End()
+}

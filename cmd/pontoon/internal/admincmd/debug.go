@@ -1,0 +1,248 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/bundle"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+func newDebugCommand() *cobra.Command {
+	return cli.NewNoun(&cobra.Command{
+		Use:   "debug",
+		Short: "Collect what developers need to find a fault",
+	}, newDebugBundleCommand())
+}
+
+// bundleOptions say what a bundle has, and where it goes.
+type bundleOptions struct {
+	cli.ConnOptions
+	out  string
+	dirs []string
+	yes  bool
+}
+
+func newDebugBundleCommand() *cobra.Command {
+	var o bundleOptions
+	cmd := &cobra.Command{
+		Use:   "bundle",
+		Short: "Write an archive with logs, metrics, profiles and the state of the cluster",
+		Long: `Collect what the nodes know, and write it to one archive of at most 50 MB. It takes about ten
+seconds. Nodes that do not answer are left out; --data-dir adds what one of them has left on its disk.
+
+The archive has no values, passwords, tokens or key files. Keys, prefixes and the names of users and
+roles are replaced with hashes, the same ones in all its files. The command lists the files before it
+writes them. With auth enabled, it needs the role root.`,
+		Example: `  pontoon debug bundle
+  pontoon debug bundle --data-dir /var/lib/pontoon  # if a node does not start`,
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE:              func(cmd *cobra.Command, _ []string) error { return o.run(cmd) },
+	}
+	fs := cmd.Flags()
+	o.Register(fs)
+	fs.StringVar(&o.out, "out", "", "the file to write (default pontoon-debug-TIME.tar.gz)")
+	fs.Var(cli.ListValue{To: &o.dirs}, "data-dir", "data directories of nodes that do not run")
+	fs.BoolVarP(&o.yes, "yes", "y", false, "do not ask")
+	return cmd
+}
+
+// bundleTimeout is how long the cluster may take for one part. One of them measures for 5 s.
+const bundleTimeout = 25 * time.Second
+
+func (o *bundleOptions) run(cmd *cobra.Command) error {
+	name := "pontoon-debug-" + time.Now().UTC().Format("20060102-150405")
+	if o.out == "" {
+		o.out = name + ".tar.gz"
+	}
+	if _, err := os.Stat(o.out); err == nil {
+		return fmt.Errorf("%s exists: name another file, or remove it", o.out)
+	}
+	archive := bundle.New()
+	for _, dir := range o.dirs {
+		if err := archive.AddLeft(dir); err != nil {
+			return &cli.UsageError{Err: fmt.Errorf("--data-dir: %w", err)}
+		}
+	}
+	o.Timeout = max(o.Timeout, bundleTimeout)
+	fmt.Fprintln(cmd.ErrOrStderr(), "asking the nodes; this takes about ten seconds")
+	c := collector{archive: archive}
+	err := o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+		c.a = a
+		return c.collect(ctx)
+	})
+	switch {
+	case cmd.Context().Err() != nil || err != nil && len(o.dirs) == 0 || c.denied != nil:
+		return err
+	case err != nil: // what is on the disks is worth an archive, too
+		archive.Miss("the cluster", err)
+		fmt.Fprintf(cmd.ErrOrStderr(), "warning: the archive has only the data directories: %v\n", err)
+	}
+	files := archive.Files()
+	if err := printFiles(cmd.OutOrStdout(), files); err != nil {
+		return err
+	}
+	if !o.yes && term.IsTerminal(cmd.InOrStdin()) {
+		fmt.Fprintf(cmd.OutOrStdout(), "\nThis will be written to %s.\n", o.out)
+		if ok, err := cli.Ask(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout()); !ok {
+			return err
+		}
+	}
+	if err := writeBundle(o.out, name, archive, files); err != nil {
+		return err
+	}
+	info, err := os.Stat(o.out)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(cmd.OutOrStdout(), "\n%s: %s\n", o.out, cli.SizeText(uint64(info.Size())))
+	return nil
+}
+
+func printFiles(w io.Writer, files []bundle.File) error {
+	t := term.NewTable(w, false, []string{"FILE", "SIZE", "WHAT"})
+	for _, f := range files {
+		t.Row(f.Name, cli.SizeText(uint64(len(f.Data))), f.What)
+	}
+	return t.End()
+}
+
+// writeBundle writes the archive. Nothing is left of one that could not be written.
+func writeBundle(path, name string, a *bundle.Archive, files []bundle.File) error {
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(a.Write(f, name, files), f.Close()); err != nil {
+		return errors.Join(err, os.Remove(path))
+	}
+	return nil
+}
+
+// collector asks a cluster for everything that belongs into a bundle.
+type collector struct {
+	a       *cli.Conn
+	mu      sync.Mutex
+	archive *bundle.Archive // guarded by mu
+	denied  error           // guarded by mu; the user lacks the role root
+}
+
+// collect asks the cluster and each of its nodes. It fails only if no node answers at all, or if the user
+// may not ask.
+func (c *collector) collect(ctx context.Context) error {
+	members, err := c.a.Members.MemberList(ctx, &pb.MemberListRequest{})
+	if err != nil {
+		return err
+	}
+	c.archive.AddMessage("members.json", "the nodes and their addresses", members)
+	for _, m := range members.Members {
+		c.a.Names[m.ID] = m.Name
+	}
+	var wg sync.WaitGroup
+	wg.Go(func() { c.askCluster(ctx) })
+	for _, m := range members.Members {
+		wg.Go(func() { c.askNode(ctx, m.ID) })
+	}
+	wg.Wait()
+	return cmp.Or(ctx.Err(), c.denied)
+}
+
+// miss notes that a part is missing.
+func (c *collector) miss(what string, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if status.Code(err) == codes.PermissionDenied {
+		c.denied = err
+	}
+	c.archive.Miss(what, errors.New(cli.Plain(err)))
+}
+
+// question is a call that any node can answer for the cluster.
+type question struct {
+	name, what string
+	ask        func(context.Context) (proto.Message, error)
+}
+
+func asked[Q, R proto.Message](
+	call func(context.Context, Q, ...grpc.CallOption) (R, error), req Q,
+) func(context.Context) (proto.Message, error) {
+	return func(ctx context.Context) (proto.Message, error) { return call(ctx, req) }
+}
+
+// questions lists what the cluster is asked.
+func (c *collector) questions() []question {
+	a, many := c.a, &pontoonpb.ActivityRequest{Limit: 1000}
+	troubled := &pontoonpb.RangesRequest{Order: pontoonpb.RangesRequest_PROBLEMS, Limit: 500}
+	return []question{
+		{"overview.json", "problems, and what will happen", asked(a.Overview, &pontoonpb.OverviewRequest{})},
+		{"plan.json", "what placement does, and what it refuses", asked(a.Plan, &pontoonpb.PlanQuery{})},
+		{"ranges.json", "ranges with problems", asked(a.Ranges, troubled)},
+		{"settings.json", "settings of the cluster", asked(a.Settings, &pontoonpb.SettingsRequest{})},
+		{"heat.json", "which keys were written, and when", asked(a.Heat, &pontoonpb.HeatRequest{})},
+		{"slow.json", "slow requests", asked(a.Slow, many)},
+		{"watchers.json", "watchers", asked(a.Watchers, many)},
+		{"transactions.json", "transactions that hold locks", asked(a.Transactions, many)},
+		{"memory.json", "what holds the memory for requests", asked(a.Memory, &pontoonpb.MemoryRequest{})},
+		{"alarms.json", "alarms", asked(a.Maintenance.Alarm, &pb.AlarmRequest{})},
+	}
+}
+
+func (c *collector) askCluster(ctx context.Context) {
+	for _, q := range c.questions() {
+		m, err := q.ask(ctx)
+		if err != nil {
+			c.miss(q.name, err)
+			continue
+		}
+		c.mu.Lock()
+		c.archive.AddMessage(q.name, q.what, m)
+		c.mu.Unlock()
+	}
+}
+
+// askNode collects the parts of a node.
+func (c *collector) askNode(ctx context.Context, id uint64) {
+	node := c.a.NodeName(id)
+	about, err := c.a.NodeDebug(ctx, &pontoonpb.NodeDebugRequest{Node: id})
+	if err != nil {
+		c.miss("node "+node, err)
+		return
+	}
+	for _, p := range slices.Backward(about.Parts) { // the flags first: they say which paths the log may show
+		resp, err := c.a.NodeDebug(ctx, &pontoonpb.NodeDebugRequest{Node: id, Part: p.Name})
+		if err != nil {
+			c.miss("node "+node+", "+p.Name, err)
+			continue
+		}
+		c.mu.Lock()
+		add := c.archive.AddText
+		switch p.Name {
+		case "log.json":
+			add = c.archive.AddLog
+		case "metrics.txt":
+			add = c.archive.AddMetrics
+		case "settings.txt":
+			add = c.archive.AddFlags
+		case "goroutines.txt", "heap.pprof", "cpu.pprof", "limits.txt", "engine.txt":
+			add = c.archive.AddProfile
+		}
+		add("nodes/"+node+"/"+p.Name, p.What, resp.Data)
+		c.mu.Unlock()
+	}
+}

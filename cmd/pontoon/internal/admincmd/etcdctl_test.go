@@ -1,0 +1,119 @@
+package admincmd
+
+import (
+	"context"
+	"net"
+	"strings"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/internal/golden"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+)
+
+// TestEtcdctlFlags: every global flag of etcdctl is accepted with its default, as a flag, before the
+// command and in the environment. e2e/peers makes the list.
+func TestEtcdctlFlags(t *testing.T) {
+	addr := newFakeCluster().serve(t)
+	commands := []string{"node list", "node undrain n1", "version"}
+	for line := range strings.Lines(golden.Read(t, "etcdctl-flags.txt")) {
+		name, value, _ := strings.Cut(strings.TrimSpace(line), " ")
+		if name == "endpoints" {
+			value = addr
+		}
+		for _, command := range commands {
+			flag := "--" + name + "=" + value
+			if got := runLine(t, command+" "+flag, addr); strings.Contains(got, "exit code") {
+				t.Errorf("%s %s: %s", command, flag, got)
+			}
+			var out strings.Builder
+			args := append([]string{flag}, strings.Fields(command+" --endpoints="+addr)...)
+			if code := run(args, strings.NewReader(""), &out, &out); code != 0 {
+				t.Errorf("%s: exit code %d: %s", args, code, out.String())
+			}
+			t.Run(name, func(t *testing.T) {
+				t.Setenv("ETCDCTL_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_")), value)
+				if got := runLine(t, command, addr); strings.Contains(got, "exit code") {
+					t.Error(got)
+				}
+			})
+		}
+	}
+}
+
+// TestEtcdctlHabits: what users of etcdctl type, and what their environment has.
+func TestEtcdctlHabits(t *testing.T) {
+	addr := newFakeCluster().serve(t)
+	for _, tc := range []struct{ env, line, want string }{
+		{"", "node show n1 -w json", `"name": "n1"`},
+		{"", "node show n1 -w=json", `"name": "n1"`},
+		{"", "-w json node show n1", `"name": "n1"`},
+		{"", "node show -wfields n1", "\"name\" : \"n1\"\n"},
+		{"", "node show n1 --write-out=fields", "\"writesPerSecond\" : 2.5\n"},
+		{"", "node show n1 --write-out simple", "Node     n1, id a"},
+		{"", "node list -w protobuf", "use json"},
+		{"", "node list --write-out xml", `"xml" is none; use table, `},
+		{"", "node undrain n1 -w table", "in service already"},
+		{"", "node undrain n1 -w json", "prints only text"},
+		{"", "version -w json", `"etcdAPI"`},
+		{"ETCDCTL_WRITE_OUT=json", "node show n1", `"name": "n1"`},
+		{"ETCDCTL_WRITE_OUT=json", "node show n1 -o table", "Node     n1, id a"},
+		{"ETCDCTL_WRITE_OUT=json", "node show n1 -w table", "Node     n1, id a"},
+		{"ETCDCTL_WRITE_OUT=json", "node undrain n1", "in service already"},
+		{"ETCDCTL_WRITE_OUT=protobuf", "node show n1", `ETCDCTL_WRITE_OUT="protobuf": `},
+		{"ETCDCTL_API=3", "node show n1", "Node     n1, id a"},
+		{"ETCDCTL_DIAL_TIMEOUT=soon", "node show n1", `ETCDCTL_DIAL_TIMEOUT="soon": `},
+		{"", "member list", "use pontoon node list, or etcdctl member"},
+		{"", "get a", "etcdctl get works with this cluster"},
+		{"", "node list -w xml", `"xml" is neither a time, such as 5s, nor a format`},
+		{"", "nodes list", "pontoon --help lists all"},
+	} {
+		t.Run(tc.env+" "+tc.line, func(t *testing.T) {
+			if name, value, ok := strings.Cut(tc.env, "="); ok {
+				t.Setenv(name, value)
+			}
+			if got := runLine(t, tc.line, addr); !strings.Contains(got, tc.want) {
+				t.Errorf("%q is not in:\n%s", tc.want, got)
+			}
+		})
+	}
+}
+
+// TestToken: a token goes with every request, and a user beside it is not asked for a password.
+func TestToken(t *testing.T) {
+	var got []string
+	addr := newFakeCluster().serve(t, grpc.UnaryInterceptor(func(
+		ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
+	) (any, error) {
+		got = metadata.ValueFromIncomingContext(ctx, "token")
+		return handler(ctx, req)
+	}))
+	t.Setenv("ETCDCTL_USER", "root")
+	if text := runLine(t, "job list --auth-jwt-token=abc", addr); len(got) != 1 || got[0] != "abc" {
+		t.Errorf("the cluster got the token %q: %s", got, text)
+	}
+}
+
+// TestOtherServers: an address where no node serves clients is named, with what to use.
+func TestOtherServers(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := grpc.NewServer() // as a node's peer address, it does not have our service
+	go func() { _ = s.Serve(l) }()
+	t.Cleanup(s.Stop)
+	got := runLine(t, "node list", l.Addr().String())
+	if !strings.Contains(got, "ADDR: not a client address of a Pontoon node; use ") {
+		t.Error(got)
+	}
+}
+
+// TestTransport: --insecure-transport=false asks for TLS, although nothing else does.
+func TestTransport(t *testing.T) {
+	addr := newFakeCluster().serve(t)
+	got := runLine(t, "node list --insecure-transport=false --command-timeout=500ms", addr)
+	if !strings.Contains(got, "tls: first record does not look like a TLS handshake") {
+		t.Error(got)
+	}
+}

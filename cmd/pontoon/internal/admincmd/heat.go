@@ -1,0 +1,159 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// heatKinds are the values of --by, in the order of pontoonpb.HeatKind.
+var heatKinds = []string{"writes", "reads", "bytes", "events"}
+
+func newHeatCommand() *cobra.Command {
+	var (
+		o          cli.ViewOptions
+		since      time.Duration
+		prefix, by string
+		most       int
+	)
+	cmd := &cobra.Command{
+		Use:   "heat",
+		Short: "List the prefixes that were used most, over the last hours or days",
+		Example: `  pontoon heat
+  pontoon heat --since 24h --by reads --prefix /registry/
+  pontoon heat --by events                    # sent to watchers`,
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			kind := slices.Index(heatKinds, by)
+			switch {
+			case kind < 0:
+				return &cli.UsageError{Err: fmt.Errorf("--by: %q is none; use %s", by, strings.Join(heatKinds, ", "))}
+			case since < 2*time.Minute || most < 1:
+				return &cli.UsageError{Err: errors.New("--since has to be at least 2m, and --limit at least 1")}
+			}
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				req := &pontoonpb.HeatRequest{
+					Kind: pontoonpb.HeatKind(kind), FromUnix: time.Now().Add(-since).Unix(), Rows: 1000,
+				}
+				if prefix != "" {
+					req.Key, req.RangeEnd = []byte(prefix), []byte(clientv3.GetPrefixRangeEnd(prefix))
+				}
+				resp, err := a.Heat(ctx, req)
+				if err != nil {
+					return nil, err
+				}
+				return busiest(resp, by, string(req.RangeEnd), most), nil
+			})
+		},
+	}
+	o.Register(cmd)
+	since = 2 * time.Hour
+	cmd.Flags().Var(cli.DaysValue{To: &since}, "since", "how far to look back, up to 14d")
+	cmd.Flags().StringVar(&prefix, "prefix", "", "only keys that begin with this")
+	cmd.Flags().StringVar(&by, "by", heatKinds[0], strings.Join(heatKinds, ", "))
+	cmd.Flags().IntVarP(&most, "limit", "n", 20, "how many prefixes to list")
+	cli.Complete(cmd, "by", heatKinds...)
+	return cmd
+}
+
+// busyPrefix says how often the keys of a directory were used.
+type busyPrefix struct {
+	Prefix    string    `json:"prefix"`
+	PerSecond float64   `json:"perSecond"`
+	Share     float64   `json:"share"` // of all that was asked for
+	Peak      float64   `json:"peakPerSecond"`
+	PeakAt    time.Time `json:"peakAt"`
+}
+
+type busyPrefixes struct {
+	By       string       `json:"by"`
+	From     time.Time    `json:"from"`
+	To       time.Time    `json:"to"`
+	Prefixes []busyPrefix `json:"prefixes"`
+	Errors   []string     `json:"errors,omitempty"`
+}
+
+func (b *busyPrefixes) Warnings() []string { return b.Errors }
+
+// busiest adds up the rows of each directory. A busy directory has many. end is where the keys end.
+func busiest(resp *pontoonpb.HeatResponse, by, end string, most int) *busyPrefixes {
+	out := &busyPrefixes{By: by, Prefixes: []busyPrefix{}, Errors: resp.Errors}
+	n, seconds, all := len(resp.Columns), 0.0, 0.0
+	if n == 0 {
+		return out
+	}
+	out.From, out.To = time.Unix(resp.Columns[0].FromUnix, 0), time.Unix(resp.Columns[n-1].ToUnix, 0)
+	sums := map[string][]float64{} // by directory: per second, for each column
+	for i, row := range resp.Rows {
+		next := end
+		if i+1 < len(resp.Rows) {
+			next = string(resp.Rows[i+1].Start)
+		}
+		// A row that begins behind a key begins with this key and a zero byte, which is no part of a name.
+		dir := heat.Prefix(strings.TrimSuffix(string(row.Start), "\x00"), next)
+		if cut := strings.LastIndexByte(dir, '/'); cut >= 0 {
+			dir = dir[:cut+1]
+		}
+		if sums[dir] == nil {
+			sums[dir] = make([]float64, n)
+		}
+		for c, v := range resp.Heat[i*n : (i+1)*n] {
+			sums[dir][c] += max(float64(v), 0)
+		}
+	}
+	for c, col := range resp.Columns {
+		if resp.Heat[c] >= 0 {
+			seconds += float64(col.ToUnix - col.FromUnix)
+		}
+	}
+	if seconds == 0 {
+		out.Errors = append(out.Errors, "no node has counts of that time; they are made each minute")
+	}
+	for _, dir := range slices.Sorted(maps.Keys(sums)) {
+		p := busyPrefix{Prefix: dir}
+		for c, v := range sums[dir] {
+			p.PerSecond += v * float64(resp.Columns[c].ToUnix-resp.Columns[c].FromUnix) / max(seconds, 1)
+			if v > p.Peak {
+				p.Peak, p.PeakAt = v, time.Unix(resp.Columns[c].FromUnix, 0)
+			}
+		}
+		if all += p.PerSecond; p.PerSecond > 0 {
+			out.Prefixes = append(out.Prefixes, p)
+		}
+	}
+	for i := range out.Prefixes {
+		out.Prefixes[i].Share = out.Prefixes[i].PerSecond / all
+	}
+	slices.SortStableFunc(out.Prefixes, func(x, y busyPrefix) int {
+		return cmp.Compare(y.PerSecond, x.PerSecond)
+	})
+	out.Prefixes = out.Prefixes[:min(most, len(out.Prefixes))]
+	return out
+}
+
+func (b *busyPrefixes) Print(w io.Writer, wide bool) error {
+	text := cli.RateText
+	if b.By == "bytes" {
+		text = func(perSecond float64) string { return cli.SizeText(uint64(perSecond)) }
+	}
+	t := term.NewTable(w, wide, []string{"PREFIX", strings.ToUpper(b.By) + "/S", "SHARE", "PEAK/S", "PEAK AT"})
+	for _, p := range b.Prefixes {
+		t.Row(fmt.Sprintf("%q", p.Prefix), text(p.PerSecond), fmt.Sprintf("%.0f %%", 100*p.Share),
+			text(p.Peak), p.PeakAt.Format("2006-01-02 15:04Z07:00"))
+	}
+	return t.End()
+}

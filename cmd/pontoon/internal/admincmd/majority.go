@@ -1,0 +1,139 @@
+package admincmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// survey has the replicas that answer, for every range and the placement group. Nodes may be down already,
+// and this decides whether ranges lose their majority when one more node stops.
+type survey struct {
+	ranges   []*pontoonpb.RangeInfo
+	silent   []uint64 // nodes that should answer, but do not
+	draining []uint64 // nodes that are drained and still run
+}
+
+func takeSurvey(ctx context.Context, a *cli.Conn) (*survey, error) {
+	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+	if err != nil {
+		return nil, err
+	}
+	list, err := a.RangeList(ctx, &pontoonpb.RangeListRequest{})
+	if err != nil {
+		return nil, err
+	}
+	s := &survey{ranges: list.Ranges}
+	live := map[uint64]bool{}
+	for _, n := range p.Nodes {
+		id, state := n.GetNode().GetId(), n.GetNode().GetState()
+		live[id] = n.Live
+		switch {
+		case !n.Live && state != pontoonpb.NodeState_NODE_GONE:
+			s.silent = append(s.silent, id)
+		case state == pontoonpb.NodeState_NODE_DRAINING:
+			s.draining = append(s.draining, id)
+		}
+	}
+	placement, err := a.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: uint64(ids.PlacementRange)})
+	if status.Code(err) == codes.NotFound {
+		return s, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	info := placement.GetRange()
+	info.Replicas = nil // placement knows best which of its nodes are live
+	for _, d := range info.GetRange().GetReplicas() {
+		if live[d.Node] {
+			info.Replicas = append(info.Replicas, &pontoonpb.ReplicaStatus{Node: d.Node, Replica: d.Replica})
+		}
+	}
+	s.ranges = append(s.ranges, info)
+	return s, nil
+}
+
+// lost returns the ranges that have no majority if these nodes stop as well.
+func (s *survey) lost(away ...uint64) (out []uint64) {
+	for _, r := range s.ranges {
+		if !hasMajority(r, away...) {
+			out = append(out, r.GetRange().GetId())
+		}
+	}
+	slices.Sort(out)
+	return out
+}
+
+// takenAway returns the ranges that lose their majority when a node stops.
+func (s *survey) takenAway(node uint64) []uint64 {
+	before := s.lost()
+	return slices.DeleteFunc(s.lost(node), func(r uint64) bool { return slices.Contains(before, r) })
+}
+
+// needing returns the ranges that have a replica on a node, and no majority without it.
+func (s *survey) needing(node uint64) (out []uint64) {
+	for _, r := range s.ranges {
+		if _, has := wire.DescriptorFromProto(r.GetRange()).On(ids.NodeID(node)); has && !hasMajority(r, node) {
+			out = append(out, r.GetRange().GetId())
+		}
+	}
+	slices.Sort(out)
+	return out
+}
+
+// hasMajority reports whether enough voters of a range answer, without those on the nodes that are away.
+func hasMajority(r *pontoonpb.RangeInfo, away ...uint64) bool {
+	answers := map[ids.NodeID]bool{}
+	for _, s := range r.GetReplicas() {
+		answers[ids.NodeID(s.Node)] = !slices.Contains(away, s.Node)
+	}
+	d := wire.DescriptorFromProto(r.GetRange())
+	spare, _ := balancer.Spare(d, func(n ids.NodeID) bool { return answers[n] })
+	return spare >= 0
+}
+
+// mayStop returns an error if ranges lose their majority when a node stops now. The error names them. The
+// note warns against stopping other drained nodes at the same time.
+func mayStop(ctx context.Context, a *cli.Conn, node uint64) (note string, err error) {
+	s, err := takeSurvey(ctx, a)
+	if err != nil {
+		return "", err
+	}
+	names := func(nodes []uint64) string {
+		out := make([]string, len(nodes))
+		for i, n := range nodes {
+			out[i] = a.NodeName(n)
+		}
+		slices.Sort(out)
+		return strings.Join(out, ", ")
+	}
+	if lost := s.takenAway(node); len(lost) > 0 {
+		text := fmt.Sprintf("%s must not be stopped now: without it %s (%s)", a.NodeName(node), noMajority(lost), someIDs(lost))
+		if others := slices.DeleteFunc(s.silent, func(n uint64) bool { return n == node }); len(others) > 0 {
+			text += "; bring back first: " + names(others)
+		}
+		return "", errors.New(text)
+	}
+	others := slices.DeleteFunc(s.draining, func(n uint64) bool { return n == node })
+	if together := s.lost(append(others, node)...); len(together) > len(s.lost()) {
+		note = fmt.Sprintf("Do not stop it together with %s, also drained: then %s.", names(others), noMajority(together))
+	}
+	return note, nil
+}
+
+func noMajority(ranges []uint64) string {
+	if len(ranges) == 1 {
+		return "1 range has no majority"
+	}
+	return cli.CountText(len(ranges), "range") + " have no majority"
+}

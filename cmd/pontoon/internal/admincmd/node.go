@@ -1,0 +1,582 @@
+package admincmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+func newNodeCommand() *cobra.Command {
+	return cli.NewNoun(&cobra.Command{
+		Use:   "node",
+		Short: "Look at the nodes of a running cluster, and take them out of service",
+		Long: `NODE is a node's name, or its id as etcdctl member list prints it.
+
+Before a restart, drain the node: it leads nothing any more, and nobody notices that it goes. Before it is
+taken away for good, decommission it: its replicas move to the others first.`,
+		Example: `  pontoon node list
+  pontoon node drain n2              # before its machine restarts
+  pontoon node undrain n2            # when it is back
+  pontoon node decommission n2       # before it goes for good`,
+	}, newNodeListCommand(), newNodeShowCommand(), newNodeExplainCommand(),
+		newNodeDrainCommand(), newNodeUndrainCommand(), newNodeDecommissionCommand(), newNodeLogCommand())
+}
+
+const nodeArg = "a node by its name or id; pontoon node list has them"
+
+func newNodeListCommand() *cobra.Command {
+	var o cli.ViewOptions
+	cmd := &cobra.Command{
+		Use:               "list",
+		Short:             "List nodes: state, leaders, replicas, data, disk, load",
+		Example:           "  pontoon node list\n  pontoon node list --watch",
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+				return newNodeTable(a, p), err
+			})
+		},
+	}
+	o.Register(cmd)
+	return cmd
+}
+
+func newNodeShowCommand() *cobra.Command {
+	var o cli.ViewOptions
+	cmd := &cobra.Command{
+		Use:               "show NODE",
+		Short:             "Show one node, with its addresses and labels and what is under way for it",
+		Example:           "  pontoon node show n1",
+		Args:              cli.OneArg(nodeArg),
+		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				n, p, err := getStanding(ctx, a, args[0])
+				if err != nil {
+					return nil, err
+				}
+				out := &nodeDetail{nodeView: newNodeView(a, n), UnderWay: []stepView{}}
+				for _, s := range p.UnderWay {
+					if s.Node == n.Node.Id || s.Remove == n.Node.Id {
+						out.UnderWay = append(out.UnderWay, newStepView(a, s))
+					}
+				}
+				return out, nil
+			})
+		},
+	}
+	o.Register(cmd)
+	return cmd
+}
+
+func newNodeExplainCommand() *cobra.Command {
+	var o cli.ViewOptions
+	cmd := &cobra.Command{
+		Use:               "explain NODE",
+		Short:             "Say what a node has beside the others, what will be done for it, and what is refused",
+		Example:           "  pontoon node explain n1",
+		Args:              cli.OneArg(nodeArg),
+		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				id, err := a.NodeNamed(ctx, args[0])
+				if err != nil {
+					return nil, err
+				}
+				p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{Node: id})
+				return &cli.Lines{Lines: p.GetLines()}, err
+			})
+		},
+	}
+	o.Register(cmd)
+	return cmd
+}
+
+// getStanding finds a node and returns placement's view of it, together with the plan.
+func getStanding(ctx context.Context, a *cli.Conn, arg string) (*pontoonpb.NodeStanding, *pontoonpb.PlanReply, error) {
+	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+	if err != nil {
+		return nil, nil, err
+	}
+	id, err := a.NodeNamed(ctx, arg)
+	if err != nil {
+		return nil, nil, err
+	}
+	if n := standingOf(p, id); n != nil {
+		return n, p, nil
+	}
+	return nil, nil, fmt.Errorf("placement does not know of node %s yet; try again", arg)
+}
+
+func standingOf(p *pontoonpb.PlanReply, id uint64) *pontoonpb.NodeStanding {
+	i := slices.IndexFunc(p.GetNodes(), func(n *pontoonpb.NodeStanding) bool { return n.GetNode().GetId() == id })
+	if i < 0 {
+		return nil
+	}
+	return p.Nodes[i]
+}
+
+// newNodeView is a node as it is printed.
+type nodeView struct {
+	ID            string            `json:"id"` // hexadecimal, as etcdctl prints it
+	Name          string            `json:"name"`
+	State         string            `json:"state"` // what is wanted of it
+	Live          bool              `json:"live"`
+	SilentMillis  int64             `json:"silentMillis,omitempty"`
+	Reported      bool              `json:"reported"` // if not, leaders, disk and load are unknown
+	Leaders       uint32            `json:"leaders"`
+	Replicas      uint32            `json:"replicas"`
+	Bytes         uint64            `json:"bytes"` // of its replicas
+	CapacityBytes uint64            `json:"capacityBytes"`
+	FreeBytes     uint64            `json:"freeBytes"`
+	Writes        float64           `json:"writesPerSecond"`
+	Reads         float64           `json:"readsPerSecond"`
+	Labels        map[string]string `json:"labels,omitempty"`
+	PeerURLs      []string          `json:"peerURLs,omitempty"`
+	ClientURLs    []string          `json:"clientURLs,omitempty"`
+}
+
+var nodeStates = map[pontoonpb.NodeState]string{
+	pontoonpb.NodeState_NODE_UP: "up", pontoonpb.NodeState_NODE_DRAINING: "draining",
+	pontoonpb.NodeState_NODE_LEAVING: "leaving", pontoonpb.NodeState_NODE_GONE: "gone",
+}
+
+func newNodeView(a *cli.Conn, n *pontoonpb.NodeStanding) nodeView {
+	r := n.GetNode()
+	return nodeView{
+		ID: fmt.Sprintf("%x", r.GetId()), Name: a.NodeName(r.GetId()), State: nodeStates[r.GetState()], Live: n.Live, SilentMillis: n.SilentMs,
+		Reported: n.CapacityBytes > 0, Leaders: n.Leaders, Replicas: n.Replicas, Bytes: n.Bytes, CapacityBytes: n.CapacityBytes, FreeBytes: n.FreeBytes,
+		Writes: n.Writes, Reads: n.Reads, Labels: r.GetLabels(), PeerURLs: r.GetPeerUrls(), ClientURLs: r.GetClientUrls(),
+	}
+}
+
+// stateText returns the state that the operator wants for the node. If the node should be up but is silent,
+// the state is "down".
+func (n *nodeView) stateText() string {
+	if !n.Live && n.State == nodeStates[pontoonpb.NodeState_NODE_UP] {
+		return "down"
+	}
+	return n.State
+}
+
+// liveText says whether other nodes hear the node, or how long it has been silent.
+func (n *nodeView) liveText() string {
+	silent := time.Duration(n.SilentMillis) * time.Millisecond
+	switch {
+	case n.Live:
+		return "yes"
+	case silent < time.Second: // it was heard a moment ago, or never
+		return "no"
+	case !n.Reported: // placement's leader counts only from its own start
+		return "no, silent for " + cli.DurationText(silent) + " or longer"
+	}
+	return "no, silent for " + cli.DurationText(silent)
+}
+
+// told returns a figure from the node's reports, or "-" if there are no reports.
+func (n *nodeView) told(figure string) string {
+	if !n.Reported {
+		return "-"
+	}
+	return figure
+}
+
+// rate returns requests per second. A silent node has none, whatever it has reported last.
+func (n *nodeView) rate(perSecond float64) string {
+	if !n.Live {
+		return "-"
+	}
+	return n.told(cli.RateText(perSecond))
+}
+
+func (n *nodeView) diskText() string {
+	if !n.Reported {
+		return "-"
+	}
+	used := n.CapacityBytes - min(n.FreeBytes, n.CapacityBytes)
+	return fmt.Sprintf("%.0f%% of %s", 100*float64(used)/float64(n.CapacityBytes), cli.SizeText(n.CapacityBytes))
+}
+
+func (n *nodeView) labelText() string {
+	var parts []string
+	for k, v := range n.Labels {
+		parts = append(parts, k+"="+v)
+	}
+	slices.Sort(parts)
+	return cli.OrNone(strings.Join(parts, ","))
+}
+
+// newNodeTable is the output of node list.
+type nodeTable struct {
+	Nodes []nodeView `json:"nodes"`
+}
+
+func newNodeTable(a *cli.Conn, p *pontoonpb.PlanReply) *nodeTable {
+	out := &nodeTable{Nodes: []nodeView{}}
+	for _, n := range p.GetNodes() {
+		out.Nodes = append(out.Nodes, newNodeView(a, n))
+	}
+	slices.SortFunc(out.Nodes, func(x, y nodeView) int { return strings.Compare(x.Name, y.Name) })
+	return out
+}
+
+// Warnings names the nodes whose reports a new placement leader does not have yet. The sizes of ranges come
+// from these reports.
+func (l *nodeTable) Warnings() []string {
+	var missing []string
+	for _, n := range l.Nodes {
+		if n.Live && !n.Reported {
+			missing = append(missing, n.Name)
+		}
+	}
+	if len(missing) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("placement has moved, and waits for the reports of %s: what leads there is not counted yet", strings.Join(missing, ", "))}
+}
+
+func (l *nodeTable) Print(w io.Writer, wide bool) error {
+	t := term.NewTable(w, wide, []string{"NODE", "STATE", "LIVE", "LEADERS", "REPLICAS", "DATA", "DISK", "WRITES/S", "READS/S"},
+		"ID", "LABELS", "CLIENTS", "PEERS")
+	t.Spare = []string{"DATA", "REPLICAS", "READS/S"}
+	for _, n := range l.Nodes {
+		if n.State == nodeStates[pontoonpb.NodeState_NODE_GONE] && !wide {
+			continue // a removed node never returns
+		}
+		t.Row(n.Name, n.stateText(), n.liveText(), n.told(fmt.Sprint(n.Leaders)), n.Replicas, cli.SizeText(n.Bytes), n.diskText(),
+			n.rate(n.Writes), n.rate(n.Reads),
+			n.ID, n.labelText(), cli.OrNone(strings.Join(n.ClientURLs, ",")), cli.OrNone(strings.Join(n.PeerURLs, ",")))
+	}
+	return t.End()
+}
+
+// nodeDetail is the output of node show.
+type nodeDetail struct {
+	nodeView
+	UnderWay []stepView `json:"underWay"`
+}
+
+func (n *nodeDetail) Print(w io.Writer, wide bool) error {
+	err := term.Facts(w,
+		"Node", n.Name+", id "+n.ID,
+		"State", n.stateText(),
+		"Live", n.liveText(),
+		"Ranges", fmt.Sprintf("leads %s, has %s with %s", n.told(fmt.Sprint(n.Leaders)), cli.CountText(n.Replicas, "replica"), cli.SizeText(n.Bytes)),
+		"Disk", n.diskText(),
+		"Load", fmt.Sprintf("%s writes/s, %s reads/s", n.rate(n.Writes), n.rate(n.Reads)),
+		"Labels", n.labelText(),
+		"Clients", cli.OrNone(strings.Join(n.ClientURLs, ", ")),
+		"Peers", cli.OrNone(strings.Join(n.PeerURLs, ", ")))
+	if err != nil || len(n.UnderWay) == 0 {
+		return err
+	}
+	fmt.Fprintln(w)
+	return printSteps(w, wide, n.UnderWay, true)
+}
+
+func newNodeDrainCommand() *cobra.Command {
+	var o cli.ChangeOptions
+	cmd := &cobra.Command{
+		Use:   "drain NODE",
+		Short: "Have a node lead nothing, before it restarts",
+		Long: `Hand everything that a node leads to others, and give it nothing new. Its replicas stay and are kept up to date,
+so that clients do not notice when it stops. pontoon node undrain puts it back into service.
+
+The exit code is 1, and nothing is changed, if ranges would have no majority without the node.`,
+		Example:           "  pontoon node drain n2\n  pontoon node drain n2 --dry-run     # what may still fail meanwhile",
+		Args:              cli.OneArg(nodeArg),
+		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				n, _, err := getStanding(ctx, a, args[0])
+				if err != nil {
+					return err
+				}
+				name := a.NodeName(n.Node.Id)
+				intro := fmt.Sprintf("%s will hand over what it leads, %s. What it has, %s, stays.", name,
+					cli.CountText(n.Leaders, "range"), cli.CountText(n.Replicas, "replica"))
+				if !o.NoWait { // with --no-wait, the command does not promise that the node may be stopped
+					if _, err := mayStop(ctx, a, n.Node.Id); err != nil {
+						return fmt.Errorf("%w. Nothing was changed; --no-wait hands over the leaders all the same", err)
+					}
+				}
+				if ok, err := wantState(ctx, &o, cmd, a, n, pontoonpb.NodeState_NODE_DRAINING, intro); !ok {
+					return err
+				}
+				if o.NoWait {
+					return nil
+				}
+				if err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) { return drained(ctx, a, n) }); err != nil {
+					return err
+				}
+				note, err := mayStop(ctx, a, n.Node.Id) // other nodes may have stopped meanwhile
+				if err != nil {
+					return fmt.Errorf("%w. It leads nothing; pontoon node undrain %s puts it back", err, name)
+				}
+				fmt.Fprintf(cmd.OutOrStdout(), "%s leads nothing and can be stopped. pontoon node undrain %s puts it back.\n", name, name)
+				if note != "" {
+					fmt.Fprintln(cmd.OutOrStdout(), note)
+				}
+				return nil
+			})
+		},
+	}
+	o.Register(cmd, true)
+	return cmd
+}
+
+// wantState describes the effect of a new state for a node, and sets the state if the operator agrees. It reports
+// whether the state was set. Earlier releases do not say what would change; then the output begins with
+// intro.
+func wantState(
+	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, n *pontoonpb.NodeStanding, state pontoonpb.NodeState,
+	intro string,
+) (bool, error) {
+	return setNodeState(ctx, o, cmd, a, &pontoonpb.SetNodeState{Node: n.Node.Id, State: state}, intro)
+}
+
+func setNodeState(
+	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, set *pontoonpb.SetNodeState, intro string,
+) (bool, error) {
+	out := cmd.OutOrStdout()
+	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{Suppose: set})
+	if err != nil {
+		return false, err
+	}
+	lines := p.Says
+	if len(lines) == 0 {
+		lines = append(lines, intro,
+			fmt.Sprintf(
+				"Failures that every range survives: %d now, %d afterwards.", p.Tolerance, p.ToleranceAfter,
+			))
+		for _, r := range p.Refusals {
+			if r.Scheduler == servedBy[set.State] {
+				lines = append(lines, fmt.Sprintf("In the way, for range %d: %s", r.RangeId, r.Reason))
+			}
+		}
+	}
+	if note := factorNote(p.Nodes, set); note != "" {
+		lines = append(lines, note)
+	}
+	for _, line := range lines {
+		fmt.Fprintln(out, term.Printable(line))
+	}
+	if ok, err := o.Agreed(cmd); !ok {
+		return false, err
+	}
+	_, err = a.NodeState(ctx, set)
+	return err == nil, err
+}
+
+// servedBy maps a state to the scheduler that carries it out.
+var servedBy = map[pontoonpb.NodeState]string{
+	pontoonpb.NodeState_NODE_DRAINING: "drain", pontoonpb.NodeState_NODE_LEAVING: "decommission", pontoonpb.NodeState_NODE_GONE: "repair",
+}
+
+// drained returns how far a node has handed over its leaderships, and the sequencer if it has it. was is the
+// node's state at the beginning.
+func drained(ctx context.Context, a *cli.Conn, was *pontoonpb.NodeStanding) (cli.Stage, error) {
+	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+	if err != nil {
+		return cli.Stage{}, err
+	}
+	now := standingOf(p, was.Node.Id)
+	if now.GetLeaders() > 0 {
+		return leftOver(now.GetLeaders(), was.Leaders, "range", "to hand over"), nil
+	}
+	// Placement knows leaders from reports. If placement itself has just moved, it has no reports yet. So the
+	// replicas are asked as well.
+	ranges, err := a.RangeList(ctx, &pontoonpb.RangeListRequest{})
+	if err != nil {
+		return cli.Stage{}, err
+	}
+	led := uint32(0)
+	for _, r := range ranges.Ranges {
+		if r.Leader == was.Node.Id {
+			led++
+		}
+	}
+	if led > 0 {
+		return leftOver(led, was.Leaders, "range", "to hand over"), nil
+	}
+	st, err := a.Maintenance.Status(ctx, &pb.StatusRequest{})
+	if err != nil {
+		return cli.Stage{}, err
+	}
+	if st.Leader == was.Node.Id {
+		return cli.Stage{Share: 0.95, Text: "the sequencer is to move"}, nil
+	}
+	return cli.Stage{Share: 1, Text: "all handed over", Done: true}, nil
+}
+
+// leftOver returns the stage of work that is not finished.
+func leftOver(left, of uint32, one, what string) cli.Stage {
+	return cli.Stage{Share: 0.9 * (1 - float64(left)/float64(max(of, left))), Text: cli.CountText(left, one) + " " + what}
+}
+
+func newNodeUndrainCommand() *cobra.Command {
+	var o cli.ChangeOptions
+	cmd := &cobra.Command{
+		Use:               "undrain NODE",
+		Short:             "Put a node back into service that was drained or is being decommissioned",
+		Example:           "  pontoon node undrain n2",
+		Args:              cli.OneArg(nodeArg),
+		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				n, _, err := getStanding(ctx, a, args[0])
+				if err != nil {
+					return err
+				}
+				out, name := cmd.OutOrStdout(), a.NodeName(n.Node.Id)
+				if n.Node.State == pontoonpb.NodeState_NODE_UP {
+					fmt.Fprintf(out, "%s is in service already.\n", name)
+					return nil
+				}
+				intro := fmt.Sprintf(
+					"%s, which is %s, is to be back in service.", name, nodeStates[n.Node.State],
+				)
+				if ok, err := wantState(ctx, &o, cmd, a, n, pontoonpb.NodeState_NODE_UP, intro); !ok {
+					return err
+				}
+				fmt.Fprintf(out, "%s gets its share again.\n", name)
+				return nil
+			})
+		},
+	}
+	o.Register(cmd, false)
+	return cmd
+}
+
+func newNodeDecommissionCommand() *cobra.Command {
+	var (
+		o           cli.ChangeOptions
+		lost, force bool
+	)
+	cmd := &cobra.Command{
+		Use:   "decommission NODE",
+		Short: "Move everything off a node, and take it out of the cluster for good",
+		Long: `Move the replicas of a node to the others, then take it out of the cluster: it is not let in again under its old
+identity. Until it has nothing left, pontoon node undrain turns back.
+
+A node that is dead and never comes back has nothing to give: with --lost its replicas are replaced at once.
+This is rejected while a range with a replica on the node has lost quorum; see pontoon range recover.`,
+		Example: `  pontoon node decommission n2
+  pontoon node decommission n2 --dry-run     # what may still fail afterwards
+  pontoon node decommission n2 --lost        # its disk is gone`,
+		Args:              cli.OneArg(nodeArg),
+		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if force && !lost {
+				return &cli.UsageError{Err: errors.New("--force requires --lost")}
+			}
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				n, _, err := getStanding(ctx, a, args[0])
+				if err != nil {
+					return err
+				}
+				if lost {
+					return giveUp(ctx, &o, cmd, a, n, force)
+				}
+				return decommission(ctx, &o, cmd, a, n)
+			})
+		},
+	}
+	o.Register(cmd, true)
+	cmd.Flags().BoolVar(&lost, "lost", false, "the node is dead and never comes back")
+	cmd.Flags().BoolVar(&force, "force", false, "with --lost: remove the node even if ranges need it to regain quorum")
+	return cmd
+}
+
+func decommission(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, n *pontoonpb.NodeStanding) error {
+	out, name := cmd.OutOrStdout(), a.NodeName(n.Node.Id)
+	switch {
+	case n.Node.State == pontoonpb.NodeState_NODE_GONE:
+		fmt.Fprintf(out, "%s is out of the cluster already.\n", name)
+		return nil
+	case !n.Live:
+		return fmt.Errorf("%s has been silent for %s: start it, or say --lost if it never comes back", name,
+			cli.DurationText(time.Duration(n.SilentMs)*time.Millisecond))
+	}
+	intro := fmt.Sprintf("What %s has, %s with %s, is to move to other nodes. Then it is out of the cluster for good.",
+		name, cli.CountText(n.Replicas, "replica"), cli.SizeText(n.Bytes))
+	if ok, err := wantState(ctx, o, cmd, a, n, pontoonpb.NodeState_NODE_LEAVING, intro); !ok {
+		return err
+	}
+	if o.NoWait {
+		fmt.Fprintf(out, "It goes on by itself. When nothing is left, %s is out of the cluster, and can be stopped.\n", name)
+		return nil
+	}
+	if err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) { return emptied(ctx, a, n) }); err != nil {
+		return err
+	}
+	fmt.Fprintf(out, "%s is out of the cluster. It can be stopped, and its data removed.\n", name)
+	return nil
+}
+
+// emptied returns how far the replicas of a node have moved away. When none is left, it removes the node from
+// the cluster.
+func emptied(ctx context.Context, a *cli.Conn, was *pontoonpb.NodeStanding) (cli.Stage, error) {
+	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+	if err != nil {
+		return cli.Stage{}, err
+	}
+	now := standingOf(p, was.Node.Id)
+	switch {
+	case now.GetNode().GetState() == pontoonpb.NodeState_NODE_UP:
+		return cli.Stage{}, errors.New("somebody has put the node back into service")
+	case now.GetReplicas() > 0:
+		return leftOver(now.Replicas, was.Replicas, "replica", "to move"), nil
+	}
+	_, err = a.NodeState(ctx, &pontoonpb.SetNodeState{Node: was.Node.Id, State: pontoonpb.NodeState_NODE_GONE})
+	// A range still needs the node; the reports are older than that.
+	if status.Code(err) == codes.FailedPrecondition {
+		return cli.Stage{Share: 0.95, Text: "the last replica goes"}, nil
+	}
+	return cli.Stage{Share: 1, Text: "all moved", Done: err == nil}, err
+}
+
+// giveUp declares a node dead.
+func giveUp(
+	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, n *pontoonpb.NodeStanding, force bool,
+) error {
+	out, name := cmd.OutOrStdout(), a.NodeName(n.Node.Id)
+	if n.Live {
+		return fmt.Errorf("%s lives: decommission it without --lost", name)
+	}
+	intro := fmt.Sprintf("%s, silent for %s, is to be given up: what it had, %s, is replaced from others, and it is never let in again.",
+		name, cli.DurationText(time.Duration(n.SilentMs)*time.Millisecond), cli.CountText(n.Replicas, "replica"))
+	s, err := takeSurvey(ctx, a)
+	if err != nil {
+		return err
+	}
+	stranded := s.needing(n.Node.Id)
+	if len(stranded) > 0 {
+		fmt.Fprintf(out, "Warning: without %s, %s (%s). Removing it can make this outage permanent, and needs --force.\n",
+			name, noMajority(stranded), someIDs(stranded))
+	}
+	set := &pontoonpb.SetNodeState{Node: n.Node.Id, State: pontoonpb.NodeState_NODE_GONE, Force: force}
+	if ok, err := setNodeState(ctx, o, cmd, a, set, intro); !ok {
+		return err
+	}
+	if force && len(stranded) > 0 {
+		fmt.Fprintf(out, "%s is out of the cluster. pontoon range recover rebuilds the ranges without quorum.\n", name)
+		return nil
+	}
+	fmt.Fprintf(out, "%s is out of the cluster. pontoon cluster status tells when all ranges have their replicas again.\n", name)
+	return nil
+}

@@ -1,0 +1,78 @@
+package admincmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+)
+
+func newNodeLogCommand() *cobra.Command {
+	var (
+		o   cli.ViewOptions
+		dur time.Duration
+	)
+	cmd := &cobra.Command{
+		Use:   "log NODE [LEVEL]",
+		Short: "See the log level of a node, or change it for a while",
+		Long:  `LEVEL is debug, info, warn or error. After the time in --for, --log-level counts again.`,
+		Example: `  pontoon node log n1
+  pontoon node log n1 debug --for 10m
+  pontoon node log n1 info           # back at once`,
+		Args: func(_ *cobra.Command, args []string) error {
+			if len(args) == 0 || len(args) > 2 {
+				return &cli.UsageError{Err: errors.New("name " + nodeArg)}
+			}
+			return nil
+		},
+		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			r := &pontoonpb.NodeLogRequest{}
+			if len(args) == 2 {
+				r.Level, r.ForMs = args[1], dur.Milliseconds()
+				if dur < time.Second {
+					return &cli.UsageError{Err: fmt.Errorf("--for: %v is no time to look at a log; say 10m", dur)}
+				}
+			}
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				id, err := a.NodeNamed(ctx, args[0])
+				if err != nil {
+					return nil, err
+				}
+				r.Node = id
+				resp, err := a.NodeLog(ctx, r)
+				r.Level = "" // --watch only looks
+				return &logLevel{
+					Node: a.NodeName(id), Level: resp.GetLevel(), Usual: resp.GetUsual(),
+					Left: (time.Duration(resp.GetLeftMs()) * time.Millisecond).Seconds(),
+				}, err
+			})
+		},
+	}
+	o.Register(cmd)
+	cmd.Flags().DurationVar(&dur, "for", 10*time.Minute, "how long, up to 24h")
+	return cmd
+}
+
+// logLevel is the output of node log.
+type logLevel struct {
+	Node  string  `json:"node"`
+	Level string  `json:"level"`
+	Usual string  `json:"usualLevel"`
+	Left  float64 `json:"secondsLeft"` // until the usual level is back; 0: it is the level
+}
+
+func (l *logLevel) Print(w io.Writer, _ bool) error {
+	if l.Left == 0 {
+		_, err := fmt.Fprintf(w, "%s logs %s\n", l.Node, l.Level)
+		return err
+	}
+	_, err := fmt.Fprintf(w, "%s logs %s for another %s, then %s again\n", l.Node, l.Level,
+		cli.DurationText(seconds(l.Left).Round(time.Second)), l.Usual)
+	return err
+}

@@ -1,0 +1,251 @@
+package admincmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+)
+
+func newQuotaCommand() *cobra.Command {
+	return cli.NewNoun(&cobra.Command{
+		Use:   "quota",
+		Short: "Bound what a prefix of keys, or a user, may take",
+		Long: `Bound what a prefix of keys, or a user, may take of the cluster. A prefix that is full takes
+no new keys. Other prefixes notice nothing of it.`,
+	}, newQuotaListCommand(), newQuotaSetCommand(), newQuotaRemoveCommand())
+}
+
+// quotaOf returns the quota that a command names, without limits.
+func quotaOf(args []string, user string) (quota.Quota, error) {
+	switch {
+	case len(args) > 1:
+		return quota.Quota{}, &cli.UsageError{Err: fmt.Errorf("%q are several prefixes; a quota has one", args)}
+	case len(args) == 1 && user != "", len(args) == 0 && user == "":
+		return quota.Quota{}, &cli.UsageError{
+			Err: errors.New("name a prefix of keys, such as /tenant-a/, or a user with --for-user"),
+		}
+	case user != "":
+		return quota.Quota{User: user}, nil
+	case args[0] == "":
+		return quota.Quota{}, &cli.UsageError{
+			Err: errors.New("an empty prefix has all keys; --quota-backend-bytes limits these"),
+		}
+	}
+	return quota.Quota{Prefix: args[0]}, nil
+}
+
+func newQuotaSetCommand() *cobra.Command {
+	var (
+		o                      cli.ConnOptions
+		user, bytes            string
+		keys, writes, watchers int64
+	)
+	cmd := &cobra.Command{
+		Use:   "set [PREFIX]",
+		Short: "Set limits; those that are not named stay as they are",
+		Long: `Set the limits of a prefix of keys, or of a user. Limits that are not named stay as they are,
+and 0 removes one.`,
+		Example: `  pontoon quota set /tenant-a/ --bytes 10GiB --keys 1000000 --writes 500
+  pontoon quota set --for-user alice --writes 100`,
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			q, err := quotaOf(args, user)
+			if err != nil {
+				return err
+			}
+			size := uint64(0)
+			if bytes != "" && bytes != "0" {
+				if size, err = cli.ParseSize(bytes); err != nil {
+					return &cli.UsageError{Err: fmt.Errorf("--bytes: %w", err)}
+				}
+			}
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				all, err := getQuotas(ctx, a)
+				if err != nil {
+					return err
+				}
+				if old, ok := all[q.Setting()]; ok {
+					q = old
+				} else if len(all) >= quota.Max {
+					return fmt.Errorf("there are %d quotas, which is the most; remove one first", len(all))
+				}
+				for name, to := range map[string]struct {
+					limit *int64
+					value int64
+				}{
+					"bytes": {&q.Bytes, int64(size)}, "keys": {&q.Keys, keys},
+					"writes": {&q.Writes, writes}, "watchers": {&q.Watchers, watchers},
+				} {
+					if cmd.Flags().Changed(name) {
+						*to.limit = to.value
+					}
+				}
+				if err := q.Check(); err != nil {
+					return &cli.UsageError{Err: fmt.Errorf("%w; pontoon quota set --help names the limits", err)}
+				}
+				set := &pontoonpb.SettingRecord{Name: q.Setting(), Value: q.Value()}
+				if _, err := a.SettingPut(ctx, set); err != nil {
+					return err
+				}
+				fmt.Fprintf(cmd.OutOrStdout(), "%s may have %s.\n", &q, cli.LimitsText(&q.Limits))
+				return nil
+			})
+		},
+	}
+	o.Register(cmd.Flags())
+	fs := cmd.Flags()
+	fs.StringVar(&user, "for-user", "", "the user, instead of a prefix; has --writes and --watchers only")
+	fs.StringVar(&bytes, "bytes", "", "size of the keys and values with their history, such as 10GiB")
+	fs.Int64Var(&keys, "keys", 0, "number of keys")
+	fs.Int64Var(&writes, "writes", 0, "puts and deletes per second")
+	fs.Int64Var(&watchers, "watchers", 0, "watchers at once")
+	return cmd
+}
+
+func newQuotaRemoveCommand() *cobra.Command {
+	var (
+		o    cli.ConnOptions
+		user string
+	)
+	cmd := &cobra.Command{
+		Use:               "remove [PREFIX]",
+		Short:             "Remove all limits of a prefix, or of a user",
+		Example:           "  pontoon quota remove /tenant-a/\n  pontoon quota remove --for-user alice",
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			q, err := quotaOf(args, user)
+			if err != nil {
+				return err
+			}
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				all, err := getQuotas(ctx, a)
+				if err != nil {
+					return err
+				}
+				if _, ok := all[q.Setting()]; !ok {
+					return fmt.Errorf("%s has no quota; pontoon quota list shows those that there are", &q)
+				}
+				if _, err := a.SettingPut(ctx, &pontoonpb.SettingRecord{Name: q.Setting()}); err != nil {
+					return err
+				}
+				fmt.Fprintf(cmd.OutOrStdout(), "%s has no quota any more.\n", &q)
+				return nil
+			})
+		},
+	}
+	o.Register(cmd.Flags())
+	cmd.Flags().StringVar(&user, "for-user", "", "the user, instead of a prefix")
+	return cmd
+}
+
+// getQuotas returns the quotas among the cluster's settings, by the names of these.
+func getQuotas(ctx context.Context, a *cli.Conn) (map[string]quota.Quota, error) {
+	resp, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
+	if err != nil {
+		return nil, err
+	}
+	all := map[string]quota.Quota{}
+	for _, s := range resp.GetSettings() {
+		if q, ok, _ := quota.Parse(s.GetName(), s.GetValue()); ok {
+			all[s.GetName()] = q
+		}
+	}
+	return all, nil
+}
+
+func newQuotaListCommand() *cobra.Command {
+	var o cli.ViewOptions
+	cmd := &cobra.Command{
+		Use:               "list",
+		Short:             "List the quotas and what is used of them",
+		Example:           "  pontoon quota list --watch",
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE:              func(cmd *cobra.Command, _ []string) error { return o.Show(cmd, showQuotas) },
+	}
+	o.Register(cmd)
+	return cmd
+}
+
+// quotaTable is the output of quota list.
+type quotaTable struct {
+	Quotas []quotaView `json:"quotas"`
+}
+
+type quotaView struct {
+	ID     string       `json:"id,omitempty"` // the label of its metric
+	Prefix string       `json:"prefix,omitempty"`
+	User   string       `json:"user,omitempty"`
+	Limits quota.Limits `json:"limits"`
+	Used   quota.Limits `json:"used"`
+	State  string       `json:"state"`
+	name   string
+}
+
+// quotaStates are the texts for the levels of package quota.
+var quotaStates = map[quota.Level]string{
+	quota.HasSpace: "ok", quota.NoNewKeys: "full: no new keys", quota.NoChanges: "full: only deletes",
+}
+
+func showQuotas(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{Quotas: true})
+	if err != nil {
+		return nil, err
+	}
+	out := &quotaTable{Quotas: []quotaView{}}
+	for _, s := range p.GetQuotas() {
+		q, ok, err := quota.Parse(s.GetQuota(), s.GetLimits())
+		if !ok || err != nil {
+			continue // of a newer version
+		}
+		v := quotaView{
+			ID: s.GetId(), Prefix: q.Prefix, User: q.User, Limits: q.Limits, name: q.String(),
+			Used: quota.Limits{
+				Bytes: int64(
+					s.GetBytes(),
+				), Keys: int64(s.GetKeys()), Writes: int64(s.GetWrites() + 0.5), Watchers: s.GetWatchers(),
+			},
+			State: quotaStates[quota.Level(s.GetFull())],
+		}
+		if s.GetCounting() {
+			v.State += ", counting"
+		}
+		out.Quotas = append(out.Quotas, v)
+	}
+	return out, nil
+}
+
+func (l *quotaTable) Print(w io.Writer, wide bool) error {
+	t := term.NewTable(w, wide, []string{"QUOTA", "BYTES", "KEYS", "WRITES/S", "WATCHERS", "STATE", "ID"})
+	size := func(n int64) string { return cli.SizeText(uint64(n)) }
+	number := func(n int64) string { return fmt.Sprint(n) }
+	for _, q := range l.Quotas {
+		of := func(used, limit int64, text func(int64) string) string {
+			if limit == 0 {
+				return "-"
+			}
+			return text(used) + " of " + text(limit)
+		}
+		t.Row(
+			q.name,
+			of(q.Used.Bytes, q.Limits.Bytes, size),
+			of(q.Used.Keys, q.Limits.Keys, number),
+			of(
+				q.Used.Writes,
+				q.Limits.Writes,
+				number,
+			),
+			of(q.Used.Watchers, q.Limits.Watchers, number),
+			q.State,
+			cli.OrNone(q.ID),
+		)
+	}
+	return t.End()
+}

@@ -1,0 +1,384 @@
+package admincmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+)
+
+func newRangeCommand() *cobra.Command {
+	return cli.NewNoun(&cobra.Command{
+		Use:   "range",
+		Short: "Look at the ranges of a running cluster, and change them",
+		Long: `A range is a slice of the keys, with its own Raft group.
+
+RANGE is a range's id, or a key in it. A key that could be an id is put in quotes of its own: '"42"'.`,
+		Example: `  pontoon range list
+  pontoon range show 3
+  pontoon range show /registry/pods/default/web`,
+	}, newRangeListCommand(), newRangeShowCommand(), newRangeHotCommand(), newRangeExplainCommand(),
+		newRangeSplitCommand(), newRangeMergeCommand(), newRangeMoveCommand(), newRangeTransferCommand(),
+		newRangeCheckCommand(), newRangeRecoverCommand())
+}
+
+func newRangeListCommand() *cobra.Command {
+	var (
+		o    cli.ViewOptions
+		req  pontoonpb.RangeListRequest
+		from string
+		to   string
+	)
+	cmd := &cobra.Command{
+		Use:   "list",
+		Short: "List ranges in key order: span, leader, replicas, size, keys, revisions, load",
+		Example: `  pontoon range list
+  pontoon range list --endpoints=10.0.0.1:2379 -o json
+  pontoon range list --from /registry/ --to /registry0  # those with these keys`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 1 && req.UserOnly && o.Login.User == "" {
+				req.UserOnly, o.Login.User = false, args[0] // --user NAME
+				return nil
+			}
+			return cli.NoArgs(cmd, args)
+		},
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			req.Key, req.RangeEnd = []byte(from), []byte(to)
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) { return rangeList(ctx, a, &req) })
+		},
+	}
+	o.Register(cmd)
+	cmd.Flags().StringVar(&from, "from", "", "only ranges that hold keys from here on")
+	cmd.Flags().StringVar(&to, "to", "", "and below this key")
+	cmd.Flags().BoolVar(&req.CountKeys, "count", false, "count the live keys, which reads them all")
+	user := cmd.Flags().Lookup("user")
+	user.Value, user.NoOptDefVal = &userOrSpace{&o.Login, &req.UserOnly}, "true"
+	user.Usage = "user of the cluster, as NAME or NAME:PASSWORD; without a name: leave out the system range"
+	return cmd
+}
+
+// userOrSpace is the flag --user of `range list`. It asked for the ranges of user keys before there were
+// users.
+type userOrSpace struct {
+	login    *cli.Login
+	userOnly *bool
+}
+
+func (v *userOrSpace) String() string {
+	if v.login == nil {
+		return ""
+	}
+	return v.login.User
+}
+
+func (v *userOrSpace) Type() string { return "string" }
+
+func (v *userOrSpace) Set(s string) error {
+	if only, err := strconv.ParseBool(s); err == nil {
+		*v.userOnly = only
+		return nil
+	}
+	v.login.User = s
+	return nil
+}
+
+func newRangeShowCommand() *cobra.Command {
+	var (
+		o     cli.ViewOptions
+		count bool
+	)
+	cmd := &cobra.Command{
+		Use:   "show RANGE",
+		Short: "Show one range with all its replicas",
+		Example: `  pontoon range show 3
+  pontoon range show /registry/pods/default/web  # the range with this key`,
+		Args:              cli.OneArg("a range by its id or a key in it; pontoon range list has the ids"),
+		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			req, err := rangeNamed(args[0])
+			if err != nil {
+				return err
+			}
+			req.CountKeys = count
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				resp, err := a.RangeShow(ctx, req)
+				if err != nil {
+					return nil, err
+				}
+				_ = a.LearnNames(ctx)
+				return &rangeDetail{rangeView: newRangeView(a, resp.Range), Errors: resp.Errors}, nil
+			})
+		},
+	}
+	o.Register(cmd)
+	cmd.Flags().BoolVar(&count, "count", false, "count the live keys, which reads them all")
+	return cmd
+}
+
+func newRangeExplainCommand() *cobra.Command {
+	var o cli.ViewOptions
+	cmd := &cobra.Command{
+		Use:   "explain RANGE",
+		Short: "Say why a range is where it is, what will be done for it, and what is refused",
+		Example: `  pontoon range explain 3
+  pontoon range explain /registry/pods/default/web`,
+		Args:              cli.OneArg("a range by its id or a key in it; pontoon range list has the ids"),
+		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			req, err := rangeNamed(args[0])
+			if err != nil {
+				return err
+			}
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				if req.RangeId == 0 {
+					found, err := a.RangeShow(ctx, req)
+					if err != nil {
+						return nil, err
+					}
+					req.RangeId = found.Range.GetRange().GetId()
+				}
+				p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{RangeId: req.RangeId})
+				return &cli.Lines{Lines: p.GetLines()}, err
+			})
+		},
+	}
+	o.Register(cmd)
+	return cmd
+}
+
+// rangeNamed reads the operator's name of a range: an id or a key.
+func rangeNamed(arg string) (*pontoonpb.RangeShowRequest, error) {
+	if id, err := strconv.ParseUint(arg, 10, 64); err == nil {
+		if id == 0 {
+			return nil, &cli.UsageError{Err: errors.New("no range has the id 0; pontoon range list has them")}
+		}
+		return &pontoonpb.RangeShowRequest{RangeId: id}, nil
+	}
+	key, err := parseKey(arg)
+	if err == nil && len(key) == 0 {
+		key = []byte{0} // the least possible key
+	}
+	return &pontoonpb.RangeShowRequest{Key: key}, err
+}
+
+// parseKey reads a key, with or without quotes and Go's escapes. So it accepts the form that the tables
+// print.
+func parseKey(arg string) ([]byte, error) {
+	quoted := len(arg) > 1 && arg[0] == '"' && arg[len(arg)-1] == '"'
+	if !quoted && !strings.Contains(arg, `\`) {
+		return []byte(arg), nil
+	}
+	if !quoted {
+		arg = `"` + strings.ReplaceAll(arg, `"`, `\"`) + `"`
+	}
+	key, err := strconv.Unquote(arg)
+	if err != nil {
+		return nil, &cli.UsageError{Err: fmt.Errorf("%s has an escape that is none; write a backslash as \\\\", arg)}
+	}
+	return []byte(key), nil
+}
+
+// newRangeView is a range as it is printed. Each bound comes in two forms: readable, and exact. The exact form
+// is the base64 of the user's key without its space byte, or null for the end of a space.
+type rangeView struct {
+	ID               uint64        `json:"id"`
+	Space            string        `json:"space"`
+	From             string        `json:"from"`
+	To               string        `json:"to"`
+	FromKey          []byte        `json:"fromKey"`
+	ToKey            []byte        `json:"toKey"`
+	Generation       uint64        `json:"generation"`
+	Leader           string        `json:"leader"`
+	Term             uint64        `json:"term"`
+	SizeBytes        uint64        `json:"sizeBytes"`
+	Keys             *int64        `json:"keys,omitempty"` // absent if not counted
+	AppliedRevision  int64         `json:"appliedRevision"`
+	ResolvedRevision int64         `json:"resolvedRevision"`
+	GCFloor          int64         `json:"gcFloor"`
+	Writes           int64         `json:"writes"`
+	Reads            int64         `json:"reads"`
+	WriteBytes       int64         `json:"writeBytes"`
+	ReadBytes        int64         `json:"readBytes"`
+	Replicas         []replicaView `json:"replicas"`
+}
+
+type replicaView struct {
+	Replica         uint64 `json:"replica"`
+	Node            string `json:"node"`
+	NodeID          string `json:"nodeId"` // hexadecimal, as etcdctl prints it
+	Learner         bool   `json:"learner,omitempty"`
+	Leaving         bool   `json:"leaving,omitempty"`
+	Answered        bool   `json:"answered"` // the rest is there only if so
+	Leader          string `json:"leader,omitempty"`
+	Term            uint64 `json:"term,omitempty"`
+	Commit          uint64 `json:"commit,omitempty"`
+	Applied         uint64 `json:"applied,omitempty"`
+	Last            uint64 `json:"last,omitempty"`
+	AppliedRevision int64  `json:"appliedRevision,omitempty"`
+	SizeBytes       uint64 `json:"sizeBytes,omitempty"`
+	Asleep          bool   `json:"asleep,omitempty"`
+}
+
+func newRangeView(a *cli.Conn, r *pontoonpb.RangeInfo) rangeView {
+	d, load := r.GetRange(), r.GetLoad()
+	out := rangeView{
+		ID: d.GetId(), Space: "user", From: ids.KeyString(d.GetStart()), To: cli.EndText(d),
+		Generation: d.GetGeneration(), Leader: a.NodeName(r.GetLeader()), Term: r.GetTerm(), SizeBytes: r.GetSizeBytes(),
+		AppliedRevision: r.GetAppliedRevision(), ResolvedRevision: r.GetResolvedRevision(), GCFloor: r.GetGcFloor(),
+		Writes: load.GetWrites(), Reads: load.GetReads(), WriteBytes: load.GetWriteBytes(), ReadBytes: load.GetReadBytes(),
+	}
+	if start := d.GetStart(); len(start) > 0 {
+		out.FromKey = start[1:]
+		if start[0] == ids.SpaceSystem {
+			out.Space = "system"
+		}
+		if end := d.GetEnd(); len(end) > 0 && end[0] == start[0] {
+			out.ToKey = end[1:]
+		}
+	}
+	if keys := r.GetKeys(); keys >= 0 {
+		out.Keys = &keys
+	}
+	for _, rd := range d.GetReplicas() {
+		rv := replicaView{
+			Replica: rd.Replica, Node: a.NodeName(rd.Node), NodeID: fmt.Sprintf("%x", rd.Node), Learner: rd.Learner, Leaving: rd.Leaving,
+		}
+		for _, p := range r.GetReplicas() {
+			if p.Replica == rd.Replica {
+				rv.Answered, rv.Leader, rv.Term, rv.Asleep, rv.SizeBytes = true, a.NodeName(p.Leader), p.Term, p.Asleep, p.SizeBytes
+				rv.Commit, rv.Applied, rv.Last, rv.AppliedRevision = p.CommitIndex, p.AppliedIndex, p.LastIndex, p.AppliedRevision
+			}
+		}
+		out.Replicas = append(out.Replicas, rv)
+	}
+	return out
+}
+
+// SizeText prints the size of a range on disk. Fresh data is only in memory yet. If there is no other,
+// what was written since the replicas were opened is the estimate.
+func (r *rangeView) sizeText() string {
+	if r.SizeBytes == 0 && r.WriteBytes > 0 {
+		return "~" + cli.SizeText(uint64(r.WriteBytes))
+	}
+	return cli.SizeText(r.SizeBytes)
+}
+
+func (r *rangeView) keysText() string {
+	if r.Keys == nil {
+		return "-"
+	}
+	return strconv.FormatInt(*r.Keys, 10)
+}
+
+// nodes lists the nodes that have replicas.
+func (r *rangeView) nodes() string {
+	names := make([]string, len(r.Replicas))
+	for i, p := range r.Replicas {
+		names[i] = p.Node
+		switch {
+		case p.Learner:
+			names[i] += "(learner)"
+		case p.Leaving:
+			names[i] += "(leaving)"
+		}
+	}
+	return strings.Join(names, ",")
+}
+
+// rangeTable is the output of range list.
+type rangeTable struct {
+	ClusterID string      `json:"clusterId"`
+	Revision  int64       `json:"revision"`
+	Ranges    []rangeView `json:"ranges"`
+	Errors    []string    `json:"errors,omitempty"`
+}
+
+func rangeList(ctx context.Context, a *cli.Conn, req *pontoonpb.RangeListRequest) (*rangeTable, error) {
+	resp, err := a.RangeList(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	_ = a.LearnNames(ctx)
+	out := &rangeTable{
+		ClusterID: fmt.Sprintf("%x", resp.ClusterId), Revision: resp.Revision, Ranges: []rangeView{}, Errors: resp.Errors,
+	}
+	for _, r := range resp.Ranges {
+		out.Ranges = append(out.Ranges, newRangeView(a, r))
+	}
+	return out, nil
+}
+
+func (l *rangeTable) Warnings() []string { return l.Errors }
+
+func (l *rangeTable) Print(w io.Writer, wide bool) error {
+	t := term.NewTable(w, wide, []string{"RANGE", "FROM", "TO", "LEADER", "REPLICAS", "SIZE", "KEYS", "APPLIED", "RESOLVED", "WRITES", "READS"},
+		"GENERATION", "TERM", "HISTORY FROM", "WRITTEN", "READ")
+	t.Spare = []string{"RESOLVED", "APPLIED", "READS", "WRITES"}
+	for _, r := range l.Ranges {
+		t.Row(r.ID, r.From, r.To, r.Leader, r.nodes(), r.sizeText(), r.keysText(), r.AppliedRevision,
+			r.ResolvedRevision, r.Writes, r.Reads, r.Generation, r.Term, r.GCFloor,
+			cli.SizeText(uint64(r.WriteBytes)), cli.SizeText(uint64(r.ReadBytes)))
+	}
+	return t.End()
+}
+
+// rangeDetail is the output of range show.
+type rangeDetail struct {
+	rangeView
+	Errors []string `json:"errors,omitempty"`
+}
+
+func (r *rangeDetail) Warnings() []string { return r.Errors }
+
+func (r *rangeDetail) Print(w io.Writer, wide bool) error {
+	span := fmt.Sprintf("from %s to %s", r.From, r.To)
+	if r.ID == uint64(ids.PlacementRange) {
+		span = "no keys: this group knows the nodes and ranges, and numbers the revisions"
+	}
+	err := term.Facts(w,
+		"Range", strconv.FormatUint(r.ID, 10),
+		"Span", span,
+		"Generation", strconv.FormatUint(r.Generation, 10),
+		"Leader", fmt.Sprintf("%s, term %d", r.Leader, r.Term),
+		"Size", fmt.Sprintf("%s, keys %s", r.sizeText(), r.keysText()),
+		"Revisions", fmt.Sprintf("applied %d, resolved %d, history from %d", r.AppliedRevision, r.ResolvedRevision, r.GCFloor),
+		"Load", fmt.Sprintf("%d writes (%s), %d reads (%s) since the replicas were opened",
+			r.Writes, cli.SizeText(uint64(r.WriteBytes)), r.Reads, cli.SizeText(uint64(r.ReadBytes))))
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(w)
+	t := term.NewTable(w, wide, []string{"REPLICA", "NODE", "ROLE", "LEADER IT KNOWS", "TERM", "COMMIT", "APPLIED", "LAST", "REVISION", "SIZE"},
+		"ASLEEP", "NODE ID")
+	t.Spare = []string{"LAST", "TERM"}
+	for _, p := range r.Replicas {
+		if !p.Answered {
+			t.Row(p.Replica, p.Node, p.role(r.Leader), "no answer", "-", "-", "-", "-", "-", "-", "-", p.NodeID)
+			continue
+		}
+		t.Row(p.Replica, p.Node, p.role(r.Leader), p.Leader, p.Term, p.Commit, p.Applied, p.Last, p.AppliedRevision, cli.SizeText(p.SizeBytes),
+			p.Asleep, p.NodeID)
+	}
+	return t.End()
+}
+
+func (p *replicaView) role(leader string) string {
+	switch {
+	case p.Learner:
+		return "learner"
+	case p.Leaving:
+		return "leaving"
+	case p.Node == leader:
+		return "leader"
+	}
+	return "voter"
+}

@@ -1,0 +1,374 @@
+package admincmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+)
+
+func newRangeSplitCommand() *cobra.Command {
+	var o cli.ChangeOptions
+	cmd := &cobra.Command{
+		Use:   "split KEY…",
+		Short: "Cut the range that holds a key in two there",
+		Long:  "Cut the range that holds a key in two there: a new range takes the keys from KEY on. Its replicas stay where they are.",
+		Example: `  pontoon range split /registry/pods/
+  pontoon range split /a/ /b/ /c/ --yes     # before much data comes`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return &cli.UsageError{Err: errors.New("name the key where the new range is to begin")}
+			}
+			return nil
+		},
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			keys := make([][]byte, len(args))
+			for i, arg := range args {
+				var err error
+				if keys[i], err = parseKey(arg); err != nil {
+					return err
+				}
+			}
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error { return splitRange(ctx, &o, cmd, a, keys) })
+		},
+	}
+	o.Register(cmd, false)
+	return cmd
+}
+
+func splitRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, keys [][]byte) error {
+	out := cmd.OutOrStdout()
+	todo := keys[:0:0]
+	for _, key := range keys {
+		resp, err := a.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{Key: key, Preview: true})
+		if err != nil {
+			return err
+		}
+		d := resp.Before[0]
+		if len(resp.After) == 1 {
+			told(out, resp, "Range %d begins at %q already.", d.Id, key)
+			continue
+		}
+		told(out, resp, "Range %d, from %s to %s, is to be cut at %q.", d.Id, ids.KeyString(d.Start), cli.EndText(d), key)
+		todo = append(todo, key)
+	}
+	if len(todo) == 0 {
+		return nil
+	}
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	for _, key := range todo {
+		resp, err := a.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{Key: key})
+		if err != nil {
+			return err
+		}
+		right := resp.After[len(resp.After)-1]
+		told(out, resp, "Range %d holds the keys from %s to %s.", right.Id, ids.KeyString(right.Start), cli.EndText(right))
+	}
+	return nil
+}
+
+// told prints what the cluster says of a change. Earlier releases say nothing, so there is a text for them.
+func told(w io.Writer, resp *pontoonpb.RangeChangeResponse, earlier string, args ...any) {
+	lines := resp.Lines
+	if len(lines) == 0 {
+		lines = strings.Split(fmt.Sprintf(earlier, args...), "\n")
+	}
+	for _, line := range lines {
+		fmt.Fprintln(w, term.Printable(line))
+	}
+}
+
+func newRangeMergeCommand() *cobra.Command {
+	var o cli.ChangeOptions
+	cmd := &cobra.Command{
+		Use:               "merge RANGE",
+		Short:             "Have a range absorb its right neighbour",
+		Example:           "  pontoon range merge 3\n  pontoon range merge 3 --dry-run",
+		Args:              cli.OneArg("the left one of the two ranges; pontoon range list has the ids"),
+		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return onRange(&o, cmd, args[0], func(ctx context.Context, a *cli.Conn, d *pontoonpb.Descriptor) error {
+				out := cmd.OutOrStdout()
+				req := &pontoonpb.RangeMergeRequest{RangeId: d.Id, Preview: true}
+				resp, err := a.RangeMerge(ctx, req)
+				if err != nil {
+					return err
+				}
+				left, right := resp.Before[0], resp.Before[1]
+				told(out, resp, "Range %d, from %s to %s, is to absorb range %d, from %s to %s.", left.Id, ids.KeyString(left.Start),
+					cli.EndText(left), right.Id, ids.KeyString(right.Start), cli.EndText(right))
+				if ok, err := o.Agreed(cmd); !ok {
+					return err
+				}
+				req.Preview, req.Other = false, right.Id
+				if resp, err = a.RangeMerge(ctx, req); err != nil {
+					return err
+				}
+				whole := resp.After[0]
+				told(out, resp, "Range %d holds the keys from %s to %s.", whole.Id, ids.KeyString(whole.Start), cli.EndText(whole))
+				return nil
+			})
+		},
+	}
+	o.Register(cmd, false)
+	return cmd
+}
+
+// onRange connects to the cluster and finds the range that an argument names.
+func onRange(o *cli.ChangeOptions, cmd *cobra.Command, arg string, run func(context.Context, *cli.Conn, *pontoonpb.Descriptor) error) error {
+	req, err := rangeNamed(arg)
+	if err != nil {
+		return err
+	}
+	return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+		resp, err := a.RangeShow(ctx, req)
+		if err != nil {
+			return err
+		}
+		return run(ctx, a, resp.GetRange().GetRange())
+	})
+}
+
+func newRangeTransferCommand() *cobra.Command {
+	var (
+		o  cli.ChangeOptions
+		to string
+	)
+	cmd := &cobra.Command{
+		Use:               "transfer-leader RANGE --to NODE",
+		Short:             "Hand the leadership of a range to another of its replicas",
+		Example:           "  pontoon range transfer-leader 3 --to n2",
+		Args:              cli.OneArg("a range by its id or a key in it; pontoon range list has the ids"),
+		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if to == "" {
+				return &cli.UsageError{Err: errors.New("--to: is missing; name the node that is to lead the range")}
+			}
+			return onRange(&o, cmd, args[0], func(ctx context.Context, a *cli.Conn, d *pontoonpb.Descriptor) error {
+				node, err := a.NodeNamed(ctx, to)
+				if err != nil {
+					return err
+				}
+				return transferLeader(ctx, &o, cmd, a, d, node)
+			})
+		},
+	}
+	o.Register(cmd, true)
+	cmd.Flags().StringVar(&to, "to", "", "the node that is to lead it, by name or id")
+	cli.CompleteBy(cmd, "to", o.NodeNames())
+	return cmd
+}
+
+// askAgain is the time after which a leadership transfer is requested again. A leader tries for one second,
+// so a transfer that has not happened by then has failed.
+const askAgain = 2 * time.Second
+
+func transferLeader(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, d *pontoonpb.Descriptor, to uint64) error {
+	out := cmd.OutOrStdout()
+	now, err := a.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: d.Id})
+	if err != nil {
+		return err
+	}
+	if now.Range.Leader == to {
+		fmt.Fprintf(out, "%s leads range %d already.\n", a.NodeName(to), d.Id)
+		return nil
+	}
+	req := &pontoonpb.RangeTransferRequest{RangeId: d.Id, To: to, Preview: true}
+	resp, err := a.RangeTransfer(ctx, req)
+	if err != nil {
+		return err
+	}
+	told(out, resp, "%s is to lead range %d instead of %s.", a.NodeName(to), d.Id, a.NodeName(now.Range.Leader))
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	req.Preview = false
+	for begun := time.Now(); ; {
+		if _, err := a.RangeTransfer(ctx, req); err != nil || o.NoWait {
+			return err
+		}
+		for asked := time.Now(); time.Since(asked) < askAgain && clock.Sleep(ctx, cli.AskFirst); {
+			now, err := a.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: d.Id})
+			switch {
+			case err != nil:
+				return err
+			case now.Range.Leader == to:
+				fmt.Fprintf(out, "%s leads range %d.\n", a.NodeName(to), d.Id)
+				return nil
+			case time.Since(begun) > o.Timeout:
+				return fmt.Errorf("range %d is still led by %s: the replica on %s may be behind, or has given it back; see pontoon range explain %d",
+					d.Id, a.NodeName(now.Range.Leader), a.NodeName(to), d.Id)
+			}
+		}
+		if ctx.Err() != nil {
+			return &cli.ExitError{Code: cli.ExitInterrupted, Err: errors.New("not waiting any longer")}
+		}
+	}
+}
+
+func newRangeMoveCommand() *cobra.Command {
+	var (
+		o        cli.ChangeOptions
+		from, to string
+	)
+	cmd := &cobra.Command{
+		Use:   "move RANGE --from NODE --to NODE",
+		Short: "Put a replica of a range on another node",
+		Long: `Put a replica of a range on one node in the place of that on another. The new one gets a copy first, and
+the old one goes when it has it, so that the range survives as many failures meanwhile as before.`,
+		Example: `  pontoon range move 3 --from n1 --to n4
+  pontoon range move 3 --from n1 --to n4 --dry-run`,
+		Args:              cli.OneArg("a range by its id or a key in it; pontoon range list has the ids"),
+		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if from == "" || to == "" {
+				return &cli.UsageError{Err: errors.New("--from and --to: name the node that gives up its replica, and the one that gets one")}
+			}
+			return onRange(&o, cmd, args[0], func(ctx context.Context, a *cli.Conn, d *pontoonpb.Descriptor) error {
+				m := move{rangeID: d.Id}
+				var err error
+				if m.from, err = a.NodeNamed(ctx, from); err != nil {
+					return err
+				}
+				if m.to, err = a.NodeNamed(ctx, to); err != nil {
+					return err
+				}
+				return moveReplica(ctx, &o, cmd, a, &m)
+			})
+		},
+	}
+	o.Register(cmd, true)
+	cmd.Flags().StringVar(&from, "from", "", "the node that gives up its replica, by name or id")
+	cmd.Flags().StringVar(&to, "to", "", "the node that gets one")
+	cli.CompleteBy(cmd, "from", o.NodeNames())
+	cli.CompleteBy(cmd, "to", o.NodeNames())
+	return cmd
+}
+
+// move is the move of a replica to another node.
+type move struct{ rangeID, from, to, job uint64 }
+
+func moveReplica(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, m *move) error {
+	out := cmd.OutOrStdout()
+	req := &pontoonpb.RangeMoveRequest{RangeId: m.rangeID, From: m.from, To: m.to, Preview: true}
+	resp, err := a.RangeMove(ctx, req)
+	if err != nil {
+		return err
+	}
+	var nodes []*pontoonpb.NodeStanding
+	if len(resp.Lines) == 0 {
+		p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{RangeId: m.rangeID})
+		if err != nil {
+			return err
+		}
+		nodes = p.Nodes
+	}
+	told(out, resp, "The replica of range %d on %s is to move to %s.\n"+spareLine, m.rangeID, a.NodeName(m.from), a.NodeName(m.to),
+		spareText(spare(resp.Before[0], nodes)), spareText(spare(resp.After[0], nodes)))
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	req.Preview = false
+	if resp, err = a.RangeMove(ctx, req); err != nil {
+		return err
+	}
+	m.job = resp.Job
+	if o.NoWait {
+		told(out, resp, "Job %d does it; see pontoon job show %d.", m.job, m.job)
+		return nil
+	}
+	if err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) { return m.look(ctx, a) }); err != nil {
+		return fmt.Errorf("job %d: %w", m.job, err)
+	}
+	fmt.Fprintf(out, "Range %d has moved from %s to %s.\n", m.rangeID, a.NodeName(m.from), a.NodeName(m.to))
+	return nil
+}
+
+// look returns how far the move is.
+func (m *move) look(ctx context.Context, a *cli.Conn) (cli.Stage, error) {
+	s, err := m.progress(ctx, a)
+	if err != nil || s.Share > 0 {
+		return s, err
+	}
+	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{RangeId: m.rangeID})
+	if err != nil || slices.ContainsFunc(p.Jobs, func(j *pontoonpb.JobRecord) bool { return j.Id == m.job }) {
+		return s, err
+	}
+	// No job is left for the move: either it has just been completed, or it will never happen.
+	if s, err = m.progress(ctx, a); err != nil || s.Done {
+		return s, err
+	}
+	return s, fmt.Errorf("it has ended, and range %d has not moved; see pontoon range explain %d", m.rangeID, m.rangeID)
+}
+
+// progress derives the progress of the move from the range's replicas.
+func (m *move) progress(ctx context.Context, a *cli.Conn) (cli.Stage, error) {
+	resp, err := a.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: m.rangeID})
+	if err != nil {
+		return cli.Stage{}, err
+	}
+	var old, fresh *pontoonpb.ReplicaDescriptor
+	for _, r := range resp.Range.Range.Replicas {
+		switch r.Node {
+		case m.from:
+			old = r
+		case m.to:
+			fresh = r
+		}
+	}
+	copied := slices.ContainsFunc(resp.Range.Replicas, func(p *pontoonpb.ReplicaStatus) bool { return p.Node == m.to && p.AppliedIndex > 0 })
+	switch to := a.NodeName(m.to); {
+	case fresh == nil:
+		return cli.Stage{Text: "waits for its turn"}, nil
+	case !fresh.Learner && old == nil:
+		return cli.Stage{Share: 1, Text: to + " has it", Done: true}, nil
+	case !fresh.Learner:
+		return cli.Stage{Share: 0.9, Text: to + " has a vote, and the replica on " + a.NodeName(m.from) + " goes"}, nil
+	case copied:
+		return cli.Stage{Share: 0.7, Text: to + " has a copy and catches up"}, nil
+	default:
+		return cli.Stage{Share: 0.1, Text: to + " gets a copy"}, nil
+	}
+}
+
+// spare returns how many more nodes a range can lose, according to placement's view of the nodes. Below 0 the
+// range has no quorum.
+func spare(d *pontoonpb.Descriptor, nodes []*pontoonpb.NodeStanding) int {
+	live := map[uint64]bool{}
+	for _, n := range nodes {
+		live[n.GetNode().GetId()] = n.Live
+	}
+	voters, up := 0, 0
+	for _, r := range d.Replicas {
+		if r.Learner || r.Leaving {
+			continue
+		}
+		voters++
+		if live[r.Node] {
+			up++
+		}
+	}
+	return up - voters/2 - 1
+}
+
+const spareLine = "Failures that the range survives: %s now, %s afterwards."
+
+func spareText(n int) string {
+	if n < 0 {
+		return "none, it has no quorum,"
+	}
+	return fmt.Sprint(n)
+}

@@ -1,0 +1,139 @@
+package admincmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/spf13/cobra"
+)
+
+// recoverTimeout is the minimum timeout of the recovery's calls. Each is many steps on all nodes, and the
+// server limits every step.
+const recoverTimeout = 30 * time.Minute
+
+func newRangeRecoverCommand() *cobra.Command {
+	var o cli.ChangeOptions
+	cmd := &cobra.Command{
+		Use:   "recover",
+		Short: "Rebuild ranges that lost quorum from their surviving replicas",
+		Long: `Rebuild every range that lost quorum from its most up-to-date surviving replica, while the other ranges keep
+serving. The command prints a plan and asks before it changes anything.
+
+This can lose acknowledged writes, and it permanently removes all unreachable nodes. If a lost node can still be
+started, start it instead: then nothing is lost. Otherwise make sure that the lost nodes stay stopped.
+
+If the command is interrupted, run it again.`,
+		Example:           "  pontoon range recover --dry-run\n  pontoon range recover",
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				conn := a.GRPC
+				if c, ok := conn.(cli.PatientConn); ok {
+					conn = cli.PatientConn{ClientConnInterface: c.ClientConnInterface, Timeout: max(o.Timeout, recoverTimeout)}
+				}
+				return recoverRanges(ctx, &o, cmd, pontoonpb.NewRecoveryClient(conn))
+			})
+		},
+	}
+	o.Register(cmd, false)
+	return cmd
+}
+
+func recoverRanges(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, c pontoonpb.RecoveryClient) error {
+	out := cmd.OutOrStdout()
+	planning, cancel := context.WithTimeout(ctx, max(o.Timeout, 30*time.Second))
+	defer cancel()
+	plan, err := c.RecoveryPlan(planning, &pontoonpb.RecoveryRequest{})
+	if err != nil {
+		return err
+	}
+	if len(plan.Ranges) == 0 && !plan.Interrupted {
+		fmt.Fprintln(out, "Every range has a quorum of reachable nodes: there is nothing to recover.")
+		return nil
+	}
+	if err := printRecoveryPlan(out, plan); err != nil {
+		return err
+	}
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	req := &pontoonpb.RecoveryRequest{}
+	for _, n := range plan.Lost {
+		req.Lost = append(req.Lost, n.Id)
+	}
+	done, err := c.RangeRecover(ctx, req)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(out, "\nRecovered %s.\n", cli.CountText(len(done.Ranges), "range"))
+	if err := printRecovered(out, done.Ranges); err != nil {
+		return err
+	}
+	if done.Compacted > 0 {
+		fmt.Fprintf(out, "History is compacted at revision %d.\n", done.Compacted)
+	}
+	if done.OrphanedKeys > 0 {
+		fmt.Fprintf(out, "Deleted %s of leases that no longer exist.\n", cli.CountText(int(done.OrphanedKeys), "key"))
+	}
+	fmt.Fprintln(out, "Recovered ranges have one replica until they are repaired: see pontoon cluster status. Take a new backup.")
+	return nil
+}
+
+func printRecoveryPlan(w io.Writer, plan *pontoonpb.RecoveryReport) error {
+	if plan.Interrupted {
+		fmt.Fprintln(w, "An earlier recovery did not finish, and will be resumed.")
+	}
+	if err := printRecovered(w, plan.Ranges); err != nil {
+		return err
+	}
+	var names []string
+	for _, n := range plan.Lost {
+		names = append(names, term.Printable(n.Name))
+	}
+	if slices.Sort(names); len(names) > 0 {
+		fmt.Fprintf(w, "Unreachable nodes will be removed permanently: %s.\n"+
+			"If they can still be started, start them instead: then nothing is lost. Otherwise keep them stopped.\n",
+			strings.Join(names, ", "))
+	}
+	for _, r := range plan.Ranges {
+		if d := wire.DescriptorFromProto(r.Range); d.ID != ids.PlacementRange && ids.UserSpace.Covers(d.Span) {
+			fmt.Fprintln(w, "Acknowledged writes may be lost, and cross-range transactions may be left partly applied.\n"+
+				"History will be compacted, so watchers of these ranges have to list again.")
+			break
+		}
+	}
+	return nil
+}
+
+func printRecovered(w io.Writer, ranges []*pontoonpb.RecoveredRange) error {
+	if len(ranges) == 0 {
+		return nil
+	}
+	t := term.NewTable(w, false, []string{"RANGE", "KEYS", "REPLICAS LEFT", "SURVIVOR", "MAY BE LOST", "UNDECIDED", "LEASES"})
+	for _, r := range ranges {
+		d := wire.DescriptorFromProto(r.Range)
+		lost := fmt.Sprintf("writes after revision %d", r.CompleteThrough)
+		switch {
+		case d.ID == ids.PlacementRange:
+			lost = "recent settings"
+		case !ids.UserSpace.Covers(d.Span):
+			lost = "recent lease changes"
+		}
+		t.Row(d.ID, overview.What(d), fmt.Sprintf("%d of %d", r.VotersLeft, r.Voters),
+			term.Printable(r.GetSurvivor().GetName()), lost, r.Undecided, r.Leases)
+	}
+	err := t.End()
+	fmt.Fprintln(w)
+	return err
+}

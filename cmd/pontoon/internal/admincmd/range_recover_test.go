@@ -1,0 +1,55 @@
+package admincmd
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+)
+
+// fakeRecovery has one range without quorum, and records the nodes that it is told to fence.
+type fakeRecovery struct{ fenced []uint64 }
+
+func (f *fakeRecovery) RecoveryPlan(context.Context, *pontoonpb.RecoveryRequest, ...grpc.CallOption) (*pontoonpb.RecoveryReport, error) {
+	return &pontoonpb.RecoveryReport{
+		Lost: []*pontoonpb.RecoveryNode{{Id: 6, Name: "n6"}, {Id: 7, Name: "n7"}},
+		Ranges: []*pontoonpb.RecoveredRange{{
+			Range:    wire.DescriptorToProto(&ids.Descriptor{ID: 3, Span: ids.UserSpace}),
+			Survivor: &pontoonpb.RecoveryNode{Name: "n5"}, Voters: 3, VotersLeft: 1, CompleteThrough: 61,
+		}},
+	}, nil
+}
+
+func (f *fakeRecovery) RangeRecover(ctx context.Context, r *pontoonpb.RecoveryRequest, _ ...grpc.CallOption) (*pontoonpb.RecoveryReport, error) {
+	f.fenced = r.Lost
+	return f.RecoveryPlan(ctx, r)
+}
+
+// TestRecoverAsks: the plan is always printed, and nothing is fenced without consent.
+func TestRecoverAsks(t *testing.T) {
+	for _, tc := range []struct {
+		yes, dryRun, fails bool
+		fenced             []uint64
+	}{{fails: true}, {dryRun: true}, {yes: true, dryRun: true}, {yes: true, fenced: []uint64{6, 7}}} {
+		var out strings.Builder
+		cmd, f := &cobra.Command{}, &fakeRecovery{}
+		cmd.SetOut(&out)
+		cmd.SetIn(strings.NewReader("y\n")) // not a terminal
+		err := recoverRanges(t.Context(), &cli.ChangeOptions{Yes: tc.yes, DryRun: tc.dryRun}, cmd, f)
+		if (err != nil) != tc.fails || !slices.Equal(f.fenced, tc.fenced) {
+			t.Errorf("%+v: fenced %v, error %v", tc, f.fenced, err)
+		}
+		for _, want := range []string{"1 of 3", "writes after revision 61", "removed permanently: n6, n7", "may be lost"} {
+			if !strings.Contains(out.String(), want) {
+				t.Errorf("%+v: no %q in:\n%s", tc, want, out.String())
+			}
+		}
+	}
+}

@@ -1,0 +1,97 @@
+package admincmd
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/placement/simulate"
+	"github.com/spf13/cobra"
+)
+
+func newSimulateCommand() *cobra.Command {
+	var (
+		output string
+		seed   uint64
+	)
+	cmd := &cobra.Command{
+		Use:   "simulate SCENARIO",
+		Short: "Try out on a simulated cluster where ranges would go",
+		Long: `Runs the schedulers that place ranges on a cluster that exists only in memory, faster than time. A scenario says what
+the cluster is like, what happens to it and what is expected; it is a file, or one of those that come with the program.
+The exit code is 1 if something expected did not come true.`,
+		Example: `  pontoon simulate                           # lists the scenarios
+  pontoon simulate half-empty
+  pontoon simulate ./my-cluster.yaml -o json`,
+		Args: cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if output != "table" && output != "json" {
+				return &cli.UsageError{Err: fmt.Errorf("--output: %q is none; use table or json", output)}
+			}
+			if len(args) == 0 {
+				return listScenarios(cmd)
+			}
+			s, err := readScenario(args[0])
+			if err != nil {
+				return &cli.UsageError{Err: err}
+			}
+			if seed != 0 {
+				s.Seed = seed
+			}
+			result, err := simulate.Run(cmd.Context(), s)
+			if err != nil {
+				return err
+			}
+			if output == "json" {
+				enc := json.NewEncoder(cmd.OutOrStdout())
+				enc.SetIndent("", "  ")
+				err = enc.Encode(result)
+			} else {
+				err = result.Print(cmd.OutOrStdout())
+			}
+			if err == nil && !result.OK() {
+				return errors.New("the scenario did not go as expected")
+			}
+			return err
+		},
+	}
+	cmd.Flags().StringVarP(&output, "output", "o", "table", "table or json")
+	cli.RegisterWriteOut(cmd.Flags(), &output, []string{"table", "json"})
+	cmd.Flags().Uint64Var(&seed, "seed", 0, "another run of the same scenario (default: the seed in it)")
+	return cmd
+}
+
+// readScenario reads a scenario by its name or from a file. A name counts as a file if the file exists or the
+// name looks like one.
+func readScenario(name string) (*simulate.Scenario, error) {
+	raw, err := os.ReadFile(name)
+	switch {
+	case errors.Is(err, fs.ErrNotExist) && !strings.ContainsAny(name, "./"):
+		return simulate.Named(name)
+	case err != nil:
+		return nil, err
+	}
+	s, err := simulate.Parse(raw)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	return s, nil
+}
+
+func listScenarios(cmd *cobra.Command) error {
+	tw := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 4, 2, ' ', 0)
+	fmt.Fprintln(tw, "SCENARIO\tABOUT")
+	for _, name := range simulate.Names() {
+		s, err := simulate.Named(name)
+		if err != nil {
+			return err
+		}
+		fmt.Fprintf(tw, "%s\t%s\n", name, s.About)
+	}
+	return tw.Flush()
+}

@@ -1,0 +1,46 @@
+package admincmd
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestSimulateCommand(t *testing.T) {
+	file := func(name, text string) string {
+		path := filepath.Join(t.TempDir(), name)
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	small := "about: three nodes\nnodes: [{count: 3}]\nranges: {count: 10, size: 1MiB}\n"
+	for _, tc := range []struct {
+		args string
+		code int
+		want []string
+	}{
+		{"simulate", 0, []string{"half-empty", "thousand-nodes"}},
+		{"simulate " + file("good.yaml", small), 0, []string{"3 nodes, 12 ranges", "REPLICAS OFF", "ok"}},
+		{"simulate -o json " + file("good.yaml", small), 0, []string{`"findings"`, `"samples"`}},
+		{"simulate " + file("hard.yaml", small+"expect: {ranges: 100}\n"), 1, []string{"FAILED", "did not go as expected"}},
+		{"simulate " + file("bad.yaml", small+"nods: 3\n"), 2, []string{"bad.yaml", "nods"}},
+		{"simulate half-full", 2, []string{`no scenario "half-full"`, "half-empty"}},
+		{"simulate -o xml half-empty", 2, []string{"use table or json"}},
+	} {
+		var out, errs strings.Builder
+		if code := run(strings.Fields(tc.args), strings.NewReader(""), &out, &errs); code != tc.code {
+			t.Errorf("pontoon %s: code %d, want %d: %s", tc.args, code, tc.code, errs.String())
+		}
+		for _, w := range tc.want {
+			if all := out.String() + errs.String(); !strings.Contains(all, w) {
+				t.Errorf("pontoon %s: no %q in\n%s", tc.args, w, all)
+			}
+		}
+		if strings.Contains(tc.args, "json") && !json.Valid([]byte(out.String())) {
+			t.Errorf("pontoon %s: not JSON:\n%s", tc.args, out.String())
+		}
+	}
+}

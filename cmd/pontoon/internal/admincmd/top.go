@@ -1,0 +1,247 @@
+package admincmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/spf13/cobra"
+	xterm "golang.org/x/term"
+)
+
+func newTopCommand() *cobra.Command {
+	var (
+		o     cli.ConnOptions
+		by    string
+		every time.Duration
+	)
+	cmd := &cobra.Command{
+		Use:   "top",
+		Short: "Watch how the cluster is, and what is busiest in it",
+		Long: `Watch how the cluster is, and which ranges, prefixes, nodes, clients or watchers are busiest.
+
+  1 2 3 4 5  ranges, prefixes, nodes, clients, watchers
+  /          show only lines with a text; Enter keeps it, Esc clears it
+  p          show the problems, and what the cluster will do by itself
+  q          end
+
+"/app/ a…c" are the keys below /app/ from a to c. Without a terminal it prints once, and ends.`,
+		Example:           "  pontoon top\n  pontoon top --by nodes\n  pontoon top --by ranges | head -20",
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			s := topScreen{view: slices.Index(topNames(), by)}
+			if s.view < 0 {
+				return &cli.UsageError{Err: fmt.Errorf("--by: %q is none; use %s", by, strings.Join(topNames(), ", "))}
+			}
+			if every < 100*time.Millisecond {
+				return &cli.UsageError{Err: errors.New("--every has to be 100ms at least")}
+			}
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				in, out := cmd.InOrStdin(), cmd.OutOrStdout()
+				if !term.IsTerminal(in) || !term.IsTerminal(out) {
+					return printTop(ctx, a, &s, out)
+				}
+				return watchTop(ctx, a, &s, in.(*os.File), term.Unbroken(out).(*os.File), every)
+			})
+		},
+	}
+	o.Register(cmd.Flags())
+	cmd.Flags().StringVar(&by, "by", topViews[0].name, "what to begin with: "+strings.Join(topNames(), ", "))
+	cmd.Flags().DurationVar(&every, "every", cli.WatchEvery, "how often to look again")
+	cli.Complete(cmd, "by", topNames()...)
+	return cmd
+}
+
+// topScreen is what the operator has chosen to see.
+type topScreen struct {
+	view     int // in topViews
+	filter   string
+	typing   bool // keys go into the filter
+	problems bool
+}
+
+// press changes the screen by a key. It returns false if the key ends the command.
+func (s *topScreen) press(key rune) (goOn bool) {
+	const ctrlC, escape, backspace, del = 3, 27, 8, 127
+	if key == ctrlC {
+		return false
+	}
+	if s.typing {
+		switch {
+		case key == escape:
+			s.typing, s.filter = false, ""
+		case key == '\r' || key == '\n':
+			s.typing = false
+		case key == backspace || key == del:
+			_, n := utf8.DecodeLastRuneInString(s.filter)
+			s.filter = s.filter[:len(s.filter)-n]
+		case key >= ' ':
+			s.filter += string(key)
+		}
+		return true
+	}
+	switch {
+	case key == 'q':
+		return false
+	case key == '/':
+		s.typing = true
+	case key == 'p':
+		s.problems = !s.problems
+	case key == escape:
+		s.filter, s.problems = "", false
+	case key > '0' && int(key-'1') < len(topViews):
+		s.view, s.problems = int(key-'1'), false
+	}
+	return true
+}
+
+// draw returns the lines of the screen. None is longer than width. A height of 0 shows everything.
+func (s *topScreen) draw(d *topData, width, height int) []string {
+	lines := d.head(time.Now(), width, height)
+	if s.problems {
+		lines = append(lines, d.problems(width)...)
+	} else {
+		lines = append(lines, s.menu())
+		lines = append(lines, d.table...)
+	}
+	if d.note != "" {
+		lines = append(lines, d.note)
+	}
+	if height > 0 && len(lines) > height {
+		lines = lines[:height]
+	}
+	for i, line := range lines {
+		lines[i] = term.Cut(term.Printable(line), width)
+	}
+	return lines
+}
+
+// menu names the views, and marks the one that is shown.
+func (s *topScreen) menu() string {
+	var b strings.Builder
+	for i, v := range topViews {
+		if i == s.view {
+			fmt.Fprintf(&b, "[%d %s] ", i+1, v.name)
+		} else {
+			fmt.Fprintf(&b, " %d %s  ", i+1, v.name)
+		}
+	}
+	switch {
+	case s.typing:
+		b.WriteString(" / " + s.filter + "_")
+	case s.filter != "":
+		b.WriteString(" / " + s.filter)
+	default:
+		b.WriteString(" /  p  q")
+	}
+	return b.String()
+}
+
+// printTop prints everything once.
+func printTop(ctx context.Context, a *cli.Conn, s *topScreen, out io.Writer) error {
+	d, err := getTop(ctx, a, s)
+	if err != nil {
+		return err
+	}
+	for _, line := range append(d.head(time.Now(), 0, 0), d.table...) {
+		if _, err := fmt.Fprintln(out, term.Printable(line)); err != nil {
+			return err
+		}
+	}
+	if d.note != "" {
+		fmt.Fprintln(out, term.Printable(d.note))
+	}
+	return nil
+}
+
+// watchTop draws the screen again and again, until the operator ends it.
+func watchTop(ctx context.Context, a *cli.Conn, s *topScreen, in, out *os.File, every time.Duration) error {
+	before, err := xterm.MakeRaw(int(in.Fd()))
+	if err != nil {
+		return fmt.Errorf("the terminal cannot be used: %w", err)
+	}
+	defer func() { _ = xterm.Restore(int(in.Fd()), before) }()
+	// Another screen, without the cursor. What was on the first one comes back at the end.
+	fmt.Fprint(out, "\x1b[?1049h\x1b[?25l")
+	defer fmt.Fprint(out, "\x1b[?25h\x1b[?1049l")
+	keys := make(chan rune)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go readKeys(ctx, in, keys) // without a key, this goroutine ends with the process
+	size := func() (width, height int) {
+		width, height, err := xterm.GetSize(int(out.Fd()))
+		if err != nil {
+			return term.DefaultWidth, term.DefaultHeight
+		}
+		return width, height
+	}
+	return runTop(ctx, a, s, keys, out, size, every)
+}
+
+// runTop asks the cluster and draws, until a key ends it.
+func runTop(
+	ctx context.Context, a *cli.Conn, s *topScreen, keys <-chan rune, out io.Writer, size func() (width, height int),
+	every time.Duration,
+) error {
+	t := time.NewTicker(every)
+	defer t.Stop()
+	var (
+		d     = &topData{note: "asking the cluster …"}
+		found = make(chan *topData, 1)
+		busy  bool
+		again = true // something else is to be shown
+	)
+	for {
+		if again && !busy {
+			busy, again = true, false
+			chosen := *s
+			go func() { found <- topOrError(ctx, a, &chosen) }()
+		}
+		width, height := size()
+		fmt.Fprintf(out, "\x1b[H%s\x1b[K\x1b[J", strings.Join(s.draw(d, width, height), "\x1b[K\r\n"))
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-t.C:
+			again = true
+		case d = <-found:
+			busy = false
+		case key, ok := <-keys:
+			if !ok || !s.press(key) {
+				return nil
+			}
+			again = true
+		}
+	}
+}
+
+// readKeys reads what the operator types. Keys that send several characters, such as arrows, are left out.
+func readKeys(ctx context.Context, in io.Reader, keys chan<- rune) {
+	defer close(keys)
+	buf := make([]byte, 64)
+	for {
+		n, err := in.Read(buf)
+		if err != nil {
+			return
+		}
+		if typed := buf[:n]; n > 1 && typed[0] == 27 {
+			continue
+		}
+		for _, key := range string(buf[:n]) {
+			select {
+			case keys <- key:
+			case <-ctx.Done():
+				return
+			}
+		}
+	}
+}

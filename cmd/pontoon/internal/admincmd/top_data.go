@@ -1,0 +1,369 @@
+package admincmd
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/keynames"
+	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// topData is what `pontoon top` shows: the overview, and a table of what is busiest.
+type topData struct {
+	overview *pontoonpb.OverviewResponse // nil: the cluster has not answered yet
+	table    []string
+	note     string // what is missing, and why
+}
+
+// topView is one of the tables.
+type topView struct {
+	name string
+	text int // number of columns with text; those after them have numbers
+	// rows returns the lines of the table. The first one has the headings.
+	rows func(ctx context.Context, a *cli.Conn, d *topData, filter string) ([][]string, error)
+}
+
+// topRows is how many lines a table has at most.
+const topRows = 100
+
+var topViews = []topView{
+	{
+		"ranges", 2, topRanges,
+	}, {"prefixes", 1, topPrefixes}, {"nodes", 2, topNodes}, {"clients", 1, topClients},
+	{"watchers", 2, topWatchers},
+}
+
+func topNames() []string {
+	names := make([]string, len(topViews))
+	for i, v := range topViews {
+		names[i] = v.name
+	}
+	return names
+}
+
+// getTop asks the cluster for what a screen shows.
+func getTop(ctx context.Context, a *cli.Conn, s *topScreen) (*topData, error) {
+	o, err := a.Overview(ctx, &pontoonpb.OverviewRequest{})
+	if status.Code(err) == codes.Unimplemented {
+		return nil, fmt.Errorf(
+			"the cluster runs a release without overviews: use pontoon cluster status, or upgrade it",
+		)
+	}
+	if err != nil {
+		return nil, err
+	}
+	learnOverview(a, o)
+	d := &topData{overview: o, note: strings.Join(o.Errors, "; ")}
+	v := topViews[s.view]
+	rows, err := v.rows(ctx, a, d, s.filter)
+	switch {
+	case status.Code(err) == codes.Unimplemented:
+		d.note = "the cluster does not tell which " + v.name + " are busiest"
+	case err != nil:
+		d.note = v.name + " could not be listed: " + cli.Plain(err)
+	case len(rows) == 1 && v.name == "prefixes":
+		d.note = "there are none; nodes count them by the minute"
+	case len(rows) == 1:
+		d.note = "there are none"
+	}
+	d.table = columns(rows, v.text)
+	return d, nil
+}
+
+// topOrError is top for a screen that stays when the cluster does not answer.
+func topOrError(ctx context.Context, a *cli.Conn, s *topScreen) *topData {
+	d, err := getTop(ctx, a, s)
+	if err != nil {
+		return &topData{note: "no answer: " + cli.Plain(err)}
+	}
+	return d
+}
+
+// columns aligns the cells of a table: the first few columns on the left, and the others, which have numbers,
+// on the right.
+func columns(rows [][]string, text int) []string {
+	var widths []int
+	for _, row := range rows {
+		for i, cell := range row {
+			if i == len(widths) {
+				widths = append(widths, 0)
+			}
+			widths[i] = max(widths[i], len([]rune(cell)))
+		}
+	}
+	out := make([]string, len(rows))
+	for n, row := range rows {
+		var b strings.Builder
+		for i, cell := range row {
+			space := strings.Repeat(" ", widths[i]-len([]rune(cell)))
+			if i > 0 {
+				b.WriteString("  ")
+			}
+			if i < text {
+				b.WriteString(cell + space)
+			} else {
+				b.WriteString(space + cell)
+			}
+		}
+		out[n] = strings.TrimRight(b.String(), " ")
+	}
+	return out
+}
+
+// head returns the first lines of the screen: what is wrong, and how full and fast the cluster is.
+func (d *topData) head(at time.Time, width, height int) []string {
+	o := d.overview
+	if o == nil {
+		return []string{"pontoon top  " + at.Format(time.TimeOnly), ""}
+	}
+	nodes := 0
+	for _, n := range o.Nodes {
+		if n.GetStanding().GetNode().GetState() != pontoonpb.NodeState_NODE_GONE {
+			nodes++
+		}
+	}
+	lines := []string{fmt.Sprintf("%s  %s, %d live · %s · may fail: %s", at.Format(time.TimeOnly),
+		cli.CountText(nodes, "node"), o.Live, cli.CountText(o.Ranges, "range"), o.Survives)}
+	lines = append(append(lines, term.Wrap(o.Speed, width)...), term.Wrap("disks: "+o.Fills, width)...)
+	if len(o.Problems) == 0 {
+		return append(lines, o.Verdict, "")
+	}
+	const most = 3 // the others are behind p
+	lines = append(lines, fmt.Sprintf("%s (p)", strings.ToUpper(o.Verdict)))
+	for i, p := range o.Problems {
+		if height > 0 && i == most {
+			break
+		}
+		lines = append(lines, "  "+p.Text)
+	}
+	for i, c := range o.Next {
+		if height == 0 || i == 0 {
+			lines = append(lines, "  NEXT "+overview.ComingText(c))
+		}
+	}
+	return append(lines, "")
+}
+
+// problems returns the problems with what to do about them, and what the cluster will do by itself.
+func (d *topData) problems(width int) (lines []string) {
+	add := func(indent, text string) {
+		for i, line := range term.Wrap(text, width-4) {
+			if i > 0 {
+				indent = "    "
+			}
+			lines = append(lines, indent+line)
+		}
+	}
+	o := d.overview
+	lines = append(lines, "PROBLEMS   p goes back")
+	for _, p := range o.GetProblems() {
+		add("  ", p.Text)
+		if p.Remedy != "" {
+			add("    ", p.Remedy)
+		}
+	}
+	lines = append(lines, "NEXT")
+	for _, c := range o.GetNext() {
+		add("  ", overview.ComingText(c))
+	}
+	lines = append(lines, "UNDER WAY")
+	for _, s := range o.GetUnderWay() {
+		v := newStepView(&cli.Conn{}, s)
+		add("  ", v.progressText())
+	}
+	return lines
+}
+
+func topRanges(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([][]string, error) {
+	resp, err := a.Ranges(ctx, &pontoonpb.RangesRequest{Search: filter, Order: pontoonpb.RangesRequest_LOAD,
+		Limit: topRows})
+	if err != nil {
+		return nil, err
+	}
+	rows := [][]string{{"RANGE", "KEYS", "WRITES/S", "READS/S", "SIZE", "LEADER"}}
+	for _, r := range resp.Ranges {
+		writes, reads := cli.RateText(r.Writes), cli.RateText(r.Reads)
+		if r.Leader == 0 { // these are the rates of the last report, before the range lost its leader
+			writes, reads = "-", "-"
+		}
+		rows = append(rows, []string{
+			fmt.Sprint(r.GetRange().GetId()), term.Cut(r.What, 34), writes, reads, cli.SizeText(r.Bytes),
+			a.NodeName(r.Leader),
+		})
+	}
+	return rows, nil
+}
+
+// heatFor is the time over which the load of prefixes is measured. Nodes count it by the minute.
+const heatFor = 5 * time.Minute
+
+// meanHeat returns the mean heat of a row, over the times that a node can tell of.
+func meanHeat(resp *pontoonpb.HeatResponse, row int) float64 {
+	sum, known := 0.0, 0
+	for c := range resp.Columns {
+		if at := row*len(resp.Columns) + c; at < len(resp.Heat) && resp.Heat[at] >= 0 {
+			sum, known = sum+float64(resp.Heat[at]), known+1
+		}
+	}
+	return sum / float64(max(known, 1))
+}
+
+// topPrefixes asks for the heat of the last minutes. Each kind of heat has rows of its own, which are put
+// together by their words.
+func topPrefixes(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([][]string, error) {
+	kinds := []pontoonpb.HeatKind{
+		pontoonpb.HeatKind_HEAT_WRITES, pontoonpb.HeatKind_HEAT_READS, pontoonpb.HeatKind_HEAT_BYTES,
+		pontoonpb.HeatKind_HEAT_EVENTS,
+	}
+	type row struct {
+		what string
+		heat [4]float64
+	}
+	found := map[string]*row{}
+	for i, kind := range kinds {
+		resp, err := a.Heat(ctx, &pontoonpb.HeatRequest{
+			Kind: kind, FromUnix: time.Now().Add(-heatFor).Unix(), Columns: uint32(heatFor / time.Minute),
+		})
+		if err != nil {
+			return nil, err
+		}
+		for n, r := range resp.Rows {
+			heat := meanHeat(resp, n)
+			what := cmp.Or(r.What, keynames.Text(r.Start)+"…")
+			if heat == 0 || !matches(filter, what) {
+				continue
+			}
+			if found[what] == nil {
+				found[what] = &row{what: what}
+			}
+			found[what].heat[i] += heat
+		}
+	}
+	all := slices.SortedFunc(maps.Values(found), func(x, y *row) int {
+		return cmp.Or(cmp.Compare(y.heat[0]+y.heat[1], x.heat[0]+x.heat[1]), cmp.Compare(x.what, y.what))
+	})
+	rows := [][]string{{"PREFIX", "WRITES/S", "READS/S", "WRITTEN/S", "EVENTS/S"}}
+	for _, r := range all[:min(topRows, len(all))] {
+		rows = append(rows, []string{
+			term.Cut(r.what, 40), cli.RateText(r.heat[0]), cli.RateText(r.heat[1]), cli.SizeText(uint64(r.heat[2])),
+			cli.RateText(r.heat[3]),
+		})
+	}
+	return rows, nil
+}
+
+func topNodes(_ context.Context, a *cli.Conn, d *topData, filter string) ([][]string, error) {
+	nodes := slices.Clone(d.overview.Nodes)
+	load := func(n *pontoonpb.NodeOverview) float64 {
+		return n.GetStanding().GetWrites() + n.GetStanding().GetReads()
+	}
+	slices.SortStableFunc(nodes, func(x, y *pontoonpb.NodeOverview) int {
+		return cmp.Compare(load(y), load(x))
+	})
+	rows := [][]string{{"NODE", "STATE", "LEADS", "REPLICAS", "DISK", "WRITES/S", "READS/S", "VERSION"}}
+	for _, n := range nodes {
+		v := newNodeView(a, n.GetStanding())
+		if n.GetStanding().GetNode().GetState() == pontoonpb.NodeState_NODE_GONE || !matches(filter, v.Name) {
+			continue
+		}
+		disk, _, _ := strings.Cut(v.diskText(), " of")
+		rows = append(rows, []string{
+			v.Name, n.State, v.told(fmt.Sprint(v.Leaders)), fmt.Sprint(v.Replicas), disk,
+			v.rate(v.Writes), v.rate(v.Reads), cli.OrNone(n.Version),
+		})
+	}
+	return rows, nil
+}
+
+// topClients adds up the watchers of each client, and what it has not taken of its answers.
+func topClients(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([][]string, error) {
+	type client struct {
+		name             string
+		watchers         int
+		events           float64
+		late, stalled    time.Duration
+		unsent, inMemory int64
+	}
+	found := map[string]*client{}
+	of := func(name string) *client {
+		if found[name] == nil {
+			found[name] = &client{name: name}
+		}
+		return found[name]
+	}
+	memory, err := a.Memory(ctx, &pontoonpb.MemoryRequest{})
+	if err != nil {
+		return nil, err
+	}
+	for _, n := range memory.Nodes {
+		for _, m := range n.Clients {
+			c := of(m.Address)
+			c.unsent += m.Unsent
+			c.stalled = max(c.stalled, time.Duration(m.StalledMs)*time.Millisecond)
+		}
+		for _, m := range n.Lists {
+			of(m.Client).inMemory += m.Granted
+		}
+	}
+	watchers, err := a.Watchers(ctx, &pontoonpb.ActivityRequest{Limit: 1000})
+	if err != nil && status.Code(err) != codes.Unimplemented {
+		return nil, err
+	}
+	for _, w := range watchers.GetWatchers() {
+		c := of(w.Client)
+		c.watchers++
+		c.events += w.Events
+		c.late = max(c.late, time.Duration(w.LateMs)*time.Millisecond)
+	}
+	all := slices.SortedFunc(maps.Values(found), func(x, y *client) int {
+		return cmp.Or(cmp.Compare(y.unsent+y.inMemory, x.unsent+x.inMemory),
+			cmp.Compare(y.events, x.events), cmp.Compare(x.name, y.name))
+	})
+	rows := [][]string{{"CLIENT", "WATCHERS", "EVENTS/S", "LATE", "LISTS", "NOT TAKEN", "FOR"}}
+	for _, c := range all {
+		if matches(filter, c.name) && len(rows) <= topRows {
+			rows = append(rows, []string{
+				c.name, fmt.Sprint(c.watchers), cli.RateText(c.events), cli.DurationText(c.late),
+				cli.SizeText(uint64(c.inMemory)),
+				cli.SizeText(uint64(c.unsent)), cli.DurationText(c.stalled),
+			})
+		}
+	}
+	return rows, nil
+}
+
+func topWatchers(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([][]string, error) {
+	resp, err := a.Watchers(ctx, &pontoonpb.ActivityRequest{Limit: topRows})
+	if err != nil {
+		return nil, err
+	}
+	rows := [][]string{{"CLIENT", "KEYS", "EVENTS/S", "LATE", "NODE"}}
+	for _, w := range resp.Watchers {
+		if matches(filter, w.Client, w.What, w.User) ||
+			filter != "" && bytes.Contains(w.Key, []byte(filter)) {
+			rows = append(rows, []string{
+				w.Client, term.Cut(w.What, 34), cli.RateText(w.Events),
+				cli.DurationText(time.Duration(w.LateMs) * time.Millisecond), a.NodeName(w.Node),
+			})
+		}
+	}
+	return rows, nil
+}
+
+// matches reports whether one of the texts has the filter in it, in upper or lower case.
+func matches(filter string, texts ...string) bool {
+	return slices.ContainsFunc(texts, func(text string) bool {
+		return strings.Contains(strings.ToLower(text), strings.ToLower(filter))
+	})
+}

@@ -1,0 +1,221 @@
+package admincmd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+func newFinishUpgradeCommand() *cobra.Command {
+	var o cli.ChangeOptions
+	cmd := &cobra.Command{
+		Use:   "finish-upgrade",
+		Short: "Put the features of a new release in force, when all nodes run it",
+		Long: `Put the features of a new release in force, when all nodes run it.
+
+Until then each node can go back to the earlier release, one after the other, and what that release could not
+read is refused. Afterwards no node can go back: only a backup leads to an earlier release, in a new
+cluster.`,
+		Example: "  pontoon cluster finish-upgrade --dry-run     # what would change\n" +
+			"  pontoon cluster finish-upgrade",
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				return finishUpgrade(ctx, &o, cmd, a)
+			})
+		},
+	}
+	o.Register(cmd, false)
+	return cmd
+}
+
+var errOldLeader = errors.New(
+	"the node that leads placement runs an earlier release: upgrade all nodes first",
+)
+
+// reportsWithin is how long nodes may take to report to a new placement leader.
+const reportsWithin = 8 * time.Second
+
+// reportedPlan returns the plan when all nodes have reported. Before that, a placement leader that has just
+// begun knows no versions. Unreachable nodes are waited for only if all is set, and only for a while.
+func reportedPlan(ctx context.Context, a *cli.Conn, all bool) (*pontoonpb.PlanReply, error) {
+	missing := func(n *pontoonpb.NodeStanding) bool {
+		return n.GetNode().GetState() != pontoonpb.NodeState_NODE_GONE && n.GetNode().GetDiskId() != 0 &&
+			n.GetCapacityBytes() == 0 && (all || n.GetLive())
+	}
+	for end := time.Now().Add(reportsWithin); ; {
+		p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+		if err != nil || time.Now().After(end) || !slices.ContainsFunc(p.Nodes, missing) {
+			return p, err
+		}
+		if !clock.Sleep(ctx, time.Second/5) {
+			return p, ctx.Err()
+		}
+	}
+}
+
+func finishUpgrade(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn) error {
+	p, err := reportedPlan(ctx, a, true)
+	if err != nil {
+		return err
+	}
+	out, v := cmd.OutOrStdout(), newUpgradeView(a, p)
+	switch {
+	case v.oldLeader:
+		return errOldLeader
+	case len(v.Unfinished) == 0:
+		fmt.Fprintln(out, "There is nothing to finish: all features of this release are in force.")
+		return nil
+	case p.UnfinishedWhy != "":
+		return fmt.Errorf("the upgrade cannot be finished yet: %s", a.WithNames(ctx, p.UnfinishedWhy))
+	}
+	fmt.Fprintf(out, "All nodes run %s.\n", v.versionText())
+	fmt.Fprintf(out, "These features come into force: %s.\n", strings.Join(v.Unfinished, ", "))
+	fmt.Fprintln(
+		out,
+		"Then no node can go back to the earlier release. Only a backup leads there, in a new cluster.",
+	)
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	if _, err := a.FinishUpgrade(ctx, &pontoonpb.FinishUpgrade{}); err != nil {
+		if status.Code(err) == codes.Unimplemented {
+			return errOldLeader // it has changed meanwhile
+		}
+		return err
+	}
+	fmt.Fprintln(out, "The upgrade is finished.")
+	return nil
+}
+
+// newUpgradeView says which versions the nodes run, and what waits for the end of an upgrade.
+type upgradeView struct {
+	Versions   map[string][]string `json:"versions,omitempty"` // names of the nodes, by version
+	Unfinished []string            `json:"unfinishedUpgrade,omitempty"`
+	Silent     []string            `json:"silentNodes,omitempty"` // with the versions of their last reports
+	Unheard    []string            `json:"nodesWithoutReport,omitempty"`
+
+	oldLeader bool // of placement: it knows nothing of versions
+}
+
+// earlierRelease is the version of nodes that do not say theirs.
+const earlierRelease = "an earlier release"
+
+func newUpgradeView(a *cli.Conn, p *pontoonpb.PlanReply) *upgradeView {
+	v := &upgradeView{Versions: map[string][]string{}, Unfinished: p.GetUnfinished()}
+	for _, n := range p.GetNodes() {
+		name := a.NodeName(n.GetNode().GetId())
+		if n.GetNode().GetState() == pontoonpb.NodeState_NODE_GONE {
+			continue
+		}
+		if !n.GetLive() {
+			v.Silent = append(v.Silent, name)
+		}
+		if n.GetCapacityBytes() == 0 {
+			v.Unheard = append(v.Unheard, name)
+			continue
+		}
+		version := n.GetVersion()
+		if version == "" {
+			version = earlierRelease
+		}
+		v.Versions[version] = append(v.Versions[version], name)
+	}
+	v.oldLeader = len(v.Versions) == 1 && len(v.Versions[earlierRelease]) > 0
+	return v
+}
+
+// versionText lists the versions, with their nodes if there are several.
+func (v *upgradeView) versionText() string {
+	var parts []string
+	for _, version := range slices.Sorted(maps.Keys(v.Versions)) {
+		nodes := v.Versions[version]
+		slices.Sort(nodes)
+		if len(v.Versions) > 1 {
+			version += " on " + strings.Join(nodes, " ")
+		}
+		parts = append(parts, version)
+	}
+	return strings.Join(parts, ", ")
+}
+
+// addClusterVersions adds the flag --cluster to the command version.
+func addClusterVersions(cmd *cobra.Command, output *string) {
+	var (
+		o       cli.ConnOptions
+		cluster bool
+	)
+	o.RegisterConnection(cmd.Flags())
+	cmd.Flags().BoolVar(&cluster, "cluster", false, "print what the nodes run, and if an upgrade is finished")
+	own := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if !cluster {
+			return own(cmd, args)
+		}
+		return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+			p, err := reportedPlan(ctx, a, false)
+			if err != nil {
+				return err
+			}
+			return newUpgradeView(a, p).Print(cmd.OutOrStdout(), *output)
+		})
+	}
+}
+
+func (v *upgradeView) Print(w io.Writer, output string) error {
+	switch output {
+	case "json":
+		enc := json.NewEncoder(w)
+		enc.SetIndent("", "  ")
+		return enc.Encode(v)
+	case "text":
+	default:
+		return &cli.UsageError{Err: fmt.Errorf("--output: %q is none; use text or json", output)}
+	}
+	if v.oldLeader {
+		fmt.Fprintln(
+			w, "The node that leads placement runs an earlier release, which does not know versions.",
+		)
+		return nil
+	}
+	if len(v.Versions) > 0 {
+		fmt.Fprintf(w, "The nodes run %s.\n", v.versionText())
+	}
+	for _, name := range v.Silent {
+		text := "this is the version that it ran last"
+		if slices.Contains(v.Unheard, name) {
+			text = "its version is not known"
+		}
+		fmt.Fprintf(w, "%s does not answer: %s.\n", name, text)
+	}
+	for _, name := range v.Unheard {
+		if !slices.Contains(v.Silent, name) {
+			fmt.Fprintf(w, "%s has not told its version yet; ask again in a few seconds.\n", name)
+		}
+	}
+	switch {
+	case len(v.Versions) > 1:
+		fmt.Fprintln(w, "An upgrade is under way. Each node can still go back.")
+	case len(v.Unfinished) > 0:
+		fmt.Fprintln(
+			w,
+			"An upgrade is not finished. Each node can still go back; "+
+				"pontoon cluster finish-upgrade ends that.",
+		)
+	}
+	return nil
+}

@@ -1,0 +1,55 @@
+package backupcmd
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// FindPoint returns the point that --at or --revision selects; without either, the last backup. The text says
+// which point that is, because backups may not have the very time that was requested.
+func FindPoint(
+	ctx context.Context, a *archive.Archive, span ids.Span, at string, revision int64,
+) (p *archive.Point, text string, err error) {
+	var requested time.Time
+	if at == "" {
+		p, err = a.Point(ctx, span, ids.Revision(revision))
+	} else if requested, err = cli.ParseMoment(at, time.Now()); err != nil {
+		err = &cli.UsageError{Err: fmt.Errorf("--at: %w", err)}
+	} else {
+		p, err = a.PointAt(ctx, span, requested)
+	}
+	if err != nil {
+		return nil, "", err
+	}
+	text = fmt.Sprintf("Revision %d", p.Revision)
+	if !p.Time.IsZero() {
+		text += ", which was current at " + cli.TimeText(p.Time)
+	}
+	text += "."
+	if gap := requested.Sub(p.Time); at != "" && gap >= time.Second {
+		text += fmt.Sprintf(" That is %v before the requested time; the backups record nothing in between.",
+			gap.Round(time.Second))
+	}
+	if p.Gaps != nil {
+		text += "\n" + gapsText(p.Gaps)
+	}
+	return p, text, nil
+}
+
+// gapsText says what a restore from an incomplete backup lacks.
+func gapsText(g *archive.Gaps) string {
+	text := "This backup is INCOMPLETE. Missing:\n  " + strings.Join(g.Lines(), "\n  ")
+	if g.Leases {
+		text += "\nIn a new cluster, keys with a lease expire after 60s unless it is renewed."
+	}
+	return text
+}
+
+// AllSettings names what a cluster has beside its keys, leases and users.
+const AllSettings = "quotas, balance settings and backup schedules"

@@ -1,0 +1,263 @@
+package backupcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/archive/putback"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// restoreOptions are the flags of backup restore.
+type restoreOptions struct {
+	cli.ChangeOptions
+	prefix    string
+	output    string
+	at        string
+	revision  int64
+	identity  string
+	deletions bool
+}
+
+func newBackupRestoreCommand() *cobra.Command {
+	o := &restoreOptions{}
+	cmd := &cobra.Command{
+		Use:   "restore PLACE (--prefix PREFIX | --output FILE)",
+		Short: "Set keys back to an earlier moment, or write everything to a snapshot file",
+		Long: `With --prefix, set the keys with that prefix in the running cluster back to how they were. The
+command shows what would change, and asks. Keys that are changed meanwhile are left alone, and so are keys
+with a lease. Keys that did not exist then are deleted only with --delete.
+
+With --output, write the whole store to a snapshot file, from which pontoon import makes a new cluster and
+etcdutl an etcd. Add --bump-revision 1000000000 --mark-compacted there: clients that have seen later
+revisions start anew then.`,
+		Example: `  pontoon backup restore /mnt/backups --prefix /app/ --at 21:30 --dry-run
+  pontoon backup restore /mnt/backups --at "2026-12-18 21:30" --output all.db`,
+		Args: cli.OneArg(archiveArg),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if cmd.Flags().Changed("prefix") == (o.output != "") {
+				return &cli.UsageError{Err: errors.New("say either --prefix, for the running cluster, or --output")}
+			}
+			if o.deletions && o.output != "" {
+				return &cli.UsageError{Err: errors.New("--delete applies only to --prefix: remove it")}
+			}
+			if err := o.checkPointInTime(cmd); err != nil {
+				return err
+			}
+			a, err := OpenArchive(args[0], o.identity)
+			if err != nil {
+				return err
+			}
+			if o.output != "" {
+				return o.writeFile(cmd, a)
+			}
+			return o.WithConn(cmd.Context(), func(ctx context.Context, c *cli.Conn) error {
+				return o.putBack(ctx, cmd, a, c)
+			})
+		},
+	}
+	o.Register(cmd, false)
+	fs := cmd.Flags()
+	fs.StringVar(&o.prefix, "prefix", "", "which keys; an empty prefix means all")
+	fs.StringVar(&o.output, "output", "", "write a snapshot file instead")
+	fs.StringVar(&o.at, "at", "",
+		"point in time, such as 21:30, \"2026-12-18 21:30\", or 5m for that long ago (default: the last backup)")
+	fs.Int64Var(&o.revision, "revision", 0, "the revision, instead of --at")
+	fs.StringVar(&o.identity, "identity", "", "file with your age identity, if the backups are encrypted")
+	fs.BoolVar(&o.deletions, "delete", false, "delete the keys that did not exist then")
+	return cmd
+}
+
+// checkPointInTime rejects values that would silently select the last backup, such as an unset shell variable.
+func (o *restoreOptions) checkPointInTime(cmd *cobra.Command) error {
+	switch {
+	case o.at != "" && o.revision != 0:
+		return &cli.UsageError{Err: errors.New("say either --at or --revision")}
+	case o.revision < 0:
+		return &cli.UsageError{Err: fmt.Errorf("invalid --revision %d: expected a positive number", o.revision)}
+	case cmd.Flags().Changed("at"):
+		if _, err := cli.ParseMoment(o.at, time.Now()); err != nil {
+			return &cli.UsageError{Err: fmt.Errorf("--at: %w", err)}
+		}
+	}
+	return nil
+}
+
+// point finds the point to restore, and says which it is.
+func (o *restoreOptions) point(cmd *cobra.Command, a *archive.Archive, span ids.Span) (*archive.Point, error) {
+	p, text, err := FindPoint(cmd.Context(), a, span, o.at, o.revision)
+	if err == nil {
+		fmt.Fprintln(cmd.OutOrStdout(), text)
+	}
+	return p, err
+}
+
+// putBack restores keys into the running cluster.
+func (o *restoreOptions) putBack(
+	ctx context.Context, cmd *cobra.Command, a *archive.Archive, c *cli.Conn,
+) error {
+	span := ids.UserSpace
+	if o.prefix != "" {
+		span = ids.UserSpan([]byte(o.prefix), []byte(clientv3.GetPrefixRangeEnd(o.prefix)))
+	}
+	p, err := o.point(cmd, a, span)
+	if err != nil {
+		return err
+	}
+	if o.deletions && p.Gaps.Overlaps(span) {
+		return errors.New("--delete would delete the keys that this backup is missing: " +
+			"remove the flag, or choose a prefix outside of them")
+	}
+	changes, err := putback.Compare(ctx, c.KV, a, p, span)
+	if err != nil {
+		return err
+	}
+	defer changes.Close()
+	out := cmd.OutOrStdout()
+	fmt.Fprintln(out, changesText(&changes.Counts, o.deletions))
+	for _, line := range changes.First {
+		fmt.Fprintln(out, "  "+line)
+	}
+	todo := changes.Create + changes.Set
+	all := todo + changes.Delete
+	if more := all - int64(len(changes.First)); more > 0 {
+		fmt.Fprintf(out, "  and %d more\n", more)
+	}
+	if o.deletions {
+		todo = all
+	}
+	if todo == 0 {
+		return nil
+	}
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+	done, err := changes.Apply(ctx, c.KV, o.deletions, func(d putback.Applied) {
+		n := d.Done + d.Changed
+		text := fmt.Sprintf("%d of %d keys", n, todo)
+		bar.Tell(cli.Stage{Share: float64(n) / float64(todo), Text: text, Done: n == todo})
+	})
+	bar.End()
+	fmt.Fprintf(out, "%s restored.\n", cli.CountText(int(done.Done), "key"))
+	if done.Changed > 0 {
+		fmt.Fprintf(out, "%s changed meanwhile and left alone: run the command again to see them.\n",
+			cli.CountText(int(done.Changed), "key"))
+	}
+	if errors.Is(rpctypes.Error(err), rpctypes.ErrNoSpace) {
+		return noSpaceError(ctx, c, o.prefix)
+	}
+	return err
+}
+
+// noSpaceError explains why a restore of a prefix was rejected. A quota and a full disk share etcd's error.
+func noSpaceError(ctx context.Context, c *cli.Conn, prefix string) error {
+	var full []string
+	// Without permission to see the quotas, the general hint remains.
+	p, _ := c.QueryPlan(ctx, &pontoonpb.PlanQuery{Quotas: true})
+	for _, s := range p.GetQuotas() {
+		q, ok, err := quota.Parse(s.GetQuota(), s.GetLimits())
+		overlaps := strings.HasPrefix(q.Prefix, prefix) || strings.HasPrefix(prefix, q.Prefix)
+		if ok && err == nil && overlaps && quota.Level(s.GetFull()) != quota.HasSpace {
+			full = append(full, fmt.Sprintf("%s (%s)", q.String(), cli.LimitsText(&q.Limits)))
+		}
+	}
+	if len(full) == 0 {
+		return fmt.Errorf("%w: a quota or a node is full; see pontoon quota list and pontoon cluster status",
+			rpctypes.ErrNoSpace)
+	}
+	return fmt.Errorf("%w: the quota of %s is full; raise it with pontoon quota set, and run this command again",
+		rpctypes.ErrNoSpace, strings.Join(full, " and of "))
+}
+
+func changesText(c *putback.Counts, deletions bool) string {
+	text := fmt.Sprintf("%s to create, %d to set back, %d to delete",
+		cli.CountText(int(c.Create), "key"), c.Set, c.Delete)
+	if c.Delete > 0 && !deletions {
+		text += " (only with --delete)"
+	}
+	text += fmt.Sprintf(", %d the same", c.Same)
+	if c.Leased > 0 {
+		text += fmt.Sprintf(", %d with a lease and left alone", c.Leased)
+	}
+	return text
+}
+
+// past opens package backup's service on a point of an archive. Its temporary files go to a new directory in
+// dir.
+func past(
+	a *archive.Archive, p *archive.Point, floor ids.Revision, dir string,
+) (*backup.Service, func(), error) {
+	dir, err := os.MkdirTemp(dir, ".pontoon-restore-*")
+	if err != nil {
+		return nil, nil, err
+	}
+	from := archive.Past{Archive: a, Point: p, Floor: floor}
+	s, err := backup.New(backup.Config{
+		FS: vfs.Default, Dir: filepath.Join(dir, "sorted"), Cluster: from, Leases: from.Leases,
+		Members: func(context.Context) ([]etcdfile.Record, error) { return nil, nil }, Auth: from.Auth,
+	})
+	remove := func() {
+		if s != nil {
+			_ = s.Close()
+		}
+		_ = os.RemoveAll(dir)
+	}
+	if err != nil {
+		remove()
+	}
+	return s, remove, err
+}
+
+// writeFile writes everything to a snapshot file.
+func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err error) {
+	if _, err := os.Stat(o.output); err == nil {
+		return fmt.Errorf("%s exists: name another file", o.output)
+	}
+	p, err := o.point(cmd, a, ids.UserSpace)
+	if err != nil {
+		return err
+	}
+	if o.DryRun {
+		fmt.Fprintf(cmd.OutOrStdout(), "%s would be read. Nothing was written (--dry-run).\n",
+			cli.SizeText(uint64(p.Bytes)))
+		return nil
+	}
+	s, remove, err := past(a, p, 0, filepath.Dir(o.output))
+	if err != nil {
+		return err
+	}
+	defer remove()
+	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+	opt := backup.Options{Progress: func(read int64) {
+		bar.Tell(cli.Stage{Text: "read " + cli.SizeText(uint64(read))})
+	}}
+	var size int64
+	err = s.Snapshot(cmd.Context(), opt, func(snap *backup.Snapshot) error {
+		size = snap.Size
+		return writeSnapshot(o.output, snap)
+	})
+	bar.End()
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(cmd.OutOrStdout(), "%s: revision %d, %s\n", o.output, p.Revision, cli.SizeText(uint64(size)))
+	fmt.Fprintf(cmd.OutOrStdout(), "A snapshot file does not contain %s.\n", AllSettings)
+	return nil
+}

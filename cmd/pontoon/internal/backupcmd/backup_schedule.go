@@ -1,0 +1,316 @@
+package backupcmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	"github.com/pontoon-kv/pontoon/backup/archive/store"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// scheduleOptions are the flags of backup schedule.
+type scheduleOptions struct {
+	cli.ViewOptions
+	named job.Schedule // has the defaults for the flags that are not given
+	off   bool
+}
+
+// scheduleFlags are the flags that set a field of a schedule.
+var scheduleFlags = []string{"every", "full", "keep", "hold-max", "recipient", "no-encryption"}
+
+func newBackupScheduleCommand() *cobra.Command {
+	o := &scheduleOptions{
+		named: job.Schedule{Every: 5 * time.Minute, Full: 7 * 24 * time.Hour, HoldMax: 24 * time.Hour},
+	}
+	cmd := &cobra.Command{
+		Use:   "schedule [PLACE]",
+		Short: "Create, edit or list backup schedules",
+		Long: `Create or edit the backup schedule of a location. An edit changes only the fields whose flags are given;
+the defaults apply to new schedules. Without a PLACE, list the schedules and their last backups.
+
+Between two backups the cluster keeps the history that the next one needs, even if it is compacted.`,
+		Example: `  pontoon backup schedule s3://backups/prod --every 5m --full 7d --keep 30d
+  pontoon backup schedule
+  pontoon backup schedule s3://backups/prod --off`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return nil
+			}
+			return cli.OneArg(archiveArg)(cmd, args)
+		},
+		RunE: o.run,
+	}
+	o.Register(cmd)
+	fs, s := cmd.Flags(), &o.named
+	fs.Var(cli.DaysValue{To: &s.Every}, "every", "time between two backups; this much can be lost with the cluster")
+	fs.Var(cli.DaysValue{To: &s.Full}, "full", "time between two full backups")
+	fs.Var(cli.DaysValue{To: &s.Keep}, "keep", "how far back a restore can go; 0 keeps all backups")
+	fs.Var(cli.DaysValue{To: &s.HoldMax}, "hold-max", "how long history is kept for a backup that does not succeed")
+	fs.BoolVar(&o.off, "off", false, "remove the schedule; existing backups stay")
+	encryptionFlags(cmd, &s.Recipients, &s.Plaintext)
+	return cmd
+}
+
+func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
+	edits := slices.DeleteFunc(slices.Clone(scheduleFlags), func(f string) bool { return !cmd.Flags().Changed(f) })
+	switch {
+	case len(args) == 0 && (len(edits) > 0 || o.off):
+		return &cli.UsageError{Err: errors.New("missing backup location; without flags, this command lists the schedules")}
+	case len(args) == 0:
+		return o.Show(cmd, showSchedules)
+	}
+	location, err := archiveAt(args[0])
+	if err != nil {
+		return err
+	}
+	if err := checkEncryption(cmd, o.named.Recipients, o.named.Plaintext); err != nil {
+		return err
+	}
+	return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+		all, err := getTargets(ctx, a)
+		if err != nil {
+			return err
+		}
+		if o.off {
+			if len(edits) > 0 {
+				fmt.Fprintf(cmd.ErrOrStderr(), "warning: --off ignores --%s\n", strings.Join(edits, ", --"))
+			}
+			return unschedule(ctx, cmd.OutOrStdout(), a, all, location)
+		}
+		aliases := job.Aliases(all, location)
+		s, err := o.edited(cmd.Flags(), aliases)
+		if err != nil {
+			return err
+		}
+		location = spelling(location, aliases)
+		if err := vetLocation(ctx, a, cmd.ErrOrStderr(), location, aliases); err != nil {
+			return err
+		}
+		if _, err := a.SettingPut(ctx, job.ScheduleSetting(location, s)); err != nil {
+			return err
+		}
+		if err := removeSchedules(ctx, a, aliases, location); err != nil {
+			return err
+		}
+		fmt.Fprintf(cmd.OutOrStdout(), "Backups to %s: %s.\n", location, ScheduleText(s))
+		return nil
+	})
+}
+
+// ownerTimeout limits the check of a location, which this machine may have no access to.
+const ownerTimeout = 5 * time.Second
+
+// vetLocation rejects a location that belongs to another cluster, and warns if it cannot tell.
+func vetLocation(ctx context.Context, a *cli.Conn, warn io.Writer, location string, aliases []*job.Target) error {
+	if len(aliases) > 0 {
+		t := aliases[0]
+		if l := t.RecentLoss(time.Now()); l != nil { // setting the schedule dismisses this warning
+			fmt.Fprintf(warn, "warning: %s: %s\n", location, lossText(l))
+		}
+		if t.Schedule != nil && t.Status.Error == "" && !t.Status.Last.Time.IsZero() {
+			return nil // the nodes check it with each backup
+		}
+	}
+	err := checkOwner(ctx, a, location)
+	if errors.As(err, new(*archive.NotOursError)) {
+		return fmt.Errorf("failed to schedule backups to %s: %w", location, err)
+	}
+	if err != nil {
+		fmt.Fprintf(warn, "warning: failed to verify that the cluster can use %s: %s. "+
+			"Run pontoon backup schedule to see whether the first backup succeeds\n", location, cli.OneLine(err))
+	}
+	return nil
+}
+
+func checkOwner(ctx context.Context, a *cli.Conn, location string) error {
+	ctx, cancel := context.WithTimeout(ctx, ownerTimeout)
+	defer cancel()
+	// An empty prefix of a bucket is unused, but a directory may be mounted on the nodes only.
+	if filepath.IsAbs(location) {
+		if ok, err := store.Exists(ctx, location); !ok {
+			return cmp.Or(err, errors.New("it does not exist on this machine"))
+		}
+	}
+	to, err := archive.Open(location)
+	if err != nil {
+		return err
+	}
+	st, err := a.Maintenance.Status(ctx, &pb.StatusRequest{})
+	if err != nil {
+		return err
+	}
+	settings, err := settingValues(ctx, a)
+	if err != nil {
+		return err
+	}
+	return to.CheckOwner(ctx, st.Header.ClusterId, settings)
+}
+
+// edited returns a location's schedule with the given flags applied.
+func (o *scheduleOptions) edited(fs *pflag.FlagSet, aliases []*job.Target) (*job.Schedule, error) {
+	s := o.named
+	encryptionNamed := len(s.Recipients) > 0 || s.Plaintext
+	switch {
+	case len(aliases) == 0:
+	case aliases[0].Schedule != nil:
+		old := aliases[0].Schedule
+		keep := func(flag string, field *time.Duration, value time.Duration) {
+			if !fs.Changed(flag) {
+				*field = value
+			}
+		}
+		keep("every", &s.Every, old.Every)
+		keep("full", &s.Full, old.Full)
+		keep("keep", &s.Keep, old.Keep)
+		keep("hold-max", &s.HoldMax, old.HoldMax)
+		if !encryptionNamed {
+			s.Recipients, s.Plaintext = old.Recipients, old.Plaintext
+		}
+	case aliases[0].Status.Last.Encrypted && !encryptionNamed:
+		return nil, &cli.UsageError{Err: errors.New("the last backup to this location is encrypted: " +
+			"pass --recipient, or --no-encryption to turn encryption off")}
+	}
+	s.Since = time.Now().UTC()
+	if err := s.Check(); err != nil {
+		return nil, &cli.UsageError{Err: err}
+	}
+	return &s, nil
+}
+
+// spelling returns the name of a location's settings. That is the one in use, unless the operator names
+// another region or other credentials.
+func spelling(location string, aliases []*job.Target) string {
+	for _, t := range aliases {
+		stored, _ := store.Clean(t.Location) // if that fails, it is not the same
+		if stored == location || t.Schedule != nil && location == store.Identity(location) {
+			return t.Location
+		}
+	}
+	return location
+}
+
+// removeSchedules removes the schedules of all aliases except one.
+func removeSchedules(ctx context.Context, a *cli.Conn, aliases []*job.Target, except string) error {
+	// The schedule in effect goes last, so that no unencrypted one takes its place meanwhile.
+	for _, t := range slices.Backward(aliases) {
+		if t.Schedule == nil || t.Location == except {
+			continue
+		}
+		if _, err := a.SettingPut(ctx, job.ScheduleSetting(t.Location, nil)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func unschedule(ctx context.Context, out io.Writer, a *cli.Conn, all []*job.Target, location string) error {
+	aliases := job.Aliases(all, location)
+	if len(aliases) == 0 || aliases[0].Schedule == nil {
+		var others []string
+		for _, t := range job.Scheduled(all) {
+			others = append(others, t.Location)
+		}
+		if len(others) == 0 {
+			return fmt.Errorf("there is no schedule for %s, nor for any other location", location)
+		}
+		return fmt.Errorf("there is no schedule for %s; there are schedules for %s",
+			location, strings.Join(others, ", "))
+	}
+	if err := removeSchedules(ctx, a, aliases, ""); err != nil {
+		return err
+	}
+	fmt.Fprintf(out, "No more backups to %s. Those that are there stay.\n", location)
+	return nil
+}
+
+// ScheduleText describes a backup schedule.
+func ScheduleText(s *job.Schedule) string {
+	text := fmt.Sprintf("every %v, a full one every %v", cli.DaysValue{To: &s.Every}, cli.DaysValue{To: &s.Full})
+	if s.Keep > 0 {
+		text += fmt.Sprintf(", kept for %v", cli.DaysValue{To: &s.Keep})
+	}
+	if len(s.Recipients) > 0 {
+		text += ", encrypted"
+	}
+	return text
+}
+
+// scheduleTable is the output of backup schedule without arguments.
+type scheduleTable struct {
+	Schedules []scheduleView `json:"schedules"`
+}
+
+type scheduleView struct {
+	Place      string       `json:"place"`
+	ID         string       `json:"id"` // the label of its metrics
+	Schedule   job.Schedule `json:"schedule"`
+	Last       job.Result   `json:"last"`
+	Error      string       `json:"error,omitempty"`
+	PruneError string       `json:"pruneError,omitempty"`
+	Running    bool         `json:"running"`
+	Overdue    bool         `json:"overdue"`
+	Lost       *job.Loss    `json:"lost,omitempty"`
+}
+
+func showSchedules(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+	all, err := getTargets(ctx, a)
+	out := &scheduleTable{Schedules: []scheduleView{}}
+	for _, t := range job.Scheduled(all) {
+		out.Schedules = append(out.Schedules, scheduleView{
+			Place: t.Location, ID: t.ID(), Schedule: *t.Schedule, Last: t.Status.Last, Error: t.Status.Error,
+			PruneError: t.Status.PruneError, Running: t.Status.Running, Overdue: t.Overdue(time.Now()),
+			Lost: t.RecentLoss(time.Now()),
+		})
+	}
+	return out, err
+}
+
+func (l *scheduleTable) Print(w io.Writer, wide bool) error {
+	t := term.NewTable(w, wide, []string{"PLACE", "SCHEDULE", "LAST", "STATE"}, "REVISION", "ID")
+	for _, s := range l.Schedules {
+		last, state := "-", "ok"
+		if !s.Last.Time.IsZero() {
+			last = cli.TimeText(s.Last.Time)
+		}
+		switch {
+		case s.Error != "":
+			state = "failed"
+		case s.Overdue:
+			state = "overdue"
+		case s.Running:
+			state = "being made"
+		case s.Last.Time.IsZero():
+			state = "not yet"
+		}
+		t.Row(s.Place, ScheduleText(&s.Schedule), last, state, s.Last.Revision, s.ID)
+	}
+	return t.End()
+}
+
+func (l *scheduleTable) Warnings() (out []string) {
+	for _, s := range l.Schedules {
+		if s.Error != "" {
+			out = append(out, s.Place+": "+s.Error)
+		}
+		if s.Lost != nil {
+			out = append(out, s.Place+": "+lossText(s.Lost))
+		}
+		if s.PruneError != "" && s.Schedule.Keep > 0 {
+			out = append(out, s.Place+": failed to remove old backups: "+s.PruneError)
+		}
+	}
+	return out
+}

@@ -1,0 +1,161 @@
+package backupcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/spf13/cobra"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+func newBackupVerifyCommand() *cobra.Command {
+	var o cli.ConnOptions
+	restore, identity := false, ""
+	cmd := &cobra.Command{
+		Use:   "verify PLACE",
+		Short: "Read all backups back, and compare them with what was written",
+		Long: `Read all backups back, and compare them with what was written. The cluster need not run.
+
+With --restore, the last backup is also restored into a temporary directory, and its hash compared with
+that of the running cluster at the same revision.
+
+The exit code is 1 if a backup is corrupt or differs from the cluster, and 3 if --restore could not compare it.`,
+		Example: "  pontoon backup verify s3://backups/prod --restore",
+		Args:    cli.OneArg(archiveArg),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			a, err := openExisting(cmd.Context(), args[0], identity)
+			if err != nil {
+				return err
+			}
+			if identity != "" && !restore {
+				fmt.Fprintln(cmd.ErrOrStderr(), "warning: --identity is not tested without --restore")
+			}
+			// A schedule may add backups while this command runs, and those are not verified.
+			refs, err := a.Backups(cmd.Context())
+			if err != nil {
+				return err
+			}
+			how, older := verifyFiles(cmd, a)
+			if how == "" {
+				return older
+			}
+			if restore {
+				how, err = verifyHash(cmd, a, &o)
+			}
+			if how != "" && len(refs) > 0 {
+				recordVerified(cmd, a, refs[len(refs)-1], how)
+			}
+			if older != nil && err != nil { // corruption decides the exit code
+				return fmt.Errorf("%s; also, %s", err.Error(), older.Error())
+			}
+			return cmp.Or(older, err)
+		},
+	}
+	o.Register(cmd.Flags())
+	fs := cmd.Flags()
+	fs.BoolVar(&restore, "restore", false, "restore the last backup for a test, and compare its hash")
+	fs.StringVar(&identity, "identity", "", "file with your age identity, if the backups are encrypted")
+	return cmd
+}
+
+// recordVerified notes the result for backup list. A read-only location is no reason to fail.
+func recordVerified(cmd *cobra.Command, a *archive.Archive, r archive.Ref, how string) {
+	if err := a.SetChecked(cmd.Context(), r, archive.Checked{Time: time.Now().UTC(), How: how}); err != nil {
+		fmt.Fprintf(cmd.ErrOrStderr(), "warning: failed to record the result for backup list: %s\n", cli.OneLine(err))
+	}
+}
+
+// verifyFiles reads all files. how is set if the newest chain is intact, even if the error reports older backups.
+func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error) {
+	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+	v, err := a.Verify(cmd.Context(), func(v *archive.Verified) {
+		bar.Tell(cli.Stage{Text: cli.CountText(v.Backups, "backup") + ", " + cli.SizeText(uint64(v.Bytes))})
+	})
+	bar.End()
+	if err != nil {
+		return "", err
+	}
+	out := cmd.OutOrStdout()
+	for _, p := range v.Problems {
+		fmt.Fprintln(out, cli.OneLine(p))
+	}
+	if n := len(v.Problems) + v.More; n > 0 && v.NewestIntact && v.Incomplete == 0 {
+		return "files", fmt.Errorf("%s in older backups; the files of the newest chain are intact. Pruning removes "+
+			"the damaged ones once they are past the retention (pontoon backup prune PLACE --keep TIME)",
+			cli.CountText(n, "problem"))
+	} else if n > 0 {
+		return "", fmt.Errorf("%s: make a full backup now (pontoon backup create PLACE --full)",
+			cli.CountText(n, "problem"))
+	}
+	if v.Backups == 0 {
+		return "", &archive.GoneError{}
+	}
+	fmt.Fprintf(out, "%s with %s (%s) are as they were written.\n",
+		cli.CountText(v.Backups, "backup"), cli.CountText(v.Pieces, "file"), cli.SizeText(uint64(v.Bytes)))
+	if v.Incomplete > 0 {
+		return "", &cli.ExitError{Code: cli.ExitUnwell, Err: fmt.Errorf(
+			"the location has %s: pontoon backup list shows what is missing",
+			cli.CountText(v.Incomplete, "incomplete backup"))}
+	}
+	return "files", nil
+}
+
+// verifyHash restores the last backup, and compares it with the cluster. how says what was verified, which
+// may be something despite an error.
+func verifyHash(cmd *cobra.Command, a *archive.Archive, o *cli.ConnOptions) (how string, err error) {
+	ctx := cmd.Context()
+	p, err := a.Point(ctx, ids.UserSpace, 0)
+	if err != nil {
+		return "", err
+	}
+	live, unknown := hashAt(ctx, o, int64(p.Revision))
+	floor := p.Floor
+	if unknown == nil {
+		floor = max(floor, ids.Revision(live.CompactRevision))
+	}
+	s, remove, err := past(a, p, floor, "")
+	if err != nil {
+		return "", err
+	}
+	defer remove()
+	h, err := s.Hash(ctx, 0)
+	if err != nil {
+		return "", err
+	}
+	return compareHash(cmd.OutOrStdout(), h, live, unknown)
+}
+
+func compareHash(
+	out io.Writer, h backup.Hash, live *pb.HashKVResponse, unknown error,
+) (how string, err error) {
+	fmt.Fprintf(out, "Revision %d was restored; its hash is %d", h.Revision, h.Sum)
+	switch {
+	case unknown != nil:
+		fmt.Fprintln(out, ".")
+		return "restored", &cli.ExitError{Code: cli.ExitUnwell, Err: fmt.Errorf("it was not compared with the cluster: %s", cli.Plain(unknown))}
+	case live.Hash != h.Sum:
+		fmt.Fprintln(out)
+		return "", fmt.Errorf("the cluster's hash at revision %d is %d: the backup differs",
+			h.Revision, live.Hash)
+	}
+	fmt.Fprintln(out, ", the same as the cluster's.")
+	return "restored: the same", nil
+}
+
+// hashAt asks the cluster for its hash at a revision.
+func hashAt(ctx context.Context, o *cli.ConnOptions, at int64) (h *pb.HashKVResponse, err error) {
+	err = o.WithConn(ctx, func(ctx context.Context, a *cli.Conn) error {
+		r, err := a.Maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: at})
+		h = r
+		return err
+	})
+	return h, err
+}

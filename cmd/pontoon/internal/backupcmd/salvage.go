@@ -1,0 +1,170 @@
+package backupcmd
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/salvage"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/spf13/cobra"
+	"go.uber.org/zap"
+)
+
+func newSalvageCommand() *cobra.Command {
+	var (
+		out     string
+		scratch string
+		partial bool
+		verbose bool
+	)
+	cmd := &cobra.Command{
+		Use:   "salvage DIR…",
+		Short: "Save the data directories of a stopped cluster to a snapshot file",
+		Long: `DIR are the data directories of all surviving nodes of one cluster. Stop these nodes first.
+
+The command reports what may be missing, and then writes a snapshot file. It does not change the directories.
+It works on copies, which share the large files with the originals if they are on the same file system.
+
+No acknowledged write is missing from a range if a majority of its replicas is in the directories. If the lost
+nodes can still be started, start them instead. If the surviving nodes still run, see pontoon range recover.`,
+		Example: `  pontoon salvage /var/lib/pontoon --out rest.db
+  pontoon import rest.db --bump-revision 1000000000 --mark-compacted …`,
+		Args: func(_ *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return &cli.UsageError{Err: errors.New("name the data directories of the nodes that are left")}
+			}
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if out == "" {
+				return &cli.UsageError{Err: errors.New("--out: name the file to write")}
+			}
+			if _, err := os.Stat(out); err == nil {
+				return fmt.Errorf("%s exists: name another file, or remove it", out)
+			}
+			o := salvage.Options{Logger: zap.NewNop(), Scratch: scratch, Partial: partial}
+			for _, dir := range args {
+				o.Dirs = append(o.Dirs, filepath.Clean(dir))
+			}
+			if verbose {
+				log, err := zap.NewDevelopment()
+				if err != nil {
+					return err
+				}
+				o.Logger = log
+			}
+			p := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+			o.Progress = func(read int64) { p.Tell(cli.Stage{Text: "read " + cli.SizeText(uint64(read))}) }
+			var users salvage.Range // the replicas that have them
+			o.Confirm = func(s *salvage.Survey) error {
+				users = s.Placement
+				return printSurvey(cmd.OutOrStdout(), s, partial)
+			}
+			return salvage.Save(cmd.Context(), o, func(s *backup.Snapshot) error {
+				p.End()
+				if err := writeSnapshot(out, s); err != nil {
+					return err
+				}
+				size := cli.SizeText(uint64(s.Size))
+				fmt.Fprintf(cmd.OutOrStdout(), "\n%s: revision %d, %s\n", out, s.Revision, size)
+				printUsers(cmd.OutOrStdout(), s, &users)
+				return nil
+			})
+		},
+	}
+	cmd.Flags().StringVar(&out, "out", "", "the snapshot file to write")
+	cmd.Flags().StringVar(&scratch, "scratch-dir", "", "directory for the working copies (default: next to each DIR)")
+	cmd.Flags().BoolVar(&partial, "partial", false, "write the file even if some ranges have no replica in any DIR")
+	cmd.Flags().BoolVar(&verbose, "verbose", false, "print the log of the nodes that read the copies")
+	return cmd
+}
+
+// printSurvey says what may be missing. It returns an error if whole ranges are lost, unless that is
+// accepted.
+func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
+	t := term.NewTable(w, false, []string{
+		"RANGE", "FROM", "TO", "REPLICAS LEFT", "LAST CHANGE", "MAY BE MISSING", "UNDECIDED",
+	})
+	unsure := 0
+	for _, r := range s.Ranges {
+		missing := "nothing"
+		if !r.Whole() {
+			missing = fmt.Sprintf("changes after %d", r.Final)
+			unsure++
+		}
+		left := fmt.Sprintf("%d of %d", r.Found, r.Votes)
+		t.Row(r.ID, ids.KeyString(r.Span.Start), spanEnd(r.Span), left, r.Last, missing, r.Open)
+	}
+	if err := t.End(); err != nil {
+		return err
+	}
+	switch {
+	case unsure == 0 && (len(s.Lost) > 0 || s.Missing != nil):
+		fmt.Fprintln(w)
+	case unsure == 0:
+		fmt.Fprintln(w, "\nA majority of each range is left: nothing that was acknowledged is missing.")
+	default:
+		const text = "\n%d of %s have no majority left. Changes after these revisions may be missing.\n"
+		fmt.Fprintf(w, text, unsure, cli.CountText(len(s.Ranges), "range"))
+	}
+	for _, damage := range s.Damage {
+		fmt.Fprintf(w, "Warning: %s. Its replicas are read, but not counted.\n", damage)
+	}
+	for _, l := range s.Lost {
+		fmt.Fprintf(w, "No replica is left of the keys from %s to %s.\n", ids.KeyString(l.Start), spanEnd(l))
+	}
+	if l := &s.Leases; l.ID != 0 && !l.Whole() {
+		fmt.Fprintf(w, "The system range has %d of %s left: recent lease grants and revocations may be missing.\n",
+			l.Found, cli.CountText(l.Votes, "replica"))
+	}
+	if s.Missing != nil {
+		for line := range strings.SplitSeq(s.Missing.Error(), "\n") {
+			fmt.Fprintf(w, "Warning: %s.\n", line)
+		}
+	}
+	if (len(s.Lost) > 0 || s.Missing != nil) && !partial {
+		return errors.New("whole ranges are lost: add the directories of other nodes, or say --partial")
+	}
+	return nil
+}
+
+// printUsers says whether users and roles are those of the last change.
+func printUsers(w io.Writer, s *backup.Snapshot, from *salvage.Range) {
+	text := UsersText(&s.Auth)
+	if text == "" {
+		return
+	}
+	if !from.Whole() {
+		text += fmt.Sprintf(": %d of %s is left, so their last changes may be missing",
+			from.Found, cli.CountText(from.Votes, "replica"))
+	}
+	fmt.Fprintln(w, text)
+}
+
+func spanEnd(s ids.Span) string {
+	if string(s.End) == string(ids.UserSpace.End) {
+		return "max"
+	}
+	return ids.KeyString(s.End)
+}
+
+// writeSnapshot writes a file that has its name only when it is whole.
+func writeSnapshot(path string, s *backup.Snapshot) (err error) {
+	part := path + ".part"
+	f, err := os.OpenFile(part, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = s.WriteTo(f)
+	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return errors.Join(err, os.Remove(part))
+	}
+	return os.Rename(part, path)
+}

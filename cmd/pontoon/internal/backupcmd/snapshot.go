@@ -1,0 +1,263 @@
+package backupcmd
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+func newSnapshotCommand() *cobra.Command {
+	return cli.NewNoun(&cobra.Command{
+		Use:   "snapshot",
+		Short: "Save the whole cluster to a file",
+		Example: `  pontoon snapshot save backup.db
+  pontoon import backup.db …          # a new cluster from it
+  etcdutl snapshot restore backup.db  # or an etcd`,
+	}, newSnapshotSaveCommand())
+}
+
+func newSnapshotSaveCommand() *cobra.Command {
+	o := saveOptions{}
+	var rate string
+	cmd := &cobra.Command{
+		Use:   "save FILE",
+		Short: "Save all keys with their history, as of one revision",
+		Long: `The file is that of etcdctl snapshot save: etcdutl and etcd read it, too.
+
+If the connection breaks, the command goes on where it was. If the command itself is interrupted, start it
+again within ten minutes with the same FILE: it goes on, too.`,
+		Example: `  pontoon snapshot save backup.db
+  pontoon snapshot save backup.db --rate 20MiB     # at most 20 MiB in a second`,
+		Args: cli.OneArg("the file to write"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			o.path = args[0]
+			if rate != "" {
+				n, err := cli.ParseSize(rate)
+				if err != nil {
+					return &cli.UsageError{Err: fmt.Errorf("--rate: %w", err)}
+				}
+				o.rate = int64(n)
+			}
+			o.progress = cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+			if err := o.save(cmd.Context()); err != nil {
+				return err
+			}
+			size := cli.SizeText(uint64(o.size))
+			fmt.Fprintf(cmd.OutOrStdout(), "%s: revision %d, %s\n", o.path, o.revision, size)
+			return nil
+		},
+	}
+	o.admin.Register(cmd.Flags())
+	cmd.Flags().StringVar(&rate, "rate", "", "most bytes in a second, such as 20MiB (default: no limit)")
+	return cmd
+}
+
+// saveOptions are the flags of a save, and how far it is.
+type saveOptions struct {
+	admin    cli.ConnOptions
+	path     string
+	rate     int64
+	progress cli.Progress
+
+	id       uint64 // of the snapshot; 0: unknown
+	revision int64
+	size     int64
+	got      int64
+	part     *os.File // has what came so far; its name has the snapshot's id
+}
+
+// save writes the snapshot beside its path, checks it, and renames it. Only the node that made a snapshot can
+// go on with it, so each endpoint is asked alone.
+func (o *saveOptions) save(ctx context.Context) error {
+	switch info, err := os.Stat(o.path); {
+	case err != nil:
+	case info.IsDir():
+		return fmt.Errorf("%s is a directory: name a file in it", o.path)
+	case !info.Mode().IsRegular():
+		return fmt.Errorf("%s is no file that can be replaced: name another one", o.path)
+	}
+	defer o.progress.End()
+	defer func() {
+		if o.part != nil {
+			_ = o.part.Close()
+		}
+	}()
+	if err := o.findPart(); err != nil {
+		return err
+	}
+	if err := o.admin.FromEnv(cli.ReadEnviron(os.Environ())); err != nil {
+		return err
+	}
+	endpoints := slices.Clone(o.admin.Endpoints)
+	for heard := time.Now(); ; clock.Sleep(ctx, cli.AskLater) {
+		var err error
+		without := 0 // nodes that do not have the snapshot
+		for i, e := range endpoints {
+			before := o.got
+			o.admin.Endpoints = []string{e}
+			var gone *snapshotGoneError
+			switch err = o.admin.WithConn(ctx, o.receive); {
+			case err == nil:
+				return o.finish()
+			case errors.As(err, &gone):
+				without++
+			case ctx.Err() != nil || !errors.Is(err, errCutOff):
+				return err
+			}
+			if o.got > before {
+				endpoints[0], endpoints[i], heard = e, endpoints[0], time.Now() // ask it first from now on
+				break
+			}
+		}
+		switch {
+		case without == len(endpoints), without > 0 && time.Since(heard) > resumeWait:
+			fmt.Fprintln(o.progress.Out, "no node that answers has the snapshot any more: beginning a new one")
+			if err := o.startAnew(); err != nil {
+				return err
+			}
+		case o.id == 0 || time.Since(heard) > cli.DeafFor:
+			return err
+		}
+	}
+}
+
+// resumeWait is how long the node that has a snapshot may be away while other nodes answer.
+const resumeWait = 20 * time.Second
+
+// errCutOff is a broken connection. The snapshot can be resumed.
+var errCutOff = errors.New("the connection broke")
+
+// snapshotGoneError says that a node does not have the snapshot that is to be resumed.
+type snapshotGoneError struct{ error }
+
+// receive gets as much of the snapshot as the connection allows.
+func (o *saveOptions) receive(ctx context.Context, a *cli.Conn) error {
+	stream, err := a.SnapshotSave(ctx, &pontoonpb.SnapshotSaveRequest{
+		Resume: o.id, Offset: o.got, BytesPerSecond: o.rate,
+	})
+	for err == nil {
+		var m *pontoonpb.SnapshotSaveResponse
+		if m, err = stream.Recv(); err == nil {
+			err = o.take(m)
+		}
+	}
+	switch code := status.Code(err); {
+	case errors.Is(err, io.EOF):
+		return nil
+	case code == codes.FailedPrecondition && o.id != 0:
+		return &snapshotGoneError{err}
+	case code == codes.Unavailable && ctx.Err() == nil:
+		return fmt.Errorf("%w: %s", errCutOff, cli.Plain(err))
+	}
+	return err
+}
+
+func (o *saveOptions) take(m *pontoonpb.SnapshotSaveResponse) error {
+	switch {
+	case m.Id != 0:
+		o.revision, o.size = m.Revision, m.Size
+		if o.id == m.Id {
+			return nil
+		}
+		o.id = m.Id
+		name := fmt.Sprintf("%s.%x.part", o.path, o.id)
+		f, err := os.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
+		if err != nil {
+			return err
+		}
+		o.part = f
+	case len(m.Data) > 0:
+		n, err := o.part.Write(m.Data)
+		if o.got += int64(n); err != nil {
+			return err
+		}
+		got, size := cli.SizeText(uint64(o.got)), cli.SizeText(uint64(o.size))
+		text := fmt.Sprintf("revision %d: %s of %s", o.revision, got, size)
+		o.progress.Tell(cli.Stage{Share: float64(o.got) / float64(o.size), Text: text, Done: o.got == o.size})
+	case m.ReadBytes > 0:
+		o.progress.Tell(cli.Stage{Text: "reading the ranges: " + cli.SizeText(uint64(m.ReadBytes))})
+	}
+	return nil
+}
+
+// findPart looks for what an earlier command has left.
+func (o *saveOptions) findPart() error {
+	dir, file := filepath.Split(o.path)
+	entries, err := os.ReadDir(cmp.Or(dir, "."))
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		name, ours := strings.CutPrefix(e.Name(), file+".")
+		name, part := strings.CutSuffix(name, ".part")
+		id, err := strconv.ParseUint(name, 16, 64)
+		if !ours || !part || err != nil {
+			continue
+		}
+		if o.part, err = os.OpenFile(filepath.Join(dir, e.Name()), os.O_RDWR, 0o600); err != nil {
+			return err
+		}
+		o.id = id
+		o.got, err = o.part.Seek(0, io.SeekEnd)
+		return err
+	}
+	return nil
+}
+
+// startAnew forgets a snapshot that no node has any more.
+func (o *saveOptions) startAnew() error {
+	name := o.part.Name()
+	err := errors.Join(o.part.Close(), os.Remove(name))
+	o.id, o.got, o.part = 0, 0, nil
+	return err
+}
+
+// finish checks the checksum at the end of the file, and gives the file its name.
+func (o *saveOptions) finish() error {
+	if o.part == nil || o.got != o.size || o.size < sha256.Size {
+		return fmt.Errorf("the snapshot ended after %d of %d bytes", o.got, o.size)
+	}
+	sum, want := sha256.New(), make([]byte, sha256.Size)
+	if _, err := io.Copy(sum, io.NewSectionReader(o.part, 0, o.size-sha256.Size)); err != nil {
+		return err
+	}
+	if _, err := o.part.ReadAt(want, o.size-sha256.Size); err != nil {
+		return err
+	}
+	name := o.part.Name()
+	if !bytes.Equal(sum.Sum(nil), want) {
+		return errors.Join(fmt.Errorf("%s was damaged on its way: save again", name), os.Remove(name))
+	}
+	if err := errors.Join(o.part.Sync(), o.part.Close()); err != nil {
+		return err
+	}
+	o.part = nil
+	return os.Rename(name, o.path)
+}
+
+// UsersText counts users and roles; "": there are none.
+func UsersText(a *etcdfile.Auth) string {
+	if len(a.Users)+len(a.Roles) == 0 {
+		return ""
+	}
+	return cli.CountText(len(a.Users), "user") + " and " + cli.CountText(len(a.Roles), "role")
+}

@@ -1,0 +1,126 @@
+package backupcmd
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"math/rand/v2"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// snapshotNode has a snapshot, and breaks connections.
+type snapshotNode struct {
+	pontoonpb.UnimplementedAdminServer
+	mu     sync.Mutex
+	id     uint64 // guarded by mu: of the snapshot; 0: none
+	file   []byte // guarded by mu
+	breaks int    // guarded by mu: connections that break after a quarter of the file
+	made   int    // guarded by mu: snapshots that were made
+}
+
+func (n *snapshotNode) SnapshotSave(
+	r *pontoonpb.SnapshotSaveRequest, stream pontoonpb.Admin_SnapshotSaveServer,
+) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if r.Resume == 0 {
+		n.made++
+		n.id = rand.Uint64()
+		n.file = make([]byte, 10_000)
+		for i := range n.file {
+			n.file[i] = byte(rand.Uint32())
+		}
+		sum := sha256.Sum256(n.file)
+		n.file = append(n.file, sum[:]...)
+	} else if r.Resume != n.id {
+		return status.Error(codes.FailedPrecondition, "gone")
+	}
+	_ = stream.Send(&pontoonpb.SnapshotSaveResponse{ReadBytes: 5})
+	_ = stream.Send(&pontoonpb.SnapshotSaveResponse{Id: n.id, Revision: 7, Size: int64(len(n.file))})
+	rest := n.file[r.Offset:]
+	if n.breaks > 0 {
+		n.breaks--
+		_ = stream.Send(&pontoonpb.SnapshotSaveResponse{Data: rest[:min(len(rest), len(n.file)/4)]})
+		return status.Error(codes.Unavailable, "the node stops")
+	}
+	return stream.Send(&pontoonpb.SnapshotSaveResponse{Data: rest})
+}
+
+func (n *snapshotNode) serve(t *testing.T) string {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := grpc.NewServer()
+	pontoonpb.RegisterAdminServer(s, n)
+	go func() { _ = s.Serve(l) }()
+	t.Cleanup(s.Stop)
+	return l.Addr().String()
+}
+
+// runLine runs a command, and returns its stdout followed by its stderr.
+func runLine(line, endpoints string) string {
+	var out, errs strings.Builder
+	args := append(strings.Fields(line), "--endpoints="+endpoints)
+	cli.Run(cli.NewRoot(Commands()...), args, strings.NewReader(""), &out, &errs)
+	return out.String() + errs.String()
+}
+
+func TestSnapshotSave(t *testing.T) {
+	first := &snapshotNode{}
+	second := &snapshotNode{}
+	both := first.serve(t) + "," + second.serve(t)
+	path := filepath.Join(t.TempDir(), "all.db")
+	save := func() string { return runLine("snapshot save "+path, both) }
+
+	first.breaks = 2
+	if out := save(); !strings.HasPrefix(out, path+": revision 7, 9.8 KiB\n") {
+		t.Fatal(out)
+	}
+	check := func(what string, n *snapshotNode, made int) {
+		t.Helper()
+		got, err := os.ReadFile(path)
+		if err != nil || !bytes.Equal(got, n.file) || n.made != made {
+			t.Errorf("%s: %d bytes after %d snapshots, %v", what, len(got), n.made, err)
+		}
+		if left, _ := filepath.Glob(path + ".*"); len(left) > 0 {
+			t.Errorf("%s: left beside the file: %v", what, left)
+		}
+	}
+	check("broken twice", first, 1)
+
+	// An earlier command was killed. The second node has what it was told.
+	part := func() {
+		second.id, second.file, second.made = 42, first.file, 0
+		if err := os.WriteFile(path+".2a.part", first.file[:100], 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	part()
+	save()
+	check("gone on", second, 0)
+
+	// No node has the snapshot any more.
+	part()
+	second.id = 43
+	save()
+	check("begun anew", first, 2)
+
+	if out := runLine("snapshot save "+t.TempDir(), both); !strings.Contains(out, "is a directory") {
+		t.Error(out)
+	}
+	if out := runLine("snapshot save "+path+" --rate 5x", both); !strings.Contains(out, "--rate") {
+		t.Error(out)
+	}
+}

@@ -1,0 +1,48 @@
+package cli
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+)
+
+// NewNoun completes a command that only groups other commands.
+func NewNoun(cmd *cobra.Command, verbs ...*cobra.Command) *cobra.Command {
+	cmd.FParseErrWhitelist.UnknownFlags = true // the error is the unknown command before these flags
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if len(args) == 0 {
+			return nil
+		}
+		return &UsageError{fmt.Errorf("%s has no command %q; %s --help lists them", cmd.CommandPath(), args[0], cmd.CommandPath())}
+	}
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
+	cmd.AddCommand(verbs...)
+	return cmd
+}
+
+// NoArgs accepts no arguments. Its error explains a format without a flag.
+func NoArgs(cmd *cobra.Command, args []string) error {
+	switch {
+	case len(args) == 0:
+		return nil
+	case slices.Contains(Formats, args[0]):
+		return &UsageError{fmt.Errorf("%s takes no arguments; for the format write -o %s", cmd.CommandPath(), args[0])}
+	}
+	if cmd.Flags().Changed("watch") {
+		const text = "-w: %q is neither a time, such as 5s, nor a format; there are %s"
+		return &UsageError{fmt.Errorf(text, args[0], strings.Join(Formats, ", "))}
+	}
+	return &UsageError{fmt.Errorf("%s takes no arguments, and %q is one", cmd.CommandPath(), args[0])}
+}
+
+// OneArg accepts exactly one argument. what names it in the error.
+func OneArg(what string) cobra.PositionalArgs {
+	return func(_ *cobra.Command, args []string) error {
+		if len(args) != 1 {
+			return &UsageError{fmt.Errorf("name %s", what)}
+		}
+		return nil
+	}
+}

@@ -1,0 +1,154 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// ChangeOptions are the options of every command that changes the cluster. Such a command says what will
+// happen, asks, makes the change, and waits until it is done.
+type ChangeOptions struct {
+	ConnOptions
+	Yes    bool
+	DryRun bool
+	NoWait bool
+}
+
+// Register adds the flags to a command. waits says that the change may take a while.
+func (o *ChangeOptions) Register(cmd *cobra.Command, waits bool) {
+	fs := cmd.Flags()
+	o.ConnOptions.Register(fs)
+	fs.BoolVarP(&o.Yes, "yes", "y", false, "do not ask")
+	fs.BoolVar(&o.DryRun, "dry-run", false, "say what would happen, and change nothing")
+	if waits {
+		fs.BoolVar(&o.NoWait, "no-wait", false, "begin it, and leave it to the cluster")
+	}
+}
+
+// Agreed asks whether to make the change that was just described, and returns the answer.
+func (o *ChangeOptions) Agreed(cmd *cobra.Command) (bool, error) {
+	switch {
+	case o.DryRun:
+		fmt.Fprintln(cmd.OutOrStdout(), "Nothing was changed (--dry-run).")
+		return false, nil
+	case o.Yes:
+		return true, nil
+	case !term.IsTerminal(cmd.InOrStdin()):
+		return false, &UsageError{errors.New("nothing was changed: there is no terminal to ask at; say --yes")}
+	}
+	return Ask(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout())
+}
+
+// Ask waits for an answer. Only yes means yes. Ctrl-C means no, and does not end the process by itself.
+func Ask(ctx context.Context, in io.Reader, out io.Writer) (bool, error) {
+	fmt.Fprint(out, "Go on? [y/N] ")
+	line := make(chan string, 1)
+	go func() { // without an answer, this goroutine ends with the process
+		text, _ := bufio.NewReader(in).ReadString('\n') // the end of the input means no
+		line <- text
+	}()
+	select {
+	case text := <-line:
+		switch strings.ToLower(strings.TrimSpace(text)) {
+		case "y", "yes":
+			return true, nil
+		}
+		return false, errors.New("nothing was changed")
+	case <-ctx.Done():
+		fmt.Fprintln(out)
+		return false, &ExitError{ExitInterrupted, errors.New("nothing was changed")}
+	}
+}
+
+// ExitInterrupted is the exit code after Ctrl-C, as in shells.
+const ExitInterrupted = 130
+
+// Stage is the progress of long work.
+type Stage struct {
+	Share float64 // done, from 0 to 1
+	Text  string
+	Done  bool
+}
+
+const (
+	// The time between two questions about the progress is short at first, then grows.
+	AskFirst = 50 * time.Millisecond
+	AskLater = time.Second // the longest interval
+	// DeafFor is how long the cluster may be unreachable meanwhile, because nodes restart and leaders change.
+	DeafFor = time.Minute
+)
+
+// Await waits until work in the cluster is done, and shows its progress. The work continues if await ends
+// early.
+func (o *ChangeOptions) Await(ctx context.Context, cmd *cobra.Command, look func(ctx context.Context) (Stage, error)) error {
+	p := Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+	defer p.End()
+	heard := time.Now()
+	for every := AskFirst; ; every = min(every*3/2, AskLater) {
+		s, err := look(ctx)
+		switch code := status.Code(err); {
+		case ctx.Err() != nil:
+			return &ExitError{ExitInterrupted, errors.New("not waiting any longer; the cluster goes on with it")}
+		case err == nil:
+			heard = time.Now()
+			p.Tell(s)
+		case code != codes.Unavailable && code != codes.DeadlineExceeded || time.Since(heard) > DeafFor:
+			return err
+		}
+		if s.Done {
+			return nil
+		}
+		clock.Sleep(ctx, every)
+	}
+}
+
+// Progress shows how far work is. On a terminal it draws a bar, elsewhere it prints a line from time to time.
+type Progress struct {
+	Out     io.Writer
+	Redraws bool
+	told    time.Time // time of the last line
+	share   float64   // share in the last line
+	bars    int
+}
+
+const (
+	barWidth = 30
+	// A new line is printed when this share of the work was done since the last one, or when this time has
+	// passed.
+	tellShare = 0.1
+	tellAfter = 30 * time.Second
+)
+
+// Tell reports a stage.
+func (p *Progress) Tell(s Stage) {
+	if p.Redraws {
+		full := int(s.Share * barWidth)
+		bar := strings.Repeat("=", full) + strings.Repeat(" ", barWidth-full)
+		line := fmt.Sprintf("[%s] %3.0f %%  %s", bar, 100*s.Share, s.Text)
+		fmt.Fprintf(p.Out, "\r%s\x1b[K", term.Cut(line, term.WidthOf(p.Out)))
+		p.bars++
+		return
+	}
+	if p.told.IsZero() || s.Done || s.Share-p.share >= tellShare || time.Since(p.told) > tellAfter {
+		fmt.Fprintf(p.Out, "%3.0f %%  %s\n", 100*s.Share, s.Text)
+		p.told, p.share = time.Now(), s.Share
+	}
+}
+
+// End ends the line of the progress bar.
+func (p *Progress) End() {
+	if p.bars > 0 {
+		fmt.Fprintln(p.Out)
+	}
+}

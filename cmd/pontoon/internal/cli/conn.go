@@ -1,0 +1,349 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/pflag"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/client/pkg/v3/transport"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// ConnOptions say how an operator's command reaches the cluster. The flags are those of etcdctl.
+type ConnOptions struct {
+	Endpoints []string
+	tls       transport.TLSInfo
+	trusting  bool // accept any certificate
+	Login     Login
+	Timeout   time.Duration
+	etcdctl   etcdctlOptions
+	Flags     *pflag.FlagSet
+}
+
+// ConnFlags are the flags that can also be set in the environment, as PONTOON_ENDPOINTS or as etcdctl's
+// ETCDCTL_ENDPOINTS.
+var ConnFlags = []string{
+	"endpoints", "cacert", "cert", "key", "insecure-skip-tls-verify", "user", "password", "command-timeout",
+}
+
+// FromEnv sets the options that no flag has set. If they name a domain, it looks up the endpoints.
+func (o *ConnOptions) FromEnv(env map[string]string) (err error) {
+	if o.Flags == nil {
+		return nil
+	}
+	o.Flags.VisitAll(func(f *pflag.Flag) {
+		var prefixes []string
+		if slices.Contains(ConnFlags, f.Name) {
+			prefixes = []string{"PONTOON_", "ETCDCTL_"}
+		} else if _, ok := f.Annotations[etcdctlFlag]; ok {
+			prefixes = []string{"ETCDCTL_"}
+		}
+		// The format is for commands that have a choice, and --output may have chosen already.
+		if v, ok := f.Value.(writeOut); ok && (len(v.formats) == 1 || o.Flags.Changed("output")) {
+			return
+		}
+		for _, prefix := range prefixes {
+			key := EnvKey(prefix, f)
+			if val := Tidy(env[key]); val != "" && !f.Changed && err == nil {
+				if serr := f.Value.Set(val); serr != nil {
+					err = &UsageError{fmt.Errorf("%s=%q: %w", key, val, serr)}
+				}
+				f.Changed = true
+			}
+		}
+	})
+	if err != nil {
+		return err
+	}
+	o.Endpoints, err = o.etcdctl.discover(o.Endpoints)
+	return err
+}
+
+// Register adds the flags to a command that prints only text.
+func (o *ConnOptions) Register(fs *pflag.FlagSet) {
+	o.RegisterConnection(fs)
+	RegisterWriteOut(fs, new(string), onlyText)
+}
+
+// RegisterConnection adds the flags that say how to reach the cluster.
+func (o *ConnOptions) RegisterConnection(fs *pflag.FlagSet) {
+	o.Flags, o.Endpoints = fs, []string{"127.0.0.1:2379"}
+	fs.Var(ListValue{&o.Endpoints}, "endpoints", "client addresses of the cluster; one that works is enough")
+	fs.StringVar(&o.tls.TrustedCAFile, "cacert", "", "CA that the nodes' certificates come from")
+	fs.StringVar(&o.tls.CertFile, "cert", "", "certificate to show")
+	fs.StringVar(&o.tls.KeyFile, "key", "", "its key")
+	fs.BoolVar(&o.trusting, "insecure-skip-tls-verify", false, "take any certificate, as those of --auto-tls")
+	fs.StringVar(&o.Login.User, "user", "", "user of the cluster, as NAME or NAME:PASSWORD")
+	fs.StringVar(&o.Login.password, "password", "",
+		"its password; ETCDCTL_PASSWORD hides it from other users of the machine")
+	fs.DurationVar(&o.Timeout, "command-timeout", 10*time.Second, "how long the cluster may take for one answer")
+	o.etcdctl.register(fs)
+}
+
+// Conn is a connection to the cluster, and the names of its nodes.
+type Conn struct {
+	pontoonpb.AdminClient
+	GRPC        grpc.ClientConnInterface
+	Members     pb.ClusterClient
+	Maintenance pb.MaintenanceClient
+	KV          pb.KVClient
+	Names       map[uint64]string
+	Gone        map[uint64]bool // nodes that were removed; newer nodes may have their names
+}
+
+// config returns the configuration of a client.
+func (o *ConnOptions) config() (cfg clientv3.Config, err error) {
+	if err := o.FromEnv(ReadEnviron(os.Environ())); err != nil {
+		return cfg, err
+	}
+	if len(o.Endpoints) == 0 {
+		return cfg, &UsageError{errors.New("--endpoints: is empty; name a node's client address")}
+	}
+	cfg = clientv3.Config{Endpoints: o.Endpoints, Logger: zap.NewNop()}
+	first := o.Endpoints[0]
+	secure := o.tls.TrustedCAFile != "" || o.tls.CertFile != "" || o.trusting || strings.HasPrefix(first, "https://")
+	// A node's owner socket never uses TLS, whatever the operator's environment sets for its ports.
+	if owner := strings.HasPrefix(first, "unix:") && strings.HasSuffix(first, "owner.sock"); secure && !owner {
+		tls, err := o.tls.ClientConfig()
+		if err != nil {
+			return cfg, &UsageError{fmt.Errorf("--cacert, --cert, --key: %w", err)}
+		}
+		tls.InsecureSkipVerify = o.trusting
+		cfg.TLS = tls
+	}
+	cfg.DialTimeout = o.Timeout // for the login
+	o.etcdctl.into(&cfg)
+	if cfg.Token = o.etcdctl.token; cfg.Token != "" {
+		return cfg, nil // as in etcdctl, it wins over a user
+	}
+	return cfg, o.Login.into(&cfg)
+}
+
+// WithConn connects to the cluster and runs a command. It turns the command's error into one for an
+// operator.
+func (o *ConnOptions) WithConn(ctx context.Context, run func(ctx context.Context, a *Conn) error) error {
+	cfg, err := o.config()
+	if err != nil {
+		return err
+	}
+	cli, err := clientv3.New(cfg)
+	switch {
+	case err != nil && cfg.Username != "":
+		reason := Plain(reasonOf(ctx, cfg, err))
+		return fmt.Errorf("%s: %s", strings.Join(o.Endpoints, ","), o.Login.remedy(reason))
+	case err != nil:
+		return &UsageError{fmt.Errorf("--endpoints: %w", err)}
+	}
+	defer func() { _ = cli.Close() }()
+	conn := PatientConn{cli.ActiveConnection(), o.Timeout}
+	a := &Conn{
+		GRPC:        conn,
+		AdminClient: pontoonpb.NewAdminClient(conn), Members: pb.NewClusterClient(conn),
+		Maintenance: pb.NewMaintenanceClient(conn), KV: pb.NewKVClient(conn),
+		Names: map[uint64]string{}, Gone: map[uint64]bool{},
+	}
+	err = run(ctx, a)
+	var exit *ExitError
+	if err != nil && ctx.Err() != nil && !errors.As(err, &exit) {
+		// The error is only a consequence of the interruption.
+		return &ExitError{ExitInterrupted, errors.New("interrupted")}
+	}
+	if err != nil && isStatus(err) {
+		return o.explained(ctx, a, err)
+	}
+	return err
+}
+
+// explained returns an error of the cluster, or of the way to it, in an operator's words.
+func (o *ConnOptions) explained(ctx context.Context, a *Conn, err error) error {
+	text, endpoints := Plain(err), strings.Join(o.Endpoints, ",")
+	switch {
+	case strings.HasPrefix(text, "unknown service pontoonpb."):
+		const remedy = "not a client address of a Pontoon node; use one of --advertise-client-urls"
+		return fmt.Errorf("%s: %s", endpoints, remedy)
+	case strings.HasPrefix(text, "unknown method "):
+		return fmt.Errorf("%s: the node's release is older, and cannot do this; upgrade it", endpoints)
+	case answered(err):
+		return errors.New(a.WithNames(ctx, o.Login.remedy(text)))
+	case strings.HasPrefix(text, unreachable):
+		text += "; name a node that runs with --endpoints"
+	}
+	return fmt.Errorf("%s: %s", endpoints, text)
+}
+
+// reasonOf returns why a login had no answer. etcd's client does not tell, so this asks without a login.
+func reasonOf(ctx context.Context, cfg clientv3.Config, err error) error {
+	if !errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+	err = status.FromContextError(err).Err()
+	cfg.Username, cfg.Password = "", ""
+	cli, failed := clientv3.New(cfg)
+	if failed != nil {
+		return err
+	}
+	defer func() { _ = cli.Close() }()
+	conn := PatientConn{cli.ActiveConnection(), cfg.DialTimeout}
+	_, failed = pb.NewAuthClient(conn).AuthStatus(ctx, &pb.AuthStatusRequest{})
+	if status.Code(failed) == codes.Unavailable {
+		return failed
+	}
+	return err
+}
+
+// answered reports whether an error is the cluster's answer. Otherwise the cluster could not be reached.
+func answered(err error) bool {
+	switch status.Code(err) {
+	case codes.InvalidArgument, codes.NotFound, codes.AlreadyExists, codes.FailedPrecondition,
+		codes.OutOfRange, codes.Unimplemented, codes.PermissionDenied, codes.Unauthenticated:
+		return true
+	}
+	return false
+}
+
+func isStatus(err error) bool {
+	_, ok := status.FromError(err)
+	return ok
+}
+
+const (
+	noAnswer    = "no answer in time"
+	unreachable = "cannot be reached: "
+)
+
+// Plain returns the text of an error without what gRPC adds to it.
+func Plain(err error) string {
+	text := OneLine(errors.New(status.Convert(err).Message()))
+	if said, ok := strings.CutPrefix(text, "pontoon: "); ok {
+		return said
+	}
+	if _, why, ok := strings.Cut(text, `connection error: desc = "transport: `); ok {
+		return unreachable + strings.TrimPrefix(strings.TrimSuffix(why, `"`), "Error while dialing: ")
+	}
+	// The client or the server, whichever timed out first.
+	if code := status.Code(err); code == codes.DeadlineExceeded || code == codes.Canceled {
+		return noAnswer
+	}
+	return text
+}
+
+// PatientConn gives every call a timeout of its own. The command itself has none: it runs as long as the
+// cluster makes progress.
+type PatientConn struct {
+	grpc.ClientConnInterface
+	Timeout time.Duration
+}
+
+// Invoke makes a call with the timeout.
+func (c PatientConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	defer cancel()
+	return c.ClientConnInterface.Invoke(ctx, method, args, reply, opts...)
+}
+
+// LearnNames asks the cluster for the nodes' names. A command that only prints nodes can ignore the error,
+// and prints their ids instead.
+func (a *Conn) LearnNames(ctx context.Context) error {
+	resp, err := a.Members.MemberList(ctx, &pb.MemberListRequest{})
+	for _, m := range resp.GetMembers() {
+		a.Names[m.ID] = m.Name
+	}
+	return unanswered(err)
+}
+
+// unanswered adds to an error that the placement leader has not answered where an operator finds out why.
+func unanswered(err error) error {
+	if err != nil && Plain(err) == noAnswer {
+		const hint = "pontoon: " + noAnswer + "; pontoon cluster status says what is wrong"
+		return status.Error(status.Code(err), hint)
+	}
+	return err
+}
+
+// QueryPlan asks placement for its plan. It also records the names of the nodes in the answer.
+func (a *Conn) QueryPlan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
+	p, err := a.Plan(ctx, q)
+	for _, n := range p.GetNodes() {
+		id := n.GetNode().GetId()
+		a.Names[id], a.Gone[id] = n.GetNode().GetName(), n.GetNode().GetState() == pontoonpb.NodeState_NODE_GONE
+	}
+	return p, unanswered(err)
+}
+
+// NodeName returns a node's name for the output, or its id if it has none.
+func (a *Conn) NodeName(id uint64) string {
+	switch name := a.Names[id]; {
+	case id == 0:
+		return "-"
+	case name != "":
+		return name
+	}
+	return fmt.Sprintf("%x", id)
+}
+
+// nodeByID finds nodes in the texts of the cluster.
+var nodeByID = regexp.MustCompile(`\bnode [0-9a-f]+\b`)
+
+// WithNames puts the names of nodes in the place of their ids.
+func (a *Conn) WithNames(ctx context.Context, text string) string {
+	if !nodeByID.MatchString(text) {
+		return text
+	}
+	if len(a.Names) == 0 {
+		_ = a.LearnNames(ctx) // without names, the ids stay
+	}
+	for id, name := range a.Names {
+		if name == "" {
+			continue
+		}
+		both := regexp.MustCompile(fmt.Sprintf(`\bnode %x\b( %s\b)?`, id, regexp.QuoteMeta(name)))
+		text = both.ReplaceAllLiteralString(text, "node "+name)
+	}
+	return text
+}
+
+// NodeNamed finds a node by its name, or by its id as etcdctl prints it.
+func (a *Conn) NodeNamed(ctx context.Context, arg string) (uint64, error) {
+	if err := a.LearnNames(ctx); err != nil {
+		return 0, err
+	}
+	var found, names []string
+	id := uint64(0)
+	for n, name := range a.Names {
+		names = append(names, a.NodeName(n))
+		switch {
+		case name != arg:
+		case !a.Gone[n]:
+			id, found = n, append(found, fmt.Sprintf("%x", n))
+		case len(found) == 0:
+			id = n // unless a newer node has this name
+		}
+	}
+	if len(found) > 1 {
+		slices.Sort(found)
+		return 0, fmt.Errorf("%d nodes are called %s; use an id: %s", len(found), arg, strings.Join(found, ", "))
+	}
+	if id == 0 {
+		n, err := strconv.ParseUint(arg, 16, 64)
+		if _, ok := a.Names[n]; err != nil || !ok {
+			slices.Sort(names)
+			names = slices.Compact(names) // a removed node may have the name of a newer one
+			return 0, fmt.Errorf("there is no node %q; there are %s", arg, strings.Join(names, ", "))
+		}
+		id = n
+	}
+	return id, nil
+}

@@ -1,0 +1,7 @@
+// Package cli has what the commands of pontoon share.
+//
+//	root.go    the root command and the exit code; errors.go has the error types
+//	conn.go    Conn, a connection to any node of a running cluster; etcdctl.go accepts etcdctl's flags
+//	view.go    commands that only read: tables, JSON or YAML, once or repeatedly
+//	change.go  commands that change something: describe, confirm, apply, wait
+package cli

@@ -1,0 +1,62 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	xterm "golang.org/x/term"
+)
+
+// Login says which user of the cluster runs a command. The flags are those of etcdctl.
+type Login struct {
+	User     string // name or name:password
+	password string
+}
+
+// into sets user and password for a client. If only the user is given, it asks for the password.
+func (l *Login) into(cfg *clientv3.Config) error {
+	switch name, password, both := strings.Cut(l.User, ":"); {
+	case l.User == "" && l.password != "":
+		return &UsageError{errors.New("--password: belongs to --user")}
+	case l.User == "":
+	case l.password != "": // then the name may have a colon
+		cfg.Username, cfg.Password = l.User, l.password
+	case both:
+		cfg.Username, cfg.Password = name, password
+	case !term.IsTerminal(os.Stdin):
+		return &UsageError{errors.New(
+			"--user: a password is missing; give it as NAME:PASSWORD, or in ETCDCTL_PASSWORD",
+		)}
+	default:
+		fmt.Fprintf(os.Stderr, "Password of %s: ", l.User)
+		typed, err := xterm.ReadPassword(int(os.Stdin.Fd()))
+		fmt.Fprintln(os.Stderr)
+		if err != nil {
+			return fmt.Errorf("the password could not be read: %w", err)
+		}
+		cfg.Username, cfg.Password = l.User, string(typed)
+	}
+	return nil
+}
+
+// remedy says what to do if a command was refused because of its user.
+func (l *Login) remedy(text string) string {
+	switch {
+	case text == rpctypes.ErrUserEmpty.Error():
+		return "the cluster wants to know the user: add --user, or show a certificate with --cert and --key"
+	case text == rpctypes.ErrPermissionDenied.Error() && l.User == "":
+		return "this needs a user with role root: add --user"
+	case text == rpctypes.ErrPermissionDenied.Error():
+		name, _, _ := strings.Cut(l.User, ":")
+		return "user " + name + " may not do this: it needs role root (etcdctl user grant-role " + name +
+			" root)"
+	case text == rpctypes.ErrAuthFailed.Error():
+		return "the cluster refuses this user and password"
+	}
+	return text
+}

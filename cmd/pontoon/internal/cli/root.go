@@ -1,0 +1,66 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os/signal"
+	"strings"
+	"syscall"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/spf13/cobra"
+)
+
+// NewRoot returns the command pontoon with the given subcommands.
+func NewRoot(commands ...*cobra.Command) *cobra.Command {
+	root := &cobra.Command{
+		Use:   "pontoon",
+		Short: "An etcd v3 store cut into ranges, each its own Raft group",
+		Long: `Pontoon is an etcd v3 store whose keyspace is cut into ranges, each its own Raft group.
+Clients of etcd (etcdctl, clientv3, kube-apiserver) use it unchanged.`,
+		Example: `  pontoon dev                        # three nodes on this machine, to try it
+  pontoon server --name n1 …         # a node of a cluster, with etcd's flags
+  pontoon cluster status             # how a running cluster is
+  pontoon range list                 # its ranges`,
+		SilenceUsage:  true,
+		SilenceErrors: true,
+	}
+	root.SetHelpFunc(term.HelpOnTerminal(root.HelpFunc()))
+	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error { return flagError(c, err) })
+	root.AddCommand(commands...)
+	return root
+}
+
+// Run executes a command line, prints its error, and returns the exit code.
+func Run(root *cobra.Command, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	defer stop()
+	stdout, stderr = term.OnTerminal(stdout), term.OnTerminal(stderr)
+	root.SetArgs(args)
+	root.SetIn(stdin)
+	root.SetOut(stdout)
+	root.SetErr(stderr)
+	if err := root.ExecuteContext(ctx); err != nil {
+		hint := ""
+		if strings.HasPrefix(err.Error(), "unknown command ") {
+			hint = hintFor(args)
+		}
+		fmt.Fprintf(stderr, "pontoon: %s%s\n", OneLine(err), hint)
+		var (
+			usage *UsageError
+			exit  *ExitError
+		)
+		switch {
+		case errors.As(err, &usage):
+			return 2
+		case errors.As(err, &exit):
+			return exit.Code
+		case strings.HasPrefix(err.Error(), "unknown command "): // cobra has no error type for this
+			return 2
+		}
+		return 1
+	}
+	return 0
+}

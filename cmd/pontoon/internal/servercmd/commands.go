@@ -1,0 +1,18 @@
+// Package servercmd has the commands that run nodes in this process (server, dev) or prepare a data directory
+// (import). It accepts etcd's flags, environment variables and configuration file, so that a command line for
+// etcd starts a Pontoon node.
+//
+//	server.go         a node, from its configuration to its exit
+//	server_config.go  how flags, environment and file are combined; server_flags.go has the flags
+//	import.go         data from etcd or from a backup, before a node's first start
+//	dev.go            a local cluster
+package servercmd
+
+import "github.com/spf13/cobra"
+
+// Commands returns the top-level commands of this package.
+func Commands() []*cobra.Command {
+	return []*cobra.Command{
+		newDevCommand(), newServerCommand(), newImportCommand(),
+	}
+}

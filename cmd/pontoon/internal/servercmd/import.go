@@ -1,0 +1,294 @@
+package servercmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/backup/restore"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"go.uber.org/zap"
+)
+
+// importOptions say what a node imports before its first start.
+type importOptions struct {
+	file string // "": nothing
+	restore.EtcdOptions
+	past pastOptions // if the file is a place with backups
+	// offline says that only the import is wanted, and no running node.
+	offline bool
+}
+
+// importFlags registers the flags of `pontoon import`, which the server has as well.
+func (o *serverOptions) importFlags(fs *pflag.FlagSet) {
+	i := &o.imports
+	fs.StringVar(&i.file, "import", "",
+		"begin with the data of this `file` of etcd, if the data directory is empty (see pontoon import)")
+	fs.BoolVar(&i.SkipHashCheck, "skip-hash-check", false,
+		"import a file without a checksum, or with a wrong one")
+	fs.Uint64Var(&i.BumpRevision, "bump-revision", 0, "begin that many revisions after the file's last one")
+	fs.BoolVar(&i.MarkCompacted, "mark-compacted", false,
+		"forget the past, so that watchers start anew (needed with --bump-revision)")
+	fs.BoolVar(&i.WithoutAuth, "without-auth", false,
+		"leave out users and roles, and let every client do everything")
+}
+
+// importHelp are the flags that the help of `pontoon import` lists. It accepts all flags of the server, so
+// that one command line can serve for both.
+var importHelp = []string{
+	"name", "data-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls",
+	"initial-splits", "replicas", "config-file", "skip-hash-check", "bump-revision", "mark-compacted", "without-auth",
+}
+
+func newImportCommand() *cobra.Command {
+	o := newServerOptions()
+	var past pastOptions
+	cmd := &cobra.Command{
+		Use:   "import FILE",
+		Short: "Begin a new cluster with the data of an etcd, or with backups",
+		Long: `Fill the data directory of a new node with the data of an etcd, 3.4 to 3.7. FILE is a snapshot
+(etcdctl snapshot save), or the data directory of a member that was stopped. Revisions, versions, leases,
+users and roles stay as they are.
+
+FILE can also be a backup location (pontoon backup). The new cluster then begins 10^9 revisions ahead of the
+restored one, so that clients notice the change. Quotas and balance settings are restored; backup
+schedules are only listed.
+
+Run it for every node of the new cluster, with the same file and the same --initial-cluster. Then start
+the nodes with the same flags.`,
+		Example: `  pontoon import backup.db --name n1 --data-dir /var/lib/pontoon \
+    --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380`,
+		Args: func(_ *cobra.Command, args []string) error {
+			if len(args) != 1 {
+				return &cli.UsageError{Err: errors.New("name one file: a snapshot, data of etcd, or backups")}
+			}
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			o.imports.offline = true
+			o, warnings, err := o.resolve(os.Environ())
+			if err != nil {
+				return &cli.UsageError{Err: err}
+			}
+			for _, w := range warnings {
+				fmt.Fprintln(cmd.ErrOrStderr(), w)
+			}
+			if cmd.Flags().Changed("import") && o.imports.file != args[0] {
+				return &cli.UsageError{Err: errors.New("--import names another source than the argument: remove it")}
+			}
+			o.imports.file, o.imports.past = args[0], past
+			bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+			p := bar
+			end := func() {
+				p.End()
+				p = bar
+			}
+			err = runImport(cmd.Context(), o, cmd.OutOrStdout(), func(s cli.Stage) { p.Tell(s) }, end)
+			if err != nil {
+				return err
+			}
+			fmt.Fprintln(cmd.OutOrStdout(), "Start the nodes with the same flags.")
+			return nil
+		},
+	}
+	o.flags.VisitAll(func(f *pflag.Flag) { f.Hidden = f.Hidden || !slices.Contains(importHelp, f.Name) })
+	cmd.Flags().AddFlagSet(o.flags)
+	past.register(cmd.Flags())
+	return cmd
+}
+
+// advertiseOwnEntry takes this node's peer URLs from --initial-cluster. An import does not need to listen on
+// them.
+func (o *serverOptions) advertiseOwnEntry() {
+	if !o.imports.offline || o.flags.Changed("initial-advertise-peer-urls") {
+		return
+	}
+	for _, m := range o.cfg.InitialCluster {
+		if m.Name != o.cfg.Name {
+			continue
+		}
+		o.cfg.AdvertisePeerURLs = nil
+		for _, s := range m.PeerURLs {
+			if u, err := url.Parse(s); err == nil { // otherwise the configuration is refused
+				o.cfg.AdvertisePeerURLs = append(o.cfg.AdvertisePeerURLs, *u)
+			}
+		}
+	}
+}
+
+// runImport imports the file, and prints what it has and what was not taken over. tell gets the progress, and
+// end is called after each bar.
+func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(cli.Stage), end func()) error {
+	if err := o.cfg.CheckImport(); err != nil { // before the file is read, which may take long
+		return err
+	}
+	if err := o.imports.checkFlags(); err != nil {
+		return &cli.UsageError{Err: err}
+	}
+	var from restore.Source
+	omitted := []string{backupcmd.AllSettings + " of a Pontoon cluster: snapshot files do not contain them"}
+	var etcd *restore.Etcd // nil: the history is that of backups
+	var text string
+	var err error
+	if isArchive(o.imports.file) {
+		var past *pastSource
+		if past, err = openPast(ctx, o); err == nil {
+			from, text, omitted = past, past.text, past.omitted
+		}
+	} else if etcd, err = openEtcd(ctx, o, tell); err == nil {
+		defer etcd.Close()
+		from, text = etcd, fileText(etcd)
+	}
+	end()
+	if err != nil {
+		return interrupted(ctx, err)
+	}
+	fmt.Fprintln(out, text)
+	began := time.Now()
+	result, err := node.Import(ctx, &o.cfg, from, func(p restore.Progress) {
+		s := importStage(p)
+		if s.Share > 0.05 {
+			left := float64(time.Since(began)) * (1 - s.Share) / s.Share
+			s.Text += ", left " + time.Duration(left).Round(time.Second).String()
+		}
+		tell(s)
+	})
+	if err == nil {
+		tell(cli.Stage{Share: 1, Text: "done", Done: true})
+	}
+	end()
+	if err != nil {
+		return interrupted(ctx, err)
+	}
+	h := from.Header()
+	fmt.Fprintf(out, "%s, %s, %s, %s; the next revision is %d (%s)\n",
+		cli.CountText(int(result.Keys), "key"), cli.CountText(int(result.Versions), "version"),
+		cli.CountText(int(result.Leases), "lease"), cli.CountText(len(result.Cuts)+1, "range"), h.Revision+1,
+		cli.DurationText(time.Since(began)))
+	if text := backupcmd.UsersText(&h.Auth); text != "" {
+		state := "off"
+		if h.Auth.Enabled {
+			state = "on"
+		}
+		fmt.Fprintf(out, "%s; authentication is %s\n", text, state)
+	}
+	if notes := append(notTaken(etcd, result), omitted...); len(notes) > 0 {
+		fmt.Fprintln(out, "Not taken over:")
+		for _, n := range notes {
+			fmt.Fprintln(out, "  "+n)
+		}
+	}
+	return nil
+}
+
+func openEtcd(ctx context.Context, o *serverOptions, tell func(cli.Stage)) (*restore.Etcd, error) {
+	opt := o.imports.EtcdOptions
+	opt.Progress = func(done, total int64) { tell(cli.Stage{Share: share(done, total), Text: "checksum"}) }
+	return restore.OpenEtcd(ctx, o.imports.file, opt)
+}
+
+func interrupted(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		err = errors.New("interrupted, and nothing of the import counts: run it again")
+		return &cli.ExitError{Code: cli.ExitInterrupted, Err: err}
+	}
+	return err
+}
+
+// The shares of the steps in the whole work.
+const (
+	readShare  = 0.4
+	writeShare = 0.5
+	checkShare = 0.1
+)
+
+func importStage(p restore.Progress) cli.Stage {
+	before, part, text := 0.0, readShare, "read and sorted"
+	switch p.Step {
+	case restore.StepWrite:
+		before, part, text = readShare, writeShare, "tables written"
+	case restore.StepCheck:
+		before, part, text = readShare+writeShare, checkShare, "tables checked"
+	}
+	return cli.Stage{Share: before + part*share(p.Done, p.Total), Text: text + " " + cli.SizeText(uint64(p.Done))}
+}
+
+func share(done, total int64) float64 { return min(float64(done)/float64(max(total, 1)), 1) }
+
+// fileText describes the file.
+func fileText(from *restore.Etcd) string {
+	c := from.Content
+	text := fmt.Sprintf("%s: %s, revisions %d to %d",
+		from.Path, strings.TrimSpace("etcd "+c.Release), c.First, c.Last)
+	if from.Summed {
+		text += ", its sha256 is right"
+	}
+	return text
+}
+
+// notTaken lists what the file has and the new cluster has not. from is nil if the history is that of
+// backups.
+func notTaken(from *restore.Etcd, r *restore.Result) (notes []string) {
+	note := func(format string, args ...any) { notes = append(notes, fmt.Sprintf(format, args...)) }
+	if from != nil {
+		if text := backupcmd.UsersText(&from.Content.Auth); text != "" && from.Header().Auth.IsZero() {
+			note("%s: every client may do everything", text)
+		}
+		if n := from.Content.Alarms; n > 0 {
+			note("%s", cli.CountText(n, "alarm"))
+		}
+	}
+	if r.Unleased > 0 {
+		keys := cli.CountText(int(r.Unleased), "key")
+		note("the leases of %s: they do not exist, so nothing ends the keys", keys)
+	}
+	if r.Leases > 0 {
+		note("how long leases had left: each gets its whole time to live again")
+	}
+	return notes
+}
+
+// importFirst does the import of --import before the first start of a node. If the node has data, it does
+// nothing, and the file may be gone. So the flag can stay in a unit file.
+func importFirst(ctx context.Context, o *serverOptions, lg *zap.Logger) error {
+	if o.imports.file == "" || o.cfg.HasData() {
+		return nil
+	}
+	if o.cfg.Joins() {
+		lg.Warn("--import does nothing: this node joins a cluster, and gets its data there")
+		return nil
+	}
+	lg.Info("importing, because the data directory is empty", zap.String("file", o.imports.file))
+	var told time.Time
+	tell := func(s cli.Stage) {
+		if time.Since(told) < importTellEvery && !s.Done {
+			return
+		}
+		told = time.Now()
+		lg.Info("importing", zap.Int("percent", int(100*s.Share)), zap.String("step", s.Text))
+		tellSystemd(lg, fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", 10*importTellEvery.Microseconds()))
+	}
+	var report strings.Builder
+	if err := runImport(ctx, o, &report, tell, func() {}); err != nil {
+		return err
+	}
+	for line := range strings.Lines(report.String()) {
+		lg.Info("imported: " + strings.TrimSpace(line))
+	}
+	return nil
+}
+
+// importTellEvery is the time between two messages to the log. systemd ends a service that takes longer to
+// start than its timeout, unless it is told to wait.
+const importTellEvery = 10 * time.Second

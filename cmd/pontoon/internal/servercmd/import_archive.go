@@ -1,0 +1,146 @@
+package servercmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/spf13/pflag"
+)
+
+// pastOptions say what to take of backups. They are flags of `pontoon import` alone. The zero value is the
+// last backup.
+type pastOptions struct {
+	at              string
+	revision        int64
+	keepRevisions   bool
+	identity        string
+	withoutSettings bool
+
+	flags *pflag.FlagSet // nil for the server's --import
+}
+
+func (o *pastOptions) register(fs *pflag.FlagSet) {
+	o.flags = fs
+	fs.StringVar(&o.at, "at", "",
+		"with backups: the point in time, such as 21:30 or \"2026-12-18 21:30\" (default: the last backup)")
+	fs.Int64Var(&o.revision, "revision", 0, "with backups: the revision, instead of --at")
+	fs.BoolVar(&o.keepRevisions, "keep-revisions", false,
+		"with backups: go on with the revisions of the last one, even if clients have seen later ones")
+	fs.StringVar(&o.identity, "identity", "", "with backups: file with your age identity, to decrypt them")
+	fs.BoolVar(&o.withoutSettings, "without-settings", false,
+		"with backups: leave out quotas and balance settings")
+}
+
+// checkFlags rejects flags that would have no effect on the kind of source, or that contradict each other.
+func (o *importOptions) checkFlags() error {
+	p := &o.past
+	at := p.flags != nil && p.flags.Changed("at")
+	if !isArchive(o.file) {
+		for _, f := range []struct {
+			name string
+			set  bool
+		}{
+			{"at", at}, {"revision", p.revision != 0}, {"keep-revisions", p.keepRevisions},
+			{"identity", p.identity != ""}, {"without-settings", p.withoutSettings},
+		} {
+			if _, err := os.Stat(o.file); f.set && err == nil { // a missing file has a better error
+				return fmt.Errorf("--%s applies only to a backup location, and %s is not one: a snapshot or "+
+					"a data directory of etcd is imported as a whole, so remove the flag", f.name, o.file)
+			}
+		}
+		return nil
+	}
+	switch {
+	case at && p.at == "":
+		return errors.New(`invalid --at "": expected a point in time; omit the flag for the last backup`)
+	case at && p.revision != 0:
+		return errors.New("say either --at or --revision")
+	case p.revision < 0:
+		return fmt.Errorf("invalid --revision %d: expected a positive number", p.revision)
+	case p.keepRevisions && (o.BumpRevision > 0 || o.MarkCompacted):
+		return errors.New("--keep-revisions contradicts --bump-revision and --mark-compacted: remove one")
+	case o.SkipHashCheck:
+		return errors.New("--skip-hash-check applies only to snapshot files: backups are always verified")
+	}
+	return nil
+}
+
+// isArchive reports whether an import is from backups, and not from a file of etcd.
+func isArchive(path string) bool {
+	_, manifests := os.Stat(filepath.Join(path, "manifests"))
+	_, owner := os.Stat(filepath.Join(path, "cluster.json"))
+	return strings.Contains(path, "://") || manifests == nil || owner == nil
+}
+
+// pastSource is a point of a backup that is ready to be imported.
+type pastSource struct {
+	*archive.History
+	text     string   // describes the point
+	restored []string // settings that the new cluster gets
+	omitted  []string // what it does not get
+}
+
+func (s *pastSource) omit(format string, args ...any) {
+	s.omitted = append(s.omitted, fmt.Sprintf(format, args...))
+}
+
+// openPast opens and verifies backups for an import.
+func openPast(ctx context.Context, server *serverOptions) (*pastSource, error) {
+	o := &server.imports
+	a, err := backupcmd.OpenArchive(o.file, o.past.identity)
+	if err != nil {
+		return nil, err
+	}
+	p, taken, err := backupcmd.FindPoint(ctx, a, ids.UserSpace, o.past.at, o.past.revision)
+	if err != nil {
+		return nil, err
+	}
+	s := &pastSource{}
+	var auth etcdfile.Auth
+	if o.WithoutAuth {
+		s.omit("users and roles (--without-auth): every client may do everything")
+	} else if auth, err = a.AuthAt(ctx, p); err != nil {
+		return nil, fmt.Errorf("users and roles: %w (--without-auth leaves them out)", err)
+	}
+	var settings map[string][]byte
+	if o.past.withoutSettings {
+		s.omit("%s (--without-settings)", backupcmd.AllSettings)
+	} else if settings, err = s.restoreSettings(ctx, a, p, server.cfg.Replicas); err != nil {
+		return nil, err
+	}
+	bump := ids.Revision(archive.BumpDefault)
+	if o.BumpRevision > 0 {
+		bump = ids.Revision(o.BumpRevision)
+	}
+	if o.past.keepRevisions {
+		bump = 0
+	}
+	if s.History, err = a.Restore(ctx, p, bump, auth); err != nil {
+		return nil, err
+	}
+	s.SetSettings(settings)
+	lines := []string{fmt.Sprintf("%s: revision %d, %s", o.file, p.Revision, cli.SizeText(uint64(p.Bytes))), taken}
+	if !p.StateTime.IsZero() && !p.StateTime.Equal(p.Time) {
+		lines = append(lines, "Users and settings are those of the backup of "+cli.TimeText(p.StateTime)+".")
+	}
+	if len(s.restored) > 0 {
+		lines = append(lines, "Restored settings: "+strings.Join(s.restored, ", "))
+	}
+	if len(server.cfg.InitialCluster) > 1 && o.past.revision == 0 && o.offline {
+		// The last backup, and a relative time, may be another point by the time of the next import.
+		lines = append(lines, "To restore the same point on the other nodes, use --at "+
+			p.Time.UTC().Format(time.RFC3339Nano))
+	}
+	s.text = strings.Join(lines, "\n")
+	return s, nil
+}

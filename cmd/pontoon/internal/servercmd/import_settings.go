@@ -1,0 +1,80 @@
+package servercmd
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/quota"
+)
+
+// restoreSettings returns the settings of a backup that the new cluster gets, and adds them and all others to
+// the report. replicas is the value of --replicas, which takes precedence.
+func (s *pastSource) restoreSettings(
+	ctx context.Context, a *archive.Archive, p *archive.Point, replicas int,
+) (map[string][]byte, error) {
+	all, saved, err := a.SettingsAt(ctx, p)
+	if err != nil {
+		return nil, fmt.Errorf("failed to read quotas and settings: %w (--without-settings leaves them out)", err)
+	}
+	if !saved {
+		s.omit("%s: the release that wrote this backup did not save them", backupcmd.AllSettings)
+	}
+	restored, quotas := map[string][]byte{}, 0
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		one := map[string][]byte{name: all[name]}
+		if _, ok, _ := quota.Parse(name, all[name]); ok {
+			restored[name] = all[name]
+			quotas++
+		} else if value := s.balanceOf(name, all[name], replicas); value != nil {
+			restored[name] = value
+			s.restored = append(s.restored, "balance settings "+string(value))
+		} else if t := job.Targets(one); len(t) == 1 && t[0].Schedule != nil {
+			// The new cluster has another history, so it must not write to the same location.
+			s.omit("the backup schedule for %s (%s): schedule backups to a new location",
+				t[0].Location, backupcmd.ScheduleText(t[0].Schedule))
+		} else if name != cli.BalanceSetting || !json.Valid(all[name]) {
+			s.omit("the cluster setting %q", name)
+		}
+	}
+	if quotas > 0 {
+		s.restored = append(s.restored, cli.CountText(quotas, "quota"))
+	}
+	return restored, nil
+}
+
+// balanceOf returns the value that the new cluster gets for the balance settings. It returns nil for any other
+// setting, and if nothing is left.
+func (s *pastSource) balanceOf(name string, value []byte, replicas int) []byte {
+	var set map[string]json.RawMessage
+	if name != cli.BalanceSetting || json.Unmarshal(value, &set) != nil {
+		return nil
+	}
+	for field, v := range set {
+		var paused map[string]bool
+		switch {
+		case strings.EqualFold(field, "paused"): // a pause belongs to maintenance of the old cluster
+			delete(set, field)
+			if json.Unmarshal(v, &paused) == nil && slices.Contains(slices.Collect(maps.Values(paused)), true) {
+				s.omit("paused schedulers: all of them run")
+			}
+		case strings.EqualFold(field, "replicas") && replicas != 0:
+			delete(set, field)
+		}
+	}
+	if len(set) == 0 {
+		return nil
+	}
+	if replicas != 0 {
+		set["replicas"] = fmt.Append(nil, replicas)
+	}
+	value, _ = json.Marshal(set) // it was JSON before
+	return value
+}

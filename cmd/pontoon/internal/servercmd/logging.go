@@ -1,0 +1,150 @@
+package servercmd
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/loglines"
+	"github.com/spf13/pflag"
+	"go.etcd.io/etcd/client/pkg/v3/logutil"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"gopkg.in/natefinch/lumberjack.v2"
+)
+
+// logOptions have the values of etcd's log flags.
+type logOptions struct {
+	level, format string
+	outputs       []string
+	rotate        bool
+	rotation      string // JSON, with the field names of lumberjack.Logger
+}
+
+func (o *logOptions) register(fs *pflag.FlagSet) {
+	o.level, o.format, o.outputs = "info", "json", []string{"default"}
+	o.rotation = `{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}`
+	fs.StringVar(&o.level, "log-level", o.level, "debug, info, warn, error, panic or fatal")
+	fs.StringVar(&o.format, "log-format", o.format, "json or console")
+	fs.Var(cli.ListValue{To: &o.outputs}, "log-outputs", "stderr (also called default), stdout, and names of files")
+	fs.BoolVar(&o.rotate, "enable-log-rotation", false, "begin a new file when that in --log-outputs is full")
+	fs.StringVar(&o.rotation, "log-rotation-config-json", o.rotation,
+		"when a file is full (maxsize, MB), and which old ones stay (maxage, days; maxbackups; 0: all)")
+}
+
+// processLog is the log of this process.
+type processLog struct {
+	*zap.Logger
+	lines *loglines.Lines
+	close func() // of the outputs
+}
+
+// Close writes what is left.
+func (l *processLog) Close() {
+	l.lines.Close()
+	_ = l.Sync()
+	l.close()
+}
+
+// open opens the log of the process. Its lines have etcd's form, so that tools for etcd's logs can read them.
+func (o *logOptions) open() (*processLog, error) {
+	level, err := zapcore.ParseLevel(o.level)
+	if err != nil {
+		return nil, fmt.Errorf("--log-level: %q is none; use debug, info, warn, error, panic or fatal", o.level)
+	}
+	form := logutil.DefaultZapLoggerConfig.EncoderConfig
+	var encoder zapcore.Encoder
+	switch o.format {
+	case "json":
+		encoder = zapcore.NewJSONEncoder(form)
+	case "console":
+		encoder = zapcore.NewConsoleEncoder(form)
+	default:
+		return nil, fmt.Errorf("--log-format: %q is none; use json or console", o.format)
+	}
+	plain, files := o.sortOutputs()
+	var rotated *lumberjack.Logger
+	if o.rotate {
+		if rotated, err = o.rotator(files); err != nil {
+			return nil, err
+		}
+	} else {
+		plain = append(plain, files...)
+	}
+	out, closeOutputs, err := zap.Open(plain...)
+	if err != nil {
+		return nil, fmt.Errorf("--log-outputs: %w; name stderr, stdout or a file that can be written", err)
+	}
+	if rotated != nil {
+		if err := tryFile(rotated.Filename); err != nil {
+			closeOutputs()
+			return nil, fmt.Errorf("--log-outputs: %w; name a file that can be written", err)
+		}
+		out = zapcore.NewMultiWriteSyncer(out, zapcore.Lock(zapcore.AddSync(rotated)))
+		closePlain := closeOutputs
+		closeOutputs = func() { closePlain(); _ = rotated.Close() }
+	}
+	errs, _, err := zap.Open("stderr")
+	if err != nil {
+		closeOutputs()
+		return nil, err
+	}
+	lines := loglines.New(level)
+	lg := zap.New(lines.Wrap(zapcore.NewCore(encoder, out, lines.Level())),
+		zap.AddCaller(), zap.AddStacktrace(zapcore.ErrorLevel), zap.ErrorOutput(errs))
+	return &processLog{Logger: lg, lines: lines, close: closeOutputs}, nil
+}
+
+// tryFile reports whether a log file can be written. Without this check, what is in its place would be
+// renamed, even a directory.
+func tryFile(path string) error {
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	return f.Close()
+}
+
+// sortOutputs separates the standard streams from files. The journal collects what goes to stderr.
+func (o *logOptions) sortOutputs() (plain, files []string) {
+	for _, out := range o.outputs {
+		switch out {
+		case "default", "systemd/journal", "stderr":
+			plain = append(plain, "stderr")
+		case "stdout":
+			plain = append(plain, out)
+		default:
+			files = append(files, out)
+		}
+	}
+	slices.Sort(plain)
+	slices.Sort(files)
+	return slices.Compact(plain), slices.Compact(files)
+}
+
+// rotator makes the output to a file that is followed by new ones. The checks are etcd's. It is nil if there
+// is no file besides several standard streams.
+func (o *logOptions) rotator(files []string) (*lumberjack.Logger, error) {
+	if len(files) > 1 || len(files) == 0 && len(o.outputs) == 1 {
+		return nil, errors.New("--enable-log-rotation: needs exactly one file; name it in --log-outputs")
+	}
+	l := &lumberjack.Logger{}
+	if err := json.Unmarshal([]byte(o.rotation), l); err != nil {
+		return nil, fmt.Errorf(`--log-rotation-config-json: %w; write {"maxsize": 100, "maxbackups": 5}`, err)
+	}
+	if l.MaxSize < 0 || l.MaxAge < 0 || l.MaxBackups < 0 {
+		return nil, errors.New("--log-rotation-config-json: a number is below 0; 0 means the default")
+	}
+	if len(files) == 0 {
+		return nil, nil
+	}
+	l.Filename = files[0]
+	return l, nil
+}

@@ -1,0 +1,67 @@
+package servercmd
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"go.uber.org/zap"
+)
+
+// TestLogRotation: the file in --log-outputs is followed by a new one when it is full. What etcd refuses is
+// refused.
+func TestLogRotation(t *testing.T) {
+	dir := t.TempDir()
+	file := filepath.Join(dir, "node.log")
+	for _, tc := range []struct {
+		outputs, config string
+		err             string
+		files           int // afterwards
+	}{
+		{file, `{"maxsize": 1, "maxbackups": 2}`, "", 3},
+		{"stderr," + file, `{}`, "", 1},
+		{"stderr", `{}`, "needs exactly one file", 0},
+		{file + "," + file + "2", `{}`, "needs exactly one file", 0},
+		{file, `{"maxsize": "large"}`, "--log-rotation-config-json", 0},
+		{file, `maxsize=1`, "--log-rotation-config-json", 0},
+		{file, `{"maxsize": -1}`, "below 0", 0},
+		{dir, `{}`, "--log-outputs", 0},
+	} {
+		old, err := filepath.Glob(filepath.Join(dir, "*"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, f := range old {
+			if err := os.Remove(f); err != nil {
+				t.Fatal(err)
+			}
+		}
+		o := newServerOptions()
+		args := []string{"--enable-log-rotation", "--log-outputs=" + tc.outputs}
+		args = append(args, "--log-rotation-config-json="+tc.config)
+		if err := o.flags.Parse(args); err != nil {
+			t.Fatal(err)
+		}
+		log, err := o.log.open()
+		if tc.err != "" {
+			if err == nil || !strings.Contains(err.Error(), tc.err) {
+				t.Errorf("%s with %s: %v, want %s", tc.outputs, tc.config, err, tc.err)
+			}
+			continue
+		}
+		if err != nil {
+			t.Errorf("%s with %s: %v", tc.outputs, tc.config, err)
+			continue
+		}
+		if tc.files > 1 {
+			for i := range 50 {
+				log.Info("line "+strings.Repeat("x", i), zap.String("long", strings.Repeat("x", 60<<10)))
+			}
+		}
+		log.Close()
+		if all, err := os.ReadDir(dir); err != nil || len(all) != tc.files {
+			t.Errorf("%s with %s: %d files, %v", tc.outputs, tc.config, len(all), err)
+		}
+	}
+}

@@ -1,0 +1,281 @@
+package servercmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"runtime/debug"
+	"strings"
+	"time"
+
+	"github.com/coreos/go-systemd/v22/daemon"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/spf13/cobra"
+	"go.uber.org/zap"
+)
+
+func newServerCommand() *cobra.Command { return newServerOptions().command() }
+
+func (o *serverOptions) command() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "server",
+		Short: "Run one node of a cluster, with etcd's flags",
+		Long: `Run one node of a cluster. The flags are etcd's where both have the thing; the rest of etcd's are accepted with a
+warning that says why they do nothing. Every flag can also be set as PONTOON_… or ETCD_… in the environment
+(--data-dir: PONTOON_DATA_DIR), or in a YAML file of etcd's form.`,
+		Example: `  pontoon server                            # a cluster of one, on etcd's ports
+  pontoon server --name n1 --data-dir /var/lib/pontoon \
+    --listen-client-urls http://0.0.0.0:2379 \
+    --advertise-client-urls http://n1:2379 \
+    --listen-peer-urls http://0.0.0.0:2380 \
+    --initial-advertise-peer-urls http://n1:2380 \
+    --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380`,
+		Args: func(_ *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				return &cli.UsageError{Err: fmt.Errorf("%q is not a flag; pontoon server takes only flags", args[0])}
+			}
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if o.version {
+				return cli.PrintVersion(cmd.OutOrStdout(), "text")
+			}
+			defer forceOnSecondSignal(cmd.Context(), cmd.ErrOrStderr(), "")()
+			err := runServer(cmd.Context(), o)
+			// The node has ended as requested, so a service manager must not restart it as after a failure.
+			if errors.Is(err, node.ErrRemoved) {
+				return &cli.ExitError{Code: 0, Err: err}
+			}
+			return err
+		},
+	}
+	cmd.Flags().AddFlagSet(o.flags)
+	cmd.SetUsageFunc(func(c *cobra.Command) error { return o.usage(c.OutOrStdout(), c) })
+	return cmd
+}
+
+// usage prints the flags in their groups.
+func (o *serverOptions) usage(w io.Writer, c *cobra.Command) error {
+	width := cmp.Or(term.WidthOf(c.Root().OutOrStdout()), 110)
+	fmt.Fprintf(w, "Usage:\n  %s\n\nExamples:\n%s\n", c.UseLine(), c.Example)
+	for _, g := range o.groups {
+		fmt.Fprintf(w, "\n%s:\n%s", g.title, g.flags.FlagUsagesWrapped(width))
+	}
+	var accepted, refused []string
+	for _, f := range inertFlags {
+		switch {
+		case f.refuse:
+			refused = append(refused, "--"+f.name)
+		case !strings.HasPrefix(f.name, "experimental-"):
+			accepted = append(accepted, "--"+f.name)
+		}
+	}
+	fmt.Fprintf(w, "\nAccepted for etcd's sake, as are the --experimental-… names of etcd 3.5, with a warning that says why each does nothing:\n")
+	printWords(w, accepted, width-2)
+	fmt.Fprintf(w, "\nRefused, because the node would not be what was asked for:\n")
+	printWords(w, refused, width-2)
+	return nil
+}
+
+// printWords fills lines with words.
+func printWords(w io.Writer, words []string, width int) {
+	line := " "
+	for _, n := range words {
+		if len(line)+len(n) > width {
+			fmt.Fprintln(w, line)
+			line = " "
+		}
+		line += " " + n
+	}
+	fmt.Fprintln(w, line)
+}
+
+// runServer runs a node until the node fails or a signal ends the context.
+func runServer(ctx context.Context, o *serverOptions) error {
+	o, warnings, err := o.resolve(os.Environ())
+	if err != nil {
+		return &cli.UsageError{Err: err}
+	}
+	log, err := o.log.open()
+	if err != nil {
+		return &cli.UsageError{Err: err}
+	}
+	defer log.Close()
+	lg := log.Logger
+	for _, w := range warnings {
+		lg.Warn(w)
+	}
+	limitHeap(&o.cfg, 1)
+	for {
+		err := runNode(ctx, o, log)
+		switch {
+		case errors.Is(err, node.ErrAnew):
+			lg.Warn("starting again: " + err.Error())
+			o.cfg.InitialClusterState = node.ClusterExisting
+		case o.standsBy(err):
+			return standBy(ctx, &o.cfg, lg)
+		default:
+			return err
+		}
+	}
+}
+
+// standsBy reports whether the process stays after a node has ended with an error, see standBy.
+func (o *serverOptions) standsBy(err error) bool {
+	return errors.Is(err, node.ErrRemoved) && o.cfg.SameForAll()
+}
+
+// runNode runs a node once.
+func runNode(ctx context.Context, o *serverOptions, log *processLog) (err error) {
+	cfg := o.cfg
+	lg := log.Logger
+	cfg.Logger, cfg.Lines, cfg.Settings = lg, log.lines, o.settings
+	reg := node.NewRegistry(cli.FullVersion())
+	cfg.Registerer, cfg.Gatherer = reg, reg
+	cfg.Context, cfg.Version = ctx, cli.FullVersion()
+	if err := openListeners(&cfg); err != nil {
+		return err
+	}
+	lg.Info("starting a node", zap.String("pontoon-version", cli.FullVersion()), zap.String("name", cfg.Name),
+		zap.String("data-dir", cfg.DataDir), zap.String("initial-cluster", o.cluster))
+	if err := cfg.PrepareTLS(lg); err != nil {
+		closeAll(&cfg)
+		return err
+	}
+	if err := importFirst(ctx, o, lg); err != nil {
+		closeAll(&cfg)
+		return err
+	}
+	n, err := node.New(cfg)
+	if err != nil {
+		closeAll(&cfg)
+		if ctx.Err() != nil {
+			return nil // interrupted while the node looked for the cluster
+		}
+		return err
+	}
+	defer leave(cfg.DataDir, log)()
+	defer func() {
+		lg.Info("stopping the node")
+		if !errors.Is(err, node.ErrAnew) && !o.standsBy(err) {
+			tellSystemd(lg, daemon.SdNotifyStopping) // from then on, it waits for the end of the process
+		}
+		cerr := closeWithin(closeMax+3*cfg.ElectionTimeout, n.Close)
+		if errors.Is(cerr, errCloseHangs) {
+			lg.Error("the node cannot be closed, mostly because its disk does not answer: the process ends all the same")
+		}
+		if err == nil {
+			err = cerr
+		}
+		lg.Info("stopped")
+	}()
+	if err := n.Start(ctx); err != nil {
+		if ctx.Err() != nil {
+			return nil // interrupted during the start
+		}
+		return err
+	}
+	return serve(ctx, n, &cfg)
+}
+
+// limitHeap has Go collect garbage earlier if the memory of some nodes would exceed their limits. $GOMEMLIMIT
+// overrides it.
+func limitHeap(cfg *node.Config, nodes int) {
+	if heap := cfg.HeapLimit(cacheOutside); heap > 0 && os.Getenv("GOMEMLIMIT") == "" {
+		debug.SetMemoryLimit(heap * int64(nodes))
+	}
+}
+
+// closeMax bounds the time to close a node, besides the time in which other nodes take over its work.
+const closeMax = 15 * time.Second
+
+var errCloseHangs = errors.New("the node could not be closed")
+
+// closeWithin gives up if closing takes longer than timeout, for example because the disk hangs. This is
+// safe: acknowledged writes are on the disks of other nodes, and the next start reads what is on this one.
+func closeWithin(timeout time.Duration, end func() error) error {
+	ended := make(chan error, 1)
+	go func() { ended <- end() }()
+	select {
+	case err := <-ended:
+		return err
+	case <-time.After(timeout):
+		return errCloseHangs
+	}
+}
+
+// serve logs, in etcd's words, when clients are served. It returns when the node ends.
+func serve(ctx context.Context, n *node.Node, cfg *node.Config) error {
+	lg := cfg.Logger
+	ready := n.Ready()
+	for {
+		select {
+		case <-ready:
+			ready = nil
+			lg.Info("ready to serve client requests")
+			for _, l := range cfg.ClientListeners {
+				lg.Info("serving client traffic", zap.String("traffic", "grpc+http"), zap.Stringer("address", l.Addr()),
+					zap.Bool("tls", l.(*node.Listener).Secure()))
+			}
+			tellSystemd(lg, daemon.SdNotifyReady)
+		case <-ctx.Done():
+			lg.Info("received a signal; shutting down")
+			return nil
+		case err := <-n.Err():
+			if err == nil {
+				err = errors.New("the node stopped by itself; see its log")
+			}
+			return err
+		}
+	}
+}
+
+// tellSystemd reports a state to the service manager, if there is one. Units for etcd have Type=notify, and
+// systemd ends them if they do not report that they are ready.
+func tellSystemd(lg *zap.Logger, state string) {
+	if _, err := daemon.SdNotify(false, state); err != nil {
+		lg.Warn("systemd cannot be told", zap.String("state", state), zap.Error(err))
+	}
+}
+
+// openListeners opens all ports before anything is written. So a start that fails because a port is in use
+// leaves nothing behind.
+func openListeners(cfg *node.Config) (err error) {
+	defer func() {
+		if err != nil {
+			closeAll(cfg)
+		}
+	}()
+	if cfg.PeerListeners, err = node.Listen("listen-peer-urls", cfg.ListenPeerURLs, cfg.GRPC); err != nil {
+		return err
+	}
+	if cfg.ClientListeners, err = node.Listen("listen-client-urls", cfg.ListenClientURLs, cfg.GRPC); err != nil {
+		return err
+	}
+	if cfg.HTTPListeners, err = node.Listen("listen-client-http-urls", cfg.ListenHTTPURLs, cfg.GRPC); err != nil {
+		return err
+	}
+	cfg.MetricsListeners, err = node.Listen("listen-metrics-urls", cfg.ListenMetricsURLs, cfg.GRPC)
+	return err
+}
+
+func closeAll(cfg *node.Config) {
+	for _, ls := range [][]net.Listener{cfg.PeerListeners, cfg.ClientListeners, cfg.HTTPListeners, cfg.MetricsListeners} {
+		node.CloseListeners(ls)
+	}
+}
+
+// hostPorts prints the addresses of listeners.
+func hostPorts(ls []net.Listener) string {
+	out := make([]string, len(ls))
+	for i, l := range ls {
+		out[i] = l.Addr().String()
+	}
+	return strings.Join(out, ",")
+}

@@ -1,0 +1,67 @@
+package servercmd
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/spf13/pflag"
+)
+
+// tidyValue removes what files and guides leave around a setting: quotes that `docker --env-file` keeps, the
+// CR of a Windows line, a byte-order mark, blanks. Every flag has a tidyValue, so all sources of settings are
+// read alike.
+type tidyValue struct {
+	pflag.Value
+	given, taken string // by the last Set
+}
+
+func (v *tidyValue) Set(s string) error {
+	v.given, v.taken = s, cli.Tidy(s)
+	if v.taken != s && exists(s) {
+		v.taken = s // an existing file with this odd name; its data must be found again
+	}
+	return clearError(v.taken, v.Value.Set(v.taken))
+}
+
+// clearError returns the error of a setting without the names of Go's functions.
+func clearError(s string, err error) error {
+	bad := new(strconv.NumError)
+	switch {
+	case !errors.As(err, &bad):
+		return err
+	case bad.Func == "ParseBool":
+		return fmt.Errorf("%q is neither true nor false", s)
+	case errors.Is(err, strconv.ErrRange):
+		return fmt.Errorf("%s is out of range", s)
+	}
+	return fmt.Errorf("%q is not a number, written without a unit or a sign", s)
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
+
+// tidied returns a warning for each setting that was not taken literally.
+func (o *serverOptions) tidied() (warnings []string) {
+	o.flags.VisitAll(func(f *pflag.Flag) {
+		if v := f.Value.(*tidyValue); v.given != v.taken {
+			warnings = append(warnings, fmt.Sprintf("--%s: %q is taken as %q; remove what surrounds it", f.Name, v.given, v.taken))
+		}
+	})
+	return warnings
+}
+
+// defaultDataDir derives the data directory from the node's name. Earlier versions did not remove the
+// characters around the name. If a directory with such a name exists, it is still used.
+func (o *serverOptions) defaultDataDir() string {
+	const suffix = ".pontoon"
+	if name := o.flags.Lookup("name").Value.(*tidyValue).given; name != "" && filepath.Base(name) == name && exists(name+suffix) {
+		return name + suffix
+	}
+	return o.cfg.Name + suffix
+}
