@@ -29,6 +29,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -64,7 +65,8 @@ type Config struct {
 // Mesh is a transport.Transport that relays around broken links. It finds routes only while Run runs.
 type Mesh struct {
 	Direct
-	cfg Config
+	cfg  Config
+	pace pace.Meter
 
 	// These are set before Start.
 	handlers      map[transport.Method]transport.Handler
@@ -108,6 +110,21 @@ func New(direct Direct, cfg Config) *Mesh {
 		}, func() float64 { return float64(len(*m.routes.Load())) }))
 	}
 	return m
+}
+
+// Pace returns the node's estimate of the network round trip.
+func (m *Mesh) Pace() *pace.Meter { return &m.pace }
+
+// timed makes a call a sample of the round trip. While CPUs are busy, the few probes may all be slow and turn
+// pacing on in a fast network. The fastest of many calls turns it off again.
+func (m *Mesh) timed(to ids.NodeID, done func([]byte, error)) func([]byte, error) {
+	began := time.Now()
+	return func(payload []byte, err error) {
+		if err == nil {
+			m.pace.Observe(to, time.Since(began))
+		}
+		done(payload, err)
+	}
 }
 
 // Handle implements transport.Transport.
@@ -157,6 +174,9 @@ func (m *Mesh) Go(
 ) {
 	r, relayed := m.route(to)
 	if !relayed {
+		if m.pace.Interval() > 0 && (method == transport.MethodExchange || method == transport.MethodProve) {
+			done = m.timed(to, done)
+		}
 		m.Direct.Go(ctx, to, method, payload, done)
 		return
 	}

@@ -88,6 +88,9 @@ func (m *Mesh) probeAll(ctx context.Context) map[ids.NodeID]*probe {
 		m.Direct.Go(ctx, n, transport.MethodPing, nil, func(_ []byte, err error) {
 			defer wg.Done()
 			p.direct, p.roundTrip = err == nil || unsupported(err), time.Since(began)
+			if p.direct {
+				m.pace.Observe(n, p.roundTrip)
+			}
 		})
 		for _, via := range m.relaysFor(n) {
 			wg.Add(1)
