@@ -33,6 +33,7 @@ const (
 	MethodRelay                        // mesh: pontoonpb.Relayed
 	MethodRelayBulk                    // mesh: the same for snapshots, feeds and backups
 	MethodRecovery                     // recovery: one step of the recovery of ranges that lost quorum
+	MethodForward                      // rangeclient: pontoonpb.RangeCall with a whole request to coordinate
 )
 
 // These are the errors of Call. Errors that the callee returned are typed errors of ids or gRPC status errors

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -33,6 +34,7 @@ type Agent struct {
 	alarms       alarms
 	compactAt    chan ids.Revision        // capacity 1: the engine is to be compacted once this floor is collected
 	unreachable  atomic.Pointer[[]uint64] // see pontoonpb.PlacementReply
+	features     atomic.Pointer[[]string] // those in force
 }
 
 // New returns an agent that does nothing until Run.
@@ -61,3 +63,10 @@ func (a *Agent) Run(ctx context.Context) {
 
 // Led is called when a range with a replica here has another leader, or the replica is gone.
 func (a *Agent) Led(c rangegroup.Led) { a.leadership.note(a.node, c) }
+
+// InForce reports whether a feature of package catalog is in force. It is false until the placement leader has
+// said so in the reply to a report.
+func (a *Agent) InForce(feature string) bool {
+	features := a.features.Load()
+	return features != nil && slices.Contains(*features, feature)
+}

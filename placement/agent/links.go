@@ -23,6 +23,7 @@ type avoider interface{ Avoid(nodes []ids.NodeID) }
 // takeVerdicts applies what the placement leader has concluded from the measurements of all nodes.
 func (a *Agent) takeVerdicts(reply *pontoonpb.PlacementReply) {
 	a.unreachable.Store(&reply.Unreachable)
+	a.features.Store(&reply.Features)
 	if client, ok := a.client.(avoider); ok {
 		var evicted []ids.NodeID
 		for _, n := range reply.Evicted {

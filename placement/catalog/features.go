@@ -29,6 +29,9 @@ const (
 	FeatureLeaders  = "leaders"
 	FeatureLearners = "learners"
 	FeatureReplaced = "replaced"
+
+	FeatureEarlyRevoke = "early-revoke"
+	FeatureTxnBatches  = "txn-batches"
 )
 
 type feature struct {
@@ -53,6 +56,10 @@ var features = []feature{
 	{FeatureLearners, "members without a vote"},
 	// An earlier release cannot read the record of a version that has replaced another one of its revision.
 	{FeatureReplaced, "all versions of a key that one transaction puts and deletes"},
+	// An earlier release shows a lease as alive until its record is dropped.
+	{FeatureEarlyRevoke, "faster lease revocation"},
+	// An earlier release would write all transactions of a batch at the revision of the first.
+	{FeatureTxnBatches, "batching of cross-range transactions"},
 }
 
 // What follows does not wait. An earlier release may find it in its data and in messages:
@@ -108,6 +115,9 @@ func (k *Catalog) Unfinished() (words []string) {
 
 // Has reports whether a feature is in force.
 func (k *Catalog) Has(name string) bool { return slices.Contains(k.inForce, name) }
+
+// InForce returns the names of the features that are in force.
+func (k *Catalog) InForce() []string { return slices.Clone(k.inForce) }
 
 // needs returns an error if a feature is not in force.
 func (k *Catalog) needs(name string) error {

@@ -2177,7 +2177,9 @@ type NodeReport struct {
 	Cpus          float64                `protobuf:"fixed64,26,opt,name=cpus,proto3" json:"cpus,omitempty"`                                       // that it may use; a control group can have less than one; 0: unknown
 	UsedCpus      float64                `protobuf:"fixed64,27,opt,name=used_cpus,json=usedCpus,proto3" json:"used_cpus,omitempty"`               // that it has used since the last report
 	Links         []*LinkReport          `protobuf:"bytes,40,rep,name=links,proto3" json:"links,omitempty"`
-	SyncUs        int64                  `protobuf:"varint,41,opt,name=sync_us,json=syncUs,proto3" json:"sync_us,omitempty"` // median latency of its recent Raft log syncs; 0: too few
+	SyncUs        int64                  `protobuf:"varint,41,opt,name=sync_us,json=syncUs,proto3" json:"sync_us,omitempty"`                 // median latency of its recent Raft log syncs; 0: too few
+	QueueUs       int64                  `protobuf:"varint,60,opt,name=queue_us,json=queueUs,proto3" json:"queue_us,omitempty"`              // mean time that its Raft groups waited for a worker since the last report
+	MachineBusy   float64                `protobuf:"fixed64,61,opt,name=machine_busy,json=machineBusy,proto3" json:"machine_busy,omitempty"` // share of its machine's CPU time that was not idle; 0: unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2341,6 +2343,20 @@ func (x *NodeReport) GetLinks() []*LinkReport {
 func (x *NodeReport) GetSyncUs() int64 {
 	if x != nil {
 		return x.SyncUs
+	}
+	return 0
+}
+
+func (x *NodeReport) GetQueueUs() int64 {
+	if x != nil {
+		return x.QueueUs
+	}
+	return 0
+}
+
+func (x *NodeReport) GetMachineBusy() float64 {
+	if x != nil {
+		return x.MachineBusy
 	}
 	return 0
 }
@@ -3614,6 +3630,7 @@ type PlacementReply struct {
 	Quotas        []*QuotaState          `protobuf:"bytes,23,rep,name=quotas,proto3" json:"quotas,omitempty"`                   // of a report
 	Unreachable   []uint64               `protobuf:"varint,50,rep,packed,name=unreachable,proto3" json:"unreachable,omitempty"` // of a report: live nodes that lead ranges and that the reporter cannot reach
 	Evicted       []uint64               `protobuf:"varint,51,rep,packed,name=evicted,proto3" json:"evicted,omitempty"`         // of a report: nodes that are unfit to lead, and no longer do
+	Features      []string               `protobuf:"bytes,60,rep,name=features,proto3" json:"features,omitempty"`               // of a report: those in force
 	Shown         []byte                 `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                     // OverviewResponse or RangesResponse
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3827,6 +3844,13 @@ func (x *PlacementReply) GetUnreachable() []uint64 {
 func (x *PlacementReply) GetEvicted() []uint64 {
 	if x != nil {
 		return x.Evicted
+	}
+	return nil
+}
+
+func (x *PlacementReply) GetFeatures() []string {
+	if x != nil {
+		return x.Features
 	}
 	return nil
 }
@@ -4084,7 +4108,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x0efinish_upgrade\x18\x10 \x01(\v2\x18.pontoonpb.FinishUpgradeH\x00R\rfinishUpgrade\x12\x1c\n" +
 	"\boverview\x18\x14 \x01(\fH\x00R\boverview\x12\x18\n" +
 	"\x06ranges\x18\x15 \x01(\fH\x00R\x06rangesB\x06\n" +
-	"\x04kind\"\xf2\x04\n" +
+	"\x04kind\"\xb0\x05\n" +
 	"\n" +
 	"NodeReport\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12%\n" +
@@ -4108,7 +4132,9 @@ const file_placement_proto_rawDesc = "" +
 	"\x04cpus\x18\x1a \x01(\x01R\x04cpus\x12\x1b\n" +
 	"\tused_cpus\x18\x1b \x01(\x01R\busedCpus\x12+\n" +
 	"\x05links\x18( \x03(\v2\x15.pontoonpb.LinkReportR\x05links\x12\x17\n" +
-	"\async_us\x18) \x01(\x03R\x06syncUs\"s\n" +
+	"\async_us\x18) \x01(\x03R\x06syncUs\x12\x19\n" +
+	"\bqueue_us\x18< \x01(\x03R\aqueueUs\x12!\n" +
+	"\fmachine_busy\x18= \x01(\x01R\vmachineBusy\"s\n" +
 	"\n" +
 	"LinkReport\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\"\n" +
@@ -4242,7 +4268,7 @@ const file_placement_proto_rawDesc = "" +
 	"\fauth_changes\x18\n" +
 	" \x01(\bR\vauthChanges\x12\x1b\n" +
 	"\tauth_have\x18\v \x01(\bR\bauthHave\x12\x1b\n" +
-	"\tauth_from\x18\f \x01(\x04R\bauthFrom\"\x98\a\n" +
+	"\tauth_from\x18\f \x01(\x04R\bauthFrom\"\xb4\a\n" +
 	"\x0ePlacementReply\x12\x1f\n" +
 	"\vfirst_range\x18\x01 \x01(\x04R\n" +
 	"firstRange\x12+\n" +
@@ -4275,7 +4301,8 @@ const file_placement_proto_rawDesc = "" +
 	"\fauth_changes\x18\x15 \x03(\v2\x15.pontoonpb.AuthChangeR\vauthChanges\x12-\n" +
 	"\x06quotas\x18\x17 \x03(\v2\x15.pontoonpb.QuotaStateR\x06quotas\x12 \n" +
 	"\vunreachable\x182 \x03(\x04R\vunreachable\x12\x18\n" +
-	"\aevicted\x183 \x03(\x04R\aevicted\x12\x14\n" +
+	"\aevicted\x183 \x03(\x04R\aevicted\x12\x1a\n" +
+	"\bfeatures\x18< \x03(\tR\bfeatures\x12\x14\n" +
 	"\x05shown\x18( \x01(\fR\x05shown\"\xa7\x01\n" +
 	"\fGossipNotice\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x1b\n" +

@@ -907,16 +907,19 @@ func (x *FullSpan) GetNoChanges() bool {
 
 // Write is one version of a key. Its revision is that of the transaction.
 type TxnWrite struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Create        int64                  `protobuf:"varint,2,opt,name=create,proto3" json:"create,omitempty"` // 0: the transaction's revision (or a tombstone)
-	Version       int64                  `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	Lease         int64                  `protobuf:"varint,4,opt,name=lease,proto3" json:"lease,omitempty"`
-	Op            uint32                 `protobuf:"varint,5,opt,name=op,proto3" json:"op,omitempty"`
-	Tombstone     bool                   `protobuf:"varint,6,opt,name=tombstone,proto3" json:"tombstone,omitempty"`
-	Value         []byte                 `protobuf:"bytes,7,opt,name=value,proto3" json:"value,omitempty"`
-	PrevLease     int64                  `protobuf:"varint,8,opt,name=prev_lease,json=prevLease,proto3" json:"prev_lease,omitempty"`
-	Replaced      bool                   `protobuf:"varint,9,opt,name=replaced,proto3" json:"replaced,omitempty"` // a later write of the transaction has the same key
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Key       []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Create    int64                  `protobuf:"varint,2,opt,name=create,proto3" json:"create,omitempty"` // 0: the transaction's revision (or a tombstone)
+	Version   int64                  `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	Lease     int64                  `protobuf:"varint,4,opt,name=lease,proto3" json:"lease,omitempty"`
+	Op        uint32                 `protobuf:"varint,5,opt,name=op,proto3" json:"op,omitempty"`
+	Tombstone bool                   `protobuf:"varint,6,opt,name=tombstone,proto3" json:"tombstone,omitempty"`
+	Value     []byte                 `protobuf:"bytes,7,opt,name=value,proto3" json:"value,omitempty"`
+	PrevLease int64                  `protobuf:"varint,8,opt,name=prev_lease,json=prevLease,proto3" json:"prev_lease,omitempty"`
+	Replaced  bool                   `protobuf:"varint,9,opt,name=replaced,proto3" json:"replaced,omitempty"` // a later write of the transaction has the same key
+	// An attempt that carries a batch of transactions takes consecutive revisions. These count from its first one.
+	ModOffset     uint32 `protobuf:"varint,10,opt,name=mod_offset,json=modOffset,proto3" json:"mod_offset,omitempty"`
+	CreateOffset  uint32 `protobuf:"varint,11,opt,name=create_offset,json=createOffset,proto3" json:"create_offset,omitempty"` // if create is 0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1012,6 +1015,20 @@ func (x *TxnWrite) GetReplaced() bool {
 		return x.Replaced
 	}
 	return false
+}
+
+func (x *TxnWrite) GetModOffset() uint32 {
+	if x != nil {
+		return x.ModOffset
+	}
+	return 0
+}
+
+func (x *TxnWrite) GetCreateOffset() uint32 {
+	if x != nil {
+		return x.CreateOffset
+	}
+	return 0
 }
 
 // SpanDelete deletes whatever lives in a span, which is locked; the ordinals of its operations begin at op.
@@ -1146,15 +1163,16 @@ func (x *Effects) GetDeletes() []*SpanDelete {
 
 // CommitRequest to the anchor: the entry that it makes is the commit point.
 type CommitRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Attempt       *Attempt               `protobuf:"bytes,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	Anchor        []byte                 `protobuf:"bytes,2,opt,name=anchor,proto3" json:"anchor,omitempty"`
-	Token         uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"` // of the anchor's Prepared
-	Floor         int64                  `protobuf:"varint,4,opt,name=floor,proto3" json:"floor,omitempty"` // the greatest "commit after" of all participants
-	Participants  []*KeySpan             `protobuf:"bytes,5,rep,name=participants,proto3" json:"participants,omitempty"`
-	Effects       []*Effects             `protobuf:"bytes,6,rep,name=effects,proto3" json:"effects,omitempty"` // of all participants, the anchor's own among them
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Attempt        *Attempt               `protobuf:"bytes,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Anchor         []byte                 `protobuf:"bytes,2,opt,name=anchor,proto3" json:"anchor,omitempty"`
+	Token          uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"` // of the anchor's Prepared
+	Floor          int64                  `protobuf:"varint,4,opt,name=floor,proto3" json:"floor,omitempty"` // the greatest "commit after" of all participants
+	Participants   []*KeySpan             `protobuf:"bytes,5,rep,name=participants,proto3" json:"participants,omitempty"`
+	Effects        []*Effects             `protobuf:"bytes,6,rep,name=effects,proto3" json:"effects,omitempty"`                                      // of all participants, the anchor's own among them
+	ExtraRevisions uint32                 `protobuf:"varint,7,opt,name=extra_revisions,json=extraRevisions,proto3" json:"extra_revisions,omitempty"` // of a batch: how many revisions follow the first
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CommitRequest) Reset() {
@@ -1227,6 +1245,13 @@ func (x *CommitRequest) GetEffects() []*Effects {
 		return x.Effects
 	}
 	return nil
+}
+
+func (x *CommitRequest) GetExtraRevisions() uint32 {
+	if x != nil {
+		return x.ExtraRevisions
+	}
+	return 0
 }
 
 type CommitReply struct {
@@ -2316,7 +2341,7 @@ const file_txn_proto_rawDesc = "" +
 	"\bFullSpan\x12&\n" +
 	"\x04span\x18\x01 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x1d\n" +
 	"\n" +
-	"no_changes\x18\x02 \x01(\bR\tnoChanges\"\xe3\x01\n" +
+	"no_changes\x18\x02 \x01(\bR\tnoChanges\"\xa7\x02\n" +
 	"\bTxnWrite\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
 	"\x06create\x18\x02 \x01(\x03R\x06create\x12\x18\n" +
@@ -2327,7 +2352,11 @@ const file_txn_proto_rawDesc = "" +
 	"\x05value\x18\a \x01(\fR\x05value\x12\x1d\n" +
 	"\n" +
 	"prev_lease\x18\b \x01(\x03R\tprevLease\x12\x1a\n" +
-	"\breplaced\x18\t \x01(\bR\breplaced\"\x86\x01\n" +
+	"\breplaced\x18\t \x01(\bR\breplaced\x12\x1d\n" +
+	"\n" +
+	"mod_offset\x18\n" +
+	" \x01(\rR\tmodOffset\x12#\n" +
+	"\rcreate_offset\x18\v \x01(\rR\fcreateOffset\"\x86\x01\n" +
 	"\n" +
 	"SpanDelete\x12&\n" +
 	"\x04span\x18\x01 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x0e\n" +
@@ -2337,14 +2366,15 @@ const file_txn_proto_rawDesc = "" +
 	"\aEffects\x12&\n" +
 	"\x04span\x18\x01 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12+\n" +
 	"\x06writes\x18\x02 \x03(\v2\x13.pontoonpb.TxnWriteR\x06writes\x12/\n" +
-	"\adeletes\x18\x03 \x03(\v2\x15.pontoonpb.SpanDeleteR\adeletes\"\xe7\x01\n" +
+	"\adeletes\x18\x03 \x03(\v2\x15.pontoonpb.SpanDeleteR\adeletes\"\x90\x02\n" +
 	"\rCommitRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12\x16\n" +
 	"\x06anchor\x18\x02 \x01(\fR\x06anchor\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x04R\x05token\x12\x14\n" +
 	"\x05floor\x18\x04 \x01(\x03R\x05floor\x126\n" +
 	"\fparticipants\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\fparticipants\x12,\n" +
-	"\aeffects\x18\x06 \x03(\v2\x12.pontoonpb.EffectsR\aeffects\"W\n" +
+	"\aeffects\x18\x06 \x03(\v2\x12.pontoonpb.EffectsR\aeffects\x12'\n" +
+	"\x0fextra_revisions\x18\a \x01(\rR\x0eextraRevisions\"W\n" +
 	"\vCommitReply\x12,\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x12.pontoonpb.OutcomeR\aoutcome\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"\xc2\x01\n" +
