@@ -30,6 +30,8 @@ type Route struct {
 	// leader is the node that probably leads the range, or 0 if that is unknown. Answers and errors correct
 	// it.
 	leader atomic.Uint64
+	// unreachable has a bit for each of desc.Replicas to which a request could not be sent.
+	unreachable atomic.Uint64
 }
 
 // Readable reports whether a node has a replica of a range that can serve reads. A learner does not count: it

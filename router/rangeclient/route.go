@@ -3,8 +3,10 @@ package rangeclient
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -62,47 +64,73 @@ func (c *Client) refresh(ctx context.Context) error {
 	if c.cache.learn(c.cache.undoubted(c.ranges.Descriptors())) {
 		return nil // the cache may be complete now; if it is not, the caller tries again
 	}
-	f := &c.lookups
-	f.mu.Lock()
-	if f.done == nil {
-		done := make(chan struct{})
-		started := c.served.Run(func(ctx context.Context) {
-			ctx, cancel := context.WithTimeout(ctx, c.timeout)
-			defer cancel()
-			ds, err := c.dir.Descriptors(ctx)
-			if err != nil {
-				ds = c.ranges.Descriptors() // the local replicas still help
-			}
-			c.cache.learn(ds)
-			c.cache.trust()
-			f.mu.Lock()
-			f.err, f.done = err, nil
-			f.mu.Unlock()
-			close(done)
-		})
-		if !started {
-			f.mu.Unlock()
-			return &ids.UnavailableError{Reason: "closing, or overloaded"}
-		}
-		f.done = done
+	done := c.lookUp(0)
+	if done == nil {
+		return &ids.UnavailableError{Reason: "closing, or overloaded"}
 	}
-	done := f.done
-	f.mu.Unlock()
 	select {
 	case <-done:
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		return f.err
+		c.lookups.mu.Lock()
+		defer c.lookups.mu.Unlock()
+		return c.lookups.err
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
+// lookUp starts reading the directory into the cache, unless a look-up is in flight or the last one began less
+// than pause ago. It returns the channel that the look-up in flight closes, or nil if there is none.
+func (c *Client) lookUp(pause time.Duration) <-chan struct{} {
+	f := &c.lookups
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.done != nil || time.Since(f.began) < pause {
+		return f.done
+	}
+	done := make(chan struct{})
+	started := c.served.Run(func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, c.timeout)
+		defer cancel()
+		ds, err := c.dir.Descriptors(ctx)
+		if err != nil {
+			ds = c.ranges.Descriptors() // the local replicas still help
+		}
+		c.cache.learn(ds)
+		c.cache.trust()
+		f.mu.Lock()
+		f.err, f.done = err, nil
+		f.mu.Unlock()
+		close(done)
+	})
+	if started {
+		f.done, f.began = done, time.Now()
+	}
+	return f.done
+}
+
+// unreachablePause limits the look-ups for ranges whose replicas are all unreachable, which may last for hours.
+const unreachablePause = time.Second
+
+// noteUnreachable records that a request for a range could not be sent to a node. If that is true of all its
+// replicas, none of them can say that the range has moved, so only the directory can.
+func (c *Client) noteUnreachable(r *Route, node ids.NodeID) {
+	i := slices.IndexFunc(r.desc.Replicas, func(d ids.ReplicaDesc) bool { return d.Node == node })
+	if i < 0 {
+		return
+	}
+	bit, all := uint64(1)<<i, uint64(1)<<len(r.desc.Replicas)-1
+	if r.unreachable.Or(bit)|bit == all {
+		r.unreachable.Store(0)
+		c.lookUp(unreachablePause)
+	}
+}
+
 // lookups has the directory look-up that is under way.
 type lookups struct {
-	mu   sync.Mutex
-	done chan struct{} // closed when it ends; nil: none is under way
-	err  error         // of the last one
+	mu    sync.Mutex
+	done  chan struct{} // closed when it ends; nil: none is under way
+	err   error         // of the last one
+	began time.Time     // of the last one
 }
 
 // leaderOf returns the probable leader of a range: the last known one, else the leader that the local replica
@@ -162,6 +190,7 @@ func (c *Client) handleError(err error, r *Route, asked ids.NodeID) (retry, now 
 		return true, false
 	case asked != c.self && asked != 0 && c.sender.NotSent(err):
 		r.leader.CompareAndSwap(uint64(asked), 0)
+		c.noteUnreachable(r, asked)
 		return true, false
 	}
 	return false, false
