@@ -61,8 +61,13 @@ func (c *Cluster) lose(nodes ...int) {
 
 // tryRecover does what pontoon range recover does.
 func (c *Cluster) tryRecover(ctx context.Context, through int) (*pontoonpb.RecoveryReport, error) {
+	return c.recoverWith(ctx, through, &pontoonpb.RecoveryRequest{})
+}
+
+func (c *Cluster) recoverWith(
+	ctx context.Context, through int, req *pontoonpb.RecoveryRequest,
+) (*pontoonpb.RecoveryReport, error) {
 	return call(ctx, c.Node(through), func(ctx context.Context, n *node.Node) (*pontoonpb.RecoveryReport, error) {
-		req := &pontoonpb.RecoveryRequest{}
 		plan, err := n.Recovery().RecoveryPlan(ctx, req)
 		if err != nil {
 			return nil, err
@@ -174,6 +179,32 @@ func (c *Cluster) writeRecorded(through []int) (stop func() []recordedWrite) {
 	return stop
 }
 
+// readRecorded reads every third key through nodes until stop is called, which returns an error of each key that
+// failed.
+func (c *Cluster) readRecorded(through []int) (stop func() map[string]error) {
+	var (
+		mu      sync.Mutex
+		wg      sync.WaitGroup
+		stopped atomic.Bool
+	)
+	failed := map[string]error{}
+	for i := 0; i < Keys; i += 3 {
+		wg.Go(func() {
+			for n := i; !stopped.Load(); n++ {
+				if _, err := get(c, through[n%len(through)], Key(i)); err != nil {
+					mu.Lock()
+					failed[Key(i)] = err
+					mu.Unlock()
+				}
+				time.Sleep(50 * time.Millisecond)
+			}
+		})
+	}
+	stop = func() map[string]error { stopped.Store(true); wg.Wait(); return failed }
+	c.t.Cleanup(func() { stop() })
+	return stop
+}
+
 // TestRecoverUnderLoad destroys two of seven nodes. The survivor of one range lags, so writes are lost.
 func TestRecoverUnderLoad(t *testing.T) {
 	seeds(t, func(t *testing.T, seed uint64) {
@@ -198,16 +229,21 @@ func TestRecoverUnderLoad(t *testing.T) {
 		c.HealNetwork()
 		time.Sleep(noticed)
 
-		began := time.Now()
+		began, stopReads := time.Now(), c.readRecorded(up)
 		report := c.mustRecover(up[rng.IntN(len(up))])
 		c.awaitAllServe(time.Minute - time.Since(began))
 		t.Logf("%d ranges served %v after the command", len(report.Ranges), time.Since(began))
 		time.Sleep(3 * time.Second)
 		writes := stop()
-		if recoveredRange(report, key) == nil || len(report.Lost) != 2 {
+		if recoveredRange(report, key) == nil || len(report.Lost) != 2 || report.LostHaveQuorum {
 			t.Fatalf("nodes %v had the range of %s: %v", lost, key, report)
 		}
 		c.compareWithReport(writes, report, began, up[0])
+		for key, err := range stopReads() {
+			if recoveredRange(report, key) == nil {
+				t.Errorf("a read of %s in a healthy range: %v", key, err)
+			}
+		}
 		for key, w := range watchers {
 			if recoveredRange(report, key) != nil {
 				w.awaitCompacted(c)
@@ -381,6 +417,9 @@ func TestRecoverStaleSurvivor(t *testing.T) {
 		report := c.mustRecover(1)
 		if r := recoveredRange(report, Key(0)); len(report.Ranges) != 4 || r.CompleteThrough < kept || r.CompleteThrough >= seen {
 			t.Errorf("kept %d, lost %d: %v", kept, seen, report)
+		}
+		if !report.LostHaveQuorum {
+			t.Error("the report does not say that the lost nodes could serve by themselves")
 		}
 		if v, err := get(c, 1, Key(0)); v != "kept" {
 			t.Errorf("%q, %v", v, err)
@@ -640,7 +679,7 @@ func TestRecoverRejected(t *testing.T) {
 		rejected("is unreachable too", errorOf(p.Recovery().RangeRecover(ctx, &pontoonpb.RecoveryRequest{Lost: []uint64{gone.Node}})))
 		c.Kill(survivor)
 		time.Sleep(noticed)
-		rejected("salvage", errorOf(c.tryRecover(ctx, other)))
+		rejected("--recreate-empty", errorOf(c.tryRecover(ctx, other)))
 		for _, i := range append(lost, survivor) {
 			c.Restart(i)
 		}

@@ -27,7 +27,9 @@ type RecoveryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The lost nodes of the plan that the operator confirmed. RangeRecover fails if any other node is unreachable, or if one
 	// of these is reachable.
-	Lost          []uint64 `protobuf:"varint,1,rep,packed,name=lost,proto3" json:"lost,omitempty"`
+	Lost []uint64 `protobuf:"varint,1,rep,packed,name=lost,proto3" json:"lost,omitempty"`
+	// Replace keys without a surviving replica by empty ranges. Without it, such keys make both calls fail.
+	RecreateEmpty bool `protobuf:"varint,2,opt,name=recreate_empty,json=recreateEmpty,proto3" json:"recreate_empty,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -69,15 +71,24 @@ func (x *RecoveryRequest) GetLost() []uint64 {
 	return nil
 }
 
+func (x *RecoveryRequest) GetRecreateEmpty() bool {
+	if x != nil {
+		return x.RecreateEmpty
+	}
+	return false
+}
+
 type RecoveryReport struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Lost          []*RecoveryNode        `protobuf:"bytes,1,rep,name=lost,proto3" json:"lost,omitempty"`
-	Ranges        []*RecoveredRange      `protobuf:"bytes,2,rep,name=ranges,proto3" json:"ranges,omitempty"`                                  // the placement group first, then in key order
-	Interrupted   bool                   `protobuf:"varint,3,opt,name=interrupted,proto3" json:"interrupted,omitempty"`                       // an earlier recovery did not finish
-	Compacted     int64                  `protobuf:"varint,4,opt,name=compacted,proto3" json:"compacted,omitempty"`                           // RangeRecover: the revision at which history was compacted, or 0
-	OrphanedKeys  int64                  `protobuf:"varint,5,opt,name=orphaned_keys,json=orphanedKeys,proto3" json:"orphaned_keys,omitempty"` // RangeRecover: keys that were deleted because their lease no longer exists
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Lost         []*RecoveryNode        `protobuf:"bytes,1,rep,name=lost,proto3" json:"lost,omitempty"`
+	Ranges       []*RecoveredRange      `protobuf:"bytes,2,rep,name=ranges,proto3" json:"ranges,omitempty"`                                  // the placement group first, then in key order
+	Interrupted  bool                   `protobuf:"varint,3,opt,name=interrupted,proto3" json:"interrupted,omitempty"`                       // an earlier recovery did not finish
+	Compacted    int64                  `protobuf:"varint,4,opt,name=compacted,proto3" json:"compacted,omitempty"`                           // RangeRecover: the revision at which history was compacted, or 0
+	OrphanedKeys int64                  `protobuf:"varint,5,opt,name=orphaned_keys,json=orphanedKeys,proto3" json:"orphaned_keys,omitempty"` // RangeRecover: keys that were deleted because their lease no longer exists
+	// The lost nodes are a quorum of the placement group. If they still run behind a partition, they keep serving.
+	LostHaveQuorum bool `protobuf:"varint,6,opt,name=lost_have_quorum,json=lostHaveQuorum,proto3" json:"lost_have_quorum,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RecoveryReport) Reset() {
@@ -145,6 +156,13 @@ func (x *RecoveryReport) GetOrphanedKeys() int64 {
 	return 0
 }
 
+func (x *RecoveryReport) GetLostHaveQuorum() bool {
+	if x != nil {
+		return x.LostHaveQuorum
+	}
+	return false
+}
+
 type RecoveryNode struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -207,6 +225,7 @@ type RecoveredRange struct {
 	LastRevision    int64                  `protobuf:"varint,6,opt,name=last_revision,json=lastRevision,proto3" json:"last_revision,omitempty"`          // newest write that the survivor has
 	Undecided       uint32                 `protobuf:"varint,7,opt,name=undecided,proto3" json:"undecided,omitempty"`                                    // cross-range transactions that hold locks
 	Leases          uint32                 `protobuf:"varint,8,opt,name=leases,proto3" json:"leases,omitempty"`                                          // leases with keys in the range; for the system range, lease records
+	Empty           bool                   `protobuf:"varint,9,opt,name=empty,proto3" json:"empty,omitempty"`                                            // no replica survives, so all keys are lost; the range has id 0 in a plan
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -297,22 +316,31 @@ func (x *RecoveredRange) GetLeases() uint32 {
 	return 0
 }
 
+func (x *RecoveredRange) GetEmpty() bool {
+	if x != nil {
+		return x.Empty
+	}
+	return false
+}
+
 var File_recovery_proto protoreflect.FileDescriptor
 
 const file_recovery_proto_rawDesc = "" +
 	"\n" +
-	"\x0erecovery.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"%\n" +
+	"\x0erecovery.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"L\n" +
 	"\x0fRecoveryRequest\x12\x12\n" +
-	"\x04lost\x18\x01 \x03(\x04R\x04lost\"\xd5\x01\n" +
+	"\x04lost\x18\x01 \x03(\x04R\x04lost\x12%\n" +
+	"\x0erecreate_empty\x18\x02 \x01(\bR\rrecreateEmpty\"\xff\x01\n" +
 	"\x0eRecoveryReport\x12+\n" +
 	"\x04lost\x18\x01 \x03(\v2\x17.pontoonpb.RecoveryNodeR\x04lost\x121\n" +
 	"\x06ranges\x18\x02 \x03(\v2\x19.pontoonpb.RecoveredRangeR\x06ranges\x12 \n" +
 	"\vinterrupted\x18\x03 \x01(\bR\vinterrupted\x12\x1c\n" +
 	"\tcompacted\x18\x04 \x01(\x03R\tcompacted\x12#\n" +
-	"\rorphaned_keys\x18\x05 \x01(\x03R\forphanedKeys\"2\n" +
+	"\rorphaned_keys\x18\x05 \x01(\x03R\forphanedKeys\x12(\n" +
+	"\x10lost_have_quorum\x18\x06 \x01(\bR\x0elostHaveQuorum\"2\n" +
 	"\fRecoveryNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xb1\x02\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xc7\x02\n" +
 	"\x0eRecoveredRange\x12+\n" +
 	"\x05range\x18\x01 \x01(\v2\x15.pontoonpb.DescriptorR\x05range\x123\n" +
 	"\bsurvivor\x18\x02 \x01(\v2\x17.pontoonpb.RecoveryNodeR\bsurvivor\x12\x16\n" +
@@ -322,7 +350,8 @@ const file_recovery_proto_rawDesc = "" +
 	"\x10complete_through\x18\x05 \x01(\x03R\x0fcompleteThrough\x12#\n" +
 	"\rlast_revision\x18\x06 \x01(\x03R\flastRevision\x12\x1c\n" +
 	"\tundecided\x18\a \x01(\rR\tundecided\x12\x16\n" +
-	"\x06leases\x18\b \x01(\rR\x06leases2\x9c\x01\n" +
+	"\x06leases\x18\b \x01(\rR\x06leases\x12\x14\n" +
+	"\x05empty\x18\t \x01(\bR\x05empty2\x9c\x01\n" +
 	"\bRecovery\x12G\n" +
 	"\fRecoveryPlan\x12\x1a.pontoonpb.RecoveryRequest\x1a\x19.pontoonpb.RecoveryReport\"\x00\x12G\n" +
 	"\fRangeRecover\x12\x1a.pontoonpb.RecoveryRequest\x1a\x19.pontoonpb.RecoveryReport\"\x00B/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"

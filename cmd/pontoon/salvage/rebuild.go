@@ -17,7 +17,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/storage"
-	"go.etcd.io/raft/v3/raftpb"
 )
 
 // findSurvivors picks the survivor of each range and applies its log tail. A tail may split or merge ranges,
@@ -134,7 +133,7 @@ func (v *survivors) rebuild() error {
 	b := home.data.NewBatch()
 	defer b.Close()
 	for _, gap := range v.plan.Gaps {
-		s := soleVoter(counters.NextRange, gap, home.origin.Node)
+		s := recovery.SoleVoter(counters.NextRange, gap, home.origin.Node)
 		b.CreateRange(s)
 		boot.Ranges, counters.NextRange = append(boot.Ranges, s.Descriptor), counters.NextRange+1
 	}
@@ -168,7 +167,7 @@ func (c *copied) keepOnly(keep map[ids.RangeID]ids.NodeID) (last ids.RangeID, er
 }
 
 func (c *copied) createPlacement(boot placement.Bootstrap, counters catalog.Counters) error {
-	s := soleVoter(ids.PlacementRange, ids.Span{}, c.origin.Node)
+	s := recovery.SoleVoter(ids.PlacementRange, ids.Span{}, c.origin.Node)
 	boot.Ranges = append(slices.Clip(boot.Ranges), s.Descriptor)
 	if err := placement.InitEngine(c.meta, s, boot); err != nil {
 		return err
@@ -180,10 +179,4 @@ func (c *copied) createPlacement(boot placement.Bootstrap, counters catalog.Coun
 		return err
 	}
 	return b.Commit(true)
-}
-
-// soleVoter returns the initial state of a range with one replica.
-func soleVoter(id ids.RangeID, span ids.Span, on ids.NodeID) storage.RangeState {
-	d := &ids.Descriptor{ID: id, Span: span, Generation: 1, Replicas: []ids.ReplicaDesc{{Node: on, Replica: 1}}}
-	return rangegroup.InitialState(d, 1, &raftpb.ConfState{Voters: []uint64{1}})
 }

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/keynames"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -39,12 +38,14 @@ type run struct {
 	// doomed has the ranges that were found without quorum. Once a tail is replayed, its range and those that it
 	// splits off must be rebuilt, even if the tail leads to a configuration that has a quorum.
 	doomed []*Range
-	report *pontoonpb.RecoveryReport
+	// abandoned has the keys that may be replaced by empty ranges.
+	abandoned []ids.Span
+	report    *pontoonpb.RecoveryReport
 }
 
 // RecoveryPlan implements pontoonpb.RecoveryServer.
-func (s *Service) RecoveryPlan(ctx context.Context, _ *pontoonpb.RecoveryRequest) (*pontoonpb.RecoveryReport, error) {
-	r, err := s.prepare(ctx)
+func (s *Service) RecoveryPlan(ctx context.Context, req *pontoonpb.RecoveryRequest) (*pontoonpb.RecoveryReport, error) {
+	r, err := s.prepare(ctx, req)
 	if err != nil {
 		return nil, asStatus(err, "failed to plan the recovery: %s; nothing was changed")
 	}
@@ -56,7 +57,7 @@ func (s *Service) RangeRecover(ctx context.Context, req *pontoonpb.RecoveryReque
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.work.Context(), cancel)()
-	r, err := s.prepare(ctx)
+	r, err := s.prepare(ctx, req)
 	if err == nil {
 		err = r.checkConfirmed(req.GetLost())
 	}
@@ -81,8 +82,11 @@ func asStatus(err error, format string) error {
 }
 
 // prepare surveys the cluster and checks that it can be recovered. It changes nothing.
-func (s *Service) prepare(ctx context.Context) (*run, error) {
+func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (*run, error) {
 	r := &run{s: s}
+	if req.GetRecreateEmpty() {
+		r.abandoned = []ids.Span{ids.SystemSpan, ids.UserSpace}
+	}
 	if err := r.refresh(ctx); err != nil {
 		return nil, err
 	}
@@ -99,12 +103,16 @@ func (s *Service) prepare(ctx context.Context) (*run, error) {
 			})
 		})
 	}
-	r.report = &pontoonpb.RecoveryReport{Interrupted: r.unfinished}
+	r.abandoned = r.Gaps // only what the plan shows
+	r.report = &pontoonpb.RecoveryReport{
+		Interrupted:    r.unfinished,
+		LostHaveQuorum: r.Placement.Quorum(func(n ids.NodeID) bool { return slices.Contains(r.unreachable, n) }),
+	}
 	targets := r.targets()
 	if r.placementLost() {
 		targets = slices.Insert(targets, 0, r.Placement)
 	}
-	if len(targets) == 0 && !r.unfinished {
+	if len(targets) == 0 && len(r.Gaps) == 0 && !r.unfinished {
 		return r, nil // unreachable nodes may return, and are replaced otherwise
 	}
 	for _, id := range r.unreachable {
@@ -112,14 +120,15 @@ func (s *Service) prepare(ctx context.Context) (*run, error) {
 	}
 	var err error
 	r.report.Ranges, err = r.describe(ctx, targets)
+	for _, gap := range r.Gaps {
+		r.report.Ranges = append(r.report.Ranges, describeGap(0, gap))
+	}
 	return r, err
 }
 
 func (r *run) node(id ids.NodeID) *pontoonpb.RecoveryNode {
 	return &pontoonpb.RecoveryNode{Id: uint64(id), Name: r.name(id)}
 }
-
-const useSalvage = "start a node that has one, or stop the surviving nodes and run pontoon salvage --partial"
 
 // refresh surveys the cluster again.
 func (r *run) refresh(ctx context.Context) error {
@@ -128,9 +137,8 @@ func (r *run) refresh(ctx context.Context) error {
 	case err != nil:
 		return err
 	case v.Placement == nil:
-		return refuse("no replica of the placement group is reachable: " + useSalvage)
-	case len(v.Gaps) > 0:
-		return refuse("no replica of %s is reachable: "+useSalvage, keynames.Range(v.Gaps[0]))
+		return refuse("no replica of the placement group is reachable: " +
+			"start a node that has one, or stop the surviving nodes and run pontoon salvage --partial")
 	case r.ballot != 0 && len(v.unreachable) > 0:
 		return errors.New("node " + v.name(v.unreachable[0]) + " became unreachable")
 	}
@@ -143,7 +151,7 @@ func (r *run) refresh(ctx context.Context) error {
 		}
 	}
 	r.survey = v
-	return nil
+	return r.checkGaps(v.Gaps)
 }
 
 func (r *run) placementLost() bool { return !r.Placement.Quorum(r.up) }
@@ -276,6 +284,7 @@ func (r *run) execute(ctx context.Context) error {
 		r.promoteLearners,
 		r.recoverRanges,
 		r.dropReplaced,
+		r.recreate,
 		r.reconcileLeases,
 	} {
 		if err := retry(ctx, step); err != nil {
@@ -367,7 +376,7 @@ func (r *run) recoverRanges(ctx context.Context) error {
 		}
 		targets := r.targets()
 		r.doomed = targets
-		if r.report.Compacted == 0 && slices.ContainsFunc(targets, isUser) {
+		if r.report.Compacted == 0 && (slices.ContainsFunc(targets, isUser) || overlapsAny(ids.UserSpace, r.Gaps)) {
 			if err := r.compact(ctx); err != nil {
 				return err
 			}

@@ -9,6 +9,7 @@
 //	replica.go      what is read from a replica
 //	plan.go         which replica of each range survives, and with which keys
 //	rewrite.go      the changes to a stopped replica
+//	recreate.go     empty ranges for keys without a surviving replica
 //	coordinator.go  the steps, on the node that the operator called; survey.go finds the lost nodes
 //	member.go       each node's part of the steps; fence.go has its durable state
 package recovery

@@ -87,6 +87,7 @@ const (
 	stepReplay  = "replay"
 	stepRebuild = "rebuild"
 	stepDrop    = "drop"
+	stepCreate  = "create"
 	stepLeases  = "leases"
 	stepFinish  = "finish"
 )
@@ -96,8 +97,8 @@ type request struct {
 	Step    string
 	Ballot  uint64
 	Lost    []ids.NodeID     // fence
-	Targets []target         // inspect, replay, rebuild, drop
-	Seen    catalog.Counters // rebuild
+	Targets []target         // inspect, replay, rebuild, drop, create
+	Seen    catalog.Counters // rebuild, create
 	Spans   []ids.Span       // leases
 }
 
@@ -180,6 +181,13 @@ func (s *Service) change(ctx context.Context, req *request) error {
 	case stepDrop:
 		for _, t := range req.Targets {
 			s.drop(t.Replica)
+		}
+		return nil
+	case stepCreate:
+		for _, t := range req.Targets {
+			if err := s.create(t.Rebuilt, req.Seen.Floor); err != nil {
+				return err
+			}
 		}
 		return nil
 	case stepFinish:

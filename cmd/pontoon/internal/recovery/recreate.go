@@ -1,0 +1,109 @@
+package recovery
+
+import (
+	"bytes"
+	"context"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/keynames"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/pontoon-kv/pontoon/rangegroup"
+	"github.com/pontoon-kv/pontoon/storage"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+)
+
+// SoleVoter returns the initial state of an empty range with one replica.
+func SoleVoter(id ids.RangeID, span ids.Span, on ids.NodeID) storage.RangeState {
+	d := &ids.Descriptor{ID: id, Span: span, Generation: 1, Replicas: []ids.ReplicaDesc{{Node: on, Replica: 1}}}
+	return rangegroup.InitialState(d, 1, &raftpb.ConfState{Voters: []uint64{1}})
+}
+
+// checkGaps rejects a survey in which some keys have no replica, unless the operator has given them up.
+func (r *run) checkGaps(gaps []ids.Span) error {
+	for _, gap := range gaps {
+		if !slices.ContainsFunc(r.abandoned, func(s ids.Span) bool { return s.Covers(gap) }) {
+			return refuse("no replica of %s is reachable: start a node that has one, or pass --recreate-empty "+
+				"to give up these keys permanently", keynames.Range(gap))
+		}
+	}
+	return nil
+}
+
+// describeGap is the line of the report for keys without a replica. id is 0 until the range exists.
+func describeGap(id ids.RangeID, gap ids.Span) *pontoonpb.RecoveredRange {
+	return &pontoonpb.RecoveredRange{Range: wire.DescriptorToProto(&ids.Descriptor{ID: id, Span: gap}), Empty: true}
+}
+
+// recreate covers each gap with an empty range. It runs after the rebuild, so the neighbors' bounds are final.
+func (r *run) recreate(ctx context.Context) error {
+	if err := r.refresh(ctx); err != nil || len(r.Gaps) == 0 {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	client, home := r.s.cfg.Client, r.Placement.Survivor.Node
+	listed, err := client.Directory(ctx)
+	if err != nil {
+		return err
+	}
+	first, err := client.AllocateRanges(ctx, len(r.Gaps))
+	if err != nil {
+		return err
+	}
+	for i, gap := range r.Gaps {
+		d := r.filling(SoleVoter(first+ids.RangeID(i), gap, home).Descriptor, listed)
+		req := &request{Step: stepCreate, Ballot: r.ballot, Targets: []target{{Rebuilt: d}}, Seen: r.seen}
+		req.Seen.Floor = ids.Revision(r.report.Compacted)
+		if _, err := r.s.call(ctx, home, req); err != nil {
+			return r.stepError(stepCreate, map[ids.NodeID]error{home: err})
+		}
+		r.report.Ranges = append(r.report.Ranges, describeGap(d.ID, gap))
+		if err := client.UpdateRange(ctx, d); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// filling completes the descriptor of a new range in a gap. Its generation displaces the lost ranges in the
+// directory and in every cache, and its bounds match those of its neighbors so that they can merge.
+func (p *Plan) filling(d *ids.Descriptor, listed []*ids.Descriptor) *ids.Descriptor {
+	for _, o := range listed {
+		d.Generation = max(d.Generation, o.Generation)
+	}
+	for _, g := range p.Ranges {
+		o := g.Newest.Desc
+		d.Generation = max(d.Generation, o.Generation)
+		if bytes.Equal(g.Span.End, d.Span.Start) {
+			d.StartSince = o.EndSince
+		}
+		if bytes.Equal(g.Span.Start, d.Span.End) {
+			d.EndSince = o.StartSince
+		}
+	}
+	d.Generation += skip
+	return d
+}
+
+// create starts an empty range on this node. Readers of its history before floor are told that it was compacted.
+func (s *Service) create(d *ids.Descriptor, floor ids.Revision) error {
+	// A retry may arrive while the response to the first attempt is still in flight.
+	for _, have := range s.cfg.Ranges.Statuses() {
+		if have.Descriptor.Span.Overlaps(d.Span) {
+			return errChanged
+		}
+	}
+	state := SoleVoter(d.ID, d.Span, s.cfg.Self)
+	state.Descriptor, state.Applied.GCFloor = d, floor
+	b := s.cfg.Data.NewBatch()
+	defer b.Close()
+	b.CreateRange(state)
+	if err := b.Commit(true); err != nil {
+		return err
+	}
+	s.cfg.Logger.Warn("recreated a range without a surviving replica as an empty range", zap.Stringer("range", d))
+	return s.cfg.Ranges.Add(state, true)
+}
