@@ -6,13 +6,15 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 const (
 	// renewBatchMax bounds the leases that one call renews, renewInFlight the calls under way to one range.
-	// Renewals that arrive meanwhile share the next call, so calls grow with the load.
+	// Renewals that arrive meanwhile share the next call, so calls grow with the load. On a slow network, more
+	// calls begin at the pace of renewQueue.window.
 	renewBatchMax = 4096
 	renewInFlight = 4
 	// renewalsMax bounds the renewals that are not answered yet.
@@ -35,8 +37,9 @@ type renewer struct {
 // renewQueue holds the renewals for one range. Range 0 stands for leases whose range is not known.
 type renewQueue struct {
 	id      ids.RangeID
-	waiting []*renewal // guarded by renewer.mu
-	running int        // guarded by renewer.mu: calls under way
+	waiting []*renewal  // guarded by renewer.mu
+	running int         // guarded by renewer.mu: calls under way
+	window  pace.Window // guarded by renewer.mu
 }
 
 // renewal is one request to keep a lease alive. It belongs to the goroutine that works on it.
@@ -100,18 +103,42 @@ func (r *renewer) submit(list ...*renewal) {
 		q := r.queues[id]
 		if q == nil {
 			q = &renewQueue{id: id}
+			q.window = pace.Window{Meter: pace.Of(r.s.records), Wake: func() { r.wake(q) }}
 			r.queues[id] = q
 		}
-		if q.waiting = append(q.waiting, w); q.running < renewInFlight && len(q.waiting) == 1 {
-			q.running++
+		if q.waiting = append(q.waiting, w); len(q.waiting) == 1 && q.admit() {
 			start = append(start, q)
 		}
 	}
 	r.mu.Unlock()
 	for _, q := range start {
-		if !r.s.work.Run(func(ctx context.Context) { r.run(ctx, q) }) {
-			r.run(r.s.work.Context(), q) // fails them all: the context has ended
-		}
+		r.start(q)
+	}
+}
+
+// admit reports whether another call may begin, and counts it if so.
+func (q *renewQueue) admit() bool {
+	if q.running >= renewInFlight && !q.window.Open(q.running) {
+		return false
+	}
+	q.running++
+	q.window.Sent()
+	return true
+}
+
+// wake begins a paced call if renewals are still waiting.
+func (r *renewer) wake(q *renewQueue) {
+	r.mu.Lock()
+	admitted := len(q.waiting) > 0 && q.admit()
+	r.mu.Unlock()
+	if admitted {
+		r.start(q)
+	}
+}
+
+func (r *renewer) start(q *renewQueue) {
+	if !r.s.work.Run(func(ctx context.Context) { r.run(ctx, q) }) {
+		r.run(r.s.work.Context(), q) // fails them all: the context has ended
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
@@ -43,6 +44,7 @@ type Client struct {
 		x        *sequencer.Exchanger
 		outbox   []outgoing // opening requests, ahead of everything else
 		driving  bool
+		window   pace.Window
 		conn     connection
 		heard    time.Duration // when the newest answer arrived; see now
 		sent     time.Duration // when the newest exchange was sent
@@ -99,6 +101,7 @@ func NewClient(cfg ClientConfig) (*Client, error) {
 	}
 	c := &Client{cfg: cfg, log: cfg.Logger, born: time.Now(), wake: make(chan struct{}, 1)}
 	c.mu.x = sequencer.NewExchanger(cfg.Node, cfg.Incarnation)
+	c.mu.window = pace.Window{Meter: c.Pace(), Wake: c.resume}
 	c.mu.diskSeen = map[ids.NodeID]uint64{}
 	c.mu.nodes = cfg.Nodes
 	c.mu.told = catalog.NoFloor
@@ -121,6 +124,7 @@ func (c *Client) Start() {
 func (c *Client) Close() error {
 	c.mu.Lock()
 	c.mu.closed = true
+	c.mu.window.Stop()
 	c.mu.x.Close()
 	c.mu.conn.opened = false
 	c.mu.x.Expire(1<<62, ErrClosed)
@@ -144,6 +148,9 @@ func (c *Client) SetNodes(nodes []ids.NodeID) {
 	defer c.mu.Unlock()
 	c.mu.nodes = nodes
 }
+
+// Pace returns the node's estimate of the network round trip, or nil if the transport has none.
+func (c *Client) Pace() *pace.Meter { return pace.Of(c.cfg.Transport) }
 
 // local reports whether this node has a replica of the placement group itself.
 func (c *Client) local() bool { return c.cfg.Local != nil && c.cfg.Local.Present() }
@@ -271,6 +278,12 @@ func (c *Client) Confirm(ctx context.Context) (current, floor ids.Revision, err 
 	}
 }
 
+// resume drives the client after an event that came from elsewhere.
+func (c *Client) resume() {
+	c.mu.Lock()
+	c.drive()
+}
+
 // drive is called with mu held and returns without it. See Client.
 func (c *Client) drive() {
 	if c.mu.driving {
@@ -329,7 +342,11 @@ func (c *Client) nextLocked(keepAlive bool) (outgoing, bool) {
 		return outgoing{}, false // the answer that is under way calls drive again
 	}
 	req, ok := c.mu.x.Next(keepAlive)
+	if !ok && c.mu.x.Pending() > 0 && c.mu.window.Open(c.mu.x.InFlight()) {
+		req, ok = c.mu.x.NextPaced()
+	}
 	if ok {
+		c.mu.window.Sent()
 		c.mu.sent = now
 		c.metrics.exchanged()
 	}

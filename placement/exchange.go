@@ -71,14 +71,25 @@ type proof struct {
 
 // proofLocked begins a proof if answers wait for one.
 func (s *Service) proofLocked() (p proof) {
-	if s.mu.group == nil || !s.mu.machine.WantsProof() {
+	if s.mu.group == nil || !s.wantsProofLocked() {
 		return p
 	}
 	p.group = s.mu.group
 	if s.cfg.Clock.Now() >= s.mu.indirectUntil {
-		p.number, p.term = s.mu.machine.BeginProof()
+		p.number, p.term = s.beginProofLocked()
 	}
 	return p
+}
+
+// wantsProofLocked reports whether answers are waiting for a proof that may begin now.
+func (s *Service) wantsProofLocked() bool {
+	ahead := s.mu.machine.ProofsAhead()
+	return s.mu.machine.WantsProof() || ahead > 0 && s.mu.proofs.Open(ahead)
+}
+
+func (s *Service) beginProofLocked() (number, term uint64) {
+	s.mu.proofs.Sent()
+	return s.mu.machine.BeginProof()
 }
 
 // proved handles the outcome of a proof. A failed proof is repeated as a ReadIndex. That also works while the

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -53,6 +54,7 @@ type Service struct {
 		group     *multiraft.Group // nil while there is no replica here
 		// Until indirectUntil, leadership is proven by ReadIndex, because Group.Prove has failed.
 		indirectUntil time.Duration
+		proofs        pace.Window
 		holds         map[uint64]holdWatch
 		logged        uint64 // the newest epoch whose beginning was logged
 		closed        bool
@@ -141,6 +143,7 @@ func New(cfg Config) (*Service, error) {
 	s.mu.machine = sequencer.NewMachine(sequencer.Config{
 		Node: cfg.Node, LeaseDuration: cfg.LeaseDuration, Quorum: cfg.Proof == ProofQuorum,
 	}, now, s.mu.catalog.Sequencer(), s.freshLocked())
+	s.mu.proofs = pace.Window{Meter: pace.Of(cfg.Transport), Wake: s.flush}
 	s.metrics = newServiceMetrics(cfg.Registerer, s)
 	if cfg.Transport != nil {
 		cfg.Transport.Handle(transport.MethodExchange, s.handleExchange)
@@ -307,6 +310,7 @@ func (s *Service) Close() error {
 	s.mu.Lock()
 	closed := s.mu.closed
 	s.mu.closed = true
+	s.mu.proofs.Stop()
 	s.mu.machine.Changed(false, 0)
 	pending := s.mu.proposals
 	s.mu.proposals = nil

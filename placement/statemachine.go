@@ -43,8 +43,8 @@ func (s stateMachine) Process(g *multiraft.Group) bool {
 	proposals := s.mu.proposals
 	s.mu.proposals = nil
 	var read uint64
-	if now < s.mu.indirectUntil && s.mu.machine.WantsProof() {
-		read, _ = s.mu.machine.BeginProof()
+	if now < s.mu.indirectUntil && s.wantsProofLocked() {
+		read, _ = s.beginProofLocked()
 	}
 	first := s.endHoldsLocked(now)
 	if len(commands) > 0 {

@@ -46,6 +46,15 @@ type Meter struct {
 	}
 }
 
+// Of returns the meter of a dependency that has a method Pace, and nil otherwise. The node's transport owns the
+// meter, and the clients built on it pass it on.
+func Of(dependency any) *Meter {
+	if d, ok := dependency.(interface{ Pace() *Meter }); ok {
+		return d.Pace()
+	}
+	return nil
+}
+
 // Observe records the duration of a successful call to a peer.
 func (m *Meter) Observe(peer ids.NodeID, took time.Duration) {
 	now := time.Now()

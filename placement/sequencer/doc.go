@@ -11,7 +11,7 @@
 // its table of registered range leaders.
 //
 // Exchanger (exchanger.go) is the client half. It gathers the joins of the node's range leaders into
-// exchanges of one session. At most two exchanges are under way, and their answers are processed strictly in
+// exchanges of one session. Several exchanges may be in flight, and their answers are processed strictly in
 // order.
 //
 // Start with message.go, which has the messages between the halves. docs/sequencer.md explains the protocol

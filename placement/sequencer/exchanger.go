@@ -3,10 +3,11 @@ package sequencer
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// flightMax is how many exchanges a node has under way. With two, a new one starts every half round trip.
+// flightMax limits the exchanges in flight, except for those that NextPaced starts.
 const flightMax = 2
 
 // pendingMax bounds the joins that wait for an exchange. The pipelines of a node's ranges stay far below it.
@@ -189,9 +190,14 @@ func (x *Exchanger) fail(j Join, err error) {
 // Next returns the next request to send, if there are joins and fewer than flightMax exchanges are under way.
 // An idle node calls it with keepAlive from time to time. So it notices the end of the sequencer and gets
 // fresh values.
-func (x *Exchanger) Next(keepAlive bool) (Request, bool) {
+func (x *Exchanger) Next(keepAlive bool) (Request, bool) { return x.next(keepAlive, flightMax) }
+
+// NextPaced is Next with a higher limit, for a driver that paces its exchanges on a slow network.
+func (x *Exchanger) NextPaced() (Request, bool) { return x.next(false, pace.InFlightMax) }
+
+func (x *Exchanger) next(keepAlive bool, limit int) (Request, bool) {
 	s := x.session
-	if s == nil || s.epoch == 0 || len(s.flight) >= flightMax {
+	if s == nil || s.epoch == 0 || len(s.flight) >= limit {
 		return Request{}, false
 	}
 	keepAlive = keepAlive || s.promised < x.promise
@@ -415,7 +421,7 @@ func (x *Exchanger) newExchange(seq uint64) *exchange {
 func (x *Exchanger) recycle(e *exchange) {
 	clear(e.joins)
 	*e = exchange{joins: e.joins[:0]}
-	if len(x.free) < flightMax+1 {
+	if len(x.free) <= pace.InFlightMax {
 		x.free = append(x.free, e)
 	}
 }

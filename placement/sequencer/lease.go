@@ -240,9 +240,18 @@ func (m *Machine) WantsProof() bool {
 	return m.cfg.Quorum && m.phase == phaseServing && !m.proofs.pending && len(m.computed) > 0
 }
 
+// ProofsAhead returns the number of proofs in flight if an answer is waiting that none of them covers, and 0
+// otherwise. On a slow network the driver then begins another proof, although WantsProof is false.
+func (m *Machine) ProofsAhead() int {
+	if n := len(m.computed); !m.proofs.pending || n == 0 || m.computed[n-1].proof <= m.proofs.begun {
+		return 0
+	}
+	return int(m.proofs.begun - m.proofs.confirmed)
+}
+
 // BeginProof numbers a proof that begins after this call. The driver asks a majority of the placement group
-// whether this replica still leads in the returned term. It then calls Proven or ProofFailed. Only one proof
-// is under way at a time, and it serves all answers that wait.
+// whether this replica still leads in the returned term. It then calls Proven or ProofFailed. The proof
+// covers all answers that were computed before this call.
 func (m *Machine) BeginProof() (n, term uint64) {
 	m.proofs.begun++
 	m.proofs.pending = true

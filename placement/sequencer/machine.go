@@ -3,14 +3,15 @@ package sequencer
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // wantedMax bounds the revisions of one request. It is far more than a node's pipelines can hold.
 const wantedMax = 1 << 20
 
-// queueMax bounds the requests that wait for a higher ceiling: two per session of 4,096 nodes.
-const queueMax = 8192
+// queueMax bounds the requests that wait for a higher ceiling: a full window for each of 4,096 nodes.
+const queueMax = 4096 * pace.InFlightMax
 
 // Config configures a Machine.
 type Config struct {

@@ -4,6 +4,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -14,7 +15,13 @@ import (
 func New(d *Deps, o Owner, id ids.RangeID, term, last uint64) *Pipeline {
 	// The first entry of the term leaves for the followers after this. Its commit proves leadership for every
 	// epoch that is known now.
-	return &Pipeline{deps: d, owner: o, id: id, term: term, last: last, proven: d.Sequencer.Known()}
+	return &Pipeline{
+		deps: d, owner: o, id: id, term: term, last: last, proven: d.Sequencer.Known(), window: d.newWindow(o),
+	}
+}
+
+func (d *Deps) newWindow(o Owner) pace.Window {
+	return pace.Window{Meter: d.Pace, Wake: func() { o.Turn(0) }}
 }
 
 // Load reads what the range keeps of transactions and leases. The replica calls it when an entry of the
@@ -41,6 +48,7 @@ func (pl *Pipeline) Renew() (*Pipeline, error) {
 	next := &Pipeline{
 		deps: pl.deps, owner: pl.owner, id: pl.id, term: pl.term, last: pl.last, proven: pl.proven,
 		registered: pl.registered, lastRev: pl.lastRev, lastResolved: pl.lastResolved,
+		window: pl.deps.newWindow(pl.owner),
 	}
 	if !pl.ready {
 		return next, nil // entries of earlier leaders are still to be applied
@@ -91,7 +99,9 @@ func (pl *Pipeline) Gather() int {
 	switch k := pl.urgent(); {
 	case !pl.ready:
 		return 0
-	case len(pl.batches) == batchesMax:
+	case len(pl.queue) == 0 && pl.deps.Pace.Interval() > 0:
+		return 0 // the first request starts a batch, or sets the window's timer
+	case len(pl.batches) >= batchesMax:
 		return math.MaxInt
 	case k > 0:
 		return max(0, pl.deps.BatchMin[k]-len(pl.queue))
@@ -143,6 +153,7 @@ func (b *InDoubt) Fail(err error) {
 // Stop ends the pipeline. It returns the batches that are in doubt. All other requests fail with why.
 func (pl *Pipeline) Stop(why error) (inDoubt []*InDoubt) {
 	pl.stopped = true
+	pl.window.Stop()
 	for _, s := range pl.batches {
 		pl.abandonSpanDeletions(s)
 		if s.appended && s.entry {

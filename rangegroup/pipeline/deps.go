@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -28,6 +29,7 @@ type Deps struct {
 	Leases       Leases                          // nil: no lease exists
 	Quotas       *quota.Table                    // nil: there are none
 	Memory       *budget.Broker                  // for large responses; nil: no limit
+	Pace         *pace.Meter                     // nil: only BatchMin decides when a batch begins
 
 	BatchMin   BatchMin
 	RetryPause time.Duration // after an exchange or an append that was refused
@@ -52,7 +54,7 @@ func NewDeps(e *storage.Engine, s Sequencer, c clock.Clock, m *Metrics, after fu
 	d := &Deps{
 		Engine: e, Sequencer: s, Clock: c, Metrics: m, Now: time.Now, After: after, BatchMin: defaultBatchMin,
 		DeletionPiece: spanDeletionPieceDefault, LeaseKeys: leaseKeysDefault, RetryPause: retryPauseDefault,
-		CleanupDelay: cleanupDelayDefault, DeletionPause: spanDeletionPauseDefault,
+		CleanupDelay: cleanupDelayDefault, DeletionPause: spanDeletionPauseDefault, Pace: pace.Of(s),
 	}
 	d.leaseClock.clock = c
 	return d

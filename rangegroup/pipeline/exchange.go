@@ -25,6 +25,9 @@ func (pl *Pipeline) Advance() {
 			pl.refusePrepares()
 		}
 		for s := pl.evaluate(); s != nil; s = pl.evaluate() {
+			if s.urgent {
+				pl.window.Sent()
+			}
 			if s.want > 0 || s.confirm || !pl.registered {
 				pl.join(s)
 			} else {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -23,7 +24,7 @@ import (
 // A batch is a group of requests that were evaluated together. Evaluation sees the applied state, overlaid by
 // the writes of every batch, open or appended. At most batchesOpenMax batches wait for the sequencer, and at
 // most batchesMax are in the pipeline. Under load, the requests that arrive meanwhile therefore share one
-// larger entry.
+// larger entry. On a slow network, further batches begin at the pace of Pipeline.window.
 const (
 	batchesOpenMax = 2
 	batchesMax     = 4
@@ -97,6 +98,7 @@ type Pipeline struct {
 
 	queue   []*Proposal // waiting to be evaluated
 	batches []*batch    // in order; appended ones first
+	window  pace.Window
 	overlay overlay
 	memory  eval.Allowance // for the responses of the batch that is being evaluated
 	nextSeq int64
@@ -225,14 +227,13 @@ func (pl *Pipeline) delaysCleanup() bool {
 // mayEvaluate reports whether the pipeline can take another batch, and whether enough requests wait for one.
 func (pl *Pipeline) mayEvaluate() bool {
 	switch {
-	case len(pl.queue) == 0, pl.open() >= batchesOpenMax, len(pl.batches) >= batchesMax, pl.closed():
-		return false
-	case len(pl.queue) < pl.deps.BatchMin[pl.urgent()]:
+	case len(pl.queue) == 0, pl.closed():
 		return false
 	case pl.undecided && (len(pl.batches) > 0 || pl.fresh == nil):
 		return false
 	}
-	return !pl.delaysCleanup()
+	due := len(pl.batches) < batchesMax && pl.open() < batchesOpenMax && len(pl.queue) >= pl.deps.BatchMin[pl.urgent()]
+	return (due || pl.window.Open(len(pl.batches))) && !pl.delaysCleanup()
 }
 
 // evaluate turns the head of the queue into one batch. It returns nil if there is nothing to evaluate now.

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -16,7 +17,7 @@ import (
 )
 
 // Reads get their claims in batches. A reader that arrives while a batch is under way joins the next one,
-// which is sent when the current one has returned.
+// which is sent when the current one has returned. On a slow network it is sent earlier: see package pace.
 //
 //	reader ──► next batch ──(none under way)──► sent ──► answered: all its readers continue
 //
@@ -65,18 +66,34 @@ type ticket struct {
 // join asks the leader of a range for a claim that is made after this call.
 func (c *confirmer) join(id ids.RangeID, gen ids.Generation, leader ids.NodeID) ticket {
 	q := c.queue(id, leader)
-	if q == nil {
-		failed := failedBatch(&ids.UnavailableError{Range: id, Reason: "shutting down"})
-		return ticket{batch: failed, asked: leader}
-	}
-	b, item := q.join(confirmItem{id, gen})
-	return ticket{b, item, leader}
+	t := q.add(confirmItem{id, gen}, leader)
+	q.pump()
+	return t
 }
 
 // askLeader asks the probable leader of a range for a claim.
 func (c *Client) askLeader(r *Route, attempt int) ticket {
 	return c.confirms.join(r.desc.ID, r.desc.Generation, c.leaderOf(r, attempt))
 }
+
+// askLeaders is askLeader for all ranges of a request, and appends the tickets. It sends nothing until all
+// have joined, so that each leader's node gets one call.
+func (c *Client) askLeaders(tickets []ticket, routes []*Route, attempt int) []ticket {
+	queues := make([]*confirmQueue, 0, 8)
+	for _, r := range routes {
+		leader := c.leaderOf(r, attempt)
+		q := c.confirms.queue(r.desc.ID, leader)
+		tickets = append(tickets, q.add(confirmItem{r.desc.ID, r.desc.Generation}, leader))
+		queues = append(queues, q)
+	}
+	for _, q := range queues {
+		q.pump()
+	}
+	return tickets
+}
+
+// Pace returns the node's estimate of the network round trip, or nil if there is none.
+func (c *Client) Pace() *pace.Meter { return pace.Of(c.sequencer) }
 
 // joinAll does the same as join for many ranges whose leaders are on one other node. All of them go into one
 // batch.
@@ -144,6 +161,7 @@ func (c *confirmer) queue(id ids.RangeID, leader ids.NodeID) *confirmQueue {
 		return q
 	}
 	q = &confirmQueue{client: c.client, timeout: c.timeout}
+	q.mu.window = pace.Window{Meter: c.client.Pace(), Wake: q.pump}
 	if local {
 		if len(c.mu.local) >= c.mu.tidyAt {
 			// A reader that has just found a queue still gets its claim from it if the queue is removed here.
@@ -331,19 +349,22 @@ type confirmQueue struct {
 		next    *confirmBatch   // readers that wait for the next call; nil: there are none
 		flying  []*confirmBatch // under way, oldest first
 		sending bool            // a goroutine is in pump's loop
+		window  pace.Window
 		timer   *time.Timer
 		armed   bool
 		closed  bool
 	}
 }
 
-// join puts an item into a batch that has not been sent.
-func (q *confirmQueue) join(it confirmItem) (b *confirmBatch, item int) {
+// add puts an item into a batch that has not been sent. Call pump afterwards. A nil queue is closed.
+func (q *confirmQueue) add(it confirmItem, leader ids.NodeID) ticket {
+	if q == nil {
+		return ticket{batch: failedBatch(&ids.UnavailableError{Range: it.id, Reason: "shutting down"}), asked: leader}
+	}
 	q.mu.Lock()
-	b, item = q.addLocked(it)
-	q.mu.Unlock()
-	q.pump()
-	return b, item
+	defer q.mu.Unlock()
+	b, item := q.addLocked(it)
+	return ticket{b, item, leader}
 }
 
 func (q *confirmQueue) addLocked(it confirmItem) (b *confirmBatch, item int) {
@@ -368,7 +389,7 @@ func (q *confirmQueue) idle() bool {
 // pump sends the waiting batches, as long as they may be sent. Only one goroutine is in the loop, and it
 // sends for all.
 func (q *confirmQueue) pump() {
-	for {
+	for q != nil {
 		q.mu.Lock()
 		b := q.mu.next
 		if b == nil || q.mu.sending || q.mu.closed || !q.mayLocked() {
@@ -377,6 +398,7 @@ func (q *confirmQueue) pump() {
 		}
 		q.mu.next = nil
 		b.sent = time.Now()
+		q.mu.window.Sent()
 		q.mu.flying = append(q.mu.flying, b)
 		q.mu.sending = true
 		q.armLocked()
@@ -390,10 +412,11 @@ func (q *confirmQueue) pump() {
 	}
 }
 
-// mayLocked reports whether another batch may be sent: if none is under way, or if all of them are stuck.
+// mayLocked reports whether another batch may be sent: if none is in flight, if all of them are stuck, or if
+// the window's pace allows it.
 func (q *confirmQueue) mayLocked() bool {
 	n := len(q.mu.flying)
-	return n == 0 || n < confirmFlying && time.Since(q.mu.flying[n-1].sent) >= confirmSlow
+	return n == 0 || n < confirmFlying && time.Since(q.mu.flying[n-1].sent) >= confirmSlow || q.mu.window.Open(n)
 }
 
 // finish ends a batch, unless the batch has timed out before.
@@ -454,6 +477,7 @@ func (q *confirmQueue) close() {
 		all = append(all, q.mu.next)
 	}
 	q.mu.flying, q.mu.next = nil, nil
+	q.mu.window.Stop()
 	if q.mu.timer != nil {
 		q.mu.timer.Stop()
 	}

@@ -126,10 +126,7 @@ func (rd *reader) linearizable(attempt int) (*Route, ids.NodeID, error) {
 	if len(rd.routes) == 1 && !rd.here(rd.routes[0]) {
 		return rd.forward(attempt)
 	}
-	rd.tickets = rd.tickets[:0]
-	for _, r := range rd.routes {
-		rd.tickets = append(rd.tickets, client.askLeader(r, attempt))
-	}
+	rd.tickets = client.askLeaders(rd.tickets[:0], rd.routes, attempt)
 	begun := time.Now()
 	rd.claims = rd.claims[:0]
 	for i, t := range rd.tickets {

@@ -80,10 +80,7 @@ func (x *roTxn) try(attempt int) (proto.Message, error) {
 		return nil, err
 	}
 	x.recheckLagging()
-	x.tickets, x.claims = x.tickets[:0], x.claims[:0]
-	for _, r := range x.routes {
-		x.tickets = append(x.tickets, client.askLeader(r, attempt))
-	}
+	x.tickets, x.claims = client.askLeaders(x.tickets[:0], x.routes, attempt), x.claims[:0]
 	begun := time.Now()
 	floor := ids.Revision(0)
 	for i, t := range x.tickets {

@@ -68,10 +68,7 @@ func (rd *reader) freshen(attempt int) {
 	begun := time.Now()
 	ctx := deadlineContext{Context: &rd.ctx, at: begun.Add(freshBudget)}
 	defer ctx.release()
-	rd.tickets = rd.tickets[:0]
-	for _, r := range rd.routes {
-		rd.tickets = append(rd.tickets, client.askLeader(r, attempt))
-	}
+	rd.tickets = client.askLeaders(rd.tickets[:0], rd.routes, attempt)
 	for i, r := range rd.routes {
 		c, err := rd.tickets[i].wait(&ctx)
 		if err == nil {
