@@ -222,12 +222,30 @@ func (s *Service) overRanges(ctx context.Context, span ids.Span, f func(part ids
 	return nil
 }
 
-// Leases lists all leases. Errors: those of Records.
+// Leases lists the ids of all leases, the first to expire first, as etcd does. Errors: those of Records.
 func (s *Service) Leases(ctx context.Context) (list []int64, revision ids.Revision, err error) {
+	type expiring struct {
+		id int64
+		at time.Duration // since the call began, because pages are read at different times
+	}
+	var all []expiring
+	began := time.Now()
 	err = s.list(ctx, false, func(r *pontoonpb.ListLeasesReply) error {
-		list, revision = append(list, r.Ids...), max(revision, ids.Revision(r.Revision))
+		now := time.Since(began)
+		for i, id := range r.Ids {
+			e := expiring{id, now}
+			if i < len(r.RemainingNs) {
+				e.at += time.Duration(r.RemainingNs[i])
+			}
+			all = append(all, e)
+		}
+		revision = max(revision, ids.Revision(r.Revision))
 		return nil
 	})
+	slices.SortStableFunc(all, func(a, b expiring) int { return cmp.Compare(a.at, b.at) })
+	for _, e := range all {
+		list = append(list, e.id)
+	}
 	return list, revision, err
 }
 

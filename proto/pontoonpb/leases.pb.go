@@ -1076,9 +1076,10 @@ type ListLeasesReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ids           []int64                `protobuf:"varint,1,rep,packed,name=ids,proto3" json:"ids,omitempty"` // in key order
 	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	More          bool                   `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`        // the limit left some out
-	Ttls          []int64                `protobuf:"varint,4,rep,packed,name=ttls,proto3" json:"ttls,omitempty"` // as granted, in seconds, one for each id; an older release sends none
-	Spans         []*KeySpan             `protobuf:"bytes,5,rep,name=spans,proto3" json:"spans,omitempty"`       // together they have all keys of these leases
+	More          bool                   `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`                                         // the limit left some out
+	Ttls          []int64                `protobuf:"varint,4,rep,packed,name=ttls,proto3" json:"ttls,omitempty"`                                  // as granted, in seconds, one for each id; an older release sends none
+	Spans         []*KeySpan             `protobuf:"bytes,5,rep,name=spans,proto3" json:"spans,omitempty"`                                        // together they have all keys of these leases
+	RemainingNs   []int64                `protobuf:"varint,6,rep,packed,name=remaining_ns,json=remainingNs,proto3" json:"remaining_ns,omitempty"` // until expiry, one for each id; an older release sends none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1144,6 +1145,13 @@ func (x *ListLeasesReply) GetTtls() []int64 {
 func (x *ListLeasesReply) GetSpans() []*KeySpan {
 	if x != nil {
 		return x.Spans
+	}
+	return nil
+}
+
+func (x *ListLeasesReply) GetRemainingNs() []int64 {
+	if x != nil {
+		return x.RemainingNs
 	}
 	return nil
 }
@@ -1494,13 +1502,14 @@ const file_leases_proto_rawDesc = "" +
 	"\x11ListLeasesRequest\x12&\n" +
 	"\x04span\x18\x01 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x03R\x05limit\x12\x14\n" +
-	"\x05spans\x18\x03 \x01(\bR\x05spans\"\x91\x01\n" +
+	"\x05spans\x18\x03 \x01(\bR\x05spans\"\xb4\x01\n" +
 	"\x0fListLeasesReply\x12\x10\n" +
 	"\x03ids\x18\x01 \x03(\x03R\x03ids\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12\x12\n" +
 	"\x04ttls\x18\x04 \x03(\x03R\x04ttls\x12(\n" +
-	"\x05spans\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\"l\n" +
+	"\x05spans\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12!\n" +
+	"\fremaining_ns\x18\x06 \x03(\x03R\vremainingNs\"l\n" +
 	"\x10LeaseKeysRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12&\n" +

@@ -186,7 +186,7 @@ func (pl *Pipeline) evaluateRecord(it *item) (admit bool) {
 	case *pontoonpb.LookupLeaseRequest:
 		it.step.reply, it.step.confirm = t.lookup(op.Id, now), true
 	case *pontoonpb.ListLeasesRequest:
-		it.step.reply, it.step.confirm = t.list(op), true
+		it.step.reply, it.step.confirm = t.list(op, now), true
 	}
 	return true
 }
@@ -294,7 +294,7 @@ func (t *recordTable) lookup(id int64, now time.Duration) *pontoonpb.LookupLease
 	return reply
 }
 
-func (t *recordTable) list(op *pontoonpb.ListLeasesRequest) *pontoonpb.ListLeasesReply {
+func (t *recordTable) list(op *pontoonpb.ListLeasesRequest, now time.Duration) *pontoonpb.ListLeasesReply {
 	span, limit := wire.SpanFromProto(op.Span), op.Limit
 	reply := &pontoonpb.ListLeasesReply{}
 	for id := range t.records {
@@ -309,6 +309,7 @@ func (t *recordTable) list(op *pontoonpb.ListLeasesRequest) *pontoonpb.ListLease
 	var spans []ids.Span
 	for _, id := range reply.Ids {
 		reply.Ttls = append(reply.Ttls, t.records[id].ttl)
+		reply.RemainingNs = append(reply.RemainingNs, int64(t.remaining(t.records[id], now)))
 		if op.Spans {
 			spans = append(spans, t.records[id].spans...)
 		}
