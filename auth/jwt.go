@@ -26,6 +26,7 @@ type jwtTokens struct {
 	verifyKey any
 	life      time.Duration
 	parser    *jwt.Parser
+	warnings  []string // about options that etcd tolerates, and that are ignored
 }
 
 // lastTime is about the last one that has a number of nanoseconds.
@@ -35,19 +36,26 @@ var lastTime = time.Date(2262, 1, 1, 0, 0, 0, 0, time.UTC)
 var jwtOptions = []string{"priv-key", "pub-key", "sign-method", "ttl"}
 
 func newJWT(options map[string]string, now func() time.Time) (*jwtTokens, error) {
+	t := &jwtTokens{life: tokenLife, method: jwt.GetSigningMethod(options["sign-method"])}
 	for _, name := range slices.Sorted(maps.Keys(options)) {
 		if !slices.Contains(jwtOptions, name) {
-			return nil, fmt.Errorf("jwt has no option %q, only %s", name, strings.Join(jwtOptions, ", "))
+			t.warnings = append(t.warnings,
+				fmt.Sprintf("ignoring unknown JWT option %q: expected one of %s", name, strings.Join(jwtOptions, ", ")))
 		}
 	}
-	t := &jwtTokens{life: tokenLife, method: jwt.GetSigningMethod(options["sign-method"])}
 	if t.method == nil || t.method == jwt.SigningMethodNone {
-		return nil, fmt.Errorf("sign-method %q is unknown; one is RS256", options["sign-method"])
+		return nil, fmt.Errorf("sign-method %q is unknown; one is RS256 (the options are %s)",
+			options["sign-method"], strings.Join(jwtOptions, ", "))
 	}
 	if ttl := options["ttl"]; ttl != "" {
-		var err error
-		if t.life, err = time.ParseDuration(ttl); err != nil || t.life <= 0 {
-			return nil, fmt.Errorf("ttl %q is no positive time, such as 5m", ttl)
+		switch life, err := time.ParseDuration(ttl); {
+		case err != nil:
+			return nil, fmt.Errorf("invalid ttl %q: expected a duration such as 5m", ttl)
+		case life <= 0:
+			t.warnings = append(t.warnings, fmt.Sprintf("ignoring JWT option ttl=%s, with which every token would "+
+				"be expired: using %v", ttl, tokenLife))
+		default:
+			t.life = life
 		}
 	}
 	var private, public []byte

@@ -94,6 +94,14 @@ func NewTokens(spec string, life time.Duration, now func() time.Time) (*Tokens, 
 	return t, nil
 }
 
+// Warnings describes the options that were ignored.
+func (t *Tokens) Warnings() []string {
+	if j, ok := t.scheme.(*jwtTokens); ok {
+		return j.warnings
+	}
+	return nil
+}
+
 // splitSpec splits a type from its options, which are pairs name=value.
 func splitSpec(spec string) (kind string, options map[string]string, err error) {
 	kind, rest, more := strings.Cut(spec, ",")

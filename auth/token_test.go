@@ -362,7 +362,7 @@ func TestJWTKeys(t *testing.T) {
 		"jwt,sign-method=HS256":                     "priv-key is missing",
 		"jwt,sign-method=RS256":                     "one must name a file",
 		"jwt,signmethod=RS256":                      "priv-key, pub-key, sign-method, ttl",
-		"jwt,sign-method=RS256,ttl=0":               "no positive time",
+		"jwt,sign-method=RS256,ttl=5":               "expected a duration",
 		"jwt,sign-method=RS256,priv-key=/no/file":   "no such file",
 		"jwt,sign-method=RS256,priv-key=" + ecPriv:  "priv-key",
 		"jwt,sign-method=ES256,priv-key=" + ec2Priv: "does not suit",

@@ -49,6 +49,9 @@ func (n *Node) auth() (*router.Auth, error) {
 	if err != nil {
 		return nil, err
 	}
+	for _, w := range t.Warnings() {
+		n.log.Warn("--auth-token: " + w)
+	}
 	t.Node = n.cfg.Name
 	t.Ahead = func(node string, by time.Duration) {
 		n.log.Warn("a token is refused, because another node's clock is ahead: set the clocks right",
