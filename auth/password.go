@@ -73,6 +73,22 @@ func (p *Passwords) Hash(ctx context.Context, password string) ([]byte, error) {
 	return hash, nil
 }
 
+// Rehash is Hash for a user whose hash is current. If that is a hash of the same password at today's cost, it is
+// returned, so that nodes can tell that the password has not changed.
+func (p *Passwords) Rehash(ctx context.Context, current []byte, password string) ([]byte, error) {
+	if cost, err := bcrypt.Cost(current); err == nil && cost == p.cost && len(password) <= passwordMax {
+		if err := p.turns.wait(ctx, ""); err != nil {
+			return nil, err
+		}
+		same := p.match(current, []byte(password)) == nil
+		p.turns.done()
+		if same {
+			return current, nil
+		}
+	}
+	return p.Hash(ctx, password)
+}
+
 // Check returns nil if the user has the password. The error and the time that it takes are the same whether
 // the password is wrong, the user has none, or there is no such user. Tokens.Issue must get the same copy.
 func (p *Passwords) Check(ctx context.Context, c *Copy, address, name, password string) error {

@@ -129,7 +129,7 @@ func (s *authServer) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (*pb
 // UserAdd implements etcdserverpb.AuthServer. The client may have hashed the password itself.
 func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb.AuthUserAddResponse, error) {
 	if !r.GetOptions().GetNoPassword() && (r.GetPassword() != "" || r.GetHashedPassword() == "") {
-		if err := s.hash(ctx, &r.Password, &r.HashedPassword); err != nil {
+		if err := s.hash(ctx, nil, &r.Password, &r.HashedPassword); err != nil {
 			return nil, err
 		}
 	}
@@ -142,15 +142,17 @@ func (s *authServer) UserChangePassword(
 	ctx context.Context, r *pb.AuthUserChangePasswordRequest,
 ) (*pb.AuthUserChangePasswordResponse, error) {
 	if r.GetPassword() != "" {
-		if err := s.hash(ctx, &r.Password, &r.HashedPassword); err != nil {
+		current := s.rt.auth.Store.Copy().User(r.GetName()).GetPassword()
+		if err := s.hash(ctx, current, &r.Password, &r.HashedPassword); err != nil {
 			return nil, err
 		}
 	}
 	return changeAuth(ctx, s.rt, "UserChangePassword", r, &pb.AuthUserChangePasswordResponse{})
 }
 
-// hash replaces a password by its hash. The password must not leave this node, or get into a log.
-func (s *authServer) hash(ctx context.Context, password, hashed *string) error {
+// hash replaces a password by its hash. The password must not leave this node, or get into a log. current is
+// the user's present hash, if any.
+func (s *authServer) hash(ctx context.Context, current []byte, password, hashed *string) error {
 	if err := s.rt.guard.Checked(ctx); err != nil {
 		return err
 	}
@@ -159,7 +161,7 @@ func (s *authServer) hash(ctx context.Context, password, hashed *string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
 	defer cancel()
-	hash, err := s.rt.auth.Passwords.Hash(ctx, *password)
+	hash, err := s.rt.auth.Passwords.Rehash(ctx, current, *password)
 	*password = ""
 	if err != nil {
 		return s.rt.clusterError(ctx, err)

@@ -43,6 +43,21 @@ func (st *stream) watches() bool {
 	return len(st.mu.watchers) > 0
 }
 
+// sessionClient is a Client whose identity outlives the token of its stream.
+type sessionClient interface {
+	// Context is that of the call. The guard identifies the client by it even if the token has expired.
+	Context() context.Context
+}
+
+// identified returns the context in which a stream with watchers is authorized. gRPC cannot renew the token of
+// an open stream, and etcd's grpc-proxy, which has no password, cannot open another.
+func (st *stream) identified() context.Context {
+	if c, ok := st.client.(sessionClient); ok {
+		return c.Context()
+	}
+	return st.out.Context()
+}
+
 // holdMax is how long a watcher is held before it is canceled. So if a permission is taken away and given
 // again, for example because a role is replaced, the client does not notice.
 const holdMax = 5 * time.Second

@@ -184,8 +184,9 @@ func (h *Hub) Watchers(fn func(ctx context.Context, key []byte)) {
 	streams := slices.Collect(maps.Keys(h.open.streams))
 	h.open.Unlock()
 	for _, st := range streams {
+		ctx := st.identified()
 		for _, key := range st.keys() {
-			fn(st.out.Context(), key)
+			fn(ctx, key)
 		}
 	}
 }

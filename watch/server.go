@@ -211,8 +211,12 @@ func (st *stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 				return err
 			}
 		}
-		if err := g.Permit(st.out.Context(), key, end); err != nil {
-			if unidentified(err) && st.watches() {
+		ctx, watches := st.out.Context(), st.watches()
+		if watches {
+			ctx = st.identified()
+		}
+		if err := g.Permit(ctx, key, end); err != nil {
+			if unidentified(err) && watches {
 				return errUnidentified
 			}
 			return st.refuse(err.Error())

@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"bytes"
 	"context"
 	"sync/atomic"
 	"time"
@@ -50,13 +51,25 @@ func (g *Guard) PermitWatch(ctx context.Context, key, end []byte) error {
 type Watcher struct {
 	g   *Guard
 	ctx context.Context
-	// id is kept, because watches do not end when the client's token expires. It is nil until the client is
+	// login is kept, because watches do not end when the client's token expires. It is nil until the client is
 	// identified.
-	id atomic.Pointer[auth.Identity]
+	login atomic.Pointer[login]
 }
+
+// login is the identity of a stream, and the password hash that its user had then.
+type login struct {
+	auth.Identity
+	hash []byte // empty: the user has no password, or was deleted
+}
+
+// watcherKey is the context key of a *Watcher.
+type watcherKey struct{}
 
 // Watcher returns the client of a stream. ctx is the context of the call.
 func (g *Guard) Watcher(ctx context.Context) *Watcher { return &Watcher{g: g, ctx: ctx} }
+
+// Context returns the context of the call, in which the client keeps its identity after its token has expired.
+func (w *Watcher) Context() context.Context { return context.WithValue(w.ctx, watcherKey{}, w) }
 
 // Access returns what the client may watch now. It does not block.
 func (w *Watcher) Access() Watched {
@@ -64,16 +77,33 @@ func (w *Watcher) Access() Watched {
 	if !c.Enabled() || IsNode(w.ctx) || FromOwner(w.ctx) {
 		return Watched{auth.Everything()}
 	}
-	id := w.id.Load()
-	if id == nil {
-		found, err := w.g.identify(w.ctx, c)
-		if err != nil {
+	id, ok := w.identity(c)
+	if !ok {
+		var err error
+		if id, err = w.g.identify(w.ctx, c); err != nil {
 			return Watched{auth.Refused(err)}
 		}
-		id = &found
-		w.id.Store(id)
+		w.login.Store(&login{id, c.User(id.User).GetPassword()})
 	}
-	return Watched{c.Access(*id)}
+	return Watched{c.Access(id)}
+}
+
+// identity returns the client, if it was identified before. Setting the same password again revokes the user's
+// tokens, but not its streams: configuration tools do that on every run.
+func (w *Watcher) identity(c *auth.Copy) (id auth.Identity, ok bool) {
+	l := w.login.Load()
+	if l == nil {
+		return id, false
+	}
+	id = l.Identity
+	switch u := c.User(id.User); {
+	case len(l.hash) == 0 || c.Alive(id) == nil:
+	case bytes.Equal(l.hash, u.GetPassword()):
+		id.Since = u.GetSince()
+	default: // the old password must not bring the stream back later
+		w.login.Store(&login{Identity: id})
+	}
+	return id, true
 }
 
 // Watched is what a client may watch. Equal values permit the same.

@@ -1,9 +1,11 @@
 package guard
 
 import (
+	"encoding/base64"
 	"errors"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/router/guard/guardtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
@@ -59,4 +61,45 @@ func TestWatchWithoutExchange(t *testing.T) {
 	if n := w.store.Confirmed.Load() - before; n != 0 {
 		t.Errorf("%d exchanges for a watch that is permitted", n)
 	}
+}
+
+// TestStreamOutlivesToken: a stream that was identified may add watches after its token has become invalid, within
+// the current permissions of its user, and until the user gets another password.
+func TestStreamOutlivesToken(t *testing.T) {
+	w := newWorld(t)
+	ctx := w.as("reader")
+	c := w.g.Watcher(ctx)
+	passwd := func(password string) {
+		hash, err := guardtest.Passwords().Rehash(t.Context(), w.store.Follow().User("reader").GetPassword(), password)
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.Must("UserChangePassword", &pb.AuthUserChangePasswordRequest{
+			Name: "reader", HashedPassword: base64.StdEncoding.EncodeToString(hash),
+		})
+	}
+	expect := func(what, key string, want error) {
+		t.Helper()
+		w.store.Follow()
+		if err := c.Access().Permit([]byte(key), nil); !errors.Is(err, want) {
+			t.Errorf("%s, running watch of %s: %v, want %v", what, key, err, want)
+		}
+		if err := w.g.PermitWatch(c.Context(), []byte(key), nil); !errors.Is(err, want) {
+			t.Errorf("%s, new watch of %s: %v, want %v", what, key, err, want)
+		}
+	}
+	expect("valid token", "a", nil)
+	passwd("reader")
+	expect("same password", "a", nil)
+	expect("same password", "d", rpctypes.ErrGRPCPermissionDenied)
+	if err := w.g.PermitWatch(ctx, []byte("a"), nil); err == nil {
+		t.Error("the token still opens new streams")
+	}
+	if user := w.g.User(c.Context()); user != "reader" {
+		t.Errorf("quotas and the audit log see user %q", user)
+	}
+	passwd("another")
+	expect("another password", "a", rpctypes.ErrGRPCAuthOldRevision)
+	passwd("reader")
+	expect("the first password again", "a", rpctypes.ErrGRPCAuthOldRevision)
 }
