@@ -104,9 +104,11 @@ func (in *interceptor) serve(
 		}
 		in.rt.record(ctx, method, user, req, resp, err)
 	}()
-	if err = in.check(ctx); err != nil {
+	client, err := in.check(ctx)
+	if err != nil {
 		return nil, err
 	}
+	client.unary.Inc()
 	if in.rt.cluster.Learner() && !learnerServes(method, req) && in.rt.stillLearner(ctx) {
 		return nil, rpctypes.ErrGRPCNotSupportedForLearner
 	}
@@ -134,7 +136,11 @@ func (in *interceptor) stream(
 		in.count(m, begun, err)
 		in.rt.record(ss.Context(), info.FullMethod, "", kept.req, kept.resp, err)
 	}()
-	if err = in.check(ss.Context()); err != nil {
+	client, err := in.check(ss.Context())
+	if client != nil { // etcd also counts the streams that it rejects for lack of a leader
+		client.stream.Inc()
+	}
+	if err != nil {
 		return err
 	}
 	if in.rt.cluster.Learner() && !learnerServes(info.FullMethod, nil) && in.rt.stillLearner(ss.Context()) {
@@ -206,14 +212,18 @@ func (in *interceptor) panicked(method string, p any) error {
 	return status.Error(codes.Internal, "pontoon: internal error; the server's log has the details")
 }
 
-// check validates the metadata that etcd's clients send.
-func (in *interceptor) check(ctx context.Context) error {
-	if v := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataClientAPIVersionKey); len(v) > 0 &&
-		!utf8.ValidString(v[0]) {
-		return rpctypes.ErrGRPCInvalidClientAPIVersion
+// check validates the metadata that etcd's clients send. It returns the counters for the client's API version,
+// unless that is invalid.
+func (in *interceptor) check(ctx context.Context) (*versionCounters, error) {
+	version := unknownVersion
+	if v := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataClientAPIVersionKey); len(v) > 0 {
+		if version = v[0]; !utf8.ValidString(version) {
+			return nil, rpctypes.ErrGRPCInvalidClientAPIVersion
+		}
 	}
+	client := in.metrics.versions.of(version)
 	if wantsLeader(ctx) && in.rt.cluster.Raft().Leader == 0 {
-		return rpctypes.ErrGRPCNoLeader
+		return client, rpctypes.ErrGRPCNoLeader
 	}
-	return nil
+	return client, nil
 }

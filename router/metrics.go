@@ -43,6 +43,7 @@ type callMetrics struct {
 	requests *prometheus.HistogramVec
 	failed   prometheus.Counter
 	done     operations
+	versions *clientVersions
 }
 
 // newCallMetrics registers the metrics; reg may be nil. extensive is etcd's --metrics=extensive.
@@ -68,7 +69,7 @@ func newCallMetrics(reg prometheus.Registerer, extensive bool) *callMetrics {
 		}, labels[1:]),
 		failed: etcdCounter(reg, "server_proposals_failed_total",
 			"Writes whose clients got an error because no commit was confirmed in time."),
-		done: newOperations(reg),
+		done: newOperations(reg), versions: newClientVersions(reg),
 	}
 	all := []prometheus.Collector{m.started, m.handled, m.received, m.sent, m.requests}
 	if extensive {

@@ -48,6 +48,7 @@ type quickCall struct {
 	call      grpcserver.Waiting
 	ctx       context.Context // that of the call, with what it was permitted by
 	metrics   *methodMetrics
+	client    *versionCounters
 	req       proto.Message
 	admission admission
 	begun     time.Time
@@ -57,7 +58,10 @@ type quickCall struct {
 // prepare does for a call what the interceptors do first. It returns false if they have to do it.
 func (q *quickMethod) prepare(c *quickCall, call grpcserver.Waiting, req proto.Message) (ok bool) {
 	m, err := q.in.method("unary", q.name)
-	if err != nil || m.audited || q.in.check(call) != nil || q.in.rt.cluster.Learner() {
+	if err != nil || m.audited || q.in.rt.cluster.Learner() {
+		return false
+	}
+	if c.client, err = q.in.check(call); err != nil {
 		return false
 	}
 	c.quickMethod, c.call, c.metrics, c.req, c.begun = q, call, m, req, time.Now()
@@ -77,6 +81,7 @@ func (c *quickCall) wins() bool {
 // succeed does what the interceptors do last for a call that succeeds.
 func (c *quickCall) succeed(resp proto.Message, l *latencies) {
 	c.metrics.started.Inc()
+	c.client.unary.Inc()
 	l.observe(time.Since(c.begun))
 	c.in.countUnary(c.metrics, c.begun, resp, nil)
 	c.answer(resp, nil)

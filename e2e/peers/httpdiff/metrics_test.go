@@ -49,7 +49,6 @@ var absent = []string{
 	"etcd_mvcc_hash_rev_duration_seconds",
 	"etcd_network_known_peers",
 	"etcd_server_apply_duration_seconds",
-	"etcd_server_client_requests_total",
 	"etcd_server_feature_enabled",
 	"etcd_server_healthcheck",
 	"etcd_server_healthchecks_total",
