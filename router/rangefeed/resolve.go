@@ -45,7 +45,7 @@ func (s *Source) Resolve(ranges []*ids.Descriptor, done func(watch.Claim)) {
 func (s *Source) claimed(c *rangeclient.Claimed, done func(watch.Claim)) {
 	id := c.Range.ID
 	if c.Err != nil {
-		done(watch.Claim{Range: id, Err: c.Err})
+		done(s.withoutLeader(c.Range, c.Err))
 		return
 	}
 	s.want(c.Range, c.By, c.Claim.Index)
