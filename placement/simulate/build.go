@@ -24,7 +24,7 @@ func build(s *Scenario) *simulation {
 	}
 	sim.cluster.Settings.Home = 1
 	sim.addRanges()
-	sim.result.DirectoryBytes = heapBytes() - before
+	sim.result.DirectoryBytes = max(heapBytes(), before) - before // garbage of the process may have gone
 	for i := range s.Events {
 		e := &s.Events[i]
 		sim.event(epoch+time.Duration(e.At), func() { sim.happen(e) })

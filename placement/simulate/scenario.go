@@ -158,7 +158,7 @@ func Named(name string) (*Scenario, error) {
 func Parse(raw []byte) (*Scenario, error) {
 	s := &Scenario{}
 	if err := yaml.UnmarshalStrict(raw, s); err != nil {
-		return nil, err
+		return nil, locate(raw, err)
 	}
 	def(&s.Seed, 1)
 	def(&s.PlanEvery, Duration(10*time.Second))

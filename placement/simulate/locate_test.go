@@ -1,0 +1,34 @@
+package simulate
+
+import (
+	"runtime"
+	"strings"
+	"testing"
+)
+
+func TestErrorsNameKeyAndLine(t *testing.T) {
+	const nodes = "nodes:\n- count: 4\n"
+	for text, want := range map[string]string{
+		nodes + "ranges:\n  count: 20\n  size: 3 apples\n": `line 5: ranges.size: "3 apples" is no amount`,
+		nodes + "- count: many\n":                          "line 3: nodes[1].count: expected a whole number",
+		nodes + "events:\n- {at: 1m}\n- {at: soon}\n":      "line 5: events[1].at: ",
+		nodes + "  colour: red\n":                          `line 3: nodes[0].colour: unknown field "colour"`,
+		"nodes: {count: 4}\n":                              "line 1: nodes: expected a list",
+		nodes + "ranges: [\n":                              "invalid scenario: line 3",
+	} {
+		_, err := Parse([]byte(text))
+		if err == nil || !strings.HasPrefix(err.Error(), want) || strings.Contains(strings.ToLower(err.Error()), "json") {
+			t.Errorf("%q: got %v, want %s", text, err, want)
+		}
+	}
+}
+
+// TestMemoryOfSmallCluster: the figure does not wrap around if the heap shrinks while the cluster is built.
+func TestMemoryOfSmallCluster(t *testing.T) {
+	s := parse(t, "nodes: [{count: 4}]\nranges: {count: 20, size: 1MiB}\n")
+	// The finalizer keeps this alive during the first measurement.
+	runtime.SetFinalizer(new([8 << 20]byte), func(*[8 << 20]byte) {})
+	if got := build(s).result.DirectoryBytes; got > 1<<30 {
+		t.Errorf("20 ranges take %d bytes", got)
+	}
+}
