@@ -45,7 +45,7 @@ type Config struct {
 	// other replicas.
 	Displace func(*ids.Descriptor) ([]ids.RangeID, error)
 	// OnRemoved is called when a replica on this node was removed from its group. The host knows that from a
-	// replica that has applied the change, or from messages for a successor on this node. The removed replica
+	// quorum that has applied the change, or from messages for a successor on this node. The removed replica
 	// itself usually does not learn it otherwise. OnRemoved must not block.
 	OnRemoved func(ids.RangeID, ids.ReplicaID)
 	// OnStuck is called once, when an operation has taken more than a minute. Usually the disk does not
@@ -125,6 +125,10 @@ type StateMachine interface {
 	// Idle reports whether the group may go to sleep, because no work is queued or under way.
 	Idle() bool
 }
+
+// quarantiner is implemented by a StateMachine whose data may be found inconsistent with that of the other
+// replicas. While Quarantined returns true, the replica sends no snapshot. Any goroutine may call it.
+type quarantiner interface{ Quarantined() bool }
 
 // GroupConfig describes a replica to Host.Add.
 type GroupConfig struct {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -51,7 +52,8 @@ type machine struct {
 	putOff uint64            // the last entry that had to wait
 	delay  time.Duration     // of each Apply
 	// stuckUntil is the time, in ns, before which no Apply ends. nil: Apply is never stuck.
-	stuckUntil *atomic.Int64
+	stuckUntil  *atomic.Int64
+	quarantined atomic.Bool
 
 	waiters map[uint64]chan struct{} // benchmarks: callers that wait for an index
 
@@ -174,6 +176,9 @@ func (m *machine) Apply(g *Group, entries []*raftpb.Entry) error {
 				return err
 			}
 			m.state.ConfState = g.ApplyConfChange(cc)
+			if m.c.describes {
+				m.describe(g)
+			}
 			b.SetDescriptor(m.r, m.state.Descriptor, m.state.ConfState)
 		}
 	}
@@ -235,6 +240,22 @@ func (m *machine) Restored(_ *Group, s storage.RangeState) error {
 	return m.load()
 }
 
+func (m *machine) Quarantined() bool { return m.quarantined.Load() }
+
+// describe drops removed replicas from the descriptor. A replica that was removed itself keeps the old one.
+func (m *machine) describe(g *Group) {
+	if g.removed() {
+		return
+	}
+	d, conf := *m.state.Descriptor, m.state.ConfState
+	d.NextReplica = d.NewReplica()
+	d.Replicas = slices.DeleteFunc(slices.Clone(d.Replicas), func(r ids.ReplicaDesc) bool {
+		return !slices.Contains(slices.Concat(conf.GetVoters(), conf.GetVotersOutgoing(), conf.GetLearners()), uint64(r.Replica))
+	})
+	m.state.Descriptor = &d
+	g.SetDescriptor(&d)
+}
+
 func (m *machine) Idle() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -255,6 +276,8 @@ type cluster struct {
 	quiet   bool
 	// sleepless groups are never idle, like the placement group.
 	sleepless bool
+	// describes makes descriptors follow configuration changes, so that removed replicas are dismissed.
+	describes bool
 }
 
 type testNode struct {

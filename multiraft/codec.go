@@ -25,7 +25,7 @@ const (
 	// noteWake asks a replica to wake. A leader then sends heartbeats. The note also names the last entry
 	// that its sender has applied: commit is its index, and logTerm its term.
 	noteWake
-	// noteGone tells a replica that it was removed from its group.
+	// noteGone tells a replica that it was removed from its group. commit is the size of the group's quorum.
 	noteGone
 	// noteAbsent answers a pre-vote for a replica that was never created on its node; see seed.go.
 	noteAbsent

@@ -83,6 +83,8 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 		return false
 	case raftpb.MsgApp:
 		g.heardLeader = true
+	case raftpb.MsgPreVoteResp:
+		g.tellRejecter(m)
 	}
 	return true
 }
@@ -119,7 +121,7 @@ func (g *Group) sawNode(replica uint64, node ids.NodeID) (gone bool) {
 			g.seen = make(map[uint64]ids.NodeID)
 		}
 		g.seen[replica] = node
-		g.sendNote(replica, note{kind: noteGone})
+		g.dismiss(replica)
 		return true
 	}
 	if g.seen[replica] == node {

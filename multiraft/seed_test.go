@@ -142,3 +142,22 @@ func TestSeedPrecedence(t *testing.T) {
 		})
 	}
 }
+
+// TestQuarantinedSendsNoSeed: a replica whose data is inconsistent must not be the source of a new one.
+func TestQuarantinedSendsNoSeed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSeedTest(t)
+		from := s.c.nodes[0]
+		m := &machine{c: s.c, node: from, r: 77, state: s.c.initial(77, 1), mine: make(map[uint64]string)}
+		m.quarantined.Store(true)
+		if _, err := from.host.Add(GroupConfig{State: m.state, StateMachine: m, Campaign: true}); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(10 * time.Second)
+		if s.n.host.Group(77) != nil {
+			t.Fatal("a quarantined replica has created another one")
+		}
+		m.quarantined.Store(false)
+		s.c.eventually(10*time.Second, "a seed from a healthy replica", func() bool { return s.n.host.Group(77) != nil })
+	})
+}

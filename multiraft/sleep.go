@@ -175,9 +175,12 @@ func (g *Group) deferring() bool {
 	return true
 }
 
-// removed reports whether this replica was removed from its group. It stays until another replica confirms
-// the removal. Until then, replicas that do not know of the removal can get its vote.
+// removed reports whether this replica was removed from its group. It keeps voting until a quorum confirms
+// the removal; see dismiss.go.
 func (g *Group) removed() bool {
+	if len(g.dismissedBy) > 0 {
+		return true
+	}
 	id, conf := uint64(g.replica), g.log.conf
 	return !slices.Contains(conf.GetVoters(), id) && !slices.Contains(conf.GetVotersOutgoing(), id) &&
 		!slices.Contains(conf.GetLearners(), id) && !slices.Contains(conf.GetLearnersNext(), id)
@@ -188,9 +191,13 @@ func (g *Group) show() {
 	g.sleep.asked = true
 	for _, id := range g.log.conf.GetVoters() {
 		if id != uint64(g.replica) {
-			g.sendNote(id, note{kind: noteWake, commit: g.applied.Index, serial: g.applied.Term})
+			g.showTo(id)
 		}
 	}
+}
+
+func (g *Group) showTo(id uint64) {
+	g.sendNote(id, note{kind: noteWake, commit: g.applied.Index, serial: g.applied.Term})
 }
 
 // hearCommitted accepts, from a replica that has applied an entry, that the entry is committed. No other
@@ -330,10 +337,7 @@ func (g *Group) readNote(n note) bool {
 		}
 		return true
 	case noteGone:
-		if g.host.cfg.OnRemoved != nil {
-			g.host.cfg.OnRemoved(g.r, g.replica)
-		}
-		return false
+		return g.dismissed(n)
 	case noteSleep:
 		if n.term != g.hard.GetTerm() || n.commit != g.status.Commit || g.soft.Lead != n.from ||
 			n.from == uint64(g.replica) || !g.quiet() {

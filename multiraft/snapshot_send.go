@@ -132,6 +132,8 @@ func (s *snapshotSender) run() {
 func (s *snapshotSender) send(job *snapshotJob, session uint64) error {
 	g := job.group
 	switch st := g.Status(); {
+	case g.quarantined():
+		return errQuarantined
 	case job.seed && (st.Leader != 0 || g.removing.Load()):
 		return errors.New("no longer a candidate")
 	case !job.seed && (st.Role != Leader || st.Term != job.term || g.removing.Load()):
@@ -164,8 +166,18 @@ func (s *snapshotSender) send(job *snapshotJob, session uint64) error {
 	if err != nil {
 		return err
 	}
+	if g.quarantined() { // since the transfer began
+		return errQuarantined
+	}
 	t.kind = snapshotEnd
 	return s.call(ctx, job.node, t.append(nil), endTimeout)
+}
+
+var errQuarantined = errors.New("the replica is quarantined")
+
+func (g *Group) quarantined() bool {
+	q, ok := g.sm.(quarantiner)
+	return ok && q.Quarantined()
 }
 
 // stream sends the chunks, at most windowMax at a time, and returns when all have arrived.

@@ -62,4 +62,7 @@ func (m machine) Restored(g *multiraft.Group, s storage.RangeState) error {
 	return nil
 }
 
+// Quarantined keeps multiraft from sending snapshots of inconsistent data.
+func (m machine) Quarantined() bool { return m.r.quarantined.Load() }
+
 func (m machine) Idle() bool { return m.r.idle() }
