@@ -12,10 +12,12 @@ import (
 	"go.uber.org/zap"
 )
 
-// collector turns the logical compaction floor F into free space on the disk. Once F has stood for the
-// retention time, the leaders of ranges with versions below it replicate a physical floor G. G = min(F then,
-// the leader's claim). A replica that applies G refuses older reads from that moment on. It then removes in
-// the background the versions that only such reads needed.
+// collector turns the logical compaction floor F into free space on the disk. Once no reader needs the
+// history below F (see retention.go), the leaders of ranges with such versions replicate a physical floor G.
+// G = min(F, the leader's claim, the holds of backups).
+//
+// A replica that applies G refuses older reads from that moment on. It then removes in the background the
+// versions that only such reads needed.
 type collector struct {
 	h      *Host
 	ctx    context.Context
@@ -64,29 +66,20 @@ func (c *collector) stop() {
 	c.wg.Wait()
 }
 
-// runFloors watches F. After the retention time, it asks the ranges led here to follow.
+// runFloors watches F, and asks the ranges led here to follow it as far as readers allow.
 func (c *collector) runFloors() {
-	type seen struct {
-		at    time.Duration
-		floor ids.Revision
-	}
-	var history []seen // rising
-	due, raised := ids.Revision(0), c.h.clock.Now()
+	var floors floorHistory
+	var tried ids.Revision
+	raised := c.h.clock.Now()
 	period := min(gcPeriod, max(c.h.cfg.Retention/4, 100*time.Millisecond))
 	for clock.Rest(c.ctx, min(period, beat)) {
-		now, f := c.h.clock.Now(), c.h.seq.Floor()
+		now := c.h.clock.Now()
 		keep, soon := c.retention()
-		if f > 0 && (len(history) == 0 || f > history[len(history)-1].floor) {
-			history = append(history, seen{now, f})
-		}
-		for len(history) > 0 && now-history[0].at >= keep {
-			due, history = history[0].floor, history[1:]
-		}
-		if due > 0 && (soon || now-raised >= period) {
-			// This repeats earlier floors, too: some range may have had no leader then, or a leader
-			// elsewhere.
-			raised = now
-			c.raise(due)
+		expired, settled := floors.advance(now, c.h.seq.Floor(), keep)
+		// Earlier floors are repeated: a range may have had a reader then, no leader, or a leader elsewhere.
+		if settled > 0 && (soon || now-raised >= period || settled > tried && now-raised >= readGrace) {
+			raised, tried = now, settled
+			c.raise(c.unread(expired, settled))
 		}
 	}
 }

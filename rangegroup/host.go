@@ -24,8 +24,9 @@ import (
 // Config configures a Host.
 type Config struct {
 	Node ids.NodeID
-	// Retention is how long history stays on disk after a compaction allows its removal (default 5 min).
-	// Reads that began before the compaction, and feeds that are behind, need it.
+	// Retention limits how long compacted history stays on disk for reads that began before the compaction,
+	// and for watchers that are behind (default 5 min). Without such readers it goes earlier; see
+	// Deps.OldestRead.
 	Retention time.Duration
 	Logger    *zap.Logger
 }
@@ -45,6 +46,9 @@ type Deps struct {
 	Heat         *heat.Sampler  // gets the keys of some requests; may be nil
 	// Full reports whether a node is full. Then history goes as soon as a compaction allows it. Nil: never.
 	Full func() bool
+	// OldestRead returns the least revision that a reader on any node still needs, or 0 if that is unknown.
+	// Nil: always unknown.
+	OldestRead func(context.Context) ids.Revision
 	// Led, if set, is called when the leader of a range with a replica here has changed. It must not block.
 	Led func(Led)
 	// Changed, if set, is called when ranges with replicas here have other descriptors, or when new ranges
@@ -80,6 +84,7 @@ type Host struct {
 	stopGroup  func(ids.RangeID) error
 	full       func() bool  // nil: never
 	collecting atomic.Int32 // calls that wait until history is gone
+	oldestRead func(context.Context) ids.Revision
 	heat       *heat.Sampler
 	gc         *collector
 	pipelines  *pipeline.Deps
@@ -113,6 +118,7 @@ func New(cfg Config, deps Deps) (*Host, error) {
 		cfg: cfg, engine: deps.Engine, groups: deps.Groups, seq: deps.Sequencer, clock: deps.Clock,
 		metrics: deps.Metrics, log: cfg.Logger, changed: deps.Changed,
 		frozen: deps.Frozen, full: deps.Full, heat: deps.Heat, stopGroup: deps.Groups.Remove,
+		oldestRead: deps.OldestRead,
 	}
 	h.leadership = func(r *Replica, s multiraft.Status) {
 		if deps.Led != nil {

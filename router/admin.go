@@ -299,6 +299,9 @@ func (rt *Router) nodeStatus(ctx context.Context, req *pontoonpb.NodeStatusReque
 	case req.Transactions != nil:
 		resp.Transactions = rt.nodeTransactions(ctx, req.Transactions)
 		return resp
+	case req.OldestRead:
+		resp.OldestRead = int64(rt.nodeOldestRead())
+		return resp
 	case req.Collect > 0:
 		return rt.nodeCollect(ctx, ids.Revision(req.Collect))
 	case req.Log != nil || req.Debug != nil:

@@ -2,12 +2,14 @@ package router
 
 import (
 	"context"
+	"math"
 	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -20,10 +22,13 @@ const (
 	// heldPatience is how long a physical compaction waits for history that is held. That of a schedule is
 	// held until its next backup, which may be hours away.
 	heldPatience = 10 * time.Second
+	// defragPatience is how long a defragmentation waits for compacted history to be removed. etcdctl times
+	// out after 5 s.
+	defragPatience = 2500 * time.Millisecond
 )
 
 // collectAll returns when all live nodes have removed the history that a compaction at a revision frees
-// (etcd's physical compaction). Without that, history stays for some minutes, for reads under way. Only the
+// (etcd's physical compaction). Without that, history stays for as long as reads in flight need it. Only the
 // caller's deadline bounds the wait, as in etcd, unless a backup or snapshot holds the history.
 func (rt *Router) collectAll(ctx context.Context, floor int64) error {
 	patience := time.Now().Add(heldPatience)
@@ -56,6 +61,56 @@ func (rt *Router) collectAll(ctx context.Context, floor int64) error {
 			return status.FromContextError(ctx.Err()).Err()
 		}
 	}
+}
+
+// collectCompacted removes the history that is compacted and not held for a backup, so that a defragmentation
+// frees its space. It is best effort, because a defragmentation must also work without a quorum.
+func (rt *Router) collectCompacted(ctx context.Context) {
+	ctx, cancel := context.WithCancel(ctx) // with a deadline, collectAll would stop early to report a hold
+	defer cancel()
+	defer time.AfterFunc(defragPatience, cancel).Stop()
+	_, floor, err := rt.cluster.Confirm(ctx)
+	if h, ok := rt.cluster.(holder); ok && err == nil {
+		var held ids.Revision
+		if held, err = h.Held(ctx); held > 0 {
+			floor = min(floor, held)
+		}
+	}
+	if err == nil && floor > 0 {
+		err = rt.collectAll(ctx, int64(floor))
+	}
+	if err != nil {
+		rt.log.Warn("failed to remove all compacted history before defragmenting; "+
+			"its space is freed in the background", zap.Error(err))
+	}
+}
+
+// OldestRead returns the least revision that a stream or a watcher of any node still reads. It returns 0 if
+// a node does not answer, since that node may have readers that are behind.
+func (rt *Router) OldestRead(ctx context.Context) ids.Revision {
+	members, err := rt.cluster.Members(ctx, false)
+	if err != nil || len(members) == 0 {
+		return 0
+	}
+	oldest := int64(math.MaxInt64)
+	failed := rt.askAll(ctx, members, &pontoonpb.NodeStatusRequest{OldestRead: true},
+		func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
+			oldest = min(oldest, resp.OldestRead)
+			return nil
+		})
+	if len(failed) > 0 {
+		return 0
+	}
+	return ids.Revision(oldest)
+}
+
+// nodeOldestRead is OldestRead for this node.
+func (rt *Router) nodeOldestRead() ids.Revision {
+	oldest := rt.client.OldestStream()
+	if hub := rt.quotas.hub; hub != nil {
+		oldest = min(oldest, hub.Oldest())
+	}
+	return oldest
 }
 
 // holder is a Cluster that knows the least revision that is held for a backup or snapshot; 0: none is.

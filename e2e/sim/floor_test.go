@@ -24,7 +24,7 @@ func TestVersionsGoAfterOutage(t *testing.T) {
 		}
 		_, err := c.Node(1).KV().Compact(context.Background(), &pb.CompactionRequest{Revision: rev})
 		c.must(err)
-		time.Sleep(5*time.Minute - 10*time.Second)
+		time.Sleep(time.Second)
 		for i := 1; i <= 3; i++ {
 			c.Isolate(i)
 		}

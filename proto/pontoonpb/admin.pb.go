@@ -1844,17 +1844,18 @@ type NodeStatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ranges        []uint64               `protobuf:"varint,1,rep,packed,name=ranges,proto3" json:"ranges,omitempty"` // empty: all replicas on the node
 	CountKeys     bool                   `protobuf:"varint,2,opt,name=count_keys,json=countKeys,proto3" json:"count_keys,omitempty"`
-	Hash          *HashQuery             `protobuf:"bytes,3,opt,name=hash,proto3" json:"hash,omitempty"`                 // then nothing else is asked for
-	Audit         *AuditRequest          `protobuf:"bytes,4,opt,name=audit,proto3" json:"audit,omitempty"`               // then nothing else is asked for
-	Memory        bool                   `protobuf:"varint,5,opt,name=memory,proto3" json:"memory,omitempty"`            // then nothing else is asked for
-	Heat          *HeatRequest           `protobuf:"bytes,6,opt,name=heat,proto3" json:"heat,omitempty"`                 // then nothing else is asked for
-	Slow          *ActivityRequest       `protobuf:"bytes,7,opt,name=slow,proto3" json:"slow,omitempty"`                 // then nothing else is asked for
-	Watchers      *ActivityRequest       `protobuf:"bytes,8,opt,name=watchers,proto3" json:"watchers,omitempty"`         // then nothing else is asked for
-	Transactions  *ActivityRequest       `protobuf:"bytes,9,opt,name=transactions,proto3" json:"transactions,omitempty"` // then nothing else is asked for
-	Sizes         *SpanSizes             `protobuf:"bytes,20,opt,name=sizes,proto3" json:"sizes,omitempty"`              // then nothing else is asked for
-	Log           *NodeLogRequest        `protobuf:"bytes,10,opt,name=log,proto3" json:"log,omitempty"`                  // then nothing else is asked for
-	Debug         *NodeDebugRequest      `protobuf:"bytes,11,opt,name=debug,proto3" json:"debug,omitempty"`              // then nothing else is asked for
-	Collect       int64                  `protobuf:"varint,21,opt,name=collect,proto3" json:"collect,omitempty"`         // remove the history below this floor; refused: some is left. Nothing else is asked for
+	Hash          *HashQuery             `protobuf:"bytes,3,opt,name=hash,proto3" json:"hash,omitempty"`                                 // then nothing else is asked for
+	Audit         *AuditRequest          `protobuf:"bytes,4,opt,name=audit,proto3" json:"audit,omitempty"`                               // then nothing else is asked for
+	Memory        bool                   `protobuf:"varint,5,opt,name=memory,proto3" json:"memory,omitempty"`                            // then nothing else is asked for
+	Heat          *HeatRequest           `protobuf:"bytes,6,opt,name=heat,proto3" json:"heat,omitempty"`                                 // then nothing else is asked for
+	Slow          *ActivityRequest       `protobuf:"bytes,7,opt,name=slow,proto3" json:"slow,omitempty"`                                 // then nothing else is asked for
+	Watchers      *ActivityRequest       `protobuf:"bytes,8,opt,name=watchers,proto3" json:"watchers,omitempty"`                         // then nothing else is asked for
+	Transactions  *ActivityRequest       `protobuf:"bytes,9,opt,name=transactions,proto3" json:"transactions,omitempty"`                 // then nothing else is asked for
+	Sizes         *SpanSizes             `protobuf:"bytes,20,opt,name=sizes,proto3" json:"sizes,omitempty"`                              // then nothing else is asked for
+	Log           *NodeLogRequest        `protobuf:"bytes,10,opt,name=log,proto3" json:"log,omitempty"`                                  // then nothing else is asked for
+	Debug         *NodeDebugRequest      `protobuf:"bytes,11,opt,name=debug,proto3" json:"debug,omitempty"`                              // then nothing else is asked for
+	Collect       int64                  `protobuf:"varint,21,opt,name=collect,proto3" json:"collect,omitempty"`                         // remove the history below this floor; refused: some is left. Nothing else is asked for
+	OldestRead    bool                   `protobuf:"varint,30,opt,name=oldest_read,json=oldestRead,proto3" json:"oldest_read,omitempty"` // then nothing else is asked for
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1980,6 +1981,13 @@ func (x *NodeStatusRequest) GetCollect() int64 {
 	return 0
 }
 
+func (x *NodeStatusRequest) GetOldestRead() bool {
+	if x != nil {
+		return x.OldestRead
+	}
+	return false
+}
+
 // HashQuery asks for the hash that a replica took at an index, or has the replica serve nothing any more.
 type HashQuery struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2064,7 +2072,8 @@ type NodeStatusResponse struct {
 	Sizes         *SpanSizes             `protobuf:"bytes,20,opt,name=sizes,proto3" json:"sizes,omitempty"`
 	Log           *NodeLogResponse       `protobuf:"bytes,11,opt,name=log,proto3" json:"log,omitempty"`
 	Debug         *NodeDebugResponse     `protobuf:"bytes,12,opt,name=debug,proto3" json:"debug,omitempty"`
-	Refused       string                 `protobuf:"bytes,13,opt,name=refused,proto3" json:"refused,omitempty"` // why the node does not do what log or debug asks for
+	Refused       string                 `protobuf:"bytes,13,opt,name=refused,proto3" json:"refused,omitempty"`                          // why the node does not do what log or debug asks for
+	OldestRead    int64                  `protobuf:"varint,30,opt,name=oldest_read,json=oldestRead,proto3" json:"oldest_read,omitempty"` // the least revision that a stream or watcher of the node still reads; 0: unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2195,6 +2204,13 @@ func (x *NodeStatusResponse) GetRefused() string {
 		return x.Refused
 	}
 	return ""
+}
+
+func (x *NodeStatusResponse) GetOldestRead() int64 {
+	if x != nil {
+		return x.OldestRead
+	}
+	return 0
 }
 
 // SpanSizes has spans of addressed keys. The answer has what each takes on the node's disk, about.
@@ -2547,7 +2563,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\r \x01(\x04R\tsizeBytes\x12\x12\n" +
 	"\x04keys\x18\x0e \x01(\x03R\x04keys\x12(\n" +
-	"\x04load\x18\x0f \x01(\v2\x14.pontoonpb.RangeLoadR\x04load\"\xb5\x04\n" +
+	"\x04load\x18\x0f \x01(\v2\x14.pontoonpb.RangeLoadR\x04load\"\xd6\x04\n" +
 	"\x11NodeStatusRequest\x12\x16\n" +
 	"\x06ranges\x18\x01 \x03(\x04R\x06ranges\x12\x1d\n" +
 	"\n" +
@@ -2563,12 +2579,14 @@ const file_admin_proto_rawDesc = "" +
 	"\x03log\x18\n" +
 	" \x01(\v2\x19.pontoonpb.NodeLogRequestR\x03log\x121\n" +
 	"\x05debug\x18\v \x01(\v2\x1b.pontoonpb.NodeDebugRequestR\x05debug\x12\x18\n" +
-	"\acollect\x18\x15 \x01(\x03R\acollect\"l\n" +
+	"\acollect\x18\x15 \x01(\x03R\acollect\x12\x1f\n" +
+	"\voldest_read\x18\x1e \x01(\bR\n" +
+	"oldestRead\"l\n" +
 	"\tHashQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x14\n" +
-	"\x05fence\x18\x04 \x01(\bR\x05fence\"\x80\x05\n" +
+	"\x05fence\x18\x04 \x01(\bR\x05fence\"\xa1\x05\n" +
 	"\x12NodeStatusResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x124\n" +
 	"\breplicas\x18\x02 \x03(\v2\x18.pontoonpb.ReplicaStatusR\breplicas\x12*\n" +
@@ -2584,7 +2602,9 @@ const file_admin_proto_rawDesc = "" +
 	"\x05sizes\x18\x14 \x01(\v2\x14.pontoonpb.SpanSizesR\x05sizes\x12,\n" +
 	"\x03log\x18\v \x01(\v2\x1a.pontoonpb.NodeLogResponseR\x03log\x122\n" +
 	"\x05debug\x18\f \x01(\v2\x1c.pontoonpb.NodeDebugResponseR\x05debug\x12\x18\n" +
-	"\arefused\x18\r \x01(\tR\arefused\"M\n" +
+	"\arefused\x18\r \x01(\tR\arefused\x12\x1f\n" +
+	"\voldest_read\x18\x1e \x01(\x03R\n" +
+	"oldestRead\"M\n" +
 	"\tSpanSizes\x12\x16\n" +
 	"\x06starts\x18\x01 \x03(\fR\x06starts\x12\x12\n" +
 	"\x04ends\x18\x02 \x03(\fR\x04ends\x12\x14\n" +

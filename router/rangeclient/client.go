@@ -34,6 +34,7 @@ type Client struct {
 	lookups  lookups
 	waiters  waiters
 	slow     slowRequests
+	streams  openStreams
 	confirms confirmer
 	served   *tasks.Group // reads for other nodes, and directory look-ups
 

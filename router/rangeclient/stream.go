@@ -49,6 +49,7 @@ func (c *Client) stream(
 	if st.limit <= 0 {
 		st.limit = math.MaxInt64
 	}
+	defer c.streams.remove(&st)
 	return st.run()
 }
 
@@ -261,6 +262,7 @@ func (st *stream) begin(rd *reader, attempt int) (*Route, ids.NodeID, error) {
 		return nil, 0, err
 	}
 	st.current = c.Revision
+	client.streams.add(st)
 	return nil, 0, nil
 }
 

@@ -220,7 +220,7 @@ type Injected struct {
 	// CPUs returns how many CPUs the node has used since the last call, and how many it may use; 0: unknown.
 	// If it is nil, the process is asked.
 	CPUs func() (used, cpus float64)
-	// Retention is how long compacted history stays on the disk, for reads under way (default 5 min).
+	// Retention limits how long compacted history stays on disk for reads in flight (default 5 min).
 	Retention time.Duration
 	Logger    *zap.Logger // nil: nothing is logged
 	// Lines are behind Logger: they change its level and have its last lines. Settings returns the settings

@@ -286,6 +286,8 @@ func (n *Node) openRanges() (err error) {
 		Led:     func(c rangegroup.Led) { n.agent.Led(c) },
 		Frozen:  func(d *ids.Descriptor) { n.agent.Frozen(d) },
 		Full:    func() bool { return n.agent.AnyFull() },
+
+		OldestRead: func(ctx context.Context) ids.Revision { return n.front.router.OldestRead(ctx) },
 	})
 	return err
 }
