@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/e2e/proc"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 )
@@ -40,7 +39,7 @@ func lists(o *options) ([]*figure, error) {
 	if o.quick {
 		keys = listKeysQuick
 	}
-	sides := []*proc.Cluster{p.pontoon, p.etcd}
+	sides := []*cluster{p.pontoon, p.etcd}
 	filled := make(chan error, len(sides))
 	for _, c := range sides {
 		go func() { filled <- writeList(c, keys) }()
@@ -66,7 +65,7 @@ func lists(o *options) ([]*figure, error) {
 func listKey(i int) string { return fmt.Sprintf("%s%09d", listPrefix, i) }
 
 // writeList puts the keys in transactions of many puts.
-func writeList(c *proc.Cluster, keys int) error {
+func writeList(c *cluster, keys int) error {
 	cli, err := clientv3.New(clientv3.Config{Endpoints: c.Endpoints(), Logger: zap.NewNop()})
 	if err != nil {
 		return err
@@ -94,7 +93,7 @@ func writeList(c *proc.Cluster, keys int) error {
 
 // readList reads pages of a list, from its first to its last keys, through all nodes of a cluster in turns.
 // It returns the mean time for a page.
-func readList(c *proc.Cluster, keys int) (time.Duration, error) {
+func readList(c *cluster, keys int) (time.Duration, error) {
 	cli, err := clientv3.New(clientv3.Config{Endpoints: c.Endpoints(), Logger: zap.NewNop()})
 	if err != nil {
 		return 0, err

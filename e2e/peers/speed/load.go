@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -10,50 +9,12 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/e2e/peers/official"
-	"github.com/pontoon-kv/pontoon/e2e/proc"
-	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 )
 
 const (
 	valueBytes = 256
 	heldKey    = "speed" // what is read
 )
-
-// start starts a cluster of a store, pontoon or etcd.
-func (o *options) start(name, store string, nodes int, more ...string) (*proc.Cluster, error) {
-	args := append([]string{"--log-level", "error", "--quota-backend-bytes", "8589934592"}, more...)
-	switch store {
-	case "pontoon":
-		args = append(args, strings.Fields(o.flags)...)
-	case "old":
-		args = append(args, strings.Fields(o.oldFlags)...)
-	}
-	dir := filepath.Join(o.dir, name+".data") // the programs have the names without it
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, err
-	}
-	c, err := proc.NewCluster(o.bins[store], dir, nodes, args...)
-	if err != nil {
-		return nil, err
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
-	if err := c.Start(ctx); err != nil {
-		c.Stop()
-		return nil, err
-	}
-	cli, err := clientv3.New(clientv3.Config{Endpoints: c.Endpoints(), Logger: zap.NewNop()})
-	if err == nil {
-		_, err = cli.Put(ctx, heldKey, strings.Repeat("v", valueBytes))
-		_ = cli.Close()
-	}
-	if err != nil {
-		c.Stop()
-		return nil, err
-	}
-	return c, nil
-}
 
 // work is a run of the benchmark.
 type work struct {
@@ -89,9 +50,9 @@ type measured struct {
 	generator float64 // µs of the benchmark
 }
 
-func (o *options) measure(c *proc.Cluster, w work, more ...string) (m measured, err error) {
+func (o *options) measure(c *cluster, w work, more ...string) (m measured, err error) {
 	args := append(append([]string{}, w.args...), fmt.Sprint("--total=", w.total))
-	run, err := official.Benchmark(o.bins["benchmark"], c, append(args, more...)...)
+	run, err := official.Benchmark(o.bins["benchmark"], c.Cluster, append(args, more...)...)
 	if err != nil {
 		return m, err
 	}
@@ -101,17 +62,14 @@ func (o *options) measure(c *proc.Cluster, w work, more ...string) (m measured, 
 }
 
 // pair is Pontoon and etcd, side by side. With -old, another Pontoon takes the place of etcd.
-type pair struct{ pontoon, etcd *proc.Cluster }
+type pair struct{ pontoon, etcd *cluster }
 
 func (o *options) pair() (p pair, err error) {
-	other := "etcd"
-	if o.old != "" {
-		other = "old"
-	}
-	if p.etcd, err = o.start(other, other, 3); err != nil {
+	other := o.baseline()
+	if p.etcd, err = o.start(other, other, o.nodes); err != nil {
 		return p, err
 	}
-	if p.pontoon, err = o.start("pontoon", "pontoon", 3); err != nil {
+	if p.pontoon, err = o.start("pontoon", "pontoon", o.nodes); err != nil {
 		p.etcd.Stop()
 	}
 	return p, err
@@ -144,6 +102,9 @@ func load(o *options) (figures []*figure, err error) {
 	}
 	defer p.stop()
 	goals := map[string]float64{"put": 2.5, "get": 1.7, "put 1": 1}
+	if o.rtt > 0 {
+		goals = map[string]float64{"put": 2}
+	}
 	for _, w := range works(o.quick) {
 		if o.only != "" && !slices.Contains(strings.Split(o.only, ","), w.name) {
 			continue
@@ -210,9 +171,9 @@ func idle(o *options) ([]*figure, error) {
 	wakes := &figure{Name: "three idle nodes, wake-ups", Unit: "/s"}
 	for range o.rounds {
 		var used, woken [2]float64
-		clusters := []*proc.Cluster{p.pontoon, p.etcd}
+		clusters := []*cluster{p.pontoon, p.etcd}
 		for i, c := range clusters {
-			before, err := official.CPU(c)
+			before, err := official.CPU(c.Cluster)
 			if err != nil {
 				return nil, err
 			}
@@ -220,7 +181,7 @@ func idle(o *options) ([]*figure, error) {
 		}
 		time.Sleep(span)
 		for i, c := range clusters {
-			after, err := official.CPU(c)
+			after, err := official.CPU(c.Cluster)
 			if err != nil {
 				return nil, err
 			}
@@ -233,7 +194,7 @@ func idle(o *options) ([]*figure, error) {
 }
 
 // wakeUps is how often the threads of all nodes have waited for something.
-func wakeUps(c *proc.Cluster) (sum float64) {
+func wakeUps(c *cluster) (sum float64) {
 	for _, n := range c.Nodes {
 		files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", n.PID()))
 		for _, file := range files {
@@ -249,12 +210,12 @@ func wakeUps(c *proc.Cluster) (sum float64) {
 
 // ranges compares 200 ranges with one.
 func ranges(o *options) (figures []*figure, err error) {
-	one, err := o.start("one", "pontoon", 3)
+	one, err := o.start("one", "pontoon", o.nodes)
 	if err != nil {
 		return nil, err
 	}
 	defer one.Stop()
-	many, err := o.start("many", "pontoon", 3, "--initial-splits", "200")
+	many, err := o.start("many", "pontoon", o.nodes, "--initial-splits", "200")
 	if err != nil {
 		return nil, err
 	}

@@ -1,28 +1,25 @@
-// Command speed judges how fast Pontoon is compared with etcd, on this machine. It builds both, and etcd's
-// official benchmark.
+// Command speed compares Pontoon with etcd on this machine. It builds both, and etcd's benchmark tool.
 //
-//	go run ./speed load     puts and linearizable reads, by rate and by CPU; one client
-//	go run ./speed rate     CPU for a put at 5,000 puts a second
-//	go run ./speed idle     CPU of nodes without load
-//	go run ./speed ranges   puts into 200 ranges, compared with one
-//	go run ./speed lists    a list of a million keys in pages, as kube-apiserver reads it
-//	go run ./speed scale    puts of nine nodes, compared with three; needs the right to limit the CPU of processes
+//	go run ./speed                       list the modes
+//	go run ./speed load                  throughput of puts and gets
+//	go run ./speed distance -rtt 20ms    latency of each request, with a round trip between the nodes
 //
-// A mode fails if a goal is missed. Only figures of one run can be compared: the stores run side by side,
-// take turns, and the result is the median of the ratios of all rounds. If these differ too much, the answer
-// is that the machine is too busy to tell.
+// A mode fails if it misses a goal. Only results of one run are comparable: the stores take turns, and each
+// result is the median of the per-round ratios. If these vary too much, it reports the machine as too noisy.
 package main
 
 import (
+	"cmp"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
-	"maps"
 	"os"
 	"os/signal"
-	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/e2e/peers/official"
 )
@@ -30,6 +27,10 @@ import (
 // options are the flags.
 type options struct {
 	rounds int
+	nodes  int
+	size   int
+	rtt    time.Duration
+	time   time.Duration
 	json   string
 	bin    string
 	flags  string
@@ -43,8 +44,55 @@ type options struct {
 	bins map[string]string // as official.Build returns them
 }
 
-var modes = map[string]func(*options) ([]*figure, error){
-	"load": load, "rate": rate, "idle": idle, "ranges": ranges, "lists": lists, "scale": scale,
+// baseline returns the store that Pontoon is compared with.
+func (o *options) baseline() string {
+	if o.old != "" {
+		return "old"
+	}
+	return "etcd"
+}
+
+// duration returns the length of a timed load.
+func (o *options) duration(byDefault time.Duration) time.Duration { return cmp.Or(o.time, byDefault) }
+
+type mode struct {
+	name, about string
+	rounds      int
+	run         func(*options) ([]*figure, error)
+}
+
+var modes = []mode{
+	{"load", "throughput and CPU of puts and linearizable gets, with 1,000 clients and with one", 5, load},
+	{"rate", "CPU per put at 5,000 puts a second", 5, rate},
+	{"idle", "CPU of nodes without load", 5, idle},
+	{"official", "the other workloads of etcd's benchmark tool: hot keys, keep-alives, watches", 3, officialSuite},
+	{"distance", "latency of each kind of request; use it with -rtt", 3, distance.mode},
+	{"kube", "the writes and watches of a Kubernetes cluster with -size nodes", 3, kube.mode},
+	{"wide", "puts, lists and watches of a prefix with 1,000 ranges", 3, wide.mode},
+	{"files", "cross-range transactions of a file system's metadata", 3, files.mode},
+	{"sessions", "short-lived leases and a contended lock", 3, sessions.mode},
+	{"queue", "reads behind -size deleted keys", 3, queue.mode},
+	{"versions", "reads of keys with many versions", 3, versions.mode},
+	{"objects", "counts and lists of -size objects of 4 KiB", 3, objects.mode},
+	{"lists", "a paginated list of a million keys, as kube-apiserver reads it", 5, lists},
+	{"blobs", "values of 100 KiB", 3, blobs.mode},
+	{"ranges", "Pontoon alone: puts into 200 ranges, compared with one", 5, ranges},
+	{"wider", "Pontoon alone: a watch of 10,000 ranges, compared with 1,000", 3, wider},
+	{"scale", "Pontoon alone: puts of nine nodes, compared with three; needs root for cgroups", 5, scale},
+	{"soak", "Pontoon alone: an hour of kube at half its peak rate; nothing may keep growing", 1, soak},
+}
+
+// scratch is the directory with the binaries and data of this run.
+var scratch atomic.Pointer[string]
+
+// abort ends the run from any goroutine. The nodes die with this process.
+func abort(err error) {
+	if dir := scratch.Swap(nil); dir != nil {
+		fmt.Fprintln(os.Stderr, "speed:", err)
+		_ = os.RemoveAll(*dir)
+		os.Exit(1)
+	}
+	select {} // another goroutine is aborting
 }
 
 func main() {
@@ -54,14 +102,25 @@ func main() {
 	}
 }
 
-func run(args []string) (err error) {
-	names := strings.Join(slices.Sorted(maps.Keys(modes)), ", ")
-	if len(args) == 0 || modes[args[0]] == nil {
-		return fmt.Errorf("name a mode: %s", names)
+func findMode(args []string) (mode, error) {
+	var list strings.Builder
+	for _, m := range modes {
+		if len(args) > 0 && m.name == args[0] {
+			return m, nil
+		}
+		fmt.Fprintf(&list, "\n  %-9s %s", m.name, m.about)
 	}
+	return mode{}, fmt.Errorf("expected a mode:%s", &list)
+}
+
+func parseFlags(m mode, args []string) (*options, error) {
 	o := &options{}
-	fs := flag.NewFlagSet("speed "+args[0], flag.ExitOnError)
-	fs.IntVar(&o.rounds, "rounds", 5, "rounds, each with every store")
+	fs := flag.NewFlagSet("speed "+m.name, flag.ExitOnError)
+	fs.IntVar(&o.rounds, "rounds", m.rounds, "rounds, each with every store")
+	fs.IntVar(&o.nodes, "nodes", 3, "nodes of each cluster")
+	fs.DurationVar(&o.rtt, "rtt", 0, "round-trip time to add between nodes")
+	fs.IntVar(&o.size, "size", 100_000, "keys, versions or Kubernetes nodes, in the modes that name it")
+	fs.DurationVar(&o.time, "time", 0, "length of the load of kube (default 15s) and soak (default 1h)")
 	fs.StringVar(&o.json, "json", "", "also write the figures to this `file`")
 	fs.StringVar(&o.bin, "bin", "", "pontoon `file` to judge (default: built from here)")
 	fs.StringVar(&o.flags, "flags", "", "more `flags` for Pontoon's nodes")
@@ -69,24 +128,35 @@ func run(args []string) (err error) {
 		&o.old, "old", "", "another pontoon `file` to compare with, in the place of etcd; scale: in addition",
 	)
 	fs.StringVar(&o.oldFlags, "old-flags", "", "more `flags` for its nodes")
-	fs.StringVar(&o.only, "only", "", "load: only these `workloads`, separated by commas")
+	fs.StringVar(&o.only, "only", "", "load: only these `workloads`, separated by commas; official: those with this word")
 	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals")
-	_ = fs.Parse(args[1:])
+	_ = fs.Parse(args)
 	if o.quick {
 		o.rounds = 2
+	}
+	if fs.NArg() > 0 || o.rounds < 1 || o.nodes < 1 || o.rtt < 0 || o.size < 1000 {
+		return nil, errors.New("invalid arguments: expected one mode, at least one round and node, and -size of 1000 or more")
+	}
+	return o, nil
+}
+
+func run(args []string) error {
+	m, err := findMode(args)
+	if err != nil {
+		return err
+	}
+	o, err := parseFlags(m, args[1:])
+	if err != nil {
+		return err
 	}
 	if o.dir, err = os.MkdirTemp("", "pontoon-speed-"); err != nil {
 		return err
 	}
 	defer func() { _ = os.RemoveAll(o.dir) }()
-	// The nodes die with this process, but their data stays if a signal ends it.
+	scratch.Store(&o.dir)
 	stop := make(chan os.Signal, 1)
 	signal.Notify(stop, syscall.SIGTERM, syscall.SIGINT)
-	go func() {
-		<-stop
-		_ = os.RemoveAll(o.dir)
-		os.Exit(1)
-	}()
+	go func() { abort(errors.New((<-stop).String())) }()
 	if o.bins, err = official.Build(o.dir); err != nil {
 		return err
 	}
@@ -94,7 +164,7 @@ func run(args []string) (err error) {
 		o.bins["pontoon"] = o.bin
 	}
 	o.bins["old"] = o.old
-	figures, err := modes[args[0]](o)
+	figures, err := m.run(o)
 	if err != nil {
 		return err
 	}

@@ -64,7 +64,7 @@ func (o *options) limited(round int, store string, nodes int) (float64, error) {
 	if err != nil {
 		return 0, err
 	}
-	free, err := limit(c)
+	free, err := limit(c.Cluster)
 	defer func() {
 		c.Stop()
 		free() // a group can only go when its process has ended
@@ -94,14 +94,14 @@ const (
 )
 
 // settle repeats a work until the leaders stay where they are.
-func (o *options) settle(c *proc.Cluster, w work) error {
+func (o *options) settle(c *cluster, w work) error {
 	var last []uint32
 	for began := time.Now(); ; {
 		// When a leader moves between nodes as slow as these, some requests may time out.
 		if _, err := o.measure(c, w); err != nil {
 			fmt.Fprintln(os.Stderr, "again:", err)
 		}
-		now, err := leaders(c)
+		now, err := leaders(c.Cluster)
 		took := time.Since(began)
 		if err != nil || took > settleMost || took > settleLeast && slices.Equal(now, last) {
 			fmt.Fprintf(os.Stderr, "after %.0f s the nodes lead %v ranges\n", took.Seconds(), now)
