@@ -23,6 +23,7 @@ const recoverTimeout = 30 * time.Minute
 
 func newRangeRecoverCommand() *cobra.Command {
 	var o cli.ChangeOptions
+	req := &pontoonpb.RecoveryRequest{}
 	cmd := &cobra.Command{
 		Use:   "recover",
 		Short: "Rebuild ranges that lost quorum from their surviving replicas",
@@ -42,19 +43,23 @@ If the command is interrupted, run it again.`,
 				if c, ok := conn.(cli.PatientConn); ok {
 					conn = cli.PatientConn{ClientConnInterface: c.ClientConnInterface, Timeout: max(o.Timeout, recoverTimeout)}
 				}
-				return recoverRanges(ctx, &o, cmd, pontoonpb.NewRecoveryClient(conn))
+				return recoverRanges(ctx, &o, cmd, pontoonpb.NewRecoveryClient(conn), req)
 			})
 		},
 	}
 	o.Register(cmd, false)
+	cmd.Flags().BoolVar(&req.RecreateEmpty, "recreate-empty", false,
+		"replace ranges that have no surviving replica with empty ones; their keys are lost permanently")
 	return cmd
 }
 
-func recoverRanges(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, c pontoonpb.RecoveryClient) error {
+func recoverRanges(
+	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, c pontoonpb.RecoveryClient, req *pontoonpb.RecoveryRequest,
+) error {
 	out := cmd.OutOrStdout()
 	planning, cancel := context.WithTimeout(ctx, max(o.Timeout, 30*time.Second))
 	defer cancel()
-	plan, err := c.RecoveryPlan(planning, &pontoonpb.RecoveryRequest{})
+	plan, err := c.RecoveryPlan(planning, req)
 	if err != nil {
 		return err
 	}
@@ -68,7 +73,6 @@ func recoverRanges(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
-	req := &pontoonpb.RecoveryRequest{}
 	for _, n := range plan.Lost {
 		req.Lost = append(req.Lost, n.Id)
 	}
@@ -106,6 +110,10 @@ func printRecoveryPlan(w io.Writer, plan *pontoonpb.RecoveryReport) error {
 			"If they can still be started, start them instead: then nothing is lost. Otherwise keep them stopped.\n",
 			strings.Join(names, ", "))
 	}
+	if plan.LostHaveQuorum {
+		fmt.Fprintln(w, "WARNING: these nodes have a quorum of their own. If they are running behind a network partition,\n"+
+			"they keep serving and the cluster splits in two. Power them off before you continue.")
+	}
 	for _, r := range plan.Ranges {
 		if d := wire.DescriptorFromProto(r.Range); d.ID != ids.PlacementRange && ids.UserSpace.Covers(d.Span) {
 			fmt.Fprintln(w, "Acknowledged writes may be lost, and cross-range transactions may be left partly applied.\n"+
@@ -123,6 +131,14 @@ func printRecovered(w io.Writer, ranges []*pontoonpb.RecoveredRange) error {
 	t := term.NewTable(w, false, []string{"RANGE", "KEYS", "REPLICAS LEFT", "SURVIVOR", "MAY BE LOST", "UNDECIDED", "LEASES"})
 	for _, r := range ranges {
 		d := wire.DescriptorFromProto(r.Range)
+		if r.Empty {
+			id := "new"
+			if d.ID != 0 {
+				id = fmt.Sprint(d.ID)
+			}
+			t.Row(id, overview.What(d), "none", "-", "everything", "-", "-")
+			continue
+		}
 		lost := fmt.Sprintf("writes after revision %d", r.CompleteThrough)
 		switch {
 		case d.ID == ids.PlacementRange:

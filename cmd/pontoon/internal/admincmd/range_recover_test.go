@@ -23,7 +23,8 @@ func (f *fakeRecovery) RecoveryPlan(context.Context, *pontoonpb.RecoveryRequest,
 		Ranges: []*pontoonpb.RecoveredRange{{
 			Range:    wire.DescriptorToProto(&ids.Descriptor{ID: 3, Span: ids.UserSpace}),
 			Survivor: &pontoonpb.RecoveryNode{Name: "n5"}, Voters: 3, VotersLeft: 1, CompleteThrough: 61,
-		}},
+		}, {Range: wire.DescriptorToProto(&ids.Descriptor{Span: ids.SystemSpan}), Empty: true}},
+		LostHaveQuorum: true,
 	}, nil
 }
 
@@ -42,11 +43,13 @@ func TestRecoverAsks(t *testing.T) {
 		cmd, f := &cobra.Command{}, &fakeRecovery{}
 		cmd.SetOut(&out)
 		cmd.SetIn(strings.NewReader("y\n")) // not a terminal
-		err := recoverRanges(t.Context(), &cli.ChangeOptions{Yes: tc.yes, DryRun: tc.dryRun}, cmd, f)
+		err := recoverRanges(t.Context(), &cli.ChangeOptions{Yes: tc.yes, DryRun: tc.dryRun}, cmd, f, &pontoonpb.RecoveryRequest{})
 		if (err != nil) != tc.fails || !slices.Equal(f.fenced, tc.fenced) {
 			t.Errorf("%+v: fenced %v, error %v", tc, f.fenced, err)
 		}
-		for _, want := range []string{"1 of 3", "writes after revision 61", "removed permanently: n6, n7", "may be lost"} {
+		for _, want := range []string{
+			"1 of 3", "writes after revision 61", "removed permanently: n6, n7", "may be lost", "everything", "splits in two",
+		} {
 			if !strings.Contains(out.String(), want) {
 				t.Errorf("%+v: no %q in:\n%s", tc, want, out.String())
 			}
