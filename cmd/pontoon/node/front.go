@@ -15,6 +15,8 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/console"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/compactor"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/internal/cmdline"
 	"github.com/pontoon-kv/pontoon/internal/tracing"
 	"github.com/pontoon-kv/pontoon/lease"
@@ -49,8 +51,9 @@ type front struct {
 	lns    []net.Listener
 	close1 sync.Once
 
-	learning learning
-	recovery *recovery.Service
+	learning  learning
+	recovery  *recovery.Service
+	compactor *compactor.Compactor // nil: there is no automatic compaction
 }
 
 // openFront makes the services for clients, each after those that it needs. Then it installs the handlers
@@ -120,7 +123,7 @@ func (n *Node) openFront() (err error) {
 	n.net.Handle(transport.MethodConfirm, n.ranges.HandleConfirm)
 	n.net.Handle(transport.MethodNode, f.router.HandleNode)
 	n.net.Handle(transport.MethodFeed, f.source.HandleFeed)
-	f.pieces = n.openArchiver(f)
+	f.pieces, f.compactor = n.openArchiver(f), f.newCompactor()
 	return nil
 }
 
@@ -301,24 +304,24 @@ func (f *front) start() (err error) {
 	if err != nil {
 		return err
 	}
-	clients, _ := connLimits(fileLimit())
-	limit := newConnLimit(clients, f.n.log)
+	clients, _ := listener.ConnLimits()
+	limit := listener.NewLimit(clients, f.n.log)
 	for _, l := range c.ClientListeners {
 		if both, ok := l.(*Listener); ok && both.Both {
-			f.serve(l, func(l net.Listener) error { return f.server.ServeBoth(limit.on(l, 0)) })
+			f.serve(l, func(l net.Listener) error { return f.server.ServeBoth(limit.On(l, 0)) })
 		} else if secure(l) {
-			f.serve(l, func(l net.Listener) error { return f.server.ServeTLS(limit.on(l, 0)) })
+			f.serve(l, func(l net.Listener) error { return f.server.ServeTLS(limit.On(l, 0)) })
 		} else {
-			f.serve(l, func(l net.Listener) error { return f.server.Serve(limit.on(l, 0)) })
+			f.serve(l, func(l net.Listener) error { return f.server.Serve(limit.On(l, 0)) })
 		}
 	}
 	f.serveOwner()
 	for _, l := range c.HTTPListeners {
-		f.serve(l, func(l net.Listener) error { return f.server.ServeGateway(limit.on(l, 0), secure(l)) })
+		f.serve(l, func(l net.Listener) error { return f.server.ServeGateway(limit.On(l, 0), secure(l)) })
 	}
 	for _, l := range c.MetricsListeners {
 		f.serve(l,
-			func(l net.Listener) error { return f.server.ServeHTTP(limit.on(l, watcherConns), secure(l)) })
+			func(l net.Listener) error { return f.server.ServeHTTP(limit.On(l, listener.MonitorConns), secure(l)) })
 	}
 	return nil
 }

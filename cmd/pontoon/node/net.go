@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -25,10 +26,10 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 		}
 		c.PeerListeners = ls
 	}
-	_, peers := connLimits(fileLimit())
+	_, peers := listener.ConnLimits()
 	cfg := grpcnet.Config{
 		ClusterID: p.ClusterID, Self: p.Self, DiskID: p.DiskID, Incarnation: p.Incarnation,
-		Listener: newConnLimit(peers, n.log).on(joinListeners(c.PeerListeners), 0), Resolve: p.Resolve, CheckPeer: p.CheckPeer, OnRefused: p.OnRefused,
+		Listener: listener.NewLimit(peers, n.log).On(listener.Join(c.PeerListeners), 0), Resolve: p.Resolve, CheckPeer: p.CheckPeer, OnRefused: p.OnRefused,
 		LivenessTimeout: p.LivenessTimeout, Version: c.Version, Logger: n.log, Registerer: c.Registerer,
 		Services: func(r grpc.ServiceRegistrar) { pontoonpb.RegisterDoorServer(r, door{n: n}) },
 	}

@@ -1,4 +1,4 @@
-package node
+package listener
 
 import (
 	"io"
@@ -24,14 +24,14 @@ func TestConnLimits(t *testing.T) {
 // connect.
 func TestTooManyConnections(t *testing.T) {
 	core, log := observer.New(zap.WarnLevel)
-	limit := newConnLimit(2, zap.New(core))
+	limit := NewLimit(2, zap.New(core))
 	accepted := make(chan net.Conn, 10)
 	open := func(extra int64) func() net.Conn {
 		raw, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
-		l := limit.on(raw, extra)
+		l := limit.On(raw, extra)
 		done := make(chan struct{})
 		go func() {
 			defer close(done)

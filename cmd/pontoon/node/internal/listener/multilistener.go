@@ -1,4 +1,4 @@
-package node
+package listener
 
 import (
 	"errors"
@@ -21,8 +21,8 @@ type accepted struct {
 	err  error
 }
 
-// joinListeners returns one listener that accepts the connections of all. Its Close closes them and waits.
-func joinListeners(lns []net.Listener) net.Listener {
+// Join returns one listener that accepts the connections of all. Its Close closes them and waits.
+func Join(lns []net.Listener) net.Listener {
 	if len(lns) == 1 {
 		return lns[0]
 	}

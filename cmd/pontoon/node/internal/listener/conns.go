@@ -1,4 +1,5 @@
-package node
+// Package listener has the wrappers around a node's listeners: a limit on connections, and several listeners as one.
+package listener
 
 import (
 	"net"
@@ -16,10 +17,13 @@ const (
 	ownFiles    = 150     // as many as etcd keeps
 	ownFilesMax = 5000    // the engine never opens more
 	connsMax    = 1 << 20 // if the system has no limit
-	// watcherConns are additional connections for the URLs that only serve monitoring. A node without free
+	// MonitorConns are additional connections for the URLs that only serve monitoring. A node without free
 	// client connections must still be able to report that.
-	watcherConns = 16
+	MonitorConns = 16
 )
+
+// ConnLimits returns how many connections clients and other nodes may have in this process.
+func ConnLimits() (clients, peers int64) { return connLimits(fileLimit()) }
 
 // connLimits returns how many connections clients and other nodes may have, if the process may open that many
 // files.
@@ -39,26 +43,27 @@ func fileLimit() uint64 {
 	return uint64(r.Cur)
 }
 
-// connLimit counts the connections of several listeners together.
-type connLimit struct {
+// Limit counts the connections of several listeners together.
+type Limit struct {
 	max  int64
 	open atomic.Int64
 	log  *zap.Logger
 }
 
-func newConnLimit(n int64, log *zap.Logger) *connLimit {
-	return &connLimit{max: n, log: tlsserve.Limited(log)}
+// NewLimit returns a limit of n connections.
+func NewLimit(n int64, log *zap.Logger) *Limit {
+	return &Limit{max: n, log: tlsserve.Limited(log)}
 }
 
-// on returns a listener that closes new connections above the limit at once, so that clients try another
+// On returns a listener that closes new connections above the limit at once, so that clients try another
 // node. The returned listener may exceed the limit by extra connections.
-func (c *connLimit) on(l net.Listener, extra int64) net.Listener {
+func (c *Limit) On(l net.Listener, extra int64) net.Listener {
 	return &limitedListener{Listener: l, limit: c, max: c.max + extra}
 }
 
 type limitedListener struct {
 	net.Listener
-	limit *connLimit
+	limit *Limit
 	max   int64
 }
 
@@ -80,7 +85,7 @@ func (l *limitedListener) Accept() (net.Conn, error) {
 
 type countedConn struct {
 	net.Conn
-	limit  *connLimit
+	limit  *Limit
 	closed sync.Once
 }
 
