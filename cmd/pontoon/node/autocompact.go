@@ -64,7 +64,7 @@ func (f *front) newCompactor() *compactor.Compactor {
 	}
 	return compactor.New(compactor.Config{
 		Policy: compactor.Policy{Period: a.Period, Revisions: a.Revisions},
-		Node:   n.id.Node, Sequencer: n.client, Logger: n.log.With(zap.String("mode", a.Mode)),
+		Node:   n.id.Node, Sequencer: n.client, Store: n.data, Logger: n.log.With(zap.String("mode", a.Mode)),
 		Compact: func(ctx context.Context, rev ids.Revision) error {
 			_, err := n.KV().Compact(ctx, &pb.CompactionRequest{Revision: int64(rev)})
 			return err

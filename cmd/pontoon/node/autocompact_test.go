@@ -2,7 +2,10 @@ package node
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 func TestParseAutoCompaction(t *testing.T) {
@@ -24,5 +27,31 @@ func TestParseAutoCompaction(t *testing.T) {
 		if err != nil != c.bad || err == nil && got != c.want {
 			t.Errorf("%s %s: %+v, %v", c.mode, c.retention, got, err)
 		}
+	}
+}
+
+// TestRevisionCompactionAfterRestart: the revisions from before a restart count, also if nothing is written after
+// it, and if the flags are new.
+func TestRevisionCompactionAfterRestart(t *testing.T) {
+	keep := AutoCompaction{Mode: CompactRevision, Revisions: 10}
+	for _, first := range []AutoCompaction{keep, {}} {
+		synctest.Test(t, func(t *testing.T) {
+			ms := machines(t, 1)
+			m := ms[0]
+			m.cfg.AutoCompaction = first
+			startAll(ms)
+			for range 30 {
+				if _, err := m.n.KV().Put(t.Context(), &pb.PutRequest{Key: []byte("a")}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			m.stop()
+			m.cfg.AutoCompaction = keep
+			startAll(ms)
+			time.Sleep(5*time.Minute + 5*time.Second)
+			if floor := m.n.client.Floor(); floor != 21 {
+				t.Errorf("first with %+v: compacted at %d of 31, want 21", first, floor)
+			}
+		})
 	}
 }

@@ -341,6 +341,14 @@ func (o *serverOptions) oddities() (warnings []string) {
 			}
 		}
 	}
+	// etcd takes the nanoseconds of a duration for a number of revisions, which it never reaches.
+	if r := &o.compaction.retention; o.compaction.mode == node.CompactRevision {
+		if d, err := time.ParseDuration(*r); err == nil && *r != "0" && d >= 0 {
+			warnings = append(warnings, fmt.Sprintf("--auto-compaction-retention: %s is a duration, but the mode is revision, "+
+				"so nothing is compacted: set a number of revisions, or --auto-compaction-mode=periodic", *r))
+			*r = "0"
+		}
+	}
 	if slices.Contains(c.Origins, "*") {
 		warnings = append(warnings, "--cors=*: every web page can read and change the data, if it is open in a browser that reaches this node")
 	}

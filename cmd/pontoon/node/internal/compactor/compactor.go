@@ -27,6 +27,7 @@ type Config struct {
 	Node      ids.NodeID
 	Sequencer Sequencer
 	Compact   func(context.Context, ids.Revision) error
+	Store     Store
 	Logger    *zap.Logger
 }
 
@@ -37,19 +38,61 @@ type Compactor struct {
 	done ids.Revision // of the last compaction
 }
 
-// New returns a compactor that does not run yet.
-func New(cfg Config) *Compactor { return &Compactor{cfg: cfg, past: past{a: cfg.Policy}} }
+// New returns a compactor that does not run yet. The replicas in the store must not run yet either.
+func New(cfg Config) *Compactor {
+	c := &Compactor{cfg: cfg, past: past{a: cfg.Policy}}
+	if cfg.Revisions > 0 {
+		if err := c.load(); err != nil {
+			cfg.Logger.Warn("failed to read the record of skipped revisions: counting from now", zap.Error(err))
+		}
+	}
+	return c
+}
+
+// samplePeriod is how often the revision is noted in revision mode. The revisions between a sequencer failure
+// and the samples around it do not count, so that many more are kept.
+const samplePeriod = time.Second
 
 // Run compacts the cluster while this node is the sequencer's, until ctx ends.
 func (c *Compactor) Run(ctx context.Context) {
-	for clock.Sleep(ctx, c.cfg.interval()) {
-		c.step(ctx)
+	if c.cfg.Revisions == 0 {
+		for clock.Sleep(ctx, c.cfg.interval()) {
+			c.step(ctx)
+		}
+		return
 	}
+	due := time.Now().Add(c.cfg.interval())
+	for clock.Sleep(ctx, samplePeriod) {
+		if c.sample() && !time.Now().Before(due) {
+			due = time.Now().Add(c.cfg.interval())
+			c.step(ctx)
+		}
+	}
+}
+
+// sample notes the current revision, and saves the record if the epoch is new. It returns false if the
+// sequencer has not answered yet.
+func (c *Compactor) sample() bool {
+	seq := c.cfg.Sequencer
+	rev, epoch := seq.Current(), seq.Known()
+	if rev == 0 || epoch == 0 {
+		return false
+	}
+	known := len(c.past.seen) > 0 && c.past.seen[len(c.past.seen)-1].epoch == epoch
+	c.past.note(sighting{epoch: epoch, rev: rev})
+	if !known {
+		if err := c.save(); err != nil {
+			c.cfg.Logger.Warn("failed to save the record of skipped revisions", zap.Error(err))
+		}
+	}
+	return true
 }
 
 func (c *Compactor) step(ctx context.Context) {
 	seq := c.cfg.Sequencer
-	rev := c.past.look(time.Now(), seq.Known(), seq.Current())
+	// The revision is read first: with the epoch of before a failover, it would hide the gap.
+	current := seq.Current()
+	rev := c.past.look(time.Now(), seq.Known(), current)
 	if rev <= max(c.done, seq.Floor(), 1) || seq.SequencerNode() != c.cfg.Node {
 		return
 	}
@@ -58,9 +101,9 @@ func (c *Compactor) step(ctx context.Context) {
 	switch err := c.cfg.Compact(attempt, rev); {
 	case err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted):
 		c.done, c.past.last = rev, time.Now()
-		c.cfg.Logger.Info("compacted by itself", zap.Int64("revision", int64(rev)))
+		c.cfg.Logger.Info("completed automatic compaction", zap.Int64("revision", int64(rev)))
 	case ctx.Err() == nil:
-		c.cfg.Logger.Warn("the automatic compaction failed; it is tried again",
+		c.cfg.Logger.Warn("automatic compaction failed; will retry",
 			zap.Int64("revision", int64(rev)), zap.Error(err))
 	}
 }

@@ -72,11 +72,14 @@ func (p *past) note(s sighting) {
 		p.seen[n-1] = s
 		return
 	}
+	if p.a.Revisions > 0 && n > 1 && p.seen[n-1].rev == p.seen[n-2].rev && p.seen[n-1].epoch != s.epoch {
+		p.seen = p.seen[:n-1] // it adds nothing, and an idle cluster may have any number of epochs
+	}
 	p.seen = append(p.seen, s)
 }
 
 // beyond returns the revision that is followed by keep newer ones, or 0 if there is none. Skipped revisions
-// do not count.
+// do not count. Those before the first sighting are taken as consecutive, as etcd takes all.
 func (p *past) beyond(keep int64) ids.Revision {
 	for i := len(p.seen) - 1; i > 0; i-- {
 		from, to := p.seen[i-1], p.seen[i]
@@ -90,8 +93,5 @@ func (p *past) beyond(keep int64) ids.Revision {
 		p.seen = p.seen[i-1:]
 		return to.rev - ids.Revision(keep)
 	}
-	if p.seen[0].epoch == 1 { // the first epoch of the store: no revision was skipped before
-		return max(p.seen[0].rev-ids.Revision(keep), 0)
-	}
-	return 0
+	return max(p.seen[0].rev-ids.Revision(keep), 0)
 }

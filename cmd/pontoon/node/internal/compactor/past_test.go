@@ -54,7 +54,7 @@ func TestRevisionCompaction(t *testing.T) {
 		t.Errorf("%d sightings are kept", len(p.seen))
 	}
 	late := past{a: Policy{Revisions: 100}}
-	if got := late.look(time.Now(), 7, 5000); got != 0 {
+	if got := late.look(time.Now(), 7, 5000); got != 4900 {
 		t.Errorf("a node that knows nothing of the past compacts at %d", got)
 	}
 }
