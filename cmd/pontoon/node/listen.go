@@ -11,9 +11,9 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	tlsinfo "go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
-	"golang.org/x/sys/unix"
 )
 
 // Listener is a plain listener that also knows the URL for which it was opened.
@@ -91,9 +91,7 @@ func (g GRPC) control(_, _ string, conn syscall.RawConn) error {
 		return nil // SO_REUSEADDR is Go's default
 	}
 	var serr error
-	err := conn.Control(func(fd uintptr) {
-		serr = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1)
-	})
+	err := conn.Control(func(fd uintptr) { serr = listener.ReusePort(fd) })
 	return errors.Join(err, serr)
 }
 

@@ -8,11 +8,26 @@
 //	dev.go            a local cluster
 package servercmd
 
-import "github.com/spf13/cobra"
+import (
+	"fmt"
+	"runtime"
+
+	"github.com/spf13/cobra"
+)
 
 // Commands returns the top-level commands of this package.
 func Commands() []*cobra.Command {
-	return []*cobra.Command{
+	commands := []*cobra.Command{
 		newDevCommand(), newServerCommand(), newImportCommand(),
 	}
+	// A node's durability rests on directory syncs and renames of open files, which Windows does not have.
+	if runtime.GOOS == "windows" {
+		for _, c := range commands {
+			c.RunE = func(c *cobra.Command, _ []string) error {
+				return fmt.Errorf("%s is not supported on Windows: run nodes on Linux, in WSL or in a container; "+
+					"the commands that manage a cluster work here", c.CommandPath())
+			}
+		}
+	}
+	return commands
 }

@@ -8,7 +8,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"go.uber.org/zap"
-	"golang.org/x/sys/unix"
 )
 
 // Connections take file descriptors. If the engine gets none for its next log file, it ends the process. So
@@ -32,15 +31,6 @@ func connLimits(files uint64) (clients, peers int64) {
 	own := min(max(ownFiles, n/4), ownFilesMax, n/2)
 	peers = min(own/3, n/8)
 	return n - own, max(peers, 1)
-}
-
-// fileLimit returns how many files this process may open.
-func fileLimit() uint64 {
-	var r unix.Rlimit
-	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &r); err != nil {
-		return connsMax
-	}
-	return uint64(r.Cur)
 }
 
 // Limit counts the connections of several listeners together.
