@@ -79,6 +79,9 @@ func refusal(reason string) error {
 	return fmt.Errorf("the cluster refuses this node: %s", strings.TrimPrefix(reason, "pontoon: "))
 }
 
+// otherClusterText is part of the reason with which a node of another cluster refuses this one.
+const otherClusterText = " is of cluster "
+
 // refused is called when another node refuses this one. If a majority does so while the node starts, it can
 // never take part. Then it reports the reason and ends, because it would wait for ever. If the node was
 // removed, one refusal is enough at any time: the node may have been cut off during its removal.
@@ -99,6 +102,9 @@ func (n *Node) refused(by ids.NodeID, reason string) {
 		return
 	}
 	if err := refusal(reason); errors.Is(err, ErrRemoved) || !n.isReady() && k > len(n.id.Members)/2 {
+		if strings.Contains(reason, otherClusterText) { // start scripts wait for etcd's words
+			n.log.Error("most peers belong to another cluster", zap.String("error", "cluster ID mismatch"))
+		}
 		n.fail(err)
 	}
 }

@@ -91,7 +91,9 @@ func (p *peer) noteIncarnation(inc uint64) {
 	if known {
 		return
 	}
-	p.t.log.Info("met a process of another node", zap.Stringer("node", p.id), zap.Uint64("incarnation", inc))
+	// etcd's words: start scripts, such as that of the Bitnami image, wait for them.
+	p.t.log.Info("established TCP streaming connection with remote peer",
+		zap.Stringer("node", p.id), zap.Uint64("incarnation", inc))
 	for c := range p.links {
 		if l := p.links[c].Load(); l != nil {
 			l.giveUpUnless(inc)

@@ -9,13 +9,16 @@ import (
 	"net"
 	"os"
 	"runtime/debug"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 )
@@ -114,6 +117,9 @@ func runServer(ctx context.Context, o *serverOptions) error {
 	limitHeap(&o.cfg, 1)
 	for {
 		err := runNode(ctx, o, log)
+		if errors.Is(err, node.ErrRemoved) { // etcd's words, for which start scripts wait
+			lg.Warn("the member has been permanently removed from the cluster")
+		}
 		switch {
 		case errors.Is(err, node.ErrAnew):
 			lg.Warn("starting again: " + err.Error())
@@ -148,11 +154,7 @@ func runNode(ctx context.Context, o *serverOptions, log *processLog) (err error)
 		closeAll(&cfg)
 		return err
 	}
-	if err := importFirst(ctx, o, lg); err != nil {
-		closeAll(&cfg)
-		return err
-	}
-	n, err := node.New(cfg)
+	n, err := openNode(ctx, o, &cfg)
 	if err != nil {
 		closeAll(&cfg)
 		if ctx.Err() != nil {
@@ -183,6 +185,36 @@ func runNode(ctx context.Context, o *serverOptions, log *processLog) (err error)
 	}
 	return serve(ctx, n, &cfg)
 }
+
+// openNode imports data if it is asked to, and opens the node. Both can take minutes, as can the wait for the
+// cluster that the node joins. Meanwhile it keeps the kubelet and systemd from killing the process.
+func openNode(ctx context.Context, o *serverOptions, cfg *node.Config) (*node.Node, error) {
+	stop, err := serveProbes(cfg, slices.Concat(cfg.ClientListeners, cfg.HTTPListeners, cfg.MetricsListeners),
+		"the node is starting: see its log for the progress", probesAfter)
+	if err != nil {
+		return nil, err
+	}
+	defer stop()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	opening, opened := context.WithCancel(ctx)
+	defer opened()
+	wg.Go(func() {
+		for clock.Sleep(opening, extendStartEvery) {
+			tellSystemd(cfg.Logger, fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", 6*extendStartEvery.Microseconds()))
+		}
+	})
+	if err := importFirst(ctx, o, cfg.Logger); err != nil {
+		return nil, err
+	}
+	return node.New(*cfg)
+}
+
+const (
+	// probesAfter is how long connections wait in the backlog at first. Most nodes are open by then, and serve them.
+	probesAfter      = 500 * time.Millisecond
+	extendStartEvery = 10 * time.Second
+)
 
 // limitHeap has Go collect garbage earlier if the memory of some nodes would exceed their limits. $GOMEMLIMIT
 // overrides it.

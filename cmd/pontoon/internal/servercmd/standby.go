@@ -2,13 +2,11 @@ package servercmd
 
 import (
 	"context"
-	"crypto/tls"
-	"errors"
-	"io"
-	"net/http"
-	"sync"
+	"fmt"
+	"net"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/probes"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"go.uber.org/zap"
 )
@@ -28,34 +26,28 @@ func standBy(ctx context.Context, cfg *node.Config, lg *zap.Logger) error {
 	if err != nil {
 		return err
 	}
-	s := &http.Server{Handler: http.HandlerFunc(probeStandBy), ReadHeaderTimeout: 10 * time.Second}
-	if secure := cfg.ClientTLS; !secure.Empty() {
-		if s.TLSConfig, err = secure.ServerConfig(); err != nil {
-			node.CloseListeners(ls)
-			return err
-		}
+	defer node.CloseListeners(ls)
+	stop, err := serveProbes(cfg, ls, standByText, 0)
+	if err != nil {
+		return err
 	}
-	var wg sync.WaitGroup
-	for _, l := range ls {
-		if l.(*node.Listener).Secure() && s.TLSConfig != nil {
-			l = tls.NewListener(l, s.TLSConfig)
-		}
-		wg.Go(func() {
-			if err := s.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-				lg.Warn("probes are not answered any more", zap.Error(err))
-			}
-		})
-	}
+	defer stop()
 	<-ctx.Done()
-	err = s.Close()
-	wg.Wait()
-	return err
+	return nil
 }
 
-// probeStandBy answers probes: the process works, and clients should use other nodes.
-func probeStandBy(w http.ResponseWriter, r *http.Request) {
-	if r.URL.Path != "/livez" {
-		w.WriteHeader(http.StatusServiceUnavailable)
+// serveProbes answers probes on listeners that no node serves, from after a delay until stop is called.
+func serveProbes(cfg *node.Config, ls []net.Listener, status string, after time.Duration) (stop func(), err error) {
+	var ports []probes.Port
+	for _, l := range ls {
+		l := l.(*node.Listener)
+		p := probes.Port{Listener: l.Listener.(probes.Listener), Plain: l.Both || !l.Secure()}
+		if secure := cfg.ClientTLS; (l.Both || l.Secure()) && !secure.Empty() {
+			if p.TLS, err = secure.ServerConfig(); err != nil {
+				return nil, fmt.Errorf("client TLS: %w", err)
+			}
+		}
+		ports = append(ports, p)
 	}
-	_, _ = io.WriteString(w, standByText+"\n")
+	return probes.Serve(ports, status, after), nil
 }
