@@ -1426,6 +1426,7 @@ type ExchangeRequest struct {
 	// below auth_promise, and auth_least is the least version by which something in this request was permitted.
 	AuthPromise   uint64 `protobuf:"varint,9,opt,name=auth_promise,json=authPromise,proto3" json:"auth_promise,omitempty"`
 	AuthLeast     uint64 `protobuf:"varint,10,opt,name=auth_least,json=authLeast,proto3" json:"auth_least,omitempty"`
+	OffersProof   bool   `protobuf:"varint,11,opt,name=offers_proof,json=offersProof,proto3" json:"offers_proof,omitempty"` // the response may be unproven
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1530,6 +1531,13 @@ func (x *ExchangeRequest) GetAuthLeast() uint64 {
 	return 0
 }
 
+func (x *ExchangeRequest) GetOffersProof() bool {
+	if x != nil {
+		return x.OffersProof
+	}
+	return false
+}
+
 type Registration struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	RangeId          uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
@@ -1622,6 +1630,7 @@ type ExchangeAnswer struct {
 	AuthOld         bool                   `protobuf:"varint,12,opt,name=auth_old,json=authOld,proto3" json:"auth_old,omitempty"`                   // auth_least is below the fence: no revision was given out
 	AuthVersion     uint64                 `protobuf:"varint,13,opt,name=auth_version,json=authVersion,proto3" json:"auth_version,omitempty"`       // version of users and roles, with changes that need no fence
 	KeepsReplaced   bool                   `protobuf:"varint,14,opt,name=keeps_replaced,json=keepsReplaced,proto3" json:"keeps_replaced,omitempty"` // versions are kept that their own revision has replaced
+	Unproven        *SequencerAuthority    `protobuf:"bytes,15,opt,name=unproven,proto3" json:"unproven,omitempty"`                                 // unset: the sequencer has proven the response
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1752,6 +1761,13 @@ func (x *ExchangeAnswer) GetKeepsReplaced() bool {
 		return x.KeepsReplaced
 	}
 	return false
+}
+
+func (x *ExchangeAnswer) GetUnproven() *SequencerAuthority {
+	if x != nil {
+		return x.Unproven
+	}
+	return nil
 }
 
 // Standing tells a node that a registration of its session does not count (any more): only one with at least this term
@@ -4038,7 +4054,7 @@ const file_placement_proto_rawDesc = "" +
 	"next_range\x18\x02 \x01(\x04R\tnextRange\x12)\n" +
 	"\x10settings_version\x18\x03 \x01(\x04R\x0fsettingsVersion\x12\x19\n" +
 	"\bnext_job\x18\x04 \x01(\x04R\anextJob\x12+\n" +
-	"\x05holds\x18\x05 \x03(\v2\x15.pontoonpb.HoldRecordR\x05holds\"\xb4\x02\n" +
+	"\x05holds\x18\x05 \x03(\v2\x15.pontoonpb.HoldRecordR\x05holds\"\xd7\x02\n" +
 	"\x0fExchangeRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x18\n" +
@@ -4051,7 +4067,8 @@ const file_placement_proto_rawDesc = "" +
 	"\fauth_promise\x18\t \x01(\x04R\vauthPromise\x12\x1d\n" +
 	"\n" +
 	"auth_least\x18\n" +
-	" \x01(\x04R\tauthLeast\"\xa2\x01\n" +
+	" \x01(\x04R\tauthLeast\x12!\n" +
+	"\foffers_proof\x18\v \x01(\bR\voffersProof\"\xa2\x01\n" +
 	"\fRegistration\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
@@ -4059,7 +4076,7 @@ const file_placement_proto_rawDesc = "" +
 	"generation\x18\x03 \x01(\x04R\n" +
 	"generation\x12\x16\n" +
 	"\x06parent\x18\x04 \x01(\x04R\x06parent\x12+\n" +
-	"\x11parent_generation\x18\x05 \x01(\x04R\x10parentGeneration\"\x98\x04\n" +
+	"\x11parent_generation\x18\x05 \x01(\x04R\x10parentGeneration\"\xd3\x04\n" +
 	"\x0eExchangeAnswer\x12;\n" +
 	"\arefusal\x18\x01 \x01(\x0e2!.pontoonpb.ExchangeAnswer.RefusalR\arefusal\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\x04R\x06leader\x12\x14\n" +
@@ -4076,7 +4093,8 @@ const file_placement_proto_rawDesc = "" +
 	"auth_fence\x18\v \x01(\x04R\tauthFence\x12\x19\n" +
 	"\bauth_old\x18\f \x01(\bR\aauthOld\x12!\n" +
 	"\fauth_version\x18\r \x01(\x04R\vauthVersion\x12%\n" +
-	"\x0ekeeps_replaced\x18\x0e \x01(\bR\rkeepsReplaced\"3\n" +
+	"\x0ekeeps_replaced\x18\x0e \x01(\bR\rkeepsReplaced\x129\n" +
+	"\bunproven\x18\x0f \x01(\v2\x1d.pontoonpb.SequencerAuthorityR\bunproven\"3\n" +
 	"\aRefusal\x12\b\n" +
 	"\x04NONE\x10\x00\x12\x11\n" +
 	"\rNOT_SEQUENCER\x10\x01\x12\v\n" +
@@ -4375,9 +4393,10 @@ var file_placement_proto_goTypes = []any{
 	nil,                         // 39: pontoonpb.NodeRecord.LabelsEntry
 	(*Descriptor)(nil),          // 40: pontoonpb.Descriptor
 	(*AuthCommand)(nil),         // 41: pontoonpb.AuthCommand
-	(*AuthDelta)(nil),           // 42: pontoonpb.AuthDelta
-	(*Error)(nil),               // 43: pontoonpb.Error
-	(*AuthChange)(nil),          // 44: pontoonpb.AuthChange
+	(*SequencerAuthority)(nil),  // 42: pontoonpb.SequencerAuthority
+	(*AuthDelta)(nil),           // 43: pontoonpb.AuthDelta
+	(*Error)(nil),               // 44: pontoonpb.Error
+	(*AuthChange)(nil),          // 45: pontoonpb.AuthChange
 }
 var file_placement_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -4403,51 +4422,52 @@ var file_placement_proto_depIdxs = []int32{
 	20, // 20: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
 	1,  // 21: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
 	22, // 22: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	6,  // 23: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
-	8,  // 24: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
-	7,  // 25: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
-	16, // 26: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	40, // 27: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	36, // 28: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
-	24, // 29: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
-	8,  // 30: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
-	9,  // 31: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
-	10, // 32: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
-	11, // 33: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	32, // 34: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
-	12, // 35: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
-	13, // 36: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	41, // 37: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
-	14, // 38: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	31, // 39: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	28, // 40: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	26, // 41: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	27, // 42: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	25, // 43: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
-	29, // 44: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	9,  // 45: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	34, // 46: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	34, // 47: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	10, // 48: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	35, // 49: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	34, // 50: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	30, // 51: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	34, // 52: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	8,  // 53: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	8,  // 54: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	40, // 55: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	16, // 56: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	33, // 57: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	10, // 58: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	42, // 59: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	43, // 60: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	44, // 61: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	30, // 62: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	63, // [63:63] is the sub-list for method output_type
-	63, // [63:63] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	42, // 23: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	6,  // 24: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
+	8,  // 25: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
+	7,  // 26: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
+	16, // 27: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
+	40, // 28: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	36, // 29: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	24, // 30: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
+	8,  // 31: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
+	9,  // 32: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
+	10, // 33: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
+	11, // 34: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
+	32, // 35: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	12, // 36: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
+	13, // 37: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
+	41, // 38: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	14, // 39: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
+	31, // 40: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	28, // 41: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	26, // 42: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	27, // 43: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	25, // 44: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	29, // 45: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	9,  // 46: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
+	34, // 47: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	34, // 48: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	10, // 49: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	35, // 50: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	34, // 51: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	30, // 52: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	34, // 53: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	8,  // 54: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	8,  // 55: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	40, // 56: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	16, // 57: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	33, // 58: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	10, // 59: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	43, // 60: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	44, // 61: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	45, // 62: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	30, // 63: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	64, // [64:64] is the sub-list for method output_type
+	64, // [64:64] is the sub-list for method input_type
+	64, // [64:64] is the sub-list for extension type_name
+	64, // [64:64] is the sub-list for extension extendee
+	0,  // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }

@@ -357,6 +357,7 @@ func (x *RangeReply) GetAuthFence() uint64 {
 type ConfirmCall struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Items         []*ConfirmItem         `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	OffersProof   bool                   `protobuf:"varint,2,opt,name=offers_proof,json=offersProof,proto3" json:"offers_proof,omitempty"` // the claims may be unproven
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -396,6 +397,13 @@ func (x *ConfirmCall) GetItems() []*ConfirmItem {
 		return x.Items
 	}
 	return nil
+}
+
+func (x *ConfirmCall) GetOffersProof() bool {
+	if x != nil {
+		return x.OffersProof
+	}
+	return false
 }
 
 type ConfirmItem struct {
@@ -452,7 +460,8 @@ func (x *ConfirmItem) GetGeneration() uint64 {
 
 type ConfirmReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Results       []*ConfirmResult       `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"` // in the order of the call's items
+	Results       []*ConfirmResult       `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`         // in the order of the call's items
+	Authorities   []*SequencerAuthority  `protobuf:"bytes,2,rep,name=authorities,proto3" json:"authorities,omitempty"` // of the unproven claims
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -494,6 +503,13 @@ func (x *ConfirmReply) GetResults() []*ConfirmResult {
 	return nil
 }
 
+func (x *ConfirmReply) GetAuthorities() []*SequencerAuthority {
+	if x != nil {
+		return x.Authorities
+	}
+	return nil
+}
+
 // ConfirmResult is a claim (revision, index): every event at or below the revision on the range's span is final, and a
 // replica that applied the index has them all.
 type ConfirmResult struct {
@@ -506,6 +522,7 @@ type ConfirmResult struct {
 	// Exclusive locks of undecided transactions: within each span, only events at or below its floor are final.
 	Locked        []*LockedSpan `protobuf:"bytes,6,rep,name=locked,proto3" json:"locked,omitempty"`
 	AuthFence     uint64        `protobuf:"varint,7,opt,name=auth_fence,json=authFence,proto3" json:"auth_fence,omitempty"` // as of the claim: what was permitted by an older version must be checked again
+	Unproven      uint32        `protobuf:"varint,8,opt,name=unproven,proto3" json:"unproven,omitempty"`                    // 0: the claim is proven; else its position in ConfirmReply.authorities, counted from 1
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -585,6 +602,13 @@ func (x *ConfirmResult) GetLocked() []*LockedSpan {
 func (x *ConfirmResult) GetAuthFence() uint64 {
 	if x != nil {
 		return x.AuthFence
+	}
+	return 0
+}
+
+func (x *ConfirmResult) GetUnproven() uint32 {
+	if x != nil {
+		return x.Unproven
 	}
 	return 0
 }
@@ -1454,16 +1478,18 @@ const file_range_proto_rawDesc = "" +
 	"RangeReply\x12\x1a\n" +
 	"\bresponse\x18\x01 \x01(\fR\bresponse\x12\x1d\n" +
 	"\n" +
-	"auth_fence\x18\x02 \x01(\x04R\tauthFence\";\n" +
+	"auth_fence\x18\x02 \x01(\x04R\tauthFence\"^\n" +
 	"\vConfirmCall\x12,\n" +
-	"\x05items\x18\x01 \x03(\v2\x16.pontoonpb.ConfirmItemR\x05items\"H\n" +
+	"\x05items\x18\x01 \x03(\v2\x16.pontoonpb.ConfirmItemR\x05items\x12!\n" +
+	"\foffers_proof\x18\x02 \x01(\bR\voffersProof\"H\n" +
 	"\vConfirmItem\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
-	"generation\"B\n" +
+	"generation\"\x83\x01\n" +
 	"\fConfirmReply\x122\n" +
-	"\aresults\x18\x01 \x03(\v2\x18.pontoonpb.ConfirmResultR\aresults\"\xed\x01\n" +
+	"\aresults\x18\x01 \x03(\v2\x18.pontoonpb.ConfirmResultR\aresults\x12?\n" +
+	"\vauthorities\x18\x02 \x03(\v2\x1d.pontoonpb.SequencerAuthorityR\vauthorities\"\x89\x02\n" +
 	"\rConfirmResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1e\n" +
@@ -1474,7 +1500,8 @@ const file_range_proto_rawDesc = "" +
 	"\x05floor\x18\x05 \x01(\x03R\x05floor\x12-\n" +
 	"\x06locked\x18\x06 \x03(\v2\x15.pontoonpb.LockedSpanR\x06locked\x12\x1d\n" +
 	"\n" +
-	"auth_fence\x18\a \x01(\x04R\tauthFence\"J\n" +
+	"auth_fence\x18\a \x01(\x04R\tauthFence\x12\x1a\n" +
+	"\bunproven\x18\b \x01(\rR\bunproven\"J\n" +
 	"\n" +
 	"LockedSpan\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
@@ -1575,30 +1602,32 @@ var file_range_proto_goTypes = []any{
 	(*CheckRequest)(nil),          // 16: pontoonpb.CheckRequest
 	(*ChangeReply)(nil),           // 17: pontoonpb.ChangeReply
 	(*RangeChange)(nil),           // 18: pontoonpb.RangeChange
-	(*Error)(nil),                 // 19: pontoonpb.Error
-	(*Descriptor)(nil),            // 20: pontoonpb.Descriptor
-	(*Merge)(nil),                 // 21: pontoonpb.Merge
+	(*SequencerAuthority)(nil),    // 19: pontoonpb.SequencerAuthority
+	(*Error)(nil),                 // 20: pontoonpb.Error
+	(*Descriptor)(nil),            // 21: pontoonpb.Descriptor
+	(*Merge)(nil),                 // 22: pontoonpb.Merge
 }
 var file_range_proto_depIdxs = []int32{
 	0,  // 0: pontoonpb.RangeCall.kind:type_name -> pontoonpb.RangeCall.Kind
 	4,  // 1: pontoonpb.ConfirmCall.items:type_name -> pontoonpb.ConfirmItem
 	6,  // 2: pontoonpb.ConfirmReply.results:type_name -> pontoonpb.ConfirmResult
-	19, // 3: pontoonpb.ConfirmResult.error:type_name -> pontoonpb.Error
-	7,  // 4: pontoonpb.ConfirmResult.locked:type_name -> pontoonpb.LockedSpan
-	20, // 5: pontoonpb.FreezeRequest.left:type_name -> pontoonpb.Descriptor
-	20, // 6: pontoonpb.AbsorbRequest.right:type_name -> pontoonpb.Descriptor
-	21, // 7: pontoonpb.ThawRequest.merge:type_name -> pontoonpb.Merge
-	20, // 8: pontoonpb.ChangeReply.ranges:type_name -> pontoonpb.Descriptor
-	8,  // 9: pontoonpb.RangeChange.split:type_name -> pontoonpb.SplitRequest
-	11, // 10: pontoonpb.RangeChange.freeze:type_name -> pontoonpb.FreezeRequest
-	13, // 11: pontoonpb.RangeChange.absorb:type_name -> pontoonpb.AbsorbRequest
-	14, // 12: pontoonpb.RangeChange.refuse:type_name -> pontoonpb.RefuseRequest
-	15, // 13: pontoonpb.RangeChange.thaw:type_name -> pontoonpb.ThawRequest
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	19, // 3: pontoonpb.ConfirmReply.authorities:type_name -> pontoonpb.SequencerAuthority
+	20, // 4: pontoonpb.ConfirmResult.error:type_name -> pontoonpb.Error
+	7,  // 5: pontoonpb.ConfirmResult.locked:type_name -> pontoonpb.LockedSpan
+	21, // 6: pontoonpb.FreezeRequest.left:type_name -> pontoonpb.Descriptor
+	21, // 7: pontoonpb.AbsorbRequest.right:type_name -> pontoonpb.Descriptor
+	22, // 8: pontoonpb.ThawRequest.merge:type_name -> pontoonpb.Merge
+	21, // 9: pontoonpb.ChangeReply.ranges:type_name -> pontoonpb.Descriptor
+	8,  // 10: pontoonpb.RangeChange.split:type_name -> pontoonpb.SplitRequest
+	11, // 11: pontoonpb.RangeChange.freeze:type_name -> pontoonpb.FreezeRequest
+	13, // 12: pontoonpb.RangeChange.absorb:type_name -> pontoonpb.AbsorbRequest
+	14, // 13: pontoonpb.RangeChange.refuse:type_name -> pontoonpb.RefuseRequest
+	15, // 14: pontoonpb.RangeChange.thaw:type_name -> pontoonpb.ThawRequest
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_range_proto_init() }

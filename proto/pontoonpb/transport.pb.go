@@ -1365,6 +1365,68 @@ func (x *ReplicaDescriptor) GetLeaving() bool {
 	return false
 }
 
+// SequencerAuthority marks a response of the sequencer as unproven. The receiver has to find a majority of the
+// placement voters that have promised no later term. The sequencer is one of them, and is not listed.
+type SequencerAuthority struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Term          uint64                 `protobuf:"varint,1,opt,name=term,proto3" json:"term,omitempty"`
+	Replicas      []uint64               `protobuf:"varint,2,rep,packed,name=replicas,proto3" json:"replicas,omitempty"`
+	Nodes         []uint64               `protobuf:"varint,3,rep,packed,name=nodes,proto3" json:"nodes,omitempty"` // of the replicas, in the same order
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SequencerAuthority) Reset() {
+	*x = SequencerAuthority{}
+	mi := &file_transport_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SequencerAuthority) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SequencerAuthority) ProtoMessage() {}
+
+func (x *SequencerAuthority) ProtoReflect() protoreflect.Message {
+	mi := &file_transport_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SequencerAuthority.ProtoReflect.Descriptor instead.
+func (*SequencerAuthority) Descriptor() ([]byte, []int) {
+	return file_transport_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *SequencerAuthority) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
+func (x *SequencerAuthority) GetReplicas() []uint64 {
+	if x != nil {
+		return x.Replicas
+	}
+	return nil
+}
+
+func (x *SequencerAuthority) GetNodes() []uint64 {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
 var File_transport_proto protoreflect.FileDescriptor
 
 const file_transport_proto_rawDesc = "" +
@@ -1477,7 +1539,11 @@ const file_transport_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x18\n" +
 	"\alearner\x18\x03 \x01(\bR\alearner\x12\x18\n" +
-	"\aleaving\x18\x04 \x01(\bR\aleaving2;\n" +
+	"\aleaving\x18\x04 \x01(\bR\aleaving\"Z\n" +
+	"\x12SequencerAuthority\x12\x12\n" +
+	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x1a\n" +
+	"\breplicas\x18\x02 \x03(\x04R\breplicas\x12\x14\n" +
+	"\x05nodes\x18\x03 \x03(\x04R\x05nodes2;\n" +
 	"\x04Peer\x123\n" +
 	"\aConnect\x12\x10.pontoonpb.Frame\x1a\x10.pontoonpb.Frame\"\x00(\x010\x01B/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
 
@@ -1494,27 +1560,28 @@ func file_transport_proto_rawDescGZIP() []byte {
 }
 
 var file_transport_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_transport_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_transport_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_transport_proto_goTypes = []any{
-	(RelayedReply_Outcome)(0), // 0: pontoonpb.RelayedReply.Outcome
-	(*Frame)(nil),             // 1: pontoonpb.Frame
-	(*Hello)(nil),             // 2: pontoonpb.Hello
-	(*RaftMessage)(nil),       // 3: pontoonpb.RaftMessage
-	(*Call)(nil),              // 4: pontoonpb.Call
-	(*Reply)(nil),             // 5: pontoonpb.Reply
-	(*Relayed)(nil),           // 6: pontoonpb.Relayed
-	(*RelayedReply)(nil),      // 7: pontoonpb.RelayedReply
-	(*Error)(nil),             // 8: pontoonpb.Error
-	(*NotLeader)(nil),         // 9: pontoonpb.NotLeader
-	(*WrongRange)(nil),        // 10: pontoonpb.WrongRange
-	(*NotAppended)(nil),       // 11: pontoonpb.NotAppended
-	(*Ambiguous)(nil),         // 12: pontoonpb.Ambiguous
-	(*AuthOld)(nil),           // 13: pontoonpb.AuthOld
-	(*Unavailable)(nil),       // 14: pontoonpb.Unavailable
-	(*Status)(nil),            // 15: pontoonpb.Status
-	(*Descriptor)(nil),        // 16: pontoonpb.Descriptor
-	(*Merge)(nil),             // 17: pontoonpb.Merge
-	(*ReplicaDescriptor)(nil), // 18: pontoonpb.ReplicaDescriptor
+	(RelayedReply_Outcome)(0),  // 0: pontoonpb.RelayedReply.Outcome
+	(*Frame)(nil),              // 1: pontoonpb.Frame
+	(*Hello)(nil),              // 2: pontoonpb.Hello
+	(*RaftMessage)(nil),        // 3: pontoonpb.RaftMessage
+	(*Call)(nil),               // 4: pontoonpb.Call
+	(*Reply)(nil),              // 5: pontoonpb.Reply
+	(*Relayed)(nil),            // 6: pontoonpb.Relayed
+	(*RelayedReply)(nil),       // 7: pontoonpb.RelayedReply
+	(*Error)(nil),              // 8: pontoonpb.Error
+	(*NotLeader)(nil),          // 9: pontoonpb.NotLeader
+	(*WrongRange)(nil),         // 10: pontoonpb.WrongRange
+	(*NotAppended)(nil),        // 11: pontoonpb.NotAppended
+	(*Ambiguous)(nil),          // 12: pontoonpb.Ambiguous
+	(*AuthOld)(nil),            // 13: pontoonpb.AuthOld
+	(*Unavailable)(nil),        // 14: pontoonpb.Unavailable
+	(*Status)(nil),             // 15: pontoonpb.Status
+	(*Descriptor)(nil),         // 16: pontoonpb.Descriptor
+	(*Merge)(nil),              // 17: pontoonpb.Merge
+	(*ReplicaDescriptor)(nil),  // 18: pontoonpb.ReplicaDescriptor
+	(*SequencerAuthority)(nil), // 19: pontoonpb.SequencerAuthority
 }
 var file_transport_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.Frame.raft:type_name -> pontoonpb.RaftMessage
@@ -1564,7 +1631,7 @@ func file_transport_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_transport_proto_rawDesc), len(file_transport_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
