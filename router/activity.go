@@ -43,31 +43,31 @@ func rowsOf(r *pontoonpb.ActivityRequest) int {
 
 // askActivity asks all nodes, for nodeTimeout at most. take returns false if the node does not know the
 // question. The result names the nodes that have not answered.
-func (rt *Router) askActivity(
+func (s *service) askActivity(
 	parent context.Context, req *pontoonpb.NodeStatusRequest, take func(*pontoonpb.NodeStatusResponse) bool,
 ) (errs []string, err error) {
-	members, err := rt.cluster.Members(parent, false)
+	members, err := s.deps.Cluster.Members(parent, false)
 	if err != nil {
-		return nil, rt.clusterError(parent, err)
+		return nil, s.deps.ClusterError(parent, err)
 	}
 	ctx, cancel := context.WithTimeout(parent, nodeTimeout)
 	defer cancel()
-	failed := rt.askAll(ctx, members, req, func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
+	failed := s.askAll(ctx, members, req, func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
 		if !take(resp) {
 			return errOlderNode
 		}
 		return nil
 	})
-	return rt.unanswered(parent, failed), nil
+	return s.unanswered(parent, failed), nil
 }
 
 // Slow implements pontoonpb.AdminServer.
-func (s *adminServer) Slow(
+func (s *service) Slow(
 	ctx context.Context, r *pontoonpb.ActivityRequest,
 ) (out *pontoonpb.SlowResponse, err error) {
 	out = &pontoonpb.SlowResponse{}
 	var partial []string
-	out.Errors, err = s.rt.askActivity(ctx, &pontoonpb.NodeStatusRequest{Slow: r},
+	out.Errors, err = s.askActivity(ctx, &pontoonpb.NodeStatusRequest{Slow: r},
 		func(resp *pontoonpb.NodeStatusResponse) bool {
 			out.Requests = append(out.Requests, resp.Slow.GetRequests()...)
 			partial = append(partial, resp.Slow.GetErrors()...)
@@ -85,9 +85,9 @@ func (s *adminServer) Slow(
 }
 
 // nodeSlow returns this node's slow requests.
-func (rt *Router) nodeSlow(r *pontoonpb.ActivityRequest) *pontoonpb.SlowResponse {
+func (s *service) nodeSlow(r *pontoonpb.ActivityRequest) *pontoonpb.SlowResponse {
 	out := &pontoonpb.SlowResponse{}
-	kept := rt.client.Slow()
+	kept := s.deps.Client.Slow()
 	for _, q := range kept[:min(len(kept), rowsOf(r))] {
 		q = proto.CloneOf(q)
 		q.What = keynames.Of(q.Key, q.RangeEnd)
@@ -97,11 +97,11 @@ func (rt *Router) nodeSlow(r *pontoonpb.ActivityRequest) *pontoonpb.SlowResponse
 }
 
 // Watchers implements pontoonpb.AdminServer.
-func (s *adminServer) Watchers(
+func (s *service) Watchers(
 	ctx context.Context, r *pontoonpb.ActivityRequest,
 ) (out *pontoonpb.WatchersResponse, err error) {
 	out = &pontoonpb.WatchersResponse{}
-	out.Errors, err = s.rt.askActivity(ctx, &pontoonpb.NodeStatusRequest{Watchers: r},
+	out.Errors, err = s.askActivity(ctx, &pontoonpb.NodeStatusRequest{Watchers: r},
 		func(resp *pontoonpb.NodeStatusResponse) bool {
 			out.Watchers = append(out.Watchers, resp.Watchers.GetWatchers()...)
 			out.Total += resp.Watchers.GetTotal()
@@ -118,31 +118,31 @@ func (s *adminServer) Watchers(
 }
 
 // nodeWatchers returns the watchers of this node's clients that are furthest behind.
-func (rt *Router) nodeWatchers(r *pontoonpb.ActivityRequest) *pontoonpb.WatchersResponse {
+func (s *service) nodeWatchers(r *pontoonpb.ActivityRequest) *pontoonpb.WatchersResponse {
 	out := &pontoonpb.WatchersResponse{}
-	if rt.quotas.hub == nil {
+	if s.deps.Watch == nil {
 		return out
 	}
-	rows, total := rt.quotas.hub.Watching(rowsOf(r))
+	rows, total := s.deps.Watch.Watching(rowsOf(r))
 	out.Total = int64(total)
 	for _, w := range rows {
 		row := &pontoonpb.WatcherRow{
-			Node: uint64(rt.self), Key: w.Key, RangeEnd: w.RangeEnd, What: keynames.Of(w.Key, w.RangeEnd),
+			Node: uint64(s.deps.Node), Key: w.Key, RangeEnd: w.RangeEnd, What: keynames.Of(w.Key, w.RangeEnd),
 			LateMs: w.Late.Milliseconds(), Revision: int64(w.Revision), Events: w.Events,
 		}
-		row.Client, row.User = rt.Caller(w.Context)
+		row.Client, row.User = guard.Address(w.Context), s.deps.Guard.User(w.Context)
 		out.Watchers = append(out.Watchers, row)
 	}
 	return out
 }
 
 // Transactions implements pontoonpb.AdminServer.
-func (s *adminServer) Transactions(
+func (s *service) Transactions(
 	ctx context.Context, r *pontoonpb.ActivityRequest,
 ) (out *pontoonpb.TransactionsResponse, err error) {
 	out = &pontoonpb.TransactionsResponse{}
 	var partial []string
-	out.Errors, err = s.rt.askActivity(ctx, &pontoonpb.NodeStatusRequest{Transactions: r},
+	out.Errors, err = s.askActivity(ctx, &pontoonpb.NodeStatusRequest{Transactions: r},
 		func(resp *pontoonpb.NodeStatusResponse) bool {
 			out.Transactions = append(out.Transactions, resp.Transactions.GetTransactions()...)
 			partial = append(partial, resp.Transactions.GetErrors()...)
@@ -160,27 +160,27 @@ func (s *adminServer) Transactions(
 }
 
 // nodeTransactions returns the transactions that hold locks in ranges led by this node.
-func (rt *Router) nodeTransactions(
+func (s *service) nodeTransactions(
 	ctx context.Context, r *pontoonpb.ActivityRequest,
 ) *pontoonpb.TransactionsResponse {
 	out := &pontoonpb.TransactionsResponse{}
-	if rt.locks == nil {
+	if s.deps.Locks == nil {
 		return out
 	}
 	ctx, cancel := context.WithTimeout(ctx, activityTimeout)
 	defer cancel()
-	held, silent := rt.locks.Held(ctx, lockedSince)
+	held, silent := s.deps.Locks.Held(ctx, lockedSince)
 	if silent > 0 {
 		out.Errors = append(out.Errors, fmt.Sprintf("node %s has not heard of %d of the ranges that it leads",
-			rt.nodeName(ctx, rt.self), silent))
+			s.nodeName(ctx, s.deps.Node), silent))
 	}
 	slices.SortFunc(held, func(a, b rangegroup.Held) int { return cmp.Compare(b.Age, a.Age) })
 	for i := range held[:min(len(held), rowsOf(r))] {
 		h := &held[i]
 		row := &pontoonpb.TransactionRow{
-			Node: uint64(rt.self), RangeId: uint64(h.Range), Id: h.Attempt.String(),
-			Anchor: uint64(rt.client.Owner(h.Anchor)), AgeMs: h.Age.Milliseconds(),
-			Locks: uint32(len(h.Spans)), Waiting: uint32(h.Waiting), State: rt.locks.Outlook(h),
+			Node: uint64(s.deps.Node), RangeId: uint64(h.Range), Id: h.Attempt.String(),
+			Anchor: uint64(s.deps.Client.Owner(h.Anchor)), AgeMs: h.Age.Milliseconds(),
+			Locks: uint32(len(h.Spans)), Waiting: uint32(h.Waiting), State: s.deps.Locks.Outlook(h),
 		}
 		for _, s := range h.Spans[:min(len(h.Spans), lockedKeys)] {
 			row.Keys = append(row.Keys, ids.EtcdKey(s.Start))
@@ -188,10 +188,4 @@ func (rt *Router) nodeTransactions(
 		out.Transactions = append(out.Transactions, row)
 	}
 	return out
-}
-
-// Caller returns the address and the user of the client whose call ctx belongs to. Both are empty for
-// requests of the node itself.
-func (rt *Router) Caller(ctx context.Context) (address, user string) {
-	return guard.Address(ctx), rt.guard.User(ctx)
 }

@@ -20,13 +20,6 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// adminServer is the service for operators. It combines what the directory knows of ranges with what the
-// nodes report about their replicas.
-type adminServer struct {
-	pontoonpb.UnimplementedAdminServer
-	rt *Router
-}
-
 // nodeTimeout is how long the router waits for a node's status. Counting keys takes longer.
 const (
 	nodeTimeout      = 2 * time.Second
@@ -34,7 +27,7 @@ const (
 )
 
 // RangeList implements pontoonpb.AdminServer.
-func (s *adminServer) RangeList(
+func (s *service) RangeList(
 	ctx context.Context, r *pontoonpb.RangeListRequest,
 ) (*pontoonpb.RangeListResponse, error) {
 	span := ids.Span{Start: ids.SystemSpan.Start, End: ids.UserSpace.End}
@@ -44,28 +37,28 @@ func (s *adminServer) RangeList(
 	case r.UserOnly:
 		span = ids.UserSpace
 	}
-	ds, err := s.rt.dir.Descriptors(ctx)
+	ds, err := s.deps.Directory.Descriptors(ctx)
 	if err != nil {
-		return nil, s.rt.clusterError(ctx, err)
+		return nil, s.deps.ClusterError(ctx, err)
 	}
 	ds = slices.DeleteFunc(slices.Clone(ds), func(d *ids.Descriptor) bool { return !d.Span.Overlaps(span) })
-	infos, errs := s.rt.describe(ctx, ds, r.CountKeys)
-	h := s.rt.header()
+	infos, errs := s.describe(ctx, ds, r.CountKeys)
+	h := s.deps.Header()
 	return &pontoonpb.RangeListResponse{
 		ClusterId: h.ClusterId, NodeId: h.MemberId, Revision: h.Revision, Ranges: infos, Errors: errs,
 	}, nil
 }
 
 // RangeShow implements pontoonpb.AdminServer.
-func (s *adminServer) RangeShow(
+func (s *service) RangeShow(
 	ctx context.Context, r *pontoonpb.RangeShowRequest,
 ) (*pontoonpb.RangeShowResponse, error) {
 	if r.RangeId == 0 && len(r.Key) == 0 {
 		return nil, rpctypes.ErrGRPCEmptyKey
 	}
-	ds, err := s.rt.dir.Descriptors(ctx)
+	ds, err := s.deps.Directory.Descriptors(ctx)
 	if err != nil {
-		return nil, s.rt.clusterError(ctx, err)
+		return nil, s.deps.ClusterError(ctx, err)
 	}
 	i := slices.IndexFunc(ds, func(d *ids.Descriptor) bool {
 		if r.RangeId != 0 {
@@ -79,13 +72,13 @@ func (s *adminServer) RangeShow(
 		}
 		return nil, status.Errorf(codes.NotFound, "pontoon: there is no range %d", r.RangeId)
 	}
-	infos, errs := s.rt.describe(ctx, ds[i:i+1], r.CountKeys)
+	infos, errs := s.describe(ctx, ds[i:i+1], r.CountKeys)
 	return &pontoonpb.RangeShowResponse{Range: infos[0], Errors: errs}, nil
 }
 
 // describe asks all nodes that have replicas of the ranges, at once. errs has an entry for each node that did
 // not answer.
-func (rt *Router) describe(
+func (s *service) describe(
 	parent context.Context, ds []*ids.Descriptor, countKeys bool,
 ) (infos []*pontoonpb.RangeInfo, errs []string) {
 	timeout := nodeTimeout
@@ -108,7 +101,7 @@ func (rt *Router) describe(
 	replies := make(chan reply, len(byNode))
 	for node, ranges := range byNode {
 		req := &pontoonpb.NodeStatusRequest{Ranges: ranges, CountKeys: countKeys}
-		rt.askNode(ctx, node, req, func(resp *pontoonpb.NodeStatusResponse, err error) {
+		s.askNode(ctx, node, req, func(resp *pontoonpb.NodeStatusResponse, err error) {
 			replies <- reply{node, resp, err}
 		})
 	}
@@ -135,26 +128,26 @@ func (rt *Router) describe(
 	slices.SortFunc(infos, func(a, b *pontoonpb.RangeInfo) int {
 		return bytes.Compare(a.Range.Start, b.Range.Start)
 	})
-	return infos, rt.unanswered(parent, failed)
+	return infos, s.unanswered(parent, failed)
 }
 
 // unanswered returns a line for each node that did not answer: the reason, and since when the node is silent
 // if placement knows. Each line begins with "node" and the node's name.
-func (rt *Router) unanswered(ctx context.Context, failed map[ids.NodeID]error) (lines []string) {
+func (s *service) unanswered(ctx context.Context, failed map[ids.NodeID]error) (lines []string) {
 	if len(failed) == 0 {
 		return nil
 	}
 	silent := map[ids.NodeID]time.Duration{}
-	if rt.placement != nil {
+	if s.deps.Placement != nil {
 		ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 		defer cancel()
-		p, _ := rt.placement.Plan(ctx, &pontoonpb.PlanQuery{}) // without placement, these times are unknown
+		p, _ := s.deps.Placement.Plan(ctx, &pontoonpb.PlanQuery{}) // without placement, these times are unknown
 		for _, n := range p.GetNodes() {
 			silent[ids.NodeID(n.GetNode().GetId())] = time.Duration(n.GetSilentMs()) * time.Millisecond
 		}
 	}
 	for node, err := range failed {
-		line := fmt.Sprintf("node %s %s", rt.nodeName(ctx, node), whyNoAnswer(err))
+		line := fmt.Sprintf("node %s %s", s.nodeName(ctx, node), whyNoAnswer(err))
 		if d := silent[node].Round(time.Second); d > 0 {
 			line += fmt.Sprintf(", silent for %v", d)
 		}
@@ -165,8 +158,8 @@ func (rt *Router) unanswered(ctx context.Context, failed map[ids.NodeID]error) (
 }
 
 // nodeName returns the name of a node, or its id if it has no name.
-func (rt *Router) nodeName(ctx context.Context, node ids.NodeID) string {
-	members, _ := rt.cluster.Members(ctx, false) // from memory
+func (s *service) nodeName(ctx context.Context, node ids.NodeID) string {
+	members, _ := s.deps.Cluster.Members(ctx, false) // from memory
 	for _, m := range members {
 		if m.ID == node && m.Name != "" {
 			return m.Name
@@ -228,12 +221,12 @@ func summarize(d *ids.Descriptor, replicas []*pontoonpb.ReplicaStatus) *pontoonp
 
 // askNode asks a node for the status of its replicas. The node may be this one. done is called once and must
 // not block.
-func (rt *Router) askNode(
+func (s *service) askNode(
 	ctx context.Context, node ids.NodeID, req *pontoonpb.NodeStatusRequest,
 	done func(*pontoonpb.NodeStatusResponse, error),
 ) {
-	if node == rt.self {
-		if !rt.served.Run(func(ctx context.Context) { done(rt.answerNode(ctx, req)) }) {
+	if node == s.deps.Node {
+		if !s.deps.Tasks.Run(func(ctx context.Context) { done(s.answerNode(ctx, req)) }) {
 			done(nil, &ids.UnavailableError{Reason: "closing, or overloaded"})
 		}
 		return
@@ -243,7 +236,7 @@ func (rt *Router) askNode(
 		done(nil, err)
 		return
 	}
-	rt.client.Go(ctx, node, rangeclient.CallNode, payload, func(b []byte, err error) {
+	s.deps.Client.Go(ctx, node, rangeclient.CallNode, payload, func(b []byte, err error) {
 		if err != nil {
 			done(nil, err)
 			return
@@ -254,94 +247,94 @@ func (rt *Router) askNode(
 }
 
 // HandleNode serves transport.MethodNode: the status of this node's replicas.
-func (rt *Router) HandleNode(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
+func (s *service) HandleNode(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
 	var req pontoonpb.NodeStatusRequest
 	if err := proto.Unmarshal(payload, &req); err != nil {
 		reply(nil, status.Errorf(codes.InvalidArgument, "malformed node status request: %v", err))
 		return
 	}
 	answer := func(ctx context.Context) {
-		resp, err := rt.answerNode(ctx, &req)
+		resp, err := s.answerNode(ctx, &req)
 		if err != nil {
 			reply(nil, err)
 			return
 		}
 		reply(proto.Marshal(resp))
 	}
-	if !rt.served.Run(answer) {
+	if !s.deps.Tasks.Run(answer) {
 		reply(nil, &ids.UnavailableError{Reason: "closing, or overloaded"})
 	}
 }
 
-func (rt *Router) nodeStatus(ctx context.Context, req *pontoonpb.NodeStatusRequest) *pontoonpb.NodeStatusResponse {
-	resp := &pontoonpb.NodeStatusResponse{Node: uint64(rt.self)}
+func (s *service) nodeStatus(ctx context.Context, req *pontoonpb.NodeStatusRequest) *pontoonpb.NodeStatusResponse {
+	resp := &pontoonpb.NodeStatusResponse{Node: uint64(s.deps.Node)}
 	switch {
 	case req.Hash != nil:
-		return rt.nodeHash(ctx, req.Hash)
+		return s.nodeHash(ctx, req.Hash)
 	case req.Memory:
-		resp.Memory = rt.nodeMemory()
+		resp.Memory = s.nodeMemory()
 		return resp
 	case req.Sizes != nil:
-		resp.Sizes = rt.nodeSizes(req.Sizes)
+		resp.Sizes = s.nodeSizes(req.Sizes)
 		return resp
 	case req.Heat != nil:
-		resp.Heat = rt.nodeHeat(ctx, req.Heat)
+		resp.Heat = s.nodeHeat(ctx, req.Heat)
 		return resp
 	case req.Audit != nil:
-		resp.Audit = rt.nodeAudit(ctx, req.Audit)
+		resp.Audit = s.nodeAudit(ctx, req.Audit)
 		return resp
 	case req.Slow != nil:
-		resp.Slow = rt.nodeSlow(req.Slow)
+		resp.Slow = s.nodeSlow(req.Slow)
 		return resp
 	case req.Watchers != nil:
-		resp.Watchers = rt.nodeWatchers(req.Watchers)
+		resp.Watchers = s.nodeWatchers(req.Watchers)
 		return resp
 	case req.Transactions != nil:
-		resp.Transactions = rt.nodeTransactions(ctx, req.Transactions)
+		resp.Transactions = s.nodeTransactions(ctx, req.Transactions)
 		return resp
 	case req.OldestRead:
 		resp.OldestRead = int64(rt.nodeOldestRead())
 		return resp
 	case req.Collect > 0:
-		return rt.nodeCollect(ctx, ids.Revision(req.Collect))
+		return s.nodeCollect(ctx, ids.Revision(req.Collect))
 	case req.Log != nil || req.Debug != nil:
-		return rt.nodeProcess(ctx, req)
+		return s.nodeProcess(ctx, req)
 	}
-	resp.HasRoom = !slices.Contains(rt.fullNodes(), rt.self)
+	resp.HasRoom = !slices.Contains(s.deps.FullNodes(), s.deps.Node)
 	var all []rangegroup.Status
 	if len(req.Ranges) == 0 {
-		all = rt.ranges.Statuses()
+		all = s.deps.Replicas.Statuses()
 	}
 	for _, id := range req.Ranges {
 		if ids.RangeID(id) == ids.PlacementRange {
-			resp.Replicas = append(resp.Replicas, rt.placementStatus()...)
+			resp.Replicas = append(resp.Replicas, s.placementStatus()...)
 		}
-		if st, ok := rt.ranges.Status(ids.RangeID(id)); ok {
+		if st, ok := s.deps.Replicas.Status(ids.RangeID(id)); ok {
 			all = append(all, st)
 		}
 	}
 	for _, st := range all {
-		resp.Replicas = append(resp.Replicas, rt.replicaStatus(st, req.CountKeys))
+		resp.Replicas = append(resp.Replicas, s.replicaStatus(st, req.CountKeys))
 	}
 	return resp
 }
 
 // placementStatus returns the status of this node's replica of the placement group, or nothing if the node
 // has none. The placement group is not a range of keys and has no revisions.
-func (rt *Router) placementStatus() []*pontoonpb.ReplicaStatus {
-	st := rt.cluster.Raft()
+func (s *service) placementStatus() []*pontoonpb.ReplicaStatus {
+	st := s.deps.Cluster.Raft()
 	if st.Commit == 0 {
 		return nil
 	}
 	return []*pontoonpb.ReplicaStatus{{
-		Range: &pontoonpb.Descriptor{Id: uint64(ids.PlacementRange)}, Node: uint64(rt.self), Leader: uint64(st.Leader), Term: st.Term,
+		Range: &pontoonpb.Descriptor{Id: uint64(ids.PlacementRange)}, Node: uint64(s.deps.Node), Leader: uint64(st.Leader), Term: st.Term,
 		CommitIndex: st.Commit, AppliedIndex: st.Applied, LastIndex: st.Commit, Keys: -1, Load: &pontoonpb.RangeLoad{},
 	}}
 }
 
-func (rt *Router) replicaStatus(st rangegroup.Status, countKeys bool) *pontoonpb.ReplicaStatus {
+func (s *service) replicaStatus(st rangegroup.Status, countKeys bool) *pontoonpb.ReplicaStatus {
 	p := &pontoonpb.ReplicaStatus{
-		Range: wire.DescriptorToProto(st.Descriptor), Node: uint64(rt.self), Replica: uint64(st.Raft.Replica),
+		Range: wire.DescriptorToProto(st.Descriptor), Node: uint64(s.deps.Node), Replica: uint64(st.Raft.Replica),
 		Leader: uint64(st.Leader), Term: st.Raft.Term, CommitIndex: st.Raft.Commit, AppliedIndex: st.Raft.Applied,
 		LastIndex: st.Raft.Last, Asleep: st.Raft.Asleep, AppliedRevision: int64(st.MaxRevision),
 		ResolvedRevision: int64(st.Resolved), GcFloor: int64(st.GCFloor), Keys: -1,
@@ -350,8 +343,8 @@ func (rt *Router) replicaStatus(st rangegroup.Status, countKeys bool) *pontoonpb
 		},
 	}
 	// Only the leader counts keys, because all replicas hold the same keys.
-	count := countKeys && st.Leader == rt.self
-	if u, err := rt.ranges.Usage(st.Descriptor.ID, count); err == nil {
+	count := countKeys && st.Leader == s.deps.Node
+	if u, err := s.deps.Replicas.Usage(st.Descriptor.ID, count); err == nil {
 		p.SizeBytes = u.Bytes
 		if count {
 			p.Keys = u.Keys

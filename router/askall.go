@@ -14,7 +14,7 @@ var errOlderNode = status.Error(codes.Unimplemented, "its version does not know"
 
 // askAll asks nodes at once, and calls take with each answer. The result has the nodes whose answer did not
 // come before ctx ended, or was refused by take, and why.
-func (rt *Router) askAll(
+func (s *service) askAll(
 	ctx context.Context, members []Member, req *pontoonpb.NodeStatusRequest,
 	take func(*Member, *pontoonpb.NodeStatusResponse) error,
 ) (failed map[ids.NodeID]error) {
@@ -28,7 +28,7 @@ func (rt *Router) askAll(
 	for i := range members {
 		m := &members[i]
 		failed[m.ID] = context.DeadlineExceeded // until it answers
-		rt.askNode(ctx, m.ID, req,
+		s.askNode(ctx, m.ID, req,
 			func(resp *pontoonpb.NodeStatusResponse, err error) { replies <- reply{m, resp, err} })
 	}
 	for n := 0; n < len(members) && ctx.Err() == nil; n++ {

@@ -15,25 +15,25 @@ const auditTimeout = 20 * time.Second
 
 // Audit implements pontoonpb.AdminServer. It asks all nodes at once, because each has recorded the calls
 // that it has served.
-func (s *adminServer) Audit(
+func (s *service) Audit(
 	parent context.Context, r *pontoonpb.AuditRequest,
 ) (*pontoonpb.AuditResponse, error) {
 	if err := audit.CheckMethod(r.Method); err != nil {
 		return nil, status.Error(codes.InvalidArgument, "pontoon: "+err.Error())
 	}
-	rt, wait := s.rt, auditTimeout
+	wait := auditTimeout
 	if end, ok := parent.Deadline(); ok {
 		// A silent node must not cost the client the lines of the others.
 		wait = min(wait, time.Until(end)*3/4)
 	}
-	members, err := rt.cluster.Members(parent, false)
+	members, err := s.deps.Cluster.Members(parent, false)
 	if err != nil {
-		return nil, rt.clusterError(parent, err)
+		return nil, s.deps.ClusterError(parent, err)
 	}
 	ctx, cancel := context.WithTimeout(parent, wait)
 	defer cancel()
 	var answers []audit.Answer
-	failed := rt.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Audit: r},
+	failed := s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Audit: r},
 		func(m *Member, resp *pontoonpb.NodeStatusResponse) error {
 			if resp.Audit == nil {
 				return status.Error(codes.Unimplemented, "its version has no audit log")
@@ -42,18 +42,18 @@ func (s *adminServer) Audit(
 			return nil
 		})
 	resp := audit.Merge(r, answers)
-	resp.Errors = append(resp.Errors, rt.unanswered(parent, failed)...)
+	resp.Errors = append(resp.Errors, s.unanswered(parent, failed)...)
 	return resp, nil
 }
 
 // nodeAudit searches this node's own log.
-func (rt *Router) nodeAudit(ctx context.Context, r *pontoonpb.AuditRequest) *pontoonpb.AuditResponse {
-	if rt.audit == nil {
+func (s *service) nodeAudit(ctx context.Context, r *pontoonpb.AuditRequest) *pontoonpb.AuditResponse {
+	if s.deps.Audit == nil {
 		return &pontoonpb.AuditResponse{Level: string(audit.Off)}
 	}
 	ctx, cancel := context.WithTimeout(ctx, auditTimeout)
 	defer cancel()
-	resp, err := rt.audit.Read(ctx, r)
+	resp, err := s.deps.Audit.Read(ctx, r)
 	if err != nil {
 		return &pontoonpb.AuditResponse{Errors: []string{err.Error()}}
 	}

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -18,6 +19,7 @@ import (
 // Keys at a revision do not change. So the blocks of a client that takes nothing need not stay in memory: if
 // others wait for memory they are dropped, and read again when the client goes on.
 type listOf struct {
+	out      *pending
 	answer   *answer
 	blocks   []*block
 	bytes    int64 // that the blocks took at first
@@ -45,6 +47,29 @@ const (
 	// still.
 	againTimeout = 5 * time.Second
 )
+
+// newList begins a response that is encoded piece by piece. read reads dropped blocks again. The caller must
+// call Finish or Abort.
+func (p *pending) newList(
+	ctx context.Context, keysOnly bool, read func(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error),
+) *listOf {
+	l := &listOf{out: p, read: read, ctx: context.WithoutCancel(ctx), keysOnly: keysOnly}
+	p.u.newAnswer(ctx, budget.Grant{}, l)
+	return l
+}
+
+// Bytes returns the memory that the blocks have taken.
+func (l *listOf) Bytes() int64 { return l.bytes }
+
+// Abort gives up the list.
+func (l *listOf) Abort() { l.answer.held.end() }
+
+// Finish makes the list the keys of the call's response. It keeps their memory until they are sent.
+func (l *listOf) Finish(revision int64, g budget.Grant) {
+	l.revision.Store(revision)
+	l.answer.held.give(g)
+	l.out.answer = l.answer
+}
 
 // add encodes keys into blocks.
 func (l *listOf) add(kvs []*mvccpb.KeyValue) error {

@@ -22,8 +22,11 @@ import (
 // admitted the body already.
 type senderKey struct{}
 
-func (s *Server) connContext(ctx context.Context, c net.Conn) context.Context {
-	return context.WithValue(markTLS(ctx, c), senderKey{}, s.intake.NewSender())
+// connContext returns the ConnContext of an http.Server whose request bodies pass a gate.
+func connContext(gate *intake.Gate) func(context.Context, net.Conn) context.Context {
+	return func(ctx context.Context, c net.Conn) context.Context {
+		return context.WithValue(markTLS(ctx, c), senderKey{}, gate.NewSender())
+	}
 }
 
 // gatedBody admits the messages in the body of an HTTP request, one at a time.
@@ -111,8 +114,8 @@ type jsonBody struct {
 }
 
 // gatedJSON admits the bodies of requests in JSON.
-func (s *Server) gatedJSON(h http.Handler) http.Handler {
-	most := 2 * int64(s.rt.cfg.Limits.MaxRequestBytes)
+func gatedJSON(h http.Handler, maxRequestBytes int) http.Handler {
+	most := 2 * int64(maxRequestBytes)
 	return gated(h, func(b *gatedBody) io.ReadCloser { return &jsonBody{gatedBody: b, most: most} })
 }
 
@@ -166,8 +169,8 @@ type framedBody struct {
 const grpcPrefixLen = 5
 
 // gatedGRPC admits the bodies of gRPC calls.
-func (s *Server) gatedGRPC(h http.Handler) http.Handler {
-	most := int64(s.rt.cfg.Limits.MaxRequestBytes + requestOverhead)
+func gatedGRPC(h http.Handler, maxMessageBytes int) http.Handler {
+	most := int64(maxMessageBytes)
 	return gated(h, func(b *gatedBody) io.ReadCloser { return &framedBody{gatedBody: b, most: most} })
 }
 

@@ -194,7 +194,7 @@ func TestStalledUpload(t *testing.T) {
 func TestBodiesThroughProxies(t *testing.T) {
 	const limit = 16 * mib
 	withMemoryOnce(t, limit, func(n *served) {
-		ctx := n.s.connContext(n.t.Context(), nil)
+		ctx := connContext(n.s.intake)(n.t.Context(), nil)
 		part := append(binary.BigEndian.AppendUint32([]byte{0}, mib), make([]byte, mib/2)...)
 		var reading atomic.Int64
 		var wg sync.WaitGroup

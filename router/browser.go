@@ -34,6 +34,15 @@ func markTLS(ctx context.Context, c net.Conn) context.Context {
 	return ctx
 }
 
+// withTLS marks the context of a request that has come over TLS, through another server than Go's.
+func withTLS(ctx context.Context) context.Context { return context.WithValue(ctx, tlsKey{}, true) }
+
+// tlsConn returns the TLS connection below Go's HTTP server over which a request has come, or nil.
+func tlsConn(ctx context.Context) *tlsserve.Conn {
+	c, _ := ctx.Value(tlsKey{}).(*tlsserve.Conn)
+	return c
+}
+
 // hidingTLS has the connections of a listener, without what shows that they use TLS. If Go's HTTP server sees
 // TLS that it has not made itself, it serves HTTP/1 alone, even to clients that have agreed on HTTP/2.
 type hidingTLS struct{ net.Listener }
@@ -49,27 +58,27 @@ func (l hidingTLS) Accept() (net.Conn, error) {
 	return hiddenTLS{c}, nil
 }
 
-// knownHost reports whether a request names a host of ServerConfig.Hosts. Otherwise a page could let its own
+// knownHost reports whether a request names one of hosts. Otherwise a page could let its own
 // host name point to this node, and would count as a page of the node. With TLS the certificate prevents
 // that.
-func (s *Server) knownHost(r *http.Request) bool {
-	if len(s.cfg.Hosts) == 0 || slices.Contains(s.cfg.Hosts, "*") || r.Context().Value(tlsKey{}) != nil {
+func knownHost(r *http.Request, hosts []string) bool {
+	if len(hosts) == 0 || slices.Contains(hosts, "*") || r.Context().Value(tlsKey{}) != nil {
 		return true
 	}
 	host := r.Host
 	if h, _, err := net.SplitHostPort(host); err == nil {
 		host = h
 	}
-	return slices.ContainsFunc(s.cfg.Hosts, func(h string) bool { return strings.EqualFold(h, host) })
+	return slices.ContainsFunc(hosts, func(h string) bool { return strings.EqualFold(h, host) })
 }
 
-// guard prevents pages of other web sites from changing anything here, for example pages that are open in an
-// operator's browser. Sites in ServerConfig.Origins may do everything, and guard sends them the headers that
-// browsers ask for (CORS). Programs other than browsers do not send the headers that guard checks, so they
+// guardOrigins prevents pages of other web sites from changing anything here, for example pages that are open in an
+// operator's browser. Sites in origins may do everything, and it sends them the headers that
+// browsers ask for (CORS). Programs other than browsers do not send the headers that it checks, so they
 // are not affected.
-func (s *Server) guard(h http.Handler) (http.Handler, error) {
+func guardOrigins(h http.Handler, origins, hosts []string) (http.Handler, error) {
 	protection := http.NewCrossOriginProtection()
-	for _, o := range s.cfg.Origins {
+	for _, o := range origins {
 		if o == anyOrigin {
 			continue
 		}
@@ -77,15 +86,15 @@ func (s *Server) guard(h http.Handler) (http.Handler, error) {
 			return nil, fmt.Errorf("router: origin %q: %w", o, err)
 		}
 	}
-	all := slices.Contains(s.cfg.Origins, anyOrigin)
+	all := slices.Contains(origins, anyOrigin)
 	guarded := protection.Handler(h)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !s.knownHost(r) {
+		if !knownHost(r, hosts) {
 			http.Error(w, fmt.Sprintf("host %q is not in --host-whitelist", r.Host), http.StatusMisdirectedRequest)
 			return
 		}
 		origin := r.Header.Get("Origin")
-		allowed := origin != "" && (all || slices.Contains(s.cfg.Origins, origin))
+		allowed := origin != "" && (all || slices.Contains(origins, origin))
 		if allowed {
 			w.Header().Set("Access-Control-Allow-Origin", origin)
 			w.Header().Set("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE")

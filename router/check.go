@@ -33,7 +33,7 @@ const (
 )
 
 // RangeCheck implements pontoonpb.AdminServer.
-func (s *adminServer) RangeCheck(
+func (s *service) RangeCheck(
 	ctx context.Context, r *pontoonpb.RangeCheckRequest,
 ) (*pontoonpb.RangeCheckResponse, error) {
 	if r.RangeId == uint64(ids.PlacementRange) {
@@ -51,7 +51,7 @@ func (s *adminServer) RangeCheck(
 		if err != nil {
 			return rangeclient.Final(err)
 		}
-		resp, err = s.rt.checkRange(ctx, d, r.Slowly)
+		resp, err = s.checkRange(ctx, d, r.Slowly)
 		return err
 	})
 	if err != nil {
@@ -68,21 +68,16 @@ func (s *adminServer) RangeCheck(
 
 // rangeToCheck finds a range by its id. It looks at the ranges led here first: most checks are for those, and
 // the directory has thousands of ranges.
-func (s *adminServer) rangeToCheck(ctx context.Context, id uint64, attempt int) (*ids.Descriptor, error) {
-	if st, ok := s.rt.ranges.Status(ids.RangeID(id)); ok && st.Leader == s.rt.self && attempt == 0 {
+func (s *service) rangeToCheck(ctx context.Context, id uint64, attempt int) (*ids.Descriptor, error) {
+	if st, ok := s.deps.Replicas.Status(ids.RangeID(id)); ok && st.Leader == s.deps.Node && attempt == 0 {
 		return st.Descriptor, nil
 	}
 	return s.rangeByID(ctx, id)
 }
 
-// CheckRange runs the same check as an operator's command, for background checks.
-func (rt *Router) CheckRange(ctx context.Context, id ids.RangeID, slowly bool) (*pontoonpb.RangeCheckResponse, error) {
-	return (&adminServer{rt: rt}).RangeCheck(ctx, &pontoonpb.RangeCheckRequest{RangeId: uint64(id), Slowly: slowly})
-}
-
 // checkRange compares the replicas of a range. It changes nothing.
-func (rt *Router) checkRange(ctx context.Context, d *ids.Descriptor, slowly bool) (*pontoonpb.RangeCheckResponse, error) {
-	reply, err := rt.client.ChangeRange(ctx, d.Span.Start, &pontoonpb.CheckRequest{Generation: uint64(d.Generation), Slowly: slowly})
+func (s *service) checkRange(ctx context.Context, d *ids.Descriptor, slowly bool) (*pontoonpb.RangeCheckResponse, error) {
+	reply, err := s.deps.Client.ChangeRange(ctx, d.Span.Start, &pontoonpb.CheckRequest{Generation: uint64(d.Generation), Slowly: slowly})
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +94,7 @@ func (rt *Router) checkRange(ctx context.Context, d *ids.Descriptor, slowly bool
 			Node: uint64(r.Node), Replica: uint64(r.Replica), Error: whyNoAnswer(context.DeadlineExceeded),
 		})
 		ask := &pontoonpb.NodeStatusRequest{Hash: &pontoonpb.HashQuery{RangeId: uint64(d.ID), Replica: uint64(r.Replica), Index: reply.Index}}
-		rt.askNode(ctx, r.Node, ask, func(resp *pontoonpb.NodeStatusResponse, err error) { answers <- answer{i, resp, err} })
+		s.askNode(ctx, r.Node, ask, func(resp *pontoonpb.NodeStatusResponse, err error) { answers <- answer{i, resp, err} })
 	}
 	for range d.Replicas {
 		a := answer{at: -1}
@@ -154,7 +149,7 @@ func judge(replicas []*pontoonpb.ReplicaHash) pontoonpb.RangeCheckResponse_Verdi
 
 // removeOdd raises the alarm, then quarantines and removes the odd replicas. It returns a text with the
 // results.
-func (s *adminServer) removeOdd(ctx context.Context, resp *pontoonpb.RangeCheckResponse) string {
+func (s *service) removeOdd(ctx context.Context, resp *pontoonpb.RangeCheckResponse) string {
 	d := wire.DescriptorFromProto(resp.Range)
 	var odd []*pontoonpb.ReplicaHash
 	for _, r := range resp.Replicas {
@@ -162,7 +157,7 @@ func (s *adminServer) removeOdd(ctx context.Context, resp *pontoonpb.RangeCheckR
 			odd = append(odd, r)
 		}
 	}
-	s.rt.log.Error("the replicas of a range differ", zap.Stringer("range", d), zap.Uint64("index", resp.Index), zap.Any("replicas", resp.Replicas))
+	s.deps.Logger.Error("the replicas of a range differ", zap.Stringer("range", d), zap.Uint64("index", resp.Index), zap.Any("replicas", resp.Replicas))
 	var said []string
 	if err := s.alarm(ctx, d.ID, odd); err != nil {
 		said = append(said, fmt.Sprintf("the alarm could not be raised: %v", err))
@@ -171,7 +166,7 @@ func (s *adminServer) removeOdd(ctx context.Context, resp *pontoonpb.RangeCheckR
 		return strings.Join(append(said, "no value has a majority: find the node that had trouble with its disk or memory, and move its replica away (pontoon range move)"), "; ")
 	}
 	for _, r := range odd {
-		name := s.rt.nodeName(ctx, ids.NodeID(r.Node))
+		name := s.nodeName(ctx, ids.NodeID(r.Node))
 		if err := s.replace(ctx, d, r); err != nil {
 			said = append(said, fmt.Sprintf("replica %d on node %s is fenced, but still there: %v", r.Replica, name, err))
 		} else {
@@ -187,11 +182,11 @@ const replaceWithin = 20 * time.Second
 
 // replace quarantines a replica and removes it. Placement then notices that a replica is missing, and adds
 // one.
-func (s *adminServer) replace(ctx context.Context, d *ids.Descriptor, odd *pontoonpb.ReplicaHash) error {
+func (s *service) replace(ctx context.Context, d *ids.Descriptor, odd *pontoonpb.ReplicaHash) error {
 	ctx, cancel := context.WithTimeout(ctx, replaceWithin)
 	defer cancel()
 	fenced := make(chan error, 1)
-	s.rt.askNode(ctx, ids.NodeID(odd.Node), &pontoonpb.NodeStatusRequest{Hash: &pontoonpb.HashQuery{
+	s.askNode(ctx, ids.NodeID(odd.Node), &pontoonpb.NodeStatusRequest{Hash: &pontoonpb.HashQuery{
 		RangeId: uint64(d.ID), Replica: odd.Replica, Fence: true,
 	}}, func(_ *pontoonpb.NodeStatusResponse, err error) { fenced <- err })
 	if err := <-fenced; err != nil {
@@ -199,7 +194,7 @@ func (s *adminServer) replace(ctx context.Context, d *ids.Descriptor, odd *ponto
 	}
 	var last error // the context's own errors say less
 	err := rangeclient.Retry(ctx, rangeclient.Always, func(int) error {
-		now, err := s.rt.client.RangeOf(ctx, d.Span.Start)
+		now, err := s.deps.Client.RangeOf(ctx, d.Span.Start)
 		if err == nil {
 			if r, ok := now.On(ids.NodeID(odd.Node)); !ok || uint64(r.Replica) != odd.Replica {
 				return nil
@@ -207,7 +202,7 @@ func (s *adminServer) replace(ctx context.Context, d *ids.Descriptor, odd *ponto
 			req := &pontoonpb.ChangeReplicasRequest{
 				Generation: uint64(now.Generation), Remove: []uint64{odd.Node},
 			}
-			_, err = s.rt.client.ChangeRange(ctx, now.Span.Start, req)
+			_, err = s.deps.Client.ChangeRange(ctx, now.Span.Start, req)
 		}
 		if !rangeclient.IsContext(err) {
 			last = err
@@ -221,18 +216,18 @@ func (s *adminServer) replace(ctx context.Context, d *ids.Descriptor, odd *ponto
 }
 
 // recover clears the alarm of a range once all of its replicas have answered and are equal.
-func (s *adminServer) recover(ctx context.Context, resp *pontoonpb.RangeCheckResponse) {
-	if len(s.rt.cluster.Alarms()) == 0 || s.rt.placement == nil ||
+func (s *service) recover(ctx context.Context, resp *pontoonpb.RangeCheckResponse) {
+	if len(s.deps.Cluster.Alarms()) == 0 || s.deps.Placement == nil ||
 		slices.ContainsFunc(resp.Replicas, func(r *pontoonpb.ReplicaHash) bool { return r.Error != "" }) {
 		return
 	}
 	name := CorruptSetting(ids.RangeID(resp.Range.Id))
-	all, err := s.rt.placement.Settings(ctx)
+	all, err := s.deps.Placement.Settings(ctx)
 	if err == nil && len(all[name]) > 0 {
-		err = s.rt.placement.PutSetting(ctx, name, nil)
+		err = s.deps.Placement.PutSetting(ctx, name, nil)
 	}
 	if err != nil {
-		s.rt.log.Info("an alarm could not be taken back", zap.Uint64("range", resp.Range.Id), zap.Error(err))
+		s.deps.Logger.Info("an alarm could not be taken back", zap.Uint64("range", resp.Range.Id), zap.Error(err))
 	}
 }
 
@@ -263,8 +258,8 @@ func CorruptAlarms(settings map[string][]byte) (alarms []*pb.AlarmMember) {
 }
 
 // alarm writes the alarm of a range into the cluster's catalog, which every node reads.
-func (s *adminServer) alarm(ctx context.Context, id ids.RangeID, odd []*pontoonpb.ReplicaHash) error {
-	st, err := s.placement()
+func (s *service) alarm(ctx context.Context, id ids.RangeID, odd []*pontoonpb.ReplicaHash) error {
+	st, err := s.needPlacement()
 	if err != nil {
 		return err
 	}
@@ -281,15 +276,15 @@ func (s *adminServer) alarm(ctx context.Context, id ids.RangeID, odd []*pontoonp
 }
 
 // nodeHash answers a HashQuery.
-func (rt *Router) nodeHash(ctx context.Context, q *pontoonpb.HashQuery) *pontoonpb.NodeStatusResponse {
-	resp := &pontoonpb.NodeStatusResponse{Node: uint64(rt.self), Hash: &pontoonpb.ReplicaHash{Node: uint64(rt.self), Replica: q.Replica}}
+func (s *service) nodeHash(ctx context.Context, q *pontoonpb.HashQuery) *pontoonpb.NodeStatusResponse {
+	resp := &pontoonpb.NodeStatusResponse{Node: uint64(s.deps.Node), Hash: &pontoonpb.ReplicaHash{Node: uint64(s.deps.Node), Replica: q.Replica}}
 	if q.Fence {
-		rt.ranges.Quarantine(ids.RangeID(q.RangeId), ids.ReplicaID(q.Replica))
+		s.deps.Replicas.Quarantine(ids.RangeID(q.RangeId), ids.ReplicaID(q.Replica))
 		return resp
 	}
 	ctx, cancel := context.WithTimeout(ctx, slowCheckTimeout)
 	defer cancel()
-	sum, replica, err := rt.ranges.Hash(ctx, ids.RangeID(q.RangeId), q.Index)
+	sum, replica, err := s.deps.Replicas.Hash(ctx, ids.RangeID(q.RangeId), q.Index)
 	resp.Hash.Hash = sum
 	switch {
 	case err != nil:

@@ -32,6 +32,18 @@ func (s *Server) parting(h http.Handler) http.Handler {
 	})
 }
 
+// track makes Close wait for a connection that Go's HTTP server has given away, until done is called. It
+// returns false if the server is closed.
+func (s *Server) track() (done func(), ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.closed {
+		return nil, false
+	}
+	s.wg.Add(1)
+	return s.wg.Done, true
+}
+
 // Close accepts no more requests. It gives those under way a short time to end, then ends them. It may be
 // called twice.
 func (s *Server) Close() error {
@@ -64,7 +76,7 @@ func (s *Server) Close() error {
 	stops.Go(func() { stopGRPC(ctx, s.direct) })
 	stops.Wait()
 	if s.gateway != nil {
-		s.gateway.cancel()
+		s.gateway.Close()
 	}
 	s.closeLoops()
 	stopGRPC(ctx, s.grpc)

@@ -30,26 +30,26 @@ const (
 // collectAll returns when all live nodes have removed the history that a compaction at a revision frees
 // (etcd's physical compaction). Without that, history stays for as long as reads in flight need it. Only the
 // caller's deadline bounds the wait, as in etcd, unless a backup or snapshot holds the history.
-func (rt *Router) collectAll(ctx context.Context, floor int64) error {
+func (s *service) collectAll(ctx context.Context, floor int64) error {
 	patience := time.Now().Add(heldPatience)
 	if deadline, ok := ctx.Deadline(); ok && deadline.Before(patience.Add(2*collectTimeout)) {
 		patience = deadline.Add(-2 * collectTimeout) // the reason has to arrive in time
 	}
 	for {
 		if time.Now().After(patience) {
-			if err := rt.checkHeld(ctx, ids.Revision(floor)); err != nil {
+			if err := s.checkHeld(ctx, ids.Revision(floor)); err != nil {
 				return err
 			}
 		}
-		members, err := rt.cluster.Members(ctx, false)
+		members, err := s.deps.Cluster.Members(ctx, false)
 		if err != nil {
-			return rt.clusterError(ctx, err)
+			return s.deps.ClusterError(ctx, err)
 		}
 		members = slices.DeleteFunc(members, func(m Member) bool {
-			return m.ID != rt.self && !rt.client.Alive(m.ID)
+			return m.ID != s.deps.Node && !s.deps.Client.Alive(m.ID)
 		})
 		left := false
-		failed := rt.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Collect: floor},
+		failed := s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Collect: floor},
 			func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
 				left = left || resp.Refused != ""
 				return nil
@@ -119,8 +119,8 @@ type holder interface {
 }
 
 // checkHeld returns an error if history below a compaction floor cannot be removed yet.
-func (rt *Router) checkHeld(ctx context.Context, floor ids.Revision) error {
-	h, ok := rt.cluster.(holder)
+func (s *service) checkHeld(ctx context.Context, floor ids.Revision) error {
+	h, ok := s.deps.Cluster.(holder)
 	if !ok {
 		return nil
 	}
@@ -136,11 +136,11 @@ func (rt *Router) checkHeld(ctx context.Context, floor ids.Revision) error {
 }
 
 // nodeCollect removes history from this node.
-func (rt *Router) nodeCollect(ctx context.Context, floor ids.Revision) *pontoonpb.NodeStatusResponse {
+func (s *service) nodeCollect(ctx context.Context, floor ids.Revision) *pontoonpb.NodeStatusResponse {
 	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
 	defer cancel()
-	resp := &pontoonpb.NodeStatusResponse{Node: uint64(rt.self)}
-	if err := rt.ranges.CollectNow(ctx, floor); err != nil {
+	resp := &pontoonpb.NodeStatusResponse{Node: uint64(s.deps.Node)}
+	if err := s.deps.Replicas.CollectNow(ctx, floor); err != nil {
 		resp.Refused = "history is left"
 	}
 	return resp

@@ -46,12 +46,13 @@ type recipes struct {
 }
 
 // newRecipes makes the services. conn leads to the node's own server, which lets it name other clients.
-func newRecipes(rt *Router, conn *grpc.ClientConn) *recipes {
+// Calls in flight end when shutdown does.
+func newRecipes(shutdown context.Context, conn *grpc.ClientConn, g *guard.Guard) *recipes {
 	c := clientv3.NewCtxClient(context.Background())
 	c.KV = clientv3.NewKVFromKVClient(pb.NewKVClient(conn), c)
 	c.Lease = clientv3.NewLeaseFromLeaseClient(pb.NewLeaseClient(conn), c, time.Second)
 	c.Watcher = clientv3.NewWatchFromWatchClient(pb.NewWatchClient(conn), c)
-	return &recipes{c: c, guard: rt.guard, shutdown: rt.shutdown}
+	return &recipes{c: c, guard: g, shutdown: shutdown}
 }
 
 func (s *recipes) close() { _ = s.c.Close() }

@@ -47,7 +47,8 @@ type gateway struct {
 	cancel context.CancelFunc
 }
 
-func (s *Server) openGateway(conn *grpc.ClientConn) error {
+// newGateway makes a gateway that calls the server at conn. The caller must close it.
+func newGateway(conn *grpc.ClientConn) (*gateway, error) {
 	g := &gateway{mux: newJSONMux()}
 	var ctx context.Context
 	ctx, g.cancel = context.WithCancel(context.Background())
@@ -57,16 +58,21 @@ func (s *Server) openGateway(conn *grpc.ClientConn) error {
 	} {
 		if err := register(ctx, g.mux, conn); err != nil {
 			g.cancel()
-			return err
+			return nil, err
 		}
 	}
 	if err := errors.Join(handleRecipes(g.mux, conn), handleAdmin(g.mux, conn)); err != nil {
 		g.cancel()
-		return err
+		return nil, err
 	}
-	s.gateway = g
-	return nil
+	return g, nil
 }
+
+// ServeHTTP implements http.Handler.
+func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) { g.mux.ServeHTTP(w, r) }
+
+// Close releases the gateway's handlers.
+func (g *gateway) Close() { g.cancel() }
 
 func newJSONMux() *gw.ServeMux {
 	json := &gw.JSONPb{

@@ -35,8 +35,8 @@ func (s *Server) newGRPCGo(
 	}
 	srv := grpc.NewServer(append(s.options(unary, streams, seen),
 		grpc.InTapHandle(func(ctx context.Context, info *tap.Info) (context.Context, error) {
-			if c := connOf(ctx); c != nil && methods[info.FullMethodName] {
-				if observed, ok := c.Conn.(*announced.Conn); ok {
+			if methods[info.FullMethodName] {
+				if observed, ok := netConn(ctx).(*announced.Conn); ok {
 					return observed.Tap(ctx), nil
 				}
 			}

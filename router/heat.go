@@ -19,23 +19,22 @@ const heatBytesMax = 8 << 20
 
 // Heat implements pontoonpb.AdminServer. It asks all nodes at once, because each has counted the requests
 // that its replicas served.
-func (s *adminServer) Heat(
+func (s *service) Heat(
 	parent context.Context, r *pontoonpb.HeatRequest,
 ) (*pontoonpb.HeatResponse, error) {
-	rt := s.rt
 	r, err := heat.Complete(r, time.Now().Unix())
 	if err != nil {
 		return nil, status.Errorf(codes.InvalidArgument, "pontoon: %v", err)
 	}
 	select { // the answers take memory, so one table is made after the other
-	case rt.tables <- struct{}{}:
-		defer func() { <-rt.tables }()
+	case s.tables <- struct{}{}:
+		defer func() { <-s.tables }()
 	case <-parent.Done():
 		return nil, status.FromContextError(parent.Err()).Err()
 	}
-	members, err := rt.cluster.Members(parent, false)
+	members, err := s.deps.Cluster.Members(parent, false)
 	if err != nil {
-		return nil, rt.clusterError(parent, err)
+		return nil, s.deps.ClusterError(parent, err)
 	}
 	if r.Node != 0 {
 		members = slices.DeleteFunc(members, func(m Member) bool { return uint64(m.ID) != r.Node })
@@ -43,20 +42,20 @@ func (s *adminServer) Heat(
 			return nil, status.Errorf(codes.NotFound, "pontoon: there is no node %v", ids.NodeID(r.Node))
 		}
 	}
-	nodes, failed := rt.askHeat(parent, members, r)
+	nodes, failed := s.askHeat(parent, members, r)
 	out := heat.Merge(r, nodes)
-	rt.describeRows(parent, r, out.Rows)
-	out.Errors = rt.unanswered(parent, failed)
+	s.describeRows(parent, r, out.Rows)
+	out.Errors = s.unanswered(parent, failed)
 	return out, nil
 }
 
 // askHeat returns the answers of nodes, and why others did not answer.
-func (rt *Router) askHeat(
+func (s *service) askHeat(
 	ctx context.Context, members []Member, r *pontoonpb.HeatRequest,
 ) (nodes []*pontoonpb.HeatNode, failed map[ids.NodeID]error) {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
-	failed = rt.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Heat: r},
+	failed = s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Heat: r},
 		func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
 			if resp.Heat == nil {
 				return errOlderNode
@@ -68,17 +67,17 @@ func (rt *Router) askHeat(
 }
 
 // nodeHeat returns what this node has counted, or nil if it does not know such counts.
-func (rt *Router) nodeHeat(ctx context.Context, r *pontoonpb.HeatRequest) *pontoonpb.HeatNode {
+func (s *service) nodeHeat(ctx context.Context, r *pontoonpb.HeatRequest) *pontoonpb.HeatNode {
 	r, err := heat.Complete(r, time.Now().Unix())
-	if rt.heat == nil || err != nil {
+	if s.deps.Heat == nil || err != nil {
 		return nil
 	}
-	members, _ := rt.cluster.Members(ctx, false) // from memory
-	return rt.heat.Answer(r, heatBytesMax/max(len(members), 1))
+	members, _ := s.deps.Cluster.Members(ctx, false) // from memory
+	return s.deps.Heat.Answer(r, heatBytesMax/max(len(members), 1))
 }
 
 // describeRows says in words which keys the rows have, and which ranges hold them now.
-func (rt *Router) describeRows(ctx context.Context, r *pontoonpb.HeatRequest, rows []*pontoonpb.HeatRow) {
+func (s *service) describeRows(ctx context.Context, r *pontoonpb.HeatRequest, rows []*pontoonpb.HeatRow) {
 	_, end := heat.Keys(r)
 	for i, row := range rows {
 		next := []byte(end)
@@ -89,7 +88,7 @@ func (rt *Router) describeRows(ctx context.Context, r *pontoonpb.HeatRequest, ro
 		}
 		row.What = keynames.Of(row.Start, next)
 	}
-	ds, _ := rt.dir.Descriptors(ctx) // without the directory, the table is still good
+	ds, _ := s.deps.Directory.Descriptors(ctx) // without the directory, the table is still good
 	for _, d := range ds {
 		i, _ := slices.BinarySearchFunc(rows, d.Span.Start, func(row *pontoonpb.HeatRow, start []byte) int {
 			return bytes.Compare(ids.UserKey(row.Start), start)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -22,22 +21,21 @@ const (
 
 // Keys implements pontoonpb.AdminServer. It reads only the beginning of each directory, and goes on
 // behind it. So a level takes as long as it has children, whatever is below them.
-func (s *adminServer) Keys(ctx context.Context, r *pontoonpb.KeysRequest) (*pontoonpb.KeysResponse, error) {
-	rt := s.rt
-	if err := rt.guard.Checked(ctx); err != nil {
+func (s *service) Keys(ctx context.Context, r *pontoonpb.KeysRequest) (*pontoonpb.KeysResponse, error) {
+	if err := s.deps.Guard.Checked(ctx); err != nil {
 		return nil, err
 	}
 	if !bytes.HasPrefix(r.After, r.Prefix) && len(r.After) > 0 {
 		return nil, status.Errorf(codes.InvalidArgument, "pontoon: after is %q, which is not below %q",
 			r.After, r.Prefix)
 	}
-	ctx, cancel := context.WithTimeout(ctx, rt.timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
-	a, err := rt.admit(ctx, budget.Reads, 0, 2*int64(rt.firstBytes))
+	done, err := s.deps.Admit(ctx, 2*int64(s.deps.PieceBytes))
 	if err != nil {
 		return nil, err
 	}
-	defer a.done()
+	defer done()
 	l := &level{prefix: r.Prefix, next: r.After, limit: keysUsual}
 	if r.Limit > 0 {
 		l.limit = min(int(r.Limit), keysMax)
@@ -53,17 +51,17 @@ func (s *adminServer) Keys(ctx context.Context, r *pontoonpb.KeysRequest) (*pont
 		if len(req.RangeEnd) == 0 {
 			req.RangeEnd = []byte{0}
 		}
-		_, err := rt.client.ReadPieces(ctx, req, rt.firstBytes, l.take)
+		_, err := s.deps.Client.ReadPieces(ctx, req, s.deps.PieceBytes, l.take)
 		if err != nil && !errors.Is(err, errSkip) {
 			return nil, err
 		}
 		l.done = l.done || err == nil // there are no more keys
 	}
-	resp := &pontoonpb.KeysResponse{Children: l.children, Revision: rt.header().Revision}
+	resp := &pontoonpb.KeysResponse{Children: l.children, Revision: s.deps.Header().Revision}
 	if len(l.children) > l.limit {
 		resp.Children, resp.Next = l.children[:l.limit], l.children[l.limit].Key
 	}
-	rt.measure(ctx, r.Prefix, resp)
+	s.measure(ctx, r.Prefix, resp)
 	return resp, nil
 }
 
@@ -107,14 +105,14 @@ func (l *level) take(kvs []*mvccpb.KeyValue) error {
 
 // measure sets the sizes of directories, and of the whole prefix, as the engines estimate them. What no
 // node tells in time stays 0.
-func (rt *Router) measure(ctx context.Context, prefix []byte, resp *pontoonpb.KeysResponse) {
+func (s *service) measure(ctx context.Context, prefix []byte, resp *pontoonpb.KeysResponse) {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	pieces := map[ids.NodeID]*spanPieces{}
-	rt.divide(ctx, pieces, prefix, &resp.Bytes)
+	s.divide(ctx, pieces, prefix, &resp.Bytes)
 	for _, c := range resp.Children {
 		if c.Directory {
-			rt.divide(ctx, pieces, c.Key, &c.Bytes)
+			s.divide(ctx, pieces, c.Key, &c.Bytes)
 		}
 	}
 	type reply struct {
@@ -124,7 +122,7 @@ func (rt *Router) measure(ctx context.Context, prefix []byte, resp *pontoonpb.Ke
 	replies := make(chan reply, len(pieces))
 	for node, p := range pieces {
 		req := &pontoonpb.NodeStatusRequest{Sizes: p.ask}
-		rt.askNode(ctx, node, req, func(resp *pontoonpb.NodeStatusResponse, _ error) {
+		s.askNode(ctx, node, req, func(resp *pontoonpb.NodeStatusResponse, _ error) {
 			replies <- reply{p, resp.GetSizes().GetBytes()}
 		})
 	}
@@ -147,7 +145,7 @@ const piecesMax = 10_000
 
 // divide cuts the keys with a prefix at the bounds of ranges, and gives each piece to a node that has it:
 // to this one, if possible.
-func (rt *Router) divide(ctx context.Context, pieces map[ids.NodeID]*spanPieces, prefix []byte, into *int64) {
+func (s *service) divide(ctx context.Context, pieces map[ids.NodeID]*spanPieces, prefix []byte, into *int64) {
 	end := keynames.EndOf(prefix)
 	if len(end) == 0 {
 		end = []byte{0}
@@ -157,13 +155,13 @@ func (rt *Router) divide(ctx context.Context, pieces map[ids.NodeID]*spanPieces,
 		span = ids.UserSpace
 	}
 	for n := 0; n < piecesMax && !span.Empty(); n++ {
-		d, err := rt.client.RangeOf(ctx, span.Start)
+		d, err := s.deps.Client.RangeOf(ctx, span.Start)
 		if err != nil {
 			return
 		}
 		node := ids.NodeID(0)
 		for _, r := range d.Replicas {
-			if r.Node == rt.self || node == 0 && rt.client.Alive(r.Node) {
+			if r.Node == s.deps.Node || node == 0 && s.deps.Client.Alive(r.Node) {
 				node = r.Node
 			}
 		}
@@ -183,12 +181,12 @@ func (rt *Router) divide(ctx context.Context, pieces map[ids.NodeID]*spanPieces,
 }
 
 // nodeSizes estimates what spans take on this node's disk.
-func (rt *Router) nodeSizes(q *pontoonpb.SpanSizes) *pontoonpb.SpanSizes {
+func (s *service) nodeSizes(q *pontoonpb.SpanSizes) *pontoonpb.SpanSizes {
 	out := &pontoonpb.SpanSizes{}
 	for i := range min(len(q.Starts), len(q.Ends)) {
 		bytes := int64(0)
-		if rt.sizes.span != nil {
-			bytes = rt.sizes.span(ids.Span{Start: q.Starts[i], End: q.Ends[i]})
+		if s.deps.SpanBytes != nil {
+			bytes = s.deps.SpanBytes(ids.Span{Start: q.Starts[i], End: q.Ends[i]})
 		}
 		out.Bytes = append(out.Bytes, bytes)
 	}

@@ -51,21 +51,21 @@ func sayMerge(resp *pontoonpb.RangeChangeResponse, preview bool) {
 }
 
 // sayTransfer asks the replicas which of them leads.
-func (rt *Router) sayTransfer(ctx context.Context, resp *pontoonpb.RangeChangeResponse, to ids.NodeID) {
+func (s *service) sayTransfer(ctx context.Context, resp *pontoonpb.RangeChangeResponse, to ids.NodeID) {
 	d := wire.DescriptorFromProto(resp.Before[0])
-	infos, _ := rt.describe(ctx, descs{d}, false)
-	name := rt.nodeName(ctx, to)
+	infos, _ := s.describe(ctx, descs{d}, false)
+	name := s.nodeName(ctx, to)
 	switch leader := ids.NodeID(infos[0].Leader); leader {
 	case to:
 		say(resp, "%s leads range %d already.", name, d.ID)
 	case 0:
 		say(resp, "%s is to lead range %d, which has no leader.", name, d.ID)
 	default:
-		say(resp, "%s is to lead range %d instead of %s.", name, d.ID, rt.nodeName(ctx, leader))
+		say(resp, "%s is to lead range %d instead of %s.", name, d.ID, s.nodeName(ctx, leader))
 	}
 }
 
-func (rt *Router) sayMove(
+func (s *service) sayMove(
 	ctx context.Context,
 	resp *pontoonpb.RangeChangeResponse,
 	r *pontoonpb.RangeMoveRequest,
@@ -75,20 +75,20 @@ func (rt *Router) sayMove(
 		return
 	}
 	say(resp, "The replica of range %d on %s is to move to %s.", r.RangeId,
-		rt.nodeName(ctx, ids.NodeID(r.From)), rt.nodeName(ctx, ids.NodeID(r.To)))
-	say(resp, "Failures that the range survives: %s now, %s afterwards.", rt.spareText(resp.Before[0]),
-		rt.spareText(resp.After[0]))
+		s.nodeName(ctx, ids.NodeID(r.From)), s.nodeName(ctx, ids.NodeID(r.To)))
+	say(resp, "Failures that the range survives: %s now, %s afterwards.", s.spareText(resp.Before[0]),
+		s.spareText(resp.After[0]))
 }
 
 // spareText returns how many more nodes a range can lose, as far as this node hears the others.
-func (rt *Router) spareText(d *pontoonpb.Descriptor) string {
+func (s *service) spareText(d *pontoonpb.Descriptor) string {
 	voters, up := 0, 0
 	for _, r := range d.Replicas {
 		if r.Learner || r.Leaving {
 			continue
 		}
 		voters++
-		if node := ids.NodeID(r.Node); node == rt.self || rt.client.Alive(node) {
+		if node := ids.NodeID(r.Node); node == s.deps.Node || s.deps.Client.Alive(node) {
 			up++
 		}
 	}

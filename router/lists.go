@@ -83,7 +83,7 @@ var errMore = errors.New("the list is larger than expected")
 // little, it gives back everything, and begins again. each is the size of a key with its value.
 func (rt *Router) large(ctx context.Context, r *pb.RangeRequest, each int64) (*pb.RangeResponse, error) {
 	l := &list{rt: rt, req: r, flow: rt.flowOf(ctx, r.Key)}
-	l.out, _ = ctx.Value(pendingKey{}).(*pending)
+	l.out = pendingOf(ctx)
 	l.expected = rt.sizes.expect(r, each)
 	for {
 		g, err := rt.memory.Take(
@@ -147,25 +147,22 @@ func (l *list) read(ctx context.Context) (*pb.RangeResponse, error) {
 	if !l.inPieces() {
 		return l.readWhole(ctx)
 	}
-	list := &listOf{read: l.rt.client.Read, ctx: context.WithoutCancel(ctx), keysOnly: l.req.KeysOnly}
-	a := l.out.u.newAnswer(ctx, budget.Grant{}, list)
+	list := l.out.newList(ctx, l.req.KeysOnly, l.rt.client.Read)
 	resp, err := l.rt.client.ReadPieces(ctx, l.req, pieceBytes, func(kvs []*mvccpb.KeyValue) error {
 		if err := list.add(kvs); err != nil {
 			return err
 		}
-		if l.bytes = list.bytes; !l.holds() {
+		if l.bytes = list.Bytes(); !l.holds() {
 			return errMore
 		}
 		runtime.Gosched() // writers go first: they need a processor often, and never for long
 		return nil
 	})
 	if err != nil {
-		a.held.end()
+		list.Abort()
 		return nil, err
 	}
-	list.revision.Store(cmp.Or(l.req.Revision, resp.Header.Revision))
-	a.held.give(l.grant)
-	l.out.answer = a
+	list.Finish(cmp.Or(l.req.Revision, resp.Header.Revision), l.grant)
 	return resp, nil
 }
 
@@ -186,7 +183,7 @@ func (l *list) readWhole(ctx context.Context) (*pb.RangeResponse, error) {
 		l.grant.Done() // the caller has it now
 		return resp, nil
 	}
-	l.out.answer = l.out.u.newAnswer(ctx, l.grant, nil)
+	l.out.whole(ctx, l.grant)
 	return resp, nil
 }
 

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -13,19 +12,18 @@ import (
 const memoryLinesMax = 100
 
 // Memory implements pontoonpb.AdminServer.
-func (s *adminServer) Memory(
+func (s *service) Memory(
 	ctx context.Context, _ *pontoonpb.MemoryRequest,
 ) (*pontoonpb.MemoryResponse, error) {
-	rt := s.rt
-	members, err := rt.cluster.Members(ctx, false)
+	members, err := s.deps.Cluster.Members(ctx, false)
 	if err != nil {
-		return nil, rt.clusterError(ctx, err)
+		return nil, s.deps.ClusterError(ctx, err)
 	}
 	parent := ctx
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	out := &pontoonpb.MemoryResponse{}
-	failed := rt.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Memory: true},
+	failed := s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Memory: true},
 		func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
 			if resp.Memory == nil {
 				return errOlderNode
@@ -34,14 +32,14 @@ func (s *adminServer) Memory(
 			return nil
 		})
 	slices.SortFunc(out.Nodes, func(a, b *pontoonpb.NodeMemory) int { return cmp.Compare(a.Node, b.Node) })
-	out.Errors = rt.unanswered(parent, failed)
+	out.Errors = s.unanswered(parent, failed)
 	return out, nil
 }
 
 // nodeMemory describes the memory of this node.
-func (rt *Router) nodeMemory() *pontoonpb.NodeMemory {
-	m := &pontoonpb.NodeMemory{Node: uint64(rt.self), Limit: rt.memory.Limit()}
-	all, flows := rt.memory.Usage()
+func (s *service) nodeMemory() *pontoonpb.NodeMemory {
+	m := &pontoonpb.NodeMemory{Node: uint64(s.deps.Node), Limit: s.deps.Memory.Limit()}
+	all, flows := s.deps.Memory.Usage()
 	for _, c := range all {
 		most := c.Most
 		if m.Limit == 0 {
@@ -59,22 +57,7 @@ func (rt *Router) nodeMemory() *pontoonpb.NodeMemory {
 			WaitedMs: f.Oldest.Milliseconds(),
 		})
 	}
-	if u := rt.unsent.Load(); u != nil {
-		m.Clients = u.clients()
-	}
+	clients := s.deps.Clients()
+	m.Clients = clients[:min(len(clients), memoryLinesMax)]
 	return m
-}
-
-// clients returns the clients with most unsent bytes.
-func (u *unsent) clients() (all []*pontoonpb.MemoryClient) {
-	for _, c := range u.connections() {
-		bytes, moved := c.unsent(time.Now())
-		if bytes > 0 {
-			all = append(all, &pontoonpb.MemoryClient{
-				Address: c.RemoteAddr().String(), Unsent: bytes, StalledMs: time.Since(moved).Milliseconds(),
-			})
-		}
-	}
-	slices.SortFunc(all, func(a, b *pontoonpb.MemoryClient) int { return cmp.Compare(b.Unsent, a.Unsent) })
-	return all[:min(len(all), memoryLinesMax)]
 }

@@ -12,11 +12,11 @@ import (
 
 // answerNode is nodeStatus with a panic turned into an error. An operator's query for heat, audit records or
 // hashes goes to all nodes, so a bug in it would otherwise end them all at once.
-func (rt *Router) answerNode(
+func (s *service) answerNode(
 	ctx context.Context, req *pontoonpb.NodeStatusRequest,
 ) (resp *pontoonpb.NodeStatusResponse, err error) {
-	if err := tasks.Protect(func() error { resp = rt.nodeStatus(ctx, req); return nil }); err != nil {
-		rt.log.Error("failed to answer a status query", zap.Error(err), tasks.Stack(err))
+	if err := tasks.Protect(func() error { resp = s.nodeStatus(ctx, req); return nil }); err != nil {
+		s.deps.Logger.Error("failed to answer a status query", zap.Error(err), tasks.Stack(err))
 		return nil, status.Error(codes.Internal, "pontoon: "+err.Error())
 	}
 	return resp, nil

@@ -33,13 +33,13 @@ const (
 )
 
 // overviews returns placement's overviews, and a context for asking its leader.
-func (s *adminServer) overviews(ctx context.Context) (Overviews, context.Context, context.CancelFunc, error) {
-	o, ok := s.rt.placement.(Overviews)
+func (s *service) overviews(ctx context.Context) (Overviews, context.Context, context.CancelFunc, error) {
+	o, ok := s.deps.Placement.(Overviews)
 	if !ok {
-		return nil, nil, nil, later("an overview of the cluster")
+		return nil, nil, nil, errNoOverviews
 	}
 	wait := leaderWait
-	if s.rt.cluster.Raft().Leader == 0 {
+	if s.deps.Cluster.Raft().Leader == 0 {
 		wait = electionWait
 	}
 	ctx, cancel := context.WithTimeout(ctx, wait)
@@ -47,7 +47,7 @@ func (s *adminServer) overviews(ctx context.Context) (Overviews, context.Context
 }
 
 // Overview implements pontoonpb.AdminServer. It also answers without a placement leader, and says so.
-func (s *adminServer) Overview(
+func (s *service) Overview(
 	ctx context.Context,
 	_ *pontoonpb.OverviewRequest,
 ) (*pontoonpb.OverviewResponse, error) {
@@ -64,21 +64,21 @@ func (s *adminServer) Overview(
 		return nil, adminError(ctx, err)
 	case err != nil:
 		resp = o.OverviewAlone()
-		name := s.rt.nodeName(ctx, s.rt.self)
+		name := s.nodeName(ctx, s.deps.Node)
 		resp.Errors = append(resp.Errors,
 			"no leader of placement answers: this is what "+name+" knows itself")
 	}
-	h := s.rt.header()
+	h := s.deps.Header()
 	resp.ClusterId, resp.Revision, resp.Node = h.ClusterId, h.Revision, h.MemberId
-	for _, m := range s.rt.cluster.Alarms() {
-		name := s.rt.nodeName(ctx, ids.NodeID(m.MemberID))
+	for _, m := range s.deps.Cluster.Alarms() {
+		name := s.nodeName(ctx, ids.NodeID(m.MemberID))
 		resp.Alarms = append(resp.Alarms, fmt.Sprintf("%v on %s", m.Alarm, name))
 	}
 	return resp, nil
 }
 
 // Ranges implements pontoonpb.AdminServer. Without a placement leader, nothing is known of leaders and load.
-func (s *adminServer) Ranges(
+func (s *service) Ranges(
 	ctx context.Context,
 	r *pontoonpb.RangesRequest,
 ) (*pontoonpb.RangesResponse, error) {
@@ -101,6 +101,9 @@ func (s *adminServer) Ranges(
 	}
 	return nil, adminError(ctx, err)
 }
+
+var errNoOverviews = status.Error(codes.Unimplemented,
+	"pontoon: an overview of the cluster is not supported by this version")
 
 // errEarlierLeader has the code by which the command line knows that it has to ask in another way.
 var errEarlierLeader = status.Error(codes.Unimplemented,

@@ -25,13 +25,13 @@ type Process interface {
 const partTimeout = 20 * time.Second
 
 // NodeLog implements pontoonpb.AdminServer.
-func (s *adminServer) NodeLog(
+func (s *service) NodeLog(
 	ctx context.Context, r *pontoonpb.NodeLogRequest,
 ) (*pontoonpb.NodeLogResponse, error) {
 	if r.Level != "" && r.ForMs <= 0 {
 		return nil, status.Error(codes.InvalidArgument, "pontoon: for how long? set for_ms")
 	}
-	resp, err := s.rt.askOne(ctx, ids.NodeID(r.Node), nodeTimeout, &pontoonpb.NodeStatusRequest{Log: r})
+	resp, err := s.askOne(ctx, ids.NodeID(r.Node), nodeTimeout, &pontoonpb.NodeStatusRequest{Log: r})
 	if err == nil && resp.Log == nil {
 		err = errNotKnown
 	}
@@ -39,10 +39,10 @@ func (s *adminServer) NodeLog(
 }
 
 // NodeDebug implements pontoonpb.AdminServer.
-func (s *adminServer) NodeDebug(
+func (s *service) NodeDebug(
 	ctx context.Context, r *pontoonpb.NodeDebugRequest,
 ) (*pontoonpb.NodeDebugResponse, error) {
-	resp, err := s.rt.askOne(ctx, ids.NodeID(r.Node), partTimeout, &pontoonpb.NodeStatusRequest{Debug: r})
+	resp, err := s.askOne(ctx, ids.NodeID(r.Node), partTimeout, &pontoonpb.NodeStatusRequest{Debug: r})
 	if err == nil && resp.Debug == nil {
 		err = errNotKnown
 	}
@@ -52,11 +52,11 @@ func (s *adminServer) NodeDebug(
 var errNotKnown = status.Error(codes.Unimplemented, "pontoon: this node is too old for that; upgrade it")
 
 // askOne asks one node, and waits for its answer. Node 0 is this one.
-func (rt *Router) askOne(
+func (s *service) askOne(
 	ctx context.Context, node ids.NodeID, timeout time.Duration, req *pontoonpb.NodeStatusRequest,
 ) (*pontoonpb.NodeStatusResponse, error) {
 	if node == 0 {
-		node = rt.self
+		node = s.deps.Node
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -66,7 +66,7 @@ func (rt *Router) askOne(
 	}
 	got := make(chan reply, 1)
 	done := func(resp *pontoonpb.NodeStatusResponse, err error) { got <- reply{resp, err} }
-	rt.askNode(ctx, node, req, done)
+	s.askNode(ctx, node, req, done)
 	r := reply{err: context.DeadlineExceeded}
 	select {
 	case r = <-got:
@@ -76,7 +76,7 @@ func (rt *Router) askOne(
 	case rangeclient.IsStatus(r.err) && r.err != nil:
 		return nil, r.err
 	case r.err != nil:
-		name, why := rt.nodeName(ctx, node), whyNoAnswer(r.err)
+		name, why := s.nodeName(ctx, node), whyNoAnswer(r.err)
 		return nil, status.Errorf(codes.Unavailable, "pontoon: node %s %s", name, why)
 	case r.resp.Refused != "":
 		return nil, status.Error(codes.FailedPrecondition, "pontoon: "+r.resp.Refused)
@@ -85,11 +85,11 @@ func (rt *Router) askOne(
 }
 
 // nodeProcess answers questions about the process of this node.
-func (rt *Router) nodeProcess(
+func (s *service) nodeProcess(
 	ctx context.Context, req *pontoonpb.NodeStatusRequest,
 ) *pontoonpb.NodeStatusResponse {
-	out := &pontoonpb.NodeStatusResponse{Node: uint64(rt.self)}
-	p := rt.process
+	out := &pontoonpb.NodeStatusResponse{Node: uint64(s.deps.Node)}
+	p := s.deps.Process
 	var err error
 	switch {
 	case p == nil:

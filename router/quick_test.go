@@ -69,7 +69,7 @@ func quickNode(t *testing.T, n *fakeNode, cfg Config) *grpcserver.Quick {
 func quickCalls(t *testing.T, n *fakeNode, cfg Config) map[string]*grpcserver.Quick {
 	rt := n.open(t, cfg)
 	in := newInterceptor(rt, zap.NewNop(), newCallMetrics(prometheus.NewRegistry(), false))
-	return quickMethods(in, newUnsent(rt.memory, zap.NewNop()))
+	return quickMethods(in, newUnsent(rt.memory, zap.NewNop(), isList))
 }
 
 func quickBubble(t *testing.T, f func(t *testing.T, c *fakeCluster)) {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/lease"
@@ -46,10 +45,7 @@ type Router struct {
 	audit      *audit.Log // nil: nothing is recorded
 	quotas     quotas
 	pace       pace
-	heat       *heat.Ring    // nil: this node cannot tell which keys were busy
-	tables     chan struct{} // has a token for each table of heat that is being made
-	locks      Locks         // nil: no transaction is shown
-	process    Process       // nil: nothing is known of it
+	admin      *service
 	log        *zap.Logger
 	overloaded prometheus.Counter
 
@@ -91,8 +87,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 		client: deps.Client, cfg: cfg, self: cfg.Node, timeout: 5*time.Second + 2*cfg.ElectionTimeout,
 		ranges: deps.Ranges, dir: deps.Directory, cluster: deps.Cluster, store: deps.Store,
 		placement: deps.Placement, txner: deps.Txner, leases: deps.Leases, watch: watchServer{},
-		backup: deps.Backup, audit: deps.Audit, locks: deps.Locks, process: deps.Process,
-		heat: deps.Heat, tables: make(chan struct{}, 1),
+		backup: deps.Backup, audit: deps.Audit,
 		log: cfg.Logger, overloaded: newOverloaded(cfg.Registerer),
 		memory: deps.Memory, firstBytes: firstBytes, limited: tlsserve.Limited(cfg.Logger),
 	}
@@ -124,6 +119,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	}
 	rt.shutdown, rt.endCalls = context.WithCancel(context.Background())
 	rt.served = tasks.New(servedMax)
+	rt.admin = rt.newAdmin(deps)
 	rt.streams = tasks.New(streamsMax)
 	return rt, nil
 }
@@ -193,7 +189,7 @@ func (rt *Router) Cluster() pb.ClusterServer { return &clusterServer{rt: rt} }
 func (rt *Router) Maintenance() pb.MaintenanceServer { return &maintenanceServer{rt: rt} }
 
 // Admin returns the service for operators.
-func (rt *Router) Admin() pontoonpb.AdminServer { return &adminServer{rt: rt} }
+func (rt *Router) Admin() pontoonpb.AdminServer { return &adminServer{rt.admin, rt} }
 
 // fill completes the header of a response that has its revision already.
 func (rt *Router) fill(h *pb.ResponseHeader) {

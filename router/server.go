@@ -141,7 +141,7 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	if err := s.loadCRL(); err != nil {
 		return nil, err
 	}
-	s.unsent, s.intake = newUnsent(rt.memory, s.limited), intake.New(rt.memory)
+	s.unsent, s.intake = newUnsent(rt.memory, s.limited, isList), intake.New(rt.memory)
 	rt.unsent.Store(s.unsent)
 	s.calls = newCallMetrics(cfg.Registerer, cfg.ExtensiveMetrics)
 	in, seen := newInterceptor(rt, s.log, s.calls), newTraffic(cfg.Registerer)
@@ -170,7 +170,7 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 		s.loop.close()
 		return nil, err
 	}
-	s.recipes = newRecipes(rt, s.own.conn)
+	s.recipes = newRecipes(rt.shutdown, s.own.conn, rt.guard)
 	s.recipes.register(s.grpc)
 	carried := s.newCarry(unary)
 	callspb.RegisterCallsServer(s.grpc, carried)
@@ -211,17 +211,17 @@ func (s *Server) openHTTP() (err error) {
 	s.handleOps(mux)
 	s.ops = mux // these paths change nothing
 	if s.cfg.NoGateway {
-		s.api, err = s.guard(mux)
+		s.api, err = guardOrigins(mux, s.cfg.Origins, s.cfg.Hosts)
 		return err
 	}
-	if err := s.openGateway(s.loop.conn); err != nil {
+	if s.gateway, err = newGateway(s.loop.conn); err != nil {
 		return err
 	}
 	mux = http.NewServeMux()
 	s.handleOps(mux)
-	gateway := s.gatedJSON(s.unsent.known(s.gateway.mux))
-	mux.Handle(adminPath, gateway) // operators need it most while the cluster is not ready
-	v3 := s.onceReady(s.sockets(gateway))
+	json := gatedJSON(s.unsent.known(s.gateway), s.rt.cfg.Limits.MaxRequestBytes)
+	mux.Handle(adminPath, json) // operators need it most while the cluster is not ready
+	v3 := s.onceReady(webSockets(s.rt.shutdown, json, s.track))
 	mux.Handle("/v3/", v3)
 	// Clients from the time of etcd 3.3 use this path for the same API.
 	mux.HandleFunc("/v3beta/", func(w http.ResponseWriter, r *http.Request) {
@@ -232,7 +232,7 @@ func (s *Server) openHTTP() (err error) {
 	for path, h := range s.cfg.Pages {
 		mux.Handle(path, h)
 	}
-	s.api, err = s.guard(mux)
+	s.api, err = guardOrigins(mux, s.cfg.Origins, s.cfg.Hosts)
 	return err
 }
 
@@ -377,7 +377,7 @@ func (s *Server) serveHTTP(l net.Listener, secure bool, h http.Handler) (err err
 		if l, err = s.secure(l); err != nil {
 			return err
 		}
-		l = hidingTLS{l}
+		l = hidingTLS{Listener: l}
 	}
 	hs, ok := s.begin(l, h)
 	if !ok {
@@ -433,7 +433,7 @@ func (s *Server) memoryShare(n int64) int { return int(cmp.Or(s.rt.memory.Limit(
 // begin registers a listener, so that Close can close it.
 func (s *Server) begin(l net.Listener, h http.Handler) (*http.Server, bool) {
 	hs := &http.Server{
-		Handler: s.parting(h), ConnContext: s.connContext,
+		Handler: s.parting(h), ConnContext: connContext(s.intake),
 		ReadHeaderTimeout: 30 * time.Second, ErrorLog: log.New(httpErrors{s.limited}, "", 0),
 		Protocols: new(http.Protocols), HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams:      int(min(cmp.Or(s.cfg.MaxConcurrentStreams, math.MaxInt32), math.MaxInt32)),
@@ -454,10 +454,10 @@ func (s *Server) begin(l net.Listener, h http.Handler) (*http.Server, bool) {
 
 // withGRPC sends gRPC requests that arrive over Go's HTTP/2 to the gRPC server, and all others to h.
 func (s *Server) withGRPC(h http.Handler) http.Handler {
-	grpc := s.onceReady(s.gatedGRPC(s.unsent.known(s.grpc)))
+	grpc := s.onceReady(gatedGRPC(s.unsent.known(s.grpc), s.rt.cfg.Limits.MaxRequestBytes+requestOverhead))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
-			if c, ok := r.Context().Value(tlsKey{}).(*tlsserve.Conn); ok {
+			if c := tlsConn(r.Context()); c != nil {
 				r = r.WithContext(r.Context()) // a copy
 				state := c.ConnectionState()
 				r.TLS = &state // gRPC finds the client's certificate there
@@ -478,7 +478,7 @@ func (s *Server) serveWeb(w http.ResponseWriter, r *http.Request) {
 		}
 	}()
 	if p, ok := peer.FromContext(r.Context()); ok && p.AuthInfo != nil && p.AuthInfo.AuthType() == "tls" {
-		r = r.WithContext(context.WithValue(r.Context(), tlsKey{}, true))
+		r = r.WithContext(withTLS(r.Context()))
 	}
 	s.api.ServeHTTP(w, r)
 }

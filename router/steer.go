@@ -23,26 +23,26 @@ import (
 // complete when it is answered. Longer work, such as a move or draining a node, is recorded in the cluster's
 // catalog, and placement executes it.
 
-// placement returns the interface to placement, or an error that says why there is none.
-func (s *adminServer) placement() (PlacementAdmin, error) {
-	if s.rt.placement == nil {
-		return nil, later("steering the cluster")
+// needPlacement returns the interface to placement, or an error that says why there is none.
+func (s *service) needPlacement() (PlacementAdmin, error) {
+	if s.deps.Placement == nil {
+		return nil, status.Error(codes.Unimplemented, "pontoon: steering the cluster is not supported by this version")
 	}
-	return s.rt.placement, nil
+	return s.deps.Placement, nil
 }
 
 // RangeSplit implements pontoonpb.AdminServer.
-func (s *adminServer) RangeSplit(
+func (s *service) RangeSplit(
 	ctx context.Context, r *pontoonpb.RangeSplitRequest,
 ) (*pontoonpb.RangeChangeResponse, error) {
-	p, err := s.placement()
+	p, err := s.needPlacement()
 	if err != nil {
 		return nil, err
 	}
 	if len(r.Key) == 0 {
 		return nil, rpctypes.ErrGRPCEmptyKey
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
 	x := split{s: s, placement: p, preview: r.Preview}
 	x.req = &pontoonpb.SplitRequest{Key: ids.UserKey(r.Key), Keep: true}
@@ -56,7 +56,7 @@ func (s *adminServer) RangeSplit(
 
 // split is a RangeSplit with all its attempts.
 type split struct {
-	s         *adminServer
+	s         *service
 	placement PlacementAdmin
 	preview   bool
 	req       *pontoonpb.SplitRequest
@@ -97,7 +97,7 @@ func (x *split) try(ctx context.Context) error {
 		x.req.NewRange = uint64(id)
 	}
 	x.req.Generation = uint64(d.Generation)
-	reply, err := x.s.rt.client.ChangeRange(ctx, key, x.req)
+	reply, err := x.s.deps.Client.ChangeRange(ctx, key, x.req)
 	if err != nil {
 		return err
 	}
@@ -108,14 +108,14 @@ func (x *split) try(ctx context.Context) error {
 }
 
 // RangeMerge implements pontoonpb.AdminServer.
-func (s *adminServer) RangeMerge(
+func (s *service) RangeMerge(
 	ctx context.Context, r *pontoonpb.RangeMergeRequest,
 ) (*pontoonpb.RangeChangeResponse, error) {
-	p, err := s.placement()
+	p, err := s.needPlacement()
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
 	left, err := s.rangeByID(ctx, r.RangeId)
 	if err != nil {
@@ -144,7 +144,7 @@ func (s *adminServer) RangeMerge(
 		return nil, adminError(ctx, err)
 	}
 	after := wire.DescriptorsFromProto(reply.Ranges)
-	s.rt.client.Learn(after...)
+	s.deps.Client.Learn(after...)
 	s.waitKnown(ctx, after)
 	resp := changed(descs{left, right}, after)
 	sayMerge(resp, false)
@@ -153,10 +153,10 @@ func (s *adminServer) RangeMerge(
 
 // RangeTransfer implements pontoonpb.AdminServer. It does not need placement, because the range's leader does
 // the transfer.
-func (s *adminServer) RangeTransfer(
+func (s *service) RangeTransfer(
 	ctx context.Context, r *pontoonpb.RangeTransferRequest,
 ) (*pontoonpb.RangeChangeResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
 	d, err := s.rangeByID(ctx, r.RangeId)
 	if err != nil {
@@ -167,13 +167,13 @@ func (s *adminServer) RangeTransfer(
 	}
 	if r.Preview {
 		resp := changed(descs{d}, descs{d})
-		s.rt.sayTransfer(ctx, resp, ids.NodeID(r.To))
+		s.sayTransfer(ctx, resp, ids.NodeID(r.To))
 		return resp, nil
 	}
 	unavailable := func(err error) (again, now bool) { return status.Code(err) == codes.Unavailable, false }
 	err = rangeclient.Retry(ctx, unavailable, func(int) error {
 		req := &pontoonpb.TransferRequest{Key: d.Span.Start, To: r.To}
-		_, err := s.rt.client.ChangeRange(ctx, d.Span.Start, req)
+		_, err := s.deps.Client.ChangeRange(ctx, d.Span.Start, req)
 		return err
 	})
 	if err != nil {
@@ -183,14 +183,14 @@ func (s *adminServer) RangeTransfer(
 }
 
 // RangeMove implements pontoonpb.AdminServer.
-func (s *adminServer) RangeMove(
+func (s *service) RangeMove(
 	ctx context.Context, r *pontoonpb.RangeMoveRequest,
 ) (*pontoonpb.RangeChangeResponse, error) {
-	p, err := s.placement()
+	p, err := s.needPlacement()
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
 	d, err := s.rangeByID(ctx, r.RangeId)
 	if err != nil {
@@ -210,7 +210,7 @@ func (s *adminServer) RangeMove(
 	after.Replicas = append(after.Replicas, ids.ReplicaDesc{Node: ids.NodeID(r.To), Replica: d.NewReplica()})
 	resp := changed(descs{d}, descs{&after})
 	if r.Preview {
-		s.rt.sayMove(ctx, resp, r)
+		s.sayMove(ctx, resp, r)
 		return resp, nil
 	}
 	resp.Job, err = p.PutJob(ctx, &pontoonpb.JobRecord{
@@ -219,23 +219,23 @@ func (s *adminServer) RangeMove(
 	if err != nil {
 		return nil, adminError(ctx, err)
 	}
-	s.rt.sayMove(ctx, resp, r)
+	s.sayMove(ctx, resp, r)
 	return resp, nil
 }
 
 // Plan implements pontoonpb.AdminServer.
-func (s *adminServer) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
+func (s *service) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
 	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.PlanReply, error) {
 		return p.Plan(ctx, q)
 	})
 }
 
 // NodeState implements pontoonpb.AdminServer.
-func (s *adminServer) NodeState(ctx context.Context, r *pontoonpb.SetNodeState) (*pontoonpb.Recorded, error) {
+func (s *service) NodeState(ctx context.Context, r *pontoonpb.SetNodeState) (*pontoonpb.Recorded, error) {
 	node := ids.NodeID(r.Node)
 	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
-		if r.State == pontoonpb.NodeState_NODE_GONE && s.rt.lives(ctx, p, node) {
-			ds, err := s.rt.dir.Descriptors(ctx)
+		if r.State == pontoonpb.NodeState_NODE_GONE && s.lives(ctx, p, node) {
+			ds, err := s.deps.Directory.Descriptors(ctx)
 			if err != nil {
 				return nil, err
 			}
@@ -265,11 +265,11 @@ const failedWithin = 6 * time.Second
 
 // lives reports whether a node lives. If placement has no reports of it, its connections may need a moment to
 // end.
-func (rt *Router) lives(ctx context.Context, p PlacementAdmin, node ids.NodeID) bool {
-	if node == rt.self {
+func (s *service) lives(ctx context.Context, p PlacementAdmin, node ids.NodeID) bool {
+	if node == s.deps.Node {
 		return true
 	}
-	for began := time.Now(); rt.client.Alive(node); {
+	for began := time.Now(); s.deps.Client.Alive(node); {
 		plan, err := p.Plan(ctx, &pontoonpb.PlanQuery{})
 		silent := slices.ContainsFunc(plan.GetNodes(), func(n *pontoonpb.NodeStanding) bool {
 			return n.Node.Id == uint64(node) && !n.Live
@@ -285,14 +285,14 @@ func (rt *Router) lives(ctx context.Context, p PlacementAdmin, node ids.NodeID) 
 }
 
 // JobEnd implements pontoonpb.AdminServer.
-func (s *adminServer) JobEnd(ctx context.Context, r *pontoonpb.EndJob) (*pontoonpb.Recorded, error) {
+func (s *service) JobEnd(ctx context.Context, r *pontoonpb.EndJob) (*pontoonpb.Recorded, error) {
 	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
 		return &pontoonpb.Recorded{}, p.EndJob(ctx, r.Id)
 	})
 }
 
 // Settings implements pontoonpb.AdminServer.
-func (s *adminServer) Settings(ctx context.Context, _ *pontoonpb.SettingsRequest) (*pontoonpb.SettingsResponse, error) {
+func (s *service) Settings(ctx context.Context, _ *pontoonpb.SettingsRequest) (*pontoonpb.SettingsResponse, error) {
 	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.SettingsResponse, error) {
 		all, err := p.Settings(ctx)
 		resp := &pontoonpb.SettingsResponse{}
@@ -305,8 +305,8 @@ func (s *adminServer) Settings(ctx context.Context, _ *pontoonpb.SettingsRequest
 }
 
 // SettingPut implements pontoonpb.AdminServer.
-func (s *adminServer) SettingPut(ctx context.Context, r *pontoonpb.SettingRecord) (*pontoonpb.Recorded, error) {
-	user := s.rt.guard.User(ctx)
+func (s *service) SettingPut(ctx context.Context, r *pontoonpb.SettingRecord) (*pontoonpb.Recorded, error) {
+	user := s.deps.Guard.User(ctx)
 	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
 		err := p.PutSetting(ctx, r.Name, r.Value)
 		if o, ok := p.(Overviews); ok && err == nil {
@@ -317,7 +317,7 @@ func (s *adminServer) SettingPut(ctx context.Context, r *pontoonpb.SettingRecord
 }
 
 // FinishUpgrade implements pontoonpb.AdminServer.
-func (s *adminServer) FinishUpgrade(
+func (s *service) FinishUpgrade(
 	ctx context.Context, _ *pontoonpb.FinishUpgrade,
 ) (*pontoonpb.Recorded, error) {
 	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
@@ -327,13 +327,13 @@ func (s *adminServer) FinishUpgrade(
 
 // askPlacement sends a request to placement, with the timeout of a client request.
 func askPlacement[T proto.Message](
-	ctx context.Context, s *adminServer, ask func(context.Context, PlacementAdmin) (T, error),
+	ctx context.Context, s *service, ask func(context.Context, PlacementAdmin) (T, error),
 ) (none T, err error) {
-	p, err := s.placement()
+	p, err := s.needPlacement()
 	if err != nil {
 		return none, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
 	resp, err := ask(ctx, p)
 	if err != nil {
@@ -344,18 +344,18 @@ func askPlacement[T proto.Message](
 
 // rangeAt returns the range that holds an addressed key. It uses the newest descriptor that the directory or
 // this node has.
-func (s *adminServer) rangeAt(ctx context.Context, key []byte) (*ids.Descriptor, error) {
-	ds, err := s.rt.dir.Descriptors(ctx)
+func (s *service) rangeAt(ctx context.Context, key []byte) (*ids.Descriptor, error) {
+	ds, err := s.deps.Directory.Descriptors(ctx)
 	if err != nil {
 		return nil, err
 	}
-	s.rt.client.Learn(ds...)
-	return s.rt.client.RangeOf(ctx, key)
+	s.deps.Client.Learn(ds...)
+	return s.deps.Client.RangeOf(ctx, key)
 }
 
 // rangeByID does the same for a range id.
-func (s *adminServer) rangeByID(ctx context.Context, id uint64) (*ids.Descriptor, error) {
-	ds, err := s.rt.dir.Descriptors(ctx)
+func (s *service) rangeByID(ctx context.Context, id uint64) (*ids.Descriptor, error) {
+	ds, err := s.deps.Directory.Descriptors(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -363,8 +363,8 @@ func (s *adminServer) rangeByID(ctx context.Context, id uint64) (*ids.Descriptor
 	if i < 0 {
 		return nil, errNoRange(id)
 	}
-	s.rt.client.Learn(ds...)
-	d, err := s.rt.client.RangeOf(ctx, ds[i].Span.Start)
+	s.deps.Client.Learn(ds...)
+	d, err := s.deps.Client.RangeOf(ctx, ds[i].Span.Start)
 	if err == nil && uint64(d.ID) != id {
 		err = errNoRange(id) // a neighbour has absorbed it
 	}
@@ -381,11 +381,11 @@ const knownWithin = 2 * time.Second
 
 // waitKnown waits until the directory has the ranges that a change has left. So the next look-up shows them,
 // at any node.
-func (s *adminServer) waitKnown(ctx context.Context, after []*ids.Descriptor) {
+func (s *service) waitKnown(ctx context.Context, after []*ids.Descriptor) {
 	ctx, cancel := context.WithTimeout(ctx, knownWithin)
 	defer cancel()
 	for {
-		ds, err := s.rt.dir.Descriptors(ctx)
+		ds, err := s.deps.Directory.Descriptors(ctx)
 		missing := slices.ContainsFunc(after, func(d *ids.Descriptor) bool {
 			return !slices.ContainsFunc(ds, func(k *ids.Descriptor) bool { return k.ID == d.ID && k.Generation >= d.Generation })
 		})

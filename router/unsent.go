@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"runtime"
@@ -46,13 +47,15 @@ const (
 type unsent struct {
 	budget *budget.Broker
 	log    *zap.Logger
+	isList func(req any) bool
 	blocks sync.Pool // *[]byte of blockBytes
 	mu     sync.Mutex
 	conns  map[*clientConn]struct{} // guarded by mu: those with answers that wait
 }
 
-func newUnsent(b *budget.Broker, log *zap.Logger) *unsent {
-	return &unsent{budget: b, log: log, conns: map[*clientConn]struct{}{}}
+// newUnsent counts answers against a budget. isList selects the requests whose handlers get a Pending.
+func newUnsent(b *budget.Broker, log *zap.Logger, isList func(req any) bool) *unsent {
+	return &unsent{budget: b, log: log, isList: isList, conns: map[*clientConn]struct{}{}}
 }
 
 // answer is the memory of one answer. It is the pool of its buffers, to which gRPC returns them.
@@ -204,7 +207,7 @@ func (u *unsent) unary(next grpc.UnaryServerInterceptor) grpc.UnaryServerInterce
 		ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
 	) (any, error) {
 		var list *pending
-		if isList(req) {
+		if u.isList(req) {
 			list = &pending{u: u}
 			ctx = context.WithValue(ctx, pendingKey{}, list)
 		}
@@ -230,6 +233,15 @@ type pending struct {
 }
 
 type pendingKey struct{}
+
+// pendingOf returns the Pending of a call, or nil if the caller is in this process.
+func pendingOf(ctx context.Context) *pending {
+	p, _ := ctx.Value(pendingKey{}).(*pending)
+	return p
+}
+
+// whole keeps the memory of a response that was read at once, until the response is sent.
+func (p *pending) whole(ctx context.Context, g budget.Grant) { p.answer = p.u.newAnswer(ctx, g, nil) }
 
 // count counts a message that is in memory already.
 func (u *unsent) count(ctx context.Context, c budget.Class, m proto.Message) *envelope {
@@ -296,4 +308,18 @@ func (u *unsent) connections() []*clientConn {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return slices.Collect(maps.Keys(u.conns))
+}
+
+// clients returns the clients with unsent responses, those with most bytes first.
+func (u *unsent) clients() (all []*pontoonpb.MemoryClient) {
+	for _, c := range u.connections() {
+		bytes, moved := c.unsent(time.Now())
+		if bytes > 0 {
+			all = append(all, &pontoonpb.MemoryClient{
+				Address: c.RemoteAddr().String(), Unsent: bytes, StalledMs: time.Since(moved).Milliseconds(),
+			})
+		}
+	}
+	slices.SortFunc(all, func(a, b *pontoonpb.MemoryClient) int { return cmp.Compare(b.Unsent, a.Unsent) })
+	return all
 }

@@ -42,6 +42,14 @@ func connOf(ctx context.Context) *clientConn {
 	return nil
 }
 
+// netConn returns the connection of a call as the server's credentials have made it, or nil.
+func netConn(ctx context.Context) net.Conn {
+	if c := connOf(ctx); c != nil {
+		return c.Conn
+	}
+	return nil
+}
+
 // credentials returns the credentials of a gRPC server that knows its connections.
 func (u *unsent) credentials(c credentials.TransportCredentials) credentials.TransportCredentials {
 	return unsentCredentials{c, u}

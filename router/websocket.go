@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/gorilla/websocket"
@@ -18,27 +19,23 @@ import (
 // it may not have read the last message yet.
 const socketEnd = time.Second
 
-// upgrader accepts clients from any origin, because Server.guard has refused those of other sites.
+// upgrader accepts clients from any origin, because guardOrigins has refused those of other sites.
 var upgrader = websocket.Upgrader{CheckOrigin: func(*http.Request) bool { return true }}
 
-// sockets lets clients call the JSON API over WebSockets, too. h is the API.
-func (s *Server) sockets(h http.Handler) http.Handler {
+// webSockets lets clients call the JSON API over WebSockets, too. h is the API. The sockets are closed when
+// shutdown ends. Go's HTTP server does not wait for them, so track is called for each; it may reject it.
+func webSockets(shutdown context.Context, h http.Handler, track func() (done func(), ok bool)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !websocket.IsWebSocketUpgrade(r) {
 			h.ServeHTTP(w, r)
 			return
 		}
-		s.mu.Lock()
-		closed := s.mu.closed
-		if !closed {
-			s.wg.Add(1) // Go's HTTP server does not wait for connections that it has given away
-		}
-		s.mu.Unlock()
-		if closed {
+		done, ok := track()
+		if !ok {
 			http.Error(w, "the node is shutting down", http.StatusServiceUnavailable)
 			return
 		}
-		defer s.wg.Done()
+		defer done()
 		var agreed http.Header
 		if strings.HasPrefix(r.Header.Get("Sec-WebSocket-Protocol"), "Bearer") {
 			agreed = http.Header{"Sec-WebSocket-Protocol": {"Bearer"}}
@@ -47,12 +44,12 @@ func (s *Server) sockets(h http.Handler) http.Handler {
 		if err != nil {
 			return // the client has got the reason
 		}
-		s.serveSocket(conn, r, h)
+		serveSocket(shutdown, conn, r, h)
 	})
 }
 
 // serveSocket makes one request of all that a client sends.
-func (s *Server) serveSocket(conn *websocket.Conn, r *http.Request, h http.Handler) {
+func serveSocket(shutdown context.Context, conn *websocket.Conn, r *http.Request, h http.Handler) {
 	ctx, cancel := context.WithCancel(r.Context())
 	body, messages := io.Pipe()
 	// A method with one request must not be called without it. A stream simply ends.
@@ -67,11 +64,13 @@ func (s *Server) serveSocket(conn *websocket.Conn, r *http.Request, h http.Handl
 		passMessages(conn, messages, all)
 		_ = messages.CloseWithError(cut)
 	}()
-	s.wg.Go(func() {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
 		select {
 		case <-answered:
 			return
-		case <-s.rt.shutdown.Done():
+		case <-shutdown.Done():
 		}
 		cancel()
 		_ = messages.CloseWithError(cut)
@@ -87,7 +86,7 @@ func (s *Server) serveSocket(conn *websocket.Conn, r *http.Request, h http.Handl
 	close(answered)
 	_ = body.Close()
 	reason := websocket.CloseNormalClosure
-	if s.rt.shutdown.Err() != nil {
+	if shutdown.Err() != nil {
 		reason = websocket.CloseGoingAway
 	}
 	until := time.Now().Add(socketEnd)
