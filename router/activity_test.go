@@ -98,7 +98,7 @@ func TestSlow(t *testing.T) {
 		c.nodes[1].get(t, get("quick"))
 		begun := time.Now()
 		resp, err := c.nodes[2].router.Admin().Slow(t.Context(), &pontoonpb.ActivityRequest{Limit: 2})
-		if err != nil || fmt.Sprint(resp.Errors) != unheard || time.Since(begun) > nodeTimeout {
+		if err != nil || fmt.Sprint(resp.Errors) != unheard || time.Since(begun) > 2*time.Second {
 			t.Fatalf("errors %q, %v, after %v", resp.GetErrors(), err, time.Since(begun))
 		}
 		if len(resp.Requests) != 2 {

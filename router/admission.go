@@ -7,12 +7,11 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/router/guard"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -78,7 +77,7 @@ func (rt *Router) admitNow(c budget.Class, size, bytes int64) (a admission, ok b
 
 // covers reports whether the admission has the memory for the response of a small read, or gets it at once.
 func (a *admission) covers(resp *pb.RangeResponse) bool {
-	if sizeOf(resp) < countedBytes {
+	if sendbuf.SizeOf(resp) < sendbuf.CountedBytes {
 		return true
 	}
 	more := int64(proto.Size(resp)) - a.grant.Bytes()
@@ -104,17 +103,9 @@ func (rt *Router) refused(ctx context.Context, err error) error {
 		zap.Int64("bytes", why.Bytes), zap.Int64("in-use", why.Granted), zap.Int64("limit", why.Limit),
 		zap.Duration("waited", why.Waited))
 	if why.Large {
-		return tooLarge(why.Bytes, rt.memory.Most(budget.Lists))
+		return sendbuf.TooLarge(why.Bytes, rt.memory.Most(budget.Lists))
 	}
 	return rpctypes.ErrGRPCRequestTooManyRequests
-}
-
-// tooLarge is the error for an answer that can never fit.
-func tooLarge(bytes, most int64) error {
-	return status.Errorf(codes.ResourceExhausted,
-		"pontoon: the answer takes %d MiB or more, and this node has %d MiB for one: "+
-			"ask for parts with a limit, use RangeStream, or raise --memory-limit",
-		bytes>>20, most>>20)
 }
 
 // flowOf returns the flow of a list: by user, or by address if there is none.

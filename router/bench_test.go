@@ -95,7 +95,7 @@ func BenchmarkServer(b *testing.B) {
 		},
 	} {
 		b.Run(name, func(b *testing.B) {
-			kv := pb.NewKVClient(s.loop.conn)
+			kv := pb.NewKVClient(s.loop.Conn)
 			b.ReportAllocs()
 			b.RunParallel(func(p *testing.PB) {
 				for p.Next() {

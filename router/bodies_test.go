@@ -19,6 +19,7 @@ import (
 
 	"github.com/gorilla/websocket"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
+	"github.com/pontoon-kv/pontoon/router/internal/gateway"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -30,7 +31,7 @@ type meteredConn struct {
 	read *atomic.Int64
 }
 
-func (c meteredConn) RemoteAddr() net.Addr { return requestAddr("192.0.2.1:1") }
+func (c meteredConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 1} }
 
 func (c meteredConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
@@ -43,7 +44,7 @@ func (n *served) listenMetered() (read *atomic.Int64) {
 	read = &atomic.Int64{}
 	_ = n.pipe.Close()
 	n.wg.Wait()
-	pipe := newPipeListener(func(c net.Conn) net.Conn { return meteredConn{c, read} })
+	pipe := gateway.NewPipeListener(func(c net.Conn) net.Conn { return meteredConn{c, read} })
 	n.pipe = pipe
 	n.wg.Go(func() { _ = n.s.Serve(pipe) })
 	n.OnSubmit = func(done func(proto.Message, error)) {
@@ -52,7 +53,7 @@ func (n *served) listenMetered() (read *atomic.Int64) {
 	return read
 }
 
-func (n *served) dialNet(ctx context.Context, _, _ string) (net.Conn, error) { return n.pipe.dial(ctx) }
+func (n *served) dialNet(ctx context.Context, _, _ string) (net.Conn, error) { return n.pipe.Dial(ctx) }
 
 func putJSON(size int) string {
 	return fmt.Sprintf(`{"key":"YQ==","value":"%s"}`, base64.StdEncoding.EncodeToString(make([]byte, size)))
@@ -167,7 +168,7 @@ func TestStalledUpload(t *testing.T) {
 	withMemory(t, 16*mib, func(n *served) {
 		n.listenMetered()
 		text := putJSON(mib)
-		stalled, err := n.pipe.dial(n.t.Context())
+		stalled, err := n.pipe.Dial(n.t.Context())
 		if err != nil {
 			n.t.Fatal(err)
 		}
@@ -194,7 +195,7 @@ func TestStalledUpload(t *testing.T) {
 func TestBodiesThroughProxies(t *testing.T) {
 	const limit = 16 * mib
 	withMemoryOnce(t, limit, func(n *served) {
-		ctx := connContext(n.s.intake)(n.t.Context(), nil)
+		ctx := gateway.ConnContext(n.s.intake)(n.t.Context(), nil)
 		part := append(binary.BigEndian.AppendUint32([]byte{0}, mib), make([]byte, mib/2)...)
 		var reading atomic.Int64
 		var wg sync.WaitGroup

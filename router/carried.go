@@ -6,13 +6,14 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/carry"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"google.golang.org/grpc"
 )
 
 // newCarry makes the service for package client. Its calls pass the interceptors of a unary call.
 func (s *Server) newCarry(unary grpc.UnaryServerInterceptor) *carry.Server {
 	c := carry.New(carry.Config{
-		Unary: unary, Codec: newCodec(), Node: uint64(s.rt.self), Locate: s.rt.locate,
+		Unary: unary, Codec: sendbuf.NewCodec(), Node: uint64(s.rt.self), Locate: s.rt.locate,
 		Shutdown: s.rt.shutdown, MaxCalls: int(s.cfg.MaxConcurrentStreams), MaxBytes: s.memoryShare(16),
 	})
 	s.rt.Register(c)

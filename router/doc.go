@@ -43,11 +43,12 @@
 //	space.go         refuses requests that would fill a disk
 //	leaseserve.go    the Lease service; cluster.go, maintenance.go and auth.go have the others
 //	snapshot.go      snapshots and hashes of the whole cluster
-//	concurrency.go   etcd's locks and elections
 //	server.go        listeners, gRPC and HTTP; httpapi.go: probes
 //	carried.go       calls that share a stream; package carry serves them
 //	interceptor.go   metadata, metrics and panics of each call; audited.go hands it to the audit log, and
 //	                 package guard says whether the client may make it
-//	admin.go         the service for operators; steer.go has its changes, check.go the consistency check,
-//	                 and audit.go the search in the audit logs
+//	admin.go         connects the service for operators, which is in internal/admin
+//
+// Below internal are also gateway (JSON and WebSockets), sendbuf (the memory of unsent responses) and
+// concurrency (etcd's locks and elections).
 package router

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/internal/announced"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
@@ -36,7 +37,7 @@ func (s *Server) newGRPCGo(
 	srv := grpc.NewServer(append(s.options(unary, streams, seen),
 		grpc.InTapHandle(func(ctx context.Context, info *tap.Info) (context.Context, error) {
 			if methods[info.FullMethodName] {
-				if observed, ok := netConn(ctx).(*announced.Conn); ok {
+				if observed, ok := sendbuf.NetConn(ctx).(*announced.Conn); ok {
 					return observed.Tap(ctx), nil
 				}
 			}
@@ -70,9 +71,9 @@ func (s *Server) options(
 ) []grpc.ServerOption {
 	c := &s.cfg
 	opts := []grpc.ServerOption{
-		grpc.Creds(s.unsent.credentials(observingCredentials{guard.Credentials(), s})),
+		grpc.Creds(s.unsent.Credentials(observingCredentials{guard.Credentials(), s})),
 		grpc.UnaryInterceptor(unary), grpc.StreamInterceptor(stream),
-		grpc.ForceServerCodecV2(countingCodec{newCodec(), seen}),
+		grpc.ForceServerCodecV2(countingCodec{sendbuf.NewCodec(), seen}),
 		grpc.MaxRecvMsgSize(s.rt.cfg.Limits.MaxRequestBytes + requestOverhead),
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		grpc.StaticStreamWindowSize(int32(max(s.intake.Window(), grpcGoWindowMin))), grpc.StaticConnWindowSize(connWindow),

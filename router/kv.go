@@ -156,7 +156,7 @@ func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Co
 	}
 	rt.client.NoteCompacted(ids.Revision(r.Revision))
 	if r.Physical {
-		if err := rt.admin.collectAll(caller, r.Revision); err != nil {
+		if err := rt.admin.CollectAll(caller, r.Revision); err != nil {
 			return nil, err
 		}
 		ctx, cancel = context.WithTimeout(caller, rt.timeout)

@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -83,7 +84,7 @@ var errMore = errors.New("the list is larger than expected")
 // little, it gives back everything, and begins again. each is the size of a key with its value.
 func (rt *Router) large(ctx context.Context, r *pb.RangeRequest, each int64) (*pb.RangeResponse, error) {
 	l := &list{rt: rt, req: r, flow: rt.flowOf(ctx, r.Key)}
-	l.out = pendingOf(ctx)
+	l.out = sendbuf.PendingOf(ctx)
 	l.expected = rt.sizes.expect(r, each)
 	for {
 		g, err := rt.memory.Take(
@@ -103,7 +104,7 @@ func (rt *Router) large(ctx context.Context, r *pb.RangeRequest, each int64) (*p
 			return nil, err
 		}
 		if l.need(l.bytes) >= rt.memory.Most(budget.Lists) {
-			return nil, tooLarge(l.bytes, rt.memory.Most(budget.Lists))
+			return nil, sendbuf.TooLarge(l.bytes, rt.memory.Most(budget.Lists))
 		}
 		l.expected = max(l.expected, 2*l.bytes)
 		l.bytes = 0
@@ -115,7 +116,7 @@ type list struct {
 	rt       *Router
 	req      *pb.RangeRequest
 	flow     budget.Flow
-	out      *pending // nil: the caller is in this process
+	out      *sendbuf.Pending // nil: the caller is in this process
 	grant    budget.Grant
 	expected int64 // size of the answer
 	bytes    int64 // of the answer so far, encoded
@@ -147,9 +148,9 @@ func (l *list) read(ctx context.Context) (*pb.RangeResponse, error) {
 	if !l.inPieces() {
 		return l.readWhole(ctx)
 	}
-	list := l.out.newList(ctx, l.req.KeysOnly, l.rt.client.Read)
+	list := l.out.NewList(ctx, l.req.KeysOnly, l.rt.client.Read)
 	resp, err := l.rt.client.ReadPieces(ctx, l.req, pieceBytes, func(kvs []*mvccpb.KeyValue) error {
-		if err := list.add(kvs); err != nil {
+		if err := list.Add(kvs); err != nil {
 			return err
 		}
 		if l.bytes = list.Bytes(); !l.holds() {
@@ -183,7 +184,7 @@ func (l *list) readWhole(ctx context.Context) (*pb.RangeResponse, error) {
 		l.grant.Done() // the caller has it now
 		return resp, nil
 	}
-	l.out.whole(ctx, l.grant)
+	l.out.Whole(ctx, l.grant)
 	return resp, nil
 }
 

@@ -104,7 +104,7 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	rt := s.rt
 	if rt.store != nil {
 		rt.log.Info("engine compaction begins, as a client asked for it")
-		rt.collectCompacted(ctx)
+		rt.admin.CollectCompacted(ctx)
 		if err := rt.store.Compact(ctx); err != nil {
 			rt.log.Warn("engine compaction failed", zap.Error(err))
 			return nil, rangeclient.Safe(err)

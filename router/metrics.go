@@ -3,6 +3,7 @@ package router
 import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -162,7 +163,7 @@ func newTraffic(reg prometheus.Registerer) traffic {
 
 // Marshal implements encoding.CodecV2.
 func (c countingCodec) Marshal(v any) (mem.BufferSlice, error) {
-	data, err := c.codec.Marshal(v)
+	data, err := c.Codec.Marshal(v)
 	c.traffic.sent.Add(float64(data.Len()))
 	return data, err
 }
@@ -170,11 +171,11 @@ func (c countingCodec) Marshal(v any) (mem.BufferSlice, error) {
 // Unmarshal implements encoding.CodecV2.
 func (c countingCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	c.traffic.received.Add(float64(data.Len()))
-	return c.codec.Unmarshal(data, v)
+	return c.Codec.Unmarshal(data, v)
 }
 
 // countingCodec is the codec of the server for clients.
 type countingCodec struct {
-	codec
+	sendbuf.Codec
 	traffic traffic
 }

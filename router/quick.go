@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 )
@@ -25,12 +26,12 @@ import (
 // quickMethod is a method whose calls may have no goroutine.
 type quickMethod struct {
 	in     *interceptor
-	unsent *unsent
+	unsent *sendbuf.Tracker
 	name   string
 }
 
 // quickMethods returns what grpcserver needs of these methods.
-func quickMethods(in *interceptor, u *unsent) map[string]*grpcserver.Quick {
+func quickMethods(in *interceptor, u *sendbuf.Tracker) map[string]*grpcserver.Quick {
 	method := func(name string) *quickMethod { return &quickMethod{in, u, name} }
 	put := quickWrites{method(pb.KV_Put_FullMethodName), putMutation}
 	txn := quickWrites{method(pb.KV_Txn_FullMethodName), txnMutation}
@@ -88,8 +89,8 @@ func (c *quickCall) succeed(resp proto.Message, l *latencies) {
 }
 
 func (c *quickCall) answer(resp any, err error) {
-	if m, ok := resp.(proto.Message); ok && err == nil && sizeOf(m) >= countedBytes {
-		resp = c.unsent.count(c.call, budget.Reads, m)
+	if m, ok := resp.(proto.Message); ok && err == nil && sendbuf.SizeOf(m) >= sendbuf.CountedBytes {
+		resp = c.unsent.Count(c.call, budget.Reads, m)
 	}
 	c.call.Answer(resp, err)
 }
@@ -110,4 +111,11 @@ func (c *quickCall) again(l *latencies, serve func(ctx context.Context, req any)
 		l.observe(time.Since(c.begun))
 	}
 	c.answer(resp, err)
+}
+
+func message[T any, M interface {
+	*T
+	proto.Message
+}]() proto.Message {
+	return M(new(T))
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
 	"github.com/prometheus/client_golang/prometheus"
@@ -69,7 +70,7 @@ func quickNode(t *testing.T, n *fakeNode, cfg Config) *grpcserver.Quick {
 func quickCalls(t *testing.T, n *fakeNode, cfg Config) map[string]*grpcserver.Quick {
 	rt := n.open(t, cfg)
 	in := newInterceptor(rt, zap.NewNop(), newCallMetrics(prometheus.NewRegistry(), false))
-	return quickMethods(in, newUnsent(rt.memory, zap.NewNop(), isList))
+	return quickMethods(in, sendbuf.NewTracker(rt.memory, zap.NewNop(), isList))
 }
 
 func quickBubble(t *testing.T, f func(t *testing.T, c *fakeCluster)) {

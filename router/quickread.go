@@ -6,6 +6,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
@@ -48,7 +49,7 @@ func (g *quickRead) done(resp *pb.RangeResponse) {
 		return
 	}
 	rt := g.in.rt
-	if resp == nil || sizeOf(resp) >= countedBytes && !rt.hasRoom(resp) {
+	if resp == nil || sendbuf.SizeOf(resp) >= sendbuf.CountedBytes && !rt.hasRoom(resp) {
 		g.call.Run(g.ordinary)
 		return
 	}

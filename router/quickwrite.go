@@ -7,6 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
@@ -95,7 +96,7 @@ func (w *quickWrite) done(resp proto.Message, err error) {
 	switch {
 	case err != nil:
 		w.call.Run(func() { w.failed(err) })
-	case sizeOf(resp) >= countedBytes || w.first.Slow():
+	case sendbuf.SizeOf(resp) >= sendbuf.CountedBytes || w.first.Slow():
 		w.call.Run(func() {
 			w.first.Finish(w.ctx, nil)
 			w.written(resp)

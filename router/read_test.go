@@ -8,11 +8,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
-
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"

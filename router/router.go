@@ -16,6 +16,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/guard"
+	"github.com/pontoon-kv/pontoon/router/internal/admin"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -45,7 +47,7 @@ type Router struct {
 	audit      *audit.Log // nil: nothing is recorded
 	quotas     quotas
 	pace       pace
-	admin      *service
+	admin      *admin.Service
 	log        *zap.Logger
 	overloaded prometheus.Counter
 
@@ -61,9 +63,9 @@ type Router struct {
 
 	memory        *budget.Broker
 	sizes         sizes
-	unsent        atomic.Pointer[unsent] // of the server, if there is one
-	firstBytes    int                    // the constant, except in tests
-	limited       *zap.Logger            // for messages that clients can cause
+	unsent        atomic.Pointer[sendbuf.Tracker] // of the server, if there is one
+	firstBytes    int                             // the constant, except in tests
+	limited       *zap.Logger                     // for messages that clients can cause
 	inFlight      atomic.Int64
 	inFlightBytes atomic.Int64
 }
@@ -214,3 +216,9 @@ const (
 	// streamsMax bounds the streams that keep leases alive. A client has one such stream.
 	streamsMax = 1 << 17
 )
+
+// watchServer is etcd's Watch service while none is plugged in. It refuses all watches.
+type watchServer struct{ pb.UnimplementedWatchServer }
+
+// Watch implements etcdserverpb.WatchServer.
+func (watchServer) Watch(pb.Watch_WatchServer) error { return later("watching") }

@@ -22,6 +22,9 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
 	"github.com/pontoon-kv/pontoon/router/guard"
+	"github.com/pontoon-kv/pontoon/router/internal/concurrency"
+	"github.com/pontoon-kv/pontoon/router/internal/gateway"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/soheilhy/cmux"
 	"go.uber.org/zap"
@@ -100,7 +103,7 @@ type Server struct {
 	limited *zap.Logger // for messages that clients can cause
 	refused func(net.Addr, error)
 	trust   *tlsserve.Trust // nil without ServerConfig.CRLFile
-	unsent  *unsent
+	unsent  *sendbuf.Tracker
 	intake  *intake.Gate // nil: memory has no limit
 	calls   *callMetrics
 	grpc    *grpc.Server
@@ -109,13 +112,13 @@ type Server struct {
 	direct  grpcServer // the one that serves such connections
 	health  *health.Server
 	healths healthChecks
-	asked   atomic.Int64 // when there was the last request over HTTP; Unix nanoseconds
-	loop    *loopback    // for the gateway
-	own     *loopback    // for the recipes
-	recipes *recipes
-	gateway *gateway     // nil: none
-	api     http.Handler // everything, with the gateway
-	ops     http.Handler // health, version and Handlers only
+	asked   atomic.Int64      // when there was the last request over HTTP; Unix nanoseconds
+	loop    *gateway.Loopback // for the gateway
+	own     *gateway.Loopback // for the recipes
+	recipes *concurrency.Services
+	gateway *gateway.Gateway // nil: none
+	api     http.Handler     // everything, with the gateway
+	ops     http.Handler     // health, version and Handlers only
 	mu      struct {
 		sync.Mutex
 		closed bool
@@ -141,11 +144,11 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	if err := s.loadCRL(); err != nil {
 		return nil, err
 	}
-	s.unsent, s.intake = newUnsent(rt.memory, s.limited, isList), intake.New(rt.memory)
+	s.unsent, s.intake = sendbuf.NewTracker(rt.memory, s.limited, isList), intake.New(rt.memory)
 	rt.unsent.Store(s.unsent)
 	s.calls = newCallMetrics(cfg.Registerer, cfg.ExtensiveMetrics)
 	in, seen := newInterceptor(rt, s.log, s.calls), newTraffic(cfg.Registerer)
-	unary, stream := s.unsent.unary(in.unary), s.unsent.stream(in.stream)
+	unary, stream := s.unsent.Unary(in.unary), s.unsent.Stream(in.stream)
 	if cfg.Trace != nil {
 		unary, stream = beforeUnary(unary, cfg.Trace), beforeStream(stream, cfg.TraceStream)
 	}
@@ -163,30 +166,30 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	s.health = health.NewServer()
 	healthpb.RegisterHealthServer(s.grpc, endingHealth{s.health, rt.shutdown})
 	var err error
-	if s.loop, err = newLoopback(nil, grpc.WithUnaryInterceptor(s.unsent.translated)); err != nil {
+	if s.loop, err = gateway.NewLoopback(nil, grpc.WithUnaryInterceptor(s.unsent.Translated)); err != nil {
 		return nil, err
 	}
-	if s.own, err = newLoopback(guard.RecipeConn); err != nil {
-		s.loop.close()
+	if s.own, err = gateway.NewLoopback(guard.RecipeConn); err != nil {
+		s.loop.Close()
 		return nil, err
 	}
-	s.recipes = newRecipes(rt.shutdown, s.own.conn, rt.guard)
-	s.recipes.register(s.grpc)
+	s.recipes = concurrency.New(rt.shutdown, s.own.Conn, rt.guard)
+	s.recipes.Register(s.grpc)
 	carried := s.newCarry(unary)
 	callspb.RegisterCallsServer(s.grpc, carried)
 	s.calls.announce(s.grpc.GetServiceInfo())
 	if s.fast != nil {
 		callspb.RegisterCallsServer(s.fast, carried)
-		s.recipes.register(s.fast)
+		s.recipes.Register(s.fast)
 		healthpb.RegisterHealthServer(s.fast, endingHealth{s.health, rt.shutdown})
 	}
 	if err := s.openHTTP(); err != nil {
 		s.closeLoops()
 		return nil, err
 	}
-	s.wg.Go(func() { _ = s.grpc.Serve(s.loop.pipe) })
-	s.wg.Go(func() { _ = s.grpc.Serve(s.own.pipe) })
-	s.wg.Go(func() { s.unsent.relieve(rt.shutdown) })
+	s.wg.Go(func() { _ = s.grpc.Serve(s.loop.Pipe) })
+	s.wg.Go(func() { _ = s.grpc.Serve(s.own.Pipe) })
+	s.wg.Go(func() { s.unsent.Relieve(rt.shutdown) })
 	if s.trust != nil {
 		s.wg.Go(func() { s.trust.Run(rt.shutdown) })
 	}
@@ -200,9 +203,9 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 
 // closeLoops ends the recipes and the server's connections to itself.
 func (s *Server) closeLoops() {
-	s.recipes.close()
-	s.own.close()
-	s.loop.close()
+	s.recipes.Close()
+	s.own.Close()
+	s.loop.Close()
 }
 
 // openHTTP makes the HTTP handlers.
@@ -211,17 +214,17 @@ func (s *Server) openHTTP() (err error) {
 	s.handleOps(mux)
 	s.ops = mux // these paths change nothing
 	if s.cfg.NoGateway {
-		s.api, err = guardOrigins(mux, s.cfg.Origins, s.cfg.Hosts)
+		s.api, err = gateway.GuardOrigins(mux, s.cfg.Origins, s.cfg.Hosts)
 		return err
 	}
-	if s.gateway, err = newGateway(s.loop.conn); err != nil {
+	if s.gateway, err = gateway.New(s.loop.Conn); err != nil {
 		return err
 	}
 	mux = http.NewServeMux()
 	s.handleOps(mux)
-	json := gatedJSON(s.unsent.known(s.gateway), s.rt.cfg.Limits.MaxRequestBytes)
-	mux.Handle(adminPath, json) // operators need it most while the cluster is not ready
-	v3 := s.onceReady(webSockets(s.rt.shutdown, json, s.track))
+	json := gateway.GatedJSON(s.unsent.Known(s.gateway), s.rt.cfg.Limits.MaxRequestBytes)
+	mux.Handle(gateway.AdminPath, json) // operators need it most while the cluster is not ready
+	v3 := s.onceReady(gateway.WebSockets(s.rt.shutdown, json, s.track))
 	mux.Handle("/v3/", v3)
 	// Clients from the time of etcd 3.3 use this path for the same API.
 	mux.HandleFunc("/v3beta/", func(w http.ResponseWriter, r *http.Request) {
@@ -232,7 +235,7 @@ func (s *Server) openHTTP() (err error) {
 	for path, h := range s.cfg.Pages {
 		mux.Handle(path, h)
 	}
-	s.api, err = guardOrigins(mux, s.cfg.Origins, s.cfg.Hosts)
+	s.api, err = gateway.GuardOrigins(mux, s.cfg.Origins, s.cfg.Hosts)
 	return err
 }
 
@@ -377,7 +380,7 @@ func (s *Server) serveHTTP(l net.Listener, secure bool, h http.Handler) (err err
 		if l, err = s.secure(l); err != nil {
 			return err
 		}
-		l = hidingTLS{Listener: l}
+		l = gateway.HidingTLS{Listener: l}
 	}
 	hs, ok := s.begin(l, h)
 	if !ok {
@@ -416,8 +419,8 @@ func (s *Server) newFast(
 		quick = quickMethods(in, s.unsent)
 	}
 	return grpcserver.New(grpcserver.Config{
-		Credentials: s.unsent.credentials(guard.Credentials()), HTTP: http.HandlerFunc(s.serveWeb),
-		Unary: unary, Stream: stream, Codec: newCodec(), Quick: quick,
+		Credentials: s.unsent.Credentials(guard.Credentials()), HTTP: http.HandlerFunc(s.serveWeb),
+		Unary: unary, Stream: stream, Codec: sendbuf.NewCodec(), Quick: quick,
 		MaxRequestBytes:      s.rt.cfg.Limits.MaxRequestBytes + requestOverhead,
 		MaxConcurrentStreams: c.MaxConcurrentStreams,
 		StreamWindow:         streamWindow, ConnWindow: connWindow, MinPing: c.KeepAliveMinTime,
@@ -433,7 +436,7 @@ func (s *Server) memoryShare(n int64) int { return int(cmp.Or(s.rt.memory.Limit(
 // begin registers a listener, so that Close can close it.
 func (s *Server) begin(l net.Listener, h http.Handler) (*http.Server, bool) {
 	hs := &http.Server{
-		Handler: s.parting(h), ConnContext: connContext(s.intake),
+		Handler: s.parting(h), ConnContext: gateway.ConnContext(s.intake),
 		ReadHeaderTimeout: 30 * time.Second, ErrorLog: log.New(httpErrors{s.limited}, "", 0),
 		Protocols: new(http.Protocols), HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams:      int(min(cmp.Or(s.cfg.MaxConcurrentStreams, math.MaxInt32), math.MaxInt32)),
@@ -454,10 +457,10 @@ func (s *Server) begin(l net.Listener, h http.Handler) (*http.Server, bool) {
 
 // withGRPC sends gRPC requests that arrive over Go's HTTP/2 to the gRPC server, and all others to h.
 func (s *Server) withGRPC(h http.Handler) http.Handler {
-	grpc := s.onceReady(gatedGRPC(s.unsent.known(s.grpc), s.rt.cfg.Limits.MaxRequestBytes+requestOverhead))
+	grpc := s.onceReady(gateway.GatedGRPC(s.unsent.Known(s.grpc), s.rt.cfg.Limits.MaxRequestBytes+requestOverhead))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
-			if c := tlsConn(r.Context()); c != nil {
+			if c := gateway.TLSConn(r.Context()); c != nil {
 				r = r.WithContext(r.Context()) // a copy
 				state := c.ConnectionState()
 				r.TLS = &state // gRPC finds the client's certificate there
@@ -478,7 +481,7 @@ func (s *Server) serveWeb(w http.ResponseWriter, r *http.Request) {
 		}
 	}()
 	if p, ok := peer.FromContext(r.Context()); ok && p.AuthInfo != nil && p.AuthInfo.AuthType() == "tls" {
-		r = r.WithContext(withTLS(r.Context()))
+		r = r.WithContext(gateway.WithTLS(r.Context()))
 	}
 	s.api.ServeHTTP(w, r)
 }

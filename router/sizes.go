@@ -5,10 +5,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // sizes predicts how large the answers to lists are. Most lists are repeated, so the last answer to the same
@@ -84,55 +81,4 @@ func (s *sizes) note(r *pb.RangeRequest, bytes int64) {
 		}
 	}
 	s.last[key] = listSize{bytes, time.Now()}
-}
-
-// sizeOf returns about how large a message is, or at least countedBytes if it is larger than that. It does
-// not look at every field, since most messages are small.
-func sizeOf(m proto.Message) (bytes int) {
-	switch m := m.(type) {
-	case *pb.RangeResponse:
-		for i := 0; i < len(m.Kvs) && bytes < countedBytes; i++ {
-			bytes += eval.KVSize(m.Kvs[i])
-		}
-	case *pb.RangeStreamResponse:
-		return sizeOf(m.RangeResponse)
-	case *pb.PutResponse:
-		if m.PrevKv != nil {
-			bytes = eval.KVSize(m.PrevKv)
-		}
-	case *pb.DeleteRangeResponse:
-		for i := 0; i < len(m.PrevKvs) && bytes < countedBytes; i++ {
-			bytes += eval.KVSize(m.PrevKvs[i])
-		}
-	case *pb.TxnResponse:
-		for i := 0; i < len(m.Responses) && bytes < countedBytes; i++ {
-			bytes += sizeOfOp(m.Responses[i])
-		}
-	case *pb.WatchResponse:
-		for i := 0; i < len(m.Events) && bytes < countedBytes; i++ {
-			bytes += eval.KVSize(m.Events[i].Kv)
-			if old := m.Events[i].PrevKv; old != nil {
-				bytes += eval.KVSize(old)
-			}
-		}
-	case *pb.SnapshotResponse:
-		return len(m.Blob)
-	case *pontoonpb.SnapshotSaveResponse:
-		return len(m.Data)
-	}
-	return bytes
-}
-
-func sizeOfOp(r *pb.ResponseOp) int {
-	switch r := r.Response.(type) {
-	case *pb.ResponseOp_ResponseRange:
-		return sizeOf(r.ResponseRange)
-	case *pb.ResponseOp_ResponsePut:
-		return sizeOf(r.ResponsePut)
-	case *pb.ResponseOp_ResponseDeleteRange:
-		return sizeOf(r.ResponseDeleteRange)
-	case *pb.ResponseOp_ResponseTxn:
-		return sizeOf(r.ResponseTxn)
-	}
-	return 0
 }

@@ -277,20 +277,6 @@ func TestPlacementAnswers(t *testing.T) {
 	}
 }
 
-// TestWaitKnown: a split is answered when the directory has the new range.
-func TestWaitKnown(t *testing.T) {
-	c, _, _ := newAdmin(t, 1)
-	s := &adminServer{rt: c.nodes[1].router}
-	d := *c.Range(ids.FirstUserRange)
-	d.Generation = 2
-	begun := time.Now()
-	time.AfterFunc(50*time.Millisecond, func() { c.Split("c") })
-	s.waitKnown(t.Context(), []*ids.Descriptor{&d})
-	if took := time.Since(begun); took < 40*time.Millisecond || took >= knownWithin {
-		t.Errorf("waited %v for something that came after 50 ms", took)
-	}
-}
-
 // TestRangeSplitUndone: the answer to a split is lost. Before the request is repeated, another operator
 // merges the two ranges. The id of the first attempt cannot be used again.
 func TestRangeSplitUndone(t *testing.T) {

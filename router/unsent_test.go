@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/router/internal/gateway"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -32,7 +34,7 @@ type served struct {
 	*fakeNode
 	t    *testing.T
 	s    *Server
-	pipe *pipeListener
+	pipe *gateway.PipeListener
 	wg   sync.WaitGroup
 }
 
@@ -45,7 +47,7 @@ func withMemory(t *testing.T, limit int64, f func(n *served)) {
 func withMemoryOnce(t *testing.T, limit int64, f func(n *served)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1, "m")
-		n := &served{fakeNode: c.nodes[1], t: t, pipe: newPipeListener(nil)}
+		n := &served{fakeNode: c.nodes[1], t: t, pipe: gateway.NewPipeListener(nil)}
 		n.memory = budget.New(limit)
 		rt := n.open(t, Config{})
 		var err error
@@ -90,7 +92,7 @@ func (n *served) dial() *grpc.ClientConn {
 		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10),
 		grpc.WithStaticConnWindowSize(1<<30), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<30)),
 		grpc.WithContextDialer(
-			func(ctx context.Context, _ string) (net.Conn, error) { return n.pipe.dial(ctx) },
+			func(ctx context.Context, _ string) (net.Conn, error) { return n.pipe.Dial(ctx) },
 		))
 	if err != nil {
 		n.t.Fatal(err)
@@ -201,7 +203,7 @@ func TestUnreadLists(t *testing.T) {
 		for range 5 {
 			begun := time.Now()
 			resp, err := kv.Range(context.Background(), req)
-			if took := time.Since(begun); err != nil || len(resp.Kvs) != 60 || took > relieveEvery {
+			if took := time.Since(begun); err != nil || len(resp.Kvs) != 60 || took > sendbuf.RelieveEvery {
 				t.Errorf("a list beside them: %d keys, %v after %v", len(resp.GetKvs()), err, took)
 			}
 		}
@@ -256,11 +258,11 @@ func TestStalledConnection(t *testing.T) {
 			if err == nil {
 				break
 			}
-			if !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) || time.Since(begun) > 2*stalledAfter {
+			if !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) || time.Since(begun) > 2*sendbuf.StalledAfter {
 				t.Fatalf("a list after %v: %v", time.Since(begun), err)
 			}
 		}
-		if took := time.Since(begun); took < stalledAfter-time.Second {
+		if took := time.Since(begun); took < sendbuf.StalledAfter-time.Second {
 			t.Errorf("the connection was closed after %v", took)
 		}
 		if _, err := answers[0](); status.Code(err) != codes.Unavailable {

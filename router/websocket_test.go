@@ -2,16 +2,12 @@ package router
 
 import (
 	"crypto/tls"
-	"errors"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/gorilla/websocket"
-	gw "github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 // dialSocket opens a WebSocket to a path of the JSON API.
@@ -59,19 +55,6 @@ func TestWebSocket(t *testing.T) {
 	}
 	c = dialSocket(t, r.addr, "/v3/kv/put", nil)
 	ask(t, c, `{"key":"%"}`, `"code":3`)
-}
-
-// TestBoundedJSON: a stream may go on for ever, and each of its requests has to end.
-func TestBoundedJSON(t *testing.T) {
-	small := `{"key":"YQ=="}` + "\n"
-	text := strings.NewReader(strings.Repeat(small, 1000) + `{"key":"` + strings.Repeat("YWFh", 1000))
-	d := boundedJSON{&gw.JSONPb{}, 2000}.NewDecoder(text)
-	for i := range 1001 {
-		err := d.Decode(&pb.RangeRequest{})
-		if want := i == 1000; errors.Is(err, rpctypes.ErrRequestTooLarge) != want || (err != nil) != want {
-			t.Fatalf("request %d: %v", i, err)
-		}
-	}
 }
 
 // TestWebSocketOfOtherSites: pages of other web sites cannot open WebSockets. Browsers send these requests

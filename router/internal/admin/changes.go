@@ -1,0 +1,427 @@
+package admin
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// These are the changes that operators make. A change of one range goes to the leader of the range, and is
+// complete when it is answered. Longer work, such as a move or draining a node, is recorded in the cluster's
+// catalog, and placement executes it.
+
+// needPlacement returns the interface to placement, or an error that says why there is none.
+func (s *Service) needPlacement() (PlacementAdmin, error) {
+	if s.deps.Placement == nil {
+		return nil, status.Error(codes.Unimplemented, "pontoon: steering the cluster is not supported by this version")
+	}
+	return s.deps.Placement, nil
+}
+
+// RangeSplit implements pontoonpb.AdminServer.
+func (s *Service) RangeSplit(
+	ctx context.Context, r *pontoonpb.RangeSplitRequest,
+) (*pontoonpb.RangeChangeResponse, error) {
+	p, err := s.needPlacement()
+	if err != nil {
+		return nil, err
+	}
+	if len(r.Key) == 0 {
+		return nil, rpctypes.ErrGRPCEmptyKey
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
+	defer cancel()
+	x := split{s: s, placement: p, preview: r.Preview}
+	x.req = &pontoonpb.SplitRequest{Key: ids.UserKey(r.Key), Keep: true}
+	err = rangeclient.Retry(ctx, lookAgain, func(int) error { return x.try(ctx) })
+	if err != nil {
+		return nil, adminError(ctx, err)
+	}
+	saySplit(x.resp, r.Key, r.Preview)
+	return x.resp, nil
+}
+
+// split is a RangeSplit with all its attempts.
+type split struct {
+	s         *Service
+	placement PlacementAdmin
+	preview   bool
+	req       *pontoonpb.SplitRequest
+	before    *ids.Descriptor // the range that the last attempt was for
+	resp      *pontoonpb.RangeChangeResponse
+}
+
+// try is one attempt. It first looks at the range, because an earlier attempt may have had its effect.
+func (x *split) try(ctx context.Context) error {
+	key := x.req.Key
+	d, err := x.s.rangeAt(ctx, key)
+	switch {
+	case err != nil:
+		return rangeclient.Final(err)
+	case bytes.Equal(d.Span.Start, key) && uint64(d.ID) == x.req.NewRange: // an earlier attempt succeeded
+		left, err := x.s.rangeAt(ctx, x.before.Span.Start)
+		if err != nil {
+			return rangeclient.Final(err)
+		}
+		x.resp = changed(descs{x.before}, descs{left, d})
+		return nil
+	case bytes.Equal(d.Span.Start, key):
+		x.resp = changed(descs{d}, descs{d})
+		return nil
+	case x.preview:
+		left, right := *d, *d
+		left.Span.End, right.Span.Start, right.ID = key, key, 0
+		x.resp = changed(descs{d}, descs{&left, &right})
+		return nil
+	}
+	x.before = d
+	// An earlier attempt may have used the id.
+	if x.req.NewRange == 0 || x.req.Generation != uint64(d.Generation) {
+		id, err := x.placement.NewRanges(ctx, 1)
+		if err != nil {
+			return rangeclient.Final(err)
+		}
+		x.req.NewRange = uint64(id)
+	}
+	x.req.Generation = uint64(d.Generation)
+	reply, err := x.s.deps.Client.ChangeRange(ctx, key, x.req)
+	if err != nil {
+		return err
+	}
+	after := wire.DescriptorsFromProto(reply.Ranges)
+	x.s.waitKnown(ctx, after)
+	x.resp = changed(descs{d}, after)
+	return nil
+}
+
+// RangeMerge implements pontoonpb.AdminServer.
+func (s *Service) RangeMerge(
+	ctx context.Context, r *pontoonpb.RangeMergeRequest,
+) (*pontoonpb.RangeChangeResponse, error) {
+	p, err := s.needPlacement()
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
+	defer cancel()
+	left, err := s.rangeByID(ctx, r.RangeId)
+	if err != nil {
+		return nil, adminError(ctx, err)
+	}
+	if bytes.Equal(left.Span.End, ids.SystemSpan.End) || bytes.Equal(left.Span.End, ids.UserSpace.End) {
+		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: range %d is the last of its space: it has no neighbour to absorb", left.ID)
+	}
+	right, err := s.rangeAt(ctx, left.Span.End)
+	if err != nil {
+		return nil, adminError(ctx, err)
+	}
+	if r.Other != 0 && r.Other != uint64(right.ID) {
+		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: the right neighbour of range %d is %d now, not %d: look again",
+			left.ID, right.ID, r.Other)
+	}
+	if r.Preview {
+		whole := *left
+		whole.Span.End = right.Span.End
+		resp := changed(descs{left, right}, descs{&whole})
+		sayMerge(resp, true)
+		return resp, nil
+	}
+	reply, err := p.Merge(ctx, left.Span.Start)
+	if err != nil {
+		return nil, adminError(ctx, err)
+	}
+	after := wire.DescriptorsFromProto(reply.Ranges)
+	s.deps.Client.Learn(after...)
+	s.waitKnown(ctx, after)
+	resp := changed(descs{left, right}, after)
+	sayMerge(resp, false)
+	return resp, nil
+}
+
+// RangeTransfer implements pontoonpb.AdminServer. It does not need placement, because the range's leader does
+// the transfer.
+func (s *Service) RangeTransfer(
+	ctx context.Context, r *pontoonpb.RangeTransferRequest,
+) (*pontoonpb.RangeChangeResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
+	defer cancel()
+	d, err := s.rangeByID(ctx, r.RangeId)
+	if err != nil {
+		return nil, adminError(ctx, err)
+	}
+	if rep, ok := d.On(ids.NodeID(r.To)); !ok || rep.Learner || rep.Leaving {
+		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: range %d has no voter on node %x", d.ID, r.To)
+	}
+	if r.Preview {
+		resp := changed(descs{d}, descs{d})
+		s.sayTransfer(ctx, resp, ids.NodeID(r.To))
+		return resp, nil
+	}
+	unavailable := func(err error) (again, now bool) { return status.Code(err) == codes.Unavailable, false }
+	err = rangeclient.Retry(ctx, unavailable, func(int) error {
+		req := &pontoonpb.TransferRequest{Key: d.Span.Start, To: r.To}
+		_, err := s.deps.Client.ChangeRange(ctx, d.Span.Start, req)
+		return err
+	})
+	if err != nil {
+		return nil, adminError(ctx, err)
+	}
+	return changed(descs{d}, descs{d}), nil
+}
+
+// RangeMove implements pontoonpb.AdminServer.
+func (s *Service) RangeMove(
+	ctx context.Context, r *pontoonpb.RangeMoveRequest,
+) (*pontoonpb.RangeChangeResponse, error) {
+	p, err := s.needPlacement()
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
+	defer cancel()
+	d, err := s.rangeByID(ctx, r.RangeId)
+	if err != nil {
+		return nil, adminError(ctx, err)
+	}
+	at := slices.IndexFunc(d.Replicas, func(rep ids.ReplicaDesc) bool { return uint64(rep.Node) == r.From })
+	if at < 0 {
+		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: range %d has no replica on node %x", d.ID, r.From)
+	}
+	if rep, ok := d.On(ids.NodeID(r.To)); r.To == 0 || ok && !rep.Learner {
+		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: range %d has a replica on node %x already", d.ID, r.To)
+	}
+	after := *d
+	after.Replicas = slices.DeleteFunc(slices.Clone(d.Replicas), func(rep ids.ReplicaDesc) bool {
+		return uint64(rep.Node) == r.From || uint64(rep.Node) == r.To
+	})
+	after.Replicas = append(after.Replicas, ids.ReplicaDesc{Node: ids.NodeID(r.To), Replica: d.NewReplica()})
+	resp := changed(descs{d}, descs{&after})
+	if r.Preview {
+		s.sayMove(ctx, resp, r)
+		return resp, nil
+	}
+	resp.Job, err = p.PutJob(ctx, &pontoonpb.JobRecord{
+		Kind: "move", RangeId: r.RangeId, From: r.From, To: r.To, CreatedUnix: time.Now().Unix(),
+	})
+	if err != nil {
+		return nil, adminError(ctx, err)
+	}
+	s.sayMove(ctx, resp, r)
+	return resp, nil
+}
+
+// Plan implements pontoonpb.AdminServer.
+func (s *Service) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
+	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.PlanReply, error) {
+		return p.Plan(ctx, q)
+	})
+}
+
+// NodeState implements pontoonpb.AdminServer.
+func (s *Service) NodeState(ctx context.Context, r *pontoonpb.SetNodeState) (*pontoonpb.Recorded, error) {
+	node := ids.NodeID(r.Node)
+	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
+		if r.State == pontoonpb.NodeState_NODE_GONE && s.lives(ctx, p, node) {
+			ds, err := s.deps.Directory.Descriptors(ctx)
+			if err != nil {
+				return nil, err
+			}
+			for _, d := range ds {
+				if _, ok := d.On(node); ok {
+					return nil, status.Errorf(codes.FailedPrecondition,
+						"pontoon: node %v lives, and range %d has a replica there: decommission it first", node, d.ID)
+				}
+			}
+		}
+		if c, ok := p.(removalChecker); ok && r.State == pontoonpb.NodeState_NODE_GONE && !r.Force {
+			if err := c.CheckRemoval(ctx, node); err != nil {
+				return nil, err
+			}
+		}
+		return &pontoonpb.Recorded{}, p.SetNodeState(ctx, node, r.State)
+	})
+}
+
+// removalChecker is a PlacementAdmin that can tell whether ranges need a node to regain their quorum.
+type removalChecker interface {
+	CheckRemoval(ctx context.Context, node ids.NodeID) error
+}
+
+// failedWithin is longer than a node that has just failed may still count as connected.
+const failedWithin = 6 * time.Second
+
+// lives reports whether a node lives. If placement has no reports of it, its connections may need a moment to
+// end.
+func (s *Service) lives(ctx context.Context, p PlacementAdmin, node ids.NodeID) bool {
+	if node == s.deps.Node {
+		return true
+	}
+	for began := time.Now(); s.deps.Client.Alive(node); {
+		plan, err := p.Plan(ctx, &pontoonpb.PlanQuery{})
+		silent := slices.ContainsFunc(plan.GetNodes(), func(n *pontoonpb.NodeStanding) bool {
+			return n.Node.Id == uint64(node) && !n.Live
+		})
+		if err != nil || !silent || time.Since(began) > failedWithin {
+			return true
+		}
+		if !clock.Sleep(ctx, 200*time.Millisecond) {
+			return true
+		}
+	}
+	return false
+}
+
+// JobEnd implements pontoonpb.AdminServer.
+func (s *Service) JobEnd(ctx context.Context, r *pontoonpb.EndJob) (*pontoonpb.Recorded, error) {
+	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
+		return &pontoonpb.Recorded{}, p.EndJob(ctx, r.Id)
+	})
+}
+
+// Settings implements pontoonpb.AdminServer.
+func (s *Service) Settings(ctx context.Context, _ *pontoonpb.SettingsRequest) (*pontoonpb.SettingsResponse, error) {
+	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.SettingsResponse, error) {
+		all, err := p.Settings(ctx)
+		resp := &pontoonpb.SettingsResponse{}
+		for name, value := range all {
+			resp.Settings = append(resp.Settings, &pontoonpb.SettingRecord{Name: name, Value: value})
+		}
+		slices.SortFunc(resp.Settings, func(a, b *pontoonpb.SettingRecord) int { return strings.Compare(a.Name, b.Name) })
+		return resp, err
+	})
+}
+
+// SettingPut implements pontoonpb.AdminServer.
+func (s *Service) SettingPut(ctx context.Context, r *pontoonpb.SettingRecord) (*pontoonpb.Recorded, error) {
+	user := s.deps.Guard.User(ctx)
+	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
+		err := p.PutSetting(ctx, r.Name, r.Value)
+		if o, ok := p.(Overviews); ok && err == nil {
+			err = o.NoteSetting(ctx, r.Name, r.Value, user)
+		}
+		return &pontoonpb.Recorded{}, err
+	})
+}
+
+// FinishUpgrade implements pontoonpb.AdminServer.
+func (s *Service) FinishUpgrade(
+	ctx context.Context, _ *pontoonpb.FinishUpgrade,
+) (*pontoonpb.Recorded, error) {
+	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
+		return &pontoonpb.Recorded{}, p.FinishUpgrade(ctx)
+	})
+}
+
+// askPlacement sends a request to placement, with the timeout of a client request.
+func askPlacement[T proto.Message](
+	ctx context.Context, s *Service, ask func(context.Context, PlacementAdmin) (T, error),
+) (none T, err error) {
+	p, err := s.needPlacement()
+	if err != nil {
+		return none, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
+	defer cancel()
+	resp, err := ask(ctx, p)
+	if err != nil {
+		return none, adminError(ctx, err)
+	}
+	return resp, nil
+}
+
+// rangeAt returns the range that holds an addressed key. It uses the newest descriptor that the directory or
+// this node has.
+func (s *Service) rangeAt(ctx context.Context, key []byte) (*ids.Descriptor, error) {
+	ds, err := s.deps.Directory.Descriptors(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s.deps.Client.Learn(ds...)
+	return s.deps.Client.RangeOf(ctx, key)
+}
+
+// rangeByID does the same for a range id.
+func (s *Service) rangeByID(ctx context.Context, id uint64) (*ids.Descriptor, error) {
+	ds, err := s.deps.Directory.Descriptors(ctx)
+	if err != nil {
+		return nil, err
+	}
+	i := slices.IndexFunc(ds, func(d *ids.Descriptor) bool { return uint64(d.ID) == id && !d.Span.Empty() })
+	if i < 0 {
+		return nil, errNoRange(id)
+	}
+	s.deps.Client.Learn(ds...)
+	d, err := s.deps.Client.RangeOf(ctx, ds[i].Span.Start)
+	if err == nil && uint64(d.ID) != id {
+		err = errNoRange(id) // a neighbour has absorbed it
+	}
+	return d, err
+}
+
+func errNoRange(id uint64) error {
+	return status.Errorf(codes.NotFound, "pontoon: there is no range %d", id)
+}
+
+// knownWithin is how long a change waits until the directory knows about it, which happens in the background.
+// After that time the change is answered as successful too.
+const knownWithin = 2 * time.Second
+
+// waitKnown waits until the directory has the ranges that a change has left. So the next look-up shows them,
+// at any node.
+func (s *Service) waitKnown(ctx context.Context, after []*ids.Descriptor) {
+	ctx, cancel := context.WithTimeout(ctx, knownWithin)
+	defer cancel()
+	for {
+		ds, err := s.deps.Directory.Descriptors(ctx)
+		missing := slices.ContainsFunc(after, func(d *ids.Descriptor) bool {
+			return !slices.ContainsFunc(ds, func(k *ids.Descriptor) bool { return k.ID == d.ID && k.Generation >= d.Generation })
+		})
+		if err == nil && !missing || !clock.Sleep(ctx, 10*time.Millisecond) {
+			return
+		}
+	}
+}
+
+type descs = []*ids.Descriptor
+
+func changed(before, after descs) *pontoonpb.RangeChangeResponse {
+	return &pontoonpb.RangeChangeResponse{Before: wire.DescriptorsToProto(before), After: wire.DescriptorsToProto(after)}
+}
+
+// lookAgain is the policy of changes that look at their range before each attempt. They may succeed if the
+// range has changed or is about to, or if the outcome is unknown.
+func lookAgain(err error) (again, now bool) {
+	var ambiguous *ids.AmbiguousError
+	code := status.Code(err)
+	return errors.As(err, &ambiguous) || ids.Retryable(err) || code == codes.Unavailable ||
+		code == codes.FailedPrecondition, false
+}
+
+// adminError turns an error into a text for operators. It says what is wrong, where etcd's errors would not.
+func adminError(ctx context.Context, err error) error {
+	var ambiguous *ids.AmbiguousError
+	switch {
+	case errors.As(err, &ambiguous):
+		return status.Errorf(codes.Unknown, "pontoon: nobody knows whether it was done: %v; look before you ask again", err)
+	case rangeclient.IsStatus(err):
+		return rangeclient.Safe(err)
+	case rangeclient.IsContext(err):
+		return status.Error(codes.DeadlineExceeded, "pontoon: no answer in time")
+	case ctx.Err() != nil:
+		return status.Errorf(codes.DeadlineExceeded, "pontoon: no answer in time: %v", err)
+	}
+	return rangeclient.Safe(status.Errorf(codes.Unavailable, "pontoon: %v", err))
+}

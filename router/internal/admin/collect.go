@@ -1,0 +1,147 @@
+package admin
+
+import (
+	"context"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+const (
+	// collectTimeout is how long a node works on one question for the end of history. The question is then
+	// asked again, so that no node works for a client that has gone.
+	collectTimeout = 2 * time.Second
+	collectPause   = 50 * time.Millisecond
+	// heldPatience is how long a physical compaction waits for history that is held. That of a schedule is
+	// held until its next backup, which may be hours away.
+	heldPatience = 10 * time.Second
+	// defragPatience is how long a defragmentation waits for compacted history to be removed. etcdctl times
+	// out after 5 s.
+	defragPatience = 2500 * time.Millisecond
+)
+
+// CollectAll returns when all live nodes have removed the history that a compaction at a revision frees
+// (etcd's physical compaction). Without that, history stays for as long as reads in flight need it. Only the
+// caller's deadline bounds the wait, as in etcd, unless a backup or snapshot holds the history.
+func (s *Service) CollectAll(ctx context.Context, floor int64) error {
+	patience := time.Now().Add(heldPatience)
+	if deadline, ok := ctx.Deadline(); ok && deadline.Before(patience.Add(2*collectTimeout)) {
+		patience = deadline.Add(-2 * collectTimeout) // the reason has to arrive in time
+	}
+	for {
+		if time.Now().After(patience) {
+			if err := s.checkHeld(ctx, ids.Revision(floor)); err != nil {
+				return err
+			}
+		}
+		members, err := s.deps.Cluster.Members(ctx, false)
+		if err != nil {
+			return s.deps.ClusterError(ctx, err)
+		}
+		members = slices.DeleteFunc(members, func(m Member) bool {
+			return m.ID != s.deps.Node && !s.deps.Client.Alive(m.ID)
+		})
+		left := false
+		failed := s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Collect: floor},
+			func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
+				left = left || resp.Refused != ""
+				return nil
+			})
+		if !left && len(failed) == 0 && ctx.Err() == nil {
+			return nil
+		}
+		if !clock.Sleep(ctx, collectPause) {
+			return status.FromContextError(ctx.Err()).Err()
+		}
+	}
+}
+
+// CollectCompacted removes the history that is compacted and not held for a backup, so that a defragmentation
+// frees its space. It is best effort, because a defragmentation must also work without a quorum.
+func (s *Service) CollectCompacted(ctx context.Context) {
+	ctx, cancel := context.WithCancel(ctx) // with a deadline, CollectAll would stop early to report a hold
+	defer cancel()
+	defer time.AfterFunc(defragPatience, cancel).Stop()
+	_, floor, err := s.deps.Cluster.Confirm(ctx)
+	if h, ok := s.deps.Cluster.(holder); ok && err == nil {
+		var held ids.Revision
+		if held, err = h.Held(ctx); held > 0 {
+			floor = min(floor, held)
+		}
+	}
+	if err == nil && floor > 0 {
+		err = s.CollectAll(ctx, int64(floor))
+	}
+	if err != nil {
+		s.deps.Logger.Warn("failed to remove all compacted history before defragmenting; "+
+			"its space is freed in the background", zap.Error(err))
+	}
+}
+
+// OldestRead returns the least revision that a stream or a watcher of any node still reads. It returns 0 if
+// a node does not answer, since that node may have readers that are behind.
+func (s *Service) OldestRead(ctx context.Context) ids.Revision {
+	members, err := s.deps.Cluster.Members(ctx, false)
+	if err != nil || len(members) == 0 {
+		return 0
+	}
+	oldest := int64(math.MaxInt64)
+	failed := s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{OldestRead: true},
+		func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
+			oldest = min(oldest, resp.OldestRead)
+			return nil
+		})
+	if len(failed) > 0 {
+		return 0
+	}
+	return ids.Revision(oldest)
+}
+
+// nodeOldestRead is OldestRead for this node.
+func (s *Service) nodeOldestRead() ids.Revision {
+	oldest := s.deps.Client.OldestStream()
+	if hub := s.deps.Watch; hub != nil {
+		oldest = min(oldest, hub.Oldest())
+	}
+	return oldest
+}
+
+// holder is a Cluster that knows the least revision that is held for a backup or snapshot; 0: none is.
+type holder interface {
+	Held(ctx context.Context) (ids.Revision, error)
+}
+
+// checkHeld returns an error if history below a compaction floor cannot be removed yet.
+func (s *Service) checkHeld(ctx context.Context, floor ids.Revision) error {
+	h, ok := s.deps.Cluster.(holder)
+	if !ok {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
+	defer cancel()
+	held, err := h.Held(ctx)
+	if err != nil || held == 0 || held >= floor {
+		return nil // after an error, the next round asks again
+	}
+	return status.Errorf(codes.FailedPrecondition, "pontoon: compacted at revision %d, but the history after "+
+		"revision %d stays on disk until a backup or snapshot has read it, and is then removed automatically; "+
+		"omit --physical, or run pontoon backup create before compacting", floor, held)
+}
+
+// nodeCollect removes history from this node.
+func (s *Service) nodeCollect(ctx context.Context, floor ids.Revision) *pontoonpb.NodeStatusResponse {
+	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
+	defer cancel()
+	resp := &pontoonpb.NodeStatusResponse{Node: uint64(s.deps.Node)}
+	if err := s.deps.Replicas.CollectNow(ctx, floor); err != nil {
+		resp.Refused = "history is left"
+	}
+	return resp
+}

@@ -1,0 +1,13 @@
+// Package admin is the Admin service for operators. It combines what the directory knows of ranges with what
+// the nodes report about their replicas. A query about all nodes goes to one of them, which asks the others
+// with a NodeStatusRequest.
+//
+//	service.go   Service and what it needs of the node
+//	ranges.go    describes ranges; sends and answers status queries
+//	changes.go   splits, merges, moves and settings; preview.go describes them
+//	check.go     the consistency check
+//	collect.go   physical compaction
+//	activity.go  slow requests, watchers and transactions; audit, heat, keys, memory and process are alike
+//
+// Most of its tests are in package router, which has the fake cluster.
+package admin

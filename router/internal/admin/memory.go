@@ -1,0 +1,63 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// memoryLinesMax bounds the flows and the clients that a node reports.
+const memoryLinesMax = 100
+
+// Memory implements pontoonpb.AdminServer.
+func (s *Service) Memory(
+	ctx context.Context, _ *pontoonpb.MemoryRequest,
+) (*pontoonpb.MemoryResponse, error) {
+	members, err := s.deps.Cluster.Members(ctx, false)
+	if err != nil {
+		return nil, s.deps.ClusterError(ctx, err)
+	}
+	parent := ctx
+	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
+	defer cancel()
+	out := &pontoonpb.MemoryResponse{}
+	failed := s.askAll(ctx, members, &pontoonpb.NodeStatusRequest{Memory: true},
+		func(_ *Member, resp *pontoonpb.NodeStatusResponse) error {
+			if resp.Memory == nil {
+				return errOlderNode
+			}
+			out.Nodes = append(out.Nodes, resp.Memory)
+			return nil
+		})
+	slices.SortFunc(out.Nodes, func(a, b *pontoonpb.NodeMemory) int { return cmp.Compare(a.Node, b.Node) })
+	out.Errors = s.unanswered(parent, failed)
+	return out, nil
+}
+
+// nodeMemory describes the memory of this node.
+func (s *Service) nodeMemory() *pontoonpb.NodeMemory {
+	m := &pontoonpb.NodeMemory{Node: uint64(s.deps.Node), Limit: s.deps.Memory.Limit()}
+	all, flows := s.deps.Memory.Usage()
+	for _, c := range all {
+		most := c.Most
+		if m.Limit == 0 {
+			most = 0
+		}
+		m.Classes = append(m.Classes, &pontoonpb.MemoryClass{
+			Name: c.Class.String(), Granted: c.Granted, Most: most, Waiting: int64(c.Waiting),
+			Refused: c.Refused,
+		})
+	}
+	for _, f := range flows[:min(len(flows), memoryLinesMax)] {
+		m.Lists = append(m.Lists, &pontoonpb.MemoryFlow{
+			Client: f.Flow.Client, Prefix: []byte(f.Flow.Prefix), Granted: f.Granted,
+			Waiting:  int64(f.Waiting),
+			WaitedMs: f.Oldest.Milliseconds(),
+		})
+	}
+	clients := s.deps.Clients()
+	m.Clients = clients[:min(len(clients), memoryLinesMax)]
+	return m
+}

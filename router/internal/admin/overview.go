@@ -1,0 +1,117 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// Overviews shows the cluster as placement sees it. A PlacementAdmin that has these methods serves
+// Admin.Overview and Admin.Ranges.
+type Overviews interface {
+	// Overview and Ranges ask the placement leader, which answers from its memory.
+	Overview(ctx context.Context) (*pontoonpb.OverviewResponse, error)
+	Ranges(ctx context.Context, r *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, error)
+	// OverviewAlone and RangesAlone say what this node knows itself. They ask no other node.
+	OverviewAlone() *pontoonpb.OverviewResponse
+	RangesAlone(r *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, error)
+	// NoteSetting is called when an operator has changed a setting. user may be empty.
+	NoteSetting(ctx context.Context, name string, value []byte, user string) error
+}
+
+// The placement leader has leaderWait for an overview. If no leader is known, an election has electionWait to
+// produce one. Then this node answers alone.
+const (
+	leaderWait   = 2 * time.Second
+	electionWait = time.Second
+)
+
+// overviews returns placement's overviews, and a context for asking its leader.
+func (s *Service) overviews(ctx context.Context) (Overviews, context.Context, context.CancelFunc, error) {
+	o, ok := s.deps.Placement.(Overviews)
+	if !ok {
+		return nil, nil, nil, errNoOverviews
+	}
+	wait := leaderWait
+	if s.deps.Cluster.Raft().Leader == 0 {
+		wait = electionWait
+	}
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	return o, ctx, cancel, nil
+}
+
+// Overview implements pontoonpb.AdminServer. It also answers without a placement leader, and says so.
+func (s *Service) Overview(
+	ctx context.Context,
+	_ *pontoonpb.OverviewRequest,
+) (*pontoonpb.OverviewResponse, error) {
+	o, within, cancel, err := s.overviews(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer cancel()
+	resp, err := o.Overview(within)
+	switch {
+	case status.Code(err) == codes.Unimplemented:
+		return nil, errEarlierLeader
+	case ctx.Err() != nil, final(err):
+		return nil, adminError(ctx, err)
+	case err != nil:
+		resp = o.OverviewAlone()
+		name := s.nodeName(ctx, s.deps.Node)
+		resp.Errors = append(resp.Errors,
+			"no leader of placement answers: this is what "+name+" knows itself")
+	}
+	h := s.deps.Header()
+	resp.ClusterId, resp.Revision, resp.Node = h.ClusterId, h.Revision, h.MemberId
+	for _, m := range s.deps.Cluster.Alarms() {
+		name := s.nodeName(ctx, ids.NodeID(m.MemberID))
+		resp.Alarms = append(resp.Alarms, fmt.Sprintf("%v on %s", m.Alarm, name))
+	}
+	return resp, nil
+}
+
+// Ranges implements pontoonpb.AdminServer. Without a placement leader, nothing is known of leaders and load.
+func (s *Service) Ranges(
+	ctx context.Context,
+	r *pontoonpb.RangesRequest,
+) (*pontoonpb.RangesResponse, error) {
+	o, within, cancel, err := s.overviews(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer cancel()
+	resp, err := o.Ranges(within, r)
+	if err == nil || ctx.Err() == nil && !final(err) {
+		if err != nil {
+			resp, err = o.RangesAlone(r)
+		}
+		if err == nil {
+			return resp, nil
+		}
+	}
+	if status.Code(err) == codes.Unimplemented {
+		return nil, errEarlierLeader
+	}
+	return nil, adminError(ctx, err)
+}
+
+var errNoOverviews = status.Error(codes.Unimplemented,
+	"pontoon: an overview of the cluster is not supported by this version")
+
+// errEarlierLeader has the code by which the command line knows that it has to ask in another way.
+var errEarlierLeader = status.Error(codes.Unimplemented,
+	"pontoon: the placement leader runs an earlier release, which makes no overviews: upgrade all nodes")
+
+// final reports whether an error is the placement leader's answer. A leader of an earlier release does
+// not know these calls.
+func final(err error) bool {
+	code := status.Code(err)
+	return rangeclient.IsStatus(err) && (code == codes.Unimplemented || code == codes.InvalidArgument)
+}

@@ -1,0 +1,99 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+)
+
+// The answers to changes say in sentences what is to change, or what has changed. The command line and
+// the console print them, so that both say the same.
+
+// say adds sentences to the answer.
+func say(resp *pontoonpb.RangeChangeResponse, format string, args ...any) {
+	resp.Lines = append(resp.Lines, fmt.Sprintf(format, args...))
+}
+
+// spanText returns the bounds of a range. "max" is the end of its space.
+func spanText(d *pontoonpb.Descriptor) string {
+	end := "max"
+	if len(d.Start) > 0 && len(d.End) > 0 && d.Start[0] == d.End[0] {
+		end = ids.KeyString(d.End)
+	}
+	return "from " + ids.KeyString(d.Start) + " to " + end
+}
+
+func saySplit(resp *pontoonpb.RangeChangeResponse, key []byte, preview bool) {
+	switch d := resp.Before[0]; {
+	case len(resp.After) == 1:
+		say(resp, "Range %d begins at %q already.", d.Id, key)
+	case preview:
+		say(resp, "Range %d, %s, is to be cut at %q.", d.Id, spanText(d), key)
+	default:
+		sayHolds(resp, resp.After[len(resp.After)-1])
+	}
+}
+
+func sayHolds(resp *pontoonpb.RangeChangeResponse, d *pontoonpb.Descriptor) {
+	say(resp, "Range %d holds the keys %s.", d.Id, spanText(d))
+}
+
+func sayMerge(resp *pontoonpb.RangeChangeResponse, preview bool) {
+	if !preview {
+		sayHolds(resp, resp.After[0])
+		return
+	}
+	left, right := resp.Before[0], resp.Before[1]
+	say(resp, "Range %d, %s, is to absorb range %d, %s.", left.Id, spanText(left), right.Id, spanText(right))
+}
+
+// sayTransfer asks the replicas which of them leads.
+func (s *Service) sayTransfer(ctx context.Context, resp *pontoonpb.RangeChangeResponse, to ids.NodeID) {
+	d := wire.DescriptorFromProto(resp.Before[0])
+	infos, _ := s.describe(ctx, descs{d}, false)
+	name := s.nodeName(ctx, to)
+	switch leader := ids.NodeID(infos[0].Leader); leader {
+	case to:
+		say(resp, "%s leads range %d already.", name, d.ID)
+	case 0:
+		say(resp, "%s is to lead range %d, which has no leader.", name, d.ID)
+	default:
+		say(resp, "%s is to lead range %d instead of %s.", name, d.ID, s.nodeName(ctx, leader))
+	}
+}
+
+func (s *Service) sayMove(
+	ctx context.Context,
+	resp *pontoonpb.RangeChangeResponse,
+	r *pontoonpb.RangeMoveRequest,
+) {
+	if resp.Job != 0 {
+		say(resp, "Job %d does it; see pontoon job show %d.", resp.Job, resp.Job)
+		return
+	}
+	say(resp, "The replica of range %d on %s is to move to %s.", r.RangeId,
+		s.nodeName(ctx, ids.NodeID(r.From)), s.nodeName(ctx, ids.NodeID(r.To)))
+	say(resp, "Failures that the range survives: %s now, %s afterwards.", s.spareText(resp.Before[0]),
+		s.spareText(resp.After[0]))
+}
+
+// spareText returns how many more nodes a range can lose, as far as this node hears the others.
+func (s *Service) spareText(d *pontoonpb.Descriptor) string {
+	voters, up := 0, 0
+	for _, r := range d.Replicas {
+		if r.Learner || r.Leaving {
+			continue
+		}
+		voters++
+		if node := ids.NodeID(r.Node); node == s.deps.Node || s.deps.Client.Alive(node) {
+			up++
+		}
+	}
+	if spare := up - voters/2 - 1; spare >= 0 {
+		return fmt.Sprint(spare)
+	}
+	return "none, it has no quorum,"
+}

@@ -1,0 +1,119 @@
+package admin
+
+import (
+	"context"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup"
+	"github.com/pontoon-kv/pontoon/router/guard"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/watch"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
+)
+
+// Service is the Admin service of one node, except for SnapshotSave.
+type Service struct {
+	pontoonpb.UnimplementedAdminServer
+	deps   Deps
+	tables chan struct{} // has a token for each table of heat that is being made
+}
+
+// New makes the service.
+func New(deps Deps) *Service {
+	return &Service{deps: deps, tables: make(chan struct{}, 1)}
+}
+
+// Deps are the parts of the node that the service uses.
+type Deps struct {
+	Node      ids.NodeID
+	Timeout   time.Duration // of one client request
+	Tasks     *tasks.Group  // answers status queries
+	Logger    *zap.Logger
+	Client    *rangeclient.Client
+	Directory rangeclient.Directory
+	Replicas  Replicas
+	Cluster   Cluster
+	Guard     *guard.Guard
+
+	Placement PlacementAdmin       // nil: there is no placement
+	Watch     *watch.Hub           // nil: there are no watchers
+	Audit     *audit.Log           // nil: nothing is recorded
+	Memory    *budget.Broker       // nil: memory has no limit
+	Heat      *heat.Ring           // nil: this node cannot tell which keys were busy
+	Locks     Locks                // nil: no transaction is shown
+	Process   Process              // nil: nothing is known of it
+	SpanBytes func(ids.Span) int64 // the engine's estimate; nil: none
+
+	// Header makes the header of a response.
+	Header func() *pb.ResponseHeader
+	// ClusterError returns the client's error for an error of Cluster or Directory.
+	ClusterError func(context.Context, error) error
+	// FullNodes returns the nodes with a NOSPACE alarm.
+	FullNodes func() []ids.NodeID
+	// Clients returns the clients with unsent responses, those with most bytes first.
+	Clients func() []*pontoonpb.MemoryClient
+	// Admit reserves memory for a read. Unless it fails, done must be called.
+	Admit func(ctx context.Context, bytes int64) (done func(), err error)
+	// PieceBytes is the size of the pieces in which Keys reads.
+	PieceBytes int
+}
+
+// Replicas are the replicas on this node. *rangegroup.Host documents the methods.
+type Replicas interface {
+	Status(r ids.RangeID) (rangegroup.Status, bool)
+	Statuses() []rangegroup.Status
+	Usage(r ids.RangeID, countKeys bool) (rangegroup.Usage, error)
+	Hash(ctx context.Context, r ids.RangeID, index uint64) (sum uint64, replica ids.ReplicaID, err error)
+	Quarantine(r ids.RangeID, replica ids.ReplicaID)
+	CollectNow(ctx context.Context, floor ids.Revision) error
+}
+
+// Cluster is the part of router.Cluster that the service uses.
+type Cluster interface {
+	Members(ctx context.Context, linearizable bool) ([]Member, error)
+	Raft() RaftStatus
+	Confirm(ctx context.Context) (current, floor ids.Revision, err error)
+	Alarms() []*pb.AlarmMember
+}
+
+// Member is one node as etcd's Cluster service shows it.
+type Member struct {
+	ID         ids.NodeID
+	Name       string
+	PeerURLs   []string
+	ClientURLs []string
+	Learner    bool // it has data, but no vote
+}
+
+// RaftStatus is what etcd's status reports about its one Raft group. Here it describes the placement group.
+type RaftStatus struct {
+	Leader          ids.NodeID // 0: unknown
+	Term            uint64
+	Commit, Applied uint64
+}
+
+// PlacementAdmin sends operators' commands to the placement leader, and reads its records. Its errors are
+// gRPC statuses, ids' typed errors, or the context's.
+type PlacementAdmin interface {
+	// Plan asks the placement leader which steps it would take. Every reply also has the nodes, the jobs and
+	// the steps under way.
+	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
+	SetNodeState(ctx context.Context, node ids.NodeID, state pontoonpb.NodeState) error
+	// PutJob records a job, which placement then executes. Kind "move" has Range, From and To.
+	PutJob(ctx context.Context, j *pontoonpb.JobRecord) (id uint64, err error)
+	EndJob(ctx context.Context, id uint64) error
+	Settings(ctx context.Context) (map[string][]byte, error)
+	PutSetting(ctx context.Context, name string, value []byte) error
+	FinishUpgrade(ctx context.Context) error
+	// NewRanges reserves n range ids and returns the first. No other caller gets these ids.
+	NewRanges(ctx context.Context, n int) (first ids.RangeID, err error)
+	// Merge makes the range that holds an addressed key absorb its right neighbour.
+	Merge(ctx context.Context, key []byte) (*pontoonpb.ChangeReply, error)
+}

@@ -1,0 +1,276 @@
+// Package concurrency serves etcd's Lock and Election services.
+package concurrency
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/guard"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+)
+
+// The names of etcd's Lock and Election services on the wire. Their messages are pontoonpb's (see
+// concurrency.proto there).
+const (
+	LockService     = "v3lockpb.Lock"
+	ElectionService = "v3electionpb.Election"
+)
+
+// errNoLeaderKey is etcd's answer to a Proclaim or Resign without a leader key.
+var errNoLeaderKey = errors.New(`"leader" field must be provided`)
+
+// errObserveClosed is etcd's answer to an observer when its election can no longer be watched. The client has
+// to observe again.
+var errObserveClosed = errors.New("election: observe closed early")
+
+// Services are etcd's Lock and Election services, for clients without these recipes of their own. The server
+// executes the recipes of etcd's client, as a client of itself. Each needs the permissions of the client that
+// calls it.
+type Services struct {
+	c        *clientv3.Client
+	guard    *guard.Guard
+	shutdown context.Context // ends when the node shuts down
+}
+
+// New makes the services. conn leads to the node's own server, which lets it name other clients.
+// Calls in flight end when shutdown does.
+func New(shutdown context.Context, conn *grpc.ClientConn, g *guard.Guard) *Services {
+	c := clientv3.NewCtxClient(context.Background())
+	c.KV = clientv3.NewKVFromKVClient(pb.NewKVClient(conn), c)
+	c.Lease = clientv3.NewLeaseFromLeaseClient(pb.NewLeaseClient(conn), c, time.Second)
+	c.Watcher = clientv3.NewWatchFromWatchClient(pb.NewWatchClient(conn), c)
+	return &Services{c: c, guard: g, shutdown: shutdown}
+}
+
+func (s *Services) Close() { _ = s.c.Close() }
+
+// recipe is one call of a recipe. Its context and its client name the client that has called it.
+type recipe struct {
+	ctx context.Context
+	c   *clientv3.Client
+}
+
+// begin returns a recipe that ends when its client gives up or the node shuts down. The caller must call end.
+func (s *Services) begin(ctx context.Context) (r *recipe, end func()) {
+	name := s.guard.RecipeMetadata(ctx)
+	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(ctx, name))
+	unhook := context.AfterFunc(s.shutdown, cancel)
+	// A recipe that was canceled removes its key, and uses the client's own context for that.
+	c := clientv3.NewCtxClient(metadata.NewOutgoingContext(s.c.Ctx(), name))
+	c.KV, c.Lease, c.Watcher = s.c.KV, sharedLease{s.c.Lease}, sharedWatcher{s.c.Watcher}
+	return &recipe{ctx, c}, func() {
+		unhook()
+		cancel()
+		_ = c.Close()
+	}
+}
+
+// All recipes share a Watcher and a Lease, so the end of one does not close them.
+type (
+	sharedWatcher struct{ clientv3.Watcher }
+	sharedLease   struct{ clientv3.Lease }
+)
+
+func (sharedWatcher) Close() error { return nil }
+func (sharedLease) Close() error   { return nil }
+
+// KeepAlive keeps nothing alive, because clients do that themselves. The channel is closed when ctx ends.
+func (sharedLease) KeepAlive(
+	ctx context.Context, _ clientv3.LeaseID,
+) (<-chan *clientv3.LeaseKeepAliveResponse, error) {
+	ended := make(chan *clientv3.LeaseKeepAliveResponse)
+	context.AfterFunc(ctx, func() { close(ended) })
+	return ended, nil
+}
+
+// session returns a session for a lease that the client keeps alive. If lease is 0, it grants one.
+func (c *recipe) session(lease int64) (*concurrency.Session, error) {
+	session, err := concurrency.NewSession(
+		c.c, concurrency.WithLease(clientv3.LeaseID(lease)), concurrency.WithContext(c.ctx))
+	if err == nil {
+		session.Orphan()
+	}
+	return session, err
+}
+
+func (c *recipe) lock(r *pontoonpb.LockRequest) (*pontoonpb.LockResponse, error) {
+	session, err := c.session(r.Lease)
+	if err != nil {
+		return nil, err
+	}
+	m := concurrency.NewMutex(session, string(r.Name))
+	if err := m.Lock(c.ctx); err != nil {
+		return nil, err
+	}
+	return &pontoonpb.LockResponse{Header: etcdHeader(m.Header()), Key: []byte(m.Key())}, nil
+}
+
+func (c *recipe) unlock(r *pontoonpb.UnlockRequest) (*pontoonpb.UnlockResponse, error) {
+	resp, err := c.c.Delete(c.ctx, string(r.Key))
+	if err != nil {
+		return nil, err
+	}
+	return &pontoonpb.UnlockResponse{Header: etcdHeader(resp.Header)}, nil
+}
+
+func (c *recipe) campaign(r *pontoonpb.CampaignRequest) (*pontoonpb.CampaignResponse, error) {
+	session, err := c.session(r.Lease)
+	if err != nil {
+		return nil, err
+	}
+	e := concurrency.NewElection(session, string(r.Name))
+	if err := e.Campaign(c.ctx, string(r.Value)); err != nil {
+		return nil, err
+	}
+	return &pontoonpb.CampaignResponse{Header: etcdHeader(e.Header()), Leader: &pontoonpb.LeaderKey{
+		Name: r.Name, Key: []byte(e.Key()), Rev: e.Rev(), Lease: int64(session.Lease()),
+	}}, nil
+}
+
+// resume returns the election to which a leader key belongs.
+func (c *recipe) resume(l *pontoonpb.LeaderKey) (*concurrency.Election, error) {
+	if l == nil {
+		return nil, errNoLeaderKey
+	}
+	session, err := c.session(l.Lease)
+	if err != nil {
+		return nil, err
+	}
+	return concurrency.ResumeElection(session, string(l.Name), string(l.Key), l.Rev), nil
+}
+
+func (c *recipe) proclaim(r *pontoonpb.ProclaimRequest) (*pontoonpb.ProclaimResponse, error) {
+	e, err := c.resume(r.Leader)
+	if err != nil {
+		return nil, err
+	}
+	if err := e.Proclaim(c.ctx, string(r.Value)); err != nil {
+		return nil, err
+	}
+	return &pontoonpb.ProclaimResponse{Header: etcdHeader(e.Header())}, nil
+}
+
+func (c *recipe) resign(r *pontoonpb.ResignRequest) (*pontoonpb.ResignResponse, error) {
+	e, err := c.resume(r.Leader)
+	if err != nil {
+		return nil, err
+	}
+	if err := e.Resign(c.ctx); err != nil {
+		return nil, err
+	}
+	return &pontoonpb.ResignResponse{Header: etcdHeader(e.Header())}, nil
+}
+
+// observed returns an election for an observer, without a lease.
+func (c *recipe) observed(r *pontoonpb.LeaderRequest) (*concurrency.Election, error) {
+	session, err := c.session(-1)
+	if err != nil {
+		return nil, err
+	}
+	return concurrency.NewElection(session, string(r.Name)), nil
+}
+
+func (c *recipe) leader(r *pontoonpb.LeaderRequest) (*pontoonpb.LeaderResponse, error) {
+	e, err := c.observed(r)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := e.Leader(c.ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &pontoonpb.LeaderResponse{Header: etcdHeader(resp.Header), Kv: etcdKeyValue(resp.Kvs[0])}, nil
+}
+
+func (s *Services) observe(r *pontoonpb.LeaderRequest, stream grpc.ServerStream) error {
+	c, end := s.begin(stream.Context())
+	defer end()
+	e, err := c.observed(r)
+	if err != nil {
+		return err
+	}
+	for resp := range e.Observe(c.ctx) {
+		err := stream.SendMsg(&pontoonpb.LeaderResponse{Header: etcdHeader(resp.Header), Kv: etcdKeyValue(resp.Kvs[0])})
+		if err != nil {
+			return err
+		}
+	}
+	return cmp.Or(c.ctx.Err(), errObserveClosed)
+}
+
+func etcdHeader(h *pb.ResponseHeader) *pontoonpb.EtcdHeader {
+	if h == nil {
+		return nil
+	}
+	return &pontoonpb.EtcdHeader{
+		ClusterId: h.ClusterId, MemberId: h.MemberId, Revision: h.Revision, RaftTerm: h.RaftTerm,
+	}
+}
+
+func etcdKeyValue(kv *mvccpb.KeyValue) *pontoonpb.EtcdKeyValue {
+	return &pontoonpb.EtcdKeyValue{
+		Key: kv.Key, CreateRevision: kv.CreateRevision, ModRevision: kv.ModRevision, Version: kv.Version, Value: kv.Value,
+		Lease: kv.Lease,
+	}
+}
+
+// Register registers both services.
+func (s *Services) Register(r grpc.ServiceRegistrar) {
+	r.RegisterService(&grpc.ServiceDesc{
+		ServiceName: LockService, HandlerType: (*any)(nil),
+		Methods: []grpc.MethodDesc{
+			waiting(s, LockService, "Lock", (*recipe).lock),
+			waiting(s, LockService, "Unlock", (*recipe).unlock),
+		},
+	}, s)
+	r.RegisterService(&grpc.ServiceDesc{
+		ServiceName: ElectionService, HandlerType: (*any)(nil),
+		Methods: []grpc.MethodDesc{
+			waiting(s, ElectionService, "Campaign", (*recipe).campaign),
+			waiting(s, ElectionService, "Proclaim", (*recipe).proclaim),
+			waiting(s, ElectionService, "Leader", (*recipe).leader),
+			waiting(s, ElectionService, "Resign", (*recipe).resign),
+		},
+		Streams: []grpc.StreamDesc{{
+			StreamName: "Observe", ServerStreams: true,
+			Handler: func(_ any, stream grpc.ServerStream) error {
+				r := &pontoonpb.LeaderRequest{}
+				if err := stream.RecvMsg(r); err != nil {
+					return err
+				}
+				return s.observe(r, stream)
+			},
+		}},
+	}, s)
+}
+
+// waiting describes a method that may wait for long: until its client gives up or the node shuts down.
+func waiting[Req, Resp any](
+	s *Services, service, method string, f func(*recipe, *Req) (*Resp, error),
+) grpc.MethodDesc {
+	call := func(ctx context.Context, req any) (any, error) {
+		c, end := s.begin(ctx)
+		defer end()
+		return f(c, req.(*Req))
+	}
+	return grpc.MethodDesc{MethodName: method, Handler: func(
+		srv any, ctx context.Context, decode func(any) error, interceptor grpc.UnaryServerInterceptor,
+	) (any, error) {
+		req := new(Req)
+		if err := decode(req); err != nil {
+			return nil, err
+		}
+		if interceptor == nil {
+			return call(ctx, req)
+		}
+		return interceptor(ctx, req, &grpc.UnaryServerInfo{Server: srv, FullMethod: "/" + service + "/" + method}, call)
+	}}
+}

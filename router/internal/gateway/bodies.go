@@ -1,0 +1,204 @@
+package gateway
+
+import (
+	"context"
+	"encoding/binary"
+	"io"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	gw "github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
+	"github.com/pontoon-kv/pontoon/internal/intake"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/net/http2"
+)
+
+// Requests that come through Go's HTTP server, or over a WebSocket, pass the same gate as those that
+// package grpcserver reads.
+
+// senderKey has the *intake.Sender in the context of a connection. There is none if package grpcserver has
+// admitted the body already.
+type senderKey struct{}
+
+// ConnContext returns the ConnContext of an http.Server whose request bodies pass a gate.
+func ConnContext(gate *intake.Gate) func(context.Context, net.Conn) context.Context {
+	return func(ctx context.Context, c net.Conn) context.Context {
+		return context.WithValue(markTLS(ctx, c), senderKey{}, gate.NewSender())
+	}
+}
+
+// gatedBody admits the messages in the body of an HTTP request, one at a time.
+type gatedBody struct {
+	io.ReadCloser
+	w      http.ResponseWriter
+	r      *http.Request
+	sender *intake.Sender
+
+	mu       sync.Mutex
+	message  *intake.Body // guarded by mu; nil: the current message is small
+	rejected bool         // guarded by mu
+	ended    bool         // guarded by mu: the handler has returned
+}
+
+// gated serves requests with the body that wrap makes.
+func gated(h http.Handler, wrap func(*gatedBody) io.ReadCloser) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if sender, _ := r.Context().Value(senderKey{}).(*intake.Sender); sender != nil {
+			b := &gatedBody{ReadCloser: r.Body, w: w, r: r, sender: sender}
+			defer b.release(true)
+			r = r.WithContext(r.Context()) // a copy
+			r.Body = wrap(b)
+		}
+		h.ServeHTTP(w, r)
+	})
+}
+
+// announce asks for the memory of a message, and waits for it if that is safe.
+func (b *gatedBody) announce(bytes int64) {
+	decided := make(chan struct{}, 2) // admission, and eviction
+	b.mu.Lock()
+	if b.ended {
+		b.mu.Unlock()
+		return
+	}
+	var admitted bool
+	b.message, admitted = b.sender.Announce(bytes, func(admitted bool) {
+		if !admitted {
+			b.evicted()
+		}
+		decided <- struct{}{}
+	})
+	b.mu.Unlock()
+	// Over HTTP/2 an unread body holds its connection's window, which admitted bodies need. So it is read
+	// into the gate's backlog instead.
+	if !admitted && b.r.ProtoMajor < 2 {
+		select {
+		case <-decided:
+		case <-b.r.Context().Done():
+		}
+	}
+}
+
+// evicted interrupts the read of a message that has stalled.
+func (b *gatedBody) evicted() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.rejected = true; !b.ended {
+		_ = http.NewResponseController(b.w).SetReadDeadline(time.Now())
+	}
+}
+
+// receive counts bytes of the current message. It returns false if the request must be rejected.
+func (b *gatedBody) receive(bytes int64, last bool) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.rejected = b.rejected || !b.message.Receive(bytes) || last && !b.message.Complete()
+	return !b.rejected
+}
+
+// release releases the memory of the current message.
+func (b *gatedBody) release(end bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.message.Done()
+	b.message, b.ended = nil, b.ended || end
+}
+
+// jsonBody has messages in JSON. Their decoder tells it where each begins and ends.
+type jsonBody struct {
+	*gatedBody
+	most int64 // the length of the largest valid request, if it has no padding
+	read int64 // of the current message
+}
+
+// GatedJSON admits the bodies of requests in JSON.
+func GatedJSON(h http.Handler, maxRequestBytes int) http.Handler {
+	most := 2 * int64(maxRequestBytes)
+	return gated(h, func(b *gatedBody) io.ReadCloser { return &jsonBody{gatedBody: b, most: most} })
+}
+
+// Read implements io.Reader.
+func (b *jsonBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	had, counted := b.read, int64(n)
+	if b.read += counted; had <= intake.Free && b.read > intake.Free {
+		length := b.most
+		if b.r.ContentLength > 0 {
+			length = min(length, b.r.ContentLength)
+		}
+		b.announce(intake.JSONCopies * length)
+		counted = b.read
+	}
+	if !b.receive(intake.JSONCopies*counted, false) {
+		return 0, rpctypes.ErrTooManyRequests
+	}
+	return n, err
+}
+
+// decode has f read one message. Its memory is held until the next one, or the end of the request.
+func (b *jsonBody) decode(f func() error) error {
+	b.release(false)
+	b.read = 0
+	err := f()
+	if err == nil && !b.receive(0, true) {
+		return rpctypes.ErrTooManyRequests
+	}
+	return err
+}
+
+// jsonError writes an error of the gateway, which would report a rejected body as an invalid one.
+func jsonError(
+	ctx context.Context, mux *gw.ServeMux, m gw.Marshaler, w http.ResponseWriter, r *http.Request, err error,
+) {
+	if b, ok := r.Body.(*jsonBody); ok && !b.receive(0, false) {
+		err = rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	gw.DefaultHTTPErrorHandler(ctx, mux, m, w, r, err)
+}
+
+// framedBody has messages of gRPC, each after a prefix with its length.
+type framedBody struct {
+	*gatedBody
+	most    int64 // gRPC rejects a longer message by its prefix
+	prefix  []byte
+	missing int64 // of the current message
+}
+
+const grpcPrefixLen = 5
+
+// GatedGRPC admits the bodies of gRPC calls.
+func GatedGRPC(h http.Handler, maxMessageBytes int) http.Handler {
+	most := int64(maxMessageBytes)
+	return gated(h, func(b *gatedBody) io.ReadCloser { return &framedBody{gatedBody: b, most: most} })
+}
+
+// Read implements io.Reader.
+func (b *framedBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	for p = p[:n]; len(p) > 0; {
+		if b.missing == 0 {
+			part := min(len(p), grpcPrefixLen-len(b.prefix))
+			if b.prefix, p = append(b.prefix, p[:part]...), p[part:]; len(b.prefix) == grpcPrefixLen {
+				b.missing, b.prefix = int64(binary.BigEndian.Uint32(b.prefix[1:])), b.prefix[:0]
+				if b.missing > intake.Free {
+					b.announce(min(b.missing, b.most))
+				}
+			}
+			continue
+		}
+		part := min(int64(len(p)), b.missing)
+		if b.missing, p = b.missing-part, p[part:]; !b.receive(part, b.missing == 0) {
+			break
+		}
+		if b.missing == 0 {
+			b.release(false) // the router admits it next
+		}
+	}
+	if !b.receive(0, false) {
+		// gRPC turns this code into ResourceExhausted.
+		return 0, http2.StreamError{Code: http2.ErrCodeEnhanceYourCalm, Cause: rpctypes.ErrTooManyRequests}
+	}
+	return n, err
+}

@@ -1,0 +1,85 @@
+package sendbuf
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+)
+
+// jsonCopies is how much memory an answer in JSON takes, in bytes for each of the message: the message
+// itself, and the text while it grows.
+const jsonCopies = 4
+
+// Translated is an interceptor of the gateway's connection to this node. The gateway has the whole answer in
+// memory, and then its JSON form. The memory for these is taken at once or not at all, because the answer is
+// there already. It is given back at the end of the HTTP request.
+func (u *Tracker) Translated(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
+	err := invoke(ctx, method, req, reply, cc, opts...)
+	c := connOf(ctx)
+	m, ok := reply.(proto.Message)
+	if err != nil || c == nil || !ok || SizeOf(m) < CountedBytes {
+		return err
+	}
+	client, _, _ := net.SplitHostPort(c.RemoteAddr().String())
+	bytes := jsonCopies * int64(proto.Size(m))
+	g := u.budget.Hold(budget.Lists, budget.FlowOf(client, nil), 0)
+	if !g.More(bytes) {
+		proto.Reset(m)
+		if most := u.budget.Most(budget.Lists); bytes > most {
+			return TooLarge(bytes, most)
+		}
+		return rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	c.add(&held{conn: c, grant: g, moved: time.Now()})
+	return nil
+}
+
+// writtenBytes is how much of an answer is written before it counts as moved.
+const writtenBytes = 64 << 10
+
+// movingWriter notes that a client takes its answer.
+type movingWriter struct {
+	http.ResponseWriter
+	conn *clientConn
+}
+
+// Unwrap is for http.ResponseController.
+func (w movingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// Flush implements http.Flusher, which gRPC wants.
+func (w movingWriter) Flush() { _ = http.NewResponseController(w.ResponseWriter).Flush() }
+
+// Write implements http.ResponseWriter.
+func (w movingWriter) Write(b []byte) (n int, err error) {
+	for err == nil && len(b) > writtenBytes {
+		var part int
+		part, err = w.ResponseWriter.Write(b[:writtenBytes])
+		n, b = n+part, b[part:]
+		w.conn.moved()
+	}
+	if err != nil {
+		return n, err
+	}
+	part, err := w.ResponseWriter.Write(b)
+	return n + part, err
+}
+
+// moved notes that the client takes its answers.
+func (c *clientConn) moved() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for h := range c.held {
+		h.mu.Lock()
+		h.moved = time.Now()
+		h.mu.Unlock()
+	}
+}
