@@ -34,7 +34,7 @@ const catchUpEvery = 500 * time.Millisecond
 
 // followCatchUp checks until the replicas have caught up, or until ctx ends. Checks by probes alone would not
 // be enough. The first probe may come when a range has lost its majority, long after this node had caught up.
-func (rt *Router) followCatchUp(ctx context.Context) {
+func followCatchUp(ctx context.Context, rt *Router) {
 	for {
 		attempt, cancel := context.WithTimeout(ctx, probeTimeout)
 		err := rt.caughtUp(attempt)
@@ -51,7 +51,7 @@ func (rt *Router) caughtUp(ctx context.Context) error {
 	age := time.Since(c.begun)
 	behind, ask := c.look(rt, age)
 	if len(ask) > 0 {
-		c.learn(rt.committed(ctx, ask))
+		c.learn(committed(ctx, rt, ask))
 		behind, _ = c.look(rt, age)
 	}
 	if behind == 0 {
@@ -104,7 +104,7 @@ func (c *catchUp) learn(committed map[ids.RangeID]uint64) {
 
 // committed asks leaders for the commit index of ranges. Ranges are left out if their leader does not answer
 // or no longer leads.
-func (rt *Router) committed(ctx context.Context, ask map[ids.NodeID][]uint64) map[ids.RangeID]uint64 {
+func committed(ctx context.Context, rt *Router, ask map[ids.NodeID][]uint64) map[ids.RangeID]uint64 {
 	replies := make(chan *pontoonpb.NodeStatusResponse, len(ask))
 	for node, ranges := range ask {
 		rt.admin.AskNode(ctx, node, &pontoonpb.NodeStatusRequest{Ranges: ranges}, func(resp *pontoonpb.NodeStatusResponse, err error) {

@@ -44,7 +44,7 @@ func (s *Server) handleOps(mux *http.ServeMux) {
 	s.handleChecks(mux, "/livez", []check{works})
 	s.handleChecks(mux, "/readyz", []check{
 		{"data_corruption", func(context.Context) error {
-			for _, a := range s.rt.ownAlarms() {
+			for _, a := range s.ownAlarms() {
 				if a.Alarm == pb.AlarmType_CORRUPT {
 					return fmt.Errorf("alarm activated: %s", a.Alarm)
 				}
@@ -109,9 +109,9 @@ func getOnly(h http.HandlerFunc) http.HandlerFunc {
 
 // ownAlarms returns the alarms that concern this node. It leaves out full disks and quarantined replicas of
 // other nodes, because this node can still serve.
-func (rt *Router) ownAlarms() []*pb.AlarmMember {
-	return slices.DeleteFunc(slices.Clone(rt.cluster.Alarms()), func(a *pb.AlarmMember) bool {
-		return a.MemberID != 0 && a.MemberID != uint64(rt.self)
+func (s *Server) ownAlarms() []*pb.AlarmMember {
+	return slices.DeleteFunc(slices.Clone(s.rt.cluster.Alarms()), func(a *pb.AlarmMember) bool {
+		return a.MemberID != 0 && a.MemberID != uint64(s.rt.self)
 	})
 }
 
@@ -137,7 +137,7 @@ func (s *Server) serveHealth(w http.ResponseWriter, r *http.Request) {
 func (s *Server) unhealthy(r *http.Request) string {
 	query := r.URL.Query()
 	excluded := querySet(r, "exclude")
-	for _, a := range s.rt.ownAlarms() {
+	for _, a := range s.ownAlarms() {
 		if !excluded[a.Alarm.String()] {
 			return "ALARM " + a.Alarm.String()
 		}

@@ -195,7 +195,7 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	}
 	s.wg.Go(func() {
 		if s.awaitReady() {
-			rt.followCatchUp(rt.shutdown)
+			followCatchUp(rt.shutdown, rt)
 		}
 	})
 	return s, nil
