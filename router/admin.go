@@ -40,7 +40,8 @@ func (rt *Router) newAdmin(deps Deps) *admin.Service {
 		Directory: rt.dir, Replicas: rt.ranges, Cluster: rt.cluster, Guard: rt.guard,
 		Placement: rt.placement, Watch: deps.Watch, Audit: rt.audit, Memory: rt.memory,
 		Heat: deps.Heat, Locks: deps.Locks, Process: deps.Process, SpanBytes: rt.sizes.span,
-		Header: rt.header, ClusterError: rt.clusterError, FullNodes: rt.fullNodes, PieceBytes: rt.firstBytes,
+		Header: rt.header, ClusterError: rt.clusterError, FullNodes: rt.fullNodes,
+		PieceBytes: rt.cfg.FirstReadBytes,
 		Clients: func() []*pontoonpb.MemoryClient {
 			if u := rt.unsent.Load(); u != nil {
 				return u.Clients()

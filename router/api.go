@@ -106,6 +106,9 @@ type Config struct {
 	// SlowRequest is the duration from which on a request is logged, with the time of each phase (default 300
 	// ms).
 	SlowRequest time.Duration
+	// FirstReadBytes is how much a read may have in memory before it has to be admitted as a list (default
+	// 128 KiB).
+	FirstReadBytes int
 	// QuotaBytes is only shown (Status); 0: none.
 	QuotaBytes int64
 	Logger     *zap.Logger

@@ -194,7 +194,7 @@ func TestStalledUpload(t *testing.T) {
 // TestBodiesThroughProxies: gRPC over Go's HTTP/2 server cannot wait for memory. What exceeds it is rejected.
 func TestBodiesThroughProxies(t *testing.T) {
 	const limit = 16 * mib
-	withMemoryOnce(t, limit, func(n *served) {
+	withMemoryOnce(t, Config{}, limit, func(n *served) {
 		ctx := gateway.ConnContext(n.s.intake)(n.t.Context(), nil)
 		part := append(binary.BigEndian.AppendUint32([]byte{0}, mib), make([]byte, mib/2)...)
 		var reading atomic.Int64

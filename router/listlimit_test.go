@@ -113,7 +113,7 @@ func TestReadsWaitForMemory(t *testing.T) {
 
 // TestLargeValuesAfterSmall: the pieces of a list stay small although its first keys suggest large ones.
 func TestLargeValuesAfterSmall(t *testing.T) {
-	withMemoryOnce(t, 16*mib, func(n *served) {
+	withMemoryOnce(t, Config{}, 16*mib, func(n *served) {
 		req := n.fill("a", 630, 1)
 		n.fill("az", 240, mib/4)
 		c, before := n.dial(), n.c.ValueBytesRead.Load()

@@ -22,8 +22,6 @@ import (
 const (
 	// smallKeys is the limit of keys up to which a read counts as small.
 	smallKeys = 10
-	// firstBytes is how much every other read may have in memory before it has to ask as a list.
-	firstBytes = 128 << 10
 	// wholeCopies is how much memory a list takes that is not read in pieces, in bytes for each of its
 	// answer: its keys, the encoded answer, and garbage.
 	wholeCopies = 3
@@ -67,11 +65,11 @@ func (rt *Router) small(ctx context.Context, r *pb.RangeRequest) (*pb.RangeRespo
 
 // list serves a read that may have a large answer. Most answers are small all the same.
 func (rt *Router) list(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
-	a, err := rt.admit(ctx, budget.Reads, 0, 2*int64(rt.firstBytes))
+	a, err := rt.admit(ctx, budget.Reads, 0, 2*int64(rt.cfg.FirstReadBytes))
 	if err != nil {
 		return nil, err
 	}
-	resp, each, err := rt.client.ReadSome(ctx, r, rt.firstBytes)
+	resp, each, err := rt.client.ReadSome(ctx, r, rt.cfg.FirstReadBytes)
 	a.done()
 	if resp != nil || err != nil {
 		return resp, err
@@ -212,7 +210,8 @@ func (rt *Router) readTxn(ctx context.Context, m *rangeclient.Mutation) (proto.M
 // request says it best. For a new one, the engine's estimate is corrected by how wrong such estimates were
 // lately: data is compressed on the disk, and has a history there.
 type sizes struct {
-	span func(ids.Span) int64 // the engine's estimate; nil: none
+	span  func(ids.Span) int64 // the engine's estimate; nil: none
+	least int64                // expected of a list without an estimate
 
 	mu    sync.Mutex
 	last  map[listKey]listSize // guarded by mu
@@ -249,7 +248,7 @@ func (s *sizes) expect(r *pb.RangeRequest, each int64) int64 {
 	if last.bytes > 0 && time.Since(last.at) < sizeFor {
 		return last.bytes + last.bytes/16
 	}
-	bytes := int64(2 * firstBytes)
+	bytes := s.least
 	if s.span != nil && !r.KeysOnly {
 		bytes = max(bytes, int64(float64(s.span(ids.UserSpan(r.Key, r.RangeEnd)))*max(ratio, 1)))
 	}

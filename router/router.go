@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -64,7 +65,6 @@ type Router struct {
 	memory        *budget.Broker
 	sizes         sizes
 	unsent        atomic.Pointer[sendbuf.Tracker] // of the server, if there is one
-	firstBytes    int                             // the constant, except in tests
 	limited       *zap.Logger                     // for messages that clients can cause
 	inFlight      atomic.Int64
 	inFlightBytes atomic.Int64
@@ -75,10 +75,11 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	if cfg.Node == 0 || deps.Ranges == nil || deps.Directory == nil || deps.Cluster == nil {
 		return nil, fmt.Errorf("router: node id, ranges, directory and cluster are all needed")
 	}
-	setDefault(&cfg.ElectionTimeout, time.Second)
-	setDefault(&cfg.SlowRequest, 300*time.Millisecond)
-	setDefault(&cfg.Limits.MaxTxnOps, eval.DefaultLimits.MaxTxnOps)
-	setDefault(&cfg.Limits.MaxRequestBytes, eval.DefaultLimits.MaxRequestBytes)
+	cfg.ElectionTimeout = cmp.Or(cfg.ElectionTimeout, time.Second)
+	cfg.SlowRequest = cmp.Or(cfg.SlowRequest, 300*time.Millisecond)
+	cfg.FirstReadBytes = cmp.Or(cfg.FirstReadBytes, 128<<10)
+	cfg.Limits.MaxTxnOps = cmp.Or(cfg.Limits.MaxTxnOps, eval.DefaultLimits.MaxTxnOps)
+	cfg.Limits.MaxRequestBytes = cmp.Or(cfg.Limits.MaxRequestBytes, eval.DefaultLimits.MaxRequestBytes)
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
@@ -91,7 +92,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 		placement: deps.Placement, txner: deps.Txner, leases: deps.Leases, watch: watchServer{},
 		backup: deps.Backup, audit: deps.Audit,
 		log: cfg.Logger, overloaded: newOverloaded(cfg.Registerer),
-		memory: deps.Memory, firstBytes: firstBytes, limited: tlsserve.Limited(cfg.Logger),
+		memory: deps.Memory, limited: tlsserve.Limited(cfg.Logger),
 	}
 	rt.auth = Auth{Store: noUsers{}}
 	if deps.Auth != nil {
@@ -103,6 +104,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	})
 	rt.quotas = quotas{table: deps.Quotas, hub: deps.Watch, guard: rt.guard}
 	rt.catchUp.begun = time.Now()
+	rt.sizes.least = 2 * int64(cfg.FirstReadBytes)
 	if store, ok := deps.Store.(interface{ SpanBytes(ids.Span) int64 }); ok {
 		rt.sizes.span = store.SpanBytes
 	}
@@ -124,13 +126,6 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	rt.admin = rt.newAdmin(deps)
 	rt.streams = tasks.New(streamsMax)
 	return rt, nil
-}
-
-func setDefault[T comparable](v *T, d T) {
-	var zero T
-	if *v == zero {
-		*v = d
-	}
 }
 
 // Close fails the requests that still wait, and waits for the router's goroutines. Later requests fail.

@@ -56,6 +56,8 @@ type ServerConfig struct {
 	// between the server's own pings. If a client does not answer one within KeepAliveTimeout, it is
 	// disconnected. 0 means gRPC's default.
 	KeepAliveMinTime, KeepAliveInterval, KeepAliveTimeout time.Duration
+	// SniffTimeout is how long a new connection may send nothing before it counts as HTTP/1 (default 10 s).
+	SniffTimeout time.Duration
 	// TLS is for the listeners given to ServeTLS, ServeHTTP and ServeGateway; nil: none.
 	TLS *tls.Config
 	// CRLFile lists revoked certificates. New connections that use one are rejected, and open ones are closed.
@@ -140,6 +142,7 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
+	cfg.SniffTimeout = cmp.Or(cfg.SniffTimeout, 10*time.Second)
 	s := &Server{rt: rt, cfg: cfg, log: cfg.Logger, limited: tlsserve.Limited(cfg.Logger), refused: tlsserve.Refused(cfg.Logger, "client")}
 	if err := s.loadCRL(); err != nil {
 		return nil, err
@@ -269,7 +272,7 @@ func (s *Server) Serve(l net.Listener) error {
 		return net.ErrClosed
 	}
 	m := cmux.New(l)
-	m.SetReadTimeout(silenceMax)
+	m.SetReadTimeout(s.cfg.SniffTimeout)
 	m.HandleError(s.acceptFailed)
 	// A browser opens connections before it needs them. One that is still silent is HTTP/1, and has to stay
 	// so: an answer in HTTP/2 would be an error to the browser.
@@ -294,9 +297,6 @@ func (s *Server) refuse(l net.Listener, why error) {
 		_ = c.Close()
 	}
 }
-
-// silenceMax is how long a new connection may send nothing before it counts as HTTP/1. Tests shorten it.
-var silenceMax = 10 * time.Second
 
 // onlyGRPC matches HTTP/2 connections, except those whose clients have offered HTTP/1.1 as well: reverse
 // proxies, browsers, curl. These may send gRPC and plain requests on one connection. Clients that only use
@@ -356,7 +356,7 @@ func (s *Server) ServeBoth(l net.Listener) error {
 	s.mu.lns = append(s.mu.lns, l)
 	s.mu.Unlock()
 	m := cmux.New(l)
-	m.SetReadTimeout(silenceMax)
+	m.SetReadTimeout(s.cfg.SniffTimeout)
 	m.HandleError(s.acceptFailed)
 	tl, pl := s.match(m, wantsTLS), m.Match(cmux.Any())
 	s.wg.Go(func() { _ = s.ServeTLS(tl) })

@@ -265,9 +265,8 @@ func testHTTP(t *testing.T) {
 func TestSilentConnections(t *testing.T) { overBoth(t, testSilentConnections) }
 
 func testSilentConnections(t *testing.T) {
-	defer func(d time.Duration) { silenceMax = d }(silenceMax)
-	silenceMax = 50 * time.Millisecond
-	r := run(t)
+	const timeout = 50 * time.Millisecond
+	r := runWith(t, func(_ *fakeNode, c *ServerConfig) { c.SniffTimeout = timeout })
 	defer r.stop()
 	for _, addr := range []string{r.addr, r.both, r.ops} {
 		c, err := net.Dial("tcp", addr)
@@ -275,7 +274,7 @@ func testSilentConnections(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		time.Sleep(4 * silenceMax)
+		time.Sleep(4 * timeout)
 		if _, err := io.WriteString(c, "GET /health HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
 			t.Fatal(err)
 		}
@@ -292,9 +291,7 @@ func testSilentConnections(t *testing.T) {
 
 // TestCloseDespiteSilence: clients that have sent nothing yet do not delay the end of the server.
 func TestCloseDespiteSilence(t *testing.T) {
-	defer func(d time.Duration) { silenceMax = d }(silenceMax)
-	silenceMax = time.Hour
-	r := run(t)
+	r := runWith(t, func(_ *fakeNode, c *ServerConfig) { c.SniffTimeout = time.Hour })
 	for _, addr := range []string{r.addr, r.tls, r.both} {
 		c, err := net.Dial("tcp", addr)
 		if err != nil {

@@ -41,15 +41,21 @@ type served struct {
 // withMemory runs f with a node that has some memory for requests. At the end everything must be given back.
 func withMemory(t *testing.T, limit int64, f func(n *served)) {
 	t.Helper()
-	overBoth(t, func(t *testing.T) { withMemoryOnce(t, limit, f) })
+	withConfig(t, Config{}, limit, f)
 }
 
-func withMemoryOnce(t *testing.T, limit int64, f func(n *served)) {
+// withConfig is withMemory with another configuration of the router.
+func withConfig(t *testing.T, cfg Config, limit int64, f func(n *served)) {
+	t.Helper()
+	overBoth(t, func(t *testing.T) { withMemoryOnce(t, cfg, limit, f) })
+}
+
+func withMemoryOnce(t *testing.T, cfg Config, limit int64, f func(n *served)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1, "m")
 		n := &served{fakeNode: c.nodes[1], t: t, pipe: gateway.NewPipeListener(nil)}
 		n.memory = budget.New(limit)
-		rt := n.open(t, Config{})
+		rt := n.open(t, cfg)
 		var err error
 		if n.s, err = NewServer(ServerConfig{GRPCGo: grpcGo}, rt); err != nil {
 			t.Fatal(err)
@@ -323,8 +329,7 @@ func TestListInJSON(t *testing.T) {
 func TestListsAreSame(t *testing.T) {
 	seed := rand.Uint64()
 	rng := rand.New(rand.NewPCG(seed, 1))
-	withMemory(t, 160*mib, func(n *served) {
-		n.router.firstBytes = 300
+	withConfig(t, Config{FirstReadBytes: 300}, 160*mib, func(n *served) {
 		n.c.Load(rng, 300)
 		c := n.dial()
 		defer c.Close()
