@@ -712,11 +712,12 @@ func testOtherSites(t *testing.T) {
 			t.Errorf("%s: %s, allowed %q; want %d, %q", tc.what, resp.Status, got, tc.code, tc.allowed)
 		}
 	}
-	r.s.cfg.Hosts = []string{"localhost", "N1.example"}
+	named := runWith(t, func(_ *fakeNode, c *ServerConfig) { c.Hosts = []string{"localhost", "N1.example"} })
+	defer named.stop()
 	for host, want := range map[string]int{"n1.example:2379": 200, "localhost": 200, "other.example": 421, "127.0.0.1:1": 421} {
 		req := httptest.NewRequest(http.MethodGet, "http://"+host+"/version", nil)
 		w := httptest.NewRecorder()
-		if r.s.api.ServeHTTP(w, req); w.Code != want {
+		if named.s.api.ServeHTTP(w, req); w.Code != want {
 			t.Errorf("a request to %s: %d, want %d", host, w.Code, want)
 		}
 	}
