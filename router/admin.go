@@ -11,21 +11,15 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// Types that the service for operators shares with the node.
+// Interfaces that the service for operators needs of the node.
 type (
-	// Member is one node as etcd's Cluster service shows it.
-	Member = admin.Member
-	// RaftStatus is what etcd's status reports about its one Raft group. Here it describes the placement group.
-	RaftStatus = admin.RaftStatus
-	// PlacementAdmin sends operators' commands to the placement leader, and reads its records.
-	PlacementAdmin = admin.PlacementAdmin
 	// Overviews shows the cluster as placement sees it. A PlacementAdmin that has these methods serves
 	// Admin.Overview and Admin.Ranges.
-	Overviews = admin.Overviews
+	Overviews interface{ admin.Overviews }
 	// Locks are the locks that transactions over several ranges hold in ranges led by this node.
-	Locks = admin.Locks
+	Locks interface{ admin.Locks }
 	// Process is the process that a node runs in, as its developers see it.
-	Process = admin.Process
+	Process interface{ admin.Process }
 )
 
 // adminServer is the service for operators. Its SnapshotSave is in snapshot.go, beside etcd's Snapshot.
@@ -37,7 +31,7 @@ type adminServer struct {
 func (rt *Router) newAdmin(deps Deps) *admin.Service {
 	return admin.New(admin.Deps{
 		Node: rt.self, Timeout: rt.timeout, Tasks: rt.served, Logger: rt.log, Client: rt.client,
-		Directory: rt.dir, Replicas: rt.ranges, Cluster: rt.cluster, Guard: rt.guard,
+		Directory: rt.dir, Replicas: rt.ranges, Cluster: adminCluster{rt.cluster}, Guard: rt.guard,
 		Placement: rt.placement, Watch: deps.Watch, Audit: rt.audit, Memory: rt.memory,
 		Heat: deps.Heat, Locks: deps.Locks, Process: deps.Process, SpanBytes: rt.sizes.span,
 		Header: rt.header, ClusterError: rt.clusterError, FullNodes: rt.fullNodes,
@@ -55,9 +49,43 @@ func (rt *Router) newAdmin(deps Deps) *admin.Service {
 	})
 }
 
+// adminCluster is a Cluster as package admin needs it.
+type adminCluster struct{ Cluster }
+
+func (c adminCluster) Raft() admin.RaftStatus { return admin.RaftStatus(c.Cluster.Raft()) }
+
+func (c adminCluster) Members(ctx context.Context, linearizable bool) ([]admin.Member, error) {
+	members, err := c.Cluster.Members(ctx, linearizable)
+	out := make([]admin.Member, len(members))
+	for i, m := range members {
+		out[i] = admin.Member{ID: m.ID, Name: m.Name}
+	}
+	return out, err
+}
+
+func (c adminCluster) Held(ctx context.Context) (ids.Revision, error) {
+	if h, ok := c.Cluster.(holder); ok {
+		return h.Held(ctx)
+	}
+	return 0, nil
+}
+
+// holder is a Cluster that knows the least revision that is held for a backup or snapshot; 0: none is.
+type holder interface {
+	Held(ctx context.Context) (ids.Revision, error)
+}
+
 // HandleNode serves transport.MethodNode: the status of this node's replicas.
 func (rt *Router) HandleNode(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 	rt.admin.HandleNode(from, payload, reply)
+}
+
+// askNode asks a node for the status of its replicas. done is called once and must not block.
+func (rt *Router) askNode(
+	ctx context.Context, node ids.NodeID, req *pontoonpb.NodeStatusRequest,
+	done func(*pontoonpb.NodeStatusResponse, error),
+) {
+	rt.admin.AskNode(ctx, node, req, done)
 }
 
 // CheckRange runs the same check as an operator's command, for background checks.

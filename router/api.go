@@ -65,6 +65,22 @@ type Cluster interface {
 	Alarms() []*pb.AlarmMember
 }
 
+// Member is one node as etcd's Cluster service shows it.
+type Member struct {
+	ID         ids.NodeID
+	Name       string
+	PeerURLs   []string
+	ClientURLs []string
+	Learner    bool // it has data, but no vote
+}
+
+// RaftStatus is what etcd's status reports about its one Raft group. Here it describes the placement group.
+type RaftStatus struct {
+	Leader          ids.NodeID // 0: unknown
+	Term            uint64
+	Commit, Applied uint64
+}
+
 // Store is the node's storage engine, as operators see it.
 type Store interface {
 	// Size returns the size of the data, and how much of it Compact would leave.
@@ -72,6 +88,25 @@ type Store interface {
 	// Compact releases the disk space that can be released, and returns when that is done (etcd's
 	// Defragment).
 	Compact(ctx context.Context) error
+}
+
+// PlacementAdmin sends operators' commands to the placement leader, and reads its records. Its errors are
+// gRPC statuses, ids' typed errors, or the context's.
+type PlacementAdmin interface {
+	// Plan asks the placement leader which steps it would take. Every reply also has the nodes, the jobs and
+	// the steps under way.
+	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
+	SetNodeState(ctx context.Context, node ids.NodeID, state pontoonpb.NodeState) error
+	// PutJob records a job, which placement then executes. Kind "move" has Range, From and To.
+	PutJob(ctx context.Context, j *pontoonpb.JobRecord) (id uint64, err error)
+	EndJob(ctx context.Context, id uint64) error
+	Settings(ctx context.Context) (map[string][]byte, error)
+	PutSetting(ctx context.Context, name string, value []byte) error
+	FinishUpgrade(ctx context.Context) error
+	// NewRanges reserves n range ids and returns the first. No other caller gets these ids.
+	NewRanges(ctx context.Context, n int) (first ids.RangeID, err error)
+	// Merge makes the range that holds an addressed key absorb its right neighbour.
+	Merge(ctx context.Context, key []byte) (*pontoonpb.ChangeReply, error)
 }
 
 // Auth has what the services need of users and roles.

@@ -13,7 +13,7 @@ import (
 // newCarry makes the service for package client. Its calls pass the interceptors of a unary call.
 func (s *Server) newCarry(unary grpc.UnaryServerInterceptor) *carry.Server {
 	c := carry.New(carry.Config{
-		Unary: unary, Codec: sendbuf.NewCodec(), Node: uint64(s.rt.self), Locate: s.locate,
+		Unary: unary, Codec: sendbuf.NewCodec(), Node: uint64(s.rt.self), Locate: s.rt.locate,
 		Shutdown: s.rt.shutdown, MaxCalls: int(s.cfg.MaxConcurrentStreams), MaxBytes: s.memoryShare(16),
 	})
 	s.rt.Register(c)
@@ -24,17 +24,17 @@ func (s *Server) newCarry(unary grpc.UnaryServerInterceptor) *carry.Server {
 //
 // Where ranges are cut tells of keys. So the client learns only those bounds that lie between keys for which
 // it has the same permissions as for that of its request, which was permitted.
-func (s *Server) locate(req any, leader uint64) *callspb.Range {
+func (rt *Router) locate(req any, leader uint64) *callspb.Range {
 	key := callspb.KeyOf(req)
 	if len(key) == 0 {
 		return nil
 	}
 	one := ids.UserSpan(key, nil)
-	span, leads := s.rt.client.Leader(one.Start)
+	span, leads := rt.client.Leader(one.Start)
 	if leads == 0 || uint64(leads) == leader {
 		return nil
 	}
-	span = span.Intersect(s.rt.auth.Store.Copy().Cover(one))
+	span = span.Intersect(rt.auth.Store.Copy().Cover(one))
 	r := &callspb.Range{Start: ids.EtcdKey(span.Start), Leader: uint64(leads)}
 	if !bytes.Equal(span.End, ids.UserSpace.End) {
 		r.End = ids.EtcdKey(span.End)

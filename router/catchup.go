@@ -107,7 +107,7 @@ func (c *catchUp) learn(committed map[ids.RangeID]uint64) {
 func committed(ctx context.Context, rt *Router, ask map[ids.NodeID][]uint64) map[ids.RangeID]uint64 {
 	replies := make(chan *pontoonpb.NodeStatusResponse, len(ask))
 	for node, ranges := range ask {
-		rt.admin.AskNode(ctx, node, &pontoonpb.NodeStatusRequest{Ranges: ranges}, func(resp *pontoonpb.NodeStatusResponse, err error) {
+		rt.askNode(ctx, node, &pontoonpb.NodeStatusRequest{Ranges: ranges}, func(resp *pontoonpb.NodeStatusResponse, err error) {
 			if err != nil {
 				resp = nil
 			}

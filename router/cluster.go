@@ -188,8 +188,8 @@ func (rt *Router) stillLearner(ctx context.Context) bool {
 }
 
 // notLearner fails on a learner, so that load balancers send clients to other members.
-func (rt *Router) notLearner(ctx context.Context) error {
-	if rt.cluster.Learner() && rt.stillLearner(ctx) {
+func (s *Server) notLearner(ctx context.Context) error {
+	if s.rt.cluster.Learner() && s.rt.stillLearner(ctx) {
 		return errors.New("not supported for learner")
 	}
 	return nil

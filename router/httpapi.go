@@ -54,7 +54,7 @@ func (s *Server) handleOps(mux *http.ServeMux) {
 		works,
 		{"linearizable_read", s.reachesSequencer},
 		{"caught_up", s.caughtUp},
-		{"non_learner", s.rt.notLearner},
+		{"non_learner", s.notLearner},
 	})
 	mux.HandleFunc("/version", getOnly(serveVersion))
 	mux.HandleFunc("/debug/vars", getOnly(cmdline.Vars))

@@ -70,9 +70,9 @@ func (s *Service) CollectCompacted(ctx context.Context) {
 	defer cancel()
 	defer time.AfterFunc(defragPatience, cancel).Stop()
 	_, floor, err := s.deps.Cluster.Confirm(ctx)
-	if h, ok := s.deps.Cluster.(holder); ok && err == nil {
+	if err == nil {
 		var held ids.Revision
-		if held, err = h.Held(ctx); held > 0 {
+		if held, err = s.deps.Cluster.Held(ctx); held > 0 {
 			floor = min(floor, held)
 		}
 	}
@@ -113,20 +113,11 @@ func (s *Service) nodeOldestRead() ids.Revision {
 	return oldest
 }
 
-// holder is a Cluster that knows the least revision that is held for a backup or snapshot; 0: none is.
-type holder interface {
-	Held(ctx context.Context) (ids.Revision, error)
-}
-
 // checkHeld returns an error if history below a compaction floor cannot be removed yet.
 func (s *Service) checkHeld(ctx context.Context, floor ids.Revision) error {
-	h, ok := s.deps.Cluster.(holder)
-	if !ok {
-		return nil
-	}
 	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
 	defer cancel()
-	held, err := h.Held(ctx)
+	held, err := s.deps.Cluster.Held(ctx)
 	if err != nil || held == 0 || held >= floor {
 		return nil // after an error, the next round asks again
 	}

@@ -81,39 +81,32 @@ type Cluster interface {
 	Raft() RaftStatus
 	Confirm(ctx context.Context) (current, floor ids.Revision, err error)
 	Alarms() []*pb.AlarmMember
+	// Held returns the least revision that is held for a backup or snapshot; 0: none is.
+	Held(ctx context.Context) (ids.Revision, error)
 }
 
-// Member is one node as etcd's Cluster service shows it.
+// Member is a node of the cluster.
 type Member struct {
-	ID         ids.NodeID
-	Name       string
-	PeerURLs   []string
-	ClientURLs []string
-	Learner    bool // it has data, but no vote
+	ID   ids.NodeID
+	Name string
 }
 
-// RaftStatus is what etcd's status reports about its one Raft group. Here it describes the placement group.
+// RaftStatus describes the placement group, as this node knows it.
 type RaftStatus struct {
 	Leader          ids.NodeID // 0: unknown
 	Term            uint64
 	Commit, Applied uint64
 }
 
-// PlacementAdmin sends operators' commands to the placement leader, and reads its records. Its errors are
-// gRPC statuses, ids' typed errors, or the context's.
+// PlacementAdmin is router.PlacementAdmin, which documents the methods.
 type PlacementAdmin interface {
-	// Plan asks the placement leader which steps it would take. Every reply also has the nodes, the jobs and
-	// the steps under way.
 	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
 	SetNodeState(ctx context.Context, node ids.NodeID, state pontoonpb.NodeState) error
-	// PutJob records a job, which placement then executes. Kind "move" has Range, From and To.
 	PutJob(ctx context.Context, j *pontoonpb.JobRecord) (id uint64, err error)
 	EndJob(ctx context.Context, id uint64) error
 	Settings(ctx context.Context) (map[string][]byte, error)
 	PutSetting(ctx context.Context, name string, value []byte) error
 	FinishUpgrade(ctx context.Context) error
-	// NewRanges reserves n range ids and returns the first. No other caller gets these ids.
 	NewRanges(ctx context.Context, n int) (first ids.RangeID, err error)
-	// Merge makes the range that holds an addressed key absorb its right neighbour.
 	Merge(ctx context.Context, key []byte) (*pontoonpb.ChangeReply, error)
 }
