@@ -21,7 +21,7 @@ import (
 
 // All replicas of a range hold the same data at the same index of its log. To check that, the leader appends
 // an entry that only tells them to take a hash. Each replica pins its state when it applies the entry, and
-// reads it in the background. The node that asked for the check collects the hashes (router/check.go).
+// reads it in the background. The node that asked for the check collects the hashes (router/internal/admin).
 //
 // A replica that differs from the majority is quarantined: it serves nothing any more, until it is removed.
 
