@@ -196,6 +196,9 @@ func (g *Group) takeAppend(m *raftpb.Message) {
 	if len(a.entries) > 0 {
 		sync = true
 		g.log.append(a.entries)
+		if sm, ok := g.sm.(interface{ Appended([]*raftpb.Entry) }); ok {
+			sm.Appended(a.entries) // a hint: they are neither durable nor committed
+		}
 	}
 	if !sync && g.appends == 0 {
 		// Everything on which these responses depend is durable.
