@@ -39,6 +39,7 @@ type Exchanger struct {
 	// the epoch known has answered against it. Within an epoch, standings only rise.
 	registered map[ids.RangeID]held
 	standings  map[ids.RangeID]Standing
+	raised     uint64 // how often a standing has risen
 
 	pending []waiting
 	out     []Delivery
@@ -379,7 +380,7 @@ func (x *Exchanger) deliver(s *clientSession, j *Join, a *Answer, first ids.Revi
 	}
 	x.out = append(x.out, Delivery{j.Done, Result{
 		Session: s.id.N, Current: a.Current, First: first, Floor: x.fresh.Floor, Keep: x.fresh.Keep,
-		Fence: a.AuthFence,
+		Fence: a.AuthFence, Standings: x.raised,
 	}})
 }
 
@@ -397,6 +398,9 @@ func (x *Exchanger) note(s *clientSession, a Answer) {
 	for _, st := range a.Standings {
 		old := x.standings[st.Range]
 		x.standings[st.Range] = Standing{st.Range, max(st.Term, old.Term), max(st.Generation, old.Generation)}
+		if x.standings[st.Range] != old {
+			x.raised++
+		}
 	}
 }
 

@@ -43,6 +43,9 @@ type Result struct {
 	Floor   ids.Revision // logical compaction floor F as of the exchange; -1 before the first compaction
 	Keep    ids.Revision // the least revision that a hold keeps, as of the exchange; 0: there is no hold
 	Fence   uint64       // the least version of users and roles that counted when Current was current
+	// Standings rises whenever the node learns that one of its registrations does not count. So a registration
+	// that counted in one result counts in all results with the same Session and Standings.
+	Standings uint64
 }
 
 // The errors of a Join. After each of them, no revision of the Join can be used any more.
