@@ -1,7 +1,7 @@
-// Package pontoon holds no code, only the house rules that are tests: who may import whom, how long a file
-// and a function may grow, what may not be said or called. Everything here reads source text; nothing is
-// built.
-package pontoon
+// Package lint holds no code, only the project's rules as tests: who may import whom, how large a package, a
+// file and a function may grow, what may not be said or called. Everything here reads source text; nothing
+// is built.
+package lint
 
 import (
 	"fmt"
@@ -18,6 +18,14 @@ import (
 )
 
 const module = "github.com/pontoon-kv/pontoon/"
+
+// TestMain runs the tests in the root of the module, to which all paths here are relative.
+func TestMain(m *testing.M) {
+	if err := os.Chdir("../.."); err != nil {
+		panic(err)
+	}
+	m.Run()
+}
 
 // packages is the import table: what each package may import of ours besides itself and internal/. A row
 // holds for the packages below it too, unless they have their own. An import may only point down this list.
