@@ -228,7 +228,7 @@ func forbiddenImport(s *source, path string) string {
 		to := row(ours)
 		switch {
 		case from == "":
-			return "" // this file
+			return "its package has no row in the import table"
 		case to == from, to == "internal":
 			return ""
 		}
@@ -317,7 +317,7 @@ func uncommented(d ast.Decl) (names []string) {
 		if d.Doc != nil || !d.Name.IsExported() {
 			return nil
 		}
-		if d.Recv != nil && (slices.Contains(wellKnown, d.Name.Name) || !exportedReceiver(d.Recv)) {
+		if d.Recv != nil && (slices.Contains(wellKnown, d.Name.Name) || !ast.IsExported(receiverName(d.Recv))) {
 			return nil
 		}
 		names = append(names, d.Name.Name)
@@ -338,7 +338,7 @@ func uncommented(d ast.Decl) (names []string) {
 	return names
 }
 
-func exportedReceiver(recv *ast.FieldList) bool {
+func receiverName(recv *ast.FieldList) string {
 	typ := recv.List[0].Type
 	for {
 		switch x := typ.(type) {
@@ -349,9 +349,9 @@ func exportedReceiver(recv *ast.FieldList) bool {
 		case *ast.IndexListExpr:
 			typ = x.X
 		case *ast.Ident:
-			return x.IsExported()
+			return x.Name
 		default:
-			return false
+			return ""
 		}
 	}
 }
