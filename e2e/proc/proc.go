@@ -115,7 +115,7 @@ func (c *Cluster) Join() (*Node, error) {
 	}
 	n.args = append(n.args, "--join", strings.TrimPrefix(c.Nodes[0].Peer, "http://"))
 	for i := 0; i < len(c.args); i++ {
-		if c.args[i] == "--initial-splits" { // only for a new cluster
+		if c.args[i] == "--initial-splits" || c.args[i] == "--replicas" { // only for a new cluster
 			i++
 			continue
 		}

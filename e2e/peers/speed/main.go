@@ -29,6 +29,7 @@ type options struct {
 	rounds int
 	nodes  int
 	size   int
+	value  int
 	rtt    time.Duration
 	time   time.Duration
 	json   string
@@ -79,6 +80,7 @@ var modes = []mode{
 	{"ranges", "Pontoon alone: puts into 200 ranges, compared with one", 5, ranges},
 	{"wider", "Pontoon alone: a watch of 10,000 ranges, compared with 1,000", 3, wider},
 	{"scale", "Pontoon alone: puts of nine nodes, compared with three; needs root for cgroups", 5, scale},
+	{"capacity", "Pontoon alone: six nodes with -size keys; latency, memory, restart, replacement, backup", 1, capacity},
 	{"soak", "Pontoon alone: an hour of kube at half its peak rate; nothing may keep growing", 1, soak},
 }
 
@@ -120,6 +122,7 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.IntVar(&o.nodes, "nodes", 3, "nodes of each cluster")
 	fs.DurationVar(&o.rtt, "rtt", 0, "round-trip time to add between nodes")
 	fs.IntVar(&o.size, "size", 100_000, "keys, versions or Kubernetes nodes, in the modes that name it")
+	fs.IntVar(&o.value, "value", 160, "capacity: `bytes` of each value")
 	fs.DurationVar(&o.time, "time", 0, "length of the load of kube (default 15s) and soak (default 1h)")
 	fs.StringVar(&o.json, "json", "", "also write the figures to this `file`")
 	fs.StringVar(&o.bin, "bin", "", "pontoon `file` to judge (default: built from here)")
@@ -134,7 +137,7 @@ func parseFlags(m mode, args []string) (*options, error) {
 	if o.quick {
 		o.rounds = 2
 	}
-	if fs.NArg() > 0 || o.rounds < 1 || o.nodes < 1 || o.rtt < 0 || o.size < 1000 {
+	if fs.NArg() > 0 || o.rounds < 1 || o.nodes < 1 || o.rtt < 0 || o.value < 0 || o.size < 1000 {
 		return nil, errors.New("invalid arguments: expected one mode, at least one round and node, and -size of 1000 or more")
 	}
 	return o, nil

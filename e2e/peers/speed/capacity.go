@@ -1,0 +1,111 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/e2e/proc"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+const (
+	capacityNodes     = 6
+	capacityMemoryMiB = 2048 // the most that a node may take
+	capacityPrefixes  = 64   // keys are appended to this many prefixes at once
+)
+
+func capacityKey(i int) string {
+	return fmt.Sprintf("c/%02d/%010d", i/fillBatch%capacityPrefixes, i)
+}
+
+// capacity fills six nodes with -size keys at three replicas, and reports what operating such a store costs.
+func capacity(o *options) ([]*figure, error) {
+	c, err := o.start("capacity", "pontoon", capacityNodes,
+		"--replicas", "3", "--quota-backend-bytes=1099511627776", "--memory-limit=1536MiB")
+	if err != nil {
+		return nil, err
+	}
+	defer c.Stop()
+	b := &bench{cluster: c, o: o, store: "pontoon", ctx: context.Background()}
+	seconds := func(name string, f func()) { b.report(name, "s", timed(f)/1000, 0) }
+	seconds("fill", func() {
+		b.fill(o.size, func(i int) clientv3.Op { return clientv3.OpPut(capacityKey(i), value(o.value)) })
+	})
+	b.report("keys and values", "GiB", float64(o.size*(len(capacityKey(0))+o.value))/(1<<30), 0)
+	b.report("ranges", "", float64(b.ranges()), 0)
+	b.report("disk use of a node", "MiB", b.diskUse(), 0)
+	b.randomRequests()
+	peak := b.peakMemory(c.Nodes)
+	restarted, replaced := c.Nodes[1], c.Nodes[capacityNodes-1]
+	check(restarted.Kill())
+	seconds("restart after kill -9", func() {
+		check(restarted.Start())
+		check(restarted.WaitReady(b.ctx))
+	})
+	seconds("replacement of a node", func() {
+		check(must(c.Join()).WaitReady(b.ctx))
+		b.command("node", "decommission", replaced.Name, "--yes")
+	})
+	check(replaced.Kill())
+	check(os.RemoveAll(replaced.Dir))
+	location := filepath.Join(c.dir, "backups")
+	seconds("full backup", func() { b.command("backup", "create", location) })
+	b.report("size of the backup", "MiB", dirSize(location), 0)
+	if got := must(b.client(0).Get(b.ctx, "c/", clientv3.WithPrefix(), clientv3.WithCountOnly())).Count; got != int64(o.size) {
+		return nil, fmt.Errorf("the store has %d of %d keys", got, o.size)
+	}
+	peak = max(peak, b.peakMemory(c.Nodes[:capacityNodes-1]), b.peakMemory(c.Nodes[capacityNodes:]))
+	return []*figure{{
+		Name: "peak memory of a node, compared with the limit", Unit: "MiB", Goal: 1, Less: true,
+		A: []float64{peak}, B: []float64{capacityMemoryMiB},
+	}}, nil
+}
+
+// randomRequests reports the p99 of gets and puts of random keys.
+func (b *bench) randomRequests() {
+	for _, clients := range []int{1, 50} {
+		for _, put := range []bool{false, true} {
+			var (
+				mu   sync.Mutex
+				took []float64
+			)
+			parallel(clients, 2000+200*clients, func(i int) {
+				op := clientv3.OpGet(capacityKey(rand.IntN(b.o.size)))
+				if put {
+					op = clientv3.OpPut(string(op.KeyBytes()), value(b.o.value))
+				}
+				ms := timed(func() { must(b.client(i).Do(b.ctx, op)) })
+				mu.Lock()
+				defer mu.Unlock()
+				took = append(took, ms)
+			})
+			name := map[bool]string{false: "get", true: "put"}[put]
+			b.report(fmt.Sprintf("%s p99, %d clients", name, clients), "ms", quantile(took, 0.99), 0)
+		}
+	}
+}
+
+// peakMemory returns the highest resident memory that one of the nodes has had, in MiB.
+func (b *bench) peakMemory(nodes []*proc.Node) (peak float64) {
+	for _, n := range nodes {
+		peak = max(peak, must(procField(n, "status", "VmHWM"))/1024)
+	}
+	return peak
+}
+
+// command runs a command of the CLI against the first node, and waits for it.
+func (b *bench) command(args ...string) {
+	ctx, cancel := context.WithTimeout(b.ctx, 2*time.Hour)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, b.o.bins["pontoon"], append(args, "--endpoints", b.Nodes[0].Client)...)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		abort(fmt.Errorf("pontoon %s: %w\n%s", strings.Join(args, " "), err, out))
+	}
+}
