@@ -79,7 +79,7 @@ func (st *stream) run() error {
 			}
 		}
 		want := min(chunk, st.limit)
-		kvs, end, err := st.read(want)
+		kvs, end, err := st.readChunk(want)
 		if err != nil {
 			return err
 		}
@@ -180,6 +180,25 @@ func (st *stream) count() (int64, error) {
 		n += p.Count
 	}
 	return n, nil
+}
+
+// readChunk is read for the next chunk. A chunk that is to be sorted continues in the following ranges, so that
+// its order does not depend on where the ranges are split.
+func (st *stream) readChunk(want int64) (kvs []*mvccpb.KeyValue, end bool, err error) {
+	kvs, end, err = st.read(want)
+	if st.req.SortTarget == pb.RangeRequest_KEY || st.fewer > 0 {
+		return kvs, end, err
+	}
+	size := proto.Size(&pb.RangeResponse{Kvs: kvs})
+	for err == nil && !end && int64(len(kvs)) <= want && size <= chunkExcess*st.chunkBytes {
+		var more []*mvccpb.KeyValue
+		if more, end, err = st.read(want - int64(len(kvs))); st.fewer > 0 {
+			st.fewer = 0 // too large to add: the next chunk begins in that range
+			break
+		}
+		kvs, size = append(kvs, more...), size+proto.Size(&pb.RangeResponse{Kvs: more})
+	}
+	return kvs, end, err
 }
 
 // read returns up to want+1 of the next keys, all from one range. end reports that the stream's span ends in

@@ -11,7 +11,13 @@ import (
 // TestStreamWithTarget: a target without an order sorts each chunk, as in etcd. No key is left out or comes
 // twice.
 func TestStreamWithTarget(t *testing.T) {
-	clienttest.Run(t, 1, nil, func(c *clienttest.Cluster) {
+	for _, splits := range [][]string{nil, {"b"}, {"C", "b", "bb", "c", "d"}} {
+		testStreamWithTarget(t, splits)
+	}
+}
+
+func testStreamWithTarget(t *testing.T, splits []string) {
+	clienttest.Run(t, 1, splits, func(c *clienttest.Cluster) {
 		n := c.Nodes[1]
 		n.Put(t, "a", "3")
 		n.Put(t, "b", "1")
