@@ -3,6 +3,7 @@ package admincmd
 import (
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -10,23 +11,25 @@ import (
 // factorNote warns that removing a node lowers a replication factor that follows the members, since a
 // replacement started with --join would not raise it again. It is empty if the removal has no such effect.
 func factorNote(nodes []*pontoonpb.NodeStanding, set *pontoonpb.SetNodeState) string {
-	stays := func(s pontoonpb.NodeState) bool {
-		return s != pontoonpb.NodeState_NODE_LEAVING && s != pontoonpb.NodeState_NODE_GONE
+	if balancer.NodeState(set.GetState()) < balancer.Leaving {
+		return ""
 	}
-	members, name := 0, ""
+	now := balancer.Cluster{Settings: balancer.Settings{FollowMembers: true}}
+	replaced, name := now, ""
 	for _, s := range nodes {
-		n := s.GetNode()
-		if !stays(n.GetState()) || ids.IsLearner(n.GetLabels()) || n.GetLabels()[ids.JoinedLabel] != "" {
-			continue
+		n := balancer.Node{State: balancer.NodeState(s.GetNode().GetState()), Labels: s.GetNode().GetLabels()}
+		now.Nodes = append(now.Nodes, n)
+		if s.GetNode().GetId() == set.GetNode() {
+			name, n.Labels = s.GetNode().GetName(), map[string]string{ids.JoinedLabel: "true"}
 		}
-		if members++; n.GetId() == set.GetNode() {
-			name = n.GetName()
-		}
+		replaced.Nodes = append(replaced.Nodes, n)
 	}
-	// Joined nodes make up for members up to three replicas, and the factor stops at five.
-	if stays(set.GetState()) || name == "" || members <= 3 || members > 5 {
+	before, _ := now.Voters()
+	after, _ := replaced.Voters()
+	// In a cluster of two, the next node that joins raises the factor to three anyway.
+	if after >= before || before < 3 {
 		return ""
 	}
 	return fmt.Sprintf("%s is one of %d members. With replicas=auto, removing it lowers the replication factor "+
-		"to %d: add its replacement with etcdctl member add, not with --join.", name, members, members-1)
+		"to %d: add its replacement with etcdctl member add, not with --join.", name, before, after)
 }
