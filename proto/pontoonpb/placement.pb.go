@@ -1631,6 +1631,7 @@ type ExchangeAnswer struct {
 	AuthVersion     uint64                 `protobuf:"varint,13,opt,name=auth_version,json=authVersion,proto3" json:"auth_version,omitempty"`       // version of users and roles, with changes that need no fence
 	KeepsReplaced   bool                   `protobuf:"varint,14,opt,name=keeps_replaced,json=keepsReplaced,proto3" json:"keeps_replaced,omitempty"` // versions are kept that their own revision has replaced
 	Unproven        *SequencerAuthority    `protobuf:"bytes,15,opt,name=unproven,proto3" json:"unproven,omitempty"`                                 // unset: the sequencer has proven the response
+	EarlyEntries    bool                   `protobuf:"varint,16,opt,name=early_entries,json=earlyEntries,proto3" json:"early_entries,omitempty"`    // leaders may replicate entries during the proof
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1768,6 +1769,13 @@ func (x *ExchangeAnswer) GetUnproven() *SequencerAuthority {
 		return x.Unproven
 	}
 	return nil
+}
+
+func (x *ExchangeAnswer) GetEarlyEntries() bool {
+	if x != nil {
+		return x.EarlyEntries
+	}
+	return false
 }
 
 // Standing tells a node that a registration of its session does not count (any more): only one with at least this term
@@ -4076,7 +4084,7 @@ const file_placement_proto_rawDesc = "" +
 	"generation\x18\x03 \x01(\x04R\n" +
 	"generation\x12\x16\n" +
 	"\x06parent\x18\x04 \x01(\x04R\x06parent\x12+\n" +
-	"\x11parent_generation\x18\x05 \x01(\x04R\x10parentGeneration\"\xd3\x04\n" +
+	"\x11parent_generation\x18\x05 \x01(\x04R\x10parentGeneration\"\xf8\x04\n" +
 	"\x0eExchangeAnswer\x12;\n" +
 	"\arefusal\x18\x01 \x01(\x0e2!.pontoonpb.ExchangeAnswer.RefusalR\arefusal\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\x04R\x06leader\x12\x14\n" +
@@ -4094,7 +4102,8 @@ const file_placement_proto_rawDesc = "" +
 	"\bauth_old\x18\f \x01(\bR\aauthOld\x12!\n" +
 	"\fauth_version\x18\r \x01(\x04R\vauthVersion\x12%\n" +
 	"\x0ekeeps_replaced\x18\x0e \x01(\bR\rkeepsReplaced\x129\n" +
-	"\bunproven\x18\x0f \x01(\v2\x1d.pontoonpb.SequencerAuthorityR\bunproven\"3\n" +
+	"\bunproven\x18\x0f \x01(\v2\x1d.pontoonpb.SequencerAuthorityR\bunproven\x12#\n" +
+	"\rearly_entries\x18\x10 \x01(\bR\fearlyEntries\"3\n" +
 	"\aRefusal\x12\b\n" +
 	"\x04NONE\x10\x00\x12\x11\n" +
 	"\rNOT_SEQUENCER\x10\x01\x12\v\n" +
