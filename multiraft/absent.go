@@ -30,10 +30,10 @@ const absentReplicasMax = 4096
 
 // answer answers a message for a replica that is not here.
 func (a *absentReplicas) answer(h *Host, from ids.NodeID, m *pontoonpb.RaftMessage) {
-	if isNote(m.GetMessage()) {
+	if isNote(m.GetMessage()) && !isStamped(m.GetMessage()) {
 		return
 	}
-	msg, err := decodeMessage(m.GetMessage())
+	msg, _, err := decodeStamped(m.GetMessage()) // a rejection needs no vouch
 	if err != nil {
 		return
 	}

@@ -48,6 +48,11 @@ type Config struct {
 	// quorum that has applied the change, or from messages for a successor on this node. The removed replica
 	// itself usually does not learn it otherwise. OnRemoved must not block.
 	OnRemoved func(ids.RangeID, ids.ReplicaID)
+	// Vouch reports whether a replica of the placement group is on this node and has promised no later term than
+	// the given one; see Group.ProposeEarly. It must not block. If it is nil, this node never vouches.
+	Vouch func(replica ids.ReplicaID, term uint64) bool
+	// OnLogWrite lets tests check the entries of each log write before they reach the disk. It may be nil.
+	OnLogWrite func(ids.RangeID, []*raftpb.Entry)
 	// OnStuck is called once, when an operation has taken more than a minute. Usually the disk does not
 	// answer. The process then has to end without closing the host, because Close might wait as well. OnStuck
 	// must not block.

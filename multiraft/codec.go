@@ -12,7 +12,7 @@ import (
 )
 
 // pontoonpb.RaftMessage.Message contains a raftpb.Message in its protobuf form, or one of this package's
-// notes about sleeping. A note begins with a zero byte. No protobuf message begins with one.
+// notes. A note begins with a zero byte. No protobuf message begins with one.
 
 // noteKind is the kind of a note.
 type noteKind byte
@@ -29,9 +29,15 @@ const (
 	noteGone
 	// noteAbsent answers a pre-vote for a replica that was never created on its node; see seed.go.
 	noteAbsent
+	// noteStamped is followed by an append that reaches an unproven entry; see early.go. commit is the
+	// sequencer's term, and serial the placement replica that has to vouch for it. It is a note because a
+	// release that does not know it drops the append. It would ignore a new field, and store the entry.
+	noteStamped
+	// noteResigned says that the leader has given up its term. serial is the replica that should campaign.
+	noteResigned
 )
 
-// note is a message between replicas about sleeping.
+// note is a message between replicas that raft does not know.
 type note struct {
 	kind         noteKind
 	from         uint64 // replica id
@@ -54,19 +60,38 @@ func (n note) encode() []byte {
 var errMalformed = errors.New("malformed message")
 
 func decodeNote(b []byte) (n note, err error) {
-	if len(b) < 2 || b[0] != 0 || b[1] < byte(noteSleep) || b[1] > byte(noteAbsent) {
-		return n, errMalformed
+	n, _, err = cutNote(b)
+	return n, err
+}
+
+// cutNote decodes the note at the start of b, and returns what follows it.
+func cutNote(b []byte) (n note, rest []byte, err error) {
+	if len(b) < 2 || b[0] != 0 || b[1] < byte(noteSleep) || b[1] > byte(noteResigned) {
+		return n, nil, errMalformed
 	}
 	n.kind = noteKind(b[1])
 	b = b[2:]
 	for _, dst := range []*uint64{&n.from, &n.term, &n.commit, &n.serial} {
 		v, size := binary.Uvarint(b)
 		if size <= 0 {
-			return n, errMalformed
+			return n, nil, errMalformed
 		}
 		*dst, b = v, b[size:]
 	}
-	return n, nil
+	return n, b, nil
+}
+
+func isStamped(b []byte) bool { return len(b) > 1 && b[0] == 0 && b[1] == byte(noteStamped) }
+
+// decodeStamped decodes a Raft message and its stamp. The stamp is zero if there is none.
+func decodeStamped(b []byte) (m *raftpb.Message, stamp note, err error) {
+	if isStamped(b) {
+		if stamp, b, err = cutNote(b); err != nil {
+			return nil, stamp, err
+		}
+	}
+	m, err = decodeMessage(b)
+	return m, stamp, err
 }
 
 func isNote(b []byte) bool { return len(b) > 0 && b[0] == 0 }
@@ -82,12 +107,15 @@ const (
 
 // encodeMessage does what proto.Marshal does, for the messages that are sent between nodes. It needs one
 // allocation and no reflection.
-func encodeMessage(m *raftpb.Message) []byte {
-	size := 9*11 + 3 + len(m.GetContext())
+func encodeMessage(m *raftpb.Message) []byte { return encodeMessageAfter(nil, m) }
+
+// encodeMessageAfter returns a copy of prefix, followed by the encoded message.
+func encodeMessageAfter(prefix []byte, m *raftpb.Message) []byte {
+	size := len(prefix) + 9*11 + 3 + len(m.GetContext())
 	for _, e := range m.GetEntries() {
 		size += 4*11 + 8 + len(e.GetData())
 	}
-	b := make([]byte, 0, size)
+	b := append(make([]byte, 0, size), prefix...)
 	b = appendField(b, fieldType, uint64(m.GetType()))
 	b = appendField(b, fieldTo, m.GetTo())
 	b = appendField(b, fieldFrom, m.GetFrom())

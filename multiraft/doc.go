@@ -45,7 +45,8 @@
 //	pulse.go      groups without work that stay awake: fewer heartbeats
 //	snapshot.go   how a replica catches up without the log
 //	seed.go       how a voter gets its replica while there is no leader
-//	replicas.go   how the replicas of a group change
+//	replicas.go   how the replicas of a group change; dismiss.go: when a removed one stops
+//	early.go      entries that replicate before their proof is complete; reload.go: when it fails
 //	stall.go      disks that hang; prove.go: a quick proof of leadership
 //
 // docs/multiraft.md describes the whole design, with its bounds.

@@ -90,6 +90,8 @@ type Group struct {
 	sending         []snapshotSend      // snapshots under way to followers
 	transferring    bool                // leadership may be under way to another replica
 	summons         *raftpb.Message     // a leader's request to take over, see campaignIfAsked; may be nil
+	early           *earlyEntries       // nil unless this leader has unproven entries
+	reloading       bool                // raft is new, and the log writer still has jobs of the old one; see reload
 	dismissedBy     []uint64            // replicas that have applied this one's removal
 	pace            pace
 	yielded         uint64 // the replica that was last asked to take over because this node's disk hangs

@@ -227,12 +227,29 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 			g, err = nil, fmt.Errorf("multiraft: range %d: %v", s.Descriptor.ID, p)
 		}
 	}()
+	if err := g.startRaft(); err != nil {
+		return nil, err
+	}
+	g.sleep.awake = true
+	g.promised.Store(g.hard.GetTerm())
+	g.status = Status{
+		Range: g.r, Replica: g.replica, Role: g.role(), Term: g.hard.GetTerm(),
+		Commit: g.hard.GetCommit(), Applied: g.applied.Index, Last: g.log.last,
+	}
+	g.publish()
+	return g, nil
+}
+
+// startRaft gives the group a new raft, as a follower, from its log and hard state.
+func (g *Group) startRaft() (err error) {
+	h := g.host
+	g.log.hard = g.hard
 	g.raft, err = raft.NewRawNode(&raft.Config{
-		ID:                        uint64(s.Replica),
+		ID:                        uint64(g.replica),
 		ElectionTick:              h.electionTicks,
 		HeartbeatTick:             1,
 		Storage:                   g.log,
-		Applied:                   s.Applied.Index,
+		Applied:                   g.applied.Index,
 		AsyncStorageWrites:        true,
 		MaxSizePerMsg:             msgBytesMax,
 		MaxUncommittedEntriesSize: 0, // unlimited: the state machine has a bound, and relies on the order
@@ -246,17 +263,10 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 		Logger:                    raftLogger{h.log.Sugar().With("range", uint64(g.r))},
 	})
 	if err != nil {
-		return nil, fmt.Errorf("multiraft: range %d: %w", g.r, err)
+		return fmt.Errorf("multiraft: range %d: %w", g.r, err)
 	}
-	g.soft.RaftState = raft.StateFollower
-	g.sleep.awake = true
-	g.promised.Store(g.hard.GetTerm())
-	g.status = Status{
-		Range: g.r, Replica: g.replica, Role: g.role(), Term: g.hard.GetTerm(),
-		Commit: g.hard.GetCommit(), Applied: g.applied.Index, Last: g.log.last,
-	}
-	g.publish()
-	return g, nil
+	g.soft = raft.SoftState{RaftState: raft.StateFollower}
+	return nil
 }
 
 // Remove stops a replica. It waits until no worker uses the replica and none of its data is on the way to the

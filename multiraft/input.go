@@ -16,6 +16,7 @@ func (g *Group) handleInput(m turnInput) (woken bool) {
 	for i := range m.done {
 		g.completed(&m.done[i])
 	}
+	g.reloading = g.reloading && g.appends > 0
 	for _, in := range m.messages {
 		woken = g.handleMessage(in) || woken
 	}
@@ -34,6 +35,9 @@ func (g *Group) completed(c *completion) {
 	if c.installed != nil {
 		g.restored(c.installed)
 	}
+	if g.reloading {
+		return // the responses are for the old raft
+	}
 	for _, r := range c.responses {
 		g.step(r)
 	}
@@ -41,24 +45,18 @@ func (g *Group) completed(c *completion) {
 
 // handleMessage handles a message from another replica.
 func (g *Group) handleMessage(in inMessage) (woken bool) {
-	if isNote(in.payload) {
-		n, err := decodeNote(in.payload)
-		if err != nil {
-			g.malformed(in, err)
-			return false
-		}
-		if n.kind != noteGone && g.sawNode(n.from, in.from) {
-			return false
-		}
-		if n.kind == noteAbsent {
-			g.seed(ids.ReplicaID(n.from))
-			return false
-		}
-		return g.readNote(n)
+	if g.reloading {
+		return true // dropped, as during a restart
 	}
-	m, err := decodeMessage(in.payload)
+	if isNote(in.payload) && !isStamped(in.payload) {
+		return g.handleNote(in)
+	}
+	m, stamp, err := decodeStamped(in.payload)
 	if err != nil {
 		g.malformed(in, err)
+		return false
+	}
+	if stamp.kind == noteStamped && !g.host.vouched(stamp) {
 		return false
 	}
 	// A follower that forwards a request for a transfer names the future leader in it, not itself.
@@ -70,7 +68,11 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	}
 	g.pulse.answered(m.GetFrom())
 	g.beforeStep(m)
-	g.step(m)
+	if g.early != nil {
+		g.stepEarly(m)
+	} else {
+		g.step(m)
+	}
 	switch m.GetType() {
 	case raftpb.MsgTimeoutNow:
 		g.summons = m // campaignIfAsked forgets it if raft has campaigned
@@ -87,6 +89,23 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 		g.tellRejecter(m)
 	}
 	return true
+}
+
+// handleNote handles a note from another replica.
+func (g *Group) handleNote(in inMessage) (woken bool) {
+	n, err := decodeNote(in.payload)
+	if err != nil {
+		g.malformed(in, err)
+		return false
+	}
+	if n.kind != noteGone && g.sawNode(n.from, in.from) {
+		return false
+	}
+	if n.kind == noteAbsent {
+		g.seed(ids.ReplicaID(n.from))
+		return false
+	}
+	return g.readNote(n)
 }
 
 // campaignIfAsked repeats the leader's request to take over. Raft ignores it while a committed change of the

@@ -157,6 +157,9 @@ func (w *logWriter) write(jobs []appendJob) {
 		if a.hard != nil {
 			b.SetHardState(r, a.hard)
 		}
+		if check := w.host.cfg.OnLogWrite; check != nil {
+			check(r, a.entries)
+		}
 		b.Append(r, a.entries, a.prevLast)
 		if a.truncate != (truncation{}) {
 			b.Truncate(r, a.truncate.from, a.truncate.to)

@@ -74,6 +74,8 @@ type metrics struct {
 	damaged          prometheus.Counter
 	turns            prometheus.Counter
 	proposals        prometheus.Counter
+	earlyProposals   prometheus.Counter
+	reloads          prometheus.Counter
 	truncations      prometheus.Counter
 	syncSeconds      prometheus.Histogram
 	syncGroups       prometheus.Histogram
@@ -85,6 +87,7 @@ type metrics struct {
 	droppedUnknown   prometheus.Counter
 	droppedFull      prometheus.Counter
 	droppedMalformed prometheus.Counter
+	droppedUnproven  prometheus.Counter
 	snapshots        *prometheus.CounterVec
 	snapshotBytes    *prometheus.CounterVec
 
@@ -122,6 +125,8 @@ func newMetrics(heartbeat time.Duration) *metrics {
 	m.damaged = counter("replicas_damaged_total", "Replicas that stopped for good.")
 	m.turns = counter("turns_total", "Turns of groups on workers.")
 	m.proposals = counter("proposals_total", "Entries appended by leaders here.")
+	m.earlyProposals = counter("early_proposals_total", "Entries replicated while the sequencer's proof was in flight.")
+	m.reloads = counter("reloads_total", "Times that a leader here dropped unproven entries and stepped down.")
 	m.truncations = counter("log_truncations_total", "Log truncations.")
 	m.syncSeconds = histogram("log_sync_duration_seconds", "Time to write and sync one batch of the log writer.",
 		prometheus.ExponentialBuckets(0.00005, 2, 16))
@@ -138,6 +143,7 @@ func newMetrics(heartbeat time.Duration) *metrics {
 	m.droppedUnknown = dropped.WithLabelValues("replica unknown")
 	m.droppedFull = dropped.WithLabelValues("inbox full")
 	m.droppedMalformed = dropped.WithLabelValues("malformed")
+	m.droppedUnproven = dropped.WithLabelValues("unproven")
 	return m
 }
 

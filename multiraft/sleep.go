@@ -338,6 +338,9 @@ func (g *Group) readNote(n note) bool {
 		return true
 	case noteGone:
 		return g.dismissed(n)
+	case noteResigned:
+		g.leaderResigned(n)
+		return true
 	case noteSleep:
 		if n.term != g.hard.GetTerm() || n.commit != g.status.Commit || g.soft.Lead != n.from ||
 			n.from == uint64(g.replica) || !g.quiet() {

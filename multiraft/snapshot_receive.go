@@ -366,7 +366,7 @@ func (g *Group) stepSnapshot(in *incomingSnapshot) {
 		// Earlier messages may commit entries, and none can be applied during the installation.
 		g.processReady()
 	}
-	if g.installing || g.waiting {
+	if g.installing || g.waiting || g.reloading {
 		in.finish(errors.New("another snapshot is being installed, or an entry is being applied"))
 		return
 	}

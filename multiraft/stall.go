@@ -223,7 +223,15 @@ func (g *Group) yield() {
 	if g.status.Role != Leader || g.raft.BasicStatus().LeadTransferee != 0 {
 		return
 	}
-	best, match := uint64(0), uint64(0)
+	if best := g.successor(); best != 0 {
+		g.raft.TransferLeader(best)
+		g.transferring, g.yielded = true, best
+	}
+}
+
+// successor returns the live voter with the longest log, or 0.
+func (g *Group) successor() (best uint64) {
+	var match uint64
 	g.peers(func(id uint64, pr *tracker.Progress) {
 		if pr.IsLearner || pr.State == tracker.StateSnapshot || !g.host.alive(g.nodeOf(ids.ReplicaID(id))) {
 			return
@@ -233,8 +241,5 @@ func (g *Group) yield() {
 			best, match = id, pr.Match
 		}
 	})
-	if best != 0 {
-		g.raft.TransferLeader(best)
-		g.transferring, g.yielded = true, best
-	}
+	return best
 }

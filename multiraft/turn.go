@@ -90,7 +90,10 @@ func (g *Group) processReady() {
 // takeReady handles one Ready of raft. Entries and hard state go to the log writer, committed entries to
 // toApply, and messages to outgoing.
 func (g *Group) takeReady() {
-	for g.raft.HasReady() {
+	if g.early != nil {
+		g.reviewProofs()
+	}
+	for !g.reloading && g.raft.HasReady() {
 		rd := g.raft.Ready()
 		if rd.SoftState != nil {
 			g.soft = *rd.SoftState
@@ -136,23 +139,21 @@ func (g *Group) send(m *raftpb.Message) {
 
 // post encodes the messages of the turn.
 func (g *Group) post() {
+	if g.early != nil {
+		g.unpark()
+	}
 	if g.tell > 0 && g.status.Commit >= g.tell {
 		g.due, g.held = append(g.due, g.held...), nil
 	}
 	for i, m := range g.due {
 		g.due[i] = nil
-		if p, ok := g.address(m.GetTo(), encodeMessage(m)); ok {
-			g.out.add(p)
-		}
+		g.transmit(m)
 	}
 	g.due = g.due[:0]
 	for i, m := range g.outgoing {
 		g.outgoing[i] = nil
-		if g.holdBack(m) || g.rests(m) {
-			continue
-		}
-		if p, ok := g.address(m.GetTo(), encodeMessage(m)); ok {
-			g.out.add(p)
+		if !g.holdBack(m) && !g.rests(m) {
+			g.transmit(m)
 		}
 	}
 	g.outgoing = g.outgoing[:0]
@@ -200,14 +201,14 @@ func (g *Group) takeAppend(m *raftpb.Message) {
 			sm.Appended(a.entries) // a hint: they are neither durable nor committed
 		}
 	}
-	if !sync && g.appends == 0 {
+	if !sync && g.appends == 0 && !g.holdsWrites() {
 		// Everything on which these responses depend is durable.
 		g.local = append(g.local, g.sortResponses(m.GetResponses(), g.out.add)...)
 		return
 	}
 	a.sync = sync
 	a.local = g.sortResponses(m.GetResponses(), func(p outMessage) { a.remote = append(a.remote, p) })
-	g.handOver(a)
+	g.store(a)
 }
 
 // handOver passes a job to the log writer, together with pending changes that were not urgent.
@@ -370,7 +371,7 @@ func (g *Group) stepAside() {
 	g.noteElectorate()
 	g.giveUpEntries()
 	g.reads, g.outgoing, g.readStates, g.local = nil, nil, nil, nil
-	g.again = false
+	g.again, g.early = false, nil
 	g.publish()
 	g.host.setAwake(g, false)
 	g.callback(func() error { g.sm.Changed(g, g.status); return nil })

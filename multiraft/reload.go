@@ -1,0 +1,67 @@
+package multiraft
+
+import (
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/tracker"
+	"go.uber.org/zap"
+)
+
+// A leader cannot take back an early entry and keep leading: a follower may have stored it, and the next entry
+// would have the same index and term. Nor is it enough to step down: raft would still have the entry, and could
+// win the next election with it. So the replica does what a crash would do. It drops everything that its log
+// writer has not received, and starts a new raft from the rest.
+
+// deposed reports whether raft has left the term in which the early entries were proposed.
+func (g *Group) deposed() bool {
+	s := g.raft.BasicStatus()
+	return s.RaftState != raft.StateLeader || s.GetTerm() != g.early.term
+}
+
+// reload drops the held log writes and all unsent messages, and makes this replica a follower.
+func (g *Group) reload() {
+	if !g.deposed() {
+		g.resign()
+	}
+	if jobs := g.early.jobs; len(jobs) > 0 {
+		g.log.cut(jobs[0].prevLast + 1)
+	}
+	g.early = nil
+	g.outgoing, g.held, g.due = nil, nil, nil // they would leave without a stamp
+	g.local, g.readStates = nil, nil
+	g.giveUpEntries() // the new raft delivers them again
+	// The followers alone may have committed entries that this replica has just dropped.
+	g.hard = newHardState(g.hard.GetTerm(), g.hard.GetVote(), min(g.hard.GetCommit(), g.log.last))
+	if err := g.startRaft(); err != nil {
+		panic(err) // for endTurn
+	}
+	// The new raft takes the whole log for durable, so it stays idle until the log writer has caught up.
+	g.reloading = g.appends > 0
+	g.status.Last, g.status.Commit = g.log.last, g.hard.GetCommit()
+	// In case the successor's log is too short to win.
+	g.sleep.campaigns, g.sleep.campaignIn = 0, campaignTicks+2
+	g.host.metrics.reloads.Inc()
+	g.host.log.Debug("dropped unproven entries and stepped down", zap.Uint64("range", uint64(g.r)))
+}
+
+// resign tells the followers that this leader's term is over, and which of them should campaign. Otherwise they
+// would wait for an election timeout.
+func (g *Group) resign() {
+	n := note{kind: noteResigned, from: uint64(g.replica), term: g.early.term, serial: g.successor()}
+	g.peers(func(id uint64, _ *tracker.Progress) {
+		if p, ok := g.address(id, n.encode()); ok {
+			g.out.add(p)
+		}
+	})
+}
+
+// leaderResigned handles a noteResigned.
+func (g *Group) leaderResigned(n note) {
+	if n.term != g.hard.GetTerm() || n.from != g.soft.Lead {
+		return
+	}
+	_ = g.raft.ForgetLeader()
+	if n.serial == uint64(g.replica) {
+		g.sleep.campaigns = 0
+		g.campaign()
+	}
+}
