@@ -90,6 +90,13 @@ func (w *Clients) Stop() {
 
 func (w *Clients) halt() { w.once.Do(func() { close(w.stop) }) }
 
+// seen returns the greatest revision in any response so far.
+func (w *Clients) seen() int64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.newest
+}
+
 func (w *Clients) accuse(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -169,6 +176,7 @@ func (cl *client) step() {
 		for k := range op.More {
 			op.More[k].Value = cl.value()
 		}
+		cl.c.floors.begin(&op, cl.seen())
 	}
 	_ = cl.record(ctx, op, do)
 }

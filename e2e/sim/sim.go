@@ -109,6 +109,7 @@ type Cluster struct {
 	ended sync.Once
 
 	merges atomic.Int64 // number of merges that succeeded
+	floors floors
 
 	mu struct {
 		sync.Mutex
@@ -194,7 +195,7 @@ func (c *Cluster) config(n *Node) *node.Config {
 	cfg.Headless = true
 	cfg.FS, cfg.Clock = n.disk(), n.clock
 	cfg.CPUs = func() (used, cpus float64) { return 0, 0 } // those of the test's process say nothing
-	cfg.SyncDelay = n.syncs.wait
+	cfg.SyncDelay, cfg.OnLogWrite = n.syncs.wait, n.checkLogWrite
 	cfg.Seed = int64(c.opt.Seed>>1) + int64(n.index)
 	cfg.Logger = c.logs.logger(n.index)
 	cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {

@@ -246,6 +246,8 @@ type Injected struct {
 	// TxnStep is for tests. It is called when a transaction of this node over several ranges reaches a
 	// certain point; see txn.Config.Step.
 	TxnStep func(point string, a ids.Attempt)
+	// OnLogWrite is for tests. It is called with each version of a key before a Raft log stores it.
+	OnLogWrite func(value []byte, revision ids.Revision)
 	// Introduce asks the node at a peer address to introduce this one. If it is nil, the node asks over gRPC.
 	Introduce func(ctx context.Context, addr string, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error)
 	// Context ends the search for a node that introduces this one, when it joins a cluster. It may be nil.

@@ -271,8 +271,8 @@ func (n *Node) openRanges() (err error) {
 		OnRemoved:         func(r ids.RangeID, replica ids.ReplicaID) { n.ranges.Removed(r, replica) },
 		OnStuck:           n.stands,
 		HeartbeatInterval: c.HeartbeatInterval, ElectionTimeout: c.ElectionTimeout, Seed: c.Seed,
-		TickWith: n.placementGroups,
-		Logger:   n.log, Registerer: n.label("data"), Etcd: n.etcd.raft,
+		TickWith: n.placementGroups, Vouch: n.vouches, OnLogWrite: c.logCheck(),
+		Logger: n.log, Registerer: n.label("data"), Etcd: n.etcd.raft,
 	})
 	if err != nil {
 		return err
