@@ -147,6 +147,30 @@ func podsOf(set *appsv1.StatefulSet, dir, namespace string, n int) (out []*pod) 
 	return out
 }
 
+// TestKubeadmUpgradeKeepsPatches: without the patch, the upgraded pod cannot read its keys and data.
+func TestKubeadmUpgradeKeepsPatches(t *testing.T) {
+	type phase struct{ Patches struct{ Directory string } }
+	var upgrade struct {
+		APIVersion, Kind string
+		Apply, Node      phase
+	}
+	text, err := os.ReadFile("../../deploy/kubeadm/upgrade.yaml")
+	if err == nil {
+		err = yaml.UnmarshalStrict(text, &upgrade)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	first, err := os.ReadFile("../../deploy/kubeadm/local-etcd.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := upgrade.Apply.Patches.Directory
+	if upgrade.Node != upgrade.Apply || !strings.Contains(string(first), "directory: "+dir+"\n") {
+		t.Errorf("kubeadm init and kubeadm upgrade use different patches: %+v", upgrade)
+	}
+}
+
 // TestKubeadm decodes kubeadm's files as far as their types are in modules: the patch of the static pod.
 func TestKubeadm(t *testing.T) {
 	text, err := os.ReadFile("../../deploy/kubeadm/patches/etcd.yaml")
