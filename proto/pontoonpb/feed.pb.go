@@ -33,7 +33,8 @@ type FeedCall struct {
 	Previous *FeedPrevious          `protobuf:"bytes,5,opt,name=previous,proto3" json:"previous,omitempty"`
 	Watched  *FeedWatched           `protobuf:"bytes,6,opt,name=watched,proto3" json:"watched,omitempty"`
 	// Like versions, and also the last version of each key at or below from, unless it is a tombstone below from.
-	History       *FeedVersions `protobuf:"bytes,7,opt,name=history,proto3" json:"history,omitempty"`
+	History       *FeedVersions     `protobuf:"bytes,7,opt,name=history,proto3" json:"history,omitempty"`
+	Claim         *FeedClaimRequest `protobuf:"bytes,8,opt,name=claim,proto3" json:"claim,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -117,11 +118,19 @@ func (x *FeedCall) GetHistory() *FeedVersions {
 	return nil
 }
 
+func (x *FeedCall) GetClaim() *FeedClaimRequest {
+	if x != nil {
+		return x.Claim
+	}
+	return nil
+}
+
 type FeedReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Opened        *FeedOpened            `protobuf:"bytes,1,opt,name=opened,proto3" json:"opened,omitempty"`
 	Batches       *FeedBatches           `protobuf:"bytes,2,opt,name=batches,proto3" json:"batches,omitempty"`
 	History       *FeedHistory           `protobuf:"bytes,3,opt,name=history,proto3" json:"history,omitempty"` // of versions, and of previous
+	Claim         *FeedClaim             `protobuf:"bytes,4,opt,name=claim,proto3" json:"claim,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -173,6 +182,13 @@ func (x *FeedReply) GetBatches() *FeedBatches {
 func (x *FeedReply) GetHistory() *FeedHistory {
 	if x != nil {
 		return x.History
+	}
+	return nil
+}
+
+func (x *FeedReply) GetClaim() *FeedClaim {
+	if x != nil {
+		return x.Claim
 	}
 	return nil
 }
@@ -853,12 +869,235 @@ func (x *FeedWatched) GetRanges() []uint64 {
 	return nil
 }
 
+// FeedClaimRequest asks for one claim that covers the ranges that the receiver leads in a span. table and version are those
+// of the last claim that the sender has applied, or 0.
+type FeedClaimRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Start         []byte                 `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
+	End           []byte                 `protobuf:"bytes,2,opt,name=end,proto3" json:"end,omitempty"`
+	Table         uint64                 `protobuf:"varint,3,opt,name=table,proto3" json:"table,omitempty"`
+	Version       uint64                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FeedClaimRequest) Reset() {
+	*x = FeedClaimRequest{}
+	mi := &file_feed_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FeedClaimRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FeedClaimRequest) ProtoMessage() {}
+
+func (x *FeedClaimRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_feed_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FeedClaimRequest.ProtoReflect.Descriptor instead.
+func (*FeedClaimRequest) Descriptor() ([]byte, []int) {
+	return file_feed_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *FeedClaimRequest) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *FeedClaimRequest) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *FeedClaimRequest) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *FeedClaimRequest) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+// FeedClaim is a nodeclaim.Claim.
+type FeedClaim struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Revision      int64                  `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
+	Version       uint64                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	Since         uint64                 `protobuf:"varint,4,opt,name=since,proto3" json:"since,omitempty"` // the version after which changes are listed; 0: all ranges are listed
+	Changes       []*FeedClaimRange      `protobuf:"bytes,5,rep,name=changes,proto3" json:"changes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FeedClaim) Reset() {
+	*x = FeedClaim{}
+	mi := &file_feed_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FeedClaim) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FeedClaim) ProtoMessage() {}
+
+func (x *FeedClaim) ProtoReflect() protoreflect.Message {
+	mi := &file_feed_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FeedClaim.ProtoReflect.Descriptor instead.
+func (*FeedClaim) Descriptor() ([]byte, []int) {
+	return file_feed_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *FeedClaim) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *FeedClaim) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *FeedClaim) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *FeedClaim) GetSince() uint64 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+func (x *FeedClaim) GetChanges() []*FeedClaimRange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+type FeedClaimRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	Start         []byte                 `protobuf:"bytes,2,opt,name=start,proto3" json:"start,omitempty"`
+	End           []byte                 `protobuf:"bytes,3,opt,name=end,proto3" json:"end,omitempty"`
+	State         uint32                 `protobuf:"varint,4,opt,name=state,proto3" json:"state,omitempty"` // a nodeclaim.State
+	Index         uint64                 `protobuf:"varint,5,opt,name=index,proto3" json:"index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FeedClaimRange) Reset() {
+	*x = FeedClaimRange{}
+	mi := &file_feed_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FeedClaimRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FeedClaimRange) ProtoMessage() {}
+
+func (x *FeedClaimRange) ProtoReflect() protoreflect.Message {
+	mi := &file_feed_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FeedClaimRange.ProtoReflect.Descriptor instead.
+func (*FeedClaimRange) Descriptor() ([]byte, []int) {
+	return file_feed_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *FeedClaimRange) GetRangeId() uint64 {
+	if x != nil {
+		return x.RangeId
+	}
+	return 0
+}
+
+func (x *FeedClaimRange) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *FeedClaimRange) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *FeedClaimRange) GetState() uint32 {
+	if x != nil {
+		return x.State
+	}
+	return 0
+}
+
+func (x *FeedClaimRange) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
 var File_feed_proto protoreflect.FileDescriptor
 
 const file_feed_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"feed.proto\x12\tpontoonpb\"\xd7\x02\n" +
+	"feed.proto\x12\tpontoonpb\"\x8a\x03\n" +
 	"\bFeedCall\x12'\n" +
 	"\x04open\x18\x01 \x01(\v2\x13.pontoonpb.FeedOpenR\x04open\x12'\n" +
 	"\x04next\x18\x02 \x01(\v2\x13.pontoonpb.FeedNextR\x04next\x12*\n" +
@@ -866,11 +1105,13 @@ const file_feed_proto_rawDesc = "" +
 	"\bversions\x18\x04 \x01(\v2\x17.pontoonpb.FeedVersionsR\bversions\x123\n" +
 	"\bprevious\x18\x05 \x01(\v2\x17.pontoonpb.FeedPreviousR\bprevious\x120\n" +
 	"\awatched\x18\x06 \x01(\v2\x16.pontoonpb.FeedWatchedR\awatched\x121\n" +
-	"\ahistory\x18\a \x01(\v2\x17.pontoonpb.FeedVersionsR\ahistory\"\x9e\x01\n" +
+	"\ahistory\x18\a \x01(\v2\x17.pontoonpb.FeedVersionsR\ahistory\x121\n" +
+	"\x05claim\x18\b \x01(\v2\x1b.pontoonpb.FeedClaimRequestR\x05claim\"\xca\x01\n" +
 	"\tFeedReply\x12-\n" +
 	"\x06opened\x18\x01 \x01(\v2\x15.pontoonpb.FeedOpenedR\x06opened\x120\n" +
 	"\abatches\x18\x02 \x01(\v2\x16.pontoonpb.FeedBatchesR\abatches\x120\n" +
-	"\ahistory\x18\x03 \x01(\v2\x16.pontoonpb.FeedHistoryR\ahistory\"E\n" +
+	"\ahistory\x18\x03 \x01(\v2\x16.pontoonpb.FeedHistoryR\ahistory\x12*\n" +
+	"\x05claim\x18\x04 \x01(\v2\x14.pontoonpb.FeedClaimR\x05claim\"E\n" +
 	"\bFeedOpen\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -920,7 +1161,24 @@ const file_feed_proto_rawDesc = "" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x1c\n" +
 	"\tcompacted\x18\x03 \x01(\x03R\tcompacted\"%\n" +
 	"\vFeedWatched\x12\x16\n" +
-	"\x06ranges\x18\x01 \x03(\x04R\x06rangesB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
+	"\x06ranges\x18\x01 \x03(\x04R\x06ranges\"j\n" +
+	"\x10FeedClaimRequest\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x02 \x01(\fR\x03end\x12\x14\n" +
+	"\x05table\x18\x03 \x01(\x04R\x05table\x12\x18\n" +
+	"\aversion\x18\x04 \x01(\x04R\aversion\"\xa2\x01\n" +
+	"\tFeedClaim\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\x12\x14\n" +
+	"\x05since\x18\x04 \x01(\x04R\x05since\x123\n" +
+	"\achanges\x18\x05 \x03(\v2\x19.pontoonpb.FeedClaimRangeR\achanges\"\x7f\n" +
+	"\x0eFeedClaimRange\x12\x19\n" +
+	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +
+	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x03 \x01(\fR\x03end\x12\x14\n" +
+	"\x05state\x18\x04 \x01(\rR\x05state\x12\x14\n" +
+	"\x05index\x18\x05 \x01(\x04R\x05indexB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
 
 var (
 	file_feed_proto_rawDescOnce sync.Once
@@ -934,21 +1192,24 @@ func file_feed_proto_rawDescGZIP() []byte {
 	return file_feed_proto_rawDescData
 }
 
-var file_feed_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_feed_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_feed_proto_goTypes = []any{
-	(*FeedCall)(nil),     // 0: pontoonpb.FeedCall
-	(*FeedReply)(nil),    // 1: pontoonpb.FeedReply
-	(*FeedOpen)(nil),     // 2: pontoonpb.FeedOpen
-	(*FeedOpened)(nil),   // 3: pontoonpb.FeedOpened
-	(*FeedNext)(nil),     // 4: pontoonpb.FeedNext
-	(*FeedClose)(nil),    // 5: pontoonpb.FeedClose
-	(*FeedBatches)(nil),  // 6: pontoonpb.FeedBatches
-	(*FeedBatch)(nil),    // 7: pontoonpb.FeedBatch
-	(*FeedEvent)(nil),    // 8: pontoonpb.FeedEvent
-	(*FeedVersions)(nil), // 9: pontoonpb.FeedVersions
-	(*FeedPrevious)(nil), // 10: pontoonpb.FeedPrevious
-	(*FeedHistory)(nil),  // 11: pontoonpb.FeedHistory
-	(*FeedWatched)(nil),  // 12: pontoonpb.FeedWatched
+	(*FeedCall)(nil),         // 0: pontoonpb.FeedCall
+	(*FeedReply)(nil),        // 1: pontoonpb.FeedReply
+	(*FeedOpen)(nil),         // 2: pontoonpb.FeedOpen
+	(*FeedOpened)(nil),       // 3: pontoonpb.FeedOpened
+	(*FeedNext)(nil),         // 4: pontoonpb.FeedNext
+	(*FeedClose)(nil),        // 5: pontoonpb.FeedClose
+	(*FeedBatches)(nil),      // 6: pontoonpb.FeedBatches
+	(*FeedBatch)(nil),        // 7: pontoonpb.FeedBatch
+	(*FeedEvent)(nil),        // 8: pontoonpb.FeedEvent
+	(*FeedVersions)(nil),     // 9: pontoonpb.FeedVersions
+	(*FeedPrevious)(nil),     // 10: pontoonpb.FeedPrevious
+	(*FeedHistory)(nil),      // 11: pontoonpb.FeedHistory
+	(*FeedWatched)(nil),      // 12: pontoonpb.FeedWatched
+	(*FeedClaimRequest)(nil), // 13: pontoonpb.FeedClaimRequest
+	(*FeedClaim)(nil),        // 14: pontoonpb.FeedClaim
+	(*FeedClaimRange)(nil),   // 15: pontoonpb.FeedClaimRange
 }
 var file_feed_proto_depIdxs = []int32{
 	2,  // 0: pontoonpb.FeedCall.open:type_name -> pontoonpb.FeedOpen
@@ -958,17 +1219,20 @@ var file_feed_proto_depIdxs = []int32{
 	10, // 4: pontoonpb.FeedCall.previous:type_name -> pontoonpb.FeedPrevious
 	12, // 5: pontoonpb.FeedCall.watched:type_name -> pontoonpb.FeedWatched
 	9,  // 6: pontoonpb.FeedCall.history:type_name -> pontoonpb.FeedVersions
-	3,  // 7: pontoonpb.FeedReply.opened:type_name -> pontoonpb.FeedOpened
-	6,  // 8: pontoonpb.FeedReply.batches:type_name -> pontoonpb.FeedBatches
-	11, // 9: pontoonpb.FeedReply.history:type_name -> pontoonpb.FeedHistory
-	7,  // 10: pontoonpb.FeedBatches.batches:type_name -> pontoonpb.FeedBatch
-	8,  // 11: pontoonpb.FeedBatch.events:type_name -> pontoonpb.FeedEvent
-	8,  // 12: pontoonpb.FeedHistory.events:type_name -> pontoonpb.FeedEvent
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	13, // 7: pontoonpb.FeedCall.claim:type_name -> pontoonpb.FeedClaimRequest
+	3,  // 8: pontoonpb.FeedReply.opened:type_name -> pontoonpb.FeedOpened
+	6,  // 9: pontoonpb.FeedReply.batches:type_name -> pontoonpb.FeedBatches
+	11, // 10: pontoonpb.FeedReply.history:type_name -> pontoonpb.FeedHistory
+	14, // 11: pontoonpb.FeedReply.claim:type_name -> pontoonpb.FeedClaim
+	7,  // 12: pontoonpb.FeedBatches.batches:type_name -> pontoonpb.FeedBatch
+	8,  // 13: pontoonpb.FeedBatch.events:type_name -> pontoonpb.FeedEvent
+	8,  // 14: pontoonpb.FeedHistory.events:type_name -> pontoonpb.FeedEvent
+	15, // 15: pontoonpb.FeedClaim.changes:type_name -> pontoonpb.FeedClaimRange
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_feed_proto_init() }
@@ -982,7 +1246,7 @@ func file_feed_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_feed_proto_rawDesc), len(file_feed_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

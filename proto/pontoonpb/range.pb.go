@@ -182,7 +182,10 @@ type RangeCall struct {
 	// RANGE only: the caller uses the answer only if it has about this many bytes at most; 0: however large it is.
 	Bytes uint64 `protobuf:"varint,11,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Of a request that is traced: the ids of its trace and of its span there. It is the first field of the message.
-	Trace         []byte `protobuf:"bytes,12,opt,name=trace,proto3" json:"trace,omitempty"`
+	Trace []byte `protobuf:"bytes,12,opt,name=trace,proto3" json:"trace,omitempty"`
+	// RANGE only, instead of a range and a request: parts to count at read_revision. The response has the sum. An earlier
+	// release rejects the call, because its request has no key.
+	Counts        []*CountPart `protobuf:"bytes,13,rep,name=counts,proto3" json:"counts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -301,6 +304,82 @@ func (x *RangeCall) GetTrace() []byte {
 	return nil
 }
 
+func (x *RangeCall) GetCounts() []*CountPart {
+	if x != nil {
+		return x.Counts
+	}
+	return nil
+}
+
+// CountPart is a span within one range. A replica that has applied index has all its events up to the call's revision.
+type CountPart struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	Start         []byte                 `protobuf:"bytes,2,opt,name=start,proto3" json:"start,omitempty"`
+	End           []byte                 `protobuf:"bytes,3,opt,name=end,proto3" json:"end,omitempty"`
+	Index         uint64                 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CountPart) Reset() {
+	*x = CountPart{}
+	mi := &file_range_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CountPart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CountPart) ProtoMessage() {}
+
+func (x *CountPart) ProtoReflect() protoreflect.Message {
+	mi := &file_range_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CountPart.ProtoReflect.Descriptor instead.
+func (*CountPart) Descriptor() ([]byte, []int) {
+	return file_range_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *CountPart) GetRangeId() uint64 {
+	if x != nil {
+		return x.RangeId
+	}
+	return 0
+}
+
+func (x *CountPart) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *CountPart) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *CountPart) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
 type RangeReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Response      []byte                 `protobuf:"bytes,1,opt,name=response,proto3" json:"response,omitempty"`
@@ -311,7 +390,7 @@ type RangeReply struct {
 
 func (x *RangeReply) Reset() {
 	*x = RangeReply{}
-	mi := &file_range_proto_msgTypes[1]
+	mi := &file_range_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -323,7 +402,7 @@ func (x *RangeReply) String() string {
 func (*RangeReply) ProtoMessage() {}
 
 func (x *RangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[1]
+	mi := &file_range_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -336,7 +415,7 @@ func (x *RangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeReply.ProtoReflect.Descriptor instead.
 func (*RangeReply) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{1}
+	return file_range_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *RangeReply) GetResponse() []byte {
@@ -364,7 +443,7 @@ type ConfirmCall struct {
 
 func (x *ConfirmCall) Reset() {
 	*x = ConfirmCall{}
-	mi := &file_range_proto_msgTypes[2]
+	mi := &file_range_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -376,7 +455,7 @@ func (x *ConfirmCall) String() string {
 func (*ConfirmCall) ProtoMessage() {}
 
 func (x *ConfirmCall) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[2]
+	mi := &file_range_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -389,7 +468,7 @@ func (x *ConfirmCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmCall.ProtoReflect.Descriptor instead.
 func (*ConfirmCall) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{2}
+	return file_range_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ConfirmCall) GetItems() []*ConfirmItem {
@@ -416,7 +495,7 @@ type ConfirmItem struct {
 
 func (x *ConfirmItem) Reset() {
 	*x = ConfirmItem{}
-	mi := &file_range_proto_msgTypes[3]
+	mi := &file_range_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -428,7 +507,7 @@ func (x *ConfirmItem) String() string {
 func (*ConfirmItem) ProtoMessage() {}
 
 func (x *ConfirmItem) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[3]
+	mi := &file_range_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -441,7 +520,7 @@ func (x *ConfirmItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmItem.ProtoReflect.Descriptor instead.
 func (*ConfirmItem) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{3}
+	return file_range_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ConfirmItem) GetRangeId() uint64 {
@@ -468,7 +547,7 @@ type ConfirmReply struct {
 
 func (x *ConfirmReply) Reset() {
 	*x = ConfirmReply{}
-	mi := &file_range_proto_msgTypes[4]
+	mi := &file_range_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -480,7 +559,7 @@ func (x *ConfirmReply) String() string {
 func (*ConfirmReply) ProtoMessage() {}
 
 func (x *ConfirmReply) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[4]
+	mi := &file_range_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -493,7 +572,7 @@ func (x *ConfirmReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmReply.ProtoReflect.Descriptor instead.
 func (*ConfirmReply) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{4}
+	return file_range_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ConfirmReply) GetResults() []*ConfirmResult {
@@ -529,7 +608,7 @@ type ConfirmResult struct {
 
 func (x *ConfirmResult) Reset() {
 	*x = ConfirmResult{}
-	mi := &file_range_proto_msgTypes[5]
+	mi := &file_range_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -541,7 +620,7 @@ func (x *ConfirmResult) String() string {
 func (*ConfirmResult) ProtoMessage() {}
 
 func (x *ConfirmResult) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[5]
+	mi := &file_range_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -554,7 +633,7 @@ func (x *ConfirmResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmResult.ProtoReflect.Descriptor instead.
 func (*ConfirmResult) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{5}
+	return file_range_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ConfirmResult) GetRevision() int64 {
@@ -624,7 +703,7 @@ type LockedSpan struct {
 
 func (x *LockedSpan) Reset() {
 	*x = LockedSpan{}
-	mi := &file_range_proto_msgTypes[6]
+	mi := &file_range_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -636,7 +715,7 @@ func (x *LockedSpan) String() string {
 func (*LockedSpan) ProtoMessage() {}
 
 func (x *LockedSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[6]
+	mi := &file_range_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -649,7 +728,7 @@ func (x *LockedSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockedSpan.ProtoReflect.Descriptor instead.
 func (*LockedSpan) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{6}
+	return file_range_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *LockedSpan) GetStart() []byte {
@@ -686,7 +765,7 @@ type SplitRequest struct {
 
 func (x *SplitRequest) Reset() {
 	*x = SplitRequest{}
-	mi := &file_range_proto_msgTypes[7]
+	mi := &file_range_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -698,7 +777,7 @@ func (x *SplitRequest) String() string {
 func (*SplitRequest) ProtoMessage() {}
 
 func (x *SplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[7]
+	mi := &file_range_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -711,7 +790,7 @@ func (x *SplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitRequest.ProtoReflect.Descriptor instead.
 func (*SplitRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{7}
+	return file_range_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SplitRequest) GetGeneration() uint64 {
@@ -756,7 +835,7 @@ type ChangeReplicasRequest struct {
 
 func (x *ChangeReplicasRequest) Reset() {
 	*x = ChangeReplicasRequest{}
-	mi := &file_range_proto_msgTypes[8]
+	mi := &file_range_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -768,7 +847,7 @@ func (x *ChangeReplicasRequest) String() string {
 func (*ChangeReplicasRequest) ProtoMessage() {}
 
 func (x *ChangeReplicasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[8]
+	mi := &file_range_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -781,7 +860,7 @@ func (x *ChangeReplicasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeReplicasRequest.ProtoReflect.Descriptor instead.
 func (*ChangeReplicasRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{8}
+	return file_range_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ChangeReplicasRequest) GetGeneration() uint64 {
@@ -823,7 +902,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_range_proto_msgTypes[9]
+	mi := &file_range_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -835,7 +914,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[9]
+	mi := &file_range_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -848,7 +927,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{9}
+	return file_range_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TransferRequest) GetKey() []byte {
@@ -878,7 +957,7 @@ type FreezeRequest struct {
 
 func (x *FreezeRequest) Reset() {
 	*x = FreezeRequest{}
-	mi := &file_range_proto_msgTypes[10]
+	mi := &file_range_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -890,7 +969,7 @@ func (x *FreezeRequest) String() string {
 func (*FreezeRequest) ProtoMessage() {}
 
 func (x *FreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[10]
+	mi := &file_range_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -903,7 +982,7 @@ func (x *FreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeRequest.ProtoReflect.Descriptor instead.
 func (*FreezeRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{10}
+	return file_range_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FreezeRequest) GetGeneration() uint64 {
@@ -930,7 +1009,7 @@ type AwaitFrozenRequest struct {
 
 func (x *AwaitFrozenRequest) Reset() {
 	*x = AwaitFrozenRequest{}
-	mi := &file_range_proto_msgTypes[11]
+	mi := &file_range_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1021,7 @@ func (x *AwaitFrozenRequest) String() string {
 func (*AwaitFrozenRequest) ProtoMessage() {}
 
 func (x *AwaitFrozenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[11]
+	mi := &file_range_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1034,7 @@ func (x *AwaitFrozenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AwaitFrozenRequest.ProtoReflect.Descriptor instead.
 func (*AwaitFrozenRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{11}
+	return file_range_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AwaitFrozenRequest) GetIndex() uint64 {
@@ -979,7 +1058,7 @@ type AbsorbRequest struct {
 
 func (x *AbsorbRequest) Reset() {
 	*x = AbsorbRequest{}
-	mi := &file_range_proto_msgTypes[12]
+	mi := &file_range_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -991,7 +1070,7 @@ func (x *AbsorbRequest) String() string {
 func (*AbsorbRequest) ProtoMessage() {}
 
 func (x *AbsorbRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[12]
+	mi := &file_range_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1004,7 +1083,7 @@ func (x *AbsorbRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbsorbRequest.ProtoReflect.Descriptor instead.
 func (*AbsorbRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{12}
+	return file_range_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AbsorbRequest) GetGeneration() uint64 {
@@ -1054,7 +1133,7 @@ type RefuseRequest struct {
 
 func (x *RefuseRequest) Reset() {
 	*x = RefuseRequest{}
-	mi := &file_range_proto_msgTypes[13]
+	mi := &file_range_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1066,7 +1145,7 @@ func (x *RefuseRequest) String() string {
 func (*RefuseRequest) ProtoMessage() {}
 
 func (x *RefuseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[13]
+	mi := &file_range_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1079,7 +1158,7 @@ func (x *RefuseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefuseRequest.ProtoReflect.Descriptor instead.
 func (*RefuseRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{13}
+	return file_range_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RefuseRequest) GetGeneration() uint64 {
@@ -1107,7 +1186,7 @@ type ThawRequest struct {
 
 func (x *ThawRequest) Reset() {
 	*x = ThawRequest{}
-	mi := &file_range_proto_msgTypes[14]
+	mi := &file_range_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1119,7 +1198,7 @@ func (x *ThawRequest) String() string {
 func (*ThawRequest) ProtoMessage() {}
 
 func (x *ThawRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[14]
+	mi := &file_range_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1132,7 +1211,7 @@ func (x *ThawRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ThawRequest.ProtoReflect.Descriptor instead.
 func (*ThawRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{14}
+	return file_range_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ThawRequest) GetGeneration() uint64 {
@@ -1160,7 +1239,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_range_proto_msgTypes[15]
+	mi := &file_range_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1172,7 +1251,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[15]
+	mi := &file_range_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1185,7 +1264,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{15}
+	return file_range_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CheckRequest) GetGeneration() uint64 {
@@ -1215,7 +1294,7 @@ type ChangeReply struct {
 
 func (x *ChangeReply) Reset() {
 	*x = ChangeReply{}
-	mi := &file_range_proto_msgTypes[16]
+	mi := &file_range_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1227,7 +1306,7 @@ func (x *ChangeReply) String() string {
 func (*ChangeReply) ProtoMessage() {}
 
 func (x *ChangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[16]
+	mi := &file_range_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1240,7 +1319,7 @@ func (x *ChangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeReply.ProtoReflect.Descriptor instead.
 func (*ChangeReply) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{16}
+	return file_range_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ChangeReply) GetRanges() []*Descriptor {
@@ -1295,7 +1374,7 @@ type RangeChange struct {
 
 func (x *RangeChange) Reset() {
 	*x = RangeChange{}
-	mi := &file_range_proto_msgTypes[17]
+	mi := &file_range_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1307,7 +1386,7 @@ func (x *RangeChange) String() string {
 func (*RangeChange) ProtoMessage() {}
 
 func (x *RangeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[17]
+	mi := &file_range_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1320,7 +1399,7 @@ func (x *RangeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeChange.ProtoReflect.Descriptor instead.
 func (*RangeChange) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{17}
+	return file_range_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RangeChange) GetKind() isRangeChange_Kind {
@@ -1413,7 +1492,7 @@ var File_range_proto protoreflect.FileDescriptor
 
 const file_range_proto_rawDesc = "" +
 	"\n" +
-	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\x8b\x06\n" +
+	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xb9\x06\n" +
 	"\tRangeCall\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -1430,7 +1509,8 @@ const file_range_proto_rawDesc = "" +
 	"\x04auth\x18\n" +
 	" \x01(\x04R\x04auth\x12\x14\n" +
 	"\x05bytes\x18\v \x01(\x04R\x05bytes\x12\x14\n" +
-	"\x05trace\x18\f \x01(\fR\x05trace\"\xb5\x03\n" +
+	"\x05trace\x18\f \x01(\fR\x05trace\x12,\n" +
+	"\x06counts\x18\r \x03(\v2\x14.pontoonpb.CountPartR\x06counts\"\xb5\x03\n" +
 	"\x04Kind\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\a\n" +
 	"\x03PUT\x10\x01\x12\x10\n" +
@@ -1473,7 +1553,12 @@ const file_range_proto_rawDesc = "" +
 	"\x06REFUSE\x10\x1b\x12\b\n" +
 	"\x04THAW\x10\x1c\x12\x10\n" +
 	"\fAWAIT_FROZEN\x10\x1d\x12\t\n" +
-	"\x05CHECK\x10\x1e\"G\n" +
+	"\x05CHECK\x10\x1e\"d\n" +
+	"\tCountPart\x12\x19\n" +
+	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +
+	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x03 \x01(\fR\x03end\x12\x14\n" +
+	"\x05index\x18\x04 \x01(\x04R\x05index\"G\n" +
 	"\n" +
 	"RangeReply\x12\x1a\n" +
 	"\bresponse\x18\x01 \x01(\fR\bresponse\x12\x1d\n" +
@@ -1581,53 +1666,55 @@ func file_range_proto_rawDescGZIP() []byte {
 }
 
 var file_range_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_range_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_range_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_range_proto_goTypes = []any{
 	(RangeCall_Kind)(0),           // 0: pontoonpb.RangeCall.Kind
 	(*RangeCall)(nil),             // 1: pontoonpb.RangeCall
-	(*RangeReply)(nil),            // 2: pontoonpb.RangeReply
-	(*ConfirmCall)(nil),           // 3: pontoonpb.ConfirmCall
-	(*ConfirmItem)(nil),           // 4: pontoonpb.ConfirmItem
-	(*ConfirmReply)(nil),          // 5: pontoonpb.ConfirmReply
-	(*ConfirmResult)(nil),         // 6: pontoonpb.ConfirmResult
-	(*LockedSpan)(nil),            // 7: pontoonpb.LockedSpan
-	(*SplitRequest)(nil),          // 8: pontoonpb.SplitRequest
-	(*ChangeReplicasRequest)(nil), // 9: pontoonpb.ChangeReplicasRequest
-	(*TransferRequest)(nil),       // 10: pontoonpb.TransferRequest
-	(*FreezeRequest)(nil),         // 11: pontoonpb.FreezeRequest
-	(*AwaitFrozenRequest)(nil),    // 12: pontoonpb.AwaitFrozenRequest
-	(*AbsorbRequest)(nil),         // 13: pontoonpb.AbsorbRequest
-	(*RefuseRequest)(nil),         // 14: pontoonpb.RefuseRequest
-	(*ThawRequest)(nil),           // 15: pontoonpb.ThawRequest
-	(*CheckRequest)(nil),          // 16: pontoonpb.CheckRequest
-	(*ChangeReply)(nil),           // 17: pontoonpb.ChangeReply
-	(*RangeChange)(nil),           // 18: pontoonpb.RangeChange
-	(*SequencerAuthority)(nil),    // 19: pontoonpb.SequencerAuthority
-	(*Error)(nil),                 // 20: pontoonpb.Error
-	(*Descriptor)(nil),            // 21: pontoonpb.Descriptor
-	(*Merge)(nil),                 // 22: pontoonpb.Merge
+	(*CountPart)(nil),             // 2: pontoonpb.CountPart
+	(*RangeReply)(nil),            // 3: pontoonpb.RangeReply
+	(*ConfirmCall)(nil),           // 4: pontoonpb.ConfirmCall
+	(*ConfirmItem)(nil),           // 5: pontoonpb.ConfirmItem
+	(*ConfirmReply)(nil),          // 6: pontoonpb.ConfirmReply
+	(*ConfirmResult)(nil),         // 7: pontoonpb.ConfirmResult
+	(*LockedSpan)(nil),            // 8: pontoonpb.LockedSpan
+	(*SplitRequest)(nil),          // 9: pontoonpb.SplitRequest
+	(*ChangeReplicasRequest)(nil), // 10: pontoonpb.ChangeReplicasRequest
+	(*TransferRequest)(nil),       // 11: pontoonpb.TransferRequest
+	(*FreezeRequest)(nil),         // 12: pontoonpb.FreezeRequest
+	(*AwaitFrozenRequest)(nil),    // 13: pontoonpb.AwaitFrozenRequest
+	(*AbsorbRequest)(nil),         // 14: pontoonpb.AbsorbRequest
+	(*RefuseRequest)(nil),         // 15: pontoonpb.RefuseRequest
+	(*ThawRequest)(nil),           // 16: pontoonpb.ThawRequest
+	(*CheckRequest)(nil),          // 17: pontoonpb.CheckRequest
+	(*ChangeReply)(nil),           // 18: pontoonpb.ChangeReply
+	(*RangeChange)(nil),           // 19: pontoonpb.RangeChange
+	(*SequencerAuthority)(nil),    // 20: pontoonpb.SequencerAuthority
+	(*Error)(nil),                 // 21: pontoonpb.Error
+	(*Descriptor)(nil),            // 22: pontoonpb.Descriptor
+	(*Merge)(nil),                 // 23: pontoonpb.Merge
 }
 var file_range_proto_depIdxs = []int32{
 	0,  // 0: pontoonpb.RangeCall.kind:type_name -> pontoonpb.RangeCall.Kind
-	4,  // 1: pontoonpb.ConfirmCall.items:type_name -> pontoonpb.ConfirmItem
-	6,  // 2: pontoonpb.ConfirmReply.results:type_name -> pontoonpb.ConfirmResult
-	19, // 3: pontoonpb.ConfirmReply.authorities:type_name -> pontoonpb.SequencerAuthority
-	20, // 4: pontoonpb.ConfirmResult.error:type_name -> pontoonpb.Error
-	7,  // 5: pontoonpb.ConfirmResult.locked:type_name -> pontoonpb.LockedSpan
-	21, // 6: pontoonpb.FreezeRequest.left:type_name -> pontoonpb.Descriptor
-	21, // 7: pontoonpb.AbsorbRequest.right:type_name -> pontoonpb.Descriptor
-	22, // 8: pontoonpb.ThawRequest.merge:type_name -> pontoonpb.Merge
-	21, // 9: pontoonpb.ChangeReply.ranges:type_name -> pontoonpb.Descriptor
-	8,  // 10: pontoonpb.RangeChange.split:type_name -> pontoonpb.SplitRequest
-	11, // 11: pontoonpb.RangeChange.freeze:type_name -> pontoonpb.FreezeRequest
-	13, // 12: pontoonpb.RangeChange.absorb:type_name -> pontoonpb.AbsorbRequest
-	14, // 13: pontoonpb.RangeChange.refuse:type_name -> pontoonpb.RefuseRequest
-	15, // 14: pontoonpb.RangeChange.thaw:type_name -> pontoonpb.ThawRequest
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	2,  // 1: pontoonpb.RangeCall.counts:type_name -> pontoonpb.CountPart
+	5,  // 2: pontoonpb.ConfirmCall.items:type_name -> pontoonpb.ConfirmItem
+	7,  // 3: pontoonpb.ConfirmReply.results:type_name -> pontoonpb.ConfirmResult
+	20, // 4: pontoonpb.ConfirmReply.authorities:type_name -> pontoonpb.SequencerAuthority
+	21, // 5: pontoonpb.ConfirmResult.error:type_name -> pontoonpb.Error
+	8,  // 6: pontoonpb.ConfirmResult.locked:type_name -> pontoonpb.LockedSpan
+	22, // 7: pontoonpb.FreezeRequest.left:type_name -> pontoonpb.Descriptor
+	22, // 8: pontoonpb.AbsorbRequest.right:type_name -> pontoonpb.Descriptor
+	23, // 9: pontoonpb.ThawRequest.merge:type_name -> pontoonpb.Merge
+	22, // 10: pontoonpb.ChangeReply.ranges:type_name -> pontoonpb.Descriptor
+	9,  // 11: pontoonpb.RangeChange.split:type_name -> pontoonpb.SplitRequest
+	12, // 12: pontoonpb.RangeChange.freeze:type_name -> pontoonpb.FreezeRequest
+	14, // 13: pontoonpb.RangeChange.absorb:type_name -> pontoonpb.AbsorbRequest
+	15, // 14: pontoonpb.RangeChange.refuse:type_name -> pontoonpb.RefuseRequest
+	16, // 15: pontoonpb.RangeChange.thaw:type_name -> pontoonpb.ThawRequest
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_range_proto_init() }
@@ -1636,7 +1723,7 @@ func file_range_proto_init() {
 		return
 	}
 	file_transport_proto_init()
-	file_range_proto_msgTypes[17].OneofWrappers = []any{
+	file_range_proto_msgTypes[18].OneofWrappers = []any{
 		(*RangeChange_Split)(nil),
 		(*RangeChange_Freeze)(nil),
 		(*RangeChange_Absorb)(nil),
@@ -1649,7 +1736,7 @@ func file_range_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_range_proto_rawDesc), len(file_range_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
