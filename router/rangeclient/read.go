@@ -31,10 +31,11 @@ type reader struct {
 	parts   []eval.Part
 	// lagging has the ranges whose local replicas had not applied in time what this read needs. Other nodes
 	// read these.
-	lagging    []ids.RangeID
-	gaveUp     int // how often waiting for a local replica has timed out
-	replicaCtx deadlineContext
-	some       some
+	lagging      []ids.RangeID
+	gaveUp       int // how often waiting for a local replica has timed out
+	replicaCtx   deadlineContext
+	some         some
+	countsFailed bool // other nodes are not asked for sums again; see counts.go
 	// Most reads cover one range. Its state is kept here, which saves allocations.
 	one struct {
 		routes  [1]*Route
@@ -166,7 +167,9 @@ func (rd *reader) readParts(at ids.Revision) (*Route, ids.NodeID, error) {
 	n := len(rd.routes)
 	rd.some.have, rd.some.keys = 0, 0
 	rd.parts = append(rd.parts[:0], make([]eval.Part, n)...)
-	remote := remoteParts{at: at}
+	remote := remoteParts{at: at, ahead: partsAhead, counting: rd.q.CountOnly}
+	remote.counts.ask(rd, at)
+	defer remote.counts.stop()
 	if failed, asked, err := remote.ask(rd); err != nil {
 		return failed, asked, err
 	}
@@ -187,9 +190,6 @@ func (rd *reader) readParts(at ids.Revision) (*Route, ids.NodeID, error) {
 		if rd.some.add(rd.parts[i].KVs) {
 			return nil, 0, nil
 		}
-		if failed, asked, err := remote.ask(rd); err != nil {
-			return failed, asked, err
-		}
 		if rd.some.most > 0 {
 			q.Bytes = max(1, rd.some.most-rd.some.have)
 		}
@@ -198,6 +198,14 @@ func (rd *reader) readParts(at ids.Revision) (*Route, ids.NodeID, error) {
 				q.Limit, q.CountOnly, q.WithValue = 0, true, false
 			}
 		}
+		remote.counting = q.CountOnly
+		if failed, asked, err := remote.ask(rd); err != nil {
+			return failed, asked, err
+		}
+	}
+	if !remote.counts.addTo(rd) {
+		rd.countsFailed = true
+		return rd.readParts(at)
 	}
 	return nil, 0, nil
 }
@@ -236,6 +244,10 @@ type remoteParts struct {
 	asked   map[int]ids.NodeID
 	at      ids.Revision
 	next    int // the parts before it, in the order of reading, are local or were asked for
+
+	counts   remoteCounts
+	counting bool // no more keys are needed
+	ahead    int  // limits the calls in flight while keys are needed, if there are counts
 }
 
 // ask asks for the parts without a local replica: all of them, or as many as the read's bound allows.
@@ -246,8 +258,11 @@ func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err erro
 			i = n - 1 - i
 		}
 		r := rd.routes[i]
-		if rd.here(r) {
+		if rd.here(r) || p.counting && p.counts.has(i) {
 			continue
+		}
+		if p.counts.has(i) && len(p.answers) >= p.ahead {
+			break
 		}
 		if p.answers == nil {
 			p.answers, p.asked = make(map[int]chan answer), make(map[int]ids.NodeID)
@@ -258,7 +273,7 @@ func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err erro
 		}
 		call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, rd.req, callPart{
 			auth: permittedBy(&rd.ctx), trace: rd.client.traceOf(&rd.ctx), at: p.at, span: rd.sub(i),
-			skipCount: rd.q.SkipCount,
+			skipCount: rd.q.SkipCount || p.counts.has(i),
 			bytes:     rd.some.remoteBytes(),
 		})
 		if err != nil {
@@ -274,6 +289,10 @@ func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err erro
 
 // take waits for a part and stores it.
 func (p *remoteParts) take(rd *reader, i int) (asked ids.NodeID, err error) {
+	if p.counting && p.counts.has(i) {
+		delete(p.answers, i)
+		return 0, nil
+	}
 	begun := time.Now()
 	defer func() { rd.t.remote.add(time.Since(begun), rd.routes[i], p.asked[i]) }()
 	select {
@@ -291,6 +310,9 @@ func (p *remoteParts) take(rd *reader, i int) (asked ids.NodeID, err error) {
 			return p.asked[i], err
 		}
 		rd.parts[i] = eval.Part{KVs: resp.Kvs, Count: resp.Count}
+		if p.counts.has(i) {
+			rd.parts[i].Count, p.ahead = 0, min(2*p.ahead, len(rd.routes))
+		}
 		return p.asked[i], nil
 	case <-rd.ctx.Done():
 		return p.asked[i], rd.ctx.Err()

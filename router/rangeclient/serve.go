@@ -28,6 +28,9 @@ func (c *Client) ServeRead(call *pontoonpb.RangeCall, done func(*pb.RangeRespons
 }
 
 func (c *Client) serveRead(ctx context.Context, call *pontoonpb.RangeCall) (*pb.RangeResponse, error) {
+	if len(call.Counts) > 0 {
+		return c.serveCounts(ctx, call)
+	}
 	var req pb.RangeRequest
 	if err := proto.Unmarshal(call.Request, &req); err != nil {
 		return nil, status.Errorf(codes.InvalidArgument, "malformed request in range call: %v", err)
