@@ -10,6 +10,8 @@
 //
 // The first count at a new revision begins with the notes of an older one, and reads only what has changed
 // since then.
+//
+// A whole range needs no walk at all: each replica has a Total of its live keys.
 package keycount
 
 import (
@@ -147,6 +149,8 @@ type Counter struct {
 	forgotten uint64
 	found     []run
 	oldest    ids.Revision
+	total     *Total // may be nil
+	index     uint64 // that the view has applied at least
 }
 
 // Counter returns a counter for a view that shows everything at or below a revision, and all history since
@@ -162,6 +166,11 @@ func (c *Counter) Oldest() ids.Revision { return c.oldest }
 func (c *Counter) Count(span ids.Span) (n int64, err error) {
 	runs, from, forgotten := c.counts.find(span, c.at, c.floor)
 	c.forgotten = forgotten
+	if len(runs) == 0 {
+		if n, ok, err := c.fromTotal(span); ok || err != nil {
+			return n, err
+		}
+	}
 	if runs = within(runs, span); from != c.at {
 		if runs, err = c.update(runs, span, from); err != nil {
 			return 0, err
