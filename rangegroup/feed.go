@@ -155,6 +155,31 @@ func (f *feeds) deliver(r *Replica, entries []*raftpb.Entry, resolved ids.Revisi
 	}
 }
 
+// Appended tells the subscribers that take hints of the greatest revision in entries that the replica has
+// appended. The entries may still be overwritten.
+func (m machine) Appended(entries []*raftpb.Entry) {
+	f := &m.r.feeds
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.mu.subs) == 0 {
+		return
+	}
+	var rev ids.Revision
+	for _, e := range entries {
+		if len(e.GetData()) == 0 || solitary(e) {
+			continue
+		}
+		if h, _, err := logentry.Decode(e.GetData()); err == nil && h.Kind != logentry.Floor {
+			rev = max(rev, h.Last, h.TxnLast)
+		}
+	}
+	for _, s := range f.mu.subs {
+		if sink, ok := (*s).(interface{ Appended(ids.Revision) }); ok && rev > 0 {
+			sink.Appended(rev)
+		}
+	}
+}
+
 // events decodes what entries wrote. Values alias the entries; keys have a buffer of their own.
 func (r *Replica) events(entries []*raftpb.Entry) ([]*Event, error) {
 	var all []*Event

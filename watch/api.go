@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"github.com/prometheus/client_golang/prometheus"
@@ -45,6 +46,8 @@ type Claim struct {
 	Range    ids.RangeID
 	Revision ids.Revision
 	Index    uint64
+	// By is the node that made the claim; 0: unknown.
+	By ids.NodeID
 	// Err says why there is no claim. The hub may ask again.
 	Err error
 }
@@ -145,6 +148,8 @@ type Config struct {
 	Permit Permit
 	// Guard is for permissions that change: see PermissionsChanged. If it is set, Permit is not called.
 	Guard Guard
+	// Pace lets requests for claims overlap on a slow network. nil: one at a time for each range or node.
+	Pace *pace.Meter
 	// Heat gets the keys of some events that are sent. It may be nil.
 	Heat       *heat.Sampler
 	Logger     *zap.Logger

@@ -50,7 +50,10 @@
 //     in the order (revision, op, key). P is the least v of the fan-in's inputs, where v is the revision up
 //     to which an input is complete.
 //   - An idle fan-in sends no questions. While an event waits, the fan-in asks the ranges that are resolved
-//     below it, with one request at a time for each.
+//     below it, with one request at a time for each, or paced ones on a slow network. It also asks once when
+//     its node appends an entry.
+//   - A fan-in over many ranges asks their leaders' nodes. An idle input that a node's claims cover is resolved
+//     up to the newest of them, until one lists the input as changed.
 //   - A claim (V, i) counts once the feed has delivered index i.
 //   - A subscription first joins the feed, whose events go into the heap. It then reads all versions above
 //     the input's v, as of at least the index at which it joined. Until then v does not rise. An event that
@@ -84,7 +87,8 @@
 // # Where to start reading
 //
 // Read api.go, then fanIn.step in fanin.go, which handles new events and releases final ones. After that:
-// feed.go (inputs of a fan-in), catchup.go (watchers behind the frontier), stream.go and server.go (clients),
+// feed.go (inputs of a fan-in), ask.go and nodes.go (claims of ranges and of nodes),
+// catchup.go (watchers behind the frontier), stream.go and server.go (clients),
 // progress.go (bookmarks), hold.go (revoked permissions), hub.go (the life of fan-ins), late.go (which
 // watchers are behind).
 package watch

@@ -1,13 +1,13 @@
 package watch
 
 import (
-	"container/heap"
 	"context"
 	"slices"
 	"sort"
 	"sync"
 	"sync/atomic"
 
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -29,9 +29,11 @@ type fanIn struct {
 		mu     sync.Mutex
 		inputs []*input
 		claims []arrival
+		nodes  []nodeRequest
 		bytes  int64
 	}
 	queued   atomic.Bool  // in the hub's queue of fan-ins
+	several  atomic.Bool  // it has more than one input
 	frontier atomic.Int64 // written under mu, after everything at or below it was dispatched
 	// heading is the next value of frontier. It is written under mu, before anything up to it is dispatched.
 	heading atomic.Int64
@@ -45,19 +47,13 @@ type fanIn struct {
 // runKey is the span of a run of ranges.
 type runKey struct{ start, end string }
 
-// arrival is a claim and the inputs that it is for.
-type arrival struct {
-	inputs []*input
-	claim  Claim
-}
-
 // fanInState is what a fan-in's mu guards.
 type fanInState struct {
 	sync.Mutex
-	inputs  []*input // in key order, tiling the span
-	byV     inputHeap
-	started bool // the frontier is known
-	born    bool // every input was live once
+	inputs  []*input  // in key order, tiling the span
+	byV     inputHeap // those that are not parked
+	started bool      // the frontier is known
+	born    bool      // every input was live once
 	ended   bool
 	foreign bool // the ranges have changed since the run was made: some watchers may belong to another fan-in
 	moving  bool // rehome is scheduled
@@ -68,6 +64,10 @@ type fanInState struct {
 	counted   int64        // bytes of waiting that the node's memory knows of
 	spillTo   ids.Revision // above the frontier: see the invariants
 	resolveTo ids.Revision // the frontier has to get here, for a progress notification or a compaction
+	appended  ids.Revision // the greatest revision in an entry that the node has appended; only a hint
+
+	nodes  map[ids.NodeID]*leaderNode
+	window pace.Window // of requests for claims
 
 	set      watcherSet
 	ring     ring
@@ -100,6 +100,9 @@ type start struct {
 func newFanIn(h *Hub, key runKey, descs []*ids.Descriptor, s start) *fanIn {
 	frontier := s.frontier
 	m := &fanIn{h: h, key: key, span: ids.Span{Start: []byte(key.start), End: []byte(key.end)}}
+	m.several.Store(len(descs) > 1)
+	m.mu.nodes = map[ids.NodeID]*leaderNode{}
+	m.mu.window = pace.Window{Meter: h.cfg.Pace, Wake: func() { h.dirty(m) }}
 	m.mu.started = frontier > 0
 	m.mu.resolveTo = h.src.Floor() // an earlier fan-in may have lost its watchers before it got there
 	m.frontier.Store(int64(frontier))
@@ -112,18 +115,12 @@ func newFanIn(h *Hub, key runKey, descs []*ids.Descriptor, s start) *fanIn {
 			l.from = frontier
 		}
 		m.mu.inputs = append(m.mu.inputs, l)
-		heap.Push(&m.mu.byV, l)
+		m.mu.byV.add(l)
 	}
 	return m
 }
 
 func (m *fanIn) at() ids.Revision { return ids.Revision(m.frontier.Load()) }
-
-func (h *inputHeap) fix(l *input) {
-	if l.at < len(*h) && (*h)[l.at] == l {
-		heap.Fix(h, l.at)
-	}
-}
 
 // deliveredUpTo reports whether the watcher has everything up to a revision, and nothing above the frontier.
 // If not, it returns the revision that the frontier has to reach for that. The caller holds the mu of the
@@ -143,36 +140,43 @@ func (m *fanIn) enqueueLocked(l *input) {
 
 // news is what an input got since the last step.
 type news struct {
-	input   *input
-	batches []Batch
-	broken  error
+	input    *input
+	batches  []Batch
+	broken   error
+	appended ids.Revision
+	moved    bool
 }
 
-func (m *fanIn) takeInputs() (out []news, claims []arrival) {
+func (m *fanIn) takeInputs() (out []news, claims []arrival, nodes []nodeRequest) {
 	m.in.mu.Lock()
 	defer m.in.mu.Unlock()
 	for _, l := range m.in.inputs {
-		out = append(out, news{input: l, batches: l.in.batches, broken: l.in.broken})
+		out = append(out, news{
+			input: l, batches: l.in.batches, broken: l.in.broken, appended: l.in.appended, moved: l.in.moved,
+		})
 		m.in.bytes -= l.in.bytes
-		l.in.batches, l.in.bytes, l.in.queued = nil, 0, false
+		l.in.batches, l.in.bytes, l.in.queued, l.in.moved = nil, 0, false, false
 	}
-	claims = m.in.claims
-	m.in.inputs, m.in.claims = m.in.inputs[:0], nil
-	return out, claims
+	claims, nodes = m.in.claims, m.in.nodes
+	m.in.inputs, m.in.claims, m.in.nodes = m.in.inputs[:0], nil, nil
+	return out, claims, nodes
 }
 
 // step handles all new inputs, releases what is final, and requests what is missing. It runs on one of the
 // hub's workers.
 func (m *fanIn) step() {
 	m.mu.Lock()
-	in, claims := m.takeInputs() // under mu: otherwise two workers could swap the order of batches
+	in, claims, nodes := m.takeInputs() // under mu: otherwise two workers could swap the order of batches
 	for _, n := range in {
 		m.takeLocked(n)
 	}
 	for _, a := range claims {
-		for _, l := range a.inputs {
-			l.claimedLocked(a.claim)
+		for _, r := range a.requests {
+			r.input.answeredLocked(a.claim, r.before)
 		}
+	}
+	for _, r := range nodes {
+		m.nodeAnsweredLocked(r)
 	}
 	reads := m.beginReadsLocked()
 	woken := m.advanceLocked()
@@ -196,7 +200,11 @@ func (m *fanIn) takeLocked(n news) {
 		l.delivered = max(l.delivered, b.Index)
 		l.noteLocked(b.Resolved)
 	}
-	l.applyClaimLocked()
+	l.applyClaimsLocked()
+	l.appended, m.mu.appended = n.appended, max(m.mu.appended, n.appended)
+	if n.moved {
+		l.detachLocked(l.node)
+	}
 	if n.broken != nil {
 		m.retireLocked(l)
 		m.h.pool.submit(l.replace)
@@ -207,6 +215,7 @@ func (m *fanIn) takeLocked(n news) {
 // replaced.
 func (m *fanIn) retireLocked(l *input) {
 	l.gone = true
+	l.detachLocked(l.node)
 	if f := l.feed; f != nil {
 		m.h.pool.submit(func(context.Context) { f.leave(l) })
 	}
@@ -216,9 +225,10 @@ func (m *fanIn) retireLocked(l *input) {
 func (m *fanIn) swapLocked(old *input, inputs []*input) {
 	i := slices.Index(m.mu.inputs, old)
 	m.mu.inputs = slices.Replace(m.mu.inputs, i, i+1, inputs...)
-	heap.Remove(&m.mu.byV, old.at)
+	m.several.Store(len(m.mu.inputs) > 1)
+	m.mu.byV.remove(old)
 	for _, l := range inputs {
-		heap.Push(&m.mu.byV, l)
+		m.mu.byV.add(l)
 	}
 	same := len(inputs) == 1 && string(inputs[0].desc.Span.Start) == string(old.desc.Span.Start) &&
 		string(inputs[0].desc.Span.End) == string(old.desc.Span.End)
@@ -234,7 +244,7 @@ func (m *fanIn) addLocked(l *input, ev *Event) {
 	m.mu.waiting.add(ev)
 	if m.mu.waiting.bytes > m.h.cfg.FanInBytes {
 		// Events that can be released now do not count.
-		if v := m.mu.byV[0].v; !m.mu.born || m.mu.waiting.events[0].Rev > v {
+		if v := m.resolvedLocked(); !m.mu.born || m.mu.waiting.events[0].Rev > v {
 			m.spillLocked(m.mu.waiting.top)
 		}
 	}
@@ -321,7 +331,7 @@ func (m *fanIn) advanceLocked() (woken []*catchUp) {
 		mu.born = true
 		woken, mu.joining = mu.joining, nil
 	}
-	p, v := m.at(), mu.byV[0].v
+	p, v := m.at(), m.resolvedLocked()
 	if v > p {
 		m.heading.Store(int64(max(p, v)))
 		m.releaseLocked(v)
@@ -422,57 +432,6 @@ func (m *fanIn) resolve(to ids.Revision, st *stream) {
 	}
 	m.mu.Unlock()
 	m.h.dirty(m)
-}
-
-// askLocked returns the inputs whose leaders to ask for a claim. They are resolved below a revision that an
-// event, a stream or a compaction waits for. An idle fan-in asks none.
-func (m *fanIn) askLocked() (out []*input) {
-	mu := &m.mu
-	if mu.ended || !m.wanted.Load() {
-		return nil
-	}
-	ask := func(l *input) {
-		if !l.asking && !l.resting && (l.claim == nil || l.doubted) && !l.gone {
-			l.asking, l.doubted, l.before = true, false, l.vp
-			out = append(out, l)
-		}
-	}
-	if !mu.started {
-		for _, l := range mu.inputs {
-			if l.vp == 0 {
-				ask(l)
-			}
-		}
-		return out
-	}
-	need := max(mu.spillTo, mu.resolveTo)
-	if len(mu.waiting.events) > 0 {
-		need = max(need, mu.waiting.top)
-	}
-	mu.byV.below(need, ask)
-	return out
-}
-
-// ask requests claims. Their arrival makes the fan-in dirty.
-func (m *fanIn) ask(inputs []*input) {
-	if len(inputs) == 0 {
-		return
-	}
-	byRange := make(map[ids.RangeID][]*input, len(inputs))
-	descs := make([]*ids.Descriptor, 0, len(inputs))
-	for _, l := range inputs {
-		if byRange[l.desc.ID] == nil {
-			descs = append(descs, l.desc)
-		}
-		byRange[l.desc.ID] = append(byRange[l.desc.ID], l)
-	}
-	m.h.metrics.resolves.Add(float64(len(descs)))
-	m.h.src.Resolve(descs, func(c Claim) {
-		m.in.mu.Lock()
-		m.in.claims = append(m.in.claims, arrival{inputs: byRange[c.Range], claim: c})
-		m.in.mu.Unlock()
-		m.h.dirty(m)
-	})
 }
 
 // inputsLocked returns the inputs that overlap a span.

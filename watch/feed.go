@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -138,10 +139,12 @@ type input struct {
 
 	// in is guarded by m.in.mu.
 	in struct {
-		batches []Batch
-		bytes   int64
-		broken  error
-		queued  bool
+		batches  []Batch
+		bytes    int64
+		broken   error
+		queued   bool
+		appended ids.Revision
+		moved    bool // the leader has changed
 	}
 
 	// The rest is guarded by m.mu.
@@ -157,13 +160,15 @@ type input struct {
 	at        int // in the legHeap
 	failures  int // in a row, of this input and of those that it replaces
 
-	asking  bool         // a request for a claim is under way
-	before  ids.Revision // vp when the claim was requested
-	claim   *Claim       // waits for its index; of several claims the one with the least index
-	timed   bool         // the timer claimPatience runs
-	doubted bool         // the timer has fired: request another claim
-	resting bool         // a pause: another request would not help now
-	useless int          // claims in a row that did not raise vp
+	requests
+	claims   []Claim      // that wait for their index
+	timed    bool         // the timer for claimTimeout runs
+	doubted  bool         // the timer has fired: request another claim
+	appended ids.Revision // the greatest revision in an entry of the range that the node has appended
+
+	node   *leaderNode     // whose claims cover it; nil: it needs its own
+	listed nodeclaim.Range // as that node has listed it last
+	parked bool            // it is not in the heap, and is resolved up to the node's revision at least
 }
 
 // take adds a batch to the fan-in's inbox.
@@ -227,7 +232,7 @@ func (l *input) begin(ctx context.Context) {
 	}
 	l.feed, l.delivered = f, max(l.delivered, index)
 	m.mu.toRead++
-	l.applyClaimLocked() // a claim may have come first
+	l.applyClaimsLocked() // a claim may have come first
 	reads := m.beginReadsLocked()
 	m.mu.Unlock()
 	m.h.dirty(m)
@@ -272,75 +277,19 @@ func (l *input) read(ctx context.Context, from ids.Revision, index uint64) {
 	m.h.dirty(m)
 }
 
-// raiseLocked sets v to vp if the input is live.
+// raiseLocked sets v to vp if the input is live, and parks it if possible.
 func (l *input) raiseLocked() {
 	if l.live && l.vp > l.v {
 		l.v, l.useless = l.vp, 0
 		l.m.mu.byV.fix(l)
 	}
+	l.parkLocked()
 }
 
 // noteLocked records a revision up to which the range is resolved.
 func (l *input) noteLocked(v ids.Revision) {
 	l.vp = max(l.vp, v)
 	l.raiseLocked()
-}
-
-// claimedLocked handles the answer to a request for a claim. The claim counts once its index was delivered.
-func (l *input) claimedLocked(c Claim) {
-	l.asking = false
-	if c.Err != nil {
-		l.doubted = true // another claim is needed, even if an earlier one still waits
-		l.restLocked()
-		return
-	}
-	if l.claim == nil || c.Index <= l.claim.Index {
-		l.claim = &c
-	}
-	l.applyClaimLocked()
-	if l.claim == nil || l.timed {
-		return
-	}
-	l.timed = true
-	m := l.m
-	m.h.after(claimTimeout, func() {
-		m.mu.Lock()
-		l.timed, l.doubted = false, l.claim != nil
-		m.mu.Unlock()
-		m.h.dirty(m)
-	})
-}
-
-// claimTimeout is the timeout for a claim's index. After it another claim is requested as well. The leader
-// may have died with the entries up to that index, and the range may have no new entries for long.
-const claimTimeout = 100 * time.Millisecond
-
-// applyClaimLocked uses the input's claim, if its index was delivered.
-func (l *input) applyClaimLocked() {
-	c := l.claim
-	if c == nil || l.feed == nil || c.Index > l.delivered {
-		return
-	}
-	l.claim = nil
-	if l.vp = max(l.vp, c.Revision); l.vp == l.before {
-		l.restLocked() // an undecided transaction holds the range back
-		return
-	}
-	l.useless = 0
-	l.raiseLocked()
-}
-
-// restLocked pauses the requests for claims of this input.
-func (l *input) restLocked() {
-	m := l.m
-	l.resting = true
-	l.useless++
-	m.h.after(min(backoff(l.useless-1), 100*time.Millisecond), func() {
-		m.mu.Lock()
-		l.resting = false
-		m.mu.Unlock()
-		m.h.dirty(m)
-	})
 }
 
 // replace replaces an input whose feed has ended by inputs for the ranges that now own its span. It runs in

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -487,7 +488,15 @@ func runModel(t testing.TB, o options) (faults []string) {
 	}
 	m.rights = newRights()
 	cfg.Guard = m.rights
-	hub, err := New(cfg, m.c)
+	var src Source = m.c
+	if o.seed%3 != 0 {
+		src = withNodes(m.c)
+	}
+	if o.seed%2 == 0 {
+		cfg.Pace = &pace.Meter{}
+		cfg.Pace.Observe(2, 4*time.Millisecond)
+	}
+	hub, err := New(cfg, src)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -566,8 +575,8 @@ func (m *model) dump() {
 		m.t.Logf("run [%q,%q): frontier %d born %v members %d set %d waiting %d spilled to %d joining %d parked %d", key.start, key.end,
 			g.at(), g.mu.born, g.members, g.mu.set.n, len(g.mu.waiting.events), g.mu.spillTo, len(g.mu.joining), len(g.mu.parked))
 		for _, l := range g.mu.inputs {
-			m.t.Logf("    %v of %v: v %d (%d) delivered %d live %v gone %v asking %v resting %v claim %v", l.span, l.desc, l.v, l.vp,
-				l.delivered, l.live, l.gone, l.asking, l.resting, l.claim)
+			m.t.Logf("    %v of %v: v %d (%d) delivered %d live %v gone %v in flight %v resting %v claims %v", l.span, l.desc, l.v, l.vp,
+				l.delivered, l.live, l.gone, l.inFlight, l.resting, l.claims)
 		}
 	}
 	for _, c := range m.clients {

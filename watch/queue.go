@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"container/heap"
+	"math"
 	"sort"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -78,6 +79,23 @@ func (h *inputHeap) Pop() any {
 	old[n] = nil
 	*h = old[:n]
 	return l
+}
+
+func (h *inputHeap) add(l *input)    { heap.Push(h, l) }
+func (h *inputHeap) remove(l *input) { heap.Remove(h, l.at) }
+
+func (h *inputHeap) fix(l *input) {
+	if l.at < len(*h) && (*h)[l.at] == l {
+		heap.Fix(h, l.at)
+	}
+}
+
+// least returns the least revision up to which an input is resolved.
+func (h inputHeap) least() ids.Revision {
+	if len(h) == 0 {
+		return math.MaxInt64
+	}
+	return h[0].v
 }
 
 // below calls f for all inputs that are resolved below v. It visits few others.

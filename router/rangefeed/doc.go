@@ -37,6 +37,6 @@
 //
 //	source.go   Source, the feeds of local replicas, and replicas that are behind
 //	remote.go   subscriptions to other nodes; serve.go is their other end
-//	resolve.go  claims for watchers, and transactions that hold them back
+//	resolve.go  claims for watchers, and transactions that hold them back; nodeclaim.go: one claim per node
 //	history.go  the whole history of a range, for backups
 package rangefeed

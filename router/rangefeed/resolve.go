@@ -49,7 +49,7 @@ func (s *Source) claimed(c *rangeclient.Claimed, done func(watch.Claim)) {
 		return
 	}
 	s.want(c.Range, c.By, c.Claim.Index)
-	safe := watch.Claim{Range: id, Revision: c.Claim.Safe(), Index: c.Claim.Index}
+	safe := watch.Claim{Range: id, Revision: c.Claim.Safe(), Index: c.Claim.Index, By: c.By}
 	if safe.Revision == c.Claim.Revision {
 		done(safe)
 		return

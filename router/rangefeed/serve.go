@@ -71,6 +71,8 @@ func (s *Source) HandleFeed(from ids.NodeID, payload []byte, reply func([]byte, 
 		history(func(ctx context.Context) (*pontoonpb.FeedHistory, error) {
 			return s.servePrevious(ctx, call.Previous)
 		})
+	case call.Claim != nil:
+		s.serveClaim(call.Claim, reply)
 	case call.Watched != nil:
 		ranges := make([]ids.RangeID, len(call.Watched.Ranges))
 		for i, id := range call.Watched.Ranges {

@@ -304,10 +304,26 @@ func (f *localFeed) Batch(b rangegroup.FeedBatch) {
 	f.sink.Batch(b)
 }
 
+// hintSink is a watch.Sink that takes hints, which make claims arrive sooner.
+type hintSink interface {
+	Appended(rev ids.Revision)
+	LeaderChanged()
+}
+
+// Appended passes on the hint that the replica has appended an entry with a revision, if the sink takes hints.
+func (f *localFeed) Appended(rev ids.Revision) {
+	if sink, ok := f.sink.(hintSink); ok {
+		sink.Appended(rev)
+	}
+}
+
 // Led implements rangegroup.FeedSink.
 func (f *localFeed) Led(by ids.NodeID) {
 	f.leader.Store(uint64(by))
 	f.s.wake()
+	if sink, ok := f.sink.(hintSink); ok {
+		sink.LeaderChanged()
+	}
 }
 
 // Ended implements rangegroup.FeedSink.

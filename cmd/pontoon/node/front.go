@@ -162,7 +162,7 @@ func (f *front) openWatch() (err error) {
 	f.source = rangefeed.NewSource(f.client, n.ranges, n.client.Floor)
 	f.hub, err = watch.New(watch.Config{
 		BufferBytes: c.WatchBufferBytes, ProgressInterval: c.WatchProgressInterval,
-		MaxRequestBytes: int(c.MaxRequestBytes), Memory: n.memory, Heat: n.heat.sampler,
+		MaxRequestBytes: int(c.MaxRequestBytes), Memory: n.memory, Heat: n.heat.sampler, Pace: n.net.Pace(),
 		Logger: n.log, Registerer: c.Registerer,
 		Guard: router.WatchGuard(func() *router.Router { return f.router }),
 	}, f.source)

@@ -1,0 +1,218 @@
+package watch
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/pace"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// claimTimeout is the timeout for a claim's index. After it another claim is requested as well. The leader
+// may have died with the entries up to that index, and the range may have no new entries for long.
+const claimTimeout = 100 * time.Millisecond
+
+// requests are the requests for claims of one input, or of one node.
+type requests struct {
+	inFlight int
+	askedFor ids.Revision // the revision that the fan-in needed at the last request
+	resting  bool         // a pause: another request would not help now
+	useless  int          // requests in a row that brought nothing new
+}
+
+// restLocked pauses the requests.
+func (q *requests) restLocked(m *fanIn, d time.Duration) {
+	q.resting = true
+	q.useless++
+	m.h.after(d, func() {
+		m.mu.Lock()
+		q.resting = false
+		m.mu.Unlock()
+		m.h.dirty(m)
+	})
+}
+
+func (q *requests) backoff() time.Duration { return min(backoff(q.useless), 100*time.Millisecond) }
+
+// request is a request for the claim of one input.
+type request struct {
+	input  *input
+	before ids.Revision // the input's vp at that time
+}
+
+// arrival is a claim and the requests that it is for.
+type arrival struct {
+	requests []request
+	claim    Claim
+}
+
+// asking is what one step of a fan-in requests.
+type asking struct {
+	ranges []request
+	nodes  []nodeRequest
+}
+
+// askLocked decides which claims to request. They are those of inputs that are resolved below a revision that an
+// event, a stream or a compaction waits for, or that an appended entry will bring. An idle fan-in requests none.
+func (m *fanIn) askLocked() (out asking) {
+	mu := &m.mu
+	if mu.ended || !m.wanted.Load() {
+		return out
+	}
+	ask := func(l *input, to ids.Revision) {
+		if !l.gone && (l.node == nil || l.doubted) && m.mayAskLocked(&l.requests, l.awaited(), to) {
+			l.doubted = false
+			out.ranges = append(out.ranges, request{input: l, before: l.vp})
+		}
+	}
+	if !mu.started {
+		for _, l := range mu.inputs {
+			if l.vp == 0 {
+				ask(l, 0)
+			}
+		}
+		return out
+	}
+	need := max(mu.spillTo, mu.resolveTo)
+	if len(mu.waiting.events) > 0 {
+		need = max(need, mu.waiting.top)
+	}
+	// An appended entry may never commit, so it is worth only one request. Its own range needs none.
+	to := max(need, mu.appended)
+	mu.byV.below(to, func(l *input) {
+		if l.vp < need || l.vp < to && max(l.askedFor, l.appended) < to {
+			ask(l, to)
+		}
+	})
+	for _, n := range mu.nodes {
+		if n.wanted() && (n.v < need || n.v < to && n.askedFor < to) && m.mayAskLocked(&n.requests, 0, to) {
+			out.nodes = append(out.nodes, nodeRequest{node: n, since: n.cursor})
+		}
+	}
+	if len(out.ranges)+len(out.nodes) > 0 {
+		mu.window.Sent()
+	}
+	return out
+}
+
+// awaited returns how many claims of the input are expected to count soon.
+func (l *input) awaited() int {
+	if l.doubted {
+		return 0
+	}
+	return len(l.claims)
+}
+
+// mayAskLocked reports whether to request a claim for a revision, and counts the request if so. On a fast network
+// there is one at a time. On a slow one, a newer revision does not wait for the requests of older ones.
+func (m *fanIn) mayAskLocked(q *requests, awaited int, to ids.Revision) bool {
+	if n := q.inFlight + awaited; q.resting || n > 0 && (to <= q.askedFor || !m.mu.window.Open(n)) {
+		return false
+	}
+	q.inFlight++
+	q.askedFor = to
+	return true
+}
+
+// ask requests claims. Their arrival makes the fan-in dirty.
+func (m *fanIn) ask(a asking) {
+	for _, r := range a.nodes {
+		m.askNode(r)
+	}
+	if len(a.ranges) == 0 {
+		return
+	}
+	byRange := make(map[ids.RangeID][]request, len(a.ranges))
+	descs := make([]*ids.Descriptor, 0, len(a.ranges))
+	for _, r := range a.ranges {
+		d := r.input.desc
+		if byRange[d.ID] == nil {
+			descs = append(descs, d)
+		}
+		byRange[d.ID] = append(byRange[d.ID], r)
+	}
+	m.h.metrics.resolves.Add(float64(len(descs)))
+	m.h.src.Resolve(descs, func(c Claim) {
+		m.in.mu.Lock()
+		m.in.claims = append(m.in.claims, arrival{requests: byRange[c.Range], claim: c})
+		m.in.mu.Unlock()
+		m.h.dirty(m)
+	})
+}
+
+// answeredLocked handles the response to a request for the input's claim.
+func (l *input) answeredLocked(c Claim, before ids.Revision) {
+	l.inFlight--
+	if c.Err != nil {
+		l.doubted = true // another claim is needed, even if an earlier one still waits
+		l.restLocked(l.m, l.backoff())
+		return
+	}
+	if c.Revision <= before && l.vp == before {
+		l.restLocked(l.m, l.backoff()) // an undecided transaction holds the range back
+	}
+	l.claimedLocked(c.Revision, c.Index)
+	l.m.inviteLocked(l, c.By)
+}
+
+// claimedLocked takes a claim, which counts once its index was delivered.
+func (l *input) claimedLocked(rev ids.Revision, index uint64) {
+	l.claims = append(l.claims, Claim{Revision: rev, Index: index})
+	l.applyClaimsLocked()
+	if len(l.claims) > pace.InFlightMax {
+		slices.SortStableFunc(l.claims, func(a, b Claim) int { return cmp.Compare(a.Index, b.Index) })
+		l.claims = l.claims[:pace.InFlightMax]
+	}
+	if !l.awaitsIndex() || l.timed {
+		return
+	}
+	l.timed = true
+	m := l.m
+	m.h.after(claimTimeout, func() {
+		m.mu.Lock()
+		doubted := l.awaitsIndex()
+		l.timed, l.doubted = false, l.doubted || doubted
+		m.mu.Unlock()
+		if doubted {
+			m.h.dirty(m)
+		}
+	})
+}
+
+// awaitsIndex reports whether a claim, of the range or of its node, waits for its index.
+func (l *input) awaitsIndex() bool {
+	return len(l.claims) > 0 || l.node != nil && l.listed.Index > l.delivered
+}
+
+// applyClaimsLocked uses the input's claims whose index was delivered.
+func (l *input) applyClaimsLocked() {
+	for _, c := range l.claims {
+		if l.feed != nil && c.Index <= l.delivered && c.Revision > l.vp {
+			l.vp, l.useless = c.Revision, 0
+		}
+	}
+	l.claims = slices.DeleteFunc(l.claims, func(c Claim) bool { return c.Revision <= l.vp })
+	l.raiseLocked()
+}
+
+// Appended tells the feed that the node has appended an entry with the given revision, which is not committed
+// yet. Fan-ins ask their other ranges now, so that the claims arrive together with the commit.
+func (f *feed) Appended(rev ids.Revision) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, l := range f.mu.inputs {
+		l.hint(func() { l.in.appended = max(l.in.appended, rev) })
+	}
+}
+
+// hint changes the input's inbox. A fan-in with one input has no use for hints.
+func (l *input) hint(set func()) {
+	if m := l.m; m.several.Load() {
+		m.in.mu.Lock()
+		set()
+		m.enqueueLocked(l)
+		m.in.mu.Unlock()
+		m.h.dirty(m)
+	}
+}

@@ -1,0 +1,189 @@
+package watch
+
+import (
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// A fan-in over many ranges asks the nodes that lead them, instead of each range:
+//
+//	asked by itself ── a node claim lists it ──► attached ── idle, and its index is delivered ──► parked
+//	       ▲                                       │  ▲                                              │
+//	       └───────── listed as uncovered ─────────┘  └─────────────── listed again ─────────────────┘
+//
+// A parked input is not in the fan-in's heap. It is resolved up to its node's revision, so a node claim raises
+// all parked inputs at once, and costs only as much as it lists.
+
+const (
+	// nodeClaimsFrom is the number of inputs from which a fan-in uses node claims. A node's cost for one grows
+	// with the activity of all its ranges, so it is not worth it for a few.
+	nodeClaimsFrom = 5
+	// nodeRetry is the pause after a node claim has failed, for example because the node runs an older release.
+	nodeRetry = time.Second
+)
+
+// nodeSource is a Source that has node claims.
+type nodeSource interface {
+	// ResolveNode asks a node for a claim that begins after the call. It calls done once, from any goroutine.
+	ResolveNode(node ids.NodeID, span ids.Span, since nodeclaim.Cursor, done func(*nodeclaim.Claim, error))
+}
+
+// leaderNode is what a fan-in knows of a node that leads some of its ranges. It is guarded by the fan-in's mu.
+type leaderNode struct {
+	requests
+	id      ids.NodeID
+	cursor  nodeclaim.Cursor
+	v       ids.Revision                    // of the claim at cursor
+	ranges  map[ids.RangeID]nodeclaim.Range // that this claim covers
+	parked  int                             // inputs
+	invited bool                            // it has claimed a range since
+}
+
+func (n *leaderNode) wanted() bool { return len(n.ranges) > 0 || n.invited }
+
+// nodeRequest is a request for a node claim, and later its response.
+type nodeRequest struct {
+	node  *leaderNode
+	since nodeclaim.Cursor
+	claim *nodeclaim.Claim // nil: the request has failed
+}
+
+func (m *fanIn) askNode(r nodeRequest) {
+	m.h.src.(nodeSource).ResolveNode(r.node.id, m.span, r.since, func(c *nodeclaim.Claim, err error) {
+		if err == nil {
+			r.claim = c
+		}
+		m.in.mu.Lock()
+		m.in.nodes = append(m.in.nodes, r)
+		m.in.mu.Unlock()
+		m.h.dirty(m)
+	})
+}
+
+// inviteLocked notes that a node has made a claim for an input, so that its node claims take over.
+func (m *fanIn) inviteLocked(l *input, id ids.NodeID) {
+	if _, ok := m.h.src.(nodeSource); !ok || id == 0 || len(m.mu.inputs) < nodeClaimsFrom {
+		return
+	}
+	n := m.mu.nodes[id]
+	if n == nil {
+		n = &leaderNode{id: id, ranges: map[ids.RangeID]nodeclaim.Range{}}
+		m.mu.nodes[id] = n
+	}
+	n.invited = true
+	if r, ok := n.ranges[l.desc.ID]; ok && l.node != n {
+		l.attachLocked(n, r) // the node will not list an idle range again
+	}
+}
+
+// nodeAnsweredLocked handles the response to a request for a node claim.
+func (m *fanIn) nodeAnsweredLocked(r nodeRequest) {
+	n, c := r.node, r.claim
+	n.inFlight--
+	if c == nil {
+		m.forgetLocked(n)
+		n.restLocked(m, nodeRetry)
+		return
+	}
+	if !c.Follows(n.cursor) {
+		return
+	}
+	if c.Revision > n.v {
+		n.useless = 0
+	} else if n.inFlight == 0 && c.Revision < n.askedFor {
+		n.restLocked(m, n.backoff()) // its sequencer is behind
+	}
+	if c.Full() {
+		m.forgetLocked(n)
+		n.resting = false // an earlier failure must not delay the inputs that are attached now
+	}
+	// Inputs that have changed leave with the old revision, before the new one counts for those that stay.
+	for _, r := range c.Changes {
+		if old, ok := n.ranges[r.ID]; ok {
+			m.eachInputLocked(old, func(l *input) { l.detachLocked(n) })
+			delete(n.ranges, r.ID)
+		}
+	}
+	n.cursor, n.v, n.invited = c.Cursor, c.Revision, false
+	for _, r := range c.Changes {
+		if r.State == nodeclaim.Busy || r.State == nodeclaim.Idle {
+			n.ranges[r.ID] = r
+			m.eachInputLocked(r, func(l *input) { l.attachLocked(n, r) })
+		}
+	}
+}
+
+// LeaderChanged tells the feed that the range's leader has changed. The old leader's node may be unreachable, so
+// the range must not wait for its claims.
+func (f *feed) LeaderChanged() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, l := range f.mu.inputs {
+		l.hint(func() { l.in.moved = true })
+	}
+}
+
+// forgetLocked drops what a node has claimed. Its inputs keep the revision that they have reached.
+func (m *fanIn) forgetLocked(n *leaderNode) {
+	for _, r := range n.ranges {
+		m.eachInputLocked(r, func(l *input) { l.detachLocked(n) })
+	}
+	clear(n.ranges)
+	n.cursor, n.invited = nodeclaim.Cursor{}, false
+}
+
+func (m *fanIn) eachInputLocked(r nodeclaim.Range, f func(*input)) {
+	for _, l := range m.inputsLocked(r.Span) {
+		if l.desc.ID == r.ID {
+			f(l)
+		}
+	}
+}
+
+// attachLocked lets a node's claims cover the input. The range may have been split or merged, and a claim says
+// nothing about keys outside its span.
+func (l *input) attachLocked(n *leaderNode, r nodeclaim.Range) {
+	if l.gone || !r.Span.Covers(l.span) {
+		return
+	}
+	l.detachLocked(l.node)
+	l.node, l.listed = n, r
+	l.claimedLocked(n.v, r.Index)
+}
+
+// parkLocked takes the input out of the heap, if its node's claims are all that it needs.
+func (l *input) parkLocked() {
+	if l.node == nil || l.parked || !l.live || l.listed.State != nodeclaim.Idle || l.listed.Index > l.delivered {
+		return
+	}
+	l.m.mu.byV.remove(l)
+	l.parked, l.doubted = true, false
+	l.node.parked++
+}
+
+// detachLocked ends the input's attachment, if it is to the given node.
+func (l *input) detachLocked(n *leaderNode) {
+	if n == nil || l.node != n {
+		return
+	}
+	if l.parked {
+		l.v = max(l.v, n.v)
+		l.vp = max(l.vp, l.v)
+		l.m.mu.byV.add(l)
+		n.parked--
+	}
+	l.node, l.parked = nil, false
+}
+
+// resolvedLocked returns the least revision up to which the inputs are resolved.
+func (m *fanIn) resolvedLocked() ids.Revision {
+	v := m.mu.byV.least()
+	for _, n := range m.mu.nodes {
+		if n.parked > 0 {
+			v = min(v, n.v)
+		}
+	}
+	return v
+}
