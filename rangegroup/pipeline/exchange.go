@@ -370,5 +370,8 @@ func addStep(h *logentry.Header, it *item) {
 			h.TxnFirst = it.fixed
 		}
 		h.TxnLast = max(h.TxnLast, it.fixed)
+		for i := range it.result.Writes { // those of a batch have later revisions too
+			h.TxnLast = max(h.TxnLast, it.result.Writes[i].Version.Mod)
+		}
 	}
 }

@@ -43,6 +43,7 @@ type item struct {
 	// fixed is the revision of a Resolve's versions, which the transaction's anchor took. It is 0 for all
 	// other requests.
 	fixed ids.Revision
+	extra int // sequence numbers and revisions after its own: it commits a batch of transactions
 }
 
 // numbered reports whether the item has a sequence number of its own.
@@ -372,10 +373,10 @@ func (pl *Pipeline) admit(s *batch, it *item) {
 	}
 	if it.numbered() {
 		it.seq = pl.nextSeq
-		pl.nextSeq++
-		s.seqs++
+		pl.nextSeq += int64(1 + it.extra)
+		s.seqs += 1 + it.extra
 		if it.fixed == 0 {
-			s.want++
+			s.want += 1 + it.extra
 			s.entry = true
 		}
 		for i := range it.result.Writes {
@@ -479,7 +480,7 @@ func (pl *Pipeline) number(s *batch, a *Answer) {
 		}
 		it.result.Patch(pl.revision)
 		if it.fixed == 0 {
-			last = pl.revision(provisional(it.seq))
+			last = pl.revision(provisional(it.seq + int64(it.extra)))
 		}
 		for j := range it.result.Writes {
 			pl.overlay.settle(&it.result.Writes[j], it.seq)
@@ -497,8 +498,10 @@ func (pl *Pipeline) allot(s *batch, a *Answer) {
 		case it.fixed > 0:
 			pl.revs = append(pl.revs, it.fixed)
 		default:
-			pl.revs = append(pl.revs, next)
-			next++
+			for range 1 + it.extra {
+				pl.revs = append(pl.revs, next)
+				next++
+			}
 		}
 	}
 }

@@ -238,13 +238,21 @@ func effectsWithin(effects []*pontoonpb.Effects, span ids.Span, self ids.Revisio
 
 func writeFromProto(w *pontoonpb.TxnWrite, self ids.Revision) eval.Write {
 	v := storage.Version{
-		Mod: self, Create: ids.Revision(w.Create), Version: w.Version, Lease: w.Lease, Op: w.Op,
+		Mod: later(self, w.ModOffset), Create: ids.Revision(w.Create), Version: w.Version, Lease: w.Lease, Op: w.Op,
 		Tombstone: w.Tombstone, Value: w.Value, Replaced: w.Replaced,
 	}
 	if v.Create == 0 && !v.Tombstone {
-		v.Create = self
+		v.Create = later(self, w.CreateOffset)
 	}
 	return eval.Write{Key: w.Key, Version: v, PrevLease: w.PrevLease}
+}
+
+// later returns the n-th revision after r, which may be provisional.
+func later(r ids.Revision, n uint32) ids.Revision {
+	if eval.IsPending(r) {
+		return r + (eval.Pending(uint64(n)) - eval.Pending(0))
+	}
+	return r + ids.Revision(n)
 }
 
 // effectsFor returns the effects of an outcome within a span.
