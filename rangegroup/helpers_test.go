@@ -17,7 +17,7 @@ import (
 // newTestHost returns a host without timers: the test's schedule does what they would.
 func newTestHost(e *storage.Engine, seq Sequencer) *Host {
 	h := &Host{
-		engine: e, seq: seq, clock: clock.NewVirtual(1, 0), metrics: NewMetrics(nil), log: zap.NewNop(),
+		engine: e, seq: seq, clock: clock.NewVirtual(1, 0), metrics: NewMetrics(nil), log: zap.NewNop().WithOptions(zap.Development()),
 		leadership: func(*Replica, multiraft.Status) {}, gone: func(ids.RangeID) {},
 	}
 	h.mu.closed = true

@@ -411,7 +411,15 @@ func (r *Replica) sample(op proto.Message) {
 func (r *Replica) checkRevisions(h *logentry.Header, resolved ids.Revision) {
 	adopted := max(r.claims.adopted(), resolved)
 	if h.TxnFirst > 0 && h.TxnFirst <= adopted {
-		panic(fmt.Sprintf("range %d: a transaction's revision %d comes after %d was adopted", r.id, h.TxnFirst, adopted))
+		// A rebuilt anchor can commit below a bound that it gave to an earlier leader of this range. The recovery
+		// has compacted that history, although this node may not know yet. The entry is committed, so a panic
+		// would stop every replica.
+		report := r.log.DPanic
+		if h.TxnFirst < r.host.seq.Floor() {
+			report = r.log.Warn
+		}
+		report("applied a transaction below a resolved revision; expected only after `pontoon range recover`",
+			zap.Int64("revision", int64(h.TxnFirst)), zap.Int64("resolved", int64(adopted)))
 	}
 	if adopted = max(adopted, r.applied.MaxRevision); h.First > 0 && h.First <= adopted {
 		panic(fmt.Sprintf("range %d: revision %d comes after %d was adopted or applied", r.id, h.First, adopted))

@@ -347,7 +347,7 @@ func (pl *Pipeline) evaluateCommit(t *txnTable, env *eval.Env, it *item, op *pon
 		// as in other ranges.
 		writes, elsewhere, h = nil, op.Effects, nil
 	}
-	it.result = eval.Result{Writes: writes, Mutates: true}
+	it.result, it.extra = eval.Result{Writes: writes, Mutates: true}, int(op.ExtraRevisions)
 	it.step = &step{
 		reply: reply, entry: true, ends: h, drops: pl.revokesHere(h), commitAfter: ids.Revision(op.Floor),
 		decides: &outcome{attempt: a, since: pl.deps.Now(), record: &pontoonpb.OutcomeRecord{
@@ -401,11 +401,11 @@ func (pl *Pipeline) evaluateResolve(t *txnTable, env *eval.Env, it *item, op *po
 		// Readers were promised a later revision, so the anchor's range has been recovered and contradicts itself.
 		// The revision is below the recovery's compaction, and the effects here are lost with the recovery.
 		it.step = &step{reply: reply, entry: true, ends: h}
+	case ids.Revision(op.Revision) <= h.commitAfter:
+		pl.deferResolve(it.p, h, ids.Revision(op.Revision))
+		return false
 	default:
 		rev := ids.Revision(op.Revision)
-		if rev <= h.commitAfter {
-			panic(fmt.Sprintf("rangegroup: attempt %v committed at %d, not above its floor %d", a, rev, h.commitAfter))
-		}
 		var effects []*pontoonpb.Effects
 		if op.Effects != nil {
 			effects = append(effects, op.Effects)
@@ -420,6 +420,17 @@ func (pl *Pipeline) evaluateResolve(t *txnTable, env *eval.Env, it *item, op *po
 		it.step = &step{reply: reply, entry: true, ends: h, drops: pl.revokesHere(h)}
 	}
 	return true
+}
+
+// deferResolve rejects a commit at or below the attempt's commit-after bound that no known compaction covers.
+// This node may not have heard of a recovery's compaction yet, so it asks the sequencer first. The locks stay,
+// and the Resolve is retried.
+func (pl *Pipeline) deferResolve(p *Proposal, h *preparedTxn, rev ids.Revision) {
+	err := &ids.UnavailableError{Range: pl.id, Reason: fmt.Sprintf(
+		"attempt %v committed at revision %d, but reads up to %d were served without it", h.attempt, rev, h.commitAfter)}
+	pl.confirms = append(pl.confirms, &Confirmation{
+		Generation: pl.owner.Descriptor().Generation, Done: func(Claim, error) { pl.finish(p, nil, err) },
+	})
 }
 
 // evaluateQuery answers with the outcome of an attempt, or aborts the attempt. If there is no outcome and the

@@ -1,0 +1,67 @@
+package rangegroup
+
+import (
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/pontoon-kv/pontoon/storage"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+)
+
+// contradicted returns a world whose anchor has committed at one revision, and has told range 4 that it would
+// commit above a later one. An anchor can do both if it is rebuilt from a replica with an overwritten log tail.
+func contradicted(t *testing.T) (w *stepWorld, committed int64, promised ids.Revision) {
+	w = newStepWorld(t)
+	pa := w.prepared(3, 1, "a")
+	w.prepared(4, 1, "m")
+	committed = w.do(3, commitOf(1, pa.Token)).(*pontoonpb.CommitReply).Revision
+	w.do(4, putOf("n", "x"))
+	promised = w.claim(4).Revision
+	w.ranges[1].leader().raiseCommitAfter(wire.AttemptFromProto(attempt(1)), promised)
+	return w, committed, promised
+}
+
+// TestResolveBeforeRecoveryIsKnown: the participant's node has not heard of the recovery's compaction yet.
+func TestResolveBeforeRecoveryIsKnown(t *testing.T) {
+	w, committed, promised := contradicted(t)
+	if p := w.begins(4, resolveOf(1, "m", committed)); !ids.Retryable(p.err) || w.records(4, storage.KeyedLock) != 1 {
+		t.Fatalf("error %v, with %d locks", p.err, w.records(4, storage.KeyedLock))
+	}
+	for _, n := range w.nodes {
+		n.floor = promised
+	}
+	w.do(4, resolveOf(1, "m", committed))
+	if got := w.value(4, "m"); got != "" || w.records(4, storage.KeyedLock) != 0 {
+		t.Errorf("m is %q, with %d locks", got, w.records(4, storage.KeyedLock))
+	}
+}
+
+// TestResolveAfterRecoveryAndElection: the promise was in the memory of the participant's previous leader, and
+// its replicas have adopted it. They apply the commit and survive, whether they know of the compaction or not.
+func TestResolveAfterRecoveryAndElection(t *testing.T) {
+	for _, known := range []bool{true, false} {
+		w, committed, promised := contradicted(t)
+		w.do(4, putOf("n", "y"))
+		core, logs := observer.New(zap.WarnLevel)
+		for _, r := range w.ranges[1].replicas {
+			r.log = zap.New(core)
+		}
+		for _, n := range w.nodes {
+			if known {
+				n.floor = promised
+			}
+		}
+		w.elect(w.ranges[1], 1-w.ranges[1].real)
+		w.pump()
+		w.do(4, resolveOf(1, "m", committed))
+		if got := w.value(4, "m"); got == "" || w.records(4, storage.KeyedLock) != 0 {
+			t.Errorf("m is %q, with %d locks", got, w.records(4, storage.KeyedLock))
+		}
+		if logs.Len() == 0 || (logs.All()[0].Level == zap.WarnLevel) != known {
+			t.Errorf("compaction known: %v; the log has %v", known, logs.All())
+		}
+	}
+}
