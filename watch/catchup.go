@@ -30,6 +30,7 @@ type catchUp struct {
 // history.
 type rest struct {
 	events []*Event    // in order, all above the watcher's position
+	before []*Event    // see previousWithin; nil if the watcher does not need it
 	ready  []*released // the same in the form that is sent, if several watchers share them
 	to     ids.Revision
 	header ids.Revision // the least revision for the responses' headers
@@ -130,6 +131,11 @@ func (c *catchUp) send() bool {
 		part := r.ready
 		if part == nil {
 			part = old(r.events[:n])
+			for i, prev := range r.before[:min(n, len(r.before))] {
+				if prev != nil {
+					part[i].setPrev(prev)
+				}
+			}
 		}
 		sent := w.st.push(w, part[:n:n], r.header)
 		full := sent >= 0
@@ -139,6 +145,7 @@ func (c *catchUp) send() bool {
 			sent = r.events[n-1].Rev
 		}
 		w.pos.Store(max(w.pos.Load(), int64(sent)))
+		r.before = r.before[min(n, len(r.before)):]
 		if r.events = r.events[n:]; r.ready != nil {
 			r.ready = r.ready[n:]
 		}
@@ -317,6 +324,8 @@ func (c *catchUp) read(ctx context.Context, pl *plan) (small int64, err error) {
 	if bytes <= recentBytes {
 		c.rest.ready, c.rest.window = old(events), c.window
 		h.recent.add(c.w, from, to, c.rest)
+	} else if c.w.flags&(prevKV|filters) == prevKV {
+		c.rest.before = previousWithin(events)
 	}
 	return small, nil
 }

@@ -83,14 +83,37 @@ func (e *released) readPrev(ctx context.Context, src Source) (*mvccpb.Event, err
 	if err != nil {
 		return nil, err
 	}
+	e.setPrev(old)
+	return e.prev.event, nil
+}
+
+// setPrev records the previous version, which may be nil or a tombstone. The caller holds prev's lock, or has
+// not shared the event yet.
+func (e *released) setPrev(old *Event) {
 	e.prev.event = &e.plain
-	if old != nil {
+	if old != nil && !old.Tombstone {
 		e.prev.event = &mvccpb.Event{Type: e.plain.Type, Kv: &e.kv, PrevKv: &mvccpb.KeyValue{
 			Key: ids.EtcdKey(old.Key), ModRevision: int64(old.Rev), CreateRevision: int64(old.Create),
 			Version: old.Version, Lease: old.Lease, Value: old.Value,
 		}}
 	}
-	return e.prev.event, nil
+}
+
+// previousWithin finds the previous versions that a window of history has itself, which saves a read for
+// each. The events are in order and unfiltered. The result is nil for those whose version has to be read.
+func previousWithin(events []*Event) []*Event {
+	before, last := make([]*Event, len(events)), map[string]*int{}
+	for i, ev := range events {
+		at := last[string(ev.Key)]
+		if at == nil {
+			at = new(int)
+			last[string(ev.Key)] = at
+		} else if prev := events[*at]; prev.Rev < ev.Rev {
+			before[i] = prev
+		}
+		*at = i
+	}
+	return before
 }
 
 func readPrevious(ctx context.Context, src Source, ev *Event) (*Event, error) {
