@@ -15,7 +15,8 @@ type Config struct {
 	// FS is the file system; nil means the machine's.
 	FS vfs.FS
 	// CacheBytes bounds the block cache (default 256 MiB; the placement engine uses less). MemTableBytes
-	// bounds one memtable (default 64 MiB), of which there are at most four.
+	// bounds one memtable (default 64 MiB), of which there are at most four. The key index takes up to a
+	// sixteenth of CacheBytes in addition.
 	//
 	// Memtables are smaller on a small disk, and with a small QuotaBytes. The log has a file for each
 	// memtable and keeps some for reuse. The content of memtables does not count as data yet.
@@ -24,7 +25,7 @@ type Config struct {
 	// QuotaBytes is how much data the owner intends to store. 0 means no limit. The engine itself refuses
 	// nothing.
 	QuotaBytes int64
-	// MaxCompactions bounds Pebble's concurrent compactions (default 2).
+	// MaxCompactions bounds Pebble's concurrent compactions. The default grows with the processors, from 2 to 16.
 	MaxCompactions int
 	// OnFatal is called at most once, when the engine can no longer make writes durable. The cause is a
 	// failed write or sync of the WAL or the manifest, or detected corruption. From then on every Commit

@@ -33,6 +33,8 @@ type Batch struct {
 	err   error
 	key   []byte
 	buf   []byte
+	// versions says that the batch may write user keys, so the key index has to see it.
+	versions bool
 }
 
 var batchPool = sync.Pool{New: func() any { return new(Batch) }}
@@ -40,7 +42,7 @@ var batchPool = sync.Pool{New: func() any { return new(Batch) }}
 // NewBatch returns an empty batch, which must be closed.
 func (e *Engine) NewBatch() *Batch {
 	b := batchPool.Get().(*Batch)
-	b.e, b.pb, b.err = e, e.db.NewBatch(), nil
+	b.e, b.pb, b.err, b.versions = e, e.db.NewBatch(), nil, false
 	return b
 }
 
@@ -76,6 +78,18 @@ func (b *Batch) Commit(sync bool) error {
 	if b.pb.Empty() && !sync {
 		return nil
 	}
+	if !b.versions {
+		return b.commit(sync)
+	}
+	ticket, untidy := b.e.index.begin(b.pb)
+	err := b.commit(sync)
+	if b.e.index.end(ticket, err); untidy {
+		b.e.wake(&b.e.tidying)
+	}
+	return err
+}
+
+func (b *Batch) commit(sync bool) error {
 	b.e.written.Add(uint64(b.pb.Len()))
 	start := time.Now()
 	if !sync {
@@ -120,6 +134,7 @@ func (e *Engine) sync() error {
 }
 
 func (b *Batch) set(key, value []byte) {
+	b.versions = b.versions || key[0] == classUser
 	if err := b.pb.Set(key, value, nil); err != nil && b.err == nil {
 		b.err = err
 	}
@@ -132,6 +147,7 @@ func (b *Batch) delete(key []byte) {
 }
 
 func (b *Batch) deleteRange(start, end []byte) {
+	b.versions = b.versions || start[0] <= classUser
 	if err := b.pb.DeleteRange(start, end, nil); err != nil && b.err == nil {
 		b.err = err
 	}
@@ -294,6 +310,7 @@ func (b *Batch) ApplyWrites(writeSet []byte) error {
 	if err := b.apply.SetRepr(writeSet); err != nil {
 		return err
 	}
+	b.versions = true
 	err := b.pb.Apply(&b.apply, nil)
 	return errors.Join(err, b.apply.SetRepr(b.empty[:])) // releases the caller's bytes
 }

@@ -16,5 +16,8 @@ func (e *Engine) Compact(ctx context.Context) error {
 	defer cancel()
 	defer context.AfterFunc(e.working, cancel)()
 	err := e.guard(func() error { return e.db.Compact(ctx, []byte{0}, []byte{0xff, 0}, false) })
+	if err == nil {
+		err = e.reclaimAllBlobs(ctx)
+	}
 	return cmp.Or(e.Err(), err)
 }

@@ -122,7 +122,7 @@ func (d *disk) Remove(path string) error {
 		return nil
 	}
 	// Ingestion also removes its source files, which have the same kind of name in a subdirectory.
-	if num, ok := fileNumber(d.PathBase(path)); ok && path == d.PathJoin(d.e.dir, tableName(num)) {
+	if num, ok := fileNumber(d.PathBase(path)); ok && (isBlob(path) || path == d.PathJoin(d.e.dir, tableName(num))) {
 		d.sums.removeTable(num)
 	}
 	return d.FS.Remove(path)

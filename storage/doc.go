@@ -23,7 +23,8 @@
 //
 // # Goroutines and virtual time
 //
-// The engine has no background goroutines of its own. Pebble does, and stops them in Close.
+// The engine has background goroutines only while it has work for them (jobs.go). Close waits for these and
+// for Pebble's.
 //
 // The engine works in a testing/synctest bubble if it is opened and closed there. Its file system must then
 // never sleep during a call. Pebble holds mutexes during some calls, and virtual time stands still while a
@@ -34,6 +35,8 @@
 //	layout.go     the keys of the engine; version.go: the record of a version
 //	batch.go      Batch: all writes; writeset.go: the effects of an entry
 //	view.go       View: all reads of replicated data; scan.go: scans at a revision
+//	keyindex.go   the cache that lets scans skip deleted keys; keyindex_upkeep.go fills and evicts it
+//	blobs.go      value separation: large values in files of their own
 //	state.go      Engine.Ranges: what a node finds at its start, and the rules that it checks
 //	export.go     snapshots; import.go receives them
 //	load.go       the first data of a new engine, for many ranges at once

@@ -63,6 +63,11 @@ func (e *Engine) eventListener() *pebble.EventListener {
 				e.disk.written()
 			}
 		},
+		CompactionEnd: func(i pebble.CompactionInfo) {
+			if i.Err == nil && e.separating.Load() {
+				e.wake(&e.reclaiming)
+			}
+		},
 		WALCreated: func(i pebble.WALCreateInfo) {
 			if i.Err != nil {
 				e.halt(i.Err) // Pebble would panic below a deferred unlock of a mutex that it does not hold

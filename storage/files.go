@@ -13,10 +13,14 @@ import (
 // These functions know the names of Pebble's files.
 
 func isWAL(name string) bool      { return strings.HasSuffix(name, ".log") }
-func isTable(name string) bool    { return strings.HasSuffix(name, ".sst") }
+func isBlob(name string) bool     { return strings.HasSuffix(name, ".blob") }
 func isManifest(name string) bool { return strings.HasPrefix(name, "MANIFEST-") }
 func isMarker(name string) bool   { return strings.HasPrefix(name, "marker.") }
 
+// isTable includes blob files. Both are written once by a flush or compaction, and are treated alike.
+func isTable(name string) bool { return strings.HasSuffix(name, ".sst") || isBlob(name) }
+
+func blobName(num uint64) string  { return fmt.Sprintf("%06d.blob", num) }
 func walName(num uint64) string   { return fmt.Sprintf("%06d.log", num) }
 func tableName(num uint64) string { return fmt.Sprintf("%06d.sst", num) }
 

@@ -8,8 +8,13 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// gcBatchBytes is the size at which GC commits a batch of deletions.
-const gcBatchBytes = 256 << 10
+const (
+	// gcBatchBytes is the size at which GC commits a batch of deletions.
+	gcBatchBytes = 256 << 10
+	// deletionWeight is the least size that a deletion counts for. Reads step over it and over the deleted
+	// record until they meet in a compaction, however small the record is.
+	deletionWeight = 2 << 10
+)
 
 // GC removes the versions in a span that the physical floor G = to makes unreachable. These are, for each
 // key, all versions below its last one at or below to. If that last one is a tombstone below to, it is
@@ -48,7 +53,8 @@ func (e *Engine) GC(ctx context.Context, span ids.Span, from, to ids.Revision) (
 }
 
 // flushDeletions flushes the memtable after much was deleted. Deletions are small, so it might not fill for
-// hours, and until then no compaction frees the space.
+// hours, and until then no compaction frees the space. Once flushed, Pebble compacts tables that are dense
+// with deletions by itself.
 func (e *Engine) flushDeletions(freed uint64) error {
 	if e.freed.Add(freed) < e.opts.MemTableSize {
 		return nil
@@ -64,7 +70,7 @@ type gc struct {
 	to      ids.Revision
 	b       *Batch
 	removed int64
-	freed   uint64 // size of the removed versions
+	freed   uint64 // weight of the removed versions
 	seek    []byte
 }
 
@@ -86,7 +92,7 @@ func (g *gc) run(ctx context.Context, v *View, candidates *pebble.Iterator, from
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if err := g.collect(c.it, key); err != nil {
+		if err := g.collect(v, c.it, key); err != nil {
 			return err
 		}
 		if g.b.Len() > gcBatchBytes {
@@ -103,12 +109,15 @@ func (g *gc) run(ctx context.Context, v *View, candidates *pebble.Iterator, from
 
 // collect adds the deletions for one key to the batch. They contain the size of the deleted data, so that
 // Pebble knows what a compaction would gain.
-func (g *gc) collect(it *pebble.Iterator, key []byte) error {
+func (g *gc) collect(v *View, it *pebble.Iterator, key []byte) error {
 	g.seek = appendVersionKey(g.seek[:0], key, g.to)
 	for ok, last := it.SeekPrefixGE(g.seek), true; ok; ok, last = it.Next(), false {
 		value := it.LazyValue()
+		if last && attributeAt(it) != 0 {
+			continue
+		}
 		if last {
-			record, _, err := value.Value(nil)
+			record, err := v.record(it)
 			if err != nil {
 				return err
 			}
@@ -120,7 +129,7 @@ func (g *gc) collect(it *pebble.Iterator, key []byte) error {
 			return err
 		}
 		g.removed++
-		g.freed += uint64(len(it.Key()) + value.Len())
+		g.freed += uint64(max(len(it.Key())+value.Len(), deletionWeight))
 	}
 	return it.Error()
 }

@@ -57,7 +57,7 @@ func (v *View) history(
 			continue
 		}
 		tooNew = 0
-		record, err := it.ValueAndErr()
+		record, err := v.record(it)
 		if err != nil {
 			return err
 		}

@@ -235,11 +235,19 @@ func (i *Import) finish(s RangeState, destroy []ids.RangeID) error {
 	if err := i.e.sync(); err != nil {
 		return err
 	}
-	return i.e.guard(func() error {
+	return i.ingest(cleared)
+}
+
+// ingest replaces a span with the tables.
+func (i *Import) ingest(cleared ids.Span) error {
+	ticket := i.e.index.beginReplace(cleared)
+	err := i.e.guard(func() error {
 		_, err := i.e.db.IngestAndExcise(context.Background(), i.paths, nil, nil,
 			pebble.KeyRange{Start: appendPrefix(nil, cleared.Start), End: appendPrefix(nil, cleared.End)})
 		return err
 	})
+	i.e.index.end(ticket, err)
+	return err
 }
 
 // hull returns the smallest span that covers two overlapping ones.

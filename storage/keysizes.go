@@ -9,30 +9,30 @@ func (v *View) KeySizes(span ids.Span, fn func(key []byte, bytes int) (more bool
 	if span.Empty() {
 		return nil
 	}
-	c, err := v.within(func(c *cursor) {
-		c.lower, c.upper = appendPrefix(c.lower[:0], span.Start), appendPrefix(c.upper[:0], span.End)
-	})
+	c, err := v.over(span)
 	if err != nil {
 		return err
 	}
+	c.busy = true
+	defer func() { c.busy = false }()
 	var last []byte
-	size, more := 0, true
-	err = v.plainScan(c, func(k, value []byte) (bool, error) {
-		key, _, ok := splitVersionKey(k)
-		if !ok {
-			return false, v.e.corrupt("bad version key %x", k)
+	size := 0
+	for ok := c.it.First(); ok; ok = c.it.Next() {
+		key, _, valid := splitVersionKey(c.it.Key())
+		if !valid {
+			return v.e.corrupt("bad version key %x", c.it.Key())
 		}
 		if last != nil && string(last) != string(key) {
-			if more = fn(last, size); !more {
-				return false, nil
+			if !fn(last, size) {
+				return nil
 			}
 			size = 0
 		}
 		last = append(last[:0], key...)
-		size += len(k) + len(value)
-		return true, nil
-	})
-	if err == nil && more && last != nil {
+		value := c.it.LazyValue()
+		size += len(c.it.Key()) + value.Len()
+	}
+	if err = v.e.wrap(c.it.Error()); err == nil && last != nil {
 		fn(last, size)
 	}
 	return err

@@ -71,8 +71,10 @@ const (
 )
 
 // formatVersion is the version of this layout and of its records. It is stored under nodeKey(formatName).
+// An engine keeps formatInline, which earlier releases can open, until SeparateValues allows blob files.
 const (
-	formatVersion = 1
+	formatInline  = 1
+	formatVersion = 2
 	formatName    = "format"
 )
 

@@ -36,6 +36,7 @@ func (e *Engine) Metrics() Metrics { return e.metrics(e.db.Metrics()) }
 func (e *Engine) metrics(m *pebble.Metrics) Metrics {
 	p50, p99 := e.SyncLatency()
 	total := m.Total()
+	blobsCompacted := total.BlobBytesCompacted - total.BlobBytesFlushed // Pebble counts flushes in both
 	return Metrics{
 		DiskBytes:           int64(m.DiskSpaceUsage()),
 		MemTableBytes:       m.MemTable.Size,
@@ -47,8 +48,8 @@ func (e *Engine) metrics(m *pebble.Metrics) Metrics {
 		Compactions:         m.Compact.Count,
 		CompactionsRunning:  m.Compact.NumInProgress,
 		CompactionDebtBytes: m.Compact.EstimatedDebt,
-		CompactedBytes:      total.TableBytesCompacted,
-		FlushedBytes:        m.Levels[0].TableBytesFlushed, // the total would include the WAL
+		CompactedBytes:      total.TableBytesCompacted + blobsCompacted,
+		FlushedBytes:        m.Levels[0].TableBytesFlushed + total.BlobBytesFlushed, // the total would include the WAL
 		IngestedBytes:       total.TableBytesIngested,
 		WALWritten:          m.WAL.BytesWritten,
 		L0Files:             m.Levels[0].TablesCount,

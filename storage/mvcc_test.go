@@ -83,6 +83,9 @@ func (m mvccModel) write(t testing.TB, rnd *rand.Rand, e *Engine, span ids.Span,
 		if !v.Tombstone {
 			v.Create, v.Version = rev-ids.Revision(rnd.Int64N(int64(rev))), 1+rnd.Int64N(1000)
 			v.Value = bytes.Repeat([]byte{byte(rev)}, rnd.IntN(300))
+			if e.separating.Load() && rnd.IntN(3) == 0 {
+				v.Value = bytes.Repeat([]byte{byte(rev), key[1]}, blobValueBytes)
+			}
 			v.Lease = []int64{0, 7, -1}[rnd.IntN(3)]
 		}
 		w.PutVersion(key, &v)
@@ -156,8 +159,12 @@ func (m mvccModel) compareSpan(rnd *rand.Rand, v *View, span ids.Span, at ids.Re
 		limit := rnd.IntN(2 * (len(live) + 1))
 		var got []string
 		var bad error
-		err := v.Scan(span, at, ScanOptions{Reverse: reverse}, func(key []byte, ver *Version) bool {
+		opt := ScanOptions{Reverse: reverse, WithoutValue: rnd.IntN(2) == 0}
+		err := v.Scan(span, at, opt, func(key []byte, ver *Version) bool {
 			want, _ := m.at(string(key), at)
+			if opt.WithoutValue {
+				want.Value = nil
+			}
 			if err := equalVersion(*ver, want, true); err != nil {
 				bad = fmt.Errorf("scan %v at %d, key %q: %w", span, at, key, err)
 			}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"runtime"
 	"sync"
 	"sync/atomic"
 
@@ -37,10 +38,16 @@ type Engine struct {
 	diskChecks io.Closer // closes these health checks
 
 	compactions *compactions
+	index       *keyIndex
+	separating  atomic.Bool  // large values go to blob files
+	reclaims    atomic.Int32 // calls that need compactions to copy separated values
+
+	jobs                         sync.WaitGroup
+	filling, tidying, reclaiming job
 
 	syncs   syncWindow
 	written atomic.Uint64 // bytes of all batches committed
-	freed   atomic.Uint64 // bytes that GC has deleted since it last asked for a flush
+	freed   atomic.Uint64 // weight of what GC has deleted since it last asked for a flush
 	imports atomic.Uint64 // used in the names of imports' directories
 
 	failed     atomic.Pointer[error]        // set once, before onFatal is called
@@ -48,7 +55,7 @@ type Engine struct {
 	marked     sync.Once                    // writes the file corruptName
 	halted     chan struct{}                // closed when a goroutine of Pebble is blocked permanently
 	halting    sync.Once
-	working    context.Context // canceled when failed is set
+	working    context.Context // canceled when failed is set, and by Close
 	stopWork   context.CancelFunc
 
 	mu struct {
@@ -67,6 +74,8 @@ func Open(cfg Config) (*Engine, error) {
 	}
 	e.log = cfg.Logger.With(zap.String("engine", cfg.Name), zap.String("dir", cfg.Dir))
 	e.rare = seldom(e.log)
+	e.index = newKeyIndex(cfg.CacheBytes / indexCacheShare)
+	e.filling.run, e.tidying.run, e.reclaiming.run = e.fillIndex, e.tidyIndex, e.limitBlobGarbage
 	e.working, e.stopWork = context.WithCancel(context.Background())
 	if cfg.Dir == "" {
 		return nil, errors.New("storage: no data directory given")
@@ -112,6 +121,9 @@ func (e *Engine) openPebble() error {
 	if err := e.opts.Validate(); err != nil {
 		return fmt.Errorf("invalid storage options: %w", err)
 	}
+	opts := e.opts.Clone()
+	opts.Cache = newCache(opts.CacheSize, runtime.GOMAXPROCS(0))
+	defer opts.Cache.Unref()
 	var db *pebble.DB
 	returned, err := e.unlessHalted(func() (err error) {
 		defer func() {
@@ -119,7 +131,7 @@ func (e *Engine) openPebble() error {
 				err = panicError(p)
 			}
 		}()
-		db, err = pebble.Open(e.dir, e.opts)
+		db, err = pebble.Open(e.dir, opts)
 		return err
 	})
 	if returned {
@@ -136,6 +148,9 @@ func (e *Engine) openPebble() error {
 		for _, t := range tables {
 			e.disk.sums.addTable(e.fs, e.fs.PathJoin(e.dir, tableName(uint64(t.BackingSSTNum))))
 		}
+	}
+	if err == nil {
+		err = openError(e.dir, e.checkBlobFiles())
 	}
 	e.disk.sums.saveTables()
 	return e.wrap(err)
@@ -155,10 +170,11 @@ func (e *Engine) start(creating bool) error {
 		if found > formatVersion {
 			return &FormatError{Dir: e.dir, Found: found}
 		}
+		e.separating.Store(found > formatInline)
 	case !creating:
 		return e.corrupt("the format version is missing")
 	default:
-		if err := e.SetNodeValue(formatName, binary.AppendUvarint(nil, formatVersion)); err != nil {
+		if err := e.SetNodeValue(formatName, binary.AppendUvarint(nil, formatInline)); err != nil {
 			return err
 		}
 	}
@@ -180,9 +196,13 @@ func (e *Engine) Close() error {
 		e.registerer.Unregister(e.collector)
 	}
 	close(e.disk.closing)
+	e.stopWork()
 	var err error
 	if e.db != nil {
-		_, err = e.unlessHalted(e.db.Close)
+		_, err = e.unlessHalted(func() error {
+			e.jobs.Wait()
+			return e.db.Close()
+		})
 	}
 	e.markCorrupt() // waits for a reader that is still writing the mark
 	return errors.Join(e.Err(), e.wrap(err), e.diskChecks.Close(), e.disk.sums.close(), e.lock.Close())

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"runtime"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -12,9 +13,8 @@ import (
 )
 
 const (
-	defaultCacheBytes     = 256 << 20
-	defaultMemTableBytes  = 64 << 20
-	defaultMaxCompactions = 2
+	defaultCacheBytes    = 256 << 20
+	defaultMemTableBytes = 64 << 20
 	// bloomBits is the number of bits per key. 10 bits give about 1 % of false positives and cost 1.25 bytes
 	// of cache per key.
 	bloomBits = 10
@@ -39,7 +39,7 @@ func (c Config) withDefaults() Config {
 		c.MemTableBytes = defaultMemTableBytes
 	}
 	if c.MaxCompactions <= 0 {
-		c.MaxCompactions = defaultMaxCompactions
+		c.MaxCompactions = defaultCompactions(runtime.GOMAXPROCS(0))
 	}
 	if c.Logger == nil {
 		c.Logger = zap.NewNop()
@@ -47,6 +47,23 @@ func (c Config) withDefaults() Config {
 	if c.Name == "" {
 		c.Name = "data"
 	}
+	return c
+}
+
+// defaultCompactions leaves most processors to requests. Pebble runs more than one compaction only while it
+// is behind.
+func defaultCompactions(processors int) int { return min(max(2, 1+processors/4), 16) }
+
+// newCache returns a block cache. Pebble gives it four shards per processor, but only four in all if each
+// would be below 4 MiB, and then readers contend for them. So a cache that just misses that size is made
+// larger, and the excess is reserved.
+func newCache(bytes int64, processors int) *pebble.Cache {
+	sharded := int64(4*processors) * (4 << 20)
+	if processors == 1 || bytes >= sharded || bytes < sharded/2 { // a shard must hold the largest bloom filter
+		return pebble.NewCache(bytes)
+	}
+	c := pebble.NewCache(sharded)
+	c.Reserve(int(sharded - bytes))
 	return c
 }
 
@@ -93,7 +110,7 @@ func (e *Engine) options(cfg Config) *pebble.Options {
 		// become too slow.
 		L0CompactionThreshold: 2,
 		L0StopWritesThreshold: 24,
-		LBaseMaxBytes:         64 << 20,
+		LBaseMaxBytes:         max(64<<20, int64(cfg.MemTableBytes)),
 		MaxOpenFiles:          4096,
 		CompactionConcurrencyRange: func() (int, int) {
 			return 1, cfg.MaxCompactions
@@ -111,6 +128,8 @@ func (e *Engine) options(cfg Config) *pebble.Options {
 	// Values of old versions are stored outside the data blocks, so that scans of the newest versions skip
 	// them.
 	o.Experimental.EnableValueBlocks = func() bool { return true }
+	o.Experimental.ValueSeparationPolicy = e.separationPolicy
+	o.Experimental.ShortAttributeExtractor = recordAttribute
 	// Pebble could excise tables that a removed range or a truncated log covers in part. That is disabled,
 	// because such hints pile up while compactions are busy, and stall writes (cockroachdb/pebble#6200).
 	o.Experimental.EnableDeleteOnlyCompactionExcises = func() bool { return false }
@@ -120,8 +139,8 @@ func (e *Engine) options(cfg Config) *pebble.Options {
 	e.compactions.held = true // until Open is done
 	o.Experimental.CompactionScheduler = e.compactions
 	o.Experimental.SpanPolicyFunc = tablesByClass
-	// Each shard has one goroutine, and a development cluster has six engines in one process.
-	o.Experimental.FileCacheShards = 2
+	// Each shard has a goroutine, so small engines get few.
+	o.Experimental.FileCacheShards = max(2, min(runtime.GOMAXPROCS(0), int(cfg.CacheBytes>>25)))
 	for i := range o.Levels {
 		l := &o.Levels[i]
 		l.BlockSize = dataBlockBytes

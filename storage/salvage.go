@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
 	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/sstable/blob"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
@@ -97,6 +98,14 @@ func failsOwnChecksums(f vfs.FS, path string) bool {
 		return false
 	}
 	readable, err := sstable.NewSimpleReadable(file)
+	if err == nil && isBlob(path) {
+		defer file.Close()
+		r, err := blob.NewFileReader(context.Background(), readable, blob.FileReaderOptions{})
+		if err == nil {
+			_, err = r.Layout() // the only method that reads every block
+		}
+		return pebble.IsCorruptionError(err)
+	}
 	var r *sstable.Reader
 	if err == nil {
 		r, err = sstable.NewReader(context.Background(), readable, sstable.ReaderOptions{

@@ -2,86 +2,218 @@ package storage
 
 import (
 	"bytes"
+	"cmp"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// stepsBeforeSeek is the number of newer versions of a key after which a seek is cheaper than further steps.
-const stepsBeforeSeek = 4
+const (
+	// stepsBeforeSeek is the number of newer versions of a key after which a seek is cheaper than further
+	// steps.
+	stepsBeforeSeek = 4
+	// indexAfterSteps is the number of avoidable steps from which a scan has its span indexed.
+	indexAfterSteps = 256
+)
 
 // Scan calls fn for each key of a span that is live at a revision, until fn returns false. Keys are in order,
 // or in reverse order with opt.Reverse. Key and version are valid only during the call. fn may read the same
 // view.
 func (v *View) Scan(span ids.Span, at ids.Revision, opt ScanOptions, fn func(key []byte, ver *Version) (more bool)) error {
-	var ver Version
-	return v.scan(span, at, opt.Reverse, func(key []byte, rev ids.Revision, record []byte) (bool, error) {
-		if err := decodeVersion(record, rev, &ver); err != nil {
-			return false, v.e.corrupt("%s: %w", ids.KeyString(key), err)
-		}
-		if opt.WithoutValue {
-			ver.Value = nil
-		}
-		return fn(key, &ver), nil
-	})
+	sc := scan{v: v, at: at, reverse: opt.Reverse, need: needValues, fn: fn}
+	if opt.WithoutValue {
+		sc.need = needVersions
+	}
+	return sc.run(span)
 }
 
-// Count returns how many keys of a span are live at a revision. It decodes no record.
+// Count returns how many keys of a span are live at a revision. It loads no separated value.
 func (v *View) Count(span ids.Span, at ids.Revision) (n int64, err error) {
-	err = v.Keys(span, at, func([]byte) bool {
+	sc := scan{v: v, at: at, need: needKeys, fn: func([]byte, *Version) bool {
 		n++
 		return true
-	})
+	}}
+	err = sc.run(span)
 	return n, err
 }
 
 // Keys calls fn for each key of a span that is live at a revision, in order, until fn returns false. The key
-// is valid only during the call. It decodes no record.
+// is valid only during the call. It loads no separated value.
 func (v *View) Keys(span ids.Span, at ids.Revision, fn func(key []byte) (more bool)) error {
-	return v.scan(span, at, false, func(key []byte, _ ids.Revision, _ []byte) (bool, error) {
-		return fn(key), nil
-	})
+	sc := scan{v: v, at: at, need: needKeys, fn: func(key []byte, _ *Version) bool { return fn(key) }}
+	return sc.run(span)
 }
 
-// scan finds the newest version of each key at or below a revision. It passes those that are not tombstones
-// to fn.
-func (v *View) scan(span ids.Span, at ids.Revision, reverse bool,
-	fn func(key []byte, rev ids.Revision, record []byte) (bool, error),
-) error {
+// need is what a scan returns of each key.
+type need int
+
+const (
+	needKeys need = iota
+	needVersions
+	needValues
+)
+
+// scan finds the newest version of each key at or below a revision, and passes those that are not tombstones
+// to fn. It takes what it can from the key index, and steps through the rest.
+type scan struct {
+	v       *View
+	at      ids.Revision
+	reverse bool
+	need    need
+	fn      func(key []byte, ver *Version) (more bool)
+
+	c       *cursor
+	live    int  // keys passed to fn
+	stopped bool // by fn; c.last is the key
+}
+
+func (sc *scan) run(span ids.Span) (err error) {
 	span = span.Intersect(ids.UserSpace)
-	if span.Empty() || at <= 0 {
+	if span.Empty() || sc.at <= 0 {
 		return nil
 	}
-	c, err := v.within(func(c *cursor) {
-		c.lower, c.upper = appendPrefix(c.lower[:0], span.Start), appendPrefix(c.upper[:0], span.End)
-	})
+	if sc.c, err = sc.v.cursor(); err != nil {
+		return err
+	}
+	c := sc.c
+	c.busy = true
+	defer func() { c.busy = false }()
+	for err == nil && !sc.stopped && !span.Empty() {
+		var part ids.Span
+		var indexed bool
+		if part, c.entries, indexed = sc.v.e.index.next(sc, span, c.entries[:0]); indexed {
+			err = sc.lookUp(c.entries)
+		} else {
+			err = sc.stepThrough(part)
+		}
+		if sc.reverse {
+			span.End = part.Start
+		} else {
+			span.Start = part.End
+		}
+	}
+	return sc.v.e.wrap(err)
+}
+
+// emit passes a key and the cursor's version to fn.
+func (sc *scan) emit(key []byte) {
+	if sc.live++; !sc.fn(key, &sc.c.version) {
+		sc.stopped, sc.c.last = true, append(sc.c.last[:0], key...)
+	}
+}
+
+// emitRecord emits a record, unless it is a tombstone.
+func (sc *scan) emitRecord(key []byte, rev ids.Revision, record []byte) error {
+	if isTombstone(record) {
+		return nil
+	}
+	if sc.need != needKeys {
+		if err := decodeVersion(record, rev, &sc.c.version); err != nil {
+			return sc.v.e.corrupt("%s: %w", ids.KeyString(key), err)
+		}
+		if sc.need != needValues {
+			sc.c.version.Value = nil
+		}
+	}
+	sc.emit(key)
+	return nil
+}
+
+// emitCurrent emits the iterator's record, unless it is a tombstone.
+func (sc *scan) emitCurrent(key []byte, rev ids.Revision) error {
+	if sc.need == needKeys && attributeAt(sc.c.it) != 0 {
+		sc.emit(key)
+		return nil
+	}
+	record, err := sc.v.record(sc.c.it)
 	if err != nil {
 		return err
 	}
-	c.busy = true
-	defer func() { c.busy = false }()
-	if reverse {
-		err = v.scanReverse(c.it, at, fn)
-	} else {
-		err = v.scanForward(c.it, at, fn)
-	}
-	if err != nil {
-		return v.e.wrap(err)
-	}
-	return v.e.wrap(c.it.Error())
+	return sc.emitRecord(key, rev, record)
 }
 
-func (v *View) scanForward(it *pebble.Iterator, at ids.Revision,
-	fn func(key []byte, rev ids.Revision, record []byte) (bool, error),
-) error {
+// trusts reports whether an entry is the version that the scan has to see.
+func (sc *scan) trusts(en *indexEntry) bool {
+	return !en.unsure && en.mod <= sc.at && en.ticket <= sc.v.settled
+}
+
+// lookUp emits the keys of index entries.
+func (sc *scan) lookUp(entries []indexEntry) error {
+	c := sc.c
+	for i := 0; i < len(entries) && !sc.stopped; i++ {
+		en := &entries[i]
+		if sc.need != needValues && sc.trusts(en) {
+			c.version = Version{Mod: en.mod, Create: en.create, Version: en.version, Lease: en.lease, Op: en.op}
+			sc.emit(en.key)
+			continue
+		}
+		c.unbound()
+		sc.v.key = appendVersionKey(sc.v.key[:0], en.key, sc.at)
+		if !c.it.SeekPrefixGE(sc.v.key) {
+			if err := c.it.Error(); err != nil {
+				return err
+			}
+			continue
+		}
+		key, rev, valid := splitVersionKey(c.it.Key())
+		if !valid {
+			return sc.v.e.corrupt("bad version key %x", c.it.Key())
+		}
+		if err := sc.emitCurrent(key, rev); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// stepThrough reads a span with the iterator. If the index would have saved much of that, the keys that it
+// has passed are indexed for the next scan.
+func (sc *scan) stepThrough(span ids.Span) (err error) {
+	c := sc.c
+	c.bound(span)
+	steps, live := stepsOf(c.it), sc.live
+	if sc.reverse {
+		err = sc.backward(c.it)
+	} else {
+		err = sc.forward(c.it)
+	}
+	if err = cmp.Or(err, c.it.Error()); err != nil {
+		return err
+	}
+	avoidable := stepsOf(c.it) - steps
+	if sc.need != needVersions { // which loads values only for their first bytes
+		avoidable = wastedSteps(avoidable, sc.live-live)
+	}
+	switch {
+	case avoidable < indexAfterSteps:
+		return nil
+	case sc.stopped && sc.reverse:
+		span.Start = c.last
+	case sc.stopped:
+		span.End = ids.Next(c.last)
+	}
+	sc.v.e.wantIndexed(span)
+	return nil
+}
+
+// stepsOf returns how many records an iterator has stepped over, including those that GC has deleted.
+func stepsOf(it *pebble.Iterator) int {
+	s := it.Stats()
+	return s.ForwardStepCount[pebble.InternalIterCall] + s.ReverseStepCount[pebble.InternalIterCall]
+}
+
+// wastedSteps returns the steps beyond what live keys take: one each, and one more to skip old versions.
+func wastedSteps(steps, live int) int { return steps - 2*live }
+
+func (sc *scan) forward(it *pebble.Iterator) error {
 	var seek []byte
 	steps := 0 // over versions newer than at, of the key the iterator is on
 	for ok := it.First(); ok; {
 		key, rev, valid := splitVersionKey(it.Key())
 		if !valid {
-			return v.e.corrupt("bad version key %x", it.Key())
+			return sc.v.e.corrupt("bad version key %x", it.Key())
 		}
-		if rev > at {
+		if rev > sc.at {
 			// The next version may belong to another key, so the number of steps is a guess. A seek is
 			// correct in any case.
 			if steps++; steps < stepsBeforeSeek {
@@ -89,42 +221,29 @@ func (v *View) scanForward(it *pebble.Iterator, at ids.Revision,
 				continue
 			}
 			steps = 0
-			seek = appendVersionKey(seek[:0], key, at)
+			seek = appendVersionKey(seek[:0], key, sc.at)
 			ok = it.SeekGE(seek)
 			continue
 		}
 		steps = 0
-		record, err := it.ValueAndErr()
-		if err != nil {
+		if err := sc.emitCurrent(key, rev); err != nil || sc.stopped {
 			return err
-		}
-		if !isTombstone(record) {
-			more, err := fn(key, rev, record)
-			if err != nil || !more {
-				return err
-			}
 		}
 		ok = it.NextPrefix()
 	}
 	return nil
 }
 
-// scanReverse reads each key's versions from the oldest to the newest. It keeps the last one at or below the
-// revision, and passes it to fn when the iterator has left the key.
-func (v *View) scanReverse(it *pebble.Iterator, at ids.Revision,
-	fn func(key []byte, rev ids.Revision, record []byte) (bool, error),
-) error {
+// backward reads each key's versions from the oldest to the newest. It keeps the last one at or below the
+// revision, and emits it when the iterator has left the key.
+func (sc *scan) backward(it *pebble.Iterator) error {
 	var r reverseKey
-	for ok := it.Last(); ok; {
+	for ok := it.Last(); ok && !sc.stopped; {
 		var err error
-		if ok, err = r.collect(v, it, at); err != nil {
-			return err
+		if ok, err = r.collect(sc.v, it, sc.at); err == nil && r.rev != 0 {
+			err = sc.emitRecord(r.prefix[:len(r.prefix)-1], r.rev, r.record)
 		}
-		if r.rev == 0 || isTombstone(r.record) {
-			continue
-		}
-		more, err := fn(r.prefix[:len(r.prefix)-1], r.rev, r.record)
-		if err != nil || !more {
+		if err != nil {
 			return err
 		}
 	}
@@ -154,7 +273,7 @@ func (r *reverseKey) collect(v *View, it *pebble.Iterator, at ids.Revision) (ok 
 		if rev > at {
 			return it.SeekLT(r.prefix), it.Error()
 		}
-		record, err := it.ValueAndErr()
+		record, err := v.record(it)
 		if err != nil {
 			return false, err
 		}
@@ -178,7 +297,7 @@ func (r *reverseKey) jump(v *View, it *pebble.Iterator, at ids.Revision) (ok boo
 	if !valid || !bytes.Equal(key, r.prefix[:len(r.prefix)-1]) {
 		return false, v.lost(it, r.prefix)
 	}
-	record, err := it.ValueAndErr()
+	record, err := v.record(it)
 	if err != nil {
 		return false, err
 	}

@@ -6,13 +6,16 @@ import "github.com/cockroachdb/pebble/v2"
 // As in etcd, logs do not count: neither the engine's own nor those of the Raft groups.
 func (e *Engine) Size() (total, inUse int64) {
 	total = e.DataBytes()
-	return total, max(total-e.garbage(), 0)
+	unused, _ := blobGarbage(e.db.Metrics())
+	return total, max(total-e.garbage()-unused, 0)
 }
 
 // DataBytes returns the size of the replicated data. What no table has yet is half of the engine's log: it
 // was written there as an entry of a Raft log, and again when that was applied.
 func (e *Engine) DataBytes() (total int64) {
-	total = int64(e.db.Metrics().WAL.Size) / 2
+	m := e.db.Metrics()
+	total, _ = blobGarbage(m) // the estimates below have only the values that tables refer to
+	total += int64(m.WAL.Size) / 2
 	for _, s := range [][2]byte{{classSystem, classUser + 1}, {classKeyed, classKeyed + 1}} {
 		n, err := e.db.EstimateDiskUsage([]byte{s[0], 0}, []byte{s[1], 0})
 		if err != nil {
@@ -41,8 +44,12 @@ func (e *Engine) garbage() (bytes int64) {
 }
 
 // tablesByClass ends a table where Raft logs begin or end. Otherwise a table with a few large values would
-// have a block with some of each, and the size of the data could not be told from that of the logs.
+// have a block with some of each, and the size of the data could not be told from that of the logs. Only
+// the keys before them have separated values, since log entries and locks are deleted soon.
 func tablesByClass(start []byte) (policy pebble.SpanPolicy, end []byte, err error) {
+	if len(start) > 0 && start[0] >= classNode {
+		policy.ValueStoragePolicy = pebble.ValueStorageLowReadLatency
+	}
 	for _, class := range []byte{classNode, classKeyed} {
 		if len(start) == 0 || start[0] < class {
 			return policy, []byte{class, 0}, nil

@@ -144,18 +144,19 @@ func (b *Batch) absorb(o *Batch) error {
 	if o.err != nil || o.pb.Empty() {
 		return o.err
 	}
+	b.versions = b.versions || o.versions
 	return b.pb.Apply(o.pb, nil)
 }
 
 // newest calls fn for the newest version of each key of a span. Its arguments are valid only during the call.
+// Of a record that is live and has no lease, fn may get only flags that say so.
 func (v *View) newest(span ids.Span, fn func(key []byte, rev ids.Revision, record []byte) error) error {
+	noFlags := []byte{0}
 	span = span.Intersect(ids.UserSpace)
 	if span.Empty() {
 		return nil
 	}
-	c, err := v.within(func(c *cursor) {
-		c.lower, c.upper = appendPrefix(c.lower[:0], span.Start), appendPrefix(c.upper[:0], span.End)
-	})
+	c, err := v.over(span)
 	if err != nil {
 		return err
 	}
@@ -166,9 +167,11 @@ func (v *View) newest(span ids.Span, fn func(key []byte, rev ids.Revision, recor
 		if !valid {
 			return v.e.corrupt("bad version key %x", c.it.Key())
 		}
-		record, err := c.it.ValueAndErr()
-		if err != nil {
-			return v.e.wrap(err)
+		record := noFlags
+		if attributeAt(c.it) != attributeLive {
+			if record, err = v.record(c.it); err != nil {
+				return v.e.wrap(err)
+			}
 		}
 		if err := fn(key, rev, record); err != nil {
 			return err

@@ -173,17 +173,25 @@ func (v *verifier) checkManifest() error {
 }
 
 // checkTables finds tables that were replaced by others of the same size. Pebble notices missing tables and
-// wrong sizes.
+// wrong sizes, and Engine.checkBlobFiles does so for blob files.
 func (v *verifier) checkTables() error {
+	blobs := map[string]bool{}
+	for _, name := range v.names {
+		blobs[name] = isBlob(name)
+	}
 	for _, num := range slices.Sorted(maps.Keys(v.sums.tables)) {
-		sum, err := tableSum(v.fs, v.path(tableName(num)))
+		name := tableName(num)
+		if blobs[blobName(num)] {
+			name = blobName(num)
+		}
+		sum, err := tableSum(v.fs, v.path(name))
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			delete(v.sums.tables, num)
 		case err != nil:
 			return err
-		case sum != v.sums.tables[num] && (v.tolerateTable == nil || !v.tolerateTable(tableName(num))):
-			return v.corrupt("%s has a checksum mismatch", tableName(num))
+		case sum != v.sums.tables[num] && (v.tolerateTable == nil || !v.tolerateTable(name)):
+			return v.corrupt("%s has a checksum mismatch", name)
 		}
 	}
 	return nil

@@ -20,6 +20,7 @@ type View struct {
 	cursors []*cursor // cursors[0] pins the view
 	err     error     // error of the first iterator
 	key     []byte
+	settled uint64 // the view has all commits up to this ticket of the key index
 }
 
 // cursor is an iterator and its use.
@@ -29,6 +30,25 @@ type cursor struct {
 	bounded bool // it has bounds, which point reads must lift
 	lower   []byte
 	upper   []byte
+
+	// These are the buffers of a scan.
+	entries []indexEntry
+	version Version
+	last    []byte
+}
+
+// bound limits the cursor to a span of addressed keys.
+func (c *cursor) bound(span ids.Span) {
+	c.lower, c.upper = appendPrefix(c.lower[:0], span.Start), appendPrefix(c.upper[:0], span.End)
+	c.it.SetBounds(c.lower, c.upper)
+	c.bounded = true
+}
+
+func (c *cursor) unbound() {
+	if c.bounded {
+		c.it.SetBounds(nil, nil)
+		c.bounded = false
+	}
 }
 
 var viewPool = sync.Pool{New: func() any { return new(View) }}
@@ -40,6 +60,7 @@ func (e *Engine) View() *View {
 	if v.err = e.Err(); v.err != nil { // the memtables may hold commits that were never durable
 		return v
 	}
+	v.settled = e.index.settled.Load()
 	it, err := e.db.NewIter(&pebble.IterOptions{UseL6Filters: true})
 	v.err = e.wrap(err)
 	if v.err != nil {
@@ -62,7 +83,7 @@ func (v *View) Close() {
 	}
 	for _, c := range v.cursors {
 		_ = c.it.Close() // its errors were reported by the reads
-		c.it, c.busy, c.bounded = nil, false, false
+		c.it, c.busy, c.bounded, c.version.Value = nil, false, false, nil
 	}
 	v.cursors = v.cursors[:0]
 	v.e, v.err = nil, nil
@@ -94,9 +115,17 @@ func (v *View) cursor() (*cursor, error) {
 // points returns a cursor without bounds, for reads of single keys.
 func (v *View) points() (*cursor, error) {
 	c, err := v.cursor()
-	if err == nil && c.bounded {
-		c.it.SetBounds(nil, nil)
-		c.bounded = false
+	if err == nil {
+		c.unbound()
+	}
+	return c, err
+}
+
+// over returns a cursor for a span of addressed keys.
+func (v *View) over(span ids.Span) (*cursor, error) {
+	c, err := v.cursor()
+	if err == nil {
+		c.bound(span)
 	}
 	return c, err
 }
@@ -138,6 +167,16 @@ func (v *View) Get(key []byte, at ids.Revision, opt ScanOptions) (ver Version, f
 	return ver, true, nil
 }
 
+// Has reports whether a key has a version, or a tombstone, at exactly this revision. It loads no value.
+func (v *View) Has(key []byte, rev ids.Revision) (bool, error) {
+	c, err := v.points()
+	if err != nil {
+		return false, err
+	}
+	v.key = appendVersionKey(v.key[:0], key, rev)
+	return c.it.SeekPrefixGE(v.key) && bytes.Equal(c.it.Key(), v.key), v.e.wrap(c.it.Error())
+}
+
 // Latest returns the newest version of a key without its value. It may be a tombstone. found is false only if
 // the key has no version at all: it never existed, or GC has removed its tombstone.
 func (v *View) Latest(key []byte) (ver Version, found bool, err error) {
@@ -175,7 +214,7 @@ func (v *View) first(it *pebble.Iterator, engineKey []byte, ver *Version) (bool,
 	if !ok {
 		return false, v.e.corrupt("bad version key %x", it.Key())
 	}
-	record, err := it.ValueAndErr()
+	record, err := v.record(it)
 	if err != nil {
 		return false, v.e.wrap(err)
 	}
@@ -197,7 +236,7 @@ func (v *View) exact(engineKey []byte) ([]byte, bool, error) {
 	if !bytes.Equal(c.it.Key(), engineKey) {
 		return nil, false, nil
 	}
-	value, err := c.it.ValueAndErr()
+	value, err := v.record(c.it)
 	if err != nil {
 		return nil, false, v.e.wrap(err)
 	}
@@ -223,9 +262,7 @@ func (v *View) ScanSystem(span ids.Span, fn func(key, value []byte) (more bool))
 	if span.Empty() {
 		return nil
 	}
-	c, err := v.within(func(c *cursor) {
-		c.lower, c.upper = appendPrefix(c.lower[:0], span.Start), appendPrefix(c.upper[:0], span.End)
-	})
+	c, err := v.over(span)
 	if err != nil {
 		return err
 	}
@@ -267,7 +304,7 @@ func (v *View) plainScan(c *cursor, fn func(key, value []byte) (bool, error)) er
 	c.busy = true
 	defer func() { c.busy = false }()
 	for ok := c.it.First(); ok; ok = c.it.Next() {
-		value, err := c.it.ValueAndErr()
+		value, err := v.record(c.it)
 		if err != nil {
 			return v.e.wrap(err)
 		}
@@ -316,7 +353,7 @@ func (v *View) versions(it *pebble.Iterator, from, to ids.Revision, fn func(key 
 			continue
 		}
 		tooNew = 0
-		record, err := it.ValueAndErr()
+		record, err := v.record(it)
 		if err != nil {
 			return err
 		}

@@ -80,6 +80,7 @@ func (a *Agent) runReports(ctx context.Context) {
 		r.leave(reply.Gone)
 		a.alarms.setFull(reply.Full, reply.Listening)
 		a.takeVerdicts(reply)
+		a.upgradeEngine()
 		a.deps.Quotas.Update(reply.Quotas)
 		r.splitBytes, r.splitLoad = reply.SplitBytes, reply.SplitLoad
 		for _, id := range reply.Wanted {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"go.uber.org/zap"
 )
 
@@ -121,6 +122,16 @@ func (a *Agent) awaitReport(ctx context.Context) bool {
 		}
 	}
 	return true
+}
+
+// upgradeEngine lets the engine use the new on-disk format once no node can be rolled back.
+func (a *Agent) upgradeEngine() {
+	if !a.InForce(catalog.FeatureBlobFiles) {
+		return
+	}
+	if err := a.engine.SeparateValues(); err != nil {
+		a.log.Warn("failed to enable value separation; retrying with the next report", zap.Error(err))
+	}
 }
 
 // collectTimeout is how long a compaction of the engine waits until old versions below the compaction floor

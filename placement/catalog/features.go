@@ -30,6 +30,7 @@ const (
 	FeatureLearners = "learners"
 	FeatureReplaced = "replaced"
 
+	FeatureBlobFiles   = "blob-files"
 	FeatureEarlyRevoke = "early-revoke"
 	FeatureTxnBatches  = "txn-batches"
 )
@@ -56,6 +57,8 @@ var features = []feature{
 	{FeatureLearners, "members without a vote"},
 	// An earlier release cannot read the record of a version that has replaced another one of its revision.
 	{FeatureReplaced, "all versions of a key that one transaction puts and deletes"},
+	// An earlier release neither checks blob files nor frees their space, and refuses the format version.
+	{FeatureBlobFiles, "separate storage of large values"},
 	// An earlier release shows a lease as alive until its record is dropped.
 	{FeatureEarlyRevoke, "faster lease revocation"},
 	// An earlier release would write all transactions of a batch at the revision of the first.

@@ -38,7 +38,7 @@ func copyDir(disk vfs.FS, from, to string) error {
 			err = copyDir(disk, src, dst)
 		case !info.Mode().IsRegular():
 			continue // such as the socket of a node that was killed
-		case strings.HasSuffix(name, ".sst"):
+		case strings.HasSuffix(name, ".sst"), strings.HasSuffix(name, ".blob"):
 			err = vfs.LinkOrCopy(disk, src, dst)
 		case name != "LOCK":
 			err = copyFile(disk, src, dst)

@@ -1,0 +1,250 @@
+package storage
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"io/fs"
+	"slices"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/cockroachkvs"
+	"go.uber.org/zap"
+)
+
+// With value separation, a flush writes large values to blob files, and tables only refer to them. So
+// compactions do not copy them, counts do not load them, and a point read loads only the version it returns.
+//
+// A blob file stays until no table refers to it. The engine frees the unused part of one by compacting those
+// tables into new tables and blob files. It does not use Pebble's rewriting of blob files, which in v2.1
+// panics on a corrupt block, and repeats forever on a file whose table was excised.
+const (
+	// blobValueBytes is the size from which a record is separated. Smaller ones share a block with
+	// several others, which a list would load again for each of them.
+	blobValueBytes = 4 << 10
+	// blobDepthMax is how many overlapping blob files a table may refer to before a compaction copies their
+	// values. Every flush adds one, so with a small limit they are copied as often as without separation.
+	blobDepthMax = 20
+	// blobGarbageShare is the part of all blob files that may be unused.
+	blobGarbageShare = 4
+	// reclaimBytes is about how many bytes of values one round of reclaiming copies.
+	reclaimBytes = 256 << 20
+	// reclaimDelay lets a run of compactions finish before their garbage is measured.
+	reclaimDelay = time.Second
+)
+
+// SeparateValues makes the engine store large values in blob files from now on, also after a restart.
+// Existing values move there when their tables are compacted. It raises the format version, so earlier
+// releases refuse the directory.
+func (e *Engine) SeparateValues() error {
+	if e.separating.Load() {
+		return nil
+	}
+	if err := e.SetNodeValue(formatName, binary.AppendUvarint(nil, formatVersion)); err != nil {
+		return err
+	}
+	e.separating.Store(true)
+	return nil
+}
+
+// separationPolicy is called by Pebble for each flush and compaction.
+func (e *Engine) separationPolicy() pebble.ValueSeparationPolicy {
+	p := pebble.ValueSeparationPolicy{
+		Enabled: e.separating.Load(), MinimumSize: blobValueBytes, MaxBlobReferenceDepth: blobDepthMax,
+		TargetGarbageRatio: 1, // Pebble never rewrites a blob file
+	}
+	if e.reclaims.Load() > 0 {
+		p.MaxBlobReferenceDepth = 0 // every compaction copies its values
+	}
+	return p
+}
+
+// Pebble keeps three bits with each value that is not next to its key. They are 0 for tombstones, and in the
+// tables of earlier releases.
+const (
+	attributeLive pebble.ShortAttribute = 1 + iota
+	attributeLeased
+)
+
+func recordAttribute(key []byte, _ int, record []byte) (pebble.ShortAttribute, error) {
+	switch {
+	case len(key) == 0 || key[0] != classUser || len(record) == 0 || isTombstone(record):
+		return 0, nil
+	case record[0]&flagLease != 0:
+		return attributeLeased, nil
+	}
+	return attributeLive, nil
+}
+
+// attributeAt returns the attribute of the iterator's record, without loading it. 0: unknown.
+func attributeAt(it *pebble.Iterator) pebble.ShortAttribute {
+	value := it.LazyValue()
+	a, _ := value.TryGetShortAttribute()
+	return a
+}
+
+// record loads the iterator's value. Pebble reports a corrupt block of a table to the engine, but not one of
+// a blob file.
+func (v *View) record(it *pebble.Iterator) ([]byte, error) {
+	record, err := it.ValueAndErr()
+	if err != nil && pebble.IsCorruptionError(err) {
+		v.e.fail(err)
+	}
+	return record, err
+}
+
+// blobFile is a live blob file.
+type blobFile struct {
+	name         string
+	size         int64
+	values, used uint64            // bytes before compression
+	tables       []pebble.KeyRange // of the tables that refer to it
+}
+
+func (f *blobFile) garbage() uint64 { return f.values - min(f.used, f.values) }
+
+// blobFiles lists the live blob files.
+func (e *Engine) blobFiles() (files []*blobFile, err error) {
+	// Only the debugging interface has them. An iterator keeps its result from being released.
+	version := e.db.DebugCurrentVersion()
+	pin, err := e.db.NewIter(nil)
+	if err != nil {
+		return nil, err
+	}
+	if version != e.db.DebugCurrentVersion() {
+		_ = pin.Close() // it has read nothing
+		return e.blobFiles()
+	}
+	byID := map[uint64]*blobFile{}
+	for m := range version.BlobFiles.All() {
+		f := &blobFile{name: blobName(uint64(m.Physical.FileNum)), size: int64(m.Physical.Size), values: m.Physical.ValueSize}
+		byID[uint64(m.FileID)], files = f, append(files, f)
+	}
+	for i := range version.Levels {
+		for t := range version.Levels[i].All() {
+			for _, ref := range t.BlobReferences {
+				f := byID[uint64(ref.FileID)]
+				f.used += ref.ValueSize
+				f.tables = append(f.tables, wholePrefixes(t.Smallest().UserKey, t.Largest().UserKey))
+			}
+		}
+	}
+	return files, pin.Close()
+}
+
+// wholePrefixes returns the least range of bare prefixes that contains two engine keys.
+func wholePrefixes(first, last []byte) pebble.KeyRange {
+	c := &cockroachkvs.Comparer
+	return pebble.KeyRange{Start: bytes.Clone(c.Split.Prefix(first)), End: c.ImmediateSuccessor(nil, c.Split.Prefix(last))}
+}
+
+// checkBlobFiles does for blob files what Pebble does for tables at startup, and records their checksums.
+func (e *Engine) checkBlobFiles() error {
+	files, err := e.blobFiles()
+	if err != nil {
+		return err
+	}
+	for _, f := range files {
+		path := e.fs.PathJoin(e.dir, f.name)
+		switch info, err := e.fs.Stat(path); {
+		case errors.Is(err, fs.ErrNotExist):
+			return e.corrupt("%s is missing", f.name)
+		case err != nil:
+			return err
+		case info.Size() != f.size:
+			return e.corrupt("%s has %d bytes, expected %d", f.name, info.Size(), f.size)
+		}
+		e.disk.sums.addTable(e.fs, path)
+	}
+	return nil
+}
+
+// blobGarbage returns how many bytes of the blob files are unused, and their total size.
+func blobGarbage(m *pebble.Metrics) (garbage, total int64) {
+	b := &m.BlobFiles
+	if b.ValueSize <= b.ReferencedValueSize {
+		return 0, int64(b.LiveSize)
+	}
+	return int64(float64(b.LiveSize) * float64(b.ValueSize-b.ReferencedValueSize) / float64(b.ValueSize)), int64(b.LiveSize)
+}
+
+// limitBlobGarbage runs after compactions. Those that it causes make it run again, until little is unused.
+func (e *Engine) limitBlobGarbage(ctx context.Context) {
+	if !pause(ctx, reclaimDelay) {
+		return
+	}
+	garbage, total := blobGarbage(e.db.Metrics())
+	if garbage <= max(total/blobGarbageShare, int64(e.opts.MemTableSize)/4) {
+		return
+	}
+	if _, err := e.reclaimBlobs(ctx); err != nil && ctx.Err() == nil {
+		e.rare.Warn("failed to free the unused space in blob files; retrying after the next compaction", zap.Error(err))
+	}
+}
+
+// reclaimAllBlobs frees all unused space in blob files.
+func (e *Engine) reclaimAllBlobs(ctx context.Context) (err error) {
+	// Concurrent writes make new garbage, so the rounds are limited by the files that there are now.
+	for left, n := int(e.db.Metrics().BlobFiles.LiveCount), 1; err == nil && n > 0 && left > 0; left -= n {
+		n, err = e.reclaimBlobs(ctx)
+	}
+	return err
+}
+
+// reclaimBlobs replaces the blob files with the greatest share of garbage. It returns how many.
+func (e *Engine) reclaimBlobs(ctx context.Context) (n int, err error) {
+	files, err := e.blobFiles()
+	if err != nil {
+		return 0, e.wrap(err)
+	}
+	files = slices.DeleteFunc(files, func(f *blobFile) bool { return f.garbage() == 0 })
+	slices.SortFunc(files, func(a, b *blobFile) int {
+		return cmp.Compare(float64(a.used)/float64(a.values), float64(b.used)/float64(b.values))
+	})
+	var tables []pebble.KeyRange
+	for copied := uint64(0); n < len(files) && copied < reclaimBytes; n++ {
+		share := float64(files[n].garbage()) / float64(files[n].values)
+		if n > 0 && share < float64(files[0].garbage())/float64(files[0].values)/2 {
+			break // not worth it, unless the next round finds otherwise
+		}
+		tables, copied = append(tables, files[n].tables...), copied+files[n].values
+	}
+	return n, e.rewrite(ctx, disjoint(tables))
+}
+
+// disjoint sorts ranges and joins those that overlap.
+func disjoint(ranges []pebble.KeyRange) (out []pebble.KeyRange) {
+	compare := cockroachkvs.Comparer.Compare
+	slices.SortFunc(ranges, func(a, b pebble.KeyRange) int { return compare(a.Start, b.Start) })
+	for _, r := range ranges {
+		if last := len(out) - 1; last < 0 || compare(r.Start, out[last].End) >= 0 {
+			out = append(out, r)
+		} else if compare(r.End, out[last].End) > 0 {
+			out[last].End = r.End
+		}
+	}
+	return out
+}
+
+// rewrite compacts the tables in some ranges, and copies their values to new blob files.
+func (e *Engine) rewrite(ctx context.Context, ranges []pebble.KeyRange) error {
+	e.reclaims.Add(1)
+	defer e.reclaims.Add(-1)
+	// Pebble compacts a table of the last level only if something above overlaps it. The deletion of range
+	// keys does, and changes nothing, because the engine has none.
+	b := e.NewBatch()
+	defer b.Close()
+	for _, r := range ranges {
+		b.fail(b.pb.RangeKeyDelete(r.Start, r.End, nil))
+	}
+	err := b.Commit(false)
+	for _, r := range ranges {
+		if err == nil {
+			err = e.guard(func() error { return e.db.Compact(ctx, r.Start, r.End, false) })
+		}
+	}
+	return err
+}
