@@ -73,9 +73,9 @@ func (rt *Router) logIndex(ctx context.Context, h *pb.ResponseHeader) uint64 {
 // Alarm implements etcdserverpb.MaintenanceServer. A client can only list alarms: each is raised and cleared
 // with its cause. A request to disarm NOSPACE succeeds, because etcd's users send one after a compaction.
 // Here that alarm ends by itself.
-func (s *maintenanceServer) Alarm(_ context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
+func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
 	resp := &pb.AlarmResponse{Header: s.rt.header()}
-	raised := s.rt.cluster.Alarms()
+	raised := currentAlarms(ctx, s.rt)
 	match := func(a *pb.AlarmMember) bool {
 		return (r.MemberID == 0 || r.MemberID == a.MemberID) && (r.Alarm == pb.AlarmType_NONE || r.Alarm == a.Alarm)
 	}

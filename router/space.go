@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -95,6 +96,29 @@ func (rt *Router) stillFull(ctx context.Context, nodes []ids.NodeID) bool {
 		}
 	}
 	return false
+}
+
+// recheckTimeout is how long a listing of alarms waits for the members that they name.
+const recheckTimeout = time.Second
+
+// currentAlarms returns the alarms, without NOSPACE of members that accept writes again but have not reported it
+// yet. Runbooks list the alarms right after freeing space.
+func currentAlarms(ctx context.Context, rt *Router) []*pb.AlarmMember {
+	ctx, cancel := context.WithTimeout(ctx, recheckTimeout)
+	defer cancel()
+	alarms := slices.Clone(rt.cluster.Alarms())
+	var wg sync.WaitGroup
+	for i, a := range alarms {
+		if n := ids.NodeID(a.MemberID); a.Alarm == pb.AlarmType_NOSPACE && n != rt.self {
+			wg.Go(func() {
+				if !rt.stillFull(ctx, []ids.NodeID{n}) {
+					alarms[i] = nil
+				}
+			})
+		}
+	}
+	wg.Wait()
+	return slices.DeleteFunc(alarms, func(a *pb.AlarmMember) bool { return a == nil })
 }
 
 func (rt *Router) fullNodes() (nodes []ids.NodeID) {

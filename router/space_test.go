@@ -47,3 +47,16 @@ func TestFullNodeWithoutDirectory(t *testing.T) {
 		}
 	})
 }
+
+// TestAlarmListIsCurrent: a member that has freed space is not listed any more, even before its next report.
+func TestAlarmListIsCurrent(t *testing.T) {
+	bubble(t, 4, nil, func(c *fakeCluster) {
+		n := c.nodes[1]
+		n.alarms = []*pb.AlarmMember{{MemberID: 3, Alarm: pb.AlarmType_NOSPACE}, {MemberID: 4, Alarm: pb.AlarmType_NOSPACE}}
+		c.nodes[4].alarms = n.alarms
+		resp, err := n.router.Maintenance().Alarm(context.Background(), &pb.AlarmRequest{})
+		if err != nil || len(resp.Alarms) != 1 || resp.Alarms[0].MemberID != 4 {
+			t.Errorf("got %v, %v; want only member 4", resp, err)
+		}
+	})
+}
