@@ -11,8 +11,8 @@ import (
 	etcdversion "go.etcd.io/etcd/api/v3/version"
 )
 
-// Version is the next release.
-const Version = "0.1.0-dev"
+// Version is the release that this source tree is, or leads to. deploy/release reads it from this line.
+const Version = "0.2.0"
 
 type versionInfo struct {
 	Version  string `json:"version"`
