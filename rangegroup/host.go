@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -89,6 +90,8 @@ type Host struct {
 	gc         *collector
 	pipelines  *pipeline.Deps
 	counts     keycount.Counts
+	recounts   recounter
+	leaders    nodeclaim.Table[*Replica]
 
 	mu struct {
 		sync.RWMutex
@@ -176,18 +179,25 @@ func (h *Host) Add(s storage.RangeState, campaign bool) error {
 	}
 	r.setGroup(g)
 	g.Schedule() // for requests that were queued before
+	if s.Applied.MaxRevision > 1 {
+		r.recount(recountLater)
+	} else {
+		r.recount(recountSoon) // it is empty
+	}
 	return nil
 }
 
 // Start begins garbage collection.
 func (h *Host) Start() error {
 	h.gc.start()
+	h.recounts.start()
 	return nil
 }
 
 // Close fails all waiting requests. The groups must have been stopped before. It may be called twice.
 func (h *Host) Close() error {
 	h.gc.stop()
+	h.recounts.stop()
 	h.mu.Lock()
 	if h.mu.closed {
 		h.mu.Unlock()
@@ -365,15 +375,7 @@ func (h *Host) Read(
 	if r.quarantined.Load() {
 		return eval.Part{}, r.errQuarantined()
 	}
-	view := h.engine.View()
-	defer view.Close()
-	var reader eval.Reader = view
-	var counter *keycount.Counter
-	if !span.Single() {
-		counter = h.counts.Counter(view, at, s.gcFloor)
-		reader = countedView{view, counter}
-	}
-	part, err := eval.ReadPart(reader, span, at, q)
+	part, counter, err := r.readPart(span, at, s.gcFloor, q)
 	if err != nil {
 		return eval.Part{}, err
 	}
@@ -407,17 +409,6 @@ func (h *Host) Read(
 		r.noteRead(span, &part, stands)
 	}
 	return part, nil
-}
-
-// countedView is a view that counts with the help of earlier counts.
-type countedView struct {
-	*storage.View
-	counter *keycount.Counter
-}
-
-// Count implements eval.Reader. The revision is the counter's.
-func (v countedView) Count(span ids.Span, _ ids.Revision) (int64, error) {
-	return v.counter.Count(span)
 }
 
 func (r *Replica) replacing() error {

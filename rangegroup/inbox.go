@@ -12,6 +12,7 @@ type event struct {
 	write   *pipeline.Proposal
 	confirm *pipeline.Confirmation
 	answer  *pipeline.Exchanged
+	visit   *visit
 	run     func(*Replica) // control, rare
 	floor   ids.Revision   // propose this physical compaction floor
 }

@@ -30,6 +30,7 @@ type lead struct {
 	transferPoke     time.Time // when to set the next timer for it
 	noTransferBefore time.Time // set after a transfer that failed
 	change           *change   // of the range itself; nil: none is under way
+	listing          listing
 }
 
 // inDoubtMax bounds how long a client waits for the outcome of a batch in doubt. A replica that is cut off,
@@ -59,6 +60,7 @@ func (r *Replica) startLeading(s multiraft.Status) {
 func (r *Replica) stopLeading(why error) {
 	l := r.lead
 	r.lead = nil
+	l.unlist(r.host)
 	r.tally.Store(nil)
 	if c := l.change; c != nil && c.index != 0 {
 		r.finish(c.p, nil, &ids.AmbiguousError{Range: r.id, Reason: "the leader changed before the range did"})

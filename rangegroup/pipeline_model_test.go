@@ -52,6 +52,8 @@ type fakeSequencer struct {
 	epoch   uint64
 	asked   func() // called when Current is read; answers may come just then
 
+	sessions, standings uint64 // before the current ones
+
 	upgrading bool // from a release that cannot read replaced versions
 }
 
@@ -72,7 +74,7 @@ func (s *fakeSequencer) Current() ids.Revision {
 func (s *fakeSequencer) answer(err error, n int) bool {
 	joins := s.joins[:min(n, len(s.joins))]
 	s.joins = s.joins[len(joins):]
-	a := Answer{Err: err, Session: 1, Current: s.current, Floor: -1}
+	a := Answer{Err: err, Session: 1 + s.sessions, Standings: s.standings, Current: s.current, Floor: -1}
 	for _, j := range joins {
 		if j.Want > 0 {
 			b := a
@@ -175,6 +177,8 @@ type pipelineWorld struct {
 	maxed ids.Revision // greatest revision that a client has been told
 	claim []struct{ c Claim }
 	fail  string
+
+	watcher nodeWatcher
 }
 
 func newPipelineWorld(t *testing.T, seed int64) *pipelineWorld {
@@ -327,8 +331,10 @@ func (w *pipelineWorld) step() {
 	switch p := w.rng.Intn(100); {
 	case p < 35:
 		w.submit()
-	case p < 43:
+	case p < 40:
 		w.confirm()
+	case p < 43:
+		w.claimNode()
 	case p < 68:
 		w.r.process(w.g)
 	case p < 80:

@@ -176,50 +176,23 @@ func (r *Replica) freed(t *tally) bool {
 		)
 }
 
-// tallyWait is how long the worker may take to begin a tally.
-const tallyWait = 5 * time.Second
-
 // beginTally makes the worker begin a tally between two entries, and returns a view of the engine as of then.
 // The tally is nil if the range does not fit any more.
 func (r *Replica) beginTally(
 	ctx context.Context,
 	of []quota.Measured,
 	old *tally,
-) (*tally, *storage.View, error) {
-	ctx, cancel := context.WithTimeout(ctx, tallyWait)
-	defer cancel()
-	type begun struct {
-		tally *tally
-		view  *storage.View
-	}
-	ch := make(chan begun)
-	turn, ok := r.inbox.push(event{run: func(r *Replica) {
-		var b begun
-		if r.lead != nil {
-			b.tally, b.view = newTally(of, r.desc.Span, r.applied.Collected), r.host.engine.View()
-			if old.fits(of, r.desc.Span) {
-				b.tally.before = old.uses()
-			}
-			r.tally.Store(b.tally)
+) (t *tally, view *storage.View, err error) {
+	view, err = r.pin(ctx, func() bool {
+		if r.lead == nil {
+			return false
 		}
-		select {
-		case ch <- b: // the caller waits for it
-		case <-ctx.Done():
-			if b.view != nil {
-				b.view.Close()
-			}
+		t = newTally(of, r.desc.Span, r.applied.Collected)
+		if old.fits(of, r.desc.Span) {
+			t.before = old.uses()
 		}
-	}})
-	if !ok {
-		return nil, nil, r.closing()
-	}
-	if turn {
-		r.schedule()
-	}
-	select {
-	case b := <-ch:
-		return b.tally, b.view, nil
-	case <-ctx.Done():
-		return nil, nil, ctx.Err()
-	}
+		r.tally.Store(t)
+		return true
+	})
+	return t, view, err
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/rangegroup/keycount"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"
 	"github.com/pontoon-kv/pontoon/rangegroup/request"
@@ -29,19 +30,21 @@ type Replica struct {
 	log     *zap.Logger
 
 	// Used from any goroutine.
-	group    atomic.Pointer[group] // nil for a moment while the replica is added
-	inbox    inbox
-	waits    appliedWaiters
-	claims   claims
-	shared   atomic.Pointer[shared]
-	load     load
-	feeds    feeds
-	samples  samples
-	caughtUp atomic.Pointer[[]ids.NodeID]
-	halted   atomic.Bool             // it has stopped for good, and another replica will take over its data
-	absorber atomic.Pointer[Replica] // the replica that will take them over
-	checks   checks
-	tally    atomic.Pointer[tally] // nil: no quota counts here, or it is not counted yet
+	group      atomic.Pointer[group] // nil for a moment while the replica is added
+	inbox      inbox
+	waits      appliedWaiters
+	claims     claims
+	shared     atomic.Pointer[shared]
+	load       load
+	feeds      feeds
+	samples    samples
+	caughtUp   atomic.Pointer[[]ids.NodeID]
+	halted     atomic.Bool             // it has stopped for good, and another replica will take over its data
+	absorber   atomic.Pointer[Replica] // the replica that will take them over
+	checks     checks
+	tally      atomic.Pointer[tally]          // nil: no quota counts here, or it is not counted yet
+	total      atomic.Pointer[keycount.Total] // nil: see totals.go
+	recounting atomic.Int32                   // a recountPriority
 	// quarantined: it differs from the others and serves nothing any more; see check.go
 	quarantined atomic.Bool
 
@@ -147,7 +150,12 @@ func (r *Replica) hold() (due bool) {
 }
 
 func (r *Replica) handle(g group, e *event) {
+	if e.confirm == nil && e.answer == nil && e.visit == nil {
+		r.lead.setBusy(r.host)
+	}
 	switch {
+	case e.visit != nil:
+		r.serving().visit(r, g, e.visit)
 	case e.write != nil && e.write.Kind.Class == request.Check:
 		r.acceptCheck(g, e.write)
 	case e.write != nil && e.write.Kind.Class == request.Change:
@@ -205,6 +213,7 @@ func (r *Replica) answered(a *pipeline.Exchanged) {
 		a.Fail(r.notLeader())
 		return
 	}
+	l.passedFence(r, a.Tenure())
 	l.pipeline.Answered(a)
 }
 
@@ -283,6 +292,7 @@ func deletesSpans(e *raftpb.Entry) bool {
 func (r *Replica) applyTogether(g group, entries []*raftpb.Entry) error {
 	last := entries[len(entries)-1]
 	if l := r.lead; l != nil && l.pipeline != nil {
+		l.setBusy(r.host)
 		l.pipeline.Committed(last.GetIndex())
 	}
 	b := r.host.engine.NewBatch()
@@ -354,7 +364,11 @@ func (r *Replica) applyEntry(b *storage.Batch, g group, e *raftpb.Entry, resolve
 		return nil
 	}
 	if solitary(e) {
-		return r.applyChange(b, g, e)
+		err := r.applyChange(b, g, e)
+		if r.outcome.moved {
+			r.dropTotal(recountSoon)
+		}
+		return err
 	}
 	if len(e.GetData()) == 0 {
 		return nil // a new leader's first entry
@@ -370,6 +384,9 @@ func (r *Replica) applyEntry(b *storage.Batch, g group, e *raftpb.Entry, resolve
 	case logentry.Writes, logentry.Steps, logentry.LeaseSteps:
 		r.checkRevisions(&h, *resolved)
 		if err := b.ApplyWrites(writes); err != nil {
+			return err
+		}
+		if err := r.applyToTotal(&h, writes, e.GetIndex()); err != nil {
 			return err
 		}
 		t := r.tally.Load()
@@ -447,6 +464,7 @@ func (r *Replica) decideInDoubt(e *raftpb.Entry) {
 func (r *Replica) restored(s storage.RangeState) {
 	r.giveUpInDoubt(time.Time{}, "replaced by a snapshot") // which may hold these requests or not
 	r.desc, r.conf, r.applied = s.Descriptor, s.ConfState, s.Applied
+	r.dropTotal(recountLater)
 	r.publish()
 	r.feeds.end(&ids.UnavailableError{Range: r.id, Reason: "the replica was replaced by a snapshot"}, r.applied.Index, false)
 	r.claims.note(r.proven(), r.applied.Index)
@@ -497,6 +515,8 @@ func (r *Replica) stop(why error) {
 			e.confirm.Done(Claim{}, why)
 		case e.answer != nil:
 			e.answer.Fail(why)
+		case e.visit != nil:
+			e.visit.done(Claim{}, why)
 		}
 	}
 	if r.lead != nil {

@@ -7,6 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -17,6 +18,8 @@ import (
 type nodeClaimer interface {
 	ClaimNode(span ids.Span, since nodeclaim.Cursor, remote bool, done func(*nodeclaim.Claim, error))
 }
+
+var _ nodeClaimer = (*rangegroup.Host)(nil)
 
 var errNoNodeClaims = status.Error(codes.Unimplemented, "node claims are not supported")
 
