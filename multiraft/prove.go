@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -29,15 +29,7 @@ const (
 )
 
 // electorate has the voters of a group, as its leader knows them. It is replaced, never changed.
-type electorate struct {
-	term   uint64  // in which this replica leads
-	others []voter // without this replica
-}
-
-type voter struct {
-	replica ids.ReplicaID
-	node    ids.NodeID
-}
+type electorate = vouch.Authority
 
 // noteElectorate publishes the voters that can prove this replica's leadership. It publishes none unless the
 // replica leads and a single plain majority decides.
@@ -47,10 +39,10 @@ func (g *Group) noteElectorate() {
 		g.electorate.Store(nil)
 		return
 	}
-	e := &electorate{term: g.status.Term}
+	e := &electorate{Term: g.status.Term}
 	for _, id := range conf.GetVoters() {
 		if id != uint64(g.replica) {
-			e.others = append(e.others, voter{ids.ReplicaID(id), g.nodeOf(ids.ReplicaID(id))})
+			e.Others = append(e.Others, vouch.Voter{Replica: ids.ReplicaID(id), Node: g.nodeOf(ids.ReplicaID(id))})
 		}
 	}
 	g.electorate.Store(e)
@@ -64,18 +56,18 @@ func (g *Group) noteElectorate() {
 // Any goroutine may call Prove.
 func (g *Group) Prove(term uint64, done func(ok bool)) (ok, known bool) {
 	e := g.electorate.Load()
-	if e == nil || e.term != term || g.promised.Load() != term {
+	if e == nil || e.Term != term || g.promised.Load() != term {
 		return false, true
 	}
 	p := &proof{g: g, e: e, first: int(g.quickest.Load()), done: done}
-	p.missing, p.open = (len(e.others)+1)/2, len(e.others)
+	p.missing, p.open = (len(e.Others)+1)/2, len(e.Others)
 	if p.missing == 0 {
 		return true, true
 	}
 	p.mu.Lock()
 	p.timer = time.AfterFunc(proveHedge, p.late)
 	p.mu.Unlock()
-	p.ask((len(e.others) + 1) / 2)
+	p.ask((len(e.Others) + 1) / 2)
 	return false, false
 }
 
@@ -102,14 +94,10 @@ func (p *proof) ask(upTo int) {
 	p.asked = max(from, upTo)
 	p.mu.Unlock()
 	for i := from; i < upTo; i++ {
-		at := (p.first + i) % len(p.e.others)
-		v := p.e.others[at]
-		b := binary.AppendUvarint(make([]byte, 0, 2*binary.MaxVarintLen64), uint64(p.g.r))
-		b = binary.AppendUvarint(b, uint64(v.replica))
+		at := (p.first + i) % len(p.e.Others)
 		h := p.g.host
-		h.cfg.Transport.Go(h.ctx, v.node, transport.MethodProve, b, func(payload []byte, err error) {
-			promised, n := binary.Uvarint(payload)
-			p.answered(at, err == nil && n > 0 && promised <= p.e.term)
+		AskPromise(h.ctx, h.cfg.Transport, p.g.r, p.e.Others[at], func(promised uint64, err error) {
+			p.answered(at, err == nil && promised <= p.e.Term)
 		})
 	}
 }
@@ -130,7 +118,7 @@ func (p *proof) answered(at int, vouches bool) {
 	case !possible:
 		p.end(false)
 	case !vouches:
-		p.ask(len(p.e.others))
+		p.ask(len(p.e.Others))
 	}
 }
 
@@ -147,7 +135,7 @@ func (p *proof) late() {
 		p.end(false)
 		return
 	}
-	p.ask(len(p.e.others))
+	p.ask(len(p.e.Others))
 }
 
 func (p *proof) end(proven bool) {
@@ -159,7 +147,7 @@ func (p *proof) end(proven bool) {
 	if over {
 		return
 	}
-	p.done(proven && p.g.promised.Load() == p.e.term)
+	p.done(proven && p.g.promised.Load() == p.e.Term)
 }
 
 // HandleProve answers another node's question of MethodProve.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/pace"
+	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
@@ -32,6 +33,7 @@ type Client struct {
 	log     *zap.Logger
 	metrics *clientMetrics
 	born    time.Time
+	prover  *vouch.Prover
 
 	known   atomic.Uint64
 	current atomic.Int64
@@ -46,7 +48,9 @@ type Client struct {
 		driving  bool
 		window   pace.Window
 		conn     connection
-		heard    time.Duration // when the newest answer arrived; see now
+		heard    time.Duration // when an answer was last proven; see now
+		answered time.Duration // when the newest answer arrived, or the wait for one began
+		watched  *vouch.Proof  // the proof that watchProof got last
 		sent     time.Duration // when the newest exchange was sent
 		onFloor  []func(ids.Revision)
 		told     ids.Revision // the floor that onFloor got last
@@ -107,6 +111,7 @@ func NewClient(cfg ClientConfig) (*Client, error) {
 	c.mu.told = catalog.NoFloor
 	c.floor.Store(int64(catalog.NoFloor))
 	c.ctx, c.cancel = context.WithCancel(context.Background())
+	c.initProver()
 	c.metrics = newClientMetrics(cfg.Registerer, c)
 	return c, nil
 }
@@ -131,6 +136,7 @@ func (c *Client) Close() error {
 	notices := c.mu.notices
 	c.mu.notices = nil
 	c.drive()
+	c.prover.Close()
 	for _, n := range notices {
 		n.reply(nil, ErrClosed)
 	}
@@ -245,7 +251,7 @@ func (c *Client) CutOff() (better ids.NodeID, ok bool) {
 // returns, possibly on another goroutine. It must not block, and it may join again.
 //
 // The Done calls of one node are made one at a time, in the order of exchanges. Within one answer, joins that
-// wanted revisions come first.
+// wanted revisions come first. Joins that await their proof keep this order only among themselves.
 func (c *Client) Join(j Join) {
 	now := c.now()
 	c.mu.Lock()
@@ -314,6 +320,7 @@ func (c *Client) drive() {
 		clear(results)
 		if send {
 			c.send(out)
+			c.prover.Start()
 		}
 		c.mu.Lock()
 	}
@@ -341,11 +348,17 @@ func (c *Client) nextLocked(keepAlive bool) (outgoing, bool) {
 	if p := c.mu.x.Pacing(); p >= pacingLeast && !keepAlive && c.mu.x.InFlight() > 0 && now < c.mu.sent+p {
 		return outgoing{}, false // the answer that is under way calls drive again
 	}
+	if now-c.mu.heard > c.cfg.LeaseDuration/4 {
+		c.mu.x.ProveNext()
+	}
 	req, ok := c.mu.x.Next(keepAlive)
 	if !ok && c.mu.x.Pending() > 0 && c.mu.window.Open(c.mu.x.InFlight()) {
 		req, ok = c.mu.x.NextPaced()
 	}
 	if ok {
+		if c.mu.x.InFlight() == 1 {
+			c.mu.answered = now
+		}
 		c.mu.window.Sent()
 		c.mu.sent = now
 		c.metrics.exchanged()
@@ -396,6 +409,7 @@ func (c *Client) receive(o outgoing, a sequencer.Answer) {
 	}
 	alive := c.mu.x.Receive(n, o.req.Seq, a)
 	now := c.now()
+	var unproven *vouch.Proof
 	switch {
 	case !alive:
 		if a.Leader != 0 && a.Leader != o.to {
@@ -403,20 +417,26 @@ func (c *Client) receive(o outgoing, a sequencer.Answer) {
 		}
 		c.lostLocked(a.Leader, now)
 	case a.Refusal == sequencer.Served:
-		c.mu.heard = now
 		if o.req.Seq == 0 {
+			c.mu.heard = now
 			c.openedLocked(a.Epoch)
 		} else {
+			unproven = c.servedByLocked()
 			c.metrics.answered(now - o.at)
 		}
 	}
 	c.publishLocked()
 	c.drive()
+	if unproven != nil {
+		c.watchProof(n, unproven)
+		c.prover.Start()
+	}
 }
 
 // publishLocked publishes the values of an answer, before any caller gets its result.
 func (c *Client) publishLocked() {
 	c.known.Store(c.mu.x.Known())
+	c.prover.Learn(c.mu.x.Authority())
 	c.current.Store(int64(c.mu.x.Current()))
 	c.floor.Store(int64(c.mu.x.Fresh().Floor))
 	c.authBar.Store(c.mu.x.AuthBar())

@@ -20,6 +20,9 @@ type replyFunc func(sequencer.Answer)
 // that moment.
 func (s *Service) exchange(req sequencer.Request, reply replyFunc) {
 	s.mu.Lock()
+	if req.OffersProof && s.mu.group != nil {
+		req.Vouched = s.mu.group.Authority()
+	}
 	s.mu.machine.Submit(s.cfg.Clock.Now(), req, reply)
 	g, hungry := s.mu.group, s.mu.machine.Hungry()
 	s.flushLocked()

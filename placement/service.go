@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/pace"
+	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -61,6 +63,7 @@ type Service struct {
 	}
 	reports  reports
 	findings findings
+	prover   atomic.Pointer[vouch.Prover] // of this node's client, if it has one
 
 	// The group's worker owns these.
 	state   storage.RangeState
@@ -445,6 +448,9 @@ func (s *Service) stopSequencer(ctx context.Context) (stopped bool, err error) {
 	}
 	if err != nil {
 		return false, fmt.Errorf("release the sequencer: %w", err)
+	}
+	if p := s.prover.Load(); p != nil {
+		p.Drain(ctx) // the successor's election would fail these proofs, and their revisions would be skipped
 	}
 	return true, nil
 }

@@ -39,7 +39,7 @@ func (c *Client) tend() time.Duration {
 	// A late response shows that the network is slow. With a fixed timeout no session would ever open.
 	patience := min(max(d/2, 2*k.late), 2*d)
 	switch {
-	case ready && c.mu.x.InFlight() > 0 && silent > 2*d:
+	case ready && c.mu.x.InFlight() > 0 && now-c.mu.answered > 2*d:
 		c.log.Warn("the sequencer is silent: giving the session up")
 		c.mu.x.Close()
 		c.lostLocked(0, now)

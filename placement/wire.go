@@ -3,6 +3,7 @@ package placement
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -16,7 +17,7 @@ func encodeRequest(r *sequencer.Request) ([]byte, error) {
 	m := &pontoonpb.ExchangeRequest{
 		Node: uint64(r.Session.Node), Incarnation: r.Session.Incarnation, Session: r.Session.N,
 		Seq: r.Seq, Epoch: r.Epoch, Ack: r.Ack, Wanted: r.Wanted, AuthPromise: r.AuthPromise,
-		AuthLeast: r.AuthLeast,
+		AuthLeast: r.AuthLeast, OffersProof: r.OffersProof,
 	}
 	if len(r.Registrations) > 0 {
 		m.Registrations = make([]*pontoonpb.Registration, len(r.Registrations))
@@ -41,7 +42,7 @@ func decodeRequest(payload []byte) (sequencer.Request, error) {
 	r := sequencer.Request{
 		Session: sequencer.SessionID{Node: ids.NodeID(m.Node), Incarnation: m.Incarnation, N: m.Session},
 		Seq:     m.Seq, Epoch: m.Epoch, Ack: m.Ack, Wanted: m.Wanted, AuthPromise: m.AuthPromise,
-		AuthLeast: m.AuthLeast,
+		AuthLeast: m.AuthLeast, OffersProof: m.OffersProof,
 	}
 	for _, g := range m.Registrations {
 		r.Registrations = append(r.Registrations, sequencer.Registration{
@@ -63,7 +64,7 @@ func encodeAnswer(a *sequencer.Answer) ([]byte, error) {
 		), AuthRevision: a.Fresh.AuthRevision, SettingsVersion: a.Fresh.SettingsVersion,
 		PacingUs: uint32(a.Pacing / time.Microsecond), Keep: int64(a.Fresh.Keep),
 		AuthFence: a.AuthFence, AuthOld: a.AuthOld, AuthVersion: a.Fresh.AuthVersion,
-		KeepsReplaced: a.Fresh.KeepsReplaced,
+		KeepsReplaced: a.Fresh.KeepsReplaced, Unproven: a.Unproven.ToProto(),
 	}
 	for _, s := range a.Standings {
 		m.Standings = append(
@@ -79,6 +80,10 @@ func decodeAnswer(payload []byte) (sequencer.Answer, error) {
 	if err := proto.Unmarshal(payload, &m); err != nil {
 		return sequencer.Answer{}, err
 	}
+	unproven, err := vouch.FromProto(m.Unproven)
+	if err != nil {
+		return sequencer.Answer{}, err
+	}
 	a := sequencer.Answer{
 		Refusal: sequencer.Refusal(
 			m.Refusal,
@@ -89,7 +94,7 @@ func decodeAnswer(payload []byte) (sequencer.Answer, error) {
 			SettingsVersion: m.SettingsVersion,
 			KeepsReplaced:   m.KeepsReplaced,
 		},
-		AuthFence: m.AuthFence, AuthOld: m.AuthOld,
+		AuthFence: m.AuthFence, AuthOld: m.AuthOld, Unproven: unproven,
 		// The encoding keeps whole microseconds. Timers are no more precise.
 		Pacing: time.Duration(m.PacingUs) * time.Microsecond,
 	}

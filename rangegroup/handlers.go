@@ -2,8 +2,10 @@ package rangegroup
 
 import (
 	"context"
+	"slices"
 	"sync"
 
+	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -83,7 +85,8 @@ func (h *Host) HandleConfirm(_ ids.NodeID, payload []byte, reply func([]byte, er
 	g := &confirmGather{results: make([]*pontoonpb.ConfirmResult, len(call.Items)), left: len(call.Items), reply: reply}
 	for i, it := range call.Items {
 		h.confirm(ids.RangeID(it.RangeId), &pipeline.Confirmation{
-			Generation: ids.Generation(it.Generation), Remote: true, Done: func(c Claim, err error) { g.done(i, c, err) },
+			Generation: ids.Generation(it.Generation), Remote: true, Unproven: call.OffersProof,
+			Done: func(c Claim, err error) { g.done(i, c, err) },
 		})
 	}
 }
@@ -94,11 +97,12 @@ const confirmLockedMax = 12 << 20
 
 // confirmGather collects the claims of one call.
 type confirmGather struct {
-	mu      sync.Mutex
-	results []*pontoonpb.ConfirmResult // guarded by mu, each written once
-	left    int                        // guarded by mu
-	locked  int                        // guarded by mu: bytes of the locks that the claims list
-	reply   func([]byte, error)
+	mu          sync.Mutex
+	results     []*pontoonpb.ConfirmResult // guarded by mu, each written once
+	left        int                        // guarded by mu
+	locked      int                        // guarded by mu: bytes of the locks that the claims list
+	authorities []*vouch.Authority         // guarded by mu: of the unproven claims
+	reply       func([]byte, error)
 }
 
 func (g *confirmGather) done(i int, c Claim, err error) {
@@ -120,15 +124,35 @@ func (g *confirmGather) done(i int, c Claim, err error) {
 		r = &pontoonpb.ConfirmResult{Error: wire.ErrorToProto(err)}
 	} else {
 		g.locked += locked
+		r.Unproven = g.numberLocked(c.Unproven)
 	}
 	g.results[i] = r
 	g.left--
 	last := g.left == 0
 	g.mu.Unlock()
 	if last {
-		out, err := proto.Marshal(&pontoonpb.ConfirmReply{Results: g.results})
-		g.reply(out, err)
+		m := &pontoonpb.ConfirmReply{Results: g.results}
+		for _, a := range g.authorities {
+			m.Authorities = append(m.Authorities, a.ToProto())
+		}
+		g.reply(proto.Marshal(m))
 	}
+}
+
+// numberLocked returns the value of ConfirmResult.Unproven for a claim's authority.
+func (g *confirmGather) numberLocked(a *vouch.Authority) uint32 {
+	if a == nil {
+		return 0
+	}
+	if !slices.ContainsFunc(g.authorities, a.Equal) {
+		g.authorities = append(g.authorities, a)
+	}
+	return uint32(1 + slices.IndexFunc(g.authorities, a.Equal))
+}
+
+// ConfirmUnproven is Confirm without the wait for the sequencer's proof. See Claim.Unproven.
+func (h *Host) ConfirmUnproven(id ids.RangeID, gen ids.Generation, done func(Claim, error)) {
+	h.confirm(id, &pipeline.Confirmation{Generation: gen, Unproven: true, Done: done})
 }
 
 // ConfirmWait is Confirm for callers that wait.

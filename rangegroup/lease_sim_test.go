@@ -321,6 +321,7 @@ func (w *leaseSim) step() {
 	sr := all[w.rng.IntN(3)]
 	r := sr.replicas[w.rng.IntN(2)]
 	n := w.nodes[w.rng.IntN(2)]
+	n.chance = w.proofChance
 	switch p := w.rng.IntN(100); {
 	case p < 20:
 		r.process()

@@ -34,6 +34,9 @@ type simSeqNode struct {
 	floor     ids.Revision // 0: nothing is compacted
 	joins     []Join
 	delivered []func()
+	// If chance is set, responses arrive before their proofs, which end in any order and sometimes fail.
+	chance   *rand.Rand
+	unproven unprovenSequencer
 }
 
 func (n *simSeqNode) Join(j Join)           { n.joins = append(n.joins, j) }
@@ -71,6 +74,9 @@ func (n *simSeqNode) exchange(k int) {
 		for _, wants := range []bool{true, false} {
 			for i, j := range joins {
 				if (j.Want > 0) == wants {
+					if n.chance != nil && answers[i].Err == nil && n.chance.IntN(2) == 0 {
+						answers[i].Proof = n.unproven.begin()
+					}
 					j.Done(answers[i])
 				}
 			}
@@ -79,6 +85,9 @@ func (n *simSeqNode) exchange(k int) {
 }
 
 func (n *simSeqNode) deliver() {
+	for n.chance != nil && n.chance.IntN(2) == 0 {
+		n.unproven.endAny(n.chance.IntN)
+	}
 	if len(n.delivered) > 0 {
 		f := n.delivered[0]
 		n.delivered = n.delivered[1:]
@@ -177,6 +186,8 @@ func (w *txnSim) commit(sr *simRange, n uint64) {
 }
 
 type txnSim struct {
+	proofChance *rand.Rand // see simSeqNode.chance; only random steps use it
+
 	t     *testing.T
 	rng   *rand.Rand
 	seq   *simSequencer
@@ -254,6 +265,9 @@ func newTxnSim(t *testing.T, seed uint64) *txnSim {
 func newSim(t *testing.T, seed uint64, together bool) *txnSim {
 	w := &txnSim{together: together, t: t, rng: rand.New(rand.NewPCG(seed, 7)), seq: &simSequencer{current: 1, registered: map[ids.RangeID]uint64{}}}
 	w.slowNews = seed%2 == 0
+	if seed%3 == 2 {
+		w.proofChance = rand.New(rand.NewPCG(seed, 8))
+	}
 	for i := range w.nodes {
 		w.nodes[i] = &simSeqNode{s: w.seq, seen: 1}
 	}
@@ -324,6 +338,7 @@ func (w *txnSim) step() {
 	sr := w.anyRange()
 	r := sr.replicas[w.rng.IntN(2)]
 	n := w.nodes[w.rng.IntN(2)]
+	n.chance = w.proofChance
 	switch p := w.rng.IntN(100); {
 	case p < 20:
 		r.process()

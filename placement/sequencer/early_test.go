@@ -70,6 +70,7 @@ func (w *world) exchange(n int) {
 		w.flush(c.to)
 		w.receive(c)
 	}
+	w.poll(n)
 	for _, g := range w.groups[1:] {
 		w.work(g.reps[n])
 	}

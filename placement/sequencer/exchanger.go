@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/pace"
+	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -41,6 +42,13 @@ type Exchanger struct {
 	standings  map[ids.RangeID]Standing
 	raised     uint64 // how often a standing has risen
 
+	// See unproven.go.
+	prover    Prover // nil: the sequencer proves all responses
+	authority *vouch.Authority
+	lastProof *vouch.Proof
+	proveNext bool
+	unproven  []Delivery // of joins that await their proofs, in order
+
 	pending []waiting
 	out     []Delivery
 	free    []*exchange
@@ -76,6 +84,9 @@ type exchange struct {
 	joins    []Join
 	answered bool
 	answer   Answer
+
+	offered, needsProof bool
+	proof               *vouch.Proof
 }
 
 // Delivery is a result and the join that gets it.
@@ -182,10 +193,7 @@ func (x *Exchanger) Expire(before time.Duration, err error) {
 }
 
 func (x *Exchanger) fail(j Join, err error) {
-	x.out = append(
-		x.out,
-		Delivery{j.Done, Result{Err: err, Session: x.n, Current: x.current, Floor: x.fresh.Floor}},
-	)
+	x.emit(&j, Result{Err: err, Session: x.n, Current: x.current, Floor: x.fresh.Floor})
 }
 
 // Next returns the next request to send, if there are joins and fewer than flightMax exchanges are under way.
@@ -236,6 +244,7 @@ func (x *Exchanger) next(keepAlive bool, limit int) (Request, bool) {
 	s.seq, s.promised = e.seq, req.AuthPromise
 	s.flight = append(s.flight, e)
 	req.Wanted = e.wanted
+	x.offer(e, &req, keepAlive)
 	return req, true
 }
 
@@ -299,6 +308,7 @@ func (x *Exchanger) Receive(n, seq uint64, a Answer) bool {
 	for _, e := range s.flight {
 		if e.seq == seq && !e.answered {
 			e.answered, e.answer = true, a
+			x.attachProof(e)
 		}
 	}
 	x.processAnswered(s)
@@ -321,7 +331,7 @@ func (x *Exchanger) opened(s *clientSession, a Answer) bool {
 		x.Close()
 		return false
 	case a.Epoch > x.known:
-		x.known = a.Epoch
+		x.known, x.authority = a.Epoch, nil
 		clear(x.standings)
 		clear(x.registered)
 	}
@@ -352,7 +362,7 @@ func (x *Exchanger) process(s *clientSession, e *exchange) {
 	for i := range e.joins {
 		j := &e.joins[i]
 		if j.Want > 0 {
-			x.deliver(s, j, &e.answer, first)
+			x.deliver(s, j, e, first)
 			first += ids.Revision(j.Want)
 		}
 	}
@@ -362,14 +372,15 @@ func (x *Exchanger) process(s *clientSession, e *exchange) {
 func (x *Exchanger) confirm(s *clientSession, e *exchange) {
 	for i := range e.joins {
 		if j := &e.joins[i]; j.Want == 0 {
-			x.deliver(s, j, &e.answer, 0)
+			x.deliver(s, j, e, 0)
 		}
 	}
 }
 
 // deliver gives a join its result. The answer counts for the join's range if there is no standing against the
 // registration. The registration was sent with this exchange or with an earlier one of the session.
-func (x *Exchanger) deliver(s *clientSession, j *Join, a *Answer, first ids.Revision) {
+func (x *Exchanger) deliver(s *clientSession, j *Join, e *exchange, first ids.Revision) {
+	a := &e.answer
 	if err := x.standing(j); err != nil && j.Range != 0 {
 		x.fail(*j, err)
 		return
@@ -378,10 +389,10 @@ func (x *Exchanger) deliver(s *clientSession, j *Join, a *Answer, first ids.Revi
 		x.fail(*j, ErrAuthOld)
 		return
 	}
-	x.out = append(x.out, Delivery{j.Done, Result{
+	x.emit(j, Result{
 		Session: s.id.N, Current: a.Current, First: first, Floor: x.fresh.Floor, Keep: x.fresh.Keep,
-		Fence: a.AuthFence, Standings: x.raised,
-	}})
+		Fence: a.AuthFence, Proof: e.proof, Standings: x.raised,
+	})
 }
 
 // note stores the values of an answer that concern the whole node.
@@ -406,6 +417,7 @@ func (x *Exchanger) note(s *clientSession, a Answer) {
 
 // Take moves the results that are ready to buf.
 func (x *Exchanger) Take(buf []Delivery) []Delivery {
+	x.releaseProven()
 	buf = append(buf, x.out...)
 	clear(x.out)
 	x.out = x.out[:0]

@@ -3,6 +3,7 @@ package sequencer
 import (
 	"errors"
 
+	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -25,6 +26,8 @@ type Join struct {
 	// Auth is the least version of users and roles by which something that needs this answer was permitted;
 	// Internal if it needs no permission.
 	Auth uint64
+	// Proof says whether Done waits for the proof of an unproven response.
+	Proof ProofMode
 	// Done is called exactly once, without any lock held.
 	Done func(Result)
 }
@@ -43,6 +46,9 @@ type Result struct {
 	Floor   ids.Revision // logical compaction floor F as of the exchange; -1 before the first compaction
 	Keep    ids.Revision // the least revision that a hold keeps, as of the exchange; 0: there is no hold
 	Fence   uint64       // the least version of users and roles that counted when Current was current
+	// Proof is nil if the result is proven. Until it is, a later sequencer may have given out greater revisions
+	// before the Join began. What is at or below Current is final all the same.
+	Proof *vouch.Proof
 	// Standings rises whenever the node learns that one of its registrations does not count. So a registration
 	// that counted in one result counts in all results with the same Session and Standings.
 	Standings uint64

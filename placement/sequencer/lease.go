@@ -210,15 +210,15 @@ func (m *Machine) Hungry() bool {
 
 // Release ends the epoch for good. It returns the command that tells the successor the counter. The next
 // epoch begins in another term, or after Resume. ok is false if no epoch is served. Answers that Flush has
-// not released are refused. The successor gives out their revisions again, so none is skipped.
+// not released are refused. The successor gives out their revisions again, unless a later answer has left.
 func (m *Machine) Release() (c Command, ok bool) {
 	if m.phase != phaseServing {
 		return Command{}, false
 	}
-	// Answers leave in the order in which they were computed. So no later one has left either.
+	// Proven answers leave in the order in which they were computed, so only unproven ones can have overtaken.
 	for i := range m.computed {
 		if a := &m.computed[i].Answer; a.Refusal == Served {
-			m.counter = a.Current
+			m.counter = max(a.Current, m.exposed)
 			break
 		}
 	}

@@ -19,7 +19,7 @@ type Config struct {
 	// LeaseDuration is D.
 	LeaseDuration time.Duration
 	// Quorum replaces the clock. Answers then wait for a proof of leadership that began after they were
-	// computed.
+	// computed, or leave unproven if the request offers to prove them.
 	Quorum bool
 }
 
@@ -51,6 +51,7 @@ type Machine struct {
 	phase      phase
 	epoch      uint64
 	counter    ids.Revision // the greatest revision given out; never above state.Ceiling
+	exposed    ids.Revision // the counter after the last unproven response
 	leaseFrom  time.Duration
 	leaseAsked time.Duration // when a lease was last proposed
 	ceiling    ceilingAsk
@@ -190,7 +191,17 @@ func (m *Machine) compute(now time.Duration, q *queued) {
 		m.stats.Revisions += uint64(q.req.Wanted)
 	}
 	m.stats.Standings += uint64(len(a.Standings))
-	m.computed = append(m.computed, computed{Reply{q.tag, a}, m.epoch, m.proofs.next()})
+	proof := m.proofs.next()
+	if m.leavesProofTo(&q.req) {
+		a.Unproven, proof, m.exposed = q.req.Vouched, 0, m.counter
+	}
+	m.computed = append(m.computed, computed{Reply{q.tag, a}, m.epoch, proof})
+}
+
+// leavesProofTo reports whether a request gets an unproven response. An opening request never does, so a node
+// learns only of proven epochs.
+func (m *Machine) leavesProofTo(r *Request) bool {
+	return m.cfg.Quorum && r.OffersProof && r.Seq > 0 && r.Vouched != nil && r.Vouched.Term == m.term
 }
 
 // pacingPerSession spaces the exchanges of a thousand nodes. It is about the time that an answer costs the

@@ -3,6 +3,7 @@ package sequencer
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -38,6 +39,11 @@ type Request struct {
 	// AuthLeast is the least version of users and roles by which something in this request was permitted.
 	// From the next request on, it is at least AuthPromise.
 	AuthLeast, AuthPromise uint64
+	// OffersProof says that the node can prove the response itself.
+	OffersProof bool
+	// Vouched is not sent. The sequencer's driver sets it if its replica has vouched for its term after the
+	// request arrived. Only then can an offer be accepted.
+	Vouched *vouch.Authority
 }
 
 // Refusal is the reason why a request was refused. The session is then over.
@@ -76,6 +82,8 @@ type Answer struct {
 	AuthOld   bool
 	// Pacing is the shortest time that a busy node should leave between two exchanges.
 	Pacing time.Duration
+	// Unproven is set if the node has to prove the response.
+	Unproven *vouch.Authority
 }
 
 // Fresh holds the values that every answer carries, because all nodes must know them at once.

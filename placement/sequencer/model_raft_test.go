@@ -20,15 +20,16 @@ type replica struct {
 }
 
 type group struct {
-	id        int
-	reps      [3]*replica
-	committed []rentry
+	id         int
+	reps       [3]*replica
+	committed  []rentry
+	registered uint64 // the greatest term whose leader counts as registered
 }
 
 // elect makes node n leader, with the vote of node o.
 func (w *world) elect(g *group, n, o int) bool {
 	r, v := g.reps[n], g.reps[o]
-	if n == o || !w.talk(n, o) {
+	if n == o || !w.talk(n, o) || w.muted(g, n, o) {
 		return false
 	}
 	lt := func(r *replica) (uint64, int) {
@@ -63,7 +64,9 @@ func (w *world) setTerm(r *replica, term uint64) {
 		w.stoppedLeading(r)
 	}
 	if r.group == 0 {
-		w.nodes[r.node].m.Changed(false, term)
+		if w.nodes[r.node].untold = true; !w.lane.askers {
+			w.tell(r.node)
+		}
 	}
 }
 
@@ -75,7 +78,7 @@ func (w *world) append(r *replica, cmd any) {
 // replicate updates follower f from leader l and advances the commit index.
 func (w *world) replicate(g *group, n, o int) bool {
 	l, f := g.reps[n], g.reps[o]
-	if n == o || !l.lead || !w.talk(n, o) {
+	if n == o || !l.lead || !w.talk(n, o) || w.muted(g, n, o) {
 		return false
 	}
 	if f.term > l.term {
@@ -125,12 +128,13 @@ func (w *world) committed(g *group, l *replica) {
 }
 
 func (w *world) apply(r *replica) bool {
-	if r.applid >= r.commit || !w.up(r.node) {
+	if r.applid >= r.commit || !w.up(r.node) || r.group == 0 && w.stalled(r.node) {
 		return false
 	}
 	e := r.log[r.applid]
 	r.applid++
 	if r.group == 0 {
+		w.tell(r.node)
 		n := w.nodes[r.node]
 		var lease *Lease
 		if c, ok := e.cmd.(Command); ok {

@@ -84,6 +84,7 @@ func (w *world) arrive(c *conn) bool {
 	if !repeat {
 		c.req = append(c.req[:i:i], c.req[i+1:]...)
 	}
+	req.Vouched = w.vouched(c.to)
 	// Submit gets a time that was read earlier, because a process may be paused between any two instructions.
 	w.nodes[c.to].m.Submit(w.nodes[c.to].read, req, tag{c, req.Seq})
 	w.tr("n%d computes exchange %d of n%d's session %d: wanted %d, registers %v", c.to, req.Seq, c.from, c.n, req.Wanted, req.Registrations)
@@ -224,7 +225,9 @@ var profiles = []profile{
 }
 
 func (w *world) step(p profile) {
-	w.event++
+	if w.event++; w.lane.askers {
+		w.stepUnproven()
+	}
 	n, o := w.rng.IntN(3), w.rng.IntN(3)
 	g := w.groups[1+w.rng.IntN(2)]
 	l, pl := w.leader(g), w.leader(w.groups[0])
@@ -331,6 +334,7 @@ func (w *world) hurry(g *group, n int) {
 	w.flush(c.to)
 	for w.receive(c) {
 	}
+	w.poll(n)
 	for w.work(g.reps[n]) {
 	}
 	if o := w.rng.IntN(3); w.replicate(g, n, o) {
@@ -423,8 +427,12 @@ func (w *world) faulty() bool {
 func run(seed uint64, steps int, lane laneRules, quorum, trace bool) *world {
 	w := newWorld(seed, lane, quorum, trace)
 	p := profiles[seed%uint64(len(profiles))]
-	for g := range w.groups {
-		w.elect(w.groups[g], w.rng.IntN(3), w.rng.IntN(3))
+	if lane.askers && seed%3 > 0 {
+		w.depose()
+	} else {
+		for g := range w.groups {
+			w.elect(w.groups[g], w.rng.IntN(3), w.rng.IntN(3))
+		}
 	}
 	for range steps {
 		w.step(p)
@@ -445,6 +453,9 @@ func TestModel(t *testing.T) {
 	t.Run("lease", func(t *testing.T) { testModel(t, laneRules{}, false) })
 	// Here, the clock of a paused machine stops, as on a hypervisor.
 	t.Run("quorum", func(t *testing.T) { testModel(t, laneRules{}, true) })
+	// Here, nodes prove responses themselves, and use some before their proofs.
+	t.Run("unproven", func(t *testing.T) { testModel(t, laneRules{askers: true}, true) })
+	t.Run("voters", testVoterChanges)
 	// Here, leaders that learn that they are superseded continue to ask.
 	t.Run("deaf", func(t *testing.T) { testModel(t, laneRules{noStop: true}, false) })
 }
@@ -454,10 +465,13 @@ var seedsFlag = flag.Uint64("sequencer.seeds", 4000, "schedules that TestModel p
 func testModel(t *testing.T, lane laneRules, quorum bool) {
 	t.Parallel()
 	seeds := *seedsFlag
+	if lane.askers {
+		seeds /= 2 // most of them start with a deposed sequencer, so fewer are enough
+	}
 	if testing.Short() {
 		seeds /= 10
 	}
-	var acks, serves, epochs, superseded, held, stale int
+	var acks, serves, epochs, superseded, held, stale, unproven int
 	for seed := range seeds {
 		w := run(seed, modelSteps, lane, quorum, false)
 		if w.viol != "" {
@@ -466,12 +480,12 @@ func testModel(t *testing.T, lane laneRules, quorum bool) {
 		}
 		acks, serves = acks+w.count.acks, serves+w.count.serves
 		epochs, superseded = epochs+w.count.epochs, superseded+w.count.superseded
-		held, stale = held+w.count.held, stale+w.count.stale
+		held, stale, unproven = held+w.count.held, stale+w.count.stale, unproven+w.count.unproven
 	}
 	t.Logf("%d schedules: %d writes, %d reads, %d epochs, %d superseded, %d revocations, %d checked again",
 		seeds, acks, serves, epochs, superseded, held, stale)
 	if acks < int(seeds) || serves < int(seeds) || epochs < 2*int(seeds) || superseded == 0 ||
-		held < int(seeds) || stale == 0 {
+		held < int(seeds) || stale == 0 || lane.askers && unproven < int(seeds) {
 		t.Fatalf("the schedules do too little to prove anything")
 	}
 
@@ -496,6 +510,13 @@ func TestEveryRuleIsNeeded(t *testing.T) {
 		{name: "refuseAtOnce", lane: laneRules{refuseAtOnce: true}},
 		{name: "readsPass", lane: laneRules{readsPass: true}},
 		{name: "noMajority", lane: laneRules{noMajority: true}, quorum: true},
+		{name: "oldVouch", lane: laneRules{askers: true, unprovenRules: unprovenRules{oldVouch: true}}, quorum: true},
+		{name: "sequencerAssumed", lane: laneRules{askers: true, unprovenRules: unprovenRules{sequencerAssumed: true}}, quorum: true},
+		{name: "readsUnproven", lane: laneRules{askers: true, unprovenRules: unprovenRules{readsUnproven: true}}, quorum: true},
+		{name: "writesUnproven", lane: laneRules{askers: true, unprovenRules: unprovenRules{writesUnproven: true}}, quorum: true},
+		{name: "registersUnproven", lane: laneRules{askers: true, unprovenRules: unprovenRules{registersUnproven: true}}, quorum: true},
+		{name: "provenBound", lane: laneRules{askers: true, unprovenRules: unprovenRules{provenBound: true}}, quorum: true},
+		{name: "noLowCheck", lane: laneRules{askers: true, unprovenRules: unprovenRules{noLowCheck: true}}, quorum: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -31,21 +32,26 @@ type laneRules struct {
 	// These need Config.Quorum:
 	noMajority   bool // a proof needs the answers of a majority of the placement group
 	earlyNumbers bool // revisions leave the sequencer only after their proof
+	// askers is no broken rule: nodes offer to prove responses. It needs Config.Quorum.
+	askers bool
+	unprovenRules
 }
 
 type world struct {
-	rng    *rand.Rand
-	lane   laneRules
-	now    time.Duration
-	event  int
-	nodes  [3]*wnode
-	groups [3]*group
-	conns  []*conn
-	ops    int
-	given  map[ids.Revision]bool
-	acked  ids.Revision // greatest revision acknowledged to a client
-	serves []serve
-	quorum bool
+	rng                   *rand.Rand
+	lane                  laneRules
+	now                   time.Duration
+	event                 int
+	nodes                 [3]*wnode
+	groups                [3]*group
+	conns                 []*conn
+	ops                   int
+	given                 map[ids.Revision]bool
+	acked                 ids.Revision // greatest revision acknowledged to a client
+	serves                []serve
+	quorum                bool
+	bound                 ids.Revision // of the transaction that was prepared last
+	unaware, unawareUntil int          // see depose
 	// unproven has revisions that left the sequencer before the proof with that number
 	// (laneRules.earlyNumbers).
 	unproven map[ids.Revision]uint64
@@ -54,7 +60,7 @@ type world struct {
 	version, changed, held, granted uint64
 	viol                            string
 	trace                           *strings.Builder
-	count                           struct{ acks, serves, epochs, superseded, held, stale, refused int }
+	count                           struct{ acks, serves, epochs, superseded, held, stale, refused, unproven int }
 }
 
 type wnode struct {
@@ -72,6 +78,8 @@ type wnode struct {
 	conn        *conn
 	proof       uint64 // of the sequencer's leadership, under way; 0: none
 	proofTerm   uint64
+	prover      *modelProver
+	untold      bool // its replica has promised a term that its Machine does not know
 }
 
 // conn carries one session. It may outlive the session, and then still contains late requests and answers.
@@ -101,6 +109,11 @@ type op struct {
 	done  bool
 	auth  uint64 // the version of users and roles that permitted it
 	held  uint64 // the greatest version whose change was answered before it joined
+
+	bound      ids.Revision // of a Commit
+	registered uint64       // the greatest term of its range that had registered before it joined
+	reader     *modelProver // of a read that proves its claim itself
+	offered    *vouch.Proof
 }
 
 type put struct {
@@ -117,6 +130,10 @@ type lead struct {
 	fenced bool
 	inbox  []got
 	claims []claim
+
+	registered             bool
+	claimed, provenCurrent ids.Revision
+	unproven               []unprovenClaim
 }
 
 type got struct {
@@ -166,6 +183,10 @@ func (w *world) start(n int) {
 	}, w.local(n), nd.state, nd.fresh())
 	nd.x = NewExchanger(ids.NodeID(n+1), nd.boot)
 	nd.conn, nd.down, nd.proof, nd.copy = nil, false, 0, 0
+	if w.lane.askers {
+		nd.prover = &modelProver{w: w}
+		nd.x.UseProver(nd.prover)
+	}
 }
 
 func (nd *wnode) fresh() Fresh { return Fresh{Floor: -1, AuthRevision: nd.taken, AuthVersion: nd.auth} }
@@ -205,6 +226,7 @@ func (w *world) pass(d time.Duration) {
 func (w *world) becameLeader(r *replica) {
 	nd := w.nodes[r.node]
 	if r.group == 0 {
+		w.tell(r.node)
 		nd.m.Changed(true, r.term)
 		return
 	}
@@ -291,9 +313,13 @@ func (w *world) ask(r *replica, write bool, o *op) bool {
 		return false
 	}
 	w.tr("g%d n%d term %d: op%d joins, write %v", r.group, r.node, l.term, o.id, write)
-	nd.x.Join(w.local(r.node), Join{
+	j := Join{
 		Range: ids.RangeID(r.group), Term: l.term, Want: want, Proven: l.proven, Auth: auth,
-		Done: func(res Result) { w.joined(r, l, got{o, write, res}) }})
+		Done: func(res Result) { w.joined(r, l, got{o, write, res}) }}
+	if w.lane.askers {
+		w.offerProof(r, o, &j)
+	}
+	nd.x.Join(w.local(r.node), j)
 	w.deliver(r.node)
 	return true
 }
@@ -314,19 +340,11 @@ func (w *world) joined(r *replica, l *lead, g got) {
 	default:
 		return // the client may ask again
 	}
-	if !g.write && g.res.Fence > g.op.auth && !w.lane.readsPass {
-		w.count.stale++
-		return // it is checked again, and is not permitted any more
-	}
-	if g.op.auth < g.op.held {
-		w.fail("op%d, permitted by version %d, is served although version %d held before it joined",
-			g.op.id, g.op.auth, g.op.held)
+	if !w.permitted(g) {
+		return
 	}
 	if g.write {
-		if w.given[g.res.First] {
-			w.fail("revision %d is given out twice", g.res.First)
-		}
-		w.given[g.res.First] = true
+		w.give(g.res.First)
 	}
 	if w.lane.noInFlight && !g.write {
 		w.claim(r, l, g)
@@ -335,11 +353,34 @@ func (w *world) joined(r *replica, l *lead, g got) {
 	l.inbox = append(l.inbox, g)
 }
 
+// permitted checks the permission of a proven request, and reports whether it is served.
+func (w *world) permitted(g got) bool {
+	if !g.write && g.res.Fence > g.op.auth && !w.lane.readsPass {
+		w.count.stale++
+		return false // it is checked again, and is not permitted any more
+	}
+	if g.op.auth < g.op.held {
+		w.fail("op%d, permitted by version %d, is served although version %d held before it joined",
+			g.op.id, g.op.auth, g.op.held)
+	}
+	return true
+}
+
+func (w *world) give(r ids.Revision) {
+	if w.given[r] {
+		w.fail("revision %d is given out twice", r)
+	}
+	w.given[r] = true
+}
+
 // work makes the leader's worker process one delivery.
 func (w *world) work(r *replica) bool {
 	l := r.l
 	if l == nil || len(l.inbox) == 0 || !w.up(r.node) {
 		return false
+	}
+	if w.lane.askers {
+		return w.workUnproven(r)
 	}
 	g := l.inbox[0]
 	l.inbox = l.inbox[1:]

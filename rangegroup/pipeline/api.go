@@ -125,7 +125,7 @@ func (pl *Pipeline) Drained() bool {
 
 // Idle reports whether nothing is queued or under way, so that the group may sleep.
 func (pl *Pipeline) Idle() bool {
-	return pl.empty() && len(pl.confirms) == 0 && pl.proving == "" && len(pl.settlers) == 0 &&
+	return pl.empty() && len(pl.confirms) == 0 && pl.unproven.empty() && pl.proving == "" && len(pl.settlers) == 0 &&
 		(pl.txns.quiet() || pl.txns.dormant(pl.deps.Now())) && pl.leases.quiet() && (pl.registered || pl.records.empty())
 }
 
@@ -180,6 +180,7 @@ func (pl *Pipeline) Stop(why error) (inDoubt []*InDoubt) {
 		s.gone = true
 		pl.finish(s.p, nil, why)
 	}
+	pl.abandonUnproven(why)
 	for _, c := range pl.confirms {
 		c.Done(Claim{}, why)
 	}

@@ -28,6 +28,7 @@
 //	api.go          the calls above; owner.go: what a pipeline asks of its replica
 //	pipeline.go     the queue, the batches, and their evaluation; overlay.go: state that is not applied yet
 //	exchange.go     exchanges with the sequencer, claims, log entries
+//	unproven.go     responses of the sequencer that arrive before their proofs
 //	steps.go        transactions over several ranges; records.go has their tables, locks.go their locks
 //	settle.go       waiting for transactions: by readers, by other transactions, by the node
 //	spandelete.go   deletion of spans, in parts

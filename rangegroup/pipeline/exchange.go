@@ -45,9 +45,9 @@ func (pl *Pipeline) Advance() {
 
 // join asks for a batch's revisions, and for the confirmation that its answers need.
 func (pl *Pipeline) join(s *batch) {
-	pl.ask(
-		s.want, s.auth, func(a Answer) *Exchanged { return &Exchanged{Term: pl.term, batch: s, answer: a} },
-	)
+	pl.ask(s.want, s.auth, sequencer.ParallelProof, func(a Answer) *Exchanged {
+		return &Exchanged{Term: pl.term, batch: s, answer: a}
+	})
 }
 
 // askFresh starts the exchange that an undecided request waits for, once no batch is under way.
@@ -56,7 +56,7 @@ func (pl *Pipeline) askFresh() {
 		return
 	}
 	pl.freshAsk = true
-	pl.ask(0, sequencer.Internal, func(a Answer) *Exchanged {
+	pl.ask(0, sequencer.Internal, sequencer.ParallelProof, func(a Answer) *Exchanged {
 		return &Exchanged{Term: pl.term, fresh: pl, answer: a}
 	})
 }
@@ -72,7 +72,7 @@ func (pl *Pipeline) joinConfirms() {
 	}
 	w := pl.confirms
 	pl.confirms = nil
-	pl.ask(0, sequencer.Internal, func(a Answer) *Exchanged {
+	pl.ask(0, sequencer.Internal, pl.proofMode(w), func(a Answer) *Exchanged {
 		return &Exchanged{Term: pl.term, waiters: w, answer: a}
 	})
 }
@@ -89,18 +89,18 @@ func (pl *Pipeline) refuseRemote() {
 }
 
 // ask joins an exchange. Its answer comes back to the worker as the event that back makes of it.
-func (pl *Pipeline) ask(want int, auth uint64, back func(Answer) *Exchanged) {
+func (pl *Pipeline) ask(want int, auth uint64, mode sequencer.ProofMode, back func(Answer) *Exchanged) {
 	pl.deps.Sequencer.Join(Join{
 		Range: pl.id, Term: pl.term, Want: want, Proven: pl.proven, Generation: pl.owner.Descriptor().Generation,
-		Auth: auth,
+		Auth: auth, Proof: mode,
 		Done: func(a Answer) {
 			pl.owner.Deliver(back(a))
 		},
 	})
 }
 
-// Answered handles a sequencer's answer. It may be for an earlier pipeline of the same term.
-func (pl *Pipeline) Answered(j *Exchanged) {
+// take uses a sequencer's answer. It is proven, unless usableUnproven has accepted it.
+func (pl *Pipeline) take(j *Exchanged) {
 	if j.answer.Err != nil {
 		pl.refused(j)
 		return
@@ -122,12 +122,7 @@ func (pl *Pipeline) Answered(j *Exchanged) {
 			c.Locked = t.locked(c.Revision)
 		}
 		pl.owner.NoteClaim(c.AtSafe())
-		for _, w := range j.waiters {
-			if w.Remote {
-				pl.owner.TellCommit(c.Index)
-			}
-			w.Done(c, nil)
-		}
+		pl.handOut(c, j.waiters, j.answer.Proof)
 	case j.fresh == pl: // otherwise the exchange began before the range changed
 		pl.freshAsk = false
 		if pl.undecided {

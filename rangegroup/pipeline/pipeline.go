@@ -96,6 +96,7 @@ type Pipeline struct {
 	confirms   []*Confirmation // waiting for their exchange
 	freshAsk   bool            // an exchange for an undecided request is under way
 	retryAt    time.Time       // no exchange before this, after a refusal
+	unproven   unproven
 
 	queue   []*Proposal // waiting to be evaluated
 	batches []*batch    // in order; appended ones first
@@ -539,7 +540,7 @@ func (pl *Pipeline) Committed(index uint64) {
 				settled = true
 			}
 		}
-		pl.answer(s)
+		pl.answerProven(s)
 	}
 	if settled {
 		pl.settle()

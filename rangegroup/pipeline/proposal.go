@@ -43,6 +43,7 @@ func (d *Deps) NewProposal(op proto.Message, gen ids.Generation, remote bool, do
 type Confirmation struct {
 	Generation ids.Generation // of the range, as the reader knows it
 	Remote     bool           // the claim will be used at another node's replica
+	Unproven   bool           // the reader proves the claim itself, or only needs to know what is final
 	Done       func(Claim, error)
 }
 

@@ -3,6 +3,7 @@ package pipeline
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -23,7 +24,7 @@ type Sequencer interface {
 	//
 	// The Done calls of one node are made strictly in the order of exchanges. Within one answer, allocations
 	// (Want > 0) come before confirmations (Want == 0). So a range that queues what Done brings sees its
-	// revisions in order.
+	// revisions in order. The pipeline's joins do not await their proofs: see unproven.go.
 	Join(j Join)
 	// Known returns the newest epoch that this node has learnt of. A proof of leadership counts for an epoch
 	// only if it began after Known returned that epoch.
@@ -55,6 +56,9 @@ type Claim struct {
 	// span, only events at or below its Floor are final. A read at a greater revision that touches the span
 	// has to send a Settle first.
 	Locked []LockedSpan
+	// Unproven is set if the sequencer's response was not proven. The claim then shows what is final, but newer
+	// writes may have completed. Only a Confirmation that allows it gets such a claim.
+	Unproven *vouch.Authority
 }
 
 // LockedSpan is a span under an exclusive lock of an undecided transaction. Floor is the transaction's

@@ -21,6 +21,8 @@ type Claimed struct {
 
 // Claims asks the leaders of ranges for claims that are made after this call. Each other node gets one call
 // for all its ranges. done is called once for each range, from any goroutine, and must not block.
+//
+// The claims show what is final. They may be unproven, so they cannot serve a linearizable read.
 func (c *Client) Claims(ranges []*ids.Descriptor, done func(*Claimed)) {
 	type asked struct {
 		items  []confirmItem
@@ -35,7 +37,7 @@ func (c *Client) Claims(ranges []*ids.Descriptor, done func(*Claimed)) {
 			gen = r.desc.Generation // a feed continues after changes that leave the range its keys
 		}
 		if leader == c.self {
-			c.ranges.Confirm(d.ID, gen,
+			c.confirmLocal(confirmItem{d.ID, gen}, true,
 				func(claim rangegroup.Claim, err error) { c.claimed(r, leader, claim, err, done) })
 			continue
 		}

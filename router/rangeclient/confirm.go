@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/pace"
+	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -86,9 +87,11 @@ func (c *Client) askLeaders(tickets []ticket, routes []*Route, attempt int) []ti
 		tickets = append(tickets, q.add(confirmItem{r.desc.ID, r.desc.Generation}, leader))
 		queues = append(queues, q)
 	}
-	for _, q := range queues {
-		q.pump()
-	}
+	c.prover().Together(func() {
+		for _, q := range queues {
+			q.pump()
+		}
+	})
 	return tickets
 }
 
@@ -199,8 +202,8 @@ func (c *confirmer) close() {
 // generation, except for a moment after a change.
 func (c *confirmer) sendLocal(q *confirmQueue, b *confirmBatch) {
 	if len(b.items) == 1 {
-		c.client.ranges.Confirm(b.items[0].id, b.items[0].gen, func(claim rangegroup.Claim, err error) {
-			q.finish(b, []rangegroup.Claim{claim}, []error{err}, nil)
+		c.client.confirmLocal(b.items[0], b.proof != nil, func(claim rangegroup.Claim, err error) {
+			q.prove(b, []rangegroup.Claim{claim}, []error{err})
 		})
 		return
 	}
@@ -208,14 +211,14 @@ func (c *confirmer) sendLocal(q *confirmQueue, b *confirmBatch) {
 	left := len(b.items)
 	claims, errs := make([]rangegroup.Claim, left), make([]error, left)
 	for i, it := range b.items {
-		c.client.ranges.Confirm(it.id, it.gen, func(claim rangegroup.Claim, err error) {
+		c.client.confirmLocal(it, b.proof != nil, func(claim rangegroup.Claim, err error) {
 			mu.Lock()
 			claims[i], errs[i] = claim, err
 			left--
 			last := left == 0
 			mu.Unlock()
 			if last {
-				q.finish(b, claims, errs, nil)
+				q.prove(b, claims, errs)
 			}
 		})
 	}
@@ -223,7 +226,7 @@ func (c *confirmer) sendLocal(q *confirmQueue, b *confirmBatch) {
 
 // sendTo asks another node.
 func (c *confirmer) sendTo(node ids.NodeID, q *confirmQueue, b *confirmBatch) {
-	call := &pontoonpb.ConfirmCall{Items: make([]*pontoonpb.ConfirmItem, len(b.items))}
+	call := &pontoonpb.ConfirmCall{Items: make([]*pontoonpb.ConfirmItem, len(b.items)), OffersProof: b.proof != nil}
 	items := make([]pontoonpb.ConfirmItem, len(b.items))
 	for i, it := range b.items {
 		items[i].RangeId, items[i].Generation = uint64(it.id), uint64(it.gen)
@@ -243,7 +246,11 @@ func (c *confirmer) sendTo(node ids.NodeID, q *confirmQueue, b *confirmBatch) {
 			return
 		}
 		claims, errs, err := c.decode(b.items, reply)
-		q.finish(b, claims, errs, err)
+		if err != nil {
+			q.finish(b, nil, nil, err)
+			return
+		}
+		q.prove(b, claims, errs)
 	})
 }
 
@@ -256,6 +263,10 @@ func (c *confirmer) decode(items []confirmItem, reply []byte) ([]rangegroup.Clai
 	if len(r.Results) != len(items) {
 		return nil, nil, fmt.Errorf("malformed confirm reply: %d results for %d ranges",
 			len(r.Results), len(items))
+	}
+	authorities, err := decodeAuthorities(&r)
+	if err != nil {
+		return nil, nil, fmt.Errorf("malformed confirm reply: %w", err)
 	}
 	claims, errs := make([]rangegroup.Claim, len(items)), make([]error, len(items))
 	for i, res := range r.Results {
@@ -273,6 +284,7 @@ func (c *confirmer) decode(items []confirmItem, reply []byte) ([]rangegroup.Clai
 		safe := claims[i]
 		safe.Revision, safe.Locked = safe.Safe(), nil
 		c.client.ranges.Note(items[i].id, safe)
+		claims[i].Unproven = authorities[res.GetUnproven()]
 	}
 	return claims, errs, nil
 }
@@ -302,6 +314,7 @@ type confirmBatch struct {
 	index map[confirmItem]int
 	gets  []*Get // guarded by the queue until it is sent, then fixed
 	sent  time.Time
+	proof *vouch.Proof // began after all readers had joined; nil: the leader proves the claims
 	// Written before done is closed, read after.
 	claims []rangegroup.Claim
 	errs   []error
@@ -404,6 +417,7 @@ func (q *confirmQueue) pump() {
 		q.armLocked()
 		q.mu.Unlock()
 
+		b.proof = q.client.prover().Offer()
 		q.send(b)
 
 		q.mu.Lock()

@@ -1,0 +1,186 @@
+package pipeline
+
+import (
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/vouch"
+	"github.com/pontoon-kv/pontoon/placement/sequencer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/request"
+)
+
+// A response of the sequencer may arrive before its proof. It then shows what is final, but not what is newest:
+// the sequencer may be deposed. Responses are taken in order, and by default one waits for its proof, as if it
+// had arrived later. Two kinds are taken at once, so that they do not hold up what is behind them:
+//
+//   - A claim. Its index and locks are fixed at once, and its reader gets it when it is proven, unless the
+//     reader proves it itself.
+//   - A batch without an entry. Its clients get their responses when it is proven.
+//
+// A leader that is not registered takes nothing unproven, because its predecessor may still serve.
+
+// unproven holds what waits for proofs.
+type unproven struct {
+	answers []*Exchanged // not taken yet, in order
+	results []awaited    // computed, but not released
+	watched *vouch.Proof // the last one that was asked to wake the pipeline
+}
+
+// awaited is a result that needs a proof: a claim and its readers, or a batch without an entry.
+type awaited struct {
+	proof   *vouch.Proof
+	claim   Claim
+	waiters []*Confirmation
+	batch   *batch
+}
+
+func (u *unproven) empty() bool { return len(u.answers) == 0 && len(u.results) == 0 }
+
+// Answered handles a sequencer's answer. It may be for an earlier pipeline of the same term.
+func (pl *Pipeline) Answered(j *Exchanged) {
+	pl.unproven.answers = append(pl.unproven.answers, j)
+	pl.takeAnswers()
+}
+
+// takeAnswers takes the answers at the head of the queue, up to the first that has to wait for its proof.
+func (pl *Pipeline) takeAnswers() {
+	for u := &pl.unproven; len(u.answers) > 0; {
+		j := u.answers[0]
+		proof := j.answer.Proof
+		if proof.State() == vouch.Pending && pl.tooLow(j) {
+			proof.Fail()
+		}
+		switch state := proof.State(); {
+		case state == vouch.Proven, pl.registered && pl.usableUnproven(j):
+		case state == vouch.Pending:
+			pl.wakeAfter(proof)
+			return
+		default:
+			j.answer = Answer{Err: sequencer.ErrSessionLost}
+		}
+		u.answers = slices.Delete(u.answers, 0, 1)
+		pl.take(j)
+	}
+}
+
+// tooLow reports whether an answer's revisions are not above one that was known when its batch joined. Only a
+// deposed sequencer gives out such revisions, and its proof cannot succeed.
+func (pl *Pipeline) tooLow(j *Exchanged) bool {
+	first := j.answer.First
+	return first > 0 && (first <= pl.lastRev ||
+		slices.ContainsFunc(j.batch.items, func(it item) bool { return it.step != nil && first <= it.step.commitAfter }))
+}
+
+// usableUnproven reports whether an answer may be taken before its proof.
+func (pl *Pipeline) usableUnproven(j *Exchanged) bool {
+	if j.batch == nil {
+		return j.waiters != nil
+	}
+	return j.answer.Proof.State() == vouch.Pending && j.batch.readOnly()
+}
+
+// readOnly reports whether a batch's requests can still be rejected after it has passed the pipeline.
+func (s *batch) readOnly() bool {
+	return !s.entry && !slices.ContainsFunc(s.items, func(it item) bool {
+		return it.step != nil && it.p.Kind.Class != request.Lease
+	})
+}
+
+// proofMode returns how readers join an exchange.
+func (pl *Pipeline) proofMode(waiters []*Confirmation) sequencer.ProofMode {
+	if pl.registered && !slices.ContainsFunc(waiters, func(c *Confirmation) bool { return !c.Unproven }) {
+		return sequencer.NoProof
+	}
+	return sequencer.ParallelProof
+}
+
+// handOut gives a claim to its readers, or keeps it for those that need its proof.
+func (pl *Pipeline) handOut(c Claim, waiters []*Confirmation, proof *vouch.Proof) {
+	now := c
+	if proof.State() != vouch.Proven {
+		now.Unproven = proof.Authority()
+	}
+	var later []*Confirmation
+	for _, w := range waiters {
+		if w.Remote {
+			pl.owner.TellCommit(c.Index)
+		}
+		if now.Unproven == nil || w.Unproven {
+			w.Done(now, nil)
+		} else {
+			later = append(later, w)
+		}
+	}
+	if later != nil {
+		pl.await(awaited{proof: proof, claim: c, waiters: later})
+	}
+}
+
+// answerProven answers the requests of a committed batch. No entry is committed without its proof, but a batch
+// that has no entry may still lack it.
+func (pl *Pipeline) answerProven(s *batch) {
+	if proof := s.answer.Proof; !s.entry && proof.State() != vouch.Proven {
+		pl.await(awaited{proof: proof, batch: s})
+		return
+	}
+	pl.answer(s)
+}
+
+func (pl *Pipeline) await(a awaited) {
+	pl.unproven.results = append(pl.unproven.results, a)
+	pl.wakeAfter(a.proof)
+}
+
+// wakeAfter makes the worker call proofEnded after a proof has ended.
+func (pl *Pipeline) wakeAfter(proof *vouch.Proof) {
+	if pl.unproven.watched != proof {
+		pl.unproven.watched = proof
+		proof.Then(func(bool) { pl.post(pl.proofEnded) })
+	}
+}
+
+// proofEnded releases or rejects everything whose proof has ended.
+func (pl *Pipeline) proofEnded() {
+	u := &pl.unproven
+	results := u.results
+	u.results, u.watched = nil, nil
+	for _, a := range results {
+		switch state := a.proof.State(); {
+		case state == vouch.Pending:
+			u.results = append(u.results, a)
+		case state == vouch.Proven && a.batch != nil:
+			pl.answer(a.batch)
+		case state == vouch.Proven:
+			pl.handOut(a.claim, a.waiters, nil)
+		case a.batch != nil:
+			pl.reject(a.batch, &ids.NotAppendedError{Range: pl.id, Reason: "failed to prove the sequencer's response"})
+		default:
+			pl.confirms = append(pl.confirms, a.waiters...)
+			pl.retryLater()
+		}
+	}
+	pl.takeAnswers()
+}
+
+func (pl *Pipeline) reject(s *batch, why error) {
+	for i := range s.items {
+		pl.finish(s.items[i].p, nil, why)
+	}
+}
+
+// abandonUnproven fails what waits for proofs, when the pipeline stops. Open batches fail with the others.
+func (pl *Pipeline) abandonUnproven(why error) {
+	u := pl.unproven
+	pl.unproven = unproven{}
+	for _, j := range u.answers {
+		j.Fail(why)
+	}
+	for _, a := range u.results {
+		for _, w := range a.waiters {
+			w.Done(Claim{}, why)
+		}
+		if a.batch != nil {
+			pl.reject(a.batch, why)
+		}
+	}
+}

@@ -1,0 +1,83 @@
+package rangeclient
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/vouch"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup"
+)
+
+// A leader may make a claim from an unproven response of the sequencer. Such a claim shows what is final, but
+// not what is newest. The reader's node proves it, and collects the vouches while its call is in flight. So a
+// read at a follower takes one round trip if the leader is on the sequencer's node.
+
+// provingSequencer is an optional part of Sequencer. Without it, leaders prove all claims.
+type provingSequencer interface{ Prover() *vouch.Prover }
+
+// unprovenRanges is an optional part of Ranges.
+type unprovenRanges interface {
+	ConfirmUnproven(r ids.RangeID, gen ids.Generation, done func(rangegroup.Claim, error))
+}
+
+func (c *Client) prover() *vouch.Prover {
+	if s, ok := c.sequencer.(provingSequencer); ok {
+		return s.Prover()
+	}
+	return nil
+}
+
+// confirmLocal asks the local leader for a claim, which may be unproven if the caller allows that.
+func (c *Client) confirmLocal(it confirmItem, unproven bool, done func(rangegroup.Claim, error)) {
+	if r, ok := c.ranges.(unprovenRanges); ok && unproven {
+		r.ConfirmUnproven(it.id, it.gen, done)
+		return
+	}
+	c.ranges.Confirm(it.id, it.gen, done)
+}
+
+// prove ends a batch once its claims are proven. Claims whose proof fails become errors.
+func (q *confirmQueue) prove(b *confirmBatch, claims []rangegroup.Claim, errs []error) {
+	i := slices.IndexFunc(claims, func(c rangegroup.Claim) bool { return c.Unproven != nil })
+	switch {
+	case i < 0:
+		q.finish(b, claims, errs, nil)
+		return
+	case b.proof == nil:
+		q.finish(b, nil, nil, errors.New("malformed confirm reply: unexpected unproven claim"))
+		return
+	}
+	a := claims[i].Unproven
+	q.client.prover().Resume(b.proof, a).Then(func(proven bool) {
+		for i := range claims {
+			if !a.Equal(claims[i].Unproven) {
+				continue
+			}
+			if claims[i].Unproven = nil; !proven {
+				claims[i] = rangegroup.Claim{}
+				errs[i] = &ids.UnavailableError{Range: b.items[i].id, Reason: "failed to prove the sequencer's response"}
+			}
+		}
+		q.prove(b, claims, errs) // during a failover, the claims may come from several sequencers
+	})
+}
+
+// decodeAuthorities returns the authorities of a reply, indexed by ConfirmResult.Unproven.
+func decodeAuthorities(r *pontoonpb.ConfirmReply) ([]*vouch.Authority, error) {
+	out := make([]*vouch.Authority, 1, 2)
+	for _, m := range r.Authorities {
+		a, err := vouch.FromProto(m)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, a)
+	}
+	for _, res := range r.Results {
+		if uint64(res.GetUnproven()) >= uint64(len(out)) {
+			return nil, errors.New("a claim names an unknown authority")
+		}
+	}
+	return out, nil
+}
