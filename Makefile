@@ -1,7 +1,7 @@
 # Habits. Everything here also works as plain go commands; see README.md.
 GO ?= go
 
-.PHONY: build test race lint proto bench smoke chaos compare
+.PHONY: build test race lint vuln proto bench smoke chaos compare
 
 build:            ## the binary, at bin/pontoon
 	$(GO) build -buildvcs=auto -o bin/pontoon ./cmd/pontoon
@@ -16,6 +16,9 @@ lint:
 	test -z "$$(gofmt -l .)"
 	$(GO) vet ./...
 	$(GO) run honnef.co/go/tools/cmd/staticcheck@v0.8.2 ./...
+
+vuln:             ## known vulnerabilities in dependencies (needs access to Go's vulnerability database)
+	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...
 
 proto:            ## regenerate proto/pontoonpb (needs protoc 3.21 and the two plugins named here)
 	GOBIN=$(CURDIR)/bin $(GO) install google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.11

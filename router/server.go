@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"io"
 	"log"
 	"math"
 	"net"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/intake"
+	"github.com/pontoon-kv/pontoon/internal/sniff"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
@@ -26,8 +26,8 @@ import (
 	"github.com/pontoon-kv/pontoon/router/internal/gateway"
 	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/soheilhy/cmux"
 	"go.uber.org/zap"
+	"golang.org/x/net/http2"
 	"google.golang.org/grpc"
 	_ "google.golang.org/grpc/encoding/gzip" // for clients that compress
 	"google.golang.org/grpc/health"
@@ -95,7 +95,7 @@ type ServerConfig struct {
 
 // Server is the server that clients connect to: gRPC and HTTP on the same ports.
 //
-//	listener ─► cmux ─┬─ HTTP/2 ─► gRPC; through Go's HTTP server if the client has offered HTTP/1.1, too
+//	listener ─► sniff ┬─ HTTP/2 ─► gRPC; through Go's HTTP server if the client has offered HTTP/1.1, too
 //	                  └─ other  ─┬─ /health /livez /readyz /version, Handlers
 //	                             └─ /v3/…, /pontoon/v1/… ─► gateway ─► gRPC, in memory
 type Server struct {
@@ -271,18 +271,15 @@ func (s *Server) Serve(l net.Listener) error {
 	if !ok {
 		return net.ErrClosed
 	}
-	m := cmux.New(l)
-	m.SetReadTimeout(s.cfg.SniffTimeout)
-	m.HandleError(s.acceptFailed)
+	m := sniff.New(l, s.cfg.SniffTimeout)
 	// A browser opens connections before it needs them. One that is still silent is HTTP/1, and has to stay
 	// so: an answer in HTTP/2 would be an error to the browser.
-	gl, tl, pl, hl := s.match(m, onlyGRPC), s.match(m, wantsTLS), s.match(m, fromProxy), m.Match(cmux.Any())
+	gl, tl, pl, hl := m.Match(onlyGRPC), m.Match(wantsTLS), m.Match(fromProxy), m.Match(sniff.Any)
 	s.wg.Go(func() { s.serveGRPC(gl) })
 	s.wg.Go(func() { s.refuse(tl, errors.New("the client wants TLS, and this URL is http://")) })
 	s.wg.Go(func() { s.refuse(pl, tlsserve.ErrProxy) })
 	s.wg.Go(func() { _ = hs.Serve(hl) })
-	defer m.Close()
-	return s.ended(m.Serve())
+	return s.ended(m.Serve(s.rt.shutdown, s.acceptFailed))
 }
 
 // refuse closes connections that cannot be served, and logs the reason. Otherwise it would be hard to
@@ -301,39 +298,26 @@ func (s *Server) refuse(l net.Listener, why error) {
 // onlyGRPC matches HTTP/2 connections, except those whose clients have offered HTTP/1.1 as well: reverse
 // proxies, browsers, curl. These may send gRPC and plain requests on one connection. Clients that only use
 // gRPC offer HTTP/2 alone, and get gRPC's own transport, which is faster.
-func onlyGRPC(w io.Writer, r io.Reader) bool {
-	if !cmux.HTTP2()(r) {
+func onlyGRPC(sniffed *sniff.Conn) bool {
+	if !sniffed.HasPrefix(http2.ClientPreface) {
 		return false
 	}
-	c, ok := w.(*tlsserve.Conn) // its first read has made the handshake
+	c, ok := sniffed.Conn.(*tlsserve.Conn) // its first read has made the handshake
 	return !ok || !c.Offers("http/1.1")
 }
 
-var isTLS, isProxy = cmux.TLS(), cmux.PrefixMatcher(tlsserve.ProxyHeaders...)
+// wantsTLS matches a handshake record of TLS, in any version.
+func wantsTLS(c *sniff.Conn) bool { return c.HasPrefix("\x16\x03") }
 
-func wantsTLS(_ io.Writer, r io.Reader) bool  { return isTLS(r) }
-func fromProxy(_ io.Writer, r io.Reader) bool { return isProxy(r) }
-
-// match is cmux.CMux.MatchWithWriters. Once the server is closed, it does not wait for silent clients.
-func (s *Server) match(m cmux.CMux, matches cmux.MatchWriter) net.Listener {
-	return m.MatchWithWriters(func(w io.Writer, r io.Reader) bool {
-		stop := context.AfterFunc(s.rt.shutdown, func() { _ = w.(net.Conn).Close() })
-		defer stop()
-		return matches(w, r)
-	})
-}
+func fromProxy(c *sniff.Conn) bool { return c.HasPrefix(tlsserve.ProxyHeaders...) }
 
 // acceptPause is the pause after a connection could not be accepted, for example because there were no file
 // descriptors left. Without it, the attempts would use a whole CPU.
 const acceptPause = 50 * time.Millisecond
 
-func (s *Server) acceptFailed(err error) bool {
-	if s.rt.shutdown.Err() != nil || errors.Is(err, net.ErrClosed) {
-		return true
-	}
+func (s *Server) acceptFailed(err error) {
 	s.limited.Warn("a client cannot be accepted", zap.Error(err))
 	clock.Sleep(s.rt.shutdown, acceptPause)
-	return true
 }
 
 // ServeTLS is Serve with ServerConfig.TLS. The handshake takes place before gRPC gets the connection, so that
@@ -355,14 +339,11 @@ func (s *Server) ServeBoth(l net.Listener) error {
 	}
 	s.mu.lns = append(s.mu.lns, l)
 	s.mu.Unlock()
-	m := cmux.New(l)
-	m.SetReadTimeout(s.cfg.SniffTimeout)
-	m.HandleError(s.acceptFailed)
-	tl, pl := s.match(m, wantsTLS), m.Match(cmux.Any())
+	m := sniff.New(l, s.cfg.SniffTimeout)
+	tl, pl := m.Match(wantsTLS), m.Match(sniff.Any)
 	s.wg.Go(func() { _ = s.ServeTLS(tl) })
 	s.wg.Go(func() { _ = s.Serve(pl) })
-	defer m.Close()
-	return s.ended(m.Serve())
+	return s.ended(m.Serve(s.rt.shutdown, s.acceptFailed))
 }
 
 // ServeGateway serves HTTP only, including the gateway. It uses TLS if secure is set and ServerConfig.TLS

@@ -102,7 +102,7 @@ var outside = []struct {
 	{"github.com/spf13/pflag", []string{"cmd/pontoon"}, nil},
 	{"github.com/hashicorp/memberlist", []string{"placement"}, nil},
 	{"go.opentelemetry.io", []string{"internal"}, nil},
-	{"gopkg.in/natefinch/lumberjack.v2", []string{"cmd/pontoon"}, nil},
+	{"github.com/DeRuina/timberjack", []string{"cmd/pontoon"}, nil},
 	{"go.etcd.io/etcd/server", nil, nil}, // peers are compared with, not built on
 	{"math/rand", nil, []string{"math/rand/v2"}},
 }

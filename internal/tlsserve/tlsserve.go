@@ -1,4 +1,4 @@
-// Package tlsserve serves TLS, and logs refused connections with the reason. Go's HTTP server, gRPC and cmux
+// Package tlsserve serves TLS, and logs refused connections with the reason. Go's HTTP server and gRPC
 // either drop these errors or print them without limit. Trust keeps changing CA and CRL files in force, for
 // new and established connections.
 package tlsserve

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"math/bits"
 
-	"github.com/google/btree"
+	"github.com/tidwall/btree"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
@@ -250,11 +250,12 @@ func (s *intervals) add(start, end []byte) {
 
 func (s *intervals) insert(n ids.Span) {
 	if s.tree == nil {
-		s.tree = btree.NewG(8, func(a, b ids.Span) bool { return bytes.Compare(a.Start, b.Start) < 0 })
+		s.tree = btree.NewBTreeGOptions(func(a, b ids.Span) bool { return bytes.Compare(a.Start, b.Start) < 0 },
+			btree.Options{Degree: 8, NoLocks: true})
 	}
 	// Swallow what n touches: the span that begins at or before it, and those that begin within it.
 	var touched []ids.Span
-	s.tree.DescendLessOrEqual(ids.Span{Start: n.End}, func(o ids.Span) bool {
+	s.tree.Descend(ids.Span{Start: n.End}, func(o ids.Span) bool {
 		if bytes.Compare(o.End, n.Start) < 0 {
 			return false
 		}
@@ -270,14 +271,14 @@ func (s *intervals) insert(n ids.Span) {
 			n.End = o.End
 		}
 	}
-	s.tree.ReplaceOrInsert(n)
+	s.tree.Set(n)
 }
 
 func (s *intervals) addAll(o *intervals) {
 	if o.tree == nil {
 		return
 	}
-	o.tree.Ascend(func(n ids.Span) bool {
+	o.tree.Scan(func(n ids.Span) bool {
 		s.insert(n)
 		return true
 	})
@@ -287,7 +288,7 @@ func (s *intervals) contain(key string) (found bool) {
 	if s.tree == nil {
 		return false
 	}
-	s.tree.DescendLessOrEqual(ids.Span{Start: []byte(key)}, func(o ids.Span) bool {
+	s.tree.Descend(ids.Span{Start: []byte(key)}, func(o ids.Span) bool {
 		found = key < string(o.End)
 		return false
 	})

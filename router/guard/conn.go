@@ -6,8 +6,8 @@ import (
 	"net"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/sniff"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
-	"github.com/soheilhy/cmux"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
@@ -26,7 +26,7 @@ type decrypted struct {
 // ServerHandshake implements credentials.TransportCredentials.
 func (d decrypted) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	below := c
-	if m, ok := c.(*cmux.MuxConn); ok {
+	if m, ok := c.(*sniff.Conn); ok {
 		below = m.Conn
 	}
 	switch below := below.(type) {

@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/gorilla/websocket"
+	"github.com/pontoon-kv/pontoon/internal/sniff"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
-	"github.com/soheilhy/cmux"
 )
 
 // anyOrigin in ServerConfig.Origins allows the pages of every site.
@@ -23,7 +23,7 @@ type tlsKey struct{}
 
 func markTLS(ctx context.Context, c net.Conn) context.Context {
 	switch outer := c.(type) {
-	case *cmux.MuxConn:
+	case *sniff.Conn:
 		c = outer.Conn
 	case hiddenTLS:
 		c = outer.Conn

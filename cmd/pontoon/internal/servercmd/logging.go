@@ -1,20 +1,18 @@
 package servercmd
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 
+	"github.com/DeRuina/timberjack"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/loglines"
 	"github.com/spf13/pflag"
 	"go.etcd.io/etcd/client/pkg/v3/logutil"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
-	"gopkg.in/natefinch/lumberjack.v2"
 )
 
 // logOptions have the values of etcd's log flags.
@@ -22,7 +20,7 @@ type logOptions struct {
 	level, format string
 	outputs       []string
 	rotate        bool
-	rotation      string // JSON, with the field names of lumberjack.Logger
+	rotation      string // JSON, with etcd's field names
 }
 
 func (o *logOptions) register(fs *pflag.FlagSet) {
@@ -67,7 +65,7 @@ func (o *logOptions) open() (*processLog, error) {
 		return nil, fmt.Errorf("--log-format: %q is none; use json or console", o.format)
 	}
 	plain, files := o.sortOutputs()
-	var rotated *lumberjack.Logger
+	var rotated *timberjack.Logger
 	if o.rotate {
 		if rotated, err = o.rotator(files); err != nil {
 			return nil, err
@@ -127,24 +125,4 @@ func (o *logOptions) sortOutputs() (plain, files []string) {
 	slices.Sort(plain)
 	slices.Sort(files)
 	return slices.Compact(plain), slices.Compact(files)
-}
-
-// rotator makes the output to a file that is followed by new ones. The checks are etcd's. It is nil if there
-// is no file besides several standard streams.
-func (o *logOptions) rotator(files []string) (*lumberjack.Logger, error) {
-	if len(files) > 1 || len(files) == 0 && len(o.outputs) == 1 {
-		return nil, errors.New("--enable-log-rotation: needs exactly one file; name it in --log-outputs")
-	}
-	l := &lumberjack.Logger{}
-	if err := json.Unmarshal([]byte(o.rotation), l); err != nil {
-		return nil, fmt.Errorf(`--log-rotation-config-json: %w; write {"maxsize": 100, "maxbackups": 5}`, err)
-	}
-	if l.MaxSize < 0 || l.MaxAge < 0 || l.MaxBackups < 0 {
-		return nil, errors.New("--log-rotation-config-json: a number is below 0; 0 means the default")
-	}
-	if len(files) == 0 {
-		return nil, nil
-	}
-	l.Filename = files[0]
-	return l, nil
 }

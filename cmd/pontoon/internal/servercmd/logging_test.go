@@ -1,10 +1,12 @@
 package servercmd
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"go.uber.org/zap"
 )
@@ -62,6 +64,39 @@ func TestLogRotation(t *testing.T) {
 		log.Close()
 		if all, err := os.ReadDir(dir); err != nil || len(all) != tc.files {
 			t.Errorf("%s with %s: %d files, %v", tc.outputs, tc.config, len(all), err)
+		}
+	}
+}
+
+// TestRotationRemovesOlderNames: maxbackups also counts the files that etcd or an earlier release has rotated.
+func TestRotationRemovesOlderNames(t *testing.T) {
+	dir := t.TempDir()
+	for _, name := range []string{
+		"node-2026-01-01T00-00-00.000.log.gz", "node-2026-01-02T00-00-00.000.log",
+		"node-2026-01-03T00-00-00.000.log", "node-notes.log",
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	o := logOptions{
+		level: "info", format: "json", outputs: []string{filepath.Join(dir, "node.log")},
+		rotate: true, rotation: `{"maxbackups": 1}`,
+	}
+	log, err := o.open()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer log.Close()
+	log.Info("started")
+	const want = "node-2026-01-03T00-00-00.000-size.log node-notes.log node.log"
+	for begun := time.Now(); ; time.Sleep(10 * time.Millisecond) { // they are removed in the background
+		names, err := fs.Glob(os.DirFS(dir), "*")
+		if strings.Join(names, " ") == want {
+			return
+		}
+		if time.Since(begun) > 20*time.Second {
+			t.Fatalf("the files are %v, %v; want %s", names, err, want)
 		}
 	}
 }
