@@ -5,10 +5,11 @@ import (
 	"os"
 	"path"
 	"runtime"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/cgroup"
 )
 
 // Meter measures how many CPUs this process uses, and how many it may use. A process in a control group may
@@ -76,29 +77,12 @@ func (m *Meter) Read() (used, cpus float64) {
 // quota finds the control group that limits this process most. The limits of all groups above its own hold as
 // well.
 func (m *Meter) quota() (tightest quota) {
-	mount, group := "sys/fs/cgroup", ""
-	for line := range strings.Lines(m.read("proc/self/cgroup")) {
-		// A line has a number, the controllers, and the path of the group. Version 2 names no controllers. If
-		// both versions are in use, the one that names "cpu" has it.
-		f := strings.SplitN(strings.TrimSpace(line), ":", 3)
-		if len(f) == 3 && slices.Contains(strings.Split(f[1], ","), "cpu") {
-			mount, group = "sys/fs/cgroup/cpu", f[2]
-			break
-		}
-		if len(f) == 3 && f[1] == "" {
-			group = f[2]
-		}
-	}
-	// In a container the path may be that of the machine, whose groups are not visible. Then the container's
-	// own group is at the top.
-	for dir := path.Join(mount, path.Clean("/"+group)); ; dir = path.Dir(dir) {
+	for _, dir := range cgroup.Dirs(m.readFile, "cpu") {
 		if q := m.quotaOf(dir); q.dir != "" && (tightest.dir == "" || q.cpus < tightest.cpus) {
 			tightest = q
 		}
-		if len(dir) <= len(mount) {
-			return tightest
-		}
 	}
+	return tightest
 }
 
 // quotaOf returns the limit of one group, by version 2 or 1 of control groups.
@@ -134,9 +118,13 @@ func (m *Meter) throttled(dir string) int64 {
 
 // read returns the text of a file, or nothing if there is none.
 func (m *Meter) read(name string) string {
-	text, err := fs.ReadFile(m.files, name)
+	text, err := m.readFile(name)
 	if err != nil {
 		return ""
 	}
 	return string(text)
+}
+
+func (m *Meter) readFile(name string) ([]byte, error) {
+	return fs.ReadFile(m.files, strings.TrimPrefix(name, "/"))
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/cgroup"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 )
 
@@ -72,13 +73,9 @@ func Limits(dir string) []byte {
 	for _, path := range limits {
 		show(path)
 	}
-	group, _ := os.ReadFile("/proc/self/cgroup")
-	for line := range strings.Lines(string(group)) {
-		if path, ok := strings.CutPrefix(strings.TrimSpace(line), "0::"); ok {
-			for _, name := range groupLimits {
-				show(filepath.Join("/sys/fs/cgroup", path, name))
-			}
-		}
+	group := cgroup.Dirs(os.ReadFile, "")[0]
+	for _, name := range groupLimits {
+		show(filepath.Join(group, name))
 	}
 	if mount := mountOf(dir); mount != "" {
 		fmt.Fprintf(&out, "== the disk of the data directory\n%s\n", mount)

@@ -1,13 +1,12 @@
 package node
 
 import (
-	"bufio"
-	"bytes"
 	"os"
 	"path"
 	"strconv"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/internal/cgroup"
 	"go.uber.org/zap"
 )
 
@@ -103,26 +102,11 @@ func availableMemory(read func(string) ([]byte, error)) int64 {
 			lower(kib << 10)
 		}
 	}
-	groups, _ := read("/proc/self/cgroup")
-	for lines := bufio.NewScanner(bytes.NewReader(groups)); lines.Scan(); {
-		f := strings.SplitN(lines.Text(), ":", 3)
-		if len(f) < 3 {
-			continue
-		}
-		dir, file := "/sys/fs/cgroup", "memory.max"
-		if f[1] == "memory" { // version 1
-			dir, file = "/sys/fs/cgroup/memory", "memory.limit_in_bytes"
-		} else if f[1] != "" {
-			continue
-		}
-		// The limits of all groups above count as well. In a container, some of them cannot be seen.
-		for at := path.Clean("/" + f[2]); ; at = path.Dir(at) {
-			text, _ := read(path.Join(dir, at, file))
+	for _, dir := range cgroup.Dirs(read, "memory") {
+		for _, file := range []string{"memory.max", "memory.limit_in_bytes"} { // versions 2 and 1
+			text, _ := read(path.Join(dir, file))
 			n, _ := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64) // "max": none
 			lower(n)
-			if at == "/" {
-				break
-			}
 		}
 	}
 	return all
