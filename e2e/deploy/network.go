@@ -5,11 +5,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"syscall"
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/pontoon-kv/pontoon/e2e/internal/netns"
 )
 
 // imageDir has the files of the image. .ci/deploy builds it with buildah.
@@ -34,7 +33,7 @@ func alone(t *testing.T) (image string, here bool) {
 		t.Skip("real processes; not with -short")
 	}
 	if os.Getenv(networkEnv) != "" {
-		if err := loopbackUp(); err != nil {
+		if err := netns.LoopbackUp(); err != nil {
 			t.Fatal(err)
 		}
 		return *imageDir, true
@@ -48,13 +47,10 @@ func alone(t *testing.T) (image string, here bool) {
 	if deadline, ok := t.Deadline(); ok {
 		cmd.Args = append(cmd.Args, "-test.timeout="+time.Until(deadline).String())
 	}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
+	cmd.SysProcAttr = netns.Attr(0)
 	how := asRoot
 	if os.Getuid() != 0 {
 		how = asSelf
-		cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
-		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Getuid(), Size: 1}}
-		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getgid(), Size: 1}}
 	}
 	cmd.Env = append(os.Environ(), networkEnv+"="+how)
 	out, err := cmd.CombinedOutput()
@@ -75,20 +71,6 @@ func cannot(t *testing.T, why string) {
 		t.Fatal(why)
 	}
 	t.Skip(why)
-}
-
-func loopbackUp() error {
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM, 0)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = unix.Close(fd) }()
-	lo, err := unix.NewIfreq("lo")
-	if err != nil {
-		return err
-	}
-	lo.SetUint16(unix.IFF_UP | unix.IFF_RUNNING)
-	return unix.IoctlIfreq(fd, unix.SIOCSIFFLAGS, lo)
 }
 
 // buildImage builds the image's files without its Dockerfile.
