@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -65,17 +66,16 @@ func New(cfg Config, src Source) (*Hub, error) {
 	if src == nil {
 		return nil, errors.New("watch: a source is needed")
 	}
-	setDefault(&cfg.BufferBytes, 256<<20)
-	setDefault(&cfg.StreamBytes, 4<<20)
-	setDefault(&cfg.FanInBytes, cfg.MergeBytes)
-	setDefault(&cfg.FanInBytes, 8<<20)
-	setDefault(&cfg.WindowBytes, 1<<20)
-	setDefault(&cfg.HistoryBytes, 64<<20)
-	setDefault(&cfg.CatchUps, 4)
-	setDefault(&cfg.Workers, 4)
-	setDefault(&cfg.Joins, 16)
-	setDefault(&cfg.ProgressInterval, 10*time.Minute)
-	setDefault(&cfg.MaxRequestBytes, 1536<<10)
+	cfg.BufferBytes = cmp.Or(max(cfg.BufferBytes, 0), 256<<20)
+	cfg.StreamBytes = cmp.Or(max(cfg.StreamBytes, 0), 4<<20)
+	cfg.FanInBytes = cmp.Or(max(cfg.FanInBytes, 0), max(cfg.MergeBytes, 0), 8<<20)
+	cfg.WindowBytes = cmp.Or(max(cfg.WindowBytes, 0), 1<<20)
+	cfg.HistoryBytes = cmp.Or(max(cfg.HistoryBytes, 0), 64<<20)
+	cfg.CatchUps = cmp.Or(max(cfg.CatchUps, 0), 4)
+	cfg.Workers = cmp.Or(max(cfg.Workers, 0), 4)
+	cfg.Joins = cmp.Or(max(cfg.Joins, 0), 16)
+	cfg.ProgressInterval = cmp.Or(max(cfg.ProgressInterval, 0), 10*time.Minute)
+	cfg.MaxRequestBytes = cmp.Or(max(cfg.MaxRequestBytes, 0), 1536<<10)
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
@@ -98,12 +98,6 @@ func New(cfg Config, src Source) (*Hub, error) {
 	h.catchUps.init()
 	h.metrics = newHubMetrics(h, cfg.Registerer)
 	return h, nil
-}
-
-func setDefault[T int | int64 | time.Duration](v *T, d T) {
-	if *v <= 0 {
-		*v = d
-	}
 }
 
 // Start starts the workers.

@@ -1,6 +1,7 @@
 package grpcnet
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"net"
@@ -77,9 +78,6 @@ type Config struct {
 
 	Logger     *zap.Logger           // default: none
 	Registerer prometheus.Registerer // default: no metrics
-
-	// onlyGRPC makes the node behave as one of the releases that do not know plain frames. It is for tests.
-	onlyGRPC bool
 }
 
 // check sets the defaults and returns an error if something is missing.
@@ -100,25 +98,19 @@ func (c *Config) check() error {
 	if c.PrepareDial == nil {
 		c.PrepareDial = func(base *tls.Config, conn net.Conn) (net.Conn, *tls.Config) { return conn, base }
 	}
-	setDefault(&c.LivenessTimeout, time.Second)
-	setDefault(&c.DialTimeout, 2*time.Second)
-	setDefault(&c.BackoffMin, 100*time.Millisecond)
-	setDefault(&c.BackoffMax, time.Second)
-	setDefault(&c.RefusedBackoff, 5*time.Second)
-	setDefault(&c.RaftQueueMessages, 8192)
-	setDefault(&c.RaftQueueBytes, 64<<20)
-	setDefault(&c.CallQueueMessages, 16384)
-	setDefault(&c.CallQueueBytes, 64<<20)
-	setDefault(&c.CallsInFlight, 32768)
-	setDefault(&c.ReplyQueueBytes, 256<<20)
+	c.LivenessTimeout = cmp.Or(max(c.LivenessTimeout, 0), time.Second)
+	c.DialTimeout = cmp.Or(max(c.DialTimeout, 0), 2*time.Second)
+	c.BackoffMin = cmp.Or(max(c.BackoffMin, 0), 100*time.Millisecond)
+	c.BackoffMax = cmp.Or(max(c.BackoffMax, 0), time.Second)
+	c.RefusedBackoff = cmp.Or(max(c.RefusedBackoff, 0), 5*time.Second)
+	c.RaftQueueMessages = cmp.Or(max(c.RaftQueueMessages, 0), 8192)
+	c.RaftQueueBytes = cmp.Or(max(c.RaftQueueBytes, 0), 64<<20)
+	c.CallQueueMessages = cmp.Or(max(c.CallQueueMessages, 0), 16384)
+	c.CallQueueBytes = cmp.Or(max(c.CallQueueBytes, 0), 64<<20)
+	c.CallsInFlight = cmp.Or(max(c.CallsInFlight, 0), 32768)
+	c.ReplyQueueBytes = cmp.Or(max(c.ReplyQueueBytes, 0), 256<<20)
 	if c.Logger == nil {
 		c.Logger = zap.NewNop()
 	}
 	return nil
-}
-
-func setDefault[T int | time.Duration](v *T, d T) {
-	if *v <= 0 {
-		*v = d
-	}
 }

@@ -226,7 +226,7 @@ func (t *Transport) hello(to ids.NodeID, c calls.Class, refused string) *pontoon
 		Class:       uint32(c),
 		Version:     t.cfg.Version,
 		Refused:     refused,
-		PlainFrames: !t.cfg.onlyGRPC,
+		PlainFrames: true,
 	}
 }
 

@@ -33,11 +33,11 @@ import (
 
 // network is a set of nodes on the loopback interface. A restarted node keeps its port.
 type network struct {
-	limits   transporttest.Limits
-	onlyGRPC func(ids.NodeID) bool // which nodes are of a release without plain frames; nil: none
-	mu       sync.Mutex
-	addrs    map[ids.NodeID]string
-	held     chan struct{} // closed when the network goes on; nil while it does
+	limits transporttest.Limits
+	old    func(ids.NodeID) bool // which nodes are of a release without plain frames; nil: none
+	mu     sync.Mutex
+	addrs  map[ids.NodeID]string
+	held   chan struct{} // closed when the network goes on; nil while it does
 }
 
 func newNetwork(l transporttest.Limits) *network {
@@ -137,7 +137,6 @@ func (n *network) config(t testing.TB, id ids.NodeID, incarnation uint64) Config
 		RefusedBackoff:    50 * time.Millisecond,
 		RaftQueueMessages: n.limits.RaftQueueMessages, CallsInFlight: n.limits.CallsInFlight,
 		Registerer: prometheus.NewRegistry(),
-		onlyGRPC:   n.onlyGRPC != nil && n.onlyGRPC(id),
 	}
 }
 
@@ -145,6 +144,15 @@ func (n *network) Join(t *testing.T, c transporttest.Config) transporttest.Node 
 	t.Helper()
 	cfg := n.config(t, c.ID, c.Incarnation)
 	cfg.DiskID, cfg.CheckPeer = c.Disk, c.CheckPeer
+	return n.join(t, cfg)
+}
+
+// join makes a node of the release that the network has for it.
+func (n *network) join(t testing.TB, cfg Config) *Transport {
+	t.Helper()
+	if n.old != nil && n.old(cfg.Self) {
+		cfg = asOldPeer(t, cfg)
+	}
 	return join(t, cfg)
 }
 
@@ -166,7 +174,7 @@ func TestConformance(t *testing.T) {
 	for _, release := range []string{"plain", "gRPC"} {
 		made := func(_ *testing.T, l transporttest.Limits) transporttest.Network {
 			n := newNetwork(l)
-			n.onlyGRPC = releases[release]
+			n.old = releases[release]
 			return n
 		}
 		t.Run(release, func(t *testing.T) { transporttest.Run(t, withoutLeaks, made) })

@@ -70,7 +70,7 @@ const incarnationsKept = 16
 
 // noteHello records what the node says of itself.
 func (p *peer) noteHello(h *pontoonpb.Hello) {
-	p.takesPlain.Store(h.GetPlainFrames() && !p.t.cfg.onlyGRPC)
+	p.takesPlain.Store(h.GetPlainFrames())
 	p.noteIncarnation(h.GetIncarnation())
 }
 

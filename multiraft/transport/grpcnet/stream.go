@@ -122,9 +122,7 @@ func newPort(t *Transport) credentials.TransportCredentials {
 		return &port{insecure.NewCredentials(), t, log}
 	}
 	c := t.cfg.ServerTLS.Clone()
-	if !t.cfg.onlyGRPC {
-		c.NextProtos = append([]string{framenet.Protocol}, c.NextProtos...)
-	}
+	c.NextProtos = append([]string{framenet.Protocol}, c.NextProtos...)
 	logRefused := tlsserve.Refused(t.log, "peer")
 	return &port{tlsserve.Credentials(c, func(from net.Addr, err error) {
 		logRefused(from, err)
@@ -145,7 +143,7 @@ func (p *port) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, er
 	stop := context.AfterFunc(p.t.ctx, func() { _ = raw.Close() })
 	defer stop()
 	conn, info, err := p.TransportCredentials.ServerHandshake(raw)
-	if err != nil || p.t.cfg.onlyGRPC {
+	if err != nil {
 		return conn, info, err
 	}
 	plain := false

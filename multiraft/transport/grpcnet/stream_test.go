@@ -76,17 +76,17 @@ func TestSomeWithTLS(t *testing.T) {
 
 // TestReleases: plain frames are used between nodes that know them, and gRPC otherwise, with and without TLS.
 func TestReleases(t *testing.T) {
-	for name, onlyGRPC := range releases {
+	for name, old := range releases {
 		for _, withTLS := range []bool{false, true} {
 			n := newNetwork(transporttest.Limits{})
-			n.onlyGRPC = onlyGRPC
+			n.old = old
 			var nodes [2]*Transport
 			a, b := n.config(t, 1, 1), n.config(t, 2, 1)
 			if withTLS {
 				a = secure(t, a)
 				b.ServerTLS, b.ClientTLS = a.ServerTLS, a.ClientTLS
 			}
-			nodes[0], nodes[1] = join(t, a), join(t, b)
+			nodes[0], nodes[1] = n.join(t, a), n.join(t, b)
 			for _, d := range nodes {
 				d.Handle(transport.MethodRange, echo)
 			}
@@ -94,7 +94,7 @@ func TestReleases(t *testing.T) {
 			callUntil(t, nodes[0], 2, transport.MethodRange)
 			callUntil(t, nodes[1], 1, transport.MethodRange)
 			for i, d := range nodes {
-				if got := plain(d, ids.NodeID(2-i), calls.Calls); got != (onlyGRPC == nil) {
+				if got := plain(d, ids.NodeID(2-i), calls.Calls); got != (old == nil) {
 					t.Errorf("%s, TLS %v: node %d uses plain frames: %v", name, withTLS, i+1, got)
 				}
 			}
@@ -109,7 +109,9 @@ func TestChangeOfRelease(t *testing.T) {
 	startAll(t, d)
 	for i, old := range []bool{true, false, true, false} {
 		cfg := n.config(t, 2, uint64(i+1))
-		cfg.onlyGRPC = old
+		if old {
+			cfg = asOldPeer(t, cfg)
+		}
 		e := join(t, cfg)
 		e.Handle(transport.MethodRange, echo)
 		startAll(t, e)
@@ -277,18 +279,18 @@ func TestSilentConnections(t *testing.T) {
 
 // TestTLS: nodes of all releases connect with TLS. A node without it does not, and the log says why.
 func TestTLS(t *testing.T) {
-	for name, onlyGRPC := range releases {
+	for name, old := range releases {
 		n := newNetwork(transporttest.Limits{})
-		n.onlyGRPC = onlyGRPC
+		n.old = old
 		core, log := observer.New(zap.WarnLevel)
 		a, b := secure(t, n.config(t, 1, 1)), n.config(t, 2, 1)
 		b.Logger, b.ServerTLS, b.ClientTLS = zap.New(core), a.ServerTLS, a.ClientTLS
-		d, e := join(t, a), join(t, b)
+		d, e := n.join(t, a), n.join(t, b)
 		bare := join(t, n.config(t, 3, 1))
 		e.Handle(transport.MethodRange, echo)
 		startAll(t, d, e, bare)
 		callUntil(t, d, 2, transport.MethodRange)
-		if got := plain(d, 2, calls.Calls); got != (onlyGRPC == nil) {
+		if got := plain(d, 2, calls.Calls); got != (old == nil) {
 			t.Errorf("%s: plain frames: %v", name, got)
 		}
 		for _, known := range []bool{false, true} { // by which protocol the node dials
@@ -297,6 +299,9 @@ func TestTLS(t *testing.T) {
 			if !errors.Is(err, transport.ErrNotSent) {
 				t.Errorf("%s: a node without TLS: %v", name, err)
 			}
+		}
+		if old != nil && old(2) {
+			continue // its relay has rejected the connection
 		}
 		until(t, "the log tells why it was refused", func() bool { // it may come after the refusal
 			return log.FilterMessage("rejected connection on peer endpoint").Len() > 0
@@ -323,7 +328,6 @@ func TestCertificates(t *testing.T) {
 			b := n.config(t, 2, 1)
 			b.ServerTLS, b.ClientTLS = a.ServerTLS.Clone(), a.ClientTLS.Clone()
 			change(&a, &b)
-			a.onlyGRPC = gRPC
 			d, e := join(t, a), join(t, b)
 			startAll(t, d, e)
 			l := newLink(d.peer(2), calls.Calls)
