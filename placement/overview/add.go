@@ -1,6 +1,9 @@
 package overview
 
-import "github.com/pontoon-kv/pontoon/proto/pontoonpb"
+import (
+	"github.com/pontoon-kv/pontoon/internal/humanize"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
 
 // The kinds of problems that placement does not know of. They rank below all others.
 const (
@@ -12,6 +15,6 @@ const (
 func Add(out *pontoonpb.OverviewResponse, problems ...*pontoonpb.Problem) {
 	if len(problems) > 0 {
 		out.Problems = append(out.Problems, problems...)
-		out.Verdict = count(len(out.Problems), "problem")
+		out.Verdict = humanize.GroupedCount(len(out.Problems), "problem")
 	}
 }

@@ -3,6 +3,7 @@ package overview
 import (
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -26,7 +27,8 @@ func Advice(c *balancer.Cluster) []*pontoonpb.Problem {
 	switch {
 	case tolerated < byEtcd:
 		advice.Text = fmt.Sprintf("with %s the cluster tolerates %s; etcd with %d members tolerates %d",
-			count(min(ranges, placement), "replica"), count(tolerated, "node failure"), nodes, byEtcd)
+			humanize.GroupedCount(min(ranges, placement), "replica"),
+			humanize.GroupedCount(tolerated, "node failure"), nodes, byEtcd)
 	case nodes == 2 && ranges == 1:
 		advice.Text = "the cluster keeps a single copy of its data; etcd with 2 members keeps 2"
 	default:

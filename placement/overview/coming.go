@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -52,7 +53,7 @@ func (v *view) coming() (out []*pontoonpb.Coming) {
 			_, rest := more.moved(h.replicas)
 			last := "last replica"
 			if h.replicas > 1 {
-				last = "last " + count(h.replicas, "replica")
+				last = "last " + humanize.GroupedCount(h.replicas, "replica")
 			}
 			out = append(out, &pontoonpb.Coming{
 				Text: fmt.Sprintf("%s gives its %s to other nodes, and leaves the cluster", v.name(n.ID),
@@ -76,10 +77,10 @@ func (v *view) coming() (out []*pontoonpb.Coming) {
 func ComingText(c *pontoonpb.Coming) string {
 	text := c.Text
 	if c.InMs > 0 {
-		text = "in " + lasting(time.Duration(c.InMs)*time.Millisecond) + " " + text
+		text = "in " + humanize.Duration(time.Duration(c.InMs)*time.Millisecond) + " " + text
 	}
 	if c.TakesMs > 0 {
-		text += ", which takes about " + lasting(max(time.Duration(c.TakesMs)*time.Millisecond, time.Second))
+		text += ", which takes about " + humanize.Duration(max(time.Duration(c.TakesMs)*time.Millisecond, time.Second))
 	}
 	return text
 }
@@ -136,7 +137,7 @@ func (v *view) waiting() *pontoonpb.Coming {
 		wait = max(wait, time.Duration(left/perSecond*float64(time.Second)))
 	}
 	return &pontoonpb.Coming{
-		Text: count(v.Plan.Waiting, "repair") + " can begin, because the present copies are complete",
+		Text: humanize.GroupedCount(v.Plan.Waiting, "repair") + " can begin, because the present copies are complete",
 		InMs: wait.Milliseconds(),
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -120,7 +121,7 @@ func (h *History) Update(s *State, now time.Time) (news []*pontoonpb.Event) {
 		}
 		if b.told && !s.removed(key.node) {
 			text := s.about(told[key.kind][1], key.node)
-			tell(key.kind, key.node, true, text+", after "+lasting(s.Cluster.Now-b.at))
+			tell(key.kind, key.node, true, text+", after "+humanize.Duration(s.Cluster.Now-b.at))
 		}
 		delete(h.begun, key)
 	}

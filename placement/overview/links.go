@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -40,7 +41,7 @@ func (p *problems) degraded() {
 		}
 	}
 	if links > nodesNamed {
-		p.add(KindLink, &pontoonpb.Problem{Text: grouped(links-nodesNamed) + " more links are broken"})
+		p.add(KindLink, &pontoonpb.Problem{Text: humanize.Number(links-nodesNamed) + " more links are broken"})
 	}
 }
 
@@ -65,7 +66,7 @@ func (p *problems) link(from ids.NodeID, l *pontoonpb.LinkReport, both bool) {
 func (p *problems) slow(n ids.NodeID, why string) {
 	leads := "it leads no ranges"
 	if led := p.held[n].leaders; led > 0 {
-		leads = "it still leads " + count(led, "range")
+		leads = "it still leads " + humanize.GroupedCount(led, "range")
 	}
 	p.add(KindSlow, &pontoonpb.Problem{
 		Text: fmt.Sprintf("%s is slow: %s; %s", p.name(n), why, leads), Node: uint64(n),

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -78,13 +79,13 @@ func (s *State) node(i int, h *standing) *pontoonpb.NodeOverview {
 	case n.State == balancer.Gone:
 		out.State = "removed"
 	case !n.Live && more.Silent >= time.Second:
-		out.State = "silent for " + lasting(more.Silent)
+		out.State = "silent for " + humanize.Duration(more.Silent)
 	case !n.Live:
 		out.State = "cannot be reached"
 	case n.State == balancer.Leaving:
 		out.State = "leaves"
 		if part > 0 {
-			out.State += fmt.Sprintf(": %.0f %%, about %s", 100*part, lasting(max(rest, time.Second)))
+			out.State += fmt.Sprintf(": %.0f %%, about %s", 100*part, humanize.Duration(max(rest, time.Second)))
 		}
 	case n.State == balancer.Draining:
 		out.State = "drained"
@@ -115,9 +116,9 @@ func (s *State) rates() *pontoonpb.Rates {
 // speed returns rates in words.
 func speed(r *pontoonpb.Rates) string {
 	part := func(what string, perSecond float64, p99 int64) string {
-		text := what + " " + rate(perSecond)
+		text := what + " " + humanize.PerSecond(perSecond)
 		if p99 > 0 {
-			text += ", p99 " + latency(p99)
+			text += ", p99 " + humanize.Latency(time.Duration(p99)*time.Microsecond)
 		}
 		return text
 	}
@@ -171,7 +172,7 @@ func (s *State) fills(out *pontoonpb.OverviewResponse) string {
 		if n.FullInSeconds == out.FullInSeconds {
 			over := time.Duration(s.Nodes[i].Report.GetGrowthSeconds()) * time.Second
 			text += fmt.Sprintf("; full in %s, if it goes on as in the last %s",
-				lasting(time.Duration(n.FullInSeconds)*time.Second), lasting(over))
+				humanize.Duration(time.Duration(n.FullInSeconds)*time.Second), humanize.Duration(over))
 			break
 		}
 	}
@@ -183,14 +184,14 @@ func (v *view) survives() string {
 	if v.mayFail == 0 {
 		return "no further node"
 	}
-	return count(v.mayFail, "more node")
+	return humanize.GroupedCount(v.mayFail, "more node")
 }
 
 // verdict is the first line of every overview.
 func (v *view) verdict(out *pontoonpb.OverviewResponse) string {
 	switch {
 	case len(out.Problems) > 0:
-		return count(len(out.Problems), "problem")
+		return humanize.GroupedCount(len(out.Problems), "problem")
 	case len(out.Paused) > 0: // an operator has paused them, and may have forgotten it
 		return "Nothing is wrong, but some of what keeps it so is paused; pontoon balance resume ends that."
 	case v.small:

@@ -303,11 +303,11 @@ func TestHistory(t *testing.T) {
 	step(time.Minute, "n1\nn2\nn3 gone\nrange 3 - max n1* n2")
 	step(time.Minute, three)
 	want := []string{
-		"n1 leads placement", "n3 is silent", "n3 answers again, after 2 min 5 s", "merge is paused",
+		"n1 leads placement", "n3 is silent", "n3 answers again, after 2m5s", "merge is paused",
 		"n2 is to leave the cluster",
 		"merge is resumed",
 		"n2 stays in the cluster", "n3 is silent", "no further node may fail",
-		"n3 was removed from the cluster", "a node may fail again, after 2 min 10 s",
+		"n3 was removed from the cluster", "a node may fail again, after 2m10s",
 	}
 	if got := strings.Join(all, "\n"); got != strings.Join(want, "\n") {
 		t.Errorf("got\n%s\nwant\n%s", got, strings.Join(want, "\n"))

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -164,7 +165,7 @@ func (t trouble) text(missing time.Duration) string {
 	case lost:
 		return "has no majority: nothing can be written"
 	case leaderless:
-		return "has had no leader for " + lasting(missing)
+		return "has had no leader for " + humanize.Duration(missing)
 	case few:
 		return "has too few replicas"
 	case behind:
@@ -200,7 +201,7 @@ func (g *group) keys() string {
 		words[i] = What(d)
 	}
 	if more := g.total - len(g.first); more > 0 {
-		words = append(words, count(more, "more range"))
+		words = append(words, humanize.GroupedCount(more, "more range"))
 	}
 	return strings.Join(words, "; ")
 }
@@ -313,7 +314,7 @@ func (p *problems) ranges() {
 		}
 		text := fmt.Sprintf(one, g.ranges[0])
 		if g.total > 1 {
-			text = fmt.Sprintf(many, grouped(g.total)) + ": " + some(g.ranges, g.total)
+			text = fmt.Sprintf(many, humanize.Number(g.total)) + ": " + some(g.ranges, g.total)
 		}
 		if t == lost || t == leaderless && g.total == 1 {
 			text += ": nothing can be written to " + g.keys()
@@ -323,7 +324,7 @@ func (p *problems) ranges() {
 			SinceMs: g.since.Milliseconds(), Severe: t >= leaderless,
 		})
 	}
-	since := lasting(p.of[leaderless].since)
+	since := humanize.Duration(p.of[leaderless].since)
 	add(lost, KindNoMajority, saves, "range %d has no majority",
 		"%s ranges have no majority")
 	add(leaderless, KindLeaderless, "pontoon range explain says what is in the way",
@@ -377,13 +378,13 @@ func (p *problems) nodes() {
 		if full, known := fullIn(more.Report); known && full < fillsWithin &&
 			more.Report.GetGrowthSeconds() >= int64(growthKnown.Seconds()) {
 			one(KindFills, fmt.Sprintf("the disk of %s is full in %s, if it goes on as in the last %s",
-				name, lasting(full), lasting(time.Duration(more.Report.GetGrowthSeconds())*time.Second)),
+				name, humanize.Duration(full), humanize.Duration(time.Duration(more.Report.GetGrowthSeconds())*time.Second)),
 				"give it a larger disk, or add nodes", false)
 		}
 		if n.State == balancer.Draining {
 			text := name + " is drained and leads nothing"
 			if led := p.held[n.ID].leaders; led > 0 {
-				text = name + " is being drained, and still leads " + count(led, "range")
+				text = name + " is being drained, and still leads " + humanize.GroupedCount(led, "range")
 			}
 			one(KindDrained, text,
 				"pontoon node undrain "+name+" puts it back", false)
@@ -393,7 +394,7 @@ func (p *problems) nodes() {
 		p.add(
 			KindSilent,
 			&pontoonpb.Problem{
-				Text: fmt.Sprintf("%s more nodes cannot be reached", grouped(silent-nodesNamed)),
+				Text: fmt.Sprintf("%s more nodes cannot be reached", humanize.Number(silent-nodesNamed)),
 			},
 		)
 	}
@@ -404,10 +405,10 @@ func (p *problems) silent(n *balancer.Node, more *Node) {
 	name := p.name(n.ID)
 	text := name + " cannot be reached"
 	if more.Silent >= time.Second {
-		text = name + " has been silent for " + lasting(more.Silent)
+		text = name + " has been silent for " + humanize.Duration(more.Silent)
 	}
 	if weak := p.held[n.ID].weakened; weak > 0 {
-		text += fmt.Sprintf(": %s %s one replica less", count(weak, "range"), have(weak))
+		text += fmt.Sprintf(": %s %s one replica less", humanize.GroupedCount(weak, "range"), have(weak))
 	}
 	p.add(KindSilent, &pontoonpb.Problem{
 		Text: text, Remedy: "start it again", Node: uint64(n.ID), SinceMs: more.Silent.Milliseconds(),

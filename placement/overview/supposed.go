@@ -3,6 +3,7 @@ package overview
 import (
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -22,22 +23,22 @@ func Supposed(s *State, want *pontoonpb.SetNodeState, reply *pontoonpb.PlanReply
 	if h == nil {
 		return nil // there is no such node
 	}
-	name, replicas := s.name(id), count(h.replicas, "replica")
+	name, replicas := s.name(id), humanize.GroupedCount(h.replicas, "replica")
 	var silent string
 	was := balancer.Up
 	for i := range s.Cluster.Nodes {
 		if n := &s.Cluster.Nodes[i]; n.ID == id {
-			was, silent = n.State, lasting(s.Nodes[i].Silent)
+			was, silent = n.State, humanize.Duration(s.Nodes[i].Silent)
 		}
 	}
 	say := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
 	switch state {
 	case balancer.Draining:
-		say("%s will hand over what it leads, %s. What it has, %s, stays.", name, count(h.leaders, "range"),
+		say("%s will hand over what it leads, %s. What it has, %s, stays.", name, humanize.GroupedCount(h.leaders, "range"),
 			replicas)
 	case balancer.Leaving:
 		say("What %s has, %s with %s, is to move to other nodes. Then it is out of the cluster for good.",
-			name, replicas, size(h.bytes))
+			name, replicas, humanize.Bytes(h.bytes))
 	case balancer.Gone:
 		say("%s, silent for %s, is to be given up: what it had, %s, is replaced from others, "+
 			"and it is never let in again.", name, silent, replicas)
@@ -51,17 +52,4 @@ func Supposed(s *State, want *pontoonpb.SetNodeState, reply *pontoonpb.PlanReply
 		}
 	}
 	return lines
-}
-
-// size returns a number of bytes in a suitable unit.
-func size(n uint64) string {
-	if n < 1024 {
-		return fmt.Sprintf("%d B", n)
-	}
-	f, i := float64(n)/1024, 0
-	for f >= 1024 && i < 4 {
-		f /= 1024
-		i++
-	}
-	return fmt.Sprintf("%.1f %ciB", f, "KMGTP"[i])
 }

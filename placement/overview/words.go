@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/keynames"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -13,67 +12,12 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// lasting returns a duration in words, as exact as it matters.
-func lasting(d time.Duration) string {
-	switch {
-	case d < 2*time.Minute:
-		return fmt.Sprintf("%d s", int(d.Seconds()))
-	case d < 10*time.Minute:
-		if s := int(d.Seconds()) % 60; s > 0 {
-			return fmt.Sprintf("%d min %d s", int(d.Minutes()), s)
-		}
-		return fmt.Sprintf("%d min", int(d.Minutes()))
-	case d < 2*time.Hour:
-		return fmt.Sprintf("%d min", int(d.Minutes()))
-	case d < 48*time.Hour:
-		return fmt.Sprintf("%d h", int(d.Hours()))
-	}
-	return fmt.Sprintf("%d days", int(d.Hours()/24))
-}
-
-// count returns a number with its noun. The plural of the noun must end in s.
-func count(n int, one string) string {
-	if n == 1 {
-		return "1 " + one
-	}
-	return grouped(n) + " " + one + "s"
-}
-
 // have returns the verb for a number of things.
 func have(n int) string {
 	if n == 1 {
 		return "has"
 	}
 	return "have"
-}
-
-// grouped returns a number with commas between its thousands.
-func grouped(n int) string {
-	text := strconv.Itoa(n)
-	for i := len(text) - 3; i > 0; i -= 3 {
-		text = text[:i] + "," + text[i:]
-	}
-	return text
-}
-
-// rate returns a number per second. Small ones have a decimal place.
-func rate(perSecond float64) string {
-	if perSecond > 0 && perSecond < 9.95 {
-		return fmt.Sprintf("%.1f/s", perSecond)
-	}
-	return grouped(int(perSecond+0.5)) + "/s"
-}
-
-// latency returns a short duration.
-func latency(us int64) string {
-	switch ms := float64(us) / 1000; {
-	case ms < 0.95:
-		return fmt.Sprintf("%.1f ms", ms)
-	case ms < 1000:
-		return fmt.Sprintf("%.0f ms", ms)
-	default:
-		return fmt.Sprintf("%.1f s", ms/1000)
-	}
 }
 
 // some lists the first few ids of ranges, of which there are total.
