@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
+	"github.com/pontoon-kv/pontoon/internal/fsync"
 	"go.uber.org/zap"
 )
 
@@ -38,19 +39,11 @@ func MakeDir(f vfs.FS, dir string) error {
 		return err
 	}
 	for i, d := range parents {
-		if err := syncDir(f, d); err != nil && i < missing { // the others may not be accessible
+		if err := fsync.Dir(f, d); err != nil && i < missing { // the others may not be accessible
 			return err
 		}
 	}
 	return nil
-}
-
-func syncDir(f vfs.FS, dir string) error {
-	d, err := f.OpenDir(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
 
 // prepareDir prepares the locked directory for Pebble: it verifies an existing engine, or marks an empty
@@ -107,7 +100,7 @@ func (e *Engine) markCreating() error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(mark.Sync(), mark.Close(), syncDir(e.fs, e.dir))
+	return errors.Join(mark.Sync(), mark.Close(), fsync.Dir(e.fs, e.dir))
 }
 
 // emptyDir deletes the files that an incomplete creation has left. It keeps directories, the lock and the
@@ -126,7 +119,7 @@ func (e *Engine) emptyDir(names []string) error {
 			return fmt.Errorf("clear data directory %s: %w", e.dir, err)
 		}
 	}
-	return syncDir(e.fs, e.dir)
+	return fsync.Dir(e.fs, e.dir)
 }
 
 // finishDir deletes the mark of creation.
@@ -135,5 +128,5 @@ func (e *Engine) finishDir() error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	return errors.Join(err, syncDir(e.fs, e.dir))
+	return errors.Join(err, fsync.Dir(e.fs, e.dir))
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/fsync"
 )
 
 // disk is the file system that Pebble uses. It adds what Pebble leaves to its caller:
@@ -194,7 +195,7 @@ func (d *disk) createCritical(name string, create func() (vfs.File, error)) (_ v
 	if isManifest(name) || isMarker(name) {
 		// Pebble creates a MANIFEST, creates its marker and removes the old marker before it syncs the
 		// directory. A file system that reorders those could leave a marker without its MANIFEST.
-		d.critical(func() error { return syncDir(d.FS, d.e.dir) })
+		d.critical(func() error { return fsync.Dir(d.FS, d.e.dir) })
 	}
 	f.written.num, _ = fileNumber(name)
 	switch {

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/fsync"
 )
 
 // These functions know the names of Pebble's files.
@@ -54,5 +55,5 @@ func replaceFile(f vfs.FS, dir, name string, content io.Reader) error {
 	if err := f.Rename(path+".new", path); err != nil {
 		return err
 	}
-	return syncDir(f, dir)
+	return fsync.Dir(f, dir)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/sstable/blob"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/fsync"
 )
 
 // PrepareSalvage makes a copy of a corrupt engine directory readable, as far as that is safe. It cuts the WAL
@@ -61,7 +62,7 @@ func PrepareSalvage(f vfs.FS, dir string) (damage string, err error) {
 			return "", openError(dir, err)
 		}
 	}
-	return strings.Join(found, "; "), syncDir(f, dir)
+	return strings.Join(found, "; "), fsync.Dir(f, dir)
 }
 
 // cutWALs keeps the valid prefix of the first corrupt WAL and empties the later ones, because replaying them

@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/pontoon-kv/pontoon/internal/fsync"
 	"github.com/pontoon-kv/pontoon/storage/storagetest"
 )
 
@@ -125,7 +126,7 @@ func TestSyncedTail(t *testing.T) {
 // TestWithoutChecksumFile covers directories of earlier releases: later records prove the corruption.
 func TestWithoutChecksumFile(t *testing.T) {
 	stopped := stoppedEngines(t)["killed"]
-	check(t, errors.Join(stopped.Remove("data/"+sumsName), syncDir(stopped, "data")))
+	check(t, errors.Join(stopped.Remove("data/"+sumsName), fsync.Dir(stopped, "data")))
 	if n, err := countNumbered(t, clone(stopped)); n != 40 || err != nil {
 		t.Fatal(n, err)
 	}
@@ -165,7 +166,7 @@ func TestFirstWAL(t *testing.T) {
 		}
 	}
 	// A sector that is unwritten from any point on is a torn write, even if later sectors were written.
-	check(t, errors.Join(stopped.Remove("data/"+sumsName), syncDir(stopped, "data")))
+	check(t, errors.Join(stopped.Remove("data/"+sumsName), fsync.Dir(stopped, "data")))
 	for at := sectorBytes; at < 2*sectorBytes; at += 7 {
 		f, torn := clone(stopped), slices.Clone(content)
 		clear(torn[at : 2*sectorBytes])

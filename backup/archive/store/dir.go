@@ -12,6 +12,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/fsync"
 )
 
 // directory is a Store in a directory, which may be mounted from elsewhere. An object is written to a
@@ -90,7 +93,7 @@ func (d *directory) write(
 			if err := finish(f.Name(), path); err != nil {
 				return err
 			}
-			return syncDir(filepath.Dir(path))
+			return syncParent(path)
 		}, discard)
 	}
 	if err != nil && !abandoned {
@@ -153,20 +156,17 @@ func makeDir(path string) error {
 	if err := os.Mkdir(path, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return syncDir(filepath.Dir(path))
+	return syncParent(path)
 }
 
-// syncDir makes new names in a directory durable. Some mounted file systems cannot do that, and need not.
-func syncDir(path string) error {
-	f, err := os.Open(path)
-	if errors.Is(err, fs.ErrPermission) {
-		return nil // a parent that the node may not read was not made by it
+// syncParent makes a new name durable. Some mounted file systems cannot sync a directory, and need not. A parent
+// that the node may not read was not made by it.
+func syncParent(path string) error {
+	err := fsync.Dir(vfs.Default, filepath.Dir(path))
+	if failed, ok := errors.AsType[*fs.PathError](err); ok && failed.Op == "sync" || errors.Is(err, fs.ErrPermission) {
+		return nil
 	}
-	if err != nil {
-		return err
-	}
-	_ = f.Sync()
-	return f.Close()
+	return err
 }
 
 // Get implements Store.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/fsync"
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -134,9 +135,5 @@ func writeFile(disk vfs.FS, path string, data []byte) error {
 	if err := disk.Rename(part, path); err != nil {
 		return err
 	}
-	dir, err := disk.OpenDir(disk.PathDir(path))
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return fsync.Dir(disk, disk.PathDir(path))
 }
