@@ -125,7 +125,7 @@ func speed(r *pontoonpb.Rates) string {
 	text := part("writes", r.Writes, r.WriteP99Us) + "; " + part("reads", r.Reads, r.ReadP99Us) + "; " +
 		part("events", r.Events, 0)
 	if r.EventLateMs > 0 {
-		text += fmt.Sprintf(", at most %.1f s late", float64(r.EventLateMs)/1000)
+		text += fmt.Sprintf(", at most %.1fs late", float64(r.EventLateMs)/1000)
 	}
 	return text
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -150,7 +151,7 @@ func (v *slowView) Print(w io.Writer, wide bool) error {
 	}
 	for _, r := range v.Requests {
 		_, method, _ := strings.Cut(r.Method, "/")
-		t.Row(r.Time.Local().Format(format), tookText(r.Took), text(method+" "+r.What),
+		t.Row(r.Time.Local().Format(format), humanize.Latency(seconds(r.Took)), text(method+" "+r.What),
 			r.Node, cli.OrNone(r.Client), cli.OrNone(r.User), cli.OrNone(withoutCode(r.Error)))
 		for _, p := range r.Parts {
 			if p.Took < r.Took/10 {
@@ -163,7 +164,7 @@ func (v *slowView) Print(w io.Writer, wide bool) error {
 			if p.Node != "" {
 				where += " on " + p.Node
 			}
-			t.Row("", tookText(p.Took), text("  "+p.Text+where), "", "", "", "")
+			t.Row("", humanize.Latency(seconds(p.Took)), text("  "+p.Text+where), "", "", "", "")
 		}
 		if r.Error != "" && !wide {
 			t.Row("", "", text("  error: "+withoutCode(r.Error)), "", "", "", "")
@@ -178,18 +179,6 @@ func withoutCode(text string) string {
 		return said
 	}
 	return text
-}
-
-// tookText prints a duration with two digits.
-func tookText(s float64) string {
-	d := seconds(s)
-	if d >= 10*time.Second {
-		return cli.DurationText(d)
-	}
-	if d >= time.Second {
-		return fmt.Sprintf("%.1fs", s)
-	}
-	return d.Round(time.Millisecond).String()
 }
 
 // newWatchersView is the output of watchers.
@@ -236,12 +225,12 @@ func (v *watchersView) Print(w io.Writer, wide bool) error {
 	for _, r := range v.Watchers {
 		late, what := "-", r.What
 		if r.Late > 0 {
-			late = tookText(r.Late)
+			late = humanize.Latency(seconds(r.Late))
 		}
 		if !wide {
 			what = term.Shortened(what, 36)
 		}
-		t.Row(late, cli.RateText(r.Events), r.Node, cli.OrNone(r.Client), what, r.Revision, cli.OrNone(r.User))
+		t.Row(late, humanize.Rate(r.Events), r.Node, cli.OrNone(r.Client), what, r.Revision, cli.OrNone(r.User))
 	}
 	if err := t.End(); err != nil || int(v.Total) == len(v.Watchers) {
 		return err
@@ -300,7 +289,7 @@ func (v *transactionsView) Print(w io.Writer, wide bool) error {
 		if more := int(r.Locks); more > len(r.Keys) || !wide && more > 1 {
 			keys += " …"
 		}
-		t.Row(r.ID, tookText(r.Age), r.Range, r.Node, r.Anchor, r.Locks, r.Waiting, keys)
+		t.Row(r.ID, humanize.Latency(seconds(r.Age)), r.Range, r.Node, r.Anchor, r.Locks, r.Waiting, keys)
 	}
 	if err := t.End(); err != nil {
 		return err

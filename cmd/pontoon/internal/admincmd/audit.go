@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -146,7 +147,7 @@ func (t *auditTable) Print(w io.Writer, wide bool) error {
 	for i := range t.Records {
 		r := &t.Records[i]
 		if r.Lost > 0 {
-			what := cli.CountText(int(r.Lost), "record") + " lost before this"
+			what := humanize.Count(int(r.Lost), "record") + " lost before this"
 			out.Row(cli.TimeText(r.Time), r.Node, "-", "-", "-", what, "-", "-", "-", "-", "-")
 		}
 		if r.Method == "" && r.Refusals == 0 {
@@ -154,7 +155,7 @@ func (t *auditTable) Print(w io.Writer, wide bool) error {
 		}
 		what, outcome := whatText(r), cmp.Or(r.Outcome, "done")
 		if r.Refusals > 0 {
-			what, outcome = cli.CountText(int(r.Refusals), "more call")+" within a second", audit.Refused
+			what, outcome = humanize.Count(int(r.Refusals), "more call")+" within a second", audit.Refused
 		}
 		revision := "-"
 		if r.Revision > 0 {

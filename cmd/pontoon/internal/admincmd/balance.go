@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -105,10 +106,10 @@ func (s *stepView) progressText() string {
 
 // forText says for how long a step has been under way, and how much of its copy has come.
 func (s *stepView) forText() string {
-	text := cli.DurationText(time.Duration(s.SinceMillis) * time.Millisecond)
+	text := humanize.Duration(time.Duration(s.SinceMillis) * time.Millisecond)
 	if s.TotalBytes > 0 {
 		done := 100 * float64(s.DoneBytes) / float64(s.TotalBytes)
-		text += fmt.Sprintf(", %.0f %% of %s", done, cli.SizeText(s.TotalBytes))
+		text += fmt.Sprintf(", %.0f %% of %s", done, humanize.Bytes(s.TotalBytes))
 	}
 	return text
 }

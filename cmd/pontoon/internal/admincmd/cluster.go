@@ -13,6 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -50,7 +51,7 @@ node may fail, an alarm is raised.`,
 				return found, err
 			})
 			if err == nil && o.Watch == 0 && len(last.Problems) > 0 {
-				return &cli.ExitError{Code: cli.ExitUnwell, Err: errors.New(cli.CountText(len(last.Problems), "problem"))}
+				return &cli.ExitError{Code: cli.ExitUnwell, Err: errors.New(humanize.Count(len(last.Problems), "problem"))}
 			}
 			return err
 		},
@@ -213,7 +214,7 @@ func (v *clusterView) Print(w io.Writer, wide bool) error {
 	p.entry("Clients", v.Speed)
 	p.entry("Alarms", cli.OrNone(strings.Join(v.Alarms, ", ")))
 	p.entry("Paused", cli.OrNone(strings.Join(v.pauses, ", ")))
-	p.entry("Under way", cli.CountText(len(v.UnderWay), "step")+", "+cli.CountText(v.Jobs, "job"))
+	p.entry("Under way", humanize.Count(len(v.UnderWay), "step")+", "+humanize.Count(v.Jobs, "job"))
 	shown := v.UnderWay
 	if !wide {
 		shown = shown[:min(stepsShown, len(shown))]

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
@@ -154,14 +155,14 @@ func (v *clusterView) lookAtRanges(ctx context.Context, a *cli.Conn, target int)
 		}
 	}
 	if len(leaderless) > 0 {
-		v.problem("%s without a leader: %s", cli.CountText(len(leaderless), "range"), someIDs(leaderless))
+		v.problem("%s without a leader: %s", humanize.Count(len(leaderless), "range"), someIDs(leaderless))
 	}
 	if len(lost) > 0 {
 		v.problem("%s, and cannot be written: %s; start the silent nodes again, "+
 			"or save what is left with pontoon salvage", noMajority(lost), someIDs(lost))
 	}
 	if len(thin) > 0 {
-		v.problem("%s with too few replicas: %s", cli.CountText(len(thin), "range"), someIDs(thin))
+		v.problem("%s with too few replicas: %s", humanize.Count(len(thin), "range"), someIDs(thin))
 	}
 }
 
@@ -188,7 +189,7 @@ func (v *clusterView) printEarlier(w io.Writer, wide bool) error {
 		ranges = fmt.Sprint(*v.Ranges)
 	}
 	if v.Tolerance != nil {
-		tolerance = cli.CountText(*v.Tolerance, "more node")
+		tolerance = humanize.Count(*v.Tolerance, "more node")
 	}
 	list := func(all []string) string {
 		switch {
@@ -206,7 +207,7 @@ func (v *clusterView) printEarlier(w io.Writer, wide bool) error {
 		"Ranges", ranges,
 		"May fail", tolerance,
 		"Alarms", list(v.Alarms),
-		"Under way", cli.CountText(len(v.UnderWay), "step")+", "+cli.CountText(v.Jobs, "job"),
+		"Under way", humanize.Count(len(v.UnderWay), "step")+", "+humanize.Count(v.Jobs, "job"),
 		"Paused", list(v.Paused))
 	if err != nil {
 		return err

@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/bundle"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -111,14 +112,14 @@ func (o *bundleOptions) run(cmd *cobra.Command) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(cmd.OutOrStdout(), "\n%s: %s\n", o.out, cli.SizeText(uint64(info.Size())))
+	fmt.Fprintf(cmd.OutOrStdout(), "\n%s: %s\n", o.out, humanize.Bytes(uint64(info.Size())))
 	return nil
 }
 
 func printFiles(w io.Writer, files []bundle.File) error {
 	t := term.NewTable(w, false, []string{"FILE", "SIZE", "WHAT"})
 	for _, f := range files {
-		t.Row(f.Name, cli.SizeText(uint64(len(f.Data))), f.What)
+		t.Row(f.Name, humanize.Bytes(uint64(len(f.Data))), f.What)
 	}
 	return t.End()
 }

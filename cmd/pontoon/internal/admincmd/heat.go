@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -146,9 +147,9 @@ func busiest(resp *pontoonpb.HeatResponse, by, end string, most int) *busyPrefix
 }
 
 func (b *busyPrefixes) Print(w io.Writer, wide bool) error {
-	text := cli.RateText
+	text := humanize.Rate
 	if b.By == "bytes" {
-		text = func(perSecond float64) string { return cli.SizeText(uint64(perSecond)) }
+		text = func(perSecond float64) string { return humanize.Bytes(uint64(perSecond)) }
 	}
 	t := term.NewTable(w, wide, []string{"PREFIX", strings.ToUpper(b.By) + "/S", "SHARE", "PEAK/S", "PEAK AT"})
 	for _, p := range b.Prefixes {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -140,7 +141,7 @@ func newJobView(a *cli.Conn, j *pontoonpb.JobRecord, p *pontoonpb.PlanReply) job
 	}
 	for _, s := range p.UnderWay {
 		if s.RangeId == j.RangeId {
-			v.Now = fmt.Sprintf("%s for %s", s.Kind, cli.DurationText(time.Duration(s.SinceMs)*time.Millisecond))
+			v.Now = fmt.Sprintf("%s for %s", s.Kind, humanize.Duration(time.Duration(s.SinceMs)*time.Millisecond))
 		}
 	}
 	return v

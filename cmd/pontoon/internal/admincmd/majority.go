@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -135,5 +136,5 @@ func noMajority(ranges []uint64) string {
 	if len(ranges) == 1 {
 		return "1 range has no majority"
 	}
-	return cli.CountText(len(ranges), "range") + " have no majority"
+	return humanize.Count(len(ranges), "range") + " have no majority"
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -107,10 +108,10 @@ func (v *memoryView) Warnings() []string { return v.Errors }
 func (v *memoryView) Print(w io.Writer, wide bool) error {
 	t := term.NewTable(w, wide, []string{"NODE", "CLASS", "HELD", "LIMIT", "WAITING", "REFUSED"})
 	for _, n := range v.Nodes {
-		t.Row(n.Node, "all", cli.SizeText(uint64(n.Held)), limitText(n.Limit), "", "")
+		t.Row(n.Node, "all", humanize.Bytes(uint64(n.Held)), limitText(n.Limit), "", "")
 		for _, c := range n.Classes {
 			if wide || c.Held+c.Waiting+c.Refused > 0 {
-				t.Row(n.Node, c.Name, cli.SizeText(uint64(c.Held)), limitText(c.Most), c.Waiting, c.Refused)
+				t.Row(n.Node, c.Name, humanize.Bytes(uint64(c.Held)), limitText(c.Most), c.Waiting, c.Refused)
 			}
 		}
 	}
@@ -128,12 +129,12 @@ func (v *memoryView) printHolders(w io.Writer, wide bool) error {
 		for _, l := range n.Lists {
 			haveLists = true
 			lists.Row(
-				n.Node, cli.OrNone(l.Client), fmt.Sprintf("%q", l.Prefix), cli.SizeText(uint64(l.Held)), l.Waiting,
-				cli.DurationText(seconds(l.Waited)))
+				n.Node, cli.OrNone(l.Client), fmt.Sprintf("%q", l.Prefix), humanize.Bytes(uint64(l.Held)), l.Waiting,
+				humanize.Duration(seconds(l.Waited)))
 		}
 		for _, c := range n.Clients {
 			haveClients = true
-			clients.Row(n.Node, c.Address, cli.SizeText(uint64(c.Unsent)), cli.DurationText(seconds(c.Stalled)))
+			clients.Row(n.Node, c.Address, humanize.Bytes(uint64(c.Unsent)), humanize.Duration(seconds(c.Stalled)))
 		}
 	}
 	for _, t := range []struct {
@@ -158,5 +159,5 @@ func limitText(n int64) string {
 	if n == 0 {
 		return "-"
 	}
-	return cli.SizeText(uint64(n))
+	return humanize.Bytes(uint64(n))
 }

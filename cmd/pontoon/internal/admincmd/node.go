@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -182,9 +183,9 @@ func (n *nodeView) liveText() string {
 	case silent < time.Second: // it was heard a moment ago, or never
 		return "no"
 	case !n.Reported: // placement's leader counts only from its own start
-		return "no, silent for " + cli.DurationText(silent) + " or longer"
+		return "no, silent for " + humanize.Duration(silent) + " or longer"
 	}
-	return "no, silent for " + cli.DurationText(silent)
+	return "no, silent for " + humanize.Duration(silent)
 }
 
 // told returns a figure from the node's reports, or "-" if there are no reports.
@@ -200,7 +201,7 @@ func (n *nodeView) rate(perSecond float64) string {
 	if !n.Live {
 		return "-"
 	}
-	return n.told(cli.RateText(perSecond))
+	return n.told(humanize.Rate(perSecond))
 }
 
 func (n *nodeView) diskText() string {
@@ -208,7 +209,7 @@ func (n *nodeView) diskText() string {
 		return "-"
 	}
 	used := n.CapacityBytes - min(n.FreeBytes, n.CapacityBytes)
-	return fmt.Sprintf("%.0f%% of %s", 100*float64(used)/float64(n.CapacityBytes), cli.SizeText(n.CapacityBytes))
+	return fmt.Sprintf("%.0f%% of %s", 100*float64(used)/float64(n.CapacityBytes), humanize.Bytes(n.CapacityBytes))
 }
 
 func (n *nodeView) labelText() string {
@@ -257,7 +258,7 @@ func (l *nodeTable) Print(w io.Writer, wide bool) error {
 		if n.State == nodeStates[pontoonpb.NodeState_NODE_GONE] && !wide {
 			continue // a removed node never returns
 		}
-		t.Row(n.Name, n.stateText(), n.liveText(), n.told(fmt.Sprint(n.Leaders)), n.Replicas, cli.SizeText(n.Bytes), n.diskText(),
+		t.Row(n.Name, n.stateText(), n.liveText(), n.told(fmt.Sprint(n.Leaders)), n.Replicas, humanize.Bytes(n.Bytes), n.diskText(),
 			n.rate(n.Writes), n.rate(n.Reads),
 			n.ID, n.labelText(), cli.OrNone(strings.Join(n.ClientURLs, ",")), cli.OrNone(strings.Join(n.PeerURLs, ",")))
 	}
@@ -275,7 +276,7 @@ func (n *nodeDetail) Print(w io.Writer, wide bool) error {
 		"Node", n.Name+", id "+n.ID,
 		"State", n.stateText(),
 		"Live", n.liveText(),
-		"Ranges", fmt.Sprintf("leads %s, has %s with %s", n.told(fmt.Sprint(n.Leaders)), cli.CountText(n.Replicas, "replica"), cli.SizeText(n.Bytes)),
+		"Ranges", fmt.Sprintf("leads %s, has %s with %s", n.told(fmt.Sprint(n.Leaders)), humanize.Count(n.Replicas, "replica"), humanize.Bytes(n.Bytes)),
 		"Disk", n.diskText(),
 		"Load", fmt.Sprintf("%s writes/s, %s reads/s", n.rate(n.Writes), n.rate(n.Reads)),
 		"Labels", n.labelText(),
@@ -308,7 +309,7 @@ The exit code is 1, and nothing is changed, if ranges would have no majority wit
 				}
 				name := a.NodeName(n.Node.Id)
 				intro := fmt.Sprintf("%s will hand over what it leads, %s. What it has, %s, stays.", name,
-					cli.CountText(n.Leaders, "range"), cli.CountText(n.Replicas, "replica"))
+					humanize.Count(n.Leaders, "range"), humanize.Count(n.Replicas, "replica"))
 				if !o.NoWait { // with --no-wait, the command does not promise that the node may be stopped
 					if _, err := mayStop(ctx, a, n.Node.Id); err != nil {
 						return fmt.Errorf("%w. Nothing was changed; --no-wait hands over the leaders all the same", err)
@@ -425,7 +426,7 @@ func drained(ctx context.Context, a *cli.Conn, was *pontoonpb.NodeStanding) (cli
 
 // leftOver returns the stage of work that is not finished.
 func leftOver(left, of uint32, one, what string) cli.Stage {
-	return cli.Stage{Share: 0.9 * (1 - float64(left)/float64(max(of, left))), Text: cli.CountText(left, one) + " " + what}
+	return cli.Stage{Share: 0.9 * (1 - float64(left)/float64(max(of, left))), Text: humanize.Count(left, one) + " " + what}
 }
 
 func newNodeUndrainCommand() *cobra.Command {
@@ -510,10 +511,10 @@ func decommission(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command,
 		return nil
 	case !n.Live:
 		return fmt.Errorf("%s has been silent for %s: start it, or say --lost if it never comes back", name,
-			cli.DurationText(time.Duration(n.SilentMs)*time.Millisecond))
+			humanize.Duration(time.Duration(n.SilentMs)*time.Millisecond))
 	}
 	intro := fmt.Sprintf("What %s has, %s with %s, is to move to other nodes. Then it is out of the cluster for good.",
-		name, cli.CountText(n.Replicas, "replica"), cli.SizeText(n.Bytes))
+		name, humanize.Count(n.Replicas, "replica"), humanize.Bytes(n.Bytes))
 	if ok, err := wantState(ctx, o, cmd, a, n, pontoonpb.NodeState_NODE_LEAVING, intro); !ok {
 		return err
 	}
@@ -559,7 +560,7 @@ func giveUp(
 		return fmt.Errorf("%s lives: decommission it without --lost", name)
 	}
 	intro := fmt.Sprintf("%s, silent for %s, is to be given up: what it had, %s, is replaced from others, and it is never let in again.",
-		name, cli.DurationText(time.Duration(n.SilentMs)*time.Millisecond), cli.CountText(n.Replicas, "replica"))
+		name, humanize.Duration(time.Duration(n.SilentMs)*time.Millisecond), humanize.Count(n.Replicas, "replica"))
 	s, err := takeSurvey(ctx, a)
 	if err != nil {
 		return err

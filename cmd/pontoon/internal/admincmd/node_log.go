@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -73,6 +74,6 @@ func (l *logLevel) Print(w io.Writer, _ bool) error {
 		return err
 	}
 	_, err := fmt.Fprintf(w, "%s logs %s for another %s, then %s again\n", l.Node, l.Level,
-		cli.DurationText(seconds(l.Left).Round(time.Second)), l.Usual)
+		humanize.Duration(seconds(l.Left).Round(time.Second)), l.Usual)
 	return err
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -224,7 +225,7 @@ func showQuotas(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 
 func (l *quotaTable) Print(w io.Writer, wide bool) error {
 	t := term.NewTable(w, wide, []string{"QUOTA", "BYTES", "KEYS", "WRITES/S", "WATCHERS", "STATE", "ID"})
-	size := func(n int64) string { return cli.SizeText(uint64(n)) }
+	size := func(n int64) string { return humanize.Bytes(uint64(n)) }
 	number := func(n int64) string { return fmt.Sprint(n) }
 	for _, q := range l.Quotas {
 		of := func(used, limit int64, text func(int64) string) string {

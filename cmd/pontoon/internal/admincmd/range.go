@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -267,9 +268,9 @@ func newRangeView(a *cli.Conn, r *pontoonpb.RangeInfo) rangeView {
 // what was written since the replicas were opened is the estimate.
 func (r *rangeView) sizeText() string {
 	if r.SizeBytes == 0 && r.WriteBytes > 0 {
-		return "~" + cli.SizeText(uint64(r.WriteBytes))
+		return "~" + humanize.Bytes(uint64(r.WriteBytes))
 	}
-	return cli.SizeText(r.SizeBytes)
+	return humanize.Bytes(r.SizeBytes)
 }
 
 func (r *rangeView) keysText() string {
@@ -326,7 +327,7 @@ func (l *rangeTable) Print(w io.Writer, wide bool) error {
 	for _, r := range l.Ranges {
 		t.Row(r.ID, r.From, r.To, r.Leader, r.nodes(), r.sizeText(), r.keysText(), r.AppliedRevision,
 			r.ResolvedRevision, r.Writes, r.Reads, r.Generation, r.Term, r.GCFloor,
-			cli.SizeText(uint64(r.WriteBytes)), cli.SizeText(uint64(r.ReadBytes)))
+			humanize.Bytes(uint64(r.WriteBytes)), humanize.Bytes(uint64(r.ReadBytes)))
 	}
 	return t.End()
 }
@@ -352,7 +353,7 @@ func (r *rangeDetail) Print(w io.Writer, wide bool) error {
 		"Size", fmt.Sprintf("%s, keys %s", r.sizeText(), r.keysText()),
 		"Revisions", fmt.Sprintf("applied %d, resolved %d, history from %d", r.AppliedRevision, r.ResolvedRevision, r.GCFloor),
 		"Load", fmt.Sprintf("%d writes (%s), %d reads (%s) since the replicas were opened",
-			r.Writes, cli.SizeText(uint64(r.WriteBytes)), r.Reads, cli.SizeText(uint64(r.ReadBytes))))
+			r.Writes, humanize.Bytes(uint64(r.WriteBytes)), r.Reads, humanize.Bytes(uint64(r.ReadBytes))))
 	if err != nil {
 		return err
 	}
@@ -365,7 +366,7 @@ func (r *rangeDetail) Print(w io.Writer, wide bool) error {
 			t.Row(p.Replica, p.Node, p.role(r.Leader), "no answer", "-", "-", "-", "-", "-", "-", "-", p.NodeID)
 			continue
 		}
-		t.Row(p.Replica, p.Node, p.role(r.Leader), p.Leader, p.Term, p.Commit, p.Applied, p.Last, p.AppliedRevision, cli.SizeText(p.SizeBytes),
+		t.Row(p.Replica, p.Node, p.role(r.Leader), p.Leader, p.Term, p.Commit, p.Applied, p.Last, p.AppliedRevision, humanize.Bytes(p.SizeBytes),
 			p.Asleep, p.NodeID)
 	}
 	return t.End()

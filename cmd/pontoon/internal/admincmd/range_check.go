@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -37,9 +38,9 @@ The exit code is 1 if replicas differ, and 3 if none do but some could not be co
 			case err != nil || found == nil:
 				return err
 			case found.Different > 0:
-				return &cli.ExitError{Code: 1, Err: fmt.Errorf("the replicas of %s differ", cli.CountText(found.Different, "range"))}
+				return &cli.ExitError{Code: 1, Err: fmt.Errorf("the replicas of %s differ", humanize.Count(found.Different, "range"))}
 			case found.skipped() > 0:
-				return &cli.ExitError{Code: cli.ExitUnwell, Err: fmt.Errorf("%s could not be compared with all replicas", cli.CountText(found.skipped(), "range"))}
+				return &cli.ExitError{Code: cli.ExitUnwell, Err: fmt.Errorf("%s could not be compared with all replicas", humanize.Count(found.skipped(), "range"))}
 			}
 			return nil
 		},

@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -124,8 +125,8 @@ func hottest(a *cli.Conn, before, after sample, most int) *hotRanges {
 func (h *hotRanges) Print(w io.Writer, wide bool) error {
 	t := term.NewTable(w, wide, []string{"RANGE", "FROM", "TO", "LEADER", "WRITES/S", "READS/S", "SIZE"}, "WRITTEN/S", "READ/S")
 	for _, r := range h.Ranges {
-		t.Row(r.ID, r.From, r.To, r.Leader, cli.RateText(r.Writes), cli.RateText(r.Reads), cli.SizeText(r.SizeBytes),
-			cli.SizeText(uint64(r.WriteBytes)), cli.SizeText(uint64(r.ReadBytes)))
+		t.Row(r.ID, r.From, r.To, r.Leader, humanize.Rate(r.Writes), humanize.Rate(r.Reads), humanize.Bytes(r.SizeBytes),
+			humanize.Bytes(uint64(r.WriteBytes)), humanize.Bytes(uint64(r.ReadBytes)))
 	}
 	return t.End()
 }

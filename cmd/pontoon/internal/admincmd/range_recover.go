@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -80,7 +81,7 @@ func recoverRanges(
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "\nRecovered %s.\n", cli.CountText(len(done.Ranges), "range"))
+	fmt.Fprintf(out, "\nRecovered %s.\n", humanize.Count(len(done.Ranges), "range"))
 	if err := printRecovered(out, done.Ranges); err != nil {
 		return err
 	}
@@ -88,7 +89,7 @@ func recoverRanges(
 		fmt.Fprintf(out, "History is compacted at revision %d.\n", done.Compacted)
 	}
 	if done.OrphanedKeys > 0 {
-		fmt.Fprintf(out, "Deleted %s of leases that no longer exist.\n", cli.CountText(int(done.OrphanedKeys), "key"))
+		fmt.Fprintf(out, "Deleted %s of leases that no longer exist.\n", humanize.Count(int(done.OrphanedKeys), "key"))
 	}
 	fmt.Fprintln(out, "Recovered ranges have one replica until they are repaired: see pontoon cluster status. Take a new backup.")
 	return nil

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/internal/keynames"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -134,7 +135,7 @@ func (d *topData) head(at time.Time, width, height int) []string {
 		}
 	}
 	lines := []string{fmt.Sprintf("%s  %s, %d live · %s · may fail: %s", at.Format(time.TimeOnly),
-		cli.CountText(nodes, "node"), o.Live, cli.CountText(o.Ranges, "range"), o.Survives)}
+		humanize.Count(nodes, "node"), o.Live, humanize.Count(o.Ranges, "range"), o.Survives)}
 	lines = append(append(lines, term.Wrap(o.Speed, width)...), term.Wrap("disks: "+o.Fills, width)...)
 	if len(o.Problems) == 0 {
 		return append(lines, o.Verdict, "")
@@ -193,12 +194,12 @@ func topRanges(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([][
 	}
 	rows := [][]string{{"RANGE", "KEYS", "WRITES/S", "READS/S", "SIZE", "LEADER"}}
 	for _, r := range resp.Ranges {
-		writes, reads := cli.RateText(r.Writes), cli.RateText(r.Reads)
+		writes, reads := humanize.Rate(r.Writes), humanize.Rate(r.Reads)
 		if r.Leader == 0 { // these are the rates of the last report, before the range lost its leader
 			writes, reads = "-", "-"
 		}
 		rows = append(rows, []string{
-			fmt.Sprint(r.GetRange().GetId()), term.Cut(r.What, 34), writes, reads, cli.SizeText(r.Bytes),
+			fmt.Sprint(r.GetRange().GetId()), term.Cut(r.What, 34), writes, reads, humanize.Bytes(r.Bytes),
 			a.NodeName(r.Leader),
 		})
 	}
@@ -256,8 +257,8 @@ func topPrefixes(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([
 	rows := [][]string{{"PREFIX", "WRITES/S", "READS/S", "WRITTEN/S", "EVENTS/S"}}
 	for _, r := range all[:min(topRows, len(all))] {
 		rows = append(rows, []string{
-			term.Cut(r.what, 40), cli.RateText(r.heat[0]), cli.RateText(r.heat[1]), cli.SizeText(uint64(r.heat[2])),
-			cli.RateText(r.heat[3]),
+			term.Cut(r.what, 40), humanize.Rate(r.heat[0]), humanize.Rate(r.heat[1]), humanize.Bytes(uint64(r.heat[2])),
+			humanize.Rate(r.heat[3]),
 		})
 	}
 	return rows, nil
@@ -334,9 +335,9 @@ func topClients(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([]
 	for _, c := range all {
 		if matches(filter, c.name) && len(rows) <= topRows {
 			rows = append(rows, []string{
-				c.name, fmt.Sprint(c.watchers), cli.RateText(c.events), cli.DurationText(c.late),
-				cli.SizeText(uint64(c.inMemory)),
-				cli.SizeText(uint64(c.unsent)), cli.DurationText(c.stalled),
+				c.name, fmt.Sprint(c.watchers), humanize.Rate(c.events), humanize.Duration(c.late),
+				humanize.Bytes(uint64(c.inMemory)),
+				humanize.Bytes(uint64(c.unsent)), humanize.Duration(c.stalled),
 			})
 		}
 	}
@@ -353,8 +354,8 @@ func topWatchers(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([
 		if matches(filter, w.Client, w.What, w.User) ||
 			filter != "" && bytes.Contains(w.Key, []byte(filter)) {
 			rows = append(rows, []string{
-				w.Client, term.Cut(w.What, 34), cli.RateText(w.Events),
-				cli.DurationText(time.Duration(w.LateMs) * time.Millisecond), a.NodeName(w.Node),
+				w.Client, term.Cut(w.What, 34), humanize.Rate(w.Events),
+				humanize.Duration(time.Duration(w.LateMs) * time.Millisecond), a.NodeName(w.Node),
 			})
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -199,7 +200,7 @@ func (w *backupWait) look(ctx context.Context) (cli.Stage, error) {
 	case st.Running && st.Total > 0:
 		s.Share = float64(st.Done) / float64(st.Total)
 		s.Text = fmt.Sprintf("revision %d: %d of %s, %s",
-			st.Revision, st.Done, cli.CountText(st.Total, "range"), cli.SizeText(uint64(st.Bytes)))
+			st.Revision, st.Done, humanize.Count(st.Total, "range"), humanize.Bytes(uint64(st.Bytes)))
 	case time.Since(w.heard) > unheardMax:
 		return s, fmt.Errorf("no node has begun the backup within %v, and it stays queued: "+
 			"check pontoon cluster status, and whether the sequencer's node runs an older release", unheardMax)
@@ -214,10 +215,10 @@ func resultText(r *job.Result) string {
 		return fmt.Sprintf("revision %d: no key has changed since the last backup", r.Revision)
 	case r.Base == 0:
 		return fmt.Sprintf("full backup of revision %d: %s, %s in %s",
-			r.Revision, cli.CountText(r.Ranges, "range"), cli.SizeText(uint64(r.Bytes)), cli.DurationText(r.Took))
+			r.Revision, humanize.Count(r.Ranges, "range"), humanize.Bytes(uint64(r.Bytes)), humanize.Duration(r.Took))
 	}
 	return fmt.Sprintf("increment from revision %d to %d: %d of %s changed, %s in %s", r.Base, r.Revision,
-		r.Changed, cli.CountText(r.Ranges, "range"), cli.SizeText(uint64(r.Bytes)), cli.DurationText(r.Took))
+		r.Changed, humanize.Count(r.Ranges, "range"), humanize.Bytes(uint64(r.Bytes)), humanize.Duration(r.Took))
 }
 
 // lossText describes backups that have vanished from their location.

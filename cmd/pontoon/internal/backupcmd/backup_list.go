@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/spf13/cobra"
 )
 
@@ -204,7 +205,7 @@ func (l *backupTable) Print(w io.Writer, wide bool) error {
 		case b.Base == b.Revision:
 			kind = "config" // only users or settings have changed
 		}
-		size := cli.SizeText(uint64(b.Size))
+		size := humanize.Bytes(uint64(b.Size))
 		t.Row(b.Revision, cli.TimeText(b.Time), kind, size, cli.OrNone(b.Checked), b.Base, b.Changed)
 	}
 	return t.End()
@@ -255,8 +256,8 @@ backup before that window stays. Data files are deleted by a later prune, after 
 			if dryRun {
 				verb = "to be removed"
 			}
-			fmt.Fprintf(cmd.OutOrStdout(), "%s and %s (%s) %s\n", cli.CountText(len(p.Backups), "backup"),
-				cli.CountText(p.Objects, "old file"), cli.SizeText(uint64(p.Bytes)), verb)
+			fmt.Fprintf(cmd.OutOrStdout(), "%s and %s (%s) %s\n", humanize.Count(len(p.Backups), "backup"),
+				humanize.Count(p.Objects, "old file"), humanize.Bytes(uint64(p.Bytes)), verb)
 			return nil
 		},
 	}

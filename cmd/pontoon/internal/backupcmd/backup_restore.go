@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -155,10 +156,10 @@ func (o *restoreOptions) putBack(
 		bar.Tell(cli.Stage{Share: float64(n) / float64(todo), Text: text, Done: n == todo})
 	})
 	bar.End()
-	fmt.Fprintf(out, "%s restored.\n", cli.CountText(int(done.Done), "key"))
+	fmt.Fprintf(out, "%s restored.\n", humanize.Count(int(done.Done), "key"))
 	if done.Changed > 0 {
 		fmt.Fprintf(out, "%s changed meanwhile and left alone: run the command again to see them.\n",
-			cli.CountText(int(done.Changed), "key"))
+			humanize.Count(int(done.Changed), "key"))
 	}
 	if errors.Is(rpctypes.Error(err), rpctypes.ErrNoSpace) {
 		return noSpaceError(ctx, c, o.prefix)
@@ -188,7 +189,7 @@ func noSpaceError(ctx context.Context, c *cli.Conn, prefix string) error {
 
 func changesText(c *putback.Counts, deletions bool) string {
 	text := fmt.Sprintf("%s to create, %d to set back, %d to delete",
-		cli.CountText(int(c.Create), "key"), c.Set, c.Delete)
+		humanize.Count(int(c.Create), "key"), c.Set, c.Delete)
 	if c.Delete > 0 && !deletions {
 		text += " (only with --delete)"
 	}
@@ -236,7 +237,7 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	}
 	if o.DryRun {
 		fmt.Fprintf(cmd.OutOrStdout(), "%s would be read. Nothing was written (--dry-run).\n",
-			cli.SizeText(uint64(p.Bytes)))
+			humanize.Bytes(uint64(p.Bytes)))
 		return nil
 	}
 	s, remove, err := past(a, p, 0, filepath.Dir(o.output))
@@ -246,7 +247,7 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	defer remove()
 	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
 	opt := backup.Options{Progress: func(read int64) {
-		bar.Tell(cli.Stage{Text: "read " + cli.SizeText(uint64(read))})
+		bar.Tell(cli.Stage{Text: "read " + humanize.Bytes(uint64(read))})
 	}}
 	var size int64
 	err = s.Snapshot(cmd.Context(), opt, func(snap *backup.Snapshot) error {
@@ -257,7 +258,7 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(cmd.OutOrStdout(), "%s: revision %d, %s\n", o.output, p.Revision, cli.SizeText(uint64(size)))
+	fmt.Fprintf(cmd.OutOrStdout(), "%s: revision %d, %s\n", o.output, p.Revision, humanize.Bytes(uint64(size)))
 	fmt.Fprintf(cmd.OutOrStdout(), "A snapshot file does not contain %s.\n", AllSettings)
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/spf13/cobra"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -77,7 +78,7 @@ func recordVerified(cmd *cobra.Command, a *archive.Archive, r archive.Ref, how s
 func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error) {
 	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
 	v, err := a.Verify(cmd.Context(), func(v *archive.Verified) {
-		bar.Tell(cli.Stage{Text: cli.CountText(v.Backups, "backup") + ", " + cli.SizeText(uint64(v.Bytes))})
+		bar.Tell(cli.Stage{Text: humanize.Count(v.Backups, "backup") + ", " + humanize.Bytes(uint64(v.Bytes))})
 	})
 	bar.End()
 	if err != nil {
@@ -90,20 +91,20 @@ func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error)
 	if n := len(v.Problems) + v.More; n > 0 && v.NewestIntact && v.Incomplete == 0 {
 		return "files", fmt.Errorf("%s in older backups; the files of the newest chain are intact. Pruning removes "+
 			"the damaged ones once they are past the retention (pontoon backup prune PLACE --keep TIME)",
-			cli.CountText(n, "problem"))
+			humanize.Count(n, "problem"))
 	} else if n > 0 {
 		return "", fmt.Errorf("%s: make a full backup now (pontoon backup create PLACE --full)",
-			cli.CountText(n, "problem"))
+			humanize.Count(n, "problem"))
 	}
 	if v.Backups == 0 {
 		return "", &archive.GoneError{}
 	}
 	fmt.Fprintf(out, "%s with %s (%s) are as they were written.\n",
-		cli.CountText(v.Backups, "backup"), cli.CountText(v.Pieces, "file"), cli.SizeText(uint64(v.Bytes)))
+		humanize.Count(v.Backups, "backup"), humanize.Count(v.Pieces, "file"), humanize.Bytes(uint64(v.Bytes)))
 	if v.Incomplete > 0 {
 		return "", &cli.ExitError{Code: cli.ExitUnwell, Err: fmt.Errorf(
 			"the location has %s: pontoon backup list shows what is missing",
-			cli.CountText(v.Incomplete, "incomplete backup"))}
+			humanize.Count(v.Incomplete, "incomplete backup"))}
 	}
 	return "files", nil
 }

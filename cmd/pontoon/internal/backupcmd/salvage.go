@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/salvage"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
@@ -61,7 +62,7 @@ nodes can still be started, start them instead. If the surviving nodes still run
 				o.Logger = log
 			}
 			p := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
-			o.Progress = func(read int64) { p.Tell(cli.Stage{Text: "read " + cli.SizeText(uint64(read))}) }
+			o.Progress = func(read int64) { p.Tell(cli.Stage{Text: "read " + humanize.Bytes(uint64(read))}) }
 			var users salvage.Range // the replicas that have them
 			o.Confirm = func(s *salvage.Survey) error {
 				users = s.Placement
@@ -72,7 +73,7 @@ nodes can still be started, start them instead. If the surviving nodes still run
 				if err := writeSnapshot(out, s); err != nil {
 					return err
 				}
-				size := cli.SizeText(uint64(s.Size))
+				size := humanize.Bytes(uint64(s.Size))
 				fmt.Fprintf(cmd.OutOrStdout(), "\n%s: revision %d, %s\n", out, s.Revision, size)
 				printUsers(cmd.OutOrStdout(), s, &users)
 				return nil
@@ -112,7 +113,7 @@ func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
 		fmt.Fprintln(w, "\nA majority of each range is left: nothing that was acknowledged is missing.")
 	default:
 		const text = "\n%d of %s have no majority left. Changes after these revisions may be missing.\n"
-		fmt.Fprintf(w, text, unsure, cli.CountText(len(s.Ranges), "range"))
+		fmt.Fprintf(w, text, unsure, humanize.Count(len(s.Ranges), "range"))
 	}
 	for _, damage := range s.Damage {
 		fmt.Fprintf(w, "Warning: %s. Its replicas are read, but not counted.\n", damage)
@@ -122,7 +123,7 @@ func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
 	}
 	if l := &s.Leases; l.ID != 0 && !l.Whole() {
 		fmt.Fprintf(w, "The system range has %d of %s left: recent lease grants and revocations may be missing.\n",
-			l.Found, cli.CountText(l.Votes, "replica"))
+			l.Found, humanize.Count(l.Votes, "replica"))
 	}
 	if s.Missing != nil {
 		for line := range strings.SplitSeq(s.Missing.Error(), "\n") {
@@ -143,7 +144,7 @@ func printUsers(w io.Writer, s *backup.Snapshot, from *salvage.Range) {
 	}
 	if !from.Whole() {
 		text += fmt.Sprintf(": %d of %s is left, so their last changes may be missing",
-			from.Found, cli.CountText(from.Votes, "replica"))
+			from.Found, humanize.Count(from.Votes, "replica"))
 	}
 	fmt.Fprintln(w, text)
 }

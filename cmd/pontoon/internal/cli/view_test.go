@@ -14,21 +14,6 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-func TestTexts(t *testing.T) {
-	for n, want := range map[uint64]string{0: "0 B", 1023: "1023 B", 1536: "1.5 KiB", 5 << 30: "5.0 GiB", 1 << 63: "8192.0 PiB"} {
-		if got := SizeText(n); got != want {
-			t.Errorf("%d: %s, want %s", n, got, want)
-		}
-	}
-	for d, want := range map[time.Duration]string{
-		1500 * time.Microsecond: "2ms", 90 * time.Second: "90s", 5 * time.Minute: "5m", 50 * time.Hour: "50h",
-	} {
-		if got := DurationText(d); got != want {
-			t.Errorf("%v: %s, want %s", d, got, want)
-		}
-	}
-}
-
 // TestPlain: errors say what is wrong, without the text that gRPC adds.
 func TestPlain(t *testing.T) {
 	refused := `connection error: desc = "transport: Error while dialing: dial tcp 10.0.0.1:2379: connect: connection refused"`

@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/spf13/pflag"
 )
@@ -129,7 +130,7 @@ func openPast(ctx context.Context, server *serverOptions) (*pastSource, error) {
 		return nil, err
 	}
 	s.SetSettings(settings)
-	lines := []string{fmt.Sprintf("%s: revision %d, %s", o.file, p.Revision, cli.SizeText(uint64(p.Bytes))), taken}
+	lines := []string{fmt.Sprintf("%s: revision %d, %s", o.file, p.Revision, humanize.Bytes(uint64(p.Bytes))), taken}
 	if !p.StateTime.IsZero() && !p.StateTime.Equal(p.Time) {
 		lines = append(lines, "Users and settings are those of the backup of "+cli.TimeText(p.StateTime)+".")
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 )
 
@@ -45,7 +46,7 @@ func (s *pastSource) restoreSettings(
 		}
 	}
 	if quotas > 0 {
-		s.restored = append(s.restored, cli.CountText(quotas, "quota"))
+		s.restored = append(s.restored, humanize.Count(quotas, "quota"))
 	}
 	return restored, nil
 }
