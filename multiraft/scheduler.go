@@ -29,6 +29,7 @@ type runQueue struct {
 		head   int
 		count  int
 		closed bool
+		waits  queueWaits
 	}
 	ready sync.Cond // mu.count > 0 or mu.closed
 }
@@ -42,6 +43,7 @@ func (q *runQueue) push(g *Group) {
 	}
 	q.mu.groups[(q.mu.head+q.mu.count)%len(q.mu.groups)] = g
 	q.mu.count++
+	q.mu.waits.pushed(g)
 	q.mu.Unlock()
 	q.ready.Signal()
 }
@@ -67,6 +69,7 @@ func (q *runQueue) pop(into []*Group, workers int) []*Group {
 	n := min(turnsMax, (q.mu.count+workers-1)/workers)
 	for range n {
 		into = append(into, q.mu.groups[q.mu.head])
+		q.mu.waits.popped(q.mu.groups[q.mu.head])
 		q.mu.groups[q.mu.head] = nil
 		q.mu.head = (q.mu.head + 1) % len(q.mu.groups)
 		q.mu.count--

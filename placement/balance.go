@@ -194,6 +194,7 @@ func (s *Service) cluster() *balancer.Cluster {
 		c.Ranges = append(c.Ranges, r)
 	}
 	expectOnly(c)
+	st.zone.Observe(c)
 	return c
 }
 
@@ -238,6 +239,9 @@ func (s *Service) nodeLocked(now time.Duration, n catalog.Node) balancer.Node {
 	if st := s.reports.nodes[n.ID]; st != nil {
 		out.CapacityBytes, out.FreeBytes = st.report.GetCapacityBytes(), st.report.GetFreeBytes()
 		out.CPUs, out.UsedCPUs = st.report.GetCpus(), st.report.GetUsedCpus()
+		out.QueueWait = time.Duration(st.report.GetQueueUs()) * time.Microsecond
+		out.SyncLatency = time.Duration(st.report.GetSyncUs()) * time.Microsecond
+		out.MachineBusy = st.report.GetMachineBusy()
 	}
 	out.Unfit = s.reports.fitness.unfit[n.ID]
 	out.Silent = now - s.reports.heardLocked(now, n)

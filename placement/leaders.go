@@ -18,6 +18,9 @@ const LeadersSetting = "leaders"
 type leadersChoice struct {
 	Spread bool   `json:"spread"`
 	Why    string `json:"why"`
+	// See balancer.Settings.Overflow and SpreadLoad.
+	Overflow bool    `json:"overflow,omitempty"`
+	Load     float64 `json:"load,omitempty"`
 }
 
 // choiceOf reads the value of LeadersSetting. What cannot be read counts as no choice.
@@ -34,7 +37,7 @@ func withChoice(set balancer.Settings, raw []byte) balancer.Settings {
 	c := choiceOf(raw)
 	set.LeaderPolicy, set.Automatic, set.Why = balancer.LeadersGathered, true, c.Why
 	if c.Spread {
-		set.LeaderPolicy = balancer.LeadersSpread
+		set.LeaderPolicy, set.Overflow, set.SpreadLoad = balancer.LeadersSpread, c.Overflow, c.Load
 	}
 	return set
 }
@@ -64,10 +67,17 @@ func (s *Service) newChoice(h *balancer.Chooser, c *balancer.Cluster) *leadersCh
 		*h = balancer.Chooser{}
 	}
 	choice := &leadersChoice{Spread: policy == balancer.LeadersSpread, Why: why}
+	if set := &c.Settings; set.Automatic && choice.Spread {
+		choice.Load, choice.Overflow = h.Load(), set.Overflow || h.ZoneSaturated(c)
+		if why == "" {
+			choice.Why, choice.Load = set.Why, set.SpreadLoad
+		}
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	raw, _ := s.mu.catalog.Setting(LeadersSetting)
-	if choiceOf(raw).Spread == choice.Spread || !s.mu.catalog.Has(catalog.FeatureLeaders) {
+	old := choiceOf(raw)
+	if old.Spread == choice.Spread && old.Overflow == choice.Overflow || !s.mu.catalog.Has(catalog.FeatureLeaders) {
 		return nil
 	}
 	return choice

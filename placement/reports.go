@@ -31,6 +31,7 @@ type reports struct {
 	awaited time.Duration // guarded by mu: until then a caller waits for a member's replicas
 
 	fitness fitness // guarded by mu
+	zone    balancer.ZoneWatch
 }
 
 // nodeReport is the newest report of a node, and when it came.
@@ -70,7 +71,7 @@ func (s *reports) forget() {
 	s.nodes, s.met = map[ids.NodeID]*nodeReport{}, map[ids.NodeID]met{}
 	s.ranges = map[ids.RangeID]*rangeReport{}
 	s.doing, s.marks, s.plan = map[ids.RangeID]*doing{}, map[ids.RangeID]mark{}, nil
-	s.quotas, s.fitness = quotas{}, fitness{}
+	s.quotas, s.fitness, s.zone = quotas{}, fitness{}, balancer.ZoneWatch{}
 	s.seen = seen{history: &overview.History{}}
 }
 

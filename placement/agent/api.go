@@ -59,6 +59,10 @@ type Deps struct {
 	// Links returns the state of the links to other nodes, and SyncLatency that of the Raft log. nil: unknown.
 	Links       func() []*pontoonpb.LinkReport
 	SyncLatency func() time.Duration
+	// QueueWait returns how long Raft groups have waited for a worker since the last call, and MachineBusy the
+	// share of the machine's CPU time that was not idle. nil: unknown.
+	QueueWait   func() time.Duration
+	MachineBusy func() float64
 }
 
 // RangeClient sends requests to the leaders of ranges, wherever they are. Keys are addressed keys.

@@ -7,13 +7,19 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// measurements adds to a report what placement needs to find broken links and slow nodes.
+// measurements adds to a report what placement needs to find broken links, and slow or saturated nodes.
 func (a *Agent) measurements(m *pontoonpb.NodeReport) {
 	if a.deps.Links != nil {
 		m.Links = a.deps.Links()
 	}
 	if a.deps.SyncLatency != nil {
 		m.SyncUs = a.deps.SyncLatency().Microseconds()
+	}
+	if a.deps.QueueWait != nil {
+		m.QueueUs = a.deps.QueueWait().Microseconds()
+	}
+	if a.deps.MachineBusy != nil {
+		m.MachineBusy = a.deps.MachineBusy()
 	}
 }
 

@@ -42,6 +42,8 @@ type account struct {
 	learns bool
 	// evicted says that the node is unfit to lead, and so is planned as if it were draining.
 	evicted bool
+	// preferred says that the node is in the preferred zone.
+	preferred bool
 	// refuses is the reason why the node gets no new replicas, or "" if it does.
 	refuses string
 	// share is the node's share of the work: its capacity in units of the mean.
@@ -86,7 +88,7 @@ func (p *Planner) open() {
 	}
 	for i := range c.Nodes {
 		n := &c.Nodes[i]
-		a := account{Node: n, condition: p.conditionOf(n), share: 1, in: n.Incoming}
+		a := account{Node: n, condition: p.conditionOf(n), share: 1, in: n.Incoming, preferred: p.set.Prefers(n)}
 		a.removed = a.condition == lost && (n.State == Gone || n.State == Leaving)
 		if ids.IsLearner(n.Labels) {
 			a.Node, a.learns = asLearner(n), a.condition <= away

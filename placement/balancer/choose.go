@@ -17,7 +17,8 @@ import (
 //	    └── no node has used more than gatherBelow of them, for gatherAfter ┘
 //
 // A range has three replicas. So the node gets at most three times its work back when leaders are gathered,
-// and a constant load cannot do both.
+// and a constant load cannot do both. A node can also be saturated with idle CPUs (saturation.go). So the
+// requests per second must have halved, too, before leaders are gathered.
 const (
 	spreadFrom  = 0.7
 	gatherBelow = 0.2
@@ -33,9 +34,11 @@ const (
 // Chooser chooses between gathered and spread leaders for the policy LeadersAuto. It remembers the load of
 // the last minutes. A new one, after a change of the placement leader, waits until it knows that itself.
 type Chooser struct {
-	at   time.Duration
-	used map[ids.NodeID]float64 // CPUs, averaged
-	calm time.Duration          // since when no node has used more than gatherBelow
+	at    time.Duration
+	used  map[ids.NodeID]float64 // CPUs, averaged
+	waits map[ids.NodeID]waits
+	load  float64       // requests per second of all ranges
+	calm  time.Duration // since when no node has used more than gatherBelow
 }
 
 // Choose returns where leaders belong from now on. If that changes, why is the reason. The settings of the
@@ -64,13 +67,12 @@ func (h *Chooser) Choose(c *Cluster) (_ LeaderPolicy, why string) {
 			others++
 		}
 	}
-	if most > gatherBelow {
+	if most > gatherBelow || c.Settings.SpreadLoad >= waitLoad && h.load > c.Settings.SpreadLoad/2 {
 		h.calm = c.Now
 	}
-	share := h.used[home.ID] / home.CPUs
-	switch {
-	case present == LeadersGathered && share >= spreadFrom && others > 0:
-		return LeadersSpread, fmt.Sprintf("%s used %.0f %% of its CPUs", home.title(), 100*share)
+	switch why := h.saturated(c, home); {
+	case present == LeadersGathered && why != "" && others > 0:
+		return LeadersSpread, why
 	case present == LeadersSpread && c.Now-h.calm >= gatherAfter:
 		return LeadersGathered, fmt.Sprintf("for %.0f minutes no node needed %.0f %% of the CPUs of %s",
 			gatherAfter.Minutes(), 100*gatherBelow, home.title())
@@ -82,11 +84,21 @@ func (h *Chooser) Choose(c *Cluster) (_ LeaderPolicy, why string) {
 func (h *Chooser) average(c *Cluster) {
 	if h.used == nil {
 		h.used, h.at, h.calm = map[ids.NodeID]float64{}, c.Now, c.Now
+		h.waits = map[ids.NodeID]waits{}
 	}
 	part := 1 - math.Exp(-(c.Now-h.at).Seconds()/loadOver.Seconds())
 	h.at = c.Now
 	for i := range c.Nodes {
 		n := &c.Nodes[i]
 		h.used[n.ID] += part * (n.UsedCPUs - h.used[n.ID])
+		// One long stall must not look like ten seconds of saturation.
+		w := h.waits[n.ID]
+		w.queue += part * (min(n.QueueWait, 2*queueFrom).Seconds() - w.queue)
+		w.sync += part * (min(n.SyncLatency, 2*syncFrom).Seconds() - w.sync)
+		h.waits[n.ID] = w
+	}
+	h.load = 0
+	for i := range c.Ranges {
+		h.load += c.Ranges[i].Writes + c.Ranges[i].Reads
 	}
 }

@@ -78,6 +78,12 @@ type Node struct {
 	// CPUs is how many CPUs the node may use, and UsedCPUs how many it used when it last reported. 0 means
 	// unknown.
 	CPUs, UsedCPUs float64
+	// QueueWait is how long its Raft groups wait for a worker, SyncLatency how long a sync of its log takes, and
+	// MachineBusy the share of its machine's CPU time that is not idle. 0 means unknown.
+	QueueWait, SyncLatency time.Duration
+	MachineBusy            float64
+	// Unsettled nodes are in the preferred zone, but have not been able to lead for long: see ZoneWatch.
+	Unsettled bool
 	// Incoming is the number of snapshots on their way to the node.
 	Incoming int
 	// Unfit says why a live node should not lead ranges, such as "is slow", or is empty. It still gets replicas.

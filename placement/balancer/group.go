@@ -173,7 +173,7 @@ func (p *Planner) handOver(g *group, to int32, reason string) {
 
 // transferTarget returns the best next leader among the voters on nodes in a given state. If leaders are
 // gathered, it is the one on the sequencer's node. Otherwise it is the one on the node with the fewest
-// leaders.
+// leaders, in the preferred zone if possible.
 func (p *Planner) transferTarget(g *group, state NodeState) int32 {
 	best := int32(-1)
 	for _, n := range g.stay {
@@ -183,7 +183,7 @@ func (p *Planner) transferTarget(g *group, state NodeState) int32 {
 		if p.set.LeaderPolicy == LeadersGathered && p.nodes[n].ID == p.set.Home {
 			return n
 		}
-		if best < 0 || p.lead(n) < p.lead(best) {
+		if best < 0 || p.leadsBetter(n, best, p.confined() || g.r.Desc.ID == ids.PlacementRange) {
 			best = n
 		}
 	}

@@ -7,8 +7,12 @@ import "time"
 const leaderStay = 10 * time.Second
 
 // balanceLeaders puts leaders where the policy wants them: on the sequencer's node, or evenly on all nodes by
-// number and load. Ranges without a voter on the sequencer's node are always spread.
+// number and load. Ranges without a voter on the sequencer's node are always spread. A preferred zone
+// limits both to its nodes.
 func (p *Planner) balanceLeaders() {
+	if p.moveSequencer() {
+		return // its successor knows better where the leaders belong
+	}
 	home := int32(-1)
 	if at, ok := p.index[p.set.Home]; ok && p.set.LeaderPolicy == LeadersGathered && p.nodes[at].State == Up && p.nodes[at].Live {
 		home = at
@@ -33,7 +37,7 @@ func (p *Planner) balanceLeaders() {
 		if from < 0 || from == home || p.survey.marks[i]&(taken|busy|learning|sequencer) != 0 {
 			continue
 		}
-		if home < 0 && p.lead(from) <= lowest+p.set.LeaderTolerance {
+		if home < 0 && (!p.confined() || p.nodes[from].preferred) && p.lead(from) <= lowest+p.set.LeaderTolerance {
 			continue
 		}
 		p.moveLeader(int32(i), from, home)
@@ -57,14 +61,28 @@ func (p *Planner) moveLeader(i, from, home int32) {
 			}
 			return
 		}
-		if p.nodes[n].State == Up && p.caughtUp(r, n) && p.lead(n) < p.lead(best) {
+		if a := &p.nodes[n]; a.State == Up && !a.Unsettled && p.caughtUp(r, n) && p.leadsBetter(n, best, p.confined()) {
 			best = n
 		}
+	}
+	if p.confined() && p.nodes[best].preferred != p.nodes[from].preferred {
+		if p.nodes[best].preferred {
+			p.transfer(i, best, p.nodes[best].title()+" is in the preferred zone")
+		}
+		return
 	}
 	difference := p.lead(from) - p.lead(best)
 	if difference > p.set.LeaderTolerance && difference > 1.5*p.leadSize(r) {
 		p.transfer(i, best, p.nodes[from].title()+" leads more than "+p.nodes[best].title())
 	}
+}
+
+// leadsBetter reports whether node a should rather get a leader than b. byZone puts the preferred zone first.
+func (p *Planner) leadsBetter(a, b int32, byZone bool) bool {
+	if byZone && p.attracts(a) != p.attracts(b) {
+		return p.attracts(a)
+	}
+	return p.lead(a) < p.lead(b)
 }
 
 // lead returns how much a node leads, by number and load together. 1 is the mean.

@@ -67,6 +67,13 @@ type Settings struct {
 	// last change. Then few leaders move at once.
 	Automatic bool   `json:"-"`
 	Why       string `json:"-"`
+	// PreferredZone is the label of the nodes that should have the sequencer and the leaders: NAME=VALUE, or a
+	// value of the label zone (none).
+	PreferredZone string `json:",omitempty"`
+	// Overflow says that leaders are spread beyond the preferred zone, because it was saturated. SpreadLoad is
+	// the cluster's requests per second when they were spread automatically.
+	Overflow   bool    `json:"-"`
+	SpreadLoad float64 `json:"-"`
 	// MovesPerNode bounds the snapshots that a node receives at once, and those that it sends (4). MovesTotal
 	// bounds those of the whole cluster (unlimited).
 	MovesPerNode, MovesTotal int

@@ -39,6 +39,7 @@ func (s *State) leaders() *pontoonpb.LeaderState {
 	} else {
 		out.Text += " (as set)"
 	}
+	out.Text += zoneText(set)
 	return out
 }
 

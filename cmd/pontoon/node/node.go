@@ -295,9 +295,9 @@ func (n *Node) openRanges() (err error) {
 // openAgent makes the agent, which needs all services below the clients.
 func (n *Node) openAgent() {
 	c := &n.cfg
-	cpus := c.CPUs
+	cpus, machineBusy := c.CPUs, (func() float64)(nil)
 	if cpus == nil {
-		cpus = cpu.NewMeter().Read
+		cpus, machineBusy = cpu.NewMeter().Read, cpu.NewMachine().Busy
 	}
 	n.agent = agent.New(agent.Config{
 		Node: n.id.Node, ElectionTimeout: c.ElectionTimeout, QuotaBytes: c.QuotaBytes, Balance: c.balance(),
@@ -307,7 +307,7 @@ func (n *Node) openAgent() {
 		Transport: n.net, CheckRange: n.front.router.CheckRange, CorruptAlarms: router.CorruptAlarms,
 		Quotas: &n.quotas, CountWatchers: n.front.router.CountWatchers,
 		Rates: n.front.router.Rates, Sending: n.groups.Sending, CPUs: cpus,
-		Links: n.net.Links, SyncLatency: n.groups.SyncLatency,
+		Links: n.net.Links, SyncLatency: n.groups.SyncLatency, QueueWait: n.groups.QueueWait, MachineBusy: machineBusy,
 	})
 }
 

@@ -29,6 +29,7 @@ const (
 	aDuration             // 5m
 	aList                 // zone,rack
 	aPolicy               // gathered, spread or auto
+	aLabel                // NAME=VALUE, or a zone
 )
 
 // balanceSettingInfo describes a setting: its default, its limits in its own unit, and its meaning.
@@ -54,6 +55,7 @@ var balanceSettings = []balanceSettingInfo{
 	{"leaderTolerance", aShare, "0.1", 0.001, 10, "the same of leaders"},
 	{"spreadBy", aList, "region,zone,rack,host", 0, 0, "labels of nodes whose values replicas are spread over, widest first"},
 	{"leaderPolicy", aPolicy, autoPolicy, 0, 0, "where leaders are: gathered on a node, spread, or spread while it is busy"},
+	{"preferredZone", aLabel, "none", 0, 0, "zone, or label NAME=VALUE, whose nodes get the sequencer and the leaders"},
 	{"movesPerNode", aCount, "4", 1, 1000, "copies of ranges that a node takes at once, and those that it sends"},
 	{"movesTotal", aCount, "no bound", 1, 1e6, "the same of the whole cluster"},
 	{"stepsMax", aCount, "1000", 1, 1e6, "steps that one scheduler plans at once"},
@@ -113,6 +115,14 @@ func (info *balanceSettingInfo) parse(text string) (value any, size float64, err
 	switch info.kind {
 	case aList:
 		return strings.Split(text, ","), 0, nil
+	case aLabel:
+		if name, value, named := strings.Cut(text, "="); named && (name == "" || value == "") {
+			return nil, 0, fmt.Errorf("invalid label %q: expected a zone or NAME=VALUE", text)
+		}
+		if text == info.standard {
+			return nil, 0, nil
+		}
+		return text, 0, nil
 	case aPolicy:
 		if i := slices.Index(leaderPolicies, text); i >= 0 {
 			return i, 0, nil
@@ -167,7 +177,10 @@ func (s settingsOfBalance) text(info *balanceSettingInfo) string {
 	raw := s.raw(info.name)
 	var f float64
 	var list []string
+	var label string
 	switch {
+	case info.kind == aLabel && json.Unmarshal(raw, &label) == nil && label != "":
+		return label
 	case info.kind == aList && json.Unmarshal(raw, &list) == nil && list != nil:
 		return strings.Join(list, ",")
 	case info.kind == aPolicy:

@@ -1,0 +1,61 @@
+package balancer
+
+import (
+	"fmt"
+	"time"
+)
+
+// A large machine is saturated long before its CPUs are: a node has one run queue and one log writer, and may
+// share the machine. That shows in how long work waits. Spreading helps only if another node waits far less and
+// its machine has idle CPUs, which rules out nodes that share one busy machine or disk.
+const (
+	queueFrom  = 2 * time.Millisecond
+	syncFrom   = 10 * time.Millisecond
+	waitFactor = 4
+	// waitLoad is the cluster's requests per second below which leaders are not the cause of waits.
+	waitLoad = 1000
+)
+
+// waits are a node's waiting times in seconds, averaged.
+type waits struct{ queue, sync float64 }
+
+// saturated returns in what way a node is saturated, or "" if it is not.
+func (h *Chooser) saturated(c *Cluster, n *Node) string {
+	if n.CPUs > 0 && h.used[n.ID]/n.CPUs >= spreadFrom {
+		return fmt.Sprintf("%s used %.0f %% of its CPUs", n.title(), 100*h.used[n.ID]/n.CPUs)
+	}
+	own := h.waits[n.ID]
+	for i := range c.Nodes {
+		o := &c.Nodes[i]
+		if h.load < waitLoad || o == n || !o.MayLead() || o.MachineBusy >= spreadFrom {
+			continue
+		}
+		other := h.waits[o.ID]
+		if own.queue >= queueFrom.Seconds() && other.queue < queueFrom.Seconds() &&
+			o.QueueWait > 0 && n.QueueWait >= waitFactor*o.QueueWait {
+			return fmt.Sprintf("ranges on %s waited %.1f ms for a worker", n.title(), 1000*n.QueueWait.Seconds())
+		}
+		if own.sync >= syncFrom.Seconds() && other.sync < syncFrom.Seconds() &&
+			o.SyncLatency > 0 && n.SyncLatency >= waitFactor*o.SyncLatency {
+			return fmt.Sprintf("log syncs on %s took %.0f ms", n.title(), 1000*n.SyncLatency.Seconds())
+		}
+	}
+	return ""
+}
+
+// Load returns the cluster's requests per second, as of the last Choose.
+func (h *Chooser) Load() float64 { return h.load }
+
+// ZoneSaturated reports whether the preferred zone has nodes that may lead, and all of them were saturated at
+// the last Choose.
+func (h *Chooser) ZoneSaturated(c *Cluster) (saturated bool) {
+	for i := range c.Nodes {
+		if n := &c.Nodes[i]; c.Settings.Prefers(n) && n.MayLead() {
+			if h.saturated(c, n) == "" {
+				return false
+			}
+			saturated = true
+		}
+	}
+	return saturated
+}
