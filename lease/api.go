@@ -23,6 +23,9 @@ type Config struct {
 	// clients.
 	RevokeRate        int
 	RevokeConcurrency int
+	// EarlyRevoke reports whether a revocation may be answered before its record is dropped, because no node
+	// shows a marked lease as alive. Nil: it may not.
+	EarlyRevoke func() bool
 	// Cover returns a span that has all of the given one. Clients with permission for the given span have it
 	// for all of the result. Nil: there are no permissions.
 	Cover func(keys ids.Span) ids.Span
@@ -50,6 +53,14 @@ type Records interface {
 	// Owner returns the range that owns a key as far as this node knows, or 0 if it does not know. It does
 	// not block.
 	Owner(key []byte) ids.RangeID
+}
+
+// forwarder is an optional part of Records.
+type forwarder interface {
+	// Forward has the leader of the range that owns key coordinate a request. If done is false, the request has
+	// had no effect.
+	Forward(ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message) (
+		done bool, err error)
 }
 
 // Revoker deletes the keys of leases.

@@ -38,6 +38,8 @@
 //   - A lease is identified by its id and its incarnation, because an id can be granted again.
 //   - The record is deleted after the keys. As long as it exists, its leader reports the lease, so no keys
 //     are left.
+//   - A client's revocation is answered when the keys are deleted. So no request shows a marked lease as alive:
+//     it waits until the record is gone.
 //   - Only one revocation of a lease runs on a node. Other requests to end the lease wait for it.
 //   - A client has power over a lease if it has permission for all keys of the lease. Permitted finds that
 //     out, mostly without listing the keys.

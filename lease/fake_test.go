@@ -241,6 +241,9 @@ func (w *world) list(d *ids.Descriptor, m *pontoonpb.ListLeasesRequest) (proto.M
 	}
 	for i := 0; i < len(r.Ids) && !w.older; i++ {
 		r.Ttls = append(r.Ttls, w.leases[r.Ids[i]].ttl)
+		if w.leases[r.Ids[i]].revoking {
+			r.Revoking = append(r.Revoking, r.Ids[i])
+		}
 		if m.Spans {
 			r.Spans = append(r.Spans, wire.SpansToProto(w.leases[r.Ids[i]].spans)...)
 		}

@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -55,7 +56,8 @@ type revocations struct {
 // flight is the deletion of the keys and of the record of a marked lease. Other requests to end the same
 // lease wait for it.
 type flight struct {
-	done     chan struct{} // closed at the end; then the other fields are set
+	done     chan struct{} // closed at the end
+	decided  chan struct{} // closed when clients may be answered; then the other fields are set
 	revision ids.Revision
 	err      error
 }
@@ -82,6 +84,32 @@ func (s *Service) RevokeWithin(ctx context.Context, id int64, checked *Reach) (i
 	if checked != nil {
 		req.Incarnation, req.Checked, req.Spans = checked.incarnation, true, checked.spans
 	}
+	if to, ok := s.records.(forwarder); ok {
+		var reply pontoonpb.MarkLeaseReply
+		switch done, err := to.Forward(ctx, ids.LeaseKey(id), pontoonpb.RangeCall_MARK_LEASE, req, &reply); {
+		case done && reply.Changed:
+			return 0, ErrChanged
+		case done:
+			return ids.Revision(reply.Revision), err
+		}
+	}
+	return s.revoke(ctx, req)
+}
+
+// RevokeForwarded is RevokeWithin for another node's client. The reply has only the revision, or Changed.
+func (s *Service) RevokeForwarded(
+	ctx context.Context, req *pontoonpb.MarkLeaseRequest,
+) (*pontoonpb.MarkLeaseReply, error) {
+	revision, err := s.revoke(ctx, req)
+	if errors.Is(err, ErrChanged) {
+		return &pontoonpb.MarkLeaseReply{Changed: true}, nil
+	}
+	return &pontoonpb.MarkLeaseReply{Revision: int64(revision)}, err
+}
+
+// revoke coordinates a client's revocation on this node.
+func (s *Service) revoke(ctx context.Context, req *pontoonpb.MarkLeaseRequest) (ids.Revision, error) {
+	id := req.Id
 	var reply pontoonpb.MarkLeaseReply
 	lost := error(nil)
 	err := s.records.Step(ctx, ids.LeaseKey(id), pontoonpb.RangeCall_MARK_LEASE, req, &reply, false)
@@ -93,7 +121,7 @@ func (s *Service) RevokeWithin(ctx context.Context, id int64, checked *Reach) (i
 	}
 	switch {
 	case err != nil:
-		return 0, err
+		return 0, cmp.Or(lost, err)
 	case reply.Changed:
 		return 0, ErrChanged
 	case reply.State == pontoonpb.LeaseState_LEASE_UNKNOWN && lost != nil:
@@ -103,7 +131,7 @@ func (s *Service) RevokeWithin(ctx context.Context, id int64, checked *Reach) (i
 	}
 	f := s.ends.join(name{id, reply.Incarnation}, &reply)
 	select {
-	case <-f.done:
+	case <-f.decided:
 	case <-ctx.Done():
 		return 0, &ids.AmbiguousError{Reason: "the lease is being revoked: " + ctx.Err().Error()}
 	}
@@ -124,7 +152,7 @@ func (r *revocations) join(n name, marked *pontoonpb.MarkLeaseReply) *flight {
 		r.mu.Unlock()
 		return f
 	}
-	f := &flight{done: make(chan struct{})}
+	f := &flight{done: make(chan struct{}), decided: make(chan struct{})}
 	r.flights[n] = f
 	r.mu.Unlock()
 	spans := make([]ids.Span, len(marked.Spans))
@@ -134,14 +162,19 @@ func (r *revocations) join(n name, marked *pontoonpb.MarkLeaseReply) *flight {
 	started := r.s.work.Run(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, effortMax)
 		defer cancel()
-		f.revision, f.err = r.s.end(ctx, n, spans, ids.Revision(marked.Revision))
+		r.s.end(ctx, n, spans, ids.Revision(marked.Revision), f)
 		r.land(n, f)
 	})
 	if !started {
-		f.err = errClosing
+		f.decide(0, errClosing)
 		r.land(n, f)
 	}
 	return f
+}
+
+func (f *flight) decide(revision ids.Revision, err error) {
+	f.revision, f.err = revision, err
+	close(f.decided)
 }
 
 func (r *revocations) land(n name, f *flight) {
@@ -152,8 +185,9 @@ func (r *revocations) land(n name, f *flight) {
 }
 
 // end deletes the keys of a lease, then its record. The record goes last: as long as it exists, the leader of
-// its range reports the lease again, so that no keys are left behind.
-func (s *Service) end(ctx context.Context, n name, spans []ids.Span, marked ids.Revision) (ids.Revision, error) {
+// its range reports the lease again, so that no keys are left behind. Clients need not wait for it, because
+// no request shows a marked lease as alive.
+func (s *Service) end(ctx context.Context, n name, spans []ids.Span, marked ids.Revision, f *flight) {
 	begun := time.Now()
 	revision, deleted := marked, int64(0)
 	for attempt := 0; len(spans) > 0; attempt++ {
@@ -164,20 +198,27 @@ func (s *Service) end(ctx context.Context, n name, spans []ids.Span, marked ids.
 		}
 		s.log.Debug("revoking a lease takes another attempt", zap.Int64("lease", n.id), zap.Error(err))
 		if !clock.Sleep(ctx, pause(attempt)) {
-			return 0, err
+			f.decide(0, err)
+			return
 		}
+	}
+	s.metrics.keys.Add(float64(deleted))
+	early := s.cfg.EarlyRevoke != nil && s.cfg.EarlyRevoke()
+	if early {
+		f.decide(revision, nil)
 	}
 	var reply pontoonpb.DropLeaseReply
 	req := &pontoonpb.DropLeaseRequest{Id: n.id, Incarnation: n.incarnation}
-	if err := s.records.Step(ctx, ids.LeaseKey(n.id), pontoonpb.RangeCall_DROP_LEASE, req, &reply, true); err != nil {
-		return 0, err
+	err := s.records.Step(ctx, ids.LeaseKey(n.id), pontoonpb.RangeCall_DROP_LEASE, req, &reply, true)
+	if err == nil {
+		s.metrics.ending.Observe(time.Since(begun).Seconds())
 	}
 	if deleted == 0 {
 		revision = max(revision, ids.Revision(reply.Revision))
 	}
-	s.metrics.keys.Add(float64(deleted))
-	s.metrics.ending.Observe(time.Since(begun).Seconds())
-	return revision, nil
+	if !early {
+		f.decide(revision, err)
+	}
 }
 
 // Expired implements rangegroup.Leases: a lease has expired, or its revocation was begun and has not ended.

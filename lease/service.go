@@ -26,8 +26,9 @@ const (
 	// listPage is how many ids one call lists. keysFanOut is how many spans are asked for keys at a time.
 	listPage   = 20_000
 	keysFanOut = 16
-	// endTimeout is how long a lookup of a lease that is being revoked waits for the lease's end. After
-	// that, the client is told that the lease exists.
+	// endTimeout is how long a backup waits for leases that are being revoked. endsAtOnce is how many of them a
+	// list waits for concurrently.
+	endsAtOnce = 256
 	endTimeout = time.Second
 )
 
@@ -136,19 +137,47 @@ func (s *Service) TimeToLive(ctx context.Context, id int64, keys bool) (Status, 
 	return st, err
 }
 
-// lookup returns the record of a lease. If the lease is being revoked, it waits up to endTimeout until the
-// record is gone. The record goes last, so a client may have seen already that the keys are gone. To clients,
-// that is the end of the lease.
+var errRevoking = &ids.UnavailableError{Reason: "a lease is being revoked"}
+
+// lookup returns the record of a lease. If the lease is being revoked, it waits until the record is gone, or
+// fails. The lease cannot be shown as alive, because its revocation may have been answered. Nor can it be
+// shown as gone, because its keys may still exist.
 func (s *Service) lookup(ctx context.Context, id int64) (*pontoonpb.LookupLeaseReply, error) {
-	giveUp := time.Now().Add(endTimeout)
+	giveUp := time.Now().Add(s.cfg.Timeout)
 	for wait := renewAgain; ; wait = min(2*wait, renewAgainMax) {
 		r := &pontoonpb.LookupLeaseReply{}
 		req := &pontoonpb.LookupLeaseRequest{Id: id}
 		err := s.records.Step(ctx, ids.LeaseKey(id), pontoonpb.RangeCall_LOOKUP_LEASE, req, r, true)
-		if err != nil || r.State != pontoonpb.LeaseState_LEASE_REVOKING || time.Now().After(giveUp) || !clock.Sleep(ctx, wait) {
+		if err != nil || r.State != pontoonpb.LeaseState_LEASE_REVOKING {
 			return r, err
 		}
+		if time.Now().After(giveUp) || !clock.Sleep(ctx, wait) {
+			return nil, errRevoking
+		}
 	}
+}
+
+// awaitEnds waits for leases that are being revoked, and returns those that are gone. If it fails, the result
+// has the ones that it has seen gone until then.
+func (s *Service) awaitEnds(ctx context.Context, revoking []int64) (gone map[int64]bool, err error) {
+	gone = map[int64]bool{}
+	for part := range slices.Chunk(revoking, endsAtOnce) {
+		var mu sync.Mutex
+		var wg sync.WaitGroup
+		for _, id := range part {
+			wg.Go(func() {
+				r, failure := s.lookup(ctx, id)
+				mu.Lock()
+				defer mu.Unlock()
+				gone[id] = failure == nil && r.State == pontoonpb.LeaseState_LEASE_UNKNOWN
+				err = cmp.Or(err, failure)
+			})
+		}
+		if wg.Wait(); err != nil {
+			break
+		}
+	}
+	return gone, err
 }
 
 // keys adds the keys of a lease to its status. It asks all ranges that may have some.
@@ -222,13 +251,15 @@ func (s *Service) overRanges(ctx context.Context, span ids.Span, f func(part ids
 	return nil
 }
 
-// Leases lists the ids of all leases, the first to expire first, as etcd does. Errors: those of Records.
+// Leases lists the ids of all leases, the first to expire first, as etcd does. Like lookup, it waits for those
+// that are being revoked. Errors: those of Records.
 func (s *Service) Leases(ctx context.Context) (list []int64, revision ids.Revision, err error) {
 	type expiring struct {
 		id int64
 		at time.Duration // since the call began, because pages are read at different times
 	}
 	var all []expiring
+	var revoking []int64
 	began := time.Now()
 	err = s.list(ctx, false, func(r *pontoonpb.ListLeasesReply) error {
 		now := time.Since(began)
@@ -239,9 +270,14 @@ func (s *Service) Leases(ctx context.Context) (list []int64, revision ids.Revisi
 			}
 			all = append(all, e)
 		}
-		revision = max(revision, ids.Revision(r.Revision))
+		revision, revoking = max(revision, ids.Revision(r.Revision)), append(revoking, r.Revoking...)
 		return nil
 	})
+	if err != nil {
+		return nil, 0, err
+	}
+	gone, err := s.awaitEnds(ctx, revoking)
+	all = slices.DeleteFunc(all, func(e expiring) bool { return gone[e.id] })
 	slices.SortStableFunc(all, func(a, b expiring) int { return cmp.Compare(a.at, b.at) })
 	for _, e := range all {
 		list = append(list, e.id)
@@ -252,7 +288,14 @@ func (s *Service) Leases(ctx context.Context) (list []int64, revision ids.Revisi
 // Grants lists all leases with their times to live as granted. Errors: those of Records.
 func (s *Service) Grants(ctx context.Context) (list []Granted, err error) {
 	err = s.list(ctx, false, func(r *pontoonpb.ListLeasesReply) error {
+		// A stuck revocation must not prevent backups. Its lease stays in the list, because it may have keys.
+		wait, cancel := context.WithTimeout(ctx, endTimeout)
+		defer cancel()
+		gone, _ := s.awaitEnds(wait, r.Revoking)
 		for i, id := range r.Ids {
+			if gone[id] {
+				continue
+			}
 			if i < len(r.Ttls) {
 				list = append(list, Granted{ID: id, TTL: r.Ttls[i]})
 				continue

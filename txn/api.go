@@ -31,6 +31,8 @@ type Config struct {
 	// Clock measures how long an attempt has been running, including time in suspension (default: the
 	// machine's).
 	Clock clock.Clock
+	// Batches reports whether all nodes understand attempts that carry several transactions. nil: they do not.
+	Batches func() bool
 	// Step, for tests, is called at each point of the protocol (Point…), by the goroutine that coordinates an
 	// attempt. It may block, and it may stop the node.
 	Step func(point string, a ids.Attempt)

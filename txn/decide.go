@@ -103,6 +103,9 @@ func (a *attempt) evaluate(prepare context.Context) (r eval.Result, again *endin
 		return r, &ending{err: t.outward(err)}, nil
 	}
 	if r.Mutates {
+		if t.tooLarge(&r) {
+			return r, &ending{err: errResponseTooLarge}, nil
+		}
 		if eval.WritesSize(r.Writes) > writesBytesMax {
 			return r, &ending{err: errWritesTooMuch}, nil
 		}
@@ -129,6 +132,9 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- endi
 		Attempt: wire.AttemptToProto(a.id), Anchor: a.t.anchor, Token: a.anchor.reply.Token,
 		Participants: a.spans,
 	}
+	if n := len(r.Writes); n > 0 {
+		req.ExtraRevisions = uint32(offset(r.Writes[n-1].Version.Mod))
+	}
 	for _, p := range a.parts {
 		req.Floor = max(req.Floor, p.reply.Floor)
 		if p.effects != nil {
@@ -138,7 +144,11 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- endi
 	a.step(PointBeforeCommit)
 	var reply pontoonpb.CommitReply
 	sent := s.cfg.Clock.Now()
-	if err := a.askAnchor(work, pontoonpb.RangeCall_COMMIT, req, &reply); err != nil {
+	err := a.askAnchor(work, pontoonpb.RangeCall_COMMIT, req, &reply)
+	if errors.Is(err, errRefusedInDoubt) {
+		err = a.forceOutcome(work, &reply)
+	}
+	if err != nil {
 		if refused, ok := errors.AsType[*auth.RefusedError](err); ok {
 			a.abort()
 			ended <- ending{err: refused.Refusal}
@@ -171,6 +181,21 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- endi
 	default:
 		a.giveUp(fmt.Errorf("the anchor says %v", reply.Outcome), ended)
 	}
+}
+
+// errRefusedInDoubt means that a repeated Commit is no longer permitted. The lost one may have succeeded.
+var errRefusedInDoubt = errors.New("the permission changed after a Commit was lost")
+
+// forceOutcome has the anchor abort the attempt unless it has committed, which needs no permission.
+func (a *attempt) forceOutcome(work context.Context, outcome *pontoonpb.CommitReply) error {
+	req := &pontoonpb.QueryRequest{
+		Attempt: wire.AttemptToProto(a.id), Anchor: a.t.anchor, Participants: a.spans,
+		Span: wire.SpanToProto(a.anchor.span), Abort: true,
+	}
+	var reply pontoonpb.QueryReply
+	err := a.askAnchor(work, pontoonpb.RangeCall_QUERY, req, &reply)
+	outcome.Outcome, outcome.Revision = reply.Outcome, reply.Revision
+	return err
 }
 
 // giveUp ends an attempt that may have been committed, if its outcome is unknown or cannot be known any more.
@@ -221,13 +246,13 @@ func (a *attempt) finish(work context.Context, r *eval.Result, refusal error, en
 	default:
 		a.step(PointFinished)
 		patch(r, ids.Revision(reply.Revision)+1)
-		ended <- ending{resp: r.Response}
+		ended <- ending{resp: r.Response, revision: ids.Revision(reply.Revision) + 1}
 	}
 	a.spread(work, false, 0, overtaken)
 }
 
-// askAnchor repeats a step until the anchor answers. Errors: the service closes, the step took too long, or
-// an *auth.RefusedError.
+// askAnchor repeats a step until the anchor answers. Errors: the service closes, the step took too long,
+// an *auth.RefusedError, which proves that the step had no effect; errRefusedInDoubt does not.
 func (a *attempt) askAnchor(
 	work context.Context, kind pontoonpb.RangeCall_Kind, req, reply proto.Message,
 ) error {
@@ -240,11 +265,16 @@ func (a *attempt) askAnchor(
 	case a.t.pass != nil:
 		ctx = auth.WithPass(ctx, a.t.pass)
 	}
-	for n := uint32(0); ; n++ {
+	for n, lost := uint32(0), false; ; n++ {
 		err := a.s.net.Step(ctx, a.t.anchor, kind, req, reply, true)
-		if err == nil || errors.As(err, new(*auth.RefusedError)) {
+		refused := errors.As(err, new(*auth.RefusedError))
+		if refused && lost && kind == pontoonpb.RangeCall_COMMIT {
+			return errRefusedInDoubt
+		}
+		if err == nil || refused {
 			return err
 		}
+		lost = lost || !ids.Retryable(err)
 		if ctx.Err() != nil || !clock.Sleep(ctx, pause(n)) {
 			return fmt.Errorf("the anchor has not answered: %w", err)
 		}

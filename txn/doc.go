@@ -1,5 +1,5 @@
-// Package txn coordinates transactions whose keys lie in several ranges. It runs on the node that received
-// the client's request. It also recovers transactions whose coordinator is gone.
+// Package txn coordinates transactions whose keys lie in several ranges. It usually runs on the anchor's
+// leader, to which package rangeclient forwards them. It also recovers transactions whose coordinator is gone.
 //
 // The package owns no replicated state. Locks and outcomes belong to the ranges (package rangegroup), and
 // rangegroup/eval decides what a request means. Net finds the leaders of ranges; package rangeclient
@@ -43,6 +43,8 @@
 // The older of two transactions waits. The younger yields where it would wait itself (Wound, Yield): it
 // aborts and tries again with the same age. So the oldest transaction always makes progress.
 //
+// Transactions on single keys that conflict at one coordinator, or arrive while it is busy, share an attempt.
+//
 // # Recovery
 //
 // A range reports to the service on its leader's node which locks block requests (Blocked), and which
@@ -64,6 +66,7 @@
 //	api.go       Config, and Net: what the package needs of the client of ranges
 //	execute.go   Execute: attempts until one succeeds, fails for good, or time is up
 //	attempt.go   prepare and abort; decide.go: evaluate, commit, finish; resolve.go: spread and forget
+//	batcher.go   which transactions share an attempt; batch.go: how they are evaluated
 //	layout.go    from a plan to participants, from effects to their ranges; observed.go: the state they showed
 //	leases.go    leases that requests name, and revocations over several ranges
 //	recover.go   Blocked and Unforgotten; outlook.go says in words what they do

@@ -43,6 +43,14 @@ type transaction struct {
 	// revoke is the lease to revoke. If it is set, there is no op and no plan.
 	revoke *pontoonpb.LeaseName
 
+	// batch is set if the transaction stands for several. Then there is no op.
+	batch *batch
+	// flight is what other transactions wait for until the first attempt has ended; nil: none do.
+	flight  *flight
+	stalled bool // see batcher.stalled
+	// responseMax limits the response to a write, in bytes; 0: no limit.
+	responseMax int
+
 	pass       auth.Pass // of the client; nil: the request has none
 	leaderless []byte    // a key of a participant that had no leader at the last attempt
 
@@ -56,6 +64,21 @@ type transaction struct {
 // Errors: etcd's gRPC errors for the client's own mistakes; *ids.AmbiguousError if the outcome is unknown;
 // *ids.UnavailableError or ctx's if time is up and nothing has happened.
 func (s *Service) Execute(ctx context.Context, op proto.Message, spans eval.Spans) (proto.Message, error) {
+	return s.ExecuteForwarded(ctx, op, spans, 0)
+}
+
+var errResponseTooLarge = &ids.UnavailableError{Reason: "the response is too large to forward"}
+
+// tooLarge reports whether a transaction must not write, because its response could not be delivered.
+func (t *transaction) tooLarge(r *eval.Result) bool {
+	return t.responseMax > 0 && proto.Size(r.Response) > t.responseMax
+}
+
+// ExecuteForwarded is Execute for another node's client. If the response to a write would exceed responseMax
+// bytes, it fails without effect with an *ids.UnavailableError.
+func (s *Service) ExecuteForwarded(
+	ctx context.Context, op proto.Message, spans eval.Spans, responseMax int,
+) (proto.Message, error) {
 	if !s.work.Enter() {
 		return nil, &ids.UnavailableError{Reason: "shutting down"}
 	}
@@ -67,6 +90,7 @@ func (s *Service) Execute(ctx context.Context, op proto.Message, spans eval.Span
 
 	t := &transaction{
 		s: s, op: op, plan: eval.PlanOf(op), anchor: spans.Anchor, floor: -1, pass: auth.PassOf(ctx),
+		responseMax: responseMax,
 	}
 	t.timing.begun = begun
 	t.expect, t.attachments = expectations(op), eval.Attachments(op)
@@ -75,7 +99,7 @@ func (s *Service) Execute(ctx context.Context, op proto.Message, spans eval.Span
 	}
 	defer t.letGo()
 
-	resp, err := t.run(ctx, prepare)
+	resp, err := t.execute(ctx, prepare)
 	t.timing.took = time.Since(begun)
 	s.metrics.finish(t, err)
 	if t.timing.took >= s.cfg.SlowRequest {
@@ -94,28 +118,47 @@ func (t *transaction) admit(ctx, prepare context.Context) error {
 	}
 	t.holds.Store(1)
 	t.timing.admitted = time.Since(t.timing.begun)
-	s.mu.Lock()
-	s.seq++
-	t.seq = s.seq
-	s.mu.Unlock()
+	t.seq = s.nextSeq()
 	t.age = ids.Age{Revision: s.net.Current(), Node: s.cfg.Node, Seq: t.seq}
 	return nil
 }
 
 // letGo returns the transaction's quota when its last user has called it.
 func (t *transaction) letGo() {
-	if t.holds.Add(-1) == 0 {
+	switch {
+	case t.holds.Add(-1) != 0:
+	case t.batch != nil:
+		t.batch.members[0].t.letGo()
+	default:
 		<-t.s.slots
 	}
+}
+
+// execute runs the transaction in a batch, or else alone.
+func (t *transaction) execute(ctx, prepare context.Context) (proto.Message, error) {
+	got := t.s.batcher.await(ctx, prepare, t)
+	if b := got.timing; b != nil {
+		g := &t.timing
+		g.prepare, g.decide, g.attempts, g.refused = b.prepare, b.decide, b.attempts, b.refused
+		g.ranges, g.waited = b.ranges, b.waited
+	}
+	if !got.alone {
+		return got.resp, got.err
+	}
+	t.flight = got.flight
+	t.setStalled(got.stalled)
+	defer t.setStalled(false)
+	return t.run(ctx, prepare)
 }
 
 // ending is the result of an attempt.
 type ending struct {
 	resp proto.Message
 	err  error // with again: the reason, for the client if time is up
-	// These belong to a revocation:
+	// revision is the transaction's, or the first of a batch. If nothing was written, a revocation has a current
+	// one here, and others have the one after it.
 	revision ids.Revision
-	deleted  int64
+	deleted  int64 // keys of a revocation
 	// again means that the attempt had no effect, never will, and should be repeated: at once, unless pause
 	// is set.
 	again, pause bool
@@ -128,7 +171,11 @@ func (t *transaction) run(ctx, prepare context.Context) (proto.Message, error) {
 	for n := uint32(0); ; n++ {
 		t.timing.attempts++
 		e := t.try(ctx, prepare, n)
-		if !e.again {
+		if t.leaderless != nil {
+			t.setStalled(true)
+		}
+		t.s.batcher.land(t.flight)
+		if !e.again || status.Code(e.err) == codes.PermissionDenied {
 			return e.resp, e.err
 		}
 		t.timing.last = e.err
@@ -253,6 +300,9 @@ var self = eval.Pending(1)
 // evaluate computes what the request does and answers, from the observed state of its keys. current is a
 // revision that was given out before the transaction's own will be.
 func (t *transaction) evaluate(seen *observed, current ids.Revision) (eval.Result, error) {
+	if t.batch != nil {
+		return t.batch.evaluate(seen, current)
+	}
 	seen.scanAt = t.historic.scan
 	env := &eval.Env{
 		State: seen, Self: self, Current: current, Floor: t.floor, Fresh: true,
@@ -271,8 +321,12 @@ func (t *transaction) evaluate(seen *observed, current ids.Revision) (eval.Resul
 // patch fills in the transaction's revision. In a transaction that changes nothing and is answered at R, that
 // is R + 1.
 func patch(r *eval.Result, revision ids.Revision) {
-	r.Patch(func(p ids.Revision) ids.Revision { return revision + (p - self) })
+	r.Patch(func(p ids.Revision) ids.Revision { return revision + offset(p) })
 }
+
+// offset returns how far a provisional revision is from that of the transaction, or from the first of a batch.
+// Provisional revisions are two apart, and an odd distance stands for the revision before the next one.
+func offset(p ids.Revision) ids.Revision { return (p - self) >> 1 }
 
 // outward converts an error of the evaluation into the client's error.
 func (t *transaction) outward(err error) error {

@@ -189,9 +189,13 @@ func writeToProto(w *eval.Write) *pontoonpb.TxnWrite {
 	v := &w.Version
 	out := &pontoonpb.TxnWrite{
 		Key: w.Key, Version: v.Version, Lease: v.Lease, Op: v.Op, Tombstone: v.Tombstone, Value: v.Value,
-		PrevLease: w.PrevLease, Replaced: v.Replaced,
+		PrevLease: w.PrevLease, Replaced: v.Replaced, ModOffset: uint32(offset(v.Mod)),
 	}
-	if !v.Tombstone && !eval.IsPending(v.Create) {
+	switch {
+	case v.Tombstone:
+	case eval.IsPending(v.Create):
+		out.CreateOffset = uint32(offset(v.Create))
+	default:
 		out.Create = int64(v.Create)
 	}
 	return out

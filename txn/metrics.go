@@ -14,7 +14,7 @@ import (
 
 // metrics count the results of transactions.
 type metrics struct {
-	ranges                                                  prometheus.Histogram
+	ranges, batched                                         prometheus.Histogram
 	outcomes, recoveries                                    *prometheus.CounterVec
 	phases                                                  *prometheus.HistogramVec
 	conflicts, retries, retried, waited, overtaken, aborted prometheus.Counter
@@ -36,6 +36,10 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 		ranges: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Namespace: namespace, Subsystem: subsystem, Name: "ranges",
 			Help: "Ranges that an attempt locks.", Buckets: []float64{1, 2, 3, 4, 6, 8, 16, 32, 64, 128, 1024},
+		}),
+		batched: prometheus.NewHistogram(prometheus.HistogramOpts{
+			Namespace: namespace, Subsystem: subsystem, Name: "batch_size",
+			Help: "Cross-range transactions per batch of two or more.", Buckets: prometheus.ExponentialBuckets(2, 2, 9),
 		}),
 		phases: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Namespace: namespace, Subsystem: subsystem, Name: "phase_seconds",
@@ -63,7 +67,7 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 	}
 	if reg != nil {
 		reg.MustRegister(m.ranges, m.phases, m.outcomes, m.recoveries, m.conflicts, m.retries, m.retried, m.waited, m.overtaken, m.unmet,
-			m.aborted, m.unresolved, m.wounds, m.queries, m.nodeCalls, m.slowOne, m.spreading,
+			m.aborted, m.unresolved, m.wounds, m.queries, m.nodeCalls, m.slowOne, m.spreading, m.batched,
 			prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 				Namespace: namespace, Subsystem: subsystem, Name: "active_attempts",
 				Help: "Attempts that this node coordinates, up to the last participant's word.",

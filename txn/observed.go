@@ -107,6 +107,23 @@ func (o *observed) at(span ids.Span, withValue bool) (*piece, error) {
 	return p, nil
 }
 
+// apply makes later reads see writes. Each key must be a piece of its own, as in a batch.
+func (o *observed) apply(writes []eval.Write) error {
+	for i := range writes {
+		key, v := writes[i].Key, &writes[i].Version
+		p, err := o.at(ids.Span{Start: key}, false)
+		if err != nil {
+			return err
+		}
+		if p.records = nil; !v.Tombstone {
+			p.records = []*pontoonpb.Record{{
+				Key: key, Create: int64(v.Create), Mod: int64(v.Mod), Version: v.Version, Lease: v.Lease, Value: v.Value,
+			}}
+		}
+	}
+	return nil
+}
+
 func version(r *pontoonpb.Record, withValue bool) storage.Version {
 	v := storage.Version{
 		Mod: ids.Revision(r.Mod), Create: ids.Revision(r.Create), Version: r.Version, Lease: r.Lease,

@@ -45,11 +45,12 @@ type Service struct {
 	log     *zap.Logger
 	metrics *metrics
 
-	work  *tasks.Group
-	slots chan struct{}   // a token for each transaction that is being coordinated
-	stop  context.Context // ends when Close begins: attempts that prepare abort
-	halt  context.CancelFunc
-	peers peers
+	work    *tasks.Group
+	slots   chan struct{}   // a token for each transaction that is being coordinated
+	stop    context.Context // ends when Close begins: attempts that prepare abort
+	halt    context.CancelFunc
+	peers   peers
+	batcher batcher
 	forgets
 	recovery
 
@@ -85,6 +86,9 @@ func New(cfg Config, net Net, pusher Pusher) (*Service, error) {
 	if cfg.Step == nil {
 		cfg.Step = func(string, ids.Attempt) {}
 	}
+	if cfg.Batches == nil {
+		cfg.Batches = func() bool { return false }
+	}
 	s := &Service{
 		cfg: cfg, net: net, pusher: pusher, log: cfg.Logger.Named("txn"), work: tasks.New(0),
 		slots: make(chan struct{}, transactionsMax), attempts: map[ids.Attempt]*attempt{},
@@ -92,6 +96,7 @@ func New(cfg Config, net Net, pusher Pusher) (*Service, error) {
 	s.stop, s.halt = context.WithCancel(context.Background())
 	s.metrics = newMetrics(cfg.Registerer, s)
 	s.peers.init(s)
+	s.batcher.s, s.batcher.held = s, keyLocks{}
 	s.recovery.init()
 	s.forgets.full = make(chan struct{}, 1)
 	return s, nil
@@ -119,6 +124,13 @@ func (s *Service) active(a ids.Attempt) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.attempts[a] != nil
+}
+
+func (s *Service) nextSeq() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.seq++
+	return s.seq
 }
 
 func (s *Service) enlist(a *attempt) {

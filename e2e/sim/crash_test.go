@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/e2e/history"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -134,7 +135,11 @@ type crash struct {
 
 func newCrash(t *testing.T, seed uint64, kind string) *crash {
 	r := &crash{t: t, tr: &trap{}, kind: kind, rng: rand.New(rand.NewPCG(seed, 7))}
-	r.c = New(t, Options{Seed: seed, Policy: node.LeadersSpread, Configure: r.tr.configure})
+	r.c = New(t, Options{Seed: seed, Policy: node.LeadersSpread, Configure: func(i int, cfg *node.Config) {
+		r.tr.configure(i, cfg)
+		// Otherwise the anchor's leader would always be the coordinator.
+		interceptForwards(cfg, func(transport.Handler) transport.Handler { return rejectForward })
+	}})
 	r.w = r.c.StartClients(ClientOptions{Clients: -1})
 	r.cl = r.w.client(1)
 	p := r.rng.Perm(3)

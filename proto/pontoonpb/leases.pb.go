@@ -1079,6 +1079,7 @@ type ListLeasesReply struct {
 	More          bool                   `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`                                         // the limit left some out
 	Ttls          []int64                `protobuf:"varint,4,rep,packed,name=ttls,proto3" json:"ttls,omitempty"`                                  // as granted, in seconds, one for each id; an older release sends none
 	Spans         []*KeySpan             `protobuf:"bytes,5,rep,name=spans,proto3" json:"spans,omitempty"`                                        // together they have all keys of these leases
+	Revoking      []int64                `protobuf:"varint,20,rep,packed,name=revoking,proto3" json:"revoking,omitempty"`                         // those of ids whose records are marked
 	RemainingNs   []int64                `protobuf:"varint,6,rep,packed,name=remaining_ns,json=remainingNs,proto3" json:"remaining_ns,omitempty"` // until expiry, one for each id; an older release sends none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1145,6 +1146,13 @@ func (x *ListLeasesReply) GetTtls() []int64 {
 func (x *ListLeasesReply) GetSpans() []*KeySpan {
 	if x != nil {
 		return x.Spans
+	}
+	return nil
+}
+
+func (x *ListLeasesReply) GetRevoking() []int64 {
+	if x != nil {
+		return x.Revoking
 	}
 	return nil
 }
@@ -1502,13 +1510,14 @@ const file_leases_proto_rawDesc = "" +
 	"\x11ListLeasesRequest\x12&\n" +
 	"\x04span\x18\x01 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x03R\x05limit\x12\x14\n" +
-	"\x05spans\x18\x03 \x01(\bR\x05spans\"\xb4\x01\n" +
+	"\x05spans\x18\x03 \x01(\bR\x05spans\"\xd0\x01\n" +
 	"\x0fListLeasesReply\x12\x10\n" +
 	"\x03ids\x18\x01 \x03(\x03R\x03ids\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12\x12\n" +
 	"\x04ttls\x18\x04 \x03(\x03R\x04ttls\x12(\n" +
-	"\x05spans\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12!\n" +
+	"\x05spans\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12\x1a\n" +
+	"\brevoking\x18\x14 \x03(\x03R\brevoking\x12!\n" +
 	"\fremaining_ns\x18\x06 \x03(\x03R\vremainingNs\"l\n" +
 	"\x10LeaseKeysRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +

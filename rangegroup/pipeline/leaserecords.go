@@ -310,6 +310,9 @@ func (t *recordTable) list(op *pontoonpb.ListLeasesRequest, now time.Duration) *
 	for _, id := range reply.Ids {
 		reply.Ttls = append(reply.Ttls, t.records[id].ttl)
 		reply.RemainingNs = append(reply.RemainingNs, int64(t.remaining(t.records[id], now)))
+		if t.records[id].revoking {
+			reply.Revoking = append(reply.Revoking, id)
+		}
 		if op.Spans {
 			spans = append(spans, t.records[id].spans...)
 		}

@@ -37,6 +37,7 @@ const (
 	CallNode                        // pontoonpb.NodeStatusRequest → NodeStatusResponse
 	CallTxn                         // pontoonpb.TxnNodeCall → TxnNodeReply
 	CallFeed                        // pontoonpb.FeedCall → FeedReply
+	CallForward                     // pontoonpb.RangeCall → RangeReply, see Client.Forward
 )
 
 // Sender makes calls to other nodes.

@@ -68,6 +68,7 @@
 //	read.go          reads; confirm.go gets claims, settle.go resolves locks, serve.go reads for other nodes
 //	serializable.go  reads that need no leader; lagging.go: replicas that are behind; stream.go: large reads
 //	rotxn.go         a Txn over several ranges that only reads
+//	forward.go       has the leader of the deciding range coordinate a cross-range Txn or a revocation
 //	txnnet.go        steps of transactions and leases; change.go: changes of the ranges themselves
 //	call.go          calls to other nodes; claims.go: claims for watchers
 //	slow.go          the log of slow requests

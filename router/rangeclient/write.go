@@ -172,12 +172,16 @@ func (c *Client) overSeveral(ctx context.Context, m *Mutation, t *timing) (proto
 	case m.Txner == nil || m.Kind == pontoonpb.RangeCall_PUT:
 		return nil, errSeveralRanges
 	case m.Kind == pontoonpb.RangeCall_DELETE_RANGE:
-		spans = eval.Spans{Writes: []ids.Span{m.Span}, Anchor: m.Span.Start}
+		spans = deleteSpans(m.Span)
 	}
 	// If the decision is requested at the last moment, its answer can still arrive.
 	timed, cancel := context.WithDeadline(ctx, t.start.Add(c.timeout+decisionGrace))
 	defer cancel()
-	resp, err := m.Txner.Execute(timed, m.Op, spans)
+	resp := m.response()
+	done, err := c.Forward(timed, spans.Anchor, m.Kind, m.Op, resp)
+	if !done {
+		resp, err = m.Txner.Execute(timed, m.Op, spans)
+	}
 	if err != nil {
 		return nil, TxnError(ctx, err)
 	}

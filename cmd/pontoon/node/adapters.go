@@ -26,6 +26,7 @@ var methods = map[rangeclient.CallKind]transport.Method{
 	rangeclient.CallNode:    transport.MethodNode,
 	rangeclient.CallTxn:     transport.MethodTxn,
 	rangeclient.CallFeed:    transport.MethodFeed,
+	rangeclient.CallForward: transport.MethodForward,
 }
 
 func (s sender) Go(

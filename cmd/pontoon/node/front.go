@@ -84,13 +84,14 @@ func (n *Node) openFront() (err error) {
 	f.txns, err = txn.New(txn.Config{
 		Node: n.id.Node, Incarnation: n.incarnation, SlowRequest: c.SlowRequest, Timeout: timeout,
 		Clock: c.Clock, Gone: n.peers.removed, Logger: n.log, Registerer: c.Registerer, Step: c.TxnStep,
+		Batches: n.batchesTxns,
 	}, f.client, n.ranges)
 	if err != nil {
 		return err
 	}
 	opened = append(opened, f.txns)
 	f.leases, err = lease.New(lease.Config{
-		ElectionTimeout: c.ElectionTimeout, Timeout: timeout, Expired: n.leaseExpired,
+		ElectionTimeout: c.ElectionTimeout, Timeout: timeout, Expired: n.leaseExpired, EarlyRevoke: n.revokesEarly,
 		Cover:  func(keys ids.Span) ids.Span { return n.users.Copy().Cover(keys) },
 		Logger: n.log, Registerer: c.Registerer,
 	}, f.client, f.txns)
@@ -119,6 +120,7 @@ func (n *Node) openFront() (err error) {
 	n.ranges.SetTransactions(f.txns)
 	n.ranges.SetLeases(f.leases)
 	n.net.Handle(transport.MethodTxn, f.txns.HandleNode)
+	n.net.Handle(transport.MethodForward, f.forwardHandler())
 	n.net.Handle(transport.MethodRange, f.tracer.Serve(n.ranges.HandleRange(f.client.ServeRead)))
 	n.net.Handle(transport.MethodConfirm, n.ranges.HandleConfirm)
 	n.net.Handle(transport.MethodNode, f.router.HandleNode)

@@ -10,6 +10,8 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/request"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -31,6 +33,8 @@ func (n *Node) receive(
 			r.Active = append(r.Active, ids.NodeID(a.Node) == n.ID)
 		}
 		reply(proto.Marshal(r))
+	case rangeclient.CallForward:
+		reply(nil, status.Error(codes.Unimplemented, "this node does not coordinate for others"))
 	default:
 		n.Handlers[kind](from, payload, reply)
 	}

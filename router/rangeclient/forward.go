@@ -1,0 +1,161 @@
+package rangeclient
+
+import (
+	"context"
+	"errors"
+
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/delegate"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// A request that takes several steps is coordinated by the leader of the range that decides it, where these
+// steps are local calls. The client's node still checks permissions and quotas, and writes the audit record.
+
+const (
+	// forwardAttempts allows for one outdated leader hint and one change of users and roles.
+	forwardAttempts = 3
+	// forwardedBytesMax limits a forwarded request and its response, which have to fit into one message.
+	forwardedBytesMax = 12 << 20
+	// A forwarded request takes forwardedBytes and forwardedCopies times its size of the coordinator's memory.
+	forwardedBytes, forwardedCopies = 16 << 10, 4
+)
+
+// Forward has the leader of the range that owns key coordinate a request, and fills reply. If done is false,
+// the request has had no effect, and the caller coordinates it. Otherwise err is the request's own error, or an
+// *ids.AmbiguousError if the reply was lost.
+func (c *Client) Forward(
+	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message,
+) (done bool, err error) {
+	for range forwardAttempts {
+		_, to := c.Leader(key)
+		r := c.cache.lookup(key)
+		if r == nil || to == 0 || to == c.self || !c.sender.Alive(to) || ctx.Err() != nil {
+			break
+		}
+		call, err := encodeCall(r.desc, kind, req, callPart{auth: permittedBy(ctx), trace: c.traceOf(ctx)})
+		if err != nil || len(call) > forwardedBytesMax {
+			break
+		}
+		err = c.sendForwarded(ctx, to, call, reply)
+		if refusal := checkAgain(ctx, err); refusal != nil {
+			return true, refusal
+		}
+		switch {
+		case err == nil:
+			return true, nil
+		case status.Code(err) == codes.Unimplemented: // an earlier release
+			return false, nil
+		case ids.Retryable(err), c.sender.NotSent(err):
+			if _, now := c.handleError(err, r, to); !now {
+				return false, nil
+			}
+		case IsStatus(err):
+			return true, err
+		default:
+			return true, &ids.AmbiguousError{Range: r.desc.ID, Reason: "forwarded request: " + err.Error()}
+		}
+	}
+	return false, nil
+}
+
+func (c *Client) sendForwarded(ctx context.Context, to ids.NodeID, call []byte, reply proto.Message) error {
+	ch := make(chan answer, 1)
+	c.sender.Go(ctx, to, CallForward, call, func(b []byte, err error) { ch <- answer{bytes: b, err: err} })
+	select {
+	case a := <-ch:
+		if a.err != nil {
+			return a.err
+		}
+		return decodeReply(a.bytes, reply)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// Coordinators execute forwarded requests on this node. They never forward them again.
+type Coordinators struct {
+	// Txn is Txner.Execute. It fails without effect if the response to a write would exceed responseMax bytes.
+	Txn func(ctx context.Context, op proto.Message, spans eval.Spans, responseMax int) (proto.Message, error)
+	// Revoke revokes a lease.
+	Revoke func(context.Context, *pontoonpb.MarkLeaseRequest) (*pontoonpb.MarkLeaseReply, error)
+}
+
+// HandleForward returns the handler of CallForward.
+func (c *Client) HandleForward(with Coordinators) func(ids.NodeID, []byte, func([]byte, error)) {
+	return func(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
+		if !c.served.Run(func(ctx context.Context) { reply(c.serveForwarded(ctx, with, payload)) }) {
+			reply(nil, &ids.UnavailableError{Reason: "shutting down, or too many forwarded requests"})
+		}
+	}
+}
+
+func (c *Client) serveForwarded(ctx context.Context, with Coordinators, payload []byte) ([]byte, error) {
+	var call pontoonpb.RangeCall
+	if err := proto.Unmarshal(payload, &call); err != nil {
+		return nil, status.Errorf(codes.InvalidArgument, "malformed forwarded request: %v", err)
+	}
+	id := ids.RangeID(call.RangeId)
+	if st, _ := c.ranges.Status(id); st.Leader != c.self {
+		return nil, &ids.NotLeaderError{Range: id, Leader: st.Leader}
+	}
+	// Waiting for memory could deadlock: the sender holds its own, and this node may be forwarding to it.
+	g, ok := c.memory.TakeNow(budget.Writes, forwardedBytes+forwardedCopies*int64(len(payload)))
+	if !ok {
+		return nil, &ids.UnavailableError{Range: id, Reason: "no memory for a forwarded request"}
+	}
+	defer g.Done()
+	pass := delegate.NewPass(call.Auth)
+	ctx, cancel := context.WithTimeout(auth.WithPass(ctx, pass), c.timeout+decisionGrace)
+	defer cancel()
+	resp, err := with.execute(ctx, &call)
+	switch {
+	case errors.Is(err, delegate.ErrStale):
+		return nil, &ids.AuthOldError{Version: pass.Needed()}
+	case err != nil:
+		return nil, err
+	}
+	body, err := proto.Marshal(resp)
+	switch {
+	case err != nil:
+		return nil, &ids.AmbiguousError{Range: id, Reason: err.Error()}
+	case len(body) > forwardedBytesMax: // so it has not written anything
+		return nil, &ids.UnavailableError{Range: id, Reason: "the response is too large to forward"}
+	}
+	return proto.Marshal(&pontoonpb.RangeReply{Response: body})
+}
+
+func (with Coordinators) execute(ctx context.Context, call *pontoonpb.RangeCall) (proto.Message, error) {
+	var op proto.Message
+	switch call.Kind {
+	case pontoonpb.RangeCall_TXN:
+		op = &pb.TxnRequest{}
+	case pontoonpb.RangeCall_DELETE_RANGE:
+		op = &pb.DeleteRangeRequest{}
+	case pontoonpb.RangeCall_MARK_LEASE:
+		op = &pontoonpb.MarkLeaseRequest{}
+	default:
+		return nil, status.Errorf(codes.Unimplemented, "a request of kind %v cannot be forwarded", call.Kind)
+	}
+	if err := proto.Unmarshal(call.Request, op); err != nil {
+		return nil, status.Errorf(codes.InvalidArgument, "malformed forwarded request: %v", err)
+	}
+	switch r := op.(type) {
+	case *pb.TxnRequest:
+		return with.Txn(ctx, r, eval.TxnSpans(r), forwardedBytesMax)
+	case *pb.DeleteRangeRequest:
+		return with.Txn(ctx, r, deleteSpans(eval.DeleteSpan(r)), forwardedBytesMax)
+	}
+	return with.Revoke(ctx, op.(*pontoonpb.MarkLeaseRequest))
+}
+
+func deleteSpans(span ids.Span) eval.Spans {
+	return eval.Spans{Writes: []ids.Span{span}, Anchor: span.Start}
+}

@@ -1,0 +1,157 @@
+package txn
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/delegate"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// A batch is one attempt for several transactions. It locks all their keys and evaluates them in order, each on
+// the writes of those before it. The anchor then takes one revision for each that writes, in a single Commit.
+// To the ranges and to recovery, a batch is a transaction like any other.
+
+var errQueued = errors.New("queued behind conflicting transactions")
+
+// batch is the part of a transaction that stands for the members of a flight.
+type batch struct {
+	members []*member
+	results []memberResult // of the last evaluation, one for each member
+}
+
+type memberResult struct {
+	eval.Result
+	err error
+}
+
+// runBatch executes a flight of several members. If that fails without effect, each of them runs alone, and so
+// gets its own retries, its own permission check and its own error.
+func (s *Service) runBatch(work context.Context, f *flight) {
+	prepare, cancel := context.WithTimeout(s.stop, flightPatience)
+	defer cancel()
+	t := s.newBatch(f.members)
+	defer t.letGo()
+	s.metrics.batched.Observe(float64(len(f.members)))
+	var e ending
+	for n := uint32(0); ; n++ {
+		t.timing.attempts++
+		if e = t.try(work, prepare, n); !e.again || t.leaderless != nil || !clock.Sleep(prepare, pause(n)) {
+			break
+		}
+		s.metrics.retries.Inc()
+		if e.refused {
+			t.timing.refused++
+			s.metrics.conflicts.Inc()
+		}
+	}
+	s.batcher.land(f)
+	_, unknown := errors.AsType[*ids.AmbiguousError](e.err)
+	for i, m := range f.members {
+		got := turn{timing: &t.timing}
+		switch {
+		case e.again || e.err != nil && !unknown:
+			got.alone, got.stalled = true, e.again
+		case unknown:
+			got.err = e.err
+		default:
+			got.ending, got.alone = t.batch.results[i].ending(e.revision)
+		}
+		m.turn <- got
+	}
+}
+
+// ending returns a member's result, given the first revision of its batch. A member whose evaluation failed
+// has had no effect. It runs alone, unless the error is etcd's answer to it.
+func (r *memberResult) ending(first ids.Revision) (e ending, alone bool) {
+	if r.err != nil {
+		return ending{err: r.err}, !isRefusal(r.err)
+	}
+	patch(&r.Result, first)
+	return ending{resp: r.Response}, false
+}
+
+// newBatch returns the transaction that stands for members. It has the age, anchor and quota of the oldest, and
+// the oldest permission of all.
+func (s *Service) newBatch(members []*member) *transaction {
+	oldest := members[0].t
+	version := oldest.permittedBy()
+	for _, m := range members {
+		version = min(version, m.t.permittedBy())
+	}
+	t := &transaction{
+		s: s, plan: mergePlans(members), anchor: oldest.anchor, seq: s.nextSeq(), age: oldest.age, floor: -1,
+		pass: delegate.NewPass(version), batch: &batch{members: members},
+	}
+	t.holds.Store(1)
+	return t
+}
+
+// permittedBy returns the version of users and roles that has permitted a transaction.
+func (t *transaction) permittedBy() uint64 {
+	if t.pass == nil {
+		return 0
+	}
+	return t.pass.Version()
+}
+
+// mergePlans returns the plan that locks and observes the keys of all members.
+func mergePlans(members []*member) (plan eval.Plan) {
+	type use struct {
+		eval.Observe
+		write bool
+	}
+	var uses []use
+	for _, m := range members {
+		p := &m.t.plan
+		for _, o := range p.Observe {
+			uses = append(uses, use{Observe: o})
+		}
+		for _, s := range p.Writes {
+			uses = append(uses, use{eval.Observe{Span: s}, true})
+		}
+	}
+	slices.SortFunc(uses, func(a, b use) int { return bytes.Compare(a.Span.Start, b.Span.Start) })
+	for len(uses) > 0 {
+		key := use{Observe: eval.Observe{Span: uses[0].Span, Want: eval.WantVersions}}
+		for ; len(uses) > 0 && bytes.Equal(uses[0].Span.Start, key.Span.Start); uses = uses[1:] {
+			key.Want, key.write = max(key.Want, uses[0].Want), key.write || uses[0].write
+		}
+		plan.Observe = append(plan.Observe, key.Observe)
+		if key.write {
+			plan.Writes = append(plan.Writes, key.Span)
+		} else {
+			plan.Reads = append(plan.Reads, key.Span)
+		}
+	}
+	return plan
+}
+
+// evaluate returns the writes of all members. The n-th member that writes has the provisional revision
+// eval.Pending(n).
+func (b *batch) evaluate(seen *observed, current ids.Revision) (all eval.Result, _ error) {
+	b.results = make([]memberResult, len(b.members))
+	next := uint64(1)
+	for i, m := range b.members {
+		// It is not Fresh: a comparison with the revision of an earlier member may be undecided.
+		env := eval.Env{State: seen, Self: eval.Pending(next), Current: current, Floor: -1, Full: seen.full}
+		r := &b.results[i]
+		if r.Result, r.err = eval.Txn(&env, m.t.op.(*pb.TxnRequest)); r.err == nil && m.t.tooLarge(&r.Result) {
+			r.err = errResponseTooLarge
+		}
+		if r.err != nil || !r.Mutates {
+			continue
+		}
+		if err := seen.apply(r.Writes); err != nil {
+			return all, err
+		}
+		all.Writes, all.Mutates = append(all.Writes, r.Writes...), true
+		next++
+	}
+	return all, nil
+}

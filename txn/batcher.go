@@ -1,0 +1,263 @@
+package txn
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+)
+
+// The batcher decides which transactions of this coordinator share an attempt. A transaction starts at once
+// unless it conflicts with a flight, or several are in progress. Otherwise it queues here instead of at the
+// locks, and leaves with everything that queues beside it. So a hot key costs one lock handover per batch.
+const (
+	// While flightsFree flights are in progress, a transaction waits up to batchLinger for others to join it.
+	flightsFree = 2
+	batchLinger = 2 * time.Millisecond
+	// A batch has at most batchKeysMax keys and batchBytesMax bytes of requests. A transaction that takes more
+	// than a quarter of either runs alone.
+	batchKeysMax  = 1024
+	batchBytesMax = 512 << 10
+	// flightPatience is how long a flight may keep others waiting, and how long a batch tries to get its locks.
+	flightPatience = time.Second
+)
+
+// member is a transaction that may share an attempt.
+type member struct {
+	t    *transaction
+	size int
+	turn chan turn // capacity 1
+
+	queued bool // guarded by batcher.mu
+}
+
+// turn ends a member's wait. Either its batch has ended it, or it runs alone.
+type turn struct {
+	ending
+	alone   bool
+	flight  *flight // alone: the member has to land it; may be nil
+	stalled bool    // alone: its batch did not get its locks in time
+	timing  *timing // of its batch
+}
+
+// flight is a batch, or the first attempt of a single transaction, until it is decided.
+type flight struct {
+	members []*member
+	timer   *time.Timer
+	landed  bool // guarded by batcher.mu
+}
+
+type batcher struct {
+	s *Service
+
+	mu        sync.Mutex
+	queue     []*member // guarded by mu: oldest first
+	held      keyLocks  // guarded by mu: the keys of all flights
+	flights   int       // guarded by mu
+	lingering bool      // guarded by mu: a timer will dispatch
+	// stalled counts the transactions that wait for a range without a leader or for a stuck lock. Nothing is
+	// batched meanwhile, because the next one like them would delay its whole batch. Guarded by mu.
+	stalled int
+}
+
+// keyLocks counts the readers and writers of keys.
+type keyLocks map[string]struct{ readers, writers int }
+
+// add adds the keys of a member, or removes them if n is -1.
+func (l keyLocks) add(m *member, n int) {
+	count := func(spans []ids.Span, readers, writers int) {
+		for _, s := range spans {
+			c := l[string(s.Start)]
+			if c.readers, c.writers = c.readers+readers, c.writers+writers; c.readers+c.writers == 0 {
+				delete(l, string(s.Start))
+			} else {
+				l[string(s.Start)] = c
+			}
+		}
+	}
+	count(m.t.plan.Reads, n, 0)
+	count(m.t.plan.Writes, 0, n)
+}
+
+func (l keyLocks) conflicts(m *member) bool {
+	written := func(s ids.Span) bool { return l[string(s.Start)].writers > 0 }
+	locked := func(s ids.Span) bool { _, ok := l[string(s.Start)]; return ok }
+	return slices.ContainsFunc(m.t.plan.Reads, written) || slices.ContainsFunc(m.t.plan.Writes, locked)
+}
+
+func (m *member) keys() int { return len(m.t.plan.Reads) + len(m.t.plan.Writes) }
+
+// newMember returns nil if a transaction has to run alone. Spans and revisions would make a batch read too
+// much, and a lease would be registered for the keys of the other members.
+func newMember(t *transaction) *member {
+	p := &t.plan
+	wide := func(s ids.Span) bool { return !s.Single() }
+	if _, ok := t.op.(*pb.TxnRequest); !ok || t.anchor == nil || p.Named || len(p.Blind)+len(t.attachments) > 0 ||
+		slices.ContainsFunc(p.Reads, wide) || slices.ContainsFunc(p.Writes, wide) {
+		return nil
+	}
+	m := &member{t: t, size: proto.Size(t.op), turn: make(chan turn, 1)}
+	if m.size > batchBytesMax/4 || m.keys() > batchKeysMax/4 {
+		return nil
+	}
+	return m
+}
+
+// await returns when a transaction's batch has ended it, or when it has to run alone.
+func (b *batcher) await(ctx, prepare context.Context, t *transaction) turn {
+	var m *member
+	if b.s.cfg.Batches() {
+		m = newMember(t)
+	}
+	if m == nil {
+		return turn{alone: true}
+	}
+	b.submit(m)
+	select {
+	case got := <-m.turn:
+		return got
+	case <-prepare.Done():
+	}
+	if b.withdraw(m) {
+		return turn{ending: ending{err: t.timeUp(ctx, errQueued)}}
+	}
+	select {
+	case got := <-m.turn:
+		return got
+	case <-ctx.Done():
+		// If this leaves a flight of its own behind, the flight's timer lands it.
+		return turn{ending: ending{err: &ids.AmbiguousError{Reason: "the client did not wait for the outcome"}}}
+	}
+}
+
+func (b *batcher) submit(m *member) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.queue, m.queued = append(b.queue, m), true
+	if b.stalled > 0 || !b.held.conflicts(m) { // otherwise the flight in its way dispatches when it lands
+		b.scheduleLocked()
+	}
+}
+
+// withdraw reports whether a member was still queued, so that it has no effect.
+func (b *batcher) withdraw(m *member) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !m.queued {
+		return false
+	}
+	b.queue = slices.DeleteFunc(b.queue, func(o *member) bool { return o == m })
+	b.scheduleLocked()
+	return true
+}
+
+func (b *batcher) scheduleLocked() {
+	switch {
+	case len(b.queue) == 0:
+	case b.flights < flightsFree || b.stalled > 0:
+		b.dispatchLocked()
+	case !b.lingering:
+		b.lingering = true
+		time.AfterFunc(batchLinger, func() {
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			b.lingering = false
+			b.dispatchLocked()
+		})
+	}
+}
+
+// dispatchLocked starts everything in the queue that can start.
+func (b *batcher) dispatchLocked() {
+	if b.stalled > 0 {
+		for _, m := range b.queue {
+			m.queued = false
+			m.turn <- turn{alone: true}
+		}
+		b.queue = nil
+	}
+	for len(b.queue) > 0 {
+		members, full := b.takeLocked()
+		if len(members) > 0 {
+			b.launchLocked(members)
+		}
+		if !full {
+			return
+		}
+	}
+}
+
+// takeLocked removes the next batch from the queue. Its members may conflict with one another, but not with a
+// flight. They do not overtake an older transaction that they conflict with, so that none starves.
+func (b *batcher) takeLocked() (members []*member, full bool) {
+	waiting := keyLocks{}
+	keys, size := 0, 0
+	b.queue = slices.DeleteFunc(b.queue, func(m *member) bool {
+		if full = full || keys+m.keys() > batchKeysMax || size+m.size > batchBytesMax; full {
+			return false
+		}
+		if b.held.conflicts(m) || waiting.conflicts(m) {
+			waiting.add(m, 1)
+			return false
+		}
+		members, keys, size, m.queued = append(members, m), keys+m.keys(), size+m.size, false
+		return true
+	})
+	return members, full
+}
+
+func (b *batcher) launchLocked(members []*member) {
+	f := &flight{members: members}
+	f.timer = time.AfterFunc(flightPatience, func() { b.land(f) })
+	b.flights++
+	for _, m := range members {
+		b.held.add(m, 1)
+	}
+	if len(members) == 1 {
+		members[0].turn <- turn{alone: true, flight: f}
+		return
+	}
+	// The members are tasks of the service and hold their quota: none leaves without taking the lock.
+	members[0].t.holds.Add(1)
+	b.s.work.Start(func(work context.Context) { b.s.runBatch(work, f) })
+}
+
+// land lets the transactions continue that wait for a flight. It may be called twice, or with nil.
+func (b *batcher) land(f *flight) {
+	if f == nil {
+		return
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if f.landed {
+		return
+	}
+	f.landed = true
+	f.timer.Stop()
+	b.flights--
+	for _, m := range f.members {
+		b.held.add(m, -1)
+	}
+	b.scheduleLocked()
+}
+
+// setStalled records whether a transaction is stalled.
+func (t *transaction) setStalled(stalled bool) {
+	if t.stalled == stalled {
+		return
+	}
+	t.stalled = stalled
+	b := &t.s.batcher
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !stalled {
+		b.stalled--
+		return
+	}
+	b.stalled++
+	b.scheduleLocked()
+}
