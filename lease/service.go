@@ -54,10 +54,10 @@ func New(cfg Config, records Records, revoker Revoker) (*Service, error) {
 	if records == nil || revoker == nil {
 		return nil, errors.New("lease: records and revoker are both needed")
 	}
-	setDefault(&cfg.ElectionTimeout, time.Second)
-	setDefault(&cfg.Timeout, 7*time.Second)
-	setDefault(&cfg.RevokeRate, 2000)
-	setDefault(&cfg.RevokeConcurrency, 64)
+	cfg.ElectionTimeout = cmp.Or(cfg.ElectionTimeout, time.Second)
+	cfg.Timeout = cmp.Or(cfg.Timeout, 7*time.Second)
+	cfg.RevokeRate = cmp.Or(cfg.RevokeRate, 2000)
+	cfg.RevokeConcurrency = cmp.Or(cfg.RevokeConcurrency, 64)
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
@@ -70,13 +70,6 @@ func New(cfg Config, records Records, revoker Revoker) (*Service, error) {
 	s.lookups.init(s)
 	s.metrics = newMetrics(cfg.Registerer, s)
 	return s, nil
-}
-
-func setDefault[T comparable](v *T, d T) {
-	var zero T
-	if *v == zero {
-		*v = d
-	}
 }
 
 // Start implements the life cycle of the node's parts. It does nothing: goroutines start when there is work.

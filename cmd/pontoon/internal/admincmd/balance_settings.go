@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 )
 
 // settingsOfBalance are the settings that differ from their defaults, in the form in which the cluster keeps
@@ -165,7 +166,7 @@ const autoPolicy = "auto"
 func (info *balanceSettingInfo) number(f float64) string {
 	switch info.kind {
 	case aSize:
-		return cli.SizeText(uint64(f))
+		return humanize.Bytes(uint64(f))
 	case aDuration:
 		return strings.NewReplacer("h0m0s", "h", "m0s", "m").Replace(time.Duration(f).String())
 	}
