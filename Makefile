@@ -1,7 +1,7 @@
 # Habits. Everything here also works as plain go commands; see README.md.
 GO ?= go
 
-.PHONY: build test race lint vuln proto bench smoke chaos compare
+.PHONY: build test race lint vuln proto bench smoke chaos compare release
 
 build:            ## the binary, at bin/pontoon
 	$(GO) build -buildvcs=auto -o bin/pontoon ./cmd/pontoon
@@ -36,4 +36,7 @@ smoke:            ## the real etcdctl against pontoon dev
 	.ci/run smoke
 
 compare:          ## side by side with etcd under its own benchmark
-	cd e2e/peers && $(GO) run ./compare
+	cd e2e/peers && $(GO) run ./speed load
+
+release:          ## archives, checksums and Debian packages, in dist/
+	deploy/release
