@@ -46,7 +46,7 @@ func (a *Auth) buckets() []Bucket {
 
 // auth reads the users and roles.
 func (f *File) auth() (a Auth, err error) {
-	err = f.records(authBucket, func(key, value []byte) (err error) {
+	err = f.Records(authBucket, func(key, value []byte) (err error) {
 		switch string(key) {
 		case enabledKey:
 			a.Enabled = bytes.Equal(value, []byte{1})
@@ -69,7 +69,7 @@ func (f *File) auth() (a Auth, err error) {
 
 // all returns the records of a small bucket.
 func (f *File) all(name string) (out []Record, err error) {
-	err = f.records(name, func(key, value []byte) error {
+	err = f.Records(name, func(key, value []byte) error {
 		out = append(out, Record{bytes.Clone(key), bytes.Clone(value)})
 		return nil
 	})

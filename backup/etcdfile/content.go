@@ -7,8 +7,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/internal/protoscan"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"google.golang.org/protobuf/encoding/protowire"
 )
@@ -34,7 +37,7 @@ func (f *File) Content() (*Content, error) {
 	c := &Content{}
 	storage, cluster := "", ""
 	err := errors.Join(
-		f.records(metaBucket, func(key, value []byte) (err error) {
+		f.Records(metaBucket, func(key, value []byte) (err error) {
 			switch string(key) {
 			case "consistent_index":
 				c.Applied, err = number(key, value)
@@ -47,18 +50,18 @@ func (f *File) Content() (*Content, error) {
 			}
 			return err
 		}),
-		f.records("cluster", func(key, value []byte) error {
+		f.Records("cluster", func(key, value []byte) error {
 			if string(key) == "clusterVersion" {
 				cluster = string(value)
 			}
 			return nil
 		}),
-		f.records("lease", func(_, value []byte) error {
+		f.Records("lease", func(_, value []byte) error {
 			l, err := parseLease(value)
 			c.Leases = append(c.Leases, l)
 			return err
 		}),
-		f.records("alarm", func(_, _ []byte) error { c.Alarms++; return nil }),
+		f.Records("alarm", func(_, _ []byte) error { c.Alarms++; return nil }),
 	)
 	if err == nil {
 		c.Auth, err = f.auth()
@@ -84,14 +87,21 @@ func number(key, value []byte) (uint64, error) {
 
 func mainOf(key, value []byte) (ids.Revision, error) {
 	r, ok := parseRevision(value)
-	if !ok {
+	if !ok && !bytes.Equal(value, Revision{}.Append(nil)) { // etcd accepts and stores a compaction at 0
 		return 0, damaged("%s is no revision: %x", key, value)
 	}
 	return r.Main, nil
 }
 
-// records calls fn for each record of a small bucket, which may be missing.
-func (f *File) records(name string, fn func(key, value []byte) error) error {
+// Buckets returns the names of all buckets, in order.
+func (f *File) Buckets() []string { return slices.Sorted(maps.Keys(f.buckets)) }
+
+// Size returns the size of the pages in use.
+func (f *File) Size() int64 { return int64(f.pages) * int64(f.pageSize) }
+
+// Records calls fn for each record of a bucket, which may be missing. Key and value are valid only during the
+// call.
+func (f *File) Records(name string, fn func(key, value []byte) error) error {
 	b, ok := f.buckets[name]
 	if !ok {
 		return nil
@@ -152,6 +162,9 @@ func (f *File) Versions(fn func(r Revision, kv *KeyValue, record []byte) error) 
 		if !ok {
 			return damaged("%x is no revision", key)
 		}
+		if len(value) == 0 && !r.Tombstone {
+			return nil // `etcdutl snapshot restore --bump-revision` raises the revision with an empty record
+		}
 		if !kv.parse(value) || !r.Tombstone && (kv.Create <= 0 || kv.Create > r.Main || kv.Version <= 0) {
 			return damaged("the version of revision %d cannot be read", r.Main)
 		}
@@ -175,7 +188,7 @@ func parseRevision(key []byte) (r Revision, ok bool) {
 // parse reads a record. The fields alias it.
 func (kv *KeyValue) parse(record []byte) bool {
 	*kv = KeyValue{}
-	return fields(record, func(field protowire.Number, n uint64, b []byte) {
+	return protoscan.Fields(record, func(field protowire.Number, n uint64, b []byte) {
 		switch field {
 		case fieldKey:
 			kv.Key = b
@@ -194,7 +207,7 @@ func (kv *KeyValue) parse(record []byte) bool {
 }
 
 func parseLease(record []byte) (l Lease, err error) {
-	ok := fields(record, func(field protowire.Number, n uint64, _ []byte) {
+	ok := protoscan.Fields(record, func(field protowire.Number, n uint64, _ []byte) {
 		switch field {
 		case 1:
 			l.ID = int64(n)
@@ -206,39 +219,6 @@ func parseLease(record []byte) (l Lease, err error) {
 		return l, damaged("a lease cannot be read: %x", record)
 	}
 	return l, nil
-}
-
-// fields calls fn for each field of a message: with a number, or with bytes.
-func fields(m []byte, fn func(field protowire.Number, n uint64, b []byte)) (ok bool) {
-	for len(m) > 0 {
-		field, kind, n := protowire.ConsumeTag(m)
-		if n < 0 {
-			return false
-		}
-		m = m[n:]
-		switch kind {
-		case protowire.VarintType:
-			v, n := protowire.ConsumeVarint(m)
-			if n < 0 {
-				return false
-			}
-			fn(field, v, nil)
-			m = m[n:]
-		case protowire.BytesType:
-			b, n := protowire.ConsumeBytes(m)
-			if n < 0 {
-				return false
-			}
-			fn(field, 0, b)
-			m = m[n:]
-		default:
-			if n = protowire.ConsumeFieldValue(field, kind, m); n < 0 {
-				return false
-			}
-			m = m[n:]
-		}
-	}
-	return true
 }
 
 // Sum is the checksum of a file.

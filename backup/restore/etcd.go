@@ -72,7 +72,7 @@ func OpenEtcd(ctx context.Context, path string, opt EtcdOptions) (_ *Etcd, err e
 			_ = e.file.Close()
 		}
 	}()
-	if inUse(e.file) {
+	if etcdfile.InUse(e.file) {
 		return nil, unusable(path, "an etcd is running on it",
 			"stop that etcd, or take a snapshot with `etcdctl snapshot save`")
 	}
@@ -179,35 +179,41 @@ func (e *Etcd) checkStopped(log string) error {
 	return nil
 }
 
-func (e *Etcd) setHeader(size int64, sum [sha256.Size]byte, opt *EtcdOptions) error {
+func (e *Etcd) setHeader(size int64, sum [sha256.Size]byte, opt *EtcdOptions) (err error) {
 	c := e.Content
-	if opt.MarkCompacted != (opt.BumpRevision > 0) {
-		return errors.New("--bump-revision and --mark-compacted go together: otherwise clients that know " +
-			"a later revision than the file miss changes")
-	}
-	h := Header{Bytes: size}
+	h := Header{ID: sum, Bytes: size, Auth: c.Auth}
 	// A compaction that was under way goes on when etcd starts. So what it would have removed is gone.
 	h.Floor = max(c.Finished, c.Scheduled)
 	// The last versions may have been removed by a compaction. A new etcd is at revision 1.
 	h.Revision = max(c.Last, h.Floor, 1)
+	for _, l := range c.Leases {
+		h.Leases = append(h.Leases, Lease(l))
+	}
+	e.header, err = opt.Apply(h)
+	return err
+}
+
+// Apply returns the header of a history after the changes that the options ask for.
+func (opt *EtcdOptions) Apply(h Header) (Header, error) {
+	if opt.MarkCompacted != (opt.BumpRevision > 0) {
+		return h, errors.New("--bump-revision and --mark-compacted go together: otherwise clients that know " +
+			"a later revision than the file miss changes")
+	}
 	if opt.BumpRevision > uint64(1<<62)-uint64(h.Revision) {
-		return fmt.Errorf("--bump-revision: %d is too large for a store at revision %d",
+		return h, fmt.Errorf("--bump-revision: %d is too large for a store at revision %d",
 			opt.BumpRevision, h.Revision)
 	}
 	if h.Revision += ids.Revision(opt.BumpRevision); opt.MarkCompacted {
 		h.Floor = h.Revision
 	}
-	for _, l := range c.Leases {
-		h.Leases = append(h.Leases, Lease(l))
-	}
-	id := binary.BigEndian.AppendUint64(sum[:], opt.BumpRevision)
-	if !opt.WithoutAuth && !c.Auth.IsZero() {
-		h.Auth = c.Auth
+	id := binary.BigEndian.AppendUint64(h.ID[:], opt.BumpRevision)
+	if opt.WithoutAuth || h.Auth.IsZero() {
+		h.Auth = etcdfile.Auth{}
+	} else {
 		id = append(id, "users"...)
 	}
 	h.ID = sha256.Sum256(id)
-	e.header = h
-	return nil
+	return h, nil
 }
 
 // Close closes the file.

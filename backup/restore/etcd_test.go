@@ -288,3 +288,30 @@ func TestBadFiles(t *testing.T) {
 		t.Errorf("without its checksum the file has %s", now)
 	}
 }
+
+// TestOddRecords: `etcdutl snapshot restore --bump-revision` leaves an empty record, and etcd stores a compaction at 0.
+func TestOddRecords(t *testing.T) {
+	buckets := new(etcdfile.Meta).Buckets()
+	for i, b := range buckets {
+		if b.Name == "meta" {
+			zero := etcdfile.Record{Key: []byte("scheduledCompactRev"), Value: etcdfile.Revision{}.Append(nil)}
+			buckets[i].Records = append(b.Records, zero)
+		}
+	}
+	kv := etcdfile.KeyValue{Key: []byte("k"), Create: 2, Mod: 2, Version: 1}
+	versions := func(add func(etcdfile.Revision, []byte) error) error {
+		return errors.Join(add(etcdfile.Revision{Main: 2}, kv.Append(nil)), add(etcdfile.Revision{Main: 1000}, nil))
+	}
+	layout, err := etcdfile.Measure(buckets, func(add func(etcdfile.Revision, int) error) error {
+		return versions(func(r etcdfile.Revision, record []byte) error { return add(r, len(record)) })
+	})
+	var out bytes.Buffer
+	path := filepath.Join(t.TempDir(), "odd.db")
+	if err := errors.Join(err, layout.Write(&out, buckets, versions), os.WriteFile(path, out.Bytes(), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	from, e := restoreEtcd(t, path, EtcdOptions{})
+	if h, keys := from.Header(), contents(t, e, 1000); h.Revision != 1000 || h.Floor != 0 || keys != "k= 2/2/1" {
+		t.Errorf("%+v: %s", h, keys)
+	}
+}
