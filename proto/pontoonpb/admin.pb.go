@@ -2279,6 +2279,7 @@ type SnapshotSaveRequest struct {
 	Resume         uint64                 `protobuf:"varint,1,opt,name=resume,proto3" json:"resume,omitempty"`                                         // the id of a snapshot that was cut off; 0: a new one
 	Offset         int64                  `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`                                         // of the first byte that is wanted
 	BytesPerSecond int64                  `protobuf:"varint,3,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"` // 0: no limit
+	AllowStale     bool                   `protobuf:"varint,4,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`               // if quorum is lost, save this node's own replicas
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -2332,6 +2333,13 @@ func (x *SnapshotSaveRequest) GetBytesPerSecond() int64 {
 		return x.BytesPerSecond
 	}
 	return 0
+}
+
+func (x *SnapshotSaveRequest) GetAllowStale() bool {
+	if x != nil {
+		return x.AllowStale
+	}
+	return false
 }
 
 // SnapshotSaveResponse says how far the snapshot is, or has a part of the file.
@@ -2608,11 +2616,13 @@ const file_admin_proto_rawDesc = "" +
 	"\tSpanSizes\x12\x16\n" +
 	"\x06starts\x18\x01 \x03(\fR\x06starts\x12\x12\n" +
 	"\x04ends\x18\x02 \x03(\fR\x04ends\x12\x14\n" +
-	"\x05bytes\x18\x03 \x03(\x03R\x05bytes\"o\n" +
+	"\x05bytes\x18\x03 \x03(\x03R\x05bytes\"\x90\x01\n" +
 	"\x13SnapshotSaveRequest\x12\x16\n" +
 	"\x06resume\x18\x01 \x01(\x04R\x06resume\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12(\n" +
-	"\x10bytes_per_second\x18\x03 \x01(\x03R\x0ebytesPerSecond\"\x89\x01\n" +
+	"\x10bytes_per_second\x18\x03 \x01(\x03R\x0ebytesPerSecond\x12\x1f\n" +
+	"\vallow_stale\x18\x04 \x01(\bR\n" +
+	"allowStale\"\x89\x01\n" +
 	"\x14SnapshotSaveResponse\x12\x1d\n" +
 	"\n" +
 	"read_bytes\x18\x01 \x01(\x03R\treadBytes\x12\x0e\n" +
