@@ -1,0 +1,251 @@
+// Package etcddir reads the data directory of a stopped etcd member, 3.4 to 3.7, and never writes to it.
+//
+// etcd commits its database lazily, so acknowledged writes may be in the WAL alone. Open applies the whole log
+// in memory, as the member would if it won the next election:
+//
+//	member/snap/db ──► one pass: the digest, and the keys that the log touches ─┐
+//	member/wal     ──► entries after the applied index ─────────────────────────┴─► replay ─► restore.Source
+//
+// dir.go opens a directory, replay.go applies requests, users.go checks their permissions, members.go reads the
+// membership, and digest.go makes states comparable.
+package etcddir
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/backup/restore"
+	"github.com/pontoon-kv/pontoon/internal/etcdwal"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage"
+)
+
+// Paths locate the files of a member.
+type Paths struct {
+	Member string // the directory member/
+	WAL    string // etcd's --wal-dir; empty: member/wal
+	// MaxLearners is etcd's --max-learners, by which it has rejected some entries of the log. 0 means 1.
+	MaxLearners int
+}
+
+// In returns the paths of the member in a data directory.
+func In(dataDir, walDir string) Paths {
+	return Paths{Member: filepath.Join(dataDir, "member"), WAL: walDir}
+}
+
+// Find returns the member that a path names: its data directory, member/, or the database in it.
+func Find(path, walDir string) (Paths, bool) {
+	dirs := []string{filepath.Join(path, "member"), path}
+	if filepath.Base(path) == "db" {
+		dirs = append(dirs, filepath.Join(filepath.Dir(path), ".."))
+	}
+	for i, dir := range dirs {
+		p := Paths{Member: dir, WAL: walDir}
+		if _, err := os.Stat(p.wal()); p.Exists() && (i < 2 || err == nil) { // a database alone is a snapshot
+			return p, true
+		}
+	}
+	return Paths{}, false
+}
+
+// DB returns the path of the database.
+func (p Paths) DB() string { return filepath.Join(p.Member, "snap", "db") }
+
+// Exists reports whether there is a database.
+func (p Paths) Exists() bool {
+	_, err := os.Stat(p.DB())
+	return err == nil
+}
+
+// wal returns the log's directory. A restore without --wal-dir puts it in the default place, and leaves the log
+// of the replaced database in --wal-dir.
+func (p Paths) wal() string {
+	standard := filepath.Join(p.Member, "wal")
+	if names, _ := os.ReadDir(standard); len(names) > 0 {
+		return standard
+	}
+	return cmp.Or(p.WAL, standard)
+}
+
+// Dir is the state of a member with its whole log applied. It is a restore.Source, and safe for concurrent use.
+// No etcd can start on the directory until Close.
+type Dir struct {
+	Paths
+	Content       *etcdfile.Content // of the database alone
+	Cluster, Self uint64
+	Members       []Member // by ID
+	// Term and Index are those of the last log entry. Commit is the last index known to be committed.
+	Term, Index, Commit uint64
+	// Restored says that `etcdutl snapshot restore` made the directory, and that no etcd has run on it.
+	Restored bool
+	// Replayed counts the log entries that the database lacked.
+	Replayed int
+
+	file   *os.File
+	size   int64
+	log    *etcdwal.Log
+	header restore.Header
+	tail   []restore.Version
+}
+
+// Open reads a member's directory. progress gets the bytes read so far, and may be nil.
+func Open(ctx context.Context, p Paths, progress func(done, total int64)) (*Dir, error) {
+	d, db, err := open(p)
+	if err != nil {
+		return nil, err
+	}
+	if err := d.load(ctx, db, progress); err != nil {
+		return nil, errors.Join(d.explain(err), d.Close())
+	}
+	return d, nil
+}
+
+// Restored returns Dir.Restored without reading the keys.
+func Restored(p Paths) (bool, error) {
+	d, _, err := open(p)
+	if err != nil {
+		return false, err
+	}
+	return d.Restored, d.Close()
+}
+
+func open(p Paths) (*Dir, *etcdfile.File, error) {
+	f, err := os.Open(p.DB())
+	if err != nil {
+		return nil, nil, fmt.Errorf("failed to open etcd's database: %w", err)
+	}
+	d := &Dir{Paths: p, file: f}
+	db, err := d.readPosition()
+	if err != nil {
+		return nil, nil, errors.Join(d.explain(err), d.Close())
+	}
+	return d, db, nil
+}
+
+var errInUse = errors.New("an etcd is running on it")
+
+func (d *Dir) readPosition() (db *etcdfile.File, err error) {
+	if etcdfile.InUse(d.file) {
+		return nil, errInUse
+	}
+	info, err := d.file.Stat()
+	if err != nil {
+		return nil, err
+	}
+	d.size = info.Size()
+	if db, err = etcdfile.Open(d.file, d.size); err != nil {
+		return nil, err
+	}
+	if d.Content, err = db.Content(); err != nil {
+		return nil, err
+	}
+	if d.log, err = etcdwal.Read(d.wal(), d.Content.Applied); err != nil {
+		return nil, err
+	}
+	l := d.log
+	d.Cluster, d.Self, d.Term = l.Cluster, l.Member, l.LastTerm
+	d.Index, d.Commit = max(l.LastIndex, d.Content.Applied), max(l.Commit, d.Content.Applied)
+	d.Restored = l.Term == 1 && l.Snapshot > 0 && l.Snapshot == l.LastIndex // the first election is in term 2
+	return db, nil
+}
+
+// explain adds the remedy to an error.
+func (d *Dir) explain(err error) error {
+	remedy := ""
+	switch corrupt := new(etcdfile.DamagedError); {
+	case errors.Is(err, errInUse):
+		remedy = "stop that etcd"
+	case errors.Is(err, os.ErrNotExist):
+		remedy = "if etcd ran with --wal-dir, pass the same flag"
+	case errors.Is(err, etcdwal.ErrGap), errors.Is(err, errAmbiguous):
+		remedy = "start the etcd cluster again, write a key, and stop it with SIGTERM"
+	case errors.As(err, &corrupt), errors.Is(err, etcdwal.ErrCorrupt):
+		remedy = "start etcd on the other members and replace this one, or restore a snapshot"
+	default:
+		return fmt.Errorf("failed to read %s: %w", d.Member, err)
+	}
+	return fmt.Errorf("failed to read %s: %w; %s", d.Member, err, remedy)
+}
+
+// load reads the database once, and applies the log.
+func (d *Dir) load(ctx context.Context, db *etcdfile.File, progress func(done, total int64)) error {
+	s, err := newStore(d.Content, db, d.log.Entries)
+	if err != nil {
+		return err
+	}
+	digest, done := NewDigest(), int64(0)
+	err = d.Versions(ctx, func(v *restore.Version) error {
+		digest.Add(v)
+		s.load(v)
+		before := done
+		if done += int64(len(v.Key) + len(v.Value)); done>>20 == before>>20 {
+			return nil
+		}
+		if progress != nil {
+			progress(done, d.size)
+		}
+		return ctx.Err()
+	})
+	if err != nil {
+		return err
+	}
+	if d.Members, err = d.readMembers(db, s.requests); err != nil {
+		return err
+	}
+	if err := s.replay(); err != nil {
+		return err
+	}
+	d.tail, d.Replayed, d.log = s.versions, len(s.requests), nil
+	for i := range d.tail {
+		digest.Add(&d.tail[i])
+	}
+	d.header = restore.Header{Revision: s.revision, Floor: s.floor, Bytes: d.size}
+	for _, id := range slices.Sorted(maps.Keys(s.leases)) {
+		d.header.Leases = append(d.header.Leases, restore.Lease{ID: id, TTL: s.leases[id]})
+	}
+	if d.header.Auth, err = SaveUsers(s.users.copy); err != nil {
+		return err
+	}
+	d.header.ID = digest.Sum(&d.header)
+	return nil
+}
+
+// Applied returns the revision of the database alone, all of which is committed.
+func (d *Dir) Applied() ids.Revision { return revisionOf(d.Content) }
+
+// revisionOf allows for a compaction that has removed the last versions. A new etcd is at revision 1.
+func revisionOf(c *etcdfile.Content) ids.Revision { return max(c.Last, c.Finished, c.Scheduled, 1) }
+
+// Header implements restore.Source. Its ID is the digest.
+func (d *Dir) Header() restore.Header { return d.header }
+
+// Versions implements restore.Source. The versions come in the order of their revisions.
+func (d *Dir) Versions(_ context.Context, fn func(*restore.Version) error) error {
+	db, err := etcdfile.Open(d.file, d.size) // each call needs its own read buffers
+	if err != nil {
+		return err
+	}
+	var v restore.Version
+	err = db.Versions(func(r etcdfile.Revision, kv *etcdfile.KeyValue, _ []byte) error {
+		v = restore.Version{Key: kv.Key, Version: storage.Version{Mod: r.Main, Op: r.Sub, Tombstone: r.Tombstone}}
+		if !r.Tombstone {
+			v.Create, v.Version.Version, v.Lease, v.Value = kv.Create, kv.Version, kv.Lease, kv.Value
+		}
+		return fn(&v)
+	})
+	for i := 0; i < len(d.tail) && err == nil; i++ {
+		v = d.tail[i]
+		err = fn(&v)
+	}
+	return err
+}
+
+// Close releases the directory.
+func (d *Dir) Close() error { return d.file.Close() }
