@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"go.uber.org/zap"
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -239,10 +241,25 @@ func insist(ctx context.Context, f func(ctx context.Context) error) error {
 	}
 }
 
+// reasonNoQuorum is in the errdetails.ErrorInfo of a snapshot that failed because quorum is lost.
+const reasonNoQuorum = "NO_QUORUM"
+
 // noMajority explains why nothing can be read.
 func noMajority(what string, err error) error {
-	return status.Errorf(codes.Unavailable, "pontoon: %s does not answer (%v): a majority of the nodes is "+
+	s := status.Newf(codes.Unavailable, "pontoon: %s does not answer (%v): a majority of the nodes is "+
 		"needed; if it is lost for good, stop the nodes that are left and run pontoon salvage", what, err)
+	if typed, err := s.WithDetails(&errdetails.ErrorInfo{Reason: reasonNoQuorum}); err == nil {
+		s = typed
+	}
+	return s.Err()
+}
+
+// NoQuorum reports whether a snapshot failed because quorum is lost. The error may come from another node.
+func NoQuorum(err error) bool {
+	return slices.ContainsFunc(status.Convert(err).Details(), func(d any) bool {
+		info, ok := d.(*errdetails.ErrorInfo)
+		return ok && info.GetReason() == reasonNoQuorum
+	})
 }
 
 func pause(attempt int) time.Duration { return min(10*time.Millisecond<<min(attempt, 7), retryMax) }

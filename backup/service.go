@@ -41,7 +41,9 @@ type Config struct {
 	Auth func(ctx context.Context) (etcdfile.Auth, error)
 	// Space returns the bytes that a snapshot may take on the disk, and how much the node's own data takes.
 	// nil: unlimited.
-	Space  func() (free, data int64)
+	Space func() (free, data int64)
+	// Local passes a snapshot of this node's own replicas to use, and works in dir. nil: see Options.AllowStale.
+	Local  func(ctx context.Context, dir string, progress func(read int64), use func(*Snapshot) error) error
 	Logger *zap.Logger
 	// Registerer gets the metrics; nil: no metrics.
 	Registerer prometheus.Registerer
@@ -132,6 +134,9 @@ type Options struct {
 	Keep bool
 	// Progress may be called often, with the bytes that were read of the cluster.
 	Progress func(read int64)
+	// AllowStale falls back to Config.Local, if there is one, when quorum is lost. Such a snapshot may lack
+	// acknowledged writes, and cannot be resumed.
+	AllowStale bool
 }
 
 // keptFor is how long a snapshot waits for its reader to come back.
@@ -160,8 +165,14 @@ func (s *Service) Snapshot(ctx context.Context, o Options, use func(*Snapshot) e
 			return status.Errorf(codes.FailedPrecondition,
 				"pontoon: snapshot %x is gone: begin a new one", o.Resume)
 		}
+		local := o.AllowStale && s.cfg.Local != nil
+		if local && !s.hasQuorum(ctx) {
+			return s.local(ctx, o.Progress, use)
+		}
 		var err error
-		if snap, err = s.make(ctx, o.Progress); err != nil {
+		if snap, err = s.make(ctx, o.Progress); local && NoQuorum(err) {
+			return s.local(ctx, o.Progress, use)
+		} else if err != nil {
 			return err
 		}
 	}

@@ -46,7 +46,8 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 	}
 	waiting := repeat(ctx, snapshotWait, func() error { return message(0, nil) })
 	defer waiting.stop()
-	err := s.rt.backup.Snapshot(ctx, backup.Options{}, func(snap *backup.Snapshot) error {
+	// As in etcd, a member without quorum saves what it has: disaster recovery begins with that.
+	err := s.rt.backup.Snapshot(ctx, backup.Options{AllowStale: true}, func(snap *backup.Snapshot) error {
 		waiting.stop()
 		remaining := snap.Size
 		return sendFile(snap, 0, func(b []byte) error {
@@ -114,7 +115,7 @@ func (s *adminServer) SnapshotSave(
 		}
 	})
 	defer waiting.stop()
-	o := backup.Options{Resume: r.Resume, Keep: true, Progress: func(n int64) {
+	o := backup.Options{Resume: r.Resume, Keep: true, AllowStale: r.AllowStale, Progress: func(n int64) {
 		select {
 		case read <- n:
 		default:

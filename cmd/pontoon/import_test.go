@@ -57,3 +57,27 @@ func TestImportCommand(t *testing.T) {
 	try("4 keys, 10 versions, 1 lease, 1 range; the next revision is 12", 0, on...)
 	try("has data already", 1, on...)
 }
+
+// TestSnapshotFileCommands has the values of `etcdutl snapshot status` for the same file.
+func TestSnapshotFileCommands(t *testing.T) {
+	file := etcdSnapshot(t)
+	try := func(want string, code int, args ...string) {
+		t.Helper()
+		var out strings.Builder
+		got := run(append([]string{"snapshot"}, args...), strings.NewReader(""), &out, &out)
+		if got != code || !strings.Contains(strings.Join(strings.Fields(out.String()), ""), want) {
+			t.Errorf("%q: exit code %d, not %d with %q:\n%s", args, got, code, want, out.String())
+		}
+	}
+	try(`{"hash":3126016863,"revision":11,"totalKey":4,"totalSize":20480,"version":"3.6.0"}`, 0, "status", file, "-w", "json")
+	try("thenextrevisionis112", 0, "restore", file, "--data-dir", t.TempDir(), "--bump-revision=100", "--mark-compacted")
+	data, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	data[len(data)-1]++
+	if err := os.WriteFile(file, data, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	try("checksummismatch", 1, "status", file)
+}

@@ -26,5 +26,6 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 }
 
 func newRootCommand() *cobra.Command {
-	return cli.NewRoot(slices.Concat(servercmd.Commands(), admincmd.Commands(), backupcmd.Commands())...)
+	backups := backupcmd.Commands(servercmd.NewRestoreCommand())
+	return cli.NewRoot(slices.Concat(servercmd.Commands(), admincmd.Commands(), backups)...)
 }

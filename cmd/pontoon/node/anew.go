@@ -3,14 +3,13 @@ package node
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/migrate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -53,10 +52,7 @@ func (n *Node) mayFoundAlone() error {
 	if !c.SameForAll() || len(c.InitialCluster) > 1 {
 		return nil
 	}
-	parent := c.Context
-	if parent == nil {
-		parent = context.Background()
-	}
+	parent := c.context()
 	for {
 		ctx, cancel := context.WithTimeout(parent, askTimeout)
 		answers := n.askEach(ctx, c.Join)
@@ -136,8 +132,7 @@ func (c *Config) wasMember() bool {
 }
 
 // putAside moves the data of a removed node to a directory below the data directory, and opens an empty
-// engine. Only an operator deletes the old data. The engine moves last: it says that the node was removed. So
-// after a crash, the next start continues here.
+// engine. Only an operator deletes the old data.
 func (n *Node) putAside() error {
 	c, disk := &n.cfg, n.cfg.disk()
 	err := n.data.Close()
@@ -145,42 +140,11 @@ func (n *Node) putAside() error {
 	if err != nil {
 		return err
 	}
-	first := disk.PathJoin(c.DataDir, removedPrefix+time.Now().Format(time.DateOnly))
-	into := first
-	for i := 2; exists(disk, disk.PathJoin(into, engineDir)); i++ {
-		into = fmt.Sprintf("%s-%d", first, i)
-	}
-	if err := disk.MkdirAll(into, 0o700); err != nil {
+	into, err := migrate.MoveAside(disk, c.DataDir, removedPrefix)
+	if err != nil {
 		return c.openError(err)
-	}
-	for _, dir := range []string{"audit", placementDir, engineDir} {
-		from := disk.PathJoin(c.DataDir, dir)
-		if !exists(disk, from) {
-			continue
-		}
-		if err := disk.Rename(from, disk.PathJoin(into, dir)); err != nil {
-			return c.openError(err)
-		}
-	}
-	for _, dir := range []string{into, c.DataDir} {
-		if err := syncDir(disk, dir); err != nil {
-			return err
-		}
 	}
 	n.log.Warn("this node was removed from the cluster, and joins it as a new one; "+
 		"its old data can be deleted", zap.String("old-data", into))
 	return n.openData()
-}
-
-func exists(disk vfs.FS, path string) bool {
-	_, err := disk.Stat(path)
-	return err == nil
-}
-
-func syncDir(disk vfs.FS, path string) error {
-	d, err := disk.OpenDir(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }

@@ -45,6 +45,10 @@ type Bootstrap struct {
 	// flags. Nodes combine it with the cluster id when they connect (see identity.wireID), so clients still see
 	// the id that etcd would have.
 	layout uint64
+	// salt is combined with the layout if the cluster id is inherited, and so does not cover the history.
+	salt uint64
+	// later are inherited members that join after the bootstrap.
+	later []placement.NodeInfo
 }
 
 // NewBootstrap computes the description of a new cluster from a validated configuration.
@@ -52,6 +56,9 @@ func NewBootstrap(c *Config) (*Bootstrap, error) { return newBootstrap(c, nil) }
 
 // newBootstrap computes the description of a new cluster that begins with a history, or empty.
 func newBootstrap(c *Config, h *importedHistory) (*Bootstrap, error) {
+	if i := h.inherited(); i != nil {
+		return i.bootstrap(h)
+	}
 	b := &Bootstrap{history: h}
 	for _, m := range c.InitialCluster {
 		urls := slices.Clone(m.PeerURLs)
@@ -73,16 +80,24 @@ func newBootstrap(c *Config, h *importedHistory) (*Bootstrap, error) {
 		}
 	}
 	b.ClusterID = clusterID(b.Nodes, c.InitialSplits, h)
-	if err := b.setLayout(c.Replicas); err != nil {
+	if err := b.place(c.Replicas, c.InitialSplits); err != nil {
 		return nil, err
 	}
-	b.Ranges = b.ranges(c.InitialSplits)
+	return b, nil
+}
+
+// place computes the first ranges, and their replicas.
+func (b *Bootstrap) place(factor int, splits [][]byte) error {
+	if err := b.setLayout(factor); err != nil {
+		return err
+	}
+	b.Ranges = b.ranges(splits)
 	for _, d := range b.Ranges {
 		if err := d.Validate(); err != nil {
-			return nil, fmt.Errorf("bootstrap: %w", err)
+			return fmt.Errorf("bootstrap: %w", err)
 		}
 	}
-	return b, nil
+	return nil
 }
 
 // setLayout chooses the sizes of the first Raft groups, as placement would.
@@ -93,7 +108,7 @@ func (b *Bootstrap) setLayout(factor int) error {
 	}
 	c := balancer.Cluster{Nodes: make([]balancer.Node, len(b.Nodes))}
 	b.voters, b.placementVoters = c.Voters()
-	if factor == 0 && b.history != nil && b.history.Layout == 0 {
+	if factor == 0 && b.history != nil && b.history.Layout == 0 && b.history.Inherited == nil {
 		return nil // the ranges are on disk already, perhaps from an earlier release; placement adds replicas
 	}
 	c.Settings = balancer.Settings{Replicas: factor, FollowMembers: true}

@@ -63,6 +63,12 @@ type Config struct {
 	// Name is this member's name in InitialCluster. DataDir holds all data of the node.
 	Name    string
 	DataDir string
+	// EtcdWALDir is etcd's --wal-dir. If DataDir has the data of an etcd member, New migrates it.
+	EtcdWALDir string
+	// ForceNewCluster drops all other members. For Pontoon's own data, it needs Injected.Salvage.
+	ForceNewCluster bool
+	// OwnerSocket says when the node creates OwnerSocketName. Empty means OwnerSocketAlways.
+	OwnerSocket string
 
 	// ListenClientURLs, ListenHTTPURLs, ListenPeerURLs and ListenMetricsURLs are the addresses on which the
 	// node listens. If the corresponding …Listeners below are given, they are used instead. The client URLs
@@ -252,6 +258,8 @@ type Injected struct {
 	Introduce func(ctx context.Context, addr string, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error)
 	// Context ends the search for a node that introduces this one, when it joins a cluster. It may be nil.
 	Context context.Context
+	// Salvage lets a node without quorum take snapshots, and force a new cluster; see salvage.Member.
+	Salvage SalvageFunc
 	// Headless opens no client or metrics listener. The services are then called in the process (Node.KV).
 	Headless bool
 }

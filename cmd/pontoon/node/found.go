@@ -98,6 +98,8 @@ func (n *Node) mayFound(ctx context.Context) error {
 			}
 		case len(silent) == 0:
 			return nil
+		case n.boot.history.inherited() != nil && 2*len(silent) < len(n.boot.Nodes):
+			return nil // as in etcd, a quorum of a migrated or restored cluster serves without the others
 		case time.Since(began) >= foundTimeout:
 			return n.foundWithout(silent)
 		}

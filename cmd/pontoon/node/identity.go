@@ -81,7 +81,7 @@ func (id *identity) saveAs(e *storage.Engine, name string) error {
 func newIdentity(c *Config, b *Bootstrap) identity {
 	id := identity{
 		ClusterID: b.ClusterID, Node: b.Self, Name: c.Name, DiskID: randomID(), Members: b.Nodes,
-		Advertised: urlStrings(c.AdvertisePeerURLs), Layout: b.layout,
+		Advertised: urlStrings(c.AdvertisePeerURLs), Layout: b.layout ^ b.salt,
 	}
 	for _, d := range b.Ranges {
 		if d.ID == ids.PlacementRange {

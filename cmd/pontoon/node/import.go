@@ -41,6 +41,15 @@ type importedHistory struct {
 	Auth etcdfile.Auth `json:"auth,omitzero"`
 	// Settings are cluster settings, such as quotas. The first start passes them to the placement group.
 	Settings map[string][]byte `json:"settings,omitempty"`
+	// Inherited is nil if the flags of the first start describe the cluster.
+	Inherited *inheritance `json:"inherited,omitempty"`
+}
+
+func (h *importedHistory) inherited() *inheritance {
+	if h == nil {
+		return nil
+	}
+	return h.Inherited
 }
 
 // importedName is the key of the node's own metadata.
@@ -148,7 +157,37 @@ func Import(
 	if err := c.CheckImport(); err != nil {
 		return nil, err
 	}
+	return importAs(ctx, c, from, nil, progress)
+}
+
+// Restore is Import, except that the data directory also keeps the membership. As after `etcdutl snapshot
+// restore`, the node then ignores its --initial-… flags.
+func Restore(
+	ctx context.Context, c *Config, from restore.Source, progress func(restore.Progress),
+) (*restore.Result, error) {
+	if err := c.CheckImport(); err != nil {
+		return nil, err
+	}
 	b, err := NewBootstrap(c)
+	if err != nil {
+		return nil, err
+	}
+	var members []*pontoonpb.EtcdMember
+	for _, m := range b.Nodes {
+		members = append(members, &pontoonpb.EtcdMember{Id: uint64(m.ID), Name: m.Name, PeerUrls: m.PeerURLs})
+	}
+	return importAs(ctx, c, from, inherit(c, b.ClusterID, uint64(b.Self), members), progress)
+}
+
+// importAs imports a history for an inherited cluster, or else for the one that the flags describe.
+func importAs(
+	ctx context.Context, c *Config, from restore.Source, inherited *inheritance, progress func(restore.Progress),
+) (*restore.Result, error) {
+	var before *importedHistory
+	if inherited != nil {
+		before = &importedHistory{Inherited: inherited}
+	}
+	b, err := newBootstrap(c, before)
 	if err != nil {
 		return nil, err
 	}
@@ -172,7 +211,7 @@ func Import(
 		Finish: func(r *restore.Result) ([]storage.RangeState, map[string][]byte, error) {
 			begin := &importedHistory{
 				ID: h.ID[:], Revision: h.Revision, Floor: h.Floor, Cuts: r.Cuts, Auth: h.Auth, Layout: b.layout,
-				Settings: h.Settings,
+				Settings: h.Settings, Inherited: inherited,
 			}
 			b, err := newBootstrap(c, begin)
 			if err != nil {
@@ -204,6 +243,10 @@ func (c *Config) CheckImport() error {
 	if c.HasData() {
 		return invalid("data-dir", "%s has data already", c.DataDir).
 			fix("give a directory that is empty or does not exist")
+	}
+	if c.hasEtcd() {
+		return invalid("data-dir", "%s has the data of an etcd member", c.DataDir).
+			fix("to migrate it in place, start the server on it without --import; to import other data, use an empty directory")
 	}
 	names, err := c.disk().List(c.DataDir)
 	if err == nil && slices.Contains(names, importDir) {

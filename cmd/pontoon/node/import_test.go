@@ -152,9 +152,11 @@ func savedUsers(t *testing.T) etcdfile.Auth {
 			GetName() []byte
 		}
 	}{{&out.Users, root}, {&out.Roles, reader}} {
-		if *add.to, err = appendRecord(*add.to, string(add.m.GetName()), add.m); err != nil {
+		value, err := proto.Marshal(add.m)
+		if err != nil {
 			t.Fatal(err)
 		}
+		*add.to = append(*add.to, etcdfile.Record{Key: add.m.GetName(), Value: value})
 	}
 	return out
 }

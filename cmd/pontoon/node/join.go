@@ -14,7 +14,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -23,7 +22,6 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 )
 
@@ -141,23 +139,13 @@ func (c *Config) hostOf(addr string) (host string, secure bool) {
 func (n *Node) askDoor(
 	ctx context.Context, addr string, req *pontoonpb.IntroduceRequest, opts ...grpc.DialOption,
 ) (*pontoonpb.Introduction, error) {
-	creds := insecure.NewCredentials()
-	addr, secure := n.cfg.hostOf(addr)
-	if secure {
-		t, trust, err := n.cfg.peerDialTLS(zap.NewNop())
-		if err != nil {
-			return nil, fmt.Errorf("peer TLS: %w", err)
-		}
-		creds = tlsserve.DialCredentials(withHTTP2(t), trust.Client)
-	}
-	// The environment's proxy is ignored, as in package grpcnet.
-	opts = append(opts, grpc.WithTransportCredentials(creds), grpc.WithNoProxy())
-	conn, err := grpc.NewClient(addr, opts...)
+	conn, err := n.cfg.dialPeer(addr, opts...)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = conn.Close() }()
-	return pontoonpb.NewDoorClient(conn).Introduce(ctx, req)
+	m, err := pontoonpb.NewDoorClient(conn).Introduce(ctx, req)
+	return m, n.cfg.diagnose(ctx, addr, err)
 }
 
 // door is the service that introduces new nodes.

@@ -11,9 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
-	"google.golang.org/grpc"
 )
 
 // newGRPCTransport makes the default transport, over the peer listeners.
@@ -31,7 +29,7 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 		ClusterID: p.ClusterID, Self: p.Self, DiskID: p.DiskID, Incarnation: p.Incarnation,
 		Listener: listener.NewLimit(peers, n.log).On(listener.Join(c.PeerListeners), 0), Resolve: p.Resolve, CheckPeer: p.CheckPeer, OnRefused: p.OnRefused,
 		LivenessTimeout: p.LivenessTimeout, Version: c.Version, Logger: n.log, Registerer: c.Registerer,
-		Services: func(r grpc.ServiceRegistrar) { pontoonpb.RegisterDoorServer(r, door{n: n}) },
+		Services: peerServices(n),
 	}
 	l, ok := c.PeerListeners[0].(*Listener)
 	secure := ok && l.Secure()

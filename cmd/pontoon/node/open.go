@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/migrate"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -21,6 +22,9 @@ import (
 // only after the other nodes have answered, see found.go.
 func (n *Node) openEngines() error {
 	c := &n.cfg
+	if err := prepareDataDir(n); err != nil {
+		return err
+	}
 	if err := c.checkDataDir(); err != nil {
 		return err
 	}
@@ -32,12 +36,14 @@ func (n *Node) openEngines() error {
 		return err
 	}
 	id, known, err := loadIdentity(n.data)
+	replaced := known && wasAddedAgain(n, &id)
 	switch {
 	case err != nil:
 		return err
-	case id.Removed && !c.SameForAll():
+	case id.Removed && !c.SameForAll() && !replaced:
 		return ErrRemoved
-	case id.Removed:
+	case id.Removed, replaced:
+		known = false
 		if err = n.putAside(); err == nil {
 			err = n.openFirst()
 		}
@@ -59,8 +65,15 @@ func (n *Node) openEngines() error {
 	if err != nil {
 		return err
 	}
-	if err := n.pairEngines(known && !id.Removed); err != nil {
+	if err := n.pairEngines(known); err != nil {
 		return err
+	}
+	rememberEtcd(c)
+	if !known {
+		makeMemberDir(c)
+		if err := chooseOwnerSocket(c, n.data); err != nil {
+			return err
+		}
 	}
 	n.incarnation, err = nextIncarnation(n.data)
 	return err
@@ -69,15 +82,22 @@ func (n *Node) openEngines() error {
 // openFirst gives an empty data directory its identity.
 func (n *Node) openFirst() (err error) {
 	c := &n.cfg
-	if err := c.checkBootstrapping(); err != nil {
+	history, err := loadImported(n.data)
+	if err != nil {
 		return err
+	}
+	inherited := history.inherited()
+	if inherited == nil {
+		if err := c.checkBootstrapping(); err != nil {
+			return err
+		}
 	}
 	if err := n.openPlacementEngine(); err != nil {
 		return err
 	}
-	history, err := loadImported(n.data)
-	if err != nil {
-		return err
+	if inherited != nil {
+		n.address.set(inherited.peerURLs(c))
+		return n.draft(history)
 	}
 	if c.Joins() {
 		if history != nil && !c.SameForAll() {
@@ -96,6 +116,13 @@ func (n *Node) openFirst() (err error) {
 	if err := n.mayFoundAlone(); err != nil {
 		return err
 	}
+	n.address.set(urlStrings(c.AdvertisePeerURLs))
+	return n.draft(history)
+}
+
+// draft prepares the bootstrap of a cluster, which begins with a history or empty.
+func (n *Node) draft(history *importedHistory) error {
+	c := &n.cfg
 	b, err := newBootstrap(c, history)
 	if err != nil {
 		return err
@@ -106,7 +133,6 @@ func (n *Node) openFirst() (err error) {
 	if err := n.clearUnfounded(b); err != nil {
 		return err
 	}
-	n.address.set(urlStrings(c.AdvertisePeerURLs))
 	draft, ok, err := loadValue(n.data, draftName)
 	if err != nil {
 		return err
@@ -126,6 +152,7 @@ func (n *Node) openFirst() (err error) {
 	for _, m := range b.Nodes {
 		pb.Nodes = append(pb.Nodes, placement.NodeInfo{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs})
 	}
+	pb.Nodes = append(pb.Nodes, b.later...)
 	if history != nil {
 		if pb.Auth, err = importedUsers(history.Auth); err != nil {
 			return err
@@ -256,8 +283,8 @@ func (c *Config) disk() vfs.FS {
 
 // The directories below --data-dir: two of this node, and that of etcd.
 const (
-	engineDir    = "data"
-	placementDir = "placement"
+	engineDir    = migrate.EngineDir
+	placementDir = migrate.PlacementDir
 	etcdDir      = "member"
 	// importDir exists while an import is under way, and after one that did not finish.
 	importDir = "import"
@@ -272,7 +299,7 @@ func (c *Config) ran() bool {
 
 // checkFirstStart is the part of Validate that applies only to the first start.
 func (c *Config) checkFirstStart() *ConfigError {
-	if c.ran() {
+	if c.ran() || c.hasEtcd() || c.HasData() { // openFirst checks them if the import needs them
 		return nil
 	}
 	return c.checkBootstrapping()
@@ -309,9 +336,9 @@ func (c *Config) checkDataDir() error {
 	case has(placementDir):
 		return invalid("data-dir", "%s has placement/ and no data/: a part of it is missing", c.DataDir).
 			fix("bring the whole directory back, or start with an empty one and replace the member")
-	case has(etcdDir):
-		return invalid("data-dir", "%s has the data of an etcd member, which Pontoon does not read", c.DataDir).
-			fix("give Pontoon a directory of its own, and fill it with `pontoon import %s`", c.DataDir)
+	case has(etcdDir) && !c.hasEtcd():
+		return invalid("data-dir", "%s has the data of an etcd member, but no member/snap/db to migrate", c.DataDir).
+			fix("bring the whole directory back, or move member/ away to start without its data")
 	}
 	return nil
 }

@@ -14,6 +14,11 @@ import (
 // TestOwnerNeedsNoPassword: the socket in the data directory is the way back for an operator without the root
 // password. It is for the directory's owner alone, and no other address is like it.
 func TestOwnerNeedsNoPassword(t *testing.T) {
+	t.Run("always", func(t *testing.T) { testOwner(t, "") })
+	t.Run("auto", func(t *testing.T) { testOwner(t, OwnerSocketAuto) })
+}
+
+func testOwner(t *testing.T, when string) {
 	dir, err := os.MkdirTemp("", "owner") // a socket's path must be short
 	if err != nil {
 		t.Fatal(err)
@@ -23,11 +28,12 @@ func TestOwnerNeedsNoPassword(t *testing.T) {
 	c := Default()
 	c.DataDir, c.CacheBytes, c.MemTableBytes, c.BcryptCost = dir, 1<<20, 1<<20, 4
 	c.ListenClientURLs, c.ListenPeerURLs = free, free
+	c.OwnerSocket = when
 	c.SetInitialClusterFromSelf()
 	n := start(t, c)
-	socket := filepath.Join(dir, ownerSocket)
-	if info, err := os.Stat(socket); err != nil || info.Mode().Perm() != 0o600 {
-		t.Fatalf("%v, %v", info, err)
+	socket := filepath.Join(dir, OwnerSocketName)
+	if info, err := os.Stat(socket); (err != nil) != (when == OwnerSocketAuto) {
+		t.Fatalf("before auth is enabled: %v, %v", info, err)
 	}
 	connect := func(endpoint string) *clientv3.Client {
 		cl, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop()})
@@ -49,6 +55,9 @@ func TestOwnerNeedsNoPassword(t *testing.T) {
 		if err := step(); err != nil {
 			t.Fatal(err)
 		}
+	}
+	if info, err := os.Stat(socket); err != nil || info.Mode().Perm() != 0o600 {
+		t.Fatalf("%v, %v", info, err)
 	}
 	if _, err := other.Get(ctx, "k"); err == nil {
 		t.Error("another address serves a client without a password")

@@ -3,9 +3,10 @@ package backupcmd
 
 import "github.com/spf13/cobra"
 
-// Commands returns the top-level commands of this package.
-func Commands() []*cobra.Command {
+// Commands returns the top-level commands of this package. restore is `snapshot restore`, which has the
+// flags of the server.
+func Commands(restore *cobra.Command) []*cobra.Command {
 	return []*cobra.Command{
-		newSnapshotCommand(), newBackupCommand(), newSalvageCommand(),
+		newSnapshotCommand(restore), newBackupCommand(), newSalvageCommand(),
 	}
 }

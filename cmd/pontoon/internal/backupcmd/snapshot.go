@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
@@ -25,14 +26,14 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-func newSnapshotCommand() *cobra.Command {
+func newSnapshotCommand(restore *cobra.Command) *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:   "snapshot",
-		Short: "Save the whole cluster to a file",
+		Short: "Save, verify and restore snapshot files",
 		Example: `  pontoon snapshot save backup.db
-  pontoon import backup.db …          # a new cluster from it
-  etcdutl snapshot restore backup.db  # or an etcd`,
-	}, newSnapshotSaveCommand())
+  pontoon snapshot status backup.db
+  pontoon snapshot restore backup.db --data-dir /var/lib/pontoon`,
+	}, newSnapshotSaveCommand(), newSnapshotStatusCommand(), restore)
 }
 
 func newSnapshotSaveCommand() *cobra.Command {
@@ -82,7 +83,9 @@ type saveOptions struct {
 	revision int64
 	size     int64
 	got      int64
-	part     *os.File // has what came so far; its name has the snapshot's id
+	// noQuorum says that a node has reported the loss of quorum. stale then accepts a node's own replicas.
+	noQuorum, stale bool
+	part            *os.File // has what came so far; its name has the snapshot's id
 }
 
 // save writes the snapshot beside its path, checks it, and renames it. Only the node that made a snapshot can
@@ -134,6 +137,9 @@ func (o *saveOptions) save(ctx context.Context) error {
 			if err := o.startAnew(); err != nil {
 				return err
 			}
+		case o.id == 0 && o.noQuorum && !o.stale:
+			fmt.Fprintln(o.progress.Out, "warning: quorum is lost; saving one node's replicas, which may lack the latest writes")
+			o.stale = true
 		case o.id == 0 || time.Since(heard) > cli.DeafFor:
 			return err
 		}
@@ -152,7 +158,7 @@ type snapshotGoneError struct{ error }
 // receive gets as much of the snapshot as the connection allows.
 func (o *saveOptions) receive(ctx context.Context, a *cli.Conn) error {
 	stream, err := a.SnapshotSave(ctx, &pontoonpb.SnapshotSaveRequest{
-		Resume: o.id, Offset: o.got, BytesPerSecond: o.rate,
+		Resume: o.id, Offset: o.got, BytesPerSecond: o.rate, AllowStale: o.stale,
 	})
 	for err == nil {
 		var m *pontoonpb.SnapshotSaveResponse
@@ -160,6 +166,7 @@ func (o *saveOptions) receive(ctx context.Context, a *cli.Conn) error {
 			err = o.take(m)
 		}
 	}
+	o.noQuorum = o.noQuorum || backup.NoQuorum(err)
 	switch code := status.Code(err); {
 	case errors.Is(err, io.EOF):
 		return nil

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -73,7 +74,7 @@ func (n *snapshotNode) serve(t *testing.T) string {
 func runLine(line, endpoints string) string {
 	var out, errs strings.Builder
 	args := append(strings.Fields(line), "--endpoints="+endpoints)
-	cli.Run(cli.NewRoot(Commands()...), args, strings.NewReader(""), &out, &errs)
+	cli.Run(cli.NewRoot(Commands(&cobra.Command{Use: "restore"})...), args, strings.NewReader(""), &out, &errs)
 	return out.String() + errs.String()
 }
 

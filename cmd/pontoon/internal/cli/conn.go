@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/pflag"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -116,7 +117,7 @@ func (o *ConnOptions) config() (cfg clientv3.Config, err error) {
 	first := o.Endpoints[0]
 	secure := o.tls.TrustedCAFile != "" || o.tls.CertFile != "" || o.trusting || strings.HasPrefix(first, "https://")
 	// A node's owner socket never uses TLS, whatever the operator's environment sets for its ports.
-	if owner := strings.HasPrefix(first, "unix:") && strings.HasSuffix(first, "owner.sock"); secure && !owner {
+	if owner := strings.HasPrefix(first, "unix:") && strings.HasSuffix(first, node.OwnerSocketName); secure && !owner {
 		tls, err := o.tls.ClientConfig()
 		if err != nil {
 			return cfg, &UsageError{fmt.Errorf("--cacert, --cert, --key: %w", err)}

@@ -28,6 +28,8 @@ type importOptions struct {
 	past pastOptions // if the file is a place with backups
 	// offline says that only the import is wanted, and no running node.
 	offline bool
+	// keepMembers stores the membership with the data, as `snapshot restore` does.
+	keepMembers bool
 }
 
 // importFlags registers the flags of `pontoon import`, which the server has as well.
@@ -76,36 +78,71 @@ the nodes with the same flags.`,
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			o.imports.offline = true
-			o, warnings, err := o.resolve(os.Environ())
-			if err != nil {
-				return &cli.UsageError{Err: err}
-			}
-			for _, w := range warnings {
-				fmt.Fprintln(cmd.ErrOrStderr(), w)
-			}
-			if cmd.Flags().Changed("import") && o.imports.file != args[0] {
-				return &cli.UsageError{Err: errors.New("--import names another source than the argument: remove it")}
-			}
-			o.imports.file, o.imports.past = args[0], past
-			bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
-			p := bar
-			end := func() {
-				p.End()
-				p = bar
-			}
-			err = runImport(cmd.Context(), o, cmd.OutOrStdout(), func(s cli.Stage) { p.Tell(s) }, end)
-			if err != nil {
+			if err := o.importOffline(cmd, args[0], past); err != nil {
 				return err
 			}
 			fmt.Fprintln(cmd.OutOrStdout(), "Start the nodes with the same flags.")
 			return nil
 		},
 	}
-	o.flags.VisitAll(func(f *pflag.Flag) { f.Hidden = f.Hidden || !slices.Contains(importHelp, f.Name) })
-	cmd.Flags().AddFlagSet(o.flags)
+	o.addImportFlags(cmd)
 	past.register(cmd.Flags())
 	return cmd
+}
+
+// NewRestoreCommand returns `pontoon snapshot restore`.
+func NewRestoreCommand() *cobra.Command {
+	o := newServerOptions()
+	o.imports.keepMembers = true
+	cmd := &cobra.Command{
+		Use:   "restore FILE",
+		Short: "Restore a snapshot file to the data directory of a new cluster's member",
+		Long: `Create a member's data directory from a snapshot file, with the flags of etcdutl snapshot restore.
+
+Run it for every member, with the same file and the same --initial-cluster. The directory keeps the
+membership, so the server ignores its own --initial-cluster flags.`,
+		Example: `  pontoon snapshot restore backup.db --name n1 --data-dir /var/lib/pontoon \
+    --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380 \
+    --bump-revision 1000000000 --mark-compacted`,
+		Args: cli.OneArg("the snapshot file"),
+		RunE: func(cmd *cobra.Command, args []string) error { return o.importOffline(cmd, args[0], pastOptions{}) },
+	}
+	o.addImportFlags(cmd)
+	const mapSize = "initial-memory-map-size" // etcdutl's; there is no memory map
+	cmd.Flags().Uint64(mapSize, 0, "")
+	cmd.Flags().Lookup(mapSize).Hidden = true
+	return cmd
+}
+
+func (o *serverOptions) addImportFlags(cmd *cobra.Command) {
+	o.flags.VisitAll(func(f *pflag.Flag) { f.Hidden = f.Hidden || !slices.Contains(importHelp, f.Name) })
+	cmd.Flags().AddFlagSet(o.flags)
+}
+
+// importOffline imports a source without starting the node.
+func (o *serverOptions) importOffline(cmd *cobra.Command, source string, past pastOptions) error {
+	o.imports.offline = true
+	o, warnings, err := o.resolve(os.Environ())
+	if err != nil {
+		return &cli.UsageError{Err: err}
+	}
+	for _, w := range warnings {
+		fmt.Fprintln(cmd.ErrOrStderr(), w)
+	}
+	if cmd.Flags().Changed("import") && o.imports.file != source {
+		return &cli.UsageError{Err: errors.New("--import names another source than the argument: remove it")}
+	}
+	if o.imports.keepMembers { // the environment of a member that once joined says "existing"
+		o.cfg.InitialClusterState = node.ClusterNew
+	}
+	o.imports.file, o.imports.past = source, past
+	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+	p := bar
+	end := func() {
+		p.End()
+		p = bar
+	}
+	return runImport(cmd.Context(), o, cmd.OutOrStdout(), func(s cli.Stage) { p.Tell(s) }, end)
 }
 
 // advertiseOwnEntry takes this node's peer URLs from --initial-cluster. An import does not need to listen on
@@ -138,7 +175,7 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 	}
 	var from restore.Source
 	omitted := []string{backupcmd.AllSettings + " of a Pontoon cluster: snapshot files do not contain them"}
-	var etcd *restore.Etcd // nil: the history is that of backups
+	var etcd *etcdSource // nil: the history is that of backups
 	var text string
 	var err error
 	if isArchive(o.imports.file) {
@@ -148,7 +185,7 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 		}
 	} else if etcd, err = openEtcd(ctx, o, tell); err == nil {
 		defer etcd.Close()
-		from, text = etcd, fileText(etcd)
+		from, text = etcd, etcd.text
 	}
 	end()
 	if err != nil {
@@ -156,7 +193,11 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 	}
 	fmt.Fprintln(out, text)
 	began := time.Now()
-	result, err := node.Import(ctx, &o.cfg, from, func(p restore.Progress) {
+	load := node.Import
+	if o.imports.keepMembers {
+		load = node.Restore
+	}
+	result, err := load(ctx, &o.cfg, from, func(p restore.Progress) {
 		s := importStage(p)
 		if s.Share > 0.05 {
 			left := float64(time.Since(began)) * (1 - s.Share) / s.Share
@@ -192,12 +233,6 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 	return nil
 }
 
-func openEtcd(ctx context.Context, o *serverOptions, tell func(cli.Stage)) (*restore.Etcd, error) {
-	opt := o.imports.EtcdOptions
-	opt.Progress = func(done, total int64) { tell(cli.Stage{Share: share(done, total), Text: "checksum"}) }
-	return restore.OpenEtcd(ctx, o.imports.file, opt)
-}
-
 func interrupted(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		err = errors.New("interrupted, and nothing of the import counts: run it again")
@@ -226,26 +261,15 @@ func importStage(p restore.Progress) cli.Stage {
 
 func share(done, total int64) float64 { return min(float64(done)/float64(max(total, 1)), 1) }
 
-// fileText describes the file.
-func fileText(from *restore.Etcd) string {
-	c := from.Content
-	text := fmt.Sprintf("%s: %s, revisions %d to %d",
-		from.Path, strings.TrimSpace("etcd "+c.Release), c.First, c.Last)
-	if from.Summed {
-		text += ", its sha256 is right"
-	}
-	return text
-}
-
 // notTaken lists what the file has and the new cluster has not. from is nil if the history is that of
 // backups.
-func notTaken(from *restore.Etcd, r *restore.Result) (notes []string) {
+func notTaken(from *etcdSource, r *restore.Result) (notes []string) {
 	note := func(format string, args ...any) { notes = append(notes, fmt.Sprintf(format, args...)) }
 	if from != nil {
-		if text := backupcmd.UsersText(&from.Content.Auth); text != "" && from.Header().Auth.IsZero() {
+		if text := backupcmd.UsersText(&from.content.Auth); text != "" && from.Header().Auth.IsZero() {
 			note("%s: every client may do everything", text)
 		}
-		if n := from.Content.Alarms; n > 0 {
+		if n := from.content.Alarms; n > 0 {
 			note("%s", cli.CountText(n, "alarm"))
 		}
 	}

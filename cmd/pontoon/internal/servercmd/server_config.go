@@ -53,6 +53,11 @@ func (o *serverOptions) resolve(environ []string) (_ *serverOptions, warnings []
 		return nil, nil, err
 	}
 	odd := o.oddities()
+	if o.cfg.DataDir == "" {
+		if warnings, err = o.chooseDataDir(warnings); err != nil {
+			return nil, nil, err
+		}
+	}
 	return o, slices.Concat(warnings, inert, odd), o.finish(path != "")
 }
 
@@ -294,8 +299,8 @@ func (o *serverOptions) checkInert() (warnings []string, err error) {
 // finish computes the values that depend on several settings, and validates the result.
 func (o *serverOptions) finish(fromFile bool) (err error) {
 	c := &o.cfg
-	if c.DataDir == "" {
-		c.DataDir = o.defaultDataDir()
+	if !slices.Contains([]string{node.OwnerSocketAuto, node.OwnerSocketAlways, node.OwnerSocketNever}, c.OwnerSocket) {
+		return fmt.Errorf("invalid --owner-socket %q: expected auto, always or never", c.OwnerSocket)
 	}
 	// As in etcd, a command line that sets the listen URLs also has to set the URLs for clients.
 	if !fromFile && o.flags.Changed("listen-client-urls") && !o.flags.Changed("advertise-client-urls") {
@@ -348,6 +353,9 @@ func (o *serverOptions) oddities() (warnings []string) {
 				"so nothing is compacted: set a number of revisions, or --auto-compaction-mode=periodic", *r))
 			*r = "0"
 		}
+	}
+	if c.EtcdWALDir != "" {
+		warnings = append(warnings, "--wal-dir is only read by a migration from etcd: put --data-dir on the disk that syncs fastest")
 	}
 	if slices.Contains(c.Origins, "*") {
 		warnings = append(warnings, "--cors=*: every web page can read and change the data, if it is open in a browser that reaches this node")

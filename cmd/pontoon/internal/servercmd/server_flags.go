@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/salvage"
 	"github.com/spf13/pflag"
 )
 
@@ -38,6 +39,7 @@ type flagGroup struct {
 
 func newServerOptions() *serverOptions {
 	o := &serverOptions{cfg: node.Default(), flags: pflag.NewFlagSet("server", pflag.ContinueOnError)}
+	o.cfg.Salvage = salvage.Member
 	o.cfg.DataDir = "" // the default depends on the name
 	o.memberFlags(o.group("Member"))
 	o.clusterFlags(o.group("Clustering (all nodes of a new cluster must agree on these)"))
@@ -82,7 +84,10 @@ func (o *serverOptions) memberFlags(fs *pflag.FlagSet) {
 	c := &o.cfg
 	urls := func(name string, to *[]url.URL, help string) { fs.Var(urlsValue{name, to}, name, help) }
 	fs.StringVar(&c.Name, "name", c.Name, "this node's name in --initial-cluster")
-	fs.StringVar(&c.DataDir, "data-dir", "", "directory of this node's data (default ${name}.pontoon)")
+	fs.StringVar(&c.DataDir, "data-dir", "", "directory of this node's data (default ${name}.pontoon, or ${name}.etcd if only that exists)")
+	fs.StringVar(&c.EtcdWALDir, "wal-dir", "", "etcd's WAL directory, which a migration reads; Pontoon's own log is in --data-dir")
+	fs.StringVar(&c.OwnerSocket, "owner-socket", node.OwnerSocketAuto,
+		"when to create "+node.OwnerSocketName+" in the data directory: auto (once auth is enabled), always or never")
 	urls("listen-client-urls", &c.ListenClientURLs, "where to listen for clients")
 	urls("listen-client-http-urls", &c.ListenHTTPURLs, "where to serve HTTP alone, the JSON API included, besides the client URLs")
 	fs.BoolVar(&c.Gateway, "enable-grpc-gateway", c.Gateway, "serve the API as JSON, too, under /v3/")
@@ -112,6 +117,8 @@ func (o *serverOptions) clusterFlags(fs *pflag.FlagSet) {
 	fs.DurationVar(&c.Balance.RepairAfter, "repair-after", 5*time.Minute, "how long a node may be silent before its replicas are replaced")
 	fs.Var(labelsValue{&c.Labels}, "node-labels", "where this node is (region=eu,zone=a,rack=7): replicas are spread over these")
 	fs.StringVar(&c.InitialClusterToken, "initial-cluster-token", c.InitialClusterToken, "tells clusters with the same addresses apart")
+	fs.BoolVar(&c.ForceNewCluster, "force-new-cluster", false,
+		"after quorum is lost, make this member a cluster of one; it needs a replica of every range")
 	fs.Var(splitsValue{&c.InitialSplits}, "initial-splits", "cut the user keys into n ranges, or at these keys (k1,k2,…)")
 	fs.IntVar(&c.Replicas, "replicas", 0, "replication factor of a new cluster (default: one copy for each member, up to 5)")
 }

@@ -27,7 +27,6 @@ const (
 
 // inertFlags are the flags of etcd 3.7 that have no effect here. The table is never changed.
 var inertFlags = []inertFlag{
-	{name: "wal-dir", why: "the log is in the engine's directory; put --data-dir on the disk that syncs fastest"},
 	{name: "snapshot-count", why: noSnapshots},
 	{name: "snapshot-catchup-entries", why: noSnapshots},
 	{name: "max-snapshots", why: noSnapshots},
@@ -76,8 +75,6 @@ var inertFlags = []inertFlag{
 	{name: "warning-apply-duration", why: timedWhole},
 	{name: "downgrade-check-time", why: noDowngrade},
 
-	{name: "force-new-cluster", boolean: true, refuse: true, silent: "false",
-		why: "start the nodes of the majority again; if they are lost, pontoon salvage saves what is left"},
 	{name: "unsafe-no-fsync", boolean: true, silent: "false", why: "what is acknowledged is always synced"},
 
 	// Flags of etcd 3.4 to 3.6, which guides and manifests still use.

@@ -1,0 +1,59 @@
+package servercmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/backup/restore"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
+)
+
+// etcdSource is a snapshot file, or the directory of a stopped etcd member, with the import's options applied.
+type etcdSource struct {
+	restore.Source
+	io.Closer
+	header  restore.Header
+	content *etcdfile.Content
+	text    string // describes it
+}
+
+// Header implements restore.Source.
+func (e *etcdSource) Header() restore.Header { return e.header }
+
+func openEtcd(ctx context.Context, o *serverOptions, tell func(cli.Stage)) (*etcdSource, error) {
+	opt := o.imports.EtcdOptions
+	opt.Progress = func(done, total int64) { tell(cli.Stage{Share: share(done, total), Text: "checksum"}) }
+	describe := func(path string, c *etcdfile.Content, last any) string {
+		return fmt.Sprintf("%s: %s, revisions %d to %d", path, strings.TrimSpace("etcd "+c.Release), c.First, last)
+	}
+	paths, isDir := etcddir.Find(o.imports.file, o.cfg.EtcdWALDir)
+	if !isDir {
+		f, err := restore.OpenEtcd(ctx, o.imports.file, opt)
+		if err != nil {
+			return nil, err
+		}
+		text := describe(f.Path, f.Content, f.Content.Last)
+		if f.Summed {
+			text += ", its sha256 is right"
+		}
+		return &etcdSource{f, f, f.Header(), f.Content, text}, nil
+	}
+	d, err := etcddir.Open(ctx, paths, opt.Progress)
+	if err != nil {
+		return nil, err
+	}
+	last := d.Header().Revision
+	h, err := opt.Apply(d.Header())
+	if err == nil && last == 1 {
+		err = fmt.Errorf("%s: nothing was ever written to this etcd: name another one, or start without an import", d.DB())
+	}
+	if err != nil {
+		_ = d.Close() // it was only read
+		return nil, err
+	}
+	return &etcdSource{d, d, h, d.Content, describe(d.DB(), d.Content, last)}, nil
+}

@@ -1,0 +1,42 @@
+package salvage
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// Member is a node.SalvageFunc: Save for the directory of one node that has a replica of every range.
+func Member(ctx context.Context, dir, scratch string, progress func(int64), use func(*backup.Snapshot) error) error {
+	return Save(ctx, Options{Dirs: []string{dir}, Scratch: scratch, Progress: progress, Confirm: complete}, use)
+}
+
+// lostListed limits the key ranges that an error lists.
+const lostListed = 5
+
+func complete(s *Survey) error {
+	var missing []string
+	if s.Placement.ID == 0 {
+		missing = append(missing, "the placement group")
+	}
+	if s.Leases.ID == 0 {
+		missing = append(missing, "the system range")
+	}
+	for _, l := range s.Lost[:min(len(s.Lost), lostListed)] {
+		missing = append(missing, fmt.Sprintf("the keys from %s to %s", ids.KeyString(l.Start), ids.KeyString(l.End)))
+	}
+	if more := len(s.Lost) - lostListed; more > 0 {
+		missing = append(missing, fmt.Sprintf("%d more key ranges", more))
+	}
+	const remedy = "use `pontoon range recover` while the surviving nodes run, or `pontoon salvage` on all their directories"
+	switch {
+	case len(missing) > 0:
+		return fmt.Errorf("this member has no replica of %s; %s", strings.Join(missing, ", "), remedy)
+	case len(s.Damage) > 0:
+		return fmt.Errorf("%s; %s", strings.Join(s.Damage, "; "), remedy)
+	}
+	return nil
+}
