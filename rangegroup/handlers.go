@@ -83,12 +83,7 @@ func (h *Host) HandleConfirm(_ ids.NodeID, payload []byte, reply func([]byte, er
 		return
 	}
 	g := &confirmGather{results: make([]*pontoonpb.ConfirmResult, len(call.Items)), left: len(call.Items), reply: reply}
-	for i, it := range call.Items {
-		h.confirm(ids.RangeID(it.RangeId), &pipeline.Confirmation{
-			Generation: ids.Generation(it.Generation), Remote: true, Unproven: call.OffersProof,
-			Done: func(c Claim, err error) { g.done(i, c, err) },
-		})
-	}
+	h.ConfirmAll(call.Items, call.OffersProof, g.done)
 }
 
 // confirmLockedMax bounds the bytes of the locks that the claims of one answer list. The answer has to fit

@@ -60,7 +60,7 @@ func (r *Replica) startLeading(s multiraft.Status) {
 func (r *Replica) stopLeading(why error) {
 	l := r.lead
 	r.lead = nil
-	l.unlist(r.host)
+	l.unlist(r)
 	r.tally.Store(nil)
 	if c := l.change; c != nil && c.index != 0 {
 		r.finish(c.p, nil, &ids.AmbiguousError{Range: r.id, Reason: "the leader changed before the range did"})

@@ -23,15 +23,15 @@ import (
 type listing struct {
 	entry  *nodeclaim.Entry[*Replica] // nil until the leader has passed the fence
 	tenure nodeclaim.Tenure           // in which it has passed the fence last
-	idle   bool
 }
 
 // visit brings the answer of a node claim to a leader that is not idle.
 type visit struct {
-	entry  *nodeclaim.Entry[*Replica]
+	entry  *nodeclaim.Entry[*Replica] // the leader that it is for; nil: any
 	answer *Answer
-	remote bool
-	done   func(Claim, error)
+	// These are as in a pipeline.Confirmation.
+	remote, unproven bool
+	done             func(Claim, error)
 }
 
 var errUncovered = errors.New("the range needs an exchange of its own")
@@ -40,7 +40,7 @@ var errUncovered = errors.New("the range needs an exchange of its own")
 // the cursor. remote says that the claim is for another node. It shows what is final, not what is newest, so it
 // must not serve reads. done is called exactly once and must not block.
 func (h *Host) ClaimNode(span ids.Span, since nodeclaim.Cursor, remote bool, done func(*nodeclaim.Claim, error)) {
-	h.seq.Join(Join{Auth: sequencer.Internal, Done: func(a Answer) {
+	h.seq.Join(Join{Auth: sequencer.Internal, Proof: sequencer.NoProof, Done: func(a Answer) {
 		if a.Err != nil {
 			done(nil, &ids.UnavailableError{Reason: "failed to reach the sequencer: " + a.Err.Error()})
 			return
@@ -55,12 +55,14 @@ func (h *Host) ClaimNode(span ids.Span, since nodeclaim.Cursor, remote bool, don
 			}
 		}
 		for _, p := range pending {
-			p.Owner.postVisit(&visit{entry: p.Entry, answer: &a, remote: remote, done: func(c Claim, err error) {
+			v := &visit{entry: p.Entry, answer: &a, remote: remote, unproven: true}
+			v.done = func(c Claim, err error) {
 				if err == nil && c.Safe() >= claim.Revision {
 					p.Range.State, p.Range.Index = nodeclaim.Busy, c.Index
 				}
 				finish()
-			}})
+			}
+			p.Owner.postVisit(v)
 		}
 		finish()
 	}})
@@ -77,17 +79,19 @@ func (r *Replica) postVisit(v *visit) {
 
 // visit lets the leader claim with the answer of a node claim, and marks it as idle if it is. l may be nil.
 func (l *lead) visit(r *Replica, g group, v *visit) {
-	if l == nil || l.listing.entry != v.entry || l.listing.tenure != pipeline.TenureOf(v.answer) ||
-		!l.pipeline.Claiming() {
+	if l == nil || l.listing.entry == nil || v.entry != nil && v.entry != l.listing.entry ||
+		l.listing.tenure != pipeline.TenureOf(v.answer) || !l.pipeline.Claiming() {
 		v.done(Claim{}, errUncovered)
 		return
 	}
-	l.pipeline.Share(v.answer, &pipeline.Confirmation{Generation: r.desc.Generation, Remote: v.remote, Done: v.done})
+	l.pipeline.Share(v.answer, &pipeline.Confirmation{
+		Generation: r.desc.Generation, Remote: v.remote, Unproven: v.unproven, Done: v.done,
+	})
 	if l.change == nil && l.transfer == 0 && l.pipeline.Idle() {
 		last := l.pipeline.Last()
 		g.TellCommit(last) // later claims will not ask the worker, but followers wait for this index
-		l.listing.idle = true
-		r.host.leaders.SetIdle(v.entry, last, l.listing.tenure)
+		r.idleClaim.Store(&idleClaim{index: last, generation: r.desc.Generation, tenure: l.listing.tenure})
+		r.host.leaders.SetIdle(l.listing.entry, last, l.listing.tenure)
 	}
 }
 
@@ -101,19 +105,19 @@ func (l *lead) passedFence(r *Replica, t nodeclaim.Tenure) {
 	}
 }
 
-// setBusy must be called before anything that may lead to a revision, a lock or a change of the range. l may be
-// nil.
-func (l *lead) setBusy(h *Host) {
-	if l != nil && l.listing.idle {
-		l.listing.idle = false
-		h.leaders.SetBusy(l.listing.entry)
+// setBusy must be called before anything that may lead to a revision, a lock or a change of the range.
+func (l *lead) setBusy(r *Replica) {
+	if r.idleClaim.Load() != nil {
+		r.idleClaim.Store(nil)
+		r.host.leaders.SetBusy(l.listing.entry)
 	}
 }
 
 // unlist ends the leader's entry.
-func (l *lead) unlist(h *Host) {
+func (l *lead) unlist(r *Replica) {
+	r.idleClaim.Store(nil)
 	if l.listing.entry != nil {
-		h.leaders.Remove(l.listing.entry)
+		r.host.leaders.Remove(l.listing.entry)
 	}
 	l.listing = listing{}
 }

@@ -1,10 +1,13 @@
 package rangegroup
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
+	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -101,6 +104,60 @@ func TestNodeClaimOfSupersededLeader(t *testing.T) {
 		if w.settle(); w.stateAfterClaim() == nodeclaim.Uncovered {
 			t.Errorf("after %s and an exchange of its own, the range is not covered", name)
 		}
+	}
+}
+
+// confirmMany asks for enough claims that they share a join, and lets one exchange answer it.
+func (w *pipelineWorld) confirmMany(gen uint64) (claims []Claim) {
+	items := slices.Repeat([]*pontoonpb.ConfirmItem{{RangeId: 3, Generation: gen}}, sharedFrom)
+	w.h.mu.replicas = map[ids.RangeID]*Replica{3: w.r}
+	w.h.ConfirmAll(items, false, func(_ int, c Claim, err error) {
+		if err == nil {
+			claims = append(claims, c)
+		}
+	})
+	w.seq.answer(nil, 1)
+	w.r.process(w.g)
+	return claims
+}
+
+func TestConfirmAll(t *testing.T) {
+	w := idleLeader(t)
+	w.seq.current += 10
+	if got := w.confirmMany(1); len(got) != sharedFrom || got[0].Revision != w.seq.current || got[0].Index != w.g.last() {
+		t.Errorf("an idle leader claims %v", got)
+	}
+	if got := w.confirmMany(2); len(got) > 0 {
+		t.Errorf("a leader of another generation claims %v", got)
+	}
+	w.seq.standings++
+	if got := w.confirmMany(1); len(got) > 0 || len(w.seq.joins) != 1 {
+		t.Errorf("a leader that may be superseded claims %v, and has %d joins of its own", got, len(w.seq.joins))
+	}
+
+	w = idleLeader(t)
+	w.send(&pb.PutRequest{Key: []byte("a")})
+	w.seq.answer(nil, 1)
+	if got := w.confirmMany(1); len(got) != sharedFrom || got[0].Index != w.g.commit+1 {
+		t.Errorf("a leader with a write at index %d claims %v", w.g.commit+1, got)
+	}
+}
+
+// TestConfirmAllUnproven: a reader that proves claims itself is told that it has to.
+func TestConfirmAllUnproven(t *testing.T) {
+	w := idleLeader(t)
+	w.h.mu.replicas = map[ids.RangeID]*Replica{3: w.r}
+	items := slices.Repeat([]*pontoonpb.ConfirmItem{{RangeId: 3, Generation: 1}}, sharedFrom)
+	authority, claims := &vouch.Authority{Term: 7}, 0
+	w.h.ConfirmAll(items, true, func(_ int, c Claim, err error) {
+		if claims++; err != nil || c.Unproven != authority {
+			t.Errorf("the claim has the authority %v: %v", c.Unproven, err)
+		}
+	})
+	w.seq.joins[0].Done(Answer{Session: 1, Current: w.seq.current, Proof: vouch.Skip(authority)})
+	w.h.ConfirmAll(items, false, func(int, Claim, error) {})
+	if mode := w.seq.joins[1].Proof; claims != sharedFrom || mode != sequencer.AwaitProof {
+		t.Errorf("%d claims; a reader that does not prove them joins in mode %d", claims, mode)
 	}
 }
 

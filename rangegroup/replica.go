@@ -45,6 +45,7 @@ type Replica struct {
 	tally      atomic.Pointer[tally]          // nil: no quota counts here, or it is not counted yet
 	total      atomic.Pointer[keycount.Total] // nil: see totals.go
 	recounting atomic.Int32                   // a recountPriority
+	idleClaim  atomic.Pointer[idleClaim]      // nil unless it leads and is idle for node claims
 	// quarantined: it differs from the others and serves nothing any more; see check.go
 	quarantined atomic.Bool
 
@@ -151,7 +152,7 @@ func (r *Replica) hold() (due bool) {
 
 func (r *Replica) handle(g group, e *event) {
 	if e.confirm == nil && e.answer == nil && e.visit == nil {
-		r.lead.setBusy(r.host)
+		r.lead.setBusy(r)
 	}
 	switch {
 	case e.visit != nil:
@@ -292,7 +293,7 @@ func deletesSpans(e *raftpb.Entry) bool {
 func (r *Replica) applyTogether(g group, entries []*raftpb.Entry) error {
 	last := entries[len(entries)-1]
 	if l := r.lead; l != nil && l.pipeline != nil {
-		l.setBusy(r.host)
+		l.setBusy(r)
 		l.pipeline.Committed(last.GetIndex())
 	}
 	b := r.host.engine.NewBatch()

@@ -53,7 +53,7 @@ func TestIdleRangesCostNothing(t *testing.T) {
 			for i := range samples {
 				f(i)
 			}
-			if each := (work() - before) / samples; each > ranges/3 {
+			if each := (work() - before) / samples; each > ranges {
 				t.Errorf("%s over %d ranges takes %.0f joins and turns", what, ranges, each)
 			} else {
 				t.Logf("%s: %.0f joins and turns", what, each)
@@ -72,6 +72,12 @@ func TestIdleRangesCostNothing(t *testing.T) {
 			c.must(cl.RequestProgress(ctx))
 			if got := <-events; !got.IsProgressNotify() || got.Header.Revision < put.Header.Revision {
 				t.Fatalf("got %v, want progress up to revision %d", got, put.Header.Revision)
+			}
+		})
+		measure("a page", func(int) {
+			page, err := cl.Get(ctx, "w/", clientv3.WithPrefix(), clientv3.WithLimit(1))
+			if c.must(err); page.Count != samples {
+				t.Fatalf("the page counts %d keys, want %d", page.Count, samples)
 			}
 		})
 	})

@@ -34,6 +34,10 @@ const (
 	// confirmQueuesMin is how many queues of local ranges are kept, used or not. They belong to ranges that
 	// are or were led here.
 	confirmQueuesMin = 1024
+	// manyRanges is the number of ranges from which a request uses one queue for all that are led here.
+	manyRanges = 5
+	// anyRange is the key of that queue.
+	anyRange ids.RangeID = 0
 )
 
 // confirmer has one queue for each other node, and one for each range that is led here.
@@ -83,7 +87,11 @@ func (c *Client) askLeaders(tickets []ticket, routes []*Route, attempt int) []ti
 	queues := make([]*confirmQueue, 0, 8)
 	for _, r := range routes {
 		leader := c.leaderOf(r, attempt)
-		q := c.confirms.queue(r.desc.ID, leader)
+		id := r.desc.ID
+		if len(routes) >= manyRanges {
+			id = anyRange
+		}
+		q := c.confirms.queue(id, leader)
 		tickets = append(tickets, q.add(confirmItem{r.desc.ID, r.desc.Generation}, leader))
 		queues = append(queues, q)
 	}
@@ -198,8 +206,8 @@ func (c *confirmer) close() {
 	}
 }
 
-// sendLocal asks the local leader. All items of a local queue's batch are for one range. They have the same
-// generation, except for a moment after a change.
+// sendLocal asks the local leaders. The batch of one range's queue has a single item, except for a moment after
+// a change.
 func (c *confirmer) sendLocal(q *confirmQueue, b *confirmBatch) {
 	if len(b.items) == 1 {
 		c.client.confirmLocal(b.items[0], b.proof != nil, func(claim rangegroup.Claim, err error) {
@@ -210,28 +218,44 @@ func (c *confirmer) sendLocal(q *confirmQueue, b *confirmBatch) {
 	var mu sync.Mutex
 	left := len(b.items)
 	claims, errs := make([]rangegroup.Claim, left), make([]error, left)
-	for i, it := range b.items {
-		c.client.confirmLocal(it, b.proof != nil, func(claim rangegroup.Claim, err error) {
-			mu.Lock()
-			claims[i], errs[i] = claim, err
-			left--
-			last := left == 0
-			mu.Unlock()
-			if last {
-				q.prove(b, claims, errs)
-			}
-		})
+	done := func(i int, claim rangegroup.Claim, err error) {
+		mu.Lock()
+		claims[i], errs[i] = claim, err
+		left--
+		last := left == 0
+		mu.Unlock()
+		if last {
+			q.prove(b, claims, errs)
+		}
 	}
+	if r, ok := c.client.ranges.(sharedRanges); ok {
+		r.ConfirmAll(b.wireItems(), b.proof != nil, done)
+		return
+	}
+	for i, it := range b.items {
+		c.client.confirmLocal(it, b.proof != nil, func(claim rangegroup.Claim, err error) { done(i, claim, err) })
+	}
+}
+
+// sharedRanges is an optional part of Ranges.
+type sharedRanges interface {
+	ConfirmAll(items []*pontoonpb.ConfirmItem, unproven bool, done func(int, rangegroup.Claim, error))
+}
+
+var _ sharedRanges = (*rangegroup.Host)(nil)
+
+func (b *confirmBatch) wireItems() []*pontoonpb.ConfirmItem {
+	out, items := make([]*pontoonpb.ConfirmItem, len(b.items)), make([]pontoonpb.ConfirmItem, len(b.items))
+	for i, it := range b.items {
+		items[i].RangeId, items[i].Generation = uint64(it.id), uint64(it.gen)
+		out[i] = &items[i]
+	}
+	return out
 }
 
 // sendTo asks another node.
 func (c *confirmer) sendTo(node ids.NodeID, q *confirmQueue, b *confirmBatch) {
-	call := &pontoonpb.ConfirmCall{Items: make([]*pontoonpb.ConfirmItem, len(b.items)), OffersProof: b.proof != nil}
-	items := make([]pontoonpb.ConfirmItem, len(b.items))
-	for i, it := range b.items {
-		items[i].RangeId, items[i].Generation = uint64(it.id), uint64(it.gen)
-		call.Items[i] = &items[i]
-	}
+	call := &pontoonpb.ConfirmCall{Items: b.wireItems(), OffersProof: b.proof != nil}
 	payload, err := proto.Marshal(call)
 	if err != nil {
 		q.finish(b, nil, nil, err)
