@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -46,6 +47,15 @@ func (c *Cluster) ledOnlyBy(nodes ...int) func() error {
 	}
 }
 
+func (c *Cluster) advice() (text string) {
+	o, err := c.Node(1).Process().Admin().Overview(auth.AsNode(context.Background()), &pontoonpb.OverviewRequest{})
+	c.must(err)
+	for _, a := range o.GetAdvice() {
+		text += a.Text
+	}
+	return text
+}
+
 // staysAway fails the test if node i becomes the sequencer within d.
 func (c *Cluster) staysAway(i int, d time.Duration, why string) {
 	c.t.Helper()
@@ -63,8 +73,14 @@ func TestPreferredZone(t *testing.T) {
 		c := zoned(t, "abc", 1, nil)
 		c.prefer("rack=nowhere")
 		time.Sleep(3 * time.Second)
+		if got := c.advice(); !strings.Contains(got, "no node has the label rack=nowhere") {
+			t.Errorf("advice: %q", got)
+		}
 		c.prefer("c")
 		c.Eventually(30*time.Second, "leaders in the zone", c.ledOnlyBy(3))
+		if got := c.advice(); got != "" {
+			t.Errorf("advice: %q", got)
+		}
 
 		move := &pb.MoveLeaderRequest{TargetID: uint64(c.Node(2).ID())}
 		c.must(errorOf(c.Node(3).Process().Maintenance().MoveLeader(auth.AsNode(t.Context()), move)))
@@ -84,6 +100,9 @@ func TestPreferredZone(t *testing.T) {
 		c.SetState(1, 3, pontoonpb.NodeState_NODE_DRAINING)
 		time.Sleep(10 * time.Second)
 		c.staysAway(3, 70*time.Second, "while it is drained")
+		if got := c.advice(); leads(c, 3) > 0 || !strings.Contains(got, "no node in the preferred zone zone=c can lead") {
+			t.Errorf("the drained node leads %d ranges; advice: %q", leads(c, 3), got)
+		}
 	})
 }
 

@@ -22,7 +22,7 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 		Paused: s.paused(), UnderWay: s.underWay(), Jobs: s.Jobs, Leaders: s.leaders(),
 	}
 	if s.Leader != 0 { // else the settings may be unknown
-		out.Advice = Advice(s.Cluster)
+		out.Advice = append(Advice(s.Cluster), zoneAdvice(s.Cluster)...)
 	}
 	if h != nil {
 		h.complete(s.Cluster.Now, out.Problems)

@@ -2,9 +2,51 @@ package overview
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
+
+// kindPreferredZone is the kind of the advice about a preferred zone that cannot have the sequencer.
+const kindPreferredZone = "preferred-zone-unusable"
+
+// zoneAdvice says if the sequencer cannot move to the preferred zone.
+func zoneAdvice(c *balancer.Cluster) []*pontoonpb.Problem {
+	if c.Settings.PreferredZone == "" {
+		return nil
+	}
+	placement := slices.IndexFunc(c.Ranges, func(r balancer.Range) bool { return r.Desc.ID == ids.PlacementRange })
+	var labeled, healthy, votes bool
+	for i := range c.Nodes {
+		n := &c.Nodes[i]
+		if n.State == balancer.Gone || !c.Settings.Prefers(n) {
+			continue
+		}
+		labeled, healthy = true, healthy || n.MayLead()
+		if placement >= 0 && n.MayLead() {
+			r, ok := c.Ranges[placement].Desc.On(n.ID)
+			votes = votes || ok && !r.Learner
+		}
+	}
+	name, value := c.Settings.PreferredLabel()
+	advice := &pontoonpb.Problem{Kind: kindPreferredZone}
+	switch {
+	case !labeled:
+		advice.Text = fmt.Sprintf("preferredZone has no effect: no node has the label %s=%s", name, value)
+		advice.Remedy = "start nodes with this label, or change it with `pontoon balance settings preferredZone=`"
+	case !healthy:
+		advice.Text = fmt.Sprintf("no node in the preferred zone %s=%s can lead", name, value)
+		advice.Remedy = "check `pontoon node list` for unreachable, drained or slow nodes and for learners"
+	case !votes && placement >= 0:
+		advice.Text = fmt.Sprintf("no healthy node in the preferred zone %s=%s has a placement replica", name, value)
+		advice.Remedy = "move the sequencer to one of them with `etcdctl move-leader`"
+	default:
+		return nil
+	}
+	return []*pontoonpb.Problem{advice}
+}
 
 // zoneText completes the description of where leaders are.
 func zoneText(set *balancer.Settings) string {
