@@ -4,6 +4,8 @@
 //	go test -v .                              a short run; it builds the apiserver, which takes minutes at first
 //	go test -v -run TestFigures -figures -objects 5000
 //	                                          the figures of docs/kubernetes.md, beside those with etcd
+//	go test -v -run TestMigration -migrate-mib 1024
+//	                                          the downtime of an in-place migration from etcd
 //
 // apiserver.go starts the apiserver, and world.go has its clients: they change objects, watch them, and
 // compare at the end.
