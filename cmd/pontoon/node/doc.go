@@ -50,6 +50,7 @@
 //	bootstrap.go  what a new cluster consists of; found.go founds it, join.go joins one that exists
 //	anew.go       decides between the two if all nodes have the same flags
 //	import.go     brings a history into a data directory before the first start
+//	migrate.go    does so with the member/ of an etcd; alone.go with the node's own data, after quorum is lost
 //	front.go      the services for clients; listen.go, conns.go and certificates.go go with them
 //	peers.go      where the other nodes are; gossip.go has what they say about each other
 //	members.go    removal of members, with the rules that refuse it, and changes of their addresses
