@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -24,15 +25,26 @@ type archived struct {
 // committed.
 func (a archive) collect(c *Cluster) {
 	for _, n := range c.all() {
-		_, err := call(context.Background(), n, func(_ context.Context, p *node.Node) (struct{}, error) {
-			return struct{}{}, p.Versions(func(kv *mvccpb.KeyValue, op uint32, deleted bool) {
-				a[fmt.Sprintf("%s@%d.%d", kv.Key, kv.ModRevision, op)] = archived{history.Event{KV: kvs(kv)[0], Deleted: deleted}, op}
-			})
-		})
-		if err != nil {
+		if err := a.collectFrom(context.Background(), n, math.MaxInt64); err != nil {
 			c.Logf("node %d shows no versions: %v", n.index, err)
 		}
 	}
+}
+
+// collectFrom adds the versions of one node, up to a revision.
+func (a archive) collectFrom(ctx context.Context, n *Node, rev int64) error {
+	found, err := call(ctx, n, func(_ context.Context, p *node.Node) (found []archived, err error) {
+		err = p.Versions(func(kv *mvccpb.KeyValue, op uint32, deleted bool) {
+			if kv.ModRevision <= rev {
+				found = append(found, archived{history.Event{KV: kvs(kv)[0], Deleted: deleted}, op})
+			}
+		})
+		return found, err
+	})
+	for _, e := range found {
+		a[fmt.Sprintf("%s@%d.%d", e.Key, e.Mod, e.op)] = e
+	}
+	return err
 }
 
 // timeline returns what has happened by the archive. With own, it has only the keys of the workload.
@@ -53,8 +65,8 @@ func (a archive) timeline(own bool) *history.Timeline {
 	return history.NewTimeline(events)
 }
 
-// archiveEvery is much shorter than the time for which compacted history stays in the engines.
-const archiveEvery = time.Minute
+// archiveEvery is much shorter than the two seconds for which compacted history stays in the engines.
+const archiveEvery = 250 * time.Millisecond
 
 // keepArchive collects versions that will be removed before the end.
 func (ws *Watchers) keepArchive() {
@@ -62,7 +74,11 @@ func (ws *Watchers) keepArchive() {
 	for {
 		select {
 		case <-time.After(archiveEvery):
-			ws.archive.collect(ws.w.c)
+			for _, n := range ws.w.c.all() {
+				ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond) // it may be suspended
+				_ = ws.archive.collectFrom(ctx, n, ws.w.compactAsked.Load())               // then the other nodes keep the history
+				cancel()
+			}
 		case <-ws.archived:
 			return
 		case <-ws.halt:

@@ -419,7 +419,9 @@ func (c *cluster) keptOut(n *proc.Node) {
 	if err := n.Start(); err != nil {
 		c.t.Fatal(err)
 	}
-	if err := n.WaitReady(c.ctx); err == nil || !strings.Contains(err.Error(), "newer version") {
+	// It stops at the engine's format or at the catalog, depending on whether the node had switched formats.
+	if err := n.WaitReady(c.ctx); err == nil ||
+		!strings.Contains(err.Error(), "newer version") && !strings.Contains(err.Error(), "run a newer build") {
 		c.t.Errorf("the last release does not refuse the data: %v", err)
 	}
 	n.Use(c.now)
