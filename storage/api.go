@@ -25,7 +25,7 @@ type Config struct {
 	// QuotaBytes is how much data the owner intends to store. 0 means no limit. The engine itself refuses
 	// nothing.
 	QuotaBytes int64
-	// MaxCompactions bounds Pebble's concurrent compactions. The default grows with the processors, from 2 to 16.
+	// MaxCompactions bounds concurrent compactions. The default is 2 to 16, by processors and cache size.
 	MaxCompactions int
 	// OnFatal is called at most once, when the engine can no longer make writes durable. The cause is a
 	// failed write or sync of the WAL or the manifest, or detected corruption. From then on every Commit

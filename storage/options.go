@@ -39,7 +39,7 @@ func (c Config) withDefaults() Config {
 		c.MemTableBytes = defaultMemTableBytes
 	}
 	if c.MaxCompactions <= 0 {
-		c.MaxCompactions = defaultCompactions(runtime.GOMAXPROCS(0))
+		c.MaxCompactions = defaultCompactions(c.CacheBytes, runtime.GOMAXPROCS(0))
 	}
 	if c.Logger == nil {
 		c.Logger = zap.NewNop()
@@ -50,9 +50,11 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// defaultCompactions leaves most processors to requests. Pebble runs more than one compaction only while it
-// is behind.
-func defaultCompactions(processors int) int { return min(max(2, 1+processors/4), 16) }
+// defaultCompactions leaves most processors to requests. It also follows the cache, as a measure of the
+// node's memory, because each compaction buffers the old versions of the table that it writes.
+func defaultCompactions(cacheBytes int64, processors int) int {
+	return max(2, min(1+processors/4, int(cacheBytes>>27), 16))
+}
 
 // newCache returns a block cache. Pebble gives it four shards per processor, but only four in all if each
 // would be below 4 MiB, and then readers contend for them. So a cache that just misses that size is made

@@ -12,7 +12,7 @@ import (
 
 // A node divides its memory limit:
 //
-//	limit = reserve + block cache (with memtables) + what requests may hold (internal/budget)
+//	limit = reserve + block cache (with memtables) + key index + what requests may hold (internal/budget)
 //
 // The reserve is for what no request asks for: Raft logs, connections, and what the garbage collector has not
 // freed yet. It is a quarter of a small limit, and an eighth of a large one.
@@ -25,6 +25,8 @@ const (
 	memTableShare = 8
 	// placementShare is the size of the placement group's engine, as a part of the node's.
 	placementShare = 16
+	// keyIndexShare is the limit of the engine's key index, as a part of the cache.
+	keyIndexShare = 16
 	// binaryBytes is about how much of the binary is resident.
 	binaryBytes = 40 << 20
 )
@@ -45,7 +47,7 @@ func (c *Config) memoryParts() memoryParts {
 	rest := c.MemoryLimit - max(min(smallReserve, c.MemoryLimit/4), c.MemoryLimit/8)
 	p.cache = min(c.CacheBytes, rest/cacheShare)
 	p.memTable = max(memTableBytesMin, min(c.MemTableBytes, uint64(p.cache/memTableShare)))
-	p.requests = rest - p.cache - p.cache/placementShare
+	p.requests = rest - p.cache - p.cache/placementShare - p.cache/keyIndexShare
 	return p
 }
 
@@ -103,7 +105,7 @@ func availableMemory(read func(string) ([]byte, error)) int64 {
 		}
 	}
 	for _, dir := range cgroup.Dirs(read, "memory") {
-		for _, file := range []string{"memory.max", "memory.limit_in_bytes"} { // versions 2 and 1
+		for _, file := range []string{"memory.max", "memory.high", "memory.limit_in_bytes"} { // the last: version 1
 			text, _ := read(path.Join(dir, file))
 			n, _ := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64) // "max": none
 			lower(n)

@@ -26,6 +26,10 @@ func TestAvailableMemory(t *testing.T) {
 			"/sys/fs/cgroup/system.slice/pontoon.service/memory.max": "max\n",
 			"/sys/fs/cgroup/system.slice/memory.max":                 "2147483648\n",
 		}, 2 << 30},
+		{"a unit with MemoryHigh", map[string]string{
+			"/proc/meminfo": machine, "/proc/self/cgroup": "0::/\n",
+			"/sys/fs/cgroup/memory.max": "2147483648\n", "/sys/fs/cgroup/memory.high": "1073741824\n",
+		}, 1 << 30},
 		{"version 1", map[string]string{
 			"/proc/meminfo": machine, "/proc/self/cgroup": "9:cpu:/x\n4:memory:/docker/1\n",
 			"/sys/fs/cgroup/memory/docker/1/memory.limit_in_bytes": "536870912\n",
