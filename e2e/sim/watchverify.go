@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"time"
 
@@ -14,7 +13,13 @@ import (
 )
 
 // archive has every version that was in any node's engine, by key, revision and op.
-type archive map[string]archived
+type archive map[archiveKey]archived
+
+type archiveKey struct {
+	key string
+	rev int64
+	op  uint32
+}
 
 type archived struct {
 	history.Event
@@ -25,24 +30,22 @@ type archived struct {
 // committed.
 func (a archive) collect(c *Cluster) {
 	for _, n := range c.all() {
-		if err := a.collectFrom(context.Background(), n, math.MaxInt64); err != nil {
+		if err := a.collectFrom(context.Background(), n); err != nil {
 			c.Logf("node %d shows no versions: %v", n.index, err)
 		}
 	}
 }
 
-// collectFrom adds the versions of one node, up to a revision.
-func (a archive) collectFrom(ctx context.Context, n *Node, rev int64) error {
+// collectFrom adds the versions of one node.
+func (a archive) collectFrom(ctx context.Context, n *Node) error {
 	found, err := call(ctx, n, func(_ context.Context, p *node.Node) (found []archived, err error) {
 		err = p.Versions(func(kv *mvccpb.KeyValue, op uint32, deleted bool) {
-			if kv.ModRevision <= rev {
-				found = append(found, archived{history.Event{KV: kvs(kv)[0], Deleted: deleted}, op})
-			}
+			found = append(found, archived{history.Event{KV: kvs(kv)[0], Deleted: deleted}, op})
 		})
 		return found, err
 	})
 	for _, e := range found {
-		a[fmt.Sprintf("%s@%d.%d", e.Key, e.Mod, e.op)] = e
+		a[archiveKey{e.Key, e.Mod, e.op}] = e
 	}
 	return err
 }
@@ -65,8 +68,8 @@ func (a archive) timeline(own bool) *history.Timeline {
 	return history.NewTimeline(events)
 }
 
-// archiveEvery is much shorter than the two seconds for which compacted history stays in the engines.
-const archiveEvery = 250 * time.Millisecond
+// archiveEvery is shorter than the two seconds for which compacted history stays in the engines.
+const archiveEvery = 1500 * time.Millisecond
 
 // keepArchive collects versions that will be removed before the end.
 func (ws *Watchers) keepArchive() {
@@ -74,9 +77,13 @@ func (ws *Watchers) keepArchive() {
 	for {
 		select {
 		case <-time.After(archiveEvery):
+			if !ws.w.opt.Compact {
+				continue
+			}
+			// While a node is down or suspended, the others keep the history.
 			for _, n := range ws.w.c.all() {
-				ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond) // it may be suspended
-				_ = ws.archive.collectFrom(ctx, n, ws.w.compactAsked.Load())               // then the other nodes keep the history
+				ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
+				_ = ws.archive.collectFrom(ctx, n)
 				cancel()
 			}
 		case <-ws.archived:
