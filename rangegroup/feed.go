@@ -397,11 +397,7 @@ func (h *Host) Previous(ctx context.Context, id ids.RangeID, key []byte, rev ids
 	if r := h.replica(id); r != nil && rev-1 < r.shared.Load().gcFloor {
 		return nil, &CompactedError{Range: id, Floor: r.shared.Load().gcFloor}
 	}
-	there := false
-	err = view.Versions(span, rev-1, rev, func([]byte, *storage.Version) bool {
-		there = true
-		return false
-	})
+	there, err := view.Has(key, rev)
 	if err != nil {
 		return nil, err
 	}
