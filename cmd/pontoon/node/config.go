@@ -207,6 +207,10 @@ type Tracing struct {
 type Engine struct {
 	CacheBytes    int64
 	MemTableBytes uint64
+	// Compactions limits the engine's concurrent compactions. 0 derives it from the processors and the cache.
+	Compactions int
+	// SnapshotBytesPerSecond limits the rate of all Raft snapshots that the node sends. 0 means 32 MiB/s.
+	SnapshotBytesPerSecond int64
 	// Workers is the number of workers that run the Raft groups. 0 means one for each processor.
 	Workers int
 }

@@ -266,6 +266,8 @@ func (n *Node) openRanges() (err error) {
 	c := &n.cfg
 	n.groups, err = multiraft.New(multiraft.Config{
 		Node: n.id.Node, Engine: n.data, Transport: n.net, Workers: c.Workers,
+		SnapshotBytesPerSecond: c.SnapshotBytesPerSecond,
+
 		AcceptSnapshot:    func(s storage.RangeState) (multiraft.StateMachine, error) { return n.ranges.Accept(s) },
 		Displace:          func(d *ids.Descriptor) ([]ids.RangeID, error) { return n.ranges.Displace(d) },
 		OnRemoved:         func(r ids.RangeID, replica ids.ReplicaID) { n.ranges.Removed(r, replica) },

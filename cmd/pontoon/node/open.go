@@ -244,7 +244,8 @@ func (n *Node) openData() (err error) {
 	c := &n.cfg
 	n.data, err = storage.Open(storage.Config{
 		Dir: c.EngineDir(), FS: c.FS, CacheBytes: c.CacheBytes, MemTableBytes: c.MemTableBytes,
-		SyncDelay: c.SyncDelay, DiskFree: c.DiskFree, QuotaBytes: c.QuotaBytes,
+		MaxCompactions: c.Compactions,
+		SyncDelay:      c.SyncDelay, DiskFree: c.DiskFree, QuotaBytes: c.QuotaBytes,
 		Logger: n.log, Registerer: n.cfg.Registerer, Etcd: n.etcd.disk, Name: "data", OnFatal: n.fail,
 	})
 	return c.openError(err)

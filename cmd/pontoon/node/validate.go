@@ -248,6 +248,10 @@ func (c *Config) checkLimits() *ConfigError {
 			fix("give the node at least %d MiB, or 0 for no limit", memoryLimitMin>>20)
 	case c.CacheBytes < 0 || c.CacheBytes > 0 && c.CacheBytes < 1<<20:
 		return invalid("engine-cache-bytes", "%d is too small", c.CacheBytes).fix("give the cache at least 1 MiB")
+	case c.Compactions < 0:
+		return invalid("engine-compactions", "%d is negative", c.Compactions).fix("use 0 for the default")
+	case c.SnapshotBytesPerSecond != 0 && c.SnapshotBytesPerSecond < 1<<20:
+		return invalid("snapshot-rate", "%d bytes per second is too slow", c.SnapshotBytesPerSecond).fix("use at least 1MiB")
 	case c.Tracing.Enabled && (c.Tracing.PerMillion < 0 || c.Tracing.PerMillion > tracing.Million):
 		return invalid("distributed-tracing-sampling-rate", "%d is out of range", c.Tracing.PerMillion).
 			fix("it counts requests of a million: 1000 traces one of a thousand")

@@ -50,6 +50,8 @@ func TestValidateNamesFlagAndRemedy(t *testing.T) {
 		// An entry of this size would never reach a follower.
 		{"max-request-bytes", func(c *Config) { c.MaxRequestBytes = transport.MaxPayload }},
 		{"memory-limit", func(c *Config) { c.MemoryLimit = 1 << 20 }},
+		{"engine-compactions", func(c *Config) { c.Compactions = -1 }},
+		{"snapshot-rate", func(c *Config) { c.SnapshotBytesPerSecond = 100 }},
 		{"engine-cache-bytes", func(c *Config) { c.CacheBytes, c.QuotaBytes = 5, -1 }},
 		{"engine-memtable-bytes", func(c *Config) { c.MemTableBytes = 5 }},
 		{"engine-memtable-bytes", func(c *Config) { c.MemTableBytes = 1 << 40 }},

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net/url"
 	"os"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -323,6 +324,7 @@ func (o *serverOptions) finish(fromFile bool) (err error) {
 	if !o.flags.Changed("memory-limit") {
 		c.MemoryLimit = node.DefaultMemoryLimit(1)
 	}
+	scaleToMachine(c, o.flags.Changed, runtime.GOMAXPROCS(0))
 	c.Normalize()
 	return c.Validate()
 }

@@ -219,8 +219,14 @@ func (o *serverOptions) tracingFlags(fs *pflag.FlagSet) {
 
 func (o *serverOptions) engineFlags(fs *pflag.FlagSet) {
 	c := &o.cfg
-	fs.Int64Var(&c.CacheBytes, "engine-cache-bytes", c.CacheBytes, "block cache of the storage engine, memtables included")
-	fs.Uint64Var(&c.MemTableBytes, "engine-memtable-bytes", c.MemTableBytes, "size of one memtable of the storage engine")
+	fs.Int64Var(&c.CacheBytes, "engine-cache-bytes", c.CacheBytes,
+		"block cache of the storage engine, including memtables; the default grows with a --memory-limit above 16GiB")
+	fs.Uint64Var(&c.MemTableBytes, "engine-memtable-bytes", c.MemTableBytes,
+		"size of one memtable of the storage engine; the default grows with the block cache")
+	fs.IntVar(&c.Compactions, "engine-compactions", 0,
+		"maximum concurrent compactions of the storage engine (0: 2 to 16, by processors and cache size)")
+	fs.Var(sizeValue{&c.SnapshotBytesPerSecond}, "snapshot-rate",
+		"bytes per second of Raft snapshots that this node sends, as in 200MiB (default: 8MiB per processor, 32MiB to 512MiB)")
 	fs.IntVar(&c.Workers, "raft-workers", c.Workers, "workers that step Raft groups (0: one per processor)")
 	fs.StringVar((*string)(&c.SequencerProof), "sequencer-proof", string(c.SequencerProof), "what proves the sequencer: quorum, or lease, which is faster and trusts clocks: no paused or migrated machines")
 	fs.StringVar((*string)(&c.LeaderPolicy), "leader-policy", string(c.LeaderPolicy),
