@@ -23,7 +23,7 @@ func TestCommandLines(t *testing.T) {
 		{"version -o etcd", 0, "etcd Version: 3."},
 		{"--version", 0, "pontoon Version: "}, // a command line for etcd
 		{"-version", 0, "pontoon Version: "},
-		{"server --help", 0, "Accepted for etcd's sake"},
+		{"server --help", 0, "Accepted for etcd compatibility"},
 		{"server --data-dri=x", 2, "unknown flag --data-dri; did you mean --data-dir?"},
 		{"--nmae=x --data-dir=y", 2, "unknown flag --nmae"},
 		{"server --quota-backend-bytes=8GB", 2, `"8GB" is not a number, written without a unit`},
@@ -39,6 +39,8 @@ func TestCommandLines(t *testing.T) {
 		{"completion bash", 0, "bash completion"},
 		{"nonsense", 2, "unknown command"},
 		{"rnage list", 2, "Did you mean this?; range"},
+		{"status", 2, "cluster"},
+		{"rebalance", 2, "balance"},
 		{"range lst", 2, "has no command"},
 		{"range list json", 2, "-o json"},
 	} {

@@ -36,17 +36,17 @@ func (o *activityOptions) command(
 		})
 	}
 	o.Register(cmd)
-	cmd.Flags().Uint32Var(&o.limit, "limit", 20, "how many to show, up to 1000")
+	cmd.Flags().Uint32Var(&o.limit, "limit", 20, "maximum number of entries to show, up to 1000")
 	return cmd
 }
 
 func newSlowCommand() *cobra.Command {
 	return new(activityOptions).command(&cobra.Command{
 		Use:   "slow",
-		Short: "See the last slow requests, and where their time went",
-		Long: `See the last requests that took longer than --warning-unary-request-duration of their node,
-the newest first. Below each are the parts of its time, with the range and the node that took most of it.`,
-		Example: "  pontoon slow\n  pontoon slow -o wide                 # with their clients, too",
+		Short: "List recent slow requests with a latency breakdown",
+		Long: `List recent requests that took longer than their node's --warning-unary-request-duration, newest first.
+Each request is followed by its phases, with the range and node that accounted for most of the time.`,
+		Example: "  pontoon slow\n  pontoon slow -o wide                 # include client addresses",
 	}, func(ctx context.Context, a *cli.Conn, r *pontoonpb.ActivityRequest) (cli.Answer, error) {
 		resp, err := a.Slow(ctx, r)
 		return newSlowView(a, resp), err
@@ -56,9 +56,9 @@ the newest first. Below each are the parts of its time, with the range and the n
 func newWatchersCommand() *cobra.Command {
 	return new(activityOptions).command(&cobra.Command{
 		Use:   "watchers",
-		Short: "See the watchers that are furthest behind, and the busiest ones",
-		Long: `See the watchers of all nodes. LATE is the age of the oldest event that a client has
-not got yet. The busiest watchers follow those that are late.`,
+		Short: "List lagging and busy watchers",
+		Long: `List the watchers on all nodes: lagging watchers first, then the busiest. LAG is the age of the oldest
+event that the client has not received yet.`,
 		Example: "  pontoon watchers\n  pontoon watchers --watch",
 	}, func(ctx context.Context, a *cli.Conn, r *pontoonpb.ActivityRequest) (cli.Answer, error) {
 		resp, err := a.Watchers(ctx, r)
@@ -69,9 +69,9 @@ not got yet. The busiest watchers follow those that are late.`,
 func newTransactionsCommand() *cobra.Command {
 	return new(activityOptions).command(&cobra.Command{
 		Use:   "transactions",
-		Short: "See transactions that have held locks for long, and what happens to them next",
-		Long: `See the transactions over several ranges that have held locks for more than 2 s. Other writes
-of their keys wait meanwhile. The range ANCHOR decides whether a transaction commits.`,
+		Short: "List transactions with long-held locks",
+		Long: `List cross-range transactions that have held locks for more than 2s, and how each will be resolved. Other
+writes to the locked keys are blocked until then. The ANCHOR range decides whether the transaction commits.`,
 		Example: "  pontoon transactions",
 	}, func(ctx context.Context, a *cli.Conn, r *pontoonpb.ActivityRequest) (cli.Answer, error) {
 		resp, err := a.Transactions(ctx, r)
@@ -221,7 +221,7 @@ func (v *watchersView) Print(w io.Writer, wide bool) error {
 		_, err := fmt.Fprintln(w, "There are no watchers.")
 		return err
 	}
-	t := term.NewTable(w, wide, []string{"LATE", "EVENTS/S", "NODE", "CLIENT", "WATCHES"}, "REVISION", "USER")
+	t := term.NewTable(w, wide, []string{"LAG", "EVENTS/S", "NODE", "CLIENT", "WATCHES"}, "REVISION", "USER")
 	for _, r := range v.Watchers {
 		late, what := "-", r.What
 		if r.Late > 0 {

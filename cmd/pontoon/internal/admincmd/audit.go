@@ -32,12 +32,12 @@ func newAuditCommand() *cobra.Command {
 	var o auditOptions
 	cmd := &cobra.Command{
 		Use:   "audit [KEY]",
-		Short: "See which client has changed what",
-		Long: `Search the audit logs of all nodes. They have the changes of users, roles, members and
-settings, compactions, snapshots, and all calls that were refused. Nodes with --audit=writes also
-record every put, delete and transaction, and the leases.
+		Short: "Search the audit log",
+		Long: `Search the audit logs of all nodes. They record changes to users, roles, members and settings, as well as
+compactions, snapshots and all denied requests. Nodes started with --audit=writes also record every put,
+delete, transaction and lease operation.
 
-A transaction is found by the first four of its keys; those that it may write come first.`,
+A key search matches only the first four keys of a transaction; keys that it may write are counted first.`,
 		Example: `  pontoon audit --since 1h
   pontoon audit /registry/pods/default/web --since 1h     # or with --key
   pontoon audit --prefix /registry/secrets/ --method DeleteRange
@@ -54,13 +54,13 @@ A transaction is found by the first four of its keys; those that it may write co
 	}
 	o.Register(cmd)
 	fs := cmd.Flags()
-	fs.Lookup("key").Usage = "with --cert: its key; without: the same as KEY"
-	fs.StringVar(&o.prefix, "prefix", "", "calls with keys that begin like this")
-	fs.StringVar(&o.req.User, "by", "", "calls of this user; of this certificate's name, if auth is off")
-	fs.StringVar(&o.req.Method, "method", "", "calls of this method: Put, Txn, UserAdd, …")
-	fs.StringVar(&o.since, "since", "", "how long ago (1h30m, 2d), or from when on (21:30, 2026-12-18 21:30)")
-	fs.StringVar(&o.until, "until", "", "the same for the end")
-	fs.Int64Var(&o.req.Limit, "limit", 1000, "the last lines, if there are more")
+	fs.Lookup("key").Usage = "with --cert, path to the client's TLS private key; otherwise an alias for the KEY argument"
+	fs.StringVar(&o.prefix, "prefix", "", "show only requests for keys with this prefix")
+	fs.StringVar(&o.req.User, "by", "", "show only requests by this user (or certificate name, if auth is disabled)")
+	fs.StringVar(&o.req.Method, "method", "", "show only requests to this method, such as Put, Txn or UserAdd")
+	fs.StringVar(&o.since, "since", "", "start of the time window: a duration ago (1h30m, 2d) or a time (21:30, 2026-12-18 21:30)")
+	fs.StringVar(&o.until, "until", "", "end of the time window: a duration ago (1h30m, 2d) or a time (21:30, 2026-12-18 21:30)")
+	fs.Int64Var(&o.req.Limit, "limit", 1000, "maximum number of records to show; the newest are kept")
 	return cmd
 }
 

@@ -22,9 +22,9 @@ import (
 func newBalanceCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:   "balance",
-		Short: "See what placement plans, and steer it",
-		Long: `Placement decides where ranges live: it replaces lost replicas, splits what is large or hot, merges what is small,
-and keeps nodes evenly loaded. Each concern is a scheduler that can be paused.`,
+		Short: "Inspect and control rebalancing",
+		Long: `The placement service decides where ranges live. It replaces lost replicas, splits large or hot ranges, merges
+small ones, and balances load across nodes. Each task has its own scheduler, which can be paused.`,
 		Example: `  pontoon balance plan
   pontoon balance pause replicas
   pontoon balance settings splitBytes=128MiB`,
@@ -35,7 +35,7 @@ func newBalancePlanCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:               "plan",
-		Short:             "List what is under way, what comes next, and what is refused and why",
+		Short:             "List rebalancing steps that are in progress, planned or blocked",
 		Example:           "  pontoon balance plan\n  pontoon balance plan --watch",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
@@ -208,16 +208,16 @@ func printRefusals(w io.Writer, wide bool, refusals []stepView) error {
 
 // schedulers are those of placement, most urgent first, each with its purpose.
 var schedulers = [][2]string{
-	{"finish", "completes moves that have begun"},
+	{"finish", "completes moves that are in progress"},
 	{"repair", "replaces lost replicas"},
-	{"drain", "takes leaderships off draining nodes"},
-	{"decommission", "takes replicas off leaving nodes"},
-	{"split", "splits what is large or hot"},
-	{"spread", "spreads replicas over zones, racks and hosts"},
-	{"replicas", "gives every node its share of replicas"},
-	{"hot", "gives every node its share of writes"},
-	{"leaders", "has leaders where they belong"},
-	{"merge", "merges small neighbours"},
+	{"drain", "moves leaders off draining nodes"},
+	{"decommission", "moves replicas off decommissioning nodes"},
+	{"split", "splits large or hot ranges"},
+	{"spread", "spreads replicas across zones, racks and hosts"},
+	{"replicas", "balances replica counts across nodes"},
+	{"hot", "balances write load across nodes"},
+	{"leaders", "places leaders according to the leader policy"},
+	{"merge", "merges small adjacent ranges"},
 }
 
 func schedulerNames() []string {
@@ -235,18 +235,20 @@ func newBalancePauseCommand() *cobra.Command {
 	}
 	return newPauseCommand(&cobra.Command{
 		Use:   "pause [SCHEDULER…]",
-		Short: "Have placement plan nothing, or not for some concerns",
-		Long: "Have the named schedulers plan nothing until they are resumed; without a name, all but finish, so that\n" +
-			"moves which have begun are completed.\n\n" +
+		Short: "Pause some or all schedulers",
+		Long: "Pause the named schedulers until they are resumed. With no arguments, pause all of them except finish, " +
+			"so\n" +
+			"that moves in progress still complete.\n\n" +
 			strings.Join(list, "\n"),
-		Example: "  pontoon balance pause                  # nothing moves, nothing is repaired\n  pontoon balance pause replicas hot     # no moves for the sake of balance",
+		Example: "  pontoon balance pause                  # stop all moves and repairs\n" +
+			"  pontoon balance pause replicas hot     # stop only load-balancing moves",
 	}, true)
 }
 
 func newBalanceResumeCommand() *cobra.Command {
 	return newPauseCommand(&cobra.Command{
 		Use:     "resume [SCHEDULER…]",
-		Short:   "Have paused schedulers plan again; without a name, all",
+		Short:   "Resume some or all paused schedulers",
 		Example: "  pontoon balance resume\n  pontoon balance resume replicas",
 	}, false)
 }
@@ -313,10 +315,10 @@ func newBalanceSettingsCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "settings [NAME=VALUE…]",
-		Short: "Show the settings of the balance with what they mean, or change some",
+		Short: "Show or change rebalancing settings",
 		Example: `  pontoon balance settings
   pontoon balance settings splitBytes=128MiB repairAfter=10m
-  pontoon balance settings splitBytes=             # the default again`,
+  pontoon balance settings splitBytes=             # reset to the default`,
 		ValidArgsFunction: func(*cobra.Command, []string, string) (words []string, _ cobra.ShellCompDirective) {
 			for _, s := range balanceSettings {
 				words = append(words, s.name+"=\t"+s.meaning)
@@ -336,9 +338,9 @@ func newBalanceSettingsCommand() *cobra.Command {
 		},
 	}
 	o.Register(cmd)
-	cmd.Flags().StringArrayVar(&set, "set", nil, "the same as NAME=VALUE")
-	cmd.Flags().BoolVarP(&c.Yes, "yes", "y", false, "do not ask before a change")
-	cmd.Flags().BoolVar(&c.DryRun, "dry-run", false, "say what would change, and change nothing")
+	cmd.Flags().StringArrayVar(&set, "set", nil, "change a setting; equivalent to a NAME=VALUE argument")
+	cmd.Flags().BoolVarP(&c.Yes, "yes", "y", false, "skip the confirmation prompt")
+	cmd.Flags().BoolVar(&c.DryRun, "dry-run", false, "show what would change without changing anything")
 	return cmd
 }
 

@@ -24,7 +24,7 @@ import (
 func newClusterCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:     "cluster",
-		Short:   "See how the cluster is as a whole",
+		Short:   "Show cluster health, events and settings",
 		Example: "  pontoon cluster status\n  pontoon cluster status --watch",
 	}, newClusterStatusCommand(), newClusterEventsCommand(), newClusterSettingsCommand(),
 		newFinishUpgradeCommand())
@@ -34,12 +34,12 @@ func newClusterStatusCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show what is wrong, what happens next, what may still fail, and how full and fast it is",
-		Long: `Show what is wrong and what to do about it, what the cluster will do by itself, what is under way, how many more
-nodes may fail, and how full and how fast the cluster is.
+		Short: "Show cluster health, fault tolerance, disk usage and throughput",
+		Long: `Show current problems and their remedies, upcoming automatic actions, operations in progress, the number of
+node failures tolerated, disk usage, throughput and latency.
 
-The exit code is 3 if something is wrong: a node is silent or drained, a range has no leader or lacks replicas, no further
-node may fail, an alarm is raised.`,
+The exit code is 3 if there is a problem: for example, a node is unreachable or drained, a range is leaderless or
+under-replicated, the cluster cannot tolerate another failure, or an alarm is active.`,
 		Example:           "  pontoon cluster status\n  pontoon cluster status --watch\n  pontoon cluster status -o json",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
@@ -278,9 +278,9 @@ func newClusterEventsCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:   "events",
-		Short: "List what has happened to the cluster in the last days",
-		Long: `List what has happened to the cluster in the last days: problems that began and ended, nodes that were restarted,
-joined or left, jobs, and schedulers that were paused. pontoon audit lists what clients have changed.`,
+		Short: "List recent cluster events",
+		Long: `List the cluster events of the last few days: problems raised and cleared, nodes that restarted, joined or
+left, jobs, and paused schedulers. For changes made by clients, use pontoon audit.`,
 		Example:           "  pontoon cluster events\n  pontoon cluster events -o json",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,

@@ -23,9 +23,9 @@ func newClusterSettingsCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "settings [NAME=VALUE…]",
-		Short: "Show what is set for the whole cluster, or change it",
-		Long: `Show what is set for the whole cluster, or change it. The settings of the balance are one of them;
-pontoon balance settings explains and checks these.`,
+		Short: "Show or change cluster-wide settings",
+		Long: `Show or change cluster-wide settings. The rebalancing settings appear here as a single entry; use
+pontoon balance settings to view their descriptions and change them.`,
 		Example:           "  pontoon cluster settings\n  pontoon cluster settings -o json",
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -43,8 +43,8 @@ pontoon balance settings explains and checks these.`,
 		},
 	}
 	o.Register(cmd)
-	cmd.Flags().BoolVarP(&c.Yes, "yes", "y", false, "do not ask before a change")
-	cmd.Flags().BoolVar(&c.DryRun, "dry-run", false, "say what would change, and change nothing")
+	cmd.Flags().BoolVarP(&c.Yes, "yes", "y", false, "skip the confirmation prompt")
+	cmd.Flags().BoolVar(&c.DryRun, "dry-run", false, "show what would change without changing anything")
 	return cmd
 }
 

@@ -27,12 +27,12 @@ func newConsoleCommand() *cobra.Command {
 	var o consoleOptions
 	cmd := &cobra.Command{
 		Use:   "console",
-		Short: "Serve the web console on this machine, for one browser",
-		Long: `Serve the web console on 127.0.0.1, and pass its requests on to the cluster with the
-certificates and the user of this command. Nodes serve the same console at /console/; this one also works if
-nodes ask for client certificates, or were started with --enable-console=false.
+		Short: "Serve the web console locally",
+		Long: `Serve the web console on 127.0.0.1 and proxy its requests to the cluster, using this command's
+certificates and user. Nodes serve the same console at /console/; use this command when they require client
+certificates or run with --enable-console=false.
 
-The address that is printed has a random key, without which the console refuses its requests.`,
+The printed URL contains a random access key. Requests without it are rejected.`,
 		Example: `  pontoon console
   pontoon console --read-only --port 8080
   pontoon console --endpoints=https://n1:2379 --cacert=ca.crt`,
@@ -45,8 +45,8 @@ The address that is printed has a random key, without which the console refuses 
 		},
 	}
 	o.Register(cmd.Flags())
-	cmd.Flags().Uint16Var(&o.port, "port", 0, "port on 127.0.0.1 (0: any free one)")
-	cmd.Flags().BoolVar(&o.readOnly, "read-only", false, "refuse everything that changes something")
+	cmd.Flags().Uint16Var(&o.port, "port", 0, "port to listen on at 127.0.0.1 (0: any free port)")
+	cmd.Flags().BoolVar(&o.readOnly, "read-only", false, "reject all requests that would change the cluster")
 	return cmd
 }
 

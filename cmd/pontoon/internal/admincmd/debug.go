@@ -27,7 +27,7 @@ import (
 func newDebugCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:   "debug",
-		Short: "Collect what developers need to find a fault",
+		Short: "Collect diagnostics for a bug report",
 	}, newDebugBundleCommand())
 }
 
@@ -43,13 +43,13 @@ func newDebugBundleCommand() *cobra.Command {
 	var o bundleOptions
 	cmd := &cobra.Command{
 		Use:   "bundle",
-		Short: "Write an archive with logs, metrics, profiles and the state of the cluster",
-		Long: `Collect what the nodes know, and write it to one archive of at most 50 MB. It takes about ten
-seconds. Nodes that do not answer are left out; --data-dir adds what one of them has left on its disk.
+		Short: "Write an archive of logs, metrics, profiles and cluster state",
+		Long: `Collect diagnostics from all nodes into one archive of at most 50 MB. This takes about ten seconds.
+Unreachable nodes are skipped; use --data-dir to include the diagnostics on a stopped node's disk.
 
-The archive has no values, passwords, tokens or key files. Keys, prefixes and the names of users and
-roles are replaced with hashes, the same ones in all its files. The command lists the files before it
-writes them. With auth enabled, it needs the role root.`,
+The archive contains no values, passwords, tokens or private keys. Keys, prefixes, user names and role names
+are replaced with hashes that are consistent across its files. The command lists the files before writing
+them. If auth is enabled, it requires the root role.`,
 		Example: `  pontoon debug bundle
   pontoon debug bundle --data-dir /var/lib/pontoon  # if a node does not start`,
 		Args:              cli.NoArgs,
@@ -58,9 +58,9 @@ writes them. With auth enabled, it needs the role root.`,
 	}
 	fs := cmd.Flags()
 	o.Register(fs)
-	fs.StringVar(&o.out, "out", "", "the file to write (default pontoon-debug-TIME.tar.gz)")
-	fs.Var(cli.ListValue{To: &o.dirs}, "data-dir", "data directories of nodes that do not run")
-	fs.BoolVarP(&o.yes, "yes", "y", false, "do not ask")
+	fs.StringVar(&o.out, "out", "", "path of the archive to write (default pontoon-debug-TIME.tar.gz)")
+	fs.Var(cli.ListValue{To: &o.dirs}, "data-dir", "data directories of stopped nodes to include")
+	fs.BoolVarP(&o.yes, "yes", "y", false, "skip the confirmation prompt")
 	return cmd
 }
 

@@ -32,10 +32,10 @@ func newHeatCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "heat",
-		Short: "List the prefixes that were used most, over the last hours or days",
+		Short: "List the busiest key prefixes over recent hours or days",
 		Example: `  pontoon heat
   pontoon heat --since 24h --by reads --prefix /registry/
-  pontoon heat --by events                    # sent to watchers`,
+  pontoon heat --by events                    # events sent to watchers`,
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -63,10 +63,10 @@ func newHeatCommand() *cobra.Command {
 	}
 	o.Register(cmd)
 	since = 2 * time.Hour
-	cmd.Flags().Var(cli.DaysValue{To: &since}, "since", "how far to look back, up to 14d")
-	cmd.Flags().StringVar(&prefix, "prefix", "", "only keys that begin with this")
-	cmd.Flags().StringVar(&by, "by", heatKinds[0], strings.Join(heatKinds, ", "))
-	cmd.Flags().IntVarP(&most, "limit", "n", 20, "how many prefixes to list")
+	cmd.Flags().Var(cli.DaysValue{To: &since}, "since", "length of the time window, up to 14d")
+	cmd.Flags().StringVar(&prefix, "prefix", "", "count only keys with this prefix")
+	cmd.Flags().StringVar(&by, "by", heatKinds[0], "metric to sort by: "+strings.Join(heatKinds, ", "))
+	cmd.Flags().IntVarP(&most, "limit", "n", 20, "maximum number of prefixes to list")
 	cli.Complete(cmd, "by", heatKinds...)
 	return cmd
 }

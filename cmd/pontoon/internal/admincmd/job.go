@@ -18,7 +18,7 @@ import (
 func newJobCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:     "job",
-		Short:   "Look at what operators have asked for and the cluster is still working on",
+		Short:   "List and cancel operator-requested jobs",
 		Example: "  pontoon job list\n  pontoon job cancel 7",
 	}, newJobListCommand(), newJobShowCommand(), newJobCancelCommand())
 }
@@ -29,7 +29,7 @@ func newJobListCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:               "list",
-		Short:             "List the jobs that are not done",
+		Short:             "List unfinished jobs",
 		Example:           "  pontoon job list --watch",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
@@ -55,7 +55,7 @@ func newJobShowCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:               "show JOB",
-		Short:             "Show a job, and what placement says of its range",
+		Short:             "Show a job and the placement status of its range",
 		Example:           "  pontoon job show 7",
 		Args:              cli.OneArg(jobArg),
 		ValidArgsFunction: cli.FirstArg(o.JobIDs()),
@@ -80,7 +80,7 @@ func newJobCancelCommand() *cobra.Command {
 	var o cli.ChangeOptions
 	cmd := &cobra.Command{
 		Use:               "cancel JOB",
-		Short:             "Give up a job; what it has done stays",
+		Short:             "Cancel a job without undoing its completed steps",
 		Example:           "  pontoon job cancel 7",
 		Args:              cli.OneArg(jobArg),
 		ValidArgsFunction: cli.FirstArg(o.JobIDs()),

@@ -17,12 +17,12 @@ func newMemoryCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:   "memory",
-		Short: "See which requests hold the nodes' memory, and which wait for it",
-		Long: `See how much memory the requests of each class hold on each node (--memory-limit), the
-lists that hold most of it or wait for it, and the clients that have not taken their answers yet.`,
+		Short: "Show request memory usage by node",
+		Long: `Show how much of each node's --memory-limit is in use by each request class, which list requests hold or
+are waiting for the most memory, and which clients have unread responses.`,
 		Example: `  pontoon memory
   pontoon memory --watch
-  pontoon memory -o wide               # the classes that hold nothing, too`,
+  pontoon memory -o wide               # include idle request classes`,
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {

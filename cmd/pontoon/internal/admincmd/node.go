@@ -22,15 +22,15 @@ import (
 func newNodeCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:   "node",
-		Short: "Look at the nodes of a running cluster, and take them out of service",
-		Long: `NODE is a node's name, or its id as etcdctl member list prints it.
+		Short: "List, drain and decommission nodes",
+		Long: `NODE is a node name, or a member ID as printed by etcdctl member list.
 
-Before a restart, drain the node: it leads nothing any more, and nobody notices that it goes. Before it is
-taken away for good, decommission it: its replicas move to the others first.`,
+Drain a node before restarting it: its leaders move to other nodes, so clients are not disrupted. Decommission
+a node to remove it permanently: its replicas move to other nodes first.`,
 		Example: `  pontoon node list
-  pontoon node drain n2              # before its machine restarts
-  pontoon node undrain n2            # when it is back
-  pontoon node decommission n2       # before it goes for good`,
+  pontoon node drain n2              # before a restart
+  pontoon node undrain n2            # after the restart
+  pontoon node decommission n2       # remove permanently`,
 	}, newNodeListCommand(), newNodeShowCommand(), newNodeExplainCommand(),
 		newNodeDrainCommand(), newNodeUndrainCommand(), newNodeDecommissionCommand(), newNodeLogCommand())
 }
@@ -41,7 +41,7 @@ func newNodeListCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:               "list",
-		Short:             "List nodes: state, leaders, replicas, data, disk, load",
+		Short:             "List nodes with their state, leaders, replicas, disk usage and load",
 		Example:           "  pontoon node list\n  pontoon node list --watch",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
@@ -60,7 +60,7 @@ func newNodeShowCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:               "show NODE",
-		Short:             "Show one node, with its addresses and labels and what is under way for it",
+		Short:             "Show a node's addresses, labels and operations in progress",
 		Example:           "  pontoon node show n1",
 		Args:              cli.OneArg(nodeArg),
 		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
@@ -88,7 +88,7 @@ func newNodeExplainCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:               "explain NODE",
-		Short:             "Say what a node has beside the others, what will be done for it, and what is refused",
+		Short:             "Explain a node's share of the load and its planned or blocked moves",
 		Example:           "  pontoon node explain n1",
 		Args:              cli.OneArg(nodeArg),
 		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
@@ -293,12 +293,12 @@ func newNodeDrainCommand() *cobra.Command {
 	var o cli.ChangeOptions
 	cmd := &cobra.Command{
 		Use:   "drain NODE",
-		Short: "Have a node lead nothing, before it restarts",
-		Long: `Hand everything that a node leads to others, and give it nothing new. Its replicas stay and are kept up to date,
-so that clients do not notice when it stops. pontoon node undrain puts it back into service.
+		Short: "Move all leaders off a node before a restart",
+		Long: `Move all leaders off a node and stop assigning new ones to it, so that it can be stopped without disrupting
+clients. Its replicas stay in place and up to date. Run pontoon node undrain to return it to service.
 
-The exit code is 1, and nothing is changed, if ranges would have no majority without the node.`,
-		Example:           "  pontoon node drain n2\n  pontoon node drain n2 --dry-run     # what may still fail meanwhile",
+If stopping the node would cost any range its quorum, nothing is changed and the exit code is 1.`,
+		Example:           "  pontoon node drain n2\n  pontoon node drain n2 --dry-run     # preview the effect on fault tolerance",
 		Args:              cli.OneArg(nodeArg),
 		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -433,7 +433,7 @@ func newNodeUndrainCommand() *cobra.Command {
 	var o cli.ChangeOptions
 	cmd := &cobra.Command{
 		Use:               "undrain NODE",
-		Short:             "Put a node back into service that was drained or is being decommissioned",
+		Short:             "Return a drained or decommissioning node to service",
 		Example:           "  pontoon node undrain n2",
 		Args:              cli.OneArg(nodeArg),
 		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
@@ -470,15 +470,15 @@ func newNodeDecommissionCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "decommission NODE",
-		Short: "Move everything off a node, and take it out of the cluster for good",
-		Long: `Move the replicas of a node to the others, then take it out of the cluster: it is not let in again under its old
-identity. Until it has nothing left, pontoon node undrain turns back.
+		Short: "Move all replicas off a node and remove it permanently",
+		Long: `Move a node's replicas to other nodes, then remove it from the cluster. It cannot rejoin with the same
+identity. Until its last replica has moved, pontoon node undrain cancels the operation.
 
-A node that is dead and never comes back has nothing to give: with --lost its replicas are replaced at once.
+If the node has failed permanently, use --lost to replace its replicas immediately from the other nodes.
 This is rejected while a range with a replica on the node has lost quorum; see pontoon range recover.`,
 		Example: `  pontoon node decommission n2
-  pontoon node decommission n2 --dry-run     # what may still fail afterwards
-  pontoon node decommission n2 --lost        # its disk is gone`,
+  pontoon node decommission n2 --dry-run     # preview fault tolerance
+  pontoon node decommission n2 --lost        # after a disk failure`,
 		Args:              cli.OneArg(nodeArg),
 		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -498,7 +498,7 @@ This is rejected while a range with a replica on the node has lost quorum; see p
 		},
 	}
 	o.Register(cmd, true)
-	cmd.Flags().BoolVar(&lost, "lost", false, "the node is dead and never comes back")
+	cmd.Flags().BoolVar(&lost, "lost", false, "the node has failed permanently: remove it without waiting for its replicas to move")
 	cmd.Flags().BoolVar(&force, "force", false, "with --lost: remove the node even if ranges need it to regain quorum")
 	return cmd
 }

@@ -20,11 +20,12 @@ func newNodeLogCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "log NODE [LEVEL]",
-		Short: "See the log level of a node, or change it for a while",
-		Long:  `LEVEL is debug, info, warn or error. After the time in --for, --log-level counts again.`,
+		Short: "Show or temporarily change a node's log level",
+		Long: `Show or temporarily change a node's log level. LEVEL is debug, info, warn or error. When the --for duration
+expires, the node reverts to its --log-level.`,
 		Example: `  pontoon node log n1
   pontoon node log n1 debug --for 10m
-  pontoon node log n1 info           # back at once`,
+  pontoon node log n1 info           # switch back immediately`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 || len(args) > 2 {
 				return &cli.UsageError{Err: errors.New("name " + nodeArg)}
@@ -56,7 +57,7 @@ func newNodeLogCommand() *cobra.Command {
 		},
 	}
 	o.Register(cmd)
-	cmd.Flags().DurationVar(&dur, "for", 10*time.Minute, "how long, up to 24h")
+	cmd.Flags().DurationVar(&dur, "for", 10*time.Minute, "how long the new log level applies, up to 24h")
 	return cmd
 }
 

@@ -17,9 +17,9 @@ import (
 func newQuotaCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:   "quota",
-		Short: "Bound what a prefix of keys, or a user, may take",
-		Long: `Bound what a prefix of keys, or a user, may take of the cluster. A prefix that is full takes
-no new keys. Other prefixes notice nothing of it.`,
+		Short: "Manage quotas and rate limits",
+		Long: `Manage storage quotas and rate limits for key prefixes and users. A prefix that has reached its quota
+accepts no new keys. Other prefixes are not affected.`,
 	}, newQuotaListCommand(), newQuotaSetCommand(), newQuotaRemoveCommand())
 }
 
@@ -50,9 +50,9 @@ func newQuotaSetCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "set [PREFIX]",
-		Short: "Set limits; those that are not named stay as they are",
-		Long: `Set the limits of a prefix of keys, or of a user. Limits that are not named stay as they are,
-and 0 removes one.`,
+		Short: "Set the limits of a prefix or user",
+		Long: `Set the limits of a key prefix or a user. Limits that you do not specify are unchanged. A value of 0
+removes a limit.`,
 		Example: `  pontoon quota set /tenant-a/ --bytes 10GiB --keys 1000000 --writes 500
   pontoon quota set --for-user alice --writes 100`,
 		ValidArgsFunction: cli.NoFile,
@@ -102,11 +102,11 @@ and 0 removes one.`,
 	}
 	o.Register(cmd.Flags())
 	fs := cmd.Flags()
-	fs.StringVar(&user, "for-user", "", "the user, instead of a prefix; has --writes and --watchers only")
-	fs.StringVar(&bytes, "bytes", "", "size of the keys and values with their history, such as 10GiB")
-	fs.Int64Var(&keys, "keys", 0, "number of keys")
-	fs.Int64Var(&writes, "writes", 0, "puts and deletes per second")
-	fs.Int64Var(&watchers, "watchers", 0, "watchers at once")
+	fs.StringVar(&user, "for-user", "", "limit this user instead of a prefix; supports only --writes and --watchers")
+	fs.StringVar(&bytes, "bytes", "", "maximum size of keys and values, including history, such as 10GiB")
+	fs.Int64Var(&keys, "keys", 0, "maximum number of keys")
+	fs.Int64Var(&writes, "writes", 0, "maximum puts and deletes per second")
+	fs.Int64Var(&watchers, "watchers", 0, "maximum concurrent watchers")
 	return cmd
 }
 
@@ -117,7 +117,7 @@ func newQuotaRemoveCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:               "remove [PREFIX]",
-		Short:             "Remove all limits of a prefix, or of a user",
+		Short:             "Remove all limits from a prefix or user",
 		Example:           "  pontoon quota remove /tenant-a/\n  pontoon quota remove --for-user alice",
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -142,7 +142,7 @@ func newQuotaRemoveCommand() *cobra.Command {
 		},
 	}
 	o.Register(cmd.Flags())
-	cmd.Flags().StringVar(&user, "for-user", "", "the user, instead of a prefix")
+	cmd.Flags().StringVar(&user, "for-user", "", "remove this user's limits instead of a prefix's")
 	return cmd
 }
 
@@ -165,7 +165,7 @@ func newQuotaListCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:               "list",
-		Short:             "List the quotas and what is used of them",
+		Short:             "List quotas and their usage",
 		Example:           "  pontoon quota list --watch",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,

@@ -19,10 +19,10 @@ import (
 func newRangeCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:   "range",
-		Short: "Look at the ranges of a running cluster, and change them",
-		Long: `A range is a slice of the keys, with its own Raft group.
+		Short: "Inspect, split, merge, move and recover ranges",
+		Long: `A range is a contiguous span of keys, replicated by its own Raft group.
 
-RANGE is a range's id, or a key in it. A key that could be an id is put in quotes of its own: '"42"'.`,
+RANGE is a range ID or any key in the range. Quote a key that looks like an ID: '"42"'.`,
 		Example: `  pontoon range list
   pontoon range show 3
   pontoon range show /registry/pods/default/web`,
@@ -40,10 +40,10 @@ func newRangeListCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "list",
-		Short: "List ranges in key order: span, leader, replicas, size, keys, revisions, load",
+		Short: "List ranges with their span, leader, replicas, size and load",
 		Example: `  pontoon range list
   pontoon range list --endpoints=10.0.0.1:2379 -o json
-  pontoon range list --from /registry/ --to /registry0  # those with these keys`,
+  pontoon range list --from /registry/ --to /registry0  # overlapping this span`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 1 && req.UserOnly && o.Login.User == "" {
 				req.UserOnly, o.Login.User = false, args[0] // --user NAME
@@ -58,12 +58,12 @@ func newRangeListCommand() *cobra.Command {
 		},
 	}
 	o.Register(cmd)
-	cmd.Flags().StringVar(&from, "from", "", "only ranges that hold keys from here on")
-	cmd.Flags().StringVar(&to, "to", "", "and below this key")
-	cmd.Flags().BoolVar(&req.CountKeys, "count", false, "count the live keys, which reads them all")
+	cmd.Flags().StringVar(&from, "from", "", "list only ranges that contain keys at or after this key")
+	cmd.Flags().StringVar(&to, "to", "", "list only ranges that contain keys before this key")
+	cmd.Flags().BoolVar(&req.CountKeys, "count", false, "count live keys (scans every key)")
 	user := cmd.Flags().Lookup("user")
 	user.Value, user.NoOptDefVal = &userOrSpace{&o.Login, &req.UserOnly}, "true"
-	user.Usage = "user of the cluster, as NAME or NAME:PASSWORD; without a name: leave out the system range"
+	user.Usage = "user to authenticate as: NAME or NAME:PASSWORD; with no value, omit the system range"
 	return cmd
 }
 
@@ -99,7 +99,7 @@ func newRangeShowCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "show RANGE",
-		Short: "Show one range with all its replicas",
+		Short: "Show a range and its replicas",
 		Example: `  pontoon range show 3
   pontoon range show /registry/pods/default/web  # the range with this key`,
 		Args:              cli.OneArg("a range by its id or a key in it; pontoon range list has the ids"),
@@ -121,7 +121,7 @@ func newRangeShowCommand() *cobra.Command {
 		},
 	}
 	o.Register(cmd)
-	cmd.Flags().BoolVar(&count, "count", false, "count the live keys, which reads them all")
+	cmd.Flags().BoolVar(&count, "count", false, "count live keys (scans every key)")
 	return cmd
 }
 
@@ -129,7 +129,7 @@ func newRangeExplainCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:   "explain RANGE",
-		Short: "Say why a range is where it is, what will be done for it, and what is refused",
+		Short: "Explain a range's placement and its planned or blocked moves",
 		Example: `  pontoon range explain 3
   pontoon range explain /registry/pods/default/web`,
 		Args:              cli.OneArg("a range by its id or a key in it; pontoon range list has the ids"),

@@ -21,10 +21,10 @@ func newRangeSplitCommand() *cobra.Command {
 	var o cli.ChangeOptions
 	cmd := &cobra.Command{
 		Use:   "split KEY…",
-		Short: "Cut the range that holds a key in two there",
-		Long:  "Cut the range that holds a key in two there: a new range takes the keys from KEY on. Its replicas stay where they are.",
+		Short: "Split a range at the given key",
+		Long:  "Split the range that contains KEY. The new range starts at KEY and has its replicas on the same nodes.",
 		Example: `  pontoon range split /registry/pods/
-  pontoon range split /a/ /b/ /c/ --yes     # before much data comes`,
+  pontoon range split /a/ /b/ /c/ --yes     # pre-split before a bulk load`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return &cli.UsageError{Err: errors.New("name the key where the new range is to begin")}
@@ -95,7 +95,7 @@ func newRangeMergeCommand() *cobra.Command {
 	var o cli.ChangeOptions
 	cmd := &cobra.Command{
 		Use:               "merge RANGE",
-		Short:             "Have a range absorb its right neighbour",
+		Short:             "Merge a range with the next range in key order",
 		Example:           "  pontoon range merge 3\n  pontoon range merge 3 --dry-run",
 		Args:              cli.OneArg("the left one of the two ranges; pontoon range list has the ids"),
 		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
@@ -149,7 +149,7 @@ func newRangeTransferCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:               "transfer-leader RANGE --to NODE",
-		Short:             "Hand the leadership of a range to another of its replicas",
+		Short:             "Transfer a range's leadership to another replica",
 		Example:           "  pontoon range transfer-leader 3 --to n2",
 		Args:              cli.OneArg("a range by its id or a key in it; pontoon range list has the ids"),
 		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
@@ -167,7 +167,7 @@ func newRangeTransferCommand() *cobra.Command {
 		},
 	}
 	o.Register(cmd, true)
-	cmd.Flags().StringVar(&to, "to", "", "the node that is to lead it, by name or id")
+	cmd.Flags().StringVar(&to, "to", "", "name or ID of the node to transfer leadership to")
 	cli.CompleteBy(cmd, "to", o.NodeNames())
 	return cmd
 }
@@ -226,9 +226,9 @@ func newRangeMoveCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "move RANGE --from NODE --to NODE",
-		Short: "Put a replica of a range on another node",
-		Long: `Put a replica of a range on one node in the place of that on another. The new one gets a copy first, and
-the old one goes when it has it, so that the range survives as many failures meanwhile as before.`,
+		Short: "Move a replica to another node",
+		Long: `Move one of a range's replicas to another node. The old replica is removed only after the new one has
+caught up, so fault tolerance does not drop during the move.`,
 		Example: `  pontoon range move 3 --from n1 --to n4
   pontoon range move 3 --from n1 --to n4 --dry-run`,
 		Args:              cli.OneArg("a range by its id or a key in it; pontoon range list has the ids"),
@@ -251,8 +251,8 @@ the old one goes when it has it, so that the range survives as many failures mea
 		},
 	}
 	o.Register(cmd, true)
-	cmd.Flags().StringVar(&from, "from", "", "the node that gives up its replica, by name or id")
-	cmd.Flags().StringVar(&to, "to", "", "the node that gets one")
+	cmd.Flags().StringVar(&from, "from", "", "name or ID of the node to move the replica from")
+	cmd.Flags().StringVar(&to, "to", "", "name or ID of the node to move the replica to")
 	cli.CompleteBy(cmd, "from", o.NodeNames())
 	cli.CompleteBy(cmd, "to", o.NodeNames())
 	return cmd

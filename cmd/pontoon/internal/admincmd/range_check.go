@@ -19,12 +19,12 @@ func newRangeCheckCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:   "check [RANGE...]",
-		Short: "Compare the replicas of ranges, of all if none is named",
-		Long: `Every replica takes a hash of all that it holds at the same point of the range's log. The nodes do so by themselves
-as well, slowly. A replica that differs from the majority serves nothing any more and is replaced; until then etcdctl
-alarm list names its node.
+		Short: "Check replica consistency for some or all ranges",
+		Long: `Compare hashes of each replica's data, taken at the same position in the range's Raft log. With no
+arguments, check all ranges. Nodes also run this check slowly in the background. A replica that is inconsistent
+with the majority stops serving and is replaced; until then, etcdctl alarm list shows its node.
 
-The exit code is 1 if replicas differ, and 3 if none do but some could not be compared.`,
+The exit code is 1 if replicas are inconsistent, and 3 if none are but some could not be checked.`,
 		Example: `  pontoon range check
   pontoon range check 3 /registry/pods/default/web`,
 		ValidArgsFunction: o.RangeIDs(),

@@ -27,7 +27,7 @@ func newRangeHotCommand() *cobra.Command {
 		Short: "List the ranges with the most requests per second",
 		Example: `  pontoon range hot
   pontoon range hot --watch --limit 5
-  pontoon range hot --over 10s         # the mean of a longer time`,
+  pontoon range hot --over 10s         # average over 10 seconds`,
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -50,8 +50,8 @@ func newRangeHotCommand() *cobra.Command {
 		},
 	}
 	o.Register(cmd)
-	cmd.Flags().DurationVar(&over, "over", time.Second, "how long to count")
-	cmd.Flags().IntVarP(&most, "limit", "n", 20, "how many ranges to list")
+	cmd.Flags().DurationVar(&over, "over", time.Second, "sampling duration")
+	cmd.Flags().IntVarP(&most, "limit", "n", 20, "maximum number of ranges to list")
 	return cmd
 }
 

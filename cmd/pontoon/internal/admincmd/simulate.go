@@ -21,11 +21,11 @@ func newSimulateCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "simulate SCENARIO",
-		Short: "Try out on a simulated cluster where ranges would go",
-		Long: `Runs the schedulers that place ranges on a cluster that exists only in memory, faster than time. A scenario says what
-the cluster is like, what happens to it and what is expected; it is a file, or one of those that come with the program.
-The exit code is 1 if something expected did not come true.`,
-		Example: `  pontoon simulate                           # lists the scenarios
+		Short: "Simulate range placement for a scenario",
+		Long: `Run the placement schedulers against an in-memory cluster in simulated time. A scenario describes the
+cluster, the events that happen to it and the expected outcome. Pass a scenario file or the name of a built-in
+scenario. The exit code is 1 if an expectation is not met.`,
+		Example: `  pontoon simulate                           # list the built-in scenarios
   pontoon simulate half-empty
   pontoon simulate ./my-cluster.yaml -o json`,
 		Args: cobra.MaximumNArgs(1),
@@ -60,9 +60,9 @@ The exit code is 1 if something expected did not come true.`,
 			return err
 		},
 	}
-	cmd.Flags().StringVarP(&output, "output", "o", "table", "table or json")
+	cmd.Flags().StringVarP(&output, "output", "o", "table", "output format: table or json")
 	cli.RegisterWriteOut(cmd.Flags(), &output, []string{"table", "json"})
-	cmd.Flags().Uint64Var(&seed, "seed", 0, "another run of the same scenario (default: the seed in it)")
+	cmd.Flags().Uint64Var(&seed, "seed", 0, "random seed (default: the scenario's seed)")
 	return cmd
 }
 

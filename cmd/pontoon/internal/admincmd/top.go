@@ -25,15 +25,15 @@ func newTopCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "top",
-		Short: "Watch how the cluster is, and what is busiest in it",
-		Long: `Watch how the cluster is, and which ranges, prefixes, nodes, clients or watchers are busiest.
+		Short: "Show a live view of cluster health and load",
+		Long: `Show a live view of cluster health and the busiest ranges, prefixes, nodes, clients or watchers.
 
-  1 2 3 4 5  ranges, prefixes, nodes, clients, watchers
-  /          show only lines with a text; Enter keeps it, Esc clears it
-  p          show the problems, and what the cluster will do by itself
-  q          end
+  1 2 3 4 5  switch to ranges, prefixes, nodes, clients, watchers
+  /          filter rows; Enter applies the filter, Esc clears it
+  p          show problems and upcoming automatic actions
+  q          quit
 
-"/app/ a…c" are the keys below /app/ from a to c. Without a terminal it prints once, and ends.`,
+"/app/ a…c" means the keys under /app/ from a to c. If the output is not a terminal, top prints once and exits.`,
 		Example:           "  pontoon top\n  pontoon top --by nodes\n  pontoon top --by ranges | head -20",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
@@ -55,8 +55,8 @@ func newTopCommand() *cobra.Command {
 		},
 	}
 	o.Register(cmd.Flags())
-	cmd.Flags().StringVar(&by, "by", topViews[0].name, "what to begin with: "+strings.Join(topNames(), ", "))
-	cmd.Flags().DurationVar(&every, "every", cli.WatchEvery, "how often to look again")
+	cmd.Flags().StringVar(&by, "by", topViews[0].name, "initial view: "+strings.Join(topNames(), ", "))
+	cmd.Flags().DurationVar(&every, "every", cli.WatchEvery, "refresh interval")
 	cli.Complete(cmd, "by", topNames()...)
 	return cmd
 }

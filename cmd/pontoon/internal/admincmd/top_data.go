@@ -331,7 +331,7 @@ func topClients(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([]
 		return cmp.Or(cmp.Compare(y.unsent+y.inMemory, x.unsent+x.inMemory),
 			cmp.Compare(y.events, x.events), cmp.Compare(x.name, y.name))
 	})
-	rows := [][]string{{"CLIENT", "WATCHERS", "EVENTS/S", "LATE", "LISTS", "NOT TAKEN", "FOR"}}
+	rows := [][]string{{"CLIENT", "WATCHERS", "EVENTS/S", "LAG", "LISTS", "NOT TAKEN", "FOR"}}
 	for _, c := range all {
 		if matches(filter, c.name) && len(rows) <= topRows {
 			rows = append(rows, []string{
@@ -349,7 +349,7 @@ func topWatchers(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([
 	if err != nil {
 		return nil, err
 	}
-	rows := [][]string{{"CLIENT", "KEYS", "EVENTS/S", "LATE", "NODE"}}
+	rows := [][]string{{"CLIENT", "KEYS", "EVENTS/S", "LAG", "NODE"}}
 	for _, w := range resp.Watchers {
 		if matches(filter, w.Client, w.What, w.User) ||
 			filter != "" && bytes.Contains(w.Key, []byte(filter)) {

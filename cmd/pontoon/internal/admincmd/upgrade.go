@@ -23,14 +23,13 @@ func newFinishUpgradeCommand() *cobra.Command {
 	var o cli.ChangeOptions
 	cmd := &cobra.Command{
 		Use:   "finish-upgrade",
-		Short: "Put the features of a new release in force, when all nodes run it",
-		Long: `Put the features of a new release in force, when all nodes run it.
+		Short: "Finalize a rolling upgrade and enable the new release's features",
+		Long: `Finalize a rolling upgrade after all nodes run the new release. This enables the release's new features.
 
-Until then each node can go back to the earlier release, one after the other, and what that release could not
-read is refused. Afterwards no node can go back: only a backup leads to an earlier release, in a new
-cluster.`,
-		Example: "  pontoon cluster finish-upgrade --dry-run     # what would change\n" +
-			"  pontoon cluster finish-upgrade",
+Until then, you can roll back one node at a time, and operations that the previous release could not read are
+rejected. Afterwards, rollback is no longer possible: the only way to downgrade is to restore a backup into a
+new cluster.`,
+		Example:           "  pontoon cluster finish-upgrade --dry-run     # preview the changes\n  pontoon cluster finish-upgrade",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -160,7 +159,7 @@ func addClusterVersions(cmd *cobra.Command, output *string) {
 		cluster bool
 	)
 	o.RegisterConnection(cmd.Flags())
-	cmd.Flags().BoolVar(&cluster, "cluster", false, "print what the nodes run, and if an upgrade is finished")
+	cmd.Flags().BoolVar(&cluster, "cluster", false, "show each node's version and whether an upgrade is in progress")
 	own := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !cluster {

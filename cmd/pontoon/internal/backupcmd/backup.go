@@ -22,15 +22,15 @@ import (
 func newBackupCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:   "backup",
-		Short: "Keep backups in a directory or an S3 bucket, and restore from them",
-		Long: `Backups are incremental: each has what was written since the one before. A restore can go to
-any moment since the first full one. The nodes write the backups themselves, so they need access to the
-place: a directory that all of them have mounted, or a bucket.
+		Short: "Create, schedule and restore backups in a directory or S3 bucket",
+		Long: `Backups are incremental: each contains the changes since the previous one. You can restore to any point in
+time since the first full backup. The nodes write backups directly, so all of them need access to the backup
+location (PLACE): a shared directory or an S3 bucket.
 
-A bucket is written as s3://BUCKET/PREFIX. ?endpoint=https://minio.example:9000 behind it names a store
-other than Amazon's. Credentials come from the environment of each node and of this command:
-AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the file ~/.aws/credentials, or the IAM role of a pod.
-Add ?credentials=iam for the role of an EC2 instance, or ?credentials=anonymous for unsigned requests.`,
+Specify a bucket as s3://BUCKET/PREFIX. For an S3-compatible store, append ?endpoint=https://minio.example:9000.
+Each node, and this command, reads credentials from its own environment: AWS_ACCESS_KEY_ID and
+AWS_SECRET_ACCESS_KEY, the file ~/.aws/credentials, or a pod's IAM role. Append ?credentials=iam to use an EC2
+instance role, or ?credentials=anonymous for unsigned requests.`,
 		Example: `  pontoon backup schedule s3://backups/prod --every 5m --keep 720h
   pontoon backup list s3://backups/prod
   pontoon backup restore /mnt/backups --prefix /app/ --at 21:30 --dry-run`,
@@ -75,10 +75,10 @@ func newBackupCreateCommand() *cobra.Command {
 	var ask job.Request
 	cmd := &cobra.Command{
 		Use:   "create PLACE",
-		Short: "Make a backup now",
-		Long: `Make a backup now. If there is one already, the new one has only what has changed since. If
-this command exits early, the cluster finishes the backup. If the location has an encrypted schedule, the
-backup is encrypted for the same recipients.`,
+		Short: "Create a backup now",
+		Long: `Create a backup now. If the location already has a backup, the new one is incremental. The cluster
+finishes the backup even if this command exits early. If the location has an encrypted schedule, the backup is
+encrypted for the same recipients.`,
 		Example: `  pontoon backup create /mnt/backups
   pontoon backup create s3://backups/prod --full`,
 		Args: cli.OneArg(archiveArg),
@@ -96,15 +96,15 @@ backup is encrypted for the same recipients.`,
 		},
 	}
 	o.ConnOptions.Register(cmd.Flags())
-	cmd.Flags().BoolVar(&o.NoWait, "no-wait", false, "begin it, and leave it to the cluster")
-	cmd.Flags().BoolVar(&ask.Full, "full", false, "write everything, so that older backups can go")
+	cmd.Flags().BoolVar(&o.NoWait, "no-wait", false, "start the backup and exit without waiting for it to finish")
+	cmd.Flags().BoolVar(&ask.Full, "full", false, "create a full backup, so that older backups can be pruned")
 	encryptionFlags(cmd, &ask.Recipients, &ask.Plaintext)
 	return cmd
 }
 
 func encryptionFlags(cmd *cobra.Command, recipients *[]string, plaintext *bool) {
 	cmd.Flags().StringSliceVar(recipients, "recipient", nil,
-		"encrypt for this public key of age (age1…); the cluster itself cannot read the backup then")
+		"encrypt backups for this age public key (age1…); the cluster cannot decrypt them")
 	cmd.Flags().BoolVar(plaintext, "no-encryption", false,
 		"write unencrypted backups, even if the schedule or the last backup is encrypted")
 }

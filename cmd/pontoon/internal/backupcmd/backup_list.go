@@ -23,7 +23,7 @@ func newBackupListCommand() *cobra.Command {
 	limit := 0
 	cmd := &cobra.Command{
 		Use:     "list PLACE",
-		Short:   "List the backups, newest last; the cluster need not run",
+		Short:   "List backups, oldest first (works offline)",
 		Example: "  pontoon backup list s3://backups/prod --limit 0",
 		Args:    cli.OneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -45,7 +45,7 @@ func newBackupListCommand() *cobra.Command {
 		},
 	}
 	o.RegisterOutput(cmd)
-	cmd.Flags().IntVar(&limit, "limit", 20, "at most so many, the newest; 0: all")
+	cmd.Flags().IntVar(&limit, "limit", 20, "maximum number of backups to list; the newest are kept (0: all)")
 	return cmd
 }
 
@@ -235,9 +235,10 @@ func newBackupPruneCommand() *cobra.Command {
 	dryRun := false
 	cmd := &cobra.Command{
 		Use:   "prune PLACE --keep TIME",
-		Short: "Remove old backups that no restore needs; a schedule with --keep does it by itself",
-		Long: `Remove the backups that no restore to a point in time within the last TIME needs. The last intact
-backup before that window stays. Data files are deleted by a later prune, after at least an hour.`,
+		Short: "Delete backups that are past the retention period",
+		Long: `Delete backups that are not needed to restore to a point in time within the --keep period. The last intact
+backup before that period is kept. Data files are deleted by a later prune, at least an hour later. A schedule
+with --keep prunes automatically.`,
 		Example: "  pontoon backup prune s3://backups/prod --keep 30d",
 		Args:    cli.OneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -261,7 +262,7 @@ backup before that window stays. Data files are deleted by a later prune, after 
 			return nil
 		},
 	}
-	cmd.Flags().Var(cli.DaysValue{To: &keep}, "keep", "how far back a restore has to go")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "say what would happen, and change nothing")
+	cmd.Flags().Var(cli.DaysValue{To: &keep}, "keep", "retention period: how far back a restore must remain possible, such as 30d")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show what would be deleted without deleting anything")
 	return cmd
 }

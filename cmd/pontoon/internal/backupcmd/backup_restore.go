@@ -40,14 +40,14 @@ func newBackupRestoreCommand() *cobra.Command {
 	o := &restoreOptions{}
 	cmd := &cobra.Command{
 		Use:   "restore PLACE (--prefix PREFIX | --output FILE)",
-		Short: "Set keys back to an earlier moment, or write everything to a snapshot file",
-		Long: `With --prefix, set the keys with that prefix in the running cluster back to how they were. The
-command shows what would change, and asks. Keys that are changed meanwhile are left alone, and so are keys
-with a lease. Keys that did not exist then are deleted only with --delete.
+		Short: "Restore keys to a point in time, or export a backup as a snapshot file",
+		Long: `With --prefix, restore the keys with that prefix in the running cluster. The command shows the changes and
+asks for confirmation. It skips keys that have a lease or that are modified during the restore. Keys that did not
+exist at the restore point are deleted only with --delete.
 
-With --output, write the whole store to a snapshot file, from which pontoon import makes a new cluster and
-etcdutl an etcd. Add --bump-revision 1000000000 --mark-compacted there: clients that have seen later
-revisions start anew then.`,
+With --output, write the entire store to a snapshot file, from which pontoon import or etcdutl can create a new
+cluster. Pass --bump-revision 1000000000 --mark-compacted to those commands, so that clients that have seen later
+revisions resynchronize.`,
 		Example: `  pontoon backup restore /mnt/backups --prefix /app/ --at 21:30 --dry-run
   pontoon backup restore /mnt/backups --at "2026-12-18 21:30" --output all.db`,
 		Args: cli.OneArg(archiveArg),
@@ -75,13 +75,13 @@ revisions start anew then.`,
 	}
 	o.Register(cmd, false)
 	fs := cmd.Flags()
-	fs.StringVar(&o.prefix, "prefix", "", "which keys; an empty prefix means all")
-	fs.StringVar(&o.output, "output", "", "write a snapshot file instead")
+	fs.StringVar(&o.prefix, "prefix", "", "restore keys with this prefix in the running cluster (empty: all keys)")
+	fs.StringVar(&o.output, "output", "", "write a snapshot file to this path instead of restoring to the cluster")
 	fs.StringVar(&o.at, "at", "",
-		"point in time, such as 21:30, \"2026-12-18 21:30\", or 5m for that long ago (default: the last backup)")
-	fs.Int64Var(&o.revision, "revision", 0, "the revision, instead of --at")
-	fs.StringVar(&o.identity, "identity", "", "file with your age identity, if the backups are encrypted")
-	fs.BoolVar(&o.deletions, "delete", false, "delete the keys that did not exist then")
+		"point in time to restore: 21:30, \"2026-12-18 21:30\", or 5m for five minutes ago (default: the latest backup)")
+	fs.Int64Var(&o.revision, "revision", 0, "revision to restore, instead of a point in time")
+	fs.StringVar(&o.identity, "identity", "", "path to the age identity file that decrypts the backups")
+	fs.BoolVar(&o.deletions, "delete", false, "delete keys that did not exist at the restore point")
 	return cmd
 }
 

@@ -38,10 +38,10 @@ func newBackupScheduleCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "schedule [PLACE]",
 		Short: "Create, edit or list backup schedules",
-		Long: `Create or edit the backup schedule of a location. An edit changes only the fields whose flags are given;
-the defaults apply to new schedules. Without a PLACE, list the schedules and their last backups.
+		Long: `Create or edit the backup schedule for a location. An edit changes only the fields that you specify; the
+defaults apply to new schedules. With no arguments, list the schedules and their latest backups.
 
-Between two backups the cluster keeps the history that the next one needs, even if it is compacted.`,
+The cluster retains the history that the next backup needs, even across compactions.`,
 		Example: `  pontoon backup schedule s3://backups/prod --every 5m --full 7d --keep 30d
   pontoon backup schedule
   pontoon backup schedule s3://backups/prod --off`,
@@ -55,11 +55,11 @@ Between two backups the cluster keeps the history that the next one needs, even 
 	}
 	o.Register(cmd)
 	fs, s := cmd.Flags(), &o.named
-	fs.Var(cli.DaysValue{To: &s.Every}, "every", "time between two backups; this much can be lost with the cluster")
-	fs.Var(cli.DaysValue{To: &s.Full}, "full", "time between two full backups")
-	fs.Var(cli.DaysValue{To: &s.Keep}, "keep", "how far back a restore can go; 0 keeps all backups")
-	fs.Var(cli.DaysValue{To: &s.HoldMax}, "hold-max", "how long history is kept for a backup that does not succeed")
-	fs.BoolVar(&o.off, "off", false, "remove the schedule; existing backups stay")
+	fs.Var(cli.DaysValue{To: &s.Every}, "every", "interval between backups, and so the most data that losing the cluster can cost")
+	fs.Var(cli.DaysValue{To: &s.Full}, "full", "interval between full backups")
+	fs.Var(cli.DaysValue{To: &s.Keep}, "keep", "retention period: how far back a restore is possible (0: keep all backups)")
+	fs.Var(cli.DaysValue{To: &s.HoldMax}, "hold-max", "maximum time to retain history for a backup that keeps failing")
+	fs.BoolVar(&o.off, "off", false, "remove the schedule and keep existing backups")
 	encryptionFlags(cmd, &s.Recipients, &s.Plaintext)
 	return cmd
 }

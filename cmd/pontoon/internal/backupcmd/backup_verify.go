@@ -22,11 +22,11 @@ func newBackupVerifyCommand() *cobra.Command {
 	restore, identity := false, ""
 	cmd := &cobra.Command{
 		Use:   "verify PLACE",
-		Short: "Read all backups back, and compare them with what was written",
-		Long: `Read all backups back, and compare them with what was written. The cluster need not run.
+		Short: "Verify the integrity of backups",
+		Long: `Read all backups and verify them against their checksums. This does not require a running cluster.
 
-With --restore, the last backup is also restored into a temporary directory, and its hash compared with
-that of the running cluster at the same revision.
+With --restore, also restore the latest backup into a temporary directory and compare its hash with the running
+cluster's hash at the same revision.
 
 The exit code is 1 if a backup is corrupt or differs from the cluster, and 3 if --restore could not compare it.`,
 		Example: "  pontoon backup verify s3://backups/prod --restore",
@@ -62,8 +62,8 @@ The exit code is 1 if a backup is corrupt or differs from the cluster, and 3 if 
 	}
 	o.Register(cmd.Flags())
 	fs := cmd.Flags()
-	fs.BoolVar(&restore, "restore", false, "restore the last backup for a test, and compare its hash")
-	fs.StringVar(&identity, "identity", "", "file with your age identity, if the backups are encrypted")
+	fs.BoolVar(&restore, "restore", false, "test-restore the latest backup and compare its hash with the cluster's")
+	fs.StringVar(&identity, "identity", "", "path to the age identity file that decrypts the backups")
 	return cmd
 }
 

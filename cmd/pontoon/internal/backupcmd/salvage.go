@@ -27,14 +27,14 @@ func newSalvageCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "salvage DIR…",
-		Short: "Save the data directories of a stopped cluster to a snapshot file",
-		Long: `DIR are the data directories of all surviving nodes of one cluster. Stop these nodes first.
+		Short: "Build a snapshot file from a stopped cluster's data directories",
+		Long: `Build a snapshot file from the data directories of all surviving nodes of a cluster. Stop those nodes first.
 
-The command reports what may be missing, and then writes a snapshot file. It does not change the directories.
-It works on copies, which share the large files with the originals if they are on the same file system.
+The command reports which data may be missing, then writes the file. It does not modify the directories: it works
+on copies, which share large files with the originals when they are on the same file system.
 
-No acknowledged write is missing from a range if a majority of its replicas is in the directories. If the lost
-nodes can still be started, start them instead. If the surviving nodes still run, see pontoon range recover.`,
+A range loses no acknowledged write if the directories contain a quorum of its replicas. If the lost nodes can
+still be started, start them instead. If the surviving nodes are still running, see pontoon range recover.`,
 		Example: `  pontoon salvage /var/lib/pontoon --out rest.db
   pontoon import rest.db --bump-revision 1000000000 --mark-compacted …`,
 		Args: func(_ *cobra.Command, args []string) error {
@@ -80,10 +80,10 @@ nodes can still be started, start them instead. If the surviving nodes still run
 			})
 		},
 	}
-	cmd.Flags().StringVar(&out, "out", "", "the snapshot file to write")
+	cmd.Flags().StringVar(&out, "out", "", "path of the snapshot file to write")
 	cmd.Flags().StringVar(&scratch, "scratch-dir", "", "directory for the working copies (default: next to each DIR)")
 	cmd.Flags().BoolVar(&partial, "partial", false, "write the file even if some ranges have no replica in any DIR")
-	cmd.Flags().BoolVar(&verbose, "verbose", false, "print the log of the nodes that read the copies")
+	cmd.Flags().BoolVar(&verbose, "verbose", false, "print the logs of the temporary nodes that read the copies")
 	return cmd
 }
 

@@ -41,13 +41,13 @@ func newSnapshotSaveCommand() *cobra.Command {
 	var rate string
 	cmd := &cobra.Command{
 		Use:   "save FILE",
-		Short: "Save all keys with their history, as of one revision",
-		Long: `The file is that of etcdctl snapshot save: etcdutl and etcd read it, too.
+		Short: "Save a consistent snapshot of all keys and their history",
+		Long: `Save a snapshot in the format of etcdctl snapshot save, which etcd and etcdutl can also read.
 
-If the connection breaks, the command goes on where it was. If the command itself is interrupted, start it
-again within ten minutes with the same FILE: it goes on, too.`,
+The download resumes automatically after a connection failure. If the command is interrupted, run it again with
+the same FILE within ten minutes to resume.`,
 		Example: `  pontoon snapshot save backup.db
-  pontoon snapshot save backup.db --rate 20MiB     # at most 20 MiB in a second`,
+  pontoon snapshot save backup.db --rate 20MiB     # limit to 20 MiB/s`,
 		Args: cli.OneArg("the file to write"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.path = args[0]
@@ -68,7 +68,7 @@ again within ten minutes with the same FILE: it goes on, too.`,
 		},
 	}
 	o.admin.Register(cmd.Flags())
-	cmd.Flags().StringVar(&rate, "rate", "", "most bytes in a second, such as 20MiB (default: no limit)")
+	cmd.Flags().StringVar(&rate, "rate", "", "maximum download rate per second, such as 20MiB (default: no limit)")
 	return cmd
 }
 

@@ -18,8 +18,8 @@ func newSnapshotStatusCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:   "status FILE",
-		Short: "Verify a snapshot file, and show its hash, revision and size",
-		Long: `Read a whole snapshot file, and fail if it is corrupt. The values and their JSON names are those of
+		Short: "Verify a snapshot file and show its hash, revision and size",
+		Long: `Read an entire snapshot file and fail if it is corrupt. The values and JSON field names match those of
 etcdutl snapshot status.`,
 		Example: `  pontoon snapshot status backup.db -o json`,
 		Args:    cli.OneArg("the snapshot file"),

@@ -29,10 +29,10 @@ type ChangeOptions struct {
 func (o *ChangeOptions) Register(cmd *cobra.Command, waits bool) {
 	fs := cmd.Flags()
 	o.ConnOptions.Register(fs)
-	fs.BoolVarP(&o.Yes, "yes", "y", false, "do not ask")
-	fs.BoolVar(&o.DryRun, "dry-run", false, "say what would happen, and change nothing")
+	fs.BoolVarP(&o.Yes, "yes", "y", false, "skip the confirmation prompt")
+	fs.BoolVar(&o.DryRun, "dry-run", false, "show what would happen without changing anything")
 	if waits {
-		fs.BoolVar(&o.NoWait, "no-wait", false, "begin it, and leave it to the cluster")
+		fs.BoolVar(&o.NoWait, "no-wait", false, "start the operation and exit without waiting for it to finish")
 	}
 }
 

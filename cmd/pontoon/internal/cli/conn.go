@@ -82,15 +82,16 @@ func (o *ConnOptions) Register(fs *pflag.FlagSet) {
 // RegisterConnection adds the flags that say how to reach the cluster.
 func (o *ConnOptions) RegisterConnection(fs *pflag.FlagSet) {
 	o.Flags, o.Endpoints = fs, []string{"127.0.0.1:2379"}
-	fs.Var(ListValue{&o.Endpoints}, "endpoints", "client addresses of the cluster; one that works is enough")
-	fs.StringVar(&o.tls.TrustedCAFile, "cacert", "", "CA that the nodes' certificates come from")
-	fs.StringVar(&o.tls.CertFile, "cert", "", "certificate to show")
-	fs.StringVar(&o.tls.KeyFile, "key", "", "its key")
-	fs.BoolVar(&o.trusting, "insecure-skip-tls-verify", false, "take any certificate, as those of --auto-tls")
-	fs.StringVar(&o.Login.User, "user", "", "user of the cluster, as NAME or NAME:PASSWORD")
+	fs.Var(ListValue{&o.Endpoints}, "endpoints", "comma-separated client addresses of the cluster; one reachable node is enough")
+	fs.StringVar(&o.tls.TrustedCAFile, "cacert", "", "path to the CA bundle that verifies the servers' TLS certificates")
+	fs.StringVar(&o.tls.CertFile, "cert", "", "path to the client's TLS certificate")
+	fs.StringVar(&o.tls.KeyFile, "key", "", "path to the client's TLS private key")
+	fs.BoolVar(&o.trusting, "insecure-skip-tls-verify", false, "skip verification of the servers' TLS certificates (for "+
+		"example, with --auto-tls)")
+	fs.StringVar(&o.Login.User, "user", "", "user to authenticate as: NAME or NAME:PASSWORD")
 	fs.StringVar(&o.Login.password, "password", "",
-		"its password; ETCDCTL_PASSWORD hides it from other users of the machine")
-	fs.DurationVar(&o.Timeout, "command-timeout", 10*time.Second, "how long the cluster may take for one answer")
+		"password for --user; set ETCDCTL_PASSWORD instead to hide it from other local users")
+	fs.DurationVar(&o.Timeout, "command-timeout", 10*time.Second, "timeout for each request to the cluster")
 	o.etcdctl.register(fs)
 }
 

@@ -39,21 +39,21 @@ const etcdctlFlag = "etcdctl"
 
 func (o *etcdctlOptions) register(fs *pflag.FlagSet) {
 	own := pflag.NewFlagSet("", pflag.ContinueOnError)
-	own.DurationVar(&o.dialTimeout, "dial-timeout", 0, "how long a login may take")
-	own.DurationVar(&o.pingEvery, "keepalive-time", 0, "how often to ping a silent node")
-	own.DurationVar(&o.pingTimeout, "keepalive-timeout", 6*time.Second, "how long to wait for its answer")
-	own.IntVar(&o.sendMax, "max-request-bytes", 0, "greatest request")
-	own.IntVar(&o.receiveMax, "max-recv-bytes", 0, "greatest answer")
-	own.StringVar(&o.token, "auth-jwt-token", "", "token to show instead of --user")
-	own.Var(notValue{&o.secure}, "insecure-transport", "use TLS only if another option asks for it")
-	own.BoolVar(&o.debug, "debug", false, "log what the connections do")
-	own.StringVarP(&o.domain, "discovery-srv", "d", "", "domain whose SRV records name the endpoints")
-	own.StringVar(&o.service, "discovery-srv-name", "", "suffix of the service in these records")
-	own.Var(notValue{&o.onlySecure}, "insecure-discovery", "use endpoints without TLS, too")
+	own.DurationVar(&o.dialTimeout, "dial-timeout", 0, "timeout for connecting and authenticating")
+	own.DurationVar(&o.pingEvery, "keepalive-time", 0, "interval between keepalive pings on an idle connection")
+	own.DurationVar(&o.pingTimeout, "keepalive-timeout", 6*time.Second, "timeout for the response to a keepalive ping")
+	own.IntVar(&o.sendMax, "max-request-bytes", 0, "maximum request size in bytes")
+	own.IntVar(&o.receiveMax, "max-recv-bytes", 0, "maximum response size in bytes")
+	own.StringVar(&o.token, "auth-jwt-token", "", "JWT to authenticate with instead of --user")
+	own.Var(notValue{&o.secure}, "insecure-transport", "connect without TLS unless another flag requires it")
+	own.BoolVar(&o.debug, "debug", false, "log connection activity")
+	own.StringVarP(&o.domain, "discovery-srv", "d", "", "domain whose SRV records list the endpoints")
+	own.StringVar(&o.service, "discovery-srv-name", "", "service name suffix for the --discovery-srv lookup")
+	own.Var(notValue{&o.onlySecure}, "insecure-discovery", "accept discovered endpoints that do not use TLS")
 	for _, name := range []string{"insecure-transport", "insecure-discovery"} {
 		own.Lookup(name).NoOptDefVal = "true"
 	}
-	own.Bool("hex", false, "ids are always hexadecimal, and so are bytes that cannot be printed")
+	own.Bool("hex", false, "no effect: IDs and non-printable bytes are always shown in hexadecimal")
 	own.VisitAll(func(f *pflag.Flag) { hide(f); fs.AddFlag(f) })
 }
 
@@ -126,7 +126,7 @@ var onlyText = []string{"text"}
 
 // RegisterWriteOut adds --write-out to the flags of a command.
 func RegisterWriteOut(fs *pflag.FlagSet, to *string, formats []string) {
-	fs.Var(writeOut{to, formats}, "write-out", "the same as --output")
+	fs.Var(writeOut{to, formats}, "write-out", "alias for --output")
 	hide(fs.Lookup("write-out"))
 }
 

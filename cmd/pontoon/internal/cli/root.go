@@ -17,19 +17,20 @@ import (
 func NewRoot(commands ...*cobra.Command) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "pontoon",
-		Short: "An etcd v3 store cut into ranges, each its own Raft group",
-		Long: `Pontoon is an etcd v3 store whose keyspace is cut into ranges, each its own Raft group.
-Clients of etcd (etcdctl, clientv3, kube-apiserver) use it unchanged.`,
-		Example: `  pontoon dev                        # three nodes on this machine, to try it
-  pontoon server --name n1 …         # a node of a cluster, with etcd's flags
-  pontoon cluster status             # how a running cluster is
-  pontoon range list                 # its ranges`,
+		Short: "A distributed key-value store with the etcd v3 API",
+		Long: `Pontoon is a distributed key-value store with the etcd v3 API. Its keyspace is split into ranges, each
+replicated by its own Raft group. etcd clients (etcdctl, clientv3, kube-apiserver) work unchanged.`,
+		Example: `  pontoon dev                        # start a local three-node cluster
+  pontoon server --name n1 …         # run a node, with etcd's flags
+  pontoon cluster status             # check cluster health
+  pontoon range list                 # list ranges`,
 		SilenceUsage:  true,
 		SilenceErrors: true,
 	}
 	root.SetHelpFunc(term.HelpOnTerminal(root.HelpFunc()))
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error { return flagError(c, err) })
 	root.AddCommand(commands...)
+	groupCommands(root)
 	return root
 }
 

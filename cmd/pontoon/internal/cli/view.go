@@ -44,13 +44,13 @@ func (o *ViewOptions) Register(cmd *cobra.Command) {
 	fs := cmd.Flags()
 	o.ConnOptions.RegisterConnection(fs)
 	o.RegisterOutput(cmd)
-	fs.DurationVarP(&o.Watch, "watch", "w", 0, "look again every few seconds (-w 5s), until Ctrl-C")
+	fs.DurationVarP(&o.Watch, "watch", "w", 0, "refresh at this interval (for example, -w 5s) until interrupted")
 	fs.Lookup("watch").NoOptDefVal = WatchEvery.String()
 }
 
 // RegisterOutput adds the flags that select the output format.
 func (o *ViewOptions) RegisterOutput(cmd *cobra.Command) {
-	cmd.Flags().StringVarP(&o.output, "output", "o", "table", strings.Join(Formats, ", "))
+	cmd.Flags().StringVarP(&o.output, "output", "o", "table", "output format: "+strings.Join(Formats, ", "))
 	RegisterWriteOut(cmd.Flags(), &o.output, Formats)
 	Complete(cmd, "output", Formats...)
 }

@@ -43,11 +43,11 @@ func newDevCommand() *cobra.Command {
 	o := &devOptions{}
 	cmd := &cobra.Command{
 		Use:   "dev",
-		Short: "Run a local cluster in this process, to try things on",
+		Short: "Run a local development cluster in one process",
 		Example: `  pontoon dev                                # three nodes, data removed at exit
-  pontoon dev --nodes 1 --data-dir ./data    # one node that keeps its data
+  pontoon dev --nodes 1 --data-dir ./data    # one node with persistent data
   pontoon dev --splits 16                    # sixteen ranges
-  pontoon dev --splits /registry/,/users/    # cut at these keys`,
+  pontoon dev --splits /registry/,/users/    # split at these keys`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return runDev(cmd.Context(), term.Unbroken(cmd.OutOrStdout()), o)
@@ -56,10 +56,11 @@ func newDevCommand() *cobra.Command {
 	fs := cmd.Flags()
 	fs.SortFlags = false
 	o.splits = [][]byte{[]byte("f"), []byte("m"), []byte("t")}
-	fs.IntVar(&o.nodes, "nodes", 3, "how many nodes, 1, 3 or 5")
-	fs.StringVar(&o.dataDir, "data-dir", "", "keep the data here (default: a temporary directory, removed at exit)")
-	fs.Uint16Var(&o.clientPort, "client-port", 2379, "client port of the first node; the others take the next ones (0: any free ports)")
-	fs.Var(splitsValue{&o.splits}, "splits", "cut the user keys into n ranges, or at these keys (k1,k2,…)")
+	fs.IntVar(&o.nodes, "nodes", 3, "number of nodes: 1, 3 or 5")
+	fs.StringVar(&o.dataDir, "data-dir", "", "directory for persistent data (default: a temporary directory, removed at exit)")
+	fs.Uint16Var(&o.clientPort, "client-port", 2379, "client port of the first node; other nodes use the following ports "+
+		"(0: any free ports)")
+	fs.Var(splitsValue{&o.splits}, "splits", "number of initial ranges, or comma-separated keys to split at")
 	o.log.register(fs)
 	o.log.level, o.log.format = "warn", "console"
 	fs.Lookup("log-level").DefValue, fs.Lookup("log-format").DefValue = "warn", "console"

@@ -36,14 +36,14 @@ type importOptions struct {
 func (o *serverOptions) importFlags(fs *pflag.FlagSet) {
 	i := &o.imports
 	fs.StringVar(&i.file, "import", "",
-		"begin with the data of this `file` of etcd, if the data directory is empty (see pontoon import)")
+		"import this etcd snapshot `file` if the data directory is empty (see pontoon import)")
 	fs.BoolVar(&i.SkipHashCheck, "skip-hash-check", false,
-		"import a file without a checksum, or with a wrong one")
-	fs.Uint64Var(&i.BumpRevision, "bump-revision", 0, "begin that many revisions after the file's last one")
+		"import a snapshot even if its checksum is missing or wrong")
+	fs.Uint64Var(&i.BumpRevision, "bump-revision", 0, "number of revisions to add to the snapshot's latest revision")
 	fs.BoolVar(&i.MarkCompacted, "mark-compacted", false,
-		"forget the past, so that watchers start anew (needed with --bump-revision)")
+		"mark the history as compacted, so that watchers resynchronize (required with --bump-revision)")
 	fs.BoolVar(&i.WithoutAuth, "without-auth", false,
-		"leave out users and roles, and let every client do everything")
+		"do not import users and roles; all clients get full access")
 }
 
 // importHelp are the flags that the help of `pontoon import` lists. It accepts all flags of the server, so
@@ -58,17 +58,16 @@ func newImportCommand() *cobra.Command {
 	var past pastOptions
 	cmd := &cobra.Command{
 		Use:   "import FILE",
-		Short: "Begin a new cluster with the data of an etcd, or with backups",
-		Long: `Fill the data directory of a new node with the data of an etcd, 3.4 to 3.7. FILE is a snapshot
-(etcdctl snapshot save), or the data directory of a member that was stopped. Revisions, versions, leases,
-users and roles stay as they are.
+		Short: "Initialize a new cluster's node from etcd data or a backup",
+		Long: `Initialize a new node's data directory from etcd 3.4 to 3.7. FILE is a snapshot (etcdctl snapshot save) or
+the data directory of a stopped member. Revisions, versions, leases, users and roles are preserved.
 
-FILE can also be a backup location (pontoon backup). The new cluster then begins 10^9 revisions ahead of the
-restored one, so that clients notice the change. Quotas and balance settings are restored; backup
-schedules are only listed.
+FILE can also be a backup location (see pontoon backup). The new cluster then starts 10^9 revisions ahead of the
+restored revision, so that clients detect the restore. Quotas and rebalancing settings are restored; backup
+schedules are listed but not restored.
 
-Run it for every node of the new cluster, with the same file and the same --initial-cluster. Then start
-the nodes with the same flags.`,
+Run this command for every node of the new cluster, with the same FILE and --initial-cluster. Then start the
+nodes with the same flags.`,
 		Example: `  pontoon import backup.db --name n1 --data-dir /var/lib/pontoon \
     --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380`,
 		Args: func(_ *cobra.Command, args []string) error {
@@ -96,11 +95,11 @@ func NewRestoreCommand() *cobra.Command {
 	o.imports.keepMembers = true
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
-		Short: "Restore a snapshot file to the data directory of a new cluster's member",
-		Long: `Create a member's data directory from a snapshot file, with the flags of etcdutl snapshot restore.
+		Short: "Restore a snapshot file into a new member's data directory",
+		Long: `Create a member's data directory from a snapshot file. The flags match those of etcdutl snapshot restore.
 
-Run it for every member, with the same file and the same --initial-cluster. The directory keeps the
-membership, so the server ignores its own --initial-cluster flags.`,
+Run this command for every member, with the same file and --initial-cluster. The membership is stored in the
+directory, so the server ignores its own --initial-cluster flags.`,
 		Example: `  pontoon snapshot restore backup.db --name n1 --data-dir /var/lib/pontoon \
     --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380 \
     --bump-revision 1000000000 --mark-compacted`,

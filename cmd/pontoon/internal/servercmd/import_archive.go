@@ -33,13 +33,13 @@ type pastOptions struct {
 func (o *pastOptions) register(fs *pflag.FlagSet) {
 	o.flags = fs
 	fs.StringVar(&o.at, "at", "",
-		"with backups: the point in time, such as 21:30 or \"2026-12-18 21:30\" (default: the last backup)")
-	fs.Int64Var(&o.revision, "revision", 0, "with backups: the revision, instead of --at")
+		"point in time to restore from a backup location, such as 21:30 or \"2026-12-18 21:30\" (default: the latest backup)")
+	fs.Int64Var(&o.revision, "revision", 0, "revision to restore from a backup location, instead of a point in time")
 	fs.BoolVar(&o.keepRevisions, "keep-revisions", false,
-		"with backups: go on with the revisions of the last one, even if clients have seen later ones")
-	fs.StringVar(&o.identity, "identity", "", "with backups: file with your age identity, to decrypt them")
+		"continue from the backup's revision without a bump, even if clients have seen later revisions")
+	fs.StringVar(&o.identity, "identity", "", "path to the age identity file that decrypts the backups")
 	fs.BoolVar(&o.withoutSettings, "without-settings", false,
-		"with backups: leave out quotas and balance settings")
+		"do not restore quotas and rebalancing settings from a backup location")
 }
 
 // checkFlags rejects flags that would have no effect on the kind of source, or that contradict each other.

@@ -28,11 +28,11 @@ func newServerCommand() *cobra.Command { return newServerOptions().command() }
 func (o *serverOptions) command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "server",
-		Short: "Run one node of a cluster, with etcd's flags",
-		Long: `Run one node of a cluster. The flags are etcd's where both have the thing; the rest of etcd's are accepted with a
-warning that says why they do nothing. Every flag can also be set as PONTOON_… or ETCD_… in the environment
-(--data-dir: PONTOON_DATA_DIR), or in a YAML file of etcd's form.`,
-		Example: `  pontoon server                            # a cluster of one, on etcd's ports
+		Short: "Run a node (accepts etcd's flags)",
+		Long: `Run one node of a cluster. Flags have the same names as in etcd; etcd flags that do not apply are accepted
+and ignored with a warning. You can also set any flag through a PONTOON_ or ETCD_ environment variable
+(PONTOON_DATA_DIR for --data-dir), or in an etcd-style YAML configuration file.`,
+		Example: `  pontoon server                            # single node on etcd's ports
   pontoon server --name n1 --data-dir /var/lib/pontoon \
     --listen-client-urls http://0.0.0.0:2379 \
     --advertise-client-urls http://n1:2379 \
@@ -79,9 +79,9 @@ func (o *serverOptions) usage(w io.Writer, c *cobra.Command) error {
 			accepted = append(accepted, "--"+f.name)
 		}
 	}
-	fmt.Fprintf(w, "\nAccepted for etcd's sake, as are the --experimental-… names of etcd 3.5, with a warning that says why each does nothing:\n")
+	fmt.Fprintf(w, "\nAccepted for etcd compatibility and ignored with a warning (as are etcd 3.5's --experimental-* flags):\n")
 	printWords(w, accepted, width-2)
-	fmt.Fprintf(w, "\nRefused, because the node would not be what was asked for:\n")
+	fmt.Fprintf(w, "\nUnsupported (the node exits with an error):\n")
 	printWords(w, refused, width-2)
 	return nil
 }

@@ -13,16 +13,16 @@ type inertFlag struct {
 
 // Reasons that several flags share.
 const (
-	noBbolt     = "there is no bbolt file; the engine has its own settings, --engine-*"
-	noSnapshots = "Raft logs are cut by how far followers have applied, and there are no snapshot or WAL files to keep"
+	noBbolt     = "Pontoon does not use bbolt; tune the storage engine with the --engine-* flags"
+	noSnapshots = "Raft logs are truncated as followers apply them, so there are no snapshot or WAL files to retain"
 	noDiscovery = "discovery services are not supported; list the nodes in --initial-cluster"
-	obsolete    = "etcd has dropped it as well"
-	isCompared  = "replicas are always compared in the background, at a pace of their own"
-	noV2        = "there is no v2 API"
-	leaseTimes  = "what is left of a lease is always kept"
-	noDowngrade = "no etcd can read the data, and the earlier release of Pontoon needs no preparation"
-	timedWhole  = "requests are timed as a whole, see --warning-unary-request-duration"
-	ownPace     = "old revisions are removed in the background at the engine's own pace"
+	obsolete    = "etcd has also removed this flag"
+	isCompared  = "replica consistency is always checked in the background, at an automatic rate"
+	noV2        = "the v2 API is not supported"
+	leaseTimes  = "remaining lease TTLs are always persisted"
+	noDowngrade = "etcd cannot read Pontoon's data, and a rollback to the previous Pontoon release needs no preparation"
+	timedWhole  = "only whole requests are timed; see --warning-unary-request-duration"
+	ownPace     = "compacted revisions are removed in the background, at an automatic rate"
 )
 
 // inertFlags are the flags of etcd 3.7 that have no effect here. The table is never changed.
@@ -31,15 +31,15 @@ var inertFlags = []inertFlag{
 	{name: "snapshot-catchup-entries", why: noSnapshots},
 	{name: "max-snapshots", why: noSnapshots},
 	{name: "max-wals", why: noSnapshots},
-	{name: "initial-election-tick-advance", boolean: true, why: "a group that has never had a leader elects one at once"},
+	{name: "initial-election-tick-advance", boolean: true, why: "a new Raft group elects its first leader immediately"},
 	{name: "memory-mlock", boolean: true, why: noBbolt},
 	{name: "backend-bbolt-freelist-type", why: noBbolt},
 	{name: "backend-batch-interval", why: noBbolt},
 	{name: "backend-batch-limit", why: noBbolt},
 	{name: "bootstrap-defrag-threshold-megabytes", why: noBbolt},
-	{name: "raft-read-timeout", why: "nodes keep long-lived streams, which count as dead after an election timeout"},
-	{name: "raft-write-timeout", why: "nodes keep long-lived streams, which count as dead after an election timeout"},
-	{name: "feature-gates", why: "etcd's feature gates switch code that is not here"},
+	{name: "raft-read-timeout", why: "peer streams are long-lived and time out after an election timeout"},
+	{name: "raft-write-timeout", why: "peer streams are long-lived and time out after an election timeout"},
+	{name: "feature-gates", why: "etcd's feature gates do not apply to Pontoon"},
 
 	{name: "discovery", refuse: true, why: noDiscovery},
 	{name: "discovery-token", refuse: true, why: noDiscovery},
@@ -60,7 +60,7 @@ var inertFlags = []inertFlag{
 	{name: "discovery-fallback", silent: "exit", why: noDiscovery},
 	{name: "discovery-proxy", why: noDiscovery},
 
-	{name: "strict-reconfig-check", boolean: true, silent: "true", why: "changes that would cost a quorum are always refused"},
+	{name: "strict-reconfig-check", boolean: true, silent: "true", why: "membership changes that would lose quorum are always rejected"},
 	{name: "pre-vote", boolean: true, silent: "true", why: "pre-vote is always on"},
 	{name: "v2-deprecation", why: "there is no v2 store"},
 
@@ -75,12 +75,12 @@ var inertFlags = []inertFlag{
 	{name: "warning-apply-duration", why: timedWhole},
 	{name: "downgrade-check-time", why: noDowngrade},
 
-	{name: "unsafe-no-fsync", boolean: true, silent: "false", why: "what is acknowledged is always synced"},
+	{name: "unsafe-no-fsync", boolean: true, silent: "false", why: "acknowledged writes are always synced to disk"},
 
 	// Flags of etcd 3.4 to 3.6, which guides and manifests still use.
 	{name: "enable-v2", boolean: true, silent: "false", why: noV2},
 	{name: "experimental-enable-v2v3", why: noV2},
-	{name: "proxy", silent: "off", refuse: true, why: "a proxy for the v2 API is not supported; leave the flag out"},
+	{name: "proxy", silent: "off", refuse: true, why: "the v2 proxy is not supported; remove the flag"},
 	{name: "proxy-failure-wait", why: obsolete},
 	{name: "proxy-refresh-interval", why: obsolete},
 	{name: "proxy-dial-timeout", why: obsolete},
