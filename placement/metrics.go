@@ -43,7 +43,14 @@ func newServiceMetrics(r prometheus.Registerer, s *Service) *serviceMetrics {
 }
 
 // Describe implements prometheus.Collector.
-func (m *serviceMetrics) Describe(ch chan<- *prometheus.Desc) { prometheus.DescribeByCollect(m, ch) }
+func (m *serviceMetrics) Describe(ch chan<- *prometheus.Desc) {
+	for _, d := range []*prometheus.Desc{
+		descServing, descEpoch, descLease, descIssued, descServed, descRefused, descCeilings, descSuperseded, descSessions,
+		descRegistered, descFloor, descHold, descHoldAge, descQuota, descRanges, descNodes, descMayFail, descPaused,
+	} {
+		ch <- d
+	}
+}
 
 // Collect implements prometheus.Collector.
 func (m *serviceMetrics) Collect(ch chan<- prometheus.Metric) {
