@@ -1,7 +1,7 @@
 # Habits. Everything here also works as plain go commands; see README.md.
 GO ?= go
 
-.PHONY: build test race lint vuln proto bench smoke chaos compare release
+.PHONY: build test race lint vuln proto bench smoke chaos compare release reference
 
 build:            ## the binary, at bin/pontoon
 	$(GO) build -buildvcs=auto -o bin/pontoon ./cmd/pontoon
@@ -40,3 +40,7 @@ compare:          ## side by side with etcd under its own benchmark
 
 release:          ## archives, checksums and Debian packages, in dist/
 	deploy/release
+
+reference:        ## regenerate docs/reference from the code
+	$(GO) test ./cmd/pontoon ./cmd/pontoon/internal/admincmd ./cmd/pontoon/internal/servercmd ./router/internal/gateway \
+		-run Reference -golden.update

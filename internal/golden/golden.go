@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("golden.update", false, "write the files in testdata anew")
+var update = flag.Bool("golden.update", false, "rewrite the golden files")
 
 // Read returns a file in testdata.
 func Read(t *testing.T, name string) string {
@@ -25,7 +25,11 @@ func Read(t *testing.T, name string) string {
 // Check compares text with a file in testdata.
 func Check(t *testing.T, name, text string) {
 	t.Helper()
-	path := filepath.Join("testdata", name)
+	check(t, filepath.Join("testdata", name), text)
+}
+
+func check(t *testing.T, path, text string) {
+	t.Helper()
 	if *update {
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			t.Fatal(err)

@@ -58,48 +58,51 @@ type AdminClient interface {
 	RangeList(ctx context.Context, in *RangeListRequest, opts ...grpc.CallOption) (*RangeListResponse, error)
 	// RangeShow shows one range with all its replicas.
 	RangeShow(ctx context.Context, in *RangeShowRequest, opts ...grpc.CallOption) (*RangeShowResponse, error)
-	// These change one range. With preview set they check and say what would come of it, and change nothing.
-	//
-	// RangeSplit cuts a range in two. It answers when the directory knows of the new one.
+	// RangeSplit splits a range in two, and returns once the directory has the new range. Like the next three methods, it only
+	// checks the change and reports its effect if preview is set.
 	RangeSplit(ctx context.Context, in *RangeSplitRequest, opts ...grpc.CallOption) (*RangeChangeResponse, error)
-	// RangeMerge has a range absorb its right neighbour.
+	// RangeMerge merges a range with its right neighbor.
 	RangeMerge(ctx context.Context, in *RangeMergeRequest, opts ...grpc.CallOption) (*RangeChangeResponse, error)
-	// RangeTransfer hands the leadership of a range to another of its voters. It answers when that has begun.
+	// RangeTransfer starts to transfer the leadership of a range to another voter.
 	RangeTransfer(ctx context.Context, in *RangeTransferRequest, opts ...grpc.CallOption) (*RangeChangeResponse, error)
-	// RangeMove begins a job that puts a replica on one node in the place of that on another.
+	// RangeMove starts a job that moves a replica from one node to another.
 	RangeMove(ctx context.Context, in *RangeMoveRequest, opts ...grpc.CallOption) (*RangeChangeResponse, error)
-	// RangeCheck compares the replicas of a range. One that differs from the majority is fenced and replaced.
+	// RangeCheck compares the replicas of a range. A replica that is inconsistent with the majority is fenced and replaced.
 	RangeCheck(ctx context.Context, in *RangeCheckRequest, opts ...grpc.CallOption) (*RangeCheckResponse, error)
-	// SnapshotSave streams a snapshot of the whole cluster: etcd's database file, as Maintenance.Snapshot does. It also
-	// says how far it is, can be slowed down, and goes on after a broken connection.
+	// SnapshotSave streams a snapshot of the whole cluster in etcd's format, as Maintenance.Snapshot does. It also reports
+	// progress, can be rate-limited, and resumes after a broken connection.
 	SnapshotSave(ctx context.Context, in *SnapshotSaveRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SnapshotSaveResponse], error)
-	// Plan asks placement what it would do, what it is doing, and how the nodes are.
+	// Plan returns the planned and running rebalancing steps, and the state of each node.
 	Plan(ctx context.Context, in *PlanQuery, opts ...grpc.CallOption) (*PlanReply, error)
-	// NodeState says what is wanted of a node. A node that lives is not gone while a range has a replica there.
+	// NodeState drains, undrains, decommissions or removes a node. A live node cannot be removed while it has replicas.
 	NodeState(ctx context.Context, in *SetNodeState, opts ...grpc.CallOption) (*Recorded, error)
-	// JobEnd gives up a job. What it has done stays.
+	// JobEnd cancels a job. Its completed steps are not rolled back.
 	JobEnd(ctx context.Context, in *EndJob, opts ...grpc.CallOption) (*Recorded, error)
+	// Settings returns all cluster settings.
 	Settings(ctx context.Context, in *SettingsRequest, opts ...grpc.CallOption) (*SettingsResponse, error)
+	// SettingPut changes one cluster setting.
 	SettingPut(ctx context.Context, in *SettingRecord, opts ...grpc.CallOption) (*Recorded, error)
-	// FinishUpgrade puts the features of the present release in force. Then no node can go back to an earlier one.
+	// FinishUpgrade enables the features of the current release. No node can be rolled back afterwards.
 	FinishUpgrade(ctx context.Context, in *FinishUpgrade, opts ...grpc.CallOption) (*Recorded, error)
-	// Audit finds lines in the audit logs of all nodes.
+	// Audit searches the audit logs of all nodes.
 	Audit(ctx context.Context, in *AuditRequest, opts ...grpc.CallOption) (*AuditResponse, error)
-	// Memory says what holds the memory that nodes have for requests, and what waits for it.
+	// Memory reports which requests hold each node's request memory, and which wait for it.
 	Memory(ctx context.Context, in *MemoryRequest, opts ...grpc.CallOption) (*MemoryResponse, error)
-	// Overview says what is wrong, what happens next, how full and how fast the cluster is, and what may still fail.
+	// Overview reports cluster health: problems, planned work, disk usage, throughput, latency and failures tolerated.
 	Overview(ctx context.Context, in *OverviewRequest, opts ...grpc.CallOption) (*OverviewResponse, error)
-	// Ranges finds ranges without asking the nodes that have them.
+	// Ranges searches the directory of ranges, without contacting their nodes.
 	Ranges(ctx context.Context, in *RangesRequest, opts ...grpc.CallOption) (*RangesResponse, error)
-	// Keys lists the children of a prefix, where "/" separates the levels.
+	// Keys lists the children of a key prefix, where "/" separates the levels.
 	Keys(ctx context.Context, in *KeysRequest, opts ...grpc.CallOption) (*KeysResponse, error)
-	// Heat says which keys were busy, and when.
+	// Heat returns the load on the keyspace over time.
 	Heat(ctx context.Context, in *HeatRequest, opts ...grpc.CallOption) (*HeatResponse, error)
-	// These ask all nodes what they are busy with.
+	// Slow returns the recent slow requests of all nodes.
 	Slow(ctx context.Context, in *ActivityRequest, opts ...grpc.CallOption) (*SlowResponse, error)
+	// Watchers returns the lagging and the busiest watchers of all nodes.
 	Watchers(ctx context.Context, in *ActivityRequest, opts ...grpc.CallOption) (*WatchersResponse, error)
+	// Transactions returns the transactions that have held locks for a long time.
 	Transactions(ctx context.Context, in *ActivityRequest, opts ...grpc.CallOption) (*TransactionsResponse, error)
-	// NodeLog shows the log level of a node, or changes it for a while.
+	// NodeLog returns a node's log level, or changes it temporarily.
 	NodeLog(ctx context.Context, in *NodeLogRequest, opts ...grpc.CallOption) (*NodeLogResponse, error)
 	// NodeDebug returns parts of what `pontoon debug bundle` collects.
 	NodeDebug(ctx context.Context, in *NodeDebugRequest, opts ...grpc.CallOption) (*NodeDebugResponse, error)
@@ -382,48 +385,51 @@ type AdminServer interface {
 	RangeList(context.Context, *RangeListRequest) (*RangeListResponse, error)
 	// RangeShow shows one range with all its replicas.
 	RangeShow(context.Context, *RangeShowRequest) (*RangeShowResponse, error)
-	// These change one range. With preview set they check and say what would come of it, and change nothing.
-	//
-	// RangeSplit cuts a range in two. It answers when the directory knows of the new one.
+	// RangeSplit splits a range in two, and returns once the directory has the new range. Like the next three methods, it only
+	// checks the change and reports its effect if preview is set.
 	RangeSplit(context.Context, *RangeSplitRequest) (*RangeChangeResponse, error)
-	// RangeMerge has a range absorb its right neighbour.
+	// RangeMerge merges a range with its right neighbor.
 	RangeMerge(context.Context, *RangeMergeRequest) (*RangeChangeResponse, error)
-	// RangeTransfer hands the leadership of a range to another of its voters. It answers when that has begun.
+	// RangeTransfer starts to transfer the leadership of a range to another voter.
 	RangeTransfer(context.Context, *RangeTransferRequest) (*RangeChangeResponse, error)
-	// RangeMove begins a job that puts a replica on one node in the place of that on another.
+	// RangeMove starts a job that moves a replica from one node to another.
 	RangeMove(context.Context, *RangeMoveRequest) (*RangeChangeResponse, error)
-	// RangeCheck compares the replicas of a range. One that differs from the majority is fenced and replaced.
+	// RangeCheck compares the replicas of a range. A replica that is inconsistent with the majority is fenced and replaced.
 	RangeCheck(context.Context, *RangeCheckRequest) (*RangeCheckResponse, error)
-	// SnapshotSave streams a snapshot of the whole cluster: etcd's database file, as Maintenance.Snapshot does. It also
-	// says how far it is, can be slowed down, and goes on after a broken connection.
+	// SnapshotSave streams a snapshot of the whole cluster in etcd's format, as Maintenance.Snapshot does. It also reports
+	// progress, can be rate-limited, and resumes after a broken connection.
 	SnapshotSave(*SnapshotSaveRequest, grpc.ServerStreamingServer[SnapshotSaveResponse]) error
-	// Plan asks placement what it would do, what it is doing, and how the nodes are.
+	// Plan returns the planned and running rebalancing steps, and the state of each node.
 	Plan(context.Context, *PlanQuery) (*PlanReply, error)
-	// NodeState says what is wanted of a node. A node that lives is not gone while a range has a replica there.
+	// NodeState drains, undrains, decommissions or removes a node. A live node cannot be removed while it has replicas.
 	NodeState(context.Context, *SetNodeState) (*Recorded, error)
-	// JobEnd gives up a job. What it has done stays.
+	// JobEnd cancels a job. Its completed steps are not rolled back.
 	JobEnd(context.Context, *EndJob) (*Recorded, error)
+	// Settings returns all cluster settings.
 	Settings(context.Context, *SettingsRequest) (*SettingsResponse, error)
+	// SettingPut changes one cluster setting.
 	SettingPut(context.Context, *SettingRecord) (*Recorded, error)
-	// FinishUpgrade puts the features of the present release in force. Then no node can go back to an earlier one.
+	// FinishUpgrade enables the features of the current release. No node can be rolled back afterwards.
 	FinishUpgrade(context.Context, *FinishUpgrade) (*Recorded, error)
-	// Audit finds lines in the audit logs of all nodes.
+	// Audit searches the audit logs of all nodes.
 	Audit(context.Context, *AuditRequest) (*AuditResponse, error)
-	// Memory says what holds the memory that nodes have for requests, and what waits for it.
+	// Memory reports which requests hold each node's request memory, and which wait for it.
 	Memory(context.Context, *MemoryRequest) (*MemoryResponse, error)
-	// Overview says what is wrong, what happens next, how full and how fast the cluster is, and what may still fail.
+	// Overview reports cluster health: problems, planned work, disk usage, throughput, latency and failures tolerated.
 	Overview(context.Context, *OverviewRequest) (*OverviewResponse, error)
-	// Ranges finds ranges without asking the nodes that have them.
+	// Ranges searches the directory of ranges, without contacting their nodes.
 	Ranges(context.Context, *RangesRequest) (*RangesResponse, error)
-	// Keys lists the children of a prefix, where "/" separates the levels.
+	// Keys lists the children of a key prefix, where "/" separates the levels.
 	Keys(context.Context, *KeysRequest) (*KeysResponse, error)
-	// Heat says which keys were busy, and when.
+	// Heat returns the load on the keyspace over time.
 	Heat(context.Context, *HeatRequest) (*HeatResponse, error)
-	// These ask all nodes what they are busy with.
+	// Slow returns the recent slow requests of all nodes.
 	Slow(context.Context, *ActivityRequest) (*SlowResponse, error)
+	// Watchers returns the lagging and the busiest watchers of all nodes.
 	Watchers(context.Context, *ActivityRequest) (*WatchersResponse, error)
+	// Transactions returns the transactions that have held locks for a long time.
 	Transactions(context.Context, *ActivityRequest) (*TransactionsResponse, error)
-	// NodeLog shows the log level of a node, or changes it for a while.
+	// NodeLog returns a node's log level, or changes it temporarily.
 	NodeLog(context.Context, *NodeLogRequest) (*NodeLogResponse, error)
 	// NodeDebug returns parts of what `pontoon debug bundle` collects.
 	NodeDebug(context.Context, *NodeDebugRequest) (*NodeDebugResponse, error)

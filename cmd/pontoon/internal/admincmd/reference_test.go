@@ -1,0 +1,43 @@
+package admincmd
+
+import (
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/internal/golden"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+)
+
+// TestSettingsReference fails if a setting that the command knows is missing from the reference, or names no
+// field of the balancer's settings.
+func TestSettingsReference(t *testing.T) {
+	var page golden.Page
+	page.Printf("# Cluster settings reference")
+	page.Printf("These settings apply to the whole cluster and take effect without a restart. " +
+		"[Rebalancing](../placement.md) explains how they interact. " +
+		"Settings of a single node are in the [configuration reference](configuration.md).")
+	page.Printf("```sh\npontoon balance settings                    # show all\n" +
+		"pontoon balance settings splitBytes=128MiB  # change one\n" +
+		"pontoon balance settings splitBytes=        # restore its default\n```")
+	page.Table("Setting", "Default", "Range", "Description")
+	fields := reflect.TypeFor[balancer.Settings]()
+	for _, s := range balanceSettings {
+		if _, ok := fields.FieldByNameFunc(func(name string) bool { return strings.EqualFold(name, s.name) }); !ok {
+			t.Errorf("the balancer has no setting %s", s.name)
+		}
+		limits := ""
+		switch {
+		case s.kind == aDuration:
+			limits = "at least " + s.number(s.min)
+		case s.max > 0:
+			limits = s.number(s.min) + " to " + s.number(s.max)
+		}
+		page.Row(golden.Code(s.name), s.standard, limits, golden.Prose(s.meaning))
+	}
+	page.Printf("`pontoon balance pause` and `pontoon balance resume` take the names of these schedulers: `%s`.",
+		strings.Join(balancer.Schedulers(), "`, `"))
+	page.Printf("[Quotas and rate limits](../quotas.md) and [backup schedules](../scheduled-backups.md) are cluster " +
+		"settings too, with commands of their own. `pontoon cluster settings` shows all of them as they are stored.")
+	page.Check(t, "settings.md")
+}
