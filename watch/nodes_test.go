@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -24,6 +25,8 @@ type nodeCluster struct {
 	silent  ids.NodeID // this node answers none
 	calls   int
 	listed  int // ranges in all node claims
+
+	subscribing, reading chan struct{} // if set, Subscribe and Versions wait until they are closed
 }
 
 type fakeLeader struct {
@@ -36,7 +39,7 @@ type fakeLeader struct {
 func withNodes(c *fakeCluster) *nodeCluster {
 	return &nodeCluster{
 		fakeCluster: c, leaders: map[*fakeRange]*fakeLeader{},
-		nodes: map[ids.NodeID]*nodeclaim.Table[*fakeRange]{1: {}, 2: {}},
+		nodes: map[ids.NodeID]*nodeclaim.Table[*fakeRange]{1: {}, 2: {}, 3: {}},
 	}
 }
 
@@ -137,6 +140,27 @@ func (c *nodeCluster) claimNode(node ids.NodeID, span ids.Span, since nodeclaim.
 	return claim, nil
 }
 
+func (c *nodeCluster) pass(gate *chan struct{}) {
+	c.mu.Lock()
+	wait := *gate
+	c.mu.Unlock()
+	if wait != nil {
+		<-wait
+	}
+}
+
+func (c *nodeCluster) Subscribe(ctx context.Context, d *ids.Descriptor, sink Sink) (Subscription, error) {
+	c.pass(&c.subscribing)
+	return c.fakeCluster.Subscribe(ctx, d, sink)
+}
+
+func (c *nodeCluster) Versions(
+	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64, fn func(*Event) bool,
+) error {
+	c.pass(&c.reading)
+	return c.fakeCluster.Versions(ctx, d, span, from, to, index, fn)
+}
+
 // work returns the requests for claims, and the ranges in all responses.
 func (c *nodeCluster) work() int {
 	synctest.Wait()
@@ -230,7 +254,7 @@ func TestLeadersLeaveSilentNode(t *testing.T) {
 			for _, l := range c.leaders {
 				if l.node == c.silent {
 					c.unlistLocked(l)
-					l.node = 1
+					l.node = 3 // which the fan-in does not know
 				}
 			}
 		})
@@ -238,6 +262,24 @@ func TestLeadersLeaveSilentNode(t *testing.T) {
 			c.subscribers(i, (*feed).LeaderChanged)
 		}
 		s.putAndAwait("a")
+	})
+}
+
+// TestIdleRangeWithUnreadHistory: a node claim does not resolve an input that has yet to read what it missed.
+func TestIdleRangeWithUnreadHistory(t *testing.T) {
+	overNodes(t, 10, func(s *service, c *nodeCluster) {
+		c.set(func() { c.subscribing, c.reading = make(chan struct{}), make(chan struct{}) })
+		c.endFeeds(c.ranges[3], false)
+		s.put("k0003", "v")
+		time.Sleep(time.Second)
+		close(c.subscribing)
+		for range 3 {
+			time.Sleep(time.Second)
+			s.put("a", "v")
+		}
+		time.Sleep(time.Second)
+		close(c.reading)
+		s.wantEvents("0", "k0003@5=v a@6=v a@7=v a@8=v")
 	})
 }
 
