@@ -36,7 +36,8 @@ func (n *Node) runGossip(ctx context.Context) {
 // hintLeader tells the client which node leads the placement group, according to gossip. The client needs
 // this if members were exchanged quickly: all nodes that it knows may have left the group.
 func (n *Node) hintLeader() {
-	var leader gossip.Member
+	// If this node leads, a deposed leader that is unaware of it must not draw the client away.
+	leader := gossip.Member{Node: n.id.Node, Notice: n.notice()}
 	for _, m := range n.gossip.Members() {
 		if m.Alive && m.LeadsTerm > leader.LeadsTerm {
 			leader = m
