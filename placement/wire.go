@@ -64,7 +64,7 @@ func encodeAnswer(a *sequencer.Answer) ([]byte, error) {
 		), AuthRevision: a.Fresh.AuthRevision, SettingsVersion: a.Fresh.SettingsVersion,
 		PacingUs: uint32(a.Pacing / time.Microsecond), Keep: int64(a.Fresh.Keep),
 		AuthFence: a.AuthFence, AuthOld: a.AuthOld, AuthVersion: a.Fresh.AuthVersion,
-		KeepsReplaced: a.Fresh.KeepsReplaced, Unproven: a.Unproven.ToProto(),
+		KeepsReplaced: a.Fresh.KeepsReplaced, EarlyEntries: a.Fresh.EarlyEntries, Unproven: a.Unproven.ToProto(),
 	}
 	for _, s := range a.Standings {
 		m.Standings = append(
@@ -93,6 +93,7 @@ func decodeAnswer(payload []byte) (sequencer.Answer, error) {
 			AuthVersion:     m.AuthVersion,
 			SettingsVersion: m.SettingsVersion,
 			KeepsReplaced:   m.KeepsReplaced,
+			EarlyEntries:    m.EarlyEntries,
 		},
 		AuthFence: m.AuthFence, AuthOld: m.AuthOld, Unproven: unproven,
 		// The encoding keeps whole microseconds. Timers are no more precise.

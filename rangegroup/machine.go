@@ -11,6 +11,8 @@ import (
 // implementation of their own.
 type group interface {
 	Propose(data []byte) (index uint64, err error)
+	CanVouch(s multiraft.Stamp) bool
+	ProposeEarly(data []byte, s multiraft.Stamp, then func(func(proven bool))) (index uint64, err error)
 	ProposeConfChange(cc raftpb.ConfChangeI) (index uint64, err error)
 	ApplyConfChange(cc raftpb.ConfChangeI) *raftpb.ConfState
 	SetDescriptor(d *ids.Descriptor)

@@ -100,7 +100,8 @@ type fakeGroup struct {
 	first  uint64
 	commit uint64 // and applied
 	refuse bool
-	absent bool // the other replicas have acknowledged nothing
+	early  []*earlyEntry // of this term
+	absent bool          // the other replicas have acknowledged nothing
 
 	applying uint64 // what was applied before
 	reads    []string
@@ -284,7 +285,7 @@ func (w *pipelineWorld) violate(format string, args ...any) {
 
 // commitSome commits and applies up to n more entries.
 func (w *pipelineWorld) commitSome(n int) {
-	to := min(w.g.last(), w.g.commit+uint64(n))
+	to := min(w.g.stored(), w.g.commit+uint64(n))
 	if to <= w.g.commit {
 		return
 	}
@@ -309,10 +310,10 @@ func (w *pipelineWorld) depose() {
 	w.g.status.Role, w.g.status.Leader = multiraft.Follower, 2
 	w.r.changed(w.g.status)
 	keep := w.g.commit
-	if open := w.g.last() - w.g.commit; open > 0 {
+	if open := w.g.stored() - w.g.commit; open > 0 {
 		keep += uint64(w.rng.Int63n(int64(open) + 1))
 	}
-	w.g.log = w.g.log[:keep+1-w.g.first]
+	w.g.log, w.g.early = w.g.log[:keep+1-w.g.first], nil
 	w.g.append(nil)
 	for range w.rng.Intn(3) {
 		w.seq.current++

@@ -30,9 +30,10 @@ const (
 	FeatureLearners = "learners"
 	FeatureReplaced = "replaced"
 
-	FeatureBlobFiles   = "blob-files"
-	FeatureEarlyRevoke = "early-revoke"
-	FeatureTxnBatches  = "txn-batches"
+	FeatureBlobFiles    = "blob-files"
+	FeatureEarlyEntries = "early-entries"
+	FeatureEarlyRevoke  = "early-revoke"
+	FeatureTxnBatches   = "txn-batches"
 )
 
 type feature struct {
@@ -59,6 +60,8 @@ var features = []feature{
 	{FeatureReplaced, "all versions of a key that one transaction puts and deletes"},
 	// An earlier release neither checks blob files nor frees their space, and refuses the format version.
 	{FeatureBlobFiles, "separate storage of large values"},
+	// An earlier release drops a stamped append, and would get each entry only when it is sent again.
+	{FeatureEarlyEntries, "writes in one round trip"},
 	// An earlier release shows a lease as alive until its record is dropped.
 	{FeatureEarlyRevoke, "faster lease revocation"},
 	// An earlier release would write all transactions of a batch at the revision of the first.

@@ -391,7 +391,7 @@ func (x *Exchanger) deliver(s *clientSession, j *Join, e *exchange, first ids.Re
 	}
 	x.emit(j, Result{
 		Session: s.id.N, Current: a.Current, First: first, Floor: x.fresh.Floor, Keep: x.fresh.Keep,
-		Fence: a.AuthFence, Proof: e.proof, Standings: x.raised,
+		Fence: a.AuthFence, Proof: e.proof, Standings: x.raised, EarlyEntries: x.fresh.EarlyEntries,
 	})
 }
 
@@ -403,6 +403,7 @@ func (x *Exchanger) note(s *clientSession, a Answer) {
 	x.fresh.AuthVersion = max(x.fresh.AuthVersion, a.Fresh.AuthVersion)
 	x.fresh.SettingsVersion = max(x.fresh.SettingsVersion, a.Fresh.SettingsVersion)
 	x.fresh.KeepsReplaced = x.fresh.KeepsReplaced || a.Fresh.KeepsReplaced
+	x.fresh.EarlyEntries = x.fresh.EarlyEntries || a.Fresh.EarlyEntries
 	x.fence = max(x.fence, a.AuthFence)
 	x.fresh.Keep = a.Fresh.Keep // answers are processed in their order
 	s.pacing = a.Pacing

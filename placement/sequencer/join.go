@@ -52,6 +52,8 @@ type Result struct {
 	// Standings rises whenever the node learns that one of its registrations does not count. So a registration
 	// that counted in one result counts in all results with the same Session and Standings.
 	Standings uint64
+	// EarlyEntries is Fresh.EarlyEntries.
+	EarlyEntries bool
 }
 
 // The errors of a Join. After each of them, no revision of the Join can be used any more.

@@ -95,4 +95,6 @@ type Fresh struct {
 	SettingsVersion uint64
 	// KeepsReplaced says that versions are kept that their own revision has replaced; it stays true.
 	KeepsReplaced bool
+	// EarlyEntries says that all nodes can replicate an entry during its proof; it stays true.
+	EarlyEntries bool
 }

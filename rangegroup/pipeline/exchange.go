@@ -321,7 +321,7 @@ func (pl *Pipeline) proposeBatch(s *batch, a *Answer) (uint64, error) {
 	body := ws.Bytes()
 	data := make([]byte, 0, h.Size()+len(body))
 	data = append(h.Append(data), body...)
-	index, err := pl.owner.Propose(data)
+	index, err := pl.propose(data, a.Proof)
 	if err != nil {
 		return 0, err
 	}

@@ -11,11 +11,12 @@ import (
 
 // A response of the sequencer may arrive before its proof. It then shows what is final, but not what is newest:
 // the sequencer may be deposed. Responses are taken in order, and by default one waits for its proof, as if it
-// had arrived later. Two kinds are taken at once, so that they do not hold up what is behind them:
+// had arrived later. Three kinds are taken at once, so that they do not hold up what is behind them:
 //
 //   - A claim. Its index and locks are fixed at once, and its reader gets it when it is proven, unless the
 //     reader proves it itself.
 //   - A batch without an entry. Its clients get their responses when it is proven.
+//   - A batch whose entry a follower can prove: see early.go.
 //
 // A leader that is not registered takes nothing unproven, because its predecessor may still serve.
 
@@ -24,6 +25,7 @@ type unproven struct {
 	answers []*Exchanged // not taken yet, in order
 	results []awaited    // computed, but not released
 	watched *vouch.Proof // the last one that was asked to wake the pipeline
+	almost  *vouch.Proof // the last one that was asked to do so when one vouch is missing
 }
 
 // awaited is a result that needs a proof: a claim and its readers, or a batch without an entry.
@@ -76,7 +78,8 @@ func (pl *Pipeline) usableUnproven(j *Exchanged) bool {
 	if j.batch == nil {
 		return j.waiters != nil
 	}
-	return j.answer.Proof.State() == vouch.Pending && j.batch.readOnly()
+	return j.answer.Proof.State() == vouch.Pending &&
+		(j.batch.readOnly() || j.batch.entry && pl.mayProposeEarly(&j.answer))
 }
 
 // readOnly reports whether a batch's requests can still be rejected after it has passed the pipeline.

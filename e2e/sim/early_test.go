@@ -1,0 +1,93 @@
+package sim
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/e2e/history"
+	"github.com/prometheus/client_golang/prometheus"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// newEarlyCluster returns a cluster in which only the network takes time, and the node that is the sequencer and
+// leads all ranges. Node 1 has a long election timeout, so it is slow to notice that it was deposed.
+func newEarlyCluster(t *testing.T, opt Options) (c *Cluster, counter func(name string) float64) {
+	reg := prometheus.NewRegistry()
+	opt.Seed, opt.Splits, opt.Jitter, opt.Sync, opt.Drift, opt.Policy = 1, 3, time.Microsecond, -1, -1, node.LeadersGathered
+	opt.Configure = func(i int, cfg *node.Config) {
+		if i == 1 {
+			cfg.Registerer, cfg.ElectionTimeout = reg, 8*time.Second
+		}
+	}
+	c = New(t, opt)
+	if s := c.Sequencer(); s != 1 {
+		c.must(c.Node(s).Process().MoveLeader(context.Background(), c.Node(1).ID()))
+	}
+	if leader, _ := c.placeLeaders(); leader != 1 {
+		t.Fatalf("node %d is the sequencer, expected node 1", leader)
+	}
+	mustPut(t, c, 1, Key(0), "registers the leader")
+	return c, func(name string) float64 { return metric(t, reg, "pontoon_raft_"+name) }
+}
+
+// TestDeposedSequencerProposesEarly: the sequencer is deposed, unaware, and its successor has answered a put.
+// The old one then numbers a put of its own. That revision must reach no disk, and the put must not be lost in
+// an unknown outcome.
+func TestDeposedSequencerProposesEarly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, counter := newEarlyCluster(t, Options{Delay: roundTrip / 2})
+		c.Transfer(RangeID(2), 2)
+		c.Transfer(RangeID(3), 3)
+		time.Sleep(10 * roundTrip)
+		heal := c.PartitionPlacement(1)
+		// Node 1 must send no request meanwhile: its failed proof would reveal the successor.
+		time.Sleep(3500 * time.Millisecond)
+		began := time.Now()
+		newer := max(mustPut(t, c, 2, Key(Keys/2), "by the successor"), mustPut(t, c, 3, Key(Keys-1), "by the successor"))
+		if took := time.Since(began); took > time.Second {
+			t.Errorf("nodes 2 and 3 have not both found the successor: their puts took %v", took)
+		}
+		c.floors.begin(&history.Op{Value: "numbered twice"}, newer)
+		if revision, err := put(c, 1, Key(0), "numbered twice"); err != nil || revision <= newer {
+			t.Errorf("the put began after revision %d, and returned %d, %v", newer, revision, err)
+		}
+		if counter("reloads_total") != 1 {
+			t.Errorf("%v reloads, expected 1", counter("reloads_total"))
+		}
+		heal()
+	})
+}
+
+// TestEarlyEntries counts the round trips of a put at the sequencer's node.
+func TestEarlyEntries(t *testing.T) {
+	for name, tc := range map[string]struct {
+		opt   Options
+		near  bool // node 2 is in the sequencer's zone
+		trips float64
+	}{
+		"three voters":       {opt: Options{Delay: roundTrip / 2}, trips: 1},
+		"zones of 2+2+1":     {opt: Options{Delay: roundTrip / 2, Nodes: 5, Replicas: -1}, near: true, trips: 1},
+		"off on a fast link": {opt: Options{Delay: 50 * time.Microsecond}, trips: 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, counter := newEarlyCluster(t, tc.opt)
+				if tc.near {
+					c.SlowLink(1, 2, roundTrip/50, 0)
+					c.SlowLink(2, 1, roundTrip/50, 0)
+				}
+				time.Sleep(roundTrip * 5)
+				before, began := counter("early_proposals_total"), time.Now()
+				_, err := c.Node(1).KV().Put(context.Background(), &pb.PutRequest{Key: []byte(Key(0))})
+				c.must(err)
+				trips := float64(time.Since(began)) / float64(2*tc.opt.Delay)
+				if early := counter("early_proposals_total") > before; trips > tc.trips+roundTripSlack || early != (tc.trips == 1) {
+					t.Errorf("%.2f round trips, expected %v; proposed early: %v", trips, tc.trips, early)
+				}
+			})
+		})
+	}
+}

@@ -1,0 +1,24 @@
+package rangegroup
+
+import (
+	"github.com/pontoon-kv/pontoon/internal/vouch"
+	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// CanVouch reports whether a follower's vouch alone would complete a proof.
+func (o owner) CanVouch(p *vouch.Proof) bool { return (*o.r.group.Load()).CanVouch(stampOf(p)) }
+
+// ProposeEarly replicates an entry during its proof. The group itself awaits the outcome, because the pipeline
+// may stop before it.
+func (o owner) ProposeEarly(data []byte, p *vouch.Proof) (uint64, error) {
+	return (*o.r.group.Load()).ProposeEarly(data, stampOf(p), p.Then)
+}
+
+func stampOf(p *vouch.Proof) multiraft.Stamp {
+	s := multiraft.Stamp{Term: p.Authority().Term}
+	for _, v := range p.Completers() {
+		s.Voters = append(s.Voters, ids.ReplicaDesc{Node: v.Node, Replica: v.Replica})
+	}
+	return s
+}

@@ -1,0 +1,46 @@
+package pipeline
+
+import (
+	"github.com/pontoon-kv/pontoon/internal/vouch"
+	"github.com/pontoon-kv/pontoon/placement/sequencer"
+)
+
+// A batch's entry may be proposed during its proof if a follower can give the last vouch. Package multiraft keeps
+// such an entry off every disk until it is proven, so its commit implies the proof. Nothing else in the pipeline
+// changes: an appended entry could always be lost with its leader.
+
+// earlyOwner is an Owner that can replicate an entry during its proof.
+type earlyOwner interface {
+	// CanVouch reports whether a follower's vouch alone would complete a proof.
+	CanVouch(*vouch.Proof) bool
+	// ProposeEarly is Owner.Propose for an unproven entry. If the proof fails, the term ends.
+	ProposeEarly(data []byte, proof *vouch.Proof) (index uint64, err error)
+}
+
+// mayProposeEarly reports whether a batch's entry should be proposed before its pending proof. A failed proof
+// then costs an election, so a fast network, on which there is little to gain, does without.
+func (pl *Pipeline) mayProposeEarly(a *Answer) bool {
+	o, ok := pl.owner.(earlyOwner)
+	if !ok || !a.EarlyEntries || pl.deps.Pace.Interval() == 0 {
+		return false
+	}
+	if o.CanVouch(a.Proof) {
+		return true
+	}
+	if pl.unproven.almost != a.Proof { // with five voters, a nearby one may vouch soon
+		pl.unproven.almost = a.Proof
+		a.Proof.OnAlmost(func() { pl.post(pl.takeAnswers) })
+	}
+	return false
+}
+
+// propose appends an entry that rests on a proof. The proof may have ended since the answer was taken.
+func (pl *Pipeline) propose(data []byte, proof *vouch.Proof) (index uint64, err error) {
+	switch proof.State() {
+	case vouch.Proven:
+		return pl.owner.Propose(data)
+	case vouch.Pending:
+		return pl.owner.(earlyOwner).ProposeEarly(data, proof) // mayProposeEarly has checked the type
+	}
+	return 0, sequencer.ErrSessionLost
+}
