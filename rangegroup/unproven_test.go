@@ -188,6 +188,18 @@ func TestUnprovenRegistration(t *testing.T) {
 	}
 }
 
+// A leader whose registration waits for its proof does not ask again, or its worker would spin.
+func TestUnprovenRegistrationAsksOnce(t *testing.T) {
+	w := newUnprovenWorld(t, false)
+	for range 3 {
+		w.r.lead.pipeline.Register()
+		w.exchange()
+	}
+	if n := len(w.unproven.proofs); n != 1 {
+		t.Fatalf("%d exchanges", n)
+	}
+}
+
 // A deposed sequencer numbers a Commit below its bound. The pipeline gives up the proof, and tries again.
 func TestUnprovenRevisionBelowBound(t *testing.T) {
 	w := newUnprovenWorld(t, true)

@@ -75,7 +75,8 @@ func (pl *Pipeline) Confirm(c *Confirmation) { pl.confirms = append(pl.confirms,
 
 // Register asks for an exchange, unless one has succeeded in this term or is on its way.
 func (pl *Pipeline) Register() {
-	if !pl.registered && len(pl.confirms) == 0 {
+	// A local sequencer responds at once. Without the last condition, each response would cause another exchange.
+	if !pl.registered && len(pl.confirms) == 0 && pl.unproven.empty() {
 		pl.Confirm(&Confirmation{Generation: pl.owner.Descriptor().Generation, Done: func(Claim, error) {}})
 	}
 }
