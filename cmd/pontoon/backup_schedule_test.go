@@ -72,19 +72,19 @@ func (r *backupRun) editSchedule(place string) {
 	}
 	schedule(`--recipient`, 2, place, recipient, "--recipient="+hybrid.Recipient().String())
 	schedule(`kept for 30d, encrypted`, 0, place, "--every=1h", "--full=2d", "--keep=30d", recipient)
-	schedule(`every 2h, a full one every 2d, kept for 30d, encrypted`, 0, "file://"+place+"/", "--every=2h")
+	schedule(`every 2h, full backup every 2d, kept for 30d, encrypted`, 0, "file://"+place+"/", "--every=2h")
 	schedule(`--recipient is empty`, 2, place, "--recipient=")
 	schedule(`missing backup location`, 2, "--off")
-	schedule(`no schedule for .*there are schedules for .*edit`, 1, place+"s", "--off")
+	schedule(`no schedule for .*schedules exist for .*edit`, 1, place+"s", "--off")
 	r.put("secret", "x")
 	r.does(0, "backup", "create", place)
 	if plain, _ := filepath.Glob(filepath.Join(place, "data", "*", "*.zst")); len(plain) > 0 {
 		r.t.Errorf("not encrypted: %q", plain)
 	}
-	schedule(`No more backups`, 0, place, "--off")
+	schedule(`Removed the schedule`, 0, place, "--off")
 	schedule(`--no-encryption`, 2, place)
 	schedule(`, encrypted`, 0, place, "--every=1h", recipient)
-	schedule(`every 1h, a full one every 7d\.`, 0, place, "--no-encryption")
+	schedule(`every 1h, full backup every 7d\.`, 0, place, "--no-encryption")
 	r.does(0, "backup", "create", place)
 }
 

@@ -91,38 +91,38 @@ func TestBackup(t *testing.T) {
 	if _, err := r.cli.Compact(t.Context(), r.put("app/extra", "x")); err != nil {
 		t.Fatal(err)
 	}
-	r.says(`increment from revision \d+ to \d+: 1 of 3 ranges changed, `, 0, "backup", "create", place)
+	r.says(`incremental backup from revision \d+ to \d+: 1 of 3 ranges changed, `, 0, "backup", "create", place)
 	r.says(`no key has changed since`, 0, "backup", "create", place)
 	r.says(`(?s)full.*incr`, 0, "backup", "list", place)
-	r.says(`the same as the cluster's`, 0, "backup", "verify", place, "--restore")
+	r.says(`matches the cluster`, 0, "backup", "verify", place, "--restore")
 	r.says(`restored: the same`, 0, "backup", "list", place)
 
 	at := fmt.Sprint("--revision=", good)
-	preview := `1 key to create, 5 to set back, 1 to delete \(only with --delete\), 144 the same, 1 with a `
+	preview := `1 key to create, 5 to restore, 1 to delete \(only with --delete\), 144 unchanged, 1 skipped `
 	now := r.state("app/")
 	r.says(preview, 0, "backup", "restore", place, "--prefix=app/", at, "--dry-run")
 	if got := r.state("app/"); got != now {
 		t.Errorf("--dry-run has changed %q to %q", now, got)
 	}
-	r.says(`no terminal to ask`, 2, "backup", "restore", place, "--prefix=app/", at)
+	r.says(`without a terminal`, 2, "backup", "restore", place, "--prefix=app/", at)
 	r.says(`7 keys restored`, 0, "backup", "restore", place, "--prefix=app/", at, "--delete", "--yes")
 	got := r.state("app/")
 	if strings.Count(got, "=old ") != 150 || !strings.HasSuffix(got, "app/lock=mine ") {
 		t.Errorf("after the restore: %s", got)
 	}
-	r.says(`0 keys to create, 0 to set back, 0 to delete, 150 the same`, 0,
+	r.says(`0 keys to create, 0 to restore, 0 to delete, 150 unchanged`, 0,
 		"backup", "restore", place, "--prefix=app/", at)
-	r.says(`0 keys to create, 0 to set back, 0 to delete, 155 the same`, 0,
+	r.says(`0 keys to create, 0 to restore, 0 to delete, 155 unchanged`, 0,
 		"backup", "restore", place, "--prefix=", at)
 	r.says(`revision \d+, `, 0, "backup", "restore", place, "--output="+place+".db")
 	if info, err := os.Stat(place + ".db"); err != nil || info.Size()%512 != 32 {
 		t.Errorf("the snapshot file: %v, %v", info, err)
 	}
-	r.says(`every 10s, a full one every 7d, kept for 30d`, 0,
+	r.says(`every 10s, full backup every 7d, kept for 30d`, 0,
 		"backup", "schedule", place, "--every=10s", "--keep=30d")
 	r.says(`0 backups and 0 old files \(0 B\) removed`, 0, "backup", "prune", place, "--keep=1h")
-	r.says(`every 10s, a full one every 7d, kept for 30d +\S+ \S+ +ok`, 0, "backup", "schedule")
-	r.says(`No more backups`, 0, "backup", "schedule", place, "--off")
+	r.says(`every 10s, full backup every 7d, kept for 30d +\S+ \S+ +ok`, 0, "backup", "schedule")
+	r.says(`Removed the schedule`, 0, "backup", "schedule", place, "--off")
 	r.usersSurvive(place)
 }
 
@@ -144,6 +144,6 @@ func (r *backupRun) usersSurvive(place string) {
 	r.says(`no key has changed since`, 0, "backup", "create", place)
 	r.says(`1 user and 1 role; authentication is off`, 0, "import", place, "--data-dir", place+".new")
 	r.does(0, "backup", "restore", place, "--output="+place+".users.db")
-	r.says(`Not taken over:\n  1 user and 1 role: every`, 0,
+	r.says(`Not imported:\n  1 user and 1 role: all clients`, 0,
 		"import", place+".users.db", "--without-auth", "--data-dir", place+".without")
 }

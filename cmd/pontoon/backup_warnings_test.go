@@ -19,8 +19,8 @@ func (r *backupRun) vanishedLocation(place string) {
 	if err := os.Rename(place, place+".moved"); err != nil {
 		r.t.Fatal(err)
 	}
-	r.says(`(?s)full backup.*warning: .*earlier backups are gone`, 0, "backup", "create", place)
-	r.says(`warning: .*vanished: earlier backups are gone`, 0, "backup", "schedule")
+	r.says(`(?s)full backup.*warning: .*earlier backups are missing`, 0, "backup", "create", place)
+	r.says(`warning: .*vanished: earlier backups are missing`, 0, "backup", "schedule")
 	r.says(`warning: --off ignores --every, --keep`, 0, "backup", "schedule", place, "--off", "--every=1h", "--keep=1d")
 }
 
@@ -29,7 +29,7 @@ func (r *backupRun) foreignLocation(place string) {
 		r.t.Fatal(err)
 	}
 	r.says(`it has the backups of cluster`, 1, "backup", "schedule", place)
-	r.says(`there is no schedule`, 1, "backup", "schedule", place, "--off")
+	r.says(`no schedule for`, 1, "backup", "schedule", place, "--off")
 }
 
 func (r *backupRun) damagedChain(place string) {
@@ -43,11 +43,11 @@ func (r *backupRun) damagedChain(place string) {
 	if len(pieces) == 0 || os.Truncate(pieces[0], 5) != nil {
 		r.t.Fatalf("failed to truncate one of %q", pieces)
 	}
-	r.says(`make a full backup now`, 1, "backup", "verify", place, "--restore")
-	r.says(`damaged .* - *\n.* broken .* - *\n`, 0, "backup", "list", place)
+	r.says(`create a full backup now`, 1, "backup", "verify", place, "--restore")
+	r.says(`corrupt .* - *\n.* broken .* - *\n`, 0, "backup", "list", place)
 	r.says(` broken `, 0, "backup", "list", place, "--limit=1")
 	r.says(`full backup`, 0, "backup", "create", place)
-	r.says(`(?s)was restored.*newest chain are intact.*prune`, 1, "backup", "verify", place, "--restore")
+	r.says(`(?s)was restored.*newest chain is intact.*prune`, 1, "backup", "verify", place, "--restore")
 	r.says(`full .*restored`, 0, "backup", "list", place)
 	r.does(0, "backup", "prune", place, "--keep=0s")
 	r.does(0, "backup", "verify", place)

@@ -45,9 +45,9 @@ func TestImportReport(t *testing.T) {
 	r.does(0, "backup", "schedule", location, "--every=1h")
 	r.does(0, "backup", "create", location)
 	r.says(`(?s)full.*config`, 0, "backup", "list", location)
-	r.says(`(?is)current at .*balance settings \{"movesPerNode":7\}, 1 quota.*Not taken over:.*backup schedule`, 0,
+	r.says(`(?is)current at .*rebalancing settings \{"movesPerNode":7\}, 1 quota.*Not imported:.*backup schedule`, 0,
 		"import", location, "--data-dir", filepath.Join(tmp, "a"))
-	r.says(`Not taken over:\n  quotas`, 0,
+	r.says(`Not imported:\n  quotas`, 0,
 		"import", location, "--without-settings", "--data-dir", filepath.Join(tmp, "b"))
 	r.says(`in the future`, 1, "import", location, "--data-dir", filepath.Join(tmp, "c"),
 		"--at", time.Now().Add(time.Hour).Format(time.RFC3339))

@@ -47,7 +47,7 @@ func TestImportCommand(t *testing.T) {
 	}
 	on := []string{file, "--data-dir", dir, "--name", "n2", "--initial-cluster", nodes}
 	with := func(more ...string) []string { return append(on[:len(on):len(on)], more...) }
-	try("name one file", 2, "--data-dir", dir)
+	try("expected one argument", 2, "--data-dir", dir)
 	try("does not list this node", 2, file, "--data-dir", dir, "--initial-cluster", nodes)
 	try("--mark-compacted go together", 1, with("--bump-revision", "100")...)
 	try("no such file", 1, append([]string{"nowhere.db"}, on[1:]...)...)

@@ -85,7 +85,7 @@ func TestBackupGoesOn(t *testing.T) {
 		t.Fatal(err)
 	}
 	out := pontoon("backup", "verify", place, "--restore")
-	if !strings.Contains(out, "the same as the cluster's") {
+	if !strings.Contains(out, "matches the cluster") {
 		t.Error(out)
 	}
 	c.Stop()

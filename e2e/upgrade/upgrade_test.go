@@ -389,7 +389,7 @@ func (c *cluster) finish() {
 	if out := c.must("cluster", "status"); !strings.Contains(out, "finish-upgrade") {
 		c.t.Errorf("the status does not say what the upgrade waits for:\n%s", out)
 	}
-	if out := c.must("version", "--cluster"); !strings.Contains(out, "not finished") {
+	if out := c.must("version", "--cluster"); !strings.Contains(out, "not finalized") {
 		c.t.Errorf("the status does not say that the upgrade is not finished:\n%s", out)
 	}
 	c.t.Log(c.must("cluster", "finish-upgrade", "--yes"))
@@ -442,7 +442,7 @@ func (c *cluster) equal() {
 // TestNewCluster: a cluster that is new from this release needs no end of an upgrade.
 func TestNewCluster(t *testing.T) {
 	c := start(t, checkout.Release1, 1, func(c *cluster) string { return c.now })
-	if out := c.must("cluster", "finish-upgrade"); !strings.Contains(out, "nothing to finish") {
+	if out := c.must("cluster", "finish-upgrade"); !strings.Contains(out, "Nothing to finalize") {
 		t.Errorf("finish-upgrade says: %s", out)
 	}
 	c.keptOut(c.Nodes[0])

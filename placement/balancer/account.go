@@ -134,13 +134,13 @@ func (p *Planner) conditionOf(n *Node) condition {
 func (p *Planner) refusesNew(a *account) string {
 	switch {
 	case a.Expected:
-		return "it was added and has not come yet"
+		return "it was added but has not started yet"
 	case a.learns:
 		return "it is a learner"
 	case a.State != Up:
 		return "it is " + a.State.String()
 	case !a.Live:
-		return "it is silent"
+		return "it is unreachable"
 	case p.lacksSpace(a):
 		return "its disk is nearly full"
 	}

@@ -74,7 +74,7 @@ func (h *Chooser) Choose(c *Cluster) (_ LeaderPolicy, why string) {
 	case present == LeadersGathered && why != "" && others > 0:
 		return LeadersSpread, why
 	case present == LeadersSpread && c.Now-h.calm >= gatherAfter:
-		return LeadersGathered, fmt.Sprintf("for %.0f minutes no node needed %.0f %% of the CPUs of %s",
+		return LeadersGathered, fmt.Sprintf("for %.0f minutes no node needed %.0f%% of the CPU capacity of %s",
 			gatherAfter.Minutes(), 100*gatherBelow, home.title())
 	}
 	return present, ""

@@ -11,9 +11,9 @@ func (p *Planner) decommission() {
 		out := g.first(g.leave)
 		switch {
 		case len(g.stay) >= g.target:
-			p.remove(g, out, p.nodes[out].title()+" leaves, and there are voters enough")
+			p.remove(g, out, p.nodes[out].title()+" is decommissioning, and the range has enough voters")
 		case len(g.stay)+len(g.learners) < g.target:
-			p.grow(g, p.nodes[out].title()+" leaves")
+			p.grow(g, p.nodes[out].title()+" is decommissioning")
 		}
 	})
 }

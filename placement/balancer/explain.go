@@ -16,22 +16,22 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 	plan := p.Plan(c)
 	i := int32(slices.IndexFunc(p.ranges, func(r Range) bool { return r.Desc.ID == id }))
 	if i < 0 {
-		return []string{fmt.Sprintf("there is no range %d", id)}
+		return []string{fmt.Sprintf("range %d not found", id)}
 	}
 	g := p.groupOf(i)
-	lines := []string{fmt.Sprintf("%v: %d voters of %d wanted, %d of them live", g.r.Desc, len(g.voters), g.target, g.live)}
+	lines := []string{fmt.Sprintf("%v: %d of %d voters, %d live", g.r.Desc, len(g.voters), g.target, g.live)}
 	for _, s := range p.seatsOf(i) {
 		lines = append(lines, "on "+p.describe(s.node(), g, s.learner()))
 	}
 	lines = append(lines, p.describeSpread(g))
 	if g.r.Busy != "" {
-		lines = append(lines, "under way: "+g.r.Busy+"; nothing else is planned meanwhile")
+		lines = append(lines, "in progress: "+g.r.Busy+"; other changes wait until it finishes")
 	}
 	if g.leader < 0 {
-		lines = append(lines, "nobody is known to lead it, so nobody can be told to change anything")
+		lines = append(lines, "the range has no known leader, so it cannot be changed")
 	}
 	if p.survey.marks[i]&fresh != 0 {
-		lines = append(lines, fmt.Sprintf("the balance leaves it alone until %v after its last change", p.set.MoveAgainAfter))
+		lines = append(lines, fmt.Sprintf("not rebalanced until %v after its last change", p.set.MoveAgainAfter))
 	}
 	for _, s := range plan.Steps {
 		if s.Range == id || s.Other == id {
@@ -41,7 +41,7 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 	for _, a := range plan.Arriving {
 		if a.Range == id {
 			on := p.nodes[p.node(a.Node)].title()
-			lines = append(lines, "under way: the new replica on "+on+" gets its data")
+			lines = append(lines, "in progress: the new replica on "+on+" is catching up")
 		}
 	}
 	lines = append(lines, p.refusalsOf(plan, func(r Refusal) bool { return r.Range == id })...)
@@ -58,7 +58,7 @@ func ExplainNode(c *Cluster, id ids.NodeID) []string {
 	plan := p.Plan(c)
 	n, ok := p.index[id]
 	if !ok || int(n) >= len(c.Nodes) {
-		return []string{fmt.Sprintf("there is no node %v", id)}
+		return []string{fmt.Sprintf("node %v not found", id)}
 	}
 	a := &p.nodes[n]
 	lines := []string{
@@ -66,10 +66,10 @@ func ExplainNode(c *Cluster, id ids.NodeID) []string {
 	}
 	lines = append(lines, p.levels(n)...)
 	if a.refuses != "" {
-		lines = append(lines, "it gets no new replicas: "+a.refuses)
+		lines = append(lines, "not eligible for new replicas: "+a.refuses)
 	}
 	if a.in >= p.set.MovesPerNode {
-		lines = append(lines, fmt.Sprintf("it takes %d snapshots, as many as it may at once", a.in))
+		lines = append(lines, fmt.Sprintf("receiving %d snapshots, the concurrency limit", a.in))
 	}
 	const most = 10
 	steps := 0
@@ -85,7 +85,7 @@ func ExplainNode(c *Cluster, id ids.NodeID) []string {
 	}
 	refusals := p.refusalsOf(plan, func(r Refusal) bool { return r.Node == id })
 	if len(refusals) > most {
-		refusals = append(refusals[:most], fmt.Sprintf("%d more refusals", len(refusals)-most))
+		refusals = append(refusals[:most], fmt.Sprintf("%d more blocked steps", len(refusals)-most))
 	}
 	return append(lines, refusals...)
 }
@@ -105,12 +105,12 @@ func (p *Planner) describe(n int32, g *group, learner bool) string {
 	if p.little[byBytes] {
 		fill = p.level(n, byCount)
 	}
-	return fmt.Sprintf("%s (%s): %s; the node %s%s, with %s of the mean", a.title(), p.whereabouts(n), role, a.standing(), silence(a), percent(fill))
+	return fmt.Sprintf("%s (%s): %s; the node %s%s, at %s of the mean", a.title(), p.whereabouts(n), role, a.standing(), silence(a), percent(fill))
 }
 
 // levels compares a node with the mean, in what the cluster has enough of.
 func (p *Planner) levels(n int32) []string {
-	text := "with what is under way it has " + percent(p.level(n, byCount)) + " of the mean in replicas"
+	text := "including moves in progress, it has " + percent(p.level(n, byCount)) + " of the mean in replicas"
 	var little []string
 	for _, m := range []int{byBytes, byWrites} {
 		if p.little[m] {
@@ -123,7 +123,7 @@ func (p *Planner) levels(n int32) []string {
 	if little == nil {
 		return []string{text}
 	}
-	return []string{text, "the cluster has too few " + strings.Join(little, " and ") + " to balance them"}
+	return []string{text, "the cluster has too few " + strings.Join(little, " and ") + " to rebalance by"}
 }
 
 func silence(a *account) string {
@@ -131,12 +131,12 @@ func silence(a *account) string {
 		return ""
 	}
 	if a.Silent < time.Second {
-		return " and does not report" // other nodes have heard from it lately
+		return " but is not reporting" // other nodes have heard from it lately
 	}
-	return fmt.Sprintf(" and silent for %v", a.Silent.Round(time.Second))
+	return fmt.Sprintf(" but unreachable for %v", a.Silent.Round(time.Second))
 }
 
-func percent(share float64) string { return fmt.Sprintf("%.0f %%", 100*share) }
+func percent(share float64) string { return fmt.Sprintf("%.0f%%", 100*share) }
 
 // whereabouts lists those labels of a node that replicas are spread over.
 func (p *Planner) whereabouts(n int32) string {
@@ -155,11 +155,11 @@ func (p *Planner) whereabouts(n int32) string {
 func (p *Planner) describeSpread(g *group) string {
 	switch cost := p.places.cost(g.voters); {
 	case p.places.levels == 0:
-		return "no node has a label that replicas could be spread over"
+		return "no node has a locality label to spread replicas across"
 	case len(g.voters) >= len(p.survey.leastCosts) || cost > p.survey.leastCosts[len(g.voters)]:
-		return "its voters could be spread better over " + strings.Join(p.set.SpreadBy, ", ")
+		return "its voters could be spread better across " + strings.Join(p.set.SpreadBy, ", ")
 	case cost > 0:
-		return "its voters share no more than they must, as the nodes are"
+		return "its voters are spread as widely as the nodes allow"
 	}
 	return "no two of its voters share a " + strings.Join(p.set.SpreadBy, " or ")
 }
@@ -178,7 +178,7 @@ func (p *Planner) refusalsOf(plan *Plan, mine func(Refusal) bool) (lines []strin
 			} else if at, ok := p.index[r.Node]; ok && p.focusNode == 0 {
 				where = " (" + p.nodes[at].title() + ")"
 			}
-			lines = append(lines, fmt.Sprintf("refused by %s%s: %s", r.Scheduler, where, r.Reason))
+			lines = append(lines, fmt.Sprintf("%s blocked%s: %s", r.Scheduler, where, r.Reason))
 		}
 	}
 	return lines

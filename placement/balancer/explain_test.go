@@ -9,13 +9,13 @@ import (
 
 func TestTolerance(t *testing.T) {
 	for _, tc := range []struct{ nodes, ranges, want string }{
-		{"a b c", "a* b c", "any 1 more node may fail"},
-		{"a b:silent c", "a* b c | a* c d", "no further node may fail: 2 ranges would stand still"},
-		{"a b:lost c:lost", "a* b c", "no further node may fail; 1 ranges have no quorum now"},
-		{"a b:lost c:lost d e", "a* b c | a* d e", "no further node may fail; 1 ranges have no quorum now"},
-		{"a b c d e", "a* b c d e", "any 2 more nodes may fail"},
-		{"a/1 b/1 c/2", "a* b c", "any 1 more node may fail; may fail as a whole: zone 2; must not: zone 1 (1 ranges)"},
-		{"a/1 b/2 c/3", "a* b c-", "no further node may fail: 1 ranges would stand still; may fail as a whole: zone 3; must not: zone 1 (1 ranges), zone 2 (1 ranges)"},
+		{"a b c", "a* b c", "tolerates 1 node failure"},
+		{"a b:silent c", "a* b c | a* c d", "tolerates no node failures: 2 ranges would lose quorum"},
+		{"a b:lost c:lost", "a* b c", "tolerates no node failures; 1 ranges have lost quorum"},
+		{"a b:lost c:lost d e", "a* b c | a* d e", "tolerates no node failures; 1 ranges have lost quorum"},
+		{"a b c d e", "a* b c d e", "tolerates 2 node failures"},
+		{"a/1 b/1 c/2", "a* b c", "tolerates 1 node failure; tolerates the loss of: zone 2; does not tolerate the loss of: zone 1 (1 ranges)"},
+		{"a/1 b/2 c/3", "a* b c-", "tolerates no node failures: 1 ranges would lose quorum; tolerates the loss of: zone 3; does not tolerate the loss of: zone 1 (1 ranges), zone 2 (1 ranges)"},
 	} {
 		if got := Tolerance(parseCluster(t, tc.nodes, tc.ranges)).String(); got != tc.want {
 			t.Errorf("nodes %q, ranges %q: %q, want %q", tc.nodes, tc.ranges, got, tc.want)
@@ -48,13 +48,13 @@ func TestExplain(t *testing.T) {
 		got  []string
 		want []string
 	}{
-		{Explain(c, 10), []string{"3 voters of 3 wanted, 2 of them live", "on a (zone 1): leader", "silent for 1h0m0s", "refused by repair (d): waits"}},
-		{Explain(c, 99), []string{"there is no range 99"}},
-		{ExplainNode(c, nodeID("d")), []string{"d (zone 3) is up: 0 replicas", "it takes 100 snapshots", "refused by repair (range 10): waits"}},
-		{ExplainNode(c, nodeID("c")), []string{"it gets no new replicas: it is silent"}},
-		{ExplainNode(c, 99), []string{"there is no node 63"}},
-		{ExplainNode(c, nodeID("b")), []string{"it has 167 % of the mean in replicas, and leads 1 of the ranges\nthe cluster has too few bytes and writes to balance them"}},
-		{Explain(c, 10), []string{"the node is up, with 167 % of the mean"}},
+		{Explain(c, 10), []string{"3 of 3 voters, 2 live", "on a (zone 1): leader", "unreachable for 1h0m0s", "repair blocked (d): waiting"}},
+		{Explain(c, 99), []string{"range 99 not found"}},
+		{ExplainNode(c, nodeID("d")), []string{"d (zone 3) is up: 0 replicas", "receiving 100 snapshots", "repair blocked (range 10): waiting"}},
+		{ExplainNode(c, nodeID("c")), []string{"not eligible for new replicas: it is unreachable"}},
+		{ExplainNode(c, 99), []string{"node 63 not found"}},
+		{ExplainNode(c, nodeID("b")), []string{"it has 167% of the mean in replicas, and leads 1 of the ranges\nthe cluster has too few bytes and writes to rebalance by"}},
+		{Explain(c, 10), []string{"the node is up, at 167% of the mean"}},
 	} {
 		all := strings.Join(tc.got, "\n")
 		for _, w := range tc.want {

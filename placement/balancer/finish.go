@@ -18,7 +18,7 @@ func (p *Planner) finish() {
 		for _, l := range g.learners {
 			a := &p.nodes[l]
 			if a.condition == lost || a.condition == leaving || a.condition == away && a.Silent >= p.set.RepairAfter/5 {
-				p.remove(g, l, "its node "+a.title()+" failed or leaves before it could vote")
+				p.remove(g, l, "its node "+a.title()+" failed or is decommissioning, and it is not a voter yet")
 				return
 			}
 			if a.condition == away && len(g.stay) < g.target && p.places.find(slices.Concat(g.stay, g.learners)).exists() {
@@ -49,17 +49,17 @@ func (p *Planner) finishOne(g *group, ready []int32) {
 		p.promote(g, l, out, "replaces the replica on "+p.nodes[out].title()+", which is lost")
 	case short && len(g.leave) > 0:
 		out := g.first(g.leave)
-		p.promote(g, l, out, "replaces the replica on "+p.nodes[out].title()+", which leaves")
+		p.promote(g, l, out, "replaces the replica on "+p.nodes[out].title()+", which is decommissioning")
 	case short && len(ready) == 1 && p.growsByTwo(g):
-		p.refuse(g.i, l, "waits for another new replica, as an even number of voters is worse")
+		p.refuse(g.i, l, "waiting for a second new replica, to avoid an even number of voters")
 	case short:
-		p.promote(g, l, -1, "the range has too few voters")
+		p.promote(g, l, -1, "the range is under-replicated")
 	case len(g.lost)+len(g.leave) > 0:
 		// These voters go first, without successors, because there are enough voters.
 	case len(g.voters) > g.target:
-		p.remove(g, l, "the range has voters enough")
+		p.remove(g, l, "the range has enough voters")
 	case g.silent >= 0:
-		p.refuse(g.i, g.silent, "a move waits for a silent voter")
+		p.refuse(g.i, g.silent, "the move is waiting for an unreachable voter")
 	default:
 		p.finishMove(g, l)
 	}
@@ -78,10 +78,10 @@ func (p *Planner) growsByTwo(g *group) bool {
 func (p *Planner) finishMove(g *group, l int32) {
 	out := p.survey.outgoing[g.i]
 	if slices.Contains(g.learners, out) {
-		p.remove(g, out, "the range is better off without it")
+		p.remove(g, out, "removing it improves the range's placement")
 		return
 	}
-	p.promote(g, l, out, "moves here from "+p.nodes[out].title())
+	p.promote(g, l, out, "moving from "+p.nodes[out].title())
 }
 
 // foresee finds the replicas that will be removed and counts them as gone. Otherwise the balance would plan

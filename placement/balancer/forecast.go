@@ -12,7 +12,7 @@ import (
 // is the id of a new replica. The error is the reason why the range would refuse the step.
 func (s Step) Apply(d *ids.Descriptor, replica ids.ReplicaID) (*ids.Descriptor, error) {
 	if d.ID != s.Range || d.Generation != s.Generation {
-		return nil, fmt.Errorf("%v is not at generation %d any more", d, s.Generation)
+		return nil, fmt.Errorf("%v is no longer at generation %d", d, s.Generation)
 	}
 	after := &ids.Descriptor{ID: d.ID, Span: d.Span, Generation: d.Generation + 1, Replicas: make([]ids.ReplicaDesc, 0, len(d.Replicas)+1)}
 	added, removed := false, s.Remove == 0
@@ -32,7 +32,7 @@ func (s Step) Apply(d *ids.Descriptor, replica ids.ReplicaID) (*ids.Descriptor, 
 	case s.Kind == Promote && added && removed:
 	case s.Kind == RemoveReplica && s.Remove != 0 && removed:
 	default:
-		return nil, fmt.Errorf("%v has other replicas than this needs: %v", d, s)
+		return nil, fmt.Errorf("%v does not have the replicas that this step requires: %v", d, s)
 	}
 	return after, nil
 }

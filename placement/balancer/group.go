@@ -141,7 +141,7 @@ func (p *Planner) remove(g *group, out int32, reason string) {
 			return
 		}
 		if !p.safe(g.r, g.others(out)) {
-			p.refuse(g.i, out, "too few of the voters that are left would be up to date")
+			p.refuse(g.i, out, "too few of the remaining voters would be up to date")
 			return
 		}
 	}
@@ -155,15 +155,15 @@ func (p *Planner) abdicate(g *group) {
 	if to < 0 {
 		to = p.transferTarget(g, Draining)
 	}
-	p.handOver(g, to, "its replica goes, and a leader is never removed")
+	p.handOver(g, to, "the leader must move before its replica is removed")
 }
 
 // handOver plans to transfer the leadership, or a refusal if there is no node for it.
 func (p *Planner) handOver(g *group, to int32, reason string) {
 	if to < 0 {
-		why := "no other voter that may lead is up to date"
+		why := "no other eligible voter is up to date"
 		if p.transferTarget(g, Draining) >= 0 {
-			why = "the other voters that are up to date are on drained nodes; undrain one"
+			why = "the other up-to-date voters are on drained nodes; undrain one"
 		}
 		p.refuse(g.i, g.leader, why)
 		return
@@ -209,15 +209,15 @@ func (p *Planner) grow(g *group, reason string) {
 	s, free := p.place(append(slices.Clone(g.stay), g.learners...))
 	switch {
 	case !s.exists():
-		p.refuse(g.i, -1, "there is no other node that takes replicas")
+		p.refuse(g.i, -1, "no other node can accept a replica")
 	case p.usable <= g.target && p.seeds(g.i, s.node): // every node needs a copy, so there is no better place
 		p.addLearner(g.i, s.node, reason)
 	case !free:
 		p.waitForCopies()
-		p.refuse(g.i, s.node, "waits: the nodes where it belongs take as many snapshots as they may")
+		p.refuse(g.i, s.node, "waiting: the target nodes are at their snapshot limit")
 	case !p.sends(g.i):
 		p.waitForCopies()
-		p.refuse(g.i, g.leader, "waits: its leader's node sends as many snapshots as it may")
+		p.refuse(g.i, g.leader, "waiting: the leader's node is at its snapshot limit")
 	default:
 		p.addLearner(g.i, s.node, reason)
 	}

@@ -55,9 +55,9 @@ func (p *Planner) moveLeader(i, from, home int32) {
 		n := s.node()
 		if n == home {
 			if p.caughtUp(r, n) {
-				p.transfer(i, n, "leaders are gathered on "+p.nodes[n].title())
+				p.transfer(i, n, "leaders are colocated on "+p.nodes[n].title())
 			} else {
-				p.refuse(i, n, "leaders are gathered there, but its replica is not up to date")
+				p.refuse(i, n, "leaders are colocated on this node, but its replica is lagging")
 			}
 			return
 		}
@@ -73,7 +73,7 @@ func (p *Planner) moveLeader(i, from, home int32) {
 	}
 	difference := p.lead(from) - p.lead(best)
 	if difference > p.set.LeaderTolerance && difference > 1.5*p.leadSize(r) {
-		p.transfer(i, best, p.nodes[from].title()+" leads more than "+p.nodes[best].title())
+		p.transfer(i, best, p.nodes[from].title()+" has more leaders than "+p.nodes[best].title())
 	}
 }
 

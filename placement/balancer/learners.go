@@ -23,7 +23,7 @@ func (p *Planner) teach() {
 	for n := range p.nodes {
 		if a := &p.nodes[n]; a.learns {
 			if !a.Live || a.Expected {
-				p.refuse(-1, int32(n), "the learner is silent")
+				p.refuse(-1, int32(n), "the learner is unreachable")
 				continue
 			}
 			p.teachOne(int32(n))
@@ -48,7 +48,7 @@ func (p *Planner) teachOne(n int32) {
 			continue
 		}
 		if g := p.groupOf(i); g.live >= quorum(len(g.voters)) {
-			reason := a.title() + " is a learner, and gets a copy without a vote"
+			reason := a.title() + " is a learner and gets a non-voting replica"
 			p.step(i, Step{Kind: AddLearner, Node: a.ID, Reason: reason})
 			a.in++
 			p.nodes[g.leader].out++

@@ -18,7 +18,7 @@ func TestLearners(t *testing.T) {
 		{"it gets a copy of each range", "a* b c | a b* c", "10 add d; 11 add d", "", nil},
 		{"which stays a learner", "a* b c d+ | a b* c d+", "", "", nil},
 		{"and is waited for", "a* b c d- | a b* c d+", "", "1 replicas of the learner are not", nil},
-		{"a silent learner is waited for", "a* b c d+", "", "the learner is silent", silent(time.Second)},
+		{"a silent learner is waited for", "a* b c d+", "", "the learner is unreachable", silent(time.Second)},
 		{"one that is lost is not", "a* b c d+", "10 remove -d", "", silent(24 * time.Hour)},
 		{"one that leaves loses its copies", "a* b c d+", "10 remove -d", "", func(n *Node) {
 			n.State = Leaving

@@ -20,9 +20,9 @@ func (p *Planner) merge() {
 		switch {
 		case (left|right)&(taken|busy|leaderless) != 0:
 		case (left|right)&(learning|unsound) != 0:
-			p.refuse(i, -1, "a merge waits until both ranges have all their replicas")
+			p.refuse(i, -1, "the merge is waiting until both ranges are fully replicated")
 		case p.taught(i-1) || p.taught(i):
-			p.refuse(i, -1, "a merge waits until the member that is a learner is promoted or removed")
+			p.refuse(i, -1, "the merge is waiting until the learner member is promoted or removed")
 		default:
 			p.mergeOne(i)
 		}
@@ -35,21 +35,21 @@ func (p *Planner) mergeOne(i int32) {
 	switch {
 	case to < 0:
 		p.step(i-1, Step{
-			Kind: Merge, Other: right.Desc.ID, OtherGeneration: right.Desc.Generation, Reason: "both are small",
+			Kind: Merge, Other: right.Desc.ID, OtherGeneration: right.Desc.Generation, Reason: "both ranges are small",
 		})
 		p.survey.marks[i] |= taken
 	case p.fewNodes() && p.target == 1:
 		// A single replica moves by way of two voters. In a cluster of two nodes both of them would stay.
-		p.refuse(i, to, "to be merged it would have to move there, and end with two voters, of which neither may fail")
+		p.refuse(i, to, "merging requires a move to this node, which would leave two voters and no fault tolerance")
 	case p.nodes[to].refuses != "":
-		p.refuse(i, to, "to be merged it would have to move there, and "+p.nodes[to].refuses)
+		p.refuse(i, to, "merging requires a move to this node, but "+p.nodes[to].refuses)
 	case !spread:
-		p.refuse(i, to, "to be merged it would have to be spread worse")
+		p.refuse(i, to, "merging would reduce its spread across failure domains")
 	case p.nodes[to].in >= p.set.MovesPerNode || !p.slotsLeft() || !p.sends(i):
 		p.waits++
-		p.refuse(i, to, "waits to move there to be merged: the nodes concerned have snapshots enough under way")
+		p.refuse(i, to, "waiting to move for a merge: the nodes involved are at their snapshot limit")
 	default:
-		p.addLearner(i, to, "joins its left neighbour "+left.Desc.String()+" to be merged")
+		p.addLearner(i, to, "colocating with the preceding range "+left.Desc.String()+" for a merge")
 	}
 }
 

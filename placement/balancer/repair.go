@@ -30,7 +30,7 @@ func (p *Planner) missing(g *group) string {
 	if len(g.lost) > 0 {
 		return "the replica on " + p.nodes[g.lost[0]].title() + " is lost"
 	}
-	return "the range has too few replicas"
+	return "the range is under-replicated"
 }
 
 // dropLost removes a lost voter without a successor. If no node could have the successor, the voter stays,
@@ -39,16 +39,16 @@ func (p *Planner) dropLost(g *group) {
 	out := g.first(g.lost)
 	survives, would := g.live-quorum(len(g.voters)), (g.target-1)/2
 	if p.nodes[out].removed || !p.limited(g.r) || would > survives {
-		p.remove(g, out, "it is lost, and there are voters enough")
+		p.remove(g, out, "the replica is lost, and the range has enough voters")
 		return
 	}
-	p.refuse(g.i, out, "its replica is lost, and no other node could have it: it stays in case the node comes back")
+	p.refuse(g.i, out, "the replica is lost and no other node can host it: keeping it in case the node returns")
 }
 
 // dropSurplus removes a surplus voter.
 func (p *Planner) dropSurplus(g *group) {
 	if g.silent >= 0 {
-		p.refuse(g.i, g.silent, "a surplus voter stays while another one is silent")
+		p.refuse(g.i, g.silent, "keeping a surplus voter while another voter is unreachable")
 		return
 	}
 	p.remove(g, p.survey.outgoing[g.i], "the range has more voters than it needs")
@@ -78,6 +78,6 @@ func (p *Planner) surplus(g *group) int32 {
 // unsettled ones.
 func (p *Planner) reportStuck() {
 	for _, i := range p.survey.endangered[0] {
-		p.refuse(i, -1, "it has no quorum: too few of its voters live")
+		p.refuse(i, -1, "quorum lost: too few voters are live")
 	}
 }

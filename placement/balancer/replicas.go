@@ -15,7 +15,7 @@ import (
 func (p *Planner) balanceReplicas() {
 	p.teach()
 	if p.fewNodes() {
-		p.refuse(-1, -1, "there are too few nodes for as many replicas as are wanted: more nodes change everything")
+		p.refuse(-1, -1, "there are too few nodes for the replication factor: add nodes")
 		return
 	}
 	for _, m := range []int{byBytes, byCount} {
@@ -100,7 +100,7 @@ func (p *Planner) even(b balance) {
 	}
 	for _, n := range sources {
 		if level(n) > p.places.vertices[0].key+b.tolerance {
-			p.refuse(-1, n, "it has more "+measureNames[b.measure]+" than others, but what could move now would be placed worse")
+			p.refuse(-1, n, "it has more "+measureNames[b.measure]+" than other nodes, but every available move would worsen placement")
 		}
 	}
 }
@@ -219,7 +219,7 @@ func (p *Planner) move(i, from int32, turn turn, b *balance) bool {
 	if out == to.node || difference <= b.tolerance || !b.good(r, out, to.node) {
 		return false
 	}
-	p.addLearner(i, to.node, "moves from "+p.nodes[out].title()+", which has more "+measureNames[b.measure])
+	p.addLearner(i, to.node, "moving from "+p.nodes[out].title()+", which has more "+measureNames[b.measure])
 	p.rehold(i, out, -1)
 	return true
 }

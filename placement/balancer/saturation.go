@@ -22,7 +22,7 @@ type waits struct{ queue, sync float64 }
 // saturated returns in what way a node is saturated, or "" if it is not.
 func (h *Chooser) saturated(c *Cluster, n *Node) string {
 	if n.CPUs > 0 && h.used[n.ID]/n.CPUs >= spreadFrom {
-		return fmt.Sprintf("%s used %.0f %% of its CPUs", n.title(), 100*h.used[n.ID]/n.CPUs)
+		return fmt.Sprintf("%s used %.0f%% CPU", n.title(), 100*h.used[n.ID]/n.CPUs)
 	}
 	own := h.waits[n.ID]
 	for i := range c.Nodes {
@@ -33,11 +33,11 @@ func (h *Chooser) saturated(c *Cluster, n *Node) string {
 		other := h.waits[o.ID]
 		if own.queue >= queueFrom.Seconds() && other.queue < queueFrom.Seconds() &&
 			o.QueueWait > 0 && n.QueueWait >= waitFactor*o.QueueWait {
-			return fmt.Sprintf("ranges on %s waited %.1f ms for a worker", n.title(), 1000*n.QueueWait.Seconds())
+			return fmt.Sprintf("ranges on %s waited %.1fms for a worker", n.title(), 1000*n.QueueWait.Seconds())
 		}
 		if own.sync >= syncFrom.Seconds() && other.sync < syncFrom.Seconds() &&
 			o.SyncLatency > 0 && n.SyncLatency >= waitFactor*o.SyncLatency {
-			return fmt.Sprintf("log syncs on %s took %.0f ms", n.title(), 1000*n.SyncLatency.Seconds())
+			return fmt.Sprintf("log syncs on %s took %.0fms", n.title(), 1000*n.SyncLatency.Seconds())
 		}
 	}
 	return ""

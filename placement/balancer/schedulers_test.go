@@ -32,13 +32,13 @@ func TestSchedulers(t *testing.T) {
 		{"when it is caught up", "a b c:lost d", "a* b c d-", quiet, "", ""},
 		{"a learner on a lost node is given up", "a b c d:lost", "a* b c d-", quiet, "10 remove -d", ""},
 		{"or on an unknown one", "a b c d", "a* b c x-", quiet, "10 remove -x", ""},
-		{"nobody else could have it", "a b c:lost", "a* b c", quiet, "", "it stays in case the node comes back"},
+		{"nobody else could have it", "a b c:lost", "a* b c", quiet, "", "keeping it in case the node returns"},
 		{"one that was to leave and was stopped is lost", "a b c:leaving d", "a* b c", func(c *Cluster) {
 			quiet(c)
 			c.Nodes[2].Live, c.Nodes[2].Silent = false, LeftAfter
 		}, "10 add d", ""},
 		{"a removed node's replica goes in any case", "a b c:gone", "a* b c", quiet, "10 remove -c", ""},
-		{"no quorum", "a b:lost c:lost d e f", "a* b c", quiet, "", "it has no quorum"},
+		{"no quorum", "a b:lost c:lost d e f", "a* b c", quiet, "", "quorum lost"},
 		{"most are silent", "a b c:lost d:lost e:lost", "a* b c", quiet, "", ""},
 		{"the most endangered first", "a b c:lost d e f g", "a* b c d e | a* b c", func(c *Cluster) {
 			quiet(c)
@@ -46,14 +46,14 @@ func TestSchedulers(t *testing.T) {
 		}, "11 add f; 10 add g", ""},
 		{"nodes that were added but have not come do not look like a broken network", "a b c:lost d e:expected f:expected g:expected h:expected",
 			"a* b c", quiet, "10 add d", ""},
-		{"a full disk", "a b c:lost d:full", "a* b c", quiet, "", "no other node that takes replicas"},
-		{"a busy node", "a b c:lost d:taking", "a* b c", quiet, "", "take as many snapshots as they may"},
-		{"a full node in the right zone is waited for", "a/1 b/2 c/3:lost d/3:taking e/1", "a* b c", quiet, "", "take as many snapshots"},
+		{"a full disk", "a b c:lost d:full", "a* b c", quiet, "", "no other node can accept a replica"},
+		{"a busy node", "a b c:lost d:taking", "a* b c", quiet, "", "target nodes are at their snapshot limit"},
+		{"a full node in the right zone is waited for", "a/1 b/2 c/3:lost d/3:taking e/1", "a* b c", quiet, "", "target nodes are at their snapshot limit"},
 
 		{"two nodes have one replica", "a b", "a*", quiet, "", ""},
 		{"three have three", "a b c", "a*", quiet, "10 add b", ""},
 		{"both are added first", "a b c", "a* b+", quiet, "10 add c", ""},
-		{"as two voters are worse than one", "a b c", "a* b+ c-", quiet, "", "waits for another new replica"},
+		{"as two voters are worse than one", "a b c", "a* b+ c-", quiet, "", "waiting for a second new replica"},
 		{"then they follow each other", "a b c", "a* b+ c+", quiet, "10 promote b", ""},
 		{"at once", "a b c", "a* b c+", quiet, "10 promote c", ""},
 		{"fewer are wanted", "a b c d", "a* b c", func(c *Cluster) { quiet(c); c.Settings.Replicas = 1 }, "10 remove -b", ""},
@@ -63,7 +63,7 @@ func TestSchedulers(t *testing.T) {
 
 		{"a leader leaves a draining node", "a:draining b c", "a* b? c", quiet, "10 lead c", ""},
 		{"replicas stay there", "a:draining b c d", "a b* c", quiet, "", ""},
-		{"nobody could lead", "a:draining b c", "a* b? c?", quiet, "", "no other voter that may lead"},
+		{"nobody could lead", "a:draining b c", "a* b? c?", quiet, "", "no other eligible voter"},
 		{"all are drained", "a:draining b:draining c:draining", "a* b c?", quiet, "", "are on drained nodes"},
 
 		{"a leader leaves first", "a:leaving b c d", "a* b c", quiet, "10 lead b", ""},
@@ -136,10 +136,10 @@ func TestSplit(t *testing.T) {
 	}{
 		{"by size", `10 split "000000x"`, "", func(r *Range) { r.Bytes = 65 << 20 }},
 		{"by load", `10 split "000000x"`, "", func(r *Range) { r.Writes, r.Reads = 6000, 5000 }},
-		{"a hot key", "", "a single key makes the load", func(r *Range) { r.Writes, r.HotKey = 20000, true }},
+		{"a hot key", "", "the load is on a single key", func(r *Range) { r.Writes, r.HotKey = 20000, true }},
 		{"small and calm", "", "", func(r *Range) {}},
-		{"an old proposal", "", "the proposal is old", func(r *Range) { r.Bytes, r.SplitKey = 65<<20, r.Desc.Span.Start }},
-		{"no proposal", "", "proposes no key", func(r *Range) { r.Bytes, r.SplitKey = 200<<20, nil }},
+		{"an old proposal", "", "split key is stale", func(r *Range) { r.Bytes, r.SplitKey = 65<<20, r.Desc.Span.Start }},
+		{"no proposal", "", "found no split key", func(r *Range) { r.Bytes, r.SplitKey = 200<<20, nil }},
 		{"busy", "", "", func(r *Range) { r.Bytes, r.Busy = 65<<20, "a merge" }},
 	} {
 		c := parseCluster(t, "a b c", "a* b c | a* b c")
@@ -176,7 +176,7 @@ func TestMerge(t *testing.T) {
 			c.Ranges[0].Desc.Span = ids.SystemSpan
 			c.Ranges[1].Desc.Span = ids.UserSpace
 		}},
-		{"a silent voter", "a* b e | a* b e", "", func(c *Cluster) { c.Nodes[4].Live, c.Nodes[4].Silent = false, time.Second }},
+		{"an unreachable voter", "a* b e | a* b e", "", func(c *Cluster) { c.Nodes[4].Live, c.Nodes[4].Silent = false, time.Second }},
 	} {
 		c := parseCluster(t, "a b c d e", tc.ranges)
 		c.Settings.Paused = map[string]bool{Replicas: true, Hot: true, Leaders: true}

@@ -20,22 +20,22 @@ func (p *Planner) split() {
 		case p.survey.marks[i]&(taken|busy|leaderless) != 0 || r.Desc.ID == ids.PlacementRange:
 			continue
 		case r.Bytes > p.set.SplitBytes:
-			reason = "it is too large"
+			reason = "the range is too large"
 		case load > p.set.SplitLoad && r.HotKey:
-			p.refuse(i, -1, "a single key makes the load: no split could share it")
+			p.refuse(i, -1, "the load is on a single key, so a split would not help")
 			continue
 		case load > p.set.SplitLoad:
-			reason = "it has too much to do"
+			reason = "the range is overloaded"
 		default:
 			continue
 		}
 		switch {
 		case r.SplitKey == nil:
-			p.refuse(i, -1, reason+", and its leader proposes no key to split at")
+			p.refuse(i, -1, reason+", but its leader found no split key")
 		case !r.Desc.Span.Contains(r.SplitKey) || bytes.Equal(r.SplitKey, r.Desc.Span.Start):
-			p.refuse(i, -1, "the key to split at is not inside of it: the proposal is old")
+			p.refuse(i, -1, "the proposed split key is stale and outside the range")
 		case p.survey.marks[i]&learning != 0:
-			p.refuse(i, -1, "a split waits until its new replica is done")
+			p.refuse(i, -1, "the split is waiting for a new replica to catch up")
 		default:
 			p.step(i, Step{Kind: Split, Key: r.SplitKey, Reason: reason})
 		}

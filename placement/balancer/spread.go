@@ -34,12 +34,12 @@ func (p *Planner) spreadOne(g *group) {
 	}
 	switch {
 	case !best.exists() || out == best.node:
-		p.refuse(g.i, -1, "its replicas share more than they must, but no single move helps")
+		p.refuse(g.i, -1, "its replicas could be spread better, but no single move improves that")
 	case !best.free() || !p.slotsLeft() || !p.sends(g.i):
 		p.waits++
-		p.refuse(g.i, best.node, "waits to be spread better: the nodes concerned have snapshots enough under way")
+		p.refuse(g.i, best.node, "waiting to improve spread: the nodes involved are at their snapshot limit")
 	default:
-		p.addLearner(g.i, best.node, "its replicas are spread better without that on "+p.nodes[out].title())
+		p.addLearner(g.i, best.node, "improves spread by replacing the replica on "+p.nodes[out].title())
 		p.rehold(g.i, out, -1)
 	}
 }

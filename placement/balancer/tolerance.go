@@ -70,16 +70,16 @@ func (m *Margin) String() string {
 	var b strings.Builder
 	switch {
 	case m.Lost > 0 && m.WeakestCount == 0:
-		b.WriteString("no further node may fail")
+		b.WriteString("tolerates no node failures")
 	case m.Nodes == 0:
-		fmt.Fprintf(&b, "no further node may fail: %d ranges would stand still", m.WeakestCount)
+		fmt.Fprintf(&b, "tolerates no node failures: %d ranges would lose quorum", m.WeakestCount)
 	case m.Nodes == 1:
-		b.WriteString("any 1 more node may fail")
+		b.WriteString("tolerates 1 node failure")
 	default:
-		fmt.Fprintf(&b, "any %d more nodes may fail", m.Nodes)
+		fmt.Fprintf(&b, "tolerates %d node failures", m.Nodes)
 	}
 	if m.Lost > 0 {
-		fmt.Fprintf(&b, "; %d ranges have no quorum now", m.Lost)
+		fmt.Fprintf(&b, "; %d ranges have lost quorum", m.Lost)
 	}
 	var may, mayNot []string
 	for _, d := range m.Domains {
@@ -90,10 +90,10 @@ func (m *Margin) String() string {
 		}
 	}
 	if len(may) > 0 {
-		fmt.Fprintf(&b, "; may fail as a whole: %s", listed(may))
+		fmt.Fprintf(&b, "; tolerates the loss of: %s", listed(may))
 	}
 	if len(mayNot) > 0 {
-		fmt.Fprintf(&b, "; must not: %s", listed(mayNot))
+		fmt.Fprintf(&b, "; does not tolerate the loss of: %s", listed(mayNot))
 	}
 	return b.String()
 }

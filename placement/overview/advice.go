@@ -30,7 +30,7 @@ func Advice(c *balancer.Cluster) []*pontoonpb.Problem {
 			humanize.GroupedCount(min(ranges, placement), "replica"),
 			humanize.GroupedCount(tolerated, "node failure"), nodes, byEtcd)
 	case nodes == 2 && ranges == 1:
-		advice.Text = "the cluster keeps a single copy of its data; etcd with 2 members keeps 2"
+		advice.Text = "the cluster keeps one replica of its data; etcd with 2 members keeps 2"
 	default:
 		return nil
 	}

@@ -17,7 +17,7 @@ func TestAdvice(t *testing.T) {
 	}{
 		{members: 1}, {members: 3}, {members: 4},
 		{members: 2, set: follows}, {members: 5, set: follows}, {members: 6, set: follows},
-		{members: 2, text: "single copy", remedy: "replicas=auto`"},
+		{members: 2, text: "one replica", remedy: "replicas=auto`"},
 		{members: 5, text: "tolerates 1 node failure; etcd with 5 members tolerates 2", remedy: "replicas=auto`"},
 		{members: 3, set: balancer.Settings{Replicas: 2}, text: "tolerates 0", remedy: "replicas=auto`"},
 		{members: 3, joined: 2, set: follows, text: "with 3 replicas", remedy: "replicas=5`"},

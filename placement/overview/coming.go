@@ -56,7 +56,7 @@ func (v *view) coming() (out []*pontoonpb.Coming) {
 				last = "last " + humanize.GroupedCount(h.replicas, "replica")
 			}
 			out = append(out, &pontoonpb.Coming{
-				Text: fmt.Sprintf("%s gives its %s to other nodes, and leaves the cluster", v.name(n.ID),
+				Text: fmt.Sprintf("%s will move its %s to other nodes and leave the cluster", v.name(n.ID),
 					last),
 				TakesMs: rest.Milliseconds(), Node: uint64(n.ID),
 			})
@@ -66,8 +66,8 @@ func (v *view) coming() (out []*pontoonpb.Coming) {
 		out = append(out, v.waiting())
 	}
 	if v.Unfinished {
-		out = append(out, &pontoonpb.Coming{Text: "an upgrade waits for `pontoon cluster finish-upgrade`; " +
-			"until then each node can go back to the earlier release"})
+		out = append(out, &pontoonpb.Coming{Text: "the upgrade is not finalized; rollback is possible until you run " +
+			"`pontoon cluster finish-upgrade`"})
 	}
 	slices.SortStableFunc(out, func(a, b *pontoonpb.Coming) int { return cmp.Compare(a.InMs, b.InMs) })
 	return out[:min(len(out), nodesNamed)]
@@ -80,7 +80,7 @@ func ComingText(c *pontoonpb.Coming) string {
 		text = "in " + humanize.Duration(time.Duration(c.InMs)*time.Millisecond) + " " + text
 	}
 	if c.TakesMs > 0 {
-		text += ", which takes about " + humanize.Duration(max(time.Duration(c.TakesMs)*time.Millisecond, time.Second))
+		text += " (takes about " + humanize.Duration(max(time.Duration(c.TakesMs)*time.Millisecond, time.Second)) + ")"
 	}
 	return text
 }
@@ -97,28 +97,28 @@ func (v *view) replacement(n *balancer.Node, more *Node, h *standing) *pontoonpb
 		}
 	}
 	never := func(why string) *pontoonpb.Coming {
-		return &pontoonpb.Coming{Text: "the replicas of " + name + " are not replaced: " + why, Node: node}
+		return &pontoonpb.Coming{Text: "the replicas on " + name + " will not be replaced: " + why, Node: node}
 	}
 	ranges, _ := v.targets()
 	switch {
 	case set.Paused[balancer.Repair]:
 		return never("repair is paused")
 	case silent*2 > present:
-		return never("most nodes are silent")
+		return never("most nodes are unreachable")
 	case present-silent < ranges:
-		return never("no other node could have them")
+		return never("no other node can host them")
 	}
 	after := set.RepairAfter
 	if n.State == balancer.Leaving {
 		after = balancer.LeftAfter
 	}
 	c := &pontoonpb.Coming{
-		Text: "the replicas of " + name + " are replaced", Node: node,
+		Text: "the replicas on " + name + " will be replaced", Node: node,
 		InMs:    max(after-more.Silent, 0).Milliseconds(),
 		TakesMs: v.copying(h.replicas, h.bytes).Milliseconds(),
 	}
 	if n.Silent == 0 && more.Silent > 0 {
-		c.Text += ", unless other nodes still hear it then"
+		c.Text += ", unless other nodes can still reach it"
 	}
 	return c
 }
@@ -137,7 +137,7 @@ func (v *view) waiting() *pontoonpb.Coming {
 		wait = max(wait, time.Duration(left/perSecond*float64(time.Second)))
 	}
 	return &pontoonpb.Coming{
-		Text: humanize.GroupedCount(v.Plan.Waiting, "repair") + " can begin, because the present copies are complete",
+		Text: humanize.GroupedCount(v.Plan.Waiting, "repair") + " can start, once the snapshots in flight complete",
 		InMs: wait.Milliseconds(),
 	}
 }

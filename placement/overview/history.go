@@ -67,15 +67,15 @@ const (
 
 // told has the words for the begin and the end of problems. Other kinds are no events.
 var told = map[string][2]string{
-	KindNoMajority:  {"ranges have no majority, and cannot be written", "all ranges have a majority again"},
+	KindNoMajority:  {"ranges lost quorum and cannot accept writes", "all ranges regained quorum"},
 	KindLeaderless:  {"ranges have no leader", "all ranges have a leader again"},
-	KindFull:        {"%s is full", "%s takes data again"},
-	KindCorrupt:     {"replicas of a range differ", "all replicas are equal again"},
-	KindSilent:      {"%s is silent", "%s answers again"},
-	KindLink:        {"%s has a broken link to another node", "the links of %s work again"},
+	KindFull:        {"%s is full", "%s accepts writes again"},
+	KindCorrupt:     {"a range has inconsistent replicas", "all replicas are consistent again"},
+	KindSilent:      {"%s is unreachable", "%s is reachable again"},
+	KindLink:        {"%s has a broken link to another node", "the links of %s recovered"},
 	KindSlow:        {"%s is slow", "%s is no longer slow"},
-	KindFewReplicas: {"ranges have too few replicas", "all ranges have their replicas again"},
-	KindNoMargin:    {"no further node may fail", "a node may fail again"},
+	KindFewReplicas: {"ranges are under-replicated", "all ranges are fully replicated"},
+	KindNoMargin:    {"no fault tolerance left", "fault tolerance restored"},
 	KindDrained:     {"%s is drained", "%s is back in service"},
 }
 
@@ -95,7 +95,7 @@ func (h *History) Update(s *State, now time.Time) (news []*pontoonpb.Event) {
 	if h.begun == nil {
 		h.continueFrom(s, now)
 		if i := lastOf(s.Events, EventLeader); i < 0 || s.Events[i].Node != uint64(s.Leader) {
-			tell(EventLeader, uint64(s.Leader), false, s.name(s.Leader)+" leads placement")
+			tell(EventLeader, uint64(s.Leader), false, s.name(s.Leader)+" is the placement leader")
 		}
 	}
 	current := map[problemKey]bool{}
@@ -193,16 +193,16 @@ func (h *History) compare(s *State, tell func(kind string, node uint64, ended bo
 		}
 	}
 	for _, j := range s.Jobs {
-		text := fmt.Sprintf("job %d, %s of range %d from %s to %s", j.Id, j.Kind, j.RangeId,
+		text := fmt.Sprintf("job %d (%s of range %d from %s to %s)", j.Id, j.Kind, j.RangeId,
 			s.name(ids.NodeID(j.From)), s.name(ids.NodeID(j.To)))
 		now.jobs[j.Id] = text
 		if h.last.jobs != nil && h.last.jobs[j.Id] == "" {
-			tell(EventJob, 0, false, text+", has begun")
+			tell(EventJob, 0, false, text+" started")
 		}
 	}
 	for id, text := range h.last.jobs {
 		if now.jobs[id] == "" {
-			tell(EventJob, 0, true, text+", has ended")
+			tell(EventJob, 0, true, text+" ended")
 		}
 	}
 	for name, is := range s.Cluster.Settings.Paused {
@@ -219,7 +219,7 @@ func (h *History) compare(s *State, tell func(kind string, node uint64, ended bo
 		}
 		for _, name := range h.last.paused {
 			if !slices.Contains(now.paused, name) {
-				tell(EventSetting, 0, true, name+" is resumed")
+				tell(EventSetting, 0, true, name+" was resumed")
 			}
 		}
 	}
@@ -233,15 +233,15 @@ func (s *State) changeOf(n *balancer.Node, was pastNode, known bool, is pastNode
 	case !known && is.expected:
 		return name + " was added"
 	case !known, was.expected && !is.expected:
-		return name + " has joined"
+		return name + " joined the cluster"
 	case was.state != is.state && is.state == balancer.Leaving:
-		return name + " is to leave the cluster"
+		return name + " is decommissioning"
 	case was.state != is.state && is.state == balancer.Gone:
 		return name + " was removed from the cluster"
 	case was.state == balancer.Leaving && is.state == balancer.Up:
-		return name + " stays in the cluster"
+		return name + " is no longer decommissioning"
 	case was.incarnation != 0 && is.incarnation > was.incarnation:
-		return name + " was restarted"
+		return name + " restarted"
 	}
 	return ""
 }

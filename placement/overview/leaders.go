@@ -23,12 +23,12 @@ func (s *State) leaders() *pontoonpb.LeaderState {
 	case out.Spread:
 		out.Text = "spread"
 	default:
-		out.Text = "gathered on " + s.name(s.Leader)
+		out.Text = "colocated on " + s.name(s.Leader)
 	}
 	if out.Automatic && !out.Spread {
 		for i := range s.Cluster.Nodes {
 			if n := &s.Cluster.Nodes[i]; n.ID == s.Leader && n.CPUs > 0 {
-				used := fmt.Sprintf("uses %.0f %% of its CPUs", 100*n.UsedCPUs/n.CPUs)
+				used := fmt.Sprintf("uses %.0f%% CPU", 100*n.UsedCPUs/n.CPUs)
 				out.Why = s.name(s.Leader) + " " + used
 				out.Text += ", which " + used
 			}
@@ -37,7 +37,7 @@ func (s *State) leaders() *pontoonpb.LeaderState {
 	if out.Automatic {
 		out.Text += " (automatic)"
 	} else {
-		out.Text += " (as set)"
+		out.Text += " (configured)"
 	}
 	out.Text += zoneText(set)
 	return out
@@ -46,9 +46,9 @@ func (s *State) leaders() *pontoonpb.LeaderState {
 // leadersNews says how leaders have begun to move.
 func (s *State) leadersNews() string {
 	set := &s.Cluster.Settings
-	text := "leaders are gathered on one node"
+	text := "leaders are colocated on one node"
 	if set.LeaderPolicy == balancer.LeadersSpread {
-		text = "leaders are spread over the nodes"
+		text = "leaders are spread across nodes"
 	}
 	if set.Automatic && set.Why != "" {
 		text += ", because " + set.Why

@@ -13,16 +13,16 @@ func TestLeaders(t *testing.T) {
 		text string
 		news string // if leaders were elsewhere before
 	}{
-		{balancer.Settings{LeaderPolicy: balancer.LeadersGathered}, "gathered on n1 (as set)",
-			"leaders are gathered on one node"},
-		{balancer.Settings{LeaderPolicy: balancer.LeadersSpread}, "spread (as set)",
-			"leaders are spread over the nodes"},
+		{balancer.Settings{LeaderPolicy: balancer.LeadersGathered}, "colocated on n1 (configured)",
+			"leaders are colocated on one node"},
+		{balancer.Settings{LeaderPolicy: balancer.LeadersSpread}, "spread (configured)",
+			"leaders are spread across nodes"},
 		{balancer.Settings{LeaderPolicy: balancer.LeadersGathered, Automatic: true, Why: "all is calm"},
-			"gathered on n1, which uses 12 % of its CPUs (automatic)",
-			"leaders are gathered on one node, because all is calm"},
+			"colocated on n1, which uses 12% CPU (automatic)",
+			"leaders are colocated on one node, because all is calm"},
 		{balancer.Settings{LeaderPolicy: balancer.LeadersSpread, Automatic: true, Why: "n1 used 85 % of it"},
 			"spread, because n1 used 85 % of it (automatic)",
-			"leaders are spread over the nodes, because n1 used 85 % of it"},
+			"leaders are spread across nodes, because n1 used 85 % of it"},
 	} {
 		s := parseState(t, "n1\nn2\nn3\nrange 3 - max n1* n2 n3")
 		s.Cluster.Nodes[0].CPUs, s.Cluster.Nodes[0].UsedCPUs = 0.5, 0.06

@@ -54,7 +54,7 @@ func (p *problems) link(from ids.NodeID, l *pontoonpb.LinkReport, both bool) {
 	if l.Via != 0 {
 		text += ": traffic is relayed through " + p.name(ids.NodeID(l.Via))
 	} else {
-		text += ", and no node relays around it"
+		text += ", and no relay is available"
 	}
 	p.add(KindLink, &pontoonpb.Problem{
 		Text: text, Node: uint64(from), SinceMs: l.BrokenMs,

@@ -47,7 +47,7 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 	out.Fills, out.Speed = s.fills(out), speed(out.Rates)
 	if s.Leader != 0 && s.Listening {
 		out.Errors = append(out.Errors,
-			"placement has just moved to "+s.name(s.Leader)+", and waits for the reports of the nodes")
+			"the placement leader just moved to "+s.name(s.Leader)+" and is waiting for node reports")
 	}
 	return out
 }
@@ -79,13 +79,13 @@ func (s *State) node(i int, h *standing) *pontoonpb.NodeOverview {
 	case n.State == balancer.Gone:
 		out.State = "removed"
 	case !n.Live && more.Silent >= time.Second:
-		out.State = "silent for " + humanize.Duration(more.Silent)
+		out.State = "unreachable for " + humanize.Duration(more.Silent)
 	case !n.Live:
-		out.State = "cannot be reached"
+		out.State = "unreachable"
 	case n.State == balancer.Leaving:
-		out.State = "leaves"
+		out.State = "decommissioning"
 		if part > 0 {
-			out.State += fmt.Sprintf(": %.0f %%, about %s", 100*part, humanize.Duration(max(rest, time.Second)))
+			out.State += fmt.Sprintf(": %.0f%%, about %s left", 100*part, humanize.Duration(max(rest, time.Second)))
 		}
 	case n.State == balancer.Draining:
 		out.State = "drained"
@@ -125,7 +125,7 @@ func speed(r *pontoonpb.Rates) string {
 	text := part("writes", r.Writes, r.WriteP99Us) + "; " + part("reads", r.Reads, r.ReadP99Us) + "; " +
 		part("events", r.Events, 0)
 	if r.EventLateMs > 0 {
-		text += fmt.Sprintf(", at most %.1fs late", float64(r.EventLateMs)/1000)
+		text += fmt.Sprintf(", max lag %.1fs", float64(r.EventLateMs)/1000)
 	}
 	return text
 }
@@ -154,14 +154,14 @@ func (s *State) fills(out *pontoonpb.OverviewResponse) string {
 	more := ""
 	if len(disks) > diskNamed {
 		slices.SortStableFunc(disks, func(a, b disk) int { return cmp.Compare(b.used, a.used) })
-		more = fmt.Sprintf(", others less (%d nodes)", len(disks))
+		more = fmt.Sprintf(" (fullest of %d nodes)", len(disks))
 		disks = disks[:1]
 	}
 	parts := make([]string, len(disks))
 	for i, d := range disks {
 		parts[i] = d.name + " ?"
 		if d.used >= 0 {
-			parts[i] = fmt.Sprintf("%s %.0f %%", d.name, 100*d.used)
+			parts[i] = fmt.Sprintf("%s %.0f%%", d.name, 100*d.used)
 		}
 	}
 	text := strings.Join(parts, ", ") + more
@@ -171,7 +171,7 @@ func (s *State) fills(out *pontoonpb.OverviewResponse) string {
 	for i, n := range out.Nodes {
 		if n.FullInSeconds == out.FullInSeconds {
 			over := time.Duration(s.Nodes[i].Report.GetGrowthSeconds()) * time.Second
-			text += fmt.Sprintf("; full in %s, if it goes on as in the last %s",
+			text += fmt.Sprintf("; full in %s at the growth rate of the last %s",
 				humanize.Duration(time.Duration(n.FullInSeconds)*time.Second), humanize.Duration(over))
 			break
 		}
@@ -182,9 +182,9 @@ func (s *State) fills(out *pontoonpb.OverviewResponse) string {
 // survives says how many nodes may fail.
 func (v *view) survives() string {
 	if v.mayFail == 0 {
-		return "no further node"
+		return "no node failures"
 	}
-	return humanize.GroupedCount(v.mayFail, "more node")
+	return humanize.GroupedCount(v.mayFail, "node failure")
 }
 
 // verdict is the first line of every overview.
@@ -193,9 +193,9 @@ func (v *view) verdict(out *pontoonpb.OverviewResponse) string {
 	case len(out.Problems) > 0:
 		return humanize.GroupedCount(len(out.Problems), "problem")
 	case len(out.Paused) > 0: // an operator has paused them, and may have forgotten it
-		return "Nothing is wrong, but some of what keeps it so is paused; pontoon balance resume ends that."
+		return "No problems, but some schedulers are paused; run pontoon balance resume to resume them."
 	case v.small:
-		return "Nothing is wrong, but no node may fail: that takes three nodes and three replicas."
+		return "No problems, but the cluster cannot tolerate a node failure: that requires three nodes and three replicas."
 	}
 	return "All is well."
 }
@@ -248,7 +248,7 @@ func (s *State) Copies() (out []*pontoonpb.PlanStep) {
 		if !known || d.Step.Node != a.Node {
 			d = Doing{Step: balancer.Step{
 				Kind: balancer.AddLearner, Range: a.Range, Node: a.Node, Scheduler: balancer.Finish,
-				Reason: "the new replica gets its data",
+				Reason: "the new replica is catching up",
 			}}
 		}
 		p := s.stepToProto(&d)

@@ -34,7 +34,7 @@ func TestOverview(t *testing.T) {
 
 func show(o *pontoonpb.OverviewResponse) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s May fail: %s. %s\n", o.Verdict, o.Survives, o.Fills)
+	fmt.Fprintf(&b, "%s Tolerates %s. %s\n", o.Verdict, o.Survives, o.Fills)
 	for _, p := range o.Problems {
 		severe := ""
 		if p.Severe {
@@ -303,11 +303,11 @@ func TestHistory(t *testing.T) {
 	step(time.Minute, "n1\nn2\nn3 gone\nrange 3 - max n1* n2")
 	step(time.Minute, three)
 	want := []string{
-		"n1 leads placement", "n3 is silent", "n3 answers again, after 2m5s", "merge is paused",
-		"n2 is to leave the cluster",
-		"merge is resumed",
-		"n2 stays in the cluster", "n3 is silent", "no further node may fail",
-		"n3 was removed from the cluster", "a node may fail again, after 2m10s",
+		"n1 is the placement leader", "n3 is unreachable", "n3 is reachable again, after 2m5s", "merge is paused",
+		"n2 is decommissioning",
+		"merge was resumed",
+		"n2 is no longer decommissioning", "n3 is unreachable", "no fault tolerance left",
+		"n3 was removed from the cluster", "fault tolerance restored, after 2m10s",
 	}
 	if got := strings.Join(all, "\n"); got != strings.Join(want, "\n") {
 		t.Errorf("got\n%s\nwant\n%s", got, strings.Join(want, "\n"))

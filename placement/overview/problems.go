@@ -163,15 +163,15 @@ func (j *judge) leaderless(r *balancer.Range) time.Duration {
 func (t trouble) text(missing time.Duration) string {
 	switch t {
 	case lost:
-		return "has no majority: nothing can be written"
+		return "has lost quorum and cannot accept writes"
 	case leaderless:
 		return "has had no leader for " + humanize.Duration(missing)
 	case few:
-		return "has too few replicas"
+		return "is under-replicated"
 	case behind:
-		return "has a replica that is behind"
+		return "has a lagging replica"
 	case fewer:
-		return "has a replica on a silent node"
+		return "has a replica on an unreachable node"
 	}
 	return ""
 }
@@ -280,8 +280,8 @@ func (v *view) problems() []*pontoonpb.Problem {
 	p := &problems{view: v}
 	if v.Leader == 0 {
 		p.add(KindNoLeader, &pontoonpb.Problem{
-			Text:   "no leader of placement is known: no revisions are given out, and nothing can be written",
-			Remedy: "start the silent nodes again", Severe: true,
+			Text:   "no placement leader: revisions cannot be assigned, so all writes are blocked",
+			Remedy: "restart the unreachable nodes", Severe: true,
 		})
 	}
 	p.ranges()
@@ -306,7 +306,7 @@ func (p *problems) add(kind string, m *pontoonpb.Problem) {
 
 // ranges adds the problems of ranges.
 func (p *problems) ranges() {
-	const saves = "start the silent nodes again, or, if they are lost, run pontoon range recover"
+	const saves = "restart the unreachable nodes or, if they are permanently lost, run pontoon range recover"
 	add := func(t trouble, kind, remedy, one, many string) {
 		g := &p.of[t]
 		if g.total == 0 {
@@ -325,21 +325,21 @@ func (p *problems) ranges() {
 		})
 	}
 	since := humanize.Duration(p.of[leaderless].since)
-	add(lost, KindNoMajority, saves, "range %d has no majority",
-		"%s ranges have no majority")
-	add(leaderless, KindLeaderless, "pontoon range explain says what is in the way",
-		"range %d has had no leader for "+since, "%s ranges have had no leader, one of them for "+since)
-	add(few, KindFewReplicas, "", "range %d has too few replicas", "%s ranges have too few replicas")
-	add(behind, KindBehind, "", "range %d has a replica that is behind",
-		"%s ranges have replicas that are behind")
+	add(lost, KindNoMajority, saves, "range %d has lost quorum (no majority)",
+		"%s ranges have lost quorum (no majority)")
+	add(leaderless, KindLeaderless, "run pontoon range explain to find the cause",
+		"range %d has had no leader for "+since, "%s ranges have no leader, the longest for "+since)
+	add(few, KindFewReplicas, "", "range %d is under-replicated", "%s ranges are under-replicated")
+	add(behind, KindBehind, "", "range %d has a lagging replica",
+		"%s ranges have lagging replicas")
 }
 
 // corrupt adds the alarms for replicas that differ.
 func (p *problems) corrupt() {
 	for _, c := range p.corruptReplicas() {
 		p.add(KindCorrupt, &pontoonpb.Problem{
-			Text:   fmt.Sprintf("the replicas of range %d differ%s", c.rangeID, p.oddOnes(c)),
-			Remedy: fmt.Sprintf("pontoon range check %d compares them again", c.rangeID),
+			Text:   fmt.Sprintf("range %d has inconsistent replicas%s", c.rangeID, p.oddOnes(c)),
+			Remedy: fmt.Sprintf("run pontoon range check %d to check them again", c.rangeID),
 			Ranges: []uint64{c.rangeID}, RangesTotal: 1, Severe: true,
 		})
 	}
@@ -361,8 +361,8 @@ func (p *problems) nodes() {
 		}
 		switch {
 		case n.Expected:
-			one(KindExpected, name+" was added, and has not started yet",
-				"start it with --join, or give it up with pontoon node decommission "+name+" --lost", false)
+			one(KindExpected, name+" was added but has not started yet",
+				"start it with --join, or remove it with pontoon node decommission "+name+" --lost", false)
 			continue
 		case !n.Live:
 			if silent++; silent <= nodesNamed {
@@ -371,30 +371,29 @@ func (p *problems) nodes() {
 			continue
 		}
 		if more.Report.GetFull() {
-			one(KindFull, name+" is full: ranges with a replica there take no more data",
-				"compact and defragment, delete what is not needed, or give it a larger disk or "+
-					"--quota-backend-bytes", true)
+			one(KindFull, name+" is full: ranges with a replica on it accept no more data",
+				"compact and defragment, delete unneeded keys, or increase its disk size or --quota-backend-bytes", true)
 		}
 		if full, known := fullIn(more.Report); known && full < fillsWithin &&
 			more.Report.GetGrowthSeconds() >= int64(growthKnown.Seconds()) {
-			one(KindFills, fmt.Sprintf("the disk of %s is full in %s, if it goes on as in the last %s",
+			one(KindFills, fmt.Sprintf("the disk of %s will be full in %s at the growth rate of the last %s",
 				name, humanize.Duration(full), humanize.Duration(time.Duration(more.Report.GetGrowthSeconds())*time.Second)),
-				"give it a larger disk, or add nodes", false)
+				"increase its disk size, or add nodes", false)
 		}
 		if n.State == balancer.Draining {
-			text := name + " is drained and leads nothing"
+			text := name + " is drained"
 			if led := p.held[n.ID].leaders; led > 0 {
-				text = name + " is being drained, and still leads " + humanize.GroupedCount(led, "range")
+				text = name + " is draining and still leads " + humanize.GroupedCount(led, "range")
 			}
 			one(KindDrained, text,
-				"pontoon node undrain "+name+" puts it back", false)
+				"run pontoon node undrain "+name+" to return it to service", false)
 		}
 	}
 	if silent > nodesNamed {
 		p.add(
 			KindSilent,
 			&pontoonpb.Problem{
-				Text: fmt.Sprintf("%s more nodes cannot be reached", humanize.Number(silent-nodesNamed)),
+				Text: fmt.Sprintf("%s more nodes are unreachable", humanize.Number(silent-nodesNamed)),
 			},
 		)
 	}
@@ -403,15 +402,15 @@ func (p *problems) nodes() {
 // silent adds a node that cannot be reached.
 func (p *problems) silent(n *balancer.Node, more *Node) {
 	name := p.name(n.ID)
-	text := name + " cannot be reached"
+	text := name + " unreachable"
 	if more.Silent >= time.Second {
-		text = name + " has been silent for " + humanize.Duration(more.Silent)
+		text = name + " unreachable for " + humanize.Duration(more.Silent)
 	}
 	if weak := p.held[n.ID].weakened; weak > 0 {
-		text += fmt.Sprintf(": %s %s one replica less", humanize.GroupedCount(weak, "range"), have(weak))
+		text += fmt.Sprintf(": %s under-replicated", humanize.GroupedCount(weak, "range"))
 	}
 	p.add(KindSilent, &pontoonpb.Problem{
-		Text: text, Remedy: "start it again", Node: uint64(n.ID), SinceMs: more.Silent.Milliseconds(),
+		Text: text, Remedy: "restart the node", Node: uint64(n.ID), SinceMs: more.Silent.Milliseconds(),
 		RangesTotal: uint32(p.held[n.ID].weakened),
 	})
 }
@@ -420,8 +419,8 @@ func (p *problems) silent(n *balancer.Node, more *Node) {
 func (p *problems) margin() {
 	if p.of[lost].total == 0 && p.mayFail == 0 && !p.small {
 		p.add(KindNoMargin, &pontoonpb.Problem{
-			Text:   "no further node may fail: ranges would have no majority",
-			Remedy: "start the silent nodes again, or add one",
+			Text:   "no fault tolerance left: another node failure would lose quorum",
+			Remedy: "restart the unreachable nodes, or add a node",
 		})
 	}
 }

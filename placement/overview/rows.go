@@ -53,14 +53,14 @@ func parsePlace(text string) (place, error) {
 		}
 	}
 	return place{}, status.Errorf(codes.InvalidArgument,
-		"pontoon: after is %q, which no answer had as next", text)
+		"pontoon: invalid after %q: expected the next value of an earlier response", text)
 }
 
 // Rows returns a page of the ranges.
 func Rows(s *State, q *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, error) {
 	limit := int(min(cmp.Or(q.Limit, rowsUsual), rowsMax))
 	if _, ok := pontoonpb.RangesRequest_Order_name[int32(q.Order)]; !ok {
-		return nil, status.Errorf(codes.InvalidArgument, "pontoon: there is no order %d of ranges", q.Order)
+		return nil, status.Errorf(codes.InvalidArgument, "pontoon: invalid range order %d", q.Order)
 	}
 	var after place
 	if q.After != "" {

@@ -68,7 +68,7 @@ set replicas=1`)
 	}
 	resp, err := Rows(s, &pontoonpb.RangesRequest{Search: "3"})
 	if err != nil || resp.Ranges[0].What != "… Pods a" ||
-		resp.Ranges[0].Problem != "has a replica on a silent node" {
+		resp.Ranges[0].Problem != "has a replica on an unreachable node" {
 		t.Errorf("%v, %v", resp, err)
 	}
 	for _, q := range []*pontoonpb.RangesRequest{{After: "x"}, {After: "1-2-zz"}, {Order: 9}} {

@@ -49,13 +49,13 @@ func (s *State) corruptReplicas() (out []corruptRange) {
 // oddOnes says which replicas are odd.
 func (s *State) oddOnes(c corruptRange) string {
 	if len(c.odd) == 0 {
-		return ", and it is unknown which are right"
+		return ", and no majority shows which are correct"
 	}
 	names := make([]string, len(c.odd))
 	for i, n := range c.odd {
 		names[i] = s.name(n)
 	}
-	return ": odd on " + listed(names)
+	return " on " + listed(names)
 }
 
 // PausedSetting is the name of the setting that says which user has paused a scheduler, and when. It is a

@@ -34,21 +34,20 @@ func Supposed(s *State, want *pontoonpb.SetNodeState, reply *pontoonpb.PlanReply
 	say := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
 	switch state {
 	case balancer.Draining:
-		say("%s will hand over what it leads, %s. What it has, %s, stays.", name, humanize.GroupedCount(h.leaders, "range"),
+		say("%s will transfer leadership of %s. It keeps its %s.", name, humanize.GroupedCount(h.leaders, "range"),
 			replicas)
 	case balancer.Leaving:
-		say("What %s has, %s with %s, is to move to other nodes. Then it is out of the cluster for good.",
+		say("%s will move its %s (%s) to other nodes, and then be removed from the cluster permanently.",
 			name, replicas, humanize.Bytes(h.bytes))
 	case balancer.Gone:
-		say("%s, silent for %s, is to be given up: what it had, %s, is replaced from others, "+
-			"and it is never let in again.", name, silent, replicas)
+		say("%s (unreachable for %s) will be removed permanently and cannot rejoin. Its %s will be rebuilt from other nodes.", name, silent, replicas)
 	default:
-		say("%s, which is %v, is to be back in service.", name, was)
+		say("%s (%v) will return to service.", name, was)
 	}
-	say("Failures that every range survives: %d now, %d afterwards.", reply.Tolerance, reply.ToleranceAfter)
+	say("Node failures tolerated: %d now, %d afterwards.", reply.Tolerance, reply.ToleranceAfter)
 	for _, r := range reply.Refusals {
 		if r.Scheduler == servedBy[state] {
-			say("In the way, for range %d: %s", r.RangeId, r.Reason)
+			say("Range %d is blocked: %s", r.RangeId, r.Reason)
 		}
 	}
 	return lines

@@ -12,14 +12,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// have returns the verb for a number of things.
-func have(n int) string {
-	if n == 1 {
-		return "has"
-	}
-	return "have"
-}
-
 // some lists the first few ids of ranges, of which there are total.
 func some(ranges []uint64, total int) string {
 	const most = 10
@@ -56,21 +48,21 @@ func (s *State) StepText(p *pontoonpb.PlanStep) string {
 	node, remove := s.name(ids.NodeID(p.Node)), s.name(ids.NodeID(p.Remove))
 	switch p.Kind {
 	case balancer.Split.String():
-		return fmt.Sprintf("range %d is cut at %s", p.RangeId, ids.KeyString(p.Key))
+		return fmt.Sprintf("split range %d at %s", p.RangeId, ids.KeyString(p.Key))
 	case balancer.Merge.String():
-		return fmt.Sprintf("range %d absorbs range %d", p.RangeId, p.Other)
+		return fmt.Sprintf("merge range %d with range %d", p.RangeId, p.Other)
 	case balancer.AddLearner.String():
-		return fmt.Sprintf("range %d gets a replica on %s", p.RangeId, node)
+		return fmt.Sprintf("add a replica of range %d on %s", p.RangeId, node)
 	case balancer.Promote.String():
 		if p.Remove != 0 {
-			return fmt.Sprintf("the replica of range %d on %s takes the place of that on %s", p.RangeId,
+			return fmt.Sprintf("promote the replica of range %d on %s, replacing the one on %s", p.RangeId,
 				node, remove)
 		}
-		return fmt.Sprintf("the replica of range %d on %s gets a vote", p.RangeId, node)
+		return fmt.Sprintf("promote the replica of range %d on %s to voter", p.RangeId, node)
 	case balancer.RemoveReplica.String():
-		return fmt.Sprintf("range %d gives up its replica on %s", p.RangeId, remove)
+		return fmt.Sprintf("remove the replica of range %d from %s", p.RangeId, remove)
 	case balancer.TransferLeader.String():
-		return fmt.Sprintf("%s is to lead range %d", node, p.RangeId)
+		return fmt.Sprintf("make %s the leader of range %d", node, p.RangeId)
 	}
 	return fmt.Sprintf("range %d: %s", p.RangeId, p.Kind)
 }

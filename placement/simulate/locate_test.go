@@ -9,7 +9,7 @@ import (
 func TestErrorsNameKeyAndLine(t *testing.T) {
 	const nodes = "nodes:\n- count: 4\n"
 	for text, want := range map[string]string{
-		nodes + "ranges:\n  count: 20\n  size: 3 apples\n": `line 5: ranges.size: "3 apples" is no amount`,
+		nodes + "ranges:\n  count: 20\n  size: 3 apples\n": `line 5: ranges.size: invalid amount "3 apples"`,
 		nodes + "- count: many\n":                          "line 3: nodes[1].count: expected a whole number",
 		nodes + "events:\n- {at: 1m}\n- {at: soon}\n":      "line 5: events[1].at: ",
 		nodes + "  colour: red\n":                          `line 3: nodes[0].colour: unknown field "colour"`,

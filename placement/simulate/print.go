@@ -23,7 +23,7 @@ func (r *Result) Print(w io.Writer) error {
 	first, last := r.Samples[0], r.Samples[len(r.Samples)-1]
 	fmt.Fprintf(w, "%s\n%d nodes, %d ranges, seed %d\n\n", r.About, first.Nodes, first.Ranges, r.Seed)
 	tw := tabwriter.NewWriter(w, 0, 4, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(tw, "TIME\tNODES\tRANGES\tSTEPS\tSNAPSHOTS\tREPLICAS OFF\tBYTES OFF\tTOO FEW VOTERS\tNO QUORUM\t")
+	fmt.Fprintln(tw, "TIME\tNODES\tRANGES\tSTEPS\tSNAPSHOTS\tREPLICA SKEW\tBYTE SKEW\tUNDER-REPLICATED\tNO QUORUM\t")
 	for _, s := range r.rows() {
 		fmt.Fprintf(tw, "%v\t%d\t%d\t%d\t%d\t%.1f %%\t%.1f %%\t%d\t%d\t\n",
 			s.Time, s.Nodes, s.Ranges, s.Steps, s.Snapshots, 100*s.ReplicasOff, 100*s.BytesOff, s.TooFew, s.NoQuorum)
@@ -43,8 +43,8 @@ func (r *Result) Print(w io.Writer) error {
 		}
 	}
 	fmt.Fprintf(w, "\nsteps      %s\n", strings.Join(steps, ", "))
-	fmt.Fprintf(w, "snapshots  %.1f GiB; the last step came %v after the last event\n", r.MovedBytes/(1<<30), r.SettledAfter)
-	fmt.Fprintf(w, "planner    at most %v of a processor for a plan; nodes and ranges take %d MiB of memory\n\n",
+	fmt.Fprintf(w, "snapshots  %.1f GiB; settled %v after the last event\n", r.MovedBytes/(1<<30), r.SettledAfter)
+	fmt.Fprintf(w, "planner    at most %v of CPU time per plan; nodes and ranges use %d MiB of memory\n\n",
 		time.Duration(r.SlowestPlan).Round(time.Millisecond), r.DirectoryBytes>>20)
 	for _, f := range r.Findings {
 		fmt.Fprintf(w, "%s  %s\n", map[bool]string{true: "ok    ", false: "FAILED"}[f.OK], f.What)

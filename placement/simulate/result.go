@@ -134,23 +134,23 @@ func (r *Result) finish(s *simulation) {
 	find := func(ok bool, format string, args ...any) {
 		r.Findings = append(r.Findings, Finding{What: fmt.Sprintf(format, args...), OK: ok})
 	}
-	find(r.LostForNothing == 0, "%d ranges lost their quorum without a cause (none may)", r.LostForNothing)
-	find(last.TooFew == 0 || last.Nodes < 3, "%d ranges have too few working voters at the end (none may)", last.TooFew)
+	find(r.LostForNothing == 0, "%d ranges lost quorum avoidably (expected 0)", r.LostForNothing)
+	find(last.TooFew == 0 || last.Nodes < 3, "%d ranges are under-replicated at the end (expected 0)", last.TooFew)
 	if e.LostQuorum != nil {
-		find(r.LostQuorum <= *e.LostQuorum, "%d ranges lost their quorum at all (at most %d)", r.LostQuorum, *e.LostQuorum)
+		find(r.LostQuorum <= *e.LostQuorum, "%d ranges lost quorum in total (at most %d)", r.LostQuorum, *e.LostQuorum)
 	}
 	if e.Imbalance != nil {
 		off := max(last.ReplicasOff, last.BytesOff)
-		find(off <= float64(*e.Imbalance), "no node is farther than %.1f %% from the mean at the end (at most %.1f %%)", 100*off, 100*float64(*e.Imbalance))
+		find(off <= float64(*e.Imbalance), "the final imbalance is %.1f%% of the mean (at most %.1f%%)", 100*off, 100*float64(*e.Imbalance))
 	}
 	if e.Within != nil {
-		find(r.SettledAfter <= *e.Within, "all was done %v after the last event (at most %v)", r.SettledAfter, *e.Within)
+		find(r.SettledAfter <= *e.Within, "settled %v after the last event (at most %v)", r.SettledAfter, *e.Within)
 	}
 	if e.MovesPerRange != nil {
-		find(r.MostMoves <= *e.MovesPerRange, "the balance moved no range more than %d times between two events (at most %d)", r.MostMoves, *e.MovesPerRange)
+		find(r.MostMoves <= *e.MovesPerRange, "no range was rebalanced more than %d times between two events (at most %d)", r.MostMoves, *e.MovesPerRange)
 	}
 	if e.LeaderPolicies != nil {
-		find(r.LeaderPolicies == *e.LeaderPolicies, "it was decided %d times anew where leaders belong (%d)",
+		find(r.LeaderPolicies == *e.LeaderPolicies, "leader placement changed %d times (expected %d)",
 			r.LeaderPolicies, *e.LeaderPolicies)
 	}
 	if e.StepsAtOnce != nil {
@@ -160,14 +160,14 @@ func (r *Result) finish(s *simulation) {
 				most = max(most, r.Samples[i].Steps)
 			}
 		}
-		find(most <= *e.StepsAtOnce, "no plan has more than %d steps (at most %d)", most, *e.StepsAtOnce)
+		find(most <= *e.StepsAtOnce, "the largest plan had %d steps (at most %d)", most, *e.StepsAtOnce)
 	}
 	if e.Ranges != nil {
 		find(Amount(last.Ranges) >= e.Ranges.Low && Amount(last.Ranges) <= e.Ranges.High, "there are %d ranges at the end (%g to %g)",
 			last.Ranges, float64(e.Ranges.Low), float64(e.Ranges.High))
 	}
 	if e.PlanTime != nil {
-		find(r.SlowestPlan <= *e.PlanTime, "no plan took more than %v of a processor (at most %v)",
+		find(r.SlowestPlan <= *e.PlanTime, "the slowest plan took %v of CPU time (at most %v)",
 			time.Duration(r.SlowestPlan).Round(time.Millisecond), time.Duration(*e.PlanTime))
 	}
 }

@@ -149,7 +149,7 @@ func Names() (names []string) {
 func Named(name string) (*Scenario, error) {
 	raw, err := builtIn.ReadFile(path.Join("scenarios", name+".yaml"))
 	if err != nil {
-		return nil, fmt.Errorf("there is no scenario %q; there are %s", name, strings.Join(Names(), ", "))
+		return nil, fmt.Errorf("unknown scenario %q: expected one of %s", name, strings.Join(Names(), ", "))
 	}
 	return Parse(raw)
 }
@@ -179,7 +179,7 @@ func (s *Scenario) validate() error {
 	full := 0
 	for _, g := range s.Nodes {
 		if g.Count < 1 {
-			return fmt.Errorf("nodes: a group has no count")
+			return fmt.Errorf("nodes: every group requires a count")
 		}
 		if !g.Empty {
 			full += g.Count
@@ -187,23 +187,23 @@ func (s *Scenario) validate() error {
 	}
 	switch {
 	case full == 0:
-		return fmt.Errorf("nodes: none that the ranges could be on at first")
+		return fmt.Errorf("nodes: no initial nodes to place the ranges on")
 	case s.Ranges.Count < 1:
-		return fmt.Errorf("ranges: has no count")
+		return fmt.Errorf("ranges: count is required")
 	case s.PlanEvery < Duration(time.Second):
-		return fmt.Errorf("planEvery: is below a second")
+		return fmt.Errorf("planEvery: must be at least 1s")
 	}
 	if _, ok := policies[s.Settings.Leaders]; !ok {
-		return fmt.Errorf("settings.leaders: %q is not one of gathered, spread and auto", s.Settings.Leaders)
+		return fmt.Errorf("settings.leaders: invalid value %q: expected gathered, spread or auto", s.Settings.Leaders)
 	}
 	for _, name := range s.Settings.Paused {
 		if !slices.Contains(balancer.Schedulers(), name) {
-			return fmt.Errorf("settings.paused: there is no scheduler %q; there are %s", name, strings.Join(balancer.Schedulers(), ", "))
+			return fmt.Errorf("settings.paused: unknown scheduler %q: expected one of %s", name, strings.Join(balancer.Schedulers(), ", "))
 		}
 	}
 	for i, e := range s.Events {
 		if e.parts() != 1 {
-			return fmt.Errorf("events: number %d needs one of add, lose, decommission, drain, load and grow", i+1)
+			return fmt.Errorf("events: event %d requires one of add, lose, decommission, drain, load or grow", i+1)
 		}
 	}
 	slices.SortStableFunc(s.Events, func(a, b Event) int { return int(max(min(a.At-b.At, 1), -1)) })

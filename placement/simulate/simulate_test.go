@@ -102,17 +102,17 @@ events:
 func TestParse(t *testing.T) {
 	const good = "nodes: [{count: 3}]\nranges: {count: 1}\n"
 	for text, want := range map[string]string{
-		"ranges: {count: 1}":                        "none that the ranges could be on",
-		"nodes: [{count: 3}]":                       "ranges: has no count",
-		good + "events: [{at: 1m}]":                 "number 1 needs one of",
-		good + "settings: {leaders: all}":           "not one of gathered, spread and auto",
-		good + "settings: {paused: [sleep]}":        `no scheduler "sleep"`,
-		good + "bandwidth: 3 apples":                "is no amount",
-		good + "stopAfter: soon":                    "is no duration",
-		good + "planEvery: 1ms":                     "below a second",
-		good + "expect: {ranges: 3-1}":              "goes backwards",
+		"ranges: {count: 1}":                        "no initial nodes",
+		"nodes: [{count: 3}]":                       "ranges: count is required",
+		good + "events: [{at: 1m}]":                 "event 1 requires one of",
+		good + "settings: {leaders: all}":           "expected gathered, spread or auto",
+		good + "settings: {paused: [sleep]}":        `unknown scheduler "sleep"`,
+		good + "bandwidth: 3 apples":                "invalid amount",
+		good + "stopAfter: soon":                    "invalid duration",
+		good + "planEvery: 1ms":                     "at least 1s",
+		good + "expect: {ranges: 3-1}":              "lower bound exceeds",
 		good + "event: []":                          "event",
-		"nodes: [{count: 3, empty: true}]\nseed: 1": "none that the ranges could be on",
+		"nodes: [{count: 3, empty: true}]\nseed: 1": "no initial nodes",
 	} {
 		if _, err := Parse([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", text, err, want)

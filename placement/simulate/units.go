@@ -16,7 +16,7 @@ type Duration time.Duration
 func (d *Duration) UnmarshalJSON(b []byte) error {
 	v, err := time.ParseDuration(strings.Trim(string(b), `"`))
 	if err != nil {
-		return fmt.Errorf("%s is no duration; write 90s or 1h30m", b)
+		return fmt.Errorf("invalid duration %s: expected a value such as 90s or 1h30m", b)
 	}
 	*d = Duration(v)
 	return nil
@@ -56,7 +56,7 @@ func (a *Amount) parse(text string) error {
 	}
 	v, err := strconv.ParseFloat(number, 64)
 	if err != nil || v < 0 {
-		return fmt.Errorf("%q is no amount; write 3, 64MiB or 5%%", text)
+		return fmt.Errorf("invalid amount %q: expected a value such as 3, 64MiB or 5%%", text)
 	}
 	*a = Amount(v * size)
 	return nil
@@ -78,7 +78,7 @@ func (r *Between) UnmarshalJSON(b []byte) error {
 		return err
 	}
 	if r.High < r.Low {
-		return fmt.Errorf("%s goes backwards", b)
+		return fmt.Errorf("invalid interval %s: the lower bound exceeds the upper bound", b)
 	}
 	return nil
 }

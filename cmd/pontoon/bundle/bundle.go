@@ -92,7 +92,7 @@ func (a *Archive) Files() []File {
 		if total += len(f.Data); total > BytesMax*9/10 { // the rest is for what tar adds
 			for _, f := range files[i:] {
 				missing = append(missing,
-					fmt.Sprintf("%s: the archive would be larger than %d MB with it", f.Name, BytesMax>>20))
+					fmt.Sprintf("%s: omitted to keep the archive under %d MB", f.Name, BytesMax>>20))
 			}
 			files = files[:i]
 			break
@@ -100,7 +100,7 @@ func (a *Archive) Files() []File {
 	}
 	if len(missing) > 0 {
 		text := strings.Join(missing, "\n") + "\n"
-		files = append(files, File{"missing.txt", "what is missing here, and why", []byte(text)})
+		files = append(files, File{"missing.txt", "items that could not be collected, with reasons", []byte(text)})
 	}
 	slices.SortFunc(files, func(x, y File) int { return cmp.Compare(x.Name, y.Name) })
 	return files

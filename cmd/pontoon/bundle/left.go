@@ -42,10 +42,10 @@ func (a *Archive) AddLeft(dir string) error {
 		pattern, what string
 		add           func(name, what string, text []byte)
 	}{
-		{LeftDir + "/" + LastLog, "the last lines of its log", a.AddLog},
-		{LeftDir + "/" + CrashFile, "what it printed when it crashed", a.AddText},
-		{"audit/*", "the end of its audit log", a.AddLog},
-		{"data/OPTIONS-*", "settings of its engine", a.AddText},
+		{LeftDir + "/" + LastLog, "recent log lines", a.AddLog},
+		{LeftDir + "/" + CrashFile, "crash output", a.AddText},
+		{"audit/*", "recent audit log records", a.AddLog},
+		{"data/OPTIONS-*", "storage engine options", a.AddText},
 	} {
 		found, err := filepath.Glob(filepath.Join(dir, f.pattern))
 		if err != nil || len(found) == 0 {

@@ -108,7 +108,7 @@ const engineCacheBytes = 64 << 20
 func (o *Options) copyAll() (copies []*copied, err error) {
 	for i, dir := range o.Dirs {
 		if slices.Contains(o.Dirs[:i], dir) {
-			return copies, fmt.Errorf("%s is named twice", dir)
+			return copies, fmt.Errorf("%s is specified twice", dir)
 		}
 		if err := checkDir(o.FS, dir); err != nil {
 			return copies, err
@@ -231,10 +231,10 @@ func (c *copied) belongsWith(other *copied) error {
 	}
 	switch {
 	case !same:
-		return fmt.Errorf("%s and %s belong to different clusters: name the directories of one cluster only",
+		return fmt.Errorf("%s and %s belong to different clusters: specify the directories of one cluster only",
 			other.dir, c.dir)
 	case c.origin.Node == other.origin.Node:
-		return fmt.Errorf("%s and %s are copies of the same node, %s: name only the newer one",
+		return fmt.Errorf("%s and %s are copies of the same node, %s: specify only the newer one",
 			other.dir, c.dir, c.origin.Name)
 	}
 	return nil

@@ -137,11 +137,11 @@ const lineMax = 80
 
 func (v *slowView) Print(w io.Writer, wide bool) error {
 	if len(v.Requests) == 0 {
-		_, err := fmt.Fprintln(w, "No request was slow lately.")
+		_, err := fmt.Fprintln(w, "No recent slow requests.")
 		return err
 	}
 	const format = "01-02 15:04:05"
-	t := term.NewTable(w, wide, []string{"TIME", "TOOK", "REQUEST, AND WHERE ITS TIME WENT"}, "NODE", "CLIENT",
+	t := term.NewTable(w, wide, []string{"TIME", "TOOK", "REQUEST AND PHASES"}, "NODE", "CLIENT",
 		"USER", "ERROR")
 	text := func(s string) string {
 		if wide {
@@ -218,7 +218,7 @@ func (v *watchersView) Warnings() []string { return v.Errors }
 
 func (v *watchersView) Print(w io.Writer, wide bool) error {
 	if v.Total == 0 {
-		_, err := fmt.Fprintln(w, "There are no watchers.")
+		_, err := fmt.Fprintln(w, "No watchers.")
 		return err
 	}
 	t := term.NewTable(w, wide, []string{"LAG", "EVENTS/S", "NODE", "CLIENT", "WATCHES"}, "REVISION", "USER")
@@ -235,7 +235,7 @@ func (v *watchersView) Print(w io.Writer, wide bool) error {
 	if err := t.End(); err != nil || int(v.Total) == len(v.Watchers) {
 		return err
 	}
-	_, err := fmt.Fprintf(w, "\n%d of %d watchers; --limit shows more\n", len(v.Watchers), v.Total)
+	_, err := fmt.Fprintf(w, "\nShowing %d of %d watchers; raise --limit to see more.\n", len(v.Watchers), v.Total)
 	return err
 }
 
@@ -277,7 +277,7 @@ func (v *transactionsView) Warnings() []string { return v.Errors }
 
 func (v *transactionsView) Print(w io.Writer, wide bool) error {
 	if len(v.Transactions) == 0 {
-		_, err := fmt.Fprintln(w, "No transaction has held locks for more than 2 s.")
+		_, err := fmt.Fprintln(w, "No transaction has held locks for more than 2s.")
 		return err
 	}
 	t := term.NewTable(w, wide, []string{"ID", "AGE", "RANGE", "NODE", "ANCHOR", "LOCKS", "WAITING", "KEYS"})

@@ -77,7 +77,7 @@ func (o *auditOptions) read(args []string, now time.Time) (err error) {
 	}
 	switch {
 	case len(args) > 1, len(args) == 1 && o.prefix != "":
-		return errors.New("name one key, or one --prefix")
+		return errors.New("specify either one key or --prefix")
 	case len(args) == 1:
 		if o.req.Key, err = parseKey(args[0]); err != nil {
 			return err
@@ -89,7 +89,7 @@ func (o *auditOptions) read(args []string, now time.Time) (err error) {
 		return fmt.Errorf("--method: %w", err)
 	}
 	if o.req.Limit < 1 {
-		return errors.New("--limit has to be above 0")
+		return errors.New("invalid --limit: expected a positive number")
 	}
 	if o.req.SinceNs, err = parseAgo("since", o.since, now); err != nil {
 		return err
@@ -126,7 +126,7 @@ func newAuditTable(ctx context.Context, a *cli.Conn, req *pontoonpb.AuditRequest
 	for _, line := range resp.Lines {
 		var r audit.Record
 		if err := json.Unmarshal(line, &r); err != nil {
-			return nil, fmt.Errorf("a line of the audit log makes no sense: %w", err)
+			return nil, fmt.Errorf("failed to parse an audit log record: %w", err)
 		}
 		t.Records = append(t.Records, r)
 	}
@@ -137,7 +137,7 @@ func (t *auditTable) Warnings() []string {
 	if !t.More {
 		return t.Errors
 	}
-	return append([]string{"there are older lines; ask for a shorter time, or raise --limit"}, t.Errors...)
+	return append([]string{"older records were omitted; narrow the time window or raise --limit"}, t.Errors...)
 }
 
 func (t *auditTable) Print(w io.Writer, wide bool) error {
@@ -147,7 +147,7 @@ func (t *auditTable) Print(w io.Writer, wide bool) error {
 	for i := range t.Records {
 		r := &t.Records[i]
 		if r.Lost > 0 {
-			what := humanize.Count(int(r.Lost), "record") + " lost before this"
+			what := humanize.Count(int(r.Lost), "record") + " lost before this point"
 			out.Row(cli.TimeText(r.Time), r.Node, "-", "-", "-", what, "-", "-", "-", "-", "-")
 		}
 		if r.Method == "" && r.Refusals == 0 {

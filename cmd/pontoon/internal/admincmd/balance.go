@@ -109,16 +109,16 @@ func (s *stepView) forText() string {
 	text := humanize.Duration(time.Duration(s.SinceMillis) * time.Millisecond)
 	if s.TotalBytes > 0 {
 		done := 100 * float64(s.DoneBytes) / float64(s.TotalBytes)
-		text += fmt.Sprintf(", %.0f %% of %s", done, humanize.Bytes(s.TotalBytes))
+		text += fmt.Sprintf(", %.0f%% of %s", done, humanize.Bytes(s.TotalBytes))
 	}
 	return text
 }
 
 // printSteps prints steps. For running steps it also prints since when they run.
 func printSteps(w io.Writer, wide bool, steps []stepView, running bool) error {
-	head := []string{"RANGE", "STEP", "WHAT", "SCHEDULER", "WHY"}
+	head := []string{"RANGE", "STEP", "WHAT", "SCHEDULER", "REASON"}
 	if running {
-		head = append(head[:4:4], "FOR", "WHY")
+		head = append(head[:4:4], "FOR", "REASON")
 	}
 	t := term.NewTable(w, wide, head)
 	for _, s := range steps {
@@ -158,19 +158,19 @@ func newPlanView(a *cli.Conn, p *pontoonpb.PlanReply) *planView {
 const stepsShown = 20
 
 // notNow is the heading of steps that have to wait. Most of them wait until a copy is complete.
-const notNow = "Not now"
+const notNow = "Blocked"
 
 func (p *planView) Print(w io.Writer, wide bool) error {
-	fmt.Fprintf(w, "Failures that every range survives: %d\n", p.Tolerance)
+	fmt.Fprintf(w, "Node failures tolerated: %d\n", p.Tolerance)
 	for _, part := range []struct {
 		title string
 		steps []stepView
 		more  int
 	}{
-		{"Under way", p.UnderWay, 0}, {"Next", p.Steps, 0}, {notNow, p.Refusals, int(p.MoreRefusals)},
+		{"In progress", p.UnderWay, 0}, {"Next", p.Steps, 0}, {notNow, p.Refusals, int(p.MoreRefusals)},
 	} {
 		if len(part.steps) == 0 {
-			fmt.Fprintf(w, "\n%s: nothing\n", part.title)
+			fmt.Fprintf(w, "\n%s: none\n", part.title)
 			continue
 		}
 		shown := part.steps
@@ -182,7 +182,7 @@ func (p *planView) Print(w io.Writer, wide bool) error {
 		if part.title == notNow {
 			err = printRefusals(w, wide, shown)
 		} else {
-			err = printSteps(w, wide, shown, part.title == "Under way")
+			err = printSteps(w, wide, shown, part.title == "In progress")
 		}
 		if err != nil {
 			return err
@@ -195,7 +195,7 @@ func (p *planView) Print(w io.Writer, wide bool) error {
 }
 
 func printRefusals(w io.Writer, wide bool, refusals []stepView) error {
-	t := term.NewTable(w, wide, []string{"RANGE", "NODE", "SCHEDULER", "WHY"})
+	t := term.NewTable(w, wide, []string{"RANGE", "NODE", "SCHEDULER", "REASON"})
 	for _, r := range refusals {
 		id := "-"
 		if r.Range != 0 {
@@ -263,7 +263,7 @@ func newPauseCommand(cmd *cobra.Command, paused bool) *cobra.Command {
 	cmd.Args = func(_ *cobra.Command, args []string) error {
 		for _, arg := range args {
 			if !slices.Contains(schedulerNames(), arg) {
-				return &cli.UsageError{Err: fmt.Errorf("%q is not a scheduler; there are %s", arg, strings.Join(schedulerNames(), ", "))}
+				return &cli.UsageError{Err: fmt.Errorf("unknown scheduler %q: expected one of %s", arg, strings.Join(schedulerNames(), ", "))}
 			}
 		}
 		return nil
@@ -288,7 +288,7 @@ func newPauseCommand(cmd *cobra.Command, paused bool) *cobra.Command {
 			if len(names) == 0 {
 				text = "none"
 			}
-			fmt.Fprintf(cmd.OutOrStdout(), "Paused schedulers are to be: %s.\n", text)
+			fmt.Fprintf(cmd.OutOrStdout(), "Paused schedulers after this change: %s.\n", text)
 			if slices.Contains(names, "repair") {
 				fmt.Fprintln(cmd.OutOrStdout(), "While repair is paused, lost replicas are not replaced.")
 			}
@@ -353,7 +353,7 @@ func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	for _, change := range changes {
 		name, value, ok := strings.Cut(change, "=")
 		if !ok {
-			return &cli.UsageError{Err: fmt.Errorf("%q: write NAME=VALUE", change)}
+			return &cli.UsageError{Err: fmt.Errorf("invalid setting %q: expected NAME=VALUE", change)}
 		}
 		s, err := balanceSettingNamed(name)
 		if err != nil {
@@ -363,7 +363,7 @@ func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 		if err := set.change(s, value); err != nil {
 			return &cli.UsageError{Err: fmt.Errorf("%s: %w", s.name, err)}
 		}
-		fmt.Fprintf(cmd.OutOrStdout(), "%s is to be %s instead of %s.\n", s.name, set.text(s), before)
+		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %s (currently %s).\n", s.name, set.text(s), before)
 	}
 	wanted, _ := set.settings()
 	if err := previewReplicas(ctx, a, cmd.OutOrStdout(), old, wanted); err != nil {
@@ -399,7 +399,7 @@ func getReplication(ctx context.Context, a *cli.Conn) (replication, error) {
 	for _, s := range resp.Settings {
 		r.follows = r.follows || s.Name == placement.ReplicationSetting && string(s.Value) == placement.FollowMembers
 		if s.Name == cli.BalanceSetting && json.Unmarshal(s.Value, &r.set) != nil {
-			return r, errors.New("the settings of the balance are no JSON that this version reads; was a newer one here?")
+			return r, errors.New("failed to parse the rebalancing settings; a newer release may have written them")
 		}
 	}
 	return r, nil

@@ -81,13 +81,13 @@ func previewReplicas(ctx context.Context, a *cli.Conn, w io.Writer, before, afte
 	}
 	copiesNow, toleratedNow := effect(before)
 	copies, tolerated := effect(after)
-	fmt.Fprintf(w, "Copies of each range: %d now, %d afterwards.\n", copiesNow, copies)
+	fmt.Fprintf(w, "Replication factor: %d now, %d afterwards.\n", copiesNow, copies)
 	fmt.Fprintf(w, "Node failures that the cluster survives: %d now, %d afterwards.\n", toleratedNow, tolerated)
 	switch copies {
 	case 1:
-		fmt.Fprintln(w, "With a single copy, a lost disk loses data.")
+		fmt.Fprintln(w, "With one replica, a disk failure loses data.")
 	case 2:
-		fmt.Fprintln(w, "With two copies, a range is unavailable while either of its nodes is down.")
+		fmt.Fprintln(w, "With two replicas, a range is unavailable while either of its nodes is down.")
 	}
 	return nil
 }

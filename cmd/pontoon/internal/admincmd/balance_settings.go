@@ -43,30 +43,31 @@ type balanceSettingInfo struct {
 }
 
 var balanceSettings = []balanceSettingInfo{
-	{"replicas", aCount, "3", 1, 9, "copies of each range, if there are as many nodes; auto: one for each member, up to 5"},
-	{"placementReplicas", aCount, "5", 1, 9, "copies of the placement group, if there are as many nodes"},
+	{"replicas", aCount, "3", 1, 9, "replication factor, capped at the node count; auto: one replica per member, up to 5"},
+	{"placementReplicas", aCount, "5", 1, 9, "replication factor of the placement group, capped at the node count"},
 	{"splitBytes", aSize, "64 MiB", 1 << 20, 1 << 40, "size at which a range is split"},
-	{"mergeBytes", aSize, "splitBytes / 4", 1, 1 << 40, "size that two neighbours have together at most when they are merged; half of splitBytes at most"},
+	{"mergeBytes", aSize, "splitBytes / 4", 1, 1 << 40, "maximum combined size of two adjacent ranges to merge; at most " +
+		"half of splitBytes"},
 	{"splitLoad", aRate, "10000", 10, 1e9, "requests per second at which a range is split"},
-	{"mergeAfter", aDuration, "1h", 1e9, 1e18, "how long merges leave a range alone that was split"},
-	{"repairAfter", aDuration, "5m", 1e9, 1e18, "how long a node may be silent before its replicas are replaced"},
-	{"moveAgainAfter", aDuration, "5m", 1e9, 1e18, "how long the balance leaves a range alone that was changed"},
-	{"tolerance", aShare, "0.04", 0.001, 10, "how unevenly nodes may have replicas, as a share of the mean"},
-	{"hotTolerance", aShare, "0.3", 0.001, 10, "the same of writes"},
-	{"leaderTolerance", aShare, "0.1", 0.001, 10, "the same of leaders"},
-	{"spreadBy", aList, "region,zone,rack,host", 0, 0, "labels of nodes whose values replicas are spread over, widest first"},
-	{"leaderPolicy", aPolicy, autoPolicy, 0, 0, "where leaders are: gathered on a node, spread, or spread while it is busy"},
-	{"preferredZone", aLabel, "none", 0, 0, "zone, or label NAME=VALUE, whose nodes get the sequencer and the leaders"},
-	{"movesPerNode", aCount, "4", 1, 1000, "copies of ranges that a node takes at once, and those that it sends"},
-	{"movesTotal", aCount, "no bound", 1, 1e6, "the same of the whole cluster"},
-	{"stepsMax", aCount, "1000", 1, 1e6, "steps that one scheduler plans at once"},
-	{"freeMin", aShare, "0.1", 0.001, 0.9, "share of a disk that stays free: a node with less gets no new replicas"},
+	{"mergeAfter", aDuration, "1h", 1e9, 1e18, "minimum time after a split before a range can be merged"},
+	{"repairAfter", aDuration, "5m", 1e9, 1e18, "how long a node can be unreachable before its replicas are replaced"},
+	{"moveAgainAfter", aDuration, "5m", 1e9, 1e18, "minimum time after a change before a range is rebalanced again"},
+	{"tolerance", aShare, "0.04", 0.001, 10, "allowed imbalance in replica count, as a fraction of the mean"},
+	{"hotTolerance", aShare, "0.3", 0.001, 10, "allowed imbalance in write load, as a fraction of the mean"},
+	{"leaderTolerance", aShare, "0.1", 0.001, 10, "allowed imbalance in leader count, as a fraction of the mean"},
+	{"spreadBy", aList, "region,zone,rack,host", 0, 0, "node labels to spread replicas across, widest failure domain first"},
+	{"leaderPolicy", aPolicy, autoPolicy, 0, 0, "leader placement: gathered (colocated on one node), spread, or auto (spread under load)"},
+	{"preferredZone", aLabel, "none", 0, 0, "zone, or label NAME=VALUE, of the nodes that host the sequencer and the leaders"},
+	{"movesPerNode", aCount, "4", 1, 1000, "maximum concurrent replica moves into a node, and out of a node"},
+	{"movesTotal", aCount, "no bound", 1, 1e6, "maximum concurrent replica moves in the cluster"},
+	{"stepsMax", aCount, "1000", 1, 1e6, "maximum number of steps that a scheduler plans at once"},
+	{"freeMin", aShare, "0.1", 0.001, 0.9, "fraction of disk to keep free; a node with less gets no new replicas"},
 }
 
 func balanceSettingNamed(name string) (*balanceSettingInfo, error) {
 	i := slices.IndexFunc(balanceSettings, func(s balanceSettingInfo) bool { return strings.EqualFold(s.name, name) })
 	if i < 0 {
-		return nil, &cli.UsageError{Err: fmt.Errorf("%q is not a setting of the balance; pontoon balance settings lists them", name)}
+		return nil, &cli.UsageError{Err: fmt.Errorf("unknown rebalancing setting %q; run pontoon balance settings to list them", name)}
 	}
 	return &balanceSettings[i], nil
 }
@@ -104,7 +105,7 @@ func (s settingsOfBalance) change(info *balanceSettingInfo, text string) error {
 		return err
 	}
 	if size != 0 && (size < info.min || size > info.max) {
-		return fmt.Errorf("%s is out of the range of %s to %s", text, info.number(info.min), info.number(info.max))
+		return fmt.Errorf("%s is out of range: expected %s to %s", text, info.number(info.min), info.number(info.max))
 	}
 	s.set(info.name, value)
 	return nil
@@ -132,11 +133,11 @@ func (info *balanceSettingInfo) parse(text string) (value any, size float64, err
 			return json.RawMessage("null"), 0, nil
 		}
 		all := strings.Join(append(leaderPolicies, autoPolicy), ", ")
-		return nil, 0, fmt.Errorf("%q is none; there are %s", text, all)
+		return nil, 0, fmt.Errorf("invalid value %q: expected one of %s", text, all)
 	case aDuration:
 		d, err := time.ParseDuration(text)
 		if err != nil || d <= 0 {
-			return nil, 0, fmt.Errorf("%q is not a duration; write 90s or 1h30m", text)
+			return nil, 0, fmt.Errorf("invalid duration %q: expected a value such as 90s or 1h30m", text)
 		}
 		return int64(d), float64(d), nil
 	case aSize:
@@ -145,13 +146,13 @@ func (info *balanceSettingInfo) parse(text string) (value any, size float64, err
 	case aCount:
 		n, err := strconv.Atoi(text)
 		if err != nil || n <= 0 {
-			return nil, 0, fmt.Errorf("%q is not a number above 0", text)
+			return nil, 0, fmt.Errorf("invalid value %q: expected a positive number", text)
 		}
 		return n, float64(n), nil
 	}
 	f, err := strconv.ParseFloat(text, 64)
 	if err != nil || !(f > 0) {
-		return nil, 0, fmt.Errorf("%q is not a number above 0", text)
+		return nil, 0, fmt.Errorf("invalid value %q: expected a positive number", text)
 	}
 	return f, f, nil
 }
@@ -239,7 +240,7 @@ func (r replication) table() *settingTable {
 }
 
 func (t *settingTable) Print(w io.Writer, wide bool) error {
-	tab := term.NewTable(w, wide, []string{"SETTING", "VALUE", "DEFAULT", "MEANING"})
+	tab := term.NewTable(w, wide, []string{"SETTING", "VALUE", "DEFAULT", "DESCRIPTION"})
 	for _, s := range t.Settings {
 		value := s.Value
 		if value == s.Default {

@@ -209,12 +209,12 @@ func (v *clusterView) Print(w io.Writer, wide bool) error {
 	if v.Leaders != nil {
 		p.entry("Leaders", v.Leaders.text)
 	}
-	p.entry("May fail", v.survives)
+	p.entry("Tolerates", v.survives)
 	p.entry("Disks", v.Disks)
 	p.entry("Clients", v.Speed)
 	p.entry("Alarms", cli.OrNone(strings.Join(v.Alarms, ", ")))
 	p.entry("Paused", cli.OrNone(strings.Join(v.pauses, ", ")))
-	p.entry("Under way", humanize.Count(len(v.UnderWay), "step")+", "+humanize.Count(v.Jobs, "job"))
+	p.entry("In flight", humanize.Count(len(v.UnderWay), "step")+", "+humanize.Count(v.Jobs, "job"))
 	shown := v.UnderWay
 	if !wide {
 		shown = shown[:min(stepsShown, len(shown))]
@@ -247,7 +247,7 @@ func (v *clusterView) versionText() string {
 	var parts []string
 	for _, version := range slices.Sorted(maps.Keys(by)) {
 		if len(by) == 1 {
-			return "; all run " + version
+			return "; all on " + version
 		}
 		slices.Sort(by[version])
 		parts = append(parts, version+" on "+strings.Join(by[version], ", "))
@@ -329,7 +329,7 @@ type eventTable struct {
 }
 
 func (l *eventTable) Print(w io.Writer, wide bool) error {
-	t := term.NewTable(w, wide, []string{"TIME", "WHAT"}, "KIND")
+	t := term.NewTable(w, wide, []string{"TIME", "EVENT"}, "KIND")
 	for _, e := range l.Events {
 		t.Row(e.Time.Format(cli.TimeLayout), term.Printable(e.Text), e.Kind)
 	}

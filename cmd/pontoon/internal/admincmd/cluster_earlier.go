@@ -30,15 +30,15 @@ func earlierCluster(ctx context.Context, a *cli.Conn) (*clusterView, error) {
 		Alarms: []string{}, UnderWay: []stepView{}, Problems: []string{},
 	}
 	if err := a.LearnNames(ctx); err != nil {
-		v.problem("the nodes could not be listed: %s", cli.Plain(err))
+		v.problem("failed to list nodes: %s", cli.Plain(err))
 	}
 	v.Nodes, v.Sequencer = len(a.Names), a.NodeName(st.Leader)
 	if st.Leader == 0 {
-		v.problem("no sequencer is known: nothing can be written")
+		v.problem("no sequencer is available: writes are blocked")
 	}
 	alarms, err := a.Maintenance.Alarm(ctx, &pb.AlarmRequest{})
 	if err != nil {
-		v.problem("alarms could not be listed: %s", cli.Plain(err))
+		v.problem("failed to list alarms: %s", cli.Plain(err))
 	}
 	for _, m := range alarms.GetAlarms() {
 		v.Alarms = append(v.Alarms, fmt.Sprintf("%v on %s", m.Alarm, a.NodeName(m.MemberID)))
@@ -60,7 +60,7 @@ func (v *clusterView) lookAtPlan(ctx context.Context, a *cli.Conn) (target int) 
 		return 0
 	}
 	if err != nil {
-		v.problem("placement does not answer: %s", cli.Plain(err))
+		v.problem("failed to reach the placement service: %s", cli.Plain(err))
 		return 0
 	}
 	live, able := 0, 0
@@ -76,7 +76,7 @@ func (v *clusterView) lookAtPlan(ctx context.Context, a *cli.Conn) (target int) 
 		if n.GetNode().GetState() == pontoonpb.NodeState_NODE_DRAINING {
 			name := a.NodeName(n.GetNode().GetId())
 			v.problem(
-				"node %s is drained and leads nothing; pontoon node undrain %s puts it back",
+				"node %s is drained; run pontoon node undrain %s to return it to service",
 				name,
 				name,
 			)
@@ -85,7 +85,7 @@ func (v *clusterView) lookAtPlan(ctx context.Context, a *cli.Conn) (target int) 
 			live++
 		} else {
 			view := newNodeView(a, n)
-			v.problem("node %s cannot be reached%s", view.Name, strings.TrimPrefix(view.liveText(), "no"))
+			v.problem("node %s is down%s", view.Name, strings.TrimPrefix(view.liveText(), "no"))
 			v.silent = append(v.silent, view.Name)
 		}
 	}
@@ -95,7 +95,7 @@ func (v *clusterView) lookAtPlan(ctx context.Context, a *cli.Conn) (target int) 
 	}
 	set, err := getBalanceSettings(ctx, a)
 	if err != nil {
-		v.problem("the settings could not be read: %s", cli.Plain(err))
+		v.problem("failed to read settings: %s", cli.Plain(err))
 	} else {
 		v.Paused = replication{set: set}.table().Paused
 	}
@@ -107,7 +107,7 @@ func (v *clusterView) lookAtPlan(ctx context.Context, a *cli.Conn) (target int) 
 	target -= (target + 1) % 2 // an even number survives no more failures than the odd number below it
 	v.small = target < 3
 	if p.Tolerance == 0 && !v.small {
-		v.problem("no further node may fail: ranges would have no majority")
+		v.problem("no fault tolerance left: another node failure would lose quorum")
 	}
 	return target
 }
@@ -116,7 +116,7 @@ func (v *clusterView) lookAtPlan(ctx context.Context, a *cli.Conn) (target int) 
 func (v *clusterView) lookAtRanges(ctx context.Context, a *cli.Conn, target int) {
 	list, err := a.RangeList(ctx, &pontoonpb.RangeListRequest{})
 	if err != nil {
-		v.problem("ranges could not be listed: %s", cli.Plain(err))
+		v.problem("failed to list ranges: %s", cli.Plain(err))
 		return
 	}
 	n := len(list.Ranges)
@@ -158,11 +158,10 @@ func (v *clusterView) lookAtRanges(ctx context.Context, a *cli.Conn, target int)
 		v.problem("%s without a leader: %s", humanize.Count(len(leaderless), "range"), someIDs(leaderless))
 	}
 	if len(lost) > 0 {
-		v.problem("%s, and cannot be written: %s; start the silent nodes again, "+
-			"or save what is left with pontoon salvage", noMajority(lost), someIDs(lost))
+		v.problem("%s, and cannot accept writes: %s; restart the unreachable nodes, or save the remaining data with pontoon salvage", noMajority(lost), someIDs(lost))
 	}
 	if len(thin) > 0 {
-		v.problem("%s with too few replicas: %s", humanize.Count(len(thin), "range"), someIDs(thin))
+		v.problem("%s under-replicated: %s", humanize.Count(len(thin), "range"), someIDs(thin))
 	}
 }
 
@@ -189,7 +188,7 @@ func (v *clusterView) printEarlier(w io.Writer, wide bool) error {
 		ranges = fmt.Sprint(*v.Ranges)
 	}
 	if v.Tolerance != nil {
-		tolerance = humanize.Count(*v.Tolerance, "more node")
+		tolerance = humanize.Count(*v.Tolerance, "node failure")
 	}
 	list := func(all []string) string {
 		switch {
@@ -205,9 +204,9 @@ func (v *clusterView) printEarlier(w io.Writer, wide bool) error {
 		"Sequencer", v.Sequencer,
 		"Nodes", nodes,
 		"Ranges", ranges,
-		"May fail", tolerance,
+		"Tolerates", tolerance,
 		"Alarms", list(v.Alarms),
-		"Under way", humanize.Count(len(v.UnderWay), "step")+", "+humanize.Count(v.Jobs, "job"),
+		"In flight", humanize.Count(len(v.UnderWay), "step")+", "+humanize.Count(v.Jobs, "job"),
 		"Paused", list(v.Paused))
 	if err != nil {
 		return err
@@ -228,10 +227,10 @@ func (v *clusterView) printEarlier(w io.Writer, wide bool) error {
 	case len(v.Paused) > 0: // an operator has paused them, and may have forgotten it
 		fmt.Fprintln(
 			w,
-			"Nothing is wrong, but some of what keeps it so is paused; pontoon balance resume ends that.",
+			"No problems, but some schedulers are paused; run pontoon balance resume to resume them.",
 		)
 	case v.small:
-		fmt.Fprintln(w, "Nothing is wrong, but no node may fail: that takes three nodes and three replicas.")
+		fmt.Fprintln(w, "No problems, but the cluster cannot tolerate a node failure: that requires three nodes and three replicas.")
 	default:
 		fmt.Fprintln(w, "All is well.")
 	}

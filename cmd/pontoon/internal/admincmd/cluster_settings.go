@@ -58,13 +58,13 @@ func setCluster(
 		name, value, ok := strings.Cut(change, "=")
 		switch {
 		case !ok || name == "":
-			return &cli.UsageError{Err: fmt.Errorf("%q: write NAME=VALUE", change)}
+			return &cli.UsageError{Err: fmt.Errorf("invalid setting %q: expected NAME=VALUE", change)}
 		case name == cli.BalanceSetting:
 			return &cli.UsageError{
-				Err: errors.New("pontoon balance settings changes those of the balance, one by one"),
+				Err: errors.New("use pontoon balance settings to change individual rebalancing settings"),
 			}
 		}
-		fmt.Fprintf(cmd.OutOrStdout(), "%s is to be %q.\n", name, value)
+		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %q.\n", name, value)
 	}
 	if ok, err := o.Agreed(cmd); !ok {
 		return err

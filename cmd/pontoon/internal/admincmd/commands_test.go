@@ -144,8 +144,8 @@ func TestClientVariables(t *testing.T) {
 		{"ETCDCTL_ENDPOINTS='" + addr + "'\r", "node list", 0, "n1"},
 		{"PONTOON_ENDPOINTS=" + addr + " ETCDCTL_ENDPOINTS=127.0.0.1:1", "node list", 0, "n1"},
 		{"ETCDCTL_ENDPOINTS=127.0.0.1:1", "node list --endpoints=" + addr, 0, "n1"},
-		{"ETCDCTL_USER=u", "node list --endpoints=" + addr, 2, "a password is missing"},
-		{"ETCDCTL_PASSWORD=p", "node list --endpoints=" + addr, 2, "belongs to --user"},
+		{"ETCDCTL_USER=u", "node list --endpoints=" + addr, 2, "requires a password"},
+		{"ETCDCTL_PASSWORD=p", "node list --endpoints=" + addr, 2, "requires --user"},
 		{"ETCDCTL_CACERT=nowhere", "node list --endpoints=" + addr, 2, "nowhere"},
 		{"ETCDCTL_COMMAND_TIMEOUT=soon", "node list --endpoints=" + addr, 2, "ETCDCTL_COMMAND_TIMEOUT"},
 	} {

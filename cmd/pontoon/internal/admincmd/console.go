@@ -54,7 +54,7 @@ The printed URL contains a random access key. Requests without it are rejected.`
 func (o *consoleOptions) serve(ctx context.Context, cmd *cobra.Command, a *cli.Conn) error {
 	l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(int(o.port))))
 	if err != nil {
-		return fmt.Errorf("--port: %w; leave it out for any free one", err)
+		return fmt.Errorf("failed to listen on --port: %w; omit the flag to use any free port", err)
 	}
 	h, err := o.handler(a)
 	if err != nil {

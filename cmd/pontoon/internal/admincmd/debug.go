@@ -73,7 +73,7 @@ func (o *bundleOptions) run(cmd *cobra.Command) error {
 		o.out = name + ".tar.gz"
 	}
 	if _, err := os.Stat(o.out); err == nil {
-		return fmt.Errorf("%s exists: name another file, or remove it", o.out)
+		return fmt.Errorf("%s already exists: choose another path, or remove the file", o.out)
 	}
 	archive := bundle.New()
 	for _, dir := range o.dirs {
@@ -82,7 +82,7 @@ func (o *bundleOptions) run(cmd *cobra.Command) error {
 		}
 	}
 	o.Timeout = max(o.Timeout, bundleTimeout)
-	fmt.Fprintln(cmd.ErrOrStderr(), "asking the nodes; this takes about ten seconds")
+	fmt.Fprintln(cmd.ErrOrStderr(), "Collecting diagnostics; this takes about ten seconds.")
 	c := collector{archive: archive}
 	err := o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
 		c.a = a
@@ -93,14 +93,14 @@ func (o *bundleOptions) run(cmd *cobra.Command) error {
 		return err
 	case err != nil: // what is on the disks is worth an archive, too
 		archive.Miss("the cluster", err)
-		fmt.Fprintf(cmd.ErrOrStderr(), "warning: the archive has only the data directories: %v\n", err)
+		fmt.Fprintf(cmd.ErrOrStderr(), "warning: the archive contains only the data directories: %v\n", err)
 	}
 	files := archive.Files()
 	if err := printFiles(cmd.OutOrStdout(), files); err != nil {
 		return err
 	}
 	if !o.yes && term.IsTerminal(cmd.InOrStdin()) {
-		fmt.Fprintf(cmd.OutOrStdout(), "\nThis will be written to %s.\n", o.out)
+		fmt.Fprintf(cmd.OutOrStdout(), "\nThese files will be written to %s.\n", o.out)
 		if ok, err := cli.Ask(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout()); !ok {
 			return err
 		}
@@ -151,7 +151,7 @@ func (c *collector) collect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.archive.AddMessage("members.json", "the nodes and their addresses", members)
+	c.archive.AddMessage("members.json", "members and their addresses", members)
 	for _, m := range members.Members {
 		c.a.Names[m.ID] = m.Name
 	}
@@ -191,15 +191,15 @@ func (c *collector) questions() []question {
 	a, many := c.a, &pontoonpb.ActivityRequest{Limit: 1000}
 	troubled := &pontoonpb.RangesRequest{Order: pontoonpb.RangesRequest_PROBLEMS, Limit: 500}
 	return []question{
-		{"overview.json", "problems, and what will happen", asked(a.Overview, &pontoonpb.OverviewRequest{})},
-		{"plan.json", "what placement does, and what it refuses", asked(a.Plan, &pontoonpb.PlanQuery{})},
+		{"overview.json", "problems and upcoming actions", asked(a.Overview, &pontoonpb.OverviewRequest{})},
+		{"plan.json", "planned and blocked rebalancing steps", asked(a.Plan, &pontoonpb.PlanQuery{})},
 		{"ranges.json", "ranges with problems", asked(a.Ranges, troubled)},
-		{"settings.json", "settings of the cluster", asked(a.Settings, &pontoonpb.SettingsRequest{})},
-		{"heat.json", "which keys were written, and when", asked(a.Heat, &pontoonpb.HeatRequest{})},
+		{"settings.json", "cluster settings", asked(a.Settings, &pontoonpb.SettingsRequest{})},
+		{"heat.json", "key activity over time", asked(a.Heat, &pontoonpb.HeatRequest{})},
 		{"slow.json", "slow requests", asked(a.Slow, many)},
 		{"watchers.json", "watchers", asked(a.Watchers, many)},
 		{"transactions.json", "transactions that hold locks", asked(a.Transactions, many)},
-		{"memory.json", "what holds the memory for requests", asked(a.Memory, &pontoonpb.MemoryRequest{})},
+		{"memory.json", "request memory usage", asked(a.Memory, &pontoonpb.MemoryRequest{})},
 		{"alarms.json", "alarms", asked(a.Maintenance.Alarm, &pb.AlarmRequest{})},
 	}
 }

@@ -50,23 +50,23 @@ func TestEtcdctlHabits(t *testing.T) {
 		{"", "-w json node show n1", `"name": "n1"`},
 		{"", "node show -wfields n1", "\"name\" : \"n1\"\n"},
 		{"", "node show n1 --write-out=fields", "\"writesPerSecond\" : 2.5\n"},
-		{"", "node show n1 --write-out simple", "Node     n1, id a"},
+		{"", "node show n1 --write-out simple", "Node     n1, ID a"},
 		{"", "node list -w protobuf", "use json"},
-		{"", "node list --write-out xml", `"xml" is none; use table, `},
-		{"", "node undrain n1 -w table", "in service already"},
-		{"", "node undrain n1 -w json", "prints only text"},
+		{"", "node list --write-out xml", `"xml": expected one of table, `},
+		{"", "node undrain n1 -w table", "already in service"},
+		{"", "node undrain n1 -w json", "supports only text"},
 		{"", "version -w json", `"etcdAPI"`},
 		{"ETCDCTL_WRITE_OUT=json", "node show n1", `"name": "n1"`},
-		{"ETCDCTL_WRITE_OUT=json", "node show n1 -o table", "Node     n1, id a"},
-		{"ETCDCTL_WRITE_OUT=json", "node show n1 -w table", "Node     n1, id a"},
-		{"ETCDCTL_WRITE_OUT=json", "node undrain n1", "in service already"},
+		{"ETCDCTL_WRITE_OUT=json", "node show n1 -o table", "Node     n1, ID a"},
+		{"ETCDCTL_WRITE_OUT=json", "node show n1 -w table", "Node     n1, ID a"},
+		{"ETCDCTL_WRITE_OUT=json", "node undrain n1", "already in service"},
 		{"ETCDCTL_WRITE_OUT=protobuf", "node show n1", `ETCDCTL_WRITE_OUT="protobuf": `},
-		{"ETCDCTL_API=3", "node show n1", "Node     n1, id a"},
+		{"ETCDCTL_API=3", "node show n1", "Node     n1, ID a"},
 		{"ETCDCTL_DIAL_TIMEOUT=soon", "node show n1", `ETCDCTL_DIAL_TIMEOUT="soon": `},
 		{"", "member list", "use pontoon node list, or etcdctl member"},
 		{"", "get a", "etcdctl get works with this cluster"},
-		{"", "node list -w xml", `"xml" is neither a time, such as 5s, nor a format`},
-		{"", "nodes list", "pontoon --help lists all"},
+		{"", "node list -w xml", `invalid -w "xml": expected an interval`},
+		{"", "nodes list", "see pontoon --help"},
 	} {
 		t.Run(tc.env+" "+tc.line, func(t *testing.T) {
 			if name, value, ok := strings.Cut(tc.env, "="); ok {
@@ -104,7 +104,7 @@ func TestOtherServers(t *testing.T) {
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(s.Stop)
 	got := runLine(t, "node list", l.Addr().String())
-	if !strings.Contains(got, "ADDR: not a client address of a Pontoon node; use ") {
+	if !strings.Contains(got, "ADDR: not the client address of a Pontoon node; use ") {
 		t.Error(got)
 	}
 }

@@ -42,9 +42,9 @@ func newHeatCommand() *cobra.Command {
 			kind := slices.Index(heatKinds, by)
 			switch {
 			case kind < 0:
-				return &cli.UsageError{Err: fmt.Errorf("--by: %q is none; use %s", by, strings.Join(heatKinds, ", "))}
+				return &cli.UsageError{Err: fmt.Errorf("invalid --by %q: expected one of %s", by, strings.Join(heatKinds, ", "))}
 			case since < 2*time.Minute || most < 1:
-				return &cli.UsageError{Err: errors.New("--since has to be at least 2m, and --limit at least 1")}
+				return &cli.UsageError{Err: errors.New("--since must be at least 2m, and --limit at least 1")}
 			}
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				req := &pontoonpb.HeatRequest{
@@ -122,7 +122,7 @@ func busiest(resp *pontoonpb.HeatResponse, by, end string, most int) *busyPrefix
 		}
 	}
 	if seconds == 0 {
-		out.Errors = append(out.Errors, "no node has counts of that time; they are made each minute")
+		out.Errors = append(out.Errors, "no data for that time window; nodes record activity once a minute")
 	}
 	for _, dir := range slices.Sorted(maps.Keys(sums)) {
 		p := busyPrefix{Prefix: dir}
@@ -153,7 +153,7 @@ func (b *busyPrefixes) Print(w io.Writer, wide bool) error {
 	}
 	t := term.NewTable(w, wide, []string{"PREFIX", strings.ToUpper(b.By) + "/S", "SHARE", "PEAK/S", "PEAK AT"})
 	for _, p := range b.Prefixes {
-		t.Row(fmt.Sprintf("%q", p.Prefix), text(p.PerSecond), fmt.Sprintf("%.0f %%", 100*p.Share),
+		t.Row(fmt.Sprintf("%q", p.Prefix), text(p.PerSecond), fmt.Sprintf("%.0f%%", 100*p.Share),
 			text(p.Peak), p.PeakAt.Format("2006-01-02 15:04Z07:00"))
 	}
 	return t.End()

@@ -23,7 +23,7 @@ func newJobCommand() *cobra.Command {
 	}, newJobListCommand(), newJobShowCommand(), newJobCancelCommand())
 }
 
-const jobArg = "a job by its id; pontoon job list has them"
+const jobArg = "a job ID (see pontoon job list)"
 
 func newJobListCommand() *cobra.Command {
 	var o cli.ViewOptions
@@ -90,14 +90,14 @@ func newJobCancelCommand() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				fmt.Fprintf(cmd.OutOrStdout(), "Job %d is to be given up: %s.\n", j.Id, a.JobText(j))
+				fmt.Fprintf(cmd.OutOrStdout(), "Job %d will be cancelled: %s.\n", j.Id, a.JobText(j))
 				if ok, err := o.Agreed(cmd); !ok {
 					return err
 				}
 				if _, err := a.JobEnd(ctx, &pontoonpb.EndJob{Id: j.Id}); err != nil {
 					return err
 				}
-				fmt.Fprintf(cmd.OutOrStdout(), "Job %d is given up.\n", j.Id)
+				fmt.Fprintf(cmd.OutOrStdout(), "Job %d cancelled.\n", j.Id)
 				return nil
 			})
 		},
@@ -110,7 +110,7 @@ func newJobCancelCommand() *cobra.Command {
 func getJob(ctx context.Context, a *cli.Conn, arg string) (*pontoonpb.JobRecord, *pontoonpb.PlanReply, error) {
 	id, err := strconv.ParseUint(arg, 10, 64)
 	if err != nil {
-		return nil, nil, &cli.UsageError{Err: fmt.Errorf("%q is not a job's id; pontoon job list has them", arg)}
+		return nil, nil, &cli.UsageError{Err: fmt.Errorf("invalid job ID %q: expected a number from pontoon job list", arg)}
 	}
 	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
 	if err != nil {
@@ -118,7 +118,7 @@ func getJob(ctx context.Context, a *cli.Conn, arg string) (*pontoonpb.JobRecord,
 	}
 	i := slices.IndexFunc(p.Jobs, func(j *pontoonpb.JobRecord) bool { return j.Id == id })
 	if i < 0 {
-		return nil, nil, fmt.Errorf("there is no job %d; it may be done", id)
+		return nil, nil, fmt.Errorf("job %d not found; it may have finished", id)
 	}
 	return p.Jobs[i], p, nil
 }

@@ -119,22 +119,22 @@ func mayStop(ctx context.Context, a *cli.Conn, node uint64) (note string, err er
 		return strings.Join(out, ", ")
 	}
 	if lost := s.takenAway(node); len(lost) > 0 {
-		text := fmt.Sprintf("%s must not be stopped now: without it %s (%s)", a.NodeName(node), noMajority(lost), someIDs(lost))
+		text := fmt.Sprintf("cannot stop %s safely: without it, %s (%s)", a.NodeName(node), noMajority(lost), someIDs(lost))
 		if others := slices.DeleteFunc(s.silent, func(n uint64) bool { return n == node }); len(others) > 0 {
-			text += "; bring back first: " + names(others)
+			text += "; restart these nodes first: " + names(others)
 		}
 		return "", errors.New(text)
 	}
 	others := slices.DeleteFunc(s.draining, func(n uint64) bool { return n == node })
 	if together := s.lost(append(others, node)...); len(together) > len(s.lost()) {
-		note = fmt.Sprintf("Do not stop it together with %s, also drained: then %s.", names(others), noMajority(together))
+		note = fmt.Sprintf("Do not stop it at the same time as %s (also drained): without them, %s.", names(others), noMajority(together))
 	}
 	return note, nil
 }
 
 func noMajority(ranges []uint64) string {
 	if len(ranges) == 1 {
-		return "1 range has no majority"
+		return "1 range has no quorum"
 	}
-	return humanize.Count(len(ranges), "range") + " have no majority"
+	return humanize.Count(len(ranges), "range") + " have no quorum"
 }

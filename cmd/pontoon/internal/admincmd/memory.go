@@ -106,7 +106,7 @@ func newMemoryView(a *cli.Conn, resp *pontoonpb.MemoryResponse) *memoryView {
 func (v *memoryView) Warnings() []string { return v.Errors }
 
 func (v *memoryView) Print(w io.Writer, wide bool) error {
-	t := term.NewTable(w, wide, []string{"NODE", "CLASS", "HELD", "LIMIT", "WAITING", "REFUSED"})
+	t := term.NewTable(w, wide, []string{"NODE", "CLASS", "HELD", "LIMIT", "WAITING", "REJECTED"})
 	for _, n := range v.Nodes {
 		t.Row(n.Node, "all", humanize.Bytes(uint64(n.Held)), limitText(n.Limit), "", "")
 		for _, c := range n.Classes {
@@ -122,8 +122,8 @@ func (v *memoryView) Print(w io.Writer, wide bool) error {
 }
 
 func (v *memoryView) printHolders(w io.Writer, wide bool) error {
-	lists := term.NewTable(w, wide, []string{"NODE", "LISTS OF", "BELOW", "HELD", "WAITING", "WAITED"})
-	clients := term.NewTable(w, wide, []string{"NODE", "CLIENT", "NOT TAKEN", "SINCE"})
+	lists := term.NewTable(w, wide, []string{"NODE", "LISTING CLIENT", "PREFIX", "HELD", "WAITING", "WAITED"})
+	clients := term.NewTable(w, wide, []string{"NODE", "CLIENT", "UNREAD", "SINCE"})
 	haveLists, haveClients := false, false
 	for _, n := range v.Nodes {
 		for _, l := range n.Lists {

@@ -35,7 +35,7 @@ a node to remove it permanently: its replicas move to other nodes first.`,
 		newNodeDrainCommand(), newNodeUndrainCommand(), newNodeDecommissionCommand(), newNodeLogCommand())
 }
 
-const nodeArg = "a node by its name or id; pontoon node list has them"
+const nodeArg = "a node name or ID (see pontoon node list)"
 
 func newNodeListCommand() *cobra.Command {
 	var o cli.ViewOptions
@@ -120,7 +120,7 @@ func getStanding(ctx context.Context, a *cli.Conn, arg string) (*pontoonpb.NodeS
 	if n := standingOf(p, id); n != nil {
 		return n, p, nil
 	}
-	return nil, nil, fmt.Errorf("placement does not know of node %s yet; try again", arg)
+	return nil, nil, fmt.Errorf("node %s has not registered with the placement service yet; retry shortly", arg)
 }
 
 func standingOf(p *pontoonpb.PlanReply, id uint64) *pontoonpb.NodeStanding {
@@ -183,9 +183,9 @@ func (n *nodeView) liveText() string {
 	case silent < time.Second: // it was heard a moment ago, or never
 		return "no"
 	case !n.Reported: // placement's leader counts only from its own start
-		return "no, silent for " + humanize.Duration(silent) + " or longer"
+		return "no, unreachable for " + humanize.Duration(silent) + " or longer"
 	}
-	return "no, silent for " + humanize.Duration(silent)
+	return "no, unreachable for " + humanize.Duration(silent)
 }
 
 // told returns a figure from the node's reports, or "-" if there are no reports.
@@ -247,7 +247,7 @@ func (l *nodeTable) Warnings() []string {
 	if len(missing) == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("placement has moved, and waits for the reports of %s: what leads there is not counted yet", strings.Join(missing, ", "))}
+	return []string{fmt.Sprintf("the placement leader changed and has no reports from %s yet: leader counts are incomplete", strings.Join(missing, ", "))}
 }
 
 func (l *nodeTable) Print(w io.Writer, wide bool) error {
@@ -273,10 +273,10 @@ type nodeDetail struct {
 
 func (n *nodeDetail) Print(w io.Writer, wide bool) error {
 	err := term.Facts(w,
-		"Node", n.Name+", id "+n.ID,
+		"Node", n.Name+", ID "+n.ID,
 		"State", n.stateText(),
 		"Live", n.liveText(),
-		"Ranges", fmt.Sprintf("leads %s, has %s with %s", n.told(fmt.Sprint(n.Leaders)), humanize.Count(n.Replicas, "replica"), humanize.Bytes(n.Bytes)),
+		"Ranges", fmt.Sprintf("leads %s, has %s (%s)", n.told(fmt.Sprint(n.Leaders)), humanize.Count(n.Replicas, "replica"), humanize.Bytes(n.Bytes)),
 		"Disk", n.diskText(),
 		"Load", fmt.Sprintf("%s writes/s, %s reads/s", n.rate(n.Writes), n.rate(n.Reads)),
 		"Labels", n.labelText(),
@@ -308,11 +308,11 @@ If stopping the node would cost any range its quorum, nothing is changed and the
 					return err
 				}
 				name := a.NodeName(n.Node.Id)
-				intro := fmt.Sprintf("%s will hand over what it leads, %s. What it has, %s, stays.", name,
+				intro := fmt.Sprintf("%s will transfer leadership of %s. It keeps its %s.", name,
 					humanize.Count(n.Leaders, "range"), humanize.Count(n.Replicas, "replica"))
 				if !o.NoWait { // with --no-wait, the command does not promise that the node may be stopped
 					if _, err := mayStop(ctx, a, n.Node.Id); err != nil {
-						return fmt.Errorf("%w. Nothing was changed; --no-wait hands over the leaders all the same", err)
+						return fmt.Errorf("%w. Nothing was changed; use --no-wait to move the leaders anyway", err)
 					}
 				}
 				if ok, err := wantState(ctx, &o, cmd, a, n, pontoonpb.NodeState_NODE_DRAINING, intro); !ok {
@@ -326,9 +326,9 @@ If stopping the node would cost any range its quorum, nothing is changed and the
 				}
 				note, err := mayStop(ctx, a, n.Node.Id) // other nodes may have stopped meanwhile
 				if err != nil {
-					return fmt.Errorf("%w. It leads nothing; pontoon node undrain %s puts it back", err, name)
+					return fmt.Errorf("%w. The node is drained; run pontoon node undrain %s to return it to service", err, name)
 				}
-				fmt.Fprintf(cmd.OutOrStdout(), "%s leads nothing and can be stopped. pontoon node undrain %s puts it back.\n", name, name)
+				fmt.Fprintf(cmd.OutOrStdout(), "%s is drained and safe to stop. Run pontoon node undrain %s to return it to service.\n", name, name)
 				if note != "" {
 					fmt.Fprintln(cmd.OutOrStdout(), note)
 				}
@@ -362,11 +362,11 @@ func setNodeState(
 	if len(lines) == 0 {
 		lines = append(lines, intro,
 			fmt.Sprintf(
-				"Failures that every range survives: %d now, %d afterwards.", p.Tolerance, p.ToleranceAfter,
+				"Node failures tolerated: %d now, %d afterwards.", p.Tolerance, p.ToleranceAfter,
 			))
 		for _, r := range p.Refusals {
 			if r.Scheduler == servedBy[set.State] {
-				lines = append(lines, fmt.Sprintf("In the way, for range %d: %s", r.RangeId, r.Reason))
+				lines = append(lines, fmt.Sprintf("Range %d is blocked: %s", r.RangeId, r.Reason))
 			}
 		}
 	}
@@ -397,7 +397,7 @@ func drained(ctx context.Context, a *cli.Conn, was *pontoonpb.NodeStanding) (cli
 	}
 	now := standingOf(p, was.Node.Id)
 	if now.GetLeaders() > 0 {
-		return leftOver(now.GetLeaders(), was.Leaders, "range", "to hand over"), nil
+		return leftOver(now.GetLeaders(), was.Leaders, "range", "to transfer"), nil
 	}
 	// Placement knows leaders from reports. If placement itself has just moved, it has no reports yet. So the
 	// replicas are asked as well.
@@ -412,16 +412,16 @@ func drained(ctx context.Context, a *cli.Conn, was *pontoonpb.NodeStanding) (cli
 		}
 	}
 	if led > 0 {
-		return leftOver(led, was.Leaders, "range", "to hand over"), nil
+		return leftOver(led, was.Leaders, "range", "to transfer"), nil
 	}
 	st, err := a.Maintenance.Status(ctx, &pb.StatusRequest{})
 	if err != nil {
 		return cli.Stage{}, err
 	}
 	if st.Leader == was.Node.Id {
-		return cli.Stage{Share: 0.95, Text: "the sequencer is to move"}, nil
+		return cli.Stage{Share: 0.95, Text: "moving the sequencer"}, nil
 	}
-	return cli.Stage{Share: 1, Text: "all handed over", Done: true}, nil
+	return cli.Stage{Share: 1, Text: "all leaders transferred", Done: true}, nil
 }
 
 // leftOver returns the stage of work that is not finished.
@@ -445,16 +445,16 @@ func newNodeUndrainCommand() *cobra.Command {
 				}
 				out, name := cmd.OutOrStdout(), a.NodeName(n.Node.Id)
 				if n.Node.State == pontoonpb.NodeState_NODE_UP {
-					fmt.Fprintf(out, "%s is in service already.\n", name)
+					fmt.Fprintf(out, "%s is already in service.\n", name)
 					return nil
 				}
 				intro := fmt.Sprintf(
-					"%s, which is %s, is to be back in service.", name, nodeStates[n.Node.State],
+					"%s (%s) will return to service.", name, nodeStates[n.Node.State],
 				)
 				if ok, err := wantState(ctx, &o, cmd, a, n, pontoonpb.NodeState_NODE_UP, intro); !ok {
 					return err
 				}
-				fmt.Fprintf(out, "%s gets its share again.\n", name)
+				fmt.Fprintf(out, "%s is back in service.\n", name)
 				return nil
 			})
 		},
@@ -507,25 +507,25 @@ func decommission(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command,
 	out, name := cmd.OutOrStdout(), a.NodeName(n.Node.Id)
 	switch {
 	case n.Node.State == pontoonpb.NodeState_NODE_GONE:
-		fmt.Fprintf(out, "%s is out of the cluster already.\n", name)
+		fmt.Fprintf(out, "%s has already been removed from the cluster.\n", name)
 		return nil
 	case !n.Live:
-		return fmt.Errorf("%s has been silent for %s: start it, or say --lost if it never comes back", name,
+		return fmt.Errorf("%s has been unreachable for %s: restart it, or pass --lost if it has failed permanently", name,
 			humanize.Duration(time.Duration(n.SilentMs)*time.Millisecond))
 	}
-	intro := fmt.Sprintf("What %s has, %s with %s, is to move to other nodes. Then it is out of the cluster for good.",
+	intro := fmt.Sprintf("%s will move its %s (%s) to other nodes, and then be removed from the cluster permanently.",
 		name, humanize.Count(n.Replicas, "replica"), humanize.Bytes(n.Bytes))
 	if ok, err := wantState(ctx, o, cmd, a, n, pontoonpb.NodeState_NODE_LEAVING, intro); !ok {
 		return err
 	}
 	if o.NoWait {
-		fmt.Fprintf(out, "It goes on by itself. When nothing is left, %s is out of the cluster, and can be stopped.\n", name)
+		fmt.Fprintf(out, "Decommissioning continues in the background. Once %s has no replicas, it is removed and can be stopped.\n", name)
 		return nil
 	}
 	if err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) { return emptied(ctx, a, n) }); err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "%s is out of the cluster. It can be stopped, and its data removed.\n", name)
+	fmt.Fprintf(out, "%s was removed from the cluster. You can stop it and delete its data.\n", name)
 	return nil
 }
 
@@ -539,16 +539,16 @@ func emptied(ctx context.Context, a *cli.Conn, was *pontoonpb.NodeStanding) (cli
 	now := standingOf(p, was.Node.Id)
 	switch {
 	case now.GetNode().GetState() == pontoonpb.NodeState_NODE_UP:
-		return cli.Stage{}, errors.New("somebody has put the node back into service")
+		return cli.Stage{}, errors.New("decommissioning was cancelled: the node was returned to service")
 	case now.GetReplicas() > 0:
 		return leftOver(now.Replicas, was.Replicas, "replica", "to move"), nil
 	}
 	_, err = a.NodeState(ctx, &pontoonpb.SetNodeState{Node: was.Node.Id, State: pontoonpb.NodeState_NODE_GONE})
 	// A range still needs the node; the reports are older than that.
 	if status.Code(err) == codes.FailedPrecondition {
-		return cli.Stage{Share: 0.95, Text: "the last replica goes"}, nil
+		return cli.Stage{Share: 0.95, Text: "removing the last replica"}, nil
 	}
-	return cli.Stage{Share: 1, Text: "all moved", Done: err == nil}, err
+	return cli.Stage{Share: 1, Text: "all replicas moved", Done: err == nil}, err
 }
 
 // giveUp declares a node dead.
@@ -557,9 +557,10 @@ func giveUp(
 ) error {
 	out, name := cmd.OutOrStdout(), a.NodeName(n.Node.Id)
 	if n.Live {
-		return fmt.Errorf("%s lives: decommission it without --lost", name)
+		return fmt.Errorf("%s is still live: decommission it without --lost", name)
 	}
-	intro := fmt.Sprintf("%s, silent for %s, is to be given up: what it had, %s, is replaced from others, and it is never let in again.",
+	intro := fmt.Sprintf("%s (unreachable for %s) will be removed permanently and cannot rejoin. Its %s will be rebuilt "+
+		"from other nodes.",
 		name, humanize.Duration(time.Duration(n.SilentMs)*time.Millisecond), humanize.Count(n.Replicas, "replica"))
 	s, err := takeSurvey(ctx, a)
 	if err != nil {
@@ -567,7 +568,7 @@ func giveUp(
 	}
 	stranded := s.needing(n.Node.Id)
 	if len(stranded) > 0 {
-		fmt.Fprintf(out, "Warning: without %s, %s (%s). Removing it can make this outage permanent, and needs --force.\n",
+		fmt.Fprintf(out, "Warning: without %s, %s (%s). Removing it can make this outage permanent, and requires --force.\n",
 			name, noMajority(stranded), someIDs(stranded))
 	}
 	set := &pontoonpb.SetNodeState{Node: n.Node.Id, State: pontoonpb.NodeState_NODE_GONE, Force: force}
@@ -575,9 +576,9 @@ func giveUp(
 		return err
 	}
 	if force && len(stranded) > 0 {
-		fmt.Fprintf(out, "%s is out of the cluster. pontoon range recover rebuilds the ranges without quorum.\n", name)
+		fmt.Fprintf(out, "%s was removed from the cluster. Run pontoon range recover to rebuild the ranges that lost quorum.\n", name)
 		return nil
 	}
-	fmt.Fprintf(out, "%s is out of the cluster. pontoon cluster status tells when all ranges have their replicas again.\n", name)
+	fmt.Fprintf(out, "%s was removed from the cluster. Run pontoon cluster status to see when all ranges are fully replicated.\n", name)
 	return nil
 }

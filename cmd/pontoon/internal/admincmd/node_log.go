@@ -28,7 +28,7 @@ expires, the node reverts to its --log-level.`,
   pontoon node log n1 info           # switch back immediately`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 || len(args) > 2 {
-				return &cli.UsageError{Err: errors.New("name " + nodeArg)}
+				return &cli.UsageError{Err: errors.New("expected " + nodeArg)}
 			}
 			return nil
 		},
@@ -38,7 +38,7 @@ expires, the node reverts to its --log-level.`,
 			if len(args) == 2 {
 				r.Level, r.ForMs = args[1], dur.Milliseconds()
 				if dur < time.Second {
-					return &cli.UsageError{Err: fmt.Errorf("--for: %v is no time to look at a log; say 10m", dur)}
+					return &cli.UsageError{Err: fmt.Errorf("invalid --for %v: expected a positive duration such as 10m", dur)}
 				}
 			}
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
@@ -71,10 +71,10 @@ type logLevel struct {
 
 func (l *logLevel) Print(w io.Writer, _ bool) error {
 	if l.Left == 0 {
-		_, err := fmt.Fprintf(w, "%s logs %s\n", l.Node, l.Level)
+		_, err := fmt.Fprintf(w, "%s log level: %s\n", l.Node, l.Level)
 		return err
 	}
-	_, err := fmt.Fprintf(w, "%s logs %s for another %s, then %s again\n", l.Node, l.Level,
+	_, err := fmt.Fprintf(w, "%s log level: %s for another %s, then %s\n", l.Node, l.Level,
 		humanize.Duration(seconds(l.Left).Round(time.Second)), l.Usual)
 	return err
 }

@@ -41,9 +41,9 @@ func newNewerCluster() *newerCluster {
 			For: 42 * time.Second,
 		}},
 		Events: []*pontoonpb.Event{
-			{TimeUnixMs: 1_767_323_045_000, Kind: "placement-leader", Text: "n1 leads placement", Node: 10},
-			{TimeUnixMs: 1_767_323_105_000, Kind: "node-silent", Text: "n3 is silent", Node: 12},
-			{TimeUnixMs: 1_767_323_105_000, Kind: "no-node-may-fail", Text: "no further node may fail"},
+			{TimeUnixMs: 1_767_323_045_000, Kind: "placement-leader", Text: "n1 is the placement leader", Node: 10},
+			{TimeUnixMs: 1_767_323_105_000, Kind: "node-silent", Text: "n3 is unreachable", Node: 12},
+			{TimeUnixMs: 1_767_323_105_000, Kind: "no-node-may-fail", Text: "no fault tolerance left"},
 		},
 	}}
 	s := c.state
@@ -206,7 +206,7 @@ func TestTopLoop(t *testing.T) {
 	keys <- '3'
 	until("VERSION")
 	keys <- 'p'
-	until("UNDER WAY")
+	until("IN PROGRESS")
 	keys <- 'q'
 	if err := <-done; err != nil {
 		t.Error(err)

@@ -27,16 +27,16 @@ accepts no new keys. Other prefixes are not affected.`,
 func quotaOf(args []string, user string) (quota.Quota, error) {
 	switch {
 	case len(args) > 1:
-		return quota.Quota{}, &cli.UsageError{Err: fmt.Errorf("%q are several prefixes; a quota has one", args)}
+		return quota.Quota{}, &cli.UsageError{Err: fmt.Errorf("expected one prefix, but got %q", args)}
 	case len(args) == 1 && user != "", len(args) == 0 && user == "":
 		return quota.Quota{}, &cli.UsageError{
-			Err: errors.New("name a prefix of keys, such as /tenant-a/, or a user with --for-user"),
+			Err: errors.New("specify a key prefix such as /tenant-a/, or a user with --for-user"),
 		}
 	case user != "":
 		return quota.Quota{User: user}, nil
 	case args[0] == "":
 		return quota.Quota{}, &cli.UsageError{
-			Err: errors.New("an empty prefix has all keys; --quota-backend-bytes limits these"),
+			Err: errors.New("the prefix must not be empty; use --quota-backend-bytes to limit the whole keyspace"),
 		}
 	}
 	return quota.Quota{Prefix: args[0]}, nil
@@ -75,7 +75,7 @@ removes a limit.`,
 				if old, ok := all[q.Setting()]; ok {
 					q = old
 				} else if len(all) >= quota.Max {
-					return fmt.Errorf("there are %d quotas, which is the most; remove one first", len(all))
+					return fmt.Errorf("the maximum of %d quotas has been reached; remove one first", len(all))
 				}
 				for name, to := range map[string]struct {
 					limit *int64
@@ -89,13 +89,13 @@ removes a limit.`,
 					}
 				}
 				if err := q.Check(); err != nil {
-					return &cli.UsageError{Err: fmt.Errorf("%w; pontoon quota set --help names the limits", err)}
+					return &cli.UsageError{Err: fmt.Errorf("%w; see pontoon quota set --help", err)}
 				}
 				set := &pontoonpb.SettingRecord{Name: q.Setting(), Value: q.Value()}
 				if _, err := a.SettingPut(ctx, set); err != nil {
 					return err
 				}
-				fmt.Fprintf(cmd.OutOrStdout(), "%s may have %s.\n", &q, cli.LimitsText(&q.Limits))
+				fmt.Fprintf(cmd.OutOrStdout(), "%s is limited to %s.\n", &q, cli.LimitsText(&q.Limits))
 				return nil
 			})
 		},
@@ -131,12 +131,12 @@ func newQuotaRemoveCommand() *cobra.Command {
 					return err
 				}
 				if _, ok := all[q.Setting()]; !ok {
-					return fmt.Errorf("%s has no quota; pontoon quota list shows those that there are", &q)
+					return fmt.Errorf("%s has no quota; see pontoon quota list", &q)
 				}
 				if _, err := a.SettingPut(ctx, &pontoonpb.SettingRecord{Name: q.Setting()}); err != nil {
 					return err
 				}
-				fmt.Fprintf(cmd.OutOrStdout(), "%s has no quota any more.\n", &q)
+				fmt.Fprintf(cmd.OutOrStdout(), "Removed the quota for %s.\n", &q)
 				return nil
 			})
 		},

@@ -102,7 +102,7 @@ func newRangeShowCommand() *cobra.Command {
 		Short: "Show a range and its replicas",
 		Example: `  pontoon range show 3
   pontoon range show /registry/pods/default/web  # the range with this key`,
-		Args:              cli.OneArg("a range by its id or a key in it; pontoon range list has the ids"),
+		Args:              cli.OneArg("a range ID (see pontoon range list) or a key"),
 		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req, err := rangeNamed(args[0])
@@ -132,7 +132,7 @@ func newRangeExplainCommand() *cobra.Command {
 		Short: "Explain a range's placement and its planned or blocked moves",
 		Example: `  pontoon range explain 3
   pontoon range explain /registry/pods/default/web`,
-		Args:              cli.OneArg("a range by its id or a key in it; pontoon range list has the ids"),
+		Args:              cli.OneArg("a range ID (see pontoon range list) or a key"),
 		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req, err := rangeNamed(args[0])
@@ -160,7 +160,7 @@ func newRangeExplainCommand() *cobra.Command {
 func rangeNamed(arg string) (*pontoonpb.RangeShowRequest, error) {
 	if id, err := strconv.ParseUint(arg, 10, 64); err == nil {
 		if id == 0 {
-			return nil, &cli.UsageError{Err: errors.New("no range has the id 0; pontoon range list has them")}
+			return nil, &cli.UsageError{Err: errors.New("invalid range ID 0; see pontoon range list")}
 		}
 		return &pontoonpb.RangeShowRequest{RangeId: id}, nil
 	}
@@ -183,7 +183,7 @@ func parseKey(arg string) ([]byte, error) {
 	}
 	key, err := strconv.Unquote(arg)
 	if err != nil {
-		return nil, &cli.UsageError{Err: fmt.Errorf("%s has an escape that is none; write a backslash as \\\\", arg)}
+		return nil, &cli.UsageError{Err: fmt.Errorf("invalid escape sequence in %s; write a backslash as \\\\", arg)}
 	}
 	return []byte(key), nil
 }
@@ -343,7 +343,7 @@ func (r *rangeDetail) Warnings() []string { return r.Errors }
 func (r *rangeDetail) Print(w io.Writer, wide bool) error {
 	span := fmt.Sprintf("from %s to %s", r.From, r.To)
 	if r.ID == uint64(ids.PlacementRange) {
-		span = "no keys: this group knows the nodes and ranges, and numbers the revisions"
+		span = "no keys: the placement group tracks nodes and ranges, and assigns revisions"
 	}
 	err := term.Facts(w,
 		"Range", strconv.FormatUint(r.ID, 10),
@@ -358,12 +358,12 @@ func (r *rangeDetail) Print(w io.Writer, wide bool) error {
 		return err
 	}
 	fmt.Fprintln(w)
-	t := term.NewTable(w, wide, []string{"REPLICA", "NODE", "ROLE", "LEADER IT KNOWS", "TERM", "COMMIT", "APPLIED", "LAST", "REVISION", "SIZE"},
+	t := term.NewTable(w, wide, []string{"REPLICA", "NODE", "ROLE", "KNOWN LEADER", "TERM", "COMMIT", "APPLIED", "LAST", "REVISION", "SIZE"},
 		"ASLEEP", "NODE ID")
 	t.Spare = []string{"LAST", "TERM"}
 	for _, p := range r.Replicas {
 		if !p.Answered {
-			t.Row(p.Replica, p.Node, p.role(r.Leader), "no answer", "-", "-", "-", "-", "-", "-", "-", p.NodeID)
+			t.Row(p.Replica, p.Node, p.role(r.Leader), "no response", "-", "-", "-", "-", "-", "-", "-", p.NodeID)
 			continue
 		}
 		t.Row(p.Replica, p.Node, p.role(r.Leader), p.Leader, p.Term, p.Commit, p.Applied, p.Last, p.AppliedRevision, humanize.Bytes(p.SizeBytes),

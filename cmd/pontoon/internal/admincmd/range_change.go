@@ -27,7 +27,7 @@ func newRangeSplitCommand() *cobra.Command {
   pontoon range split /a/ /b/ /c/ --yes     # pre-split before a bulk load`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return &cli.UsageError{Err: errors.New("name the key where the new range is to begin")}
+				return &cli.UsageError{Err: errors.New("expected at least one key to split at")}
 			}
 			return nil
 		},
@@ -57,10 +57,10 @@ func splitRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 		}
 		d := resp.Before[0]
 		if len(resp.After) == 1 {
-			told(out, resp, "Range %d begins at %q already.", d.Id, key)
+			told(out, resp, "Range %d already starts at %q.", d.Id, key)
 			continue
 		}
-		told(out, resp, "Range %d, from %s to %s, is to be cut at %q.", d.Id, ids.KeyString(d.Start), cli.EndText(d), key)
+		told(out, resp, "Range %d (%s to %s) will be split at %q.", d.Id, ids.KeyString(d.Start), cli.EndText(d), key)
 		todo = append(todo, key)
 	}
 	if len(todo) == 0 {
@@ -75,7 +75,7 @@ func splitRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 			return err
 		}
 		right := resp.After[len(resp.After)-1]
-		told(out, resp, "Range %d holds the keys from %s to %s.", right.Id, ids.KeyString(right.Start), cli.EndText(right))
+		told(out, resp, "Range %d now spans %s to %s.", right.Id, ids.KeyString(right.Start), cli.EndText(right))
 	}
 	return nil
 }
@@ -97,7 +97,7 @@ func newRangeMergeCommand() *cobra.Command {
 		Use:               "merge RANGE",
 		Short:             "Merge a range with the next range in key order",
 		Example:           "  pontoon range merge 3\n  pontoon range merge 3 --dry-run",
-		Args:              cli.OneArg("the left one of the two ranges; pontoon range list has the ids"),
+		Args:              cli.OneArg("the ID of the left-hand range (see pontoon range list)"),
 		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return onRange(&o, cmd, args[0], func(ctx context.Context, a *cli.Conn, d *pontoonpb.Descriptor) error {
@@ -108,7 +108,7 @@ func newRangeMergeCommand() *cobra.Command {
 					return err
 				}
 				left, right := resp.Before[0], resp.Before[1]
-				told(out, resp, "Range %d, from %s to %s, is to absorb range %d, from %s to %s.", left.Id, ids.KeyString(left.Start),
+				told(out, resp, "Range %d (%s to %s) will be merged with range %d (%s to %s).", left.Id, ids.KeyString(left.Start),
 					cli.EndText(left), right.Id, ids.KeyString(right.Start), cli.EndText(right))
 				if ok, err := o.Agreed(cmd); !ok {
 					return err
@@ -118,7 +118,7 @@ func newRangeMergeCommand() *cobra.Command {
 					return err
 				}
 				whole := resp.After[0]
-				told(out, resp, "Range %d holds the keys from %s to %s.", whole.Id, ids.KeyString(whole.Start), cli.EndText(whole))
+				told(out, resp, "Range %d now spans %s to %s.", whole.Id, ids.KeyString(whole.Start), cli.EndText(whole))
 				return nil
 			})
 		},
@@ -151,11 +151,11 @@ func newRangeTransferCommand() *cobra.Command {
 		Use:               "transfer-leader RANGE --to NODE",
 		Short:             "Transfer a range's leadership to another replica",
 		Example:           "  pontoon range transfer-leader 3 --to n2",
-		Args:              cli.OneArg("a range by its id or a key in it; pontoon range list has the ids"),
+		Args:              cli.OneArg("a range ID (see pontoon range list) or a key"),
 		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if to == "" {
-				return &cli.UsageError{Err: errors.New("--to: is missing; name the node that is to lead the range")}
+				return &cli.UsageError{Err: errors.New("--to is required: specify the node to transfer leadership to")}
 			}
 			return onRange(&o, cmd, args[0], func(ctx context.Context, a *cli.Conn, d *pontoonpb.Descriptor) error {
 				node, err := a.NodeNamed(ctx, to)
@@ -183,7 +183,7 @@ func transferLeader(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Comman
 		return err
 	}
 	if now.Range.Leader == to {
-		fmt.Fprintf(out, "%s leads range %d already.\n", a.NodeName(to), d.Id)
+		fmt.Fprintf(out, "%s is already the leader of range %d.\n", a.NodeName(to), d.Id)
 		return nil
 	}
 	req := &pontoonpb.RangeTransferRequest{RangeId: d.Id, To: to, Preview: true}
@@ -191,7 +191,7 @@ func transferLeader(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Comman
 	if err != nil {
 		return err
 	}
-	told(out, resp, "%s is to lead range %d instead of %s.", a.NodeName(to), d.Id, a.NodeName(now.Range.Leader))
+	told(out, resp, "%s will take over leadership of range %d from %s.", a.NodeName(to), d.Id, a.NodeName(now.Range.Leader))
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
@@ -206,15 +206,16 @@ func transferLeader(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Comman
 			case err != nil:
 				return err
 			case now.Range.Leader == to:
-				fmt.Fprintf(out, "%s leads range %d.\n", a.NodeName(to), d.Id)
+				fmt.Fprintf(out, "%s is now the leader of range %d.\n", a.NodeName(to), d.Id)
 				return nil
 			case time.Since(begun) > o.Timeout:
-				return fmt.Errorf("range %d is still led by %s: the replica on %s may be behind, or has given it back; see pontoon range explain %d",
+				return fmt.Errorf("range %d is still led by %s: the replica on %s may be lagging, or leadership moved "+
+					"back; see pontoon range explain %d",
 					d.Id, a.NodeName(now.Range.Leader), a.NodeName(to), d.Id)
 			}
 		}
 		if ctx.Err() != nil {
-			return &cli.ExitError{Code: cli.ExitInterrupted, Err: errors.New("not waiting any longer")}
+			return &cli.ExitError{Code: cli.ExitInterrupted, Err: errors.New("stopped waiting")}
 		}
 	}
 }
@@ -231,11 +232,11 @@ func newRangeMoveCommand() *cobra.Command {
 caught up, so fault tolerance does not drop during the move.`,
 		Example: `  pontoon range move 3 --from n1 --to n4
   pontoon range move 3 --from n1 --to n4 --dry-run`,
-		Args:              cli.OneArg("a range by its id or a key in it; pontoon range list has the ids"),
+		Args:              cli.OneArg("a range ID (see pontoon range list) or a key"),
 		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if from == "" || to == "" {
-				return &cli.UsageError{Err: errors.New("--from and --to: name the node that gives up its replica, and the one that gets one")}
+				return &cli.UsageError{Err: errors.New("--from and --to are required: specify the source and target nodes")}
 			}
 			return onRange(&o, cmd, args[0], func(ctx context.Context, a *cli.Conn, d *pontoonpb.Descriptor) error {
 				m := move{rangeID: d.Id}
@@ -276,7 +277,7 @@ func moveReplica(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, 
 		}
 		nodes = p.Nodes
 	}
-	told(out, resp, "The replica of range %d on %s is to move to %s.\n"+spareLine, m.rangeID, a.NodeName(m.from), a.NodeName(m.to),
+	told(out, resp, "The replica of range %d will move from %s to %s.\n"+spareLine, m.rangeID, a.NodeName(m.from), a.NodeName(m.to),
 		spareText(spare(resp.Before[0], nodes)), spareText(spare(resp.After[0], nodes)))
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
@@ -287,7 +288,7 @@ func moveReplica(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, 
 	}
 	m.job = resp.Job
 	if o.NoWait {
-		told(out, resp, "Job %d does it; see pontoon job show %d.", m.job, m.job)
+		told(out, resp, "Started job %d; track it with pontoon job show %d.", m.job, m.job)
 		return nil
 	}
 	if err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) { return m.look(ctx, a) }); err != nil {
@@ -311,7 +312,7 @@ func (m *move) look(ctx context.Context, a *cli.Conn) (cli.Stage, error) {
 	if s, err = m.progress(ctx, a); err != nil || s.Done {
 		return s, err
 	}
-	return s, fmt.Errorf("it has ended, and range %d has not moved; see pontoon range explain %d", m.rangeID, m.rangeID)
+	return s, fmt.Errorf("ended without moving range %d; see pontoon range explain %d", m.rangeID, m.rangeID)
 }
 
 // progress derives the progress of the move from the range's replicas.
@@ -332,15 +333,15 @@ func (m *move) progress(ctx context.Context, a *cli.Conn) (cli.Stage, error) {
 	copied := slices.ContainsFunc(resp.Range.Replicas, func(p *pontoonpb.ReplicaStatus) bool { return p.Node == m.to && p.AppliedIndex > 0 })
 	switch to := a.NodeName(m.to); {
 	case fresh == nil:
-		return cli.Stage{Text: "waits for its turn"}, nil
+		return cli.Stage{Text: "queued"}, nil
 	case !fresh.Learner && old == nil:
-		return cli.Stage{Share: 1, Text: to + " has it", Done: true}, nil
+		return cli.Stage{Share: 1, Text: to + " has the replica", Done: true}, nil
 	case !fresh.Learner:
-		return cli.Stage{Share: 0.9, Text: to + " has a vote, and the replica on " + a.NodeName(m.from) + " goes"}, nil
+		return cli.Stage{Share: 0.9, Text: to + " is a voter; removing the replica on " + a.NodeName(m.from)}, nil
 	case copied:
-		return cli.Stage{Share: 0.7, Text: to + " has a copy and catches up"}, nil
+		return cli.Stage{Share: 0.7, Text: to + " is catching up"}, nil
 	default:
-		return cli.Stage{Share: 0.1, Text: to + " gets a copy"}, nil
+		return cli.Stage{Share: 0.1, Text: to + " is receiving a snapshot"}, nil
 	}
 }
 
@@ -364,11 +365,11 @@ func spare(d *pontoonpb.Descriptor, nodes []*pontoonpb.NodeStanding) int {
 	return up - voters/2 - 1
 }
 
-const spareLine = "Failures that the range survives: %s now, %s afterwards."
+const spareLine = "Failures tolerated by this range: %s now, %s afterwards."
 
 func spareText(n int) string {
 	if n < 0 {
-		return "none, it has no quorum,"
+		return "none (quorum lost)"
 	}
 	return fmt.Sprint(n)
 }

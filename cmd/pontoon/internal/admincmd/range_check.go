@@ -38,9 +38,9 @@ The exit code is 1 if replicas are inconsistent, and 3 if none are but some coul
 			case err != nil || found == nil:
 				return err
 			case found.Different > 0:
-				return &cli.ExitError{Code: 1, Err: fmt.Errorf("the replicas of %s differ", humanize.Count(found.Different, "range"))}
+				return &cli.ExitError{Code: 1, Err: fmt.Errorf("inconsistent replicas in %s", humanize.Count(found.Different, "range"))}
 			case found.skipped() > 0:
-				return &cli.ExitError{Code: cli.ExitUnwell, Err: fmt.Errorf("%s could not be compared with all replicas", humanize.Count(found.skipped(), "range"))}
+				return &cli.ExitError{Code: cli.ExitUnwell, Err: fmt.Errorf("%s could not be checked on all replicas", humanize.Count(found.skipped(), "range"))}
 			}
 			return nil
 		},
@@ -169,7 +169,7 @@ func (t *checkTable) Print(w io.Writer, wide bool) error {
 		for _, p := range r.Replicas {
 			note := p.Error
 			if p.Odd {
-				note = "differs from the majority"
+				note = "inconsistent with the majority"
 			}
 			tab.Row(r.ID, r.Verdict, p.Replica, p.Node, cli.OrNone(p.Hash), note, r.Index)
 		}

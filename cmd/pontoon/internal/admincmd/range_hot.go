@@ -32,7 +32,7 @@ func newRangeHotCommand() *cobra.Command {
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if over <= 0 || most < 1 {
-				return &cli.UsageError{Err: errors.New("--over and --limit have to be above 0")}
+				return &cli.UsageError{Err: errors.New("--over and --limit must be positive")}
 			}
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				before, err := takeSample(ctx, a)

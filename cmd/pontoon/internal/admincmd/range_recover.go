@@ -97,7 +97,7 @@ func recoverRanges(
 
 func printRecoveryPlan(w io.Writer, plan *pontoonpb.RecoveryReport) error {
 	if plan.Interrupted {
-		fmt.Fprintln(w, "An earlier recovery did not finish, and will be resumed.")
+		fmt.Fprintln(w, "Resuming an unfinished recovery.")
 	}
 	if err := printRecovered(w, plan.Ranges); err != nil {
 		return err

@@ -31,7 +31,7 @@ scenario. The exit code is 1 if an expectation is not met.`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if output != "table" && output != "json" {
-				return &cli.UsageError{Err: fmt.Errorf("--output: %q is none; use table or json", output)}
+				return &cli.UsageError{Err: fmt.Errorf("invalid --output %q: expected table or json", output)}
 			}
 			if len(args) == 0 {
 				return listScenarios(cmd)
@@ -55,7 +55,7 @@ scenario. The exit code is 1 if an expectation is not met.`,
 				err = result.Print(cmd.OutOrStdout())
 			}
 			if err == nil && !result.OK() {
-				return errors.New("the scenario did not go as expected")
+				return errors.New("the scenario did not meet its expectations")
 			}
 			return err
 		},

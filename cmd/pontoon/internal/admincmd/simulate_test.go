@@ -23,12 +23,12 @@ func TestSimulateCommand(t *testing.T) {
 		want []string
 	}{
 		{"simulate", 0, []string{"half-empty", "thousand-nodes"}},
-		{"simulate " + file("good.yaml", small), 0, []string{"3 nodes, 12 ranges", "REPLICAS OFF", "ok"}},
+		{"simulate " + file("good.yaml", small), 0, []string{"3 nodes, 12 ranges", "REPLICA SKEW", "ok"}},
 		{"simulate -o json " + file("good.yaml", small), 0, []string{`"findings"`, `"samples"`}},
-		{"simulate " + file("hard.yaml", small+"expect: {ranges: 100}\n"), 1, []string{"FAILED", "did not go as expected"}},
+		{"simulate " + file("hard.yaml", small+"expect: {ranges: 100}\n"), 1, []string{"FAILED", "did not meet its expectations"}},
 		{"simulate " + file("bad.yaml", small+"nods: 3\n"), 2, []string{"bad.yaml", "nods"}},
-		{"simulate half-full", 2, []string{`no scenario "half-full"`, "half-empty"}},
-		{"simulate -o xml half-empty", 2, []string{"use table or json"}},
+		{"simulate half-full", 2, []string{`unknown scenario "half-full"`, "half-empty"}},
+		{"simulate -o xml half-empty", 2, []string{"expected table or json"}},
 	} {
 		var out, errs strings.Builder
 		if code := run(strings.Fields(tc.args), strings.NewReader(""), &out, &errs); code != tc.code {

@@ -40,10 +40,10 @@ func newTopCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s := topScreen{view: slices.Index(topNames(), by)}
 			if s.view < 0 {
-				return &cli.UsageError{Err: fmt.Errorf("--by: %q is none; use %s", by, strings.Join(topNames(), ", "))}
+				return &cli.UsageError{Err: fmt.Errorf("invalid --by %q: expected one of %s", by, strings.Join(topNames(), ", "))}
 			}
 			if every < 100*time.Millisecond {
-				return &cli.UsageError{Err: errors.New("--every has to be 100ms at least")}
+				return &cli.UsageError{Err: errors.New("invalid --every: expected at least 100ms")}
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
 				in, out := cmd.InOrStdin(), cmd.OutOrStdout()
@@ -167,7 +167,7 @@ func printTop(ctx context.Context, a *cli.Conn, s *topScreen, out io.Writer) err
 func watchTop(ctx context.Context, a *cli.Conn, s *topScreen, in, out *os.File, every time.Duration) error {
 	before, err := xterm.MakeRaw(int(in.Fd()))
 	if err != nil {
-		return fmt.Errorf("the terminal cannot be used: %w", err)
+		return fmt.Errorf("failed to set up the terminal: %w", err)
 	}
 	defer func() { _ = xterm.Restore(int(in.Fd()), before) }()
 	// Another screen, without the cursor. What was on the first one comes back at the end.
@@ -195,7 +195,7 @@ func runTop(
 	t := time.NewTicker(every)
 	defer t.Stop()
 	var (
-		d     = &topData{note: "asking the cluster …"}
+		d     = &topData{note: "loading …"}
 		found = make(chan *topData, 1)
 		busy  bool
 		again = true // something else is to be shown

@@ -58,7 +58,7 @@ func getTop(ctx context.Context, a *cli.Conn, s *topScreen) (*topData, error) {
 	o, err := a.Overview(ctx, &pontoonpb.OverviewRequest{})
 	if status.Code(err) == codes.Unimplemented {
 		return nil, fmt.Errorf(
-			"the cluster runs a release without overviews: use pontoon cluster status, or upgrade it",
+			"the cluster's release does not support top: use pontoon cluster status, or upgrade it",
 		)
 	}
 	if err != nil {
@@ -70,13 +70,13 @@ func getTop(ctx context.Context, a *cli.Conn, s *topScreen) (*topData, error) {
 	rows, err := v.rows(ctx, a, d, s.filter)
 	switch {
 	case status.Code(err) == codes.Unimplemented:
-		d.note = "the cluster does not tell which " + v.name + " are busiest"
+		d.note = "the cluster does not report which " + v.name + " are busiest"
 	case err != nil:
 		d.note = v.name + " could not be listed: " + cli.Plain(err)
 	case len(rows) == 1 && v.name == "prefixes":
-		d.note = "there are none; nodes count them by the minute"
+		d.note = "no data yet; nodes record activity once a minute"
 	case len(rows) == 1:
-		d.note = "there are none"
+		d.note = "none"
 	}
 	d.table = columns(rows, v.text)
 	return d, nil
@@ -86,7 +86,7 @@ func getTop(ctx context.Context, a *cli.Conn, s *topScreen) (*topData, error) {
 func topOrError(ctx context.Context, a *cli.Conn, s *topScreen) *topData {
 	d, err := getTop(ctx, a, s)
 	if err != nil {
-		return &topData{note: "no answer: " + cli.Plain(err)}
+		return &topData{note: "request failed: " + cli.Plain(err)}
 	}
 	return d
 }
@@ -134,7 +134,7 @@ func (d *topData) head(at time.Time, width, height int) []string {
 			nodes++
 		}
 	}
-	lines := []string{fmt.Sprintf("%s  %s, %d live · %s · may fail: %s", at.Format(time.TimeOnly),
+	lines := []string{fmt.Sprintf("%s  %s, %d live · %s · tolerates %s", at.Format(time.TimeOnly),
 		humanize.Count(nodes, "node"), o.Live, humanize.Count(o.Ranges, "range"), o.Survives)}
 	lines = append(append(lines, term.Wrap(o.Speed, width)...), term.Wrap("disks: "+o.Fills, width)...)
 	if len(o.Problems) == 0 {
@@ -167,7 +167,7 @@ func (d *topData) problems(width int) (lines []string) {
 		}
 	}
 	o := d.overview
-	lines = append(lines, "PROBLEMS   p goes back")
+	lines = append(lines, "PROBLEMS   (press p to go back)")
 	for _, p := range o.GetProblems() {
 		add("  ", p.Text)
 		if p.Remedy != "" {
@@ -178,7 +178,7 @@ func (d *topData) problems(width int) (lines []string) {
 	for _, c := range o.GetNext() {
 		add("  ", overview.ComingText(c))
 	}
-	lines = append(lines, "UNDER WAY")
+	lines = append(lines, "IN PROGRESS")
 	for _, s := range o.GetUnderWay() {
 		v := newStepView(&cli.Conn{}, s)
 		add("  ", v.progressText())
@@ -272,7 +272,7 @@ func topNodes(_ context.Context, a *cli.Conn, d *topData, filter string) ([][]st
 	slices.SortStableFunc(nodes, func(x, y *pontoonpb.NodeOverview) int {
 		return cmp.Compare(load(y), load(x))
 	})
-	rows := [][]string{{"NODE", "STATE", "LEADS", "REPLICAS", "DISK", "WRITES/S", "READS/S", "VERSION"}}
+	rows := [][]string{{"NODE", "STATE", "LEADERS", "REPLICAS", "DISK", "WRITES/S", "READS/S", "VERSION"}}
 	for _, n := range nodes {
 		v := newNodeView(a, n.GetStanding())
 		if n.GetStanding().GetNode().GetState() == pontoonpb.NodeState_NODE_GONE || !matches(filter, v.Name) {
@@ -331,7 +331,7 @@ func topClients(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([]
 		return cmp.Or(cmp.Compare(y.unsent+y.inMemory, x.unsent+x.inMemory),
 			cmp.Compare(y.events, x.events), cmp.Compare(x.name, y.name))
 	})
-	rows := [][]string{{"CLIENT", "WATCHERS", "EVENTS/S", "LAG", "LISTS", "NOT TAKEN", "FOR"}}
+	rows := [][]string{{"CLIENT", "WATCHERS", "EVENTS/S", "LAG", "LISTS", "UNREAD", "FOR"}}
 	for _, c := range all {
 		if matches(filter, c.name) && len(rows) <= topRows {
 			rows = append(rows, []string{

@@ -43,7 +43,7 @@ new cluster.`,
 }
 
 var errOldLeader = errors.New(
-	"the node that leads placement runs an earlier release: upgrade all nodes first",
+	"the placement leader runs an earlier release: upgrade all nodes first",
 )
 
 // reportsWithin is how long nodes may take to report to a new placement leader.
@@ -77,16 +77,16 @@ func finishUpgrade(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	case v.oldLeader:
 		return errOldLeader
 	case len(v.Unfinished) == 0:
-		fmt.Fprintln(out, "There is nothing to finish: all features of this release are in force.")
+		fmt.Fprintln(out, "Nothing to finalize: all features of this release are already enabled.")
 		return nil
 	case p.UnfinishedWhy != "":
-		return fmt.Errorf("the upgrade cannot be finished yet: %s", a.WithNames(ctx, p.UnfinishedWhy))
+		return fmt.Errorf("cannot finalize the upgrade yet: %s", a.WithNames(ctx, p.UnfinishedWhy))
 	}
 	fmt.Fprintf(out, "All nodes run %s.\n", v.versionText())
-	fmt.Fprintf(out, "These features come into force: %s.\n", strings.Join(v.Unfinished, ", "))
+	fmt.Fprintf(out, "These features will be enabled: %s.\n", strings.Join(v.Unfinished, ", "))
 	fmt.Fprintln(
 		out,
-		"Then no node can go back to the earlier release. Only a backup leads there, in a new cluster.",
+		"Afterwards, rollback is no longer possible, except by restoring a backup into a new cluster.",
 	)
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
@@ -97,7 +97,7 @@ func finishUpgrade(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 		}
 		return err
 	}
-	fmt.Fprintln(out, "The upgrade is finished.")
+	fmt.Fprintln(out, "The upgrade is finalized.")
 	return nil
 }
 
@@ -183,11 +183,11 @@ func (v *upgradeView) Print(w io.Writer, output string) error {
 		return enc.Encode(v)
 	case "text":
 	default:
-		return &cli.UsageError{Err: fmt.Errorf("--output: %q is none; use text or json", output)}
+		return &cli.UsageError{Err: fmt.Errorf("invalid --output %q: expected text or json", output)}
 	}
 	if v.oldLeader {
 		fmt.Fprintln(
-			w, "The node that leads placement runs an earlier release, which does not know versions.",
+			w, "The placement leader runs an earlier release that does not report versions.",
 		)
 		return nil
 	}
@@ -195,25 +195,24 @@ func (v *upgradeView) Print(w io.Writer, output string) error {
 		fmt.Fprintf(w, "The nodes run %s.\n", v.versionText())
 	}
 	for _, name := range v.Silent {
-		text := "this is the version that it ran last"
+		text := "showing its last known version"
 		if slices.Contains(v.Unheard, name) {
-			text = "its version is not known"
+			text = "its version is unknown"
 		}
-		fmt.Fprintf(w, "%s does not answer: %s.\n", name, text)
+		fmt.Fprintf(w, "%s is unreachable: %s.\n", name, text)
 	}
 	for _, name := range v.Unheard {
 		if !slices.Contains(v.Silent, name) {
-			fmt.Fprintf(w, "%s has not told its version yet; ask again in a few seconds.\n", name)
+			fmt.Fprintf(w, "%s has not reported its version yet; retry in a few seconds.\n", name)
 		}
 	}
 	switch {
 	case len(v.Versions) > 1:
-		fmt.Fprintln(w, "An upgrade is under way. Each node can still go back.")
+		fmt.Fprintln(w, "A rolling upgrade is in progress. Rollback is still possible.")
 	case len(v.Unfinished) > 0:
 		fmt.Fprintln(
 			w,
-			"An upgrade is not finished. Each node can still go back; "+
-				"pontoon cluster finish-upgrade ends that.",
+			"The upgrade is not finalized, so rollback is still possible. Run pontoon cluster finish-upgrade to finalize it.",
 		)
 	}
 	return nil

@@ -41,7 +41,7 @@ func TestHeatBehindKey(t *testing.T) {
 // TestLoginUnreachable: with a user, the reason is told as well as without.
 func TestLoginUnreachable(t *testing.T) {
 	got := runLine(t, "node list --user root:secret --command-timeout 300ms", testport.Addr(t))
-	if !strings.Contains(got, "cannot be reached: dial tcp") {
+	if !strings.Contains(got, "unreachable: dial tcp") {
 		t.Error(got)
 	}
 }
@@ -52,13 +52,13 @@ func TestNameOfSuccessor(t *testing.T) {
 	f.nodes[3].Node.State = pontoonpb.NodeState_NODE_GONE
 	f.nodes = append(f.nodes, &pontoonpb.NodeStanding{Node: &pontoonpb.NodeRecord{Id: 14, Name: "n4"}})
 	addr := f.serve(t)
-	if got := runLine(t, "node show n4", addr); !strings.Contains(got, "n4, id e") {
+	if got := runLine(t, "node show n4", addr); !strings.Contains(got, "n4, ID e") {
 		t.Error(got)
 	}
-	if got := runLine(t, "node show d", addr); !strings.Contains(got, "n4, id d") {
+	if got := runLine(t, "node show d", addr); !strings.Contains(got, "n4, ID d") {
 		t.Error(got)
 	}
-	if got := runLine(t, "node show n5", addr); !strings.Contains(got, "there are n1, n2, n3, n4\n") {
+	if got := runLine(t, "node show n5", addr); !strings.Contains(got, "the nodes are n1, n2, n3, n4\n") {
 		t.Error(got)
 	}
 }
@@ -107,7 +107,7 @@ func TestWatch(t *testing.T) {
 	f.mu.Lock()
 	f.planErr = status.Error(codes.Unavailable, "an election")
 	f.mu.Unlock()
-	until("no answer: an election\n", 1)
+	until("request failed: an election\n", 1)
 	f.mu.Lock()
 	f.planErr = nil
 	f.mu.Unlock()

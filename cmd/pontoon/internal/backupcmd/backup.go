@@ -38,7 +38,7 @@ instance role, or ?credentials=anonymous for unsigned requests.`,
 		newBackupRestoreCommand(), newBackupPruneCommand())
 }
 
-const archiveArg = "where the backups are: a directory, or s3://BUCKET/PREFIX"
+const archiveArg = "the backup location (a directory or s3://BUCKET/PREFIX)"
 
 // archiveAt returns the location of an archive in the form in which all nodes know it.
 func archiveAt(arg string) (string, error) {
@@ -115,7 +115,7 @@ func checkEncryption(cmd *cobra.Command, recipients []string, plaintext bool) er
 	case len(recipients) > 0 && plaintext:
 		return &cli.UsageError{Err: errors.New("--recipient and --no-encryption are mutually exclusive")}
 	case len(recipients) == 0 && cmd.Flags().Changed("recipient"): // such as an unset shell variable
-		return &cli.UsageError{Err: errors.New("--recipient is empty: pass a public key of age, or --no-encryption")}
+		return &cli.UsageError{Err: errors.New("--recipient is empty: pass an age public key, or --no-encryption")}
 	}
 	if _, err := archive.ParseRecipients(recipients); err != nil {
 		return &cli.UsageError{Err: fmt.Errorf("--recipient: %w", err)}
@@ -139,7 +139,7 @@ func createBackup(
 		return err
 	}
 	if o.NoWait {
-		fmt.Fprintln(cmd.OutOrStdout(), "The cluster makes the backup; pontoon backup list shows it.")
+		fmt.Fprintln(cmd.OutOrStdout(), "Backup started; see pontoon backup list.")
 		return nil
 	}
 	if err := o.Await(ctx, cmd, w.look); err != nil {
@@ -202,8 +202,8 @@ func (w *backupWait) look(ctx context.Context) (cli.Stage, error) {
 		s.Text = fmt.Sprintf("revision %d: %d of %s, %s",
 			st.Revision, st.Done, humanize.Count(st.Total, "range"), humanize.Bytes(uint64(st.Bytes)))
 	case time.Since(w.heard) > unheardMax:
-		return s, fmt.Errorf("no node has begun the backup within %v, and it stays queued: "+
-			"check pontoon cluster status, and whether the sequencer's node runs an older release", unheardMax)
+		return s, fmt.Errorf("no node started the backup within %v, and it remains queued: check pontoon cluster status, "+
+			"and whether the sequencer's node runs an older release", unheardMax)
 	}
 	return s, nil
 }
@@ -217,14 +217,14 @@ func resultText(r *job.Result) string {
 		return fmt.Sprintf("full backup of revision %d: %s, %s in %s",
 			r.Revision, humanize.Count(r.Ranges, "range"), humanize.Bytes(uint64(r.Bytes)), humanize.Duration(r.Took))
 	}
-	return fmt.Sprintf("increment from revision %d to %d: %d of %s changed, %s in %s", r.Base, r.Revision,
+	return fmt.Sprintf("incremental backup from revision %d to %d: %d of %s changed, %s in %s", r.Base, r.Revision,
 		r.Changed, humanize.Count(r.Ranges, "range"), humanize.Bytes(uint64(r.Bytes)), humanize.Duration(r.Took))
 }
 
 // lossText describes backups that have vanished from their location.
 func lossText(l *job.Loss) string {
-	return fmt.Sprintf("earlier backups are gone: at %s, the location no longer had that of revision %d (%s). "+
-		"Check that it is mounted; pontoon backup list shows what is left",
+	return fmt.Sprintf("earlier backups are missing: at %s, the location no longer contained the backup of revision %d "+
+		"(%s). Check that it is mounted; pontoon backup list shows what remains",
 		cli.TimeText(l.Noticed), l.Revision, cli.TimeText(l.Time))
 }
 

@@ -62,7 +62,7 @@ func openExisting(ctx context.Context, arg, identityFile string) (*archive.Archi
 	if ok, err := store.Exists(ctx, location); err != nil {
 		return nil, err
 	} else if !ok {
-		return nil, fmt.Errorf("backup location %s does not exist: check its name, and that it is mounted", arg)
+		return nil, fmt.Errorf("backup location %s does not exist: check the path, and that it is mounted", arg)
 	}
 	return a, nil
 }
@@ -176,7 +176,7 @@ func viewBackup(
 	v.Time, v.Size, v.Changed, v.Recipients = m.Time, m.Size(), m.Changed(), m.Recipients
 	v.Gaps = m.Gaps.Lines()
 	if slices.ContainsFunc(corrupt, func(c archive.Ref) bool { c.Written = r.Written; return c == r }) {
-		v.Problem = fmt.Sprintf("the backup of revision %d has a damaged file: see pontoon backup verify",
+		v.Problem = fmt.Sprintf("the backup of revision %d has a corrupt file: see pontoon backup verify",
 			r.Revision)
 	}
 	c, err := a.Checked(ctx, r)
@@ -195,7 +195,7 @@ func (l *backupTable) Print(w io.Writer, wide bool) error {
 		kind := "incr"
 		switch {
 		case b.Problem != "":
-			kind = "damaged"
+			kind = "corrupt"
 		case b.Broken:
 			kind = "broken"
 		case len(b.Gaps) > 0:
@@ -225,7 +225,7 @@ func (l *backupTable) Warnings() (out []string) {
 		out = append(out, "there are newer, incomplete backups in "+l.Incomplete)
 	}
 	if slices.ContainsFunc(l.Backups, func(b backupView) bool { return b.Broken }) {
-		out = append(out, "broken backups build on a damaged or missing one: see pontoon backup verify")
+		out = append(out, "backups marked broken depend on a corrupt or missing one: see pontoon backup verify")
 	}
 	return append(out, l.Missing...)
 }
@@ -243,7 +243,7 @@ with --keep prunes automatically.`,
 		Args:    cli.OneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed("keep") {
-				return &cli.UsageError{Err: errors.New("--keep: say how far back a restore has to go, such as 30d")}
+				return &cli.UsageError{Err: errors.New("--keep is required: specify a retention period such as 30d")}
 			}
 			a, err := openExisting(cmd.Context(), args[0], "")
 			if err != nil {
@@ -255,7 +255,7 @@ with --keep prunes automatically.`,
 			}
 			verb := "removed"
 			if dryRun {
-				verb = "to be removed"
+				verb = "would be removed"
 			}
 			fmt.Fprintf(cmd.OutOrStdout(), "%s and %s (%s) %s\n", humanize.Count(len(p.Backups), "backup"),
 				humanize.Count(p.Objects, "old file"), humanize.Bytes(uint64(p.Bytes)), verb)

@@ -46,10 +46,10 @@ func FindPoint(
 func gapsText(g *archive.Gaps) string {
 	text := "This backup is INCOMPLETE. Missing:\n  " + strings.Join(g.Lines(), "\n  ")
 	if g.Leases {
-		text += "\nIn a new cluster, keys with a lease expire after 60s unless it is renewed."
+		text += "\nIn a new cluster, keys with a lease expire after 60s unless the lease is renewed."
 	}
 	return text
 }
 
 // AllSettings names what a cluster has beside its keys, leases and users.
-const AllSettings = "quotas, balance settings and backup schedules"
+const AllSettings = "quotas, rebalancing settings and backup schedules"

@@ -53,7 +53,8 @@ revisions resynchronize.`,
 		Args: cli.OneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if cmd.Flags().Changed("prefix") == (o.output != "") {
-				return &cli.UsageError{Err: errors.New("say either --prefix, for the running cluster, or --output")}
+				return &cli.UsageError{Err: errors.New("specify either --prefix (restore to the running cluster) or " +
+					"--output (write a snapshot file)")}
 			}
 			if o.deletions && o.output != "" {
 				return &cli.UsageError{Err: errors.New("--delete applies only to --prefix: remove it")}
@@ -89,7 +90,7 @@ revisions resynchronize.`,
 func (o *restoreOptions) checkPointInTime(cmd *cobra.Command) error {
 	switch {
 	case o.at != "" && o.revision != 0:
-		return &cli.UsageError{Err: errors.New("say either --at or --revision")}
+		return &cli.UsageError{Err: errors.New("--at and --revision are mutually exclusive")}
 	case o.revision < 0:
 		return &cli.UsageError{Err: fmt.Errorf("invalid --revision %d: expected a positive number", o.revision)}
 	case cmd.Flags().Changed("at"):
@@ -122,8 +123,8 @@ func (o *restoreOptions) putBack(
 		return err
 	}
 	if o.deletions && p.Gaps.Overlaps(span) {
-		return errors.New("--delete would delete the keys that this backup is missing: " +
-			"remove the flag, or choose a prefix outside of them")
+		return errors.New("--delete would delete keys that this incomplete backup lacks: remove the flag, or choose a " +
+			"prefix that excludes them")
 	}
 	changes, err := putback.Compare(ctx, c.KV, a, p, span)
 	if err != nil {
@@ -158,7 +159,7 @@ func (o *restoreOptions) putBack(
 	bar.End()
 	fmt.Fprintf(out, "%s restored.\n", humanize.Count(int(done.Done), "key"))
 	if done.Changed > 0 {
-		fmt.Fprintf(out, "%s changed meanwhile and left alone: run the command again to see them.\n",
+		fmt.Fprintf(out, "%s skipped because of concurrent changes: run the command again to review them.\n",
 			humanize.Count(int(done.Changed), "key"))
 	}
 	if errors.Is(rpctypes.Error(err), rpctypes.ErrNoSpace) {
@@ -180,7 +181,7 @@ func noSpaceError(ctx context.Context, c *cli.Conn, prefix string) error {
 		}
 	}
 	if len(full) == 0 {
-		return fmt.Errorf("%w: a quota or a node is full; see pontoon quota list and pontoon cluster status",
+		return fmt.Errorf("%w: a quota or a node's disk is full; see pontoon quota list and pontoon cluster status",
 			rpctypes.ErrNoSpace)
 	}
 	return fmt.Errorf("%w: the quota of %s is full; raise it with pontoon quota set, and run this command again",
@@ -188,14 +189,14 @@ func noSpaceError(ctx context.Context, c *cli.Conn, prefix string) error {
 }
 
 func changesText(c *putback.Counts, deletions bool) string {
-	text := fmt.Sprintf("%s to create, %d to set back, %d to delete",
+	text := fmt.Sprintf("%s to create, %d to restore, %d to delete",
 		humanize.Count(int(c.Create), "key"), c.Set, c.Delete)
 	if c.Delete > 0 && !deletions {
 		text += " (only with --delete)"
 	}
-	text += fmt.Sprintf(", %d the same", c.Same)
+	text += fmt.Sprintf(", %d unchanged", c.Same)
 	if c.Leased > 0 {
-		text += fmt.Sprintf(", %d with a lease and left alone", c.Leased)
+		text += fmt.Sprintf(", %d skipped (leased)", c.Leased)
 	}
 	return text
 }
@@ -229,14 +230,14 @@ func past(
 // writeFile writes everything to a snapshot file.
 func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err error) {
 	if _, err := os.Stat(o.output); err == nil {
-		return fmt.Errorf("%s exists: name another file", o.output)
+		return fmt.Errorf("%s already exists: choose another path", o.output)
 	}
 	p, err := o.point(cmd, a, ids.UserSpace)
 	if err != nil {
 		return err
 	}
 	if o.DryRun {
-		fmt.Fprintf(cmd.OutOrStdout(), "%s would be read. Nothing was written (--dry-run).\n",
+		fmt.Fprintf(cmd.OutOrStdout(), "Dry run: %s would be read; nothing was written.\n",
 			humanize.Bytes(uint64(p.Bytes)))
 		return nil
 	}

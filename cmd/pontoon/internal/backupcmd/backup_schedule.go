@@ -68,7 +68,7 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 	edits := slices.DeleteFunc(slices.Clone(scheduleFlags), func(f string) bool { return !cmd.Flags().Changed(f) })
 	switch {
 	case len(args) == 0 && (len(edits) > 0 || o.off):
-		return &cli.UsageError{Err: errors.New("missing backup location; without flags, this command lists the schedules")}
+		return &cli.UsageError{Err: errors.New("missing backup location; omit all flags to list the schedules")}
 	case len(args) == 0:
 		return o.Show(cmd, showSchedules)
 	}
@@ -224,21 +224,21 @@ func unschedule(ctx context.Context, out io.Writer, a *cli.Conn, all []*job.Targ
 			others = append(others, t.Location)
 		}
 		if len(others) == 0 {
-			return fmt.Errorf("there is no schedule for %s, nor for any other location", location)
+			return fmt.Errorf("no schedule for %s, or for any other location", location)
 		}
-		return fmt.Errorf("there is no schedule for %s; there are schedules for %s",
+		return fmt.Errorf("no schedule for %s; schedules exist for %s",
 			location, strings.Join(others, ", "))
 	}
 	if err := removeSchedules(ctx, a, aliases, ""); err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "No more backups to %s. Those that are there stay.\n", location)
+	fmt.Fprintf(out, "Removed the schedule for %s. Existing backups are kept.\n", location)
 	return nil
 }
 
 // ScheduleText describes a backup schedule.
 func ScheduleText(s *job.Schedule) string {
-	text := fmt.Sprintf("every %v, a full one every %v", cli.DaysValue{To: &s.Every}, cli.DaysValue{To: &s.Full})
+	text := fmt.Sprintf("every %v, full backup every %v", cli.DaysValue{To: &s.Every}, cli.DaysValue{To: &s.Full})
 	if s.Keep > 0 {
 		text += fmt.Sprintf(", kept for %v", cli.DaysValue{To: &s.Keep})
 	}
@@ -279,7 +279,7 @@ func showSchedules(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 }
 
 func (l *scheduleTable) Print(w io.Writer, wide bool) error {
-	t := term.NewTable(w, wide, []string{"PLACE", "SCHEDULE", "LAST", "STATE"}, "REVISION", "ID")
+	t := term.NewTable(w, wide, []string{"LOCATION", "SCHEDULE", "LAST", "STATE"}, "REVISION", "ID")
 	for _, s := range l.Schedules {
 		last, state := "-", "ok"
 		if !s.Last.Time.IsZero() {
@@ -291,9 +291,9 @@ func (l *scheduleTable) Print(w io.Writer, wide bool) error {
 		case s.Overdue:
 			state = "overdue"
 		case s.Running:
-			state = "being made"
+			state = "running"
 		case s.Last.Time.IsZero():
-			state = "not yet"
+			state = "pending"
 		}
 		t.Row(s.Place, ScheduleText(&s.Schedule), last, state, s.Last.Revision, s.ID)
 	}

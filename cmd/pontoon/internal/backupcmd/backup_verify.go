@@ -89,17 +89,17 @@ func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error)
 		fmt.Fprintln(out, cli.OneLine(p))
 	}
 	if n := len(v.Problems) + v.More; n > 0 && v.NewestIntact && v.Incomplete == 0 {
-		return "files", fmt.Errorf("%s in older backups; the files of the newest chain are intact. Pruning removes "+
-			"the damaged ones once they are past the retention (pontoon backup prune PLACE --keep TIME)",
+		return "files", fmt.Errorf("%s in older backups; the newest chain is intact. Pruning removes the corrupt backups "+
+			"once they are past the retention period (pontoon backup prune PLACE --keep TIME)",
 			humanize.Count(n, "problem"))
 	} else if n > 0 {
-		return "", fmt.Errorf("%s: make a full backup now (pontoon backup create PLACE --full)",
+		return "", fmt.Errorf("%s: create a full backup now (pontoon backup create PLACE --full)",
 			humanize.Count(n, "problem"))
 	}
 	if v.Backups == 0 {
 		return "", &archive.GoneError{}
 	}
-	fmt.Fprintf(out, "%s with %s (%s) are as they were written.\n",
+	fmt.Fprintf(out, "Verified %s with %s (%s): all checksums match.\n",
 		humanize.Count(v.Backups, "backup"), humanize.Count(v.Pieces, "file"), humanize.Bytes(uint64(v.Bytes)))
 	if v.Incomplete > 0 {
 		return "", &cli.ExitError{Code: cli.ExitUnwell, Err: fmt.Errorf(
@@ -141,13 +141,13 @@ func compareHash(
 	switch {
 	case unknown != nil:
 		fmt.Fprintln(out, ".")
-		return "restored", &cli.ExitError{Code: cli.ExitUnwell, Err: fmt.Errorf("it was not compared with the cluster: %s", cli.Plain(unknown))}
+		return "restored", &cli.ExitError{Code: cli.ExitUnwell, Err: fmt.Errorf("failed to compare the backup with the cluster: %s", cli.Plain(unknown))}
 	case live.Hash != h.Sum:
 		fmt.Fprintln(out)
 		return "", fmt.Errorf("the cluster's hash at revision %d is %d: the backup differs",
 			h.Revision, live.Hash)
 	}
-	fmt.Fprintln(out, ", the same as the cluster's.")
+	fmt.Fprintln(out, ", which matches the cluster.")
 	return "restored: the same", nil
 }
 

@@ -39,16 +39,16 @@ still be started, start them instead. If the surviving nodes are still running, 
   pontoon import rest.db --bump-revision 1000000000 --mark-compacted …`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return &cli.UsageError{Err: errors.New("name the data directories of the nodes that are left")}
+				return &cli.UsageError{Err: errors.New("expected the data directories of the surviving nodes")}
 			}
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if out == "" {
-				return &cli.UsageError{Err: errors.New("--out: name the file to write")}
+				return &cli.UsageError{Err: errors.New("--out is required: specify the snapshot file to write")}
 			}
 			if _, err := os.Stat(out); err == nil {
-				return fmt.Errorf("%s exists: name another file, or remove it", out)
+				return fmt.Errorf("%s already exists: choose another path, or remove the file", out)
 			}
 			o := salvage.Options{Logger: zap.NewNop(), Scratch: scratch, Partial: partial}
 			for _, dir := range args {
@@ -110,16 +110,16 @@ func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
 	case unsure == 0 && (len(s.Lost) > 0 || s.Missing != nil):
 		fmt.Fprintln(w)
 	case unsure == 0:
-		fmt.Fprintln(w, "\nA majority of each range is left: nothing that was acknowledged is missing.")
+		fmt.Fprintln(w, "\nEvery range has a quorum of replicas: nothing that was acknowledged is missing.")
 	default:
-		const text = "\n%d of %s have no majority left. Changes after these revisions may be missing.\n"
+		const text = "\n%d of %s lost quorum. Changes after the revisions above may be missing.\n"
 		fmt.Fprintf(w, text, unsure, humanize.Count(len(s.Ranges), "range"))
 	}
 	for _, damage := range s.Damage {
-		fmt.Fprintf(w, "Warning: %s. Its replicas are read, but not counted.\n", damage)
+		fmt.Fprintf(w, "Warning: %s. Its replicas are read, but do not count toward quorum.\n", damage)
 	}
 	for _, l := range s.Lost {
-		fmt.Fprintf(w, "No replica is left of the keys from %s to %s.\n", ids.KeyString(l.Start), spanEnd(l))
+		fmt.Fprintf(w, "No surviving replica has the keys from %s to %s.\n", ids.KeyString(l.Start), spanEnd(l))
 	}
 	if l := &s.Leases; l.ID != 0 && !l.Whole() {
 		fmt.Fprintf(w, "The system range has %d of %s left: recent lease grants and revocations may be missing.\n",
@@ -131,7 +131,7 @@ func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
 		}
 	}
 	if (len(s.Lost) > 0 || s.Missing != nil) && !partial {
-		return errors.New("whole ranges are lost: add the directories of other nodes, or say --partial")
+		return errors.New("some ranges have no surviving replica: add the directories of other nodes, or pass --partial")
 	}
 	return nil
 }
@@ -143,7 +143,7 @@ func printUsers(w io.Writer, s *backup.Snapshot, from *salvage.Range) {
 		return
 	}
 	if !from.Whole() {
-		text += fmt.Sprintf(": %d of %s is left, so their last changes may be missing",
+		text += fmt.Sprintf(": only %d of %s survived, so their latest changes may be missing",
 			from.Found, humanize.Count(from.Votes, "replica"))
 	}
 	fmt.Fprintln(w, text)

@@ -48,7 +48,7 @@ The download resumes automatically after a connection failure. If the command is
 the same FILE within ten minutes to resume.`,
 		Example: `  pontoon snapshot save backup.db
   pontoon snapshot save backup.db --rate 20MiB     # limit to 20 MiB/s`,
-		Args: cli.OneArg("the file to write"),
+		Args: cli.OneArg("the snapshot file to write"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.path = args[0]
 			if rate != "" {
@@ -94,9 +94,9 @@ func (o *saveOptions) save(ctx context.Context) error {
 	switch info, err := os.Stat(o.path); {
 	case err != nil:
 	case info.IsDir():
-		return fmt.Errorf("%s is a directory: name a file in it", o.path)
+		return fmt.Errorf("%s is a directory: specify a file path", o.path)
 	case !info.Mode().IsRegular():
-		return fmt.Errorf("%s is no file that can be replaced: name another one", o.path)
+		return fmt.Errorf("%s is not a regular file: choose another path", o.path)
 	}
 	defer o.progress.End()
 	defer func() {
@@ -133,7 +133,7 @@ func (o *saveOptions) save(ctx context.Context) error {
 		}
 		switch {
 		case without == len(endpoints), without > 0 && time.Since(heard) > resumeWait:
-			fmt.Fprintln(o.progress.Out, "no node that answers has the snapshot any more: beginning a new one")
+			fmt.Fprintln(o.progress.Out, "the interrupted snapshot is no longer on any reachable node: starting a new one")
 			if err := o.startAnew(); err != nil {
 				return err
 			}
@@ -150,7 +150,7 @@ func (o *saveOptions) save(ctx context.Context) error {
 const resumeWait = 20 * time.Second
 
 // errCutOff is a broken connection. The snapshot can be resumed.
-var errCutOff = errors.New("the connection broke")
+var errCutOff = errors.New("connection lost")
 
 // snapshotGoneError says that a node does not have the snapshot that is to be resumed.
 type snapshotGoneError struct{ error }
@@ -201,7 +201,7 @@ func (o *saveOptions) take(m *pontoonpb.SnapshotSaveResponse) error {
 		text := fmt.Sprintf("revision %d: %s of %s", o.revision, got, size)
 		o.progress.Tell(cli.Stage{Share: float64(o.got) / float64(o.size), Text: text, Done: o.got == o.size})
 	case m.ReadBytes > 0:
-		o.progress.Tell(cli.Stage{Text: "reading the ranges: " + cli.SizeText(uint64(m.ReadBytes))})
+		o.progress.Tell(cli.Stage{Text: "reading ranges: " + cli.SizeText(uint64(m.ReadBytes))})
 	}
 	return nil
 }
@@ -252,7 +252,7 @@ func (o *saveOptions) finish() error {
 	}
 	name := o.part.Name()
 	if !bytes.Equal(sum.Sum(nil), want) {
-		return errors.Join(fmt.Errorf("%s was damaged on its way: save again", name), os.Remove(name))
+		return errors.Join(fmt.Errorf("%s was corrupted in transit: save the snapshot again", name), os.Remove(name))
 	}
 	if err := errors.Join(o.part.Sync(), o.part.Close()); err != nil {
 		return err

@@ -15,7 +15,7 @@ func NewNoun(cmd *cobra.Command, verbs ...*cobra.Command) *cobra.Command {
 		if len(args) == 0 {
 			return nil
 		}
-		return &UsageError{fmt.Errorf("%s has no command %q; %s --help lists them", cmd.CommandPath(), args[0], cmd.CommandPath())}
+		return &UsageError{fmt.Errorf("%s: unknown command %q; see %s --help", cmd.CommandPath(), args[0], cmd.CommandPath())}
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	cmd.AddCommand(verbs...)
@@ -28,20 +28,20 @@ func NoArgs(cmd *cobra.Command, args []string) error {
 	case len(args) == 0:
 		return nil
 	case slices.Contains(Formats, args[0]):
-		return &UsageError{fmt.Errorf("%s takes no arguments; for the format write -o %s", cmd.CommandPath(), args[0])}
+		return &UsageError{fmt.Errorf("%s takes no arguments; to set the output format, use -o %s", cmd.CommandPath(), args[0])}
 	}
 	if cmd.Flags().Changed("watch") {
-		const text = "-w: %q is neither a time, such as 5s, nor a format; there are %s"
+		const text = "invalid -w %q: expected an interval such as 5s, or an output format (%s)"
 		return &UsageError{fmt.Errorf(text, args[0], strings.Join(Formats, ", "))}
 	}
-	return &UsageError{fmt.Errorf("%s takes no arguments, and %q is one", cmd.CommandPath(), args[0])}
+	return &UsageError{fmt.Errorf("%s takes no arguments, but got %q", cmd.CommandPath(), args[0])}
 }
 
 // OneArg accepts exactly one argument. what names it in the error.
 func OneArg(what string) cobra.PositionalArgs {
 	return func(_ *cobra.Command, args []string) error {
 		if len(args) != 1 {
-			return &UsageError{fmt.Errorf("name %s", what)}
+			return &UsageError{fmt.Errorf("expected one argument: %s", what)}
 		}
 		return nil
 	}

@@ -40,19 +40,19 @@ func (o *ChangeOptions) Register(cmd *cobra.Command, waits bool) {
 func (o *ChangeOptions) Agreed(cmd *cobra.Command) (bool, error) {
 	switch {
 	case o.DryRun:
-		fmt.Fprintln(cmd.OutOrStdout(), "Nothing was changed (--dry-run).")
+		fmt.Fprintln(cmd.OutOrStdout(), "Dry run: nothing was changed.")
 		return false, nil
 	case o.Yes:
 		return true, nil
 	case !term.IsTerminal(cmd.InOrStdin()):
-		return false, &UsageError{errors.New("nothing was changed: there is no terminal to ask at; say --yes")}
+		return false, &UsageError{errors.New("nothing was changed: cannot prompt for confirmation without a terminal; pass --yes")}
 	}
 	return Ask(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout())
 }
 
 // Ask waits for an answer. Only yes means yes. Ctrl-C means no, and does not end the process by itself.
 func Ask(ctx context.Context, in io.Reader, out io.Writer) (bool, error) {
-	fmt.Fprint(out, "Go on? [y/N] ")
+	fmt.Fprint(out, "Continue? [y/N] ")
 	line := make(chan string, 1)
 	go func() { // without an answer, this goroutine ends with the process
 		text, _ := bufio.NewReader(in).ReadString('\n') // the end of the input means no
@@ -64,10 +64,10 @@ func Ask(ctx context.Context, in io.Reader, out io.Writer) (bool, error) {
 		case "y", "yes":
 			return true, nil
 		}
-		return false, errors.New("nothing was changed")
+		return false, errors.New("aborted: nothing was changed")
 	case <-ctx.Done():
 		fmt.Fprintln(out)
-		return false, &ExitError{ExitInterrupted, errors.New("nothing was changed")}
+		return false, &ExitError{ExitInterrupted, errors.New("aborted: nothing was changed")}
 	}
 }
 
@@ -99,7 +99,7 @@ func (o *ChangeOptions) Await(ctx context.Context, cmd *cobra.Command, look func
 		s, err := look(ctx)
 		switch code := status.Code(err); {
 		case ctx.Err() != nil:
-			return &ExitError{ExitInterrupted, errors.New("not waiting any longer; the cluster goes on with it")}
+			return &ExitError{ExitInterrupted, errors.New("stopped waiting; the operation continues in the cluster")}
 		case err == nil:
 			heard = time.Now()
 			p.Tell(s)
@@ -135,13 +135,13 @@ func (p *Progress) Tell(s Stage) {
 	if p.Redraws {
 		full := int(s.Share * barWidth)
 		bar := strings.Repeat("=", full) + strings.Repeat(" ", barWidth-full)
-		line := fmt.Sprintf("[%s] %3.0f %%  %s", bar, 100*s.Share, s.Text)
+		line := fmt.Sprintf("[%s] %3.0f%%  %s", bar, 100*s.Share, s.Text)
 		fmt.Fprintf(p.Out, "\r%s\x1b[K", term.Cut(line, term.WidthOf(p.Out)))
 		p.bars++
 		return
 	}
 	if p.told.IsZero() || s.Done || s.Share-p.share >= tellShare || time.Since(p.told) > tellAfter {
-		fmt.Fprintf(p.Out, "%3.0f %%  %s\n", 100*s.Share, s.Text)
+		fmt.Fprintf(p.Out, "%3.0f%%  %s\n", 100*s.Share, s.Text)
 		p.told, p.share = time.Now(), s.Share
 	}
 }

@@ -112,7 +112,7 @@ func (o *ConnOptions) config() (cfg clientv3.Config, err error) {
 		return cfg, err
 	}
 	if len(o.Endpoints) == 0 {
-		return cfg, &UsageError{errors.New("--endpoints: is empty; name a node's client address")}
+		return cfg, &UsageError{errors.New("--endpoints is empty: specify a node's client address")}
 	}
 	cfg = clientv3.Config{Endpoints: o.Endpoints, Logger: zap.NewNop()}
 	first := o.Endpoints[0]
@@ -121,7 +121,7 @@ func (o *ConnOptions) config() (cfg clientv3.Config, err error) {
 	if owner := strings.HasPrefix(first, "unix:") && strings.HasSuffix(first, node.OwnerSocketName); secure && !owner {
 		tls, err := o.tls.ClientConfig()
 		if err != nil {
-			return cfg, &UsageError{fmt.Errorf("--cacert, --cert, --key: %w", err)}
+			return cfg, &UsageError{fmt.Errorf("failed to load --cacert, --cert or --key: %w", err)}
 		}
 		tls.InsecureSkipVerify = o.trusting
 		cfg.TLS = tls
@@ -174,14 +174,14 @@ func (o *ConnOptions) explained(ctx context.Context, a *Conn, err error) error {
 	text, endpoints := Plain(err), strings.Join(o.Endpoints, ",")
 	switch {
 	case strings.HasPrefix(text, "unknown service pontoonpb."):
-		const remedy = "not a client address of a Pontoon node; use one of --advertise-client-urls"
+		const remedy = "not the client address of a Pontoon node; use one of its --advertise-client-urls"
 		return fmt.Errorf("%s: %s", endpoints, remedy)
 	case strings.HasPrefix(text, "unknown method "):
-		return fmt.Errorf("%s: the node's release is older, and cannot do this; upgrade it", endpoints)
+		return fmt.Errorf("%s: the node's release does not support this command; upgrade the node", endpoints)
 	case answered(err):
 		return errors.New(a.WithNames(ctx, o.Login.remedy(text)))
 	case strings.HasPrefix(text, unreachable):
-		text += "; name a node that runs with --endpoints"
+		text += "; use --endpoints to specify a running node"
 	}
 	return fmt.Errorf("%s: %s", endpoints, text)
 }
@@ -222,8 +222,8 @@ func isStatus(err error) bool {
 }
 
 const (
-	noAnswer    = "no answer in time"
-	unreachable = "cannot be reached: "
+	noAnswer    = "request timed out"
+	unreachable = "unreachable: "
 )
 
 // Plain returns the text of an error without what gRPC adds to it.
@@ -269,7 +269,7 @@ func (a *Conn) LearnNames(ctx context.Context) error {
 // unanswered adds to an error that the placement leader has not answered where an operator finds out why.
 func unanswered(err error) error {
 	if err != nil && Plain(err) == noAnswer {
-		const hint = "pontoon: " + noAnswer + "; pontoon cluster status says what is wrong"
+		const hint = "pontoon: " + noAnswer + "; run pontoon cluster status to diagnose"
 		return status.Error(status.Code(err), hint)
 	}
 	return err
@@ -336,14 +336,14 @@ func (a *Conn) NodeNamed(ctx context.Context, arg string) (uint64, error) {
 	}
 	if len(found) > 1 {
 		slices.Sort(found)
-		return 0, fmt.Errorf("%d nodes are called %s; use an id: %s", len(found), arg, strings.Join(found, ", "))
+		return 0, fmt.Errorf("%d nodes are named %s; use an ID: %s", len(found), arg, strings.Join(found, ", "))
 	}
 	if id == 0 {
 		n, err := strconv.ParseUint(arg, 16, 64)
 		if _, ok := a.Names[n]; err != nil || !ok {
 			slices.Sort(names)
 			names = slices.Compact(names) // a removed node may have the name of a newer one
-			return 0, fmt.Errorf("there is no node %q; there are %s", arg, strings.Join(names, ", "))
+			return 0, fmt.Errorf("node %q not found; the nodes are %s", arg, strings.Join(names, ", "))
 		}
 		id = n
 	}

@@ -72,9 +72,9 @@ func flagError(c *cobra.Command, err error) error {
 	msg := err.Error()
 	if name, ok := strings.CutPrefix(msg, "unknown flag: --"); ok {
 		if near := nearestFlag(c, name); near != "" {
-			return &UsageError{fmt.Errorf("unknown flag --%s; did you mean --%s? (%s --help lists all)", name, near, c.CommandPath())}
+			return &UsageError{fmt.Errorf("unknown flag --%s; did you mean --%s? (see %s --help)", name, near, c.CommandPath())}
 		}
-		return &UsageError{fmt.Errorf("unknown flag --%s; %s --help lists all", name, c.CommandPath())}
+		return &UsageError{fmt.Errorf("unknown flag --%s; see %s --help", name, c.CommandPath())}
 	}
 	return &UsageError{fmt.Errorf("%s; see %s --help", msg, c.CommandPath())}
 }

@@ -71,13 +71,13 @@ func (o *etcdctlOptions) discover(endpoints []string) ([]string, error) {
 	}
 	found, err := lookUpNodes("etcd-client", o.domain, o.service)
 	if err != nil {
-		return nil, fmt.Errorf("--discovery-srv: %w; name the nodes with --endpoints", err)
+		return nil, fmt.Errorf("failed to resolve --discovery-srv: %w; use --endpoints instead", err)
 	}
 	endpoints = slices.DeleteFunc(slices.Clone(found.Endpoints), func(e string) bool {
 		return o.onlySecure && strings.HasPrefix(e, "http://")
 	})
 	if len(endpoints) == 0 {
-		return nil, fmt.Errorf("--discovery-srv: %s has no SRV records of nodes; use --endpoints", o.domain)
+		return nil, fmt.Errorf("--discovery-srv: no SRV records found for %s; use --endpoints instead", o.domain)
 	}
 	o.discovered = true
 	return endpoints, nil
@@ -145,11 +145,11 @@ func (v writeOut) Set(s string) error {
 		s = v.formats[0]
 	case slices.Contains(v.formats, s):
 	case len(v.formats) == 1:
-		return errors.New("this command prints only text; leave the format out")
+		return errors.New("this command supports only text output; remove the flag")
 	case s == "protobuf":
-		return errors.New("protobuf is only for the answers that etcdctl prints; use json")
+		return errors.New("protobuf output is not supported; use json")
 	default:
-		return fmt.Errorf("%q is none; use %s", s, strings.Join(v.formats, ", "))
+		return fmt.Errorf("unknown format %q: expected one of %s", s, strings.Join(v.formats, ", "))
 	}
 	*v.to = s
 	return nil
@@ -241,7 +241,7 @@ func hintFor(args []string) string {
 	ours, ok := otherwise[args[i]]
 	switch {
 	case !ok:
-		return "; pontoon --help lists all"
+		return "; see pontoon --help"
 	case ours == "":
 		return fmt.Sprintf("; etcdctl %s works with this cluster", args[i])
 	}

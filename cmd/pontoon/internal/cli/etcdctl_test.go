@@ -43,8 +43,8 @@ func TestDiscovery(t *testing.T) {
 	const flags = "--endpoints=other:2379 --discovery-srv example.com --discovery-srv-name "
 	for line, want := range map[string]string{
 		flags + "blue": "[http://n1:2379] <nil>",
-		flags + "red":  "there are no records; name the nodes",
-		flags + "blue --insecure-discovery=false": "example.com has no SRV records",
+		flags + "red":  "there are no records; use --endpoints",
+		flags + "blue --insecure-discovery=false": "no SRV records found for example.com",
 	} {
 		var o ConnOptions
 		fs := pflag.NewFlagSet("", pflag.ContinueOnError)

@@ -22,7 +22,7 @@ type Login struct {
 func (l *Login) into(cfg *clientv3.Config) error {
 	switch name, password, both := strings.Cut(l.User, ":"); {
 	case l.User == "" && l.password != "":
-		return &UsageError{errors.New("--password: belongs to --user")}
+		return &UsageError{errors.New("--password requires --user")}
 	case l.User == "":
 	case l.password != "": // then the name may have a colon
 		cfg.Username, cfg.Password = l.User, l.password
@@ -30,14 +30,14 @@ func (l *Login) into(cfg *clientv3.Config) error {
 		cfg.Username, cfg.Password = name, password
 	case !term.IsTerminal(os.Stdin):
 		return &UsageError{errors.New(
-			"--user: a password is missing; give it as NAME:PASSWORD, or in ETCDCTL_PASSWORD",
+			"--user requires a password: use NAME:PASSWORD, or set ETCDCTL_PASSWORD",
 		)}
 	default:
-		fmt.Fprintf(os.Stderr, "Password of %s: ", l.User)
+		fmt.Fprintf(os.Stderr, "Password for %s: ", l.User)
 		typed, err := xterm.ReadPassword(int(os.Stdin.Fd()))
 		fmt.Fprintln(os.Stderr)
 		if err != nil {
-			return fmt.Errorf("the password could not be read: %w", err)
+			return fmt.Errorf("failed to read the password: %w", err)
 		}
 		cfg.Username, cfg.Password = l.User, string(typed)
 	}
@@ -48,15 +48,15 @@ func (l *Login) into(cfg *clientv3.Config) error {
 func (l *Login) remedy(text string) string {
 	switch {
 	case text == rpctypes.ErrUserEmpty.Error():
-		return "the cluster wants to know the user: add --user, or show a certificate with --cert and --key"
+		return "authentication required: pass --user, or a client certificate with --cert and --key"
 	case text == rpctypes.ErrPermissionDenied.Error() && l.User == "":
-		return "this needs a user with role root: add --user"
+		return "permission denied: pass --user with a user that has role root"
 	case text == rpctypes.ErrPermissionDenied.Error():
 		name, _, _ := strings.Cut(l.User, ":")
-		return "user " + name + " may not do this: it needs role root (etcdctl user grant-role " + name +
+		return "permission denied: user " + name + " does not have role root (grant it with etcdctl user grant-role " + name +
 			" root)"
 	case text == rpctypes.ErrAuthFailed.Error():
-		return "the cluster refuses this user and password"
+		return "authentication failed: invalid user name or password"
 	}
 	return text
 }

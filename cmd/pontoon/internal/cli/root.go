@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -34,6 +35,17 @@ replicated by its own Raft group. etcd clients (etcdctl, clientv3, kube-apiserve
 	return root
 }
 
+// withSuggestions turns cobra's list of similar commands, which OneLine has flattened, into a question.
+func withSuggestions(text string) string {
+	text, names, ok := strings.Cut(text, "; Did you mean this?; ")
+	if !ok {
+		return text
+	}
+	// cobra lists a command twice if it is both similar and suggested.
+	unique := slices.Compact(strings.Split(names, "; "))
+	return fmt.Sprintf("%s (did you mean %s?)", text, strings.Join(unique, " or "))
+}
+
 // Run executes a command line, prints its error, and returns the exit code.
 func Run(root *cobra.Command, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
@@ -44,11 +56,11 @@ func Run(root *cobra.Command, args []string, stdin io.Reader, stdout, stderr io.
 	root.SetOut(stdout)
 	root.SetErr(stderr)
 	if err := root.ExecuteContext(ctx); err != nil {
-		hint := ""
-		if strings.HasPrefix(err.Error(), "unknown command ") {
-			hint = hintFor(args)
+		text := OneLine(err)
+		if strings.HasPrefix(text, "unknown command ") {
+			text = withSuggestions(text) + hintFor(args)
 		}
-		fmt.Fprintf(stderr, "pontoon: %s%s\n", OneLine(err), hint)
+		fmt.Fprintf(stderr, "pontoon: %s\n", text)
 		var (
 			usage *UsageError
 			exit  *ExitError

@@ -45,8 +45,8 @@ func ParseMoment(text string, now time.Time) (time.Time, error) {
 			}
 		}
 	}
-	return time.Time{}, fmt.Errorf("invalid time %q: expected 21:30, 2026-12-18, 2026-12-18 21:30, "+
-		"2026-12-18T21:30:00Z, or how long ago, such as 1h30m or 2d", text)
+	return time.Time{}, fmt.Errorf("invalid time %q: expected 21:30, 2026-12-18, 2026-12-18 21:30, 2026-12-18T21:30:00Z, "+
+		"or a duration ago, such as 1h30m or 2d", text)
 }
 
 // parseDays is time.ParseDuration for durations that are not negative and may begin with days: 2d, 1d12h.
@@ -63,7 +63,7 @@ func parseDays(text string) (time.Duration, error) {
 	}
 	d, restErr := time.ParseDuration(rest)
 	if err != nil || restErr != nil || d < 0 || d > math.MaxInt64-time.Duration(days)*day {
-		return 0, fmt.Errorf("invalid duration %q: expected one such as 90s, 1h30m or 2d", text)
+		return 0, fmt.Errorf("invalid duration %q: expected a value such as 90s, 1h30m or 2d", text)
 	}
 	return time.Duration(days)*day + d, nil
 }

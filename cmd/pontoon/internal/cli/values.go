@@ -44,7 +44,7 @@ func ParseSize(text string) (uint64, error) {
 	}
 	f, err := strconv.ParseFloat(number, 64)
 	if err != nil || !(f > 0) || f*float64(unit) >= 1<<63 {
-		return 0, fmt.Errorf("%q is not a size; write 64MiB", text)
+		return 0, fmt.Errorf("invalid size %q: expected a value such as 64MiB", text)
 	}
 	return uint64(f * float64(unit)), nil
 }

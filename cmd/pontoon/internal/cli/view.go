@@ -58,7 +58,7 @@ func (o *ViewOptions) RegisterOutput(cmd *cobra.Command) {
 // CheckOutput returns an error if the format is none.
 func (o *ViewOptions) CheckOutput() error {
 	if !slices.Contains(Formats, o.output) {
-		return &UsageError{fmt.Errorf("--output: %q is none; use %s", o.output, strings.Join(Formats, ", "))}
+		return &UsageError{fmt.Errorf("invalid --output %q: expected one of %s", o.output, strings.Join(Formats, ", "))}
 	}
 	return nil
 }
@@ -71,7 +71,7 @@ func (o *ViewOptions) Show(
 		return err
 	}
 	if o.Watch < 0 {
-		return &UsageError{fmt.Errorf("--watch: %v is not a time to wait", o.Watch)}
+		return &UsageError{fmt.Errorf("invalid --watch %v: expected a positive interval", o.Watch)}
 	}
 	return o.WithConn(cmd.Context(), func(ctx context.Context, a *Conn) error {
 		found, err := look(ctx, a)
@@ -82,14 +82,14 @@ func (o *ViewOptions) Show(
 			return o.Write(cmd.OutOrStdout(), cmd.ErrOrStderr(), found)
 		}
 		out := cmd.OutOrStdout()
-		title := fmt.Sprintf("%s, every %v, until Ctrl-C", cmd.CommandPath(), o.Watch)
+		title := fmt.Sprintf("%s, every %v (Ctrl-C to exit)", cmd.CommandPath(), o.Watch)
 		s := screen{w: term.Unbroken(out), title: title}
 		s.redraws = term.IsTerminal(out) && (o.output == "table" || o.output == "wide")
 		for {
 			var frame bytes.Buffer
 			to := &term.Terminal{Writer: &frame, Width: func() int { return term.WidthOf(out) }}
 			if err != nil {
-				fmt.Fprintf(to, "no answer: %s\n", Plain(err))
+				fmt.Fprintf(to, "request failed: %s\n", Plain(err))
 			} else if err := o.Write(to, to, found); err != nil {
 				return err
 			}

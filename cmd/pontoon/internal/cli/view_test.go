@@ -19,8 +19,8 @@ func TestPlain(t *testing.T) {
 	refused := `connection error: desc = "transport: Error while dialing: dial tcp 10.0.0.1:2379: connect: connection refused"`
 	for want, err := range map[string]error{
 		"placement has no leader": status.Error(codes.Unavailable, "pontoon: placement has no leader"),
-		"cannot be reached: dial tcp 10.0.0.1:2379: connect: connection refused": status.Error(codes.Unavailable, refused),
-		"no answer in time": status.Error(codes.Canceled, "stream terminated by RST_STREAM with error code: CANCEL"),
+		"unreachable: dial tcp 10.0.0.1:2379: connect: connection refused": status.Error(codes.Unavailable, refused),
+		"request timed out": status.Error(codes.Canceled, "stream terminated by RST_STREAM with error code: CANCEL"),
 	} {
 		if got := Plain(err); got != want {
 			t.Errorf("%v: %q, want %q", err, got, want)
@@ -31,7 +31,7 @@ func TestPlain(t *testing.T) {
 // TestUnanswered: an error without an answer of the placement leader names where to look.
 func TestUnanswered(t *testing.T) {
 	err := unanswered(status.Error(codes.DeadlineExceeded, "context deadline exceeded"))
-	if got := Plain(err); got != "no answer in time; pontoon cluster status says what is wrong" {
+	if got := Plain(err); got != "request timed out; run pontoon cluster status to diagnose" {
 		t.Error(got)
 	}
 	refused := status.Error(codes.PermissionDenied, "no")
@@ -59,11 +59,11 @@ func TestScreen(t *testing.T) {
 func TestProgress(t *testing.T) {
 	stages := []Stage{{Text: "begins"}, {Share: 0.05, Text: "too little to tell"}, {Share: 0.5, Text: "half"}, {Share: 1, Text: "done", Done: true}}
 	for redraws, want := range map[bool]string{
-		false: "  0 %  begins\n 50 %  half\n100 %  done\n",
-		true: "\r[" + strings.Repeat(" ", 30) + "]   0 %  begins\x1b[K" +
-			"\r[=" + strings.Repeat(" ", 29) + "]   5 %  too little to tell\x1b[K" +
-			"\r[" + strings.Repeat("=", 15) + strings.Repeat(" ", 15) + "]  50 %  half\x1b[K" +
-			"\r[" + strings.Repeat("=", 30) + "] 100 %  done\x1b[K\n",
+		false: "  0%  begins\n 50%  half\n100%  done\n",
+		true: "\r[" + strings.Repeat(" ", 30) + "]   0%  begins\x1b[K" +
+			"\r[=" + strings.Repeat(" ", 29) + "]   5%  too little to tell\x1b[K" +
+			"\r[" + strings.Repeat("=", 15) + strings.Repeat(" ", 15) + "]  50%  half\x1b[K" +
+			"\r[" + strings.Repeat("=", 30) + "] 100%  done\x1b[K\n",
 	} {
 		var out strings.Builder
 		p := Progress{Out: &out, Redraws: redraws}

@@ -24,8 +24,8 @@ func Commands() []*cobra.Command {
 	if runtime.GOOS == "windows" {
 		for _, c := range commands {
 			c.RunE = func(c *cobra.Command, _ []string) error {
-				return fmt.Errorf("%s is not supported on Windows: run nodes on Linux, in WSL or in a container; "+
-					"the commands that manage a cluster work here", c.CommandPath())
+				return fmt.Errorf("%s is not supported on Windows: run nodes on Linux, in WSL or in a container; cluster "+
+					"management commands are supported", c.CommandPath())
 			}
 		}
 	}

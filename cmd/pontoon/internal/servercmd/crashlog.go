@@ -22,13 +22,13 @@ const crashMax = 1 << 20
 func leave(dataDir string, log *processLog) func() {
 	dir := filepath.Join(dataDir, bundle.LeftDir)
 	if err := keepCrash(dir); err != nil {
-		log.Warn("a crash of this process would only be on stderr", zap.Error(err))
+		log.Warn("failed to set up the crash log; crashes will be reported only on stderr", zap.Error(err))
 	}
 	return func() {
 		// The node has ended, mostly for a reason that the log has. Its directory may have been put aside.
 		err := os.WriteFile(filepath.Join(dir, bundle.LastLog), log.lines.Last(), 0o600)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			log.Warn("the last lines of the log are not kept in the data directory", zap.Error(err))
+			log.Warn("failed to keep recent log lines in the data directory", zap.Error(err))
 		}
 	}
 }

@@ -69,7 +69,7 @@ func newDevCommand() *cobra.Command {
 
 func runDev(ctx context.Context, out io.Writer, o *devOptions) (err error) {
 	if o.nodes != 1 && o.nodes != 3 && o.nodes != 5 {
-		return &cli.UsageError{Err: fmt.Errorf("--nodes: %d makes no majority worth having; use 1, 3 or 5", o.nodes)}
+		return &cli.UsageError{Err: fmt.Errorf("invalid --nodes %d: expected 1, 3 or 5", o.nodes)}
 	}
 	log, err := o.log.open()
 	if err != nil {
@@ -79,11 +79,11 @@ func runDev(ctx context.Context, out io.Writer, o *devOptions) (err error) {
 	dir := o.dataDir
 	if dir == "" {
 		if dir, err = os.MkdirTemp("", "pontoon-dev-"); err != nil {
-			return fmt.Errorf("cannot make a temporary directory: %w; name one with --data-dir", err)
+			return fmt.Errorf("failed to create a temporary directory: %w; specify one with --data-dir", err)
 		}
 		defer func() {
 			if rerr := os.RemoveAll(dir); rerr != nil {
-				fmt.Fprintf(out, "Could not remove %s: %v\n", dir, rerr)
+				fmt.Fprintf(out, "Failed to remove %s: %v\n", dir, rerr)
 				return
 			}
 			fmt.Fprintf(out, "Removed %s and all data in it.\n", dir)
@@ -188,7 +188,7 @@ func newDevCluster(o *devOptions, dir string, log *processLog) (c *devCluster, e
 		return c, err
 	}
 	if known && layout.Nodes != o.nodes {
-		return c, fmt.Errorf("--nodes: %s holds a cluster of %d nodes; start it with --nodes %d, or name another --data-dir",
+		return c, fmt.Errorf("--nodes: %s contains a cluster of %d nodes; start it with --nodes %d, or use another --data-dir",
 			dir, layout.Nodes, layout.Nodes)
 	}
 	if !known {
@@ -245,7 +245,7 @@ func devNode(o *devOptions, dir string, i int, layout *devLayout) (node.Config, 
 	cfg.Registerer, cfg.Gatherer = reg, reg
 	peers, err := node.Listen("data-dir", []url.URL{loopback(layout.PeerPorts[i])}, cfg.GRPC)
 	if err != nil {
-		return cfg, fmt.Errorf("port %d, which %s/dev.json has for the peers of %s, cannot be used: %w", layout.PeerPorts[i], dir, cfg.Name, err)
+		return cfg, fmt.Errorf("failed to listen on port %d, which %s/dev.json records as the peer port of %s: %w", layout.PeerPorts[i], dir, cfg.Name, err)
 	}
 	layout.PeerPorts[i] = portOf(peers[0])
 	port := 0
@@ -280,21 +280,21 @@ func readDevLayout(dir string) (l devLayout, known bool, err error) {
 		err = json.Unmarshal(raw, &l)
 	}
 	if err != nil || len(l.PeerPorts) != l.Nodes {
-		return l, false, fmt.Errorf("--data-dir: %s cannot be read (%v); restore it, or name another directory", path, err)
+		return l, false, fmt.Errorf("--data-dir: failed to read %s: %v; restore the file, or use another directory", path, err)
 	}
 	return l, true, nil
 }
 
 func writeDevLayout(dir string, l devLayout) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("--data-dir: %w; name a directory that can be made", err)
+		return fmt.Errorf("--data-dir: %w; specify a directory that can be created", err)
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return fmt.Errorf("--data-dir: %w", err)
 	}
 	if len(entries) > 0 {
-		return fmt.Errorf("--data-dir: %s has no dev.json but is not empty; name an empty directory", dir)
+		return fmt.Errorf("--data-dir: %s is not empty and has no dev.json; specify an empty directory", dir)
 	}
 	raw, err := json.MarshalIndent(l, "", "  ")
 	if err != nil {
@@ -328,7 +328,7 @@ func (c *devCluster) start(ctx context.Context) error {
 				}
 				errs <- fmt.Errorf("%s: %w", c.cfgs[i].Name, err)
 			case <-ctx.Done():
-				errs <- fmt.Errorf("%s does not serve after %v; --log-level info says more", c.cfgs[i].Name, devReadyTimeout)
+				errs <- fmt.Errorf("%s is not ready after %v; use --log-level info for details", c.cfgs[i].Name, devReadyTimeout)
 			}
 		})
 	}
@@ -401,12 +401,12 @@ func (c *devCluster) describe(out io.Writer, temporary bool, took time.Duration)
 	_ = tw.Flush()
 	fmt.Fprintf(out, "\nTry it:      etcdctl --endpoints=%s put greeting hello\n", endpoints)
 	fmt.Fprintf(out, "Ranges:      pontoon range list --endpoints=%s\n", hostPorts(c.cfgs[0].ClientListeners))
-	fmt.Fprintf(out, "Metrics:     http://%s/metrics (every node has its own)\n", hostPorts(c.cfgs[0].ClientListeners))
+	fmt.Fprintf(out, "Metrics:     http://%s/metrics (per node)\n", hostPorts(c.cfgs[0].ClientListeners))
 	fmt.Fprintf(out, "Console:     http://%s/console/\n", hostPorts(c.cfgs[0].ClientListeners))
 	if temporary {
-		fmt.Fprintf(out, "Data:        %s, removed at exit; keep it with --data-dir\n", c.dir)
+		fmt.Fprintf(out, "Data:        %s (removed at exit; use --data-dir to keep it)\n", c.dir)
 	} else {
-		fmt.Fprintf(out, "Data:        %s, kept\n", c.dir)
+		fmt.Fprintf(out, "Data:        %s (kept at exit)\n", c.dir)
 	}
 	fmt.Fprintln(out, "Stop:        Ctrl-C")
 }

@@ -60,7 +60,7 @@ func TestDevKeepsOrRemovesData(t *testing.T) {
 		t.Errorf("the second put of a new cluster has revision %d, want 3", rev)
 	}
 	r.Stop(t)
-	if !strings.Contains(r.Out.String(), dir+", kept") {
+	if !strings.Contains(r.Out.String(), dir+" (kept at exit)") {
 		t.Errorf("not a word about the kept data:\n%s", r.Out.String())
 	}
 

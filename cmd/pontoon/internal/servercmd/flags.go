@@ -69,7 +69,7 @@ type millisValue struct{ to *time.Duration }
 func (v millisValue) Set(s string) error {
 	n, err := strconv.ParseUint(s, 10, 32)
 	if err != nil {
-		return fmt.Errorf("%q is not a number of milliseconds", s)
+		return fmt.Errorf("expected a number of milliseconds, got %q", s)
 	}
 	*v.to = time.Duration(n) * time.Millisecond
 	return nil
@@ -109,7 +109,7 @@ type metricsValue struct{ extensive *bool }
 
 func (v metricsValue) Set(s string) error {
 	if s != "basic" && s != "extensive" {
-		return fmt.Errorf("%q is neither basic nor extensive", s)
+		return fmt.Errorf("expected basic or extensive, got %q", s)
 	}
 	*v.extensive = s == "extensive"
 	return nil
@@ -153,7 +153,7 @@ func (v labelsValue) Set(s string) error {
 	for part := range strings.SplitSeq(s, ",") {
 		name, value, ok := strings.Cut(strings.TrimSpace(part), "=")
 		if !ok || name == "" {
-			return fmt.Errorf("%q is not name=value", part)
+			return fmt.Errorf("expected name=value, got %q", part)
 		}
 		if value != "" { // a pod's zone may be unknown
 			labels[name] = value
@@ -185,7 +185,7 @@ func parseSplits(s string) ([][]byte, error) {
 	}
 	if n, err := strconv.Atoi(s); err == nil {
 		if n < 1 || n > 20_000 {
-			return nil, fmt.Errorf("%d ranges are out of the range of 1 to 20000", n)
+			return nil, fmt.Errorf("invalid range count %d: expected 1 to 20000", n)
 		}
 		keys := make([][]byte, 0, n-1)
 		for i := 1; i < n; i++ {
@@ -199,7 +199,7 @@ func parseSplits(s string) ([][]byte, error) {
 		if strings.Contains(part, `\`) {
 			unquoted, err := strconv.Unquote(`"` + part + `"`)
 			if err != nil {
-				return nil, fmt.Errorf("%q has an escape that is none", part)
+				return nil, fmt.Errorf("invalid escape sequence in %q", part)
 			}
 			part = unquoted
 		}

@@ -72,7 +72,8 @@ nodes with the same flags.`,
     --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 1 {
-				return &cli.UsageError{Err: errors.New("name one file: a snapshot, data of etcd, or backups")}
+				return &cli.UsageError{Err: errors.New("expected one argument: a snapshot file, an etcd data directory " +
+					"or a backup location")}
 			}
 			return nil
 		},
@@ -129,7 +130,7 @@ func (o *serverOptions) importOffline(cmd *cobra.Command, source string, past pa
 		fmt.Fprintln(cmd.ErrOrStderr(), w)
 	}
 	if cmd.Flags().Changed("import") && o.imports.file != source {
-		return &cli.UsageError{Err: errors.New("--import names another source than the argument: remove it")}
+		return &cli.UsageError{Err: errors.New("--import conflicts with the FILE argument: remove the flag")}
 	}
 	if o.imports.keepMembers { // the environment of a member that once joined says "existing"
 		o.cfg.InitialClusterState = node.ClusterNew
@@ -200,7 +201,7 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 		s := importStage(p)
 		if s.Share > 0.05 {
 			left := float64(time.Since(began)) * (1 - s.Share) / s.Share
-			s.Text += ", left " + time.Duration(left).Round(time.Second).String()
+			s.Text += ", ETA " + time.Duration(left).Round(time.Second).String()
 		}
 		tell(s)
 	})
@@ -224,7 +225,7 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 		fmt.Fprintf(out, "%s; authentication is %s\n", text, state)
 	}
 	if notes := append(notTaken(etcd, result), omitted...); len(notes) > 0 {
-		fmt.Fprintln(out, "Not taken over:")
+		fmt.Fprintln(out, "Not imported:")
 		for _, n := range notes {
 			fmt.Fprintln(out, "  "+n)
 		}
@@ -234,7 +235,7 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 
 func interrupted(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
-		err = errors.New("interrupted, and nothing of the import counts: run it again")
+		err = errors.New("import interrupted and discarded: run it again")
 		return &cli.ExitError{Code: cli.ExitInterrupted, Err: err}
 	}
 	return err
@@ -253,7 +254,7 @@ func importStage(p restore.Progress) cli.Stage {
 	case restore.StepWrite:
 		before, part, text = readShare, writeShare, "tables written"
 	case restore.StepCheck:
-		before, part, text = readShare+writeShare, checkShare, "tables checked"
+		before, part, text = readShare+writeShare, checkShare, "tables verified"
 	}
 	return cli.Stage{Share: before + part*share(p.Done, p.Total), Text: text + " " + cli.SizeText(uint64(p.Done))}
 }
@@ -266,7 +267,7 @@ func notTaken(from *etcdSource, r *restore.Result) (notes []string) {
 	note := func(format string, args ...any) { notes = append(notes, fmt.Sprintf(format, args...)) }
 	if from != nil {
 		if text := backupcmd.UsersText(&from.content.Auth); text != "" && from.Header().Auth.IsZero() {
-			note("%s: every client may do everything", text)
+			note("%s: all clients have full access", text)
 		}
 		if n := from.content.Alarms; n > 0 {
 			note("%s", cli.CountText(n, "alarm"))
@@ -274,10 +275,10 @@ func notTaken(from *etcdSource, r *restore.Result) (notes []string) {
 	}
 	if r.Unleased > 0 {
 		keys := cli.CountText(int(r.Unleased), "key")
-		note("the leases of %s: they do not exist, so nothing ends the keys", keys)
+		note("the leases of %s: the leases do not exist, so these keys never expire", keys)
 	}
 	if r.Leases > 0 {
-		note("how long leases had left: each gets its whole time to live again")
+		note("remaining lease TTLs: each lease restarts with its full TTL")
 	}
 	return notes
 }
@@ -289,10 +290,10 @@ func importFirst(ctx context.Context, o *serverOptions, lg *zap.Logger) error {
 		return nil
 	}
 	if o.cfg.Joins() {
-		lg.Warn("--import does nothing: this node joins a cluster, and gets its data there")
+		lg.Warn("ignoring --import: this node joins an existing cluster and replicates its data")
 		return nil
 	}
-	lg.Info("importing, because the data directory is empty", zap.String("file", o.imports.file))
+	lg.Info("data directory is empty; importing", zap.String("file", o.imports.file))
 	var told time.Time
 	tell := func(s cli.Stage) {
 		if time.Since(told) < importTellEvery && !s.Done {

@@ -55,21 +55,21 @@ func (o *importOptions) checkFlags() error {
 			{"identity", p.identity != ""}, {"without-settings", p.withoutSettings},
 		} {
 			if _, err := os.Stat(o.file); f.set && err == nil { // a missing file has a better error
-				return fmt.Errorf("--%s applies only to a backup location, and %s is not one: a snapshot or "+
-					"a data directory of etcd is imported as a whole, so remove the flag", f.name, o.file)
+				return fmt.Errorf("--%s applies only to a backup location, and %s is not one: remove the flag; etcd "+
+					"snapshots and data directories are always imported in full", f.name, o.file)
 			}
 		}
 		return nil
 	}
 	switch {
 	case at && p.at == "":
-		return errors.New(`invalid --at "": expected a point in time; omit the flag for the last backup`)
+		return errors.New(`invalid --at "": expected a point in time; omit the flag to use the latest backup`)
 	case at && p.revision != 0:
-		return errors.New("say either --at or --revision")
+		return errors.New("--at and --revision are mutually exclusive")
 	case p.revision < 0:
 		return fmt.Errorf("invalid --revision %d: expected a positive number", p.revision)
 	case p.keepRevisions && (o.BumpRevision > 0 || o.MarkCompacted):
-		return errors.New("--keep-revisions contradicts --bump-revision and --mark-compacted: remove one")
+		return errors.New("--keep-revisions conflicts with --bump-revision and --mark-compacted: remove one")
 	case o.SkipHashCheck:
 		return errors.New("--skip-hash-check applies only to snapshot files: backups are always verified")
 	}
@@ -109,9 +109,9 @@ func openPast(ctx context.Context, server *serverOptions) (*pastSource, error) {
 	s := &pastSource{}
 	var auth etcdfile.Auth
 	if o.WithoutAuth {
-		s.omit("users and roles (--without-auth): every client may do everything")
+		s.omit("users and roles (--without-auth): all clients have full access")
 	} else if auth, err = a.AuthAt(ctx, p); err != nil {
-		return nil, fmt.Errorf("users and roles: %w (--without-auth leaves them out)", err)
+		return nil, fmt.Errorf("users and roles: %w (use --without-auth to skip them)", err)
 	}
 	var settings map[string][]byte
 	if o.past.withoutSettings {
@@ -132,7 +132,7 @@ func openPast(ctx context.Context, server *serverOptions) (*pastSource, error) {
 	s.SetSettings(settings)
 	lines := []string{fmt.Sprintf("%s: revision %d, %s", o.file, p.Revision, humanize.Bytes(uint64(p.Bytes))), taken}
 	if !p.StateTime.IsZero() && !p.StateTime.Equal(p.Time) {
-		lines = append(lines, "Users and settings are those of the backup of "+cli.TimeText(p.StateTime)+".")
+		lines = append(lines, "Users and settings come from the backup taken at "+cli.TimeText(p.StateTime)+".")
 	}
 	if len(s.restored) > 0 {
 		lines = append(lines, "Restored settings: "+strings.Join(s.restored, ", "))

@@ -38,7 +38,7 @@ func openEtcd(ctx context.Context, o *serverOptions, tell func(cli.Stage)) (*etc
 		}
 		text := describe(f.Path, f.Content, f.Content.Last)
 		if f.Summed {
-			text += ", its sha256 is right"
+			text += ", SHA-256 verified"
 		}
 		return &etcdSource{f, f, f.Header(), f.Content, text}, nil
 	}
@@ -49,7 +49,7 @@ func openEtcd(ctx context.Context, o *serverOptions, tell func(cli.Stage)) (*etc
 	last := d.Header().Revision
 	h, err := opt.Apply(d.Header())
 	if err == nil && last == 1 {
-		err = fmt.Errorf("%s: nothing was ever written to this etcd: name another one, or start without an import", d.DB())
+		err = fmt.Errorf("%s: this etcd has never been written to: choose another source, or start without an import", d.DB())
 	}
 	if err != nil {
 		_ = d.Close() // it was only read

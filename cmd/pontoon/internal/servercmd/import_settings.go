@@ -23,7 +23,7 @@ func (s *pastSource) restoreSettings(
 ) (map[string][]byte, error) {
 	all, saved, err := a.SettingsAt(ctx, p)
 	if err != nil {
-		return nil, fmt.Errorf("failed to read quotas and settings: %w (--without-settings leaves them out)", err)
+		return nil, fmt.Errorf("failed to read quotas and settings: %w (use --without-settings to skip them)", err)
 	}
 	if !saved {
 		s.omit("%s: the release that wrote this backup did not save them", backupcmd.AllSettings)
@@ -36,7 +36,7 @@ func (s *pastSource) restoreSettings(
 			quotas++
 		} else if value := s.balanceOf(name, all[name], replicas); value != nil {
 			restored[name] = value
-			s.restored = append(s.restored, "balance settings "+string(value))
+			s.restored = append(s.restored, "rebalancing settings "+string(value))
 		} else if t := job.Targets(one); len(t) == 1 && t[0].Schedule != nil {
 			// The new cluster has another history, so it must not write to the same location.
 			s.omit("the backup schedule for %s (%s): schedule backups to a new location",
@@ -64,7 +64,7 @@ func (s *pastSource) balanceOf(name string, value []byte, replicas int) []byte {
 		case strings.EqualFold(field, "paused"): // a pause belongs to maintenance of the old cluster
 			delete(set, field)
 			if json.Unmarshal(v, &paused) == nil && slices.Contains(slices.Collect(maps.Values(paused)), true) {
-				s.omit("paused schedulers: all of them run")
+				s.omit("paused schedulers: all schedulers are running")
 			}
 		case strings.EqualFold(field, "replicas") && replicas != 0:
 			delete(set, field)

@@ -52,7 +52,7 @@ func (l *processLog) Close() {
 func (o *logOptions) open() (*processLog, error) {
 	level, err := zapcore.ParseLevel(o.level)
 	if err != nil {
-		return nil, fmt.Errorf("--log-level: %q is none; use debug, info, warn, error, panic or fatal", o.level)
+		return nil, fmt.Errorf("invalid --log-level %q: expected debug, info, warn, error, panic or fatal", o.level)
 	}
 	form := logutil.DefaultZapLoggerConfig.EncoderConfig
 	var encoder zapcore.Encoder
@@ -62,7 +62,7 @@ func (o *logOptions) open() (*processLog, error) {
 	case "console":
 		encoder = zapcore.NewConsoleEncoder(form)
 	default:
-		return nil, fmt.Errorf("--log-format: %q is none; use json or console", o.format)
+		return nil, fmt.Errorf("invalid --log-format %q: expected json or console", o.format)
 	}
 	plain, files := o.sortOutputs()
 	var rotated *timberjack.Logger
@@ -75,12 +75,12 @@ func (o *logOptions) open() (*processLog, error) {
 	}
 	out, closeOutputs, err := zap.Open(plain...)
 	if err != nil {
-		return nil, fmt.Errorf("--log-outputs: %w; name stderr, stdout or a file that can be written", err)
+		return nil, fmt.Errorf("--log-outputs: %w; specify stderr, stdout or a writable file", err)
 	}
 	if rotated != nil {
 		if err := tryFile(rotated.Filename); err != nil {
 			closeOutputs()
-			return nil, fmt.Errorf("--log-outputs: %w; name a file that can be written", err)
+			return nil, fmt.Errorf("--log-outputs: %w; specify a writable file", err)
 		}
 		out = zapcore.NewMultiWriteSyncer(out, zapcore.Lock(zapcore.AddSync(rotated)))
 		closePlain := closeOutputs

@@ -23,11 +23,11 @@ func TestLogRotation(t *testing.T) {
 	}{
 		{file, `{"maxsize": 1, "maxbackups": 2}`, "", 3},
 		{"stderr," + file, `{}`, "", 1},
-		{"stderr", `{}`, "needs exactly one file", 0},
-		{file + "," + file + "2", `{}`, "needs exactly one file", 0},
+		{"stderr", `{}`, "requires exactly one file", 0},
+		{file + "," + file + "2", `{}`, "requires exactly one file", 0},
 		{file, `{"maxsize": "large"}`, "--log-rotation-config-json", 0},
 		{file, `maxsize=1`, "--log-rotation-config-json", 0},
-		{file, `{"maxsize": -1}`, "below 0", 0},
+		{file, `{"maxsize": -1}`, "must not be negative", 0},
 		{dir, `{}`, "--log-outputs", 0},
 	} {
 		old, err := filepath.Glob(filepath.Join(dir, "*"))

@@ -16,7 +16,7 @@ import (
 // is no file besides several standard streams.
 func (o *logOptions) rotator(files []string) (*timberjack.Logger, error) {
 	if len(files) > 1 || len(files) == 0 && len(o.outputs) == 1 {
-		return nil, errors.New("--enable-log-rotation: needs exactly one file; name it in --log-outputs")
+		return nil, errors.New("--enable-log-rotation requires exactly one file in --log-outputs")
 	}
 	var c struct { // etcd's settings; the library has more
 		MaxSize    int  `json:"maxsize"`
@@ -26,10 +26,10 @@ func (o *logOptions) rotator(files []string) (*timberjack.Logger, error) {
 		Compress   bool `json:"compress"`
 	}
 	if err := json.Unmarshal([]byte(o.rotation), &c); err != nil {
-		return nil, fmt.Errorf(`--log-rotation-config-json: %w; write {"maxsize": 100, "maxbackups": 5}`, err)
+		return nil, fmt.Errorf(`--log-rotation-config-json: %w; expected JSON such as {"maxsize": 100, "maxbackups": 5}`, err)
 	}
 	if c.MaxSize < 0 || c.MaxAge < 0 || c.MaxBackups < 0 {
-		return nil, errors.New("--log-rotation-config-json: a number is below 0; 0 means the default")
+		return nil, errors.New("--log-rotation-config-json: values must not be negative; 0 selects the default")
 	}
 	if len(files) == 0 {
 		return nil, nil

@@ -41,7 +41,7 @@ and ignored with a warning. You can also set any flag through a PONTOON_ or ETCD
     --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return &cli.UsageError{Err: fmt.Errorf("%q is not a flag; pontoon server takes only flags", args[0])}
+				return &cli.UsageError{Err: fmt.Errorf("unexpected argument %q: pontoon server takes only flags", args[0])}
 			}
 			return nil
 		},
@@ -122,7 +122,7 @@ func runServer(ctx context.Context, o *serverOptions) error {
 		}
 		switch {
 		case errors.Is(err, node.ErrAnew):
-			lg.Warn("starting again: " + err.Error())
+			lg.Warn("restarting: " + err.Error())
 			o.cfg.InitialClusterState = node.ClusterExisting
 		case o.standsBy(err):
 			return standBy(ctx, &o.cfg, lg)
@@ -170,7 +170,7 @@ func runNode(ctx context.Context, o *serverOptions, log *processLog) (err error)
 		}
 		cerr := closeWithin(closeMax+3*cfg.ElectionTimeout, n.Close)
 		if errors.Is(cerr, errCloseHangs) {
-			lg.Error("the node cannot be closed, mostly because its disk does not answer: the process ends all the same")
+			lg.Error("failed to close the node, usually because its disk is unresponsive; exiting anyway")
 		}
 		if err == nil {
 			err = cerr
@@ -190,7 +190,7 @@ func runNode(ctx context.Context, o *serverOptions, log *processLog) (err error)
 // cluster that the node joins. Meanwhile it keeps the kubelet and systemd from killing the process.
 func openNode(ctx context.Context, o *serverOptions, cfg *node.Config) (*node.Node, error) {
 	stop, err := serveProbes(cfg, slices.Concat(cfg.ClientListeners, cfg.HTTPListeners, cfg.MetricsListeners),
-		"the node is starting: see its log for the progress", probesAfter)
+		"the node is starting: see its log for progress", probesAfter)
 	if err != nil {
 		return nil, err
 	}
@@ -227,7 +227,7 @@ func limitHeap(cfg *node.Config, nodes int) {
 // closeMax bounds the time to close a node, besides the time in which other nodes take over its work.
 const closeMax = 15 * time.Second
 
-var errCloseHangs = errors.New("the node could not be closed")
+var errCloseHangs = errors.New("failed to close the node")
 
 // closeWithin gives up if closing takes longer than timeout, for example because the disk hangs. This is
 // safe: acknowledged writes are on the disks of other nodes, and the next start reads what is on this one.
@@ -261,7 +261,7 @@ func serve(ctx context.Context, n *node.Node, cfg *node.Config) error {
 			return nil
 		case err := <-n.Err():
 			if err == nil {
-				err = errors.New("the node stopped by itself; see its log")
+				err = errors.New("the node stopped unexpectedly; see its log")
 			}
 			return err
 		}
@@ -272,7 +272,7 @@ func serve(ctx context.Context, n *node.Node, cfg *node.Config) error {
 // systemd ends them if they do not report that they are ready.
 func tellSystemd(lg *zap.Logger, state string) {
 	if _, err := daemon.SdNotify(false, state); err != nil {
-		lg.Warn("systemd cannot be told", zap.String("state", state), zap.Error(err))
+		lg.Warn("failed to notify systemd", zap.String("state", state), zap.Error(err))
 	}
 }
 

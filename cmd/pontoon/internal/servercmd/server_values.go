@@ -34,11 +34,11 @@ func clearError(s string, err error) error {
 	case !errors.As(err, &bad):
 		return err
 	case bad.Func == "ParseBool":
-		return fmt.Errorf("%q is neither true nor false", s)
+		return fmt.Errorf("expected true or false, got %q", s)
 	case errors.Is(err, strconv.ErrRange):
 		return fmt.Errorf("%s is out of range", s)
 	}
-	return fmt.Errorf("%q is not a number, written without a unit or a sign", s)
+	return fmt.Errorf("expected a number without a unit or sign, got %q", s)
 }
 
 func exists(path string) bool {
@@ -50,7 +50,7 @@ func exists(path string) bool {
 func (o *serverOptions) tidied() (warnings []string) {
 	o.flags.VisitAll(func(f *pflag.Flag) {
 		if v := f.Value.(*tidyValue); v.given != v.taken {
-			warnings = append(warnings, fmt.Sprintf("--%s: %q is taken as %q; remove what surrounds it", f.Name, v.given, v.taken))
+			warnings = append(warnings, fmt.Sprintf("--%s: interpreting %q as %q; remove the surrounding characters", f.Name, v.given, v.taken))
 		}
 	})
 	return warnings

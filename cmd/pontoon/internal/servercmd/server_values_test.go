@@ -23,7 +23,7 @@ func TestSettingsOfTheField(t *testing.T) {
 		warn string // part of a warning; "" expects no warning
 	}{
 		{"variables that are no settings", nil, []string{"ETCD_NAME=n1", "ETCD_VERSION=3.4.1", "ETCD_IMAGE=x", "ETCDCTL_API=3", "PONTOON_SERVICE_HOST=10.0.0.1"}, "ETCD_IMAGE, ETCD_VERSION, PONTOON_SERVICE_HOST: no setting"},
-		{"quotes", nil, []string{`ETCD_NAME="n1"`, `ETCD_INITIAL_CLUSTER='n1=http://localhost:2380'`}, `--name: "\"n1\"" is taken as "n1"`},
+		{"quotes", nil, []string{`ETCD_NAME="n1"`, `ETCD_INITIAL_CLUSTER='n1=http://localhost:2380'`}, `--name: interpreting "\"n1\"" as "n1"`},
 		{"CRLF", nil, []string{"ETCD_NAME=n1\r", "ETCD_HEARTBEAT_INTERVAL=100\r", "ETCD_DATA_DIR=\r"}, "--heartbeat-interval"},
 		{"a byte-order mark", nil, []string{"\ufeffETCD_NAME=n1"}, ""},
 		{"an empty pair of quotes", nil, []string{`ETCD_INITIAL_CLUSTER=""`, "ETCD_NAME=n1"}, ""},

@@ -12,8 +12,7 @@ import (
 )
 
 // standByText tells operators what became of a node.
-const standByText = "this node was removed from the cluster: stop it, " +
-	"or restart it to have it join as a new node"
+const standByText = "this node was removed from the cluster: stop it, or restart it to join as a new node"
 
 // standBy keeps the process of a removed node until a signal ends it. It is for nodes that would join again
 // at their next start. Kubernetes starts a container again when its process ends, and the node would return
