@@ -92,6 +92,52 @@ func (c *Client) Settle(ctx context.Context, cl *Claimed) (index uint64, ok bool
 	return max(cl.Claim.Index, index), true
 }
 
+// awaitClaim waits for the claim of the first of some tickets, which belong to one request's routes. If it fails,
+// the routes of all other failed tickets are corrected too, and ranges whose leader has moved are asked again.
+// Otherwise a request over many ranges would need one attempt for each leader that has moved.
+func (c *Client) awaitClaim(
+	ctx context.Context, routes []*Route, tickets []ticket, attempt int,
+) (rangegroup.Claim, error) {
+	claim, err := tickets[0].wait(ctx)
+	for hop := 0; err != nil && len(tickets) > 1 && hop < hopsMax && c.redirect(ctx, routes, tickets, attempt); hop++ {
+		claim, err = tickets[0].wait(ctx)
+	}
+	return claim, err
+}
+
+// redirect handles the errors of tickets, but leaves that of the first to the caller unless it names the leader.
+// If it does, redirect replaces the tickets of all ranges whose new leaders are known, and returns true.
+func (c *Client) redirect(ctx context.Context, routes []*Route, tickets []ticket, attempt int) bool {
+	var moved []int
+	for i, t := range tickets {
+		if t.batch == nil {
+			continue
+		}
+		_, err := t.wait(ctx)
+		if ctx.Err() != nil {
+			return false
+		}
+		notLeader := err != nil && errors.As(err, new(*ids.NotLeaderError))
+		if err == nil || i == 0 && !notLeader {
+			continue
+		}
+		if _, known := c.handleReadError(err, routes[i], t.asked); known && notLeader {
+			moved = append(moved, i)
+		}
+	}
+	if len(moved) == 0 || moved[0] != 0 {
+		return false
+	}
+	again := make([]*Route, len(moved))
+	for k, i := range moved {
+		again[k] = routes[i]
+	}
+	for k, t := range c.askLeaders(nil, again, attempt) {
+		tickets[moved[k]] = t
+	}
+	return true
+}
+
 // FindLeader asks a probable leader for a claim if the range's leader is unknown. That is worth a call before
 // a subscription: it lasts long, and from the leader events arrive with one message.
 func (c *Client) FindLeader(ctx context.Context, r *Route) {

@@ -130,8 +130,9 @@ func (rd *reader) linearizable(attempt int) (*Route, ids.NodeID, error) {
 	rd.tickets = client.askLeaders(rd.tickets[:0], rd.routes, attempt)
 	begun := time.Now()
 	rd.claims = rd.claims[:0]
-	for i, t := range rd.tickets {
-		c, err := t.wait(&rd.ctx)
+	for i := range rd.tickets {
+		c, err := client.awaitClaim(&rd.ctx, rd.routes[i:], rd.tickets[i:], attempt)
+		t := rd.tickets[i]
 		now := time.Now()
 		rd.t.claim.add(now.Sub(begun), rd.routes[i], t.asked)
 		if begun = now; err != nil {

@@ -357,3 +357,23 @@ func TestPiecesAreReadOnce(t *testing.T) {
 		}
 	})
 }
+
+// A list learns all new leaders at once. With one attempt for each, it would time out.
+func TestListAfterManyLeadersMoved(t *testing.T) {
+	var splits []string
+	for i := range 300 {
+		splits = append(splits, fmt.Sprintf("k%03d", i))
+	}
+	clienttest.Run(t, 3, splits, func(c *clienttest.Cluster) {
+		n, list := c.Nodes[2], &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")}
+		n.Put(t, "k100", "v")
+		n.Get(t, list)
+		for _, d := range c.Ranges() {
+			c.Lead(d.ID, c.Leader(d.ID)%3+1)
+		}
+		began := time.Now()
+		if got, took := n.Get(t, list), time.Since(began); got.Count != 1 || took > 0 {
+			t.Errorf("%d keys after %v, want 1 without a pause", got.Count, took)
+		}
+	})
+}

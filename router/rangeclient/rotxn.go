@@ -83,8 +83,9 @@ func (x *roTxn) try(attempt int) (proto.Message, error) {
 	x.tickets, x.claims = client.askLeaders(x.tickets[:0], x.routes, attempt), x.claims[:0]
 	begun := time.Now()
 	floor := ids.Revision(0)
-	for i, t := range x.tickets {
-		c, err := t.wait(&x.ctx)
+	for i := range x.tickets {
+		c, err := client.awaitClaim(&x.ctx, x.routes[i:], x.tickets[i:], attempt)
+		t := x.tickets[i]
 		now := time.Now()
 		x.t.claim.add(now.Sub(begun), x.routes[i], t.asked)
 		if begun = now; err != nil {

@@ -307,7 +307,8 @@ func (rd *reader) atRevision(at ids.Revision, attempt int) (*Route, ids.NodeID, 
 		var c rangegroup.Claim
 		if t.batch != nil {
 			r := rd.routes[i]
-			if c, err = t.wait(&rd.ctx); err != nil {
+			c, err = client.awaitClaim(&rd.ctx, rd.routes[i:], rd.tickets[i:], attempt)
+			if t = rd.tickets[i]; err != nil {
 				return r, t.asked, err
 			}
 			if c.Revision < at {
