@@ -59,12 +59,15 @@ func newBootstrap(c *Config, h *importedHistory) (*Bootstrap, error) {
 	if i := h.inherited(); i != nil {
 		return i.bootstrap(h)
 	}
+	if err := c.discover(); err != nil {
+		return nil, err
+	}
 	b := &Bootstrap{history: h}
 	for _, m := range c.InitialCluster {
 		urls := slices.Clone(m.PeerURLs)
 		slices.Sort(urls)
 		n := BootstrapNode{ID: memberID(urls, c.InitialClusterToken), Name: m.Name, PeerURLs: urls}
-		if n.Name == c.Name {
+		if n.Name == c.listedName() {
 			b.Self = n.ID
 		}
 		b.Nodes = append(b.Nodes, n)

@@ -138,6 +138,10 @@ type Bootstrapping struct {
 	InitialCluster      []Member
 	InitialClusterState string // ClusterNew or ClusterExisting
 	InitialClusterToken string
+	// DiscoverySRV is a domain whose SRV records replace InitialCluster. DiscoverySRVName is a suffix of their
+	// service names.
+	DiscoverySRV, DiscoverySRVName string
+	discovery                      discovery
 	// Join has peer addresses of an existing cluster, which the node joins at its first start.
 	Join []string
 	// InitialSplits are the user keys at which the user space is split at bootstrap, in strictly ascending

@@ -44,6 +44,9 @@ const (
 // introduce asks the nodes of the cluster until one answers.
 func (n *Node) introduce() (identity, error) {
 	c := &n.cfg
+	if err := c.discover(); err != nil {
+		return identity{}, err
+	}
 	parent := c.Context
 	if parent == nil {
 		parent = context.Background()
@@ -58,7 +61,7 @@ func (n *Node) introduce() (identity, error) {
 	req.Declared = slices.ContainsFunc(c.InitialCluster, func(m Member) bool { return m.Name == c.Name })
 	addrs := slices.Clone(c.Join)
 	for _, m := range c.InitialCluster {
-		if m.Name != c.Name {
+		if m.Name != c.listedName() {
 			addrs = append(addrs, m.PeerURLs...)
 		}
 	}

@@ -157,7 +157,7 @@ func migrateTo(n *Node, staging string) error {
 
 // joinMembers changes the configuration to that of a member that was added to a cluster of others.
 func (c *Config) joinMembers(others []*pontoonpb.EtcdMember) {
-	c.InitialClusterState, c.Join = ClusterExisting, nil
+	c.InitialClusterState, c.Join, c.DiscoverySRV = ClusterExisting, nil, ""
 	c.SetInitialClusterFromSelf()
 	for _, m := range others {
 		c.InitialCluster = append(c.InitialCluster, Member{Name: fmt.Sprintf("%x", m.Id), PeerURLs: m.PeerUrls})
@@ -246,9 +246,12 @@ func wasAddedAgain(n *Node, id *identity) bool {
 	if _, err := os.Stat(c.etcdPaths().Member); err == nil {
 		return false
 	}
+	if c.discover() != nil {
+		return false // a member with data starts whatever DNS says
+	}
 	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: urlStrings(c.AdvertisePeerURLs)}
 	for _, m := range c.InitialCluster {
-		if m.Name == c.Name || len(m.PeerURLs) == 0 {
+		if m.Name == c.listedName() || len(m.PeerURLs) == 0 {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(c.context(), askTimeout)

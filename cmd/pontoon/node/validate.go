@@ -143,6 +143,9 @@ func (c *Config) checkCluster() *ConfigError {
 	if c.InitialClusterState != ClusterNew && c.InitialClusterState != ClusterExisting {
 		return invalid("initial-cluster-state", "is %q", c.InitialClusterState).fix("use new or existing")
 	}
+	if c.DiscoverySRV != "" {
+		return c.checkDiscovery()
+	}
 	if len(c.InitialCluster) == 0 && len(c.Join) > 0 {
 		return nil
 	}

@@ -311,7 +311,7 @@ func (o *serverOptions) finish(fromFile bool) (err error) {
 		if c.InitialCluster, err = node.ParseInitialCluster(o.cluster); err != nil {
 			return err
 		}
-	} else if len(c.Join) == 0 {
+	} else if len(c.Join) == 0 && c.DiscoverySRV == "" {
 		c.SetInitialClusterFromSelf()
 	}
 	o.advertiseOwnEntry()

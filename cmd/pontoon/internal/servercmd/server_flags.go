@@ -112,6 +112,8 @@ func (o *serverOptions) clusterFlags(fs *pflag.FlagSet) {
 	fs.Var(urlsValue{"initial-advertise-peer-urls", &c.AdvertisePeerURLs}, "initial-advertise-peer-urls", "how the other nodes reach this one")
 	fs.StringVar(&o.cluster, "initial-cluster", "", "every node of the new cluster, name=URL,… (default: this node alone)")
 	fs.StringVar(&c.InitialClusterState, "initial-cluster-state", c.InitialClusterState, "new, or existing (after etcdctl member add)")
+	fs.StringVar(&c.DiscoverySRV, "discovery-srv", "", "domain whose DNS SRV records list the members, instead of --initial-cluster")
+	fs.StringVar(&c.DiscoverySRVName, "discovery-srv-name", "", "suffix of the service name in those records")
 	fs.StringSliceVar(&c.Join, "join", nil,
 		"join the cluster of which a node has this peer address; with --initial-cluster, the nodes listed there found it first")
 	fs.DurationVar(&c.Balance.RepairAfter, "repair-after", 5*time.Minute, "how long a node may be silent before its replicas are replaced")

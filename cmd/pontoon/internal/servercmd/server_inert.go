@@ -15,7 +15,7 @@ type inertFlag struct {
 const (
 	noBbolt     = "Pontoon does not use bbolt; tune the storage engine with the --engine-* flags"
 	noSnapshots = "Raft logs are truncated as followers apply them, so there are no snapshot or WAL files to retain"
-	noDiscovery = "discovery services are not supported; list the nodes in --initial-cluster"
+	noDiscovery = "discovery services are not supported; use --initial-cluster or --discovery-srv"
 	obsolete    = "etcd has also removed this flag"
 	isCompared  = "replica consistency is always checked in the background, at an automatic rate"
 	noV2        = "the v2 API is not supported"
@@ -44,8 +44,6 @@ var inertFlags = []inertFlag{
 	{name: "discovery", refuse: true, why: noDiscovery},
 	{name: "discovery-token", refuse: true, why: noDiscovery},
 	{name: "discovery-endpoints", refuse: true, why: noDiscovery},
-	{name: "discovery-srv", refuse: true, why: noDiscovery},
-	{name: "discovery-srv-name", why: noDiscovery},
 	{name: "discovery-dial-timeout", why: noDiscovery},
 	{name: "discovery-request-timeout", why: noDiscovery},
 	{name: "discovery-keepalive-time", why: noDiscovery},

@@ -98,7 +98,7 @@ func TestInertFlagsWarnOrRefuse(t *testing.T) {
 	if len(w) != 2 || !strings.Contains(w[0]+w[1], "--snapshot-count does nothing") || !strings.Contains(w[0]+w[1], "--strict-reconfig-check") {
 		t.Errorf("warnings: %q", w)
 	}
-	for _, args := range [][]string{{"--discovery=https://example.com"}, {"--discovery-srv=example.com"}} {
+	for _, args := range [][]string{{"--discovery=https://example.com"}, {"--discovery-token=abc"}} {
 		if _, _, err := parse(t, args); err == nil || !strings.Contains(err.Error(), args[0][:10]) {
 			t.Errorf("%v: %v", args, err)
 		}
