@@ -96,8 +96,6 @@ func (c clusterView) PromoteMember(ctx context.Context, id ids.NodeID) error {
 	return c.n.PromoteMember(ctx, id)
 }
 
-func (c clusterView) Learner() bool { return c.n.learns() }
-
 func (c clusterView) MoveLeader(ctx context.Context, to ids.NodeID) error {
 	return c.n.MoveLeader(ctx, to)
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -188,7 +189,7 @@ func (n *Node) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pon
 			return nil, err
 		}
 		i := slices.IndexFunc(nodes, func(m placement.NodeInfo) bool {
-			return m.State != pontoonpb.NodeState_NODE_GONE && sharesURL(m.PeerURLs, req.GetPeerUrls())
+			return m.State != pontoonpb.NodeState_NODE_GONE && membership.SharesURL(m.PeerURLs, req.GetPeerUrls())
 		})
 		if i >= 0 && (try > 0 || nodes[i].DiskID == 0) {
 			return n.introduction(ctx, nodes[i], nodes)
@@ -218,10 +219,6 @@ func (n *Node) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pon
 		}
 	}
 	return nil, status.Error(codes.Unavailable, "pontoon: the node was entered, but is not seen yet")
-}
-
-func sharesURL(a, b []string) bool {
-	return slices.ContainsFunc(a, func(u string) bool { return slices.Contains(b, u) })
 }
 
 // hasDataText is part of the refusal of a node without data, if its address belongs to a member that has

@@ -1,214 +1,54 @@
 package node
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"slices"
-	"strings"
+	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/placement"
-	"github.com/pontoon-kv/pontoon/placement/balancer"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
-// This file has etcd's changes of members. After a removal has succeeded, the member may be stopped and its
-// disk erased at once:
-//
-//	never started, or silent ──► do all ranges keep a majority? ──► removed at once; replicas are replaced
-//	serves ──► the others are healthy? ──► leaving: its replicas move away ──► it has none left: removed
-//
-// If the answer to a question is no, the call is refused and changes nothing.
+func newMembers(n *Node) *membership.Manager {
+	return membership.New(membership.Config{
+		Self: n.id.Node, Client: n.client, MaxLearners: n.cfg.MaxLearners, HeartbeatInterval: n.cfg.HeartbeatInterval,
+		NewID:   func() ids.NodeID { return ids.NodeID(randomID()) },
+		Removed: n.removed.Load, Alive: n.net.Alive, SetAddress: n.peers.set,
+		PlacementNodes: n.placementNodes, TransferTo: n.placement.TransferTo,
+		Leader: func() ids.NodeID { return clusterView{n}.Raft().Leader },
+	})
+}
 
-const (
-	// removalPoll is the time between two checks whether a member has left. removalLook is the time between
-	// two checks of its state.
-	removalPoll = 100 * time.Millisecond
-	removalLook = time.Second
-	// removalDoubt is how long a silent member is kept if other nodes still hear it. A reason to refuse the
-	// removal must also last that long.
-	removalDoubt = 3 * time.Second
-	// silentMembersNamed bounds the number of members that an error names.
-	silentMembersNamed = 5
-)
+// AddLearner enters a future node that gets data, but no vote until PromoteMember.
+func (n *Node) AddLearner(ctx context.Context, peerURLs []string) (placement.NodeInfo, error) {
+	return n.members.AddLearner(ctx, peerURLs)
+}
+
+// PromoteMember makes a learner a voting member if it is in sync, and returns when the ranges have the voters
+// that this implies. If the context ends earlier, the promotion continues, and a retry waits for the rest.
+func (n *Node) PromoteMember(ctx context.Context, id ids.NodeID) error {
+	return n.members.PromoteMember(ctx, id)
+}
 
 // RemoveMember removes a node and returns when the cluster no longer needs it. If the context ends earlier,
 // the node continues to leave.
 func (n *Node) RemoveMember(ctx context.Context, id ids.NodeID) error {
-	p, err := n.letLeave(ctx, id)
-	if err != nil {
-		return err
-	}
-	m := standingOf(p, id)
-	for began := time.Now(); m != nil && (m.GetLive() || m.GetSilentMs() == 0 && time.Since(began) < removalDoubt); {
-		if n.awaitGone(ctx, id) {
-			return nil
-		}
-		if ctx.Err() != nil {
-			return stillLeaving(m)
-		}
-		if p, err = n.client.Plan(ctx, &pontoonpb.PlanQuery{}); err == nil {
-			m = standingOf(p, id) // the member may have died meanwhile
-		}
-	}
-	if m == nil {
-		return nil
-	}
-	return n.removeSilent(ctx, p, m)
+	return n.members.RemoveMember(ctx, id)
 }
 
-// letLeave makes a node leave, if it serves and its removal is allowed. It returns placement's view of the
-// cluster.
-func (n *Node) letLeave(ctx context.Context, id ids.NodeID) (*pontoonpb.PlanReply, error) {
-	leaving := &pontoonpb.SetNodeState{Node: uint64(id), State: pontoonpb.NodeState_NODE_LEAVING}
-	for began := time.Now(); ; {
-		p, err := n.client.Plan(ctx, &pontoonpb.PlanQuery{Suppose: leaving})
-		if err != nil {
-			return nil, err
-		}
-		m := standingOf(p, id)
-		if m == nil {
-			return nil, rpctypes.ErrGRPCMemberNotFound
-		}
-		if !m.GetLive() {
-			return p, nil
-		}
-		if err = mayLeave(p, id); err == nil {
-			err = nowhereToGo(p)
-		}
-		if err == nil {
-			return p, n.client.SetNodeState(ctx, id, pontoonpb.NodeState_NODE_LEAVING)
-		}
-		// The reason may disappear soon: a new member may not have been heard yet, or is getting its first
-		// replicas.
-		if time.Since(began) > removalDoubt || !clock.Sleep(ctx, removalPoll) {
-			return nil, err
-		}
-	}
+// UpdateMember gives a member other peer URLs. The other nodes use them from now on, and the member keeps
+// them when it restarts.
+func (n *Node) UpdateMember(ctx context.Context, id ids.NodeID, peerURLs []string) error {
+	return n.members.UpdateMember(ctx, id, peerURLs)
 }
 
-// awaitGone waits for a while until a node is no longer a member.
-func (n *Node) awaitGone(ctx context.Context, id ids.NodeID) (gone bool) {
-	ctx, cancel := context.WithTimeout(ctx, removalLook)
-	defer cancel()
-	for clock.Sleep(ctx, removalPoll) {
-		nodes, err := n.client.Nodes(ctx)
-		if id == n.id.Node && (n.removed.Load() || err != nil && catalog.SaysRemoved(err.Error())) {
-			return true
-		}
-		if err != nil {
-			return false // the caller asks again while there is time
-		}
-		if slices.ContainsFunc(nodes, func(m placement.NodeInfo) bool { return m.ID == id && m.State == pontoonpb.NodeState_NODE_GONE }) {
-			return true
-		}
-	}
-	return false
-}
-
-// standingOf returns placement's view of a member, or nil if there is no such member.
-func standingOf(p *pontoonpb.PlanReply, id ids.NodeID) *pontoonpb.NodeStanding {
-	for _, m := range p.GetNodes() {
-		if ids.NodeID(m.GetNode().GetId()) == id && m.GetNode().GetState() != pontoonpb.NodeState_NODE_GONE {
-			return m
-		}
-	}
-	return nil
-}
-
-// removeSilent removes a member that does not serve. Its replicas are lost with it, so no range may need them
-// for its majority.
-func (n *Node) removeSilent(ctx context.Context, p *pontoonpb.PlanReply, m *pontoonpb.NodeStanding) error {
-	id := ids.NodeID(m.GetNode().GetId())
-	live := map[ids.NodeID]bool{}
-	for _, o := range p.GetNodes() {
-		live[ids.NodeID(o.GetNode().GetId())] = o.GetLive()
-	}
-	for began := time.Now(); ; {
-		ds, err := n.client.Directory(ctx)
-		if err != nil {
-			return err
-		}
-		i := slices.IndexFunc(ds, func(d *ids.Descriptor) bool {
-			_, has := d.On(id)
-			spare, _ := balancer.Spare(d, func(o ids.NodeID) bool { return live[o] && o != id })
-			return has && spare < 0
-		})
-		if i < 0 {
-			return n.client.SetNodeState(ctx, id, pontoonpb.NodeState_NODE_GONE)
-		}
-		// The range may be exchanging voters at this moment. Then it needs majorities of both the old and the
-		// new ones.
-		if time.Since(began) > removalDoubt || !clock.Sleep(ctx, removalPoll) {
-			return status.Errorf(codes.FailedPrecondition, "pontoon: range %d has no majority without member %s, which is silent: start it again, "+
-				"or another member that has a replica of the range", ds[i].ID, memberName(m))
-		}
-	}
-}
-
-// mayLeave refuses the removal of a serving member if too few others serve. The rule is etcd's: a majority of
-// the remaining members must be there.
-func mayLeave(p *pontoonpb.PlanReply, id ids.NodeID) error {
-	stay, silent := 0, []string{}
-	for _, m := range p.GetNodes() {
-		switch r := m.GetNode(); {
-		case ids.NodeID(r.GetId()) == id, r.GetState() >= pontoonpb.NodeState_NODE_LEAVING:
-		// It was added but never started, or has no vote, so it does not count.
-		case r.GetDiskId() == 0 && m.GetReplicas() == 0, ids.IsLearner(r.GetLabels()):
-		case m.GetLive():
-			stay++
-		default:
-			stay++
-			silent = append(silent, memberName(m))
-		}
-	}
-	switch {
-	case stay == 0:
-		return status.Error(codes.FailedPrecondition,
-			rpctypes.ErrMemberNotEnoughStarted.Error()+": no other one could take over; add one and start it first")
-	case stay-len(silent) <= stay/2:
-		slices.Sort(silent)
-		named := strings.Join(silent[:min(len(silent), silentMembersNamed)], ", ")
-		return status.Errorf(codes.FailedPrecondition,
-			"%v: of the %d members that would stay, %d are silent (%s): start them, or remove them first",
-			rpctypes.ErrUnhealthy, stay, len(silent), named)
-	}
-	return nil
-}
-
-// nowhereToGo refuses the removal of a member if its replicas cannot move to another node.
-func nowhereToGo(p *pontoonpb.PlanReply) error {
-	stuck := p.GetStuck() // placement leaders of earlier releases do not report this
-	if len(stuck) == 0 {
-		return nil
-	}
-	remedy := "repeat the command when pontoon cluster status shows nothing under way"
-	if slices.ContainsFunc(p.GetNodes(), func(m *pontoonpb.NodeStanding) bool {
-		return !m.GetLive() && m.GetNode().GetState() != pontoonpb.NodeState_NODE_GONE
-	}) {
-		remedy = "start silent members, or remove them first"
-	}
-	return status.Errorf(codes.FailedPrecondition, "pontoon: the member's replica of range %d has nowhere to go (%s): %s",
-		stuck[0].GetRangeId(), cmp.Or(stuck[0].GetReason(), "no other node takes it"), remedy)
-}
-
-// stillLeaving is the error for a caller whose context ends before the member has left. Scripts take the words
-// "not found" for the end of a removal, so they must not be in it.
-func stillLeaving(m *pontoonpb.NodeStanding) error {
-	return status.Errorf(codes.Unavailable, "pontoon: member %s is leaving and must not be stopped yet "+
-		"(replicas still on it: %d); repeat the command to wait for the end", memberName(m), m.GetReplicas())
-}
-
-func memberName(m *pontoonpb.NodeStanding) string {
-	return cmp.Or(m.GetNode().GetName(), fmt.Sprintf("%x", m.GetNode().GetId()))
+// MoveLeader hands the leadership of the placement group, and with it the sequencer, from this node to
+// another one. If leaders are gathered, the agents then hand over those of the ranges.
+func (n *Node) MoveLeader(ctx context.Context, to ids.NodeID) error {
+	return n.members.MoveLeader(ctx, to)
 }
 
 // Tolerance returns how many more nodes may fail, in the worst case, before a range loses its majority.
@@ -217,75 +57,23 @@ func (n *Node) Tolerance(ctx context.Context) (int, error) {
 	return int(p.GetTolerance()), err
 }
 
-// UpdateMember gives a member other peer URLs. The other nodes use them from now on, and the member keeps
-// them when it restarts.
-func (n *Node) UpdateMember(ctx context.Context, id ids.NodeID, peerURLs []string) error {
-	for {
-		if _, _, err := n.client.Confirm(ctx); err != nil {
-			return err
-		}
-		nodes, err := n.client.Nodes(ctx)
-		if err != nil {
-			return err
-		}
-		m, err := memberToMove(nodes, id, peerURLs)
-		if err != nil {
-			return err
-		}
-		if sameURLs(m.PeerURLs, peerURLs) {
-			n.peers.set(id, m.PeerURLs, m.Incarnation)
-			return nil
-		}
-		// This looks as if the member's newest process had registered with these URLs, which every release
-		// understands. If a newer process registers at the same time, the change has no effect and is tried
-		// again.
-		m.PeerURLs = slices.Sorted(slices.Values(peerURLs))
-		if m.DiskID == 0 {
-			err = n.moveUnstarted(ctx, *m)
-		} else {
-			err = n.client.RegisterNode(ctx, *m)
-		}
-		if err != nil {
-			return err
-		}
-		if !clock.Sleep(ctx, removalPoll/10) {
-			return ctx.Err()
-		}
-	}
+// learnerEvery is how often learning looks at the list of nodes.
+const learnerEvery = 100 * time.Millisecond
+
+// learning remembers whether this node is a learner, because every request asks that.
+type learning struct {
+	until atomic.Int64 // when to look again, in Unix nanoseconds
+	is    atomic.Bool
 }
 
-// memberToMove returns the member that is to have other URLs. The errors and their order are etcd's.
-func memberToMove(nodes []placement.NodeInfo, id ids.NodeID, peerURLs []string) (*placement.NodeInfo, error) {
-	var m *placement.NodeInfo
-	taken := false
-	for i := range nodes {
-		switch o := &nodes[i]; {
-		case o.State == pontoonpb.NodeState_NODE_GONE:
-		case o.ID == id:
-			m = o
-		case sharesURL(o.PeerURLs, peerURLs):
-			taken = true
-		}
+// Learner reports whether this node is a learner, as far as it knows.
+func (c clusterView) Learner() bool {
+	n, l := c.n, &c.n.front.learning
+	if now := time.Now().UnixNano(); now >= l.until.Load() {
+		l.until.Store(now + int64(learnerEvery))
+		l.is.Store(slices.ContainsFunc(n.peers.known(), func(m placement.NodeInfo) bool {
+			return m.ID == n.id.Node && ids.IsLearner(m.Labels)
+		}))
 	}
-	switch {
-	case m == nil:
-		return nil, rpctypes.ErrGRPCMemberNotFound
-	case taken:
-		return nil, rpctypes.ErrGRPCPeerURLExist
-	}
-	return m, nil
-}
-
-// moveUnstarted changes the URLs of a member that has never started. Until an upgrade is finished, this is
-// refused as a second member with the same id.
-func (n *Node) moveUnstarted(ctx context.Context, m placement.NodeInfo) error {
-	err := n.client.AddNode(ctx, m)
-	switch {
-	case errors.Is(err, rpctypes.ErrGRPCPeerURLExist):
-		return status.Error(codes.FailedPrecondition,
-			"pontoon: the member has not started yet: remove it, and add it with its new URLs")
-	case errors.Is(err, rpctypes.ErrGRPCMemberNotLearner):
-		return nil // it has started meanwhile, and the caller looks again
-	}
-	return err
+	return l.is.Load()
 }

@@ -59,16 +59,3 @@ func TestRemoveMember(t *testing.T) {
 		}
 	})
 }
-
-// TestNowhereToGo: only if members are silent, the error says to start them.
-func TestNowhereToGo(t *testing.T) {
-	other := &pontoonpb.NodeStanding{Node: &pontoonpb.NodeRecord{Id: 2}, Live: true}
-	p := &pontoonpb.PlanReply{Nodes: []*pontoonpb.NodeStanding{other}}
-	if err := nowhereToGo(p); err != nil {
-		t.Error(err)
-	}
-	p.Stuck = []*pontoonpb.PlanStep{{RangeId: 3, Reason: "others catch up"}}
-	wantError(t, nowhereToGo(p), "range 3 has nowhere to go (others catch up): repeat the command")
-	other.Live = false
-	wantError(t, nowhereToGo(p), "start silent members")
-}

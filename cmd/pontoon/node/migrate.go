@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/migrate"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -79,7 +80,7 @@ func (i *inheritance) peerURLs(c *Config) []string {
 	flags := urlStrings(c.AdvertisePeerURLs)
 	for _, m := range i.Members {
 		if ids.NodeID(m.Id) == i.Self && len(m.PeerUrls) > 0 &&
-			(len(i.Members) > 1 || sameURLs(flags, urlStrings(Default().AdvertisePeerURLs))) {
+			(len(i.Members) > 1 || membership.SameURLs(flags, urlStrings(Default().AdvertisePeerURLs))) {
 			return m.PeerUrls
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/cpu"
@@ -58,6 +59,7 @@ type Node struct {
 	placementGroups *multiraft.Host // runs range 1 on placementEngine
 	placement       *placement.Service
 	client          *placement.Client
+	members         *membership.Manager
 	users           *users
 	groups          *multiraft.Host
 	ranges          *rangegroup.Host
@@ -256,6 +258,7 @@ func (n *Node) openPlacement() (err error) {
 	if err != nil {
 		return err
 	}
+	n.members = newMembers(n)
 	n.users = newUsers(n.client, n.log)
 	n.users.openPeers = c.openPeerPort()
 	n.net.Handle(transport.MethodAuthNotice, n.client.HandleAuthNotice)

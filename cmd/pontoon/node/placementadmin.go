@@ -2,18 +2,12 @@ package node
 
 import (
 	"context"
-	"slices"
-	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/router"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // placementAdmin connects the operator's service to placement.
@@ -29,37 +23,8 @@ func (s placementAdmin) SetNodeState(ctx context.Context, node ids.NodeID, state
 	return s.n.client.SetNodeState(ctx, node, state)
 }
 
-// CheckRemoval returns an error if a range with a replica on the node has no quorum. A removed node cannot
-// return, so the outage would become permanent.
 func (s placementAdmin) CheckRemoval(ctx context.Context, node ids.NodeID) error {
-	for began := time.Now(); ; {
-		p, err := s.n.client.Plan(ctx, &pontoonpb.PlanQuery{})
-		if err != nil || standingOf(p, node) == nil {
-			return err
-		}
-		ds, err := s.n.client.Directory(ctx)
-		if err != nil {
-			return err
-		}
-		live := map[ids.NodeID]bool{}
-		for _, m := range p.GetNodes() {
-			live[ids.NodeID(m.GetNode().GetId())] = m.GetLive()
-		}
-		i := slices.IndexFunc(ds, func(d *ids.Descriptor) bool {
-			_, has := d.On(node)
-			spare, _ := balancer.Spare(d, func(o ids.NodeID) bool { return live[o] && o != node })
-			return has && spare < 0
-		})
-		if i < 0 {
-			return nil
-		}
-		// Spare assumes the worst during a joint configuration, which is brief.
-		if time.Since(began) > removalDoubt || !clock.Sleep(ctx, removalPoll) {
-			return status.Errorf(codes.FailedPrecondition, "pontoon: range %d has no majority without node %v, and removing "+
-				"the node would make the outage permanent: start the unreachable nodes; if they are lost, "+
-				"run pontoon range recover; --force removes the node anyway", ds[i].ID, node)
-		}
-	}
+	return s.n.members.CheckRemoval(ctx, node)
 }
 
 func (s placementAdmin) PutJob(ctx context.Context, j *pontoonpb.JobRecord) (uint64, error) {

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/overview"
@@ -18,46 +18,8 @@ import (
 // healthy, they stop the first. So a new member admits clients, and a promotion returns, only when every
 // range has the voters that the membership implies.
 
-const (
-	// pendingPoll is the time between two checks of a member's pending ranges. After pendingStalled without
-	// progress it is pendingStalled/5, because each check makes placement plan faster.
-	pendingPoll    = 100 * time.Millisecond
-	pendingStalled = 10 * time.Second
-	// replicatedName is the key of a node-local value that says that a new member has finished waiting.
-	replicatedName = "replicated"
-)
-
-// pending asks the placement leader which ranges lack the replicas that a member implies. A leader of an
-// earlier release reports none.
-func (n *Node) pending(ctx context.Context, id ids.NodeID) (*pontoonpb.PlanReply, error) {
-	return n.client.Plan(ctx, &pontoonpb.PlanQuery{AwaitNode: uint64(id)})
-}
-
-// awaitPending asks for a member's pending ranges until done accepts the response, or the context ends. It
-// returns the last response, which is nil if there was none.
-func (n *Node) awaitPending(
-	ctx context.Context, id ids.NodeID, done func(*pontoonpb.PlanReply) bool,
-) (last *pontoonpb.PlanReply, ok bool) {
-	for progress := time.Now(); ; {
-		began := time.Now()
-		if p, err := n.pending(ctx, id); err == nil {
-			if done(p) {
-				return p, true
-			}
-			if p.GetPending() != last.GetPending() {
-				progress = time.Now()
-			}
-			last = p
-		}
-		pause := max(pendingPoll, time.Since(began))
-		if time.Since(progress) > pendingStalled {
-			pause = pendingStalled / 5
-		}
-		if !clock.Sleep(ctx, pause) {
-			return last, false
-		}
-	}
-}
+// replicatedName is the key of a node-local value that says that a new member has finished waiting.
+const replicatedName = "replicated"
 
 // admitClients makes a registered node ready, a new member only once it holds its replicas.
 func (n *Node) admitClients(ctx context.Context) {
@@ -81,14 +43,14 @@ func (n *Node) awaitFirstReplicas(ctx context.Context) error {
 		return err
 	}
 	logged := time.Now()
-	_, ok := n.awaitPending(ctx, n.id.Node, func(p *pontoonpb.PlanReply) bool {
+	_, ok := n.members.AwaitPending(ctx, n.id.Node, func(p *pontoonpb.PlanReply) bool {
 		if p.GetPending() > 0 && time.Since(logged) >= foundLogEvery {
 			logged = time.Now()
 			n.log.Warn("this new member serves clients once it holds its replicas",
 				zap.Uint32("pending-ranges", p.GetPending()), zap.String("reason", p.GetPendingReason()))
 		}
 		// A leader that has not applied the registration yet does not count this member.
-		return p.GetPending() == 0 && standingOf(p, n.id.Node).GetNode().GetDiskId() != 0
+		return p.GetPending() == 0 && membership.StandingOf(p, n.id.Node).GetNode().GetDiskId() != 0
 	})
 	if !ok {
 		return ctx.Err()

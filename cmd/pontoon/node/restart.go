@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"go.uber.org/zap"
@@ -42,7 +43,7 @@ func (n *Node) restart(id identity) error {
 		switch {
 		case m.ID == id.Node:
 			last = m.PeerURLs
-		case m.Name == c.Name && c.Name != id.Name && sameURLs(m.PeerURLs, flags):
+		case m.Name == c.Name && c.Name != id.Name && membership.SameURLs(m.PeerURLs, flags):
 			return invalid("data-dir", "%s belongs to member %v %s, and the flags are those of %s", c.DataDir, id.Node, id.Name, c.Name).
 				fix("give each node its own directory")
 		}
@@ -50,7 +51,7 @@ func (n *Node) restart(id identity) error {
 	if id.Advertised == nil { // by a release that used the flag at every start
 		id.Advertised = last
 	}
-	changed := !sameURLs(flags, id.Advertised) && !sameURLs(flags, urlStrings(standard.AdvertisePeerURLs))
+	changed := !membership.SameURLs(flags, id.Advertised) && !membership.SameURLs(flags, urlStrings(standard.AdvertisePeerURLs))
 	if changed || last == nil {
 		last = flags
 	}
@@ -60,13 +61,9 @@ func (n *Node) restart(id identity) error {
 		id.Name = c.Name
 	}
 	id.Advertised = flags
-	n.moved, n.unsaved = changed, changed || was.Name != id.Name || !sameURLs(was.Advertised, flags)
+	n.moved, n.unsaved = changed, changed || was.Name != id.Name || !membership.SameURLs(was.Advertised, flags)
 	n.id, n.known = id, id
 	return nil
-}
-
-func sameURLs(a, b []string) bool {
-	return slices.Equal(slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b)))
 }
 
 // info returns the values with which the node registers.
@@ -92,7 +89,7 @@ func (n *Node) register(ctx context.Context) error {
 			return status.Errorf(codes.FailedPrecondition, "pontoon: %s is an old copy of the data directory of member %v %s, which has run %d times since: "+
 				"bring the newest one back, or replace the member", n.cfg.DataDir, n.id.Node, n.id.Name, m.Incarnation-n.incarnation+1)
 		}
-		if !n.moved && len(m.PeerURLs) > 0 && !sameURLs(m.PeerURLs, n.address.get()) {
+		if !n.moved && len(m.PeerURLs) > 0 && !membership.SameURLs(m.PeerURLs, n.address.get()) {
 			n.log.Info("the cluster knows this node by another address than --initial-advertise-peer-urls, which counts",
 				zap.Strings("peer-urls", m.PeerURLs))
 			n.address.set(m.PeerURLs)

@@ -1,4 +1,4 @@
-package node
+package membership
 
 import (
 	"cmp"
@@ -19,8 +19,8 @@ import (
 
 // MoveLeader hands the leadership of the placement group, and with it the sequencer, from this node to
 // another one. If leaders are gathered, the agents then hand over those of the ranges.
-func (n *Node) MoveLeader(ctx context.Context, to ids.NodeID) error {
-	nodes, err := n.currentNodes(ctx)
+func (mg *Manager) MoveLeader(ctx context.Context, to ids.NodeID) error {
+	nodes, err := mg.currentNodes(ctx)
 	if err != nil {
 		return err
 	}
@@ -28,24 +28,24 @@ func (n *Node) MoveLeader(ctx context.Context, to ids.NodeID) error {
 	if i < 0 || ids.IsLearner(nodes[i].Labels) {
 		return rpctypes.ErrGRPCBadLeaderTransferee
 	}
-	at, err := n.placementNodes(ctx)
+	at, err := mg.cfg.PlacementNodes(ctx)
 	switch {
 	case err != nil:
 		return err
-	case to == n.id.Node:
+	case to == mg.cfg.Self:
 		return nil
 	case !slices.Contains(at, to):
-		if err := n.seat(ctx, nodes[i], n.givesUpSeat(at, nodes, nodes[i])); err != nil {
+		if err := mg.seat(ctx, nodes[i], mg.givesUpSeat(at, nodes, nodes[i])); err != nil {
 			return err
 		}
 	}
-	if (clusterView{n}).Raft().Leader != to { // moving the only voter transfers the leadership, too
-		if err := n.placement.TransferTo(ctx, to); err != nil {
+	if mg.cfg.Leader() != to { // moving the only voter transfers the leadership, too
+		if err := mg.cfg.TransferTo(ctx, to); err != nil {
 			return err
 		}
 	}
-	for (clusterView{n}).Raft().Leader != to {
-		if !clock.Sleep(ctx, n.cfg.HeartbeatInterval/10) {
+	for mg.cfg.Leader() != to {
+		if !clock.Sleep(ctx, mg.cfg.HeartbeatInterval/10) {
 			return ctx.Err()
 		}
 	}
@@ -54,14 +54,14 @@ func (n *Node) MoveLeader(ctx context.Context, to ids.NodeID) error {
 
 // givesUpSeat returns the voter of the placement group that a member replaces. An unreachable one goes first,
 // then the one closest to the member, so that the group stays spread. The leader goes only if it is alone.
-func (n *Node) givesUpSeat(voters []ids.NodeID, nodes []placement.NodeInfo, to placement.NodeInfo) ids.NodeID {
+func (mg *Manager) givesUpSeat(voters []ids.NodeID, nodes []placement.NodeInfo, to placement.NodeInfo) ids.NodeID {
 	levels := balancer.Settings{}.Effective().SpreadBy
 	distance := func(id ids.NodeID) int {
 		i := slices.IndexFunc(nodes, func(m placement.NodeInfo) bool { return m.ID == id })
 		switch {
-		case id == n.id.Node:
+		case id == mg.cfg.Self:
 			return len(levels) + 1
-		case i < 0 || !n.net.Alive(id):
+		case i < 0 || !mg.cfg.Alive(id):
 			return -1
 		}
 		for depth, label := range levels {
@@ -75,12 +75,12 @@ func (n *Node) givesUpSeat(voters []ids.NodeID, nodes []placement.NodeInfo, to p
 }
 
 // seat moves the placement group's replica on from to a member, and returns when the member can lead.
-func (n *Node) seat(ctx context.Context, to placement.NodeInfo, from ids.NodeID) error {
-	p, err := n.pending(ctx, to.ID)
+func (mg *Manager) seat(ctx context.Context, to placement.NodeInfo, from ids.NodeID) error {
+	p, err := mg.pending(ctx, to.ID)
 	if err != nil {
 		return err
 	}
-	if m := standingOf(p, to.ID); !m.GetLive() || to.State == pontoonpb.NodeState_NODE_LEAVING {
+	if m := StandingOf(p, to.ID); !m.GetLive() || to.State == pontoonpb.NodeState_NODE_LEAVING {
 		return status.Errorf(codes.FailedPrecondition, "pontoon: failed to move the leader: member %v %s is "+
 			"unreachable or leaving; start it, or choose another", to.ID, to.Name)
 	}
@@ -93,18 +93,18 @@ func (n *Node) seat(ctx context.Context, to placement.NodeInfo, from ids.NodeID)
 		job := catalog.Job{
 			Kind: catalog.JobMove, Range: ids.PlacementRange, From: from, To: to.ID, Created: time.Now(),
 		}
-		if _, err := n.client.PutJob(ctx, catalog.JobToProto(job)); err != nil {
+		if _, err := mg.cfg.Client.PutJob(ctx, catalog.JobToProto(job)); err != nil {
 			return err
 		}
 	}
-	if _, ok := n.awaitPending(ctx, to.ID, func(p *pontoonpb.PlanReply) bool { return !moving(p) }); !ok {
+	if _, ok := mg.AwaitPending(ctx, to.ID, func(p *pontoonpb.PlanReply) bool { return !moving(p) }); !ok {
 		return ctx.Err()
 	}
 	// A replica ignores a transfer until it has applied the change that made it a voter.
-	if !clock.Sleep(ctx, n.cfg.HeartbeatInterval) {
+	if !clock.Sleep(ctx, mg.cfg.HeartbeatInterval) {
 		return ctx.Err()
 	}
-	at, err := n.placementNodes(ctx)
+	at, err := mg.cfg.PlacementNodes(ctx)
 	if err == nil && !slices.Contains(at, to.ID) {
 		return status.Errorf(codes.Unavailable, "pontoon: failed to move the leader: member %v %s did not get "+
 			"a replica of the placement group; check `pontoon cluster status` and retry", to.ID, to.Name)
@@ -113,11 +113,11 @@ func (n *Node) seat(ctx context.Context, to placement.NodeInfo, from ids.NodeID)
 }
 
 // currentNodes returns the members of the cluster, not older than the call.
-func (n *Node) currentNodes(ctx context.Context) ([]placement.NodeInfo, error) {
-	if _, _, err := n.client.Confirm(ctx); err != nil {
+func (mg *Manager) currentNodes(ctx context.Context) ([]placement.NodeInfo, error) {
+	if _, _, err := mg.cfg.Client.Confirm(ctx); err != nil {
 		return nil, err
 	}
-	nodes, err := n.client.Nodes(ctx)
+	nodes, err := mg.cfg.Client.Nodes(ctx)
 	return slices.DeleteFunc(slices.Clone(nodes), func(m placement.NodeInfo) bool {
 		return m.State == pontoonpb.NodeState_NODE_GONE
 	}), err

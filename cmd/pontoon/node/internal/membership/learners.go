@@ -1,10 +1,9 @@
-package node
+package membership
 
 import (
 	"cmp"
 	"context"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement"
@@ -17,51 +16,28 @@ import (
 )
 
 // AddLearner enters a future node that gets data, but no vote until PromoteMember.
-func (n *Node) AddLearner(ctx context.Context, peerURLs []string) (placement.NodeInfo, error) {
-	nodes, err := n.currentNodes(ctx)
+func (mg *Manager) AddLearner(ctx context.Context, peerURLs []string) (placement.NodeInfo, error) {
+	nodes, err := mg.currentNodes(ctx)
 	if err != nil {
 		return placement.NodeInfo{}, err
 	}
 	learners := uint(0)
 	for _, m := range nodes {
-		if sharesURL(m.PeerURLs, peerURLs) {
+		if SharesURL(m.PeerURLs, peerURLs) {
 			return placement.NodeInfo{}, rpctypes.ErrGRPCPeerURLExist
 		}
 		if ids.IsLearner(m.Labels) {
 			learners++
 		}
 	}
-	if learners >= n.cfg.MaxLearners {
+	if learners >= mg.cfg.MaxLearners {
 		return placement.NodeInfo{}, rpctypes.ErrGRPCTooManyLearners
 	}
 	m := placement.NodeInfo{
-		ID: ids.NodeID(randomID()), PeerURLs: slices.Sorted(slices.Values(peerURLs)),
+		ID: mg.cfg.NewID(), PeerURLs: slices.Sorted(slices.Values(peerURLs)),
 		Labels: map[string]string{ids.LearnerLabel: "true"},
 	}
-	return m, n.client.AddNode(ctx, m)
-}
-
-// learnerEvery is how often learning looks at the list of nodes.
-const learnerEvery = 100 * time.Millisecond
-
-// learning remembers whether this node is a learner, because every request asks that.
-type learning struct {
-	until atomic.Int64 // when to look again, in Unix nanoseconds
-	is    atomic.Bool
-	// unconfirmed is the member whose promotion has timed out at this node, so that a retry can succeed.
-	unconfirmed atomic.Uint64
-}
-
-// learns reports whether this node is a learner, as far as it knows.
-func (n *Node) learns() bool {
-	l := &n.front.learning
-	if now := time.Now().UnixNano(); now >= l.until.Load() {
-		l.until.Store(now + int64(learnerEvery))
-		l.is.Store(slices.ContainsFunc(n.peers.known(), func(m placement.NodeInfo) bool {
-			return m.ID == n.id.Node && ids.IsLearner(m.Labels)
-		}))
-	}
-	return l.is.Load()
+	return m, mg.cfg.Client.AddNode(ctx, m)
 }
 
 const (
@@ -73,8 +49,8 @@ const (
 
 // PromoteMember makes a learner a voting member if it is in sync, and returns when the ranges have the voters
 // that this implies. If the context ends earlier, the promotion continues, and a retry waits for the rest.
-func (n *Node) PromoteMember(ctx context.Context, id ids.NodeID) error {
-	nodes, err := n.currentNodes(ctx)
+func (mg *Manager) PromoteMember(ctx context.Context, id ids.NodeID) error {
+	nodes, err := mg.currentNodes(ctx)
 	if err != nil {
 		return err
 	}
@@ -82,12 +58,12 @@ func (n *Node) PromoteMember(ctx context.Context, id ids.NodeID) error {
 	if i < 0 {
 		return rpctypes.ErrGRPCMemberNotFound
 	}
-	unconfirmed := &n.front.learning.unconfirmed
+	unconfirmed := &mg.unconfirmed
 	if ids.IsLearner(nodes[i].Labels) {
-		err = n.beginPromotion(ctx, nodes[i])
+		err = mg.beginPromotion(ctx, nodes[i])
 	} else if unconfirmed.Load() != uint64(id) {
 		var p *pontoonpb.PlanReply
-		if p, err = n.pending(ctx, id); err == nil && (p.GetPending() == 0 || !standingOf(p, id).GetLive()) {
+		if p, err = mg.pending(ctx, id); err == nil && (p.GetPending() == 0 || !StandingOf(p, id).GetLive()) {
 			err = rpctypes.ErrGRPCMemberNotLearner
 		}
 	}
@@ -99,8 +75,8 @@ func (n *Node) PromoteMember(ctx context.Context, id ids.NodeID) error {
 		ctx, cancel = context.WithDeadline(ctx, end.Add(-replyMargin))
 		defer cancel()
 	}
-	p, ok := n.awaitPending(ctx, id, func(p *pontoonpb.PlanReply) bool {
-		m := standingOf(p, id)
+	p, ok := mg.AwaitPending(ctx, id, func(p *pontoonpb.PlanReply) bool {
+		m := StandingOf(p, id)
 		return p.GetPending() == 0 && m != nil && !ids.IsLearner(m.GetNode().GetLabels())
 	})
 	if !ok {
@@ -114,23 +90,23 @@ func (n *Node) PromoteMember(ctx context.Context, id ids.NodeID) error {
 }
 
 // beginPromotion removes a learner's label if it is in sync. Placement then makes its replicas voters.
-func (n *Node) beginPromotion(ctx context.Context, m placement.NodeInfo) error {
+func (mg *Manager) beginPromotion(ctx context.Context, m placement.NodeInfo) error {
 	wait, cancel := context.WithTimeout(ctx, catchUpWait)
 	defer cancel()
-	p, ok := n.awaitPending(wait, m.ID, func(p *pontoonpb.PlanReply) bool {
-		return learnerReady(p, m.ID) || !standingOf(p, m.ID).GetLive()
+	p, ok := mg.AwaitPending(wait, m.ID, func(p *pontoonpb.PlanReply) bool {
+		return learnerReady(p, m.ID) || !StandingOf(p, m.ID).GetLive()
 	})
 	if !ok || !learnerReady(p, m.ID) {
 		return rpctypes.ErrGRPCLearnerNotReady
 	}
 	m.Labels = nil
-	return n.client.AddNode(ctx, m)
+	return mg.cfg.Client.AddNode(ctx, m)
 }
 
 // learnerReady reports whether a learner is up and in sync. A placement leader of an earlier release
 // reports no pending ranges, but its plan shows what is left to do.
 func learnerReady(p *pontoonpb.PlanReply, id ids.NodeID) bool {
-	m := standingOf(p, id)
+	m := StandingOf(p, id)
 	if m == nil || !m.GetLive() || m.GetNode().GetDiskId() == 0 || p.GetPending() > 0 {
 		return false
 	}
