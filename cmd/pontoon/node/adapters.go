@@ -165,5 +165,5 @@ type peerView struct{ n *Node }
 
 func (p peerView) Alive(id ids.NodeID) bool           { return p.n.net.Alive(id) }
 func (p peerView) MayLead(id ids.NodeID) bool         { return p.n.peers.mayLead(id) }
-func (p peerView) MissesSequencer(id ids.NodeID) bool { return p.n.sequencerless(id) }
-func (p peerView) CutOff() (ids.NodeID, bool)         { return p.n.cutOff() }
+func (p peerView) MissesSequencer(id ids.NodeID) bool { return gossiper(p).sequencerless(id) }
+func (p peerView) CutOff() (ids.NodeID, bool)         { return gossiper(p).cutOff() }

@@ -183,8 +183,8 @@ func (n *Node) openTransport() (err error) {
 		}
 	})
 	n.net.Handle(transport.MethodSnapshot, n.handleSnapshot)
-	n.net.OnIncarnation(n.restarted)
-	n.openGossip()
+	n.net.OnIncarnation(gossiper{n}.restarted)
+	gossiper{n}.open()
 	return nil
 }
 
@@ -245,7 +245,7 @@ func (n *Node) openPlacement() (err error) {
 	n.net.Handle(transport.MethodProve, n.placementGroups.HandleProve) // only the sequencer asks for proofs
 	n.placement, err = placement.New(placement.Config{
 		Node: n.id.Node, Engine: n.placementEngine, Clock: c.Clock, LeaseDuration: c.ElectionTimeout, Proof: proof,
-		Transport: n.net, Seen: n.seen, Executor: executor{n}, Balance: c.balance(),
+		Transport: n.net, Seen: gossiper{n}.seen, Executor: executor{n}, Balance: c.balance(),
 		Logger: n.log, Registerer: c.Registerer,
 	})
 	if err != nil {
@@ -337,7 +337,7 @@ func (n *Node) startServices() error {
 	}
 	n.spawn(n.users.run)
 	n.spawn(n.runRegistration)
-	n.spawn(n.runGossip)
+	n.spawn(gossiper{n}.run)
 	n.spawn(n.net.Run)
 	n.spawn(n.agent.Run)
 	n.spawn(n.runAutoCompaction)
