@@ -5,6 +5,8 @@ import (
 	"errors"
 	"sync/atomic"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
+	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -167,3 +169,15 @@ func (p peerView) Alive(id ids.NodeID) bool           { return p.n.net.Alive(id)
 func (p peerView) MayLead(id ids.NodeID) bool         { return p.n.peers.mayLead(id) }
 func (p peerView) MissesSequencer(id ids.NodeID) bool { return gossiper(p).sequencerless(id) }
 func (p peerView) CutOff() (ids.NodeID, bool)         { return gossiper(p).cutOff() }
+
+// openHeat reads the node's history of heat. The parts that it samples are created later.
+func openHeat(n *Node) *heatlog.Log {
+	return heatlog.Open(heatlog.Config{
+		FS: n.cfg.disk(), DataDir: n.cfg.DataDir, Logger: n.log, Current: n.client.Current,
+		TakeLoads: func() []heat.Load { return append(n.ranges.TakeLoads(), n.front.hub.TakeLoad()) },
+		SpareBytes: func() int64 {
+			spare, _ := n.agent.SpareBytes()
+			return spare
+		},
+	})
+}

@@ -164,7 +164,7 @@ func (f *front) openWatch() (err error) {
 	f.source = rangefeed.NewSource(f.client, n.ranges, n.client.Floor)
 	f.hub, err = watch.New(watch.Config{
 		BufferBytes: c.WatchBufferBytes, ProgressInterval: c.WatchProgressInterval,
-		MaxRequestBytes: int(c.MaxRequestBytes), Memory: n.memory, Heat: n.heat.sampler, Pace: n.net.Pace(),
+		MaxRequestBytes: int(c.MaxRequestBytes), Memory: n.memory, Heat: n.heat.Sampler, Pace: n.net.Pace(),
 		Logger: n.log, Registerer: c.Registerer,
 		Guard: router.WatchGuard(func() *router.Router { return f.router }),
 	}, f.source)
@@ -188,7 +188,7 @@ func (f *front) newRouter() (*router.Router, error) {
 		Client: f.client, Ranges: n.ranges, Directory: directory{n.client}, Cluster: clusterView{n},
 		Store: store{n}, Placement: placementAdmin{n}, Txner: f.txns, Leases: f.leases, Watch: f.hub,
 		Backup: f.backup, Auth: auth, Audit: n.audit, Quotas: &n.quotas, Memory: n.memory,
-		Heat: n.heat.history, Locks: locks{n}, Process: process{n},
+		Heat: n.heat.History, Locks: locks{n}, Process: process{n},
 	})
 }
 

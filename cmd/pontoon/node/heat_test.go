@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -17,7 +18,7 @@ func TestHeatFile(t *testing.T) {
 		startAll(ms)
 		m := ms[0]
 		counted := func() (n uint64) {
-			for _, c := range m.n.heat.history.Columns(began, began+3600) {
+			for _, c := range m.n.heat.History.Columns(began, began+3600) {
 				for _, b := range c.Buckets {
 					n += b.Counts[0]
 				}
@@ -35,8 +36,12 @@ func TestHeatFile(t *testing.T) {
 			t.Errorf("%d writes are known after a restart, want 10", n)
 		}
 		m.stop()
-		path := filepath.Join(m.cfg.DataDir, heatFile)
-		if err := writeFile(m.cfg.FS, path, []byte("pontoon heat 1\nbut not really")); err != nil {
+		path := filepath.Join(m.cfg.DataDir, heatlog.File)
+		f, err := m.cfg.FS.Create(path, "")
+		if err == nil {
+			_, err = f.Write([]byte("pontoon heat 1\nbut not really"))
+		}
+		if err != nil || f.Close() != nil {
 			t.Fatal(err)
 		}
 		startAll(ms)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
@@ -67,7 +68,7 @@ type Node struct {
 	front           *front
 	agent           *agent.Agent
 	quotas          quota.Table
-	heat            heatKeeper
+	heat            *heatlog.Log
 
 	peers    peers
 	removed  atomic.Bool // the cluster has removed this node
@@ -129,7 +130,7 @@ func New(cfg Config) (_ *Node, err error) {
 	if err := n.openPlacement(); err != nil {
 		return nil, err
 	}
-	n.openHeat()
+	n.heat = openHeat(n)
 	if err := n.openRanges(); err != nil {
 		return nil, err
 	}
@@ -285,7 +286,7 @@ func (n *Node) openRanges() (err error) {
 	cfg := rangegroup.Config{Node: n.id.Node, Retention: c.Retention, Logger: n.log}
 	n.ranges, err = rangegroup.New(cfg, rangegroup.Deps{
 		Engine: n.data, Groups: n.groups, Sequencer: n.client, Clock: c.Clock,
-		Metrics: rangegroup.NewMetrics(c.Registerer), Quotas: &n.quotas, Heat: n.heat.sampler, Memory: n.memory,
+		Metrics: rangegroup.NewMetrics(c.Registerer), Quotas: &n.quotas, Heat: n.heat.Sampler, Memory: n.memory,
 		// The agent is created later than the ranges. Before Start, nothing calls these functions.
 		Changed: func(leads bool, ds ...*ids.Descriptor) { n.agent.Changed(leads, ds...) },
 		Led:     func(c rangegroup.Led) { n.agent.Led(c) },
@@ -342,7 +343,7 @@ func (n *Node) startServices() error {
 	n.spawn(n.agent.Run)
 	n.spawn(n.runAutoCompaction)
 	n.spawn(n.front.pieces.keeper.Run)
-	n.spawn(n.runHeat)
+	n.spawn(n.heat.Run)
 	return nil
 }
 
@@ -554,7 +555,7 @@ func (n *Node) close() error {
 	}
 	if n.front != nil {
 		errs = append(errs, n.front.close())
-		n.closeHeat()
+		n.heat.Close()
 	}
 	if n.audit != nil {
 		errs = append(errs, n.audit.Close()) // while the engine still knows the space on the disk
