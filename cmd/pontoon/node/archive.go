@@ -81,7 +81,7 @@ func (n *Node) openArchiver(f *front) *archiver {
 		Leads:   func() bool { return n.Sequencer() == n.id.Node },
 		Current: n.client.Current, NoSpace: func() bool { return n.agent.AnyFull() }, Open: a.archive,
 		Backup: archive.Options{
-			Auth: n.users.save, Settings: n.operatorSettings, Witness: backupWitness{n.client},
+			Auth: n.users.Save, Settings: n.operatorSettings, Witness: backupWitness{n.client},
 			Cluster: a.cluster, Nodes: a, ClusterID: n.id.ClusterID,
 			Leases: func(ctx context.Context) (out []archive.Lease, err error) {
 				granted, err := f.leases.Grants(ctx)

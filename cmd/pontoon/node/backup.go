@@ -39,7 +39,7 @@ func (n *Node) backupConfig(source *rangefeed.Source, leases *lease.Service) bac
 			}
 			return out, err
 		},
-		Members: n.memberRecords, Auth: n.users.save, Local: localSnapshot(n),
+		Members: n.memberRecords, Auth: n.users.Save, Local: localSnapshot(n),
 		Space:  func() (free, data int64) { return n.agent.SpareBytes() }, // the agent is made later
 		Memory: n.memory, Logger: n.log,
 	}

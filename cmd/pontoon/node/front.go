@@ -116,7 +116,7 @@ func (n *Node) openFront() (err error) {
 	}
 	n.front = f
 	n.client.OnFloor(f.hub.FloorRaised)
-	n.users.replaced = f.hub.PermissionsChanged
+	n.users.Replaced = f.hub.PermissionsChanged
 	n.ranges.SetTransactions(f.txns)
 	n.ranges.SetLeases(f.leases)
 	n.net.Handle(transport.MethodTxn, f.txns.HandleNode)

@@ -188,7 +188,7 @@ func TestImportUsers(t *testing.T) {
 			if _, err := tokens.Issue(c, "root"); err != nil {
 				t.Errorf("no token: %v", err)
 			}
-			if got, err := m.n.users.save(t.Context()); err != nil || !reflect.DeepEqual(got, saved) {
+			if got, err := m.n.users.Save(t.Context()); err != nil || !reflect.DeepEqual(got, saved) {
 				t.Errorf("saved as %+v, not %+v: %v", got, saved, err)
 			}
 			record, _, err := m.n.data.GetNodeValue(importedName)

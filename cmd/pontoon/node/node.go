@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/authcache"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/internal/budget"
@@ -61,7 +62,7 @@ type Node struct {
 	placement       *placement.Service
 	client          *placement.Client
 	members         *membership.Manager
-	users           *users
+	users           *authcache.Cache
 	groups          *multiraft.Host
 	ranges          *rangegroup.Host
 	audit           *audit.Log
@@ -260,8 +261,7 @@ func (n *Node) openPlacement() (err error) {
 		return err
 	}
 	n.members = newMembers(n)
-	n.users = newUsers(n.client, n.log)
-	n.users.openPeers = c.openPeerPort()
+	n.users = newUsers(n)
 	n.net.Handle(transport.MethodAuthNotice, n.client.HandleAuthNotice)
 	return nil
 }
@@ -336,7 +336,7 @@ func (n *Node) startServices() error {
 	if err := n.startPeers(); err != nil {
 		return err
 	}
-	n.spawn(n.users.run)
+	n.spawn(n.users.Run)
 	n.spawn(n.runRegistration)
 	n.spawn(gossiper{n}.run)
 	n.spawn(n.net.Run)
@@ -432,7 +432,7 @@ func (n *Node) runRegistration(ctx context.Context) {
 		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
 		err := n.register(attempt)
 		if err == nil {
-			err = n.users.first(attempt)
+			err = n.users.First(attempt)
 		}
 		cancel()
 		switch {

@@ -2,39 +2,22 @@ package node
 
 import (
 	"cmp"
-	"context"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
-	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/placement"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/authcache"
 	"github.com/pontoon-kv/pontoon/router"
 	"go.uber.org/zap"
 )
 
-// users keeps this node's copy of the cluster's users and roles. The node permits requests by it.
-//
-//	an answer of the sequencer names a newer version ─► fetch ─► the copy is replaced ─► Replaced ─► promise
-//
-// A change that takes something away is answered once all nodes have promised. So by then, each has a copy
-// with it, and everything that goes by the copy knows.
-type users struct {
-	client *placement.Client
-	log    *zap.Logger
-	// replaced is called after each replacement, and returns when nothing goes by the old copy any more.
-	replaced func()
-
-	openPeers bool // nodes need no certificate to connect to this one
-
-	copy   atomic.Pointer[auth.Copy]
-	wanted atomic.Uint64 // the newest version that was heard of
-	wake   chan struct{}
-
-	mu      sync.Mutex
-	renewed chan struct{} // guarded by mu; closed when the copy is replaced
+func newUsers(n *Node) *authcache.Cache {
+	warning := ""
+	if n.cfg.openPeerPort() {
+		warning = "auth is on, but whatever reaches the peer port needs no password: " + openPeerPortRemedy
+	}
+	return authcache.New(n.client, n.log, warning)
 }
 
 // tokens returns what gives clients tokens for their passwords.
@@ -60,125 +43,5 @@ func (n *Node) auth() (*router.Auth, error) {
 	return &router.Auth{Store: n.users, Tokens: t, Passwords: auth.NewPasswords(int(n.cfg.BcryptCost))}, nil
 }
 
-func newUsers(c *placement.Client, log *zap.Logger) *users {
-	u := &users{
-		client: c, log: log, replaced: func() {}, wake: make(chan struct{}, 1), renewed: make(chan struct{}),
-	}
-	c.OnAuth(u.heard)
-	return u
-}
-
-// heard notes that there is a newer version.
-func (u *users) heard(version uint64) {
-	u.wanted.Store(version)
-	select {
-	case u.wake <- struct{}{}:
-	default:
-	}
-}
-
-// run fetches each new version, until ctx ends.
-func (u *users) run(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-u.wake:
-		}
-		for attempt := 0; u.Copy().Version() < u.wanted.Load(); attempt++ {
-			if err := u.fetch(ctx); err != nil && attempt%100 == 10 {
-				u.log.Warn("new users and roles cannot be read, so some clients wait", zap.Error(err))
-			}
-			if u.Copy().Version() < u.wanted.Load() && !clock.Sleep(
-				ctx, min(time.Millisecond<<min(attempt, 7), 100*time.Millisecond),
-			) {
-				return
-			}
-		}
-	}
-}
-
-// fetch replaces the copy if the placement group has a newer version.
-func (u *users) fetch(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-	defer cancel()
-	old := u.copy.Load()
-	d, err := u.client.AuthSince(ctx, old.Version(), old != nil)
-	if err != nil {
-		return err
-	}
-	next := old.With(d)
-	if next == old {
-		return nil // this replica of the placement group is behind
-	}
-	u.copy.Store(next)
-	if next.Enabled() && !old.Enabled() && u.openPeers {
-		u.log.Warn("auth is on, but whatever reaches the peer port needs no password: " + openPeerPortRemedy)
-	}
-	u.mu.Lock()
-	close(u.renewed)
-	u.renewed = make(chan struct{})
-	u.mu.Unlock()
-	u.replaced()
-	u.client.PromiseAuth(next.Fence())
-	return nil
-}
-
-// first gets the copy that the node has to have before it serves clients. If the cluster began with the users
-// of an import, nothing can sign tokens yet. All nodes send a key for that then, and the first one counts.
-func (u *users) first(ctx context.Context) error {
-	c, err := u.current(ctx)
-	if err != nil || !c.NeedsTokenKey() {
-		return err
-	}
-	_, err = u.Change(ctx, &pontoonpb.AuthCommand{
-		Caller: &pontoonpb.AuthCaller{Internal: true, TimeUnix: time.Now().Unix()},
-		Method: "AuthEnable", TokenKey: auth.NewTokenKey(),
-	})
-	if err == nil {
-		_, err = u.current(ctx)
-	}
-	return err
-}
-
-// current returns a copy with all changes that were answered before the call.
-func (u *users) current(ctx context.Context) (*auth.Copy, error) {
-	version, err := u.Confirm(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return u.Await(ctx, version)
-}
-
-// Copy implements router.AuthStore.
-func (u *users) Copy() *auth.Copy { return u.copy.Load() }
-
-// Heard implements router.AuthStore.
-func (u *users) Heard() uint64 { return u.wanted.Load() }
-
-// Await implements router.AuthStore.
-func (u *users) Await(ctx context.Context, version uint64) (*auth.Copy, error) {
-	for {
-		u.mu.Lock()
-		renewed := u.renewed
-		u.mu.Unlock()
-		if c := u.Copy(); c.Version() >= version {
-			return c, nil
-		}
-		select {
-		case <-renewed:
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
-	}
-}
-
-// Confirm implements router.AuthStore.
-func (u *users) Confirm(ctx context.Context) (version uint64, err error) {
-	return u.client.ConfirmAuth(ctx)
-}
-
-// Change implements router.AuthStore.
-func (u *users) Change(ctx context.Context, m *pontoonpb.AuthCommand) (response []byte, err error) {
-	return u.client.ChangeAuth(ctx, m)
-}
+// importedUsers returns the state of a new cluster that begins with saved users and roles; nil: with none.
+func importedUsers(saved etcdfile.Auth) (*auth.State, error) { return etcddir.LoadUsers(saved) }

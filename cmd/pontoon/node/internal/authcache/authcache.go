@@ -1,0 +1,173 @@
+// Package authcache keeps a node's copy of the cluster's users and roles.
+package authcache
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.uber.org/zap"
+)
+
+// Cache keeps this node's copy of the cluster's users and roles. The node permits requests by it.
+//
+//	an answer of the sequencer names a newer version ─► fetch ─► the copy is replaced ─► Replaced ─► promise
+//
+// A change that takes something away is answered once all nodes have promised. So by then, each has a copy
+// with it, and everything that goes by the copy knows.
+type Cache struct {
+	client *placement.Client
+	log    *zap.Logger
+	// Replaced is called after each replacement, and returns when nothing goes by the old copy any more.
+	Replaced func()
+
+	warning string
+
+	copy   atomic.Pointer[auth.Copy]
+	wanted atomic.Uint64 // the newest version that was heard of
+	wake   chan struct{}
+
+	mu      sync.Mutex
+	renewed chan struct{} // guarded by mu; closed when the copy is replaced
+}
+
+// New returns a cache without a copy. If warning is not empty, it is logged when auth is enabled.
+func New(c *placement.Client, log *zap.Logger, warning string) *Cache {
+	u := &Cache{
+		client: c, log: log, warning: warning,
+		Replaced: func() {}, wake: make(chan struct{}, 1), renewed: make(chan struct{}),
+	}
+	c.OnAuth(u.heard)
+	return u
+}
+
+// heard notes that there is a newer version.
+func (u *Cache) heard(version uint64) {
+	u.wanted.Store(version)
+	select {
+	case u.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Run fetches each new version, until ctx ends.
+func (u *Cache) Run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-u.wake:
+		}
+		for attempt := 0; u.Copy().Version() < u.wanted.Load(); attempt++ {
+			if err := u.fetch(ctx); err != nil && attempt%100 == 10 {
+				u.log.Warn("new users and roles cannot be read, so some clients wait", zap.Error(err))
+			}
+			if u.Copy().Version() < u.wanted.Load() && !clock.Sleep(
+				ctx, min(time.Millisecond<<min(attempt, 7), 100*time.Millisecond),
+			) {
+				return
+			}
+		}
+	}
+}
+
+// fetch replaces the copy if the placement group has a newer version.
+func (u *Cache) fetch(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	old := u.copy.Load()
+	d, err := u.client.AuthSince(ctx, old.Version(), old != nil)
+	if err != nil {
+		return err
+	}
+	next := old.With(d)
+	if next == old {
+		return nil // this replica of the placement group is behind
+	}
+	u.copy.Store(next)
+	if next.Enabled() && !old.Enabled() && u.warning != "" {
+		u.log.Warn(u.warning)
+	}
+	u.mu.Lock()
+	close(u.renewed)
+	u.renewed = make(chan struct{})
+	u.mu.Unlock()
+	u.Replaced()
+	u.client.PromiseAuth(next.Fence())
+	return nil
+}
+
+// First gets the copy that the node has to have before it serves clients. If the cluster began with the users
+// of an import, nothing can sign tokens yet. All nodes send a key for that then, and the first one counts.
+func (u *Cache) First(ctx context.Context) error {
+	c, err := u.current(ctx)
+	if err != nil || !c.NeedsTokenKey() {
+		return err
+	}
+	_, err = u.Change(ctx, &pontoonpb.AuthCommand{
+		Caller: &pontoonpb.AuthCaller{Internal: true, TimeUnix: time.Now().Unix()},
+		Method: "AuthEnable", TokenKey: auth.NewTokenKey(),
+	})
+	if err == nil {
+		_, err = u.current(ctx)
+	}
+	return err
+}
+
+// current returns a copy with all changes that were answered before the call.
+func (u *Cache) current(ctx context.Context) (*auth.Copy, error) {
+	version, err := u.Confirm(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return u.Await(ctx, version)
+}
+
+// Copy implements router.AuthStore.
+func (u *Cache) Copy() *auth.Copy { return u.copy.Load() }
+
+// Heard implements router.AuthStore.
+func (u *Cache) Heard() uint64 { return u.wanted.Load() }
+
+// Await implements router.AuthStore.
+func (u *Cache) Await(ctx context.Context, version uint64) (*auth.Copy, error) {
+	for {
+		u.mu.Lock()
+		renewed := u.renewed
+		u.mu.Unlock()
+		if c := u.Copy(); c.Version() >= version {
+			return c, nil
+		}
+		select {
+		case <-renewed:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// Confirm implements router.AuthStore.
+func (u *Cache) Confirm(ctx context.Context) (version uint64, err error) {
+	return u.client.ConfirmAuth(ctx)
+}
+
+// Change implements router.AuthStore.
+func (u *Cache) Change(ctx context.Context, m *pontoonpb.AuthCommand) (response []byte, err error) {
+	return u.client.ChangeAuth(ctx, m)
+}
+
+// Save returns the users and roles for a snapshot or a backup.
+func (u *Cache) Save(ctx context.Context) (etcdfile.Auth, error) {
+	c, err := u.current(ctx)
+	if err != nil {
+		return etcdfile.Auth{}, err
+	}
+	return etcddir.SaveUsers(c)
+}
