@@ -51,12 +51,13 @@
 //	anew.go       decides between the two if all nodes have the same flags
 //	import.go     brings a history into a data directory before the first start
 //	migrate.go    does so with the member/ of an etcd; alone.go with the node's own data, after quorum is lost
-//	front.go      the services for clients; listen.go, conns.go and certificates.go go with them
+//	front.go      the services for clients; listen.go and certificates.go go with them
 //	peers.go      where the other nodes are; gossip.go has what they say about each other
-//	members.go    removal of members, with the rules that refuse it, and changes of their addresses
+//	members.go    etcd's changes of members, which internal/membership implements
 //	ranges.go     splits, merges and moves of ranges, for programs that run a node
 //	adapters.go   what the services need of each other; placementadmin.go serves the operator's commands
-//	autocompact.go  automatic compaction
+//	discovery.go  the initial cluster from DNS
+//	internal/     self-contained parts: authcache, compactor, heatlog, listener, membership
 //	process.go    what operators and developers may ask of the process
 //
 // Package placement/agent has what a node does for placement: reports, leaders, merges, checks, full disks.
