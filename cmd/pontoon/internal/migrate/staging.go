@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/fsync"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
@@ -140,14 +141,5 @@ func rename(disk vfs.FS, from, to string) error {
 	if err := disk.Rename(from, to); err != nil {
 		return err
 	}
-	for _, dir := range []string{disk.PathDir(to), disk.PathDir(from)} {
-		d, err := disk.OpenDir(dir)
-		if err != nil {
-			return err
-		}
-		if err := errors.Join(d.Sync(), d.Close()); err != nil {
-			return err
-		}
-	}
-	return nil
+	return errors.Join(fsync.Dir(disk, disk.PathDir(to)), fsync.Dir(disk, disk.PathDir(from)))
 }
