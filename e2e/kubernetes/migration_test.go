@@ -77,6 +77,11 @@ func TestMigration(t *testing.T) {
 	down := time.Since(stopped)
 	t.Logf("with %d MiB, the store is down for %v, of which etcd takes %v to stop",
 		*migrateMiB, down.Round(100*time.Millisecond), stopping.Round(100*time.Millisecond))
+	for _, n := range c.Nodes {
+		used, err := n.CPU()
+		check(t, err)
+		t.Logf("%s has used %v of CPU", n.Name, used)
+	}
 	if down > downtimeMax && *migrateMiB >= 1024 {
 		t.Errorf("that is more than %v", downtimeMax)
 	}
