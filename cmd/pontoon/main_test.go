@@ -30,7 +30,7 @@ func TestCommandLines(t *testing.T) {
 		{"server --quota-backend-bytes=99999999999999999999", 2, "99999999999999999999 is out of range"},
 		{"server --client-cert-auth=maybe", 2, `expected true or false, got "maybe"`},
 		{"server stray", 2, `unexpected argument "stray"`},
-		{"server --heartbeat-interval=0", 2, "--heartbeat-interval: is not above 0"},
+		{"server --heartbeat-interval=0", 2, "--heartbeat-interval: must be positive"},
 		{"server -heartbeat-interval=soon", 2, "expected a number of milliseconds"},
 		{"server --listen-peer-urls=http://%zz", 2, "pontoon: --listen-peer-urls: "},
 		{"dev --nodes 2", 2, "expected 1, 3 or 5"},

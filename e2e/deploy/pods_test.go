@@ -182,7 +182,7 @@ func TestPods(t *testing.T) {
 		)
 	}
 	for _, p := range s.pods {
-		if p.logged("no setting has this name") || p.logged("remove the surrounding characters") {
+		if p.logged("unknown setting") || p.logged("remove the surrounding characters") {
 			t.Errorf("%s does not take its variables as they are:\n%s", p.name, p.logTail())
 		}
 	}

@@ -55,11 +55,11 @@ func (c *Config) Validate() error {
 func (c *Config) checkIdentity() *ConfigError {
 	switch {
 	case c.Name == "":
-		return invalid("name", "is empty").fix("give the node the name it has in --initial-cluster")
+		return invalid("name", "must not be empty").fix("use this node's name from --initial-cluster")
 	case strings.ContainsAny(c.Name, "=,"):
-		return invalid("name", "%q contains '=' or ','", c.Name).fix("choose a name that --initial-cluster can list")
+		return invalid("name", "%q contains '=' or ','", c.Name).fix("choose a name without these characters")
 	case c.DataDir == "":
-		return invalid("data-dir", "is empty").fix("name a directory that is this node's alone")
+		return invalid("data-dir", "must not be empty").fix("specify a directory that no other node uses")
 	}
 	return nil
 }
@@ -82,9 +82,9 @@ func (c *Config) checkURLs() *ConfigError {
 	for _, l := range lists {
 		if len(l.urls) == 0 && !l.injected && !l.optional {
 			if l.flag == "advertise-client-urls" {
-				return invalid(l.flag, "is not set although --listen-client-urls is").fix("say how clients reach this node")
+				return invalid(l.flag, "is required when --listen-client-urls is set").fix("specify the URLs at which clients reach this node")
 			}
-			return invalid(l.flag, "is empty").fix("name at least one URL")
+			return invalid(l.flag, "must not be empty").fix("specify at least one URL")
 		}
 		for _, u := range l.urls {
 			if err := checkURL(l.flag, u, l.bind); err != nil {
@@ -94,14 +94,14 @@ func (c *Config) checkURLs() *ConfigError {
 	}
 	for _, p := range c.ListenPeerURLs {
 		if p.Scheme != c.ListenPeerURLs[0].Scheme {
-			return invalid("listen-peer-urls", "%s has another scheme than %s", p.String(), c.ListenPeerURLs[0].String()).
+			return invalid("listen-peer-urls", "%s and %s use different schemes", p.String(), c.ListenPeerURLs[0].String()).
 				fix("use https for all of them, or for none")
 		}
 	}
 	for _, u := range c.ListenClientURLs {
 		for _, p := range c.ListenPeerURLs {
 			if u.Host != "" && u.Host == p.Host && !strings.HasSuffix(u.Host, ":0") {
-				return invalid("listen-peer-urls", "%s is also in --listen-client-urls", u.Host).fix("use two ports")
+				return invalid("listen-peer-urls", "%s is also in --listen-client-urls", u.Host).fix("use different ports for clients and peers")
 			}
 		}
 	}
@@ -114,34 +114,34 @@ func checkURL(flag string, u url.URL, bind bool) *ConfigError {
 	switch u.Scheme {
 	case "unix", "unixs":
 		if u.Host+u.Path == "" {
-			return invalid(flag, "%q names no file", u.String()).
-				fix("write it as %s:///run/pontoon.sock", u.Scheme)
+			return invalid(flag, "%q has no socket path", u.String()).
+				fix("expected a URL such as %s:///run/pontoon.sock", u.Scheme)
 		}
 		return nil
 	case "http", "https":
 	default:
-		return invalid(flag, "%q has no scheme that is known here", u.String()).fix("use http:// or https://")
+		return invalid(flag, "%q has an unsupported scheme", u.String()).fix("use http:// or https://")
 	}
 	host, port, err := net.SplitHostPort(u.Host)
 	if err != nil || port == "" {
-		return invalid(flag, "%q has no port", u.String()).fix("write it as %s://host:port", u.Scheme)
+		return invalid(flag, "%q has no port", u.String()).fix("expected %s://host:port", u.Scheme)
 	}
 	if u.Path != "" {
-		return invalid(flag, "%q has a path", u.String()).fix("write it as %s://host:port", u.Scheme)
+		return invalid(flag, "%q must not have a path", u.String()).fix("expected %s://host:port", u.Scheme)
 	}
 	if bind && host != "" && host != "localhost" && net.ParseIP(host) == nil {
-		return invalid(flag, "%q names a host, and a node can only listen on an address", u.String()).
+		return invalid(flag, "%q has a hostname, but listening requires an IP address", u.String()).
 			fix("use an IP address of this machine, or 0.0.0.0")
 	}
 	if !bind && host == "" {
-		return invalid(flag, "%q has no host", u.String()).fix("name the host by which others reach this node")
+		return invalid(flag, "%q has no host", u.String()).fix("specify the host at which others reach this node")
 	}
 	return nil
 }
 
 func (c *Config) checkCluster() *ConfigError {
 	if c.InitialClusterState != ClusterNew && c.InitialClusterState != ClusterExisting {
-		return invalid("initial-cluster-state", "is %q", c.InitialClusterState).fix("use new or existing")
+		return invalid("initial-cluster-state", "invalid value %q", c.InitialClusterState).fix("expected new or existing")
 	}
 	if c.DiscoverySRV != "" {
 		return c.checkDiscovery()
@@ -150,7 +150,7 @@ func (c *Config) checkCluster() *ConfigError {
 		return nil
 	}
 	if len(c.InitialCluster) == 0 {
-		return invalid("initial-cluster", "is empty").fix("list every node as name=peer-URL")
+		return invalid("initial-cluster", "must not be empty").fix("list every node as name=peer-URL")
 	}
 	self := -1
 	for i, m := range c.InitialCluster {
@@ -158,12 +158,12 @@ func (c *Config) checkCluster() *ConfigError {
 			self = i
 		}
 		if m.Name == "" || len(m.PeerURLs) == 0 {
-			return invalid("initial-cluster", "has an entry without name or URL").fix("write every node as name=peer-URL")
+			return invalid("initial-cluster", "has an entry without a name or URL").fix("list every node as name=peer-URL")
 		}
 		for _, s := range m.PeerURLs {
 			u, err := url.Parse(s)
 			if err != nil {
-				return invalid("initial-cluster", "%q is not a URL", s).fix("write every node as name=http://host:port")
+				return invalid("initial-cluster", "invalid URL %q", s).fix("expected name=http://host:port")
 			}
 			if err := checkURL("initial-cluster", *u, false); err != nil {
 				return err
@@ -175,12 +175,12 @@ func (c *Config) checkCluster() *ConfigError {
 	}
 	if self < 0 {
 		return invalid("initial-cluster", "does not list this node, --name=%q", c.Name).
-			fix("add %s=%s, or set --name to the name it has there", c.Name, joinURLs(c.AdvertisePeerURLs))
+			fix("add %s=%s, or set --name to this node's name in the list", c.Name, joinURLs(c.AdvertisePeerURLs))
 	}
 	want := c.InitialCluster[self].PeerURLs
 	if err := c.advertises(want, net.DefaultResolver.LookupNetIP); err != nil {
 		return invalid("initial-cluster", "has %s=%s, but --initial-advertise-peer-urls is %s (%v)",
-			c.Name, strings.Join(want, ","), joinURLs(c.AdvertisePeerURLs), err).fix("make the two the same")
+			c.Name, strings.Join(want, ","), joinURLs(c.AdvertisePeerURLs), err).fix("the two must match")
 	}
 	return nil
 }
@@ -190,16 +190,16 @@ const initialRangesMax = 20_000
 
 func (c *Config) checkSplits() *ConfigError {
 	if len(c.InitialSplits) >= initialRangesMax {
-		return invalid("initial-splits", "makes %d ranges", len(c.InitialSplits)+1).
-			fix("begin with at most %d", initialRangesMax)
+		return invalid("initial-splits", "would create %d ranges", len(c.InitialSplits)+1).
+			fix("the maximum is %d", initialRangesMax)
 	}
 	for i, s := range c.InitialSplits {
 		if len(s) == 0 {
-			return invalid("initial-splits", "has an empty key").fix("leave it out: the first range begins there anyway")
+			return invalid("initial-splits", "contains an empty key").fix("remove it: the first range always starts there")
 		}
 		if i > 0 && bytes.Compare(c.InitialSplits[i-1], s) >= 0 {
-			return invalid("initial-splits", "%q does not come after %q", s, c.InitialSplits[i-1]).
-				fix("list the keys in order, each once")
+			return invalid("initial-splits", "%q does not sort after %q", s, c.InitialSplits[i-1]).
+				fix("list the keys in ascending order, without duplicates")
 		}
 	}
 	return nil
@@ -208,20 +208,20 @@ func (c *Config) checkSplits() *ConfigError {
 func (c *Config) checkTimes() *ConfigError {
 	switch {
 	case c.HeartbeatInterval <= 0:
-		return invalid("heartbeat-interval", "is not above 0").fix("100 (milliseconds) suits a local network")
+		return invalid("heartbeat-interval", "must be positive").fix("100 (milliseconds) suits a local network")
 	case c.ElectionTimeout <= 0:
-		return invalid("election-timeout", "is not above 0").fix("1000 (milliseconds) suits a local network")
+		return invalid("election-timeout", "must be positive").fix("1000 (milliseconds) suits a local network")
 	case 5*c.HeartbeatInterval > c.ElectionTimeout:
 		return invalid("election-timeout", "%v is less than five times --heartbeat-interval %v", c.ElectionTimeout, c.HeartbeatInterval).
-			fix("raise it or lower the heartbeat interval; ten times is usual")
+			fix("raise it or lower the heartbeat interval; ten times is typical")
 	case c.ElectionTimeout > electionTimeoutMax:
-		return invalid("election-timeout", "%v is too long", c.ElectionTimeout).fix("stay below %v", electionTimeoutMax)
+		return invalid("election-timeout", "%v is too long", c.ElectionTimeout).fix("the maximum is %v", electionTimeoutMax)
 	case c.SequencerProof != ProofLease && c.SequencerProof != ProofQuorum:
-		return invalid("sequencer-proof", "is %q", c.SequencerProof).fix("use lease or quorum")
+		return invalid("sequencer-proof", "invalid value %q", c.SequencerProof).fix("expected lease or quorum")
 	case !slices.Contains([]LeaderPolicy{LeadersAuto, LeadersGathered, LeadersSpread}, c.LeaderPolicy):
-		return invalid("leader-policy", "is %q", c.LeaderPolicy).fix("use auto, gathered or spread")
+		return invalid("leader-policy", "invalid value %q", c.LeaderPolicy).fix("expected auto, gathered or spread")
 	case !slices.Contains(audit.Levels, c.Audit):
-		return invalid("audit", "is %q", c.Audit).fix("use off, changes or writes")
+		return invalid("audit", "invalid value %q", c.Audit).fix("expected off, changes or writes")
 	}
 	return nil
 }
@@ -240,34 +240,34 @@ const (
 func (c *Config) checkLimits() *ConfigError {
 	switch {
 	case c.ClientTransport != TransportGRPCGo && c.ClientTransport != TransportPontoon:
-		return invalid("client-transport", "%q is none", c.ClientTransport).
-			fix("use %s or %s", TransportGRPCGo, TransportPontoon)
+		return invalid("client-transport", "invalid value %q", c.ClientTransport).
+			fix("expected %s or %s", TransportGRPCGo, TransportPontoon)
 	case c.MaxTxnOps == 0:
-		return invalid("max-txn-ops", "is 0").fix("128 is etcd's default")
+		return invalid("max-txn-ops", "must be positive").fix("etcd's default is 128")
 	case c.MaxRequestBytes == 0 || c.MaxRequestBytes > RequestBytesMax:
-		return invalid("max-request-bytes", "%d is out of range", c.MaxRequestBytes).fix("stay between 1 and %d", RequestBytesMax)
+		return invalid("max-request-bytes", "%d is out of range", c.MaxRequestBytes).fix("expected 1 to %d", RequestBytesMax)
 	case c.MemoryLimit < 0 || c.MemoryLimit > 0 && c.MemoryLimit < memoryLimitMin:
-		return invalid("memory-limit", "%d is too little", c.MemoryLimit).
-			fix("give the node at least %d MiB, or 0 for no limit", memoryLimitMin>>20)
+		return invalid("memory-limit", "%d is too small", c.MemoryLimit).
+			fix("use at least %d MiB, or 0 for no limit", memoryLimitMin>>20)
 	case c.CacheBytes < 0 || c.CacheBytes > 0 && c.CacheBytes < 1<<20:
-		return invalid("engine-cache-bytes", "%d is too small", c.CacheBytes).fix("give the cache at least 1 MiB")
+		return invalid("engine-cache-bytes", "%d is too small", c.CacheBytes).fix("use at least 1 MiB")
 	case c.Compactions < 0:
 		return invalid("engine-compactions", "%d is negative", c.Compactions).fix("use 0 for the default")
 	case c.SnapshotBytesPerSecond != 0 && c.SnapshotBytesPerSecond < 1<<20:
 		return invalid("snapshot-rate", "%d bytes per second is too slow", c.SnapshotBytesPerSecond).fix("use at least 1MiB")
 	case c.Tracing.Enabled && (c.Tracing.PerMillion < 0 || c.Tracing.PerMillion > tracing.Million):
 		return invalid("distributed-tracing-sampling-rate", "%d is out of range", c.Tracing.PerMillion).
-			fix("it counts requests of a million: 1000 traces one of a thousand")
+			fix("the rate is per million: 1000 traces one request in a thousand")
 	case c.MemTableBytes > 0 && c.MemTableBytes < memTableBytesMin || c.MemTableBytes > memTableBytesMax:
 		return invalid("engine-memtable-bytes", "%d is out of range", c.MemTableBytes).
-			fix("stay between %d and %d", memTableBytesMin, memTableBytesMax)
+			fix("expected %d to %d", memTableBytesMin, memTableBytesMax)
 	}
 	return nil
 }
 
 func (c *Config) checkAuth() *ConfigError {
 	if _, err := c.tokens(); err != nil {
-		return invalid("auth-token", "%v", err).fix("simple needs no options, and jwt the files of its keys")
+		return invalid("auth-token", "%v", err).fix("expected simple, or jwt with the paths of its key files")
 	}
 	return nil
 }
@@ -287,17 +287,17 @@ func (c *Config) checkTLS() *ConfigError {
 	}
 	for _, p := range pairs {
 		if (p.cert == "") != (p.key == "") {
-			return invalid(p.prefix+"cert-file", "and --%skey-file go together", p.prefix).fix("set both or neither")
+			return invalid(p.prefix+"cert-file", "must be set together with --%skey-file", p.prefix).fix("set both or neither")
 		}
 		hasCert := p.cert != "" || p.auto
 		for _, u := range p.urls {
 			if secureURL(u) && !hasCert {
-				return invalid(p.prefix+"cert-file", "is missing, but the node is to listen on %s", u.String()).
+				return invalid(p.prefix+"cert-file", "is required to listen on %s", u.String()).
 					fix("set --%scert-file and --%skey-file, or --%sauto-tls", p.prefix, p.prefix, p.prefix)
 			}
 		}
 		if p.auth && p.ca == "" && !p.auto && slices.ContainsFunc(p.urls, secureURL) {
-			return invalid(p.prefix+"client-cert-auth", "needs to know whom to trust").fix("set --%strusted-ca-file", p.prefix)
+			return invalid(p.prefix+"client-cert-auth", "requires a trusted CA").fix("set --%strusted-ca-file", p.prefix)
 		}
 	}
 	return nil

@@ -43,7 +43,7 @@ func (o *serverOptions) resolve(environ []string) (_ *serverOptions, warnings []
 			return nil, nil, err
 		}
 		if len(shadowed) > 0 {
-			warnings = append(warnings, fmt.Sprintf("%s: not looked at because of --config-file", strings.Join(shadowed, ", ")))
+			warnings = append(warnings, fmt.Sprintf("%s: ignored because --config-file is set", strings.Join(shadowed, ", ")))
 		}
 	} else if warnings, err = o.readEnv(env); err != nil {
 		return nil, nil, err
@@ -109,7 +109,7 @@ func (o *serverOptions) readEnv(env map[string]string) (warnings []string, err e
 			}
 			if f.Changed {
 				if fromFlag {
-					warnings = append(warnings, fmt.Sprintf("%s: not looked at because --%s is set", key, f.Name))
+					warnings = append(warnings, fmt.Sprintf("%s: ignored because --%s takes precedence", key, f.Name))
 				}
 				continue
 			}
@@ -128,7 +128,7 @@ func (o *serverOptions) readEnv(env map[string]string) (warnings []string, err e
 		}
 	}
 	if slices.Sort(unknown); len(unknown) > 0 {
-		warnings = append(warnings, strings.Join(unknown, ", ")+": no setting has this name; the variable is ignored")
+		warnings = append(warnings, strings.Join(unknown, ", ")+": unknown setting; the variable is ignored")
 	}
 	return warnings, err
 }
@@ -182,10 +182,10 @@ func (o *serverOptions) readFile(path string) (warnings []string, err error) {
 		return nil, fmt.Errorf("--config-file: %s: line %d is not UTF-8; save the file as UTF-8", path, line)
 	}
 	if err := yaml.Unmarshal(raw, &values, asNumbers); err != nil {
-		return nil, fmt.Errorf("--config-file: %s is not YAML: %w", path, err)
+		return nil, fmt.Errorf("--config-file: %s is not valid YAML: %w", path, err)
 	}
 	if len(values) == 0 {
-		warnings = append(warnings, path+" has no settings: all defaults count")
+		warnings = append(warnings, path+" contains no settings; using the defaults")
 	}
 	entries, err := flatten(values)
 	if err != nil {
@@ -194,7 +194,7 @@ func (o *serverOptions) readFile(path string) (warnings []string, err error) {
 	for _, e := range entries {
 		f := o.flags.Lookup(e.flag)
 		if f == nil || !isSetting(f) {
-			warnings = append(warnings, fmt.Sprintf("%s: %s: no setting has this name; the key is ignored", path, e.key))
+			warnings = append(warnings, fmt.Sprintf("%s: %s: unknown setting; the key is ignored", path, e.key))
 			continue
 		}
 		text, err := fileValue(f, e.value)
@@ -239,7 +239,7 @@ func flatten(values map[string]any) (out []fileEntry, err error) {
 				out = append(out, fileEntry{key + "." + k, rename(strings.ToLower(k)), section[k]})
 			}
 		case v != nil:
-			return nil, fmt.Errorf("%s is not a section with keys of its own", key)
+			return nil, fmt.Errorf("%s does not accept nested keys", key)
 		}
 	}
 	return out, nil
@@ -270,13 +270,13 @@ func fileValue(f *pflag.Flag, v any) (string, error) {
 		if f.Value.Type() == "duration" {
 			ns, err := strconv.ParseInt(v.String(), 10, 64)
 			if err != nil {
-				return "", fmt.Errorf("%v is not a number of nanoseconds", v)
+				return "", fmt.Errorf("invalid value %v: expected a number of nanoseconds", v)
 			}
 			return time.Duration(ns).String(), nil
 		}
 		return v.String(), nil
 	}
-	return "", fmt.Errorf("%v is not a value for it", v)
+	return "", fmt.Errorf("invalid value %v", v)
 }
 
 // checkInert returns a warning for each flag that was set and has no effect.
@@ -291,7 +291,7 @@ func (o *serverOptions) checkInert() (warnings []string, err error) {
 		case f.refuse:
 			return nil, fmt.Errorf("--%s: %s", f.name, f.why)
 		default:
-			warnings = append(warnings, fmt.Sprintf("--%s does nothing: %s", f.name, f.why))
+			warnings = append(warnings, fmt.Sprintf("--%s has no effect: %s", f.name, f.why))
 		}
 	}
 	return warnings, nil
@@ -334,7 +334,7 @@ func (o *serverOptions) finish(fromFile bool) (err error) {
 func (o *serverOptions) oddities() (warnings []string) {
 	c := &o.cfg
 	if c.MaxRequestBytes > node.RequestBytesMax {
-		warnings = append(warnings, fmt.Sprintf("--max-request-bytes: %d is taken as %d, the most that a request may have", c.MaxRequestBytes, node.RequestBytesMax))
+		warnings = append(warnings, fmt.Sprintf("--max-request-bytes: %d exceeds the maximum; using %d", c.MaxRequestBytes, node.RequestBytesMax))
 		c.MaxRequestBytes = node.RequestBytesMax
 	}
 	for _, t := range []struct {
@@ -344,7 +344,7 @@ func (o *serverOptions) oddities() (warnings []string) {
 	}{{"", &c.ClientTLS, c.ListenClientURLs}, {"peer-", &c.PeerTLS, c.ListenPeerURLs}} {
 		for _, u := range t.urls {
 			if u.Scheme == "http" && (t.info.CertFile != "" || t.info.ClientCertAuth) {
-				warnings = append(warnings, fmt.Sprintf("--%scert-file, --%sclient-cert-auth: not used at %s, which is without TLS", t.flag, t.flag, u.String()))
+				warnings = append(warnings, fmt.Sprintf("--%scert-file, --%sclient-cert-auth: ignored for %s, which does not use TLS", t.flag, t.flag, u.String()))
 			}
 		}
 	}
@@ -360,7 +360,7 @@ func (o *serverOptions) oddities() (warnings []string) {
 		warnings = append(warnings, "--wal-dir is only read by a migration from etcd: put --data-dir on the disk that syncs fastest")
 	}
 	if slices.Contains(c.Origins, "*") {
-		warnings = append(warnings, "--cors=*: every web page can read and change the data, if it is open in a browser that reaches this node")
+		warnings = append(warnings, "--cors=*: any web page opened in a browser that can reach this node can read and modify its data")
 	}
 	return warnings
 }
@@ -379,7 +379,7 @@ func (o *serverOptions) finishTLS() error {
 		return fmt.Errorf("--tls-max-version: %w; use TLS1.2 or TLS1.3", err)
 	}
 	if most != 0 && least > most {
-		return fmt.Errorf("--tls-min-version: %s is above --tls-max-version %s; lower it or raise the other", o.tls.min, o.tls.max)
+		return fmt.Errorf("--tls-min-version: %s is higher than --tls-max-version %s; change one of them", o.tls.min, o.tls.max)
 	}
 	for _, t := range []*transport.TLSInfo{&o.cfg.ClientTLS, &o.cfg.PeerTLS} {
 		t.CipherSuites, t.MinVersion, t.MaxVersion = suites, least, most

@@ -43,14 +43,14 @@ func newServerOptions() *serverOptions {
 	o.cfg.DataDir = "" // the default depends on the name
 	o.memberFlags(o.group("Member"))
 	o.clusterFlags(o.group("Clustering (all nodes of a new cluster must agree on these)"))
-	o.importFlags(o.group("Import (counts only if the data directory is empty)"))
+	o.importFlags(o.group("Import (applies only if the data directory is empty)"))
 	o.limitFlags(o.group("Limits"))
-	o.clientTLSFlags(o.group("Security of clients"))
-	o.peerTLSFlags(o.group("Security between nodes"))
+	o.clientTLSFlags(o.group("Client security"))
+	o.peerTLSFlags(o.group("Peer security"))
 	o.log.register(o.group("Logging and monitoring"))
 	o.monitorFlags(o.groups[len(o.groups)-1].flags)
 	o.tracingFlags(o.group("Distributed tracing"))
-	o.engineFlags(o.group("Pontoon's own"))
+	o.engineFlags(o.group("Storage engine and replication"))
 	for _, g := range o.groups {
 		o.flags.AddFlagSet(g.flags)
 	}
@@ -83,65 +83,77 @@ func (o *serverOptions) group(title string) *pflag.FlagSet {
 func (o *serverOptions) memberFlags(fs *pflag.FlagSet) {
 	c := &o.cfg
 	urls := func(name string, to *[]url.URL, help string) { fs.Var(urlsValue{name, to}, name, help) }
-	fs.StringVar(&c.Name, "name", c.Name, "this node's name in --initial-cluster")
-	fs.StringVar(&c.DataDir, "data-dir", "", "directory of this node's data (default ${name}.pontoon, or ${name}.etcd if only that exists)")
-	fs.StringVar(&c.EtcdWALDir, "wal-dir", "", "etcd's WAL directory, which a migration reads; Pontoon's own log is in --data-dir")
+	fs.StringVar(&c.Name, "name", c.Name, "name of this node, as listed in --initial-cluster")
+	fs.StringVar(&c.DataDir, "data-dir", "", "path to the data directory (default ${name}.pontoon, or ${name}.etcd if only that exists)")
+	fs.StringVar(&c.EtcdWALDir, "wal-dir", "", "path to etcd's WAL directory, read only during a migration; Pontoon "+
+		"keeps its own WAL in --data-dir")
 	fs.StringVar(&c.OwnerSocket, "owner-socket", node.OwnerSocketAuto,
 		"when to create "+node.OwnerSocketName+" in the data directory: auto (once auth is enabled), always or never")
-	urls("listen-client-urls", &c.ListenClientURLs, "where to listen for clients")
-	urls("listen-client-http-urls", &c.ListenHTTPURLs, "where to serve HTTP alone, the JSON API included, besides the client URLs")
-	fs.BoolVar(&c.Gateway, "enable-grpc-gateway", c.Gateway, "serve the API as JSON, too, under /v3/")
+	urls("listen-client-urls", &c.ListenClientURLs, "URLs to listen on for client traffic")
+	urls("listen-client-http-urls", &c.ListenHTTPURLs, "additional URLs to listen on for HTTP-only client traffic, "+
+		"including the JSON API")
+	fs.BoolVar(&c.Gateway, "enable-grpc-gateway", c.Gateway, "serve the JSON API under /v3/")
 	fs.BoolVar(&c.Console, "enable-console", c.Console,
-		"serve the web console at /console/; it needs --enable-grpc-gateway")
+		"serve the web console at /console/ (requires --enable-grpc-gateway)")
 	fs.StringVar(&c.ClientTransport, "client-transport", c.ClientTransport,
-		"which server speaks gRPC with clients: pontoon, or grpc-go, which needs more CPU")
-	urls("advertise-client-urls", &c.AdvertiseClientURLs, "how clients reach this node")
-	urls("listen-peer-urls", &c.ListenPeerURLs, "where to listen for the other nodes")
-	fs.Var(millisValue{&c.HeartbeatInterval}, "heartbeat-interval", "milliseconds between heartbeats")
-	fs.Var(millisValue{&c.ElectionTimeout}, "election-timeout", "milliseconds of silence after which a leader is taken for dead")
-	fs.DurationVar(&c.KeepAliveMinTime, "grpc-keepalive-min-time", c.KeepAliveMinTime, "a client that pings more often is disconnected")
-	fs.DurationVar(&c.KeepAliveInterval, "grpc-keepalive-interval", c.KeepAliveInterval, "time between the node's own pings to clients (0: none)")
-	fs.DurationVar(&c.KeepAliveTimeout, "grpc-keepalive-timeout", c.KeepAliveTimeout, "time a client has to answer a ping")
-	fs.BoolVar(&c.ReusePort, "socket-reuse-port", false, "let several processes listen on the same ports (SO_REUSEPORT)")
-	fs.BoolVar(&c.ReuseAddress, "socket-reuse-address", false, "listen on addresses in TIME_WAIT (always the case)")
-	fs.StringVar(&o.configFile, "config-file", "", "YAML file of these settings; flags and environment variables are then not looked at")
+		"gRPC server implementation for clients: pontoon, or grpc-go (uses more CPU)")
+	urls("advertise-client-urls", &c.AdvertiseClientURLs, "client URLs to advertise to clients and other nodes")
+	urls("listen-peer-urls", &c.ListenPeerURLs, "URLs to listen on for peer traffic")
+	fs.Var(millisValue{&c.HeartbeatInterval}, "heartbeat-interval", "Raft heartbeat interval, in milliseconds")
+	fs.Var(millisValue{&c.ElectionTimeout}, "election-timeout", "time without a heartbeat before a leader is considered "+
+		"failed, in milliseconds")
+	fs.DurationVar(&c.KeepAliveMinTime, "grpc-keepalive-min-time", c.KeepAliveMinTime, "minimum interval between client pings; "+
+		"clients that ping more often are disconnected")
+	fs.DurationVar(&c.KeepAliveInterval, "grpc-keepalive-interval", c.KeepAliveInterval, "interval between the server's keepalive "+
+		"pings to clients (0: disabled)")
+	fs.DurationVar(&c.KeepAliveTimeout, "grpc-keepalive-timeout", c.KeepAliveTimeout, "time to wait for a ping response before "+
+		"closing a client connection")
+	fs.BoolVar(&c.ReusePort, "socket-reuse-port", false, "allow several processes to listen on the same ports (SO_REUSEPORT)")
+	fs.BoolVar(&c.ReuseAddress, "socket-reuse-address", false, "allow listening on addresses in TIME_WAIT (always enabled)")
+	fs.StringVar(&o.configFile, "config-file", "", "path to a YAML configuration file; if set, other flags and "+
+		"environment variables are ignored")
 }
 
 func (o *serverOptions) clusterFlags(fs *pflag.FlagSet) {
 	c := &o.cfg
-	fs.Var(urlsValue{"initial-advertise-peer-urls", &c.AdvertisePeerURLs}, "initial-advertise-peer-urls", "how the other nodes reach this one")
-	fs.StringVar(&o.cluster, "initial-cluster", "", "every node of the new cluster, name=URL,… (default: this node alone)")
-	fs.StringVar(&c.InitialClusterState, "initial-cluster-state", c.InitialClusterState, "new, or existing (after etcdctl member add)")
+	fs.Var(urlsValue{"initial-advertise-peer-urls", &c.AdvertisePeerURLs}, "initial-advertise-peer-urls", "peer URLs to advertise to the other nodes")
+	fs.StringVar(&o.cluster, "initial-cluster", "", "nodes that bootstrap the cluster, as name=URL,… (default: only this node)")
+	fs.StringVar(&c.InitialClusterState, "initial-cluster-state", c.InitialClusterState, "initial cluster state: new, or existing "+
+		"(after etcdctl member add)")
 	fs.StringVar(&c.DiscoverySRV, "discovery-srv", "", "domain whose DNS SRV records list the members, instead of --initial-cluster")
-	fs.StringVar(&c.DiscoverySRVName, "discovery-srv-name", "", "suffix of the service name in those records")
+	fs.StringVar(&c.DiscoverySRVName, "discovery-srv-name", "", "service name suffix for the --discovery-srv lookup")
 	fs.StringSliceVar(&c.Join, "join", nil,
-		"join the cluster of which a node has this peer address; with --initial-cluster, the nodes listed there found it first")
-	fs.DurationVar(&c.Balance.RepairAfter, "repair-after", 5*time.Minute, "how long a node may be silent before its replicas are replaced")
-	fs.Var(labelsValue{&c.Labels}, "node-labels", "where this node is (region=eu,zone=a,rack=7): replicas are spread over these")
-	fs.StringVar(&c.InitialClusterToken, "initial-cluster-token", c.InitialClusterToken, "tells clusters with the same addresses apart")
+		"peer addresses of a cluster to join; with --initial-cluster, the listed nodes bootstrap the cluster")
+	fs.DurationVar(&c.Balance.RepairAfter, "repair-after", 5*time.Minute, "how long a node can be unreachable before its "+
+		"replicas are replaced")
+	fs.Var(labelsValue{&c.Labels}, "node-labels", "locality labels to spread replicas across, such as region=eu,zone=a,rack=7")
+	fs.StringVar(&c.InitialClusterToken, "initial-cluster-token", c.InitialClusterToken, "bootstrap token that distinguishes "+
+		"clusters with the same addresses")
 	fs.BoolVar(&c.ForceNewCluster, "force-new-cluster", false,
-		"after quorum is lost, make this member a cluster of one; it needs a replica of every range")
-	fs.Var(splitsValue{&c.InitialSplits}, "initial-splits", "cut the user keys into n ranges, or at these keys (k1,k2,…)")
-	fs.IntVar(&c.Replicas, "replicas", 0, "replication factor of a new cluster (default: one copy for each member, up to 5)")
+		"after quorum loss, restart as a single-member cluster; this node must have a replica of every range")
+	fs.Var(splitsValue{&c.InitialSplits}, "initial-splits", "number of initial ranges, or comma-separated keys to split at")
+	fs.IntVar(&c.Replicas, "replicas", 0, "replication factor of a new cluster (default: one replica per member, up to 5)")
 }
 
 func (o *serverOptions) limitFlags(fs *pflag.FlagSet) {
 	c := &o.cfg
-	fs.UintVar(&c.MaxTxnOps, "max-txn-ops", c.MaxTxnOps, "operations in one transaction")
+	fs.UintVar(&c.MaxTxnOps, "max-txn-ops", c.MaxTxnOps, "maximum number of operations in a transaction")
 	fs.UintVar(&c.MaxLearners, "max-learners", c.MaxLearners,
-		"members without a vote that the cluster may have")
-	fs.UintVar(&c.MaxRequestBytes, "max-request-bytes", c.MaxRequestBytes, "size of one client request")
-	fs.Uint32Var(&c.MaxConcurrentStreams, "max-concurrent-streams", c.MaxConcurrentStreams, "streams of one client connection")
-	fs.DurationVar(&c.WatchProgressInterval, "watch-progress-notify-interval", c.WatchProgressInterval, "time between notifications of progress to watchers that ask for them")
-	fs.Int64Var(&c.WatchBufferBytes, "watch-buffer-bytes", c.WatchBufferBytes, "bytes that may wait to be sent to watchers")
+		"maximum number of learner (non-voting) members")
+	fs.UintVar(&c.MaxRequestBytes, "max-request-bytes", c.MaxRequestBytes, "maximum size of a client request, in bytes")
+	fs.Uint32Var(&c.MaxConcurrentStreams, "max-concurrent-streams", c.MaxConcurrentStreams, "maximum concurrent streams per client connection")
+	fs.DurationVar(&c.WatchProgressInterval, "watch-progress-notify-interval", c.WatchProgressInterval, "interval between progress notifications "+
+		"to watchers that request them")
+	fs.Int64Var(&c.WatchBufferBytes, "watch-buffer-bytes", c.WatchBufferBytes, "maximum size of events buffered for watchers, in bytes")
 	fs.Var(sizeValue{&c.MemoryLimit}, "memory-limit",
-		"memory of this node, as in 4GiB: requests for which there is none wait or are refused "+
-			"(0: no limit; default three quarters of what the machine or the container has)")
-	fs.Int64Var(&c.QuotaBytes, "quota-backend-bytes", c.QuotaBytes, "size of this node's data from which on writes are refused (0: no limit but the disk's)")
+		"memory limit of this node, such as 4GiB; requests that would exceed it are queued or rejected (0: no limit; "+
+			"default: 75% of the machine's or container's memory)")
+	fs.Int64Var(&c.QuotaBytes, "quota-backend-bytes", c.QuotaBytes, "data size in bytes at which this node rejects "+
+		"writes (0: limited only by the disk)")
 	fs.StringVar(&o.compaction.retention, "auto-compaction-retention", "0",
-		"how much of the past to keep: hours, or a time as in 30m; with revision, revisions (0: all)")
+		"history to retain: hours or a duration such as 30m in periodic mode, a revision count in revision mode (0: no auto-compaction)")
 	fs.StringVar(&o.compaction.mode, "auto-compaction-mode", node.CompactPeriodic,
-		"what that counts: periodic or revision")
+		"unit of --auto-compaction-retention: periodic (time) or revision")
 }
 
 // olderNames registers settings a second time, under the names that they had in etcd until 3.6.
@@ -155,54 +167,62 @@ func (o *serverOptions) olderNames(names ...string) {
 
 func (o *serverOptions) clientTLSFlags(fs *pflag.FlagSet) {
 	t := &o.cfg.ClientTLS
-	fs.StringVar(&t.CertFile, "cert-file", "", "certificate of the client listener")
-	fs.StringVar(&t.KeyFile, "key-file", "", "its key")
-	fs.StringVar(&t.TrustedCAFile, "trusted-ca-file", "", "CA that client certificates must come from")
-	fs.BoolVar(&t.ClientCertAuth, "client-cert-auth", false, "clients must show a certificate")
-	fs.StringVar(&t.CRLFile, "client-crl-file", "", "client certificates that were revoked")
-	fs.Var(cli.ListValue{To: &t.AllowedHostnames}, "client-cert-allowed-hostname", "names one of which a client certificate must carry")
-	fs.StringVar(&t.ClientCertFile, "client-cert-file", "", "certificate this node shows as a client, if another one")
-	fs.StringVar(&t.ClientKeyFile, "client-key-file", "", "its key")
-	fs.Var(originsValue{&o.cfg.Origins}, "cors", "web sites whose pages may use the API from a browser (*: all; default: none)")
-	fs.Var(cli.ListValue{To: &o.cfg.Hosts}, "host-whitelist", "names by which HTTP requests without TLS may call this node (default: any)")
-	fs.BoolVar(&o.cfg.ClientAutoTLS, "auto-tls", false, "make a certificate for the client listener")
+	fs.StringVar(&t.CertFile, "cert-file", "", "path to the server's TLS certificate for client connections")
+	fs.StringVar(&t.KeyFile, "key-file", "", "path to the server's TLS private key")
+	fs.StringVar(&t.TrustedCAFile, "trusted-ca-file", "", "path to the CA bundle that verifies client certificates")
+	fs.BoolVar(&t.ClientCertAuth, "client-cert-auth", false, "require clients to present a valid TLS certificate (mTLS)")
+	fs.StringVar(&t.CRLFile, "client-crl-file", "", "path to the revocation list for client certificates")
+	fs.Var(cli.ListValue{To: &t.AllowedHostnames}, "client-cert-allowed-hostname", "accept only client certificates that "+
+		"are valid for one of these hostnames")
+	fs.StringVar(&t.ClientCertFile, "client-cert-file", "", "path to the TLS certificate that this node presents as a "+
+		"client (default: --cert-file)")
+	fs.StringVar(&t.ClientKeyFile, "client-key-file", "", "path to the private key for --client-cert-file")
+	fs.Var(originsValue{&o.cfg.Origins}, "cors", "origins allowed to call the API from a browser (*: all; default: none)")
+	fs.Var(cli.ListValue{To: &o.cfg.Hosts}, "host-whitelist", "hostnames accepted in the Host header of non-TLS HTTP "+
+		"requests (default: any)")
+	fs.BoolVar(&o.cfg.ClientAutoTLS, "auto-tls", false, "generate a self-signed certificate for client connections")
 	a := &o.cfg.Auth
 	fs.StringVar(&a.AuthToken, "auth-token", a.AuthToken,
-		"what users get for their password: simple, or "+
-			"jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256,ttl=10m")
+		"auth token type: simple, or jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256,ttl=10m")
 	fs.UintVar(&a.AuthTokenTTL, "auth-token-ttl", a.AuthTokenTTL,
-		"seconds that a simple token stays good without use")
+		"idle time after which a simple auth token expires, in seconds")
 	fs.UintVar(&a.BcryptCost, "bcrypt-cost", a.BcryptCost,
-		"cost of hashing a password, 4 to 31: each step doubles the time")
+		"bcrypt cost for password hashes, 4 to 31; each increment doubles the time")
 }
 
 func (o *serverOptions) peerTLSFlags(fs *pflag.FlagSet) {
 	t := &o.cfg.PeerTLS
-	fs.StringVar(&t.CertFile, "peer-cert-file", "", "certificate of the peer listener")
-	fs.StringVar(&t.KeyFile, "peer-key-file", "", "its key")
-	fs.StringVar(&t.TrustedCAFile, "peer-trusted-ca-file", "", "CA that the other nodes' certificates must come from")
-	fs.BoolVar(&t.ClientCertAuth, "peer-client-cert-auth", false, "the other nodes must show a certificate")
-	fs.StringVar(&t.CRLFile, "peer-crl-file", "", "peer certificates that were revoked")
-	fs.Var(cli.ListValue{To: &t.AllowedCNs}, "peer-cert-allowed-cn", "common names one of which a peer certificate must carry")
-	fs.Var(cli.ListValue{To: &t.AllowedHostnames}, "peer-cert-allowed-hostname", "names one of which a peer certificate must carry")
-	fs.BoolVar(&t.SkipClientSANVerify, "peer-skip-client-san-verification", false, "do not check the names in peer certificates")
-	fs.StringVar(&t.ClientCertFile, "peer-client-cert-file", "", "certificate this node shows to the others, if another one")
-	fs.StringVar(&t.ClientKeyFile, "peer-client-key-file", "", "its key")
-	fs.BoolVar(&o.cfg.PeerAutoTLS, "peer-auto-tls", false, "make a certificate for the peer listener")
-	fs.UintVar(&o.cfg.SelfSignedYears, "self-signed-cert-validity", o.cfg.SelfSignedYears, "years a certificate made here is valid")
-	fs.Var(cli.ListValue{To: &o.tls.cipherSuites}, "cipher-suites", "TLS cipher suites of both listeners (default: Go's)")
-	fs.StringVar(&o.tls.min, "tls-min-version", "TLS1.2", "least TLS version, TLS1.2 or TLS1.3")
-	fs.StringVar(&o.tls.max, "tls-max-version", "", "greatest TLS version, TLS1.2 or TLS1.3 (default: Go's)")
+	fs.StringVar(&t.CertFile, "peer-cert-file", "", "path to the TLS certificate for peer connections")
+	fs.StringVar(&t.KeyFile, "peer-key-file", "", "path to the TLS private key for peer connections")
+	fs.StringVar(&t.TrustedCAFile, "peer-trusted-ca-file", "", "path to the CA bundle that verifies peer certificates")
+	fs.BoolVar(&t.ClientCertAuth, "peer-client-cert-auth", false, "require peers to present a valid TLS certificate (mTLS)")
+	fs.StringVar(&t.CRLFile, "peer-crl-file", "", "path to the revocation list for peer certificates")
+	fs.Var(cli.ListValue{To: &t.AllowedCNs}, "peer-cert-allowed-cn", "accept only peer certificates with one of these common names")
+	fs.Var(cli.ListValue{To: &t.AllowedHostnames}, "peer-cert-allowed-hostname", "accept only peer certificates that are "+
+		"valid for one of these hostnames")
+	fs.BoolVar(&t.SkipClientSANVerify, "peer-skip-client-san-verification", false, "skip verification of the subject "+
+		"alternative names in peer client certificates")
+	fs.StringVar(&t.ClientCertFile, "peer-client-cert-file", "", "path to the TLS certificate for outgoing peer "+
+		"connections (default: --peer-cert-file)")
+	fs.StringVar(&t.ClientKeyFile, "peer-client-key-file", "", "path to the private key for --peer-client-cert-file")
+	fs.BoolVar(&o.cfg.PeerAutoTLS, "peer-auto-tls", false, "generate a self-signed certificate for peer connections")
+	fs.UintVar(&o.cfg.SelfSignedYears, "self-signed-cert-validity", o.cfg.SelfSignedYears, "validity of the certificates from "+
+		"--auto-tls and --peer-auto-tls, in years")
+	fs.Var(cli.ListValue{To: &o.tls.cipherSuites}, "cipher-suites", "TLS cipher suites for client and peer connections "+
+		"(default: Go's defaults)")
+	fs.StringVar(&o.tls.min, "tls-min-version", "TLS1.2", "minimum TLS version: TLS1.2 or TLS1.3")
+	fs.StringVar(&o.tls.max, "tls-max-version", "", "maximum TLS version: TLS1.2 or TLS1.3 (default: Go's default)")
 }
 
 func (o *serverOptions) monitorFlags(fs *pflag.FlagSet) {
 	c := &o.cfg
-	fs.Var(urlsValue{"listen-metrics-urls", &c.ListenMetricsURLs}, "listen-metrics-urls", "where to serve /metrics and /health besides the client URLs")
+	fs.Var(urlsValue{"listen-metrics-urls", &c.ListenMetricsURLs}, "listen-metrics-urls", "additional URLs to serve /metrics and /health on")
 	fs.Var(metricsValue{&c.ExtensiveMetrics}, "metrics",
-		"extensive adds grpc_server_handling_seconds, the duration of all calls")
-	fs.DurationVar(&c.SlowRequest, "warning-unary-request-duration", c.SlowRequest, "log requests that take longer")
+		"metrics detail: basic, or extensive to add the grpc_server_handling_seconds histogram")
+	fs.DurationVar(&c.SlowRequest, "warning-unary-request-duration", c.SlowRequest, "log a warning for requests that take "+
+		"longer than this")
 	fs.StringVar((*string)(&c.Audit), "audit", string(c.Audit),
-		"which calls the audit log has: off, changes (by operators, and refusals), or writes, too")
+		"audit log level: off, changes (administrative changes and denied requests), or writes (also all writes)")
 	fs.BoolVar(&c.Pprof, "enable-pprof", false, "serve /debug/pprof/ on the client URLs")
 	fs.BoolVar(&o.version, "version", false, "print the version and exit")
 }
@@ -210,27 +230,28 @@ func (o *serverOptions) monitorFlags(fs *pflag.FlagSet) {
 func (o *serverOptions) tracingFlags(fs *pflag.FlagSet) {
 	t := &o.cfg.Tracing
 	fs.BoolVar(&t.Enabled, "enable-distributed-tracing", false,
-		"send traces of requests to an OpenTelemetry collector")
-	fs.StringVar(&t.Address, "distributed-tracing-address", t.Address, "where the collector is, without TLS")
+		"export request traces to an OpenTelemetry collector")
+	fs.StringVar(&t.Address, "distributed-tracing-address", t.Address, "address of the OpenTelemetry collector (no TLS)")
 	fs.StringVar(&t.Service, "distributed-tracing-service-name", t.Service,
-		"what the traces are called; the same for all nodes")
-	fs.StringVar(&t.Instance, "distributed-tracing-instance-id", "", "what this node is called in them")
+		"service name in traces; use the same name on all nodes")
+	fs.StringVar(&t.Instance, "distributed-tracing-instance-id", "", "instance ID of this node in traces")
 	fs.IntVar(&t.PerMillion, "distributed-tracing-sampling-rate", 0,
-		"requests that are traced, of a million, besides those that their clients trace")
+		"requests to sample per million, in addition to those that clients trace")
 }
 
 func (o *serverOptions) engineFlags(fs *pflag.FlagSet) {
 	c := &o.cfg
 	fs.Int64Var(&c.CacheBytes, "engine-cache-bytes", c.CacheBytes,
-		"block cache of the storage engine, including memtables; the default grows with a --memory-limit above 16GiB")
+		"size of the storage engine's block cache in bytes, including memtables; the default grows with a --memory-limit above 16GiB")
 	fs.Uint64Var(&c.MemTableBytes, "engine-memtable-bytes", c.MemTableBytes,
-		"size of one memtable of the storage engine; the default grows with the block cache")
+		"size of each storage engine memtable in bytes; the default grows with the block cache")
 	fs.IntVar(&c.Compactions, "engine-compactions", 0,
-		"maximum concurrent compactions of the storage engine (0: 2 to 16, by processors and cache size)")
+		"maximum concurrent storage engine compactions (0: 2 to 16, based on CPUs and cache size)")
 	fs.Var(sizeValue{&c.SnapshotBytesPerSecond}, "snapshot-rate",
-		"bytes per second of Raft snapshots that this node sends, as in 200MiB (default: 8MiB per processor, 32MiB to 512MiB)")
-	fs.IntVar(&c.Workers, "raft-workers", c.Workers, "workers that step Raft groups (0: one per processor)")
-	fs.StringVar((*string)(&c.SequencerProof), "sequencer-proof", string(c.SequencerProof), "what proves the sequencer: quorum, or lease, which is faster and trusts clocks: no paused or migrated machines")
+		"per-second limit on outgoing Raft snapshots, such as 200MiB (default: 8MiB per CPU, 32MiB to 512MiB)")
+	fs.IntVar(&c.Workers, "raft-workers", c.Workers, "number of Raft worker goroutines (0: one per CPU)")
+	fs.StringVar((*string)(&c.SequencerProof), "sequencer-proof", string(c.SequencerProof), "how the sequencer confirms its "+
+		"leadership: quorum, or lease (faster, but relies on clocks: unsafe if machines are paused or live-migrated)")
 	fs.StringVar((*string)(&c.LeaderPolicy), "leader-policy", string(c.LeaderPolicy),
-		"where range leaders go: gathered (on one node), spread, or auto (spread while that node is busy)")
+		"leader placement: gathered (colocated on one node), spread, or auto (spread while that node is busy)")
 }

@@ -95,7 +95,7 @@ func TestGatewayCanBeSwitchedOff(t *testing.T) {
 
 func TestInertFlagsWarnOrRefuse(t *testing.T) {
 	_, w := mustParse(t, []string{"--snapshot-count=5000", "--pre-vote", "--strict-reconfig-check=false"})
-	if len(w) != 2 || !strings.Contains(w[0]+w[1], "--snapshot-count does nothing") || !strings.Contains(w[0]+w[1], "--strict-reconfig-check") {
+	if len(w) != 2 || !strings.Contains(w[0]+w[1], "--snapshot-count has no effect") || !strings.Contains(w[0]+w[1], "--strict-reconfig-check") {
 		t.Errorf("warnings: %q", w)
 	}
 	for _, args := range [][]string{{"--discovery=https://example.com"}, {"--discovery-token=abc"}} {
@@ -111,7 +111,7 @@ func TestFlagsWinOverEnvironment(t *testing.T) {
 		t.Errorf("name %q, data dir %q, election %v", o.cfg.Name, o.cfg.DataDir, o.cfg.ElectionTimeout)
 	}
 	all := strings.Join(w, "\n")
-	if len(w) != 2 || !strings.Contains(all, "ETCD_NAME: not looked at") || !strings.Contains(all, "ETCD_NO_SUCH") {
+	if len(w) != 2 || !strings.Contains(all, "ETCD_NAME: ignored") || !strings.Contains(all, "ETCD_NO_SUCH") {
 		t.Errorf("warnings: %q", w)
 	}
 	if _, _, err := parse(t, nil, "ETCD_MAX_TXN_OPS=many"); err == nil || !strings.Contains(err.Error(), "ETCD_MAX_TXN_OPS") {
@@ -182,8 +182,8 @@ func TestConfigFile(t *testing.T) {
 			t.Errorf("%+v %+v", c.ClientTLS, c.PeerTLS)
 		}
 		all := strings.Join(w, "\n")
-		if !strings.Contains(all, "made-up") || !strings.Contains(all, "--snapshot-count does nothing") ||
-			!strings.Contains(all, how.shadowed+": not looked at because of --config-file") {
+		if !strings.Contains(all, "made-up") || !strings.Contains(all, "--snapshot-count has no effect") ||
+			!strings.Contains(all, how.shadowed+": ignored because --config-file") {
 			t.Errorf("warnings: %q", w)
 		}
 	}

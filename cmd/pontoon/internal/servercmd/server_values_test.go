@@ -22,7 +22,7 @@ func TestSettingsOfTheField(t *testing.T) {
 		env  []string
 		warn string // part of a warning; "" expects no warning
 	}{
-		{"variables that are no settings", nil, []string{"ETCD_NAME=n1", "ETCD_VERSION=3.4.1", "ETCD_IMAGE=x", "ETCDCTL_API=3", "PONTOON_SERVICE_HOST=10.0.0.1"}, "ETCD_IMAGE, ETCD_VERSION, PONTOON_SERVICE_HOST: no setting"},
+		{"variables that are no settings", nil, []string{"ETCD_NAME=n1", "ETCD_VERSION=3.4.1", "ETCD_IMAGE=x", "ETCDCTL_API=3", "PONTOON_SERVICE_HOST=10.0.0.1"}, "ETCD_IMAGE, ETCD_VERSION, PONTOON_SERVICE_HOST: unknown setting"},
 		{"quotes", nil, []string{`ETCD_NAME="n1"`, `ETCD_INITIAL_CLUSTER='n1=http://localhost:2380'`}, `--name: interpreting "\"n1\"" as "n1"`},
 		{"CRLF", nil, []string{"ETCD_NAME=n1\r", "ETCD_HEARTBEAT_INTERVAL=100\r", "ETCD_DATA_DIR=\r"}, "--heartbeat-interval"},
 		{"a byte-order mark", nil, []string{"\ufeffETCD_NAME=n1"}, ""},
@@ -32,8 +32,8 @@ func TestSettingsOfTheField(t *testing.T) {
 		{"a name for an address", []string{"--name=n1", "--initial-cluster=n1=http://127.0.0.1:2380"}, nil, ""},
 		{"a URL in upper case", []string{"--name=n1", "--initial-cluster=n1=HTTP://LOCALHOST:2380"}, nil, ""},
 		{"a URL twice", []string{"--name=n1", "--initial-advertise-peer-urls=http://localhost:2380,http://localhost:2380/", "--initial-cluster=n1=http://localhost:2380"}, nil, ""},
-		{"certificates for later", []string{"--name=n1", "--cert-file=no", "--key-file=no", "--client-cert-auth"}, nil, "not used at http://localhost:2379"},
-		{"large requests", []string{"--name=n1", "--max-request-bytes=33554432"}, nil, "--max-request-bytes: 33554432 is taken as 12582912"},
+		{"certificates for later", []string{"--name=n1", "--cert-file=no", "--key-file=no", "--client-cert-auth"}, nil, "ignored for http://localhost:2379"},
+		{"large requests", []string{"--name=n1", "--max-request-bytes=33554432"}, nil, "--max-request-bytes: 33554432 exceeds the maximum; using 12582912"},
 		{"flags of etcd 3.5", []string{"--name=n1", "--enable-v2=false", "--proxy=off", "--experimental-watch-progress-notify-interval=5s"}, nil, ""},
 	} {
 		o, w := mustParse(t, tc.args, tc.env...)
@@ -85,7 +85,7 @@ func TestConfigFileForms(t *testing.T) {
 			t.Errorf("%s: %q %q %v %v", how, c.Name, c.DataDir, c.HeartbeatInterval, c.ElectionTimeout)
 		}
 		if !slices.ContainsFunc(w, func(s string) bool {
-			return strings.Contains(s, " peer-transport-security.peer-client-cert-auth: no setting")
+			return strings.Contains(s, " peer-transport-security.peer-client-cert-auth: unknown setting")
 		}) {
 			t.Errorf("%s: warnings %q", how, w)
 		}
