@@ -93,6 +93,9 @@ func (c *cache) locate(into []*Route, span ids.Span) (routes []*Route, ok bool) 
 // learn takes over descriptors that are newer than the cached ones of their spans. It reports whether
 // anything changed.
 func (c *cache) learn(ds []*ids.Descriptor) (changed bool) {
+	if !slices.ContainsFunc(ds, c.lacks) {
+		return false // the usual case, which must not cost a pass over all ranges
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	old := *c.table.Load()
@@ -128,6 +131,15 @@ func (c *cache) learn(ds []*ids.Descriptor) (changed bool) {
 	}
 	c.table.Store(&table)
 	return true
+}
+
+// lacks reports whether a descriptor may be newer than the cached one. A range keeps its first key for life.
+func (c *cache) lacks(d *ids.Descriptor) bool {
+	if d == nil {
+		return false
+	}
+	r := c.lookup(d.Span.Start)
+	return r == nil || r.desc.ID != d.ID || r.desc.Generation < d.Generation
 }
 
 // merge returns the newest routes of both tables. Where spans overlap, the higher generation wins, and the

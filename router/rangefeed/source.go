@@ -52,6 +52,7 @@ type Source struct {
 		closed   bool
 		running  bool // the loop runs
 		local    map[*localFeed]struct{}
+		moved    map[*localFeed]struct{} // those of local whose leader has changed since the last tell
 		remote   map[*remoteFeed]struct{}
 		served   map[uint64]*servedFeed
 		lastID   uint64
@@ -92,6 +93,7 @@ func NewSource(c *rangeclient.Client, feeds Feeds, floor func() ids.Revision) *S
 		kick: make(chan struct{}, 1),
 	}
 	s.mu.local = make(map[*localFeed]struct{})
+	s.mu.moved = make(map[*localFeed]struct{})
 	s.mu.remote = make(map[*remoteFeed]struct{})
 	s.mu.served = make(map[uint64]*servedFeed)
 	s.mu.settling = make(map[ids.RangeID]*settling)
@@ -285,6 +287,7 @@ func (s *Source) subscribeLocal(
 func (s *Source) leave(f *localFeed) {
 	s.mu.Lock()
 	delete(s.mu.local, f)
+	delete(s.mu.moved, f)
 	s.mu.Unlock()
 }
 
@@ -320,6 +323,9 @@ func (f *localFeed) Appended(rev ids.Revision) {
 // Led implements rangegroup.FeedSink.
 func (f *localFeed) Led(by ids.NodeID) {
 	f.leader.Store(uint64(by))
+	f.s.mu.Lock()
+	f.s.mu.moved[f] = struct{}{}
+	f.s.mu.Unlock()
 	f.s.wake()
 	if sink, ok := f.sink.(hintSink); ok {
 		sink.LeaderChanged()
@@ -396,7 +402,14 @@ func (s *Source) run(ctx context.Context) {
 func (s *Source) tell(ctx context.Context, all bool) {
 	calls := make(map[ids.NodeID]*pontoonpb.FeedWatched)
 	s.mu.Lock()
-	for f := range s.mu.local {
+	feeds := s.mu.moved
+	if len(feeds) > 0 {
+		s.mu.moved = make(map[*localFeed]struct{})
+	}
+	if all {
+		feeds = s.mu.local
+	}
+	for f := range feeds {
 		to := ids.NodeID(f.leader.Load())
 		if !all && f.told == to {
 			continue
