@@ -59,8 +59,14 @@ func runEarly(t *testing.T, nodes int, seed int64, play func(*earlyTest)) {
 		e.rule.Store(nil)
 		e.net.HealAll()
 		e.settle()
-		e.propose(e.r, "last")
-		e.eventually(10*time.Second, "a commit at the end", func() bool { return e.acked(e.r, "last") && e.converged() })
+		e.eventually(10*time.Second, "a commit at the end", func() bool {
+			acked := e.acked(e.r, "last")
+			if !acked {
+				e.propose(e.r, "last") // a transfer of leadership may still be in flight, and drop it
+			}
+			return acked
+		})
+		e.settle()
 		e.verify()
 	})
 }
