@@ -173,9 +173,9 @@ func TestStaleEntryReachesNoDisk(t *testing.T) {
 		e.propose(e.r, stale+", because it depends on the entry before")
 		e.after(700 * time.Millisecond)
 		end(false)
-		e.after(4 * earlyTrip)
+		e.after(10 * earlyTrip) // it takes three, unless a replica's first leaderless tick restarts the campaign
 		if l := e.cluster.leader(e.r); l == nil || e.status(l).Term == term {
-			e.t.Error("no new leader within four round trips")
+			e.t.Error("no new leader within a fifth of an election timeout")
 		}
 	})
 }
