@@ -419,7 +419,7 @@ func (p *problems) silent(n *balancer.Node, more *Node) {
 func (p *problems) margin() {
 	if p.of[lost].total == 0 && p.mayFail == 0 && !p.small {
 		p.add(KindNoMargin, &pontoonpb.Problem{
-			Text:   "no fault tolerance left: another node failure would lose quorum",
+			Text:   "no fault tolerance left: another node failure would lose quorum (no majority)",
 			Remedy: "restart the unreachable nodes, or add a node",
 		})
 	}
