@@ -1,0 +1,81 @@
+package lint
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+var (
+	fencedBlock    = regexp.MustCompile("(?ms)^ *```.*?^ *```$")
+	heading        = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	explicitAnchor = regexp.MustCompile(`<a id="([^"]+)">`)
+	notInAnchor    = regexp.MustCompile(`<[^>]*>|[^\pL\pN _-]`)
+	anchorLink     = regexp.MustCompile(`\]\(([^)#:]*)#([^)]*)\)`)
+	anchorMention  = regexp.MustCompile(`\b(docs/[a-z/-]+\.md)#([a-z0-9-]+)`)
+)
+
+// anchors returns the anchors of a Markdown page, as GitHub derives them.
+func anchors(text string) map[string]bool {
+	text = fencedBlock.ReplaceAllString(text, "")
+	found := map[string]bool{}
+	for _, m := range heading.FindAllStringSubmatch(text, -1) {
+		base := strings.ReplaceAll(notInAnchor.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-")
+		name := base
+		for i := 1; found[name]; i++ {
+			name = fmt.Sprintf("%s-%d", base, i)
+		}
+		found[name] = true
+	}
+	for _, m := range explicitAnchor.FindAllStringSubmatch(text, -1) {
+		found[m[1]] = true
+	}
+	return found
+}
+
+// TestAnchors checks links to sections: between pages, and from alert rules and source code.
+func TestAnchors(t *testing.T) {
+	pages := map[string]map[string]bool{}
+	check := func(from, page, anchor string) {
+		if filepath.Ext(page) != ".md" {
+			return
+		}
+		if pages[page] == nil {
+			text, _ := os.ReadFile(page) // a missing page has no anchors
+			pages[page] = anchors(string(text))
+		}
+		if !pages[page][anchor] {
+			t.Errorf("%s links to %s#%s, which does not exist", from, page, anchor)
+		}
+	}
+	walk(t, func(path string) {
+		ext := filepath.Ext(path)
+		if !slices.Contains([]string{".md", ".go", ".yml", ".yaml", ".json", ".ts", ".tsx"}, ext) {
+			return
+		}
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if ext != ".md" {
+			for _, m := range anchorMention.FindAllStringSubmatch(string(text), -1) {
+				check(path, m[1], m[2])
+			}
+			return
+		}
+		for _, m := range anchorLink.FindAllStringSubmatch(string(text), -1) {
+			if m[1] == "" {
+				check(path, path, m[2])
+			} else {
+				check(path, filepath.Join(filepath.Dir(path), m[1]), m[2])
+			}
+		}
+	})
+	if len(pages) == 0 {
+		t.Error("found no links to sections")
+	}
+}
