@@ -333,8 +333,10 @@ func newBalanceSettingsCommand() *cobra.Command {
 					return r.table(), err
 				})
 			}
-			c.ConnOptions = o.ConnOptions
-			return c.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error { return changeBalance(ctx, &c, cmd, a, set) })
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				c.ConnOptions = o.ConnOptions // only now does it include the environment
+				return changeBalance(ctx, &c, cmd, a, set)
+			})
 		},
 	}
 	o.Register(cmd)

@@ -35,11 +35,10 @@ pontoon balance settings to view their descriptions and change them.`,
 					return clusterSettingsOf(resp), err
 				})
 			}
-			c.ConnOptions = o.ConnOptions
-			return c.WithConn(
-				cmd.Context(),
-				func(ctx context.Context, a *cli.Conn) error { return setCluster(ctx, &c, cmd, a, args) },
-			)
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				c.ConnOptions = o.ConnOptions // only now does it include the environment
+				return setCluster(ctx, &c, cmd, a, args)
+			})
 		},
 	}
 	o.Register(cmd)
