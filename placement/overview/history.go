@@ -21,6 +21,7 @@ type History struct {
 	mu    sync.Mutex
 	begun map[problemKey]begun // guarded by mu; nil: no update yet
 	last  past                 // guarded by mu
+	rates []rateSample         // guarded by mu; oldest first
 }
 
 // problemKey tells problems from each other. There is one of each kind, or one for each node.
@@ -87,6 +88,7 @@ func (h *History) Update(s *State, now time.Time) (news []*pontoonpb.Event) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	h.sampleRates(s)
 	tell := func(kind string, node uint64, ended bool, text string) {
 		news = append(news, &pontoonpb.Event{
 			TimeUnixMs: now.UnixMilli(), Kind: kind, Node: node, Ended: ended, Text: text,

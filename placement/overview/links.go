@@ -45,6 +45,16 @@ func (p *problems) degraded() {
 	}
 }
 
+// brokenLinks returns a node's broken links to live nodes. A link to an unreachable node is no separate fault.
+func (s *State) brokenLinks(from ids.NodeID) (out []*pontoonpb.LinkReport) {
+	for _, l := range s.Broken[from] {
+		if to := s.view().held[ids.NodeID(l.Node)]; to != nil && to.live {
+			out = append(out, l)
+		}
+	}
+	return out
+}
+
 func (p *problems) link(from ids.NodeID, l *pontoonpb.LinkReport, both bool) {
 	a, b := p.name(from), p.name(ids.NodeID(l.Node))
 	text := fmt.Sprintf("the link from %s to %s is broken", a, b)

@@ -23,9 +23,12 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 	}
 	if s.Leader != 0 { // else the settings may be unknown
 		out.Advice = append(Advice(s.Cluster), zoneAdvice(s.Cluster)...)
+		factor, _ := s.targets()
+		out.ReplicationFactor = uint32(factor)
 	}
 	if h != nil {
 		h.complete(s.Cluster.Now, out.Problems)
+		out.History = h.rateHistory(s.Cluster.Now)
 	}
 	out.Events = slices.Clone(s.Events)
 	slices.SortStableFunc(out.Events, func(a, b *pontoonpb.Event) int {
@@ -69,6 +72,7 @@ func (s *State) node(i int, h *standing) *pontoonpb.NodeOverview {
 	out.Moved, out.MovedInMs = part, rest.Milliseconds()
 	if n.Live {
 		out.Standing.SilentMs = 0
+		out.Slow, out.BrokenLinks = more.Slow, s.brokenLinks(n.ID)
 	}
 	if full, ok := fullIn(more.Report); ok {
 		out.FullInSeconds = int64(full.Seconds())

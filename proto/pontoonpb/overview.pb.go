@@ -72,7 +72,7 @@ func (x RangesRequest_Order) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RangesRequest_Order.Descriptor instead.
 func (RangesRequest_Order) EnumDescriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{9, 0}
+	return file_overview_proto_rawDescGZIP(), []int{12, 0}
 }
 
 type OverviewRequest struct {
@@ -136,14 +136,17 @@ type OverviewResponse struct {
 	Errors        []string               `protobuf:"bytes,19,rep,name=errors,proto3" json:"errors,omitempty"` // what is missing here, and why
 	Live          uint32                 `protobuf:"varint,20,opt,name=live,proto3" json:"live,omitempty"`    // nodes
 	// The same in words, for everything that shows it.
-	Verdict       string       `protobuf:"bytes,21,opt,name=verdict,proto3" json:"verdict,omitempty"`   // "All is well.", or how many problems there are
-	Survives      string       `protobuf:"bytes,22,opt,name=survives,proto3" json:"survives,omitempty"` // what may_fail means
-	Fills         string       `protobuf:"bytes,23,opt,name=fills,proto3" json:"fills,omitempty"`       // how full the disks are, and when the first one is full
-	Speed         string       `protobuf:"bytes,24,opt,name=speed,proto3" json:"speed,omitempty"`       // rates
-	Leaders       *LeaderState `protobuf:"bytes,25,opt,name=leaders,proto3" json:"leaders,omitempty"`
-	Advice        []*Problem   `protobuf:"bytes,30,rep,name=advice,proto3" json:"advice,omitempty"` // about the configuration; a cluster with advice is still healthy
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Verdict           string          `protobuf:"bytes,21,opt,name=verdict,proto3" json:"verdict,omitempty"`   // "All is well.", or how many problems there are
+	Survives          string          `protobuf:"bytes,22,opt,name=survives,proto3" json:"survives,omitempty"` // what may_fail means
+	Fills             string          `protobuf:"bytes,23,opt,name=fills,proto3" json:"fills,omitempty"`       // how full the disks are, and when the first one is full
+	Speed             string          `protobuf:"bytes,24,opt,name=speed,proto3" json:"speed,omitempty"`       // rates
+	Leaders           *LeaderState    `protobuf:"bytes,25,opt,name=leaders,proto3" json:"leaders,omitempty"`
+	Advice            []*Problem      `protobuf:"bytes,30,rep,name=advice,proto3" json:"advice,omitempty"`                                                 // about the configuration; a cluster with advice is still healthy
+	ReplicationFactor uint32          `protobuf:"varint,31,opt,name=replication_factor,json=replicationFactor,proto3" json:"replication_factor,omitempty"` // of ranges; 0: unknown
+	History           []*RateSample   `protobuf:"bytes,32,rep,name=history,proto3" json:"history,omitempty"`                                               // of the last 10 minutes, oldest first; a new placement leader starts over
+	Backups           *BackupOverview `protobuf:"bytes,33,opt,name=backups,proto3" json:"backups,omitempty"`                                               // absent: unknown
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *OverviewResponse) Reset() {
@@ -358,6 +361,225 @@ func (x *OverviewResponse) GetAdvice() []*Problem {
 	return nil
 }
 
+func (x *OverviewResponse) GetReplicationFactor() uint32 {
+	if x != nil {
+		return x.ReplicationFactor
+	}
+	return 0
+}
+
+func (x *OverviewResponse) GetHistory() []*RateSample {
+	if x != nil {
+		return x.History
+	}
+	return nil
+}
+
+func (x *OverviewResponse) GetBackups() *BackupOverview {
+	if x != nil {
+		return x.Backups
+	}
+	return nil
+}
+
+// RateSample is OverviewResponse.rates at an earlier time.
+type RateSample struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	AgeMs         int64                  `protobuf:"varint,1,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"` // relative, so that clocks need not agree
+	Rates         *Rates                 `protobuf:"bytes,2,opt,name=rates,proto3" json:"rates,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RateSample) Reset() {
+	*x = RateSample{}
+	mi := &file_overview_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RateSample) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RateSample) ProtoMessage() {}
+
+func (x *RateSample) ProtoReflect() protoreflect.Message {
+	mi := &file_overview_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RateSample.ProtoReflect.Descriptor instead.
+func (*RateSample) Descriptor() ([]byte, []int) {
+	return file_overview_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *RateSample) GetAgeMs() int64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
+func (x *RateSample) GetRates() *Rates {
+	if x != nil {
+		return x.Rates
+	}
+	return nil
+}
+
+type BackupOverview struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Locations     []*BackupLocation      `protobuf:"bytes,1,rep,name=locations,proto3" json:"locations,omitempty"` // empty: no backups are scheduled, and none has succeeded
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupOverview) Reset() {
+	*x = BackupOverview{}
+	mi := &file_overview_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupOverview) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupOverview) ProtoMessage() {}
+
+func (x *BackupOverview) ProtoReflect() protoreflect.Message {
+	mi := &file_overview_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupOverview.ProtoReflect.Descriptor instead.
+func (*BackupOverview) Descriptor() ([]byte, []int) {
+	return file_overview_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *BackupOverview) GetLocations() []*BackupLocation {
+	if x != nil {
+		return x.Locations
+	}
+	return nil
+}
+
+// BackupLocation is the state of the backups to one location.
+type BackupLocation struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Location      string                 `protobuf:"bytes,1,opt,name=location,proto3" json:"location,omitempty"`
+	EverySeconds  int64                  `protobuf:"varint,2,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"` // 0: no schedule
+	LastUnixMs    int64                  `protobuf:"varint,3,opt,name=last_unix_ms,json=lastUnixMs,proto3" json:"last_unix_ms,omitempty"`     // start of the last successful backup; 0: none
+	LastRevision  int64                  `protobuf:"varint,4,opt,name=last_revision,json=lastRevision,proto3" json:"last_revision,omitempty"`
+	Encrypted     bool                   `protobuf:"varint,5,opt,name=encrypted,proto3" json:"encrypted,omitempty"` // the last successful backup is
+	Error         string                 `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`          // of the last attempt
+	Overdue       bool                   `protobuf:"varint,7,opt,name=overdue,proto3" json:"overdue,omitempty"`
+	Running       bool                   `protobuf:"varint,8,opt,name=running,proto3" json:"running,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupLocation) Reset() {
+	*x = BackupLocation{}
+	mi := &file_overview_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupLocation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupLocation) ProtoMessage() {}
+
+func (x *BackupLocation) ProtoReflect() protoreflect.Message {
+	mi := &file_overview_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupLocation.ProtoReflect.Descriptor instead.
+func (*BackupLocation) Descriptor() ([]byte, []int) {
+	return file_overview_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *BackupLocation) GetLocation() string {
+	if x != nil {
+		return x.Location
+	}
+	return ""
+}
+
+func (x *BackupLocation) GetEverySeconds() int64 {
+	if x != nil {
+		return x.EverySeconds
+	}
+	return 0
+}
+
+func (x *BackupLocation) GetLastUnixMs() int64 {
+	if x != nil {
+		return x.LastUnixMs
+	}
+	return 0
+}
+
+func (x *BackupLocation) GetLastRevision() int64 {
+	if x != nil {
+		return x.LastRevision
+	}
+	return 0
+}
+
+func (x *BackupLocation) GetEncrypted() bool {
+	if x != nil {
+		return x.Encrypted
+	}
+	return false
+}
+
+func (x *BackupLocation) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *BackupLocation) GetOverdue() bool {
+	if x != nil {
+		return x.Overdue
+	}
+	return false
+}
+
+func (x *BackupLocation) GetRunning() bool {
+	if x != nil {
+		return x.Running
+	}
+	return false
+}
+
 // LeaderState says where the leaders of ranges belong, and why.
 type LeaderState struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -371,7 +593,7 @@ type LeaderState struct {
 
 func (x *LeaderState) Reset() {
 	*x = LeaderState{}
-	mi := &file_overview_proto_msgTypes[2]
+	mi := &file_overview_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -383,7 +605,7 @@ func (x *LeaderState) String() string {
 func (*LeaderState) ProtoMessage() {}
 
 func (x *LeaderState) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[2]
+	mi := &file_overview_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -396,7 +618,7 @@ func (x *LeaderState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderState.ProtoReflect.Descriptor instead.
 func (*LeaderState) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{2}
+	return file_overview_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *LeaderState) GetSpread() bool {
@@ -444,7 +666,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_overview_proto_msgTypes[3]
+	mi := &file_overview_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -456,7 +678,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[3]
+	mi := &file_overview_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -469,7 +691,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{3}
+	return file_overview_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Problem) GetText() string {
@@ -541,7 +763,7 @@ type Coming struct {
 
 func (x *Coming) Reset() {
 	*x = Coming{}
-	mi := &file_overview_proto_msgTypes[4]
+	mi := &file_overview_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -553,7 +775,7 @@ func (x *Coming) String() string {
 func (*Coming) ProtoMessage() {}
 
 func (x *Coming) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[4]
+	mi := &file_overview_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -566,7 +788,7 @@ func (x *Coming) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Coming.ProtoReflect.Descriptor instead.
 func (*Coming) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{4}
+	return file_overview_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Coming) GetText() string {
@@ -609,7 +831,7 @@ type Paused struct {
 
 func (x *Paused) Reset() {
 	*x = Paused{}
-	mi := &file_overview_proto_msgTypes[5]
+	mi := &file_overview_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -621,7 +843,7 @@ func (x *Paused) String() string {
 func (*Paused) ProtoMessage() {}
 
 func (x *Paused) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[5]
+	mi := &file_overview_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -634,7 +856,7 @@ func (x *Paused) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Paused.ProtoReflect.Descriptor instead.
 func (*Paused) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{5}
+	return file_overview_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Paused) GetScheduler() string {
@@ -680,7 +902,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_overview_proto_msgTypes[6]
+	mi := &file_overview_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -692,7 +914,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[6]
+	mi := &file_overview_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -705,7 +927,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{6}
+	return file_overview_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Event) GetTimeUnixMs() int64 {
@@ -760,7 +982,7 @@ type EventLog struct {
 
 func (x *EventLog) Reset() {
 	*x = EventLog{}
-	mi := &file_overview_proto_msgTypes[7]
+	mi := &file_overview_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -772,7 +994,7 @@ func (x *EventLog) String() string {
 func (*EventLog) ProtoMessage() {}
 
 func (x *EventLog) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[7]
+	mi := &file_overview_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -785,7 +1007,7 @@ func (x *EventLog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventLog.ProtoReflect.Descriptor instead.
 func (*EventLog) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{7}
+	return file_overview_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *EventLog) GetEvents() []*Event {
@@ -803,16 +1025,18 @@ type NodeOverview struct {
 	Full          bool                   `protobuf:"varint,4,opt,name=full,proto3" json:"full,omitempty"`                            // it takes no more data
 	UsedBytes     uint64                 `protobuf:"varint,5,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"` // on the disk, by its engine
 	FullInSeconds int64                  `protobuf:"varint,6,opt,name=full_in_seconds,json=fullInSeconds,proto3" json:"full_in_seconds,omitempty"`
-	Moved         float64                `protobuf:"fixed64,7,opt,name=moved,proto3" json:"moved,omitempty"`                           // part of its replicas that have left it, if it is leaving
-	MovedInMs     int64                  `protobuf:"varint,8,opt,name=moved_in_ms,json=movedInMs,proto3" json:"moved_in_ms,omitempty"` // until all have left it, about; 0: unknown
-	State         string                 `protobuf:"bytes,9,opt,name=state,proto3" json:"state,omitempty"`                             // in words, such as "up", or "leaves: 61 %, about 9m"
+	Moved         float64                `protobuf:"fixed64,7,opt,name=moved,proto3" json:"moved,omitempty"`                               // part of its replicas that have left it, if it is leaving
+	MovedInMs     int64                  `protobuf:"varint,8,opt,name=moved_in_ms,json=movedInMs,proto3" json:"moved_in_ms,omitempty"`     // until all have left it, about; 0: unknown
+	State         string                 `protobuf:"bytes,9,opt,name=state,proto3" json:"state,omitempty"`                                 // in words, such as "up", or "leaves: 61 %, about 9m"
+	Slow          string                 `protobuf:"bytes,10,opt,name=slow,proto3" json:"slow,omitempty"`                                  // why the node is considered slow; empty: it is not
+	BrokenLinks   []*LinkReport          `protobuf:"bytes,11,rep,name=broken_links,json=brokenLinks,proto3" json:"broken_links,omitempty"` // from this node to other live nodes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeOverview) Reset() {
 	*x = NodeOverview{}
-	mi := &file_overview_proto_msgTypes[8]
+	mi := &file_overview_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -824,7 +1048,7 @@ func (x *NodeOverview) String() string {
 func (*NodeOverview) ProtoMessage() {}
 
 func (x *NodeOverview) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[8]
+	mi := &file_overview_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -837,7 +1061,7 @@ func (x *NodeOverview) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeOverview.ProtoReflect.Descriptor instead.
 func (*NodeOverview) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{8}
+	return file_overview_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *NodeOverview) GetStanding() *NodeStanding {
@@ -903,6 +1127,20 @@ func (x *NodeOverview) GetState() string {
 	return ""
 }
 
+func (x *NodeOverview) GetSlow() string {
+	if x != nil {
+		return x.Slow
+	}
+	return ""
+}
+
+func (x *NodeOverview) GetBrokenLinks() []*LinkReport {
+	if x != nil {
+		return x.BrokenLinks
+	}
+	return nil
+}
+
 // RangesRequest asks for ranges, from placement's memory.
 type RangesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -916,7 +1154,7 @@ type RangesRequest struct {
 
 func (x *RangesRequest) Reset() {
 	*x = RangesRequest{}
-	mi := &file_overview_proto_msgTypes[9]
+	mi := &file_overview_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -928,7 +1166,7 @@ func (x *RangesRequest) String() string {
 func (*RangesRequest) ProtoMessage() {}
 
 func (x *RangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[9]
+	mi := &file_overview_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -941,7 +1179,7 @@ func (x *RangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangesRequest.ProtoReflect.Descriptor instead.
 func (*RangesRequest) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{9}
+	return file_overview_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RangesRequest) GetSearch() string {
@@ -984,7 +1222,7 @@ type RangesResponse struct {
 
 func (x *RangesResponse) Reset() {
 	*x = RangesResponse{}
-	mi := &file_overview_proto_msgTypes[10]
+	mi := &file_overview_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -996,7 +1234,7 @@ func (x *RangesResponse) String() string {
 func (*RangesResponse) ProtoMessage() {}
 
 func (x *RangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[10]
+	mi := &file_overview_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1009,7 +1247,7 @@ func (x *RangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangesResponse.ProtoReflect.Descriptor instead.
 func (*RangesResponse) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{10}
+	return file_overview_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RangesResponse) GetRanges() []*RangeRow {
@@ -1056,7 +1294,7 @@ type RangeRow struct {
 
 func (x *RangeRow) Reset() {
 	*x = RangeRow{}
-	mi := &file_overview_proto_msgTypes[11]
+	mi := &file_overview_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1068,7 +1306,7 @@ func (x *RangeRow) String() string {
 func (*RangeRow) ProtoMessage() {}
 
 func (x *RangeRow) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[11]
+	mi := &file_overview_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1081,7 +1319,7 @@ func (x *RangeRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeRow.ProtoReflect.Descriptor instead.
 func (*RangeRow) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{11}
+	return file_overview_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RangeRow) GetRange() *Descriptor {
@@ -1152,7 +1390,7 @@ type KeysRequest struct {
 
 func (x *KeysRequest) Reset() {
 	*x = KeysRequest{}
-	mi := &file_overview_proto_msgTypes[12]
+	mi := &file_overview_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1164,7 +1402,7 @@ func (x *KeysRequest) String() string {
 func (*KeysRequest) ProtoMessage() {}
 
 func (x *KeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[12]
+	mi := &file_overview_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1177,7 +1415,7 @@ func (x *KeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeysRequest.ProtoReflect.Descriptor instead.
 func (*KeysRequest) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{12}
+	return file_overview_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *KeysRequest) GetPrefix() []byte {
@@ -1213,7 +1451,7 @@ type KeysResponse struct {
 
 func (x *KeysResponse) Reset() {
 	*x = KeysResponse{}
-	mi := &file_overview_proto_msgTypes[13]
+	mi := &file_overview_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1225,7 +1463,7 @@ func (x *KeysResponse) String() string {
 func (*KeysResponse) ProtoMessage() {}
 
 func (x *KeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[13]
+	mi := &file_overview_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1238,7 +1476,7 @@ func (x *KeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeysResponse.ProtoReflect.Descriptor instead.
 func (*KeysResponse) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{13}
+	return file_overview_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KeysResponse) GetChildren() []*KeyChild {
@@ -1281,7 +1519,7 @@ type KeyChild struct {
 
 func (x *KeyChild) Reset() {
 	*x = KeyChild{}
-	mi := &file_overview_proto_msgTypes[14]
+	mi := &file_overview_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1293,7 +1531,7 @@ func (x *KeyChild) String() string {
 func (*KeyChild) ProtoMessage() {}
 
 func (x *KeyChild) ProtoReflect() protoreflect.Message {
-	mi := &file_overview_proto_msgTypes[14]
+	mi := &file_overview_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1306,7 +1544,7 @@ func (x *KeyChild) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyChild.ProtoReflect.Descriptor instead.
 func (*KeyChild) Descriptor() ([]byte, []int) {
-	return file_overview_proto_rawDescGZIP(), []int{14}
+	return file_overview_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KeyChild) GetKey() []byte {
@@ -1342,7 +1580,7 @@ var File_overview_proto protoreflect.FileDescriptor
 const file_overview_proto_rawDesc = "" +
 	"\n" +
 	"\x0eoverview.proto\x12\tpontoonpb\x1a\x0fplacement.proto\x1a\x0ftransport.proto\"\x11\n" +
-	"\x0fOverviewRequest\"\xeb\x06\n" +
+	"\x0fOverviewRequest\"\x80\b\n" +
 	"\x10OverviewResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x1a\n" +
@@ -1371,7 +1609,26 @@ const file_overview_proto_rawDesc = "" +
 	"\x05fills\x18\x17 \x01(\tR\x05fills\x12\x14\n" +
 	"\x05speed\x18\x18 \x01(\tR\x05speed\x120\n" +
 	"\aleaders\x18\x19 \x01(\v2\x16.pontoonpb.LeaderStateR\aleaders\x12*\n" +
-	"\x06advice\x18\x1e \x03(\v2\x12.pontoonpb.ProblemR\x06advice\"i\n" +
+	"\x06advice\x18\x1e \x03(\v2\x12.pontoonpb.ProblemR\x06advice\x12-\n" +
+	"\x12replication_factor\x18\x1f \x01(\rR\x11replicationFactor\x12/\n" +
+	"\ahistory\x18  \x03(\v2\x15.pontoonpb.RateSampleR\ahistory\x123\n" +
+	"\abackups\x18! \x01(\v2\x19.pontoonpb.BackupOverviewR\abackups\"K\n" +
+	"\n" +
+	"RateSample\x12\x15\n" +
+	"\x06age_ms\x18\x01 \x01(\x03R\x05ageMs\x12&\n" +
+	"\x05rates\x18\x02 \x01(\v2\x10.pontoonpb.RatesR\x05rates\"I\n" +
+	"\x0eBackupOverview\x127\n" +
+	"\tlocations\x18\x01 \x03(\v2\x19.pontoonpb.BackupLocationR\tlocations\"\x80\x02\n" +
+	"\x0eBackupLocation\x12\x1a\n" +
+	"\blocation\x18\x01 \x01(\tR\blocation\x12#\n" +
+	"\revery_seconds\x18\x02 \x01(\x03R\feverySeconds\x12 \n" +
+	"\flast_unix_ms\x18\x03 \x01(\x03R\n" +
+	"lastUnixMs\x12#\n" +
+	"\rlast_revision\x18\x04 \x01(\x03R\flastRevision\x12\x1c\n" +
+	"\tencrypted\x18\x05 \x01(\bR\tencrypted\x12\x14\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\x12\x18\n" +
+	"\aoverdue\x18\a \x01(\bR\aoverdue\x12\x18\n" +
+	"\arunning\x18\b \x01(\bR\arunning\"i\n" +
 	"\vLeaderState\x12\x16\n" +
 	"\x06spread\x18\x01 \x01(\bR\x06spread\x12\x1c\n" +
 	"\tautomatic\x18\x02 \x01(\bR\tautomatic\x12\x10\n" +
@@ -1406,7 +1663,7 @@ const file_overview_proto_rawDesc = "" +
 	"\brange_id\x18\x05 \x01(\x04R\arangeId\x12\x14\n" +
 	"\x05ended\x18\x06 \x01(\bR\x05ended\"4\n" +
 	"\bEventLog\x12(\n" +
-	"\x06events\x18\x01 \x03(\v2\x10.pontoonpb.EventR\x06events\"\xac\x02\n" +
+	"\x06events\x18\x01 \x03(\v2\x10.pontoonpb.EventR\x06events\"\xfa\x02\n" +
 	"\fNodeOverview\x123\n" +
 	"\bstanding\x18\x01 \x01(\v2\x17.pontoonpb.NodeStandingR\bstanding\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12&\n" +
@@ -1417,7 +1674,10 @@ const file_overview_proto_rawDesc = "" +
 	"\x0ffull_in_seconds\x18\x06 \x01(\x03R\rfullInSeconds\x12\x14\n" +
 	"\x05moved\x18\a \x01(\x01R\x05moved\x12\x1e\n" +
 	"\vmoved_in_ms\x18\b \x01(\x03R\tmovedInMs\x12\x14\n" +
-	"\x05state\x18\t \x01(\tR\x05state\"\xbd\x01\n" +
+	"\x05state\x18\t \x01(\tR\x05state\x12\x12\n" +
+	"\x04slow\x18\n" +
+	" \x01(\tR\x04slow\x128\n" +
+	"\fbroken_links\x18\v \x03(\v2\x15.pontoonpb.LinkReportR\vbrokenLinks\"\xbd\x01\n" +
 	"\rRangesRequest\x12\x16\n" +
 	"\x06search\x18\x01 \x01(\tR\x06search\x124\n" +
 	"\x05order\x18\x02 \x01(\x0e2\x1e.pontoonpb.RangesRequest.OrderR\x05order\x12\x14\n" +
@@ -1470,53 +1730,62 @@ func file_overview_proto_rawDescGZIP() []byte {
 }
 
 var file_overview_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_overview_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_overview_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_overview_proto_goTypes = []any{
 	(RangesRequest_Order)(0), // 0: pontoonpb.RangesRequest.Order
 	(*OverviewRequest)(nil),  // 1: pontoonpb.OverviewRequest
 	(*OverviewResponse)(nil), // 2: pontoonpb.OverviewResponse
-	(*LeaderState)(nil),      // 3: pontoonpb.LeaderState
-	(*Problem)(nil),          // 4: pontoonpb.Problem
-	(*Coming)(nil),           // 5: pontoonpb.Coming
-	(*Paused)(nil),           // 6: pontoonpb.Paused
-	(*Event)(nil),            // 7: pontoonpb.Event
-	(*EventLog)(nil),         // 8: pontoonpb.EventLog
-	(*NodeOverview)(nil),     // 9: pontoonpb.NodeOverview
-	(*RangesRequest)(nil),    // 10: pontoonpb.RangesRequest
-	(*RangesResponse)(nil),   // 11: pontoonpb.RangesResponse
-	(*RangeRow)(nil),         // 12: pontoonpb.RangeRow
-	(*KeysRequest)(nil),      // 13: pontoonpb.KeysRequest
-	(*KeysResponse)(nil),     // 14: pontoonpb.KeysResponse
-	(*KeyChild)(nil),         // 15: pontoonpb.KeyChild
-	(*Rates)(nil),            // 16: pontoonpb.Rates
-	(*PlanStep)(nil),         // 17: pontoonpb.PlanStep
-	(*JobRecord)(nil),        // 18: pontoonpb.JobRecord
-	(*NodeStanding)(nil),     // 19: pontoonpb.NodeStanding
-	(*Descriptor)(nil),       // 20: pontoonpb.Descriptor
+	(*RateSample)(nil),       // 3: pontoonpb.RateSample
+	(*BackupOverview)(nil),   // 4: pontoonpb.BackupOverview
+	(*BackupLocation)(nil),   // 5: pontoonpb.BackupLocation
+	(*LeaderState)(nil),      // 6: pontoonpb.LeaderState
+	(*Problem)(nil),          // 7: pontoonpb.Problem
+	(*Coming)(nil),           // 8: pontoonpb.Coming
+	(*Paused)(nil),           // 9: pontoonpb.Paused
+	(*Event)(nil),            // 10: pontoonpb.Event
+	(*EventLog)(nil),         // 11: pontoonpb.EventLog
+	(*NodeOverview)(nil),     // 12: pontoonpb.NodeOverview
+	(*RangesRequest)(nil),    // 13: pontoonpb.RangesRequest
+	(*RangesResponse)(nil),   // 14: pontoonpb.RangesResponse
+	(*RangeRow)(nil),         // 15: pontoonpb.RangeRow
+	(*KeysRequest)(nil),      // 16: pontoonpb.KeysRequest
+	(*KeysResponse)(nil),     // 17: pontoonpb.KeysResponse
+	(*KeyChild)(nil),         // 18: pontoonpb.KeyChild
+	(*Rates)(nil),            // 19: pontoonpb.Rates
+	(*PlanStep)(nil),         // 20: pontoonpb.PlanStep
+	(*JobRecord)(nil),        // 21: pontoonpb.JobRecord
+	(*NodeStanding)(nil),     // 22: pontoonpb.NodeStanding
+	(*LinkReport)(nil),       // 23: pontoonpb.LinkReport
+	(*Descriptor)(nil),       // 24: pontoonpb.Descriptor
 }
 var file_overview_proto_depIdxs = []int32{
-	4,  // 0: pontoonpb.OverviewResponse.problems:type_name -> pontoonpb.Problem
-	5,  // 1: pontoonpb.OverviewResponse.next:type_name -> pontoonpb.Coming
-	9,  // 2: pontoonpb.OverviewResponse.nodes:type_name -> pontoonpb.NodeOverview
-	16, // 3: pontoonpb.OverviewResponse.rates:type_name -> pontoonpb.Rates
-	6,  // 4: pontoonpb.OverviewResponse.paused:type_name -> pontoonpb.Paused
-	17, // 5: pontoonpb.OverviewResponse.under_way:type_name -> pontoonpb.PlanStep
-	18, // 6: pontoonpb.OverviewResponse.jobs:type_name -> pontoonpb.JobRecord
-	7,  // 7: pontoonpb.OverviewResponse.events:type_name -> pontoonpb.Event
-	3,  // 8: pontoonpb.OverviewResponse.leaders:type_name -> pontoonpb.LeaderState
-	4,  // 9: pontoonpb.OverviewResponse.advice:type_name -> pontoonpb.Problem
-	7,  // 10: pontoonpb.EventLog.events:type_name -> pontoonpb.Event
-	19, // 11: pontoonpb.NodeOverview.standing:type_name -> pontoonpb.NodeStanding
-	16, // 12: pontoonpb.NodeOverview.rates:type_name -> pontoonpb.Rates
-	0,  // 13: pontoonpb.RangesRequest.order:type_name -> pontoonpb.RangesRequest.Order
-	12, // 14: pontoonpb.RangesResponse.ranges:type_name -> pontoonpb.RangeRow
-	20, // 15: pontoonpb.RangeRow.range:type_name -> pontoonpb.Descriptor
-	15, // 16: pontoonpb.KeysResponse.children:type_name -> pontoonpb.KeyChild
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	7,  // 0: pontoonpb.OverviewResponse.problems:type_name -> pontoonpb.Problem
+	8,  // 1: pontoonpb.OverviewResponse.next:type_name -> pontoonpb.Coming
+	12, // 2: pontoonpb.OverviewResponse.nodes:type_name -> pontoonpb.NodeOverview
+	19, // 3: pontoonpb.OverviewResponse.rates:type_name -> pontoonpb.Rates
+	9,  // 4: pontoonpb.OverviewResponse.paused:type_name -> pontoonpb.Paused
+	20, // 5: pontoonpb.OverviewResponse.under_way:type_name -> pontoonpb.PlanStep
+	21, // 6: pontoonpb.OverviewResponse.jobs:type_name -> pontoonpb.JobRecord
+	10, // 7: pontoonpb.OverviewResponse.events:type_name -> pontoonpb.Event
+	6,  // 8: pontoonpb.OverviewResponse.leaders:type_name -> pontoonpb.LeaderState
+	7,  // 9: pontoonpb.OverviewResponse.advice:type_name -> pontoonpb.Problem
+	3,  // 10: pontoonpb.OverviewResponse.history:type_name -> pontoonpb.RateSample
+	4,  // 11: pontoonpb.OverviewResponse.backups:type_name -> pontoonpb.BackupOverview
+	19, // 12: pontoonpb.RateSample.rates:type_name -> pontoonpb.Rates
+	5,  // 13: pontoonpb.BackupOverview.locations:type_name -> pontoonpb.BackupLocation
+	10, // 14: pontoonpb.EventLog.events:type_name -> pontoonpb.Event
+	22, // 15: pontoonpb.NodeOverview.standing:type_name -> pontoonpb.NodeStanding
+	19, // 16: pontoonpb.NodeOverview.rates:type_name -> pontoonpb.Rates
+	23, // 17: pontoonpb.NodeOverview.broken_links:type_name -> pontoonpb.LinkReport
+	0,  // 18: pontoonpb.RangesRequest.order:type_name -> pontoonpb.RangesRequest.Order
+	15, // 19: pontoonpb.RangesResponse.ranges:type_name -> pontoonpb.RangeRow
+	24, // 20: pontoonpb.RangeRow.range:type_name -> pontoonpb.Descriptor
+	18, // 21: pontoonpb.KeysResponse.children:type_name -> pontoonpb.KeyChild
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_overview_proto_init() }
@@ -1532,7 +1801,7 @@ func file_overview_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_overview_proto_rawDesc), len(file_overview_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   15,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -14,14 +14,49 @@ import (
 // may never be used again.
 const incompleteShown = 24 * time.Hour
 
-// addBackupProblems adds failed, overdue and incomplete backups to placement's overview.
+// addBackupProblems adds the state of backups, and their problems, to placement's overview.
 func (n *Node) addBackupProblems(ctx context.Context, out *pontoonpb.OverviewResponse) {
 	settings, err := n.client.Settings(ctx)
 	if err != nil {
 		out.Errors = append(out.Errors, "failed to read the state of backups: "+err.Error())
 		return
 	}
-	overview.Add(out, backupProblems(job.Targets(settings), time.Now())...)
+	targets, now := job.Targets(settings), time.Now()
+	overview.Add(out, backupProblems(targets, now)...)
+	out.Backups = backupOverview(targets, now)
+}
+
+// backupOverview lists the scheduled locations, then the most recent successful backup to any other location.
+func backupOverview(all []*job.Target, now time.Time) *pontoonpb.BackupOverview {
+	shown := job.Scheduled(all)
+	var manual *job.Target
+	for _, t := range all {
+		if t.Schedule != nil || t.Status.Last.Time.IsZero() || len(job.Aliases(shown, t.Location)) > 0 {
+			continue
+		}
+		if manual == nil || t.Status.Last.Time.After(manual.Status.Last.Time) {
+			manual = t
+		}
+	}
+	if manual != nil {
+		shown = append(shown, manual)
+	}
+	out := &pontoonpb.BackupOverview{}
+	for _, t := range shown {
+		last := t.Status.Last
+		l := &pontoonpb.BackupLocation{
+			Location: t.Location, LastRevision: int64(last.Revision), Encrypted: last.Encrypted,
+			Error: t.Status.Error, Overdue: t.Overdue(now), Running: t.Status.Running,
+		}
+		if t.Schedule != nil {
+			l.EverySeconds = int64(t.Schedule.Every.Seconds())
+		}
+		if !last.Time.IsZero() {
+			l.LastUnixMs = last.Time.UnixMilli()
+		}
+		out.Locations = append(out.Locations, l)
+	}
+	return out
 }
 
 func backupProblems(all []*job.Target, now time.Time) (out []*pontoonpb.Problem) {

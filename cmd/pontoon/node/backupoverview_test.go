@@ -1,0 +1,32 @@
+package node
+
+import (
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/protobuf/proto"
+)
+
+func TestBackupOverview(t *testing.T) {
+	now := time.Unix(1_000_000, 0)
+	done := func(ago time.Duration) job.Status {
+		return job.Status{Last: job.Result{Time: now.Add(-ago), Revision: 7}}
+	}
+	got := backupOverview([]*job.Target{
+		{Location: "/late", Schedule: &job.Schedule{Every: time.Minute}, Status: done(time.Hour)},
+		{Location: "/late/", Status: done(time.Second)}, // an alias
+		{Location: "/new", Schedule: &job.Schedule{Every: time.Hour, Since: now}, Status: job.Status{Error: "denied"}},
+		{Location: "/old", Status: done(time.Hour)},
+		{Location: "/once", Status: done(time.Minute)},
+	}, now)
+	want := &pontoonpb.BackupOverview{Locations: []*pontoonpb.BackupLocation{
+		{Location: "/late", EverySeconds: 60, LastUnixMs: now.Add(-time.Hour).UnixMilli(), LastRevision: 7, Overdue: true},
+		{Location: "/new", EverySeconds: 3600, Error: "denied"},
+		{Location: "/once", LastUnixMs: now.Add(-time.Minute).UnixMilli(), LastRevision: 7},
+	}}
+	if !proto.Equal(got, want) {
+		t.Errorf("got %v\nwant %v", got, want)
+	}
+}
