@@ -82,11 +82,17 @@ test('nodes are those of the command', async () => {
 test('the overview is that of the command', async () => {
   await show(page, cluster.url, 'overview')
   const said = await cluster.pontoon('cluster', 'status')
+  const disks = (await cluster.pontoon('node', 'list')).nodes.map((n) => 1 - n.freeBytes / n.capacityBytes)
+  const healthy = Math.max(...disks) >= 0.85 ? '1 warning' : 'All is well' // the disk is that of the test machine
   await page
-    .getByText(said.problems.length ? `${said.problems.length} problem` : 'All is well')
+    .getByText(said.problems.length ? `${said.problems.length} problem` : healthy)
     .first()
     .waitFor()
-  await page.getByText('1 more node').waitFor()
+  await page.locator('.tile', { hasText: 'Tolerates' }).getByText('1 failure').waitFor()
+  await page.getByText('replication factor 3').waitFor()
+  await page.getByText('No backups are scheduled').waitFor()
+  const { header } = await cluster.call('v3/maintenance/status')
+  await page.getByText(`Cluster ${BigInt(header.cluster_id).toString(16)}`).waitFor()
   assert.equal(said.tolerance, 1)
   await check(page, 'overview')
 })
@@ -124,15 +130,15 @@ test('a key has its history, over the time when it did not exist', async () => {
   revisions.push(await revision('three'), await revision('three\nand more'))
   await show(page, cluster.url, 'keys?prefix=/hist/&key=/hist/a')
   const history = page.locator('.history')
-  await history.getByRole('button', { name: 'before it was created' }).click()
-  await history.getByText('These are all since').waitFor()
+  await history.getByRole('button', { name: 'Search before the key was created' }).click()
+  await history.getByText('No older revisions since').waitFor()
   const shown = await history.locator('li .num').allTextContents()
   const deleted = revisions[2]
   assert.deepEqual(
     shown.map((s) => s.replaceAll(',', '')),
     revisions.reverse().map((r) => (r === deleted ? `${r} deleted` : r)),
   )
-  await page.getByRole('link', { name: 'what changed' }).click()
+  await page.getByRole('link', { name: 'diff' }).click()
   await settled(page)
   assert.equal((await page.locator('.diff').textContent()).trim(), 'three\n+ and more')
   await history.getByRole('link').last().click()
@@ -146,9 +152,9 @@ test('secrets are read only when asked for', async () => {
   const listen = async (r) => r.url().includes('/v3/kv/range') && bodies.push(await r.text())
   page.on('response', listen)
   await show(page, cluster.url, 'keys?prefix=/registry/secrets/default/&key=/registry/secrets/default/token')
-  await page.getByText('This is a secret.').waitFor()
+  await page.getByText('This value is a Kubernetes secret.').waitFor()
   assert.ok(bodies.length > 0 && bodies.every((b) => !b.includes(b64('hunter2'))), 'the value was sent')
-  await page.getByRole('button', { name: 'Show it' }).click()
+  await page.getByRole('button', { name: 'Reveal' }).click()
   await page.locator('.value pre').getByText('hunter2').waitFor()
   page.off('response', listen)
 })
@@ -173,12 +179,12 @@ test('a range is split by keyboard alone', async () => {
   await page.locator('.change input:focus').waitFor()
   await page.keyboard.type('/keyboard/')
   // Previews for the first letters may come before.
-  await page.locator('.change [aria-live] p', { hasText: 'is to be cut at "/keyboard/"' }).waitFor()
+  await page.locator('.change [aria-live] p', { hasText: ' at "/keyboard/"' }).waitFor()
   await page.locator('.change button.main:enabled').waitFor() // the preview is there
   const said = (await cluster.run('range', 'split', '/keyboard/', '--dry-run')).replace(/\s+/g, ' ')
   assert.ok(said.startsWith(await page.locator('.change [aria-live] p').textContent()), said)
   await page.keyboard.press('Enter')
-  await page.getByText(/holds the keys from "\/keyboard\/"/).waitFor()
+  await page.locator('.change .good', { hasText: '"/keyboard/" to' }).waitFor()
   const after = await cluster.pontoon('range', 'list')
   assert.ok(after.ranges.some((r) => r.from === '"/keyboard/"'))
   assert.deepEqual(page.faults, [])
@@ -188,7 +194,7 @@ test('merge pauses and resumes', async () => {
   await cluster.call('pontoon/v1/setting/put', { name: 'balance', value: b64('{"repairAfter":9223372036854775807}') })
   for (const [act, done] of [
     ['Pause', 'merge is paused'],
-    ['Resume', 'nothing is paused'],
+    ['Resume', 'no schedulers are paused'],
   ]) {
     await show(page, cluster.url, `plan?do=${act.toLowerCase()}`)
     await page.getByRole('checkbox', { name: /^merge/ }).check()
@@ -229,7 +235,7 @@ test('a dead node is a problem within 5 s, and the page opens without a majority
   await cluster.kill(second)
   const late = await open(browser)
   await show(late, cluster.url, 'overview')
-  await late.getByText(/no placement leader/).waitFor({ timeout: 20_000 })
+  await late.getByText(/No placement leader: showing/).waitFor({ timeout: 20_000 })
   await late.locator('.problems').getByText(second.name).first().waitFor({ timeout: 20_000 })
   assert.ok(took < 5000, `the page has shown the dead node after ${took} ms`)
 })

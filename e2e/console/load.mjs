@@ -1,4 +1,4 @@
-// A load like that of a small Kubernetes cluster: 80 % of the writes renew the leases of nodes.
+// The load of a small Kubernetes cluster, mostly node lease renewals, and of an application with its own keys.
 
 const field = (n, bytes) => {
   const b = Buffer.from(bytes)
@@ -50,6 +50,14 @@ const podValue = (namespace, name, phase) =>
 
 export const pod = '/registry/pods/kube-system/coredns-5d78'
 const namespaces = ['default', 'kube-system', 'monitoring', 'shop', 'web']
+export const splits = [
+  '/app/jobs/',
+  '/app/sessions/',
+  '/registry/events/',
+  '/registry/leases/',
+  ...namespaces.map((ns) => `/registry/pods/${ns}/`),
+  '/registry/services/',
+]
 const pick = (all) => all[Math.floor(Math.random() * all.length)]
 
 export class Load {
@@ -84,23 +92,22 @@ export class Load {
       while (!signal.aborted) {
         const ns = pick(namespaces)
         const i = Math.floor(Math.random() * 40)
-        const key =
-          Math.random() < 0.8
-            ? `/registry/leases/kube-node-lease/node-${i}`
-            : Math.random() < 0.5
-              ? `/registry/events/${ns}/web.${i}`
-              : `/registry/pods/${ns}/web-${i}`
+        const key = pick([
+          ...Array(5).fill(`/registry/leases/kube-node-lease/node-${i % 12}`),
+          ...Array(2).fill(`/app/sessions/${i % 8}`),
+          ...Array(Math.floor(Date.now() / 120_000) % 2 ? 6 : 1).fill(`/app/jobs/${i % 6}`), // a periodic batch job
+          `/registry/events/${ns}/web.${i % 2}`,
+          `/registry/pods/${ns}/web-${i % 2}`,
+        ])
         const value = Buffer.from(`${key} ${Date.now()}`).toString('base64')
         await this.cluster.call('v3/kv/put', { key: Buffer.from(key).toString('base64'), value }, node.url)
-        await this.cluster.call('v3/kv/range', { key: Buffer.from(key).toString('base64') }, node.url)
-        await new Promise((r) => setTimeout(r, 10))
+        for (let reads = 0; reads < 2; reads++)
+          await this.cluster.call('v3/kv/range', { key: Buffer.from(key).toString('base64') }, node.url)
+        await new Promise((r) => setTimeout(r, 25 + 8 * Math.sin(Date.now() / 20_000)))
       }
     }
     const prefixes = ['/registry/pods/', '/registry/leases/', '/registry/events/', '/registry/services/']
-    this.all = [
-      ...prefixes.map((p, i) => watch(p, this.cluster.nodes[i % 3])),
-      ...this.cluster.nodes.flatMap((n) => [write(n), write(n)]),
-    ]
+    this.all = [...prefixes.map((p, i) => watch(p, this.cluster.nodes[i % 3])), ...this.cluster.nodes.map(write)]
     for (const one of this.all) one.catch(() => {})
   }
 

@@ -28,7 +28,9 @@ const nodes = ['n1', 'n2', evil, 'n4', 'n5'].map((name, i) => ({
     reads: 16_000 / (i + 1),
   },
   version: '0.4.0',
-  state: ['up', 'up', 'drained', 'leaves: 61 %, about 9 min', 'silent for 41 s'][i],
+  state: ['up', 'up', 'drained', 'decommissioning: 61%, about 9m left', 'unreachable for 41s'][i],
+  slow: i === 1 ? 'log syncs take 480ms' : undefined,
+  broken_links: i === 0 ? [{ node: id(1), broken_ms: '9000', via: id(3) }] : undefined,
   rates: { writes: 4000 / (i + 1), reads: 16_000 / (i + 1) },
   used_bytes: String(BigInt(100 + i) << 30n),
 }))
@@ -43,7 +45,7 @@ const step = (n) => ({
   scheduler: ['repair', 'replicas', 'leaders', 'split', 'merge'][n % 5],
   reason: `changed less than ${5 + (n % 2)} min ago`,
   since_ms: '42000',
-  text: n % 3 ? `range ${n + 7} gets a replica on n4` : `range ${n + 7} is cut at "/registry/pods/${evil}"`,
+  text: n % 3 ? `range ${n + 7} gets a replica on n4` : `range ${n + 7} is split at "/registry/pods/${evil}"`,
   done_bytes: '41000000',
   total_bytes: '67000000',
 })
@@ -56,29 +58,47 @@ export const overview = {
   sequencer: id(0),
   problems: [
     {
-      text: 'range 7 has no leader for 14 s: nothing can be written to Pods a…k',
-      kind: 'range-leaderless',
+      text: 'range 7 has had no leader for 14s: nothing can be written to Pods a…k',
+      kind: 'range-no-leader',
       ranges: ['7'],
       ranges_total: 1,
       since_ms: '14000',
       severe: true,
     },
     {
-      text: 'n5 has been silent for 41 s: 212 ranges have one replica less',
+      text: 'n5 unreachable for 41s: 212 ranges under-replicated',
       kind: 'node-silent',
       node: id(4),
       ranges: ['7', '8', '9', '10'],
       ranges_total: 212,
       since_ms: '41000',
-      remedy: 'start it again, or say pontoon node decommission n5 --lost',
+      remedy: 'restart the node',
     },
   ],
   next: [{ text: 'the replicas of n5 are replaced', in_ms: '259000', takes_ms: '360000' }],
   nodes,
   may_fail: 1,
   verdict: '2 problems',
-  survives: '1 more node',
-  fills: 'n1 20 %; full in 19 days, if it goes on as in the last 7 days',
+  survives: '1 node failure',
+  fills: 'n1 20%; full in 19d at the growth rate of the last 7d',
+  replication_factor: 3,
+  advice: [{ text: 'with 3 replicas the cluster tolerates 1 node failure', remedy: 'run `pontoon balance settings replicas=5`' }],
+  history: Array.from({ length: 100 }, (_, i) => ({
+    age_ms: String(5000 * (100 - i)),
+    rates: { writes: 1000 + i, reads: 2000 + i, write_p99_us: '7000' },
+  })),
+  backups: {
+    locations: [
+      {
+        location: 's3://backups/prod',
+        every_seconds: '300',
+        last_unix_ms: String(now - 200_000),
+        last_revision: '48000000',
+        encrypted: true,
+      },
+      { location: `/mnt/${evil}`, every_seconds: '3600', error: 'permission denied' },
+    ],
+  },
   ranges: 1204,
   rates: { writes: 8120, reads: 31_400, events: 52_000, write_p99_us: '11000', read_p99_us: '4000', event_late_ms: '200' },
   full_in_seconds: String(19 * 86_400),
@@ -112,7 +132,7 @@ function ranges({ after = '0', limit = 100, search = '', order }) {
       writes: 1204 / (i + 1),
       reads: 8120 / (i + 1),
       what: `${words[i % 5]} a…k`,
-      problem: i === 4 ? 'has one replica less' : undefined,
+      problem: i === 4 ? 'is under-replicated' : undefined,
       doing: i === 6 ? 'gets a replica on n4' : undefined,
     }
   })
@@ -268,7 +288,7 @@ export const answers = {
     says: q.suppose
       ? [
           `What ${evil} has, 1,004 replicas with 91.0 GiB, is to move to other nodes.`,
-          'Failures that every range survives: 1 now, 0 afterwards.',
+          'Node failures tolerated: 1 now, 0 afterwards.',
         ]
       : undefined,
     jobs: overview.jobs,
@@ -277,7 +297,7 @@ export const answers = {
   'pontoon/v1/range/split': ({ preview }) => ({
     before: [{ id: '7' }],
     after: [{ id: '7' }, { id: '99' }],
-    lines: preview ? [`Range 7, from "/registry/pods/a" to "/registry/pods/k", is to be cut at ${evil}.`] : [],
+    lines: preview ? [`Range 7 ("/registry/pods/a" to "/registry/pods/k") will be split at ${evil}.`] : [],
   }),
   'pontoon/v1/settings': () => ({
     settings: [

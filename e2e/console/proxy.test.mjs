@@ -64,7 +64,7 @@ test('the key in the address is changed for a cookie', async () => {
   await page.goto(url)
   await settled(page)
   assert.equal(new URL(page.url()).search, '')
-  await page.getByText('Nothing is wrong').waitFor() // as root, although the browser has no password
+  await page.getByText('1 of 1').waitFor() // as root, although the browser has no password
   await check(page, 'console')
 })
 
@@ -74,7 +74,7 @@ test('read-only offers and lets through no change', async () => {
   await settled(page)
   await page.getByRole('link', { name: 'Nodes' }).click()
   await settled(page)
-  await page.getByRole('button', { name: 'why' }).waitFor()
+  await page.getByRole('button', { name: 'explain' }).waitFor()
   assert.equal(await page.getByRole('button', { name: 'drain' }).count(), 0)
   const statuses = await page.evaluate(async () => {
     const ask = async (path, body) => (await fetch(`../${path}`, { method: 'POST', body: JSON.stringify(body) })).status
@@ -100,7 +100,7 @@ test('a browser logs in, and forgets the token with the page', async () => {
   await page.getByRole('alert').waitFor()
   await page.getByLabel('Password').fill('pass')
   await page.getByRole('button', { name: 'Log in' }).click()
-  await page.getByText('Nothing is wrong').waitFor()
+  await page.getByText('1 of 1').waitFor()
   const kept = await page.evaluate(() => [localStorage.length, sessionStorage.length, document.cookie])
   assert.deepEqual(kept, [0, 0, ''])
   await page.reload()

@@ -80,7 +80,7 @@ test('without a placement leader the page says so', async () => {
   const page = await open(browser)
   await mock(page, { 'pontoon/v1/overview': () => ({ ...overview, leader: undefined, errors: ['placement has no leader'] }) })
   await show(page, cluster.url, 'overview')
-  await page.getByText('no placement leader: this is what n1 knows').waitFor()
+  await page.getByText('No placement leader: showing the local view of n1').waitFor()
   await page.context().close()
 })
 

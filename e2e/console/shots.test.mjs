@@ -1,27 +1,29 @@
-// Pictures of each screen under load. $CONSOLE_SHOTS keeps them in docs/console; $CONSOLE_LOAD is how long the load runs
-// before, in seconds: the heat map has a column for each minute.
+// Screenshots of each page, on six nodes in three zones under load. $CONSOLE_SHOTS saves them in docs/console.
+// $CONSOLE_LOAD is the number of seconds that the load runs first: the heat map gains one column per minute.
 import assert from 'node:assert/strict'
 import { mkdir, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { launch, open, settled, show } from './browser.mjs'
 import { Cluster } from './cluster.mjs'
-import { Load, pod } from './load.mjs'
+import { Load, pod, splits } from './load.mjs'
 
-const sizeMax = 150 << 10
+const sizeMax = 200 << 10
 const folder = new URL('../../docs/console/', import.meta.url)
 
 let cluster
 let browser
 let load
-const begun = Math.floor(Date.now() / 60_000) * 60
 before(async () => {
   cluster = await Cluster.start({
-    flags: ['--initial-splits', '/registry/events/,/registry/leases/,/registry/pods/,/registry/services/'],
-    each: (i) => ['--node-labels', `zone=${'abc'[i]}`],
+    names: ['n1', 'n2', 'n3', 'n4', 'n5', 'n6'],
+    flags: ['--initial-splits', splits.join()],
+    each: (i) => ['--node-labels', `zone=${'abc'[i >> 1]}`],
   })
   browser = await launch()
   load = new Load(cluster)
   await load.fill()
+  await cluster.run('backup', 'schedule', join(cluster.dir, 'backups'), '--every', '2m')
   load.start()
   await new Promise((r) => setTimeout(r, 1000 * Number(process.env.CONSOLE_LOAD ?? 5)))
 })
@@ -33,10 +35,10 @@ after(async () => {
 
 const screens = {
   overview: 'overview',
-  heat: `heat?from=${begun}`,
+  heat: 'heat',
   ranges: 'ranges',
   nodes: 'nodes',
-  plan: 'plan',
+  plan: 'plan?why=7',
   keys: `keys?prefix=/registry/pods/kube-system/&key=${pod}`,
   activity: 'activity?view=watchers',
 }
@@ -45,7 +47,9 @@ for (const scheme of ['light', 'dark']) {
   test(scheme, async () => {
     const page = await open(browser, { height: 800, scheme })
     await show(page, cluster.url, 'overview')
-    await page.waitForTimeout(6000) // so that there are curves
+    await page.getByText('6 of 6').waitFor()
+    assert.equal(await page.locator('.zone').count(), 3)
+    await page.getByText('On schedule').waitFor()
     for (const [name, hash] of Object.entries(screens)) {
       await page.evaluate((h) => (location.hash = `#/${h}`), hash)
       await page.waitForTimeout(300)
@@ -55,7 +59,7 @@ for (const scheme of ['light', 'dark']) {
         await settled(page)
       }
       if (name === 'heat' && (await page.locator('.heatmap').count()))
-        await page.locator('.heatmap canvas').hover({ position: { x: 300, y: 200 } })
+        await page.locator('.heatmap canvas').hover({ position: { x: 700, y: 260 } })
       await page.waitForTimeout(300)
       const png = await page.screenshot()
       assert.ok(png.length <= sizeMax, `${name} has ${png.length} bytes`)

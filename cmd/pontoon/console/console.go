@@ -83,10 +83,10 @@ func Handler(s Session) (http.Handler, error) {
 		}
 		switch {
 		case f == nil:
-			http.Error(w, "the console has no such page; it begins at "+Path, http.StatusNotFound)
+			http.Error(w, "page not found; the console is at "+Path, http.StatusNotFound)
 		case r.Method != http.MethodGet && r.Method != http.MethodHead:
 			w.Header().Set("Allow", "GET, HEAD")
-			http.Error(w, "only GET", http.StatusMethodNotAllowed)
+			http.Error(w, "method not allowed: expected GET or HEAD", http.StatusMethodNotAllowed)
 		default:
 			f.serve(w, r)
 		}

@@ -39,7 +39,7 @@ func (p *Private) URL() string { return "http://" + p.host + Path + "?key=" + p.
 // ServeHTTP implements http.Handler.
 func (p *Private) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Host != p.host { // a page of another site may have its name point here
-		http.Error(w, fmt.Sprintf("this is %s, not %q", p.host, r.Host), http.StatusMisdirectedRequest)
+		http.Error(w, fmt.Sprintf("invalid Host %q: expected %s", r.Host, p.host), http.StatusMisdirectedRequest)
 		return
 	}
 	if same(r.URL.Query().Get("key"), p.key) && r.Method == http.MethodGet {
@@ -53,7 +53,7 @@ func (p *Private) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if c, err := r.Cookie(p.name); err != nil || !same(c.Value, p.cookie) {
 		setHeaders(w.Header())
-		http.Error(w, "open the address that pontoon console has printed, with its key", http.StatusForbidden)
+		http.Error(w, "access denied: open the URL that pontoon console printed, including its key", http.StatusForbidden)
 		return
 	}
 	p.next.ServeHTTP(w, r)
@@ -86,5 +86,5 @@ func (c readOnly) NewStream(
 
 func refused(method string) error {
 	return status.Errorf(codes.PermissionDenied,
-		"%s is refused: this console was started with --read-only", method)
+		"%s denied: this console was started with --read-only", method)
 }

@@ -26,6 +26,7 @@ await build({
   absWorkingDir: new URL('.', import.meta.url).pathname,
   entryPoints: ['src/console.css'],
   outdir: '../dist',
+  bundle: true,
   minify: true,
   target: ['chrome120', 'firefox121', 'safari17.4'],
 })

@@ -29,7 +29,7 @@ export function watchIdle(): void {
   for (const kind of ['pointerdown', 'keydown'])
     addEventListener(kind, () => (touched = Date.now()), { capture: true, passive: true })
   setInterval(() => {
-    if (user.value && Date.now() - touched > idleMax) logout('The page was not used for 15 minutes.')
+    if (user.value && Date.now() - touched > idleMax) logout('You were logged out after 15 minutes of inactivity.')
   }, 10_000)
 }
 
@@ -80,7 +80,7 @@ export function call<T>(path: string, body: object = {}, signal?: AbortSignal): 
       text = await answer.text()
     } catch (e) {
       if (signal?.aborted) throw e
-      throw new CallError(limit.aborted ? 'The node has not answered in time.' : 'The node cannot be reached.', 14)
+      throw new CallError(limit.aborted ? 'The request timed out.' : 'The node is unreachable.', 14)
     }
     if (status === 200) return parse(text) as T
     throw failed(status, text)
@@ -96,13 +96,14 @@ function failed(status: number, text: string): CallError {
   } catch {
     said = { message: clean(text.trim()) }
   }
-  const message = (said.message ?? '').replace(/^(pontoon|etcdserver): /, '') || `The node answers with status ${status}.`
+  const message = (said.message ?? '').replace(/^(pontoon|etcdserver): /, '') || `The node responded with status ${status}.`
   if (/user name is empty|invalid auth token|revision of auth store is old/.test(message)) {
     const known = user.value !== undefined
     user.value = undefined
-    loginWanted.value ??= known ? 'The cluster does not know this login any more.' : ''
+    loginWanted.value ??= known ? 'Your session has expired.' : ''
   }
-  if (said.code === unimplemented) return new CallError('The cluster runs a release that cannot tell this.', unimplemented)
+  if (said.code === unimplemented)
+    return new CallError('The cluster runs a version that does not support this request.', unimplemented)
   return new CallError(sentence(message), said.code ?? 14)
 }
 

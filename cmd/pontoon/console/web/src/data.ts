@@ -3,7 +3,8 @@
 import { signal } from '@preact/signals'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { admin, type CallError, loginWanted } from './api'
-import type { Overview, Rates } from './types'
+import { record, type Sample } from './samples'
+import type { OverviewResponse } from './types'
 
 export interface Polled<T> {
   data?: T
@@ -58,20 +59,16 @@ export function usePoll<T>(key: string, load: (signal: AbortSignal) => Promise<T
 }
 
 /** The overview, which every screen needs for the names of nodes and the number of problems. */
-export const overview = signal<Polled<Overview>>({ at: 0, reload: () => {} })
+export const overview = signal<Polled<OverviewResponse>>({ at: 0, reload: () => {} })
 
-/** Rates since the page was opened, for the small curves. */
-export const past = signal<{ at: number; rates: Rates }[]>([])
-const pastMax = 120
+/** The rates of the last minutes, for the charts. */
+export const samples = signal<Sample[]>([])
 
 export function useOverview(every: number): void {
-  const polled = usePoll('overview', (s) => admin<Overview>('overview', {}, s), every)
+  const polled = usePoll('overview', (s) => admin<OverviewResponse>('overview', {}, s), every)
   useEffect(() => {
     overview.value = polled
-    const last = past.value.at(-1)
-    if (polled.data && polled.at !== last?.at) {
-      past.value = [...past.value, { at: polled.at, rates: polled.data.rates ?? {} }].slice(-pastMax)
-    }
+    if (polled.data) samples.value = record(samples.value, polled.data, polled.at)
   }, [polled.at, polled.error, polled.data])
 }
 

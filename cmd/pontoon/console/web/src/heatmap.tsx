@@ -1,8 +1,10 @@
 // The drawing of the heat map: rows of keys, columns of time.
 
 import { useEffect, useRef, useState } from 'preact/hooks'
+import { groups } from './heatrows'
+import { useDark } from './parts'
 import { num, time } from './text'
-import type { Heat } from './types'
+import type { HeatResponse as Heat } from './types'
 
 export interface Cell {
   row: number
@@ -35,20 +37,6 @@ const dark: Colour[] = [
   [252, 232, 140],
 ]
 
-export const isDark = (): boolean => matchMedia('(prefers-color-scheme: dark)').matches
-
-/** Calls again when the system changes between light and dark. */
-function useDark(): boolean {
-  const [now, set] = useState(isDark)
-  useEffect(() => {
-    const query = matchMedia('(prefers-color-scheme: dark)')
-    const look = () => set(query.matches)
-    query.addEventListener('change', look)
-    return () => query.removeEventListener('change', look)
-  }, [])
-  return now
-}
-
 export function colour(share: number, onDark: boolean): Colour {
   const steps = onDark ? dark : light
   const at = Math.min(1, Math.max(0, share)) * (steps.length - 1)
@@ -80,7 +68,7 @@ export function HeatMap(p: {
   const rows = p.heat.rows ?? []
   const columns = p.heat.columns ?? []
   const left = leftOf(width > 700)
-  const height = Math.min(900, Math.max(280, Math.round(width * 0.42)))
+  const height = Math.min(900, Math.max(280, Math.round(width * 0.38)))
 
   useEffect(() => {
     const box = canvas.current?.parentElement
@@ -156,7 +144,7 @@ export function HeatMap(p: {
         style={{ height: `${height + below}px` }}
         tabIndex={0}
         role="application"
-        aria-label="Heat map: arrows move, plus and minus zoom, Escape goes back. The same numbers are there as a table."
+        aria-label="Heat map. Arrow keys move, plus and minus zoom, Escape goes back. The table view has the same data."
         onKeyDown={onKeyDown}
         onPointerDown={(e) => {
           e.currentTarget.setPointerCapture(e.pointerId)
@@ -220,36 +208,20 @@ function draw(
   g.fillStyle = soft
   g.textBaseline = 'top'
   const placed: number[] = []
-  for (const l of labels(heat)) {
+  // The busiest groups come first, so they get a label when there is no room for all.
+  for (const l of groups(heat)) {
     const at = y(l.row)
     if (placed.some((p) => Math.abs(p - at) < 15) || at > o.height - 12) continue
-    g.fillText(fitted(g, l.text, o.left - 10), 0, at)
+    g.fillText(fitted(g, l.rest ? `${l.label} (other)` : l.label, o.left - 10), 0, at + 2)
+    g.fillRect(o.left - 6, at, 6, 1)
     placed.push(at)
   }
-  const marks = Math.max(2, Math.floor(o.width / 110))
+  const marks = Math.min(columns.length, Math.max(2, Math.floor(o.width / 110)))
   for (let i = 0; i < marks; i++) {
     const c = Math.floor((i * columns.length) / marks)
     g.fillRect(x(c), o.height, 1, 4)
     g.fillText(time(num(columns[c]?.from_unix) * 1000, false), x(c) + 3, o.height + 6)
   }
-}
-
-/** The words of the rows, the hottest first: where there is no space for all, these are named. */
-function labels({ rows = [], columns = [], heat = [] }: Heat): { row: number; text: string; heat: number }[] {
-  const out: { row: number; text: string; heat: number }[] = []
-  // "Leases kube-node-lease" stands for all rows below it, unless there are no others.
-  const short = rows.map((row) => (row.what ?? '').split(/[ /]/, 2).join(' '))
-  const whole = new Set(short).size < 3
-  for (const [r, row] of rows.entries()) {
-    const text = (whole ? row.what : short[r]) ?? ''
-    let last = out.at(-1)
-    if (last?.text !== text) {
-      last = { row: r, text, heat: 0 }
-      out.push(last)
-    }
-    for (let c = 0; c < columns.length; c++) last.heat += Math.max(0, heat[r * columns.length + c] ?? 0)
-  }
-  return out.sort((a, b) => b.heat - a.heat)
 }
 
 function fitted(g: CanvasRenderingContext2D, text: string, width: number): string {

@@ -3,7 +3,7 @@
 import { admin, call, stream } from './api'
 import { type Bytes, toBase64 } from './bytes'
 import { num } from './text'
-import type { Heat, KeyValue, RangeResponse } from './types'
+import type { HeatResponse, KeyValue, RangeResponse } from './types'
 
 export interface Revision {
   revision: string
@@ -57,7 +57,7 @@ interface WatchAnswer {
 }
 
 const livesMax = 500
-const all = 'These are all since the last compaction.'
+const all = 'No older revisions since the last compaction.'
 
 /**
  * What became of the key before it was created at a revision ("": it does not exist now), the newest first. A read
@@ -78,7 +78,7 @@ export async function livesBefore(key: Bytes, created: string): Promise<Found> {
         clearTimeout(timer)
         timer = setTimeout(() => end.abort(), limit)
         if (r.canceled) {
-          if (num(r.compact_revision) <= num(floor)) return found(r.cancel_reason ?? 'The watch has ended.')
+          if (num(r.compact_revision) <= num(floor)) return found(r.cancel_reason ?? 'The watch was canceled.')
           floor = r.compact_revision ?? floor
           break
         }
@@ -90,7 +90,7 @@ export async function livesBefore(key: Bytes, created: string): Promise<Found> {
     }
   } catch (e) {
     if (!end.signal.aborted) throw e
-    return found(created ? 'There may be more: the node has not found all in time.' : all)
+    return found(created ? 'The search timed out; there may be older revisions.' : all)
   } finally {
     clearTimeout(timer)
     end.abort()
@@ -112,7 +112,7 @@ export function times(): Promise<TimeOf> {
 
 async function readTimes(): Promise<TimeOf> {
   const now = Math.floor(Date.now() / 1000)
-  const ask = (from: number) => admin<Heat>('heat', { rows: 1, columns: 256, from_unix: String(now - from) })
+  const ask = (from: number) => admin<HeatResponse>('heat', { rows: 1, columns: 256, from_unix: String(now - from) })
   const columns = [...((await ask(14 * 86_400)).columns ?? []), ...((await ask(7200)).columns ?? [])]
     .filter((c) => num(c.revision) > 0)
     .sort((a, b) => num(a.revision) - num(b.revision))

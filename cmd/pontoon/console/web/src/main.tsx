@@ -38,9 +38,10 @@ function Console() {
     <>
       <header>
         <button type="button" class="skip" onClick={() => document.querySelector<HTMLElement>('main')?.focus()}>
-          To the content
+          Skip to content
         </button>
-        <nav aria-label="Screens">
+        <span class="brand">Pontoon</span>
+        <nav aria-label="Main">
           {screens.map((s) => (
             <a key={s} href={href(s)} aria-current={s === screen ? 'page' : undefined}>
               {title(s)}
@@ -99,7 +100,7 @@ function Login({ why }: { why: string }) {
       }}
     >
       <h1>Log in</h1>
-      <p class="soft">{why || 'This cluster wants to know its users.'}</p>
+      <p class="soft">{why || 'This cluster requires authentication.'}</p>
       <label>
         User <input ref={first} name="name" autocomplete="username" required spellcheck={false} />
       </label>
@@ -135,10 +136,10 @@ function places(text: string): Place[] {
   }
   if (/^\d+$/.test(text)) out.push({ text: `range ${text}`, to: 'ranges', params: { search: text, range: text } })
   const keys: Place[] = [
-    { text: `keys that begin with ${text}`, to: 'keys', params: { prefix: text } },
-    { text: `the key ${text}`, to: 'keys', params: { prefix: text.slice(0, text.lastIndexOf('/') + 1), key: text } },
+    { text: `keys with prefix ${text}`, to: 'keys', params: { prefix: text } },
+    { text: `key ${text}`, to: 'keys', params: { prefix: text.slice(0, text.lastIndexOf('/') + 1), key: text } },
   ]
-  const ranges: Place = { text: `ranges with ${text}`, to: 'ranges', params: { search: text } }
+  const ranges: Place = { text: `ranges matching ${text}`, to: 'ranges', params: { search: text } }
   return [...out.slice(0, 5), ...(text.includes('/') ? [...keys, ranges] : [ranges, ...keys])]
 }
 
@@ -188,7 +189,7 @@ function Search() {
         aria-controls={list}
         aria-activedescendant={shows ? `${list}-${at}` : undefined}
         aria-autocomplete="list"
-        placeholder="/ search"
+        placeholder="Search ( / )"
         autocomplete="off"
         spellcheck={false}
         value={text}
@@ -201,7 +202,7 @@ function Search() {
         onBlur={() => setOpen(false)}
         onKeyDown={onKeyDown}
       />
-      <div id={list} role="listbox" aria-label="Places" hidden={!shows}>
+      <div id={list} role="listbox" aria-label="Search results" hidden={!shows}>
         {found.map((p, i) => (
           // biome-ignore lint/a11y/useFocusableInteractive: the focus stays in the field
           // biome-ignore lint/a11y/useKeyWithClickEvents: the field has the keys

@@ -6,6 +6,7 @@ import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hook
 import { session } from './api'
 import { addressed, type Bytes, fromBase64, keyText } from './bytes'
 import type { Polled } from './data'
+import type { Tone } from './health'
 import { href, type Params, type Screen } from './route'
 import { duration, time } from './text'
 
@@ -28,7 +29,7 @@ export function Key({ of }: { of: Bytes | string | undefined }) {
 export function Bound({ of, end }: { of: string | undefined; end?: boolean }) {
   if (!of) return <span class="soft">–</span> // the placement group has no keys
   const { user, key } = addressed(fromBase64(of))
-  if (!user) return <span class="soft">{end ? 'the last key' : 'system'}</span>
+  if (!user) return <span class="soft">{end ? 'last key' : 'system'}</span>
   return <Key of={key} />
 }
 
@@ -41,7 +42,9 @@ export function Ago({ at }: { at: number }) {
   }, [])
   const past = Math.max(0, now - at)
   return (
-    <time dateTime={new Date(at).toISOString()}>{past < 1500 ? 'now' : `${duration(Math.floor(past / 1000) * 1000)} ago`}</time>
+    <time dateTime={new Date(at).toISOString()}>
+      {past < 1500 ? 'just now' : `${duration(Math.floor(past / 1000) * 1000)} ago`}
+    </time>
   )
 }
 
@@ -51,7 +54,7 @@ export function AsOf({ of, children }: { of: Polled<unknown>; children?: Compone
     <p class="asof">
       {of.at > 0 && (
         <span>
-          as of {time(of.at)}, <Ago at={of.at} />
+          Updated <Ago at={of.at} /> ({time(of.at)})
         </span>
       )}
       {children}
@@ -66,12 +69,12 @@ export function Missing({ of }: { of: Polled<unknown> }) {
       <p class="error" role="alert">
         {of.error}{' '}
         <button type="button" class="link" onClick={of.reload}>
-          Try again
+          Retry
         </button>
       </p>
     )
   }
-  return of.data === undefined ? <p class="soft loading">Reading …</p> : null
+  return of.data === undefined ? <p class="soft loading">Loading…</p> : null
 }
 
 /** Lines that say what an answer lacks. */
@@ -153,28 +156,27 @@ export function Tabs({ name, now, tabs }: { name: string; now: string; tabs: { i
   )
 }
 
-/** How full something is. The number is beside it. `high` marks what takes no more. */
-export function Meter({ share, high }: { share: number; high: boolean | undefined }) {
+/** A usage bar. It is decorative: the number must be next to it. */
+export function Meter({ share, tone }: { share: number; tone: Tone | undefined }) {
   const cells = Math.round(Math.min(1, Math.max(0, share)) * 100)
   return (
-    <svg class={`meter ${high ? 'high' : ''}`} viewBox="0 0 100 8" preserveAspectRatio="none" aria-hidden="true">
+    <svg class={`meter ${tone ?? ''}`} viewBox="0 0 100 8" preserveAspectRatio="none" aria-hidden="true">
       <rect class="rest" width="100" height="8" />
       <rect class="full" width={cells} height="8" />
     </svg>
   )
 }
 
-/** A small curve, from the oldest value to the newest. */
-export function Curve({ values }: { values: number[] }) {
-  if (values.length < 2) return <svg class="curve" aria-hidden="true" />
-  const top = Math.max(...values, 1e-9)
-  const points = values.map((v, i) => `${((100 * i) / (values.length - 1)).toFixed(1)},${(19 - (17 * v) / top).toFixed(1)}`)
-  return (
-    <svg class="curve" viewBox="0 0 100 20" preserveAspectRatio="none" aria-hidden="true">
-      <polygon points={`0,20 ${points.join(' ')} 100,20`} />
-      <polyline points={points.join(' ')} />
-    </svg>
-  )
+/** Reports whether the system uses the dark color scheme, and renders again when that changes. */
+export function useDark(): boolean {
+  const query = matchMedia('(prefers-color-scheme: dark)')
+  const [dark, set] = useState(query.matches)
+  useEffect(() => {
+    const update = () => set(query.matches)
+    query.addEventListener('change', update)
+    return () => query.removeEventListener('change', update)
+  }, [])
+  return dark
 }
 
 export function Copy({ text }: { text: string }) {
@@ -287,7 +289,7 @@ export function Change(p: {
       </div>
       {p.typed && !state.said && (
         <label>
-          Type {p.typed} to go on
+          Type {p.typed} to confirm
           <input value={typed} autocomplete="off" spellcheck={false} onInput={(e) => setTyped(e.currentTarget.value)} />
         </label>
       )}
@@ -302,7 +304,7 @@ export function Change(p: {
               Cancel
             </button>
             <button type="submit" class="main" disabled={!ready}>
-              {state.busy ? 'Working …' : p.verb}
+              {state.busy ? 'Working…' : p.verb}
             </button>
           </>
         )}
@@ -324,7 +326,7 @@ export function Acts({
   return (
     <span class="acts">
       {acts
-        .map((a): [string, string] => (typeof a === 'string' ? [a, a] : a))
+        .map((a): [string, string] => (typeof a === 'string' ? [a, a === 'why' ? 'explain' : a] : a))
         .filter(([a]) => !session.value.readOnly || looks.includes(a))
         .map(([a, text]) => (
           <button type="button" class="link" key={a} aria-expanded={now === a} onClick={() => open(now === a ? undefined : a)}>

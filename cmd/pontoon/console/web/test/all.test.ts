@@ -2,7 +2,10 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { clean, compare, fromBase64, fromText, join, keyBytes, keyText, prefixEnd, toBase64 } from '../src/bytes'
 import { decode, difference } from '../src/decode'
-import { duration, size } from '../src/text'
+import { verdict } from '../src/health'
+import { compact, groups } from '../src/heatrows'
+import { record, type Sample } from '../src/samples'
+import { duration, latency, size } from '../src/text'
 
 test('keys have the escapes of Go, and come back from them', () => {
   const cases: [Uint8Array, string][] = [
@@ -94,15 +97,93 @@ test('differences', () => {
   assert.equal(difference('x\n'.repeat(2000), 'y\n'.repeat(2000)), undefined)
 })
 
-test('numbers in words', () => {
-  assert.deepEqual([0, 900, 1900, 62_000, 259_000, 3_600_000, 90_061_000].map(duration), [
-    '0 ms',
-    '900 ms',
-    '1.9 s',
-    '1 min 2 s',
-    '4 min 19 s',
-    '1 h',
-    '1 d 1 h',
-  ])
+test('durations and sizes print as in the CLI', () => {
+  const durations = [0, 900, 1900, 41_000, 62_000, 259_000, 300_000, 3_600_000, 90_061_000, 259_200_000]
+  assert.equal(durations.map(duration).join(' '), '0s 900ms 1s 41s 62s 4m19s 5m 60m 25h 3d')
+  assert.deepEqual([0.4, 12.2, 1500].map(latency), ['0.4ms', '12ms', '1.5s'])
   assert.deepEqual([0, 1023, 61_000_000, 2 ** 40].map(size), ['0 B', '1023 B', '58.2 MiB', '1.0 TiB'])
+})
+
+/** A heat response with one-minute columns. */
+const heatOf = (rows: [string, ...number[]][]) => ({
+  rows: rows.map(([key]) => ({ start: toBase64(fromText(key)), what: `${keyText(fromText(key))}…` })),
+  columns: rows[0]?.slice(1).map((_, c) => ({ from_unix: String(60 * c), to_unix: String(60 * c + 60) })),
+  heat: rows.flatMap(([, ...values]) => values),
+})
+
+test('the heat map folds gaps and unknown edges, and keeps totals', () => {
+  const got = compact(
+    heatOf([
+      ['', -1, 0, -1, 0, -1],
+      ['a', -1, 8, -1, 8, -1],
+      ['a\0', -1, 0, -1, 1, -1],
+      ['b', -1, 2, -1, 0, -1],
+      ['b\0', -1, 5, -1, 5, -1],
+      ['c', -1, 0, -1, 0, -1],
+    ]),
+  )
+  assert.deepEqual(got.heat, [8, -1, 9, 2, -1, 0, 5, -1, 5])
+  assert.equal(got.rows?.map((r) => r.what).join(' '), 'a… b… b…')
+  assert.equal(got.columns?.[0]?.from_unix, '60')
+  assert.equal(compact(heatOf([['', -1]])).rows, undefined)
+})
+
+test('the busiest prefix is found for any naming scheme', () => {
+  const busiest = (key: (i: number) => string) => {
+    const rows = Array.from({ length: 40 }, (_, i): [string, number] => [key(100 + i), 1])
+    const [first] = groups(heatOf([['/a/hot', 30], ...rows]))
+    return `${first?.prefix} ${first?.perSecond}`
+  }
+  for (const [prefix, suffix] of [
+    ['/app/users/', ''],
+    ['/app/users/', '/profile'],
+    ['session:', ''],
+    ['key', ''],
+  ])
+    assert.equal(
+      busiest((i) => `${prefix}${i}${suffix}`),
+      `${prefix} 40`,
+    )
+  const nested = groups(
+    heatOf([
+      ['/a/k', 1],
+      ['/a/k\0', 2],
+      ['/a/x/k\0', 4],
+      ['/a/x/z', 0],
+    ]),
+  )
+  assert.deepEqual(
+    nested.map((g) => [g.prefix, g.perSecond, g.rest]),
+    [
+      ['/a/x/', 6, false],
+      ['/a/', 1, true],
+    ],
+  )
+  const rows = [{ start: toBase64(fromText('/registry/pods/web/a')), what: 'Pods web/a' }]
+  assert.equal(groups({ ...heatOf([['', 1]]), rows })[0]?.label, 'Pods web')
+})
+
+test('the verdict is green only if nothing needs attention', () => {
+  const cluster = (free: number) => ({
+    verdict: 'All is well.',
+    nodes: [{ standing: { node: { id: '1' }, capacity_bytes: '100', free_bytes: String(free) } }],
+  })
+  assert.deepEqual(verdict(cluster(16), false), { tone: 'good', text: 'All is well.' })
+  for (const got of [
+    verdict(cluster(14), false),
+    verdict(cluster(50), true),
+    verdict({ ...cluster(50), alarms: ['NOSPACE on n1'] }, false),
+    verdict({ ...cluster(50), errors: ['waiting for node reports'] }, false),
+  ])
+    assert.ok(got.tone === 'warn' && !got.text.includes('All is well'), got.text)
+})
+
+test('samples start from the history, mark gaps, and expire', () => {
+  const data = { leader: '1', rates: { writes: 3 }, history: [{ age_ms: '5000', rates: { writes: 1 } }] }
+  const writes = (all: Sample[]) => all.map((s) => s.rates?.writes)
+  let all = record(record([], data, 1e6), data, 1e6 + 2000)
+  assert.deepEqual(writes(all), [1, 3, 3])
+  all = record(record(all, {}, 1e6 + 4000), data, 1e6 + 60_000)
+  assert.deepEqual(writes(all), [1, 3, 3, undefined, undefined, 1, 3])
+  assert.deepEqual(writes(record(all, data, 2e6)), [1, 3])
 })

@@ -6,16 +6,29 @@ import { nodeName, usePoll } from '../data'
 import { AsOf, Key, Lacks, Link, Missing, Table, Tabs } from '../parts'
 import { href, route } from '../route'
 import { count, duration, micros, num, plural, rate, time } from '../text'
-import type { SlowRequest, Transaction, Watcher } from '../types'
+import type {
+  AuditResponse,
+  LeaseTimeToLiveResponse,
+  SlowRequest,
+  SlowResponse,
+  TransactionsResponse,
+  WatchersResponse,
+} from '../types'
 
 const views = ['slow', 'watchers', 'transactions', 'leases', 'changes'] as const
+
+const viewNames: Record<string, string> = { slow: 'slow requests', changes: 'audit log' }
 
 export function Activity() {
   const { view = 'slow' } = route.value.params
   return (
     <>
       <h1>Activity</h1>
-      <Tabs name="Activity" now={view} tabs={views.map((v) => ({ id: v, text: v, to: href('activity', { view: v }) }))} />
+      <Tabs
+        name="Activity"
+        now={view}
+        tabs={views.map((v) => ({ id: v, text: viewNames[v] ?? v, to: href('activity', { view: v }) }))}
+      />
       {view === 'slow' && <Slow />}
       {view === 'watchers' && <Watchers />}
       {view === 'transactions' && <Transactions />}
@@ -42,7 +55,7 @@ function Span({ of }: { of: { what?: string; key?: string; range_end?: string } 
 }
 
 function Slow() {
-  const slow = usePoll('slow', (s) => admin<{ requests?: SlowRequest[]; errors?: string[] }>('slow', { limit: 200 }, s), every)
+  const slow = usePoll('slow', (s) => admin<SlowResponse>('slow', { limit: 200 }, s), every)
   return (
     <>
       <AsOf of={slow}>{slow.data && <span>{plural(slow.data.requests?.length ?? 0, 'slow request')}</span>}</AsOf>
@@ -53,13 +66,13 @@ function Slow() {
           name="Slow requests"
           rows={slow.data.requests ?? []}
           id={(r) => `${r.time_unix_ms} ${r.node} ${r.client} ${r.took_us}`}
-          empty="No request was slow."
+          empty="No slow requests."
           columns={[
-            { head: 'Ended', cell: (r) => time(num(r.time_unix_ms)), kind: 'num' },
-            { head: 'Took', cell: (r) => <b>{micros(r.took_us)}</b>, kind: 'num' },
+            { head: 'Finished', cell: (r) => time(num(r.time_unix_ms)), kind: 'num' },
+            { head: 'Duration', cell: (r) => <b>{micros(r.took_us)}</b>, kind: 'num' },
             { head: 'Request', cell: (r) => r.method?.replace(/^.*\//, '') },
-            { head: 'Of', cell: (r) => <Span of={r} />, kind: 'wide' },
-            { head: 'Where the time went', cell: (r) => <Parts of={r} />, kind: 'wide' },
+            { head: 'Keys', cell: (r) => <Span of={r} />, kind: 'wide' },
+            { head: 'Breakdown', cell: (r) => <Parts of={r} />, kind: 'wide' },
             { head: 'Client', cell: (r) => [r.user, r.client].filter(Boolean).join(' at ') },
             { head: 'Node', cell: (r) => nodeName(r.node) },
           ]}
@@ -93,14 +106,10 @@ function Parts({ of }: { of: SlowRequest }) {
 }
 
 function Watchers() {
-  const all = usePoll(
-    'watchers',
-    (s) => admin<{ watchers?: Watcher[]; total?: string; errors?: string[] }>('watchers', { limit: 200 }, s),
-    every,
-  )
+  const all = usePoll('watchers', (s) => admin<WatchersResponse>('watchers', { limit: 200 }, s), every)
   return (
     <>
-      <AsOf of={all}>{all.data && <span>{plural(num(all.data.total), 'watcher')}, the latest first</span>}</AsOf>
+      <AsOf of={all}>{all.data && <span>{plural(num(all.data.total), 'watcher')}, sorted by lag</span>}</AsOf>
       <Missing of={all} />
       <Lacks lines={all.data?.errors} />
       {all.data && (
@@ -108,12 +117,12 @@ function Watchers() {
           name="Watchers"
           rows={(all.data.watchers ?? []).map((w, i) => ({ ...w, i }))}
           id={(w) => `${w.i}`}
-          empty="Nothing is watched."
+          empty="No watchers."
           columns={[
-            { head: 'Late', cell: (w) => (num(w.late_ms) > 0 ? <b>{duration(w.late_ms)}</b> : 'no'), kind: 'num' },
-            { head: 'Watches', cell: (w) => <Span of={w} />, kind: 'wide' },
+            { head: 'Lag', cell: (w) => (num(w.late_ms) > 0 ? <b>{duration(w.late_ms)}</b> : 'none'), kind: 'num' },
+            { head: 'Keys', cell: (w) => <Span of={w} />, kind: 'wide' },
             { head: 'Events/s', cell: (w) => rate(w.events), kind: 'num' },
-            { head: 'Has all up to', cell: (w) => count(w.revision), kind: 'num' },
+            { head: 'Synced revision', cell: (w) => count(w.revision), kind: 'num' },
             { head: 'Client', cell: (w) => [w.user, w.client].filter(Boolean).join(' at ') },
             { head: 'Node', cell: (w) => nodeName(w.node) },
           ]}
@@ -124,14 +133,10 @@ function Watchers() {
 }
 
 function Transactions() {
-  const all = usePoll(
-    'transactions',
-    (s) => admin<{ transactions?: Transaction[]; errors?: string[] }>('transactions', { limit: 200 }, s),
-    every,
-  )
+  const all = usePoll('transactions', (s) => admin<TransactionsResponse>('transactions', { limit: 200 }, s), every)
   return (
     <>
-      <AsOf of={all}>{all.data && <span>transactions over several ranges that hold locks for long</span>}</AsOf>
+      <AsOf of={all}>{all.data && <span>Cross-range transactions with long-held locks</span>}</AsOf>
       <Missing of={all} />
       <Lacks lines={all.data?.errors} />
       {all.data && (
@@ -139,7 +144,7 @@ function Transactions() {
           name="Transactions"
           rows={all.data.transactions ?? []}
           id={(t) => `${t.id} ${t.range_id}`}
-          empty="None holds locks for long."
+          empty="No long-held locks."
           columns={[
             { head: 'Age', cell: (t) => <b>{duration(t.age_ms)}</b>, kind: 'num' },
             {
@@ -154,10 +159,10 @@ function Transactions() {
               ),
               kind: 'wide',
             },
-            { head: 'Wait for it', cell: (t) => count(t.waiting), kind: 'num' },
+            { head: 'Waiters', cell: (t) => count(t.waiting), kind: 'num' },
             { head: 'Range', cell: (t) => t.range_id, kind: 'num' },
-            { head: 'Decided in', cell: (t) => t.anchor, kind: 'num' },
-            { head: 'What happens next', cell: (t) => t.state, kind: 'wide' },
+            { head: 'Anchor range', cell: (t) => t.anchor, kind: 'num' },
+            { head: 'State', cell: (t) => t.state, kind: 'wide' },
             { head: 'Node', cell: (t) => nodeName(t.node) },
           ]}
         />
@@ -166,12 +171,6 @@ function Transactions() {
   )
 }
 
-interface Lease {
-  ID?: string
-  TTL?: string
-  grantedTTL?: string
-  keys?: string[]
-}
 const leasesMax = 20
 
 function Leases() {
@@ -181,7 +180,7 @@ function Leases() {
     const shown = ids.slice(from, from + leasesMax)
     return {
       total: ids.length,
-      leases: await Promise.all(shown.map((ID) => call<Lease>('v3/lease/timetolive', { ID, keys: true }, s))),
+      leases: await Promise.all(shown.map((ID) => call<LeaseTimeToLiveResponse>('v3/lease/timetolive', { ID, keys: true }, s))),
     }
   })
   return (
@@ -189,7 +188,7 @@ function Leases() {
       <AsOf of={all}>
         {all.data && <span>{plural(all.data.total, 'lease')}</span>}
         <button type="button" class="link" onClick={all.reload}>
-          read again
+          Refresh
         </button>
       </AsOf>
       <Missing of={all} />
@@ -201,9 +200,9 @@ function Leases() {
           empty="There are no leases."
           columns={[
             { head: 'Lease', cell: (l) => <span class="key">{BigInt(l.ID ?? 0).toString(16)}</span> },
-            { head: 'Time to live', cell: (l) => duration(num(l.grantedTTL) * 1000), kind: 'num' },
-            { head: 'Left', cell: (l) => (num(l.TTL) < 0 ? 'expired' : duration(num(l.TTL) * 1000)), kind: 'num' },
-            { head: 'Number of keys', cell: (l) => count(l.keys?.length), kind: 'num' },
+            { head: 'TTL', cell: (l) => duration(num(l.grantedTTL) * 1000), kind: 'num' },
+            { head: 'Remaining', cell: (l) => (num(l.TTL) < 0 ? 'expired' : duration(num(l.TTL) * 1000)), kind: 'num' },
+            { head: 'Key count', cell: (l) => count(l.keys?.length), kind: 'num' },
             { head: 'Keys', cell: (l) => l.keys?.slice(0, 3).map((k) => <Span key={k} of={{ key: k }} />), kind: 'wide' },
           ]}
         />
@@ -235,37 +234,33 @@ interface Line {
 function Changes() {
   const all = usePoll('changes', async (s) => {
     const since = String(BigInt(Date.now() - 86_400_000) * 1_000_000n)
-    const answer = await admin<{ lines?: string[]; more?: boolean; errors?: string[] }>(
-      'audit',
-      { since_ns: since, limit: '200' },
-      s,
-    )
+    const answer = await admin<AuditResponse>('audit', { since_ns: since, limit: '200' }, s)
     const lines = (answer.lines ?? []).map((l) => parse(new TextDecoder().decode(fromBase64(l))) as Line)
     return { ...answer, lines: lines.reverse() }
   })
   return (
     <>
       <AsOf of={all}>
-        <span>the audit log of the last day</span>
+        <span>Last 24 hours</span>
         <button type="button" class="link" onClick={all.reload}>
-          read again
+          Refresh
         </button>
       </AsOf>
       <Missing of={all} />
       <Lacks lines={all.data?.errors} />
       {all.data && (
         <Table
-          name="Changes"
+          name="Audit log"
           rows={all.data.lines.map((l, i) => ({ ...l, i }))}
           id={(l) => `${l.i}`}
-          empty="Nothing was recorded."
+          empty="No audit records."
           bad={(l) => !!l.outcome}
           columns={[
             { head: 'Time', cell: (l) => time(Date.parse(l.time ?? '')), kind: 'num' },
-            { head: 'Who', cell: (l) => l.user || l.certificate || 'no user' },
-            { head: 'Call', cell: (l) => l.method },
+            { head: 'User', cell: (l) => l.user || l.certificate || 'anonymous' },
+            { head: 'Method', cell: (l) => l.method },
             {
-              head: 'What',
+              head: 'Request',
               kind: 'wide',
               cell: (l) =>
                 [
@@ -274,8 +269,8 @@ function Changes() {
                 ].join(', '),
             },
             { head: 'Revision', cell: (l) => (num(l.revision) > 0 ? count(l.revision) : '–'), kind: 'num' },
-            { head: 'Outcome', cell: (l) => l.outcome ?? 'done' },
-            { head: 'From', cell: (l) => l.address },
+            { head: 'Outcome', cell: (l) => l.outcome ?? 'ok' },
+            { head: 'Client', cell: (l) => l.address },
             { head: 'Node', cell: (l) => l.node },
           ]}
         />

@@ -5,10 +5,11 @@ import { admin } from '../api'
 import { fromBase64, keyBytes, keyText, toBase64 } from '../bytes'
 import { nodeName, overview, usePoll } from '../data'
 import { type Area, type Cell, HeatMap, Scale } from '../heatmap'
+import { bound, compact, groups } from '../heatrows'
 import { AsOf, Key, Lacks, Link, Missing, Table, Tabs } from '../parts'
 import { change, href, route } from '../route'
 import { num, percent, rate, size, time } from '../text'
-import type { Heat as Data, HeatKind } from '../types'
+import type { HeatResponse as Data, HeatKind } from '../types'
 
 const kinds: Record<string, HeatKind> = { writes: 'HEAT_WRITES', reads: 'HEAT_READS', bytes: 'HEAT_BYTES', events: 'HEAT_EVENTS' }
 const spans: Record<string, number> = { '2h': 7200, '24h': 86_400, '14d': 14 * 86_400 }
@@ -37,7 +38,7 @@ export function Heat() {
           ...shape,
         },
         s,
-      )
+      ).then(compact)
     },
     to ? 0 : 30_000,
   )
@@ -69,8 +70,8 @@ export function Heat() {
     <>
       <h1 class="unseen">Heat</h1>
       <div class="bar">
-        {tabs('Kind', Object.keys(kinds), kind, (id) => ({ kind: id }))}
-        {tabs('Time', Object.keys(spans), from ? '' : span, (id) => ({ span: id, from: undefined, to: undefined }))}
+        {tabs('Metric', Object.keys(kinds), kind, (id) => ({ kind: id }))}
+        {tabs('Time window', Object.keys(spans), from ? '' : span, (id) => ({ span: id, from: undefined, to: undefined }))}
         <select aria-label="Node" value={node} onChange={(e) => change({ node: e.currentTarget.value })}>
           <option value="">all nodes</option>
           {overview.value.data?.nodes?.map((n) => (
@@ -83,18 +84,20 @@ export function Heat() {
           0 <Scale log={scale !== 'linear'} /> {amount(top)}
           {tabs('Scale', ['log', 'linear'], scale ?? 'log', (id) => ({ scale: id === 'log' ? undefined : id }))}
         </span>
-        {tabs('Form', ['map', 'table'], as ?? 'map', (id) => ({ as: id === 'map' ? undefined : id }))}
+        {tabs('View', ['map', 'table'], as ?? 'map', (id) => ({ as: id === 'map' ? undefined : id }))}
       </div>
       <AsOf of={polled}>
         {zoomed && (
           <button type="button" class="link" onClick={whole}>
-            show all keys and times
+            Reset zoom
           </button>
         )}
       </AsOf>
       <Missing of={polled} />
       <Lacks lines={data?.errors} />
-      {data && !table && !data.rows?.length && <p class="soft">Nothing is known of this time.</p>}
+      {data && !table && !data.rows?.length && (
+        <p class="soft">No data for this time window. Nodes record activity once a minute.</p>
+      )}
       {data && !table && !!data.rows?.length && (
         <>
           <HeatMap
@@ -107,7 +110,10 @@ export function Heat() {
             out={whole}
             back={() => zoomed && history.back()}
           />
-          <Readout data={data} cell={cell} amount={amount} kind={kind} />
+          <div class="below">
+            <Readout data={data} cell={cell} amount={amount} kind={kind} />
+            <Busiest data={data} amount={amount} />
+          </div>
         </>
       )}
       {data && table && <Numbers data={data} amount={amount} />}
@@ -116,6 +122,42 @@ export function Heat() {
 }
 
 const columnEnd = (data: Data, c: number) => num(data.columns?.[c]?.to_unix ?? data.columns?.[c + 1]?.from_unix) * 1000
+
+function Start({ of }: { of: string | undefined }) {
+  const { key, after } = bound(of)
+  return (
+    <>
+      {after && 'after '}
+      <Key of={key} />
+    </>
+  )
+}
+
+function Busiest({ data, amount }: { data: Data; amount: (n: number) => string }) {
+  const all = groups(data)
+  const total = all.reduce((sum, g) => sum + g.perSecond, 0)
+  return (
+    <Table
+      name="Busiest prefixes"
+      rows={all.slice(0, 5)}
+      id={(g) => g.prefix}
+      empty="No activity in this time window."
+      columns={[
+        {
+          head: 'Busiest prefixes',
+          cell: (g) => (
+            <Link to="keys" params={{ prefix: g.prefix }} class="key">
+              <bdi>{g.prefix || g.label}</bdi>
+              {g.rest && ' (other keys)'}
+            </Link>
+          ),
+        },
+        { head: 'Average', cell: (g) => amount(g.perSecond), kind: 'num' },
+        { head: 'Share', cell: (g) => percent(g.perSecond / total), kind: 'num' },
+      ]}
+    />
+  )
+}
 
 /** What the chosen cell is. */
 function Readout({
@@ -131,8 +173,7 @@ function Readout({
 }) {
   const row = cell && data.rows?.[cell.row]
   const column = cell && data.columns?.[cell.column]
-  if (!cell || !row || !column)
-    return <p class="readout soft">Point at the map, or move over it with the arrow keys. Drag to zoom.</p>
+  if (!cell || !row || !column) return <p class="readout soft">Hover over the map or use the arrow keys. Drag to zoom.</p>
   const width = num(data.columns?.length)
   const value = data.heat?.[cell.row * width + cell.column] ?? -1
   const all = (data.rows ?? []).reduce((sum, _, r) => sum + Math.max(0, data.heat?.[r * width + cell.column] ?? 0), 0)
@@ -142,16 +183,16 @@ function Readout({
     <div class="readout" aria-live="polite">
       <p>
         <b>{value < 0 ? 'unknown' : amount(value)}</b> {kind}
-        {value > 0 && all > 0 && `, ${percent(value / all)} of all`} · {time(num(column.from_unix) * 1000, false)} –{' '}
+        {value > 0 && all > 0 && `, ${percent(value / all)} of total`} · {time(num(column.from_unix) * 1000, false)} –{' '}
         {time(columnEnd(data, cell.column), false)}
         {num(column.revision) > 0 && <span class="soft"> · revision {column.revision}</span>}
       </p>
       <p>
         {row.what && <>{row.what}: </>}
-        <Key of={row.start} />{' '}
+        <Start of={row.start} />{' '}
         {next && (
           <>
-            to <Key of={next} />
+            {bound(next).after ? 'through' : 'to'} <Key of={bound(next).key} />
           </>
         )}
       </p>
@@ -182,10 +223,10 @@ function Numbers({ data, amount }: { data: Data; amount: (n: number) => string }
       name="Heat"
       rows={(data.rows ?? []).map((row, r) => ({ row, r }))}
       id={({ r }) => String(r)}
-      empty="Nothing is known of this time."
+      empty="No data for this time window. Nodes record activity once a minute."
       columns={[
-        { head: 'Keys', cell: ({ row }) => row.what || <Key of={row.start} />, kind: 'wide' },
-        { head: 'From', cell: ({ row }) => <Key of={row.start} />, kind: 'key' },
+        { head: 'Keys', cell: ({ row }) => row.what || <Start of={row.start} />, kind: 'wide' },
+        { head: 'From', cell: ({ row }) => <Start of={row.start} />, kind: 'key' },
         ...columns.map((c, i) => ({
           head: time(num(c.from_unix) * 1000, false),
           kind: 'num' as const,

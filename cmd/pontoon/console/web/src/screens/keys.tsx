@@ -9,7 +9,7 @@ import { before, type Found, keyAt, livesBefore, type Revision, times } from '..
 import { AsOf, Copy, Key, Missing } from '../parts'
 import { change, href, route } from '../route'
 import { count, num, size, time } from '../text'
-import type { Keys as Data, KeyChild, KeyValue } from '../types'
+import type { KeysResponse as Data, KeyChild, KeyValue } from '../types'
 
 const pageSize = 100
 const slash = 47
@@ -27,7 +27,7 @@ export function Keys() {
       <AsOf of={keys}>
         {num(data?.bytes) > 0 && <span>about {size(data?.bytes)}</span>}
         <button type="button" class="link" onClick={keys.reload}>
-          read again
+          Refresh
         </button>
       </AsOf>
       <Missing of={keys} />
@@ -41,7 +41,7 @@ export function Keys() {
                 ))}
               </ul>
             ) : (
-              <p class="soft">{prefix ? 'No key begins with this.' : 'There are no keys.'}</p>
+              <p class="soft">{prefix ? 'No keys have this prefix.' : 'There are no keys.'}</p>
             )}
             <nav class="pages" aria-label="Pages">
               {after && <a href={href('keys', { prefix })}>first {pageSize}</a>}
@@ -142,7 +142,7 @@ function Value({ name }: { name: string }) {
         </a>
       </h2>
       <Missing of={read} />
-      {read.data && !kv && <p>{rev ? `The key did not exist at revision ${count(rev)}.` : 'The key does not exist any more.'}</p>}
+      {read.data && !kv && <p>{rev ? `The key did not exist at revision ${count(rev)}.` : 'The key no longer exists.'}</p>}
       {kv && (
         <>
           <p class="soft">
@@ -154,9 +154,9 @@ function Value({ name }: { name: string }) {
             <Content kv={kv} as={as} diff={diff === '1'} keyName={key} />
           ) : (
             <p>
-              This is a secret.{' '}
+              This value is a Kubernetes secret.{' '}
               <button type="button" onClick={() => setAsked(true)}>
-                Show it
+                Reveal
               </button>
             </p>
           )}
@@ -164,7 +164,7 @@ function Value({ name }: { name: string }) {
       )}
       <History name={key} rev={rev} time={when.data} />
       {startsWith(key, registry) ? (
-        <p class="soft">This key belongs to Kubernetes: change it with kubectl, or the API server does not notice.</p>
+        <p class="soft">This key is managed by Kubernetes. Edit it with kubectl, so that the API server validates the change.</p>
       ) : (
         <Copy text={`etcdctl put ${quoted(key)} < FILE`} />
       )}
@@ -203,7 +203,7 @@ function Content({ kv, as, diff, keyName }: { kv: KeyValue; as: string; diff: bo
         <b>
           {decoded.kind} · {size(value.length)}
         </b>
-        <nav class="tabs" aria-label="Form">
+        <nav class="tabs" aria-label="Format">
           {possible.map((f) => (
             <a
               key={f}
@@ -215,7 +215,7 @@ function Content({ kv, as, diff, keyName }: { kv: KeyValue; as: string; diff: bo
           ))}
           {num(kv.version) > 1 && (
             <a href={href('keys', { ...route.value.params, diff: '1' })} aria-current={diff ? 'true' : undefined}>
-              what changed
+              diff
             </a>
           )}
         </nav>
@@ -257,8 +257,8 @@ function Difference({ kv, name }: { kv: KeyValue; name: Bytes }) {
     return decode(bytes).text ?? hexDump(bytes)
   }
   const lines = difference(text(old.data.kv), text(kv))
-  if (!lines) return <p>Too much has changed to show it.</p>
-  if (lines.length === 0) return <p>The value is the same as before.</p>
+  if (!lines) return <p>The diff is too large to display.</p>
+  if (lines.length === 0) return <p>The value is unchanged.</p>
   return (
     // biome-ignore lint/a11y/noNoninteractiveTabindex: it scrolls, also by keyboard
     <pre tabIndex={0} class="diff">
@@ -328,7 +328,7 @@ function History({
       {older.end && <p class="soft">{older.end}</p>}
       {!older.end && newest.data && (
         <button type="button" class="link" disabled={older.busy} onClick={more}>
-          {older.busy ? 'Reading …' : last && num(last.version) > 1 ? 'older' : 'before it was created'}
+          {older.busy ? 'Loading…' : last && num(last.version) > 1 ? 'Load older revisions' : 'Search before the key was created'}
         </button>
       )}
     </div>

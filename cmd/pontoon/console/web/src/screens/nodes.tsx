@@ -2,12 +2,13 @@
 
 import { admin } from '../api'
 import { nodeName, overview } from '../data'
+import { diskShare, diskTone } from '../health'
 import { Acts, AsOf, Change, Meter, Missing, type Proposal, Table } from '../parts'
 import { change, route } from '../route'
 import { num, percent, plural, rate, size } from '../text'
-import type { NodeOverview, NodeState, Plan } from '../types'
-import { diskShare } from './overview'
+import type { NodeOverview, NodeState, PlanReply } from '../types'
 import { Why } from './plan'
+import { Faults } from './zones'
 
 const stateOf = (n: NodeOverview): NodeState => n.standing.node.state ?? 'NODE_UP'
 
@@ -24,7 +25,7 @@ export function Nodes() {
       <h1>Nodes</h1>
       <AsOf of={polled}>
         {polled.data && <span>{plural(shown.length, 'node')}</span>}
-        {polled.data?.leaders?.text && <span>leaders are {polled.data.leaders.text}</span>}
+        {polled.data?.leaders?.text && <span>Leaders are {polled.data.leaders.text}</span>}
       </AsOf>
       {(polled.error || !polled.data) && <Missing of={polled} />}
       {polled.data && (
@@ -35,11 +36,19 @@ export function Nodes() {
           bad={(n) => !n.standing.live && stateOf(n) !== 'NODE_GONE'}
           columns={[
             { head: 'Node', cell: (n) => <b>{nodeName(n.standing.node.id)}</b> },
-            { head: 'State', cell: (n) => n.state },
+            {
+              head: 'State',
+              cell: (n) => (
+                <>
+                  {n.state}
+                  <Faults n={n} />
+                </>
+              ),
+            },
             { head: 'Labels', cell: (n) => labels(n) },
-            { head: 'Leads', cell: (n) => String(n.standing.leaders ?? 0), kind: 'num' },
+            { head: 'Leaders', cell: (n) => String(n.standing.leaders ?? 0), kind: 'num' },
             { head: 'Replicas', cell: (n) => String(n.standing.replicas ?? 0), kind: 'num' },
-            { head: 'Disk', cell: (n) => <Disk of={n} />, kind: 'num' },
+            { head: 'Disk usage', cell: (n) => <Disk of={n} />, kind: 'num' },
             { head: 'Writes/s', cell: (n) => rate(n.rates?.writes ?? n.standing.writes), kind: 'num' },
             { head: 'Reads/s', cell: (n) => rate(n.rates?.reads ?? n.standing.reads), kind: 'num' },
             { head: 'Version', cell: (n) => n.version || 'unknown' },
@@ -75,7 +84,7 @@ function Disk({ of }: { of: NodeOverview }) {
   if (share === undefined) return <>unknown</>
   return (
     <span class="disk" title={`of ${size(of.standing.capacity_bytes)}`}>
-      <Meter share={share} high={of.full} />
+      <Meter share={share} tone={diskTone(of)} />
       {percent(share)}
     </span>
   )
@@ -86,9 +95,10 @@ function actsOf(n: NodeOverview): string[] {
     case 'NODE_GONE':
       return []
     case 'NODE_UP':
-      return n.standing.live ? ['drain', 'decommission', 'why'] : ['give up', 'why']
+      return n.standing.live ? ['drain', 'decommission', 'why'] : ['remove', 'why']
   }
-  return n.standing.live ? ['put back', 'why'] : ['put back', 'give up', 'why']
+  const undo = stateOf(n) === 'NODE_DRAINING' ? 'undrain' : 'recommission'
+  return n.standing.live ? [undo, 'why'] : [undo, 'remove', 'why']
 }
 
 /** What each act wants of a node. */
@@ -99,16 +109,22 @@ const changes: Record<
   drain: {
     state: 'NODE_DRAINING',
     title: (n) => `Drain ${n}`,
-    done: (n) => `${n} is handing over. It can be stopped when it leads nothing.`,
+    done: (n) => `${n} is draining. You can stop it once it has no leaders.`,
   },
   decommission: {
     state: 'NODE_LEAVING',
     title: (n) => `Decommission ${n}`,
-    done: (n) => `The replicas of ${n} are moving. Until it has none left, it can be put back.`,
+    done: (n) => `${n} is decommissioning. You can recommission it until its last replica has moved.`,
     severe: true,
   },
-  'give up': { state: 'NODE_GONE', title: (n) => `Give up ${n}`, done: (n) => `${n} is out of the cluster.`, severe: true },
-  'put back': { state: 'NODE_UP', title: (n) => `Put ${n} back`, done: (n) => `${n} is back in service.` },
+  remove: {
+    state: 'NODE_GONE',
+    title: (n) => `Remove ${n} permanently`,
+    done: (n) => `${n} was removed from the cluster.`,
+    severe: true,
+  },
+  undrain: { state: 'NODE_UP', title: (n) => `Undrain ${n}`, done: (n) => `${n} is back in service.` },
+  recommission: { state: 'NODE_UP', title: (n) => `Recommission ${n}`, done: (n) => `${n} is back in service.` },
 }
 
 function Detail({ n, act = '', close }: { n: NodeOverview; act: string | undefined; close: () => void }) {
@@ -119,7 +135,7 @@ function Detail({ n, act = '', close }: { n: NodeOverview; act: string | undefin
   if (!wanted) {
     return (
       <p>
-        id {BigInt(r.id).toString(16)}, clients {r.client_urls?.join(', ') || 'unknown'}, peers{' '}
+        ID {BigInt(r.id).toString(16)}, client URLs {r.client_urls?.join(', ') || 'unknown'}, peer URLs{' '}
         {r.peer_urls?.join(', ') || 'unknown'}, {plural(num(n.standing.replicas), 'replica')} with {size(n.standing.bytes)}
       </p>
     )
@@ -141,10 +157,10 @@ function Detail({ n, act = '', close }: { n: NodeOverview; act: string | undefin
 
 /** Asks placement what a state of a node would mean, then sets it. */
 async function want(node: string, state: NodeState, done: string): Promise<Proposal> {
-  const plan = await admin<Plan>('plan', { suppose: { node, state } })
+  const plan = await admin<PlanReply>('plan', { suppose: { node, state } })
   const lines = plan.says ?? []
   if (state === 'NODE_DRAINING' && num(plan.tolerance) === 0) {
-    lines.push(`${nodeName(node)} must not be stopped now: no further node may fail.`)
+    lines.push(`Do not stop ${nodeName(node)} now: the cluster cannot tolerate another node failure.`)
   }
   return {
     lines,

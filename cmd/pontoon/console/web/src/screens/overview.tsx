@@ -1,80 +1,99 @@
-// The first screen: what is wrong, what happens next, how full, how fast, and what may still fail.
+// The first page: health, key figures, load, nodes by zone, and background work.
 
 import type { ComponentChildren } from 'preact'
-import { nodeName, overview, past } from '../data'
-import { AsOf, Curve, Lacks, Link, Meter, Missing } from '../parts'
-import { count, duration, micros, num, percent, plural, rate, size, time } from '../text'
-import type { Overview as Data, NodeOverview, Problem, Rates } from '../types'
+import { Chart, type Series } from '../chart'
+import { nodeName, overview, samples } from '../data'
+import { backupState, diskShare, diskTone, members, nameOf, type Tone, verdict, warnings } from '../health'
+import { Ago, AsOf, Lacks, Link, Missing } from '../parts'
+import { compactRate, count, duration, latency, micros, num, percent, plural, rate, size, time } from '../text'
+import type { OverviewResponse as Data, Problem } from '../types'
+import { Zones } from './zones'
+
+const throughput: Series[] = [
+  { name: 'Writes', of: (r) => num(r.writes) },
+  { name: 'Reads', of: (r) => num(r.reads) },
+  { name: 'Watch events', of: (r) => num(r.events) },
+]
+const latencies: Series[] = [
+  { name: 'Writes', of: (r) => num(r.write_p99_us) / 1000 || null },
+  { name: 'Reads', of: (r) => num(r.read_p99_us) / 1000 || null },
+]
 
 export function Overview() {
   const polled = overview.value
   const data = polled.data
   return (
-    <>
+    <div class="overview">
       <h1 class="unseen">Overview</h1>
-      {polled.error && <Missing of={polled} />}
-      {!data ? (
-        !polled.error && <Missing of={polled} />
-      ) : (
+      <Missing of={polled} />
+      {data && (
         <>
-          <State data={data} />
-          <AsOf of={polled}>
-            <span>
-              {data.leader && data.leader !== '0'
-                ? `placement leader ${nodeName(data.leader)}`
-                : `no placement leader: this is what ${nodeName(data.node)} knows`}
-            </span>
-            <span>
-              {plural(data.nodes?.length ?? 0, 'node')}, {plural(data.ranges ?? 0, 'range')}, revision {count(data.revision)}
-            </span>
-          </AsOf>
+          <Health data={data} stale={!!polled.error} />
           <Lacks lines={data.errors} />
-          <div class="facts">
-            <Next data={data} />
-            <Full data={data} />
-            <Fast rates={data.rates ?? {}} />
-            <MayFail data={data} />
-            <Lately data={data} />
+          <Tiles data={data} />
+          <div class="charts">
+            <Chart name="Throughput" series={throughput} samples={samples.value} format={(v) => `${compactRate(v)}/s`} />
+            <Chart name="Latency (p99, slowest node)" series={latencies} samples={samples.value} format={latency} />
+          </div>
+          <Zones data={data} />
+          <div class="cards">
+            <Backups data={data} />
+            <Rebalancing data={data} />
+            <Events data={data} />
           </div>
         </>
       )}
+    </div>
+  )
+}
+
+const marks: Record<Tone, string> = { good: '✔', warn: '▲', bad: '✖' }
+
+function Health({ data, stale }: { data: Data; stale: boolean }) {
+  const { tone, text } = verdict(data, stale)
+  const versions = [...new Set(members(data).flatMap((n) => n.version || []))].sort()
+  return (
+    <>
+      <div class="headline">
+        <p class={`state ${tone}`} role="status">
+          <span aria-hidden="true">{marks[tone]} </span>
+          {text}
+        </p>
+        <AsOf of={overview.value}>
+          <span>
+            Cluster <code>{BigInt(data.cluster_id ?? 0).toString(16)}</code>
+          </span>
+          <span class={versions.length > 1 ? 'warn' : undefined}>
+            {versions.length > 1 ? 'Mixed versions' : 'Version'} {versions.join(', ') || 'unknown'}
+          </span>
+          <span>Revision {count(data.revision)}</span>
+          <span>
+            {num(data.leader) > 0
+              ? `Placement leader ${nodeName(data.leader)}`
+              : `No placement leader: showing the local view of ${nodeName(data.node)}`}
+          </span>
+        </AsOf>
+      </div>
+      <Findings name="Problems" all={data.problems} />
+      <Findings name="Warnings" all={warnings(data)} />
+      <Findings name="Advice" all={data.advice} />
     </>
   )
 }
 
-function Fact({ name, children }: { name: string; children: ComponentChildren }) {
+function Findings({ name, all }: { name: string; all: Problem[] | undefined }) {
+  if (!all?.length) return null
   return (
-    <section aria-label={name}>
+    <section class={`findings ${name.toLowerCase()}`} aria-label={name}>
       <h2>{name}</h2>
-      <div>{children}</div>
-    </section>
-  )
-}
-
-function State({ data }: { data: Data }) {
-  const problems = data.problems ?? []
-  if (problems.length === 0) {
-    return (
-      <p class="state good" role="status">
-        <span aria-hidden="true">✔ </span>
-        {data.verdict}
-      </p>
-    )
-  }
-  return (
-    <section class="problems" aria-label="Problems">
-      <p class="state bad" role="status">
-        <span aria-hidden="true">✖ </span>
-        {data.verdict}
-      </p>
       <ul>
-        {problems.map((p) => (
+        {all.map((p) => (
           <li key={p.text} class={p.severe ? 'severe' : ''}>
             <span>{p.text}</span>
-            {p.remedy && <span class="soft remedy">{p.remedy}</span>}
-            <span class="links">
-              <Links of={p} />
-            </span>
+            {p.remedy && (
+              <span class="soft">{p.remedy.split('`').map((part, i) => (i % 2 ? <code key={part}>{part}</code> : part))}</span>
+            )}
+            <Links of={p} />
           </li>
         ))}
       </ul>
@@ -83,15 +102,14 @@ function State({ data }: { data: Data }) {
 }
 
 function Links({ of }: { of: Problem }) {
-  const ranges = of.ranges ?? []
   return (
-    <>
-      {of.node && of.node !== '0' && (
+    <span class="links">
+      {num(of.node) > 0 && (
         <Link to="nodes" params={{ node: of.node, do: 'why' }}>
           {nodeName(of.node)}
         </Link>
       )}
-      {ranges.slice(0, 3).map((id) => (
+      {of.ranges?.slice(0, 3).map((id) => (
         <Link key={id} to="ranges" params={{ search: id, range: id }}>
           range {id}
         </Link>
@@ -101,34 +119,129 @@ function Links({ of }: { of: Problem }) {
           all {count(of.ranges_total)}
         </Link>
       )}
-    </>
+    </span>
   )
 }
 
-function Next({ data }: { data: Data }) {
-  const next = data.next ?? []
-  const way = data.under_way ?? []
+function Tile(p: { name: string; value: string; tone?: Tone | false; children?: ComponentChildren }) {
   return (
-    <Fact name="Next">
-      {next.length === 0 && way.length === 0 && <p>Nothing has to be done.</p>}
-      {way.slice(0, 3).map((s) => (
+    <div class="card tile">
+      <dt>{p.name}</dt>
+      <dd class={`figure ${p.tone || ''}`}>{p.value}</dd>
+      <dd class="soft">{p.children}</dd>
+    </div>
+  )
+}
+
+function Tiles({ data }: { data: Data }) {
+  const nodes = members(data)
+  const live = nodes.filter((n) => n.standing.live)
+  const down = nodes.length - live.length
+  const slow = live.filter((n) => n.slow).length
+  const troubled = (kind: string) => num(data.problems?.find((p) => p.kind === kind)?.ranges_total)
+  const unavailable = troubled('range-no-majority') + troubled('range-no-leader')
+  const fullest = live.toSorted((a, b) => num(diskShare(b.standing)) - num(diskShare(a.standing)))[0]
+  const share = fullest && diskShare(fullest.standing)
+  const rates = num(data.leader) > 0 ? (data.rates ?? {}) : undefined
+  const perSecond = (n: number | undefined) => (rates ? `${rate(n)}/s` : 'unknown')
+  const p99 = (us: string | undefined) => num(us) > 0 && `p99 ${micros(us)}`
+  return (
+    <dl class="tiles">
+      <Tile name="Live nodes" value={`${live.length} of ${nodes.length}`} tone={down > 0 ? 'bad' : slow > 0 && 'warn'}>
+        {[down > 0 && `${down} down`, slow > 0 && `${slow} slow`].filter(Boolean).join(', ') || 'all reachable'}
+      </Tile>
+      <Tile name="Tolerates" value={plural(num(data.may_fail), 'failure')} tone={!data.may_fail && (data.small ? 'warn' : 'bad')}>
+        {data.replication_factor && `replication factor ${data.replication_factor}`}
+      </Tile>
+      <Tile name="Ranges" value={count(data.ranges)} tone={unavailable > 0 && 'bad'}>
+        {unavailable > 0
+          ? `${count(unavailable)} unavailable`
+          : plural(
+              nodes.reduce((sum, n) => sum + num(n.standing.replicas), 0),
+              'replica',
+            )}
+      </Tile>
+      <Tile name="Disk usage" value={share === undefined ? 'unknown' : percent(share)} tone={fullest && diskTone(fullest)}>
+        {fullest && share !== undefined && `${nameOf(fullest)}, ${size(fullest.standing.free_bytes)} free`}
+        {num(data.full_in_seconds) > 0 && `; a disk fills in ${duration(num(data.full_in_seconds) * 1000)}`}
+      </Tile>
+      <Tile name="Writes" value={perSecond(rates?.writes)}>
+        {p99(rates?.write_p99_us)}
+      </Tile>
+      <Tile name="Reads" value={perSecond(rates?.reads)}>
+        {p99(rates?.read_p99_us)}
+      </Tile>
+      <Tile name="Watch events" value={perSecond(rates?.events)}>
+        {rates && (num(rates.event_late_ms) > 0 ? `max lag ${duration(rates.event_late_ms)}` : 'no lag')}
+      </Tile>
+    </dl>
+  )
+}
+
+function Card({ name, children }: { name: string; children: ComponentChildren }) {
+  return (
+    <section class="card" aria-label={name}>
+      <h2>{name}</h2>
+      {children}
+    </section>
+  )
+}
+
+function Backups({ data }: { data: Data }) {
+  const locations = data.backups?.locations ?? []
+  return (
+    <Card name="Backups">
+      {!data.backups && <p class="soft">The backup state is unknown.</p>}
+      {data.backups && locations.length === 0 && (
+        <p>
+          No backups are scheduled. Set them up with <code>pontoon backup schedule</code>.
+        </p>
+      )}
+      {locations.map((l) => (
+        <div key={l.location} class="backup">
+          <div class="head">
+            <span class={`pill ${backupState(l).tone}`}>{backupState(l).text}</span>
+            {num(l.every_seconds) > 0 && <span>every {duration(num(l.every_seconds) * 1000)}</span>}
+            {l.running && <span class="soft">in progress</span>}
+          </div>
+          <p class="key">{l.location}</p>
+          {num(l.last_unix_ms) > 0 && (
+            <p class="soft">
+              Last backup <Ago at={num(l.last_unix_ms)} />, revision {count(l.last_revision)},{' '}
+              {l.encrypted ? 'encrypted' : 'unencrypted'}
+            </p>
+          )}
+          {l.error && <p class="bad">{l.error}</p>}
+        </div>
+      ))}
+    </Card>
+  )
+}
+
+function Rebalancing({ data }: { data: Data }) {
+  const { next = [], under_way: steps = [] } = data
+  return (
+    <Card name="Rebalancing">
+      {next.length === 0 && steps.length === 0 && <p>Nothing is in progress or pending.</p>}
+      {steps.slice(0, 3).map((s) => (
         <p key={`${s.range_id} ${s.kind}`}>
-          {s.text}
+          {s.text}{' '}
           <span class="soft">
-            {num(s.total_bytes) > 0 && ` ${percent(num(s.done_bytes) / num(s.total_bytes))},`} for {duration(s.since_ms)}
+            ({num(s.total_bytes) > 0 && `${percent(num(s.done_bytes) / num(s.total_bytes))}, `}
+            {duration(s.since_ms)})
           </span>
         </p>
       ))}
-      {way.length > 3 && (
+      {steps.length > 3 && (
         <p>
-          <Link to="plan">and {way.length - 3} more</Link>
+          <Link to="plan">{steps.length - 3} more in progress</Link>
         </p>
       )}
       {next.map((n) => (
         <p key={n.text}>
-          {num(n.in_ms) > 0 && <b>in {duration(n.in_ms)} </b>}
+          {num(n.in_ms) > 0 && <b>In {duration(n.in_ms)}: </b>}
           {n.text}
-          {num(n.takes_ms) > 0 && <span class="soft">, which takes about {duration(n.takes_ms)}</span>}
+          {num(n.takes_ms) > 0 && <span class="soft"> (takes about {duration(n.takes_ms)})</span>}
         </p>
       ))}
       {data.paused?.map((p) => (
@@ -139,90 +252,23 @@ function Next({ data }: { data: Data }) {
           </Link>
         </p>
       ))}
-    </Fact>
+      {data.leaders?.text && <p class="soft">Leaders are {data.leaders.text}.</p>}
+    </Card>
   )
 }
 
-/** The part of its disk that is in use, or undefined if the node has not said it. */
-export function diskShare(n: NodeOverview['standing']): number | undefined {
-  const all = num(n.capacity_bytes)
-  return all > 0 ? 1 - num(n.free_bytes) / all : undefined
-}
-
-function Full({ data }: { data: Data }) {
-  const nodes = data.nodes ?? []
-  const shown = [...nodes].sort((a, b) => (diskShare(b.standing) ?? 2) - (diskShare(a.standing) ?? 2)).slice(0, 12)
-  return (
-    <Fact name="How full">
-      <ul class="disks">
-        {shown.map((n) => {
-          const share = n.standing.live ? diskShare(n.standing) : undefined
-          return (
-            <li key={n.standing.node.id}>
-              <Link to="nodes" params={{ node: n.standing.node.id }}>
-                {nodeName(n.standing.node.id)}
-              </Link>
-              <Meter share={share ?? 0} high={n.full} />
-              <span class="num">{share === undefined ? 'unknown' : percent(share)}</span>
-              <span class="soft">
-                {num(n.used_bytes ?? n.standing.bytes) > 0 && `${size(n.used_bytes ?? n.standing.bytes)} of data`}
-                {n.full && ', takes no more'}
-              </span>
-            </li>
-          )
-        })}
-      </ul>
-      {nodes.length > shown.length && <Link to="nodes">{nodes.length - shown.length} more nodes</Link>}
-      {num(data.full_in_seconds) > 0 && <p>{data.fills?.split('; ').at(-1)}</p>}
-    </Fact>
-  )
-}
-
-function Fast({ rates }: { rates: Rates }) {
-  const lines: [string, number, string, (r: Rates) => number][] = [
-    ['puts', num(rates.writes), `p99 ${micros(rates.write_p99_us)}`, (r) => num(r.writes)],
-    ['reads', num(rates.reads), `p99 ${micros(rates.read_p99_us)}`, (r) => num(r.reads)],
-    [
-      'events',
-      num(rates.events),
-      num(rates.event_late_ms) > 0 ? `${duration(rates.event_late_ms)} late at most` : 'none late',
-      (r) => num(r.events),
-    ],
-  ]
-  return (
-    <Fact name="How fast">
-      <ul class="rates">
-        {lines.map(([name, now, late, of]) => (
-          <li key={name}>
-            <span>{name}</span>
-            <b class="num">{rate(now)}/s</b>
-            <span class="soft">{now > 0 ? late : ''}</span>
-            <Curve values={past.value.map((p) => of(p.rates))} />
-          </li>
-        ))}
-      </ul>
-    </Fact>
-  )
-}
-
-const MayFail = ({ data }: { data: Data }) => (
-  <Fact name="May fail">
-    <p class={num(data.may_fail) === 0 && !data.small ? 'bad' : ''}>{data.survives}</p>
-  </Fact>
-)
-
-function Lately({ data }: { data: Data }) {
+function Events({ data }: { data: Data }) {
   const events = (data.events ?? []).slice(0, 8)
-  if (events.length === 0) return null
   return (
-    <Fact name="Lately">
-      <ul class="lately">
+    <Card name="Recent events">
+      {events.length === 0 && <p class="soft">No recent events.</p>}
+      <ul class="events">
         {events.map((e) => (
           <li key={`${e.time_unix_ms} ${e.text}`}>
-            <time class="soft num">{time(num(e.time_unix_ms), false)}</time> <span>{e.text}</span>
+            <time class="soft">{time(num(e.time_unix_ms), false)}</time> <span>{e.text}</span>
           </li>
         ))}
       </ul>
-    </Fact>
+    </Card>
   )
 }

@@ -5,20 +5,20 @@ import { fromBase64, fromText, toBase64 } from '../bytes'
 import { nodeName, usePoll } from '../data'
 import { Acts, AsOf, Change, Link, Missing, type Proposal, Table } from '../parts'
 import { change, route } from '../route'
-import { count, duration, num, percent, plural, size } from '../text'
-import type { Plan as Data, Job, PlanStep } from '../types'
+import { count, duration, num, percent, size } from '../text'
+import type { PlanReply as Data, JobRecord as Job, PlanStep, SettingsResponse } from '../types'
 
 const schedulers: Record<string, string> = {
-  finish: 'completes moves that have begun',
+  finish: 'completes moves that are in progress',
   repair: 'replaces lost replicas',
-  drain: 'takes leaderships off draining nodes',
-  decommission: 'takes replicas off leaving nodes',
-  split: 'splits what is large or hot',
-  spread: 'spreads replicas over zones, racks and hosts',
-  replicas: 'gives every node its share of replicas',
-  hot: 'gives every node its share of writes',
-  leaders: 'has leaders where they belong',
-  merge: 'merges small neighbours',
+  drain: 'moves leaders off draining nodes',
+  decommission: 'moves replicas off decommissioning nodes',
+  split: 'splits large or hot ranges',
+  spread: 'spreads replicas across zones, racks and hosts',
+  replicas: 'balances replicas across nodes',
+  hot: 'balances write load across nodes',
+  leaders: 'places leaders according to the leader policy',
+  merge: 'merges small adjacent ranges',
 }
 
 const id = (s: PlanStep) => [s.kind, s.range_id, s.node, s.remove, s.scheduler, s.reason].join(' ')
@@ -54,59 +54,59 @@ export function Plan() {
       <Missing of={plan} />
       {data && (
         <>
-          <h2>Under way</h2>
+          <h2>In progress</h2>
           <Table
-            name="Under way"
+            name="In progress"
             rows={data.under_way ?? []}
             id={id}
-            empty="Nothing."
+            empty="No steps are in progress."
             columns={[
               { head: 'Step', cell: (s) => s.text, kind: 'wide' },
-              { head: 'For', cell: (s) => s.scheduler },
+              { head: 'Scheduler', cell: (s) => s.scheduler },
               {
-                head: 'Done',
+                head: 'Progress',
                 cell: (s) =>
                   num(s.total_bytes) > 0
                     ? `${percent(num(s.done_bytes) / num(s.total_bytes))} of ${size(s.total_bytes)}`
                     : 'unknown',
                 kind: 'num',
               },
-              { head: 'Since', cell: (s) => duration(s.since_ms), kind: 'num' },
-              { head: 'Why', cell: (s) => s.reason, kind: 'wide' },
+              { head: 'Elapsed', cell: (s) => duration(s.since_ms), kind: 'num' },
+              { head: 'Reason', cell: (s) => s.reason, kind: 'wide' },
             ]}
           />
           {jobs.length > 0 && (
             <>
-              <h2>Asked for by operators</h2>
+              <h2>Operator jobs</h2>
               <Table
                 name="Jobs"
                 rows={jobs}
                 id={(j) => j.id}
                 columns={[
                   { head: 'Job', cell: (j) => j.id, kind: 'num' },
-                  { head: 'What', cell: jobText, kind: 'wide' },
+                  { head: 'Description', cell: jobText, kind: 'wide' },
                   {
                     head: 'Actions',
-                    cell: (j) => <Acts now={act} acts={[[`end ${j.id}`, 'give up']]} open={open} />,
+                    cell: (j) => <Acts now={act} acts={[[`end ${j.id}`, 'cancel']]} open={open} />,
                     kind: 'acts',
                   },
                 ]}
               />
             </>
           )}
-          <h2>Next</h2>
+          <h2>Pending</h2>
           <Table
-            name="Next"
+            name="Pending"
             rows={data.steps ?? []}
             id={id}
-            empty="Nothing: all ranges are where they should be."
+            empty="No steps are pending."
             columns={[
               { head: 'Step', cell: (s) => s.text, kind: 'wide' },
-              { head: 'For', cell: (s) => s.scheduler },
-              { head: 'Why', cell: (s) => s.reason, kind: 'wide' },
+              { head: 'Scheduler', cell: (s) => s.scheduler },
+              { head: 'Reason', cell: (s) => s.reason, kind: 'wide' },
             ]}
           />
-          <h2>Not done</h2>
+          <h2>Blocked</h2>
           <Refusals data={data} />
           <Ask />
         </>
@@ -127,13 +127,13 @@ function Refusals({ data }: { data: Data }) {
   return (
     <>
       <Table
-        name="Not done"
+        name="Blocked"
         rows={[...groups.values()]}
         id={(g) => id(g[0] as PlanStep)}
-        empty="Nothing is refused."
+        empty="No steps are blocked."
         columns={[
-          { head: 'For', cell: (g) => g[0]?.scheduler },
-          { head: 'Why', cell: (g) => g[0]?.reason, kind: 'wide' },
+          { head: 'Scheduler', cell: (g) => g[0]?.scheduler },
+          { head: 'Reason', cell: (g) => g[0]?.reason, kind: 'wide' },
           {
             head: 'Ranges',
             cell: (g) => (
@@ -177,9 +177,9 @@ function Ask() {
       }}
     >
       <label>
-        Why is range <input name="range" inputMode="numeric" size={6} defaultValue={range} autocomplete="off" /> where it is?
+        Explain the placement of range <input name="range" inputMode="numeric" size={6} defaultValue={range} autocomplete="off" />
       </label>{' '}
-      <button type="submit">Ask</button>
+      <button type="submit">Explain</button>
       {range && <Why range={range} />}
     </form>
   )
@@ -189,29 +189,25 @@ function End({ job, close, done }: { job: Job | undefined; close: () => void; do
   if (!job) return null
   return (
     <Change
-      title={`Give up job ${job.id}`}
-      verb="Give up"
+      title={`Cancel job ${job.id}`}
+      verb="Cancel job"
       fields={job.id}
       close={close}
       done={done}
       look={async () => ({
-        lines: [`Job ${job.id} is to be given up: ${jobText(job)}. What it has done stays.`],
+        lines: [`Job ${job.id} will be canceled: ${jobText(job)}. Completed steps are not rolled back.`],
         run: async () => {
           await admin('job/end', { id: job.id })
-          return `Job ${job.id} is given up.`
+          return `Job ${job.id} was canceled.`
         },
       })}
     />
   )
 }
 
-interface SettingsAnswer {
-  settings?: { name: string; value?: string }[]
-}
-
 const balance = 'balance'
 
-const textOf = (answer: SettingsAnswer, name: string) =>
+const textOf = (answer: SettingsResponse, name: string) =>
   new TextDecoder().decode(fromBase64(answer.settings?.find((s) => s.name === name)?.value))
 
 const pausedIn = /"paused"\s*:\s*(\{[^{}]*\}),?/i
@@ -239,7 +235,7 @@ export function withPaused(text: string, names: string[]): string {
 }
 
 function Pause({ on, close, done }: { on: boolean; close: () => void; done: () => void }) {
-  const settings = usePoll('settings', (s) => admin<SettingsAnswer>('settings', {}, s))
+  const settings = usePoll('settings', (s) => admin<SettingsResponse>('settings', {}, s))
   const chosen = (route.value.params.names ?? '').split(',').filter(Boolean)
   if (!settings.data) return <Missing of={settings} />
   const now = pausedOf(textOf(settings.data, balance))
@@ -247,18 +243,18 @@ function Pause({ on, close, done }: { on: boolean; close: () => void; done: () =
   const look = (): Promise<Proposal> | undefined => {
     if (chosen.length === 0) return undefined
     const names = on ? [...now, ...chosen] : now.filter((n) => !chosen.includes(n))
-    const lines = [`Paused schedulers are to be: ${names.join(', ') || 'none'}.`]
+    const lines = [`Paused schedulers after this change: ${names.join(', ') || 'none'}.`]
     if (names.includes('repair')) lines.push('While repair is paused, lost replicas are not replaced.')
     const run = async () => {
-      const fresh = textOf(await admin<SettingsAnswer>('settings'), balance)
+      const fresh = textOf(await admin<SettingsResponse>('settings'), balance)
       const was = pausedOf(fresh)
       const next = on ? [...new Set([...was, ...chosen])] : was.filter((n) => !chosen.includes(n))
       await admin('setting/put', { name: balance, value: toBase64(fromText(withPaused(fresh, next))) })
-      return `Done: ${next.length ? `${next.join(', ')} ${next.length === 1 ? 'is' : 'are'} paused` : 'nothing is paused'}.`
+      return `Done: ${next.length ? `${next.join(', ')} ${next.length === 1 ? 'is' : 'are'} paused` : 'no schedulers are paused'}.`
     }
     return Promise.resolve({ lines, run })
   }
-  if (offered.length === 0) return <p>{on ? 'Everything is paused already.' : 'Nothing is paused.'}</p>
+  if (offered.length === 0) return <p>{on ? 'All schedulers are already paused.' : 'No schedulers are paused.'}</p>
   return (
     <Change
       title={on ? 'Pause schedulers' : 'Resume schedulers'}
@@ -289,7 +285,7 @@ function Pause({ on, close, done }: { on: boolean; close: () => void; done: () =
 }
 
 function Settings() {
-  const settings = usePoll('settings', (s) => admin<SettingsAnswer>('settings', {}, s))
+  const settings = usePoll('settings', (s) => admin<SettingsResponse>('settings', {}, s))
   const rows = (settings.data?.settings ?? []).map((s) => ({
     name: s.name,
     value: new TextDecoder().decode(fromBase64(s.value)),
@@ -310,8 +306,8 @@ function Settings() {
         />
       )}
       <p class="soft">
-        <code>pontoon balance settings</code> explains {plural(17, 'setting')} and checks changes of them
-        {session.value.readOnly ? '.' : '; only pauses can be changed here.'}
+        <code>pontoon balance settings</code> describes all settings and validates changes
+        {session.value.readOnly ? '.' : '; the console can only pause and resume schedulers.'}
       </p>
     </div>
   )

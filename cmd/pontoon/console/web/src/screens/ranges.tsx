@@ -7,7 +7,14 @@ import { nodeName, overview, usePoll } from '../data'
 import { Acts, AsOf, Bound, Change, Key, Lacks, Link, Missing, type Proposal, Table } from '../parts'
 import { change, href, route } from '../route'
 import { count, plural, rate, size } from '../text'
-import type { Ranges as Data, Descriptor, Heat, RangeChange, RangeRow, RangeShow } from '../types'
+import type {
+  RangesResponse as Data,
+  Descriptor,
+  HeatResponse,
+  RangeChangeResponse as RangeChange,
+  RangeRow,
+  RangeShowResponse,
+} from '../types'
 import { Why } from './plan'
 
 const orders = ['key', 'load', 'size', 'problems'] as const
@@ -30,7 +37,7 @@ export function Ranges() {
         {data && (
           <span>
             {plural(data.total ?? data.ranges?.length ?? 0, 'range')}
-            {search && ` with “${search}”`}
+            {search && ` matching “${search}”`}
           </span>
         )}
       </AsOf>
@@ -57,8 +64,8 @@ export function Ranges() {
                 </button>
               ),
             },
-            { head: 'What', cell: (r) => <What of={r} /> },
-            { head: 'From', cell: (r) => <Bound of={r.range.start} />, kind: 'key' },
+            { head: 'Keys', cell: (r) => <What of={r} /> },
+            { head: 'Start key', cell: (r) => <Bound of={r.range.start} />, kind: 'key' },
             { head: 'Size', cell: (r) => size(r.bytes), kind: 'num' },
             { head: 'Writes/s', cell: (r) => rate(r.writes), kind: 'num' },
             { head: 'Reads/s', cell: (r) => rate(r.reads), kind: 'num' },
@@ -78,8 +85,8 @@ export function Ranges() {
 
 function Tabs({ order, search }: { order: string; search: string }) {
   return (
-    <nav class="tabs" aria-label="Order">
-      <span class="soft">by</span>
+    <nav class="tabs" aria-label="Sort order">
+      <span class="soft">Sort by</span>
       {orders.map((o) => (
         <a key={o} href={href('ranges', { order: o, search })} aria-current={o === order ? 'true' : undefined}>
           {o}
@@ -102,7 +109,7 @@ function Filter({ search }: { search: string }) {
         name="search"
         type="search"
         defaultValue={search}
-        placeholder="id, key, node or word"
+        placeholder="ID, key or node"
         aria-label="Filter ranges"
         autocomplete="off"
       />
@@ -130,7 +137,7 @@ function sentences(c: RangeChange): string[] {
   if (c.lines?.length) return c.lines
   const text = (d: Descriptor) =>
     `range ${d.id} from ${keyText(addressed(fromBase64(d.start)).key) || 'the first key'} on ${(d.replicas ?? []).map((r) => nodeName(r.node)).join(', ')}`
-  return [`Now: ${(c.before ?? []).map(text).join('; ')}.`, `Then: ${(c.after ?? []).map(text).join('; ')}.`]
+  return [`Before: ${(c.before ?? []).map(text).join('; ')}.`, `After: ${(c.after ?? []).map(text).join('; ')}.`]
 }
 
 /** A change that the server previews, and then makes with the same request. `more` adds to it what the preview has said. */
@@ -139,7 +146,8 @@ async function propose(method: string, body: object, more: (preview: RangeChange
   if (method === 'range/split' && preview.after?.length === 1) return { lines: sentences(preview) } // it is cut there already
   return {
     lines: sentences(preview),
-    run: async () => (await admin<RangeChange>(method, { ...body, ...more(preview) })).lines?.join(' ') || 'It has begun.',
+    run: async () =>
+      (await admin<RangeChange>(method, { ...body, ...more(preview) })).lines?.join(' ') || 'The operation has started.',
   }
 }
 
@@ -147,11 +155,11 @@ function Detail({ row, reload }: { row: RangeRow; reload: () => void }) {
   const d = row.range
   const act = route.value.params.do
   const open = (to: string | undefined) => change({ do: to }, true)
-  const show = usePoll(`range ${d.id}`, (s) => admin<RangeShow>('range/show', { range_id: d.id }, s), 5000)
+  const show = usePoll(`range ${d.id}`, (s) => admin<RangeShowResponse>('range/show', { range_id: d.id }, s), 5000)
   const start = addressed(fromBase64(d.start))
   const ends = { close: () => open(undefined), done: reload }
   const users = start.user
-  const acts = [...(users ? ['split', 'merge'] : []), 'move', 'lead', 'why']
+  const acts: (string | [string, string])[] = [...(users ? ['split', 'merge'] : []), 'move', ['lead', 'transfer leader'], 'why']
   return (
     <div class="panel">
       <p class="links">
@@ -170,7 +178,7 @@ function Detail({ row, reload }: { row: RangeRow; reload: () => void }) {
       {act === 'split' && <Split d={d} {...ends} />}
       {act === 'merge' && (
         <Change
-          title={`Merge range ${d.id} with its right neighbour`}
+          title={`Merge range ${d.id} with the next range`}
           verb="Merge"
           fields={d.id}
           {...ends}
@@ -193,7 +201,7 @@ function Detail({ row, reload }: { row: RangeRow; reload: () => void }) {
           id={(r) => r.node}
           columns={[
             {
-              head: 'Replica on',
+              head: 'Node',
               cell: (r) => (
                 <Link to="nodes" params={{ node: r.node }}>
                   {nodeName(r.node)}
@@ -210,7 +218,7 @@ function Detail({ row, reload }: { row: RangeRow; reload: () => void }) {
               kind: 'num' as const,
               cell: (r: { node: string }) => {
                 const status = show.data?.range?.replicas?.find((s) => s.node === r.node)
-                return status ? count(status[field]) : 'no answer'
+                return status ? count(status[field]) : 'no response'
               },
             })),
           ]}
@@ -236,7 +244,7 @@ async function middle(d: Descriptor): Promise<string> {
     key: toBase64(start.length ? start : new Uint8Array(1)),
     range_end: toBase64(end[0] === 2 ? end.subarray(1) : new Uint8Array(1)),
   }
-  const heat = await admin<Heat>('heat', { kind: 'HEAT_WRITES', columns: 1, rows: 64, ...span })
+  const heat = await admin<HeatResponse>('heat', { kind: 'HEAT_WRITES', columns: 1, rows: 64, ...span })
   const loads = (heat.heat ?? []).map((h) => Math.max(0, h))
   const half = loads.reduce((a, b) => a + b, 0) / 2
   let sum = 0
@@ -260,7 +268,7 @@ function Split({ d, ...ends }: { d: Descriptor } & Ends) {
       look={() => (key ? propose('range/split', { key: toBase64(keyBytes(key)) }) : undefined)}
     >
       <label>
-        The new range begins at{' '}
+        Split key{' '}
         <input
           class="key wide"
           value={key}
@@ -272,7 +280,7 @@ function Split({ d, ...ends }: { d: Descriptor } & Ends) {
       </label>
       {hint.data && hint.data !== key && (
         <p class="soft">
-          The middle of its writes is{' '}
+          Suggested by write load:{' '}
           <button type="button" class="link" onClick={() => setKey(hint.data ?? '')}>
             <Key of={keyBytes(hint.data)} />
           </button>
@@ -287,7 +295,7 @@ function Choice({ name, value, set, nodes }: { name: string; value: string; set:
     <label>
       {name}{' '}
       <select value={value} onChange={(e) => set(e.currentTarget.value)}>
-        <option value="">choose</option>
+        <option value="">select a node</option>
         {nodes.map((n) => (
           <option key={n} value={n}>
             {nodeName(n)}
@@ -304,13 +312,13 @@ function Lead({ row, ...ends }: { row: RangeRow } & Ends) {
   const voters = replicas.filter((r) => !r.learner && !r.leaving && r.node !== row.leader).map((r) => r.node)
   return (
     <Change
-      title={`Another leader for range ${id}`}
-      verb="Hand over"
+      title={`Transfer leadership of range ${id}`}
+      verb="Transfer"
       fields={to}
       {...ends}
       look={() => (to ? propose('range/transfer', { range_id: id, to }) : undefined)}
     >
-      <Choice name="It is to be led by" value={to} set={setTo} nodes={voters} />
+      <Choice name="New leader" value={to} set={setTo} nodes={voters} />
     </Change>
   )
 }

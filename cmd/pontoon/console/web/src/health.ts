@@ -1,0 +1,65 @@
+// Judgments that the overview derives from the cluster's response.
+
+import { num, percent } from './text'
+import type { BackupLocation, NodeOverview, NodeStanding, OverviewResponse, Problem } from './types'
+
+export type Tone = 'good' | 'warn' | 'bad'
+
+/** By default, a node stops receiving replicas at 90%. The warning leaves time to react before that. */
+export const diskWarning = 0.85
+
+export const nameOf = (n: NodeOverview): string => n.standing.node.name || BigInt(n.standing.node.id).toString(16)
+
+/** The nodes that have not been removed, by name. */
+export const members = (data: OverviewResponse): NodeOverview[] =>
+  (data.nodes ?? [])
+    .filter((n) => n.standing.node.state !== 'NODE_GONE')
+    .sort((a, b) => nameOf(a).localeCompare(nameOf(b), 'en', { numeric: true }))
+
+/** The used fraction of a node's disk, or undefined if the node has not reported it. */
+export function diskShare(n: NodeStanding): number | undefined {
+  const all = num(n.capacity_bytes)
+  return all > 0 ? 1 - num(n.free_bytes) / all : undefined
+}
+
+export const diskTone = (n: NodeOverview): Tone | undefined =>
+  n.full ? 'bad' : (diskShare(n.standing) ?? 0) >= diskWarning ? 'warn' : undefined
+
+/** Conditions that need attention although the cluster reports no problem for them. */
+export function warnings(data: OverviewResponse): Problem[] {
+  const out: Problem[] = (data.alarms ?? []).map((a) => ({ text: `alarm ${a}`, remedy: 'see etcdctl alarm list' }))
+  const filling = members(data).filter((n) => diskTone(n) === 'warn')
+  if (filling.length > 0) {
+    const named = filling.slice(0, 6).map((n) => `${nameOf(n)} ${percent(diskShare(n.standing) ?? 0)}`)
+    if (filling.length > named.length) named.push(`and ${filling.length - named.length} more`)
+    out.push({ text: `disk nearly full: ${named.join(', ')}`, remedy: 'free disk space, increase the disk size, or add nodes' })
+  }
+  return out
+}
+
+/** The headline. It is green only if the response is current and complete, and nothing needs attention. */
+export function verdict(data: OverviewResponse, stale: boolean): { tone: Tone; text: string } {
+  if (stale) return { tone: 'warn', text: 'Status unknown: showing the last response' }
+  if (data.problems?.length) return { tone: 'bad', text: data.verdict ?? '' }
+  const n = warnings(data).length
+  if (n > 0) return { tone: 'warn', text: n === 1 ? '1 warning' : `${n} warnings` }
+  if (data.errors?.length) return { tone: 'warn', text: 'No problems found, but the status is incomplete' }
+  return { tone: data.paused?.length || data.small ? 'warn' : 'good', text: data.verdict ?? '' }
+}
+
+/** Groups the members by their zone label. Nodes without one come last, under ''. */
+export function zones(data: OverviewResponse): [string, NodeOverview[]][] {
+  const out = new Map<string, NodeOverview[]>()
+  for (const n of members(data)) {
+    const zone = n.standing.node.labels?.zone ?? ''
+    out.set(zone, [...(out.get(zone) ?? []), n])
+  }
+  return [...out].sort(([a], [b]) => Number(a === '') - Number(b === '') || a.localeCompare(b, 'en', { numeric: true }))
+}
+
+export function backupState(l: BackupLocation): { tone: Tone; text: string } {
+  if (l.error) return { tone: 'bad', text: 'Failing' }
+  if (l.overdue) return { tone: 'bad', text: 'Overdue' }
+  if (num(l.last_unix_ms) === 0) return { tone: 'warn', text: l.running ? 'Running' : 'Pending' }
+  return num(l.every_seconds) > 0 ? { tone: 'good', text: 'On schedule' } : { tone: 'warn', text: 'Manual' }
+}
