@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 )
@@ -98,6 +99,10 @@ func newMember(t *transaction) *member {
 	wide := func(s ids.Span) bool { return !s.Single() }
 	if _, ok := t.op.(*pb.TxnRequest); !ok || t.anchor == nil || p.Named || len(p.Blind)+len(t.attachments) > 0 ||
 		slices.ContainsFunc(p.Reads, wide) || slices.ContainsFunc(p.Writes, wide) {
+		return nil
+	}
+	// A plan observes adjacent keys as one span, even if it reads one and writes the other.
+	if slices.ContainsFunc(p.Observe, func(o eval.Observe) bool { return wide(o.Span) }) {
 		return nil
 	}
 	m := &member{t: t, size: proto.Size(t.op), turn: make(chan turn, 1)}
