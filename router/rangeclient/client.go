@@ -37,6 +37,7 @@ type Client struct {
 	streams  openStreams
 	confirms confirmer
 	served   *tasks.Group // reads for other nodes, and directory look-ups
+	forwards *tasks.Group // requests that this node coordinates for others
 
 	avoided atomic.Pointer[[]ids.NodeID] // see Avoid
 
@@ -66,7 +67,7 @@ func New(cfg Config, deps Deps) (*Client, error) {
 		ranges: deps.Ranges, sender: deps.Sender, dir: deps.Directory, sequencer: deps.Sequencer,
 		log: cfg.Logger, metrics: newMetrics(cfg.Registerer), memory: deps.Memory,
 	}
-	c.served = tasks.New(servedMax)
+	c.served, c.forwards = tasks.New(servedMax), tasks.New(forwardsMax)
 	c.cache.init(cfg.Node)
 	c.confirms.init(c)
 	return c, nil
@@ -78,6 +79,7 @@ const servedMax = 8192
 
 // Close fails the requests that still wait, and waits for the client's goroutines. Later requests fail.
 func (c *Client) Close() error {
+	c.forwards.Close()
 	c.served.Close()
 	c.confirms.close()
 	return nil

@@ -22,6 +22,9 @@ import (
 const (
 	// forwardAttempts allows for one outdated leader hint and one change of users and roles.
 	forwardAttempts = 3
+	// forwardsMax limits the requests that a node coordinates for others. They can wait seconds for one stuck
+	// range, so they do not share a limit with the reads and lookups of all other ranges.
+	forwardsMax = 4096
 	// forwardedBytesMax limits a forwarded request and its response, which have to fit into one message.
 	forwardedBytesMax = 12 << 20
 	// A forwarded request takes forwardedBytes and forwardedCopies times its size of the coordinator's memory.
@@ -91,7 +94,7 @@ type Coordinators struct {
 // HandleForward returns the handler of CallForward.
 func (c *Client) HandleForward(with Coordinators) func(ids.NodeID, []byte, func([]byte, error)) {
 	return func(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
-		if !c.served.Run(func(ctx context.Context) { reply(c.serveForwarded(ctx, with, payload)) }) {
+		if !c.forwards.Run(func(ctx context.Context) { reply(c.serveForwarded(ctx, with, payload)) }) {
 			reply(nil, &ids.UnavailableError{Reason: "shutting down, or too many forwarded requests"})
 		}
 	}
