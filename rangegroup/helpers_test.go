@@ -23,6 +23,7 @@ func newTestHost(e *storage.Engine, seq Sequencer) *Host {
 	h.mu.closed = true
 	h.gc = newCollector(h)
 	h.pipelines = pipeline.NewDeps(e, seq, h.clock, h.metrics.pipeline, h.after)
+	h.pipelines.Logger = h.log
 	// Time passes with the calls, so that a busy machine makes no request too old.
 	at := time.Now()
 	h.pipelines.Now = func() time.Time {

@@ -134,6 +134,7 @@ func New(cfg Config, deps Deps) (*Host, error) {
 		}
 	}
 	h.pipelines = pipeline.NewDeps(deps.Engine, deps.Sequencer, deps.Clock, deps.Metrics.pipeline, h.after)
+	h.pipelines.Logger = h.log
 	h.pipelines.Transactions, h.pipelines.Quotas, h.pipelines.Memory = deps.Transactions, deps.Quotas, deps.Memory
 	h.mu.replicas = make(map[ids.RangeID]*Replica)
 	h.mu.timers = make(map[*time.Timer]struct{})

@@ -29,6 +29,9 @@ type logs struct {
 	mu    sync.Mutex
 	lines []string // guarded by mu: the newest lines
 	total int      // guarded by mu
+	// violation is the first line at level DPanic, with which a node reports a broken invariant that it survives.
+	violation string // guarded by mu
+	recovered bool   // guarded by mu: a range recovery has begun, which may break invariants
 }
 
 func newLogs(name string) *logs { return &logs{name: name, start: time.Now()} }
@@ -51,18 +54,32 @@ func (l *logs) add(node int, level zapcore.Level, at time.Time, text string) {
 	}
 	l.lines = append(l.lines, line)
 	l.total++
+	if level >= zapcore.DPanicLevel && l.violation == "" && !l.recovered {
+		l.violation = line
+	}
 	if Verbose != zapcore.InvalidLevel && level >= Verbose {
 		fmt.Fprintln(os.Stderr, line)
 	}
 }
 
-// finish handles the log of a failed test. It prints the end and writes all kept lines to a file.
+// expectRecovery tolerates broken invariants from now on.
+func (l *logs) expectRecovery() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.recovered = true
+}
+
+// finish fails the test if a node has reported a broken invariant. If the test has failed, it prints the end of
+// the log and writes all kept lines to a file.
 func (l *logs) finish(t testing.TB) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.violation != "" {
+		t.Errorf("sim: a node reported a broken invariant: %s", l.violation)
+	}
 	if !t.Failed() {
 		return
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	f, err := os.CreateTemp("", "sim-*.log")
 	if err == nil {
 		_, err = f.WriteString(strings.Join(l.lines, "\n") + "\n")

@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/storage"
+	"go.uber.org/zap"
 )
 
 const (
@@ -23,6 +24,7 @@ type Deps struct {
 	Sequencer    Sequencer
 	Clock        clock.Clock
 	Metrics      *Metrics
+	Logger       *zap.Logger
 	Now          func() time.Time
 	After        func(d time.Duration, f func()) // calls f once after d, unless the node stops
 	Transactions Transactions                    // nil: only a transaction's coordinator ends its locks
@@ -55,6 +57,7 @@ func NewDeps(e *storage.Engine, s Sequencer, c clock.Clock, m *Metrics, after fu
 		Engine: e, Sequencer: s, Clock: c, Metrics: m, Now: time.Now, After: after, BatchMin: defaultBatchMin,
 		DeletionPiece: spanDeletionPieceDefault, LeaseKeys: leaseKeysDefault, RetryPause: retryPauseDefault,
 		CleanupDelay: cleanupDelayDefault, DeletionPause: spanDeletionPauseDefault, Pace: pace.Of(s),
+		Logger: zap.NewNop(),
 	}
 	d.leaseClock.clock = c
 	return d

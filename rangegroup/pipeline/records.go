@@ -41,6 +41,7 @@ type preparedTxn struct {
 	// cleanup is set once it is decided here, if its locks have to stay until that is applied.
 	cleanup      bool
 	spanDeletion *spanDeletion // its deletion of spans, if that is under way
+	contradicted bool          // a commit at or below commitAfter has been logged
 }
 
 // outcome is a decision that this range keeps, because it owns the transaction's anchor.

@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/request"
 	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -400,6 +401,8 @@ func (pl *Pipeline) evaluateResolve(t *txnTable, env *eval.Env, it *item, op *po
 	case ids.Revision(op.Revision) <= min(h.commitAfter, pl.deps.Sequencer.Floor()-1):
 		// Readers were promised a later revision, so the anchor's range has been recovered and contradicts itself.
 		// The revision is below the recovery's compaction, and the effects here are lost with the recovery.
+		pl.logResolve(h, ids.Revision(op.Revision)).Warn(
+			"dropped this range's writes of a committed transaction; expected only after `pontoon range recover`")
 		it.step = &step{reply: reply, entry: true, ends: h}
 	case ids.Revision(op.Revision) <= h.commitAfter:
 		pl.deferResolve(it.p, h, ids.Revision(op.Revision))
@@ -424,13 +427,26 @@ func (pl *Pipeline) evaluateResolve(t *txnTable, env *eval.Env, it *item, op *po
 
 // deferResolve rejects a commit at or below the attempt's commit-after bound that no known compaction covers.
 // This node may not have heard of a recovery's compaction yet, so it asks the sequencer first. The locks stay,
-// and the Resolve is retried.
+// and the Resolve is retried. A recovery compacts before its ranges serve, so if the sequencer's floor does not
+// cover the commit either, the protocol was violated.
 func (pl *Pipeline) deferResolve(p *Proposal, h *preparedTxn, rev ids.Revision) {
 	err := &ids.UnavailableError{Range: pl.id, Reason: fmt.Sprintf(
 		"attempt %v committed at revision %d, but reads up to %d were served without it", h.attempt, rev, h.commitAfter)}
-	pl.confirms = append(pl.confirms, &Confirmation{
-		Generation: pl.owner.Descriptor().Generation, Done: func(Claim, error) { pl.finish(p, nil, err) },
-	})
+	done := func(c Claim, failure error) {
+		if failure == nil && rev >= c.Floor && !h.contradicted {
+			h.contradicted = true
+			pl.logResolve(h, rev).DPanic("a transaction committed below a revision that was read without it; " +
+				"its keys stay locked until a compaction drops its writes in this range")
+		}
+		pl.finish(p, nil, err)
+	}
+	pl.confirms = append(pl.confirms, &Confirmation{Generation: pl.owner.Descriptor().Generation, Done: done})
+}
+
+// logResolve returns the logger for a commit at or below the attempt's commit-after bound.
+func (pl *Pipeline) logResolve(h *preparedTxn, rev ids.Revision) *zap.Logger {
+	return pl.deps.Logger.With(zap.Uint64("range", uint64(pl.id)), zap.Stringer("attempt", h.attempt),
+		zap.Int64("revision", int64(rev)), zap.Int64("commit_after", int64(h.commitAfter)))
 }
 
 // evaluateQuery answers with the outcome of an attempt, or aborts the attempt. If there is no outcome and the

@@ -1,0 +1,25 @@
+package sim
+
+import "testing"
+
+// errorCounter counts a test's errors instead of failing it.
+type errorCounter struct {
+	testing.TB
+	errors int
+}
+
+func (e *errorCounter) Errorf(string, ...any) { e.errors++ }
+
+// TestBrokenInvariantFails: a node survives some broken invariants, but a simulation must not pass then.
+func TestBrokenInvariantFails(t *testing.T) {
+	for _, recovered := range []bool{false, true} {
+		l, counter := newLogs(t.Name()), &errorCounter{TB: t}
+		if recovered {
+			l.expectRecovery()
+		}
+		l.logger(1).DPanic("applied a transaction below a resolved revision")
+		if l.finish(counter); (counter.errors == 0) != recovered {
+			t.Errorf("after a recovery: %v; got %d errors", recovered, counter.errors)
+		}
+	}
+}
