@@ -82,7 +82,7 @@ func New(cfg Config) *Log {
 		files: files{fs: cfg.FS, dir: cfg.Dir, bytesMax: fileBytesMax},
 		lostTotal: prometheus.NewCounter(prometheus.CounterOpts{
 			Namespace: "pontoon", Subsystem: "audit", Name: "lost_total",
-			Help: "Records missing in the audit log, because its disk was full or too slow.",
+			Help: "Audit records dropped because the disk was full or too slow.",
 		}),
 	}
 	if cfg.Registerer != nil {

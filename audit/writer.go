@@ -154,10 +154,10 @@ func (w *writer) checkSpace() error {
 func (w *writer) tell(err error) {
 	switch log := w.log.cfg.Logger; {
 	case err != nil && w.stopped == nil:
-		log.Warn("the audit log has stopped: what clients change from now on is not recorded",
+		log.Warn("audit log stopped; client changes are not being recorded",
 			zap.String("directory", w.log.cfg.Dir), zap.Error(err))
 	case err == nil && w.stopped != nil:
-		log.Warn("the audit log goes on", zap.Int64("records-lost", w.missing))
+		log.Warn("audit log resumed", zap.Int64("records-lost", w.missing))
 		w.missing = 0
 	}
 	w.stopped = err

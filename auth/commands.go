@@ -55,7 +55,7 @@ func (s *State) plan(c *pontoonpb.AuthCommand) (*edit, proto.Message, error) {
 		return run(s, c, &pb.AuthRoleRevokePermissionRequest{}, response, s.roleRevoke)
 	}
 	return nil, nil, status.Errorf(codes.Unimplemented,
-		"pontoon: unknown change of users and roles %q: upgrade this node", cut(c.GetMethod(), textMax))
+		"pontoon: unknown auth command %q: upgrade this node", cut(c.GetMethod(), textMax))
 }
 
 // run checks the caller, and plans one method's request.
@@ -67,7 +67,7 @@ func run[R proto.Message](
 	}
 	if proto.Unmarshal(c.GetRequest(), request) != nil {
 		return nil, nil, status.Errorf(codes.InvalidArgument,
-			"pontoon: the request of %s is damaged", c.GetMethod())
+			"pontoon: malformed %s request", c.GetMethod())
 	}
 	e, err := method(request)
 	return e, response, err
@@ -88,7 +88,7 @@ func (s *State) enable(tokenKey []byte) (*edit, error) {
 	}
 	if len(tokenKey) < tokenKeySize {
 		return nil, status.Errorf(codes.InvalidArgument,
-			"pontoon: AuthEnable needs a random key of %d bytes for tokens", tokenKeySize)
+			"pontoon: AuthEnable requires a random token key of %d bytes", tokenKeySize)
 	}
 	takes := !s.Enabled()
 	return &edit{takes: takes, state: func(next *pontoonpb.AuthState) {
@@ -263,10 +263,10 @@ func checkName(name string, empty error) error {
 	case name == "":
 		return empty
 	case len(name) > nameMax:
-		return status.Errorf(codes.InvalidArgument, "pontoon: the name %s has %d bytes; it may have %d",
+		return status.Errorf(codes.InvalidArgument, "pontoon: invalid name %s: it has %d bytes, expected at most %d",
 			cut(name, textMax), len(name), nameMax)
 	case !utf8.ValidString(name): // from a file
-		return status.Errorf(codes.InvalidArgument, "pontoon: the name %q is no UTF-8", cut(name, textMax))
+		return status.Errorf(codes.InvalidArgument, "pontoon: invalid name %q: expected UTF-8", cut(name, textMax))
 	}
 	return nil
 }

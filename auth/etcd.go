@@ -92,7 +92,7 @@ func FromEtcd(enabled bool, revision uint64, users []*authpb.User, roles []*auth
 		s.size += userWeight(user)
 	}
 	if s.size > sizeMax {
-		return nil, fmt.Errorf("auth: the users and roles take %d MiB in memory; they may take %d",
+		return nil, fmt.Errorf("auth: users and roles use %d MiB of memory, exceeding the limit of %d MiB",
 			s.size>>20, sizeMax>>20)
 	}
 	return s, nil

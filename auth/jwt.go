@@ -44,7 +44,7 @@ func newJWT(options map[string]string, now func() time.Time) (*jwtTokens, error)
 		}
 	}
 	if t.method == nil || t.method == jwt.SigningMethodNone {
-		return nil, fmt.Errorf("sign-method %q is unknown; one is RS256 (the options are %s)",
+		return nil, fmt.Errorf("invalid sign-method %q: expected a method such as RS256 (the options are %s)",
 			options["sign-method"], strings.Join(jwtOptions, ", "))
 	}
 	if ttl := options["ttl"]; ttl != "" {
@@ -52,8 +52,8 @@ func newJWT(options map[string]string, now func() time.Time) (*jwtTokens, error)
 		case err != nil:
 			return nil, fmt.Errorf("invalid ttl %q: expected a duration such as 5m", ttl)
 		case life <= 0:
-			t.warnings = append(t.warnings, fmt.Sprintf("ignoring JWT option ttl=%s, with which every token would "+
-				"be expired: using %v", ttl, tokenLife))
+			t.warnings = append(t.warnings, fmt.Sprintf("ignoring JWT option ttl=%s, which would expire every "+
+				"token immediately: using %v", ttl, tokenLife))
 		default:
 			t.life = life
 		}
@@ -79,13 +79,13 @@ func newJWT(options map[string]string, now func() time.Time) (*jwtTokens, error)
 func (t *jwtTokens) setKeys(private, public []byte) (err error) {
 	if _, ok := t.method.(*jwt.SigningMethodHMAC); ok {
 		if len(private) == 0 {
-			return errors.New("priv-key is missing: it must name a file with a secret")
+			return errors.New("priv-key is missing: expected the path to a file with a secret")
 		}
 		t.signKey, t.verifyKey = private, private
 		return nil
 	}
 	if len(private)+len(public) == 0 {
-		return errors.New("priv-key and pub-key are missing: one must name a file")
+		return errors.New("priv-key and pub-key are missing: expected at least one key file")
 	}
 	if len(public) > 0 {
 		if t.verifyKey, err = t.parsePublic(public); err != nil {
@@ -101,11 +101,11 @@ func (t *jwtTokens) setKeys(private, public []byte) (err error) {
 	}
 	type publicKey interface{ Equal(crypto.PublicKey) bool }
 	if k, ok := t.verifyKey.(publicKey); ok && !k.Equal(signer.Public()) {
-		return errors.New("priv-key and pub-key are no pair")
+		return errors.New("priv-key and pub-key do not match")
 	}
 	t.signKey, t.verifyKey = signer, signer.Public()
 	if _, err := t.method.Sign("a trial", t.signKey); err != nil {
-		return fmt.Errorf("priv-key does not suit sign-method %s: %w", t.method.Alg(), err)
+		return fmt.Errorf("invalid priv-key for sign-method %s: %w", t.method.Alg(), err)
 	}
 	return nil
 }

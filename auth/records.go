@@ -83,7 +83,7 @@ func (s *State) Load(key, value []byte) error {
 func load[M proto.Message](key, value []byte, m M, add func(M)) error {
 	if err := proto.Unmarshal(value, m); err != nil {
 		// The message is not part of the error, as it may have a password's hash.
-		return fmt.Errorf("auth: record %q is damaged", cut(string(key), keyMax))
+		return fmt.Errorf("auth: record %q is corrupt", cut(string(key), keyMax))
 	}
 	add(m)
 	return nil

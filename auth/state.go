@@ -171,8 +171,8 @@ func (s *State) remember(c *pontoonpb.AuthCommand, names []string) (records []Re
 // checkSize refuses a change that makes the state too large. What frees space is always possible.
 func (s *State) checkSize(e *edit) error {
 	if n := s.growth(e); n > 0 && s.size+n > sizeMax {
-		return status.Errorf(codes.ResourceExhausted, "pontoon: users and roles may take %d MiB, and do: "+
-			"delete some, or grant ranges instead of single keys", sizeMax>>20)
+		return status.Errorf(codes.ResourceExhausted, "pontoon: users and roles have reached the limit of %d "+
+			"MiB: delete some, or grant ranges instead of single keys", sizeMax>>20)
 	}
 	return nil
 }

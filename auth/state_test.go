@@ -115,7 +115,7 @@ func TestCommands(t *testing.T) {
 		userWithout("cert"),
 		allow("r", READ, "a", "b"), allow("r", READWRITE, "c", "d"), allow("r", WRITE, "e", ""),
 	}
-	longName, errLong := strings.Repeat("n", nameMax+1), status.Error(codes.InvalidArgument, "the name nnn")
+	longName, errLong := strings.Repeat("n", nameMax+1), status.Error(codes.InvalidArgument, "invalid name nnn")
 	clear := &pb.AuthUserAddRequest{Name: "new", Password: "secret"}
 	badHash := &pb.AuthUserAddRequest{Name: "new", HashedPassword: "?"}
 	for i, test := range []struct {

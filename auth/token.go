@@ -89,7 +89,7 @@ func NewTokens(spec string, life time.Duration, now func() time.Time) (*Tokens, 
 			return nil, fmt.Errorf("auth token %q: %w", spec, err)
 		}
 	default:
-		return nil, fmt.Errorf("auth token %q: the type must be simple or jwt", spec)
+		return nil, fmt.Errorf("invalid auth token %q: expected type simple or jwt", spec)
 	}
 	return t, nil
 }
@@ -111,7 +111,7 @@ func splitSpec(spec string) (kind string, options map[string]string, err error) 
 		option, rest, more = strings.Cut(rest, ",")
 		name, value, ok := strings.Cut(option, "=")
 		if _, twice := options[name]; !ok || twice || strings.Contains(value, "=") {
-			return "", nil, fmt.Errorf("%q is no option of the form name=value, or there twice", option)
+			return "", nil, fmt.Errorf("invalid or duplicate option %q: expected name=value", option)
 		}
 		options[name] = value
 	}
@@ -256,7 +256,7 @@ func (s *simple) key(c *Copy) []byte { return c.state.GetTokenKey() }
 
 func (s *simple) issue(c *Copy, user, node string, now time.Time) (string, error) {
 	if len(s.key(c)) < tokenKeySize {
-		return "", status.Error(codes.Unavailable, "pontoon: auth has no key for tokens yet: try again")
+		return "", status.Error(codes.Unavailable, "pontoon: the token signing key is not available yet: try again")
 	}
 	names := encoding.EncodeToString([]byte(user)) + "." + encoding.EncodeToString([]byte(node))
 	text := fmt.Sprintf("%s.%x.%x", names, c.Revision(), now.Unix())
@@ -270,7 +270,7 @@ func (s *simple) sign(c *Copy, text string) []byte {
 }
 
 var (
-	errBadToken = errors.New("the signature is wrong")
+	errBadToken = errors.New("invalid token signature")
 	errOldToken = errors.New("the token has expired")
 )
 

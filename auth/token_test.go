@@ -355,20 +355,20 @@ func TestJWTKeys(t *testing.T) {
 	}
 	for spec, want := range map[string]string{
 		"bearer":                                    "simple or jwt",
-		"jwt":                                       `sign-method "" is unknown`,
-		"jwt,sign-method=none":                      `sign-method "none" is unknown`,
+		"jwt":                                       `invalid sign-method ""`,
+		"jwt,sign-method=none":                      `invalid sign-method "none"`,
 		"jwt,sign-method":                           "name=value",
-		"jwt,ttl=1m,ttl=2m":                         "twice",
+		"jwt,ttl=1m,ttl=2m":                         "duplicate option",
 		"jwt,sign-method=HS256":                     "priv-key is missing",
-		"jwt,sign-method=RS256":                     "one must name a file",
+		"jwt,sign-method=RS256":                     "expected at least one key file",
 		"jwt,signmethod=RS256":                      "priv-key, pub-key, sign-method, ttl",
 		"jwt,sign-method=RS256,ttl=5":               "expected a duration",
 		"jwt,sign-method=RS256,priv-key=/no/file":   "no such file",
 		"jwt,sign-method=RS256,priv-key=" + ecPriv:  "priv-key",
-		"jwt,sign-method=ES256,priv-key=" + ec2Priv: "does not suit",
+		"jwt,sign-method=ES256,priv-key=" + ec2Priv: "invalid priv-key for sign-method",
 		"jwt,sign-method=ES256,pub-key=" + rsPub:    "pub-key",
 		"jwt,sign-method=ES256,priv-key=" + ecPriv + ",pub-key=" + edPub:  "pub-key",
-		"jwt,sign-method=ES256,priv-key=" + ecPriv + ",pub-key=" + ec2Pub: "no pair",
+		"jwt,sign-method=ES256,priv-key=" + ecPriv + ",pub-key=" + ec2Pub: "do not match",
 	} {
 		if _, err := NewTokens(spec, 0, time.Now); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", spec, err, want)

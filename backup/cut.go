@@ -78,7 +78,7 @@ func openCut(ctx context.Context, cl Cluster, log *zap.Logger, note string) (*cu
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("history cannot be held: %w", err)
+		return nil, fmt.Errorf("failed to hold history: %w", err)
 	}
 	renewing, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	c.cancel = cancel
@@ -86,7 +86,7 @@ func openCut(ctx context.Context, cl Cluster, log *zap.Logger, note string) (*cu
 		for clock.Sleep(renewing, holdRenewal) {
 			once, cancel := context.WithTimeout(renewing, holdRenewal)
 			if _, err := cl.PutHold(once, c.hold, holdTTL, note); err != nil && renewing.Err() == nil {
-				log.Warn("a hold of history was not renewed", zap.String("for", note), zap.Error(err))
+				log.Warn("failed to renew a history hold", zap.String("for", note), zap.Error(err))
 			}
 			cancel()
 		}
@@ -110,7 +110,7 @@ func (c *cut) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), holdRenewal)
 	defer cancel()
 	if err := c.cluster.EndHold(ctx, c.hold); err != nil {
-		c.log.Info("a hold of history could not be ended, and ends by itself", zap.Error(err))
+		c.log.Info("failed to release a history hold; it will expire automatically", zap.Error(err))
 	}
 }
 
@@ -145,7 +145,7 @@ func (c *cut) readSpan(ctx context.Context, span ids.Span, fn func(*kvevent.Even
 		}
 		if attempt++; attempt%10 == 0 {
 			c.log.Info(
-				"a snapshot waits for a range",
+				"snapshot is waiting for a range",
 				zap.String("key", ids.KeyString(at.start)),
 				zap.Error(err),
 			)
@@ -246,8 +246,8 @@ const reasonNoQuorum = "NO_QUORUM"
 
 // noMajority explains why nothing can be read.
 func noMajority(what string, err error) error {
-	s := status.Newf(codes.Unavailable, "pontoon: %s does not answer (%v): a majority of the nodes is "+
-		"needed; if it is lost for good, stop the nodes that are left and run pontoon salvage", what, err)
+	s := status.Newf(codes.Unavailable, "pontoon: %s is unavailable (%v): a quorum is required; if quorum "+
+		"is permanently lost, stop the surviving nodes and run pontoon salvage", what, err)
 	if typed, err := s.WithDetails(&errdetails.ErrorInfo{Reason: reasonNoQuorum}); err == nil {
 		s = typed
 	}

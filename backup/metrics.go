@@ -22,8 +22,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}, []string{"phase"})
 	}
 	m := &metrics{
-		seconds: counter("seconds_total", "Time that this node has spent on snapshots of the cluster."),
-		bytes:   counter("bytes_total", "Data of the snapshots of the cluster that this node has made."),
+		seconds: counter("seconds_total", "Time this node has spent creating cluster snapshots."),
+		bytes:   counter("bytes_total", "Total size of the cluster snapshots created by this node."),
 	}
 	for _, phase := range []string{phaseRead, phaseSend} {
 		m.seconds.WithLabelValues(phase)

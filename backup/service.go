@@ -79,7 +79,7 @@ func New(cfg Config) (*Service, error) {
 		cfg.Logger = zap.NewNop()
 	}
 	if err := cfg.FS.RemoveAll(cfg.Dir); err != nil {
-		return nil, fmt.Errorf("sorted versions of an earlier snapshot cannot be removed: %w", err)
+		return nil, fmt.Errorf("failed to remove the temporary files of an earlier snapshot: %w", err)
 	}
 	s := &Service{
 		cfg: cfg, metrics: newMetrics(cfg.Registerer),
@@ -122,7 +122,7 @@ func (s *Service) enough(need, free int64) error {
 		return nil
 	}
 	return status.Errorf(codes.ResourceExhausted,
-		"pontoon: a snapshot needs %d MiB more in %s, and %d MiB are free: free some, or ask another node",
+		"pontoon: the snapshot needs %d MiB more in %s, but only %d MiB are free: free disk space, or use another node",
 		need>>20, s.cfg.Dir, max(free, 0)>>20)
 }
 
@@ -163,7 +163,7 @@ func (s *Service) Snapshot(ctx context.Context, o Options, use func(*Snapshot) e
 	if snap == nil {
 		if o.Resume != 0 {
 			return status.Errorf(codes.FailedPrecondition,
-				"pontoon: snapshot %x is gone: begin a new one", o.Resume)
+				"pontoon: snapshot %x is no longer available: start a new one", o.Resume)
 		}
 		local := o.AllowStale && s.cfg.Local != nil
 		if local && !s.hasQuorum(ctx) {
@@ -204,7 +204,7 @@ func (s *Service) forget(wait context.Context, k *kept) {
 
 func (s *Service) drop(snap *Snapshot) {
 	if err := snap.sorted.close(); err != nil {
-		s.cfg.Logger.Warn("the files of a snapshot were not removed", zap.Error(err))
+		s.cfg.Logger.Warn("failed to remove snapshot files", zap.Error(err))
 	}
 }
 

@@ -40,11 +40,11 @@ var errNotSent = errors.New("the call was not sent")
 
 // errLost is the error of calls whose stream has ended before their answers came.
 var errLost = status.Error(codes.Unavailable,
-	"pontoon: the connection was lost before the answer came: the request may have been executed")
+	"pontoon: connection lost before the response arrived: the request may have been executed")
 
 // errGivenUp is the error of calls that a node has given up before their callers did.
 var errGivenUp = status.Error(codes.Unavailable,
-	"pontoon: the node has given the request up: it may have been executed")
+	"pontoon: the node canceled the request: it may have been executed")
 
 // stream carries calls to a node.
 type stream struct {
@@ -127,7 +127,7 @@ func (s *stream) call(ctx context.Context, r *request, reply any) error {
 			"grpc: received message larger than max (%d vs. %d)", len(c.answer), r.most)
 	}
 	if err := proto.Unmarshal(c.answer, reply.(proto.Message)); err != nil {
-		return status.Errorf(codes.Internal, "pontoon: the answer cannot be read: %v", err)
+		return status.Errorf(codes.Internal, "pontoon: failed to decode the response: %v", err)
 	}
 	return nil
 }
@@ -156,7 +156,7 @@ func (c *call) encode(ctx context.Context, r *request) (err error) {
 	}
 	out.Message, err = proto.MarshalOptions{UseCachedSize: true}.Marshal(r.message)
 	if err != nil {
-		return status.Errorf(codes.Internal, "pontoon: the request cannot be encoded: %v", err)
+		return status.Errorf(codes.Internal, "pontoon: failed to encode the request: %v", err)
 	}
 	c.bytes += len(out.Message) + besides
 	return nil
@@ -340,7 +340,7 @@ func (s *stream) end() {
 func errorOf(encoded []byte) error {
 	s := &statuspb.Status{}
 	if err := proto.Unmarshal(encoded, s); err != nil {
-		return status.Errorf(codes.Internal, "pontoon: the error of a call cannot be read: %v", err)
+		return status.Errorf(codes.Internal, "pontoon: failed to decode the error response: %v", err)
 	}
 	return status.ErrorProto(s)
 }

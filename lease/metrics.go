@@ -24,25 +24,25 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 	m := &metrics{
 		granted:   counter("granted_total", "Leases granted through this node."),
 		revoked:   counter("revoked_total", "Leases revoked by clients through this node."),
-		expired:   counter("expired_total", "Leases whose time was up and whose keys and record this node has deleted."),
-		renewed:   counter("renewed_total", "Times that a lease was kept alive through this node."),
-		keys:      counter("keys_deleted_total", "Keys that this node has deleted with their lease."),
-		questions: counter("register_questions_total", "Questions of ranges led here whether keys may be attached to a lease."),
+		expired:   counter("expired_total", "Expired leases deleted by this node, together with their keys."),
+		renewed:   counter("renewed_total", "Lease renewals through this node."),
+		keys:      counter("keys_deleted_total", "Keys deleted by this node because their lease was revoked or expired."),
+		questions: counter("register_questions_total", "Checks by range leaders on this node of whether keys can be attached to a lease."),
 		batch: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Namespace: namespace, Subsystem: subsystem, Name: "keepalive_batch_leases",
-			Help: "Leases that one call keeps alive.", Buckets: prometheus.ExponentialBuckets(1, 4, 7),
+			Help: "Leases renewed per call.", Buckets: prometheus.ExponentialBuckets(1, 4, 7),
 		}),
 		ending: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Namespace: namespace, Subsystem: subsystem, Name: "revocation_seconds",
-			Help:    "Time that a revocation takes once it is marked.",
+			Help:    "Time to revoke a lease after it is marked for revocation.",
 			Buckets: prometheus.ExponentialBuckets(0.001, 2, 15),
 		}),
 	}
 	if reg != nil {
 		reg.MustRegister(m.granted, m.revoked, m.expired, m.renewed, m.keys, m.questions, m.batch, m.ending,
-			gauge("revocations_waiting", "Expired leases that wait to be revoked by this node.",
+			gauge("revocations_waiting", "Expired leases waiting to be revoked by this node.",
 				func(r *revocations) int { return len(r.waiting) }),
-			gauge("revocations_running", "Leases whose keys and record this node is deleting.",
+			gauge("revocations_running", "Lease revocations in progress on this node.",
 				func(r *revocations) int { return len(r.flights) }))
 	}
 	return m

@@ -178,7 +178,7 @@ func (r *renewer) send(ctx context.Context, batch []*renewal) {
 	var reply pontoonpb.RenewLeasesReply
 	err := r.s.records.Step(ctx, ids.LeaseKey(batch[0].id), pontoonpb.RangeCall_RENEW_LEASES, req, &reply, true)
 	if err == nil && len(reply.Leases) != len(batch) {
-		err = &ids.UnavailableError{Reason: "an answer for other leases"}
+		err = &ids.UnavailableError{Reason: "the response does not match the requested leases"}
 	}
 	if err != nil {
 		r.failed(batch, err, ctx.Err() == context.DeadlineExceeded)

@@ -196,7 +196,7 @@ func (s *Service) end(ctx context.Context, n name, spans []ids.Span, marked ids.
 			revision, deleted = r, d
 			break
 		}
-		s.log.Debug("revoking a lease takes another attempt", zap.Int64("lease", n.id), zap.Error(err))
+		s.log.Debug("retrying lease revocation", zap.Int64("lease", n.id), zap.Error(err))
 		if !clock.Sleep(ctx, pause(attempt)) {
 			f.decide(0, err)
 			return
@@ -341,6 +341,6 @@ func (s *Service) expire(ctx context.Context, n name) {
 		}
 	}
 	if err != nil && ctx.Err() == nil {
-		s.log.Info("an expired lease could not be revoked; it will be tried again", zap.Int64("lease", n.id), zap.Error(err))
+		s.log.Info("failed to revoke an expired lease; will retry", zap.Int64("lease", n.id), zap.Error(err))
 	}
 }

@@ -52,7 +52,7 @@ type Service struct {
 // New checks the configuration and returns a Service. Start has to be called next.
 func New(cfg Config, records Records, revoker Revoker) (*Service, error) {
 	if records == nil || revoker == nil {
-		return nil, errors.New("lease: records and revoker are both needed")
+		return nil, errors.New("lease: records and revoker are required")
 	}
 	cfg.ElectionTimeout = cmp.Or(cfg.ElectionTimeout, time.Second)
 	cfg.Timeout = cmp.Or(cfg.Timeout, 7*time.Second)

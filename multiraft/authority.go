@@ -37,7 +37,7 @@ func AskPromise(
 	t.Go(ctx, v.Node, transport.MethodProve, b, func(payload []byte, err error) {
 		term, n := binary.Uvarint(payload)
 		if err == nil && n <= 0 {
-			err = errors.New("malformed response to a request for a proof")
+			err = errors.New("malformed proof response")
 		}
 		done(term, err)
 	})

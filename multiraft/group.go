@@ -310,6 +310,6 @@ func (g *Group) damage(err error) {
 	}
 	g.damaged = err
 	g.host.metrics.damaged.Inc()
-	g.host.log.Error("replica stopped: it is damaged and must be rebuilt from the others",
+	g.host.log.Error("replica stopped: it is corrupt and must be rebuilt from its peers",
 		zap.Uint64("range", uint64(g.r)), zap.Uint64("replica", uint64(g.replica)), zap.Error(err), zap.Stack("stack"))
 }

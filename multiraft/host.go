@@ -33,7 +33,7 @@ var (
 	ErrClosed = errors.New("multiraft: host is closed")
 
 	errRemoved = errors.New("replica was removed from this node")
-	errDamaged = errors.New("replica is damaged or gone")
+	errDamaged = errors.New("replica is corrupt or removed")
 )
 
 // Host runs groups over one engine and one transport.
@@ -102,7 +102,7 @@ func New(cfg Config) (*Host, error) {
 	h.metrics = newMetrics(cfg.HeartbeatInterval)
 	h.electionTicks = int(cfg.ElectionTimeout / cfg.HeartbeatInterval)
 	if o := cfg.TickWith; o != nil && o.cfg.HeartbeatInterval != cfg.HeartbeatInterval {
-		return nil, errors.New("multiraft: hosts with one ticker need the same heartbeat interval")
+		return nil, errors.New("multiraft: hosts that share a ticker must have the same heartbeat interval")
 	}
 	if cfg.HeartbeatInterval < 0 || h.electionTicks < 2 {
 		return nil, fmt.Errorf("multiraft: election timeout %v is less than two heartbeat intervals of %v",
@@ -135,7 +135,7 @@ func (h *Host) Start() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.mu.closed || h.mu.started {
-		return errors.New("multiraft: host was started or closed before")
+		return errors.New("multiraft: host is already started or closed")
 	}
 	h.mu.started = true
 	h.writing.Go(h.writer.run)
@@ -188,7 +188,7 @@ func (h *Host) add(cfg GroupConfig, fresh bool) (*Group, error) {
 	case h.mu.closed:
 		err = ErrClosed
 	case h.mu.groups[g.r] != nil:
-		err = fmt.Errorf("multiraft: range %d has a replica on this node already", g.r)
+		err = fmt.Errorf("multiraft: range %d already has a replica on this node", g.r)
 	default:
 		// This comes first. As soon as others find the group, it may fall asleep or learn of other replicas.
 		h.trackPeersLocked(nil, g.desc.Load())
@@ -430,7 +430,7 @@ func (h *Host) watchNodes() {
 	for _, n := range peers {
 		lives := h.cfg.Transport.Alive(n)
 		if h.lived[n] && !lives {
-			h.mention(zap.InfoLevel, "a node is silent: what it led needs new leaders",
+			h.mention(zap.InfoLevel, "node is silent; its ranges need new leaders",
 				zap.Stringer("node", n))
 			h.WakeNode(n)
 		}

@@ -42,11 +42,11 @@ func NewEtcdMetrics(reg prometheus.Registerer) *EtcdMetrics {
 			prometheus.GaugeOpts{Namespace: "etcd", Subsystem: "server", Name: name, Help: help},
 			func() float64 { return float64(of.Load()) }))
 	}
-	gauge("proposals_committed_total", "Log entries of all replicas here that were committed.", &m.committed)
-	gauge("proposals_applied_total", "Log entries of all replicas here that were applied.", &m.applied)
+	gauge("proposals_committed_total", "Log entries committed by all replicas on this node.", &m.committed)
+	gauge("proposals_applied_total", "Log entries applied by all replicas on this node.", &m.applied)
 	reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
 		Namespace: "etcd", Subsystem: "server", Name: "heartbeat_send_failures_total",
-		Help: "Ticks that came so late that leaders here did not send heartbeats on time.",
+		Help: "Ticks delayed so long that leaders on this node missed a heartbeat.",
 	}, func() float64 { return float64(m.lateHeartbeats.Load()) }))
 	return m
 }
@@ -112,7 +112,7 @@ func newMetrics(heartbeat time.Duration) *metrics {
 		return h
 	}
 	m.groups = prometheus.NewGaugeVec(prometheus.GaugeOpts(opts("groups", "Replicas on this node by role.")), []string{"role"})
-	m.awake = prometheus.NewGauge(prometheus.GaugeOpts(opts("groups_awake", "Replicas that get ticks.")))
+	m.awake = prometheus.NewGauge(prometheus.GaugeOpts(opts("groups_awake", "Replicas that receive Raft ticks.")))
 	m.snapshots = prometheus.NewCounterVec(prometheus.CounterOpts(
 		opts("snapshots_total", "Range snapshots by direction and result.")), []string{"direction", "result"})
 	m.snapshotBytes = prometheus.NewCounterVec(prometheus.CounterOpts(
@@ -121,22 +121,22 @@ func newMetrics(heartbeat time.Duration) *metrics {
 		opts("heartbeat_interval_seconds", "Configured heartbeat interval.")))
 	interval.Set(heartbeat.Seconds())
 	m.all = append(m.all, m.groups, m.awake, m.snapshots, m.snapshotBytes, interval)
-	m.elections = counter("elections_won_total", "Times that a replica here became leader.")
-	m.damaged = counter("replicas_damaged_total", "Replicas that stopped for good.")
-	m.turns = counter("turns_total", "Turns of groups on workers.")
-	m.proposals = counter("proposals_total", "Entries appended by leaders here.")
+	m.elections = counter("elections_won_total", "Elections won by replicas on this node.")
+	m.damaged = counter("replicas_damaged_total", "Replicas that stopped permanently.")
+	m.turns = counter("turns_total", "Times that a worker processed a Raft group.")
+	m.proposals = counter("proposals_total", "Entries appended by leaders on this node.")
 	m.earlyProposals = counter("early_proposals_total", "Entries replicated while the sequencer's proof was in flight.")
-	m.reloads = counter("reloads_total", "Times that a leader here dropped unproven entries and stepped down.")
+	m.reloads = counter("reloads_total", "Times that a leader on this node dropped unproven entries and stepped down.")
 	m.truncations = counter("log_truncations_total", "Log truncations.")
 	m.syncSeconds = histogram("log_sync_duration_seconds", "Time to write and sync one batch of the log writer.",
 		prometheus.ExponentialBuckets(0.00005, 2, 16))
-	m.syncGroups = histogram("log_sync_groups", "Appends of groups that shared one sync.",
+	m.syncGroups = histogram("log_sync_groups", "Raft group appends per log sync.",
 		prometheus.ExponentialBuckets(1, 2, 12))
-	m.syncEntries = histogram("log_sync_entries", "Entries that shared one sync.", prometheus.ExponentialBuckets(1, 2, 12))
-	m.sentMessages = counter("messages_sent_total", "Messages handed to the transport.")
-	m.received = counter("messages_received_total", "Messages from other nodes.")
+	m.syncEntries = histogram("log_sync_entries", "Log entries per log sync.", prometheus.ExponentialBuckets(1, 2, 12))
+	m.sentMessages = counter("messages_sent_total", "Raft messages passed to the transport.")
+	m.received = counter("messages_received_total", "Raft messages received from other nodes.")
 	dropped := prometheus.NewCounterVec(prometheus.CounterOpts(
-		opts("messages_dropped_total", "Messages dropped by reason.")), []string{"reason"})
+		opts("messages_dropped_total", "Raft messages dropped, by reason.")), []string{"reason"})
 	m.all = append(m.all, dropped)
 	m.droppedSend = dropped.WithLabelValues("not connected or queue full")
 	m.droppedNoNode = dropped.WithLabelValues("node unknown")

@@ -155,7 +155,7 @@ func (h *Host) HandleProve(_ ids.NodeID, payload []byte, reply func([]byte, erro
 	r, n := binary.Uvarint(payload)
 	replica, m := binary.Uvarint(payload[max(n, 0):])
 	if n <= 0 || m <= 0 {
-		reply(nil, status.Error(codes.InvalidArgument, "pontoon: malformed question for a proof"))
+		reply(nil, status.Error(codes.InvalidArgument, "pontoon: malformed proof request"))
 		return
 	}
 	g := h.Group(ids.RangeID(r))

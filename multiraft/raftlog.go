@@ -185,7 +185,7 @@ func (l *groupLog) Term(i uint64) (uint64, error) {
 // gap, that ends the replica (see Group.endTurn).
 func (l *groupLog) check(err error) error {
 	if err != nil && !errors.Is(err, raft.ErrCompacted) {
-		panic(fmt.Errorf("reading the log: %w", err))
+		panic(fmt.Errorf("failed to read the log: %w", err))
 	}
 	return err
 }

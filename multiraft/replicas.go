@@ -36,7 +36,7 @@ func PlanReplicas(
 	p.d.Replicas = slices.Clone(was.Replicas)
 	p.d.Generation++
 	if slices.ContainsFunc(was.Replicas, func(r ids.ReplicaDesc) bool { return r.Leaving }) {
-		return nil, nil, p.refuse("an earlier change of its replicas is not complete")
+		return nil, nil, p.refuse("an earlier replica change is still in progress")
 	}
 	if op.Add != 0 {
 		if err := p.add(ids.NodeID(op.Add)); err != nil {
@@ -55,9 +55,9 @@ func PlanReplicas(
 	}
 	switch {
 	case len(p.cc.Changes) == 0:
-		return nil, nil, p.refuse("a change of replicas that changes none")
+		return nil, nil, p.refuse("the replica change is empty")
 	case p.d.Voters() == 0:
-		return nil, nil, p.refuse("nobody would be left who votes")
+		return nil, nil, p.refuse("no voter would remain")
 	}
 	context, err := proto.Marshal(wire.DescriptorToProto(&p.d))
 	if err != nil {
@@ -89,7 +89,7 @@ func (p *replicaPlan) change(kind raftpb.ConfChangeType, id ids.ReplicaID) {
 
 func (p *replicaPlan) add(n ids.NodeID) error {
 	if p.on(n) >= 0 {
-		return p.refuse("node %v has a replica already", n)
+		return p.refuse("node %v already has a replica", n)
 	}
 	r := ids.ReplicaDesc{Node: n, Replica: p.d.NewReplica(), Learner: true}
 	p.d.NextReplica = r.Replica + 1
@@ -114,7 +114,7 @@ func (p *replicaPlan) remove(n ids.NodeID) error {
 	case i < 0:
 		return p.refuse("node %v has no replica", n)
 	case p.d.Replicas[i].Replica == p.leader:
-		return p.refuse("its leader is on node %v: hand the leadership over first", n)
+		return p.refuse("its leader is on node %v: transfer leadership first", n)
 	}
 	p.change(raftpb.ConfChangeRemoveNode, p.d.Replicas[i].Replica)
 	p.d.NextReplica = p.d.NewReplica()
@@ -139,7 +139,7 @@ func ReadReplicas(was *ids.Descriptor, e *raftpb.Entry) (*ids.Descriptor, *raftp
 		err = proto.Unmarshal(e.GetData(), cc)
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("unreadable change of configuration: %w", err)
+		return nil, nil, fmt.Errorf("failed to decode a configuration change: %w", err)
 	}
 	if cc.LeaveJoint() {
 		d := *was
@@ -149,12 +149,12 @@ func ReadReplicas(was *ids.Descriptor, e *raftpb.Entry) (*ids.Descriptor, *raftp
 	}
 	m := &pontoonpb.Descriptor{}
 	if err := proto.Unmarshal(cc.Context, m); err != nil {
-		return nil, nil, fmt.Errorf("unreadable descriptor in a change of configuration: %w", err)
+		return nil, nil, fmt.Errorf("failed to decode the descriptor in a configuration change: %w", err)
 	}
 	d := wire.DescriptorFromProto(m)
 	if d.ID != was.ID || d.Generation != was.Generation+1 {
 		// The leader makes one change at a time, after all earlier ones are applied.
-		return nil, nil, fmt.Errorf("a change of configuration leads from generation %d to %d", was.Generation, d.Generation)
+		return nil, nil, fmt.Errorf("invalid configuration change from generation %d to %d", was.Generation, d.Generation)
 	}
 	return d, cc, nil
 }

@@ -16,8 +16,8 @@ import (
 const receiveTimeout = 30 * time.Second
 
 var (
-	errNotNeeded = errors.New("the replica has no need of the snapshot")
-	errLost      = errors.New("a snapshot before it could not be put in place")
+	errNotNeeded = errors.New("the replica does not need the snapshot")
+	errLost      = errors.New("a previous snapshot failed to install")
 )
 
 // snapshotReceiver receives snapshots, a few at once.
@@ -80,13 +80,13 @@ func (v *snapshotReceiver) pass(from ids.NodeID, t trailer, part snapshotPart) e
 	defer v.mu.Unlock()
 	im := v.mu.imports[t.r]
 	if im == nil || im.from != from || im.session != t.session {
-		return errors.New("no such snapshot is coming in")
+		return errors.New("no such incoming snapshot")
 	}
 	select {
 	case im.parts <- part:
 		return nil
 	default:
-		return errors.New("more chunks than agreed")
+		return errors.New("more chunks than expected")
 	}
 }
 
@@ -117,11 +117,11 @@ func (v *snapshotReceiver) begin(from ids.NodeID, t trailer, part snapshotPart) 
 		close(old.stop)
 	}
 	if v.mu.imports[t.r] != nil || len(v.mu.imports) >= importsMax {
-		return errors.New("others are coming in, try later")
+		return errors.New("too many incoming snapshots, try later")
 	}
 	for _, o := range v.mu.imports {
 		if o.header.state.Descriptor.Span.Overlaps(header.state.Descriptor.Span) {
-			return errors.New("one that shares keys with it is coming in")
+			return errors.New("an overlapping snapshot is being received")
 		}
 	}
 	v.mu.imports[t.r] = im
@@ -178,7 +178,7 @@ func (im *snapshotImport) run() error {
 	if err != nil {
 		result = "failed"
 		if aerr := in.Abort(); aerr != nil {
-			im.host.log.Warn("files of an abandoned snapshot stay until the next start", zap.Error(aerr))
+			im.host.log.Warn("failed to remove the files of an abandoned snapshot; they stay until the next start", zap.Error(aerr))
 		}
 	}
 	im.host.metrics.snapshots.WithLabelValues("received", result).Inc()
@@ -233,9 +233,9 @@ func (im *snapshotImport) receive(in *storage.Import) (last snapshotPart, err er
 		select {
 		case p = <-im.parts:
 		case <-t.C:
-			return last, errors.New("silent for too long")
+			return last, errors.New("the sender timed out")
 		case <-im.stop:
-			return last, errors.New("a newer one wants to come")
+			return last, errors.New("superseded by a newer snapshot")
 		case <-im.host.ctx.Done():
 			return last, ErrClosed
 		}
@@ -317,7 +317,7 @@ func (im *snapshotImport) finish(i *storage.Import, sm StateMachine) error {
 	g := h.Group(s.Descriptor.ID)
 	if sm != nil {
 		if g != nil {
-			return errors.New("the replica came into being meanwhile")
+			return errors.New("the replica was created in the meantime")
 		}
 		s.HardState = newHardState(im.header.term, 0, s.Applied.Index)
 		s.Truncated = storage.EntryID{Term: s.Applied.Term, Index: s.Applied.Index}
@@ -385,7 +385,7 @@ func (g *Group) acceptIncoming(snap *raftpb.Snapshot) *incomingSnapshot {
 	in := g.incoming
 	at := storage.EntryID{Term: snap.GetMetadata().GetTerm(), Index: snap.GetMetadata().GetIndex()}
 	if in == nil || in.state.Applied.Index != at.Index || in.state.Applied.Term != at.Term {
-		panic(fmt.Sprintf("raft took a snapshot at %+v that never came", at))
+		panic(fmt.Sprintf("raft accepted a snapshot at %+v that was never received", at))
 	}
 	g.incoming, g.installing = nil, true
 	g.log.reset(at)

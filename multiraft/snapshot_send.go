@@ -137,7 +137,7 @@ func (s *snapshotSender) send(job *snapshotJob, session uint64) error {
 	case job.seed && (st.Leader != 0 || g.removing.Load()):
 		return errors.New("no longer a candidate")
 	case !job.seed && (st.Role != Leader || st.Term != job.term || g.removing.Load()):
-		return errors.New("not the leader any more")
+		return errors.New("no longer the leader")
 	}
 	ctx, cancel := context.WithCancelCause(s.host.ctx)
 	defer cancel(nil)

@@ -74,11 +74,11 @@ func (h *Host) hangsLong() bool { return h.writer.writing.lasts(h) > 13*h.cfg.El
 // call it.
 func (h *Host) Stuck() error {
 	if d := h.writer.writing.lasts(h); d >= stuckAfter {
-		return fmt.Errorf("the disk has not finished a write of the Raft log for %v", d.Round(time.Second))
+		return fmt.Errorf("a Raft log write has been stalled for %v", d.Round(time.Second))
 	}
 	for i := range h.turns {
 		if d := h.turns[i].lasts(h); d >= stuckAfter {
-			return fmt.Errorf("a worker has not finished with its ranges for %v", d.Round(time.Second))
+			return fmt.Errorf("a Raft worker has been stalled for %v", d.Round(time.Second))
 		}
 	}
 	return nil
@@ -132,13 +132,13 @@ func (h *Host) noteStalls(stalled, held bool) {
 	switch {
 	case stalled && !w.stalled:
 		h.mention(zap.WarnLevel,
-			"the disk does not finish a write of the Raft log: this node hands over what it leads",
+			"Raft log write stalled; transferring leadership away from this node",
 			zap.Duration("for", h.writer.writing.lasts(h)))
 	case !stalled && w.stalled:
-		h.mention(zap.InfoLevel, "the disk writes the Raft log again")
+		h.mention(zap.InfoLevel, "Raft log writes resumed")
 	}
 	if held && !w.held {
-		h.mention(zap.WarnLevel, "a worker does not finish with its ranges: others are to lead them")
+		h.mention(zap.WarnLevel, "Raft worker stalled; transferring leadership of its ranges")
 	}
 	w.stalled, w.held = stalled, held
 }

@@ -251,7 +251,7 @@ func (g *Group) apply() {
 		if skip := g.applied.Index + 1 - ents[0].GetIndex(); skip < uint64(len(ents)) {
 			ents = ents[skip:] // the postponed entries
 		} else {
-			panic(fmt.Sprintf("raft wants entry %d applied after entry %d", ents[0].GetIndex(), g.applied.Index))
+			panic(fmt.Sprintf("raft asked to apply entry %d after entry %d", ents[0].GetIndex(), g.applied.Index))
 		}
 		g.later = len(ents)
 		g.callback(func() error { return g.sm.Apply(g, ents) })

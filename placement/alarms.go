@@ -19,14 +19,14 @@ type findings struct {
 
 var (
 	descRanges = prometheus.NewDesc("pontoon_ranges",
-		"Ranges that are leaderless, thin (too few live replicas), or whole; only at the placement leader.",
+		"Ranges by state: leaderless, thin (under-replicated) or whole. Reported only by the placement leader.",
 		[]string{"state"}, nil)
 	descNodes = prometheus.NewDesc("pontoon_nodes",
-		"Nodes that stay in the cluster; only at the placement leader.", nil, nil)
+		"Nodes in the cluster, excluding those that are leaving. Reported only by the placement leader.", nil, nil)
 	descMayFail = prometheus.NewDesc("pontoon_nodes_may_fail",
-		"Nodes that may fail before a range loses its majority; only at the placement leader.", nil, nil)
+		"Node failures tolerated before a range loses quorum. Reported only by the placement leader.", nil, nil)
 	descPaused = prometheus.NewDesc("pontoon_balance_paused",
-		"Whether an operator has paused a scheduler; only at the placement leader.",
+		"Whether an operator has paused the scheduler. Reported only by the placement leader.",
 		[]string{"scheduler"}, nil)
 )
 

@@ -155,7 +155,7 @@ func (s *Service) settings(b *catalog.Catalog) balancer.Settings {
 	choice, _ := b.Setting(LeadersSetting)
 	set, err := SettingsOf(s.cfg.Balance, raw, choice)
 	if err != nil {
-		s.log.Warn("the settings of the balance cannot be read; the defaults hold", zap.Error(err))
+		s.log.Warn("failed to read the rebalancing settings; using the defaults", zap.Error(err))
 	}
 	set.Home, set.FollowMembers = s.cfg.Node, followsMembers(b)
 	return set
@@ -284,7 +284,7 @@ func (s *Service) execute(ctx context.Context, step balancer.Step) bool {
 		defer cancel()
 		ds, err := s.executeOne(ctx, step, d)
 		if err != nil {
-			s.log.Info("a step of the balance was not taken", zap.Stringer("step", step), zap.Error(err))
+			s.log.Info("failed to execute a rebalancing step", zap.Stringer("step", step), zap.Error(err))
 		} else {
 			s.log.Info("balance", zap.Stringer("step", step))
 			changed := []ids.RangeID{step.Range}
@@ -366,12 +366,12 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 func jobStep(c *balancer.Cluster, j catalog.Job) (r *balancer.Range, step *balancer.Step, over string) {
 	i := slices.IndexFunc(c.Ranges, func(r balancer.Range) bool { return r.Desc.ID == j.Range })
 	if i < 0 || j.Kind != catalog.JobMove {
-		return nil, nil, "there is no such range any more"
+		return nil, nil, "the range no longer exists"
 	}
 	r = &c.Ranges[i]
 	step, over = moveStep(c, r, j)
 	if over == "" && !c.Lasting(j.To) {
-		over = "the node that it was to move to failed or leaves"
+		over = "the target node failed or is leaving"
 	}
 	return r, step, over
 }
@@ -386,13 +386,13 @@ func moveStep(c *balancer.Cluster, r *balancer.Range, j catalog.Job) (step *bala
 	case there && !at.Learner && !still:
 		return nil, "done"
 	case !still:
-		return nil, "the replica that was to move is gone"
+		return nil, "the replica to move no longer exists"
 	case !there:
 		return &balancer.Step{Kind: balancer.AddLearner, Node: j.To, Reason: reason}, ""
 	case slices.ContainsFunc(r.Desc.Replicas, func(d ids.ReplicaDesc) bool { return d.Leaving }):
 		return nil, ""
 	case there && !at.Learner && r.Desc.Voters() > 2: // if it has one voter, both vote for a while
-		return nil, "the node has another replica of the range by now"
+		return nil, "the node now has another replica of the range"
 	case r.Leader == j.From && !at.Learner:
 		return &balancer.Step{Kind: balancer.TransferLeader, Node: j.To, Reason: reason}, ""
 	case r.Leader == j.From && r.Desc.Voters() > 1:
@@ -423,7 +423,7 @@ func (s *Service) retire(c *balancer.Cluster) {
 		if n.State != balancer.Leaving || holds[n.ID] {
 			continue
 		}
-		s.log.Info("a node has nothing left and is removed", zap.Stringer("node", n.ID), zap.String("name", n.Name))
+		s.log.Info("removing a node that has no replicas left", zap.Stringer("node", n.ID), zap.String("name", n.Name))
 		s.proposeAsync(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_SetNodeState{
 			SetNodeState: &pontoonpb.SetNodeState{Node: uint64(n.ID), State: pontoonpb.NodeState_NODE_GONE}}}, func(catalog.Result) {})
 	}

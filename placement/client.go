@@ -447,7 +447,7 @@ func (c *Client) openedLocked(epoch uint64) {
 	k := &c.mu.conn
 	if !k.opened {
 		c.metrics.sessions.Inc()
-		c.log.Info("session with the sequencer", zap.Stringer("node", k.node), zap.Uint64("epoch", epoch))
+		c.log.Info("opened a session with the sequencer", zap.Stringer("node", k.node), zap.Uint64("epoch", epoch))
 	}
 	if k.epoch != epoch {
 		k.epoch = epoch
@@ -464,7 +464,7 @@ func (c *Client) broke(n uint64, err error) {
 		c.mu.Unlock()
 		return
 	}
-	c.log.Debug("session with the sequencer broke", zap.Error(err))
+	c.log.Debug("lost the session with the sequencer", zap.Error(err))
 	c.mu.x.Close()
 	c.lostLocked(0, c.now())
 	c.drive()

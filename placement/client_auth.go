@@ -158,7 +158,7 @@ func (c *Client) ChangeAuth(ctx context.Context, m *pontoonpb.AuthCommand) (resp
 	// The commit proves nothing yet: an earlier sequencer may still serve, and know nothing of the change.
 	if err := c.awaitAuth(ctx, r.GetAuthVersion(), r.GetAuthState()); err != nil {
 		return nil, &ids.AmbiguousError{
-			Range: ids.PlacementRange, Reason: "changed, but perhaps not everywhere yet: " + err.Error(),
+			Range: ids.PlacementRange, Reason: "the change was made, but may not have reached all nodes yet: " + err.Error(),
 		}
 	}
 	return r.GetAuthResponse(), wire.ErrorFromProto(r.GetAuthError())

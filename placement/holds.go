@@ -88,7 +88,7 @@ func (s *Service) endHoldsLocked(now time.Duration) (commands []*pontoonpb.Place
 			w.renewals, w.since = h.Renewals, now
 		case now-w.since > h.TTL:
 			s.log.Info(
-				"a hold of history was not renewed, and ends",
+				"history hold expired without renewal",
 				zap.String("for", h.Note),
 				zap.Duration("after", now-w.since),
 			)

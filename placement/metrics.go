@@ -13,23 +13,23 @@ type serviceMetrics struct{ service *Service }
 var holdLabels = []string{"id", "reader"}
 
 var (
-	descServing    = prometheus.NewDesc("pontoon_sequencer_serving", "1 if this node is the sequencer and its lease holds.", nil, nil)
+	descServing    = prometheus.NewDesc("pontoon_sequencer_serving", "Whether this node is the sequencer and holds a valid lease.", nil, nil)
 	descEpoch      = prometheus.NewDesc("pontoon_sequencer_epoch", "Newest epoch in this replica's catalog.", nil, nil)
-	descLease      = prometheus.NewDesc("pontoon_sequencer_lease_remaining_seconds", "How long the sequencer lease still holds; 0 elsewhere.", nil, nil)
-	descIssued     = prometheus.NewDesc("pontoon_sequencer_revisions_total", "Revisions given out by this process.", nil, nil)
-	descServed     = prometheus.NewDesc("pontoon_sequencer_exchanges_total", "Exchanges answered by this process.", nil, nil)
-	descRefused    = prometheus.NewDesc("pontoon_sequencer_refused_total", "Exchanges refused: not the sequencer, or a session that is over.", nil, nil)
-	descCeilings   = prometheus.NewDesc("pontoon_sequencer_ceiling_raises_total", "Ceiling raises proposed.", nil, nil)
-	descSuperseded = prometheus.NewDesc("pontoon_sequencer_superseded_total", "Registrations reported as superseded or refused.", nil, nil)
-	descSessions   = prometheus.NewDesc("pontoon_sequencer_sessions", "Sessions of this epoch.", nil, nil)
+	descLease      = prometheus.NewDesc("pontoon_sequencer_lease_remaining_seconds", "Time remaining on the sequencer lease, or 0 on other nodes.", nil, nil)
+	descIssued     = prometheus.NewDesc("pontoon_sequencer_revisions_total", "Revisions issued by this process.", nil, nil)
+	descServed     = prometheus.NewDesc("pontoon_sequencer_exchanges_total", "Exchanges served by this process.", nil, nil)
+	descRefused    = prometheus.NewDesc("pontoon_sequencer_refused_total", "Exchanges rejected because this node is not the sequencer or the session has ended.", nil, nil)
+	descCeilings   = prometheus.NewDesc("pontoon_sequencer_ceiling_raises_total", "Proposals to raise the revision ceiling.", nil, nil)
+	descSuperseded = prometheus.NewDesc("pontoon_sequencer_superseded_total", "Registrations reported as superseded or rejected.", nil, nil)
+	descSessions   = prometheus.NewDesc("pontoon_sequencer_sessions", "Sequencer sessions in the current epoch.", nil, nil)
 	descRegistered = prometheus.NewDesc("pontoon_sequencer_registrations", "Ranges with a registered leader in this epoch.", nil, nil)
-	descFloor      = prometheus.NewDesc("pontoon_compaction_floor", "Logical compaction floor in this replica's catalog; -1 before the first.", nil, nil)
+	descFloor      = prometheus.NewDesc("pontoon_compaction_floor", "Logical compaction floor in this replica's catalog, or -1 before the first compaction.", nil, nil)
 	descHold       = prometheus.NewDesc("pontoon_hold_revision",
-		"Versions above this revision are kept for a reader, also if they are compacted.", holdLabels, nil)
+		"Revision above which history is retained for a reader, even if compacted.", holdLabels, nil)
 	descHoldAge = prometheus.NewDesc("pontoon_hold_age_seconds",
-		"For how long the placement leader has known a hold of history; 0 elsewhere.", holdLabels, nil)
+		"Age of a history hold as seen by the placement leader, or 0 on other nodes.", holdLabels, nil)
 	descQuota = prometheus.NewDesc("pontoon_quota_used_ratio",
-		"How much of a quota is used, by the limit that is used most; only at the placement leader. "+
+		"Fraction of a quota in use, by its most used limit. Reported only by the placement leader. "+
 			"The label is the ID in pontoon quota list.",
 		[]string{"quota"}, nil)
 )
@@ -110,19 +110,19 @@ type clientMetrics struct {
 func newClientMetrics(r prometheus.Registerer, c *Client) *clientMetrics {
 	m := &clientMetrics{
 		joins: prometheus.NewCounter(prometheus.CounterOpts{Name: "pontoon_exchange_joins_total",
-			Help: "Joins of this node's range leaders; per exchange: divide by pontoon_exchange_sent_total."}),
-		exchanges: prometheus.NewCounter(prometheus.CounterOpts{Name: "pontoon_exchange_sent_total", Help: "Exchanges begun by this node."}),
+			Help: "Joins by range leaders on this node. Divide by pontoon_exchange_sent_total for joins per exchange."}),
+		exchanges: prometheus.NewCounter(prometheus.CounterOpts{Name: "pontoon_exchange_sent_total", Help: "Exchanges started by this node."}),
 		sessions:  prometheus.NewCounter(prometheus.CounterOpts{Name: "pontoon_exchange_sessions_total", Help: "Sessions opened with a sequencer."}),
 		leaderChanges: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "etcd_server_leader_changes_seen_total",
-			Help: "Sequencers that this node has met. Each of them led the placement group.",
+			Help: "Sequencer changes seen by this node. Each is a new placement group leader.",
 		}),
 		latency: prometheus.NewHistogram(prometheus.HistogramOpts{Name: "pontoon_exchange_duration_seconds",
-			Help: "From an exchange's sending to its answer.", Buckets: prometheus.ExponentialBuckets(1e-6, 4, 12)}),
+			Help: "Round-trip time of an exchange with the sequencer.", Buckets: prometheus.ExponentialBuckets(1e-6, 4, 12)}),
 	}
 	if r != nil {
 		silent := prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "pontoon_exchange_silent_seconds",
-			Help: "Since the sequencer's newest answer."}, func() float64 { return c.Silent().Seconds() })
+			Help: "Time since the last response from the sequencer."}, func() float64 { return c.Silent().Seconds() })
 		r.MustRegister(m.joins, m.exchanges, m.sessions, m.leaderChanges, m.latency, silent)
 	}
 	return m

@@ -85,7 +85,7 @@ func (s *Service) look(c *balancer.Cluster, plan *balancer.Plan) {
 			Value: value,
 		}}}, func(r catalog.Result) {
 		if r.Err != nil {
-			s.log.Info("events of the cluster were not written down", zap.Error(r.Err))
+			s.log.Info("failed to record cluster events", zap.Error(r.Err))
 		}
 	})
 }

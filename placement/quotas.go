@@ -72,7 +72,7 @@ func (s *reports) quotaStates(
 	defer s.mu.Unlock()
 	q := &s.quotas
 	for _, err := range q.follow(k) {
-		log.Warn("a quota has no effect", zap.Error(err))
+		log.Warn("ignoring an invalid quota", zap.Error(err))
 	}
 	if len(q.list) == 0 {
 		return nil

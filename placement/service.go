@@ -221,7 +221,7 @@ func (s *Service) Removed(replica ids.ReplicaID, remove func() error) {
 		s.mu.Lock()
 		s.mu.voters = nil // another replica may come only now, after the old one is gone completely
 		s.mu.Unlock()
-		s.log.Info("this node has no replica of the placement group any more", zap.Error(err))
+		s.log.Info("this node no longer has a replica of the placement group", zap.Error(err))
 	}()
 }
 
@@ -425,7 +425,7 @@ func (s *Service) TransferTo(ctx context.Context, to ids.NodeID) error {
 	s.mu.Lock()
 	s.mu.keepUntil = s.cfg.Clock.Now() + keepFor*s.cfg.LeaseDuration
 	s.mu.Unlock()
-	return status.Errorf(codes.Unavailable, "pontoon: node %v did not take the placement group over", to)
+	return status.Errorf(codes.Unavailable, "pontoon: failed to transfer leadership of the placement group to node %v", to)
 }
 
 // keepFor is how many D the leadership stays after a failed transfer. Each transfer costs one D without a
@@ -447,7 +447,7 @@ func (s *Service) stopSequencer(ctx context.Context) (stopped bool, err error) {
 		err = res.Err
 	}
 	if err != nil {
-		return false, fmt.Errorf("release the sequencer: %w", err)
+		return false, fmt.Errorf("failed to release the sequencer: %w", err)
 	}
 	if p := s.prover.Load(); p != nil {
 		p.Drain(ctx) // the successor's election would fail these proofs, and their revisions would be skipped

@@ -40,7 +40,7 @@ func (c *Client) tend() time.Duration {
 	patience := min(max(d/2, 2*k.late), 2*d)
 	switch {
 	case ready && c.mu.x.InFlight() > 0 && now-c.mu.answered > 2*d:
-		c.log.Warn("the sequencer is silent: giving the session up")
+		c.log.Warn("sequencer is unreachable; closing the session")
 		c.mu.x.Close()
 		c.lostLocked(0, now)
 	case ready && silent >= d:

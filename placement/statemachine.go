@@ -26,10 +26,10 @@ func (s *Service) StateMachine() multiraft.StateMachine { return stateMachine{s}
 
 var errNotNow = status.Error(
 	codes.Unavailable,
-	"pontoon: another change of the placement group's replicas is under way",
+	"pontoon: another replica change of the placement group is in progress",
 )
 
-var errNoEffect = status.Error(codes.InvalidArgument, "pontoon: the placement command could not be encoded")
+var errNoEffect = status.Error(codes.InvalidArgument, "pontoon: failed to encode the placement command")
 
 // Process proposes the commands of the sequencer and of callers. It also begins the ReadIndex that answers
 // wait for.
@@ -53,12 +53,12 @@ func (s stateMachine) Process(g *multiraft.Group) bool {
 	s.mu.Unlock()
 	for _, c := range first {
 		if _, err := g.Propose(marshalCommand(c)); err != nil {
-			s.log.Debug("a command of the placement group's leader was not proposed", zap.Error(err))
+			s.log.Debug("failed to propose a placement leader command", zap.Error(err))
 		}
 	}
 	for _, c := range commands {
 		if _, err := g.Propose(marshalCommand(catalog.EncodeSequencer(c))); err != nil {
-			s.log.Debug("sequencer command was not proposed", zap.Error(err))
+			s.log.Debug("failed to propose a sequencer command", zap.Error(err))
 		}
 	}
 	for _, p := range proposals {
@@ -66,7 +66,7 @@ func (s stateMachine) Process(g *multiraft.Group) bool {
 	}
 	if read != 0 {
 		if err := g.ReadIndex(strconv.FormatUint(read, 10)); err != nil {
-			s.log.Debug("read index was not begun", zap.Error(err))
+			s.log.Debug("failed to start a read index request", zap.Error(err))
 			s.mu.Lock()
 			s.mu.machine.ProofFailed(read)
 			s.mu.Unlock()
@@ -299,7 +299,7 @@ func (s stateMachine) Restored(g *multiraft.Group, st storage.RangeState) error 
 	first := s.mu.group == nil && !s.mu.closed
 	s.mu.Unlock()
 	if first {
-		s.log.Info("this node has a replica of the placement group now")
+		s.log.Info("this node now has a replica of the placement group")
 		s.Start(g)
 	}
 	return nil

@@ -51,7 +51,7 @@ func (s *Service) whyUnfinished() string {
 		switch {
 		case r == nil || now-r.heard >= silentAfter:
 			return fmt.Sprintf(
-				"node %v %s does not report: start it with this release, or remove it",
+				"node %v %s is not reporting: start it with this release, or remove it",
 				n.ID,
 				n.Name,
 			)

@@ -188,7 +188,7 @@ func (r *Replica) appendChange(g group, op proto.Message) (uint64, error) {
 	case *pontoonpb.ThawRequest:
 		m.Kind = &pontoonpb.RangeChange_Thaw{Thaw: op}
 	default:
-		return 0, fmt.Errorf("range %d: a change of unknown type %T", r.id, op)
+		return 0, fmt.Errorf("range %d: unknown change type %T", r.id, op)
 	}
 	data, err := proto.MarshalOptions{}.MarshalAppend([]byte{byte(logentry.Change)}, m)
 	if err != nil {
@@ -214,7 +214,7 @@ func (r *Replica) applyChange(b *storage.Batch, g group, e *raftpb.Entry) error 
 	}
 	m := &pontoonpb.RangeChange{}
 	if err := proto.Unmarshal(e.GetData()[1:], m); err != nil {
-		return fmt.Errorf("unreadable change: %w", err)
+		return fmt.Errorf("failed to decode a change: %w", err)
 	}
 	switch k := m.Kind.(type) {
 	case *pontoonpb.RangeChange_Split:
@@ -222,7 +222,7 @@ func (r *Replica) applyChange(b *storage.Batch, g group, e *raftpb.Entry) error 
 	case *pontoonpb.RangeChange_Freeze, *pontoonpb.RangeChange_Absorb, *pontoonpb.RangeChange_Refuse, *pontoonpb.RangeChange_Thaw:
 		return r.applyMerge(b, m)
 	}
-	return fmt.Errorf("a change of unknown kind: written by a newer version")
+	return fmt.Errorf("unknown kind of change: written by a newer version")
 }
 
 // outcomeOfChange is what an entry did to the range. It is kept until the rest of the node has been told.

@@ -156,7 +156,7 @@ func (h *Host) inBackground(f func(ctx context.Context)) bool {
 	return true
 }
 
-var errNoHash = errors.New("the replica came here by a snapshot, or was opened since")
+var errNoHash = errors.New("the replica was restored from a snapshot or reopened since")
 
 // Hash waits for the hash that the local replica takes at an index of the range's log.
 func (h *Host) Hash(ctx context.Context, id ids.RangeID, index uint64) (sum uint64, replica ids.ReplicaID, err error) {
@@ -187,7 +187,7 @@ func (h *Host) Quarantine(id ids.RangeID, replica ids.ReplicaID) {
 	if r == nil || r.replica != replica || r.quarantined.Swap(true) {
 		return
 	}
-	r.log.Error("this replica differs from the majority: it serves nothing any more and is to be replaced", zap.Uint64("replica", uint64(replica)))
+	r.log.Error("replica is inconsistent with the majority; it has stopped serving and will be replaced", zap.Uint64("replica", uint64(replica)))
 	h.metrics.fenced.Inc()
 	h.counts.Forget()
 	turn, _ := r.inbox.push(event{run: func(r *Replica) {
@@ -201,7 +201,7 @@ func (h *Host) Quarantine(id ids.RangeID, replica ids.ReplicaID) {
 
 // differs returns the error of a quarantined replica.
 func (r *Replica) errQuarantined() error {
-	return &ids.UnavailableError{Range: r.id, Reason: "the replica differs from the others and is being replaced"}
+	return &ids.UnavailableError{Range: r.id, Reason: "the replica is inconsistent and is being replaced"}
 }
 
 // abdicate ends the leadership of a quarantined replica whenever it has one: another voter is asked to take

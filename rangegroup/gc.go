@@ -170,7 +170,7 @@ func (c *collector) remove(r *Replica, w collection) {
 	if err != nil {
 		if c.ctx.Err() == nil {
 			c.h.log.Warn(
-				"garbage collection failed; the next one makes up for it",
+				"garbage collection failed; will retry",
 				zap.Uint64("range", uint64(r.id)),
 				zap.Error(err),
 			)
@@ -200,6 +200,6 @@ func (r *Replica) collected(to ids.Revision) {
 	defer b.Close()
 	b.SetApplied(r.id, r.applied)
 	if err := b.Commit(false); err != nil {
-		r.log.Warn("the next start looks again for versions that were removed", zap.Error(err))
+		r.log.Warn("failed to record garbage collection progress; the next start will scan again", zap.Error(err))
 	}
 }

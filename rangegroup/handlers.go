@@ -64,7 +64,7 @@ func replyMessage(resp proto.Message, err error, reply func([]byte, error)) {
 	}
 	body, err := proto.Marshal(resp)
 	if err != nil {
-		reply(nil, status.Errorf(codes.Internal, "marshalling a response: %v", err))
+		reply(nil, status.Errorf(codes.Internal, "failed to marshal a response: %v", err))
 		return
 	}
 	out, err := proto.Marshal(&pontoonpb.RangeReply{Response: body})
@@ -113,7 +113,7 @@ func (g *confirmGather) done(i int, c Claim, err error) {
 	g.mu.Lock()
 	if err == nil && locked > 0 && g.locked+locked > confirmLockedMax {
 		// The claims of the other ranges are good.
-		err = &ids.UnavailableError{Reason: "too many long keys are locked for one answer"}
+		err = &ids.UnavailableError{Reason: "too many long keys are locked to fit in one response"}
 	}
 	if err != nil {
 		r = &pontoonpb.ConfirmResult{Error: wire.ErrorToProto(err)}

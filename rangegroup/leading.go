@@ -63,7 +63,7 @@ func (r *Replica) stopLeading(why error) {
 	l.unlist(r)
 	r.tally.Store(nil)
 	if c := l.change; c != nil && c.index != 0 {
-		r.finish(c.p, nil, &ids.AmbiguousError{Range: r.id, Reason: "the leader changed before the range did"})
+		r.finish(c.p, nil, &ids.AmbiguousError{Range: r.id, Reason: "the leader changed before the range change was applied"})
 	} else if c != nil {
 		r.finish(c.p, nil, why)
 	}

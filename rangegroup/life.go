@@ -26,7 +26,7 @@ func (h *Host) openSplitChild(s storage.RangeState, campaign bool) error {
 	g, err := h.groups.Add(multiraft.GroupConfig{State: s, StateMachine: machine{r}, Campaign: campaign, Born: true})
 	if err != nil {
 		h.leave(r)
-		h.log.Info("the new range is opened at the next start", zap.Uint64("range", uint64(r.id)), zap.Error(err))
+		h.log.Info("failed to open the new range; it will be opened at the next start", zap.Uint64("range", uint64(r.id)), zap.Error(err))
 		return nil
 	}
 	r.setGroup(g)
@@ -45,7 +45,7 @@ func (h *Host) enter(r *Replica) error {
 	case h.mu.closed:
 		return errClosing
 	case h.mu.replicas[r.id] != nil:
-		return fmt.Errorf("rangegroup: range %d is open already", r.id)
+		return fmt.Errorf("rangegroup: range %d is already open", r.id)
 	}
 	h.mu.replicas[r.id] = r
 	h.collect(r)
@@ -148,7 +148,7 @@ func (h *Host) Removed(id ids.RangeID, replica ids.ReplicaID) {
 func (h *Host) remove(r *Replica) {
 	h.beginRemoval(r, func() {
 		if err := h.discard(r); err != nil {
-			h.log.Warn("a replica that is not needed any more is still on the disk", zap.Uint64("range", uint64(r.id)), zap.Error(err))
+			h.log.Warn("failed to delete an obsolete replica from disk", zap.Uint64("range", uint64(r.id)), zap.Error(err))
 		}
 	})
 }
@@ -165,7 +165,7 @@ func (h *Host) stopForAbsorb(r, absorber *Replica) bool {
 			h.cancelRemoval(r) // its group still runs; the next start brings the entry again
 			return
 		case err != nil:
-			h.log.Info("a replica that is absorbed has stopped before", zap.Uint64("range", uint64(r.id)), zap.Error(err))
+			h.log.Info("the replica being merged had already stopped", zap.Uint64("range", uint64(r.id)), zap.Error(err))
 		}
 		r.absorber.Store(absorber)
 		r.halted.Store(true)
@@ -188,7 +188,7 @@ func (h *Host) removeUnclaimed(r, absorber *Replica) {
 		return
 	}
 	if err := h.destroy(r); err != nil {
-		h.log.Warn("a replica that was to be absorbed is still on the disk", zap.Uint64("range", uint64(r.id)), zap.Error(err))
+		h.log.Warn("failed to delete a merged replica from disk", zap.Uint64("range", uint64(r.id)), zap.Error(err))
 	}
 }
 
@@ -200,7 +200,7 @@ func (h *Host) finishAbsorbed(r *Replica, absorber *ids.Descriptor) {
 	r.shared.Store(&s)
 	r.stop(&ids.WrongRangeError{Range: r.id, Descriptors: []*ids.Descriptor{absorber}})
 	h.leave(r)
-	h.log.Info("absorbed a replica", zap.Uint64("range", uint64(r.id)), zap.Uint64("by", uint64(absorber.ID)))
+	h.log.Info("merged a replica", zap.Uint64("range", uint64(r.id)), zap.Uint64("by", uint64(absorber.ID)))
 }
 
 // Displace is multiraft.Config.Displace. A snapshot of a range replaces the state of the range's replica
@@ -225,7 +225,7 @@ func (h *Host) Displace(d *ids.Descriptor) (gone []ids.RangeID, err error) {
 				h.cancelRemoval(r)
 				return nil, err
 			case err != nil:
-				h.log.Info("a replica that is displaced has stopped before", zap.Uint64("range", uint64(r.id)), zap.Error(err))
+				h.log.Info("the displaced replica had already stopped", zap.Uint64("range", uint64(r.id)), zap.Error(err))
 			}
 			h.finishAbsorbed(r, d)
 			continue

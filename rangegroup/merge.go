@@ -53,16 +53,16 @@ func (r *Replica) frozen() bool { return r.desc.Frozen != nil }
 // Mergeable returns an error unless two ranges can be merged.
 func Mergeable(left, right *ids.Descriptor) error {
 	refuse := func(why string) error {
-		return status.Errorf(codes.FailedPrecondition, "pontoon: %v and %v cannot become one: %s", left, right, why)
+		return status.Errorf(codes.FailedPrecondition, "pontoon: failed to merge %v and %v: %s", left, right, why)
 	}
 	both := *left
 	both.Span.End = right.Span.End
 	switch {
 	case left.ID == ids.PlacementRange || right.ID == ids.PlacementRange || !bytes.Equal(left.Span.End, right.Span.Start),
 		left.EndSince != right.StartSince: // one descriptor is older than the last merge of the two
-		return refuse("they are no neighbours")
+		return refuse("they are not adjacent")
 	case both.Validate() != nil:
-		return refuse("one holds clients' keys, the other the system's")
+		return refuse("one holds user keys, the other system keys")
 	case len(left.Replicas) != len(right.Replicas):
 		return refuse("their replicas are not on the same nodes")
 	}
@@ -72,7 +72,7 @@ func Mergeable(left, right *ids.Descriptor) error {
 		case !ok:
 			return refuse("their replicas are not on the same nodes")
 		case rep.Learner || rep.Leaving || other.Learner || other.Leaving:
-			return refuse("their replicas are being exchanged")
+			return refuse("their replicas are being moved")
 		}
 	}
 	return nil
@@ -82,7 +82,7 @@ func Mergeable(left, right *ids.Descriptor) error {
 func (r *Replica) checkFreeze(g group, op *pontoonpb.FreezeRequest) error {
 	left := wire.DescriptorFromProto(op.Left)
 	if left == nil {
-		return status.Error(codes.InvalidArgument, "pontoon: a merge without a left range")
+		return status.Error(codes.InvalidArgument, "pontoon: the merge has no left range")
 	}
 	if err := Mergeable(left, r.desc); err != nil {
 		return err
@@ -92,7 +92,7 @@ func (r *Replica) checkFreeze(g group, op *pontoonpb.FreezeRequest) error {
 			continue
 		}
 		if behind, ok := g.Behind(rep.Replica); !ok || behind > mergeBehindMax {
-			return errNotNow(r.id, fmt.Sprintf("its replica on node %v is behind", rep.Node))
+			return errNotNow(r.id, fmt.Sprintf("its replica on node %v is lagging", rep.Node))
 		}
 	}
 	return nil
@@ -111,7 +111,7 @@ func (r *Replica) checkAbsorb(op *pontoonpb.AbsorbRequest) error {
 func (r *Replica) checkReplicasExist(g group) error {
 	for _, rep := range r.desc.Replicas {
 		if _, ok := g.Behind(rep.Replica); !ok && rep.Replica != r.replica {
-			return errNotNow(r.id, fmt.Sprintf("its replica on node %v is behind", rep.Node))
+			return errNotNow(r.id, fmt.Sprintf("its replica on node %v is lagging", rep.Node))
 		}
 	}
 	return nil
@@ -187,9 +187,9 @@ func (r *Replica) applyAbsorb(b *storage.Batch, op *pontoonpb.AbsorbRequest) err
 	other := r.host.replica(right.ID)
 	switch {
 	case other == nil:
-		return fmt.Errorf("%v is to be absorbed and has no replica here", right)
+		return fmt.Errorf("%v is being merged but has no replica on this node", right)
 	case other.desc.Generation != right.Generation || other.applied.Index < op.Index:
-		return fmt.Errorf("%v is to be absorbed, frozen at index %d; its replica here is %v at index %d",
+		return fmt.Errorf("%v is being merged, frozen at index %d; its local replica is %v at index %d",
 			right, op.Index, other.desc, other.applied.Index)
 	}
 	d := *r.desc

@@ -21,24 +21,24 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 	m := &Metrics{
 		pipeline: pipeline.NewMetrics(reg),
 		terms: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "pontoon_range_terms_total", Help: "Terms in which a replica of this node became leader of its range.",
+			Name: "pontoon_range_terms_total", Help: "Terms in which a replica on this node became the leader of its range.",
 		}),
 		overloaded: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "pontoon_lane_refused_total", Help: "Requests refused because too many were waiting at their range.",
+			Name: "pontoon_lane_refused_total", Help: "Requests rejected because their range's queue was full.",
 		}),
 		gcVersions: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "pontoon_gc_versions_total", Help: "Versions removed below the physical compaction floor.",
 		}),
 		feedEvents: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "pontoon_feed_events_total", Help: "Events decoded for subscribers of a range's feed.",
+			Name: "pontoon_feed_events_total", Help: "Events decoded for range feed subscribers.",
 		}),
 		fenced: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "pontoon_range_corrupt_total",
-			Help: "Replicas of this node that turned out to differ from the majority of their range.",
+			Help: "Replicas on this node found to be inconsistent with the majority of their range.",
 		}),
 		pending: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "etcd_server_proposals_pending",
-			Help: "Requests that the leaders on this node have not answered yet.",
+			Help: "Requests in flight at the range leaders on this node.",
 		}),
 	}
 	if reg != nil {

@@ -36,7 +36,7 @@ func (r *Replica) proven() Claim {
 		return true
 	})
 	if err != nil || !readable {
-		r.log.Warn("cannot tell what of the replica's state is final; it serves serializable reads after its leader was heard",
+		r.log.Warn("failed to determine the replica's final state; serializable reads wait for contact with the leader",
 			zap.Error(err))
 		return Claim{}
 	}

@@ -327,7 +327,7 @@ func (r *Replica) applyTogether(g group, entries []*raftpb.Entry) error {
 		if last.GetTerm() == l.term {
 			l.pipeline.Appended(last.GetIndex())
 			if err := l.pipeline.Load(); err != nil {
-				return fmt.Errorf("range %d: taking over: %w", r.id, err)
+				return fmt.Errorf("range %d: failed to take over as leader: %w", r.id, err)
 			}
 		}
 		if l.transfer != 0 || l.pipeline.Waiting() {

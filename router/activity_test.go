@@ -85,7 +85,7 @@ func withNodes(t *testing.T, f func(t *testing.T, c *fakeCluster)) {
 }
 
 // unheard are the errors of a question to all nodes.
-const unheard = "[node n3 answers with an error: its version does not know node n4 has not answered in time]"
+const unheard = "[node n3 returned an error: its version does not know node n4 did not respond in time]"
 
 // TestSlow: any node knows the slow requests of all, the newest first, and which nodes have not answered.
 func TestSlow(t *testing.T) {
@@ -160,10 +160,10 @@ func TestNodeProcess(t *testing.T) {
 			code codes.Code
 			text string
 		}{
-			{&pontoonpb.NodeLogRequest{Level: "debug"}, codes.InvalidArgument, "for how long"},
+			{&pontoonpb.NodeLogRequest{Level: "debug"}, codes.InvalidArgument, "missing duration"},
 			{&pontoonpb.NodeLogRequest{Node: 2, Level: "loud", ForMs: 1}, codes.FailedPrecondition, "loud"},
 			{&pontoonpb.NodeLogRequest{Node: 3}, codes.Unimplemented, "upgrade it"},
-			{&pontoonpb.NodeLogRequest{Node: 4}, codes.Unavailable, "n4 has not answered in time"},
+			{&pontoonpb.NodeLogRequest{Node: 4}, codes.Unavailable, "n4 did not respond in time"},
 		} {
 			_, err := admin.NodeLog(t.Context(), tc.req)
 			if status.Code(err) != tc.code || !strings.Contains(status.Convert(err).Message(), tc.text) {

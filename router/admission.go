@@ -99,7 +99,7 @@ func (rt *Router) refused(ctx context.Context, err error) error {
 		return rangeclient.TimeoutError(ctx, err)
 	}
 	rt.overloaded.Inc()
-	rt.limited.Warn("a request is refused because memory is short", zap.Stringer("class", why.Class),
+	rt.limited.Warn("rejected a request for lack of memory", zap.Stringer("class", why.Class),
 		zap.Int64("bytes", why.Bytes), zap.Int64("in-use", why.Granted), zap.Int64("limit", why.Limit),
 		zap.Duration("waited", why.Waited))
 	if why.Large {

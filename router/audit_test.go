@@ -81,8 +81,8 @@ func TestAudit(t *testing.T) {
 		}
 		want := "not recorded on n2: no puts, deletes, transactions and leases, " +
 			"because of --audit=changes\n" +
-			"node n4 answers with an error: its version has no audit log\n" +
-			"node n5 has not answered in time"
+			"node n4 returned an error: its version has no audit log\n" +
+			"node n5 did not respond in time"
 		if got := strings.Join(resp.Errors, "\n"); got != want {
 			t.Errorf("errors\n%s\nwant\n%s", got, want)
 		}

@@ -57,7 +57,7 @@ func (rt *Router) caughtUp(ctx context.Context) error {
 	if behind == 0 {
 		return nil
 	}
-	return fmt.Errorf("%d replicas are behind since the start %v ago", behind, age.Round(time.Second))
+	return fmt.Errorf("%d replicas are still catching up since the node started %v ago", behind, age.Round(time.Second))
 }
 
 // look counts the replicas that are behind, and lists the ranges whose leaders have to be asked first.

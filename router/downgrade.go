@@ -36,7 +36,7 @@ func (s *maintenanceServer) Downgrade(
 
 // noDowngrade says what can be gone back to instead.
 func (s *maintenanceServer) noDowngrade(ctx context.Context, target string) error {
-	back := "Only a backup leads to an earlier release, in a new cluster"
+	back := "To return to an earlier release, restore a backup into a new cluster"
 	if p := s.rt.placement; p != nil {
 		ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
 		defer cancel()
@@ -45,8 +45,8 @@ func (s *maintenanceServer) noDowngrade(ctx context.Context, target string) erro
 			return s.rt.clusterError(ctx, err)
 		}
 		if len(plan.GetUnfinished()) > 0 {
-			back = "Each node can go back to the earlier release of Pontoon, without this command, " +
-				"until `pontoon cluster finish-upgrade`"
+			back = "Each node can be rolled back to the earlier release of Pontoon, without this " +
+				"command, until `pontoon cluster finish-upgrade`"
 		}
 	}
 	return status.Errorf(codes.InvalidArgument, "%s: no etcd %s can read the data of this cluster. %s",

@@ -19,7 +19,7 @@ func TestDowngrade(t *testing.T) {
 		want    string // part of the error; empty: none
 	}{
 		{pb.DowngradeRequest_VALIDATE, "3.6", "invalid downgrade target version: no etcd 3.6 can read"},
-		{pb.DowngradeRequest_ENABLE, "3.6.0", "Only a backup leads to an earlier release"},
+		{pb.DowngradeRequest_ENABLE, "3.6.0", "restore a backup into a new cluster"},
 		{pb.DowngradeRequest_VALIDATE, "3.6.x", rpctypes.ErrGRPCWrongDowngradeVersionFormat.Error()},
 		{pb.DowngradeRequest_ENABLE, "", rpctypes.ErrGRPCWrongDowngradeVersionFormat.Error()},
 		{pb.DowngradeRequest_CANCEL, "", ""},

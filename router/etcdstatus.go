@@ -26,9 +26,9 @@ func (rt *Router) registerStatus(reg prometheus.Registerer) {
 		get  func() float64
 	}
 	gauges := map[string]gauge{
-		"etcd_debugging_mvcc_current_revision": {"Newest revision that this node knows.",
+		"etcd_debugging_mvcc_current_revision": {"Latest revision known to this node.",
 			func() float64 { return float64(rt.client.Known()) }},
-		"etcd_server_has_leader": {"Whether this node knows a leader of the placement group.",
+		"etcd_server_has_leader": {"Whether this node knows the leader of the placement group.",
 			func() float64 { return is(rt.cluster.Raft().Leader != 0) }},
 		"etcd_server_is_leader": {"Whether this node leads the placement group.",
 			func() float64 { return is(rt.cluster.Raft().Leader == rt.self) }},
@@ -36,11 +36,11 @@ func (rt *Router) registerStatus(reg prometheus.Registerer) {
 			func() float64 { return is(rt.cluster.Learner()) }},
 	}
 	if rt.auth.Store != nil {
-		gauges["etcd_debugging_auth_revision"] = gauge{"Revision of users and roles.",
+		gauges["etcd_debugging_auth_revision"] = gauge{"Current auth revision.",
 			func() float64 { return float64(rt.auth.Store.Copy().Revision()) }}
 	}
 	if rt.store != nil {
-		size := gauge{"Size of the data, without logs.", func() float64 {
+		size := gauge{"Size of the data on disk, excluding logs.", func() float64 {
 			total, _ := rt.store.Size()
 			return float64(total)
 		}}
@@ -48,14 +48,14 @@ func (rt *Router) registerStatus(reg prometheus.Registerer) {
 		// Dashboards from the time of etcd 3.3 ask for this name.
 		gauges["etcd_debugging_mvcc_db_total_size_in_bytes"] = size
 		gauges["etcd_mvcc_db_total_size_in_use_in_bytes"] = gauge{
-			"Size of the data after defragmenting.", func() float64 {
+			"Size that the data would have after defragmentation.", func() float64 {
 				_, inUse := rt.store.Size()
 				return float64(inUse)
 			}}
 	}
 	if store, ok := rt.store.(sizeLimited); ok {
 		gauges["etcd_server_quota_backend_bytes"] = gauge{
-			"Size at which this node takes no more data, by its quota or its disk.",
+			"Size at which this node rejects new data, set by its quota or its disk.",
 			func() float64 { return float64(store.SizeLimit()) }}
 	}
 	rt.registerVersions(reg)
@@ -68,10 +68,10 @@ func (rt *Router) registerStatus(reg prometheus.Registerer) {
 // registerVersions adds etcd's metrics whose labels say what runs here.
 func (rt *Router) registerVersions(reg prometheus.Registerer) {
 	for _, m := range []struct{ name, label, value, help string }{
-		{"etcd_server_version", "server_version", version.Version, "Version of etcd whose API this is."},
+		{"etcd_server_version", "server_version", version.Version, "Version of the etcd API that this node serves."},
 		{"etcd_cluster_version", "cluster_version", version.Cluster(version.Version), "The cluster's."},
-		{"etcd_server_go_version", "server_go_version", runtime.Version(), "Version of Go that built this."},
-		{"etcd_server_id", "server_id", fmt.Sprintf("%x", uint64(rt.self)), "Id of this node as a member."},
+		{"etcd_server_go_version", "server_go_version", runtime.Version(), "Go version that built the binary."},
+		{"etcd_server_id", "server_id", fmt.Sprintf("%x", uint64(rt.self)), "Member ID of this node."},
 	} {
 		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: m.name, Help: m.help, ConstLabels: prometheus.Labels{m.label: m.value},
@@ -84,7 +84,7 @@ type healthChecks struct{ successes, failures prometheus.Counter }
 
 func newHealthChecks(reg prometheus.Registerer) healthChecks {
 	return healthChecks{
-		successes: etcdCounter(reg, "server_health_success", "Answers of /health that were true."),
-		failures:  etcdCounter(reg, "server_health_failures", "Answers of /health that were false."),
+		successes: etcdCounter(reg, "server_health_success", "Successful /health checks."),
+		failures:  etcdCounter(reg, "server_health_failures", "Failed /health checks."),
 	}
 }

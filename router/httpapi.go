@@ -78,7 +78,7 @@ func (s *Server) reachesSequencer(ctx context.Context) error {
 	}
 	_, _, err := s.rt.cluster.Confirm(ctx)
 	if rangeclient.IsContext(err) {
-		return fmt.Errorf("the sequencer has not answered in time")
+		return fmt.Errorf("timed out waiting for the sequencer")
 	}
 	if c, ok := s.rt.cluster.(interface{ ReachesLeaders() error }); ok && err == nil {
 		return c.ReachesLeaders()
@@ -87,7 +87,7 @@ func (s *Server) reachesSequencer(ctx context.Context) error {
 }
 
 // errStarting is the answer of a node that still waits for its cluster.
-var errStarting = errors.New("the node is starting: it waits for a majority of its cluster")
+var errStarting = errors.New("the node is starting: waiting for quorum")
 
 func (s *Server) caughtUp(ctx context.Context) error {
 	if !s.isReady() { // there may be no replicas yet, and so none that are behind

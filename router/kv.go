@@ -191,7 +191,7 @@ func headerOf(resp proto.Message) *pb.ResponseHeader {
 	case *pb.TxnResponse:
 		return ensure(&r.Header)
 	}
-	panic(fmt.Sprintf("router: %T is no response to a write", resp))
+	panic(fmt.Sprintf("router: unexpected response type %T for a write", resp))
 }
 
 // ensure returns a response's header. It makes one if it is missing.

@@ -90,12 +90,12 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 	case pb.AlarmRequest_DEACTIVATE:
 		for _, a := range raised {
 			if match(a) && a.Alarm != pb.AlarmType_NOSPACE {
-				return nil, later("disarming an alarm by hand")
+				return nil, later("disarming an alarm manually")
 			}
 		}
 		return resp, nil
 	}
-	return nil, later("raising an alarm by hand")
+	return nil, later("raising an alarm manually")
 }
 
 // Defragment implements etcdserverpb.MaintenanceServer. This node's engine releases the disk space that it
@@ -103,13 +103,13 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	rt := s.rt
 	if rt.store != nil {
-		rt.log.Info("engine compaction begins, as a client asked for it")
+		rt.log.Info("starting engine compaction requested by a client")
 		rt.admin.CollectCompacted(ctx)
 		if err := rt.store.Compact(ctx); err != nil {
 			rt.log.Warn("engine compaction failed", zap.Error(err))
 			return nil, rangeclient.Safe(err)
 		}
-		rt.log.Info("engine compaction is done")
+		rt.log.Info("finished engine compaction")
 	}
 	return &pb.DefragmentResponse{}, nil // etcd's has no header
 }

@@ -16,7 +16,7 @@ import (
 func newOverloaded(reg prometheus.Registerer) prometheus.Counter {
 	c := prometheus.NewCounter(prometheus.CounterOpts{
 		Namespace: "pontoon", Subsystem: "router", Name: "overloaded_total",
-		Help: "Requests refused because too many were being served.",
+		Help: "Requests rejected because too many were in flight.",
 	})
 	if reg != nil {
 		reg.MustRegister(c)
@@ -65,11 +65,11 @@ func newCallMetrics(reg prometheus.Registerer, extensive bool) *callMetrics {
 		}, labels),
 		requests: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "pontoon_request_seconds",
-			Help:    "Time until a request was answered, without calls that take long by design.",
+			Help:    "Request latency, excluding calls that are long-running by design.",
 			Buckets: prometheus.ExponentialBuckets(0.0001, 2, 17),
 		}, labels[1:]),
 		failed: etcdCounter(reg, "server_proposals_failed_total",
-			"Writes whose clients got an error because no commit was confirmed in time."),
+			"Writes that returned an error because their commit was not confirmed in time."),
 		done: newOperations(reg), versions: newClientVersions(reg),
 	}
 	all := []prometheus.Collector{m.started, m.handled, m.received, m.sent, m.requests}
@@ -156,8 +156,8 @@ type traffic struct{ sent, received prometheus.Counter }
 
 func newTraffic(reg prometheus.Registerer) traffic {
 	return traffic{
-		sent:     etcdCounter(reg, "network_client_grpc_sent_bytes_total", "Bytes of messages to clients."),
-		received: etcdCounter(reg, "network_client_grpc_received_bytes_total", "Bytes of clients' messages."),
+		sent:     etcdCounter(reg, "network_client_grpc_sent_bytes_total", "Bytes sent to clients."),
+		received: etcdCounter(reg, "network_client_grpc_received_bytes_total", "Bytes received from clients."),
 	}
 }
 
@@ -186,10 +186,10 @@ type operations struct{ ranges, puts, deletes, txns prometheus.Counter }
 
 func newOperations(reg prometheus.Registerer) operations {
 	return operations{
-		ranges:  etcdCounter(reg, "mvcc_range_total", "Ranges read for clients of this node."),
-		puts:    etcdCounter(reg, "mvcc_put_total", "Puts of clients of this node."),
-		deletes: etcdCounter(reg, "mvcc_delete_total", "DeleteRanges of clients of this node."),
-		txns:    etcdCounter(reg, "mvcc_txn_total", "Clients' transactions of more than one operation."),
+		ranges:  etcdCounter(reg, "mvcc_range_total", "Range requests from clients of this node."),
+		puts:    etcdCounter(reg, "mvcc_put_total", "Put requests from clients of this node."),
+		deletes: etcdCounter(reg, "mvcc_delete_total", "DeleteRange requests from clients of this node."),
+		txns:    etcdCounter(reg, "mvcc_txn_total", "Client transactions with more than one operation."),
 	}
 }
 

@@ -101,7 +101,7 @@ func TestRangeAdmin(t *testing.T) {
 		}
 		show, err := admin.RangeShow(context.Background(), &pontoonpb.RangeShowRequest{Key: []byte("a")})
 		if err != nil || show.Range.Leader != 0 || len(show.Range.Replicas) != 2 ||
-			!slices.Equal(show.Errors, []string{"node one cannot be reached, silent for 1m30s"}) {
+			!slices.Equal(show.Errors, []string{"node one cannot be reached, last seen 1m30s ago"}) {
 			t.Errorf("without the leader's node: %v, %v", show, err)
 		}
 		if _, err = admin.RangeShow(context.Background(), &pontoonpb.RangeShowRequest{RangeId: 99}); err == nil || !strings.Contains(err.Error(), "no range 99") {

@@ -73,7 +73,7 @@ type Router struct {
 // New checks the configuration. It starts nothing: the first request does.
 func New(cfg Config, deps Deps) (*Router, error) {
 	if cfg.Node == 0 || deps.Ranges == nil || deps.Directory == nil || deps.Cluster == nil {
-		return nil, fmt.Errorf("router: node id, ranges, directory and cluster are all needed")
+		return nil, fmt.Errorf("router: node ID, ranges, directory and cluster are required")
 	}
 	cfg.ElectionTimeout = cmp.Or(cfg.ElectionTimeout, time.Second)
 	cfg.SlowRequest = cmp.Or(cfg.SlowRequest, 300*time.Millisecond)

@@ -276,7 +276,7 @@ func (s *Server) Serve(l net.Listener) error {
 	// so: an answer in HTTP/2 would be an error to the browser.
 	gl, tl, pl, hl := m.Match(onlyGRPC), m.Match(wantsTLS), m.Match(fromProxy), m.Match(sniff.Any)
 	s.wg.Go(func() { s.serveGRPC(gl) })
-	s.wg.Go(func() { s.refuse(tl, errors.New("the client wants TLS, and this URL is http://")) })
+	s.wg.Go(func() { s.refuse(tl, errors.New("the client uses TLS, but this URL is http://")) })
 	s.wg.Go(func() { s.refuse(pl, tlsserve.ErrProxy) })
 	s.wg.Go(func() { _ = hs.Serve(hl) })
 	return s.ended(m.Serve(s.rt.shutdown, s.acceptFailed))
@@ -316,7 +316,7 @@ func fromProxy(c *sniff.Conn) bool { return c.HasPrefix(tlsserve.ProxyHeaders...
 const acceptPause = 50 * time.Millisecond
 
 func (s *Server) acceptFailed(err error) {
-	s.limited.Warn("a client cannot be accepted", zap.Error(err))
+	s.limited.Warn("failed to accept a client connection", zap.Error(err))
 	clock.Sleep(s.rt.shutdown, acceptPause)
 }
 

@@ -102,7 +102,7 @@ func (s *adminServer) SnapshotSave(
 	r *pontoonpb.SnapshotSaveRequest, stream pontoonpb.Admin_SnapshotSaveServer,
 ) error {
 	if r.Offset < 0 || r.BytesPerSecond < 0 || r.Offset > 0 && r.Resume == 0 {
-		return status.Error(codes.InvalidArgument, "pontoon: an offset belongs to a snapshot that is resumed")
+		return status.Error(codes.InvalidArgument, "pontoon: an offset is valid only when resuming a snapshot")
 	}
 	ctx := stream.Context()
 	read := make(chan int64, 1)

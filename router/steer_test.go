@@ -253,9 +253,9 @@ func TestPlacementAnswers(t *testing.T) {
 		code codes.Code
 		text string
 	}{
-		{&ids.AmbiguousError{Reason: "cut"}, codes.Unknown, "nobody knows whether it was done"},
+		{&ids.AmbiguousError{Reason: "cut"}, codes.Unknown, "the outcome is unknown"},
 		{&ids.UnavailableError{Reason: "no leader"}, codes.Unavailable, "no leader"},
-		{context.DeadlineExceeded, codes.DeadlineExceeded, "no answer in time"},
+		{context.DeadlineExceeded, codes.DeadlineExceeded, "request timed out"},
 		{status.Error(codes.NotFound, "no node 9"), codes.NotFound, "no node 9"},
 	} {
 		st.err = tc.err

@@ -162,7 +162,7 @@ func (b *Batch) setState(r ids.RangeID, kind byte, value []byte) {
 // bootstrap and for a split. s.Last is ignored.
 func (b *Batch) CreateRange(s RangeState) {
 	if s.Descriptor == nil || s.Replica == 0 {
-		b.fail(fmt.Errorf("storage: create a range without descriptor or replica id: %v", s.Descriptor))
+		b.fail(fmt.Errorf("storage: cannot create a range without a descriptor or replica ID: %v", s.Descriptor))
 		return
 	}
 	r := s.Descriptor.ID

@@ -110,13 +110,13 @@ func (e *Engine) emptyDir(names []string) error {
 		path := e.fs.PathJoin(e.dir, name)
 		info, err := e.fs.Stat(path)
 		if err != nil {
-			return fmt.Errorf("clear data directory %s: %w", e.dir, err)
+			return fmt.Errorf("failed to clear data directory %s: %w", e.dir, err)
 		}
 		if info.IsDir() || name == CreatingName || name == "LOCK" {
 			continue
 		}
 		if err := e.fs.Remove(path); err != nil {
-			return fmt.Errorf("clear data directory %s: %w", e.dir, err)
+			return fmt.Errorf("failed to clear data directory %s: %w", e.dir, err)
 		}
 	}
 	return fsync.Dir(e.fs, e.dir)

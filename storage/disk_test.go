@@ -149,7 +149,7 @@ func TestSlowDiskIsTold(t *testing.T) {
 			t.Error(err)
 		}
 		slow.Store(false)
-		if logged.FilterMessage("the disk is slow").Len() == 0 {
+		if logged.FilterMessage("slow disk operation").Len() == 0 {
 			t.Errorf("nothing was said: %v", logged.All())
 		}
 		if err := e.Close(); err != nil {

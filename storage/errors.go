@@ -11,7 +11,7 @@ import (
 )
 
 // ErrNoSpace is wrapped by the error of Commit when the file system is full. The engine then needs a restart.
-var ErrNoSpace = errors.New("no space left on the file system of the data directory: free space and start again")
+var ErrNoSpace = errors.New("no space left on the file system of the data directory: free space and restart")
 
 // ErrClosed is returned by Commit on a closed engine. Other calls must not follow Close: Pebble panics.
 var ErrClosed = errors.New("storage: engine is closed")

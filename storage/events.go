@@ -19,7 +19,7 @@ func (l pebbleLogger) Infof(format string, args ...any) {
 }
 
 func (l pebbleLogger) Errorf(format string, args ...any) {
-	l.e.rare.Warn("the storage engine complains", zap.String("what", fmt.Sprintf(format, args...)))
+	l.e.rare.Warn("storage engine reported an error", zap.String("what", fmt.Sprintf(format, args...)))
 }
 
 // Fatalf never returns: Pebble undoes nothing before the call, and would go on to destroy the store. Write
@@ -56,7 +56,7 @@ func (e *Engine) eventListener() *pebble.EventListener {
 				e.fail(err)
 				return
 			}
-			e.rare.Error("background work of the engine failed; it will be tried again", zap.Error(e.wrap(err)))
+			e.rare.Error("storage engine background job failed; will retry", zap.Error(e.wrap(err)))
 		},
 		FlushEnd: func(i pebble.FlushInfo) {
 			if i.Err == nil {
@@ -83,14 +83,14 @@ func (e *Engine) eventListener() *pebble.EventListener {
 			e.fail(&CorruptError{Dir: e.dir, Cause: fmt.Errorf("%s: %w", i.Path, i.Details)})
 		},
 		DiskSlow: func(i pebble.DiskSlowInfo) {
-			e.rare.Warn("the disk is slow", zap.String("what", i.String()))
+			e.rare.Warn("slow disk operation", zap.String("what", i.String()))
 		},
 		WriteStallBegin: func(i pebble.WriteStallBeginInfo) {
-			e.log.Warn("writes stall until compactions catch up", zap.String("reason", i.Reason))
+			e.log.Warn("writes stalled until compactions catch up", zap.String("reason", i.Reason))
 		},
-		WriteStallEnd: func() { e.log.Info("writes no longer stall") },
+		WriteStallEnd: func() { e.log.Info("write stall ended") },
 		LowDiskSpace: func(i pebble.LowDiskSpaceInfo) {
-			e.rare.Warn("little disk space is left", zap.String("what", i.String()))
+			e.rare.Warn("low disk space", zap.String("what", i.String()))
 		},
 	}
 }

@@ -71,7 +71,7 @@ func (e *Engine) Export(ctx context.Context, s RangeState, emit func(chunk []byt
 	}
 	defer x.Close()
 	if x.State.Applied.Index != s.Applied.Index {
-		return fmt.Errorf("storage: snapshot of range %d at index %d wanted, it is at %d",
+		return fmt.Errorf("storage: snapshot of range %d requested at index %d, but the replica is at %d",
 			s.Descriptor.ID, s.Applied.Index, x.State.Applied.Index)
 	}
 	return x.Send(ctx, emit)

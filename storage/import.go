@@ -66,7 +66,7 @@ func (e *Engine) importRoot() string { return e.fs.PathJoin(e.dir, "import") }
 // Add adds the next chunk of the snapshot. It does not keep the chunk.
 func (i *Import) Add(chunk []byte) error {
 	if len(chunk) == 0 || i.ended {
-		return i.malformed("a chunk that is empty or follows the last one")
+		return i.malformed("empty chunk, or chunk after the last one")
 	}
 	switch chunk[0] {
 	case chunkEnd:
@@ -74,7 +74,7 @@ func (i *Import) Add(chunk []byte) error {
 			return i.malformed("bad end")
 		}
 		if records := binary.BigEndian.Uint64(chunk[1:]); records != i.records {
-			return i.malformed("%d records came, %d were sent", i.records, records)
+			return i.malformed("received %d records, expected %d", i.records, records)
 		}
 		if sum := binary.BigEndian.Uint32(chunk[9:]); sum != i.sum {
 			return i.malformed("bad checksum")
@@ -87,11 +87,11 @@ func (i *Import) Add(chunk []byte) error {
 		for len(r.rest) > 0 {
 			k, ok := r.bytes()
 			if !ok {
-				return i.malformed("record cut short")
+				return i.malformed("truncated record")
 			}
 			value, ok := r.bytes()
 			if !ok {
-				return i.malformed("record cut short")
+				return i.malformed("truncated record")
 			}
 			if err := i.add(k, value); err != nil {
 				return err
@@ -124,7 +124,7 @@ func (i *Import) add(k, value []byte) error {
 		}
 	}
 	if !ok || !i.span.Contains(key) || k[0] < i.class {
-		return i.malformed("key %x does not belong here", k)
+		return i.malformed("unexpected key %x", k)
 	}
 	i.class = k[0]
 	i.records++
@@ -186,7 +186,7 @@ func (i *Import) Finish(s RangeState, destroy []ids.RangeID) error {
 
 func (i *Import) finish(s RangeState, destroy []ids.RangeID) error {
 	if !i.ended {
-		return i.malformed("its end is missing")
+		return i.malformed("the final chunk is missing")
 	}
 	if s.Descriptor == nil || s.Descriptor.ID != i.r || s.Replica == 0 || s.ConfState == nil {
 		return i.malformed("incomplete state %v", s.Descriptor)

@@ -54,7 +54,7 @@ func NewLoad(cfg Config) (*Load, error) {
 	}
 	l := &Load{e: e, dir: e.importRoot(), open: map[byte]*loadTable{}}
 	if _, err := e.fs.Stat(e.fs.PathJoin(e.dir, CreatingName)); err != nil {
-		err = fmt.Errorf("storage: data directory %s has an engine already", e.dir)
+		err = fmt.Errorf("storage: data directory %s already has an engine", e.dir)
 		return nil, errors.Join(err, e.Close())
 	}
 	if err := e.fs.MkdirAll(l.dir, 0o700); err != nil {

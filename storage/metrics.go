@@ -100,9 +100,9 @@ func NewEtcdMetrics(reg prometheus.Registerer) *EtcdMetrics {
 		})
 	}
 	m := &EtcdMetrics{
-		syncs: histogram("wal_fsync_duration_seconds", "Duration of writes and syncs of the engines' logs."),
+		syncs: histogram("wal_fsync_duration_seconds", "Duration of WAL writes and syncs."),
 		commits: histogram("backend_commit_duration_seconds",
-			"Time to apply a batch to an engine, including the waits for its flushes and compactions."),
+			"Time to apply a batch to an engine, including stalls for flushes and compactions."),
 		slow: prometheus.NewCounter(prometheus.CounterOpts{
 			Namespace: "etcd", Subsystem: "server", Name: "slow_apply_total",
 			Help: "Batches that took more than 100 ms to apply to an engine.",
@@ -221,25 +221,25 @@ func newCollector(e *Engine, name string) *collector {
 		})
 	}
 	counter, gauge := prometheus.CounterValue, prometheus.GaugeValue
-	add(gauge, "disk_bytes", "Bytes used on the disk.", func(m *Metrics) float64 { return float64(m.DiskBytes) })
+	add(gauge, "disk_bytes", "Disk space used, in bytes.", func(m *Metrics) float64 { return float64(m.DiskBytes) })
 	add(gauge, "memtable_bytes", "Bytes in memtables.", func(m *Metrics) float64 { return float64(m.MemTableBytes) })
 	add(gauge, "wal_bytes", "Live bytes in the WAL.", func(m *Metrics) float64 { return float64(m.WALBytes) })
 	add(counter, "wal_written_bytes_total", "Bytes written to the WAL.", func(m *Metrics) float64 { return float64(m.WALWritten) })
 	add(gauge, "cache_bytes", "Bytes in the block cache.", func(m *Metrics) float64 { return float64(m.CacheBytes) })
 	add(counter, "cache_hits_total", "Block cache hits.", func(m *Metrics) float64 { return float64(m.CacheHits) })
 	add(counter, "cache_misses_total", "Block cache misses.", func(m *Metrics) float64 { return float64(m.CacheMisses) })
-	add(counter, "flushes_total", "Flushes of memtables.", func(m *Metrics) float64 { return float64(m.Flushes) })
+	add(counter, "flushes_total", "Memtable flushes.", func(m *Metrics) float64 { return float64(m.Flushes) })
 	add(counter, "flushed_bytes_total", "Bytes written by flushes.", func(m *Metrics) float64 { return float64(m.FlushedBytes) })
 	add(counter, "compactions_total", "Engine compactions.", func(m *Metrics) float64 { return float64(m.Compactions) })
 	add(gauge, "compactions_running", "Engine compactions in progress.", func(m *Metrics) float64 { return float64(m.CompactionsRunning) })
-	add(gauge, "compaction_debt_bytes", "Bytes that engine compactions are behind.", func(m *Metrics) float64 { return float64(m.CompactionDebtBytes) })
+	add(gauge, "compaction_debt_bytes", "Estimated engine compaction debt, in bytes.", func(m *Metrics) float64 { return float64(m.CompactionDebtBytes) })
 	add(counter, "compacted_bytes_total", "Bytes written by engine compactions.", func(m *Metrics) float64 { return float64(m.CompactedBytes) })
 	add(counter, "ingested_bytes_total", "Bytes ingested from snapshots.", func(m *Metrics) float64 { return float64(m.IngestedBytes) })
 	add(gauge, "l0_files", "Tables in level 0.", func(m *Metrics) float64 { return float64(m.L0Files) })
 	add(gauge, "l0_sublevels", "Sublevels of level 0.", func(m *Metrics) float64 { return float64(m.L0Sublevels) })
-	add(gauge, "read_amplification", "Tables that a read may have to look into.", func(m *Metrics) float64 { return float64(m.ReadAmplification) })
-	add(gauge, "sync_p50_seconds", "Median duration of synced commits, last minute.", func(m *Metrics) float64 { return m.SyncP50.Seconds() })
-	add(gauge, "sync_p99_seconds", "99th percentile of synced commits, last minute.", func(m *Metrics) float64 { return m.SyncP99.Seconds() })
+	add(gauge, "read_amplification", "Read amplification: tables that a read may have to search.", func(m *Metrics) float64 { return float64(m.ReadAmplification) })
+	add(gauge, "sync_p50_seconds", "Median duration of synced commits over the last minute.", func(m *Metrics) float64 { return m.SyncP50.Seconds() })
+	add(gauge, "sync_p99_seconds", "99th percentile duration of synced commits over the last minute.", func(m *Metrics) float64 { return m.SyncP99.Seconds() })
 	return c
 }
 

@@ -81,7 +81,7 @@ func Open(cfg Config) (*Engine, error) {
 		return nil, errors.New("storage: no data directory given")
 	}
 	if err := MakeDir(e.fs, cfg.Dir); err != nil {
-		return nil, fmt.Errorf("create data directory %s: %w", cfg.Dir, err)
+		return nil, fmt.Errorf("failed to create data directory %s: %w", cfg.Dir, err)
 	}
 	lock, err := pebble.LockDirectory(cfg.Dir, e.fs)
 	if err != nil {

@@ -241,7 +241,7 @@ func TestExportIsPinned(t *testing.T) {
 		t.Error("the export saw a later write")
 	}
 	err := e.Export(context.Background(), s, func([]byte) error { return nil })
-	if err == nil || !strings.Contains(err.Error(), "wanted") {
+	if err == nil || !strings.Contains(err.Error(), "requested at index") {
 		t.Errorf("export of a past state: %v", err)
 	}
 	if _, err := e.NewExport(99); err == nil {

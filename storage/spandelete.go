@@ -43,7 +43,7 @@ func (d *SpanDelete) skips(v *View, user []byte, rev ids.Revision, record []byte
 	}
 	var entry pontoonpb.LeaseKey
 	if err := proto.Unmarshal(value, &entry); err != nil {
-		return true, fmt.Errorf("unreadable entry of %s in the index of leases: %w", ids.KeyString(user), err)
+		return true, fmt.Errorf("unreadable lease index entry for %s: %w", ids.KeyString(user), err)
 	}
 	return entry.Id != d.Lease || entry.Incarnation != d.Incarnation, nil
 }

@@ -164,7 +164,7 @@ func (r *writeReader) next() (del bool, key, value []byte, ok bool, err error) {
 		value, ok = r.bytes()
 	}
 	if !ok {
-		return false, nil, nil, false, fmt.Errorf("malformed write set: operation cut short")
+		return false, nil, nil, false, fmt.Errorf("malformed write set: truncated operation")
 	}
 	r.left--
 	return del, key, value, true, nil
@@ -194,7 +194,7 @@ func checkWriteSet(writeSet []byte) error {
 			return err
 		}
 		if err := checkWrite(key, del); err != nil {
-			return fmt.Errorf("write set refused: %w", err)
+			return fmt.Errorf("write set rejected: %w", err)
 		}
 	}
 }

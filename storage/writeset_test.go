@@ -96,7 +96,7 @@ func TestApplyWritesRefuses(t *testing.T) {
 	endless := append(slices.Clone(good[:13]), 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01)
 	for name, bad := range map[string][]byte{
 		"short header":       good[:11],
-		"cut short":          good[:len(good)-1],
+		"truncated":          good[:len(good)-1],
 		"trailing":           append(slices.Clone(good), 0),
 		"miscounted":         miscounted,
 		"sequence number":    sequenced,

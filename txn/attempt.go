@@ -100,7 +100,7 @@ func (a *attempt) prepare(ctx context.Context) (e ending, ok bool) {
 				return e, false
 			}
 		case <-ctx.Done():
-			return ending{err: fmt.Errorf("participants have not answered: %w", ctx.Err()), again: true}, false
+			return ending{err: fmt.Errorf("participants have not responded: %w", ctx.Err()), again: true}, false
 		}
 		if done++; done == len(a.parts) {
 			a.step(PointPreparedAll)

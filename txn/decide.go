@@ -121,8 +121,8 @@ func (a *attempt) evaluate(prepare context.Context) (r eval.Result, again *endin
 // would wait forever for its followers.
 const writesBytesMax = 13 << 20
 
-var errWritesTooMuch = status.Error(codes.ResourceExhausted, "pontoon: a transaction over several ranges would write more than "+
-	"13 MiB; delete without prev_kv, or less at once")
+var errWritesTooMuch = status.Error(codes.ResourceExhausted, "pontoon: the cross-range transaction would write more than 13 "+
+	"MiB; delete without prev_kv, or delete fewer keys at once")
 
 // commit asks the anchor to commit the effects, and spreads its answer. ended gets the answer as soon as it
 // is known.
@@ -161,7 +161,7 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- endi
 	case pontoonpb.Outcome_OUTCOME_COMMITTED:
 		a.step(PointCommitted)
 		if reply.Revision <= req.Floor {
-			s.log.Error("a transaction was given a revision that it had promised to be above",
+			s.log.Error("transaction was assigned a revision at or below its floor",
 				zap.Stringer("attempt", a.id), zap.Int64("revision", reply.Revision), zap.Int64("floor", req.Floor))
 		}
 		patch(r, ids.Revision(reply.Revision))
@@ -202,7 +202,7 @@ func (a *attempt) forceOutcome(work context.Context, outcome *pontoonpb.CommitRe
 // Recovery then asks the anchor and tells the participants.
 func (a *attempt) giveUp(err error, ended chan<- ending) {
 	a.s.release(a)
-	a.s.log.Warn("the outcome of a transaction is unknown", zap.Stringer("attempt", a.id), a.t.keys(), zap.Error(err))
+	a.s.log.Warn("transaction outcome is unknown", zap.Stringer("attempt", a.id), a.t.keys(), zap.Error(err))
 	ended <- ending{err: &ids.AmbiguousError{Reason: err.Error()}}
 }
 
@@ -228,7 +228,7 @@ func (a *attempt) finish(work context.Context, r *eval.Result, refusal error, en
 	overtaken := false
 	switch {
 	case reply.Outcome != pontoonpb.Outcome_OUTCOME_ABORTED && reply.Outcome != pontoonpb.Outcome_OUTCOME_UNKNOWN:
-		s.log.Error("a transaction that changes nothing was decided otherwise",
+		s.log.Error("read-only transaction was decided with an unexpected outcome",
 			zap.Stringer("attempt", a.id), zap.Stringer("outcome", reply.Outcome))
 		ended <- ending{err: &ids.AmbiguousError{Reason: "the anchor says " + reply.Outcome.String()}}
 		s.release(a)
@@ -276,7 +276,7 @@ func (a *attempt) askAnchor(
 		}
 		lost = lost || !ids.Retryable(err)
 		if ctx.Err() != nil || !clock.Sleep(ctx, pause(n)) {
-			return fmt.Errorf("the anchor has not answered: %w", err)
+			return fmt.Errorf("the anchor has not responded: %w", err)
 		}
 	}
 }

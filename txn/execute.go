@@ -114,7 +114,7 @@ func (t *transaction) admit(ctx, prepare context.Context) error {
 	select {
 	case s.slots <- struct{}{}:
 	case <-prepare.Done():
-		return t.timeUp(ctx, errors.New("too many transactions are under way"))
+		return t.timeUp(ctx, errors.New("too many transactions are in flight"))
 	}
 	t.holds.Store(1)
 	t.timing.admitted = time.Since(t.timing.begun)
@@ -288,7 +288,7 @@ func (t *transaction) withoutLocks(ctx context.Context) ending {
 		return ending{err: t.outward(err)}
 	}
 	if r.Mutates {
-		return ending{err: status.Error(codes.Internal, "pontoon: a transaction writes what it has not locked")}
+		return ending{err: status.Error(codes.Internal, "pontoon: the transaction writes keys that it has not locked")}
 	}
 	patch(&r, t.current+1)
 	return ending{resp: r.Response}
@@ -315,7 +315,7 @@ func (t *transaction) evaluate(seen *observed, current ids.Revision) (eval.Resul
 	case *pb.DeleteRangeRequest:
 		return eval.DeleteRange(env, r)
 	}
-	return eval.Result{}, fmt.Errorf("%T is not carried out over several ranges", t.op)
+	return eval.Result{}, fmt.Errorf("%T is not supported across ranges", t.op)
 }
 
 // patch fills in the transaction's revision. In a transaction that changes nothing and is answered at R, that
@@ -333,7 +333,7 @@ func (t *transaction) outward(err error) error {
 	if isRefusal(err) {
 		return err
 	}
-	t.s.log.Error("a transaction could not be evaluated", zap.Error(err), t.keys())
+	t.s.log.Error("failed to evaluate a transaction", zap.Error(err), t.keys())
 	return status.Errorf(codes.Internal, "pontoon: %v", err)
 }
 

@@ -35,7 +35,7 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 	m := &metrics{
 		ranges: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Namespace: namespace, Subsystem: subsystem, Name: "ranges",
-			Help: "Ranges that an attempt locks.", Buckets: []float64{1, 2, 3, 4, 6, 8, 16, 32, 64, 128, 1024},
+			Help: "Ranges locked per transaction attempt.", Buckets: []float64{1, 2, 3, 4, 6, 8, 16, 32, 64, 128, 1024},
 		}),
 		batched: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Namespace: namespace, Subsystem: subsystem, Name: "batch_size",
@@ -43,26 +43,26 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 		}),
 		phases: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Namespace: namespace, Subsystem: subsystem, Name: "phase_seconds",
-			Help:    "Duration of an attempt's phases: prepare, commit or finish, resolve (after the answer).",
+			Help:    "Duration of attempt phases: prepare, commit or finish, and resolve (after the response).",
 			Buckets: prometheus.ExponentialBuckets(0.0005, 2, 15),
 		}, []string{"phase"}),
-		outcomes:   vec("transactions_total", "Transactions by what their clients were told."),
-		recoveries: vec("recoveries_total", "Answers of anchors about attempts that were in the way, and outcomes spread for others."),
-		conflicts:  counter("conflicts_total", "Attempts that a range refused, to let an older transaction pass or because it takes no locks."),
-		retries:    counter("retries_total", "Attempts beyond a transaction's first."),
+		outcomes:   vec("transactions_total", "Transactions, by the outcome returned to the client."),
+		recoveries: vec("recoveries_total", "Anchor responses about blocking attempts, and outcomes propagated for other coordinators."),
+		conflicts:  counter("conflicts_total", "Attempts rejected by a range, in favor of an older transaction or because it is not accepting locks."),
+		retries:    counter("retries_total", "Transaction retries."),
 		retried:    counter("retried_total", "Transactions that took more than one attempt."),
-		waited:     counter("waited_total", "Transactions that waited for the locks of others."),
-		overtaken:  counter("overtaken_total", "Attempts that recovery had aborted when their coordinator asked for a decision."),
-		unmet:      counter("unmet_total", "Transactions whose comparisons did not hold and that were read without locks."),
-		aborted:    counter("aborted_total", "Attempts that their coordinator aborted."),
-		unresolved: counter("unresolved_total", "Participants that were not told an outcome and left to recovery."),
-		wounds:     counter("wounds_total", "Times that an attempt of this node was told of an older transaction that waits for it."),
-		queries:    counter("queries_total", "Questions to anchors about attempts that were in the way."),
+		waited:     counter("waited_total", "Transactions that waited for another transaction's locks."),
+		overtaken:  counter("overtaken_total", "Attempts already aborted by recovery when their coordinator requested a decision."),
+		unmet:      counter("unmet_total", "Transactions whose comparisons failed and that were read without locks."),
+		aborted:    counter("aborted_total", "Attempts aborted by their coordinator."),
+		unresolved: counter("unresolved_total", "Participants that were not notified of an outcome and were left to recovery."),
+		wounds:     counter("wounds_total", "Notifications to attempts on this node that an older transaction is waiting for them."),
+		queries:    counter("queries_total", "Requests to anchors about blocking attempts."),
 		nodeCalls:  counter("node_calls_total", "Calls to the transaction services of other nodes."),
 		slowOne:    counter("slow_total", "Transactions that took longer than the slow-request threshold."),
 		spreading: prometheus.NewGauge(prometheus.GaugeOpts{
 			Namespace: namespace, Subsystem: subsystem, Name: "unresolved_outcomes",
-			Help: "Attempts that were decided and whose participants have not all resolved yet.",
+			Help: "Decided attempts whose participants have not all resolved yet.",
 		}),
 	}
 	if reg != nil {
@@ -70,7 +70,7 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 			m.aborted, m.unresolved, m.wounds, m.queries, m.nodeCalls, m.slowOne, m.spreading, m.batched,
 			prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 				Namespace: namespace, Subsystem: subsystem, Name: "active_attempts",
-				Help: "Attempts that this node coordinates, up to the last participant's word.",
+				Help: "Attempts coordinated by this node that are in flight, until the last participant responds.",
 			}, func() float64 {
 				s.mu.Lock()
 				defer s.mu.Unlock()

@@ -16,16 +16,16 @@ func (s *Service) Outlook(h *rangegroup.Held) string {
 	unanswered := st != nil && st.unanswered
 	r.recoveryMu.Unlock()
 	left := (stuckAge - h.Age).Round(time.Second)
-	const asked = "the range that decides it is asked, and aborts it unless it has committed"
+	const asked = "the anchor range is being queried, and aborts it unless it has committed"
 	switch {
 	case h.Ending:
-		return "it is decided; the locks go as soon as that is applied here"
+		return "it is decided; the locks are released once the decision is applied here"
 	case unanswered:
-		return "the range that decides it does not answer; the locks stay until it does"
+		return "the anchor range is not responding; the locks are held until it does"
 	case s.peers.silent(h.Attempt.Node) > 0:
-		return "its coordinator is silent; " + asked
+		return "its coordinator is unreachable; " + asked
 	case left > 0:
-		return fmt.Sprintf("its coordinator is asked; if that has given it up, or in %v, %s", left, asked)
+		return fmt.Sprintf("its coordinator is being queried; if it has abandoned the transaction, or in %v, %s", left, asked)
 	}
 	return asked
 }

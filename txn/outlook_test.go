@@ -49,14 +49,14 @@ func TestOutlook(t *testing.T) {
 		}
 		expect("or in 7s, the range")
 		h.Age = stuckAge
-		expect("the range that decides it is asked")
+		expect("the anchor range is being queried")
 		n.alive = false
-		expect("its coordinator is silent")
+		expect("its coordinator is unreachable")
 		b := h.Blocked
 		b.Expired = true
 		s.Blocked(b)
 		time.Sleep(2 * time.Second)
-		expect("does not answer")
+		expect("is not responding")
 		h.Ending = true
 		expect("it is decided")
 	})

@@ -95,7 +95,7 @@ func (p *peers) call(work context.Context, to ids.NodeID, n *peer) {
 	p.s.metrics.nodeCalls.Inc()
 	reply, err := p.s.net.NodeCall(ctx, to, call)
 	if err == nil && len(reply.GetActive()) != len(asked) {
-		err = errors.New("txn: a node has not answered all that it was asked")
+		err = errors.New("txn: incomplete response from a node")
 	}
 	for i, a := range asked {
 		got := answer{err: err}

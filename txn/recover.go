@@ -128,7 +128,7 @@ func (s *Service) unblock(work context.Context, key blockedKey, st *blockedState
 		gone, err := s.recoverLock(ctx, &b)
 		cancel()
 		if err != nil {
-			s.log.Debug("an attempt that is in the way could not be asked about",
+			s.log.Debug("failed to query the status of a blocking attempt",
 				zap.Stringer("attempt", b.Attempt), zap.Uint64("range", uint64(b.Range)), zap.Error(err))
 		}
 		r.recoveryMu.Lock()
@@ -242,7 +242,7 @@ func (s *Service) Unforgotten(o rangegroup.Unforgotten) {
 	}
 	if !s.work.Run(func(work context.Context) {
 		if err := s.spreadFor(work, &o); err != nil {
-			s.log.Debug("an outcome could not be spread", zap.Stringer("attempt", o.Attempt), zap.Error(err))
+			s.log.Debug("failed to propagate a transaction outcome", zap.Stringer("attempt", o.Attempt), zap.Error(err))
 		}
 		r.recoveryMu.Lock()
 		defer r.recoveryMu.Unlock()

@@ -66,7 +66,7 @@ var _ rangegroup.Transactions = (*Service)(nil)
 // New makes a Service. Start starts it.
 func New(cfg Config, net Net, pusher Pusher) (*Service, error) {
 	if cfg.Node == 0 {
-		return nil, errors.New("txn: a node has no id")
+		return nil, errors.New("txn: missing node ID")
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()

@@ -28,7 +28,7 @@ import (
 // instead. etcd's client then begins another one, with a new token, and resumes its watches.
 
 // errUnidentified ends such a call.
-var errUnidentified = status.Error(codes.Unavailable, "pontoon: the client has to identify itself again")
+var errUnidentified = status.Error(codes.Unavailable, "pontoon: the client must authenticate again")
 
 // unidentified reports whether a refusal is not about the keys, but about the client's identity.
 func unidentified(refusal error) bool {
@@ -354,7 +354,7 @@ func (h *Hub) removed(w *watcher, r *hold) {
 
 // errCut ends a call whose client has only a part of a revision and may not have the rest. etcd's client
 // would drop the events of all other watchers until the rest comes. So they have to continue on another call.
-var errCut = status.Error(codes.Unavailable, "pontoon: the rest of a revision is not permitted any more")
+var errCut = status.Error(codes.Unavailable, "pontoon: permission was revoked for the rest of a revision")
 
 // awaitRest waits until the rest of a revision may be sent, after a part of it was.
 func (st *stream) awaitRest(w *watcher) error {

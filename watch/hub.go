@@ -64,7 +64,7 @@ const lingers = 5 * time.Second
 // New checks the configuration. Nothing runs until Start.
 func New(cfg Config, src Source) (*Hub, error) {
 	if src == nil {
-		return nil, errors.New("watch: a source is needed")
+		return nil, errors.New("watch: a source is required")
 	}
 	cfg.BufferBytes = cmp.Or(max(cfg.BufferBytes, 0), 256<<20)
 	cfg.StreamBytes = cmp.Or(max(cfg.StreamBytes, 0), 4<<20)
@@ -80,7 +80,7 @@ func New(cfg Config, src Source) (*Hub, error) {
 		cfg.Logger = zap.NewNop()
 	}
 	if cfg.ProgressInterval < progressIntervalMin {
-		cfg.Logger.Warn("the interval of watch progress notifications is raised to its minimum",
+		cfg.Logger.Warn("raised the watch progress notification interval to its minimum",
 			zap.Duration("configured", cfg.ProgressInterval), zap.Duration("minimum", progressIntervalMin))
 		cfg.ProgressInterval = progressIntervalMin
 	}

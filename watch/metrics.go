@@ -31,38 +31,38 @@ func newHubMetrics(h *Hub, reg prometheus.Registerer) *hubMetrics {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts(opts(name, help)), f)
 	}
 	m := &hubMetrics{
-		watchers:        gauge("watchers", "Watchers of clients of this node."),
-		streams:         gauge("streams", "Watch calls of clients of this node."),
-		events:          counter("events_total", "Events released, each once however many watchers get it."),
+		watchers:        gauge("watchers", "Active watchers on this node."),
+		streams:         gauge("streams", "Open watch streams on this node."),
+		events:          counter("events_total", "Events released for delivery, counted once regardless of the number of watchers."),
 		sent:            counter("sent_events_total", "Events sent to watchers."),
-		windows:         counter("catch_up_windows_total", "Passes over history for watchers that catch up."),
-		resolves:        counter("resolves_total", "Ranges asked up to where they are final."),
-		spills:          counter("spills_total", "Runs of ranges that had more events to hold back than they may."),
-		subscriptions:   counter("subscriptions_total", "Feeds of ranges begun."),
-		resubscriptions: counter("resubscriptions_total", "Parts of runs that began anew after a feed had ended."),
+		windows:         counter("catch_up_windows_total", "History scans for watchers that are catching up."),
+		resolves:        counter("resolves_total", "Requests to ranges for their resolved revision."),
+		spills:          counter("spills_total", "Times that a run of ranges exceeded its limit of buffered events."),
+		subscriptions:   counter("subscriptions_total", "Range feeds started."),
+		resubscriptions: counter("resubscriptions_total", "Parts of runs restarted after a range feed ended."),
 	}
 	m.feeds = gaugeFunc("feeds", "Ranges this node is subscribed to.", func() float64 {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		return float64(len(h.mu.feeds))
 	})
-	m.fanIns = gaugeFunc("runs", "Runs of ranges that watchers of this node span.", func() float64 {
+	m.fanIns = gaugeFunc("runs", "Runs of adjacent ranges spanned by watchers on this node.", func() float64 {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		return float64(len(h.mu.fanIns))
 	})
-	m.held = gaugeFunc("held_bytes", "Bytes of events that wait for the ranges beside theirs.", h.held)
-	m.buffered = gaugeFunc("buffered_bytes", "Bytes that wait to be sent to clients.",
+	m.held = gaugeFunc("held_bytes", "Bytes of events buffered until the other ranges of their run catch up.", h.held)
+	m.buffered = gaugeFunc("buffered_bytes", "Bytes queued for clients.",
 		func() float64 { return float64(h.buffered.Load()) })
-	m.slow = gaugeFunc("slow_watchers", "Watchers that read history, or will when their client reads.", func() float64 {
+	m.slow = gaugeFunc("slow_watchers", "Watchers that are catching up from history, or will once their client reads.", func() float64 {
 		h.slow.Lock()
 		defer h.slow.Unlock()
 		return float64(len(h.slow.catchUps))
 	})
-	m.lagging = gaugeFunc("lag_revisions", "Revisions that the watcher farthest behind has yet to get.", h.lag)
-	m.late = gaugeFunc("lag_seconds", "Age of the oldest event that a watcher has yet to get.",
+	m.lagging = gaugeFunc("lag_revisions", "Lag of the slowest watcher, in revisions.", h.lag)
+	m.late = gaugeFunc("lag_seconds", "Age of the oldest event not yet delivered to a watcher.",
 		func() float64 { return h.late().Seconds() })
-	m.revoked = gaugeFunc("revoked_watchers", "Watchers that are not permitted any more.",
+	m.revoked = gaugeFunc("revoked_watchers", "Watchers whose permission has been revoked.",
 		func() (n float64) {
 			h.eachStream(func(st *stream) {
 				st.mu.Lock()

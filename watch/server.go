@@ -165,7 +165,7 @@ func (st *stream) take(req *pb.WatchRequest, x *exchange) error {
 			st.requestProgress(x.current)
 		}
 	default:
-		st.h.log.Info("a watch request of an unknown type is ignored")
+		st.h.log.Info("ignoring a watch request of unknown type")
 	}
 	return nil
 }
@@ -187,7 +187,7 @@ func (st *stream) confirm(x *exchange) (err error) {
 		if st.ctx.Err() != nil {
 			return st.ctx.Err()
 		}
-		st.h.log.Debug("a watch request waits for the sequencer", zap.Error(err))
+		st.h.log.Debug("watch request is waiting for the sequencer", zap.Error(err))
 		if !clock.Sleep(st.ctx, backoff(try)) {
 			return st.ctx.Err()
 		}

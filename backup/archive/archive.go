@@ -48,11 +48,11 @@ type NotOursError struct{ Owner, Cluster string }
 
 func (e *NotOursError) Error() string {
 	if e.Owner == e.Cluster {
-		return fmt.Sprintf("it has the backups of cluster %s, which is another cluster with the same ID "+
-			"(this one was rebuilt or restored with the same flags): use another directory or prefix", e.Owner)
+		return fmt.Sprintf("the location contains the backups of cluster %s, which is another cluster with the same "+
+			"ID (this one was rebuilt or restored with the same flags): use another directory or prefix", e.Owner)
 	}
-	return fmt.Sprintf("it has the backups of cluster %s, and this is %s: "+
-		"use a directory or prefix of its own for each cluster (a restored cluster is a new one)",
+	return fmt.Sprintf("the location contains the backups of cluster %s, but this is cluster %s: use a "+
+		"separate directory or prefix for each cluster (a restored cluster is a new one)",
 		e.Owner, e.Cluster)
 }
 
@@ -81,7 +81,7 @@ func (a *Archive) claim(ctx context.Context, cluster string, newest *Manifest) e
 	case err != nil:
 		return err
 	case o.Format > format:
-		return fmt.Errorf("%s has format %d, and this release knows %d: use a newer one",
+		return fmt.Errorf("%s has format %d, but this release supports format %d: use a newer release",
 			ownerName, o.Format, format)
 	case o.Cluster != cluster:
 		return &NotOursError{Owner: o.Cluster, Cluster: cluster}

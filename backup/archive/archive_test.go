@@ -113,7 +113,7 @@ func TestEncrypted(t *testing.T) {
 		t.Errorf("without an identity: %v", err)
 	}
 	_, err = state(t, New(a.store, other), 0)
-	if err == nil || !strings.Contains(err.Error(), "other identities") {
+	if err == nil || !strings.Contains(err.Error(), "any of the given identities") {
 		t.Errorf("with another identity: %v", err)
 	}
 	if got, err := state(t, New(a.store, id), 0); err != nil || got != "a=secret " {

@@ -102,11 +102,11 @@ func (a *Archive) chooseBase(ctx context.Context, o *Options, p *position, newes
 	}
 	switch {
 	case newest == nil || compareRefs(newest.ref(), last) != 0:
-		return full("the manifest of the last one is damaged")
+		return full("the manifest of the previous backup is corrupt")
 	case newest.legacy():
-		return full("an earlier release wrote the last one")
+		return full("the previous backup was written by an earlier release")
 	case !p.evidence.has(newest.Token):
-		return full("the cluster has no record of the last one, so its data may have been rolled back")
+		return full("the cluster has no record of the previous backup, so its data may have been rolled back")
 	}
 	p.tip = newest
 	if o.Full {
@@ -124,7 +124,7 @@ func (a *Archive) chooseBase(ctx context.Context, o *Options, p *position, newes
 		a.markCorrupt(ctx, *culprit, err)
 	}
 	if isDamaged(err) {
-		return full("the last one cannot be restored", zap.Error(err))
+		return full("the previous backup cannot be restored", zap.Error(err))
 	}
 	p.base = newest
 	return err
@@ -175,7 +175,7 @@ func (a *Archive) begin(ctx context.Context, o *Options, p *position, held ids.R
 	// returns.
 	var err error
 	if r.Held, err = o.Cluster.PutHold(ctx, r.Hold, runHoldTTL, holdNote); err != nil {
-		return nil, fmt.Errorf("history cannot be held: %w", err)
+		return nil, fmt.Errorf("failed to hold history: %w", err)
 	}
 	if r.Revision, r.Floor, err = o.Cluster.Confirm(ctx); err != nil {
 		return nil, err
@@ -190,8 +190,8 @@ func (a *Archive) begin(ctx context.Context, o *Options, p *position, held ids.R
 	r.Seq = p.seq(r.Revision, r.Base)
 	if r.Revision < p.newest() {
 		r.release(ctx)
-		return nil, fmt.Errorf("there is a backup of revision %d, and the cluster is at %d: "+
-			"its data must be older; use another directory or prefix", p.newest(), r.Revision)
+		return nil, fmt.Errorf("a backup of revision %d exists, but the cluster is only at "+
+			"revision %d, so its data is older; use another directory or prefix", p.newest(), r.Revision)
 	}
 	if r.Revision == r.Base {
 		return r, nil // no key has changed, so there is nothing to resume later
@@ -241,7 +241,7 @@ func (r *run) resume(ctx context.Context, least ids.Revision) (*run, error) {
 		}
 		held, err := r.o.Cluster.PutHold(ctx, old.Hold, runHoldTTL, holdNote)
 		if err != nil {
-			return nil, fmt.Errorf("history cannot be held: %w", err)
+			return nil, fmt.Errorf("failed to hold history: %w", err)
 		}
 		if held == old.Held {
 			r.o.Logger.Info("resuming a backup", zap.Int64("revision", int64(old.Revision)),

@@ -15,7 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-var errNoBase = errors.New("it is no full backup, and the one before it is missing")
+var errNoBase = errors.New("the backup is incremental, and its predecessor is missing")
 
 // fingerprint identifies a backup to the increments that build on it. It covers only fields that survive a
 // rewrite by an earlier release.

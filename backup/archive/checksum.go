@@ -22,7 +22,7 @@ const (
 	checksumBytes = len(checksumField) + 2*sha256.Size + len(`"}`)
 )
 
-var errChecksum = errors.New("checksum mismatch: the file is damaged, it is not what was written")
+var errChecksum = errors.New("checksum mismatch: the file is corrupt")
 
 // marshal returns the content of a JSON file. v is a struct with at least one field.
 func marshal(name string, v any) ([]byte, error) {
@@ -53,10 +53,10 @@ func unmarshal(name string, data []byte, v any) (checksummed bool, err error) {
 	}
 	var found bytes.Buffer
 	if err := errors.Join(json.Compact(&found, data), json.Unmarshal(data, v)); err != nil {
-		return false, errors.New("invalid JSON: the file is damaged or truncated")
+		return false, errors.New("invalid JSON: the file is corrupt or truncated")
 	}
 	if want, err := json.Marshal(v); err != nil || !bytes.Equal(found.Bytes(), want) {
-		return false, errors.New("unexpected or missing fields: the file is damaged")
+		return false, errors.New("unexpected or missing fields: the file is corrupt")
 	}
 	return false, nil
 }

@@ -179,7 +179,7 @@ func (c *collector) write(ctx context.Context, t task) error {
 		Start: t.span.Start, End: t.span.End, From: int64(r.Base), Floor: int64(r.Floor), To: int64(r.Revision),
 	}
 	failed := map[ids.NodeID]bool{}
-	var err error = &ids.UnavailableError{Range: t.desc.ID, Reason: "no node with a replica can be reached"}
+	var err error = &ids.UnavailableError{Range: t.desc.ID, Reason: "no node with a replica is reachable"}
 	unwritable := 0 // consecutive failures to write to the location
 	for pause := 10 * time.Millisecond; ; {
 		writers := r.o.Nodes.Writers(t.desc)
@@ -242,7 +242,7 @@ func (c *collector) fail(ctx context.Context, node ids.NodeID, err error, patien
 		return err
 	}
 	if node != 0 {
-		c.r.o.Logger.Info("a piece of a backup was not written, and is tried again",
+		c.r.o.Logger.Info("failed to write a backup piece; retrying",
 			zap.Stringer("node", node), zap.Error(err))
 	}
 	return nil
@@ -279,7 +279,7 @@ func (c *collector) add(ctx context.Context, node ids.NodeID, p Piece) error {
 	}
 	err := note.note(ctx)
 	if err != nil && ctx.Err() == nil {
-		c.r.o.Logger.Info("the pieces of a backup were not written down", zap.Error(err))
+		c.r.o.Logger.Info("failed to record backup progress", zap.Error(err))
 	}
 	return nil
 }

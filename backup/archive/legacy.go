@@ -17,10 +17,10 @@ func (m *Manifest) legacy() bool { return m.History == "" }
 // compaction floor can go undetected.
 func (m *Manifest) checkLegacy() error {
 	if !m.legacy() || m.Seq != 0 || m.Parent != "" || m.Settings != nil {
-		return errors.New("the checksum is missing: the file is damaged")
+		return errors.New("the checksum is missing: the file is corrupt")
 	}
 	if m.Format < 1 || m.Time.IsZero() {
-		return errors.New("invalid format or time: the file is damaged")
+		return errors.New("invalid format or time: the file is corrupt")
 	}
 	var floor ids.Revision // the same in all pieces that have one
 	for i := range m.Pieces {
@@ -36,14 +36,14 @@ func (m *Manifest) checkLegacy() error {
 			ok = ok && strings.HasPrefix(p.Name, piecePrefix(p.span(), p.From, m.Revision))
 		}
 		if !ok {
-			return fmt.Errorf("inconsistent piece at %s: the file is damaged", ids.KeyString(p.Start))
+			return fmt.Errorf("inconsistent piece at %s: the file is corrupt", ids.KeyString(p.Start))
 		}
 	}
 	for i, at := range m.Moments {
 		// It can equal the backup's revision if an earlier release has rewritten a newer manifest.
 		if at.Revision <= m.Base || at.Revision > m.Revision ||
 			i > 0 && at.Revision <= m.Moments[i-1].Revision {
-			return fmt.Errorf("invalid point in time at revision %d: the file is damaged", at.Revision)
+			return fmt.Errorf("invalid point in time at revision %d: the file is corrupt", at.Revision)
 		}
 	}
 	return nil

@@ -123,7 +123,7 @@ func (m *Manifest) Changed() (n int) {
 // check proves that the pieces tile the keys, and that each continues the base or needs none.
 func (m *Manifest) check() error {
 	if m.Format > format && (m.Format != incompleteFormat || m.Gaps == nil) {
-		return fmt.Errorf("it has format %d, and this release reads up to %d: use a newer one",
+		return fmt.Errorf("unsupported format %d: this release reads formats up to %d; use a newer release",
 			m.Format, format)
 	}
 	end := ids.UserSpace.Start
@@ -131,20 +131,20 @@ func (m *Manifest) check() error {
 		p := &m.Pieces[i]
 		switch c := bytes.Compare(p.Start, end); {
 		case c > 0:
-			return fmt.Errorf("nothing has the keys from %s to %s",
+			return fmt.Errorf("no piece covers the keys from %s to %s",
 				ids.KeyString(end), ids.KeyString(p.Start))
 		case c < 0:
-			return fmt.Errorf("two pieces have the keys from %s on", ids.KeyString(p.Start))
+			return fmt.Errorf("two pieces overlap at key %s", ids.KeyString(p.Start))
 		case p.span().Empty():
 			return fmt.Errorf("a piece at %s has no keys", ids.KeyString(p.Start))
 		case p.From != 0 && p.From != m.Base:
-			return fmt.Errorf("a piece at %s begins at revision %d, and the backup before it has %d",
+			return fmt.Errorf("the piece at %s starts at revision %d, but the previous backup is at revision %d",
 				ids.KeyString(p.Start), p.From, m.Base)
 		}
 		end = p.End
 	}
 	if !bytes.Equal(end, ids.UserSpace.End) {
-		return fmt.Errorf("nothing has the keys from %s on", ids.KeyString(end))
+		return fmt.Errorf("no piece covers the keys from %s onward", ids.KeyString(end))
 	}
 	return nil
 }
@@ -243,7 +243,7 @@ func (a *Archive) Manifest(ctx context.Context, r Ref) (*Manifest, error) {
 		err = m.checkLegacy()
 	}
 	if err == nil && compareRefs(m.ref(), r) != 0 {
-		err = fmt.Errorf("it is that of revisions %d to %d", m.Base, m.Revision)
+		err = fmt.Errorf("the manifest describes revisions %d to %d instead", m.Base, m.Revision)
 	}
 	if err != nil {
 		return nil, &DamagedError{Object: r.name(manifestsDir), Cause: err}

@@ -110,7 +110,7 @@ func newDecoder(r io.Reader, identities []age.Identity) (*decoder, error) {
 	}
 	if string(magic) != pieceMagic {
 		d.close()
-		return nil, fmt.Errorf("it begins with %q: it is no piece, or of a newer release", magic)
+		return nil, fmt.Errorf("invalid header %q: not a backup piece, or written by a newer release", magic)
 	}
 	return d, nil
 }
@@ -135,7 +135,7 @@ func (d *decoder) next() (*kvevent.Event, error) {
 		return nil, d.finish()
 	}
 	if n > eventBytesMax {
-		return nil, fmt.Errorf("an event has %d bytes", n)
+		return nil, fmt.Errorf("invalid event size of %d bytes", n)
 	}
 	if uint64(cap(d.buf)) < n {
 		d.buf = make([]byte, n)
@@ -161,10 +161,10 @@ func (d *decoder) finish() error {
 		return cutShort(err)
 	}
 	if n != d.versions {
-		return fmt.Errorf("it has %d events, and %d were written", d.versions, n)
+		return fmt.Errorf("found %d events, expected %d", d.versions, n)
 	}
 	if _, err := d.in.ReadByte(); err != io.EOF { // reads the checksum of zstd, too
-		return errors.Join(errors.New("it goes on behind its end"), err)
+		return errors.Join(errors.New("unexpected trailing data"), err)
 	}
 	return nil
 }
@@ -179,7 +179,7 @@ func ParseRecipients(keys []string) ([]age.Recipient, error) {
 	}
 	out, err := age.ParseRecipients(strings.NewReader(strings.Join(keys, "\n")))
 	if err != nil {
-		return nil, fmt.Errorf("a recipient is a public key of age, as age-keygen prints it: %w", err)
+		return nil, fmt.Errorf("invalid recipient: expected an age public key, as printed by age-keygen: %w", err)
 	}
 	// age parses a mix of post-quantum and classic keys, but refuses to encrypt for it.
 	if _, err := age.Encrypt(io.Discard, out...); err != nil {

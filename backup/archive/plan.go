@@ -52,9 +52,9 @@ type GoneError struct {
 
 func (e *GoneError) Error() string {
 	if e.Newest == 0 {
-		return "there is no backup yet: make one with `pontoon backup create`"
+		return "there is no backup yet: create one with `pontoon backup create`"
 	}
-	return fmt.Sprintf("revision %d is not in the backups, which go from %d to %d",
+	return fmt.Sprintf("revision %d is not in the backups, which cover revisions %d to %d",
 		e.Revision, e.Oldest, e.Newest)
 }
 

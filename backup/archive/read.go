@@ -106,7 +106,7 @@ func (a *Archive) canDecrypt(m *Manifest) bool {
 
 // ErrEncrypted says that an identity is missing.
 var ErrEncrypted = errors.New(
-	"the backups are encrypted: name the file with your age identity (--identity FILE)")
+	"the backups are encrypted: pass your age identity with --identity FILE")
 
 // explain tells what is damaged from what is only out of reach. err is that of reading the content.
 func (o *object) explain(f file, err error) error {
@@ -119,8 +119,8 @@ func (o *object) explain(f file, err error) error {
 		if err := o.verify(f); err != nil { // a corrupt header matches no identity either
 			return err
 		}
-		return fmt.Errorf("%s is encrypted for other identities than those that were named: "+
-			"`pontoon backup list -o json` shows the recipients of each backup", o.name)
+		return fmt.Errorf("%s is not encrypted for any of the given identities: `pontoon "+
+			"backup list -o json` shows the recipients of each backup", o.name)
 	case o.ctx.Err() != nil || errors.As(err, &damaged) || o.failed > 0:
 		return err
 	}

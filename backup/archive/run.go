@@ -113,7 +113,7 @@ func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 		// A new hold begins at the compaction floor. So it has to be there before the revision, to be moved
 		// up to that later.
 		if held, err = o.Cluster.PutHold(ctx, o.Hold, o.HoldFor, holdNextNote); err != nil {
-			return nil, fmt.Errorf("history cannot be held: %w", err)
+			return nil, fmt.Errorf("failed to hold history: %w", err)
 		}
 	}
 	r, err := a.begin(ctx, &o, at, held)
@@ -182,7 +182,7 @@ func (r *run) renewHold(ctx context.Context) (stop func()) {
 				return err
 			})
 			if cancel(); err != nil && ctx.Err() == nil {
-				r.o.Logger.Warn("the hold of a backup was not renewed", zap.Error(err))
+				r.o.Logger.Warn("failed to renew the history hold of a backup", zap.Error(err))
 			}
 		}
 	}()
@@ -240,7 +240,7 @@ func (r *run) manifest(ctx context.Context) (*Manifest, error) {
 		}
 	}
 	if err := m.check(); err != nil {
-		return nil, fmt.Errorf("the pieces do not fit together: %w", err)
+		return nil, fmt.Errorf("inconsistent backup pieces: %w", err)
 	}
 	return m, nil
 }
@@ -282,7 +282,7 @@ func (r *run) end(ctx context.Context, m *Manifest) error {
 	}
 	r.release(ctx)
 	if err := r.a.store.Delete(ctx, r.name); err != nil {
-		r.o.Logger.Info("a note of a backup was not removed, and goes later", zap.Error(err))
+		r.o.Logger.Info("failed to remove the progress record of a backup; it will be removed later", zap.Error(err))
 	}
 	return nil
 }
@@ -290,7 +290,7 @@ func (r *run) end(ctx context.Context, m *Manifest) error {
 // release ends the hold of this backup.
 func (r *run) release(ctx context.Context) {
 	if err := r.o.Cluster.EndHold(ctx, r.Hold); err != nil {
-		r.o.Logger.Info("the hold of a backup could not be ended, and ends by itself", zap.Error(err))
+		r.o.Logger.Info("failed to release the history hold of a backup; it will expire automatically", zap.Error(err))
 	}
 }
 

@@ -31,7 +31,7 @@ var (
 	deepScrub = scrubLimits{backups: 16 * scrubBackups, files: 128, bytes: 32 << 20}
 )
 
-var errMissing = errors.New("it is gone, or its size differs")
+var errMissing = errors.New("the file is missing or has the wrong size")
 
 // scrub returns a *DamagedError if it finds that a backup cannot be restored. culprit is then the backup
 // with a bad data file, if that is the reason.
@@ -131,7 +131,7 @@ func (a *Archive) listSizes(ctx context.Context, dir string, sizes map[string]in
 	}
 }
 
-var errMarked = errors.New("an earlier check found a damaged file in this backup: see `pontoon backup verify`")
+var errMarked = errors.New("an earlier check found a corrupt file in this backup: see `pontoon backup verify`")
 
 // markCorrupt records that a backup has a bad file. No increment builds on it afterwards, and restores
 // prefer other backups. A read-only location cannot record that, which is no reason to fail.

@@ -124,7 +124,7 @@ func (v *verifier) checkBackup(ctx context.Context, r Ref) error {
 	}
 	if v.cluster != "" && m.Cluster != v.cluster {
 		v.problem(&DamagedError{Object: r.name(manifestsDir),
-			Cause: fmt.Errorf("it is of cluster %s, and %s names %s", m.Cluster, ownerName, v.cluster)})
+			Cause: fmt.Errorf("the backup belongs to cluster %s, but %s names cluster %s", m.Cluster, ownerName, v.cluster)})
 	}
 	if m.Base > 0 {
 		// A damaged base is reported when its own turn comes.

@@ -323,7 +323,7 @@ func (w *world) Write(
 	return p, err
 }
 
-var errNode = errors.New("connection lost before the answer came")
+var errNode = errors.New("connection lost before the response arrived")
 
 // memory is a store that fails now and then, and sometimes says yes to what it has damaged.
 type memory struct {

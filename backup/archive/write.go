@@ -44,8 +44,8 @@ func (c increments) History(
 }
 
 // ErrNotShared says that a node does not see what another one has put into the archive.
-var ErrNotShared = errors.New("the nodes do not share the directory: " +
-	"mount the same file system on every node, or use a store that speaks S3")
+var ErrNotShared = errors.New("the nodes do not share the directory: mount the same " +
+	"file system on every node, or use an S3-compatible store")
 
 // Write writes the piece of a backup that a node was asked for, and reads it back. If the history behind the
 // last backup is gone, the piece has the whole history instead; the answer says so.
@@ -197,7 +197,7 @@ func (a *Archive) readBack(ctx context.Context, u *upload) error {
 	if n != u.size || string(sum.Sum(nil)) != string(u.sum.Sum(nil)) {
 		_ = a.store.Delete(ctx, u.name) // else it goes with the next prune
 		return &DamagedError{
-			Object: u.name, Cause: fmt.Errorf("%d bytes were written, and %d others are there", u.size, n),
+			Object: u.name, Cause: fmt.Errorf("wrote %d bytes, but read back %d different bytes", u.size, n),
 		}
 	}
 	return nil

@@ -88,7 +88,7 @@ func number(key, value []byte) (uint64, error) {
 func mainOf(key, value []byte) (ids.Revision, error) {
 	r, ok := parseRevision(value)
 	if !ok && !bytes.Equal(value, Revision{}.Append(nil)) { // etcd accepts and stores a compaction at 0
-		return 0, damaged("%s is no revision: %x", key, value)
+		return 0, damaged("%s is not a valid revision: %x", key, value)
 	}
 	return r.Main, nil
 }
@@ -122,7 +122,7 @@ func (f *File) edge(last bool) (ids.Revision, error) {
 			}
 		}
 		if len(p) < pageHeaderSize || depth == depthMax {
-			return 0, damaged("page %d: it is too short, or its tree has no end", id)
+			return 0, damaged("page %d: truncated page, or tree too deep", id)
 		}
 		n := int(binary.LittleEndian.Uint16(p[10:]))
 		if n == 0 {
@@ -133,7 +133,7 @@ func (f *File) edge(last bool) (ids.Revision, error) {
 			at += (n - 1) * elementSize
 		}
 		if at+elementSize > len(p) {
-			return 0, damaged("page %d: it has %d elements", id, n)
+			return 0, damaged("page %d: invalid element count %d", id, n)
 		}
 		e := p[at:][:elementSize]
 		if binary.LittleEndian.Uint16(p[8:]) == branchPage {
@@ -143,11 +143,11 @@ func (f *File) edge(last bool) (ids.Revision, error) {
 		from := uint64(at) + uint64(binary.LittleEndian.Uint32(e[4:]))
 		to := from + uint64(binary.LittleEndian.Uint32(e[8:]))
 		if to > uint64(len(p)) {
-			return 0, damaged("page %d: a record ends outside of it", id)
+			return 0, damaged("page %d: a record extends past the page", id)
 		}
 		r, ok := parseRevision(p[from:to])
 		if !ok {
-			return 0, damaged("page %d: %x is no revision", id, p[from:to])
+			return 0, damaged("page %d: invalid revision %x", id, p[from:to])
 		}
 		return r.Main, nil
 	}
@@ -160,13 +160,13 @@ func (f *File) Versions(fn func(r Revision, kv *KeyValue, record []byte) error) 
 	return f.walk(f.buckets[KeyBucket], func(_ uint32, key, value []byte) error {
 		r, ok := parseRevision(key)
 		if !ok {
-			return damaged("%x is no revision", key)
+			return damaged("invalid revision %x", key)
 		}
 		if len(value) == 0 && !r.Tombstone {
 			return nil // `etcdutl snapshot restore --bump-revision` raises the revision with an empty record
 		}
 		if !kv.parse(value) || !r.Tombstone && (kv.Create <= 0 || kv.Create > r.Main || kv.Version <= 0) {
-			return damaged("the version of revision %d cannot be read", r.Main)
+			return damaged("failed to decode the key at revision %d", r.Main)
 		}
 		return fn(r, &kv, value)
 	})
@@ -216,7 +216,7 @@ func parseLease(record []byte) (l Lease, err error) {
 		}
 	})
 	if !ok || l.ID == 0 {
-		return l, damaged("a lease cannot be read: %x", record)
+		return l, damaged("failed to decode lease %x", record)
 	}
 	return l, nil
 }

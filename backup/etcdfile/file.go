@@ -78,7 +78,7 @@ func (l Layout) Write(
 		return err
 	}
 	if root != l.root || p.next != l.pages {
-		return fmt.Errorf("the file has %d pages, and was measured to have %d", p.next, l.pages)
+		return fmt.Errorf("the file has %d pages, expected %d", p.next, l.pages)
 	}
 	_, err = w.Write(sum.Sum(nil))
 	return err

@@ -54,11 +54,11 @@ func Open(in io.ReaderAt, size int64) (*File, error) {
 		return nil, err
 	}
 	if need := int64(f.pages) * int64(f.pageSize); need > size {
-		return nil, damaged("it is cut short: it has %d bytes, and needs %d", size, need)
+		return nil, damaged("the file is truncated: it has %d bytes, expected %d", size, need)
 	}
 	err := f.walk(bucket{root: f.root}, func(flags uint32, key, value []byte) error {
 		if flags != bucketFlag || len(value) < 16 {
-			return damaged("the list of buckets has a record %q that is none", key)
+			return damaged("invalid record %q in the bucket list", key)
 		}
 		b := bucket{root: binary.LittleEndian.Uint64(value)}
 		if b.root == 0 {
@@ -109,11 +109,11 @@ func (f *File) readMeta() error {
 	}
 	switch {
 	case !found && magics:
-		return damaged("its first pages are damaged")
+		return damaged("the meta pages are corrupt")
 	case !found:
-		return damaged("it is no database of etcd")
+		return damaged("not an etcd database")
 	case f.pages > uint64(1)<<50/uint64(f.pageSize):
-		return damaged("it claims to have %d pages", f.pages)
+		return damaged("invalid page count %d", f.pages)
 	}
 	return nil
 }
@@ -149,7 +149,7 @@ type walker struct {
 
 func (w *walker) tree(id uint64, depth int) error {
 	if w.visited++; depth == depthMax || w.visited > w.f.pages {
-		return damaged("page %d: its tree has no end", id)
+		return damaged("page %d: tree too deep", id)
 	}
 	p, err := w.f.page(id, &w.buffers[depth])
 	if err != nil {
@@ -161,11 +161,11 @@ func (w *walker) tree(id uint64, depth int) error {
 // page goes through the elements of a page.
 func (w *walker) page(p []byte, id uint64, depth int) error {
 	if len(p) < pageHeaderSize {
-		return damaged("page %d: it is too short", id)
+		return damaged("page %d: truncated page", id)
 	}
 	kind, n := binary.LittleEndian.Uint16(p[8:]), int(binary.LittleEndian.Uint16(p[10:]))
 	if kind != leafPage && kind != branchPage || pageHeaderSize+n*elementSize > len(p) {
-		return damaged("page %d: it is of kind %#x with %d elements", id, kind, n)
+		return damaged("page %d: invalid type %#x with %d elements", id, kind, n)
 	}
 	for i := range n {
 		at := pageHeaderSize + i*elementSize
@@ -180,7 +180,7 @@ func (w *walker) page(p []byte, id uint64, depth int) error {
 		mid := from + uint64(binary.LittleEndian.Uint32(e[8:]))
 		to := mid + uint64(binary.LittleEndian.Uint32(e[12:]))
 		if to > uint64(len(p)) {
-			return damaged("page %d: record %d ends outside of it", id, i)
+			return damaged("page %d: record %d extends past the page", id, i)
 		}
 		key := p[from:mid]
 		if w.some && bytes.Compare(w.last, key) >= 0 {
@@ -197,21 +197,21 @@ func (w *walker) page(p []byte, id uint64, depth int) error {
 // page reads a page with its further pages, into a buffer that it may replace.
 func (f *File) page(id uint64, buffer *[]byte) ([]byte, error) {
 	if id < 2 || id >= f.pages {
-		return nil, damaged("page %d: there is none", id)
+		return nil, damaged("page %d: out of range", id)
 	}
 	p, err := f.read(int64(id)*int64(f.pageSize), f.pageSize, buffer)
 	if err != nil {
 		return nil, err
 	}
 	if of := binary.LittleEndian.Uint64(p); of != id {
-		return nil, damaged("page %d: it says that it is page %d", id, of)
+		return nil, damaged("page %d: header has page number %d", id, of)
 	}
 	further := uint64(binary.LittleEndian.Uint32(p[12:]))
 	if further == 0 {
 		return p, nil
 	}
 	if further >= f.pages-id {
-		return nil, damaged("page %d: it has %d further pages", id, further)
+		return nil, damaged("page %d: invalid overflow count %d", id, further)
 	}
 	return f.read(int64(id)*int64(f.pageSize), int(further+1)*f.pageSize, buffer)
 }
@@ -247,7 +247,7 @@ func readFull(in io.ReaderAt, b []byte, at int64) error {
 	case n == len(b):
 		return nil
 	case err == io.EOF:
-		return damaged("it ends at byte %d, in the middle of a page", at+int64(n))
+		return damaged("the file ends at byte %d, in the middle of a page", at+int64(n))
 	}
-	return fmt.Errorf("read at byte %d: %w", at, err)
+	return fmt.Errorf("failed to read at byte %d: %w", at, err)
 }

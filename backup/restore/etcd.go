@@ -65,7 +65,7 @@ func OpenEtcd(ctx context.Context, path string, opt EtcdOptions) (_ *Etcd, err e
 	}
 	e := &Etcd{Path: path}
 	if e.file, err = os.Open(path); err != nil {
-		return nil, &FileError{path, "it cannot be opened", reason(err), err}
+		return nil, &FileError{path, "failed to open the file", reason(err), err}
 	}
 	defer func() {
 		if err != nil {
@@ -73,7 +73,7 @@ func OpenEtcd(ctx context.Context, path string, opt EtcdOptions) (_ *Etcd, err e
 		}
 	}()
 	if etcdfile.InUse(e.file) {
-		return nil, unusable(path, "an etcd is running on it",
+		return nil, unusable(path, "the file is in use by a running etcd",
 			"stop that etcd, or take a snapshot with `etcdctl snapshot save`")
 	}
 	info, err := e.file.Stat()
@@ -92,11 +92,11 @@ func OpenEtcd(ctx context.Context, path string, opt EtcdOptions) (_ *Etcd, err e
 	}
 	e.Summed = sum.Saved && sum.Right
 	if log == "" && !e.Summed && !opt.SkipHashCheck {
-		problem := "its checksum is wrong"
+		problem := "checksum mismatch"
 		if !sum.Saved {
-			problem = "it has no checksum, so it is no snapshot file or was cut short"
+			problem = "the file has no checksum: it is truncated or not a snapshot"
 		}
-		return nil, unusable(path, problem, takeAnother+"; --skip-hash-check takes it as it is")
+		return nil, unusable(path, problem, takeAnother+"; use --skip-hash-check to import it anyway")
 	}
 	if log != "" {
 		if err := e.checkStopped(log); err != nil {
@@ -105,7 +105,7 @@ func OpenEtcd(ctx context.Context, path string, opt EtcdOptions) (_ *Etcd, err e
 	}
 	if c := e.Content; c.Last == 0 && c.Finished == 0 && c.Scheduled == 0 {
 		return nil, unusable(path, "nothing was ever written to this etcd",
-			"name the file of another one, or start the nodes without an import")
+			"use another etcd's file, or start the nodes without an import")
 	}
 	return e, e.setHeader(info.Size(), sum.SHA256, &opt)
 }
@@ -114,7 +114,7 @@ func OpenEtcd(ctx context.Context, path string, opt EtcdOptions) (_ *Etcd, err e
 func find(path string) (db, log string, err error) {
 	info, err := os.Stat(path)
 	if err != nil {
-		return "", "", &FileError{path, "it cannot be opened", reason(err), err}
+		return "", "", &FileError{path, "failed to open the file", reason(err), err}
 	}
 	if info.IsDir() {
 		for _, below := range []string{"member", "."} {
@@ -123,8 +123,8 @@ func find(path string) (db, log string, err error) {
 				return db, filepath.Join(path, below, "wal"), nil
 			}
 		}
-		return "", "", unusable(path, "it is a directory without member/snap/db",
-			"name a snapshot file, or the --data-dir of an etcd that was stopped")
+		return "", "", unusable(path, "the directory has no member/snap/db",
+			"pass a snapshot file, or the --data-dir of a stopped etcd")
 	}
 	log = filepath.Join(filepath.Dir(path), "..", "wal")
 	if filepath.Base(path) != "db" {
@@ -196,8 +196,8 @@ func (e *Etcd) setHeader(size int64, sum [sha256.Size]byte, opt *EtcdOptions) (e
 // Apply returns the header of a history after the changes that the options ask for.
 func (opt *EtcdOptions) Apply(h Header) (Header, error) {
 	if opt.MarkCompacted != (opt.BumpRevision > 0) {
-		return h, errors.New("--bump-revision and --mark-compacted go together: otherwise clients that know " +
-			"a later revision than the file miss changes")
+		return h, errors.New("--bump-revision and --mark-compacted must be used together: otherwise clients " +
+			"that have seen a later revision miss changes")
 	}
 	if opt.BumpRevision > uint64(1<<62)-uint64(h.Revision) {
 		return h, fmt.Errorf("--bump-revision: %d is too large for a store at revision %d",

@@ -267,14 +267,14 @@ func TestBadFiles(t *testing.T) {
 	flipped := bytes.Clone(whole)
 	flipped[len(flipped)-100] ^= 1
 	for name, c := range map[string]struct{ path, problem, remedy string }{
-		"missing":          {"nowhere.db", "cannot be opened", "no such file"},
-		"another database": {write(other), "no database of etcd", "snapshot save"},
-		"empty file":       {write(nil), "no database of etcd", "snapshot save"},
-		"cut short":        {write(whole[:len(whole)/2]), "cut short", "copy the file again"},
+		"missing":          {"nowhere.db", "failed to open", "no such file"},
+		"another database": {write(other), "not an etcd database", "snapshot save"},
+		"empty file":       {write(nil), "not an etcd database", "snapshot save"},
+		"truncated":        {write(whole[:len(whole)/2]), "truncated", "copy the file again"},
 		"no checksum":      {write(whole[:len(whole)-32]), "no checksum", "--skip-hash-check"},
-		"flipped bit":      {write(flipped), "checksum is wrong", "--skip-hash-check"},
+		"flipped bit":      {write(flipped), "checksum mismatch", "--skip-hash-check"},
 		"an unused etcd":   {unused, "nothing was ever written", "without an import"},
-		"a directory":      {t.TempDir(), "without member/snap/db", "name a snapshot file"},
+		"a directory":      {t.TempDir(), "has no member/snap/db", "pass a snapshot file"},
 	} {
 		_, err := OpenEtcd(t.Context(), c.path, EtcdOptions{})
 		for _, want := range []string{c.path, c.problem, c.remedy} {

@@ -106,7 +106,7 @@ func (l *leases) write(load *storage.Load) error {
 func marshal(m proto.Message) []byte {
 	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil {
-		panic("restore: a record that cannot be marshalled: " + err.Error())
+		panic("restore: failed to marshal a record: " + err.Error())
 	}
 	return b
 }

@@ -90,7 +90,7 @@ func Run(ctx context.Context, opt Options) (_ *Result, err error) {
 	read := uint64(0) // sum of all versions
 	err = opt.Source.Versions(ctx, func(v *Version) error {
 		if v.Mod > h.Revision {
-			return fmt.Errorf("there is a version of revision %d, and the last one is %d", v.Mod, h.Revision)
+			return fmt.Errorf("found a key at revision %d, beyond the last revision %d", v.Mod, h.Revision)
 		}
 		read += sum(v)
 		return errors.Join(s.add(v), done.add(len(v.Key)+len(v.Value)))

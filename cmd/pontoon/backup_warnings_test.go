@@ -28,7 +28,7 @@ func (r *backupRun) foreignLocation(place string) {
 	if err := os.CopyFS(place, os.DirFS("../../backup/archive/testdata/9a48ee3")); err != nil {
 		r.t.Fatal(err)
 	}
-	r.says(`it has the backups of cluster`, 1, "backup", "schedule", place)
+	r.says(`contains the backups of cluster`, 1, "backup", "schedule", place)
 	r.says(`no schedule for`, 1, "backup", "schedule", place, "--off")
 }
 

@@ -55,5 +55,5 @@ func TestImportReport(t *testing.T) {
 	rebuilt := startDev(t, "--nodes=1")
 	defer rebuilt.Stop(t)
 	r = &backupRun{t: t, cli: rebuilt.Client(t)}
-	r.says(`it has the backups of cluster`, 1, "backup", "create", location)
+	r.says(`contains the backups of cluster`, 1, "backup", "create", location)
 }

@@ -49,13 +49,13 @@ func TestImportCommand(t *testing.T) {
 	with := func(more ...string) []string { return append(on[:len(on):len(on)], more...) }
 	try("expected one argument", 2, "--data-dir", dir)
 	try("does not list this node", 2, file, "--data-dir", dir, "--initial-cluster", nodes)
-	try("--mark-compacted go together", 1, with("--bump-revision", "100")...)
+	try("--mark-compacted must be used together", 1, with("--bump-revision", "100")...)
 	try("no such file", 1, append([]string{"nowhere.db"}, on[1:]...)...)
 	if _, err := os.Stat(dir); err == nil {
 		t.Error("a refused import leaves a directory")
 	}
 	try("4 keys, 10 versions, 1 lease, 1 range; the next revision is 12", 0, on...)
-	try("has data already", 1, on...)
+	try("already has data", 1, on...)
 }
 
 // TestSnapshotFileCommands has the values of `etcdutl snapshot status` for the same file.

@@ -10,5 +10,5 @@ etcd:
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: InitConfiguration
 patches:
-  # Has etcd.yaml, which lies beside this file. `kubeadm join` needs the same setting.
+  # Contains the etcd.yaml patch shipped with this file. `kubeadm join` needs the same setting.
   directory: /etc/kubernetes/patches

@@ -5,11 +5,11 @@ global:
 
 rule_files:
   - rules.yml
-  # etcd's own rules work unchanged. Make the file from contrib/mixin in etcd's repository:
+  # etcd's own rules work unchanged. Generate the file from contrib/mixin in etcd's repository:
   # - etcd-prometheusRules.yaml
 
 scrape_configs:
-  # The name of the job has to contain "etcd". By that, etcd's rules and dashboards find a cluster.
+  # The job name must contain "etcd": etcd's rules and dashboards select on it.
   - job_name: pontoon-etcd
     static_configs:
       # The client URLs, or those of --listen-metrics-urls.

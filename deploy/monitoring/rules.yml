@@ -1,7 +1,7 @@
-# Alerts and recordings for Pontoon. docs/monitoring.md explains them. etcd's own rules cover the rest: nodes that
+# Alerting and recording rules for Pontoon. docs/monitoring.md explains them. etcd's own rules cover the rest: nodes that
 # are down, slow requests, slow disks. Load them as well.
 #
-# Metrics of the placement leader come from another node after each election. So the rules take the maximum over all
+# Metrics of the placement leader move to another node after each election, so the rules take the maximum over all
 # nodes of a cluster. The labels "cluster" and "namespace" are empty outside Kubernetes.
 groups:
   - name: pontoon-recordings
@@ -22,8 +22,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: no node gives out revisions
-          description: 'No node of {{ $labels.job }} is the sequencer, so nothing can be written.'
+          summary: cluster has no sequencer
+          description: 'No node of {{ $labels.job }} is the sequencer, so all writes are blocked.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-cluster-without-a-sequencer
       - alert: PontoonRangesLeaderless
         expr: max by (cluster, namespace, job) (pontoon_ranges{state="leaderless"}) > 0
@@ -40,8 +40,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: ranges have too few replicas
-          description: '{{ $value }} ranges of {{ $labels.job }} have had too few live replicas for half an hour.'
+          summary: ranges are under-replicated
+          description: '{{ $value }} ranges of {{ $labels.job }} have been under-replicated for 30 minutes.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#too-few-replicas
       - alert: PontoonNoNodeMayFail
         expr: |-
@@ -52,16 +52,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: no further node may fail
-          description: 'If one more node of {{ $labels.job }} fails, ranges lose their majority.'
+          summary: cluster cannot tolerate another node failure
+          description: 'If one more node of {{ $labels.job }} fails, some ranges will lose quorum.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#too-few-replicas
       - alert: PontoonReplicasDiffer
         expr: increase(pontoon_range_corrupt_total[1h]) > 0
         labels:
           severity: critical
         annotations:
-          summary: replicas of a range differ
-          description: 'A replica on {{ $labels.instance }} differed from the majority of its range, and was replaced.'
+          summary: range replicas are inconsistent
+          description: 'A replica on {{ $labels.instance }} was inconsistent with the majority of its range and was replaced.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#replicas-that-differ
       - alert: PontoonDiskFullSoon
         expr: |-
@@ -72,8 +72,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: a node will be full within three days
-          description: 'By the growth of the last six hours, {{ $labels.instance }} takes no more data within three days.'
+          summary: node will run out of space within three days
+          description: 'At the growth rate of the last six hours, {{ $labels.instance }} will run out of space within three days.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-full-node
       - alert: PontoonDiskSlow
         expr: |-
@@ -84,8 +84,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: a disk is too slow
-          description: 'One of a hundred syncs on {{ $labels.instance }} takes {{ $value | humanizeDuration }} or longer.'
+          summary: disk sync latency is high
+          description: 'The 99th percentile disk sync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-slow-disk
       - alert: PontoonWatchersLate
         expr: pontoon_watch_lag_seconds > 30
@@ -93,8 +93,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: watchers get events late
-          description: 'A watcher on {{ $labels.instance }} has yet to get an event that is {{ $value | humanizeDuration }} old.'
+          summary: watchers are lagging
+          description: 'A watcher on {{ $labels.instance }} is lagging by {{ $value | humanizeDuration }}.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-watchers
       - alert: PontoonLeasesWait
         expr: |-
@@ -105,8 +105,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: expired leases are not revoked
-          description: 'More and more expired leases wait on {{ $labels.instance }}. Their keys are still there.'
+          summary: lease revocation is falling behind
+          description: 'The backlog of expired leases on {{ $labels.instance }} is growing. Their keys have not been deleted yet.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-leases
       - alert: PontoonTransactionInDoubt
         expr: pontoon_lock_oldest_seconds > 10
@@ -114,8 +114,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: a transaction is not decided
-          description: 'A transaction has held locks on {{ $labels.instance }} for {{ $value | humanizeDuration }}. Writers of its keys wait.'
+          summary: transaction is in doubt
+          description: 'A transaction has held locks on {{ $labels.instance }} for {{ $value | humanizeDuration }}. Writes to its keys are blocked.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#transactions-in-doubt
       - alert: PontoonCertificateExpires
         expr: |-
@@ -126,7 +126,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: a certificate expires soon
+          summary: certificate expires soon
           description: '{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#connections
       - alert: PontoonBackupFailing
@@ -140,8 +140,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: scheduled backups fail or are overdue
-          description: 'Backups of {{ $labels.job }} to the location with the ID {{ $labels.archive }} fail or are overdue.'
+          summary: scheduled backups are failing or overdue
+          description: 'Backups of {{ $labels.job }} to location {{ $labels.archive }} are failing or overdue.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
       - alert: PontoonBackupOld
         expr: |-
@@ -152,7 +152,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: there is no recent backup
+          summary: no recent backup
           description: 'The newest backup of {{ $labels.job }} is more than two days old.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
       - alert: PontoonHistoryHeld
@@ -164,7 +164,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: a reader keeps compacted history on disk
+          summary: compacted history is being retained on disk
           description: 'Compacted history of {{ $labels.job }} has been held for {{ $labels.reader }} for more than an hour.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
       - alert: PontoonBalancePaused
@@ -173,7 +173,7 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: a part of the balance is paused
+          summary: rebalancing scheduler is paused
           description: 'The scheduler {{ $labels.scheduler }} of {{ $labels.job }} has been paused for a day.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/nodes.md#changing-the-cluster
       - alert: PontoonTwoVersions
@@ -182,6 +182,6 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: nodes have different versions
-          description: 'Nodes of {{ $labels.job }} have run {{ $value }} versions for a day. An upgrade was not finished.'
+          summary: nodes run different versions
+          description: 'Nodes of {{ $labels.job }} have run {{ $value }} versions for a day. A rolling upgrade is incomplete.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/upgrade.md#finish

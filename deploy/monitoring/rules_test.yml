@@ -1,4 +1,4 @@
-# Unit tests of rules.yml: promtool test rules rules_test.yml. Each alert must be silent at one time and fire at another.
+# Unit tests of rules.yml: promtool test rules rules_test.yml. Each alert must be inactive at one time and firing at another.
 rule_files: [rules.yml]
 evaluation_interval: 1m
 tests:
@@ -16,8 +16,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: pontoon-etcd, severity: critical}
             exp_annotations:
-              summary: no node gives out revisions
-              description: 'No node of pontoon-etcd is the sequencer, so nothing can be written.'
+              summary: cluster has no sequencer
+              description: 'No node of pontoon-etcd is the sequencer, so all writes are blocked.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-cluster-without-a-sequencer
   - name: PontoonRangesLeaderless
     interval: 30s
@@ -48,8 +48,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: pontoon-etcd, severity: warning}
             exp_annotations:
-              summary: ranges have too few replicas
-              description: '7 ranges of pontoon-etcd have had too few live replicas for half an hour.'
+              summary: ranges are under-replicated
+              description: '7 ranges of pontoon-etcd have been under-replicated for 30 minutes.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#too-few-replicas
   - name: PontoonNoNodeMayFail
     interval: 5m
@@ -65,8 +65,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: pontoon-etcd, severity: warning}
             exp_annotations:
-              summary: no further node may fail
-              description: 'If one more node of pontoon-etcd fails, ranges lose their majority.'
+              summary: cluster cannot tolerate another node failure
+              description: 'If one more node of pontoon-etcd fails, some ranges will lose quorum.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#too-few-replicas
   - name: PontoonReplicasDiffer
     interval: 1m
@@ -80,8 +80,8 @@ tests:
         exp_alerts:
           - exp_labels: {instance: n1, job: pontoon-etcd, severity: critical}
             exp_annotations:
-              summary: replicas of a range differ
-              description: 'A replica on n1 differed from the majority of its range, and was replaced.'
+              summary: range replicas are inconsistent
+              description: 'A replica on n1 was inconsistent with the majority of its range and was replaced.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#replicas-that-differ
   - name: PontoonDiskFullSoon
     interval: 5m
@@ -101,8 +101,8 @@ tests:
         exp_alerts:
           - exp_labels: {instance: n1, job: pontoon-etcd, severity: warning}
             exp_annotations:
-              summary: a node will be full within three days
-              description: 'By the growth of the last six hours, n1 takes no more data within three days.'
+              summary: node will run out of space within three days
+              description: 'At the growth rate of the last six hours, n1 will run out of space within three days.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-full-node
   - name: PontoonDiskSlow
     interval: 1m
@@ -124,8 +124,8 @@ tests:
         exp_alerts:
           - exp_labels: {instance: n1, job: pontoon-etcd, severity: warning}
             exp_annotations:
-              summary: a disk is too slow
-              description: 'One of a hundred syncs on n1 takes 79.3ms or longer.'
+              summary: disk sync latency is high
+              description: 'The 99th percentile disk sync latency on n1 is 79.3ms.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-slow-disk
   - name: PontoonWatchersLate
     interval: 1m
@@ -139,8 +139,8 @@ tests:
         exp_alerts:
           - exp_labels: {instance: n1, job: pontoon-etcd, severity: warning}
             exp_annotations:
-              summary: watchers get events late
-              description: 'A watcher on n1 has yet to get an event that is 1m 0s old.'
+              summary: watchers are lagging
+              description: 'A watcher on n1 is lagging by 1m 0s.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-watchers
   - name: PontoonLeasesWait
     interval: 1m
@@ -156,8 +156,8 @@ tests:
         exp_alerts:
           - exp_labels: {instance: n1, job: pontoon-etcd, severity: warning}
             exp_annotations:
-              summary: expired leases are not revoked
-              description: 'More and more expired leases wait on n1. Their keys are still there.'
+              summary: lease revocation is falling behind
+              description: 'The backlog of expired leases on n1 is growing. Their keys have not been deleted yet.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-leases
   - name: PontoonTransactionInDoubt
     interval: 30s
@@ -171,8 +171,8 @@ tests:
         exp_alerts:
           - exp_labels: {instance: n1, job: pontoon-etcd, severity: warning}
             exp_annotations:
-              summary: a transaction is not decided
-              description: 'A transaction has held locks on n1 for 15s. Writers of its keys wait.'
+              summary: transaction is in doubt
+              description: 'A transaction has held locks on n1 for 15s. Writes to its keys are blocked.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#transactions-in-doubt
   - name: PontoonCertificateExpires
     interval: 5m
@@ -192,7 +192,7 @@ tests:
         exp_alerts:
           - exp_labels: {file: server.crt, instance: n1, job: pontoon-etcd, severity: critical}
             exp_annotations:
-              summary: a certificate expires soon
+              summary: certificate expires soon
               description: 'server.crt on n1 expires in 6d 22h 21m 0s.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#connections
   - name: PontoonBackupFailing
@@ -213,13 +213,13 @@ tests:
         exp_alerts:
           - exp_labels: {job: pontoon-etcd, archive: stalled, severity: warning}
             exp_annotations:
-              summary: scheduled backups fail or are overdue
-              description: 'Backups of pontoon-etcd to the location with the ID stalled fail or are overdue.'
+              summary: scheduled backups are failing or overdue
+              description: 'Backups of pontoon-etcd to location stalled are failing or overdue.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
           - exp_labels: {job: pontoon-etcd, archive: daily, severity: warning}
             exp_annotations:
-              summary: scheduled backups fail or are overdue
-              description: 'Backups of pontoon-etcd to the location with the ID daily fail or are overdue.'
+              summary: scheduled backups are failing or overdue
+              description: 'Backups of pontoon-etcd to location daily are failing or overdue.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
   - name: PontoonBackupOld
     interval: 5m
@@ -237,7 +237,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: pontoon-etcd, severity: warning}
             exp_annotations:
-              summary: there is no recent backup
+              summary: no recent backup
               description: 'The newest backup of pontoon-etcd is more than two days old.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
   - name: PontoonHistoryHeld
@@ -254,7 +254,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: pontoon-etcd, reader: a backup, severity: warning}
             exp_annotations:
-              summary: a reader keeps compacted history on disk
+              summary: compacted history is being retained on disk
               description: 'Compacted history of pontoon-etcd has been held for a backup for more than an hour.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
   - name: PontoonBalancePaused
@@ -269,7 +269,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: pontoon-etcd, scheduler: merge, severity: info}
             exp_annotations:
-              summary: a part of the balance is paused
+              summary: rebalancing scheduler is paused
               description: 'The scheduler merge of pontoon-etcd has been paused for a day.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/nodes.md#changing-the-cluster
   - name: PontoonTwoVersions
@@ -286,6 +286,6 @@ tests:
         exp_alerts:
           - exp_labels: {job: pontoon-etcd, severity: info}
             exp_annotations:
-              summary: nodes have different versions
-              description: 'Nodes of pontoon-etcd have run 2 versions for a day. An upgrade was not finished.'
+              summary: nodes run different versions
+              description: 'Nodes of pontoon-etcd have run 2 versions for a day. A rolling upgrade is incomplete.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/upgrade.md#finish

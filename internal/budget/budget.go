@@ -158,7 +158,7 @@ type RefusedError struct {
 }
 
 func (e *RefusedError) Error() string {
-	return fmt.Sprintf("%s: %d bytes were refused after %v: %d of %d bytes are in use", e.Class, e.Bytes,
+	return fmt.Sprintf("%s: failed to reserve %d bytes after %v: %d of %d bytes are in use", e.Class, e.Bytes,
 		e.Waited.Round(time.Millisecond), e.Granted, e.Limit)
 }
 

@@ -18,10 +18,10 @@ func (b *Broker) Register(reg prometheus.Registerer) {
 	}
 	reg.MustRegister(&collector{
 		broker:  b,
-		limit:   desc("limit_bytes", "Memory that requests may hold together. 0: no limit."),
-		granted: desc("granted_bytes", "Memory that requests hold.", "class"),
-		waiting: desc("waiting", "Requests that wait for memory.", "class"),
-		refused: desc("refused_total", "Requests that were refused because memory was short.", "class"),
+		limit:   desc("limit_bytes", "Total memory limit for requests, or 0 if unlimited."),
+		granted: desc("granted_bytes", "Memory in use by requests.", "class"),
+		waiting: desc("waiting", "Requests waiting for memory.", "class"),
+		refused: desc("refused_total", "Requests rejected for lack of memory.", "class"),
 	})
 }
 

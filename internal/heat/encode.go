@@ -24,7 +24,7 @@ const header = "pontoon heat 1\n"
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-var errDamaged = errors.New("heat: the data are damaged")
+var errDamaged = errors.New("heat: corrupt data")
 
 func appendBuckets(to []byte, b []Bucket) []byte {
 	last := ""
@@ -121,7 +121,7 @@ func (r *Ring) Encode() []byte {
 // Decode returns the Ring that was encoded.
 func Decode(data []byte) (*Ring, error) {
 	if !strings.HasPrefix(string(data[:min(len(data), len(header))]), header) {
-		return nil, errors.New("heat: the file is of another version, or of something else")
+		return nil, errors.New("heat: unknown file format or version")
 	}
 	n := len(data) - 4
 	if n < len(header) || crc32.Checksum(data[:n], castagnoli) != binary.LittleEndian.Uint32(data[n:]) {

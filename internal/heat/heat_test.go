@@ -321,11 +321,11 @@ func TestFilter(t *testing.T) {
 // TestComplete: what cannot be answered is refused with the reason.
 func TestComplete(t *testing.T) {
 	for want, r := range map[string]*pontoonpb.HeatRequest{
-		"kind":           {Kind: 9},
-		"below 0":        {FromUnix: -1},
-		"nothing lies":   {FromUnix: start, ToUnix: start},
-		"after a minute": {FromUnix: start + 30},
-		"there are none": {Key: []byte("b"), RangeEnd: []byte("a")},
+		"kind":             {Kind: 9},
+		"negative":         {FromUnix: -1},
+		"empty time range": {FromUnix: start, ToUnix: start},
+		"after a minute":   {FromUnix: start + 30},
+		"empty key range":  {Key: []byte("b"), RangeEnd: []byte("a")},
 	} {
 		if _, err := Complete(r, start+40); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v: %v, want %q", r, err, want)

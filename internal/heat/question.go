@@ -24,10 +24,10 @@ const foldWithin = 5
 func Complete(r *pontoonpb.HeatRequest, now int64) (*pontoonpb.HeatRequest, error) {
 	r = proto.CloneOf(r)
 	if _, known := pontoonpb.HeatKind_name[int32(r.Kind)]; !known {
-		return nil, fmt.Errorf("there is no kind %d of heat", r.Kind)
+		return nil, fmt.Errorf("unknown heat kind %d", r.Kind)
 	}
 	if r.FromUnix < 0 || r.ToUnix < 0 {
-		return nil, errors.New("a time is below 0; times are in seconds since 1970")
+		return nil, errors.New("invalid negative time: expected seconds since 1970")
 	}
 	if r.ToUnix == 0 {
 		r.ToUnix = (now - foldWithin) / minute * minute
@@ -36,11 +36,11 @@ func Complete(r *pontoonpb.HeatRequest, now int64) (*pontoonpb.HeatRequest, erro
 		r.FromUnix = max(r.ToUnix-sinceDefault, 1)
 	}
 	if r.FromUnix >= r.ToUnix {
-		return nil, fmt.Errorf("the time begins at %d and ends at %d: nothing lies between. "+
-			"What is counted can be seen after a minute", r.FromUnix, r.ToUnix)
+		return nil, fmt.Errorf("empty time range from %d to %d; new data becomes "+
+			"visible after a minute", r.FromUnix, r.ToUnix)
 	}
 	if start, end := Keys(r); end != "" && end <= start {
-		return nil, fmt.Errorf("the keys begin at %q and end at %q: there are none", r.Key, r.RangeEnd)
+		return nil, fmt.Errorf("empty key range from %q to %q", r.Key, r.RangeEnd)
 	}
 	r.Columns = atMost(r.Columns, columnsDefault, columnsMax)
 	r.Rows = atMost(r.Rows, rowsDefault, rowsMax)

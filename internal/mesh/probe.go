@@ -154,7 +154,7 @@ func (m *Mesh) update(probes map[ids.NodeID]*probe) {
 			m.cfg.Logger.Warn("direct link to a node is broken, relaying through another node",
 				zap.Stringer("node", n), zap.Stringer("via", via))
 		case p.direct:
-			m.cfg.Logger.Info("direct link to a node works again", zap.Stringer("node", n))
+			m.cfg.Logger.Info("direct link to a node restored", zap.Stringer("node", n))
 		}
 	}
 }

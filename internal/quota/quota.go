@@ -70,15 +70,15 @@ func (q *Quota) String() string {
 func (q *Quota) Check() error {
 	switch l := &q.Limits; {
 	case (q.Prefix == "") == (q.User == ""):
-		return errors.New("a quota is for a prefix of keys or for a user: name one of them")
+		return errors.New("invalid quota: expected either a key prefix or a user")
 	case !utf8.ValidString(q.Prefix + q.User):
-		return fmt.Errorf("a quota needs a name in UTF-8, which %q is not", q.Prefix+q.User)
+		return fmt.Errorf("invalid quota name %q: expected UTF-8", q.Prefix+q.User)
 	case l.Bytes < 0 || l.Keys < 0 || l.Writes < 0 || l.Watchers < 0:
-		return errors.New("a limit is a number above 0; 0 removes it")
+		return errors.New("invalid limit: expected a positive number, or 0 to remove it")
 	case *l == Limits{}:
 		return errors.New("a quota needs a limit")
 	case q.User != "" && (l.Bytes > 0 || l.Keys > 0):
-		return errors.New("bytes and keys belong to a prefix; a user can have limits for writes and watchers")
+		return errors.New("byte and key limits apply only to a prefix; a user can have write and watcher limits")
 	}
 	return nil
 }

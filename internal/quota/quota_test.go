@@ -35,9 +35,9 @@ func TestSettings(t *testing.T) {
 	for _, c := range []struct{ name, value, want string }{
 		{"quota/prefix//a/", "x", "invalid character"},
 		{"quota/prefix//a/", `{}`, "needs a limit"},
-		{"quota/prefix//a/", `{"keys": -1}`, "above 0"},
-		{"quota/prefix/", `{"keys": 1}`, "name one"},
-		{"quota/user/u", `{"keys": 1}`, "belong to a prefix"},
+		{"quota/prefix//a/", `{"keys": -1}`, "a positive number"},
+		{"quota/prefix/", `{"keys": 1}`, "either a key prefix or a user"},
+		{"quota/user/u", `{"keys": 1}`, "apply only to a prefix"},
 	} {
 		if _, ok, err := Parse(c.name, []byte(c.value)); ok || err == nil ||
 			!strings.Contains(err.Error(), c.want) {

@@ -36,7 +36,7 @@ func Abandoned(why error) bool { return errors.Is(why, io.EOF) || errors.Is(why,
 
 // ErrProxy is the error for connections that begin with one of ProxyHeaders.
 var ErrProxy = errors.New(
-	"a load balancer sends a header of the PROXY protocol, which is not supported: turn that off there")
+	"received a PROXY protocol header, which is not supported: disable it on the load balancer")
 
 // ProxyHeaders begin versions 1 and 2 of the PROXY protocol, by which a proxy tells of its client.
 var ProxyHeaders = []string{"PROXY", "\r\n\r\n\x00"}

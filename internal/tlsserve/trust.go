@@ -109,7 +109,7 @@ func (t *Trust) Run(ctx context.Context) {
 	for clock.Sleep(ctx, reloadEvery) {
 		if err := t.Enforce(); err != nil && time.Since(warned) >= warnEvery {
 			warned = time.Now()
-			t.log.Warn("failed to reload a TLS file; its last good content stays in force", zap.Error(err))
+			t.log.Warn("failed to reload a TLS file; keeping its last valid content", zap.Error(err))
 		}
 	}
 }

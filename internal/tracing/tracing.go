@@ -85,7 +85,7 @@ func (t *Tracer) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), closeMax)
 	defer cancel()
 	if err := t.provider.Shutdown(ctx); err != nil {
-		t.cfg.Logger.Warn("the last traces could not be sent", zap.Error(err))
+		t.cfg.Logger.Warn("failed to export the remaining traces", zap.Error(err))
 	}
 	return nil
 }
@@ -236,7 +236,7 @@ type reporting struct {
 // ExportSpans implements sdk.SpanExporter.
 func (r reporting) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error {
 	if err := r.SpanExporter.ExportSpans(ctx, spans); err != nil {
-		r.log.Warn("traces are lost: the collector does not take them", zap.Int("spans", len(spans)),
+		r.log.Warn("failed to export traces to the collector", zap.Int("spans", len(spans)),
 			zap.Error(err))
 	}
 	return nil

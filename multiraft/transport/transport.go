@@ -44,7 +44,7 @@ var (
 	ErrNotSent = errors.New("call was not sent")
 	// ErrLost means that the stream broke after the call was passed to it and before the answer came. The
 	// outcome is unknown.
-	ErrLost = errors.New("connection lost before the answer came")
+	ErrLost = errors.New("connection lost before the response arrived")
 	// ErrTooLarge means that the payload is larger than MaxPayload. The call was not sent, and another try
 	// would fail too.
 	ErrTooLarge = errors.New("message is too large to send")

@@ -57,7 +57,7 @@ func (a *Agent) checkRanges(ctx context.Context) {
 		rest = max(checkEvery, checkRest*time.Since(began))
 		switch {
 		case err != nil:
-			a.log.Debug("a range was not checked", zap.Uint64("range", uint64(id)), zap.Error(err))
+			a.log.Debug("failed to check a range", zap.Uint64("range", uint64(id)), zap.Error(err))
 			rest = checkEvery
 		case resp.Verdict == pontoonpb.RangeCheckResponse_DIFFERENT:
 			// Check it again soon, because the alarm ends when the replicas are equal.

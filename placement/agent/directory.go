@@ -72,7 +72,7 @@ func (a *Agent) runDescriptions(ctx context.Context) {
 			err := a.placement.UpdateRange(attempt, d)
 			cancel()
 			if err != nil && ctx.Err() == nil {
-				a.log.Info("the directory does not know of a change yet",
+				a.log.Info("failed to update the range directory",
 					zap.Stringer("range", d), zap.Error(err))
 				a.descriptions.add(d)
 				clock.Sleep(ctx, 100*time.Millisecond)

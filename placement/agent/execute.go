@@ -34,7 +34,7 @@ func (a *Agent) Execute(
 	case balancer.AddLearner, balancer.Promote, balancer.RemoveReplica:
 		reply, err = a.client.ChangeRange(ctx, d.Span.Start, placement.ReplicaRequest(s))
 	default:
-		return nil, fmt.Errorf("a step of kind %v cannot be executed", s.Kind)
+		return nil, fmt.Errorf("unsupported step kind %v", s.Kind)
 	}
 	if err != nil {
 		return nil, err

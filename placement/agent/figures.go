@@ -34,14 +34,14 @@ func (r *reporter) figures(m *pontoonpb.NodeReport) {
 	if !r.growth.loaded {
 		value, _, err := a.engine.GetNodeValue(growthName)
 		if err != nil {
-			a.log.Info("how fast the disk has filled is unknown", zap.Error(err))
+			a.log.Info("failed to load the disk usage history", zap.Error(err))
 		}
 		r.growth.load(value)
 	}
 	now := time.Now()
 	if r.growth.note(now, m.CapacityBytes, m.CapacityBytes-min(m.FreeBytes, m.CapacityBytes)) {
 		if err := a.engine.SetNodeValue(growthName, r.growth.value()); err != nil {
-			a.log.Info("how fast the disk fills was not written down", zap.Error(err))
+			a.log.Info("failed to save the disk usage history", zap.Error(err))
 		}
 	}
 	perSecond, over := r.growth.rate(now)

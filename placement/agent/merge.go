@@ -53,16 +53,16 @@ func (a *Agent) mergeAt(ctx context.Context, at []byte, s *balancer.Step) (*ids.
 	left, err := a.client.LedRange(within, at)
 	if err != nil {
 		return nil, status.Errorf(codes.Unavailable,
-			"pontoon: the range cannot absorb another one now: %v", err)
+			"pontoon: the range cannot be merged now: %v", err)
 	}
 	if bytes.Equal(left.Span.End, ids.UserSpace.End) {
 		return nil, status.Errorf(codes.FailedPrecondition,
-			"pontoon: %v is the last one: it has no right neighbour", left)
+			"pontoon: %v is the last range: it has no right neighbour", left)
 	}
 	right, err := a.client.LedRange(within, left.Span.End)
 	if err != nil {
 		return nil, status.Errorf(codes.Unavailable,
-			"pontoon: the neighbour of %v cannot be absorbed now: %v", left, err)
+			"pontoon: the neighbour of %v cannot be merged now: %v", left, err)
 	}
 	if s != nil && !plannedFor(s, left, right) {
 		return nil, status.Errorf(codes.FailedPrecondition,
@@ -200,7 +200,7 @@ func (a *Agent) runMerges(ctx context.Context) {
 				both, err := a.concludeMerge(attempt, merge{
 					Merge: *d.Frozen, boundary: d.Span.Start, right: d.ID, frozen: d.Generation,
 				})
-				a.log.Info("a range was frozen for long",
+				a.log.Info("a range has been frozen for too long",
 					zap.Stringer("range", d), zap.Bool("absorbed", both != nil), zap.Error(err))
 			})
 		}

@@ -39,7 +39,7 @@ func (a *Agent) runOrphans(ctx context.Context) {
 		}
 		for i := range lost {
 			if err := a.checkOrphan(&lost[i], ds); err != nil {
-				a.log.Warn("a replica that may be no more stays",
+				a.log.Warn("failed to remove a possibly orphaned replica",
 					zap.Stringer("range", lost[i].Descriptor), zap.Error(err))
 			}
 		}

@@ -26,7 +26,7 @@ func (a *Agent) runQuotas(ctx context.Context) {
 		for _, id := range a.leadership.led() {
 			took, err := a.ranges.CountQuotas(ctx, id)
 			if err != nil && ctx.Err() == nil {
-				a.log.Info("the keys of a range could not be counted for quotas; it is tried again",
+				a.log.Info("failed to count the keys of a range for quotas; will retry",
 					zap.Uint64("range", uint64(id)), zap.Error(err))
 			}
 			if took > time.Millisecond && !clock.Sleep(ctx, took) {

@@ -70,7 +70,7 @@ func (a *Agent) runReports(ctx context.Context) {
 		reply, err := a.placement.Report(attempt, m)
 		cancel()
 		if err != nil {
-			a.log.Debug("the placement leader did not take the report", zap.Error(err))
+			a.log.Debug("failed to send a report to the placement leader", zap.Error(err))
 			round = -1
 			continue
 		}
@@ -194,7 +194,7 @@ func (r *reporter) describeSplit(p *pontoonpb.RangeReport, s *rangegroup.Status,
 		o.bytes() > r.splitBytes && (!o.weighed || o.growth > r.splitBytes/4) {
 		w, err := r.a.ranges.FindSplitKey(id)
 		if err != nil {
-			r.a.log.Info("a range could not be weighed", zap.Uint64("range", uint64(id)), zap.Error(err))
+			r.a.log.Info("failed to find a split key", zap.Uint64("range", uint64(id)), zap.Error(err))
 			return
 		}
 		o.weight, o.end, o.weighed, o.writeBytes, o.growth = w, end, true, s.WriteBytes, 0

@@ -47,9 +47,9 @@ func (a *Agent) measureSpace(free, capacity uint64) (left, all uint64, full bool
 			zap.Int64("data", data), zap.Int64("quota", a.cfg.QuotaBytes),
 		}
 		if full {
-			a.log.Warn("this node is full: ranges with a replica here take no more data", fields...)
+			a.log.Warn("node is out of space; ranges with a replica on it reject new data", fields...)
 		} else {
-			a.log.Info("this node has room again", fields...)
+			a.log.Info("node has free space again", fields...)
 		}
 	}
 	if q := a.cfg.QuotaBytes; q > 0 && (capacity == 0 || uint64(q) < capacity) {
@@ -168,7 +168,7 @@ func (a *Agent) awaitHistory(ctx context.Context) {
 		err = a.ranges.AwaitCollected(wait, floor)
 	}
 	if err != nil {
-		a.log.Warn("some history that may go is still there; the engine is compacted again when it has gone",
+		a.log.Warn("some compacted history remains; the engine will be compacted again after it is removed",
 			zap.Error(err))
 		select {
 		case a.compactAt <- floor:
@@ -203,7 +203,7 @@ func (a *Agent) runFlushes(ctx context.Context) {
 			}
 		}
 		if err != nil && ctx.Err() == nil {
-			a.log.Warn("the engine of a full node could not be flushed", zap.Error(err))
+			a.log.Warn("failed to flush the engine of a full node", zap.Error(err))
 		}
 	}
 }

@@ -31,7 +31,7 @@ func authRecord(m auth.Record) Record {
 	}
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m.Value)
 	if err != nil {
-		panic("catalog: a record of users and roles that can't be encoded") // decoding has refused it
+		panic("catalog: failed to encode an auth record") // decoding has refused it
 	}
 	return Record{key, value}
 }

@@ -219,7 +219,7 @@ func (k *Catalog) Apply(c *pontoonpb.PlacementCommand) (Result, []Record) {
 	case *pontoonpb.PlacementCommand_EndJob:
 		id := c.EndJob.GetId()
 		if _, ok := k.jobs[id]; !ok {
-			return Result{Err: status.Errorf(codes.NotFound, "pontoon: there is no job %d", id)}, nil
+			return Result{Err: status.Errorf(codes.NotFound, "pontoon: job %d not found", id)}, nil
 		}
 		delete(k.jobs, id)
 		return Result{}, []Record{{Key: record(kindJob, key64(id), nil).Key}}
@@ -260,13 +260,13 @@ func (k *Catalog) registerNode(n Node) (Result, []Record) {
 	}
 	if n.ID == 0 || n.DiskID == 0 {
 		return Result{
-			Err: status.Error(codes.InvalidArgument, "pontoon: a node registers with its id and its disk id"),
+			Err: status.Error(codes.InvalidArgument, "pontoon: node registration requires a node ID and a disk ID"),
 		}, nil
 	}
 	old, ok := k.nodes[n.ID]
 	if ok && old.State == pontoonpb.NodeState_NODE_GONE {
 		return Result{Err: status.Errorf(codes.FailedPrecondition, "pontoon: node %v %s "+removedText+": "+
-			"start it with an empty --data-dir and --join to have it as a new one", n.ID, old.Name)}, nil
+			"start it with an empty --data-dir and --join to rejoin as a new node", n.ID, old.Name)}, nil
 	}
 	if err := k.cannotRun(&n); err != nil {
 		return Result{Err: err}, nil
@@ -288,7 +288,7 @@ func (k *Catalog) registerNode(n Node) (Result, []Record) {
 func (k *Catalog) addNode(n Node) (Result, []Record) {
 	if n.ID == 0 || len(n.PeerURLs) == 0 {
 		return Result{
-			Err: status.Error(codes.InvalidArgument, "pontoon: a node is added with an id and its peer URLs"),
+			Err: status.Error(codes.InvalidArgument, "pontoon: adding a node requires an ID and peer URLs"),
 		}, nil
 	}
 	if old, known := k.nodes[n.ID]; known && k.Has(FeatureLearners) {

@@ -136,8 +136,8 @@ func (k *Catalog) needs(name string) error {
 // Unready is the error for what needs a feature before the end of an upgrade.
 func Unready(name string) error {
 	return status.Errorf(codes.FailedPrecondition,
-		"pontoon: the upgrade of the cluster is not finished, and %s must wait for that: "+
-			"see `pontoon cluster finish-upgrade`", featureWords([]string{name}))
+		"pontoon: the cluster upgrade is not finished, which is required for %s: see "+
+			"`pontoon cluster finish-upgrade`", featureWords([]string{name}))
 }
 
 // cannotRun returns why a node with the given features cannot be part of the cluster any more, or nil.
@@ -148,8 +148,8 @@ func (k *Catalog) cannotRun(n *Node) error {
 	}
 	return status.Errorf(
 		codes.FailedPrecondition,
-		"pontoon: the upgrade of the cluster is finished, and the release of "+
-			"node %v %s is too old for it (it lacks %s): start the node with the release of the others",
+		"pontoon: the cluster upgrade is finished, and the release of node %v %s "+
+			"is too old (it lacks %s): start the node with the same release as the others",
 		n.ID,
 		n.Name,
 		featureWords(missing),
@@ -182,7 +182,7 @@ func (k *Catalog) featureRecord() Record {
 }
 
 // errNewer is why this release cannot go on.
-var errNewer = errors.New("written by a later release: start this node with that one")
+var errNewer = errors.New("written by a later release: start this node with that release")
 
 // knowsAll returns an error if a feature is unknown to this release.
 func knowsAll(names []string) error {

@@ -42,7 +42,7 @@ func (k *Catalog) Keep() (keep ids.Revision) {
 func (k *Catalog) putHold(h Hold) (Result, []Record) {
 	if h.ID == 0 || h.TTL <= 0 {
 		return Result{
-			Err: status.Error(codes.InvalidArgument, "pontoon: a hold has an id and a time to live"),
+			Err: status.Error(codes.InvalidArgument, "pontoon: a history hold requires an ID and a TTL"),
 		}, nil
 	}
 	if err := k.needs(FeatureHolds); err != nil {

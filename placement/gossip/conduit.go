@@ -77,7 +77,7 @@ func parseAddress(s string) (ids.NodeID, error) {
 	}
 	ip := net.ParseIP(host)
 	if len(ip) != net.IPv6len || ip[0] != 0xfd {
-		return 0, errors.New("gossip: not the address of a node: " + s)
+		return 0, errors.New("gossip: invalid node address: " + s)
 	}
 	return ids.NodeID(binary.BigEndian.Uint64(ip[8:])), nil
 }

@@ -89,7 +89,7 @@ func New(cfg Config, notice Notice) *Gossip {
 			state := map[bool]string{true: "alive", false: "dead"}[alive]
 			cfg.Registerer.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 				Name: "pontoon_gossip_members", ConstLabels: prometheus.Labels{"state": state},
-				Help: "Other nodes by what the gossip says of them.",
+				Help: "Other nodes, by gossip state.",
 			}, func() float64 { return g.count(alive) }))
 		}
 	}
@@ -281,7 +281,7 @@ func (g *Gossip) note(n *memberlist.Node, alive bool) {
 	}
 	notice, err := decodeNotice(n.Meta)
 	if err != nil {
-		g.cfg.Logger.Warn("what a node says of itself cannot be read", zap.Stringer("node", id), zap.Error(err))
+		g.cfg.Logger.Warn("failed to decode a node's gossip metadata", zap.Stringer("node", id), zap.Error(err))
 	}
 	g.mu.Lock()
 	g.members[id] = Member{Node: id, Alive: alive, Notice: notice}

@@ -69,14 +69,14 @@ var (
 	ErrBehind = errors.New("a range split off this one has registered: join again at a newer generation")
 	// ErrAuthOld means that something was permitted by users and roles that do not count any more. Check it
 	// again, then join again.
-	ErrAuthOld = errors.New("permitted by users and roles that do not count any more")
+	ErrAuthOld = errors.New("authorized by outdated users and roles")
 	// ErrSessionLost means that the session ended before the answer arrived. Join again.
 	ErrSessionLost = errors.New("the session with the sequencer was lost")
 	// ErrNoSequencer means that no sequencer was found in time, or that too many joins already wait for one.
 	// Join again later.
 	ErrNoSequencer error = &ids.UnavailableError{
 		Range:  ids.PlacementRange,
-		Reason: "no sequencer can be reached",
+		Reason: "no sequencer is reachable",
 	}
 	// ErrClosed means that the client was closed.
 	ErrClosed error = &ids.UnavailableError{

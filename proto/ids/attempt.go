@@ -29,7 +29,7 @@ func (a Attempt) Append(dst []byte) []byte {
 // ParseAttempt is the inverse of Append.
 func ParseAttempt(b []byte) (Attempt, error) {
 	if len(b) != attemptLen {
-		return Attempt{}, fmt.Errorf("an attempt is %d bytes long, not %d", attemptLen, len(b))
+		return Attempt{}, fmt.Errorf("invalid attempt ID: expected %d bytes, got %d", attemptLen, len(b))
 	}
 	return Attempt{
 		Node: NodeID(binary.BigEndian.Uint64(b)), Incarnation: binary.BigEndian.Uint64(b[8:]),

@@ -103,7 +103,7 @@ func (d *Descriptor) Validate() error {
 	var replicas []ReplicaID
 	for _, r := range d.Replicas {
 		if r.Node == 0 || r.Replica == 0 || slices.Contains(nodes, r.Node) || slices.Contains(replicas, r.Replica) {
-			return fmt.Errorf("range %d: bad or repeated replica %d on node %v", d.ID, r.Replica, r.Node)
+			return fmt.Errorf("range %d: invalid or duplicate replica %d on node %v", d.ID, r.Replica, r.Node)
 		}
 		nodes, replicas = append(nodes, r.Node), append(replicas, r.Replica)
 	}

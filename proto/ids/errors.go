@@ -17,7 +17,7 @@ type NotLeaderError struct {
 
 func (e *NotLeaderError) Error() string {
 	if e.Leader == 0 {
-		return fmt.Sprintf("range %d has no leader that is known", e.Range)
+		return fmt.Sprintf("range %d has no known leader", e.Range)
 	}
 	return fmt.Sprintf("range %d: not the leader (leader is on node %v)", e.Range, e.Leader)
 }
@@ -72,7 +72,7 @@ func (e *UnavailableError) Error() string {
 type AuthOldError struct{ Version uint64 }
 
 func (e *AuthOldError) Error() string {
-	return fmt.Sprintf("permitted before version %d of users and roles: it must be checked again", e.Version)
+	return fmt.Sprintf("authorized before auth version %d: permissions must be checked again", e.Version)
 }
 
 // Retryable reports whether err proves that the request had no effect. The request may then be sent again, to

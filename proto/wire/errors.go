@@ -106,7 +106,7 @@ func ErrorFromProto(p *pontoonpb.Error) error {
 	case *pontoonpb.Error_Status:
 		return statusError(codes.Code(k.Status.GetCode()), k.Status.GetMessage())
 	}
-	return status.Error(codes.Unknown, "another node answered with an error of an unknown kind")
+	return status.Error(codes.Unknown, "another node returned an unknown kind of error")
 }
 
 func statusError(code codes.Code, text string) error {

@@ -121,7 +121,7 @@ func Decode(data []byte) (h Header, writes []byte, err error) {
 		}
 	}
 	if d.damaged {
-		return h, nil, fmt.Errorf("entry header is damaged")
+		return h, nil, fmt.Errorf("entry header is corrupt")
 	}
 	return h, d.rest, nil
 }

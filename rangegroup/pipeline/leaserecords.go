@@ -162,7 +162,7 @@ func (pl *Pipeline) evaluateRecord(it *item) (admit bool) {
 	switch op := it.p.Op.(type) {
 	case *pontoonpb.GrantLeaseRequest:
 		if op.Incarnation == 0 || op.Ttl <= 0 {
-			pl.finish(it.p, nil, status.Error(codes.InvalidArgument, "pontoon: a lease without an incarnation or a time to live"))
+			pl.finish(it.p, nil, status.Error(codes.InvalidArgument, "pontoon: the lease has no incarnation or no TTL"))
 			return false
 		}
 		t.grant(it.step, op, now)

@@ -277,7 +277,7 @@ func (pl *Pipeline) leaseOf(view *storage.View, key string) (id int64, incarnati
 	}
 	entry := &pontoonpb.LeaseKey{}
 	if err := proto.Unmarshal(value, entry); err != nil {
-		return 0, 0, fmt.Errorf("unreadable entry of %s in the index of leases: %w", ids.KeyString([]byte(key)), err)
+		return 0, 0, fmt.Errorf("unreadable lease index entry for %s: %w", ids.KeyString([]byte(key)), err)
 	}
 	return entry.Id, entry.Incarnation, nil
 }
@@ -302,7 +302,7 @@ func writeLeaseKey(ws *storage.WriteSet, w *eval.Write) {
 func mustMarshal(m proto.Message) []byte {
 	b, err := proto.Marshal(m)
 	if err != nil {
-		panic(fmt.Sprintf("rangegroup: a record that cannot be marshalled: %v", err))
+		panic(fmt.Sprintf("rangegroup: failed to marshal a record: %v", err))
 	}
 	return b
 }
@@ -390,7 +390,7 @@ func (pl *Pipeline) loadLeases() error {
 	err = view.ScanKeyed(storage.KeyedLeaseKey, pl.owner.Descriptor().Span, func(key, _, value []byte) bool {
 		entry := &pontoonpb.LeaseKey{}
 		if err := proto.Unmarshal(value, entry); err != nil {
-			bad = fmt.Errorf("range %d: unreadable entry of %s in the index of leases: %w", pl.id, ids.KeyString(key), err)
+			bad = fmt.Errorf("range %d: unreadable lease index entry for %s: %w", pl.id, ids.KeyString(key), err)
 			return false
 		}
 		t.attach(entry.Id, key)

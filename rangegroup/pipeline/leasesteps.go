@@ -160,7 +160,7 @@ func (pl *Pipeline) evaluateRevokeHere(
 const leaseKeysBytesMax = 8 << 20
 
 var errLeaseKeysTooMany = status.Error(codes.ResourceExhausted,
-	"pontoon: the lease has more than 8 MiB of keys in one range: ask without keys")
+	"pontoon: the lease has more than 8 MiB of keys in one range: request it without keys")
 
 // evaluateLeaseKeys lists the keys of a lease. It returns false if the step waits for locks or is answered
 // already. It waits because clients may already know, from elsewhere, what a transaction has decided about

@@ -204,7 +204,7 @@ func TestErrors(t *testing.T) {
 		{&callspb.Request{Id: 4, Method: "/a.B/C"}, status.Error(codes.Unimplemented,
 			`pontoon: method "/a.B/C" cannot be carried: call it directly`), 0},
 		{&callspb.Request{Id: 5, Method: pb.KV_Put_FullMethodName, Message: []byte{0xff}},
-			status.Error(codes.Internal, "pontoon: a carried request cannot be read"), 0},
+			status.Error(codes.Internal, "pontoon: failed to decode a carried request"), 0},
 	} {
 		send(t, ss, &callspb.Requests{Requests: []*callspb.Request{tc.request}})
 		m := receive(t, ss)

@@ -213,7 +213,7 @@ func (c *stream) serve(one *call) {
 	resp, err := one.method.desc.Handler(one.method.impl, one.ctx, func(into any) error {
 		req = into
 		if err := proto.Unmarshal(one.req.Message, into.(proto.Message)); err != nil {
-			return status.Errorf(codes.Internal, "pontoon: a carried request cannot be read: %v", err)
+			return status.Errorf(codes.Internal, "pontoon: failed to decode a carried request: %v", err)
 		}
 		return nil
 	}, c.srv.cfg.Unary)
@@ -242,7 +242,7 @@ func statusOf(err error) []byte {
 	}
 	b, err := proto.Marshal(s.Proto())
 	if err != nil { // details that are no messages
-		b, _ = proto.Marshal(status.New(s.Code(), "pontoon: the error cannot be sent").Proto())
+		b, _ = proto.Marshal(status.New(s.Code(), "pontoon: failed to encode the error").Proto())
 	}
 	return b
 }

@@ -123,7 +123,7 @@ func (c *conn) read() error {
 		return err
 	}
 	if string(preface[:]) != http2.ClientPreface {
-		return breaks(http2.ErrCodeProtocol, "this is no HTTP/2")
+		return breaks(http2.ErrCodeProtocol, "invalid HTTP/2 preface")
 	}
 	c.greet()
 	for first := true; ; first = false {
@@ -139,7 +139,7 @@ func (c *conn) read() error {
 			return err
 		}
 		if first && (f.kind != http2.FrameSettings || f.flags.Has(http2.FlagSettingsAck)) {
-			return breaks(http2.ErrCodeProtocol, "the first frame has no settings")
+			return breaks(http2.ErrCodeProtocol, "the first frame is not SETTINGS")
 		}
 		c.frames.Add(1)
 		if err := c.handle(f, b[frameHeader:]); err != nil {
@@ -189,7 +189,7 @@ func (c *conn) greet() {
 // handle handles a frame. An error ends the connection.
 func (c *conn) handle(f frame, p []byte) error {
 	if c.block.data != nil && (f.kind != http2.FrameContinuation || f.stream != c.block.frame.stream) {
-		return breaks(http2.ErrCodeProtocol, "a block of headers was interrupted")
+		return breaks(http2.ErrCodeProtocol, "header block was interrupted")
 	}
 	useful := true
 	var err error
@@ -211,15 +211,15 @@ func (c *conn) handle(f frame, p []byte) error {
 		err = c.onWindowUpdate(f, p)
 	case http2.FrameGoAway:
 		if f.stream != 0 {
-			err = breaks(http2.ErrCodeProtocol, "GOAWAY of a stream")
+			err = breaks(http2.ErrCodeProtocol, "GOAWAY with a stream ID")
 		}
 	case http2.FramePriority:
 		useful = false
 		switch {
 		case f.stream == 0:
-			err = breaks(http2.ErrCodeProtocol, "a priority without a stream")
+			err = breaks(http2.ErrCodeProtocol, "PRIORITY without a stream ID")
 		case len(p) != 5:
-			err = breaks(http2.ErrCodeFrameSize, "a priority has another size")
+			err = breaks(http2.ErrCodeFrameSize, "invalid PRIORITY length")
 		case binary.BigEndian.Uint32(p)&idMax == f.stream:
 			err = breaks(http2.ErrCodeProtocol, "a stream depends on itself")
 		}
@@ -231,14 +231,14 @@ func (c *conn) handle(f frame, p []byte) error {
 	if c.useless++; useful {
 		c.useless = 0
 	} else if c.useless > uselessMax {
-		return breaks(http2.ErrCodeEnhanceYourCalm, "too many frames that do nothing")
+		return breaks(http2.ErrCodeEnhanceYourCalm, "too many empty frames")
 	}
 	return err
 }
 
 func (c *conn) onHeaders(f frame, p []byte) error {
 	if f.stream%2 == 0 {
-		return breaks(http2.ErrCodeProtocol, "headers of a stream that clients cannot open")
+		return breaks(http2.ErrCodeProtocol, "HEADERS with an invalid stream ID")
 	}
 	p, err := unpad(f, p)
 	if err != nil {
@@ -254,7 +254,7 @@ func (c *conn) onHeaders(f frame, p []byte) error {
 func (c *conn) onContinuation(f frame, p []byte) error {
 	b := &c.block
 	if b.data == nil {
-		return breaks(http2.ErrCodeProtocol, "headers that continue nothing")
+		return breaks(http2.ErrCodeProtocol, "unexpected CONTINUATION")
 	}
 	b.data = append(b.data, p...)
 	if b.count++; len(b.data) > headersMax || b.count > continuationsMax {
@@ -324,7 +324,7 @@ func (c *conn) trailers(stream uint32, p []byte, end bool) error {
 	}
 	switch {
 	case s == nil || s.requestEnded:
-		return breaks(http2.ErrCodeStreamClosed, "headers of a stream that has ended")
+		return breaks(http2.ErrCodeStreamClosed, "HEADERS on a closed stream")
 	case !end:
 		return c.reset(s, http2.ErrCodeProtocol)
 	}
@@ -333,7 +333,7 @@ func (c *conn) trailers(stream uint32, p []byte, end bool) error {
 
 func (c *conn) onData(f frame, p []byte) error {
 	if f.stream == 0 || f.stream > c.last {
-		return breaks(http2.ErrCodeProtocol, "data of a stream that is not open")
+		return breaks(http2.ErrCodeProtocol, "DATA on an idle stream")
 	}
 	if c.credit += uint32(f.length); c.credit >= c.srv.cfg.ConnWindow/4 {
 		c.mu.Lock()
@@ -427,9 +427,9 @@ func (c *conn) returned(s *call) {
 func (c *conn) onReset(f frame, p []byte) error {
 	switch {
 	case f.stream == 0 || f.stream > c.last:
-		return breaks(http2.ErrCodeProtocol, "a stream that is not open was reset")
+		return breaks(http2.ErrCodeProtocol, "RST_STREAM on an idle stream")
 	case len(p) != 4:
-		return breaks(http2.ErrCodeFrameSize, "RST_STREAM has another size")
+		return breaks(http2.ErrCodeFrameSize, "invalid RST_STREAM length")
 	}
 	c.mu.Lock()
 	s := c.calls[f.stream]
@@ -470,7 +470,7 @@ func (c *conn) reply(add func([]byte) []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.replies++; c.replies > repliesMax {
-		return breaks(http2.ErrCodeEnhanceYourCalm, "the client does not read the answers to its frames")
+		return breaks(http2.ErrCodeEnhanceYourCalm, "the client is not reading control frames")
 	}
 	c.out, c.wakes = add(c.out), true
 	return nil

@@ -12,14 +12,14 @@ import (
 func (c *conn) onSettings(f frame, p []byte) error {
 	switch {
 	case f.stream != 0:
-		return breaks(http2.ErrCodeProtocol, "settings of a stream")
+		return breaks(http2.ErrCodeProtocol, "SETTINGS with a stream ID")
 	case f.flags.Has(http2.FlagSettingsAck):
 		if len(p) != 0 {
-			return breaks(http2.ErrCodeFrameSize, "an acknowledgement with settings")
+			return breaks(http2.ErrCodeFrameSize, "SETTINGS acknowledgement with a payload")
 		}
 		return nil
 	case len(p)%6 != 0:
-		return breaks(http2.ErrCodeFrameSize, "settings are cut off")
+		return breaks(http2.ErrCodeFrameSize, "invalid SETTINGS length")
 	}
 	c.mu.Lock()
 	for ; len(p) > 0; p = p[6:] {
@@ -38,7 +38,7 @@ func (c *conn) onSettings(f frame, p []byte) error {
 		case http2.SettingInitialWindowSize:
 			if !c.resizeWindows(int64(value)) {
 				c.mu.Unlock()
-				return breaks(http2.ErrCodeFlowControl, "a window is too large")
+				return breaks(http2.ErrCodeFlowControl, "flow control window overflow")
 			}
 		}
 	}
@@ -64,11 +64,11 @@ func (c *conn) resizeWindows(initial int64) bool {
 
 func (c *conn) onWindowUpdate(f frame, p []byte) error {
 	if len(p) != 4 {
-		return breaks(http2.ErrCodeFrameSize, "WINDOW_UPDATE has another size")
+		return breaks(http2.ErrCodeFrameSize, "invalid WINDOW_UPDATE length")
 	}
 	n := int64(binary.BigEndian.Uint32(p) & idMax)
 	if f.stream > c.last || f.stream != 0 && f.stream%2 == 0 {
-		return breaks(http2.ErrCodeProtocol, "a window of a stream that is not open")
+		return breaks(http2.ErrCodeProtocol, "WINDOW_UPDATE on an idle stream")
 	}
 	c.mu.Lock()
 	if f.stream == 0 {
@@ -78,9 +78,9 @@ func (c *conn) onWindowUpdate(f frame, p []byte) error {
 		c.mu.Unlock()
 		switch {
 		case n == 0:
-			return breaks(http2.ErrCodeProtocol, "a window grows by nothing")
+			return breaks(http2.ErrCodeProtocol, "WINDOW_UPDATE with a zero increment")
 		case !ok:
-			return breaks(http2.ErrCodeFlowControl, "a window is too large")
+			return breaks(http2.ErrCodeFlowControl, "flow control window overflow")
 		}
 		return nil
 	}
@@ -144,9 +144,9 @@ var drainPing = [8]byte{'d', 'r', 'a', 'i', 'n'}
 func (c *conn) onPing(f frame, p []byte) error {
 	switch {
 	case f.stream != 0:
-		return breaks(http2.ErrCodeProtocol, "a ping of a stream")
+		return breaks(http2.ErrCodeProtocol, "PING with a stream ID")
 	case len(p) != 8:
-		return breaks(http2.ErrCodeFrameSize, "a ping has another size")
+		return breaks(http2.ErrCodeFrameSize, "invalid PING length")
 	case f.flags.Has(http2.FlagPingAck):
 		if [8]byte(p) == drainPing {
 			c.srv.run(c.endDrain)
@@ -212,7 +212,7 @@ func (c *conn) keepAlive() *time.Timer {
 			seen, waits = frames, false
 			t.Reset(k.Time)
 		case waits:
-			c.fail(errors.New("the client does not answer a ping"))
+			c.fail(errors.New("keepalive ping timed out"))
 		default:
 			waits = true
 			c.mu.Lock()

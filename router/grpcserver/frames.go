@@ -82,7 +82,7 @@ func unpad(f frame, p []byte) ([]byte, error) {
 	}
 	if f.kind == http2.FrameHeaders && f.flags.Has(http2.FlagHeadersPriority) {
 		if len(p) < 5 {
-			return nil, breaks(http2.ErrCodeFrameSize, "a frame without its priority")
+			return nil, breaks(http2.ErrCodeFrameSize, "frame is too short for its priority")
 		}
 		if binary.BigEndian.Uint32(p)&idMax == f.stream {
 			return nil, breaks(http2.ErrCodeProtocol, "a stream depends on itself")

@@ -15,7 +15,7 @@ import (
 type noSender struct{}
 
 func (noSender) Go(_ context.Context, to ids.NodeID, _ CallKind, _ []byte, done func([]byte, error)) {
-	done(nil, fmt.Errorf("no connection to node %v: this is a cluster of one node", to))
+	done(nil, fmt.Errorf("no connection to node %v: this is a single-node cluster", to))
 }
 func (noSender) NotSent(error) bool    { return true }
 func (noSender) Alive(ids.NodeID) bool { return false }

@@ -30,7 +30,7 @@ func (c *Client) ChangeRange(
 	var wrong *ids.WrongRangeError
 	if errors.As(err, &wrong) { // the error has brought the current descriptor
 		return nil, status.Errorf(codes.FailedPrecondition,
-			"pontoon: range %d is not what it was: look again", wrong.Range)
+			"pontoon: range %d has changed: check it and retry", wrong.Range)
 	}
 	if err != nil {
 		return nil, err

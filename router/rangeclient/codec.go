@@ -77,7 +77,7 @@ func encodeCall(
 	b = protowire.AppendVarint(b, uint64(size))
 	b, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(b, op)
 	if err != nil {
-		return nil, fmt.Errorf("marshalling a request: %w", err)
+		return nil, fmt.Errorf("failed to marshal a request: %w", err)
 	}
 	return b, nil
 }

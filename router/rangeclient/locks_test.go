@@ -115,7 +115,7 @@ func TestSettleFails(t *testing.T) {
 		err  error
 		node ids.NodeID
 	}{
-		{"not the leader any more", &ids.NotLeaderError{Range: r, Leader: 3}, 2},
+		{"no longer the leader", &ids.NotLeaderError{Range: r, Leader: 3}, 2},
 		{"the same here", &ids.NotLeaderError{Range: r, Leader: 3}, 1},
 		{"not appended", &ids.NotAppendedError{Range: r}, 2},
 		{"the term ended", &ids.AmbiguousError{Range: r}, 1},

@@ -137,7 +137,7 @@ func TestExpiredElsewhere(t *testing.T) {
 // gets a timeout as well.
 func TestLostRenewal(t *testing.T) {
 	lost := stepError(t.Context(), context.DeadlineExceeded,
-		errors.New("connection lost before the answer came"))
+		errors.New("connection lost before the response arrived"))
 	if got := ReadError(t.Context(), lost); !errors.Is(got, rpctypes.ErrGRPCTimeout) {
 		t.Errorf("a client gets %v", got)
 	}

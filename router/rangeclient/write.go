@@ -17,7 +17,7 @@ import (
 
 // errSeveralRanges is the answer to a request over several ranges if it has no Txner.
 var errSeveralRanges = status.Error(codes.Unimplemented,
-	"pontoon: the request writes keys that lie in several ranges, which this node cannot do")
+	"pontoon: this node does not support cross-range writes")
 
 // userSpan is ids.UserSpan, with one allocation less for a single key.
 func userSpan(key, rangeEnd []byte) ids.Span {

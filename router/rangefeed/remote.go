@@ -171,7 +171,7 @@ func (s *Source) checkRemote() {
 	}
 	s.mu.Unlock()
 	for _, f := range dead {
-		f.end(&ids.UnavailableError{Reason: "nothing is heard of the other node"})
+		f.end(&ids.UnavailableError{Reason: "the other node is not responding"})
 	}
 	for _, f := range live {
 		if f.outdated() {

@@ -219,7 +219,7 @@ func TestFeedBesideUselessReplica(t *testing.T) {
 		for _, refuse := range []error{
 			&ids.WrongRangeError{Range: d.ID, Descriptors: []*ids.Descriptor{&was}},
 			&ids.UnavailableError{Range: d.ID,
-				Reason: "the replica differs from the others and is being replaced"},
+				Reason: "the replica is inconsistent and is being replaced"},
 		} {
 			n.feeds.refuse = refuse
 			_, s, sub := n.subscribe(t, "a")

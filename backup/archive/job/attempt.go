@@ -57,13 +57,13 @@ func (a *attempt) run(ctx context.Context) {
 	case errors.Is(err, errStillIncomplete):
 		a.failed = true // the last error stands: it says what is missing
 	case err != nil:
-		a.log.Warn("a backup failed", zap.Error(err), tasks.Stack(err))
+		a.log.Warn("backup failed", zap.Error(err), tasks.Stack(err))
 		if rest := (*incompleteError)(nil); errors.As(err, &rest) {
 			st.Incomplete = rest.result
 		}
 		a.failed, st.Error = true, fmt.Sprintf("%s: %v", a.k.cfg.Node, err)
 	default:
-		a.log.Info("a backup was made", zap.Int64("revision", int64(result.Revision)),
+		a.log.Info("backup completed", zap.Int64("revision", int64(result.Revision)),
 			zap.Int64("base", int64(result.Base)), zap.Int64("bytes", result.Bytes),
 			zap.Duration("took", result.Took))
 		st.Last, st.Error, st.Incomplete = result, "", Result{}
@@ -207,7 +207,7 @@ func (a *attempt) prune(ctx context.Context, keep time.Duration) {
 	default:
 		st.Pruned, st.PruneError = time.Now(), ""
 		if len(p.Backups)+p.Objects > 0 {
-			a.log.Info("old backups were removed", zap.Int("backups", len(p.Backups)), zap.Int("objects", p.Objects))
+			a.log.Info("removed old backups", zap.Int("backups", len(p.Backups)), zap.Int("objects", p.Objects))
 		}
 	}
 	a.record(ctx, &a.target.Status)

@@ -51,7 +51,7 @@ const (
 
 // The reasons for which the keeper cancels a backup.
 var (
-	errDeposed     = errors.New("this node does not make the backups any more")
+	errDeposed     = errors.New("this node no longer runs the scheduled backups")
 	errUnscheduled = errors.New("the schedule was turned off or moved")
 )
 

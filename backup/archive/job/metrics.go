@@ -19,14 +19,14 @@ func NewMetrics(r prometheus.Registerer) *Metrics {
 	}
 	m := &Metrics{
 		success: gauge("pontoon_backup_last_success_timestamp_seconds",
-			"When the last successful backup to a location began."),
+			"Start time of the last successful backup to a location."),
 		late: gauge("pontoon_backup_late_seconds",
-			"For how long a scheduled backup to a location has been due; 0: it is not."),
-		interval: gauge("pontoon_backup_interval_seconds", "Time between two scheduled backups to a location."),
-		failed:   gauge("pontoon_backup_failed", "1 if the last backup to a location with a schedule failed."),
+			"Time by which the scheduled backup to a location is overdue, or 0."),
+		interval: gauge("pontoon_backup_interval_seconds", "Interval between scheduled backups to a location."),
+		failed:   gauge("pontoon_backup_failed", "Whether the last backup to a scheduled location failed (1) or not (0)."),
 		bytes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "pontoon_backup_bytes_total",
-			Help: "Size of the backups that were made, by kind: full or increment.",
+			Help: "Total size of completed backups, by kind: full or increment.",
 		}, []string{"kind"}),
 	}
 	r.MustRegister(m.success, m.late, m.interval, m.failed, m.bytes)

@@ -45,11 +45,11 @@ type Schedule struct {
 func (s *Schedule) Check() error {
 	switch {
 	case s.Every < 10*time.Second:
-		return fmt.Errorf("--every: %v is too short; at least 10s", s.Every)
+		return fmt.Errorf("invalid --every %v: expected at least 10s", s.Every)
 	case s.Full < s.Every:
-		return fmt.Errorf("--full: %v is shorter than --every (%v)", s.Full, s.Every)
+		return fmt.Errorf("invalid --full %v: expected at least --every (%v)", s.Full, s.Every)
 	case s.Keep != 0 && s.Keep < s.Every:
-		return fmt.Errorf("--keep: %v is shorter than --every (%v)", s.Keep, s.Every)
+		return fmt.Errorf("invalid --keep %v: expected at least --every (%v)", s.Keep, s.Every)
 	}
 	_, err := archive.ParseRecipients(s.Recipients) // includes a trial encryption
 	return err
@@ -171,7 +171,7 @@ func RequestSetting(location string, r *Request) *pontoonpb.SettingRecord {
 func encode(v any) []byte {
 	data, err := json.Marshal(v)
 	if err != nil {
-		panic("job: a setting without a JSON form: " + err.Error()) // times of the year 10000 only
+		panic("job: failed to encode a setting as JSON: " + err.Error()) // times of the year 10000 only
 	}
 	return data
 }

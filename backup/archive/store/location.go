@@ -18,7 +18,7 @@ func Clean(location string) (string, error) {
 	switch {
 	case !isURL && colon && !strings.Contains(word, "/"):
 		// Taken as a directory, s3:/backups would fill a disk of the nodes.
-		return "", fmt.Errorf("%s: write s3://BUCKET/PREFIX, or begin the path of a directory with /",
+		return "", fmt.Errorf("invalid location %s: expected s3://BUCKET/PREFIX or an absolute path",
 			location)
 	case isURL && scheme == "s3":
 		b, err := parseBucket(location)
@@ -31,11 +31,11 @@ func Clean(location string) (string, error) {
 			location = strings.TrimPrefix(rest, "localhost")
 		}
 	case isURL:
-		return "", fmt.Errorf("%s: backups go to a directory or to s3://BUCKET/PREFIX, not to %s://",
+		return "", fmt.Errorf("invalid location %s: expected a directory or s3://BUCKET/PREFIX, not %s://",
 			location, scheme)
 	}
 	if location == "" {
-		return "", errors.New("name a directory, or s3://BUCKET/PREFIX")
+		return "", errors.New("missing backup location: expected a directory or s3://BUCKET/PREFIX")
 	}
 	return filepath.Abs(location)
 }
@@ -71,12 +71,12 @@ func parseBucket(location string) (b bucketURL, err error) {
 	u, err := url.Parse(location)
 	switch {
 	case err != nil:
-		return b, fmt.Errorf("%s is not a URL: %w", location, err)
+		return b, fmt.Errorf("invalid URL %s: %w", location, err)
 	case u.User != nil:
 		return b, errors.New("credentials do not belong in the URL, which every node can read: set " +
 			"AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment of each node")
 	case u.Host == "":
-		return b, fmt.Errorf("%s names no bucket: use s3://BUCKET/PREFIX", location)
+		return b, fmt.Errorf("missing bucket in %s: expected s3://BUCKET/PREFIX", location)
 	}
 	b.name = u.Host
 	if b.prefix = strings.Trim(u.Path, "/"); b.prefix != "" {
@@ -86,7 +86,7 @@ func parseBucket(location string) (b bucketURL, err error) {
 	for name, values := range u.Query() {
 		to, known := parameters[name]
 		if !known {
-			return b, fmt.Errorf("%s: %q is no parameter; expected endpoint, region or credentials",
+			return b, fmt.Errorf("%s: invalid parameter %q: expected endpoint, region or credentials",
 				location, name)
 		}
 		*to = strings.TrimRight(values[0], "/")
@@ -129,7 +129,7 @@ func (b bucketURL) resolveEndpoint() (*url.URL, error) {
 func parseEndpoint(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return nil, fmt.Errorf("the endpoint %q is not a URL such as https://minio.example:9000", text)
+		return nil, fmt.Errorf("invalid endpoint %q: expected a URL such as https://minio.example:9000", text)
 	}
 	defaultPort := ":443"
 	if u.Scheme == "http" {

@@ -68,7 +68,7 @@ func (b *bucket) explain(ctx context.Context, name string, err error) error {
 	case r.Code == minio.NoSuchKey:
 		return fmt.Errorf("%s: %w", at, ErrNotFound)
 	case r.Code == minio.NoSuchBucket:
-		return fmt.Errorf("there is no bucket %s at %s: create it first", b.where.name, b.endpoint)
+		return fmt.Errorf("bucket %s does not exist at %s: create it first", b.where.name, b.endpoint)
 	case denied && b.unsigned():
 		return fmt.Errorf("%s: %w; the request was unsigned; %w", at, err, errNoCredentials)
 	case denied:

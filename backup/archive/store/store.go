@@ -42,8 +42,8 @@ type Object struct {
 
 // The errors that callers treat as answers.
 var (
-	ErrNotFound = errors.New("there is no such object")
-	ErrExists   = errors.New("the object exists")
+	ErrNotFound = errors.New("object not found")
+	ErrExists   = errors.New("object already exists")
 )
 
 // ErrStalled is wrapped by the error of a call that was cancelled because the location made no progress.
@@ -63,7 +63,7 @@ func open(location string, stall time.Duration) (Store, error) {
 		return openBucket(location, stall)
 	}
 	if !filepath.IsAbs(location) {
-		return nil, fmt.Errorf("%s: the path of a directory for backups has to begin with /", location)
+		return nil, fmt.Errorf("invalid backup directory %s: expected an absolute path", location)
 	}
 	return &directory{syscalls{root: filepath.Clean(location), timeout: stall}}, nil
 }

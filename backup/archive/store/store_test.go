@@ -265,15 +265,15 @@ func TestLocations(t *testing.T) {
 		"s3://backups/prod/":             "s3://backups/prod",
 		"/var/backups/":                  "/var/backups",
 		"file:///var/backups":            "/var/backups",
-		"":                               "name a directory",
-		"ftp://host/x":                   "not to ftp://",
-		"s3:/backups/prod":               "write s3://BUCKET/PREFIX",
-		"s3:backups":                     "write s3://BUCKET/PREFIX",
+		"":                               "missing backup location",
+		"ftp://host/x":                   "not ftp://",
+		"s3:/backups/prod":               "expected s3://BUCKET/PREFIX",
+		"s3:backups":                     "expected s3://BUCKET/PREFIX",
 		"./s3:backups/..":                mustAbs("."),
-		"s3:///prod":                     "names no bucket",
+		"s3:///prod":                     "missing bucket",
 		"s3://key:secret@backups/prod":   "AWS_ACCESS_KEY_ID",
-		"s3://backups/?endpint=http://x": `"endpint" is no parameter`,
-		"s3://backups/?endpoint=minio:9": "is not a URL",
+		"s3://backups/?endpint=http://x": `invalid parameter "endpint"`,
+		"s3://backups/?endpoint=minio:9": "expected a URL",
 	} {
 		got, err := store.Clean(location)
 		if err != nil {

@@ -30,7 +30,7 @@ import (
 
 // ErrAnew ends a node that can only join its cluster as a new one. Start it again with the same Config, but
 // with InitialClusterState set to ClusterExisting.
-var ErrAnew = errors.New("the cluster does not have this node any more: it has to join as a new one")
+var ErrAnew = errors.New("this node is no longer a member of the cluster: it must join as a new node")
 
 // SameForAll reports whether the flags are those of all nodes: they say both how to found the cluster and how
 // to join it.
@@ -68,7 +68,7 @@ func (n *Node) mayFoundAlone() error {
 		if len(answers) == 0 {
 			return nil
 		}
-		n.log.Warn("there is a cluster, and it cannot say yet whether this node is a part of it",
+		n.log.Warn("a cluster exists, but cannot confirm yet whether this node is a member",
 			zap.Errors("answers", answers))
 		if !clock.Sleep(parent, time.Second) {
 			return parent.Err()
@@ -144,7 +144,7 @@ func (n *Node) putAside() error {
 	if err != nil {
 		return c.openError(err)
 	}
-	n.log.Warn("this node was removed from the cluster, and joins it as a new one; "+
-		"its old data can be deleted", zap.String("old-data", into))
+	n.log.Warn("this node was removed from the cluster and is rejoining as a new "+
+		"node; its old data can be deleted", zap.String("old-data", into))
 	return n.openData()
 }

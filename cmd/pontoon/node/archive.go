@@ -169,7 +169,7 @@ func (a *archiver) pieceMemory() (bytes int64, pieces int) {
 func (a *archiver) handle(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
 	var t pontoonpb.BackupWrite
 	if err := proto.Unmarshal(payload, &t); err != nil {
-		reply(nil, status.Errorf(codes.InvalidArgument, "malformed request for a piece of a backup: %v", err))
+		reply(nil, status.Errorf(codes.InvalidArgument, "malformed backup piece request: %v", err))
 		return
 	}
 	a.mu.Lock()
@@ -215,7 +215,7 @@ func (a *archiver) write(ctx context.Context, t *pontoonpb.BackupWrite) (p *pont
 	defer g.Done()
 	err = tasks.Protect(func() (err error) { p, err = l.archive.Write(ctx, a.cluster, a.n.log, t); return err })
 	if panicked := (*tasks.PanicError)(nil); errors.As(err, &panicked) {
-		a.n.log.Error("failed to write a piece of a backup", zap.Error(err), tasks.Stack(err))
+		a.n.log.Error("failed to write a backup piece", zap.Error(err), tasks.Stack(err))
 		return nil, status.Errorf(codes.FailedPrecondition, "%s: %v", a.n.cfg.Name, err)
 	}
 	if refused := archive.Refusal(err); refused != nil {

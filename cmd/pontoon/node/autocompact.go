@@ -42,12 +42,12 @@ func ParseAutoCompaction(mode, retention string) (a AutoCompaction, err error) {
 	case err == nil && n >= 0 && n <= int64(100*365*24):
 		a.Period = time.Duration(n) * time.Hour
 	case mode == CompactRevision:
-		return a, invalid("auto-compaction-retention", "%q is no number of revisions", retention).
-			fix("as in 10000")
+		return a, invalid("auto-compaction-retention", "invalid number of revisions %q", retention).
+			fix("expected a number such as 10000")
 	default:
 		if a.Period, err = time.ParseDuration(retention); err != nil || a.Period < 0 {
-			return a, invalid("auto-compaction-retention", "%q is no time", retention).
-				fix("as in 8h or 30m; a number alone is hours")
+			return a, invalid("auto-compaction-retention", "invalid duration %q", retention).
+				fix("expected a duration such as 8h or 30m, or a number of hours")
 		}
 	}
 	return a, nil

@@ -79,7 +79,7 @@ func newBootstrap(c *Config, h *importedHistory) (*Bootstrap, error) {
 	for i, n := range b.Nodes {
 		if j := slices.IndexFunc(b.Nodes[:i], func(o BootstrapNode) bool { return o.ID == n.ID }); j >= 0 {
 			return nil, invalid("initial-cluster", "%s and %s have the same peer URLs", b.Nodes[j].Name, n.Name).
-				fix("give every node its own")
+				fix("give each node its own peer URLs")
 		}
 	}
 	b.ClusterID = clusterID(b.Nodes, c.InitialSplits, h)

@@ -60,7 +60,7 @@ func (n *Node) runCertificates(ctx context.Context) {
 				subject, err = c.Subject.String(), certificateFault(c, now)
 			}
 			if err != nil && warn {
-				n.log.Warn("renew a certificate; a new file is used without a restart",
+				n.log.Warn("certificate needs renewal; the new file is loaded without a restart",
 					zap.String("file", f), zap.String("subject", subject), zap.Error(err))
 			}
 		}
@@ -85,8 +85,8 @@ func newCertificateMetrics(reg prometheus.Registerer) certificateMetrics {
 		return g
 	}
 	return certificateMetrics{
-		expires:  gauge("expires_seconds", "Time until the first certificate in use from the file expires."),
-		lifetime: gauge("lifetime_seconds", "Time for which a certificate was issued."),
+		expires:  gauge("expires_seconds", "Time until the earliest expiry among the certificates in use from the file."),
+		lifetime: gauge("lifetime_seconds", "Total validity period of the certificate."),
 	}
 }
 
@@ -137,11 +137,11 @@ func certificateFault(c *x509.Certificate, now time.Time) error {
 	notice := min(certificateNotice, c.NotAfter.Sub(c.NotBefore)/5)
 	switch at := c.NotAfter.Format(time.RFC3339); {
 	case now.Before(c.NotBefore):
-		return fmt.Errorf("it is not valid before %s: is the clock right?", c.NotBefore.Format(time.RFC3339))
+		return fmt.Errorf("not valid before %s: check the system clock", c.NotBefore.Format(time.RFC3339))
 	case now.After(c.NotAfter):
-		return fmt.Errorf("it has expired at %s, and is refused", at)
+		return fmt.Errorf("expired at %s, and is being rejected", at)
 	case now.After(c.NotAfter.Add(-notice)):
-		return fmt.Errorf("it expires at %s", at)
+		return fmt.Errorf("expires at %s", at)
 	}
 	return nil
 }

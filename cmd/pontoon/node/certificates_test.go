@@ -41,10 +41,10 @@ func TestCertificateFault(t *testing.T) {
 	}{
 		{100 * day, -day, "not valid before"},
 		{100 * day, 79 * day, ""},
-		{100 * day, 81 * day, "it expires at 2026-04-11"},
-		{100 * day, 101 * day, "it has expired"},
+		{100 * day, 81 * day, "expires at 2026-04-11"},
+		{100 * day, 101 * day, "expired at"},
 		{365 * day, 340 * day, ""},
-		{365 * day, 345 * day, "it expires at"},
+		{365 * day, 345 * day, "expires at"},
 	} {
 		got := ""
 		c, err := readCertificate(file(tc.valid))

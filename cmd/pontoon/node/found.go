@@ -106,10 +106,10 @@ func (n *Node) mayFound(ctx context.Context) error {
 		if time.Since(said) >= foundLogEvery {
 			said = time.Now()
 			if data {
-				n.log.Warn("the cluster has data, and only a majority of its nodes can say whether this one is new: start the others",
+				n.log.Warn("the cluster has data, and a quorum is required to confirm that this node is new: start the other nodes",
 					zap.Error(err))
 			} else {
-				n.log.Warn("waiting for nodes of --initial-cluster: if one has data, no new cluster must be founded",
+				n.log.Warn("waiting for the nodes in --initial-cluster before bootstrapping, in case one of them has data",
 					zap.Stringers("silent", silent), zap.Strings("why", reasons(silent)),
 					zap.Duration("at-most", foundTimeout-time.Since(began).Round(time.Second)))
 			}
@@ -150,15 +150,15 @@ func (n *Node) foundWithout(silent []silentNode) error {
 			continue
 		}
 		if tlsFailed(m.why) {
-			return invalid("initial-cluster", "%v is there, may have data, and cannot be asked: %s", m, m.why).
-				fix("see that the peer certificates of both nodes are valid, and that each trusts the CA of the other")
+			return invalid("initial-cluster", "%v is reachable and may have data, but the request to it failed: %s", m, m.why).
+				fix("check that the peer certificates of both nodes are valid, and that each trusts the other's CA")
 		}
 		why = cmp.Or(strings.TrimPrefix(why, "pontoon: "), "another node is starting there")
 		return invalid("initial-cluster", "%v cannot be used: %s", m, why).
 			fix("if this node belongs to a cluster that has data, start it with --join, or with --initial-cluster-state=existing after " +
 				"`etcdctl member add`")
 	}
-	n.log.Warn("founding a cluster without an answer of some nodes", zap.Stringers("silent", silent))
+	n.log.Warn("bootstrapping the cluster without a response from some nodes", zap.Stringers("silent", silent))
 	return nil
 }
 
@@ -190,7 +190,7 @@ func (n *Node) notNew(err error) error {
 			fix("add it with `etcdctl member add` and start it with --initial-cluster-state=existing, or start it with --join")
 	}
 	if !catalog.SaysOtherDisk(why) {
-		return fmt.Errorf("the cluster refuses this node: %s", why)
+		return fmt.Errorf("the cluster rejected this node: %s", why)
 	}
 	return n.alreadyBootstrapped("")
 }
@@ -208,11 +208,11 @@ func (n *Node) alreadyBootstrapped(refusal string) error {
 	err := invalid("data-dir", "%s is empty, but member %s %s has already been bootstrapped "+
 		"with another disk", n.cfg.DataDir, id, name)
 	if n.cfg.SameForAll() {
-		return err.fix("bring its data directory back; or give it up with "+
-			"`pontoon node decommission %s --lost`, and this node joins as a new one", id)
+		return err.fix("restore its data directory; or run `pontoon node "+
+			"decommission %s --lost`, and this node joins as a new one", id)
 	}
 	return err.
-		fix("bring its data directory back; or remove the member with `etcdctl member remove %s`, add it again, "+
+		fix("restore its data directory; or remove the member with `etcdctl member remove %s`, add it again, "+
 			"and start it with --initial-cluster-state=existing", id)
 }
 
@@ -290,7 +290,7 @@ func (n *Node) askAddress(m BootstrapNode) (down bool, why string, final error) 
 	if c.SameForAll() {
 		return false, "", ErrAnew
 	}
-	return false, "", invalid("initial-cluster", "%s at %s is of a cluster that has data (%s)",
+	return false, "", invalid("initial-cluster", "%s at %s belongs to a cluster that has data (%s)",
 		m.Name, m.PeerURLs[0], strings.TrimPrefix(why, "pontoon: ")).
 		fix("to join it, start this node with --join, or with --initial-cluster-state=existing after `etcdctl member add`")
 }

@@ -59,7 +59,7 @@ func loadValue(e *storage.Engine, name string) (id identity, ok bool, err error)
 		return id, false, err
 	}
 	if err := json.Unmarshal(v, &id); err != nil {
-		return id, false, fmt.Errorf("the node's identity cannot be read: %w", err)
+		return id, false, fmt.Errorf("failed to read the node's identity: %w", err)
 	}
 	id.ClusterID ^= id.Layout // see wireID
 	return id, true, nil
@@ -121,7 +121,7 @@ func IdentityOf(c *Config) (ids.NodeID, error) {
 	}
 	id, ok, err := loadIdentity(e)
 	if err == nil && !ok {
-		err = errors.New("the directory does not say which node it is of")
+		err = errors.New("the data directory has no node identity")
 	}
 	return id.Node, errors.Join(err, e.Close())
 }

@@ -63,7 +63,7 @@ func loadImported(e *storage.Engine) (*importedHistory, error) {
 	}
 	h := &importedHistory{}
 	if err := json.Unmarshal(v, h); err != nil {
-		return nil, fmt.Errorf("the record of the import cannot be read: %w", err)
+		return nil, fmt.Errorf("failed to read the import record: %w", err)
 	}
 	return h, nil
 }
@@ -98,8 +98,8 @@ func (h *importedHistory) hash(w io.Writer) {
 // mismatch returns the error for a first start with other flags than the import had.
 func (h *importedHistory) mismatch(c *Config) error {
 	return invalid("initial-cluster", "%s has an import for another cluster", c.DataDir).
-		fix("start with the --name, --initial-cluster, --initial-cluster-token, --initial-splits and " +
-			"--replicas that `pontoon import` had, or remove the directory and import again")
+		fix("start with the same --name, --initial-cluster, --initial-cluster-token, --initial-splits " +
+			"and --replicas as `pontoon import`, or remove the directory and import again")
 }
 
 // initPlacement brings the first state of the placement group to the revision and the floor of the history.
@@ -196,8 +196,8 @@ func importAs(
 	}
 	h := from.Header()
 	if _, err := importedUsers(h.Auth); err != nil {
-		return nil, invalid("import", "the users and roles cannot be taken over: %v", err).
-			fix("leave them out with --without-auth")
+		return nil, invalid("import", "failed to import users and roles: %v", err).
+			fix("skip them with --without-auth")
 	}
 	result, err := restore.Run(ctx, restore.Options{
 		Source: from, Scratch: filepath.Join(c.DataDir, importDir), Splits: c.InitialSplits,
@@ -237,12 +237,12 @@ func (c *Config) CheckImport() error {
 		}
 	}
 	if c.Joins() {
-		return invalid("import", "is for nodes of a new cluster, and this node joins one that has data").
-			fix("leave it out: the node gets its data from the others")
+		return invalid("import", "applies only to a new cluster, but this node is joining one that has data").
+			fix("remove the flag: the node gets its data from its peers")
 	}
 	if c.HasData() {
-		return invalid("data-dir", "%s has data already", c.DataDir).
-			fix("give a directory that is empty or does not exist")
+		return invalid("data-dir", "%s already has data", c.DataDir).
+			fix("use a directory that is empty or does not exist")
 	}
 	if c.hasEtcd() {
 		return invalid("data-dir", "%s has the data of an etcd member", c.DataDir).

@@ -77,7 +77,7 @@ func TestImportThenStart(t *testing.T) {
 			t.Error("there are no data")
 		}
 		_, err := Import(t.Context(), m.cfg, pastOf{revision: 40}, nil)
-		wantError(t, err, "has data already")
+		wantError(t, err, "already has data")
 		good := *m.cfg
 		m.cfg.InitialClusterToken = "another"
 		wantError(t, m.startError(), "has an import for another cluster")
@@ -225,7 +225,7 @@ func TestImportDamagedUsers(t *testing.T) {
 	saved := savedUsers(t)
 	saved.Users[0].Value = []byte("?")
 	_, err := Import(t.Context(), m.cfg, pastOf{revision: 40, auth: saved}, nil)
-	wantError(t, err, `user "root" is damaged; leave them out with --without-auth`)
+	wantError(t, err, `user "root" is corrupt; skip them with --without-auth`)
 }
 
 // TestImportRefused: a node that joins gets its data from the cluster.
@@ -234,7 +234,7 @@ func TestImportRefused(t *testing.T) {
 	c.FS = vfs.NewMem()
 	c.InitialClusterState = ClusterExisting
 	_, err := Import(t.Context(), c, pastOf{revision: 40}, nil)
-	wantError(t, err, "joins one that has data")
+	wantError(t, err, "is joining one that has data")
 	c.InitialClusterState = ClusterNew
 	if err := c.FS.MkdirAll("data/member/wal", 0o700); err != nil {
 		t.Fatal(err)

@@ -92,14 +92,14 @@ func (n *Node) introduce() (identity, error) {
 		}
 		if time.Since(said) >= foundLogEvery {
 			said = time.Now()
-			n.log.Warn("waiting for a node of the cluster that this one is to join", zap.Error(last))
+			n.log.Warn("waiting for a cluster member to accept the join request", zap.Error(last))
 		}
 		if !clock.Sleep(ctx, 500*time.Millisecond) {
-			err := invalid("join", "nobody introduces this node to the cluster: %v", cmp.Or(rejected, last))
+			err := invalid("join", "failed to join the cluster: %v", cmp.Or(rejected, last))
 			if rejected != nil {
 				return identity{}, err.fix("use a node's certificate; the log of the other node says why it was rejected")
 			}
-			return identity{}, err.fix("name the peer address of a node that runs")
+			return identity{}, err.fix("use the peer address of a running node")
 		}
 	}
 }
@@ -202,7 +202,7 @@ func (n *Node) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pon
 			case err != nil && i >= 0:
 				return n.introduction(ctx, nodes[i], nodes)
 			case err != nil:
-				return nil, status.Error(codes.Unavailable, "pontoon: the cluster has no majority just now")
+				return nil, status.Error(codes.Unavailable, "pontoon: the cluster currently has no quorum")
 			}
 			continue
 		}
@@ -218,7 +218,7 @@ func (n *Node) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pon
 			return nil, err
 		}
 	}
-	return nil, status.Error(codes.Unavailable, "pontoon: the node was entered, but is not seen yet")
+	return nil, status.Error(codes.Unavailable, "pontoon: the node was added, but is not visible yet")
 }
 
 // hasDataText is part of the refusal of a node without data, if its address belongs to a member that has
@@ -276,7 +276,7 @@ func (n *Node) placementNodes(ctx context.Context) (out []ids.NodeID, err error)
 		return nil, err
 	}
 	if d == nil {
-		return nil, status.Error(codes.Unavailable, "pontoon: the directory does not say where the placement group is")
+		return nil, status.Error(codes.Unavailable, "pontoon: the location of the placement group is not known yet")
 	}
 	for _, r := range d.Replicas {
 		if !r.Learner {

@@ -96,13 +96,13 @@ func (g GRPC) control(_, _ string, conn syscall.RawConn) error {
 }
 
 func listenError(flag string, u url.URL, err error) error {
-	e := invalid(flag, "cannot listen on %s: %v", u.String(), err)
+	e := invalid(flag, "failed to listen on %s: %v", u.String(), err)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		e.Problem = fmt.Sprintf("%s is in use", u.Host+u.Path)
-		return e.fix("stop what listens there (another pontoon or etcd?) or choose another port")
+		return e.fix("stop the process that uses it (another pontoon or etcd?) or choose another port")
 	case errors.Is(err, syscall.EACCES):
-		return e.fix("choose a port above 1023 or run with the right to bind it")
+		return e.fix("choose a port above 1023, or run with permission to bind it")
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		return e.fix("use an address of this machine, or 0.0.0.0")
 	}
@@ -144,8 +144,8 @@ func (c *Config) PrepareTLS(logger *zap.Logger) error {
 				return err
 			}
 			if _, err := t.info.ServerConfig(); err != nil {
-				return invalid(prefix+"cert-file", "TLS cannot be set up: %v", err).
-					fix("name files that this process can read and that fit each other")
+				return invalid(prefix+"cert-file", "failed to set up TLS: %v", err).
+					fix("check that the files are readable and match each other")
 			}
 			continue
 		}
@@ -161,7 +161,7 @@ func (c *Config) PrepareTLS(logger *zap.Logger) error {
 		}
 		made, err := tlsinfo.SelfCert(logger, c.TLSDir()+"/"+t.flag, hosts, c.SelfSignedYears)
 		if err != nil {
-			return invalid(t.flag, "cannot make a certificate: %v", err).fix("name certificate files instead")
+			return invalid(t.flag, "failed to generate a certificate: %v", err).fix("provide certificate files instead")
 		}
 		t.info.CertFile, t.info.KeyFile = made.CertFile, made.KeyFile
 		t.info.ClientCertFile, t.info.ClientKeyFile = made.ClientCertFile, made.ClientKeyFile

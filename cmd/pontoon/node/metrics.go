@@ -12,7 +12,7 @@ import (
 func NewRegistry(version string) *prometheus.Registry {
 	reg := prometheus.NewRegistry()
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "pontoon_build_info", Help: "1, with the version of this program.",
+		Name: "pontoon_build_info", Help: "Always 1, labeled with the version of the binary.",
 		ConstLabels: prometheus.Labels{"version": version},
 	})
 	build.Set(1)

@@ -36,7 +36,7 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 	if err := n.setPeerTLS(&cfg, secure); err != nil && secure {
 		return nil, fmt.Errorf("peer TLS: %w", err)
 	} else if err != nil {
-		n.log.Warn("nodes with https:// peer URLs cannot be reached", zap.Error(err))
+		n.log.Warn("nodes with https:// peer URLs are unreachable", zap.Error(err))
 	}
 	if secureURL(c.AdvertisePeerURLs[0]) == secure { // else the URLs of other nodes may be as wrong
 		cfg.Secure = p.Secure
@@ -74,7 +74,7 @@ func refusal(reason string) error {
 	if catalog.SaysRemoved(reason) {
 		return ErrRemoved
 	}
-	return fmt.Errorf("the cluster refuses this node: %s", strings.TrimPrefix(reason, "pontoon: "))
+	return fmt.Errorf("the cluster rejected this node: %s", strings.TrimPrefix(reason, "pontoon: "))
 }
 
 // otherClusterText is part of the reason with which a node of another cluster refuses this one.

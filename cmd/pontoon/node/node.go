@@ -94,7 +94,7 @@ type Node struct {
 
 // ErrRemoved ends a node that was removed from its cluster, and every later start on its data directory. It
 // does not mean a failure.
-var ErrRemoved = errors.New("this node was removed from the cluster; to have it back as a new one, start it with an empty --data-dir and --join")
+var ErrRemoved = errors.New("this node was removed from the cluster; to rejoin as a new node, start it with an empty --data-dir and --join")
 
 // New opens the data directory and creates the node's services. At the first start it also creates the
 // directory. Nothing runs yet.
@@ -159,7 +159,7 @@ func (n *Node) fail(err error) {
 // stands ends a node that makes no progress any more. Other nodes lead its ranges by then, and its clients
 // have to move to them as well.
 func (n *Node) stands(err error) {
-	n.fail(fmt.Errorf("this node can do nothing any more and ends: %w; look after its disk, then start it again", err))
+	n.fail(fmt.Errorf("the node is exiting after a fatal error: %w; check its disk, then restart it", err))
 }
 
 // label separates the metrics of the placement group from those of the other groups.
@@ -447,7 +447,7 @@ func (n *Node) runRegistration(ctx context.Context) {
 			return
 		case time.Since(said) > 10*time.Second:
 			said = time.Now()
-			n.log.Warn("waiting for the cluster: is a majority of the placement nodes running?", zap.Error(err))
+			n.log.Warn("waiting for the cluster: check that a quorum of the placement nodes is running", zap.Error(err))
 		}
 		if !clock.Sleep(ctx, 20*time.Millisecond) {
 			return
@@ -564,7 +564,7 @@ func (n *Node) close() error {
 		n.agent.HandOver()
 		release, cancel := context.WithTimeout(context.Background(), 2*n.cfg.ElectionTimeout)
 		if err := n.client.Release(release); err != nil {
-			n.log.Warn("the sequencer could not be released; its successor skips some revisions", zap.Error(err))
+			n.log.Warn("failed to release the sequencer; its successor will skip some revisions", zap.Error(err))
 		}
 		cancel()
 	}

@@ -206,8 +206,8 @@ func (n *Node) clearUnfounded(b *Bootstrap) error {
 		}
 		for _, s := range states {
 			if !untouched(&s) {
-				return invalid("data-dir", "%s has replicas of ranges, and does not say which node they are of: a part of it is missing",
-					n.cfg.DataDir).fix("bring the whole directory back, or start with an empty one and replace the member")
+				return invalid("data-dir", "%s has range replicas but no node identity: a part of it is missing",
+					n.cfg.DataDir).fix("restore the whole directory, or start with an empty one and replace the member")
 			}
 			remains = true
 		}
@@ -218,14 +218,14 @@ func (n *Node) clearUnfounded(b *Bootstrap) error {
 	if ok && b != nil && draft.ClusterID == b.ClusterID && draft.Layout == b.layout && draft.Node == b.Self {
 		return nil
 	}
-	n.log.Info("clearing away what an earlier start did not finish", zap.String("data-dir", n.cfg.DataDir))
+	n.log.Info("cleaning up after an interrupted start", zap.String("data-dir", n.cfg.DataDir))
 	if err := errors.Join(n.data.Close(), n.placementEngine.Close()); err != nil {
 		return err
 	}
 	n.data, n.placementEngine = nil, nil
 	disk := n.cfg.disk()
 	if err := errors.Join(disk.RemoveAll(n.cfg.PlacementDir()), disk.RemoveAll(n.cfg.EngineDir())); err != nil {
-		return fmt.Errorf("clear %s: %w", n.cfg.DataDir, err)
+		return fmt.Errorf("failed to clear %s: %w", n.cfg.DataDir, err)
 	}
 	if err := n.openData(); err != nil {
 		return err
@@ -270,9 +270,9 @@ func (c *Config) openError(err error) error {
 	if locked := new(storage.LockedError); errors.As(err, &locked) {
 		err = locked.Cause
 	}
-	return invalid("data-dir", "%s cannot be written by this process, which runs as user %d: %v",
+	return invalid("data-dir", "%s is not writable by this process, which runs as user %d: %v",
 		c.DataDir, os.Getuid(), err).
-		fix("give the directory to that user with chown -R, and see that its disk is not mounted read-only")
+		fix("change its owner with chown -R, and check that its disk is not mounted read-only")
 }
 
 func (c *Config) disk() vfs.FS {
@@ -318,7 +318,7 @@ func (c *Config) checkBootstrapping() *ConfigError {
 func (c *Config) checkDataDir() error {
 	names, err := c.disk().List(c.DataDir)
 	if info, found := c.disk().Stat(c.DataDir); found == nil && !info.IsDir() {
-		return invalid("data-dir", "%s is a file", c.DataDir).fix("name a directory")
+		return invalid("data-dir", "%s is a file", c.DataDir).fix("use a directory")
 	}
 	if err != nil {
 		// The directory does not exist yet. If it cannot be created, the engine reports that.
@@ -335,11 +335,11 @@ func (c *Config) checkDataDir() error {
 	case has(engineDir):
 		return nil
 	case has(placementDir):
-		return invalid("data-dir", "%s has placement/ and no data/: a part of it is missing", c.DataDir).
-			fix("bring the whole directory back, or start with an empty one and replace the member")
+		return invalid("data-dir", "%s has placement/ but no data/: a part of it is missing", c.DataDir).
+			fix("restore the whole directory, or start with an empty one and replace the member")
 	case has(etcdDir) && !c.hasEtcd():
 		return invalid("data-dir", "%s has the data of an etcd member, but no member/snap/db to migrate", c.DataDir).
-			fix("bring the whole directory back, or move member/ away to start without its data")
+			fix("restore the whole directory, or move member/ away to start without its data")
 	}
 	return nil
 }
@@ -357,6 +357,6 @@ func (n *Node) checkPlacementDir() error {
 	if len(names) > 0 {
 		return nil
 	}
-	return invalid("data-dir", "%s has data/ and no placement/: a part of it is missing", n.cfg.DataDir).
-		fix("bring the whole directory back, or start with an empty one and replace the member")
+	return invalid("data-dir", "%s has data/ but no placement/: a part of it is missing", n.cfg.DataDir).
+		fix("restore the whole directory, or start with an empty one and replace the member")
 }

@@ -13,9 +13,9 @@ import (
 // say that it is locked.
 func TestOpenError(t *testing.T) {
 	for cause, want := range map[syscall.Errno]string{
-		syscall.EACCES: "cannot be written",
-		syscall.EPERM:  "cannot be written",
-		syscall.EROFS:  "cannot be written",
+		syscall.EACCES: "is not writable",
+		syscall.EPERM:  "is not writable",
+		syscall.EROFS:  "is not writable",
 		syscall.EAGAIN: "in use by another process",
 	} {
 		c := &Config{DataDir: "n1"}

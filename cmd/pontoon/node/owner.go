@@ -72,7 +72,7 @@ func (f *front) listenOwner(path string) {
 		}
 	}
 	if err != nil {
-		f.n.log.Info("there is no socket for the owner of the data directory", zap.Error(err))
+		f.n.log.Info("failed to create the admin socket for the owner of the data directory", zap.Error(err))
 		return
 	}
 	f.serve(guard.OwnerListener(l), f.server.Serve)

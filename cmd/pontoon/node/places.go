@@ -53,7 +53,7 @@ type lookup func(ctx context.Context, network, host string) ([]netip.Addr, error
 // are the same place.
 func (c *Config) advertises(urls []string, resolve lookup) error {
 	if len(urls) != len(c.AdvertisePeerURLs) {
-		return errors.New("their number differs")
+		return errors.New("the number of URLs differs")
 	}
 	parent := c.Context
 	if parent == nil {
@@ -79,7 +79,7 @@ func (c *Config) advertises(urls []string, resolve lookup) error {
 			return err
 		}
 		if i < 0 {
-			return fmt.Errorf("%s is another place", s)
+			return fmt.Errorf("%s is a different address", s)
 		}
 		rest = slices.Delete(rest, i, i+1)
 	}
@@ -122,7 +122,7 @@ func addresses(ctx context.Context, resolve lookup, host string) ([]netip.Addr, 
 			if errors.As(err, &dns) {
 				err = errors.New(dns.Err)
 			}
-			return nil, fmt.Errorf("%s has no address: %w", host, err)
+			return nil, fmt.Errorf("failed to resolve %s: %w", host, err)
 		}
 	}
 }

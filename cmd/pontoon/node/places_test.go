@@ -32,11 +32,11 @@ func TestAdvertises(t *testing.T) {
 		{"http://127.0.0.1:1", "http://localhost:1", ""},
 		{"http://mapped:1", "http://10.0.0.1:1", ""},
 		{"http://10.0.0.1:1,http://127.0.0.1:2", "http://localhost:2,http://n1.local:1", ""},
-		{"http://10.0.0.1:1", "http://10.0.0.1:2", "another place"},
-		{"http://10.0.0.1:1", "https://10.0.0.1:1", "another place"},
-		{"http://10.0.0.1:1", "http://10.0.0.2:1", "another place"},
+		{"http://10.0.0.1:1", "http://10.0.0.1:2", "a different address"},
+		{"http://10.0.0.1:1", "https://10.0.0.1:1", "a different address"},
+		{"http://10.0.0.1:1", "http://10.0.0.2:1", "a different address"},
 		{"http://10.0.0.1:1,http://10.0.0.1:2", "http://10.0.0.1:1", "number"},
-		{"http://unknown:1", "http://10.0.0.1:1", "unknown has no address: no such host"},
+		{"http://unknown:1", "http://10.0.0.1:1", "failed to resolve unknown: no such host"},
 	} {
 		us, err := ParseURLs("x", tc.advertised)
 		if err != nil {

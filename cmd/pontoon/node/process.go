@@ -44,16 +44,16 @@ func (p process) Log(r *pontoonpb.NodeLogRequest) (*pontoonpb.NodeLogResponse, e
 	if r.Level != "" {
 		level, err := zapcore.ParseLevel(r.Level)
 		if err != nil || level > zapcore.ErrorLevel {
-			return nil, fmt.Errorf("the log level %q is none; use debug, info, warn or error", r.Level)
+			return nil, fmt.Errorf("invalid log level %q: expected debug, info, warn or error", r.Level)
 		}
 		d := time.Duration(r.ForMs) * time.Millisecond
 		if d <= 0 || d > logForMax {
-			return nil, fmt.Errorf("the log level can change for up to %v, not for %v", logForMax, d)
+			return nil, fmt.Errorf("invalid log level duration: expected at most %v, got %v", logForMax, d)
 		}
 		if err := lines.SetFor(level, d); err != nil {
 			return nil, err
 		}
-		p.n.log.Warn("an operator has changed the log level",
+		p.n.log.Warn("log level changed by an operator",
 			zap.Stringer("to", level), zap.Duration("for", d))
 	}
 	now, usual, left := lines.State()
@@ -77,22 +77,22 @@ func at(make func() ([]byte, error)) func(context.Context) ([]byte, error) {
 func (p process) parts() []part {
 	n := p.n
 	all := []part{
-		{"goroutines.txt", "where its goroutines are", at(bundle.Goroutines)},
-		{"heap.pprof", "its memory in use, for go tool pprof", at(bundle.Heap)},
-		{"cpu.pprof", "5 s of its CPUs, for go tool pprof", bundle.CPU},
-		{"limits.txt", "limits of its kernel and container", at(func() ([]byte, error) {
+		{"goroutines.txt", "goroutine stack traces", at(bundle.Goroutines)},
+		{"heap.pprof", "heap profile, for go tool pprof", at(bundle.Heap)},
+		{"cpu.pprof", "5s CPU profile, for go tool pprof", bundle.CPU},
+		{"limits.txt", "kernel and container limits", at(func() ([]byte, error) {
 			return bundle.Limits(n.cfg.DataDir), nil
 		})},
-		{"engine.txt", "levels of its storage engines", at(n.engineText)},
+		{"engine.txt", "storage engine levels", at(n.engineText)},
 		{"metrics.txt", "its metrics", at(n.metricsText)},
 	}
 	if lines := n.cfg.Lines; lines != nil {
 		last := at(func() ([]byte, error) { return lines.Last(), nil })
-		all = append(all, part{"log.json", "the last lines of its log", last})
+		all = append(all, part{"log.json", "recent log lines", last})
 	}
 	if settings := n.cfg.Settings; settings != nil {
 		given := at(func() ([]byte, error) { return settings(), nil })
-		all = append(all, part{"settings.txt", "the settings that it was started with", given})
+		all = append(all, part{"settings.txt", "startup configuration", given})
 	}
 	return all
 }
@@ -110,7 +110,7 @@ func (p process) Part(ctx context.Context, name string) ([]byte, error) {
 			return part.make(ctx)
 		}
 	}
-	return nil, fmt.Errorf("there is no part %q of a debug bundle", name)
+	return nil, fmt.Errorf("unknown debug bundle part %q", name)
 }
 
 func (n *Node) engineText() ([]byte, error) {

@@ -46,7 +46,7 @@ func (n *Node) awaitFirstReplicas(ctx context.Context) error {
 	_, ok := n.members.AwaitPending(ctx, n.id.Node, func(p *pontoonpb.PlanReply) bool {
 		if p.GetPending() > 0 && time.Since(logged) >= foundLogEvery {
 			logged = time.Now()
-			n.log.Warn("this new member serves clients once it holds its replicas",
+			n.log.Warn("this new member will serve clients once it has received its replicas",
 				zap.Uint32("pending-ranges", p.GetPending()), zap.String("reason", p.GetPendingReason()))
 		}
 		// A leader that has not applied the registration yet does not count this member.

@@ -44,7 +44,7 @@ func (n *Node) restart(id identity) error {
 		case m.ID == id.Node:
 			last = m.PeerURLs
 		case m.Name == c.Name && c.Name != id.Name && membership.SameURLs(m.PeerURLs, flags):
-			return invalid("data-dir", "%s belongs to member %v %s, and the flags are those of %s", c.DataDir, id.Node, id.Name, c.Name).
+			return invalid("data-dir", "%s belongs to member %v %s, but the flags are for %s", c.DataDir, id.Node, id.Name, c.Name).
 				fix("give each node its own directory")
 		}
 	}
@@ -87,10 +87,10 @@ func (n *Node) register(ctx context.Context) error {
 		labels = keepJoined(labels, m.Labels)
 		if m.Incarnation > n.incarnation || m.Incarnation == n.incarnation && !n.registered {
 			return status.Errorf(codes.FailedPrecondition, "pontoon: %s is an old copy of the data directory of member %v %s, which has run %d times since: "+
-				"bring the newest one back, or replace the member", n.cfg.DataDir, n.id.Node, n.id.Name, m.Incarnation-n.incarnation+1)
+				"restore the latest copy, or replace the member", n.cfg.DataDir, n.id.Node, n.id.Name, m.Incarnation-n.incarnation+1)
 		}
 		if !n.moved && len(m.PeerURLs) > 0 && !membership.SameURLs(m.PeerURLs, n.address.get()) {
-			n.log.Info("the cluster knows this node by another address than --initial-advertise-peer-urls, which counts",
+			n.log.Info("this node is registered with another address, which takes precedence over --initial-advertise-peer-urls",
 				zap.Strings("peer-urls", m.PeerURLs))
 			n.address.set(m.PeerURLs)
 		}

@@ -106,7 +106,7 @@ func TestRestartOnAnothersData(t *testing.T) {
 		ms[2].stop()
 		ms[1].stop()
 		ms[1].cfg.FS, ms[1].cfg.DataDir = ms[2].cfg.FS, ms[2].cfg.DataDir
-		if _, err := New(*ms[1].cfg); err == nil || !strings.Contains(err.Error(), "and the flags are those of n2") {
+		if _, err := New(*ms[1].cfg); err == nil || !strings.Contains(err.Error(), "but the flags are for n2") {
 			t.Error(err)
 		}
 	})

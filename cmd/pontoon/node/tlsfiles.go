@@ -17,11 +17,11 @@ func checkTLSFiles(prefix string, info *tlsinfo.TLSInfo) error {
 		flag := prefix + "trusted-ca-file"
 		text, err := os.ReadFile(info.TrustedCAFile)
 		if err != nil {
-			return invalid(flag, "%v", err).fix("name a file that this process can read")
+			return invalid(flag, "%v", err).fix("check that the file exists and is readable")
 		}
 		if !x509.NewCertPool().AppendCertsFromPEM(text) {
 			return invalid(flag, "%s has no certificate", info.TrustedCAFile).
-				fix("name a file with the certificates of the authority, in PEM")
+				fix("use a file with the CA certificates in PEM format")
 		}
 		if cas, err = tlsserve.ParseCertificates(text); err != nil {
 			return invalid(flag, "%s: %v", info.TrustedCAFile, err).fix("repair or remove that certificate")
@@ -34,7 +34,7 @@ func checkTLSFiles(prefix string, info *tlsinfo.TLSInfo) error {
 		}
 		text, err := os.ReadFile(info.CRLFile)
 		if err != nil {
-			return invalid(flag, "%v", err).fix("name a file that this process can read")
+			return invalid(flag, "%v", err).fix("check that the file exists and is readable")
 		}
 		if bytes.HasPrefix(text, []byte("-----BEGIN")) {
 			return invalid(flag, "%s is in PEM", info.CRLFile).

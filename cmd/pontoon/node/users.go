@@ -15,7 +15,7 @@ import (
 func newUsers(n *Node) *authcache.Cache {
 	warning := ""
 	if n.cfg.openPeerPort() {
-		warning = "auth is on, but whatever reaches the peer port needs no password: " + openPeerPortRemedy
+		warning = "auth is enabled, but the peer port requires no authentication: " + openPeerPortRemedy
 	}
 	return authcache.New(n.client, n.log, warning)
 }
@@ -37,7 +37,7 @@ func (n *Node) auth() (*router.Auth, error) {
 	}
 	t.Node = n.cfg.Name
 	t.Ahead = func(node string, by time.Duration) {
-		n.log.Warn("a token is refused, because another node's clock is ahead: set the clocks right",
+		n.log.Warn("rejected a token because another node's clock is ahead; synchronize the clocks",
 			zap.String("node", node), zap.Duration("ahead", by))
 	}
 	return &router.Auth{Store: n.users, Tokens: t, Passwords: auth.NewPasswords(int(n.cfg.BcryptCost))}, nil

@@ -1,4 +1,4 @@
-# kubeadm's keys and data directory belong to root, as whom etcd's image runs.
+# kubeadm's keys and data directory belong to root, because etcd's image runs as root.
 spec:
   securityContext:
     runAsUser: 0

@@ -4,7 +4,7 @@ metadata:
   name: pontoon
   labels: {app.kubernetes.io/name: pontoon}
 spec:
-  # One, however many pods there are: a range has three replicas, on any of them.
+  # Always 1, regardless of the number of pods: a range's three replicas can be on any of them.
   maxUnavailable: 1
   # A pod that is not ready must not keep its machine from being drained.
   unhealthyPodEvictionPolicy: AlwaysAllow

@@ -8,7 +8,7 @@ spec:
     matchLabels: {app.kubernetes.io/name: pontoon}
   policyTypes: [Ingress]
   ingress:
-  # The peer port gives access to all data, without users and passwords.
+  # The peer port gives access to all data without authentication.
   - from:
     - podSelector:
         matchLabels: {app.kubernetes.io/name: pontoon}
@@ -22,7 +22,7 @@ spec:
         matchLabels: {pontoon-client: "true"}
     ports:
     - {port: client}
-  # Metrics have no data of clients.
+  # Metrics contain no client data.
   - from:
     - namespaceSelector: {}
     ports:

@@ -9,7 +9,7 @@ spec:
   ports:
   - {name: client, port: 2379, targetPort: client}
 ---
-# Gives each pod a name of its own, such as pontoon-0.pontoon-peers.
+# Gives each pod a stable DNS name, such as pontoon-0.pontoon-peers.
 apiVersion: v1
 kind: Service
 metadata:
@@ -17,7 +17,7 @@ metadata:
   labels: {app.kubernetes.io/name: pontoon}
 spec:
   clusterIP: None
-  # Pods get ready only when they have found each other.
+  # Pods must resolve each other before they can become ready.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: pontoon}
   ports:

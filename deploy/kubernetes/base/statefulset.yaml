@@ -6,9 +6,9 @@ metadata:
 spec:
   replicas: 3
   serviceName: pontoon-peers
-  # The first pod gets ready only together with others, so it must not be waited for.
+  # The first pod cannot become ready without quorum, so pods must start in parallel.
   podManagementPolicy: Parallel
-  # If the set is scaled down before its nodes were decommissioned, their data are still needed.
+  # If the set is scaled down before its nodes were decommissioned, their data is still needed.
   persistentVolumeClaimRetentionPolicy: {whenScaled: Retain, whenDeleted: Retain}
   selector:
     matchLabels: {app.kubernetes.io/name: pontoon}
@@ -19,19 +19,19 @@ spec:
       # Otherwise a Service named pontoon sets PONTOON_PORT and others, which look like settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # The time to hand over leaders.
+      # Time to transfer leadership before shutdown.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
         runAsGroup: 65532
-        # The volume belongs to this group. Without the policy, each start would go through all files.
+        # The volume belongs to this group. Without the policy, every start would change the ownership of all files.
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
-          # With two pods on a machine, its failure could take the majority.
+          # With two pods on one machine, a single failure could cause quorum loss.
           requiredDuringSchedulingIgnoredDuringExecution:
           - topologyKey: kubernetes.io/hostname
             labelSelector:
@@ -60,7 +60,7 @@ spec:
         - {name: PONTOON_NAME, value: $(POD_NAME)}
         - {name: PONTOON_DATA_DIR, value: /var/lib/pontoon}
         - {name: PONTOON_NODE_LABELS, value: zone=$(ZONE)}
-        # These pods found the cluster. All others join it, and so does a pod whose node was decommissioned.
+        # These pods bootstrap the cluster. All others join it, and so does a pod whose node was decommissioned.
         # The list stays the same when the set is scaled.
         - name: PONTOON_INITIAL_CLUSTER
           value: >-
@@ -79,7 +79,7 @@ spec:
         - {name: client, containerPort: 2379}
         - {name: peer, containerPort: 2380}
         - {name: metrics, containerPort: 2381}
-        # Ten minutes to find the other pods.
+        # Allow ten minutes to reach the other pods.
         startupProbe:
           httpGet: {path: /livez, port: metrics}
           periodSeconds: 5
@@ -96,8 +96,8 @@ spec:
           timeoutSeconds: 5
           failureThreshold: 1
         resources:
-          # Equal, so that other pods cannot take what the node counts on. Without a limit on the CPU, it is
-          # never stopped in the middle of a heartbeat.
+          # The memory request equals the limit, so other pods cannot take it. There is no CPU limit, so the node is
+          # never throttled in the middle of a heartbeat.
           requests: {cpu: "1", memory: 2Gi}
           limits: {memory: 2Gi}
         securityContext:

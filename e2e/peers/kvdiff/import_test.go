@@ -143,7 +143,7 @@ func TestImportDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	dir := etcd.Config().Dir
-	if _, err := etcdimport.OpenEtcd(t.Context(), dir, etcdimport.EtcdOptions{}); err == nil || !strings.Contains(err.Error(), "is running") {
+	if _, err := etcdimport.OpenEtcd(t.Context(), dir, etcdimport.EtcdOptions{}); err == nil || !strings.Contains(err.Error(), "in use by a running etcd") {
 		t.Errorf("a running etcd: %v", err)
 	}
 	etcd.Close()

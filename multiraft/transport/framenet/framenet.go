@@ -67,8 +67,8 @@ func (c *Conn) Receive(limit int) ([]byte, error) {
 	}
 	length := binary.BigEndian.Uint32(head)
 	if uint64(length) > uint64(limit) {
-		return nil, fmt.Errorf("a frame of %d bytes is announced, and at most %d are allowed here; "+
-			"if the other side is a node, run releases that work together", length, limit)
+		return nil, fmt.Errorf("frame of %d bytes exceeds the limit of %d; if the peer is a node, "+
+			"run compatible releases", length, limit)
 	}
 	n := int(length)
 	if Head+n <= c.r.Size() { // without clearing memory first
@@ -91,7 +91,7 @@ func (c *Conn) meet() error {
 	for _, n := range []int{1, len(Preface)} { // a server of HTTP may send less than a preface, and wait
 		b, err := c.r.Peek(n)
 		if !strings.HasPrefix(Preface, string(b)) {
-			return errors.New("the other side does not send plain frames")
+			return errors.New("the peer does not send plain frames")
 		}
 		if err != nil {
 			return ended(err, len(b))
@@ -108,13 +108,13 @@ func ended(err error, got int) error {
 	case !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF):
 		return err
 	case got > 0:
-		return errors.New("the connection ended within a frame")
+		return errors.New("connection closed in the middle of a frame")
 	}
 	return ErrClosed
 }
 
 // ErrClosed is the error of Receive after the last frame.
-var ErrClosed = errors.New("the other side has closed the connection")
+var ErrClosed = errors.New("connection closed by the peer")
 
 // Offered reads the first byte of an accepted connection without TLS, and reports whether plain frames
 // follow. The connection that it returns still has that byte.

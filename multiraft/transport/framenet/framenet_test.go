@@ -52,7 +52,7 @@ func TestFrames(t *testing.T) {
 				t.Errorf("%s: frame %d of %d bytes came as %d others", name, i, n, len(got[i]))
 			}
 		}
-		if _, err := in.Receive(1); err == nil || !strings.Contains(err.Error(), "closed the connection") {
+		if _, err := in.Receive(1); err == nil || !strings.Contains(err.Error(), "closed by the peer") {
 			t.Errorf("%s: after the last frame: %v", name, err)
 		}
 	}
@@ -77,17 +77,17 @@ func (f writerFunc) Write(b []byte) (int, error) { return f(b) }
 // frame that is too long.
 func TestBadInput(t *testing.T) {
 	for _, c := range []struct{ name, input, want string }{
-		{"nothing", "", "closed the connection"},
+		{"nothing", "", "closed by the peer"},
 		{"HTTP/2", "\x00\x00\x0c\x04\x00", "does not send plain frames"},
 		{"HTTP/1", "HTTP/1.1 400 Bad Request\r\n\r\n", "does not send plain frames"},
 		{"another version", "frames of Pontoon, 2\r\n\r\n", "does not send plain frames"},
-		{"half a preface", Preface[:7], "within a frame"},
-		{"too long", Preface + "\x00\x01\x00\x01", "a frame of 65537 bytes is announced, and at most 65536"},
-		{"far too long", Preface + "\xff\xff\xff\xff", "a frame of 4294967295 bytes"},
-		{"half a head", Preface + "\x00\x00", "within a frame"},
-		{"half a short frame", Preface + "\x00\x00\x00\x05abc", "within a frame"},
-		{"half a long frame", Preface + "\x00\x00\xff\xff" + strings.Repeat("x", 0xfffe), "within a frame"},
-		{"a long frame without content", Preface + "\x00\x00\xff\xff", "within a frame"},
+		{"half a preface", Preface[:7], "in the middle of a frame"},
+		{"too long", Preface + "\x00\x01\x00\x01", "frame of 65537 bytes exceeds the limit of 65536"},
+		{"far too long", Preface + "\xff\xff\xff\xff", "frame of 4294967295 bytes"},
+		{"half a head", Preface + "\x00\x00", "in the middle of a frame"},
+		{"half a short frame", Preface + "\x00\x00\x00\x05abc", "in the middle of a frame"},
+		{"half a long frame", Preface + "\x00\x00\xff\xff" + strings.Repeat("x", 0xfffe), "in the middle of a frame"},
+		{"a long frame without content", Preface + "\x00\x00\xff\xff", "in the middle of a frame"},
 	} {
 		in := New(wire{Reader: strings.NewReader(c.input)})
 		if _, err := in.Receive(1 << 16); err == nil || !strings.Contains(err.Error(), c.want) {

@@ -22,7 +22,7 @@ import (
 
 var (
 	errRestarted   = errors.New("the node was restarted")
-	errDialTimeout = errors.New("connecting took too long")
+	errDialTimeout = errors.New("timed out while connecting")
 )
 
 // refusal is a reason for a refused connection that only an operator can resolve.
@@ -60,13 +60,13 @@ func (l *link) connect() (*stream, error) {
 			l.closeStream(s) // it has carried nothing but hellos
 			s, err = l.open(addr, l.dialPlain)
 		} else {
-			l.p.t.log.Warn("plain frames do not get through to a node, so gRPC carries them, which takes more "+
-				"CPU; let proxies between the nodes forward TCP as it is", zap.Stringer("node", l.p.id))
+			l.p.t.log.Warn("plain frames do not reach a node; falling back to gRPC, which uses more CPU: "+
+				"configure proxies between nodes for TCP passthrough", zap.Stringer("node", l.p.id))
 		}
 	}
 	if err != nil {
 		l.asThis = !l.asThis
-		return nil, fmt.Errorf("connecting to %s: %w", addr, err)
+		return nil, fmt.Errorf("failed to connect to %s: %w", addr, err)
 	}
 	return s, nil
 }
@@ -179,7 +179,7 @@ func (l *link) shakeHands(s *stream) error {
 	}
 	h := f.hello
 	if h == nil {
-		return errors.New("the answer does not begin with a hello")
+		return errors.New("the response does not begin with a hello")
 	}
 	if s.plain {
 		l.plainTries = 0
@@ -189,7 +189,7 @@ func (l *link) shakeHands(s *stream) error {
 		return &refusal{fmt.Sprintf("node %v: %s", l.p.id, h.GetRefused())}
 	}
 	if reason := t.judge(h, l.p.id); reason != "" {
-		l.p.logRefusal("this node refuses another one", reason)
+		l.p.logRefusal("rejected a connection from a peer", reason)
 		_ = sendHello(s, t.hello(l.p.id, l.class, reason)) // for the other node's log
 		_ = s.receive(&f)                                  // until it has read this and closed, or time is up
 		return &refusal{reason}
@@ -242,10 +242,10 @@ func (t *Transport) judge(h *pontoonpb.Hello, want ids.NodeID) string {
 			"else correct the peer address that leads from one to the other",
 			from, h.GetClusterId(), t.cfg.Self, t.cfg.ClusterID)
 	case from == 0 || from == t.cfg.Self || (want != 0 && from != want):
-		return fmt.Sprintf("the address of node %v is answered by node %v; correct its --initial-advertise-peer-urls",
+		return fmt.Sprintf("the address of node %v leads to node %v; correct its --initial-advertise-peer-urls",
 			want, from)
 	case to != t.cfg.Self:
-		return fmt.Sprintf("node %v looked for node %v and met node %v; correct --initial-advertise-peer-urls of node %v",
+		return fmt.Sprintf("node %v dialed node %v but reached node %v; correct --initial-advertise-peer-urls of node %v",
 			from, to, t.cfg.Self, to)
 	}
 	if err := t.cfg.CheckPeer(from, h.GetDiskId()); err != nil {

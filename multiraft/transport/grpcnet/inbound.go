@@ -125,7 +125,7 @@ func (in *inbound) noteHeard() {
 // does this itself.
 func (in *inbound) checkLiveness(now int64) {
 	if silent := now - in.heard.Load(); in.plain && silent > 3*in.t.idlePing() {
-		in.kill(fmt.Sprintf("nothing heard for %v", time.Duration(silent).Round(time.Millisecond)))
+		in.kill(fmt.Sprintf("no data received for %v", time.Duration(silent).Round(time.Millisecond)))
 	}
 }
 
@@ -146,9 +146,9 @@ func (in *inbound) shakeHands(f *inFrame) error {
 			p = t.peer(from)
 		}
 		if p != nil {
-			p.logRefusal("this node refuses another one", reason)
+			p.logRefusal("rejected a connection from a peer", reason)
 		} else {
-			t.log.Error("this node refuses another one", zap.Stringer("node", from), zap.String("reason", reason))
+			t.log.Error("rejected a connection from a peer", zap.Stringer("node", from), zap.String("reason", reason))
 		}
 		_ = sendHello(in.stream, t.hello(from, in.class, reason)) // only for the other node's log
 		return &refusal{reason}
@@ -192,12 +192,12 @@ type replier struct {
 
 func (r *replier) reply(payload []byte, err error) {
 	if r.used.Swap(true) {
-		r.in.t.log.DPanic("a call was answered twice", zap.Stringer("node", r.in.p.id))
+		r.in.t.log.DPanic("duplicate response to a call", zap.Stringer("node", r.in.p.id))
 		return
 	}
 	out := outReply{id: r.id, payload: payload}
 	if err == nil && len(payload) > transport.MaxPayload {
-		err = status.Errorf(codes.ResourceExhausted, "the answer is too large to send: %d bytes, at most %d",
+		err = status.Errorf(codes.ResourceExhausted, "the response is too large to send: %d bytes, at most %d",
 			len(payload), transport.MaxPayload)
 	}
 	if err != nil {
@@ -210,7 +210,7 @@ func (r *replier) reply(payload []byte, err error) {
 func marshalError(err error) []byte {
 	b, merr := proto.Marshal(wire.ErrorToProto(err))
 	if merr != nil || len(b) > transport.MaxPayload { // text that is not UTF-8, or too many descriptors
-		b, _ = proto.Marshal(wire.ErrorToProto(errors.New("an error that cannot be sent")))
+		b, _ = proto.Marshal(wire.ErrorToProto(errors.New("failed to encode the error")))
 	}
 	return b
 }
@@ -232,7 +232,7 @@ func (in *inbound) queue(r outReply) {
 	full := in.mu.replyBytes > in.t.cfg.ReplyQueueBytes && in.mu.replies.Len()+in.mu.large.Len() > 1
 	in.mu.Unlock()
 	if full {
-		in.kill(fmt.Sprintf("more than %d bytes of answers wait for the node", in.t.cfg.ReplyQueueBytes))
+		in.kill(fmt.Sprintf("more than %d bytes of responses are queued for the node", in.t.cfg.ReplyQueueBytes))
 	}
 	in.signal()
 }
@@ -253,7 +253,7 @@ func (in *inbound) send() error {
 	case <-in.ctx.Done():
 		return context.Cause(in.ctx)
 	case <-timer.C:
-		return errors.New("no hello came")
+		return errors.New("no hello received")
 	}
 	stats := &in.p.stats[in.class]
 	var rs []outReply

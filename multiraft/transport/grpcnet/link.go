@@ -99,7 +99,7 @@ func (l *link) run() {
 			if l.p.t.ctx.Err() != nil {
 				return
 			}
-			l.p.t.log.Info("stream to a node broke", zap.Stringer("node", l.p.id), zap.Stringer("class", l.class),
+			l.p.t.log.Info("lost the stream to a peer", zap.Stringer("node", l.p.id), zap.Stringer("class", l.class),
 				zap.Error(err))
 			if time.Since(since) > steadyAfter {
 				backoff = 0
@@ -399,7 +399,7 @@ func (l *link) checkLiveness(now int64) {
 		limit *= bulkTimeoutFactor
 	}
 	if pinged != 0 && waited > limit {
-		s.cancel(fmt.Errorf("nothing heard for %v", time.Duration(silence).Round(time.Millisecond)))
+		s.cancel(fmt.Errorf("no data received for %v", time.Duration(silence).Round(time.Millisecond)))
 		return
 	}
 	l.ping.Store(true)

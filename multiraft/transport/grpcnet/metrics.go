@@ -53,11 +53,11 @@ func newEtcdMetrics() etcdMetrics {
 		sent:     desc("sent_bytes_total", "Bytes sent to a node.", "To"),
 		received: desc("received_bytes_total", "Bytes received from a node.", "From"),
 		failures: desc("sent_failures_total",
-			"Raft messages to a node that were dropped, failed attempts to connect, and broken connections.",
+			"Dropped Raft messages, failed connection attempts and broken connections to a node.",
 			"To"),
 		roundTrips: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "etcd_network_peer_round_trip_time_seconds",
-			Help:    "Round trips to a node, one each second.",
+			Help:    "Round-trip time to a node, sampled every second.",
 			Buckets: prometheus.ExponentialBuckets(0.0001, 2, 16), // etcd's
 		}, []string{"To"}),
 	}
@@ -69,17 +69,17 @@ func newMetrics(t *Transport) *metrics {
 	}
 	return &metrics{
 		t:             t,
-		frames:        desc("frames_total", "Frames exchanged with a node, pings among them.", "class", "direction"),
-		messages:      desc("messages_total", "Messages in these frames.", "class", "direction"),
-		bytes:         desc("bytes_total", "Bytes of these frames.", "class", "direction"),
-		dropped:       desc("raft_dropped_total", "Raft messages dropped for want of a connection or room."),
+		frames:        desc("frames_total", "Frames exchanged with a node, including pings.", "class", "direction"),
+		messages:      desc("messages_total", "Messages exchanged with a node.", "class", "direction"),
+		bytes:         desc("bytes_total", "Bytes of the frames exchanged with a node.", "class", "direction"),
+		dropped:       desc("raft_dropped_total", "Raft messages dropped because there was no connection or the queue was full."),
 		dials:         desc("connects_total", "Attempts to connect to a node.", "class"),
-		breaks:        desc("breaks_total", "Outgoing streams to a node that broke.", "class"),
-		queueMessages: desc("queue_messages", "Messages that wait to be sent to a node.", "class"),
-		queueBytes:    desc("queue_bytes", "Bytes that wait to be sent to a node.", "class"),
-		inFlight:      desc("calls_in_flight", "Calls that wait for a node's answer.", "class"),
-		alive:         desc("alive", "1 if the node was heard within the liveness timeout."),
-		streams:       desc("streams", "Streams to a node, by frames or grpc.", "class", "protocol"),
+		breaks:        desc("breaks_total", "Outgoing streams to a node that failed.", "class"),
+		queueMessages: desc("queue_messages", "Messages queued for a node.", "class"),
+		queueBytes:    desc("queue_bytes", "Bytes queued for a node.", "class"),
+		inFlight:      desc("calls_in_flight", "Calls waiting for a node's response.", "class"),
+		alive:         desc("alive", "Whether the node has responded within the liveness timeout."),
+		streams:       desc("streams", "Streams to a node, by protocol: frames or grpc.", "class", "protocol"),
 		etcd:          newEtcdMetrics(),
 	}
 }

@@ -133,7 +133,7 @@ func (p *peer) dropInbound(in *inbound) {
 
 // refusedUs reports that the other node has refused a stream.
 func (p *peer) refusedUs(reason string) {
-	if p.logRefusal("another node refuses this one", reason) && p.t.cfg.OnRefused != nil {
+	if p.logRefusal("connection rejected by a peer", reason) && p.t.cfg.OnRefused != nil {
 		p.t.finisher.Do(func() { p.t.cfg.OnRefused(p.id, reason) })
 	}
 }
@@ -192,10 +192,10 @@ func (p *peer) checkLiveness(now int64) {
 		return
 	}
 	if !down {
-		p.t.log.Info("node is heard again", zap.Stringer("node", p.id))
+		p.t.log.Info("node is reachable again", zap.Stringer("node", p.id))
 		return
 	}
-	p.t.log.Warn("node is silent", zap.Stringer("node", p.id), zap.Duration("for", time.Duration(now-heard)))
+	p.t.log.Warn("node is silent; marking it unreachable", zap.Stringer("node", p.id), zap.Duration("for", time.Duration(now-heard)))
 	for _, f := range p.t.onDown {
 		p.t.finisher.Do(func() { f(p.id) })
 	}

@@ -89,7 +89,7 @@ func (l *link) dialPlain(s *stream, addr string) error {
 			return err
 		}
 		if secure.ConnectionState().NegotiatedProtocol != framenet.Protocol {
-			return errors.New("the other side does not know plain frames")
+			return errors.New("the peer does not support plain frames")
 		}
 		conn = secure
 	}
@@ -166,7 +166,7 @@ func (p *port) serve(raw, conn net.Conn) {
 	err := p.t.accept(p.t.ctx, newPlainFrames(conn), true)
 	_ = raw.Close() // also ends the reader and the sender
 	if p.t.ctx.Err() == nil && !errors.Is(err, framenet.ErrClosed) {
-		p.log.Info("closed a connection from another node",
+		p.log.Info("closed a peer connection",
 			zap.Stringer("remote-addr", raw.RemoteAddr()), zap.Error(err))
 	}
 }

@@ -170,7 +170,7 @@ func TestProxyForHTTP(t *testing.T) {
 	if plain(d, 2, calls.Calls) {
 		t.Error("plain frames went through")
 	}
-	if log.FilterMessageSnippet("plain frames do not get through").Len() == 0 {
+	if log.FilterMessageSnippet("plain frames do not reach").Len() == 0 {
 		t.Error("the log does not say that gRPC is used")
 	}
 }
@@ -239,9 +239,9 @@ func TestFrameTooLong(t *testing.T) {
 		t.Errorf("the connection ended with %v", err)
 	}
 	until(t, "the log says why", func() bool {
-		for _, l := range log.FilterMessage("closed a connection from another node").All() {
+		for _, l := range log.FilterMessage("closed a peer connection").All() {
 			why, _ := l.ContextMap()["error"].(string)
-			if strings.Contains(why, "a frame of 16777217 bytes") {
+			if strings.Contains(why, "frame of 16777217 bytes") {
 				return true
 			}
 		}

@@ -87,7 +87,7 @@ func (t *Transport) Start() error {
 	}
 	t.wg.Go(func() {
 		if err := t.server.Serve(t.cfg.Listener); err != nil && t.ctx.Err() == nil {
-			t.log.Error("the listener for other nodes failed; restart this node", zap.Error(err))
+			t.log.Error("the peer listener failed; restart this node", zap.Error(err))
 		}
 	})
 	t.wg.Go(t.watchLiveness)

@@ -26,7 +26,7 @@ import (
 // needPlacement returns the interface to placement, or an error that says why there is none.
 func (s *Service) needPlacement() (PlacementAdmin, error) {
 	if s.deps.Placement == nil {
-		return nil, status.Error(codes.Unimplemented, "pontoon: steering the cluster is not supported by this version")
+		return nil, status.Error(codes.Unimplemented, "pontoon: cluster changes are not supported by this version")
 	}
 	return s.deps.Placement, nil
 }
@@ -122,14 +122,14 @@ func (s *Service) RangeMerge(
 		return nil, adminError(ctx, err)
 	}
 	if bytes.Equal(left.Span.End, ids.SystemSpan.End) || bytes.Equal(left.Span.End, ids.UserSpace.End) {
-		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: range %d is the last of its space: it has no neighbour to absorb", left.ID)
+		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: range %d is the last of its keyspace: it has no right neighbour to merge with", left.ID)
 	}
 	right, err := s.rangeAt(ctx, left.Span.End)
 	if err != nil {
 		return nil, adminError(ctx, err)
 	}
 	if r.Other != 0 && r.Other != uint64(right.ID) {
-		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: the right neighbour of range %d is %d now, not %d: look again",
+		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: the right neighbour of range %d is now %d, not %d: check the ranges and retry",
 			left.ID, right.ID, r.Other)
 	}
 	if r.Preview {
@@ -201,7 +201,7 @@ func (s *Service) RangeMove(
 		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: range %d has no replica on node %x", d.ID, r.From)
 	}
 	if rep, ok := d.On(ids.NodeID(r.To)); r.To == 0 || ok && !rep.Learner {
-		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: range %d has a replica on node %x already", d.ID, r.To)
+		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: range %d already has a replica on node %x", d.ID, r.To)
 	}
 	after := *d
 	after.Replicas = slices.DeleteFunc(slices.Clone(d.Replicas), func(rep ids.ReplicaDesc) bool {
@@ -242,7 +242,7 @@ func (s *Service) NodeState(ctx context.Context, r *pontoonpb.SetNodeState) (*po
 			for _, d := range ds {
 				if _, ok := d.On(node); ok {
 					return nil, status.Errorf(codes.FailedPrecondition,
-						"pontoon: node %v lives, and range %d has a replica there: decommission it first", node, d.ID)
+						"pontoon: node %v is live and has a replica of range %d: decommission it first", node, d.ID)
 				}
 			}
 		}
@@ -415,13 +415,13 @@ func adminError(ctx context.Context, err error) error {
 	var ambiguous *ids.AmbiguousError
 	switch {
 	case errors.As(err, &ambiguous):
-		return status.Errorf(codes.Unknown, "pontoon: nobody knows whether it was done: %v; look before you ask again", err)
+		return status.Errorf(codes.Unknown, "pontoon: the outcome is unknown: %v; check the cluster before you retry", err)
 	case rangeclient.IsStatus(err):
 		return rangeclient.Safe(err)
 	case rangeclient.IsContext(err):
-		return status.Error(codes.DeadlineExceeded, "pontoon: no answer in time")
+		return status.Error(codes.DeadlineExceeded, "pontoon: request timed out")
 	case ctx.Err() != nil:
-		return status.Errorf(codes.DeadlineExceeded, "pontoon: no answer in time: %v", err)
+		return status.Errorf(codes.DeadlineExceeded, "pontoon: request timed out: %v", err)
 	}
 	return rangeclient.Safe(status.Errorf(codes.Unavailable, "pontoon: %v", err))
 }

@@ -37,7 +37,7 @@ func (s *Service) RangeCheck(
 	ctx context.Context, r *pontoonpb.RangeCheckRequest,
 ) (*pontoonpb.RangeCheckResponse, error) {
 	if r.RangeId == uint64(ids.PlacementRange) {
-		return nil, status.Error(codes.InvalidArgument, "pontoon: the placement group has no ranges' keys: it cannot be checked this way")
+		return nil, status.Error(codes.InvalidArgument, "pontoon: the placement group holds no keys, so it cannot be checked")
 	}
 	timeout := checkTimeout
 	if r.Slowly {
@@ -113,7 +113,7 @@ func (s *Service) checkRange(ctx context.Context, d *ids.Descriptor, slowly bool
 		case a.err != nil:
 			h.Error = whyNoAnswer(a.err)
 		case a.resp.GetHash() == nil:
-			h.Error = "the node does not know what a hash is: it runs an older version"
+			h.Error = "the node runs an older version that does not support hashing"
 		default:
 			h.Hash, h.Error = a.resp.Hash.Hash, a.resp.Hash.Error
 		}
@@ -157,20 +157,20 @@ func (s *Service) removeOdd(ctx context.Context, resp *pontoonpb.RangeCheckRespo
 			odd = append(odd, r)
 		}
 	}
-	s.deps.Logger.Error("the replicas of a range differ", zap.Stringer("range", d), zap.Uint64("index", resp.Index), zap.Any("replicas", resp.Replicas))
+	s.deps.Logger.Error("range replicas are inconsistent", zap.Stringer("range", d), zap.Uint64("index", resp.Index), zap.Any("replicas", resp.Replicas))
 	var said []string
 	if err := s.alarm(ctx, d.ID, odd); err != nil {
-		said = append(said, fmt.Sprintf("the alarm could not be raised: %v", err))
+		said = append(said, fmt.Sprintf("failed to raise the alarm: %v", err))
 	}
 	if len(odd) == 0 {
-		return strings.Join(append(said, "no value has a majority: find the node that had trouble with its disk or memory, and move its replica away (pontoon range move)"), "; ")
+		return strings.Join(append(said, "no hash has a majority: find the node with disk or memory faults, and move its replica away (pontoon range move)"), "; ")
 	}
 	for _, r := range odd {
 		name := s.nodeName(ctx, ids.NodeID(r.Node))
 		if err := s.replace(ctx, d, r); err != nil {
-			said = append(said, fmt.Sprintf("replica %d on node %s is fenced, but still there: %v", r.Replica, name, err))
+			said = append(said, fmt.Sprintf("replica %d on node %s is fenced, but not removed yet: %v", r.Replica, name, err))
 		} else {
-			said = append(said, fmt.Sprintf("replica %d on node %s is removed; placement adds another", r.Replica, name))
+			said = append(said, fmt.Sprintf("replica %d on node %s was removed, and will be replaced automatically", r.Replica, name))
 		}
 	}
 	return strings.Join(said, "; ")
@@ -190,7 +190,7 @@ func (s *Service) replace(ctx context.Context, d *ids.Descriptor, odd *pontoonpb
 		RangeId: uint64(d.ID), Replica: odd.Replica, Fence: true,
 	}}, func(_ *pontoonpb.NodeStatusResponse, err error) { fenced <- err })
 	if err := <-fenced; err != nil {
-		return fmt.Errorf("it could not be fenced: %w", err)
+		return fmt.Errorf("failed to fence it: %w", err)
 	}
 	var last error // the context's own errors say less
 	err := rangeclient.Retry(ctx, rangeclient.Always, func(int) error {
@@ -227,7 +227,7 @@ func (s *Service) recover(ctx context.Context, resp *pontoonpb.RangeCheckRespons
 		err = s.deps.Placement.PutSetting(ctx, name, nil)
 	}
 	if err != nil {
-		s.deps.Logger.Info("an alarm could not be taken back", zap.Uint64("range", resp.Range.Id), zap.Error(err))
+		s.deps.Logger.Info("failed to clear an alarm", zap.Uint64("range", resp.Range.Id), zap.Error(err))
 	}
 }
 
@@ -290,7 +290,7 @@ func (s *Service) nodeHash(ctx context.Context, q *pontoonpb.HashQuery) *pontoon
 	case err != nil:
 		resp.Hash.Error = err.Error()
 	case uint64(replica) != q.Replica:
-		resp.Hash.Error = "another replica has taken its place"
+		resp.Hash.Error = "the replica has been replaced"
 	}
 	return resp
 }

@@ -26,7 +26,7 @@ func (s *Service) Keys(ctx context.Context, r *pontoonpb.KeysRequest) (*pontoonp
 		return nil, err
 	}
 	if !bytes.HasPrefix(r.After, r.Prefix) && len(r.After) > 0 {
-		return nil, status.Errorf(codes.InvalidArgument, "pontoon: after is %q, which is not below %q",
+		return nil, status.Errorf(codes.InvalidArgument, "pontoon: invalid after %q: expected a key under %q",
 			r.After, r.Prefix)
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)

@@ -66,7 +66,7 @@ func (s *Service) Overview(
 		resp = o.OverviewAlone()
 		name := s.nodeName(ctx, s.deps.Node)
 		resp.Errors = append(resp.Errors,
-			"no leader of placement answers: this is what "+name+" knows itself")
+			"the placement leader is unreachable; showing only what "+name+" knows")
 	}
 	h := s.deps.Header()
 	resp.ClusterId, resp.Revision, resp.Node = h.ClusterId, h.Revision, h.MemberId
@@ -103,11 +103,11 @@ func (s *Service) Ranges(
 }
 
 var errNoOverviews = status.Error(codes.Unimplemented,
-	"pontoon: an overview of the cluster is not supported by this version")
+	"pontoon: the cluster overview is not supported by this version")
 
 // errEarlierLeader has the code by which the command line knows that it has to ask in another way.
 var errEarlierLeader = status.Error(codes.Unimplemented,
-	"pontoon: the placement leader runs an earlier release, which makes no overviews: upgrade all nodes")
+	"pontoon: the placement leader runs an earlier release without the cluster overview: upgrade all nodes")
 
 // final reports whether an error is the placement leader's answer. A leader of an earlier release does
 // not know these calls.

@@ -29,9 +29,9 @@ func spanText(d *pontoonpb.Descriptor) string {
 func saySplit(resp *pontoonpb.RangeChangeResponse, key []byte, preview bool) {
 	switch d := resp.Before[0]; {
 	case len(resp.After) == 1:
-		say(resp, "Range %d begins at %q already.", d.Id, key)
+		say(resp, "Range %d already starts at %q.", d.Id, key)
 	case preview:
-		say(resp, "Range %d, %s, is to be cut at %q.", d.Id, spanText(d), key)
+		say(resp, "Range %d, %s, will be split at %q.", d.Id, spanText(d), key)
 	default:
 		sayHolds(resp, resp.After[len(resp.After)-1])
 	}
@@ -47,7 +47,7 @@ func sayMerge(resp *pontoonpb.RangeChangeResponse, preview bool) {
 		return
 	}
 	left, right := resp.Before[0], resp.Before[1]
-	say(resp, "Range %d, %s, is to absorb range %d, %s.", left.Id, spanText(left), right.Id, spanText(right))
+	say(resp, "Range %d, %s, will be merged with range %d, %s.", left.Id, spanText(left), right.Id, spanText(right))
 }
 
 // sayTransfer asks the replicas which of them leads.
@@ -57,11 +57,11 @@ func (s *Service) sayTransfer(ctx context.Context, resp *pontoonpb.RangeChangeRe
 	name := s.nodeName(ctx, to)
 	switch leader := ids.NodeID(infos[0].Leader); leader {
 	case to:
-		say(resp, "%s leads range %d already.", name, d.ID)
+		say(resp, "%s already leads range %d.", name, d.ID)
 	case 0:
-		say(resp, "%s is to lead range %d, which has no leader.", name, d.ID)
+		say(resp, "%s will lead range %d, which has no leader.", name, d.ID)
 	default:
-		say(resp, "%s is to lead range %d instead of %s.", name, d.ID, s.nodeName(ctx, leader))
+		say(resp, "%s will lead range %d instead of %s.", name, d.ID, s.nodeName(ctx, leader))
 	}
 }
 
@@ -71,12 +71,12 @@ func (s *Service) sayMove(
 	r *pontoonpb.RangeMoveRequest,
 ) {
 	if resp.Job != 0 {
-		say(resp, "Job %d does it; see pontoon job show %d.", resp.Job, resp.Job)
+		say(resp, "Started job %d; see pontoon job show %d.", resp.Job, resp.Job)
 		return
 	}
-	say(resp, "The replica of range %d on %s is to move to %s.", r.RangeId,
+	say(resp, "The replica of range %d on %s will move to %s.", r.RangeId,
 		s.nodeName(ctx, ids.NodeID(r.From)), s.nodeName(ctx, ids.NodeID(r.To)))
-	say(resp, "Failures that the range survives: %s now, %s afterwards.", s.spareText(resp.Before[0]),
+	say(resp, "Failures tolerated by the range: %s now, %s afterwards.", s.spareText(resp.Before[0]),
 		s.spareText(resp.After[0]))
 }
 

@@ -29,7 +29,7 @@ func (s *Service) NodeLog(
 	ctx context.Context, r *pontoonpb.NodeLogRequest,
 ) (*pontoonpb.NodeLogResponse, error) {
 	if r.Level != "" && r.ForMs <= 0 {
-		return nil, status.Error(codes.InvalidArgument, "pontoon: for how long? set for_ms")
+		return nil, status.Error(codes.InvalidArgument, "pontoon: missing duration: set for_ms")
 	}
 	resp, err := s.askOne(ctx, ids.NodeID(r.Node), nodeTimeout, &pontoonpb.NodeStatusRequest{Log: r})
 	if err == nil && resp.Log == nil {
@@ -49,7 +49,7 @@ func (s *Service) NodeDebug(
 	return resp.GetDebug(), err
 }
 
-var errNotKnown = status.Error(codes.Unimplemented, "pontoon: this node is too old for that; upgrade it")
+var errNotKnown = status.Error(codes.Unimplemented, "pontoon: this node's release does not support the request; upgrade it")
 
 // askOne asks one node, and waits for its answer. Node 0 is this one.
 func (s *Service) askOne(
@@ -93,7 +93,7 @@ func (s *Service) nodeProcess(
 	var err error
 	switch {
 	case p == nil:
-		out.Refused = "the program that this node runs in tells nothing of its process"
+		out.Refused = "the program that embeds this node provides no process information"
 	case req.Log != nil:
 		out.Log, err = p.Log(req.Log)
 	case req.Debug.Part == "":

@@ -149,7 +149,7 @@ func (s *Service) unanswered(ctx context.Context, failed map[ids.NodeID]error) (
 	for node, err := range failed {
 		line := fmt.Sprintf("node %s %s", s.nodeName(ctx, node), whyNoAnswer(err))
 		if d := silent[node].Round(time.Second); d > 0 {
-			line += fmt.Sprintf(", silent for %v", d)
+			line += fmt.Sprintf(", last seen %v ago", d)
 		}
 		lines = append(lines, line)
 	}
@@ -174,11 +174,11 @@ func whyNoAnswer(err error) string {
 	var typed *ids.UnavailableError
 	switch {
 	case errors.As(err, &typed):
-		return "does not answer: it is " + typed.Reason
+		return "is not responding: it is " + typed.Reason
 	case rangeclient.IsContext(err):
-		return "has not answered in time"
+		return "did not respond in time"
 	case rangeclient.IsStatus(err):
-		return "answers with an error: " + status.Convert(err).Message()
+		return "returned an error: " + status.Convert(err).Message()
 	}
 	return "cannot be reached"
 }

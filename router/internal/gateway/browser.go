@@ -134,7 +134,7 @@ func ParseOrigin(s string) (string, error) {
 	}
 	u, err := url.Parse(strings.ToLower(strings.TrimSuffix(s, "/")))
 	if err != nil || u.Scheme == "" || u.Host == "" || u.Path != "" || u.RawQuery != "" || u.User != nil {
-		return "", fmt.Errorf("%q is not the origin of a web site; write it as https://host:port, or * for all", s)
+		return "", fmt.Errorf("invalid origin %q: expected https://host:port, or * for all", s)
 	}
 	if u.Scheme == "http" && u.Port() == "80" || u.Scheme == "https" && u.Port() == "443" {
 		u.Host = strings.TrimSuffix(u.Host, ":"+u.Port()) // browsers leave it out

@@ -12,8 +12,8 @@ import (
 // TooLarge is the error for an answer that can never fit.
 func TooLarge(bytes, most int64) error {
 	return status.Errorf(codes.ResourceExhausted,
-		"pontoon: the answer takes %d MiB or more, and this node has %d MiB for one: "+
-			"ask for parts with a limit, use RangeStream, or raise --memory-limit",
+		"pontoon: the response needs %d MiB or more, but this node allows %d MiB per "+
+			"response: paginate with a limit, use RangeStream, or raise --memory-limit",
 		bytes>>20, most>>20)
 }
 

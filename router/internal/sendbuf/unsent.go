@@ -299,7 +299,7 @@ func (u *Tracker) Relieve(ctx context.Context) {
 			}
 		}
 		if worst != nil {
-			u.log.Warn("a connection is closed: its client takes no answers, and others wait for the memory",
+			u.log.Warn("closed a connection whose client is not reading responses, to free memory for others",
 				zap.Stringer("remote-addr", worst.RemoteAddr()), zap.Int64("bytes", most))
 			_ = worst.Close()
 		}

@@ -129,7 +129,7 @@ func open(p Paths) (*Dir, *etcdfile.File, error) {
 	return d, db, nil
 }
 
-var errInUse = errors.New("an etcd is running on it")
+var errInUse = errors.New("the file is in use by a running etcd")
 
 func (d *Dir) readPosition() (db *etcdfile.File, err error) {
 	if etcdfile.InUse(d.file) {

@@ -47,7 +47,7 @@ func LoadUsers(saved etcdfile.Auth) (*auth.State, error) {
 	for _, r := range saved.Users {
 		m := &authpb.User{}
 		if proto.Unmarshal(r.Value, m) != nil || string(m.GetName()) != string(r.Key) {
-			return nil, fmt.Errorf("user %.100q is damaged", r.Key)
+			return nil, fmt.Errorf("user %.100q is corrupt", r.Key)
 		}
 		users = append(users, m)
 	}
@@ -55,7 +55,7 @@ func LoadUsers(saved etcdfile.Auth) (*auth.State, error) {
 	for _, r := range saved.Roles {
 		m := &authpb.Role{}
 		if proto.Unmarshal(r.Value, m) != nil || string(m.GetName()) != string(r.Key) {
-			return nil, fmt.Errorf("role %.100q is damaged", r.Key)
+			return nil, fmt.Errorf("role %.100q is corrupt", r.Key)
 		}
 		roles = append(roles, m)
 	}

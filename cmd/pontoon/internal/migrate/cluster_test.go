@@ -216,7 +216,7 @@ func TestChangedMemberDir(t *testing.T) {
 	}
 
 	check(t, os.Rename(filepath.Join(m.Dir, "data"), filepath.Join(m.Dir, "lost")))
-	wantRejection(t, m, "has placement/ and no data/")
+	wantRejection(t, m, "has placement/ but no data/")
 	check(t, os.Rename(filepath.Join(m.Dir, "lost"), filepath.Join(m.Dir, "data")))
 
 	history{stored: 3, logged: 1}.write(t, m, ms) // etcd has run again

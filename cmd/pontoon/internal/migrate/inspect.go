@@ -106,7 +106,7 @@ func Inspect(dataDir string, p etcddir.Paths, hasData bool) (bool, error) {
 		return false, fmt.Errorf("%s has etcd's data in member/ and Pontoon's in pontoon/; to keep Pontoon's, "+
 			"use --data-dir %s; to migrate etcd's, move pontoon/ away", dataDir, nested)
 	case !hasData && known != nil && *known == now && exists(vfs.Default, filepath.Join(dataDir, PlacementDir)):
-		return false, fmt.Errorf("%s has placement/ and no data/; bring data/ back, or move placement/ away to start "+
+		return false, fmt.Errorf("%s has placement/ but no data/; restore data/, or move placement/ away to start "+
 			"over from the etcd member/ that was imported earlier", dataDir)
 	case !hasData:
 		return true, nil

@@ -26,7 +26,7 @@ func (r *run) checkGaps(gaps []ids.Span) error {
 	for _, gap := range gaps {
 		if !slices.ContainsFunc(r.abandoned, func(s ids.Span) bool { return s.Covers(gap) }) {
 			return refuse("no replica of %s is reachable: start a node that has one, or pass --recreate-empty "+
-				"to give up these keys permanently", keynames.Range(gap))
+				"to discard these keys permanently", keynames.Range(gap))
 		}
 	}
 	return nil

@@ -22,10 +22,10 @@ spec:
     rules:
     - alert: PontoonNoSequencer
       annotations:
-        description: No node of {{ $labels.job }} is the sequencer, so nothing can
-          be written.
+        description: No node of {{ $labels.job }} is the sequencer, so all writes
+          are blocked.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-cluster-without-a-sequencer
-        summary: no node gives out revisions
+        summary: cluster has no sequencer
       expr: max by (cluster, namespace, job) (pontoon_sequencer_serving) == 0
       for: 30s
       labels:
@@ -43,20 +43,20 @@ spec:
         severity: critical
     - alert: PontoonRangesThin
       annotations:
-        description: '{{ $value }} ranges of {{ $labels.job }} have had too few live
-          replicas for half an hour.'
+        description: '{{ $value }} ranges of {{ $labels.job }} have been under-replicated
+          for 30 minutes.'
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#too-few-replicas
-        summary: ranges have too few replicas
+        summary: ranges are under-replicated
       expr: max by (cluster, namespace, job) (pontoon_ranges{state="thin"}) > 0
       for: 30m
       labels:
         severity: warning
     - alert: PontoonNoNodeMayFail
       annotations:
-        description: If one more node of {{ $labels.job }} fails, ranges lose their
-          majority.
+        description: If one more node of {{ $labels.job }} fails, some ranges will
+          lose quorum.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#too-few-replicas
-        summary: no further node may fail
+        summary: cluster cannot tolerate another node failure
       expr: |-
         max by (cluster, namespace, job) (pontoon_nodes_may_fail) == 0
         and
@@ -66,19 +66,19 @@ spec:
         severity: warning
     - alert: PontoonReplicasDiffer
       annotations:
-        description: A replica on {{ $labels.instance }} differed from the majority
-          of its range, and was replaced.
+        description: A replica on {{ $labels.instance }} was inconsistent with the
+          majority of its range and was replaced.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#replicas-that-differ
-        summary: replicas of a range differ
+        summary: range replicas are inconsistent
       expr: increase(pontoon_range_corrupt_total[1h]) > 0
       labels:
         severity: critical
     - alert: PontoonDiskFullSoon
       annotations:
-        description: By the growth of the last six hours, {{ $labels.instance }} takes
-          no more data within three days.
+        description: At the growth rate of the last six hours, {{ $labels.instance
+          }} will run out of space within three days.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-full-node
-        summary: a node will be full within three days
+        summary: node will run out of space within three days
       expr: |-
         predict_linear(pontoon:left_bytes[6h], 3 * 24 * 3600) <= 0
         and
@@ -88,10 +88,10 @@ spec:
         severity: warning
     - alert: PontoonDiskSlow
       annotations:
-        description: One of a hundred syncs on {{ $labels.instance }} takes {{ $value
-          | humanizeDuration }} or longer.
+        description: The 99th percentile disk sync latency on {{ $labels.instance
+          }} is {{ $value | humanizeDuration }}.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-slow-disk
-        summary: a disk is too slow
+        summary: disk sync latency is high
       expr: |-
         histogram_quantile(0.99, sum by (cluster, namespace, job, instance, le) (rate(pontoon_storage_sync_duration_seconds_bucket[5m])))
         >
@@ -101,20 +101,20 @@ spec:
         severity: warning
     - alert: PontoonWatchersLate
       annotations:
-        description: A watcher on {{ $labels.instance }} has yet to get an event that
-          is {{ $value | humanizeDuration }} old.
+        description: A watcher on {{ $labels.instance }} is lagging by {{ $value |
+          humanizeDuration }}.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-watchers
-        summary: watchers get events late
+        summary: watchers are lagging
       expr: pontoon_watch_lag_seconds > 30
       for: 5m
       labels:
         severity: warning
     - alert: PontoonLeasesWait
       annotations:
-        description: More and more expired leases wait on {{ $labels.instance }}.
-          Their keys are still there.
+        description: The backlog of expired leases on {{ $labels.instance }} is growing.
+          Their keys have not been deleted yet.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-leases
-        summary: expired leases are not revoked
+        summary: lease revocation is falling behind
       expr: |-
         deriv(pontoon_lease_revocations_waiting[10m]) > 0
         and
@@ -125,9 +125,9 @@ spec:
     - alert: PontoonTransactionInDoubt
       annotations:
         description: A transaction has held locks on {{ $labels.instance }} for {{
-          $value | humanizeDuration }}. Writers of its keys wait.
+          $value | humanizeDuration }}. Writes to its keys are blocked.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#transactions-in-doubt
-        summary: a transaction is not decided
+        summary: transaction is in doubt
       expr: pontoon_lock_oldest_seconds > 10
       for: 1m
       labels:
@@ -137,7 +137,7 @@ spec:
         description: '{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value
           | humanizeDuration }}.'
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#connections
-        summary: a certificate expires soon
+        summary: certificate expires soon
       expr: |-
         pontoon_certificate_expires_seconds < 7 * 24 * 3600
         and
@@ -147,10 +147,10 @@ spec:
         severity: critical
     - alert: PontoonBackupFailing
       annotations:
-        description: Backups of {{ $labels.job }} to the location with the ID {{ $labels.archive
-          }} fail or are overdue.
+        description: Backups of {{ $labels.job }} to location {{ $labels.archive }}
+          are failing or overdue.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
-        summary: scheduled backups fail or are overdue
+        summary: scheduled backups are failing or overdue
       expr: |-
         max by (cluster, namespace, job, archive) (pontoon_backup_late_seconds)
         >
@@ -165,7 +165,7 @@ spec:
         description: The newest backup of {{ $labels.job }} is more than two days
           old.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
-        summary: there is no recent backup
+        summary: no recent backup
       expr: |-
         time() - max by (cluster, namespace, job) (pontoon_backup_last_success_timestamp_seconds) > 2 * 24 * 3600
         unless
@@ -178,7 +178,7 @@ spec:
         description: Compacted history of {{ $labels.job }} has been held for {{ $labels.reader
           }} for more than an hour.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
-        summary: a reader keeps compacted history on disk
+        summary: compacted history is being retained on disk
       expr: |-
         max by (cluster, namespace, job, reader) (pontoon_hold_age_seconds) > 3600
         unless
@@ -191,7 +191,7 @@ spec:
         description: The scheduler {{ $labels.scheduler }} of {{ $labels.job }} has
           been paused for a day.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/nodes.md#changing-the-cluster
-        summary: a part of the balance is paused
+        summary: rebalancing scheduler is paused
       expr: max by (cluster, namespace, job, scheduler) (pontoon_balance_paused) ==
         1
       for: 1d
@@ -200,9 +200,9 @@ spec:
     - alert: PontoonTwoVersions
       annotations:
         description: Nodes of {{ $labels.job }} have run {{ $value }} versions for
-          a day. An upgrade was not finished.
+          a day. A rolling upgrade is incomplete.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/upgrade.md#finish
-        summary: nodes have different versions
+        summary: nodes run different versions
       expr: count by (cluster, namespace, job) (count by (cluster, namespace, job,
         version) (pontoon_build_info)) > 1
       for: 1d

@@ -1,4 +1,4 @@
-# A CA of this namespace alone. Certificates for clients come from the issuer pontoon-ca as well.
+# A CA for this namespace only. Client certificates also come from the issuer pontoon-ca.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
@@ -14,7 +14,7 @@ spec:
   isCA: true
   commonName: pontoon-ca
   secretName: pontoon-ca
-  # Pods trust the CA that they see. A new one would need a time in which they trust both.
+  # Pods trust only the current CA. Rotating it would need a period in which they trust both.
   duration: 87600h
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Never}
   issuerRef: {kind: Issuer, name: pontoon-self-signed}
@@ -26,7 +26,7 @@ metadata:
 spec:
   ca: {secretName: pontoon-ca}
 ---
-# What clients see. The commands in a pod show it, too, so it needs both usages.
+# The server certificate. Commands run in a pod use it as a client certificate, so it needs both usages.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
@@ -45,7 +45,7 @@ spec:
   issuerRef: {kind: Issuer, name: pontoon-ca}
 ---
 # Nodes are servers and clients of each other. They accept only certificates with this common name, because
-# the CA makes those of clients, too.
+# the same CA issues client certificates.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:

@@ -1,4 +1,4 @@
-# The same with TLS for clients and between nodes. It needs cert-manager.
+# The base deployment with client and peer TLS. Requires cert-manager.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: pontoon
@@ -7,7 +7,7 @@ resources:
 - certificates.yaml
 patches:
 - path: statefulset.yaml
-# The names in certificates have the namespace, too.
+# The DNS names in the certificates also include the namespace.
 replacements:
 - source: {kind: StatefulSet, name: pontoon, fieldPath: metadata.namespace}
   targets:

@@ -97,7 +97,7 @@ func (t *Table) roomLocked(n int) error {
 		(t.mu.queueBytes > 0 && t.mu.queueBytes+n > t.limits.QueueBytes):
 		return fmt.Errorf("%w: queue is full (%d calls, %d bytes)", transport.ErrNotSent, t.mu.queue.Len(), t.mu.queueBytes)
 	case len(t.mu.inFlight)+t.mu.queue.Len() >= t.limits.InFlight:
-		return fmt.Errorf("%w: %d calls wait for answers", transport.ErrNotSent, len(t.mu.inFlight))
+		return fmt.Errorf("%w: %d calls in flight", transport.ErrNotSent, len(t.mu.inFlight))
 	}
 	return nil
 }

@@ -67,7 +67,7 @@ func (u *Cache) Run(ctx context.Context) {
 		}
 		for attempt := 0; u.Copy().Version() < u.wanted.Load(); attempt++ {
 			if err := u.fetch(ctx); err != nil && attempt%100 == 10 {
-				u.log.Warn("new users and roles cannot be read, so some clients wait", zap.Error(err))
+				u.log.Warn("failed to read updated users and roles; some requests are delayed", zap.Error(err))
 			}
 			if u.Copy().Version() < u.wanted.Load() && !clock.Sleep(
 				ctx, min(time.Millisecond<<min(attempt, 7), 100*time.Millisecond),

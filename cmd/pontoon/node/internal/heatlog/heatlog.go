@@ -56,7 +56,7 @@ func Open(cfg Config) *Log {
 	var history *heat.Ring
 	err := tasks.Protect(func() (err error) { history, err = readHeat(cfg.FS, path); return err })
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		cfg.Logger.Warn("the history of heat cannot be read, and begins anew",
+		cfg.Logger.Warn("failed to read the heat history; starting from scratch",
 			zap.String("file", path), zap.Error(err))
 	}
 	if err != nil {
@@ -129,7 +129,7 @@ func (k *Log) save() {
 		return
 	}
 	if err := writeFile(k.cfg.FS, filepath.Join(k.cfg.DataDir, File), data); err != nil {
-		k.cfg.Logger.Warn("the history of heat could not be saved", zap.Error(err))
+		k.cfg.Logger.Warn("failed to save the heat history", zap.Error(err))
 	}
 }
 

@@ -67,7 +67,7 @@ func (l *limitedListener) Accept() (net.Conn, error) {
 			return &countedConn{Conn: conn, limit: l.limit}, nil
 		}
 		l.limit.open.Add(-1)
-		l.limit.log.Warn("too many connections: a new one was closed; raise the limit of open files (ulimit -n, LimitNOFILE), or find the client that leaves them open",
+		l.limit.log.Warn("too many connections; closed a new one: raise the open file limit (ulimit -n, LimitNOFILE), or find the client that leaks connections",
 			zap.Stringer("address", l.Addr()), zap.Stringer("remote-addr", conn.RemoteAddr()), zap.Int64("limit", l.max))
 		_ = conn.Close()
 	}

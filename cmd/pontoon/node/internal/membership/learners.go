@@ -81,8 +81,8 @@ func (mg *Manager) PromoteMember(ctx context.Context, id ids.NodeID) error {
 	})
 	if !ok {
 		unconfirmed.Store(uint64(id))
-		return status.Errorf(codes.Unavailable, "pontoon: the promotion of member %v is in progress, so do not "+
-			"stop another member yet (%d ranges pending; %s); repeat the command to wait for the rest",
+		return status.Errorf(codes.Unavailable, "pontoon: the promotion of member %v is in progress, so do not stop "+
+			"another member yet (%d ranges pending; %s); rerun the command to keep waiting",
 			id, p.GetPending(), cmp.Or(p.GetPendingReason(), "no response from the placement leader"))
 	}
 	unconfirmed.CompareAndSwap(uint64(id), 0)

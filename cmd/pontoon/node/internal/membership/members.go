@@ -148,8 +148,8 @@ func (mg *Manager) removeSilent(ctx context.Context, p *pontoonpb.PlanReply, m *
 		// The range may be exchanging voters at this moment. Then it needs majorities of both the old and the
 		// new ones.
 		if time.Since(began) > removalDoubt || !clock.Sleep(ctx, removalPoll) {
-			return status.Errorf(codes.FailedPrecondition, "pontoon: range %d has no majority without member %s, which is silent: start it again, "+
-				"or another member that has a replica of the range", ds[i].ID, memberName(m))
+			return status.Errorf(codes.FailedPrecondition, "pontoon: range %d has no quorum without member %s, which is unreachable: start it, or "+
+				"another member that has a replica of the range", ds[i].ID, memberName(m))
 		}
 	}
 }
@@ -173,12 +173,12 @@ func mayLeave(p *pontoonpb.PlanReply, id ids.NodeID) error {
 	switch {
 	case stay == 0:
 		return status.Error(codes.FailedPrecondition,
-			rpctypes.ErrMemberNotEnoughStarted.Error()+": no other one could take over; add one and start it first")
+			rpctypes.ErrMemberNotEnoughStarted.Error()+": no other member can take over; add and start one first")
 	case stay-len(silent) <= stay/2:
 		slices.Sort(silent)
 		named := strings.Join(silent[:min(len(silent), silentMembersNamed)], ", ")
 		return status.Errorf(codes.FailedPrecondition,
-			"%v: of the %d members that would stay, %d are silent (%s): start them, or remove them first",
+			"%v: of the %d remaining members, %d are unreachable (%s): start them, or remove them first",
 			rpctypes.ErrUnhealthy, stay, len(silent), named)
 	}
 	return nil
@@ -190,21 +190,21 @@ func nowhereToGo(p *pontoonpb.PlanReply) error {
 	if len(stuck) == 0 {
 		return nil
 	}
-	remedy := "repeat the command when pontoon cluster status shows nothing under way"
+	remedy := "retry when pontoon cluster status shows nothing in progress"
 	if slices.ContainsFunc(p.GetNodes(), func(m *pontoonpb.NodeStanding) bool {
 		return !m.GetLive() && m.GetNode().GetState() != pontoonpb.NodeState_NODE_GONE
 	}) {
-		remedy = "start silent members, or remove them first"
+		remedy = "start the unreachable members, or remove them first"
 	}
-	return status.Errorf(codes.FailedPrecondition, "pontoon: the member's replica of range %d has nowhere to go (%s): %s",
-		stuck[0].GetRangeId(), cmp.Or(stuck[0].GetReason(), "no other node takes it"), remedy)
+	return status.Errorf(codes.FailedPrecondition, "pontoon: failed to move the member's replica of range %d (%s): %s",
+		stuck[0].GetRangeId(), cmp.Or(stuck[0].GetReason(), "no other node can take it"), remedy)
 }
 
 // stillLeaving is the error for a caller whose context ends before the member has left. Scripts take the words
 // "not found" for the end of a removal, so they must not be in it.
 func stillLeaving(m *pontoonpb.NodeStanding) error {
 	return status.Errorf(codes.Unavailable, "pontoon: member %s is leaving and must not be stopped yet "+
-		"(replicas still on it: %d); repeat the command to wait for the end", memberName(m), m.GetReplicas())
+		"(replicas still on it: %d); rerun the command to keep waiting", memberName(m), m.GetReplicas())
 }
 
 func memberName(m *pontoonpb.NodeStanding) string {
@@ -310,9 +310,9 @@ func (mg *Manager) CheckRemoval(ctx context.Context, node ids.NodeID) error {
 		}
 		// Spare assumes the worst during a joint configuration, which is brief.
 		if time.Since(began) > removalDoubt || !clock.Sleep(ctx, removalPoll) {
-			return status.Errorf(codes.FailedPrecondition, "pontoon: range %d has no majority without node %v, and removing "+
-				"the node would make the outage permanent: start the unreachable nodes; if they are lost, "+
-				"run pontoon range recover; --force removes the node anyway", ds[i].ID, node)
+			return status.Errorf(codes.FailedPrecondition, "pontoon: range %d has no quorum without node %v, and removing the "+
+				"node would make the outage permanent: start the unreachable nodes; if "+
+				"they are lost, run pontoon range recover; --force removes the node anyway", ds[i].ID, node)
 		}
 	}
 }

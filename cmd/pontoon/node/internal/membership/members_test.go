@@ -15,9 +15,9 @@ func TestNowhereToGo(t *testing.T) {
 		t.Error(err)
 	}
 	p.Stuck = []*pontoonpb.PlanStep{{RangeId: 3, Reason: "others catch up"}}
-	wantError(t, nowhereToGo(p), "range 3 has nowhere to go (others catch up): repeat the command")
+	wantError(t, nowhereToGo(p), "replica of range 3 (others catch up): retry")
 	other.Live = false
-	wantError(t, nowhereToGo(p), "start silent members")
+	wantError(t, nowhereToGo(p), "start the unreachable members")
 }
 
 func wantError(t *testing.T, err error, text string) {
