@@ -63,6 +63,9 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		done(nil, status.Error(codes.Unimplemented, "pontoon: unknown placement call: upgrade this node"))
 		return
 	}
+	if n := c.GetRegisterNode(); n != nil {
+		s.reports.registering(s.cfg.Clock.Now(), n)
+	}
 	s.proposeAsync(command, func(r catalog.Result) {
 		if r.Err != nil && r.AuthFence == 0 {
 			done(nil, r.Err)

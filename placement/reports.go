@@ -28,6 +28,8 @@ type reports struct {
 	quotas quotas                       // guarded by mu
 	seen   seen                         // guarded by mu
 
+	started map[ids.NodeID]release // guarded by mu: by the nodes' registrations
+
 	awaited time.Duration // guarded by mu: until then a caller waits for a member's replicas
 
 	fitness fitness // guarded by mu
@@ -69,7 +71,7 @@ func (s *reports) forget() {
 	defer s.mu.Unlock()
 	s.since = 0
 	s.nodes, s.met = map[ids.NodeID]*nodeReport{}, map[ids.NodeID]met{}
-	s.ranges = map[ids.RangeID]*rangeReport{}
+	s.ranges, s.started = map[ids.RangeID]*rangeReport{}, map[ids.NodeID]release{}
 	s.doing, s.marks, s.plan = map[ids.RangeID]*doing{}, map[ids.RangeID]mark{}, nil
 	s.quotas, s.fitness, s.zone = quotas{}, fitness{}, balancer.ZoneWatch{}
 	s.seen = seen{history: &overview.History{}}

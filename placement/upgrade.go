@@ -2,8 +2,11 @@ package placement
 
 import (
 	"fmt"
+	"maps"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -21,6 +24,37 @@ func (s *Service) foundingLocked() []*pontoonpb.PlacementCommand {
 	}
 	return []*pontoonpb.PlacementCommand{followMembersCommand(), {Kind: &pontoonpb.PlacementCommand_FinishUpgrade{
 		FinishUpgrade: &pontoonpb.FinishUpgrade{Features: catalog.Features()}}}}
+}
+
+// release is what a node has last said about its binary.
+type release struct {
+	features []string
+	disk     uint64
+	heard    time.Duration
+}
+
+// registering notes the release with which a node has started. Its last report is from the previous process,
+// which may have run another one, and the next report is seconds away.
+func (s *reports) registering(now time.Duration, n *pontoonpb.NodeRecord) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.started == nil {
+		return // this replica has not led yet
+	}
+	maps.DeleteFunc(s.started, func(_ ids.NodeID, r release) bool { return now-r.heard >= silentAfter })
+	s.started[ids.NodeID(n.GetId())] = release{n.GetFeatures(), n.GetDiskId(), now}
+}
+
+// releaseLocked returns the newer of a node's registration and its report. A registration with another disk is
+// rejected, so it does not count.
+func (s *reports) releaseLocked(n catalog.Node) (r release, known bool) {
+	if report := s.nodes[n.ID]; report != nil {
+		r, known = release{features: report.report.GetFeatures(), heard: report.heard}, true
+	}
+	if started, ok := s.started[n.ID]; ok && started.disk == n.DiskID && started.heard >= r.heard {
+		return started, true
+	}
+	return r, known
 }
 
 // mayFinish returns an error if an upgrade cannot be finished now.
@@ -47,15 +81,15 @@ func (s *Service) whyUnfinished() string {
 		if n.DiskID == 0 || n.State == pontoonpb.NodeState_NODE_GONE {
 			continue // it never came, or never comes back
 		}
-		r := s.reports.nodes[n.ID]
+		r, known := s.reports.releaseLocked(n)
 		switch {
-		case r == nil || now-r.heard >= silentAfter:
+		case !known || now-r.heard >= silentAfter:
 			return fmt.Sprintf(
 				"node %v %s is not reporting: start it with this release, or remove it",
 				n.ID,
 				n.Name,
 			)
-		case !catalog.KnowsAll(r.report.GetFeatures()):
+		case !catalog.KnowsAll(r.features):
 			return fmt.Sprintf("node %v %s runs an earlier release: upgrade it first", n.ID, n.Name)
 		}
 	}
