@@ -1,0 +1,122 @@
+package manual
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+const root = "../.."
+
+// pages are the README and the operator pages. The slowest come first, because they run in parallel.
+var pages = []string{
+	"docs/nodes.md", "docs/backup.md", "docs/debugging.md", "README.md", "docs/trouble.md", "docs/scheduled-backups.md",
+	"docs/api.md", "docs/audit.md", "docs/client.md", "docs/embedding.md", "docs/first-cluster.md", "docs/guarantees.md",
+	"docs/heat.md", "docs/import.md", "docs/install.md", "docs/kubernetes.md", "docs/maintenance.md", "docs/monitoring.md",
+	"docs/production.md", "docs/quotas.md", "docs/security.md", "docs/status.md", "docs/upgrade.md",
+}
+
+// block is a fenced shell script and the directives in front of it.
+type block struct {
+	line       int
+	script     string
+	directives []string
+}
+
+// directive returns the argument of the named directive.
+func (b block) directive(name string) (arg string, ok bool) {
+	for _, d := range b.directives {
+		if verb, arg, _ := strings.Cut(d, " "); verb == name {
+			return arg, true
+		}
+	}
+	return "", false
+}
+
+var shellBlock = regexp.MustCompile("(?ms)(?:<!-- manual: ([^\n]*) -->\\s*)?^ *```sh\n(.*?)^ *```$")
+
+func read(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(root, path))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+func blocks(text string) (out []block) {
+	for _, m := range shellBlock.FindAllStringSubmatchIndex(text, -1) {
+		b := block{line: strings.Count(text[:m[4]], "\n"), script: text[m[4]:m[5]]}
+		if m[2] >= 0 {
+			b.directives = strings.Split(text[m[2]:m[3]], " | ")
+		}
+		out = append(out, b)
+	}
+	return out
+}
+
+var (
+	invocation = regexp.MustCompile("(?m)(?:^ *|`|\\$ |-- )pontoon ([a-z][^`#|\n]*)")
+	longFlag   = regexp.MustCompile(`(?:^| )(--[a-z-]+)`)
+)
+
+// TestCommandsExist checks every pontoon command line against the generated reference. This covers the blocks
+// that TestPages skips, and commands in running text.
+func TestCommandsExist(t *testing.T) {
+	sections := map[string]string{}
+	for _, section := range strings.Split(read(t, "docs/reference/cli.md"), "\n## ") {
+		title, body, _ := strings.Cut(section, "\n")
+		sections[strings.TrimPrefix(title, "pontoon ")] = body
+	}
+	sections["server"] += read(t, "docs/reference/configuration.md")
+	sections["completion"] = "Usage:" // cobra's own command
+	checked := 0
+	for _, page := range pages {
+		for _, m := range invocation.FindAllStringSubmatch(strings.ReplaceAll(read(t, page), "\\\n", " "), -1) {
+			checked++
+			words := strings.Fields(m[1])
+			section := sections[words[0]]
+			if !strings.Contains(section, "Usage:") && len(words) > 1 {
+				section = sections[words[0]+" "+words[1]]
+			}
+			if section == "" {
+				t.Errorf("%s: unknown command: pontoon %s", page, m[1])
+				continue
+			}
+			if strings.Contains(section, "#connection-flags") {
+				section += sections["Connection flags"]
+			}
+			for _, f := range longFlag.FindAllStringSubmatch(m[1], -1) {
+				if f[1] != "--help" && !strings.Contains(section, f[1]+" ") && !strings.Contains(section, f[1]+"`") {
+					t.Errorf("%s: unknown flag %s: pontoon %s", page, f[1], m[1])
+				}
+			}
+		}
+	}
+	if checked == 0 {
+		t.Error("found no commands")
+	}
+}
+
+// TestSearchTerms checks that the words which operators search for lead to the right page.
+func TestSearchTerms(t *testing.T) {
+	for term, page := range map[string]string{
+		"troubleshooting": "trouble", "rolling upgrade": "upgrade", "disaster recovery": "backup",
+		"point-in-time": "scheduled-backups", "RBAC": "security", "mTLS": "security", "rebalancing": "placement",
+		"replication factor": "placement", "under-replicated": "trouble", "consistency": "guarantees",
+		"sizing": "production", "tuning": "production", "rate limit": "quotas", "lag": "trouble", "unreachable": "trouble",
+	} {
+		word := regexp.MustCompile(`(?i)\b` + term)
+		if !word.MatchString(read(t, "docs/"+page+".md")) {
+			t.Errorf("%s.md does not mention %q", page, term)
+		}
+		if !slices.ContainsFunc(strings.Split(read(t, "docs/README.md"), "\n"), func(row string) bool {
+			return word.MatchString(row) && strings.Contains(row, "("+page+".md)")
+		}) {
+			t.Errorf("the index does not lead from %q to %s.md", term, page)
+		}
+	}
+}
