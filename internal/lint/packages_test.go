@@ -14,7 +14,7 @@ const (
 )
 
 // largePackages are exempt from packageFilesMax until they are split.
-var largePackages = map[string]bool{"cmd/pontoon/node": true, "storage": true}
+var largePackages = map[string]bool{"storage": true}
 
 // methodsMax limits the methods of types that tend to collect unrelated work.
 var methodsMax = map[string]int{"router.Router": 60}

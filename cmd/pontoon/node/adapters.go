@@ -9,12 +9,16 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
+	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 // sender is the way of the client of ranges to other nodes. It maps calls to methods of the transport.
@@ -180,4 +184,45 @@ func openHeat(n *Node) *heatlog.Log {
 			return spare
 		},
 	})
+}
+
+// ReachesLeaders is an optional part of router.Cluster.
+func (c clusterView) ReachesLeaders() error { return c.n.agent.ReachesLeaders() }
+
+// Held returns the least revision that a backup or snapshot holds; 0: none does. The router asks for it
+// during a physical compaction.
+func (c clusterView) Held(ctx context.Context) (ids.Revision, error) {
+	answer := make(chan placement.Answer, 1)
+	c.n.client.Join(placement.Join{Auth: sequencer.Internal, Done: func(a placement.Answer) { answer <- a }})
+	select {
+	case a := <-answer:
+		return a.Keep, a.Err
+	case <-ctx.Done():
+		return 0, ctx.Err()
+	}
+}
+
+// vouches lets the node's placement replica vouch for the early entries of its other ranges.
+func (n *Node) vouches(replica ids.ReplicaID, term uint64) bool {
+	return n.placementGroups.Vouches(ids.PlacementRange, replica, term)
+}
+
+// logCheck adapts Config.OnLogWrite to multiraft. It returns nil if there is no such hook.
+func (c *Config) logCheck() func(ids.RangeID, []*raftpb.Entry) {
+	if c.OnLogWrite == nil {
+		return nil
+	}
+	return func(_ ids.RangeID, entries []*raftpb.Entry) {
+		for _, e := range entries {
+			_, writes, err := logentry.Decode(e.GetData())
+			if err != nil || e.GetType() != raftpb.EntryNormal {
+				continue // an entry of another kind
+			}
+			// Apply reports a malformed write set.
+			_ = storage.DecodeWrites(writes, func(_ []byte, v *storage.Version) error {
+				c.OnLogWrite(v.Value, v.Mod)
+				return nil
+			})
+		}
+	}
 }

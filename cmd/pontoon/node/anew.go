@@ -148,3 +148,44 @@ func (n *Node) putAside() error {
 		"node; its old data can be deleted", zap.String("old-data", into))
 	return n.openData()
 }
+
+// openFirst gives an empty data directory its identity.
+func (n *Node) openFirst() (err error) {
+	c := &n.cfg
+	history, err := loadImported(n.data)
+	if err != nil {
+		return err
+	}
+	inherited := history.inherited()
+	if inherited == nil {
+		if err := c.checkBootstrapping(); err != nil {
+			return err
+		}
+	}
+	if err := n.openPlacementEngine(); err != nil {
+		return err
+	}
+	if inherited != nil {
+		n.address.set(inherited.peerURLs(c))
+		return n.draft(history)
+	}
+	if c.Joins() {
+		if history != nil && !c.SameForAll() {
+			return history.mismatch(c)
+		}
+		if err := n.clearUnfounded(nil); err != nil {
+			return err
+		}
+		if n.id, err = n.introduce(); err != nil {
+			return err
+		}
+		n.known, n.saved = n.id, true
+		n.address.set(n.id.Advertised)
+		return n.id.save(n.data)
+	}
+	if err := n.mayFoundAlone(); err != nil {
+		return err
+	}
+	n.address.set(urlStrings(c.AdvertisePeerURLs))
+	return n.draft(history)
+}

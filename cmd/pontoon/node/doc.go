@@ -44,21 +44,23 @@
 //
 // # Where to start reading
 //
-//	config.go     Config; validate.go checks it, and places.go compares addresses
-//	node.go       Node: New, Start, Close, and the loops that keep it registered
-//	open.go       the data directory at a start; identity.go has what it stores about the node
-//	bootstrap.go  what a new cluster consists of; found.go founds it, join.go joins one that exists
-//	anew.go       decides between the two if all nodes have the same flags
-//	import.go     brings a history into a data directory before the first start
-//	migrate.go    does so with the member/ of an etcd; alone.go with the node's own data, after quorum is lost
-//	front.go      the services for clients; listen.go and certificates.go go with them
-//	peers.go      where the other nodes are; gossip.go has what they say about each other
-//	members.go    etcd's changes of members, which internal/membership implements
-//	ranges.go     splits, merges and moves of ranges, for programs that run a node
-//	adapters.go   what the services need of each other; placementadmin.go serves the operator's commands
-//	discovery.go  the initial cluster from DNS
-//	internal/     self-contained parts: authcache, compactor, heatlog, listener, membership
-//	process.go    what operators and developers may ask of the process
+//	config.go        Config; validate.go checks it, and urls.go parses and compares addresses
+//	node.go          Node: New, Start and Close
+//	open.go          the data directory at a start; identity.go has what it stores about the node
+//	bootstrap.go     what a new cluster consists of; found.go bootstraps it, join.go joins one that exists
+//	anew.go          decides between the two; discovery.go reads the initial cluster from DNS
+//	registration.go  the node's entry in the catalog, and when it becomes ready
+//	import.go        brings a history into a data directory before the first start
+//	migrate.go       does so with the member/ of an etcd; salvage.go with the node's own data, after quorum is lost
+//	front.go         the services for clients; listen.go has their listeners
+//	net.go           the transport to other nodes; peertls.go and certificates.go have TLS
+//	peers.go         what the node knows of the others, from the catalog and from gossip
+//	members.go       etcd's changes of members, which internal/membership implements
+//	backup.go        snapshots; archive.go has the node's part in scheduled backups
+//	embedding.go     splits, merges and inspection of ranges, for programs that run a node
+//	adapters.go      what the services need of each other; placementadmin.go serves the operator's commands
+//	process.go       what operators and developers may ask of the process
+//	internal/        self-contained parts: authcache, compactor, heatlog, listener, membership
 //
 // Package placement/agent has what a node does for placement: reports, leaders, merges, checks, full disks.
 package node

@@ -12,9 +12,12 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup"
+	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -321,22 +324,6 @@ func (n *Node) askCatalog(ctx context.Context, of ids.NodeID) ([]*pontoonpb.Node
 	return r.GetNodes(), err
 }
 
-// checkPeer refuses a node that has another disk than the one by which this node or the catalog knows it.
-func (n *Node) checkPeer(peer ids.NodeID, disk uint64) error {
-	if err := n.checkFenced(peer); err != nil {
-		return err
-	}
-	for _, m := range n.id.Peers { // as known when this process started; a node never changes its disk
-		if m.ID == peer && m.DiskID != 0 && m.DiskID != disk {
-			return catalog.DiskError(peer, m.Name, m.DiskID, disk)
-		}
-	}
-	if n.client == nil {
-		return nil
-	}
-	return n.client.CheckPeer(peer, disk)
-}
-
 // doorstep keeps Raft messages that arrive before this node may vote. If they were lost, the first election
 // of a new cluster would need a second attempt.
 type doorstep struct {
@@ -388,4 +375,124 @@ func (d *doorstep) open(handle func(ids.NodeID, []*pontoonpb.RaftMessage)) {
 	for _, k := range kept {
 		handle(k.from, k.msgs)
 	}
+}
+
+// draft prepares the bootstrap of a cluster, which begins with a history or empty.
+func (n *Node) draft(history *importedHistory) error {
+	c := &n.cfg
+	b, err := newBootstrap(c, history)
+	if err != nil {
+		return err
+	}
+	if history != nil && (history.ClusterID != b.ClusterID || history.Layout != b.layout) {
+		return history.mismatch(c)
+	}
+	if err := n.clearUnfounded(b); err != nil {
+		return err
+	}
+	draft, ok, err := loadValue(n.data, draftName)
+	if err != nil {
+		return err
+	}
+	if !ok {
+		draft = newIdentity(c, b)
+		if err := draft.saveAs(n.data, draftName); err != nil {
+			return err
+		}
+	}
+	n.id, n.known, n.boot = draft, draft, b
+	first, _ := b.Local()
+	if first == nil {
+		return nil
+	}
+	pb := placement.Bootstrap{Ranges: b.Ranges, Settings: b.settings()}
+	for _, m := range b.Nodes {
+		pb.Nodes = append(pb.Nodes, placement.NodeInfo{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs})
+	}
+	pb.Nodes = append(pb.Nodes, b.later...)
+	if history != nil {
+		if pb.Auth, err = importedUsers(history.Auth); err != nil {
+			return err
+		}
+	}
+	if err := placement.InitEngine(n.placementEngine, *first, pb); err != nil || history == nil {
+		return err
+	}
+	return history.initPlacement(n.placementEngine, pb)
+}
+
+// writeFounding writes the first state of this node's ranges, and then the identity. With the identity the
+// node has founded its cluster. After a crash before that, the next start counts as the first one again.
+func (n *Node) writeFounding() error {
+	_, ranges := n.boot.Local()
+	have, err := n.data.Ranges()
+	if err != nil {
+		return err
+	}
+	if len(have) == 0 {
+		b := n.data.NewBatch()
+		defer b.Close()
+		for _, s := range ranges {
+			b.CreateRange(s)
+		}
+		if err := b.Commit(true); err != nil {
+			return err
+		}
+	}
+	n.saved = true
+	if err := n.id.save(n.data); err != nil {
+		return err
+	}
+	return forgetImportedUsers(n.data)
+}
+
+// clearUnfounded removes what an earlier start has written to found a cluster, if it did not finish. If that
+// was the same cluster as b, everything stays. So does an import. A replica that has voted or has taken an
+// entry is no such remainder. If there is one without an identity, a part of the directory is missing, and
+// the result is an error.
+func (n *Node) clearUnfounded(b *Bootstrap) error {
+	draft, ok, err := loadValue(n.data, draftName)
+	if err != nil {
+		return err
+	}
+	remains := ok
+	for _, e := range []*storage.Engine{n.data, n.placementEngine} {
+		states, err := e.Ranges()
+		if err != nil {
+			return err
+		}
+		for _, s := range states {
+			if !untouched(&s) {
+				return invalid("data-dir", "%s has range replicas but no node identity: a part of it is missing",
+					n.cfg.DataDir).fix("restore the whole directory, or start with an empty one and replace the member")
+			}
+			remains = true
+		}
+	}
+	if !remains || b != nil && b.history != nil {
+		return nil
+	}
+	if ok && b != nil && draft.ClusterID == b.ClusterID && draft.Layout == b.layout && draft.Node == b.Self {
+		return nil
+	}
+	n.log.Info("cleaning up after an interrupted start", zap.String("data-dir", n.cfg.DataDir))
+	if err := errors.Join(n.data.Close(), n.placementEngine.Close()); err != nil {
+		return err
+	}
+	n.data, n.placementEngine = nil, nil
+	disk := n.cfg.disk()
+	if err := errors.Join(disk.RemoveAll(n.cfg.PlacementDir()), disk.RemoveAll(n.cfg.EngineDir())); err != nil {
+		return fmt.Errorf("failed to clear %s: %w", n.cfg.DataDir, err)
+	}
+	if err := n.openData(); err != nil {
+		return err
+	}
+	return n.openPlacementEngine()
+}
+
+// untouched reports whether a replica is still in the first state of a new cluster. It has neither voted nor
+// taken an entry.
+func untouched(s *storage.RangeState) bool {
+	return s.Last == rangegroup.InitialIndex && s.HardState.GetTerm() == rangegroup.InitialTerm &&
+		s.HardState.GetVote() == 0
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
+	"github.com/pontoon-kv/pontoon/internal/mesh"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -105,4 +106,36 @@ func (n *Node) refused(by ids.NodeID, reason string) {
 		}
 		n.fail(err)
 	}
+}
+
+// newMesh makes the node's transport, which relays around broken links.
+func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
+	open := n.cfg.Transport
+	if open == nil {
+		open = n.newGRPCTransport
+	}
+	direct, err := open(p)
+	if err != nil {
+		return nil, err
+	}
+	return mesh.New(direct, mesh.Config{
+		Self: p.Self, DiskID: p.DiskID, Incarnation: p.Incarnation, Nodes: n.peers.ids, CheckPeer: p.CheckPeer,
+		Timeout: p.LivenessTimeout, Logger: n.log.Named("mesh"), Registerer: n.cfg.Registerer,
+	}), nil
+}
+
+// checkPeer refuses a node that has another disk than the one by which this node or the catalog knows it.
+func (n *Node) checkPeer(peer ids.NodeID, disk uint64) error {
+	if err := n.checkFenced(peer); err != nil {
+		return err
+	}
+	for _, m := range n.id.Peers { // as known when this process started; a node never changes its disk
+		if m.ID == peer && m.DiskID != 0 && m.DiskID != disk {
+			return catalog.DiskError(peer, m.Name, m.DiskID, disk)
+		}
+	}
+	if n.client == nil {
+		return nil
+	}
+	return n.client.CheckPeer(peer, disk)
 }

@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/auth"
@@ -33,8 +31,6 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // Node is one running node. Its services are listed in the order in which they start. They stop in reverse
@@ -423,97 +419,6 @@ func (n *Node) spawn(f func(context.Context)) {
 		defer n.run.wg.Done()
 		f(n.run.ctx)
 	}()
-}
-
-// runRegistration registers this process in the catalog. After that it admits clients.
-func (n *Node) runRegistration(ctx context.Context) {
-	said := time.Now()
-	for {
-		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
-		err := n.register(attempt)
-		if err == nil {
-			err = n.users.First(attempt)
-		}
-		cancel()
-		switch {
-		case err == nil:
-			n.spawn(n.admitClients)
-			n.runNodes(ctx)
-			return
-		case ctx.Err() != nil:
-			return
-		case refusedForGood(err):
-			n.fail(refusal(status.Convert(err).Message()))
-			return
-		case time.Since(said) > 10*time.Second:
-			said = time.Now()
-			n.log.Warn("waiting for the cluster: check that a quorum of the placement nodes is running", zap.Error(err))
-		}
-		if !clock.Sleep(ctx, 20*time.Millisecond) {
-			return
-		}
-	}
-}
-
-// refusedForGood reports whether a refusal is final until an operator acts. Otherwise the cluster may only
-// not be ready yet.
-func refusedForGood(err error) bool {
-	return status.Code(err) == codes.FailedPrecondition
-}
-
-// runNodes keeps the addresses of the other nodes up to date.
-func (n *Node) runNodes(ctx context.Context) {
-	for {
-		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
-		nodes, err := n.client.Nodes(attempt)
-		if err == nil {
-			for _, m := range nodes {
-				n.peers.set(m.ID, m.PeerURLs, m.Incarnation)
-			}
-			n.peers.know(nodes)
-			if err := n.followCluster(attempt, nodes); err != nil {
-				cancel()
-				n.fail(err)
-				return
-			}
-		}
-		cancel()
-		wait := 5 * time.Second
-		if err != nil || len(n.peers.known()) < len(n.id.Members) || n.peers.incomplete() {
-			wait = 500 * time.Millisecond // other nodes are still registering
-		}
-		if !clock.Sleep(ctx, wait) {
-			return
-		}
-	}
-}
-
-// followCluster takes over changes of the cluster. It saves where the placement group is, because a later
-// start has to know that. It returns ErrRemoved if this node was removed.
-func (n *Node) followCluster(ctx context.Context, nodes []placement.NodeInfo) error {
-	id := n.known
-	id.Peers = nil
-	for _, m := range nodes {
-		switch {
-		case m.State != pontoonpb.NodeState_NODE_GONE:
-			id.Peers = append(id.Peers, BootstrapNode{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs, DiskID: m.DiskID})
-			if m.ID == n.id.Node {
-				n.address.set(m.PeerURLs) // an operator may have changed them
-			}
-		case m.ID == n.id.Node:
-			n.known.Removed = true
-			return errors.Join(ErrRemoved, n.known.save(n.data))
-		}
-	}
-	if at, err := n.placementNodes(ctx); err == nil {
-		id.Placement = at
-		n.client.SetNodes(at)
-	}
-	if slices.Equal(id.Placement, n.known.Placement) && reflect.DeepEqual(id.Peers, n.known.Peers) {
-		return nil
-	}
-	n.known = id
-	return id.save(n.data)
 }
 
 // Ready is closed when clients are served.

@@ -1,8 +1,9 @@
 package node
 
 import (
+	"bytes"
+	"encoding/binary"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -11,10 +12,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/migrate"
-	"github.com/pontoon-kv/pontoon/placement"
-	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/storage"
-	"go.uber.org/zap"
 )
 
 // openEngines opens the data directory and finds out which node it belongs to. An empty directory gets the
@@ -77,167 +75,6 @@ func (n *Node) openEngines() error {
 	}
 	n.incarnation, err = nextIncarnation(n.data)
 	return err
-}
-
-// openFirst gives an empty data directory its identity.
-func (n *Node) openFirst() (err error) {
-	c := &n.cfg
-	history, err := loadImported(n.data)
-	if err != nil {
-		return err
-	}
-	inherited := history.inherited()
-	if inherited == nil {
-		if err := c.checkBootstrapping(); err != nil {
-			return err
-		}
-	}
-	if err := n.openPlacementEngine(); err != nil {
-		return err
-	}
-	if inherited != nil {
-		n.address.set(inherited.peerURLs(c))
-		return n.draft(history)
-	}
-	if c.Joins() {
-		if history != nil && !c.SameForAll() {
-			return history.mismatch(c)
-		}
-		if err := n.clearUnfounded(nil); err != nil {
-			return err
-		}
-		if n.id, err = n.introduce(); err != nil {
-			return err
-		}
-		n.known, n.saved = n.id, true
-		n.address.set(n.id.Advertised)
-		return n.id.save(n.data)
-	}
-	if err := n.mayFoundAlone(); err != nil {
-		return err
-	}
-	n.address.set(urlStrings(c.AdvertisePeerURLs))
-	return n.draft(history)
-}
-
-// draft prepares the bootstrap of a cluster, which begins with a history or empty.
-func (n *Node) draft(history *importedHistory) error {
-	c := &n.cfg
-	b, err := newBootstrap(c, history)
-	if err != nil {
-		return err
-	}
-	if history != nil && (history.ClusterID != b.ClusterID || history.Layout != b.layout) {
-		return history.mismatch(c)
-	}
-	if err := n.clearUnfounded(b); err != nil {
-		return err
-	}
-	draft, ok, err := loadValue(n.data, draftName)
-	if err != nil {
-		return err
-	}
-	if !ok {
-		draft = newIdentity(c, b)
-		if err := draft.saveAs(n.data, draftName); err != nil {
-			return err
-		}
-	}
-	n.id, n.known, n.boot = draft, draft, b
-	first, _ := b.Local()
-	if first == nil {
-		return nil
-	}
-	pb := placement.Bootstrap{Ranges: b.Ranges, Settings: b.settings()}
-	for _, m := range b.Nodes {
-		pb.Nodes = append(pb.Nodes, placement.NodeInfo{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs})
-	}
-	pb.Nodes = append(pb.Nodes, b.later...)
-	if history != nil {
-		if pb.Auth, err = importedUsers(history.Auth); err != nil {
-			return err
-		}
-	}
-	if err := placement.InitEngine(n.placementEngine, *first, pb); err != nil || history == nil {
-		return err
-	}
-	return history.initPlacement(n.placementEngine, pb)
-}
-
-// writeFounding writes the first state of this node's ranges, and then the identity. With the identity the
-// node has founded its cluster. After a crash before that, the next start counts as the first one again.
-func (n *Node) writeFounding() error {
-	_, ranges := n.boot.Local()
-	have, err := n.data.Ranges()
-	if err != nil {
-		return err
-	}
-	if len(have) == 0 {
-		b := n.data.NewBatch()
-		defer b.Close()
-		for _, s := range ranges {
-			b.CreateRange(s)
-		}
-		if err := b.Commit(true); err != nil {
-			return err
-		}
-	}
-	n.saved = true
-	if err := n.id.save(n.data); err != nil {
-		return err
-	}
-	return forgetImportedUsers(n.data)
-}
-
-// clearUnfounded removes what an earlier start has written to found a cluster, if it did not finish. If that
-// was the same cluster as b, everything stays. So does an import. A replica that has voted or has taken an
-// entry is no such remainder. If there is one without an identity, a part of the directory is missing, and
-// the result is an error.
-func (n *Node) clearUnfounded(b *Bootstrap) error {
-	draft, ok, err := loadValue(n.data, draftName)
-	if err != nil {
-		return err
-	}
-	remains := ok
-	for _, e := range []*storage.Engine{n.data, n.placementEngine} {
-		states, err := e.Ranges()
-		if err != nil {
-			return err
-		}
-		for _, s := range states {
-			if !untouched(&s) {
-				return invalid("data-dir", "%s has range replicas but no node identity: a part of it is missing",
-					n.cfg.DataDir).fix("restore the whole directory, or start with an empty one and replace the member")
-			}
-			remains = true
-		}
-	}
-	if !remains || b != nil && b.history != nil {
-		return nil
-	}
-	if ok && b != nil && draft.ClusterID == b.ClusterID && draft.Layout == b.layout && draft.Node == b.Self {
-		return nil
-	}
-	n.log.Info("cleaning up after an interrupted start", zap.String("data-dir", n.cfg.DataDir))
-	if err := errors.Join(n.data.Close(), n.placementEngine.Close()); err != nil {
-		return err
-	}
-	n.data, n.placementEngine = nil, nil
-	disk := n.cfg.disk()
-	if err := errors.Join(disk.RemoveAll(n.cfg.PlacementDir()), disk.RemoveAll(n.cfg.EngineDir())); err != nil {
-		return fmt.Errorf("failed to clear %s: %w", n.cfg.DataDir, err)
-	}
-	if err := n.openData(); err != nil {
-		return err
-	}
-	return n.openPlacementEngine()
-}
-
-// untouched reports whether a replica is still in the first state of a new cluster. It has neither voted nor
-// taken an entry.
-func untouched(s *storage.RangeState) bool {
-	return s.Last == rangegroup.InitialIndex && s.HardState.GetTerm() == rangegroup.InitialTerm &&
-		s.HardState.GetVote() == 0
 }
 
 func (n *Node) openData() (err error) {
@@ -360,3 +197,36 @@ func (n *Node) checkPlacementDir() error {
 	return invalid("data-dir", "%s has data/ but no placement/: a part of it is missing", n.cfg.DataDir).
 		fix("restore the whole directory, or start with an empty one and replace the member")
 }
+
+// pairName is a node-local value that is the same random number in both engines of a node.
+const pairName = "pair"
+
+// pairEngines makes sure that the placement engine is the one that belongs to the data engine. An empty one,
+// or another node's, would not have this node's votes. established says that the data engine had an identity
+// before this start; until then, a crash may leave either engine without the other.
+func (n *Node) pairEngines(established bool) error {
+	want, _, err := n.data.GetNodeValue(pairName)
+	if err != nil {
+		return err
+	}
+	paired := len(want) > 0
+	got, _, err := n.placementEngine.GetNodeValue(pairName)
+	switch {
+	case err != nil:
+		return err
+	case paired && bytes.Equal(got, want):
+		return nil
+	case paired && established:
+		return &storage.CorruptError{Dir: n.cfg.DataDir, Cause: errors.New("placement/ is empty or belongs to another node than data/")}
+	case !paired:
+		want = binary.BigEndian.AppendUint64(nil, randomID())
+	}
+	if err := n.placementEngine.SetNodeValue(pairName, want); err != nil {
+		return err
+	}
+	return n.data.SetNodeValue(pairName, want)
+}
+
+// Unpair lets a data engine start with any placement engine. It is for salvage, whose copies never rejoin
+// their cluster.
+func Unpair(data *storage.Engine) error { return data.SetNodeValue(pairName, nil) }

@@ -1,12 +1,17 @@
 package node
 
 import (
+	"context"
 	"maps"
 	"net/url"
 	"slices"
 	"sync"
+	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/gossip"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -130,4 +135,120 @@ func (p *peers) incomplete() bool {
 	return slices.ContainsFunc(p.known(), func(m placement.NodeInfo) bool {
 		return len(m.ClientURLs) == 0 && m.State != pontoonpb.NodeState_NODE_GONE
 	})
+}
+
+// gossiper connects a node to gossip.
+//
+// A node learns from gossip which addresses have changed before the catalog has them. It also learns of
+// deaths and restarts that it cannot see itself, and which nodes reach the sequencer. Gossip is a hint. It
+// only makes an action happen sooner, or delays it.
+type gossiper struct{ n *Node }
+
+// Gossip returns what gossip says about the other nodes.
+func (n *Node) Gossip() []gossip.Member { return n.gossip.Members() }
+
+func (g gossiper) open() {
+	g.n.gossip = gossip.New(gossip.Config{
+		Self: g.n.id.Node, Transport: g.n.net, Nodes: g.n.peers.ids, Changed: g.heard, Logger: g.n.log, Registerer: g.n.cfg.Registerer,
+	}, g.notice())
+}
+
+// noticePeriod is how often this node looks whether its own notice has changed.
+const noticePeriod = 300 * time.Millisecond
+
+// run keeps this node's own notice up to date. If the sequencer is silent, it looks for a new one.
+func (g gossiper) run(ctx context.Context) {
+	for clock.Rest(ctx, noticePeriod) {
+		g.n.gossip.Say(g.notice())
+		if g.n.client.Silent() > g.n.cfg.ElectionTimeout {
+			g.hintLeader()
+		}
+	}
+}
+
+// hintLeader tells the client which node leads the placement group, according to gossip. The client needs
+// this if members were exchanged quickly: all nodes that it knows may have left the group.
+func (g gossiper) hintLeader() {
+	// If this node leads, a deposed leader that is unaware of it must not draw the client away.
+	leader := gossip.Member{Node: g.n.id.Node, Notice: g.notice()}
+	for _, m := range g.n.gossip.Members() {
+		if m.Alive && m.LeadsTerm > leader.LeadsTerm {
+			leader = m
+		}
+	}
+	if leader.LeadsTerm > 0 {
+		g.n.client.Hint(leader.Node)
+	}
+}
+
+func (g gossiper) notice() gossip.Notice {
+	m := gossip.Notice{
+		Incarnation: g.n.incarnation,
+		PeerURLs:    urlStrings(g.n.cfg.AdvertisePeerURLs), ClientURLs: urlStrings(g.n.cfg.AdvertiseClientURLs),
+	}
+	if g.n.client == nil {
+		return m // the node is still being put together
+	}
+	m.Session = g.n.client.Served()
+	if group := g.n.placementGroups.Group(ids.PlacementRange); group != nil {
+		if s := group.Status(); s.Role == multiraft.Leader {
+			m.LeadsTerm = s.Term
+		}
+	}
+	return m
+}
+
+// heard is called when gossip has news about a node.
+func (g gossiper) heard(old, now gossip.Member) {
+	g.n.peers.set(now.Node, now.PeerURLs, now.Incarnation)
+	g.n.peers.term.raise(now.LeadsTerm)
+	switch {
+	case !now.Alive:
+		if !g.n.net.Alive(now.Node) { // else the own connection proves that it lives
+			g.n.groups.WakeNode(now.Node)
+		}
+		return
+	case now.LeadsTerm > old.LeadsTerm:
+		g.n.client.Hint(now.Node)
+	}
+	g.restarted(now.Node, now.Incarnation)
+}
+
+// restarted wakes the ranges that a node led as an earlier process. Only the first news of the new process
+// does this, from the transport or from gossip. Later the node may lead again.
+func (g gossiper) restarted(peer ids.NodeID, incarnation uint64) {
+	if g.n.groups != nil && g.n.peers.newProcess(peer, incarnation) {
+		g.n.groups.WakeNode(peer)
+	}
+}
+
+// seen reports whether other nodes say that a node lives.
+func (g gossiper) seen(peer ids.NodeID) bool {
+	m, ok := g.n.gossip.Member(peer)
+	return ok && m.Alive
+}
+
+// sequencerless reports whether a node says that it does not reach the sequencer.
+func (g gossiper) sequencerless(peer ids.NodeID) bool {
+	m, ok := g.n.gossip.Member(peer)
+	return ok && m.Alive && !m.Session
+}
+
+// cutOff reports whether this node alone does not reach the sequencer. It also returns a node that does. The
+// nodes of the placement group may say so, or gossip if they cannot be reached either. Gossip is believed
+// only after a longer silence. If the sequencer fails, the other nodes need a moment to report that they miss
+// it too.
+func (g gossiper) cutOff() (better ids.NodeID, ok bool) {
+	if better, ok = g.n.client.CutOff(); ok {
+		return better, true
+	}
+	if g.n.client.Silent() < 4*g.n.cfg.ElectionTimeout {
+		return 0, false
+	}
+	for _, m := range g.n.gossip.Members() {
+		if m.Alive && m.Session && g.n.net.Alive(m.Node) {
+			return m.Node, true
+		}
+	}
+	return 0, false
 }

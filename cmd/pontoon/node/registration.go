@@ -1,0 +1,309 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// If the disk has data, the --initial-… flags have no effect, as in etcd: the cluster may have grown since.
+// Two properties of a node may change at a restart: its name, and the address at which other nodes reach it.
+
+// address has the node's peer URLs that the cluster should know.
+type address struct {
+	mu   sync.Mutex
+	urls []string // guarded by mu
+}
+
+func (a *address) get() []string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.urls
+}
+
+func (a *address) set(urls []string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.urls = urls
+}
+
+// restart takes over the identity of the data directory, and applies the changes that the flags make to it.
+func (n *Node) restart(id identity) error {
+	c := &n.cfg
+	flags, standard := urlStrings(c.AdvertisePeerURLs), Default()
+	var last []string // as the cluster knew them when this node last read them
+	for _, m := range slices.Concat(id.Members, id.Peers) {
+		switch {
+		case m.ID == id.Node:
+			last = m.PeerURLs
+		case m.Name == c.Name && c.Name != id.Name && membership.SameURLs(m.PeerURLs, flags):
+			return invalid("data-dir", "%s belongs to member %v %s, but the flags are for %s", c.DataDir, id.Node, id.Name, c.Name).
+				fix("give each node its own directory")
+		}
+	}
+	if id.Advertised == nil { // by a release that used the flag at every start
+		id.Advertised = last
+	}
+	changed := !membership.SameURLs(flags, id.Advertised) && !membership.SameURLs(flags, urlStrings(standard.AdvertisePeerURLs))
+	if changed || last == nil {
+		last = flags
+	}
+	n.address.set(last)
+	was := id
+	if c.Name != standard.Name {
+		id.Name = c.Name
+	}
+	id.Advertised = flags
+	n.moved, n.unsaved = changed, changed || was.Name != id.Name || !membership.SameURLs(was.Advertised, flags)
+	n.id, n.known = id, id
+	return nil
+}
+
+// info returns the values with which the node registers.
+func (n *Node) info() placement.NodeInfo {
+	return placement.NodeInfo{
+		ID: n.id.Node, Name: n.id.Name, PeerURLs: n.address.get(),
+		ClientURLs: urlStrings(n.cfg.AdvertiseClientURLs), DiskID: n.id.DiskID, Incarnation: n.incarnation,
+		Labels: n.cfg.Labels, Features: catalog.Features(),
+	}
+}
+
+// register enters this process in the catalog. If the flags do not change the node's address, the one in the
+// catalog counts. An operator may have changed it while the node was down.
+func (n *Node) register(ctx context.Context) error {
+	labels := n.cfg.Labels
+	if n.boot == nil {
+		m, err := n.record(ctx)
+		if err != nil {
+			return err
+		}
+		labels = keepJoined(labels, m.Labels)
+		if m.Incarnation > n.incarnation || m.Incarnation == n.incarnation && !n.registered {
+			return status.Errorf(codes.FailedPrecondition, "pontoon: %s is an old copy of the data directory of member %v %s, which has run %d times since: "+
+				"restore the latest copy, or replace the member", n.cfg.DataDir, n.id.Node, n.id.Name, m.Incarnation-n.incarnation+1)
+		}
+		if !n.moved && len(m.PeerURLs) > 0 && !membership.SameURLs(m.PeerURLs, n.address.get()) {
+			n.log.Info("this node is registered with another address, which takes precedence over --initial-advertise-peer-urls",
+				zap.Strings("peer-urls", m.PeerURLs))
+			n.address.set(m.PeerURLs)
+		}
+	}
+	n.registered = true // maybe; so this process's own entry does not look like another process
+	info := n.info()
+	info.Labels = labels
+	if err := n.client.RegisterNode(ctx, info); err != nil || !n.unsaved {
+		return err
+	}
+	// The identity is saved only now. If a start fails before this point, it has changed nothing, and the
+	// next start has to see the change as well.
+	n.unsaved = false
+	return n.known.save(n.data)
+}
+
+// record returns this node's entry in the catalog. It is at least as new as the call.
+func (n *Node) record(ctx context.Context) (m placement.NodeInfo, err error) {
+	// Without this, the answer may come from this node's own copy, which is as old as its last stop.
+	if _, _, err := n.client.Confirm(ctx); err != nil {
+		return m, err
+	}
+	nodes, err := n.client.Nodes(ctx)
+	if i := slices.IndexFunc(nodes, func(m placement.NodeInfo) bool { return m.ID == n.id.Node }); i >= 0 {
+		m = nodes[i]
+	}
+	return m, err
+}
+
+// runRegistration registers this process in the catalog. After that it admits clients.
+func (n *Node) runRegistration(ctx context.Context) {
+	said := time.Now()
+	for {
+		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
+		err := n.register(attempt)
+		if err == nil {
+			err = n.users.First(attempt)
+		}
+		cancel()
+		switch {
+		case err == nil:
+			n.spawn(n.admitClients)
+			n.runNodes(ctx)
+			return
+		case ctx.Err() != nil:
+			return
+		case refusedForGood(err):
+			n.fail(refusal(status.Convert(err).Message()))
+			return
+		case time.Since(said) > 10*time.Second:
+			said = time.Now()
+			n.log.Warn("waiting for the cluster: check that a quorum of the placement nodes is running", zap.Error(err))
+		}
+		if !clock.Sleep(ctx, 20*time.Millisecond) {
+			return
+		}
+	}
+}
+
+// refusedForGood reports whether a refusal is final until an operator acts. Otherwise the cluster may only
+// not be ready yet.
+func refusedForGood(err error) bool {
+	return status.Code(err) == codes.FailedPrecondition
+}
+
+// runNodes keeps the addresses of the other nodes up to date.
+func (n *Node) runNodes(ctx context.Context) {
+	for {
+		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
+		nodes, err := n.client.Nodes(attempt)
+		if err == nil {
+			for _, m := range nodes {
+				n.peers.set(m.ID, m.PeerURLs, m.Incarnation)
+			}
+			n.peers.know(nodes)
+			if err := n.followCluster(attempt, nodes); err != nil {
+				cancel()
+				n.fail(err)
+				return
+			}
+		}
+		cancel()
+		wait := 5 * time.Second
+		if err != nil || len(n.peers.known()) < len(n.id.Members) || n.peers.incomplete() {
+			wait = 500 * time.Millisecond // other nodes are still registering
+		}
+		if !clock.Sleep(ctx, wait) {
+			return
+		}
+	}
+}
+
+// followCluster takes over changes of the cluster. It saves where the placement group is, because a later
+// start has to know that. It returns ErrRemoved if this node was removed.
+func (n *Node) followCluster(ctx context.Context, nodes []placement.NodeInfo) error {
+	id := n.known
+	id.Peers = nil
+	for _, m := range nodes {
+		switch {
+		case m.State != pontoonpb.NodeState_NODE_GONE:
+			id.Peers = append(id.Peers, BootstrapNode{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs, DiskID: m.DiskID})
+			if m.ID == n.id.Node {
+				n.address.set(m.PeerURLs) // an operator may have changed them
+			}
+		case m.ID == n.id.Node:
+			n.known.Removed = true
+			return errors.Join(ErrRemoved, n.known.save(n.data))
+		}
+	}
+	if at, err := n.placementNodes(ctx); err == nil {
+		id.Placement = at
+		n.client.SetNodes(at)
+	}
+	if slices.Equal(id.Placement, n.known.Placement) && reflect.DeepEqual(id.Peers, n.known.Peers) {
+		return nil
+	}
+	n.known = id
+	return id.save(n.data)
+}
+
+// In etcd, a member that serves has all data and a vote, and operators act on that: once the third member is
+// healthy, they stop the first. So a new member admits clients, and a promotion returns, only when every
+// range has the voters that the membership implies.
+
+// replicatedName is the key of a node-local value that says that a new member has finished waiting.
+const replicatedName = "replicated"
+
+// admitClients makes a registered node ready, a new member only once it holds its replicas.
+func (n *Node) admitClients(ctx context.Context) {
+	if err := n.awaitFirstReplicas(ctx); err != nil {
+		if ctx.Err() == nil {
+			n.fail(err)
+		}
+		return
+	}
+	close(n.ready)
+	n.logAdvice(ctx)
+}
+
+// awaitFirstReplicas waits until a new voting member has its votes. The wait resumes after a restart. Once it
+// is over, later starts do not wait, because that would take a node from a cluster that is short of nodes.
+func (n *Node) awaitFirstReplicas(ctx context.Context) error {
+	if !n.id.AddedAsVoter {
+		return nil
+	}
+	if _, done, err := n.data.GetNodeValue(replicatedName); done || err != nil {
+		return err
+	}
+	logged := time.Now()
+	_, ok := n.members.AwaitPending(ctx, n.id.Node, func(p *pontoonpb.PlanReply) bool {
+		if p.GetPending() > 0 && time.Since(logged) >= foundLogEvery {
+			logged = time.Now()
+			n.log.Warn("this new member will serve clients once it has received its replicas",
+				zap.Uint32("pending-ranges", p.GetPending()), zap.String("reason", p.GetPendingReason()))
+		}
+		// A leader that has not applied the registration yet does not count this member.
+		return p.GetPending() == 0 && membership.StandingOf(p, n.id.Node).GetNode().GetDiskId() != 0
+	})
+	if !ok {
+		return ctx.Err()
+	}
+	return n.data.SetNodeValue(replicatedName, []byte{1})
+}
+
+// addedAsVoter reports whether an introduction is that of a declared voting member.
+func addedAsVoter(m *pontoonpb.Introduction) bool {
+	for _, r := range m.GetNodes() {
+		if r.GetId() == m.GetNode() {
+			return !ids.IsLearner(r.GetLabels()) && r.GetLabels()[ids.JoinedLabel] == ""
+		}
+	}
+	return false
+}
+
+// keepJoined returns the labels with which a node registers: its own, and ids.JoinedLabel if its record has
+// it. The node carries the label over, not the catalog, whose replicas must agree across releases.
+func keepJoined(own, recorded map[string]string) map[string]string {
+	if own == nil || recorded[ids.JoinedLabel] == "" {
+		return own // without labels, a registration keeps the recorded ones
+	}
+	labels := maps.Clone(own)
+	labels[ids.JoinedLabel] = recorded[ids.JoinedLabel]
+	return labels
+}
+
+// logAdvice warns if the cluster tolerates fewer failures than an etcd cluster of its size. Nodes that have
+// not started yet count, because the first nodes of a new cluster start before the others.
+func (n *Node) logAdvice(ctx context.Context) {
+	nodes, err := n.client.Nodes(ctx)
+	if err != nil {
+		return // the node is stopping; cluster status has the same advice
+	}
+	all, err := n.client.Settings(ctx)
+	if err != nil {
+		return
+	}
+	var c balancer.Cluster
+	c.Settings, _ = placement.SettingsOf(n.cfg.balance(), all[placement.BalanceSetting], nil)
+	c.Settings.FollowMembers = string(all[placement.ReplicationSetting]) == placement.FollowMembers
+	for _, m := range nodes {
+		c.Nodes = append(c.Nodes, balancer.Node{Labels: m.Labels, State: balancer.NodeState(m.State)})
+	}
+	for _, a := range overview.Advice(&c) {
+		n.log.Warn("the replication factor is lower than etcd's", zap.String("detail", a.GetText()),
+			zap.String("remedy", a.GetRemedy()))
+	}
+}
