@@ -17,7 +17,7 @@ const (
 var largePackages = map[string]bool{"storage": true}
 
 // methodsMax limits the methods of types that tend to collect unrelated work.
-var methodsMax = map[string]int{"router.Router": 60}
+var methodsMax = map[string]int{"cmd/pontoon/node.Node": 85, "router.Router": 60}
 
 func TestPackageSizes(t *testing.T) {
 	files, mainLines := map[string]int{}, 0

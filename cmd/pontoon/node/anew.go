@@ -47,20 +47,20 @@ func (c *Config) Joins() bool {
 
 // mayFoundAlone returns when the only node of --initial-cluster may found the cluster. All other nodes join
 // it. So if one of them answers at --join, there are data, and this node's disk was lost.
-func (n *Node) mayFoundAlone() error {
-	c := &n.cfg
+func (bs bootstrapper) mayFoundAlone() error {
+	c := &bs.n.cfg
 	if !c.SameForAll() || len(c.InitialCluster) > 1 {
 		return nil
 	}
 	parent := c.context()
 	for {
 		ctx, cancel := context.WithTimeout(parent, askTimeout)
-		answers := n.askEach(ctx, c.Join)
+		answers := bs.askEach(ctx, c.Join)
 		cancel()
 		for _, err := range answers {
 			switch {
 			case refusedForGood(err):
-				return n.alreadyBootstrapped(status.Convert(err).Message())
+				return bs.alreadyBootstrapped(status.Convert(err).Message())
 			case err == nil, status.Code(err) == codes.NotFound:
 				return ErrAnew
 			}
@@ -68,7 +68,7 @@ func (n *Node) mayFoundAlone() error {
 		if len(answers) == 0 {
 			return nil
 		}
-		n.log.Warn("a cluster exists, but cannot confirm yet whether this node is a member",
+		bs.n.log.Warn("a cluster exists, but cannot confirm yet whether this node is a member",
 			zap.Errors("answers", answers))
 		if !clock.Sleep(parent, time.Second) {
 			return parent.Err()
@@ -78,8 +78,8 @@ func (n *Node) mayFoundAlone() error {
 
 // askEach asks the nodes at some addresses to introduce this one, and returns the answers of those that run.
 // A name may have the addresses of all nodes, also of this one, which does not answer yet.
-func (n *Node) askEach(ctx context.Context, addrs []string) (answers []error) {
-	c := &n.cfg
+func (bs bootstrapper) askEach(ctx context.Context, addrs []string) (answers []error) {
+	c := &bs.n.cfg
 	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: urlStrings(c.AdvertisePeerURLs)}
 	var (
 		mu sync.Mutex
@@ -91,7 +91,7 @@ func (n *Node) askEach(ctx context.Context, addrs []string) (answers []error) {
 			if c.Introduce != nil {
 				_, err = c.Introduce(ctx, addr, req)
 			} else {
-				_, err = n.askDoor(ctx, addr, req, opts...)
+				_, err = c.askDoor(ctx, addr, req, opts...)
 			}
 			// A node that rejects the handshake runs, and may have data.
 			if why := status.Convert(err).Message(); err != nil && !strings.HasPrefix(why, "pontoon: ") && !tlsFailed(why) {
@@ -133,7 +133,8 @@ func (c *Config) wasMember() bool {
 
 // putAside moves the data of a removed node to a directory below the data directory, and opens an empty
 // engine. Only an operator deletes the old data.
-func (n *Node) putAside() error {
+func (bs bootstrapper) putAside() error {
+	n := bs.n
 	c, disk := &n.cfg, n.cfg.disk()
 	err := n.data.Close()
 	n.data = nil
@@ -150,8 +151,8 @@ func (n *Node) putAside() error {
 }
 
 // openFirst gives an empty data directory its identity.
-func (n *Node) openFirst() (err error) {
-	c := &n.cfg
+func (bs bootstrapper) openFirst() (err error) {
+	n, c := bs.n, &bs.n.cfg
 	history, err := loadImported(n.data)
 	if err != nil {
 		return err
@@ -167,25 +168,25 @@ func (n *Node) openFirst() (err error) {
 	}
 	if inherited != nil {
 		n.address.set(inherited.peerURLs(c))
-		return n.draft(history)
+		return bs.draft(history)
 	}
 	if c.Joins() {
 		if history != nil && !c.SameForAll() {
 			return history.mismatch(c)
 		}
-		if err := n.clearUnfounded(nil); err != nil {
+		if err := bs.clearUnfounded(nil); err != nil {
 			return err
 		}
-		if n.id, err = n.introduce(); err != nil {
+		if n.id, err = bs.introduce(); err != nil {
 			return err
 		}
 		n.known, n.saved = n.id, true
 		n.address.set(n.id.Advertised)
 		return n.id.save(n.data)
 	}
-	if err := n.mayFoundAlone(); err != nil {
+	if err := bs.mayFoundAlone(); err != nil {
 		return err
 	}
 	n.address.set(urlStrings(c.AdvertisePeerURLs))
-	return n.draft(history)
+	return bs.draft(history)
 }

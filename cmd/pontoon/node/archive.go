@@ -75,7 +75,8 @@ func (v archiveView) MoveHold(
 	return v.placement.MoveHold(ctx, id, to, ttl, note)
 }
 
-func (n *Node) openArchiver(f *front) *archiver {
+func (f *front) openArchiver() *archiver {
+	n := f.n
 	a := &archiver{n: n, locations: map[string]*backupLocation{}}
 	a.cluster = archiveView{cutView{Source: f.source, placement: n.client}}
 	a.ctx, a.cancel = context.WithCancel(auth.AsNode(context.Background()))
@@ -85,7 +86,7 @@ func (n *Node) openArchiver(f *front) *archiver {
 		Leads:   func() bool { return n.Sequencer() == n.id.Node },
 		Current: n.client.Current, NoSpace: func() bool { return n.agent.AnyFull() }, Open: a.archive,
 		Backup: archive.Options{
-			Auth: n.users.Save, Settings: n.operatorSettings, Witness: backupWitness{n.client},
+			Auth: n.users.Save, Settings: a.operatorSettings, Witness: backupWitness{n.client},
 			Cluster: a.cluster, Nodes: a, ClusterID: n.id.ClusterID,
 			Leases: func(ctx context.Context) (out []archive.Lease, err error) {
 				granted, err := f.leases.Grants(ctx)
@@ -302,8 +303,8 @@ func (w backupWitness) Disks(ctx context.Context) (disks []uint64, err error) {
 
 // operatorSettings returns the settings that a backup saves: those that operators have made. The others are
 // state that the cluster keeps for itself, and that means nothing to a restored one.
-func (n *Node) operatorSettings(ctx context.Context) (map[string][]byte, error) {
-	all, err := n.client.Settings(ctx)
+func (a *archiver) operatorSettings(ctx context.Context) (map[string][]byte, error) {
+	all, err := a.n.client.Settings(ctx)
 	maps.DeleteFunc(all, func(name string, value []byte) bool {
 		switch name {
 		case overview.EventsSetting, overview.PausedSetting, placement.LeadersSetting,

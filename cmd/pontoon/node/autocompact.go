@@ -73,8 +73,8 @@ func (f *front) newCompactor() *compactor.Compactor {
 }
 
 // runAutoCompaction compacts the cluster while this node is the sequencer's.
-func (n *Node) runAutoCompaction(ctx context.Context) {
-	if c := n.front.compactor; c != nil {
+func (f *front) runAutoCompaction(ctx context.Context) {
+	if c := f.compactor; c != nil {
 		c.Run(ctx)
 	}
 }

@@ -8,7 +8,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
-	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/rangefeed"
@@ -19,27 +18,28 @@ import (
 const backupDir = "backup"
 
 // openBackup makes the node's service for snapshots and hashes.
-func (n *Node) openBackup(source *rangefeed.Source, leases *lease.Service) (*backup.Service, error) {
-	cfg := n.backupConfig(source, leases)
-	cfg.Registerer = n.cfg.Registerer
+func (f *front) openBackup() (*backup.Service, error) {
+	cfg := f.backupConfig()
+	cfg.Registerer = f.n.cfg.Registerer
 	return backup.New(cfg)
 }
 
 // BackupConfig returns the configuration of the node's service for snapshots and hashes of the whole cluster.
-func (n *Node) BackupConfig() backup.Config { return n.backupConfig(n.front.source, n.front.leases) }
+func (n *Node) BackupConfig() backup.Config { return n.front.backupConfig() }
 
-func (n *Node) backupConfig(source *rangefeed.Source, leases *lease.Service) backup.Config {
+func (f *front) backupConfig() backup.Config {
+	n := f.n
 	return backup.Config{
 		FS: n.cfg.disk(), Dir: n.cfg.disk().PathJoin(n.cfg.DataDir, backupDir),
-		Cluster: cutView{Source: source, placement: n.client},
+		Cluster: cutView{Source: f.source, placement: n.client},
 		Leases: func(ctx context.Context) (out []etcdfile.Lease, err error) {
-			granted, err := leases.Grants(ctx)
+			granted, err := f.leases.Grants(ctx)
 			for _, l := range granted {
 				out = append(out, etcdfile.Lease{ID: l.ID, TTL: l.TTL})
 			}
 			return out, err
 		},
-		Members: n.memberRecords, Auth: n.users.Save, Local: localSnapshot(n),
+		Members: clusterView{n}.memberRecords, Auth: n.users.Save, Local: localSnapshot(n),
 		Space:  func() (free, data int64) { return n.agent.SpareBytes() }, // the agent is made later
 		Memory: n.memory, Logger: n.log,
 	}
@@ -62,8 +62,8 @@ func (v cutView) PutHold(
 func (v cutView) EndHold(ctx context.Context, id uint64) error { return v.placement.EndHold(ctx, id) }
 
 // memberRecords returns the members as etcd stores them.
-func (n *Node) memberRecords(ctx context.Context) (out []etcdfile.Record, err error) {
-	members, err := clusterView{n}.Members(ctx, false)
+func (c clusterView) memberRecords(ctx context.Context) (out []etcdfile.Record, err error) {
+	members, err := c.Members(ctx, false)
 	for _, m := range members {
 		value, err := json.Marshal(struct {
 			ID         uint64   `json:"id"`

@@ -31,38 +31,38 @@ const (
 
 // runCertificates keeps the CA and CRL files in force, and warns of certificates that other nodes and clients
 // reject now or will reject soon.
-func (n *Node) runCertificates(ctx context.Context) {
-	n.warnUnsafeTLS()
+func (ts *trusts) runCertificates(ctx context.Context) {
+	ts.warnUnsafeTLS()
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	for _, t := range []*tlsserve.Trust{n.trust.client, n.trust.peer} {
+	for _, t := range []*tlsserve.Trust{ts.client, ts.peer} {
 		if t != nil {
 			wg.Go(func() { t.Run(ctx) })
 		}
 	}
 	files := []string{
-		n.cfg.ClientTLS.CertFile, n.cfg.ClientTLS.ClientCertFile, n.cfg.ClientTLS.TrustedCAFile,
-		n.cfg.PeerTLS.CertFile, n.cfg.PeerTLS.ClientCertFile, n.cfg.PeerTLS.TrustedCAFile,
+		ts.cfg.ClientTLS.CertFile, ts.cfg.ClientTLS.ClientCertFile, ts.cfg.ClientTLS.TrustedCAFile,
+		ts.cfg.PeerTLS.CertFile, ts.cfg.PeerTLS.ClientCertFile, ts.cfg.PeerTLS.TrustedCAFile,
 	}
 	slices.Sort(files)
 	files = slices.DeleteFunc(slices.Compact(files), func(f string) bool { return f == "" })
 	if len(files) == 0 {
 		return
 	}
-	m := newCertificateMetrics(n.cfg.Registerer)
+	m := newCertificateMetrics(ts.cfg.Registerer)
 	warned := time.Time{}
 	for {
 		now := time.Now()
 		warn := now.Sub(warned) >= certificateWarnEvery
 		for _, f := range files {
-			c, err := n.firstToExpire(f)
+			c, err := ts.firstToExpire(f)
 			m.set(f, c, now)
 			subject := ""
 			if err == nil {
 				subject, err = c.Subject.String(), certificateFault(c, now)
 			}
 			if err != nil && warn {
-				n.log.Warn("certificate needs renewal; the new file is loaded without a restart",
+				ts.log.Warn("certificate needs renewal; the new file is loaded without a restart",
 					zap.String("file", f), zap.String("subject", subject), zap.Error(err))
 			}
 		}
@@ -104,13 +104,13 @@ func (m certificateMetrics) set(file string, c *x509.Certificate, now time.Time)
 
 // firstToExpire returns the certificate in use from a file that expires first. A CA file that has become
 // corrupt is represented by its last good content, which is still in force.
-func (n *Node) firstToExpire(file string) (*x509.Certificate, error) {
+func (ts *trusts) firstToExpire(file string) (*x509.Certificate, error) {
 	var cas []*x509.Certificate
-	if n.trust.client != nil && file == n.cfg.ClientTLS.TrustedCAFile {
-		cas = n.trust.client.CAs()
+	if ts.client != nil && file == ts.cfg.ClientTLS.TrustedCAFile {
+		cas = ts.client.CAs()
 	}
-	if n.trust.peer != nil && file == n.cfg.PeerTLS.TrustedCAFile {
-		cas = slices.Concat(cas, n.trust.peer.CAs())
+	if ts.peer != nil && file == ts.cfg.PeerTLS.TrustedCAFile {
+		cas = slices.Concat(cas, ts.peer.CAs())
 	}
 	if len(cas) > 0 {
 		return slices.MinFunc(cas, byExpiry), nil

@@ -53,10 +53,15 @@ const (
 // asks reports whether there is another node to ask.
 func (b *Bootstrap) asks() bool { return len(b.Nodes) > 1 }
 
+// bootstrapper gives a node with an empty data directory its identity. It bootstraps a new cluster, or joins one
+// that exists (join.go); anew.go decides which.
+type bootstrapper struct{ n *Node }
+
 // found founds the cluster after the other nodes were asked. It returns before they have answered.
-func (n *Node) found() error {
+func (bs bootstrapper) found() error {
+	n := bs.n
 	if !n.boot.asks() {
-		if err := n.writeFounding(); err != nil {
+		if err := bs.writeFounding(); err != nil {
 			return err
 		}
 		return n.startServices()
@@ -66,9 +71,9 @@ func (n *Node) found() error {
 		return err
 	}
 	n.spawn(func(ctx context.Context) {
-		err := n.mayFound(ctx)
+		err := bs.mayFound(ctx)
 		if err == nil {
-			err = n.writeFounding()
+			err = bs.writeFounding()
 		}
 		if err == nil {
 			err = n.startServices()
@@ -81,13 +86,14 @@ func (n *Node) found() error {
 }
 
 // mayFound returns when this node may take part in the cluster. If it never may, the error says why.
-func (n *Node) mayFound(ctx context.Context) error {
+func (bs bootstrapper) mayFound(ctx context.Context) error {
+	n := bs.n
 	began := time.Now()
 	said := began.Add(askTimeout - foundLogEvery)
 	for {
-		silent, data, err := n.askOthers(ctx)
+		silent, data, err := bs.askOthers(ctx)
 		if err == nil {
-			err = n.refusedForever()
+			err = bs.refusedForever()
 		}
 		if err != nil {
 			return err
@@ -96,15 +102,15 @@ func (n *Node) mayFound(ctx context.Context) error {
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case data:
-			if err = n.registerFirst(ctx); err == nil || refusedForGood(err) {
-				return n.notNew(err)
+			if err = bs.registerFirst(ctx); err == nil || refusedForGood(err) {
+				return bs.notNew(err)
 			}
 		case len(silent) == 0:
 			return nil
 		case n.boot.history.inherited() != nil && 2*len(silent) < len(n.boot.Nodes):
 			return nil // as in etcd, a quorum of a migrated or restored cluster serves without the others
 		case time.Since(began) >= foundTimeout:
-			return n.foundWithout(silent)
+			return bs.foundWithout(silent)
 		}
 		if time.Since(said) >= foundLogEvery {
 			said = time.Now()
@@ -144,7 +150,8 @@ func reasons(silent []silentNode) (why []string) {
 // foundWithout decides after foundTimeout what to do about silent nodes. A node that is down is left out, as
 // in etcd. If a different node answers at the address, or one that refuses this node, it may have the data
 // that this node lacks. Then the result is an error.
-func (n *Node) foundWithout(silent []silentNode) error {
+func (bs bootstrapper) foundWithout(silent []silentNode) error {
+	n := bs.n
 	n.refusals.mu.Lock()
 	defer n.refusals.mu.Unlock()
 	for _, m := range silent {
@@ -167,41 +174,43 @@ func (n *Node) foundWithout(silent []silentNode) error {
 
 // refusedForever returns an error if another node knows this node with another disk, or as removed. It also
 // does so if most nodes refuse this one for any other reason: then this node's flags are wrong.
-func (n *Node) refusedForever() error {
+func (bs bootstrapper) refusedForever() error {
+	n := bs.n
 	n.refusals.mu.Lock()
 	defer n.refusals.mu.Unlock()
 	for _, why := range n.refusals.by {
 		if catalog.SaysRemoved(why) || catalog.SaysOtherDisk(why) ||
 			len(n.refusals.by) > len(n.boot.Nodes)/2 {
-			return n.notNew(errors.New(why))
+			return bs.notNew(errors.New(why))
 		}
 	}
 	return nil
 }
 
 // notNew turns a refusal by a cluster with data into an error for the operator. It returns nil if err is nil.
-func (n *Node) notNew(err error) error {
+func (bs bootstrapper) notNew(err error) error {
 	if err == nil {
 		return nil
 	}
 	why := strings.TrimPrefix(status.Convert(err).Message(), "pontoon: ")
-	if catalog.SaysRemoved(why) && n.cfg.SameForAll() {
+	if catalog.SaysRemoved(why) && bs.n.cfg.SameForAll() {
 		return ErrAnew
 	}
 	if catalog.SaysRemoved(why) {
-		return invalid("initial-cluster", "the cluster has data, and member %v %s was removed from it", n.id.Node, n.id.Name).
+		return invalid("initial-cluster", "the cluster has data, and member %v %s was removed from it", bs.n.id.Node, bs.n.id.Name).
 			fix("add it with `etcdctl member add` and start it with --initial-cluster-state=existing, or start it with --join")
 	}
 	if !catalog.SaysOtherDisk(why) {
 		return fmt.Errorf("the cluster rejected this node: %s", why)
 	}
-	return n.alreadyBootstrapped("")
+	return bs.alreadyBootstrapped("")
 }
 
 // alreadyBootstrapped returns an error, in etcd's words, that this member had another disk before. The
 // refusal names the member. A member that came by `member add` has a different id than its flags would give
 // it.
-func (n *Node) alreadyBootstrapped(refusal string) error {
+func (bs bootstrapper) alreadyBootstrapped(refusal string) error {
+	n := bs.n
 	id, name := n.id.Node.String(), n.id.Name
 	if _, rest, ok := strings.Cut(refusal, "member "); ok {
 		if who, _, ok := strings.Cut(rest, hasDataText); ok {
@@ -221,15 +230,16 @@ func (n *Node) alreadyBootstrapped(refusal string) error {
 
 // registerFirst registers this node's disk in the catalog of a cluster that has data, before the node votes
 // for anything there.
-func (n *Node) registerFirst(ctx context.Context) error {
+func (bs bootstrapper) registerFirst(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	return n.client.RegisterNode(ctx, n.info())
+	return bs.n.client.RegisterNode(ctx, bs.n.registrar.info())
 }
 
 // askOthers asks all other nodes at once. It returns the nodes that do not answer, and whether the cluster
 // has data. The error is final.
-func (n *Node) askOthers(ctx context.Context) (silent []silentNode, data bool, final error) {
+func (bs bootstrapper) askOthers(ctx context.Context) (silent []silentNode, data bool, final error) {
+	n := bs.n
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	type answer struct {
@@ -243,8 +253,8 @@ func (n *Node) askOthers(ctx context.Context) (silent []silentNode, data bool, f
 		if m.ID != n.id.Node {
 			go func() {
 				a := answer{silentNode: silentNode{BootstrapNode: m}}
-				if a.nodes, a.err = n.askCatalog(ctx, m.ID); a.err != nil {
-					a.down, a.why, a.final = n.askAddress(m)
+				if a.nodes, a.err = bs.askCatalog(ctx, m.ID); a.err != nil {
+					a.down, a.why, a.final = bs.askAddress(m)
 				}
 				answers <- a
 			}()
@@ -269,21 +279,21 @@ func (n *Node) askOthers(ctx context.Context) (silent []silentNode, data bool, f
 // askAddress asks the process at the address of a node that does not answer under its id. The member may have
 // been replaced since, or the list may describe another cluster. An error means that there is a cluster with
 // data.
-func (n *Node) askAddress(m BootstrapNode) (down bool, why string, final error) {
-	c := &n.cfg
+func (bs bootstrapper) askAddress(m BootstrapNode) (down bool, why string, final error) {
+	c := &bs.n.cfg
 	if c.Introduce == nil && c.Transport != nil {
 		return true, "", nil // the nodes have no addresses
 	}
-	ctx, cancel := context.WithTimeout(n.run.ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(bs.n.run.ctx, askTimeout)
 	defer cancel()
 	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: urlStrings(c.AdvertisePeerURLs)}
-	_, err := n.asker()(ctx, m.PeerURLs[0], req)
+	_, err := c.asker()(ctx, m.PeerURLs[0], req)
 	why = status.Convert(err).Message()
 	switch {
 	case err == nil:
 		why = "it expects this node"
 	case refusedForGood(err):
-		return false, "", n.alreadyBootstrapped(why)
+		return false, "", bs.alreadyBootstrapped(why)
 	case status.Code(err) == codes.NotFound:
 	case strings.HasPrefix(why, "pontoon: "): // the node cannot answer yet
 		return false, why, nil
@@ -304,14 +314,14 @@ func tlsFailed(why string) bool { return strings.Contains(why, "tls: ") }
 
 // askCatalog returns the nodes in another node's copy of the catalog. It returns none if that node has no
 // copy.
-func (n *Node) askCatalog(ctx context.Context, of ids.NodeID) ([]*pontoonpb.NodeRecord, error) {
+func (bs bootstrapper) askCatalog(ctx context.Context, of ids.NodeID) ([]*pontoonpb.NodeRecord, error) {
 	payload, err := proto.Marshal(&pontoonpb.PlacementCall{
 		Kind: &pontoonpb.PlacementCall_Query{Query: &pontoonpb.BookQuery{Nodes: true}},
 	})
 	if err != nil {
 		return nil, err
 	}
-	answer, err := transport.Call(ctx, n.net, of, transport.MethodPlacement, payload)
+	answer, err := transport.Call(ctx, bs.n.net, of, transport.MethodPlacement, payload)
 	var elsewhere *ids.NotLeaderError
 	if errors.As(err, &elsewhere) {
 		return nil, nil
@@ -378,8 +388,8 @@ func (d *doorstep) open(handle func(ids.NodeID, []*pontoonpb.RaftMessage)) {
 }
 
 // draft prepares the bootstrap of a cluster, which begins with a history or empty.
-func (n *Node) draft(history *importedHistory) error {
-	c := &n.cfg
+func (bs bootstrapper) draft(history *importedHistory) error {
+	n, c := bs.n, &bs.n.cfg
 	b, err := newBootstrap(c, history)
 	if err != nil {
 		return err
@@ -387,7 +397,7 @@ func (n *Node) draft(history *importedHistory) error {
 	if history != nil && (history.ClusterID != b.ClusterID || history.Layout != b.layout) {
 		return history.mismatch(c)
 	}
-	if err := n.clearUnfounded(b); err != nil {
+	if err := bs.clearUnfounded(b); err != nil {
 		return err
 	}
 	draft, ok, err := loadValue(n.data, draftName)
@@ -423,7 +433,8 @@ func (n *Node) draft(history *importedHistory) error {
 
 // writeFounding writes the first state of this node's ranges, and then the identity. With the identity the
 // node has founded its cluster. After a crash before that, the next start counts as the first one again.
-func (n *Node) writeFounding() error {
+func (bs bootstrapper) writeFounding() error {
+	n := bs.n
 	_, ranges := n.boot.Local()
 	have, err := n.data.Ranges()
 	if err != nil {
@@ -450,7 +461,8 @@ func (n *Node) writeFounding() error {
 // was the same cluster as b, everything stays. So does an import. A replica that has voted or has taken an
 // entry is no such remainder. If there is one without an identity, a part of the directory is missing, and
 // the result is an error.
-func (n *Node) clearUnfounded(b *Bootstrap) error {
+func (bs bootstrapper) clearUnfounded(b *Bootstrap) error {
+	n := bs.n
 	draft, ok, err := loadValue(n.data, draftName)
 	if err != nil {
 		return err

@@ -72,7 +72,7 @@ func (n *Node) openFront() (err error) {
 	}()
 	c := &n.cfg
 	timeout := 5*time.Second + 2*c.ElectionTimeout
-	if f.tracer, err = n.openTracing(); err != nil {
+	if f.tracer, err = f.openTracing(); err != nil {
 		return err
 	}
 	if f.client, err = f.newClient(); err != nil {
@@ -104,11 +104,11 @@ func (n *Node) openFront() (err error) {
 		return err
 	}
 	opened = append(opened, f.source, f.hub)
-	if f.backup, err = n.openBackup(f.source, f.leases); err != nil {
+	if f.backup, err = f.openBackup(); err != nil {
 		return err
 	}
 	opened = append(opened, f.backup)
-	if err = n.openRecovery(f); err != nil {
+	if err = f.openRecovery(); err != nil {
 		return err
 	}
 	opened = append(opened, f.recovery)
@@ -126,7 +126,7 @@ func (n *Node) openFront() (err error) {
 	n.net.Handle(transport.MethodConfirm, n.ranges.HandleConfirm)
 	n.net.Handle(transport.MethodNode, f.router.HandleNode)
 	n.net.Handle(transport.MethodFeed, f.source.HandleFeed)
-	f.pieces, f.compactor = n.openArchiver(f), f.newCompactor()
+	f.pieces, f.compactor = f.openArchiver(), f.newCompactor()
 	return nil
 }
 
@@ -149,13 +149,13 @@ func (f *front) newClient() (*rangeclient.Client, error) {
 }
 
 // openTracing makes what traces calls. It is nil if nothing is traced.
-func (n *Node) openTracing() (*tracing.Tracer, error) {
-	t := &n.cfg.Tracing
+func (f *front) openTracing() (*tracing.Tracer, error) {
+	t := &f.n.cfg.Tracing
 	if !t.Enabled {
 		return nil, nil
 	}
-	return tracing.New(n.run.ctx, tracing.Config{
-		Address: t.Address, Service: t.Service, Instance: t.Instance, PerMillion: t.PerMillion, Logger: n.log,
+	return tracing.New(f.n.run.ctx, tracing.Config{
+		Address: t.Address, Service: t.Service, Instance: t.Instance, PerMillion: t.PerMillion, Logger: f.n.log,
 	})
 }
 
@@ -175,7 +175,7 @@ func (f *front) openWatch() (err error) {
 // newRouter makes the router from the node's configuration.
 func (f *front) newRouter() (*router.Router, error) {
 	n, c := f.n, &f.n.cfg
-	auth, err := n.auth()
+	auth, err := f.auth()
 	if err != nil {
 		return nil, err
 	}
@@ -254,7 +254,7 @@ func (f *front) newServer() (*router.Server, error) {
 		MaxConcurrentStreams: c.MaxConcurrentStreams, KeepAliveMinTime: c.KeepAliveMinTime,
 		KeepAliveInterval: c.KeepAliveInterval, KeepAliveTimeout: c.KeepAliveTimeout,
 		NoGateway: !c.Gateway, Origins: c.Origins, Hosts: c.Hosts, Handlers: handlers, Pages: pages,
-		Stuck: f.n.stuck, Ready: f.n.ready,
+		Stuck: f.stuck, Ready: f.n.ready,
 		GRPCGo: c.ClientTransport == TransportGRPCGo,
 		Logger: f.n.log, Registerer: c.Registerer, ExtensiveMetrics: c.ExtensiveMetrics,
 	}
@@ -263,7 +263,7 @@ func (f *front) newServer() (*router.Server, error) {
 	}
 	if !c.ClientTLS.Empty() &&
 		slices.ContainsFunc(slices.Concat(c.ClientListeners, c.HTTPListeners, c.MetricsListeners), secure) {
-		t, err := f.n.clientListenerTLS()
+		t, err := f.n.trust.clientListenerTLS()
 		if err != nil {
 			return nil, fmt.Errorf("client TLS: %w", err)
 		}
@@ -273,7 +273,7 @@ func (f *front) newServer() (*router.Server, error) {
 }
 
 // stuck returns an error if the process makes no progress and a restart may help.
-func (n *Node) stuck() error { return errors.Join(n.groups.Stuck(), n.placementGroups.Stuck()) }
+func (f *front) stuck() error { return errors.Join(f.n.groups.Stuck(), f.n.placementGroups.Stuck()) }
 
 // secure reports whether a listener was opened for a URL with TLS.
 func secure(l net.Listener) bool {

@@ -49,8 +49,8 @@ const (
 )
 
 // introduce asks the nodes of the cluster until one answers.
-func (n *Node) introduce() (identity, error) {
-	c := &n.cfg
+func (bs bootstrapper) introduce() (identity, error) {
+	c := &bs.n.cfg
 	if err := c.discover(); err != nil {
 		return identity{}, err
 	}
@@ -72,7 +72,7 @@ func (n *Node) introduce() (identity, error) {
 			addrs = append(addrs, m.PeerURLs...)
 		}
 	}
-	ask := n.asker()
+	ask := c.asker()
 	// A rejected handshake often shows only as a broken pipe, so the last TLS error is kept apart.
 	var last, rejected error
 	said := time.Now()
@@ -90,7 +90,7 @@ func (n *Node) introduce() (identity, error) {
 				rejected = last
 			}
 			if refusedForGood(err) && c.SameForAll() {
-				return identity{}, n.alreadyBootstrapped(status.Convert(err).Message())
+				return identity{}, bs.alreadyBootstrapped(status.Convert(err).Message())
 			}
 			if refusedForGood(err) || status.Code(err) == codes.NotFound || status.Code(err) == codes.PermissionDenied {
 				return identity{}, last
@@ -98,7 +98,7 @@ func (n *Node) introduce() (identity, error) {
 		}
 		if time.Since(said) >= foundLogEvery {
 			said = time.Now()
-			n.log.Warn("waiting for a cluster member to accept the join request", zap.Error(last))
+			bs.n.log.Warn("waiting for a cluster member to accept the join request", zap.Error(last))
 		}
 		if !clock.Sleep(ctx, 500*time.Millisecond) {
 			err := invalid("join", "failed to join the cluster: %v", cmp.Or(rejected, last))
@@ -126,14 +126,14 @@ func introduced(c *Config, m *pontoonpb.Introduction) identity {
 type askFunc = func(context.Context, string, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error)
 
 // asker returns the function that asks the node at an address to introduce this one.
-func (n *Node) asker() askFunc {
-	if n.cfg.Introduce != nil {
-		return n.cfg.Introduce
+func (c *Config) asker() askFunc {
+	if c.Introduce != nil {
+		return c.Introduce
 	}
 	return func(
 		ctx context.Context, addr string, req *pontoonpb.IntroduceRequest,
 	) (*pontoonpb.Introduction, error) {
-		return n.askDoor(ctx, addr, req)
+		return c.askDoor(ctx, addr, req)
 	}
 }
 
@@ -146,16 +146,16 @@ func (c *Config) hostOf(addr string) (host string, secure bool) {
 }
 
 // askDoor asks another node over its peer address.
-func (n *Node) askDoor(
+func (c *Config) askDoor(
 	ctx context.Context, addr string, req *pontoonpb.IntroduceRequest, opts ...grpc.DialOption,
 ) (*pontoonpb.Introduction, error) {
-	conn, err := n.cfg.dialPeer(addr, opts...)
+	conn, err := c.dialPeer(addr, opts...)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = conn.Close() }()
 	m, err := pontoonpb.NewDoorClient(conn).Introduce(ctx, req)
-	return m, n.cfg.diagnose(ctx, addr, err)
+	return m, c.diagnose(ctx, addr, err)
 }
 
 // door is the service that introduces new nodes.
@@ -177,20 +177,20 @@ func (n *Node) Introduce(ctx context.Context, req *pontoonpb.IntroduceRequest) (
 	var m *pontoonpb.Introduction
 	var err error
 	from, cert := peerOf(ctx)
-	if cert != nil && n.belongsToUser(cert) {
+	if cert != nil && n.trust.belongsToUser(cert, n.users.Copy()) {
 		err = status.Error(codes.PermissionDenied, "pontoon: the certificate belongs to a user, not to a node: use a "+
 			"node's certificate, or list the nodes with --peer-cert-allowed-cn")
 	} else {
-		m, err = n.admit(ctx, req)
+		m, err = door{n: n}.admit(ctx, req)
 	}
 	n.auditPeer(audit.Call{Method: audit.MemberJoin, Request: req, Response: m, Err: err}, from, cert)
 	return m, err
 }
 
 // admit finds the member that a new node is to become, or adds one.
-func (n *Node) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+func (d door) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
 	for try := range 3 {
-		nodes, err := n.client.Nodes(ctx)
+		nodes, err := d.n.client.Nodes(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -198,15 +198,15 @@ func (n *Node) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pon
 			return m.State != pontoonpb.NodeState_NODE_GONE && membership.SharesURL(m.PeerURLs, req.GetPeerUrls())
 		})
 		if i >= 0 && (try > 0 || nodes[i].DiskID == 0) {
-			return n.introduction(ctx, nodes[i], nodes)
+			return d.introduction(ctx, nodes[i], nodes)
 		}
 		if try == 0 { // the copy that was read may lack the newest additions and removals
 			fresh, cancel := context.WithTimeout(ctx, introduceConfirm)
-			_, _, err := n.client.Confirm(fresh)
+			_, _, err := d.n.client.Confirm(fresh)
 			cancel()
 			switch {
 			case err != nil && i >= 0:
-				return n.introduction(ctx, nodes[i], nodes)
+				return d.introduction(ctx, nodes[i], nodes)
 			case err != nil:
 				return nil, status.Error(codes.Unavailable, "pontoon: the cluster currently has no quorum")
 			}
@@ -220,7 +220,7 @@ func (n *Node) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pon
 		if !req.GetDeclared() {
 			labels = map[string]string{ids.JoinedLabel: "true"}
 		}
-		if _, err := n.addNode(ctx, req.GetName(), req.GetPeerUrls(), labels); err != nil && !errors.Is(err, rpctypes.ErrGRPCPeerURLExist) {
+		if _, err := d.n.addNode(ctx, req.GetName(), req.GetPeerUrls(), labels); err != nil && !errors.Is(err, rpctypes.ErrGRPCPeerURLExist) {
 			return nil, err
 		}
 	}
@@ -231,18 +231,18 @@ func (n *Node) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pon
 // data.
 const hasDataText = " has this peer URL and data already"
 
-func (n *Node) introduction(ctx context.Context, who placement.NodeInfo, nodes []placement.NodeInfo) (*pontoonpb.Introduction, error) {
+func (d door) introduction(ctx context.Context, who placement.NodeInfo, nodes []placement.NodeInfo) (*pontoonpb.Introduction, error) {
 	if who.DiskID != 0 {
 		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: member %v %s"+hasDataText+": bring its data "+
 			"directory back, or remove the member first", who.ID, who.Name)
 	}
-	out := &pontoonpb.Introduction{ClusterId: n.id.wireID(), Layout: n.id.Layout, Node: uint64(who.ID)}
+	out := &pontoonpb.Introduction{ClusterId: d.n.id.wireID(), Layout: d.n.id.Layout, Node: uint64(who.ID)}
 	for _, m := range nodes {
 		if m.State != pontoonpb.NodeState_NODE_GONE {
 			out.Nodes = append(out.Nodes, catalog.NodeToProto(m))
 		}
 	}
-	at, err := n.placementNodes(ctx)
+	at, err := d.n.placementNodes(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -52,7 +52,7 @@ func TestJoinRejectedByTLS(t *testing.T) {
 		cancel()
 		return nil, status.Error(codes.Unavailable, "write: broken pipe")
 	}
-	if _, err := n.introduce(); err == nil || !strings.Contains(err.Error(), "use a node's certificate") {
+	if _, err := (bootstrapper{n}).introduce(); err == nil || !strings.Contains(err.Error(), "use a node's certificate") {
 		t.Errorf("got %v, want the remedy for a rejected certificate", err)
 	}
 }
@@ -75,7 +75,8 @@ func TestJoinPastProxy(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
 	defer cancel()
 	// This host does not exist.
-	_, _ = (&Node{cfg: Default()}).askDoor(ctx, "peer.invalid:2380", &pontoonpb.IntroduceRequest{})
+	c := Default()
+	_, _ = c.askDoor(ctx, "peer.invalid:2380", &pontoonpb.IntroduceRequest{})
 	select {
 	case <-asked:
 		t.Error("the proxy was asked for the way to another node")
@@ -106,7 +107,7 @@ func TestJoinOverTLS(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	for _, addr := range []string{l.Addr().String(), "https://" + l.Addr().String()} {
-		if m, err := (&Node{cfg: c}).askDoor(ctx, addr, &pontoonpb.IntroduceRequest{}); err != nil || m.GetNode() != 7 {
+		if m, err := c.askDoor(ctx, addr, &pontoonpb.IntroduceRequest{}); err != nil || m.GetNode() != 7 {
 			t.Errorf("%s: %v, %v", addr, m, err)
 		}
 	}

@@ -201,7 +201,7 @@ func lendPeerPort(n *Node) (_ net.Listener, _ credentials.TransportCredentials, 
 	if l, ok := c.PeerListeners[0].(*Listener); !ok || !l.Secure() {
 		return cfg.Listener, insecure.NewCredentials(), nil
 	}
-	if err := n.setPeerTLS(&cfg, true); err != nil {
+	if err := n.trust.setPeerTLS(&cfg, true, &rejections{n: n}); err != nil {
 		return nil, nil, fmt.Errorf("peer TLS: %w", err)
 	}
 	return cfg.Listener, tlsserve.Credentials(withHTTP2(cfg.ServerTLS), tlsserve.Refused(n.log, "peer")), nil
@@ -256,7 +256,7 @@ func wasAddedAgain(n *Node, id *identity) bool {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(c.context(), askTimeout)
-		added, err := n.asker()(ctx, m.PeerURLs[0], req)
+		added, err := n.cfg.asker()(ctx, m.PeerURLs[0], req)
 		cancel()
 		if err == nil {
 			return ids.NodeID(added.GetNode()) != id.Node && added.GetClusterId() == id.wireID()

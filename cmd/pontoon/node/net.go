@@ -34,7 +34,7 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 	}
 	l, ok := c.PeerListeners[0].(*Listener)
 	secure := ok && l.Secure()
-	if err := n.setPeerTLS(&cfg, secure); err != nil && secure {
+	if err := n.trust.setPeerTLS(&cfg, secure, &rejections{n: n}); err != nil && secure {
 		return nil, fmt.Errorf("peer TLS: %w", err)
 	} else if err != nil {
 		n.log.Warn("nodes with https:// peer URLs are unreachable", zap.Error(err))
@@ -46,21 +46,21 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 }
 
 // setPeerTLS sets up TLS for outgoing connections, and for the listener if it is secure.
-func (n *Node) setPeerTLS(cfg *grpcnet.Config, secure bool) error {
-	dial, trust, err := n.cfg.peerDialTLS(n.log)
+func (ts *trusts) setPeerTLS(cfg *grpcnet.Config, secure bool, rejected *rejections) error {
+	dial, trust, err := ts.cfg.peerDialTLS(ts.log)
 	if err != nil {
 		return err
 	}
-	n.trust.peer, cfg.ClientTLS, cfg.PrepareDial = trust, dial, trust.Client
+	ts.peer, cfg.ClientTLS, cfg.PrepareDial = trust, dial, trust.Client
 	if !secure {
 		return nil
 	}
-	server, err := n.cfg.PeerTLS.ServerConfig()
+	server, err := ts.cfg.PeerTLS.ServerConfig()
 	if err != nil {
 		return err
 	}
-	cfg.ServerTLS, cfg.Listener = trust.Server(server, n.admitPeer(dial)), tlsserve.Tracked(cfg.Listener)
-	cfg.OnHandshakeError = (&rejections{n: n}).record
+	cfg.ServerTLS, cfg.Listener = trust.Server(server, ts.admitPeer(dial)), tlsserve.Tracked(cfg.Listener)
+	cfg.OnHandshakeError = rejected.record
 	return nil
 }
 
@@ -97,7 +97,7 @@ func (n *Node) refused(by ids.NodeID, reason string) {
 		return
 	// It founded a cluster alone, without other nodes to ask, and others joined later.
 	case len(n.id.Members) == 1 && catalog.SaysOtherDisk(reason):
-		n.fail(n.alreadyBootstrapped(""))
+		n.fail(bootstrapper{n}.alreadyBootstrapped(""))
 		return
 	}
 	if err := refusal(reason); errors.Is(err, ErrRemoved) || !n.isReady() && k > len(n.id.Members)/2 {

@@ -42,10 +42,6 @@ type Node struct {
 	known identity   // the identity as it is saved; belongs to runNodes
 	boot  *Bootstrap // nil if the data directory existed
 	saved bool       // the identity is in the data directory; set before the first loop runs
-	moved bool       // the flags give the node a different address than at its last start
-	// Both belong to runRegistration. unsaved: this start has changed the identity. registered: this process
-	// may be in the catalog.
-	unsaved, registered bool
 
 	memory          *budget.Broker // gives requests their memory
 	etcd            etcdMetrics
@@ -73,9 +69,10 @@ type Node struct {
 		mu sync.Mutex
 		by map[ids.NodeID]string // guarded by mu: the reasons
 	}
-	doorstep doorstep
-	address  address
-	trust    trusts
+	doorstep  doorstep
+	registrar registrar
+	address   address
+	trust     trusts
 
 	run struct { // background loops
 		ctx    context.Context
@@ -109,6 +106,7 @@ func New(cfg Config) (_ *Node, err error) {
 		cfg.Registerer, cfg.Gatherer = reg, reg
 	}
 	n := &Node{cfg: cfg, log: cfg.Logger, ready: make(chan struct{}), failed: make(chan error, 1)}
+	n.registrar, n.trust = registrar{n: n}, trusts{cfg: &n.cfg, log: n.log}
 	n.run.ctx, n.run.cancel = context.WithCancel(auth.AsNode(context.Background()))
 	n.memory = budget.New(n.cfg.divideMemory(n.log).requests)
 	n.memory.Register(n.cfg.Registerer)
@@ -319,9 +317,9 @@ func (n *Node) Start(ctx context.Context) error {
 	if err := n.front.start(); err != nil {
 		return err
 	}
-	n.spawn(n.runCertificates)
+	n.spawn(n.trust.runCertificates)
 	if n.boot != nil {
-		return errors.Join(n.found(), ctx.Err())
+		return errors.Join(bootstrapper{n}.found(), ctx.Err())
 	}
 	return errors.Join(n.startServices(), ctx.Err())
 }
@@ -333,11 +331,11 @@ func (n *Node) startServices() error {
 		return err
 	}
 	n.spawn(n.users.Run)
-	n.spawn(n.runRegistration)
+	n.spawn(n.registrar.runRegistration)
 	n.spawn(gossiper{n}.run)
 	n.spawn(n.net.Run)
 	n.spawn(n.agent.Run)
-	n.spawn(n.runAutoCompaction)
+	n.spawn(n.front.runAutoCompaction)
 	n.spawn(n.front.pieces.keeper.Run)
 	n.spawn(n.heat.Run)
 	return nil

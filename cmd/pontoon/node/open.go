@@ -42,8 +42,8 @@ func (n *Node) openEngines() error {
 		return ErrRemoved
 	case id.Removed, replaced:
 		known = false
-		if err = n.putAside(); err == nil {
-			err = n.openFirst()
+		if err = (bootstrapper{n}).putAside(); err == nil {
+			err = bootstrapper{n}.openFirst()
 		}
 	case known:
 		n.saved = true
@@ -53,12 +53,12 @@ func (n *Node) openEngines() error {
 		if err := forgetImportedUsers(n.data); err != nil {
 			return err
 		}
-		if err := n.restart(id); err != nil {
+		if err := n.registrar.restart(id); err != nil {
 			return err
 		}
 		err = n.openPlacementEngine()
 	default:
-		err = n.openFirst()
+		err = bootstrapper{n}.openFirst()
 	}
 	if err != nil {
 		return err

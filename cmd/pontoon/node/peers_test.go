@@ -64,7 +64,7 @@ func TestMovedPeersAreRemembered(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel() // it knows by now where the placement group is
 	for _, url := range []string{"http://10.0.0.2:2380", "http://10.0.1.2:2380"} {
-		if err := n.followCluster(ctx, []placement.NodeInfo{{ID: 1}, {ID: 2, PeerURLs: []string{url}}}); err != nil {
+		if err := (&registrar{n: n}).followCluster(ctx, []placement.NodeInfo{{ID: 1}, {ID: 2, PeerURLs: []string{url}}}); err != nil {
 			t.Fatal(err)
 		}
 		id, _, err := loadIdentity(n.data)
@@ -87,7 +87,7 @@ func TestPlacementIsNotForgotten(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	if err := n.followCluster(ctx, []placement.NodeInfo{{ID: 1}, {ID: 4}}); err != nil {
+	if err := (&registrar{n: n}).followCluster(ctx, []placement.NodeInfo{{ID: 1}, {ID: 4}}); err != nil {
 		t.Fatal(err)
 	}
 	if id, _, err := loadIdentity(n.data); err != nil || len(id.Placement) != 1 || id.Placement[0] != 4 {
@@ -120,7 +120,7 @@ func TestGoneNodesAreForgotten(t *testing.T) {
 // network failure. It ends, and its data directory cannot be used any more.
 func TestRemovedNodeEnds(t *testing.T) {
 	n := nodeWithEngine(t)
-	err := n.followCluster(t.Context(), []placement.NodeInfo{{ID: 1, State: pontoonpb.NodeState_NODE_GONE}, {ID: 2}})
+	err := (&registrar{n: n}).followCluster(t.Context(), []placement.NodeInfo{{ID: 1, State: pontoonpb.NodeState_NODE_GONE}, {ID: 2}})
 	if id, _, lerr := loadIdentity(n.data); !errors.Is(err, ErrRemoved) || !id.Removed {
 		t.Errorf("%v; the next start knows that: %v, %v", err, id.Removed, lerr)
 	}

@@ -8,29 +8,34 @@ import (
 	"net"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	tlsinfo "go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
 )
 
-// trusts has the CAs and CRLs in force. Each is nil if its side has no TLS. Both are set before Start spawns
-// any loop.
-type trusts struct{ client, peer *tlsserve.Trust }
+// trusts decides which certificates the node accepts.
+type trusts struct {
+	cfg *Config
+	log *zap.Logger
+	// The CAs and CRLs in force. Each is nil if its side has no TLS. Both are set before Start spawns any loop.
+	client, peer *tlsserve.Trust
+}
 
 func newTrust(info *tlsinfo.TLSInfo, log *zap.Logger) (*tlsserve.Trust, error) {
 	return tlsserve.NewTrust(info.TrustedCAFile, info.CRLFile, log)
 }
 
 // clientListenerTLS returns the TLS configuration of the client, HTTP and metrics listeners.
-func (n *Node) clientListenerTLS() (*tls.Config, error) {
-	base, err := n.cfg.ClientTLS.ServerConfig()
+func (ts *trusts) clientListenerTLS() (*tls.Config, error) {
+	base, err := ts.cfg.ClientTLS.ServerConfig()
 	if err != nil {
 		return nil, err
 	}
-	if n.trust.client, err = newTrust(&n.cfg.ClientTLS, n.log); err != nil {
+	if ts.client, err = newTrust(&ts.cfg.ClientTLS, ts.log); err != nil {
 		return nil, err
 	}
-	return n.trust.client.Server(base, nil), nil
+	return ts.client.Server(base, nil), nil
 }
 
 // peerDialTLS returns the TLS configuration for connections to other nodes, and the files that complete it.
@@ -47,14 +52,14 @@ func (c *Config) peerDialTLS(log *zap.Logger) (*tls.Config, *tlsserve.Trust, err
 
 // admitPeer returns the check that follows chain verification and the allowed names on the peer listener.
 // dial has the certificate that this node presents to others.
-func (n *Node) admitPeer(dial *tls.Config) tlsserve.Admit {
+func (ts *trusts) admitPeer(dial *tls.Config) tlsserve.Admit {
 	return func(ctx context.Context, cert *x509.Certificate, from net.Addr) error {
-		if n.mayBeClient(cert) {
+		if ts.mayBeClient(cert) {
 			if err := checkNodeCertificate(cert, presented(dial)); err != nil {
 				return err
 			}
 		}
-		if n.cfg.PeerTLS.SkipClientSANVerify {
+		if ts.cfg.PeerTLS.SkipClientSANVerify {
 			return nil
 		}
 		return tlsserve.CheckAddress(ctx, net.DefaultResolver, cert, from)
@@ -81,32 +86,32 @@ func (c *Config) namesPeers() bool {
 }
 
 // clientCAs returns the CAs of clients' certificates, or none if this node does not know them.
-func (n *Node) clientCAs() []*x509.Certificate {
-	if n.trust.client == nil {
+func (ts *trusts) clientCAs() []*x509.Certificate {
+	if ts.client == nil {
 		return nil
 	}
-	return n.trust.client.CAs()
+	return ts.client.CAs()
 }
 
 // mayBeClient reports whether a certificate that the peer CA has signed could belong to a client. That is
 // ruled out by a list of allowed names, or by a peer CA that is not the clients'.
-func (n *Node) mayBeClient(cert *x509.Certificate) bool {
-	if n.cfg.namesPeers() {
+func (ts *trusts) mayBeClient(cert *x509.Certificate) bool {
+	if ts.cfg.namesPeers() {
 		return false
 	}
-	cas := n.clientCAs()
-	return len(cas) == 0 || n.sharesCA() || slices.ContainsFunc(cas, func(ca *x509.Certificate) bool {
+	cas := ts.clientCAs()
+	return len(cas) == 0 || ts.sharesCA() || slices.ContainsFunc(cas, func(ca *x509.Certificate) bool {
 		return cert.CheckSignatureFrom(ca) == nil
 	})
 }
 
 // sharesCA reports whether a CA is trusted for both clients and peers.
-func (n *Node) sharesCA() bool {
-	if n.trust.peer == nil {
+func (ts *trusts) sharesCA() bool {
+	if ts.peer == nil {
 		return false
 	}
-	for _, peer := range n.trust.peer.CAs() {
-		for _, client := range n.clientCAs() {
+	for _, peer := range ts.peer.CAs() {
+		for _, client := range ts.clientCAs() {
 			sameKey := slices.Equal(peer.RawSubjectPublicKeyInfo, client.RawSubjectPublicKeyInfo)
 			if sameKey || peer.CheckSignatureFrom(client) == nil || client.CheckSignatureFrom(peer) == nil {
 				return true
@@ -143,12 +148,11 @@ func hasHost(c *x509.Certificate) bool { return len(c.DNSNames)+len(c.IPAddresse
 
 // belongsToUser reports whether a certificate would log in as a user on the client port, while this node's own
 // would not. Only joins are checked for that: adding a user must not disconnect a member of the same name.
-func (n *Node) belongsToUser(cert *x509.Certificate) bool {
-	users := n.users.Copy()
-	if !users.Enabled() || users.User(cert.Subject.CommonName) == nil || !n.mayBeClient(cert) {
+func (ts *trusts) belongsToUser(cert *x509.Certificate, users *auth.Copy) bool {
+	if !users.Enabled() || users.User(cert.Subject.CommonName) == nil || !ts.mayBeClient(cert) {
 		return false
 	}
-	dial, err := n.cfg.PeerTLS.ClientConfig()
+	dial, err := ts.cfg.PeerTLS.ClientConfig()
 	if err != nil {
 		return true
 	}
@@ -171,15 +175,15 @@ const openPeerPortRemedy = "use https:// peer URLs, and set --peer-client-cert-a
 
 // warnUnsafeTLS logs a setup in which the peer port bypasses the protection of the client port. The warning
 // for enabled auth is in users.fetch.
-func (n *Node) warnUnsafeTLS() {
-	c := &n.cfg
+func (ts *trusts) warnUnsafeTLS() {
+	c := ts.cfg
 	switch {
 	case c.Transport != nil: // there is no peer listener
 	case c.openPeerPort() && (c.ClientTLS.ClientCertAuth || c.ClientTLS.TrustedCAFile != ""):
-		n.log.Warn("clients need a certificate, but anyone who reaches the peer port can read and write all data: " +
+		ts.log.Warn("clients need a certificate, but anyone who reaches the peer port can read and write all data: " +
 			openPeerPortRemedy)
-	case !c.openPeerPort() && !c.namesPeers() && n.sharesCA():
-		n.log.Warn("clients and peers share a CA, so a client certificate that resembles a node's can join the " +
+	case !c.openPeerPort() && !c.namesPeers() && ts.sharesCA():
+		ts.log.Warn("clients and peers share a CA, so a client certificate that resembles a node's can join the " +
 			"cluster: use a separate --peer-trusted-ca-file, or set --peer-cert-allowed-cn")
 	}
 }

@@ -66,7 +66,7 @@ func joinWith(t *testing.T, n *Node, ca, id *identityFiles) error {
 	c.PeerTLS = tlsinfo.TLSInfo{CertFile: id.file, KeyFile: id.keyFile, TrustedCAFile: ca.file}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	_, err := (&Node{cfg: c}).askDoor(ctx, n.cfg.AdvertisePeerURLs[0].String(), &pontoonpb.IntroduceRequest{
+	_, err := c.askDoor(ctx, n.cfg.AdvertisePeerURLs[0].String(), &pontoonpb.IntroduceRequest{
 		Name: id.cert.Subject.CommonName, PeerUrls: []string{"https://127.0.0.1:1"}, Add: true,
 	})
 	return err
@@ -174,9 +174,10 @@ func TestOpenPeerPortWarning(t *testing.T) {
 	for scheme, want := range map[string]int{"http": 1, "https": 0} {
 		core, log := observer.New(zap.WarnLevel)
 		n := &Node{cfg: Default(), log: zap.New(core)}
+		n.trust = trusts{cfg: &n.cfg, log: n.log}
 		n.cfg.ListenPeerURLs[0].Scheme = scheme
 		n.cfg.ClientTLS.ClientCertAuth, n.cfg.PeerTLS.ClientCertAuth = true, true
-		if n.warnUnsafeTLS(); log.FilterMessageSnippet("peer port").Len() != want {
+		if n.trust.warnUnsafeTLS(); log.FilterMessageSnippet("peer port").Len() != want {
 			t.Errorf("%s: %v", scheme, log.All())
 		}
 	}
@@ -186,7 +187,7 @@ func TestOpenPeerPortWarning(t *testing.T) {
 func reaches(t *testing.T, from, to *Node) bool {
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	_, err := from.askCatalog(ctx, to.ID())
+	_, err := bootstrapper{from}.askCatalog(ctx, to.ID())
 	return err == nil
 }
 
@@ -315,7 +316,7 @@ func TestClientCARotation(t *testing.T) {
 			}
 		}
 		_ = n.trust.peer.Enforce()
-		if got := checked(n.firstToExpire(file)); !got.Equal(step.trusted[0].cert) {
+		if got := checked(n.trust.firstToExpire(file)); !got.Equal(step.trusted[0].cert) {
 			t.Errorf("step %d: the expiry of %s is reported", i, got.Subject)
 		}
 	}
@@ -329,7 +330,7 @@ func TestRejectionIsAnAnswer(t *testing.T) {
 		n.cfg.Introduce = func(context.Context, string, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
 			return nil, status.Error(codes.Unavailable, text)
 		}
-		if answers := n.askEach(t.Context(), []string{"n2:2380"}); len(answers) != want {
+		if answers := (bootstrapper{n}).askEach(t.Context(), []string{"n2:2380"}); len(answers) != want {
 			t.Errorf("%s: answers %v", text, answers)
 		}
 	}

@@ -72,7 +72,7 @@ var _ router.Overviews = placementAdmin{}
 func (s placementAdmin) Overview(ctx context.Context) (*pontoonpb.OverviewResponse, error) {
 	out, err := s.n.client.Overview(ctx)
 	if err == nil {
-		s.n.addBackupProblems(ctx, out)
+		s.addBackupProblems(ctx, out)
 	}
 	return out, err
 }
@@ -84,11 +84,11 @@ func (s placementAdmin) Ranges(
 }
 
 func (s placementAdmin) OverviewAlone() *pontoonpb.OverviewResponse {
-	return overview.Make(s.n.knownAlone(), nil)
+	return overview.Make(s.knownAlone(), nil)
 }
 
 func (s placementAdmin) RangesAlone(r *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, error) {
-	return overview.Rows(s.n.knownAlone(), r)
+	return overview.Rows(s.knownAlone(), r)
 }
 
 // NoteSetting writes down which user has paused schedulers, and when.
@@ -114,23 +114,24 @@ func (s placementAdmin) NoteSetting(ctx context.Context, name string, value []by
 
 // knownAlone returns what this node knows of the cluster without asking another. A replica of the
 // placement group knows all nodes and ranges. Without one, the node knows the ranges that it has itself.
-func (n *Node) knownAlone() *overview.State {
-	if s, ok := n.placement.Alone(); ok {
-		return s
+func (s placementAdmin) knownAlone() *overview.State {
+	n := s.n
+	if state, ok := n.placement.Alone(); ok {
+		return state
 	}
 	c := &balancer.Cluster{Now: n.cfg.Clock.Now(), Settings: n.cfg.balance()}
-	s := &overview.State{Cluster: c}
+	state := &overview.State{Cluster: c}
 	for _, m := range n.peers.known() {
 		c.Nodes = append(c.Nodes, balancer.Node{
 			ID: m.ID, Name: m.Name, Labels: m.Labels, State: balancer.NodeState(m.State),
 			Live: m.ID == n.id.Node || n.net.Alive(m.ID), Expected: m.DiskID == 0,
 		})
-		s.Nodes = append(s.Nodes, overview.Node{Record: catalog.NodeToProto(m)})
+		state.Nodes = append(state.Nodes, overview.Node{Record: catalog.NodeToProto(m)})
 	}
 	for _, d := range n.ranges.Descriptors() {
 		c.Ranges = append(c.Ranges, balancer.Range{Desc: d, Leader: leaderOf(n, d.ID)})
 	}
-	return s
+	return state
 }
 
 func leaderOf(n *Node, id ids.RangeID) ids.NodeID {
@@ -143,8 +144,8 @@ func leaderOf(n *Node, id ids.RangeID) ids.NodeID {
 const incompleteShown = 24 * time.Hour
 
 // addBackupProblems adds the state of backups, and their problems, to placement's overview.
-func (n *Node) addBackupProblems(ctx context.Context, out *pontoonpb.OverviewResponse) {
-	settings, err := n.client.Settings(ctx)
+func (s placementAdmin) addBackupProblems(ctx context.Context, out *pontoonpb.OverviewResponse) {
+	settings, err := s.n.client.Settings(ctx)
 	if err != nil {
 		out.Errors = append(out.Errors, "failed to read the state of backups: "+err.Error())
 		return

@@ -83,8 +83,8 @@ func (p process) parts() []part {
 		{"limits.txt", "kernel and container limits", at(func() ([]byte, error) {
 			return bundle.Limits(n.cfg.DataDir), nil
 		})},
-		{"engine.txt", "storage engine levels", at(n.engineText)},
-		{"metrics.txt", "its metrics", at(n.metricsText)},
+		{"engine.txt", "storage engine levels", at(p.engineText)},
+		{"metrics.txt", "its metrics", at(p.metricsText)},
 	}
 	if lines := n.cfg.Lines; lines != nil {
 		last := at(func() ([]byte, error) { return lines.Last(), nil })
@@ -113,22 +113,22 @@ func (p process) Part(ctx context.Context, name string) ([]byte, error) {
 	return nil, fmt.Errorf("unknown debug bundle part %q", name)
 }
 
-func (n *Node) engineText() ([]byte, error) {
+func (p process) engineText() ([]byte, error) {
 	var out bytes.Buffer
 	for _, e := range []struct {
 		name string
 		*storage.Engine
-	}{{"data", n.data}, {"placement", n.placementEngine}} {
+	}{{"data", p.n.data}, {"placement", p.n.placementEngine}} {
 		fmt.Fprintf(&out, "== %s\n%s\n", e.name, e.Levels())
 	}
 	return out.Bytes(), nil
 }
 
-func (n *Node) metricsText() ([]byte, error) {
-	if n.cfg.Gatherer == nil {
+func (p process) metricsText() ([]byte, error) {
+	if p.n.cfg.Gatherer == nil {
 		return nil, errors.New("this node has no metrics")
 	}
-	families, err := n.cfg.Gatherer.Gather()
+	families, err := p.n.cfg.Gatherer.Gather()
 	var out bytes.Buffer
 	enc := expfmt.NewEncoder(&out, expfmt.NewFormat(expfmt.TypeTextPlain))
 	for _, f := range families { // what there is, also after an error

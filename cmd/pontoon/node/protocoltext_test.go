@@ -23,11 +23,11 @@ func TestProtocolTexts(t *testing.T) {
 	}
 	const hasData = "pontoon: member a n1 has this peer URL and data already"
 	n := &Node{cfg: Default()}
-	_, err := n.introduction(t.Context(), placement.NodeInfo{ID: 10, Name: "n1", DiskID: 1}, nil)
+	_, err := door{n: n}.introduction(t.Context(), placement.NodeInfo{ID: 10, Name: "n1", DiskID: 1}, nil)
 	if s := status.Convert(err); s.Code() != codes.FailedPrecondition || !strings.HasPrefix(s.Message(), hasData) {
 		t.Errorf("a member with data: %v", err)
 	}
-	if got := n.alreadyBootstrapped(hasData).Error(); !strings.Contains(got, "member a n1 has already been bootstrapped") {
+	if got := (bootstrapper{n}).alreadyBootstrapped(hasData).Error(); !strings.Contains(got, "member a n1 has already been bootstrapped") {
 		t.Errorf("the member is not recognized: %s", got)
 	}
 }

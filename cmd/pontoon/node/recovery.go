@@ -8,7 +8,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-func (n *Node) openRecovery(f *front) (err error) {
+func (f *front) openRecovery() (err error) {
+	n := f.n
 	f.recovery, err = recovery.New(recovery.Config{
 		Self: n.id.Node, Data: n.data, Meta: n.placementEngine, Transport: n.net, Ranges: n.ranges,
 		Placement: n.placement, PlacementGroups: n.placementGroups, Client: n.client,

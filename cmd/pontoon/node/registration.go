@@ -22,6 +22,15 @@ import (
 	"google.golang.org/grpc/status"
 )
 
+// registrar enters a node's process in the catalog, makes the node ready, and then follows the cluster's changes.
+type registrar struct {
+	n     *Node
+	moved bool // the flags give the node a different address than at its last start
+	// Both belong to runRegistration. unsaved: this start has changed the identity. registered: this process
+	// may be in the catalog.
+	unsaved, registered bool
+}
+
 // If the disk has data, the --initial-… flags have no effect, as in etcd: the cluster may have grown since.
 // Two properties of a node may change at a restart: its name, and the address at which other nodes reach it.
 
@@ -44,8 +53,8 @@ func (a *address) set(urls []string) {
 }
 
 // restart takes over the identity of the data directory, and applies the changes that the flags make to it.
-func (n *Node) restart(id identity) error {
-	c := &n.cfg
+func (r *registrar) restart(id identity) error {
+	n, c := r.n, &r.n.cfg
 	flags, standard := urlStrings(c.AdvertisePeerURLs), Default()
 	var last []string // as the cluster knew them when this node last read them
 	for _, m := range slices.Concat(id.Members, id.Peers) {
@@ -70,13 +79,14 @@ func (n *Node) restart(id identity) error {
 		id.Name = c.Name
 	}
 	id.Advertised = flags
-	n.moved, n.unsaved = changed, changed || was.Name != id.Name || !membership.SameURLs(was.Advertised, flags)
+	r.moved, r.unsaved = changed, changed || was.Name != id.Name || !membership.SameURLs(was.Advertised, flags)
 	n.id, n.known = id, id
 	return nil
 }
 
 // info returns the values with which the node registers.
-func (n *Node) info() placement.NodeInfo {
+func (r *registrar) info() placement.NodeInfo {
+	n := r.n
 	return placement.NodeInfo{
 		ID: n.id.Node, Name: n.id.Name, PeerURLs: n.address.get(),
 		ClientURLs: urlStrings(n.cfg.AdvertiseClientURLs), DiskID: n.id.DiskID, Incarnation: n.incarnation,
@@ -86,63 +96,65 @@ func (n *Node) info() placement.NodeInfo {
 
 // register enters this process in the catalog. If the flags do not change the node's address, the one in the
 // catalog counts. An operator may have changed it while the node was down.
-func (n *Node) register(ctx context.Context) error {
+func (r *registrar) register(ctx context.Context) error {
+	n := r.n
 	labels := n.cfg.Labels
 	if n.boot == nil {
-		m, err := n.record(ctx)
+		m, err := r.record(ctx)
 		if err != nil {
 			return err
 		}
 		labels = keepJoined(labels, m.Labels)
-		if m.Incarnation > n.incarnation || m.Incarnation == n.incarnation && !n.registered {
+		if m.Incarnation > n.incarnation || m.Incarnation == n.incarnation && !r.registered {
 			return status.Errorf(codes.FailedPrecondition, "pontoon: %s is an old copy of the data directory of member %v %s, which has run %d times since: "+
 				"restore the latest copy, or replace the member", n.cfg.DataDir, n.id.Node, n.id.Name, m.Incarnation-n.incarnation+1)
 		}
-		if !n.moved && len(m.PeerURLs) > 0 && !membership.SameURLs(m.PeerURLs, n.address.get()) {
+		if !r.moved && len(m.PeerURLs) > 0 && !membership.SameURLs(m.PeerURLs, n.address.get()) {
 			n.log.Info("this node is registered with another address, which takes precedence over --initial-advertise-peer-urls",
 				zap.Strings("peer-urls", m.PeerURLs))
 			n.address.set(m.PeerURLs)
 		}
 	}
-	n.registered = true // maybe; so this process's own entry does not look like another process
-	info := n.info()
+	r.registered = true // maybe; so this process's own entry does not look like another process
+	info := r.info()
 	info.Labels = labels
-	if err := n.client.RegisterNode(ctx, info); err != nil || !n.unsaved {
+	if err := n.client.RegisterNode(ctx, info); err != nil || !r.unsaved {
 		return err
 	}
 	// The identity is saved only now. If a start fails before this point, it has changed nothing, and the
 	// next start has to see the change as well.
-	n.unsaved = false
+	r.unsaved = false
 	return n.known.save(n.data)
 }
 
 // record returns this node's entry in the catalog. It is at least as new as the call.
-func (n *Node) record(ctx context.Context) (m placement.NodeInfo, err error) {
+func (r *registrar) record(ctx context.Context) (m placement.NodeInfo, err error) {
 	// Without this, the answer may come from this node's own copy, which is as old as its last stop.
-	if _, _, err := n.client.Confirm(ctx); err != nil {
+	if _, _, err := r.n.client.Confirm(ctx); err != nil {
 		return m, err
 	}
-	nodes, err := n.client.Nodes(ctx)
-	if i := slices.IndexFunc(nodes, func(m placement.NodeInfo) bool { return m.ID == n.id.Node }); i >= 0 {
+	nodes, err := r.n.client.Nodes(ctx)
+	if i := slices.IndexFunc(nodes, func(m placement.NodeInfo) bool { return m.ID == r.n.id.Node }); i >= 0 {
 		m = nodes[i]
 	}
 	return m, err
 }
 
 // runRegistration registers this process in the catalog. After that it admits clients.
-func (n *Node) runRegistration(ctx context.Context) {
+func (r *registrar) runRegistration(ctx context.Context) {
+	n := r.n
 	said := time.Now()
 	for {
 		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
-		err := n.register(attempt)
+		err := r.register(attempt)
 		if err == nil {
 			err = n.users.First(attempt)
 		}
 		cancel()
 		switch {
 		case err == nil:
-			n.spawn(n.admitClients)
-			n.runNodes(ctx)
+			n.spawn(r.admitClients)
+			r.runNodes(ctx)
 			return
 		case ctx.Err() != nil:
 			return
@@ -166,7 +178,8 @@ func refusedForGood(err error) bool {
 }
 
 // runNodes keeps the addresses of the other nodes up to date.
-func (n *Node) runNodes(ctx context.Context) {
+func (r *registrar) runNodes(ctx context.Context) {
+	n := r.n
 	for {
 		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
 		nodes, err := n.client.Nodes(attempt)
@@ -175,7 +188,7 @@ func (n *Node) runNodes(ctx context.Context) {
 				n.peers.set(m.ID, m.PeerURLs, m.Incarnation)
 			}
 			n.peers.know(nodes)
-			if err := n.followCluster(attempt, nodes); err != nil {
+			if err := r.followCluster(attempt, nodes); err != nil {
 				cancel()
 				n.fail(err)
 				return
@@ -194,7 +207,8 @@ func (n *Node) runNodes(ctx context.Context) {
 
 // followCluster takes over changes of the cluster. It saves where the placement group is, because a later
 // start has to know that. It returns ErrRemoved if this node was removed.
-func (n *Node) followCluster(ctx context.Context, nodes []placement.NodeInfo) error {
+func (r *registrar) followCluster(ctx context.Context, nodes []placement.NodeInfo) error {
+	n := r.n
 	id := n.known
 	id.Peers = nil
 	for _, m := range nodes {
@@ -228,20 +242,21 @@ func (n *Node) followCluster(ctx context.Context, nodes []placement.NodeInfo) er
 const replicatedName = "replicated"
 
 // admitClients makes a registered node ready, a new member only once it holds its replicas.
-func (n *Node) admitClients(ctx context.Context) {
-	if err := n.awaitFirstReplicas(ctx); err != nil {
+func (r *registrar) admitClients(ctx context.Context) {
+	if err := r.awaitFirstReplicas(ctx); err != nil {
 		if ctx.Err() == nil {
-			n.fail(err)
+			r.n.fail(err)
 		}
 		return
 	}
-	close(n.ready)
-	n.logAdvice(ctx)
+	close(r.n.ready)
+	r.logAdvice(ctx)
 }
 
 // awaitFirstReplicas waits until a new voting member has its votes. The wait resumes after a restart. Once it
 // is over, later starts do not wait, because that would take a node from a cluster that is short of nodes.
-func (n *Node) awaitFirstReplicas(ctx context.Context) error {
+func (r *registrar) awaitFirstReplicas(ctx context.Context) error {
+	n := r.n
 	if !n.id.AddedAsVoter {
 		return nil
 	}
@@ -287,7 +302,8 @@ func keepJoined(own, recorded map[string]string) map[string]string {
 
 // logAdvice warns if the cluster tolerates fewer failures than an etcd cluster of its size. Nodes that have
 // not started yet count, because the first nodes of a new cluster start before the others.
-func (n *Node) logAdvice(ctx context.Context) {
+func (r *registrar) logAdvice(ctx context.Context) {
+	n := r.n
 	nodes, err := n.client.Nodes(ctx)
 	if err != nil {
 		return // the node is stopping; cluster status has the same advice

@@ -313,7 +313,7 @@ func TestListedNodeStaysAMember(t *testing.T) {
 			t.Fatal(err)
 		}
 		for m, want := range map[*machine]string{listed: "", p.ms[3]: "true"} {
-			if r, err := m.n.record(t.Context()); err != nil || r.ID == old || r.Labels[ids.JoinedLabel] != want {
+			if r, err := m.n.registrar.record(t.Context()); err != nil || r.ID == old || r.Labels[ids.JoinedLabel] != want {
 				t.Errorf("%s is recorded as %+v, %v", m.cfg.Name, r, err)
 			}
 		}

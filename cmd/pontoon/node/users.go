@@ -27,7 +27,8 @@ func (c *Config) tokens() (*auth.Tokens, error) {
 }
 
 // auth returns what the router needs of users and roles.
-func (n *Node) auth() (*router.Auth, error) {
+func (f *front) auth() (*router.Auth, error) {
+	n := f.n
 	t, err := n.cfg.tokens()
 	if err != nil {
 		return nil, err
