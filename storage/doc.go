@@ -38,7 +38,7 @@
 //	keyindex.go   the cache that lets scans skip deleted keys; keyindex_upkeep.go fills and evicts it
 //	blobs.go      value separation: large values in files of their own
 //	state.go      Engine.Ranges: what a node finds at its start, and the rules that it checks
-//	export.go     snapshots; import.go receives them
+//	export.go     snapshots and their hashes; import.go receives them
 //	load.go       the first data of a new engine, for many ranges at once
 //	gc.go         removal of old versions; spandelete.go: deletion of whole spans
 //	open.go       how an engine is opened and closed; options.go: Pebble's options, with reasons

@@ -1,6 +1,9 @@
 package storage
 
-import "github.com/cockroachdb/pebble/v2"
+import (
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
 
 // Size returns the size of the replicated data, and how much of it Compact would leave. Both are estimates.
 // As in etcd, logs do not count: neither the engine's own nor those of the Raft groups.
@@ -56,4 +59,47 @@ func tablesByClass(start []byte) (policy pebble.SpanPolicy, end []byte, err erro
 		}
 	}
 	return policy, nil, nil
+}
+
+// KeySizes calls fn for every key of a span of user keys, in order, until fn returns false. bytes is the size
+// of all versions of the key before compression. The key is valid only during the call.
+func (v *View) KeySizes(span ids.Span, fn func(key []byte, bytes int) (more bool)) error {
+	span = span.Intersect(ids.UserSpace)
+	if span.Empty() {
+		return nil
+	}
+	c, err := v.over(span)
+	if err != nil {
+		return err
+	}
+	c.busy = true
+	defer func() { c.busy = false }()
+	var last []byte
+	size := 0
+	for ok := c.it.First(); ok; ok = c.it.Next() {
+		key, _, valid := splitVersionKey(c.it.Key())
+		if !valid {
+			return v.e.corrupt("bad version key %x", c.it.Key())
+		}
+		if last != nil && string(last) != string(key) {
+			if !fn(last, size) {
+				return nil
+			}
+			size = 0
+		}
+		last = append(last[:0], key...)
+		value := c.it.LazyValue()
+		size += len(c.it.Key()) + value.Len()
+	}
+	if err = v.e.wrap(c.it.Error()); err == nil && last != nil {
+		fn(last, size)
+	}
+	return err
+}
+
+// Weigh calls fn with the size of each key in a span.
+//
+// Deprecated: use KeySizes.
+func (v *View) Weigh(span ids.Span, fn func(key []byte, bytes int) (more bool)) error {
+	return v.KeySizes(span, fn)
 }

@@ -13,9 +13,6 @@ const (
 	mainLinesMax = 200
 )
 
-// largePackages are exempt from packageFilesMax until they are split.
-var largePackages = map[string]bool{"storage": true}
-
 // methodsMax limits the methods of types that tend to collect unrelated work.
 var methodsMax = map[string]int{"cmd/pontoon/node.Node": 85, "router.Router": 60}
 
@@ -31,7 +28,7 @@ func TestPackageSizes(t *testing.T) {
 		}
 	}
 	for dir, n := range files {
-		if n > packageFilesMax && !largePackages[dir] {
+		if n > packageFilesMax {
 			t.Errorf("%s has %d source files, the limit is %d: extract a package", dir, n, packageFilesMax)
 		}
 	}
