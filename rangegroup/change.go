@@ -95,16 +95,16 @@ func (r *Replica) acceptChange(g group, p *pipeline.Proposal) {
 func (r *Replica) checkChange(g group, op proto.Message) (moves bool, err error) {
 	switch op := op.(type) {
 	case *pontoonpb.SplitRequest:
-		return true, r.checkSplit(op)
+		return true, r.host.checkSplit(r.desc, op)
 	case *pontoonpb.FreezeRequest:
-		return true, r.checkFreeze(g, op)
+		return true, checkFreeze(g, r.desc, r.replica, op)
 	case *pontoonpb.AbsorbRequest:
-		if err := r.checkAbsorb(op); err != nil {
+		if err := checkAbsorb(r.desc, op); err != nil {
 			return true, err
 		}
-		return true, r.checkReplicasExist(g)
+		return true, checkReplicasExist(g, r.desc, r.replica)
 	case *pontoonpb.ThawRequest:
-		return false, r.checkThaw(op)
+		return false, checkThaw(r.desc, op)
 	}
 	return false, nil
 }

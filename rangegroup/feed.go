@@ -143,7 +143,7 @@ func (f *feeds) deliver(r *Replica, entries []*raftpb.Entry, resolved ids.Revisi
 	if len(f.mu.subs) == 0 {
 		return
 	}
-	events, err := r.events(entries)
+	events, err := decodeEvents(r.host.engine, entries)
 	if err != nil {
 		f.endLocked(err)
 		return
@@ -180,8 +180,8 @@ func (m machine) Appended(entries []*raftpb.Entry) {
 	}
 }
 
-// events decodes what entries wrote. Values alias the entries; keys have a buffer of their own.
-func (r *Replica) events(entries []*raftpb.Entry) ([]*Event, error) {
+// decodeEvents decodes what entries wrote. Values alias the entries; keys have a buffer of their own.
+func decodeEvents(engine *storage.Engine, entries []*raftpb.Entry) ([]*Event, error) {
 	var all []*Event
 	var keys []byte
 	add := func(key []byte, v *storage.Version) error {
@@ -205,7 +205,7 @@ func (r *Replica) events(entries []*raftpb.Entry) ([]*Event, error) {
 			err = storage.DecodeWrites(writes, add)
 		}
 		if err == nil && len(h.Deletes) > 0 {
-			err = r.deleted(h.Deletes, add)
+			err = spanTombstones(engine, h.Deletes, add)
 		}
 		if err != nil {
 			return nil, err
@@ -249,10 +249,12 @@ func compareEvents(a, b *Event) int {
 	return cmp.Or(cmp.Compare(a.Rev, b.Rev), cmp.Compare(a.Op, b.Op), bytes.Compare(a.Key, b.Key))
 }
 
-// deleted finds the tombstones in the spans that an entry deleted. Only the engine knows which keys lived
+// spanTombstones finds the tombstones in the spans that an entry deleted. Only the engine knows which keys lived
 // there.
-func (r *Replica) deleted(deletes []storage.SpanDelete, add func([]byte, *storage.Version) error) error {
-	view := r.host.engine.View()
+func spanTombstones(
+	engine *storage.Engine, deletes []storage.SpanDelete, add func([]byte, *storage.Version) error,
+) error {
+	view := engine.View()
 	defer view.Close()
 	n := 0
 	for _, d := range deletes {

@@ -38,15 +38,15 @@ func (r *Replica) takeLoad() heat.Load {
 }
 
 // noteWrite notes the keys of a write. A write without keys counts like the others of the range.
-func (r *Replica) noteWrite(p *pipeline.Proposal, stands uint64) {
+func (h *Host) noteWrite(id ids.RangeID, p *pipeline.Proposal, stands uint64) {
 	if keys, ok := written(p.Op); ok && ids.UserSpace.Covers(keys) {
-		r.host.heat.Note(heat.Writes, r.id, keys, stands, p.Size)
+		h.heat.Note(heat.Writes, id, keys, stands, p.Size)
 	}
 }
 
 // noteRead notes the keys of a read. Of a list it notes those that were found, because the client may read it
 // in pages.
-func (r *Replica) noteRead(keys ids.Span, part *eval.Part, stands uint64) {
+func (h *Host) noteRead(id ids.RangeID, keys ids.Span, part *eval.Part, stands uint64) {
 	if !ids.UserSpace.Covers(keys) {
 		return
 	}
@@ -57,7 +57,7 @@ func (r *Replica) noteRead(keys ids.Span, part *eval.Part, stands uint64) {
 		}
 		keys = ids.Span{Start: ids.UserKey(first), End: ids.Next(ids.UserKey(last))}
 	}
-	r.host.heat.Note(heat.Reads, r.id, keys, stands, 0)
+	h.heat.Note(heat.Reads, id, keys, stands, 0)
 }
 
 // written returns keys that a write is for. Of several it returns the first, which stands for the others.

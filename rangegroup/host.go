@@ -181,9 +181,9 @@ func (h *Host) Add(s storage.RangeState, campaign bool) error {
 	r.setGroup(g)
 	g.Schedule() // for requests that were queued before
 	if s.Applied.MaxRevision > 1 {
-		r.recount(recountLater)
+		h.recounts.add(r, recountLater)
 	} else {
-		r.recount(recountSoon) // it is empty
+		h.recounts.add(r, recountSoon) // it is empty
 	}
 	return nil
 }
@@ -407,7 +407,7 @@ func (h *Host) Read(
 		r.samples.add(span.Start)
 	}
 	if stands > 0 {
-		r.noteRead(span, &part, stands)
+		h.noteRead(r.id, span, &part, stands)
 	}
 	return part, nil
 }

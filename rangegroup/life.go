@@ -31,7 +31,7 @@ func (h *Host) openSplitChild(s storage.RangeState, campaign bool) error {
 	}
 	r.setGroup(g)
 	g.Schedule()
-	r.recount(recountSoon)
+	h.recounts.add(r, recountSoon)
 	return nil
 }
 

@@ -79,49 +79,49 @@ func Mergeable(left, right *ids.Descriptor) error {
 }
 
 // checkFreeze refuses to freeze a range that would stay frozen for long.
-func (r *Replica) checkFreeze(g group, op *pontoonpb.FreezeRequest) error {
+func checkFreeze(g group, d *ids.Descriptor, self ids.ReplicaID, op *pontoonpb.FreezeRequest) error {
 	left := wire.DescriptorFromProto(op.Left)
 	if left == nil {
 		return status.Error(codes.InvalidArgument, "pontoon: the merge has no left range")
 	}
-	if err := Mergeable(left, r.desc); err != nil {
+	if err := Mergeable(left, d); err != nil {
 		return err
 	}
-	for _, rep := range r.desc.Replicas {
-		if rep.Replica == r.replica {
+	for _, rep := range d.Replicas {
+		if rep.Replica == self {
 			continue
 		}
 		if behind, ok := g.Behind(rep.Replica); !ok || behind > mergeBehindMax {
-			return errNotNow(r.id, fmt.Sprintf("its replica on node %v is lagging", rep.Node))
+			return errNotNow(d.ID, fmt.Sprintf("its replica on node %v is lagging", rep.Node))
 		}
 	}
 	return nil
 }
 
-func (r *Replica) checkAbsorb(op *pontoonpb.AbsorbRequest) error {
+func checkAbsorb(d *ids.Descriptor, op *pontoonpb.AbsorbRequest) error {
 	right := wire.DescriptorFromProto(op.Right)
-	if right == nil || right.Frozen == nil || *right.Frozen != (ids.Merge{Left: r.id, Generation: r.desc.Generation}) {
-		return status.Errorf(codes.FailedPrecondition, "pontoon: %v is not frozen for range %d", right, r.id)
+	if right == nil || right.Frozen == nil || *right.Frozen != (ids.Merge{Left: d.ID, Generation: d.Generation}) {
+		return status.Errorf(codes.FailedPrecondition, "pontoon: %v is not frozen for range %d", right, d.ID)
 	}
-	return Mergeable(r.desc, right)
+	return Mergeable(d, right)
 }
 
 // checkReplicasExist rejects an Absorb unless all replicas are known to exist. A node without one drops its
 // frozen replica of the right range (see leftBehind), and could not apply the entry after an earlier snapshot.
-func (r *Replica) checkReplicasExist(g group) error {
-	for _, rep := range r.desc.Replicas {
-		if _, ok := g.Behind(rep.Replica); !ok && rep.Replica != r.replica {
-			return errNotNow(r.id, fmt.Sprintf("its replica on node %v is lagging", rep.Node))
+func checkReplicasExist(g group, d *ids.Descriptor, self ids.ReplicaID) error {
+	for _, rep := range d.Replicas {
+		if _, ok := g.Behind(rep.Replica); !ok && rep.Replica != self {
+			return errNotNow(d.ID, fmt.Sprintf("its replica on node %v is lagging", rep.Node))
 		}
 	}
 	return nil
 }
 
 // checkThaw refuses a Thaw after another merge than the one that the range is frozen for.
-func (r *Replica) checkThaw(op *pontoonpb.ThawRequest) error {
+func checkThaw(d *ids.Descriptor, op *pontoonpb.ThawRequest) error {
 	m := ids.Merge{Left: ids.RangeID(op.Merge.GetLeft()), Generation: ids.Generation(op.Merge.GetGeneration())}
-	if *r.desc.Frozen != m {
-		return status.Errorf(codes.FailedPrecondition, "pontoon: %v is frozen for another merge", r.desc)
+	if *d.Frozen != m {
+		return status.Errorf(codes.FailedPrecondition, "pontoon: %v is frozen for another merge", d)
 	}
 	return nil
 }
@@ -163,7 +163,7 @@ func (r *Replica) applyMerge(b *storage.Batch, m *pontoonpb.RangeChange) error {
 	case *pontoonpb.RangeChange_Refuse:
 		asked = k.Refuse.Generation
 	case *pontoonpb.RangeChange_Absorb:
-		if r.absorbs(k.Absorb) {
+		if absorbs(r.desc, k.Absorb) {
 			return r.applyAbsorb(b, k.Absorb)
 		}
 		return nil
@@ -176,8 +176,8 @@ func (r *Replica) applyMerge(b *storage.Batch, m *pontoonpb.RangeChange) error {
 	return nil
 }
 
-func (r *Replica) absorbs(op *pontoonpb.AbsorbRequest) bool {
-	return op.Generation == uint64(r.desc.Generation)
+func absorbs(d *ids.Descriptor, op *pontoonpb.AbsorbRequest) bool {
+	return op.Generation == uint64(d.Generation)
 }
 
 // applyAbsorb gives the range the data of its neighbour's replica on this node. That replica has stopped, and
@@ -214,7 +214,7 @@ func (r *Replica) waitsForNeighbour(e *raftpb.Entry) bool {
 		return false
 	}
 	m := &pontoonpb.RangeChange{}
-	if err := proto.Unmarshal(e.GetData()[1:], m); err != nil || m.GetAbsorb() == nil || !r.absorbs(m.GetAbsorb()) {
+	if err := proto.Unmarshal(e.GetData()[1:], m); err != nil || m.GetAbsorb() == nil || !absorbs(r.desc, m.GetAbsorb()) {
 		return false
 	}
 	other := r.host.replica(ids.RangeID(m.GetAbsorb().GetRight().GetId()))

@@ -45,10 +45,10 @@ func (o owner) Served(p *pipeline.Proposal) {
 	load := &o.r.load
 	n, stands := load.writes.Add()
 	if n%samplePeriod == 0 {
-		o.r.sample(p.Op)
+		o.r.samples.addRequest(p.Op)
 	}
 	if stands > 0 {
-		o.r.noteWrite(p, stands)
+		o.r.host.noteWrite(o.r.id, p, stands)
 	}
 	load.writeBytes.AddBytes(p.Size)
 }

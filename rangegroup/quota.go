@@ -135,7 +135,8 @@ func (h *Host) CountQuotas(ctx context.Context, id ids.RangeID) (took time.Durat
 	span := r.shared.Load().desc.Span
 	of := h.pipelines.Quotas.Measured(span)
 	old := r.tally.Load()
-	if len(of) == 0 || old.fits(of, span) && old.ready.Load() && !r.freed(old) {
+	collected := ids.Revision(r.load.collected.Load())
+	if len(of) == 0 || old.fits(of, span) && old.ready.Load() && !old.freed(collected, h.pipelines.Quotas) {
 		return 0, nil
 	}
 	began := time.Now()
@@ -167,12 +168,12 @@ func (h *Host) CountQuotas(ctx context.Context, id ids.RangeID) (took time.Durat
 	return time.Since(began), nil
 }
 
-// freed reports whether old versions were removed since a tally began, of a quota that is nearly used up.
-func (r *Replica) freed(t *tally) bool {
-	return ids.Revision(r.load.collected.Load()) > t.collected &&
+// freed reports whether old versions were removed since the tally began, of a quota that is nearly used up.
+func (t *tally) freed(collected ids.Revision, quotas *quota.Table) bool {
+	return collected > t.collected &&
 		slices.ContainsFunc(
 			t.of,
-			func(m quota.Measured) bool { return r.host.pipelines.Quotas.NearlyUsed(m.Setting) },
+			func(m quota.Measured) bool { return quotas.NearlyUsed(m.Setting) },
 		)
 }
 

@@ -7,13 +7,11 @@ import (
 
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/rangegroup/keycount"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"
 	"github.com/pontoon-kv/pontoon/rangegroup/request"
 	"github.com/pontoon-kv/pontoon/storage"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
@@ -410,18 +408,6 @@ func (r *Replica) applyEntry(b *storage.Batch, g group, e *raftpb.Entry, resolve
 		*resolved = max(*resolved, h.Resolved)
 	}
 	return nil
-}
-
-// sample records the key of a request as a sample of the load.
-func (r *Replica) sample(op proto.Message) {
-	switch op := op.(type) {
-	case *pb.PutRequest:
-		r.samples.add(ids.UserKey(op.Key))
-	case *pb.TxnRequest:
-		if anchor := eval.TxnSpans(op).Anchor; anchor != nil {
-			r.samples.add(anchor)
-		}
-	}
 }
 
 // checkRevisions asserts that no event comes at or below a revision that a claim has made final. resolved is

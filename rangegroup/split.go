@@ -28,19 +28,19 @@ const (
 )
 
 // checkSplit refuses splits that are impossible.
-func (r *Replica) checkSplit(op *pontoonpb.SplitRequest) error {
+func (h *Host) checkSplit(d *ids.Descriptor, op *pontoonpb.SplitRequest) error {
 	switch {
-	case !r.desc.Span.Contains(op.Key) || bytes.Equal(op.Key, r.desc.Span.Start):
+	case !d.Span.Contains(op.Key) || bytes.Equal(op.Key, d.Span.Start):
 		return status.Errorf(codes.InvalidArgument, "pontoon: range %d %v cannot be split at %s: the key must be inside the range",
-			r.id, r.desc.Span, ids.KeyString(op.Key))
-	case op.NewRange <= uint64(ids.FirstUserRange) || ids.RangeID(op.NewRange) == r.id:
+			d.ID, d.Span, ids.KeyString(op.Key))
+	case op.NewRange <= uint64(ids.FirstUserRange) || ids.RangeID(op.NewRange) == d.ID:
 		return status.Errorf(codes.InvalidArgument, "pontoon: invalid ID %d for a new range", op.NewRange)
 	}
-	switch gone, err := r.host.engine.Tombstone(ids.RangeID(op.NewRange)); {
+	switch gone, err := h.engine.Tombstone(ids.RangeID(op.NewRange)); {
 	case err != nil:
 		return err
 	// A node that had a replica of the earlier range would delete the data of the new one.
-	case gone != 0 || r.host.replica(ids.RangeID(op.NewRange)) != nil:
+	case gone != 0 || h.replica(ids.RangeID(op.NewRange)) != nil:
 		return status.Errorf(codes.FailedPrecondition, "pontoon: range ID %d was already used", op.NewRange)
 	}
 	return nil

@@ -7,6 +7,9 @@ import (
 
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
 )
 
 // Where to split a range: in the middle of its bytes, or of its load. Keys are mostly paths
@@ -234,4 +237,16 @@ func (h *Host) CaughtUp(id ids.RangeID) []ids.NodeID {
 		return *near
 	}
 	return nil
+}
+
+// addRequest records the key of a request as a sample of the load.
+func (s *samples) addRequest(op proto.Message) {
+	switch op := op.(type) {
+	case *pb.PutRequest:
+		s.add(ids.UserKey(op.Key))
+	case *pb.TxnRequest:
+		if anchor := eval.TxnSpans(op).Anchor; anchor != nil {
+			s.add(anchor)
+		}
+	}
 }

@@ -42,12 +42,11 @@ type recounter struct {
 	wg     sync.WaitGroup
 }
 
-// recount queues the replica for a scan, unless it is queued with that priority already.
-func (r *Replica) recount(p recountPriority) {
+// add queues a replica for a scan, unless it is queued with that priority already.
+func (c *recounter) add(r *Replica, p recountPriority) {
 	if recountPriority(r.recounting.Load()) >= p || !ids.UserSpace.Covers(r.shared.Load().desc.Span) {
 		return
 	}
-	c := &r.host.recounts
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if recountPriority(r.recounting.Load()) < p {
@@ -63,7 +62,7 @@ func (r *Replica) recount(p recountPriority) {
 // dropTotal must be called before the replica's keys change in a way that its total cannot follow.
 func (r *Replica) dropTotal(p recountPriority) {
 	r.total.Store(nil)
-	r.recount(p)
+	r.host.recounts.add(r, p)
 }
 
 // applyToTotal counts the writes of an entry that is being applied.
@@ -116,13 +115,13 @@ func (c *recounter) run(ctx context.Context) {
 	defer pause.Stop()
 	for paused := true; ctx.Err() == nil; {
 		if r := c.next(recountSoon); r != nil {
-			r.scanTotal(ctx)
+			c.scan(ctx, r)
 			continue
 		}
 		if !paused {
 			if r := c.next(recountLater); r != nil {
 				began := time.Now()
-				r.scanTotal(ctx)
+				c.scan(ctx, r)
 				paused = true
 				pause.Reset(recountPause * time.Since(began))
 			}
@@ -136,8 +135,8 @@ func (c *recounter) run(ctx context.Context) {
 	}
 }
 
-// scanTotal gives the replica a total, unless it has one. After a failure, the next count asks again.
-func (r *Replica) scanTotal(ctx context.Context) {
+// scan gives a replica a total, unless it has one. After a failure, the next count asks again.
+func (c *recounter) scan(ctx context.Context, r *Replica) {
 	if r.total.Load() != nil {
 		return
 	}
@@ -232,7 +231,7 @@ type countedView struct {
 // Count implements eval.Reader. The revision is the counter's.
 func (v countedView) Count(span ids.Span, _ ids.Revision) (int64, error) {
 	if v.r.total.Load() == nil {
-		v.r.recount(recountSoon)
+		v.r.host.recounts.add(v.r, recountSoon)
 	}
 	return v.counter.Count(span)
 }

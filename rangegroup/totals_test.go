@@ -20,7 +20,7 @@ func (w *pipelineWorld) recount() {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		w.r.scanTotal(w.t.Context())
+		w.r.host.recounts.scan(w.t.Context(), w.r)
 	}()
 	for w.r.inbox.empty() {
 		runtime.Gosched()
