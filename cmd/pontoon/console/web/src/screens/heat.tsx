@@ -24,9 +24,10 @@ export function Heat() {
       const last = to ?? String(now)
       const keys =
         key || end ? { key: key ? toBase64(keyBytes(key)) : 'AA==', range_end: end ? toBase64(keyBytes(end)) : 'AA==' } : {}
+      // Columns are aligned to the minute, so two hours touch 121 of them.
       const shape = table
         ? { columns: 8, rows: 60 }
-        : { columns: innerWidth > 2000 ? 256 : innerWidth > 700 ? 120 : 60, rows: innerWidth > 700 ? 120 : 60 }
+        : { columns: innerWidth > 2000 ? 256 : innerWidth > 700 ? 121 : 61, rows: innerWidth > 700 ? 120 : 60 }
       return admin<Data>(
         'heat',
         {
