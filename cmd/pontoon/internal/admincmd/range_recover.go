@@ -91,6 +91,10 @@ func recoverRanges(
 	if done.OrphanedKeys > 0 {
 		fmt.Fprintf(out, "Deleted %s of leases that no longer exist.\n", humanize.Count(int(done.OrphanedKeys), "key"))
 	}
+	if slices.ContainsFunc(done.Ranges, (*pontoonpb.RecoveredRange).GetEmpty) {
+		fmt.Fprintln(out, "Backups from now on lack the keys of the recreated ranges. To restore those keys, pick a revision\n"+
+			"from before the loss in pontoon backup list, and pass it to pontoon backup restore --prefix KEYS --revision N.")
+	}
 	fmt.Fprintln(out, "Recovered ranges have one replica until they are repaired: see pontoon cluster status. Take a new backup.")
 	return nil
 }
@@ -137,7 +141,7 @@ func printRecovered(w io.Writer, ranges []*pontoonpb.RecoveredRange) error {
 			if d.ID != 0 {
 				id = fmt.Sprint(d.ID)
 			}
-			t.Row(id, overview.What(d), "none", "-", "everything", "-", "-")
+			t.Row(id, exactKeys(d), "none", "-", "everything", "-", "-")
 			continue
 		}
 		lost := fmt.Sprintf("writes after revision %d", r.CompleteThrough)
@@ -147,10 +151,18 @@ func printRecovered(w io.Writer, ranges []*pontoonpb.RecoveredRange) error {
 		case !ids.UserSpace.Covers(d.Span):
 			lost = "recent lease changes"
 		}
-		t.Row(d.ID, overview.What(d), fmt.Sprintf("%d of %d", r.VotersLeft, r.Voters),
+		t.Row(d.ID, exactKeys(d), fmt.Sprintf("%d of %d", r.VotersLeft, r.Voters),
 			term.Printable(r.GetSurvivor().GetName()), lost, r.Undecided, r.Leases)
 	}
 	err := t.End()
 	fmt.Fprintln(w)
 	return err
+}
+
+// exactKeys describes a range's keys without abbreviating them, because the operator may have to restore them.
+func exactKeys(d *ids.Descriptor) string {
+	if d.ID == ids.PlacementRange || !ids.UserSpace.Covers(d.Span) || d.Span.Covers(ids.UserSpace) {
+		return overview.What(d)
+	}
+	return ids.KeyString(d.Span.Start) + " to " + ids.KeyString(d.Span.End)
 }

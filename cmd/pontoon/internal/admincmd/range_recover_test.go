@@ -23,7 +23,10 @@ func (f *fakeRecovery) RecoveryPlan(context.Context, *pontoonpb.RecoveryRequest,
 		Ranges: []*pontoonpb.RecoveredRange{{
 			Range:    wire.DescriptorToProto(&ids.Descriptor{ID: 3, Span: ids.UserSpace}),
 			Survivor: &pontoonpb.RecoveryNode{Name: "n5"}, Voters: 3, VotersLeft: 1, CompleteThrough: 61,
-		}, {Range: wire.DescriptorToProto(&ids.Descriptor{Span: ids.SystemSpan}), Empty: true}},
+		}, {
+			Range: wire.DescriptorToProto(&ids.Descriptor{Span: ids.Span{Start: ids.UserKey([]byte("/b/")), End: ids.UserKey([]byte("/c/"))}}),
+			Empty: true,
+		}},
 		LostHaveQuorum: true,
 	}, nil
 }
@@ -47,8 +50,12 @@ func TestRecoverAsks(t *testing.T) {
 		if (err != nil) != tc.fails || !slices.Equal(f.fenced, tc.fenced) {
 			t.Errorf("%+v: fenced %v, error %v", tc, f.fenced, err)
 		}
+		if explained := strings.Contains(out.String(), "--revision N"); explained != (f.fenced != nil) {
+			t.Errorf("%+v: the way to restore recreated ranges is explained: %v", tc, explained)
+		}
 		for _, want := range []string{
 			"1 of 3", "writes after revision 61", "removed permanently: n6, n7", "may be lost", "everything", "splits in two",
+			`"/b/" to "/c/"`,
 		} {
 			if !strings.Contains(out.String(), want) {
 				t.Errorf("%+v: no %q in:\n%s", tc, want, out.String())

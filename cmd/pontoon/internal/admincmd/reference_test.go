@@ -33,6 +33,9 @@ func TestSettingsReference(t *testing.T) {
 		case s.max > 0:
 			limits = s.number(s.min) + " to " + s.number(s.max)
 		}
+		if s.name == replicasSetting {
+			s.standard = "auto; " + s.standard + " in clusters from earlier releases"
+		}
 		page.Row(golden.Code(s.name), s.standard, limits, golden.Prose(s.meaning))
 	}
 	page.Printf("`pontoon balance pause` and `pontoon balance resume` take the names of these schedulers: `%s`.",

@@ -3,7 +3,9 @@ package recovery
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/pontoon-kv/pontoon/internal/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -23,13 +25,21 @@ func SoleVoter(id ids.RangeID, span ids.Span, on ids.NodeID) storage.RangeState 
 
 // checkGaps rejects a survey in which some keys have no replica, unless the operator has given them up.
 func (r *run) checkGaps(gaps []ids.Span) error {
+	var names []string
 	for _, gap := range gaps {
 		if !slices.ContainsFunc(r.abandoned, func(s ids.Span) bool { return s.Covers(gap) }) {
-			return refuse("no replica of %s is reachable: start a node that has one, or pass --recreate-empty "+
-				"to discard these keys permanently", keynames.Range(gap))
+			names = append(names, keynames.Range(gap))
 		}
 	}
-	return nil
+	if len(names) == 0 {
+		return nil
+	}
+	const shown = 5
+	if len(names) > shown {
+		names = append(names[:shown], fmt.Sprintf("%d more spans", len(names)-shown))
+	}
+	return refuse("no replica is reachable for %s: start a node that has one, or pass --recreate-empty to give up "+
+		"these keys permanently (with --dry-run, it lists them)", strings.Join(names, "; "))
 }
 
 // describeGap is the line of the report for keys without a replica. id is 0 until the range exists.
