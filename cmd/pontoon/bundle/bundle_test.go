@@ -140,6 +140,7 @@ func TestRedactRandomNames(t *testing.T) {
 			&pontoonpb.Paused{By: name, Text: "paused by " + name},
 			&pontoonpb.RangesResponse{Next: name},
 			&pontoonpb.SettingRecord{Name: "quota/prefix/" + name, Value: []byte(name)},
+			&pontoonpb.SettingRecord{Name: "quota/prefix/" + name, Value: []byte(q)},
 			&pontoonpb.SettingRecord{Name: name, Value: []byte(q)},
 		} {
 			files = append(files, r.Message(m))

@@ -130,7 +130,8 @@ func (r *Redactor) scalar(f protoreflect.FieldDescriptor, v protoreflect.Value) 
 
 // setting returns the value of a setting of the cluster. Only Pontoon's own JSON has a known structure.
 func (r *Redactor) setting(s *pontoonpb.SettingRecord) any {
-	if v, ok := parse(s.Value); ok && ownSettings.MatchString(s.Name) {
+	v, ok := parse(s.Value)
+	if _, isText := v.(string); ok && !isText && ownSettings.MatchString(s.Name) {
 		return r.json("", v)
 	}
 	return fmt.Sprintf("(%d bytes left out)", len(s.Value))
