@@ -29,7 +29,7 @@ func TestDeposedSequencers(t *testing.T) {
 		w := c.StartClients(ClientOptions{Clients: 6, Think: 60 * time.Millisecond, Timeout: 2 * time.Second})
 		watchers := w.StartWatchers(WatchOptions{Streams: c.Size(), Watchers: 3})
 		n := &nemesis{c: c, rng: rng}
-		for range 2 {
+		for range max(1, *durationFlag/(5*time.Second)) { // each takes about that long
 			n.depose()
 		}
 		v := c.Verify(w)
