@@ -250,11 +250,16 @@ func save(o Options) (s *Survey, file []byte, err error) {
 func TestAnySubset(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := start(t, 7)
+		// The directory lists a replica that is being added before it has any data.
+		paused := []byte(`{"paused": {"replicas": true, "hot": true, "spread": true}}`)
+		if err := c.nodes[0].PutSetting(t.Context(), "balance", paused); err != nil {
+			t.Fatal(err)
+		}
 		keys := []string{"k1", "k4", "k7"}
 		for _, key := range keys {
 			c.put(t, key, "value of "+key)
 		}
-		time.Sleep(time.Second)
+		time.Sleep(10 * time.Second)
 		holders, placed := map[string][]int{}, map[int]bool{}
 		directory, err := c.nodes[0].Directory(t.Context())
 		if err != nil {
