@@ -85,7 +85,8 @@ func dashboardQueries(t *testing.T) (queries []string) {
 	return queries
 }
 
-var heading = regexp.MustCompile(`(?m)^#+ (.*)$`)
+// heading matches a heading, or the explicit anchor that keeps its former name.
+var heading = regexp.MustCompile(`(?m)^#+ (.*)$|<a id="([^"]+)">`)
 
 // anchor returns the anchor of a heading on GitHub.
 func anchor(title string) string {
@@ -103,7 +104,7 @@ func TestRunbooks(t *testing.T) {
 		url := section.FindStringSubmatch(r.Annotations["runbook_url"])
 		if url == nil || !slices.ContainsFunc(
 			heading.FindAllStringSubmatch(string(read(t, "../../docs/"+url[1])), -1),
-			func(m []string) bool { return anchor(m[1]) == url[2] },
+			func(m []string) bool { return anchor(m[1]) == url[2] || m[2] == url[2] },
 		) {
 			t.Errorf(
 				"%s: its runbook_url %q is no section of the manual", r.Alert, r.Annotations["runbook_url"],
