@@ -47,7 +47,7 @@ func TestOutlook(t *testing.T) {
 				t.Errorf("%q is not in: %s", want, got)
 			}
 		}
-		expect("or in 7s, the range")
+		expect("or in 7s, the anchor range")
 		h.Age = stuckAge
 		expect("the anchor range is being queried")
 		n.alive = false

@@ -43,7 +43,7 @@ func TestServerRefusals(t *testing.T) {
 		}
 	}
 	refuse("a busy port", []string{"--data-dir", dir + "/x", "--listen-client-urls", running.Client, "--advertise-client-urls",
-		running.Client, "--listen-peer-urls", free()}, "is in use; stop what listens there")
+		running.Client, "--listen-peer-urls", free()}, "is in use; stop the process that uses it")
 	refuse("a locked directory", on(running.Dir), running.Dir)
 	refuse("contradictory flags", on(dir+"/x", "--initial-cluster", "other=http://127.0.0.1:1"), "--initial-cluster: does not list this node")
 
