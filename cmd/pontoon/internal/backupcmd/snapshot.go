@@ -20,6 +20,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -62,7 +63,7 @@ the same FILE within ten minutes to resume.`,
 			if err := o.save(cmd.Context()); err != nil {
 				return err
 			}
-			size := cli.SizeText(uint64(o.size))
+			size := humanize.Bytes(uint64(o.size))
 			fmt.Fprintf(cmd.OutOrStdout(), "%s: revision %d, %s\n", o.path, o.revision, size)
 			return nil
 		},
@@ -197,11 +198,11 @@ func (o *saveOptions) take(m *pontoonpb.SnapshotSaveResponse) error {
 		if o.got += int64(n); err != nil {
 			return err
 		}
-		got, size := cli.SizeText(uint64(o.got)), cli.SizeText(uint64(o.size))
+		got, size := humanize.Bytes(uint64(o.got)), humanize.Bytes(uint64(o.size))
 		text := fmt.Sprintf("revision %d: %s of %s", o.revision, got, size)
 		o.progress.Tell(cli.Stage{Share: float64(o.got) / float64(o.size), Text: text, Done: o.got == o.size})
 	case m.ReadBytes > 0:
-		o.progress.Tell(cli.Stage{Text: "reading ranges: " + cli.SizeText(uint64(m.ReadBytes))})
+		o.progress.Tell(cli.Stage{Text: "reading ranges: " + humanize.Bytes(uint64(m.ReadBytes))})
 	}
 	return nil
 }
@@ -266,5 +267,5 @@ func UsersText(a *etcdfile.Auth) string {
 	if len(a.Users)+len(a.Roles) == 0 {
 		return ""
 	}
-	return cli.CountText(len(a.Users), "user") + " and " + cli.CountText(len(a.Roles), "role")
+	return humanize.Count(len(a.Users), "user") + " and " + humanize.Count(len(a.Roles), "role")
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/spf13/cobra"
 )
 
@@ -52,7 +53,7 @@ type snapshotStatus struct {
 // Print implements cli.Answer.
 func (s *snapshotStatus) Print(w io.Writer, wide bool) error {
 	t := term.NewTable(w, wide, []string{"HASH", "REVISION", "KEYS", "SIZE", "VERSION"})
-	t.Row(fmt.Sprintf("%x", s.Hash), s.Revision, s.Keys, cli.SizeText(uint64(s.Size)), s.Version)
+	t.Row(fmt.Sprintf("%x", s.Hash), s.Revision, s.Keys, humanize.Bytes(uint64(s.Size)), s.Version)
 	return t.End()
 }
 

@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/internal/quota"
@@ -49,12 +48,3 @@ func OrNone(s string) string {
 	}
 	return s
 }
-
-// SizeText is humanize.Bytes.
-func SizeText(n uint64) string { return humanize.Bytes(n) }
-
-// CountText is humanize.Count.
-func CountText[T int | uint32](n T, one string) string { return humanize.Count(n, one) }
-
-// DurationText is humanize.Duration.
-func DurationText(d time.Duration) string { return humanize.Duration(d) }

@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 	"go.uber.org/zap"
@@ -214,9 +215,9 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 	}
 	h := from.Header()
 	fmt.Fprintf(out, "%s, %s, %s, %s; the next revision is %d (%s)\n",
-		cli.CountText(int(result.Keys), "key"), cli.CountText(int(result.Versions), "version"),
-		cli.CountText(int(result.Leases), "lease"), cli.CountText(len(result.Cuts)+1, "range"), h.Revision+1,
-		cli.DurationText(time.Since(began)))
+		humanize.Count(int(result.Keys), "key"), humanize.Count(int(result.Versions), "version"),
+		humanize.Count(int(result.Leases), "lease"), humanize.Count(len(result.Cuts)+1, "range"), h.Revision+1,
+		humanize.Duration(time.Since(began)))
 	if text := backupcmd.UsersText(&h.Auth); text != "" {
 		state := "off"
 		if h.Auth.Enabled {
@@ -256,7 +257,7 @@ func importStage(p restore.Progress) cli.Stage {
 	case restore.StepCheck:
 		before, part, text = readShare+writeShare, checkShare, "tables verified"
 	}
-	return cli.Stage{Share: before + part*share(p.Done, p.Total), Text: text + " " + cli.SizeText(uint64(p.Done))}
+	return cli.Stage{Share: before + part*share(p.Done, p.Total), Text: text + " " + humanize.Bytes(uint64(p.Done))}
 }
 
 func share(done, total int64) float64 { return min(float64(done)/float64(max(total, 1)), 1) }
@@ -270,11 +271,11 @@ func notTaken(from *etcdSource, r *restore.Result) (notes []string) {
 			note("%s: all clients have full access", text)
 		}
 		if n := from.content.Alarms; n > 0 {
-			note("%s", cli.CountText(n, "alarm"))
+			note("%s", humanize.Count(n, "alarm"))
 		}
 	}
 	if r.Unleased > 0 {
-		keys := cli.CountText(int(r.Unleased), "key")
+		keys := humanize.Count(int(r.Unleased), "key")
 		note("the leases of %s: the leases do not exist, so these keys never expire", keys)
 	}
 	if r.Leases > 0 {
