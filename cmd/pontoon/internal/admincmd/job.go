@@ -131,7 +131,7 @@ type jobView struct {
 	From    string    `json:"from"`
 	To      string    `json:"to"`
 	Created time.Time `json:"created"`
-	Now     string    `json:"now"` // the step under way
+	Now     string    `json:"now"` // the step in progress
 }
 
 func newJobView(a *cli.Conn, j *pontoonpb.JobRecord, p *pontoonpb.PlanReply) jobView {

@@ -264,7 +264,7 @@ func newRangeView(a *cli.Conn, r *pontoonpb.RangeInfo) rangeView {
 	return out
 }
 
-// SizeText prints the size of a range on disk. Fresh data is only in memory yet. If there is no other,
+// sizeText prints the size of a range on disk. Fresh data is only in memory yet. If there is no other,
 // what was written since the replicas were opened is the estimate.
 func (r *rangeView) sizeText() string {
 	if r.SizeBytes == 0 && r.WriteBytes > 0 {

@@ -55,7 +55,7 @@ func (o *ViewOptions) RegisterOutput(cmd *cobra.Command) {
 	Complete(cmd, "output", Formats...)
 }
 
-// CheckOutput returns an error if the format is none.
+// CheckOutput returns an error if the format is invalid.
 func (o *ViewOptions) CheckOutput() error {
 	if !slices.Contains(Formats, o.output) {
 		return &UsageError{fmt.Errorf("invalid --output %q: expected one of %s", o.output, strings.Join(Formats, ", "))}

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/term"
 )
 
-// Terminal is the output of a command on a terminal. A line that is too long for it goes on below the
+// Terminal is the output of a command on a terminal. A line that is too long for it wraps below the
 // beginning of its last column, instead of being cut anywhere. Output into pipes and files is never
 // broken: a terminal is made only by OnTerminal and by tests.
 type Terminal struct {
@@ -42,7 +42,7 @@ func Unbroken(w io.Writer) io.Writer {
 	return w
 }
 
-// WidthOf returns the width of a terminal, or 0 if the stream is none.
+// WidthOf returns the width of a terminal, or 0 if the stream is not one.
 func WidthOf(stream any) int {
 	if t, ok := stream.(*Terminal); ok {
 		return t.Width()
@@ -84,7 +84,7 @@ func (t *Terminal) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// narrowest is the least width of a column in which text goes on below its beginning.
+// narrowest is the least width of a column in which text wraps below its beginning.
 const narrowest = 16
 
 // fold breaks a line at spaces if it is longer than width. The other lines begin below its last column. Two
