@@ -49,6 +49,13 @@ func inBubble(t *testing.T, f func(t *testing.T, e *Engine)) {
 	})
 }
 
+// indexBytes returns the size of the key index, which background work changes.
+func indexBytes(e *Engine) int64 {
+	e.index.mu.Lock()
+	defer e.index.mu.Unlock()
+	return e.index.bytes
+}
+
 // TestScansSkipDeletedKeys: once a scan has met them, the cost of later ones follows the live keys, also while
 // a queue moves on.
 func TestScansSkipDeletedKeys(t *testing.T) {
@@ -68,8 +75,8 @@ func TestScansSkipDeletedKeys(t *testing.T) {
 					t.Fatalf("%+v, round %d: %d moves for %d keys, want %d keys", opt, i, moves, keys, live)
 				}
 			}
-			if e.index.bytes > 8<<10 {
-				t.Errorf("the index keeps %d bytes for %d keys", e.index.bytes, live)
+			if size := indexBytes(e); size > 8<<10 {
+				t.Errorf("the index keeps %d bytes for %d keys", size, live)
 			}
 		})
 	}
@@ -94,14 +101,14 @@ func TestKeyListsSkipValuesAndOldVersions(t *testing.T) {
 			scanWork(t, e, 7, keysOnly)
 			time.Sleep(time.Second)
 		}
-		if x := e.index; x.bytes > x.denseLimit() || x.bytes < x.denseLimit()/2 {
-			t.Errorf("the index has %d bytes, and its limit is %d", x.bytes, x.denseLimit())
+		if size, limit := indexBytes(e), e.index.denseLimit(); size > limit || size < limit/2 {
+			t.Errorf("the index has %d bytes, and its limit is %d", size, limit)
 		}
 		time.Sleep(indexIdle + time.Second)
 		writeKeys(t, e, 0, 30000, 8, nil)
 		time.Sleep(time.Second)
-		if e.index.bytes > 0 {
-			t.Errorf("the index keeps %d bytes that no scan uses", e.index.bytes)
+		if size := indexBytes(e); size > 0 {
+			t.Errorf("the index keeps %d bytes that no scan uses", size)
 		}
 	})
 }
