@@ -163,6 +163,9 @@ func walk(t *testing.T, visit func(path string)) {
 		if path != "." && (strings.HasPrefix(name, ".") && name != ".ci" || slices.Contains(skipped, name)) {
 			return fs.SkipDir
 		}
+		if path == "dist" { // the output of make release; the console's dist is committed, and is checked
+			return fs.SkipDir
+		}
 		if _, err := os.Stat(filepath.Join(path, "go.mod")); err == nil && path != "." {
 			return fs.SkipDir
 		}
