@@ -1,11 +1,13 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/e2e/peers/official"
@@ -83,6 +85,14 @@ func (p pair) stop() {
 // turns measures a work with both stores. The order changes with each round, because the second one finds a
 // machine that is warmer, or busier.
 func (o *options) turns(p pair, round int, w work, more ...string) (pontoon, etcd measured, err error) {
+	if o.together {
+		var other error
+		var wg sync.WaitGroup
+		wg.Go(func() { etcd, other = o.measure(p.etcd, w, more...) })
+		pontoon, err = o.measure(p.pontoon, w, more...)
+		wg.Wait()
+		return pontoon, etcd, errors.Join(err, other)
+	}
 	if round%2 == 1 {
 		pontoon, err = o.measure(p.pontoon, w, more...)
 	}
@@ -102,7 +112,10 @@ func load(o *options) (figures []*figure, err error) {
 	}
 	defer p.stop()
 	goals := map[string]float64{"put": 2.5, "get": 1.7, "put 1": 1}
-	if o.rtt > 0 {
+	switch {
+	case o.old != "":
+		goals = map[string]float64{"put": .97, "get": .97}
+	case o.rtt > 0:
 		goals = map[string]float64{"put": 2}
 	}
 	for _, w := range works(o.quick) {
@@ -126,8 +139,8 @@ func load(o *options) (figures []*figure, err error) {
 			rate.add(a.perSecond, b.perSecond)
 			cpu.add(1e6/a.cpu, 1e6/b.cpu)
 			generator.add(a.generator, b.generator)
-			fmt.Fprintf(os.Stderr, "%s, round %d: %.0f/s with %.1f µs, etcd %.0f/s with %.1f µs\n",
-				w.name, round+1, a.perSecond, a.cpu, b.perSecond, b.cpu)
+			fmt.Fprintf(os.Stderr, "%s, round %d: %.0f/s with %.1f µs, %s %.0f/s with %.1f µs\n",
+				w.name, round+1, a.perSecond, a.cpu, o.baseline(), b.perSecond, b.cpu)
 		}
 		figures = append(figures, rate, cpu, generator)
 	}

@@ -40,6 +40,7 @@ type options struct {
 	old      string
 	only     string
 	quick    bool
+	together bool
 
 	dir  string            // for data
 	bins map[string]string // as official.Build returns them
@@ -133,6 +134,7 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.StringVar(&o.oldFlags, "old-flags", "", "more `flags` for its nodes")
 	fs.StringVar(&o.only, "only", "", "load: only these `workloads`, separated by commas; official: those with this word")
 	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals")
+	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
 	_ = fs.Parse(args)
 	if o.quick {
 		o.rounds = 2
