@@ -54,6 +54,7 @@ type machine struct {
 	// stuckUntil is the time, in ns, before which no Apply ends. nil: Apply is never stuck.
 	stuckUntil  *atomic.Int64
 	quarantined atomic.Bool
+	waitAt      atomic.Uint64 // the index at which Apply waits; 0: none
 
 	waiters map[uint64]chan struct{} // benchmarks: callers that wait for an index
 
@@ -146,6 +147,10 @@ func (m *machine) Apply(g *Group, entries []*raftpb.Entry) error {
 	b := m.node.engine.NewBatch()
 	defer b.Close()
 	for i, e := range entries {
+		if e.GetIndex() == m.waitAt.Load() {
+			g.Later(i)
+			break
+		}
 		if !m.c.quiet && e.GetIndex()%41 == 0 && m.putOff != e.GetIndex() {
 			m.putOff = e.GetIndex()
 			time.AfterFunc(time.Duration(e.GetIndex()%7)*time.Millisecond, g.Schedule)

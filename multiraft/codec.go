@@ -128,6 +128,8 @@ func encodeMessageAfter(prefix []byte, m *raftpb.Message) []byte {
 	b = appendField(b, fieldCommit, m.GetCommit())
 	if m.GetReject() {
 		b = appendField(b, fieldReject, 1)
+	}
+	if m.GetReject() || m.GetRejectHint() > 0 {
 		b = appendField(b, fieldRejectHint, m.GetRejectHint())
 	}
 	if c := m.GetContext(); len(c) > 0 {
@@ -220,7 +222,10 @@ func decodeMessage(b []byte) (*raftpb.Message, error) {
 	w.Type, w.To, w.From, w.Term = &w.typ, &w.to, &w.from, &w.term
 	w.LogTerm, w.Index, w.Commit = &w.logTerm, &w.index, &w.commit
 	if w.reject {
-		w.Reject, w.RejectHint = &w.reject, &w.hint
+		w.Reject = &w.reject
+	}
+	if w.reject || w.hint > 0 {
+		w.RejectHint = &w.hint
 	}
 	if len(slots) > 0 {
 		w.Entries = make([]*raftpb.Entry, len(slots))

@@ -19,6 +19,8 @@ func randomMessage(rng *rand.Rand) *raftpb.Message {
 	}
 	if rng.IntN(2) == 0 {
 		m.Reject, m.RejectHint = proto.Bool(true), u()
+	} else if carriesReplicated(m) && rng.IntN(2) == 0 {
+		m.RejectHint = u()
 	}
 	if rng.IntN(3) == 0 {
 		m.Context = []byte("contexts")

@@ -55,7 +55,7 @@ func (g *Group) CanVouch(s Stamp) (can bool) {
 	if g.status.Role != Leader || !g.early.sameTerm(s.Term) {
 		return false
 	}
-	g.peers(func(id uint64, pr *tracker.Progress) {
+	g.peers(func(id uint64, pr tracker.Progress) {
 		can = can || !pr.IsLearner && pr.State == tracker.StateReplicate && g.voucher(s, id) != 0 && g.lives(id)
 	})
 	return can
@@ -176,6 +176,9 @@ func (g *Group) transmit(m *raftpb.Message) {
 			e.parked = append(e.parked, m)
 			return
 		}
+	}
+	if carriesReplicated(m) {
+		m.RejectHint = &g.truncator.replicated
 	}
 	if p, ok := g.address(m.GetTo(), encodeMessageAfter(stamp, m)); ok {
 		g.out.add(p)

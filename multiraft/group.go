@@ -219,7 +219,7 @@ func (g *Group) Later(n int) { g.later = n }
 // leader cannot tell, if the replica's node is silent, or if the replica waits for a snapshot. Only the
 // group's StateMachine may call it, from one of its methods.
 func (g *Group) Behind(id ids.ReplicaID) (entries uint64, ok bool) {
-	g.peers(func(other uint64, pr *tracker.Progress) {
+	g.peers(func(other uint64, pr tracker.Progress) {
 		if other == uint64(id) && pr.Match > 0 && pr.State != tracker.StateSnapshot && g.host.alive(g.nodeOf(id)) {
 			entries, ok = g.status.Last-min(pr.Match, g.status.Last), true
 		}
@@ -282,11 +282,11 @@ func (g *Group) enqueue(c command) {
 }
 
 // peers calls fn for the progress of every other replica, as the leader sees it.
-func (g *Group) peers(fn func(id uint64, pr *tracker.Progress)) {
+func (g *Group) peers(fn func(id uint64, pr tracker.Progress)) {
 	self := uint64(g.replica)
 	g.raft.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		if id != self {
-			fn(id, &pr)
+			fn(id, pr)
 		}
 	})
 }

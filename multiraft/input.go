@@ -66,6 +66,9 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	if m.GetType() == raftpb.MsgTimeoutNow && g.host.hangs() {
 		return false // otherwise the new leader could not write either
 	}
+	if carriesReplicated(m) {
+		g.truncator.replicated = m.GetRejectHint()
+	}
 	g.pulse.answered(m.GetFrom())
 	g.beforeStep(m)
 	if g.early != nil {

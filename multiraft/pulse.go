@@ -59,7 +59,7 @@ func (g *Group) settled() bool {
 // followed reports whether all live replicas have the whole log.
 func (g *Group) followed() bool {
 	all := true
-	g.peers(func(id uint64, pr *tracker.Progress) {
+	g.peers(func(id uint64, pr tracker.Progress) {
 		all = all && (pr.Match == g.status.Last && pr.State == tracker.StateReplicate || !g.lives(id))
 	})
 	return all

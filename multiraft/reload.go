@@ -47,7 +47,7 @@ func (g *Group) reload() {
 // would wait for an election timeout.
 func (g *Group) resign() {
 	n := note{kind: noteResigned, from: uint64(g.replica), term: g.early.term, serial: g.successor()}
-	g.peers(func(id uint64, _ *tracker.Progress) {
+	g.peers(func(id uint64, _ tracker.Progress) {
 		if p, ok := g.address(id, n.encode()); ok {
 			g.out.add(p)
 		}

@@ -227,7 +227,7 @@ func (g *Group) releaseHeld() {
 	if len(g.held) == 0 {
 		return
 	}
-	g.peers(func(id uint64, pr *tracker.Progress) {
+	g.peers(func(id uint64, pr tracker.Progress) {
 		for _, m := range g.held {
 			if m.GetTo() == id && pr.Match < g.status.Last {
 				g.due = append(g.due, m)
@@ -295,7 +295,7 @@ func (g *Group) maybeSleep() {
 		return
 	}
 	ready, others := true, 0
-	g.peers(func(_ uint64, pr *tracker.Progress) {
+	g.peers(func(_ uint64, pr tracker.Progress) {
 		others++
 		ready = ready && pr.Match == g.status.Last && pr.State == tracker.StateReplicate && pr.RecentActive
 	})
@@ -307,7 +307,7 @@ func (g *Group) maybeSleep() {
 		return
 	}
 	g.sleep.commit = g.status.Commit
-	g.peers(func(id uint64, _ *tracker.Progress) {
+	g.peers(func(id uint64, _ tracker.Progress) {
 		g.sendNote(id, note{kind: noteSleep, commit: g.sleep.commit, serial: g.sleep.serial})
 	})
 }
@@ -319,7 +319,7 @@ func (g *Group) fallAsleep() {
 	g.writePending()
 	g.sleep.awake, g.sleep.idle, g.sleep.campaignIn = false, 0, 0
 	g.sleep.confirmed = nil
-	g.truncator.marks = nil
+	g.truncator.marks, g.truncator.deleted = nil, g.truncator.bytes
 	g.status.Asleep = true
 	g.host.setAwake(g, false)
 }
@@ -372,7 +372,7 @@ func (g *Group) confirmSleep(n note) {
 	}
 	g.sleep.confirmed = append(g.sleep.confirmed, n.from)
 	missing := 0
-	g.peers(func(id uint64, _ *tracker.Progress) {
+	g.peers(func(id uint64, _ tracker.Progress) {
 		missing++
 		for _, c := range g.sleep.confirmed {
 			if c == id {

@@ -232,7 +232,7 @@ func (g *Group) yield() {
 // successor returns the live voter with the longest log, or 0.
 func (g *Group) successor() (best uint64) {
 	var match uint64
-	g.peers(func(id uint64, pr *tracker.Progress) {
+	g.peers(func(id uint64, pr tracker.Progress) {
 		if pr.IsLearner || pr.State == tracker.StateSnapshot || !g.host.alive(g.nodeOf(ids.ReplicaID(id))) {
 			return
 		}

@@ -2,6 +2,7 @@ package multiraft
 
 import (
 	"math"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
@@ -15,6 +16,9 @@ import (
 // For a live follower that is further behind, the leader keeps up to logHoldBytes. Beyond that, the follower
 // gets a snapshot, and so does one that was dead for longer. When a group falls asleep, all replicas have all
 // entries, and the whole log is deleted.
+//
+// Entries that every replica has are deleted as soon as they add up to markBytes. Otherwise the logs of several
+// busy ranges would outlive the memtable, and every value would be flushed and compacted twice.
 const (
 	logKeepBytes = 4 << 20
 	logHoldBytes = 64 << 20
@@ -26,17 +30,20 @@ const (
 	tailTrimBytes = 64 << 10
 	// tailBytesMax bounds the applied entries in memory that are kept for followers.
 	tailBytesMax = 1 << 20
-	// markBytes is how much is applied between two marks. marksMax bounds the marks. When there are more,
-	// every second one is dropped.
-	markBytes = 256 << 10
+	// markBytes is how much is applied between two marks. marksMax bounds the marks.
+	markBytes = 64 << 10
 	marksMax  = 128
 )
 
 // truncator decides up to which entry a log is deleted.
 type truncator struct {
-	bytes int64  // of everything applied since the start
-	now   int    // ticks since the start
-	marks []mark // rising
+	bytes   int64  // of everything applied since the start
+	deleted int64  // how much of that is deleted
+	now     int    // ticks since the start
+	marks   []mark // rising
+	// replicated is an index that all replicas have, or 0. The leader sends it to its followers. It is only a
+	// hint: deleting an applied entry too early costs a snapshot at worst.
+	replicated uint64
 }
 
 // truncation deletes the entries above index from, up to and including another one.
@@ -71,13 +78,29 @@ func (t *truncator) tick(at, truncated storage.EntryID) {
 
 func (t *truncator) mark(at storage.EntryID) {
 	if len(t.marks) >= marksMax {
-		keep := t.marks[:0]
-		for i := 1; i < len(t.marks); i += 2 {
-			keep = append(keep, t.marks[i])
-		}
-		t.marks = keep
+		t.thin()
 	}
 	t.marks = append(t.marks, mark{at, t.bytes, t.now})
+}
+
+// thin drops the old mark that leaves the smallest gap. So the marks keep covering the whole log evenly, however
+// long a follower holds it.
+func (t *truncator) thin() {
+	gap := func(i int) int64 { return t.marks[i+1].bytes - t.marks[i-1].bytes }
+	best := 1
+	for i := 2; i < len(t.marks)/2; i++ {
+		if gap(i) < gap(best) {
+			best = i
+		}
+	}
+	t.marks = slices.Delete(t.marks, best, best+1)
+}
+
+// take drops the marks up to and including one, and returns its entry.
+func (t *truncator) take(i int) storage.EntryID {
+	m := t.marks[i]
+	t.marks, t.deleted = slices.Delete(t.marks, 0, i+1), m.bytes
+	return m.at
 }
 
 // choose returns the last entry to delete. ok is false if none should be. hold is the lowest index that a
@@ -87,8 +110,7 @@ func (t *truncator) choose(hold uint64, keepTicks int) (storage.EntryID, bool) {
 		m := t.marks[i]
 		kept := t.bytes - m.bytes
 		if (t.now-m.tick >= keepTicks || kept >= logKeepBytes) && (m.at.Index <= hold || kept >= logHoldBytes) {
-			t.marks = append(t.marks[:0], t.marks[i+1:]...)
-			return m.at, true
+			return t.take(i), true
 		}
 	}
 	return storage.EntryID{}, false
@@ -100,7 +122,7 @@ func (g *Group) hold() uint64 {
 	if g.status.Role != Leader {
 		return hold
 	}
-	g.peers(func(id uint64, pr *tracker.Progress) {
+	g.peers(func(id uint64, pr tracker.Progress) {
 		at := pr.Match
 		for _, s := range g.sending {
 			if s.replica == id {
@@ -114,11 +136,16 @@ func (g *Group) hold() uint64 {
 	return hold
 }
 
+// mayTruncate reports whether applied entries may be deleted. Raft learns that entries are applied only when
+// their whole batch is. Until then it reads them before it campaigns, and panics if they are gone.
+func (g *Group) mayTruncate() bool { return len(g.toApply) == 0 && !g.installing }
+
 // maybeTruncate truncates the log if no replica needs its oldest entries. Groups take turns.
 func (g *Group) maybeTruncate() {
 	t := &g.truncator
 	t.tick(g.applied, g.log.truncated)
-	if len(t.marks) == 0 || g.installing {
+	g.truncateReplicated()
+	if len(t.marks) == 0 || !g.mayTruncate() {
 		return
 	}
 	if (t.now+int(g.r))%truncateTicks != 0 && t.bytes-t.marks[0].bytes < logKeepBytes {
@@ -127,6 +154,30 @@ func (g *Group) maybeTruncate() {
 	if to, ok := g.truncator.choose(g.hold(), g.host.electionTicks); ok {
 		g.truncate(to)
 	}
+}
+
+// truncateReplicated deletes the entries that all replicas have, if they are large enough to be worth a write.
+func (g *Group) truncateReplicated() {
+	t := &g.truncator
+	if t.bytes-t.deleted < markBytes || !g.mayTruncate() {
+		return
+	}
+	if g.status.Role == Leader {
+		t.replicated = g.applied.Index
+		g.peers(func(_ uint64, pr tracker.Progress) { t.replicated = min(t.replicated, pr.Match) })
+	}
+	for i := len(t.marks) - 1; i >= 0 && t.marks[i].bytes-t.deleted >= markBytes; i-- {
+		if t.marks[i].at.Index <= t.replicated {
+			g.truncate(t.take(i))
+			return
+		}
+	}
+}
+
+// carriesReplicated reports whether a message has truncator.replicated in its RejectHint. Raft does not use
+// that field in a leader's messages, and earlier releases ignore it.
+func carriesReplicated(m *raftpb.Message) bool {
+	return m.GetType() == raftpb.MsgApp || m.GetType() == raftpb.MsgHeartbeat
 }
 
 // truncate deletes the log up to an applied entry. The deletion is written with the next append. The batch

@@ -274,6 +274,9 @@ func (g *Group) apply() {
 	rest := copy(g.toApply, g.toApply[done:])
 	clear(g.toApply[rest:])
 	g.toApply = g.toApply[:rest]
+	if done > 0 {
+		g.truncateReplicated()
+	}
 }
 
 // answerReads delivers read states that are still valid. Raft also returns them to a replica that has lost

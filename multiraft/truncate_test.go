@@ -1,0 +1,111 @@
+package multiraft
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
+	"github.com/pontoon-kv/pontoon/storage"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// TestReplicatedEntriesAreDeleted checks that leaders and followers delete large entries promptly if all replicas
+// have them, and keep them otherwise.
+func TestReplicatedEntriesAreDeleted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond})
+		defer c.close()
+		r := c.ranges[0]
+		c.eventually(5*time.Second, "a leader", c.allLed)
+		const entries = 20 // less than logKeepBytes, in less than an election timeout
+		write := func() {
+			for i := range entries {
+				c.propose(r, fmt.Sprint(i)+string(make([]byte, markBytes)))
+				time.Sleep(10 * time.Millisecond)
+			}
+		}
+		write()
+		for _, n := range c.nodes {
+			if got, _ := n.logSize(r); got > 4 {
+				t.Errorf("node %v keeps %d entries that all replicas have", n.id, got)
+			}
+		}
+		leader := c.leader(r)
+		lagging := c.nodes[int(leader.id)%len(c.nodes)]
+		c.net.MuteRange(leader.id, lagging.id, r)
+		write()
+		for _, n := range c.nodes {
+			if got, _ := n.logSize(r); n != lagging && got < entries {
+				t.Errorf("node %v keeps %d of the %d entries that a replica lacks", n.id, got, entries)
+			}
+		}
+		c.net.MuteRange(leader.id, lagging.id, 0)
+		c.eventually(5*time.Second, "caught up", c.converged)
+		if lagging.machines[r].restored > 0 {
+			t.Error("the lagging replica needed a snapshot")
+		}
+		c.verify()
+	})
+}
+
+// TestCampaignDuringPartialApply holds an election while the followers have applied only part of a batch, as
+// when a merge waits for its neighbor.
+func TestCampaignDuringPartialApply(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond})
+		defer c.close()
+		r := c.ranges[0]
+		c.eventually(5*time.Second, "a leader", c.allLed)
+		c.eventually(5*time.Second, "converged", c.converged)
+		leader := c.leader(r)
+		leader.inspect(r, func(g *Group, _ *machine) {
+			for _, n := range c.nodes {
+				n.machines[r].waitAt.Store(g.status.Last + 3)
+			}
+			for i := range 5 {
+				if _, err := g.Propose(fmt.Append(nil, i)); err != nil {
+					t.Error(err)
+				}
+			}
+		})
+		time.Sleep(3 * time.Second) // the applied entries are old enough to be deleted
+		leader.crash()
+		c.eventually(5*time.Second, "a new leader", c.allLed)
+		for _, n := range c.nodes {
+			if n.machines[r].waitAt.Store(0); n != leader {
+				n.host.Group(r).Schedule()
+			}
+		}
+		leader.restart()
+		c.eventually(10*time.Second, "converged", c.converged)
+		c.verify()
+	})
+}
+
+// TestHeldLogIsBounded lets a live follower hold the log forever, at various write rates.
+func TestHeldLogIsBounded(t *testing.T) {
+	for seed := range uint64(8) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		data, perTick := make([]byte, 1<<(12+rng.IntN(8))), 1+rng.IntN(20)
+		var (
+			tr          truncator
+			at, deleted storage.EntryID
+		)
+		for tr.bytes < 5*logHoldBytes {
+			for range perTick {
+				at.Index++
+				tr.applied(at, []*raftpb.Entry{{Data: data}})
+			}
+			tr.tick(at, deleted)
+			if to, ok := tr.choose(0, 10); ok {
+				deleted = to
+			}
+			if kept := int(at.Index-deleted.Index) * len(data); kept > logHoldBytes*5/4 || len(tr.marks) > marksMax {
+				t.Fatalf("seed %d: the log has %d MiB and %d marks", seed, kept>>20, len(tr.marks))
+			}
+		}
+	}
+}
