@@ -35,8 +35,14 @@ func capacity(o *options) ([]*figure, error) {
 	defer c.Stop()
 	b := &bench{cluster: c, o: o, store: "pontoon", ctx: context.Background()}
 	seconds := func(name string, f func()) { b.report(name, "s", timed(f)/1000, 0) }
+	b.command("balance", "settings", "freeMin=0.001") // the nodes share one disk, which the run may fill
 	seconds("fill", func() {
-		b.fill(o.size, func(i int) clientv3.Op { return clientv3.OpPut(capacityKey(i), value(o.value)) })
+		b.fill(o.size, func(i int) clientv3.Op {
+			if i%(o.size/20) == 0 {
+				fmt.Fprintf(os.Stderr, "%s: %d keys, %.0f MiB per node\n", time.Now().Format(time.TimeOnly), i, b.diskUse())
+			}
+			return clientv3.OpPut(capacityKey(i), value(o.value))
+		})
 	})
 	b.report("keys and values", "GiB", float64(o.size*(len(capacityKey(0))+o.value))/(1<<30), 0)
 	b.report("ranges", "", float64(b.ranges()), 0)
