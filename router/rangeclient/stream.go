@@ -169,7 +169,10 @@ func (st *stream) count() (int64, error) {
 	rd := st.reader(eval.Query{CountOnly: true})
 	rd.req = req
 	defer rd.ctx.release()
-	err := rd.untilDone(func(attempt int) (*Route, ids.NodeID, error) {
+	err := rd.untilDone(func(attempt int) (_ *Route, _ ids.NodeID, err error) {
+		if rd.routes, err = st.client.locate(&rd.ctx, rd.routes[:0], rd.span); err != nil {
+			return nil, 0, err
+		}
 		return rd.atRevision(st.at, attempt)
 	})
 	if err != nil {
@@ -226,7 +229,8 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 		if err != nil {
 			return nil, 0, err
 		}
-		rd.span, end = span, true
+		// A second look-up could find the range split, and the chunk would skip the keys of its right half.
+		rd.routes, rd.span, end = append(rd.routes[:0], r), span, true
 		if !span.Empty() && !r.desc.Span.Covers(span) {
 			rd.span.End, end = r.desc.Span.End, false
 		}
@@ -285,13 +289,10 @@ func (st *stream) begin(rd *reader, attempt int) (*Route, ids.NodeID, error) {
 	return nil, 0, nil
 }
 
-// atRevision is one attempt to read all parts at a revision that is known to be current or past.
+// atRevision is one attempt to read rd.routes at a revision that is known to be current or past.
 func (rd *reader) atRevision(at ids.Revision, attempt int) (*Route, ids.NodeID, error) {
 	client := rd.client
 	var err error
-	if rd.routes, err = client.locate(&rd.ctx, rd.routes[:0], rd.span); err != nil {
-		return nil, 0, err
-	}
 	rd.t.on(rd.routes[0])
 	rd.recheckLagging()
 	rd.tickets, rd.claims = rd.tickets[:0], rd.claims[:0]
