@@ -169,6 +169,7 @@ func (pl *Pipeline) evaluatePrepare(
 	a := wire.AttemptFromProto(op.Attempt)
 	refuse := func(reason string) (item, bool) {
 		pl.deps.Metrics.refused.Inc()
+		t.locks.freed = true // younger waiters may have waited for it
 		pl.finish(p, &pontoonpb.PrepareReply{Refused: true, Reason: reason}, nil)
 		return item{}, false
 	}
