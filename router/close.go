@@ -18,8 +18,7 @@ const stopTimeout = 2 * time.Second
 
 // Once the server is closed, clients of HTTP still get answers until there was no request for partingTime. An
 // answer tells them to close the connection. If the server did so, their next request could be on its way.
-// Tests change it.
-var partingTime = 50 * time.Millisecond
+const partingTime = 50 * time.Millisecond
 
 // parting notes when there was a request, and has clients leave once the server is closed.
 func (s *Server) parting(h http.Handler) http.Handler {
@@ -62,7 +61,7 @@ func (s *Server) Close() error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
-	for time.Since(time.Unix(0, s.asked.Load())) < partingTime && clock.Sleep(ctx, partingTime/5) {
+	for time.Since(time.Unix(0, s.asked.Load())) < s.partFor && clock.Sleep(ctx, s.partFor/5) {
 	}
 	// All at once: a client that needs all of this time must not take it from the others.
 	var stops sync.WaitGroup

@@ -115,6 +115,7 @@ type Server struct {
 	health  *health.Server
 	healths healthChecks
 	asked   atomic.Int64      // when there was the last request over HTTP; Unix nanoseconds
+	partFor time.Duration     // see partingTime
 	loop    *gateway.Loopback // for the gateway
 	own     *gateway.Loopback // for the recipes
 	recipes *concurrency.Services
@@ -143,7 +144,10 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 		cfg.Logger = zap.NewNop()
 	}
 	cfg.SniffTimeout = cmp.Or(cfg.SniffTimeout, 10*time.Second)
-	s := &Server{rt: rt, cfg: cfg, log: cfg.Logger, limited: tlsserve.Limited(cfg.Logger), refused: tlsserve.Refused(cfg.Logger, "client")}
+	s := &Server{
+		rt: rt, cfg: cfg, partFor: partingTime,
+		log: cfg.Logger, limited: tlsserve.Limited(cfg.Logger), refused: tlsserve.Refused(cfg.Logger, "client"),
+	}
 	if err := s.loadCRL(); err != nil {
 		return nil, err
 	}

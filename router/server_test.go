@@ -371,9 +371,8 @@ func testCloseHealthWatch(t *testing.T) {
 func TestCloseKeepAlive(t *testing.T) { overBoth(t, testCloseKeepAlive) }
 
 func testCloseKeepAlive(t *testing.T) {
-	defer func(d time.Duration) { partingTime = d }(partingTime)
-	partingTime = time.Second / 2 // the machine may be busy
 	r := run(t)
+	r.s.partFor = time.Second / 2 // the machine may be busy
 	var clients, connected sync.WaitGroup
 	for range 20 {
 		connected.Add(1)
