@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -235,6 +236,9 @@ func (c *catchUp) enter(m *fanIn) (*plan, bool) {
 	for _, l := range m.inputsLocked(span) {
 		part := planRange{desc: l.desc, span: l.span.Intersect(span), index: l.delivered}
 		pl.ranges = append(pl.ranges, part)
+	}
+	if invariants.Enabled {
+		invariants.Must(checkPlan(pl, span))
 	}
 	return pl, true
 }

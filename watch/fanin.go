@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -116,6 +117,9 @@ func newFanIn(h *Hub, key runKey, descs []*ids.Descriptor, s start) *fanIn {
 		}
 		m.mu.inputs = append(m.mu.inputs, l)
 		m.mu.byV.add(l)
+	}
+	if invariants.Enabled {
+		invariants.Must(checkInputs(m))
 	}
 	return m
 }
@@ -234,6 +238,9 @@ func (m *fanIn) swapLocked(old *input, inputs []*input) {
 		string(inputs[0].desc.Span.End) == string(old.desc.Span.End)
 	m.mu.foreign = m.mu.foreign || !same
 	m.rehomeSoonLocked()
+	if invariants.Enabled {
+		invariants.Must(checkInputs(m))
+	}
 }
 
 // addLocked puts an event into the heap, unless it is already released.
@@ -343,6 +350,9 @@ func (m *fanIn) advanceLocked() (woken []*catchUp) {
 	if mu.waiting.bytes > m.h.cfg.FanInBytes {
 		m.spillLocked(mu.waiting.top)
 	}
+	if invariants.Enabled {
+		invariants.Must(checkFrontier(m, p))
+	}
 	return woken
 }
 
@@ -369,6 +379,9 @@ func (m *fanIn) releaseLocked(v ids.Revision) {
 		e := newReleased(ev)
 		mu.ring.add(e)
 		out = append(out, e)
+	}
+	if invariants.Enabled {
+		invariants.Must(checkReleased(m, out, v))
 	}
 	m.h.metrics.events.Add(float64(len(out)))
 	m.dispatchLocked(out)

@@ -4,6 +4,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -93,6 +94,9 @@ func (pl *Pipeline) Applied(index uint64, deleted []storage.SpanDeleted) {
 	pl.deleted = deleted
 	pl.forgetApplied(index)
 	pl.deleted = nil
+	if invariants.Enabled {
+		invariants.Must(checkPipeline(pl))
+	}
 }
 
 // Gather returns how many new requests are worth a turn of the worker. 0: any.

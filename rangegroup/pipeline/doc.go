@@ -35,4 +35,5 @@
 //	leases.go       keys that are attached to leases; leasesteps.go and leasewaits.go go with it
 //	leaserecords.go the records of leases, and leaseexpiry.go their deadlines
 //	services.go     claims, and what a pipeline needs of the sequencer, of transactions and of leases
+//	invariants.go   consistency checks of the overlay and the lock table, for test builds
 package pipeline

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -40,6 +41,9 @@ func (pl *Pipeline) Advance() {
 		}
 		pl.askFresh()
 		pl.joinConfirms()
+	}
+	if invariants.Enabled {
+		invariants.Must(checkPipeline(pl))
 	}
 }
 

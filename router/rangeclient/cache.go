@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -128,6 +129,9 @@ func (c *cache) learn(ds []*ids.Descriptor) (changed bool) {
 	table := merge(old, news, known)
 	if !slices.ContainsFunc(news, func(r *Route) bool { return slices.Contains(table, r) }) {
 		return false // outdated: other ranges have absorbed or split these since
+	}
+	if invariants.Enabled {
+		invariants.Must(checkTable(table))
 	}
 	c.table.Store(&table)
 	return true

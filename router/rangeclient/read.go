@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -165,6 +166,9 @@ func (rd *reader) readAtClaims() (*Route, ids.NodeID, error) {
 // and leaders about locked parts, all at once. Then it reads the local parts one after the other, in the
 // order in which the limit is applied. So once the limit is reached, later parts need only be counted.
 func (rd *reader) readParts(at ids.Revision) (*Route, ids.NodeID, error) {
+	if invariants.Enabled {
+		invariants.Must(checkRoutes(rd.span, rd.routes))
+	}
 	n := len(rd.routes)
 	rd.some.have, rd.some.keys = 0, 0
 	rd.parts = append(rd.parts[:0], make([]eval.Part, n)...)
