@@ -99,3 +99,33 @@ func TestSpareWhileVotersChange(t *testing.T) {
 		t.Errorf("one of them replaces a live one: %d", spare)
 	}
 }
+
+// TestReasonsForNewNodes: the reason for a new replica is true of the cluster as the operator sees it.
+func TestReasonsForNewNodes(t *testing.T) {
+	old := strings.Repeat("a* b c | ", 11) + "a* b c"
+	even := strings.Repeat("a* b c | a b* d | a c* d | b c d* | ", 3) + "a* b d | a c* d | b* c d"
+	for _, tc := range []struct {
+		nodes, ranges string
+		set           func(c *Cluster)
+		want          string
+	}{
+		{"a b c d", old, func(*Cluster) {}, ", which has more replicas than d"},
+		{"a b c d", even, func(c *Cluster) { c.Nodes[3].CapacityBytes *= 4 }, ", which has more replicas for its disk size than d"},
+		{"a b c d e", old, func(c *Cluster) { c.Settings.FollowMembers = true }, "the range has 3 of 5 voters"},
+		{"a b c d e", "a* b c", func(c *Cluster) {
+			c.Ranges[0].Desc.ID, c.Ranges[0].Desc.Span = ids.PlacementRange, ids.Span{}
+		}, "the placement group has 3 of 5 voters"},
+	} {
+		c := parseCluster(t, tc.nodes, tc.ranges)
+		tc.set(c)
+		var reasons []string
+		for _, s := range MakePlan(c).Steps {
+			if s.Kind == AddLearner {
+				reasons = append(reasons, s.Reason)
+			}
+		}
+		if len(reasons) == 0 || !strings.HasSuffix(reasons[0], tc.want) {
+			t.Errorf("got %q, want %q", reasons, tc.want)
+		}
+	}
+}

@@ -53,7 +53,7 @@ func (p *Planner) finishOne(g *group, ready []int32) {
 	case short && len(ready) == 1 && p.growsByTwo(g):
 		p.refuse(g.i, l, "waiting for a second new replica, to avoid an even number of voters")
 	case short:
-		p.promote(g, l, -1, "the range is under-replicated")
+		p.promote(g, l, -1, p.tooFew(g))
 	case len(g.lost)+len(g.leave) > 0:
 		// These voters go first, without successors, because there are enough voters.
 	case len(g.voters) > g.target:

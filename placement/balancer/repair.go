@@ -2,6 +2,7 @@ package balancer
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -30,7 +31,16 @@ func (p *Planner) missing(g *group) string {
 	if len(g.lost) > 0 {
 		return "the replica on " + p.nodes[g.lost[0]].title() + " is lost"
 	}
-	return "the range is under-replicated"
+	return p.tooFew(g)
+}
+
+// tooFew is the reason for an additional voter. The range need not have lost one: new nodes raise the target.
+func (p *Planner) tooFew(g *group) string {
+	what := "the range"
+	if g.r.Desc.ID == ids.PlacementRange {
+		what = "the placement group"
+	}
+	return fmt.Sprintf("%s has %d of %d voters", what, len(g.voters), g.target)
 }
 
 // dropLost removes a lost voter without a successor. If no node could have the successor, the voter stays,

@@ -100,7 +100,8 @@ func (p *Planner) even(b balance) {
 	}
 	for _, n := range sources {
 		if level(n) > p.places.vertices[0].key+b.tolerance {
-			p.refuse(-1, n, "it has more "+measureNames[b.measure]+" than other nodes, but every available move would worsen placement")
+			p.refuse(-1, n, "it has more "+measureNames[b.measure]+" for its disk size than other nodes, but its ranges "+
+				"are busy, changed recently, or have no better place now")
 		}
 	}
 }
@@ -219,7 +220,21 @@ func (p *Planner) move(i, from int32, turn turn, b *balance) bool {
 	if out == to.node || difference <= b.tolerance || !b.good(r, out, to.node) {
 		return false
 	}
-	p.addLearner(i, to.node, "moving from "+p.nodes[out].title()+", which has more "+measureNames[b.measure])
+	p.addLearner(i, to.node, p.whyMove(out, to.node, b.measure))
 	p.rehold(i, out, -1)
 	return true
+}
+
+// whyMove returns the reason for a move that evens out a measure. Nodes are compared in proportion to their disks,
+// so the source may well hold less than the target.
+func (p *Planner) whyMove(from, to int32, measure int) string {
+	a, b := &p.nodes[from], &p.nodes[to]
+	if p.little[measure] && p.level(from, byCount)-p.level(to, byCount) > p.set.Tolerance {
+		measure = byCount // ExplainNode says that there is too little of the other measure to rebalance by
+	}
+	more := measureNames[measure]
+	if a.held[measure] <= b.held[measure] {
+		more += " for its disk size"
+	}
+	return "moving from " + a.title() + ", which has more " + more + " than " + b.title()
 }
