@@ -106,7 +106,7 @@ type Host struct {
 // New checks the configuration and returns a host without replicas.
 func New(cfg Config, deps Deps) (*Host, error) {
 	if deps.Engine == nil || deps.Groups == nil || deps.Sequencer == nil || deps.Clock == nil || cfg.Node == 0 {
-		return nil, fmt.Errorf("rangegroup: engine, groups, sequencer, clock and node id are all needed")
+		return nil, fmt.Errorf("rangegroup: invalid configuration: expected an engine, groups, a sequencer, a clock and a node ID")
 	}
 	if cfg.Retention == 0 {
 		cfg.Retention = 5 * time.Minute
@@ -301,7 +301,7 @@ func (h *Host) Submit(req Request, done func(resp proto.Message, err error)) {
 	if !ok {
 		h.metrics.pending.Dec()
 		h.metrics.overloaded.Inc()
-		done(nil, &ids.UnavailableError{Range: req.Range, Reason: "too many requests are waiting"})
+		done(nil, &ids.UnavailableError{Range: req.Range, Reason: "the request queue is full"})
 		return
 	}
 	if turn {
@@ -391,7 +391,7 @@ func (h *Host) Read(
 	}
 	if at < s.gcFloor {
 		return eval.Part{}, &ids.UnavailableError{
-			Range: id, Reason: fmt.Sprintf("revision %d is below the physical floor %d", at, s.gcFloor),
+			Range: id, Reason: fmt.Sprintf("revision %d has been garbage-collected; the oldest available is %d", at, s.gcFloor),
 		}
 	}
 	if counter != nil {

@@ -51,7 +51,7 @@ type Client struct {
 // New makes a client. It starts nothing: the first request does.
 func New(cfg Config, deps Deps) (*Client, error) {
 	if cfg.Node == 0 || deps.Ranges == nil || deps.Directory == nil || deps.Sequencer == nil {
-		return nil, errors.New("rangeclient: node id, ranges, directory and sequencer are all needed")
+		return nil, errors.New("rangeclient: invalid configuration: expected a node ID, ranges, a directory and a sequencer")
 	}
 	cfg.ElectionTimeout = cmp.Or(cfg.ElectionTimeout, time.Second)
 	cfg.SlowRequest = cmp.Or(cfg.SlowRequest, 300*time.Millisecond)
@@ -134,11 +134,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	m := &metrics{
 		retries: counter("retries_total",
-			"Attempts repeated after a proof that they had no effect, and repeated reads."),
+			"Retries of reads, and of writes that are known to have had no effect."),
 		confirms: counter("confirm_calls_total",
-			"Calls to other nodes for claims, each for all reads that waited."),
+			"Batched calls to other nodes to confirm range leadership for linearizable reads."),
 		settles: counter("settles_total",
-			"Waits of reads for transactions that were not decided, one for each range."),
+			"Times that a read waited for undecided transactions, counted once per range."),
 		slow: counter("slow_requests_total", "Requests that took longer than the slow-request threshold."),
 	}
 	if reg != nil {
