@@ -201,7 +201,7 @@ func (c *Cluster) config(n *Node) *node.Config {
 	cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
 		n.id = p.Self
 		direct := c.net.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID), simnet.WithCheckPeer(p.CheckPeer),
-			simnet.WithOnRefused(p.OnRefused))
+			simnet.WithOnRejected(p.OnRejected))
 		if c.opt.NoRelay != nil && c.opt.NoRelay(n.index) {
 			return withoutRelay{direct}, nil
 		}

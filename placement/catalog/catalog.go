@@ -8,13 +8,13 @@ package catalog
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/rejection"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -256,18 +256,14 @@ func (k *Catalog) compact(rev ids.Revision) (Result, []Record) {
 
 func (k *Catalog) registerNode(n Node) (Result, []Record) {
 	if err := k.CheckDisk(n.ID, n.DiskID); err != nil {
-		return Result{Err: status.Error(codes.FailedPrecondition, err.Error())}, nil
+		return Result{Err: rejection.Status(codes.FailedPrecondition, err)}, nil
 	}
 	if n.ID == 0 || n.DiskID == 0 {
 		return Result{
 			Err: status.Error(codes.InvalidArgument, "pontoon: node registration requires a node ID and a disk ID"),
 		}, nil
 	}
-	old, ok := k.nodes[n.ID]
-	if ok && old.State == pontoonpb.NodeState_NODE_GONE {
-		return Result{Err: status.Errorf(codes.FailedPrecondition, "pontoon: node %v %s "+removedText+": "+
-			"start it with an empty --data-dir and --join to rejoin as a new node", n.ID, old.Name)}, nil
-	}
+	old := k.nodes[n.ID]
 	if err := k.cannotRun(&n); err != nil {
 		return Result{Err: err}, nil
 	}
@@ -352,18 +348,15 @@ func (k *Catalog) setNodeState(id ids.NodeID, s pontoonpb.NodeState) (Result, []
 	return Result{}, []Record{nodeRecord(n)}
 }
 
-// removedText is part of every refusal of a removed node.
-const removedText = "was removed from the cluster"
+// SaysRemoved reports whether a text is the rejection of a removed node.
+func SaysRemoved(refusal string) bool { return strings.Contains(refusal, rejection.RemovedText) }
 
-// SaysRemoved reports whether a refusal has that reason. A refusal from another node is only a text.
-func SaysRemoved(refusal string) bool { return strings.Contains(refusal, removedText) }
-
-// CheckDisk returns an error if the node is known with another disk. A node that is unknown, or has never
-// registered, may have any disk.
+// CheckDisk returns an error if the node was removed, or is known with another disk. A node that is unknown,
+// or has never registered, may have any disk.
 func (k *Catalog) CheckDisk(id ids.NodeID, disk uint64) error {
 	old, ok := k.nodes[id]
 	if ok && old.State == pontoonpb.NodeState_NODE_GONE {
-		return fmt.Errorf("pontoon: node %v %s "+removedText, id, old.Name)
+		return rejection.Errorf(rejection.Removed, "pontoon: node %v %s "+rejection.RemovedText, id, old.Name)
 	}
 	if !ok || old.DiskID == 0 || old.DiskID == disk {
 		return nil
@@ -373,21 +366,14 @@ func (k *Catalog) CheckDisk(id ids.NodeID, disk uint64) error {
 
 // DiskError says that a node has come with another disk than the known one, and what to do.
 func DiskError(id ids.NodeID, name string, known, came uint64) error {
-	return fmt.Errorf(
-		"pontoon: node %v %s "+otherDiskText+" %x and came with disk %x: its data directory was lost or replaced; "+
+	return rejection.Errorf(rejection.OtherDisk,
+		"pontoon: node %v %s "+rejection.OtherDiskText+" %x and came with disk %x: its data directory was lost or replaced; "+
 			"bring the old directory back, or remove the node from the cluster and add it again as a new one",
-		id,
-		name,
-		known,
-		came,
-	)
+		id, name, known, came)
 }
 
-// otherDiskText is part of every refusal of a node with another disk.
-const otherDiskText = "is known with disk"
-
-// SaysOtherDisk reports whether a refusal has that reason.
-func SaysOtherDisk(refusal string) bool { return strings.Contains(refusal, otherDiskText) }
+// SaysOtherDisk reports whether a text is the rejection of a node with another disk.
+func SaysOtherDisk(refusal string) bool { return strings.Contains(refusal, rejection.OtherDiskText) }
 
 // updateRange stores a descriptor if it is newer than the known one, and deletes the ranges that it has
 // absorbed. A late descriptor of an absorbed range is dropped.

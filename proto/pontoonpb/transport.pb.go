@@ -23,6 +23,61 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type Rejection_Reason int32
+
+const (
+	Rejection_OTHER         Rejection_Reason = 0 // nothing to act on, except that a node has responded; so are unknown values
+	Rejection_REMOVED       Rejection_Reason = 1 // the rejected node was removed from the cluster
+	Rejection_OTHER_DISK    Rejection_Reason = 2 // the rejected node is on record with another disk
+	Rejection_HAS_DATA      Rejection_Reason = 3 // a node without data has the peer URL of a member that has data
+	Rejection_OTHER_CLUSTER Rejection_Reason = 4 // the two nodes belong to different clusters
+)
+
+// Enum value maps for Rejection_Reason.
+var (
+	Rejection_Reason_name = map[int32]string{
+		0: "OTHER",
+		1: "REMOVED",
+		2: "OTHER_DISK",
+		3: "HAS_DATA",
+		4: "OTHER_CLUSTER",
+	}
+	Rejection_Reason_value = map[string]int32{
+		"OTHER":         0,
+		"REMOVED":       1,
+		"OTHER_DISK":    2,
+		"HAS_DATA":      3,
+		"OTHER_CLUSTER": 4,
+	}
+)
+
+func (x Rejection_Reason) Enum() *Rejection_Reason {
+	p := new(Rejection_Reason)
+	*p = x
+	return p
+}
+
+func (x Rejection_Reason) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Rejection_Reason) Descriptor() protoreflect.EnumDescriptor {
+	return file_transport_proto_enumTypes[0].Descriptor()
+}
+
+func (Rejection_Reason) Type() protoreflect.EnumType {
+	return &file_transport_proto_enumTypes[0]
+}
+
+func (x Rejection_Reason) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Rejection_Reason.Descriptor instead.
+func (Rejection_Reason) EnumDescriptor() ([]byte, []int) {
+	return file_transport_proto_rawDescGZIP(), []int{2, 0}
+}
+
 type RelayedReply_Outcome int32
 
 const (
@@ -56,11 +111,11 @@ func (x RelayedReply_Outcome) String() string {
 }
 
 func (RelayedReply_Outcome) Descriptor() protoreflect.EnumDescriptor {
-	return file_transport_proto_enumTypes[0].Descriptor()
+	return file_transport_proto_enumTypes[1].Descriptor()
 }
 
 func (RelayedReply_Outcome) Type() protoreflect.EnumType {
-	return &file_transport_proto_enumTypes[0]
+	return &file_transport_proto_enumTypes[1]
 }
 
 func (x RelayedReply_Outcome) Number() protoreflect.EnumNumber {
@@ -69,7 +124,7 @@ func (x RelayedReply_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RelayedReply_Outcome.Descriptor instead.
 func (RelayedReply_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{6, 0}
+	return file_transport_proto_rawDescGZIP(), []int{7, 0}
 }
 
 type Frame struct {
@@ -153,6 +208,7 @@ type Hello struct {
 	Version       string                 `protobuf:"bytes,7,opt,name=version,proto3" json:"version,omitempty"`
 	Refused       string                 `protobuf:"bytes,8,opt,name=refused,proto3" json:"refused,omitempty"`                             // answer only: why the stream is refused; the stream then ends
 	PlainFrames   bool                   `protobuf:"varint,9,opt,name=plain_frames,json=plainFrames,proto3" json:"plain_frames,omitempty"` // the sender also accepts frames without gRPC
+	Rejection     *Rejection             `protobuf:"bytes,10,opt,name=rejection,proto3" json:"rejection,omitempty"`                        // with refused
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -250,6 +306,75 @@ func (x *Hello) GetPlainFrames() bool {
 	return false
 }
 
+func (x *Hello) GetRejection() *Rejection {
+	if x != nil {
+		return x.Rejection
+	}
+	return nil
+}
+
+// Rejection is the reason of an error that one node sends to another. Nodes act on it, and show the error's text to
+// operators. It is also a status detail of the errors of Door. Earlier releases do not send it.
+type Rejection struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Reason        Rejection_Reason       `protobuf:"varint,1,opt,name=reason,proto3,enum=pontoonpb.Rejection_Reason" json:"reason,omitempty"`
+	Member        uint64                 `protobuf:"varint,2,opt,name=member,proto3" json:"member,omitempty"` // with HAS_DATA
+	MemberName    string                 `protobuf:"bytes,3,opt,name=member_name,json=memberName,proto3" json:"member_name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Rejection) Reset() {
+	*x = Rejection{}
+	mi := &file_transport_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Rejection) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Rejection) ProtoMessage() {}
+
+func (x *Rejection) ProtoReflect() protoreflect.Message {
+	mi := &file_transport_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Rejection.ProtoReflect.Descriptor instead.
+func (*Rejection) Descriptor() ([]byte, []int) {
+	return file_transport_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Rejection) GetReason() Rejection_Reason {
+	if x != nil {
+		return x.Reason
+	}
+	return Rejection_OTHER
+}
+
+func (x *Rejection) GetMember() uint64 {
+	if x != nil {
+		return x.Member
+	}
+	return 0
+}
+
+func (x *Rejection) GetMemberName() string {
+	if x != nil {
+		return x.MemberName
+	}
+	return ""
+}
+
 type RaftMessage struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
@@ -261,7 +386,7 @@ type RaftMessage struct {
 
 func (x *RaftMessage) Reset() {
 	*x = RaftMessage{}
-	mi := &file_transport_proto_msgTypes[2]
+	mi := &file_transport_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -273,7 +398,7 @@ func (x *RaftMessage) String() string {
 func (*RaftMessage) ProtoMessage() {}
 
 func (x *RaftMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[2]
+	mi := &file_transport_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -286,7 +411,7 @@ func (x *RaftMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftMessage.ProtoReflect.Descriptor instead.
 func (*RaftMessage) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{2}
+	return file_transport_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *RaftMessage) GetRangeId() uint64 {
@@ -321,7 +446,7 @@ type Call struct {
 
 func (x *Call) Reset() {
 	*x = Call{}
-	mi := &file_transport_proto_msgTypes[3]
+	mi := &file_transport_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -333,7 +458,7 @@ func (x *Call) String() string {
 func (*Call) ProtoMessage() {}
 
 func (x *Call) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[3]
+	mi := &file_transport_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -346,7 +471,7 @@ func (x *Call) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Call.ProtoReflect.Descriptor instead.
 func (*Call) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{3}
+	return file_transport_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Call) GetId() uint64 {
@@ -381,7 +506,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_transport_proto_msgTypes[4]
+	mi := &file_transport_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -393,7 +518,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[4]
+	mi := &file_transport_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -406,7 +531,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{4}
+	return file_transport_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Reply) GetId() uint64 {
@@ -448,7 +573,7 @@ type Relayed struct {
 
 func (x *Relayed) Reset() {
 	*x = Relayed{}
-	mi := &file_transport_proto_msgTypes[5]
+	mi := &file_transport_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -460,7 +585,7 @@ func (x *Relayed) String() string {
 func (*Relayed) ProtoMessage() {}
 
 func (x *Relayed) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[5]
+	mi := &file_transport_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -473,7 +598,7 @@ func (x *Relayed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relayed.ProtoReflect.Descriptor instead.
 func (*Relayed) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{5}
+	return file_transport_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Relayed) GetFrom() uint64 {
@@ -545,7 +670,7 @@ type RelayedReply struct {
 
 func (x *RelayedReply) Reset() {
 	*x = RelayedReply{}
-	mi := &file_transport_proto_msgTypes[6]
+	mi := &file_transport_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -557,7 +682,7 @@ func (x *RelayedReply) String() string {
 func (*RelayedReply) ProtoMessage() {}
 
 func (x *RelayedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[6]
+	mi := &file_transport_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -570,7 +695,7 @@ func (x *RelayedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayedReply.ProtoReflect.Descriptor instead.
 func (*RelayedReply) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{6}
+	return file_transport_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RelayedReply) GetOutcome() RelayedReply_Outcome {
@@ -627,7 +752,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_transport_proto_msgTypes[7]
+	mi := &file_transport_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -639,7 +764,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[7]
+	mi := &file_transport_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -652,7 +777,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{7}
+	return file_transport_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Error) GetKind() isError_Kind {
@@ -781,7 +906,7 @@ type NotLeader struct {
 
 func (x *NotLeader) Reset() {
 	*x = NotLeader{}
-	mi := &file_transport_proto_msgTypes[8]
+	mi := &file_transport_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -793,7 +918,7 @@ func (x *NotLeader) String() string {
 func (*NotLeader) ProtoMessage() {}
 
 func (x *NotLeader) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[8]
+	mi := &file_transport_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -806,7 +931,7 @@ func (x *NotLeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotLeader.ProtoReflect.Descriptor instead.
 func (*NotLeader) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{8}
+	return file_transport_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *NotLeader) GetRangeId() uint64 {
@@ -833,7 +958,7 @@ type WrongRange struct {
 
 func (x *WrongRange) Reset() {
 	*x = WrongRange{}
-	mi := &file_transport_proto_msgTypes[9]
+	mi := &file_transport_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -845,7 +970,7 @@ func (x *WrongRange) String() string {
 func (*WrongRange) ProtoMessage() {}
 
 func (x *WrongRange) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[9]
+	mi := &file_transport_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -858,7 +983,7 @@ func (x *WrongRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WrongRange.ProtoReflect.Descriptor instead.
 func (*WrongRange) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{9}
+	return file_transport_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *WrongRange) GetRangeId() uint64 {
@@ -885,7 +1010,7 @@ type NotAppended struct {
 
 func (x *NotAppended) Reset() {
 	*x = NotAppended{}
-	mi := &file_transport_proto_msgTypes[10]
+	mi := &file_transport_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -897,7 +1022,7 @@ func (x *NotAppended) String() string {
 func (*NotAppended) ProtoMessage() {}
 
 func (x *NotAppended) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[10]
+	mi := &file_transport_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -910,7 +1035,7 @@ func (x *NotAppended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotAppended.ProtoReflect.Descriptor instead.
 func (*NotAppended) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{10}
+	return file_transport_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *NotAppended) GetRangeId() uint64 {
@@ -937,7 +1062,7 @@ type Ambiguous struct {
 
 func (x *Ambiguous) Reset() {
 	*x = Ambiguous{}
-	mi := &file_transport_proto_msgTypes[11]
+	mi := &file_transport_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -949,7 +1074,7 @@ func (x *Ambiguous) String() string {
 func (*Ambiguous) ProtoMessage() {}
 
 func (x *Ambiguous) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[11]
+	mi := &file_transport_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -962,7 +1087,7 @@ func (x *Ambiguous) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ambiguous.ProtoReflect.Descriptor instead.
 func (*Ambiguous) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{11}
+	return file_transport_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Ambiguous) GetRangeId() uint64 {
@@ -988,7 +1113,7 @@ type AuthOld struct {
 
 func (x *AuthOld) Reset() {
 	*x = AuthOld{}
-	mi := &file_transport_proto_msgTypes[12]
+	mi := &file_transport_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1000,7 +1125,7 @@ func (x *AuthOld) String() string {
 func (*AuthOld) ProtoMessage() {}
 
 func (x *AuthOld) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[12]
+	mi := &file_transport_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1013,7 +1138,7 @@ func (x *AuthOld) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthOld.ProtoReflect.Descriptor instead.
 func (*AuthOld) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{12}
+	return file_transport_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AuthOld) GetVersion() uint64 {
@@ -1033,7 +1158,7 @@ type Unavailable struct {
 
 func (x *Unavailable) Reset() {
 	*x = Unavailable{}
-	mi := &file_transport_proto_msgTypes[13]
+	mi := &file_transport_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1045,7 +1170,7 @@ func (x *Unavailable) String() string {
 func (*Unavailable) ProtoMessage() {}
 
 func (x *Unavailable) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[13]
+	mi := &file_transport_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1058,7 +1183,7 @@ func (x *Unavailable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unavailable.ProtoReflect.Descriptor instead.
 func (*Unavailable) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{13}
+	return file_transport_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Unavailable) GetRangeId() uint64 {
@@ -1080,13 +1205,14 @@ type Status struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Code          uint32                 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
 	Message       string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	Rejection     *Rejection             `protobuf:"bytes,3,opt,name=rejection,proto3" json:"rejection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Status) Reset() {
 	*x = Status{}
-	mi := &file_transport_proto_msgTypes[14]
+	mi := &file_transport_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1098,7 +1224,7 @@ func (x *Status) String() string {
 func (*Status) ProtoMessage() {}
 
 func (x *Status) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[14]
+	mi := &file_transport_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1111,7 +1237,7 @@ func (x *Status) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Status.ProtoReflect.Descriptor instead.
 func (*Status) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{14}
+	return file_transport_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Status) GetCode() uint32 {
@@ -1126,6 +1252,13 @@ func (x *Status) GetMessage() string {
 		return x.Message
 	}
 	return ""
+}
+
+func (x *Status) GetRejection() *Rejection {
+	if x != nil {
+		return x.Rejection
+	}
+	return nil
 }
 
 type Descriptor struct {
@@ -1146,7 +1279,7 @@ type Descriptor struct {
 
 func (x *Descriptor) Reset() {
 	*x = Descriptor{}
-	mi := &file_transport_proto_msgTypes[15]
+	mi := &file_transport_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1158,7 +1291,7 @@ func (x *Descriptor) String() string {
 func (*Descriptor) ProtoMessage() {}
 
 func (x *Descriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[15]
+	mi := &file_transport_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1171,7 +1304,7 @@ func (x *Descriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Descriptor.ProtoReflect.Descriptor instead.
 func (*Descriptor) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{15}
+	return file_transport_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Descriptor) GetId() uint64 {
@@ -1255,7 +1388,7 @@ type Merge struct {
 
 func (x *Merge) Reset() {
 	*x = Merge{}
-	mi := &file_transport_proto_msgTypes[16]
+	mi := &file_transport_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1267,7 +1400,7 @@ func (x *Merge) String() string {
 func (*Merge) ProtoMessage() {}
 
 func (x *Merge) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[16]
+	mi := &file_transport_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1280,7 +1413,7 @@ func (x *Merge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Merge.ProtoReflect.Descriptor instead.
 func (*Merge) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{16}
+	return file_transport_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Merge) GetLeft() uint64 {
@@ -1309,7 +1442,7 @@ type ReplicaDescriptor struct {
 
 func (x *ReplicaDescriptor) Reset() {
 	*x = ReplicaDescriptor{}
-	mi := &file_transport_proto_msgTypes[17]
+	mi := &file_transport_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1321,7 +1454,7 @@ func (x *ReplicaDescriptor) String() string {
 func (*ReplicaDescriptor) ProtoMessage() {}
 
 func (x *ReplicaDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[17]
+	mi := &file_transport_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1334,7 +1467,7 @@ func (x *ReplicaDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaDescriptor.ProtoReflect.Descriptor instead.
 func (*ReplicaDescriptor) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{17}
+	return file_transport_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReplicaDescriptor) GetNode() uint64 {
@@ -1378,7 +1511,7 @@ type SequencerAuthority struct {
 
 func (x *SequencerAuthority) Reset() {
 	*x = SequencerAuthority{}
-	mi := &file_transport_proto_msgTypes[18]
+	mi := &file_transport_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1390,7 +1523,7 @@ func (x *SequencerAuthority) String() string {
 func (*SequencerAuthority) ProtoMessage() {}
 
 func (x *SequencerAuthority) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[18]
+	mi := &file_transport_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1403,7 +1536,7 @@ func (x *SequencerAuthority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SequencerAuthority.ProtoReflect.Descriptor instead.
 func (*SequencerAuthority) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{18}
+	return file_transport_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SequencerAuthority) GetTerm() uint64 {
@@ -1436,7 +1569,7 @@ const file_transport_proto_rawDesc = "" +
 	"\x04raft\x18\x01 \x03(\v2\x16.pontoonpb.RaftMessageR\x04raft\x12%\n" +
 	"\x05calls\x18\x02 \x03(\v2\x0f.pontoonpb.CallR\x05calls\x12*\n" +
 	"\areplies\x18\x03 \x03(\v2\x10.pontoonpb.ReplyR\areplies\x12&\n" +
-	"\x05hello\x18\x04 \x01(\v2\x10.pontoonpb.HelloR\x05hello\"\x85\x02\n" +
+	"\x05hello\x18\x04 \x01(\v2\x10.pontoonpb.HelloR\x05hello\"\xb9\x02\n" +
 	"\x05Hello\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x17\n" +
@@ -1448,7 +1581,21 @@ const file_transport_proto_rawDesc = "" +
 	"\x05class\x18\x06 \x01(\rR\x05class\x12\x18\n" +
 	"\aversion\x18\a \x01(\tR\aversion\x12\x18\n" +
 	"\arefused\x18\b \x01(\tR\arefused\x12!\n" +
-	"\fplain_frames\x18\t \x01(\bR\vplainFrames\"a\n" +
+	"\fplain_frames\x18\t \x01(\bR\vplainFrames\x122\n" +
+	"\trejection\x18\n" +
+	" \x01(\v2\x14.pontoonpb.RejectionR\trejection\"\xcc\x01\n" +
+	"\tRejection\x123\n" +
+	"\x06reason\x18\x01 \x01(\x0e2\x1b.pontoonpb.Rejection.ReasonR\x06reason\x12\x16\n" +
+	"\x06member\x18\x02 \x01(\x04R\x06member\x12\x1f\n" +
+	"\vmember_name\x18\x03 \x01(\tR\n" +
+	"memberName\"Q\n" +
+	"\x06Reason\x12\t\n" +
+	"\x05OTHER\x10\x00\x12\v\n" +
+	"\aREMOVED\x10\x01\x12\x0e\n" +
+	"\n" +
+	"OTHER_DISK\x10\x02\x12\f\n" +
+	"\bHAS_DATA\x10\x03\x12\x11\n" +
+	"\rOTHER_CLUSTER\x10\x04\"a\n" +
 	"\vRaftMessage\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1d\n" +
 	"\n" +
@@ -1510,10 +1657,11 @@ const file_transport_proto_rawDesc = "" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\"@\n" +
 	"\vUnavailable\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"6\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"j\n" +
 	"\x06Status\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\"\xbd\x02\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x122\n" +
+	"\trejection\x18\x03 \x01(\v2\x14.pontoonpb.RejectionR\trejection\"\xbd\x02\n" +
 	"\n" +
 	"Descriptor\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
@@ -1559,56 +1707,61 @@ func file_transport_proto_rawDescGZIP() []byte {
 	return file_transport_proto_rawDescData
 }
 
-var file_transport_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_transport_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_transport_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_transport_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_transport_proto_goTypes = []any{
-	(RelayedReply_Outcome)(0),  // 0: pontoonpb.RelayedReply.Outcome
-	(*Frame)(nil),              // 1: pontoonpb.Frame
-	(*Hello)(nil),              // 2: pontoonpb.Hello
-	(*RaftMessage)(nil),        // 3: pontoonpb.RaftMessage
-	(*Call)(nil),               // 4: pontoonpb.Call
-	(*Reply)(nil),              // 5: pontoonpb.Reply
-	(*Relayed)(nil),            // 6: pontoonpb.Relayed
-	(*RelayedReply)(nil),       // 7: pontoonpb.RelayedReply
-	(*Error)(nil),              // 8: pontoonpb.Error
-	(*NotLeader)(nil),          // 9: pontoonpb.NotLeader
-	(*WrongRange)(nil),         // 10: pontoonpb.WrongRange
-	(*NotAppended)(nil),        // 11: pontoonpb.NotAppended
-	(*Ambiguous)(nil),          // 12: pontoonpb.Ambiguous
-	(*AuthOld)(nil),            // 13: pontoonpb.AuthOld
-	(*Unavailable)(nil),        // 14: pontoonpb.Unavailable
-	(*Status)(nil),             // 15: pontoonpb.Status
-	(*Descriptor)(nil),         // 16: pontoonpb.Descriptor
-	(*Merge)(nil),              // 17: pontoonpb.Merge
-	(*ReplicaDescriptor)(nil),  // 18: pontoonpb.ReplicaDescriptor
-	(*SequencerAuthority)(nil), // 19: pontoonpb.SequencerAuthority
+	(Rejection_Reason)(0),      // 0: pontoonpb.Rejection.Reason
+	(RelayedReply_Outcome)(0),  // 1: pontoonpb.RelayedReply.Outcome
+	(*Frame)(nil),              // 2: pontoonpb.Frame
+	(*Hello)(nil),              // 3: pontoonpb.Hello
+	(*Rejection)(nil),          // 4: pontoonpb.Rejection
+	(*RaftMessage)(nil),        // 5: pontoonpb.RaftMessage
+	(*Call)(nil),               // 6: pontoonpb.Call
+	(*Reply)(nil),              // 7: pontoonpb.Reply
+	(*Relayed)(nil),            // 8: pontoonpb.Relayed
+	(*RelayedReply)(nil),       // 9: pontoonpb.RelayedReply
+	(*Error)(nil),              // 10: pontoonpb.Error
+	(*NotLeader)(nil),          // 11: pontoonpb.NotLeader
+	(*WrongRange)(nil),         // 12: pontoonpb.WrongRange
+	(*NotAppended)(nil),        // 13: pontoonpb.NotAppended
+	(*Ambiguous)(nil),          // 14: pontoonpb.Ambiguous
+	(*AuthOld)(nil),            // 15: pontoonpb.AuthOld
+	(*Unavailable)(nil),        // 16: pontoonpb.Unavailable
+	(*Status)(nil),             // 17: pontoonpb.Status
+	(*Descriptor)(nil),         // 18: pontoonpb.Descriptor
+	(*Merge)(nil),              // 19: pontoonpb.Merge
+	(*ReplicaDescriptor)(nil),  // 20: pontoonpb.ReplicaDescriptor
+	(*SequencerAuthority)(nil), // 21: pontoonpb.SequencerAuthority
 }
 var file_transport_proto_depIdxs = []int32{
-	3,  // 0: pontoonpb.Frame.raft:type_name -> pontoonpb.RaftMessage
-	4,  // 1: pontoonpb.Frame.calls:type_name -> pontoonpb.Call
-	5,  // 2: pontoonpb.Frame.replies:type_name -> pontoonpb.Reply
-	2,  // 3: pontoonpb.Frame.hello:type_name -> pontoonpb.Hello
-	8,  // 4: pontoonpb.Reply.error:type_name -> pontoonpb.Error
-	3,  // 5: pontoonpb.Relayed.raft:type_name -> pontoonpb.RaftMessage
-	0,  // 6: pontoonpb.RelayedReply.outcome:type_name -> pontoonpb.RelayedReply.Outcome
-	8,  // 7: pontoonpb.RelayedReply.error:type_name -> pontoonpb.Error
-	9,  // 8: pontoonpb.Error.not_leader:type_name -> pontoonpb.NotLeader
-	10, // 9: pontoonpb.Error.wrong_range:type_name -> pontoonpb.WrongRange
-	11, // 10: pontoonpb.Error.not_appended:type_name -> pontoonpb.NotAppended
-	12, // 11: pontoonpb.Error.ambiguous:type_name -> pontoonpb.Ambiguous
-	14, // 12: pontoonpb.Error.unavailable:type_name -> pontoonpb.Unavailable
-	15, // 13: pontoonpb.Error.status:type_name -> pontoonpb.Status
-	13, // 14: pontoonpb.Error.auth_old:type_name -> pontoonpb.AuthOld
-	16, // 15: pontoonpb.WrongRange.descriptors:type_name -> pontoonpb.Descriptor
-	18, // 16: pontoonpb.Descriptor.replicas:type_name -> pontoonpb.ReplicaDescriptor
-	17, // 17: pontoonpb.Descriptor.frozen:type_name -> pontoonpb.Merge
-	1,  // 18: pontoonpb.Peer.Connect:input_type -> pontoonpb.Frame
-	1,  // 19: pontoonpb.Peer.Connect:output_type -> pontoonpb.Frame
-	19, // [19:20] is the sub-list for method output_type
-	18, // [18:19] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	5,  // 0: pontoonpb.Frame.raft:type_name -> pontoonpb.RaftMessage
+	6,  // 1: pontoonpb.Frame.calls:type_name -> pontoonpb.Call
+	7,  // 2: pontoonpb.Frame.replies:type_name -> pontoonpb.Reply
+	3,  // 3: pontoonpb.Frame.hello:type_name -> pontoonpb.Hello
+	4,  // 4: pontoonpb.Hello.rejection:type_name -> pontoonpb.Rejection
+	0,  // 5: pontoonpb.Rejection.reason:type_name -> pontoonpb.Rejection.Reason
+	10, // 6: pontoonpb.Reply.error:type_name -> pontoonpb.Error
+	5,  // 7: pontoonpb.Relayed.raft:type_name -> pontoonpb.RaftMessage
+	1,  // 8: pontoonpb.RelayedReply.outcome:type_name -> pontoonpb.RelayedReply.Outcome
+	10, // 9: pontoonpb.RelayedReply.error:type_name -> pontoonpb.Error
+	11, // 10: pontoonpb.Error.not_leader:type_name -> pontoonpb.NotLeader
+	12, // 11: pontoonpb.Error.wrong_range:type_name -> pontoonpb.WrongRange
+	13, // 12: pontoonpb.Error.not_appended:type_name -> pontoonpb.NotAppended
+	14, // 13: pontoonpb.Error.ambiguous:type_name -> pontoonpb.Ambiguous
+	16, // 14: pontoonpb.Error.unavailable:type_name -> pontoonpb.Unavailable
+	17, // 15: pontoonpb.Error.status:type_name -> pontoonpb.Status
+	15, // 16: pontoonpb.Error.auth_old:type_name -> pontoonpb.AuthOld
+	18, // 17: pontoonpb.WrongRange.descriptors:type_name -> pontoonpb.Descriptor
+	4,  // 18: pontoonpb.Status.rejection:type_name -> pontoonpb.Rejection
+	20, // 19: pontoonpb.Descriptor.replicas:type_name -> pontoonpb.ReplicaDescriptor
+	19, // 20: pontoonpb.Descriptor.frozen:type_name -> pontoonpb.Merge
+	2,  // 21: pontoonpb.Peer.Connect:input_type -> pontoonpb.Frame
+	2,  // 22: pontoonpb.Peer.Connect:output_type -> pontoonpb.Frame
+	22, // [22:23] is the sub-list for method output_type
+	21, // [21:22] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_transport_proto_init() }
@@ -1616,7 +1769,7 @@ func file_transport_proto_init() {
 	if File_transport_proto != nil {
 		return
 	}
-	file_transport_proto_msgTypes[7].OneofWrappers = []any{
+	file_transport_proto_msgTypes[8].OneofWrappers = []any{
 		(*Error_NotLeader)(nil),
 		(*Error_WrongRange)(nil),
 		(*Error_NotAppended)(nil),
@@ -1630,8 +1783,8 @@ func file_transport_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_transport_proto_rawDesc), len(file_transport_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   19,
+			NumEnums:      2,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -14,7 +14,8 @@ import (
 //
 //   - A typed error of package ids, wrapped or not, keeps all its fields. The wrapping is lost.
 //   - A gRPC status, such as etcd's errors, keeps its code and its text, wrapped or not. The same holds for
-//     the form in which etcd's client returns these errors. The wrapping and the details are lost.
+//     the form in which etcd's client returns these errors. The wrapping is lost, and so are all
+//     details but a pontoonpb.Rejection.
 //   - The errors of a context travel as statuses with their codes, and come back as themselves.
 //   - Any other error becomes a status of code Unknown with its text.
 func ErrorToProto(err error) *pontoonpb.Error {
@@ -27,10 +28,16 @@ func ErrorToProto(err error) *pontoonpb.Error {
 	code, text := codes.Unknown, err.Error()
 	var withStatus interface{ GRPCStatus() *status.Status }
 	var withCode interface{ Code() codes.Code }
+	var rejection *pontoonpb.Rejection
 	switch {
 	case errors.As(err, &withStatus):
 		st := withStatus.GRPCStatus()
 		code, text = st.Code(), st.Message()
+		for _, d := range st.Details() {
+			if r, ok := d.(*pontoonpb.Rejection); ok {
+				rejection = r
+			}
+		}
 	case errors.As(err, &withCode):
 		code = withCode.Code()
 		if e, ok := withCode.(error); ok {
@@ -45,7 +52,7 @@ func ErrorToProto(err error) *pontoonpb.Error {
 		code = codes.Unknown // an error must not turn into a success
 	}
 	return &pontoonpb.Error{Kind: &pontoonpb.Error_Status{
-		Status: &pontoonpb.Status{Code: uint32(code), Message: text},
+		Status: &pontoonpb.Status{Code: uint32(code), Message: text, Rejection: rejection},
 	}}
 }
 
@@ -104,12 +111,13 @@ func ErrorFromProto(p *pontoonpb.Error) error {
 	case *pontoonpb.Error_AuthOld:
 		return &ids.AuthOldError{Version: k.AuthOld.GetVersion()}
 	case *pontoonpb.Error_Status:
-		return statusError(codes.Code(k.Status.GetCode()), k.Status.GetMessage())
+		return statusError(k.Status)
 	}
 	return status.Error(codes.Unknown, "another node returned an unknown kind of error")
 }
 
-func statusError(code codes.Code, text string) error {
+func statusError(p *pontoonpb.Status) error {
+	code, text := codes.Code(p.GetCode()), p.GetMessage()
 	switch {
 	case code == codes.Canceled && text == context.Canceled.Error():
 		return context.Canceled
@@ -118,5 +126,11 @@ func statusError(code codes.Code, text string) error {
 	case code == codes.OK:
 		code = codes.Unknown
 	}
-	return status.Error(code, text)
+	st := status.New(code, text)
+	if r := p.GetRejection(); r != nil {
+		if detailed, err := st.WithDetails(r); err == nil {
+			st = detailed
+		}
+	}
+	return st.Err()
 }

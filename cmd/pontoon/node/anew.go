@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/migrate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/rejection"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
@@ -60,7 +61,7 @@ func (bs bootstrapper) mayFoundAlone() error {
 		for _, err := range answers {
 			switch {
 			case refusedForGood(err):
-				return bs.alreadyBootstrapped(status.Convert(err).Message())
+				return bs.alreadyBootstrapped(err)
 			case err == nil, status.Code(err) == codes.NotFound:
 				return ErrAnew
 			}
@@ -94,7 +95,7 @@ func (bs bootstrapper) askEach(ctx context.Context, addrs []string) (answers []e
 				_, err = c.askDoor(ctx, addr, req, opts...)
 			}
 			// A node that rejects the handshake runs, and may have data.
-			if why := status.Convert(err).Message(); err != nil && !strings.HasPrefix(why, "pontoon: ") && !tlsFailed(why) {
+			if err != nil && rejection.Of(err) == nil && !rejection.TLSFailed(err) {
 				return // not by a node
 			}
 			mu.Lock()

@@ -290,8 +290,10 @@ type TransportParams struct {
 	Secure func(ids.NodeID) bool
 	// CheckPeer refuses a peer whose disk id differs from the one by which the peer is known.
 	CheckPeer func(node ids.NodeID, disk uint64) error
-	// OnRefused is called when a peer refuses this node, with the reason. It must not block.
-	OnRefused func(by ids.NodeID, reason string)
+	// OnRejected is called when a peer rejects this node, with the error of that peer's CheckPeer. It must not
+	// block. A transport that has only the error's text calls OnRefused instead.
+	OnRejected func(by ids.NodeID, err error)
+	OnRefused  func(by ids.NodeID, reason string)
 	// LivenessTimeout is the silence after which a peer counts as dead.
 	LivenessTimeout time.Duration
 }

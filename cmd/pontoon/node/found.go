@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/rejection"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -134,7 +134,7 @@ func (bs bootstrapper) mayFound(ctx context.Context) error {
 type silentNode struct {
 	BootstrapNode
 	down bool
-	why  string // why it cannot be asked; may be empty
+	why  error // why it cannot be asked; may be nil
 }
 
 func (m silentNode) String() string { return m.Name + "=" + strings.Join(m.PeerURLs, ",") }
@@ -142,7 +142,7 @@ func (m silentNode) String() string { return m.Name + "=" + strings.Join(m.PeerU
 // reasons returns for each silent node why it cannot be asked.
 func reasons(silent []silentNode) (why []string) {
 	for _, m := range silent {
-		why = append(why, m.Name+": "+cmp.Or(m.why, "no answer"))
+		why = append(why, m.Name+": "+cmp.Or(rejection.Text(m.why), "no answer"))
 	}
 	return why
 }
@@ -159,12 +159,12 @@ func (bs bootstrapper) foundWithout(silent []silentNode) error {
 		if m.down && !refused {
 			continue
 		}
-		if tlsFailed(m.why) {
-			return invalid("initial-cluster", "%v is reachable and may have data, but the request to it failed: %s", m, m.why).
+		if rejection.TLSFailed(m.why) {
+			return invalid("initial-cluster", "%v is reachable and may have data, but the request to it failed: %s", m, rejection.Text(m.why)).
 				fix("check that the peer certificates of both nodes are valid, and that each trusts the other's CA")
 		}
-		why = cmp.Or(strings.TrimPrefix(why, "pontoon: "), "another node is starting there")
-		return invalid("initial-cluster", "%v cannot be used: %s", m, why).
+		text := cmp.Or(rejection.Text(why), "another node is starting there")
+		return invalid("initial-cluster", "%v cannot be used: %s", m, text).
 			fix("if this node belongs to a cluster that has data, start it with --join, or with --initial-cluster-state=existing after " +
 				"`etcdctl member add`")
 	}
@@ -179,9 +179,9 @@ func (bs bootstrapper) refusedForever() error {
 	n.refusals.mu.Lock()
 	defer n.refusals.mu.Unlock()
 	for _, why := range n.refusals.by {
-		if catalog.SaysRemoved(why) || catalog.SaysOtherDisk(why) ||
+		if rejection.Is(why, rejection.Removed) || rejection.Is(why, rejection.OtherDisk) ||
 			len(n.refusals.by) > len(n.boot.Nodes)/2 {
-			return bs.notNew(errors.New(why))
+			return bs.notNew(why)
 		}
 	}
 	return nil
@@ -192,30 +192,27 @@ func (bs bootstrapper) notNew(err error) error {
 	if err == nil {
 		return nil
 	}
-	why := strings.TrimPrefix(status.Convert(err).Message(), "pontoon: ")
-	if catalog.SaysRemoved(why) && bs.n.cfg.SameForAll() {
-		return ErrAnew
-	}
-	if catalog.SaysRemoved(why) {
+	switch rejection.Of(err).GetReason() {
+	case rejection.Removed:
+		if bs.n.cfg.SameForAll() {
+			return ErrAnew
+		}
 		return invalid("initial-cluster", "the cluster has data, and member %v %s was removed from it", bs.n.id.Node, bs.n.id.Name).
 			fix("add it with `etcdctl member add` and start it with --initial-cluster-state=existing, or start it with --join")
+	case rejection.OtherDisk:
+		return bs.alreadyBootstrapped(err)
 	}
-	if !catalog.SaysOtherDisk(why) {
-		return fmt.Errorf("the cluster rejected this node: %s", why)
-	}
-	return bs.alreadyBootstrapped("")
+	return refusal(err)
 }
 
 // alreadyBootstrapped returns an error, in etcd's words, that this member had another disk before. The
-// refusal names the member. A member that came by `member add` has a different id than its flags would give
+// rejection may name the member. A member that came by `member add` has a different id than its flags would give
 // it.
-func (bs bootstrapper) alreadyBootstrapped(refusal string) error {
+func (bs bootstrapper) alreadyBootstrapped(rejected error) error {
 	n := bs.n
-	id, name := n.id.Node.String(), n.id.Name
-	if _, rest, ok := strings.Cut(refusal, "member "); ok {
-		if who, _, ok := strings.Cut(rest, hasDataText); ok {
-			id, name, _ = strings.Cut(who, " ")
-		}
+	id, name := n.id.Node, n.id.Name
+	if r := rejection.Of(rejected); r.GetMember() != 0 {
+		id, name = ids.NodeID(r.GetMember()), r.GetMemberName()
 	}
 	err := invalid("data-dir", "%s is empty, but member %s %s has already been bootstrapped "+
 		"with another disk", n.cfg.DataDir, id, name)
@@ -279,38 +276,34 @@ func (bs bootstrapper) askOthers(ctx context.Context) (silent []silentNode, data
 // askAddress asks the process at the address of a node that does not answer under its id. The member may have
 // been replaced since, or the list may describe another cluster. An error means that there is a cluster with
 // data.
-func (bs bootstrapper) askAddress(m BootstrapNode) (down bool, why string, final error) {
+func (bs bootstrapper) askAddress(m BootstrapNode) (down bool, why, final error) {
 	c := &bs.n.cfg
 	if c.Introduce == nil && c.Transport != nil {
-		return true, "", nil // the nodes have no addresses
+		return true, nil, nil // the nodes have no addresses
 	}
 	ctx, cancel := context.WithTimeout(bs.n.run.ctx, askTimeout)
 	defer cancel()
 	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: urlStrings(c.AdvertisePeerURLs)}
 	_, err := c.asker()(ctx, m.PeerURLs[0], req)
-	why = status.Convert(err).Message()
+	text := rejection.Text(err)
 	switch {
 	case err == nil:
-		why = "it expects this node"
+		text = "it expects this node"
 	case refusedForGood(err):
-		return false, "", bs.alreadyBootstrapped(why)
+		return false, nil, bs.alreadyBootstrapped(err)
 	case status.Code(err) == codes.NotFound:
-	case strings.HasPrefix(why, "pontoon: "): // the node cannot answer yet
-		return false, why, nil
+	case rejection.Of(err) != nil: // the node cannot answer yet
+		return false, err, nil
 	default:
-		return !tlsFailed(why), why, nil
+		return !rejection.TLSFailed(err), err, nil
 	}
 	if c.SameForAll() {
-		return false, "", ErrAnew
+		return false, nil, ErrAnew
 	}
-	return false, "", invalid("initial-cluster", "%s at %s belongs to a cluster that has data (%s)",
-		m.Name, m.PeerURLs[0], strings.TrimPrefix(why, "pontoon: ")).
+	return false, nil, invalid("initial-cluster", "%s at %s belongs to a cluster that has data (%s)",
+		m.Name, m.PeerURLs[0], text).
 		fix("to join it, start this node with --join, or with --initial-cluster-state=existing after `etcdctl member add`")
 }
-
-// tlsFailed reports whether TLS made a connection fail: the two sides do not trust each other's certificates,
-// or only one of them uses TLS. In both cases the other node runs.
-func tlsFailed(why string) bool { return strings.Contains(why, "tls: ") }
 
 // askCatalog returns the nodes in another node's copy of the catalog. It returns none if that node has no
 // copy.

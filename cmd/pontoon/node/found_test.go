@@ -35,7 +35,7 @@ func machines(t *testing.T, n int) []*machine {
 		c.Clock = clock.NewVirtual(1, time.Hour)
 		c.Transport = func(p TransportParams) (PeerTransport, error) {
 			return net.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID), simnet.WithCheckPeer(p.CheckPeer),
-				simnet.WithOnRefused(p.OnRefused)), nil
+				simnet.WithOnRejected(p.OnRejected)), nil
 		}
 		ms = append(ms, &machine{t: t, net: net, cfg: c})
 	}
@@ -213,7 +213,7 @@ func refuse(code codes.Code, why string) introduceFunc {
 func TestFoundNamesTheMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := machines(t, 3)[0]
-		m.cfg.Introduce = refuse(codes.FailedPrecondition, "pontoon: member 6083f5a8658f4980 n1"+hasDataText+": bring …")
+		m.cfg.Introduce = refuse(codes.FailedPrecondition, "pontoon: member 6083f5a8658f4980 n1 has this peer URL and data already: bring …")
 		m.start()
 		err := <-m.n.Err()
 		for _, want := range []string{

@@ -19,6 +19,7 @@ import (
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/rejection"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -85,12 +86,12 @@ func (bs bootstrapper) introduce() (identity, error) {
 				return introduced(c, m), nil
 			}
 			// The operator reads the error without the text that gRPC adds.
-			last = fmt.Errorf("%s: %s", addr, strings.TrimPrefix(status.Convert(err).Message(), "pontoon: "))
-			if tlsFailed(last.Error()) {
+			last = fmt.Errorf("%s: %s", addr, rejection.Text(err))
+			if rejection.TLSFailed(err) {
 				rejected = last
 			}
 			if refusedForGood(err) && c.SameForAll() {
-				return identity{}, bs.alreadyBootstrapped(status.Convert(err).Message())
+				return identity{}, bs.alreadyBootstrapped(err)
 			}
 			if refusedForGood(err) || status.Code(err) == codes.NotFound || status.Code(err) == codes.PermissionDenied {
 				return identity{}, last
@@ -172,7 +173,7 @@ func (d door) Introduce(ctx context.Context, req *pontoonpb.IntroduceRequest) (*
 // Introduce tells a new node its identity.
 func (n *Node) Introduce(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
 	if !n.isReady() {
-		return nil, status.Error(codes.Unavailable, "pontoon: the node is starting")
+		return nil, rejection.Response(status.Error(codes.Unavailable, "pontoon: the node is starting"))
 	}
 	var m *pontoonpb.Introduction
 	var err error
@@ -184,7 +185,7 @@ func (n *Node) Introduce(ctx context.Context, req *pontoonpb.IntroduceRequest) (
 		m, err = door{n: n}.admit(ctx, req)
 	}
 	n.auditPeer(audit.Call{Method: audit.MemberJoin, Request: req, Response: m, Err: err}, from, cert)
-	return m, err
+	return m, rejection.Response(err)
 }
 
 // admit finds the member that a new node is to become, or adds one.
@@ -227,14 +228,12 @@ func (d door) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pont
 	return nil, status.Error(codes.Unavailable, "pontoon: the node was added, but is not visible yet")
 }
 
-// hasDataText is part of the refusal of a node without data, if its address belongs to a member that has
-// data.
-const hasDataText = " has this peer URL and data already"
-
 func (d door) introduction(ctx context.Context, who placement.NodeInfo, nodes []placement.NodeInfo) (*pontoonpb.Introduction, error) {
 	if who.DiskID != 0 {
-		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: member %v %s"+hasDataText+": bring its data "+
+		reason := &pontoonpb.Rejection{Reason: rejection.HasData, Member: uint64(who.ID), MemberName: who.Name}
+		text := fmt.Sprintf("pontoon: member %v %s"+rejection.HasDataText+": bring its data "+
 			"directory back, or remove the member first", who.ID, who.Name)
+		return nil, rejection.Status(codes.FailedPrecondition, rejection.New(reason, text))
 	}
 	out := &pontoonpb.Introduction{ClusterId: d.n.id.wireID(), Layout: d.n.id.Layout, Node: uint64(who.ID)}
 	for _, m := range nodes {
@@ -310,18 +309,19 @@ func (c *Config) dialPeer(addr string, opts ...grpc.DialOption) (*grpc.ClientCon
 // diagnose replaces the error of a call to a peer address if an etcd listens there. gRPC only reports a protocol
 // error in that case.
 func (c *Config) diagnose(ctx context.Context, addr string, err error) error {
-	why := status.Convert(err).Message()
-	if err == nil || strings.HasPrefix(why, "pontoon: ") || strings.Contains(why, "Error while dialing") ||
-		tlsFailed(why) && !strings.Contains(why, "application protocol") {
+	why := rejection.Text(err) // unless a node has responded, the text is that of this process's gRPC
+	if err == nil || rejection.Of(err) != nil || strings.Contains(why, "Error while dialing") ||
+		rejection.TLSFailed(err) && !strings.Contains(why, "application protocol") {
 		return err
 	}
 	version := c.etcdVersion(ctx, addr)
 	if version == "" {
 		return err
 	}
-	return status.Errorf(codes.Unavailable, "pontoon: this peer is an etcd %.20s, and Pontoon cannot form a cluster with "+
+	// It counts as a response: the peer is running, and may have data.
+	return rejection.Response(status.Errorf(codes.Unavailable, "pontoon: this peer is an etcd %.20s, and Pontoon cannot form a cluster with "+
 		"etcd: migrate in place by stopping etcd on all members and starting Pontoon on their data directories, "+
-		"or use `pontoon import`", version)
+		"or use `pontoon import`", version))
 }
 
 // etcdVersion returns the version that an etcd reports on its peer port, or "".

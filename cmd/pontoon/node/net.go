@@ -4,10 +4,10 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/internal/mesh"
+	"github.com/pontoon-kv/pontoon/internal/rejection"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -28,7 +28,7 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 	_, peers := listener.ConnLimits()
 	cfg := grpcnet.Config{
 		ClusterID: p.ClusterID, Self: p.Self, DiskID: p.DiskID, Incarnation: p.Incarnation,
-		Listener: listener.NewLimit(peers, n.log).On(listener.Join(c.PeerListeners), 0), Resolve: p.Resolve, CheckPeer: p.CheckPeer, OnRefused: p.OnRefused,
+		Listener: listener.NewLimit(peers, n.log).On(listener.Join(c.PeerListeners), 0), Resolve: p.Resolve, CheckPeer: p.CheckPeer, OnRejected: p.OnRejected,
 		LivenessTimeout: p.LivenessTimeout, Version: c.Version, Logger: n.log, Registerer: c.Registerer,
 		Services: peerServices(n),
 	}
@@ -71,23 +71,20 @@ func withHTTP2(c *tls.Config) *tls.Config {
 }
 
 // refusal returns the error for an operator if the cluster refuses this node.
-func refusal(reason string) error {
-	if catalog.SaysRemoved(reason) {
+func refusal(reason error) error {
+	if rejection.Is(reason, rejection.Removed) {
 		return ErrRemoved
 	}
-	return fmt.Errorf("the cluster rejected this node: %s", strings.TrimPrefix(reason, "pontoon: "))
+	return fmt.Errorf("the cluster rejected this node: %s", rejection.Text(reason))
 }
 
-// otherClusterText is part of the reason with which a node of another cluster refuses this one.
-const otherClusterText = " is of cluster "
-
-// refused is called when another node refuses this one. If a majority does so while the node starts, it can
+// rejected is called when another node rejects this one. If a majority does so while the node starts, it can
 // never take part. Then it reports the reason and ends, because it would wait for ever. If the node was
 // removed, one refusal is enough at any time: the node may have been cut off during its removal.
-func (n *Node) refused(by ids.NodeID, reason string) {
+func (n *Node) rejected(by ids.NodeID, reason error) {
 	n.refusals.mu.Lock()
 	if n.refusals.by == nil {
-		n.refusals.by = make(map[ids.NodeID]string)
+		n.refusals.by = make(map[ids.NodeID]error)
 	}
 	n.refusals.by[by] = reason
 	k := len(n.refusals.by)
@@ -96,12 +93,12 @@ func (n *Node) refused(by ids.NodeID, reason string) {
 	case n.doorstep.closed(): // found handles the refusals
 		return
 	// It founded a cluster alone, without other nodes to ask, and others joined later.
-	case len(n.id.Members) == 1 && catalog.SaysOtherDisk(reason):
-		n.fail(bootstrapper{n}.alreadyBootstrapped(""))
+	case len(n.id.Members) == 1 && rejection.Is(reason, rejection.OtherDisk):
+		n.fail(bootstrapper{n}.alreadyBootstrapped(reason))
 		return
 	}
 	if err := refusal(reason); errors.Is(err, ErrRemoved) || !n.isReady() && k > len(n.id.Members)/2 {
-		if strings.Contains(reason, otherClusterText) { // start scripts wait for etcd's words
+		if rejection.Is(reason, rejection.OtherCluster) { // start scripts wait for etcd's words
 			n.log.Error("most peers belong to another cluster", zap.String("error", "cluster ID mismatch"))
 		}
 		n.fail(err)

@@ -67,7 +67,7 @@ type Node struct {
 	removed  atomic.Bool // the cluster has removed this node
 	refusals struct {    // by other nodes, while this one starts
 		mu sync.Mutex
-		by map[ids.NodeID]string // guarded by mu: the reasons
+		by map[ids.NodeID]error // guarded by mu
 	}
 	doorstep  doorstep
 	registrar registrar
@@ -168,7 +168,8 @@ func (n *Node) openTransport() (err error) {
 	p := TransportParams{
 		ClusterID: n.id.wireID(), Self: n.id.Node, DiskID: n.id.DiskID, Incarnation: n.incarnation,
 		Resolve: n.peers.resolve, Secure: n.peers.secure, CheckPeer: n.checkPeer,
-		LivenessTimeout: n.cfg.ElectionTimeout, OnRefused: n.refused,
+		LivenessTimeout: n.cfg.ElectionTimeout, OnRejected: n.rejected,
+		OnRefused: func(by ids.NodeID, text string) { n.rejected(by, errors.New(text)) },
 	}
 	if n.net, err = n.newMesh(p); err != nil {
 		return err

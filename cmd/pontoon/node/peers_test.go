@@ -126,8 +126,8 @@ func TestRemovedNodeEnds(t *testing.T) {
 	}
 	n.ready, n.failed = make(chan struct{}), make(chan error, 1)
 	close(n.ready)
-	n.refused(2, "pontoon: node 1 n1 is known with disk 5")
-	n.refused(3, removedFrom(t).Error())
+	n.rejected(2, catalog.DiskError(1, "n1", 5, 6))
+	n.rejected(3, removedFrom(t))
 	if err := <-n.Err(); !errors.Is(err, ErrRemoved) {
 		t.Errorf("refused: %v", err)
 	}

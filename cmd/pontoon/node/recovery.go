@@ -1,9 +1,8 @@
 package node
 
 import (
-	"fmt"
-
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/internal/rejection"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -40,11 +39,10 @@ func (n *Node) lastKnownMembers() (out []recovery.Member) {
 	return out
 }
 
-// checkFenced rejects a node that a recovery has declared lost. The node recognizes the words and exits; see
-// catalog.SaysRemoved.
+// checkFenced rejects a node that a recovery has declared lost. The node then exits.
 func (n *Node) checkFenced(peer ids.NodeID) error {
 	if n.front == nil || !n.front.recovery.Fenced(peer) {
 		return nil
 	}
-	return fmt.Errorf("pontoon: node %v was removed from the cluster by pontoon range recover", peer)
+	return rejection.Errorf(rejection.Removed, "pontoon: node %v "+rejection.RemovedText+" by pontoon range recover", peer)
 }

@@ -159,7 +159,7 @@ func (r *registrar) runRegistration(ctx context.Context) {
 		case ctx.Err() != nil:
 			return
 		case refusedForGood(err):
-			n.fail(refusal(status.Convert(err).Message()))
+			n.fail(refusal(err))
 			return
 		case time.Since(said) > 10*time.Second:
 			said = time.Now()

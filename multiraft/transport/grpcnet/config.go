@@ -37,8 +37,10 @@ type Config struct {
 	// CheckPeer returns an error if a node with this disk id may not connect. The error has the reason and
 	// the remedy, for the logs of both nodes. CheckPeer must not block. nil accepts all nodes.
 	CheckPeer func(node ids.NodeID, disk uint64) error
-	// OnRefused, if set, is called with the reason when another node refuses this one. It is called at most
-	// once a minute for the same reason. It must not block.
+	// OnRejected, if set, is called when another node rejects this one, at most once a minute for the same
+	// reason. If the other node's CheckPeer returned a typed reason, err has it too. It must not block.
+	OnRejected func(by ids.NodeID, err error)
+	// OnRefused is like OnRejected, but gets only the text. It is ignored if OnRejected is set.
 	OnRefused func(by ids.NodeID, reason string)
 	// ServerTLS makes Listener serve TLS, and needs ClientTLS. ClientTLS is for connections to nodes with
 	// TLS.
@@ -94,6 +96,9 @@ func (c *Config) check() error {
 	}
 	if c.CheckPeer == nil {
 		c.CheckPeer = func(ids.NodeID, uint64) error { return nil }
+	}
+	if onRefused := c.OnRefused; c.OnRejected == nil && onRefused != nil {
+		c.OnRejected = func(by ids.NodeID, err error) { onRefused(by, err.Error()) }
 	}
 	if c.PrepareDial == nil {
 		c.PrepareDial = func(base *tls.Config, conn net.Conn) (net.Conn, *tls.Config) { return conn, base }

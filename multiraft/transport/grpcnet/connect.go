@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/rejection"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -170,7 +171,7 @@ func (l *link) dial(ctx context.Context, addr string) (net.Conn, error) {
 // repeat sent messages on another connection by itself.
 func (l *link) shakeHands(s *stream) error {
 	t := l.p.t
-	if err := sendHello(s, t.hello(l.p.id, l.class, "")); err != nil {
+	if err := sendHello(s, t.hello(l.p.id, l.class, nil)); err != nil {
 		return err
 	}
 	var f inFrame
@@ -185,13 +186,14 @@ func (l *link) shakeHands(s *stream) error {
 		l.plainTries = 0
 	}
 	if h.GetRefused() != "" {
-		l.p.refusedUs(h.GetRefused())
+		l.p.refusedUs(h)
 		return &refusal{fmt.Sprintf("node %v: %s", l.p.id, h.GetRefused())}
 	}
-	if reason := t.judge(h, l.p.id); reason != "" {
+	if err := t.judge(h, l.p.id); err != nil {
+		reason := err.Error()
 		l.p.logRefusal("rejected a connection from a peer", reason)
-		_ = sendHello(s, t.hello(l.p.id, l.class, reason)) // for the other node's log
-		_ = s.receive(&f)                                  // until it has read this and closed, or time is up
+		_ = sendHello(s, t.hello(l.p.id, l.class, err)) // the stream ends either way
+		_ = s.receive(&f)                               // until it has read this and closed, or time is up
 		return &refusal{reason}
 	}
 	s.incarnation = h.GetIncarnation()
@@ -215,9 +217,9 @@ func sendHello(s frames, h *pontoonpb.Hello) error {
 	return s.send(f)
 }
 
-// hello returns this node's hello.
-func (t *Transport) hello(to ids.NodeID, c calls.Class, refused string) *pontoonpb.Hello {
-	return &pontoonpb.Hello{
+// hello returns this node's hello. If rejected is not nil, the hello rejects the stream.
+func (t *Transport) hello(to ids.NodeID, c calls.Class, rejected error) *pontoonpb.Hello {
+	h := &pontoonpb.Hello{
 		ClusterId:   t.cfg.ClusterID,
 		NodeId:      uint64(t.cfg.Self),
 		ToNodeId:    uint64(to),
@@ -225,31 +227,33 @@ func (t *Transport) hello(to ids.NodeID, c calls.Class, refused string) *pontoon
 		Incarnation: t.cfg.Incarnation,
 		Class:       uint32(c),
 		Version:     t.cfg.Version,
-		Refused:     refused,
 		PlainFrames: true,
 	}
+	if rejected != nil {
+		h.Refused, h.Rejection = rejected.Error(), rejection.Of(rejected)
+	}
+	return h
 }
 
-// judge returns why the sender of a hello is refused, and what to do about it. An empty string accepts it.
+// judge returns why the sender of a hello is refused, and what to do about it. nil accepts it.
 // want is the node that was dialled, or 0 if the other node has dialled.
-func (t *Transport) judge(h *pontoonpb.Hello, want ids.NodeID) string {
+func (t *Transport) judge(h *pontoonpb.Hello, want ids.NodeID) error {
 	from, to := ids.NodeID(h.GetNodeId()), ids.NodeID(h.GetToNodeId())
 	switch {
 	case h.GetClusterId() != t.cfg.ClusterID:
-		return fmt.Sprintf("node %v is of cluster %x and node %v of cluster %x; if they belong together, "+
-			"clear the data directory of the new one, and start it with the same --initial-cluster, "+
+		return rejection.Errorf(rejection.OtherCluster, "node %v"+rejection.OtherClusterText+"%x and node %v of cluster %x; "+
+			"if they belong together, clear the data directory of the new one, and start it with the same --initial-cluster, "+
 			"--initial-cluster-token, --initial-splits and --replicas, and the same --import if the cluster began with one; "+
 			"else correct the peer address that leads from one to the other",
 			from, h.GetClusterId(), t.cfg.Self, t.cfg.ClusterID)
 	case from == 0 || from == t.cfg.Self || (want != 0 && from != want):
-		return fmt.Sprintf("the address of node %v leads to node %v; correct its --initial-advertise-peer-urls",
+		return rejection.Errorf(rejection.Other,
+			"the address of node %v leads to node %v; correct its --initial-advertise-peer-urls",
 			want, from)
 	case to != t.cfg.Self:
-		return fmt.Sprintf("node %v dialed node %v but reached node %v; correct --initial-advertise-peer-urls of node %v",
+		return rejection.Errorf(rejection.Other,
+			"node %v dialed node %v but reached node %v; correct --initial-advertise-peer-urls of node %v",
 			from, to, t.cfg.Self, to)
 	}
-	if err := t.cfg.CheckPeer(from, h.GetDiskId()); err != nil {
-		return err.Error()
-	}
-	return ""
+	return t.cfg.CheckPeer(from, h.GetDiskId())
 }

@@ -108,7 +108,7 @@ func (in *inbound) read() error {
 			return context.Cause(in.ctx)
 		}
 		if f.hello.GetRefused() != "" {
-			in.p.refusedUs(f.hello.GetRefused())
+			in.p.refusedUs(f.hello)
 			return errors.New("refused")
 		}
 		in.noteHeard()
@@ -140,7 +140,8 @@ func (in *inbound) shakeHands(f *inFrame) error {
 	}
 	from := ids.NodeID(h.GetNodeId())
 	in.class = calls.Class(h.GetClass())
-	if reason := t.judge(h, 0); reason != "" {
+	if err := t.judge(h, 0); err != nil {
+		reason := err.Error()
 		var p *peer
 		if h.GetClusterId() == t.cfg.ClusterID { // other clusters get no record, for it is kept
 			p = t.peer(from)
@@ -150,7 +151,7 @@ func (in *inbound) shakeHands(f *inFrame) error {
 		} else {
 			t.log.Error("rejected a connection from a peer", zap.Stringer("node", from), zap.String("reason", reason))
 		}
-		_ = sendHello(in.stream, t.hello(from, in.class, reason)) // only for the other node's log
+		_ = sendHello(in.stream, t.hello(from, in.class, err)) // the stream ends either way
 		return &refusal{reason}
 	}
 	if in.p = t.peer(from); in.p == nil {
@@ -159,7 +160,7 @@ func (in *inbound) shakeHands(f *inFrame) error {
 	in.noteHeard()
 	in.p.replaceInbound(in)
 	in.p.noteHello(h)
-	return sendHello(in.stream, t.hello(from, in.class, ""))
+	return sendHello(in.stream, t.hello(from, in.class, nil))
 }
 
 // deliver passes the contents of a frame to the handlers.

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/rejection"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -132,9 +133,10 @@ func (p *peer) dropInbound(in *inbound) {
 }
 
 // refusedUs reports that the other node has refused a stream.
-func (p *peer) refusedUs(reason string) {
-	if p.logRefusal("connection rejected by a peer", reason) && p.t.cfg.OnRefused != nil {
-		p.t.finisher.Do(func() { p.t.cfg.OnRefused(p.id, reason) })
+func (p *peer) refusedUs(h *pontoonpb.Hello) {
+	if p.logRefusal("connection rejected by a peer", h.GetRefused()) && p.t.cfg.OnRejected != nil {
+		err := rejection.New(h.GetRejection(), h.GetRefused())
+		p.t.finisher.Do(func() { p.t.cfg.OnRejected(p.id, err) })
 	}
 }
 

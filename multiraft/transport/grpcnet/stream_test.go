@@ -198,7 +198,7 @@ func hello(t *testing.T, n *network, to ids.NodeID, like *Transport) (net.Conn, 
 	}
 	t.Cleanup(func() { _ = raw.Close() })
 	conn := framenet.New(raw)
-	f, err := helloFrame(like.hello(to, calls.Bulk, ""))
+	f, err := helloFrame(like.hello(to, calls.Bulk, nil))
 	if err != nil {
 		t.Fatal(err)
 	}

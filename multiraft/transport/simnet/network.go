@@ -90,9 +90,15 @@ func WithCheckPeer(check func(node ids.NodeID, disk uint64) error) JoinOption {
 	return func(d *Node) { d.check = check }
 }
 
-// WithOnRefused sets a function that is called when another node refuses this one.
+// WithOnRejected sets a function that is called with the error of another node's check, when that node rejects
+// this one.
+func WithOnRejected(f func(by ids.NodeID, err error)) JoinOption {
+	return func(d *Node) { d.onRejected = f }
+}
+
+// WithOnRefused is like WithOnRejected, but passes only the error's text, as earlier releases do.
 func WithOnRefused(f func(by ids.NodeID, reason string)) JoinOption {
-	return func(d *Node) { d.onRefused = f }
+	return WithOnRejected(func(by ids.NodeID, err error) { f(by, err.Error()) })
 }
 
 // Join makes a node, or the next process of a node that crashed or closed. No other node can reach it before
@@ -251,11 +257,11 @@ func (n *Network) connectLocked(from *Node, to ids.NodeID) (*connection, error) 
 		return nil, fmt.Errorf("node %v: no route", to)
 	}
 	if err := from.check(to, d.disk); err != nil {
-		d.finisher.Do(func() { d.onRefused(from.id, err.Error()) })
+		d.finisher.Do(func() { d.onRejected(from.id, err) })
 		return nil, fmt.Errorf("refused: %w", err)
 	}
 	if err := d.check(from.id, from.disk); err != nil {
-		from.finisher.Do(func() { from.onRefused(to, err.Error()) })
+		from.finisher.Do(func() { from.onRejected(to, err) })
 		return nil, fmt.Errorf("refused by node %v: %w", to, err)
 	}
 	c := &connection{from: from, to: d, heard: time.Now()}

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/rejection"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -101,7 +101,7 @@ func (mg *Manager) awaitGone(ctx context.Context, id ids.NodeID) (gone bool) {
 	defer cancel()
 	for clock.Sleep(ctx, removalPoll) {
 		nodes, err := mg.cfg.Client.Nodes(ctx)
-		if id == mg.cfg.Self && (mg.cfg.Removed() || err != nil && catalog.SaysRemoved(err.Error())) {
+		if id == mg.cfg.Self && (mg.cfg.Removed() || rejection.Is(err, rejection.Removed)) {
 			return true
 		}
 		if err != nil {

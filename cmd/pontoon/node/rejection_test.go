@@ -1,0 +1,179 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"net"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/rejection"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
+	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// The texts that earlier releases send and match.
+const (
+	oldRemoved   = "pontoon: node 1 n1 was removed from the cluster"
+	oldOtherDisk = "pontoon: node 1 n1 is known with disk 5 and came with disk 6"
+	oldHasData   = "pontoon: member a n1 has this peer URL and data already"
+)
+
+// TestProtocolTexts pins the texts by which earlier releases recognize rejections: rewording one breaks bootstrap
+// and removal in a mixed cluster. Each rejection also has its typed reason.
+func TestProtocolTexts(t *testing.T) {
+	n := &Node{cfg: Default()}
+	_, hasData := door{n: n}.introduction(t.Context(), placement.NodeInfo{ID: 10, Name: "n1", DiskID: 1}, nil)
+	_, starting := n.Introduce(t.Context(), &pontoonpb.IntroduceRequest{})
+	k := catalog.New(catalog.Bootstrap{Nodes: []catalog.Node{{ID: 1, Name: "n1"}}})
+	register := func(disk uint64) error {
+		r, _ := k.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_RegisterNode{
+			RegisterNode: &pontoonpb.NodeRecord{Id: 1, Name: "n1", DiskId: disk}}})
+		return r.Err
+	}
+	if err := register(5); err != nil {
+		t.Fatal(err)
+	}
+	for _, tc := range []struct {
+		err    error
+		code   codes.Code
+		text   string
+		reason *pontoonpb.Rejection
+	}{
+		{rejection.Status(codes.Unknown, removedFrom(t)), codes.Unknown, oldRemoved, &pontoonpb.Rejection{Reason: rejection.Removed}},
+		{register(6), codes.FailedPrecondition, oldOtherDisk, &pontoonpb.Rejection{Reason: rejection.OtherDisk}},
+		{rejection.Response(hasData), codes.FailedPrecondition, oldHasData,
+			&pontoonpb.Rejection{Reason: rejection.HasData, Member: 10, MemberName: "n1"}},
+		{starting, codes.Unavailable, "pontoon: ", &pontoonpb.Rejection{}},
+	} {
+		s := status.Convert(tc.err)
+		if s.Code() != tc.code || !strings.HasPrefix(s.Message(), tc.text) {
+			t.Errorf("got %v, want %v and the text %q", tc.err, tc.code, tc.text)
+		}
+		if d := s.Details(); len(d) != 1 || !proto.Equal(d[0].(proto.Message), tc.reason) {
+			t.Errorf("%v has the details %v, want %v", tc.err, d, tc.reason)
+		}
+	}
+}
+
+// TestActsOnRejections bootstraps a node beside a peer that rejects it, in the handshake or when it registers.
+// A typed reason decides whatever the text is, and the text decides only without one.
+func TestActsOnRejections(t *testing.T) {
+	const removed, otherDisk = "was removed from it", "has already been bootstrapped with another disk"
+	for name, tc := range map[string]struct {
+		err  error
+		want string
+	}{
+		"removed":             {rejection.Errorf(rejection.Removed, "reworded"), removed},
+		"other disk":          {rejection.Errorf(rejection.OtherDisk, "reworded"), otherDisk},
+		"misleading text":     {rejection.Errorf(rejection.OtherDisk, oldRemoved), otherDisk},
+		"old peer removed":    {status.Error(codes.FailedPrecondition, oldRemoved), removed},
+		"old peer other disk": {status.Error(codes.FailedPrecondition, oldOtherDisk), otherDisk},
+	} {
+		for _, when := range []string{"handshake", "registration"} {
+			t.Run(name+" in "+when, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					ms := machines(t, 3)
+					switch _, old := status.FromError(tc.err); {
+					case when == "handshake":
+						ms[1].startRejecting(tc.err, nil)
+					case old:
+						ms[1].startRejecting(nil, tc.err)
+					default:
+						ms[1].startRejecting(nil, rejection.Status(codes.FailedPrecondition, tc.err))
+					}
+					ms[0].start()
+					select {
+					case err := <-ms[0].n.Err():
+						if !strings.Contains(err.Error(), tc.want) {
+							t.Errorf("got %v, want %q", err, tc.want)
+						}
+					case <-time.After(foundTimeout / 2):
+						t.Error("the node ignores the rejection")
+					}
+				})
+			})
+		}
+	}
+}
+
+// startRejecting runs a stand-in for a node with data. It rejects handshakes and registrations with these errors.
+func (m *machine) startRejecting(handshake, registration error) {
+	b, err := NewBootstrap(m.cfg)
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	peer := m.net.Join(b.Self, 1, simnet.WithCheckPeer(func(ids.NodeID, uint64) error { return handshake }))
+	peer.Handle(transport.MethodPlacement, func(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
+		var call pontoonpb.PlacementCall
+		if proto.Unmarshal(payload, &call) == nil && call.GetQuery() != nil {
+			reply(proto.Marshal(&pontoonpb.PlacementReply{Nodes: []*pontoonpb.NodeRecord{{Id: uint64(b.Self), DiskId: 1}}}))
+			return
+		}
+		reply(nil, registration)
+	})
+	if err := peer.Start(); err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+type rejectingDoor struct {
+	pontoonpb.UnimplementedDoorServer
+	errs map[string]error // by the name of the asking node
+}
+
+func (d rejectingDoor) Introduce(_ context.Context, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+	return nil, d.errs[req.GetName()]
+}
+
+// TestActsOnDoorErrors asks a peer address over gRPC, as a node with an empty disk does before it bootstraps.
+func TestActsOnDoorErrors(t *testing.T) {
+	hasData := rejection.New(&pontoonpb.Rejection{Reason: rejection.HasData, Member: 10, MemberName: "n1"}, "reworded")
+	errs := map[string]error{
+		"data":         rejection.Status(codes.FailedPrecondition, hasData),
+		"old-data":     status.Error(codes.FailedPrecondition, oldHasData),
+		"starting":     rejection.Status(codes.Unavailable, errors.New("reworded, and mentions tls: here")),
+		"old-starting": status.Error(codes.Unavailable, "pontoon: the node is starting"),
+		"proxy":        status.Error(codes.Unavailable, "no healthy upstream"),
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := grpc.NewServer()
+	pontoonpb.RegisterDoorServer(s, rejectingDoor{errs: errs})
+	go func() { _ = s.Serve(l) }()
+	defer s.Stop()
+	const named = "member a n1 has already been bootstrapped"
+	for _, tc := range []struct {
+		name, scheme string
+		down, tls    bool
+		final        string
+	}{
+		{name: "data", scheme: "http", final: named},
+		{name: "old-data", scheme: "http", final: named},
+		{name: "starting", scheme: "http"},
+		{name: "old-starting", scheme: "http"},
+		{name: "proxy", scheme: "http", down: true},
+		{name: "plaintext-peer", scheme: "https", tls: true}, // pins the prefix of crypto/tls
+	} {
+		n := &Node{cfg: Default()}
+		n.cfg.Name, n.run.ctx = tc.name, t.Context()
+		peer := BootstrapNode{PeerURLs: []string{tc.scheme + "://" + l.Addr().String()}}
+		down, why, final := bootstrapper{n}.askAddress(peer)
+		if down != tc.down || rejection.TLSFailed(why) != tc.tls ||
+			(final == nil) != (tc.final == "") || !strings.Contains(rejection.Text(final), tc.final) {
+			t.Errorf("%s: down %v, cause %v, final error %v", tc.name, down, why, final)
+		}
+	}
+}
