@@ -82,8 +82,7 @@ test('nodes are those of the command', async () => {
 test('the overview is that of the command', async () => {
   await show(page, cluster.url, 'overview')
   const said = await cluster.pontoon('cluster', 'status')
-  const disks = (await cluster.pontoon('node', 'list')).nodes.map((n) => 1 - n.freeBytes / n.capacityBytes)
-  const healthy = Math.max(...disks) >= 0.85 ? '1 warning' : 'All is well' // the disk is that of the test machine
+  const healthy = said.warnings ? '1 warning' : 'All is well' // the disk is that of the test machine
   await page
     .getByText(said.problems.length ? `${said.problems.length} problem` : healthy)
     .first()

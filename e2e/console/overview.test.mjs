@@ -66,19 +66,16 @@ test('charts open with history, and show values by mouse and keyboard', async (t
 })
 
 test('a nearly full disk or a failed poll is not "All is well"', async (t) => {
-  let free = '50'
-  const nodes = () => [
-    { ...overview.nodes[0], standing: { ...overview.nodes[0].standing, capacity_bytes: '100', free_bytes: free } },
-  ]
+  let warnings = []
   const page = await visit(t, 'overview', {
-    'pontoon/v1/overview': () => ({ leader: '1', verdict: 'All is well.', nodes: nodes() }),
+    'pontoon/v1/overview': () => ({ leader: '1', verdict: 'All is well.', nodes: [overview.nodes[0]], warnings }),
   })
   await has(page.getByRole('status'), 'All is well.')
-  free = '9'
+  warnings = [{ text: 'disk nearly full: n1 91%', remedy: 'free disk space' }]
   await region(page, 'Warnings').getByText('disk nearly full: n1 91%').waitFor()
   assert.equal(await page.getByText('All is well').count(), 0)
   await check(page, 'warnings')
-  free = '50'
+  warnings = []
   await page.getByText('All is well').waitFor()
   await page.route(/v1\/overview/, (route) => route.abort())
   await page.getByRole('status').getByText('Status unknown').waitFor()

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/e2e/history"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -86,6 +87,15 @@ func (c *Cluster) mustRecover(through int) *pontoonpb.RecoveryReport {
 	c.must(err)
 	c.Logf("recovered: %v", report)
 	return report
+}
+
+// recoveryEvents returns what pontoon cluster events lists about recoveries, the oldest first.
+func (c *Cluster) recoveryEvents(through int) []*pontoonpb.Event {
+	c.t.Helper()
+	o, err := c.Node(through).Process().Admin().Overview(auth.AsNode(context.Background()), &pontoonpb.OverviewRequest{})
+	c.must(err)
+	slices.Reverse(o.Events)
+	return slices.DeleteFunc(o.Events, func(e *pontoonpb.Event) bool { return e.Kind != "recovery" })
 }
 
 // awaitAllServe waits until every key of the workload can be written, and all can be listed, on every node.
@@ -652,6 +662,10 @@ func TestRecoverInterrupted(t *testing.T) {
 		}
 		if again := c.mustRecover(1); len(again.Ranges) > 0 || again.Interrupted {
 			t.Errorf("not finished: %v", again)
+		}
+		// The placement group was rebuilt, so no leader has seen the recovery begin.
+		if events := c.recoveryEvents(1); len(events) < 2 || !events[len(events)-1].Ended {
+			t.Errorf("events: %v", events)
 		}
 	})
 }

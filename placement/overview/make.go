@@ -19,7 +19,7 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 	out := &pontoonpb.OverviewResponse{
 		Leader: uint64(s.Leader), Sequencer: uint64(s.Leader), Problems: v.problems(), Next: v.coming(),
 		MayFail: uint32(v.mayFail), Small: v.small, Ranges: uint32(len(s.Cluster.Ranges)),
-		Paused: s.paused(), UnderWay: s.underWay(), Jobs: s.Jobs, Leaders: s.leaders(),
+		Paused: s.paused(), UnderWay: s.underWay(), Jobs: s.Jobs, Leaders: s.leaders(), Warnings: s.warnings(),
 	}
 	if s.Leader != 0 { // else the settings may be unknown
 		out.Advice = append(Advice(s.Cluster), zoneAdvice(s.Cluster)...)
@@ -30,7 +30,7 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 		h.complete(s.Cluster.Now, out.Problems)
 		out.History = h.rateHistory(s.Cluster.Now)
 	}
-	out.Events = slices.Clone(s.Events)
+	out.Events = s.allEvents()
 	slices.SortStableFunc(out.Events, func(a, b *pontoonpb.Event) int {
 		return cmp.Compare(b.TimeUnixMs, a.TimeUnixMs) // the newest first
 	})
@@ -66,7 +66,7 @@ func (s *State) node(i int, h *standing) *pontoonpb.NodeOverview {
 			Bytes:   h.bytes, Writes: h.writes, Reads: h.reads,
 		},
 		Version: more.Report.GetVersion(), Rates: more.Report.GetRates(), Full: more.Report.GetFull(),
-		UsedBytes: more.Report.GetDataBytes(),
+		UsedBytes: more.Report.GetDataBytes(), NearlyFull: s.nearlyFull(i),
 	}
 	part, rest := more.moved(h.replicas)
 	out.Moved, out.MovedInMs = part, rest.Milliseconds()
@@ -149,11 +149,7 @@ func (s *State) fills(out *pontoonpb.OverviewResponse) string {
 		if !counts(n) {
 			continue
 		}
-		d := disk{s.name(n.ID), -1}
-		if n.CapacityBytes > 0 {
-			d.used = 1 - float64(min(n.FreeBytes, n.CapacityBytes))/float64(n.CapacityBytes)
-		}
-		disks = append(disks, d)
+		disks = append(disks, disk{s.name(n.ID), diskUsage(n)})
 	}
 	more := ""
 	if len(disks) > diskNamed {
@@ -200,6 +196,8 @@ func (v *view) verdict(out *pontoonpb.OverviewResponse) string {
 		return "No problems, but some schedulers are paused; run pontoon balance resume to resume them."
 	case v.small:
 		return "No problems, but the cluster cannot tolerate a node failure: that requires three nodes and three replicas."
+	case len(out.Warnings) > 0:
+		return "No problems, but a disk is nearly full."
 	}
 	return "All is well."
 }

@@ -145,6 +145,7 @@ type OverviewResponse struct {
 	ReplicationFactor uint32          `protobuf:"varint,31,opt,name=replication_factor,json=replicationFactor,proto3" json:"replication_factor,omitempty"` // of ranges; 0: unknown
 	History           []*RateSample   `protobuf:"bytes,32,rep,name=history,proto3" json:"history,omitempty"`                                               // of the last 10 minutes, oldest first; a new placement leader starts over
 	Backups           *BackupOverview `protobuf:"bytes,33,opt,name=backups,proto3" json:"backups,omitempty"`                                               // absent: unknown
+	Warnings          []*Problem      `protobuf:"bytes,34,rep,name=warnings,proto3" json:"warnings,omitempty"`                                             // need attention before they become problems; the cluster is still healthy
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -378,6 +379,13 @@ func (x *OverviewResponse) GetHistory() []*RateSample {
 func (x *OverviewResponse) GetBackups() *BackupOverview {
 	if x != nil {
 		return x.Backups
+	}
+	return nil
+}
+
+func (x *OverviewResponse) GetWarnings() []*Problem {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -892,7 +900,7 @@ type Event struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TimeUnixMs    int64                  `protobuf:"varint,1,opt,name=time_unix_ms,json=timeUnixMs,proto3" json:"time_unix_ms,omitempty"`
 	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
-	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"` // "job", "node", "setting"; or that of a problem, which began or ended
+	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"` // "job", "node", "setting", "recovery"; or that of a problem, which began or ended
 	Node          uint64                 `protobuf:"varint,4,opt,name=node,proto3" json:"node,omitempty"`
 	RangeId       uint64                 `protobuf:"varint,5,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	Ended         bool                   `protobuf:"varint,6,opt,name=ended,proto3" json:"ended,omitempty"` // the problem is over
@@ -1030,6 +1038,7 @@ type NodeOverview struct {
 	State         string                 `protobuf:"bytes,9,opt,name=state,proto3" json:"state,omitempty"`                                 // in words, such as "up", or "leaves: 61 %, about 9m"
 	Slow          string                 `protobuf:"bytes,10,opt,name=slow,proto3" json:"slow,omitempty"`                                  // why the node is considered slow; empty: it is not
 	BrokenLinks   []*LinkReport          `protobuf:"bytes,11,rep,name=broken_links,json=brokenLinks,proto3" json:"broken_links,omitempty"` // from this node to other live nodes
+	NearlyFull    bool                   `protobuf:"varint,12,opt,name=nearly_full,json=nearlyFull,proto3" json:"nearly_full,omitempty"`   // a warning names its disk
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1139,6 +1148,13 @@ func (x *NodeOverview) GetBrokenLinks() []*LinkReport {
 		return x.BrokenLinks
 	}
 	return nil
+}
+
+func (x *NodeOverview) GetNearlyFull() bool {
+	if x != nil {
+		return x.NearlyFull
+	}
+	return false
 }
 
 // RangesRequest asks for ranges, from placement's memory.
@@ -1580,7 +1596,7 @@ var File_overview_proto protoreflect.FileDescriptor
 const file_overview_proto_rawDesc = "" +
 	"\n" +
 	"\x0eoverview.proto\x12\tpontoonpb\x1a\x0fplacement.proto\x1a\x0ftransport.proto\"\x11\n" +
-	"\x0fOverviewRequest\"\x80\b\n" +
+	"\x0fOverviewRequest\"\xb0\b\n" +
 	"\x10OverviewResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x1a\n" +
@@ -1612,7 +1628,8 @@ const file_overview_proto_rawDesc = "" +
 	"\x06advice\x18\x1e \x03(\v2\x12.pontoonpb.ProblemR\x06advice\x12-\n" +
 	"\x12replication_factor\x18\x1f \x01(\rR\x11replicationFactor\x12/\n" +
 	"\ahistory\x18  \x03(\v2\x15.pontoonpb.RateSampleR\ahistory\x123\n" +
-	"\abackups\x18! \x01(\v2\x19.pontoonpb.BackupOverviewR\abackups\"K\n" +
+	"\abackups\x18! \x01(\v2\x19.pontoonpb.BackupOverviewR\abackups\x12.\n" +
+	"\bwarnings\x18\" \x03(\v2\x12.pontoonpb.ProblemR\bwarnings\"K\n" +
 	"\n" +
 	"RateSample\x12\x15\n" +
 	"\x06age_ms\x18\x01 \x01(\x03R\x05ageMs\x12&\n" +
@@ -1663,7 +1680,7 @@ const file_overview_proto_rawDesc = "" +
 	"\brange_id\x18\x05 \x01(\x04R\arangeId\x12\x14\n" +
 	"\x05ended\x18\x06 \x01(\bR\x05ended\"4\n" +
 	"\bEventLog\x12(\n" +
-	"\x06events\x18\x01 \x03(\v2\x10.pontoonpb.EventR\x06events\"\xfa\x02\n" +
+	"\x06events\x18\x01 \x03(\v2\x10.pontoonpb.EventR\x06events\"\x9b\x03\n" +
 	"\fNodeOverview\x123\n" +
 	"\bstanding\x18\x01 \x01(\v2\x17.pontoonpb.NodeStandingR\bstanding\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12&\n" +
@@ -1677,7 +1694,9 @@ const file_overview_proto_rawDesc = "" +
 	"\x05state\x18\t \x01(\tR\x05state\x12\x12\n" +
 	"\x04slow\x18\n" +
 	" \x01(\tR\x04slow\x128\n" +
-	"\fbroken_links\x18\v \x03(\v2\x15.pontoonpb.LinkReportR\vbrokenLinks\"\xbd\x01\n" +
+	"\fbroken_links\x18\v \x03(\v2\x15.pontoonpb.LinkReportR\vbrokenLinks\x12\x1f\n" +
+	"\vnearly_full\x18\f \x01(\bR\n" +
+	"nearlyFull\"\xbd\x01\n" +
 	"\rRangesRequest\x12\x16\n" +
 	"\x06search\x18\x01 \x01(\tR\x06search\x124\n" +
 	"\x05order\x18\x02 \x01(\x0e2\x1e.pontoonpb.RangesRequest.OrderR\x05order\x12\x14\n" +
@@ -1771,21 +1790,22 @@ var file_overview_proto_depIdxs = []int32{
 	7,  // 9: pontoonpb.OverviewResponse.advice:type_name -> pontoonpb.Problem
 	3,  // 10: pontoonpb.OverviewResponse.history:type_name -> pontoonpb.RateSample
 	4,  // 11: pontoonpb.OverviewResponse.backups:type_name -> pontoonpb.BackupOverview
-	19, // 12: pontoonpb.RateSample.rates:type_name -> pontoonpb.Rates
-	5,  // 13: pontoonpb.BackupOverview.locations:type_name -> pontoonpb.BackupLocation
-	10, // 14: pontoonpb.EventLog.events:type_name -> pontoonpb.Event
-	22, // 15: pontoonpb.NodeOverview.standing:type_name -> pontoonpb.NodeStanding
-	19, // 16: pontoonpb.NodeOverview.rates:type_name -> pontoonpb.Rates
-	23, // 17: pontoonpb.NodeOverview.broken_links:type_name -> pontoonpb.LinkReport
-	0,  // 18: pontoonpb.RangesRequest.order:type_name -> pontoonpb.RangesRequest.Order
-	15, // 19: pontoonpb.RangesResponse.ranges:type_name -> pontoonpb.RangeRow
-	24, // 20: pontoonpb.RangeRow.range:type_name -> pontoonpb.Descriptor
-	18, // 21: pontoonpb.KeysResponse.children:type_name -> pontoonpb.KeyChild
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	7,  // 12: pontoonpb.OverviewResponse.warnings:type_name -> pontoonpb.Problem
+	19, // 13: pontoonpb.RateSample.rates:type_name -> pontoonpb.Rates
+	5,  // 14: pontoonpb.BackupOverview.locations:type_name -> pontoonpb.BackupLocation
+	10, // 15: pontoonpb.EventLog.events:type_name -> pontoonpb.Event
+	22, // 16: pontoonpb.NodeOverview.standing:type_name -> pontoonpb.NodeStanding
+	19, // 17: pontoonpb.NodeOverview.rates:type_name -> pontoonpb.Rates
+	23, // 18: pontoonpb.NodeOverview.broken_links:type_name -> pontoonpb.LinkReport
+	0,  // 19: pontoonpb.RangesRequest.order:type_name -> pontoonpb.RangesRequest.Order
+	15, // 20: pontoonpb.RangesResponse.ranges:type_name -> pontoonpb.RangeRow
+	24, // 21: pontoonpb.RangeRow.range:type_name -> pontoonpb.Descriptor
+	18, // 22: pontoonpb.KeysResponse.children:type_name -> pontoonpb.KeyChild
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_overview_proto_init() }

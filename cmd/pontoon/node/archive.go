@@ -307,8 +307,8 @@ func (a *archiver) operatorSettings(ctx context.Context) (map[string][]byte, err
 	all, err := a.n.client.Settings(ctx)
 	maps.DeleteFunc(all, func(name string, value []byte) bool {
 		switch name {
-		case overview.EventsSetting, overview.PausedSetting, placement.LeadersSetting,
-			placement.ReplicationSetting:
+		case overview.EventsSetting, overview.RecoveriesSetting, overview.PausedSetting,
+			placement.LeadersSetting, placement.ReplicationSetting:
 			return true
 		}
 		return len(value) == 0 || strings.HasPrefix(name, "corrupt/") ||

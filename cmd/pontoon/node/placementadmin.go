@@ -43,7 +43,8 @@ func (s placementAdmin) EndJob(ctx context.Context, id uint64) error {
 
 func (s placementAdmin) Settings(ctx context.Context) (map[string][]byte, error) {
 	all, err := s.n.client.Settings(ctx)
-	delete(all, overview.EventsSetting) // Overview shows it
+	delete(all, overview.EventsSetting) // Overview shows both
+	delete(all, overview.RecoveriesSetting)
 	return all, err
 }
 

@@ -39,7 +39,8 @@ func newClusterStatusCommand() *cobra.Command {
 node failures tolerated, disk usage, throughput and latency.
 
 The exit code is 3 if there is a problem: for example, a node is unreachable or drained, a range is leaderless or
-under-replicated, the cluster cannot tolerate another failure, or an alarm is active.`,
+under-replicated, the cluster cannot tolerate another failure, or an alarm is active. Warnings, such as a disk
+that is at least 85% full, do not affect the exit code.`,
 		Example:           "  pontoon cluster status\n  pontoon cluster status --watch\n  pontoon cluster status -o json",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
@@ -87,6 +88,7 @@ type clusterView struct {
 	Versions    map[string]string `json:"versions,omitempty"` // by node
 	Missing     []string          `json:"missing,omitempty"`  // what this answer lacks, and why
 	Advice      []string          `json:"advice,omitempty"`   // does not affect the exit code
+	Cautions    []string          `json:"warnings,omitempty"` // nor do these
 
 	silent   []string // nodes that a problem names already
 	small    bool     // with this few nodes or wanted replicas, no node may fail anyway
@@ -166,6 +168,9 @@ func newClusterView(a *cli.Conn, o *pontoonpb.OverviewResponse) *clusterView {
 	for _, p := range o.Advice {
 		v.Advice = append(v.Advice, withRemedy(p))
 	}
+	for _, p := range o.Warnings {
+		v.Cautions = append(v.Cautions, withRemedy(p))
+	}
 	for _, p := range o.Problems {
 		v.Problems = append(v.Problems, withRemedy(p))
 		d := problemView{
@@ -235,6 +240,9 @@ func (v *clusterView) Print(w io.Writer, wide bool) error {
 	for _, text := range v.Problems {
 		p.entry("PROBLEM", text)
 	}
+	for _, text := range v.Cautions {
+		p.entry("WARNING", text)
+	}
 	return p.err
 }
 
@@ -280,7 +288,7 @@ func newClusterEventsCommand() *cobra.Command {
 		Use:   "events",
 		Short: "List recent cluster events",
 		Long: `List the cluster events of the last few days: problems raised and cleared, nodes that restarted, joined or
-left, jobs, and paused schedulers. For changes made by clients, use pontoon audit.`,
+left, jobs, recoveries, and paused schedulers. For changes made by clients, use pontoon audit.`,
 		Example:           "  pontoon cluster events\n  pontoon cluster events -o json",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,

@@ -117,6 +117,26 @@ func TestOverviewCommands(t *testing.T) {
 	golden.Check(t, "overview.txt", clockTime.ReplaceAllString(b.String(), "HH:MM:SS"))
 }
 
+// TestDiskWarning: a nearly full disk is reported, but a cluster that works stays healthy for scripts.
+func TestDiskWarning(t *testing.T) {
+	c := newNewerCluster()
+	nodes := c.state.Cluster.Nodes
+	nodes[2].Live, nodes[0].FreeBytes = true, nodes[0].CapacityBytes/8
+	c.state.Cluster.Ranges = []balancer.Range{{Leader: nodes[0].ID, Desc: &ids.Descriptor{
+		ID: 3, Replicas: []ids.ReplicaDesc{{Node: nodes[0].ID}, {Node: nodes[1].ID}, {Node: nodes[2].ID}},
+	}}}
+	addr := c.serveAs(t, c)
+	for line, want := range map[string]string{
+		"cluster status":         "No problems, but a disk is nearly full.\nWARNING    disk nearly full: n1 88%",
+		"cluster status -o json": "\"warnings\": [\n    \"disk nearly full: n1 88%",
+		"top --by nodes":         "warning: disk nearly full: n1 88%",
+	} {
+		if got := runLine(t, line, addr); !strings.Contains(got, want) || strings.Contains(got, "exit code") {
+			t.Errorf("%s: expected %q and exit code 0:\n%s", line, want, got)
+		}
+	}
+}
+
 // TestNarrow: on a terminal of 80 columns nothing is longer, and no word is lost.
 func TestNarrow(t *testing.T) {
 	c := newNewerCluster()

@@ -137,6 +137,9 @@ func (d *topData) head(at time.Time, width, height int) []string {
 	lines := []string{fmt.Sprintf("%s  %s, %d live · %s · tolerates %s", at.Format(time.TimeOnly),
 		humanize.Count(nodes, "node"), o.Live, humanize.Count(o.Ranges, "range"), o.Survives)}
 	lines = append(append(lines, term.Wrap(o.Speed, width)...), term.Wrap("disks: "+o.Fills, width)...)
+	for _, w := range o.Warnings {
+		lines = append(lines, term.Wrap("warning: "+w.Text, width)...)
+	}
 	if len(o.Problems) == 0 {
 		return append(lines, o.Verdict, "")
 	}

@@ -272,6 +272,7 @@ func (r *run) execute(ctx context.Context) error {
 	}
 	r.s.cfg.Logger.Warn("recovering ranges that lost quorum",
 		zap.Stringers("lost-nodes", lost), zap.Int("ranges", len(r.report.Ranges)))
+	started := r.startEvent()
 	r.ballot = r.survey.ballot + 1
 	if _, err := r.onAll(ctx, request{Step: stepFence, Lost: lost}); err != nil {
 		return err
@@ -281,6 +282,7 @@ func (r *run) execute(ctx context.Context) error {
 		r.recoverPlacement,
 		r.dropReplaced,
 		func(ctx context.Context) error { return r.removeNodes(ctx, lost) },
+		func(ctx context.Context) error { return r.record(ctx, started) },
 		r.promoteLearners,
 		r.recoverRanges,
 		r.dropReplaced,
@@ -290,6 +292,10 @@ func (r *run) execute(ctx context.Context) error {
 		if err := retry(ctx, step); err != nil {
 			return err
 		}
+	}
+	ended := r.endEvent()
+	if err := retry(ctx, func(ctx context.Context) error { return r.record(ctx, ended) }); err != nil {
+		return err
 	}
 	_, err := r.onAll(ctx, request{Step: stepFinish})
 	return err

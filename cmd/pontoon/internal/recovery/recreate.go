@@ -49,8 +49,12 @@ func describeGap(id ids.RangeID, gap ids.Span) *pontoonpb.RecoveredRange {
 
 // recreate covers each gap with an empty range. It runs after the rebuild, so the neighbors' bounds are final.
 func (r *run) recreate(ctx context.Context) error {
-	if err := r.refresh(ctx); err != nil || len(r.Gaps) == 0 {
+	if err := r.refresh(ctx); err != nil {
 		return err
+	}
+	r.correctEmpty()
+	if len(r.Gaps) == 0 {
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
@@ -79,6 +83,20 @@ func (r *run) recreate(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// correctEmpty gives the reported empty ranges the IDs that the survey found. The report has the ID of the last
+// attempt, but a delayed request of an earlier one may have created the range.
+func (r *run) correctEmpty() {
+	for _, o := range r.report.Ranges {
+		if !o.Empty {
+			continue
+		}
+		same := func(g *Range) bool { return bytes.Equal(g.Span.Start, o.Range.Start) }
+		if i := slices.IndexFunc(r.Ranges, same); i >= 0 {
+			o.Range.Id = uint64(r.Ranges[i].ID)
+		}
+	}
 }
 
 // filling completes the descriptor of a new range in a gap. Its generation displaces the lost ranges in the

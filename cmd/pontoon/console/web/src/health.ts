@@ -1,12 +1,9 @@
 // Judgments that the overview derives from the cluster's response.
 
-import { num, percent } from './text'
+import { num } from './text'
 import type { BackupLocation, NodeOverview, NodeStanding, OverviewResponse, Problem } from './types'
 
 export type Tone = 'good' | 'warn' | 'bad'
-
-/** By default, a node stops receiving replicas at 90%. The warning leaves time to react before that. */
-export const diskWarning = 0.85
 
 export const nameOf = (n: NodeOverview): string => n.standing.node.name || BigInt(n.standing.node.id).toString(16)
 
@@ -22,19 +19,12 @@ export function diskShare(n: NodeStanding): number | undefined {
   return all > 0 ? 1 - num(n.free_bytes) / all : undefined
 }
 
-export const diskTone = (n: NodeOverview): Tone | undefined =>
-  n.full ? 'bad' : (diskShare(n.standing) ?? 0) >= diskWarning ? 'warn' : undefined
+export const diskTone = (n: NodeOverview): Tone | undefined => (n.full ? 'bad' : n.nearly_full ? 'warn' : undefined)
 
 /** Conditions that need attention although the cluster reports no problem for them. */
 export function warnings(data: OverviewResponse): Problem[] {
-  const out: Problem[] = (data.alarms ?? []).map((a) => ({ text: `alarm ${a}`, remedy: 'see etcdctl alarm list' }))
-  const filling = members(data).filter((n) => diskTone(n) === 'warn')
-  if (filling.length > 0) {
-    const named = filling.slice(0, 6).map((n) => `${nameOf(n)} ${percent(diskShare(n.standing) ?? 0)}`)
-    if (filling.length > named.length) named.push(`and ${filling.length - named.length} more`)
-    out.push({ text: `disk nearly full: ${named.join(', ')}`, remedy: 'free disk space, increase the disk size, or add nodes' })
-  }
-  return out
+  const alarms = (data.alarms ?? []).map((a) => ({ text: `alarm ${a}`, remedy: 'see etcdctl alarm list' }))
+  return [...alarms, ...(data.warnings ?? [])]
 }
 
 /** The headline. It is green only if the response is current and complete, and nothing needs attention. */

@@ -169,6 +169,7 @@ export interface NodeOverview {
   state?: string
   slow?: string
   broken_links?: LinkReport[]
+  nearly_full?: boolean
 }
 
 export interface NodeRecord {
@@ -229,6 +230,7 @@ export interface OverviewResponse {
   replication_factor?: number
   history?: RateSample[]
   backups?: BackupOverview
+  warnings?: Problem[]
 }
 
 export interface Paused {

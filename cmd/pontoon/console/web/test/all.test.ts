@@ -164,16 +164,13 @@ test('the busiest prefix is found for any naming scheme', () => {
 })
 
 test('the verdict is green only if nothing needs attention', () => {
-  const cluster = (free: number) => ({
-    verdict: 'All is well.',
-    nodes: [{ standing: { node: { id: '1' }, capacity_bytes: '100', free_bytes: String(free) } }],
-  })
-  assert.deepEqual(verdict(cluster(16), false), { tone: 'good', text: 'All is well.' })
+  const healthy = { verdict: 'All is well.' }
+  assert.deepEqual(verdict(healthy, false), { tone: 'good', text: 'All is well.' })
   for (const got of [
-    verdict(cluster(14), false),
-    verdict(cluster(50), true),
-    verdict({ ...cluster(50), alarms: ['NOSPACE on n1'] }, false),
-    verdict({ ...cluster(50), errors: ['waiting for node reports'] }, false),
+    verdict({ ...healthy, warnings: [{ text: 'disk nearly full: n1 86%' }] }, false),
+    verdict(healthy, true),
+    verdict({ ...healthy, alarms: ['NOSPACE on n1'] }, false),
+    verdict({ ...healthy, errors: ['waiting for node reports'] }, false),
   ])
     assert.ok(got.tone === 'warn' && !got.text.includes('All is well'), got.text)
 })
