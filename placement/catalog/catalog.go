@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/internal/rejection"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -403,5 +404,8 @@ func (k *Catalog) updateRange(d *ids.Descriptor) (Result, []Record) {
 		records = append(records, Record{Key: rangeKey(id)})
 	}
 	k.ranges[d.ID] = d
+	if invariants.Enabled {
+		invariants.Must(checkDirectory(k.ranges))
+	}
 	return Result{}, records
 }
