@@ -254,6 +254,9 @@ func TestAlone(t *testing.T) {
 	for range 2 { // the flag may stay
 		n := start(t, func(c *node.Config) { c.ForceNewCluster = true }, ms[0])[0]
 		h.verify(t, ms[0], read(t, n))
+		if list, err := n.Cluster().MemberList(t.Context(), &pb.MemberListRequest{}); len(list.GetMembers()) != 1 {
+			t.Errorf("members %v, %v; want only n1", list, err)
+		}
 		stop(n)
 	}
 	if old, _ := filepath.Glob(filepath.Join(ms[0].Dir, "replaced-*")); len(old) != 1 {

@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/servercmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -38,7 +40,7 @@ func TestMain(m *testing.M) {
 }
 
 // runChild runs a node until it is killed, or its parent exits. It prints a line when the node is open, and one when
-// it is ready.
+// it is ready. If the process has arguments, it runs them as a command of the binary instead.
 func runChild(spec string) error {
 	var m machine
 	if err := json.Unmarshal([]byte(spec), &m); err != nil {
@@ -48,6 +50,9 @@ func runChild(spec string) error {
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		os.Exit(1)
 	}()
+	if len(os.Args) > 1 {
+		os.Exit(cli.Run(cli.NewRoot(servercmd.Commands()...), os.Args[1:], nil, os.Stdout, os.Stderr))
+	}
 	c := m.config()
 	c.Logger, _ = zap.NewProduction()
 	n, err := node.New(c)
@@ -73,9 +78,9 @@ type child struct {
 	log   bytes.Buffer
 }
 
-func spawn(ctx context.Context, m *machine) (*child, error) {
+func spawn(ctx context.Context, m *machine, args ...string) (*child, error) {
 	spec, _ := json.Marshal(m)
-	c := &child{cmd: exec.CommandContext(ctx, os.Args[0])}
+	c := &child{cmd: exec.CommandContext(ctx, os.Args[0], args...)}
 	c.cmd.Env, c.cmd.Stderr = append(os.Environ(), childVariable+"="+string(spec)), &c.log
 	out, err := c.cmd.StdoutPipe()
 	if err == nil {

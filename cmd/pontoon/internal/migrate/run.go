@@ -81,12 +81,15 @@ func Run(ctx context.Context, cfg Config) (self uint64, chosen *pontoonpb.EtcdSt
 	return dir.Self, chosen, err
 }
 
-// Progress returns a function that logs how far a step is, every few seconds.
+// Progress returns a function that logs how far a step is, when it starts and then every few seconds.
 func Progress(log *zap.Logger) func(step string, done, total int64) {
-	last := time.Now()
+	var (
+		last     time.Time
+		lastStep string
+	)
 	return func(step string, done, total int64) {
-		if time.Since(last) >= logEvery {
-			last = time.Now()
+		if step != lastStep || time.Since(last) >= logEvery {
+			last, lastStep = time.Now(), step
 			log.Info("migration in progress", zap.String("step", step), zap.Int64("percent", min(100, 100*done/max(total, 1))))
 		}
 	}
