@@ -1,12 +1,14 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -73,6 +75,34 @@ func TestLearnerMember(t *testing.T) {
 		}
 		for _, m := range p.ms {
 			p.stop(m)
+		}
+	})
+}
+
+// TestPromoteAtOnce: as in etcd, a learner of a small cluster can be promoted as soon as it has started, without a
+// retry and within etcdctl's timeout. A caller with a shorter timeout still gets etcd's error.
+func TestPromoteAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGrowing(t, 1, 4, 0)
+		startAll(g.ms[:1])
+		promote := func(m *machine, timeout time.Duration) error {
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			return g.ms[0].n.PromoteMember(ctx, m.n.ID())
+		}
+		for i := 1; i < 3; i++ {
+			m := g.add(i, true)
+			m.ready(10 * time.Second)
+			if err := promote(m, 5*time.Second); err != nil {
+				t.Fatalf("%s: %v", m.cfg.Name, err)
+			}
+		}
+		g.set(placement.BalanceSetting, `{"paused":{"replicas":true}}`)
+		m := g.add(3, true)
+		m.ready(10 * time.Second)
+		began := time.Now()
+		if err := promote(m, time.Second); !errors.Is(err, rpctypes.ErrGRPCLearnerNotReady) || time.Since(began) >= time.Second {
+			t.Errorf("a learner without replicas: %v after %v", err, time.Since(began))
 		}
 	})
 }

@@ -41,8 +41,9 @@ func (mg *Manager) AddLearner(ctx context.Context, peerURLs []string) (placement
 }
 
 const (
-	// catchUpWait is how long a promotion waits for a learner that is almost in sync.
-	catchUpWait = 2 * time.Second
+	// catchUpWait is how long a promotion waits for a learner that is almost in sync. Scripts promote a learner
+	// as soon as it has started, and placement may first need its report, which takes 2 s. etcdctl waits for 5 s.
+	catchUpWait = 4 * time.Second
 	// replyMargin is subtracted from a caller's deadline, so that the caller learns how far a promotion is.
 	replyMargin = 200 * time.Millisecond
 )
@@ -58,6 +59,11 @@ func (mg *Manager) PromoteMember(ctx context.Context, id ids.NodeID) error {
 	if i < 0 {
 		return rpctypes.ErrGRPCMemberNotFound
 	}
+	if end, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, end.Add(-replyMargin))
+		defer cancel()
+	}
 	unconfirmed := &mg.unconfirmed
 	if ids.IsLearner(nodes[i].Labels) {
 		err = mg.beginPromotion(ctx, nodes[i])
@@ -69,11 +75,6 @@ func (mg *Manager) PromoteMember(ctx context.Context, id ids.NodeID) error {
 	}
 	if err != nil {
 		return err
-	}
-	if end, ok := ctx.Deadline(); ok {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadline(ctx, end.Add(-replyMargin))
-		defer cancel()
 	}
 	p, ok := mg.AwaitPending(ctx, id, func(p *pontoonpb.PlanReply) bool {
 		m := StandingOf(p, id)
