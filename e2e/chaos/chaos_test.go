@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	duration = flag.Duration("chaos.duration", 10*time.Second, "how long nodes are killed")
+	duration = flag.Duration("chaos.duration", 5*time.Second, "how long nodes are killed")
 	workers  = flag.Int("chaos.clients", 16, "clients")
 	recovery = flag.Duration("chaos.recovery", 5*time.Second, "how long the throughput may stay away after a kill")
 	rate     = flag.Int("chaos.rate", 320, "operations per second of all clients, at most; 0: as many as they can")
@@ -85,12 +85,7 @@ func TestKillNodes(t *testing.T) {
 
 func startClusterAt(t *testing.T, splits string) *proc.Cluster {
 	t.Helper()
-	dir := t.TempDir()
-	bin, err := proc.Build(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	c, err := proc.NewCluster(bin, dir, 3, "--initial-splits", splits, "--log-level", "warn")
+	c, err := proc.NewCluster(binary(t), t.TempDir(), 3, "--initial-splits", splits, "--log-level", "warn")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -32,10 +32,7 @@ func TestPartialFailures(t *testing.T) {
 		t.Skip("runs only with -chaos.partial")
 	}
 	seed := begin(t)
-	bin, err := proc.Build(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	bin := binary(t)
 	for round := range uint64(*partialFlag) {
 		rng := rand.New(rand.NewPCG(seed+round, 0))
 		size, fault := 1+rng.IntN(9), partialFaults[(seed+round)%uint64(len(partialFaults))]

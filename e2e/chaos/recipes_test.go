@@ -16,6 +16,7 @@ import (
 // TestRecipes: clients lock, elect and move money with etcd's own concurrency package while nodes are killed.
 // Package recipes describes the clients, and history.CheckContest the answers that they have to get.
 func TestRecipes(t *testing.T) {
+	t.Parallel() // its clients mostly wait, and it measures no throughput
 	seed := begin(t)
 	c := startClusterAt(t, strings.Join(recipes.Splits, ","))
 	const dialTimeout = 5 * time.Second

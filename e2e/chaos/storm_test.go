@@ -24,6 +24,7 @@ var stormFlag = flag.Duration("chaos.storm", 12*time.Second, "how long ranges an
 // node after the other is killed. The clients must see no violation. Afterwards all replicas of a range have
 // to be equal.
 func TestStorm(t *testing.T) {
+	t.Parallel() // its clients mostly wait, and it measures no throughput
 	seed := begin(t)
 	c := startClusterAt(t, splits)
 	rec := history.NewRecorder(nil)

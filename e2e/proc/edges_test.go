@@ -51,6 +51,7 @@ func TestUnitForEtcd(t *testing.T) {
 // TestProbesWithoutMajority: two of three nodes are stopped. The third is healthy and can serve nothing. A
 // restart would not help, and clients should use another node.
 func TestProbesWithoutMajority(t *testing.T) {
+	t.Parallel()
 	c, ctx := start(t, binary(t), 3)
 	for _, n := range c.Nodes[1:] {
 		if err := n.signal(syscall.SIGKILL, time.Minute); err != nil {

@@ -12,6 +12,7 @@ import (
 // TestFrozen stops all nodes at once, again and again, as a busy host or one that takes snapshots of its
 // machines does. All nodes are away for the same time, so no leader may change.
 func TestFrozen(t *testing.T) {
+	t.Parallel()
 	c, _ := start(t, binary(t), 3)
 	time.Sleep(2 * time.Second) // leaders gather
 	before := elections(t, c)

@@ -13,6 +13,7 @@ import (
 
 // TestMovedNode: a node that joined comes back at another peer address, and the other nodes find it there.
 func TestMovedNode(t *testing.T) {
+	t.Parallel()
 	c, ctx := start(t, binary(t), 1)
 	n, err := c.Join()
 	if err != nil {

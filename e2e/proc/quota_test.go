@@ -16,6 +16,7 @@ import (
 // TestQuotaFreed does what etcd's manual says of a store that has reached its quota: compact, defrag every
 // member, disarm. Puts are taken again at once, not only after the time that history is kept for.
 func TestQuotaFreed(t *testing.T) {
+	t.Parallel()
 	c, ctx := start(t, binary(t), 3, "--quota-backend-bytes", fmt.Sprint(16<<20))
 	cli, err := clientv3.New(clientv3.Config{Endpoints: c.Endpoints(), Logger: zap.NewNop()})
 	if err != nil {

@@ -301,6 +301,7 @@ func TestRunbookBitnami(t *testing.T) {
 
 // TestProbesWhileJoining: the kubelet must not kill a node that waits for the cluster that it is to join.
 func TestProbesWhileJoining(t *testing.T) {
+	t.Parallel()
 	c, err := NewCluster(binary(t), t.TempDir(), 1)
 	if err != nil {
 		t.Fatal(err)

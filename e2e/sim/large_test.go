@@ -77,8 +77,9 @@ func TestDeleteMoreThanACommitHolds(t *testing.T) {
 // fit into an entry, but those of all ranges exceed the anchor's entry.
 func TestRevokeMoreThanACommitHolds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const ranges, keys = 9, 30
+		const ranges, keys, together = 9, 30, 15
 		c := New(t, Options{Seed: 1, Splits: -1, Configure: func(_ int, cfg *node.Config) {
+			cfg.MemTableBytes = 64 << 20 // with small memtables, compacting the long keys takes most of the time
 			for i := 1; i < ranges; i++ {
 				cfg.InitialSplits = append(cfg.InitialSplits, fmt.Appendf(nil, "large/%d", i))
 			}
@@ -88,9 +89,14 @@ func TestRevokeMoreThanACommitHolds(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for i := range ranges * keys {
-			name := fmt.Sprintf("large/%d%02d%s", i/keys, i%keys, bytes.Repeat([]byte("x"), 60<<10))
-			if _, err := c.Node(1).KV().Put(ctx, &pb.PutRequest{Key: []byte(name), Lease: granted.ID}); err != nil {
+		for i := 0; i < ranges*keys; i += together {
+			r := &pb.TxnRequest{}
+			for k := i; k < i+together; k++ {
+				op := opPut(fmt.Sprintf("large/%d%02d%s", k/keys, k%keys, bytes.Repeat([]byte("x"), 60<<10)), "")
+				op.GetRequestPut().Lease = granted.ID
+				r.Success = append(r.Success, op)
+			}
+			if _, err := c.Node(1).KV().Txn(ctx, r); err != nil {
 				t.Fatal(err)
 			}
 		}

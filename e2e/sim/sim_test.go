@@ -4,6 +4,7 @@ import (
 	"flag"
 	"math/rand/v2"
 	"os"
+	"runtime/debug"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -23,6 +24,9 @@ func TestMain(m *testing.M) {
 	flag.Parse()
 	if *logFlag {
 		Verbose = zapcore.DebugLevel
+	}
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(400) // clusters have small heaps and allocate fast, so the default collects all the time
 	}
 	os.Exit(m.Run())
 }

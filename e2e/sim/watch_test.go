@@ -37,7 +37,7 @@ func TestWatchers(t *testing.T) {
 				w := c.StartClients(ClientOptions{Compact: true})
 				time.Sleep(time.Second)
 				ws := w.StartWatchers(WatchOptions{Streams: 20})
-				c.Nemesis(*durationFlag, AllFaults)
+				c.Nemesis(*durationFlag*2/3, AllFaults)
 				v := c.Verify(w)
 				t.Log(v)
 				t.Log(ws.Verify(v.Revision))

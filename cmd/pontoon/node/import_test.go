@@ -221,11 +221,13 @@ func TestImportWithoutUsers(t *testing.T) {
 
 // TestImportDamagedUsers: an import fails at once if its users cannot be read.
 func TestImportDamagedUsers(t *testing.T) {
-	m := machines(t, 1)[0]
-	saved := savedUsers(t)
-	saved.Users[0].Value = []byte("?")
-	_, err := Import(t.Context(), m.cfg, pastOf{revision: 40, auth: saved}, nil)
-	wantError(t, err, `user "root" is corrupt; skip them with --without-auth`)
+	synctest.Test(t, func(t *testing.T) {
+		m := machines(t, 1)[0]
+		saved := savedUsers(t)
+		saved.Users[0].Value = []byte("?")
+		_, err := Import(t.Context(), m.cfg, pastOf{revision: 40, auth: saved}, nil)
+		wantError(t, err, `user "root" is corrupt; skip them with --without-auth`)
+	})
 }
 
 // TestImportRefused: a node that joins gets its data from the cluster.

@@ -151,6 +151,7 @@ func TestLeasesFromBefore(t *testing.T) {
 // TestWatchesOfUsers: watches go on without a gap, or end with a reason, whatever becomes of their user. In
 // etcd, they hung: #11954, #12385, #13577, #10131.
 func TestWatchesOfUsers(t *testing.T) {
+	t.Parallel()
 	w := startWithUsers(t, "alice")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -207,6 +208,7 @@ func TestWatchesOfUsers(t *testing.T) {
 // TestWatchFromBefore: a client began to watch without auth. When auth is on, it logs in and goes on, if it
 // has a user. Otherwise its watch ends.
 func TestWatchFromBefore(t *testing.T) {
+	t.Parallel()
 	w := startWithUsers(t, "alice")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -92,6 +92,7 @@ func TestNoFileIsReplaced(t *testing.T) {
 
 // TestPeersOnSocketFiles: nodes of one machine may reach each other over socket files, with TLS or without.
 func TestPeersOnSocketFiles(t *testing.T) {
+	t.Parallel()
 	for _, scheme := range []string{"unix", "unixs"} {
 		t.Run(scheme, func(t *testing.T) { peersOnSocketFiles(t, scheme) })
 	}

@@ -123,6 +123,7 @@ func TestLogin(t *testing.T) {
 
 // TestSecretsInLogs: CVE-2021-28235. No password, hash or token gets into the node's log, whatever fails.
 func TestSecretsInLogs(t *testing.T) {
+	t.Parallel()
 	w := startWithUsers(t, "alice")
 	alice := w.client("alice", "secret of alice")
 	if _, err := alice.Put(t.Context(), "bob/1", ""); !errors.Is(err, rpctypes.ErrPermissionDenied) {
