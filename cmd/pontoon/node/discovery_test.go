@@ -12,7 +12,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // zone is a resolver with the targets of SRV records, which it returns in random order. Host nI.example has the
@@ -69,6 +72,87 @@ func TestBootstrapFromDNS(t *testing.T) {
 			}
 			clear(z)
 		}
+	})
+}
+
+// TestJoinFromDNS: added members find the cluster through SRV records, past a member that is down. They advertise
+// the name in their record or its address, and restart without DNS.
+func TestJoinFromDNS(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const service = "_etcd-server._tcp.example"
+		ms, z := machines(t, 5), zone{service: {"n1.example.", "n2.example.", "n3.example."}}
+		record := func(i int) string { return fmt.Sprintf("http://n%d.example:2380", i+1) }
+		for i, m := range ms {
+			m.cfg.InitialCluster, m.cfg.DiscoverySRV, m.cfg.discovery.resolver = nil, "example", z
+			m.cfg.AdvertisePeerURLs = mustURL(t, record(i))
+		}
+		ms[4].cfg.AdvertisePeerURLs = mustURL(t, "http://10.0.0.5:2380")
+		introduce := func(ctx context.Context, addr string, r *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+			for i, m := range ms {
+				if addr == record(i) && m.n != nil {
+					return m.n.Introduce(ctx, r)
+				}
+			}
+			return nil, status.Error(codes.Unavailable, "connection refused")
+		}
+		startAll(ms[:3])
+		ms[0].stop()
+		time.Sleep(5 * time.Second)
+
+		for i := 3; i < len(ms); i++ {
+			m := ms[i]
+			m.cfg.InitialClusterState, m.cfg.Introduce = ClusterExisting, introduce
+			rejected := func(want string) {
+				t.Helper()
+				if _, err := New(*m.cfg); err == nil || !strings.Contains(err.Error(), want) {
+					t.Fatalf("%s: %v, want %q", m.cfg.Name, err, want)
+				}
+			}
+			rejected("0 of the SRV records")
+			others, own := z[service], fmt.Sprintf("n%d.example.", i+1)
+			z[service] = []string{own}
+			rejected("name only this node")
+			z[service] = append(others, own)
+			rejected("add it first with etcdctl member add")
+
+			added, err := ms[1].n.Cluster().MemberAdd(t.Context(), &pb.MemberAddRequest{PeerURLs: []string{record(i)}})
+			if err != nil {
+				t.Fatal(err)
+			}
+			m.start()
+			m.ready(time.Minute)
+			if uint64(m.n.ID()) != added.Member.ID {
+				t.Errorf("%s joined as %v, want %x", m.cfg.Name, m.n.ID(), added.Member.ID)
+			}
+		}
+
+		clear(z)
+		for _, m := range ms[3:] {
+			m.stop()
+			m.start()
+			m.ready(time.Minute)
+		}
+		list, err := ms[4].n.Cluster().MemberList(t.Context(), &pb.MemberListRequest{Linearizable: true})
+		var got, want []string
+		for _, m := range list.GetMembers() {
+			got = append(got, fmt.Sprint(m.Name, m.PeerURLs))
+		}
+		for i, m := range ms {
+			want = append(want, fmt.Sprint(m.cfg.Name, []string{record(i)}))
+		}
+		if slices.Sort(got); !slices.Equal(got, want) {
+			t.Errorf("members %q, %v; want %q", got, err, want)
+		}
+	})
+}
+
+// TestJoinWithoutPeers: --initial-cluster-state=existing with the default --initial-cluster fails at once.
+func TestJoinWithoutPeers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := machines(t, 1)[0].cfg
+		c.InitialClusterState = ClusterExisting
+		_, err := New(*c)
+		wantError(t, err, "lists no other member")
 	})
 }
 

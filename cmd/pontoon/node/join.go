@@ -65,13 +65,16 @@ func (bs bootstrapper) introduce() (identity, error) {
 		ctx, cancel = context.WithTimeout(ctx, joinTimeout)
 		defer cancel()
 	}
-	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: urlStrings(c.AdvertisePeerURLs), Add: len(c.Join) > 0}
+	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: c.memberURLs(), Add: len(c.Join) > 0}
 	req.Declared = slices.ContainsFunc(c.InitialCluster, func(m Member) bool { return m.Name == c.Name })
 	addrs := slices.Clone(c.Join)
 	for _, m := range c.InitialCluster {
 		if m.Name != c.listedName() {
 			addrs = append(addrs, m.PeerURLs...)
 		}
+	}
+	if len(addrs) == 0 {
+		return identity{}, c.nobodyToJoin()
 	}
 	ask := c.asker()
 	// A rejected handshake often shows only as a broken pipe, so the last TLS error is kept apart.

@@ -250,7 +250,7 @@ func wasAddedAgain(n *Node, id *identity) bool {
 	if c.discover() != nil {
 		return false // a member with data starts whatever DNS says
 	}
-	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: urlStrings(c.AdvertisePeerURLs)}
+	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: c.memberURLs()}
 	for _, m := range c.InitialCluster {
 		if m.Name == c.listedName() || len(m.PeerURLs) == 0 {
 			continue
