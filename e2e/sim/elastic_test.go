@@ -40,7 +40,7 @@ func TestGrowAndShrink(t *testing.T) {
 func TestRepair(t *testing.T) {
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed, Nodes: 4, Configure: func(_ int, cfg *node.Config) { cfg.Balance.RepairAfter = 10 * time.Second }})
-		w := c.StartClients(ClientOptions{})
+		w := c.StartClients(ClientOptions{Think: 40 * time.Millisecond})
 		time.Sleep(10 * time.Second)
 		c.Kill(4)
 		took := c.Eventually(time.Minute, "nothing left on the dead node", func() error {

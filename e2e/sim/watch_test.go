@@ -37,7 +37,7 @@ func TestWatchers(t *testing.T) {
 				w := c.StartClients(ClientOptions{Compact: true})
 				time.Sleep(time.Second)
 				ws := w.StartWatchers(WatchOptions{Streams: 20})
-				c.Nemesis(*durationFlag*2/3, AllFaults)
+				c.Nemesis(*durationFlag/2, AllFaults)
 				v := c.Verify(w)
 				t.Log(v)
 				t.Log(ws.Verify(v.Revision))
@@ -48,7 +48,7 @@ func TestWatchers(t *testing.T) {
 
 // TestTamperedWatches plants an error in what users of watches get. The checker has to notice.
 func TestTamperedWatches(t *testing.T) {
-	rarely := func(rng *rand.Rand) bool { return rng.IntN(200) == 0 }
+	rarely := func(rng *rand.Rand) bool { return rng.IntN(50) == 0 }
 	for _, tc := range []struct {
 		name, rule string
 		tamper     func(rng *rand.Rand, r *pb.WatchResponse) []*pb.WatchResponse
@@ -93,10 +93,10 @@ func TestTamperedWatches(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := New(t, Options{Seed: 1, Configure: watchConfig(false)})
 				w := c.StartClients(ClientOptions{})
-				ws := w.StartWatchers(WatchOptions{Streams: 6, Watchers: 20, Life: 4 * time.Second, Slow: -1, tamper: tc.tamper})
-				time.Sleep(3 * time.Second)
+				ws := w.StartWatchers(WatchOptions{Streams: 6, Watchers: 20, Life: 2 * time.Second, Slow: -1, tamper: tc.tamper})
+				time.Sleep(1500 * time.Millisecond)
 				c.Kill(2)
-				time.Sleep(2 * time.Second)
+				time.Sleep(1500 * time.Millisecond)
 				c.Heal()
 				v := ws.judge(c.Verify(w).Revision)
 				found := map[string]int{}

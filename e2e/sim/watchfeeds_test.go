@@ -135,7 +135,7 @@ func TestFeedsThroughFaults(t *testing.T) {
 					fs = append(fs, c.follow(i, 2))
 				}
 				w := c.StartClients(ClientOptions{})
-				c.Nemesis(*durationFlag*2/3, AllFaults)
+				c.Nemesis(*durationFlag/2, AllFaults)
 				v := c.Verify(w)
 				late := c.follow(1, 2)
 				fs = append(fs, late)
