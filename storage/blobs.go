@@ -28,8 +28,11 @@ const (
 	// blobDepthMax is how many overlapping blob files a table may refer to before a compaction copies their
 	// values. Every flush adds one, so with a small limit they are copied as often as without separation.
 	blobDepthMax = 20
-	// blobGarbageShare is the part of all blob files that may be unused.
-	blobGarbageShare = 4
+	// blobGarbagePercent is the part of all blob files that may be unused. If updates are spread evenly, freeing it
+	// copies all live values: one and a half bytes for each byte freed, and three at 25%.
+	blobGarbagePercent = 40
+	// rewriteGapBytes is how much data may lie between two ranges that are rewritten as one.
+	rewriteGapBytes = 16 << 20
 	// reclaimBytes is about how many bytes of values one round of reclaiming copies.
 	reclaimBytes = 256 << 20
 	// reclaimDelay lets a run of compactions finish before their garbage is measured.
@@ -177,7 +180,7 @@ func (e *Engine) limitBlobGarbage(ctx context.Context) {
 		return
 	}
 	garbage, total := blobGarbage(e.db.Metrics())
-	if garbage <= max(total/blobGarbageShare, int64(e.opts.MemTableSize)/4) {
+	if garbage <= max(total*blobGarbagePercent/100, int64(e.opts.MemTableSize)/4) {
 		return
 	}
 	if _, err := e.reclaimBlobs(ctx); err != nil && ctx.Err() == nil {
@@ -212,7 +215,7 @@ func (e *Engine) reclaimBlobs(ctx context.Context) (n int, err error) {
 		}
 		tables, copied = append(tables, files[n].tables...), copied+files[n].values
 	}
-	return n, e.rewrite(ctx, disjoint(tables))
+	return n, e.rewrite(ctx, e.coalesce(disjoint(tables)))
 }
 
 // disjoint sorts ranges and joins those that overlap.
@@ -224,6 +227,25 @@ func disjoint(ranges []pebble.KeyRange) (out []pebble.KeyRange) {
 			out = append(out, r)
 		} else if compare(r.End, out[last].End) > 0 {
 			out[last].End = r.End
+		}
+	}
+	return out
+}
+
+// coalesce joins sorted ranges with little data between them, up to reclaimBytes each. Rewriting a range first
+// flushes the memtable, and the new table drags the neighboring ranges into the compaction. So under load,
+// rewriting neighbors one by one would copy each of them many times.
+func (e *Engine) coalesce(ranges []pebble.KeyRange) (out []pebble.KeyRange) {
+	within := func(start, end []byte, limit uint64) bool {
+		size, err := e.db.EstimateDiskUsage(start, end)
+		return err == nil && size <= limit
+	}
+	for _, r := range ranges {
+		last := len(out) - 1
+		if last >= 0 && within(out[last].End, r.Start, rewriteGapBytes) && within(out[last].Start, r.Start, reclaimBytes) {
+			out[last].End = r.End
+		} else {
+			out = append(out, r)
 		}
 	}
 	return out

@@ -2,10 +2,12 @@ package storage
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"errors"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -115,6 +117,38 @@ func TestBlobGarbageIsFreed(t *testing.T) {
 			t.Errorf("after Compact: %d bytes for 90 values; size %d, %d in use", got, total, inUse)
 		}
 	})
+}
+
+// TestReclaimingCopiesOnce frees garbage that is spread over all tables, while writes arrive on both sides of it.
+func TestReclaimingCopiesOnce(t *testing.T) {
+	e := openTest(t, vfs.NewMem())
+	defer func() { check(t, e.Close()) }()
+	check(t, e.SeparateValues())
+	const keys, size = 2000, 16 << 10
+	writeKeys(t, e, 0, keys, 1, incompressible(size))
+	check(t, e.Compact(t.Context()))
+	for i := 0; i < keys; i += 10 {
+		writeKeys(t, e, i, i+1, 2, nil)
+	}
+	must(e.GC(t.Context(), ids.UserSpace, 0, 3))
+	check(t, e.db.Compact(t.Context(), []byte{classUser, 0}, []byte{classUser + 1, 0}, false))
+	copied := func() uint64 { return e.db.Metrics().Total().BlobBytesCompacted }
+	before := copied()
+	ctx, stop := context.WithCancel(t.Context())
+	var writer sync.WaitGroup
+	writer.Go(func() {
+		for rev := ids.Revision(4); pause(ctx, 5*time.Millisecond); rev++ {
+			for i := 0; i < keys; i += 100 {
+				writeKeys(t, e, i, i+1, rev, []byte("v"))
+			}
+		}
+	})
+	check(t, e.reclaimAllBlobs(ctx))
+	stop()
+	writer.Wait()
+	if got := copied() - before; got < keys*size/2 || got > keys*size*3/2 {
+		t.Errorf("copied %d MiB to rewrite %d MiB\n%s", got>>20, keys*size>>20, e.Levels())
+	}
 }
 
 // TestBlobsAgainstModel mixes writes with everything that moves or drops separated values.
