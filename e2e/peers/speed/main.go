@@ -16,12 +16,14 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/e2e/peers/official"
+	"github.com/pontoon-kv/pontoon/e2e/proc"
 )
 
 // options are the flags.
@@ -92,10 +94,21 @@ var scratch atomic.Pointer[string]
 func abort(err error) {
 	if dir := scratch.Swap(nil); dir != nil {
 		fmt.Fprintln(os.Stderr, "speed:", err)
-		_ = os.RemoveAll(*dir)
+		printLogs(*dir)
+		for try := 0; try < 10 && os.RemoveAll(*dir) != nil; try++ { // the nodes still create files
+			time.Sleep(100 * time.Millisecond)
+		}
 		os.Exit(1)
 	}
 	select {} // another goroutine is aborting
+}
+
+// printLogs prints the end of each node's log.
+func printLogs(dir string) {
+	logs, _ := filepath.Glob(filepath.Join(dir, "*.data", "*.log"))
+	for _, log := range logs {
+		fmt.Fprintf(os.Stderr, "%s:\n%s\n", log, (&proc.Node{Log: log}).LogTail(20))
+	}
 }
 
 func main() {
