@@ -35,7 +35,7 @@ func capacity(o *options) ([]*figure, error) {
 	defer c.Stop()
 	b := &bench{cluster: c, o: o, store: "pontoon", ctx: context.Background()}
 	seconds := func(name string, f func()) { b.report(name, "s", timed(f)/1000, 0) }
-	b.command("balance", "settings", "freeMin=0.001") // the nodes share one disk, which the run may fill
+	b.command("balance", "settings", "freeMin=0.001", "--yes") // the nodes share one disk, which the run may fill
 	seconds("fill", func() {
 		b.fill(o.size, func(i int) clientv3.Op {
 			if i%(o.size/20) == 0 {
