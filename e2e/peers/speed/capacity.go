@@ -18,16 +18,23 @@ import (
 const (
 	capacityNodes     = 6
 	capacityMemoryMiB = 2048 // the most that a node may take
-	capacityPrefixes  = 64   // keys are appended to this many prefixes at once
+	capacityRanges    = 60   // at the start
 )
 
-func capacityKey(i int) string {
-	return fmt.Sprintf("c/%02d/%010d", i/fillBatch%capacityPrefixes, i)
+// capacityKey rises with i. As in any bulk load, key order saves most of the engine's compactions.
+func capacityKey(i int) string { return fmt.Sprintf("c/%013d", i) }
+
+func capacitySplits(keys int) string {
+	var splits []string
+	for i := 1; i < capacityRanges; i++ {
+		splits = append(splits, capacityKey(i*keys/capacityRanges))
+	}
+	return strings.Join(splits, ",")
 }
 
 // capacity fills six nodes with -size keys at three replicas, and reports what operating such a store costs.
 func capacity(o *options) ([]*figure, error) {
-	c, err := o.start("capacity", "pontoon", capacityNodes,
+	c, err := o.start("capacity", "pontoon", capacityNodes, "--initial-splits", capacitySplits(o.size),
 		"--replicas", "3", "--quota-backend-bytes=1099511627776", "--memory-limit=1536MiB")
 	if err != nil {
 		return nil, err
