@@ -172,3 +172,25 @@ func TestRoomAfterDeletion(t *testing.T) {
 		})
 	})
 }
+
+// TestQuotaOvershoot writes the whole quota every second. The node must notice promptly that it is full.
+func TestQuotaOvershoot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const limit = 8 << 20
+		c := New(t, Options{Seed: 1, Nodes: 1, Configure: func(_ int, cfg *node.Config) { cfg.QuotaBytes = limit }})
+		random, value := rand.NewChaCha8([32]byte{}), make([]byte, limit/100)
+		for i := range 200 {
+			_, _ = random.Read(value)
+			_, err := c.Node(1).KV().Put(t.Context(), &pb.PutRequest{Key: fmt.Append(nil, "k", i), Value: slices.Clone(value)})
+			if errors.Is(err, rpctypes.ErrGRPCNoSpace) {
+				if i < 80 || i > 106 {
+					t.Errorf("writes were rejected at %d%% of the quota", i)
+				}
+				return
+			}
+			c.must(err)
+			time.Sleep(10 * time.Millisecond)
+		}
+		t.Error("the node accepted twice its quota")
+	})
+}

@@ -23,8 +23,9 @@ const (
 // reporter makes the reports of a node: the size and load of each range that it leads. Idle ranges appear
 // only in whole reports, so they cost nothing otherwise.
 type reporter struct {
-	a    *Agent
-	seen map[ids.RangeID]*observed
+	a       *Agent
+	seen    map[ids.RangeID]*observed
+	filling bool // the last report came early because of heavy writes
 	// Above this size and this load, the placement leader wants to know where a range can be split.
 	splitBytes uint64
 	splitLoad  float64
@@ -63,7 +64,7 @@ func newReporter(a *Agent) *reporter {
 func (a *Agent) runReports(ctx context.Context) {
 	r := newReporter(a)
 	soon := false // the placement leader lacks the other ranges
-	for round := 0; soon || a.awaitReport(ctx); round++ {
+	for round := 0; soon || r.awaitReport(ctx); round++ {
 		m := r.report(round%wholeEvery == 0)
 		soon = false
 		attempt, cancel := context.WithTimeout(ctx, 2*reportEvery)

@@ -98,8 +98,9 @@ func (a *Agent) CheckSpace() {
 // awaitReport waits until the next report is due. The report comes early if so much was written since the
 // last one that the node may have become full or has space again. It comes at once if there is a new
 // placement leader, which plans nothing before it has reports. If the node stops, awaitReport returns false.
-func (a *Agent) awaitReport(ctx context.Context) bool {
+func (r *reporter) awaitReport(ctx context.Context) bool {
 	const looks = 10
+	a := r.a
 	enough := uint64(math.MaxUint64)
 	if a.cfg.QuotaBytes > 0 {
 		enough = uint64(a.cfg.QuotaBytes) / 32
@@ -108,16 +109,22 @@ func (a *Agent) awaitReport(ctx context.Context) bool {
 		enough = min(enough, capacity/100)
 	}
 	written, leader, full := a.engine.Written(), a.placement.SequencerNode(), a.alarms.full()
+	// While the node fills up quickly it checks more often, because the delay is what lets it overshoot its limit.
+	for i := 0; r.filling && i < looks && clock.Sleep(ctx, reportEvery/looks/looks); i++ {
+		if a.engine.Written()-written > enough {
+			return true
+		}
+	}
 	for range looks {
 		if !clock.Rest(ctx, reportEvery/looks) {
 			return false
 		}
+		r.filling = a.engine.Written()-written > enough
 		if a.seeding.Load() > 0 {
 			a.seeding.Add(-1)
 			return true
 		}
-		if a.engine.Written()-written > enough || a.placement.SequencerNode() != leader ||
-			a.alarms.full() != full {
+		if r.filling || a.placement.SequencerNode() != leader || a.alarms.full() != full {
 			return true
 		}
 	}
