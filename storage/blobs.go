@@ -37,6 +37,9 @@ const (
 	reclaimBytes = 256 << 20
 	// reclaimDelay lets a run of compactions finish before their garbage is measured.
 	reclaimDelay = time.Second
+	// reclaimTimeout limits a round in the background. Pebble runs it only when no other compaction is due, and
+	// meanwhile those copy their values too. Under heavy writes they could fall behind, and starve it forever.
+	reclaimTimeout = time.Minute
 )
 
 // SeparateValues makes the engine store large values in blob files from now on, also after a restart.
@@ -183,6 +186,8 @@ func (e *Engine) limitBlobGarbage(ctx context.Context) {
 	if garbage <= max(total*blobGarbagePercent/100, int64(e.opts.MemTableSize)/4) {
 		return
 	}
+	ctx, cancel := context.WithTimeout(ctx, reclaimTimeout)
+	defer cancel()
 	if _, err := e.reclaimBlobs(ctx); err != nil && ctx.Err() == nil {
 		e.rare.Warn("failed to free the unused space in blob files; retrying after the next compaction", zap.Error(err))
 	}

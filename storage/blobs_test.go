@@ -137,8 +137,9 @@ func TestReclaimingCopiesOnce(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	var writer sync.WaitGroup
 	writer.Go(func() {
-		for rev := ids.Revision(4); pause(ctx, 5*time.Millisecond); rev++ {
-			for i := 0; i < keys; i += 100 {
+		// Less than a memtable in all, so that only the rewrite causes compactions, however slow the machine is.
+		for rev := ids.Revision(4); rev < 100 && pause(ctx, 10*time.Millisecond); rev++ {
+			for i := 0; i < keys; i += 200 {
 				writeKeys(t, e, i, i+1, rev, []byte("v"))
 			}
 		}
