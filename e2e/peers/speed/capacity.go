@@ -24,17 +24,10 @@ const (
 // capacityKey rises with i. As in any bulk load, key order saves most of the engine's compactions.
 func capacityKey(i int) string { return fmt.Sprintf("c/%013d", i) }
 
-func capacitySplits(keys int) string {
-	var splits []string
-	for i := 1; i < capacityRanges; i++ {
-		splits = append(splits, capacityKey(i*keys/capacityRanges))
-	}
-	return strings.Join(splits, ",")
-}
-
 // capacity fills six nodes with -size keys at three replicas, and reports what operating such a store costs.
 func capacity(o *options) ([]*figure, error) {
-	c, err := o.start("capacity", "pontoon", capacityNodes, "--initial-splits", capacitySplits(o.size),
+	c, err := o.start("capacity", "pontoon", capacityNodes,
+		"--initial-splits", evenSplits(o.size, capacityRanges, capacityKey),
 		"--replicas", "3", "--quota-backend-bytes=1099511627776", "--memory-limit=1536MiB")
 	if err != nil {
 		return nil, err

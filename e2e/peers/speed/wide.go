@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"math/rand/v2"
-	"strings"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -15,11 +14,7 @@ const wideKeys, wideSlots = 20_000, 10_000
 func wideKey(i int) string { return fmt.Sprintf("w/%04d/%d", i%wideSlots, i/wideSlots) }
 
 func wideSplits(ranges int) string {
-	var keys []string
-	for i := 1; i < ranges; i++ {
-		keys = append(keys, fmt.Sprintf("w/%04d", i*wideSlots/ranges))
-	}
-	return strings.Join(keys, ",")
+	return evenSplits(wideSlots, ranges, func(slot int) string { return fmt.Sprintf("w/%04d", slot) })
 }
 
 func (b *bench) fillWide() {

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +20,15 @@ import (
 type workload struct {
 	splits string // Pontoon's --initial-splits
 	run    func(*bench)
+}
+
+// evenSplits returns the --initial-splits that divide the ascending keys 0 to n-1 into equal ranges.
+func evenSplits(n, ranges int, key func(i int) string) string {
+	var keys []string
+	for i := 1; i < ranges; i++ {
+		keys = append(keys, key(i*n/ranges))
+	}
+	return strings.Join(keys, ",")
 }
 
 // side is one of the two things that a workload compares.
