@@ -15,7 +15,7 @@ const (
 
 // methodsMax limits the methods of types that tend to collect unrelated work.
 var methodsMax = map[string]int{
-	"cmd/pontoon/node.Node": 85, "rangegroup.Replica": 74, "rangegroup/pipeline.Pipeline": 154, "router.Router": 60,
+	"cmd/pontoon/node.Node": 85, "rangegroup.Replica": 74, "rangegroup/pipeline.Pipeline": 134, "router.Router": 60,
 }
 
 func TestPackageSizes(t *testing.T) {

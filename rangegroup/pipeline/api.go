@@ -12,17 +12,20 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// newPipeline returns the pipeline of a leader that has just been elected. last is the end of its log.
+// New returns the pipeline of a leader that has just been elected. last is the end of its log.
 func New(d *Deps, o Owner, id ids.RangeID, term, last uint64) *Pipeline {
 	// The first entry of the term leaves for the followers after this. Its commit proves leadership for every
 	// epoch that is known now.
-	return &Pipeline{
-		deps: d, owner: o, id: id, term: term, last: last, proven: d.Sequencer.Known(), window: d.newWindow(o),
-	}
+	return newPipeline(d, o, id, term, last, d.Sequencer.Known())
 }
 
-func (d *Deps) newWindow(o Owner) pace.Window {
-	return pace.Window{Meter: d.Pace, Wake: func() { o.Turn(0) }}
+func newPipeline(d *Deps, o Owner, id ids.RangeID, term, last, proven uint64) *Pipeline {
+	pl := &Pipeline{
+		deps: d, owner: o, id: id, term: term, last: last, proven: proven,
+		window: pace.Window{Meter: d.Pace, Wake: func() { o.Turn(0) }},
+	}
+	pl.unproven.pl, pl.parked.pl = pl, pl
+	return pl
 }
 
 // Load reads what the range keeps of transactions and leases. The replica calls it when an entry of the
@@ -46,11 +49,8 @@ func (pl *Pipeline) Ready() bool { return pl.ready }
 // Renew returns the pipeline that follows in the same term, after keys came or went. This one must be
 // stopped.
 func (pl *Pipeline) Renew() (*Pipeline, error) {
-	next := &Pipeline{
-		deps: pl.deps, owner: pl.owner, id: pl.id, term: pl.term, last: pl.last, proven: pl.proven,
-		registered: pl.registered, lastRev: pl.lastRev, lastResolved: pl.lastResolved,
-		window: pl.deps.newWindow(pl.owner),
-	}
+	next := newPipeline(pl.deps, pl.owner, pl.id, pl.term, pl.last, pl.proven)
+	next.registered, next.lastRev, next.lastResolved = pl.registered, pl.lastRev, pl.lastResolved
 	if !pl.ready {
 		return next, nil // entries of earlier leaders are still to be applied
 	}
@@ -131,7 +131,7 @@ func (pl *Pipeline) Drained() bool {
 // Idle reports whether nothing is queued or under way, so that the group may sleep.
 func (pl *Pipeline) Idle() bool {
 	return pl.empty() && len(pl.confirms) == 0 && pl.unproven.empty() && pl.proving == "" && len(pl.settlers) == 0 &&
-		(pl.txns.quiet() || pl.txns.dormant(pl.deps.Now())) && pl.leases.quiet() && (pl.registered || pl.records.empty())
+		(pl.txns.quiet() || pl.txns.dormant(pl.deps.Now())) && pl.parked.quiet() && (pl.registered || pl.records.empty())
 }
 
 // InDoubt is an appended batch whose leader's term ended before the batch was committed here. The log decides
@@ -149,11 +149,7 @@ type InDoubt struct {
 func (b *InDoubt) Answer() { b.pl.answer(b.batch) }
 
 // Fail fails the batch's requests.
-func (b *InDoubt) Fail(err error) {
-	for i := range b.batch.items {
-		b.pl.finish(b.batch.items[i].p, nil, err)
-	}
-}
+func (b *InDoubt) Fail(err error) { b.pl.reject(b.batch, err) }
 
 // Stop ends the pipeline. It returns the batches that are in doubt. All other requests fail with why.
 func (pl *Pipeline) Stop(why error) (inDoubt []*InDoubt) {
@@ -165,9 +161,7 @@ func (pl *Pipeline) Stop(why error) (inDoubt []*InDoubt) {
 			inDoubt = append(inDoubt, &InDoubt{Term: pl.term, Index: s.index, Since: pl.deps.Now(), pl: pl, batch: s})
 			continue
 		}
-		for i := range s.items {
-			pl.finish(s.items[i].p, nil, why)
-		}
+		pl.reject(s, why)
 	}
 	for _, p := range pl.queue {
 		pl.finish(p, nil, why)
@@ -180,12 +174,12 @@ func (pl *Pipeline) Stop(why error) (inDoubt []*InDoubt) {
 			pl.abandonWaiting(h, why)
 		}
 	}
-	pl.abandonParked(pl.leases, why)
+	pl.parked.abandon(why)
 	for _, s := range pl.settlers {
 		s.gone = true
 		pl.finish(s.p, nil, why)
 	}
-	pl.abandonUnproven(why)
+	pl.unproven.abandon(why)
 	for _, c := range pl.confirms {
 		c.Done(Claim{}, why)
 	}
@@ -196,6 +190,13 @@ func (pl *Pipeline) Stop(why error) (inDoubt []*InDoubt) {
 func (pl *Pipeline) finish(p *Proposal, resp proto.Message, err error) {
 	if p.question == nil {
 		pl.owner.Finish(p, resp, err)
+	}
+}
+
+// reject fails all requests of a batch.
+func (pl *Pipeline) reject(s *batch, why error) {
+	for i := range s.items {
+		pl.finish(s.items[i].p, nil, why)
 	}
 }
 

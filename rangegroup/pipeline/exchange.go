@@ -19,7 +19,7 @@ func (pl *Pipeline) Advance() {
 		return
 	}
 	pl.watch()
-	pl.watchLeases()
+	pl.parked.watch()
 	pl.watchExpiry()
 	if !pl.retryAt.After(pl.deps.Now()) && pl.proving == "" {
 		if g := pl.owner.Gate(); g == GatePaused || g == GateClosed {
@@ -103,7 +103,7 @@ func (pl *Pipeline) ask(want int, auth uint64, mode sequencer.ProofMode, back fu
 	})
 }
 
-// take uses a sequencer's answer. It is proven, unless usableUnproven has accepted it.
+// take uses a sequencer's answer. It is proven, unless unproven.usable has accepted it.
 func (pl *Pipeline) take(j *Exchanged) {
 	if j.answer.Err != nil {
 		pl.refused(j)
@@ -126,7 +126,7 @@ func (pl *Pipeline) take(j *Exchanged) {
 			c.Locked = t.locked(c.Revision)
 		}
 		pl.owner.NoteClaim(c.AtSafe())
-		pl.handOut(c, j.waiters, j.answer.Proof)
+		pl.unproven.handOut(c, j.waiters, j.answer.Proof)
 	case j.fresh == pl: // otherwise the exchange began before the range changed
 		pl.freshAsk = false
 		if pl.undecided {

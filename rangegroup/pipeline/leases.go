@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -34,23 +33,11 @@ import (
 // together with the keys that it deletes. The entry that deletes the keys removes the registrations as well.
 // The lock is held in the range with the keys. Its key is the system key of L's record, which no request of
 // that range can touch.
-const (
-	// leaseAsksMax bounds the questions of one range that are under way. Others wait.
-	leaseAsksMax = 1024
-	// leaseSpansMax is how many registrations of a lease a range has. After that it makes one for all keys.
-	leaseSpansMax   = 8
-	leaseLookRepeat = 250 * time.Millisecond // how often requests that have waited too long are looked for
-)
 
 // leaseTable is what the leader of a range with user keys knows of leases, including the effects of
 // everything in the pipeline. A nil table is empty.
 type leaseTable struct {
 	leases map[int64]*leased
-	// asking are the questions whose registration is not evaluated yet, one for each lease.
-	asking map[int64]*question
-	later  []*question // not asked yet, because too many are under way
-	asked  int         // questions under way
-	look   time.Time   // when a timer will ask for a turn, for watchLeases
 }
 
 // leased is a lease as the range knows it. It may mix several incarnations. Of all but the newest, there are
@@ -74,36 +61,6 @@ func (g *registration) suffix() []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(g.id)), g.incarnation)
 }
 
-// question asks the range that holds a lease's record for a registration.
-type question struct {
-	id   int64
-	span ids.Span
-	// waiting are the requests that came before the question was asked, late those that came after. The
-	// answer that there is no such lease does not count for the latter: the lease may have been granted
-	// before they came.
-	waiting, askedAfter []*Proposal
-	underWay            bool
-	deferred            bool      // not asked yet, because too many are under way
-	again               time.Time // not under way: when to ask
-	attaching           bool      // answered: the registration is in the queue
-	void                bool      // a revocation has passed the pipeline since it was asked
-}
-
-// leaseWait is what a request has learnt by waiting for leases.
-type leaseWait struct {
-	left   int     // questions that it waits for
-	absent []int64 // leases that do not exist, by an answer to a question asked after it came
-	failed bool
-}
-
-// absentLeases returns the leases of which the request was told that they do not exist.
-func (p *Proposal) absentLeases() []int64 {
-	if p.leases == nil {
-		return nil
-	}
-	return p.leases.absent
-}
-
 // leaseLock is the lock of a lease in a range.
 func leaseLock(id int64, exclusive bool) lock {
 	key := ids.LeaseKey(id)
@@ -114,7 +71,7 @@ func leaseLock(id int64, exclusive bool) lock {
 func (a *lock) isLeaseLock() bool { return a.span.Start[0] == ids.SpaceSystem }
 
 func newLeaseTable() *leaseTable {
-	return &leaseTable{leases: make(map[int64]*leased), asking: make(map[int64]*question)}
+	return &leaseTable{leases: make(map[int64]*leased)}
 }
 
 // leaseTable returns the leader's table. The first call creates it.
@@ -124,9 +81,6 @@ func (pl *Pipeline) leaseTable() *leaseTable {
 	}
 	return pl.leases
 }
-
-// quiet reports whether no request waits for an answer.
-func (t *leaseTable) quiet() bool { return t == nil || len(t.asking) == 0 }
 
 func (t *leaseTable) of(id int64) *leased {
 	le := t.leases[id]

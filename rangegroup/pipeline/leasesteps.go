@@ -59,7 +59,7 @@ func (pl *Pipeline) evaluateLeasePart(
 		part.locks = append(part.locks, lockToProto(leaseLock(id, false)))
 	}
 	if len(missing) > 0 {
-		pl.park(p, missing, all)
+		pl.parked.add(p, missing, all)
 	}
 	return part, len(missing) == 0, nil
 }
@@ -87,7 +87,7 @@ func lockToProto(l lock) *pontoonpb.TxnLock {
 func (pl *Pipeline) revocation(
 	env *eval.Env, name *pontoonpb.LeaseName, span ids.Span,
 ) (part leasePart, err error) {
-	pl.leases.revokePasses(name.Id)
+	pl.parked.revokePasses(name.Id)
 	keys, err := pl.attached(env.State.(*pipelineState).view, name, span)
 	if err != nil {
 		return part, err
@@ -245,9 +245,7 @@ func (pl *Pipeline) undoLease(s *step) {
 	if g := s.attaches; g != nil {
 		pl.leases.remove(g)
 		// The registration is in the queue again, and a revocation may come before it.
-		if t := pl.leaseTable(); t.asking[g.id] == nil {
-			t.asking[g.id] = s.question
-		} else {
+		if !pl.parked.track(s.question) {
 			s.question.void = true
 		}
 	}

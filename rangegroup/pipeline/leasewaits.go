@@ -13,6 +13,69 @@ import (
 // Requests that name a lease without a registration wait outside the pipeline, until it is known whether the
 // lease exists.
 
+const (
+	// leaseAsksMax bounds the questions of one range that are under way. Others wait.
+	leaseAsksMax = 1024
+	// leaseSpansMax is how many registrations of a lease a range has. After that it makes one for all keys.
+	leaseSpansMax   = 8
+	leaseLookRepeat = 250 * time.Millisecond // how often requests that have waited too long are looked for
+)
+
+// leaseWaits holds those requests, and asks the ranges with the leases' records on their behalf.
+type leaseWaits struct {
+	pl *Pipeline
+	// asking are the questions whose registration is not evaluated yet, one for each lease.
+	asking map[int64]*question
+	later  []*question // not asked yet, because too many are in flight
+	asked  int         // questions in flight
+	look   time.Time   // when a timer will ask for a turn, for watch
+}
+
+// quiet reports whether no request is waiting.
+func (w *leaseWaits) quiet() bool { return len(w.asking) == 0 }
+
+// track makes q the question of its lease. It returns false if the lease already has one.
+func (w *leaseWaits) track(q *question) bool {
+	if w.asking[q.id] != nil {
+		return false
+	}
+	if w.asking == nil { // most ranges never see a lease
+		w.asking = make(map[int64]*question)
+	}
+	w.asking[q.id] = q
+	return true
+}
+
+// question asks the range that holds a lease's record for a registration.
+type question struct {
+	id   int64
+	span ids.Span
+	// waiting are the requests that came before the question was asked, late those that came after. The
+	// answer that there is no such lease does not count for the latter: the lease may have been granted
+	// before they came.
+	waiting, askedAfter []*Proposal
+	underWay            bool
+	deferred            bool      // not asked yet, because too many are under way
+	again               time.Time // not under way: when to ask
+	attaching           bool      // answered: the registration is in the queue
+	void                bool      // a revocation has passed the pipeline since it was asked
+}
+
+// leaseWait is what a request has learnt by waiting for leases.
+type leaseWait struct {
+	left   int     // questions that it waits for
+	absent []int64 // leases that do not exist, by an answer to a question asked after it came
+	failed bool
+}
+
+// absentLeases returns the leases of which the request was told that they do not exist.
+func (p *Proposal) absentLeases() []int64 {
+	if p.leases == nil {
+		return nil
+	}
+	return p.leases.absent
+}
+
 // leaseNames collects the leases that the evaluation of a request relies on. It is used for one request after
 // another.
 type leaseNames struct {
@@ -49,30 +112,29 @@ func (pl *Pipeline) evaluatePlain(env *eval.Env, names *leaseNames, it *item) (a
 		}
 	}
 	if len(missing) > 0 {
-		pl.park(it.p, missing, keys)
+		pl.parked.add(it.p, missing, keys)
 	}
 	return len(missing) == 0
 }
 
-// park makes a request wait outside the pipeline, until it is known of each missing lease whether it exists.
+// add makes a request wait outside the pipeline, until it is known of each missing lease whether it exists.
 // keys has all keys that the request attaches to them; it is the zero span if there are none.
-func (pl *Pipeline) park(p *Proposal, missing []int64, keys ids.Span) {
-	pl.deps.Metrics.leaseWaits.Inc()
-	if p.waiter != nil && pl.txns != nil {
-		pl.txns.locks.freed = true // younger waiters may have waited for it
+func (w *leaseWaits) add(p *Proposal, missing []int64, keys ids.Span) {
+	w.pl.deps.Metrics.leaseWaits.Inc()
+	if p.waiter != nil && w.pl.txns != nil {
+		w.pl.txns.locks.freed = true // younger waiters may have waited for it
 	}
 	if p.leases == nil {
 		p.leases = &leaseWait{}
 	}
-	t := pl.leaseTable()
 	for _, id := range missing {
-		q := t.asking[id]
+		q := w.asking[id]
 		switch {
 		case q == nil:
-			q = &question{id: id, span: pl.toRegister(id, keys), waiting: []*Proposal{p}}
-			t.asking[id] = q
+			q = &question{id: id, span: w.toRegister(id, keys), waiting: []*Proposal{p}}
+			w.track(q)
 			p.leases.left++
-			pl.askLease(q)
+			w.ask(q)
 		case q.attaching:
 			continue // the registration is in the queue
 		case q.underWay:
@@ -84,136 +146,133 @@ func (pl *Pipeline) park(p *Proposal, missing []int64, keys ids.Span) {
 		}
 	}
 	if p.leases.left == 0 {
-		pl.queue = append(pl.queue, p)
+		w.pl.queue = append(w.pl.queue, p)
 	}
 }
 
 // toRegister returns the span of a new registration.
-func (pl *Pipeline) toRegister(id int64, keys ids.Span) ids.Span {
-	all := pl.owner.Descriptor().Span
-	if le := pl.leases.leases[id]; keys.Start == nil || le != nil && len(le.regs) >= leaseSpansMax {
+func (w *leaseWaits) toRegister(id int64, keys ids.Span) ids.Span {
+	all := w.pl.owner.Descriptor().Span
+	if le := w.pl.leaseTable().leases[id]; keys.Start == nil || le != nil && len(le.regs) >= leaseSpansMax {
 		return all
 	}
-	return pl.deps.Leases.Cover(keys).Intersect(all)
+	return w.pl.deps.Leases.Cover(keys).Intersect(all)
 }
 
-// askLease asks the range that holds the lease's record for a registration.
-func (pl *Pipeline) askLease(q *question) {
-	t := pl.leases
-	if t.asked >= leaseAsksMax {
-		t.later, q.deferred = append(t.later, q), true
+// ask asks the range that holds the lease's record for a registration.
+func (w *leaseWaits) ask(q *question) {
+	if w.asked >= leaseAsksMax {
+		w.later, q.deferred = append(w.later, q), true
 		return
 	}
-	t.asked++
+	w.asked++
 	q.underWay, q.deferred, q.void = true, false, false
 	q.waiting, q.askedAfter = append(q.waiting, q.askedAfter...), nil
-	pl.deps.Leases.Register(q.id, q.span, func(state pontoonpb.LeaseState, incarnation uint64, err error) {
-		pl.post(func() { pl.leaseAnswered(q, state, incarnation, err) })
+	w.pl.deps.Leases.Register(q.id, q.span, func(state pontoonpb.LeaseState, incarnation uint64, err error) {
+		w.pl.post(func() { w.answered(q, state, incarnation, err) })
 	})
 }
 
-// leaseAnswered handles the answer to a question.
-func (pl *Pipeline) leaseAnswered(q *question, state pontoonpb.LeaseState, incarnation uint64, err error) {
-	t := pl.leases
-	t.asked--
+// answered handles the answer to a question.
+func (w *leaseWaits) answered(q *question, state pontoonpb.LeaseState, incarnation uint64, err error) {
+	w.asked--
 	q.underWay = false
 	switch {
 	case err != nil:
-		pl.askLater(q, 2*pl.deps.RetryPause)
+		w.askLater(q, 2*w.pl.deps.RetryPause)
 	case state == pontoonpb.LeaseState_LEASE_REVOKING:
 		// A transaction may hold the lease's lock in another range, where the revocation waits for it. So no
 		// Prepare may wait here.
-		pl.failParked(q, (*Proposal).prepares, func(p *Proposal) { pl.refusePrepare(p, "its lease is being revoked") })
-		pl.askLater(q, pl.deps.RetryPause/2)
+		w.fail(q, (*Proposal).prepares, func(p *Proposal) { w.pl.refusePrepare(p, "its lease is being revoked") })
+		w.askLater(q, w.pl.deps.RetryPause/2)
 	case state == pontoonpb.LeaseState_LEASE_UNKNOWN:
 		waited, late := q.waiting, q.askedAfter
 		q.waiting, q.askedAfter = nil, nil
 		for _, p := range waited {
 			p.leases.absent = append(p.leases.absent, q.id)
-			pl.unpark(p)
+			w.release(p)
 		}
 		if q.waiting = late; len(late) > 0 {
-			pl.askLease(q)
+			w.ask(q)
 		} else {
-			delete(t.asking, q.id)
+			delete(w.asking, q.id)
 		}
 	case q.void:
-		pl.askLease(q)
+		w.ask(q)
 	default:
-		pl.queueAttach(q, incarnation)
+		w.queueAttach(q, incarnation)
 	}
-	for t.asked < leaseAsksMax && len(t.later) > 0 {
-		next := t.later[0]
-		t.later = t.later[1:]
+	for w.asked < leaseAsksMax && len(w.later) > 0 {
+		next := w.later[0]
+		w.later = w.later[1:]
 		if next.deferred = false; len(next.waiting)+len(next.askedAfter) == 0 {
-			delete(t.asking, next.id) // no request waits any more
+			delete(w.asking, next.id) // no request waits any more
 			continue
 		}
-		pl.askLease(next)
+		w.ask(next)
 	}
 }
 
 // queueAttach puts a registration into the queue, and behind it the requests that wait for it.
-func (pl *Pipeline) queueAttach(q *question, incarnation uint64) {
+func (w *leaseWaits) queueAttach(q *question, incarnation uint64) {
 	q.attaching = true
-	p := pl.deps.NewProposal(&pontoonpb.AttachRequest{Registration: &pontoonpb.LeaseRegistration{
+	p := w.pl.deps.NewProposal(&pontoonpb.AttachRequest{Registration: &pontoonpb.LeaseRegistration{
 		Id: q.id, Incarnation: incarnation, Span: wire.SpanToProto(q.span),
-	}}, pl.owner.Descriptor().Generation, false, nil)
+	}}, w.pl.owner.Descriptor().Generation, false, nil)
 	p.question = q
-	pl.queue = append(pl.queue, p)
+	w.pl.queue = append(w.pl.queue, p)
 	for _, p := range append(q.waiting, q.askedAfter...) {
-		pl.unpark(p)
+		w.release(p)
 	}
 	q.waiting, q.askedAfter = nil, nil
 }
 
-// unpark ends one of the waits of a request. After the last one, the request is queued again.
-func (pl *Pipeline) unpark(p *Proposal) {
+// release ends one of the waits of a request. After the last one, the request is queued again.
+func (w *leaseWaits) release(p *Proposal) {
 	if p.leases.left--; p.leases.left == 0 && !p.leases.failed {
-		pl.queue = append(pl.queue, p)
+		w.pl.queue = append(w.pl.queue, p)
 	}
 }
 
-func (pl *Pipeline) askLater(q *question, wait time.Duration) {
-	q.again = pl.deps.Now().Add(wait)
-	pl.leaseTimer(wait)
+func (w *leaseWaits) askLater(q *question, wait time.Duration) {
+	q.again = w.pl.deps.Now().Add(wait)
+	w.wakeIn(wait)
 }
 
-// leaseTimer makes sure that watchLeases is called when some time has passed.
-func (pl *Pipeline) leaseTimer(wait time.Duration) {
-	t, now := pl.leases, pl.deps.Now()
-	if due := now.Add(wait); t.look.Before(now) || due.Before(t.look) {
-		t.look = due
-		pl.owner.Turn(wait + time.Microsecond)
+// wakeIn makes sure that watch is called when some time has passed.
+func (w *leaseWaits) wakeIn(wait time.Duration) {
+	now := w.pl.deps.Now()
+	if due := now.Add(wait); w.look.Before(now) || due.Before(w.look) {
+		w.look = due
+		w.pl.owner.Turn(wait + time.Microsecond)
 	}
 }
 
-// watchLeases asks the questions again that are due, and fails requests that have waited too long.
-func (pl *Pipeline) watchLeases() {
-	t := pl.leases
-	if t.quiet() {
+// watch asks the questions again that are due, and fails requests that have waited too long.
+func (w *leaseWaits) watch() {
+	if w.quiet() {
 		return
 	}
-	now := pl.deps.Now()
-	if t.look.After(now) {
+	now := w.pl.deps.Now()
+	if w.look.After(now) {
 		return
 	}
 	wait := leaseLookRepeat
-	for _, q := range t.asking {
-		pl.failParked(q, func(p *Proposal) bool { return now.Sub(p.Arrived) > proposalAgeMax }, func(p *Proposal) {
-			pl.finish(p, nil, &ids.NotAppendedError{Range: pl.id, Reason: "waited too long for its lease"})
+	for _, q := range w.asking {
+		w.fail(q, func(p *Proposal) bool { return now.Sub(p.Arrived) > proposalAgeMax }, func(p *Proposal) {
+			w.pl.finish(p, nil, &ids.NotAppendedError{Range: w.pl.id, Reason: "waited too long for its lease"})
 		})
 		switch {
 		case q.underWay || q.attaching || q.deferred:
 		case len(q.waiting)+len(q.askedAfter) == 0:
-			delete(t.asking, q.id)
+			delete(w.asking, q.id)
 		case !q.again.After(now):
-			pl.askLease(q)
+			w.ask(q)
 		default:
 			wait = min(wait, q.again.Sub(now))
 		}
 	}
-	pl.leaseTimer(wait)
+	w.wakeIn(wait)
 }
 
 // prepares reports whether a request is a Prepare.
@@ -227,21 +286,18 @@ func (pl *Pipeline) refusePrepare(p *Proposal, reason string) {
 	pl.finish(p, &pontoonpb.PrepareReply{Refused: true, Reason: reason}, nil)
 }
 
-// refuseParked refuses an attempt's Prepare that waits for leases.
-func (pl *Pipeline) refuseParked(t *leaseTable, a ids.Attempt, reason string) {
-	if t == nil {
-		return
-	}
-	for _, q := range t.asking {
-		pl.failParked(q, func(p *Proposal) bool {
+// refuse refuses an attempt's Prepare that waits for leases.
+func (w *leaseWaits) refuse(a ids.Attempt, reason string) {
+	for _, q := range w.asking {
+		w.fail(q, func(p *Proposal) bool {
 			op, ok := p.Op.(*pontoonpb.PrepareRequest)
 			return ok && wire.AttemptFromProto(op.Attempt) == a
-		}, func(p *Proposal) { pl.refusePrepare(p, reason) })
+		}, func(p *Proposal) { w.pl.refusePrepare(p, reason) })
 	}
 }
 
-// failParked ends the waits of those requests that wait for a question and that fn picks.
-func (pl *Pipeline) failParked(q *question, fn func(*Proposal) bool, end func(*Proposal)) {
+// fail ends the waits of those requests that wait for a question and that fn picks.
+func (w *leaseWaits) fail(q *question, fn func(*Proposal) bool, end func(*Proposal)) {
 	fail := func(p *Proposal) bool {
 		if !fn(p) {
 			return false
@@ -255,40 +311,34 @@ func (pl *Pipeline) failParked(q *question, fn func(*Proposal) bool, end func(*P
 	q.waiting, q.askedAfter = slices.DeleteFunc(q.waiting, fail), slices.DeleteFunc(q.askedAfter, fail)
 }
 
-// abandonParked fails all requests that wait for leases with why.
-func (pl *Pipeline) abandonParked(t *leaseTable, why error) {
-	if t == nil {
-		return
-	}
-	for _, q := range t.asking {
-		pl.failParked(q, func(*Proposal) bool { return true }, func(p *Proposal) { pl.finish(p, nil, why) })
+// abandon fails all requests that wait for leases with why.
+func (w *leaseWaits) abandon(why error) {
+	for _, q := range w.asking {
+		w.fail(q, func(*Proposal) bool { return true }, func(p *Proposal) { w.pl.finish(p, nil, why) })
 	}
 }
 
 // revokePasses makes registrations of a lease void that are under way.
-func (t *leaseTable) revokePasses(id int64) {
-	if t == nil {
-		return
-	}
-	if q := t.asking[id]; q != nil {
+func (w *leaseWaits) revokePasses(id int64) {
+	if q := w.asking[id]; q != nil {
 		q.void = true
 	}
 }
 
 // attachGone forgets a question whose registration has left the queue.
-func (t *leaseTable) attachGone(q *question) {
-	if t != nil && q != nil && t.asking[q.id] == q {
-		delete(t.asking, q.id)
+func (w *leaseWaits) attachGone(q *question) {
+	if q != nil && w.asking[q.id] == q {
+		delete(w.asking, q.id)
 	}
 }
 
 // evaluateAttach evaluates a registration that the record's range has confirmed. It returns false if the
 // registration is void. The requests that wait for it are behind it in the queue, and ask again.
 func (pl *Pipeline) evaluateAttach(it *item, op *pontoonpb.AttachRequest) (admit bool) {
-	t, q := pl.leaseTable(), it.p.question
+	q := it.p.question
 	g := &registration{id: op.Registration.Id, incarnation: op.Registration.Incarnation}
 	g.span = wire.SpanFromProto(op.Registration.Span).Intersect(pl.owner.Descriptor().Span)
-	t.attachGone(q)
+	pl.parked.attachGone(q)
 	if q.void || g.span.Empty() {
 		pl.finish(it.p, nil, nil)
 		return false

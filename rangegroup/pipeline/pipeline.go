@@ -122,6 +122,7 @@ type Pipeline struct {
 	settlers []*settler
 	watchAt  time.Time             // when a timer will ask for a turn, for watch
 	leases   *leaseTable           // nil: no lease is known; of a range with user keys
+	parked   leaseWaits            // requests that wait for a lease
 	records  *recordTable          // nil: there are no leases; of a range with their records
 	deleted  []storage.SpanDeleted // by the entries that are being applied, in their order
 }
@@ -339,7 +340,7 @@ func (pl *Pipeline) drop(p *Proposal, why error) {
 	pl.undecided, pl.fresh = false, nil
 	if p.Kind.Step() {
 		pl.driverGone(p)
-		pl.leases.attachGone(p.question)
+		pl.parked.attachGone(p.question)
 	}
 	if p.waiter != nil {
 		pl.txns.locks.freed = true // younger waiters may have waited for it
@@ -540,7 +541,7 @@ func (pl *Pipeline) Committed(index uint64) {
 				settled = true
 			}
 		}
-		pl.answerProven(s)
+		pl.unproven.answer(s)
 	}
 	if settled {
 		pl.settle()

@@ -221,7 +221,7 @@ func (pl *Pipeline) refuseWaiting(a ids.Attempt, reason string) {
 			pl.refuseWaiter(w, reason)
 		}
 	}
-	pl.refuseParked(pl.leases, a, reason)
+	pl.parked.refuse(a, reason)
 }
 
 // refuseWaiter refuses a request that has waited in vain.

@@ -22,6 +22,7 @@ import (
 
 // unproven holds what waits for proofs.
 type unproven struct {
+	pl      *Pipeline
 	answers []*Exchanged // not taken yet, in order
 	results []awaited    // computed, but not released
 	watched *vouch.Proof // the last one that was asked to wake the pipeline
@@ -41,45 +42,45 @@ func (u *unproven) empty() bool { return len(u.answers) == 0 && len(u.results) =
 // Answered handles a sequencer's answer. It may be for an earlier pipeline of the same term.
 func (pl *Pipeline) Answered(j *Exchanged) {
 	pl.unproven.answers = append(pl.unproven.answers, j)
-	pl.takeAnswers()
+	pl.unproven.takeAnswers()
 }
 
 // takeAnswers takes the answers at the head of the queue, up to the first that has to wait for its proof.
-func (pl *Pipeline) takeAnswers() {
-	for u := &pl.unproven; len(u.answers) > 0; {
+func (u *unproven) takeAnswers() {
+	for len(u.answers) > 0 {
 		j := u.answers[0]
 		proof := j.answer.Proof
-		if proof.State() == vouch.Pending && pl.tooLow(j) {
+		if proof.State() == vouch.Pending && u.tooLow(j) {
 			proof.Fail()
 		}
 		switch state := proof.State(); {
-		case state == vouch.Proven, pl.registered && pl.usableUnproven(j):
+		case state == vouch.Proven, u.pl.registered && u.usable(j):
 		case state == vouch.Pending:
-			pl.wakeAfter(proof)
+			u.wakeAfter(proof)
 			return
 		default:
 			j.answer = Answer{Err: sequencer.ErrSessionLost}
 		}
 		u.answers = slices.Delete(u.answers, 0, 1)
-		pl.take(j)
+		u.pl.take(j)
 	}
 }
 
 // tooLow reports whether an answer's revisions are not above one that was known when its batch joined. Only a
 // deposed sequencer gives out such revisions, and its proof cannot succeed.
-func (pl *Pipeline) tooLow(j *Exchanged) bool {
+func (u *unproven) tooLow(j *Exchanged) bool {
 	first := j.answer.First
-	return first > 0 && (first <= pl.lastRev ||
+	return first > 0 && (first <= u.pl.lastRev ||
 		slices.ContainsFunc(j.batch.items, func(it item) bool { return it.step != nil && first <= it.step.commitAfter }))
 }
 
-// usableUnproven reports whether an answer may be taken before its proof.
-func (pl *Pipeline) usableUnproven(j *Exchanged) bool {
+// usable reports whether an answer may be taken before its proof.
+func (u *unproven) usable(j *Exchanged) bool {
 	if j.batch == nil {
 		return j.waiters != nil
 	}
 	return j.answer.Proof.State() == vouch.Pending &&
-		(j.batch.readOnly() || j.batch.entry && pl.mayProposeEarly(&j.answer))
+		(j.batch.readOnly() || j.batch.entry && u.pl.mayProposeEarly(&j.answer))
 }
 
 // readOnly reports whether a batch's requests can still be rejected after it has passed the pipeline.
@@ -98,7 +99,7 @@ func (pl *Pipeline) proofMode(waiters []*Confirmation) sequencer.ProofMode {
 }
 
 // handOut gives a claim to its readers, or keeps it for those that need its proof.
-func (pl *Pipeline) handOut(c Claim, waiters []*Confirmation, proof *vouch.Proof) {
+func (u *unproven) handOut(c Claim, waiters []*Confirmation, proof *vouch.Proof) {
 	now := c
 	if proof.State() != vouch.Proven {
 		now.Unproven = proof.Authority()
@@ -106,7 +107,7 @@ func (pl *Pipeline) handOut(c Claim, waiters []*Confirmation, proof *vouch.Proof
 	var later []*Confirmation
 	for _, w := range waiters {
 		if w.Remote {
-			pl.owner.TellCommit(c.Index)
+			u.pl.owner.TellCommit(c.Index)
 		}
 		if now.Unproven == nil || w.Unproven {
 			w.Done(now, nil)
@@ -115,36 +116,35 @@ func (pl *Pipeline) handOut(c Claim, waiters []*Confirmation, proof *vouch.Proof
 		}
 	}
 	if later != nil {
-		pl.await(awaited{proof: proof, claim: c, waiters: later})
+		u.await(awaited{proof: proof, claim: c, waiters: later})
 	}
 }
 
-// answerProven answers the requests of a committed batch. No entry is committed without its proof, but a batch
+// answer answers the requests of a committed batch. No entry is committed without its proof, but a batch
 // that has no entry may still lack it.
-func (pl *Pipeline) answerProven(s *batch) {
+func (u *unproven) answer(s *batch) {
 	if proof := s.answer.Proof; !s.entry && proof.State() != vouch.Proven {
-		pl.await(awaited{proof: proof, batch: s})
+		u.await(awaited{proof: proof, batch: s})
 		return
 	}
-	pl.answer(s)
+	u.pl.answer(s)
 }
 
-func (pl *Pipeline) await(a awaited) {
-	pl.unproven.results = append(pl.unproven.results, a)
-	pl.wakeAfter(a.proof)
+func (u *unproven) await(a awaited) {
+	u.results = append(u.results, a)
+	u.wakeAfter(a.proof)
 }
 
 // wakeAfter makes the worker call proofEnded after a proof has ended.
-func (pl *Pipeline) wakeAfter(proof *vouch.Proof) {
-	if pl.unproven.watched != proof {
-		pl.unproven.watched = proof
-		proof.Then(func(bool) { pl.post(pl.proofEnded) })
+func (u *unproven) wakeAfter(proof *vouch.Proof) {
+	if u.watched != proof {
+		u.watched = proof
+		proof.Then(func(bool) { u.pl.post(u.proofEnded) })
 	}
 }
 
 // proofEnded releases or rejects everything whose proof has ended.
-func (pl *Pipeline) proofEnded() {
-	u := &pl.unproven
+func (u *unproven) proofEnded() {
 	results := u.results
 	u.results, u.watched = nil, nil
 	for _, a := range results {
@@ -152,38 +152,32 @@ func (pl *Pipeline) proofEnded() {
 		case state == vouch.Pending:
 			u.results = append(u.results, a)
 		case state == vouch.Proven && a.batch != nil:
-			pl.answer(a.batch)
+			u.pl.answer(a.batch)
 		case state == vouch.Proven:
-			pl.handOut(a.claim, a.waiters, nil)
+			u.handOut(a.claim, a.waiters, nil)
 		case a.batch != nil:
-			pl.reject(a.batch, &ids.NotAppendedError{Range: pl.id, Reason: "failed to prove the sequencer's response"})
+			u.pl.reject(a.batch, &ids.NotAppendedError{Range: u.pl.id, Reason: "failed to prove the sequencer's response"})
 		default:
-			pl.confirms = append(pl.confirms, a.waiters...)
-			pl.retryLater()
+			u.pl.confirms = append(u.pl.confirms, a.waiters...)
+			u.pl.retryLater()
 		}
 	}
-	pl.takeAnswers()
+	u.takeAnswers()
 }
 
-func (pl *Pipeline) reject(s *batch, why error) {
-	for i := range s.items {
-		pl.finish(s.items[i].p, nil, why)
-	}
-}
-
-// abandonUnproven fails what waits for proofs, when the pipeline stops. Open batches fail with the others.
-func (pl *Pipeline) abandonUnproven(why error) {
-	u := pl.unproven
-	pl.unproven = unproven{}
-	for _, j := range u.answers {
+// abandon fails what waits for proofs, when the pipeline stops. Open batches fail with the others.
+func (u *unproven) abandon(why error) {
+	answers, results := u.answers, u.results
+	*u = unproven{pl: u.pl}
+	for _, j := range answers {
 		j.Fail(why)
 	}
-	for _, a := range u.results {
+	for _, a := range results {
 		for _, w := range a.waiters {
 			w.Done(Claim{}, why)
 		}
 		if a.batch != nil {
-			pl.reject(a.batch, why)
+			u.pl.reject(a.batch, why)
 		}
 	}
 }
