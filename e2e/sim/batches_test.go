@@ -160,6 +160,7 @@ func TestBatchBehindStuckLock(t *testing.T) {
 					t.Errorf("transaction %d took %v; error %v", i, took, err)
 				}
 			})
+			synctest.Wait() // the first transactions run alone, so none of them may be one that gets stuck
 		}
 		wg.Wait()
 	})
