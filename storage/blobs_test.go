@@ -152,6 +152,32 @@ func TestReclaimingCopiesOnce(t *testing.T) {
 	}
 }
 
+// TestStarvedReclaimingEnds: a round that Pebble never schedules must not make compactions copy values forever.
+func TestStarvedReclaimingEnds(t *testing.T) {
+	inBubble(t, func(t *testing.T, e *Engine) {
+		check(t, e.SeparateValues())
+		writeKeys(t, e, 0, 1000, 1, incompressible(16<<10))
+		check(t, e.Compact(t.Context()))
+		for i := 0; i < 1000; i += 10 {
+			writeKeys(t, e, i, i+9, 2, nil)
+		}
+		must(e.GC(t.Context(), ids.UserSpace, 0, 3))
+		check(t, e.db.Compact(t.Context(), []byte{classUser, 0}, []byte{classUser + 1, 0}, false))
+		e.compactions.mu.Lock()
+		e.compactions.held = true
+		e.compactions.mu.Unlock()
+		defer e.compactions.release()
+
+		copying := func() bool { return e.separationPolicy().MaxBlobReferenceDepth == 0 }
+		if time.Sleep(reclaimTimeout / 2); !copying() {
+			t.Fatalf("no round is waiting\n%s", e.Levels())
+		}
+		if time.Sleep(3 * reclaimTimeout); copying() {
+			t.Error("the round is still waiting")
+		}
+	})
+}
+
 // TestBlobsAgainstModel mixes writes with everything that moves or drops separated values.
 func TestBlobsAgainstModel(t *testing.T) {
 	rnd := newRand(t)
