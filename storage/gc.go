@@ -1,11 +1,15 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.uber.org/zap"
 )
 
 const (
@@ -14,6 +18,14 @@ const (
 	// deletionWeight is the least size that a deletion counts for. Reads step over it and over the deleted
 	// record until they meet in a compaction, however small the record is.
 	deletionWeight = 2 << 10
+	// The engine is idle if it commits less than a sixteenth of a memtable in idleAfter.
+	idleAfter         = 5 * time.Second
+	idleMemTableShare = 16
+	// deletedPercent is the share of deleted data that an idle engine may keep in its tables.
+	deletedPercent = 20
+	// underestimateMax is how far Pebble's estimate of deleted data may be off. It assumes that the data
+	// compresses as well as the keys of the deletions do.
+	underestimateMax = 25
 )
 
 // GC removes the versions in a span that the physical floor G = to makes unreachable. These are, for each
@@ -49,12 +61,14 @@ func (e *Engine) GC(ctx context.Context, span ids.Span, from, to ids.Revision) (
 	if err == nil {
 		err = e.flushDeletions(g.freed)
 	}
+	if g.removed > 0 {
+		e.wake(&e.purging)
+	}
 	return g.removed, e.wrap(err)
 }
 
 // flushDeletions flushes the memtable after much was deleted. Deletions are small, so it might not fill for
-// hours, and until then no compaction frees the space. Once flushed, Pebble compacts tables that are dense
-// with deletions by itself.
+// hours, and until then no compaction frees the space.
 func (e *Engine) flushDeletions(freed uint64) error {
 	if e.freed.Add(freed) < e.opts.MemTableSize {
 		return nil
@@ -62,6 +76,62 @@ func (e *Engine) flushDeletions(freed uint64) error {
 	e.freed.Store(0)
 	_, err := e.db.AsyncFlush()
 	return err
+}
+
+// purgeWhenIdle compacts deletions into the data that they delete. Under load, new writes push them down. Without
+// writes, Pebble leaves a small table of deletions above large values for as long as its level is not full.
+func (e *Engine) purgeWhenIdle(ctx context.Context) {
+	for written := e.Written(); pause(ctx, idleAfter); written = e.Written() {
+		if e.Written()-written > e.opts.MemTableSize/idleMemTableShare {
+			continue
+		}
+		tables, err := e.tablesToPurge()
+		for _, r := range tables {
+			if err == nil {
+				err = e.guard(func() error { return e.db.Compact(ctx, r.Start, r.End, false) })
+			}
+		}
+		if err != nil && ctx.Err() == nil {
+			e.rare.Warn("failed to free the space of deleted data; retrying after the next garbage collection", zap.Error(err))
+		}
+		if err != nil || len(tables) == 0 {
+			return
+		}
+	}
+}
+
+// tablesToPurge returns the key ranges of the tables that delete the most, for one round of compactions. It
+// returns none if little is deleted.
+func (e *Engine) tablesToPurge() ([]pebble.KeyRange, error) {
+	if e.garbage()*underestimateMax <= e.DataBytes()*deletedPercent/100 {
+		return nil, nil // the exact size takes a read from each table
+	}
+	levels, err := e.db.SSTables(pebble.WithProperties(), pebble.WithKeyRangeFilter([]byte{classUser, 0}, []byte{classUser + 1, 0}))
+	if err != nil {
+		return nil, e.wrap(err)
+	}
+	var (
+		tables         []pebble.SSTableInfo
+		total, deleted uint64 // before compression
+	)
+	deletes := func(t pebble.SSTableInfo) uint64 { return t.Properties.RawPointTombstoneValueSize }
+	for i, level := range levels {
+		for _, t := range level {
+			total += t.Properties.RawKeySize + t.Properties.RawValueSize
+			if i < len(levels)-1 && deletes(t) > 0 { // nothing lies below the last level
+				tables, deleted = append(tables, t), deleted+deletes(t)
+			}
+		}
+	}
+	if deleted <= max(total*deletedPercent/100, e.opts.MemTableSize/4) {
+		return nil, nil
+	}
+	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return cmp.Compare(deletes(b), deletes(a)) })
+	var ranges []pebble.KeyRange
+	for freed := uint64(0); len(tables) > 0 && freed < reclaimBytes; tables = tables[1:] {
+		ranges, freed = append(ranges, wholePrefixes(tables[0].Smallest.UserKey, tables[0].Largest.UserKey)), freed+deletes(tables[0])
+	}
+	return disjoint(ranges), nil
 }
 
 // gc is one run of GC.

@@ -42,8 +42,8 @@ type Engine struct {
 	separating  atomic.Bool  // large values go to blob files
 	reclaims    atomic.Int32 // calls that need compactions to copy separated values
 
-	jobs                         sync.WaitGroup
-	filling, tidying, reclaiming job
+	jobs                                  sync.WaitGroup
+	filling, tidying, reclaiming, purging job
 
 	syncs   syncWindow
 	written atomic.Uint64 // bytes of all batches committed
@@ -75,7 +75,8 @@ func Open(cfg Config) (*Engine, error) {
 	e.log = cfg.Logger.With(zap.String("engine", cfg.Name), zap.String("dir", cfg.Dir))
 	e.rare = seldom(e.log)
 	e.index = newKeyIndex(cfg.CacheBytes / indexCacheShare)
-	e.filling.run, e.tidying.run, e.reclaiming.run = e.fillIndex, e.tidyIndex, e.limitBlobGarbage
+	e.filling.run, e.tidying.run = e.fillIndex, e.tidyIndex
+	e.reclaiming.run, e.purging.run = e.limitBlobGarbage, e.purgeWhenIdle
 	e.working, e.stopWork = context.WithCancel(context.Background())
 	if cfg.Dir == "" {
 		return nil, errors.New("storage: no data directory given")
@@ -113,6 +114,11 @@ func Open(cfg Config) (*Engine, error) {
 		return nil, err
 	}
 	e.compactions.release()
+	if !creating {
+		e.wake(&e.purging) // the last process may have stopped before it was idle
+	}
+	e.log.Info("opened the storage engine", zap.Int64("cache-bytes", cfg.CacheBytes),
+		zap.Uint64("memtable-bytes", cfg.MemTableBytes), zap.Int("max-compactions", cfg.MaxCompactions))
 	return e, nil
 }
 
