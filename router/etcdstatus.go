@@ -69,7 +69,7 @@ func (rt *Router) registerStatus(reg prometheus.Registerer) {
 func (rt *Router) registerVersions(reg prometheus.Registerer) {
 	for _, m := range []struct{ name, label, value, help string }{
 		{"etcd_server_version", "server_version", version.Version, "Version of the etcd API that this node serves."},
-		{"etcd_cluster_version", "cluster_version", version.Cluster(version.Version), "The cluster's."},
+		{"etcd_cluster_version", "cluster_version", version.Cluster(version.Version), "Major and minor version of the etcd API that the cluster serves."},
 		{"etcd_server_go_version", "server_go_version", runtime.Version(), "Go version that built the binary."},
 		{"etcd_server_id", "server_id", fmt.Sprintf("%x", uint64(rt.self)), "Member ID of this node."},
 	} {

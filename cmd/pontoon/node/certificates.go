@@ -49,14 +49,13 @@ func (ts *trusts) runCertificates(ctx context.Context) {
 	if len(files) == 0 {
 		return
 	}
-	m := newCertificateMetrics(ts.cfg.Registerer)
 	warned := time.Time{}
 	for {
 		now := time.Now()
 		warn := now.Sub(warned) >= certificateWarnEvery
 		for _, f := range files {
 			c, err := ts.firstToExpire(f)
-			m.set(f, c, now)
+			ts.metrics.set(f, c, now)
 			subject := ""
 			if err == nil {
 				subject, err = c.Subject.String(), certificateFault(c, now)

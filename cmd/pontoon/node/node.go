@@ -106,7 +106,8 @@ func New(cfg Config) (_ *Node, err error) {
 		cfg.Registerer, cfg.Gatherer = reg, reg
 	}
 	n := &Node{cfg: cfg, log: cfg.Logger, ready: make(chan struct{}), failed: make(chan error, 1)}
-	n.registrar, n.trust = registrar{n: n}, trusts{cfg: &n.cfg, log: n.log}
+	n.registrar = registrar{n: n}
+	n.trust = trusts{cfg: &n.cfg, log: n.log, metrics: newCertificateMetrics(cfg.Registerer)}
 	n.run.ctx, n.run.cancel = context.WithCancel(auth.AsNode(context.Background()))
 	n.memory = budget.New(n.cfg.divideMemory(n.log).requests)
 	n.memory.Register(n.cfg.Registerer)

@@ -16,8 +16,9 @@ import (
 
 // trusts decides which certificates the node accepts.
 type trusts struct {
-	cfg *Config
-	log *zap.Logger
+	cfg     *Config
+	log     *zap.Logger
+	metrics certificateMetrics
 	// The CAs and CRLs in force. Each is nil if its side has no TLS. Both are set before Start spawns any loop.
 	client, peer *tlsserve.Trust
 }

@@ -57,7 +57,7 @@ func newEtcdMetrics() etcdMetrics {
 			"To"),
 		roundTrips: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "etcd_network_peer_round_trip_time_seconds",
-			Help:    "Round-trip time to a node, sampled every second.",
+			Help:    "Round-trip time to a node, sampled every " + pingEvery.String() + ".",
 			Buckets: prometheus.ExponentialBuckets(0.0001, 2, 16), // etcd's
 		}, []string{"To"}),
 	}

@@ -85,7 +85,8 @@ func (d describing) Register(c prometheus.Collector) error {
 		}
 		constant := regexp.MustCompile(`="[^"]*"`).ReplaceAllString(m[3], "")
 		row := metric{kind: "gauge", help: help, labels: strings.FieldsFunc(constant+","+m[4], func(r rune) bool { return r == ',' })}
-		if _, ok := c.(prometheus.ObserverVec); ok {
+		// A descriptor has no type. One histogram is part of a larger collector, and a single node never samples it.
+		if _, ok := c.(prometheus.ObserverVec); ok || m[1] == "etcd_network_peer_round_trip_time_seconds" {
 			row.kind = "histogram"
 		} else if strings.HasSuffix(m[1], "_total") {
 			row.kind = "counter"
