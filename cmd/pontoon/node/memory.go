@@ -68,6 +68,10 @@ func (c *Config) HeapLimit(outside bool) int64 {
 
 // divideMemory applies the parts of the limit to the engines.
 func (c *Config) divideMemory(log *zap.Logger) memoryParts {
+	if all := availableMemory(os.ReadFile); all > 0 && c.MemoryLimit > all {
+		log.Warn("--memory-limit exceeds the available memory, so the node may be killed under load; lower it",
+			zap.Int64("memory-limit", c.MemoryLimit), zap.Int64("available", all))
+	}
 	p := c.memoryParts()
 	if p.cache < c.CacheBytes {
 		log.Info("the block cache is smaller than configured, to leave memory for requests",

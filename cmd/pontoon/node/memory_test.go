@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 )
 
 // TestAvailableMemory reads the limits of machines and containers.
@@ -77,5 +78,20 @@ func TestMemoryParts(t *testing.T) {
 	if p := c.divideMemory(zap.NewNop()); p.requests != 0 || p.cache != Default().CacheBytes ||
 		c.HeapLimit(true) != 0 {
 		t.Errorf("without a limit: %+v", p)
+	}
+}
+
+func TestMemoryLimitAboveTheMachine(t *testing.T) {
+	usual := DefaultMemoryLimit(1)
+	if usual == 0 {
+		t.Skip("the available memory is unknown")
+	}
+	for limit, warnings := range map[int64]int{0: 0, usual: 0, 2 * usual: 1} {
+		core, log := observer.New(zap.WarnLevel)
+		c := Default()
+		c.MemoryLimit = limit
+		if c.divideMemory(zap.New(core)); log.Len() != warnings {
+			t.Errorf("limit %d: %v, want %d warnings", limit, log.All(), warnings)
+		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/router"
+	"github.com/spf13/pflag"
 )
 
 // Kinds of values that pflag does not have. Each writes directly into the field for which it was made.
@@ -62,6 +63,28 @@ func (v sizeValue) String() string {
 	}
 	return strconv.FormatInt(*v.to, 10)
 }
+
+// unitValue lets an integer flag also take a size with a unit.
+type unitValue struct{ pflag.Value }
+
+// acceptUnits makes a flag a unitValue.
+func acceptUnits(fs *pflag.FlagSet, name string) {
+	f := fs.Lookup(name)
+	f.Value = unitValue{f.Value}
+}
+
+func (v unitValue) Set(s string) error {
+	if _, err := strconv.ParseInt(s, 0, 64); err == nil {
+		return v.Value.Set(s)
+	}
+	n, err := cli.ParseSize(s)
+	if err != nil {
+		return err
+	}
+	return v.Value.Set(strconv.FormatUint(n, 10))
+}
+
+func (v unitValue) Type() string { return "bytes" }
 
 // millisValue is a number of milliseconds, the form of etcd's heartbeat and election times.
 type millisValue struct{ to *time.Duration }

@@ -149,7 +149,8 @@ func runNode(ctx context.Context, o *serverOptions, log *processLog) (err error)
 		return err
 	}
 	lg.Info("starting a node", zap.String("pontoon-version", cli.FullVersion()), zap.String("name", cfg.Name),
-		zap.String("data-dir", cfg.DataDir), zap.String("initial-cluster", o.cluster))
+		zap.String("data-dir", cfg.DataDir), zap.String("initial-cluster", o.cluster),
+		zap.Int64("memory-limit", cfg.MemoryLimit), zap.Int64("snapshot-rate", cfg.SnapshotBytesPerSecond))
 	if err := cfg.PrepareTLS(lg); err != nil {
 		closeAll(&cfg)
 		return err

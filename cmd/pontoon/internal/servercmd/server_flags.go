@@ -144,7 +144,8 @@ func (o *serverOptions) limitFlags(fs *pflag.FlagSet) {
 	fs.Uint32Var(&c.MaxConcurrentStreams, "max-concurrent-streams", c.MaxConcurrentStreams, "maximum concurrent streams per client connection")
 	fs.DurationVar(&c.WatchProgressInterval, "watch-progress-notify-interval", c.WatchProgressInterval, "interval between progress notifications "+
 		"to watchers that request them")
-	fs.Int64Var(&c.WatchBufferBytes, "watch-buffer-bytes", c.WatchBufferBytes, "maximum size of events buffered for watchers, in bytes")
+	fs.Int64Var(&c.WatchBufferBytes, "watch-buffer-bytes", c.WatchBufferBytes, "maximum size of events buffered for watchers, such as 64MiB")
+	acceptUnits(fs, "watch-buffer-bytes")
 	fs.Var(sizeValue{&c.MemoryLimit}, "memory-limit",
 		"memory limit of this node, such as 4GiB; requests that would exceed it are queued or rejected (0: no limit; "+
 			"default: 75% of the machine's or container's memory)")
@@ -242,13 +243,15 @@ func (o *serverOptions) tracingFlags(fs *pflag.FlagSet) {
 func (o *serverOptions) engineFlags(fs *pflag.FlagSet) {
 	c := &o.cfg
 	fs.Int64Var(&c.CacheBytes, "engine-cache-bytes", c.CacheBytes,
-		"size of the storage engine's block cache in bytes, including memtables; the default grows with a --memory-limit above 16GiB")
+		"size of the storage engine's block cache including memtables, such as 8GiB; the default grows with a --memory-limit above 16GiB")
+	acceptUnits(fs, "engine-cache-bytes")
 	fs.Uint64Var(&c.MemTableBytes, "engine-memtable-bytes", c.MemTableBytes,
-		"size of each storage engine memtable in bytes; the default grows with the block cache")
+		"size of each storage engine memtable, such as 128MiB; the default grows with the block cache")
+	acceptUnits(fs, "engine-memtable-bytes")
 	fs.IntVar(&c.Compactions, "engine-compactions", 0,
 		"maximum concurrent storage engine compactions (0: 2 to 16, based on CPUs and cache size)")
 	fs.Var(sizeValue{&c.SnapshotBytesPerSecond}, "snapshot-rate",
-		"per-second limit on outgoing Raft snapshots, such as 200MiB (default: 8MiB per CPU, 32MiB to 512MiB)")
+		"per-second limit on outgoing Raft snapshots, such as 200MiB (0 or default: 8MiB per CPU, 32MiB to 512MiB)")
 	fs.IntVar(&c.Workers, "raft-workers", c.Workers, "number of Raft worker goroutines (0: one per CPU)")
 	fs.StringVar((*string)(&c.SequencerProof), "sequencer-proof", string(c.SequencerProof), "how the sequencer confirms its "+
 		"leadership: quorum, or lease (faster, but relies on clocks: unsafe if machines are paused or live-migrated)")
