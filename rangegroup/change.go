@@ -73,7 +73,7 @@ func (r *Replica) acceptChange(g group, p *pipeline.Proposal) {
 		r.finish(p, nil, errNotNow(r.id, "it does not know its newest generation yet"))
 		return
 	case l.change != nil, l.transfer != 0, !l.pipeline.Ready():
-		r.finish(p, nil, errNotNow(r.id, "another change is under way"))
+		r.finish(p, nil, errNotNow(r.id, "another change is in progress"))
 		return
 	case len(r.conf.GetVotersOutgoing()) > 0:
 		r.finish(p, nil, errNotNow(r.id, "its replicas are being exchanged"))
@@ -118,7 +118,7 @@ func (r *Replica) beginTransfer(l *lead, to ids.NodeID) error {
 	case rep.Replica == r.replica:
 		return nil
 	case l.transfer != 0 || l.change != nil || r.host.now().Before(l.noTransferBefore):
-		return errNotNow(r.id, "another change is under way")
+		return errNotNow(r.id, "another change is in progress")
 	}
 	l.transfer, l.transferBy = rep.Replica, r.host.now().Add(transferMax)
 	return nil

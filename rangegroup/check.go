@@ -77,7 +77,7 @@ func (r *Replica) acceptCheck(g group, p *pipeline.Proposal) {
 		r.finish(p, nil, r.notLeader())
 		return
 	case !l.pipeline.Ready(), l.change != nil, r.handing(l):
-		r.finish(p, nil, errNotNow(r.id, "another change is under way"))
+		r.finish(p, nil, errNotNow(r.id, "another change is in progress"))
 		return
 	case op.Generation != uint64(r.desc.Generation):
 		r.finish(p, nil, r.wrongRange())

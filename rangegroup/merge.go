@@ -140,7 +140,7 @@ func (r *Replica) acceptRefuse(g group, l *lead, p *pipeline.Proposal, op *ponto
 		reply.Absorbed = !ends || d.EndSince > asked
 		r.finish(p, reply, nil)
 	case d.Generation < asked || !ends || !l.pipeline.Ready() || l.change != nil || l.transfer != 0:
-		r.finish(p, nil, errNotNow(r.id, "another change is under way"))
+		r.finish(p, nil, errNotNow(r.id, "another change is in progress"))
 	default:
 		l.change = &change{p: p, by: r.host.now().Add(changeWait)}
 		r.maybeChange(g, l)

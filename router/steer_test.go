@@ -118,7 +118,7 @@ func TestRangeSplit(t *testing.T) {
 			}
 			switch attempts++; attempts {
 			case 1:
-				return status.Error(codes.Unavailable, "another change is under way")
+				return status.Error(codes.Unavailable, "another change is in progress")
 			case 2:
 				if _, err := c.Change(req); err != nil {
 					t.Error(err)

@@ -29,7 +29,7 @@ func (t *transaction) attach(parts []*part) {
 	}
 }
 
-var errLeaseGranted = errors.New("a lease was granted, or has gone, between two participants' answers")
+var errLeaseGranted = errors.New("a lease was granted or revoked between two participants' responses")
 
 // findLeases collects from the participants which leases do not exist. It returns false if they disagree.
 func (a *attempt) findLeases() (agreed bool) {

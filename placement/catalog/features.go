@@ -50,12 +50,12 @@ var features = []feature{
 	// An earlier release opens a data directory with holds, but takes the commands for nothing, and drops the
 	// holds when it writes BookCounters. So its replicas would differ, and after a change of the leader
 	// history might go that a backup still needs. Without holds, backups rely on Config.Retention.
-	{FeatureHolds, "history that is held for backups"},
+	{FeatureHolds, "history holds for backups"},
 	// An earlier release keeps the setting with the choice, and does not know what it means: its nodes would
 	// gather the leaders that placement spreads.
-	{FeatureLeaders, "leaders that are spread when a node is busy"},
+	{FeatureLeaders, "spreading leaders under load"},
 	// An earlier release takes a learner for a full member, and gives it votes.
-	{FeatureLearners, "members without a vote"},
+	{FeatureLearners, "learners"},
 	// An earlier release cannot read the record of a version that has replaced another one of its revision.
 	{FeatureReplaced, "all versions of a key that one transaction puts and deletes"},
 	// An earlier release neither checks blob files nor frees their space, and refuses the format version.

@@ -287,7 +287,7 @@ func newClusterEventsCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "events",
 		Short: "List recent cluster events",
-		Long: `List the cluster events of the last few days: problems raised and cleared, nodes that restarted, joined or
+		Long: `List the cluster events of the last 14 days: problems raised and cleared, nodes that restarted, joined or
 left, jobs, recoveries, and paused schedulers. For changes made by clients, use pontoon audit.`,
 		Example:           "  pontoon cluster events\n  pontoon cluster events -o json",
 		Args:              cli.NoArgs,

@@ -25,7 +25,7 @@ func newBackupCommand() *cobra.Command {
 		Short: "Create, schedule and restore backups in a directory or S3 bucket",
 		Long: `Backups are incremental: each contains the changes since the previous one. You can restore to any point in
 time since the first full backup. The nodes write backups directly, so all of them need access to the backup
-location (PLACE): a shared directory or an S3 bucket.
+location: a shared directory or an S3 bucket.
 
 Specify a bucket as s3://BUCKET/PREFIX. For an S3-compatible store, append ?endpoint=https://minio.example:9000.
 Each node, and this command, reads credentials from its own environment: AWS_ACCESS_KEY_ID and
@@ -74,7 +74,7 @@ func newBackupCreateCommand() *cobra.Command {
 	var o cli.ChangeOptions
 	var ask job.Request
 	cmd := &cobra.Command{
-		Use:   "create PLACE",
+		Use:   "create LOCATION",
 		Short: "Create a backup now",
 		Long: `Create a backup now. If the location already has a backup, the new one is incremental. The cluster
 finishes the backup even if this command exits early. If the location has an encrypted schedule, the backup is

@@ -22,7 +22,7 @@ func newBackupListCommand() *cobra.Command {
 	var o cli.ViewOptions
 	limit := 0
 	cmd := &cobra.Command{
-		Use:     "list PLACE",
+		Use:     "list LOCATION",
 		Short:   "List backups, oldest first (works offline)",
 		Example: "  pontoon backup list s3://backups/prod --limit 0",
 		Args:    cli.OneArg(archiveArg),
@@ -234,7 +234,7 @@ func newBackupPruneCommand() *cobra.Command {
 	var keep time.Duration
 	dryRun := false
 	cmd := &cobra.Command{
-		Use:   "prune PLACE --keep TIME",
+		Use:   "prune LOCATION --keep TIME",
 		Short: "Delete backups that are past the retention period",
 		Long: `Delete backups that are not needed to restore to a point in time within the --keep period. The last intact
 backup before that period is kept. Data files are deleted by a later prune, at least an hour later. A schedule

@@ -39,7 +39,7 @@ type restoreOptions struct {
 func newBackupRestoreCommand() *cobra.Command {
 	o := &restoreOptions{}
 	cmd := &cobra.Command{
-		Use:   "restore PLACE (--prefix PREFIX | --output FILE)",
+		Use:   "restore LOCATION (--prefix PREFIX | --output FILE)",
 		Short: "Restore keys to a point in time, or export a backup as a snapshot file",
 		Long: `With --prefix, restore the keys with that prefix in the running cluster. The command shows the changes and
 asks for confirmation. It skips keys that have a lease or that are modified during the restore. Keys that did not

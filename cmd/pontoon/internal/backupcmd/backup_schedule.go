@@ -36,7 +36,7 @@ func newBackupScheduleCommand() *cobra.Command {
 		named: job.Schedule{Every: 5 * time.Minute, Full: 7 * 24 * time.Hour, HoldMax: 24 * time.Hour},
 	}
 	cmd := &cobra.Command{
-		Use:   "schedule [PLACE]",
+		Use:   "schedule [LOCATION]",
 		Short: "Create, edit or list backup schedules",
 		Long: `Create or edit the backup schedule for a location. An edit changes only the fields that you specify; the
 defaults apply to new schedules. With no arguments, list the schedules and their latest backups.

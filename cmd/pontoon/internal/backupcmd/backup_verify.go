@@ -21,7 +21,7 @@ func newBackupVerifyCommand() *cobra.Command {
 	var o cli.ConnOptions
 	restore, identity := false, ""
 	cmd := &cobra.Command{
-		Use:   "verify PLACE",
+		Use:   "verify LOCATION",
 		Short: "Verify the integrity of backups",
 		Long: `Read all backups and verify them against their checksums. This does not require a running cluster.
 
@@ -90,10 +90,10 @@ func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error)
 	}
 	if n := len(v.Problems) + v.More; n > 0 && v.NewestIntact && v.Incomplete == 0 {
 		return "files", fmt.Errorf("%s in older backups; the newest chain is intact. Pruning removes the corrupt backups "+
-			"once they are past the retention period (pontoon backup prune PLACE --keep TIME)",
+			"once they are past the retention period (pontoon backup prune LOCATION --keep TIME)",
 			humanize.Count(n, "problem"))
 	} else if n > 0 {
-		return "", fmt.Errorf("%s: create a full backup now (pontoon backup create PLACE --full)",
+		return "", fmt.Errorf("%s: create a full backup now (pontoon backup create LOCATION --full)",
 			humanize.Count(n, "problem"))
 	}
 	if v.Backups == 0 {
