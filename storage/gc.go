@@ -59,7 +59,8 @@ func (e *Engine) GC(ctx context.Context, span ids.Span, from, to ids.Revision) (
 	}
 	g.b.Close()
 	if err == nil {
-		err = e.flushDeletions(g.freed)
+		e.freed.Add(g.freed)
+		_, err = e.flushDeletions(e.opts.MemTableSize)
 	}
 	if g.removed > 0 {
 		e.wake(&e.purging)
@@ -67,15 +68,14 @@ func (e *Engine) GC(ctx context.Context, span ids.Span, from, to ids.Revision) (
 	return g.removed, e.wrap(err)
 }
 
-// flushDeletions flushes the memtable after much was deleted. Deletions are small, so it might not fill for
-// hours, and until then no compaction frees the space.
-func (e *Engine) flushDeletions(freed uint64) error {
-	if e.freed.Add(freed) < e.opts.MemTableSize {
-		return nil
+// flushDeletions starts a flush if GC has removed at least limit bytes since the last call that did. Deletions are
+// small, so the memtable might not fill for hours, and until then no compaction frees the space.
+func (e *Engine) flushDeletions(limit uint64) (started bool, err error) {
+	if e.freed.Load() < limit {
+		return false, nil
 	}
 	e.freed.Store(0)
-	_, err := e.db.AsyncFlush()
-	return err
+	return true, e.guard(func() error { _, err := e.db.AsyncFlush(); return err })
 }
 
 // purgeWhenIdle compacts deletions into the data that they delete. Under load, new writes push them down. Without
@@ -85,24 +85,34 @@ func (e *Engine) purgeWhenIdle(ctx context.Context) {
 		if e.Written()-written > e.opts.MemTableSize/idleMemTableShare {
 			continue
 		}
-		tables, err := e.tablesToPurge()
-		for _, r := range tables {
-			if err == nil {
-				err = e.guard(func() error { return e.db.Compact(ctx, r.Start, r.End, false) })
-			}
-		}
+		more, err := e.purge(ctx)
 		if err != nil && ctx.Err() == nil {
 			e.rare.Warn("failed to free the space of deleted data; retrying after the next garbage collection", zap.Error(err))
 		}
-		if err != nil || len(tables) == 0 {
+		if err != nil || !more {
 			return
 		}
 	}
 }
 
+// purge runs one round, and reports whether it found anything to do.
+func (e *Engine) purge(ctx context.Context) (found bool, err error) {
+	negligible := e.opts.MemTableSize / 4
+	if started, err := e.flushDeletions(negligible); started {
+		return true, err
+	}
+	tables, err := e.tablesToPurge(negligible)
+	for _, r := range tables {
+		if err == nil {
+			err = e.guard(func() error { return e.db.Compact(ctx, r.Start, r.End, false) })
+		}
+	}
+	return len(tables) > 0, err
+}
+
 // tablesToPurge returns the key ranges of the tables that delete the most, for one round of compactions. It
 // returns none if little is deleted.
-func (e *Engine) tablesToPurge() ([]pebble.KeyRange, error) {
+func (e *Engine) tablesToPurge(negligible uint64) ([]pebble.KeyRange, error) {
 	if e.garbage()*underestimateMax <= e.DataBytes()*deletedPercent/100 {
 		return nil, nil // the exact size takes a read from each table
 	}
@@ -123,7 +133,7 @@ func (e *Engine) tablesToPurge() ([]pebble.KeyRange, error) {
 			}
 		}
 	}
-	if deleted <= max(total*deletedPercent/100, e.opts.MemTableSize/4) {
+	if deleted <= max(total*deletedPercent/100, negligible) {
 		return nil, nil
 	}
 	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return cmp.Compare(deletes(b), deletes(a)) })

@@ -23,16 +23,18 @@ func TestIdleEnginePurges(t *testing.T) {
 	for name, c := range map[string]struct {
 		deletedOfTen  int
 		restart, busy bool
+		memTable      uint64
 		keptOfTen     int64
 	}{
 		"idle":           {deletedOfTen: 9, keptOfTen: 1},
 		"restarted":      {deletedOfTen: 9, restart: true, keptOfTen: 1},
 		"busy at first":  {deletedOfTen: 9, busy: true, keptOfTen: 1},
+		"not flushed":    {deletedOfTen: 9, memTable: 128 << 20, keptOfTen: 1},
 		"little deleted": {deletedOfTen: 1, keptOfTen: 10},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				cfg := Config{Dir: "data", FS: vfs.NewMem(), CacheBytes: 32 << 20, MemTableBytes: 8 << 20}
+				cfg := Config{Dir: "data", FS: vfs.NewMem(), CacheBytes: 32 << 20, MemTableBytes: max(c.memTable, 8<<20)}
 				must(vfs.Clone(filled, cfg.FS, "data", "data"))
 				e := must(Open(cfg))
 				defer func() { check(t, e.Close()) }()
