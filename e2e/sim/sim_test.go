@@ -18,10 +18,30 @@ var (
 	seedsFlag    = flag.Int("sim.seeds", 1, "how many runs of each random test")
 	durationFlag = flag.Duration("sim.duration", 10*time.Second, "virtual time for which faults are injected in each run")
 	logFlag      = flag.Bool("sim.log", false, "write the nodes' logs to standard error")
+	longFlag     = flag.Bool("sim.long", false, "run the long tests instead of the others")
 )
+
+// longTests take over half of this package's time. They run only with -sim.long, or if -run selects them.
+const longTests = "^Test(Bank|BankFaults|BackupStorm|CrashAtEachStep|FeedsThroughFaults|LongAway|MergeBank|MergeFaults|" +
+	"MergeWatchers|MoveFaults|Recipes|Repair|ReplaceMembers|RevokedWatches|RevokeMoreThanACommitHolds|RoundTrips|" +
+	"SlowNode|TamperedWatches|Watchers)$"
+
+// selectTests applies longTests, unless the command line has a selection of its own.
+func selectTests() error {
+	switch {
+	case flag.Lookup("test.run").Value.String()+flag.Lookup("test.skip").Value.String() != "":
+		return nil
+	case *longFlag:
+		return flag.Set("test.run", longTests)
+	}
+	return flag.Set("test.skip", longTests)
+}
 
 func TestMain(m *testing.M) {
 	flag.Parse()
+	if err := selectTests(); err != nil {
+		panic(err)
+	}
 	if *logFlag {
 		Verbose = zapcore.DebugLevel
 	}
