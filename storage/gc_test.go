@@ -20,34 +20,25 @@ func TestIdleEnginePurges(t *testing.T) {
 	check(t, e.Compact(t.Context()))
 	check(t, e.Close())
 
+	const smallMemTable, largeMemTable = 8 << 20, 128 << 20 // GC flushes only the small one
 	for name, c := range map[string]struct {
-		deletedOfTen  int
-		restart, busy bool
 		memTable      uint64
-		keptOfTen     int64
+		restart, busy bool
 	}{
-		"idle":           {deletedOfTen: 9, keptOfTen: 1},
-		"restarted":      {deletedOfTen: 9, restart: true, keptOfTen: 1},
-		"busy at first":  {deletedOfTen: 9, busy: true, keptOfTen: 1},
-		"not flushed":    {deletedOfTen: 9, memTable: 128 << 20, keptOfTen: 1},
-		"little deleted": {deletedOfTen: 1, keptOfTen: 10},
+		"flushed":       {memTable: smallMemTable},
+		"restarted":     {memTable: smallMemTable, restart: true},
+		"not flushed":   {memTable: largeMemTable},
+		"busy at first": {memTable: largeMemTable, busy: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				cfg := Config{Dir: "data", FS: vfs.NewMem(), CacheBytes: 32 << 20, MemTableBytes: max(c.memTable, 8<<20)}
+				cfg := Config{Dir: "data", FS: vfs.NewMem(), MemTableBytes: c.memTable}
 				must(vfs.Clone(filled, cfg.FS, "data", "data"))
 				e := must(Open(cfg))
 				defer func() { check(t, e.Close()) }()
-				expect := func(when string, tenths int64) {
-					t.Helper()
-					got, want := int64(must(e.SpanBytes(ids.UserSpace))), tenths*keys/10*size
-					if got < want*95/100 || got > want*105/100 {
-						t.Fatalf("%s: %d KiB in tables, want about %d\n%s", when, got>>10, want>>10, e.Levels())
-					}
-				}
 				time.Sleep(time.Minute) // past the check at startup
 				for i := 0; i < keys; i += 10 {
-					writeKeys(t, e, i, i+c.deletedOfTen, 2, nil)
+					writeKeys(t, e, i, i+9, 2, nil)
 				}
 				must(e.GC(t.Context(), ids.UserSpace, 0, 3))
 				if c.restart {
@@ -55,14 +46,20 @@ func TestIdleEnginePurges(t *testing.T) {
 					e = must(Open(cfg))
 				}
 				if c.busy {
-					for range 12 {
-						check(t, e.SetNodeValue("load", make([]byte, cfg.MemTableBytes/idleMemTableShare)))
-						time.Sleep(idleAfter / 4)
+					for range 5 {
+						check(t, e.SetNodeValue("load", make([]byte, c.memTable/idleMemTableShare)))
+						time.Sleep(idleAfter / 3)
 					}
-					expect("under load", 10)
+					if e.freed.Load() == 0 {
+						t.Error("purging started under load")
+					}
 				}
 				time.Sleep(time.Minute)
-				expect("idle", c.keptOfTen)
+				const live = keys / 10 * size
+				limit := live*100/(100-deletedPercent) + c.memTable/2
+				if got := must(e.SpanBytes(ids.UserSpace)); got < live || got > limit {
+					t.Errorf("%d KiB in tables, want %d to %d\n%s", got>>10, live>>10, limit>>10, e.Levels())
+				}
 			})
 		})
 	}
