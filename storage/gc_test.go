@@ -12,6 +12,9 @@ import (
 // TestIdleEnginePurges deletes large values that are stored in tables, as after a Raft snapshot. Their deletions are
 // too small for Pebble to compact them.
 func TestIdleEnginePurges(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compacts 400 MiB, which is slow under the race detector")
+	}
 	// With less data there is only one level, which every flush is compacted into.
 	const keys, size = 1000, 96 << 10
 	filled := vfs.NewMem()
