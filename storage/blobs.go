@@ -267,11 +267,8 @@ func (e *Engine) rewrite(ctx context.Context, ranges []pebble.KeyRange) error {
 	for _, r := range ranges {
 		b.fail(b.pb.RangeKeyDelete(r.Start, r.End, nil))
 	}
-	err := b.Commit(false)
-	for _, r := range ranges {
-		if err == nil {
-			err = e.guard(func() error { return e.db.Compact(ctx, r.Start, r.End, false) })
-		}
+	if err := b.Commit(false); err != nil {
+		return err
 	}
-	return err
+	return e.compactRanges(ctx, ranges)
 }

@@ -163,3 +163,13 @@ func (e *Engine) Compact(ctx context.Context) error {
 	}
 	return cmp.Or(e.Err(), err)
 }
+
+// compactRanges compacts key ranges one at a time, and stops at the first error.
+func (e *Engine) compactRanges(ctx context.Context, ranges []pebble.KeyRange) error {
+	for _, r := range ranges {
+		if err := e.guard(func() error { return e.db.Compact(ctx, r.Start, r.End, false) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -102,12 +102,10 @@ func (e *Engine) purge(ctx context.Context) (found bool, err error) {
 		return true, err
 	}
 	tables, err := e.tablesToPurge(negligible)
-	for _, r := range tables {
-		if err == nil {
-			err = e.guard(func() error { return e.db.Compact(ctx, r.Start, r.End, false) })
-		}
+	if err != nil {
+		return false, err
 	}
-	return len(tables) > 0, err
+	return len(tables) > 0, e.compactRanges(ctx, tables)
 }
 
 // tablesToPurge returns the key ranges of the tables that delete the most, for one round of compactions. It
