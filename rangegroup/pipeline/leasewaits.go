@@ -14,7 +14,7 @@ import (
 // lease exists.
 
 const (
-	// leaseAsksMax bounds the questions of one range that are under way. Others wait.
+	// leaseAsksMax limits the in-flight questions of one range. Others wait.
 	leaseAsksMax = 1024
 	// leaseSpansMax is how many registrations of a lease a range has. After that it makes one for all keys.
 	leaseSpansMax   = 8
@@ -50,13 +50,13 @@ func (w *leaseWaits) track(q *question) bool {
 type question struct {
 	id   int64
 	span ids.Span
-	// waiting are the requests that came before the question was asked, late those that came after. The
+	// waiting are the requests that came before the question was asked, askedAfter those that came after. The
 	// answer that there is no such lease does not count for the latter: the lease may have been granted
 	// before they came.
 	waiting, askedAfter []*Proposal
 	underWay            bool
-	deferred            bool      // not asked yet, because too many are under way
-	again               time.Time // not under way: when to ask
+	deferred            bool      // not asked yet, because too many are in flight
+	again               time.Time // not in flight: when to ask
 	attaching           bool      // answered: the registration is in the queue
 	void                bool      // a revocation has passed the pipeline since it was asked
 }
@@ -318,7 +318,7 @@ func (w *leaseWaits) abandon(why error) {
 	}
 }
 
-// revokePasses makes registrations of a lease void that are under way.
+// revokePasses voids the in-flight registration of a lease.
 func (w *leaseWaits) revokePasses(id int64) {
 	if q := w.asking[id]; q != nil {
 		q.void = true
