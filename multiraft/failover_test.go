@@ -65,11 +65,13 @@ func TestMassFailoverDefersToPreferredReplica(t *testing.T) {
 		c := crashLeaderOfMany(t)
 		c.net.Cut(2, 1)
 		other, open := c.nodes[1], len(c.ranges)
-		time.Sleep(18 * shortTick)
+		// They defer for 10 ticks, and their timeout has at least 9 left. The tick that detects the crash also
+		// counts for the groups that wake during it, so the first campaign is in tick 18.
+		time.Sleep(17 * shortTick)
 		if got := other.inRole(Candidate); got != 0 {
-			t.Errorf("%d replicas compete with the preferred ones after 18 ticks", got)
+			t.Errorf("%d replicas compete with the preferred ones after 17 ticks", got)
 		}
-		time.Sleep(14 * shortTick)
+		time.Sleep(15 * shortTick)
 		open -= c.nodes[0].inRole(Leader)
 		if got := other.inRole(Candidate); got < open/2 || open == 0 {
 			t.Errorf("%d replicas campaign after 32 ticks, in %d groups without a leader", got, open)
