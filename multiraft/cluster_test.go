@@ -3,7 +3,6 @@ package multiraft
 import (
 	"encoding/binary"
 	"fmt"
-	"hash/fnv"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -12,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
@@ -161,7 +161,7 @@ func (m *machine) Apply(g *Group, entries []*raftpb.Entry) error {
 			return fmt.Errorf("entry %d after %d", e.GetIndex(), m.state.Applied.Index)
 		}
 		m.state.Applied.Index, m.state.Applied.Term = e.GetIndex(), e.GetTerm()
-		h := fnv.New64a()
+		h := xxhash.New()
 		_ = binary.Write(h, binary.BigEndian, []uint64{m.chain, e.GetIndex(), e.GetTerm()})
 		_, _ = h.Write(e.GetData())
 		m.chain = h.Sum64()
@@ -206,7 +206,7 @@ func (m *machine) check(e *raftpb.Entry) {
 	if m.node.dead.Load() {
 		return
 	}
-	h := fnv.New64a()
+	h := xxhash.New()
 	_ = binary.Write(h, binary.BigEndian, e.GetTerm())
 	_, _ = h.Write(e.GetData())
 	o := m.c.oracle

@@ -189,6 +189,9 @@ func TestDistantFollowerNeedsNoSnapshot(t *testing.T) {
 // a tick of raft. From time to time, such a tick makes raft treat the followers as dead until they answer.
 // Their log must still be kept.
 func TestAskedLeaderKeepsLog(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves hundreds of megabytes, which is slow under the race detector")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		begun := time.Now()
 		c := newCluster(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond})

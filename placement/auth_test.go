@@ -139,6 +139,9 @@ func TestRevocationHoldsEverywhere(t *testing.T) {
 
 // TestLargeCopyInParts: all users and roles may be larger than a message between nodes.
 func TestLargeCopyInParts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("replicates 12 MB of names, which is slow under the race detector")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 2, ProofQuorum)
 		ctx := context.Background()

@@ -410,6 +410,9 @@ func TestRevokeLooksAgain(t *testing.T) {
 // TestRevokeManyAtOnce: the locks of the revocations of several leases are in their entry, too, however short
 // the requests are.
 func TestRevokeManyAtOnce(t *testing.T) {
+	if testing.Short() {
+		t.Skip("replicates 11 MB of keys, which is slow under the race detector")
+	}
 	// The machine may be slow with so much data. In virtual time, no request waits too long.
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseWorld(t)

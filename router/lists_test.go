@@ -18,6 +18,9 @@ import (
 // TestWrongEstimate: a span is compressed 20:1, so that the estimate of a list is far too small. The list is
 // served all the same. The next ones know better, and none of them reads keys in vain.
 func TestWrongEstimate(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves hundreds of megabytes, which is slow under the race detector")
+	}
 	withMemory(t, 160*mib, func(n *served) {
 		const keys = 480
 		req := n.fill("a", keys, mib/16)

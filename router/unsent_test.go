@@ -184,6 +184,9 @@ func TestBytesCountUntilSent(t *testing.T) {
 // TestUnreadLists: ten clients ask for lists and read nothing. The node holds what it may, and still serves
 // others, lists included. When the ten read at last, they get what they asked for.
 func TestUnreadLists(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves hundreds of megabytes, which is slow under the race detector")
+	}
 	withMemory(t, 160*mib, func(n *served) {
 		req := n.fill("a", 60, mib/2)
 		var answers []func() (*pb.RangeResponse, error)

@@ -108,6 +108,9 @@ func (f files) corrupt(rng *rand.Rand) (out files, what, name string) {
 // TestCorruption corrupts any one file of an archive. Every way to restore then gives the exact data or says
 // that something is damaged, Verify notices, and the next backup that succeeds can be restored.
 func TestCorruption(t *testing.T) {
+	if testing.Short() {
+		t.Skip("restores 150 corrupt archives, which is slow under the race detector")
+	}
 	first := firstSeed()
 	var exact, refused int
 	for seed := first; seed < first+uint64(*corruptionsFlag) && !t.Failed(); {

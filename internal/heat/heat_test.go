@@ -95,6 +95,9 @@ func randomLoads(rng *rand.Rand, s *Sampler) (loads []Load, sum Counts) {
 // TestSums: after random loads of 26 hours, the sums of all columns are those of the loads, although minutes
 // have become hours. So are the sums of tables that are made of the columns of several nodes.
 func TestSums(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long and single-threaded")
+	}
 	rng := random(t)
 	var want Counts
 	rings, now := []*Ring{{}, {}}, int64(start)
@@ -156,6 +159,9 @@ func TestSums(t *testing.T) {
 
 // TestMemory: whatever the keys are, two weeks of busy columns stay below 8 MiB, with the notes of a minute.
 func TestMemory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long and single-threaded")
+	}
 	rng := random(t)
 	r, width := &Ring{}, int64(hour)
 	end := int64(start + 15*day)

@@ -278,6 +278,9 @@ func TestNewRevisionsReadChanges(t *testing.T) {
 
 // While keys are added at the end of a list, its notes must not get further and further apart there.
 func TestNotesFollowGrowth(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long and single-threaded")
+	}
 	m, c := newModel(t, 100_000, 8), &Counts{}
 	count := func(from int) {
 		t.Helper()
@@ -304,6 +307,9 @@ func TestNotesFollowGrowth(t *testing.T) {
 
 // The notes of many revisions, or of very long keys, must stay within their memory, and the counts right.
 func TestNotesAreBounded(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long and single-threaded")
+	}
 	rng := newRand(t)
 	for _, width := range []int{8, 100_000} {
 		m, c := newModel(t, 3000, 8), &Counts{}

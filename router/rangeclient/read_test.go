@@ -336,6 +336,9 @@ func TestReadBesideLateReplica(t *testing.T) {
 
 // TestPiecesAreReadOnce: keys that do not fit into an answer to another node are not read for that answer.
 func TestPiecesAreReadOnce(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves hundreds of megabytes, which is slow under the race detector")
+	}
 	clienttest.Run(t, 4, nil, func(c *clienttest.Cluster) {
 		const keys = 40
 		value := strings.Repeat("x", 1<<20)
