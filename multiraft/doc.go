@@ -41,6 +41,7 @@
 //	turn.go       a turn of a group; input.go reads the inbox
 //	scheduler.go  the run queue and the workers
 //	raftlog.go    the log as raft reads it; logwriter.go writes it, truncate.go deletes its old entries
+//	restart.go    the commit index after a restart
 //	sleep.go      groups without work: no ticks, no messages
 //	pulse.go      groups without work that stay awake: fewer heartbeats
 //	snapshot.go   how a replica catches up without the log

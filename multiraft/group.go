@@ -57,7 +57,7 @@ type Group struct {
 	log  *groupLog
 	out  *outbox // of the worker, during a turn
 	// hard is the newest hard state. hardPending is set until the log writer has its term and vote. A newer
-	// commit index alone is not written. The applied index says nearly the same, and raft needs neither.
+	// commit index alone is not written; recoverCommit restores as much of it as safety requires.
 	hard        *raftpb.HardState
 	hardPending bool
 	// truncatePending is a truncation that also waits for an append. It is zero if none waits.

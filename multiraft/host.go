@@ -218,10 +218,14 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 	}
 	g = &Group{host: h, r: s.Descriptor.ID, replica: s.Replica, sm: cfg.StateMachine, done: make(chan struct{})}
 	g.desc.Store(s.Descriptor)
-	g.hard = newHardState(s.HardState.GetTerm(), s.HardState.GetVote(), max(s.HardState.GetCommit(), s.Applied.Index))
 	g.applied = storage.EntryID{Term: s.Applied.Term, Index: s.Applied.Index}
-	g.log = newGroupLog(h.cfg.Engine, &s, g.hard)
+	g.log = newGroupLog(h.cfg.Engine, &s, s.HardState)
 	g.log.at = func() storage.EntryID { return g.applied }
+	commit, err := g.log.recoverCommit(max(s.HardState.GetCommit(), s.Applied.Index))
+	if err != nil {
+		g.damage(err) // the node keeps running its other replicas
+	}
+	g.hard = newHardState(s.HardState.GetTerm(), s.HardState.GetVote(), commit)
 	defer func() { // raft panics if the log is impossible
 		if p := recover(); p != nil {
 			g, err = nil, fmt.Errorf("multiraft: range %d: %v", s.Descriptor.ID, p)

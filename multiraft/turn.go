@@ -180,7 +180,7 @@ func (g *Group) holdBack(m *raftpb.Message) bool {
 }
 
 // takeAppend passes an append to the log writer if its responses have to wait until it is durable. A new
-// commit index alone waits for the next append.
+// commit index alone is not written (see recoverCommit).
 func (g *Group) takeAppend(m *raftpb.Message) {
 	sync := false
 	if m.Term != nil {
