@@ -63,6 +63,15 @@ groups:
           summary: range replicas are inconsistent
           description: 'A replica on {{ $labels.instance }} was inconsistent with the majority of its range and was replaced.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#replicas-that-differ
+      - alert: PontoonClusterSplit
+        expr: pontoon_split_peers > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: the cluster has split in two
+          description: '{{ $labels.instance }} and its peers disagree about who was removed. Both sides may accept writes.'
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-split-cluster
       - alert: PontoonDiskFullSoon
         expr: |-
           predict_linear(pontoon:left_bytes[6h], 3 * 24 * 3600) <= 0

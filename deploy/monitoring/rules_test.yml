@@ -83,6 +83,21 @@ tests:
               summary: range replicas are inconsistent
               description: 'A replica on n1 was inconsistent with the majority of its range and was replaced.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#replicas-that-differ
+  - name: PontoonClusterSplit
+    interval: 1m
+    input_series:
+      - series: 'pontoon_split_peers{job="pontoon-etcd", instance="n1"}'
+        values: 0x10 1x20
+    alert_rule_test:
+      - {alertname: PontoonClusterSplit, eval_time: 9m}
+      - alertname: PontoonClusterSplit
+        eval_time: 13m
+        exp_alerts:
+          - exp_labels: {instance: n1, job: pontoon-etcd, severity: critical}
+            exp_annotations:
+              summary: the cluster has split in two
+              description: 'n1 and its peers disagree about who was removed. Both sides may accept writes.'
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-split-cluster
   - name: PontoonDiskFullSoon
     interval: 5m
     input_series:

@@ -15,6 +15,8 @@ const (
 	OtherClusterText = " is of cluster "
 	// HasDataText follows "member ID NAME".
 	HasDataText = " has this peer URL and data already"
+	// FencedText must not come with RemovedText, for which earlier releases store a removal.
+	FencedText = "by pontoon range recover"
 
 	nodePrefix = "pontoon: "
 )
@@ -23,6 +25,8 @@ const (
 // passes on only text. It returns nil if the text is not a node's.
 func fromText(text string) *pontoonpb.Rejection {
 	switch {
+	case strings.Contains(text, FencedText):
+		return &pontoonpb.Rejection{Reason: Fenced}
 	case strings.Contains(text, RemovedText):
 		return &pontoonpb.Rejection{Reason: Removed}
 	case strings.Contains(text, OtherDiskText):

@@ -24,6 +24,8 @@ const (
 	OtherDisk    = pontoonpb.Rejection_OTHER_DISK
 	HasData      = pontoonpb.Rejection_HAS_DATA
 	OtherCluster = pontoonpb.Rejection_OTHER_CLUSTER
+	Fenced       = pontoonpb.Rejection_FENCED
+	Split        = pontoonpb.Rejection_SPLIT
 )
 
 // typed is deliberately not a gRPC status: a transport may wrap it in the error of a call that was never sent,
@@ -65,10 +67,14 @@ func Response(err error) error {
 
 // Of returns the reason of an error, or nil if no node sent the error.
 func Of(err error) *pontoonpb.Rejection {
-	if detail := explicit(err); detail != nil || err == nil {
+	detail, text := explicit(err), status.Convert(err).Message()
+	switch {
+	case detail.GetReason() == Removed && strings.Contains(text, FencedText):
+		return &pontoonpb.Rejection{Reason: Fenced} // an earlier release has no reason of its own for a fence
+	case detail != nil || err == nil:
 		return detail
 	}
-	return fromText(status.Convert(err).Message())
+	return fromText(text)
 }
 
 func explicit(err error) *pontoonpb.Rejection {

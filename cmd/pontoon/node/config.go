@@ -69,6 +69,9 @@ type Config struct {
 	ForceNewCluster bool
 	// OwnerSocket says when the node creates OwnerSocketName. Empty means OwnerSocketAlways.
 	OwnerSocket string
+	// WaitWhenFenced makes a node that is rejected as removed when it starts wait for as long as its other peers
+	// could form a quorum with it. Otherwise it ends with ErrFenced after a few election timeouts.
+	WaitWhenFenced bool
 
 	// ListenClientURLs, ListenHTTPURLs, ListenPeerURLs and ListenMetricsURLs are the addresses on which the
 	// node listens. If the corresponding …Listeners below are given, they are used instead. The client URLs

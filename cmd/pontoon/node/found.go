@@ -179,7 +179,7 @@ func (bs bootstrapper) refusedForever() error {
 	n.refusals.mu.Lock()
 	defer n.refusals.mu.Unlock()
 	for _, why := range n.refusals.by {
-		if rejection.Is(why, rejection.Removed) || rejection.Is(why, rejection.OtherDisk) ||
+		if rejection.Is(why, rejection.Removed) || rejection.Is(why, rejection.Fenced) || rejection.Is(why, rejection.OtherDisk) ||
 			len(n.refusals.by) > len(n.boot.Nodes)/2 {
 			return bs.notNew(why)
 		}
@@ -193,7 +193,7 @@ func (bs bootstrapper) notNew(err error) error {
 		return nil
 	}
 	switch rejection.Of(err).GetReason() {
-	case rejection.Removed:
+	case rejection.Removed, rejection.Fenced:
 		if bs.n.cfg.SameForAll() {
 			return ErrAnew
 		}

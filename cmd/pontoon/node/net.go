@@ -2,7 +2,6 @@ package node
 
 import (
 	"crypto/tls"
-	"errors"
 	"fmt"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
@@ -79,30 +78,36 @@ func refusal(reason error) error {
 }
 
 // rejected is called when another node rejects this one. If a majority does so while the node starts, it can
-// never take part. Then it reports the reason and ends, because it would wait for ever. If the node was
-// removed, one refusal is enough at any time: the node may have been cut off during its removal.
+// never take part. Then it reports the reason and ends, because it would wait for ever. A peer that calls the
+// node removed only makes a claim: see package removal.
 func (n *Node) rejected(by ids.NodeID, reason error) {
+	kind := rejection.Of(reason).GetReason()
+	switch {
+	case n.doorstep.closed(): // found handles the refusals, and there is no data to lose
+		n.noteRefusal(by, reason)
+	case n.checkFenced(by) != nil, kind == rejection.Split: // the peer is not part of this node's cluster
+	case kind == rejection.Removed, kind == rejection.Fenced:
+		n.claimedRemoved(by, kind == rejection.Fenced)
+	// It founded a cluster alone, without other nodes to ask, and others joined later.
+	case len(n.id.Members) == 1 && kind == rejection.OtherDisk:
+		n.fail(bootstrapper{n}.alreadyBootstrapped(reason))
+	case n.noteRefusal(by, reason) > len(n.id.Members)/2 && !n.isReady():
+		if kind == rejection.OtherCluster { // start scripts wait for etcd's words
+			n.log.Error("most peers belong to another cluster", zap.String("error", "cluster ID mismatch"))
+		}
+		n.fail(refusal(reason))
+	}
+}
+
+// noteRefusal records a rejection, and returns the number of peers that have rejected this node.
+func (n *Node) noteRefusal(by ids.NodeID, reason error) int {
 	n.refusals.mu.Lock()
+	defer n.refusals.mu.Unlock()
 	if n.refusals.by == nil {
 		n.refusals.by = make(map[ids.NodeID]error)
 	}
 	n.refusals.by[by] = reason
-	k := len(n.refusals.by)
-	n.refusals.mu.Unlock()
-	switch {
-	case n.doorstep.closed(): // found handles the refusals
-		return
-	// It founded a cluster alone, without other nodes to ask, and others joined later.
-	case len(n.id.Members) == 1 && rejection.Is(reason, rejection.OtherDisk):
-		n.fail(bootstrapper{n}.alreadyBootstrapped(reason))
-		return
-	}
-	if err := refusal(reason); errors.Is(err, ErrRemoved) || !n.isReady() && k > len(n.id.Members)/2 {
-		if rejection.Is(reason, rejection.OtherCluster) { // start scripts wait for etcd's words
-			n.log.Error("most peers belong to another cluster", zap.String("error", "cluster ID mismatch"))
-		}
-		n.fail(err)
-	}
+	return len(n.refusals.by)
 }
 
 // newMesh makes the node's transport, which relays around broken links.
@@ -125,6 +130,10 @@ func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 func (n *Node) checkPeer(peer ids.NodeID, disk uint64) error {
 	if err := n.checkFenced(peer); err != nil {
 		return err
+	}
+	if n.claims.Refuted(peer) {
+		return rejection.Errorf(rejection.Split, "pontoon: the cluster has split: node %v rejects node %v, whose quorum still lists it",
+			peer, n.id.Node)
 	}
 	for _, m := range n.id.Peers { // as known when this process started; a node never changes its disk
 		if m.ID == peer && m.DiskID != 0 && m.DiskID != disk {

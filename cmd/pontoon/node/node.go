@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/authcache"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/cpu"
@@ -65,7 +66,9 @@ type Node struct {
 
 	peers    peers
 	removed  atomic.Bool // the cluster has removed this node
-	refusals struct {    // by other nodes, while this one starts
+	claims   removal.Claims
+	claimed  chan struct{} // wakes runClaims
+	refusals struct {      // by other nodes, while this one starts
 		mu sync.Mutex
 		by map[ids.NodeID]error // guarded by mu
 	}
@@ -89,6 +92,20 @@ type Node struct {
 // does not mean a failure.
 var ErrRemoved = errors.New("this node was removed from the cluster; to rejoin as a new node, start it with an empty --data-dir and --join")
 
+// ErrFenced ends a node that its peers reject as removed, usually after a range recovery, if no quorum of its own
+// can confirm that. It matches ErrRemoved, so test for it first: nothing is stored, the next start tries again, and
+// the data may have acknowledged writes that the peers lack.
+var ErrFenced error = fencedError{}
+
+type fencedError struct{}
+
+func (fencedError) Is(target error) bool { return target == ErrRemoved }
+
+func (fencedError) Error() string {
+	return "peers reject this node as removed, as they do after pontoon range recover, and it reaches no quorum of its own; " +
+		"its data is unchanged and may have writes that they lack; to join them as a new node, start it with an empty --data-dir and --join"
+}
+
 // New opens the data directory and creates the node's services. At the first start it also creates the
 // directory. Nothing runs yet.
 func New(cfg Config) (_ *Node, err error) {
@@ -106,7 +123,8 @@ func New(cfg Config) (_ *Node, err error) {
 		cfg.Registerer, cfg.Gatherer = reg, reg
 	}
 	n := &Node{cfg: cfg, log: cfg.Logger, ready: make(chan struct{}), failed: make(chan error, 1)}
-	n.registrar = registrar{n: n}
+	n.registrar, n.claimed = registrar{n: n}, make(chan struct{}, 1)
+	n.claims.Register(cfg.Registerer)
 	n.trust = trusts{cfg: &n.cfg, log: n.log, metrics: newCertificateMetrics(cfg.Registerer)}
 	n.run.ctx, n.run.cancel = context.WithCancel(auth.AsNode(context.Background()))
 	n.memory = budget.New(n.cfg.divideMemory(n.log).requests)
@@ -139,7 +157,7 @@ func New(cfg Config) (_ *Node, err error) {
 }
 
 func (n *Node) fail(err error) {
-	if errors.Is(err, ErrRemoved) {
+	if errors.Is(err, ErrRemoved) && !errors.Is(err, ErrFenced) {
 		n.removed.Store(true)
 		if n.cfg.SameForAll() && !n.isReady() { // it was removed while it was down
 			err = ErrAnew
@@ -176,7 +194,7 @@ func (n *Node) openTransport() (err error) {
 		return err
 	}
 	n.net.HandleRaft(func(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
-		if !n.doorstep.keep(from, msgs) {
+		if !n.fenced(from) && !n.doorstep.keep(from, msgs) { // a connection may be older than the fence
 			n.handleRaft(from, msgs)
 		}
 	})
@@ -208,7 +226,7 @@ func (n *Node) handleRaft(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
 // handleSnapshot passes a call about a snapshot to the host that has the range.
 func (n *Node) handleSnapshot(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 	h := n.groups
-	if n.doorstep.closed() {
+	if n.doorstep.closed() || n.fenced(from) {
 		reply(nil, &ids.WrongRangeError{Range: multiraft.SnapshotRange(payload)})
 		return
 	}
@@ -334,6 +352,7 @@ func (n *Node) startServices() error {
 	}
 	n.spawn(n.users.Run)
 	n.spawn(n.registrar.runRegistration)
+	n.spawn(n.runClaims)
 	n.spawn(gossiper{n}.run)
 	n.spawn(n.net.Run)
 	n.spawn(n.agent.Run)

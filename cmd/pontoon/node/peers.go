@@ -25,6 +25,7 @@ type peers struct {
 	processes map[ids.NodeID]uint64   // guarded by mu: the newest incarnation seen running
 	nodes     []placement.NodeInfo    // guarded by mu: as last read from the catalog
 	gone      map[ids.NodeID]bool     // guarded by mu: removed for good
+	placement []ids.NodeID            // guarded by mu: the placement voters as last read; nil: not read yet
 }
 
 // peerAddr is the address of a node in one of its incarnations.
@@ -93,6 +94,47 @@ func (p *peers) know(nodes []placement.NodeInfo) {
 			delete(p.addr, m.ID)
 		}
 	}
+}
+
+func (p *peers) setPlacement(voters []ids.NodeID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.placement = voters
+}
+
+// placementVoters returns the voters of the placement group without asking another node.
+func (n *Node) placementVoters() (out []ids.NodeID) {
+	if n.placementGroups != nil {
+		if g := n.placementGroups.Group(ids.PlacementRange); g != nil {
+			for _, r := range g.Descriptor().Replicas {
+				if !r.Learner && !r.Leaving {
+					out = append(out, r.Node)
+				}
+			}
+			return out
+		}
+	}
+	n.peers.mu.Lock()
+	defer n.peers.mu.Unlock()
+	if n.peers.placement != nil {
+		return n.peers.placement
+	}
+	return n.id.Placement
+}
+
+// nameOf returns the name of a node, or its ID if the name is unknown.
+func (n *Node) nameOf(id ids.NodeID) string {
+	for _, m := range n.lastKnownMembers() {
+		if m.ID == id && m.Name != "" {
+			return m.Name
+		}
+	}
+	for _, m := range n.id.Members {
+		if m.ID == id {
+			return m.Name
+		}
+	}
+	return id.String()
 }
 
 // removed reports whether the cluster has removed a node, as far as this one knows.

@@ -74,6 +74,7 @@ func (s placementAdmin) Overview(ctx context.Context) (*pontoonpb.OverviewRespon
 	out, err := s.n.client.Overview(ctx)
 	if err == nil {
 		s.addBackupProblems(ctx, out)
+		overview.Add(out, s.n.claims.Problems(s.n.id.Node, s.n.nameOf)...)
 	}
 	return out, err
 }
@@ -85,7 +86,9 @@ func (s placementAdmin) Ranges(
 }
 
 func (s placementAdmin) OverviewAlone() *pontoonpb.OverviewResponse {
-	return overview.Make(s.knownAlone(), nil)
+	out := overview.Make(s.knownAlone(), nil)
+	overview.Add(out, s.n.claims.Problems(s.n.id.Node, s.n.nameOf)...)
+	return out
 }
 
 func (s placementAdmin) RangesAlone(r *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, error) {

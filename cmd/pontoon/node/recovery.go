@@ -1,10 +1,16 @@
 package node
 
 import (
+	"context"
+	"time"
+
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/rejection"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.uber.org/zap"
 )
 
 func (f *front) openRecovery() (err error) {
@@ -39,10 +45,135 @@ func (n *Node) lastKnownMembers() (out []recovery.Member) {
 	return out
 }
 
-// checkFenced rejects a node that a recovery has declared lost. The node then exits.
+// fenced reports whether a recovery has declared a peer lost.
+func (n *Node) fenced(peer ids.NodeID) bool { return n.front != nil && n.front.recovery.Fenced(peer) }
+
+// checkFenced rejects a peer that a recovery has declared lost. It is called on contact, so the peer is running.
 func (n *Node) checkFenced(peer ids.NodeID) error {
-	if n.front == nil || !n.front.recovery.Fenced(peer) {
+	if !n.fenced(peer) {
 		return nil
 	}
-	return rejection.Errorf(rejection.Removed, "pontoon: node %v "+rejection.RemovedText+" by pontoon range recover", peer)
+	if n.claims.Sight(peer) {
+		n.logSplit(removal.Running(peer, n.nameOf(peer)))
+	}
+	return rejection.Errorf(rejection.Fenced, "pontoon: node %v was declared lost "+rejection.FencedText, peer)
+}
+
+func (n *Node) logSplit(p *pontoonpb.Problem) {
+	n.log.Error("nodes disagree about the cluster's membership", zap.String("detail", p.Text), zap.String("remedy", p.Remedy))
+}
+
+// claimedRemoved handles a peer's claim that this node was removed. It does not block.
+func (n *Node) claimedRemoved(by ids.NodeID, fence bool) {
+	n.claims.Add(by, fence)
+	if (n.client == nil || !n.client.Served()) && removal.Judge(n.claims.All(), n.placementVoters()) == removal.Removed {
+		n.fail(ErrRemoved)
+		return
+	}
+	select {
+	case n.claimed <- struct{}{}:
+	default:
+	}
+}
+
+const (
+	// quorumTimeouts is how many election timeouts a node gives its quorum to respond. That covers an election.
+	quorumTimeouts = 6
+	// splitName is a node-local value. It exists once the node's quorum has contradicted a peer's claim.
+	splitName = "split"
+)
+
+// runClaims checks the claims that this node was removed against its own quorum, for as long as there are any.
+func (n *Node) runClaims(ctx context.Context) {
+	started := time.Now()
+	for {
+		claims := n.claims.All()
+		if len(claims) == 0 {
+			select {
+			case <-n.claimed:
+				continue
+			case <-ctx.Done():
+				return
+			}
+		}
+		if err := n.checkClaims(ctx, claims, started); err != nil {
+			n.fail(err)
+			return
+		}
+		if !clock.Sleep(ctx, n.cfg.ElectionTimeout) {
+			return
+		}
+	}
+}
+
+// checkClaims returns the error that ends the node, if any.
+func (n *Node) checkClaims(ctx context.Context, claims []removal.Claim, started time.Time) error {
+	patience := quorumTimeouts * n.cfg.ElectionTimeout
+	attempt, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	self, err := n.registrar.record(attempt)
+	for err != nil && clock.Sleep(attempt, n.cfg.HeartbeatInterval) {
+		self, err = n.registrar.record(attempt)
+	}
+	switch {
+	case ctx.Err() != nil:
+		return nil
+	case err == nil && self.State == pontoonpb.NodeState_NODE_GONE:
+		return ErrRemoved
+	case err == nil:
+		return n.refute(claims)
+	}
+	n.pollVoters(ctx)
+	claims = n.claims.All()
+	switch removal.Judge(claims, n.placementVoters()) {
+	case removal.Removed:
+		return ErrRemoved
+	case removal.Fenced:
+		return ErrFenced
+	}
+	_, split, err := n.data.GetNodeValue(splitName)
+	for _, c := range claims {
+		c.Refuted = false
+		n.logSplit(c.Problem(n.id.Name, n.nameOf(c.By)))
+		// This is how a lost node returns. One that has seen a partition heal has more reason to wait.
+		returned := !n.isReady() && !split && c.Since.Sub(started) < patience
+		if returned && !n.cfg.WaitWhenFenced {
+			return ErrFenced
+		}
+	}
+	return err
+}
+
+// pollVoters collects the claims of voters that are still connected to this node. They have not rejected it, because
+// only a new connection is checked.
+func (n *Node) pollVoters(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.ElectionTimeout/2)
+	defer cancel()
+	for _, voter := range n.placementVoters() {
+		if voter == n.id.Node || !n.net.Alive(voter) {
+			continue
+		}
+		nodes, _ := bootstrapper{n}.askCatalog(ctx, voter) // a voter that does not respond makes no claim
+		for _, m := range nodes {
+			if ids.NodeID(m.GetId()) == n.id.Node && m.GetState() == pontoonpb.NodeState_NODE_GONE {
+				n.claims.Add(voter, false)
+			}
+		}
+	}
+}
+
+// refute raises the alarm for claims that the quorum has contradicted. Their peers are rejected from then on.
+func (n *Node) refute(claims []removal.Claim) error {
+	for _, c := range claims {
+		if c.Refuted {
+			continue
+		}
+		c.Refuted = true
+		n.claims.Refute(c.By)
+		n.logSplit(c.Problem(n.id.Name, n.nameOf(c.By)))
+		if err := n.data.SetNodeValue(splitName, []byte{1}); err != nil {
+			return err
+		}
+	}
+	return nil
 }

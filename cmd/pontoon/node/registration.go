@@ -226,6 +226,7 @@ func (r *registrar) followCluster(ctx context.Context, nodes []placement.NodeInf
 	if at, err := n.placementNodes(ctx); err == nil {
 		id.Placement = at
 		n.client.SetNodes(at)
+		n.peers.setPlacement(at)
 	}
 	if slices.Equal(id.Placement, n.known.Placement) && reflect.DeepEqual(id.Peers, n.known.Peers) {
 		return nil

@@ -117,7 +117,8 @@ func printRecoveryPlan(w io.Writer, plan *pontoonpb.RecoveryReport) error {
 	}
 	if plan.LostHaveQuorum {
 		fmt.Fprintln(w, "WARNING: these nodes have a quorum of their own. If they are running behind a network partition,\n"+
-			"they keep serving and the cluster splits in two. Power them off before you continue.")
+			"they keep serving and the cluster splits in two permanently, even after the partition heals. You would have to\n"+
+			"discard the writes of one side. Run pontoon cluster status on them, or power them off, before you continue.")
 	}
 	for _, r := range plan.Ranges {
 		if d := wire.DescriptorFromProto(r.Range); d.ID != ids.PlacementRange && ids.UserSpace.Covers(d.Span) {

@@ -52,7 +52,7 @@ and ignored with a warning. You can also set any flag through a PONTOON_ or ETCD
 			defer forceOnSecondSignal(cmd.Context(), cmd.ErrOrStderr(), "")()
 			err := runServer(cmd.Context(), o)
 			// The node has ended as requested, so a service manager must not restart it as after a failure.
-			if errors.Is(err, node.ErrRemoved) {
+			if removed(err) {
 				return &cli.ExitError{Code: 0, Err: err}
 			}
 			return err
@@ -117,7 +117,7 @@ func runServer(ctx context.Context, o *serverOptions) error {
 	limitHeap(&o.cfg, 1)
 	for {
 		err := runNode(ctx, o, log)
-		if errors.Is(err, node.ErrRemoved) { // etcd's words, for which start scripts wait
+		if removed(err) { // etcd's words, for which start scripts wait
 			lg.Warn("the member has been permanently removed from the cluster")
 		}
 		switch {
@@ -132,9 +132,15 @@ func runServer(ctx context.Context, o *serverOptions) error {
 	}
 }
 
+// removed reports whether a node has ended because its own cluster removed it. A fenced node has failed instead:
+// scripts delete the data of a removed one.
+func removed(err error) bool {
+	return errors.Is(err, node.ErrRemoved) && !errors.Is(err, node.ErrFenced)
+}
+
 // standsBy reports whether the process stays after a node has ended with an error, see standBy.
 func (o *serverOptions) standsBy(err error) bool {
-	return errors.Is(err, node.ErrRemoved) && o.cfg.SameForAll()
+	return removed(err) && o.cfg.SameForAll()
 }
 
 // runNode runs a node once.
@@ -144,7 +150,7 @@ func runNode(ctx context.Context, o *serverOptions, log *processLog) (err error)
 	cfg.Logger, cfg.Lines, cfg.Settings = lg, log.lines, o.settings
 	reg := node.NewRegistry(cli.FullVersion())
 	cfg.Registerer, cfg.Gatherer = reg, reg
-	cfg.Context, cfg.Version = ctx, cli.FullVersion()
+	cfg.Context, cfg.Version, cfg.WaitWhenFenced = ctx, cli.FullVersion(), true
 	if err := openListeners(&cfg); err != nil {
 		return err
 	}

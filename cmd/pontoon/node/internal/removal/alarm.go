@@ -1,0 +1,58 @@
+package removal
+
+import (
+	"time"
+
+	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// Problems returns the alarms for the operator. name returns the name of a node.
+func (cs *Claims) Problems(self ids.NodeID, name func(ids.NodeID) string) (out []*pontoonpb.Problem) {
+	for _, c := range cs.All() {
+		out = append(out, c.Problem(name(self), name(c.By)))
+	}
+	for _, node := range cs.Sighted() {
+		out = append(out, Running(node, name(node)))
+	}
+	return out
+}
+
+// Problem describes a claim of the node named peer about the node named self.
+func (c Claim) Problem(self, peer string) *pontoonpb.Problem {
+	p := &pontoonpb.Problem{
+		Kind: overview.KindSplit, Node: uint64(c.By), Severe: true, SinceMs: time.Since(c.Since).Milliseconds(),
+	}
+	claim := peer + " rejects " + self + " as removed"
+	if c.Fence {
+		claim += " by pontoon range recover"
+	}
+	if c.Refuted {
+		p.Text = "the cluster has split: " + claim + ", but the quorum of " + self + " still lists it"
+		p.Remedy = "stop " + peer + ", save any writes that only it has, and replace it with an empty data directory"
+		return p
+	}
+	p.Text = claim + ", and " + self + " reaches no quorum that could confirm this"
+	p.Remedy = "if that is a mistake, start the other nodes on this side; otherwise stop " + self +
+		" and rejoin with an empty data directory"
+	return p
+}
+
+// Running describes a fenced node that still runs.
+func Running(node ids.NodeID, name string) *pontoonpb.Problem {
+	return &pontoonpb.Problem{
+		Kind: overview.KindSplit, Node: uint64(node), Severe: true,
+		Text:   name + " was declared lost by pontoon range recover, but is running and may serve a separate cluster",
+		Remedy: "run pontoon cluster status on " + name + ", decide which side to keep, and stop the other one",
+	}
+}
+
+// Register registers the alarm's metric.
+func (cs *Claims) Register(reg prometheus.Registerer) {
+	reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pontoon_split_peers",
+		Help: "Peers that reject this node as removed, and running peers that a range recovery has declared lost.",
+	}, func() float64 { return float64(len(cs.All()) + len(cs.Sighted())) }))
+}

@@ -1,0 +1,148 @@
+// Package removal decides what a node does when peers reject it as removed.
+//
+// A peer's word is only a claim. If an operator recovers one side of a network partition, that side considers the
+// other one removed, although the other one may have the quorum and acknowledged writes. So the node asks the
+// placement group:
+//
+//	its quorum lists the node        the cluster has split: reject the peer, raise an alarm, keep serving
+//	its quorum has removed the node  the node is removed
+//	no quorum responds, and
+//	  the voters that found the removal in their catalogs leave no quorum    the node is removed
+//	  the voters that reject the node, some by a fence, leave no quorum      the node is fenced: nothing is stored
+//	  the other voters could still form a quorum                             wait for them
+package removal
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+const (
+	// claimFor is how long a claim stands. The transport reports a repeated rejection once a minute.
+	claimFor = 3 * time.Minute
+	// sightingFor is how long a lost node counts as running after it last tried to connect.
+	sightingFor = 30 * time.Second
+)
+
+// Claims has the recent claims that this node was removed, and the sightings of nodes that it has fenced. The
+// zero value is empty. Its methods may be called concurrently, and do not block.
+type Claims struct {
+	mu      sync.Mutex
+	by      map[ids.NodeID]*Claim    // guarded by mu
+	sighted map[ids.NodeID]time.Time // guarded by mu
+}
+
+// Claim is one peer's claim.
+type Claim struct {
+	By ids.NodeID
+	// Fence says that the claim comes from a range recovery, and not from the peer's catalog.
+	Fence bool
+	// Refuted says that this node's quorum has listed the node since the claim was first made.
+	Refuted     bool
+	Since, last time.Time
+}
+
+// Add records a claim.
+func (cs *Claims) Add(by ids.NodeID, fence bool) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	cs.expireLocked()
+	if cs.by == nil {
+		cs.by = map[ids.NodeID]*Claim{}
+	}
+	if cs.by[by] == nil {
+		cs.by[by] = &Claim{By: by, Since: time.Now()}
+	}
+	c := cs.by[by]
+	c.Fence, c.last = c.Fence || fence, time.Now()
+}
+
+func (cs *Claims) expireLocked() {
+	maps.DeleteFunc(cs.by, func(_ ids.NodeID, c *Claim) bool { return time.Since(c.last) > claimFor })
+	maps.DeleteFunc(cs.sighted, func(_ ids.NodeID, last time.Time) bool { return time.Since(last) > sightingFor })
+}
+
+// All returns the standing claims, by node.
+func (cs *Claims) All() (out []Claim) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	cs.expireLocked()
+	for _, id := range slices.Sorted(maps.Keys(cs.by)) {
+		out = append(out, *cs.by[id])
+	}
+	return out
+}
+
+// Refute records that the quorum has listed this node after a peer made its claim.
+func (cs *Claims) Refute(by ids.NodeID) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if c := cs.by[by]; c != nil {
+		c.Refuted = true
+	}
+}
+
+// Refuted reports whether a peer has a standing claim that the quorum contradicts.
+func (cs *Claims) Refuted(by ids.NodeID) bool {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	cs.expireLocked()
+	return cs.by[by] != nil && cs.by[by].Refuted
+}
+
+// Sight records that a fenced node is running, and reports whether that is news.
+func (cs *Claims) Sight(node ids.NodeID) (news bool) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	cs.expireLocked()
+	if cs.sighted == nil {
+		cs.sighted = map[ids.NodeID]time.Time{}
+	}
+	news = cs.sighted[node].IsZero()
+	cs.sighted[node] = time.Now()
+	return news
+}
+
+// Sighted returns the fenced nodes that are running.
+func (cs *Claims) Sighted() []ids.NodeID {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	cs.expireLocked()
+	return slices.Sorted(maps.Keys(cs.sighted))
+}
+
+// Verdict is what claims prove to a node that reaches no quorum.
+type Verdict int
+
+// The verdicts.
+const (
+	Undecided Verdict = iota // the voters that make no claim may still form a quorum
+	Fenced                   // they cannot
+	Removed                  // they could not even with the voters whose claims come from a fence
+)
+
+// Judge returns the verdict of claims, given the voters of the placement group.
+func Judge(claims []Claim, voters []ids.NodeID) Verdict {
+	var fences, removals int
+	for _, c := range claims {
+		switch {
+		case !slices.Contains(voters, c.By):
+		case c.Fence:
+			fences++
+		default:
+			removals++
+		}
+	}
+	quorumWithout := func(n int) bool { return len(voters)-n > len(voters)/2 }
+	switch {
+	case len(claims) == 0 || quorumWithout(removals+fences):
+		return Undecided
+	case quorumWithout(removals):
+		return Fenced
+	}
+	return Removed
+}
