@@ -24,31 +24,27 @@ func contradicted(t *testing.T) (w *stepWorld, committed int64, promised ids.Rev
 	return w, committed, promised
 }
 
-// TestResolveBeforeRecoveryIsKnown: the participant keeps its locks until a compaction covers the commit. It
-// reports the violation once, and the writes that it drops.
-func TestResolveBeforeRecoveryIsKnown(t *testing.T) {
-	w, committed, promised := contradicted(t)
-	core, logs := observer.New(zap.WarnLevel)
-	for _, r := range w.ranges[1].replicas {
-		r.host.pipelines.Logger = zap.New(core)
-	}
-	for range 2 {
-		if p := w.begins(4, resolveOf(1, "m", committed)); !ids.Retryable(p.err) || w.records(4, storage.KeyedLock) != 1 {
-			t.Fatalf("error %v, with %d locks", p.err, w.records(4, storage.KeyedLock))
+// TestResolveBelowBound: the participant applies its writes. That is a broken invariant unless a compaction covers
+// the commit.
+func TestResolveBelowBound(t *testing.T) {
+	for _, known := range []bool{true, false} {
+		w, committed, promised := contradicted(t)
+		core, logs := observer.New(zap.WarnLevel)
+		for _, r := range w.ranges[1].replicas {
+			r.host.pipelines.Logger = zap.New(core)
 		}
-	}
-	if got := logs.TakeAll(); len(got) != 1 || got[0].Level != zap.DPanicLevel {
-		t.Errorf("without a compaction, the log has %v", got)
-	}
-	for _, n := range w.nodes {
-		n.floor = promised
-	}
-	w.do(4, resolveOf(1, "m", committed))
-	if got := w.value(4, "m"); got != "" || w.records(4, storage.KeyedLock) != 0 {
-		t.Errorf("m is %q, with %d locks", got, w.records(4, storage.KeyedLock))
-	}
-	if got := logs.TakeAll(); len(got) != 1 || got[0].Level != zap.WarnLevel {
-		t.Errorf("after the compaction, the log has %v", got)
+		for _, n := range w.nodes {
+			if known {
+				n.floor = promised
+			}
+		}
+		w.do(4, resolveOf(1, "m", committed))
+		if got := w.value(4, "m"); got == "" || w.records(4, storage.KeyedLock) != 0 {
+			t.Errorf("m is %q, with %d locks", got, w.records(4, storage.KeyedLock))
+		}
+		if logs.Len() != 1 || (logs.All()[0].Level == zap.WarnLevel) != known {
+			t.Errorf("compaction known: %v; the log has %v", known, logs.All())
+		}
 	}
 }
 

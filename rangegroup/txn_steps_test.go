@@ -535,25 +535,6 @@ func TestSettle(t *testing.T) {
 	}
 }
 
-// TestResolveAfterRecovery: a recovered anchor has promised readers a later revision than that of a commit which
-// it had lost. The commit's late Resolve releases the lock, and changes nothing that the readers have seen.
-func TestResolveAfterRecovery(t *testing.T) {
-	w := newStepWorld(t)
-	pa := w.prepared(3, 1, "a")
-	w.prepared(4, 1, "m")
-	committed := w.do(3, commitOf(1, pa.Token)).(*pontoonpb.CommitReply).Revision
-	w.do(4, putOf("n", "x"))
-	floor := w.claim(4).Revision
-	for _, n := range w.nodes {
-		n.floor = floor
-	}
-	w.ranges[1].leader().raiseCommitAfter(wire.AttemptFromProto(attempt(1)), floor)
-	w.do(4, resolveOf(1, "m", committed))
-	if got := w.value(4, "m"); got != "" || w.records(4, storage.KeyedLock) != 0 {
-		t.Errorf("m is %q, with %d locks", got, w.records(4, storage.KeyedLock))
-	}
-}
-
 // TestDeposedLeaderSettlesNothing: a leader that was deposed without knowing it does not know either what its
 // successor has prepared.
 func TestDeposedLeaderSettlesNothing(t *testing.T) {

@@ -209,6 +209,9 @@ func (c *catchUp) enter(m *fanIn) (*plan, bool) {
 	case mu.ended:
 		c.done() // the hub closes: a fan-in with members does not end otherwise
 		return nil, false
+	case mu.missed.concerns(w):
+		m.h.catchUps.submit(func(context.Context) { c.cancelMissed() }) // it takes the hub's mu
+		return nil, false
 	case !mu.born:
 		if w.st.setState(w, joining) {
 			mu.joining = keep(mu.joining, c)
@@ -362,8 +365,8 @@ func (c *catchUp) collect(
 }
 
 // compacted reports whether a compaction has removed an event, although the history of its revision is still
-// there: of each key, the floor has only the last version.
-func compacted(ev *Event, floor ids.Revision) bool { return ev.Replaced && ev.Rev <= floor }
+// there: of each key, the floor has only the last version. A watcher that is still below the floor was promised all events.
+func compacted(ev *Event, floor ids.Revision) bool { return ev.Replaced && ev.Rev == floor }
 
 // shorten keeps the first whole revisions of events that fit into limit, but at least one revision.
 func shorten(events []*Event, limit int64) (kept []*Event, bytes int64, to ids.Revision) {
@@ -396,7 +399,7 @@ const (
 )
 
 // recent has the last small windows that were read. When many clients come back at once, most of them need
-// the same ones. History does not change, so no entry becomes stale.
+// the same ones. History does not change, except as described in missed.go.
 type recent struct {
 	sync.Mutex
 	windows [recentWindows]recentWindow
@@ -423,6 +426,12 @@ func (r *recent) find(w *watcher, pl *plan) *rest {
 		}
 	}
 	return nil
+}
+
+func (r *recent) forget() {
+	r.Lock()
+	defer r.Unlock()
+	clear(r.windows[:])
 }
 
 func (r *recent) add(w *watcher, from, to ids.Revision, what rest) {

@@ -63,6 +63,7 @@
 //   - A range without a leader stops the frontier. If the fan-in then exceeds its bound, it drops its heap
 //     and notes the revision up to which it did. Until the frontier is there, its watchers read from storage
 //     what is final.
+//   - A new event at or below P, which only a range recovery causes, cancels the watchers of its key.
 //   - Progress is a revision up to which the client has everything. It is never below anything that the
 //     client was sent.
 //   - A watcher that is not permitted any more is held: its client gets nothing of it. If it is permitted

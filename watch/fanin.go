@@ -70,6 +70,8 @@ type fanInState struct {
 	nodes  map[ids.NodeID]*leaderNode
 	window pace.Window // of requests for claims
 
+	missed missed
+
 	set      watcherSet
 	ring     ring
 	gathers  []gather
@@ -198,6 +200,7 @@ func (m *fanIn) takeLocked(n news) {
 		return
 	}
 	for _, b := range n.batches {
+		m.checkBatchLocked(l, b)
 		for _, ev := range b.Events {
 			m.addLocked(l, ev)
 		}
@@ -268,11 +271,16 @@ func (m *fanIn) spillLocked(to ids.Revision) {
 	m.mu.waiting.drop()
 	m.mu.ring.reset(m.at())
 	for _, w := range m.mu.set.all() {
-		m.mu.set.remove(w)
-		w.pos.Store(max(w.pos.Load(), m.frontier.Load()))
-		if w.st.setState(w, catching) {
-			m.mu.parked = append(m.mu.parked, m.h.newCatchUp(w))
-		}
+		m.evictLocked(w)
+	}
+}
+
+// evictLocked takes a watcher out of the set, and parks its catch-up.
+func (m *fanIn) evictLocked(w *watcher) {
+	m.mu.set.remove(w)
+	w.pos.Store(max(w.pos.Load(), m.frontier.Load()))
+	if w.st.setState(w, catching) {
+		m.mu.parked = append(m.mu.parked, m.h.newCatchUp(w))
 	}
 }
 

@@ -157,8 +157,9 @@ type input struct {
 	v         ids.Revision // everything at or below it is released or in the heap
 	vp        ids.Revision // what v becomes when the input is live
 	delivered uint64
-	at        int // in the legHeap
-	failures  int // in a row, of this input and of those that it replaces
+	fed       uint64 // the position of its own feed, which may lag behind delivered
+	at        int    // in the legHeap
+	failures  int    // in a row, of this input and of those that it replaces
 
 	requests
 	claims   []Claim      // that wait for their index
@@ -231,6 +232,7 @@ func (l *input) begin(ctx context.Context) {
 		return
 	}
 	l.feed, l.delivered = f, max(l.delivered, index)
+	l.fed = max(l.fed, index)
 	m.mu.toRead++
 	l.applyClaimsLocked() // a claim may have come first
 	reads := m.beginReadsLocked()

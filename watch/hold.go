@@ -272,7 +272,7 @@ func (st *stream) freeLocked(w *watcher) freed {
 	}
 	// What is still queued for w must not be sent before what was dropped. For another watcher, it is not.
 	next := &watcher{
-		st: st, key: w.key, end: w.end, id: w.id, start: w.start, flags: w.flags, due: true, m: w.m,
+		st: st, key: w.key, end: w.end, id: w.id, start: w.start, flags: w.flags, due: true, m: w.m, misses: w.misses,
 	}
 	next.pos.Store(int64(r.lost) - 1)
 	w.state, w.m = gone, nil

@@ -39,6 +39,8 @@ type Hub struct {
 	period   atomic.Uint32 // counts ratePeriods
 	sent     heat.Counter  // events for watchers, each as often as there are watchers that get it
 
+	misses atomic.Uint32 // counts the batches with events below a frontier: see missed.go
+
 	processors cpu.Pressure
 
 	// mu is taken before any other.

@@ -259,7 +259,7 @@ func (st *stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 }
 
 func newWatcher(st *stream, req *pb.WatchCreateRequest, span ids.Span) *watcher {
-	w := &watcher{st: st, id: req.WatchId, start: ids.Revision(req.StartRevision), due: true}
+	w := &watcher{st: st, id: req.WatchId, start: ids.Revision(req.StartRevision), due: true, misses: st.h.misses.Load()}
 	w.key = string(span.Start)
 	if len(req.RangeEnd) > 0 {
 		w.end = string(span.End)

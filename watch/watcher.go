@@ -51,6 +51,8 @@ type watcher struct {
 	slot       int32 // its index in fanIn.gathers + 1, during a dispatch
 	in         bool  // it is in the set
 
+	misses uint32 // Hub.misses at creation
+
 	flags uint8
 	state watcherState // guarded by st.mu
 	due   bool         // guarded by st.mu: send a progress notification at the next tick

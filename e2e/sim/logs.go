@@ -31,7 +31,6 @@ type logs struct {
 	total int      // guarded by mu
 	// violation is the first line at level DPanic, with which a node reports a broken invariant that it survives.
 	violation string // guarded by mu
-	recovered bool   // guarded by mu: a range recovery has begun, which may break invariants
 }
 
 func newLogs(name string) *logs { return &logs{name: name, start: time.Now()} }
@@ -54,19 +53,12 @@ func (l *logs) add(node int, level zapcore.Level, at time.Time, text string) {
 	}
 	l.lines = append(l.lines, line)
 	l.total++
-	if level >= zapcore.DPanicLevel && l.violation == "" && !l.recovered {
+	if level >= zapcore.DPanicLevel && l.violation == "" {
 		l.violation = line
 	}
 	if Verbose != zapcore.InvalidLevel && level >= Verbose {
 		fmt.Fprintln(os.Stderr, line)
 	}
-}
-
-// expectRecovery tolerates broken invariants from now on.
-func (l *logs) expectRecovery() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.recovered = true
 }
 
 // finish fails the test if a node has reported a broken invariant. If the test has failed, it prints the end of

@@ -12,14 +12,9 @@ func (e *errorCounter) Errorf(string, ...any) { e.errors++ }
 
 // TestBrokenInvariantFails: a node survives some broken invariants, but a simulation must not pass then.
 func TestBrokenInvariantFails(t *testing.T) {
-	for _, recovered := range []bool{false, true} {
-		l, counter := newLogs(t.Name()), &errorCounter{TB: t}
-		if recovered {
-			l.expectRecovery()
-		}
-		l.logger(1).DPanic("applied a transaction below a resolved revision")
-		if l.finish(counter); (counter.errors == 0) != recovered {
-			t.Errorf("after a recovery: %v; got %d errors", recovered, counter.errors)
-		}
+	l, counter := newLogs(t.Name()), &errorCounter{TB: t}
+	l.logger(1).DPanic("applied a transaction below a resolved revision")
+	if l.finish(counter); counter.errors == 0 {
+		t.Error("the simulation passes")
 	}
 }

@@ -76,7 +76,6 @@ func (c *Cluster) recoverWith(
 		for _, lost := range plan.Lost {
 			req.Lost = append(req.Lost, lost.Id)
 		}
-		c.logs.expectRecovery()
 		return n.Recovery().RangeRecover(ctx, req)
 	})
 }

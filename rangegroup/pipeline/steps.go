@@ -399,17 +399,9 @@ func (pl *Pipeline) evaluateResolve(t *txnTable, env *eval.Env, it *item, op *po
 		if reply.Dropped = op.DropLease; reply.Dropped {
 			it.step.drops = pl.revokesHere(h)
 		}
-	case ids.Revision(op.Revision) <= min(h.commitAfter, pl.deps.Sequencer.Floor()-1):
-		// Readers were promised a later revision, so the anchor's range has been recovered and contradicts itself.
-		// The revision is below the recovery's compaction, and the effects here are lost with the recovery.
-		pl.logResolve(h, ids.Revision(op.Revision)).Warn(
-			"dropped this range's writes of a committed transaction; expected only after `pontoon range recover`")
-		it.step = &step{reply: reply, entry: true, ends: h}
-	case ids.Revision(op.Revision) <= h.commitAfter:
-		pl.deferResolve(it.p, h, ids.Revision(op.Revision))
-		return false
 	default:
 		rev := ids.Revision(op.Revision)
+		pl.checkBound(h, rev)
 		var effects []*pontoonpb.Effects
 		if op.Effects != nil {
 			effects = append(effects, op.Effects)
@@ -426,27 +418,20 @@ func (pl *Pipeline) evaluateResolve(t *txnTable, env *eval.Env, it *item, op *po
 	return true
 }
 
-// deferResolve rejects a commit at or below the attempt's commit-after bound that no known compaction covers.
-// This node may not have heard of a recovery's compaction yet, so it asks the sequencer first. The locks stay,
-// and the Resolve is retried. A recovery compacts before its ranges serve, so if the sequencer's floor does not
-// cover the commit either, the protocol was violated.
-func (pl *Pipeline) deferResolve(p *Proposal, h *preparedTxn, rev ids.Revision) {
-	err := &ids.UnavailableError{Range: pl.id, Reason: fmt.Sprintf(
-		"attempt %v committed at revision %d, but reads up to %d were served without it", h.attempt, rev, h.commitAfter)}
-	done := func(c Claim, failure error) {
-		if failure == nil && rev >= c.Floor && !h.contradicted {
-			h.contradicted = true
-			pl.logResolve(h, rev).DPanic("a transaction committed below a revision that was read without it; " +
-				"its keys stay locked until a compaction drops its writes in this range")
-		}
-		pl.finish(p, nil, err)
+// checkBound reports a commit at or below the attempt's commit-after bound, once. Only an anchor that a recovery
+// has rebuilt contradicts itself like this, and every node learns of that recovery's compaction first. The writes
+// are applied all the same: their keys were locked throughout, so nothing newer exists.
+func (pl *Pipeline) checkBound(h *preparedTxn, rev ids.Revision) {
+	if rev > h.commitAfter || h.contradicted {
+		return
 	}
-	pl.confirms = append(pl.confirms, &Confirmation{Generation: pl.owner.Descriptor().Generation, Done: done})
-}
-
-// logResolve returns the logger for a commit at or below the attempt's commit-after bound.
-func (pl *Pipeline) logResolve(h *preparedTxn, rev ids.Revision) *zap.Logger {
-	return pl.deps.Logger.With(zap.Uint64("range", uint64(pl.id)), zap.Stringer("attempt", h.attempt),
+	h.contradicted = true
+	report := pl.deps.Logger.DPanic
+	if rev < pl.deps.Sequencer.Floor() {
+		report = pl.deps.Logger.Warn
+	}
+	report("a transaction committed below a revision that was read without it; expected only after `pontoon range recover`",
+		zap.Uint64("range", uint64(pl.id)), zap.Stringer("attempt", h.attempt),
 		zap.Int64("revision", int64(rev)), zap.Int64("commit_after", int64(h.commitAfter)))
 }
 
