@@ -23,7 +23,7 @@ import (
 // an entry that only tells them to take a hash. Each replica pins its state when it applies the entry, and
 // reads it in the background. The node that asked for the check collects the hashes (router/internal/admin).
 //
-// A replica that differs from the majority is quarantined: it serves nothing any more, until it is removed.
+// A replica that differs from the majority is quarantined: see quarantine.go.
 
 // checksKept is how many hashes a replica keeps. The node that asked for a check fetches its hashes at once.
 const checksKept = 4
@@ -177,50 +177,4 @@ func (h *Host) Hash(ctx context.Context, id ids.RangeID, index uint64) (sum uint
 	case <-ctx.Done():
 		return 0, r.replica, ctx.Err()
 	}
-}
-
-// Fence quarantines a replica that differs from the others: it serves nothing any more. If it leads, it hands
-// the leadership over. The quarantine lasts as long as the process, so the caller has to have the replica
-// removed.
-func (h *Host) Quarantine(id ids.RangeID, replica ids.ReplicaID) {
-	r := h.replica(id)
-	if r == nil || r.replica != replica || r.quarantined.Swap(true) {
-		return
-	}
-	r.log.Error("replica is inconsistent with the majority; it has stopped serving and will be replaced", zap.Uint64("replica", uint64(replica)))
-	h.metrics.fenced.Inc()
-	h.counts.Forget()
-	turn, _ := r.inbox.push(event{run: func(r *Replica) {
-		r.feeds.end(r.errQuarantined(), r.applied.Index, false)
-		r.abdicate()
-	}})
-	if turn {
-		r.schedule()
-	}
-}
-
-// differs returns the error of a quarantined replica.
-func (r *Replica) errQuarantined() error {
-	return &ids.UnavailableError{Range: r.id, Reason: "the replica is inconsistent and is being replaced"}
-}
-
-// abdicate ends the leadership of a quarantined replica whenever it has one: another voter is asked to take
-// over.
-func (r *Replica) abdicate() {
-	if l := r.lead; l != nil && !l.fenced {
-		r.fence(r.notLeader())
-	}
-	if g := r.group.Load(); g != nil && r.lead != nil {
-		for _, d := range r.desc.Replicas {
-			if behind, ok := (*g).Behind(d.Replica); ok && behind == 0 && d.Replica != r.replica && !d.Learner && !d.Leaving {
-				(*g).TransferLeader(d.Replica)
-				break
-			}
-		}
-	}
-	r.host.after(transferPause, func() {
-		if turn, _ := r.inbox.push(event{run: (*Replica).abdicate}); turn {
-			r.schedule()
-		}
-	})
 }

@@ -101,7 +101,15 @@ func (c *collector) raise(floor ids.Revision) {
 		if claim.Keep > 0 {
 			g = min(g, claim.Keep)
 		}
-		if turn, _ := r.inbox.push(event{floor: g}); turn {
+		c.h.DiscardHistory(r.id, g)
+	}
+}
+
+// DiscardHistory asks a range to replicate a new G, whatever its readers need. It does not wait, and has no effect
+// unless this node leads the range. floor must not be above F.
+func (h *Host) DiscardHistory(id ids.RangeID, floor ids.Revision) {
+	if r := h.replica(id); r != nil {
+		if turn, _ := r.inbox.push(event{floor: floor}); turn {
 			r.schedule()
 		}
 	}

@@ -59,6 +59,9 @@ type Deps struct {
 	// merge. The call is repeated. The callee finds out the outcome, then has the range thawed or calls
 	// Absorbed. It must not block.
 	Frozen func(d *ids.Descriptor)
+	// Doomed, if set, reports whether a recovery still has to rebuild a range. A replica that is opened meanwhile
+	// applies its log, but takes no requests as a leader. It must not block.
+	Doomed func(d *ids.Descriptor) bool
 }
 
 // Led is the leader of a range with a replica on this node.
@@ -82,6 +85,7 @@ type Host struct {
 	gone       func(ids.RangeID)
 	changed    func(leads bool, ds ...*ids.Descriptor)
 	frozen     func(d *ids.Descriptor)
+	doomed     func(d *ids.Descriptor) bool
 	stopGroup  func(ids.RangeID) error
 	full       func() bool  // nil: never
 	collecting atomic.Int32 // calls that wait until history is gone
@@ -121,7 +125,7 @@ func New(cfg Config, deps Deps) (*Host, error) {
 		cfg: cfg, engine: deps.Engine, groups: deps.Groups, seq: deps.Sequencer, clock: deps.Clock,
 		metrics: deps.Metrics, log: cfg.Logger, changed: deps.Changed,
 		frozen: deps.Frozen, full: deps.Full, heat: deps.Heat, stopGroup: deps.Groups.Remove,
-		oldestRead: deps.OldestRead,
+		oldestRead: deps.OldestRead, doomed: deps.Doomed,
 	}
 	h.leadership = func(r *Replica, s multiraft.Status) {
 		if deps.Led != nil {
@@ -170,6 +174,9 @@ func (h *Host) RaiseCommitAfter(id ids.RangeID, a ids.Attempt, floor ids.Revisio
 // Add opens a replica from its stored state, and adds its Raft group.
 func (h *Host) Add(s storage.RangeState, campaign bool) error {
 	r := newReplica(h, s)
+	if err := r.loadQuarantine(); err != nil {
+		return err
+	}
 	if err := h.enter(r); err != nil {
 		return err
 	}

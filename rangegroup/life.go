@@ -17,6 +17,9 @@ import (
 // It is called on the worker of the range that was split.
 func (h *Host) openSplitChild(s storage.RangeState, campaign bool) error {
 	r := newReplica(h, s)
+	if err := r.loadQuarantine(); err != nil {
+		return err
+	}
 	if err := h.enter(r); err != nil {
 		if errors.Is(err, errClosing) {
 			return nil // it is opened at the next start

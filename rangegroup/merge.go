@@ -203,6 +203,10 @@ func (r *Replica) applyAbsorb(b *storage.Batch, op *pontoonpb.AbsorbRequest) err
 	if other != nil {
 		r.applied.Collected = min(r.applied.Collected, other.applied.Collected)
 		b.DissolveRange(right.ID, other.replica)
+		if other.quarantined.Load() {
+			b.SetQuarantined(r.id, r.replica)
+			r.quarantine()
+		}
 	}
 	return nil
 }

@@ -26,6 +26,7 @@ type Replica struct {
 	id      ids.RangeID
 	replica ids.ReplicaID
 	log     *zap.Logger
+	doomed  bool // Deps.Doomed, when the replica was opened
 
 	// Used from any goroutine.
 	group      atomic.Pointer[group] // nil for a moment while the replica is added
@@ -44,7 +45,7 @@ type Replica struct {
 	total      atomic.Pointer[keycount.Total] // nil: see totals.go
 	recounting atomic.Int32                   // a recountPriority
 	idleClaim  atomic.Pointer[idleClaim]      // nil unless it leads and is idle for node claims
-	// quarantined: it differs from the others and serves nothing any more; see check.go
+	// quarantined: it differs from the others and serves nothing any more; see quarantine.go
 	quarantined atomic.Bool
 
 	// Owned by the worker.
@@ -73,6 +74,7 @@ type shared struct {
 // newReplica returns a replica whose state is in the engine.
 func newReplica(h *Host, s storage.RangeState) *Replica {
 	r := expectedReplica(h, s)
+	r.doomed = h.doomed != nil && h.doomed(s.Descriptor)
 	r.claims.note(r.proven(), r.applied.Index)
 	return r
 }
@@ -174,7 +176,7 @@ func (r *Replica) handle(g group, e *event) {
 
 // serving returns the leader's state if this replica may take requests.
 func (r *Replica) serving() *lead {
-	if r.lead == nil || r.lead.fenced || r.quarantined.Load() {
+	if r.lead == nil || r.lead.fenced || r.doomed && r.host.doomed(r.desc) || r.quarantined.Load() {
 		return nil
 	}
 	return r.lead
@@ -416,10 +418,9 @@ func (r *Replica) checkRevisions(h *logentry.Header, resolved ids.Revision) {
 	adopted := max(r.claims.adopted(), resolved)
 	if h.TxnFirst > 0 && h.TxnFirst <= adopted {
 		// A rebuilt anchor can commit below a bound that it gave to an earlier leader of this range. The recovery
-		// has compacted that history, although this node may not know yet. The entry is committed, so a panic
-		// would stop every replica.
+		// has compacted that history. The entry is committed, so a panic would stop every replica.
 		report := r.log.DPanic
-		if h.TxnFirst < r.host.seq.Floor() {
+		if h.TxnFirst < max(r.applied.GCFloor, r.host.seq.Floor()) {
 			report = r.log.Warn
 		}
 		report("applied a transaction below a resolved revision; expected only after `pontoon range recover`",

@@ -83,6 +83,9 @@ func (r *Replica) applySplit(b *storage.Batch, op *pontoonpb.SplitRequest) error
 		return nil
 	}
 	b.CreateRange(born)
+	if r.quarantined.Load() {
+		b.SetQuarantined(right.ID, r.replica)
+	}
 	r.outcome.born = &born
 	return nil
 }

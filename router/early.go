@@ -1,8 +1,15 @@
 package router
 
 import (
+	"context"
 	"net"
 	"net/http"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/guard"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
 )
 
 // A node may wait for its cluster for long: a majority may be away, or a member that may have the data does
@@ -96,4 +103,43 @@ func (l *earlyListener) Accept() (net.Conn, error) {
 		return nil, net.ErrClosed
 	}
 	return c, nil
+}
+
+// ServeOwner is Serve for the socket of the data directory's owner. It serves the Recovery service even before the
+// node is ready, because a recovery may be what the node is waiting for.
+func (s *Server) ServeOwner(l net.Listener) error {
+	return s.serve(guard.OwnerListener(l), func(l net.Listener) { _ = s.grpc.Serve(l) })
+}
+
+// holdOwner makes the owner's other calls wait until the node is ready.
+func (s *Server) holdOwner(ctx context.Context, method string) error {
+	if s.isReady() || !guard.FromOwner(ctx) || strings.HasPrefix(method, "/"+pontoonpb.Recovery_ServiceDesc.ServiceName+"/") {
+		return nil
+	}
+	select {
+	case <-s.cfg.Ready:
+		return nil
+	case <-ctx.Done():
+		return status.FromContextError(ctx.Err()).Err()
+	case <-s.rt.shutdown.Done():
+		return status.FromContextError(s.rt.shutdown.Err()).Err()
+	}
+}
+
+func (s *Server) holdOwnerUnary(next grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor {
+	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+		if err := s.holdOwner(ctx, info.FullMethod); err != nil {
+			return nil, err
+		}
+		return next(ctx, req, info, handler)
+	}
+}
+
+func (s *Server) holdOwnerStream(next grpc.StreamServerInterceptor) grpc.StreamServerInterceptor {
+	return func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+		if err := s.holdOwner(ss.Context(), info.FullMethod); err != nil {
+			return err
+		}
+		return next(srv, ss, info, handler)
+	}
 }

@@ -159,7 +159,7 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	if cfg.Trace != nil {
 		unary, stream = beforeUnary(unary, cfg.Trace), beforeStream(stream, cfg.TraceStream)
 	}
-	s.grpc = s.newGRPCGo(unary, stream, seen)
+	s.grpc = s.newGRPCGo(s.holdOwnerUnary(unary), s.holdOwnerStream(stream), seen)
 	s.direct = s.grpc
 	if !cfg.GRPCGo && len(cfg.Options) == 0 {
 		s.fast = s.newFast(in, unary, stream, seen)
@@ -270,7 +270,9 @@ func beforeStream(first, second grpc.StreamServerInterceptor) grpc.StreamServerI
 
 // Serve serves gRPC and HTTP on a listener until the listener or the server is closed. If the server was
 // closed, it returns nil.
-func (s *Server) Serve(l net.Listener) error {
+func (s *Server) Serve(l net.Listener) error { return s.serve(l, s.serveGRPC) }
+
+func (s *Server) serve(l net.Listener, serveGRPC func(net.Listener)) error {
 	hs, ok := s.begin(l, s.withGRPC(s.api))
 	if !ok {
 		return net.ErrClosed
@@ -279,7 +281,7 @@ func (s *Server) Serve(l net.Listener) error {
 	// A browser opens connections before it needs them. One that is still silent is HTTP/1, and has to stay
 	// so: an answer in HTTP/2 would be an error to the browser.
 	gl, tl, pl, hl := m.Match(onlyGRPC), m.Match(wantsTLS), m.Match(fromProxy), m.Match(sniff.Any)
-	s.wg.Go(func() { s.serveGRPC(gl) })
+	s.wg.Go(func() { serveGRPC(gl) })
 	s.wg.Go(func() { s.refuse(tl, errors.New("the client uses TLS, but this URL is http://")) })
 	s.wg.Go(func() { s.refuse(pl, tlsserve.ErrProxy) })
 	s.wg.Go(func() { _ = hs.Serve(hl) })

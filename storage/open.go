@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"io"
 	"runtime"
+	"strconv"
 	"sync"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
@@ -226,6 +228,22 @@ func (e *Engine) SetNodeValue(name string, v []byte) error {
 	b.key = appendNodeKey(b.key[:0], name)
 	b.set(b.key, v)
 	return b.Commit(true)
+}
+
+// quarantineName is the node's value that names a range's quarantined replica. Earlier releases ignore it. Replica
+// IDs are never reused, so a value that outlives its replica means nothing.
+func quarantineName(r ids.RangeID) string { return "quarantine/" + strconv.FormatUint(uint64(r), 10) }
+
+// SetQuarantined records that a replica is inconsistent with the others of its range. Replica 0 ends the quarantine.
+func (b *Batch) SetQuarantined(r ids.RangeID, replica ids.ReplicaID) {
+	b.key = appendNodeKey(b.key[:0], quarantineName(r))
+	b.set(b.key, strconv.AppendUint(nil, uint64(replica), 10))
+}
+
+// Quarantined reports whether SetQuarantined has recorded a replica.
+func (e *Engine) Quarantined(r ids.RangeID, replica ids.ReplicaID) (bool, error) {
+	v, _, err := e.GetNodeValue(quarantineName(r))
+	return string(v) == strconv.FormatUint(uint64(replica), 10), err
 }
 
 // get returns a copy of the value of one engine key.

@@ -11,9 +11,9 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
-	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/storage"
 	tlsinfo "go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
@@ -176,7 +176,8 @@ func (c *Config) PrepareTLS(logger *zap.Logger) error {
 const OwnerSocketName = "owner.sock"
 
 // The values of Config.OwnerSocket. Tools that copy a data directory, such as `kubeadm upgrade`, fail on a socket.
-// So OwnerSocketAuto creates it only once auth is enabled, unless the directory has always had one.
+// So OwnerSocketAuto creates it only once auth is enabled, or while the node waits for quorum, unless the directory
+// has always had one.
 const (
 	OwnerSocketAlways = "always"
 	OwnerSocketAuto   = "auto"
@@ -193,7 +194,7 @@ func chooseOwnerSocket(c *Config, data *storage.Engine) error {
 	return data.SetNodeValue(ownerAutoName, []byte{1})
 }
 
-// serveOwner serves the owner of the data directory, now or once auth is enabled.
+// serveOwner serves the owner of the data directory, now or once the socket is needed.
 func (f *front) serveOwner() {
 	n := f.n
 	if n.cfg.FS != nil {
@@ -206,9 +207,7 @@ func (f *front) serveOwner() {
 	case n.cfg.OwnerSocket == OwnerSocketNever:
 	case n.cfg.OwnerSocket == OwnerSocketAuto && auto:
 		n.spawn(func(ctx context.Context) { // it ends before the front closes, and after start has returned
-			select {
-			case <-n.ready:
-			case <-ctx.Done():
+			if !f.serveOwnerUntilReady(ctx, path) {
 				return
 			}
 			users, err := n.users.Copy(), error(nil)
@@ -224,8 +223,27 @@ func (f *front) serveOwner() {
 	}
 }
 
-// listenOwner only logs an error, because everything else works without the socket.
-func (f *front) listenOwner(path string) {
+// serveOwnerUntilReady offers the socket while the node finds no quorum, so that the owner can run a recovery. Its
+// connections outlive it. It returns false if ctx ends first.
+func (f *front) serveOwnerUntilReady(ctx context.Context, path string) bool {
+	overdue := time.NewTimer(quorumTimeouts * f.n.cfg.ElectionTimeout)
+	defer overdue.Stop()
+	for {
+		select {
+		case <-overdue.C:
+			if l := f.listenOwner(path); l != nil {
+				defer l.Close()
+			}
+		case <-f.n.ready:
+			return true
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// listenOwner only logs an error and returns nil, because everything else works without the socket.
+func (f *front) listenOwner(path string) net.Listener {
 	l, err := net.Listen("unix", path)
 	if err == nil {
 		if err = os.Chmod(path, 0o600); err != nil {
@@ -234,7 +252,8 @@ func (f *front) listenOwner(path string) {
 	}
 	if err != nil {
 		f.n.log.Info("failed to create the admin socket for the owner of the data directory", zap.Error(err))
-		return
+		return nil
 	}
-	f.serve(guard.OwnerListener(l), f.server.Serve)
+	f.serve(l, f.server.ServeOwner)
+	return l
 }

@@ -305,6 +305,7 @@ func (n *Node) openRanges() (err error) {
 		Changed: func(leads bool, ds ...*ids.Descriptor) { n.agent.Changed(leads, ds...) },
 		Led:     func(c rangegroup.Led) { n.agent.Led(c) },
 		Frozen:  func(d *ids.Descriptor) { n.agent.Frozen(d) },
+		Doomed:  func(d *ids.Descriptor) bool { return n.front.recovery.Doomed(d) },
 		Full:    func() bool { return n.agent.AnyFull() },
 
 		OldestRead: func(ctx context.Context) ids.Revision { return n.front.router.OldestRead(ctx) },
@@ -353,6 +354,8 @@ func (n *Node) startServices() error {
 	n.spawn(n.users.Run)
 	n.spawn(n.registrar.runRegistration)
 	n.spawn(n.runClaims)
+	n.spawn(n.front.recovery.Resume)
+	n.spawn(n.runQuarantine)
 	n.spawn(gossiper{n}.run)
 	n.spawn(n.net.Run)
 	n.spawn(n.agent.Run)

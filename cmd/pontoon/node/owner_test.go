@@ -1,14 +1,20 @@
 package node
 
 import (
+	"context"
 	"net/url"
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 )
 
 // TestOwnerNeedsNoPassword: the socket in the data directory is the way back for an operator without the root
@@ -71,5 +77,52 @@ func testOwner(t *testing.T, when string) {
 	}
 	if _, err := other.Get(ctx, "k"); err != nil {
 		t.Errorf("auth is off: %v", err)
+	}
+}
+
+// TestOwnerRecoversBeforeReady: the only survivor has restarted, so it serves no clients. Its owner can still run a
+// recovery, and the socket is gone once the node serves.
+func TestOwnerRecoversBeforeReady(t *testing.T) {
+	dir, err := os.MkdirTemp("", "owner")
+	noError(t, err)
+	defer os.RemoveAll(dir)
+	ms := machines(t, 3)
+	for _, m := range ms {
+		m.cfg.HeartbeatInterval, m.cfg.ElectionTimeout = 30*time.Millisecond, 300*time.Millisecond
+	}
+	m := ms[0]
+	m.cfg.FS, m.cfg.DataDir, m.cfg.Headless, m.cfg.OwnerSocket = nil, dir, false, OwnerSocketAuto
+	m.cfg.ListenClientURLs = []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}
+	startAll(ms)
+	for _, m := range ms {
+		m.stop()
+	}
+	m.start()
+	socket := filepath.Join(dir, OwnerSocketName)
+	conn, err := grpc.NewClient("unix://"+socket, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithDefaultCallOptions(grpc.WaitForReady(true)))
+	noError(t, err)
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	recovery, req := pontoonpb.NewRecoveryClient(conn), &pontoonpb.RecoveryRequest{}
+	plan, err := recovery.RecoveryPlan(ctx, req)
+	noError(t, err)
+	soon, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+	defer cancel()
+	if _, err := pb.NewKVClient(conn).Range(soon, &pb.RangeRequest{Key: []byte("k"), Serializable: true}); err == nil {
+		t.Error("the node serves keys before it is ready")
+	}
+	for _, lost := range plan.Lost {
+		req.Lost = append(req.Lost, lost.Id)
+	}
+	_, err = recovery.RangeRecover(ctx, req)
+	noError(t, err)
+	_, err = pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte("k")})
+	noError(t, err)
+	for _, err := os.Stat(socket); err == nil; _, err = os.Stat(socket) {
+		if !clock.Sleep(ctx, 10*time.Millisecond) {
+			t.Fatal("the socket is left, although auth is disabled")
+		}
 	}
 }

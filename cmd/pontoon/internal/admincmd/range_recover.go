@@ -157,6 +157,12 @@ func printRecovered(w io.Writer, ranges []*pontoonpb.RecoveredRange) error {
 	}
 	err := t.End()
 	fmt.Fprintln(w)
+	for _, r := range ranges {
+		if r.Quarantined {
+			fmt.Fprintf(w, "WARNING: the survivor of range %d is quarantined, so its keys may be corrupt. No other replica has them.\n"+
+				"Check them after the recovery, or restore them from a backup.\n", r.Range.GetId())
+		}
+	}
 	return err
 }
 

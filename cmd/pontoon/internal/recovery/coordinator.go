@@ -35,9 +35,8 @@ type run struct {
 	s *Service
 	*survey
 	ballot uint64
-	// doomed has the ranges that were found without quorum. Once a tail is replayed, its range and those that it
-	// splits off must be rebuilt, even if the tail leads to a configuration that has a quorum.
-	doomed []*Range
+	// doomed has the ranges that this run has found without quorum.
+	doomed []doom
 	// abandoned has the keys that may be replaced by empty ranges.
 	abandoned []ids.Span
 	report    *pontoonpb.RecoveryReport
@@ -97,11 +96,11 @@ func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (
 		if err := r.refresh(ctx); err != nil {
 			return nil, err
 		}
-		r.doomed = slices.DeleteFunc(r.starved(), func(g *Range) bool {
-			return !slices.ContainsFunc(first, func(was *Range) bool {
-				return was.ID == g.ID && was.Survivor.Last == g.Survivor.Last
-			})
-		})
+		for _, g := range r.starved() {
+			if slices.ContainsFunc(first, func(was *Range) bool { return was.ID == g.ID && was.Survivor.Last == g.Survivor.Last }) {
+				r.doomed = append(r.doomed, doomOf(g))
+			}
+		}
 	}
 	r.abandoned = r.Gaps // only what the plan shows
 	r.report = &pontoonpb.RecoveryReport{
@@ -159,14 +158,15 @@ func (r *run) placementLost() bool { return !r.Placement.Quorum(r.up) }
 // targets returns the system and user ranges that have to be rebuilt.
 func (r *run) targets() (out []*Range) {
 	for _, g := range r.Ranges {
-		pending := func(was *Range) bool {
-			return was.Span.Contains(g.Span.Start) && g.Newest.Desc.Generation < was.Newest.Desc.Generation+skip
-		}
-		if !g.Quorum(r.up) || slices.ContainsFunc(r.doomed, pending) {
+		if r.isDoomed(g) {
 			out = append(out, g)
 		}
 	}
 	return out
+}
+
+func (r *run) isDoomed(g *Range) bool {
+	return !g.Quorum(r.up) || pending(r.doomed, g.Newest.Desc) || pending(r.replayed, g.Newest.Desc)
 }
 
 // checkConfirmed makes sure that no node is fenced that the operator has not seen in the plan.
@@ -203,7 +203,7 @@ func (r *run) describe(ctx context.Context, ranges []*Range) (out []*pontoonpb.R
 			Range: wire.DescriptorToProto(&d), Survivor: r.node(g.Survivor.Node),
 			Voters: uint32(d.Voters()), VotersLeft: uint32(g.VotersLeft(&d, anyNode)),
 			CompleteThrough: int64(c.Final), LastRevision: int64(c.Last),
-			Undecided: uint32(c.Undecided), Leases: uint32(c.Leases),
+			Undecided: uint32(c.Undecided), Leases: uint32(c.Leases), Quarantined: g.Survivor.Quarantined,
 		})
 	}
 	return out, nil
@@ -381,7 +381,10 @@ func (r *run) recoverRanges(ctx context.Context) error {
 			return err
 		}
 		targets := r.targets()
-		r.doomed = targets
+		r.doomed = nil
+		for _, g := range targets {
+			r.doomed = append(r.doomed, doomOf(g))
+		}
 		if r.report.Compacted == 0 && (slices.ContainsFunc(targets, isUser) || overlapsAny(ids.UserSpace, r.Gaps)) {
 			if err := r.compact(ctx); err != nil {
 				return err
@@ -391,6 +394,9 @@ func (r *run) recoverRanges(ctx context.Context) error {
 		if len(tails) == 0 {
 			r.seen.Floor = ids.Revision(r.report.Compacted)
 			return r.rebuildAndPublish(ctx, targets)
+		}
+		if err := r.compactParticipants(ctx, tails); err != nil {
+			return err
 		}
 		if _, err := r.onSurvivors(ctx, stepReplay, tails); err != nil {
 			return err

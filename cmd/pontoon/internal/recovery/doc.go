@@ -4,12 +4,14 @@
 //	survey ─► fence ─► rebuild placement ─► compact ─► replay tails ─► rebuild ranges ─► reconcile leases
 //
 // docs/backup.md gives the reason for each step. Every step is durable and can be repeated, and the plan is
-// computed from the replicas alone, so an interrupted recovery resumes by running it again.
+// computed from what the nodes store, so an interrupted recovery resumes by running it again.
 //
 //	replica.go      what is read from a replica
 //	plan.go         which replica of each range survives, and with which keys
 //	rewrite.go      the changes to a stopped replica
 //	recreate.go     empty ranges for keys without a surviving replica
 //	coordinator.go  the steps, on the node that the operator called; survey.go finds the lost nodes
+//	locks.go        healthy ranges with locks whose anchors are rebuilt
+//	resume.go       what a restarted node does by itself about an interrupted recovery
 //	member.go       each node's part of the steps; fence.go has its durable state
 package recovery

@@ -22,6 +22,39 @@ type fence struct {
 	Lost   []ids.NodeID `json:"lost"` // never admitted again
 	// Unfinished is set until the recovery has completed all steps.
 	Unfinished bool `json:"unfinished"`
+	// Doomed has the ranges whose tails this node has replayed for an unfinished recovery.
+	Doomed []doom `json:"doomed,omitempty"`
+}
+
+// doom marks a range that was found without quorum. Once its tail is replayed, the range and those that it splits
+// off must be rebuilt, even if the tail leads to a configuration that has a quorum.
+type doom struct {
+	Span       ids.Span
+	Generation ids.Generation
+}
+
+func doomOf(g *Range) doom { return doom{g.Span, g.Newest.Desc.Generation} }
+
+// pending reports whether a range is doomed and not rebuilt yet.
+func pending(doomed []doom, d *ids.Descriptor) bool {
+	return slices.ContainsFunc(doomed, func(was doom) bool {
+		return was.Span.Contains(d.Span.Start) && d.Generation < was.Generation+skip
+	})
+}
+
+// Doomed reports whether an unfinished recovery has replayed a range's tail on this node, and still has to rebuild it.
+func (s *Service) Doomed(d *ids.Descriptor) bool { return pending(s.fence.Load().Doomed, d) }
+
+// saveDoomed stores that ranges are doomed, before their tails are replayed.
+func (s *Service) saveDoomed(targets []target) error {
+	f := *s.fence.Load()
+	f.Doomed = slices.Clone(f.Doomed)
+	for _, t := range targets {
+		if !pending(f.Doomed, t.Replica.Desc) {
+			f.Doomed = append(f.Doomed, doom{t.Rebuilt.Span, t.Rebuilt.Generation - skip})
+		}
+	}
+	return s.saveFence(f)
 }
 
 func (s *Service) loadFence() error {
@@ -63,5 +96,5 @@ func (s *Service) raiseFence(ballot uint64, lost []ids.NodeID) error {
 	}
 	all := slices.Concat(old.Lost, lost)
 	slices.Sort(all)
-	return s.saveFence(fence{Ballot: ballot, Lost: slices.Compact(all), Unfinished: true})
+	return s.saveFence(fence{Ballot: ballot, Lost: slices.Compact(all), Unfinished: true, Doomed: old.Doomed})
 }

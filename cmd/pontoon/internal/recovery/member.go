@@ -98,8 +98,8 @@ type request struct {
 	Ballot  uint64
 	Lost    []ids.NodeID     // fence
 	Targets []target         // inspect, replay, rebuild, drop, create
-	Seen    catalog.Counters // rebuild, create
-	Spans   []ids.Span       // leases
+	Seen    catalog.Counters // confirm, rebuild, create
+	Spans   []ids.Span       // confirm, leases
 }
 
 type target struct {
@@ -120,6 +120,7 @@ type response struct {
 	Contents    map[ids.RangeID]Content // inspect
 	Deleted     int64                   // leases
 	Holds       []catalog.Hold          // confirm
+	Locked      []ids.RangeID           // confirm, which also sets Leads
 }
 
 func (s *Service) handle(from ids.NodeID, payload []byte, reply func([]byte, error)) {
@@ -153,7 +154,7 @@ func (s *Service) execute(ctx context.Context, req *request) (*response, error) 
 	case stepInspect:
 		return s.inspect(req.Targets)
 	case stepConfirm:
-		return s.confirm(ctx)
+		return s.confirm(ctx, req)
 	case stepLeases:
 		deleted, err := s.reconcileLeases(ctx, req.Spans)
 		return &response{Deleted: deleted}, err
@@ -176,7 +177,12 @@ func (s *Service) change(ctx context.Context, req *request) error {
 		return errSuperseded
 	}
 	switch req.Step {
-	case stepReplay, stepRebuild:
+	case stepReplay:
+		if err := s.saveDoomed(req.Targets); err != nil {
+			return err
+		}
+		return s.rewrite(ctx, req)
+	case stepRebuild:
 		return s.rewrite(ctx, req)
 	case stepDrop:
 		for _, t := range req.Targets {
@@ -191,7 +197,7 @@ func (s *Service) change(ctx context.Context, req *request) error {
 		}
 		return nil
 	case stepFinish:
-		f.Unfinished = false
+		f.Unfinished, f.Doomed = false, nil
 		return s.saveFence(f)
 	}
 	return status.Errorf(codes.Unimplemented, "unknown recovery step %q", req.Step)
@@ -225,7 +231,12 @@ func (s *Service) report() (*response, error) {
 }
 
 // confirm makes the node learn the compaction floor. It returns the holds in its placement replica, if it has one.
-func (s *Service) confirm(ctx context.Context) (*response, error) {
+// If the request has the spans of anchors, it compacts their participants instead.
+func (s *Service) confirm(ctx context.Context, req *request) (*response, error) {
+	if len(req.Spans) > 0 {
+		resp := &response{}
+		return resp, s.compactLocked(req.Spans, req.Seen.Floor, resp)
+	}
 	if _, _, err := s.cfg.Client.Confirm(ctx); err != nil || !s.cfg.Placement.Present() {
 		return &response{}, err
 	}
@@ -278,6 +289,10 @@ func (s *Service) rewrite(ctx context.Context, req *request) error {
 		}
 		if err != nil {
 			return fmt.Errorf("range %d: %w", id, err)
+		}
+		if req.Step == stepRebuild && r.Quarantined {
+			c.Logger.Error("rebuilt a range from a quarantined replica, because no other one has its keys; they may be corrupt",
+				zap.Uint64("range", uint64(id)))
 		}
 		if req.Step == stepRebuild {
 			c.Logger.Warn("rebuilt a range that lost quorum from the replica on this node",

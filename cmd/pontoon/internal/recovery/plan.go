@@ -16,6 +16,7 @@ type Range struct {
 	Replicas []*Replica
 	// Survivor has the most up-to-date log, and so every entry that any of the others knows to be committed.
 	// Newest has the newest descriptor. Once the survivor's tail is applied, their descriptors are the same.
+	// The exception is a quarantined replica, which is the survivor only if no other one has its keys.
 	Survivor, Newest *Replica
 }
 
@@ -95,8 +96,20 @@ func NewPlan(replicas []*Replica) *Plan {
 			cmp.Compare(b.Newest.Desc.Generation, a.Newest.Desc.Generation), cmp.Compare(a.ID, b.ID))
 	})
 	p := &Plan{Placement: byID[ids.PlacementRange], Ranges: disjoint(all)}
+	for _, g := range p.Ranges {
+		g.avoidQuarantined()
+	}
 	p.Gaps = append(gaps(p.Ranges, ids.SystemSpan), gaps(p.Ranges, ids.UserSpace)...)
 	return p
+}
+
+// avoidQuarantined replaces a quarantined survivor by the best sound replica that has all keys of the range.
+func (r *Range) avoidQuarantined() {
+	for _, o := range r.Replicas {
+		if !o.Quarantined && o.Desc.Span.Covers(r.Span) && (r.Survivor.Quarantined || compareLogs(o, r.Survivor) > 0) {
+			r.Survivor = o
+		}
+	}
 }
 
 // disjoint resolves the overlaps of ranges that are sorted by their first key. If a range contains the first

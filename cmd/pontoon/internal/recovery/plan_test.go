@@ -148,3 +148,25 @@ func TestBallots(t *testing.T) {
 		}
 	}
 }
+
+// TestPlanAvoidsQuarantined: a quarantined replica survives only if no other one has all its keys.
+func TestPlanAvoidsQuarantined(t *testing.T) {
+	at := func(node ids.NodeID, generation ids.Generation, end string, quarantined bool) *Replica {
+		d := &ids.Descriptor{ID: 3, Generation: generation, Span: ids.Span{Start: ids.UserSpace.Start, End: ids.UserKey([]byte(end))}}
+		r := &Replica{Node: node, ID: ids.ReplicaID(node), Desc: d, Quarantined: quarantined}
+		r.Last.Index = uint64(node)
+		return r
+	}
+	for name, tc := range map[string]struct {
+		replicas []*Replica
+		want     ids.NodeID
+	}{
+		"the best sound one":       {[]*Replica{at(1, 1, "m", false), at(3, 1, "m", true), at(2, 1, "m", false)}, 2},
+		"the other missed a merge": {[]*Replica{at(1, 1, "m", false), at(3, 2, "z", true)}, 3},
+		"alone":                    {[]*Replica{at(3, 1, "m", true)}, 3},
+	} {
+		if got := NewPlan(tc.replicas).Ranges[0].Survivor.Node; got != tc.want {
+			t.Errorf("%s: the survivor is on node %d, want %d", name, got, tc.want)
+		}
+	}
+}

@@ -25,6 +25,7 @@ type Replica struct {
 	Applied          uint64
 	MaxRevision      ids.Revision
 	GCFloor          ids.Revision
+	Quarantined      bool // it was found inconsistent with the other replicas
 }
 
 // HasTail reports whether the log has entries that are not applied.
@@ -76,7 +77,7 @@ func describe(e *storage.Engine, node ids.NodeID, s *storage.RangeState) (r *Rep
 		Last:        storage.EntryID{Term: s.Applied.Term, Index: s.Last},
 		MaxRevision: s.Applied.MaxRevision, GCFloor: s.Applied.GCFloor,
 	}
-	if r.HasTail() {
+	if r.Quarantined, err = e.Quarantined(s.Descriptor.ID, s.Replica); err == nil && r.HasTail() {
 		r.Last.Term, err = e.Term(s.Descriptor.ID, s.Last)
 	}
 	return r, err

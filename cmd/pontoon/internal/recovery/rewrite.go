@@ -112,6 +112,7 @@ func replace(e *storage.Engine, s storage.RangeState, d *ids.Descriptor, records
 	s.HardState = &raftpb.HardState{Term: &at.Term, Commit: &at.Index}
 	s.Applied.Term, s.Applied.Index, s.Truncated = at.Term, at.Index, at
 	b.CreateRange(s)
+	b.SetQuarantined(d.ID, 0) // it is all that is left of the range
 	if err := WriteRecords(b, records); err != nil {
 		return err
 	}

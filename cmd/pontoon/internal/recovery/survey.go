@@ -30,6 +30,7 @@ type survey struct {
 	unreachable []ids.NodeID          // members that are not removed
 	ballot      uint64
 	unfinished  bool
+	replayed    []doom // by any recovery that has not finished
 	seen        catalog.Counters
 	authVersion uint64
 }
@@ -152,6 +153,7 @@ func (s *Service) survey(ctx context.Context) (*survey, error) {
 func (v *survey) add(from ids.NodeID, r *response) {
 	v.reports[from] = r
 	v.ballot, v.unfinished = max(v.ballot, r.Fence.Ballot), v.unfinished || r.Fence.Unfinished
+	v.replayed = append(v.replayed, r.Fence.Doomed...)
 	v.authVersion = max(v.authVersion, r.AuthVersion)
 	v.seen.Revision, v.seen.Floor = max(v.seen.Revision, r.Seen.Revision), max(v.seen.Floor, r.Seen.Floor)
 	v.seen.NextRange = max(v.seen.NextRange, r.Seen.NextRange)

@@ -1,0 +1,42 @@
+package node
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// TestQuarantineLasts: a quarantine passes to the ranges that a replica splits into, and survives a restart. The
+// node then has the replicas replaced without another check.
+func TestQuarantineLasts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ms, ctx := machines(t, 3), t.Context()
+		startAll(ms)
+		_, err := ms[0].n.KV().Put(ctx, &pb.PutRequest{Key: []byte("z"), Value: []byte("kept")})
+		noError(t, err)
+		d, err := ms[0].n.RangeOf(ctx, []byte("z"))
+		noError(t, err)
+		m := ms[2]
+		own, _ := d.On(m.n.ID())
+		m.n.ranges.Quarantine(d.ID, own.Replica)
+		time.Sleep(3 * time.Second)
+		_, err = ms[0].n.Split(ctx, []byte("m"))
+		noError(t, err)
+		time.Sleep(time.Second)
+		for _, when := range []string{"after the split", "after the restart"} {
+			if got := m.n.ranges.Quarantined(); len(got) != 2 {
+				t.Fatalf("%s, these are quarantined: %v", when, got)
+			}
+			m.stop()
+			startAll(ms[2:])
+		}
+		time.Sleep(3 * quarantineEvery)
+		d, err = m.n.RangeOf(ctx, []byte("z"))
+		noError(t, err)
+		if now, ok := d.On(m.n.ID()); !ok || now.Replica == own.Replica || len(m.n.ranges.Quarantined()) > 0 {
+			t.Errorf("the replica is not replaced: %v, with %v quarantined", d, m.n.ranges.Quarantined())
+		}
+	})
+}

@@ -1,0 +1,87 @@
+package rangegroup
+
+import (
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.uber.org/zap"
+)
+
+// A replica that differs from the majority is quarantined: it serves nothing until it is removed. The quarantine is
+// stored, and follows the replica's keys through splits and merges.
+
+// Quarantine stops a replica that differs from the others from serving. If it leads, it hands the leadership over.
+// The caller has to have the replica removed.
+func (h *Host) Quarantine(id ids.RangeID, replica ids.ReplicaID) {
+	r := h.replica(id)
+	if r == nil || r.replica != replica || !r.quarantine() {
+		return
+	}
+	h.metrics.fenced.Inc()
+	b := h.engine.NewBatch()
+	defer b.Close()
+	b.SetQuarantined(id, replica)
+	if err := b.Commit(true); err != nil {
+		r.log.Error("failed to store the quarantine of a replica", zap.Error(err))
+	}
+}
+
+// Quarantined returns the ranges whose local replicas are quarantined.
+func (h *Host) Quarantined() (out []*ids.Descriptor) {
+	for _, r := range h.all() {
+		if r.quarantined.Load() {
+			out = append(out, r.shared.Load().desc)
+		}
+	}
+	return out
+}
+
+// loadQuarantine restores the quarantine of a replica that does not run yet.
+func (r *Replica) loadQuarantine() error {
+	stored, err := r.host.engine.Quarantined(r.id, r.replica)
+	if stored {
+		r.quarantine()
+	}
+	return err
+}
+
+// quarantine stops the replica from serving. It returns false if it was quarantined already.
+func (r *Replica) quarantine() bool {
+	if r.quarantined.Swap(true) {
+		return false
+	}
+	r.log.Error("replica is inconsistent with the majority; it has stopped serving and will be replaced", zap.Uint64("replica", uint64(r.replica)))
+	r.host.counts.Forget()
+	turn, _ := r.inbox.push(event{run: func(r *Replica) {
+		r.feeds.end(r.errQuarantined(), r.applied.Index, false)
+		r.abdicate()
+	}})
+	if turn {
+		r.schedule()
+	}
+	return true
+}
+
+// errQuarantined returns the error of a quarantined replica.
+func (r *Replica) errQuarantined() error {
+	return &ids.UnavailableError{Range: r.id, Reason: "the replica is inconsistent and is being replaced"}
+}
+
+// abdicate ends the leadership of a quarantined replica whenever it has one: another voter is asked to take
+// over.
+func (r *Replica) abdicate() {
+	if l := r.lead; l != nil && !l.fenced {
+		r.fence(r.notLeader())
+	}
+	if g := r.group.Load(); g != nil && r.lead != nil {
+		for _, d := range r.desc.Replicas {
+			if behind, ok := (*g).Behind(d.Replica); ok && behind == 0 && d.Replica != r.replica && !d.Learner && !d.Leaving {
+				(*g).TransferLeader(d.Replica)
+				break
+			}
+		}
+	}
+	r.host.after(transferPause, func() {
+		if turn, _ := r.inbox.push(event{run: (*Replica).abdicate}); turn {
+			r.schedule()
+		}
+	})
+}
