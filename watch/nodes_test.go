@@ -323,11 +323,19 @@ func TestOverwrittenEntry(t *testing.T) {
 }
 
 // distant is a source whose claims take a round trip.
-type distant struct{ *fakeCluster }
+type distant struct {
+	*fakeCluster
+	requests map[ids.RangeID]int // guarded by mu
+}
 
 const distantTrip = 40 * time.Millisecond
 
 func (d distant) Resolve(descs []*ids.Descriptor, done func(Claim)) {
+	d.mu.Lock()
+	for _, desc := range descs {
+		d.requests[desc.ID]++
+	}
+	d.mu.Unlock()
 	d.wg.Go(func() {
 		d.sleep(distantTrip / 2)
 		var claims []Claim
@@ -342,7 +350,8 @@ func (d distant) Resolve(descs []*ids.Descriptor, done func(Claim)) {
 // TestRequestsOverlap: on a slow network, an event does not wait for the claims of earlier events.
 func TestRequestsOverlap(t *testing.T) {
 	cfg := Config{Pace: &pace.Meter{}}
-	withSource(t, cfg, func(c *fakeCluster) Source { return distant{c} }, func(s *service) {
+	requests := map[ids.RangeID]int{}
+	withSource(t, cfg, func(c *fakeCluster) Source { return distant{c, requests} }, func(s *service) {
 		cfg.Pace.Observe(2, distantTrip)
 		s.create(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte{0}})
 		s.want("0 @1 created")
@@ -367,8 +376,13 @@ func TestRequestsOverlap(t *testing.T) {
 		}
 		s.c.mu.Lock()
 		defer s.c.mu.Unlock()
-		if s.c.resolves > events/4 {
-			s.t.Errorf("%d requests for %d events: they are not paced", s.c.resolves, events)
+		// Pacing limits the requests of each range. The written range needs some too, after entries without a resolved
+		// revision, and how many depends on whether a write or the pacing timer runs first within an instant.
+		most := 2 + int(events*time.Millisecond/cfg.Pace.Interval()) // with one for the new watcher and one for the first event
+		for id, n := range requests {
+			if n > most {
+				s.t.Errorf("%d requests to range %d for %d events, want at most %d: they are not paced", n, id, events, most)
+			}
 		}
 	}, "m")
 }
