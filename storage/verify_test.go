@@ -68,6 +68,8 @@ func stoppedEngines(t *testing.T) map[string]*storagetest.CrashFS {
 	e := openTest(t, f)
 	writeNumbered(t, e, 0, 20)
 	check(t, e.Flush())
+	// A background compaction of the new table could leave an unsynced record in the killed engine's MANIFEST.
+	check(t, e.db.Compact(t.Context(), []byte{0}, []byte{0xff, 0}, false))
 	writeNumbered(t, e, 20, 40)
 	killed := clone(f)
 	check(t, e.Close())
