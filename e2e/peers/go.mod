@@ -119,7 +119,7 @@ require (
 	go.yaml.in/yaml/v2 v2.4.4 // indirect
 	go.yaml.in/yaml/v3 v3.0.5 // indirect
 	golang.org/x/exp v0.0.0-20240325151524-a685a6edb6d8 // indirect
-	golang.org/x/net v0.62.0 // indirect
+	golang.org/x/net v0.61.0 // indirect
 	golang.org/x/sys v0.51.0 // indirect
 	golang.org/x/text v0.43.0 // indirect
 	golang.org/x/time v0.15.0 // indirect
@@ -131,3 +131,6 @@ require (
 )
 
 replace github.com/pontoon-kv/pontoon => ../..
+
+// Pebble imports this module. With the main module's version, both modules share their compiled packages.
+replace golang.org/x/exp => golang.org/x/exp v0.0.0-20230626212559-97b1e661b5df
