@@ -2,7 +2,6 @@ package upgrade
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -66,9 +65,6 @@ func start(t *testing.T, commit string, nodes int, release func(c *cluster) stri
 		t.Skip("only with -upgrade.run, as .ci/upgrade has it")
 	}
 	last, err := checkout.Build(commit, t.TempDir())
-	if errors.Is(err, checkout.ErrNoHistory) {
-		t.Skip(err)
-	}
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,10 +8,13 @@ import (
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 )
 
-// TestUpgradeFromRelease2 upgrades a cluster of the second release. That release has backups, so one location
-// is written by old and new nodes in turn, and has to restore at every stage.
-func TestUpgradeFromRelease2(t *testing.T) {
-	c := start(t, checkout.Release2, 3, func(c *cluster) string { return c.last })
+func TestUpgradeFromRelease2(t *testing.T) { upgradeWithBackups(t, checkout.Release2) }
+func TestUpgradeFromRelease3(t *testing.T) { upgradeWithBackups(t, checkout.Release3) }
+
+// upgradeWithBackups upgrades a cluster of a release that has backups. Old and new nodes write to one backup location in
+// turn, and it has to restore at every stage.
+func upgradeWithBackups(t *testing.T, release string) {
+	c := start(t, release, 3, func(c *cluster) string { return c.last })
 	location := filepath.Join(t.TempDir(), "backups")
 	backUp := func(at []*proc.Node) {
 		c.try(at, "backup", "create", location)

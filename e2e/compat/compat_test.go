@@ -1,0 +1,183 @@
+package compat
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"reflect"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
+	"github.com/pontoon-kv/pontoon/e2e/proc"
+)
+
+var etcdctl = flag.String("compat.etcdctl", "", "path of etcdctl; without it, only the archives' presence is checked")
+
+// initialCluster is recorded in the data, so these ports have to be free.
+const initialCluster = "n0=http://127.0.0.1:23800,n1=http://127.0.0.1:23801,n2=http://127.0.0.1:23802"
+
+// TestReleasedData starts the current code on each archive, and compares what etcdctl reads with what it read from
+// the release.
+func TestReleasedData(t *testing.T) {
+	var bin string
+	if *etcdctl != "" {
+		var err error
+		bin, err = proc.Build(t.TempDir())
+		must(t, err)
+	}
+	for _, release := range checkout.Releases() {
+		for _, stop := range []string{"clean", "killed"} {
+			t.Run(release+"/"+stop, func(t *testing.T) {
+				archive := filepath.Join("testdata", release, stop+".tar.xz")
+				_, err := os.Stat(archive)
+				must(t, err)
+				if bin == "" {
+					t.Skip("needs -compat.etcdctl")
+				}
+				c := open(t, bin, archive)
+				c.compareData()
+				c.run(*etcdctl, "put", "after/upgrade", "1")
+				if release == checkout.Release1 {
+					return // it had no users, quotas or backups
+				}
+				c.checkPermissionsAndQuota()
+				if stop == "clean" {
+					c.run(bin, "backup", "verify", filepath.Join(c.dir, "backup"))
+				}
+			})
+		}
+	}
+}
+
+// cluster runs on an unpacked archive.
+type cluster struct {
+	*proc.Cluster
+	t    *testing.T
+	ctx  context.Context
+	bin  string
+	dir  string
+	user string // name:password, or empty
+}
+
+func open(t *testing.T, bin, archive string) *cluster {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	t.Cleanup(cancel)
+	c := &cluster{t: t, ctx: ctx, bin: bin, dir: t.TempDir()}
+	if out, err := exec.Command("tar", "-C", c.dir, "-xJf", archive).CombinedOutput(); err != nil {
+		t.Fatalf("failed to unpack %s: %v\n%s", archive, err, out)
+	}
+	if user, err := os.ReadFile(filepath.Join(c.dir, "user")); err == nil {
+		c.user = strings.TrimSpace(string(user))
+	}
+	members := strings.Split(initialCluster, ",")
+	var err error
+	c.Cluster, err = proc.NewCluster(bin, t.TempDir(), len(members), "--initial-splits", "k/3,m")
+	must(t, err)
+	for i, member := range members {
+		name, peer, _ := strings.Cut(member, "=")
+		c.Nodes[i].AddFlags("--name", name, "--data-dir", filepath.Join(c.dir, name),
+			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+			"--initial-cluster", initialCluster, "--initial-cluster-token", "etcd-cluster")
+	}
+	t.Cleanup(func() {
+		c.Stop()
+		if t.Failed() {
+			for _, n := range c.Nodes {
+				t.Logf("%s:\n%s", n.Name, n.LogTail(10))
+			}
+		}
+	})
+	must(t, c.Start(ctx))
+	return c
+}
+
+// contents is the part of etcdctl's JSON that does not change with time: keys and their count, or a lease and its keys.
+type contents struct {
+	Kvs []struct {
+		Key, Value     []byte
+		CreateRevision int64 `json:"create_revision"`
+		ModRevision    int64 `json:"mod_revision"`
+		Version, Lease int64
+	}
+	Count, ID int64
+	Keys      [][]byte
+}
+
+func (c *cluster) compareData() {
+	lease := strconv.FormatInt(c.parse(c.read("lease.json")).ID, 16)
+	for file, args := range map[string][]string{
+		"now.json":   {"get", "", "--from-key"},
+		"past.json":  {"get", "", "--from-key", "--rev", string(bytes.TrimSpace(c.read("past.rev")))},
+		"lease.json": {"lease", "timetolive", lease, "--keys"},
+	} {
+		got, want := c.run(*etcdctl, append(args, "-w", "json")...), c.read(file)
+		if !reflect.DeepEqual(c.parse(got), c.parse(want)) {
+			c.t.Errorf("%s differs:\n got %.2000s\nwant %.2000s", file, got, want)
+		}
+	}
+}
+
+func (c *cluster) checkPermissionsAndQuota() {
+	if out := c.run(c.bin, "quota", "list"); !bytes.Contains(out, []byte("q/")) {
+		c.t.Errorf("the quota of q/ is missing:\n%s", out)
+	}
+	const reader = "reader:example"
+	if _, err := c.runAs(reader, *etcdctl, "get", "k/1"); err != nil {
+		c.t.Error(err)
+	}
+	if _, err := c.runAs(reader, *etcdctl, "get", "big"); err == nil || !strings.Contains(err.Error(), "permission denied") {
+		c.t.Errorf("reading outside of k/: got %v, want permission denied", err)
+	}
+}
+
+func (c *cluster) parse(text []byte) (out contents) {
+	c.t.Helper()
+	must(c.t, json.Unmarshal(text, &out))
+	if len(out.Kvs)+len(out.Keys) == 0 {
+		c.t.Fatalf("no keys in %s", text)
+	}
+	return out
+}
+
+func (c *cluster) read(file string) []byte {
+	c.t.Helper()
+	text, err := os.ReadFile(filepath.Join(c.dir, file))
+	must(c.t, err)
+	return text
+}
+
+// run runs a client command that has to succeed, and returns its output.
+func (c *cluster) run(program string, args ...string) []byte {
+	c.t.Helper()
+	out, err := c.runAs(c.user, program, args...)
+	must(c.t, err)
+	return out
+}
+
+func (c *cluster) runAs(user, program string, args ...string) ([]byte, error) {
+	cmd := exec.CommandContext(c.ctx, program, args...)
+	cmd.Env = append(os.Environ(), "ETCDCTL_ENDPOINTS="+strings.Join(c.Endpoints(), ","),
+		"ETCDCTL_USER="+user, "ETCDCTL_DIAL_TIMEOUT=30s", "ETCDCTL_COMMAND_TIMEOUT=30s")
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		err = fmt.Errorf("%s: %w\n%s", cmd, err, &stderr)
+	}
+	return out, err
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,16 @@
+// Package compat checks that the current code opens the data directories and backups of every release.
+//
+// testdata has a directory for each release, named after its commit. In it, clean.tar.xz holds a cluster that was
+// stopped with SIGTERM, and killed.tar.xz one that was stopped with SIGKILL. Each archive contains:
+//
+//	n0, n1, n2  the data directories, with the peer addresses 127.0.0.1:23800 to 23802
+//	now.json    etcdctl get "" --from-key -w json
+//	past.json   the same, at the revision in past.rev
+//	lease.json  etcdctl lease timetolive ID --keys -w json
+//	ranges.txt  pontoon range list
+//	user        root's name and password; the user "reader" may read k/, and q/ has a quota (not in a434c06)
+//	backup      a full and an incremental backup (only in clean.tar.xz, and not in a434c06)
+//
+// The archives of daeb9e6 also have blob files with overwritten and deleted values, and a history with splits, a
+// merge and cross-range transactions.
+package compat
