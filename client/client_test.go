@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -130,6 +131,7 @@ func TestGivenUp(t *testing.T) {
 
 // TestClosing: a node that stops asks its clients to leave. No call fails because of that.
 func TestClosing(t *testing.T) {
+	longtest.Skip(t)
 	s := start(t, 1, true)
 	c := dial(t, nil, s)
 	awaitStream(t, c, s)
@@ -190,6 +192,7 @@ func TestRefusedToken(t *testing.T) {
 // TestLeader: requests go to the node that leads the range of their key, and to another one while that does
 // not answer.
 func TestLeader(t *testing.T) {
+	longtest.Skip(t)
 	one, two := start(t, 1, true), start(t, 2, true)
 	var silent atomic.Bool
 	for _, s := range []*server{one, two} {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -189,6 +190,7 @@ func TestDistantFollowerNeedsNoSnapshot(t *testing.T) {
 // a tick of raft. From time to time, such a tick makes raft treat the followers as dead until they answer.
 // Their log must still be kept.
 func TestAskedLeaderKeepsLog(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("moves hundreds of megabytes, which is slow under the race detector")
 	}

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
@@ -79,7 +80,7 @@ func (c *cluster) asleep() (n int) {
 // every acknowledged entry.
 func TestCrashes(t *testing.T) {
 	seeds := []int64{1, 2, 3, time.Now().UnixNano()}
-	if testing.Short() {
+	if testing.Short() || !longtest.Enabled() {
 		seeds = seeds[:1]
 	}
 	for _, seed := range seeds {
@@ -104,7 +105,7 @@ func crashes(t *testing.T, seed int64) {
 	}
 	load(500 * time.Millisecond)
 	rounds := 12
-	if testing.Short() {
+	if testing.Short() || !longtest.Enabled() {
 		rounds = 5
 	}
 	for range rounds {
@@ -135,7 +136,7 @@ func crashes(t *testing.T, seed int64) {
 func TestSleeps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ranges := 2000
-		if testing.Short() {
+		if testing.Short() || !longtest.Enabled() {
 			ranges = 200
 		}
 		c := newCluster(t, 3, ranges, simnet.Options{Seed: 1, Delay: time.Millisecond})

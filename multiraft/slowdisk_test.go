@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -69,6 +70,7 @@ func (c *cluster) write(r ids.RangeID, within time.Duration) (took time.Duration
 // TestSlowDisks makes every write take longer than an election timeout, on all nodes. Another leader would be
 // as slow.
 func TestSlowDisks(t *testing.T) {
+	longtest.Skip(t)
 	for _, takes := range []time.Duration{1200 * time.Millisecond, 3 * time.Second} {
 		t.Run(takes.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -28,6 +29,7 @@ func (n *testNode) logSize(r ids.RangeID) (entries uint64, tail int64) {
 
 // TestLogIsTruncated checks the bounds of the log: under load, after it, and while a follower is down.
 func TestLogIsTruncated(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond})
 		defer c.close()
@@ -126,6 +128,7 @@ func TestSnapshotCatchesUp(t *testing.T) {
 
 // TestSnapshotSurvivesFaults crashes sender and receiver at random moments of snapshots.
 func TestSnapshotSurvivesFaults(t *testing.T) {
+	longtest.Skip(t)
 	seed := time.Now().UnixNano()
 	t.Logf("seed %d", seed)
 	synctest.Test(t, func(t *testing.T) {
@@ -460,7 +463,7 @@ func TestSnapshotCallsAreAnswered(t *testing.T) {
 		return answer
 	}
 	rounds := uint64(20000) // before the fix, about three rounds lost an answer
-	if testing.Short() {
+	if testing.Short() || !longtest.Enabled() {
 		rounds = 1000
 	}
 	for i := range rounds {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -139,6 +140,7 @@ func TestRevocationHoldsEverywhere(t *testing.T) {
 
 // TestLargeCopyInParts: all users and roles may be larger than a message between nodes.
 func TestLargeCopyInParts(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("replicates 12 MB of names, which is slow under the race detector")
 	}

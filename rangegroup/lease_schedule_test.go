@@ -7,6 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -410,6 +411,7 @@ func TestRevokeLooksAgain(t *testing.T) {
 // TestRevokeManyAtOnce: the locks of the revocations of several leases are in their entry, too, however short
 // the requests are.
 func TestRevokeManyAtOnce(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("replicates 11 MB of keys, which is slow under the race detector")
 	}

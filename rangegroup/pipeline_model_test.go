@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -39,7 +40,7 @@ func seedsOf(usual, short uint64) uint64 {
 	switch {
 	case *seedsFlag != 0:
 		return *seedsFlag
-	case testing.Short():
+	case testing.Short() || !longtest.Enabled():
 		return short
 	}
 	return usual

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/gorilla/websocket"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 	"github.com/pontoon-kv/pontoon/router/internal/gateway"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -119,6 +120,7 @@ func carryAll(ctx context.Context, c *grpc.ClientConn, r *pb.PutRequest, times i
 // TestBurstOfPuts: whatever the protocol, a node reads only as much of a burst as it has memory for, and
 // serves all of it in the end.
 func TestBurstOfPuts(t *testing.T) {
+	longtest.Skip(t)
 	const limit, puts, size = 16 * mib, 40, mib / 2
 	req, text := put("a", strings.Repeat("v", size)), putJSON(size)
 	for _, way := range []struct {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -54,6 +55,7 @@ func (n *fakeNode) readKeys(req proto.Message) (*pb.RangeResponse, error) {
 // TestReadingStopsAtGrant: a read that is too large fails before it has read much more than fits, and one that
 // fits is complete. That holds with local replicas and without.
 func TestReadingStopsAtGrant(t *testing.T) {
+	longtest.Skip(t)
 	const keys, size, limit = 480, 64 << 10, 8 * mib // 32 keys fit
 	bubble(t, 6, []string{"a010", "a200", "a300", "b"}, func(c *fakeCluster) {
 		for i := range keys {
@@ -130,6 +132,7 @@ func TestLargeValuesAfterSmall(t *testing.T) {
 // "too many requests". With short memory, concurrent pages up to the size in docs/kubernetes.md, three
 // quarters of the memory for requests, take turns. A larger one fails with the remedy.
 func TestPagesOfAPIServer(t *testing.T) {
+	longtest.Skip(t)
 	withMemory(t, 32*mib, func(n *served) {
 		const size = 16 << 10
 		all := n.fill("/registry/pods/", 2000, size)

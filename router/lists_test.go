@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -18,6 +19,7 @@ import (
 // TestWrongEstimate: a span is compressed 20:1, so that the estimate of a list is far too small. The list is
 // served all the same. The next ones know better, and none of them reads keys in vain.
 func TestWrongEstimate(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("moves hundreds of megabytes, which is slow under the race detector")
 	}

@@ -19,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -428,7 +429,10 @@ func TestProbeThatSendsNoMore(t *testing.T) {
 
 // TestProbes: /livez fails only for a problem of this process, and /readyz only if no range can be served
 // here.
-func TestProbes(t *testing.T) { overBoth(t, testProbes) }
+func TestProbes(t *testing.T) {
+	longtest.Skip(t)
+	overBoth(t, testProbes)
+}
 
 func testProbes(t *testing.T) {
 	r := run(t)

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/router/internal/gateway"
 	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
@@ -136,6 +137,7 @@ func (n *served) unread(
 // TestBytesCountUntilSent: the answer of a client that does not read stays counted, until the client has read
 // it, has canceled the call, or is gone.
 func TestBytesCountUntilSent(t *testing.T) {
+	longtest.Skip(t)
 	for _, r := range []struct {
 		name string
 		keys int
@@ -184,6 +186,7 @@ func TestBytesCountUntilSent(t *testing.T) {
 // TestUnreadLists: ten clients ask for lists and read nothing. The node holds what it may, and still serves
 // others, lists included. When the ten read at last, they get what they asked for.
 func TestUnreadLists(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("moves hundreds of megabytes, which is slow under the race detector")
 	}

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/storagetest"
 	"go.etcd.io/raft/v3/raftpb"
@@ -243,6 +244,7 @@ func (c *crashRun) verify(cl crashClone) error {
 }
 
 func TestCrashAtEverySync(t *testing.T) {
+	longtest.Skip(t)
 	rounds := 3
 	if testing.Short() {
 		rounds = 1

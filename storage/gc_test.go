@@ -6,12 +6,14 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // TestIdleEnginePurges deletes large values that are stored in tables, as after a Raft snapshot. Their deletions are
 // too small for Pebble to compact them.
 func TestIdleEnginePurges(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("compacts 400 MiB, which is slow under the race detector")
 	}

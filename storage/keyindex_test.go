@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -243,6 +244,7 @@ func (w *indexWorld) clear(span ids.Span, bySnapshot bool) {
 
 // TestKeyIndexAgainstModel: whatever the index holds, new and old views see exactly their own state.
 func TestKeyIndexAgainstModel(t *testing.T) {
+	longtest.Skip(t)
 	rnd := newRand(t)
 	for range *modelRuns {
 		e := must(Open(Config{Dir: "data", FS: vfs.NewMem(), CacheBytes: 1 << (20 + rnd.IntN(4)), MemTableBytes: 256 << 10}))

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -316,9 +317,9 @@ func (w *world) judgeRevokedLocked(inc uint64, rev ids.Revision) {
 }
 
 func TestRevokeSchedules(t *testing.T) {
-	seeds := 5 * *seedsFlag
+	seeds := longtest.Pick(3, 5**seedsFlag)
 	if testing.Short() {
-		seeds = 8
+		seeds = min(seeds, 8)
 	}
 	for _, p := range profiles {
 		t.Run(p.name, func(t *testing.T) {

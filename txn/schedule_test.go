@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval/evaltest"
@@ -353,7 +354,7 @@ func TestSchedules(t *testing.T) {
 			if *seedFlag == 0 {
 				seeds = nil
 				base := uint64(time.Now().UnixNano())
-				for n := range *seedsFlag {
+				for n := range longtest.Pick(4, *seedsFlag) {
 					seeds = append(seeds, base+n)
 				}
 			}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -675,7 +676,7 @@ func seeds() []uint64 {
 		return []uint64{*seedFlag}
 	}
 	n := *seedsFlag
-	if testing.Short() {
+	if testing.Short() || !longtest.Enabled() {
 		n = 1
 	}
 	out := make([]uint64, n)
@@ -702,7 +703,7 @@ func TestModel(t *testing.T) {
 			t.Run(fmt.Sprintf("gentle=%v/seed=%d", gentle, seed), func(t *testing.T) {
 				t.Logf("repeat with -watch.seed=%d", seed)
 				synctest.Test(t, func(t *testing.T) {
-					report(t, runModel(t, options{seed: seed, gentle: gentle, clients: 30, watches: 25, duration: *loadFlag}))
+					report(t, runModel(t, options{seed: seed, gentle: gentle, clients: 30, watches: 25, duration: longtest.Pick(3*time.Second, *loadFlag)}))
 				})
 			})
 		}

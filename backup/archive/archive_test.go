@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"go.uber.org/zap"
@@ -68,6 +69,7 @@ func state(t *testing.T, a *Archive, at ids.Revision) (string, error) {
 
 // TestManyBackups reads a chain that is longer than the number of backups that are merged at once.
 func TestManyBackups(t *testing.T) {
+	longtest.Skip(t)
 	w, a, o := quiet(t)
 	for i := range 3*mergeMax + 5 {
 		w.put(string(rune('a'+i%worldKeys)), fmt.Sprint(i), 0)

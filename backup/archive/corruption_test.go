@@ -20,6 +20,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/restore"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -108,6 +109,7 @@ func (f files) corrupt(rng *rand.Rand) (out files, what, name string) {
 // TestCorruption corrupts any one file of an archive. Every way to restore then gives the exact data or says
 // that something is damaged, Verify notices, and the next backup that succeeds can be restored.
 func TestCorruption(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("restores 150 corrupt archives, which is slow under the race detector")
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"filippo.io/age"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -26,7 +27,8 @@ func TestLifecycle(t *testing.T) {
 	first := firstSeed()
 	keys := []*age.X25519Identity{newIdentity(t), newIdentity(t)}
 	count := map[string]int{}
-	for i := 0; i < *sequencesFlag && !t.Failed(); i++ {
+	sequences := longtest.Pick(5, *sequencesFlag)
+	for i := 0; i < sequences && !t.Failed(); i++ {
 		seed := first + uint64(i)
 		synctest.Test(t, func(t *testing.T) {
 			l := newLifecycle(t.Context(), seed, keys, count)
@@ -35,7 +37,7 @@ func TestLifecycle(t *testing.T) {
 			}
 		})
 	}
-	t.Logf("%d sequences from seed %d: %v", *sequencesFlag, first, count)
+	t.Logf("%d sequences from seed %d: %v", sequences, first, count)
 }
 
 type lifecycle struct {

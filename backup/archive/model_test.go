@@ -16,6 +16,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"go.uber.org/zap"
@@ -35,7 +36,7 @@ type coverage struct{ backups, increments, whole, reads, refusals, damaged, resu
 func TestModel(t *testing.T) {
 	first := firstSeed()
 	var c coverage
-	for i := range *seedsFlag {
+	for i := range longtest.Pick(6, *seedsFlag) {
 		seed := first + uint64(i)
 		synctest.Test(t, func(t *testing.T) {
 			if err := model(t.Context(), seed, &c); err != nil {

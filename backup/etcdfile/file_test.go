@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/bbolt"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -73,6 +74,7 @@ func write(t *testing.T, versions []version, buckets []Bucket) []byte {
 // TestFileIsBolts writes random files. bbolt finds no fault in them, reads what was written, and goes on
 // writing.
 func TestFileIsBolts(t *testing.T) {
+	longtest.Skip(t)
 	for range 60 {
 		seed := *seedFlag
 		if seed == 0 {

@@ -13,6 +13,7 @@ import (
 
 	"filippo.io/age"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -34,6 +35,7 @@ func (r *backupRun) eventually(pattern string, code int, args ...string) {
 
 // TestBackupOperations runs independent scenarios on one cluster at once, since they mostly wait.
 func TestBackupOperations(t *testing.T) {
+	longtest.Skip(t)
 	d := startDev(t, "--nodes=1")
 	defer d.Stop(t)
 	cli, dir := d.Client(t), t.TempDir()

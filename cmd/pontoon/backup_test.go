@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -64,6 +65,7 @@ func (r *backupRun) state(prefix string) string {
 
 // TestBackup makes backups of a cluster of three nodes, and restores from them.
 func TestBackup(t *testing.T) {
+	longtest.Skip(t)
 	d := startDev(t, "--nodes=3", "--splits=f,m")
 	defer d.Stop(t)
 	r := &backupRun{t: t, cli: d.Client(t)}

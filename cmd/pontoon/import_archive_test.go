@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 )
 
 // TestImportRejectsIneffectiveFlags: a flag either does what it says or is an error.
@@ -31,6 +33,7 @@ func TestImportRejectsIneffectiveFlags(t *testing.T) {
 
 // TestImportReport restores a cluster with settings.
 func TestImportReport(t *testing.T) {
+	longtest.Skip(t)
 	d := startDev(t, "--nodes=1")
 	defer d.Stop(t)
 	r := &backupRun{t: t, cli: d.Client(t)}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/e2e/history"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
@@ -54,6 +55,7 @@ type teller struct {
 // TestBank moves money between accounts in five ranges while nodes are killed. The transactions compare the
 // balances with those that were read. The sum of all accounts has to be the same at all times.
 func TestBank(t *testing.T) {
+	longtest.Skip(t)
 	seed := begin(t)
 	c := startClusterAt(t, bankSplits)
 	rec := history.NewRecorder(nil)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/e2e/history"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 )
 
 var (
@@ -40,6 +41,7 @@ func begin(t *testing.T) (seed uint64) {
 	return seed
 }
 
+// TestKillNodes is the one test of real processes that `go test ./...` runs, there with a single kill.
 func TestKillNodes(t *testing.T) {
 	seed := begin(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
@@ -113,7 +115,7 @@ func start(t *testing.T, c *proc.Cluster) {
 
 // killLoop kills one node after the other. It returns the times, on the clients' clock.
 func killLoop(t *testing.T, rng *rand.Rand, c *proc.Cluster, cl *clients) (kills []time.Duration) {
-	for begin := time.Now(); time.Since(begin) < *duration; {
+	for begin := time.Now(); time.Since(begin) < longtest.Pick(steady, *duration); {
 		time.Sleep(steady)
 		n := c.Nodes[rng.IntN(len(c.Nodes))]
 		kills = append(kills, time.Since(cl.start))

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/client"
 	"github.com/pontoon-kv/pontoon/e2e/history"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 )
 
 // proxy passes the connections of clients on to a node, until a test cuts them.
@@ -92,6 +93,7 @@ func (p *proxy) cut(forGood bool) int {
 // TestCutConnections cuts the connections of clients with the options of package client. Calls that shared a
 // stream lose their answers then. None may be executed twice, and none may be lost that was acknowledged.
 func TestCutConnections(t *testing.T) {
+	longtest.Skip(t)
 	seed := begin(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	c := startClusterAt(t, splits)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/e2e/history"
 	"github.com/pontoon-kv/pontoon/e2e/recipes"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
@@ -16,6 +17,7 @@ import (
 // TestRecipes: clients lock, elect and move money with etcd's own concurrency package while nodes are killed.
 // Package recipes describes the clients, and history.CheckContest the answers that they have to get.
 func TestRecipes(t *testing.T) {
+	longtest.Skip(t)
 	t.Parallel() // its clients mostly wait, and it measures no throughput
 	seed := begin(t)
 	c := startClusterAt(t, strings.Join(recipes.Splits, ","))

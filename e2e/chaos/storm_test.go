@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/e2e/history"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc"
@@ -24,6 +25,7 @@ var stormFlag = flag.Duration("chaos.storm", 12*time.Second, "how long ranges an
 // node after the other is killed. The clients must see no violation. Afterwards all replicas of a range have
 // to be equal.
 func TestStorm(t *testing.T) {
+	longtest.Skip(t)
 	t.Parallel() // its clients mostly wait, and it measures no throughput
 	seed := begin(t)
 	c := startClusterAt(t, splits)

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 )
 
 // built is the binary that all tests of this package run. The first one builds it.
@@ -29,9 +31,10 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// binary returns the path of the built binary. It skips tests that are to be short.
+// binary returns the path of the built binary. Every test that needs it is a long test.
 func binary(t *testing.T) string {
 	t.Helper()
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("real processes; not with -short")
 	}

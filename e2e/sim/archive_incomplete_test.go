@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/backup/archive/store/storetest"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
@@ -21,6 +22,7 @@ import (
 // TestIncompleteBackups destroys two of seven nodes under load. Scheduled backups then save the other ranges
 // apart from the chain, which continues after the recovery.
 func TestIncompleteBackups(t *testing.T) {
+	longtest.Skip(t)
 	for name, lostKey := range map[string]string{"user range": Key(Keys / 2), "system range": ""} {
 		t.Run(name, func(t *testing.T) {
 			seeds(t, func(t *testing.T, seed uint64) { testIncompleteBackups(t, seed, lostKey) })

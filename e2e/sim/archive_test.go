@@ -18,6 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/store/storetest"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -55,6 +56,7 @@ func (s *failingStore) work(work func() error) error {
 // is compacted meanwhile, but held for the next backup. So a restore to any revision since the first backup
 // has exactly what a watch of all keys has seen up to then.
 func TestBackupStorm(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		s := newFailingStore()
 		a := backups.New(s)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -76,6 +77,7 @@ func judge(before, after int64, err error) error {
 // leaders move and nodes fail. No request that begins after a revocation was answered is served, on any node.
 // No request is refused that begins after a grant was answered.
 func TestRevocations(t *testing.T) {
+	longtest.Skip(t)
 	t.Run("calm", func(t *testing.T) { testRevocations(t, Transfers|Splits|Merges) })
 	t.Run("storm", func(t *testing.T) { testRevocations(t, AllFaults|Splits|Merges|Moves) })
 }

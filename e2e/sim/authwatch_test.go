@@ -13,6 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
@@ -78,6 +79,7 @@ func (w *guardedWatch) session(s *WatchStream) {
 // ranges change. After a revocation was answered, no watcher gets a later revision. If the user has a role
 // again within a few seconds, the watches go on. In the end each has got every event once, in order.
 func TestRevokedWatches(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		opt := Options{Seed: seed, Nodes: 3, Splits: 3, Policy: node.LeadersSpread}
 		opt.Configure = func(_ int, cfg *node.Config) { cfg.BcryptCost = 4 }

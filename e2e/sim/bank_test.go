@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -81,6 +82,7 @@ func (a *attempts) atOnce() float64 {
 // ranges, and the leaders of the ranges move too. If leaders do not move, most transactions need one attempt,
 // although ten clients compete for five accounts all the time. With a hundred clients, each still succeeds.
 func TestBank(t *testing.T) {
+	longtest.Skip(t)
 	for _, tc := range []struct {
 		name    string
 		policy  node.LeaderPolicy
@@ -132,6 +134,7 @@ func TestBank(t *testing.T) {
 
 // TestBankFaults is the bank under random faults.
 func TestBankFaults(t *testing.T) {
+	longtest.Skip(t)
 	for name, policy := range map[string]node.LeaderPolicy{"gathered": node.LeadersGathered, "spread": node.LeadersSpread} {
 		t.Run(name, func(t *testing.T) {
 			seeds(t, func(t *testing.T, seed uint64) {

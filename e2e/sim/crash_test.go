@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/e2e/history"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -100,6 +101,7 @@ func (tr *trap) set(point string, spring func(node int)) {
 // whole or not at all. Other clients can soon read and write its keys, and in the end none of its records are
 // left.
 func TestCrashAtEachStep(t *testing.T) {
+	longtest.Skip(t)
 	for _, kind := range []string{"puts", "deletes", "nothing"} {
 		points := committing
 		if kind == "nothing" {

@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -56,6 +57,7 @@ func (n *Node) snapshot(ctx context.Context, rng *rand.Rand) ([]byte, error) {
 // and transactions over several ranges and leases come and go. Each snapshot has exactly what a watch of all
 // keys has seen up to its revision.
 func TestCut(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		opt := Options{Seed: seed, Nodes: 3 + 2*int(seed%2), Splits: 3}
 		opt.Configure = func(_ int, cfg *node.Config) { cfg.Retention = time.Second }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -111,6 +112,7 @@ func (c *Cluster) p99(i int, s *WatchStream) (requests, event time.Duration) {
 // status names it, and latency on a healthy node is within twice the normal. Once it has recovered, it leads
 // again.
 func TestSlowNode(t *testing.T) {
+	longtest.Skip(t)
 	for name, slowDown := range map[string]func(c *Cluster, i int) (undo func()){
 		"cpu": func(c *Cluster, i int) func() { return c.Starve(i, 30*time.Millisecond, 500*time.Millisecond) },
 		"disk": func(c *Cluster, i int) func() {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -38,6 +39,7 @@ func TestGrowAndShrink(t *testing.T) {
 
 // TestRepair: a node that is dead for long is replaced. When it returns after all, it does no harm.
 func TestRepair(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed, Nodes: 4, Configure: func(_ int, cfg *node.Config) { cfg.Balance.RepairAfter = 10 * time.Second }})
 		w := c.StartClients(ClientOptions{Think: 40 * time.Millisecond})

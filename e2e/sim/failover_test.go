@@ -6,12 +6,14 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 // TestFailoverAfterIdleness: the node of the sequencer, which also leads the ranges, fails while nothing
 // happens. The others serve puts as soon as they would under load.
 func TestFailoverAfterIdleness(t *testing.T) {
+	longtest.Skip(t)
 	for name, fail := range map[string]func(c *Cluster, i int){
 		"killed": func(c *Cluster, i int) { c.Node(i).Kill() }, "black hole": (*Cluster).Isolate,
 	} {

@@ -5,10 +5,12 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 )
 
 // TestFaults runs clients under random faults. Verify describes what must hold.
 func TestFaults(t *testing.T) {
+	longtest.Skip(t)
 	for name, opt := range map[string]Options{
 		"gathered":   {},
 		"spread":     {Policy: node.LeadersSpread},
@@ -54,6 +56,7 @@ func TestHotKeys(t *testing.T) {
 // again. So sessions end while answers are under way, and the same process begins new ones in the same epoch
 // (schedule 4).
 func TestSessions(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed, Policy: node.LeadersSpread})
 		for k := range 5 {
@@ -84,6 +87,7 @@ func TestSessions(t *testing.T) {
 // TestBrokenConnections: a put is handed to a connection that then breaks. It is applied at most once
 // (schedule 37). The answers of the leaders' node are held back until the connections to it are closed.
 func TestBrokenConnections(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed})
 		w := c.StartClients(ClientOptions{Think: 5 * time.Millisecond})
@@ -112,6 +116,7 @@ func TestBrokenConnections(t *testing.T) {
 // TestLongAway keeps a node away, twice, until the log that it needs is truncated. Meanwhile history is
 // compacted.
 func TestLongAway(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed})
 		w := c.StartClients(ClientOptions{Compact: true})

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -17,6 +18,7 @@ import (
 // nodes restart. Afterwards each node says that the prefix has 80 % of the heat, and that as much was written
 // as the clients know of.
 func TestHeat(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed, Nodes: 4, Splits: -1})
 		rng, puts, began := rand.New(rand.NewPCG(seed, 9)), 0, time.Now()

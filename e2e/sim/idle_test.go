@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -27,6 +28,7 @@ func (c *Cluster) terms() map[ids.RangeID]uint64 {
 // TestIdleWithLosses: a fifth of the Raft messages is lost while nothing happens. Leaders at rest send few
 // heartbeats, and still no follower misses one for so long that it starts an election.
 func TestIdleWithLosses(t *testing.T) {
+	longtest.Skip(t)
 	for _, proof := range []node.SequencerProof{node.ProofQuorum, node.ProofLease} {
 		t.Run(string(proof), func(t *testing.T) {
 			seeds(t, func(t *testing.T, seed uint64) {
@@ -49,6 +51,7 @@ func TestIdleWithLosses(t *testing.T) {
 
 // TestFirstPutAfterIdleness: the followers' own data have the first put after a rest within a tick.
 func TestFirstPutAfterIdleness(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Sync: -1})
 		for i := range 20 {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -17,6 +18,7 @@ import (
 // TestDeleteMoreThanAnEntryHolds deletes many keys of one range in one request. Their tombstones are larger
 // than a Raft message. The range must not get stuck.
 func TestDeleteMoreThanAnEntryHolds(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Splits: -1})
 		ctx := context.Background()
@@ -46,6 +48,7 @@ func TestDeleteMoreThanAnEntryHolds(t *testing.T) {
 // TestDeleteMoreThanACommitHolds deletes keys of several ranges and requests their previous values. So each
 // key has to be named, and the anchor would get all names in one entry. The request fails, and no other does.
 func TestDeleteMoreThanACommitHolds(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Splits: -1, Configure: func(_ int, cfg *node.Config) {
 			cfg.InitialSplits = [][]byte{[]byte("large/1"), []byte("large/2")}
@@ -76,6 +79,7 @@ func TestDeleteMoreThanACommitHolds(t *testing.T) {
 // TestRevokeMoreThanACommitHolds revokes a lease with long keys in many ranges. The keys of one range would
 // fit into an entry, but those of all ranges exceed the anchor's entry.
 func TestRevokeMoreThanACommitHolds(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		const ranges, keys, together = 9, 30, 15
 		c := New(t, Options{Seed: 1, Splits: -1, Configure: func(_ int, cfg *node.Config) {
@@ -116,6 +120,7 @@ func TestRevokeMoreThanACommitHolds(t *testing.T) {
 // TestReadMoreThanAMessageHolds reads a range from a node without a replica of it. The parts from other nodes
 // have to fit into messages. The client's answer does not.
 func TestReadMoreThanAMessageHolds(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Nodes: 4, Splits: -1})
 		ctx := context.Background()

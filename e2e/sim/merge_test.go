@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -12,6 +13,7 @@ import (
 // TestMergeCalm: ranges are split, merged and split again, without other faults. No request fails, and no
 // revision is skipped.
 func TestMergeCalm(t *testing.T) {
+	longtest.Skip(t)
 	for name, policy := range map[string]node.LeaderPolicy{"gathered": node.LeadersGathered, "spread": node.LeadersSpread} {
 		t.Run(name, func(t *testing.T) {
 			seeds(t, func(t *testing.T, seed uint64) {
@@ -42,6 +44,7 @@ func TestMergeCalm(t *testing.T) {
 
 // TestMergeFaults merges, splits and moves ranges while nodes die and connections break.
 func TestMergeFaults(t *testing.T) {
+	longtest.Skip(t)
 	for name, opt := range map[string]Options{
 		"three nodes": {Splits: 2}, "five nodes": {Nodes: 5, Splits: 1, Policy: node.LeadersSpread},
 	} {
@@ -62,6 +65,7 @@ func TestMergeFaults(t *testing.T) {
 
 // TestMergeWatchers: watchers follow a workload while ranges are split and merged, and through faults.
 func TestMergeWatchers(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed, Policy: node.LeadersSpread, Configure: watchConfig(seed%2 == 0)})
 		w := c.StartClients(ClientOptions{Compact: true})
@@ -78,6 +82,7 @@ func TestMergeWatchers(t *testing.T) {
 // TestMergeBank moves money between ranges that are split and merged. The sum stays the same, and no locks
 // are left.
 func TestMergeBank(t *testing.T) {
+	longtest.Skip(t)
 	for name, faults := range map[string]Faults{"calm": Transfers, "faults": AllFaults} {
 		t.Run(name, func(t *testing.T) {
 			seeds(t, func(t *testing.T, seed uint64) {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/e2e/recipes"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
@@ -13,6 +14,7 @@ import (
 // TestRecipes has clients lock, elect and move money with etcd's own concurrency package: first while only
 // leaders move, then under all faults. See package recipes.
 func TestRecipes(t *testing.T) {
+	longtest.Skip(t)
 	for _, tc := range []struct {
 		name   string
 		faults Faults

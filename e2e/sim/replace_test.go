@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -38,6 +39,7 @@ const (
 // cluster said that it would tolerate the failure. There must never be a second store, nor one without a
 // majority.
 func TestReplaceMembers(t *testing.T) {
+	longtest.Skip(t)
 	runs := max(*seedsFlag, replaceRuns)
 	if *seedFlag != 0 {
 		runs = *seedsFlag

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -53,6 +54,7 @@ const roundTripSlack = 0.3
 
 // TestRoundTrips counts the sequential round trips of each kind of request, idle and busy.
 func TestRoundTrips(t *testing.T) {
+	longtest.Skip(t)
 	for column, layout := range []struct {
 		name string
 		opt  Options

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -83,6 +84,7 @@ func otherSequencer(c *Cluster, than int) (s int) {
 // peers. A newer leader is elected and registers. Then the sequencer fails over to a node that knows nothing
 // of this. The old leader reaches the new sequencer, and must not read.
 func TestDeposedLeaderAfterSequencerFailover(t *testing.T) {
+	longtest.Skip(t)
 	telling := 0
 	for k := range 6 {
 		seed := *seedFlag + uint64(k) + 1
@@ -132,6 +134,7 @@ func deposed(t *testing.T, c *Cluster, r, old, s int) int {
 // TestSuspendedSequencer is schedule 21. The sequencer's machine sleeps, and another sequencer takes over.
 // Then the first one wakes up with its old lease and sessions.
 func TestSuspendedSequencer(t *testing.T) {
+	longtest.Skip(t)
 	for _, policy := range []node.LeaderPolicy{node.LeadersGathered, node.LeadersSpread} {
 		t.Run(string(policy), func(t *testing.T) {
 			seeds(t, func(t *testing.T, seed uint64) {
@@ -169,6 +172,7 @@ func TestSuspendedSequencer(t *testing.T) {
 
 // TestClockJumpOfSequencer: a sequencer whose clock jumps ahead stops by itself, and comes back.
 func TestClockJumpOfSequencer(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed})
 		w := c.StartClients(ClientOptions{})
@@ -248,6 +252,7 @@ func TestLeadersNodeDies(t *testing.T) {
 // The test has no transactions over several ranges. A transaction of the node that is cut off cannot reach
 // the sequencer's node. So it would keep its locks in other ranges until its timeout.
 func TestCutOffFromSequencer(t *testing.T) {
+	longtest.Skip(t)
 	for _, policy := range []node.LeaderPolicy{node.LeadersGathered, node.LeadersSpread} {
 		t.Run(string(policy), func(t *testing.T) {
 			seeds(t, func(t *testing.T, seed uint64) {

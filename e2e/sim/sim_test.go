@@ -2,6 +2,7 @@ package sim
 
 import (
 	"flag"
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"runtime/debug"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"go.uber.org/zap/zapcore"
 )
 
@@ -18,29 +20,18 @@ var (
 	seedsFlag    = flag.Int("sim.seeds", 1, "how many runs of each random test")
 	durationFlag = flag.Duration("sim.duration", 10*time.Second, "virtual time for which faults are injected in each run")
 	logFlag      = flag.Bool("sim.log", false, "write the nodes' logs to standard error")
-	longFlag     = flag.Bool("sim.long", false, "run the long tests instead of the others")
+	_            = flag.Bool("sim.long", false, "also run the long tests, as any other -sim flag does")
 )
-
-// longTests take over half of this package's time. They run only with -sim.long, or if -run selects them.
-const longTests = "^Test(Bank|BankFaults|BackupStorm|CrashAtEachStep|FeedsThroughFaults|LongAway|MergeBank|MergeFaults|" +
-	"MergeWatchers|MoveFaults|Recipes|Repair|ReplaceMembers|RevokedWatches|RevokeMoreThanACommitHolds|RoundTrips|" +
-	"SlowNode|TamperedWatches|Watchers)$"
-
-// selectTests applies longTests, unless the command line has a selection of its own.
-func selectTests() error {
-	switch {
-	case flag.Lookup("test.run").Value.String()+flag.Lookup("test.skip").Value.String() != "":
-		return nil
-	case *longFlag:
-		return flag.Set("test.run", longTests)
-	}
-	return flag.Set("test.skip", longTests)
-}
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	if err := selectTests(); err != nil {
-		panic(err)
+	jobs, err := planJobs()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(2)
+	}
+	if len(jobs) > 1 {
+		os.Exit(runJobs(jobs))
 	}
 	if *logFlag {
 		Verbose = zapcore.DebugLevel
@@ -80,7 +71,7 @@ func TestDense(t *testing.T) {
 				opt.Seed = seed
 				c := New(t, opt)
 				w := c.StartClients(ClientOptions{})
-				time.Sleep(3 * time.Second)
+				time.Sleep(longtest.Pick(time.Second/2, 3*time.Second))
 				t.Log(c.VerifyDense(w))
 			})
 		})

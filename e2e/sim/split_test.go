@@ -5,10 +5,12 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 )
 
 // TestSplitCalm: splits without other faults. No request fails, and no revision is skipped.
 func TestSplitCalm(t *testing.T) {
+	longtest.Skip(t)
 	for name, policy := range map[string]node.LeaderPolicy{"gathered": node.LeadersGathered, "spread": node.LeadersSpread} {
 		t.Run(name, func(t *testing.T) {
 			seeds(t, func(t *testing.T, seed uint64) {
@@ -39,6 +41,7 @@ func TestSplitFaults(t *testing.T) {
 
 // TestMoveCalm replaces replicas without other faults. No request fails, and no revision is skipped.
 func TestMoveCalm(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed, Nodes: 5, Splits: 2, Policy: node.LeadersSpread})
 		w := c.StartClients(ClientOptions{})
@@ -51,6 +54,7 @@ func TestMoveCalm(t *testing.T) {
 
 // TestMoveFaults replaces replicas and splits ranges while nodes die and connections break.
 func TestMoveFaults(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed, Nodes: 5, Splits: 1, Policy: node.LeadersSpread})
 		w := c.StartClients(ClientOptions{Compact: true})

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/e2e/recipes"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -19,6 +20,7 @@ import (
 // Meanwhile there are clients that write and read, watchers, a bank, and locks and elections with leases. No
 // client may see an error of the store. Afterwards each range is complete, and all its replicas are equal.
 func TestStorm(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		g := &gauges{}
 		opt := Options{Seed: seed, Nodes: 3 + int(seed%3), Splits: 2, Configure: func(i int, cfg *node.Config) {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/e2e/history"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 )
@@ -25,6 +26,7 @@ func watchConfig(small bool) func(int, *node.Config) {
 // TestWatchers has many watchers follow a workload under random faults. history.CheckWatch describes what
 // must hold.
 func TestWatchers(t *testing.T) {
+	longtest.Skip(t)
 	for name, opt := range map[string]Options{
 		"gathered":   {Configure: watchConfig(false)},
 		"five nodes": {Nodes: 5, Splits: 9, Policy: node.LeadersSpread, Configure: watchConfig(true)},
@@ -48,6 +50,7 @@ func TestWatchers(t *testing.T) {
 
 // TestTamperedWatches plants an error in what users of watches get. The checker has to notice.
 func TestTamperedWatches(t *testing.T) {
+	longtest.Skip(t)
 	rarely := func(rng *rand.Rand) bool { return rng.IntN(50) == 0 }
 	for _, tc := range []struct {
 		name, rule string

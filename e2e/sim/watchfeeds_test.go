@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
@@ -122,6 +123,7 @@ func (f *follower) state() (next int64, events []string, wrong string) {
 // replicas of all ranges. Each watch gets every event once, in the order of revisions. The result equals a
 // read of the whole history afterwards.
 func TestFeedsThroughFaults(t *testing.T) {
+	longtest.Skip(t)
 	for name, opt := range map[string]Options{
 		"gathered": {Nodes: 5, Splits: 9}, "spread": {Nodes: 5, Splits: 9, Policy: node.LeadersSpread},
 	} {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/e2e/history"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -118,6 +119,7 @@ var everything = history.Span{Key: "\x00", End: everythingEnd}
 // nothing. History is compacted and removed, and the range's leader moves or dies. The watcher must not be
 // canceled.
 func TestIdleWatchSurvivesCompaction(t *testing.T) {
+	longtest.Skip(t)
 	for _, policy := range []node.LeaderPolicy{node.LeadersGathered, node.LeadersSpread} {
 		t.Run(string(policy), func(t *testing.T) {
 			seeds(t, func(t *testing.T, seed uint64) {
@@ -182,6 +184,7 @@ func TestIdleWatchSurvivesCompaction(t *testing.T) {
 // TestCoordinatorStallsWatches is P6 of the design's review. A transaction over several ranges is undecided,
 // because its coordinator hangs or is dead. Watchers of its ranges still get what other clients write.
 func TestCoordinatorStallsWatches(t *testing.T) {
+	longtest.Skip(t)
 	for name, tc := range map[string]struct {
 		hit    func(c *Cluster, coordinator int)
 		within time.Duration // the longest time without an event for watchers
@@ -265,6 +268,7 @@ func metric(t *testing.T, reg *prometheus.Registry, name string) float64 {
 // of all ranges gets nothing meanwhile, needs a bounded amount of memory, and gets everything afterwards.
 // Watchers of single ranges continue.
 func TestLeaderlessRange(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		regs := map[int]*prometheus.Registry{}
 		c := New(t, Options{Seed: seed, Nodes: 5, Splits: 9, Configure: func(i int, cfg *node.Config) {

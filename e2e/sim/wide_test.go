@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -86,6 +87,7 @@ func TestIdleRangesCostNothing(t *testing.T) {
 // TestCountsThroughFaults compares counts, which come from the totals of replicas, with lists of all keys at the
 // same revision. Transactions, deletions of spans, splits, merges, moves and restarts go on meanwhile.
 func TestCountsThroughFaults(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed, Nodes: 5, Splits: 14, Policy: node.LeadersSpread})
 		w := c.StartClients(ClientOptions{Clients: 6, Think: 30 * time.Millisecond})

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -95,6 +96,7 @@ func randomLoads(rng *rand.Rand, s *Sampler) (loads []Load, sum Counts) {
 // TestSums: after random loads of 26 hours, the sums of all columns are those of the loads, although minutes
 // have become hours. So are the sums of tables that are made of the columns of several nodes.
 func TestSums(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("long and single-threaded")
 	}
@@ -159,6 +161,7 @@ func TestSums(t *testing.T) {
 
 // TestMemory: whatever the keys are, two weeks of busy columns stay below 8 MiB, with the notes of a minute.
 func TestMemory(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("long and single-threaded")
 	}

@@ -178,8 +178,14 @@ func walk(t *testing.T, visit func(path string)) {
 
 var fileSet = token.NewFileSet()
 
+// parsed holds the result of sources, which most tests need.
+var parsed []*source
+
 func sources(t *testing.T) (out []*source) {
 	t.Helper()
+	if parsed != nil {
+		return parsed
+	}
 	walk(t, func(path string) {
 		if !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, ".pb.go") {
 			return
@@ -197,6 +203,7 @@ func sources(t *testing.T) (out []*source) {
 	if len(out) < 10 {
 		t.Fatalf("only %d source files found; is this the root?", len(out))
 	}
+	parsed = out
 	return out
 }
 

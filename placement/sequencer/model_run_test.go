@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -468,7 +469,7 @@ func testModel(t *testing.T, lane laneRules, quorum bool) {
 	if lane.askers {
 		seeds /= 2 // most of them start with a deposed sequencer, so fewer are enough
 	}
-	if testing.Short() {
+	if testing.Short() || !longtest.Enabled() {
 		seeds /= 10
 	}
 	var acks, serves, epochs, superseded, held, stale, unproven int
@@ -494,6 +495,7 @@ func testModel(t *testing.T, lane laneRules, quorum bool) {
 // TestEveryRuleIsNeeded makes the world around the machines break one rule at a time. Some schedule must then
 // fail. The rules of this package itself are broken by the patches in testdata/mutants.
 func TestEveryRuleIsNeeded(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("searches many schedules")
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -173,6 +174,7 @@ func (c *Counts) check(t *testing.T) {
 // Every count must be that of a plain walk: of lists in pages, of any other span, at any revision, in parts
 // as ranges are split and merged, while keys come and go.
 func TestCountsAreExact(t *testing.T) {
+	longtest.Skip(t)
 	rng := newRand(t)
 	m, c := newModel(t, 12_000, 8), &Counts{}
 	for i := range m.keys {
@@ -278,6 +280,7 @@ func TestNewRevisionsReadChanges(t *testing.T) {
 
 // While keys are added at the end of a list, its notes must not get further and further apart there.
 func TestNotesFollowGrowth(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("long and single-threaded")
 	}
@@ -307,6 +310,7 @@ func TestNotesFollowGrowth(t *testing.T) {
 
 // The notes of many revisions, or of very long keys, must stay within their memory, and the counts right.
 func TestNotesAreBounded(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("long and single-threaded")
 	}

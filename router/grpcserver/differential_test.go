@@ -16,6 +16,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/intake"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -202,7 +203,7 @@ func (n *network) take(c *grpc.ClientConn, l link, st step) (r result) {
 // that delay, throttle and stall, with random windows and cancellations. Each call must have the same outcome,
 // small calls must take at most twice as long, memory must stay under the limit, and nothing may leak.
 func TestSlowLinks(t *testing.T) {
-	for seed := *firstSeed; seed < *firstSeed+*linkSeeds; seed++ {
+	for seed := *firstSeed; seed < *firstSeed+longtest.Pick(2, *linkSeeds); seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			plans := make([]clientPlan, 1+rng.IntN(3))

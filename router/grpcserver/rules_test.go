@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/net/http2"
@@ -413,6 +414,7 @@ func TestWindows(t *testing.T) {
 
 // TestStalledClient: a client that reads nothing holds little memory, and others notice nothing.
 func TestStalledClient(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("it moves hundreds of megabytes")
 	}
@@ -740,6 +742,7 @@ func TestMaxStreams(t *testing.T) {
 
 // TestLargeAnswersBesideSmall: an answer that takes long does not delay others of the connection.
 func TestLargeAnswersBesideSmall(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("it moves hundreds of megabytes")
 	}
@@ -767,6 +770,7 @@ func TestLargeAnswersBesideSmall(t *testing.T) {
 
 // TestManyClients has many clients call at once, with answers of all sizes.
 func TestManyClients(t *testing.T) {
+	longtest.Skip(t)
 	addr := start(t, config())
 	var wg sync.WaitGroup
 	for range 8 {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 )
 
 const impatience = 100 * time.Millisecond
@@ -42,6 +43,7 @@ func interceptS3(t *testing.T, f func(w http.ResponseWriter, r *http.Request) bo
 
 // TestBusyLockedBucket: the bucket wants a checksum on each PUT, and answers every other one with SlowDown.
 func TestBusyLockedBucket(t *testing.T) {
+	longtest.Skip(t)
 	var puts atomic.Int64
 	s := open(t, interceptS3(t, func(w http.ResponseWriter, r *http.Request) bool {
 		code := http.StatusServiceUnavailable
@@ -72,6 +74,7 @@ func TestBusyLockedBucket(t *testing.T) {
 }
 
 func TestStalledBucket(t *testing.T) {
+	longtest.Skip(t)
 	for _, headers := range []bool{false, true} {
 		s := openImpatient(t, interceptS3(t, func(w http.ResponseWriter, r *http.Request) bool {
 			_, _ = io.Copy(io.Discard, r.Body)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -122,6 +123,7 @@ func (p *pods) startInAnyOrder(rng *rand.Rand, within time.Duration) {
 // TestSameFlags: nodes with the same flags start in any order, over a time in which the first ones stop
 // waiting for the others. They become one cluster, also when all start again.
 func TestSameFlags(t *testing.T) {
+	longtest.Skip(t)
 	for _, within := range []time.Duration{time.Second, 30 * time.Second, 5 * time.Minute} {
 		seed := rand.Uint64()
 		t.Logf("within %v: seed %d", within, seed)
@@ -153,6 +155,7 @@ func TestSameFlags(t *testing.T) {
 // TestSameFlagsLostDisk: the disks of a founding node and of one that joined are lost. The nodes are refused
 // until they are given up. Then the same flags make new nodes of them.
 func TestSameFlagsLostDisk(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		p := newPods(t, 5)
 		p.startInAnyOrder(rand.New(rand.NewPCG(1, 1)), time.Second)

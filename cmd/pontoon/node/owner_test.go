@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -83,6 +84,7 @@ func testOwner(t *testing.T, when string) {
 // TestOwnerRecoversBeforeReady: the only survivor has restarted, so it serves no clients. Its owner can still run a
 // recovery, and the socket is gone once the node serves.
 func TestOwnerRecoversBeforeReady(t *testing.T) {
+	longtest.Skip(t)
 	dir, err := os.MkdirTemp("", "owner")
 	noError(t, err)
 	defer os.RemoveAll(dir)

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/framenet"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -230,6 +231,7 @@ func TestPeerRevocationAndRotation(t *testing.T) {
 
 // TestBadCRL: a node does not start with a bad CRL, and a running one keeps the last good list.
 func TestBadCRL(t *testing.T) {
+	longtest.Skip(t)
 	t.Parallel()
 	ca := newCA(t, "ca", 30)
 	good, revoked := ca.node("good"), ca.node("revoked")

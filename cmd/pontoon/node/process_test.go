@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/loglines"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/internal/tracing"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -69,6 +70,7 @@ func (s *spans) collect(t *testing.T) string {
 // TestActivity: a node tells what it is busy with, here a transaction that does not go on after its locks are
 // taken. It traces its requests.
 func TestActivity(t *testing.T) {
+	longtest.Skip(t)
 	traces := &spans{got: map[string]int64{}}
 	address := traces.collect(t)
 	c := Default()

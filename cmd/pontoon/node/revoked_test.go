@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -151,6 +152,7 @@ func TestLeasesFromBefore(t *testing.T) {
 // TestWatchesOfUsers: watches go on without a gap, or end with a reason, whatever becomes of their user. In
 // etcd, they hung: #11954, #12385, #13577, #10131.
 func TestWatchesOfUsers(t *testing.T) {
+	longtest.Skip(t)
 	t.Parallel()
 	w := startWithUsers(t, "alice")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -208,6 +210,7 @@ func TestWatchesOfUsers(t *testing.T) {
 // TestWatchFromBefore: a client began to watch without auth. When auth is on, it logs in and goes on, if it
 // has a user. Otherwise its watch ends.
 func TestWatchFromBefore(t *testing.T) {
+	longtest.Skip(t)
 	t.Parallel()
 	w := startWithUsers(t, "alice")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

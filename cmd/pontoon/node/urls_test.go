@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/internal/testport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
@@ -92,6 +93,7 @@ func TestNoFileIsReplaced(t *testing.T) {
 
 // TestPeersOnSocketFiles: nodes of one machine may reach each other over socket files, with TLS or without.
 func TestPeersOnSocketFiles(t *testing.T) {
+	longtest.Skip(t)
 	t.Parallel()
 	for _, scheme := range []string{"unix", "unixs"} {
 		t.Run(scheme, func(t *testing.T) { peersOnSocketFiles(t, scheme) })

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -123,6 +124,7 @@ func TestLogin(t *testing.T) {
 
 // TestSecretsInLogs: CVE-2021-28235. No password, hash or token gets into the node's log, whatever fails.
 func TestSecretsInLogs(t *testing.T) {
+	longtest.Skip(t)
 	t.Parallel()
 	w := startWithUsers(t, "alice")
 	alice := w.client("alice", "secret of alice")

@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/internal/testport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
@@ -167,6 +168,7 @@ func join(t testing.TB, cfg Config) *Transport {
 }
 
 func TestConformance(t *testing.T) {
+	longtest.Skip(t)
 	withoutLeaks := func(t *testing.T, body func(*testing.T)) {
 		t.Cleanup(func() { noLeaks(t) }) // runs last
 		body(t)
@@ -633,6 +635,7 @@ func certificate(t *testing.T) (tls.Certificate, *x509.CertPool) {
 // TestBusyStream: a Raft stream that always has messages to send leads to a live node. Raft messages have no
 // answers, so only the pings show that it is alive.
 func TestBusyStream(t *testing.T) {
+	longtest.Skip(t)
 	net := newNetwork(transporttest.Limits{})
 	ca, cb := net.config(t, 1, 1), net.config(t, 2, 1)
 	ca.LivenessTimeout, cb.LivenessTimeout = time.Second, time.Second

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/transporttest"
 )
@@ -11,6 +12,7 @@ import (
 // TestBlackHoleWhileIdle: two nodes without work get few pings. If the connection becomes silent, that is
 // noticed as early as under load, and the stream is given up.
 func TestBlackHoleWhileIdle(t *testing.T) {
+	longtest.Skip(t)
 	n := newNetwork(transporttest.Limits{})
 	e := join(t, n.config(t, 2, 1))
 	proxy := newProxy(t, n.addrs[2])

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
@@ -79,6 +80,7 @@ func runLine(line, endpoints string) string {
 }
 
 func TestSnapshotSave(t *testing.T) {
+	longtest.Skip(t)
 	first := &snapshotNode{}
 	second := &snapshotNode{}
 	both := first.serve(t) + "," + second.serve(t)

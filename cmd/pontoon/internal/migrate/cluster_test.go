@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/salvage"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -288,6 +289,7 @@ func TestEmptyEtcdAlone(t *testing.T) {
 
 // TestAddedAgain replaces a member as etcd's runbooks do. They delete only member/.
 func TestAddedAgain(t *testing.T) {
+	longtest.Skip(t)
 	t.Parallel()
 	ms, h := machines(t, 3), history{stored: 5}
 	for _, m := range ms {

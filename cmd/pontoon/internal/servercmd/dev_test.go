@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cmdtest"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -79,6 +80,7 @@ func TestDevKeepsOrRemovesData(t *testing.T) {
 
 // TestDevWithoutRemovedNode: one node was decommissioned, and the others start again without it.
 func TestDevWithoutRemovedNode(t *testing.T) {
+	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("whole clusters; not with -short")
 	}
