@@ -20,13 +20,13 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/testport"
 )
 
-// Build builds the pontoon binary into dir and returns its path.
+// Build builds the pontoon binary into checkout.BinDir(dir), and returns its path.
 func Build(dir string) (string, error) {
 	root, err := checkout.Root()
 	if err != nil {
 		return "", err
 	}
-	bin := filepath.Join(dir, "pontoon")
+	bin := filepath.Join(checkout.BinDir(dir), "pontoon")
 	cmd := exec.Command("go", "build", "-o", bin, "./cmd/pontoon")
 	cmd.Dir = root
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -2,7 +2,9 @@
 package checkout
 
 import (
+	"cmp"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
@@ -21,3 +23,7 @@ func Root() (string, error) {
 	}
 	return strings.TrimSpace(string(out)), nil
 }
+
+// BinDir returns the directory to build programs into: $TEST_BIN_DIR if it is set, and otherwise dir. go build does not
+// link a program again that is up to date, so test runs that share a directory build each program once.
+func BinDir(dir string) string { return cmp.Or(os.Getenv("TEST_BIN_DIR"), dir) }

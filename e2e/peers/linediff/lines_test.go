@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 	"github.com/pontoon-kv/pontoon/internal/golden"
 )
@@ -24,7 +25,7 @@ func TestLines(t *testing.T) {
 			t.Skip(err)
 		}
 	}
-	bins := t.TempDir()
+	bins := checkout.BinDir(t.TempDir())
 	cmd := exec.Command("go", "build", "-o", bins+"/",
 		"go.etcd.io/etcd/server/v3", "go.etcd.io/etcd/etcdctl/v3", "go.etcd.io/etcd/etcdutl/v3")
 	cmd.Dir = "../tools"
