@@ -1,7 +1,7 @@
 # Habits. Everything here also works as plain go commands; see README.md.
 GO ?= go
 
-.PHONY: build test race lint vuln proto bench smoke chaos compare release reference
+.PHONY: build test test-long ci ci-extended race lint vuln proto bench smoke chaos compare release reference
 
 build:            ## the binary, at bin/pontoon
 	$(GO) build -buildvcs=auto -o bin/pontoon ./cmd/pontoon
@@ -9,8 +9,17 @@ build:            ## the binary, at bin/pontoon
 test:             ## what the README promises
 	$(GO) test ./...
 
+test-long:        ## also the long tests, with the full seed counts
+	TEST_LONG=1 $(GO) test -timeout 30m ./...
+
+ci:               ## everything that a change must pass
+	.ci/run
+
+ci-extended:      ## the slow checks, before a release
+	.ci/run extended
+
 race:             ## the race detector on everything concurrent
-	$(GO) test -race ./...
+	.ci/run race
 
 lint:
 	test -z "$$(gofmt -l .)"
