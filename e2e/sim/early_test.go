@@ -17,9 +17,12 @@ import (
 func newEarlyCluster(t *testing.T, opt Options) (c *Cluster, counter func(name string) float64) {
 	reg := prometheus.NewRegistry()
 	opt.Seed, opt.Splits, opt.Jitter, opt.Sync, opt.Drift, opt.Policy = 1, 3, time.Microsecond, -1, -1, node.LeadersGathered
+	configureOthers := opt.Configure
 	opt.Configure = func(i int, cfg *node.Config) {
 		if i == 1 {
 			cfg.Registerer, cfg.ElectionTimeout = reg, 8*time.Second
+		} else if configureOthers != nil {
+			configureOthers(i, cfg)
 		}
 	}
 	c = New(t, opt)
@@ -37,14 +40,32 @@ func newEarlyCluster(t *testing.T, opt Options) (c *Cluster, counter func(name s
 // The old one then numbers a put of its own. That revision must reach no disk, and the put must not be lost in
 // an unknown outcome.
 func TestDeposedSequencerProposesEarly(t *testing.T) {
+	// Node 1 takes its leaderships back after a few seconds, so the schedule starts over if split votes delay the successor.
+	for range 30 {
+		if deposeAndPropose(t) || t.Failed() {
+			return
+		}
+	}
+	t.Error("no successor was ever elected in time")
+}
+
+func deposeAndPropose(t *testing.T) (elected bool) {
 	synctest.Test(t, func(t *testing.T) {
-		c, counter := newEarlyCluster(t, Options{Delay: roundTrip / 2})
+		regs := map[int]*prometheus.Registry{2: prometheus.NewRegistry(), 3: prometheus.NewRegistry()}
+		c, counter := newEarlyCluster(t, Options{
+			Delay: roundTrip / 2, Configure: func(i int, cfg *node.Config) { cfg.Registerer = regs[i] },
+		})
 		c.Transfer(RangeID(2), 2)
 		c.Transfer(RangeID(3), 3)
 		time.Sleep(10 * roundTrip)
 		heal := c.PartitionPlacement(1)
 		// Node 1 must send no request meanwhile: its failed proof would reveal the successor.
-		time.Sleep(3500 * time.Millisecond)
+		time.Sleep(2500 * time.Millisecond)
+		if metric(t, regs[2], "pontoon_sequencer_serving")+metric(t, regs[3], "pontoon_sequencer_serving") == 0 {
+			return
+		}
+		elected = true
+		time.Sleep(time.Second)
 		began := time.Now()
 		newer := max(mustPut(t, c, 2, Key(Keys/2), "by the successor"), mustPut(t, c, 3, Key(Keys-1), "by the successor"))
 		if took := time.Since(began); took > time.Second {
@@ -59,6 +80,7 @@ func TestDeposedSequencerProposesEarly(t *testing.T) {
 		}
 		heal()
 	})
+	return elected
 }
 
 // TestEarlyEntries counts the round trips of a put at the sequencer's node.
