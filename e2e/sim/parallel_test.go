@@ -126,7 +126,11 @@ func (j simJob) run(ctx context.Context) (string, error) {
 		fmt.Sprint("-sim.seed=", j.seed), fmt.Sprint("-sim.seeds=", j.seeds),
 	})
 	cmd := exec.CommandContext(ctx, self, args...)
-	cmd.Env = append(os.Environ(), longtest.Env+"="+longtest.Pick("0", "1"))
+	cmd.Env = append(os.Environ(), longtest.Env+"=1")
+	if !longtest.Enabled() {
+		// One thread needs 40% less CPU time. Full runs keep all threads, which interleave goroutines in more ways.
+		cmd.Env = append(os.Environ(), longtest.Env+"=0", "GOMAXPROCS=1")
+	}
 	out, err := cmd.CombinedOutput()
 	return verdict.ReplaceAllString(string(out), ""), err
 }
