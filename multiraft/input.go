@@ -70,6 +70,9 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 		g.truncator.replicated = m.GetRejectHint()
 	}
 	g.pulse.answered(m.GetFrom())
+	if m.GetType() == raftpb.MsgVoteResp && g.deferVote(m) {
+		return true
+	}
 	g.beforeStep(m)
 	if g.early != nil {
 		g.stepEarly(m)
@@ -91,6 +94,18 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	case raftpb.MsgPreVoteResp:
 		g.tellRejecter(m)
 	}
+	return true
+}
+
+// deferVote queues a vote behind this candidate's pending log writes, if there are any, and reports whether it
+// did. Raft would declare it the leader on the other votes alone, before its own term is durable. After a power
+// failure it could then win the same term again, and give different entries the same index and term.
+func (g *Group) deferVote(m *raftpb.Message) bool {
+	g.takeReady() // the term may have begun in this turn
+	if g.appends == 0 || g.soft.RaftState != raft.StateCandidate {
+		return false
+	}
+	g.handOver(appendJob{group: g, local: []*raftpb.Message{m}})
 	return true
 }
 

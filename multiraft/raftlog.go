@@ -35,6 +35,9 @@ type groupLog struct {
 
 	truncated storage.EntryID
 	last      uint64 // last index that the log writer got; truncated.Index if the log is empty
+	// lastChange is the index of the last configuration change in the log. Changes up to the commit index at startup
+	// are left out.
+	lastChange uint64
 
 	tail      []*raftpb.Entry // contiguous, ends at last, or is empty
 	tailBytes int64
@@ -71,6 +74,9 @@ func (l *groupLog) append(ents []*raftpb.Entry) {
 	for _, e := range ents {
 		if n := len(l.runs); n == 0 || l.runs[n-1].term != e.GetTerm() {
 			l.runs = append(l.runs, termRun{e.GetIndex(), e.GetTerm()})
+		}
+		if e.GetType() != raftpb.EntryNormal {
+			l.lastChange = e.GetIndex()
 		}
 		l.tailBytes += entryBytes(e)
 	}

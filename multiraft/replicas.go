@@ -158,3 +158,11 @@ func ReadReplicas(was *ids.Descriptor, e *raftpb.Entry) (*ids.Descriptor, *raftp
 	}
 	return d, cc, nil
 }
+
+// leaveJoint proposes the end of a joint configuration if Raft has failed to. Raft drops that proposal during a
+// leadership transfer, and retries only after applying another entry, which an idle group never does.
+func (g *Group) leaveJoint() {
+	if g.status.Role == Leader && g.log.conf.GetAutoLeave() && g.applied.Index == g.log.last && !g.transferring {
+		_ = g.raft.ProposeConfChange(&raftpb.ConfChangeV2{}) // if it is dropped, the next tick retries
+	}
+}

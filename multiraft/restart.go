@@ -6,21 +6,19 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// recoverCommit returns the commit index with which a replica may restart, given the stored one.
+// recoverCommit returns the commit index with which a replica may restart, given the stored one. It also sets
+// lastChange.
 //
 // The Raft library switches to a configuration when it is applied, and does not campaign while a committed
 // change is unapplied. That is safe only if a replica whose log has a change also knows that all earlier changes
 // are committed. Otherwise it could campaign with a configuration that is two changes old, whose quorums need
 // not intersect the current ones.
 //
-// The stored commit index can be too old for that, because it is written only with a new term or vote. But a
+// The stored commit index can be too old for that, because most appends do not write it. But a
 // leader proposes a change only after it has applied the previous one, so the log itself proves that every
 // change except the last is committed. Unlike an extra write, this also protects logs from earlier releases.
 func (l *groupLog) recoverCommit(stored uint64) (uint64, error) {
-	commit, lastChange := stored, stored
-	if l.last < stored+2 {
-		return commit, nil
-	}
+	commit := stored
 	for next := stored + 1; next <= l.last; {
 		entries, err := l.engine.Entries(l.r, next, l.last+1, msgBytesMax)
 		if err != nil {
@@ -28,7 +26,7 @@ func (l *groupLog) recoverCommit(stored uint64) (uint64, error) {
 		}
 		for _, e := range entries {
 			if e.GetType() != raftpb.EntryNormal {
-				commit, lastChange = lastChange, e.GetIndex()
+				commit, l.lastChange = max(commit, l.lastChange), e.GetIndex()
 			}
 		}
 		next += uint64(len(entries))

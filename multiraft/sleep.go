@@ -124,6 +124,7 @@ func (g *Group) tick() {
 	}
 	g.raft.Tick()
 	g.transferring = g.transferring && g.raft.BasicStatus().LeadTransferee != 0
+	g.leaveJoint()
 	g.releaseHeld()
 	g.sleep.idle++
 	if g.removed() {

@@ -197,6 +197,11 @@ func (g *Group) takeAppend(m *raftpb.Message) {
 	if len(a.entries) > 0 {
 		sync = true
 		g.log.append(a.entries)
+		// These entries may let the cluster forget a replica that an unapplied change has removed. After a crash,
+		// this replica must not wait for that one's vote.
+		if change := g.log.lastChange; g.applied.Index < change && change <= g.hard.GetCommit() {
+			a.hard = g.hard
+		}
 		if sm, ok := g.sm.(interface{ Appended([]*raftpb.Entry) }); ok {
 			sm.Appended(a.entries) // a hint: they are neither durable nor committed
 		}
