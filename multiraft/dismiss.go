@@ -1,8 +1,11 @@
 package multiraft
 
 import (
+	"math"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -16,6 +19,9 @@ import (
 //
 // Every later quorum then includes a voter that knows of the change. That voter either wins the election, or
 // tells the voters with longer logs what is committed (tellRejecter).
+//
+// A removed replica may also go away without such a quorum, once the directory has the change. Voters without a
+// leader then learn of the commit from the directory (LearnChange).
 
 // dismiss tells a removed replica that this one has applied its removal, and how many voters form a quorum.
 func (g *Group) dismiss(replica uint64) {
@@ -50,5 +56,37 @@ func (g *Group) dismissed(n note) (awake bool) {
 func (g *Group) tellRejecter(m *raftpb.Message) {
 	if m.GetReject() && g.role() == Candidate {
 		g.showTo(m.GetFrom())
+	}
+}
+
+// LearnChange tells the replica of a newer descriptor of its range. If it has no leader and its log has the
+// descriptor's replica change, it applies that change. Any goroutine may call it.
+func (g *Group) LearnChange(d *ids.Descriptor) {
+	if d.ID == g.r && d.Generation > g.Descriptor().Generation {
+		g.enqueue(command{kind: commandCommitted, entry: storage.EntryID{Term: d.ChangeTerm, Index: d.ChangeIndex}})
+	}
+}
+
+// noReplica is a replica ID that is never assigned. Messages to it are dropped.
+const noReplica uint64 = math.MaxInt64
+
+// hearCommitted raises the commit index of a replica without a leader to an entry that some replica has applied.
+// That entry may have removed a replica whose vote this one would otherwise wait for.
+func (g *Group) hearCommitted(at storage.EntryID) {
+	g.takeReady() // of earlier messages
+	if g.soft.Lead != 0 || g.installing || g.reloading || at.Index <= g.status.Commit || at.Index > g.status.Last {
+		return
+	}
+	if term, err := g.log.Term(at.Index); err != nil || term != at.Term {
+		return // another leader's entry, which will be overwritten
+	}
+	// Raft accepts a commit index only from a leader.
+	g.step(&raftpb.Message{
+		Type: raftpb.MsgHeartbeat.Enum(), To: new(uint64(g.replica)), From: new(noReplica),
+		Term: new(g.hard.GetTerm()), Commit: new(at.Index),
+	})
+	_ = g.raft.ForgetLeader()
+	if g.role() == Candidate { // this message has made it a follower
+		g.sleep.campaigns, g.sleep.campaignIn = 0, 1
 	}
 }

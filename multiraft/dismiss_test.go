@@ -98,3 +98,39 @@ func testDismissal(t *testing.T, oneKnows bool) {
 		return (l == short || l == long) && stopped.Load() == uint64(removed.id)
 	})
 }
+
+// TestLearnChange: a replica without a leader commits the entry that a newer descriptor names, but only if its log
+// has that very entry.
+func TestLearnChange(t *testing.T) {
+	runDutyTest(t, 3, func(t *testing.T, c *dutyTest) {
+		follower, change := c.followers[0], c.status(c.first).Last+1
+		hideCommit := dropRule(func(_, _ ids.NodeID, payload []byte) bool {
+			m, err := decodeMessage(payload)
+			return err != nil || m.GetCommit() >= change
+		})
+		c.drop.Store(&hideCommit)
+		c.first.inspect(c.r, func(g *Group, _ *machine) { c.addLearners(g, 7) })
+		time.Sleep(50 * time.Millisecond)
+		c.first.crash()
+		c.followers[1].crash()
+		c.eventually(10*time.Second, "no leader", func() bool { return c.status(follower).Leader == 0 })
+		g, term := follower.host.Group(c.r), c.status(follower).Term
+		for _, test := range []struct {
+			name    string
+			d       ids.Descriptor
+			applies bool
+		}{
+			{"no entry", ids.Descriptor{ID: c.r, Generation: 2}, false},
+			{"another term", ids.Descriptor{ID: c.r, Generation: 2, ChangeIndex: change, ChangeTerm: term + 1}, false},
+			{"beyond the log", ids.Descriptor{ID: c.r, Generation: 2, ChangeIndex: change + 1, ChangeTerm: term}, false},
+			{"another range", ids.Descriptor{ID: c.r + 1, Generation: 2, ChangeIndex: change, ChangeTerm: term}, false},
+			{"the same entry", ids.Descriptor{ID: c.r, Generation: 2, ChangeIndex: change, ChangeTerm: term}, true},
+		} {
+			g.LearnChange(&test.d)
+			time.Sleep(50 * time.Millisecond)
+			if s := g.Status(); s.Applied >= change != test.applies {
+				t.Fatalf("%s: the change is entry %d, and the replica has %+v", test.name, change, s)
+			}
+		}
+	})
+}

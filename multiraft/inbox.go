@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -50,6 +51,7 @@ const (
 	commandYield // transfer the leadership, because this node's disk hangs
 	commandWake
 	commandShow       // show the other replicas that this one is here
+	commandCommitted  // an entry is known to be committed
 	commandLeaderDead // the leader's node died or restarted
 	commandSnapshot   // step a received snapshot
 	commandReport     // the outcome of a snapshot that was sent
@@ -61,6 +63,7 @@ type command struct {
 	replica  ids.ReplicaID
 	node     ids.NodeID
 	delay    int // ticks
+	entry    storage.EntryID
 	snapshot *incomingSnapshot
 	err      error
 }
@@ -101,7 +104,7 @@ func (b *inbox) addCommand(c command) bool {
 		return false
 	}
 	if c.kind <= commandLeaderDead && slices.ContainsFunc(b.mu.commands, func(w command) bool {
-		return w.kind == c.kind && w.replica == c.replica && w.node == c.node
+		return w.kind == c.kind && w.replica == c.replica && w.node == c.node && w.entry == c.entry
 	}) {
 		return true
 	}

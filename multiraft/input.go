@@ -194,6 +194,8 @@ func (g *Group) handleCommand(c *command) (woken bool) {
 		g.wakeUp()
 	case commandShow:
 		g.show()
+	case commandCommitted:
+		g.hearCommitted(c.entry)
 	case commandLeaderDead:
 		g.leaderDied(c.node, c.delay)
 		return false // leaderDied decides

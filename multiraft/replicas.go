@@ -144,6 +144,7 @@ func ReadReplicas(was *ids.Descriptor, e *raftpb.Entry) (*ids.Descriptor, *raftp
 	if cc.LeaveJoint() {
 		d := *was
 		d.Generation++
+		d.ChangeIndex, d.ChangeTerm = e.GetIndex(), e.GetTerm()
 		d.Replicas = slices.DeleteFunc(slices.Clone(d.Replicas), func(r ids.ReplicaDesc) bool { return r.Leaving })
 		return &d, cc, nil
 	}
@@ -156,6 +157,7 @@ func ReadReplicas(was *ids.Descriptor, e *raftpb.Entry) (*ids.Descriptor, *raftp
 		// The leader makes one change at a time, after all earlier ones are applied.
 		return nil, nil, fmt.Errorf("invalid configuration change from generation %d to %d", was.Generation, d.Generation)
 	}
+	d.ChangeIndex, d.ChangeTerm = e.GetIndex(), e.GetTerm()
 	return d, cc, nil
 }
 

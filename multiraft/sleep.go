@@ -5,10 +5,10 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
-	"google.golang.org/protobuf/proto"
 )
 
 // An idle group sleeps: it has no ticks and no messages. This is how it falls asleep and wakes:
@@ -201,27 +201,6 @@ func (g *Group) showTo(id uint64) {
 	g.sendNote(id, note{kind: noteWake, commit: g.applied.Index, serial: g.applied.Term})
 }
 
-// hearCommitted accepts, from a replica that has applied an entry, that the entry is committed. No other
-// replica may report that. The entry may have removed the other replica. The remaining replicas may then need
-// its vote for an election, and it does not vote for a shorter log.
-func (g *Group) hearCommitted(n note) {
-	if g.soft.Lead != 0 || g.installing || n.commit <= g.status.Commit || n.commit > g.status.Last {
-		return
-	}
-	if term, err := g.log.Term(n.commit); err != nil || term != n.logTerm() {
-		return
-	}
-	// Raft gets this as a message from a leader.
-	g.step(&raftpb.Message{
-		Type: raftpb.MsgHeartbeat.Enum(), To: proto.Uint64(uint64(g.replica)), From: proto.Uint64(n.from),
-		Term: proto.Uint64(g.hard.GetTerm()), Commit: proto.Uint64(n.commit),
-	})
-	_ = g.raft.ForgetLeader()
-	if g.role() == Candidate { // this message has made it a follower
-		g.sleep.campaigns, g.sleep.campaignIn = 0, 1
-	}
-}
-
 // releaseHeld sends messages that were held back. A leader's tick sends heartbeats with the commit index. But
 // they name at most the index that the replica has acknowledged.
 func (g *Group) releaseHeld() {
@@ -330,7 +309,7 @@ func (g *Group) readNote(n note) bool {
 	g.takeReady() // of earlier messages
 	switch n.kind {
 	case noteWake:
-		g.hearCommitted(n)
+		g.hearCommitted(storage.EntryID{Term: n.logTerm(), Index: n.commit})
 		if g.status.Role == Leader {
 			g.appear()
 		} else if g.role() == Candidate && g.sleep.campaignIn > 0 {

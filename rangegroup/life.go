@@ -147,6 +147,13 @@ func (h *Host) Removed(id ids.RangeID, replica ids.ReplicaID) {
 	}
 }
 
+// LearnChange passes a descriptor from the directory to the local replica; see multiraft.Group.LearnChange.
+func (h *Host) LearnChange(d *ids.Descriptor) {
+	if g := h.groups.Group(d.ID); g != nil {
+		g.LearnChange(d)
+	}
+}
+
 // remove ends a replica that does not belong to its range any more, and frees its data. It does not wait.
 func (h *Host) remove(r *Replica) {
 	h.beginRemoval(r, func() {

@@ -54,6 +54,7 @@ func splitAt(d *ids.Descriptor, op *pontoonpb.SplitRequest) (left, right *ids.De
 	r.Generation = l.Generation
 	l.EndSince, r.StartSince = l.Generation, l.Generation
 	r.ID, r.Kept = ids.RangeID(op.NewRange), op.Keep
+	r.ChangeIndex, r.ChangeTerm = 0, 0 // the new range has its own log
 	return &l, &r
 }
 

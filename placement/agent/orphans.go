@@ -11,19 +11,20 @@ import (
 )
 
 const (
-	// orphanPeriod is the time between two searches for replicas without a leader. Until leaderlessMax has
-	// passed, a missing leader is taken for an ordinary election.
-	orphanPeriod  = time.Second
-	leaderlessMax = 3 * time.Second
+	// orphanPeriod is the interval between checks for replicas without a leader.
+	orphanPeriod = time.Second
+	// leaderlessTimeouts is the number of election timeouts for which a missing leader counts as an ordinary
+	// election.
+	leaderlessTimeouts = 3
 )
 
-// runOrphans finds replicas that were removed from their range without being told. The leader that could have
-// told them was absorbed in the meantime, or did not see them. Such a replica asks for votes for ever, or
-// waits. The directory knows the range's present replicas, perhaps after a delay.
+// runOrphans compares replicas that have no leader with the directory. Such a replica may have missed a replica
+// change, because the leader failed or its range was merged away. If the change removed it, it would ask for
+// votes forever. If the change removed another replica, it might wait for that one's vote forever.
 func (a *Agent) runOrphans(ctx context.Context) {
 	for clock.Sleep(ctx, orphanPeriod) {
 		var lost []rangegroup.Status
-		for _, id := range a.leadership.leaderless(leaderlessMax) {
+		for _, id := range a.leadership.leaderless(leaderlessTimeouts * a.cfg.ElectionTimeout) {
 			if s, here := a.ranges.Status(id); here {
 				lost = append(lost, s)
 			}
@@ -46,8 +47,9 @@ func (a *Agent) runOrphans(ctx context.Context) {
 	}
 }
 
-// checkOrphan removes a local replica if the newest descriptors do not contain it. By now the node may have
-// another replica of the range, which these descriptors do not contain yet.
+// checkOrphan removes a local replica if the newest descriptors do not contain it, and otherwise passes their
+// replica change on to it. By now the node may have another replica of the range, which these descriptors do not
+// contain yet.
 func (a *Agent) checkOrphan(s *rangegroup.Status, newest []*ids.Descriptor) error {
 	// A replica that knows of its removal is missing in its own descriptor.
 	own, mine := s.Descriptor, s.Raft.Replica
@@ -60,6 +62,8 @@ func (a *Agent) checkOrphan(s *rangegroup.Status, newest []*ids.Descriptor) erro
 		}
 		if r, here := d.On(a.node); !here || r.Replica != mine {
 			a.ranges.Removed(own.ID, mine)
+		} else {
+			a.ranges.LearnChange(d)
 		}
 	}
 	return nil

@@ -33,6 +33,9 @@ type Descriptor struct {
 	Frozen *Merge
 	// Kept says that an operator made the boundary at the range's start. Placement does not remove it.
 	Kept bool
+	// ChangeIndex and ChangeTerm identify the entry in the range's log that last changed Replicas, and so prove
+	// to any reader that it is committed. They are 0 in a new range, and if an earlier release dropped them.
+	ChangeIndex, ChangeTerm uint64
 }
 
 // Merge identifies the attempt of a range to absorb its right neighbour. There is at most one in each

@@ -1274,11 +1274,13 @@ type Descriptor struct {
 	End           []byte                 `protobuf:"bytes,3,opt,name=end,proto3" json:"end,omitempty"`
 	Generation    uint64                 `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"`
 	Replicas      []*ReplicaDescriptor   `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`
-	NextReplica   uint64                 `protobuf:"varint,6,opt,name=next_replica,json=nextReplica,proto3" json:"next_replica,omitempty"` // the id of the next replica to be made; 0: above the greatest there is
-	StartSince    uint64                 `protobuf:"varint,7,opt,name=start_since,json=startSince,proto3" json:"start_since,omitempty"`    // the generations since which it begins and ends where it does: a boundary has the same one on
-	EndSince      uint64                 `protobuf:"varint,8,opt,name=end_since,json=endSince,proto3" json:"end_since,omitempty"`          // both sides, and another one if it vanishes and comes again
-	Frozen        *Merge                 `protobuf:"bytes,9,opt,name=frozen,proto3" json:"frozen,omitempty"`                               // set while it waits for what becomes of a merge
-	Kept          bool                   `protobuf:"varint,10,opt,name=kept,proto3" json:"kept,omitempty"`                                 // somebody wanted a boundary at its start: placement does not merge it into its left neighbour
+	NextReplica   uint64                 `protobuf:"varint,6,opt,name=next_replica,json=nextReplica,proto3" json:"next_replica,omitempty"`  // the id of the next replica to be made; 0: above the greatest there is
+	StartSince    uint64                 `protobuf:"varint,7,opt,name=start_since,json=startSince,proto3" json:"start_since,omitempty"`     // the generations since which it begins and ends where it does: a boundary has the same one on
+	EndSince      uint64                 `protobuf:"varint,8,opt,name=end_since,json=endSince,proto3" json:"end_since,omitempty"`           // both sides, and another one if it vanishes and comes again
+	Frozen        *Merge                 `protobuf:"bytes,9,opt,name=frozen,proto3" json:"frozen,omitempty"`                                // set while it waits for what becomes of a merge
+	Kept          bool                   `protobuf:"varint,10,opt,name=kept,proto3" json:"kept,omitempty"`                                  // somebody wanted a boundary at its start: placement does not merge it into its left neighbour
+	ChangeIndex   uint64                 `protobuf:"varint,11,opt,name=change_index,json=changeIndex,proto3" json:"change_index,omitempty"` // the log entry that last changed the replicas; 0: unknown
+	ChangeTerm    uint64                 `protobuf:"varint,12,opt,name=change_term,json=changeTerm,proto3" json:"change_term,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1381,6 +1383,20 @@ func (x *Descriptor) GetKept() bool {
 		return x.Kept
 	}
 	return false
+}
+
+func (x *Descriptor) GetChangeIndex() uint64 {
+	if x != nil {
+		return x.ChangeIndex
+	}
+	return 0
+}
+
+func (x *Descriptor) GetChangeTerm() uint64 {
+	if x != nil {
+		return x.ChangeTerm
+	}
+	return 0
 }
 
 // Merge names the attempt of a range to absorb its right neighbour: in one generation there is one at most.
@@ -1670,7 +1686,7 @@ const file_transport_proto_rawDesc = "" +
 	"\x06Status\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\rR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x122\n" +
-	"\trejection\x18\x03 \x01(\v2\x14.pontoonpb.RejectionR\trejection\"\xbd\x02\n" +
+	"\trejection\x18\x03 \x01(\v2\x14.pontoonpb.RejectionR\trejection\"\x81\x03\n" +
 	"\n" +
 	"Descriptor\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
@@ -1686,7 +1702,10 @@ const file_transport_proto_rawDesc = "" +
 	"\tend_since\x18\b \x01(\x04R\bendSince\x12(\n" +
 	"\x06frozen\x18\t \x01(\v2\x10.pontoonpb.MergeR\x06frozen\x12\x12\n" +
 	"\x04kept\x18\n" +
-	" \x01(\bR\x04kept\";\n" +
+	" \x01(\bR\x04kept\x12!\n" +
+	"\fchange_index\x18\v \x01(\x04R\vchangeIndex\x12\x1f\n" +
+	"\vchange_term\x18\f \x01(\x04R\n" +
+	"changeTerm\";\n" +
 	"\x05Merge\x12\x12\n" +
 	"\x04left\x18\x01 \x01(\x04R\x04left\x12\x1e\n" +
 	"\n" +

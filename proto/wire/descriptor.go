@@ -17,7 +17,7 @@ func DescriptorToProto(d *ids.Descriptor) *pontoonpb.Descriptor {
 		Generation: uint64(d.Generation), NextReplica: uint64(d.NextReplica),
 		StartSince: uint64(d.StartSince), EndSince: uint64(d.EndSince),
 	}
-	p.Kept = d.Kept
+	p.Kept, p.ChangeIndex, p.ChangeTerm = d.Kept, d.ChangeIndex, d.ChangeTerm
 	if m := d.Frozen; m != nil {
 		p.Frozen = &pontoonpb.Merge{Left: uint64(m.Left), Generation: uint64(m.Generation)}
 	}
@@ -41,7 +41,7 @@ func DescriptorFromProto(p *pontoonpb.Descriptor) *ids.Descriptor {
 		Generation: ids.Generation(p.GetGeneration()), NextReplica: ids.ReplicaID(p.GetNextReplica()),
 		StartSince: ids.Generation(p.GetStartSince()), EndSince: ids.Generation(p.GetEndSince()),
 	}
-	d.Kept = p.GetKept()
+	d.Kept, d.ChangeIndex, d.ChangeTerm = p.GetKept(), p.GetChangeIndex(), p.GetChangeTerm()
 	if m := p.GetFrozen(); m != nil {
 		d.Frozen = &ids.Merge{Left: ids.RangeID(m.GetLeft()), Generation: ids.Generation(m.GetGeneration())}
 	}
