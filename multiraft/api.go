@@ -3,6 +3,7 @@ package multiraft
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -53,6 +54,8 @@ type Config struct {
 	Vouch func(replica ids.ReplicaID, term uint64) bool
 	// OnLogWrite lets tests check the entries of each log write before they reach the disk. It may be nil.
 	OnLogWrite func(ids.RangeID, []*raftpb.Entry)
+	// Trace lets simulations observe and stall replicas. It may be nil.
+	Trace rafttrace.Func
 	// OnStuck is called once, when an operation has taken more than a minute. Usually the disk does not
 	// answer. The process then has to end without closing the host, because Close might wait as well. OnStuck
 	// must not block.

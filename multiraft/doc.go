@@ -48,6 +48,7 @@
 //	seed.go       how a voter gets its replica while there is no leader
 //	replicas.go   how the replicas of a group change; dismiss.go: when a removed one stops
 //	early.go      entries that replicate before their proof is complete; reload.go: when it fails
+//	trace.go      the points at which simulations observe a replica
 //	stall.go      disks that hang; prove.go: a quick proof of leadership
 //
 // docs/multiraft.md describes the whole design, with its bounds.

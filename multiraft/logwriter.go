@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -138,6 +139,7 @@ func (w *logWriter) write(jobs []appendJob) {
 	if len(jobs) == 0 {
 		return
 	}
+	w.trace(rafttrace.BeforeAppend, jobs)
 	m := w.host.metrics
 	b := w.host.cfg.Engine.NewBatch()
 	defer b.Close()
@@ -193,12 +195,14 @@ func (w *logWriter) refuse(a appendJob) bool {
 // tell delivers the responses: first to other nodes, which wait for them, then to this node's groups.
 func (w *logWriter) tell(jobs []appendJob, err error) {
 	if err == nil {
+		w.trace(rafttrace.AfterSync, jobs)
 		for i := range jobs {
 			for _, p := range jobs[i].remote {
 				w.out.add(p)
 			}
 		}
 		w.out.flush()
+		w.trace(rafttrace.AfterAck, jobs)
 	}
 	for i := range jobs {
 		a := &jobs[i]

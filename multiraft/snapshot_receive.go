@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
@@ -326,7 +327,7 @@ func (im *snapshotImport) finish(i *storage.Import, sm StateMachine) error {
 		if err != nil {
 			return err
 		}
-		if err := i.Finish(s, gone); err != nil {
+		if err := im.install(i, s, gone); err != nil {
 			return err
 		}
 		_, err = h.add(GroupConfig{State: s, StateMachine: sm}, true)
@@ -352,12 +353,22 @@ func (im *snapshotImport) finish(i *storage.Import, sm StateMachine) error {
 		return err // the replica itself is not damaged
 	}
 	if err == nil {
-		err = i.Finish(in.state, gone)
+		err = im.install(i, in.state, gone)
 	}
 	g.lost.Store(err != nil)
 	g.complete(completion{installed: in, err: err})
 	h.writer.unblock(g)
 	return err
+}
+
+// install replaces the replica's state, and the displaced replicas, by the snapshot.
+func (im *snapshotImport) install(i *storage.Import, s storage.RangeState, displaced []ids.RangeID) error {
+	im.trace(rafttrace.BeforeInstall)
+	if err := i.Finish(s, displaced); err != nil {
+		return err
+	}
+	im.trace(rafttrace.AfterInstall)
+	return nil
 }
 
 // stepSnapshot lets raft decide about a snapshot, in the group's turn.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3"
@@ -43,6 +44,7 @@ func (g *Group) turn(events uint32, out *outbox) {
 	}
 	g.processReady()
 	g.post()
+	g.trace(rafttrace.BeforeSend, nil)
 	if events&evTick != 0 || g.status.Role != Leader || g.log.tailBytes >= tailTrimBytes {
 		g.trimTail()
 	}
@@ -259,6 +261,7 @@ func (g *Group) apply() {
 			panic(fmt.Sprintf("raft asked to apply entry %d after entry %d", ents[0].GetIndex(), g.applied.Index))
 		}
 		g.later = len(ents)
+		g.trace(rafttrace.BeforeApply, ents)
 		g.callback(func() error { return g.sm.Apply(g, ents) })
 		if g.waiting = g.later < len(ents); g.later > 0 {
 			g.host.cfg.Etcd.applied.Add(uint64(g.later))
@@ -267,6 +270,7 @@ func (g *Group) apply() {
 			g.applied = storage.EntryID{Term: last.GetTerm(), Index: last.GetIndex()}
 			g.status.Applied = last.GetIndex()
 			g.truncator.applied(g.applied, ents)
+			g.trace(rafttrace.AfterApply, ents)
 		}
 		if g.waiting {
 			break
@@ -316,7 +320,8 @@ func (g *Group) changed() {
 		g.held, g.due, g.tell = nil, nil, 0
 		s.TermStart = 0
 	}
-	if s.Role == Leader && s.TermStart == 0 {
+	elected := s.Role == Leader && s.TermStart == 0
+	if elected {
 		s.TermStart = s.Last
 		g.host.metrics.elections.Inc()
 	}
@@ -328,6 +333,9 @@ func (g *Group) changed() {
 		g.sleep.campaigns, g.sleep.deferTicks = 0, 0
 	}
 	g.publish()
+	if elected {
+		g.traceElected()
+	}
 	g.callback(func() error { g.sm.Changed(g, s); return nil })
 }
 

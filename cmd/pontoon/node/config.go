@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/loglines"
+	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -265,6 +266,8 @@ type Injected struct {
 	TxnStep func(point string, a ids.Attempt)
 	// OnLogWrite is for tests. It is called with each version of a key before a Raft log stores it.
 	OnLogWrite func(value []byte, revision ids.Revision)
+	// RaftTrace is for simulations. It observes all replicas of the node.
+	RaftTrace rafttrace.Func
 	// Introduce asks the node at a peer address to introduce this one. If it is nil, the node asks over gRPC.
 	Introduce func(ctx context.Context, addr string, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error)
 	// Context ends the search for a node that introduces this one, when it joins a cluster. It may be nil.

@@ -252,8 +252,8 @@ func (n *Node) openPlacement() (err error) {
 		OnRemoved: func(r ids.RangeID, replica ids.ReplicaID) {
 			n.placement.Removed(replica, func() error { return n.placementGroups.Remove(r) })
 		},
-		OnStuck: n.stands,
-		Logger:  n.log, Registerer: n.label("placement"), Etcd: n.etcd.raft,
+		OnStuck: n.stands, Trace: c.RaftTrace,
+		Logger: n.log, Registerer: n.label("placement"), Etcd: n.etcd.raft,
 	})
 	if err != nil {
 		return err
@@ -291,7 +291,7 @@ func (n *Node) openRanges() (err error) {
 		OnRemoved:         func(r ids.RangeID, replica ids.ReplicaID) { n.ranges.Removed(r, replica) },
 		OnStuck:           n.stands,
 		HeartbeatInterval: c.HeartbeatInterval, ElectionTimeout: c.ElectionTimeout, Seed: c.Seed,
-		TickWith: n.placementGroups, Vouch: n.vouches, OnLogWrite: c.logCheck(),
+		TickWith: n.placementGroups, Vouch: n.vouches, OnLogWrite: c.logCheck(), Trace: c.RaftTrace,
 		Logger: n.log, Registerer: n.label("data"), Etcd: n.etcd.raft,
 	})
 	if err != nil {
