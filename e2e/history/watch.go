@@ -44,6 +44,8 @@ type WatchResponse struct {
 	Events   []*Event
 	Fragment bool   // more fragments follow
 	Reason   string // of Canceled
+	// Recovered is set if a range recovery had begun. It discards history even under watchers that are reading it.
+	Recovered bool
 }
 
 // WatchKind is what a response is about.
@@ -233,9 +235,9 @@ func (c *watchChecker) checkCreated(call *WatchCall, r *WatchResponse) *Violatio
 func (c *watchChecker) checkCompacted(call *WatchCall, i int) *Violation {
 	r := &call.Responses[i]
 	switch {
-	case i != len(call.Responses)-1 || i != 1:
+	case i != len(call.Responses)-1 || i != 1 && !r.Recovered:
 		return c.fault("floor", "canceled at %d by compaction as response %d of %d", c.pos, i+1, len(call.Responses))
-	case call.Start == 0, call.Start >= r.Compact, r.Compact > r.Floor:
+	case call.Start == 0 && !r.Recovered, call.Start >= r.Compact, r.Compact > r.Floor:
 		return c.fault("floor", "from %d on canceled by compaction at %d; at most %d was asked for", call.Start, r.Compact, r.Floor)
 	case r.Revision != 0 || r.Reason != "":
 		return c.fault("floor", "canceled by compaction with revision %d and reason %q", r.Revision, r.Reason)

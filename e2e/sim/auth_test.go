@@ -33,7 +33,7 @@ func (c *Cluster) changeAuth(i int, change func(context.Context, pb.AuthServer) 
 		if err == nil {
 			return
 		}
-		if try == 200 {
+		if try == 1000 { // longer than any outage
 			c.t.Fatalf("a change of users and roles fails: %v", err)
 		}
 		time.Sleep(50 * time.Millisecond)
@@ -219,7 +219,9 @@ func (w *worker) setRole(c *Cluster, at int, grant bool) {
 		added = c.tryAuth(at, func(ctx context.Context, a pb.AuthServer) error {
 			return errorOf(a.RoleAdd(ctx, &pb.AuthRoleAddRequest{Name: name}))
 		}) == nil
-		role = name
+		if role = name; !added {
+			time.Sleep(50 * time.Millisecond) // a node that is down fails at once
+		}
 	}
 	w.role = role
 	c.changeAuth(at, func(ctx context.Context, a pb.AuthServer) error {

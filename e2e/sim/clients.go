@@ -44,6 +44,7 @@ type Clients struct {
 	// compactAsked is the greatest revision of any compaction that was requested. compactDone is that of a
 	// completed one.
 	compactAsked, compactDone atomic.Int64
+	recovered                 atomic.Bool // a range recovery has begun
 
 	mu      sync.Mutex
 	wrong   []string       // guarded by mu: errors that the history does not show

@@ -70,7 +70,7 @@ func open[Req, Resp any](
 	d := &duplex[Req, Resp]{
 		n: n, p: p, reqs: make(chan *Req, 16), resps: make(chan *Resp, watchWindow), done: make(chan struct{}),
 	}
-	d.ctx, d.cancel = context.WithCancel(ctx)
+	d.ctx, d.cancel = context.WithCancel(n.c.login(ctx))
 	serving, stop := context.WithCancel(d.ctx)
 	unhook := context.AfterFunc(p.ctx, stop)
 	n.c.wg.Go(func() {

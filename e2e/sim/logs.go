@@ -3,6 +3,7 @@ package sim
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -15,25 +16,38 @@ import (
 // Verbose is the level from which on the nodes' logs go to standard error. Tests set it from a flag.
 var Verbose = zapcore.InvalidLevel
 
-// linesMax bounds the lines that are kept for a test that fails. printedMax bounds those that are printed.
-const (
-	linesMax   = 20_000
-	printedMax = 400
-)
+// printedMax bounds the lines that a failed test prints.
+const printedMax = 200
 
-// logs collects the nodes' logs, with the time since the start of the cluster.
+// logs collects the nodes' logs, with the time since the start of the cluster. It writes each line to a file at
+// once, so that a run leaves its logs behind even if it panics or hangs.
 type logs struct {
-	name  string
 	start time.Time
+	dir   string
+	// all has every line. schedule has only those of the test itself: its faults and changes.
+	all, schedule *os.File
 
 	mu    sync.Mutex
 	lines []string // guarded by mu: the newest lines
-	total int      // guarded by mu
 	// violation is the first line at level DPanic, with which a node reports a broken invariant that it survives.
 	violation string // guarded by mu
 }
 
-func newLogs(name string) *logs { return &logs{name: name, start: time.Now()} }
+func newLogs(t testing.TB, seed uint64) *logs {
+	test, _, _ := strings.Cut(t.Name(), "/")
+	dir, err := os.MkdirTemp("", fmt.Sprintf("pontoon-sim-%s-%d-", test, seed))
+	if err != nil {
+		t.Fatal(err)
+	}
+	l := &logs{start: time.Now(), dir: dir}
+	if l.all, err = os.Create(filepath.Join(dir, "nodes.log")); err == nil {
+		l.schedule, err = os.Create(filepath.Join(dir, "schedule.log"))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
 
 // logger returns the logger of a node. 0 is the test itself.
 func (l *logs) logger(i int) *zap.Logger {
@@ -48,11 +62,14 @@ func (l *logs) add(node int, level zapcore.Level, at time.Time, text string) {
 	line := fmt.Sprintf("%10.4f %-4s %-5s %s", at.Sub(l.start).Seconds(), who, level.CapitalString(), text)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.lines) >= 2*linesMax {
-		l.lines = append(l.lines[:0], l.lines[linesMax:]...)
+	if len(l.lines) >= 2*printedMax {
+		l.lines = append(l.lines[:0], l.lines[printedMax:]...)
 	}
 	l.lines = append(l.lines, line)
-	l.total++
+	_, _ = fmt.Fprintln(l.all, line) // a test does not depend on its log
+	if node == 0 {
+		_, _ = fmt.Fprintln(l.schedule, line)
+	}
 	if level >= zapcore.DPanicLevel && l.violation == "" {
 		l.violation = line
 	}
@@ -62,24 +79,20 @@ func (l *logs) add(node int, level zapcore.Level, at time.Time, text string) {
 }
 
 // finish fails the test if a node has reported a broken invariant. If the test has failed, it prints the end of
-// the log and writes all kept lines to a file.
+// the log and keeps the files.
 func (l *logs) finish(t testing.TB) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.violation != "" {
 		t.Errorf("sim: a node reported a broken invariant: %s", l.violation)
 	}
+	_, _ = l.all.Close(), l.schedule.Close()
 	if !t.Failed() {
+		_ = os.RemoveAll(l.dir)
 		return
 	}
-	f, err := os.CreateTemp("", "sim-*.log")
-	if err == nil {
-		_, err = f.WriteString(strings.Join(l.lines, "\n") + "\n")
-		_ = f.Close()
-		t.Logf("sim: the log of %s is in %s (%v)", l.name, f.Name(), err)
-	}
-	lines := l.lines[max(0, len(l.lines)-printedMax):]
-	t.Logf("sim: the last %d of %d lines of the log:\n%s", len(lines), l.total, strings.Join(lines, "\n"))
+	t.Logf("sim: the end of the log:\n%s", strings.Join(l.lines[max(0, len(l.lines)-printedMax):], "\n"))
+	t.Logf("sim: the fault schedule and the logs are in %s", l.dir)
 }
 
 // logCore is a zap core that adds to the logs.

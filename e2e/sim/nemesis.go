@@ -1,9 +1,13 @@
 package sim
 
 import (
+	"context"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 )
 
 // Faults is a set of kinds of faults.
@@ -11,17 +15,23 @@ type Faults uint
 
 // The kinds of faults.
 const (
-	Kills     Faults = 1 << iota // processes killed and restarted
-	PowerLoss                    // machines that lose power, sometimes all at once
-	Restarts                     // clean restarts
-	Cuts                         // nodes or directions cut off
-	Suspends                     // machines that sleep
-	SlowLinks                    // slow directions and lost Raft messages
-	Transfers                    // transfers of leadership
-	Splits                       // splits of ranges
-	Moves                        // replicas added, replaced and removed
-	Merges                       // merges of neighbours
-	Partial                      // one direction of one link cut; nodes with a slow CPU, disk or network
+	Kills       Faults = 1 << iota // processes killed and restarted
+	PowerLoss                      // machines that lose power, sometimes all at once
+	Restarts                       // clean restarts
+	Cuts                           // nodes or directions cut off
+	Suspends                       // machines that sleep
+	SlowLinks                      // slow directions and lost Raft messages
+	Transfers                      // transfers of leadership
+	Splits                         // splits of ranges
+	Moves                          // replicas added, replaced and removed
+	Merges                         // merges of neighbours
+	Partial                        // one direction of one link cut; nodes with a slow CPU, disk or network
+	Partitions                     // groups of nodes cut off from each other
+	Depose                         // the sequencer cut off from the placement group alone, so that its node keeps leading ranges
+	SlowApply                      // replicas that are slow to apply committed entries
+	CrashPoints                    // crashes at the points of package rafttrace
+	Majority                       // sometimes half of the nodes or more are faulty at once
+	Targeted                       // faults right after replica changes, splits, merges and elections; needs Options.CheckRaft
 
 	AllFaults = Kills | PowerLoss | Restarts | Cuts | Suspends | SlowLinks | Transfers
 )
@@ -29,41 +39,60 @@ const (
 // harm is a fault and the function that ends it.
 type harm struct {
 	until time.Time
-	node  int // the node that is faulty meanwhile; 0: none
+	nodes []int // those that are faulty meanwhile
 	undo  func()
 }
 
-// nemesis injects random faults. Only a minority of the nodes is faulty at the same time (one, in a cluster
-// of one or two), except after a power failure of all.
+// nemesis injects random faults. Without Majority, only a minority of the nodes is faulty at the same time (one,
+// in a cluster of one or two), except after a power failure of all.
 type nemesis struct {
 	c      *Cluster
 	rng    *rand.Rand
 	faults Faults
 	active []harm
-	// changes waits for the changes of ranges that are under way.
+	// changes waits for the range changes in flight.
 	changes sync.WaitGroup
 }
 
-// Nemesis injects faults of the given kinds for a while, and then ends them all. When it returns, no change
-// of a range is under way, except changes by placement.
+// Nemesis injects faults of the given kinds for a while, and then ends them all. When it returns, no range change
+// is in flight, except changes by placement.
 func (c *Cluster) Nemesis(d time.Duration, faults Faults) {
-	n := &nemesis{c: c, rng: rand.New(rand.NewPCG(c.opt.Seed, 2)), faults: faults}
-	end := time.Now().Add(d)
-	for time.Now().Before(end) {
+	n := &nemesis{c: c, rng: rand.New(rand.NewPCG(c.opt.Seed, 2+c.nemeses.Add(1)<<32)), faults: faults}
+	for end := time.Now().Add(d); time.Now().Before(end); {
 		n.act()
-		pause := time.Now().Add(n.between(50*time.Millisecond, 1500*time.Millisecond))
-		for time.Now().Before(pause) {
-			n.undoDue()
-			time.Sleep(20 * time.Millisecond)
-		}
+		n.pause(n.between(50*time.Millisecond, 1500*time.Millisecond))
 	}
 	n.undoAll()
 	c.Heal()
 	n.changes.Wait()
 }
 
+// pause waits, ends the faults that are due, and strikes at vulnerable moments.
+func (n *nemesis) pause(d time.Duration) {
+	var moments chan moment
+	if n.faults&Targeted != 0 {
+		moments = n.c.moments
+		n.provoke()
+	}
+	for end := time.Now().Add(d); time.Now().Before(end); {
+		n.undoDue()
+		select {
+		case <-time.After(20 * time.Millisecond):
+		case m := <-moments:
+			if n.rng.Float64() < strikeOdds[m.kind] {
+				n.strike(m)
+			}
+		}
+	}
+}
+
 func (n *nemesis) between(low, high time.Duration) time.Duration {
 	return low + time.Duration(n.rng.Int64N(int64(high-low)))
+}
+
+// hold records a fault that has begun, and ends it after d.
+func (n *nemesis) hold(d time.Duration, undo func(), nodes ...int) {
+	n.active = append(n.active, harm{time.Now().Add(d), nodes, undo})
 }
 
 func (n *nemesis) undoDue() {
@@ -79,66 +108,115 @@ func (n *nemesis) undoDue() {
 	n.active = keep
 }
 
+// healthy returns the members without a fault.
+func (n *nemesis) healthy() (nodes []int) {
+	for _, m := range n.c.staying() {
+		if !slices.ContainsFunc(n.active, func(h harm) bool { return slices.Contains(h.nodes, m.index) }) {
+			nodes = append(nodes, m.index)
+		}
+	}
+	return nodes
+}
+
+// room returns how many more nodes may become faulty.
+func (n *nemesis) room() int {
+	healthy := len(n.healthy())
+	if n.faults&Majority != 0 && n.rng.IntN(2) == 0 {
+		return healthy
+	}
+	faulty := 0
+	for _, h := range n.active {
+		faulty += len(h.nodes)
+	}
+	return min(healthy, max(0, max(1, (len(n.c.staying())-1)/2)-faulty))
+}
+
 // victim selects a node without a fault, every other time the sequencer's. It returns 0 if too many nodes
 // have faults.
 func (n *nemesis) victim() int {
-	hurt := map[int]bool{}
-	for _, h := range n.active {
-		if h.node != 0 {
-			hurt[h.node] = true
-		}
-	}
-	nodes := n.c.staying()
-	if len(hurt) >= max(1, (len(nodes)-1)/2) {
+	healthy := n.healthy()
+	if n.room() == 0 || len(healthy) == 0 { // a node may begin to leave between the two calls
 		return 0
 	}
-	if s := n.c.Sequencer(); s != 0 && !hurt[s] && n.rng.IntN(2) == 0 {
+	if s := n.c.Sequencer(); slices.Contains(healthy, s) && n.rng.IntN(2) == 0 {
 		return s
 	}
-	for {
-		if i := nodes[n.rng.IntN(len(nodes))].index; !hurt[i] {
-			return i
+	return healthy[n.rng.IntN(len(healthy))]
+}
+
+// act begins one fault or range change. A kind that is listed several times is that much more likely.
+func (n *nemesis) act() {
+	type action struct {
+		kind Faults
+		do   func()
+	}
+	onNode := func(begin func(i int) func()) func() {
+		return func() {
+			if i := n.victim(); i != 0 {
+				undo := begin(i)
+				n.hold(n.duration(), undo, i)
+			}
+		}
+	}
+	crash := func(i int) func() { return n.crashAtPoint(i, 0) }
+	actions := slices.DeleteFunc([]action{
+		{Kills, onNode(n.kill)}, {Kills, onNode(n.kill)}, {PowerLoss, onNode(n.powerOff)}, {PowerLoss, n.blackout},
+		{Restarts, onNode(n.restart)}, {Suspends, onNode(n.suspend)}, {CrashPoints, onNode(crash)},
+		{Cuts, onNode(n.isolate)}, {Cuts, onNode(n.isolate)}, {Cuts, onNode(n.cutOneWay)}, {Cuts, onNode(n.cutPair)},
+		{Partial, onNode(n.cutDirection)}, {Partial, onNode(n.slowNode)}, {SlowApply, onNode(n.slowApply)},
+		{Partitions, n.partition}, {Depose, n.cutSequencer}, {Depose, n.moveSequencer},
+		{SlowLinks, n.slowLink}, {SlowLinks, n.drop}, {Transfers, n.transfer}, {Transfers, n.transfer},
+		{Splits, n.split}, {Splits, n.split}, {Splits, n.split}, {Moves, n.move}, {Moves, n.move}, {Moves, n.move},
+		{Merges, n.merge}, {Merges, n.merge}, {Merges, n.merge},
+	}, func(a action) bool { return n.faults&a.kind == 0 })
+	if len(actions) > 0 {
+		actions[n.rng.IntN(len(actions))].do()
+	}
+}
+
+// partition separates a random group of nodes from the others.
+func (n *nemesis) partition() {
+	group, room := n.healthy(), n.room()
+	if room = min(room, len(group)); room == 0 {
+		return
+	}
+	n.rng.Shuffle(len(group), func(i, j int) { group[i], group[j] = group[j], group[i] })
+	group = group[:1+n.rng.IntN(room)]
+	n.hold(n.duration(), n.separate(group), group...)
+}
+
+// separate cuts a group off from all other nodes. Overlapping groups make a partition with more than two sides.
+func (n *nemesis) separate(group []int) (heal func()) {
+	n.c.Partition(group)
+	return func() {
+		n.c.Logf("heal the partition %v", group)
+		for _, i := range group {
+			for _, other := range n.c.all() {
+				n.c.net.Heal(n.c.Node(i).id, other.id)
+				n.c.net.Heal(other.id, n.c.Node(i).id)
+			}
 		}
 	}
 }
 
-// act begins one fault.
-func (n *nemesis) act() {
-	type nodeFault struct {
-		kind Faults
-		do   func(i int) func()
+// cutSequencer deposes the sequencer without telling it.
+func (n *nemesis) cutSequencer() {
+	if s := n.c.Sequencer(); s != 0 {
+		n.hold(n.between(time.Second, 4*time.Second), n.c.PartitionPlacement(s))
 	}
-	kinds := []nodeFault{
-		{Kills, n.kill}, {Kills, n.kill}, {PowerLoss, n.powerOff}, {Restarts, n.restart},
-		{Cuts, n.isolate}, {Cuts, n.isolate}, {Cuts, n.cutOneWay}, {Cuts, n.cutPair}, {Suspends, n.suspend},
-	}
-	if n.faults&Partial != 0 {
-		kinds = append(kinds, nodeFault{Partial, n.cutDirection}, nodeFault{Partial, n.slowNode})
-	}
-	strangers := []struct {
-		kind Faults
-		do   func()
-	}{{SlowLinks, n.slowLink}, {SlowLinks, n.drop}, {Transfers, n.transfer}, {Transfers, n.transfer},
-		{PowerLoss, n.blackout}, {Splits, n.split}, {Splits, n.split}, {Splits, n.split},
-		{Moves, n.move}, {Moves, n.move}, {Moves, n.move}, {Merges, n.merge}, {Merges, n.merge}, {Merges, n.merge}}
-	for {
-		k := n.rng.IntN(len(kinds) + len(strangers))
-		if k >= len(kinds) {
-			if s := strangers[k-len(kinds)]; n.faults&s.kind != 0 {
-				s.do()
-				return
-			}
-			continue
-		}
-		if n.faults&kinds[k].kind == 0 {
-			continue
-		}
-		if i := n.victim(); i != 0 {
-			undo := kinds[k].do(i)
-			n.active = append(n.active, harm{time.Now().Add(n.duration()), i, undo})
-		}
-		return
-	}
+}
+
+// moveSequencer moves the sequencer, every other time to node 1. Tests give that node a long election timeout, so
+// that it keeps assigning revisions long after it has been deposed.
+func (n *nemesis) moveSequencer() {
+	to := n.c.Node(1 + n.rng.IntN(2)*n.rng.IntN(n.c.Size()))
+	from := n.c.Node(max(n.c.Sequencer(), 1))
+	n.changes.Go(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+		defer cancel()
+		_, err := call(ctx, from, func(ctx context.Context, p *node.Node) (any, error) { return nil, p.MoveLeader(ctx, to.id) })
+		n.c.Logf("sequencer %d -> %d: %v", from.index, to.index, err)
+	})
 }
 
 // duration is shorter than an election about as often as it is longer.
@@ -235,12 +313,12 @@ func (n *nemesis) slowLink() {
 	}
 	d := n.between(time.Millisecond, 150*time.Millisecond)
 	n.c.SlowLink(i, j, d, d)
-	n.active = append(n.active, harm{time.Now().Add(n.duration()), 0, func() { n.c.SlowLink(i, j, 0, 0) }})
+	n.hold(n.duration(), func() { n.c.SlowLink(i, j, 0, 0) })
 }
 
 func (n *nemesis) drop() {
 	n.c.DropRaft(0.05 + 0.25*n.rng.Float64())
-	n.active = append(n.active, harm{time.Now().Add(n.duration()), 0, func() { n.c.DropRaft(0) }})
+	n.hold(n.duration(), func() { n.c.DropRaft(0) })
 }
 
 func (n *nemesis) transfer() {
@@ -307,11 +385,12 @@ func (n *nemesis) blackout() {
 	}
 	n.c.Logf("blackout")
 	n.undoAll()
-	for i := 1; i <= n.c.Size(); i++ {
+	nodes := n.c.Size() // a node that joins meanwhile keeps its power
+	for i := 1; i <= nodes; i++ {
 		n.c.PowerOff(i)
 	}
 	time.Sleep(n.between(10*time.Millisecond, 500*time.Millisecond))
-	for i := 1; i <= n.c.Size(); i++ {
+	for i := 1; i <= nodes; i++ {
 		n.c.Restart(i)
 	}
 	time.Sleep(n.between(time.Second, 3*time.Second))

@@ -18,12 +18,15 @@ import (
 
 // Node is a machine. It has a disk, a clock, and one process at a time.
 type Node struct {
-	c     *Cluster
-	index int
-	id    ids.NodeID
-	rate  float64 // of the clock
-	clock *clock.Virtual
-	syncs syncs
+	c      *Cluster
+	index  int
+	id     ids.NodeID
+	rate   float64 // of the clock
+	clock  *clock.Virtual
+	syncs  syncs
+	points pointFaults
+	// destroyed is set when the machine is lost permanently. Restart then does nothing.
+	destroyed atomic.Bool
 
 	mu        sync.Mutex
 	fs        *vfs.MemFS    // guarded by mu: the disk; after a crash, what is left of it
@@ -136,6 +139,7 @@ func (n *Node) take() *process {
 	p := n.proc
 	n.proc = nil
 	if p != nil {
+		n.points.deaths.Add(1)
 		close(p.dead)
 	}
 	return p
@@ -195,6 +199,9 @@ func (n *Node) Wipe() (putBack func()) {
 
 // Restart starts the next process on the node's disk. It does not wait until the process serves.
 func (n *Node) Restart() {
+	if n.destroyed.Load() {
+		return
+	}
 	if err := n.boot(false); err != nil && !n.leaves() {
 		n.c.t.Errorf("restarting node %d: %v", n.index, err)
 	}

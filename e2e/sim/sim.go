@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -49,6 +50,10 @@ type Options struct {
 	// NoRelay reports whether node i is of a release that neither relays nor accepts relayed messages. nil: all
 	// nodes do.
 	NoRelay func(i int) bool
+
+	// CheckRaft checks Raft's safety properties on all replicas at all times. A test that discards committed
+	// entries on purpose, by a recovery or a replaced disk, cannot use it.
+	CheckRaft bool
 
 	// Configure may change a node's configuration before each of its starts. i counts nodes from 1.
 	Configure func(i int, cfg *node.Config)
@@ -110,6 +115,12 @@ type Cluster struct {
 
 	merges atomic.Int64 // number of merges that succeeded
 	floors floors
+	token  atomic.Pointer[string] // of the workloads, if auth is enabled
+
+	raft       raftChecker
+	raftFailed sync.Once // one violation causes many more
+	moments    chan moment
+	nemeses    atomic.Uint64 // calls of Nemesis, each of which draws different faults
 
 	mu struct {
 		sync.Mutex
@@ -126,7 +137,7 @@ func New(t testing.TB, opt Options) *Cluster {
 	t.Helper()
 	opt = opt.withDefaults()
 	t.Logf("sim: seed %d", opt.Seed)
-	c := &Cluster{t: t, opt: opt, start: time.Now(), logs: newLogs(t.Name())}
+	c := &Cluster{t: t, opt: opt, start: time.Now(), logs: newLogs(t, opt.Seed), moments: make(chan moment)}
 	c.mu.rng = rand.New(rand.NewPCG(opt.Seed, 1))
 	t.Cleanup(c.Close)
 	c.net = simnet.New(simnet.Options{
@@ -195,7 +206,12 @@ func (c *Cluster) config(n *Node) *node.Config {
 	cfg.Headless = true
 	cfg.FS, cfg.Clock = n.disk(), n.clock
 	cfg.CPUs = func() (used, cpus float64) { return 0, 0 } // those of the test's process say nothing
-	cfg.SyncDelay, cfg.OnLogWrite = n.syncs.wait, n.checkLogWrite
+	trace := n.tracer()
+	cfg.RaftTrace, cfg.OnLogWrite = trace, n.checkLogWrite
+	cfg.SyncDelay = func() {
+		trace(rafttrace.Event{Point: beforeSync})
+		n.syncs.wait()
+	}
 	cfg.Seed = int64(c.opt.Seed>>1) + int64(n.index)
 	cfg.Logger = c.logs.logger(n.index)
 	cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {

@@ -23,7 +23,7 @@ func TestStorm(t *testing.T) {
 	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		g := &gauges{}
-		opt := Options{Seed: seed, Nodes: 3 + int(seed%3), Splits: 2, Configure: func(i int, cfg *node.Config) {
+		opt := Options{Seed: seed, CheckRaft: true, Nodes: 3 + int(seed%3), Splits: 2, Configure: func(i int, cfg *node.Config) {
 			g.configure(i, cfg)
 			watchConfig(seed%2 == 0)(i, cfg)
 			// A node that is away for long is replaced, and comes back after all.

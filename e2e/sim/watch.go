@@ -39,10 +39,11 @@ type Watchers struct {
 	halt    chan struct{}
 	halted  sync.Once
 
-	archived chan struct{} // closed when Verify needs the archive
-	kept     chan struct{} // closed when Verify may use the archive
-	archive  archive
-	timeline *history.Timeline // set before final is closed
+	archived   chan struct{} // closed when Verify needs the archive
+	kept       chan struct{} // closed when Verify may use the archive
+	archiveNow chan struct{} // asks for a collection before the next regular one
+	archive    archive
+	timeline   *history.Timeline // set before final is closed
 
 	mu   sync.Mutex
 	seen map[*mvccpb.Event]*history.Event // guarded by mu: responses share events
@@ -67,6 +68,7 @@ func (w *Clients) StartWatchers(opt WatchOptions) *Watchers {
 	ws := &Watchers{
 		w: w, opt: opt, final: make(chan struct{}), halt: make(chan struct{}), seen: map[*mvccpb.Event]*history.Event{},
 		archive: archive{}, archived: make(chan struct{}), kept: make(chan struct{}),
+		archiveNow: make(chan struct{}, 1),
 	}
 	w.c.mu.Lock()
 	w.c.mu.watchers = append(w.c.mu.watchers, ws)
@@ -319,7 +321,7 @@ func (u *watchUser) receive(r *pb.WatchResponse) {
 func (u *watchUser) take(r *pb.WatchResponse) {
 	h := history.WatchResponse{
 		Revision: r.Header.GetRevision(), Floor: u.ws.w.compactAsked.Load(), Fragment: r.Fragment, Reason: r.CancelReason,
-		Compact: r.CompactRevision,
+		Compact: r.CompactRevision, Recovered: u.ws.w.recovered.Load(),
 	}
 	switch {
 	case r.Created && !r.Canceled:

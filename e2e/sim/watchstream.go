@@ -38,7 +38,7 @@ func (n *Node) Watch(ctx context.Context) (*WatchStream, error) {
 		n: n, p: p, reqs: make(chan *pb.WatchRequest, 16), done: make(chan struct{}),
 		Responses: make(chan *pb.WatchResponse, watchWindow),
 	}
-	s.ctx, s.cancel = context.WithCancel(ctx)
+	s.ctx, s.cancel = context.WithCancel(n.c.login(ctx))
 	serving, stop := context.WithCancel(s.ctx)
 	unhook := context.AfterFunc(p.ctx, stop)
 	n.c.wg.Go(func() {

@@ -80,17 +80,26 @@ func (ws *Watchers) keepArchive() {
 			if !ws.w.opt.Compact {
 				continue
 			}
-			// While a node is down or suspended, the others keep the history.
-			for _, n := range ws.w.c.all() {
-				ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
-				_ = ws.archive.collectFrom(ctx, n)
-				cancel()
-			}
+		case <-ws.archiveNow:
 		case <-ws.archived:
 			return
 		case <-ws.halt:
 			return
 		}
+		// While a node is down or suspended, the others keep the history.
+		for _, n := range ws.w.c.all() {
+			ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
+			_ = ws.archive.collectFrom(ctx, n)
+			cancel()
+		}
+	}
+}
+
+// archiveSoon collects the versions of all nodes before virtual time passes.
+func (ws *Watchers) archiveSoon() {
+	select {
+	case ws.archiveNow <- struct{}{}:
+	default:
 	}
 }
 
