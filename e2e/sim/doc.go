@@ -12,7 +12,8 @@
 // Time passes only while all goroutines wait. So a minute costs only the work that is done in it, and
 // timeouts cost nothing. Everything random comes from Options.Seed: the network's delays, the clocks' rates,
 // the duration of syncs, what a power failure leaves on a disk, the workload and the faults. The scheduler of
-// goroutines does not. So a seed repeats the plan of a run, not each of its steps.
+// goroutines does not. So a seed repeats the plan of a run, not each of its steps, and a failed run leaves its
+// fault schedule and logs in a temporary directory.
 //
 // Start reading with Cluster. faults.go has the faults of nodes and of the network. Clients is a workload,
 // and package history checks its answers. Nemesis injects random faults. A test of random faults combines the
@@ -22,6 +23,8 @@
 //	c.Nemesis(30*time.Second, sim.AllFaults)
 //	clients.Stop()
 //	c.Verify(clients)
+//
+// TestSwarm combines all faults and features, and also checks Raft's safety properties (raftcheck.go).
 //
 // The tests in this package take -sim.seed to repeat a run, -sim.seeds and -sim.duration for longer runs, and
 // -sim.log to print the nodes' logs:

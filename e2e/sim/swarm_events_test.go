@@ -1,0 +1,167 @@
+package sim
+
+// This file has the operator's large interventions in TestSwarm: a recovery and a rolling upgrade.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/storage"
+)
+
+// loseQuorumAndRecover destroys a majority of some range's voters under load, and runs range recover. It waits
+// for a moment at which the survivors hold every committed entry, so the checkers need not tolerate any loss.
+func (s *swarm) loseQuorumAndRecover(c *Cluster, w *Clients, watchers *Watchers) {
+	rng := rand.New(rand.NewPCG(c.Seed(), 35))
+	for range 20 {
+		time.Sleep(time.Duration(rng.Int64N(int64(500 * time.Millisecond))))
+		voters := oneOf(rng, c.raft.ranges()...).Replicas
+		var lost []ids.NodeID
+		for _, k := range rng.Perm(len(voters))[:(len(voters)+1)/2] {
+			lost = append(lost, voters[k].Node)
+		}
+		if !c.raft.survives(lost) || !c.destroy(lost) {
+			continue
+		}
+		time.Sleep(noticed)
+		w.compactAsked.Store(math.MaxInt64) // the recovery compacts at a revision that is not known yet
+		w.recovered.Store(true)
+		s.archiving.Store(watchers)
+		var report *pontoonpb.RecoveryReport
+		c.Eventually(time.Minute, fmt.Sprintf("seed %d: range recover", c.Seed()), func() (err error) {
+			report, err = c.tryRecover(context.Background(), oneOf(rng, c.staying()...).index)
+			c.Logf("range recover: %v, %v", report, err)
+			c.stopIfTold(err)
+			return err
+		})
+		s.archiving.Store(nil)
+		w.compactAsked.Store(max(report.Compacted, w.seen()))
+		// If the voters were counted in the middle of a change, no quorum may have been lost after all. The
+		// recovery then removes no nodes.
+		for _, i := range c.indexes(lost) {
+			c.Eventually(time.Minute, "the lost nodes are removed", func() error {
+				return c.trySetState(c.staying()[0].index, i, pontoonpb.NodeState_NODE_GONE)
+			})
+		}
+		return
+	}
+	c.Logf("no quorum can be lost without losing writes")
+}
+
+// stopIfTold follows a recovery's advice to stop a decommissioned node that has not noticed its removal.
+func (c *Cluster) stopIfTold(err error) {
+	for _, n := range c.all() {
+		if err != nil && n.leaves() && strings.Contains(err.Error(), fmt.Sprintf("lost node n%d is connected", n.index)) {
+			c.Kill(n.index)
+		}
+	}
+}
+
+func (c *Cluster) indexes(of []ids.NodeID) (nodes []int) {
+	for _, n := range c.all() {
+		if slices.Contains(of, n.id) {
+			nodes = append(nodes, n.index)
+		}
+	}
+	return nodes
+}
+
+// destroy cuts the power of nodes. They stay down permanently, unless they have just committed an entry that no
+// other node holds. It reports whether they do.
+func (c *Cluster) destroy(lost []ids.NodeID) bool {
+	nodes := c.indexes(lost)
+	if len(c.staying()) <= len(nodes) {
+		return false
+	}
+	for _, i := range nodes {
+		c.PowerOff(i)
+	}
+	if !c.raft.survives(lost) {
+		c.Heal()
+		return false
+	}
+	c.lose(nodes...)
+	for _, i := range nodes {
+		c.Node(i).destroyed.Store(true)
+	}
+	return true
+}
+
+// isOld reports whether a node starts as an earlier release would: without the newer calls between nodes.
+func (s *swarm) isOld(i int) bool { return !s.upgraded.Load() && (s.opt.Seed>>i)&1 == 0 }
+
+func withoutForwarding(cfg *node.Config) {
+	newTransport := cfg.Transport
+	cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
+		t, err := newTransport(p)
+		return noForwarding{t}, err
+	}
+}
+
+type noForwarding struct{ node.PeerTransport }
+
+func (n noForwarding) Handle(m transport.Method, h transport.Handler) {
+	if m != transport.MethodForward {
+		n.PeerTransport.Handle(m, h)
+	}
+}
+
+// unfinishUpgrade puts a new cluster into the state of one that an earlier release created, in which all
+// features that need finish-upgrade are off.
+func (c *Cluster) unfinishUpgrade() {
+	time.Sleep(time.Second) // until every placement replica has applied the features
+	for _, n := range c.all() {
+		c.must(n.Stop())
+	}
+	for _, n := range c.all() {
+		engine, err := storage.Open(storage.Config{Dir: c.config(n).PlacementDir(), FS: n.disk(), CacheBytes: 1 << 20, MemTableBytes: 1 << 20})
+		c.must(err)
+		writes, batch := storage.NewWriteSet(), engine.NewBatch()
+		writes.DeleteSystem([]byte{ids.SpaceSystem, 'f'}) // see catalog.Record
+		c.must(errors.Join(batch.ApplyWrites(writes.Bytes()), batch.Commit(true)))
+		writes.Release()
+		batch.Close()
+		c.must(engine.Close())
+	}
+	c.Heal()
+	c.AwaitReady(ProgressWithin)
+}
+
+// upgrade restarts the old nodes one at a time, and then keeps trying to finish the upgrade in the background.
+func (s *swarm) upgrade(c *Cluster, side *sideLoads) {
+	var old []*Node
+	for _, n := range c.staying() {
+		if s.isOld(n.index) {
+			old = append(old, n)
+		}
+	}
+	s.upgraded.Store(true)
+	for _, n := range old {
+		c.Logf("upgrade %d", n.index)
+		c.must(n.Stop())
+		n.Restart()
+		time.Sleep(500 * time.Millisecond)
+	}
+	finished := false
+	side.every(3*time.Second, func(ctx context.Context, n *Node, _ *rand.Rand) {
+		if finished {
+			return
+		}
+		_, err := call(auth.AsNode(ctx), n, func(ctx context.Context, p *node.Node) (*pontoonpb.Recorded, error) {
+			return p.Admin().FinishUpgrade(ctx, &pontoonpb.FinishUpgrade{})
+		})
+		c.Logf("finish-upgrade: %v", err)
+		finished = err == nil
+	})
+}

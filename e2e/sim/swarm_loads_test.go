@@ -1,0 +1,175 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/metadata"
+)
+
+// sideLoads are light workloads that check their own results. They run beside Clients, on keys outside its span,
+// and tolerate compaction.
+type sideLoads struct {
+	c      *Cluster
+	ctx    context.Context
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+	loops  uint64
+	leased bool
+}
+
+func newSideLoads(c *Cluster) *sideLoads {
+	s := &sideLoads{c: c}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	return s
+}
+
+func (s *sideLoads) stop() {
+	s.cancel()
+	s.wg.Wait()
+}
+
+// every calls step with a random node, after random pauses of up to most.
+func (s *sideLoads) every(most time.Duration, step func(ctx context.Context, n *Node, rng *rand.Rand)) {
+	s.loops++
+	rng := rand.New(rand.NewPCG(s.c.Seed(), 3400+s.loops))
+	s.wg.Go(func() {
+		for clock.Sleep(s.ctx, time.Duration(rng.Int64N(int64(most)))) {
+			ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
+			step(ctx, oneOf(rng, s.c.staying()...), rng)
+			cancel()
+		}
+	})
+}
+
+func (s *sideLoads) errorf(format string, args ...any) {
+	s.c.Logf(format, args...)
+	s.c.t.Errorf("seed %d: %s", s.c.Seed(), fmt.Sprintf(format, args...))
+}
+
+// finish stops the workloads, and waits until the abandoned leases have expired with their keys.
+func (s *sideLoads) finish() {
+	s.stop()
+	if !s.leased {
+		return
+	}
+	s.c.Eventually(time.Minute, fmt.Sprintf("seed %d: all leases expire", s.c.Seed()), func() error {
+		ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
+		defer cancel()
+		time.Sleep(200 * time.Millisecond)
+		keys, err := countLeased(ctx, s.c.staying()[0], "")
+		if keys > 0 {
+			return fmt.Errorf("%d keys are left", keys)
+		}
+		return err
+	})
+}
+
+// counts checks that a count equals the length of the list at its revision.
+func (s *sideLoads) counts() {
+	s.every(400*time.Millisecond, func(ctx context.Context, n *Node, rng *rand.Rand) {
+		count, err := n.KV().Range(ctx, &pb.RangeRequest{
+			Key: []byte{0}, RangeEnd: []byte{0}, Limit: 2, Serializable: rng.IntN(3) == 0, CountOnly: rng.IntN(2) == 0,
+		})
+		if err != nil {
+			return
+		}
+		at := count.Header.Revision
+		list, err := oneOf(rng, s.c.staying()...).KV().Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Revision: at})
+		if err == nil && int64(len(list.Kvs)) != count.Count {
+			s.errorf("node %d counts %d keys at revision %d, which has %d", n.index, count.Count, at, len(list.Kvs))
+		}
+	})
+}
+
+// leasedPrefixes lie in the first and the last range.
+var leasedPrefixes = []string{"a/leased/", "z/leased/"}
+
+// countLeased counts the keys whose names begin with name, at one revision.
+func countLeased(ctx context.Context, n *Node, name string) (keys int64, err error) {
+	txn := &pb.TxnRequest{}
+	for _, prefix := range leasedPrefixes {
+		get := &pb.RangeRequest{Key: []byte(prefix + name), RangeEnd: []byte(prefix + name + "\xff")}
+		txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: get}})
+	}
+	resp, err := n.KV().Txn(ctx, txn)
+	for _, r := range resp.GetResponses() {
+		keys += r.GetResponseRange().GetCount()
+	}
+	return keys, err
+}
+
+// leases attaches keys in two ranges to short leases, which it then revokes or abandons. The keys must exist until
+// the TTL has passed, disappear together, and be gone once a revocation has been acknowledged.
+func (s *sideLoads) leases() {
+	const ttl = 3 * time.Second
+	s.leased = true
+	for range 2 {
+		s.every(500*time.Millisecond, func(ctx context.Context, n *Node, rng *rand.Rand) {
+			safeUntil := time.Now().Add(ttl * 9 / 10) // clocks drift
+			lease, err := n.Lease().LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: int64(ttl.Seconds())})
+			if err != nil {
+				return
+			}
+			name := fmt.Sprintf("%x/", lease.ID)
+			for _, prefix := range leasedPrefixes {
+				if _, err := n.KV().Put(ctx, &pb.PutRequest{Key: []byte(prefix + name), Lease: lease.ID}); err != nil {
+					return
+				}
+			}
+			revoking, revoked := false, false
+			for range 4 {
+				time.Sleep(time.Duration(rng.Int64N(int64(ttl / 4))))
+				n = oneOf(rng, s.c.staying()...)
+				if rng.IntN(3) == 0 {
+					_, err := n.Lease().LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: lease.ID})
+					revoking, revoked = true, revoked || err == nil
+				}
+				keys, err := countLeased(ctx, n, name)
+				alive := !revoking && time.Now().Before(safeUntil)
+				if err == nil && (keys == 1 || keys == 0 && alive || keys > 0 && revoked) {
+					s.errorf("lease %s has %d of its 2 keys; alive: %v, revoked: %v", name, keys, alive, revoked)
+				}
+			}
+		})
+	}
+}
+
+// revocations enables auth, logs the other workloads in as root, and keeps revoking and granting a user's role.
+// Each change must apply on all nodes once it has been acknowledged.
+func (s *sideLoads) revocations() {
+	user := s.c.addWorkers(1)[0]
+	s.c.changeAuth(0, func(ctx context.Context, a pb.AuthServer) error {
+		resp, err := a.Authenticate(ctx, &pb.AuthenticateRequest{Name: "root", Password: "r"})
+		if err == nil {
+			s.c.token.Store(&resp.Token)
+		}
+		return err
+	})
+	granted := true
+	s.every(2*time.Second, func(_ context.Context, n *Node, _ *rand.Rand) {
+		granted = !granted
+		user.setRole(s.c, n.index, granted)
+	})
+	s.every(200*time.Millisecond, func(ctx context.Context, n *Node, rng *rand.Rand) {
+		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(rpctypes.TokenFieldNameGRPC, user.token))
+		key, write := []byte(oneOf(rng, "a/guarded", "z/guarded")), rng.IntN(2) == 0
+		before := user.changes.Load()
+		_, err := call(ctx, n, func(ctx context.Context, p *node.Node) (any, error) {
+			if write {
+				return p.ClientKV().Put(ctx, &pb.PutRequest{Key: key})
+			}
+			return p.ClientKV().Range(ctx, &pb.RangeRequest{Key: key})
+		})
+		if why := judge(before, user.changes.Load(), err); why != nil {
+			s.errorf("a request of %s at node %d: %v", user.name, n.index, why)
+		}
+	})
+}
