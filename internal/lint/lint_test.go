@@ -37,7 +37,7 @@ var packages = map[string][]string{
 	},
 	"client": {"proto/callspb"}, // programs of others import it
 	"e2e": {
-		"client", "cmd/pontoon/node", "auth", "backup", "storage/kvevent", "multiraft/transport",
+		"client", "cmd/pontoon/node", "auth", "backup", "storage", "storage/kvevent", "multiraft/transport",
 		"rangegroup/eval",
 		"proto",
 	},
@@ -417,6 +417,7 @@ func forbiddenCall(s *source, call *ast.CallExpr) string {
 var asNode = map[string]string{
 	"cmd/pontoon/node/archive.go": "scheduled backups",
 	"cmd/pontoon/node/node.go":    "the node's own work, such as automatic compaction",
+	"e2e/sim/services.go":         "the simulated lease clients, which have no connection to authenticate",
 	"lease/permit.go":             "looking up the record of a lease, for that",
 	"lease/revoke.go":             "ending leases that have expired",
 	"router/guard/guard.go":       "requests over the socket in the data directory",
