@@ -27,6 +27,9 @@ func (c *Cluster) splitAlarm(i int) error {
 	return err
 }
 
+// earlierFence is how releases without rejection.Fenced reject a lost node.
+var earlierFence = rejection.Errorf(rejection.Removed, "pontoon: node 2 was removed from the cluster by pontoon range recover")
+
 // rewording makes nodes reject fenced peers with another error.
 func rewording(cfg *node.Config, as error) {
 	open := cfg.Transport
@@ -71,10 +74,9 @@ func (c *Cluster) expectSplit() {
 // TestQuorumOutranksPeer: whatever a peer's rejection says, a node that its quorum lists keeps serving, and raises an
 // alarm until the peer is stopped.
 func TestQuorumOutranksPeer(t *testing.T) {
-	const earlier = "pontoon: node 2 was removed from the cluster by pontoon range recover"
 	for name, as := range map[string]error{
 		"fence":           nil,
-		"earlier release": rejection.Errorf(rejection.Removed, earlier),
+		"earlier release": earlierFence,
 		"catalog":         rejection.Errorf(rejection.Removed, "pontoon: node 2 n2 was removed from the cluster"),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -149,7 +151,7 @@ func TestMajorityRestartsBesideFence(t *testing.T) {
 func TestFenceStoresNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := recoveredMinority(t, func(i int, cfg *node.Config) {
-			rewording(cfg, rejection.Errorf(rejection.Removed, "node 2 was removed from the cluster by pontoon range recover"))
+			rewording(cfg, earlierFence)
 			if i == 2 {
 				cfg.Join = []string{"10.0.0.1:2380"}
 			}
@@ -202,7 +204,13 @@ func TestSplitOfSevenNodes(t *testing.T) {
 // the fence. That is not stored as a removal.
 func TestLostNodesWithoutQuorumEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _, survivor, lost := loneLeader(t, 1)
+		c := New(t, Options{Nodes: 7, Splits: 6, Seed: 1, Configure: func(_ int, cfg *node.Config) {
+			rewording(cfg, earlierFence)
+			cfg.Balance.Paused = map[string]bool{"replicas": true}
+		}})
+		nodes := c.holders(1, Key(Keys/2))
+		survivor, lost := nodes[0], nodes[1:]
+		time.Sleep(time.Second)
 		c.Partition(lost)
 		time.Sleep(noticed)
 		c.mayEnd(lost...)
