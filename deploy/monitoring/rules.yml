@@ -63,6 +63,14 @@ groups:
           summary: range replicas are inconsistent
           description: 'A replica on {{ $labels.instance }} was inconsistent with the majority of its range and was replaced.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#replicas-that-differ
+      - alert: PontoonReplicaStopped
+        expr: pontoon_raft_replicas_damaged_total > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: a replica has stopped
+          description: 'A replica on {{ $labels.instance }} cannot read or apply its log, so its range tolerates one failure less.'
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-stopped-replica
       - alert: PontoonClusterSplit
         expr: pontoon_split_peers > 0
         for: 1m

@@ -83,6 +83,21 @@ tests:
               summary: range replicas are inconsistent
               description: 'A replica on n1 was inconsistent with the majority of its range and was replaced.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#replicas-that-differ
+  - name: PontoonReplicaStopped
+    interval: 1m
+    input_series:
+      - series: 'pontoon_raft_replicas_damaged_total{job="pontoon-etcd", instance="n1", group="data"}'
+        values: 0x10 1x20
+    alert_rule_test:
+      - {alertname: PontoonReplicaStopped, eval_time: 9m}
+      - alertname: PontoonReplicaStopped
+        eval_time: 13m
+        exp_alerts:
+          - exp_labels: {instance: n1, job: pontoon-etcd, group: data, severity: critical}
+            exp_annotations:
+              summary: a replica has stopped
+              description: 'A replica on n1 cannot read or apply its log, so its range tolerates one failure less.'
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-stopped-replica
   - name: PontoonClusterSplit
     interval: 1m
     input_series:

@@ -154,6 +154,12 @@ func testReplayedCommit(t *testing.T) bool {
 	c.HealNetwork()
 	time.Sleep(noticed)
 	report := c.mustRecover(healthy[0])
+	time.Sleep(500 * time.Millisecond) // less than garbage collection takes to follow a compaction
+	for _, s := range c.Node(healthy[0]).Process().Statuses() {
+		if s.Descriptor.ID == RangeID(c.RangeOf(other)) && int64(s.GCFloor) < report.Compacted {
+			t.Errorf("the participant has kept its history from revision %d: %v", s.GCFloor, report)
+		}
+	}
 	time.Sleep(noticed)
 	have, err := c.listAll(healthy[0])
 	if c.must(err); have[key] != have[Key(anchor)+"/txn"] {
@@ -165,11 +171,6 @@ func testReplayedCommit(t *testing.T) bool {
 		w.awaitCompacted(c)
 	}
 	beside.awaits(c, noticed, mustPut(t, c, healthy[0], Key(other)+"/later", "y"))
-	for _, s := range c.Node(healthy[0]).Process().Statuses() {
-		if s.Descriptor.ID == RangeID(c.RangeOf(other)) && int64(s.GCFloor) < report.Compacted {
-			t.Errorf("the participant has kept its history from revision %d: %v", s.GCFloor, report)
-		}
-	}
 	return true
 }
 
