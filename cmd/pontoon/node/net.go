@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
 	"github.com/pontoon-kv/pontoon/internal/mesh"
 	"github.com/pontoon-kv/pontoon/internal/rejection"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
@@ -120,7 +121,7 @@ func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 	if err != nil {
 		return nil, err
 	}
-	return mesh.New(direct, mesh.Config{
+	return mesh.New(removal.NewGate(direct, n.separated, n.rejectSeparated, n.rejected), mesh.Config{
 		Self: p.Self, DiskID: p.DiskID, Incarnation: p.Incarnation, Nodes: n.peers.ids, CheckPeer: p.CheckPeer,
 		Timeout: p.LivenessTimeout, Logger: n.log.Named("mesh"), Registerer: n.cfg.Registerer,
 	}), nil
@@ -132,8 +133,7 @@ func (n *Node) checkPeer(peer ids.NodeID, disk uint64) error {
 		return err
 	}
 	if n.claims.Refuted(peer) {
-		return rejection.Errorf(rejection.Split, "pontoon: the cluster has split: node %v rejects node %v, whose quorum still lists it",
-			peer, n.id.Node)
+		return n.rejectSeparated(peer)
 	}
 	for _, m := range n.id.Peers { // as known when this process started; a node never changes its disk
 		if m.ID == peer && m.DiskID != 0 && m.DiskID != disk {

@@ -194,7 +194,7 @@ func (n *Node) openTransport() (err error) {
 		return err
 	}
 	n.net.HandleRaft(func(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
-		if !n.fenced(from) && !n.doorstep.keep(from, msgs) { // a connection may be older than the fence
+		if !n.doorstep.keep(from, msgs) {
 			n.handleRaft(from, msgs)
 		}
 	})
@@ -226,7 +226,7 @@ func (n *Node) handleRaft(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
 // handleSnapshot passes a call about a snapshot to the host that has the range.
 func (n *Node) handleSnapshot(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 	h := n.groups
-	if n.doorstep.closed() || n.fenced(from) {
+	if n.doorstep.closed() {
 		reply(nil, &ids.WrongRangeError{Range: multiraft.SnapshotRange(payload)})
 		return
 	}

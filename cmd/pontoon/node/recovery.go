@@ -59,6 +59,17 @@ func (n *Node) checkFenced(peer ids.NodeID) error {
 	return rejection.Errorf(rejection.Fenced, "pontoon: node %v was declared lost "+rejection.FencedText, peer)
 }
 
+// separated reports whether a peer is on the other side of a split.
+func (n *Node) separated(peer ids.NodeID) bool { return n.fenced(peer) || n.claims.Separated(peer) }
+
+// rejectSeparated returns the error for a peer on the other side of a split.
+func (n *Node) rejectSeparated(peer ids.NodeID) error {
+	if err := n.checkFenced(peer); err != nil {
+		return err
+	}
+	return rejection.Errorf(rejection.Split, "pontoon: the cluster has split: node %v rejects node %v as removed", peer, n.id.Node)
+}
+
 func (n *Node) logSplit(p *pontoonpb.Problem) {
 	n.log.Error("nodes disagree about the cluster's membership", zap.String("detail", p.Text), zap.String("remedy", p.Remedy))
 }

@@ -141,7 +141,7 @@ func (r *run) refresh(ctx context.Context) error {
 	case r.ballot != 0 && len(v.unreachable) > 0:
 		return errors.New("node " + v.name(v.unreachable[0]) + " became unreachable")
 	}
-	// The fence rejects only new connections, and a node may have returned just before it.
+	// The fence of an earlier release rejects only new connections, and a node may have returned just before it.
 	for from, report := range v.reports {
 		for _, id := range report.Connected {
 			if r.ballot != 0 && slices.Contains(report.Fence.Lost, id) {

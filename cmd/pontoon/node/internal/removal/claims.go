@@ -16,6 +16,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -31,6 +32,7 @@ const (
 // Claims has the recent claims that this node was removed, and the sightings of nodes that it has fenced. The
 // zero value is empty. Its methods may be called concurrently, and do not block.
 type Claims struct {
+	some    atomic.Bool // by is not empty; every message asks
 	mu      sync.Mutex
 	by      map[ids.NodeID]*Claim    // guarded by mu
 	sighted map[ids.NodeID]time.Time // guarded by mu
@@ -57,12 +59,14 @@ func (cs *Claims) Add(by ids.NodeID, fence bool) {
 	if cs.by[by] == nil {
 		cs.by[by] = &Claim{By: by, Since: time.Now()}
 	}
+	cs.some.Store(true)
 	c := cs.by[by]
 	c.Fence, c.last = c.Fence || fence, time.Now()
 }
 
 func (cs *Claims) expireLocked() {
 	maps.DeleteFunc(cs.by, func(_ ids.NodeID, c *Claim) bool { return time.Since(c.last) > claimFor })
+	cs.some.Store(len(cs.by) > 0)
 	maps.DeleteFunc(cs.sighted, func(_ ids.NodeID, last time.Time) bool { return time.Since(last) > sightingFor })
 }
 
@@ -92,6 +96,18 @@ func (cs *Claims) Refuted(by ids.NodeID) bool {
 	defer cs.mu.Unlock()
 	cs.expireLocked()
 	return cs.by[by] != nil && cs.by[by].Refuted
+}
+
+// Separated reports whether a peer has fenced this node, or has a claim that the quorum contradicts.
+func (cs *Claims) Separated(by ids.NodeID) bool {
+	if !cs.some.Load() {
+		return false
+	}
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	cs.expireLocked()
+	c := cs.by[by]
+	return c != nil && (c.Fence || c.Refuted)
 }
 
 // Sight records that a fenced node is running, and reports whether that is news.

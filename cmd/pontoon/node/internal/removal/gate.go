@@ -1,0 +1,78 @@
+package removal
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/pontoon-kv/pontoon/internal/mesh"
+	"github.com/pontoon-kv/pontoon/internal/rejection"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+)
+
+// Gate is a transport that exchanges nothing with the other side of a split. The handshake is not enough: a
+// connection outlives a recovery if its peer was only paused. That peer would take the recovered sequencer and
+// catalog for its own.
+type Gate struct {
+	mesh.Direct
+	separated func(ids.NodeID) bool
+	reject    func(ids.NodeID) error
+	rejected  func(by ids.NodeID, err error)
+}
+
+// NewGate wraps a transport that has not been started. separated reports whether a peer is on the other side, and
+// reject returns the error for its calls. rejected gets such errors from peers. None of them may block.
+func NewGate(
+	t mesh.Direct, separated func(ids.NodeID) bool, reject func(ids.NodeID) error, rejected func(ids.NodeID, error),
+) *Gate {
+	g := &Gate{t, separated, reject, rejected}
+	g.Handle(transport.MethodPing, func(_ ids.NodeID, _ []byte, reply func([]byte, error)) { reply(nil, nil) })
+	return g
+}
+
+// Handle implements transport.Transport.
+func (g *Gate) Handle(m transport.Method, h transport.Handler) {
+	g.Direct.Handle(m, func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
+		if g.separated(from) {
+			reply(nil, rejection.Status(codes.Unavailable, g.reject(from)))
+			return
+		}
+		h(from, payload, reply)
+	})
+}
+
+// HandleRaft implements transport.Transport.
+func (g *Gate) HandleRaft(h transport.RaftHandler) {
+	g.Direct.HandleRaft(func(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
+		if !g.separated(from) {
+			h(from, msgs)
+		}
+	})
+}
+
+// SendRaft implements transport.Transport.
+func (g *Gate) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
+	return !g.separated(to) && g.Direct.SendRaft(to, msgs)
+}
+
+// Alive implements transport.Transport.
+func (g *Gate) Alive(n ids.NodeID) bool { return !g.separated(n) && g.Direct.Alive(n) }
+
+// Go implements transport.Transport. Pings always pass: their responses tell a node that it is fenced.
+func (g *Gate) Go(ctx context.Context, to ids.NodeID, m transport.Method, payload []byte, done func([]byte, error)) {
+	switch {
+	case m == transport.MethodPing:
+		g.Direct.Go(ctx, to, m, payload, func(payload []byte, err error) {
+			if rejection.Is(err, rejection.Fenced) {
+				g.rejected(to, err)
+			}
+			done(payload, err)
+		})
+	case g.separated(to):
+		go done(nil, fmt.Errorf("%w: node %v is on the other side of a split", transport.ErrNotSent, to))
+	default:
+		g.Direct.Go(ctx, to, m, payload, done)
+	}
+}
