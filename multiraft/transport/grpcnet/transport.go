@@ -22,6 +22,7 @@ type Transport struct {
 	cfg      Config
 	log      *zap.Logger
 	awake    *clock.Awake // measures silence; ticked by watchLiveness
+	wall     func() time.Time
 	finisher *calls.Finisher
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
@@ -54,6 +55,7 @@ func New(cfg Config) (*Transport, error) {
 		cfg:         cfg,
 		log:         cfg.Logger.Named("transport"),
 		awake:       clock.NewAwake(cfg.LivenessTimeout / livenessTicks),
+		wall:        time.Now,
 		finisher:    calls.NewFinisher(),
 		handlers:    map[transport.Method]transport.Handler{},
 		raftHandler: func(ids.NodeID, []*pontoonpb.RaftMessage) {},
@@ -238,6 +240,28 @@ const livenessTicks = 5
 
 // clock returns how many nanoseconds this transport has been running. It never returns 0.
 func (t *Transport) clock() int64 { return max(1, t.awake.Now().Nanoseconds()) }
+
+// pausedFor returns a value that grows only by the time for which the process does not run.
+func (t *Transport) pausedFor() time.Duration { return time.Duration(t.wall().UnixNano() - t.clock()) }
+
+// pauseMax is the longest pause of this process that its outgoing streams survive. During a longer one, a recovery
+// may have declared the node lost. Only a handshake reveals that if the peer is of an earlier release.
+func (t *Transport) pauseMax() time.Duration { return 3 * max(t.cfg.LivenessTimeout, time.Second) }
+
+// Disconnect ends the streams that a node has opened to this one. New ones have to pass Config.CheckPeer.
+func (t *Transport) Disconnect(id ids.NodeID) {
+	p := t.peer(id)
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, in := range p.mu.inbound {
+		if in != nil {
+			in.kill("the node is no longer accepted")
+		}
+	}
+}
 
 // watchLiveness sends pings to silent nodes, closes streams that stay silent, and reports nodes that have
 // become silent.

@@ -37,6 +37,7 @@ func (g *Gate) Handle(m transport.Method, h transport.Handler) {
 	g.Direct.Handle(m, func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 		if g.separated(from) {
 			reply(nil, rejection.Status(codes.Unavailable, g.reject(from)))
+			g.disconnect(from)
 			return
 		}
 		h(from, payload, reply)
@@ -46,10 +47,20 @@ func (g *Gate) Handle(m transport.Method, h transport.Handler) {
 // HandleRaft implements transport.Transport.
 func (g *Gate) HandleRaft(h transport.RaftHandler) {
 	g.Direct.HandleRaft(func(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
-		if !g.separated(from) {
-			h(from, msgs)
+		if g.separated(from) {
+			g.disconnect(from)
+			return
 		}
+		h(from, msgs)
 	})
+}
+
+// disconnect ends a peer's connections if the transport can. A peer of an earlier release would otherwise consider
+// this node alive, and elect no new leaders for its ranges.
+func (g *Gate) disconnect(peer ids.NodeID) {
+	if t, ok := g.Direct.(interface{ Disconnect(ids.NodeID) }); ok {
+		t.Disconnect(peer)
+	}
 }
 
 // SendRaft implements transport.Transport.
