@@ -353,7 +353,7 @@ func (n *Node) startServices() error {
 	}
 	n.spawn(n.users.Run)
 	n.spawn(n.registrar.runRegistration)
-	n.spawn(n.runClaims)
+	n.spawn(claimChecker{n}.runClaims)
 	n.spawn(n.front.recovery.Resume)
 	n.spawn(n.runQuarantine)
 	n.spawn(gossiper{n}.run)

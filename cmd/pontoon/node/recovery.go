@@ -94,8 +94,12 @@ const (
 	splitName = "split"
 )
 
+// claimChecker decides on the claims that a node was removed.
+type claimChecker struct{ n *Node }
+
 // runClaims checks the claims that this node was removed against its own quorum, for as long as there are any.
-func (n *Node) runClaims(ctx context.Context) {
+func (cc claimChecker) runClaims(ctx context.Context) {
+	n := cc.n
 	started := time.Now()
 	for {
 		claims := n.claims.All()
@@ -107,7 +111,7 @@ func (n *Node) runClaims(ctx context.Context) {
 				return
 			}
 		}
-		if err := n.checkClaims(ctx, claims, started); err != nil {
+		if err := cc.checkClaims(ctx, claims, started); err != nil {
 			n.fail(err)
 			return
 		}
@@ -118,7 +122,8 @@ func (n *Node) runClaims(ctx context.Context) {
 }
 
 // checkClaims returns the error that ends the node, if any.
-func (n *Node) checkClaims(ctx context.Context, claims []removal.Claim, started time.Time) error {
+func (cc claimChecker) checkClaims(ctx context.Context, claims []removal.Claim, started time.Time) error {
+	n := cc.n
 	patience := quorumTimeouts * n.cfg.ElectionTimeout
 	attempt, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -132,9 +137,9 @@ func (n *Node) checkClaims(ctx context.Context, claims []removal.Claim, started 
 	case err == nil && self.State == pontoonpb.NodeState_NODE_GONE:
 		return ErrRemoved
 	case err == nil:
-		return n.refute(claims)
+		return cc.refute(claims)
 	}
-	n.pollVoters(ctx)
+	cc.pollVoters(ctx)
 	claims = n.claims.All()
 	switch removal.Judge(claims, n.placementVoters()) {
 	case removal.Removed:
@@ -157,7 +162,8 @@ func (n *Node) checkClaims(ctx context.Context, claims []removal.Claim, started 
 
 // pollVoters collects the claims of voters that are still connected to this node. They have not rejected it, because
 // only a new connection is checked.
-func (n *Node) pollVoters(ctx context.Context) {
+func (cc claimChecker) pollVoters(ctx context.Context) {
+	n := cc.n
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.ElectionTimeout/2)
 	defer cancel()
 	for _, voter := range n.placementVoters() {
@@ -174,7 +180,8 @@ func (n *Node) pollVoters(ctx context.Context) {
 }
 
 // refute raises the alarm for claims that the quorum has contradicted. Their peers are rejected from then on.
-func (n *Node) refute(claims []removal.Claim) error {
+func (cc claimChecker) refute(claims []removal.Claim) error {
+	n := cc.n
 	for _, c := range claims {
 		if c.Refuted {
 			continue
