@@ -65,13 +65,23 @@ func (s *Services) begin(ctx context.Context) (r *recipe, end func()) {
 	unhook := context.AfterFunc(s.shutdown, cancel)
 	// A recipe that was canceled removes its key, and uses the client's own context for that.
 	c := clientv3.NewCtxClient(metadata.NewOutgoingContext(s.c.Ctx(), name))
-	c.KV, c.Lease, c.Watcher = s.c.KV, sharedLease{s.c.Lease}, sharedWatcher{s.c.Watcher}
+	c.KV, c.Lease, c.Watcher = finishingKV{s.c.KV, c.Ctx()}, sharedLease{s.c.Lease}, sharedWatcher{s.c.Watcher}
 	return &recipe{ctx, c}, func() {
 		unhook()
 		cancel()
 		_ = c.Close()
 	}
 }
+
+// finishingKV completes a recipe's transactions even if its client gives up. A recipe that is canceled while it
+// creates its key would not learn of the key, which would then block others until its lease expires. The server's
+// request timeout bounds the wait.
+type finishingKV struct {
+	clientv3.KV
+	ctx context.Context
+}
+
+func (kv finishingKV) Txn(context.Context) clientv3.Txn { return kv.KV.Txn(kv.ctx) }
 
 // All recipes share a Watcher and a Lease, so the end of one does not close them.
 type (

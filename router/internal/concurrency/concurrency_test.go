@@ -7,6 +7,8 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/guard"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
@@ -46,5 +48,44 @@ func TestObserveEndsWithAnError(t *testing.T) {
 	s := &Services{c: c, guard: guard.New(guard.Config{Store: noUsers{}}), shutdown: context.Background()}
 	if err := s.observe(&pontoonpb.LeaderRequest{Name: []byte("e")}, observerStream{}); err == nil {
 		t.Error("it ended without an error")
+	}
+}
+
+// contendedLock is a store in which another client holds the lock. The caller gives up just after its own key has
+// been created.
+type contendedLock struct {
+	pb.KVClient
+	giveUp func()
+	keys   int // of the caller
+}
+
+func (l *contendedLock) Txn(ctx context.Context, _ *pb.TxnRequest, _ ...grpc.CallOption) (*pb.TxnResponse, error) {
+	l.keys++
+	l.giveUp()
+	owner := &pb.RangeResponse{Kvs: []*mvccpb.KeyValue{{CreateRevision: 2}}}
+	return &pb.TxnResponse{Header: &pb.ResponseHeader{Revision: 3}, Succeeded: true, Responses: []*pb.ResponseOp{
+		{}, {Response: &pb.ResponseOp_ResponseRange{ResponseRange: owner}},
+	}}, ctx.Err()
+}
+
+func (l *contendedLock) Range(ctx context.Context, _ *pb.RangeRequest, _ ...grpc.CallOption) (*pb.RangeResponse, error) {
+	return nil, ctx.Err()
+}
+
+func (l *contendedLock) DeleteRange(context.Context, *pb.DeleteRangeRequest, ...grpc.CallOption) (*pb.DeleteRangeResponse, error) {
+	l.keys--
+	return &pb.DeleteRangeResponse{}, nil
+}
+
+func TestCanceledLockLeavesNoKey(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	store, c := &contendedLock{giveUp: cancel}, clientv3.NewCtxClient(t.Context())
+	c.KV = clientv3.NewKVFromKVClient(store, c)
+	s := &Services{c: c, guard: guard.New(guard.Config{Store: noUsers{}}), shutdown: t.Context()}
+	r, end := s.begin(ctx)
+	defer end()
+	if _, err := r.lock(&pontoonpb.LockRequest{Name: []byte("l"), Lease: 1}); err == nil || store.keys != 0 {
+		t.Errorf("Lock returned %v and left %d keys", err, store.keys)
 	}
 }
