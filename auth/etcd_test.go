@@ -53,6 +53,23 @@ func TestSnapshotForm(t *testing.T) {
 	checkTokenKey(t, restored)
 }
 
+// TestEmptyRangesFromEtcd: early releases of etcd 3.4 and 3.5 store permissions for empty ranges, which allow nothing.
+func TestEmptyRangesFromEtcd(t *testing.T) {
+	role := &authpb.Role{Name: []byte("r")}
+	for _, p := range [][2]string{{"", "a"}, {"b", "f"}, {"h", "c"}, {"i", "j"}} {
+		role.KeyPermission = append(role.KeyPermission, &authpb.Permission{Key: []byte(p[0]), RangeEnd: []byte(p[1])})
+	}
+	s, err := FromEtcd(true, 1, []*authpb.User{{Name: []byte("u"), Roles: []string{"r"}}}, []*authpb.Role{role})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for key, want := range map[string]bool{"0": false, "b": true, "d": true, "g": false, "h": false, "i": true} {
+		if err := copyOf(s).Check(Identity{User: "u", Since: Certified}, Need{Key: []byte(key)}); (err == nil) != want {
+			t.Errorf("a read of %q: %v", key, err)
+		}
+	}
+}
+
 // checkTokenKey lets a restored state get its key for tokens.
 func checkTokenKey(t *testing.T, s *State) {
 	t.Helper()

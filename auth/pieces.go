@@ -86,6 +86,9 @@ func join(permissions []*pontoonpb.AuthPermission) pieces {
 	var p pieces
 	for _, x := range permissions {
 		key, end := x.GetKey(), x.GetRangeEnd()
+		if !validSpan(key, end) { // an early etcd has granted it; it allows nothing
+			continue
+		}
 		if len(end) == 0 {
 			end = append(key[:len(key):len(key)], 0) // the key alone
 		}
