@@ -76,6 +76,18 @@ func TestUnitCanWriteBackups(t *testing.T) {
 	}
 }
 
+// TestUnitsRestart: etcd's own unit may not restart at all, and a restart without a pause runs into the start limit.
+func TestUnitsRestart(t *testing.T) {
+	for _, name := range []string{"pontoon.service", "etcd.service.d/pontoon.conf"} {
+		unit, err := os.ReadFile(filepath.Join(units, name))
+		for _, line := range []string{"Restart=on-failure", "RestartSec=5", "RestartPreventExitStatus=2"} {
+			if !strings.Contains(string(unit), "\n"+line+"\n") {
+				t.Errorf("%s lacks %s (%v)", name, line, err)
+			}
+		}
+	}
+}
+
 // TestSysusers makes the unit's user, whose uid is the same on all machines.
 func TestSysusers(t *testing.T) {
 	if _, err := exec.LookPath("systemd-sysusers"); err != nil || os.Getuid() != 0 {

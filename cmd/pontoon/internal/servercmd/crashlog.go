@@ -14,8 +14,12 @@ import (
 	"go.uber.org/zap"
 )
 
-// crashMax is the size from which on the file with crashes begins anew.
-const crashMax = 1 << 20
+// The file with crashes begins anew once it is larger than crashMax. One crash can be that large, so crashKept
+// bytes around the start of the last one are kept.
+const (
+	crashMax  = 1 << 20
+	crashKept = crashMax / 4
+)
 
 // leave has the process leave in its data directory what tells of its end: the text of a crash, and the last
 // lines of its log. The returned function writes these lines.
@@ -39,7 +43,7 @@ func keepCrash(dir string) error {
 	}
 	path := filepath.Join(dir, bundle.CrashFile)
 	if info, err := os.Stat(path); err == nil && info.Size() > crashMax {
-		if err := os.Truncate(path, 0); err != nil {
+		if err := trimCrashes(path); err != nil {
 			return err
 		}
 	}
@@ -49,6 +53,17 @@ func keepCrash(dir string) error {
 	}
 	defer func() { _ = f.Close() }() // the runtime has a descriptor of its own
 	return debug.SetCrashOutput(f, debug.CrashOptions{})
+}
+
+func trimCrashes(path string) error {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	// Each crash lists the main goroutine once, right after the one that has failed.
+	last := max(0, bytes.LastIndex(text, []byte("\ngoroutine 1 ")))
+	text = text[max(0, last-crashKept/2):]
+	return os.WriteFile(path, append(text[:min(len(text), crashKept)], "\n[truncated]\n"...), 0o600)
 }
 
 // settings lists the settings that were set. It leaves out texts that may be secret.

@@ -49,6 +49,7 @@ and ignored with a warning. You can also set any flag through a PONTOON_ or ETCD
 			if o.version {
 				return cli.PrintVersion(cmd.OutOrStdout(), "text")
 			}
+			abortOnCrash()
 			defer forceOnSecondSignal(cmd.Context(), cmd.ErrOrStderr(), "")()
 			err := runServer(cmd.Context(), o)
 			// The node has ended as requested, so a service manager must not restart it as after a failure.
