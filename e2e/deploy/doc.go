@@ -4,6 +4,7 @@
 //	manifests_test.go  builds the manifests as `kubectl apply -k` does, and decodes them strictly
 //	rules_test.go      keeps the rules for the Prometheus operator equal to those for Prometheus
 //	pods_test.go       runs the StatefulSet's pods as processes: scaled, without a volume, all restarted
+//	rollout_test.go    a rollout under Kubernetes' own controller, with a pod down
 //	pod.go             one such process, in the files of the image
 //	load.go            clients that must not notice any of it
 //	image_test.go      the image alone, as kubeadm starts it

@@ -10,6 +10,7 @@ import (
 
 	certmanagerv1 "github.com/cert-manager/cert-manager/pkg/apis/certmanager/v1"
 	monitoringv1 "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
+	admissionv1 "k8s.io/api/admissionregistration/v1"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
@@ -30,6 +31,9 @@ var types = map[string]func() any{
 	"cert-manager.io/v1 Certificate":          func() any { return &certmanagerv1.Certificate{} },
 	"monitoring.coreos.com/v1 PodMonitor":     func() any { return &monitoringv1.PodMonitor{} },
 	"monitoring.coreos.com/v1 PrometheusRule": func() any { return &monitoringv1.PrometheusRule{} },
+
+	"admissionregistration.k8s.io/v1 ValidatingAdmissionPolicy":        func() any { return &admissionv1.ValidatingAdmissionPolicy{} },
+	"admissionregistration.k8s.io/v1 ValidatingAdmissionPolicyBinding": func() any { return &admissionv1.ValidatingAdmissionPolicyBinding{} },
 }
 
 const manifests = "../../deploy/kubernetes"
@@ -119,6 +123,8 @@ func checkNames(t *testing.T, objects []any, set *appsv1.StatefulSet) {
 	}
 	selects("the budget", find[*policyv1.PodDisruptionBudget](objects)[0].Spec.Selector.MatchLabels)
 	selects("the network policy", find[*networkingv1.NetworkPolicy](objects)[0].Spec.PodSelector.MatchLabels)
+	selects("the rollout policy",
+		find[*admissionv1.ValidatingAdmissionPolicy](objects)[0].Spec.MatchConstraints.ObjectSelector.MatchLabels)
 	secrets := map[string]bool{}
 	for _, c := range find[*certmanagerv1.Certificate](objects) {
 		secrets[c.Spec.SecretName] = true

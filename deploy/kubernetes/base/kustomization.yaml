@@ -7,4 +7,5 @@ resources:
 - statefulset.yaml
 - services.yaml
 - disruption.yaml
+- rollout.yaml
 - network.yaml
