@@ -21,26 +21,48 @@ func Request(e *raftpb.Entry) (*pb.InternalRaftRequest, error) {
 	if e.GetType() != raftpb.EntryNormal {
 		return r, nil
 	}
-	// Field 2 is the method of a v2 request, and is not used by v3 requests.
-	v2, path, value := false, "", []byte(nil)
-	protoscan.Fields(e.GetData(), func(field protowire.Number, _ uint64, b []byte) {
-		switch field {
-		case 2:
-			v2 = true
-		case 3:
-			path = string(b)
-		case 4:
-			value = b
-		}
-	})
-	if v2 {
-		r.ClusterMemberAttrSet = published(path, value)
+	if v2, ok := AsV2(e); ok {
+		r.ClusterMemberAttrSet = published(v2.Path, v2.Value)
 		return r, nil
 	}
 	if err := proto.Unmarshal(e.GetData(), r); err != nil {
 		return nil, fmt.Errorf("%w: entry %d: %w", ErrCorrupt, e.GetIndex(), err)
 	}
 	return r, nil
+}
+
+// V2Request is a request to the v2 store.
+type V2Request struct {
+	Method, Path   string
+	Value          []byte
+	Dir, Recursive bool
+	// Conditional says that the request fails unless the key has a given value or index.
+	Conditional bool
+}
+
+// AsV2 returns the v2 request in an entry, if it has one.
+func AsV2(e *raftpb.Entry) (r V2Request, ok bool) {
+	if e.GetType() != raftpb.EntryNormal {
+		return r, false
+	}
+	protoscan.Fields(e.GetData(), func(field protowire.Number, n uint64, b []byte) {
+		switch {
+		case field == 2: // v3 requests do not use this field
+			r.Method, ok = string(b), true
+		case !ok:
+		case field == 3:
+			r.Path = string(b)
+		case field == 4:
+			r.Value = b
+		case field == 5:
+			r.Dir = n != 0
+		case field == 6, field == 7:
+			r.Conditional = r.Conditional || n != 0 || len(b) > 0
+		case field == 12:
+			r.Recursive = n != 0
+		}
+	})
+	return r, ok
 }
 
 func published(path string, value []byte) *membershippb.ClusterMemberAttrSetRequest {

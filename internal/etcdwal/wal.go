@@ -1,4 +1,4 @@
-// Package etcdwal reads the write-ahead log of a stopped etcd member, and never writes to it.
+// Package etcdwal reads the write-ahead log and the Raft snapshots of a stopped etcd member, and never writes to them.
 //
 // The log is a sequence of segments. Each record's CRC-32C covers the data of all records up to it.
 //
@@ -8,6 +8,7 @@ package etcdwal
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -45,90 +46,127 @@ var (
 type Log struct {
 	Member, Cluster     uint64
 	Term, Commit        uint64 // of Raft's hard state
+	First               uint64 // index of the first entry in the segments that were read, or 0
 	LastTerm, LastIndex uint64 // of the last entry or snapshot
-	Snapshot            uint64 // index of the last snapshot in the segments that were read
-	// Entries follow the requested index without a gap. Those after Commit may be committed as well.
+	// Snapshots are the committed snapshots in the segments that were read, oldest first. etcd 3.4 does not log
+	// their configuration.
+	Snapshots []*raftpb.SnapshotMetadata
+	// Entries follow the requested index. Those after Commit may be committed as well.
 	Entries []*raftpb.Entry
 }
 
-// Read returns the log in a directory, with the entries after an index.
+// Snapshot returns the index of the last committed snapshot, or 0.
+func (l *Log) Snapshot() uint64 {
+	if len(l.Snapshots) == 0 {
+		return 0
+	}
+	return l.Snapshots[len(l.Snapshots)-1].GetIndex()
+}
+
+// Summarize reads all segments, and returns the log without entries. After an error, it returns what it has read.
+func Summarize(dir string) (*Log, error) {
+	b := &builder{}
+	return &b.Log, b.read(dir)
+}
+
+// Read returns the log in a directory, with all entries after an index.
 func Read(dir string, after uint64) (*Log, error) {
-	l := &Log{}
-	err := records(dir, after+1, func(kind uint64, data []byte) error {
+	return Select(dir, after, func(*raftpb.Entry) bool { return true })
+}
+
+// Select is like Read, but returns only the entries that keep accepts.
+func Select(dir string, after uint64, keep func(*raftpb.Entry) bool) (*Log, error) {
+	b := &builder{after: after, end: after, keep: keep}
+	if err := b.read(dir); err != nil {
+		return nil, err
+	}
+	if b.LastIndex > b.end {
+		return nil, ErrGap
+	}
+	return &b.Log, nil
+}
+
+// builder turns records into a Log.
+type builder struct {
+	Log
+	keep       func(*raftpb.Entry) bool // nil: no entries are wanted
+	after, end uint64                   // the entries in (after, end] have no gap
+	// pending is a snapshot that is not committed yet. etcd logs a leader's snapshot before the hard state, and
+	// ignores it after a crash in between.
+	pending *raftpb.SnapshotMetadata
+}
+
+func (b *builder) read(dir string) error {
+	err := records(dir, b.after, func(kind uint64, data []byte) error {
 		var n [4]uint64 // the first fields of all four messages are numbers
-		ok := protoscan.Fields(data, func(field protowire.Number, v uint64, _ []byte) {
+		var conf []byte // except in a snapshot
+		ok := protoscan.Fields(data, func(field protowire.Number, v uint64, bytes []byte) {
 			if int(field) < len(n) {
 				n[field] = v
+			}
+			if field == 3 {
+				conf = bytes
 			}
 		})
 		switch {
 		case !ok:
-			return fmt.Errorf("%w: invalid record of type %d in %s", ErrCorrupt, kind, dir)
 		case kind == typeMetadata:
-			l.Member, l.Cluster = n[1], n[2]
+			b.Member, b.Cluster = n[1], n[2]
 		case kind == typeState:
-			l.Term, l.Commit = n[1], n[3]
+			b.Term, b.Commit = n[1], n[3]
 		case kind == typeSnapshot:
-			l.snapshot(n[2], n[1])
+			b.pending = &raftpb.SnapshotMetadata{Index: new(n[1]), Term: new(n[2]), ConfState: &raftpb.ConfState{}}
+			ok = proto.Unmarshal(conf, b.pending.ConfState) == nil
 		case kind == typeEntry:
-			return l.append(n[2], n[3], data, after)
+			ok = b.append(n[2], n[3], data)
+		}
+		if !ok {
+			return fmt.Errorf("%w: invalid record of type %d in %s", ErrCorrupt, kind, dir)
+		}
+		if b.pending != nil && b.pending.GetIndex() <= b.Commit {
+			b.install()
 		}
 		return nil
 	})
-	switch {
-	case err != nil:
-		return nil, err
-	case l.Member == 0:
-		return nil, fmt.Errorf("%w: no member ID in %s", ErrCorrupt, dir)
-	case l.LastIndex > after && uint64(len(l.Entries)) != l.LastIndex-after:
-		return nil, ErrGap
+	if err == nil && b.Member == 0 {
+		return fmt.Errorf("%w: no member ID in %s", ErrCorrupt, dir)
 	}
-	return l, nil
+	return err
 }
 
-// snapshot notes a snapshot. One that is ahead of the log came from the leader, and replaces the log.
-func (l *Log) snapshot(term, index uint64) {
-	l.Snapshot = index
-	if term > l.LastTerm || term == l.LastTerm && index > l.LastIndex {
-		l.LastTerm, l.LastIndex, l.Entries = term, index, nil
+// install accepts the pending snapshot. One that is ahead of the log came from the leader, and replaces the log.
+func (b *builder) install() {
+	term, index := b.pending.GetTerm(), b.pending.GetIndex()
+	b.Snapshots, b.pending = append(b.Snapshots, b.pending), nil
+	if term > b.LastTerm || term == b.LastTerm && index > b.LastIndex {
+		b.LastTerm, b.LastIndex, b.Entries, b.end = term, index, nil, b.after
 	}
 }
 
 // append adds an entry, which replaces those from its index on.
-func (l *Log) append(term, index uint64, data []byte, after uint64) error {
-	l.LastTerm, l.LastIndex = term, index
-	for n := len(l.Entries); n > 0 && l.Entries[n-1].GetIndex() >= index; n-- {
-		l.Entries = l.Entries[:n-1]
+func (b *builder) append(term, index uint64, data []byte) (ok bool) {
+	if index == 0 {
+		return false
 	}
-	if index != after+1+uint64(len(l.Entries)) {
-		return nil
+	if b.pending != nil && index == b.pending.GetIndex()+1 { // entries are logged before the hard state too
+		b.install()
+	}
+	b.First = cmp.Or(b.First, index)
+	b.LastTerm, b.LastIndex, b.end = term, index, max(b.after, min(b.end, index-1))
+	for n := len(b.Entries); n > 0 && b.Entries[n-1].GetIndex() >= index; n-- {
+		b.Entries = b.Entries[:n-1]
+	}
+	if b.keep == nil || index != b.end+1 {
+		return true
 	}
 	e := &raftpb.Entry{}
-	l.Entries = append(l.Entries, e)
-	return proto.Unmarshal(data, e)
-}
-
-// ConfChanges calls fn for the membership changes from about an index on, including overwritten ones.
-func ConfChanges(dir string, from uint64, fn func(*raftpb.ConfChange)) error {
-	return records(dir, from, func(kind uint64, data []byte) error {
-		if kind != typeEntry {
-			return nil
-		}
-		var entryType uint64
-		var payload []byte
-		protoscan.Fields(data, func(field protowire.Number, v uint64, b []byte) {
-			switch field {
-			case 1:
-				entryType = v
-			case 4:
-				payload = b
-			}
-		})
-		if cc := new(raftpb.ConfChange); entryType == uint64(raftpb.EntryConfChange) && proto.Unmarshal(payload, cc) == nil {
-			fn(cc)
-		}
-		return nil
-	})
+	if proto.Unmarshal(data, e) != nil || e.GetIndex() != index {
+		return false
+	}
+	if b.end++; b.keep(e) {
+		b.Entries = append(b.Entries, e)
+	}
+	return true
 }
 
 // records calls fn for each record, beginning with the segment that has an index.
@@ -153,7 +191,7 @@ func records(dir string, from uint64, fn func(kind uint64, data []byte) error) e
 	if len(names) == 0 {
 		return fmt.Errorf("no WAL segments in %s: %w", dir, os.ErrNotExist)
 	}
-	r := reader{table: crc32.MakeTable(crc32.Castagnoli), fn: fn}
+	r := reader{fn: fn}
 	for i, name := range names {
 		if err := r.segment(name, i == len(names)-1); err != nil {
 			return err
@@ -162,8 +200,9 @@ func records(dir string, from uint64, fn func(kind uint64, data []byte) error) e
 	return nil
 }
 
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
 type reader struct {
-	table  *crc32.Table
 	crc    uint32
 	record []byte
 	fn     func(kind uint64, data []byte) error
@@ -229,7 +268,7 @@ func (r *reader) check(record []byte) (kind uint64, data []byte, ok bool) {
 	if kind == typeCRC && r.crc == 0 { // the first record that is read has the CRC of earlier segments
 		r.crc = crc
 	}
-	r.crc = crc32.Update(r.crc, r.table, data)
+	r.crc = crc32.Update(r.crc, castagnoli, data)
 	return kind, data, ok && kind >= typeMetadata && kind <= typeSnapshot && crc == r.crc
 }
 

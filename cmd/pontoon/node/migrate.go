@@ -138,8 +138,14 @@ func migrateTo(n *Node, staging string) error {
 	if err != nil {
 		return err
 	}
+	var peers []*pontoonpb.EtcdMember
+	for i, m := range c.InitialCluster {
+		if m.Name != c.listedName() { // any distinct ID will do
+			peers = append(peers, &pontoonpb.EtcdMember{Id: uint64(i + 1), Name: m.Name, PeerUrls: m.PeerURLs})
+		}
+	}
 	self, chosen, err := migrate.Run(c.context(), migrate.Config{
-		Paths: c.etcdPaths(), Alone: c.ForceNewCluster, Listener: l, Credentials: creds,
+		Paths: c.etcdPaths(), Alone: c.ForceNewCluster, Peers: peers, Listener: l, Credentials: creds,
 		Dial: c.dialPeer, Diagnose: c.diagnose, Logger: n.log,
 		Import: func(ctx context.Context, self uint64, chosen *pontoonpb.EtcdState, from restore.Source) error {
 			i := inherit(c, chosen.ClusterId, self, chosen.Members)

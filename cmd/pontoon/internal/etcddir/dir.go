@@ -6,8 +6,8 @@
 //	member/snap/db ──► one pass: the digest, and the keys that the log touches ─┐
 //	member/wal     ──► entries after the applied index ─────────────────────────┴─► replay ─► restore.Source
 //
-// dir.go opens a directory, replay.go applies requests, users.go checks their permissions, members.go reads the
-// membership, and digest.go makes states comparable.
+// dir.go opens a directory, replay.go applies requests, users.go checks their permissions, grants.go changes
+// permissions, members.go reads the membership, v2.go finds data of the v2 API, and digest.go makes states comparable.
 package etcddir
 
 import (
@@ -56,12 +56,21 @@ func Find(path, walDir string) (Paths, bool) {
 }
 
 // DB returns the path of the database.
-func (p Paths) DB() string { return filepath.Join(p.Member, "snap", "db") }
+func (p Paths) DB() string { return filepath.Join(p.snapDir(), "db") }
+
+func (p Paths) snapDir() string { return filepath.Join(p.Member, "snap") }
 
 // Exists reports whether there is a database.
 func (p Paths) Exists() bool {
 	_, err := os.Stat(p.DB())
 	return err == nil
+}
+
+// HasLog reports whether member/ is not empty, and there is a log for it.
+func (p Paths) HasLog() bool {
+	inside, _ := os.ReadDir(p.Member)
+	files, _ := os.ReadDir(p.wal())
+	return len(inside) > 0 && slices.ContainsFunc(files, func(f os.DirEntry) bool { return filepath.Ext(f.Name()) == ".wal" })
 }
 
 // wal returns the log's directory. A restore without --wal-dir puts it in the default place, and leaves the log
@@ -81,6 +90,10 @@ type Dir struct {
 	Content       *etcdfile.Content // of the database alone
 	Cluster, Self uint64
 	Members       []Member // by ID
+	// MembersError says why Members is unknown. An import into a new cluster does not need them.
+	MembersError error
+	// V2 describes the keys of the v2 API, which are not part of the state. It is empty if there are none.
+	V2 string
 	// Term and Index are those of the last log entry. Commit is the last index known to be committed.
 	Term, Index, Commit uint64
 	// Restored says that `etcdutl snapshot restore` made the directory, and that no etcd has run on it.
@@ -90,50 +103,70 @@ type Dir struct {
 
 	file   *os.File
 	size   int64
-	log    *etcdwal.Log
+	log    *etcdwal.Log // its entries follow the database
 	header restore.Header
 	tail   []restore.Version
 }
 
 // Open reads a member's directory. progress gets the bytes read so far, and may be nil.
 func Open(ctx context.Context, p Paths, progress func(done, total int64)) (*Dir, error) {
-	d, db, err := open(p)
-	if err != nil {
-		return nil, err
+	d := &Dir{Paths: p}
+	db, err := d.open()
+	if err == nil {
+		err = d.load(ctx, db, progress)
 	}
-	if err := d.load(ctx, db, progress); err != nil {
-		return nil, errors.Join(d.explain(err), d.Close())
+	if err != nil {
+		return nil, errors.Join(d.explain(err, db), d.Close())
 	}
 	return d, nil
 }
 
 // Restored returns Dir.Restored without reading the keys.
 func Restored(p Paths) (bool, error) {
-	d, _, err := open(p)
-	if err != nil {
-		return false, err
+	d := &Dir{Paths: p}
+	if db, err := d.open(); err != nil {
+		return false, errors.Join(d.explain(err, db), d.Close())
 	}
 	return d.Restored, d.Close()
 }
 
-func open(p Paths) (*Dir, *etcdfile.File, error) {
-	f, err := os.Open(p.DB())
-	if err != nil {
-		return nil, nil, fmt.Errorf("failed to open etcd's database: %w", err)
+// ErrInUse says that etcd still runs on the directory.
+var ErrInUse = errors.New("the file is in use by a running etcd")
+
+// open reads everything but the keys. After an error, d has what could be read, and db may be set.
+func (d *Dir) open() (db *etcdfile.File, err error) {
+	db, dbErr := d.openDB(d.DB())
+	if errors.Is(dbErr, ErrInUse) {
+		return nil, dbErr
 	}
-	d := &Dir{Paths: p, file: f}
-	db, err := d.readPosition()
-	if err != nil {
-		return nil, nil, errors.Join(d.explain(err), d.Close())
+	l, err := etcdwal.Summarize(d.wal())
+	d.log, d.Cluster, d.Self, d.Term, d.Index, d.Commit = l, l.Cluster, l.Member, l.LastTerm, l.LastIndex, l.Commit
+	if err = cmp.Or(dbErr, err); err != nil {
+		return db, err
 	}
-	return d, db, nil
+	// A follower logs the leader's snapshot before it renames the database that came with it.
+	received := filepath.Join(d.snapDir(), fmt.Sprintf("%016x.snap.db", l.Snapshot()))
+	if _, err := os.Stat(received); err == nil && l.Snapshot() > d.Content.Applied {
+		defer d.file.Close()
+		if db, err = d.openDB(received); err != nil {
+			return db, err
+		}
+	}
+	d.Index, d.Commit = max(d.Index, d.Content.Applied), max(d.Commit, d.Content.Applied)
+	d.Restored = l.Term == 1 && l.Snapshot() > 0 && l.Snapshot() == l.LastIndex // the first election is in term 2
+	tail, err := etcdwal.Read(d.wal(), d.Content.Applied)
+	if err == nil {
+		l.Entries = tail.Entries
+	}
+	return db, err
 }
 
-var errInUse = errors.New("the file is in use by a running etcd")
-
-func (d *Dir) readPosition() (db *etcdfile.File, err error) {
+func (d *Dir) openDB(path string) (db *etcdfile.File, err error) {
+	if d.file, err = os.Open(path); err != nil {
+		return nil, err
+	}
 	if etcdfile.InUse(d.file) {
-		return nil, errInUse
+		return nil, ErrInUse
 	}
 	info, err := d.file.Stat()
 	if err != nil {
@@ -143,35 +176,45 @@ func (d *Dir) readPosition() (db *etcdfile.File, err error) {
 	if db, err = etcdfile.Open(d.file, d.size); err != nil {
 		return nil, err
 	}
-	if d.Content, err = db.Content(); err != nil {
-		return nil, err
-	}
-	if d.log, err = etcdwal.Read(d.wal(), d.Content.Applied); err != nil {
-		return nil, err
-	}
-	l := d.log
-	d.Cluster, d.Self, d.Term = l.Cluster, l.Member, l.LastTerm
-	d.Index, d.Commit = max(l.LastIndex, d.Content.Applied), max(l.Commit, d.Content.Applied)
-	d.Restored = l.Term == 1 && l.Snapshot > 0 && l.Snapshot == l.LastIndex // the first election is in term 2
-	return db, nil
+	d.Content, err = db.Content()
+	return db, err
 }
 
-// explain adds the remedy to an error.
-func (d *Dir) explain(err error) error {
-	remedy := ""
-	switch corrupt := new(etcdfile.DamagedError); {
-	case errors.Is(err, errInUse):
-		remedy = "stop that etcd"
-	case errors.Is(err, os.ErrNotExist):
-		remedy = "if etcd ran with --wal-dir, pass the same flag"
-	case errors.Is(err, etcdwal.ErrGap), errors.Is(err, errAmbiguous):
-		remedy = "start the etcd cluster again, write a key, and stop it with SIGTERM"
-	case errors.As(err, &corrupt), errors.Is(err, etcdwal.ErrCorrupt):
-		remedy = "start etcd on the other members and replace this one, or restore a snapshot"
-	default:
-		return fmt.Errorf("failed to read %s: %w", d.Member, err)
+// Error says why a directory cannot be read, and has as much of the member's identity as can be.
+type Error struct {
+	Err                   error
+	Remedy                string // may be empty
+	Cluster, Self, Commit uint64
+	Members               []Member
+}
+
+func (e *Error) Error() string {
+	if e.Remedy == "" {
+		return e.Err.Error()
 	}
-	return fmt.Errorf("failed to read %s: %w; %s", d.Member, err, remedy)
+	return e.Err.Error() + "; " + e.Remedy
+}
+
+func (e *Error) Unwrap() error { return e.Err }
+
+// explain adds the remedy and the identity to an error. db may be nil.
+func (d *Dir) explain(err error, db *etcdfile.File) error {
+	e := &Error{Err: fmt.Errorf("failed to read %s: %w", d.Member, err), Cluster: d.Cluster, Self: d.Self, Commit: d.Commit}
+	switch corrupt := new(etcdfile.DamagedError); {
+	case errors.Is(err, ErrInUse):
+		e.Remedy = "stop that etcd"
+		return e
+	case errors.Is(err, os.ErrNotExist) && d.Exists():
+		e.Remedy = "if etcd ran with --wal-dir, pass the same flag"
+	case errors.Is(err, os.ErrPermission):
+		e.Remedy = "run Pontoon as the owner of etcd's files"
+	case errors.Is(err, etcdwal.ErrGap), errors.Is(err, errAmbiguous):
+		e.Remedy = "start the etcd cluster again, write a key, and stop it with SIGTERM"
+	case errors.As(err, &corrupt), errors.Is(err, etcdwal.ErrCorrupt), errors.Is(err, errMembership), !d.Exists():
+		e.Remedy = "start etcd on the other members and replace this one, or restore a snapshot"
+	}
+	e.Members = d.guessMembers(db)
+	return e
 }
 
 // load reads the database once, and applies the log.
@@ -196,8 +239,8 @@ func (d *Dir) load(ctx context.Context, db *etcdfile.File, progress func(done, t
 	if err != nil {
 		return err
 	}
-	if d.Members, err = d.readMembers(db, s.requests); err != nil {
-		return err
+	if err := d.readMembers(db); err != nil {
+		d.MembersError = d.explain(err, db)
 	}
 	if err := s.replay(); err != nil {
 		return err
@@ -248,4 +291,9 @@ func (d *Dir) Versions(_ context.Context, fn func(*restore.Version) error) error
 }
 
 // Close releases the directory.
-func (d *Dir) Close() error { return d.file.Close() }
+func (d *Dir) Close() error {
+	if d.file == nil {
+		return nil
+	}
+	return d.file.Close()
+}

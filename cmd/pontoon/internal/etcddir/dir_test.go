@@ -3,6 +3,7 @@ package etcddir
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"errors"
 	"fmt"
@@ -14,7 +15,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/restore"
+	"go.etcd.io/etcd/api/v3/authpb"
 )
 
 // earlyDB is a copy of a member's database from several hundred requests before its end.
@@ -82,21 +85,31 @@ func checkReplay(t *testing.T, dir string) {
 			t.Fatalf("version %d is\n%s, and in etcd\n%s", i, gotLines[i], wantLines[i])
 		}
 	}
-	if want.Content.Release == "3.4" { // `member update` makes a learner a voter in its database, but not in Raft
-		for i := range min(len(got.Members), len(want.Members)) {
-			want.Members[i].Learner = want.Members[i].Learner || got.Members[i].Learner
-		}
-	}
 	g, w := got.Header(), want.Header()
 	g.ID, g.Bytes = w.ID, w.Bytes // etcd has removed compacted versions
+	g.Auth.Roles, w.Auth.Roles = sortedPermissions(t, g.Auth), sortedPermissions(t, w.Auth)
 	if len(gotLines) != len(wantLines) || !reflect.DeepEqual(g, w) || !reflect.DeepEqual(got.Members, want.Members) {
 		t.Errorf("%d versions, %+v, %+v;\netcd has %d, %+v, %+v", len(gotLines), g, got.Members, len(wantLines), w, want.Members)
 	}
 }
 
+// sortedPermissions returns the roles with a defined order of the permissions that start at the same key.
+func sortedPermissions(t *testing.T, a etcdfile.Auth) (out []etcdfile.Record) {
+	_, roles, err := parseUsers(a)
+	must(t)(nil, err)
+	for _, r := range roles {
+		slices.SortFunc(r.KeyPermission, func(a, b *authpb.Permission) int {
+			return cmp.Or(bytes.Compare(a.Key, b.Key), bytes.Compare(a.RangeEnd, b.RangeEnd))
+		})
+		out, err = appendRecord(out, string(r.Name), r)
+		must(t)(nil, err)
+	}
+	return out
+}
+
 // TestReplay uses directories that TestReplayLive has saved.
 func TestReplay(t *testing.T) {
-	for _, release := range []string{"3.4", "3.7"} {
+	for _, release := range []string{"3.4", "3.5", "3.7"} {
 		t.Run(release, func(t *testing.T) { checkReplay(t, unpack(t, "testdata/"+release+".tgz")) })
 	}
 }

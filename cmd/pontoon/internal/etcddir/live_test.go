@@ -53,6 +53,7 @@ func TestReplayLive(t *testing.T) {
 				must(t)(w.root.AuthEnable(t.Context()))
 				w.root, w.user = w.connect("root"), w.connect("u")
 				w.requests(300, true)
+				w.permissions(300)
 				must(t)(w.root.Delete(t.Context(), "", clientv3.WithPrefix())) // etcd 3.4 saves its index only with keys
 				must(t)(w.root.AlarmDisarm(t.Context(), &clientv3.AlarmMember{}))
 				must(t)(w.root.Put(t.Context(), "last", ""))
@@ -191,6 +192,34 @@ func (w *workload) requests(n int, admin bool) {
 		}
 		if r, err := w.root.Get(ctx, "k"); err == nil {
 			w.revision = r.Header.Revision
+		}
+	}
+}
+
+// permissions mixes grants, also duplicate ones and those for empty ranges, with transactions that depend on them.
+func (w *workload) permissions(n int) {
+	ctx := w.t.Context()
+	status, err := w.root.Status(ctx, w.client)
+	must(w.t)(w.root.AlarmDisarm(ctx, &clientv3.AlarmMember{}))
+	must(w.t)(nil, err)
+	older := before(status.Version[:3], "3.7")
+	for i := range n {
+		key, end, kind := w.key(), w.key(), clientv3.PermissionType(w.rng.IntN(3))
+		if older { // the result of a narrower grant may depend on the Go release
+			kind = clientv3.PermissionType(clientv3.PermReadWrite)
+		}
+		switch draw := w.rng.IntN(10); {
+		case i >= n-2*inFlightMax: // these show whether etcd has counted the last grant
+			must(w.t)(w.root.Put(ctx, key, "root"))
+		case draw == 0:
+			_, _ = w.root.RoleGrantPermission(ctx, "u", key, end, kind)
+		case draw == 1:
+			_, _ = w.root.RoleGrantPermission(ctx, "u", "k0", end, kind)
+		case draw == 2:
+			_, _ = w.root.RoleRevokePermission(ctx, "u", key, []string{end, "k9"}[w.rng.IntN(2)])
+		case key < end || !older: // earlier releases differ in empty ranges
+			_, _ = w.user.Txn(ctx).If(clientv3.Compare(clientv3.Version(key), ">", -1).WithRange(end)).
+				Then(clientv3.OpPut(w.key(), "u")).Commit()
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/restore"
@@ -27,6 +28,7 @@ type store struct {
 	requests []*pb.InternalRaftRequest
 	first    uint64 // log index of requests[0]
 	touched  touched
+	release  string // the cluster version, which is that of the oldest member
 
 	keys            map[string]*restore.Version // live ones
 	leases          map[int64]int64             // TTLs
@@ -45,7 +47,7 @@ type alarm struct {
 
 func newStore(c *etcdfile.Content, db *etcdfile.File, entries []*raftpb.Entry) (s *store, err error) {
 	s = &store{
-		first: c.Applied + 1, revision: revisionOf(c), floor: max(c.Finished, c.Scheduled),
+		first: c.Applied + 1, release: c.Release, revision: revisionOf(c), floor: max(c.Finished, c.Scheduled),
 		keys: map[string]*restore.Version{}, leases: map[int64]int64{}, alarms: map[alarm]bool{},
 		touched: touched{keys: map[string]bool{}, leases: map[int64]bool{}},
 	}
@@ -64,12 +66,22 @@ func newStore(c *etcdfile.Content, db *etcdfile.File, entries []*raftpb.Entry) (
 	if s.users, err = newUsers(c.Auth); err != nil {
 		return nil, err
 	}
+	if before(s.release, "3.6") {
+		if s.users.lenient, err = wasLenient(c.Auth, s.requests); err != nil {
+			return nil, err
+		}
+	}
 	return s, db.Records("alarm", func(key, _ []byte) error {
 		m := &pb.AlarmMember{}
 		err := proto.Unmarshal(key, m)
 		s.alarms[alarm{m.MemberID, m.Alarm}] = true
 		return err
 	})
+}
+
+// before reports whether a release such as "3.5" is older than another. An unknown release, "", is the oldest.
+func before(release, other string) bool {
+	return cmp.Or(cmp.Compare(len(release), len(other)), cmp.Compare(release, other)) < 0
 }
 
 // asTxn returns a put, delete or transaction as a transaction, and nil for other requests.
@@ -166,11 +178,17 @@ func (s *store) replay() error {
 
 // apply applies one request. One that etcd has rejected changes nothing.
 func (s *store) apply(r *pb.InternalRaftRequest) error {
+	if v := r.ClusterVersionSet; v != nil {
+		s.release = strings.TrimSuffix(v.Ver, ".0")
+	}
+	if s.users.behind(r.Header) {
+		return ambiguous("etcd has counted more changes of users and roles")
+	}
 	if method, request := etcdwal.AuthChange(r); method != "" {
 		if s.users.copy.CheckRoot(identity(r.Header)) != nil {
 			return s.denied()
 		}
-		return s.users.change(method, request)
+		return s.users.change(method, request, before(s.release, "3.7"))
 	}
 	if a := r.Alarm; a != nil && a.Action != pb.AlarmRequest_GET {
 		s.alarms[alarm{a.MemberID, a.Alarm}] = a.Action == pb.AlarmRequest_ACTIVATE
@@ -182,7 +200,7 @@ func (s *store) apply(r *pb.InternalRaftRequest) error {
 		return nil
 	}
 	if putsNested(txn) && s.alarmed(pb.AlarmType_NOSPACE) {
-		return errAmbiguous
+		return ambiguous("it has a nested put during a NOSPACE alarm")
 	}
 	if ok, err := s.permitted(r); !ok {
 		return cmp.Or(err, s.denied())
@@ -207,7 +225,7 @@ func (s *store) apply(r *pb.InternalRaftRequest) error {
 // denied is the result of a request without permission. Older releases skip the checks during a NOSPACE alarm.
 func (s *store) denied() error {
 	if s.alarmed(pb.AlarmType_NOSPACE) {
-		return errAmbiguous
+		return ambiguous("it lacks a permission during a NOSPACE alarm")
 	}
 	return nil
 }
@@ -292,6 +310,14 @@ func (s *store) execute(ops []*pb.RequestOp) {
 			s.delete(s.find(d.Key, d.RangeEnd))
 		}
 	}
+}
+
+// changes reports whether execute would change a key.
+func (s *store) changes(ops []*pb.RequestOp) bool {
+	return !slices.ContainsFunc(ops, s.fails) && slices.ContainsFunc(ops, func(op *pb.RequestOp) bool {
+		d := op.GetRequestDeleteRange()
+		return op.GetRequestPut() != nil || d != nil && len(s.find(d.Key, d.RangeEnd)) > 0
+	})
 }
 
 func (s *store) fails(op *pb.RequestOp) bool {

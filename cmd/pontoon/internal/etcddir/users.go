@@ -3,6 +3,8 @@ package etcddir
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
@@ -16,6 +18,8 @@ import (
 
 // errAmbiguous says that only the etcd that wrote an entry can apply it.
 var errAmbiguous = errors.New("its result depends on the etcd release")
+
+func ambiguous(what string) error { return fmt.Errorf("%s: %w", what, errAmbiguous) }
 
 // SaveUsers returns users and roles in the form of etcd's database.
 func SaveUsers(c *auth.Copy) (out etcdfile.Auth, err error) {
@@ -43,23 +47,29 @@ func LoadUsers(saved etcdfile.Auth) (*auth.State, error) {
 	if saved.IsZero() {
 		return nil, nil
 	}
-	var users []*authpb.User
+	users, roles, err := parseUsers(saved)
+	if err != nil {
+		return nil, err
+	}
+	return auth.FromEtcd(saved.Enabled, saved.Revision, users, roles)
+}
+
+func parseUsers(saved etcdfile.Auth) (users []*authpb.User, roles []*authpb.Role, err error) {
 	for _, r := range saved.Users {
 		m := &authpb.User{}
 		if proto.Unmarshal(r.Value, m) != nil || string(m.GetName()) != string(r.Key) {
-			return nil, fmt.Errorf("user %.100q is corrupt", r.Key)
+			return nil, nil, fmt.Errorf("user %.100q is corrupt", r.Key)
 		}
 		users = append(users, m)
 	}
-	var roles []*authpb.Role
 	for _, r := range saved.Roles {
 		m := &authpb.Role{}
 		if proto.Unmarshal(r.Value, m) != nil || string(m.GetName()) != string(r.Key) {
-			return nil, fmt.Errorf("role %.100q is corrupt", r.Key)
+			return nil, nil, fmt.Errorf("role %.100q is corrupt", r.Key)
 		}
 		roles = append(roles, m)
 	}
-	return auth.FromEtcd(saved.Enabled, saved.Revision, users, roles)
+	return users, roles, nil
 }
 
 // users are the users and roles during a replay. etcd checks permissions when it applies an entry, so the log
@@ -67,25 +77,49 @@ func LoadUsers(saved etcdfile.Auth) (*auth.State, error) {
 type users struct {
 	state *auth.State
 	copy  *auth.Copy
+	// roles are in etcd's form, which may have a key range twice. state merges those.
+	roles map[string]*authpb.Role
+	// reordered has the roles in which permissions with the same key may be in another order than in etcd.
+	reordered map[string]bool
+	// lenient says that this etcd grants permissions for empty key ranges, see wasLenient.
+	lenient bool
 }
 
 func newUsers(saved etcdfile.Auth) (u users, err error) {
-	if u.state, err = LoadUsers(saved); err != nil {
+	list, roles, err := parseUsers(saved)
+	if err != nil {
 		return u, err
 	}
-	if u.state == nil {
-		u.state = auth.NewState()
+	u.roles, u.reordered = map[string]*authpb.Role{}, map[string]bool{}
+	for _, r := range roles {
+		u.roles[string(r.Name)] = r
 	}
-	u.copy = u.copy.With(u.state.Since(0, false))
-	return u, nil
+	return u, u.reset(saved.Enabled, saved.Revision, list)
+}
+
+// reset builds the state from users and u.roles.
+func (u *users) reset(enabled bool, revision uint64, list []*authpb.User) (err error) {
+	if u.state, err = auth.FromEtcd(enabled, revision, list, slices.Collect(maps.Values(u.roles))); err == nil {
+		u.copy = (*auth.Copy)(nil).With(u.state.Since(0, false))
+	}
+	return err
+}
+
+// behind reports whether etcd had counted more changes of users and roles than the replay when it logged a request.
+// The replay would then execute requests that etcd has rejected for their outdated auth revision.
+func (u *users) behind(h *pb.RequestHeader) bool {
+	return u.copy.Enabled() && h.GetAuthRevision() > u.copy.Revision()
 }
 
 func identity(h *pb.RequestHeader) auth.Identity {
 	return auth.Identity{User: h.GetUsername(), Since: auth.Certified}
 }
 
-// change applies a change of users or roles.
-func (u *users) change(method string, request proto.Message) error {
+// change applies a change of users or roles. older says that the release is before 3.7.
+func (u *users) change(method string, request proto.Message, older bool) error {
+	if grant, ok := request.(*pb.AuthRoleGrantPermissionRequest); ok {
+		return u.grant(grant, older)
+	}
 	data, err := proto.Marshal(request)
 	if err != nil {
 		return err
@@ -96,7 +130,10 @@ func (u *users) change(method string, request proto.Message) error {
 	// etcd 3.4 logs passwords in the clear, and each member salts them for itself.
 	plain, ok := request.(interface{ GetPassword() string })
 	if ok && plain.GetPassword() != "" && status.Code(result.Err) == codes.InvalidArgument {
-		return errAmbiguous
+		return ambiguous("it has a password that is not hashed")
+	}
+	if result.Err == nil {
+		u.track(request)
 	}
 	u.copy = u.copy.With(u.state.Since(u.copy.Version(), true))
 	return nil
@@ -105,39 +142,60 @@ func (u *users) change(method string, request proto.Message) error {
 // needs are the permissions for a request: those that every release checks, and those that only some do.
 type needs struct{ always, some []auth.Need }
 
-// permitted reports whether etcd has executed a request.
-func (u *users) permitted(h *pb.RequestHeader, n *needs) (bool, error) {
-	may := func(needs []auth.Need) bool {
-		return len(needs) == 0 || h.GetAuthRevision() >= u.copy.Revision() && u.copy.Check(identity(h), needs...) == nil
+// may reports whether a request passes etcd's checks of some permissions, and whether that is certain. older says
+// that the release is before 3.7.
+func (u *users) may(h *pb.RequestHeader, needs []auth.Need, older bool) (ok, certain bool) {
+	if len(needs) > 0 && (h.GetAuthRevision() < u.copy.Revision() || u.copy.Check(identity(h), needs...) != nil) {
+		return false, true
 	}
-	switch {
-	case !may(n.always):
-		return false, nil
-	case !may(n.some):
-		return false, errAmbiguous
+	certain = true
+	for _, n := range needs {
+		if !isEmpty(n.Key, n.End) || u.copy.CheckRoot(identity(h)) == nil {
+			continue
+		}
+		switch found, ties := u.findsEmpty(h.GetUsername(), n); {
+		case ties && older:
+			certain = false
+		case !found:
+			return false, true
+		}
 	}
-	return true, nil
+	return true, certain
 }
 
-// permitted is users.permitted for a put, delete, transaction or lease revocation.
+// permitted reports whether etcd has executed a put, delete, transaction or lease revocation.
 func (s *store) permitted(r *pb.InternalRaftRequest) (bool, error) {
 	if !s.users.copy.Enabled() {
 		return true, nil
 	}
-	n := &needs{}
+	n, older := &needs{}, before(s.release, "3.7")
 	switch {
 	case r.Put != nil:
 		n.always = append(s.putExtras(r.Put), auth.Need{Write: true, Key: r.Put.Key})
 	case r.DeleteRange != nil:
 		n.always = deleteNeeds(r.DeleteRange)
-	case r.Txn != nil:
+	case r.Txn != nil && older:
 		s.txnNeeds(r.Txn, &n.always, &n.some)
-	case r.LeaseRevoke != nil && s.users.copy.CheckRoot(identity(r.Header)) == nil:
-		n.some = s.leaseNeeds(r.LeaseRevoke.ID) // newer releases exempt root from the check of the auth revision
-	case r.LeaseRevoke != nil:
+	case r.Txn != nil:
+		s.txnNeeds(r.Txn, &n.always, &n.always)
+	case r.LeaseRevoke != nil && s.users.copy.CheckRoot(identity(r.Header)) != nil:
 		n.always = s.leaseNeeds(r.LeaseRevoke.ID)
+	case r.LeaseRevoke != nil && before(s.release, "3.6"):
+		n.some = s.leaseNeeds(r.LeaseRevoke.ID) // newer releases exempt root from the check of the auth revision
 	}
-	return s.users.permitted(r.Header, n)
+	ok, certain := s.users.may(r.Header, n.always, older)
+	okSome, certainSome := s.users.may(r.Header, n.some, older)
+	switch txn := asTxn(r); {
+	case !ok:
+		return false, nil
+	case certain && okSome && certainSome:
+		return true, nil
+	case txn != nil && !s.changes(s.choose(txn, nil)):
+		return false, nil // either way, nothing changes
+	case okSome:
+		return false, ambiguous("it needs a permission for an empty key range")
+	}
+	return false, ambiguous("it lacks a permission for a lease or a nested request")
 }
 
 func (s *store) txnNeeds(t *pb.TxnRequest, always, some *[]auth.Need) {

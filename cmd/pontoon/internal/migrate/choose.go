@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -19,13 +20,17 @@ type (
 
 func stateOf(d *etcddir.Dir) *state {
 	h := d.Header()
-	s := &state{
+	return &state{
 		ClusterId: d.Cluster, MemberId: d.Self, Term: d.Term, Index: d.Index, Revision: int64(h.Revision), Digest: h.ID[:],
+		Commit: d.Commit, Members: membersOf(d.Members),
 	}
-	for _, m := range d.Members {
-		s.Members = append(s.Members, &member{Id: m.ID, Name: m.Name, PeerUrls: m.PeerURLs, Learner: m.Learner})
+}
+
+func membersOf(list []etcddir.Member) (out []*member) {
+	for _, m := range list {
+		out = append(out, &member{Id: m.ID, Name: m.Name, PeerUrls: m.PeerURLs, Learner: m.Learner})
 	}
-	return s
+	return out
 }
 
 // Bootstraps reports whether a member imports the data. Learners, and members that were added but never started,
@@ -51,12 +56,68 @@ func identical(a, b *state) bool {
 		slices.EqualFunc(a.Members, b.Members, func(x, y *member) bool { return proto.Equal(x, y) })
 }
 
-// choose returns the state to migrate, given the offers by member ID. It is nil while offers are missing.
+// choose returns the state to migrate, given the offers by member ID. It is nil while offers are missing. An error
+// says that the offers contradict each other.
+func choose(offers map[uint64]*state) (*state, error) {
+	ids := slices.Sorted(maps.Keys(offers))
+	for i, a := range ids {
+		for _, b := range ids[i+1:] {
+			if err := contradiction(offers[a], offers[b]); err != nil {
+				return nil, err
+			}
+		}
+	}
+	chosen, err := elect(offers)
+	for _, id := range ids {
+		if o := offers[id]; chosen != nil && lacks(chosen, o) {
+			return nil, fmt.Errorf("member %s has committed entries that %s lacks, as after --force-new-cluster; "+
+				"stop the members that no longer belong to the cluster, and move their member/ away",
+				label(find(o, id)), label(find(chosen, chosen.MemberId)))
+		}
+	}
+	return chosen, err
+}
+
+// lacks reports whether a log certainly lacks an entry that another member knows to be committed.
+func lacks(s, other *state) bool {
+	return other.Commit > s.Index || other.Commit == other.Index && other.Term > s.Term
+}
+
+// contradiction returns an error if two members have the same log, but not the same state.
+func contradiction(a, b *state) error {
+	sameRole := func(x, y *member) bool {
+		return x.Id == y.Id && x.Learner == y.Learner && slices.Equal(x.PeerUrls, y.PeerUrls)
+	}
+	switch {
+	case compareLogs(a, b) != 0:
+	case a.Revision != b.Revision:
+		return inconsistent(a, b)
+	case !slices.EqualFunc(a.Members, b.Members, sameRole):
+		return fmt.Errorf("members %s and %s have different memberships at the same log index: %s, and %s; "+
+			"restore the same snapshot on all members", label(find(a, a.MemberId)), label(find(b, b.MemberId)),
+			describe(a.Members), describe(b.Members))
+	}
+	return nil
+}
+
+func describe(members []*member) string {
+	var out []string
+	for _, m := range members {
+		text := label(m) + "=" + strings.Join(m.PeerUrls, ",")
+		if m.Learner {
+			text += " (learner)"
+		}
+		out = append(out, text)
+	}
+	return "[" + strings.Join(out, " ") + "]"
+}
+
+// elect returns the state that has every committed entry, or nil while offers are missing.
 //
 // Every committed entry is in the log of a quorum. So a state that a quorum shares has them all, and so has the
 // newest log of all voters. The first rule takes precedence even if a newer log is known, and the second needs
 // every voter: members that have seen different subsets of the offers then never choose differently.
-func choose(offers map[uint64]*state) (*state, error) {
+func elect(offers map[uint64]*state) (*state, error) {
 	var newest *state
 	for _, id := range slices.Sorted(maps.Keys(offers)) {
 		o := offers[id]
@@ -89,11 +150,7 @@ func choose(offers map[uint64]*state) (*state, error) {
 	// Digests of one log differ if a compaction was in progress, or by the password salts of etcd 3.4.
 	chosen := newest
 	for _, o := range candidates {
-		switch {
-		case compareLogs(o, newest) != 0:
-		case o.Revision != newest.Revision:
-			return nil, inconsistent(o, newest)
-		case sharing(o, offers) > sharing(chosen, offers):
+		if compareLogs(o, newest) == 0 && sharing(o, offers) > sharing(chosen, offers) {
 			chosen = o
 		}
 	}
@@ -132,7 +189,7 @@ func accept(own, chosen *state, commit uint64, applied int64) error {
 	case find(chosen, own.MemberId) == nil:
 		return fmt.Errorf("member %x was removed from the etcd cluster; to join as a new member, "+
 			"move member/ out of the data directory and run `etcdctl member add`", own.MemberId)
-	case compareLogs(own, chosen) == 0 && own.Revision != chosen.Revision:
+	case own.Digest != nil && compareLogs(own, chosen) == 0 && own.Revision != chosen.Revision:
 		return inconsistent(own, chosen)
 	case commit > chosen.Index || applied > chosen.Revision:
 		return fmt.Errorf("the other members have migrated log index %d at revision %d, but this one has committed "+

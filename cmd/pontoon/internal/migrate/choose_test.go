@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 )
 
@@ -62,6 +63,29 @@ func TestChooseAfterMembershipChange(t *testing.T) {
 	offers[3].Members[3].Learner = true
 	if got, _ := choose(offers); got != offers[3] {
 		t.Errorf("a learner is waited for: %v", got)
+	}
+}
+
+// TestChooseAfterForcedCluster: the members that --force-new-cluster has dropped still share their old state.
+func TestChooseAfterForcedCluster(t *testing.T) {
+	for _, forced := range []*state{offer(1, 2, 12, 1), offer(1, 3, 9, 1)} {
+		offers := map[uint64]*state{1: forced, 2: offer(2, 2, 10, 3), 3: offer(3, 2, 10, 3)}
+		forced.Commit, forced.Members = forced.Index, append(forced.Members, &member{Id: 4, Name: "n4"})
+		if got, err := choose(offers); got != nil || err == nil {
+			t.Errorf("chose %v, although %v is committed", got, forced)
+		}
+	}
+}
+
+// TestQuorumWaits: members that are still reading their files, or are missing, may yet object.
+func TestQuorumWaits(t *testing.T) {
+	got := &round{offers: map[uint64]*state{1: offer(1, 2, 9, 3), 2: offer(2, 2, 9, 3)}}
+	if chosen := got.choose(); chosen == nil || !got.awaits(chosen) {
+		t.Errorf("a quorum chooses %v, and does not wait for the third member", chosen)
+	}
+	got.add(&member{Id: 3}, &pontoonpb.OfferResponse{Reading: true}, nil)
+	if chosen := got.choose(); chosen != nil {
+		t.Errorf("chose %v while a member is reading", chosen)
 	}
 }
 

@@ -10,8 +10,10 @@
 //   - The chosen state is a function of the members' files. Nothing is voted on or stored before the import is
 //     complete, so a member that is killed starts over and reaches the same result.
 //   - A member never accepts a state that lacks something that it knows to be committed.
+//   - No member chooses while another cannot read its files, or while their offers contradict each other. A member
+//     whose files are unreadable takes the state of the others only if they have chosen before it started.
 //   - Existing Pontoon data is moved aside, never deleted, and only once its replacement is complete.
 //
-// Start with Run in run.go. inspect.go decides whether a directory needs an import, and peers.go has both ends
-// of the Migration service.
+// Start with Run in run.go. inspect.go decides whether a directory needs an import, agree.go collects the offers,
+// and peers.go has both ends of the Migration service.
 package migrate

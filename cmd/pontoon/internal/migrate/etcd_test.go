@@ -51,10 +51,10 @@ func machines(t *testing.T, n int) (out []*machine) {
 }
 
 // history has one put for each key, from revision 2 on. The first stored are in the database, and the next logged
-// in the WAL alone. A restored one looks as etcdutl leaves it.
+// in the WAL alone. A restored one looks as etcdutl leaves it. An ambiguous one ends with an entry that only etcd can apply.
 type history struct {
 	stored, logged, valueBytes int
-	restored                   bool
+	restored, ambiguous        bool
 }
 
 func key(i int) []byte { return fmt.Appendf(nil, "key-%05d", i) }
@@ -115,7 +115,11 @@ func (h history) wal(member uint64) (file []byte) {
 	add(metadata, numbers(member, clusterID))
 	add(snapshot, numbers(uint64(h.stored), term))
 	for i := h.stored; i < h.stored+h.logged; i++ {
-		put, _ := proto.Marshal(&pb.InternalRaftRequest{Put: &pb.PutRequest{Key: key(i), Value: h.value(i)}})
+		r := &pb.InternalRaftRequest{Put: &pb.PutRequest{Key: key(i), Value: h.value(i)}}
+		if h.ambiguous && i == h.stored+h.logged-1 {
+			r = &pb.InternalRaftRequest{AuthUserAdd: &pb.AuthUserAddRequest{Name: "u", Password: "not hashed"}}
+		}
+		put, _ := proto.Marshal(r)
 		data, _ := proto.Marshal(&raftpb.Entry{Term: &term, Index: new(uint64(i + 1)), Data: put})
 		add(entry, data)
 	}

@@ -100,8 +100,8 @@ func Inspect(dataDir string, p etcddir.Paths, hasData bool) (bool, error) {
 	case now.Database == "" && len(inside) > 0 && hasData && known != nil:
 		return false, fmt.Errorf("%s has no snap/db; to restore, put the member/ that etcdutl has made in its place; "+
 			"to keep Pontoon's data, move it away", p.Member)
-	case now.Database == "":
-		return false, nil
+	case now.Database == "": // a log without its database is unreadable, not a new member
+		return !hasData && p.HasLog(), nil
 	case !hasData && exists(vfs.Default, filepath.Join(nested, EngineDir)):
 		return false, fmt.Errorf("%s has etcd's data in member/ and Pontoon's in pontoon/; to keep Pontoon's, "+
 			"use --data-dir %s; to migrate etcd's, move pontoon/ away", dataDir, nested)

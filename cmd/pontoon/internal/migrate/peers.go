@@ -36,13 +36,21 @@ type server struct {
 	chosen atomic.Pointer[state]
 
 	// During the migration:
-	own *state
-	dir *etcddir.Dir
+	migrating bool
+	read      atomic.Pointer[files] // nil while the member reads them
 
 	// Afterwards:
 	paths   etcddir.Paths
 	admit   func(member uint64) error
 	sending chan struct{} // one transfer at a time
+}
+
+// files is the result of reading a member's directory.
+type files struct {
+	// own is the member's state. If the directory is unreadable, it has only what is known of the member's identity.
+	own        *state
+	dir        *etcddir.Dir   // or
+	unreadable *etcddir.Error // why not
 }
 
 // Serve registers the service of a running node, for members that start later. chosen is the state that the
@@ -55,10 +63,10 @@ func Serve(r grpc.ServiceRegistrar, chosen *pontoonpb.EtcdState, paths etcddir.P
 }
 
 func (s *server) check(cluster, caller uint64) error {
-	if s.own != nil {
-		if cluster != s.own.ClusterId {
+	if s.migrating {
+		if f := s.read.Load(); f != nil && f.own.ClusterId != 0 && cluster != 0 && cluster != f.own.ClusterId {
 			return status.Errorf(codes.FailedPrecondition, "pontoon: it belongs to etcd cluster %x, not %x; "+
-				"restore all members with the same --initial-cluster and token", s.own.ClusterId, cluster)
+				"restore all members with the same --initial-cluster and token", f.own.ClusterId, cluster)
 		}
 		return nil
 	}
@@ -73,10 +81,21 @@ func (s *server) check(cluster, caller uint64) error {
 
 // Offer implements pontoonpb.MigrationServer.
 func (s *server) Offer(_ context.Context, r *pontoonpb.OfferRequest) (*pontoonpb.OfferResponse, error) {
+	f := s.read.Load() // before check, so that an offer never goes to another cluster
 	if err := s.check(r.GetClusterId(), r.GetMemberId()); err != nil {
 		return nil, err
 	}
-	return &pontoonpb.OfferResponse{Own: s.own, Chosen: s.chosen.Load()}, nil
+	resp := &pontoonpb.OfferResponse{Chosen: s.chosen.Load()}
+	switch {
+	case !s.migrating:
+	case f == nil:
+		resp.Reading = true
+	case f.unreadable != nil:
+		resp.Unreadable = strings.ToValidUTF8(f.unreadable.Error(), "?")
+	default:
+		resp.Own = f.own
+	}
+	return resp, nil
 }
 
 // Fetch implements pontoonpb.MigrationServer.
@@ -84,8 +103,15 @@ func (s *server) Fetch(r *pontoonpb.FetchRequest, stream pontoonpb.Migration_Fet
 	if err := s.check(r.GetClusterId(), r.GetMemberId()); err != nil {
 		return err
 	}
-	ctx, dir := stream.Context(), s.dir
-	if dir == nil {
+	ctx := stream.Context()
+	var dir *etcddir.Dir
+	if s.migrating {
+		f := s.read.Load()
+		if f == nil || f.dir == nil {
+			return status.Error(codes.NotFound, "pontoon: it has not read its etcd files")
+		}
+		dir = f.dir
+	} else {
 		if find(s.chosen.Load(), r.GetMemberId()) == nil {
 			return status.Error(codes.PermissionDenied, "pontoon: the caller was not a member of the etcd cluster")
 		}

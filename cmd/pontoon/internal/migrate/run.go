@@ -5,10 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -20,7 +18,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
-	"google.golang.org/protobuf/proto"
 )
 
 // Config has what a migration needs of the node.
@@ -28,6 +25,8 @@ type Config struct {
 	Paths etcddir.Paths
 	// Alone drops all other members, as --force-new-cluster does.
 	Alone bool
+	// Peers are the other members as the flags name them. They count only if etcd's files name none that is readable.
+	Peers []*pontoonpb.EtcdMember
 	// Listener accepts the peers' connections, with Credentials. Run closes it.
 	Listener    net.Listener
 	Credentials credentials.TransportCredentials
@@ -45,12 +44,13 @@ const (
 	pauseMin = 50 * time.Millisecond
 	pauseMax = time.Second
 	logEvery = 5 * time.Second
+	// quorumWait is how long a quorum waits for the other members, so that those which start with it can object.
+	quorumWait = 5 * time.Second
 )
 
 type run struct {
 	Config
-	dir    *etcddir.Dir
-	own    *state
+	*files
 	server *server
 	warned time.Time
 }
@@ -59,26 +59,60 @@ type run struct {
 // A member that does not bootstrap imports nothing: Run returns once it can join the others.
 func Run(ctx context.Context, cfg Config) (self uint64, chosen *pontoonpb.EtcdState, err error) {
 	defer cfg.Listener.Close()
-	log := cfg.Logger
-	log.Info("migrating etcd's data in place; etcd's files stay unchanged", zap.String("member-dir", cfg.Paths.Member))
-	report := Progress(log)
-	dir, err := etcddir.Open(ctx, cfg.Paths, func(done, total int64) { report("scanning etcd's database", done, total) })
-	if err != nil {
+	cfg.Logger.Info("migrating etcd's data in place; etcd's files stay unchanged", zap.String("member-dir", cfg.Paths.Member))
+	r := &run{Config: cfg, server: &server{migrating: true}}
+	stop := r.serve(ctx)
+	defer func() {
+		stop()
+		if r.files != nil && r.dir != nil {
+			_ = r.dir.Close() // it was only read
+		}
+	}()
+	if r.files, err = r.read(ctx); err != nil {
 		return 0, nil, err
 	}
-	defer dir.Close()
-	r := &run{Config: cfg, dir: dir, own: stateOf(dir), warned: time.Now().Add(pauseMax/2 - logEvery)}
-	log.Info("read etcd's data", zap.String("etcd-version", dir.Content.Release), zap.Bool("restored", dir.Restored),
-		zap.Int64("revision", r.own.Revision), zap.Uint64("log-index", dir.Index),
-		zap.Int("entries-replayed", dir.Replayed), zap.Int("members", len(dir.Members)))
-	defer r.serve(ctx)()
+	r.server.read.Store(r.files)
+	r.warned = time.Now().Add(pauseMax/2 - logEvery)
 	if chosen, err = r.agree(ctx); err != nil {
 		return 0, nil, fmt.Errorf("failed to migrate %s: %w", cfg.Paths.Member, err)
 	}
-	if Bootstraps(find(chosen, dir.Self)) {
+	if Bootstraps(find(chosen, r.own.MemberId)) {
 		err = r.load(ctx, chosen)
 	}
-	return dir.Self, chosen, err
+	return r.own.MemberId, chosen, err
+}
+
+// read reads the member's directory. If that fails and there are other members, this one has to stay and tell them:
+// they would take its absence for an outage, and go on without it.
+func (r *run) read(ctx context.Context) (*files, error) {
+	report := Progress(r.Logger)
+	dir, err := etcddir.Open(ctx, r.Paths, func(done, total int64) { report("scanning etcd's database", done, total) })
+	if err == nil && dir.MembersError != nil {
+		err = errors.Join(dir.MembersError, dir.Close())
+	}
+	if err == nil {
+		own := stateOf(dir)
+		r.Logger.Info("read etcd's data", zap.String("etcd-version", dir.Content.Release), zap.Bool("restored", dir.Restored),
+			zap.Int64("revision", own.Revision), zap.Uint64("log-index", dir.Index),
+			zap.Int("entries-replayed", dir.Replayed), zap.Int("members", len(dir.Members)))
+		if dir.V2 != "" {
+			r.Logger.Warn("etcd has " + dir.V2 + "; Pontoon has no v2 API, so they stay in etcd's files and are not migrated")
+		}
+		return &files{own: own, dir: dir}, nil
+	}
+	var e *etcddir.Error
+	if !errors.As(err, &e) || r.Alone || ctx.Err() != nil || errors.Is(err, etcddir.ErrInUse) {
+		return nil, err
+	}
+	own := &state{ClusterId: e.Cluster, MemberId: e.Self, Commit: e.Commit, Members: membersOf(e.Members)}
+	switch {
+	case len(own.Members) > 1:
+	case len(own.Members) == 0 && len(r.Peers) > 0:
+		own.Members = r.Peers
+	default:
+		return nil, err
+	}
+	return &files{own: own, unreadable: e}, nil
 }
 
 // Progress returns a function that logs how far a step is, when it starts and then every few seconds.
@@ -97,7 +131,6 @@ func Progress(log *zap.Logger) func(step string, done, total int64) {
 
 // serve answers the peers. The function that it returns lets their transfers finish, and then stops.
 func (r *run) serve(ctx context.Context) (stop func()) {
-	r.server = &server{own: r.own, dir: r.dir}
 	s := grpc.NewServer(grpc.Creds(r.Credentials), grpc.WaitForHandlers(true), grpc.ConnectionTimeout(askTimeout),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingEvery, Timeout: pingEvery}))
@@ -114,125 +147,6 @@ func (r *run) serve(ctx context.Context) (stop func()) {
 		s.GracefulStop()
 		wg.Wait()
 	}
-}
-
-// agree returns the state that all members migrate.
-func (r *run) agree(ctx context.Context) (*state, error) {
-	if r.Alone {
-		chosen, self := proto.CloneOf(r.own), find(r.own, r.own.MemberId)
-		chosen.Members = []*member{{Id: r.own.MemberId, Name: label(self), PeerUrls: self.GetPeerUrls()}}
-		return chosen, nil
-	}
-	if find(r.own, r.own.MemberId) == nil {
-		return nil, accept(r.own, r.own, 0, 0)
-	}
-	for pause := pauseMin; ; pause = min(pause*5/4, pauseMax) {
-		got := r.askAll(ctx)
-		chosen, err := got.chosen, error(nil)
-		if chosen == nil {
-			chosen, err = choose(got.offers)
-		}
-		if chosen != nil {
-			err = accept(r.own, chosen, r.dir.Commit, int64(r.dir.Applied()))
-		}
-		if err != nil {
-			return nil, err
-		}
-		if chosen != nil && (got.running || Bootstraps(find(chosen, r.own.MemberId))) {
-			r.server.chosen.Store(chosen)
-			r.Logger.Info("the members agree on the state to migrate", zap.Int64("revision", chosen.Revision),
-				zap.Uint64("log-index", chosen.Index), zap.Bool("local", bytes.Equal(chosen.Digest, r.own.Digest)))
-			return chosen, nil
-		}
-		r.warn("waiting for the other etcd members: stop etcd and start Pontoon on all of them; "+
-			"if one is lost, go back to etcd and remove it first; if quorum is lost, use --force-new-cluster", got.failed)
-		if !clock.Sleep(ctx, pause) {
-			return nil, ctx.Err()
-		}
-	}
-}
-
-func (r *run) warn(text string, reasons []string) {
-	if time.Since(r.warned) >= logEvery {
-		r.warned = time.Now()
-		r.Logger.Warn(text, zap.Strings("members", reasons))
-	}
-}
-
-// round has the responses to one round of requests. Earlier ones do not count: a member may have gone back to
-// etcd since.
-type round struct {
-	offers  map[uint64]*state
-	chosen  *state // by a peer
-	running bool   // a peer has completed its import
-	failed  []string
-}
-
-// askAll asks all members, including those that only other members' logs name.
-func (r *run) askAll(ctx context.Context) *round {
-	got := &round{offers: map[uint64]*state{r.own.MemberId: r.own}}
-	asked := map[uint64]bool{r.own.MemberId: true}
-	for known := 0; known < len(got.offers); {
-		known = len(got.offers)
-		var (
-			mu sync.Mutex
-			wg sync.WaitGroup
-		)
-		for _, o := range slices.Collect(maps.Values(got.offers)) {
-			for _, m := range o.Members {
-				if asked[m.Id] || m.Name == "" {
-					continue
-				}
-				asked[m.Id] = true
-				wg.Go(func() {
-					resp, err := r.ask(ctx, m)
-					mu.Lock()
-					defer mu.Unlock()
-					got.add(m, resp, err)
-				})
-			}
-		}
-		wg.Wait()
-	}
-	slices.Sort(got.failed)
-	return got
-}
-
-func (got *round) add(m *member, resp *pontoonpb.OfferResponse, err error) {
-	if err != nil {
-		got.failed = append(got.failed, fmt.Sprintf("%s at %s: %v", label(m), strings.Join(m.PeerUrls, ","), peerError{err}))
-		return
-	}
-	if resp.Own != nil {
-		got.offers[resp.Own.MemberId] = resp.Own
-	}
-	if resp.Chosen != nil {
-		got.chosen, got.running = resp.Chosen, got.running || resp.Own == nil
-	}
-}
-
-func (r *run) ask(ctx context.Context, m *member) (resp *pontoonpb.OfferResponse, err error) {
-	err = errors.New("it has no peer URL")
-	for i := 0; i < len(m.PeerUrls) && err != nil; i++ {
-		resp, err = r.askAt(ctx, m.PeerUrls[i])
-	}
-	return resp, err
-}
-
-func (r *run) askAt(ctx context.Context, url string) (*pontoonpb.OfferResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
-	defer cancel()
-	conn, err := r.Dial(url)
-	if err != nil {
-		return nil, err
-	}
-	defer conn.Close()
-	resp, err := pontoonpb.NewMigrationClient(conn).Offer(ctx,
-		&pontoonpb.OfferRequest{ClusterId: r.own.ClusterId, MemberId: r.own.MemberId})
-	if err != nil {
-		return nil, r.Diagnose(ctx, url, err)
-	}
-	return resp, nil
 }
 
 // load imports the chosen state from this member's files if they have it, and otherwise from a peer's.
@@ -255,7 +169,7 @@ func (r *run) load(ctx context.Context, chosen *state) error {
 				failed = append(failed, fmt.Sprintf("%s at %s: %v", label(m), url, err))
 			}
 		}
-		r.warn("waiting for a member that has the chosen etcd state; if none has, replace this member", failed)
+		r.report(zap.WarnLevel, "waiting for a member that has the chosen etcd state; if none has, replace this member", failed)
 		if !clock.Sleep(ctx, pause) {
 			return ctx.Err()
 		}

@@ -270,6 +270,9 @@ func notTaken(from *etcdSource, r *restore.Result) (notes []string) {
 		if text := backupcmd.UsersText(&from.content.Auth); text != "" && from.Header().Auth.IsZero() {
 			note("%s: all clients have full access", text)
 		}
+		if from.v2 != "" {
+			note("%s", from.v2)
+		}
 		if n := from.content.Alarms; n > 0 {
 			note("%s", humanize.Count(n, "alarm"))
 		}

@@ -19,6 +19,7 @@ type etcdSource struct {
 	header  restore.Header
 	content *etcdfile.Content
 	text    string // describes it
+	v2      string // describes the keys of the v2 API in a directory, if it has any
 }
 
 // Header implements restore.Source.
@@ -40,7 +41,7 @@ func openEtcd(ctx context.Context, o *serverOptions, tell func(cli.Stage)) (*etc
 		if f.Summed {
 			text += ", SHA-256 verified"
 		}
-		return &etcdSource{f, f, f.Header(), f.Content, text}, nil
+		return &etcdSource{f, f, f.Header(), f.Content, text, ""}, nil
 	}
 	d, err := etcddir.Open(ctx, paths, opt.Progress)
 	if err != nil {
@@ -55,5 +56,5 @@ func openEtcd(ctx context.Context, o *serverOptions, tell func(cli.Stage)) (*etc
 		_ = d.Close() // it was only read
 		return nil, err
 	}
-	return &etcdSource{d, d, h, d.Content, describe(d.DB(), d.Content, last)}, nil
+	return &etcdSource{d, d, h, d.Content, describe(d.DB(), d.Content, last), d.V2}, nil
 }
