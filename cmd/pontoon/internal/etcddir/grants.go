@@ -75,20 +75,21 @@ func (u *users) track(request proto.Message) {
 func isEmpty(key, end []byte) bool { return len(key) == 0 || len(end) > 0 && !span{key, end}.has(key) }
 
 // findsEmpty reports whether etcd finds a user's permission for an empty range. Its search of the interval tree
-// skips subtrees then, so the result depends on the shape of the tree. ties says that two permissions start at the
-// same key, which releases before 3.7 may order differently.
+// skips subtrees then, so the result depends on the shape of the tree. ties says that the shape matters, and that
+// two permissions start at the same key, which releases before 3.7 may order differently.
 func (u *users) findsEmpty(user string, n auth.Need) (found, ties bool) {
 	kind := authpb.Permission_READ
 	if n.Write {
 		kind = authpb.Permission_WRITE
 	}
-	tree, starts := adt.NewIntervalTree(), map[string]bool{}
+	tree, starts, skips := adt.NewIntervalTree(), map[string]bool{}, false
 	for _, role := range u.copy.User(user).GetRoles() {
 		for _, p := range u.roles[role].GetKeyPermission() {
 			if p.PermType != kind && p.PermType != authpb.Permission_READWRITE {
 				continue
 			}
 			ties, starts[string(p.Key)] = ties || starts[string(p.Key)], true
+			skips = skips || bytes.Compare(n.End, p.Key) <= 0 && bytes.Compare(p.Key, n.Key) <= 0 && !span{p.Key, p.RangeEnd}.has(n.Key)
 			switch string(p.RangeEnd) {
 			case "":
 				tree.Insert(adt.NewBytesAffinePoint(p.Key), nil)
@@ -99,7 +100,7 @@ func (u *users) findsEmpty(user string, n auth.Need) (found, ties bool) {
 			}
 		}
 	}
-	return tree.Contains(adt.NewBytesAffineInterval(n.Key, n.End)), ties
+	return tree.Contains(adt.NewBytesAffineInterval(n.Key, n.End)), ties && skips
 }
 
 // inFlightMax is how many requests are assumed to be logged at most before an earlier one has taken effect.
