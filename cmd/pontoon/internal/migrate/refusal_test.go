@@ -14,6 +14,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 )
@@ -105,6 +106,7 @@ func wantRefusal(t *testing.T, ms []*machine, want string) {
 
 // TestUnreadableLateMember: once a quorum serves, a member cannot object any more, and takes its state.
 func TestUnreadableLateMember(t *testing.T) {
+	longtest.Skip(t)
 	t.Parallel()
 	ms, h := machines(t, 3), history{stored: 5, logged: 5}
 	for _, m := range ms {
