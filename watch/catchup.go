@@ -31,7 +31,6 @@ type catchUp struct {
 // history.
 type rest struct {
 	events []*Event    // in order, all above the watcher's position
-	before []*Event    // see previousWithin; nil if the watcher does not need it
 	ready  []*released // the same in the form that is sent, if several watchers share them
 	to     ids.Revision
 	header ids.Revision // the least revision for the responses' headers
@@ -132,11 +131,6 @@ func (c *catchUp) send() bool {
 		part := r.ready
 		if part == nil {
 			part = old(r.events[:n])
-			for i, prev := range r.before[:min(n, len(r.before))] {
-				if prev != nil {
-					part[i].setPrev(prev)
-				}
-			}
 		}
 		sent := w.st.push(w, part[:n:n], r.header)
 		full := sent >= 0
@@ -146,7 +140,6 @@ func (c *catchUp) send() bool {
 			sent = r.events[n-1].Rev
 		}
 		w.pos.Store(max(w.pos.Load(), int64(sent)))
-		r.before = r.before[min(n, len(r.before)):]
 		if r.events = r.events[n:]; r.ready != nil {
 			r.ready = r.ready[n:]
 		}
@@ -189,6 +182,15 @@ type plan struct {
 	from, to ids.Revision
 	frontier ids.Revision // for the responses' headers
 	ranges   []planRange
+	filtered bool // the watcher skips puts or deletions
+}
+
+// size is the memory that an event adds to the window. A previous version that is an event of the window counts once.
+func (pl *plan) size(ev *Event) int64 {
+	if ev.Prev != nil && ev.Prev.Rev > pl.from && !pl.filtered {
+		return ownSize(ev)
+	}
+	return size(ev)
 }
 
 type planRange struct {
@@ -240,6 +242,7 @@ func (c *catchUp) enter(m *fanIn) (*plan, bool) {
 		part := planRange{desc: l.desc, span: l.span.Intersect(span), index: l.delivered}
 		pl.ranges = append(pl.ranges, part)
 	}
+	pl.filtered = w.flags&filters != 0
 	if invariants.Enabled {
 		invariants.Must(checkPlan(pl, span))
 	}
@@ -331,8 +334,6 @@ func (c *catchUp) read(ctx context.Context, pl *plan) (small int64, err error) {
 	if bytes <= recentBytes {
 		c.rest.ready, c.rest.window = old(events), c.window
 		h.recent.add(c.w, from, to, c.rest)
-	} else if c.w.flags&(prevKV|filters) == prevKV {
-		c.rest.before = previousWithin(events)
 	}
 	return small, nil
 }
@@ -344,12 +345,16 @@ func (c *catchUp) collect(
 ) (events []*Event, bytes int64, err error) {
 	w, to, most := c.w, pl.to, limit
 	floor := w.st.h.src.Floor()
+	versions := w.st.h.src.Versions
+	if w.flags&prevKV != 0 {
+		versions = w.st.h.linkedVersions
+	}
 	for _, l := range pl.ranges {
-		err := w.st.h.src.Versions(ctx, l.desc, l.span, pl.from, to, l.index, func(ev *Event) bool {
+		err := versions(ctx, l.desc, l.span, pl.from, to, l.index, func(ev *Event) bool {
 			if ev.Rev <= pl.to && w.covers(ev.Key) && w.wants(ev) && !compacted(ev, floor) {
-				events, bytes = append(events, ev), bytes+size(ev)
+				events, bytes = append(events, ev), bytes+pl.size(ev)
 				if bytes > most && pl.to > pl.from+1 {
-					events, bytes, pl.to = shorten(events, limit/2)
+					events, bytes, pl.to = pl.shorten(events, limit/2)
 					// One revision may be larger: do not sort again for each of its events.
 					most = max(limit, 2*bytes)
 				}
@@ -369,7 +374,7 @@ func (c *catchUp) collect(
 func compacted(ev *Event, floor ids.Revision) bool { return ev.Replaced && ev.Rev == floor }
 
 // shorten keeps the first whole revisions of events that fit into limit, but at least one revision.
-func shorten(events []*Event, limit int64) (kept []*Event, bytes int64, to ids.Revision) {
+func (pl *plan) shorten(events []*Event, limit int64) (kept []*Event, bytes int64, to ids.Revision) {
 	slices.SortFunc(events, compare)
 	n, sum := 0, int64(0)
 	for i, ev := range events {
@@ -379,11 +384,11 @@ func shorten(events []*Event, limit int64) (kept []*Event, bytes int64, to ids.R
 			}
 			n, bytes = i, sum
 		}
-		sum += size(ev)
+		sum += pl.size(ev)
 	}
 	if n == 0 { // the first revision alone exceeds limit, or there is no other
 		for n < len(events) && events[n].Rev == events[0].Rev {
-			bytes += size(events[n])
+			bytes += pl.size(events[n])
 			n++
 		}
 	}
@@ -413,14 +418,17 @@ type recentWindow struct {
 	rest     rest
 }
 
-const filters = noPut | noDelete
+const (
+	filters     = noPut | noDelete
+	windowFlags = filters | prevKV // the flags that change what a window holds
+)
 
 func (r *recent) find(w *watcher, pl *plan) *rest {
 	r.Lock()
 	defer r.Unlock()
 	for i := range r.windows {
 		k := &r.windows[i]
-		if k.to == pl.to && k.from == pl.from && k.flags == w.flags&filters && k.key == w.key && k.end == w.end {
+		if k.to == pl.to && k.from == pl.from && k.flags == w.flags&windowFlags && k.key == w.key && k.end == w.end {
 			found := k.rest
 			return &found
 		}
@@ -437,7 +445,7 @@ func (r *recent) forget() {
 func (r *recent) add(w *watcher, from, to ids.Revision, what rest) {
 	what.lent = 0
 	r.Lock()
-	r.windows[r.next] = recentWindow{key: w.key, end: w.end, flags: w.flags & filters, from: from, to: to, rest: what}
+	r.windows[r.next] = recentWindow{key: w.key, end: w.end, flags: w.flags & windowFlags, from: from, to: to, rest: what}
 	r.next = (r.next + 1) % recentWindows
 	r.Unlock()
 }

@@ -42,7 +42,7 @@
 // Writers never wait for watchers. A feed appends to a bounded inbox; what does not fit is dropped and read
 // again later. The hub's workers run fan-ins that have something new, and do not block either. Subscribing
 // and reading history may block, so they run in two pools of fixed size. A stream has one goroutine that
-// sends and one that receives.
+// sends and one that receives. Slow reads overlap on a bounded number of helpers (overlap.go).
 //
 // # Rules
 //
@@ -64,6 +64,7 @@
 //     and notes the revision up to which it did. Until the frontier is there, its watchers read from storage
 //     what is final.
 //   - A new event at or below P, which only a range recovery causes, cancels the watchers of its key.
+//   - An event without Prev says nothing about its previous version, so that is fetched (previous.go).
 //   - Progress is a revision up to which the client has everything. It is never below anything that the
 //     client was sent.
 //   - A watcher that is not permitted any more is held: its client gets nothing of it. If it is permitted

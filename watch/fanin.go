@@ -41,6 +41,8 @@ type fanIn struct {
 	members int         // watchers in any state; guarded by h.mu
 	wanted  atomic.Bool // members > 0
 
+	previous previousDemand
+
 	// mu is taken after the hub's mu, and before the mu of any stream or feed.
 	mu fanInState
 }

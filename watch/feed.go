@@ -27,11 +27,13 @@ type feed struct {
 		ended     bool
 		delivered uint64
 		inputs    []*input
+		opener    *input // stands in for inputs until the first one has joined
 	}
 }
 
-// feedFor returns the running feed of a range, or begins one.
-func (h *Hub) feedFor(ctx context.Context, d *ids.Descriptor) (*feed, error) {
+// feedFor returns the running feed of an input's range, or begins one.
+func (h *Hub) feedFor(ctx context.Context, l *input) (*feed, error) {
+	d := l.desc
 	h.mu.Lock()
 	f := h.mu.feeds[d.ID]
 	if f != nil {
@@ -48,6 +50,7 @@ func (h *Hub) feedFor(ctx context.Context, d *ids.Descriptor) (*feed, error) {
 		}
 	}
 	f = &feed{h: h, id: d.ID, span: d.Span, ready: make(chan struct{})}
+	f.mu.opener = l
 	h.mu.feeds[d.ID] = f
 	h.mu.Unlock()
 	h.metrics.subscriptions.Inc()
@@ -78,7 +81,7 @@ func (f *feed) join(l *input) (uint64, bool) {
 	if f.mu.ended {
 		return 0, false
 	}
-	f.mu.inputs = append(f.mu.inputs, l)
+	f.mu.inputs, f.mu.opener = append(f.mu.inputs, l), nil
 	return f.mu.delivered, true
 }
 
@@ -213,7 +216,7 @@ func (l *input) breakOff(err error) {
 // begin joins the input to its range's feed. It runs in the pool.
 func (l *input) begin(ctx context.Context) {
 	m := l.m
-	f, err := m.h.feedFor(ctx, l.desc)
+	f, err := m.h.feedFor(ctx, l)
 	var index uint64
 	if err == nil {
 		ok := false
@@ -246,7 +249,8 @@ func (l *input) read(ctx context.Context, from ids.Revision, index uint64) {
 	m, limit := l.m, l.m.h.cfg.FanInBytes
 	var events []*Event
 	var bytes int64
-	err := m.h.src.Versions(ctx, l.desc, l.span, from, math.MaxInt64, index, func(ev *Event) bool {
+	versions := m.h.versions(m.previous.span().Overlaps(l.span))
+	err := versions(ctx, l.desc, l.span, from, math.MaxInt64, index, func(ev *Event) bool {
 		events, bytes = append(events, ev), bytes+size(ev)
 		return bytes <= limit
 	})

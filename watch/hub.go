@@ -34,6 +34,7 @@ type Hub struct {
 
 	buffered atomic.Int64 // bytes that wait to be sent, all streams
 	history  atomic.Int64 // bytes of the history budget that are lent to catch-ups
+	helpers  atomic.Int32 // goroutines that overlap reads: see overlap.go
 	recent   recent
 	ages     ages
 	period   atomic.Uint32 // counts ratePeriods
@@ -267,9 +268,10 @@ func (h *Hub) enter(w *watcher, descs []*ids.Descriptor, known start) error {
 	if ok {
 		m.members++
 		m.wanted.Store(true)
+		m.previous.add(w)
 	}
 	if ok && old != nil {
-		h.leaveLocked(old)
+		h.leaveLocked(old, w)
 	}
 	idle := m.members == 0
 	h.mu.Unlock()
@@ -306,11 +308,12 @@ func (h *Hub) detach(w *watcher) {
 	m.mu.set.remove(w)
 	m.mu.Unlock()
 	h.mu.Lock()
-	h.leaveLocked(m)
+	h.leaveLocked(m, w)
 	h.mu.Unlock()
 }
 
-func (h *Hub) leaveLocked(m *fanIn) {
+func (h *Hub) leaveLocked(m *fanIn, w *watcher) {
+	m.previous.remove(w)
 	m.members--
 	if m.members == 0 {
 		m.wanted.Store(false)

@@ -13,7 +13,15 @@ import (
 // eventOverhead is the approximate size of an event without its key and value.
 const eventOverhead = 96
 
-func size(ev *Event) int64 { return int64(len(ev.Key)+len(ev.Value)) + eventOverhead }
+// size is the memory that an event holds, including a previous version that came with it.
+func size(ev *Event) int64 {
+	if ev.Prev != nil {
+		return ownSize(ev) + ownSize(ev.Prev)
+	}
+	return ownSize(ev)
+}
+
+func ownSize(ev *Event) int64 { return int64(len(ev.Key)+len(ev.Value)) + eventOverhead }
 
 // compare orders events as they are sent. Events that compare equal are the same event.
 func compare(a, b *Event) int {

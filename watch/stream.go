@@ -31,6 +31,7 @@ type stream struct {
 	controls chan struct{}
 
 	spare []item // a queue for reuse; belongs to the sender
+	ahead readAhead
 
 	permissions permissions
 	mu          streamState // taken after the mu of any fan-in
@@ -297,16 +298,25 @@ func (st *stream) flush() error {
 			st.spare = queue
 			return nil
 		}
-		for i := range queue {
-			if err := st.send(&queue[i]); err != nil {
-				return err
-			}
-			st.sent(&queue[i])
+		if err := st.sendAll(queue); err != nil {
+			return err
 		}
 		if cap(queue) <= spareMax {
 			st.spare = queue
 		}
 	}
+}
+
+func (st *stream) sendAll(queue []item) error {
+	defer st.ahead.stop()
+	for i := range queue {
+		st.ahead.items = queue[i+1:]
+		if err := st.send(&queue[i]); err != nil {
+			return err
+		}
+		st.sent(&queue[i])
+	}
+	return nil
 }
 
 // sent releases what a response held: its token and its bytes. It empties the item.
@@ -398,8 +408,8 @@ func (st *stream) events(it *item) (out []*mvccpb.Event, err error) {
 	out = make([]*mvccpb.Event, len(it.events))
 	for i, e := range it.events {
 		out[i] = &e.plain
-		if it.w.flags&prevKV != 0 && !(e.old && e.ev.Rev <= st.h.src.Floor()) {
-			if out[i], err = e.withPrev(st.ctx, st.h.src); err != nil {
+		if it.w.flags&prevKV != 0 && !st.h.prevCompacted(e) {
+			if out[i], err = st.withPrev(e, it.events[i+1:]); err != nil {
 				return nil, err
 			}
 		}

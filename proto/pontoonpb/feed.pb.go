@@ -301,8 +301,11 @@ func (x *FeedOpened) GetIndex() uint64 {
 // FeedNext is answered as soon as there are batches, and with none after a while. Whatever was answered before must have
 // arrived: there is no second copy.
 type FeedNext struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Asks for the previous versions of the events in this span.
+	PreviousStart []byte `protobuf:"bytes,2,opt,name=previous_start,json=previousStart,proto3" json:"previous_start,omitempty"`
+	PreviousEnd   []byte `protobuf:"bytes,3,opt,name=previous_end,json=previousEnd,proto3" json:"previous_end,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -342,6 +345,20 @@ func (x *FeedNext) GetId() uint64 {
 		return x.Id
 	}
 	return 0
+}
+
+func (x *FeedNext) GetPreviousStart() []byte {
+	if x != nil {
+		return x.PreviousStart
+	}
+	return nil
+}
+
+func (x *FeedNext) GetPreviousEnd() []byte {
+	if x != nil {
+		return x.PreviousEnd
+	}
+	return nil
 }
 
 type FeedClose struct {
@@ -493,16 +510,19 @@ func (x *FeedBatch) GetEvents() []*FeedEvent {
 }
 
 type FeedEvent struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // addressed
-	Rev           int64                  `protobuf:"varint,2,opt,name=rev,proto3" json:"rev,omitempty"`
-	Op            uint32                 `protobuf:"varint,3,opt,name=op,proto3" json:"op,omitempty"`
-	Create        int64                  `protobuf:"varint,4,opt,name=create,proto3" json:"create,omitempty"`
-	Version       int64                  `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
-	Lease         int64                  `protobuf:"varint,6,opt,name=lease,proto3" json:"lease,omitempty"`
-	Tombstone     bool                   `protobuf:"varint,7,opt,name=tombstone,proto3" json:"tombstone,omitempty"`
-	Value         []byte                 `protobuf:"bytes,8,opt,name=value,proto3" json:"value,omitempty"`
-	Replaced      bool                   `protobuf:"varint,9,opt,name=replaced,proto3" json:"replaced,omitempty"` // the same revision has a later version of the key
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Key       []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // addressed
+	Rev       int64                  `protobuf:"varint,2,opt,name=rev,proto3" json:"rev,omitempty"`
+	Op        uint32                 `protobuf:"varint,3,opt,name=op,proto3" json:"op,omitempty"`
+	Create    int64                  `protobuf:"varint,4,opt,name=create,proto3" json:"create,omitempty"`
+	Version   int64                  `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
+	Lease     int64                  `protobuf:"varint,6,opt,name=lease,proto3" json:"lease,omitempty"`
+	Tombstone bool                   `protobuf:"varint,7,opt,name=tombstone,proto3" json:"tombstone,omitempty"`
+	Value     []byte                 `protobuf:"bytes,8,opt,name=value,proto3" json:"value,omitempty"`
+	Replaced  bool                   `protobuf:"varint,9,opt,name=replaced,proto3" json:"replaced,omitempty"` // the same revision has a later version of the key
+	// The key's newest version below rev, without the key, or a tombstone if the key did not exist then. Absent: not
+	// supplied, which a node may choose for any event.
+	Previous      *FeedEvent `protobuf:"bytes,10,opt,name=previous,proto3" json:"previous,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -600,6 +620,13 @@ func (x *FeedEvent) GetReplaced() bool {
 	return false
 }
 
+func (x *FeedEvent) GetPrevious() *FeedEvent {
+	if x != nil {
+		return x.Previous
+	}
+	return nil
+}
+
 // FeedVersions asks for versions in (from, to], as of a state that has applied index and generation. The answer may stop early, between
 // two revisions of a key; start and below then say where to go on.
 type FeedVersions struct {
@@ -611,8 +638,10 @@ type FeedVersions struct {
 	To      int64                  `protobuf:"varint,5,opt,name=to,proto3" json:"to,omitempty"`
 	Index   uint64                 `protobuf:"varint,6,opt,name=index,proto3" json:"index,omitempty"`
 	// If set, of the key start only versions below it are wanted.
-	Below         int64  `protobuf:"varint,7,opt,name=below,proto3" json:"below,omitempty"`
-	Generation    uint64 `protobuf:"varint,8,opt,name=generation,proto3" json:"generation,omitempty"`
+	Below      int64  `protobuf:"varint,7,opt,name=below,proto3" json:"below,omitempty"`
+	Generation uint64 `protobuf:"varint,8,opt,name=generation,proto3" json:"generation,omitempty"`
+	// Asks for the previous version of each key's last event in the answer. Those of the others are in the answer anyway.
+	Previous      bool `protobuf:"varint,9,opt,name=previous,proto3" json:"previous,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -701,6 +730,13 @@ func (x *FeedVersions) GetGeneration() uint64 {
 		return x.Generation
 	}
 	return 0
+}
+
+func (x *FeedVersions) GetPrevious() bool {
+	if x != nil {
+		return x.Previous
+	}
+	return false
 }
 
 type FeedPrevious struct {
@@ -1120,9 +1156,11 @@ const file_feed_proto_rawDesc = "" +
 	"\n" +
 	"FeedOpened\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\x1a\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"d\n" +
 	"\bFeedNext\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\"\x1b\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12%\n" +
+	"\x0eprevious_start\x18\x02 \x01(\fR\rpreviousStart\x12!\n" +
+	"\fprevious_end\x18\x03 \x01(\fR\vpreviousEnd\"\x1b\n" +
 	"\tFeedClose\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\"=\n" +
 	"\vFeedBatches\x12.\n" +
@@ -1130,7 +1168,7 @@ const file_feed_proto_rawDesc = "" +
 	"\tFeedBatch\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1a\n" +
 	"\bresolved\x18\x02 \x01(\x03R\bresolved\x12,\n" +
-	"\x06events\x18\x03 \x03(\v2\x14.pontoonpb.FeedEventR\x06events\"\xd7\x01\n" +
+	"\x06events\x18\x03 \x03(\v2\x14.pontoonpb.FeedEventR\x06events\"\x89\x02\n" +
 	"\tFeedEvent\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x10\n" +
 	"\x03rev\x18\x02 \x01(\x03R\x03rev\x12\x0e\n" +
@@ -1140,7 +1178,9 @@ const file_feed_proto_rawDesc = "" +
 	"\x05lease\x18\x06 \x01(\x03R\x05lease\x12\x1c\n" +
 	"\ttombstone\x18\a \x01(\bR\ttombstone\x12\x14\n" +
 	"\x05value\x18\b \x01(\fR\x05value\x12\x1a\n" +
-	"\breplaced\x18\t \x01(\bR\breplaced\"\xc1\x01\n" +
+	"\breplaced\x18\t \x01(\bR\breplaced\x120\n" +
+	"\bprevious\x18\n" +
+	" \x01(\v2\x14.pontoonpb.FeedEventR\bprevious\"\xdd\x01\n" +
 	"\fFeedVersions\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
@@ -1151,7 +1191,8 @@ const file_feed_proto_rawDesc = "" +
 	"\x05below\x18\a \x01(\x03R\x05below\x12\x1e\n" +
 	"\n" +
 	"generation\x18\b \x01(\x04R\n" +
-	"generation\"M\n" +
+	"generation\x12\x1a\n" +
+	"\bprevious\x18\t \x01(\bR\bprevious\"M\n" +
 	"\fFeedPrevious\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x10\n" +
@@ -1226,13 +1267,14 @@ var file_feed_proto_depIdxs = []int32{
 	14, // 11: pontoonpb.FeedReply.claim:type_name -> pontoonpb.FeedClaim
 	7,  // 12: pontoonpb.FeedBatches.batches:type_name -> pontoonpb.FeedBatch
 	8,  // 13: pontoonpb.FeedBatch.events:type_name -> pontoonpb.FeedEvent
-	8,  // 14: pontoonpb.FeedHistory.events:type_name -> pontoonpb.FeedEvent
-	15, // 15: pontoonpb.FeedClaim.changes:type_name -> pontoonpb.FeedClaimRange
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	8,  // 14: pontoonpb.FeedEvent.previous:type_name -> pontoonpb.FeedEvent
+	8,  // 15: pontoonpb.FeedHistory.events:type_name -> pontoonpb.FeedEvent
+	15, // 16: pontoonpb.FeedClaim.changes:type_name -> pontoonpb.FeedClaimRange
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_feed_proto_init() }

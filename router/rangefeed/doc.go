@@ -30,6 +30,8 @@
 //   - One call for events is under way for each subscription to another node. An answer that is lost ends the
 //     subscription.
 //   - The events that wait for another node are bounded. A node that is too slow loses its subscription.
+//   - A previous version is supplied only on request, and only if it was read. "None" is a tombstone, so that it
+//     differs from "not supplied".
 //   - A follower learns about a commit late, unless the leader knows that the follower has watchers. So the
 //     source repeats this to the leaders' nodes.
 //
@@ -38,5 +40,6 @@
 //	source.go   Source, the feeds of local replicas, and replicas that are behind
 //	remote.go   subscriptions to other nodes; serve.go is their other end
 //	resolve.go  claims for watchers, and transactions that hold them back; nodeclaim.go: one claim per node
+//	previous.go previous versions that travel with events
 //	history.go  the whole history of a range, for backups
 package rangefeed

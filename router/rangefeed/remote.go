@@ -69,7 +69,12 @@ func (f *remoteFeed) next() {
 	if ended {
 		return
 	}
-	payload, err := proto.Marshal(&pontoonpb.FeedCall{Next: &pontoonpb.FeedNext{Id: f.id}})
+	next := &pontoonpb.FeedNext{Id: f.id}
+	if sink, ok := f.sink.(previousSink); ok {
+		span := sink.PreviousSpan()
+		next.PreviousStart, next.PreviousEnd = span.Start, span.End
+	}
+	payload, err := proto.Marshal(&pontoonpb.FeedCall{Next: next})
 	if err != nil {
 		f.end(err)
 		return
@@ -184,11 +189,11 @@ func (s *Source) checkRemote() {
 // versionsRemote reads the history from another node's replica, in pieces. Each piece may come from another
 // node.
 func (s *Source) versionsRemote(
-	ctx context.Context, r *rangeclient.Route, past *rangegroup.Past, fn func(*watch.Event) bool,
+	ctx context.Context, r *rangeclient.Route, past *rangegroup.Past, previous bool, fn func(*watch.Event) bool,
 ) error {
 	ask := &pontoonpb.FeedVersions{
 		RangeId: uint64(past.Range), Generation: uint64(past.Generation), Index: past.Index,
-		Start: past.Span.Start, End: past.Span.End, From: int64(past.From), To: int64(past.To),
+		Start: past.Span.Start, End: past.Span.End, From: int64(past.From), To: int64(past.To), Previous: previous,
 	}
 	call := &pontoonpb.FeedCall{Versions: ask}
 	if past.Base {
@@ -247,6 +252,10 @@ func eventFromProto(ev *pontoonpb.FeedEvent) *watch.Event {
 	}
 	if out.Value == nil && !out.Tombstone {
 		out.Value = []byte{}
+	}
+	if ev.Previous != nil {
+		out.Prev = eventFromProto(ev.Previous)
+		out.Prev.Key = out.Key
 	}
 	return out
 }

@@ -1,6 +1,7 @@
 package rangefeed
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"sync"
@@ -53,7 +54,7 @@ func (s *Source) HandleFeed(from ids.NodeID, payload []byte, reply func([]byte, 
 			reply(nil, &ids.UnavailableError{Reason: "no such subscription"})
 			return
 		}
-		f.next(reply)
+		f.next(ids.Span{Start: call.Next.PreviousStart, End: call.Next.PreviousEnd}, reply)
 	case call.Close != nil:
 		if f := s.servedFeed(from, call.Close.Id); f != nil {
 			f.drop(errors.New("closed"))
@@ -98,7 +99,12 @@ func answerFeed(r *pontoonpb.FeedReply, err error, reply func([]byte, error)) {
 func (s *Source) serveVersions(
 	ctx context.Context, v *pontoonpb.FeedVersions, base bool,
 ) (*pontoonpb.FeedHistory, error) {
-	h, size := &pontoonpb.FeedHistory{}, 0
+	h, a := &pontoonpb.FeedHistory{}, s.newAnswer(ids.RangeID(v.RangeId))
+	endKey := func() {
+		if n := len(h.Events); v.Previous && n > 0 {
+			a.supply(ctx, h.Events[n-1])
+		}
+	}
 	read := func(span ids.Span, to ids.Revision) error {
 		if h.More || span.Empty() {
 			return nil
@@ -108,9 +114,12 @@ func (s *Source) serveVersions(
 			Span: span, From: ids.Revision(v.From), To: to, Base: base,
 		}
 		return s.feeds.Versions(ctx, past, func(ev *rangegroup.Event) bool {
-			h.More = size >= answerBytes && !ev.Replaced
+			if n := len(h.Events); v.Previous && n > 0 && !bytes.Equal(h.Events[n-1].Key, ev.Key) {
+				endKey()
+			}
+			h.More = a.full() && !ev.Replaced
 			if !h.More {
-				h.Events, size = append(h.Events, eventToProto(ev)), size+eventSize(ev)
+				h.Events = append(h.Events, a.add(ev))
 			}
 			return !h.More
 		})
@@ -123,6 +132,9 @@ func (s *Source) serveVersions(
 	}
 	if err == nil {
 		err = read(span, ids.Revision(v.To))
+	}
+	if err == nil {
+		endKey()
 	}
 	return h, goneTo(h, err)
 }
@@ -163,6 +175,7 @@ type servedFeed struct {
 	s    *Source
 	id   uint64
 	from ids.NodeID
+	of   ids.RangeID
 	mu   struct {
 		sync.Mutex
 		cancel func()
@@ -172,6 +185,8 @@ type servedFeed struct {
 		err    error  // why the subscription has ended
 		parked func([]byte, error)
 		asked  time.Time
+		// previous is the span in which the parked call wants previous versions.
+		previous ids.Span
 	}
 }
 
@@ -185,7 +200,7 @@ func (s *Source) servedFeed(from ids.NodeID, id uint64) *servedFeed {
 }
 
 func (s *Source) open(from ids.NodeID, o *pontoonpb.FeedOpen) (*pontoonpb.FeedOpened, error) {
-	f := &servedFeed{s: s, from: from}
+	f := &servedFeed{s: s, from: from, of: ids.RangeID(o.RangeId)}
 	f.mu.asked = time.Now()
 	entered := s.enter(func() {
 		s.mu.lastID++
@@ -261,13 +276,13 @@ func (f *servedFeed) Ended(err error) {
 
 // next handles a call for the next events. If an earlier call is still parked, its caller has given up, so
 // that call fails.
-func (f *servedFeed) next(reply func([]byte, error)) {
+func (f *servedFeed) next(previous ids.Span, reply func([]byte, error)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if old := f.mu.parked; old != nil {
 		old(nil, &ids.UnavailableError{Reason: "asked again"})
 	}
-	f.mu.parked, f.mu.asked = reply, time.Now()
+	f.mu.parked, f.mu.asked, f.mu.previous = reply, time.Now(), previous
 	f.replyLocked()
 }
 
@@ -284,7 +299,7 @@ func (f *servedFeed) replyLocked() {
 		if !ids.Retryable(err) {
 			err = &ids.UnavailableError{Reason: err.Error()}
 		}
-		f.elsewhere(func() { reply(nil, err) })
+		f.elsewhere(func(context.Context) { reply(nil, err) })
 		return
 	}
 	n, size := 0, 0
@@ -298,23 +313,39 @@ func (f *servedFeed) replyLocked() {
 	if len(f.mu.queue) == 0 {
 		f.mu.queue = nil // otherwise the queue would keep the sent events in memory
 	}
-	f.elsewhere(func() {
-		out := &pontoonpb.FeedBatches{Batches: make([]*pontoonpb.FeedBatch, len(part))}
-		for i, b := range part {
-			w := &pontoonpb.FeedBatch{Index: b.Index, Resolved: int64(b.Resolved)}
-			for _, ev := range b.Events {
-				w.Events = append(w.Events, eventToProto(ev))
-			}
-			out.Batches[i] = w
-		}
-		answerFeed(&pontoonpb.FeedReply{Batches: out}, nil, reply)
+	previous := f.mu.previous
+	f.elsewhere(func(ctx context.Context) {
+		answerFeed(&pontoonpb.FeedReply{Batches: f.encode(ctx, part, previous)}, nil, reply)
 	})
 }
 
-// elsewhere runs work on another goroutine, if it would take the range's worker too long.
-func (f *servedFeed) elsewhere(do func()) {
-	if !f.s.tasks.Run(func(context.Context) { do() }) {
-		do()
+// encode converts batches to an answer, with the previous versions of the events in a span.
+func (f *servedFeed) encode(ctx context.Context, part []rangegroup.FeedBatch, previous ids.Span) *pontoonpb.FeedBatches {
+	out, a := &pontoonpb.FeedBatches{Batches: make([]*pontoonpb.FeedBatch, len(part))}, f.s.newAnswer(f.of)
+	for i, b := range part {
+		w := &pontoonpb.FeedBatch{Index: b.Index, Resolved: int64(b.Resolved)}
+		for _, ev := range b.Events {
+			w.Events = append(w.Events, a.add(ev))
+		}
+		out.Batches[i] = w
+	}
+	for _, b := range out.Batches { // now that the size of all events is known
+		for _, ev := range b.Events {
+			if previous.Contains(ev.Key) {
+				a.supply(ctx, ev)
+			}
+		}
+	}
+	return out
+}
+
+// elsewhere runs work on another goroutine, if it would take the range's worker too long. If there is none, the
+// work runs here with a canceled context, so that it reads nothing.
+func (f *servedFeed) elsewhere(do func(context.Context)) {
+	if !f.s.tasks.Run(do) {
+		ctx, cancel := context.WithCancel(context.Background())
+		cancel()
+		do(ctx)
 	}
 }
 
@@ -344,7 +375,7 @@ func (s *Source) checkServed() {
 		case f.mu.parked != nil && age > feedIdle:
 			reply := f.mu.parked
 			f.mu.parked, f.mu.asked = nil, time.Now()
-			f.elsewhere(func() { answerFeed(&pontoonpb.FeedReply{}, nil, reply) })
+			f.elsewhere(func(context.Context) { answerFeed(&pontoonpb.FeedReply{}, nil, reply) })
 		}
 		f.mu.Unlock()
 	}

@@ -441,15 +441,19 @@ func (s *Source) Versions(
 	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
 	fn func(*watch.Event) bool,
 ) error {
-	past := rangegroup.Past{
-		Range: d.ID, Generation: d.Generation, Index: index, Span: span.Intersect(d.Span), From: from, To: to,
-	}
-	return s.versions(ctx, d, past, fn)
+	return s.versions(ctx, d, pastOf(d, span, from, to, index), false, fn)
 }
 
-// versions reads history from a replica: the local one if it can serve, else another node's.
+func pastOf(d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64) rangegroup.Past {
+	return rangegroup.Past{
+		Range: d.ID, Generation: d.Generation, Index: index, Span: span.Intersect(d.Span), From: from, To: to,
+	}
+}
+
+// versions reads history from a replica: the local one if it can serve, else another node's. previous asks
+// that node for previous versions.
 func (s *Source) versions(
-	ctx context.Context, d *ids.Descriptor, past rangegroup.Past, fn func(*watch.Event) bool,
+	ctx context.Context, d *ids.Descriptor, past rangegroup.Past, previous bool, fn func(*watch.Event) bool,
 ) error {
 	if past.Span.Empty() {
 		return nil
@@ -462,7 +466,7 @@ func (s *Source) versions(
 			return err
 		}
 	}
-	return s.versionsRemote(ctx, r, &past, fn)
+	return s.versionsRemote(ctx, r, &past, previous, fn)
 }
 
 // Previous implements watch.Source.

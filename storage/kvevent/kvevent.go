@@ -13,13 +13,16 @@ import (
 type Event struct {
 	Key       []byte // addressed
 	Rev       ids.Revision
-	Op        uint32 // order within the revision, over all ranges that the revision touched
 	Create    ids.Revision
 	Version   int64
 	Lease     int64
+	Op        uint32 // order within the revision, over all ranges that the revision touched
 	Tombstone bool
 	Replaced  bool // the same revision has a later version of the key
 	Value     []byte
+	// Prev is the key's newest version below Rev, or a tombstone if the key did not exist then. nil means that
+	// it was not supplied, which says nothing about the key.
+	Prev *Event
 }
 
 // Batch is what a range applied in one step.

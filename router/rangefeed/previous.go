@@ -1,0 +1,78 @@
+package rangefeed
+
+import (
+	"context"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup"
+	"github.com/pontoon-kv/pontoon/watch"
+)
+
+// Events for another node carry their previous versions if that node asks, which saves it a call for each. This is
+// best effort: the receiver fetches what was not supplied. Events of local replicas never carry them, because the hub
+// can read them just as cheaply when it needs them.
+
+// previousSink is a watch.Sink that has watchers with prev_kv.
+type previousSink interface {
+	// PreviousSpan covers the keys whose previous versions are wanted at present. It may be empty.
+	PreviousSpan() ids.Span
+}
+
+// VersionsWithPrevious is Versions for watchers with prev_kv. If another node serves the read, it is asked to set Prev
+// in the oldest version of each key.
+func (s *Source) VersionsWithPrevious(
+	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
+	fn func(*watch.Event) bool,
+) error {
+	return s.versions(ctx, d, pastOf(d, span, from, to, index), true, fn)
+}
+
+// suppliedBytesMax is the size beyond which previous versions do not grow an answer. It is well below the transport's
+// limit, and below what a fan-in accepts at once.
+const suppliedBytesMax = 3 * answerBytes
+
+// answer tracks the size of one answer with events of a range, and the time that it spends on previous versions.
+type answer struct {
+	s        *Source
+	id       ids.RangeID
+	bytes    int
+	deadline time.Time // set by the first read
+	spent    bool      // no more previous versions are supplied
+}
+
+func (s *Source) newAnswer(id ids.RangeID) answer { return answer{s: s, id: id} }
+
+// add counts an event and returns its wire form.
+func (a *answer) add(ev *rangegroup.Event) *pontoonpb.FeedEvent {
+	a.bytes += eventSize(ev)
+	return eventToProto(ev)
+}
+
+// full reports whether a page of history should end.
+func (a *answer) full() bool { return a.bytes >= answerBytes || a.spent }
+
+// supply sets the previous version of an event that the replica has applied, unless it cannot be read or does not
+// fit.
+func (a *answer) supply(ctx context.Context, ev *pontoonpb.FeedEvent) {
+	created := !ev.Tombstone && !ev.Replaced && ev.Create == ev.Rev
+	if created || ev.Previous != nil || a.spent || ctx.Err() != nil {
+		return
+	}
+	if a.deadline.IsZero() {
+		a.deadline = time.Now().Add(a.s.client.CallTimeout() / 4)
+	}
+	prev, err := a.s.feeds.Previous(ctx, a.id, ev.Key, ids.Revision(ev.Rev))
+	a.spent = time.Now().After(a.deadline)
+	switch {
+	case err != nil: // compacted, or the key has left the range
+	case prev == nil:
+		ev.Previous = &pontoonpb.FeedEvent{Tombstone: true}
+	case a.bytes+eventSize(prev) > suppliedBytesMax:
+		a.spent = true
+	default:
+		ev.Previous = a.add(prev)
+		ev.Previous.Key = nil
+	}
+}

@@ -1,0 +1,309 @@
+package watch
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+)
+
+// A watcher with prev_kv gets an event's previous version from Event.Prev. The hub asks the Source to supply it while
+// such watchers exist. If it is not supplied, the first stream that needs it fetches it for all.
+
+// previousDemand tracks the members of a fan-in that have prev_kv. add and remove need the hub's mu.
+type previousDemand struct {
+	watchers int
+	hull     atomic.Pointer[ids.Span] // covers their spans, and shrinks only when the last one leaves
+}
+
+func (d *previousDemand) add(w *watcher) {
+	if w.flags&prevKV != 0 {
+		d.watchers++
+		span := hull(d.span(), w.span())
+		d.hull.Store(&span)
+	}
+}
+
+func (d *previousDemand) remove(w *watcher) {
+	if w.flags&prevKV != 0 {
+		if d.watchers--; d.watchers == 0 {
+			d.hull.Store(nil)
+		}
+	}
+}
+
+func (d *previousDemand) span() ids.Span {
+	if span := d.hull.Load(); span != nil {
+		return *span
+	}
+	return ids.Span{}
+}
+
+// hull returns the least span that covers two others.
+func hull(a, b ids.Span) ids.Span {
+	switch {
+	case a.Empty():
+		return b
+	case b.Empty():
+		return a
+	}
+	if bytes.Compare(b.Start, a.Start) < 0 {
+		a.Start = b.Start
+	}
+	if bytes.Compare(b.End, a.End) > 0 {
+		a.End = b.End
+	}
+	return a
+}
+
+// PreviousSpan tells the Source for which keys it should supply previous versions.
+func (f *feed) PreviousSpan() (span ids.Span) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if l := f.mu.opener; l != nil {
+		span = l.m.previous.span()
+	}
+	for _, l := range f.mu.inputs {
+		span = hull(span, l.m.previous.span())
+	}
+	return span
+}
+
+// previousSource is a Source that can supply previous versions in reads of history.
+type previousSource interface {
+	VersionsWithPrevious(ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
+		fn func(*Event) bool) error
+}
+
+// versionsFunc is Source.Versions.
+type versionsFunc = func(ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
+	fn func(*Event) bool) error
+
+// versions returns the Source's method for reading history, with or without previous versions.
+func (h *Hub) versions(previous bool) versionsFunc {
+	if src, ok := h.src.(previousSource); ok && previous {
+		return src.VersionsWithPrevious
+	}
+	return h.src.Versions
+}
+
+// linkedVersions is Source.Versions, but sets Prev to the key's next older version if the read returns one. All
+// versions up to revision to must be final. Otherwise the read might skip one, which a replica has yet to apply.
+func (h *Hub) linkedVersions(
+	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64, fn func(*Event) bool,
+) error {
+	var held []*Event // the versions of one key at one revision, which share their previous version
+	more := true
+	flush := func(next *Event) {
+		prev := held[len(held)-1].Prev
+		if next != nil && next.Rev < held[0].Rev && bytes.Equal(next.Key, held[0].Key) {
+			prev = next
+		}
+		for _, ev := range held {
+			if ev.Prev != prev {
+				linked := *ev
+				linked.Prev, ev = prev, &linked
+			}
+			more = more && fn(ev)
+		}
+		held = held[:0]
+	}
+	err := h.versions(true)(ctx, d, span, from, to, index, func(ev *Event) bool {
+		if len(held) > 0 && (ev.Rev != held[0].Rev || !bytes.Equal(ev.Key, held[0].Key)) {
+			flush(ev)
+		}
+		held = append(held, ev)
+		return more
+	})
+	if err == nil && len(held) > 0 {
+		flush(nil)
+	}
+	return err
+}
+
+// prevCompacted reports whether an event is history whose previous version is compacted. As in etcd, it is sent
+// without, even if the version is still at hand.
+func (h *Hub) prevCompacted(e *released) bool { return e.old && e.ev.Rev <= h.src.Floor() }
+
+// created reports whether the event made the key: no version was before it.
+func (e *released) created() bool { return !e.ev.Tombstone && e.ev.Create == e.ev.Rev }
+
+// known returns the event with its previous version, or nil if that has to be fetched.
+func (e *released) known() *mvccpb.Event {
+	if e.created() {
+		return &e.plain
+	}
+	e.prev.Lock()
+	defer e.prev.Unlock()
+	if e.prev.event == nil && e.ev.Prev != nil {
+		e.setPrevLocked(e.ev.Prev)
+	}
+	return e.prev.event
+}
+
+// setPrevLocked records the previous version, which may be nil or a tombstone.
+func (e *released) setPrevLocked(old *Event) {
+	e.prev.event = &e.plain
+	if old != nil && !old.Tombstone {
+		e.prev.event = &mvccpb.Event{Type: e.plain.Type, Kv: &e.kv, PrevKv: &mvccpb.KeyValue{
+			Key: ids.EtcdKey(old.Key), ModRevision: int64(old.Rev), CreateRevision: int64(old.Create),
+			Version: old.Version, Lease: old.Lease, Value: old.Value,
+		}}
+	}
+}
+
+// fetch returns the event with its previous version, which is read once for all watchers. It retries after
+// transient errors. An event without its previous version would say that there was none.
+func (e *released) fetch(ctx context.Context, src Source) (*mvccpb.Event, error) {
+	for {
+		e.prev.Lock()
+		if ev := e.prev.event; ev != nil {
+			e.prev.Unlock()
+			return ev, nil
+		}
+		busy := e.prev.busy
+		if busy == nil {
+			e.prev.busy = make(chan struct{})
+			e.prev.Unlock()
+			return e.readPrev(ctx, src)
+		}
+		e.prev.Unlock()
+		select {
+		case <-busy:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// readPrev reads the previous version for all waiting goroutines.
+func (e *released) readPrev(ctx context.Context, src Source) (*mvccpb.Event, error) {
+	old, err := readPrevious(ctx, src, e.ev)
+	e.prev.Lock()
+	defer e.prev.Unlock()
+	close(e.prev.busy)
+	e.prev.busy = nil
+	if err != nil {
+		return nil, err
+	}
+	e.setPrevLocked(old)
+	return e.prev.event, nil
+}
+
+func readPrevious(ctx context.Context, src Source, ev *Event) (*Event, error) {
+	for try := 0; ; try++ {
+		old, err := previousOnce(ctx, src, ev)
+		var compacted *CompactedError
+		switch {
+		case err == nil:
+			return old, nil
+		case errors.As(err, &compacted):
+			return nil, nil // as etcd does
+		}
+		if !clock.Sleep(ctx, backoff(try)) {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+func previousOnce(ctx context.Context, src Source, ev *Event) (*Event, error) {
+	descs, err := src.Locate(ctx, ids.Span{Start: ev.Key, End: ids.Next(ev.Key)})
+	if err != nil {
+		return nil, err
+	}
+	if len(descs) != 1 {
+		return nil, errors.New("one key in several ranges")
+	}
+	return src.Previous(ctx, descs[0], ev.Key, ev.Rev)
+}
+
+// The bounds of one round of read-ahead: the events that it looks at, and its concurrent fetches. A round also ends
+// when it has fetched StreamBytes.
+const (
+	aheadEvents  = 4096
+	aheadFetches = 128
+)
+
+// readAhead fetches previous versions for the responses that a stream sends next. The sender never waits for a round,
+// only for the event that it needs. It belongs to the sender.
+type readAhead struct {
+	items  []item             // those after the response that is being sent
+	left   int                // events of the current round that the sender has not reached
+	cancel context.CancelFunc // nil: no round
+	spent  atomic.Bool        // the round has reached its limit of bytes
+	wg     sync.WaitGroup
+}
+
+// withPrev returns an event with its previous version. rest are the later events of its response.
+func (st *stream) withPrev(e *released, rest []*released) (*mvccpb.Event, error) {
+	a := &st.ahead
+	a.left--
+	if ev := e.known(); ev != nil {
+		return ev, nil
+	}
+	begun := time.Now()
+	ev, err := e.fetch(st.ctx, st.h.src)
+	if err == nil && (a.left < 0 || a.spent.Load()) && time.Since(begun) >= slowRead {
+		st.readAhead(rest, int64(len(ev.PrevKv.GetValue())))
+	}
+	return ev, err
+}
+
+// readAhead starts a round. The size of a previous version is estimated from the last one.
+func (st *stream) readAhead(rest []*released, valueBytes int64) {
+	a, h := &st.ahead, st.h
+	items := a.items
+	a.stop()
+	a.items = items
+	var missing []*released
+	var next, fetched atomic.Int64
+	look := func(events []*released) {
+		for _, e := range events[:min(len(events), aheadEvents-a.left)] {
+			a.left++
+			if ev := e.known(); ev == nil && !h.prevCompacted(e) {
+				missing = append(missing, e)
+			} else if e.ev.Prev == nil {
+				fetched.Add(int64(len(ev.GetPrevKv().GetValue()))) // by an earlier round
+			}
+		}
+	}
+	look(rest)
+	for i := 0; i < len(items) && a.left < aheadEvents; i++ {
+		if w := items[i].w; w != nil && w.flags&prevKV != 0 {
+			look(items[i].events)
+		}
+	}
+	ctx, cancel := context.WithCancel(st.ctx)
+	a.cancel = cancel
+	a.spent.Store(fetched.Load() > h.cfg.StreamBytes)
+	each := valueBytes + itemOverhead
+	n := min(len(missing), aheadFetches, int(h.cfg.StreamBytes/each))
+	h.startHelpers(&a.wg, n, budget.Watches, each, func() {
+		for i := int(next.Add(1)); i <= len(missing) && !a.spent.Load(); i = int(next.Add(1)) {
+			ev, err := missing[i-1].fetch(ctx, h.src)
+			if err != nil {
+				return
+			}
+			if fetched.Add(int64(len(ev.PrevKv.GetValue()))) > h.cfg.StreamBytes {
+				a.spent.Store(true)
+			}
+		}
+	})
+}
+
+// stop ends the current round, if any.
+func (a *readAhead) stop() {
+	if a.cancel != nil {
+		a.cancel()
+		a.wg.Wait()
+		a.spent.Store(false)
+	}
+	a.items, a.left, a.cancel = nil, 0, nil
+}
