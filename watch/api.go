@@ -142,7 +142,7 @@ type Config struct {
 	// accept fragments are cut at 512 KiB more.
 	MaxRequestBytes int
 	// Memory is the node's memory for requests. If it is short, streams take less than the bounds above, and
-	// watchers wait before they read history. nil: no limit.
+	// watchers wait before they read history. It also bounds what fan-ins keep for watchers that catch up. nil: no limit.
 	Memory *budget.Broker
 	// Permit is called before a watcher is created. nil permits everything.
 	Permit Permit

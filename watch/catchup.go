@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -25,6 +26,7 @@ type catchUp struct {
 	rest     rest
 	since    time.Time // when it fell behind; guarded by the stream's mu
 	elastic  elastic
+	goal     ids.Revision // the frontier at its first pass; 0: it has made none
 }
 
 // rest is what a pass has read and the stream could not take. Its bytes are lent from the hub's budget for
@@ -89,7 +91,7 @@ func (c *catchUp) run(ctx context.Context) {
 		return
 	}
 	h := m.h
-	if rest := time.Until(c.elastic.until); rest > 0 {
+	if rest := time.Until(c.elastic.until); rest > 0 && !m.withinReach(ids.Revision(w.pos.Load())) {
 		h.after(rest, func() { h.catchUps.submit(c.run) })
 		return
 	}
@@ -102,14 +104,19 @@ func (c *catchUp) run(ctx context.Context) {
 		return
 	}
 	h.metrics.windows.Inc()
+	c.goal = cmp.Or(c.goal, plan.frontier)
+	m.beginPass()
 	begun := time.Now()
 	small, err := c.read(ctx, plan)
 	defer h.cfg.Memory.Count(budget.CatchUps, -small)
+	if err == nil {
+		c.elastic.passed(time.Since(begun), plan.to-plan.from, h.src.Current(), h.processors.Short())
+	}
+	h.after(max(0, time.Until(c.elastic.until))+backlogKept, m.endPass)
 	var compacted *CompactedError
 	switch {
 	case err == nil:
 		c.failures = 0
-		c.elastic.passed(time.Since(begun), plan.to-plan.from, h.src.Current(), h.processors.Short())
 		if c.send() {
 			h.catchUps.submit(c.run)
 		}
@@ -228,7 +235,7 @@ func (c *catchUp) enter(m *fanIn) (*plan, bool) {
 			c.done()
 		}
 		return nil, false
-	case pos >= mu.ring.low && mu.spillTo == 0:
+	case c.canJoin(&mu.ring, pos) && mu.spillTo == 0:
 		c.syncLocked(m)
 		return nil, false
 	}
@@ -249,6 +256,13 @@ func (c *catchUp) enter(m *fanIn) (*plan, bool) {
 	return pl, true
 }
 
+// canJoin reports whether the ring has all that the watcher lacks. The backlog serves only for what was released since
+// the watcher's first pass. Scanning more under the fan-in's lock would be costly for watchers of few keys, and
+// earlier events may lack their previous versions.
+func (c *catchUp) canJoin(r *ring, pos ids.Revision) bool {
+	return pos >= r.low || c.goal > 0 && pos >= max(c.goal, r.backlog.low)
+}
+
 // keep appends to a list. Before the list would grow, it removes watchers that are gone.
 func keep(list []*catchUp, c *catchUp) []*catchUp {
 	if len(list) == cap(list) {
@@ -267,18 +281,12 @@ func keep(list []*catchUp, c *catchUp) []*catchUp {
 // watcher these events are history, although others may have got them live.
 func (c *catchUp) syncLocked(m *fanIn) {
 	w := c.w
-	floor := m.h.src.Floor()
-	var events []*released
-	for _, e := range m.mu.ring.above(ids.Revision(w.pos.Load())) {
-		if !w.covers(e.ev.Key) || !w.wants(e.ev) || compacted(e.ev, floor) {
-			continue
-		}
-		if e.ev.Rev <= floor && !e.old {
-			e = old([]*Event{e.ev})[0]
-		}
-		events = append(events, e)
+	events, all := c.missingLocked(m)
+	sent := w.st.push(w, events, 0)
+	if sent < 0 && !all {
+		sent = events[len(events)-1].ev.Rev
 	}
-	if sent := w.st.push(w, events, 0); sent >= 0 {
+	if sent >= 0 {
 		w.pos.Store(max(w.pos.Load(), int64(sent)))
 		w.st.fallBehind(c)
 		return
@@ -288,6 +296,29 @@ func (c *catchUp) syncLocked(m *fanIn) {
 		m.rehomeSoonLocked()
 	}
 	c.done()
+}
+
+// missingLocked returns the watcher's events in the ring. It stops between two revisions when they would fill the
+// stream; all is then false.
+func (c *catchUp) missingLocked(m *fanIn) (events []*released, all bool) {
+	w, floor, bytes := c.w, m.h.src.Floor(), int64(0)
+	all = true
+	m.mu.ring.above(ids.Revision(w.pos.Load()), func(ev *Event, e *released) bool {
+		if !w.covers(ev.Key) || !w.wants(ev) || compacted(ev, floor) {
+			return true
+		}
+		if bytes > m.h.cfg.StreamBytes && ev.Rev != events[len(events)-1].ev.Rev {
+			all = false
+			return false
+		}
+		if e == nil || ev.Rev <= floor && !e.old {
+			e = newReleased(ev)
+			e.old = true
+		}
+		events, bytes = append(events, e), bytes+size(ev)
+		return true
+	})
+	return events, all
 }
 
 // read reads one window of history and adapts the size of the next. If the budget is used up, it reads small
@@ -338,64 +369,9 @@ func (c *catchUp) read(ctx context.Context, pl *plan) (small int64, err error) {
 	return small, nil
 }
 
-// collect returns the window's events in order. If they exceed limit, the window is cut at half of limit, but
-// it keeps at least one revision.
-func (c *catchUp) collect(
-	ctx context.Context, pl *plan, limit int64,
-) (events []*Event, bytes int64, err error) {
-	w, to, most := c.w, pl.to, limit
-	floor := w.st.h.src.Floor()
-	versions := w.st.h.src.Versions
-	if w.flags&prevKV != 0 {
-		versions = w.st.h.linkedVersions
-	}
-	for _, l := range pl.ranges {
-		err := versions(ctx, l.desc, l.span, pl.from, to, l.index, func(ev *Event) bool {
-			if ev.Rev <= pl.to && w.covers(ev.Key) && w.wants(ev) && !compacted(ev, floor) {
-				events, bytes = append(events, ev), bytes+pl.size(ev)
-				if bytes > most && pl.to > pl.from+1 {
-					events, bytes, pl.to = pl.shorten(events, limit/2)
-					// One revision may be larger: do not sort again for each of its events.
-					most = max(limit, 2*bytes)
-				}
-			}
-			return true
-		})
-		if err != nil {
-			return nil, 0, err
-		}
-	}
-	slices.SortFunc(events, compare)
-	return events, bytes, nil
-}
-
 // compacted reports whether a compaction has removed an event, although the history of its revision is still
 // there: of each key, the floor has only the last version. A watcher that is still below the floor was promised all events.
 func compacted(ev *Event, floor ids.Revision) bool { return ev.Replaced && ev.Rev == floor }
-
-// shorten keeps the first whole revisions of events that fit into limit, but at least one revision.
-func (pl *plan) shorten(events []*Event, limit int64) (kept []*Event, bytes int64, to ids.Revision) {
-	slices.SortFunc(events, compare)
-	n, sum := 0, int64(0)
-	for i, ev := range events {
-		if i > 0 && ev.Rev != events[i-1].Rev {
-			if sum > limit {
-				break
-			}
-			n, bytes = i, sum
-		}
-		sum += pl.size(ev)
-	}
-	if n == 0 { // the first revision alone exceeds limit, or there is no other
-		for n < len(events) && events[n].Rev == events[0].Rev {
-			bytes += pl.size(events[n])
-			n++
-		}
-	}
-	to = events[n-1].Rev
-	clear(events[n:])
-	return events[:n], bytes, to
-}
 
 // The bounds of recent, in windows and in bytes of a window.
 const (

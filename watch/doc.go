@@ -35,7 +35,8 @@
 // watchers of its key. Each watcher's stream queues it, and a goroutine of the stream sends it.
 //
 // A new watcher, or one whose client reads too slowly, is not in the fan-in's set. It reads history in
-// windows until it reaches the frontier, and then joins.
+// windows (collect.go), while the ring keeps what is released meanwhile (ring.go). It then takes the rest from
+// the ring and joins, in one step under the fan-in's lock.
 //
 // # Waiting
 //

@@ -8,7 +8,7 @@ import (
 
 // Reading history yields to writers. While CPUs are short and the cluster is written to, a watcher far behind
 // pauses between passes. The pause is bounded by a multiple of the pass, and the watcher still gains on the
-// writers.
+// writers. Within the ring's reach it does not pause.
 
 // elastic is the pause of one catch-up. It belongs to the catch-up's holder.
 type elastic struct {

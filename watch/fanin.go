@@ -111,6 +111,7 @@ func newFanIn(h *Hub, key runKey, descs []*ids.Descriptor, s start) *fanIn {
 	m.mu.started = frontier > 0
 	m.mu.resolveTo = h.src.Floor() // an earlier fan-in may have lost its watchers before it got there
 	m.frontier.Store(int64(frontier))
+	m.mu.ring.backlog.h = h
 	m.mu.ring.reset(frontier)
 	for _, d := range descs {
 		l := &input{

@@ -42,6 +42,11 @@ type Hub struct {
 
 	misses atomic.Uint32 // counts the batches with events below a frontier: see missed.go
 
+	backlogs struct { // of all rings
+		bytes  atomic.Int64
+		active atomic.Int64 // those with passes
+	}
+
 	processors cpu.Pressure
 
 	// mu is taken before any other.

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"container/heap"
 	"math"
-	"sort"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -115,38 +114,4 @@ func (h inputHeap) belowFrom(i int, v ids.Revision, f func(*input)) {
 		h.belowFrom(2*i+1, v, f)
 		h.belowFrom(2*i+2, v, f)
 	}
-}
-
-// The bounds of a fan-in's ring.
-const (
-	ringEvents = 256
-	ringBytes  = 32 << 10
-)
-
-// ring has the events that a fan-in released last. So the last step of a watcher, from history to the
-// present, reads nothing.
-type ring struct {
-	low    ids.Revision // every event above it, up to the frontier, is in the ring
-	events []*released
-	bytes  int64
-}
-
-func (r *ring) add(e *released) {
-	r.events = append(r.events, e)
-	r.bytes += size(e.ev)
-	drop := 0
-	for ; len(r.events)-drop > ringEvents || r.bytes > ringBytes && drop < len(r.events); drop++ {
-		old := r.events[drop]
-		r.low, r.bytes = old.ev.Rev, r.bytes-size(old.ev)
-		r.events[drop] = nil
-	}
-	r.events = r.events[drop:]
-}
-
-func (r *ring) reset(low ids.Revision) { r.low, r.events, r.bytes = low, nil, 0 }
-
-// above returns the events above a revision. The revision must not be below low.
-func (r *ring) above(pos ids.Revision) []*released {
-	i := sort.Search(len(r.events), func(i int) bool { return r.events[i].ev.Rev > pos })
-	return r.events[i:]
 }

@@ -1,0 +1,150 @@
+package watch
+
+import (
+	"sort"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// A watcher can join a fan-in only if the ring has all that was released during its last pass over history. Under load
+// that is a lot. So while watchers read history, a ring keeps what it evicts in a backlog, within a node-wide budget.
+
+const (
+	// The bounds of a ring without its backlog.
+	ringEvents = 256
+	ringBytes  = 32 << 10
+	// backlogsBytes bounds the backlogs of all fan-ins together.
+	backlogsBytes = 32 << 20
+	// backlogKept is how long a backlog outlasts a pass and its pause. The client reads the pass's events meanwhile.
+	backlogKept = 5 * time.Second
+	// reachMax bounds the reach of a ring with few events, in revisions.
+	reachMax = 1 << 16
+)
+
+// ring has the events that a fan-in released last. So the last step of a watcher, from history to the
+// present, reads nothing. The fan-in's mu guards it.
+type ring struct {
+	low     ids.Revision // every event above it, up to the frontier, is in events
+	events  []*released
+	bytes   int64
+	backlog backlog
+}
+
+// backlog has the events before those of the ring. It does not keep their released form, which is larger and holds
+// on to previous versions that streams have fetched.
+type backlog struct {
+	h      *Hub
+	low    ids.Revision // every event above it, up to the frontier, is here or in the ring
+	events []*Event
+	bytes  int64
+	passes int // running and recent ones; without any, the backlog is empty
+}
+
+func (r *ring) add(e *released) {
+	r.events = append(r.events, e)
+	r.bytes += size(e.ev)
+	drop := 0
+	for ; len(r.events)-drop > ringEvents || r.bytes > ringBytes && drop < len(r.events); drop++ {
+		old := r.events[drop]
+		r.low, r.bytes = old.ev.Rev, r.bytes-size(old.ev)
+		r.backlog.add(old.ev)
+		r.events[drop] = nil
+	}
+	r.events = r.events[drop:]
+}
+
+func (r *ring) reset(low ids.Revision) {
+	r.low, r.events, r.bytes = low, nil, 0
+	r.backlog.reset(low)
+}
+
+// above calls f in order for the events above a revision, until f returns false. The revision must not be below the
+// backlog's low. e is nil for events of the backlog.
+func (r *ring) above(pos ids.Revision, f func(ev *Event, e *released) bool) {
+	older := r.backlog.events
+	for _, ev := range older[sort.Search(len(older), func(i int) bool { return older[i].Rev > pos }):] {
+		if !f(ev, nil) {
+			return
+		}
+	}
+	for _, e := range r.events[sort.Search(len(r.events), func(i int) bool { return r.events[i].ev.Rev > pos }):] {
+		if !f(e.ev, e) {
+			return
+		}
+	}
+}
+
+// add appends an event, and evicts the oldest ones until it fits.
+func (b *backlog) add(ev *Event) {
+	n := size(ev)
+	for b.passes == 0 || b.bytes+n > b.h.backlogShare() || !b.h.reserveBacklog(n) {
+		if len(b.events) == 0 {
+			b.low = ev.Rev
+			return
+		}
+		oldest := b.events[0]
+		b.events[0] = nil
+		b.events, b.low = b.events[1:], oldest.Rev
+		b.free(size(oldest))
+	}
+	b.events, b.bytes = append(b.events, ev), b.bytes+n
+}
+
+func (b *backlog) reset(low ids.Revision) {
+	b.low, b.events = low, nil
+	b.free(b.bytes)
+}
+
+func (b *backlog) free(n int64) {
+	if n > 0 {
+		b.bytes -= n
+		b.h.backlogs.bytes.Add(-n)
+		b.h.cfg.Memory.Count(budget.Watches, -n)
+	}
+}
+
+// backlogBudget is the limit of all backlogs. It leaves most of the memory for watches to the streams.
+func (h *Hub) backlogBudget() int64 { return min(backlogsBytes, h.cfg.Memory.Most(budget.Watches)/4) }
+
+// backlogShare is the limit of one backlog, so that a watcher that never catches up cannot starve other fan-ins.
+func (h *Hub) backlogShare() int64 { return h.backlogBudget() / max(1, h.backlogs.active.Load()) }
+
+func (h *Hub) reserveBacklog(n int64) bool {
+	if h.backlogs.bytes.Add(n) <= h.backlogBudget() && h.cfg.Memory.Try(budget.Watches, n) {
+		return true
+	}
+	h.backlogs.bytes.Add(-n)
+	return false
+}
+
+// beginPass makes the ring keep a backlog until endPass.
+func (m *fanIn) beginPass() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	b := &m.mu.ring.backlog
+	if b.passes++; b.passes == 1 {
+		m.h.backlogs.active.Add(1)
+	}
+}
+
+func (m *fanIn) endPass() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	r := &m.mu.ring
+	if r.backlog.passes--; r.backlog.passes == 0 {
+		m.h.backlogs.active.Add(-1)
+		r.backlog.reset(r.low)
+	}
+}
+
+// withinReach reports whether a position is no further below the backlog than the revisions that a full one holds.
+// A watcher there is about to join, and a pause would only let the backlog overflow.
+func (m *fanIn) withinReach(pos ids.Revision) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	r := &m.mu.ring
+	perByte := float64(m.at()-r.backlog.low) / float64(max(1, r.bytes+r.backlog.bytes))
+	return float64(r.backlog.low-pos) <= min(reachMax, perByte*float64(m.h.backlogShare()))
+}

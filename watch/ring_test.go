@@ -1,0 +1,169 @@
+package watch
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// hookedSource is a distant source that calls a function before each range of a pass is read.
+type hookedSource struct {
+	distantSource
+	onRead func(span ids.Span) error
+}
+
+func (s *hookedSource) over(c *fakeCluster) Source {
+	s.fakeCluster = c
+	return s
+}
+
+func (s *hookedSource) Versions(
+	ctx context.Context, r *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64, fn func(*Event) bool,
+) error {
+	if s.onRead != nil && to <= s.Current() {
+		if err := s.onRead(span); err != nil {
+			return err
+		}
+	}
+	return s.distantSource.Versions(ctx, r, span, from, to, index, fn)
+}
+
+func manyBounds() (bounds []string) {
+	for i := 1; i < 20; i++ {
+		bounds = append(bounds, fmt.Sprintf("k%02d", i))
+	}
+	return bounds
+}
+
+// load writes 40 KiB per millisecond for a while, with several events in each revision.
+func (s *service) load(d time.Duration, each func()) {
+	rng, value := rand.New(rand.NewPCG(1, 1)), strings.Repeat("v", 4<<10)
+	for until := time.Now().Add(d); time.Now().Before(until); time.Sleep(300 * time.Microsecond) {
+		key := fmt.Sprintf("k%02d", rng.IntN(20))
+		s.c.write(op{key: key, value: value}, op{key: key + "a", value: value}, op{key: key + "b", value: value})
+		each()
+	}
+}
+
+func (s *service) catchingUp() int {
+	s.hub.slow.Lock()
+	defer s.hub.slow.Unlock()
+	return len(s.hub.slow.catchUps)
+}
+
+// TestJoinUnderLoad: a watcher joins while the load continues, although each pass takes longer than an idle ring
+// lasts. The backlog is freed afterwards.
+func TestJoinUnderLoad(t *testing.T) {
+	for _, cfg := range []Config{{}, {StreamBytes: 100 << 10}} {
+		cfg.Memory = budget.New(0)
+		withSource(t, cfg, (&hookedSource{}).over, func(s *service) {
+			s.load(5*readTrip, func() {})
+			s.create(watchAll(1, false))
+			s.load(15*readTrip, func() {})
+			if s.catchingUp() > 0 || s.hub.backlogs.bytes.Load() == 0 {
+				s.t.Errorf("%d watchers are behind, with a backlog of %d", s.catchingUp(), s.hub.backlogs.bytes.Load())
+			}
+			s.awaitAll(s.fakeStream, 1, 0)
+			time.Sleep(2 * backlogKept)
+			s.load(readTrip, func() {})
+			time.Sleep(time.Second)
+			if all, _ := cfg.Memory.Usage(); all[budget.Watches].Granted != 0 || s.hub.backlogs.bytes.Load() != 0 {
+				s.t.Errorf("memory is still in use: %+v", all)
+			}
+		}, manyBounds()...)
+	}
+}
+
+// TestBacklogOverflows: a backlog stays within the memory limit, and a watcher reads from history what it has evicted.
+func TestBacklogOverflows(t *testing.T) {
+	const limit = 4 << 20
+	withSource(t, Config{Memory: budget.New(limit), WindowBytes: 100 << 10}, (&hookedSource{}).over, func(s *service) {
+		s.load(readTrip, func() {})
+		s.create(watchAll(1, false))
+		most := int64(0)
+		s.load(10*readTrip, func() { most = max(most, s.hub.backlogs.bytes.Load()) })
+		if most < limit/32 || most > limit/16 {
+			s.t.Errorf("the backlog grew to %d bytes", most)
+		}
+		s.awaitAll(s.fakeStream, 1, 0)
+	}, "k10")
+}
+
+// TestBacklogLow: after any eviction, a ring has every event above its low.
+func TestBacklogLow(t *testing.T) {
+	m := &fanIn{h: &Hub{cfg: Config{Memory: budget.New(1 << 20)}}}
+	r, rng := &m.mu.ring, rand.New(rand.NewPCG(1, 1))
+	r.backlog.h = m.h
+	var all []*Event
+	for rev := ids.Revision(1); rev < 1000; rev++ {
+		switch rev % 200 {
+		case 50:
+			m.beginPass()
+		case 120:
+			r.reset(rev - 1)
+		case 199:
+			m.endPass()
+		}
+		for range 1 + rng.IntN(3) {
+			all = append(all, &Event{Key: ids.UserKey(nil), Rev: rev, Value: make([]byte, 1<<rng.IntN(14))})
+			r.add(newReleased(all[len(all)-1]))
+		}
+		n := 0
+		r.above(r.backlog.low, func(*Event, *released) bool { n++; return true })
+		if n < len(all) && all[len(all)-n-1].Rev > r.backlog.low {
+			t.Fatalf("at revision %d, the ring lacks events above its low %d", rev, r.backlog.low)
+		}
+	}
+}
+
+// TestPassFailsWithAnyRange: a window is not sent if one of its concurrent reads has failed.
+func TestPassFailsWithAnyRange(t *testing.T) {
+	var failed atomic.Bool
+	src := &hookedSource{onRead: func(span ids.Span) error {
+		if span.Contains(ids.UserKey([]byte("k19"))) && failed.CompareAndSwap(false, true) {
+			return &ids.UnavailableError{Reason: "no response"}
+		}
+		return nil
+	}}
+	withSource(t, Config{}, src.over, func(s *service) {
+		for i := range 20 {
+			s.put(fmt.Sprintf("k%02d", 19-i), "v")
+		}
+		time.Sleep(time.Second)
+		begun := time.Now()
+		s.create(watchAll(1, false))
+		s.awaitAll(s.fakeStream, 1, 0)
+		if took := time.Since(begun); !failed.Load() || took > 10*readTrip {
+			s.t.Errorf("two passes over 20 ranges took %v; a read failed: %v", took, failed.Load())
+		}
+	}, manyBounds()...)
+}
+
+// TestNoPauseWithinReach: a watcher that is due to pause joins instead if the ring can take it.
+func TestNoPauseWithinReach(t *testing.T) {
+	src := &hookedSource{}
+	withSource(t, Config{}, src.over, func(s *service) {
+		src.onRead = func(ids.Span) error {
+			s.hub.slow.Lock()
+			defer s.hub.slow.Unlock()
+			for c := range s.hub.slow.catchUps {
+				c.elastic.until = time.Now().Add(time.Hour)
+			}
+			return nil
+		}
+		s.load(10*readTrip, func() {}) // more than one window
+		s.create(watchAll(1, false))
+		s.load(10*readTrip, func() {})
+		s.awaitAll(s.fakeStream, 1, 0)
+		if m := s.hub.runs()[0]; m.withinReach(m.at() - 10_000) {
+			s.t.Error("120 MiB of history are within reach")
+		}
+	})
+}
