@@ -22,11 +22,26 @@ func (r *Replica) proposeReplicas(g group, op *pontoonpb.ChangeReplicasRequest) 
 			return 0, errNotNow(r.id, fmt.Sprintf("the learner on node %v has not caught up", ids.NodeID(node)))
 		}
 	}
+	if len(op.Promote) == 0 && d.Voters() < r.desc.Voters() && !r.hasLiveQuorum(g, d) {
+		return 0, errNotNow(r.id, "too few of the remaining voters are reachable to form a quorum")
+	}
 	index, err := g.ProposeConfChange(cc)
 	if err != nil {
 		return 0, errNotNow(r.id, err.Error())
 	}
 	return index, nil
+}
+
+// hasLiveQuorum reports whether a majority of d's voters follows this leader. A voter can help to commit its own
+// removal, and so leave a range that cannot commit anything else.
+func (r *Replica) hasLiveQuorum(g group, d *ids.Descriptor) bool {
+	live := 0
+	for _, rep := range d.Replicas {
+		if _, ok := g.Behind(rep.Replica); (ok || rep.Replica == r.replica) && !rep.Learner && !rep.Leaving {
+			live++
+		}
+	}
+	return live > d.Voters()/2
 }
 
 // applyReplicas applies a change of configuration.

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -37,6 +38,41 @@ func TestQuarantineLasts(t *testing.T) {
 		noError(t, err)
 		if now, ok := d.On(m.n.ID()); !ok || now.Replica == own.Replica || len(m.n.ranges.Quarantined()) > 0 {
 			t.Errorf("the replica is not replaced: %v, with %v quarantined", d, m.n.ranges.Quarantined())
+		}
+	})
+}
+
+// TestQuarantineKeepsQuorum: a quarantined voter stays while the range needs it for a quorum, and no longer.
+func TestQuarantineKeepsQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ms, ctx := machines(t, 3), t.Context()
+		startAll(ms)
+		put := func() error {
+			ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+			defer cancel()
+			_, err := ms[0].n.KV().Put(ctx, &pb.PutRequest{Key: []byte("z"), Value: []byte("v")})
+			return err
+		}
+		noError(t, put())
+		d, err := ms[0].n.RangeOf(ctx, []byte("z"))
+		noError(t, err)
+		own, _ := d.On(ms[2].n.ID())
+		ms[2].n.ranges.Quarantine(d.ID, own.Replica)
+		time.Sleep(3 * time.Second)
+		ms[1].stop()
+		time.Sleep(8 * time.Second)
+		noError(t, put())
+		for range 6 {
+			time.Sleep(quarantineEvery)
+			if err := put(); err != nil {
+				s, _ := ms[0].n.ranges.Status(d.ID)
+				t.Fatalf("two of three nodes are up: %v; %v", err, s.Descriptor.Replicas)
+			}
+		}
+		startAll(ms[1:2])
+		time.Sleep(3 * quarantineEvery)
+		if got := ms[2].n.ranges.Quarantined(); len(got) > 0 {
+			t.Errorf("all nodes are up, but these are still quarantined: %v", got)
 		}
 	})
 }
