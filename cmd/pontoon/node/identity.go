@@ -20,6 +20,8 @@ type identity struct {
 	DiskID    uint64          `json:"disk_id"`   // random: a wiped disk gets another one
 	Members   []BootstrapNode `json:"members"`   // of the initial cluster, with their addresses
 	Placement []ids.NodeID    `json:"placement"` // nodes of the placement group, as last seen
+	// Rebuilds is how many recoveries had rebuilt the placement group by then.
+	Rebuilds uint64 `json:"rebuilds,omitempty"`
 	// Peers are all nodes as last seen. The next start needs their addresses.
 	Peers []BootstrapNode `json:"peers,omitempty"`
 	// Advertised is the value of --initial-advertise-peer-urls at the last start. If the node has data, the

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/rejection"
@@ -278,6 +279,7 @@ func (n *Node) addNode(
 }
 
 // placementNodes returns the nodes with a replica of the placement group, according to the directory.
+// It also notes how often the group was rebuilt.
 func (n *Node) placementNodes(ctx context.Context) (out []ids.NodeID, err error) {
 	d, err := n.client.Range(ctx, ids.PlacementRange)
 	if err != nil {
@@ -286,6 +288,7 @@ func (n *Node) placementNodes(ctx context.Context) (out []ids.NodeID, err error)
 	if d == nil {
 		return nil, status.Error(codes.Unavailable, "pontoon: the location of the placement group is not known yet")
 	}
+	n.peers.rebuilds.Store(recovery.Rebuilds(d))
 	for _, r := range d.Replicas {
 		if !r.Learner {
 			out = append(out, r.Node)

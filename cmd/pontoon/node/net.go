@@ -88,7 +88,7 @@ func (n *Node) rejected(by ids.NodeID, reason error) {
 		n.noteRefusal(by, reason)
 	case n.checkFenced(by) != nil, kind == rejection.Split: // the peer is not part of this node's cluster
 	case kind == rejection.Removed, kind == rejection.Fenced:
-		n.claimedRemoved(by, kind == rejection.Fenced)
+		n.claimedRemoved(by, rejection.Of(reason))
 	// It founded a cluster alone, without other nodes to ask, and others joined later.
 	case len(n.id.Members) == 1 && kind == rejection.OtherDisk:
 		n.fail(bootstrapper{n}.alreadyBootstrapped(reason))
@@ -143,5 +143,5 @@ func (n *Node) checkPeer(peer ids.NodeID, disk uint64) error {
 	if n.client == nil {
 		return nil
 	}
-	return n.client.CheckPeer(peer, disk)
+	return claimChecker{n}.withLineage(n.client.CheckPeer(peer, disk))
 }

@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
@@ -18,7 +19,8 @@ import (
 
 // peers has the addresses and states of the other nodes, as far as this node knows them.
 type peers struct {
-	term newestTerm
+	term     newestTerm
+	rebuilds atomic.Uint64 // identity.Rebuilds as last read
 
 	mu        sync.Mutex
 	addr      map[ids.NodeID]peerAddr // guarded by mu

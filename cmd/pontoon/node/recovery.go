@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
@@ -75,8 +76,11 @@ func (n *Node) logSplit(p *pontoonpb.Problem) {
 }
 
 // claimedRemoved handles a peer's claim that this node was removed. It does not block.
-func (n *Node) claimedRemoved(by ids.NodeID, fence bool) {
-	n.claims.Add(by, fence)
+func (n *Node) claimedRemoved(by ids.NodeID, claim *pontoonpb.Rejection) {
+	n.claims.Add(by, claim.GetReason() == rejection.Fenced)
+	if (claimChecker{n}).sameLineage(by, claim.GetLineage()) {
+		n.claims.Commit(by)
+	}
 	if (n.client == nil || !n.client.Served()) && removal.Judge(n.claims.All(), n.placementVoters()) == removal.Removed {
 		n.fail(ErrRemoved)
 		return
@@ -96,6 +100,33 @@ const (
 
 // claimChecker decides on the claims that a node was removed.
 type claimChecker struct{ n *Node }
+
+// replicaLineage returns the lineage of the local placement replica, or 0 if there is none. See pontoonpb.Rejection.
+func (cc claimChecker) replicaLineage() uint64 {
+	if groups := cc.n.placementGroups; groups != nil {
+		if g := groups.Group(ids.PlacementRange); g != nil {
+			return 1 + recovery.Rebuilds(g.Descriptor())
+		}
+	}
+	return 0
+}
+
+// withLineage adds the lineage to the local catalog's rejection of a removed node. Other errors pass unchanged.
+func (cc claimChecker) withLineage(err error) error {
+	if !rejection.Is(err, rejection.Removed) {
+		return err
+	}
+	return rejection.New(&pontoonpb.Rejection{Reason: rejection.Removed, Lineage: cc.replicaLineage()}, err.Error())
+}
+
+// sameLineage reports whether a peer's catalog descends from the one that this node knows, without a recovery in
+// between. Both sides of a split may have been rebuilt equally often, but neither has the other's nodes as members.
+func (cc claimChecker) sameLineage(peer ids.NodeID, lineage uint64) bool {
+	n := cc.n
+	own := max(cc.replicaLineage(), 1+n.id.Rebuilds, 1+n.peers.rebuilds.Load())
+	return lineage == own &&
+		slices.ContainsFunc(n.lastKnownMembers(), func(m recovery.Member) bool { return m.ID == peer && !m.Removed })
+}
 
 // runClaims checks the claims that this node was removed against its own quorum, for as long as there are any.
 func (cc claimChecker) runClaims(ctx context.Context) {

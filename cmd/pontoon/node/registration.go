@@ -224,11 +224,12 @@ func (r *registrar) followCluster(ctx context.Context, nodes []placement.NodeInf
 		}
 	}
 	if at, err := n.placementNodes(ctx); err == nil {
-		id.Placement = at
+		id.Placement, id.Rebuilds = at, n.peers.rebuilds.Load()
 		n.client.SetNodes(at)
 		n.peers.setPlacement(at)
 	}
-	if slices.Equal(id.Placement, n.known.Placement) && reflect.DeepEqual(id.Peers, n.known.Peers) {
+	if slices.Equal(id.Placement, n.known.Placement) && id.Rebuilds == n.known.Rebuilds &&
+		reflect.DeepEqual(id.Peers, n.known.Peers) {
 		return nil
 	}
 	n.known = id

@@ -24,6 +24,9 @@ const (
 	revisionSkip = 1_000_000_000
 )
 
+// Rebuilds returns how many recoveries have rebuilt a range.
+func Rebuilds(d *ids.Descriptor) uint64 { return uint64(d.Generation / skip) }
+
 var errChanged = errors.New("the replica changed after it was surveyed")
 
 // unchanged returns the stored state of a replica if its log still ends where it did in the survey.

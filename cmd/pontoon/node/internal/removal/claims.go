@@ -7,6 +7,7 @@
 //	its quorum lists the node        the cluster has split: reject the peer, raise an alarm, keep serving
 //	its quorum has removed the node  the node is removed
 //	no quorum responds, and
+//	  a member has the removal from this node's own placement group          the node is removed
 //	  the voters that found the removal in their catalogs leave no quorum    the node is removed
 //	  the voters that reject the node, some by a fence, leave no quorum      the node is fenced: nothing is stored
 //	  the other voters could still form a quorum                             wait for them
@@ -43,6 +44,8 @@ type Claim struct {
 	By ids.NodeID
 	// Fence says that the claim comes from a range recovery, and not from the peer's catalog.
 	Fence bool
+	// Committed says that the peer's catalog is that of this node's own placement group: no recovery separates them.
+	Committed bool
 	// Refuted says that this node's quorum has listed the node since the claim was first made.
 	Refuted     bool
 	Since, last time.Time
@@ -79,6 +82,15 @@ func (cs *Claims) All() (out []Claim) {
 		out = append(out, *cs.by[id])
 	}
 	return out
+}
+
+// Commit records that a peer's claim comes from this node's own placement group.
+func (cs *Claims) Commit(by ids.NodeID) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if c := cs.by[by]; c != nil {
+		c.Committed = true
+	}
 }
 
 // Refute records that the quorum has listed this node after a peer made its claim.
@@ -146,6 +158,8 @@ func Judge(claims []Claim, voters []ids.NodeID) Verdict {
 	var fences, removals int
 	for _, c := range claims {
 		switch {
+		case c.Committed && !c.Fence && !c.Refuted:
+			return Removed // the other voters may have been replaced since, and never respond
 		case !slices.Contains(voters, c.By):
 		case c.Fence:
 			fences++
