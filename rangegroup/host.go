@@ -59,8 +59,8 @@ type Deps struct {
 	// merge. The call is repeated. The callee finds out the outcome, then has the range thawed or calls
 	// Absorbed. It must not block.
 	Frozen func(d *ids.Descriptor)
-	// Doomed, if set, reports whether a recovery still has to rebuild a range. A replica that is opened meanwhile
-	// applies its log, but takes no requests as a leader. It must not block.
+	// Doomed, if set, reports whether a recovery still has to rebuild a range. Until then its replicas
+	// apply their logs, but take no requests as leaders. It is called for every request, and must not block.
 	Doomed func(d *ids.Descriptor) bool
 }
 

@@ -26,7 +26,6 @@ type Replica struct {
 	id      ids.RangeID
 	replica ids.ReplicaID
 	log     *zap.Logger
-	doomed  bool // Deps.Doomed, when the replica was opened
 
 	// Used from any goroutine.
 	group      atomic.Pointer[group] // nil for a moment while the replica is added
@@ -74,7 +73,6 @@ type shared struct {
 // newReplica returns a replica whose state is in the engine.
 func newReplica(h *Host, s storage.RangeState) *Replica {
 	r := expectedReplica(h, s)
-	r.doomed = h.doomed != nil && h.doomed(s.Descriptor)
 	r.claims.note(r.proven(), r.applied.Index)
 	return r
 }
@@ -176,7 +174,7 @@ func (r *Replica) handle(g group, e *event) {
 
 // serving returns the leader's state if this replica may take requests.
 func (r *Replica) serving() *lead {
-	if r.lead == nil || r.lead.fenced || r.doomed && r.host.doomed(r.desc) || r.quarantined.Load() {
+	if r.lead == nil || r.lead.fenced || r.host.doomed != nil && r.host.doomed(r.desc) || r.quarantined.Load() {
 		return nil
 	}
 	return r.lead

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/e2e/history"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // interruptRecovery starts a recovery, and cuts the power of nodes as soon as a condition holds.
@@ -76,6 +77,70 @@ func TestRecoverRemembersReplay(t *testing.T) {
 			t.Fatalf("%s was not rebuilt: %v", key, report)
 		}
 		c.awaitAllServe(noticed)
+	})
+}
+
+// TestRecoverDoomsAllReplicas: the replay restores a quorum of two nodes, and the recovery is interrupted. Whichever of
+// them leads, the range must not serve before it is rebuilt.
+func TestRecoverDoomsAllReplicas(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{Nodes: 7, Splits: 6, Seed: 1, Policy: node.LeadersSpread, NoRelay: AllNodes, Configure: func(_ int, cfg *node.Config) {
+			cfg.Balance.Paused = map[string]bool{"leaders": true, "replicas": true, "repair": true, "finish": true}
+		}})
+		mustPut(t, c, 1, "warm", "up")
+		k, o := c.disjointRanges()
+		key, nodes, r := Key(k), c.holders(1, Key(k)), RangeID(c.RangeOf(k))
+		s, x, l1, l2 := nodes[0], nodes[1], nodes[2], 0
+		for _, i := range c.holders(1, Key(o)) {
+			if i != c.Sequencer() {
+				l2 = i
+			}
+		}
+		c.Transfer(r, s)
+		time.Sleep(time.Second)
+		change := func(d time.Duration, req *pontoonpb.ChangeReplicasRequest) error {
+			ctx, cancel := context.WithTimeout(context.Background(), d)
+			defer cancel()
+			return errorOf(c.Node(s).Process().ChangeReplicas(ctx, []byte(key), req))
+		}
+		c.must(change(3*time.Second, &pontoonpb.ChangeReplicasRequest{Add: uint64(c.Node(l2).id)}))
+		time.Sleep(3 * time.Second)
+		c.must(change(3*time.Second, &pontoonpb.ChangeReplicasRequest{Promote: []uint64{uint64(c.Node(l2).id)}}))
+		time.Sleep(time.Second)
+		c.Cut(s, l1)
+		c.Cut(s, l2)
+		if change(300*time.Millisecond, &pontoonpb.ChangeReplicasRequest{Remove: []uint64{uint64(c.Node(l2).id)}}) == nil {
+			t.Fatal("committed without a quorum")
+		}
+		c.lose(l1, l2)
+		time.Sleep(noticed)
+		coordinator := c.Sequencer()
+		c.interruptRecovery(coordinator, func() bool {
+			for _, i := range []int{s, x} {
+				for _, st := range c.Node(i).Process().Statuses() {
+					if st.Descriptor.ID == r && len(st.Descriptor.Replicas) == 3 {
+						return true
+					}
+				}
+			}
+			return false
+		}, coordinator)
+		for round := range 4 {
+			time.Sleep(noticed)
+			if _, err := put(c, x, key, "too early"); err == nil {
+				t.Errorf("round %d: the range serves before it is rebuilt, led by %d (survivors %d, %d)", round, c.Leader(r), s, x)
+				break
+			}
+			if l := c.Leader(r); l != 0 {
+				c.Kill(l)
+				time.Sleep(2 * time.Second)
+				c.Restart(l)
+			}
+		}
+		if report := c.mustRecover(coordinator); !report.Interrupted || recoveredRange(report, key) == nil {
+			t.Fatalf("%s was not rebuilt: %v", key, report)
+		}
+		mustPut(t, c, x, key, "rebuilt")
 	})
 }
 

@@ -398,10 +398,24 @@ func (r *run) recoverRanges(ctx context.Context) error {
 		if err := r.compactParticipants(ctx, tails); err != nil {
 			return err
 		}
-		if _, err := r.onSurvivors(ctx, stepReplay, tails); err != nil {
+		if err := r.replay(ctx, tails); err != nil {
 			return err
 		}
 	}
+}
+
+// replay applies the tails of the survivors. That may restore a quorum in which any replica can lead, so all nodes
+// first store that the ranges must not serve. They get a replay without targets, which earlier releases ignore.
+func (r *run) replay(ctx context.Context, tails []*Range) error {
+	req := request{Step: stepReplay}
+	for _, g := range tails {
+		req.Doomed = append(req.Doomed, doomOf(g))
+	}
+	if _, err := r.onAll(ctx, req); err != nil {
+		return err
+	}
+	_, err := r.onSurvivors(ctx, stepReplay, tails)
+	return err
 }
 
 func isUser(g *Range) bool { return ids.UserSpace.Covers(g.Span) }

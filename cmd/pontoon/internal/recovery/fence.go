@@ -22,7 +22,7 @@ type fence struct {
 	Lost   []ids.NodeID `json:"lost"` // never admitted again
 	// Unfinished is set until the recovery has completed all steps.
 	Unfinished bool `json:"unfinished"`
-	// Doomed has the ranges whose tails this node has replayed for an unfinished recovery.
+	// Doomed has the ranges whose tails an unfinished recovery replays, on any node.
 	Doomed []doom `json:"doomed,omitempty"`
 }
 
@@ -42,16 +42,16 @@ func pending(doomed []doom, d *ids.Descriptor) bool {
 	})
 }
 
-// Doomed reports whether an unfinished recovery has replayed a range's tail on this node, and still has to rebuild it.
+// Doomed reports whether an unfinished recovery may have replayed a range's tail, and still has to rebuild it.
 func (s *Service) Doomed(d *ids.Descriptor) bool { return pending(s.fence.Load().Doomed, d) }
 
 // saveDoomed stores that ranges are doomed, before their tails are replayed.
-func (s *Service) saveDoomed(targets []target) error {
+func (s *Service) saveDoomed(doomed []doom) error {
 	f := *s.fence.Load()
 	f.Doomed = slices.Clone(f.Doomed)
-	for _, t := range targets {
-		if !pending(f.Doomed, t.Replica.Desc) {
-			f.Doomed = append(f.Doomed, doom{t.Rebuilt.Span, t.Rebuilt.Generation - skip})
+	for _, d := range doomed {
+		if !pending(f.Doomed, &ids.Descriptor{Span: d.Span, Generation: d.Generation}) {
+			f.Doomed = append(f.Doomed, d)
 		}
 	}
 	return s.saveFence(f)

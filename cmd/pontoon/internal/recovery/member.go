@@ -98,6 +98,7 @@ type request struct {
 	Ballot  uint64
 	Lost    []ids.NodeID     // fence
 	Targets []target         // inspect, replay, rebuild, drop, create
+	Doomed  []doom           // replay
 	Seen    catalog.Counters // confirm, rebuild, create
 	Spans   []ids.Span       // confirm, leases
 }
@@ -178,7 +179,7 @@ func (s *Service) change(ctx context.Context, req *request) error {
 	}
 	switch req.Step {
 	case stepReplay:
-		if err := s.saveDoomed(req.Targets); err != nil {
+		if err := s.saveDoomed(req.Doomed); err != nil {
 			return err
 		}
 		return s.rewrite(ctx, req)
