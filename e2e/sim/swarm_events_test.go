@@ -9,7 +9,6 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
@@ -42,7 +41,6 @@ func (s *swarm) loseQuorumAndRecover(c *Cluster, w *Clients, watchers *Watchers)
 		c.Eventually(time.Minute, fmt.Sprintf("seed %d: range recover", c.Seed()), func() (err error) {
 			report, err = c.tryRecover(context.Background(), oneOf(rng, c.staying()...).index)
 			c.Logf("range recover: %v, %v", report, err)
-			c.stopIfTold(err)
 			return err
 		})
 		s.archiving.Store(nil)
@@ -57,15 +55,6 @@ func (s *swarm) loseQuorumAndRecover(c *Cluster, w *Clients, watchers *Watchers)
 		return
 	}
 	c.Logf("no quorum can be lost without losing writes")
-}
-
-// stopIfTold follows a recovery's advice to stop a decommissioned node that has not noticed its removal.
-func (c *Cluster) stopIfTold(err error) {
-	for _, n := range c.all() {
-		if err != nil && n.leaves() && strings.Contains(err.Error(), fmt.Sprintf("lost node n%d is connected", n.index)) {
-			c.Kill(n.index)
-		}
-	}
 }
 
 func (c *Cluster) indexes(of []ids.NodeID) (nodes []int) {

@@ -38,7 +38,9 @@ type Config struct {
 	// roles that the node has heard of. Neither may need the placement group.
 	Members     func() []Member
 	AuthVersion func() uint64
-	Logger      *zap.Logger
+	// Sighted returns the fenced nodes that have recently been in contact. The transport hides them.
+	Sighted func() []ids.NodeID
+	Logger  *zap.Logger
 }
 
 // Member is a node of the cluster.
@@ -114,6 +116,7 @@ type response struct {
 	Leads     []ids.RangeID
 	Members   []Member
 	Connected []ids.NodeID
+	Sighted   []ids.NodeID
 	Fence     fence
 	Seen      catalog.Counters
 	// survey: as heard by the node; inspect: as in its placement replica, whose nodes are in Members
@@ -208,7 +211,7 @@ func (s *Service) report() (*response, error) {
 	c := &s.cfg
 	replicas, err := Scan(c.Self, c.Data, c.Meta)
 	resp := &response{
-		Replicas: replicas, Members: c.Members(), Fence: *s.fence.Load(), AuthVersion: c.AuthVersion(),
+		Replicas: replicas, Members: c.Members(), Fence: *s.fence.Load(), AuthVersion: c.AuthVersion(), Sighted: c.Sighted(),
 		Seen: catalog.Counters{Revision: c.Client.Current(), Floor: c.Client.Floor()},
 	}
 	for _, m := range resp.Members {
