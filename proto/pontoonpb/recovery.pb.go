@@ -227,6 +227,7 @@ type RecoveredRange struct {
 	Leases          uint32                 `protobuf:"varint,8,opt,name=leases,proto3" json:"leases,omitempty"`                                          // leases with keys in the range; for the system range, lease records
 	Empty           bool                   `protobuf:"varint,9,opt,name=empty,proto3" json:"empty,omitempty"`                                            // no replica survives, so all keys are lost; the range has id 0 in a plan
 	Quarantined     bool                   `protobuf:"varint,10,opt,name=quarantined,proto3" json:"quarantined,omitempty"`                               // the survivor was found inconsistent with other replicas, but no other one has its keys
+	Discarded       *RecoveryNode          `protobuf:"bytes,11,opt,name=discarded,proto3" json:"discarded,omitempty"`                                    // has a quarantined replica with a longer log than the survivor's
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -331,6 +332,13 @@ func (x *RecoveredRange) GetQuarantined() bool {
 	return false
 }
 
+func (x *RecoveredRange) GetDiscarded() *RecoveryNode {
+	if x != nil {
+		return x.Discarded
+	}
+	return nil
+}
+
 var File_recovery_proto protoreflect.FileDescriptor
 
 const file_recovery_proto_rawDesc = "" +
@@ -348,7 +356,7 @@ const file_recovery_proto_rawDesc = "" +
 	"\x10lost_have_quorum\x18\x06 \x01(\bR\x0elostHaveQuorum\"2\n" +
 	"\fRecoveryNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xe9\x02\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xa0\x03\n" +
 	"\x0eRecoveredRange\x12+\n" +
 	"\x05range\x18\x01 \x01(\v2\x15.pontoonpb.DescriptorR\x05range\x123\n" +
 	"\bsurvivor\x18\x02 \x01(\v2\x17.pontoonpb.RecoveryNodeR\bsurvivor\x12\x16\n" +
@@ -361,7 +369,8 @@ const file_recovery_proto_rawDesc = "" +
 	"\x06leases\x18\b \x01(\rR\x06leases\x12\x14\n" +
 	"\x05empty\x18\t \x01(\bR\x05empty\x12 \n" +
 	"\vquarantined\x18\n" +
-	" \x01(\bR\vquarantined2\x9c\x01\n" +
+	" \x01(\bR\vquarantined\x125\n" +
+	"\tdiscarded\x18\v \x01(\v2\x17.pontoonpb.RecoveryNodeR\tdiscarded2\x9c\x01\n" +
 	"\bRecovery\x12G\n" +
 	"\fRecoveryPlan\x12\x1a.pontoonpb.RecoveryRequest\x1a\x19.pontoonpb.RecoveryReport\"\x00\x12G\n" +
 	"\fRangeRecover\x12\x1a.pontoonpb.RecoveryRequest\x1a\x19.pontoonpb.RecoveryReport\"\x00B/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
@@ -391,15 +400,16 @@ var file_recovery_proto_depIdxs = []int32{
 	3, // 1: pontoonpb.RecoveryReport.ranges:type_name -> pontoonpb.RecoveredRange
 	4, // 2: pontoonpb.RecoveredRange.range:type_name -> pontoonpb.Descriptor
 	2, // 3: pontoonpb.RecoveredRange.survivor:type_name -> pontoonpb.RecoveryNode
-	0, // 4: pontoonpb.Recovery.RecoveryPlan:input_type -> pontoonpb.RecoveryRequest
-	0, // 5: pontoonpb.Recovery.RangeRecover:input_type -> pontoonpb.RecoveryRequest
-	1, // 6: pontoonpb.Recovery.RecoveryPlan:output_type -> pontoonpb.RecoveryReport
-	1, // 7: pontoonpb.Recovery.RangeRecover:output_type -> pontoonpb.RecoveryReport
-	6, // [6:8] is the sub-list for method output_type
-	4, // [4:6] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	2, // 4: pontoonpb.RecoveredRange.discarded:type_name -> pontoonpb.RecoveryNode
+	0, // 5: pontoonpb.Recovery.RecoveryPlan:input_type -> pontoonpb.RecoveryRequest
+	0, // 6: pontoonpb.Recovery.RangeRecover:input_type -> pontoonpb.RecoveryRequest
+	1, // 7: pontoonpb.Recovery.RecoveryPlan:output_type -> pontoonpb.RecoveryReport
+	1, // 8: pontoonpb.Recovery.RangeRecover:output_type -> pontoonpb.RecoveryReport
+	7, // [7:9] is the sub-list for method output_type
+	5, // [5:7] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_recovery_proto_init() }

@@ -158,6 +158,11 @@ func printRecovered(w io.Writer, ranges []*pontoonpb.RecoveredRange) error {
 	err := t.End()
 	fmt.Fprintln(w)
 	for _, r := range ranges {
+		if r.Discarded != nil {
+			fmt.Fprintf(w, "WARNING: %s has newer writes of range %d than the survivor, but its replica is quarantined.\n"+
+				"The recovery deletes it. Copy that node's data directory first if you may need them.\n",
+				term.Printable(r.Discarded.GetName()), r.Range.GetId())
+		}
 		if r.Quarantined {
 			fmt.Fprintf(w, "WARNING: the survivor of range %d is quarantined, so its keys may be corrupt. No other replica has them.\n"+
 				"Check them after the recovery, or restore them from a backup.\n", r.Range.GetId())

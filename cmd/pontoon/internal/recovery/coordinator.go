@@ -205,6 +205,9 @@ func (r *run) describe(ctx context.Context, ranges []*Range) (out []*pontoonpb.R
 			CompleteThrough: int64(c.Final), LastRevision: int64(c.Last),
 			Undecided: uint32(c.Undecided), Leases: uint32(c.Leases), Quarantined: g.Survivor.Quarantined,
 		})
+		if g.Discarded != nil {
+			out[len(out)-1].Discarded = r.node(g.Discarded.Node)
+		}
 	}
 	return out, nil
 }

@@ -16,8 +16,10 @@ type Range struct {
 	Replicas []*Replica
 	// Survivor has the most up-to-date log, and so every entry that any of the others knows to be committed.
 	// Newest has the newest descriptor. Once the survivor's tail is applied, their descriptors are the same.
-	// The exception is a quarantined replica, which is the survivor only if no other one has its keys.
+	// The exception is a quarantined replica, which is the survivor only if no other member has its keys.
 	Survivor, Newest *Replica
+	// Discarded is a quarantined replica whose log is longer than the survivor's, or nil.
+	Discarded *Replica
 }
 
 // Quorum reports whether the voters on the given nodes are a majority. A joint configuration needs one of
@@ -103,12 +105,19 @@ func NewPlan(replicas []*Replica) *Plan {
 	return p
 }
 
-// avoidQuarantined replaces a quarantined survivor by the best sound replica that has all keys of the range.
+// avoidQuarantined replaces a quarantined survivor by the best sound replica that has all keys of the range. A
+// replica that was removed from the range does not qualify, because it may be of any age.
 func (r *Range) avoidQuarantined() {
+	longest := r.Survivor
 	for _, o := range r.Replicas {
-		if !o.Quarantined && o.Desc.Span.Covers(r.Span) && (r.Survivor.Quarantined || compareLogs(o, r.Survivor) > 0) {
+		_, member := r.Newest.Desc.NodeOf(o.ID)
+		sound := member && !o.Quarantined && o.Desc.Span.Covers(r.Span)
+		if sound && (r.Survivor.Quarantined || compareLogs(o, r.Survivor) > 0) {
 			r.Survivor = o
 		}
+	}
+	if r.Survivor.Last != longest.Last {
+		r.Discarded = longest
 	}
 }
 

@@ -153,6 +153,7 @@ func TestBallots(t *testing.T) {
 func TestPlanAvoidsQuarantined(t *testing.T) {
 	at := func(node ids.NodeID, generation ids.Generation, end string, quarantined bool) *Replica {
 		d := &ids.Descriptor{ID: 3, Generation: generation, Span: ids.Span{Start: ids.UserSpace.Start, End: ids.UserKey([]byte(end))}}
+		d.Replicas = []ids.ReplicaDesc{{Node: 1, Replica: 1}, {Node: 2, Replica: 2}, {Node: 3, Replica: 3}, {Node: 5, Replica: 5}}
 		r := &Replica{Node: node, ID: ids.ReplicaID(node), Desc: d, Quarantined: quarantined}
 		r.Last.Index = uint64(node)
 		return r
@@ -164,9 +165,14 @@ func TestPlanAvoidsQuarantined(t *testing.T) {
 		"the best sound one":       {[]*Replica{at(1, 1, "m", false), at(3, 1, "m", true), at(2, 1, "m", false)}, 2},
 		"the other missed a merge": {[]*Replica{at(1, 1, "m", false), at(3, 2, "z", true)}, 3},
 		"alone":                    {[]*Replica{at(3, 1, "m", true)}, 3},
+		"the other was removed":    {[]*Replica{at(4, 1, "m", false), at(5, 2, "m", true)}, 5},
 	} {
-		if got := NewPlan(tc.replicas).Ranges[0].Survivor.Node; got != tc.want {
+		g := NewPlan(tc.replicas).Ranges[0]
+		if got := g.Survivor.Node; got != tc.want {
 			t.Errorf("%s: the survivor is on node %d, want %d", name, got, tc.want)
+		}
+		if (g.Discarded != nil) == g.Survivor.Quarantined { // the quarantined log is the longest in all cases
+			t.Errorf("%s: the plan discards %v", name, g.Discarded)
 		}
 	}
 }
