@@ -171,6 +171,30 @@ func TestFenceStoresNothing(t *testing.T) {
 	})
 }
 
+// TestFenceStoresNothingWhileWaiting is TestFenceStoresNothing as the server is configured: the node waits for its
+// quorum, however often it is restarted meanwhile.
+func TestFenceStoresNothingWhileWaiting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := recoveredMinority(t, func(i int, cfg *node.Config) {
+			rewording(cfg, earlierFence)
+			if cfg.WaitWhenFenced = true; i == 2 {
+				cfg.Join = []string{"10.0.0.1:2380"}
+			}
+		})
+		c.Kill(2)
+		c.Kill(3)
+		c.HealNetwork()
+		for range 2 {
+			c.must(c.Node(2).RestartToFail(3 * noticed))
+			c.must(c.splitAlarm(2))
+			c.must(c.Node(2).Stop())
+		}
+		c.Restart(2)
+		c.Restart(3)
+		c.expectSplit()
+	})
+}
+
 // TestSplitOfSevenNodes recovers a minority with two of the placement group's voters. The majority keeps all its nodes,
 // including those without a placement replica.
 func TestSplitOfSevenNodes(t *testing.T) {
