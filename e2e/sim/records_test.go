@@ -10,7 +10,7 @@ import (
 func (c *Cluster) awaitNoRecords(t *testing.T, within time.Duration) {
 	t.Helper()
 	took := c.Eventually(within, fmt.Sprintf("seed %d: nothing is left of any transaction", c.opt.Seed), func() error {
-		for _, n := range c.all() {
+		for _, n := range c.staying() { // a removed node keeps whatever it had
 			p := n.Process()
 			if p == nil {
 				continue

@@ -192,8 +192,12 @@ func (s *swarm) disturb(c *Cluster) {
 // settled returns nil if every range is fully replicated on the remaining members, and has no change in flight.
 func (s *swarm) settled(c *Cluster) error {
 	members := c.staying()
+	want := s.opt.Replicas
+	if len(members) < want {
+		want = (len(members)-1)/2*2 + 1 // a joined node does not make an even number of replicas
+	}
 	return c.eachRange(members[0].index, func(d *ids.Descriptor) error {
-		if len(d.Replicas) != d.Voters() || d.ID != ids.PlacementRange && d.Voters() < min(s.opt.Replicas, len(members)) {
+		if len(d.Replicas) != d.Voters() || d.ID != ids.PlacementRange && d.Voters() < want {
 			return fmt.Errorf("%v has the replicas %v", d, d.Replicas)
 		}
 		return nil
