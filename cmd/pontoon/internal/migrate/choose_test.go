@@ -89,6 +89,14 @@ func TestQuorumWaits(t *testing.T) {
 	}
 }
 
+// TestObjectionBlocksQuorum: an objection holds however long the quorum has waited.
+func TestObjectionBlocksQuorum(t *testing.T) {
+	got := &round{offers: map[uint64]*state{1: offer(1, 2, 9, 3), 2: offer(2, 2, 9, 3)}, objections: []string{"corrupt WAL"}}
+	if chosen := got.choose(); chosen != nil {
+		t.Errorf("chose %v while a member objects", chosen)
+	}
+}
+
 func TestRejections(t *testing.T) {
 	other := offer(2, 1, 3, 2)
 	other.Revision, other.Digest = 50, nil
