@@ -72,6 +72,8 @@ export interface Descriptor {
   end_since?: string
   frozen?: Merge
   kept?: boolean
+  change_index?: string
+  change_term?: string
 }
 
 export interface Event {
