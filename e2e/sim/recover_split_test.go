@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -23,6 +24,11 @@ func (c *Cluster) splitAlarm(i int) error {
 	o, err := c.Node(i).Process().Admin().Overview(auth.AsNode(context.Background()), &pontoonpb.OverviewRequest{})
 	if p := o.GetProblems(); err == nil && (len(p) == 0 || p[0].Kind != "cluster-split" || p[0].Remedy == "") {
 		err = fmt.Errorf("node %d reports %v", i, p)
+	}
+	for _, p := range o.GetProblems() {
+		if strings.Contains(p.Text, "was declared lost") && !strings.Contains(p.Remedy, fmt.Sprintf("(ID %v)", ids.NodeID(p.Node))) {
+			err = fmt.Errorf("the remedy could be taken for a replacement with the same name: %s", p.Remedy)
+		}
 	}
 	return err
 }

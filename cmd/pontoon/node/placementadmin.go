@@ -74,9 +74,18 @@ func (s placementAdmin) Overview(ctx context.Context) (*pontoonpb.OverviewRespon
 	out, err := s.n.client.Overview(ctx)
 	if err == nil {
 		s.addBackupProblems(ctx, out)
-		overview.Add(out, s.n.claims.Problems(s.n.id.Node, s.n.nameOf)...)
+		overview.Add(out, s.n.claims.Problems(s.n.id.Node, s.peerName)...)
 	}
 	return out, err
+}
+
+// peerName names a node in the report of a split. The report outlasts a removed node by minutes, in which a
+// replacement may take its name. The advice to stop it must not be taken for that one.
+func (s placementAdmin) peerName(id ids.NodeID) string {
+	if s.n.peers.removed(id) || s.n.fenced(id) {
+		return fmt.Sprintf("the former %s (ID %v)", s.n.nameOf(id), id)
+	}
+	return s.n.nameOf(id)
 }
 
 func (s placementAdmin) Ranges(
@@ -87,7 +96,7 @@ func (s placementAdmin) Ranges(
 
 func (s placementAdmin) OverviewAlone() *pontoonpb.OverviewResponse {
 	out := overview.Make(s.knownAlone(), nil)
-	overview.Add(out, s.n.claims.Problems(s.n.id.Node, s.n.nameOf)...)
+	overview.Add(out, s.n.claims.Problems(s.n.id.Node, s.peerName)...)
 	return out
 }
 
