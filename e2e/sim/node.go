@@ -89,6 +89,10 @@ func (n *Node) watch(p *process, mayFail bool) {
 		if n.process() == p && !mayFail && !n.leaves() {
 			n.c.t.Errorf("node %d failed: %v", n.index, p.err)
 		}
+		if n.process() == p && n.c.opt.ExitOnError {
+			n.c.Logf("node %d exits: %v", n.index, p.err)
+			n.Kill()
+		}
 	case <-p.dead:
 	}
 }

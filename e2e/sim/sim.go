@@ -55,6 +55,10 @@ type Options struct {
 	// entries on purpose, by a recovery or a replaced disk, cannot use it.
 	CheckRaft bool
 
+	// ExitOnError ends a process that reports a fatal error, as pontoon server does, so that its clients move to other
+	// nodes. By default it stays, and the test can inspect it.
+	ExitOnError bool
+
 	// Configure may change a node's configuration before each of its starts. i counts nodes from 1.
 	Configure func(i int, cfg *node.Config)
 }

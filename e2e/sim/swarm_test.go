@@ -70,7 +70,7 @@ func drawSwarm(seed uint64) *swarm {
 	rng := rand.New(rand.NewPCG(seed, 34))
 	s := &swarm{faults: Targeted, on: map[string]bool{}, think: oneOf(rng, 40*ms, 100*ms, 100*ms, 300*ms)}
 	s.opt = Options{
-		Seed: seed, CheckRaft: true, Configure: s.configure,
+		Seed: seed, CheckRaft: true, ExitOnError: true, Configure: s.configure,
 		Nodes:    oneOf(rng, 1, 2, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 5, 6, 7),
 		Replicas: oneOf(rng, 1, 2, 3, 3, 3, 3, 3, 3, 3, 5, -1),
 		Splits:   oneOf(rng, -1, 1, 2, 3, 5),
