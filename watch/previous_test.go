@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -25,6 +26,7 @@ func TestReplayReadsFewPreviousVersions(t *testing.T) {
 					previous[live[key]] = was
 				}
 			}
+			time.Sleep(time.Second) // writes that the replica applies after the watch begins are not replayed
 			s.create(&pb.WatchCreateRequest{
 				Key: []byte("k"), RangeEnd: []byte("l"), StartRevision: 1, PrevKv: true, Filters: filters,
 			})
