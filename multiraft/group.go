@@ -93,7 +93,7 @@ type Group struct {
 	early           *earlyEntries       // nil unless this leader has unproven entries
 	reloading       bool                // raft is new, and the log writer still has jobs of the old one; see reload
 	dismissedBy     []uint64            // replicas that have applied this one's removal
-	pace            pace
+	pace            commitPace
 	yielded         uint64 // the replica that was last asked to take over because this node's disk hangs
 }
 

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -42,6 +43,7 @@ type Host struct {
 	electionTicks int
 	log           *zap.Logger
 	metrics       *metrics
+	pace          *pace.Meter // of the transport; may be nil
 	writer        *logWriter
 	sender        *snapshotSender
 	receiver      *snapshotReceiver
@@ -98,7 +100,7 @@ func New(cfg Config) (*Host, error) {
 	if cfg.Etcd == nil {
 		cfg.Etcd = NewEtcdMetrics(nil)
 	}
-	h := &Host{cfg: cfg, log: cfg.Logger, lived: make(map[ids.NodeID]bool)}
+	h := &Host{cfg: cfg, log: cfg.Logger, lived: make(map[ids.NodeID]bool), pace: pace.Of(cfg.Transport)}
 	h.metrics = newMetrics(cfg.HeartbeatInterval)
 	h.electionTicks = int(cfg.ElectionTimeout / cfg.HeartbeatInterval)
 	if o := cfg.TickWith; o != nil && o.cfg.HeartbeatInterval != cfg.HeartbeatInterval {

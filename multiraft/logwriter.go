@@ -2,12 +2,14 @@ package multiraft
 
 import (
 	"cmp"
+	"context"
 	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -91,7 +93,8 @@ func (w *logWriter) run() {
 		if !ok {
 			return
 		}
-		w.write(jobs)
+		size := w.write(jobs)
+		pace.Pause(context.Background(), w.host.pace.Linger(), len(jobs), int(size))
 		clear(jobs)
 		w.idle = jobs[:0]
 	}
@@ -133,11 +136,11 @@ func (w *logWriter) next() (jobs []appendJob, ok bool) {
 	return jobs, taken > 0 || !w.mu.closed
 }
 
-// write writes jobs in one batch, commits it and sends the responses.
-func (w *logWriter) write(jobs []appendJob) {
+// write writes jobs in one batch, commits it and sends the responses. It returns the batch's size.
+func (w *logWriter) write(jobs []appendJob) (size int64) {
 	jobs = slices.DeleteFunc(jobs, w.refuse)
 	if len(jobs) == 0 {
-		return
+		return 0
 	}
 	w.trace(rafttrace.BeforeAppend, jobs)
 	m := w.host.metrics
@@ -146,7 +149,6 @@ func (w *logWriter) write(jobs []appendJob) {
 	// The jobs are sorted by key, because the engine then finds each position near the last one.
 	slices.SortStableFunc(jobs, func(a, b appendJob) int { return cmp.Compare(a.group.r, b.group.r) })
 	sync, entries := false, 0
-	var size int64
 	for i := range jobs {
 		a := &jobs[i]
 		size += a.bytes()
@@ -180,6 +182,7 @@ func (w *logWriter) write(jobs []appendJob) {
 	}
 	w.tell(jobs, err)
 	w.backlog.Add(-size)
+	return size
 }
 
 // refuse fails a job that follows a missing snapshot.

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -92,6 +93,63 @@ func TestLeaderAtRest(t *testing.T) {
 		}
 		if s := leader.host.Group(r).Status(); s.Role != Leader || s.Term != term {
 			t.Errorf("it led in term %d, and now: %+v", term, s)
+		}
+	})
+}
+
+// TestBusyLeaderSendsNoHeartbeats: appends replace them, and the last entry is still applied everywhere soon.
+func TestBusyLeaderSendsNoHeartbeats(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var beats atomic.Int64
+		c, r := sleepless(t, simnet.Options{Seed: 1, Delay: time.Millisecond}, func(n *testNode) {
+			n.wrap = func(inner transport.Transport) transport.Transport {
+				return countBeats{inner, &beats, &atomic.Bool{}}
+			}
+		})
+		defer c.close()
+		leader := c.leader(r)
+		g := leader.host.Group(r)
+		term, before := g.Status().Term, beats.Load()
+		for range 300 {
+			leader.machines[r].submit(g, "x")
+			time.Sleep(33 * time.Millisecond)
+		}
+		if n := beats.Load() - before; n > 6 || g.Status().Term != term {
+			t.Errorf("%d heartbeats in 100 ticks with entries; term %d became %d", n, term, g.Status().Term)
+		}
+		time.Sleep(2*leader.host.cfg.HeartbeatInterval + 10*time.Millisecond)
+		for _, n := range c.nodes {
+			if s := n.host.Group(r).Status(); s.Applied != g.Status().Last {
+				t.Errorf("after two ticks, node %v has applied entry %d of %d", n.id, s.Applied, g.Status().Last)
+			}
+		}
+	})
+}
+
+// saturated is the transport of a node whose CPUs are saturated.
+type saturated struct{ transport.Transport }
+
+func (saturated) Pace() *pace.Meter {
+	m := &pace.Meter{}
+	m.Adjust(1, time.Millisecond)
+	return m
+}
+
+// TestSaturatedLeaderKeepsResting: answers that take two ticks do not triple its heartbeats.
+func TestSaturatedLeaderKeepsResting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var beats atomic.Int64
+		c, _ := sleepless(t, simnet.Options{Seed: 1, Delay: 90 * time.Millisecond}, func(n *testNode) {
+			n.wrap = func(inner transport.Transport) transport.Transport {
+				return saturated{countBeats{inner, &beats, &atomic.Bool{}}}
+			}
+		})
+		defer c.close()
+		time.Sleep(3 * time.Second)
+		before := beats.Load()
+		time.Sleep(30 * time.Second)
+		if n := (beats.Load() - before) / 2; n < 95 || n > 105 {
+			t.Errorf("%d heartbeats in 300 ticks, want 100", n)
 		}
 	})
 }

@@ -184,9 +184,9 @@ func (h *Host) outrun() bool {
 	return false
 }
 
-// pace measures how many ticks a leader's entries need until they are committed. It watches one entry at a
+// commitPace measures how many ticks a leader's entries need until they are committed. It watches one entry at a
 // time.
-type pace struct {
+type commitPace struct {
 	last  uint64 // last index of the log at the last check
 	index uint64 // the watched entry, or 0
 	from  int64  // the tick in which it was appended

@@ -1,6 +1,7 @@
 package cpu
 
 import (
+	"cmp"
 	"io/fs"
 	"os"
 	"path"
@@ -18,6 +19,9 @@ type Meter struct {
 	files fs.FS // with the kernel's directories proc and sys
 	time  func() time.Duration
 	last  reading
+	over  time.Duration // the least time over which a use is measured; 0: readEvery
+	// quotaAt is when the quota was last read.
+	quotaAt time.Time
 	// used and cpus are the last results.
 	used, cpus float64
 }
@@ -40,7 +44,12 @@ type quota struct {
 // NewMeter returns a meter for this process.
 func NewMeter() *Meter { return &Meter{files: os.DirFS("/"), time: Time} }
 
-// readEvery is the least time over which a use is measured.
+// NewMeterOver returns a meter that measures over a shorter time than a second.
+func NewMeterOver(least time.Duration) *Meter {
+	return &Meter{files: os.DirFS("/"), time: Time, over: least}
+}
+
+// readEvery is the least time over which a use is measured, by default. The quota is read no more often.
 const readEvery = time.Second
 
 // Read returns how many CPUs the process has used since the last call, and how many it may use. Within a
@@ -50,10 +59,13 @@ const readEvery = time.Second
 // used, even if some of the quota is left: the kernel hands it out to the CPUs in slices, and does not get
 // all of them back.
 func (m *Meter) Read() (used, cpus float64) {
-	if !counted || !m.last.at.IsZero() && time.Since(m.last.at) < readEvery {
+	if !counted || !m.last.at.IsZero() && time.Since(m.last.at) < cmp.Or(m.over, readEvery) {
 		return m.used, m.cpus
 	}
-	now := reading{at: time.Now(), used: m.time(), quota: m.quota()}
+	now := reading{at: time.Now(), used: m.time(), quota: m.last.quota}
+	if now.at.Sub(m.quotaAt) >= readEvery {
+		now.quota, m.quotaAt = m.quota(), now.at
+	}
 	now.throttled = m.throttled(now.quota.dir)
 	last := m.last
 	m.last = now

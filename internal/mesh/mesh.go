@@ -23,6 +23,7 @@
 package mesh
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -57,7 +58,9 @@ type Config struct {
 	// CheckPeer rejects a node whose disk is not the known one. It must not block.
 	CheckPeer func(node ids.NodeID, disk uint64) error
 	// Timeout is how long a probe may take. It is raised to the probe interval.
-	Timeout    time.Duration
+	Timeout time.Duration
+	// Pace gets the round trips that the mesh observes. If it is nil, the mesh makes a meter.
+	Pace       *pace.Meter
 	Logger     *zap.Logger
 	Registerer prometheus.Registerer
 }
@@ -66,7 +69,7 @@ type Config struct {
 type Mesh struct {
 	Direct
 	cfg  Config
-	pace pace.Meter
+	pace *pace.Meter
 
 	// These are set before Start.
 	handlers      map[transport.Method]transport.Handler
@@ -97,6 +100,7 @@ type route struct {
 func New(direct Direct, cfg Config) *Mesh {
 	cfg.Timeout = max(cfg.Timeout, probeInterval)
 	m := &Mesh{Direct: direct, cfg: cfg, handlers: map[transport.Method]transport.Handler{}}
+	m.pace = cmp.Or(cfg.Pace, &pace.Meter{})
 	m.raftHandler = func(ids.NodeID, []*pontoonpb.RaftMessage) {}
 	m.routes.Store(&map[ids.NodeID]route{})
 	m.met.incarnations, m.mu.links = map[ids.NodeID]uint64{}, map[ids.NodeID]*link{}
@@ -113,7 +117,7 @@ func New(direct Direct, cfg Config) *Mesh {
 }
 
 // Pace returns the node's estimate of the network round trip.
-func (m *Mesh) Pace() *pace.Meter { return &m.pace }
+func (m *Mesh) Pace() *pace.Meter { return m.pace }
 
 // timed makes a call a sample of the round trip. While CPUs are busy, the few probes may all be slow and turn
 // pacing on in a fast network. The fastest of many calls turns it off again.

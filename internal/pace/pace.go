@@ -1,4 +1,5 @@
-// Package pace widens a node's batching windows when the network is slow.
+// Package pace adapts a node's batching: it widens the windows when the network is slow, and makes queues linger
+// when the CPUs are saturated (linger.go).
 //
 // A batching window allows few calls in flight, so that requests that arrive meanwhile share the next call.
 // That saves CPU when a round trip is short. When it is long, each such window adds up to a round trip of
@@ -38,6 +39,7 @@ const (
 // The zero value is ready for use, and is safe for concurrent use. A nil Meter never paces.
 type Meter struct {
 	roundTrip atomic.Int64
+	linger    atomic.Int64
 
 	mu struct {
 		sync.Mutex

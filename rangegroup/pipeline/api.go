@@ -101,9 +101,11 @@ func (pl *Pipeline) Applied(index uint64, deleted []storage.SpanDeleted) {
 
 // Gather returns how many new requests are worth a turn of the worker. 0: any.
 func (pl *Pipeline) Gather() int {
-	switch k := pl.urgent(); {
+	switch k, rest := pl.urgent(), pl.restsFor(); {
 	case !pl.ready:
 		return 0
+	case rest > 0:
+		return rest
 	case len(pl.queue) == 0 && pl.deps.Pace.Interval() > 0:
 		return 0 // the first request starts a batch, or sets the window's timer
 	case len(pl.batches) >= batchesMax:

@@ -236,7 +236,7 @@ type Injected struct {
 	DiskFree func() (free, total uint64, err error)
 	Clock    clock.Clock // nil: the machine's clock
 	// CPUs returns how many CPUs the node has used since the last call, and how many it may use; 0: unknown.
-	// If it is nil, the process is asked.
+	// It may be called concurrently. If it is nil, the process is asked.
 	CPUs func() (used, cpus float64)
 	// Retention limits how long compacted history stays on disk for reads in flight (default 5 min).
 	Retention time.Duration

@@ -30,7 +30,7 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 		ClusterID: p.ClusterID, Self: p.Self, DiskID: p.DiskID, Incarnation: p.Incarnation,
 		Listener: listener.NewLimit(peers, n.log).On(listener.Join(c.PeerListeners), 0), Resolve: p.Resolve, CheckPeer: p.CheckPeer, OnRejected: p.OnRejected,
 		LivenessTimeout: p.LivenessTimeout, Version: c.Version, Logger: n.log, Registerer: c.Registerer,
-		Services: peerServices(n),
+		Services: peerServices(n), Pace: &n.pace,
 	}
 	l, ok := c.PeerListeners[0].(*Listener)
 	secure := ok && l.Secure()
@@ -123,7 +123,7 @@ func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 	}
 	return mesh.New(removal.NewGate(direct, n.separated, n.rejectSeparated, n.rejected), mesh.Config{
 		Self: p.Self, DiskID: p.DiskID, Incarnation: p.Incarnation, Nodes: n.peers.ids, CheckPeer: p.CheckPeer,
-		Timeout: p.LivenessTimeout, Logger: n.log.Named("mesh"), Registerer: n.cfg.Registerer,
+		Timeout: p.LivenessTimeout, Pace: &n.pace, Logger: n.log.Named("mesh"), Registerer: n.cfg.Registerer,
 	}), nil
 }
 

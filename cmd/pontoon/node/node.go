@@ -18,6 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/cpu"
 	"github.com/pontoon-kv/pontoon/internal/mesh"
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -50,6 +51,7 @@ type Node struct {
 	data            *storage.Engine
 	placementEngine *storage.Engine
 	net             *mesh.Mesh
+	pace            pace.Meter
 	gossip          *gossip.Gossip
 	placementGroups *multiraft.Host // runs range 1 on placementEngine
 	placement       *placement.Service
@@ -358,6 +360,13 @@ func (n *Node) startServices() error {
 	n.spawn(n.runQuarantine)
 	n.spawn(gossiper{n}.run)
 	n.spawn(n.net.Run)
+	n.spawn(func(ctx context.Context) {
+		cpus := n.cfg.CPUs
+		if cpus == nil {
+			cpus = cpu.NewMeterOver(pace.AdjustEvery / 2).Read
+		}
+		n.pace.Govern(ctx, cpus, n.cfg.HeartbeatInterval/4)
+	})
 	n.spawn(n.agent.Run)
 	n.spawn(n.front.runAutoCompaction)
 	n.spawn(n.front.pieces.keeper.Run)

@@ -7,6 +7,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -23,6 +24,8 @@ type Config struct {
 	Incarnation uint64
 	// Version is the version of this node's program, for the logs of other nodes.
 	Version string
+	// Pace makes busy streams send fewer, larger frames while the node is saturated. It may be nil.
+	Pace *pace.Meter
 
 	// Listener accepts connections of other nodes. The transport serves it from Start on, and closes it in
 	// Close.

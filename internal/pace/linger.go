@@ -1,0 +1,72 @@
+package pace
+
+import (
+	"context"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/clock"
+)
+
+// A saturated node does not batch by itself: every frame, sync and log entry is as small as the moment allows, and
+// their fixed costs take the CPU that requests need. So while the CPUs are saturated, queues that had several
+// items last time wait a little before they send again. That time is the linger. It grows until the CPUs have room,
+// and is zero on a node that has room anyway.
+
+const (
+	// The linger grows above the first share of the node's CPUs, shrinks below the second, and ends below the third.
+	growFrom, shrinkBelow, endBelow = 0.94, 0.9, 0.6
+	// lingerMin is the least linger. Timers are no more precise.
+	lingerMin = 500 * time.Microsecond
+	// LingerMax is the greatest linger.
+	LingerMax = 25 * time.Millisecond
+	// AdjustEvery is how often a busy node adjusts its linger. An idle one looks once a second.
+	AdjustEvery = 250 * time.Millisecond
+)
+
+// Linger returns how long a busy queue should wait between two sends, or 0 if the node is not saturated.
+func (m *Meter) Linger() time.Duration {
+	if m == nil {
+		return 0
+	}
+	return time.Duration(m.linger.Load())
+}
+
+// Adjust sets the linger for the share of its CPUs that the node has used since the last call. It stays below limit.
+func (m *Meter) Adjust(use float64, limit time.Duration) {
+	d := m.Linger()
+	switch {
+	case use >= growFrom:
+		d = max(2*d, lingerMin)
+	case use < endBelow, use < shrinkBelow && d <= lingerMin:
+		d = 0
+	case use < shrinkBelow:
+		d = max(d*3/4, lingerMin)
+	}
+	m.linger.Store(int64(min(d, limit, LingerMax)))
+}
+
+// Govern adjusts the linger until ctx ends. read returns how many CPUs the node has used since the last call, and how
+// many it may use, or 0 if that is unknown.
+func (m *Meter) Govern(ctx context.Context, read func() (used, cpus float64), limit time.Duration) {
+	defer m.linger.Store(0)
+	for every := time.Second; clock.Rest(ctx, every); {
+		use := 0.0
+		if used, cpus := read(); cpus > 0 {
+			use = used / cpus
+		}
+		m.Adjust(use, limit)
+		if every = time.Second; use >= endBelow {
+			every = AdjustEvery
+		}
+	}
+}
+
+// Pause makes a sender linger after it has sent a batch. A batch of one item shows no concurrency, and a large one has
+// paid for itself, so neither is followed by a pause.
+func Pause(ctx context.Context, linger time.Duration, items, bytes int) {
+	if linger > 0 && items > 1 && bytes < batchBytesEnough {
+		clock.Sleep(ctx, linger)
+	}
+}
+
+const batchBytesEnough = 64 << 10

@@ -1,0 +1,50 @@
+package pace
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// TestLingerFollowsSaturation: the linger rises within seconds, settles where the CPUs have room, and ends with the load.
+func TestLingerFollowsSaturation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var m Meter
+		var demand atomic.Int64 // percent of the CPUs without batching
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		go m.Govern(ctx, func() (used, cpus float64) {
+			saved := 1 + m.Linger().Seconds()/0.004
+			return min(4, 4*float64(demand.Load())/100/saved), 4
+		}, 20*time.Millisecond)
+		for _, c := range []struct {
+			demand      int64
+			least, most time.Duration
+		}{{85, 0, 0}, {150, time.Millisecond, 6 * time.Millisecond}, {900, 20 * time.Millisecond, 20 * time.Millisecond}, {50, 0, 0}} {
+			demand.Store(c.demand)
+			time.Sleep(3 * time.Second)
+			for range 20 {
+				time.Sleep(AdjustEvery)
+				if d := m.Linger(); d < c.least || d > c.most {
+					t.Fatalf("at %d%% the linger is %v, want %v to %v", c.demand, d, c.least, c.most)
+				}
+			}
+		}
+	})
+}
+
+func TestPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for _, c := range []struct {
+			items, bytes int
+			want         time.Duration
+		}{{1, 100, 0}, {2, 100, time.Millisecond}, {2, batchBytesEnough, 0}} {
+			began := time.Now()
+			if Pause(t.Context(), time.Millisecond, c.items, c.bytes); time.Since(began) != c.want {
+				t.Errorf("%d items of %d bytes: paused for %v, want %v", c.items, c.bytes, time.Since(began), c.want)
+			}
+		}
+	})
+}
