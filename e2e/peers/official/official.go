@@ -15,27 +15,26 @@ import (
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 )
 
-// Build builds etcd, the benchmark and pontoon into a directory. It returns their files by these names.
-func Build(dir string) (map[string]string, error) {
+// Build builds etcd, benchmark or pontoon into checkout.BinDir(dir), and returns its file.
+func Build(name, dir string) (string, error) {
+	module, pkg := "tools", "go.etcd.io/etcd/server/v3"
+	switch name {
+	case "pontoon":
+		return proc.Build(dir)
+	case "benchmark":
+		module, pkg = "benchmark", "go.etcd.io/etcd/v3/tools/benchmark"
+	}
 	root, err := checkout.Root()
 	if err != nil {
-		return nil, err
+		return "", err
 	}
-	peers := filepath.Join(root, "e2e", "peers")
-	bins := map[string]string{}
-	for _, b := range []struct{ name, module, pkg string }{
-		{"etcd", "tools", "go.etcd.io/etcd/server/v3"},
-		{"benchmark", "benchmark", "go.etcd.io/etcd/v3/tools/benchmark"},
-	} {
-		bins[b.name] = filepath.Join(dir, b.name)
-		cmd := exec.Command("go", "build", "-o", bins[b.name], b.pkg)
-		cmd.Dir = filepath.Join(peers, b.module)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return nil, fmt.Errorf("building %s: %w\n%s", b.name, err, out)
-		}
+	bin := filepath.Join(checkout.BinDir(dir), name)
+	cmd := exec.Command("go", "build", "-o", bin, pkg)
+	cmd.Dir = filepath.Join(root, "e2e", "peers", module)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("building %s: %w\n%s", name, err, out)
 	}
-	bins["pontoon"], err = proc.Build(dir)
-	return bins, err
+	return bin, nil
 }
 
 // Run is a run of the benchmark.

@@ -26,8 +26,7 @@ func capacityKey(i int) string { return fmt.Sprintf("c/%013d", i) }
 
 // capacity fills six nodes with -size keys at three replicas, and reports what operating such a store costs.
 func capacity(o *options) ([]*figure, error) {
-	c, err := o.start("capacity", "pontoon", capacityNodes,
-		"--initial-splits", evenSplits(o.size, capacityRanges, capacityKey),
+	c, err := o.start("capacity", "pontoon", capacityNodes, evenSplits(o.size, capacityRanges, capacityKey),
 		"--replicas", "3", "--quota-backend-bytes=1099511627776", "--memory-limit=1536MiB")
 	if err != nil {
 		return nil, err
@@ -110,7 +109,7 @@ func (b *bench) peakMemory(nodes []*proc.Node) (peak float64) {
 func (b *bench) command(args ...string) {
 	ctx, cancel := context.WithTimeout(b.ctx, 2*time.Hour)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, b.o.bins["pontoon"], append(args, "--endpoints", b.Nodes[0].Client)...)
+	cmd := exec.CommandContext(ctx, must(b.o.program("pontoon")), append(args, "--endpoints", b.Nodes[0].Client)...)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		abort(fmt.Errorf("pontoon %s: %w\n%s", strings.Join(args, " "), err, out))
 	}

@@ -5,11 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/e2e/proc"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 )
@@ -22,9 +26,19 @@ type cluster struct {
 	stopLinks func()
 }
 
-// start starts a cluster of a store: pontoon, old or etcd.
-func (o *options) start(name, store string, nodes int, more ...string) (*cluster, error) {
-	args := append([]string{"--log-level", "error", "--quota-backend-bytes", "17179869184"}, more...)
+// start starts a cluster of a store: pontoon, old or etcd. splits are Pontoon's --initial-splits, if any.
+func (o *options) start(name, store string, nodes int, splits string, more ...string) (*cluster, error) {
+	return o.launch(name, store, nodes,
+		slices.Concat([]string{"--quota-backend-bytes", "17179869184"}, o.shardFlags(store, splits), more))
+}
+
+// launch is start with only these flags, and those of the command line.
+func (o *options) launch(name, store string, nodes int, flags []string) (*cluster, error) {
+	bin, err := o.program(store)
+	if err != nil {
+		return nil, err
+	}
+	args := append([]string{"--log-level", "error"}, flags...)
 	switch store {
 	case "pontoon":
 		args = append(args, strings.Fields(o.flags)...)
@@ -32,9 +46,9 @@ func (o *options) start(name, store string, nodes int, more ...string) (*cluster
 		args = append(args, strings.Fields(o.oldFlags)...)
 	}
 	c := &cluster{dir: filepath.Join(o.dir, name+".data"), stopLinks: func() {}} // o.dir also has the binaries
-	err := os.MkdirAll(c.dir, 0o700)
+	err = os.MkdirAll(c.dir, 0o700)
 	if err == nil {
-		c.Cluster, err = proc.NewCluster(o.bins[store], c.dir, nodes, args...)
+		c.Cluster, err = proc.NewCluster(bin, c.dir, nodes, args...)
 	}
 	if err == nil && o.rtt > 0 {
 		c.stopLinks, err = delayPeers(c.Cluster, o.rtt)
@@ -49,6 +63,26 @@ func (o *options) start(name, store string, nodes int, more ...string) (*cluster
 	return c, nil
 }
 
+// shardFlags returns the flags that give a store the ranges and replicas of a run.
+func (o *options) shardFlags(store, splits string) (flags []string) {
+	if store == "etcd" {
+		return nil
+	}
+	if splits != "" {
+		flags = []string{"--initial-splits", splits}
+	}
+	if o.replicas == 0 {
+		return flags
+	}
+	if store == "old" { // the first releases lack the flag, and always have three replicas
+		help := must(exec.Command(o.old, "server", "--help").CombinedOutput())
+		if !strings.Contains(string(help), "--replicas") {
+			return flags
+		}
+	}
+	return append(flags, "--replicas", strconv.Itoa(o.replicas))
+}
+
 // connect starts the nodes, connects to each, and writes the key that the read benchmarks get.
 func (c *cluster) connect() error {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
@@ -56,17 +90,44 @@ func (c *cluster) connect() error {
 	if err := c.Start(ctx); err != nil {
 		return err
 	}
-	for _, e := range c.Endpoints() {
-		cl, err := clientv3.New(clientv3.Config{Endpoints: []string{e}, Logger: zap.NewNop()})
-		if err != nil {
-			return err
-		}
+	for i := range c.Nodes {
+		cl := c.dial(i)
 		c.clients = append(c.clients, cl)
 		if _, err := cl.Put(ctx, heldKey, strings.Repeat("v", valueBytes)); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// dial returns a new client of the nodes in turn.
+func (c *cluster) dial(i int) *clientv3.Client {
+	return must(clientv3.New(clientv3.Config{Endpoints: []string{c.Nodes[i%len(c.Nodes)].Client}, Logger: zap.NewNop()}))
+}
+
+// printSpread shows how many ranges a run has written to, and how many of them the best-placed node lacks. It
+// prints nothing unless there are more nodes than replicas.
+func (o *options) printSpread(c *cluster) {
+	if !o.sharded() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	admin := pontoonpb.NewAdminClient(c.client(0).ActiveConnection())
+	ranges := must(admin.RangeList(ctx, &pontoonpb.RangeListRequest{UserOnly: true})).GetRanges()
+	written, most, held := 0, 0, map[uint64]int{}
+	for _, r := range ranges {
+		if r.GetAppliedRevision() <= 1 {
+			continue
+		}
+		written++
+		for _, replica := range r.GetRange().GetReplicas() {
+			held[replica.GetNode()]++
+			most = max(most, held[replica.GetNode()])
+		}
+	}
+	fmt.Fprintf(os.Stderr, "writes went to %d of %d ranges; every node lacks at least %d of them\n",
+		written, len(ranges), written-most)
 }
 
 // Stop kills the nodes and deletes their data.

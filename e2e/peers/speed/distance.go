@@ -12,7 +12,7 @@ import (
 )
 
 // distance times single requests at the leader and at a follower, idle and beside 24 other clients.
-var distance = workload{"k/b,k/c,k/d,l", func(b *bench) {
+var distance = workload{splits: "k/b,k/c,k/d,l", run: func(b *bench) {
 	leader, follower := b.atLeader(0), b.atLeader(1)
 	b.requests(leader, "idle, leader", 1.1)
 	b.requests(follower, "idle, follower", 0.7)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -19,6 +20,26 @@ type figure struct {
 	Less bool
 	// Or has the name of another figure. It is enough if one of both reaches its goal.
 	Or string
+	// ByMedian judges the median alone, however much the rounds differ.
+	ByMedian bool `json:",omitempty"`
+	// Invalid says why the figure does not count. It then fails the run, even without a goal.
+	Invalid string      `json:",omitempty"`
+	Note    string      `json:",omitempty"` // is printed beside it
+	Scale   *scalePoint `json:",omitempty"`
+}
+
+// mergeRound adds the figures of one round to those of the rounds before.
+func mergeRound(all, round []*figure) []*figure {
+	for _, r := range round {
+		at := slices.IndexFunc(all, func(f *figure) bool { return f.Name == r.Name })
+		if at < 0 {
+			all = append(all, r)
+			continue
+		}
+		f := all[at]
+		f.A, f.B, f.Invalid = append(f.A, r.A...), append(f.B, r.B...), cmp.Or(f.Invalid, r.Invalid)
+	}
+	return all
 }
 
 func (f *figure) add(a, b float64) { f.A, f.B = append(f.A, a), append(f.B, b) }
@@ -38,6 +59,9 @@ func (f *figure) ratio() (median, spread float64) {
 		return 0, 0
 	}
 	slices.Sort(all)
+	if middle(all) == 0 {
+		return 0, 0
+	}
 	return middle(all), (all[len(all)*3/4] - all[len(all)/4]) / middle(all)
 }
 
@@ -80,14 +104,24 @@ func (f *figure) reached(quick bool) (verdict string, ok bool) {
 		met = ratio <= goal
 	}
 	switch {
+	case f.Invalid != "":
+		return "does not count", false
 	case f.Goal == 0:
 		return "", true
-	case spread > spreadMax && !quick && !f.clear(goal):
+	case spread > spreadMax && !quick && !f.ByMedian && !f.clear(goal):
 		return "too noisy", false
 	case met:
 		return "reached", true
 	}
 	return "missed", false
+}
+
+// number formats four significant digits, or all of a larger number's.
+func number(v float64) string {
+	if v >= 1000 {
+		return fmt.Sprintf("%.0f", v)
+	}
+	return fmt.Sprintf("%.4g", v)
 }
 
 // judge prints the figures. It returns an error if a goal is missed.
@@ -97,8 +131,8 @@ func judge(w io.Writer, figures []*figure, quick bool) error {
 		_, ok[f.Name] = f.reached(quick)
 	}
 	tw := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
-	fmt.Fprintln(tw, "FIGURE\tMEASURED\tCOMPARED WITH\tRATIO\tGOAL\t")
-	var missed []string
+	fmt.Fprintln(tw, "FIGURE\tMEASURED\tCOMPARED WITH\tRATIO\tGOAL\t\t")
+	var missed, invalid []string
 	for _, f := range figures {
 		verdict, met := f.reached(quick)
 		ratio, spread := f.ratio()
@@ -106,8 +140,11 @@ func judge(w io.Writer, figures []*figure, quick bool) error {
 		if f.Goal > 0 {
 			goal = fmt.Sprintf("%s %.2f", map[bool]string{true: "≤", false: "≥"}[f.Less], f.Goal)
 		}
-		fmt.Fprintf(tw, "%s\t%.4g %s\t%.4g %s\t%.2f ± %.0f %%\t%s\t%s\n",
-			f.Name, median(f.A), f.Unit, median(f.B), f.Unit, ratio, spread*50, goal, verdict)
+		fmt.Fprintf(tw, "%s\t%s %s\t%s %s\t%.2f ± %.0f %%\t%s\t%s\t%s\n",
+			f.Name, number(median(f.A)), f.Unit, number(median(f.B)), f.Unit, ratio, spread*50, goal, verdict, f.Note)
+		if f.Invalid != "" {
+			invalid = append(invalid, f.Name+" does not count: "+f.Invalid)
+		}
 		if !met && !ok[f.Or] {
 			missed = append(missed, f.Name)
 		}
@@ -115,8 +152,11 @@ func judge(w io.Writer, figures []*figure, quick bool) error {
 	if err := tw.Flush(); err != nil {
 		return err
 	}
+	for _, line := range invalid {
+		fmt.Fprintln(w, line)
+	}
 	if len(missed) > 0 {
-		return errors.New("goals that were not shown: " + strings.Join(missed, ", "))
+		return errors.New("goals that were not shown: " + strings.Join(missed, "; "))
 	}
 	return nil
 }

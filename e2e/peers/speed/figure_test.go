@@ -26,6 +26,8 @@ func TestJudge(t *testing.T) {
 				Name: "a", A: []float64{1}, B: []float64{1}, Goal: 2, Or: "b",
 			}, {Name: "b", A: []float64{3}, B: []float64{1}, Goal: 2, Or: "a"},
 		}, true},
+		{"by median", []*figure{{A: []float64{15, 21, 30}, B: []float64{10, 10, 10}, Goal: 2, ByMedian: true}}, true},
+		{"invalid", []*figure{{A: []float64{30}, B: []float64{10}, Goal: 2, Invalid: "idle nodes"}}, false},
 		{"only shown", []*figure{{A: []float64{1}, B: []float64{9}}}, true},
 	} {
 		if err := judge(io.Discard, tc.figures, false); (err == nil) != tc.ok {

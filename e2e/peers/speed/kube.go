@@ -114,8 +114,13 @@ func (k *controlPlane) step(me int, lease clientv3.LeaseID) {
 	k.update(k.client(me), key, value(700), 0, clientv3.WithLease(lease))
 }
 
+// kubeSplits divides each resource between its namespaces.
+func kubeSplits(o *options) string {
+	return o.spreadNames(numbered(100, "/registry/events/ns-%d/", "/registry/leases/ns-%d/", "/registry/pods/ns-%d/"))
+}
+
 // kube runs a control plane as fast as the store allows.
-var kube = workload{run: func(b *bench) {
+var kube = workload{spread: kubeSplits, run: func(b *bench) {
 	k := b.startControlPlane()
 	defer k.stop()
 	var latencies []float64

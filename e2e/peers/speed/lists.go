@@ -30,15 +30,15 @@ const (
 // one before, at the revision of the first page. Each answer has the number of all keys from its start to the
 // end of the list, which is checked.
 func lists(o *options) ([]*figure, error) {
-	p, err := o.pair()
-	if err != nil {
-		return nil, err
-	}
-	defer p.stop()
 	keys := listKeys
 	if o.quick {
 		keys = listKeysQuick
 	}
+	p, err := o.pair(o.spread(keys, listKey))
+	if err != nil {
+		return nil, err
+	}
+	defer p.stop()
 	sides := []*cluster{p.pontoon, p.etcd}
 	filled := make(chan error, len(sides))
 	for _, c := range sides {
@@ -47,7 +47,8 @@ func lists(o *options) ([]*figure, error) {
 	if err := errors.Join(<-filled, <-filled); err != nil {
 		return nil, err
 	}
-	f := &figure{Name: fmt.Sprintf("a page of a list of %d keys", keys), Unit: "ms", Goal: 1, Less: true}
+	o.printSpread(p.pontoon)
+	f := &figure{Name: fmt.Sprintf("a page of a list of %d keys", keys), Unit: "ms", Goal: o.goal(1), Less: true}
 	for round := range o.rounds {
 		var took [2]time.Duration
 		for i := range sides {

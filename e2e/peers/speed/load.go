@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -54,7 +53,7 @@ type measured struct {
 
 func (o *options) measure(c *cluster, w work, more ...string) (m measured, err error) {
 	args := append(append([]string{}, w.args...), fmt.Sprint("--total=", w.total))
-	run, err := official.Benchmark(o.bins["benchmark"], c.Cluster, append(args, more...)...)
+	run, err := official.Benchmark(must(o.program("benchmark")), c.Cluster, append(args, more...)...)
 	if err != nil {
 		return m, err
 	}
@@ -66,12 +65,21 @@ func (o *options) measure(c *cluster, w work, more ...string) (m measured, err e
 // pair is Pontoon and etcd, side by side. With -old, another Pontoon takes the place of etcd.
 type pair struct{ pontoon, etcd *cluster }
 
-func (o *options) pair() (p pair, err error) {
+// benchmarkSplits returns the splits that spread the keys of etcd's benchmark tool over all nodes, if there are more
+// nodes than replicas. Those keys are varints, so they fill only the upper half of the keyspace.
+func (o *options) benchmarkSplits() string {
+	if !o.sharded() {
+		return ""
+	}
+	return fmt.Sprint(2 * o.shardedRanges())
+}
+
+func (o *options) pair(splits string) (p pair, err error) {
 	other := o.baseline()
-	if p.etcd, err = o.start(other, other, o.nodes); err != nil {
+	if p.etcd, err = o.start(other, other, o.members(other), splits); err != nil {
 		return p, err
 	}
-	if p.pontoon, err = o.start("pontoon", "pontoon", o.nodes); err != nil {
+	if p.pontoon, err = o.start("pontoon", "pontoon", o.nodes, splits); err != nil {
 		p.etcd.Stop()
 	}
 	return p, err
@@ -106,7 +114,7 @@ func (o *options) turns(p pair, round int, w work, more ...string) (pontoon, etc
 }
 
 func load(o *options) (figures []*figure, err error) {
-	p, err := o.pair()
+	p, err := o.pair(o.benchmarkSplits())
 	if err != nil {
 		return nil, err
 	}
@@ -119,13 +127,13 @@ func load(o *options) (figures []*figure, err error) {
 		goals = map[string]float64{"put": 2}
 	}
 	for _, w := range works(o.quick) {
-		if o.only != "" && !slices.Contains(strings.Split(o.only, ","), w.name) {
+		if !o.selected(w.name) {
 			continue
 		}
-		rate := &figure{Name: w.name, Unit: "/s", Goal: goals[w.name], Or: w.name + ", CPU"}
+		rate := &figure{Name: w.name, Unit: "/s", Goal: o.goal(goals[w.name]), Or: w.name + ", CPU"}
 		// etcd's CPU is divided by Pontoon's, so that more is better here, too.
 		cpu := &figure{
-			Name: w.name + ", CPU", Unit: "requests for a second of CPU", Goal: goals[w.name], Or: w.name,
+			Name: w.name + ", CPU", Unit: "requests for a second of CPU", Goal: o.goal(goals[w.name]), Or: w.name,
 		}
 		if w.name == "put 1" {
 			rate.Or, cpu.Goal = "", 0
@@ -144,19 +152,20 @@ func load(o *options) (figures []*figure, err error) {
 		}
 		figures = append(figures, rate, cpu, generator)
 	}
+	o.printSpread(p.pontoon)
 	return figures, nil
 }
 
 // rate measures the CPU for a put when the puts are given.
 func rate(o *options) ([]*figure, error) {
-	p, err := o.pair()
+	p, err := o.pair(o.benchmarkSplits())
 	if err != nil {
 		return nil, err
 	}
 	defer p.stop()
 	const perSecond = 5000
 	w := work{"", 10 * perSecond, works(false)[4].args}
-	f := &figure{Name: "put at 5,000/s, CPU", Unit: "µs", Goal: .7, Less: true}
+	f := &figure{Name: "put at 5,000/s, CPU", Unit: "µs", Goal: o.goal(.7), Less: true}
 	for round := range o.rounds {
 		a, b, err := o.turns(p, round, w, fmt.Sprint("--rate=", perSecond))
 		if err != nil {
@@ -170,7 +179,7 @@ func rate(o *options) ([]*figure, error) {
 
 // idle measures nodes without load, both stores at the same time.
 func idle(o *options) ([]*figure, error) {
-	p, err := o.pair()
+	p, err := o.pair(o.benchmarkSplits())
 	if err != nil {
 		return nil, err
 	}
@@ -180,8 +189,12 @@ func idle(o *options) ([]*figure, error) {
 		settle, span = 5*time.Second, 5*time.Second
 	}
 	time.Sleep(settle)
-	cpu := &figure{Name: "three idle nodes, CPU", Unit: "% of a core", Goal: 1, Less: true}
-	wakes := &figure{Name: "three idle nodes, wake-ups", Unit: "/s"}
+	nodes := "three"
+	if o.nodes != 3 {
+		nodes = fmt.Sprint(o.nodes)
+	}
+	cpu := &figure{Name: fmt.Sprint(nodes, " idle nodes, CPU"), Unit: "% of a core", Goal: o.goal(1), Less: true}
+	wakes := &figure{Name: fmt.Sprint(nodes, " idle nodes, wake-ups"), Unit: "/s"}
 	for range o.rounds {
 		var used, woken [2]float64
 		clusters := []*cluster{p.pontoon, p.etcd}
@@ -223,12 +236,12 @@ func wakeUps(c *cluster) (sum float64) {
 
 // ranges compares 200 ranges with one.
 func ranges(o *options) (figures []*figure, err error) {
-	one, err := o.start("one", "pontoon", o.nodes)
+	one, err := o.start("one", "pontoon", o.nodes, "")
 	if err != nil {
 		return nil, err
 	}
 	defer one.Stop()
-	many, err := o.start("many", "pontoon", o.nodes, "--initial-splits", "200")
+	many, err := o.start("many", "pontoon", o.nodes, "200")
 	if err != nil {
 		return nil, err
 	}

@@ -3,61 +3,29 @@
 //	go run ./speed                       list the modes
 //	go run ./speed load                  throughput of puts and gets
 //	go run ./speed distance -rtt 20ms    latency of each request, with a round trip between the nodes
+//	go run ./speed kube -nodes 6 -replicas 3
+//	                                     a mode with more nodes than replicas, against three etcd members
+//	go run ./speed scale -svg scale.svg  how throughput grows with the nodes, as a table and a chart
 //
 // A mode fails if it misses a goal. Only results of one run are comparable: the stores take turns, and each
 // result is the median of the per-round ratios. If these vary too much, it reports the machine as too noisy.
 package main
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/e2e/peers/official"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 )
-
-// options are the flags.
-type options struct {
-	rounds int
-	nodes  int
-	size   int
-	value  int
-	rtt    time.Duration
-	time   time.Duration
-	json   string
-	bin    string
-	flags  string
-	// of the nodes of old
-	oldFlags string
-	old      string
-	only     string
-	quick    bool
-	together bool
-
-	dir  string            // for data
-	bins map[string]string // as official.Build returns them
-}
-
-// baseline returns the store that Pontoon is compared with.
-func (o *options) baseline() string {
-	if o.old != "" {
-		return "old"
-	}
-	return "etcd"
-}
-
-// duration returns the length of a timed load.
-func (o *options) duration(byDefault time.Duration) time.Duration { return cmp.Or(o.time, byDefault) }
 
 type mode struct {
 	name, about string
@@ -80,9 +48,10 @@ var modes = []mode{
 	{"objects", "counts and lists of -size objects of 4 KiB", 3, objects.mode},
 	{"lists", "a paginated list of a million keys, as kube-apiserver reads it", 5, lists},
 	{"blobs", "values of 100 KiB", 3, blobs.mode},
+	{"scale", "six workloads on 3, 6 and 12 nodes with a CPU quota each; needs root for cgroups", 3, scale},
+	{"watches", "event delay and catch-up on 12 such nodes, and watchers of twice -size keys that resume; needs root", 1, watches},
 	{"ranges", "Pontoon alone: puts into 200 ranges, compared with one", 5, ranges},
 	{"wider", "Pontoon alone: a watch of 10,000 ranges, compared with 1,000", 3, wider},
-	{"scale", "Pontoon alone: puts of nine nodes, compared with three; needs root for cgroups", 5, scale},
 	{"capacity", "Pontoon alone: six nodes with -size keys; latency, memory, restart, replacement, backup", 1, capacity},
 	{"soak", "Pontoon alone: an hour of kube at half its peak rate; nothing may keep growing", 1, soak},
 }
@@ -90,11 +59,17 @@ var modes = []mode{
 // scratch is the directory with the binaries and data of this run.
 var scratch atomic.Pointer[string]
 
+// beforeAbort releases what would outlive this process.
+var beforeAbort atomic.Pointer[func()]
+
 // abort ends the run from any goroutine. The nodes die with this process.
 func abort(err error) {
 	if dir := scratch.Swap(nil); dir != nil {
 		fmt.Fprintln(os.Stderr, "speed:", err)
 		printLogs(*dir)
+		if release := beforeAbort.Load(); release != nil {
+			(*release)()
+		}
 		for try := 0; try < 10 && os.RemoveAll(*dir) != nil; try++ { // the nodes still create files
 			time.Sleep(100 * time.Millisecond)
 		}
@@ -129,35 +104,6 @@ func findMode(args []string) (mode, error) {
 	return mode{}, fmt.Errorf("expected a mode:%s", &list)
 }
 
-func parseFlags(m mode, args []string) (*options, error) {
-	o := &options{}
-	fs := flag.NewFlagSet("speed "+m.name, flag.ExitOnError)
-	fs.IntVar(&o.rounds, "rounds", m.rounds, "rounds, each with every store")
-	fs.IntVar(&o.nodes, "nodes", 3, "nodes of each cluster")
-	fs.DurationVar(&o.rtt, "rtt", 0, "round-trip time to add between nodes")
-	fs.IntVar(&o.size, "size", 100_000, "keys, versions or Kubernetes nodes, in the modes that name it")
-	fs.IntVar(&o.value, "value", 160, "capacity: `bytes` of each value")
-	fs.DurationVar(&o.time, "time", 0, "length of the load of kube (default 15s) and soak (default 1h)")
-	fs.StringVar(&o.json, "json", "", "also write the figures to this `file`")
-	fs.StringVar(&o.bin, "bin", "", "pontoon `file` to judge (default: built from here)")
-	fs.StringVar(&o.flags, "flags", "", "more `flags` for Pontoon's nodes")
-	fs.StringVar(
-		&o.old, "old", "", "another pontoon `file` to compare with, in the place of etcd; scale: in addition",
-	)
-	fs.StringVar(&o.oldFlags, "old-flags", "", "more `flags` for its nodes")
-	fs.StringVar(&o.only, "only", "", "load: only these `workloads`, separated by commas; official: those with this word")
-	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals")
-	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
-	_ = fs.Parse(args)
-	if o.quick {
-		o.rounds = 2
-	}
-	if fs.NArg() > 0 || o.rounds < 1 || o.nodes < 1 || o.rtt < 0 || o.value < 0 || o.size < 1000 {
-		return nil, errors.New("invalid arguments: expected one mode, at least one round and node, and -size of 1000 or more")
-	}
-	return o, nil
-}
-
 func run(args []string) error {
 	m, err := findMode(args)
 	if err != nil {
@@ -167,38 +113,59 @@ func run(args []string) error {
 	if err != nil {
 		return err
 	}
-	if o.dir, err = os.MkdirTemp("", "pontoon-speed-"); err != nil {
+	var figures []*figure
+	if o.from != "" {
+		figures, err = readFigures(o.from)
+	} else {
+		figures, err = o.runMode(m)
+	}
+	if err != nil {
 		return err
+	}
+	// The table is printed even if a file cannot be written, so that the run is not lost.
+	return errors.Join(judge(os.Stdout, figures, o.quick), o.write(figures))
+}
+
+func (o *options) runMode(m mode) (_ []*figure, err error) {
+	if o.dir, err = os.MkdirTemp("", "pontoon-speed-"); err != nil {
+		return nil, err
 	}
 	defer func() { _ = os.RemoveAll(o.dir) }()
 	scratch.Store(&o.dir)
 	stop := make(chan os.Signal, 1)
 	signal.Notify(stop, syscall.SIGTERM, syscall.SIGINT)
 	go func() { abort(errors.New((<-stop).String())) }()
-	if o.bins, err = official.Build(o.dir); err != nil {
-		return err
-	}
-	if o.bin != "" {
-		o.bins["pontoon"] = o.bin
-	}
-	o.bins["old"] = o.old
-	figures, err := m.run(o)
-	if err != nil {
-		return err
-	}
-	if err := o.write(figures); err != nil {
-		return err
-	}
-	return judge(os.Stdout, figures, o.quick)
+	return m.run(o)
 }
 
+// write saves the files of -json and -svg.
 func (o *options) write(figures []*figure) error {
-	if o.json == "" {
-		return nil
+	save := func(file string, text []byte, err error) error {
+		if file == "" {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		return os.WriteFile(file, text, 0o644)
 	}
 	text, err := json.MarshalIndent(figures, "", "  ")
+	image, chartErr := chart(figures)
+	return errors.Join(save(o.json, append(text, '\n'), err), save(o.svg, image, chartErr))
+}
+
+// readFigures reads a file of -json.
+func readFigures(file string) (figures []*figure, err error) {
+	text, err := os.ReadFile(file)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return os.WriteFile(o.json, append(text, '\n'), 0o600)
+	if err := json.Unmarshal(text, &figures); err != nil {
+		return nil, fmt.Errorf("invalid %s: expected a file of -json: %w", file, err)
+	}
+	incomplete := func(f *figure) bool { return f == nil || len(f.A) == 0 || len(f.A) != len(f.B) }
+	if len(figures) == 0 || slices.ContainsFunc(figures, incomplete) {
+		return nil, fmt.Errorf("invalid %s: expected figures with both sides of each round", file)
+	}
+	return figures, nil
 }

@@ -25,7 +25,7 @@ type suiteRow struct {
 // officialSuite runs the workloads of etcd's benchmark tool that load does not: hot keys, serializable reads,
 // keep-alives and watches.
 func officialSuite(o *options) (figures []*figure, err error) {
-	p, err := o.pair()
+	p, err := o.pair(o.benchmarkSplits())
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +59,7 @@ func officialSuite(o *options) (figures []*figure, err error) {
 }
 
 func (s suite) run(o *options, c *cluster) (values []float64, err error) {
-	run, err := official.Benchmark(o.bins["benchmark"], c.Cluster, s.args...)
+	run, err := official.Benchmark(must(o.program("benchmark")), c.Cluster, s.args...)
 	if err != nil {
 		return nil, err
 	}

@@ -1,173 +1,254 @@
 package main
 
 import (
-	"context"
-	"errors"
+	"cmp"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
-	"strings"
 	"time"
-
-	"github.com/pontoon-kv/pontoon/e2e/proc"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 )
 
-const (
-	scaleShare  = 10  // percent of a core for each node
-	scaleRanges = 54  // divides by nine: with 48 ranges, some nodes lead more than others
-	scaleEach   = 500 // clients for each node: entries shrink if the clients do not grow with the nodes
-)
-
-// scale compares nine nodes with three. Each node has a tenth of a core, so that a small machine can show
-// what nine machines do. The benchmark runs outside these limits and needs a core for itself.
-func scale(o *options) ([]*figure, error) {
-	more := &figure{Name: "puts of nine nodes, compared with three", Unit: "/s", Goal: 2.8}
-	older := &figure{Name: "puts of nine nodes, compared with the older release's", Unit: "/s", Goal: 1.5}
-	for round := range o.rounds {
-		three, err := o.limited(round, "pontoon", 3)
-		if err != nil {
-			return nil, err
-		}
-		nine, err := o.limited(round, "pontoon", 9)
-		if err != nil {
-			return nil, err
-		}
-		more.add(nine, three)
-		fmt.Fprintf(os.Stderr, "round %d: nine nodes %.0f/s, three %.0f/s\n", round+1, nine, three)
-		if o.old == "" {
-			continue
-		}
-		old, err := o.limited(round, "old", 9)
-		if err != nil {
-			return nil, err
-		}
-		older.add(nine, old)
-		fmt.Fprintf(os.Stderr, "round %d: nine nodes of the older release %.0f/s\n", round+1, old)
-	}
-	if o.old == "" {
-		return []*figure{more}, nil
-	}
-	return []*figure{more, older}, nil
+// scaleWork is a workload of the scale matrix.
+type scaleWork struct {
+	name, title string
+	goals       map[int]float64 // by node count, as multiples of etcd
+	request     func() func(*caller) error
 }
 
-// limited returns the puts per second of some nodes, each with its share of a core.
-func (o *options) limited(round int, store string, nodes int) (float64, error) {
-	args := []string{"--initial-splits", fmt.Sprint(scaleRanges)}
-	if store == "pontoon" { // the older release lacks the flag, and always has three replicas
-		args = append(args, "--replicas", "3")
-	}
-	c, err := o.start(fmt.Sprintf("%s-%d-%d", store, nodes, round), store, nodes, args...)
-	if err != nil {
-		return 0, err
-	}
-	free, err := limit(c.Cluster)
-	defer func() {
-		c.Stop()
-		free() // a group can only go when its process has ended
-	}()
-	if err != nil {
-		return 0, err
-	}
-	w := work{"", 8000 * nodes, []string{
-		"put", fmt.Sprintf("--val-size=%d", valueBytes), "--key-space-size=1000000000", "--conns=90",
-		fmt.Sprint("--clients=", scaleEach*nodes),
-	}}
-	if err := o.settle(c, w); err != nil {
-		return 0, err
-	}
-	m, err := o.measure(c, w)
-	for tries := 1; err != nil && tries < 3; tries++ {
-		fmt.Fprintln(os.Stderr, "again:", err)
-		m, err = o.measure(c, w)
-	}
-	return m.perSecond, err
+// The ranges and replicas for which the goals hold. The ranges divide evenly among 3, 6 and 9 nodes.
+const scaleRanges, scaleReplicas = 54, 3
+
+// risingGoal is the share of the three-node rate that rising keys must keep. One leader takes them all, so they
+// cannot gain from more nodes.
+const risingGoal = 0.9
+
+func always(request func(*caller) error) func() func(*caller) error {
+	return func() func(*caller) error { return request }
 }
 
-const (
-	// A busy node gives leaders away after about twenty seconds.
-	settleLeast = 45 * time.Second
-	settleMost  = 2 * time.Minute
-)
-
-// settle repeats a work until the leaders stay where they are.
-func (o *options) settle(c *cluster, w work) error {
-	var last []uint32
-	for began := time.Now(); ; {
-		// When a leader moves between nodes as slow as these, some requests may time out.
-		if _, err := o.measure(c, w); err != nil {
-			fmt.Fprintln(os.Stderr, "again:", err)
-		}
-		now, err := leaders(c.Cluster)
-		took := time.Since(began)
-		if err != nil || took > settleMost || took > settleLeast && slices.Equal(now, last) {
-			fmt.Fprintf(os.Stderr, "after %.0f s the nodes lead %v ranges\n", took.Seconds(), now)
-			return err
-		}
-		last = now
-	}
+// scaleWorks run in this order. The watchers accept only single puts, so txn and lease come after watched.
+var scaleWorks = []scaleWork{
+	{"put", "Random put", map[int]float64{3: 1.7, 6: 3.0, 12: 5.0}, always(putRequest)},
+	{"get", "Linearizable get", map[int]float64{3: 1.5, 6: 2.2, 12: 3.3}, always(getRequest)},
+	{"watched", "Watched update", map[int]float64{3: 1.2, 6: 1.7, 12: 2.5}, nil},
+	{"txn", "Two-key Txn", map[int]float64{3: 0.7, 6: 1.3, 12: 2.2}, always(txnRequest)},
+	{"lease", "Lease and put", map[int]float64{3: 1.0, 6: 1.8, 12: 3.3}, always(leaseRequest)},
+	{"tail", "Rising keys", nil, risingPuts},
 }
 
-// leaders returns how many ranges each node leads.
-func leaders(c *proc.Cluster) (each []uint32, err error) {
-	addr := strings.TrimPrefix(c.Nodes[0].Client, "http://")
-	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
+// setup is one of the clusters that a round compares.
+type setup struct {
+	store string
+	nodes int
+}
+
+// sample is one workload on one cluster in one round.
+type sample struct {
+	perSecond float64
+	usage
+	fault string // why it is wrong, whatever the usage
+}
+
+// matrix has the samples of each cluster and workload, by round.
+type matrix map[setup]map[string][]sample
+
+// scale measures six workloads on clusters of several sizes, as multiples of etcd's rate with the same CPU quota
+// per node. Each round starts new clusters.
+func scale(o *options) (figures []*figure, err error) {
+	var names []string
+	for _, w := range scaleWorks {
+		names = append(names, w.name)
+	}
+	if err := o.checkOnly(names...); err != nil {
+		return nil, err
+	}
+	groups, err := o.prepareQuotas()
 	if err != nil {
 		return nil, err
 	}
-	defer conn.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
-	plan, err := pontoonpb.NewAdminClient(conn).Plan(ctx, &pontoonpb.PlanQuery{})
-	for _, n := range plan.GetNodes() {
-		each = append(each, n.Leaders)
+	// The largest cluster comes early, because it shows whether the machine is large enough.
+	setups := []setup{{"etcd", o.replicas}}
+	for _, nodes := range slices.Backward(o.nodeCounts) {
+		setups = append(setups, setup{"pontoon", nodes})
 	}
-	return each, err
-}
-
-// limit gives each node its share of a core. free removes the groups of the nodes, which must have ended.
-func limit(c *proc.Cluster) (free func(), err error) {
-	var groups []string
-	free = func() {
-		for _, g := range groups {
-			// A group is busy for a moment after its process has ended.
-			for end := time.Now().Add(5 * time.Second); os.Remove(g) != nil && time.Now().Before(end); {
-				time.Sleep(10 * time.Millisecond)
+	if o.old != "" {
+		setups = append(setups, setup{"old", slices.Max(o.nodeCounts)})
+	}
+	m := matrix{}
+	for round := range o.rounds {
+		began := time.Now()
+		for _, s := range setups {
+			if err := m.run(o, groups, s); err != nil {
+				return nil, err
 			}
 		}
-	}
-	for _, n := range c.Nodes {
-		group, err := newGroup(fmt.Sprintf("pontoon-speed-%d", n.PID()))
-		if err == nil {
-			groups = append(groups, group)
-			err = os.WriteFile(filepath.Join(group, "cgroup.procs"), fmt.Append(nil, n.PID()), 0o600)
-		}
-		if err != nil {
-			return free, fmt.Errorf(
-				"the CPU of processes cannot be limited here, which takes root and cgroups: %w", err,
-			)
+		slices.Reverse(setups)
+		figures = m.figures(o)
+		fmt.Fprintf(os.Stderr, "round %d of %d took %.0f s\n", round+1, o.rounds, time.Since(began).Seconds())
+		if round+1 < o.rounds { // so that an interrupted run keeps its finished rounds
+			_ = judge(os.Stderr, figures, o.quick)
+			check(o.write(figures))
 		}
 	}
-	return free, nil
+	return figures, nil
 }
 
-// newGroup makes a group of processes with a limit, by version 2 or 1 of cgroups. An interrupted run may have
-// left one with the same name.
-func newGroup(name string) (string, error) {
-	const period = 10000 // µs
-	quota := period * scaleShare / 100
-	if kinds, err := os.ReadFile(
-		"/sys/fs/cgroup/cgroup.subtree_control",
-	); err == nil && strings.Contains(string(kinds), "cpu") {
-		dir := filepath.Join("/sys/fs/cgroup", name)
-		return dir, errors.Join(os.MkdirAll(dir, 0o700),
-			os.WriteFile(filepath.Join(dir, "cpu.max"), fmt.Appendf(nil, "%d %d", quota, period), 0o600))
+// run measures all workloads on one new cluster.
+func (m matrix) run(o *options, groups cgroups, s setup) error {
+	t, err := o.startThrottled(groups, s.store, s.nodes, o.rangeCounts[0])
+	if err != nil {
+		return err
 	}
-	dir := filepath.Join("/sys/fs/cgroup/cpu", name)
-	return dir, errors.Join(os.MkdirAll(dir, 0o700),
-		os.WriteFile(filepath.Join(dir, "cpu.cfs_period_us"), fmt.Append(nil, period), 0o600),
-		os.WriteFile(filepath.Join(dir, "cpu.cfs_quota_us"), fmt.Append(nil, quota), 0o600))
+	defer t.stop()
+	t.preload(o.keys, func(i int) string { return spreadKey(i, o.keys) }, putRequest)
+	puts := &phase{request: putRequest, keys: loadSpan}
+	t.throttle(puts)
+	t.settle()
+	if m[s] == nil {
+		m[s] = map[string][]sample{}
+	}
+	for _, w := range scaleWorks {
+		var result sample
+		switch {
+		case !o.selected(w.name):
+			continue
+		case w.name == "put":
+			result = t.measure(puts, nil)
+		case w.name == "watched":
+			result = t.measureWatched()
+		default:
+			result = t.measure(&phase{request: w.request(), keys: loadSpan}, nil)
+		}
+		m[s][w.name] = append(m[s][w.name], result)
+		t.print(w.name, result, o.oneNode(s, w.name))
+	}
+	return nil
+}
+
+// oneNode reports whether a workload is bound by a single leader.
+func (o *options) oneNode(s setup, work string) bool {
+	return s.store == "etcd" || work == "tail" || o.distribution.skewed || o.rangeCounts[0] < s.nodes
+}
+
+func (t *throttled) print(work string, s sample, oneNode bool) {
+	t.logf("%s: %.0f/s; %v", work, s.perSecond, s.usage)
+	if why := cmp.Or(s.fault, s.shortfall(oneNode, t.o.quota)); why != "" {
+		t.logf("%s does not count: %s", work, why)
+	}
+}
+
+// failedMax is the share of requests that may fail. A few time out when a leader moves between slow nodes.
+const failedMax = 0.01
+
+// measure changes to a phase, and returns its rate. With watchers, that is at most the rate of the slowest.
+func (t *throttled) measure(p *phase, watchers []*watcher) (s sample) {
+	t.traffic.begin(p, t.o.warm)
+	counts := func() []int {
+		all := []int{int(p.done.Load())}
+		for _, w := range watchers {
+			events, _ := w.progress()
+			all = append(all, events)
+		}
+		return all
+	}
+	before, failed := counts(), p.failed.Load()
+	var seconds float64
+	s.usage, seconds = t.observe(t.o.duration(t.o.window()))
+	after, failed := counts(), p.failed.Load()-failed
+	for i := range after {
+		after[i] -= before[i]
+	}
+	s.perSecond = float64(slices.Min(after)) / seconds
+	if float64(failed) > failedMax*float64(after[0]) {
+		s.fault = fmt.Sprintf("%d requests failed and %d succeeded: %v", failed, after[0], *p.lastError.Load())
+	}
+	return s
+}
+
+// window is the default length of a measurement.
+func (o *options) window() time.Duration {
+	if o.quick {
+		return 2 * time.Second
+	}
+	return 5 * time.Second
+}
+
+func (t *throttled) measureWatched() sample {
+	var puts ledger
+	watchers := kubeWatchersOf(t.cluster)
+	s := t.measure(&phase{request: puts.put, keys: t.o.keys}, watchers)
+	acks := puts.sorted()
+	for _, w := range watchers {
+		w.stop()
+		if err := w.verify(acks); err != nil {
+			s.fault = err.Error()
+		}
+	}
+	return s
+}
+
+// scalePoint says where a figure belongs in the chart, and how it was measured.
+type scalePoint struct {
+	Work         string // its title
+	Nodes        int
+	EtcdMembers  int
+	Replicas     int
+	Ranges       int
+	Quota        float64 // percent of a core for each node
+	Distribution string
+}
+
+// figures compares the samples so far.
+func (m matrix) figures(o *options) (figures []*figure) {
+	etcd, three := setup{"etcd", o.replicas}, setup{"pontoon", 3}
+	standard := !o.distribution.skewed && o.rangeCounts[0] == scaleRanges && o.replicas == scaleReplicas && o.rtt == 0
+	for _, w := range scaleWorks {
+		if !o.selected(w.name) {
+			continue
+		}
+		for _, nodes := range o.nodeCounts {
+			f := m.compare(o, w.name, setup{"pontoon", nodes}, etcd)
+			f.Scale = &scalePoint{w.title, nodes, etcd.nodes, o.replicas, o.rangeCounts[0], o.quota, o.distributionName}
+			if standard {
+				f.Goal = w.goals[nodes]
+			}
+			figures = append(figures, f)
+		}
+		for _, nodes := range o.nodeCounts {
+			if w.name == "tail" && nodes > three.nodes && m[three] != nil {
+				f := m.compare(o, w.name, setup{"pontoon", nodes}, three)
+				f.Name, f.Goal = f.Name+", compared with 3", risingGoal
+				figures = append(figures, f)
+			}
+		}
+		if largest := slices.Max(o.nodeCounts); o.old != "" {
+			f := m.compare(o, w.name, setup{"pontoon", largest}, setup{"old", largest})
+			f.Name += ", compared with -old"
+			figures = append(figures, f)
+		}
+	}
+	return figures
+}
+
+// compare returns the figure of a workload on two clusters. It counts if no round went wrong, and if both
+// clusters used their quota in the median round.
+func (m matrix) compare(o *options, work string, a, b setup) *figure {
+	f := &figure{Name: fmt.Sprintf("%s, %d nodes", work, a.nodes), Unit: "/s", ByMedian: true}
+	for round, s := range m[a][work] {
+		f.add(s.perSecond, m[b][work][round].perSecond)
+	}
+	for _, s := range []setup{a, b} {
+		var busiest, mean, machine []float64
+		fault := ""
+		for _, r := range m[s][work] {
+			busiest, mean, machine = append(busiest, r.busiest), append(mean, r.mean), append(machine, r.machine)
+			fault = cmp.Or(fault, r.fault)
+		}
+		u := usage{median(busiest), median(mean), median(machine)}
+		f.Note = cmp.Or(f.Note, u.String())
+		if why := cmp.Or(fault, u.shortfall(o.oneNode(s, work), o.quota)); why != "" && f.Invalid == "" {
+			f.Invalid = fmt.Sprintf("%s on %d nodes: %s", s.store, s.nodes, why)
+		}
+	}
+	return f
 }

@@ -10,11 +10,17 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
+func queueKey(i int) string { return fmt.Sprintf("q/%09d", i) }
+
+// spreadOver returns a workload's spread for the keys 0 to 999 in each of the formats.
+func spreadOver(formats ...string) func(*options) string {
+	return func(o *options) string { return o.spreadNames(numbered(1000, formats...)) }
+}
+
 // queue reads a prefix through which -size keys have passed, as under a queue or a lock.
-var queue = workload{run: func(b *bench) {
-	key := func(i int) string { return fmt.Sprintf("q/%09d", i) }
-	b.fill(b.o.size+100, func(i int) clientv3.Op { return clientv3.OpPut(key(i), value(256)) })
-	b.fill(b.o.size, func(i int) clientv3.Op { return clientv3.OpDelete(key(i)) })
+var queue = workload{spread: func(o *options) string { return o.spread(o.size, queueKey) }, run: func(b *bench) {
+	b.fill(b.o.size+100, func(i int) clientv3.Op { return clientv3.OpPut(queueKey(i), value(256)) })
+	b.fill(b.o.size, func(i int) clientv3.Op { return clientv3.OpDelete(queueKey(i)) })
 	cl := b.atLeader(0)
 	measure := func(when string, goal float64) {
 		b.latency(when+": take the first key", goal, 21, func(int) {
@@ -32,7 +38,7 @@ var queue = workload{run: func(b *bench) {
 }}
 
 // versions reads 1,000 keys that have -size versions together.
-var versions = workload{run: func(b *bench) {
+var versions = workload{spread: spreadOver("v/%04d"), run: func(b *bench) {
 	b.fill(b.o.size, func(i int) clientv3.Op { return clientv3.OpPut(fmt.Sprintf("v/%04d", i%1000), value(512)) })
 	cl := b.atLeader(0)
 	replay := func(key string, events int, opts ...clientv3.OpOption) {
@@ -51,7 +57,7 @@ var versions = workload{run: func(b *bench) {
 }}
 
 // objects reads -size objects of 4 KiB. A write precedes each read, as in a live cluster.
-var objects = workload{"o/2,o/4,o/6,o/8", func(b *bench) {
+var objects = workload{splits: "o/2,o/4,o/6,o/8", spread: spreadOver("o/%03d"), run: func(b *bench) {
 	key := func(i int) string { return fmt.Sprintf("o/%03d/%07d", i*1000/b.o.size, i) }
 	b.fill(b.o.size, func(i int) clientv3.Op { return clientv3.OpPut(key(i), value(4096)) })
 	time.Sleep(10 * time.Second)
@@ -70,7 +76,7 @@ var objects = workload{"o/2,o/4,o/6,o/8", func(b *bench) {
 }}
 
 // files writes as a file system's metadata service does, with transactions that cross ranges.
-var files = workload{"d/4,e,i/4,j", func(b *bench) {
+var files = workload{splits: "d/4,e,i/4,j", spread: spreadOver("d/%03d", "i/%03d"), run: func(b *bench) {
 	b.load("create", 1, 200, b.o.size/5, func(i int) {
 		dir := rand.IntN(1000)
 		entry := fmt.Sprintf("d/%03d/%d", dir, i)
@@ -92,7 +98,7 @@ var files = workload{"d/4,e,i/4,j", func(b *bench) {
 }}
 
 // sessions registers services and takes locks, each with a lease of its own.
-var sessions = workload{"s/3,s/6", func(b *bench) {
+var sessions = workload{splits: "s/3,s/6", spread: spreadOver("s/%d"), run: func(b *bench) {
 	b.load("grant, put, revoke", 0, 200, b.o.size/10, func(i int) {
 		id := must(b.client(i).Grant(b.ctx, 60)).ID
 		must(b.client(i).Put(b.ctx, fmt.Sprint("s/", i), value(128), clientv3.WithLease(id)))
@@ -106,7 +112,7 @@ var sessions = workload{"s/3,s/6", func(b *bench) {
 }}
 
 // blobs rewrites 1,000 values of 100 KiB.
-var blobs = workload{run: func(b *bench) {
+var blobs = workload{spread: spreadOver("b/%d"), run: func(b *bench) {
 	b.load("put", 1, 16, b.o.size/20, func(i int) {
 		must(b.client(i).Put(b.ctx, fmt.Sprint("b/", i*7919%1000), value(100<<10)))
 	})

@@ -1,11 +1,14 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // soakSamples is the number of intervals into which a soak is divided.
@@ -36,7 +39,7 @@ func soak(o *options) (figures []*figure, err error) {
 			fmt.Fprintf(os.Stderr, "%d of %d: %.0f writes/s; disk, memory, ranges, p99: %.0f\n",
 				i+1, soakSamples, float64(len(latencies))/interval.Seconds(), now)
 		}
-	}}.runOn(o, side{store: "pontoon"})
+	}}.runOn(o, side{"pontoon", kubeSplits(o)})
 	if err != nil {
 		return nil, err
 	}
@@ -49,8 +52,11 @@ func soak(o *options) (figures []*figure, err error) {
 
 // ranges returns the number of ranges.
 func (b *bench) ranges() (n uint32) {
-	for _, led := range must(leaders(b.Cluster)) {
-		n += led
+	ctx, cancel := context.WithTimeout(b.ctx, time.Minute)
+	defer cancel()
+	admin := pontoonpb.NewAdminClient(b.client(0).ActiveConnection())
+	for _, node := range must(admin.Plan(ctx, &pontoonpb.PlanQuery{})).GetNodes() {
+		n += node.Leaders
 	}
 	return n
 }

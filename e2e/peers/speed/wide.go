@@ -28,7 +28,7 @@ func (b *bench) putWide(i int) int64 {
 }
 
 // wide uses one prefix of 1,000 ranges, which is what 50 GB of pods or inodes come to.
-var wide = workload{wideSplits(1000), func(b *bench) {
+var wide = workload{splits: wideSplits(1000), run: func(b *bench) {
 	b.fillWide()
 	cl := b.atLeader(1)
 	b.load("put", 0.8, 100, 20_000, func(i int) { b.putWide(i) })

@@ -19,7 +19,17 @@ import (
 // workload is a program for etcd's client that reports costs, so less is better in every row.
 type workload struct {
 	splits string // Pontoon's --initial-splits
+	// spread returns the splits for more nodes than replicas, where each node must lack some of the workload's
+	// keys. It is nil if splits does that.
+	spread func(*options) string
 	run    func(*bench)
+}
+
+func (w workload) splitsFor(o *options) string {
+	if o.sharded() && w.spread != nil {
+		return w.spread(o)
+	}
+	return w.splits
 }
 
 // evenSplits returns the --initial-splits that divide the ascending keys 0 to n-1 into equal ranges.
@@ -36,7 +46,7 @@ type side struct{ store, splits string }
 
 // mode runs the workload on Pontoon and on etcd, or on the binary of -old.
 func (w workload) mode(o *options) ([]*figure, error) {
-	return w.compare(o, side{"pontoon", w.splits}, side{o.baseline(), w.splits})
+	return w.compare(o, side{"pontoon", w.splitsFor(o)}, side{o.baseline(), w.splitsFor(o)})
 }
 
 // compare runs the workload on a new cluster of each side in each round. The sides alternate in going first.
@@ -65,11 +75,7 @@ func (w workload) compare(o *options, a, b side) (figures []*figure, err error) 
 }
 
 func (w workload) runOn(o *options, s side) ([]result, error) {
-	var flags []string
-	if s.store != "etcd" && s.splits != "" {
-		flags = []string{"--initial-splits", s.splits}
-	}
-	c, err := o.start(s.store, s.store, o.nodes, flags...)
+	c, err := o.start(s.store, s.store, o.members(s.store), s.splits)
 	if err != nil {
 		return nil, err
 	}
@@ -77,6 +83,9 @@ func (w workload) runOn(o *options, s side) ([]result, error) {
 	time.Sleep(3 * time.Second) // leaders move to their places
 	b := &bench{cluster: c, o: o, store: s.store, ctx: context.Background()}
 	w.run(b)
+	if s.store == "pontoon" {
+		o.printSpread(c)
+	}
 	return b.results, nil
 }
 
@@ -100,7 +109,7 @@ func (b *bench) report(name, unit string, value, goal float64) {
 	if b.o.old != "" {
 		goal = 0 // the goals are relative to etcd
 	}
-	b.results = append(b.results, result{name, unit, value, goal})
+	b.results = append(b.results, result{name, unit, value, b.o.goal(goal)})
 }
 
 // must ends the run if a request fails, because its results would be meaningless.

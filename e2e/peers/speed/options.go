@@ -1,0 +1,233 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"flag"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/e2e/peers/official"
+)
+
+// options are the flags.
+type options struct {
+	rounds   int
+	nodes    int // the largest of nodeCounts
+	replicas int
+	size     int
+	value    int
+	rtt      time.Duration
+	time     time.Duration
+	json     string
+	from     string
+	bin      string
+	etcd     string
+	flags    string
+	// of the nodes of old
+	oldFlags string
+	old      string
+	only     string
+	quick    bool
+	together bool
+
+	// of scale and watches
+	nodeCounts, rangeCounts counts
+	quota                   float64
+	clients, keys, watchers int
+	distributionName        string
+	distribution            distribution
+	warm                    time.Duration
+	svg                     string
+
+	dir string // for data and binaries
+
+	mu   sync.Mutex
+	bins map[string]string // guarded by mu: see program
+}
+
+// counts is a flag with positive numbers, separated by commas. It keeps them in ascending order.
+type counts []int
+
+func (c *counts) String() string {
+	return strings.ReplaceAll(strings.Trim(fmt.Sprint(*c), "[]"), " ", ",")
+}
+
+func (c *counts) Set(text string) error {
+	*c = nil
+	for word := range strings.SplitSeq(text, ",") {
+		n, err := strconv.Atoi(word)
+		if err != nil || n < 1 {
+			return errors.New("expected positive numbers, separated by commas")
+		}
+		*c = append(*c, n)
+	}
+	slices.Sort(*c)
+	*c = slices.Compact(*c)
+	return nil
+}
+
+func parseFlags(m mode, args []string) (*options, error) {
+	o := &options{nodeCounts: counts{3}, rangeCounts: counts{scaleRanges}}
+	switch m.name {
+	case "scale":
+		o.nodeCounts, o.replicas = counts{3, 6, 12}, scaleReplicas
+	case "watches":
+		o.nodeCounts, o.replicas, o.rangeCounts = counts{12}, scaleReplicas, counts{scaleRanges, 1000}
+	}
+	fs := flag.NewFlagSet("speed "+m.name, flag.ExitOnError)
+	fs.IntVar(&o.rounds, "rounds", m.rounds, "rounds, each with every store")
+	fs.Var(&o.nodeCounts, "nodes", "`number` of nodes of each cluster; scale: several, separated by commas")
+	fs.IntVar(&o.replicas, "replicas", o.replicas, "Pontoon's replication factor, and the number of etcd members; 0: as -nodes")
+	fs.DurationVar(&o.rtt, "rtt", 0, "round-trip time to add between nodes")
+	fs.IntVar(&o.size, "size", 100_000, "keys, versions or Kubernetes nodes, in the modes that name it")
+	fs.IntVar(&o.value, "value", 160, "capacity: `bytes` of each value")
+	fs.DurationVar(&o.time, "time", 0,
+		"length of the load of kube (default 15s) and soak (1h), and of each measurement of scale and watches (5s to 10s)")
+	fs.StringVar(&o.json, "json", "", "also write the figures to this `file`")
+	fs.StringVar(&o.from, "from", "", "measure nothing, and take the figures from this `file` of -json")
+	fs.StringVar(&o.bin, "bin", "", "pontoon `file` to judge (default: built from here)")
+	fs.StringVar(&o.etcd, "etcd", "", "etcd `file` to compare with (default: built from its module)")
+	fs.StringVar(&o.flags, "flags", "", "more `flags` for Pontoon's nodes")
+	fs.StringVar(&o.old, "old", "", "another pontoon `file` to compare with, in the place of etcd; scale: in addition")
+	fs.StringVar(&o.oldFlags, "old-flags", "", "more `flags` for its nodes")
+	fs.StringVar(&o.only, "only", "",
+		"load, scale, watches: only these `workloads`, separated by commas; official: those with this word")
+	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals")
+	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
+	fs.Var(&o.rangeCounts, "ranges", "scale: `number` of initial ranges; watches: several, separated by commas")
+	fs.Float64Var(&o.quota, "quota", 10, "scale, watches: `percent` of a core for each node of every store")
+	fs.IntVar(&o.clients, "clients", 200, "scale, watches: concurrent callers for each node")
+	fs.IntVar(&o.keys, "keys", 5000, "scale, watches: keys that are updated under watchers")
+	fs.StringVar(&o.distributionName, "distribution", "uniform",
+		"scale, watches: how keys are drawn: uniform, zipf (popular keys are scattered) or hotspot (they are adjacent)")
+	fs.DurationVar(&o.warm, "warm", 1500*time.Millisecond, "scale, watches: the least warm-up of each workload")
+	fs.IntVar(&o.watchers, "watchers", 50_000, "watches: watchers that resume at once")
+	fs.StringVar(&o.svg, "svg", "", "scale: also draw a chart into this `file`")
+	_ = fs.Parse(args)
+	if o.quick {
+		o.rounds = 2
+	}
+	o.nodes, o.distribution = slices.Max(o.nodeCounts), distributions[o.distributionName]
+	o.bins = map[string]string{"pontoon": o.bin, "etcd": o.etcd, "old": o.old}
+	if fs.NArg() > 0 {
+		return nil, fmt.Errorf("invalid argument %q: expected one mode, and then flags", fs.Arg(0))
+	}
+	return o, o.validate(m.name)
+}
+
+func (o *options) validate(mode string) error {
+	scale := mode == "scale"
+	for _, rule := range []struct {
+		flag, expected string
+		ok             bool
+	}{
+		{"rounds", "1 or more", o.rounds >= 1},
+		{"nodes", "one number in this mode", scale || len(o.nodeCounts) == 1},
+		{"replicas", "at most -nodes, and for scale 1 or more", o.replicas <= o.nodeCounts[0] && (o.replicas > 0 || o.replicas == 0 && !scale)},
+		{"ranges", "one number in this mode", mode == "watches" || len(o.rangeCounts) == 1},
+		{"ranges", "at most 5000, whose split keys fit on a command line", slices.Max(o.rangeCounts) <= 5000},
+		{"size", "1000 or more", o.size >= 1000},
+		{"value", "0 or more", o.value >= 0},
+		{"rtt, -time or -warm", "0 or more", min(o.rtt, o.time, o.warm) >= 0},
+		{"quota", "1 or more", o.quota >= 1},
+		{"clients", "1 or more", o.clients >= 1},
+		{"keys", fmt.Sprint("1 to ", loadSpan), o.keys >= 1 && o.keys <= loadSpan},
+		{"watchers", "1 to twice -size, which may be at most 500000",
+			mode != "watches" || o.watchers >= 1 && o.watchers <= 2*o.size && 2*o.size <= loadSpan},
+		{"distribution", "uniform, zipf or hotspot", o.distribution.picker != nil},
+		{"svg", "the scale mode", scale || o.svg == ""},
+	} {
+		if !rule.ok {
+			return fmt.Errorf("invalid -%s: expected %s", rule.flag, rule.expected)
+		}
+	}
+	return nil
+}
+
+// selected reports whether -only includes a workload.
+func (o *options) selected(name string) bool {
+	return o.only == "" || slices.Contains(strings.Split(o.only, ","), name)
+}
+
+// checkOnly rejects an -only that names other workloads than these.
+func (o *options) checkOnly(names ...string) error {
+	for name := range strings.SplitSeq(o.only, ",") {
+		if o.only != "" && !slices.Contains(names, name) {
+			return fmt.Errorf("invalid -only %q: expected some of %s", name, strings.Join(names, ","))
+		}
+	}
+	return nil
+}
+
+// program returns the file of pontoon, old, etcd or benchmark. Unless a flag names it, the first call builds it.
+func (o *options) program(name string) (_ string, err error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.bins[name] == "" {
+		o.bins[name], err = official.Build(name, o.dir)
+	}
+	return o.bins[name], err
+}
+
+// baseline returns the store that Pontoon is compared with.
+func (o *options) baseline() string {
+	if o.old != "" {
+		return "old"
+	}
+	return "etcd"
+}
+
+// duration returns the length of a timed load.
+func (o *options) duration(byDefault time.Duration) time.Duration { return cmp.Or(o.time, byDefault) }
+
+// sharded reports whether Pontoon has more nodes than replicas, so that each node lacks some ranges.
+func (o *options) sharded() bool { return o.replicas > 0 && o.replicas < o.nodes }
+
+// members returns the size of a store's cluster. Every etcd member is a replica.
+func (o *options) members(store string) int {
+	if store == "etcd" && o.sharded() {
+		return o.replicas
+	}
+	return o.nodes
+}
+
+// goal returns a goal that is relative to an etcd cluster of the same size, or 0 if etcd has fewer members.
+func (o *options) goal(ratio float64) float64 {
+	if o.sharded() && o.old == "" {
+		return 0
+	}
+	return ratio
+}
+
+// shardedRanges is the number of ranges that a workload's keys are spread over if there are more nodes than replicas.
+func (o *options) shardedRanges() int { return 4 * o.nodes }
+
+// spread returns the splits that spread the ascending keys 0 to n-1 over all nodes. It returns none if every node has
+// every range anyway.
+func (o *options) spread(n int, key func(i int) string) string {
+	if !o.sharded() {
+		return ""
+	}
+	return evenSplits(n, min(n, o.shardedRanges()), key)
+}
+
+// spreadNames is spread for keys in any order.
+func (o *options) spreadNames(keys []string) string {
+	slices.Sort(keys)
+	return o.spread(len(keys), func(i int) string { return keys[i] })
+}
+
+// numbered returns the keys 0 to n-1 in each of the formats.
+func numbered(n int, formats ...string) (keys []string) {
+	for _, format := range formats {
+		for i := range n {
+			keys = append(keys, fmt.Sprintf(format, i))
+		}
+	}
+	return keys
+}
