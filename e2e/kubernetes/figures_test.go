@@ -7,8 +7,6 @@ import (
 	"slices"
 	"testing"
 	"time"
-
-	"github.com/pontoon-kv/pontoon/e2e/proc"
 )
 
 var figures = flag.Bool("figures", false, "measure the apiserver on Pontoon and on etcd")
@@ -24,10 +22,7 @@ func TestFigures(t *testing.T) {
 		t.Skip("measures only with -figures")
 	}
 	dir := t.TempDir()
-	pontoon, err := proc.Build(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	pontoon := pontoonBinary(t)
 	etcd := filepath.Join(dir, "etcd")
 	build := exec.Command("go", "build", "-o", etcd, "go.etcd.io/etcd/server/v3")
 	build.Dir = filepath.Join("..", "peers", "tools")

@@ -21,6 +21,7 @@ import (
 var (
 	objects      = flag.Int("objects", 400, "how many ConfigMaps there are")
 	apiserverBin = flag.String("apiserver", "", "a kube-apiserver `file` (default: built from its module)")
+	pontoonBin   = flag.String("pontoon", "", "a pontoon `file` (default: built from here)")
 )
 
 // splits cut the data of Kubernetes between resources, between namespaces, and inside one.
@@ -43,6 +44,15 @@ func TestMain(m *testing.M) {
 		}
 		return m.Run()
 	}())
+}
+
+func pontoonBinary(t *testing.T) string {
+	if *pontoonBin != "" {
+		return *pontoonBin
+	}
+	bin, err := proc.Build(t.TempDir())
+	check(t, err)
+	return bin
 }
 
 // begin starts a cluster, an apiserver, and the clients.
@@ -79,11 +89,7 @@ func begin(t *testing.T, bin string, args ...string) (context.Context, *proc.Clu
 // TestKubernetes changes objects while the apiserver is killed, and then a node of its store. No change is
 // lost, and the informer hears of each.
 func TestKubernetes(t *testing.T) {
-	bin, err := proc.Build(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, c, a, w := begin(t, bin, "--initial-splits", splits, "--log-level", "error")
+	ctx, c, a, w := begin(t, pontoonBinary(t), "--initial-splits", splits, "--log-level", "error")
 	half := *objects / 2
 	for _, step := range []struct {
 		name string
@@ -115,7 +121,7 @@ func TestKubernetes(t *testing.T) {
 		t.Logf("%s: %d objects in %v, events after %v (p99), %d repeated requests", step.name, *objects,
 			time.Since(begun).Round(time.Millisecond), w.lag(), w.retries.Swap(0))
 	}
-	err = w.retry(ctx, func() error {
+	err := w.retry(ctx, func() error {
 		return w.client.CoreV1().ConfigMaps(namespace(5)).DeleteCollection(ctx, meta.DeleteOptions{},
 			meta.ListOptions{})
 	})

@@ -56,8 +56,7 @@ func tool(t *testing.T, name, pkg string) string {
 // apiserver's watches resume without a relist. Then the data goes back to etcd, with the same hash.
 func TestMigration(t *testing.T) {
 	etcd, etcdutl := tool(t, "etcd", "go.etcd.io/etcd/server/v3"), tool(t, "etcdutl", "go.etcd.io/etcd/etcdutl/v3")
-	pontoon, err := proc.Build(t.TempDir())
-	check(t, err)
+	pontoon := pontoonBinary(t)
 	ctx, c, a, w := begin(t, etcd, "--quota-backend-bytes=8589934592")
 	fill(ctx, t, c)
 	check(t, w.change(ctx, 0, *objects, "on etcd"), w.check(ctx))
@@ -125,8 +124,7 @@ func TestRollbackInPlace(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	etcd := tool(t, "etcd", "go.etcd.io/etcd/server/v3")
-	pontoon, err := proc.Build(t.TempDir())
-	check(t, err)
+	pontoon := pontoonBinary(t)
 	c, err := proc.NewCluster(etcd, t.TempDir(), 3)
 	check(t, err)
 	defer c.Stop()
