@@ -26,6 +26,7 @@ import (
 var (
 	wanted  = flag.Bool("upgrade.run", false, "run the test, which takes a few minutes")
 	etcdctl = flag.String("upgrade.etcdctl", "", "program that is one of the clients")
+	current = flag.String("upgrade.bin", "", "pontoon `file` to upgrade to (default: built from here)")
 )
 
 // cluster is a cluster whose nodes change their release.
@@ -43,6 +44,9 @@ type binaries struct{ last, now string }
 var (
 	builtIn string
 	built   = sync.OnceValues(func() (bin string, err error) {
+		if *current != "" {
+			return *current, nil
+		}
 		if builtIn, err = os.MkdirTemp("", "pontoon-upgrade-"); err != nil {
 			return "", err
 		}
@@ -61,6 +65,12 @@ func TestMain(m *testing.M) {
 // start builds a released commit and the current code, and starts nodes of one of them.
 func start(t *testing.T, commit string, nodes int, release func(c *cluster) string) *cluster {
 	t.Helper()
+	return startSplit(t, commit, nodes, release, slices.Sorted(slices.Values(slices.Concat(recipes.Splits, prefixes))))
+}
+
+// startSplit is start with other initial splits, and more flags.
+func startSplit(t *testing.T, commit string, nodes int, release func(c *cluster) string, splits []string, flags ...string) *cluster {
+	t.Helper()
 	if !*wanted {
 		t.Skip("only with -upgrade.run, as .ci/upgrade has it")
 	}
@@ -72,10 +82,8 @@ func start(t *testing.T, commit string, nodes int, release func(c *cluster) stri
 	if err != nil {
 		t.Fatal(err)
 	}
-	splits := slices.Concat(recipes.Splits, prefixes)
-	slices.Sort(splits)
 	c := &cluster{binaries: binaries{last, now}, t: t}
-	args := []string{"--initial-splits", strings.Join(splits, ","), "--log-level", "warn"}
+	args := append([]string{"--initial-splits", strings.Join(splits, ","), "--log-level", "warn"}, flags...)
 	pc, err := proc.NewCluster(release(c), t.TempDir(), nodes, args...)
 	if err != nil {
 		t.Fatal(err)
