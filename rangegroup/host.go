@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -96,6 +97,7 @@ type Host struct {
 	counts     keycount.Counts
 	recounts   recounter
 	leaders    nodeclaim.Table[*Replica]
+	claimWaits pace.Patience // for workers, in ConfirmAll
 
 	mu struct {
 		sync.RWMutex

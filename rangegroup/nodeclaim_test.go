@@ -3,6 +3,7 @@ package rangegroup
 import (
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/vouch"
@@ -107,9 +108,11 @@ func TestNodeClaimOfSupersededLeader(t *testing.T) {
 	}
 }
 
-// confirmMany asks for enough claims that they share a join, and lets one exchange answer it.
+const manyItems = 5
+
+// confirmMany asks for several claims that share a join, and lets one exchange answer it.
 func (w *pipelineWorld) confirmMany(gen uint64) (claims []Claim) {
-	items := slices.Repeat([]*pontoonpb.ConfirmItem{{RangeId: 3, Generation: gen}}, sharedFrom)
+	items := slices.Repeat([]*pontoonpb.ConfirmItem{{RangeId: 3, Generation: gen}}, manyItems)
 	w.h.mu.replicas = map[ids.RangeID]*Replica{3: w.r}
 	w.h.ConfirmAll(items, false, func(_ int, c Claim, err error) {
 		if err == nil {
@@ -121,10 +124,12 @@ func (w *pipelineWorld) confirmMany(gen uint64) (claims []Claim) {
 	return claims
 }
 
-func TestConfirmAll(t *testing.T) {
+func TestConfirmAll(t *testing.T) { synctest.Test(t, testConfirmAll) }
+
+func testConfirmAll(t *testing.T) {
 	w := idleLeader(t)
 	w.seq.current += 10
-	if got := w.confirmMany(1); len(got) != sharedFrom || got[0].Revision != w.seq.current || got[0].Index != w.g.last() {
+	if got := w.confirmMany(1); len(got) != manyItems || got[0].Revision != w.seq.current || got[0].Index != w.g.last() {
 		t.Errorf("an idle leader claims %v", got)
 	}
 	if got := w.confirmMany(2); len(got) > 0 {
@@ -138,7 +143,7 @@ func TestConfirmAll(t *testing.T) {
 	w = idleLeader(t)
 	w.send(&pb.PutRequest{Key: []byte("a")})
 	w.seq.answer(nil, 1)
-	if got := w.confirmMany(1); len(got) != sharedFrom || got[0].Index != w.g.commit+1 {
+	if got := w.confirmMany(1); len(got) != manyItems || got[0].Index != w.g.commit+1 {
 		t.Errorf("a leader with a write at index %d claims %v", w.g.commit+1, got)
 	}
 }
@@ -147,7 +152,7 @@ func TestConfirmAll(t *testing.T) {
 func TestConfirmAllUnproven(t *testing.T) {
 	w := idleLeader(t)
 	w.h.mu.replicas = map[ids.RangeID]*Replica{3: w.r}
-	items := slices.Repeat([]*pontoonpb.ConfirmItem{{RangeId: 3, Generation: 1}}, sharedFrom)
+	items := slices.Repeat([]*pontoonpb.ConfirmItem{{RangeId: 3, Generation: 1}}, manyItems)
 	authority, claims := &vouch.Authority{Term: 7}, 0
 	w.h.ConfirmAll(items, true, func(_ int, c Claim, err error) {
 		if claims++; err != nil || c.Unproven != authority {
@@ -156,7 +161,7 @@ func TestConfirmAllUnproven(t *testing.T) {
 	})
 	w.seq.joins[0].Done(Answer{Session: 1, Current: w.seq.current, Proof: vouch.Skip(authority)})
 	w.h.ConfirmAll(items, false, func(int, Claim, error) {})
-	if mode := w.seq.joins[1].Proof; claims != sharedFrom || mode != sequencer.AwaitProof {
+	if mode := w.seq.joins[1].Proof; claims != manyItems || mode != sequencer.AwaitProof {
 		t.Errorf("%d claims; a reader that does not prove them joins in mode %d", claims, mode)
 	}
 }

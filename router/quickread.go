@@ -15,7 +15,7 @@ import (
 // quickReads begins calls of Range. Only linearizable reads of one key are quick.
 type quickReads struct{ *quickMethod }
 
-// quickRead is a read that waits for the claim of its range's leader.
+// quickRead is a read that waits for its range's leader.
 type quickRead struct {
 	quickCall
 	get rangeclient.Get
@@ -75,6 +75,6 @@ func (g *quickRead) Ended() {
 func (g *quickRead) ordinary() {
 	kv := g.in.rt.KV()
 	g.again(&g.in.rt.pace.reads, func(ctx context.Context, req any) (any, error) {
-		return kv.Range(ctx, req.(*pb.RangeRequest))
+		return kv.Range(g.get.Resume(ctx), req.(*pb.RangeRequest))
 	})
 }

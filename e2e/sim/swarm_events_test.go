@@ -101,7 +101,7 @@ func withoutForwarding(cfg *node.Config) {
 type noForwarding struct{ node.PeerTransport }
 
 func (n noForwarding) Handle(m transport.Method, h transport.Handler) {
-	if m != transport.MethodForward {
+	if m != transport.MethodForward && m != transport.MethodGets {
 		n.PeerTransport.Handle(m, h)
 	}
 }

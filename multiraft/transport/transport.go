@@ -34,6 +34,7 @@ const (
 	MethodRelayBulk                    // mesh: the same for snapshots, feeds and backups
 	MethodRecovery                     // recovery: one step of the recovery of ranges that lost quorum
 	MethodForward                      // rangeclient: pontoonpb.RangeCall with a whole request to coordinate
+	MethodGets                         // rangeclient: pontoonpb.GetsCall
 )
 
 // These are the errors of Call. Errors that the callee returned are typed errors of ids or gRPC status errors

@@ -432,6 +432,216 @@ func (x *RangeReply) GetAuthFence() uint64 {
 	return 0
 }
 
+// GetsCall has linearizable reads of single keys, for ranges that the callee probably leads.
+type GetsCall struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Items         []*GetItem             `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetsCall) Reset() {
+	*x = GetsCall{}
+	mi := &file_range_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetsCall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetsCall) ProtoMessage() {}
+
+func (x *GetsCall) ProtoReflect() protoreflect.Message {
+	mi := &file_range_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetsCall.ProtoReflect.Descriptor instead.
+func (*GetsCall) Descriptor() ([]byte, []int) {
+	return file_range_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *GetsCall) GetItems() []*GetItem {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
+type GetItem struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Auth          uint64                 `protobuf:"varint,3,opt,name=auth,proto3" json:"auth,omitempty"`      // as in RangeCall
+	Request       []byte                 `protobuf:"bytes,4,opt,name=request,proto3" json:"request,omitempty"` // an etcdserverpb.RangeRequest
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetItem) Reset() {
+	*x = GetItem{}
+	mi := &file_range_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetItem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetItem) ProtoMessage() {}
+
+func (x *GetItem) ProtoReflect() protoreflect.Message {
+	mi := &file_range_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetItem.ProtoReflect.Descriptor instead.
+func (*GetItem) Descriptor() ([]byte, []int) {
+	return file_range_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *GetItem) GetRangeId() uint64 {
+	if x != nil {
+		return x.RangeId
+	}
+	return 0
+}
+
+func (x *GetItem) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *GetItem) GetAuth() uint64 {
+	if x != nil {
+		return x.Auth
+	}
+	return 0
+}
+
+func (x *GetItem) GetRequest() []byte {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+type GetsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Results       []*GetResult           `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"` // in the order of the call's items
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetsReply) Reset() {
+	*x = GetsReply{}
+	mi := &file_range_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetsReply) ProtoMessage() {}
+
+func (x *GetsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_range_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetsReply.ProtoReflect.Descriptor instead.
+func (*GetsReply) Descriptor() ([]byte, []int) {
+	return file_range_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *GetsReply) GetResults() []*GetResult {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
+// GetResult has a response or an error. No error is final: the caller repeats that read in a RangeCall.
+type GetResult struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Response      []byte                 `protobuf:"bytes,1,opt,name=response,proto3" json:"response,omitempty"` // an etcdserverpb.RangeResponse
+	Error         *Error                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetResult) Reset() {
+	*x = GetResult{}
+	mi := &file_range_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetResult) ProtoMessage() {}
+
+func (x *GetResult) ProtoReflect() protoreflect.Message {
+	mi := &file_range_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetResult.ProtoReflect.Descriptor instead.
+func (*GetResult) Descriptor() ([]byte, []int) {
+	return file_range_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *GetResult) GetResponse() []byte {
+	if x != nil {
+		return x.Response
+	}
+	return nil
+}
+
+func (x *GetResult) GetError() *Error {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
 // ConfirmCall asks a node for a fresh claim on each of the ranges that it leads.
 type ConfirmCall struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -443,7 +653,7 @@ type ConfirmCall struct {
 
 func (x *ConfirmCall) Reset() {
 	*x = ConfirmCall{}
-	mi := &file_range_proto_msgTypes[3]
+	mi := &file_range_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -455,7 +665,7 @@ func (x *ConfirmCall) String() string {
 func (*ConfirmCall) ProtoMessage() {}
 
 func (x *ConfirmCall) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[3]
+	mi := &file_range_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -468,7 +678,7 @@ func (x *ConfirmCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmCall.ProtoReflect.Descriptor instead.
 func (*ConfirmCall) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{3}
+	return file_range_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ConfirmCall) GetItems() []*ConfirmItem {
@@ -495,7 +705,7 @@ type ConfirmItem struct {
 
 func (x *ConfirmItem) Reset() {
 	*x = ConfirmItem{}
-	mi := &file_range_proto_msgTypes[4]
+	mi := &file_range_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -507,7 +717,7 @@ func (x *ConfirmItem) String() string {
 func (*ConfirmItem) ProtoMessage() {}
 
 func (x *ConfirmItem) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[4]
+	mi := &file_range_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -520,7 +730,7 @@ func (x *ConfirmItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmItem.ProtoReflect.Descriptor instead.
 func (*ConfirmItem) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{4}
+	return file_range_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ConfirmItem) GetRangeId() uint64 {
@@ -547,7 +757,7 @@ type ConfirmReply struct {
 
 func (x *ConfirmReply) Reset() {
 	*x = ConfirmReply{}
-	mi := &file_range_proto_msgTypes[5]
+	mi := &file_range_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -559,7 +769,7 @@ func (x *ConfirmReply) String() string {
 func (*ConfirmReply) ProtoMessage() {}
 
 func (x *ConfirmReply) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[5]
+	mi := &file_range_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -572,7 +782,7 @@ func (x *ConfirmReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmReply.ProtoReflect.Descriptor instead.
 func (*ConfirmReply) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{5}
+	return file_range_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ConfirmReply) GetResults() []*ConfirmResult {
@@ -608,7 +818,7 @@ type ConfirmResult struct {
 
 func (x *ConfirmResult) Reset() {
 	*x = ConfirmResult{}
-	mi := &file_range_proto_msgTypes[6]
+	mi := &file_range_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -620,7 +830,7 @@ func (x *ConfirmResult) String() string {
 func (*ConfirmResult) ProtoMessage() {}
 
 func (x *ConfirmResult) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[6]
+	mi := &file_range_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -633,7 +843,7 @@ func (x *ConfirmResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmResult.ProtoReflect.Descriptor instead.
 func (*ConfirmResult) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{6}
+	return file_range_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ConfirmResult) GetRevision() int64 {
@@ -703,7 +913,7 @@ type LockedSpan struct {
 
 func (x *LockedSpan) Reset() {
 	*x = LockedSpan{}
-	mi := &file_range_proto_msgTypes[7]
+	mi := &file_range_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -715,7 +925,7 @@ func (x *LockedSpan) String() string {
 func (*LockedSpan) ProtoMessage() {}
 
 func (x *LockedSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[7]
+	mi := &file_range_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -728,7 +938,7 @@ func (x *LockedSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockedSpan.ProtoReflect.Descriptor instead.
 func (*LockedSpan) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{7}
+	return file_range_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *LockedSpan) GetStart() []byte {
@@ -765,7 +975,7 @@ type SplitRequest struct {
 
 func (x *SplitRequest) Reset() {
 	*x = SplitRequest{}
-	mi := &file_range_proto_msgTypes[8]
+	mi := &file_range_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -777,7 +987,7 @@ func (x *SplitRequest) String() string {
 func (*SplitRequest) ProtoMessage() {}
 
 func (x *SplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[8]
+	mi := &file_range_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -790,7 +1000,7 @@ func (x *SplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitRequest.ProtoReflect.Descriptor instead.
 func (*SplitRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{8}
+	return file_range_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SplitRequest) GetGeneration() uint64 {
@@ -835,7 +1045,7 @@ type ChangeReplicasRequest struct {
 
 func (x *ChangeReplicasRequest) Reset() {
 	*x = ChangeReplicasRequest{}
-	mi := &file_range_proto_msgTypes[9]
+	mi := &file_range_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -847,7 +1057,7 @@ func (x *ChangeReplicasRequest) String() string {
 func (*ChangeReplicasRequest) ProtoMessage() {}
 
 func (x *ChangeReplicasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[9]
+	mi := &file_range_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -860,7 +1070,7 @@ func (x *ChangeReplicasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeReplicasRequest.ProtoReflect.Descriptor instead.
 func (*ChangeReplicasRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{9}
+	return file_range_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ChangeReplicasRequest) GetGeneration() uint64 {
@@ -902,7 +1112,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_range_proto_msgTypes[10]
+	mi := &file_range_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -914,7 +1124,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[10]
+	mi := &file_range_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -927,7 +1137,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{10}
+	return file_range_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TransferRequest) GetKey() []byte {
@@ -957,7 +1167,7 @@ type FreezeRequest struct {
 
 func (x *FreezeRequest) Reset() {
 	*x = FreezeRequest{}
-	mi := &file_range_proto_msgTypes[11]
+	mi := &file_range_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -969,7 +1179,7 @@ func (x *FreezeRequest) String() string {
 func (*FreezeRequest) ProtoMessage() {}
 
 func (x *FreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[11]
+	mi := &file_range_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -982,7 +1192,7 @@ func (x *FreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeRequest.ProtoReflect.Descriptor instead.
 func (*FreezeRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{11}
+	return file_range_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FreezeRequest) GetGeneration() uint64 {
@@ -1009,7 +1219,7 @@ type AwaitFrozenRequest struct {
 
 func (x *AwaitFrozenRequest) Reset() {
 	*x = AwaitFrozenRequest{}
-	mi := &file_range_proto_msgTypes[12]
+	mi := &file_range_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1021,7 +1231,7 @@ func (x *AwaitFrozenRequest) String() string {
 func (*AwaitFrozenRequest) ProtoMessage() {}
 
 func (x *AwaitFrozenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[12]
+	mi := &file_range_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1034,7 +1244,7 @@ func (x *AwaitFrozenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AwaitFrozenRequest.ProtoReflect.Descriptor instead.
 func (*AwaitFrozenRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{12}
+	return file_range_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AwaitFrozenRequest) GetIndex() uint64 {
@@ -1058,7 +1268,7 @@ type AbsorbRequest struct {
 
 func (x *AbsorbRequest) Reset() {
 	*x = AbsorbRequest{}
-	mi := &file_range_proto_msgTypes[13]
+	mi := &file_range_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1070,7 +1280,7 @@ func (x *AbsorbRequest) String() string {
 func (*AbsorbRequest) ProtoMessage() {}
 
 func (x *AbsorbRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[13]
+	mi := &file_range_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1083,7 +1293,7 @@ func (x *AbsorbRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbsorbRequest.ProtoReflect.Descriptor instead.
 func (*AbsorbRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{13}
+	return file_range_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AbsorbRequest) GetGeneration() uint64 {
@@ -1133,7 +1343,7 @@ type RefuseRequest struct {
 
 func (x *RefuseRequest) Reset() {
 	*x = RefuseRequest{}
-	mi := &file_range_proto_msgTypes[14]
+	mi := &file_range_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1145,7 +1355,7 @@ func (x *RefuseRequest) String() string {
 func (*RefuseRequest) ProtoMessage() {}
 
 func (x *RefuseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[14]
+	mi := &file_range_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1158,7 +1368,7 @@ func (x *RefuseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefuseRequest.ProtoReflect.Descriptor instead.
 func (*RefuseRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{14}
+	return file_range_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RefuseRequest) GetGeneration() uint64 {
@@ -1186,7 +1396,7 @@ type ThawRequest struct {
 
 func (x *ThawRequest) Reset() {
 	*x = ThawRequest{}
-	mi := &file_range_proto_msgTypes[15]
+	mi := &file_range_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1198,7 +1408,7 @@ func (x *ThawRequest) String() string {
 func (*ThawRequest) ProtoMessage() {}
 
 func (x *ThawRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[15]
+	mi := &file_range_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1211,7 +1421,7 @@ func (x *ThawRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ThawRequest.ProtoReflect.Descriptor instead.
 func (*ThawRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{15}
+	return file_range_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ThawRequest) GetGeneration() uint64 {
@@ -1239,7 +1449,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_range_proto_msgTypes[16]
+	mi := &file_range_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1251,7 +1461,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[16]
+	mi := &file_range_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1264,7 +1474,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{16}
+	return file_range_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CheckRequest) GetGeneration() uint64 {
@@ -1294,7 +1504,7 @@ type ChangeReply struct {
 
 func (x *ChangeReply) Reset() {
 	*x = ChangeReply{}
-	mi := &file_range_proto_msgTypes[17]
+	mi := &file_range_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1306,7 +1516,7 @@ func (x *ChangeReply) String() string {
 func (*ChangeReply) ProtoMessage() {}
 
 func (x *ChangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[17]
+	mi := &file_range_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1319,7 +1529,7 @@ func (x *ChangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeReply.ProtoReflect.Descriptor instead.
 func (*ChangeReply) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{17}
+	return file_range_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ChangeReply) GetRanges() []*Descriptor {
@@ -1374,7 +1584,7 @@ type RangeChange struct {
 
 func (x *RangeChange) Reset() {
 	*x = RangeChange{}
-	mi := &file_range_proto_msgTypes[18]
+	mi := &file_range_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1386,7 +1596,7 @@ func (x *RangeChange) String() string {
 func (*RangeChange) ProtoMessage() {}
 
 func (x *RangeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[18]
+	mi := &file_range_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1399,7 +1609,7 @@ func (x *RangeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeChange.ProtoReflect.Descriptor instead.
 func (*RangeChange) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{18}
+	return file_range_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RangeChange) GetKind() isRangeChange_Kind {
@@ -1563,7 +1773,21 @@ const file_range_proto_rawDesc = "" +
 	"RangeReply\x12\x1a\n" +
 	"\bresponse\x18\x01 \x01(\fR\bresponse\x12\x1d\n" +
 	"\n" +
-	"auth_fence\x18\x02 \x01(\x04R\tauthFence\"^\n" +
+	"auth_fence\x18\x02 \x01(\x04R\tauthFence\"4\n" +
+	"\bGetsCall\x12(\n" +
+	"\x05items\x18\x01 \x03(\v2\x12.pontoonpb.GetItemR\x05items\"r\n" +
+	"\aGetItem\x12\x19\n" +
+	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x02 \x01(\x04R\n" +
+	"generation\x12\x12\n" +
+	"\x04auth\x18\x03 \x01(\x04R\x04auth\x12\x18\n" +
+	"\arequest\x18\x04 \x01(\fR\arequest\";\n" +
+	"\tGetsReply\x12.\n" +
+	"\aresults\x18\x01 \x03(\v2\x14.pontoonpb.GetResultR\aresults\"O\n" +
+	"\tGetResult\x12\x1a\n" +
+	"\bresponse\x18\x01 \x01(\fR\bresponse\x12&\n" +
+	"\x05error\x18\x02 \x01(\v2\x10.pontoonpb.ErrorR\x05error\"^\n" +
 	"\vConfirmCall\x12,\n" +
 	"\x05items\x18\x01 \x03(\v2\x16.pontoonpb.ConfirmItemR\x05items\x12!\n" +
 	"\foffers_proof\x18\x02 \x01(\bR\voffersProof\"H\n" +
@@ -1666,55 +1890,62 @@ func file_range_proto_rawDescGZIP() []byte {
 }
 
 var file_range_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_range_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_range_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_range_proto_goTypes = []any{
 	(RangeCall_Kind)(0),           // 0: pontoonpb.RangeCall.Kind
 	(*RangeCall)(nil),             // 1: pontoonpb.RangeCall
 	(*CountPart)(nil),             // 2: pontoonpb.CountPart
 	(*RangeReply)(nil),            // 3: pontoonpb.RangeReply
-	(*ConfirmCall)(nil),           // 4: pontoonpb.ConfirmCall
-	(*ConfirmItem)(nil),           // 5: pontoonpb.ConfirmItem
-	(*ConfirmReply)(nil),          // 6: pontoonpb.ConfirmReply
-	(*ConfirmResult)(nil),         // 7: pontoonpb.ConfirmResult
-	(*LockedSpan)(nil),            // 8: pontoonpb.LockedSpan
-	(*SplitRequest)(nil),          // 9: pontoonpb.SplitRequest
-	(*ChangeReplicasRequest)(nil), // 10: pontoonpb.ChangeReplicasRequest
-	(*TransferRequest)(nil),       // 11: pontoonpb.TransferRequest
-	(*FreezeRequest)(nil),         // 12: pontoonpb.FreezeRequest
-	(*AwaitFrozenRequest)(nil),    // 13: pontoonpb.AwaitFrozenRequest
-	(*AbsorbRequest)(nil),         // 14: pontoonpb.AbsorbRequest
-	(*RefuseRequest)(nil),         // 15: pontoonpb.RefuseRequest
-	(*ThawRequest)(nil),           // 16: pontoonpb.ThawRequest
-	(*CheckRequest)(nil),          // 17: pontoonpb.CheckRequest
-	(*ChangeReply)(nil),           // 18: pontoonpb.ChangeReply
-	(*RangeChange)(nil),           // 19: pontoonpb.RangeChange
-	(*SequencerAuthority)(nil),    // 20: pontoonpb.SequencerAuthority
-	(*Error)(nil),                 // 21: pontoonpb.Error
-	(*Descriptor)(nil),            // 22: pontoonpb.Descriptor
-	(*Merge)(nil),                 // 23: pontoonpb.Merge
+	(*GetsCall)(nil),              // 4: pontoonpb.GetsCall
+	(*GetItem)(nil),               // 5: pontoonpb.GetItem
+	(*GetsReply)(nil),             // 6: pontoonpb.GetsReply
+	(*GetResult)(nil),             // 7: pontoonpb.GetResult
+	(*ConfirmCall)(nil),           // 8: pontoonpb.ConfirmCall
+	(*ConfirmItem)(nil),           // 9: pontoonpb.ConfirmItem
+	(*ConfirmReply)(nil),          // 10: pontoonpb.ConfirmReply
+	(*ConfirmResult)(nil),         // 11: pontoonpb.ConfirmResult
+	(*LockedSpan)(nil),            // 12: pontoonpb.LockedSpan
+	(*SplitRequest)(nil),          // 13: pontoonpb.SplitRequest
+	(*ChangeReplicasRequest)(nil), // 14: pontoonpb.ChangeReplicasRequest
+	(*TransferRequest)(nil),       // 15: pontoonpb.TransferRequest
+	(*FreezeRequest)(nil),         // 16: pontoonpb.FreezeRequest
+	(*AwaitFrozenRequest)(nil),    // 17: pontoonpb.AwaitFrozenRequest
+	(*AbsorbRequest)(nil),         // 18: pontoonpb.AbsorbRequest
+	(*RefuseRequest)(nil),         // 19: pontoonpb.RefuseRequest
+	(*ThawRequest)(nil),           // 20: pontoonpb.ThawRequest
+	(*CheckRequest)(nil),          // 21: pontoonpb.CheckRequest
+	(*ChangeReply)(nil),           // 22: pontoonpb.ChangeReply
+	(*RangeChange)(nil),           // 23: pontoonpb.RangeChange
+	(*Error)(nil),                 // 24: pontoonpb.Error
+	(*SequencerAuthority)(nil),    // 25: pontoonpb.SequencerAuthority
+	(*Descriptor)(nil),            // 26: pontoonpb.Descriptor
+	(*Merge)(nil),                 // 27: pontoonpb.Merge
 }
 var file_range_proto_depIdxs = []int32{
 	0,  // 0: pontoonpb.RangeCall.kind:type_name -> pontoonpb.RangeCall.Kind
 	2,  // 1: pontoonpb.RangeCall.counts:type_name -> pontoonpb.CountPart
-	5,  // 2: pontoonpb.ConfirmCall.items:type_name -> pontoonpb.ConfirmItem
-	7,  // 3: pontoonpb.ConfirmReply.results:type_name -> pontoonpb.ConfirmResult
-	20, // 4: pontoonpb.ConfirmReply.authorities:type_name -> pontoonpb.SequencerAuthority
-	21, // 5: pontoonpb.ConfirmResult.error:type_name -> pontoonpb.Error
-	8,  // 6: pontoonpb.ConfirmResult.locked:type_name -> pontoonpb.LockedSpan
-	22, // 7: pontoonpb.FreezeRequest.left:type_name -> pontoonpb.Descriptor
-	22, // 8: pontoonpb.AbsorbRequest.right:type_name -> pontoonpb.Descriptor
-	23, // 9: pontoonpb.ThawRequest.merge:type_name -> pontoonpb.Merge
-	22, // 10: pontoonpb.ChangeReply.ranges:type_name -> pontoonpb.Descriptor
-	9,  // 11: pontoonpb.RangeChange.split:type_name -> pontoonpb.SplitRequest
-	12, // 12: pontoonpb.RangeChange.freeze:type_name -> pontoonpb.FreezeRequest
-	14, // 13: pontoonpb.RangeChange.absorb:type_name -> pontoonpb.AbsorbRequest
-	15, // 14: pontoonpb.RangeChange.refuse:type_name -> pontoonpb.RefuseRequest
-	16, // 15: pontoonpb.RangeChange.thaw:type_name -> pontoonpb.ThawRequest
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	5,  // 2: pontoonpb.GetsCall.items:type_name -> pontoonpb.GetItem
+	7,  // 3: pontoonpb.GetsReply.results:type_name -> pontoonpb.GetResult
+	24, // 4: pontoonpb.GetResult.error:type_name -> pontoonpb.Error
+	9,  // 5: pontoonpb.ConfirmCall.items:type_name -> pontoonpb.ConfirmItem
+	11, // 6: pontoonpb.ConfirmReply.results:type_name -> pontoonpb.ConfirmResult
+	25, // 7: pontoonpb.ConfirmReply.authorities:type_name -> pontoonpb.SequencerAuthority
+	24, // 8: pontoonpb.ConfirmResult.error:type_name -> pontoonpb.Error
+	12, // 9: pontoonpb.ConfirmResult.locked:type_name -> pontoonpb.LockedSpan
+	26, // 10: pontoonpb.FreezeRequest.left:type_name -> pontoonpb.Descriptor
+	26, // 11: pontoonpb.AbsorbRequest.right:type_name -> pontoonpb.Descriptor
+	27, // 12: pontoonpb.ThawRequest.merge:type_name -> pontoonpb.Merge
+	26, // 13: pontoonpb.ChangeReply.ranges:type_name -> pontoonpb.Descriptor
+	13, // 14: pontoonpb.RangeChange.split:type_name -> pontoonpb.SplitRequest
+	16, // 15: pontoonpb.RangeChange.freeze:type_name -> pontoonpb.FreezeRequest
+	18, // 16: pontoonpb.RangeChange.absorb:type_name -> pontoonpb.AbsorbRequest
+	19, // 17: pontoonpb.RangeChange.refuse:type_name -> pontoonpb.RefuseRequest
+	20, // 18: pontoonpb.RangeChange.thaw:type_name -> pontoonpb.ThawRequest
+	19, // [19:19] is the sub-list for method output_type
+	19, // [19:19] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_range_proto_init() }
@@ -1723,7 +1954,7 @@ func file_range_proto_init() {
 		return
 	}
 	file_transport_proto_init()
-	file_range_proto_msgTypes[18].OneofWrappers = []any{
+	file_range_proto_msgTypes[22].OneofWrappers = []any{
 		(*RangeChange_Split)(nil),
 		(*RangeChange_Freeze)(nil),
 		(*RangeChange_Absorb)(nil),
@@ -1736,7 +1967,7 @@ func file_range_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_range_proto_rawDesc), len(file_range_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   19,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

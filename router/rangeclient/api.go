@@ -38,6 +38,7 @@ const (
 	CallTxn                         // pontoonpb.TxnNodeCall → TxnNodeReply
 	CallFeed                        // pontoonpb.FeedCall → FeedReply
 	CallForward                     // pontoonpb.RangeCall → RangeReply, see Client.Forward
+	CallGets                        // pontoonpb.GetsCall → GetsReply
 )
 
 // Sender makes calls to other nodes.

@@ -36,6 +36,7 @@ type Client struct {
 	slow     slowRequests
 	streams  openStreams
 	confirms confirmer
+	remote   remoteGets
 	served   *tasks.Group // reads for other nodes, and directory look-ups
 	forwards *tasks.Group // requests that this node coordinates for others
 

@@ -33,11 +33,15 @@
 // or below the least revision of the claims. Reads that wait for claims of the same leader's node share one
 // call. If an undecided transaction has locked some of the keys, the read first sends a Settle to the leader.
 //
+// A linearizable read of one key begins as a Get, which needs no goroutine of its own. Gets of ranges without a
+// replica here share one call to their leaders' node.
+//
 // # What the caller has to do
 //
 //  1. New makes a Client. Deps.Ranges is a *rangegroup.Host. Sender wraps the transport: each Call constant
 //     belongs to a transport.Method, and NotSent reports transport.ErrNotSent.
-//  2. The transport's handler for MethodRange is Host.HandleRange(client.ServeRead).
+//  2. The transport's handler for MethodRange is Host.HandleRange(client.ServeRead), and that for MethodGets
+//     is HandleGets. PeerRestarted is called for each new process of another node.
 //  3. Close comes after everything that uses the client, and before the range host is closed.
 //
 // All methods may be called from any goroutine. Those with a context may block until it ends. Go, Claims and
@@ -57,6 +61,8 @@
 //   - The cache of ranges is only a hint. Every call names the generation of its range, and the range refuses
 //     it if the keys have moved.
 //   - A read uses only claims that were asked for after it arrived. Serializable reads may use older ones.
+//   - Slowness adds no calls. A wait is given up only if it is much longer than comparable ones, or after two
+//     election timeouts.
 //   - The revision of a response is at least what clients of this node have seen. A serializable read is the
 //     exception: it may be older if no newer claim arrives in time.
 //
@@ -66,6 +72,7 @@
 //	write.go         put, delete and Txn; route.go finds ranges and leaders, and decides about errors
 //	retry.go         the attempts of steps of transactions and leases, and of changes of ranges
 //	read.go          reads; confirm.go gets claims, settle.go resolves locks, serve.go reads for other nodes
+//	get.go           reads of one key; remoteget.go: on other nodes; queue.go batches them, and claims
 //	serializable.go  reads that need no leader; lagging.go: replicas that are behind; stream.go: large reads
 //	rotxn.go         a Txn over several ranges that only reads
 //	forward.go       has the leader of the deciding range coordinate a cross-range Txn or a revocation

@@ -2,6 +2,8 @@ package rangeclient
 
 // These constants are for the tests in package rangeclient_test.
 const (
-	FreshFor    = freshFor
-	FreshBudget = freshBudget
+	FreshFor     = freshFor
+	FreshBudget  = freshBudget
+	FewGets      = fewGets
+	BatchGetsMax = batchGetsMax
 )

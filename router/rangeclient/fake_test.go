@@ -18,7 +18,6 @@ var (
 type fakeNode struct {
 	Ranges
 	Sender
-	hold <-chan struct{} // delays claims; nil: they are answered at once
 }
 
 func (n *fakeNode) client(t testing.TB) *Client {
@@ -37,15 +36,7 @@ func (n *fakeNode) client(t testing.TB) *Client {
 }
 
 func (n *fakeNode) Confirm(_ ids.RangeID, _ ids.Generation, done func(rangegroup.Claim, error)) {
-	hold := n.hold
-	if hold == nil {
-		done(rangegroup.Claim{}, nil)
-		return
-	}
-	go func() {
-		<-hold
-		done(rangegroup.Claim{}, nil)
-	}()
+	done(rangegroup.Claim{}, nil)
 }
 
 func (n *fakeNode) NotSent(err error) bool { return errors.Is(err, errNotSent) }

@@ -1,15 +1,25 @@
 package rangeclient
 
 import (
+	"errors"
 	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// ReplicaTimeout is how long a read waits for a local replica. A replica that needs a snapshot first can
-// take much longer.
+// ReplicaTimeout is how long a read waits for a local replica while the cluster is responsive. A replica that
+// needs a snapshot first can take much longer.
 const ReplicaTimeout = 500 * time.Millisecond
+
+// errBehind is the error of a read that has given up waiting for a replica.
+var errBehind = errors.New("the replica here is behind")
+
+// replicaTimeout returns how long a read waits for a local replica, given how long its claims took. If they were
+// slow too, the replica is probably not behind the others, and asking another node would only add load.
+func (c *Client) replicaTimeout(claims time.Duration) time.Duration {
+	return max(ReplicaTimeout, min(4*claims, c.cfg.ElectionTimeout))
+}
 
 // here reports whether this read uses the local replica of a range.
 func (rd *reader) here(r *Route) bool { return r.local && !slices.Contains(rd.lagging, r.desc.ID) }
@@ -27,7 +37,7 @@ func (rd *reader) recheckLagging() {
 // and gets a later index. So each attempt waits longer: otherwise a replica that is always a little behind
 // would never be in time.
 func (rd *reader) waitApplied(id ids.RangeID, index uint64) error {
-	timeout := ReplicaTimeout << min(2*rd.gaveUp, 8)
+	timeout := rd.client.replicaTimeout(rd.t.claim.total) << min(2*rd.gaveUp, 8)
 	rd.replicaCtx = deadlineContext{Context: &rd.ctx, at: time.Now().Add(timeout)}
 	defer rd.replicaCtx.release()
 	err := rd.client.ranges.WaitApplied(&rd.replicaCtx, id, index)
@@ -42,5 +52,5 @@ func (rd *reader) waitApplied(id ids.RangeID, index uint64) error {
 			rd.lagging = append(rd.lagging, r.desc.ID)
 		}
 	}
-	return &ids.UnavailableError{Range: id, Reason: "the replica here is behind"}
+	return &ids.UnavailableError{Range: id, Reason: errBehind.Error()}
 }

@@ -48,6 +48,20 @@ type reader struct {
 
 // Read executes a range request that has passed the checks. The response's header has only the revision.
 func (c *Client) Read(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
+	if isGet(req) && resumed(ctx, req) == nil {
+		answer := make(chan *pb.RangeResponse, 1)
+		g := &Get{Done: func(resp *pb.RangeResponse) { answer <- resp }}
+		if g.Begin(ctx, c, req) {
+			select {
+			case resp := <-answer:
+				if resp != nil {
+					return resp, nil
+				}
+			case <-ctx.Done():
+			}
+			ctx = g.Resume(ctx)
+		}
+	}
 	resp, _, err := c.read(ctx, req, some{})
 	return resp, err
 }
@@ -59,6 +73,10 @@ func (c *Client) read(
 	rd := &reader{client: c, req: req, span: userSpan(req.Key, req.RangeEnd), q: eval.PlanRange(req)}
 	rd.readSome(bound)
 	rd.t.start = time.Now()
+	skip := 0
+	if g := resumed(ctx, req); g != nil {
+		skip = rd.continueAfter(g)
+	}
 	rd.ctx = deadlineContext{Context: ctx, at: rd.t.start.Add(c.timeout)}
 	defer rd.ctx.release()
 	rd.routes, rd.tickets = rd.one.routes[:0], rd.one.tickets[:0]
@@ -69,7 +87,7 @@ func (c *Client) read(
 		if serializable && attempt < 2 {
 			return rd.serializable(attempt)
 		}
-		return rd.linearizable(attempt)
+		return rd.linearizable(skip + attempt)
 	})
 	rd.t.ranges = rd.routes
 	c.finish(ctx, &rd.t, req, err)

@@ -25,9 +25,9 @@ func TestReaderNeverUsesAnEarlierClaim(t *testing.T) {
 	for _, where := range []struct {
 		name string
 		node ids.NodeID
-	}{{"on the leader's node", 1}, {"on a follower's node", 2}} {
+	}{{"on the leader's node", 1}, {"on a follower's node", 2}, {"on a node without a replica", 4}} {
 		t.Run(where.name, func(t *testing.T) {
-			clienttest.Run(t, 3, nil, func(c *clienttest.Cluster) {
+			clienttest.Run(t, 4, nil, func(c *clienttest.Cluster) {
 				n := c.Nodes[where.node]
 				n.Put(t, "k", "old")
 				hold := make(chan struct{})

@@ -82,6 +82,11 @@ func (t *timing) phases(req proto.Message, took time.Duration) []phase {
 	return []phase{failed, {last, "in_lane", "writing"}}
 }
 
+// traces reports whether a request is traced.
+func (c *Client) traces(ctx context.Context) bool {
+	return c.cfg.Tracer != nil && c.cfg.Tracer.Traces(ctx)
+}
+
 // traceOf returns what tells another node to which trace a request belongs; nil: it is not traced.
 func (c *Client) traceOf(ctx context.Context) []byte {
 	if c.cfg.Tracer == nil {
@@ -119,7 +124,7 @@ const (
 func (c *Client) finish(ctx context.Context, t *timing, req proto.Message, err error) {
 	took := time.Since(t.start)
 	slow := took >= c.cfg.SlowRequest
-	traced := c.cfg.Tracer != nil && c.cfg.Tracer.Traces(ctx)
+	traced := c.traces(ctx)
 	if !slow && !traced {
 		return
 	}

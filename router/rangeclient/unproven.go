@@ -39,7 +39,7 @@ func (c *Client) confirmLocal(it confirmItem, unproven bool, done func(rangegrou
 }
 
 // prove ends a batch once its claims are proven. Claims whose proof fails become errors.
-func (q *confirmQueue) prove(b *confirmBatch, claims []rangegroup.Claim, errs []error) {
+func (q *queue) prove(b *batch, claims []rangegroup.Claim, errs []error) {
 	i := slices.IndexFunc(claims, func(c rangegroup.Claim) bool { return c.Unproven != nil })
 	switch {
 	case i < 0:

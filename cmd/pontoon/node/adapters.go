@@ -33,6 +33,7 @@ var methods = map[rangeclient.CallKind]transport.Method{
 	rangeclient.CallTxn:     transport.MethodTxn,
 	rangeclient.CallFeed:    transport.MethodFeed,
 	rangeclient.CallForward: transport.MethodForward,
+	rangeclient.CallGets:    transport.MethodGets,
 }
 
 func (s sender) Go(

@@ -124,6 +124,8 @@ func (n *Node) openFront() (err error) {
 	n.net.Handle(transport.MethodForward, f.forwardHandler())
 	n.net.Handle(transport.MethodRange, f.tracer.Serve(n.ranges.HandleRange(f.client.ServeRead)))
 	n.net.Handle(transport.MethodConfirm, n.ranges.HandleConfirm)
+	n.net.Handle(transport.MethodGets, f.client.HandleGets)
+	n.net.OnIncarnation(func(peer ids.NodeID, _ uint64) { f.client.PeerRestarted(peer) })
 	n.net.Handle(transport.MethodNode, f.router.HandleNode)
 	n.net.Handle(transport.MethodFeed, f.source.HandleFeed)
 	f.pieces, f.compactor = f.openArchiver(), f.newCompactor()

@@ -48,6 +48,8 @@ type Node struct {
 	// Handlers serve the calls that are not for ranges.
 	Handlers map[rangeclient.CallKind]Handler
 
+	Fence       uint64      // of its claims
+	Stalled     ids.RangeID // its replica here applies nothing
 	Ignorant    bool        // the replicas prove nothing about their own state
 	Dead        atomic.Bool // other nodes do not hear from this one
 	NoSequencer atomic.Bool // exchanges with the sequencer wait until their context ends
@@ -235,7 +237,7 @@ func (n *Node) Confirm(id ids.RangeID, gen ids.Generation, done func(rangegroup.
 	n.c.mu.Unlock()
 	c := rangegroup.Claim{
 		Revision: rev, Index: uint64(rev), Generation: gen, Floor: floor, At: time.Now(),
-		Locked: n.c.locked(id, rev),
+		Locked: n.c.locked(id, rev), Fence: n.Fence,
 	}
 	finish := func() {
 		safe := c
@@ -282,7 +284,11 @@ func (n *Node) LocalClaim(id ids.RangeID) (rangegroup.Claim, bool) {
 }
 
 // WaitApplied implements rangeclient.Ranges.
-func (n *Node) WaitApplied(ctx context.Context, _ ids.RangeID, index uint64) error {
+func (n *Node) WaitApplied(ctx context.Context, id ids.RangeID, index uint64) error {
+	if id == n.Stalled {
+		<-ctx.Done()
+		return ctx.Err()
+	}
 	for {
 		n.mu.Lock()
 		applied, changed := n.mu.applied, n.mu.changed

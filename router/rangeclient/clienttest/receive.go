@@ -24,6 +24,8 @@ func (n *Node) receive(
 		n.receiveConfirm(payload, reply)
 	case rangeclient.CallRange:
 		n.receiveRange(payload, reply)
+	case rangeclient.CallGets:
+		n.Client.HandleGets(from, payload, reply)
 	case rangeclient.CallTxn:
 		// Transactions that are coordinated here are active.
 		var call pontoonpb.TxnNodeCall
@@ -59,7 +61,7 @@ func (n *Node) receiveConfirm(payload []byte, reply func([]byte, error)) {
 				defer mu.Unlock()
 				r.Results[i] = &pontoonpb.ConfirmResult{
 					Revision: int64(c.Revision), Index: c.Index, Generation: uint64(c.Generation),
-					Floor: int64(c.Floor), Error: wire.ErrorToProto(err),
+					Floor: int64(c.Floor), AuthFence: c.Fence, Error: wire.ErrorToProto(err),
 				}
 				for _, l := range c.Locked {
 					r.Results[i].Locked = append(r.Results[i].Locked, &pontoonpb.LockedSpan{

@@ -1,0 +1,371 @@
+package rangeclient_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/pace"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// The nodes of runGets.
+const leaderNode, followerNode, outsideNode ids.NodeID = 1, 2, 4
+
+const rangeOfA, rangeOfZ = ids.FirstUserRange, ids.FirstUserRange + 1
+
+// runGets runs f on two ranges with the same replicas and leader. They hold the keys a and z, each with its name
+// as value. All nodes know the ranges.
+func runGets(t *testing.T, f func(c *clienttest.Cluster)) {
+	t.Helper()
+	clienttest.Run(t, 5, []string{"m"}, func(c *clienttest.Cluster) {
+		c.Move(rangeOfZ, 1, 2, 3)
+		for _, n := range c.Nodes {
+			n.Client.Learn(c.Ranges()...)
+		}
+		c.Nodes[leaderNode].Put(t, "a", "a")
+		c.Nodes[leaderNode].Put(t, "z", "z")
+		f(c)
+	})
+}
+
+func expectValue(t *testing.T, n *clienttest.Node, key, want string) {
+	t.Helper()
+	resp, err := n.Client.Read(context.Background(), get(key))
+	if err != nil || len(resp.Kvs) != 1 || string(resp.Kvs[0].Value) != want {
+		t.Errorf("node %v, get %s: %v, error %v; want %q", n.ID, key, resp, err, want)
+	}
+}
+
+// holdClaims delays the claims of a node until release is called.
+func holdClaims(n *clienttest.Node) (release func()) {
+	hold := make(chan struct{})
+	n.OnConfirm = func() (<-chan struct{}, error) { return hold, nil }
+	return func() { close(hold) }
+}
+
+// delayClaims makes every claim of a node take some time.
+func delayClaims(n *clienttest.Node, d time.Duration) {
+	n.OnConfirm = func() (<-chan struct{}, error) { return clienttest.Soon(d), nil }
+}
+
+// inOneBatch runs the functions, each of which gets a key through n, so that they share a batch.
+func inOneBatch(t *testing.T, c *clienttest.Cluster, n *clienttest.Node, gets ...func()) {
+	release := holdClaims(c.Nodes[leaderNode])
+	var wg sync.WaitGroup
+	for range rangeclient.FewGets {
+		wg.Go(func() { expectValue(t, n, "z", "z") })
+	}
+	synctest.Wait()
+	for _, f := range gets {
+		wg.Go(f)
+	}
+	synctest.Wait()
+	release()
+	wg.Wait()
+}
+
+func TestGetsShareCalls(t *testing.T) {
+	runGets(t, func(c *clienttest.Cluster) {
+		n := c.Nodes[outsideNode]
+		n.OnCall = func(_ ids.NodeID, _ rangeclient.CallKind, payload []byte) (error, bool) {
+			var call pontoonpb.GetsCall
+			if err := proto.Unmarshal(payload, &call); err != nil || len(call.Items) > rangeclient.BatchGetsMax {
+				t.Errorf("a call has %d gets: %v", len(call.Items), err)
+			}
+			return nil, true
+		}
+		var gets []func()
+		for i := range 3 * rangeclient.BatchGetsMax {
+			key := []string{"a", "z"}[i%2]
+			gets = append(gets, func() { expectValue(t, n, key, key) })
+		}
+		inOneBatch(t, c, n, gets...)
+		if batches, single := n.Calls(rangeclient.CallGets), n.Calls(rangeclient.CallRange); single > 0 ||
+			batches > rangeclient.FewGets+3 {
+			t.Errorf("%d gets took %d batches and %d single calls", len(gets), batches, single)
+		}
+	})
+}
+
+// TestGetsOfLongKeys: the requests of a batch fit in a message.
+func TestGetsOfLongKeys(t *testing.T) {
+	runGets(t, func(c *clienttest.Cluster) {
+		n, key := c.Nodes[outsideNode], strings.Repeat("k", 600<<10)
+		n.OnCall = func(_ ids.NodeID, _ rangeclient.CallKind, payload []byte) (error, bool) {
+			if len(payload) > 2*len(key) {
+				t.Errorf("a call has %d bytes", len(payload))
+			}
+			return nil, true
+		}
+		long := func() { n.Get(t, get(key)) }
+		inOneBatch(t, c, n, long, long, long)
+	})
+}
+
+// revokedPass is the permission of a user who has lost it in a later version.
+type revokedPass uint64
+
+func (p revokedPass) Version() uint64                   { return uint64(p) }
+func (revokedPass) Renew(context.Context, uint64) error { return rpctypes.ErrGRPCPermissionDenied }
+
+// TestGetsRespectTheAuthFence: each get of a batch is judged by its own permission.
+func TestGetsRespectTheAuthFence(t *testing.T) {
+	for _, id := range []ids.NodeID{leaderNode, followerNode, outsideNode} {
+		runGets(t, func(c *clienttest.Cluster) {
+			n := c.Nodes[id]
+			c.Nodes[leaderNode].Fence = 5
+			release := holdClaims(c.Nodes[leaderNode])
+			var wg sync.WaitGroup
+			for i := range 40 {
+				wg.Go(func() {
+					version, want := revokedPass(5), error(nil)
+					if i%2 == 0 {
+						version, want = 4, rpctypes.ErrGRPCPermissionDenied
+					}
+					if _, err := n.Client.Read(auth.WithPass(context.Background(), version), get("a")); !errors.Is(err, want) {
+						t.Errorf("node %v, version %d: error %v, want %v", id, version, err, want)
+					}
+				})
+			}
+			synctest.Wait()
+			release()
+			wg.Wait()
+			if calls := n.Calls(rangeclient.CallRange); calls > 20 {
+				t.Errorf("node %v repeated %d gets, although only 20 were outdated", id, calls)
+			}
+		})
+	}
+}
+
+// TestLockedGetLeavesItsBatch: the cluster fails the test if a key is read under its lock.
+func TestLockedGetLeavesItsBatch(t *testing.T) {
+	for _, id := range []ids.NodeID{leaderNode, followerNode, outsideNode} {
+		runGets(t, func(c *clienttest.Cluster) {
+			n, begun := c.Nodes[id], time.Now()
+			c.LockKey("a", 1, clienttest.Soon(time.Second))
+			inOneBatch(t, c, n, func() { expectValue(t, n, "a", "a") }, func() {
+				if expectValue(t, n, "z", "z"); time.Since(begun) > 0 {
+					t.Errorf("node %v: the other get took %v", id, time.Since(begun))
+				}
+			})
+		})
+	}
+}
+
+// TestStalledReplicaSparesItsBatch: a replica that applies nothing delays the other gets of a remote batch once,
+// briefly, and local gets never.
+func TestStalledReplicaSparesItsBatch(t *testing.T) {
+	for id, first := range map[ids.NodeID]time.Duration{leaderNode: 0, outsideNode: pace.PatienceMin} {
+		runGets(t, func(c *clienttest.Cluster) {
+			n := c.Nodes[id]
+			c.Nodes[leaderNode].Stalled = rangeOfA
+			for _, limit := range []time.Duration{first, 0} {
+				begun := time.Now()
+				stalled := func() {
+					ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
+					defer cancel()
+					if resp, err := n.Client.Read(ctx, get("a")); err == nil {
+						t.Errorf("node %v read a stalled replica: %v", id, resp)
+					}
+				}
+				inOneBatch(t, c, n, stalled, func() {
+					if expectValue(t, n, "z", "z"); time.Since(begun) > limit {
+						t.Errorf("node %v: the other get took %v, want at most %v", id, time.Since(begun), limit)
+					}
+				})
+			}
+		})
+	}
+}
+
+// TestGetsFollowTheirRange: after one get has met a change, the next is batched again.
+func TestGetsFollowTheirRange(t *testing.T) {
+	runGets(t, func(c *clienttest.Cluster) {
+		n := c.Nodes[outsideNode]
+		for i, change := range []func(){
+			func() { c.Lead(rangeOfZ, 2) }, func() { c.Split("x") }, func() { c.Move(c.Ranges()[2].ID, 5, 1, 2) },
+		} {
+			change()
+			value := fmt.Sprint(i)
+			c.Nodes[3].Put(t, "z", value)
+			expectValue(t, n, "z", value)
+			single := n.Calls(rangeclient.CallRange)
+			if expectValue(t, n, "z", value); n.Calls(rangeclient.CallRange) != single {
+				t.Errorf("change %d: the second get was not served in a batch", i)
+			}
+		}
+	})
+}
+
+// TestGetsAvoidASilentLeader: after one timeout, a get asks the other replicas.
+func TestGetsAvoidASilentLeader(t *testing.T) {
+	for _, id := range []ids.NodeID{followerNode, outsideNode} {
+		runGets(t, func(c *clienttest.Cluster) {
+			n := c.Nodes[id]
+			c.Lead(rangeOfA, 3)
+			expectValue(t, n, "a", "a")
+			defer holdClaims(c.Nodes[3])()
+			time.AfterFunc(time.Second, func() { c.Lead(rangeOfA, 1) })
+			n.OnCall = func(to ids.NodeID, _ rangeclient.CallKind, _ []byte) (error, bool) {
+				if to == 3 && c.Leader(rangeOfA) == 1 {
+					t.Errorf("node %v asks the silent node again", id)
+				}
+				return nil, true
+			}
+			expectValue(t, n, "a", "a")
+		})
+	}
+}
+
+// TestGetKeepsItsDeadline: the time in a batch counts.
+func TestGetKeepsItsDeadline(t *testing.T) {
+	runGets(t, func(c *clienttest.Cluster) {
+		defer holdClaims(c.Nodes[leaderNode])()
+		for _, id := range []ids.NodeID{leaderNode, followerNode} {
+			begun := time.Now()
+			_, err := c.Nodes[id].Client.Read(context.Background(), get("a"))
+			if took := time.Since(begun); status.Code(err) != codes.Unavailable || took != 7*time.Second {
+				t.Errorf("node %v: error %v after %v, want a timeout after 7s", id, err, took)
+			}
+		}
+	})
+}
+
+// TestGetsOfAnOlderPeer: a peer without the call is asked once for each of its processes.
+func TestGetsOfAnOlderPeer(t *testing.T) {
+	runGets(t, func(c *clienttest.Cluster) {
+		n := c.Nodes[outsideNode]
+		expect := func(when string, batches, single int) {
+			t.Helper()
+			batches, single = batches+n.Calls(rangeclient.CallGets), single+n.Calls(rangeclient.CallRange)
+			for range 3 {
+				expectValue(t, n, "a", "a")
+			}
+			if b, s := n.Calls(rangeclient.CallGets), n.Calls(rangeclient.CallRange); b != batches || s != single {
+				t.Errorf("%s: %d batches and %d single calls, want %d and %d", when, b, s, batches, single)
+			}
+		}
+		old, restarting := true, false
+		n.OnCall = func(to ids.NodeID, kind rangeclient.CallKind, _ []byte) (error, bool) {
+			if kind != rangeclient.CallGets || !old {
+				return nil, true
+			}
+			if restarting {
+				old = false
+				n.Client.PeerRestarted(to)
+			}
+			return status.Error(codes.Unimplemented, "no such method"), false
+		}
+		expect("old peer", 1, 3)
+		n.Client.PeerRestarted(leaderNode)
+		restarting = true
+		expect("the old process responds after the new one has connected", 3, 1)
+	})
+}
+
+// TestGetsReplyIsBounded: a reply exceeds neither the size of a message nor the memory for other nodes' reads.
+func TestGetsReplyIsBounded(t *testing.T) {
+	const valueBytes = 512 << 10
+	for name, tc := range map[string]struct {
+		limit, taken int64
+		most         int
+	}{
+		"message size": {0, 0, 8 << 20},
+		"memory":       {1 << 30, 128<<20 - 4*valueBytes, valueBytes + 1<<10},
+	} {
+		runGets(t, func(c *clienttest.Cluster) {
+			n := c.Nodes[leaderNode]
+			n.Put(t, "a", strings.Repeat("v", valueBytes))
+			n.Memory = budget.New(tc.limit)
+			n.Open(rangeclient.Config{})
+			others, _ := n.Memory.TakeNow(budget.Pieces, tc.taken)
+			call := &pontoonpb.GetsCall{}
+			for range 20 {
+				call.Items = append(call.Items, &pontoonpb.GetItem{
+					RangeId: uint64(rangeOfA), Generation: 1, Request: marshal(t, get("a")),
+				})
+			}
+			size := 0
+			n.Client.HandleGets(outsideNode, marshal(t, call), func(reply []byte, _ error) { size = len(reply) })
+			synctest.Wait()
+			if size < valueBytes || size > tc.most {
+				t.Errorf("%s: the reply has %d bytes, want one value and at most %d", name, size, tc.most)
+			}
+			others.Done()
+			usage, _ := n.Memory.Usage()
+			for _, u := range usage {
+				if u.Granted != 0 {
+					t.Errorf("%s: %v still hold %d bytes", name, u.Class, u.Granted)
+				}
+			}
+		})
+	}
+}
+
+func marshal(t *testing.T, m proto.Message) []byte {
+	b, err := proto.Marshal(m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+func TestMalformedGets(t *testing.T) {
+	runGets(t, func(c *clienttest.Cluster) {
+		with := func(request []byte) []byte {
+			return marshal(t, &pontoonpb.GetsCall{Items: []*pontoonpb.GetItem{{Request: request}}})
+		}
+		list := marshal(t, &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")})
+		for _, payload := range [][]byte{nil, {0xff}, with(nil), with([]byte{0xff}), with(list)} {
+			var got error
+			c.Nodes[leaderNode].Client.HandleGets(outsideNode, payload, func(_ []byte, err error) { got = err })
+			if status.Code(got) != codes.InvalidArgument {
+				t.Errorf("call %x: error %v", payload, got)
+			}
+		}
+	})
+}
+
+// TestSlownessAddsNoCalls: while every claim and every apply is slow, a node has one batch in flight, and no get
+// is repeated.
+func TestSlownessAddsNoCalls(t *testing.T) {
+	const claim, lag, rounds = 300 * time.Millisecond, 1250 * time.Millisecond, 10
+	for id, kind := range map[ids.NodeID]rangeclient.CallKind{
+		followerNode: rangeclient.CallConfirm, outsideNode: rangeclient.CallGets,
+	} {
+		runGets(t, func(c *clienttest.Cluster) {
+			n := c.Nodes[id]
+			delayClaims(c.Nodes[leaderNode], claim)
+			expectValue(t, n, "a", "a") // the queues learn how slow the leader is
+			c.Do(put("b", "b"))
+			rev := c.Current()
+			time.AfterFunc(lag, func() { c.Spread(rev, leaderNode) })
+			var wg sync.WaitGroup
+			for range rounds * 100 {
+				wg.Go(func() { expectValue(t, n, "a", "a") })
+				time.Sleep(claim / 100)
+			}
+			wg.Wait()
+			if calls, single := n.Calls(kind), n.Calls(rangeclient.CallRange); single > 0 ||
+				calls > rounds+3+rangeclient.FewGets {
+				t.Errorf("node %v: %d batches and %d single calls in %d round trips", id, calls, single, rounds)
+			}
+		})
+	}
+}

@@ -1,0 +1,262 @@
+package rangeclient
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/pace"
+	"github.com/pontoon-kv/pontoon/internal/vouch"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup"
+	"google.golang.org/protobuf/proto"
+)
+
+// Reads reach a node in batches. A reader that arrives while a batch is in flight joins the next one, which is
+// sent when the current one has returned. So batches grow with the load. On a slow network the next one is sent
+// earlier: see package pace.
+//
+//	reader ──► next batch ──(none in flight)──► sent ──► answered: all its readers continue
+//
+// A reader uses only a batch that was not sent yet when the reader arrived. So the leader makes the claim
+// after that, and this is what makes reads linearizable.
+
+var errClosed error = &ids.UnavailableError{Reason: "shutting down"}
+
+// batch is what one call asks for: claims, or gets that the other node serves.
+type batch struct {
+	// Guarded by the queue until the batch is sent, then fixed.
+	items []confirmItem
+	index map[confirmItem]int
+	gets  []*Get
+	calls []*pontoonpb.GetItem // instead of items: one for each of gets
+	bytes int                  // of the requests in calls
+
+	// Set when it is sent.
+	sent   time.Time
+	ctx    context.Context // of the call to another node
+	cancel context.CancelFunc
+	proof  *vouch.Proof // began after all readers had joined; nil: the leader proves the claims
+
+	// Written before done is closed, read after. If err is set, the others must not be read.
+	ended   time.Time
+	claims  []rangegroup.Claim
+	errs    []error
+	results []*pontoonpb.GetResult
+	err     error
+	done    chan struct{}
+}
+
+// add returns the place of an item in a batch. Equal items share one place.
+func (b *batch) add(it confirmItem) int {
+	const few = 8
+	if b.index == nil {
+		if i := slices.Index(b.items, it); i >= 0 {
+			return i
+		}
+		if len(b.items) >= few {
+			b.index = make(map[confirmItem]int, 4*few)
+			for i, o := range b.items {
+				b.index[o] = i
+			}
+		}
+	}
+	if i, ok := b.index[it]; ok {
+		return i
+	}
+	b.items = append(b.items, it)
+	if b.index != nil {
+		b.index[it] = len(b.items) - 1
+	}
+	return len(b.items) - 1
+}
+
+// queue collects the requests of one kind for one node.
+type queue struct {
+	queueKey
+	client   *Client
+	send     func(*batch) // begins a call that ends with finish
+	timeout  time.Duration
+	patience pace.Patience
+	mu       struct {
+		sync.Mutex
+		waiting []*batch // not sent yet; all but the last are full
+		flying  []*batch // oldest first
+		sending bool     // a goroutine is in pump's loop
+		window  pace.Window
+		stuckAt time.Time // from then on the batches in flight count as stuck, and another may overtake them
+		timer   *time.Timer
+		wakeAt  time.Time // of the timer; zero: it is not running
+		closed  bool
+		// restarts counts the processes of the node. unsupported says that the current one lacks the call.
+		restarts    int
+		unsupported bool
+	}
+}
+
+// add puts an item into a batch that has not been sent. Call pump afterwards.
+func (q *queue) add(it confirmItem) ticket {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.addLocked(it)
+}
+
+func (q *queue) addLocked(it confirmItem) ticket {
+	if q.mu.closed {
+		b := &batch{err: errClosed, done: make(chan struct{})}
+		close(b.done)
+		return ticket{batch: b, asked: q.node}
+	}
+	b := q.nextLocked()
+	return ticket{b, b.add(it), q.node}
+}
+
+// nextLocked returns the batch that new readers join.
+func (q *queue) nextLocked() *batch {
+	if n := len(q.mu.waiting); n > 0 {
+		return q.mu.waiting[n-1]
+	}
+	return q.openLocked()
+}
+
+func (q *queue) openLocked() *batch {
+	b := &batch{done: make(chan struct{})}
+	q.mu.waiting = append(q.mu.waiting, b)
+	return b
+}
+
+// pump sends the waiting batches, as long as they may be sent. Only one goroutine is in the loop, and it
+// sends for all.
+func (q *queue) pump() {
+	q.mu.Lock()
+	for len(q.mu.waiting) > 0 && !q.mu.sending && q.mayLocked() {
+		b := q.takeLocked()
+		q.mu.sending = true
+		q.mu.Unlock()
+		q.send(b)
+		q.mu.Lock()
+		q.mu.sending = false
+	}
+	q.mu.Unlock()
+}
+
+// mayLocked reports whether the first waiting batch may be sent. If not, it arranges another attempt.
+func (q *queue) mayLocked() bool {
+	n := len(q.mu.flying)
+	if n == 0 || len(q.mu.waiting) > 1 || q.kind == CallGets && q.client.remote.few() ||
+		!time.Now().Before(q.mu.stuckAt) || q.mu.window.Open(n) {
+		return true
+	}
+	q.wakeLocked(q.mu.stuckAt)
+	return false
+}
+
+// takeLocked moves the first waiting batch into flight. From then on no reader can join it.
+func (q *queue) takeLocked() *batch {
+	b := q.mu.waiting[0]
+	q.mu.waiting = slices.Delete(q.mu.waiting, 0, 1)
+	b.sent = time.Now()
+	if q.node != q.client.self {
+		b.ctx, b.cancel = context.WithCancel(q.client.served.Context())
+	}
+	// Each batch in flight doubles the wait, so a node that has stopped responding gets few calls.
+	const doublingsMax = 6
+	q.mu.stuckAt = b.sent.Add(min(q.patience.Limit(0)<<min(len(q.mu.flying), doublingsMax), q.timeout/2))
+	q.mu.flying = append(q.mu.flying, b)
+	q.mu.window.Sent()
+	q.wakeLocked(b.sent.Add(q.timeout))
+	return b
+}
+
+// call sends a batch's message to the queue's node.
+func (q *queue) call(b *batch, m proto.Message, done func(reply []byte, err error)) {
+	payload, err := proto.Marshal(m)
+	if err != nil {
+		done(nil, err)
+		return
+	}
+	q.client.sender.Go(b.ctx, q.node, q.kind, payload, done)
+}
+
+// finish ends a batch, unless the batch has timed out before.
+func (q *queue) finish(b *batch, claims []rangegroup.Claim, errs []error, err error) {
+	q.mu.Lock()
+	i := slices.Index(q.mu.flying, b)
+	if i >= 0 {
+		q.mu.flying = slices.Delete(q.mu.flying, i, i+1)
+	}
+	q.mu.Unlock()
+	if i < 0 {
+		return
+	}
+	if err == nil {
+		q.patience.Observe(time.Since(b.sent))
+	}
+	b.claims, b.errs = claims, errs
+	q.end(b, err)
+	q.pump()
+}
+
+// end lets all readers of a batch continue.
+func (q *queue) end(b *batch, err error) {
+	if b.cancel != nil {
+		b.cancel()
+	}
+	b.ended, b.err = time.Now(), err
+	close(b.done)
+	if q.kind == CallGets {
+		q.client.deliverGets(b)
+	} else {
+		q.client.readGets(b)
+	}
+}
+
+// wakeLocked makes sure that tick runs at the given time or earlier.
+func (q *queue) wakeLocked(at time.Time) {
+	if !q.mu.wakeAt.IsZero() && !at.Before(q.mu.wakeAt) {
+		return
+	}
+	q.mu.wakeAt = at
+	if q.mu.timer == nil {
+		q.mu.timer = time.AfterFunc(time.Until(at), q.tick)
+	} else {
+		q.mu.timer.Reset(time.Until(at))
+	}
+}
+
+// tick fails batches that have timed out, and sends the next one if the others are stuck.
+func (q *queue) tick() {
+	var late []*batch
+	q.mu.Lock()
+	q.mu.wakeAt = time.Time{}
+	for len(q.mu.flying) > 0 && time.Since(q.mu.flying[0].sent) >= q.timeout {
+		late = append(late, q.mu.flying[0])
+		q.mu.flying = slices.Delete(q.mu.flying, 0, 1)
+	}
+	if len(q.mu.flying) > 0 {
+		q.wakeLocked(q.mu.flying[0].sent.Add(q.timeout))
+	}
+	q.mu.Unlock()
+	for _, b := range late {
+		q.end(b, errExpired)
+	}
+	q.pump()
+}
+
+// close fails all requests that wait.
+func (q *queue) close() {
+	q.mu.Lock()
+	q.mu.closed = true
+	all := slices.Concat(q.mu.flying, q.mu.waiting)
+	q.mu.flying, q.mu.waiting = nil, nil
+	q.mu.window.Stop()
+	if q.mu.timer != nil {
+		q.mu.timer.Stop()
+	}
+	q.mu.Unlock()
+	for _, b := range all {
+		q.end(b, errClosed)
+	}
+}

@@ -1,0 +1,290 @@
+package rangeclient
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/pace"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// Gets of ranges without a local replica share one call to their leaders' node. That node serves them like gets
+// of its own clients, and they share its batches of claims.
+//
+//	getThere ─► queue ─► CallGets ─► HandleGets ─► claims ─► reads ─► one reply ─► deliverGets
+//
+// The reply waits for all its gets, so the other node declines any that would hold it up or not fit. Read repeats
+// those in calls of their own.
+
+const (
+	// A batch is full with this many gets, or this many bytes of requests.
+	batchGetsMax  = 256
+	batchBytesMax = 1 << 20
+	// fewGets is the number of outstanding gets up to which none waits for an earlier batch. At such a load
+	// batching saves little, and the earlier batch may be waiting for a commit.
+	fewGets = 8
+)
+
+// remoteGets is the state of the gets that this node exchanges with others.
+type remoteGets struct {
+	outstanding atomic.Int64 // this node's, queued or in flight
+	// The rest is for gets that this node serves.
+	applies pace.Patience
+	stuck   sync.Map // has the ids.RangeID of each replica whose apply is overdue
+}
+
+func (r *remoteGets) few() bool { return r.outstanding.Load() <= fewGets }
+
+// getThere puts a read into a batch of gets that has not been sent. It returns false if it cannot.
+func (c *Client) getThere(g *Get) bool {
+	if g.asked == c.self {
+		return false // the route is outdated
+	}
+	request, err := proto.Marshal(g.req)
+	if err != nil {
+		return false
+	}
+	item := &pontoonpb.GetItem{RangeId: uint64(g.of.id), Generation: uint64(g.of.gen), Auth: g.auth, Request: request}
+	q := c.confirms.queue(g.asked, CallGets)
+	defer q.pump()
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.mu.closed || q.mu.unsupported {
+		return false
+	}
+	b := q.nextLocked()
+	if len(b.gets) == batchGetsMax || b.bytes > 0 && b.bytes+len(request) > batchBytesMax {
+		b = q.openLocked()
+	}
+	g.item = len(b.gets)
+	b.gets, b.calls, b.bytes = append(b.gets, g), append(b.calls, item), b.bytes+len(request)
+	c.remote.outstanding.Add(1)
+	return true
+}
+
+// sendGets sends a batch of gets.
+func (q *queue) sendGets(b *batch) {
+	q.mu.Lock()
+	restarts := q.mu.restarts
+	q.mu.Unlock()
+	q.call(b, &pontoonpb.GetsCall{Items: b.calls}, func(reply []byte, err error) {
+		switch {
+		case err == nil:
+			b.results, err = decodeGets(reply, len(b.calls))
+		case status.Code(err) == codes.Unimplemented:
+			q.mu.Lock()
+			q.mu.unsupported = q.mu.unsupported || q.mu.restarts == restarts
+			q.mu.Unlock()
+		}
+		q.finish(b, nil, nil, err)
+	})
+}
+
+// PeerRestarted tells the client that another node has a new process, which may be of a newer release.
+func (c *Client) PeerRestarted(node ids.NodeID) {
+	q := c.confirms.queue(node, CallGets)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.mu.restarts++
+	q.mu.unsupported = false
+}
+
+func decodeGets(reply []byte, gets int) ([]*pontoonpb.GetResult, error) {
+	var r pontoonpb.GetsReply
+	if err := proto.Unmarshal(reply, &r); err != nil {
+		return nil, fmt.Errorf("malformed gets reply: %w", err)
+	}
+	if len(r.Results) != gets {
+		return nil, fmt.Errorf("malformed gets reply: %d results for %d gets", len(r.Results), gets)
+	}
+	return r.Results, nil
+}
+
+// deliverGets ends the reads of a batch of gets that has ended.
+func (c *Client) deliverGets(b *batch) {
+	c.remote.outstanding.Add(-int64(len(b.gets)))
+	c.runGets(b.gets, func(gets []*Get) {
+		for _, g := range gets {
+			resp, err := b.response(g.item)
+			if err == nil {
+				err = g.ctx.Err() // Read has logged a request that its client gave up
+			}
+			if err != nil {
+				c.HandleError(err, g.route, g.asked)
+				g.fail(err)
+				continue
+			}
+			var t timing
+			t.remote.add(b.ended.Sub(g.begun), g.route, g.asked)
+			g.succeed(c, resp, &t)
+		}
+	})
+}
+
+// response returns the response to one get, once the batch has ended.
+func (b *batch) response(item int) (*pb.RangeResponse, error) {
+	if b.err != nil {
+		return nil, b.err
+	}
+	result := b.results[item]
+	if result.GetError() != nil {
+		return nil, wire.ErrorFromProto(result.GetError())
+	}
+	resp := &pb.RangeResponse{}
+	if err := proto.Unmarshal(result.GetResponse(), resp); err != nil || resp.Header == nil {
+		return nil, errors.New("malformed gets reply: invalid response")
+	}
+	return resp, nil
+}
+
+// HandleGets serves CallGets. It does not block.
+func (c *Client) HandleGets(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
+	grant, ok := c.memory.TakeNow(budget.Pieces, pieceCopies*int64(len(payload)))
+	if !ok {
+		reply(nil, errNoRoom)
+		return
+	}
+	gets, err := decodeGetsCall(payload)
+	if err != nil {
+		grant.Done()
+		reply(nil, status.Errorf(codes.InvalidArgument, "malformed gets call: %v", err))
+		return
+	}
+	s := &servedGets{reply: reply}
+	s.mu.results, s.mu.left = make([]pontoonpb.GetResult, len(gets)), len(gets)
+	s.mu.grant, s.mu.room = grant, c.pieceBytes()
+	ctx, cancel := context.WithCancel(context.Background())
+	s.skipRest = cancel
+	now := time.Now()
+	for i, g := range gets {
+		g.ctx, g.begun, g.asked = ctx, now, c.self
+		g.Done = func(resp *pb.RangeResponse) { s.done(i, resp, g.why.Load()) }
+	}
+	q := c.confirms.queue(c.self, CallConfirm)
+	if !q.addGets(gets...) {
+		failGets(gets, errClosed)
+	}
+	q.pump()
+}
+
+func decodeGetsCall(payload []byte) ([]*Get, error) {
+	var call pontoonpb.GetsCall
+	if err := proto.Unmarshal(payload, &call); err != nil {
+		return nil, err
+	}
+	if len(call.Items) == 0 {
+		return nil, errors.New("expected at least one get")
+	}
+	gets := make([]*Get, len(call.Items))
+	all := make([]struct {
+		get Get
+		req pb.RangeRequest
+	}, len(gets))
+	for i, it := range call.Items {
+		g, req := &all[i].get, &all[i].req
+		if err := proto.Unmarshal(it.Request, req); err != nil {
+			return nil, err
+		}
+		if !isGet(req) || eval.CheckRange(req) != nil {
+			return nil, errors.New("expected linearizable reads of one key")
+		}
+		g.req, g.span, g.auth = req, userSpan(req.Key, nil), it.Auth
+		g.of = confirmItem{ids.RangeID(it.RangeId), ids.Generation(it.Generation)}
+		gets[i] = g
+	}
+	return gets, nil
+}
+
+var errNoRoom error = &ids.UnavailableError{Reason: "no room in the reply to a batch of gets"}
+
+// servedGets collects the reply to a batch of gets.
+type servedGets struct {
+	reply    func([]byte, error)
+	skipRest context.CancelFunc // fails the gets that have not been read yet
+	mu       struct {
+		sync.Mutex
+		results []pontoonpb.GetResult
+		left    int // gets without a result
+		room    int // bytes that the reply may still take
+		grant   budget.Grant
+	}
+}
+
+// done takes a get's response, or the reason why it has none. The last one sends the reply.
+func (s *servedGets) done(i int, resp *pb.RangeResponse, why *error) {
+	var response []byte
+	var err error
+	if resp == nil {
+		err = *why
+	} else {
+		response, err = proto.Marshal(resp)
+	}
+	s.mu.Lock()
+	if n := len(response); n > s.mu.room || n > 0 && !s.mu.grant.More(pieceCopies*int64(n)) {
+		response, err = nil, errNoRoom
+		s.skipRest()
+	}
+	s.mu.room -= len(response)
+	s.mu.results[i].Response, s.mu.results[i].Error = response, declined(err)
+	s.mu.left--
+	last := s.mu.left == 0
+	s.mu.Unlock()
+	if !last {
+		return
+	}
+	s.skipRest()
+	defer s.mu.grant.Done()
+	m := &pontoonpb.GetsReply{Results: make([]*pontoonpb.GetResult, len(s.mu.results))}
+	for i := range m.Results {
+		m.Results[i] = &s.mu.results[i]
+	}
+	s.reply(proto.Marshal(m))
+}
+
+// declined encodes the error of one get. Only a moved leader or range may change the caller's route.
+func declined(err error) *pontoonpb.Error {
+	if err == nil {
+		return nil
+	}
+	if !ids.Retryable(err) {
+		err = &ids.UnavailableError{Reason: err.Error()}
+	}
+	return wire.ErrorToProto(err)
+}
+
+// readForOthers is readWhenApplied for the gets of other nodes, whose replies wait meanwhile. If the replica takes
+// much longer than others do, it declines the gets, and declines later ones at once until the replica has caught up.
+func (c *Client) readForOthers(b *batch, gets []*Get) {
+	r, g, begun := &c.remote, gets[0], time.Now()
+	id, index := g.of.id, b.claims[g.item].Index
+	if _, stuck := r.stuck.Load(id); stuck {
+		failGets(gets, errBehind)
+		return
+	}
+	limit := min(r.applies.Limit(max(b.ended.Sub(g.begun), c.Pace().RoundTrip())), c.cfg.ElectionTimeout)
+	if c.awaitApplied(id, index, limit) {
+		r.applies.Observe(time.Since(begun))
+		c.readEach(b, gets)
+		return
+	}
+	_, known := r.stuck.LoadOrStore(id, nil)
+	failGets(gets, errBehind)
+	if !known {
+		if c.awaitApplied(id, index, c.timeout) {
+			r.applies.Observe(limit)
+		}
+		r.stuck.Delete(id)
+	}
+}
