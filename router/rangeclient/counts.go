@@ -13,7 +13,8 @@ import (
 
 // A count, or a page of a list, needs only the number of keys of most of its ranges. For those without a local
 // replica, each other node gets one call and returns their sum. Only the parts that the page's keys come from are
-// read one by one. If a node fails to count, or runs an older release, all parts are read one by one.
+// read one by one. If a node fails to count, or runs an older release, all parts are read one by one. A slow
+// node is waited for, because more calls would only slow it further.
 
 // partsAhead is how many remote parts a page requests before it knows how many keys they have. The number doubles
 // with each part that did not fill the page.
@@ -56,7 +57,7 @@ func (c *remoteCounts) ask(rd *reader, at ids.Revision) {
 		return
 	}
 	var ctx context.Context
-	ctx, c.cancel = context.WithTimeout(rd.ctx.real(), rd.client.CallTimeout())
+	ctx, c.cancel = context.WithCancel(rd.ctx.real())
 	c.counted, c.answers, c.calls = make([]bool, len(rd.routes)), make(chan answer, len(byNode)), len(byNode)
 	answers := c.answers
 	for node, parts := range byNode {
@@ -108,7 +109,7 @@ func (c *remoteCounts) addTo(rd *reader) bool {
 
 // serveCounts counts parts for another node, which has their claims and has checked the permissions.
 func (c *Client) serveCounts(ctx context.Context, call *pontoonpb.RangeCall) (*pb.RangeResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.CallTimeout())
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	resp := &pb.RangeResponse{}
 	for _, p := range call.Counts {

@@ -95,3 +95,21 @@ func TestRemoteCountsWait(t *testing.T) {
 		}
 	})
 }
+
+// TestSlowCountsAreNotRepeated: a node that is slow to count does not get a call for each range on top.
+func TestSlowCountsAreNotRepeated(t *testing.T) {
+	var splits []string
+	for i := 1; i < 30; i++ {
+		splits = append(splits, fmt.Sprintf("k%02d", i))
+	}
+	clienttest.Run(t, 5, splits, func(c *clienttest.Cluster) {
+		n := c.Nodes[1]
+		c.Lag = 3 * time.Second
+		n.Put(t, "a", "v")
+		before := n.Calls(rangeclient.CallRange)
+		n.Get(t, &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), CountOnly: true})
+		if calls := n.Calls(rangeclient.CallRange) - before; calls >= len(c.Nodes) {
+			t.Errorf("the count took %d calls", calls)
+		}
+	})
+}

@@ -96,9 +96,9 @@ func (f *First) Failed(ctx context.Context, err error) (again bool, final error)
 	return false, writeError(ctx, err, f.asked != c.self)
 }
 
-// Slow reports whether the write counts as slow by now. Then the caller has to call Finish on a goroutine
-// that may block.
-func (f *First) Slow() bool { return time.Since(f.t.start) >= f.client.cfg.SlowRequest }
+// Slow reports whether a write that has ended is to be logged as slow. Then the caller has to call Finish on a
+// goroutine that may block.
+func (f *First) Slow() bool { return f.client.logsSlow(&f.t, time.Since(f.t.start)) }
 
 // Finish logs a slow write. err is the client's error.
 func (f *First) Finish(ctx context.Context, err error) {

@@ -27,6 +27,7 @@ type timing struct {
 	asked                              ids.NodeID   // mutations: the node that was asked last
 	revision                           ids.Revision // reads: the current revision
 	several                            bool         // mutations: its keys lie in several ranges
+	slow, logged                       bool         // see logsSlow
 }
 
 func (t *timing) on(r *Route) { t.first = r }
@@ -119,11 +120,20 @@ const (
 	slowRangesMax   = 8
 )
 
+// logsSlow counts a request that is slow, once, and reports whether it is logged.
+func (c *Client) logsSlow(t *timing, took time.Duration) bool {
+	if !t.slow && took >= c.cfg.SlowRequest {
+		c.metrics.slow.Inc()
+		t.slow, t.logged = true, c.slow.admit()
+	}
+	return t.logged
+}
+
 // finish ends the timing of a request. A slow request is logged with its keys, its ranges and the time of
 // each phase, but without values. It is also kept for operators.
 func (c *Client) finish(ctx context.Context, t *timing, req proto.Message, err error) {
 	took := time.Since(t.start)
-	slow := took >= c.cfg.SlowRequest
+	slow := c.logsSlow(t, took)
 	traced := c.traces(ctx)
 	if !slow && !traced {
 		return
@@ -136,7 +146,6 @@ func (c *Client) finish(ctx context.Context, t *timing, req proto.Message, err e
 	if !slow {
 		return
 	}
-	c.metrics.slow.Inc()
 	if c.cfg.Caller != nil {
 		r.Client, r.User = c.cfg.Caller(ctx)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
+	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -140,6 +141,28 @@ func TestSlowParts(t *testing.T) {
 		}
 		if strings.Contains(fmt.Sprint(all), "secret") {
 			t.Error("a value is kept")
+		}
+	})
+}
+
+// TestSlowLogIsLimited: under overload, most slow requests are only counted.
+func TestSlowLogIsLimited(t *testing.T) {
+	clienttest.Run(t, 3, nil, func(c *clienttest.Cluster) {
+		core, logs := observer.New(zap.WarnLevel)
+		n, reg := c.Nodes[1], prometheus.NewRegistry()
+		n.Open(rangeclient.Config{SlowRequest: time.Millisecond, Logger: zap.New(core), Registerer: reg})
+		delayClaims(n, time.Millisecond)
+		for range 1000 {
+			n.Get(t, get("k"))
+		}
+		if got := logs.Len(); got < 256+9 || got > 256+11 {
+			t.Errorf("%d slow requests were logged in a second, want a burst of 256 and ten more", got)
+		}
+		families, _ := reg.Gather()
+		for _, f := range families {
+			if got := f.Metric[0].Counter.GetValue(); f.GetName() == "pontoon_router_slow_requests_total" && got != 1000 {
+				t.Errorf("%v slow requests were counted, want 1000", got)
+			}
 		}
 	})
 }

@@ -14,6 +14,9 @@ const (
 	slowKept = 256
 	// slowKeyKept bounds the bytes of a key that are kept.
 	slowKeyKept = 1 << 10
+	// slowEvery limits the rate at which slow requests are logged and kept, after a burst of slowKept. Under
+	// overload all requests are slow, and describing each would take CPU from serving them.
+	slowEvery = 100 * time.Millisecond
 )
 
 // slowRequests has the last slow requests.
@@ -21,6 +24,20 @@ type slowRequests struct {
 	mu   sync.Mutex
 	kept []*pontoonpb.SlowRequest // guarded by mu: a ring; the messages are never changed
 	next int                      // guarded by mu: where the next one goes
+	paid time.Time                // guarded by mu: when the rate limit has made up for all that were admitted
+}
+
+// admit reports whether another slow request may be described now.
+func (s *slowRequests) admit() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := time.Now()
+	debt := max(0, s.paid.Sub(now))
+	if debt >= slowKept*slowEvery {
+		return false
+	}
+	s.paid = now.Add(debt + slowEvery)
+	return true
 }
 
 func (s *slowRequests) add(r *pontoonpb.SlowRequest) {
