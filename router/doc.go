@@ -12,6 +12,29 @@
 //	  ▲                                                                                             │
 //	  └────────────────────────── fill: the header ◄────────────── revision ◄───────────────────────┘
 //
+// # The fast path
+//
+// Most puts, single-range Txns that may write, and linearizable gets of one key take a shorter way, on which they
+// have no goroutine while they wait. It does not matter which node leads the range, or whether this one has a
+// replica.
+//
+//	connection's reader ─► begin: checks, permission, memory, quota ─┬─ write ─► rangeclient.First ─► leader
+//	                         │                                       └─ get ───► rangeclient.Get ───► batch
+//	                         │ cannot decide at once                                                    │
+//	                         ▼                                                                          ▼
+//	                       a goroutine, with the interceptor ◄── failed without effect ─────────────── done
+//	                         │                                                                          │
+//	connection's output ◄────┴───────────────────────────────── end: metrics, audit record ◄────────────┘
+//
+// A request takes the ordinary path if
+//
+//   - it is sampled for tracing,
+//   - it would have to wait for memory, for a quota, or for its connection's unsent responses,
+//   - it is invalid or not permitted, or names a lease while auth is enabled,
+//   - its range is not in the cache, or it is a get for a leader whose release has no batches of gets,
+//   - it is a write and an alarm is active, or the node is a learner,
+//   - it does not arrive as a plain call at package grpcserver: JSON, package carry, or gRPC's own server.
+//
 // # What the caller has to do
 //
 //  1. Make the services that a Router uses: a rangeclient.Client, then the services for transactions and
@@ -40,6 +63,7 @@
 //
 //	router.go        Router, its parts, and the headers of responses; api.go has what it needs of the node
 //	kv.go            the KV service; has requests checked by package eval
+//	quick.go         the fast path, with quickread.go and quickwrite.go
 //	space.go         refuses requests that would fill a disk
 //	leaseserve.go    the Lease service; cluster.go, maintenance.go and auth.go have the others
 //	snapshot.go      snapshots and hashes of the whole cluster

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -36,6 +37,7 @@ type fakeNode struct {
 	watches   *watch.Hub
 	log       *audit.Log
 	memory    *budget.Broker
+	quotas    *quota.Table
 	alarms    []*pb.AlarmMember
 	stuck     atomic.Bool // the process counts as stuck
 	learner   bool
@@ -70,7 +72,7 @@ func (n *fakeNode) open(t testing.TB, cfg Config) *Router {
 	rt, err := New(cfg, Deps{
 		Client: n.Client, Ranges: n, Directory: n.c, Cluster: fakeBook{n}, Store: fakeStore{},
 		Leases: n.leases, Placement: n.placement, Auth: n.auth, Watch: n.watches,
-		Audit: n.log, Memory: n.memory,
+		Audit: n.log, Memory: n.memory, Quotas: n.quotas,
 	})
 	if err != nil {
 		t.Fatal(err)

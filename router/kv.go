@@ -69,8 +69,10 @@ func (rt *Router) mutate(ctx context.Context, m *rangeclient.Mutation, size int)
 	if err := rt.guard.Checked(ctx); err != nil {
 		return nil, err
 	}
-	if err := rt.quotas.admitWrite(ctx, m.Op); err != nil {
-		return nil, err
+	if m.First == nil { // otherwise the first attempt was counted
+		if err := rt.quotas.admitWrite(ctx, m.Op); err != nil {
+			return nil, err
+		}
 	}
 	a, err := rt.admit(ctx, budget.Writes, int64(size), requestBytes+writeCopies*int64(size))
 	if err != nil {

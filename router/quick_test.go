@@ -75,7 +75,7 @@ func quickCalls(t *testing.T, n *fakeNode, cfg Config) map[string]*grpcserver.Qu
 
 func quickBubble(t *testing.T, f func(t *testing.T, c *fakeCluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newFakeCluster(t, 3)
+		c := newFakeCluster(t, 4) // node 4 has no replica
 		defer c.close()
 		for _, n := range c.nodes {
 			n.memory = budget.New(1 << 30)
@@ -229,11 +229,11 @@ func TestQuickPutLeft(t *testing.T) {
 	})
 }
 
-// TestQuickGet reads on the leader's node and on another one. Whatever a claim alone does not answer, the
+// TestQuickGet reads on the leader's node, on a follower and without a replica. Whatever a claim alone does not answer, the
 // service does.
 func TestQuickGet(t *testing.T) {
 	quickBubble(t, func(t *testing.T, c *fakeCluster) {
-		for _, id := range []ids.NodeID{1, 2} {
+		for _, id := range []ids.NodeID{1, 2, 4} {
 			n := c.nodes[id]
 			q := quickCalls(t, n, Config{})[pb.KV_Range_FullMethodName]
 			old := n.put(t, "k", "old")

@@ -55,7 +55,7 @@ func (q quickWrites) begin(call grpcserver.Waiting, req proto.Message) bool {
 }
 
 func (w *quickWrite) send() {
-	defer w.catch(&w.in.rt.pace.writes)
+	defer w.catch()
 	w.timer = time.AfterFunc(w.in.rt.timeout, w.expired)
 	w.first.Send(w.ctx, w.done)
 	w.call.Notify(w)
@@ -69,7 +69,7 @@ func (q quickWrites) prepare(w *quickWrite, call grpcserver.Waiting, req proto.M
 		}
 	}()
 	rt := q.in.rt
-	if rt.quotas.table.Any() || len(rt.cluster.Alarms()) > 0 {
+	if len(rt.cluster.Alarms()) > 0 {
 		return false
 	}
 	if !q.quickMethod.prepare(&w.quickCall, call, req) {
@@ -84,6 +84,10 @@ func (q quickWrites) prepare(w *quickWrite, call grpcserver.Waiting, req proto.M
 		return false
 	}
 	w.admission, ok = rt.admitNow(budget.Writes, int64(w.size), requestBytes+writeCopies*int64(w.size))
+	if ok && !rt.quotas.admitWriteNow(w.ctx, req) { // last, because it counts the write
+		w.admission.done()
+		return false
+	}
 	return ok
 }
 
@@ -128,12 +132,13 @@ func (w *quickWrite) expired() {
 // failed goes on after a first attempt that has failed. The attempt is repeated only if it had no effect.
 func (w *quickWrite) failed(err error) {
 	again, final := w.first.Failed(w.ctx, err)
+	if !again {
+		w.first.Finish(w.ctx, final)
+		w.end(nil, final)
+		return
+	}
 	first := &w.first
 	w.again(&w.in.rt.pace.writes, func(ctx context.Context, _ any) (any, error) {
-		if !again {
-			w.first.Finish(ctx, final)
-			return nil, final
-		}
 		m := w.mutation
 		m.First, first = first, nil
 		return w.in.rt.write(ctx, &m, w.size)

@@ -31,6 +31,11 @@ func (q *quotas) admitWrite(ctx context.Context, op proto.Message) error {
 	return err
 }
 
+// admitWriteNow admits a write if no quota makes it wait. Otherwise it counts nothing.
+func (q *quotas) admitWriteNow(ctx context.Context, op proto.Message) bool {
+	return !q.table.Any() || q.table.AdmitWriteNow(quota.Write{Keys: writtenKeys(nil, op), User: q.user(ctx)})
+}
+
 func (q *quotas) admitWatch(ctx context.Context, key []byte) error {
 	return q.table.AdmitWatch(key, q.user(ctx))
 }

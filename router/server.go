@@ -82,6 +82,8 @@ type ServerConfig struct {
 	// Trace and TraceStream handle each call behind the server's own interceptors; nil: none.
 	Trace       grpc.UnaryServerInterceptor
 	TraceStream grpc.StreamServerInterceptor
+	// Sampler says which calls Trace has to see. If it is nil, Trace sees all, which disables the fast path.
+	Sampler Sampler
 	// GRPCGo has gRPC's own server serve the connections on which clients speak only gRPC. Else package
 	// grpcserver does so, which needs less CPU, and answers other requests on them, too.
 	GRPCGo     bool
@@ -402,8 +404,12 @@ func (s *Server) newFast(
 ) *grpcserver.Server {
 	c := &s.cfg
 	var quick map[string]*grpcserver.Quick
-	if c.Trace == nil { // else it has to see each call
+	switch {
+	case c.Trace == nil:
 		quick = quickMethods(in, s.unsent)
+	case c.Sampler != nil:
+		quick = quickMethods(in, s.unsent)
+		unlessTraced(quick, c.Sampler)
 	}
 	return grpcserver.New(grpcserver.Config{
 		Credentials: s.unsent.Credentials(guard.Credentials()), HTTP: http.HandlerFunc(s.serveWeb),

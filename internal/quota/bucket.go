@@ -52,6 +52,24 @@ func (b *bucket) take(now time.Time, n int) (wait time.Duration, ok bool) {
 	return wait, true
 }
 
+// takeNow takes n writes if they need not wait. Otherwise it counts nothing, not even their demand.
+func (b *bucket) takeNow(now time.Time, n int) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.refillLocked(now); b.tokens < 1 {
+		return false
+	}
+	b.tokens, b.asked = b.tokens-float64(n), b.asked+float64(n)
+	return true
+}
+
+// undo reverts takeNow.
+func (b *bucket) undo(n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.tokens, b.asked = b.tokens+float64(n), max(0, b.asked-float64(n))
+}
+
 // giveBack returns writes that were taken and not made.
 func (b *bucket) giveBack(n int) {
 	b.mu.Lock()

@@ -166,3 +166,30 @@ func TestWatchers(t *testing.T) {
 		t.Error("the watchers of other nodes do not count")
 	}
 }
+
+// TestAdmitWriteNow: a request that one of its quotas would delay takes nothing from the others.
+func TestAdmitWriteNow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var table Table
+		limit := func(q Quota) *pontoonpb.QuotaState {
+			q.Writes = 1
+			return state(q, &pontoonpb.QuotaState{WriteShare: 1})
+		}
+		table.Update([]*pontoonpb.QuotaState{limit(Quota{Prefix: "/a/"}), limit(Quota{User: "u"})})
+		for i, c := range []struct {
+			key, user string
+			want      bool
+		}{
+			{"/b/", "u", true}, {"/a/", "u", false}, {"/a/", "v", true}, {"/a/", "v", false}, {"/b/", "v", true},
+		} {
+			if got := table.AdmitWriteNow(Write{Keys: [][]byte{[]byte(c.key)}, User: user(c.user)}); got != c.want {
+				t.Errorf("write %d, of %s by %s: admitted %v", i, c.key, c.user, got)
+			}
+		}
+		for _, d := range table.Demand() {
+			if d.Writes != 1 {
+				t.Errorf("%s has a demand of %v, want 1", d.Quota, d.Writes)
+			}
+		}
+	})
+}

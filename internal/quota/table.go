@@ -178,6 +178,33 @@ type Write struct {
 	User func() string // called only if users have quotas
 }
 
+// share is what a request takes from the bucket of one quota.
+type share struct {
+	b *bucket
+	n int
+}
+
+// shares returns a share for each limit on writes that covers a request.
+func (v *view) shares(w Write) (all []share) {
+	add := func(e *entry, n int) {
+		if e == nil || e.Writes == 0 {
+			return
+		}
+		if i := slices.IndexFunc(all, func(s share) bool { return s.b == e.bucket }); i >= 0 {
+			all[i].n += n
+		} else {
+			all = append(all, share{e.bucket, n})
+		}
+	}
+	for _, key := range w.Keys {
+		v.prefixes.Each(key, func(i int) { add(v.entries[i], 1) })
+	}
+	if len(v.users) > 0 && len(w.Keys) > 0 {
+		add(v.users[w.User()], len(w.Keys))
+	}
+	return all
+}
+
 // AdmitWrite waits until the quotas of a request's keys and of its user let it pass, for a second at most.
 // The error is etcd's "too many requests", or the context's.
 func (t *Table) AdmitWrite(ctx context.Context, w Write) error {
@@ -185,43 +212,43 @@ func (t *Table) AdmitWrite(ctx context.Context, w Write) error {
 	if v == nil {
 		return nil
 	}
-	type share struct {
-		b *bucket
-		n int
-	}
-	var taken []share
-	counts := map[*entry]int{}
-	for _, key := range w.Keys {
-		v.prefixes.Each(key, func(i int) { counts[v.entries[i]]++ })
-	}
-	if len(v.users) > 0 && len(w.Keys) > 0 {
-		if e := v.users[w.User()]; e != nil {
-			counts[e] = len(w.Keys)
-		}
-	}
-	giveBack := func() {
+	shares, longest, now := v.shares(w), time.Duration(0), time.Now()
+	giveBack := func(taken []share) {
 		for _, s := range taken {
 			s.b.giveBack(s.n)
 		}
 	}
-	longest := time.Duration(0)
-	now := time.Now()
-	for e, n := range counts {
-		if e.Writes == 0 {
-			continue
-		}
-		wait, ok := e.bucket.take(now, n)
+	for i, s := range shares {
+		wait, ok := s.b.take(now, s.n)
 		if !ok {
-			giveBack()
+			giveBack(shares[:i])
 			return rpctypes.ErrGRPCRequestTooManyRequests
 		}
-		taken, longest = append(taken, share{e.bucket, n}), max(longest, wait)
+		longest = max(longest, wait)
 	}
 	if longest > 0 && !clock.Sleep(ctx, longest) {
-		giveBack()
+		giveBack(shares)
 		return ctx.Err()
 	}
 	return nil
+}
+
+// AdmitWriteNow admits a request if it need not wait. Otherwise it counts nothing, and AdmitWrite has to decide.
+func (t *Table) AdmitWriteNow(w Write) bool {
+	v := t.load()
+	if v == nil {
+		return true
+	}
+	shares := v.shares(w)
+	for i, s := range shares {
+		if !s.b.takeNow(time.Now(), s.n) {
+			for _, taken := range shares[:i] {
+				taken.b.undo(taken.n)
+			}
+			return false
+		}
+	}
+	return true
 }
 
 // AdmitWatch counts a new watcher of an etcd key, or the first key of its range. If a quota does not allow

@@ -216,8 +216,23 @@ func (t *Tracer) Serve(handle Handler) Handler {
 	}
 }
 
-// wants reports whether a call is traced. If its client traces calls, the client has decided.
+type decisionKey struct{}
+
+// WithDecision returns a context for which the interceptors follow a result of Sample.
+func (t *Tracer) WithDecision(ctx context.Context, traced bool) context.Context {
+	return context.WithValue(ctx, decisionKey{}, traced)
+}
+
+// wants reports whether a call is traced.
 func (t *Tracer) wants(ctx context.Context) bool {
+	if traced, decided := ctx.Value(decisionKey{}).(bool); decided {
+		return traced
+	}
+	return t.Sample(ctx)
+}
+
+// Sample decides whether a call is traced. If its client traces calls, the client has decided.
+func (t *Tracer) Sample(ctx context.Context) bool {
 	if v := metadata.ValueFromIncomingContext(ctx, "traceparent"); len(v) > 0 {
 		of := propagation.TraceContext{}.Extract(ctx, propagation.MapCarrier{"traceparent": v[0]})
 		if parent := trace.SpanContextFromContext(of); parent.IsValid() {

@@ -249,3 +249,13 @@ func TestNoCollector(t *testing.T) {
 		t.Error("the log does not say that traces are lost")
 	}
 }
+
+// TestDecisionStands: a call that was sampled before is not sampled again.
+func TestDecisionStands(t *testing.T) {
+	for rate, traced := range map[int]bool{0: true, Million: false} {
+		tracer := &Tracer{cfg: Config{PerMillion: rate}}
+		if got := tracer.wants(tracer.WithDecision(t.Context(), traced)); got != traced {
+			t.Errorf("at the rate %d, the decision %v became %v", rate, traced, got)
+		}
+	}
+}

@@ -28,6 +28,14 @@ type Waiting interface {
 	Notify(e Ender)
 }
 
+// AddValues adds values to the context that a call's handler will get. Only Begin may call it, before it returns
+// false. add must derive its result from its argument.
+func AddValues(c Waiting, add func(context.Context) context.Context) {
+	if s, ok := c.(*call); ok {
+		s.values = add(s.values)
+	}
+}
+
 // Ender learns that a call has ended.
 type Ender interface{ Ended() }
 

@@ -30,11 +30,8 @@ type First struct {
 }
 
 // Prepare finds the probable leader for a write. It returns false if Write has to do that, because the range
-// is unknown, or because the write needs more than one message.
+// is unknown, or because the write needs more than one message. A write that is traced belongs to Write too.
 func (c *Client) Prepare(m *Mutation, f *First) bool {
-	if c.cfg.Tracer != nil {
-		return false // the spans of a request need its handler
-	}
 	r := c.cache.lookup(m.Span.Start)
 	reads := m.Kind == pontoonpb.RangeCall_TXN && len(m.Spans.Writes) == 0
 	if r == nil || reads || !r.desc.Span.Covers(m.Span) {

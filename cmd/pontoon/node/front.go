@@ -261,7 +261,7 @@ func (f *front) newServer() (*router.Server, error) {
 		Logger: f.n.log, Registerer: c.Registerer, ExtensiveMetrics: c.ExtensiveMetrics,
 	}
 	if f.tracer != nil {
-		cfg.Trace, cfg.TraceStream = f.tracer.Unary, f.tracer.Stream
+		cfg.Trace, cfg.TraceStream, cfg.Sampler = f.tracer.Unary, f.tracer.Stream, f.tracer
 	}
 	if !c.ClientTLS.Empty() &&
 		slices.ContainsFunc(slices.Concat(c.ClientListeners, c.HTTPListeners, c.MetricsListeners), secure) {
