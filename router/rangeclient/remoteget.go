@@ -253,12 +253,14 @@ func (s *servedGets) done(i int, resp *pb.RangeResponse, why *error) {
 	s.reply(proto.Marshal(m))
 }
 
-// declined encodes the error of one get. Only a moved leader or range may change the caller's route.
+// declined encodes the error of one get. Only an error about the leader or the range changes the caller's route.
 func declined(err error) *pontoonpb.Error {
-	if err == nil {
+	switch {
+	case err == nil:
 		return nil
-	}
-	if !ids.Retryable(err) {
+	case errors.Is(err, errExpired):
+		err = &ids.NotLeaderError{} // another replica may lead by now
+	case !ids.Retryable(err):
 		err = &ids.UnavailableError{Reason: err.Error()}
 	}
 	return wire.ErrorToProto(err)

@@ -120,6 +120,14 @@ func (n *Node) openFront() (err error) {
 	n.users.Replaced = f.hub.PermissionsChanged
 	n.ranges.SetTransactions(f.txns)
 	n.ranges.SetLeases(f.leases)
+	f.handlePeers()
+	f.pieces, f.compactor = f.openArchiver(), f.newCompactor()
+	return nil
+}
+
+// handlePeers installs the handlers that other nodes call.
+func (f *front) handlePeers() {
+	n := f.n
 	n.net.Handle(transport.MethodTxn, f.txns.HandleNode)
 	n.net.Handle(transport.MethodForward, f.forwardHandler())
 	n.net.Handle(transport.MethodRange, f.tracer.Serve(n.ranges.HandleRange(f.client.ServeRead)))
@@ -128,8 +136,6 @@ func (n *Node) openFront() (err error) {
 	n.net.OnIncarnation(func(peer ids.NodeID, _ uint64) { f.client.PeerRestarted(peer) })
 	n.net.Handle(transport.MethodNode, f.router.HandleNode)
 	n.net.Handle(transport.MethodFeed, f.source.HandleFeed)
-	f.pieces, f.compactor = f.openArchiver(), f.newCompactor()
-	return nil
 }
 
 // newClient makes the client of ranges.
