@@ -5,8 +5,11 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
+	"sync"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
@@ -26,8 +29,7 @@ type Past struct {
 // historyView pins the state of a local replica that fits p, and checks that it has all versions above
 // p.From. Everything that is applied before the pin is in the view. A span or history that is still there
 // after the pin was there at the pin, because both only get worse.
-func (h *Host) historyView(ctx context.Context, p *Past) (*storage.View, error) {
-	r := h.replica(p.Range)
+func (h *Host) historyView(ctx context.Context, r *Replica, p *Past) (*storage.View, error) {
 	if r == nil {
 		return nil, &ids.WrongRangeError{Range: p.Range}
 	}
@@ -63,18 +65,15 @@ func (h *Host) historyView(ctx context.Context, p *Past) (*storage.View, error) 
 // versions of each key newest first. fn may keep the event. Errors: ids.WrongRangeError, ids.UnavailableError
 // if the replica is behind, CompactedError, ctx's, the engine's.
 func (h *Host) Versions(ctx context.Context, p Past, fn func(*Event) bool) error {
-	view, err := h.historyView(ctx, &p)
+	r := h.replica(p.Range)
+	view, err := h.historyView(ctx, r, &p)
 	if err != nil {
 		return err
 	}
 	defer view.Close()
-	read := view.Versions
-	if p.Base {
-		read = view.History
-	}
 	var last []byte // keys with many versions share their bytes
 	var gaveUp error
-	err = read(p.Span, p.From, p.To, func(key []byte, v *storage.Version) bool {
+	each := func(key []byte, v *storage.Version) bool {
 		if gaveUp = ctx.Err(); gaveUp != nil && !v.Replaced { // readers go on between two revisions
 			return false
 		}
@@ -85,7 +84,17 @@ func (h *Host) Versions(ctx context.Context, p Past, fn func(*Event) bool) error
 			Key: last, Rev: v.Mod, Op: v.Op, Create: v.Create, Version: v.Version, Lease: v.Lease,
 			Tombstone: v.Tombstone, Replaced: v.Replaced, Value: bytes.Clone(v.Value),
 		})
-	})
+	}
+	switch keys, known := r.written.keys(&p); {
+	case p.Base:
+		h.metrics.scans.Inc()
+		err = view.History(p.Span, p.From, p.To, each)
+	case known:
+		err = view.VersionsOf(keys, p.From, p.To, each)
+	default:
+		h.metrics.scans.Inc()
+		err = view.Versions(p.Span, p.From, p.To, each)
+	}
 	return cmp.Or(err, gaveUp)
 }
 
@@ -94,7 +103,7 @@ func (h *Host) Versions(ctx context.Context, p Past, fn func(*Event) bool) error
 // the error is an ids.UnavailableError. Otherwise the errors are those of Versions.
 func (h *Host) Previous(ctx context.Context, id ids.RangeID, key []byte, rev ids.Revision) (*Event, error) {
 	span := ids.Span{Start: key, End: ids.Next(key)}
-	view, err := h.historyView(ctx, &Past{Range: id, Span: span, From: rev - 1})
+	view, err := h.historyView(ctx, h.replica(id), &Past{Range: id, Span: span, From: rev - 1})
 	if err != nil {
 		return nil, err
 	}
@@ -114,4 +123,70 @@ func (h *Host) Previous(ctx context.Context, id ids.RangeID, key []byte, rev ids
 		return nil, err
 	}
 	return &Event{Key: key, Rev: v.Mod, Op: v.Op, Create: v.Create, Version: v.Version, Lease: v.Lease, Value: v.Value}, nil
+}
+
+// The bounds of recentWrites. With more changes than that, a scan costs little per event.
+const (
+	recentWritesMax   = 256
+	recentKeyBytesMax = 256
+)
+
+// recentWrites has the keys that a replica wrote last, so that a read of recent history visits only these. A scan
+// skips the old blocks of tables, but steps through every key of the span in the memtables.
+//
+// The worker updates it before it commits a change, and a reader consults it after it has pinned its view. So it
+// accounts for all that the view has.
+type recentWrites struct {
+	mu     sync.Mutex
+	since  ids.Revision // every version above it is in writes
+	writes []recentWrite
+	next   int // the oldest write, once there are recentWritesMax
+}
+
+type recentWrite struct {
+	key []byte // its buffer is reused
+	rev ids.Revision
+}
+
+// skipTo records that versions up to a revision may exist without being listed.
+func (w *recentWrites) skipTo(rev ids.Revision) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.since = max(w.since, rev)
+}
+
+// add records the versions that an entry writes.
+func (w *recentWrites) add(h *logentry.Header, writes []byte) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for i := range h.Deletes { // the entry does not list the keys
+		w.since = max(w.since, h.Deletes[i].At)
+	}
+	return storage.DecodeWrites(writes, func(key []byte, v *storage.Version) error {
+		switch {
+		case len(key) > recentKeyBytesMax:
+			w.since = max(w.since, v.Mod)
+		case len(w.writes) < recentWritesMax:
+			w.writes = append(w.writes, recentWrite{key: bytes.Clone(key), rev: v.Mod})
+		default:
+			old := &w.writes[w.next]
+			w.since, w.next = max(w.since, old.rev), (w.next+1)%recentWritesMax
+			old.key, old.rev = append(old.key[:0], key...), v.Mod
+		}
+		return nil
+	})
+}
+
+// keys returns the keys with versions that p asks for, in order. known is false if some may be missing.
+func (w *recentWrites) keys(p *Past) (keys [][]byte, known bool) {
+	w.mu.Lock()
+	known = p.From >= w.since
+	for i := 0; known && i < len(w.writes); i++ {
+		if x := &w.writes[i]; x.rev > p.From && x.rev <= p.To && p.Span.Contains(x.key) {
+			keys = append(keys, bytes.Clone(x.key))
+		}
+	}
+	w.mu.Unlock()
+	slices.SortFunc(keys, bytes.Compare)
+	return slices.CompactFunc(keys, bytes.Equal), known
 }

@@ -12,6 +12,7 @@ type Metrics struct {
 	overloaded prometheus.Counter
 	gcVersions prometheus.Counter
 	feedEvents prometheus.Counter
+	scans      prometheus.Counter
 	fenced     prometheus.Counter
 	pending    prometheus.Gauge // etcd's name
 }
@@ -32,6 +33,9 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		feedEvents: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "pontoon_feed_events_total", Help: "Events decoded for range feed subscribers.",
 		}),
+		scans: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pontoon_history_scans_total", Help: "Reads of history that scan a span instead of looking up its changed keys.",
+		}),
 		fenced: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "pontoon_range_corrupt_total",
 			Help: "Replicas on this node found to be inconsistent with the majority of their range.",
@@ -42,7 +46,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		}),
 	}
 	if reg != nil {
-		reg.MustRegister(m.terms, m.overloaded, m.gcVersions, m.feedEvents, m.fenced, m.pending)
+		reg.MustRegister(m.terms, m.overloaded, m.gcVersions, m.feedEvents, m.scans, m.fenced, m.pending)
 	}
 	return m
 }

@@ -331,6 +331,30 @@ func (v *View) Versions(span ids.Span, from, to ids.Revision, fn func(key []byte
 	return v.e.wrap(errors.Join(v.versions(it, from, to, fn), it.Error(), it.Close()))
 }
 
+// VersionsOf is Versions for some user keys, which must be sorted and distinct. It does not visit the keys between them.
+func (v *View) VersionsOf(keys [][]byte, from, to ids.Revision, fn func(key []byte, ver *Version) (more bool)) error {
+	if len(keys) == 0 || to <= from {
+		return v.err
+	}
+	it, err := v.filtered(ids.UserSpace, from+1, to)
+	if err != nil {
+		return err
+	}
+	more := true
+	each := func(key []byte, ver *Version) bool {
+		more = fn(key, ver)
+		return more
+	}
+	var lower, upper []byte
+	for i := 0; i < len(keys) && more && err == nil; i++ {
+		lower = appendPrefix(lower[:0], keys[i])
+		upper = appendPrefix(upper[:0], lower) // lower is also the next addressed key
+		it.SetBounds(lower, upper)
+		err = errors.Join(v.versions(it, from, to, each), it.Error())
+	}
+	return v.e.wrap(errors.Join(err, it.Close()))
+}
+
 func (v *View) versions(it *pebble.Iterator, from, to ids.Revision, fn func(key []byte, ver *Version) (more bool)) error {
 	var ver Version
 	var seek []byte

@@ -1,0 +1,103 @@
+package rangegroup
+
+import (
+	"context"
+	"fmt"
+	"math/rand"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
+	"github.com/pontoon-kv/pontoon/storage"
+	dto "github.com/prometheus/client_model/go"
+)
+
+// checkVersions compares a read of history with a scan of the engine. It reports whether the read has scanned too.
+func checkVersions(t *testing.T, h *Host, p Past) (scanned bool) {
+	t.Helper()
+	var got, want []string
+	var before, after dto.Metric
+	view := h.engine.View()
+	defer view.Close()
+	errs := []error{
+		view.Versions(p.Span, p.From, p.To, func(key []byte, v *storage.Version) bool {
+			want = append(want, fmt.Sprintf("%.8q@%d", key, v.Mod))
+			return true
+		}),
+		h.metrics.scans.Write(&before),
+		h.Versions(context.Background(), p, func(ev *Event) bool {
+			got = append(got, fmt.Sprintf("%.8q@%d", ev.Key, ev.Rev))
+			return true
+		}),
+		h.metrics.scans.Write(&after),
+	}
+	if !slices.Equal(got, want) || slices.ContainsFunc(errs, func(err error) bool { return err != nil }) {
+		t.Fatalf("%v in (%d, %d]: %v\ngot  %v\nwant %v", p.Span, p.From, p.To, errs, got, want)
+	}
+	return after.GetCounter().GetValue() > before.GetCounter().GetValue()
+}
+
+// TestRecentWrites: a read that looks up the recently written keys finds the same as a scan, whatever has written
+// them. Reads of recent history do not scan.
+func TestRecentWrites(t *testing.T) {
+	for seed := range int64(3) {
+		w, rng := newFeedWorld(t, seed), rand.New(rand.NewSource(seed))
+		key := func() string { return fmt.Sprint("k", rng.Intn(30), strings.Repeat("\x00", rng.Intn(2))) }
+		lookups, final := 0, ids.Revision(0)
+		for rev := ids.Revision(10); rev < 600; rev += 2 {
+			h := logentry.Header{Kind: logentry.Steps, First: rev, Last: rev}
+			versions := map[string]storage.Version{}
+			switch rng.Intn(80) {
+			case 0:
+				h.Deletes = []storage.SpanDelete{{Span: ids.UserSpace, At: rev}}
+			case 1:
+				versions[key()+strings.Repeat("x", recentKeyBytesMax)] = live(rev, 0, "long")
+			case 2: // a restart
+				w.r = newReplica(w.h, machine{w.r}.SnapshotState(nil))
+				w.r.setGroup(w.g)
+				w.h.mu.replicas[3], final = w.r, rev
+			case 3, 4, 5, 6: // a transaction that is resolved late
+				late := max(rev-5, final+1)
+				h.TxnFirst, h.TxnLast = late, late
+				versions[fmt.Sprint("k", rev, "t")] = live(late, 0, "late")
+			default:
+				for range 1 + rng.Intn(20) {
+					versions[key()] = live(rev, 0, "v")
+				}
+			}
+			w.entry(h, versions)
+			p := Past{Range: 3, Span: ids.UserSpace, From: max(0, rev-ids.Revision(rng.Intn(80)))}
+			if p.To = p.From + ids.Revision(rng.Intn(100)); rng.Intn(2) == 0 {
+				p.Span = ids.UserSpan([]byte(key()), []byte("k5"))
+			}
+			if !checkVersions(t, w.h, p) {
+				lookups++
+			}
+		}
+		if lookups < 100 {
+			t.Errorf("seed %d: only %d reads did not scan", seed, lookups)
+		}
+	}
+}
+
+// TestHistoryAfterSnapshot: versions that a snapshot has brought are found, although the replica never wrote them.
+func TestHistoryAfterSnapshot(t *testing.T) {
+	w := newFeedWorld(t, 1)
+	behind := newReplica(w.h, machine{w.r}.SnapshotState(nil))
+	w.many(3, 10)
+	behind.restored(machine{w.r}.SnapshotState(nil))
+	w.h.mu.replicas[3] = behind
+	checkVersions(t, w.h, Past{Range: 3, Span: ids.UserSpace, From: 9, To: 10})
+}
+
+// TestHistoryAfterMerge: a range finds the versions that its absorbed neighbor wrote.
+func TestHistoryAfterMerge(t *testing.T) {
+	w := newMergeWorld(t)
+	w.put(w.left, "a", "1")
+	w.put(w.right, "m", "2")
+	w.ask(w.left, w.freeze())
+	w.run(w.left)
+	checkVersions(t, w.hosts[0], Past{Range: 3, Span: ids.UserSpace, From: 1, To: 1 << 60})
+}
