@@ -52,6 +52,13 @@ type Claim struct {
 	Err error
 }
 
+// RangeRead is a part of a range whose history is to be read, from a state that has applied Index.
+type RangeRead struct {
+	Range *ids.Descriptor
+	Span  ids.Span
+	Index uint64
+}
+
 // Source is where events come from. All methods may be called concurrently. Errors are those of package ids,
 // or ctx's. After a *ids.WrongRangeError the descriptor is out of date and the Source knows the new one: call
 // Locate again.
@@ -124,14 +131,13 @@ type Config struct {
 	FanInBytes int64
 	// Deprecated: use FanInBytes, which takes precedence.
 	MergeBytes int64
-	// WindowBytes is the size that one pass over history should have while the watcher is near the present
-	// (default 1 MiB). A pass holds at most twice as much in memory, unless a single revision is larger.
-	// CatchUps passes run at once.
+	// WindowBytes is the size of a pass over history if HistoryBytes is used up (default 1 MiB). Such a pass
+	// holds at most twice as much in memory, unless a single revision is larger. CatchUps passes run at once.
 	WindowBytes int64
-	// HistoryBytes bounds the history that was read for watchers far behind and waits for their clients
-	// (default 64 MiB). One pass for such a watcher reads up to a quarter of it.
+	// HistoryBytes bounds the history that is cached for watchers that are behind (default 64 MiB). One pass
+	// reads up to a quarter of it.
 	HistoryBytes int64
-	// CatchUps is the number of watchers that read history at once (default 4). Workers is the number of
+	// CatchUps is the number of passes over history that run at once (default 4). Workers is the number of
 	// goroutines that run fan-ins (default 4). Joins is the number of subscriptions that begin at once
 	// (default 16).
 	CatchUps, Workers, Joins int

@@ -3,92 +3,241 @@ package watch
 import (
 	"cmp"
 	"context"
+	"errors"
+	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// passHelpers bounds the ranges that one pass reads concurrently, besides that of its own goroutine.
+// passHelpers bounds the reads that one pass makes concurrently, besides that of its own goroutine.
 const passHelpers = 32
+
+// plan is what one pass reads.
+type plan struct {
+	series   seriesKey
+	from, to ids.Revision // to falls when the window is cut
+	ranges   []RangeRead
+}
+
+// planOf returns the plan of a new window, which a watcher is about to read.
+func (m *fanIn) planOf(win *window, w *watcher) *plan {
+	pl, span := &plan{series: win.series, from: win.from, to: win.to}, m.span
+	if !pl.series.wide() {
+		span = w.span()
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, l := range m.inputsLocked(span) {
+		pl.ranges = append(pl.ranges, RangeRead{Range: l.desc, Span: l.span.Intersect(span), Index: l.delivered})
+	}
+	if invariants.Enabled {
+		invariants.Must(checkPlan(pl, span))
+	}
+	return pl
+}
+
+// The approximate sizes of the form in which an event is sent, and of the addition for its previous version.
+const (
+	formOverhead     = 256
+	previousOverhead = 192
+)
+
+// size is the memory that an event adds to the window. A previous version that is an event of the window counts once.
+func (pl *plan) size(ev *Event) int64 {
+	n := size(ev)
+	if ev.Prev != nil && ev.Prev.Rev > pl.from {
+		n = ownSize(ev)
+	}
+	switch {
+	case pl.series.wide():
+		return n
+	case pl.series.previous:
+		return n + formOverhead + previousOverhead
+	}
+	return n + formOverhead
+}
+
+// batchSource is a Source that can read many ranges of another node with one call.
+type batchSource interface {
+	// HistoryNode returns the node that should serve the history of a range, or 0 if it needs no call.
+	HistoryNode(d *ids.Descriptor) ids.NodeID
+	// VersionsAt is Versions for several ranges of a node. It returns the reads that the node did not serve, for
+	// which it has not called fn.
+	VersionsAt(ctx context.Context, node ids.NodeID, reads []RangeRead, from, to ids.Revision, previous bool,
+		fn func(*Event) bool) (left []RangeRead, err error)
+}
+
+// errTooWide ends the read of a wide window that exceeds its limit.
+var errTooWide = errors.New("watch: too much history for a wide window")
 
 // collector gathers the events of one window from its ranges, which are read concurrently.
 type collector struct {
-	w        *watcher
-	versions versionsFunc
-	floor    ids.Revision
-	limit    int64
+	h    *Hub
+	most int64 // the limit may grow up to this, with memory that is borrowed
 
 	mu     sync.Mutex
-	pl     *plan // its end falls when the window is cut
-	next   int   // the first range that is not being read yet
+	pl     *plan
+	limit  int64 // the memory that is reserved
+	cutAt  int64 // at least limit
 	events []*Event
 	bytes  int64
-	most   int64 // the window is cut when bytes exceeds it
 	err    error
 }
 
-// collect returns the window's events in order. If they exceed limit, the window is cut at half of limit, but
-// it keeps at least one revision.
-func (c *catchUp) collect(ctx context.Context, pl *plan, limit int64) (events []*Event, bytes int64, err error) {
-	h := c.w.st.h
-	k := &collector{w: c.w, versions: h.src.Versions, floor: h.src.Floor(), limit: limit, pl: pl, most: limit}
-	if c.w.flags&prevKV != 0 {
-		k.versions = h.linkedVersions
+// newCollector reserves the first memory for a window. lent says that it is borrowed from the budget for history;
+// otherwise it is only counted in the node's memory. The collector is nil if there is no memory.
+func (h *Hub) newCollector(m *fanIn, pl *plan) (k *collector, lent bool) {
+	memory := h.cfg.Memory
+	k = &collector{h: h, pl: pl, limit: 2 * h.cfg.WindowBytes}
+	k.most = max(k.limit, min(h.cfg.HistoryBytes/4, memory.Most(budget.CatchUps)/2))
+	if pl.series.wide() {
+		k.most = min(k.most, max(wideCredit, m.sharing.credit.Load()))
+		k.limit = min(k.limit, k.most)
 	}
-	readAll := func() {
-		for k.readNext(ctx) {
+	if h.borrow(k.limit) {
+		return k, true
+	}
+	k.limit = min(k.limit, memory.Most(budget.CatchUps))
+	k.most = k.limit
+	for !pl.series.wide() {
+		if memory.Try(budget.CatchUps, k.limit) {
+			return k, false
+		}
+		if !h.evict(true) { // a slow client must not stop other watchers
+			break
+		}
+	}
+	return nil, false
+}
+
+// nextRevisions returns the size of the next window, given the size that was allowed for this one.
+func (k *collector) nextRevisions(allowed int64, cut bool) int64 {
+	read, goal := int64(k.pl.to-k.pl.from), min(2*k.limit, k.most/2)
+	switch {
+	case cut:
+		return read
+	case k.bytes < goal/8:
+		return min(max(allowed, 8*read), windowMax)
+	}
+	return int64(min(max(1, float64(read)*float64(goal)/float64(max(1, k.bytes))), windowMax))
+}
+
+// collect returns the window's events in order. If they exceed the limit, the window is cut at half of it, but it
+// keeps at least one revision.
+func (k *collector) collect(ctx context.Context) ([]*Event, error) {
+	k.cutAt = k.limit
+	from, previous := k.pl.from, k.pl.series.previous
+	single := k.readByNode(ctx)
+	versions := k.h.versions(previous)
+	k.overlap(len(single), false, func(i int, to ids.Revision) error {
+		r := single[i]
+		return versions(ctx, r.Range, r.Span, from, to, r.Index, k.add)
+	})
+	if k.err != nil {
+		return nil, k.err
+	}
+	slices.SortFunc(k.events, compare)
+	if previous {
+		linkPrevious(k.events)
+	}
+	return k.events, nil
+}
+
+// readByNode reads the ranges of each other node together. It returns those that have to be read one by one.
+func (k *collector) readByNode(ctx context.Context) (single []RangeRead) {
+	src, ok := k.h.src.(batchSource)
+	if !ok || len(k.pl.ranges) == 1 {
+		return k.pl.ranges
+	}
+	byNode := map[ids.NodeID][]RangeRead{}
+	for _, r := range k.pl.ranges {
+		node := src.HistoryNode(r.Range)
+		byNode[node] = append(byNode[node], r)
+	}
+	single = byNode[0]
+	delete(byNode, 0)
+	nodes := slices.Sorted(maps.Keys(byNode))
+	k.overlap(len(nodes), true, func(i int, to ids.Revision) error {
+		left, err := src.VersionsAt(ctx, nodes[i], byNode[nodes[i]], k.pl.from, to, k.pl.series.previous, k.add)
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		single = append(single, left...)
+		return err
+	})
+	return single
+}
+
+// overlap makes n reads up to the present end of the window, until one fails. It gets helpers once a read has been
+// slow, or at once if the reads are known to be.
+func (k *collector) overlap(n int, slow bool, read func(i int, to ids.Revision) error) {
+	var started atomic.Int64
+	next := func() bool {
+		k.mu.Lock()
+		to, failed := k.pl.to, k.err != nil
+		k.mu.Unlock()
+		i := int(started.Add(1)) - 1
+		if failed || i >= n {
+			return false
+		}
+		err := read(i, to)
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		k.err = cmp.Or(k.err, err)
+		return true
+	}
+	for !slow {
+		begun := time.Now()
+		if !next() {
+			return
+		}
+		slow = time.Since(begun) >= slowRead
+	}
+	all := func() {
+		for next() {
 		}
 	}
 	var wg sync.WaitGroup
-	for begun := time.Now(); k.readNext(ctx); begun = time.Now() {
-		if time.Since(begun) >= slowRead {
-			// A read from another node holds a page of about two windows.
-			h.startHelpers(&wg, min(passHelpers, len(pl.ranges)-k.next-1), budget.CatchUps, 2*h.cfg.WindowBytes, readAll)
-			readAll()
-		}
-	}
-	if wg.Wait(); k.err != nil {
-		return nil, 0, k.err
-	}
-	slices.SortFunc(k.events, compare)
-	return k.events, k.bytes, nil
-}
-
-// readNext reads one range. It returns false if none is left, or if a read has failed.
-func (k *collector) readNext(ctx context.Context) bool {
-	k.mu.Lock()
-	if k.err != nil || k.next == len(k.pl.ranges) {
-		k.mu.Unlock()
-		return false
-	}
-	r, to := k.pl.ranges[k.next], k.pl.to
-	k.next++
-	k.mu.Unlock()
-	err := k.versions(ctx, r.desc, r.span, k.pl.from, to, r.index, k.add)
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.err = cmp.Or(k.err, err)
-	return k.err == nil
+	// A read from another node holds a page of about two windows.
+	k.h.startHelpers(&wg, min(passHelpers, n-int(started.Load())-1), budget.CatchUps, 2*k.h.cfg.WindowBytes, all)
+	all()
+	wg.Wait()
 }
 
 func (k *collector) add(ev *Event) bool {
-	if !k.w.covers(ev.Key) || !k.w.wants(ev) || compacted(ev, k.floor) {
-		return true
-	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if pl := k.pl; ev.Rev <= pl.to {
-		k.events, k.bytes = append(k.events, ev), k.bytes+pl.size(ev)
-		if k.bytes > k.most && pl.to > pl.from+1 {
-			k.events, k.bytes, pl.to = pl.shorten(k.events, k.limit/2)
-			// One revision may be larger: do not sort again for each of its events.
-			k.most = max(k.limit, 2*k.bytes)
-		}
+	pl := k.pl
+	if ev.Rev > pl.to || k.err != nil {
+		return k.err == nil
+	}
+	k.events, k.bytes = append(k.events, ev), k.bytes+pl.size(ev)
+	switch {
+	case k.bytes <= k.cutAt || k.growLocked():
+	case pl.series.wide():
+		k.err = errTooWide
+	case pl.to > pl.from+1:
+		k.events, k.bytes, pl.to = pl.shorten(k.events, k.limit/2)
+		// One revision may be larger: do not sort again for each of its events.
+		k.cutAt = max(k.limit, 2*k.bytes)
 	}
 	return k.err == nil
+}
+
+// growLocked borrows memory for the events so far, and as much again if possible.
+func (k *collector) growLocked() bool {
+	limit := min(2*k.bytes, k.most)
+	if limit < k.bytes || !k.h.borrow(limit-k.limit) {
+		k.most = k.limit
+		return false
+	}
+	k.limit, k.cutAt = limit, limit
+	return true
 }
 
 // shorten keeps the first whole revisions of events that fit into limit, but at least one revision.

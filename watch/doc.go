@@ -34,9 +34,9 @@
 // revision. When all ranges of the fan-in are resolved beyond the event, the fan-in releases it to the
 // watchers of its key. Each watcher's stream queues it, and a goroutine of the stream sends it.
 //
-// A new watcher, or one whose client reads too slowly, is not in the fan-in's set. It reads history in
-// windows (collect.go), while the ring keeps what is released meanwhile (ring.go). It then takes the rest from
-// the ring and joins, in one step under the fan-in's lock.
+// A new watcher, or one whose client reads too slowly, is not in the fan-in's set. It gets history in
+// windows, which one watcher reads (collect.go) and all of the fan-in share (window.go). The ring keeps what is
+// released meanwhile (ring.go). The watcher takes the rest from the ring and joins, in one step under the fan-in's lock.
 //
 // # Waiting
 //
@@ -65,6 +65,8 @@
 //     and notes the revision up to which it did. Until the frontier is there, its watchers read from storage
 //     what is final.
 //   - A new event at or below P, which only a range recovery causes, cancels the watchers of its key.
+//   - A cached window serves a watcher only if it covers the watcher's span and begins at or below its position.
+//     A fan-in that has missed events, or may have, drops its windows.
 //   - An event without Prev says nothing about its previous version, so that is fetched (previous.go).
 //   - Progress is a revision up to which the client has everything. It is never below anything that the
 //     client was sent.
@@ -83,7 +85,7 @@
 //
 // # Locks
 //
-// The order is stream.permissions, Hub.mu, fanIn.mu, stream.mu. Both feed.mu and fanIn.mu come before
+// The order is stream.permissions, Hub.mu, fanIn.mu, stream.mu, history.mu. Both feed.mu and fanIn.mu come before
 // fanIn.in.mu. No lock is held during a call of the Source. A feed's lock is held only while the Source calls
 // the feed.
 //
@@ -91,7 +93,7 @@
 //
 // Read api.go, then fanIn.step in fanin.go, which handles new events and releases final ones. After that:
 // feed.go (inputs of a fan-in), ask.go and nodes.go (claims of ranges and of nodes),
-// catchup.go (watchers behind the frontier), stream.go and server.go (clients),
+// catchup.go and replay.go (watchers behind the frontier), stream.go and server.go (clients),
 // progress.go (bookmarks), hold.go (revoked permissions), hub.go (the life of fan-ins), late.go (which
 // watchers are behind).
 package watch

@@ -42,6 +42,7 @@ type fanIn struct {
 	wanted  atomic.Bool // members > 0
 
 	previous previousDemand
+	sharing  sharing
 
 	// mu is taken after the hub's mu, and before the mu of any stream or feed.
 	mu fanInState
@@ -270,6 +271,7 @@ func (m *fanIn) spillLocked(to ids.Revision) {
 		return
 	}
 	m.h.metrics.spills.Inc()
+	m.forgetWindows() // the cause may be a range recovery: see missed.go
 	m.mu.spillTo = max(m.mu.spillTo, to)
 	m.mu.waiting.drop()
 	m.mu.ring.reset(m.at())

@@ -351,14 +351,14 @@ func (l *input) start(d time.Duration) {
 
 // tiles checks that ranges cover a span without gaps.
 func tiles(descs []*ids.Descriptor, span ids.Span) error {
-	at := string(span.Start)
+	at := span.Start
 	for i, d := range descs {
-		if i == 0 && string(d.Span.Start) > at || i > 0 && string(d.Span.Start) != at {
+		if i == 0 && string(d.Span.Start) > string(at) || i > 0 && string(d.Span.Start) != string(at) {
 			return errors.New("the ranges have gaps")
 		}
-		at = string(d.Span.End)
+		at = d.Span.End
 	}
-	if len(descs) == 0 || at < string(span.End) {
+	if len(descs) == 0 || string(at) < string(span.End) {
 		return errors.New("the ranges do not cover the span")
 	}
 	return nil

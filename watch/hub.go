@@ -33,9 +33,8 @@ type Hub struct {
 	wg       sync.WaitGroup // workers, pools, timers
 
 	buffered atomic.Int64 // bytes that wait to be sent, all streams
-	history  atomic.Int64 // bytes of the history budget that are lent to catch-ups
 	helpers  atomic.Int32 // goroutines that overlap reads: see overlap.go
-	recent   recent
+	history  history
 	ages     ages
 	period   atomic.Uint32 // counts ratePeriods
 	sent     heat.Counter  // events for watchers, each as often as there are watchers that get it
@@ -159,6 +158,7 @@ func (h *Hub) Close() error {
 			f.sub.Cancel()
 		}
 	}
+	h.expireWindows(time.Now())
 	h.metrics.unregister(h.cfg.Registerer)
 	return nil
 }

@@ -67,9 +67,9 @@ func checkInputs(m *fanIn) error {
 	return nil
 }
 
-// checkPlan checks that a catch-up reads each key of its watcher's span from exactly one range.
+// checkPlan checks that a catch-up reads each key of its window's span from exactly one range.
 func checkPlan(pl *plan, span ids.Span) error {
-	if err := invariants.Tiled(span, pl.ranges, func(r planRange) ids.Span { return r.span }); err != nil {
+	if err := invariants.Tiled(span, pl.ranges, func(r RangeRead) ids.Span { return r.Span }); err != nil {
 		return fmt.Errorf("ranges of a catch-up: %w", err)
 	}
 	return nil

@@ -54,7 +54,7 @@ func TestInvariants(t *testing.T) {
 			{desc: &ids.Descriptor{ID: 3}, span: span("a", "m"), v: 10},
 			{desc: &ids.Descriptor{ID: 4}, span: span("m", "z"), v: 5, parked: true, node: &leaderNode{v: 12}},
 		}
-		s.plan.ranges = []planRange{{span: span("c", "m")}, {span: span("m", "p")}}
+		s.plan.ranges = []RangeRead{{Span: span("c", "m")}, {Span: span("m", "p")}}
 		c.change(s)
 		err := cmp.Or(checkFrontier(s.fanIn, s.before), checkReleased(s.fanIn, s.out, 20), checkInputs(s.fanIn),
 			checkPlan(&s.plan, span("c", "p")))

@@ -66,7 +66,8 @@ func (h *Hub) keepAges() {
 		now := time.Now()
 		h.ages.note(now, h.src.Current())
 		h.period.Store(uint32(now.Sub(begun) / ratePeriod))
-		stalls = h.failBlocked(stalls, now) // here, so that an idle node wakes only once for both
+		h.expireWindows(now.Add(-windowKept))
+		stalls = h.failBlocked(stalls, now) // here, so that an idle node wakes only once for all of this
 	}
 }
 

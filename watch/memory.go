@@ -27,23 +27,27 @@ func (h *Hub) unbuffer(n int64) {
 	h.cfg.Memory.Count(budget.Watches, -n)
 }
 
-// borrow takes bytes from the budget for history. It returns false if too little is left.
+// borrow takes bytes from the budget for history, and evicts finished windows to make room. It returns false if too
+// little is left.
 func (h *Hub) borrow(n int64) bool {
-	if h.history.Add(n) <= h.cfg.HistoryBytes && h.cfg.Memory.Try(budget.CatchUps, n) {
-		return true
+	for {
+		if h.history.lent.Add(n) <= h.cfg.HistoryBytes && h.cfg.Memory.Try(budget.CatchUps, n) {
+			return true
+		}
+		if h.history.lent.Add(-n); !h.evict(false) {
+			return false
+		}
 	}
-	h.history.Add(-n)
-	return false
 }
 
 // repay gives back bytes to the budget for history.
 func (h *Hub) repay(n int64) {
-	h.history.Add(-n)
+	h.history.lent.Add(-n)
 	h.cfg.Memory.Count(budget.CatchUps, -n)
 }
 
 // errNoMemory ends a pass over history that got no memory. The watcher tries again later. It does not wait
-// for memory here: others that have some may need this worker to send what they have read.
+// for memory here: other watchers need this worker to join their fan-ins.
 var errNoMemory = errors.New("watch: no memory to read history")
 
 // countLocked counts what the fan-in holds back.

@@ -6,47 +6,56 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestHistoryWithoutMemory: the only worker for history finds no memory for a watcher, because another one
-// has it, whose client reads slowly. When that client goes on, it gets its events at once.
+// TestHistoryWithoutMemory: the only worker for history finds no memory for one watcher. It still lets another one
+// join, and the first gets its history once there is memory.
 func TestHistoryWithoutMemory(t *testing.T) {
-	cfg := Config{
-		CatchUps: 1, StreamBytes: 700 << 10, WindowBytes: 100 << 10, Memory: budget.New(16 * 350 << 10),
-	}
+	cfg := Config{CatchUps: 1, WindowBytes: 100 << 10, Memory: budget.New(16 * 350 << 10)}
 	inBubble(t, cfg, func(s *service) {
-		last := ids.Revision(0)
-		for range 400 {
-			last = s.put("k", strings.Repeat("v", 10<<10))
-		}
-		// The fake cluster applies writes asynchronously. A watcher that comes first gets them live, and then
-		// holds no memory for history.
+		s.put("a", "old")
+		time.Sleep(time.Second) // a watcher that comes before the replica has applied the write gets it live
+		all := cfg.Memory.Most(budget.CatchUps)
+		cfg.Memory.Count(budget.CatchUps, all)
+		s.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 1})
+		s.want("0 @2 created")
 		time.Sleep(time.Second)
-		slow, other := openStream(s.srv, 0), openStream(s.srv, 0)
-		for _, st := range []*fakeStream{slow, other} {
-			st.create(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 1})
-			time.Sleep(time.Second)
+		s.create(&pb.WatchCreateRequest{Key: []byte("x")})
+		s.want("1 @2 created")
+		time.Sleep(time.Second)
+		s.put("x", "live")
+		s.want("1 @3 x@3=live")
+		cfg.Memory.Count(budget.CatchUps, -all)
+		s.wantEvents("0", "a@2=old")
+	}, "m")
+}
+
+// TestSlowClientYieldsMemory: a window that a slow client has not finished does not keep another watcher from reading
+// history, and the slow client still gets all events.
+func TestSlowClientYieldsMemory(t *testing.T) {
+	cfg := Config{StreamBytes: 100 << 10, WindowBytes: 1 << 20, Memory: budget.New(16 * 4 << 20)}
+	inBubble(t, cfg, func(s *service) {
+		s.put("a", "1")
+		for range 400 {
+			s.put("k", strings.Repeat("v", 10<<10))
 		}
+		time.Sleep(time.Second)
+		slow := openStream(s.srv, 0)
+		defer func() { slow.cancel(); <-slow.ended }()
+		cfg.Memory.Count(budget.CatchUps, cfg.Memory.Most(budget.CatchUps)-2*cfg.WindowBytes)
+		slow.create(watchAll(1, false))
+		time.Sleep(time.Second)
 		if cfg.Memory.Has(budget.CatchUps, 2*cfg.WindowBytes) {
 			t.Error("there is memory to read history")
 		}
-		timeout := time.After(time.Second)
-		for at := ids.Revision(0); at < last; {
-			select {
-			case r := <-slow.resps:
-				for _, e := range r.Events {
-					at = ids.Revision(e.Kv.ModRevision)
-				}
-			case <-timeout:
-				t.Errorf("the client has only the events up to revision %d of %d", at, last)
-				at = last
-			}
+		begun := time.Now()
+		s.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 1})
+		s.want("0 @402 created")
+		s.wantEvents("0", "a@2=1")
+		if took := time.Since(begun); took > 0 {
+			t.Errorf("the other watcher waited for %v", took)
 		}
-		for _, st := range []*fakeStream{slow, other} {
-			st.cancel()
-			<-st.ended
-		}
+		s.awaitAll(slow, 1, 0)
 	})
 }

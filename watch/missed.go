@@ -60,7 +60,7 @@ func (m *fanIn) missLocked(x missed) {
 	}
 	m.mu.missed = x
 	m.mu.ring.reset(m.at())
-	m.h.recent.forget()
+	m.forgetWindows()
 	m.h.resume(m.mu.parked)
 	m.mu.parked = nil
 }

@@ -481,7 +481,7 @@ func runModel(t testing.TB, o options) (faults []string) {
 	m.c = newFake(o.seed, "k005", "k010", "k020", "k021", "k030")
 	cfg := Config{
 		StreamBytes: 2000 + rng.Int64N(20000), FanInBytes: 3000 + rng.Int64N(60000),
-		WindowBytes: 500 + rng.Int64N(5000), BufferBytes: 100000,
+		WindowBytes: 500 + rng.Int64N(5000), BufferBytes: 100000, HistoryBytes: 10000 << rng.IntN(8),
 		ProgressInterval: 400 * time.Millisecond, Memory: budget.New(20000 + rng.Int64N(200000)),
 	}
 	if o.gentle {
@@ -511,6 +511,9 @@ func runModel(t testing.TB, o options) (faults []string) {
 		c := &client{m: m, rng: rand.New(rand.NewPCG(o.seed, uint64(100+i))), slow: !o.gentle && i%4 == 0}
 		for range o.watches {
 			c.watches = append(c.watches, m.randomWatch(c.rng))
+		}
+		if i%5 == 1 {
+			c.watches = m.herd(c.rng, o.watches)
 		}
 		m.clients = append(m.clients, c)
 		m.wg.Go(c.run)

@@ -94,38 +94,26 @@ func (h *Hub) versions(previous bool) versionsFunc {
 	return h.src.Versions
 }
 
-// linkedVersions is Source.Versions, but sets Prev to the key's next older version if the read returns one. All
-// versions up to revision to must be final. Otherwise the read might skip one, which a replica has yet to apply.
-func (h *Hub) linkedVersions(
-	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64, fn func(*Event) bool,
-) error {
-	var held []*Event // the versions of one key at one revision, which share their previous version
-	more := true
-	flush := func(next *Event) {
-		prev := held[len(held)-1].Prev
-		if next != nil && next.Rev < held[0].Rev && bytes.Equal(next.Key, held[0].Key) {
-			prev = next
+// linkPrevious sets Prev to the key's newest version of an earlier revision, where events has one. events must be in
+// order, and have all versions of their revisions. An event is replaced by a copy, because others may share it.
+func linkPrevious(events []*Event) {
+	type seen struct{ last, prev *Event } // prev is the previous version of last
+	keys := map[string]*seen{}
+	for i, ev := range events {
+		s := keys[string(ev.Key)]
+		switch {
+		case s == nil:
+			s = &seen{prev: ev.Prev}
+			keys[string(ev.Key)] = s
+		case s.last.Rev < ev.Rev:
+			s.prev = s.last
 		}
-		for _, ev := range held {
-			if ev.Prev != prev {
-				linked := *ev
-				linked.Prev, ev = prev, &linked
-			}
-			more = more && fn(ev)
+		if s.last = ev; ev.Prev != s.prev {
+			linked := *ev
+			linked.Prev = s.prev
+			events[i] = &linked
 		}
-		held = held[:0]
 	}
-	err := h.versions(true)(ctx, d, span, from, to, index, func(ev *Event) bool {
-		if len(held) > 0 && (ev.Rev != held[0].Rev || !bytes.Equal(ev.Key, held[0].Key)) {
-			flush(ev)
-		}
-		held = append(held, ev)
-		return more
-	})
-	if err == nil && len(held) > 0 {
-		flush(nil)
-	}
-	return err
 }
 
 // prevCompacted reports whether an event is history whose previous version is compacted. As in etcd, it is sent

@@ -11,7 +11,7 @@ import (
 )
 
 // TestReplayReadsFewPreviousVersions: a replay takes previous versions from the history that it has read,
-// unless a filter has left some out.
+// even if a filter leaves them out.
 func TestReplayReadsFewPreviousVersions(t *testing.T) {
 	for _, filters := range [][]pb.WatchCreateRequest_FilterType{nil, {pb.WatchCreateRequest_NOPUT}} {
 		inBubble(t, Config{}, func(s *service) {
@@ -40,7 +40,7 @@ func TestReplayReadsFewPreviousVersions(t *testing.T) {
 			}
 			s.c.mu.Lock()
 			defer s.c.mu.Unlock()
-			if filters == nil && s.c.previous > keys {
+			if s.c.previous > keys {
 				s.t.Errorf("%d previous versions were read", s.c.previous)
 			}
 		})

@@ -71,11 +71,9 @@ func TestCatchUpOverLargeRevision(t *testing.T) {
 	}
 	defer hub.Close()
 	span := ids.UserSpan([]byte("k"), []byte("l"))
-	w := &watcher{st: &stream{h: hub}, key: string(span.Start), end: string(span.End)}
-	c := hub.newCatchUp(w)
 	begun := time.Now()
-	pl := &plan{to: 20, ranges: []planRange{{span: span}}}
-	events, _, err := c.collect(context.Background(), pl, 2*hub.cfg.WindowBytes)
+	pl := &plan{series: seriesKey{key: string(span.Start)}, to: 20, ranges: []RangeRead{{Span: span}}}
+	events, err := (&collector{h: hub, pl: pl, limit: 2 * hub.cfg.WindowBytes}).collect(context.Background())
 	if took := time.Since(begun); err != nil || len(events) != src.n || took > 10*time.Second {
 		t.Errorf("%d of %d events after %v, %v", len(events), src.n, took, err)
 	}

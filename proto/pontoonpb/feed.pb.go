@@ -33,8 +33,9 @@ type FeedCall struct {
 	Previous *FeedPrevious          `protobuf:"bytes,5,opt,name=previous,proto3" json:"previous,omitempty"`
 	Watched  *FeedWatched           `protobuf:"bytes,6,opt,name=watched,proto3" json:"watched,omitempty"`
 	// Like versions, and also the last version of each key at or below from, unless it is a tombstone below from.
-	History       *FeedVersions     `protobuf:"bytes,7,opt,name=history,proto3" json:"history,omitempty"`
-	Claim         *FeedClaimRequest `protobuf:"bytes,8,opt,name=claim,proto3" json:"claim,omitempty"`
+	History       *FeedVersions      `protobuf:"bytes,7,opt,name=history,proto3" json:"history,omitempty"`
+	Claim         *FeedClaimRequest  `protobuf:"bytes,8,opt,name=claim,proto3" json:"claim,omitempty"`
+	VersionsBatch *FeedVersionsBatch `protobuf:"bytes,20,opt,name=versions_batch,json=versionsBatch,proto3" json:"versions_batch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -125,12 +126,20 @@ func (x *FeedCall) GetClaim() *FeedClaimRequest {
 	return nil
 }
 
+func (x *FeedCall) GetVersionsBatch() *FeedVersionsBatch {
+	if x != nil {
+		return x.VersionsBatch
+	}
+	return nil
+}
+
 type FeedReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Opened        *FeedOpened            `protobuf:"bytes,1,opt,name=opened,proto3" json:"opened,omitempty"`
 	Batches       *FeedBatches           `protobuf:"bytes,2,opt,name=batches,proto3" json:"batches,omitempty"`
 	History       *FeedHistory           `protobuf:"bytes,3,opt,name=history,proto3" json:"history,omitempty"` // of versions, and of previous
 	Claim         *FeedClaim             `protobuf:"bytes,4,opt,name=claim,proto3" json:"claim,omitempty"`
+	Histories     []*FeedHistory         `protobuf:"bytes,20,rep,name=histories,proto3" json:"histories,omitempty"` // of versions_batch
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -189,6 +198,13 @@ func (x *FeedReply) GetHistory() *FeedHistory {
 func (x *FeedReply) GetClaim() *FeedClaim {
 	if x != nil {
 		return x.Claim
+	}
+	return nil
+}
+
+func (x *FeedReply) GetHistories() []*FeedHistory {
+	if x != nil {
+		return x.Histories
 	}
 	return nil
 }
@@ -739,6 +755,51 @@ func (x *FeedVersions) GetPrevious() bool {
 	return false
 }
 
+// FeedVersionsBatch asks for the first page of several reads. The reply answers them in order, and may stop early.
+type FeedVersionsBatch struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Reads         []*FeedVersions        `protobuf:"bytes,1,rep,name=reads,proto3" json:"reads,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FeedVersionsBatch) Reset() {
+	*x = FeedVersionsBatch{}
+	mi := &file_feed_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FeedVersionsBatch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FeedVersionsBatch) ProtoMessage() {}
+
+func (x *FeedVersionsBatch) ProtoReflect() protoreflect.Message {
+	mi := &file_feed_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FeedVersionsBatch.ProtoReflect.Descriptor instead.
+func (*FeedVersionsBatch) Descriptor() ([]byte, []int) {
+	return file_feed_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *FeedVersionsBatch) GetReads() []*FeedVersions {
+	if x != nil {
+		return x.Reads
+	}
+	return nil
+}
+
 type FeedPrevious struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
@@ -750,7 +811,7 @@ type FeedPrevious struct {
 
 func (x *FeedPrevious) Reset() {
 	*x = FeedPrevious{}
-	mi := &file_feed_proto_msgTypes[10]
+	mi := &file_feed_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -762,7 +823,7 @@ func (x *FeedPrevious) String() string {
 func (*FeedPrevious) ProtoMessage() {}
 
 func (x *FeedPrevious) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[10]
+	mi := &file_feed_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -775,7 +836,7 @@ func (x *FeedPrevious) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedPrevious.ProtoReflect.Descriptor instead.
 func (*FeedPrevious) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{10}
+	return file_feed_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FeedPrevious) GetRangeId() uint64 {
@@ -804,13 +865,14 @@ type FeedHistory struct {
 	Events        []*FeedEvent           `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
 	More          bool                   `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	Compacted     int64                  `protobuf:"varint,3,opt,name=compacted,proto3" json:"compacted,omitempty"` // instead of anything else: history is whole from this revision on
+	Refused       bool                   `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`     // in a batch, instead of anything else: this read has to be sent on its own
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FeedHistory) Reset() {
 	*x = FeedHistory{}
-	mi := &file_feed_proto_msgTypes[11]
+	mi := &file_feed_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -822,7 +884,7 @@ func (x *FeedHistory) String() string {
 func (*FeedHistory) ProtoMessage() {}
 
 func (x *FeedHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[11]
+	mi := &file_feed_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -835,7 +897,7 @@ func (x *FeedHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedHistory.ProtoReflect.Descriptor instead.
 func (*FeedHistory) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{11}
+	return file_feed_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FeedHistory) GetEvents() []*FeedEvent {
@@ -859,6 +921,13 @@ func (x *FeedHistory) GetCompacted() int64 {
 	return 0
 }
 
+func (x *FeedHistory) GetRefused() bool {
+	if x != nil {
+		return x.Refused
+	}
+	return false
+}
+
 // FeedWatched says that the sender has subscribers at its replicas of these ranges, so that the leaders among the
 // receiver's replicas should tell it of commits promptly for some time.
 type FeedWatched struct {
@@ -870,7 +939,7 @@ type FeedWatched struct {
 
 func (x *FeedWatched) Reset() {
 	*x = FeedWatched{}
-	mi := &file_feed_proto_msgTypes[12]
+	mi := &file_feed_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -882,7 +951,7 @@ func (x *FeedWatched) String() string {
 func (*FeedWatched) ProtoMessage() {}
 
 func (x *FeedWatched) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[12]
+	mi := &file_feed_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -895,7 +964,7 @@ func (x *FeedWatched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedWatched.ProtoReflect.Descriptor instead.
 func (*FeedWatched) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{12}
+	return file_feed_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *FeedWatched) GetRanges() []uint64 {
@@ -919,7 +988,7 @@ type FeedClaimRequest struct {
 
 func (x *FeedClaimRequest) Reset() {
 	*x = FeedClaimRequest{}
-	mi := &file_feed_proto_msgTypes[13]
+	mi := &file_feed_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -931,7 +1000,7 @@ func (x *FeedClaimRequest) String() string {
 func (*FeedClaimRequest) ProtoMessage() {}
 
 func (x *FeedClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[13]
+	mi := &file_feed_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -944,7 +1013,7 @@ func (x *FeedClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedClaimRequest.ProtoReflect.Descriptor instead.
 func (*FeedClaimRequest) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{13}
+	return file_feed_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FeedClaimRequest) GetStart() []byte {
@@ -989,7 +1058,7 @@ type FeedClaim struct {
 
 func (x *FeedClaim) Reset() {
 	*x = FeedClaim{}
-	mi := &file_feed_proto_msgTypes[14]
+	mi := &file_feed_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1001,7 +1070,7 @@ func (x *FeedClaim) String() string {
 func (*FeedClaim) ProtoMessage() {}
 
 func (x *FeedClaim) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[14]
+	mi := &file_feed_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1014,7 +1083,7 @@ func (x *FeedClaim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedClaim.ProtoReflect.Descriptor instead.
 func (*FeedClaim) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{14}
+	return file_feed_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FeedClaim) GetRevision() int64 {
@@ -1065,7 +1134,7 @@ type FeedClaimRange struct {
 
 func (x *FeedClaimRange) Reset() {
 	*x = FeedClaimRange{}
-	mi := &file_feed_proto_msgTypes[15]
+	mi := &file_feed_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1077,7 +1146,7 @@ func (x *FeedClaimRange) String() string {
 func (*FeedClaimRange) ProtoMessage() {}
 
 func (x *FeedClaimRange) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[15]
+	mi := &file_feed_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1090,7 +1159,7 @@ func (x *FeedClaimRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedClaimRange.ProtoReflect.Descriptor instead.
 func (*FeedClaimRange) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{15}
+	return file_feed_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *FeedClaimRange) GetRangeId() uint64 {
@@ -1133,7 +1202,7 @@ var File_feed_proto protoreflect.FileDescriptor
 const file_feed_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"feed.proto\x12\tpontoonpb\"\x8a\x03\n" +
+	"feed.proto\x12\tpontoonpb\"\xcf\x03\n" +
 	"\bFeedCall\x12'\n" +
 	"\x04open\x18\x01 \x01(\v2\x13.pontoonpb.FeedOpenR\x04open\x12'\n" +
 	"\x04next\x18\x02 \x01(\v2\x13.pontoonpb.FeedNextR\x04next\x12*\n" +
@@ -1142,12 +1211,14 @@ const file_feed_proto_rawDesc = "" +
 	"\bprevious\x18\x05 \x01(\v2\x17.pontoonpb.FeedPreviousR\bprevious\x120\n" +
 	"\awatched\x18\x06 \x01(\v2\x16.pontoonpb.FeedWatchedR\awatched\x121\n" +
 	"\ahistory\x18\a \x01(\v2\x17.pontoonpb.FeedVersionsR\ahistory\x121\n" +
-	"\x05claim\x18\b \x01(\v2\x1b.pontoonpb.FeedClaimRequestR\x05claim\"\xca\x01\n" +
+	"\x05claim\x18\b \x01(\v2\x1b.pontoonpb.FeedClaimRequestR\x05claim\x12C\n" +
+	"\x0eversions_batch\x18\x14 \x01(\v2\x1c.pontoonpb.FeedVersionsBatchR\rversionsBatch\"\x80\x02\n" +
 	"\tFeedReply\x12-\n" +
 	"\x06opened\x18\x01 \x01(\v2\x15.pontoonpb.FeedOpenedR\x06opened\x120\n" +
 	"\abatches\x18\x02 \x01(\v2\x16.pontoonpb.FeedBatchesR\abatches\x120\n" +
 	"\ahistory\x18\x03 \x01(\v2\x16.pontoonpb.FeedHistoryR\ahistory\x12*\n" +
-	"\x05claim\x18\x04 \x01(\v2\x14.pontoonpb.FeedClaimR\x05claim\"E\n" +
+	"\x05claim\x18\x04 \x01(\v2\x14.pontoonpb.FeedClaimR\x05claim\x124\n" +
+	"\thistories\x18\x14 \x03(\v2\x16.pontoonpb.FeedHistoryR\thistories\"E\n" +
 	"\bFeedOpen\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -1192,15 +1263,18 @@ const file_feed_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\b \x01(\x04R\n" +
 	"generation\x12\x1a\n" +
-	"\bprevious\x18\t \x01(\bR\bprevious\"M\n" +
+	"\bprevious\x18\t \x01(\bR\bprevious\"B\n" +
+	"\x11FeedVersionsBatch\x12-\n" +
+	"\x05reads\x18\x01 \x03(\v2\x17.pontoonpb.FeedVersionsR\x05reads\"M\n" +
 	"\fFeedPrevious\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x10\n" +
-	"\x03rev\x18\x03 \x01(\x03R\x03rev\"m\n" +
+	"\x03rev\x18\x03 \x01(\x03R\x03rev\"\x87\x01\n" +
 	"\vFeedHistory\x12,\n" +
 	"\x06events\x18\x01 \x03(\v2\x14.pontoonpb.FeedEventR\x06events\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x1c\n" +
-	"\tcompacted\x18\x03 \x01(\x03R\tcompacted\"%\n" +
+	"\tcompacted\x18\x03 \x01(\x03R\tcompacted\x12\x18\n" +
+	"\arefused\x18\x04 \x01(\bR\arefused\"%\n" +
 	"\vFeedWatched\x12\x16\n" +
 	"\x06ranges\x18\x01 \x03(\x04R\x06ranges\"j\n" +
 	"\x10FeedClaimRequest\x12\x14\n" +
@@ -1233,48 +1307,52 @@ func file_feed_proto_rawDescGZIP() []byte {
 	return file_feed_proto_rawDescData
 }
 
-var file_feed_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_feed_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_feed_proto_goTypes = []any{
-	(*FeedCall)(nil),         // 0: pontoonpb.FeedCall
-	(*FeedReply)(nil),        // 1: pontoonpb.FeedReply
-	(*FeedOpen)(nil),         // 2: pontoonpb.FeedOpen
-	(*FeedOpened)(nil),       // 3: pontoonpb.FeedOpened
-	(*FeedNext)(nil),         // 4: pontoonpb.FeedNext
-	(*FeedClose)(nil),        // 5: pontoonpb.FeedClose
-	(*FeedBatches)(nil),      // 6: pontoonpb.FeedBatches
-	(*FeedBatch)(nil),        // 7: pontoonpb.FeedBatch
-	(*FeedEvent)(nil),        // 8: pontoonpb.FeedEvent
-	(*FeedVersions)(nil),     // 9: pontoonpb.FeedVersions
-	(*FeedPrevious)(nil),     // 10: pontoonpb.FeedPrevious
-	(*FeedHistory)(nil),      // 11: pontoonpb.FeedHistory
-	(*FeedWatched)(nil),      // 12: pontoonpb.FeedWatched
-	(*FeedClaimRequest)(nil), // 13: pontoonpb.FeedClaimRequest
-	(*FeedClaim)(nil),        // 14: pontoonpb.FeedClaim
-	(*FeedClaimRange)(nil),   // 15: pontoonpb.FeedClaimRange
+	(*FeedCall)(nil),          // 0: pontoonpb.FeedCall
+	(*FeedReply)(nil),         // 1: pontoonpb.FeedReply
+	(*FeedOpen)(nil),          // 2: pontoonpb.FeedOpen
+	(*FeedOpened)(nil),        // 3: pontoonpb.FeedOpened
+	(*FeedNext)(nil),          // 4: pontoonpb.FeedNext
+	(*FeedClose)(nil),         // 5: pontoonpb.FeedClose
+	(*FeedBatches)(nil),       // 6: pontoonpb.FeedBatches
+	(*FeedBatch)(nil),         // 7: pontoonpb.FeedBatch
+	(*FeedEvent)(nil),         // 8: pontoonpb.FeedEvent
+	(*FeedVersions)(nil),      // 9: pontoonpb.FeedVersions
+	(*FeedVersionsBatch)(nil), // 10: pontoonpb.FeedVersionsBatch
+	(*FeedPrevious)(nil),      // 11: pontoonpb.FeedPrevious
+	(*FeedHistory)(nil),       // 12: pontoonpb.FeedHistory
+	(*FeedWatched)(nil),       // 13: pontoonpb.FeedWatched
+	(*FeedClaimRequest)(nil),  // 14: pontoonpb.FeedClaimRequest
+	(*FeedClaim)(nil),         // 15: pontoonpb.FeedClaim
+	(*FeedClaimRange)(nil),    // 16: pontoonpb.FeedClaimRange
 }
 var file_feed_proto_depIdxs = []int32{
 	2,  // 0: pontoonpb.FeedCall.open:type_name -> pontoonpb.FeedOpen
 	4,  // 1: pontoonpb.FeedCall.next:type_name -> pontoonpb.FeedNext
 	5,  // 2: pontoonpb.FeedCall.close:type_name -> pontoonpb.FeedClose
 	9,  // 3: pontoonpb.FeedCall.versions:type_name -> pontoonpb.FeedVersions
-	10, // 4: pontoonpb.FeedCall.previous:type_name -> pontoonpb.FeedPrevious
-	12, // 5: pontoonpb.FeedCall.watched:type_name -> pontoonpb.FeedWatched
+	11, // 4: pontoonpb.FeedCall.previous:type_name -> pontoonpb.FeedPrevious
+	13, // 5: pontoonpb.FeedCall.watched:type_name -> pontoonpb.FeedWatched
 	9,  // 6: pontoonpb.FeedCall.history:type_name -> pontoonpb.FeedVersions
-	13, // 7: pontoonpb.FeedCall.claim:type_name -> pontoonpb.FeedClaimRequest
-	3,  // 8: pontoonpb.FeedReply.opened:type_name -> pontoonpb.FeedOpened
-	6,  // 9: pontoonpb.FeedReply.batches:type_name -> pontoonpb.FeedBatches
-	11, // 10: pontoonpb.FeedReply.history:type_name -> pontoonpb.FeedHistory
-	14, // 11: pontoonpb.FeedReply.claim:type_name -> pontoonpb.FeedClaim
-	7,  // 12: pontoonpb.FeedBatches.batches:type_name -> pontoonpb.FeedBatch
-	8,  // 13: pontoonpb.FeedBatch.events:type_name -> pontoonpb.FeedEvent
-	8,  // 14: pontoonpb.FeedEvent.previous:type_name -> pontoonpb.FeedEvent
-	8,  // 15: pontoonpb.FeedHistory.events:type_name -> pontoonpb.FeedEvent
-	15, // 16: pontoonpb.FeedClaim.changes:type_name -> pontoonpb.FeedClaimRange
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	14, // 7: pontoonpb.FeedCall.claim:type_name -> pontoonpb.FeedClaimRequest
+	10, // 8: pontoonpb.FeedCall.versions_batch:type_name -> pontoonpb.FeedVersionsBatch
+	3,  // 9: pontoonpb.FeedReply.opened:type_name -> pontoonpb.FeedOpened
+	6,  // 10: pontoonpb.FeedReply.batches:type_name -> pontoonpb.FeedBatches
+	12, // 11: pontoonpb.FeedReply.history:type_name -> pontoonpb.FeedHistory
+	15, // 12: pontoonpb.FeedReply.claim:type_name -> pontoonpb.FeedClaim
+	12, // 13: pontoonpb.FeedReply.histories:type_name -> pontoonpb.FeedHistory
+	7,  // 14: pontoonpb.FeedBatches.batches:type_name -> pontoonpb.FeedBatch
+	8,  // 15: pontoonpb.FeedBatch.events:type_name -> pontoonpb.FeedEvent
+	8,  // 16: pontoonpb.FeedEvent.previous:type_name -> pontoonpb.FeedEvent
+	9,  // 17: pontoonpb.FeedVersionsBatch.reads:type_name -> pontoonpb.FeedVersions
+	8,  // 18: pontoonpb.FeedHistory.events:type_name -> pontoonpb.FeedEvent
+	16, // 19: pontoonpb.FeedClaim.changes:type_name -> pontoonpb.FeedClaimRange
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_feed_proto_init() }
@@ -1288,7 +1366,7 @@ func file_feed_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_feed_proto_rawDesc), len(file_feed_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -41,5 +41,6 @@
 //	remote.go   subscriptions to other nodes; serve.go is their other end
 //	resolve.go  claims for watchers, and transactions that hold them back; nodeclaim.go: one claim per node
 //	previous.go previous versions that travel with events
+//	versions.go reads of history; versionsbatch.go: one call for all ranges of a node
 //	history.go  the whole history of a range, for backups
 package rangefeed

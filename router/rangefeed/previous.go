@@ -11,8 +11,8 @@ import (
 )
 
 // Events for another node carry their previous versions if that node asks, which saves it a call for each. This is
-// best effort: the receiver fetches what was not supplied. Events of local replicas never carry them, because the hub
-// can read them just as cheaply when it needs them.
+// best effort: the receiver fetches what was not supplied. Live events of local replicas never carry them, because the
+// hub can read them just as cheaply when it needs them.
 
 // previousSink is a watch.Sink that has watchers with prev_kv.
 type previousSink interface {
@@ -20,8 +20,7 @@ type previousSink interface {
 	PreviousSpan() ids.Span
 }
 
-// VersionsWithPrevious is Versions for watchers with prev_kv. If another node serves the read, it is asked to set Prev
-// in the oldest version of each key.
+// VersionsWithPrevious is Versions for watchers with prev_kv. It tries to set Prev in the oldest version of each key.
 func (s *Source) VersionsWithPrevious(
 	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
 	fn func(*watch.Event) bool,

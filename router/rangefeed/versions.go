@@ -26,7 +26,7 @@ func pastOf(d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint6
 }
 
 // versions reads history from a replica: the local one if it can serve, else another node's. previous asks
-// that node for previous versions.
+// for the previous version of each key's oldest event.
 func (s *Source) versions(
 	ctx context.Context, d *ids.Descriptor, past rangegroup.Past, previous bool, fn func(*watch.Event) bool,
 ) error {
@@ -35,26 +35,68 @@ func (s *Source) versions(
 	}
 	r := s.client.RouteOf(d)
 	if s.serves(d) && s.reaches(ctx, d.ID, past.Index) {
-		err := s.feeds.Versions(ctx, past, fn)
+		err := s.versionsLocal(ctx, past, previous, fn)
 		if err == nil || !othersMay(err, d) {
 			s.client.HandleError(err, r, s.self)
 			return err
 		}
 	}
-	return s.versionsRemote(ctx, r, &past, previous, fn)
+	return s.versionsRemote(ctx, r, pastToProto(&past, previous), past.Base, fn)
 }
 
-// versionsRemote reads the history from another node's replica, in pieces. Each piece may come from another
-// node.
-func (s *Source) versionsRemote(
-	ctx context.Context, r *rangeclient.Route, past *rangegroup.Past, previous bool, fn func(*watch.Event) bool,
-) error {
-	ask := &pontoonpb.FeedVersions{
+// versionsLocal reads history from the local replica.
+func (s *Source) versionsLocal(ctx context.Context, past rangegroup.Past, previous bool, fn func(*watch.Event) bool) error {
+	if !previous {
+		return s.feeds.Versions(ctx, past, fn)
+	}
+	var held *watch.Event // until the next event shows whether this is the oldest of its key
+	more := true
+	err := s.feeds.Versions(ctx, past, func(ev *watch.Event) bool {
+		if held != nil {
+			if !bytes.Equal(held.Key, ev.Key) {
+				held = s.withPrevious(ctx, past.Range, held)
+			}
+			more = fn(held)
+		}
+		held = ev
+		return more
+	})
+	if err == nil && more && held != nil {
+		fn(s.withPrevious(ctx, past.Range, held))
+	}
+	return err
+}
+
+// withPrevious returns an event of a local replica with its previous version, unless that cannot be read.
+func (s *Source) withPrevious(ctx context.Context, id ids.RangeID, ev *watch.Event) *watch.Event {
+	if !ev.Tombstone && !ev.Replaced && ev.Create == ev.Rev {
+		return ev
+	}
+	prev, err := s.feeds.Previous(ctx, id, ev.Key, ev.Rev)
+	if err != nil {
+		return ev
+	}
+	out := *ev
+	if out.Prev = prev; prev == nil {
+		out.Prev = &watch.Event{Tombstone: true}
+	}
+	return &out
+}
+
+func pastToProto(past *rangegroup.Past, previous bool) *pontoonpb.FeedVersions {
+	return &pontoonpb.FeedVersions{
 		RangeId: uint64(past.Range), Generation: uint64(past.Generation), Index: past.Index,
 		Start: past.Span.Start, End: past.Span.End, From: int64(past.From), To: int64(past.To), Previous: previous,
 	}
+}
+
+// versionsRemote reads the history from another node's replica, in pages. Each page may come from another
+// node.
+func (s *Source) versionsRemote(
+	ctx context.Context, r *rangeclient.Route, ask *pontoonpb.FeedVersions, base bool, fn func(*watch.Event) bool,
+) error {
 	call := &pontoonpb.FeedCall{Versions: ask}
-	if past.Base {
+	if base {
 		call = &pontoonpb.FeedCall{History: ask}
 	}
 	for {
@@ -62,24 +104,31 @@ func (s *Source) versionsRemote(
 		if _, err := s.client.CallAny(ctx, r, rangeclient.CallFeed, call, reply); err != nil {
 			return err
 		}
-		h := reply.GetHistory()
-		if h.GetCompacted() > 0 {
-			return &watch.CompactedError{Floor: ids.Revision(h.Compacted)}
-		}
-		for _, ev := range h.GetEvents() {
-			if !fn(eventFromProto(ev)) {
-				return nil
-			}
-		}
-		if !h.GetMore() || len(h.Events) == 0 {
-			return nil
-		}
-		last := h.Events[len(h.Events)-1]
-		ask.Start, ask.Below = last.Key, last.Rev
-		if last.Rev <= ask.From { // the last version of the key that is wanted
-			ask.Start, ask.Below = ids.Next(last.Key), 0
+		if more, err := takePage(ask, reply.GetHistory(), fn); !more {
+			return err
 		}
 	}
+}
+
+// takePage passes the events of a page to fn. If another page is needed, it changes ask to request it.
+func takePage(ask *pontoonpb.FeedVersions, h *pontoonpb.FeedHistory, fn func(*watch.Event) bool) (more bool, err error) {
+	if h.GetCompacted() > 0 {
+		return false, &watch.CompactedError{Floor: ids.Revision(h.Compacted)}
+	}
+	for _, ev := range h.GetEvents() {
+		if !fn(eventFromProto(ev)) {
+			return false, nil
+		}
+	}
+	if !h.GetMore() || len(h.Events) == 0 {
+		return false, nil
+	}
+	last := h.Events[len(h.Events)-1]
+	ask.Start, ask.Below = last.Key, last.Rev
+	if last.Rev <= ask.From { // the last version of the key that is wanted
+		ask.Start, ask.Below = ids.Next(last.Key), 0
+	}
+	return true, nil
 }
 
 // serveVersions answers with a page of history. base asks for the last version of each key at or below the
@@ -87,7 +136,15 @@ func (s *Source) versionsRemote(
 func (s *Source) serveVersions(
 	ctx context.Context, v *pontoonpb.FeedVersions, base bool,
 ) (*pontoonpb.FeedHistory, error) {
-	h, a := &pontoonpb.FeedHistory{}, s.newAnswer(ids.RangeID(v.RangeId))
+	a := s.newAnswer(ids.RangeID(v.RangeId))
+	return s.readPage(ctx, &a, v, base)
+}
+
+// readPage adds a page of history to an answer that is not full.
+func (s *Source) readPage(
+	ctx context.Context, a *answer, v *pontoonpb.FeedVersions, base bool,
+) (*pontoonpb.FeedHistory, error) {
+	h := &pontoonpb.FeedHistory{}
 	endKey := func() {
 		if n := len(h.Events); v.Previous && n > 0 {
 			a.supply(ctx, h.Events[n-1])

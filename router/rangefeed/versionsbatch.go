@@ -1,0 +1,137 @@
+package rangefeed
+
+import (
+	"context"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/watch"
+	"google.golang.org/protobuf/proto"
+)
+
+// A watcher may span a thousand ranges, of which most have little history to read. So the reads for one node travel
+// in one call. Batching is best effort: a read that the node does not serve is sent again on its own, which finds
+// another replica or reports the error. That also covers nodes of releases without batches.
+
+const (
+	// batchReadsMax and batchKeyBytes bound the request of one batch.
+	batchReadsMax = 1024
+	batchKeyBytes = 1 << 20
+	// batchLag is how long a batch waits, in all, for replicas that have not applied the requested indexes.
+	batchLag = 50 * time.Millisecond
+)
+
+// HistoryNode returns the other node that should serve the history of a range, or 0 if the range should be read on its
+// own. The leader is preferred, because it is the least likely to lag.
+func (s *Source) HistoryNode(d *ids.Descriptor) ids.NodeID {
+	if s.serves(d) {
+		return 0
+	}
+	usable := func(n ids.NodeID) bool { return n != s.self && rangeclient.Readable(d, n) && s.client.Alive(n) }
+	if _, leader := s.client.Leader(d.Span.Start); usable(leader) {
+		return leader
+	}
+	for _, r := range d.Replicas {
+		if usable(r.Node) {
+			return r.Node
+		}
+	}
+	return 0
+}
+
+// VersionsAt is Versions, or VersionsWithPrevious, for several ranges of another node. It returns the reads that the
+// node did not serve, for which it has not called fn.
+func (s *Source) VersionsAt(
+	ctx context.Context, node ids.NodeID, reads []watch.RangeRead, from, to ids.Revision, previous bool,
+	fn func(*watch.Event) bool,
+) (left []watch.RangeRead, err error) {
+	wanted := true
+	take := func(ev *watch.Event) bool {
+		wanted = fn(ev)
+		return wanted
+	}
+	for len(reads) > 0 {
+		var asks []*pontoonpb.FeedVersions
+		for bytes := 0; len(asks) < min(len(reads), batchReadsMax) && bytes < batchKeyBytes; {
+			r := reads[len(asks)]
+			past := pastOf(r.Range, r.Span, from, to, r.Index)
+			asks = append(asks, pastToProto(&past, previous))
+			bytes += len(r.Span.Start) + len(r.Span.End)
+		}
+		pages := s.callBatch(ctx, node, asks)
+		if len(pages) == 0 || len(pages) > len(asks) {
+			break
+		}
+		for i, page := range pages {
+			if page.Refused {
+				left = append(left, reads[i])
+				continue
+			}
+			more, err := takePage(asks[i], page, take)
+			if more {
+				err = s.versionsRemote(ctx, s.client.RouteOf(reads[i].Range), asks[i], false, take)
+			}
+			if err != nil || !wanted {
+				return nil, err
+			}
+		}
+		reads = reads[len(pages):]
+	}
+	return append(left, reads...), nil
+}
+
+// callBatch returns a node's answers to the first of some reads, or none if the call fails.
+func (s *Source) callBatch(ctx context.Context, node ids.NodeID, asks []*pontoonpb.FeedVersions) []*pontoonpb.FeedHistory {
+	payload, err := proto.Marshal(&pontoonpb.FeedCall{VersionsBatch: &pontoonpb.FeedVersionsBatch{Reads: asks}})
+	if err != nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.client.CallTimeout())
+	defer cancel()
+	answered := make(chan []byte, 1)
+	s.client.Go(ctx, node, rangeclient.CallFeed, payload, func(b []byte, err error) {
+		if err != nil {
+			b = nil
+		}
+		answered <- b
+	})
+	select {
+	case b := <-answered:
+		if reply := (&pontoonpb.FeedReply{}); proto.Unmarshal(b, reply) == nil {
+			return reply.Histories
+		}
+	case <-ctx.Done():
+	}
+	return nil
+}
+
+// serveBatch answers the reads of a batch in order, until the answer is full or has taken too long.
+func (s *Source) serveBatch(batch *pontoonpb.FeedVersionsBatch, reply func([]byte, error)) {
+	ok := s.tasks.Run(func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, s.client.CallTimeout())
+		defer cancel()
+		lag, cancelLag := context.WithTimeout(ctx, batchLag)
+		defer cancelLag()
+		out, a, until := &pontoonpb.FeedReply{}, s.newAnswer(0), time.Now().Add(s.client.CallTimeout()/4)
+		for _, v := range batch.Reads {
+			var page *pontoonpb.FeedHistory
+			a.id = ids.RangeID(v.RangeId)
+			err := s.feeds.WaitApplied(lag, a.id, v.Index)
+			if err == nil {
+				page, err = s.readPage(ctx, &a, v, false)
+			}
+			if err != nil {
+				page = &pontoonpb.FeedHistory{Refused: true}
+			}
+			if out.Histories = append(out.Histories, page); a.full() || time.Now().After(until) {
+				break
+			}
+		}
+		answerFeed(out, nil, reply)
+	})
+	if !ok {
+		reply(nil, &ids.UnavailableError{Reason: "closing, or too many reads"})
+	}
+}

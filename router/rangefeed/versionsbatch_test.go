@@ -1,0 +1,90 @@
+package rangefeed
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/watch"
+	"google.golang.org/protobuf/proto"
+)
+
+// TestVersionsAt: each read of a batch is either served completely or left to the caller, even if the answer needs
+// several pages, a replica lags, or the node does not know batches.
+func TestVersionsAt(t *testing.T) {
+	for name, tc := range map[string]struct {
+		valueBytes int
+		lag, old   bool
+		served     string // the ranges
+		calls      int64  // of batches
+	}{
+		"small":           {served: "abc", calls: 1},
+		"several pages":   {valueBytes: answerBytes / 2, served: "abc", calls: 3},
+		"lagging replica": {lag: true, served: "ac", calls: 1},
+		"old node":        {old: true, calls: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(c *fakeCluster) {
+				var calls atomic.Int64
+				c.nodes[3].Handlers[rangeclient.CallFeed] = func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
+					if call := (&pontoonpb.FeedCall{}); proto.Unmarshal(payload, call) == nil && call.VersionsBatch != nil {
+						if calls.Add(1); tc.old {
+							payload = nil
+						}
+					}
+					c.nodes[3].feeds.source.HandleFeed(from, payload, reply)
+				}
+				var reads []watch.RangeRead
+				var got, want []string
+				for i, prefix := range []string{"a", "b", "c"} {
+					for n := range 3 {
+						key := fmt.Sprint(prefix, n)
+						c.nodes[1].Put(t, key, strings.Repeat("v", tc.valueBytes))
+						if strings.Contains(tc.served, prefix) {
+							want = append(want, key)
+						}
+					}
+					reads = append(reads, watch.RangeRead{Range: c.Ranges()[i], Span: ids.UserSpace})
+				}
+				if tc.lag {
+					reads[1].Index = 1 << 40
+				}
+				time.Sleep(time.Second)
+				left, err := c.nodes[5].feeds.source.VersionsAt(context.Background(), 3, reads, 0, 1<<60, false,
+					func(ev *watch.Event) bool {
+						got = append(got, string(ids.EtcdKey(ev.Key)))
+						return true
+					})
+				if err != nil || !slices.Equal(got, want) || len(left) != 3-len(tc.served) || calls.Load() != tc.calls {
+					t.Errorf("got %v with %d batches, %d reads left, %v; want %v", got, calls.Load(), len(left), err, want)
+				}
+			})
+		})
+	}
+}
+
+// TestLocalVersionsWithPrevious: a local replica supplies the previous version of each key's oldest event.
+func TestLocalVersionsWithPrevious(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		n := c.nodes[1]
+		n.Put(t, "a1", "1")
+		from := ids.Revision(n.Put(t, "a2", "2"))
+		for i, key := range []string{"a1", "a1", "a2"} {
+			n.Put(t, key, fmt.Sprint(3+i))
+		}
+		time.Sleep(time.Second)
+		var got []*watch.Event
+		err := n.feeds.source.VersionsWithPrevious(context.Background(), c.Ranges()[0], ids.UserSpace, from, 1<<60, 0,
+			func(ev *watch.Event) bool { got = append(got, ev); return true })
+		if want := "4<? 3<a1=1 5<a2=2"; err != nil || previousText(got) != want {
+			t.Errorf("got %s, %v; want %s", previousText(got), err, want)
+		}
+	})
+}

@@ -1,0 +1,104 @@
+package watch
+
+import (
+	"cmp"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// replay queues history for a watcher. It fills responses across the ends of windows, so that a client does not see
+// how the history was cached.
+type replay struct {
+	w     *watcher
+	m     *fanIn
+	at    ids.Revision // everything up to it is queued, or in part
+	part  []*released  // not queued yet
+	bytes int64        // of part
+}
+
+// send queues the watcher's events of a window and of the cached ones that follow it, and takes the watcher into the
+// set if the ring has the rest. It returns true if the watcher needs another window, and false if it is synced or its
+// stream is full.
+func (c *catchUp) send(win *window, x *content) (more bool) {
+	m := win.m
+	r := replay{w: c.w, m: m, at: ids.Revision(c.w.pos.Load())}
+	c.forget()
+	for next := win; x != nil; next, x = m.h.cachedWindow(m, c.w, r.at) {
+		win, c.revisions = next, cmp.Or(x.next, c.revisions)
+		if !r.add(x) {
+			c.pauseWithin(win)
+			return false
+		}
+	}
+	if c.join(&r) {
+		return false
+	}
+	if !r.flush() {
+		c.pauseWithin(win)
+		return false
+	}
+	c.w.pos.Store(int64(r.at))
+	return true
+}
+
+// pauseWithin waits for the client, and keeps the window in the cache meanwhile.
+func (c *catchUp) pauseWithin(win *window) {
+	c.within = win
+	win.readers.Add(1)
+	c.w.st.fallBehind(c)
+}
+
+// join ends a replay with the ring's events. It returns false if the watcher cannot join the set from there.
+func (c *catchUp) join(r *replay) bool {
+	r.m.mu.Lock()
+	defer r.m.mu.Unlock()
+	mu := &r.m.mu
+	if mu.ended || mu.spillTo > 0 || mu.missed.concerns(c.w) || !c.canJoin(&mu.ring, r.at) {
+		return false
+	}
+	c.syncLocked(r.m, r.part, r.at, r.m.at())
+	return true
+}
+
+// add appends the watcher's events of a window, and queues each full response. It returns false if the stream is full.
+func (r *replay) add(x *content) bool {
+	w, floor, room := r.w, r.m.h.src.Floor(), true
+	x.each(w, r.at, func(ev *Event, e *released) bool {
+		if !w.wants(ev) || compacted(ev, floor) {
+			return true
+		}
+		if len(r.part) > 0 && r.bytes+size(ev) > responseBytes && ev.Rev != r.part[len(r.part)-1].ev.Rev {
+			room = r.flush()
+		}
+		// A shared form would keep a fetched previous version in the cache, outside of its budget.
+		if e == nil || w.flags&prevKV != 0 && ev.Prev == nil && !e.created() {
+			e = newOld(ev)
+		}
+		r.part, r.bytes = append(r.part, e), r.bytes+size(ev)
+		return room
+	})
+	r.at = max(r.at, x.to)
+	return room
+}
+
+// flush queues the events so far. It returns false if the stream could not take all of them.
+func (r *replay) flush() bool {
+	if len(r.part) == 0 {
+		return true
+	}
+	sent := r.w.st.push(r.w, r.part, r.m.at())
+	all := sent < 0
+	if all {
+		sent = r.part[len(r.part)-1].ev.Rev
+	}
+	r.w.pos.Store(max(r.w.pos.Load(), int64(sent)))
+	r.part, r.bytes = nil, 0
+	return all
+}
+
+// newOld converts an event of history to the form that is sent.
+func newOld(ev *Event) *released {
+	e := newReleased(ev)
+	e.old = true
+	return e
+}

@@ -1,0 +1,308 @@
+package watch
+
+import (
+	"bytes"
+	"container/list"
+	"slices"
+	"sort"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// Clients tend to reconnect together, so the watchers of a fan-in share the history that any of them reads. It is
+// cached in windows of revisions. A watcher uses the window that contains its position, waits for it if it is still
+// being read, and otherwise reads a new one.
+//
+// A window covers the span of its reader. Watchers of different spans, such as single keys, share wide windows,
+// which cover the whole fan-in. That may be far more history than they need, so wide reads are paid from a credit
+// that grows with the number of watchers. A wide read that exceeds it is abandoned.
+//
+// History at or below the frontier does not change, except as described in missed.go.
+
+const (
+	// windowKept is how long an unused window stays in the cache.
+	windowKept = 5 * time.Second
+	// windowOverhead is the approximate size of an empty window.
+	windowOverhead = 512
+	// wideCredit is the size of wide reads that one watcher pays for. Reading that much costs about as much as
+	// a few calls to another node.
+	wideCredit = 32 << 10
+)
+
+// history is the hub's cache of windows. Its mutex is taken last, and guards all windows and sharing states.
+type history struct {
+	lent atomic.Int64 // bytes of cached windows, and of those that are being read
+
+	mu     sync.Mutex
+	lru    list.List // of *window, least recently used first; without those that are being read
+	cached int64     // bytes of lru
+}
+
+// sharing is a fan-in's part of the cache.
+type sharing struct {
+	windows map[seriesKey][]*window // disjoint, in revision order
+	credit  atomic.Int64            // bytes that wide reads may still cost
+	needed  int64                   // the credit at which a wide read is tried again
+}
+
+// seriesKey says what a series of windows contains. The key of wide windows is empty.
+type seriesKey struct {
+	key, end string
+	previous bool // events carry their previous versions
+}
+
+func (k seriesKey) wide() bool { return k.key == "" }
+
+// window is the history of a span in (from, to].
+type window struct {
+	m        *fanIn
+	series   seriesKey
+	from, to ids.Revision
+	readers  atomic.Int32 // watchers that have got only a part of it; it is evicted last
+
+	listed  bool
+	waiters []*catchUp    // while it is being read
+	content *content      // nil while it is being read, and after eviction
+	place   *list.Element // in history.lru
+	used    time.Time
+}
+
+// content is the result of a pass. It is never modified.
+type content struct {
+	to     ids.Revision
+	events []*Event    // in the order in which they are sent
+	forms  []*released // of events, unless the window is wide
+	byKey  []int32     // if it is wide: the indexes of events, ordered by key
+	bytes  int64
+	next   int64 // revisions that the following window should have
+}
+
+func newContent(pl *plan, events []*Event, size int64) *content {
+	x := &content{to: pl.to, events: events, bytes: size + windowOverhead + int64(len(pl.series.key)+len(pl.series.end))}
+	if !pl.series.wide() {
+		x.forms = make([]*released, len(events))
+		for i, ev := range events {
+			x.forms[i] = newOld(ev)
+		}
+		return x
+	}
+	x.byKey = make([]int32, len(events))
+	for i := range x.byKey {
+		x.byKey[i] = int32(i)
+	}
+	slices.SortFunc(x.byKey, func(a, b int32) int { return bytes.Compare(events[a].Key, events[b].Key) })
+	return x
+}
+
+// each calls f in order for the watcher's events above a position, until f returns false. e may be nil.
+func (x *content) each(w *watcher, pos ids.Revision, f func(ev *Event, e *released) bool) {
+	first := sort.Search(len(x.events), func(i int) bool { return x.events[i].Rev > pos })
+	if x.byKey == nil {
+		for i := first; i < len(x.events) && f(x.events[i], x.forms[i]); i++ {
+		}
+		return
+	}
+	var own []int32
+	at := sort.Search(len(x.byKey), func(i int) bool { return string(x.events[x.byKey[i]].Key) >= w.key })
+	for ; at < len(x.byKey) && w.covers(x.events[x.byKey[at]].Key); at++ {
+		if i := x.byKey[at]; int(i) >= first {
+			own = append(own, i)
+		}
+	}
+	slices.Sort(own)
+	for _, i := range own {
+		if !f(x.events[i], nil) {
+			return
+		}
+	}
+}
+
+// after returns the index of the first window that ends above a position.
+func after(series []*window, pos ids.Revision) int {
+	return sort.Search(len(series), func(i int) bool { return series[i].to > pos })
+}
+
+// seriesOf returns the series that can serve a watcher.
+func seriesOf(w *watcher) (own, wide seriesKey) {
+	previous := w.flags&prevKV != 0
+	return seriesKey{key: w.key, end: w.end, previous: previous}, seriesKey{previous: previous}
+}
+
+// lookUpLocked returns a window for a watcher that contains the revision after pos, or nil.
+func (h *Hub) lookUpLocked(m *fanIn, w *watcher, pos ids.Revision) *window {
+	own, wide := seriesOf(w)
+	for _, key := range [...]seriesKey{own, wide} {
+		series := m.sharing.windows[key]
+		if i := after(series, pos); i < len(series) && series[i].from <= pos {
+			if win := series[i]; win.content != nil {
+				win.used = time.Now()
+				h.history.lru.MoveToBack(win.place)
+			}
+			return series[i]
+		}
+	}
+	return nil
+}
+
+// cachedWindow is findWindow for any position, but neither waits nor reads. The content is nil if it is not cached.
+func (h *Hub) cachedWindow(m *fanIn, w *watcher, pos ids.Revision) (*window, *content) {
+	h.history.mu.Lock()
+	defer h.history.mu.Unlock()
+	if win := h.lookUpLocked(m, w, pos); win != nil {
+		return win, win.content
+	}
+	return nil, nil
+}
+
+// findWindow returns the window that contains a watcher's position, and its content. If another watcher is reading
+// it, the window takes over the catch-up, and both results are nil. If only the content is nil, the window is new and
+// the caller has to read it.
+func (h *Hub) findWindow(c *catchUp, m *fanIn, frontier ids.Revision) (*window, *content) {
+	s, pos, floor := &m.sharing, ids.Revision(c.w.pos.Load()), h.src.Floor()
+	own, wide := seriesOf(c.w)
+	h.history.mu.Lock()
+	defer h.history.mu.Unlock()
+	switch win := h.lookUpLocked(m, c.w, pos); {
+	case win == nil:
+	case win.content == nil:
+		win.waiters = append(win.waiters, c)
+		return nil, nil
+	default:
+		return win, win.content
+	}
+	key, revisions := own, ids.Revision(c.revisions)
+	if s.worthWide(own) {
+		key, revisions = wide, windowMax
+	}
+	series := s.windows[key]
+	i := after(series, pos)
+	win := &window{m: m, series: key, from: pos, listed: true}
+	if key.wide() || i < len(series) {
+		// Watchers come from different positions. Reading four times as far back keeps the number of
+		// passes logarithmic, even if each watcher is further behind than the last.
+		win.from = min(pos, max(pos-min(3*(frontier-pos), revisions/2), floor-1, c.gone-1, 1))
+	}
+	if i > 0 {
+		win.from = max(win.from, series[i-1].to)
+	}
+	if win.to = min(frontier, win.from+revisions); i < len(series) {
+		win.to = min(win.to, series[i].from)
+	}
+	if s.windows == nil {
+		s.windows = map[seriesKey][]*window{}
+	}
+	s.windows[key] = slices.Insert(series, i, win)
+	return win, nil
+}
+
+// worthWide reports whether a watcher should read a wide window: only other spans have needed history, and there is
+// enough credit.
+func (s *sharing) worthWide(own seriesKey) bool {
+	twin := own
+	twin.previous = !own.previous
+	return s.windows[own] == nil && s.windows[twin] == nil && len(s.windows) > 0 &&
+		s.credit.Load() >= max(s.needed, wideCredit)
+}
+
+// endWindow ends the read of a window, and returns the watchers that waited for it. If x is not nil, it is cached,
+// and the cache takes over its bytes, which the caller has borrowed.
+func (h *Hub) endWindow(win *window, x *content) (waiters []*catchUp) {
+	hs := &h.history
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	waiters, win.waiters = win.waiters, nil
+	switch {
+	case x == nil:
+		h.dropLocked(win)
+	case !win.listed:
+		h.repay(x.bytes)
+	default:
+		win.to, win.content, win.used = x.to, x, time.Now()
+		win.place = hs.lru.PushBack(win)
+		hs.cached += x.bytes
+		// The rest of the node's memory for catch-ups is for reads in flight.
+		for hs.cached > h.cfg.Memory.Most(budget.CatchUps)/2 && h.evictLocked(false) {
+		}
+	}
+	return waiters
+}
+
+// chargeWide pays for a wide read. After one that was abandoned, the next has to wait for much more credit.
+func (h *Hub) chargeWide(m *fanIn, bytes int64, abandoned bool) {
+	h.history.mu.Lock()
+	defer h.history.mu.Unlock()
+	if s := &m.sharing; abandoned {
+		s.needed = 4 * s.credit.Load()
+	} else {
+		s.credit.Add(-bytes)
+	}
+}
+
+// dropLocked removes a window from the cache. A read that is under way still serves its waiters.
+func (h *Hub) dropLocked(win *window) {
+	if !win.listed {
+		return
+	}
+	win.listed = false
+	all := win.m.sharing.windows
+	i := after(all[win.series], win.from)
+	if all[win.series] = slices.Delete(all[win.series], i, i+1); len(all[win.series]) == 0 {
+		delete(all, win.series)
+	}
+	if x := win.content; x != nil {
+		h.history.lru.Remove(win.place)
+		h.history.cached -= x.bytes
+		win.content, win.place = nil, nil
+		h.repay(x.bytes)
+	}
+}
+
+// evict drops the least recently used window, and reports whether there was one. Windows that slow clients have yet
+// to finish are spared, unless force is set.
+func (h *Hub) evict(force bool) bool {
+	h.history.mu.Lock()
+	defer h.history.mu.Unlock()
+	return h.evictLocked(force)
+}
+
+func (h *Hub) evictLocked(force bool) bool {
+	for e := h.history.lru.Front(); e != nil; e = e.Next() {
+		if win := e.Value.(*window); force || win.readers.Load() == 0 {
+			h.dropLocked(win)
+			return true
+		}
+	}
+	return false
+}
+
+// expireWindows drops the windows that were last used at or before a time.
+func (h *Hub) expireWindows(before time.Time) {
+	h.history.mu.Lock()
+	defer h.history.mu.Unlock()
+	for e := h.history.lru.Front(); e != nil; e = h.history.lru.Front() {
+		win := e.Value.(*window)
+		if win.used.After(before) {
+			return
+		}
+		h.dropLocked(win)
+		if s := &win.m.sharing; len(s.windows) == 0 {
+			s.windows, s.needed = nil, 0
+			s.credit.Store(0)
+		}
+	}
+}
+
+// forgetWindows drops all windows of a fan-in, because its history may have changed.
+func (m *fanIn) forgetWindows() {
+	m.h.history.mu.Lock()
+	defer m.h.history.mu.Unlock()
+	for _, series := range m.sharing.windows {
+		for _, win := range slices.Clone(series) {
+			m.h.dropLocked(win)
+		}
+	}
+}
