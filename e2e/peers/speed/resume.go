@@ -107,7 +107,10 @@ func (b *bench) resume(
 			}
 		})
 	}
-	await(limit, func() bool { return synced.Load()+wrong.Load() == int64(b.o.watchers) })
+	ended := func() bool { return synced.Load()+wrong.Load() == int64(b.o.watchers) }
+	for !await(min(5*time.Second, limit-time.Since(began)), ended) && time.Since(began) < limit {
+		fmt.Fprintf(os.Stderr, "%s: %d watchers so far, with %.1f s of CPU\n", b.store, synced.Load(), (b.cpu()-cpu)/1e6)
+	}
 	r.seconds, r.cpuSeconds = time.Since(began).Seconds(), (b.cpu()-cpu)/1e6
 	if n := synced.Load(); n < int64(b.o.watchers) {
 		r.fault = fmt.Sprintf("%s had synced %d of %d watchers after %.0f s; %d were canceled or got other events",
