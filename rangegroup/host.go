@@ -278,7 +278,7 @@ type Request struct {
 	//   - a step of a transaction over several ranges: PrepareRequest, CommitRequest, FinishRequest,
 	//     ResolveRequest, QueryRequest, ForgetRequest, SettleRequest, YieldRequest;
 	//   - a step of leases: LeaseKeysRequest, RevokeHereRequest;
-	//   - a step of leases in ranges of the system space: GrantLeaseRequest, RegisterSpanRequest,
+	//   - a step of leases in ranges of the system space: GrantLeaseRequest, RegisterSpanRequest, LeaseBatchRequest,
 	//     MarkLeaseRequest, DropLeaseRequest, RenewLeasesRequest, LookupLeaseRequest, ListLeasesRequest;
 	//   - a change of the range itself (see isChange), or a CheckRequest. Both are answered by a ChangeReply.
 	//

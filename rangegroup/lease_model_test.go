@@ -60,7 +60,7 @@ func (w *leaseSim) grant() {
 	w.grants = append(w.grants, g)
 	w.incarnations++
 	inc := w.incarnations
-	w.send(w.sys, &pontoonpb.GrantLeaseRequest{Id: g.id, Incarnation: inc, Ttl: 1e6}, nil, func(m proto.Message, err error) {
+	w.sendRecord(&pontoonpb.GrantLeaseRequest{Id: g.id, Incarnation: inc, Ttl: 1e6}, func(m proto.Message, err error) {
 		if g.over = true; err == nil && !m.(*pontoonpb.GrantLeaseReply).Exists {
 			w.begun[inc] = w.now
 		}

@@ -71,7 +71,7 @@ func (s simLeases) Register(lease int64, span ids.Span, done func(pontoonpb.Leas
 		done(0, 0, errors.New("lost"))
 		return
 	}
-	w.send(w.sys, &pontoonpb.RegisterSpanRequest{Id: lease, Span: wire.SpanToProto(span)}, nil, func(m proto.Message, err error) {
+	w.sendRecord(&pontoonpb.RegisterSpanRequest{Id: lease, Span: wire.SpanToProto(span)}, func(m proto.Message, err error) {
 		w.replies = append(w.replies, func() {
 			if err != nil {
 				done(0, 0, err)
@@ -80,6 +80,36 @@ func (s simLeases) Register(lease int64, span ids.Span, done func(pontoonpb.Leas
 			reply := m.(*pontoonpb.RegisterSpanReply)
 			done(reply.State, reply.Incarnation, nil)
 		})
+	})
+}
+
+// sendRecord sends a grant or a registration. For half of the leases, it goes into a batch together with its
+// own repetition.
+func (w *leaseSim) sendRecord(op proto.Message, done func(proto.Message, error)) {
+	batch := &pontoonpb.LeaseBatchRequest{}
+	switch op := op.(type) {
+	case *pontoonpb.GrantLeaseRequest:
+		if op.Incarnation%2 == 0 {
+			batch.Grants = append(batch.Grants, op, op)
+		}
+	case *pontoonpb.RegisterSpanRequest:
+		if op.Id%2 == 0 {
+			batch.Registrations = append(batch.Registrations, op, op)
+		}
+	}
+	if len(batch.Grants)+len(batch.Registrations) == 0 {
+		w.send(w.sys, op, nil, done)
+		return
+	}
+	w.send(w.sys, batch, nil, func(m proto.Message, err error) {
+		switch reply, _ := m.(*pontoonpb.LeaseBatchReply); {
+		case err != nil:
+			done(nil, err)
+		case len(reply.Grants) > 0:
+			done(reply.Grants[1], nil)
+		default:
+			done(reply.Registrations[1], nil)
+		}
 	})
 }
 

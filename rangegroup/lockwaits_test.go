@@ -19,7 +19,7 @@ import (
 // is its age: 1 is the oldest. No time passes unless the script says so, so a handover that waited for a timer
 // would show.
 //
-//	lock txn=N key=K [end=K] [shared]   Prepare
+//	lock txn=N key=K [end=K] [shared]   Prepare; with wait=MS, one that limits its wait for locks
 //	commit txn=N key=K [batch=N]        Commit, which writes the key once for each transaction of the batch
 //	abort txn=N                         Resolve without a commit
 //	yield txn=N                         what the coordinator of a wounded transaction sends
@@ -66,6 +66,9 @@ func (s *lockScript) run(t *testing.T, d *datadriven.TestData) {
 	case "lock":
 		p := prepareOf(txn, 1, !d.HasArg("shared"), key)
 		p.Locks[0].Span = wire.SpanToProto(span(key, end))
+		var ms uint64
+		d.MaybeScanArgs(t, "wait", &ms)
+		p.LockWaitMs = uint32(ms)
 		op = p
 	case "commit":
 		c := commitOf(txn, s.tokens[txn])

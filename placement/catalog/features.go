@@ -34,6 +34,9 @@ const (
 	FeatureEarlyEntries = "early-entries"
 	FeatureEarlyRevoke  = "early-revoke"
 	FeatureTxnBatches   = "txn-batches"
+
+	FeatureLeaseBatches  = "lease-batches"
+	FeatureTxnShortLists = "txn-short-lists"
 )
 
 type feature struct {
@@ -66,6 +69,10 @@ var features = []feature{
 	{FeatureEarlyRevoke, "faster lease revocation"},
 	// An earlier release would write all transactions of a batch at the revision of the first.
 	{FeatureTxnBatches, "batching of cross-range transactions"},
+	// An earlier release rejects the request.
+	{FeatureLeaseBatches, "batching of lease grants and registrations"},
+	// An earlier release expects each lock record to list all participants of its transaction.
+	{FeatureTxnShortLists, "smaller lock records"},
 }
 
 // What follows does not wait. An earlier release may find it in its data and in messages:

@@ -476,6 +476,112 @@ func (x *RegisterSpanReply) GetIncarnation() uint64 {
 	return 0
 }
 
+// LeaseBatchRequest has the effect of its grants, followed by its registrations, in one step.
+type LeaseBatchRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Grants        []*GrantLeaseRequest   `protobuf:"bytes,1,rep,name=grants,proto3" json:"grants,omitempty"`
+	Registrations []*RegisterSpanRequest `protobuf:"bytes,2,rep,name=registrations,proto3" json:"registrations,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaseBatchRequest) Reset() {
+	*x = LeaseBatchRequest{}
+	mi := &file_leases_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseBatchRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseBatchRequest) ProtoMessage() {}
+
+func (x *LeaseBatchRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_leases_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseBatchRequest.ProtoReflect.Descriptor instead.
+func (*LeaseBatchRequest) Descriptor() ([]byte, []int) {
+	return file_leases_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *LeaseBatchRequest) GetGrants() []*GrantLeaseRequest {
+	if x != nil {
+		return x.Grants
+	}
+	return nil
+}
+
+func (x *LeaseBatchRequest) GetRegistrations() []*RegisterSpanRequest {
+	if x != nil {
+		return x.Registrations
+	}
+	return nil
+}
+
+// LeaseBatchReply has the replies in the order of the request.
+type LeaseBatchReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Grants        []*GrantLeaseReply     `protobuf:"bytes,1,rep,name=grants,proto3" json:"grants,omitempty"`
+	Registrations []*RegisterSpanReply   `protobuf:"bytes,2,rep,name=registrations,proto3" json:"registrations,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaseBatchReply) Reset() {
+	*x = LeaseBatchReply{}
+	mi := &file_leases_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseBatchReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseBatchReply) ProtoMessage() {}
+
+func (x *LeaseBatchReply) ProtoReflect() protoreflect.Message {
+	mi := &file_leases_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseBatchReply.ProtoReflect.Descriptor instead.
+func (*LeaseBatchReply) Descriptor() ([]byte, []int) {
+	return file_leases_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *LeaseBatchReply) GetGrants() []*GrantLeaseReply {
+	if x != nil {
+		return x.Grants
+	}
+	return nil
+}
+
+func (x *LeaseBatchReply) GetRegistrations() []*RegisterSpanReply {
+	if x != nil {
+		return x.Registrations
+	}
+	return nil
+}
+
 // MarkLeaseRequest begins the end of a lease.
 type MarkLeaseRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -491,7 +597,7 @@ type MarkLeaseRequest struct {
 
 func (x *MarkLeaseRequest) Reset() {
 	*x = MarkLeaseRequest{}
-	mi := &file_leases_proto_msgTypes[7]
+	mi := &file_leases_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -503,7 +609,7 @@ func (x *MarkLeaseRequest) String() string {
 func (*MarkLeaseRequest) ProtoMessage() {}
 
 func (x *MarkLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[7]
+	mi := &file_leases_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -516,7 +622,7 @@ func (x *MarkLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkLeaseRequest.ProtoReflect.Descriptor instead.
 func (*MarkLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{7}
+	return file_leases_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MarkLeaseRequest) GetId() int64 {
@@ -568,7 +674,7 @@ type MarkLeaseReply struct {
 
 func (x *MarkLeaseReply) Reset() {
 	*x = MarkLeaseReply{}
-	mi := &file_leases_proto_msgTypes[8]
+	mi := &file_leases_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -580,7 +686,7 @@ func (x *MarkLeaseReply) String() string {
 func (*MarkLeaseReply) ProtoMessage() {}
 
 func (x *MarkLeaseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[8]
+	mi := &file_leases_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -593,7 +699,7 @@ func (x *MarkLeaseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkLeaseReply.ProtoReflect.Descriptor instead.
 func (*MarkLeaseReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{8}
+	return file_leases_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MarkLeaseReply) GetState() LeaseState {
@@ -649,7 +755,7 @@ type DropLeaseRequest struct {
 
 func (x *DropLeaseRequest) Reset() {
 	*x = DropLeaseRequest{}
-	mi := &file_leases_proto_msgTypes[9]
+	mi := &file_leases_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -661,7 +767,7 @@ func (x *DropLeaseRequest) String() string {
 func (*DropLeaseRequest) ProtoMessage() {}
 
 func (x *DropLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[9]
+	mi := &file_leases_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -674,7 +780,7 @@ func (x *DropLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLeaseRequest.ProtoReflect.Descriptor instead.
 func (*DropLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{9}
+	return file_leases_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DropLeaseRequest) GetId() int64 {
@@ -700,7 +806,7 @@ type DropLeaseReply struct {
 
 func (x *DropLeaseReply) Reset() {
 	*x = DropLeaseReply{}
-	mi := &file_leases_proto_msgTypes[10]
+	mi := &file_leases_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -712,7 +818,7 @@ func (x *DropLeaseReply) String() string {
 func (*DropLeaseReply) ProtoMessage() {}
 
 func (x *DropLeaseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[10]
+	mi := &file_leases_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -725,7 +831,7 @@ func (x *DropLeaseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLeaseReply.ProtoReflect.Descriptor instead.
 func (*DropLeaseReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{10}
+	return file_leases_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DropLeaseReply) GetRevision() int64 {
@@ -745,7 +851,7 @@ type RenewLeasesRequest struct {
 
 func (x *RenewLeasesRequest) Reset() {
 	*x = RenewLeasesRequest{}
-	mi := &file_leases_proto_msgTypes[11]
+	mi := &file_leases_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -757,7 +863,7 @@ func (x *RenewLeasesRequest) String() string {
 func (*RenewLeasesRequest) ProtoMessage() {}
 
 func (x *RenewLeasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[11]
+	mi := &file_leases_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -770,7 +876,7 @@ func (x *RenewLeasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLeasesRequest.ProtoReflect.Descriptor instead.
 func (*RenewLeasesRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{11}
+	return file_leases_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RenewLeasesRequest) GetIds() []int64 {
@@ -790,7 +896,7 @@ type RenewLeasesReply struct {
 
 func (x *RenewLeasesReply) Reset() {
 	*x = RenewLeasesReply{}
-	mi := &file_leases_proto_msgTypes[12]
+	mi := &file_leases_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -802,7 +908,7 @@ func (x *RenewLeasesReply) String() string {
 func (*RenewLeasesReply) ProtoMessage() {}
 
 func (x *RenewLeasesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[12]
+	mi := &file_leases_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -815,7 +921,7 @@ func (x *RenewLeasesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLeasesReply.ProtoReflect.Descriptor instead.
 func (*RenewLeasesReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{12}
+	return file_leases_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RenewLeasesReply) GetLeases() []*RenewedLease {
@@ -842,7 +948,7 @@ type RenewedLease struct {
 
 func (x *RenewedLease) Reset() {
 	*x = RenewedLease{}
-	mi := &file_leases_proto_msgTypes[13]
+	mi := &file_leases_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -854,7 +960,7 @@ func (x *RenewedLease) String() string {
 func (*RenewedLease) ProtoMessage() {}
 
 func (x *RenewedLease) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[13]
+	mi := &file_leases_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -867,7 +973,7 @@ func (x *RenewedLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewedLease.ProtoReflect.Descriptor instead.
 func (*RenewedLease) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{13}
+	return file_leases_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RenewedLease) GetState() LeaseState {
@@ -893,7 +999,7 @@ type LookupLeaseRequest struct {
 
 func (x *LookupLeaseRequest) Reset() {
 	*x = LookupLeaseRequest{}
-	mi := &file_leases_proto_msgTypes[14]
+	mi := &file_leases_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -905,7 +1011,7 @@ func (x *LookupLeaseRequest) String() string {
 func (*LookupLeaseRequest) ProtoMessage() {}
 
 func (x *LookupLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[14]
+	mi := &file_leases_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -918,7 +1024,7 @@ func (x *LookupLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LookupLeaseRequest.ProtoReflect.Descriptor instead.
 func (*LookupLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{14}
+	return file_leases_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *LookupLeaseRequest) GetId() int64 {
@@ -942,7 +1048,7 @@ type LookupLeaseReply struct {
 
 func (x *LookupLeaseReply) Reset() {
 	*x = LookupLeaseReply{}
-	mi := &file_leases_proto_msgTypes[15]
+	mi := &file_leases_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -954,7 +1060,7 @@ func (x *LookupLeaseReply) String() string {
 func (*LookupLeaseReply) ProtoMessage() {}
 
 func (x *LookupLeaseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[15]
+	mi := &file_leases_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -967,7 +1073,7 @@ func (x *LookupLeaseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LookupLeaseReply.ProtoReflect.Descriptor instead.
 func (*LookupLeaseReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{15}
+	return file_leases_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LookupLeaseReply) GetState() LeaseState {
@@ -1023,7 +1129,7 @@ type ListLeasesRequest struct {
 
 func (x *ListLeasesRequest) Reset() {
 	*x = ListLeasesRequest{}
-	mi := &file_leases_proto_msgTypes[16]
+	mi := &file_leases_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1035,7 +1141,7 @@ func (x *ListLeasesRequest) String() string {
 func (*ListLeasesRequest) ProtoMessage() {}
 
 func (x *ListLeasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[16]
+	mi := &file_leases_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1048,7 +1154,7 @@ func (x *ListLeasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLeasesRequest.ProtoReflect.Descriptor instead.
 func (*ListLeasesRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{16}
+	return file_leases_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListLeasesRequest) GetSpan() *KeySpan {
@@ -1087,7 +1193,7 @@ type ListLeasesReply struct {
 
 func (x *ListLeasesReply) Reset() {
 	*x = ListLeasesReply{}
-	mi := &file_leases_proto_msgTypes[17]
+	mi := &file_leases_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1099,7 +1205,7 @@ func (x *ListLeasesReply) String() string {
 func (*ListLeasesReply) ProtoMessage() {}
 
 func (x *ListLeasesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[17]
+	mi := &file_leases_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1112,7 +1218,7 @@ func (x *ListLeasesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLeasesReply.ProtoReflect.Descriptor instead.
 func (*ListLeasesReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{17}
+	return file_leases_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListLeasesReply) GetIds() []int64 {
@@ -1175,7 +1281,7 @@ type LeaseKeysRequest struct {
 
 func (x *LeaseKeysRequest) Reset() {
 	*x = LeaseKeysRequest{}
-	mi := &file_leases_proto_msgTypes[18]
+	mi := &file_leases_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1187,7 +1293,7 @@ func (x *LeaseKeysRequest) String() string {
 func (*LeaseKeysRequest) ProtoMessage() {}
 
 func (x *LeaseKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[18]
+	mi := &file_leases_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1200,7 +1306,7 @@ func (x *LeaseKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseKeysRequest.ProtoReflect.Descriptor instead.
 func (*LeaseKeysRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{18}
+	return file_leases_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LeaseKeysRequest) GetId() int64 {
@@ -1234,7 +1340,7 @@ type LeaseKeysReply struct {
 
 func (x *LeaseKeysReply) Reset() {
 	*x = LeaseKeysReply{}
-	mi := &file_leases_proto_msgTypes[19]
+	mi := &file_leases_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1246,7 +1352,7 @@ func (x *LeaseKeysReply) String() string {
 func (*LeaseKeysReply) ProtoMessage() {}
 
 func (x *LeaseKeysReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[19]
+	mi := &file_leases_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1259,7 +1365,7 @@ func (x *LeaseKeysReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseKeysReply.ProtoReflect.Descriptor instead.
 func (*LeaseKeysReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{19}
+	return file_leases_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LeaseKeysReply) GetKeys() [][]byte {
@@ -1288,7 +1394,7 @@ type RevokeHereRequest struct {
 
 func (x *RevokeHereRequest) Reset() {
 	*x = RevokeHereRequest{}
-	mi := &file_leases_proto_msgTypes[20]
+	mi := &file_leases_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1300,7 +1406,7 @@ func (x *RevokeHereRequest) String() string {
 func (*RevokeHereRequest) ProtoMessage() {}
 
 func (x *RevokeHereRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[20]
+	mi := &file_leases_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1313,7 +1419,7 @@ func (x *RevokeHereRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeHereRequest.ProtoReflect.Descriptor instead.
 func (*RevokeHereRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{20}
+	return file_leases_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RevokeHereRequest) GetId() int64 {
@@ -1348,7 +1454,7 @@ type RevokeHereReply struct {
 
 func (x *RevokeHereReply) Reset() {
 	*x = RevokeHereReply{}
-	mi := &file_leases_proto_msgTypes[21]
+	mi := &file_leases_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1360,7 +1466,7 @@ func (x *RevokeHereReply) String() string {
 func (*RevokeHereReply) ProtoMessage() {}
 
 func (x *RevokeHereReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[21]
+	mi := &file_leases_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1373,7 +1479,7 @@ func (x *RevokeHereReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeHereReply.ProtoReflect.Descriptor instead.
 func (*RevokeHereReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{21}
+	return file_leases_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RevokeHereReply) GetRevision() int64 {
@@ -1407,7 +1513,7 @@ type AttachRequest struct {
 
 func (x *AttachRequest) Reset() {
 	*x = AttachRequest{}
-	mi := &file_leases_proto_msgTypes[22]
+	mi := &file_leases_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1419,7 +1525,7 @@ func (x *AttachRequest) String() string {
 func (*AttachRequest) ProtoMessage() {}
 
 func (x *AttachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[22]
+	mi := &file_leases_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1432,7 +1538,7 @@ func (x *AttachRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachRequest.ProtoReflect.Descriptor instead.
 func (*AttachRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{22}
+	return file_leases_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *AttachRequest) GetRegistration() *LeaseRegistration {
@@ -1471,7 +1577,13 @@ const file_leases_proto_rawDesc = "" +
 	"\x04span\x18\x02 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\"b\n" +
 	"\x11RegisterSpanReply\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.pontoonpb.LeaseStateR\x05state\x12 \n" +
-	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\"\xa2\x01\n" +
+	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\"\x8f\x01\n" +
+	"\x11LeaseBatchRequest\x124\n" +
+	"\x06grants\x18\x01 \x03(\v2\x1c.pontoonpb.GrantLeaseRequestR\x06grants\x12D\n" +
+	"\rregistrations\x18\x02 \x03(\v2\x1e.pontoonpb.RegisterSpanRequestR\rregistrations\"\x89\x01\n" +
+	"\x0fLeaseBatchReply\x122\n" +
+	"\x06grants\x18\x01 \x03(\v2\x1a.pontoonpb.GrantLeaseReplyR\x06grants\x12B\n" +
+	"\rregistrations\x18\x02 \x03(\v2\x1c.pontoonpb.RegisterSpanReplyR\rregistrations\"\xa2\x01\n" +
 	"\x10MarkLeaseRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12\x18\n" +
@@ -1555,7 +1667,7 @@ func file_leases_proto_rawDescGZIP() []byte {
 }
 
 var file_leases_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_leases_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_leases_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_leases_proto_goTypes = []any{
 	(LeaseState)(0),             // 0: pontoonpb.LeaseState
 	(*LeaseRecord)(nil),         // 1: pontoonpb.LeaseRecord
@@ -1565,45 +1677,51 @@ var file_leases_proto_goTypes = []any{
 	(*GrantLeaseReply)(nil),     // 5: pontoonpb.GrantLeaseReply
 	(*RegisterSpanRequest)(nil), // 6: pontoonpb.RegisterSpanRequest
 	(*RegisterSpanReply)(nil),   // 7: pontoonpb.RegisterSpanReply
-	(*MarkLeaseRequest)(nil),    // 8: pontoonpb.MarkLeaseRequest
-	(*MarkLeaseReply)(nil),      // 9: pontoonpb.MarkLeaseReply
-	(*DropLeaseRequest)(nil),    // 10: pontoonpb.DropLeaseRequest
-	(*DropLeaseReply)(nil),      // 11: pontoonpb.DropLeaseReply
-	(*RenewLeasesRequest)(nil),  // 12: pontoonpb.RenewLeasesRequest
-	(*RenewLeasesReply)(nil),    // 13: pontoonpb.RenewLeasesReply
-	(*RenewedLease)(nil),        // 14: pontoonpb.RenewedLease
-	(*LookupLeaseRequest)(nil),  // 15: pontoonpb.LookupLeaseRequest
-	(*LookupLeaseReply)(nil),    // 16: pontoonpb.LookupLeaseReply
-	(*ListLeasesRequest)(nil),   // 17: pontoonpb.ListLeasesRequest
-	(*ListLeasesReply)(nil),     // 18: pontoonpb.ListLeasesReply
-	(*LeaseKeysRequest)(nil),    // 19: pontoonpb.LeaseKeysRequest
-	(*LeaseKeysReply)(nil),      // 20: pontoonpb.LeaseKeysReply
-	(*RevokeHereRequest)(nil),   // 21: pontoonpb.RevokeHereRequest
-	(*RevokeHereReply)(nil),     // 22: pontoonpb.RevokeHereReply
-	(*AttachRequest)(nil),       // 23: pontoonpb.AttachRequest
-	(*KeySpan)(nil),             // 24: pontoonpb.KeySpan
+	(*LeaseBatchRequest)(nil),   // 8: pontoonpb.LeaseBatchRequest
+	(*LeaseBatchReply)(nil),     // 9: pontoonpb.LeaseBatchReply
+	(*MarkLeaseRequest)(nil),    // 10: pontoonpb.MarkLeaseRequest
+	(*MarkLeaseReply)(nil),      // 11: pontoonpb.MarkLeaseReply
+	(*DropLeaseRequest)(nil),    // 12: pontoonpb.DropLeaseRequest
+	(*DropLeaseReply)(nil),      // 13: pontoonpb.DropLeaseReply
+	(*RenewLeasesRequest)(nil),  // 14: pontoonpb.RenewLeasesRequest
+	(*RenewLeasesReply)(nil),    // 15: pontoonpb.RenewLeasesReply
+	(*RenewedLease)(nil),        // 16: pontoonpb.RenewedLease
+	(*LookupLeaseRequest)(nil),  // 17: pontoonpb.LookupLeaseRequest
+	(*LookupLeaseReply)(nil),    // 18: pontoonpb.LookupLeaseReply
+	(*ListLeasesRequest)(nil),   // 19: pontoonpb.ListLeasesRequest
+	(*ListLeasesReply)(nil),     // 20: pontoonpb.ListLeasesReply
+	(*LeaseKeysRequest)(nil),    // 21: pontoonpb.LeaseKeysRequest
+	(*LeaseKeysReply)(nil),      // 22: pontoonpb.LeaseKeysReply
+	(*RevokeHereRequest)(nil),   // 23: pontoonpb.RevokeHereRequest
+	(*RevokeHereReply)(nil),     // 24: pontoonpb.RevokeHereReply
+	(*AttachRequest)(nil),       // 25: pontoonpb.AttachRequest
+	(*KeySpan)(nil),             // 26: pontoonpb.KeySpan
 }
 var file_leases_proto_depIdxs = []int32{
-	24, // 0: pontoonpb.LeaseRegistration.span:type_name -> pontoonpb.KeySpan
-	24, // 1: pontoonpb.RegisterSpanRequest.span:type_name -> pontoonpb.KeySpan
+	26, // 0: pontoonpb.LeaseRegistration.span:type_name -> pontoonpb.KeySpan
+	26, // 1: pontoonpb.RegisterSpanRequest.span:type_name -> pontoonpb.KeySpan
 	0,  // 2: pontoonpb.RegisterSpanReply.state:type_name -> pontoonpb.LeaseState
-	24, // 3: pontoonpb.MarkLeaseRequest.spans:type_name -> pontoonpb.KeySpan
-	0,  // 4: pontoonpb.MarkLeaseReply.state:type_name -> pontoonpb.LeaseState
-	24, // 5: pontoonpb.MarkLeaseReply.spans:type_name -> pontoonpb.KeySpan
-	14, // 6: pontoonpb.RenewLeasesReply.leases:type_name -> pontoonpb.RenewedLease
-	0,  // 7: pontoonpb.RenewedLease.state:type_name -> pontoonpb.LeaseState
-	0,  // 8: pontoonpb.LookupLeaseReply.state:type_name -> pontoonpb.LeaseState
-	24, // 9: pontoonpb.LookupLeaseReply.spans:type_name -> pontoonpb.KeySpan
-	24, // 10: pontoonpb.ListLeasesRequest.span:type_name -> pontoonpb.KeySpan
-	24, // 11: pontoonpb.ListLeasesReply.spans:type_name -> pontoonpb.KeySpan
-	24, // 12: pontoonpb.LeaseKeysRequest.span:type_name -> pontoonpb.KeySpan
-	24, // 13: pontoonpb.RevokeHereRequest.span:type_name -> pontoonpb.KeySpan
-	3,  // 14: pontoonpb.AttachRequest.registration:type_name -> pontoonpb.LeaseRegistration
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	4,  // 3: pontoonpb.LeaseBatchRequest.grants:type_name -> pontoonpb.GrantLeaseRequest
+	6,  // 4: pontoonpb.LeaseBatchRequest.registrations:type_name -> pontoonpb.RegisterSpanRequest
+	5,  // 5: pontoonpb.LeaseBatchReply.grants:type_name -> pontoonpb.GrantLeaseReply
+	7,  // 6: pontoonpb.LeaseBatchReply.registrations:type_name -> pontoonpb.RegisterSpanReply
+	26, // 7: pontoonpb.MarkLeaseRequest.spans:type_name -> pontoonpb.KeySpan
+	0,  // 8: pontoonpb.MarkLeaseReply.state:type_name -> pontoonpb.LeaseState
+	26, // 9: pontoonpb.MarkLeaseReply.spans:type_name -> pontoonpb.KeySpan
+	16, // 10: pontoonpb.RenewLeasesReply.leases:type_name -> pontoonpb.RenewedLease
+	0,  // 11: pontoonpb.RenewedLease.state:type_name -> pontoonpb.LeaseState
+	0,  // 12: pontoonpb.LookupLeaseReply.state:type_name -> pontoonpb.LeaseState
+	26, // 13: pontoonpb.LookupLeaseReply.spans:type_name -> pontoonpb.KeySpan
+	26, // 14: pontoonpb.ListLeasesRequest.span:type_name -> pontoonpb.KeySpan
+	26, // 15: pontoonpb.ListLeasesReply.spans:type_name -> pontoonpb.KeySpan
+	26, // 16: pontoonpb.LeaseKeysRequest.span:type_name -> pontoonpb.KeySpan
+	26, // 17: pontoonpb.RevokeHereRequest.span:type_name -> pontoonpb.KeySpan
+	3,  // 18: pontoonpb.AttachRequest.registration:type_name -> pontoonpb.LeaseRegistration
+	19, // [19:19] is the sub-list for method output_type
+	19, // [19:19] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_leases_proto_init() }
@@ -1618,7 +1736,7 @@ func file_leases_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_leases_proto_rawDesc), len(file_leases_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   23,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -555,7 +555,7 @@ type PrepareRequest struct {
 	Attempt      *Attempt               `protobuf:"bytes,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Age          *Age                   `protobuf:"bytes,2,opt,name=age,proto3" json:"age,omitempty"`
 	Anchor       []byte                 `protobuf:"bytes,3,opt,name=anchor,proto3" json:"anchor,omitempty"`             // the key whose range holds the outcome
-	Participants []*KeySpan             `protobuf:"bytes,4,rep,name=participants,proto3" json:"participants,omitempty"` // all ranges' parts: what recovery has to visit
+	Participants []*KeySpan             `protobuf:"bytes,4,rep,name=participants,proto3" json:"participants,omitempty"` // for the anchor's range all parts, for others at least their own
 	Locks        []*TxnLock             `protobuf:"bytes,5,rep,name=locks,proto3" json:"locks,omitempty"`               // of this range
 	Observe      []*Observe             `protobuf:"bytes,6,rep,name=observe,proto3" json:"observe,omitempty"`
 	// expect are comparisons (etcd's, marshalled) of single keys of this range without which the transaction only reads. If
@@ -565,8 +565,10 @@ type PrepareRequest struct {
 	Attach []int64 `protobuf:"varint,8,rep,packed,name=attach,proto3" json:"attach,omitempty"`
 	// revoke, if set, makes the range lock the lease, and the keys attached to it in revoke_span, exclusively, and observe
 	// them; locks and observe are empty then.
-	Revoke        *LeaseName `protobuf:"bytes,9,opt,name=revoke,proto3" json:"revoke,omitempty"`
-	RevokeSpan    *KeySpan   `protobuf:"bytes,10,opt,name=revoke_span,json=revokeSpan,proto3" json:"revoke_span,omitempty"`
+	Revoke     *LeaseName `protobuf:"bytes,9,opt,name=revoke,proto3" json:"revoke,omitempty"`
+	RevokeSpan *KeySpan   `protobuf:"bytes,10,opt,name=revoke_span,json=revokeSpan,proto3" json:"revoke_span,omitempty"`
+	// lock_wait_ms, if set, limits the wait for conflicting locks. Time in queues and in the log does not count.
+	LockWaitMs    uint32 `protobuf:"varint,11,opt,name=lock_wait_ms,json=lockWaitMs,proto3" json:"lock_wait_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -671,6 +673,13 @@ func (x *PrepareRequest) GetRevokeSpan() *KeySpan {
 	return nil
 }
 
+func (x *PrepareRequest) GetLockWaitMs() uint32 {
+	if x != nil {
+		return x.LockWaitMs
+	}
+	return 0
+}
+
 // LeaseName names a lease for good.
 type LeaseName struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -740,7 +749,8 @@ type PrepareReply struct {
 	// revoked are the keys to delete, without values. Where there are many only their number is told, and the whole of
 	// revoke_span is locked.
 	Revoked       *Observation `protobuf:"bytes,10,opt,name=revoked,proto3" json:"revoked,omitempty"`
-	Full          []*FullSpan  `protobuf:"bytes,11,rep,name=full,proto3" json:"full,omitempty"` // what is locked exclusively of the prefixes whose quota is used up
+	Full          []*FullSpan  `protobuf:"bytes,11,rep,name=full,proto3" json:"full,omitempty"`    // what is locked exclusively of the prefixes whose quota is used up
+	Stuck         bool         `protobuf:"varint,12,opt,name=stuck,proto3" json:"stuck,omitempty"` // with refused: lock_wait_ms has elapsed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -850,6 +860,13 @@ func (x *PrepareReply) GetFull() []*FullSpan {
 		return x.Full
 	}
 	return nil
+}
+
+func (x *PrepareReply) GetStuck() bool {
+	if x != nil {
+		return x.Stuck
+	}
+	return false
 }
 
 // FullSpan is a prefix whose quota is used up: no new keys, and no changes either if so said.
@@ -1445,7 +1462,8 @@ type ResolveRequest struct {
 	Revision int64                  `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	Effects  *Effects               `protobuf:"bytes,5,opt,name=effects,proto3" json:"effects,omitempty"`
 	// drop_lease, without commit: as in FinishRequest, for the range's registrations.
-	DropLease     bool `protobuf:"varint,6,opt,name=drop_lease,json=dropLease,proto3" json:"drop_lease,omitempty"`
+	DropLease     bool   `protobuf:"varint,6,opt,name=drop_lease,json=dropLease,proto3" json:"drop_lease,omitempty"`
+	LingerMs      uint32 `protobuf:"varint,7,opt,name=linger_ms,json=lingerMs,proto3" json:"linger_ms,omitempty"` // how long the step may wait for another request to share its log entry
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1520,6 +1538,13 @@ func (x *ResolveRequest) GetDropLease() bool {
 		return x.DropLease
 	}
 	return false
+}
+
+func (x *ResolveRequest) GetLingerMs() uint32 {
+	if x != nil {
+		return x.LingerMs
+	}
+	return 0
 }
 
 type ResolveReply struct {
@@ -1716,6 +1741,7 @@ type ForgetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Attempt       *Attempt               `protobuf:"bytes,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Anchor        []byte                 `protobuf:"bytes,2,opt,name=anchor,proto3" json:"anchor,omitempty"`
+	LingerMs      uint32                 `protobuf:"varint,3,opt,name=linger_ms,json=lingerMs,proto3" json:"linger_ms,omitempty"` // as in ResolveRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1762,6 +1788,13 @@ func (x *ForgetRequest) GetAnchor() []byte {
 		return x.Anchor
 	}
 	return nil
+}
+
+func (x *ForgetRequest) GetLingerMs() uint32 {
+	if x != nil {
+		return x.LingerMs
+	}
+	return 0
 }
 
 type ForgetReply struct {
@@ -2034,7 +2067,8 @@ func (x *TxnNodeCall) GetAsked() []*Attempt {
 
 type TxnNodeReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Active        []bool                 `protobuf:"varint,1,rep,packed,name=active,proto3" json:"active,omitempty"` // in the order of asked
+	Active        []bool                 `protobuf:"varint,1,rep,packed,name=active,proto3" json:"active,omitempty"`   // in the order of asked
+	Overdue       []bool                 `protobuf:"varint,2,rep,packed,name=overdue,proto3" json:"overdue,omitempty"` // for each of asked: it began long ago, and may be stuck; an earlier release sends none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2072,6 +2106,13 @@ func (*TxnNodeReply) Descriptor() ([]byte, []int) {
 func (x *TxnNodeReply) GetActive() []bool {
 	if x != nil {
 		return x.Active
+	}
+	return nil
+}
+
+func (x *TxnNodeReply) GetOverdue() []bool {
+	if x != nil {
+		return x.Overdue
 	}
 	return nil
 }
@@ -2308,7 +2349,7 @@ const file_txn_proto_rawDesc = "" +
 	"\x05value\x18\x06 \x01(\fR\x05value\"P\n" +
 	"\vObservation\x12+\n" +
 	"\arecords\x18\x01 \x03(\v2\x11.pontoonpb.RecordR\arecords\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\x03R\x05count\"\x9b\x03\n" +
+	"\x05count\x18\x02 \x01(\x03R\x05count\"\xbd\x03\n" +
 	"\x0ePrepareRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12 \n" +
 	"\x03age\x18\x02 \x01(\v2\x0e.pontoonpb.AgeR\x03age\x12\x16\n" +
@@ -2321,10 +2362,12 @@ const file_txn_proto_rawDesc = "" +
 	"\x06revoke\x18\t \x01(\v2\x14.pontoonpb.LeaseNameR\x06revoke\x123\n" +
 	"\vrevoke_span\x18\n" +
 	" \x01(\v2\x12.pontoonpb.KeySpanR\n" +
-	"revokeSpan\"=\n" +
+	"revokeSpan\x12 \n" +
+	"\flock_wait_ms\x18\v \x01(\rR\n" +
+	"lockWaitMs\"=\n" +
 	"\tLeaseName\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
-	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\"\xe6\x02\n" +
+	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\"\xfc\x02\n" +
 	"\fPrepareReply\x12\x18\n" +
 	"\arefused\x18\x01 \x01(\bR\arefused\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
@@ -2337,7 +2380,8 @@ const file_txn_proto_rawDesc = "" +
 	"\bno_lease\x18\t \x03(\x03R\anoLease\x120\n" +
 	"\arevoked\x18\n" +
 	" \x01(\v2\x16.pontoonpb.ObservationR\arevoked\x12'\n" +
-	"\x04full\x18\v \x03(\v2\x13.pontoonpb.FullSpanR\x04full\"Q\n" +
+	"\x04full\x18\v \x03(\v2\x13.pontoonpb.FullSpanR\x04full\x12\x14\n" +
+	"\x05stuck\x18\f \x01(\bR\x05stuck\"Q\n" +
 	"\bFullSpan\x12&\n" +
 	"\x04span\x18\x01 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x1d\n" +
 	"\n" +
@@ -2387,7 +2431,7 @@ const file_txn_proto_rawDesc = "" +
 	"drop_lease\x18\x05 \x01(\bR\tdropLease\"W\n" +
 	"\vFinishReply\x12,\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x12.pontoonpb.OutcomeR\aoutcome\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"\xe7\x01\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"\x84\x02\n" +
 	"\x0eResolveRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12&\n" +
 	"\x04span\x18\x02 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x16\n" +
@@ -2395,7 +2439,8 @@ const file_txn_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\x03R\brevision\x12,\n" +
 	"\aeffects\x18\x05 \x01(\v2\x12.pontoonpb.EffectsR\aeffects\x12\x1d\n" +
 	"\n" +
-	"drop_lease\x18\x06 \x01(\bR\tdropLease\"(\n" +
+	"drop_lease\x18\x06 \x01(\bR\tdropLease\x12\x1b\n" +
+	"\tlinger_ms\x18\a \x01(\rR\blingerMs\"(\n" +
 	"\fResolveReply\x12\x18\n" +
 	"\adropped\x18\x01 \x01(\bR\adropped\"\xda\x01\n" +
 	"\fQueryRequest\x12,\n" +
@@ -2409,10 +2454,11 @@ const file_txn_proto_rawDesc = "" +
 	"QueryReply\x12,\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x12.pontoonpb.OutcomeR\aoutcome\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12,\n" +
-	"\aeffects\x18\x03 \x01(\v2\x12.pontoonpb.EffectsR\aeffects\"U\n" +
+	"\aeffects\x18\x03 \x01(\v2\x12.pontoonpb.EffectsR\aeffects\"r\n" +
 	"\rForgetRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12\x16\n" +
-	"\x06anchor\x18\x02 \x01(\fR\x06anchor\"\r\n" +
+	"\x06anchor\x18\x02 \x01(\fR\x06anchor\x12\x1b\n" +
+	"\tlinger_ms\x18\x03 \x01(\rR\blingerMs\"\r\n" +
 	"\vForgetReply\"I\n" +
 	"\rSettleRequest\x12(\n" +
 	"\x05spans\x18\x01 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12\x0e\n" +
@@ -2425,9 +2471,10 @@ const file_txn_proto_rawDesc = "" +
 	"YieldReply\"e\n" +
 	"\vTxnNodeCall\x12,\n" +
 	"\awounded\x18\x01 \x03(\v2\x12.pontoonpb.AttemptR\awounded\x12(\n" +
-	"\x05asked\x18\x02 \x03(\v2\x12.pontoonpb.AttemptR\x05asked\"&\n" +
+	"\x05asked\x18\x02 \x03(\v2\x12.pontoonpb.AttemptR\x05asked\"@\n" +
 	"\fTxnNodeReply\x12\x16\n" +
-	"\x06active\x18\x01 \x03(\bR\x06active\"\xe9\x02\n" +
+	"\x06active\x18\x01 \x03(\bR\x06active\x12\x18\n" +
+	"\aoverdue\x18\x02 \x03(\bR\aoverdue\"\xe9\x02\n" +
 	"\x0ePreparedRecord\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12 \n" +
 	"\x03age\x18\x02 \x01(\v2\x0e.pontoonpb.AgeR\x03age\x12\x16\n" +

@@ -37,7 +37,7 @@ type Deps struct {
 	RetryPause time.Duration // after an exchange or an append that was refused
 	// CleanupDelay is how long cleanup steps wait for other requests to share their log entry: mostly the
 	// next request takes them along. They do not wait if a request waits for a lock or for a transaction's
-	// outcome.
+	// outcome. A coordinator under load asks for a longer wait.
 	CleanupDelay  time.Duration
 	DeletionPiece int64 // keys of a span that one entry deletes
 	// DeletionPause is the length of the pause after each part of a deletion, as a multiple of the time that

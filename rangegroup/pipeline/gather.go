@@ -18,16 +18,33 @@ const (
 // beginRest is called for each new batch. A lone writer would gain nothing from a rest, and steps hold locks.
 func (pl *Pipeline) beginRest(s *batch) {
 	pl.restUntil = time.Time{}
-	if rest := restLingers * pl.deps.Pace.Linger(); rest > 0 && len(s.items) > 1 && !s.steps && s.bytes < batchBytesMax/8 {
+	if rest := restLingers * pl.deps.Pace.Linger(); rest > 0 && s.writers() > 1 && s.bytes < batchBytesMax/8 {
 		pl.restUntil = pl.deps.Now().Add(rest)
 		pl.owner.Turn(rest + time.Microsecond)
 	}
 }
 
+// hurries reports whether a request is a step that must not rest. The registration of a lease is only a part of the
+// put behind it.
+func (p *Proposal) hurries() bool { return p.Kind.Step() && p.question == nil }
+
+// writers returns the number of clients' requests in a batch, or 0 if one of its items hurries.
+func (s *batch) writers() (n int) {
+	for i := range s.items {
+		switch p := s.items[i].p; {
+		case p.hurries():
+			return 0
+		case p.question == nil:
+			n++
+		}
+	}
+	return n
+}
+
 // restsFor returns how many more requests would end the rest, or 0 if the range does not rest.
 func (pl *Pipeline) restsFor() int {
 	if pl.restUntil.IsZero() || len(pl.queue) >= restEnough || !pl.deps.Now().Before(pl.restUntil) ||
-		slices.ContainsFunc(pl.queue, func(p *Proposal) bool { return p.Kind.Step() }) {
+		slices.ContainsFunc(pl.queue, (*Proposal).hurries) {
 		return 0
 	}
 	return restEnough - len(pl.queue)

@@ -161,13 +161,19 @@ func (pl *Pipeline) evaluateRecord(it *item) (admit bool) {
 	it.step = &step{}
 	switch op := it.p.Op.(type) {
 	case *pontoonpb.GrantLeaseRequest:
-		if op.Incarnation == 0 || op.Ttl <= 0 {
-			pl.finish(it.p, nil, status.Error(codes.InvalidArgument, "pontoon: the lease has no incarnation or no TTL"))
+		if invalidGrant(op) {
+			pl.finish(it.p, nil, errInvalidGrant)
 			return false
 		}
 		t.grant(it.step, op, now)
 	case *pontoonpb.RegisterSpanRequest:
 		t.enter(it.step, op)
+	case *pontoonpb.LeaseBatchRequest:
+		if slices.ContainsFunc(op.Grants, invalidGrant) {
+			pl.finish(it.p, nil, errInvalidGrant)
+			return false
+		}
+		t.batch(it.step, op, now)
 	case *pontoonpb.MarkLeaseRequest:
 		t.mark(it.step, op, now)
 	case *pontoonpb.DropLeaseRequest:
@@ -189,6 +195,37 @@ func (pl *Pipeline) evaluateRecord(it *item) (admit bool) {
 		it.step.reply, it.step.confirm = t.list(op, now), true
 	}
 	return true
+}
+
+var errInvalidGrant = status.Error(codes.InvalidArgument, "pontoon: the lease has no incarnation or no TTL")
+
+func invalidGrant(op *pontoonpb.GrantLeaseRequest) bool { return op.Incarnation == 0 || op.Ttl <= 0 }
+
+// batch evaluates many grants and registrations as one step. Each must see those before it, so their changes
+// are applied to the table here, and not by doLease.
+func (t *recordTable) batch(all *step, op *pontoonpb.LeaseBatchRequest, now time.Duration) {
+	reply := &pontoonpb.LeaseBatchReply{}
+	all.reply = reply
+	add := func(one *step) {
+		all.entry, all.confirm = all.entry || one.entry, all.confirm || one.confirm
+		all.renews = append(all.renews, one.renews...)
+		if one.record != nil {
+			t.do(one.record)
+			all.records = append(all.records, one.record)
+		}
+	}
+	for _, g := range op.Grants {
+		var one step
+		t.grant(&one, g, now)
+		reply.Grants = append(reply.Grants, one.reply.(*pontoonpb.GrantLeaseReply))
+		add(&one)
+	}
+	for _, r := range op.Registrations {
+		var one step
+		t.enter(&one, r)
+		reply.Registrations = append(reply.Registrations, one.reply.(*pontoonpb.RegisterSpanReply))
+		add(&one)
+	}
 }
 
 func (t *recordTable) grant(s *step, op *pontoonpb.GrantLeaseRequest, now time.Duration) {

@@ -208,6 +208,10 @@ func (s *step) numberLease(pl *Pipeline, it *item, current ids.Revision) {
 		reply.Revision = int64(current)
 	case *pontoonpb.GrantLeaseReply:
 		reply.Revision = int64(current)
+	case *pontoonpb.LeaseBatchReply:
+		for _, g := range reply.Grants {
+			g.Revision = int64(current)
+		}
 	case *pontoonpb.MarkLeaseReply:
 		reply.Revision = int64(current)
 	case *pontoonpb.DropLeaseReply:
@@ -239,6 +243,9 @@ func (pl *Pipeline) undoLease(s *step) {
 	if s.record != nil {
 		pl.records.undo(s.record)
 	}
+	for _, c := range slices.Backward(s.records) {
+		pl.records.undo(c)
+	}
 	for _, g := range s.drops {
 		pl.leaseTable().add(g)
 	}
@@ -263,6 +270,9 @@ func (s *step) writeLease(ws *storage.WriteSet) {
 	}
 	if s.record != nil {
 		s.record.write(ws)
+	}
+	for _, c := range s.records {
+		c.write(ws)
 	}
 }
 

@@ -17,8 +17,9 @@ const (
 	// leaseAsksMax limits the in-flight questions of one range. Others wait.
 	leaseAsksMax = 1024
 	// leaseSpansMax is how many registrations of a lease a range has. After that it makes one for all keys.
-	leaseSpansMax   = 8
-	leaseLookRepeat = 250 * time.Millisecond // how often requests that have waited too long are looked for
+	leaseSpansMax    = 8
+	leaseLookRepeat  = 250 * time.Millisecond // how often requests that have waited too long are looked for
+	leaseAskPauseMax = 100 * time.Millisecond // between two tries of a question
 )
 
 // leaseWaits holds those requests, and asks the ranges with the leases' records on their behalf.
@@ -55,10 +56,11 @@ type question struct {
 	// before they came.
 	waiting, askedAfter []*Proposal
 	underWay            bool
-	deferred            bool      // not asked yet, because too many are in flight
-	again               time.Time // not in flight: when to ask
-	attaching           bool      // answered: the registration is in the queue
-	void                bool      // a revocation has passed the pipeline since it was asked
+	deferred            bool          // not asked yet, because too many are in flight
+	again               time.Time     // not in flight: when to ask
+	pause               time.Duration // the last wait before another try
+	attaching           bool          // answered: the registration is in the queue
+	void                bool          // a revocation has passed the pipeline since it was asked
 }
 
 // leaseWait is what a request has learnt by waiting for leases.
@@ -234,9 +236,11 @@ func (w *leaseWaits) release(p *Proposal) {
 	}
 }
 
-func (w *leaseWaits) askLater(q *question, wait time.Duration) {
-	q.again = w.pl.deps.Now().Add(wait)
-	w.wakeIn(wait)
+// askLater repeats a question with exponential backoff, because the record's range may be overloaded.
+func (w *leaseWaits) askLater(q *question, least time.Duration) {
+	q.pause = max(least, min(2*q.pause, leaseAskPauseMax))
+	q.again = w.pl.deps.Now().Add(q.pause)
+	w.wakeIn(q.pause)
 }
 
 // wakeIn makes sure that watch is called when some time has passed.

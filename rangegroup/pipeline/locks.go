@@ -42,8 +42,9 @@ func (p *party) rivals(o *party) bool { return p.attempt != o.attempt }
 // waiter is a party that waits, with the request that continues after the wait.
 type waiter struct {
 	party
-	p    *Proposal
-	told time.Time // when it last wounded the holders in its way
+	p     *Proposal
+	since time.Time // when it first had to wait
+	told  time.Time // when it last wounded the holders in its way
 }
 
 // lockIndex finds the parties whose locks conflict with a lock. Most locks are on single keys.

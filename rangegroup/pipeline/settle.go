@@ -136,10 +136,19 @@ func (pl *Pipeline) acceptQuery(p *Proposal, op *pontoonpb.QueryRequest) {
 	pl.askUndecided(p, op)
 }
 
+const reasonYielded = "an older transaction waits for it"
+
 // yield refuses a Prepare that waits here, because an older transaction waits for locks that the attempt
-// holds elsewhere.
+// holds elsewhere. A Prepare that is still queued is refused if it has to wait later, so that a slow range
+// needs no second Yield.
 func (pl *Pipeline) yield(p *Proposal, op *pontoonpb.YieldRequest) {
-	pl.refuseWaiting(wire.AttemptFromProto(op.Attempt), "an older transaction waits for it")
+	a := wire.AttemptFromProto(op.Attempt)
+	pl.refuseWaiting(a, reasonYielded)
+	for _, queued := range pl.queue {
+		if prepare, ok := queued.Op.(*pontoonpb.PrepareRequest); ok && wire.AttemptFromProto(prepare.Attempt) == a {
+			queued.yields = true
+		}
+	}
 	pl.finish(p, &pontoonpb.YieldReply{}, nil)
 }
 
@@ -194,7 +203,7 @@ func appendLeaseLocks(ls []lock, op proto.Message) []lock {
 func (pl *Pipeline) wait(t *txnTable, w *waiter) {
 	now := pl.deps.Now()
 	if w.p.waiter == nil {
-		w.p.waiter = w
+		w.p.waiter, w.since = w, now
 		pl.deps.Metrics.lockWaits.Inc()
 	}
 	t.locks.wait(w)
@@ -366,12 +375,23 @@ func (pl *Pipeline) watchWaiters(t *txnTable, now time.Time) {
 	for _, w := range t.locks.leave(func(w *waiter) bool { return now.Sub(w.p.Arrived) >= lockWaitMax }) {
 		pl.refuseWaiter(w, "waited too long for other transactions")
 	}
+	for _, w := range t.locks.leave(func(w *waiter) bool { return w.impatient(now) }) {
+		pl.deps.Metrics.refused.Inc()
+		pl.finish(w.p, &pontoonpb.PrepareReply{Refused: true, Reason: "a lock is stuck", Waited: true, Stuck: true}, nil)
+	}
 	for _, w := range t.locks.waiters {
-		if now.Sub(w.told) >= woundRepeat {
+		// A repetition only makes up for a lost wound, so the interval doubles.
+		if now.Sub(w.told) >= max(woundRepeat, w.told.Sub(w.since)) {
 			pl.wound(t, w, now)
 		}
 		t.lookAt(now.Add(woundRepeat))
 	}
+}
+
+// impatient reports whether a Prepare has waited for locks as long as its coordinator allows.
+func (w *waiter) impatient(now time.Time) bool {
+	op, _ := w.p.Op.(*pontoonpb.PrepareRequest)
+	return op.GetLockWaitMs() > 0 && now.Sub(w.since) >= time.Duration(op.LockWaitMs)*time.Millisecond
 }
 
 func (pl *Pipeline) watchSettlers(t *txnTable, now time.Time) {
@@ -385,6 +405,9 @@ func (pl *Pipeline) watchSettlers(t *txnTable, now time.Time) {
 		s.told = now
 		t.lookAt(now.Add(settleRepeat))
 		t.unsettledBelow(s, func(h *preparedTxn) bool {
+			if t.prepared[h.attempt] != h {
+				return true // its Resolve is in the pipeline, so the anchor has nothing to add
+			}
 			if i := slices.Index(told, h); i >= 0 {
 				ats[i] = max(ats[i], s.at)
 			} else {

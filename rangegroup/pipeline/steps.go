@@ -42,8 +42,9 @@ type step struct {
 	attaches *registration // of a lease
 	question *question     // the question that attaches answers
 	drops    []*registration
-	record   *recordChange  // of a lease
-	renews   []*leaseRecord // the leases whose time to live its answer reports
+	record   *recordChange   // of a lease
+	records  []*recordChange // of a batch of lease requests
+	renews   []*leaseRecord  // the leases whose time to live its answer reports
 }
 
 // size is what a step adds to its entry beyond its request and its writes. The range itself finds the keys
@@ -252,7 +253,8 @@ func fullWithin(full []quota.Full, locks []*pontoonpb.TxnLock) (out []*pontoonpb
 // ranges split and merge, and each has terms of its own.
 func newToken() uint64 { return 1 + rand.Uint64N(1<<63) }
 
-// prepareWaits reports whether a Prepare has to wait for locks. If so, it is among the waiters from now on.
+// prepareWaits reports whether a Prepare has to wait for locks. If so, it is among the waiters from now on,
+// unless it yields.
 func (pl *Pipeline) prepareWaits(t *txnTable, p *Proposal, op *pontoonpb.PrepareRequest, part *leasePart) bool {
 	w := p.waiter
 	if w == nil {
@@ -261,6 +263,11 @@ func (pl *Pipeline) prepareWaits(t *txnTable, p *Proposal, op *pontoonpb.Prepare
 	w.locks = locksFromProto(part.with(op.Locks))
 	if !t.locks.blocked(&w.party) {
 		return false
+	}
+	if p.yields {
+		t.locks.freed = true // younger waiters may have waited for it
+		pl.refuseWaiter(w, reasonYielded)
+		return true
 	}
 	pl.wait(t, w)
 	return true

@@ -118,6 +118,7 @@ var table = []*Kind{
 
 	row(pontoonpb.RangeCall_GRANT_LEASE, Lease, recorded[*pontoonpb.GrantLeaseRequest]),
 	row(pontoonpb.RangeCall_REGISTER_SPAN, Lease, recorded[*pontoonpb.RegisterSpanRequest]),
+	row(pontoonpb.RangeCall_LEASE_BATCH, Lease, ownsLeaseBatch),
 	row(pontoonpb.RangeCall_MARK_LEASE, Lease, recorded[*pontoonpb.MarkLeaseRequest]).permitted(),
 	row(pontoonpb.RangeCall_DROP_LEASE, Lease, recorded[*pontoonpb.DropLeaseRequest]),
 	row(pontoonpb.RangeCall_RENEW_LEASES, Lease, func(s ids.Span, r *pontoonpb.RenewLeasesRequest) bool {
@@ -146,6 +147,12 @@ func ownsPrepare(s ids.Span, r *pontoonpb.PrepareRequest) bool {
 	return !slices.ContainsFunc(r.Locks, func(l *pontoonpb.TxnLock) bool { return !covers(s, l.Span) }) &&
 		!slices.ContainsFunc(r.Observe, func(o *pontoonpb.Observe) bool { return !covers(s, o.Span) }) &&
 		(r.Revoke == nil || covers(s, r.RevokeSpan))
+}
+
+func ownsLeaseBatch(s ids.Span, r *pontoonpb.LeaseBatchRequest) bool {
+	return s.Covers(ids.LeaseSpan) ||
+		!slices.ContainsFunc(r.Grants, func(g *pontoonpb.GrantLeaseRequest) bool { return !recorded(s, g) }) &&
+			!slices.ContainsFunc(r.Registrations, func(g *pontoonpb.RegisterSpanRequest) bool { return !recorded(s, g) })
 }
 
 var byCall, byType = index()

@@ -1,0 +1,43 @@
+package pipeline
+
+import "time"
+
+// lingerMax limits the wait that a coordinator can ask for. It is well below lockDeadline, so that a lock
+// does not expire while its Resolve waits.
+const lingerMax = 500 * time.Millisecond
+
+// delaysCleanup reports whether the queue holds only cleanup steps that wait to share the entry of another
+// request. If so, a timer ends that wait. They do not wait while they may hold up a reader, a request that
+// needs their locks, or a change of the range.
+func (pl *Pipeline) delaysCleanup() bool {
+	if len(pl.settlers) > 0 || pl.txns != nil && len(pl.txns.locks.waiters) > 0 || pl.owner.Gate() != GateOpen {
+		return false
+	}
+	var due time.Time
+	for i, p := range pl.queue {
+		if !p.Kind.Cleanup {
+			return false
+		}
+		if at := p.Arrived.Add(max(pl.deps.CleanupDelay, p.linger())); i == 0 || at.Before(due) {
+			due = at
+		}
+	}
+	now := pl.deps.Now()
+	if !now.Before(due) {
+		return false
+	}
+	if pl.cleanupAt.Before(now) || due.Before(pl.cleanupAt) {
+		pl.cleanupAt = due
+		pl.owner.Turn(due.Sub(now) + time.Microsecond)
+	}
+	return true
+}
+
+// linger returns how long a cleanup step may wait according to its coordinator, which sets that under load.
+func (p *Proposal) linger() time.Duration {
+	op, ok := p.Op.(interface{ GetLingerMs() uint32 })
+	if !ok {
+		return 0
+	}
+	return min(time.Duration(op.GetLingerMs())*time.Millisecond, lingerMax)
+}
