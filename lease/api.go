@@ -26,6 +26,8 @@ type Config struct {
 	// EarlyRevoke reports whether a revocation may be answered before its record is dropped, because no node
 	// shows a marked lease as alive. Nil: it may not.
 	EarlyRevoke func() bool
+	// Batches reports whether all nodes accept several grants and registrations in one call. Nil: they do not.
+	Batches func() bool
 	// Cover returns a span that has all of the given one. Clients with permission for the given span have it
 	// for all of the result. Nil: there are no permissions.
 	Cover func(keys ids.Span) ids.Span

@@ -17,7 +17,9 @@
 //
 // # How requests go through it
 //
-//	Grant, TimeToLive, Leases ─────────────────► Records.Step ─► leader of the record's range
+//	TimeToLive, Leases ────────────────────────► Records.Step ─► leader of the record's range
+//
+//	Grant, Register ─► queue for that range ───► Records.Step ─► under load, one call for all that wait
 //
 //	KeepAlive ─► queue for the record's range ─► Records.Step ─► one call renews up to 4,096 leases
 //
@@ -45,6 +47,6 @@
 //     out, mostly without listing the keys.
 //
 // Start reading with Service in service.go. Then renew.go has keep-alives, revoke.go the end of a lease,
-// register.go the questions of ranges, permit.go the permissions of clients, and api.go the interfaces that
-// the caller implements.
+// register.go the questions of ranges, writer.go their batching with grants, permit.go the permissions of
+// clients, and api.go the interfaces that the caller implements.
 package lease

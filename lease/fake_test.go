@@ -148,6 +148,8 @@ func (w *world) step(d *ids.Descriptor, req proto.Message) (proto.Message, error
 		}
 		l.spans = append(l.spans, wire.SpanFromProto(m.Span))
 		return &pontoonpb.RegisterSpanReply{State: l.state(), Incarnation: l.incarnation}, nil
+	case *pontoonpb.LeaseBatchRequest:
+		return w.batch(d, m)
 	case *pontoonpb.MarkLeaseRequest:
 		return w.mark(m), nil
 	case *pontoonpb.DropLeaseRequest:

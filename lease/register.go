@@ -24,18 +24,10 @@ func (s *Service) Register(
 		done(0, 0, &ids.UnavailableError{Reason: "too many keys wait for their lease"})
 		return
 	}
-	started := s.work.Run(func(ctx context.Context) {
-		defer func() { <-s.asking }()
-		ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeout)
-		defer cancel()
-		var reply pontoonpb.RegisterSpanReply
-		req := &pontoonpb.RegisterSpanRequest{Id: lease, Span: wire.SpanToProto(span)}
-		s.metrics.questions.Inc()
-		err := s.records.Step(ctx, ids.LeaseKey(lease), pontoonpb.RangeCall_REGISTER_SPAN, req, &reply, true)
-		done(reply.State, reply.Incarnation, err)
-	})
-	if !started {
+	s.metrics.questions.Inc()
+	req := &pontoonpb.RegisterSpanRequest{Id: lease, Span: wire.SpanToProto(span)}
+	s.writes.submit(&write{ctx: context.Background(), id: lease, register: req, done: func(w *write, err error) {
 		<-s.asking
-		done(0, 0, errClosing)
-	}
+		done(w.registered.GetState(), w.registered.GetIncarnation(), err)
+	}})
 }

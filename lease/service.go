@@ -44,6 +44,7 @@ type Service struct {
 
 	work     *tasks.Group
 	renewals renewer
+	writes   writer
 	ends     revocations
 	lookups  lookups
 	asking   chan struct{} // a token for each question for a registration
@@ -66,6 +67,7 @@ func New(cfg Config, records Records, revoker Revoker) (*Service, error) {
 		minTTL: int64(math.Ceil((cfg.ElectionTimeout * 3 / 2).Seconds())), asking: make(chan struct{}, questionsMax),
 	}
 	s.renewals.init(s)
+	s.writes.init(s)
 	s.ends.init(s)
 	s.lookups.init(s)
 	s.metrics = newMetrics(cfg.Registerer, s)
@@ -93,13 +95,12 @@ func (s *Service) Grant(ctx context.Context, id, ttl int64) (Granted, error) {
 		return Granted{}, rpctypes.ErrGRPCLeaseTTLTooLarge
 	}
 	chosen := id != 0
-	req := &pontoonpb.GrantLeaseRequest{Id: id, Ttl: max(ttl, s.minTTL), Incarnation: rand.Uint64()}
 	for {
+		req := &pontoonpb.GrantLeaseRequest{Id: id, Ttl: max(ttl, s.minTTL), Incarnation: rand.Uint64()}
 		if !chosen {
 			req.Id = rand.Int64N(math.MaxInt64) + 1
 		}
-		var reply pontoonpb.GrantLeaseReply
-		err := s.records.Step(ctx, ids.LeaseKey(req.Id), pontoonpb.RangeCall_GRANT_LEASE, req, &reply, true)
+		reply, err := s.writes.grant(ctx, req)
 		switch {
 		case err != nil:
 			return Granted{}, err
