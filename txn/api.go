@@ -33,6 +33,9 @@ type Config struct {
 	Clock clock.Clock
 	// Batches reports whether all nodes understand attempts that carry several transactions. nil: they do not.
 	Batches func() bool
+	// ShortLists reports whether all nodes accept Prepares that list only their own participant, except at the
+	// anchor. nil: they do not.
+	ShortLists func() bool
 	// Step, for tests, is called at each point of the protocol (Point…), by the goroutine that coordinates an
 	// attempt. It may block, and it may stop the node.
 	Step func(point string, a ids.Attempt)
@@ -81,6 +84,20 @@ type Net interface {
 	// Range is a linearizable read. It serves operations of a transaction that name a revision.
 	Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error)
 }
+
+// leaders is an optional part of Net. Its methods use only what this node already knows.
+type leaders interface {
+	// Leader returns the range of a key and the node that probably leads it, or 0.
+	Leader(key []byte) (ids.Span, ids.NodeID)
+	// MayBeLeaderless reports whether there is a reason to doubt that the range of a key has a leader.
+	MayBeLeaderless(key []byte) bool
+}
+
+// unknownLeaders stands in for a Net that knows nothing about leaders.
+type unknownLeaders struct{}
+
+func (unknownLeaders) Leader([]byte) (ids.Span, ids.NodeID) { return ids.Span{}, 0 }
+func (unknownLeaders) MayBeLeaderless([]byte) bool          { return true }
 
 // Pusher is told what an anchor answered about an undecided attempt: its revision will be greater than
 // after.

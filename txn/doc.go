@@ -45,6 +45,11 @@
 //
 // Transactions on single keys that conflict at one coordinator, or arrive while it is busy, share an attempt.
 //
+// # Overload
+//
+// Slowness must not cause work. Batches grow as attempts take longer, only a participant that may have no leader
+// is probed, and while a coordinator is active, its anchor is queried only for readers.
+//
 // # Recovery
 //
 // A range reports to the service on its leader's node which locks block requests (Blocked), and which
@@ -67,6 +72,7 @@
 //	execute.go   Execute: attempts until one succeeds, fails for good, or time is up
 //	attempt.go   prepare and abort; decide.go: evaluate, commit, finish; resolve.go: spread and forget
 //	batcher.go   which transactions share an attempt; batch.go: how they are evaluated
+//	stalled.go   keeps transactions that wait for a leader or a stuck lock out of batches
 //	layout.go    from a plan to participants, from effects to their ranges; observed.go: the state they showed
 //	leases.go    leases that requests name, and revocations over several ranges
 //	recover.go   Blocked and Unforgotten; outlook.go says in words what they do

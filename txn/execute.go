@@ -47,7 +47,10 @@ type transaction struct {
 	batch *batch
 	// flight is what other transactions wait for until the first attempt has ended; nil: none do.
 	flight  *flight
-	stalled bool // see batcher.stalled
+	stalled []ids.Span // guarded by batcher.mu: see batcher.stalled
+	// lockWait limits the wait for locks in one range. linger is how long its cleanup steps may wait for a shared
+	// log entry. Only batches set them.
+	lockWait, linger time.Duration
 	// responseMax limits the response to a write, in bytes; 0: no limit.
 	responseMax int
 
@@ -93,7 +96,7 @@ func (s *Service) ExecuteForwarded(
 		responseMax: responseMax,
 	}
 	t.timing.begun = begun
-	t.expect, t.attachments = expectations(op), eval.Attachments(op)
+	t.attachments = eval.Attachments(op)
 	if err := t.admit(ctx, prepare); err != nil {
 		return nil, err
 	}
@@ -136,6 +139,7 @@ func (t *transaction) letGo() {
 
 // execute runs the transaction in a batch, or else alone.
 func (t *transaction) execute(ctx, prepare context.Context) (proto.Message, error) {
+	defer t.setStalled(nil)
 	got := t.s.batcher.await(ctx, prepare, t)
 	if b := got.timing; b != nil {
 		g := &t.timing
@@ -145,9 +149,7 @@ func (t *transaction) execute(ctx, prepare context.Context) (proto.Message, erro
 	if !got.alone {
 		return got.resp, got.err
 	}
-	t.flight = got.flight
-	t.setStalled(got.stalled)
-	defer t.setStalled(false)
+	t.flight, t.expect = got.flight, expectations(t.op)
 	return t.run(ctx, prepare)
 }
 
@@ -164,6 +166,8 @@ type ending struct {
 	again, pause bool
 	refused      bool // by a range, because an older transaction goes first
 	unmet        bool // a comparison failed in a range, so the request will most likely only read
+	// stalled are the ranges that have no leader, or where a lock that it needs is stuck.
+	stalled []ids.Span
 }
 
 // run tries until an attempt succeeds, fails for good, or prepare ends.
@@ -171,8 +175,8 @@ func (t *transaction) run(ctx, prepare context.Context) (proto.Message, error) {
 	for n := uint32(0); ; n++ {
 		t.timing.attempts++
 		e := t.try(ctx, prepare, n)
-		if t.leaderless != nil {
-			t.setStalled(true)
+		if e.stalled != nil {
+			t.setStalled(e.stalled)
 		}
 		t.s.batcher.land(t.flight)
 		if !e.again || status.Code(e.err) == codes.PermissionDenied {

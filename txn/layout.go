@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sort"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -17,6 +18,7 @@ import (
 // writes reply. Others read reply only after they learnt, under attempt.mu or from its channel, that the part
 // is prepared.
 type part struct {
+	within  ids.Span // its range
 	span    ids.Span // the smallest span that holds its locks; it names the participant
 	locks   []*pontoonpb.TxnLock
 	observe []observe
@@ -25,9 +27,10 @@ type part struct {
 	reply   pontoonpb.PrepareReply
 	effects *pontoonpb.Effects // what the attempt does here; nil: nothing
 
-	ended    bool      // it knows that the attempt has ended
-	state    partState // guarded by attempt.mu
-	yielding bool      // guarded by attempt.mu: a Yield is under way
+	ended      bool          // it knows that the attempt has ended
+	state      partState     // guarded by attempt.mu
+	yielding   bool          // guarded by attempt.mu: a Yield is under way
+	yieldAgain time.Duration // guarded by attempt.mu: no Yield before this time of the service's clock
 }
 
 // observe is a piece of a plan that lies in one range.
@@ -130,7 +133,7 @@ func (l *layout) learn(ctx context.Context, net Net, span ids.Span) error {
 			}
 			continue
 		}
-		l.ranges, l.parts = slices.Insert(l.ranges, i, d), slices.Insert(l.parts, i, &part{})
+		l.ranges, l.parts = slices.Insert(l.ranges, i, d), slices.Insert(l.parts, i, &part{within: d.Span})
 	}
 	return nil
 }

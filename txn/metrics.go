@@ -158,6 +158,9 @@ func spanString(span ids.Span) string {
 // logSlow logs a slow transaction with its keys, its ranges and where the time went, but without values.
 func (t *transaction) logSlow(err error) {
 	t.s.metrics.slowOne.Inc()
+	if !t.s.log.Core().Enabled(zap.WarnLevel) {
+		return
+	}
 	g := &t.timing
 	fields := []zap.Field{
 		zap.String("request", requestName(t.op)), zap.Duration("took", g.took), t.keys(), zap.Int("ranges", g.ranges),

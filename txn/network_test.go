@@ -67,8 +67,15 @@ type stepAnswer struct {
 
 // Step implements Net.
 func (n *node) Step(
-	ctx context.Context, key []byte, _ pontoonpb.RangeCall_Kind, req, reply proto.Message, again bool,
+	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, again bool,
 ) error {
+	n.w.mu.Lock()
+	n.w.steps[kind]++
+	n.w.mu.Unlock()
+	if n.w.leaderless.Contains(key) {
+		<-ctx.Done()
+		return ctx.Err()
+	}
 	if p, ok := req.(*pontoonpb.PrepareRequest); ok {
 		n.w.mu.Lock()
 		if n.w.unsure[attemptName(p)+string(startOf(p))] {
@@ -195,7 +202,14 @@ func (n *node) NodeCall(ctx context.Context, to ids.NodeID, call *pontoonpb.TxnN
 	w.mu.Lock()
 	other := w.nodes[to]
 	w.mu.Unlock()
-	if other == nil || !other.travel(ctx) {
+	if other == nil {
+		return nil, errLost
+	}
+	// A restart resets the connections of the old process.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(other.process, cancel)()
+	if !other.travel(ctx) {
 		return nil, errLost
 	}
 	payload, err := proto.Marshal(call)
@@ -218,6 +232,22 @@ func (n *node) Alive(id ids.NodeID) bool {
 	o := n.w.nodes[id]
 	cut := o.cutLocked() > 0 && time.Since(o.cutFrom) > time.Second
 	return !cut && !(o.dead && time.Since(o.died) > time.Second)
+}
+
+// Leader implements leaders.
+func (n *node) Leader(key []byte) (ids.Span, ids.NodeID) {
+	n.w.mu.Lock()
+	defer n.w.mu.Unlock()
+	_, span := owner(n.w.bounds, key)
+	return span, n.w.leaders[string(span.Start)]
+}
+
+// MayBeLeaderless implements leaders.
+func (n *node) MayBeLeaderless(key []byte) bool {
+	n.w.mu.Lock()
+	_, leader := n.w.leaderLocked(key)
+	n.w.mu.Unlock()
+	return leader == nil || !n.Alive(leader.id) || n.w.leaderless.Contains(key)
 }
 
 // Current implements Net.

@@ -12,8 +12,11 @@ import (
 func (s *Service) Outlook(h *rangegroup.Held) string {
 	r := &s.recovery
 	r.recoveryMu.Lock()
-	st := r.blocked[blockedKey{h.Attempt, h.Range}]
-	unanswered := st != nil && st.unanswered
+	unanswered := false
+	for _, reader := range []bool{false, true} {
+		st := r.blocked[blockedKey{h.Attempt, h.Range, reader}]
+		unanswered = unanswered || st != nil && st.unanswered
+	}
 	r.recoveryMu.Unlock()
 	left := (stuckAge - h.Age).Round(time.Second)
 	const asked = "the anchor range is being queried, and aborts it unless it has committed"

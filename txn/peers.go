@@ -14,8 +14,10 @@ import (
 
 const (
 	// nodeCallTimeout bounds a call to another node's service. Where it does no harm, a node that does not
-	// answer in time is treated as gone.
-	nodeCallTimeout = 500 * time.Millisecond
+	// answer in time is treated as gone. It equals the deadline of locks, so that a node that is merely slow
+	// keeps them. A caller checks every livenessPause whether the node has fallen silent.
+	nodeCallTimeout = 2 * time.Second
+	livenessPause   = 100 * time.Millisecond
 	// woundsMax bounds the attempts of one node that wait to be reported. Ranges repeat them as long as they
 	// matter.
 	woundsMax = 4096
@@ -40,8 +42,9 @@ type peer struct {
 
 // answer is a node's answer about an attempt that it coordinates or has coordinated.
 type answer struct {
-	active bool
-	err    error
+	active  bool
+	overdue bool // it is active, but began more than trustAge ago
+	err     error
 }
 
 func (p *peers) init(s *Service) {
@@ -100,7 +103,7 @@ func (p *peers) call(work context.Context, to ids.NodeID, n *peer) {
 	for i, a := range asked {
 		got := answer{err: err}
 		if err == nil {
-			got.active = reply.Active[i]
+			got.active, got.overdue = reply.Active[i], i < len(reply.Overdue) && reply.Overdue[i]
 		}
 		for _, ch := range n.asked[a] {
 			ch <- got // the channel has a free place
@@ -109,21 +112,31 @@ func (p *peers) call(work context.Context, to ids.NodeID, n *peer) {
 }
 
 // ask asks the coordinator of an attempt whether it may still send steps of it.
-func (p *peers) ask(ctx context.Context, a ids.Attempt) (active bool, err error) {
+func (p *peers) ask(ctx context.Context, a ids.Attempt) answer {
 	if a.Node == p.s.cfg.Node {
-		return p.s.active(a), nil
+		return p.s.standing(a)
 	}
 	ch := make(chan answer, 1)
 	if !p.enqueue(a.Node, func(n *peer) { n.asked[a] = append(n.asked[a], ch) }) {
-		return false, context.Canceled
+		return answer{err: context.Canceled}
 	}
-	select {
-	case got := <-ch:
-		return got.active, got.err
-	case <-ctx.Done():
-		return false, ctx.Err()
+	check := time.NewTicker(livenessPause)
+	defer check.Stop()
+	for {
+		select {
+		case got := <-ch:
+			return got
+		case <-check.C:
+			if p.silent(a.Node) > 0 {
+				return answer{err: errSilent}
+			}
+		case <-ctx.Done():
+			return answer{err: ctx.Err()}
+		}
 	}
 }
+
+var errSilent = errors.New("txn: the coordinator's node is silent")
 
 // wound tells the coordinator of an attempt that an older transaction waits.
 func (p *peers) wound(a ids.Attempt) {
@@ -163,9 +176,10 @@ func (s *Service) HandleNode(_ ids.NodeID, payload []byte, reply func([]byte, er
 	for _, a := range call.Wounded {
 		s.Wound(wire.AttemptFromProto(a))
 	}
-	answer := &pontoonpb.TxnNodeReply{Active: make([]bool, len(call.Asked))}
-	for i, a := range call.Asked {
-		answer.Active[i] = s.active(wire.AttemptFromProto(a))
+	answer := &pontoonpb.TxnNodeReply{}
+	for _, a := range call.Asked {
+		got := s.standing(wire.AttemptFromProto(a))
+		answer.Active, answer.Overdue = append(answer.Active, got.active), append(answer.Overdue, got.overdue)
 	}
 	reply(proto.Marshal(answer))
 }

@@ -20,6 +20,7 @@ type resolution struct {
 	commit   bool
 	revision ids.Revision
 	effects  *pontoonpb.Effects // commit only; nil: nothing
+	linger   time.Duration      // see transaction.linger
 }
 
 // resolve repeats a resolution until the participant acknowledges it, which happens when its entry is
@@ -46,7 +47,7 @@ func (s *Service) resolve(ctx context.Context, r resolution) error {
 func (s *Service) resolveOnce(ctx context.Context, r resolution) error {
 	req := &pontoonpb.ResolveRequest{
 		Attempt: wire.AttemptToProto(r.attempt), Span: wire.SpanToProto(r.span), Commit: r.commit,
-		Revision: int64(r.revision), Effects: r.effects,
+		Revision: int64(r.revision), Effects: r.effects, LingerMs: millis(r.linger),
 	}
 	return s.net.Step(ctx, r.span.Start, pontoonpb.RangeCall_RESOLVE, req, &pontoonpb.ResolveReply{}, true)
 }
@@ -86,7 +87,7 @@ func (a *attempt) spread(work context.Context, commit bool, revision ids.Revisio
 	var missed, some atomic.Bool
 	s.work.Each(len(others), fanOut, func(i int) {
 		p := others[i]
-		r := resolution{attempt: a.id, span: p.span, commit: commit, revision: revision}
+		r := resolution{attempt: a.id, span: p.span, commit: commit, revision: revision, linger: a.t.linger}
 		if commit {
 			r.effects = p.effects
 		}
@@ -170,17 +171,25 @@ func (s *Service) forgetAll(work context.Context) {
 		}
 		s.work.Each(len(batch), forgetsAtOnce, func(i int) {
 			a := batch[i]
-			defer s.release(a)
-			if s.sendForget(work, a.id, a.t.anchor) == nil {
+			if s.sendForget(work, a.id, a.t.anchor, a.t.linger) == nil {
 				a.step(PointForgotten)
+			}
+		})
+		// Questions about these attempts may still be on their way, and are as slow as their steps were. If they
+		// found no attempt, recovery would repeat its cleanup.
+		grace := min(s.cfg.Clock.Now()-batch[0].begun, 2*nodeCallTimeout)
+		s.work.Start(func(work context.Context) {
+			clock.Sleep(work, grace)
+			for _, a := range batch {
+				s.release(a)
 			}
 		})
 	}
 }
 
-func (s *Service) sendForget(ctx context.Context, a ids.Attempt, anchor []byte) error {
+func (s *Service) sendForget(ctx context.Context, a ids.Attempt, anchor []byte, linger time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, forgetTimeout)
 	defer cancel()
-	req := &pontoonpb.ForgetRequest{Attempt: wire.AttemptToProto(a), Anchor: anchor}
+	req := &pontoonpb.ForgetRequest{Attempt: wire.AttemptToProto(a), Anchor: anchor, LingerMs: millis(linger)}
 	return s.net.Step(ctx, anchor, pontoonpb.RangeCall_FORGET, req, &pontoonpb.ForgetReply{}, true)
 }

@@ -74,6 +74,9 @@ var profiles = []profile{
 	{"deadly", faults{delay: 5 * time.Millisecond, lost: 0.01, slow: 0.003, dieAt: 0.02, restless: true}, 6, 8},
 	{"cut", faults{delay: 5 * time.Millisecond, lost: 0.02, slow: 0.005, nodeCalls: 0.1, cutAt: 0.01, cutFor: 25 * time.Second}, 6, 8},
 	{"slow", faults{delay: 5 * time.Millisecond, lost: 0.01, slow: 0.1, nodeCalls: 0.5}, 4, 8},
+	{"crowded", faults{delay: 5 * time.Millisecond, batches: true}, 200, 2},
+	{"crowded-lossy", faults{delay: 5 * time.Millisecond, lost: 0.05, slow: 0.03, refuse: 0.03, restless: true, batches: true}, 60, 4},
+	{"crowded-deadly", faults{delay: 5 * time.Millisecond, lost: 0.02, slow: 0.01, dieAt: 0.03, restless: true, batches: true}, 60, 4},
 }
 
 // run runs one schedule and returns what was wrong with it.
@@ -99,6 +102,9 @@ func (p *profile) run(t *testing.T, seed uint64) (wrong []string, requests []*re
 			clients.Go(func() {
 				for i := range p.each {
 					r := makeRequest(client, fmt.Sprintf("c%d.%d", c, i), w)
+					if p.faults.batches && c%20 != 0 {
+						r = makeBatchable(client, r.tag)
+					}
 					w.serve(r, client)
 					mu.Lock()
 					requests = append(requests, r)
@@ -242,6 +248,28 @@ func makeRequest(rnd *rand.Rand, tag string, w *world) *request {
 	}
 }
 
+// makeBatchable makes a transaction on single keys. Some keys are hot, and some comparisons fail.
+func makeBatchable(rnd *rand.Rand, tag string) *request {
+	pick := func() []byte {
+		if k := key(rnd); rnd.IntN(4) > 0 {
+			return fmt.Append(k, rnd.IntN(10))
+		}
+		return key(rnd)
+	}
+	for {
+		txn := putKeys(tag, string(pick()), string(pick()))
+		if rnd.IntN(2) == 0 {
+			txn.Compare = []*pb.Compare{{
+				Key: pick(), Target: pb.Compare_VERSION, Result: pb.Compare_LESS, TargetUnion: &pb.Compare_Version{Version: 3},
+			}}
+			txn.Failure = []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: pick()}}}}
+		}
+		if eval.CheckTxn(txn, eval.DefaultLimits) == nil {
+			return &request{op: txn, tag: tag}
+		}
+	}
+}
+
 // judge replays the history and compares the results.
 func (w *world) judge(requests []*request) (wrong []string) {
 	fail := func(format string, args ...any) { wrong = append(wrong, fmt.Sprintf(format, args...)) }
@@ -373,7 +401,7 @@ func TestSchedules(t *testing.T) {
 				}
 			}
 			t.Logf("%d transactions succeeded, %d did not", done, failed)
-			if p.name == "calm" && failed > done/4 {
+			if (p.name == "calm" || p.name == "crowded") && failed > done/4 {
 				t.Errorf("%d of %d transactions failed although nothing was wrong", failed, done+failed)
 			}
 		})

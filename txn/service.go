@@ -41,6 +41,7 @@ const (
 type Service struct {
 	cfg     Config
 	net     Net
+	leaders leaders
 	pusher  Pusher
 	log     *zap.Logger
 	metrics *metrics
@@ -89,14 +90,20 @@ func New(cfg Config, net Net, pusher Pusher) (*Service, error) {
 	if cfg.Batches == nil {
 		cfg.Batches = func() bool { return false }
 	}
+	if cfg.ShortLists == nil {
+		cfg.ShortLists = func() bool { return false }
+	}
 	s := &Service{
 		cfg: cfg, net: net, pusher: pusher, log: cfg.Logger.Named("txn"), work: tasks.New(0),
 		slots: make(chan struct{}, transactionsMax), attempts: map[ids.Attempt]*attempt{},
 	}
+	if s.leaders, _ = net.(leaders); s.leaders == nil {
+		s.leaders = unknownLeaders{}
+	}
 	s.stop, s.halt = context.WithCancel(context.Background())
 	s.metrics = newMetrics(cfg.Registerer, s)
 	s.peers.init(s)
-	s.batcher.s, s.batcher.held = s, keyLocks{}
+	s.batcher.init(s)
 	s.recovery.init()
 	s.forgets.full = make(chan struct{}, 1)
 	return s, nil
@@ -119,11 +126,12 @@ func (s *Service) Close() error {
 	return nil
 }
 
-// active reports whether the coordinator of an attempt of this node may still send steps of it.
-func (s *Service) active(a ids.Attempt) bool {
+// standing reports whether the coordinator of an attempt of this node may still send steps of it.
+func (s *Service) standing(id ids.Attempt) answer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.attempts[a] != nil
+	a := s.attempts[id]
+	return answer{active: a != nil, overdue: a != nil && s.cfg.Clock.Now()-a.begun >= trustAge}
 }
 
 func (s *Service) nextSeq() uint64 {

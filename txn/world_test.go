@@ -2,6 +2,7 @@ package txn
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -35,6 +36,8 @@ type world struct {
 	configure      func(*Config) // the first incarnation of a node
 	race           *race         // nil: comparisons follow the state
 	leases         *worldLeases  // nil: there are no leases
+	noReaders      bool          // no reader waits for a lock
+	leaderless     ids.Span      // no step is ever sent to these keys
 
 	mu       sync.Mutex
 	rnd      *rand.Rand
@@ -50,6 +53,7 @@ type world struct {
 	latest   map[string]storage.Version
 	history  []event
 	nodes    map[ids.NodeID]*node
+	steps    map[pontoonpb.RangeCall_Kind]int // calls of Net.Step
 
 	// The checks use these. A decision is final, and no later one may contradict it.
 	decided map[ids.Attempt]decision
@@ -65,6 +69,7 @@ type faults struct {
 	cutAt                         float64       // that it is cut off for a while there
 	cutFor                        time.Duration
 	restless                      bool // leaders and bounds change
+	batches                       bool // coordinators batch transactions, and send short lists
 }
 
 type event struct {
@@ -99,13 +104,15 @@ type lock struct {
 
 // waiter is a Prepare, or a plain write, that waits for locks.
 type waiter struct {
-	attempt ids.Attempt
-	age     ids.Age
-	locks   []*pontoonpb.TxnLock
-	relock  func() []*pontoonpb.TxnLock // nil: they do not change
-	grant   func()
-	refuse  func(err error)
-	since   time.Time
+	attempt  ids.Attempt
+	age      ids.Age
+	locks    []*pontoonpb.TxnLock
+	relock   func() []*pontoonpb.TxnLock // nil: they do not change
+	grant    func()
+	refuse   func(err error)
+	since    time.Time
+	patience time.Duration // 0: none
+	stuck    func()        // refuses it when its patience ends
 }
 
 type node struct {
@@ -113,6 +120,8 @@ type node struct {
 	id      ids.NodeID
 	number  uint64 // incarnation
 	svc     *Service
+	process context.Context // ends when the node starts again
+	replace context.CancelFunc
 	dead    bool
 	died    time.Time
 	cut     time.Time // until then no message reaches or leaves it
@@ -126,6 +135,7 @@ func newWorld(seed uint64, f faults, nodes int, bounds ...string) *world {
 		leaders: map[string]ids.NodeID{}, outcomes: map[ids.Attempt]*pontoonpb.OutcomeRecord{},
 		born: map[ids.Attempt]time.Time{}, finished: map[ids.Attempt]ids.Revision{}, latest: map[string]storage.Version{},
 		nodes: map[ids.NodeID]*node{}, decided: map[ids.Attempt]decision{}, unsure: map[string]bool{},
+		steps: map[pontoonpb.RangeCall_Kind]int{},
 	}
 	w.bounds = [][]byte{ids.UserSpace.Start}
 	for _, b := range bounds {
@@ -141,6 +151,8 @@ func newWorld(seed uint64, f faults, nodes int, bounds ...string) *world {
 func (w *world) boot(id ids.NodeID, incarnation uint64) {
 	n := &node{w: w, id: id, number: incarnation}
 	cfg := Config{Node: id, Incarnation: incarnation, Clock: clock.NewVirtual(1, time.Hour), Step: n.at}
+	cfg.Batches = func() bool { return w.faults.batches }
+	cfg.ShortLists = cfg.Batches
 	if w.configure != nil && incarnation == 1 {
 		w.configure(&cfg)
 	}
@@ -152,6 +164,10 @@ func (w *world) boot(id ids.NodeID, incarnation uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n.bounds = w.bounds
+	n.process, n.replace = context.WithCancel(context.Background())
+	if old := w.nodes[id]; old != nil {
+		old.replace()
+	}
 	w.nodes[id] = n
 }
 
@@ -397,6 +413,8 @@ func (w *world) prepareLocked(r *pontoonpb.PrepareRequest, done func(proto.Messa
 				refuse("an older one waits")
 			}
 		},
+		patience: time.Duration(r.LockWaitMs) * time.Millisecond,
+		stuck:    func() { done(&pontoonpb.PrepareReply{Refused: true, Stuck: true}, nil) },
 		grant: func() {
 			if _, owned := owner(w.bounds, l.span.Start); w.lockOf(a, owned) != nil {
 				done(nil, &ids.WrongRangeError{}) // the coordinator saw two ranges that are one now
@@ -484,9 +502,10 @@ func (w *world) commitLocked(r *pontoonpb.CommitRequest) *pontoonpb.CommitReply 
 	}
 	w.current++
 	rev := w.current // requests that wait for the locks get later revisions
+	w.current += ids.Revision(r.ExtraRevisions)
 	w.decideLocked(a, decision{commit: true, revision: rev, participants: participants})
 	w.outcomes[a] = &pontoonpb.OutcomeRecord{
-		Attempt: r.Attempt, Anchor: r.Anchor, Committed: true, Revision: int64(w.current), Participants: r.Participants,
+		Attempt: r.Attempt, Anchor: r.Anchor, Committed: true, Revision: int64(rev), Participants: r.Participants,
 		Effects: r.Effects,
 	}
 	w.born[a] = time.Now()
@@ -541,10 +560,10 @@ func (w *world) unlockLocked(l *lock) {
 
 func (w *world) applyLocked(a ids.Attempt, e *pontoonpb.Effects, r ids.Revision) {
 	for _, t := range e.GetWrites() {
-		v := storage.Version{Mod: r, Create: ids.Revision(t.Create), Version: t.Version, Lease: t.Lease, Op: t.Op,
+		v := storage.Version{Mod: r + ids.Revision(t.ModOffset), Create: ids.Revision(t.Create), Version: t.Version, Lease: t.Lease, Op: t.Op,
 			Tombstone: t.Tombstone, Value: t.Value}
 		if v.Create == 0 && !v.Tombstone {
-			v.Create = r
+			v.Create = r + ids.Revision(t.CreateOffset)
 		}
 		w.writeLocked(a, string(t.Key), v)
 	}
@@ -681,6 +700,11 @@ func (w *world) tick(n int) {
 			x.refuse(nil)
 			continue
 		}
+		if x.patience > 0 && now.Sub(x.since) > x.patience {
+			w.waiters = slices.DeleteFunc(w.waiters, func(y *waiter) bool { return y == x })
+			x.stuck()
+			continue
+		}
 		if n%5 != 0 {
 			continue
 		}
@@ -696,7 +720,7 @@ func (w *world) tick(n int) {
 		b := rangegroup.Blocked{Attempt: l.attempt, Anchor: l.anchor, Participants: l.participants,
 			Spans: []ids.Span{l.span}, Age: age, Expired: age > 2*time.Second}
 		if b.Expired && n%20 == 0 || n%3 == 0 && w.rnd.IntN(4) == 0 {
-			if w.rnd.IntN(2) == 0 {
+			if w.rnd.IntN(2) == 0 && !w.noReaders {
 				b.At = w.current
 			}
 			tell(l.span.Start, func(r ids.RangeID, s *Service) {

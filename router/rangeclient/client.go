@@ -37,6 +37,7 @@ type Client struct {
 	streams  openStreams
 	confirms confirmer
 	remote   remoteGets
+	txns     ownTxns
 	served   *tasks.Group // reads for other nodes, and directory look-ups
 	forwards *tasks.Group // requests that this node coordinates for others
 

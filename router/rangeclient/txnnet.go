@@ -74,6 +74,9 @@ func (c *Client) Step(
 		if refusal := checkAgain(ctx, err); refusal != nil {
 			return Final(&auth.RefusedError{Refusal: refusal})
 		}
+		if err == nil {
+			to.route.leader.CompareAndSwap(0, uint64(to.node)) // a correct guess brings no hint
+		}
 		return err
 	})
 	if err == nil || refused {
@@ -185,6 +188,27 @@ func (c *Client) NodeCall(
 
 // Alive implements txn.Net. This node itself always counts as alive.
 func (c *Client) Alive(id ids.NodeID) bool { return id == c.self || c.sender.Alive(id) }
+
+// MayBeLeaderless reports whether this node has a reason to doubt that the range of a key has a leader: it
+// knows of none, or the leader's node or half of the replicas' nodes are silent. It asks no other node.
+func (c *Client) MayBeLeaderless(key []byte) bool {
+	r := c.cache.lookup(key)
+	if _, leader := c.Leader(key); r == nil || leader == 0 || !c.Alive(leader) {
+		return true
+	}
+	if r.local {
+		if st, ok := c.ranges.Status(r.desc.ID); ok && st.Leader == 0 {
+			return true
+		}
+	}
+	silent := 0
+	for _, replica := range r.desc.Replicas {
+		if !c.Alive(replica.Node) {
+			silent++
+		}
+	}
+	return 2*silent >= len(r.desc.Replicas)
+}
 
 // Current implements txn.Net.
 func (c *Client) Current() ids.Revision { return c.sequencer.Current() }

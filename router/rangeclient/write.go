@@ -178,7 +178,13 @@ func (c *Client) overSeveral(ctx context.Context, m *Mutation, t *timing) (proto
 	timed, cancel := context.WithDeadline(ctx, t.start.Add(c.timeout+decisionGrace))
 	defer cancel()
 	resp := m.response()
-	done, err := c.Forward(timed, spans.Anchor, m.Kind, m.Op, resp)
+	crowded := c.txns.enter(spans)
+	defer c.txns.leave(spans)
+	var done bool
+	var err error
+	if !crowded || c.ledTogether(spans) {
+		done, err = c.Forward(timed, spans.Anchor, m.Kind, m.Op, resp)
+	}
 	if !done {
 		resp, err = m.Txner.Execute(timed, m.Op, spans)
 	}

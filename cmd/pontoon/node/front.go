@@ -85,7 +85,7 @@ func (n *Node) openFront() (err error) {
 	f.txns, err = txn.New(txn.Config{
 		Node: n.id.Node, Incarnation: n.incarnation, SlowRequest: c.SlowRequest, Timeout: timeout,
 		Clock: c.Clock, Gone: n.peers.removed, Logger: n.log, Registerer: c.Registerer, Step: c.TxnStep,
-		Batches: n.batchesTxns,
+		Batches: n.batchesTxns, ShortLists: n.shortensLists,
 	}, f.client, n.ranges)
 	if err != nil {
 		return err
@@ -94,7 +94,7 @@ func (n *Node) openFront() (err error) {
 	f.leases, err = lease.New(lease.Config{
 		ElectionTimeout: c.ElectionTimeout, Timeout: timeout, Expired: n.leaseExpired, EarlyRevoke: n.revokesEarly,
 		Cover:  func(keys ids.Span) ids.Span { return n.users.Copy().Cover(keys) },
-		Logger: n.log, Registerer: c.Registerer,
+		Logger: n.log, Registerer: c.Registerer, Batches: n.batchesLeases,
 	}, f.client, f.txns)
 	if err != nil {
 		return err
@@ -377,5 +377,7 @@ func (f *front) forwardHandler() transport.Handler {
 
 // The agent is created after the coordinators, but before any request calls these.
 
-func (n *Node) batchesTxns() bool  { return n.agent.InForce(catalog.FeatureTxnBatches) }
-func (n *Node) revokesEarly() bool { return n.agent.InForce(catalog.FeatureEarlyRevoke) }
+func (n *Node) batchesTxns() bool   { return n.agent.InForce(catalog.FeatureTxnBatches) }
+func (n *Node) shortensLists() bool { return n.agent.InForce(catalog.FeatureTxnShortLists) }
+func (n *Node) batchesLeases() bool { return n.agent.InForce(catalog.FeatureLeaseBatches) }
+func (n *Node) revokesEarly() bool  { return n.agent.InForce(catalog.FeatureEarlyRevoke) }
