@@ -149,7 +149,7 @@ func TestPassFailsWithAnyRange(t *testing.T) {
 // TestNoPauseWithinReach: a watcher that is due to pause joins instead if the ring can take it.
 func TestNoPauseWithinReach(t *testing.T) {
 	src := &hookedSource{}
-	withSource(t, Config{}, src.over, func(s *service) {
+	withSource(t, Config{HistoryBytes: 8 << 20}, src.over, func(s *service) {
 		src.onRead = func(ids.Span) error {
 			s.hub.slow.Lock()
 			defer s.hub.slow.Unlock()
