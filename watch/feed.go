@@ -244,9 +244,17 @@ func (l *input) begin(ctx context.Context) {
 	m.startReads(reads)
 }
 
+// largeReadsMax is how many inputs may read FanInBytes at once. Further ones get an eighth of it, so that many
+// subscriptions can begin together in little memory.
+const largeReadsMax = 16
+
 // read reads the versions from before the feed was joined. It runs in the pool.
 func (l *input) read(ctx context.Context, from ids.Revision, index uint64) {
 	m, limit := l.m, l.m.h.cfg.FanInBytes
+	if m.h.reads.Add(1) > largeReadsMax {
+		limit /= 8
+	}
+	defer m.h.reads.Add(-1)
 	var events []*Event
 	var bytes int64
 	versions := m.h.versions(m.previous.span().Overlaps(l.span))

@@ -34,6 +34,7 @@ type Hub struct {
 
 	buffered atomic.Int64 // bytes that wait to be sent, all streams
 	helpers  atomic.Int32 // goroutines that overlap reads: see overlap.go
+	reads    atomic.Int32 // inputs that read what came before their feeds
 	history  history
 	ages     ages
 	period   atomic.Uint32 // counts ratePeriods
@@ -80,7 +81,7 @@ func New(cfg Config, src Source) (*Hub, error) {
 	cfg.HistoryBytes = cmp.Or(max(cfg.HistoryBytes, 0), 64<<20)
 	cfg.CatchUps = cmp.Or(max(cfg.CatchUps, 0), 4)
 	cfg.Workers = cmp.Or(max(cfg.Workers, 0), 4)
-	cfg.Joins = cmp.Or(max(cfg.Joins, 0), 16)
+	cfg.Joins = cmp.Or(max(cfg.Joins, 0), 64)
 	cfg.ProgressInterval = cmp.Or(max(cfg.ProgressInterval, 0), 10*time.Minute)
 	cfg.MaxRequestBytes = cmp.Or(max(cfg.MaxRequestBytes, 0), 1536<<10)
 	if cfg.Logger == nil {
