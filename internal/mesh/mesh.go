@@ -112,6 +112,10 @@ func New(direct Direct, cfg Config) *Mesh {
 			Name: "pontoon_transport_relayed_nodes",
 			Help: "Nodes that this node reaches only through a relay, because the direct link is broken.",
 		}, func() float64 { return float64(len(*m.routes.Load())) }))
+		cfg.Registerer.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "pontoon_linger_seconds",
+			Help: "How long busy queues wait to gather larger batches. It is 0 unless the node's CPUs are saturated.",
+		}, func() float64 { return m.pace.Linger().Seconds() }))
 	}
 	return m
 }
