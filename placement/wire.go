@@ -3,6 +3,7 @@ package placement
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -17,7 +18,7 @@ func encodeRequest(r *sequencer.Request) ([]byte, error) {
 	m := &pontoonpb.ExchangeRequest{
 		Node: uint64(r.Session.Node), Incarnation: r.Session.Incarnation, Session: r.Session.N,
 		Seq: r.Seq, Epoch: r.Epoch, Ack: r.Ack, Wanted: r.Wanted, AuthPromise: r.AuthPromise,
-		AuthLeast: r.AuthLeast, OffersProof: r.OffersProof,
+		AuthLeast: r.AuthLeast, OffersProof: r.OffersProof, Local: r.Local, WantsActivity: r.WantsActivity,
 	}
 	if len(r.Registrations) > 0 {
 		m.Registrations = make([]*pontoonpb.Registration, len(r.Registrations))
@@ -42,7 +43,7 @@ func decodeRequest(payload []byte) (sequencer.Request, error) {
 	r := sequencer.Request{
 		Session: sequencer.SessionID{Node: ids.NodeID(m.Node), Incarnation: m.Incarnation, N: m.Session},
 		Seq:     m.Seq, Epoch: m.Epoch, Ack: m.Ack, Wanted: m.Wanted, AuthPromise: m.AuthPromise,
-		AuthLeast: m.AuthLeast, OffersProof: m.OffersProof,
+		AuthLeast: m.AuthLeast, OffersProof: m.OffersProof, Local: m.Local, WantsActivity: m.WantsActivity,
 	}
 	for _, g := range m.Registrations {
 		r.Registrations = append(r.Registrations, sequencer.Registration{
@@ -65,6 +66,12 @@ func encodeAnswer(a *sequencer.Answer) ([]byte, error) {
 		PacingUs: uint32(a.Pacing / time.Microsecond), Keep: int64(a.Fresh.Keep),
 		AuthFence: a.AuthFence, AuthOld: a.AuthOld, AuthVersion: a.Fresh.AuthVersion,
 		KeepsReplaced: a.Fresh.KeepsReplaced, EarlyEntries: a.Fresh.EarlyEntries, Unproven: a.Unproven.ToProto(),
+	}
+	if a.Activity != nil {
+		m.Activity = &pontoonpb.SequencerActivity{Barrier: int64(a.Activity.Barrier), Last: map[uint64]int64{}}
+		for node, last := range a.Activity.Last {
+			m.Activity.Last[uint64(node)] = int64(last)
+		}
 	}
 	for _, s := range a.Standings {
 		m.Standings = append(
@@ -98,6 +105,14 @@ func decodeAnswer(payload []byte) (sequencer.Answer, error) {
 		AuthFence: m.AuthFence, AuthOld: m.AuthOld, Unproven: unproven,
 		// The encoding keeps whole microseconds. Timers are no more precise.
 		Pacing: time.Duration(m.PacingUs) * time.Microsecond,
+	}
+	if m.Activity != nil {
+		a.Activity = &nodeclaim.Activity{
+			Current: a.Current, Barrier: ids.Revision(m.Activity.Barrier), Last: map[ids.NodeID]ids.Revision{},
+		}
+		for node, last := range m.Activity.Last {
+			a.Activity.Last[ids.NodeID(node)] = ids.Revision(last)
+		}
 	}
 	for _, s := range m.Standings {
 		a.Standings = append(

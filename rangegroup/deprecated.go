@@ -1,6 +1,7 @@
 package rangegroup
 
 import (
+	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -62,3 +63,10 @@ func (h *Host) Weigh(id ids.RangeID) (SplitPoint, error) { return h.FindSplitKey
 //
 // Deprecated: use Submit.
 func (h *Host) Write(req Request, done func(resp proto.Message, err error)) { h.Submit(req, done) }
+
+// ClaimNode makes a node claim at the current revision.
+//
+// Deprecated: use AwaitClaim.
+func (h *Host) ClaimNode(span ids.Span, since nodeclaim.Cursor, _ bool, done func(*nodeclaim.Claim, error)) {
+	h.AwaitClaim(nodeclaim.Request{Span: span, Since: since}, done)
+}

@@ -96,7 +96,7 @@ type Host struct {
 	pipelines  *pipeline.Deps
 	counts     keycount.Counts
 	recounts   recounter
-	leaders    nodeclaim.Table[*Replica]
+	leaders    nodeclaim.Table
 	claimWaits pace.Patience // for workers, in ConfirmAll
 
 	mu struct {

@@ -85,13 +85,13 @@ func (r *Replica) fence(why error) {
 
 // advance does everything that need not wait.
 func (r *Replica) advance(g group) {
-	l := r.serving()
-	if l == nil || !l.pipeline.Ready() {
-		return
+	if l := r.serving(); l != nil && l.pipeline.Ready() {
+		l.hold(r)
+		l.pipeline.Advance()
+		r.maybeTransfer(g, l)
+		r.maybeChange(g, l)
 	}
-	l.pipeline.Advance()
-	r.maybeTransfer(g, l)
-	r.maybeChange(g, l)
+	r.lead.publish(r, g)
 }
 
 // maybeTransfer hands leadership over once no batch is under way, so that no request fails. If that takes

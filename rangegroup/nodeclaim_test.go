@@ -17,19 +17,25 @@ import (
 
 // nodeWatcher follows the only range of a pipelineWorld through node claims.
 type nodeWatcher struct {
-	cursor nodeclaim.Cursor
-	listed nodeclaim.Range
-	claims int // that covered the range
+	cursor   nodeclaim.Cursor
+	listed   nodeclaim.Range
+	revision ids.Revision
+	claims   int // that covered the range
 }
 
-// claimNode requests a node claim, and adds it to the claims that the world judges.
+// claimNode joins an exchange for node claims, and takes a claim as far as it reaches without waiting.
 func (w *pipelineWorld) claimNode() {
+	w.h.Activity(func(*nodeclaim.Activity) { w.takeNodeClaim(1) })
+}
+
+// takeNodeClaim requests a node claim, and adds it to the claims that the world judges.
+func (w *pipelineWorld) takeNodeClaim(need ids.Revision) {
 	n := &w.watcher
-	w.h.ClaimNode(ids.UserSpace, n.cursor, true, func(c *nodeclaim.Claim, err error) {
+	w.h.AwaitClaim(nodeclaim.Request{Span: ids.UserSpace, Since: n.cursor, Need: need}, func(c *nodeclaim.Claim, err error) {
 		if err != nil || !c.Follows(n.cursor) {
 			return
 		}
-		if n.cursor = c.Cursor; c.Full() {
+		if n.cursor, n.revision = c.Cursor, c.Revision; c.Full() {
 			n.listed = nodeclaim.Range{}
 		}
 		for _, r := range c.Changes {
@@ -44,20 +50,21 @@ func (w *pipelineWorld) claimNode() {
 
 // stateAfterClaim makes a node claim and returns how it covers the range.
 func (w *pipelineWorld) stateAfterClaim() nodeclaim.State {
-	w.claimNode()
+	w.takeNodeClaim(0)
 	w.seq.answer(nil, 100)
 	w.r.process(w.g)
 	return w.watcher.listed.State
 }
 
-// idleLeader returns a world whose leader is idle for node claims.
+// idleLeader returns a world whose leader is covered by node claims, and idle for ConfirmAll.
 func idleLeader(t *testing.T) *pipelineWorld {
 	w := newPipelineWorld(t, 1)
 	w.elect()
 	w.confirm()
 	w.settle()
-	if first, second := w.stateAfterClaim(), w.stateAfterClaim(); first != nodeclaim.Busy || second != nodeclaim.Idle {
-		t.Fatalf("the states are %d and %d, want busy and then idle", first, second)
+	w.confirmMany(1)
+	if s := w.stateAfterClaim(); s != nodeclaim.Covered || w.r.idleClaim.Load() == nil {
+		t.Fatalf("the state is %d, and the idle claim %v", s, w.r.idleClaim.Load())
 	}
 	return w
 }
@@ -67,23 +74,59 @@ func (w *pipelineWorld) send(op proto.Message) {
 	w.r.process(w.g)
 }
 
-func TestIdleLeaderNeedsNoTurn(t *testing.T) {
+// TestNodeClaimNeedsNoTurn: nor does it need an exchange, if the node has had an answer that is new enough.
+func TestNodeClaimNeedsNoTurn(t *testing.T) {
 	w := idleLeader(t)
 	before := w.watcher.claims
-	w.claimNode()
-	w.seq.answer(nil, 1)
-	if w.watcher.claims != before+1 || !w.r.inbox.empty() {
-		t.Error("the node claim waits for the worker of an idle leader")
+	if w.takeNodeClaim(w.seq.current); w.watcher.claims != before+1 || !w.r.inbox.empty() || len(w.seq.joins) > 0 {
+		t.Errorf("%d claims, %d joins", w.watcher.claims-before, len(w.seq.joins))
 	}
 }
 
-// TestNodeClaimAfterWrite: a revision that is allocated but not appended yet is covered by the claim's index.
+// TestNodeClaimAfterWrite: a claim stays below a revision that is allocated, until its entry is applied.
 func TestNodeClaimAfterWrite(t *testing.T) {
 	w := idleLeader(t)
+	before := w.seq.current
 	w.send(&pb.PutRequest{Key: []byte("a")})
 	w.seq.answer(nil, 1)
-	if s := w.stateAfterClaim(); s != nodeclaim.Busy || w.watcher.listed.Index != w.g.last() {
-		t.Errorf("state %d at index %d, want busy at %d", s, w.watcher.listed.Index, w.g.last())
+	w.claimNode()
+	if w.seq.answer(nil, 1); w.watcher.revision != before {
+		t.Errorf("the claim reaches %d, want %d", w.watcher.revision, before)
+	}
+	w.takeNodeClaim(before + 1)
+	if w.settle(); w.watcher.revision != before+1 || w.watcher.listed.Index != w.g.last() {
+		t.Errorf("the claim is (%d, %d), want (%d, %d)", w.watcher.revision, w.watcher.listed.Index, before+1, w.g.last())
+	}
+}
+
+// TestNodeClaimDuringTurn: the answer to a write may arrive, and be used for a claim, before the worker has published.
+func TestNodeClaimDuringTurn(t *testing.T) {
+	w := idleLeader(t)
+	before := w.seq.current
+	w.seq.joined = func() {
+		w.seq.joined = nil
+		w.seq.answer(nil, 1)
+		w.claimNode()
+		w.seq.answer(nil, 1)
+	}
+	if w.send(&pb.PutRequest{Key: []byte("a")}); w.seq.current == before || w.watcher.revision != before {
+		t.Errorf("the claim reaches %d, and the write has got %d", w.watcher.revision, w.seq.current)
+	}
+}
+
+// TestCommitIsNotLocal: the sequencer is told which revisions other ranges may apply too.
+func TestCommitIsNotLocal(t *testing.T) {
+	w := idleLeader(t)
+	w.send(&pb.PutRequest{Key: []byte("b")})
+	put := w.seq.joins[0]
+	var token uint64
+	w.r.inbox.pushWrite(w.r.propose(prepareOf(1, 1, true, "a"), 1, func(m proto.Message, _ error) {
+		token = m.(*pontoonpb.PrepareReply).Token
+	}))
+	w.settle()
+	w.send(commitOf(1, token))
+	if commit := w.seq.joins[0]; !put.Local || commit.Want != 1 || commit.Local {
+		t.Errorf("the put joins with %+v, and the commit with %+v", put, commit)
 	}
 }
 

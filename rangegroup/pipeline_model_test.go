@@ -51,6 +51,7 @@ type fakeSequencer struct {
 	joins   []Join
 	current ids.Revision
 	epoch   uint64
+	joined  func() // called after each Join
 	asked   func() // called when Current is read; answers may come just then
 
 	sessions, standings uint64 // before the current ones
@@ -58,7 +59,12 @@ type fakeSequencer struct {
 	upgrading bool // from a release that cannot read replaced versions
 }
 
-func (s *fakeSequencer) Join(j Join)         { s.joins = append(s.joins, j) }
+func (s *fakeSequencer) Join(j Join) {
+	if s.joins = append(s.joins, j); s.joined != nil {
+		s.joined()
+	}
+}
+
 func (s *fakeSequencer) Known() uint64       { return s.epoch }
 func (s *fakeSequencer) Floor() ids.Revision { return -1 }
 func (s *fakeSequencer) AuthBar() uint64     { return 0 }

@@ -5,13 +5,18 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // claimTimeout is the timeout for a claim's index. After it another claim is requested as well. The leader
 // may have died with the entries up to that index, and the range may have no new entries for long.
-const claimTimeout = 100 * time.Millisecond
+// On a saturated node the timeout is claimLingers times its linger longer.
+const (
+	claimTimeout = 100 * time.Millisecond
+	claimLingers = 32
+)
 
 // requests are the requests for claims of one input, or of one node.
 type requests struct {
@@ -85,11 +90,7 @@ func (m *fanIn) askLocked() (out asking) {
 			ask(l, to)
 		}
 	})
-	for _, n := range mu.nodes {
-		if n.wanted() && (n.v < need || n.v < to && n.askedFor < to) && m.mayAskLocked(&n.requests, 0, to) {
-			out.nodes = append(out.nodes, nodeRequest{node: n, since: n.cursor})
-		}
-	}
+	out.nodes = m.askNodesLocked(need, to)
 	if len(out.ranges)+len(out.nodes) > 0 {
 		mu.window.Sent()
 	}
@@ -164,15 +165,26 @@ func (l *input) claimedLocked(rev ids.Revision, index uint64) {
 		slices.SortStableFunc(l.claims, func(a, b Claim) int { return cmp.Compare(a.Index, b.Index) })
 		l.claims = l.claims[:pace.InFlightMax]
 	}
-	if !l.awaitsIndex() || l.timed {
+	l.watchIndexLocked()
+}
+
+// watchIndexLocked has another claim requested if the input waits for an index while its feed stands still.
+func (l *input) watchIndexLocked() {
+	if l.timed || l.gone || !l.awaitsIndex() {
 		return
 	}
+	m, delivered := l.m, l.delivered
+	timeout := claimTimeout + claimLingers*m.h.cfg.Pace.Linger()
+	if l.node != nil && l.listed.State == nodeclaim.Covered {
+		timeout = nodeclaim.StuckAfter // such an index is almost always committed, so the feed is only slow
+	}
 	l.timed = true
-	m := l.m
-	m.h.after(claimTimeout, func() {
+	m.h.after(timeout, func() {
 		m.mu.Lock()
-		doubted := l.awaitsIndex()
-		l.timed, l.doubted = false, l.doubted || doubted
+		doubted := l.awaitsIndex() && l.delivered == delivered
+		if l.timed, l.doubted = false, l.doubted || doubted; !doubted {
+			l.watchIndexLocked()
+		}
 		m.mu.Unlock()
 		if doubted {
 			m.h.dirty(m)

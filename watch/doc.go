@@ -53,8 +53,9 @@
 //   - An idle fan-in sends no questions. While an event waits, the fan-in asks the ranges that are resolved
 //     below it, with one request at a time for each, or paced ones on a slow network. It also asks once when
 //     its node appends an entry.
-//   - A fan-in over many ranges asks their leaders' nodes. An idle input that a node's claims cover is resolved
+//   - A fan-in over many ranges asks their leaders' nodes. An input that a node's claims cover is resolved
 //     up to the newest of them, until one lists the input as changed.
+//   - A feed that has only a part of its range's events serves only inputs of exactly that part (narrow.go).
 //   - A claim (V, i) counts once the feed has delivered index i.
 //   - A subscription first joins the feed, whose events go into the heap. It then reads all versions above
 //     the input's v, as of at least the index at which it joined. Until then v does not rise. An event that

@@ -48,9 +48,6 @@ type fanIn struct {
 	mu fanInState
 }
 
-// runKey is the span of a run of ranges.
-type runKey struct{ start, end string }
-
 // fanInState is what a fan-in's mu guards.
 type fanInState struct {
 	sync.Mutex
@@ -70,8 +67,9 @@ type fanInState struct {
 	resolveTo ids.Revision // the frontier has to get here, for a progress notification or a compaction
 	appended  ids.Revision // the greatest revision in an entry that the node has appended; only a hint
 
-	nodes  map[ids.NodeID]*leaderNode
-	window pace.Window // of requests for claims
+	nodes   map[ids.NodeID]*leaderNode
+	window  pace.Window // of requests for claims
+	spacing bool        // the nodes were asked a moment ago
 
 	missed missed
 
@@ -105,7 +103,7 @@ type start struct {
 // newFanIn makes a fan-in of ranges that tile the span of the run.
 func newFanIn(h *Hub, key runKey, descs []*ids.Descriptor, s start) *fanIn {
 	frontier := s.frontier
-	m := &fanIn{h: h, key: key, span: ids.Span{Start: []byte(key.start), End: []byte(key.end)}}
+	m := &fanIn{h: h, key: key, span: key.span()}
 	m.several.Store(len(descs) > 1)
 	m.mu.nodes = map[ids.NodeID]*leaderNode{}
 	m.mu.window = pace.Window{Meter: h.cfg.Pace, Wake: func() { h.dirty(m) }}

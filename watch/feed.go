@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -12,11 +13,11 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// feed is the node's only subscription to a range. All fan-ins with the range share it. It lives as long as
-// the subscription; after its end a new feed is made.
+// feed is the node's subscription to a range, or to a part of it (narrow.go). All fan-ins that need it share it. It
+// lives as long as the subscription; after its end a new feed is made.
 type feed struct {
 	h     *Hub
-	id    ids.RangeID
+	key   feedKey
 	span  ids.Span      // of the range; it does not change while the feed lives
 	ready chan struct{} // closed when Subscribe has returned
 	err   error         // of Subscribe; valid once ready
@@ -33,9 +34,9 @@ type feed struct {
 
 // feedFor returns the running feed of an input's range, or begins one.
 func (h *Hub) feedFor(ctx context.Context, l *input) (*feed, error) {
-	d := l.desc
+	d, key := l.desc, h.feedKeyOf(l)
 	h.mu.Lock()
-	f := h.mu.feeds[d.ID]
+	f := cmp.Or(h.mu.feeds[feedKey{id: d.ID}], h.mu.feeds[key])
 	if f != nil {
 		h.mu.Unlock()
 		if !f.span.Covers(d.Span) {
@@ -49,9 +50,9 @@ func (h *Hub) feedFor(ctx context.Context, l *input) (*feed, error) {
 			return nil, ctx.Err()
 		}
 	}
-	f = &feed{h: h, id: d.ID, span: d.Span, ready: make(chan struct{})}
+	f = &feed{h: h, key: key, span: d.Span, ready: make(chan struct{})}
 	f.mu.opener = l
-	h.mu.feeds[d.ID] = f
+	h.mu.feeds[key] = f
 	h.mu.Unlock()
 	h.metrics.subscriptions.Inc()
 	f.sub, f.err = h.src.Subscribe(ctx, d, f)
@@ -67,8 +68,8 @@ func (h *Hub) feedFor(ctx context.Context, l *input) (*feed, error) {
 
 func (h *Hub) forget(f *feed) {
 	h.mu.Lock()
-	if h.mu.feeds[f.id] == f {
-		delete(h.mu.feeds, f.id)
+	if h.mu.feeds[f.key] == f {
+		delete(h.mu.feeds, f.key)
 	}
 	h.mu.Unlock()
 }

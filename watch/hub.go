@@ -54,7 +54,8 @@ type Hub struct {
 		sync.Mutex
 		closed bool
 		fanIns map[runKey]*fanIn
-		feeds  map[ids.RangeID]*feed
+		narrow map[runKey]int // the number of narrow fan-ins over each run
+		feeds  map[feedKey]*feed
 	}
 	open struct { // all streams
 		sync.Mutex
@@ -98,7 +99,8 @@ func New(cfg Config, src Source) (*Hub, error) {
 	h := &Hub{cfg: cfg, src: src, log: cfg.Logger}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	h.mu.fanIns = map[runKey]*fanIn{}
-	h.mu.feeds = map[ids.RangeID]*feed{}
+	h.mu.narrow = map[runKey]int{}
+	h.mu.feeds = map[feedKey]*feed{}
 	h.slow.catchUps = map[*catchUp]struct{}{}
 	h.open.streams = map[*stream]struct{}{}
 	h.run.init()
@@ -258,16 +260,18 @@ var errClosed = errors.New("watch: the hub is closed")
 // enter makes a watcher a member of the fan-in over ranges, and removes it from its old one, if any. A new
 // fan-in begins with what is known.
 func (h *Hub) enter(w *watcher, descs []*ids.Descriptor, known start) error {
-	key := runOf(descs)
+	key := h.narrowKey(w, descs)
 	h.mu.Lock()
 	if h.mu.closed {
 		h.mu.Unlock()
 		return errClosed
 	}
+	key = h.chooseLocked(key)
 	m, fresh := h.mu.fanIns[key], false
 	if m == nil {
 		m, fresh = newFanIn(h, key, descs, known), true
 		h.mu.fanIns[key] = m
+		h.countLocked(key, 1)
 	}
 	old, ok := w.st.move(w, m)
 	first := m.members == 0 // without members it sent no requests
@@ -300,10 +304,6 @@ func (h *Hub) enter(w *watcher, descs []*ids.Descriptor, known start) error {
 	return nil
 }
 
-func runOf(descs []*ids.Descriptor) runKey {
-	return runKey{start: string(descs[0].Span.Start), end: string(descs[len(descs)-1].Span.End)}
-}
-
 // detach removes a watcher that is gone or dead from its fan-in.
 func (h *Hub) detach(w *watcher) {
 	m := w.st.unassign(w)
@@ -334,6 +334,7 @@ func (h *Hub) endIdle(m *fanIn) {
 		return
 	}
 	delete(h.mu.fanIns, m.key)
+	h.countLocked(m.key, -1)
 	h.mu.Unlock()
 	m.end()
 }
@@ -424,7 +425,7 @@ func (m *fanIn) homeLocked(w *watcher) []*ids.Descriptor {
 			descs = append(descs, l.desc)
 		}
 	}
-	if tiles(descs, w.span()) != nil || runOf(descs) == m.key {
+	if tiles(descs, w.span()) != nil || runOf(descs) == m.key.whole() {
 		return nil
 	}
 	return descs

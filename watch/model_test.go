@@ -491,7 +491,7 @@ func runModel(t testing.TB, o options) (faults []string) {
 	cfg.Guard = m.rights
 	var src Source = m.c
 	if o.seed%3 != 0 {
-		src = withNodes(m.c)
+		src = withNodes(m.c, []int{2, 7}[o.seed%3-1])
 	}
 	if o.seed%2 == 0 {
 		cfg.Pace = &pace.Meter{}

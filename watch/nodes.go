@@ -9,25 +9,28 @@ import (
 
 // A fan-in over many ranges asks the nodes that lead them, instead of each range:
 //
-//	asked by itself ── a node claim lists it ──► attached ── idle, and its index is delivered ──► parked
+//	asked by itself ── a node claim lists it ──► attached ─────── its index is delivered ───────► parked
 //	       ▲                                       │  ▲                                              │
 //	       └───────── listed as uncovered ─────────┘  └─────────────── listed again ─────────────────┘
 //
 // A parked input is not in the fan-in's heap. It is resolved up to its node's revision, so a node claim raises
-// all parked inputs at once, and costs only as much as it lists.
+// all parked inputs at once, and costs only as much as it lists. Among many nodes, those that had nothing new last
+// time are not asked at all if the sequencer says that they have written nothing since.
 
 const (
 	// nodeClaimsFrom is the number of inputs from which a fan-in uses node claims. A node's cost for one grows
 	// with the activity of all its ranges, so it is not worth it for a few.
 	nodeClaimsFrom = 5
+	// activityFrom is the number of nodes from which asking the sequencer first is worth its round trip.
+	activityFrom = 6
 	// nodeRetry is the pause after a node claim has failed, for example because the node runs an older release.
 	nodeRetry = time.Second
 )
 
 // nodeSource is a Source that has node claims.
 type nodeSource interface {
-	// ResolveNode asks a node for a claim that begins after the call. It calls done once, from any goroutine.
-	ResolveNode(node ids.NodeID, span ids.Span, since nodeclaim.Cursor, done func(*nodeclaim.Claim, error))
+	// ClaimNode gets a node's claim. It calls done once, from any goroutine.
+	ClaimNode(node ids.NodeID, req nodeclaim.Request, done func(*nodeclaim.Claim, error))
 }
 
 // leaderNode is what a fan-in knows of a node that leads some of its ranges. It is guarded by the fan-in's mu.
@@ -39,19 +42,49 @@ type leaderNode struct {
 	ranges  map[ids.RangeID]nodeclaim.Range // that this claim covers
 	parked  int                             // inputs
 	invited bool                            // it has claimed a range since
+	quiet   bool                            // its last claim listed nothing
 }
 
 func (n *leaderNode) wanted() bool { return len(n.ranges) > 0 || n.invited }
 
 // nodeRequest is a request for a node claim, and later its response.
 type nodeRequest struct {
-	node  *leaderNode
-	since nodeclaim.Cursor
+	node *leaderNode
+	nodeclaim.Request
 	claim *nodeclaim.Claim // nil: the request has failed
 }
 
+// askNodesLocked decides which nodes to ask for a claim of revision to. All must reach need, but the rest is only
+// worth one request. The rounds are spaced, so that their cost does not grow with the rate of events.
+func (m *fanIn) askNodesLocked(need, to ids.Revision) (out []nodeRequest) {
+	mu := &m.mu
+	if mu.spacing {
+		return nil
+	}
+	for _, n := range mu.nodes {
+		if !n.wanted() || n.v >= need && (n.v >= to || n.askedFor >= to) || !m.mayAskLocked(&n.requests, 0, to) {
+			continue
+		}
+		req := nodeclaim.Request{Span: m.span, Since: n.cursor, Need: to}
+		if n.quiet && !n.invited && len(mu.nodes) >= activityFrom {
+			req.Have = n.v
+		}
+		out = append(out, nodeRequest{node: n, Request: req})
+	}
+	if pause := m.h.cfg.Pace.Spacing(len(mu.nodes)); pause > 0 && len(out) > 0 {
+		mu.spacing = true
+		m.h.after(pause, func() {
+			mu.Lock()
+			mu.spacing = false
+			mu.Unlock()
+			m.h.dirty(m)
+		})
+	}
+	return out
+}
+
 func (m *fanIn) askNode(r nodeRequest) {
-	m.h.src.(nodeSource).ResolveNode(r.node.id, m.span, r.since, func(c *nodeclaim.Claim, err error) {
+	m.h.src.(nodeSource).ClaimNode(r.node.id, r.Request, func(c *nodeclaim.Claim, err error) {
 		if err == nil {
 			r.claim = c
 		}
@@ -74,7 +107,7 @@ func (m *fanIn) inviteLocked(l *input, id ids.NodeID) {
 	}
 	n.invited = true
 	if r, ok := n.ranges[l.desc.ID]; ok && l.node != n {
-		l.attachLocked(n, r) // the node will not list an idle range again
+		l.attachLocked(n, r) // the node will not list an unchanged range again
 	}
 }
 
@@ -85,6 +118,10 @@ func (m *fanIn) nodeAnsweredLocked(r nodeRequest) {
 	if c == nil {
 		m.forgetLocked(n)
 		n.restLocked(m, nodeRetry)
+		return
+	}
+	if c.Extends(n.cursor) {
+		n.v, n.useless = max(n.v, c.Revision), 0
 		return
 	}
 	if !c.Follows(n.cursor) {
@@ -106,9 +143,9 @@ func (m *fanIn) nodeAnsweredLocked(r nodeRequest) {
 			delete(n.ranges, r.ID)
 		}
 	}
-	n.cursor, n.v, n.invited = c.Cursor, c.Revision, false
+	n.cursor, n.v, n.invited, n.quiet = c.Cursor, c.Revision, false, len(c.Changes) == 0
 	for _, r := range c.Changes {
-		if r.State == nodeclaim.Busy || r.State == nodeclaim.Idle {
+		if r.State == nodeclaim.Busy || r.State == nodeclaim.Covered {
 			n.ranges[r.ID] = r
 			m.eachInputLocked(r, func(l *input) { l.attachLocked(n, r) })
 		}
@@ -131,7 +168,7 @@ func (m *fanIn) forgetLocked(n *leaderNode) {
 		m.eachInputLocked(r, func(l *input) { l.detachLocked(n) })
 	}
 	clear(n.ranges)
-	n.cursor, n.invited = nodeclaim.Cursor{}, false
+	n.cursor, n.invited, n.quiet = nodeclaim.Cursor{}, false, false
 }
 
 func (m *fanIn) eachInputLocked(r nodeclaim.Range, f func(*input)) {
@@ -155,7 +192,7 @@ func (l *input) attachLocked(n *leaderNode, r nodeclaim.Range) {
 
 // parkLocked takes the input out of the heap, if its node's claims are all that it needs.
 func (l *input) parkLocked() {
-	if l.node == nil || l.parked || !l.live || l.listed.State != nodeclaim.Idle || l.listed.Index > l.delivered {
+	if l.node == nil || l.parked || !l.live || l.listed.State != nodeclaim.Covered || l.listed.Index > l.delivered {
 		return
 	}
 	l.m.mu.byV.remove(l)

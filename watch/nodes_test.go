@@ -15,14 +15,16 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// nodeCluster is a fakeCluster whose leaders are on two nodes that make node claims. Unless it is quick, leaders
-// move, and responses are lost and reordered. Its fields are guarded by the cluster's mu.
+// nodeCluster is a fakeCluster whose leaders are on several nodes that make node claims. Unless it is quick, leaders
+// move, publish late, and responses are lost and reordered; and most ranges are remote, so their feeds can be narrow.
+// Its fields are guarded by the cluster's mu.
 type nodeCluster struct {
 	*fakeCluster
-	nodes   map[ids.NodeID]*nodeclaim.Table[*fakeRange]
+	nodes   []nodeclaim.Table // by id
 	leaders map[*fakeRange]*fakeLeader
 	old     bool       // the nodes do not know node claims
 	silent  ids.NodeID // this node answers none
+	barrier ids.Revision
 	calls   int
 	listed  int // ranges in all node claims
 
@@ -32,58 +34,66 @@ type nodeCluster struct {
 type fakeLeader struct {
 	node  ids.NodeID
 	desc  *ids.Descriptor
-	entry *nodeclaim.Entry[*fakeRange] // nil: not listed
-	idle  uint64                       // the index at which it is idle, or 0
+	entry *nodeclaim.Entry // nil: not listed
 }
 
-func withNodes(c *fakeCluster) *nodeCluster {
-	return &nodeCluster{
-		fakeCluster: c, leaders: map[*fakeRange]*fakeLeader{},
-		nodes: map[ids.NodeID]*nodeclaim.Table[*fakeRange]{1: {}, 2: {}, 3: {}},
-	}
+// withNodes puts the leaders on n nodes. There is one more, which leads nothing.
+func withNodes(c *fakeCluster, n int) *nodeCluster {
+	return &nodeCluster{fakeCluster: c, leaders: map[*fakeRange]*fakeLeader{}, nodes: make([]nodeclaim.Table, n+2)}
 }
 
-func (c *nodeCluster) lockedLocked(r *fakeRange) bool {
-	for key := range c.locked {
-		if r.desc.Span.Contains([]byte(key)) {
-			return true
-		}
-	}
-	return false
+func (c *nodeCluster) tenureLocked() nodeclaim.Tenure {
+	return nodeclaim.Tenure{Session: 1, Standings: uint64(c.calls / 500)}
 }
 
 func (c *nodeCluster) unlistLocked(l *fakeLeader) {
 	if l.entry != nil {
 		c.nodes[l.node].Remove(l.entry)
 	}
-	l.entry, l.idle = nil, 0
+	l.entry, c.barrier = nil, c.current+1
 }
 
 // updateLocked does what the leaders would have done to the tables since the last call.
 func (c *nodeCluster) updateLocked() {
 	for r, l := range c.leaders {
-		if r.dead || r.leaderless || r.desc != l.desc {
+		if l.entry != nil && (r.dead || r.leaderless || r.desc != l.desc) {
 			c.unlistLocked(l)
 		}
 	}
+	leading := len(c.nodes) - 2
 	for _, r := range c.ranges {
 		l := c.leaders[r]
 		if l == nil {
-			l = &fakeLeader{node: 1 + ids.NodeID(r.desc.ID%2)}
+			l = &fakeLeader{node: ids.NodeID(1 + int(r.desc.ID)%leading)}
 			c.leaders[r] = l
 		}
-		if !c.quick && c.rng.IntN(200) == 0 {
+		if !c.quick && c.rng.IntN(500) == 0 {
 			c.unlistLocked(l)
-			l.node = 3 - l.node
+			l.node = ids.NodeID(1 + c.rng.IntN(leading))
 		}
-		switch {
-		case l.entry == nil && !r.leaderless:
-			l.desc, l.entry = r.desc, c.nodes[l.node].Add(r, r.desc.ID, r.desc.Span)
-		case l.idle != 0 && (l.idle != r.index() || c.lockedLocked(r)):
-			l.idle = 0
-			c.nodes[l.node].SetBusy(l.entry)
+		if r.leaderless {
+			continue
+		}
+		if l.entry == nil {
+			l.desc, l.entry = r.desc, c.nodes[l.node].Add(r.desc.ID, r.desc.Span)
+		}
+		c.nodes[l.node].Publish(l.entry, c.progressLocked(r))
+	}
+}
+
+// progressLocked returns what a leader publishes. It may not have applied its last entries.
+func (c *nodeCluster) progressLocked(r *fakeRange) nodeclaim.Progress {
+	p := nodeclaim.Progress{Tenure: c.tenureLocked(), Index: r.index(), Hold: nodeclaim.NoHold}
+	if v := r.resolvedLocked(); v < c.current {
+		p.Hold, p.Locked = v, true
+	}
+	for !c.quick && p.Index > max(r.applied, r.firstIndex) && r.log[p.Index-r.firstIndex-1].change == nil && c.rng.IntN(2) == 0 {
+		p.Index--
+		for _, v := range r.log[p.Index-r.firstIndex].versions {
+			p.Hold, p.Locked = min(p.Hold, v.ev.Rev-1), true
 		}
 	}
+	return p
 }
 
 func (c *nodeCluster) Resolve(descs []*ids.Descriptor, done func(Claim)) {
@@ -100,20 +110,18 @@ func (c *nodeCluster) Resolve(descs []*ids.Descriptor, done func(Claim)) {
 	})
 }
 
-func (c *nodeCluster) ResolveNode(
-	node ids.NodeID, span ids.Span, since nodeclaim.Cursor, done func(*nodeclaim.Claim, error),
-) {
+func (c *nodeCluster) ClaimNode(node ids.NodeID, req nodeclaim.Request, done func(*nodeclaim.Claim, error)) {
 	there, back := c.delay(4*time.Millisecond), c.delay(8*time.Millisecond)
 	c.wg.Go(func() {
 		c.sleep(there)
-		claim, err := c.claimNode(node, span, since)
+		claim, err := c.claimNode(node, req)
 		if c.sleep(back) && (claim != nil || err != nil) {
 			done(claim, err)
 		}
 	})
 }
 
-func (c *nodeCluster) claimNode(node ids.NodeID, span ids.Span, since nodeclaim.Cursor) (*nodeclaim.Claim, error) {
+func (c *nodeCluster) claimNode(node ids.NodeID, req nodeclaim.Request) (claim *nodeclaim.Claim, _ error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch c.calls++; {
@@ -123,21 +131,51 @@ func (c *nodeCluster) claimNode(node ids.NodeID, span ids.Span, since nodeclaim.
 		return nil, errors.New("no node claim")
 	}
 	c.updateLocked()
-	tenure := nodeclaim.Tenure{Session: 1, Standings: uint64(c.calls / 500)}
-	claim, pending := c.nodes[node].Changes(span, since, tenure)
-	claim.Revision = c.current
-	for _, p := range pending {
-		r := p.Owner
-		if r.resolvedLocked() == c.current {
-			p.Range.State, p.Range.Index = nodeclaim.Busy, r.index()
-		}
-		if !c.lockedLocked(r) {
-			c.leaders[r].idle = r.index()
-			c.nodes[node].SetIdle(p.Entry, r.index(), tenure)
+	if req.Have > 0 && c.quietLocked(node, req.Have) {
+		return &nodeclaim.Claim{Revision: c.current, Since: req.Since, Cursor: req.Since}, nil
+	}
+	earlier := node == 3 && !c.quick // a release that lists busy ranges in every claim
+	if earlier {
+		req.Since = nodeclaim.Cursor{}
+	}
+	if !c.quick && c.rng.IntN(2) == 0 {
+		req.Need = 1 // the claim stays below the holds, and does not withdraw their ranges
+	}
+	c.nodes[node].Note(c.current, c.tenureLocked())
+	c.nodes[node].Await(req, 0, func(got *nodeclaim.Claim) { claim = got })
+	for i := range claim.Changes {
+		if earlier {
+			claim.Changes[i].State = nodeclaim.Busy
 		}
 	}
 	c.listed += len(claim.Changes)
 	return claim, nil
+}
+
+// quietLocked is what the sequencer's record of activity would say at best.
+func (c *nodeCluster) quietLocked(node ids.NodeID, since ids.Revision) bool {
+	for _, ev := range slices.Backward(c.history) {
+		if ev.Rev <= since {
+			break
+		}
+		if c.leaders[c.rangeOf(string(ev.Key))].node == node {
+			return false
+		}
+	}
+	return since >= c.barrier
+}
+
+func (c *nodeCluster) Remote(d *ids.Descriptor) bool { return !c.quick && d.ID%3 != 0 }
+
+// narrowed is the sink of a narrow feed, which gets only the events that it has asked for.
+type narrowed struct {
+	Sink
+	span ids.Span
+}
+
+func (n narrowed) Batch(b Batch) {
+	b.Events = slices.DeleteFunc(slices.Clone(b.Events), func(ev *Event) bool { return !n.span.Contains(ev.Key) })
+	n.Sink.Batch(b)
 }
 
 func (c *nodeCluster) pass(gate *chan struct{}) {
@@ -151,6 +189,9 @@ func (c *nodeCluster) pass(gate *chan struct{}) {
 
 func (c *nodeCluster) Subscribe(ctx context.Context, d *ids.Descriptor, sink Sink) (Subscription, error) {
 	c.pass(&c.subscribing)
+	if span := sink.(*feed).WatchedSpan(); !span.Empty() {
+		sink = narrowed{sink, span}
+	}
 	return c.fakeCluster.Subscribe(ctx, d, sink)
 }
 
@@ -183,7 +224,7 @@ func overNodes(t *testing.T, n int, f func(s *service, c *nodeCluster)) {
 		bounds = append(bounds, fmt.Sprintf("k%04d", i))
 	}
 	var c *nodeCluster
-	withSource(t, Config{}, func(fake *fakeCluster) Source { c = withNodes(fake); return c }, func(s *service) {
+	withSource(t, Config{}, func(fake *fakeCluster) Source { c = withNodes(fake, 2); return c }, func(s *service) {
 		s.create(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte{0}})
 		s.want("0 @1 created")
 		for range 3 {
@@ -221,9 +262,9 @@ func TestIdleRangesCostNothing(t *testing.T) {
 			for i := range events {
 				s.putAndAwait(fmt.Sprintf("k%04d", i*7%n))
 			}
-			// Two calls, and the written range twice: as busy, and then as idle.
-			if each := (c.work() - before) / events; each > 4 {
-				s.t.Errorf("%d ranges: %d requests and listed ranges for each event, want at most 4", n, each)
+			// Two calls, and the written range.
+			if each := (c.work() - before) / events; each > 3 {
+				s.t.Errorf("%d ranges: %d requests and listed ranges for each event, want at most 3", n, each)
 			}
 		})
 	}

@@ -60,6 +60,7 @@ var (
 	}{
 		{"watchers", 0.5}, {"compaction", 0.5}, {"leases", 0.4}, {"auth", 0.25}, {"counts", 0.3}, {"membership", 0.3},
 		{"repair", 0.5}, {"recovery", 0.2}, {"upgrade", 0.15}, {"small-buffers", 0.5}, {"long-timeout", 0.4},
+		{"saturation", 0.3}, {"wide", 0.25},
 	}
 )
 
@@ -93,6 +94,9 @@ func drawSwarm(seed uint64) *swarm {
 	if s.on["upgrade"] {
 		s.opt.NoRelay = s.isOld
 	}
+	if s.on["wide"] { // enough leading nodes that watchers use the sequencer's record of activity
+		s.opt.Nodes, s.opt.Replicas, s.opt.Splits, s.opt.Policy = 8, 3, 11, node.LeadersSpread
+	}
 	return s
 }
 
@@ -101,6 +105,8 @@ func (s *swarm) allows(feature string) bool {
 	switch feature {
 	case "upgrade":
 		return !s.on["auth"] // auth needs a finished upgrade
+	case "wide":
+		return s.on["watchers"]
 	case "long-timeout":
 		return s.opt.Proof == node.ProofQuorum // sequencer leases need the same timeout on all nodes
 	}
@@ -125,6 +131,9 @@ func (s *swarm) configure(i int, cfg *node.Config) {
 	}
 	if s.on["repair"] {
 		cfg.Balance.RepairAfter = 3 * time.Second // a node is replaced, and comes back after all
+	}
+	if s.on["saturation"] { // each node for six seconds out of eight, so that its queues linger
+		cfg.CPUs = func() (used, cpus float64) { return min(float64((time.Now().Unix()/2+int64(i))%4), 1), 1 }
 	}
 	if s.on["long-timeout"] && i == 1 {
 		cfg.ElectionTimeout = 3 * time.Second

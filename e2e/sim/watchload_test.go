@@ -66,6 +66,7 @@ func (f feedCounter) Go(
 		switch v := call.Versions; {
 		case call.Open != nil:
 			f.l.opens.Add(1)
+			call.Open = &pontoonpb.FeedOpen{RangeId: call.Open.RangeId, Generation: call.Open.Generation}
 		case call.Previous != nil:
 			f.l.fetches.Add(1)
 		case call.Next != nil:

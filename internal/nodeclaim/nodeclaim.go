@@ -1,9 +1,11 @@
 // Package nodeclaim lets one claim cover all ranges that a node leads, so that idle ranges cost nothing per
 // claim. CockroachDB's closed-timestamp side transport has the same purpose.
 //
-// The leaders' node keeps a Table. A range is idle there while it has no request in progress and no lock, so
-// any revision that it writes later comes from a later exchange with the sequencer. A Claim has the current
-// revision of one exchange, and lists only the ranges that have changed since the caller's Cursor.
+// The leaders' node keeps a Table. Each leader publishes there what it has applied, and a hold while it may still
+// deliver events. A Claim has the node's newest revision below all holds, and lists only the ranges that have changed
+// since the caller's Cursor. So it needs no turn of a range's worker, and under load no exchange of its own.
+//
+// The sequencer's Activity extends the claims of nodes that have written nothing, without asking them.
 package nodeclaim
 
 import "github.com/pontoon-kv/pontoon/proto/ids"
@@ -21,10 +23,10 @@ type State uint32
 const (
 	// Uncovered ranges need claims of their own, or are not led by the node any more.
 	Uncovered State = iota
-	// Busy ranges are covered by this claim only. The next claim lists them again.
+	// Busy ranges are covered by this claim only. The next claim lists them again. Only earlier releases send it.
 	Busy
-	// Idle ranges are covered by this claim, and by all later ones until one of those lists them.
-	Idle
+	// Covered ranges are covered by this claim, and by all later ones until one of those lists them.
+	Covered
 )
 
 // Range is a range in a Claim. Unless it is Uncovered, all events in Span at or below the claim's revision are
@@ -36,6 +38,17 @@ type Range struct {
 	Index uint64
 }
 
+// Request asks a node for a Claim.
+type Request struct {
+	Span  ids.Span
+	Since Cursor
+	// Need is the revision that the claim should reach. It must have been allocated. 0: the current one.
+	Need ids.Revision
+	// Have is the revision of the claim at Since, if the node is unlikely to have written since; otherwise 0. It is
+	// not sent to the node.
+	Have ids.Revision
+}
+
 // Claim is a claim for the ranges that one node leads within a span.
 type Claim struct {
 	Revision ids.Revision
@@ -43,6 +56,9 @@ type Claim struct {
 	Changes       []Range
 	Since, Cursor Cursor
 }
+
+// Extends reports whether the claim only raises the revision of the claim at a cursor. See Activity.
+func (c *Claim) Extends(at Cursor) bool { return c.Since == at && c.Cursor == at && at.Table != 0 }
 
 // Full reports whether the claim replaces everything that the caller knows of the node.
 func (c *Claim) Full() bool { return c.Since == Cursor{} }

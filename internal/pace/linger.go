@@ -31,6 +31,17 @@ func (m *Meter) Linger() time.Duration {
 	return time.Duration(m.linger.Load())
 }
 
+// Spacing returns the least time between two messages to the same peer, for a node that keeps exchanging messages
+// with many. So their total rate does not grow with the number of peers.
+func (m *Meter) Spacing(peers int) time.Duration {
+	const free, each = 4, 250 * time.Microsecond
+	d := 2 * m.Linger()
+	if peers > free {
+		d += time.Duration(peers) * each
+	}
+	return d
+}
+
 // Adjust sets the linger for the share of its CPUs that the node has used since the last call. It stays below limit.
 func (m *Meter) Adjust(use float64, limit time.Duration) {
 	d := m.Linger()

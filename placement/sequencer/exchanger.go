@@ -215,7 +215,7 @@ func (x *Exchanger) next(keepAlive bool, limit int) (Request, bool) {
 	}
 	e := x.newExchange(s.seq + 1)
 	req := Request{
-		Session: s.id, Seq: e.seq, Epoch: s.epoch, Ack: s.ack, AuthLeast: Internal, AuthPromise: s.promised,
+		Session: s.id, Seq: e.seq, Epoch: s.epoch, Ack: s.ack, AuthLeast: Internal, AuthPromise: s.promised, Local: true,
 	}
 	n := 0
 	for ; n < len(x.pending); n++ {
@@ -230,6 +230,8 @@ func (x *Exchanger) next(keepAlive bool, limit int) (Request, bool) {
 		e.joins = append(e.joins, w.Join)
 		e.wanted += int64(w.Want)
 		req.AuthLeast = min(req.AuthLeast, w.Auth)
+		req.Local = req.Local && (w.Local || w.Want == 0)
+		req.WantsActivity = req.WantsActivity || w.WantsActivity
 	}
 	if n == len(x.pending) {
 		req.AuthPromise = x.promise // otherwise, joins from before the promise go with the next request
@@ -392,6 +394,7 @@ func (x *Exchanger) deliver(s *clientSession, j *Join, e *exchange, first ids.Re
 	x.emit(j, Result{
 		Session: s.id.N, Current: a.Current, First: first, Floor: x.fresh.Floor, Keep: x.fresh.Keep,
 		Fence: a.AuthFence, Proof: e.proof, Standings: x.raised, EarlyEntries: x.fresh.EarlyEntries,
+		Activity: a.Activity,
 	})
 }
 

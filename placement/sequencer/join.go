@@ -3,6 +3,7 @@ package sequencer
 import (
 	"errors"
 
+	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -13,6 +14,10 @@ type Join struct {
 	Term  uint64
 	// Want is the number of revisions requested. 0 requests only a confirmation.
 	Want int
+	// Local says that the revisions will be used only in this range, and so not by a cross-range transaction.
+	Local bool
+	// WantsActivity asks for Result.Activity.
+	WantsActivity bool
 	// Proven is the greatest epoch for which the leader's term was proven, by a proof that began after the
 	// epoch was learnt. If the session has a newer epoch in which (Range, Term) was not registered, Done gets
 	// ErrNeedProof.
@@ -54,6 +59,8 @@ type Result struct {
 	Standings uint64
 	// EarlyEntries is Fresh.EarlyEntries.
 	EarlyEntries bool
+	// Activity is nil unless it was requested and the sequencer supports it. It is valid without the proof.
+	Activity *nodeclaim.Activity
 }
 
 // The errors of a Join. After each of them, no revision of the Join can be used any more.

@@ -100,7 +100,7 @@ func (m *Machine) ownLease(now time.Duration, term uint64, l *Lease) {
 	// Everything that older sequencers replicated lies before this entry. So this ceiling is the last one.
 	m.phase, m.leaseFrom = phaseServing, from
 	m.counter = m.state.Ceiling
-	m.table = newTable()
+	m.table, m.activity = newTable(), newActivity(m.counter)
 	m.fence.begin(m.fresh.AuthRevision)
 	m.ceiling = ceilingAsk{rateAt: now}
 	m.proofs.confirmed, m.proofs.pending = m.proofs.begun, false

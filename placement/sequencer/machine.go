@@ -56,6 +56,7 @@ type Machine struct {
 	leaseAsked time.Duration // when a lease was last proposed
 	ceiling    ceilingAsk
 	table      table
+	activity   activity
 	fence      fence
 
 	queue    []queued   // requests that wait for the ceiling, in order of arrival
@@ -171,6 +172,7 @@ func (m *Machine) compute(now time.Duration, q *queued) {
 	}
 	for _, r := range q.req.Registrations {
 		m.table.register(s, r)
+		m.activity.registered(m.counter)
 	}
 	m.fence.raise(now, m.fresh.AuthRevision, &m.table)
 	a := Answer{
@@ -182,11 +184,15 @@ func (m *Machine) compute(now time.Duration, q *queued) {
 		Fresh:     m.fresh,
 		Pacing:    time.Duration(len(m.table.sessions)) * pacingPerSession,
 	}
+	if q.req.WantsActivity {
+		a.Activity = m.activity.read(m.counter)
+	}
 	// Its own requests of this exchange came before the promise.
 	s.promised = max(s.promised, q.req.AuthPromise)
 	m.stats.Exchanges++
 	if !a.AuthOld {
 		m.counter += ids.Revision(q.req.Wanted)
+		m.activity.allocated(&q.req, m.counter)
 		m.ceiling.issued += q.req.Wanted
 		m.stats.Revisions += uint64(q.req.Wanted)
 	}

@@ -3,6 +3,7 @@ package sequencer
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -39,6 +40,10 @@ type Request struct {
 	// AuthLeast is the least version of users and roles by which something in this request was permitted.
 	// From the next request on, it is at least AuthPromise.
 	AuthLeast, AuthPromise uint64
+	// Local says that all wanted revisions will be used only in the ranges that asked for them.
+	Local bool
+	// WantsActivity asks for Answer.Activity.
+	WantsActivity bool
 	// OffersProof says that the node can prove the response itself.
 	OffersProof bool
 	// Vouched is not sent. The sequencer's driver sets it if its replica has vouched for its term after the
@@ -84,6 +89,8 @@ type Answer struct {
 	Pacing time.Duration
 	// Unproven is set if the node has to prove the response.
 	Unproven *vouch.Authority
+	// Activity is computed in one step with Current. Earlier releases send none.
+	Activity *nodeclaim.Activity
 }
 
 // Fresh holds the values that every answer carries, because all nodes must know them at once.

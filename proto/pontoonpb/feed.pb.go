@@ -35,6 +35,7 @@ type FeedCall struct {
 	// Like versions, and also the last version of each key at or below from, unless it is a tombstone below from.
 	History       *FeedVersions      `protobuf:"bytes,7,opt,name=history,proto3" json:"history,omitempty"`
 	Claim         *FeedClaimRequest  `protobuf:"bytes,8,opt,name=claim,proto3" json:"claim,omitempty"`
+	Hurry         *FeedHurry         `protobuf:"bytes,9,opt,name=hurry,proto3" json:"hurry,omitempty"`
 	VersionsBatch *FeedVersionsBatch `protobuf:"bytes,20,opt,name=versions_batch,json=versionsBatch,proto3" json:"versions_batch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -126,6 +127,13 @@ func (x *FeedCall) GetClaim() *FeedClaimRequest {
 	return nil
 }
 
+func (x *FeedCall) GetHurry() *FeedHurry {
+	if x != nil {
+		return x.Hurry
+	}
+	return nil
+}
+
 func (x *FeedCall) GetVersionsBatch() *FeedVersionsBatch {
 	if x != nil {
 		return x.VersionsBatch
@@ -209,11 +217,20 @@ func (x *FeedReply) GetHistories() []*FeedHistory {
 	return nil
 }
 
-// FeedOpen subscribes to what the replica of a range applies. It ends when nobody has asked for what is next for a while.
+// FeedOpen subscribes to what the replica of a range applies. The subscription joins a stream, which ends when nobody
+// has polled it for a while. Earlier releases know only the first two fields, and have a stream for each subscription.
 type FeedOpen struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
-	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	RangeId      uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	Generation   uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Token        uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`               // the caller's subscriptions with the same token share a stream; 0: none does
+	Subscription uint64                 `protobuf:"varint,4,opt,name=subscription,proto3" json:"subscription,omitempty"` // names it within the stream
+	// If set, only events in this span are sent.
+	Start []byte `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
+	End   []byte `protobuf:"bytes,6,opt,name=end,proto3" json:"end,omitempty"`
+	// Asks for the previous versions of the events in this span.
+	PreviousStart []byte `protobuf:"bytes,7,opt,name=previous_start,json=previousStart,proto3" json:"previous_start,omitempty"`
+	PreviousEnd   []byte `protobuf:"bytes,8,opt,name=previous_end,json=previousEnd,proto3" json:"previous_end,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -262,10 +279,53 @@ func (x *FeedOpen) GetGeneration() uint64 {
 	return 0
 }
 
+func (x *FeedOpen) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *FeedOpen) GetSubscription() uint64 {
+	if x != nil {
+		return x.Subscription
+	}
+	return 0
+}
+
+func (x *FeedOpen) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *FeedOpen) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *FeedOpen) GetPreviousStart() []byte {
+	if x != nil {
+		return x.PreviousStart
+	}
+	return nil
+}
+
+func (x *FeedOpen) GetPreviousEnd() []byte {
+	if x != nil {
+		return x.PreviousEnd
+	}
+	return nil
+}
+
 type FeedOpened struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`       // of the subscription, among those of the answering process
-	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"` // batches of greater indices follow
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`         // of the stream, among those of the answering process
+	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`   // batches of greater indices follow
+	Shared        bool                   `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"` // the token and the other fields were understood
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -314,14 +374,23 @@ func (x *FeedOpened) GetIndex() uint64 {
 	return 0
 }
 
-// FeedNext is answered as soon as there are batches, and with none after a while. Whatever was answered before must have
-// arrived: there is no second copy.
+func (x *FeedOpened) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
+}
+
+// FeedNext polls a stream. It is answered as soon as there are batches, and with none after a while. Whatever was answered
+// before must have arrived: there is no second copy.
 type FeedNext struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Asks for the previous versions of the events in this span.
-	PreviousStart []byte `protobuf:"bytes,2,opt,name=previous_start,json=previousStart,proto3" json:"previous_start,omitempty"`
-	PreviousEnd   []byte `protobuf:"bytes,3,opt,name=previous_end,json=previousEnd,proto3" json:"previous_end,omitempty"`
+	// Unless the stream is shared: asks for the previous versions of the events in this span.
+	PreviousStart []byte              `protobuf:"bytes,2,opt,name=previous_start,json=previousStart,proto3" json:"previous_start,omitempty"`
+	PreviousEnd   []byte              `protobuf:"bytes,3,opt,name=previous_end,json=previousEnd,proto3" json:"previous_end,omitempty"`
+	PauseUs       uint32              `protobuf:"varint,4,opt,name=pause_us,json=pauseUs,proto3" json:"pause_us,omitempty"` // the least time between two answers
+	Previous      []*FeedPreviousSpan `protobuf:"bytes,5,rep,name=previous,proto3" json:"previous,omitempty"`               // of the subscriptions for which it has changed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -377,16 +446,136 @@ func (x *FeedNext) GetPreviousEnd() []byte {
 	return nil
 }
 
-type FeedClose struct {
+func (x *FeedNext) GetPauseUs() uint32 {
+	if x != nil {
+		return x.PauseUs
+	}
+	return 0
+}
+
+func (x *FeedNext) GetPrevious() []*FeedPreviousSpan {
+	if x != nil {
+		return x.Previous
+	}
+	return nil
+}
+
+type FeedPreviousSpan struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Subscription  uint64                 `protobuf:"varint,1,opt,name=subscription,proto3" json:"subscription,omitempty"`
+	Start         []byte                 `protobuf:"bytes,2,opt,name=start,proto3" json:"start,omitempty"`
+	End           []byte                 `protobuf:"bytes,3,opt,name=end,proto3" json:"end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FeedPreviousSpan) Reset() {
+	*x = FeedPreviousSpan{}
+	mi := &file_feed_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FeedPreviousSpan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FeedPreviousSpan) ProtoMessage() {}
+
+func (x *FeedPreviousSpan) ProtoReflect() protoreflect.Message {
+	mi := &file_feed_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FeedPreviousSpan.ProtoReflect.Descriptor instead.
+func (*FeedPreviousSpan) Descriptor() ([]byte, []int) {
+	return file_feed_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *FeedPreviousSpan) GetSubscription() uint64 {
+	if x != nil {
+		return x.Subscription
+	}
+	return 0
+}
+
+func (x *FeedPreviousSpan) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *FeedPreviousSpan) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+// FeedHurry says that the caller waits for indexes. For a while, the stream also reports entries without wanted events.
+type FeedHurry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
+func (x *FeedHurry) Reset() {
+	*x = FeedHurry{}
+	mi := &file_feed_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FeedHurry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FeedHurry) ProtoMessage() {}
+
+func (x *FeedHurry) ProtoReflect() protoreflect.Message {
+	mi := &file_feed_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FeedHurry.ProtoReflect.Descriptor instead.
+func (*FeedHurry) Descriptor() ([]byte, []int) {
+	return file_feed_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *FeedHurry) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+type FeedClose struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Subscription  uint64                 `protobuf:"varint,2,opt,name=subscription,proto3" json:"subscription,omitempty"` // 0: the whole stream
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
 func (x *FeedClose) Reset() {
 	*x = FeedClose{}
-	mi := &file_feed_proto_msgTypes[5]
+	mi := &file_feed_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -398,7 +587,7 @@ func (x *FeedClose) String() string {
 func (*FeedClose) ProtoMessage() {}
 
 func (x *FeedClose) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[5]
+	mi := &file_feed_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -411,7 +600,7 @@ func (x *FeedClose) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedClose.ProtoReflect.Descriptor instead.
 func (*FeedClose) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{5}
+	return file_feed_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *FeedClose) GetId() uint64 {
@@ -421,16 +610,24 @@ func (x *FeedClose) GetId() uint64 {
 	return 0
 }
 
+func (x *FeedClose) GetSubscription() uint64 {
+	if x != nil {
+		return x.Subscription
+	}
+	return 0
+}
+
 type FeedBatches struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Batches       []*FeedBatch           `protobuf:"bytes,1,rep,name=batches,proto3" json:"batches,omitempty"`
+	Number        uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"` // counts the answers of a shared stream from 1
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FeedBatches) Reset() {
 	*x = FeedBatches{}
-	mi := &file_feed_proto_msgTypes[6]
+	mi := &file_feed_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -442,7 +639,7 @@ func (x *FeedBatches) String() string {
 func (*FeedBatches) ProtoMessage() {}
 
 func (x *FeedBatches) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[6]
+	mi := &file_feed_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -455,7 +652,7 @@ func (x *FeedBatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedBatches.ProtoReflect.Descriptor instead.
 func (*FeedBatches) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{6}
+	return file_feed_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FeedBatches) GetBatches() []*FeedBatch {
@@ -465,18 +662,27 @@ func (x *FeedBatches) GetBatches() []*FeedBatch {
 	return nil
 }
 
+func (x *FeedBatches) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
 type FeedBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
 	Resolved      int64                  `protobuf:"varint,2,opt,name=resolved,proto3" json:"resolved,omitempty"`
 	Events        []*FeedEvent           `protobuf:"bytes,3,rep,name=events,proto3" json:"events,omitempty"`
+	Subscription  uint64                 `protobuf:"varint,4,opt,name=subscription,proto3" json:"subscription,omitempty"`
+	Ended         *Error                 `protobuf:"bytes,5,opt,name=ended,proto3" json:"ended,omitempty"` // instead of an index and events: nothing follows for the subscription
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FeedBatch) Reset() {
 	*x = FeedBatch{}
-	mi := &file_feed_proto_msgTypes[7]
+	mi := &file_feed_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -488,7 +694,7 @@ func (x *FeedBatch) String() string {
 func (*FeedBatch) ProtoMessage() {}
 
 func (x *FeedBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[7]
+	mi := &file_feed_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -501,7 +707,7 @@ func (x *FeedBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedBatch.ProtoReflect.Descriptor instead.
 func (*FeedBatch) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{7}
+	return file_feed_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FeedBatch) GetIndex() uint64 {
@@ -521,6 +727,20 @@ func (x *FeedBatch) GetResolved() int64 {
 func (x *FeedBatch) GetEvents() []*FeedEvent {
 	if x != nil {
 		return x.Events
+	}
+	return nil
+}
+
+func (x *FeedBatch) GetSubscription() uint64 {
+	if x != nil {
+		return x.Subscription
+	}
+	return 0
+}
+
+func (x *FeedBatch) GetEnded() *Error {
+	if x != nil {
+		return x.Ended
 	}
 	return nil
 }
@@ -545,7 +765,7 @@ type FeedEvent struct {
 
 func (x *FeedEvent) Reset() {
 	*x = FeedEvent{}
-	mi := &file_feed_proto_msgTypes[8]
+	mi := &file_feed_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -557,7 +777,7 @@ func (x *FeedEvent) String() string {
 func (*FeedEvent) ProtoMessage() {}
 
 func (x *FeedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[8]
+	mi := &file_feed_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -570,7 +790,7 @@ func (x *FeedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedEvent.ProtoReflect.Descriptor instead.
 func (*FeedEvent) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{8}
+	return file_feed_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FeedEvent) GetKey() []byte {
@@ -664,7 +884,7 @@ type FeedVersions struct {
 
 func (x *FeedVersions) Reset() {
 	*x = FeedVersions{}
-	mi := &file_feed_proto_msgTypes[9]
+	mi := &file_feed_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -676,7 +896,7 @@ func (x *FeedVersions) String() string {
 func (*FeedVersions) ProtoMessage() {}
 
 func (x *FeedVersions) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[9]
+	mi := &file_feed_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -689,7 +909,7 @@ func (x *FeedVersions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedVersions.ProtoReflect.Descriptor instead.
 func (*FeedVersions) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{9}
+	return file_feed_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FeedVersions) GetRangeId() uint64 {
@@ -765,7 +985,7 @@ type FeedVersionsBatch struct {
 
 func (x *FeedVersionsBatch) Reset() {
 	*x = FeedVersionsBatch{}
-	mi := &file_feed_proto_msgTypes[10]
+	mi := &file_feed_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -777,7 +997,7 @@ func (x *FeedVersionsBatch) String() string {
 func (*FeedVersionsBatch) ProtoMessage() {}
 
 func (x *FeedVersionsBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[10]
+	mi := &file_feed_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -790,7 +1010,7 @@ func (x *FeedVersionsBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedVersionsBatch.ProtoReflect.Descriptor instead.
 func (*FeedVersionsBatch) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{10}
+	return file_feed_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FeedVersionsBatch) GetReads() []*FeedVersions {
@@ -811,7 +1031,7 @@ type FeedPrevious struct {
 
 func (x *FeedPrevious) Reset() {
 	*x = FeedPrevious{}
-	mi := &file_feed_proto_msgTypes[11]
+	mi := &file_feed_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -823,7 +1043,7 @@ func (x *FeedPrevious) String() string {
 func (*FeedPrevious) ProtoMessage() {}
 
 func (x *FeedPrevious) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[11]
+	mi := &file_feed_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -836,7 +1056,7 @@ func (x *FeedPrevious) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedPrevious.ProtoReflect.Descriptor instead.
 func (*FeedPrevious) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{11}
+	return file_feed_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *FeedPrevious) GetRangeId() uint64 {
@@ -872,7 +1092,7 @@ type FeedHistory struct {
 
 func (x *FeedHistory) Reset() {
 	*x = FeedHistory{}
-	mi := &file_feed_proto_msgTypes[12]
+	mi := &file_feed_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -884,7 +1104,7 @@ func (x *FeedHistory) String() string {
 func (*FeedHistory) ProtoMessage() {}
 
 func (x *FeedHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[12]
+	mi := &file_feed_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -897,7 +1117,7 @@ func (x *FeedHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedHistory.ProtoReflect.Descriptor instead.
 func (*FeedHistory) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{12}
+	return file_feed_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FeedHistory) GetEvents() []*FeedEvent {
@@ -939,7 +1159,7 @@ type FeedWatched struct {
 
 func (x *FeedWatched) Reset() {
 	*x = FeedWatched{}
-	mi := &file_feed_proto_msgTypes[13]
+	mi := &file_feed_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -951,7 +1171,7 @@ func (x *FeedWatched) String() string {
 func (*FeedWatched) ProtoMessage() {}
 
 func (x *FeedWatched) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[13]
+	mi := &file_feed_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -964,7 +1184,7 @@ func (x *FeedWatched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedWatched.ProtoReflect.Descriptor instead.
 func (*FeedWatched) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{13}
+	return file_feed_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FeedWatched) GetRanges() []uint64 {
@@ -982,13 +1202,14 @@ type FeedClaimRequest struct {
 	End           []byte                 `protobuf:"bytes,2,opt,name=end,proto3" json:"end,omitempty"`
 	Table         uint64                 `protobuf:"varint,3,opt,name=table,proto3" json:"table,omitempty"`
 	Version       uint64                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
+	Need          int64                  `protobuf:"varint,5,opt,name=need,proto3" json:"need,omitempty"` // the answer may wait until it reaches this revision; 0: the current one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FeedClaimRequest) Reset() {
 	*x = FeedClaimRequest{}
-	mi := &file_feed_proto_msgTypes[14]
+	mi := &file_feed_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1000,7 +1221,7 @@ func (x *FeedClaimRequest) String() string {
 func (*FeedClaimRequest) ProtoMessage() {}
 
 func (x *FeedClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[14]
+	mi := &file_feed_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1013,7 +1234,7 @@ func (x *FeedClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedClaimRequest.ProtoReflect.Descriptor instead.
 func (*FeedClaimRequest) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{14}
+	return file_feed_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *FeedClaimRequest) GetStart() []byte {
@@ -1044,6 +1265,13 @@ func (x *FeedClaimRequest) GetVersion() uint64 {
 	return 0
 }
 
+func (x *FeedClaimRequest) GetNeed() int64 {
+	if x != nil {
+		return x.Need
+	}
+	return 0
+}
+
 // FeedClaim is a nodeclaim.Claim.
 type FeedClaim struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1058,7 +1286,7 @@ type FeedClaim struct {
 
 func (x *FeedClaim) Reset() {
 	*x = FeedClaim{}
-	mi := &file_feed_proto_msgTypes[15]
+	mi := &file_feed_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1070,7 +1298,7 @@ func (x *FeedClaim) String() string {
 func (*FeedClaim) ProtoMessage() {}
 
 func (x *FeedClaim) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[15]
+	mi := &file_feed_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1083,7 +1311,7 @@ func (x *FeedClaim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedClaim.ProtoReflect.Descriptor instead.
 func (*FeedClaim) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{15}
+	return file_feed_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *FeedClaim) GetRevision() int64 {
@@ -1134,7 +1362,7 @@ type FeedClaimRange struct {
 
 func (x *FeedClaimRange) Reset() {
 	*x = FeedClaimRange{}
-	mi := &file_feed_proto_msgTypes[16]
+	mi := &file_feed_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1146,7 +1374,7 @@ func (x *FeedClaimRange) String() string {
 func (*FeedClaimRange) ProtoMessage() {}
 
 func (x *FeedClaimRange) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[16]
+	mi := &file_feed_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1159,7 +1387,7 @@ func (x *FeedClaimRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedClaimRange.ProtoReflect.Descriptor instead.
 func (*FeedClaimRange) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{16}
+	return file_feed_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *FeedClaimRange) GetRangeId() uint64 {
@@ -1202,7 +1430,7 @@ var File_feed_proto protoreflect.FileDescriptor
 const file_feed_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"feed.proto\x12\tpontoonpb\"\xcf\x03\n" +
+	"feed.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xfb\x03\n" +
 	"\bFeedCall\x12'\n" +
 	"\x04open\x18\x01 \x01(\v2\x13.pontoonpb.FeedOpenR\x04open\x12'\n" +
 	"\x04next\x18\x02 \x01(\v2\x13.pontoonpb.FeedNextR\x04next\x12*\n" +
@@ -1211,35 +1439,55 @@ const file_feed_proto_rawDesc = "" +
 	"\bprevious\x18\x05 \x01(\v2\x17.pontoonpb.FeedPreviousR\bprevious\x120\n" +
 	"\awatched\x18\x06 \x01(\v2\x16.pontoonpb.FeedWatchedR\awatched\x121\n" +
 	"\ahistory\x18\a \x01(\v2\x17.pontoonpb.FeedVersionsR\ahistory\x121\n" +
-	"\x05claim\x18\b \x01(\v2\x1b.pontoonpb.FeedClaimRequestR\x05claim\x12C\n" +
+	"\x05claim\x18\b \x01(\v2\x1b.pontoonpb.FeedClaimRequestR\x05claim\x12*\n" +
+	"\x05hurry\x18\t \x01(\v2\x14.pontoonpb.FeedHurryR\x05hurry\x12C\n" +
 	"\x0eversions_batch\x18\x14 \x01(\v2\x1c.pontoonpb.FeedVersionsBatchR\rversionsBatch\"\x80\x02\n" +
 	"\tFeedReply\x12-\n" +
 	"\x06opened\x18\x01 \x01(\v2\x15.pontoonpb.FeedOpenedR\x06opened\x120\n" +
 	"\abatches\x18\x02 \x01(\v2\x16.pontoonpb.FeedBatchesR\abatches\x120\n" +
 	"\ahistory\x18\x03 \x01(\v2\x16.pontoonpb.FeedHistoryR\ahistory\x12*\n" +
 	"\x05claim\x18\x04 \x01(\v2\x14.pontoonpb.FeedClaimR\x05claim\x124\n" +
-	"\thistories\x18\x14 \x03(\v2\x16.pontoonpb.FeedHistoryR\thistories\"E\n" +
+	"\thistories\x18\x14 \x03(\v2\x16.pontoonpb.FeedHistoryR\thistories\"\xf1\x01\n" +
 	"\bFeedOpen\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
-	"generation\"2\n" +
+	"generation\x12\x14\n" +
+	"\x05token\x18\x03 \x01(\x04R\x05token\x12\"\n" +
+	"\fsubscription\x18\x04 \x01(\x04R\fsubscription\x12\x14\n" +
+	"\x05start\x18\x05 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x06 \x01(\fR\x03end\x12%\n" +
+	"\x0eprevious_start\x18\a \x01(\fR\rpreviousStart\x12!\n" +
+	"\fprevious_end\x18\b \x01(\fR\vpreviousEnd\"J\n" +
 	"\n" +
 	"FeedOpened\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"d\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x16\n" +
+	"\x06shared\x18\x03 \x01(\bR\x06shared\"\xb8\x01\n" +
 	"\bFeedNext\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12%\n" +
 	"\x0eprevious_start\x18\x02 \x01(\fR\rpreviousStart\x12!\n" +
-	"\fprevious_end\x18\x03 \x01(\fR\vpreviousEnd\"\x1b\n" +
+	"\fprevious_end\x18\x03 \x01(\fR\vpreviousEnd\x12\x19\n" +
+	"\bpause_us\x18\x04 \x01(\rR\apauseUs\x127\n" +
+	"\bprevious\x18\x05 \x03(\v2\x1b.pontoonpb.FeedPreviousSpanR\bprevious\"^\n" +
+	"\x10FeedPreviousSpan\x12\"\n" +
+	"\fsubscription\x18\x01 \x01(\x04R\fsubscription\x12\x14\n" +
+	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x03 \x01(\fR\x03end\"\x1b\n" +
+	"\tFeedHurry\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\"?\n" +
 	"\tFeedClose\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\"=\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\"\n" +
+	"\fsubscription\x18\x02 \x01(\x04R\fsubscription\"U\n" +
 	"\vFeedBatches\x12.\n" +
-	"\abatches\x18\x01 \x03(\v2\x14.pontoonpb.FeedBatchR\abatches\"k\n" +
+	"\abatches\x18\x01 \x03(\v2\x14.pontoonpb.FeedBatchR\abatches\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\"\xb7\x01\n" +
 	"\tFeedBatch\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1a\n" +
 	"\bresolved\x18\x02 \x01(\x03R\bresolved\x12,\n" +
-	"\x06events\x18\x03 \x03(\v2\x14.pontoonpb.FeedEventR\x06events\"\x89\x02\n" +
+	"\x06events\x18\x03 \x03(\v2\x14.pontoonpb.FeedEventR\x06events\x12\"\n" +
+	"\fsubscription\x18\x04 \x01(\x04R\fsubscription\x12&\n" +
+	"\x05ended\x18\x05 \x01(\v2\x10.pontoonpb.ErrorR\x05ended\"\x89\x02\n" +
 	"\tFeedEvent\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x10\n" +
 	"\x03rev\x18\x02 \x01(\x03R\x03rev\x12\x0e\n" +
@@ -1276,12 +1524,13 @@ const file_feed_proto_rawDesc = "" +
 	"\tcompacted\x18\x03 \x01(\x03R\tcompacted\x12\x18\n" +
 	"\arefused\x18\x04 \x01(\bR\arefused\"%\n" +
 	"\vFeedWatched\x12\x16\n" +
-	"\x06ranges\x18\x01 \x03(\x04R\x06ranges\"j\n" +
+	"\x06ranges\x18\x01 \x03(\x04R\x06ranges\"~\n" +
 	"\x10FeedClaimRequest\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\fR\x03end\x12\x14\n" +
 	"\x05table\x18\x03 \x01(\x04R\x05table\x12\x18\n" +
-	"\aversion\x18\x04 \x01(\x04R\aversion\"\xa2\x01\n" +
+	"\aversion\x18\x04 \x01(\x04R\aversion\x12\x12\n" +
+	"\x04need\x18\x05 \x01(\x03R\x04need\"\xa2\x01\n" +
 	"\tFeedClaim\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x18\n" +
@@ -1307,52 +1556,58 @@ func file_feed_proto_rawDescGZIP() []byte {
 	return file_feed_proto_rawDescData
 }
 
-var file_feed_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_feed_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_feed_proto_goTypes = []any{
 	(*FeedCall)(nil),          // 0: pontoonpb.FeedCall
 	(*FeedReply)(nil),         // 1: pontoonpb.FeedReply
 	(*FeedOpen)(nil),          // 2: pontoonpb.FeedOpen
 	(*FeedOpened)(nil),        // 3: pontoonpb.FeedOpened
 	(*FeedNext)(nil),          // 4: pontoonpb.FeedNext
-	(*FeedClose)(nil),         // 5: pontoonpb.FeedClose
-	(*FeedBatches)(nil),       // 6: pontoonpb.FeedBatches
-	(*FeedBatch)(nil),         // 7: pontoonpb.FeedBatch
-	(*FeedEvent)(nil),         // 8: pontoonpb.FeedEvent
-	(*FeedVersions)(nil),      // 9: pontoonpb.FeedVersions
-	(*FeedVersionsBatch)(nil), // 10: pontoonpb.FeedVersionsBatch
-	(*FeedPrevious)(nil),      // 11: pontoonpb.FeedPrevious
-	(*FeedHistory)(nil),       // 12: pontoonpb.FeedHistory
-	(*FeedWatched)(nil),       // 13: pontoonpb.FeedWatched
-	(*FeedClaimRequest)(nil),  // 14: pontoonpb.FeedClaimRequest
-	(*FeedClaim)(nil),         // 15: pontoonpb.FeedClaim
-	(*FeedClaimRange)(nil),    // 16: pontoonpb.FeedClaimRange
+	(*FeedPreviousSpan)(nil),  // 5: pontoonpb.FeedPreviousSpan
+	(*FeedHurry)(nil),         // 6: pontoonpb.FeedHurry
+	(*FeedClose)(nil),         // 7: pontoonpb.FeedClose
+	(*FeedBatches)(nil),       // 8: pontoonpb.FeedBatches
+	(*FeedBatch)(nil),         // 9: pontoonpb.FeedBatch
+	(*FeedEvent)(nil),         // 10: pontoonpb.FeedEvent
+	(*FeedVersions)(nil),      // 11: pontoonpb.FeedVersions
+	(*FeedVersionsBatch)(nil), // 12: pontoonpb.FeedVersionsBatch
+	(*FeedPrevious)(nil),      // 13: pontoonpb.FeedPrevious
+	(*FeedHistory)(nil),       // 14: pontoonpb.FeedHistory
+	(*FeedWatched)(nil),       // 15: pontoonpb.FeedWatched
+	(*FeedClaimRequest)(nil),  // 16: pontoonpb.FeedClaimRequest
+	(*FeedClaim)(nil),         // 17: pontoonpb.FeedClaim
+	(*FeedClaimRange)(nil),    // 18: pontoonpb.FeedClaimRange
+	(*Error)(nil),             // 19: pontoonpb.Error
 }
 var file_feed_proto_depIdxs = []int32{
 	2,  // 0: pontoonpb.FeedCall.open:type_name -> pontoonpb.FeedOpen
 	4,  // 1: pontoonpb.FeedCall.next:type_name -> pontoonpb.FeedNext
-	5,  // 2: pontoonpb.FeedCall.close:type_name -> pontoonpb.FeedClose
-	9,  // 3: pontoonpb.FeedCall.versions:type_name -> pontoonpb.FeedVersions
-	11, // 4: pontoonpb.FeedCall.previous:type_name -> pontoonpb.FeedPrevious
-	13, // 5: pontoonpb.FeedCall.watched:type_name -> pontoonpb.FeedWatched
-	9,  // 6: pontoonpb.FeedCall.history:type_name -> pontoonpb.FeedVersions
-	14, // 7: pontoonpb.FeedCall.claim:type_name -> pontoonpb.FeedClaimRequest
-	10, // 8: pontoonpb.FeedCall.versions_batch:type_name -> pontoonpb.FeedVersionsBatch
-	3,  // 9: pontoonpb.FeedReply.opened:type_name -> pontoonpb.FeedOpened
-	6,  // 10: pontoonpb.FeedReply.batches:type_name -> pontoonpb.FeedBatches
-	12, // 11: pontoonpb.FeedReply.history:type_name -> pontoonpb.FeedHistory
-	15, // 12: pontoonpb.FeedReply.claim:type_name -> pontoonpb.FeedClaim
-	12, // 13: pontoonpb.FeedReply.histories:type_name -> pontoonpb.FeedHistory
-	7,  // 14: pontoonpb.FeedBatches.batches:type_name -> pontoonpb.FeedBatch
-	8,  // 15: pontoonpb.FeedBatch.events:type_name -> pontoonpb.FeedEvent
-	8,  // 16: pontoonpb.FeedEvent.previous:type_name -> pontoonpb.FeedEvent
-	9,  // 17: pontoonpb.FeedVersionsBatch.reads:type_name -> pontoonpb.FeedVersions
-	8,  // 18: pontoonpb.FeedHistory.events:type_name -> pontoonpb.FeedEvent
-	16, // 19: pontoonpb.FeedClaim.changes:type_name -> pontoonpb.FeedClaimRange
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	7,  // 2: pontoonpb.FeedCall.close:type_name -> pontoonpb.FeedClose
+	11, // 3: pontoonpb.FeedCall.versions:type_name -> pontoonpb.FeedVersions
+	13, // 4: pontoonpb.FeedCall.previous:type_name -> pontoonpb.FeedPrevious
+	15, // 5: pontoonpb.FeedCall.watched:type_name -> pontoonpb.FeedWatched
+	11, // 6: pontoonpb.FeedCall.history:type_name -> pontoonpb.FeedVersions
+	16, // 7: pontoonpb.FeedCall.claim:type_name -> pontoonpb.FeedClaimRequest
+	6,  // 8: pontoonpb.FeedCall.hurry:type_name -> pontoonpb.FeedHurry
+	12, // 9: pontoonpb.FeedCall.versions_batch:type_name -> pontoonpb.FeedVersionsBatch
+	3,  // 10: pontoonpb.FeedReply.opened:type_name -> pontoonpb.FeedOpened
+	8,  // 11: pontoonpb.FeedReply.batches:type_name -> pontoonpb.FeedBatches
+	14, // 12: pontoonpb.FeedReply.history:type_name -> pontoonpb.FeedHistory
+	17, // 13: pontoonpb.FeedReply.claim:type_name -> pontoonpb.FeedClaim
+	14, // 14: pontoonpb.FeedReply.histories:type_name -> pontoonpb.FeedHistory
+	5,  // 15: pontoonpb.FeedNext.previous:type_name -> pontoonpb.FeedPreviousSpan
+	9,  // 16: pontoonpb.FeedBatches.batches:type_name -> pontoonpb.FeedBatch
+	10, // 17: pontoonpb.FeedBatch.events:type_name -> pontoonpb.FeedEvent
+	19, // 18: pontoonpb.FeedBatch.ended:type_name -> pontoonpb.Error
+	10, // 19: pontoonpb.FeedEvent.previous:type_name -> pontoonpb.FeedEvent
+	11, // 20: pontoonpb.FeedVersionsBatch.reads:type_name -> pontoonpb.FeedVersions
+	10, // 21: pontoonpb.FeedHistory.events:type_name -> pontoonpb.FeedEvent
+	18, // 22: pontoonpb.FeedClaim.changes:type_name -> pontoonpb.FeedClaimRange
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_feed_proto_init() }
@@ -1360,13 +1615,14 @@ func file_feed_proto_init() {
 	if File_feed_proto != nil {
 		return
 	}
+	file_transport_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_feed_proto_rawDesc), len(file_feed_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

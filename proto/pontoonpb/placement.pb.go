@@ -1427,6 +1427,8 @@ type ExchangeRequest struct {
 	AuthPromise   uint64 `protobuf:"varint,9,opt,name=auth_promise,json=authPromise,proto3" json:"auth_promise,omitempty"`
 	AuthLeast     uint64 `protobuf:"varint,10,opt,name=auth_least,json=authLeast,proto3" json:"auth_least,omitempty"`
 	OffersProof   bool   `protobuf:"varint,11,opt,name=offers_proof,json=offersProof,proto3" json:"offers_proof,omitempty"` // the response may be unproven
+	Local         bool   `protobuf:"varint,12,opt,name=local,proto3" json:"local,omitempty"`                                // no cross-range transaction uses the wanted revisions
+	WantsActivity bool   `protobuf:"varint,13,opt,name=wants_activity,json=wantsActivity,proto3" json:"wants_activity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1538,6 +1540,20 @@ func (x *ExchangeRequest) GetOffersProof() bool {
 	return false
 }
 
+func (x *ExchangeRequest) GetLocal() bool {
+	if x != nil {
+		return x.Local
+	}
+	return false
+}
+
+func (x *ExchangeRequest) GetWantsActivity() bool {
+	if x != nil {
+		return x.WantsActivity
+	}
+	return false
+}
+
 type Registration struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	RangeId          uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
@@ -1632,6 +1648,7 @@ type ExchangeAnswer struct {
 	KeepsReplaced   bool                   `protobuf:"varint,14,opt,name=keeps_replaced,json=keepsReplaced,proto3" json:"keeps_replaced,omitempty"` // versions are kept that their own revision has replaced
 	Unproven        *SequencerAuthority    `protobuf:"bytes,15,opt,name=unproven,proto3" json:"unproven,omitempty"`                                 // unset: the sequencer has proven the response
 	EarlyEntries    bool                   `protobuf:"varint,16,opt,name=early_entries,json=earlyEntries,proto3" json:"early_entries,omitempty"`    // leaders may replicate entries during the proof
+	Activity        *SequencerActivity     `protobuf:"bytes,17,opt,name=activity,proto3" json:"activity,omitempty"`                                 // on request
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1778,6 +1795,66 @@ func (x *ExchangeAnswer) GetEarlyEntries() bool {
 	return false
 }
 
+func (x *ExchangeAnswer) GetActivity() *SequencerActivity {
+	if x != nil {
+		return x.Activity
+	}
+	return nil
+}
+
+// SequencerActivity is a nodeclaim.Activity, as of the answer's current revision.
+type SequencerActivity struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Barrier       int64                  `protobuf:"varint,1,opt,name=barrier,proto3" json:"barrier,omitempty"`
+	Last          map[uint64]int64       `protobuf:"bytes,2,rep,name=last,proto3" json:"last,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // by node
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SequencerActivity) Reset() {
+	*x = SequencerActivity{}
+	mi := &file_placement_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SequencerActivity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SequencerActivity) ProtoMessage() {}
+
+func (x *SequencerActivity) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SequencerActivity.ProtoReflect.Descriptor instead.
+func (*SequencerActivity) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *SequencerActivity) GetBarrier() int64 {
+	if x != nil {
+		return x.Barrier
+	}
+	return 0
+}
+
+func (x *SequencerActivity) GetLast() map[uint64]int64 {
+	if x != nil {
+		return x.Last
+	}
+	return nil
+}
+
 // Standing tells a node that a registration of its session does not count (any more): only one with at least this term
 // and this generation does.
 type Standing struct {
@@ -1791,7 +1868,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_placement_proto_msgTypes[20]
+	mi := &file_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1803,7 +1880,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[20]
+	mi := &file_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1816,7 +1893,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{20}
+	return file_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Standing) GetRangeId() uint64 {
@@ -1870,7 +1947,7 @@ type PlacementCall struct {
 
 func (x *PlacementCall) Reset() {
 	*x = PlacementCall{}
-	mi := &file_placement_proto_msgTypes[21]
+	mi := &file_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1882,7 +1959,7 @@ func (x *PlacementCall) String() string {
 func (*PlacementCall) ProtoMessage() {}
 
 func (x *PlacementCall) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[21]
+	mi := &file_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1895,7 +1972,7 @@ func (x *PlacementCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementCall.ProtoReflect.Descriptor instead.
 func (*PlacementCall) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{21}
+	return file_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PlacementCall) GetKind() isPlacementCall_Kind {
@@ -2210,7 +2287,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_placement_proto_msgTypes[22]
+	mi := &file_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2222,7 +2299,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[22]
+	mi := &file_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2235,7 +2312,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{22}
+	return file_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *NodeReport) GetNode() uint64 {
@@ -2398,7 +2475,7 @@ type LinkReport struct {
 
 func (x *LinkReport) Reset() {
 	*x = LinkReport{}
-	mi := &file_placement_proto_msgTypes[23]
+	mi := &file_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2410,7 +2487,7 @@ func (x *LinkReport) String() string {
 func (*LinkReport) ProtoMessage() {}
 
 func (x *LinkReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[23]
+	mi := &file_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2423,7 +2500,7 @@ func (x *LinkReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkReport.ProtoReflect.Descriptor instead.
 func (*LinkReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{23}
+	return file_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LinkReport) GetNode() uint64 {
@@ -2469,7 +2546,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2481,7 +2558,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2494,7 +2571,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{24}
+	return file_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Rates) GetWrites() float64 {
@@ -2553,7 +2630,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2565,7 +2642,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2578,7 +2655,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{25}
+	return file_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SnapshotProgress) GetRangeId() uint64 {
@@ -2629,7 +2706,7 @@ type QuotaDemand struct {
 
 func (x *QuotaDemand) Reset() {
 	*x = QuotaDemand{}
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2641,7 +2718,7 @@ func (x *QuotaDemand) String() string {
 func (*QuotaDemand) ProtoMessage() {}
 
 func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2654,7 +2731,7 @@ func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaDemand.ProtoReflect.Descriptor instead.
 func (*QuotaDemand) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{26}
+	return file_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *QuotaDemand) GetQuota() string {
@@ -2697,7 +2774,7 @@ type QuotaUse struct {
 
 func (x *QuotaUse) Reset() {
 	*x = QuotaUse{}
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2709,7 +2786,7 @@ func (x *QuotaUse) String() string {
 func (*QuotaUse) ProtoMessage() {}
 
 func (x *QuotaUse) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2722,7 +2799,7 @@ func (x *QuotaUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaUse.ProtoReflect.Descriptor instead.
 func (*QuotaUse) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{27}
+	return file_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *QuotaUse) GetQuota() string {
@@ -2766,7 +2843,7 @@ type QuotaState struct {
 
 func (x *QuotaState) Reset() {
 	*x = QuotaState{}
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2778,7 +2855,7 @@ func (x *QuotaState) String() string {
 func (*QuotaState) ProtoMessage() {}
 
 func (x *QuotaState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2791,7 +2868,7 @@ func (x *QuotaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaState.ProtoReflect.Descriptor instead.
 func (*QuotaState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{28}
+	return file_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *QuotaState) GetQuota() string {
@@ -2890,7 +2967,7 @@ type RangeReport struct {
 
 func (x *RangeReport) Reset() {
 	*x = RangeReport{}
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2902,7 +2979,7 @@ func (x *RangeReport) String() string {
 func (*RangeReport) ProtoMessage() {}
 
 func (x *RangeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2915,7 +2992,7 @@ func (x *RangeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeReport.ProtoReflect.Descriptor instead.
 func (*RangeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{29}
+	return file_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RangeReport) GetRangeId() uint64 {
@@ -3009,7 +3086,7 @@ type PlanQuery struct {
 
 func (x *PlanQuery) Reset() {
 	*x = PlanQuery{}
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3021,7 +3098,7 @@ func (x *PlanQuery) String() string {
 func (*PlanQuery) ProtoMessage() {}
 
 func (x *PlanQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3034,7 +3111,7 @@ func (x *PlanQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanQuery.ProtoReflect.Descriptor instead.
 func (*PlanQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{30}
+	return file_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PlanQuery) GetRangeId() uint64 {
@@ -3096,7 +3173,7 @@ type PlanReply struct {
 
 func (x *PlanReply) Reset() {
 	*x = PlanReply{}
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3108,7 +3185,7 @@ func (x *PlanReply) String() string {
 func (*PlanReply) ProtoMessage() {}
 
 func (x *PlanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3121,7 +3198,7 @@ func (x *PlanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReply.ProtoReflect.Descriptor instead.
 func (*PlanReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{31}
+	return file_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PlanReply) GetSteps() []*PlanStep {
@@ -3256,7 +3333,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3268,7 +3345,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3281,7 +3358,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{32}
+	return file_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -3388,7 +3465,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3400,7 +3477,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3413,7 +3490,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{33}
+	return file_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -3514,7 +3591,7 @@ type BookQuery struct {
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3526,7 +3603,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3539,7 +3616,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{34}
+	return file_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -3662,7 +3739,7 @@ type PlacementReply struct {
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3674,7 +3751,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3687,7 +3764,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{35}
+	return file_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -3900,7 +3977,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3912,7 +3989,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3925,7 +4002,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{36}
+	return file_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -4062,7 +4139,7 @@ const file_placement_proto_rawDesc = "" +
 	"next_range\x18\x02 \x01(\x04R\tnextRange\x12)\n" +
 	"\x10settings_version\x18\x03 \x01(\x04R\x0fsettingsVersion\x12\x19\n" +
 	"\bnext_job\x18\x04 \x01(\x04R\anextJob\x12+\n" +
-	"\x05holds\x18\x05 \x03(\v2\x15.pontoonpb.HoldRecordR\x05holds\"\xd7\x02\n" +
+	"\x05holds\x18\x05 \x03(\v2\x15.pontoonpb.HoldRecordR\x05holds\"\x94\x03\n" +
 	"\x0fExchangeRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x18\n" +
@@ -4076,7 +4153,9 @@ const file_placement_proto_rawDesc = "" +
 	"\n" +
 	"auth_least\x18\n" +
 	" \x01(\x04R\tauthLeast\x12!\n" +
-	"\foffers_proof\x18\v \x01(\bR\voffersProof\"\xa2\x01\n" +
+	"\foffers_proof\x18\v \x01(\bR\voffersProof\x12\x14\n" +
+	"\x05local\x18\f \x01(\bR\x05local\x12%\n" +
+	"\x0ewants_activity\x18\r \x01(\bR\rwantsActivity\"\xa2\x01\n" +
 	"\fRegistration\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
@@ -4084,7 +4163,7 @@ const file_placement_proto_rawDesc = "" +
 	"generation\x18\x03 \x01(\x04R\n" +
 	"generation\x12\x16\n" +
 	"\x06parent\x18\x04 \x01(\x04R\x06parent\x12+\n" +
-	"\x11parent_generation\x18\x05 \x01(\x04R\x10parentGeneration\"\xf8\x04\n" +
+	"\x11parent_generation\x18\x05 \x01(\x04R\x10parentGeneration\"\xb2\x05\n" +
 	"\x0eExchangeAnswer\x12;\n" +
 	"\arefusal\x18\x01 \x01(\x0e2!.pontoonpb.ExchangeAnswer.RefusalR\arefusal\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\x04R\x06leader\x12\x14\n" +
@@ -4103,11 +4182,18 @@ const file_placement_proto_rawDesc = "" +
 	"\fauth_version\x18\r \x01(\x04R\vauthVersion\x12%\n" +
 	"\x0ekeeps_replaced\x18\x0e \x01(\bR\rkeepsReplaced\x129\n" +
 	"\bunproven\x18\x0f \x01(\v2\x1d.pontoonpb.SequencerAuthorityR\bunproven\x12#\n" +
-	"\rearly_entries\x18\x10 \x01(\bR\fearlyEntries\"3\n" +
+	"\rearly_entries\x18\x10 \x01(\bR\fearlyEntries\x128\n" +
+	"\bactivity\x18\x11 \x01(\v2\x1c.pontoonpb.SequencerActivityR\bactivity\"3\n" +
 	"\aRefusal\x12\b\n" +
 	"\x04NONE\x10\x00\x12\x11\n" +
 	"\rNOT_SEQUENCER\x10\x01\x12\v\n" +
-	"\aSESSION\x10\x02\"Y\n" +
+	"\aSESSION\x10\x02\"\xa2\x01\n" +
+	"\x11SequencerActivity\x12\x18\n" +
+	"\abarrier\x18\x01 \x01(\x03R\abarrier\x12:\n" +
+	"\x04last\x18\x02 \x03(\v2&.pontoonpb.SequencerActivity.LastEntryR\x04last\x1a7\n" +
+	"\tLastEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"Y\n" +
 	"\bStanding\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
@@ -4358,7 +4444,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -4382,30 +4468,32 @@ var file_placement_proto_goTypes = []any{
 	(*ExchangeRequest)(nil),     // 19: pontoonpb.ExchangeRequest
 	(*Registration)(nil),        // 20: pontoonpb.Registration
 	(*ExchangeAnswer)(nil),      // 21: pontoonpb.ExchangeAnswer
-	(*Standing)(nil),            // 22: pontoonpb.Standing
-	(*PlacementCall)(nil),       // 23: pontoonpb.PlacementCall
-	(*NodeReport)(nil),          // 24: pontoonpb.NodeReport
-	(*LinkReport)(nil),          // 25: pontoonpb.LinkReport
-	(*Rates)(nil),               // 26: pontoonpb.Rates
-	(*SnapshotProgress)(nil),    // 27: pontoonpb.SnapshotProgress
-	(*QuotaDemand)(nil),         // 28: pontoonpb.QuotaDemand
-	(*QuotaUse)(nil),            // 29: pontoonpb.QuotaUse
-	(*QuotaState)(nil),          // 30: pontoonpb.QuotaState
-	(*RangeReport)(nil),         // 31: pontoonpb.RangeReport
-	(*PlanQuery)(nil),           // 32: pontoonpb.PlanQuery
-	(*PlanReply)(nil),           // 33: pontoonpb.PlanReply
-	(*PlanStep)(nil),            // 34: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 35: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 36: pontoonpb.BookQuery
-	(*PlacementReply)(nil),      // 37: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 38: pontoonpb.GossipNotice
-	nil,                         // 39: pontoonpb.NodeRecord.LabelsEntry
-	(*Descriptor)(nil),          // 40: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 41: pontoonpb.AuthCommand
-	(*SequencerAuthority)(nil),  // 42: pontoonpb.SequencerAuthority
-	(*AuthDelta)(nil),           // 43: pontoonpb.AuthDelta
-	(*Error)(nil),               // 44: pontoonpb.Error
-	(*AuthChange)(nil),          // 45: pontoonpb.AuthChange
+	(*SequencerActivity)(nil),   // 22: pontoonpb.SequencerActivity
+	(*Standing)(nil),            // 23: pontoonpb.Standing
+	(*PlacementCall)(nil),       // 24: pontoonpb.PlacementCall
+	(*NodeReport)(nil),          // 25: pontoonpb.NodeReport
+	(*LinkReport)(nil),          // 26: pontoonpb.LinkReport
+	(*Rates)(nil),               // 27: pontoonpb.Rates
+	(*SnapshotProgress)(nil),    // 28: pontoonpb.SnapshotProgress
+	(*QuotaDemand)(nil),         // 29: pontoonpb.QuotaDemand
+	(*QuotaUse)(nil),            // 30: pontoonpb.QuotaUse
+	(*QuotaState)(nil),          // 31: pontoonpb.QuotaState
+	(*RangeReport)(nil),         // 32: pontoonpb.RangeReport
+	(*PlanQuery)(nil),           // 33: pontoonpb.PlanQuery
+	(*PlanReply)(nil),           // 34: pontoonpb.PlanReply
+	(*PlanStep)(nil),            // 35: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 36: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 37: pontoonpb.BookQuery
+	(*PlacementReply)(nil),      // 38: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 39: pontoonpb.GossipNotice
+	nil,                         // 40: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 41: pontoonpb.SequencerActivity.LastEntry
+	(*Descriptor)(nil),          // 42: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 43: pontoonpb.AuthCommand
+	(*SequencerAuthority)(nil),  // 44: pontoonpb.SequencerAuthority
+	(*AuthDelta)(nil),           // 45: pontoonpb.AuthDelta
+	(*Error)(nil),               // 46: pontoonpb.Error
+	(*AuthChange)(nil),          // 47: pontoonpb.AuthChange
 }
 var file_placement_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -4413,7 +4501,7 @@ var file_placement_proto_depIdxs = []int32{
 	5,  // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,  // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	40, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	42, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	7,  // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	8,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
@@ -4422,61 +4510,63 @@ var file_placement_proto_depIdxs = []int32{
 	11, // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
 	12, // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	41, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	43, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
 	14, // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	39, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	40, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
 	0,  // 17: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
 	0,  // 18: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
 	12, // 19: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
 	20, // 20: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
 	1,  // 21: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
-	22, // 22: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	42, // 23: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
-	6,  // 24: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
-	8,  // 25: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
-	7,  // 26: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
-	16, // 27: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	40, // 28: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	36, // 29: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
-	24, // 30: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
-	8,  // 31: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
-	9,  // 32: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
-	10, // 33: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
-	11, // 34: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	32, // 35: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
-	12, // 36: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
-	13, // 37: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	41, // 38: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
-	14, // 39: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	31, // 40: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	28, // 41: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	26, // 42: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	27, // 43: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	25, // 44: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
-	29, // 45: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	9,  // 46: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	34, // 47: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	34, // 48: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	10, // 49: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	35, // 50: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	34, // 51: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	30, // 52: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	34, // 53: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	8,  // 54: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	8,  // 55: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	40, // 56: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	16, // 57: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	33, // 58: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	10, // 59: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	43, // 60: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	44, // 61: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	45, // 62: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	30, // 63: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	64, // [64:64] is the sub-list for method output_type
-	64, // [64:64] is the sub-list for method input_type
-	64, // [64:64] is the sub-list for extension type_name
-	64, // [64:64] is the sub-list for extension extendee
-	0,  // [0:64] is the sub-list for field type_name
+	23, // 22: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
+	44, // 23: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	22, // 24: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
+	41, // 25: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	6,  // 26: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
+	8,  // 27: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
+	7,  // 28: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
+	16, // 29: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
+	42, // 30: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	37, // 31: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	25, // 32: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
+	8,  // 33: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
+	9,  // 34: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
+	10, // 35: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
+	11, // 36: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
+	33, // 37: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	12, // 38: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
+	13, // 39: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
+	43, // 40: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	14, // 41: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
+	32, // 42: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	29, // 43: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	27, // 44: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	28, // 45: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	26, // 46: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	30, // 47: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	9,  // 48: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
+	35, // 49: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	35, // 50: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	10, // 51: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	36, // 52: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	35, // 53: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	31, // 54: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	35, // 55: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	8,  // 56: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	8,  // 57: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	42, // 58: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	16, // 59: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	34, // 60: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	10, // 61: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	45, // 62: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	46, // 63: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	47, // 64: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	31, // 65: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	66, // [66:66] is the sub-list for method output_type
+	66, // [66:66] is the sub-list for method input_type
+	66, // [66:66] is the sub-list for extension type_name
+	66, // [66:66] is the sub-list for extension extendee
+	0,  // [0:66] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -4504,7 +4594,7 @@ func file_placement_proto_init() {
 		(*PlacementCommand_Auth)(nil),
 		(*PlacementCommand_FinishUpgrade)(nil),
 	}
-	file_placement_proto_msgTypes[21].OneofWrappers = []any{
+	file_placement_proto_msgTypes[22].OneofWrappers = []any{
 		(*PlacementCall_Compact)(nil),
 		(*PlacementCall_RegisterNode)(nil),
 		(*PlacementCall_AllocateRanges)(nil),
@@ -4530,7 +4620,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   38,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

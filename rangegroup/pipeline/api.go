@@ -101,7 +101,7 @@ func (pl *Pipeline) Applied(index uint64, deleted []storage.SpanDeleted) {
 
 // Gather returns how many new requests are worth a turn of the worker. 0: any.
 func (pl *Pipeline) Gather() int {
-	switch k, rest := pl.urgent(), pl.restsFor(); {
+	switch k, rest := pl.urgent(), pl.gather.missing(pl); {
 	case !pl.ready:
 		return 0
 	case rest > 0:

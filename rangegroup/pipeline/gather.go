@@ -15,11 +15,16 @@ const (
 	restEnough = 128
 )
 
-// beginRest is called for each new batch. A lone writer would gain nothing from a rest, and steps hold locks.
-func (pl *Pipeline) beginRest(s *batch) {
-	pl.restUntil = time.Time{}
+// gathering is the rest of a range between two batches.
+type gathering struct {
+	until time.Time // zero: the next batch may begin at any time
+}
+
+// begin is called for each new batch. A lone writer would gain nothing from a rest, and steps hold locks.
+func (g *gathering) begin(pl *Pipeline, s *batch) {
+	g.until = time.Time{}
 	if rest := restLingers * pl.deps.Pace.Linger(); rest > 0 && s.writers() > 1 && s.bytes < batchBytesMax/8 {
-		pl.restUntil = pl.deps.Now().Add(rest)
+		g.until = pl.deps.Now().Add(rest)
 		pl.owner.Turn(rest + time.Microsecond)
 	}
 }
@@ -41,9 +46,9 @@ func (s *batch) writers() (n int) {
 	return n
 }
 
-// restsFor returns how many more requests would end the rest, or 0 if the range does not rest.
-func (pl *Pipeline) restsFor() int {
-	if pl.restUntil.IsZero() || len(pl.queue) >= restEnough || !pl.deps.Now().Before(pl.restUntil) ||
+// missing returns how many more requests would end the rest, or 0 if the range does not rest.
+func (g *gathering) missing(pl *Pipeline) int {
+	if g.until.IsZero() || len(pl.queue) >= restEnough || !pl.deps.Now().Before(g.until) ||
 		slices.ContainsFunc(pl.queue, (*Proposal).hurries) {
 		return 0
 	}

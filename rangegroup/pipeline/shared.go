@@ -1,6 +1,9 @@
 package pipeline
 
-import "github.com/pontoon-kv/pontoon/internal/nodeclaim"
+import (
+	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
 
 // TenureOf returns the tenure of an answer, or the zero value if the exchange has failed.
 func TenureOf(a *Answer) nodeclaim.Tenure {
@@ -12,6 +15,29 @@ func TenureOf(a *Answer) nodeclaim.Tenure {
 
 // Tenure returns the tenure in which the range has passed the fence with this answer.
 func (a *Exchanged) Tenure() nodeclaim.Tenure { return TenureOf(&a.answer) }
+
+// Current returns the answer's current revision.
+func (a *Exchanged) Current() ids.Revision { return a.answer.Current }
+
+// Hold returns a revision below all that the range has in progress and has not applied, or nodeclaim.NoHold. locked
+// says that it is the commit-after bound of a transaction. Queued requests have no hold, because they ask for their
+// revisions later.
+func (pl *Pipeline) Hold() (hold ids.Revision, locked bool) {
+	hold = nodeclaim.NoHold
+	for _, s := range pl.batches {
+		if s.entry {
+			hold = min(hold, s.current)
+		}
+	}
+	if pl.txns != nil {
+		for _, h := range pl.txns.unsettled {
+			if len(h.spans) > 0 && h.commitAfter <= hold {
+				hold, locked = h.commitAfter, true
+			}
+		}
+	}
+	return hold, locked
+}
 
 // Claiming reports whether the range can claim with the answer of an exchange that it has not joined itself.
 func (pl *Pipeline) Claiming() bool {

@@ -52,11 +52,25 @@ func (c *Client) call(ctx context.Context, to ids.NodeID, kind CallKind, req, re
 func (c *Client) CallAny(
 	ctx context.Context, r *Route, kind CallKind, req, reply proto.Message,
 ) (node ids.NodeID, err error) {
+	return c.TryReplicas(ctx, r, func(ctx context.Context, node ids.NodeID) error {
+		return c.call(ctx, node, kind, req, reply)
+	})
+}
+
+// Call sends a call to another node and waits for its reply.
+func (c *Client) Call(ctx context.Context, to ids.NodeID, kind CallKind, req, reply proto.Message) error {
+	return c.call(ctx, to, kind, req, reply)
+}
+
+// TryReplicas is CallAny for a call that differs from node to node. try makes it.
+func (c *Client) TryReplicas(
+	ctx context.Context, r *Route, try func(context.Context, ids.NodeID) error,
+) (node ids.NodeID, err error) {
 	err = &ids.UnavailableError{Range: r.desc.ID, Reason: "no other node has a replica"}
 	responded := false
 	for _, node = range c.candidates(r) {
 		one, cancel := context.WithTimeout(ctx, c.CallTimeout())
-		failure := c.call(one, node, kind, req, reply)
+		failure := try(one, node)
 		cancel()
 		switch {
 		case failure == nil:

@@ -8,7 +8,7 @@
 //
 //	Hub of package watch
 //	  ├─ Subscribe ──┬─ replica here ─────► localFeed ◄── rangegroup
-//	  │              └─ no replica here ──► remoteFeed ── FeedNext ──► servedFeed ◄── rangegroup there
+//	  │              └─ no replica here ──► inStream ── FeedNext ──► outStream ◄── rangegroup there
 //	  ├─ Versions ───┬─ replica here ─────► Feeds.Versions
 //	  │              └─ no replica here ──► FeedVersions, to a node that has one
 //	  └─ Resolve ──────► the leaders' claims; Settle for spans that a transaction has locked
@@ -27,9 +27,9 @@
 //
 //   - A subscription delivers every event after its index once, in order, or it ends. Its subscriber then
 //     reads the missed events from the history.
-//   - One call for events is under way for each subscription to another node. An answer that is lost ends the
-//     subscription.
-//   - The events that wait for another node are bounded. A node that is too slow loses its subscription.
+//   - All subscriptions to one other node share a stream. Its answers are handled in order, and one that is lost
+//     ends all of them.
+//   - The events that wait for another node are bounded. A node that is too slow loses its subscriptions.
 //   - A previous version is supplied only on request, and only if it was read. "None" is a tombstone, so that it
 //     differs from "not supplied".
 //   - A follower learns about a commit late, unless the leader knows that the follower has watchers. So the
@@ -38,8 +38,10 @@
 // # Where to start reading
 //
 //	source.go   Source, the feeds of local replicas, and replicas that are behind
-//	remote.go   subscriptions to other nodes; serve.go is their other end
+//	remote.go   subscriptions to other nodes; instream.go and outstream.go are the two ends of their stream
+//	serve.go    the calls of other nodes
 //	resolve.go  claims for watchers, and transactions that hold them back; nodeclaim.go: one claim per node
+//	activity.go which nodes need not be asked for one
 //	previous.go previous versions that travel with events
 //	versions.go reads of history; versionsbatch.go: one call for all ranges of a node
 //	history.go  the whole history of a range, for backups

@@ -1,7 +1,10 @@
 package rangefeed
 
 import (
+	"bytes"
 	"context"
+	"hash/maphash"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -18,6 +21,44 @@ import (
 type previousSink interface {
 	// PreviousSpan covers the keys whose previous versions are wanted at present. It may be empty.
 	PreviousSpan() ids.Span
+}
+
+func previousSpan(sink watch.Sink) ids.Span {
+	if sink, ok := sink.(previousSink); ok {
+		return sink.PreviousSpan()
+	}
+	return ids.Span{}
+}
+
+// The bounds of previousCache, in versions and in bytes of a version.
+const (
+	cachedVersions = 1024
+	cachedBytesMax = 8 << 10
+)
+
+// previousCache has the previous versions that were read last. All nodes that watch a range need the same ones at
+// about the same time. An event's previous version never changes, and revisions are unique across ranges.
+type previousCache [cachedVersions]atomic.Pointer[cachedPrevious]
+
+type cachedPrevious struct {
+	rev  ids.Revision // of the event
+	prev *watch.Event
+}
+
+var cacheSeed = maphash.MakeSeed()
+
+// readPrevious is Feeds.Previous through the cache.
+func (s *Source) readPrevious(ctx context.Context, id ids.RangeID, key []byte, rev ids.Revision) (*watch.Event, error) {
+	slot := &s.previous[(maphash.Bytes(cacheSeed, key)+uint64(rev))%cachedVersions]
+	if c := slot.Load(); c != nil && c.rev == rev && bytes.Equal(c.prev.Key, key) {
+		return c.prev, nil
+	}
+	prev, err := s.feeds.Previous(ctx, id, key, rev)
+	if err == nil && prev != nil && eventSize(prev) <= cachedBytesMax {
+		prev.Key = bytes.Clone(prev.Key) // the caller's may be part of a large buffer
+		slot.Store(&cachedPrevious{rev, prev})
+	}
+	return prev, err
 }
 
 // VersionsWithPrevious is Versions for watchers with prev_kv. It tries to set Prev in the oldest version of each key.
@@ -62,7 +103,7 @@ func (a *answer) supply(ctx context.Context, ev *pontoonpb.FeedEvent) {
 	if a.deadline.IsZero() {
 		a.deadline = time.Now().Add(a.s.client.CallTimeout() / 4)
 	}
-	prev, err := a.s.feeds.Previous(ctx, a.id, ev.Key, ids.Revision(ev.Rev))
+	prev, err := a.s.readPrevious(ctx, a.id, ev.Key, ids.Revision(ev.Rev))
 	a.spent = time.Now().After(a.deadline)
 	switch {
 	case err != nil: // compacted, or the key has left the range

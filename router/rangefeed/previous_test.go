@@ -74,8 +74,9 @@ func TestPreviousOnRequest(t *testing.T) {
 
 // encodeAll returns the events as a node receives them that asks node 1 for all previous versions.
 func (c *fakeCluster) encodeAll(events ...*rangegroup.Event) (out []*watch.Event, size int) {
-	f := &servedFeed{s: c.nodes[1].feeds.source, of: ids.FirstUserRange}
-	answer := f.encode(context.Background(), []rangegroup.FeedBatch{{Events: events}}, ids.UserSpace)
+	answer := c.nodes[1].feeds.source.encode(context.Background(), []queued{{
+		feed: &servedFeed{of: ids.FirstUserRange}, batch: rangegroup.FeedBatch{Events: events}, previous: ids.UserSpace,
+	}})
 	for _, ev := range answer.Batches[0].Events {
 		out = append(out, eventFromProto(ev))
 	}
@@ -97,6 +98,10 @@ func TestPreviousIsBelowRevision(t *testing.T) {
 			t.Errorf("got %s", previousText(got))
 		}
 		feeds.refuse = &ids.WrongRangeError{Range: ids.FirstUserRange}
+		if got, _ := c.encodeAll(events[2]); previousText(got) != "3<a=2" {
+			t.Errorf("for a second node, got %s, which should not have been read again", previousText(got))
+		}
+		clear(feeds.source.previous[:])
 		if got, _ := c.encodeAll(events...); previousText(got) != "1<? 2<? 3<?" {
 			t.Errorf("after failed reads, got %s", previousText(got))
 		}

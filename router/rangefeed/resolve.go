@@ -39,6 +39,7 @@ func (w *settleWaiter) answer(c watch.Claim) {
 // Resolve implements watch.Source. The part of a claim below undecided transactions is answered at once. If
 // that part contains nothing new, the answer waits for the leader's Settle.
 func (s *Source) Resolve(ranges []*ids.Descriptor, done func(watch.Claim)) {
+	s.hurry()
 	s.client.Claims(ranges, func(c *rangeclient.Claimed) { s.claimed(c, done) })
 }
 

@@ -274,26 +274,6 @@ func TestFeedBesideLateReplica(t *testing.T) {
 	})
 }
 
-// TestTooSlowForFeed: the events that wait for another node are bounded.
-func TestTooSlowForFeed(t *testing.T) {
-	bubble(t, func(c *fakeCluster) {
-		f := &servedFeed{s: c.nodes[1].feeds.source}
-		value := make([]byte, 1<<20)
-		for i := range 20 {
-			f.Batch(bigBatch(uint64(i+1), value, 3))
-		}
-		if f.mu.err == nil || len(f.mu.queue) > 0 {
-			t.Errorf("%d batches wait, %v", len(f.mu.queue), f.mu.err)
-		}
-		g := &servedFeed{s: c.nodes[1].feeds.source}
-		g.Batch(bigBatch(7, value, 5))
-		if n := len(g.mu.queue); n != 5 || g.mu.queue[n-1].Index != 7 || g.mu.queue[0].Index == 7 ||
-			g.mu.queue[n-1].Resolved != 7 {
-			t.Errorf("a large batch in %d pieces: %v", n, g.mu.queue)
-		}
-	})
-}
-
 // TestLeaderIsTold: the leader's node hears that a follower has watchers. It hears so at once, then
 // repeatedly, and after a change of the leader the new one hears it at once.
 func TestLeaderIsTold(t *testing.T) {

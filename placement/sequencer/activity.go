@@ -1,0 +1,41 @@
+package sequencer
+
+import (
+	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// activity records who has got which revisions in an epoch. See nodeclaim.Activity.
+type activity struct {
+	barrier ids.Revision
+	last    map[ids.NodeID]ids.Revision
+}
+
+// newActivity begins an epoch, which knows nothing of the revisions up to its start.
+func newActivity(start ids.Revision) activity {
+	return activity{barrier: start, last: map[ids.NodeID]ids.Revision{}}
+}
+
+// registered notes that a leader has registered while a revision was current.
+func (a *activity) registered(current ids.Revision) { a.barrier = current + 1 }
+
+// allocated notes a request's revisions, up to last.
+func (a *activity) allocated(req *Request, last ids.Revision) {
+	switch {
+	case req.Wanted == 0:
+	case req.Local:
+		a.last[req.Session.Node] = last
+	default:
+		a.barrier = last
+	}
+}
+
+func (a *activity) read(current ids.Revision) *nodeclaim.Activity {
+	out := &nodeclaim.Activity{Current: current, Barrier: a.barrier, Last: map[ids.NodeID]ids.Revision{}}
+	for node, last := range a.last {
+		if last > a.barrier {
+			out.Last[node] = last
+		}
+	}
+	return out
+}

@@ -1,0 +1,259 @@
+package rangefeed
+
+import (
+	"bytes"
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/watch"
+	"google.golang.org/protobuf/proto"
+)
+
+// pollsMax is the number of polls that a stream keeps in flight on a slow network, so that an event does not wait for
+// the round trip of an earlier one.
+const pollsMax = 8
+
+// inStream carries the batches of all subscriptions to one other node. The answers to its polls are numbered and
+// handled in order. If one is lost, all subscriptions end, and their subscribers read what they missed from the history.
+//
+// A node of an earlier release does not share streams. Each of its subscriptions has one, with the token 0.
+type inStream struct {
+	s      *Source
+	node   ids.NodeID
+	token  uint64
+	ctx    context.Context
+	cancel context.CancelFunc
+	mu     struct {
+		sync.Mutex        // held over calls of the sinks
+		id         uint64 // on the other node; 0: no subscription has been opened yet
+		ended      bool
+		narrow     bool // it has had a subscription to a part of a range
+		feeds      map[uint64]*remoteFeed
+		lastFeed   uint64
+		polls      int    // whose answers have not been handled
+		handled    uint64 // the number of the last answer
+		early      map[uint64]*pontoonpb.FeedBatches
+		changed    []*pontoonpb.FeedPreviousSpan // for the next poll
+		heard      time.Time
+	}
+}
+
+func (s *Source) newStream(node ids.NodeID, token uint64) *inStream {
+	in := &inStream{s: s, node: node, token: token}
+	in.ctx, in.cancel = context.WithCancel(s.tasks.Context())
+	in.mu.feeds, in.mu.early, in.mu.heard = map[uint64]*remoteFeed{}, map[uint64]*pontoonpb.FeedBatches{}, time.Now()
+	return in
+}
+
+// add gives a feed its id. It returns false if the stream has ended.
+func (in *inStream) add(f *remoteFeed, narrow bool) bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if !in.mu.ended {
+		in.mu.lastFeed++
+		f.id, in.mu.narrow = in.mu.lastFeed, in.mu.narrow || narrow
+		in.mu.feeds[f.id] = f
+	}
+	return !in.mu.ended
+}
+
+// begin is called with the stream's id from each answer to FeedOpen. Another id means that the other node has dropped
+// the stream with its subscriptions, and made a new one. It returns false if the stream has ended.
+func (in *inStream) begin(id uint64) bool {
+	in.mu.Lock()
+	if in.mu.id == 0 && !in.mu.ended {
+		in.mu.id = id
+	}
+	same, ended := in.mu.id == id, in.mu.ended
+	in.mu.Unlock()
+	if !same || ended {
+		in.end(errStreamEnded)
+		in.s.notify(in.node, &pontoonpb.FeedCall{Close: &pontoonpb.FeedClose{Id: id}})
+		return false
+	}
+	in.poll()
+	return true
+}
+
+// poll sends polls until enough are in flight.
+func (in *inStream) poll() {
+	for next := in.nextPoll(); next != nil; next = in.nextPoll() {
+		payload, err := proto.Marshal(&pontoonpb.FeedCall{Next: next})
+		if err != nil {
+			in.end(err)
+			return
+		}
+		in.s.client.Go(in.ctx, in.node, rangeclient.CallFeed, payload, in.answered)
+	}
+}
+
+func (in *inStream) nextPoll() *pontoonpb.FeedNext {
+	meter, most := in.s.client.Pace(), 1
+	if meter.Interval() > 0 && in.token != 0 {
+		most = pollsMax
+	}
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.mu.ended || in.mu.polls >= most {
+		return nil
+	}
+	in.mu.polls++
+	next := &pontoonpb.FeedNext{Id: in.mu.id}
+	if f := in.mu.feeds[0]; f != nil {
+		span := previousSpan(f.sink)
+		next.PreviousStart, next.PreviousEnd = span.Start, span.End
+	} else {
+		next.Previous = in.mu.changed
+		next.PauseUs = uint32(max(meter.Spacing(int(in.s.streams.Load())), meter.Interval()).Microseconds())
+	}
+	in.mu.changed = nil
+	return next
+}
+
+func (in *inStream) answered(b []byte, err error) {
+	reply := &pontoonpb.FeedReply{}
+	if err == nil {
+		err = proto.Unmarshal(b, reply)
+	}
+	if err != nil {
+		in.end(err)
+		return
+	}
+	unknown, ok := in.take(reply.GetBatches())
+	if !ok {
+		in.end(errStreamEnded)
+		return
+	}
+	for _, id := range unknown {
+		in.tellClosed(id)
+	}
+	in.poll()
+}
+
+// take handles an answer, and those that have overtaken it. It returns the subscriptions that the other node should
+// drop. ok is false if the stream has to end.
+func (in *inStream) take(answer *pontoonpb.FeedBatches) (unknown []uint64, ok bool) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	number := answer.GetNumber()
+	if in.token == 0 {
+		number = in.mu.handled + 1
+	}
+	if in.mu.ended || number <= in.mu.handled || number > in.mu.handled+uint64(in.mu.polls) {
+		return nil, false
+	}
+	in.mu.early[number] = answer
+	for {
+		answer, found := in.mu.early[in.mu.handled+1]
+		if !found {
+			break
+		}
+		in.mu.handled, in.mu.polls, in.mu.heard = in.mu.handled+1, in.mu.polls-1, time.Now()
+		delete(in.mu.early, in.mu.handled)
+		for _, b := range answer.GetBatches() {
+			if f := in.mu.feeds[b.Subscription]; f != nil {
+				in.deliverLocked(f, b)
+			} else if b.Ended == nil && !slices.Contains(unknown, b.Subscription) {
+				unknown = append(unknown, b.Subscription)
+			}
+		}
+	}
+	return unknown, len(in.mu.feeds) > 0
+}
+
+func (in *inStream) deliverLocked(f *remoteFeed, b *pontoonpb.FeedBatch) {
+	if b.Ended != nil {
+		delete(in.mu.feeds, f.id)
+		f.sink.Ended(wire.ErrorFromProto(b.Ended))
+		return
+	}
+	out := watch.Batch{Index: b.Index, Resolved: ids.Revision(b.Resolved)}
+	if len(b.Events) > 0 {
+		out.Events = make([]*watch.Event, len(b.Events))
+		for i, ev := range b.Events {
+			out.Events[i] = eventFromProto(ev)
+		}
+		if span := previousSpan(f.sink); !bytes.Equal(span.Start, f.previous.Start) || !bytes.Equal(span.End, f.previous.End) {
+			f.previous = span
+			in.mu.changed = append(in.mu.changed, &pontoonpb.FeedPreviousSpan{Subscription: f.id, Start: span.Start, End: span.End})
+		}
+	}
+	f.sink.Batch(out)
+}
+
+// unsubscribe ends a feed for its subscriber.
+func (in *inStream) unsubscribe(f *remoteFeed) { in.drop(f, nil) }
+
+// drop ends a feed, and tells its sink the reason if there is one. The last feed ends the stream.
+func (in *inStream) drop(f *remoteFeed, why error) {
+	in.mu.Lock()
+	id, found := f.id, in.mu.feeds[f.id] == f
+	if found {
+		if delete(in.mu.feeds, id); why != nil {
+			f.sink.Ended(why)
+		}
+	}
+	last := found && len(in.mu.feeds) == 0
+	in.mu.ended = in.mu.ended || last
+	in.mu.Unlock()
+	if last {
+		in.release()
+	} else if found {
+		in.tellClosed(id)
+	}
+}
+
+// end ends all feeds.
+func (in *inStream) end(why error) {
+	in.mu.Lock()
+	first := !in.mu.ended
+	in.mu.ended = true
+	for _, f := range in.mu.feeds {
+		f.sink.Ended(why)
+	}
+	clear(in.mu.feeds)
+	in.mu.Unlock()
+	if first {
+		in.release()
+	}
+}
+
+func (in *inStream) release() {
+	in.cancel()
+	in.s.forgetStream(in)
+	in.tellClosed(0)
+}
+
+// tellClosed tells the other node that a subscription has ended, or with 0 the stream. If that is lost, the node finds
+// out from its next batch, or from the lack of polls.
+func (in *inStream) tellClosed(subscription uint64) {
+	in.mu.Lock()
+	id := in.mu.id
+	in.mu.Unlock()
+	if id != 0 {
+		in.s.notify(in.node, &pontoonpb.FeedCall{Close: &pontoonpb.FeedClose{Id: id, Subscription: subscription}})
+	}
+}
+
+func (in *inStream) state() (feeds []*remoteFeed, heard time.Time) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return slices.Collect(maps.Values(in.mu.feeds)), in.mu.heard
+}
+
+// narrowID returns the stream's id if it filters events, and otherwise 0.
+func (in *inStream) narrowID() uint64 {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if !in.mu.narrow {
+		return 0
+	}
+	return in.mu.id
+}

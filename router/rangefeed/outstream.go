@@ -1,0 +1,364 @@
+package rangefeed
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/pontoon-kv/pontoon/rangegroup"
+	"github.com/pontoon-kv/pontoon/watch"
+)
+
+// hurryFor is how long a stream also reports entries without wanted events, after FeedOpen or FeedHurry.
+const hurryFor = 2 * time.Second
+
+// streamName is what the subscriptions that share a stream have in common. With the token 0 it is not shared.
+type streamName struct {
+	from  ids.NodeID
+	token uint64
+}
+
+// outStream is the other end of an inStream. It is a queue between the ranges' workers, which add batches, and the
+// polls of the subscribing node, which fetch them.
+type outStream struct {
+	s  *Source
+	id uint64
+	streamName
+	mu struct {
+		sync.Mutex
+		err    error // why the stream has ended
+		feeds  map[uint64]*servedFeed
+		queue  []queued
+		bytes  int
+		behind []*servedFeed // those whose position is beyond their last queued batch
+		due    bool          // something is worth an answer
+
+		polls    []func([]byte, error)
+		answers  uint64
+		pause    time.Duration // between answers, as the subscriber wants it
+		sent     time.Time     // the last answer
+		asked    time.Time     // the last poll, or an empty answer
+		hurryEnd time.Time
+		timer    *time.Timer // sends when the pause ends
+		armed    bool
+	}
+}
+
+// servedFeed is another node's subscription to a replica here.
+type servedFeed struct {
+	id   uint64
+	of   ids.RangeID
+	span ids.Span // of the wanted events; empty: all
+	out  *outStream
+
+	// These are guarded by the stream's mu.
+	previous ids.Span // in which the events get their previous versions
+	cancel   func()
+	index    uint64 // of the replica's last batch
+	resolved ids.Revision
+	unsent   bool // index and resolved are in no queued batch
+}
+
+// queued is a batch of a feed, or its end.
+type queued struct {
+	feed     *servedFeed
+	batch    rangegroup.FeedBatch
+	bytes    int
+	ended    error
+	previous ids.Span // set when it leaves the queue
+}
+
+func newOutStream(s *Source, id uint64, name streamName) *outStream {
+	out := &outStream{s: s, id: id, streamName: name}
+	out.mu.feeds, out.mu.asked = map[uint64]*servedFeed{}, time.Now()
+	return out
+}
+
+// add returns false if the stream has ended.
+func (out *outStream) add(f *servedFeed) bool {
+	out.mu.Lock()
+	defer out.mu.Unlock()
+	if out.mu.err != nil || out.mu.feeds[f.id] != nil {
+		return false
+	}
+	f.out, out.mu.feeds[f.id], out.mu.hurryEnd = out, f, time.Now().Add(hurryFor)
+	return true
+}
+
+// subscribed notes a feed's subscription to its replica. It returns false if the feed has ended meanwhile.
+func (out *outStream) subscribed(f *servedFeed, sub watch.Subscription) bool {
+	out.mu.Lock()
+	defer out.mu.Unlock()
+	f.cancel, f.index = sub.Cancel, max(f.index, sub.Index)
+	return out.mu.feeds[f.id] == f
+}
+
+// Batch implements watch.Sink.
+func (f *servedFeed) Batch(b rangegroup.FeedBatch) {
+	unwanted := func(ev *rangegroup.Event) bool { return !f.span.Contains(ev.Key) }
+	narrow := !f.span.Empty()
+	if narrow && slices.ContainsFunc(b.Events, unwanted) {
+		b.Events = slices.DeleteFunc(slices.Clone(b.Events), unwanted)
+	}
+	out := f.out
+	out.mu.Lock()
+	defer out.mu.Unlock()
+	if out.mu.err != nil || out.mu.feeds[f.id] != f {
+		return
+	}
+	b.Resolved = max(b.Resolved, f.resolved)
+	if len(b.Events) > 0 {
+		out.queueLocked(f, b)
+	} else if !f.unsent && !slices.Contains(out.mu.behind, f) {
+		out.mu.behind = append(out.mu.behind, f)
+	}
+	f.index, f.resolved, f.unsent = b.Index, b.Resolved, len(b.Events) == 0
+	out.mu.due = out.mu.due || !f.unsent || !narrow || time.Now().Before(out.mu.hurryEnd)
+	if out.mu.bytes > servedBytesMax {
+		out.failLocked(&ids.UnavailableError{Reason: "a subscriber on another node is too slow"})
+	}
+	out.sendLocked()
+}
+
+// queueLocked queues a batch, in pieces that fit into an answer. Only the last piece has the batch's index
+// and resolved revision.
+func (out *outStream) queueLocked(f *servedFeed, b rangegroup.FeedBatch) {
+	size, from := 0, 0
+	add := func(piece rangegroup.FeedBatch) {
+		out.mu.queue, out.mu.bytes = append(out.mu.queue, queued{feed: f, batch: piece, bytes: size}), out.mu.bytes+size
+	}
+	for i, ev := range b.Events {
+		if size > 0 && size+eventSize(ev) > answerBytes {
+			add(rangegroup.FeedBatch{Index: f.index, Events: b.Events[from:i]})
+			size, from = 0, i
+		}
+		size += eventSize(ev)
+	}
+	b.Events = b.Events[from:]
+	add(b)
+}
+
+// Ended implements watch.Sink. Events that were queued before the end are sent first.
+func (f *servedFeed) Ended(err error) {
+	out := f.out
+	out.mu.Lock()
+	defer out.mu.Unlock()
+	if out.mu.err != nil || out.mu.feeds[f.id] != f {
+		return
+	}
+	delete(out.mu.feeds, f.id)
+	f.unsent = false
+	out.mu.queue, out.mu.due = append(out.mu.queue, queued{feed: f, ended: retryable(err)}), true
+	out.sendLocked()
+}
+
+func retryable(err error) error {
+	if ids.Retryable(err) {
+		return err
+	}
+	return &ids.UnavailableError{Reason: err.Error()}
+}
+
+// next handles a poll.
+func (out *outStream) next(poll *pontoonpb.FeedNext, reply func([]byte, error)) {
+	out.mu.Lock()
+	defer out.mu.Unlock()
+	if f := out.mu.feeds[0]; f != nil {
+		f.previous = ids.Span{Start: poll.PreviousStart, End: poll.PreviousEnd}
+	}
+	for _, p := range poll.Previous {
+		if f := out.mu.feeds[p.Subscription]; f != nil {
+			f.previous = ids.Span{Start: p.Start, End: p.End}
+		}
+	}
+	out.mu.polls, out.mu.asked = append(out.mu.polls, reply), time.Now()
+	out.mu.pause = min(time.Duration(poll.PauseUs)*time.Microsecond, time.Second)
+	if out.mu.err != nil || len(out.mu.polls) > pollsMax {
+		out.failLocked(errors.New("too many polls"))
+	}
+	out.sendLocked()
+}
+
+func (out *outStream) hurry() {
+	out.mu.Lock()
+	defer out.mu.Unlock()
+	out.mu.hurryEnd, out.mu.due = time.Now().Add(hurryFor), out.mu.due || len(out.mu.behind) > 0
+	out.sendLocked()
+}
+
+// sendLocked answers polls while something is due. An idle stream answers at once, and a busy one after its pause. A
+// backlog needs no pause.
+func (out *outStream) sendLocked() {
+	for out.mu.due && len(out.mu.polls) > 0 {
+		pause := max(out.mu.pause, out.s.client.Pace().Spacing(1))
+		if wait := time.Until(out.mu.sent.Add(pause)); wait > 0 && out.mu.bytes < answerBytes/8 {
+			out.armLocked(wait)
+			return
+		}
+		out.answerLocked()
+	}
+}
+
+func (out *outStream) armLocked(wait time.Duration) {
+	switch {
+	case out.mu.armed:
+	case out.mu.timer != nil:
+		out.mu.timer.Reset(wait)
+	default:
+		out.mu.timer = time.AfterFunc(wait, func() {
+			out.mu.Lock()
+			defer out.mu.Unlock()
+			out.mu.armed = false
+			out.sendLocked()
+		})
+	}
+	out.mu.armed = true
+}
+
+// answerLocked answers the oldest poll with the head of the queue.
+func (out *outStream) answerLocked() {
+	if out.token == 0 && len(out.mu.queue) > 0 && out.mu.queue[0].ended != nil {
+		out.failLocked(out.mu.queue[0].ended) // earlier releases know no other way to end a subscription
+		return
+	}
+	part, reply := out.takeLocked(), out.mu.polls[0]
+	out.mu.polls = slices.Delete(out.mu.polls, 0, 1)
+	out.mu.answers, out.mu.sent = out.mu.answers+1, time.Now()
+	number := out.mu.answers
+	out.elsewhere(func(ctx context.Context) {
+		answer := out.s.encode(ctx, part)
+		answer.Number = number
+		answerFeed(&pontoonpb.FeedReply{Batches: answer}, nil, reply)
+	})
+}
+
+// takeLocked removes what fits into one answer from the queue. The positions of feeds without new events follow only
+// the whole queue, because they must not overtake the feeds' events.
+func (out *outStream) takeLocked() []queued {
+	n, size := 0, 0
+	for ; n < len(out.mu.queue) && size < answerBytes && (out.token != 0 || out.mu.queue[n].ended == nil); n++ {
+		q := &out.mu.queue[n]
+		size, q.previous = size+q.bytes, q.feed.previous
+	}
+	part := out.mu.queue[:n:n]
+	out.mu.queue, out.mu.bytes = out.mu.queue[n:], out.mu.bytes-size
+	if len(out.mu.queue) > 0 {
+		return part
+	}
+	for _, f := range out.mu.behind {
+		if f.unsent {
+			part, f.unsent = append(part, queued{feed: f, batch: rangegroup.FeedBatch{Index: f.index, Resolved: f.resolved}}), false
+		}
+	}
+	out.mu.queue, out.mu.behind, out.mu.due = nil, nil, false // the old queue would keep the events in memory
+	return part
+}
+
+// encode converts batches to an answer, with the previous versions that are wanted.
+func (s *Source) encode(ctx context.Context, part []queued) *pontoonpb.FeedBatches {
+	out, a := &pontoonpb.FeedBatches{Batches: make([]*pontoonpb.FeedBatch, len(part))}, s.newAnswer(0)
+	for i, q := range part {
+		w := &pontoonpb.FeedBatch{
+			Subscription: q.feed.id, Index: q.batch.Index, Resolved: int64(q.batch.Resolved), Ended: wire.ErrorToProto(q.ended),
+			Events: make([]*pontoonpb.FeedEvent, len(q.batch.Events)),
+		}
+		for j, ev := range q.batch.Events {
+			w.Events[j] = a.add(ev)
+		}
+		out.Batches[i] = w
+	}
+	for i, b := range out.Batches { // now that the size of all events is known
+		a.id = part[i].feed.of
+		for _, ev := range b.Events {
+			if part[i].previous.Contains(ev.Key) {
+				a.supply(ctx, ev)
+			}
+		}
+	}
+	return out
+}
+
+// elsewhere runs work on another goroutine, if it would take the range's worker too long. If there is none, the
+// work runs here with a canceled context, so that it reads nothing.
+func (out *outStream) elsewhere(do func(context.Context)) {
+	if !out.s.tasks.Run(do) {
+		ctx, cancel := context.WithCancel(context.Background())
+		cancel()
+		do(ctx)
+	}
+}
+
+// failLocked stops the stream. A range's worker may be the caller, so its subscriptions are canceled later, by end.
+func (out *outStream) failLocked(err error) {
+	if out.mu.err == nil {
+		out.mu.err = retryable(err)
+	}
+	polls, err := out.mu.polls, out.mu.err
+	out.mu.polls, out.mu.queue, out.mu.behind, out.mu.bytes, out.mu.due = nil, nil, nil, 0, false
+	if out.mu.timer != nil {
+		out.mu.timer.Stop()
+	}
+	for _, reply := range polls {
+		out.elsewhere(func(context.Context) { reply(nil, err) })
+	}
+}
+
+// close ends a subscription, or with 0 the stream.
+func (out *outStream) close(subscription uint64) {
+	if subscription == 0 {
+		out.end(errors.New("closed"))
+		return
+	}
+	var cancel func()
+	out.mu.Lock()
+	if f := out.mu.feeds[subscription]; f != nil {
+		cancel, f.unsent = f.cancel, false
+		delete(out.mu.feeds, subscription)
+	}
+	out.mu.Unlock()
+	if cancel != nil {
+		cancel()
+	}
+}
+
+// end ends the stream and its subscriptions.
+func (out *outStream) end(err error) {
+	s := out.s
+	s.mu.Lock()
+	if delete(s.mu.served, out.id); s.mu.named[out.streamName] == out {
+		delete(s.mu.named, out.streamName)
+	}
+	s.mu.Unlock()
+	var cancels []func()
+	out.mu.Lock()
+	out.failLocked(err)
+	for _, f := range out.mu.feeds {
+		if f.cancel != nil {
+			cancels = append(cancels, f.cancel)
+		}
+	}
+	clear(out.mu.feeds)
+	out.mu.Unlock()
+	for _, cancel := range cancels {
+		cancel()
+	}
+}
+
+// keepAlive answers a poll if the stream has been idle for long. It returns false if the stream has failed or is no
+// longer polled.
+func (out *outStream) keepAlive() bool {
+	out.mu.Lock()
+	defer out.mu.Unlock()
+	idle := time.Since(out.mu.asked)
+	if len(out.mu.polls) > 0 && idle > feedIdle {
+		out.mu.asked = time.Now()
+		out.answerLocked()
+		return true
+	}
+	return out.mu.err == nil && idle <= feedAbandoned
+}

@@ -1,0 +1,197 @@
+package rangefeed
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/watch"
+	"google.golang.org/protobuf/proto"
+)
+
+// feedCalls lets a test see and change the feed calls that a node serves.
+func (n *fakeNode) feedCalls(see func(*pontoonpb.FeedCall)) {
+	n.Handlers[rangeclient.CallFeed] = func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
+		var call pontoonpb.FeedCall
+		_ = proto.Unmarshal(payload, &call)
+		see(&call)
+		payload, _ = proto.Marshal(&call)
+		n.feeds.source.HandleFeed(from, payload, reply)
+	}
+}
+
+// subscribeAt subscribes node 5 to the first range at node 1.
+func (c *fakeCluster) subscribeAt(t *testing.T, sink watch.Sink) watch.Subscription {
+	t.Helper()
+	sub, err := c.nodes[5].feeds.source.subscribeAt(context.Background(), 1, c.Ranges()[0], sink)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return sub
+}
+
+// TestSubscriptionsShareStream: polls do not grow with the subscriptions, unless one side is of an earlier release.
+// A subscription that ends leaves the others alone.
+func TestSubscriptionsShareStream(t *testing.T) {
+	for _, old := range []bool{false, true} {
+		bubble(t, func(c *fakeCluster) {
+			var polls atomic.Int64
+			c.nodes[1].feedCalls(func(call *pontoonpb.FeedCall) {
+				if call.Next != nil {
+					polls.Add(1)
+				} else if o := call.Open; old && o != nil {
+					call.Open = &pontoonpb.FeedOpen{RangeId: o.RangeId, Generation: o.Generation}
+				}
+			})
+			var sinks [20]fakeSink
+			for i := range sinks {
+				if sub := c.subscribeAt(t, &sinks[i]); i == 1 {
+					sub.Cancel()
+				}
+			}
+			time.Sleep(time.Second)
+			if n := polls.Load(); (n == 1) == old {
+				t.Errorf("old %v: %d polls", old, n)
+			}
+			c.nodes[1].Put(t, "a", "1")
+			time.Sleep(time.Second)
+			c.nodes[1].feeds.end(ids.FirstUserRange, &ids.WrongRangeError{})
+			time.Sleep(time.Second)
+			for i := range sinks {
+				if events, _, over, bad := sinks[i].state(); (len(events) == 1 && over != nil) == (i == 1) || bad != nil {
+					t.Errorf("old %v: subscription %d has %d events, ended %v, %v", old, i, len(events), over, bad)
+				}
+			}
+			time.Sleep(feedAbandoned + time.Second)
+			if n := len(c.nodes[5].feeds.source.inStreams()) + c.nodes[1].feeds.count(); n > 0 {
+				t.Errorf("old %v: %d streams and subscriptions are left", old, n)
+			}
+		})
+	}
+}
+
+// TestAnswersInOrder: answers that overtake one another are handled in order, and none is handled after a lost one.
+func TestAnswersInOrder(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		for seed := range uint64(50) {
+			rng, sink := rand.New(rand.NewPCG(seed, 0)), &fakeSink{}
+			in := c.nodes[5].feeds.source.newStream(1, 1)
+			in.add(&remoteFeed{sink: sink}, false)
+			in.mu.polls = pollsMax
+			lost := uint64(1 + rng.IntN(pollsMax+1))
+			for _, i := range rng.Perm(pollsMax) {
+				if n := uint64(i + 1); n != lost {
+					in.take(&pontoonpb.FeedBatches{Number: n, Batches: []*pontoonpb.FeedBatch{{Subscription: 1, Index: n}}})
+				}
+			}
+			if _, index, _, bad := sink.state(); index != lost-1 || bad != nil {
+				t.Errorf("seed %d: answer %d is lost, and the feed is at %d: %v", seed, lost, index, bad)
+			}
+			in.cancel()
+		}
+	})
+}
+
+// TestStreamOfRestartedNode: a node that has forgotten a stream makes a new one under the same token. The earlier
+// subscriptions must not take its answers for theirs.
+func TestStreamOfRestartedNode(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		first, src := &fakeSink{}, c.nodes[1].feeds.source
+		c.subscribeAt(t, first)
+		time.Sleep(time.Second)
+		src.mu.Lock()
+		clear(src.mu.named)
+		src.mu.Unlock()
+		_, err := c.nodes[5].feeds.source.subscribeAt(context.Background(), 1, c.Ranges()[0], &fakeSink{})
+		if _, _, over, _ := first.state(); err == nil || over == nil {
+			t.Errorf("the second subscription: %v; the first has ended: %v", err, over)
+		}
+	})
+}
+
+type narrowFakeSink struct{ fakeSink }
+
+func (*narrowFakeSink) WatchedSpan() ids.Span { return ids.UserSpan([]byte("a1"), nil) }
+
+// TestNarrowFeed: writes to other keys cost no message, until the hub asks for claims and so needs their index.
+func TestNarrowFeed(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		sink := &narrowFakeSink{}
+		defer c.subscribeAt(t, sink).Cancel()
+		time.Sleep(hurryFor + time.Second)
+		calls := c.nodes[5].Calls(rangeclient.CallFeed)
+		var last int64
+		for i := range 50 {
+			last = c.nodes[1].Put(t, fmt.Sprint("a", i), "v")
+			time.Sleep(10 * time.Millisecond)
+		}
+		if events, _, _, _ := sink.state(); len(events) != 1 || c.nodes[5].Calls(rangeclient.CallFeed) != calls+1 {
+			t.Errorf("%d events in %d answers", len(events), c.nodes[5].Calls(rangeclient.CallFeed)-calls)
+		}
+		c.nodes[5].resolve(c.Ranges()[:1])
+		time.Sleep(time.Millisecond)
+		if _, index, _, bad := sink.state(); index != uint64(last) || bad != nil {
+			t.Errorf("after a request for a claim, the feed is at %d of %d: %v", index, last, bad)
+		}
+	})
+}
+
+// TestTooSlowForFeed: the events that wait for another node are bounded. A position never overtakes them, and a large
+// batch has its position only in its last piece.
+func TestTooSlowForFeed(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		out, f, value := newOutStream(c.nodes[1].feeds.source, 1, streamName{5, 1}), &servedFeed{id: 1}, make([]byte, 1<<20)
+		out.add(f)
+		f.Batch(bigBatch(7, value, 5))
+		f.Batch(bigBatch(8, nil, 0))
+		var got []string
+		for out.mu.due {
+			for _, q := range out.takeLocked() {
+				got = append(got, fmt.Sprint(len(q.batch.Events), "@", q.batch.Index, "/", int64(q.batch.Resolved)))
+			}
+		}
+		if want := "[1@0/0 1@0/0 1@0/0 1@0/0 1@7/7 0@8/8]"; fmt.Sprint(got) != want {
+			t.Errorf("got %v, want %s", got, want)
+		}
+		for i := range 20 {
+			f.Batch(bigBatch(uint64(i+9), value, 3))
+		}
+		if out.mu.err == nil || len(out.mu.queue) > 0 {
+			t.Errorf("%d batches wait, %v", len(out.mu.queue), out.mu.err)
+		}
+	})
+}
+
+// TestQuietNodesAreNotAsked: one record of the sequencer answers for all nodes that have written nothing.
+func TestQuietNodesAreNotAsked(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		src, records := c.nodes[5].feeds.source, 0
+		src.activity.ask = func(done func(*nodeclaim.Activity)) {
+			records++
+			time.AfterFunc(time.Millisecond, func() {
+				done(&nodeclaim.Activity{Current: 20, Barrier: 5, Last: map[ids.NodeID]ids.Revision{2: 11}})
+			})
+		}
+		var extended [5]atomic.Bool
+		for node := ids.NodeID(1); node <= 4; node++ {
+			req := nodeclaim.Request{Since: nodeclaim.Cursor{Table: 1}, Need: 12, Have: 10}
+			if node == 3 {
+				req.Have = 4
+			}
+			src.ClaimNode(node, req, func(c *nodeclaim.Claim, err error) {
+				extended[node].Store(err == nil && c.Extends(req.Since) && c.Revision == 20)
+			})
+		}
+		time.Sleep(time.Second)
+		if calls := c.nodes[5].Calls(rangeclient.CallFeed); records != 1 || calls != 2 || !extended[1].Load() || !extended[4].Load() {
+			t.Errorf("%d records and %d calls", records, calls)
+		}
+	})
+}
