@@ -121,8 +121,8 @@ func expectCounts(t *testing.T, slow time.Duration, limits map[string]float64, r
 // TestTxnCounts: under load, transactions on two random keys share their steps and entries. Slowness adds none.
 func TestTxnCounts(t *testing.T) {
 	// A node probes a slow range with a Yield if it has not learned its leader yet.
-	limits := map[string]float64{"PREPARE": 0.35, "RESOLVE": 0.35, "YIELD": 0.01, "QUERY": 0.02, "entries": 0.45}
-	expectCounts(t, 150*time.Millisecond, limits, func(n *Node, key func() string) error {
+	limits := map[string]float64{"PREPARE": 0.35, "RESOLVE": 0.35, "YIELD": 0.01, "QUERY": 0.002, "entries": 0.45}
+	expectCounts(t, 80*time.Millisecond, limits, func(n *Node, key func() string) error {
 		return errorOf(n.KV().Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{opPut(key(), "v"), opPut(key(), "v")}}))
 	})
 }
