@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -69,8 +70,11 @@ func (l *stepLoad) slowDown(delay time.Duration) {
 	}
 }
 
+// loadRequest sends one request through a node. key returns a new random key.
+type loadRequest func(ctx context.Context, n *Node, key func() string) error
+
 // measure runs concurrent clients on all nodes, and returns the steps and log entries per request.
-func (l *stepLoad) measure(t *testing.T, request func(n *Node, key func() string) error) map[string]float64 {
+func (l *stepLoad) measure(t *testing.T, request loadRequest) map[string]float64 {
 	const clients, each = 600, 3
 	l.stepsMu.Lock()
 	clear(l.steps)
@@ -82,7 +86,7 @@ func (l *stepLoad) measure(t *testing.T, request func(n *Node, key func() string
 			rng := rand.New(rand.NewPCG(l.Seed(), uint64(i)))
 			key := func() string { return fmt.Sprint(Key(rng.IntN(Keys)), "/", rng.Uint64()) }
 			for range each {
-				if err := request(l.Node(i%l.Size()+1), key); err != nil {
+				if err := request(t.Context(), l.Node(i%l.Size()+1), key); err != nil {
 					t.Errorf("client %d: %v", i, err)
 				}
 			}
@@ -100,7 +104,7 @@ func (l *stepLoad) measure(t *testing.T, request func(n *Node, key func() string
 }
 
 // expectCounts checks the same limits on a fast cluster, and on one where every message is slow.
-func expectCounts(t *testing.T, slow time.Duration, limits map[string]float64, request func(n *Node, key func() string) error) {
+func expectCounts(t *testing.T, slow time.Duration, limits map[string]float64, request loadRequest) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newStepLoad(t)
 		for _, delay := range []time.Duration{0, slow} {
@@ -122,8 +126,8 @@ func expectCounts(t *testing.T, slow time.Duration, limits map[string]float64, r
 func TestTxnCounts(t *testing.T) {
 	// A node probes a slow range with a Yield if it has not learned its leader yet.
 	limits := map[string]float64{"PREPARE": 0.35, "RESOLVE": 0.35, "YIELD": 0.01, "QUERY": 0.002, "entries": 0.45}
-	expectCounts(t, 80*time.Millisecond, limits, func(n *Node, key func() string) error {
-		return errorOf(n.KV().Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{opPut(key(), "v"), opPut(key(), "v")}}))
+	expectCounts(t, 80*time.Millisecond, limits, func(ctx context.Context, n *Node, key func() string) error {
+		return errorOf(n.KV().Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{opPut(key(), "v"), opPut(key(), "v")}}))
 	})
 }
 
@@ -131,11 +135,11 @@ func TestTxnCounts(t *testing.T) {
 func TestLeasedPutCounts(t *testing.T) {
 	// The first writes of a burst go alone.
 	limits := map[string]float64{"GRANT_LEASE": 0.3, "REGISTER_SPAN": 0.15, "LEASE_BATCH": 0.1, "entries": 0.3}
-	expectCounts(t, 80*time.Millisecond, limits, func(n *Node, key func() string) error {
-		lease, err := n.Lease().LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 600})
+	expectCounts(t, 80*time.Millisecond, limits, func(ctx context.Context, n *Node, key func() string) error {
+		lease, err := n.Lease().LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 600})
 		if err != nil {
 			return err
 		}
-		return errorOf(n.KV().Put(t.Context(), &pb.PutRequest{Key: []byte(key()), Lease: lease.ID}))
+		return errorOf(n.KV().Put(ctx, &pb.PutRequest{Key: []byte(key()), Lease: lease.ID}))
 	})
 }
