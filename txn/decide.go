@@ -251,6 +251,13 @@ func (a *attempt) finish(work context.Context, r *eval.Result, refusal error, en
 	a.spread(work, false, 0, overtaken)
 }
 
+// expectResolution limits how long participants wait for the coordinator, now that it knows the outcome. Resolving
+// takes one round trip and the attempt has taken two, so the limit grows with the load, and overload adds no queries.
+func (a *attempt) expectResolution() {
+	now := a.s.cfg.Clock.Now()
+	a.overdue.Store(int64(min(a.begun+trustAge, now+max(trustDecided, 2*(now-a.begun)))))
+}
+
 // askAnchor repeats a step until the anchor answers. Errors: the service closes, the step took too long,
 // an *auth.RefusedError, which proves that the step had no effect; errRefusedInDoubt does not.
 func (a *attempt) askAnchor(
@@ -270,6 +277,9 @@ func (a *attempt) askAnchor(
 		refused := errors.As(err, new(*auth.RefusedError))
 		if refused && lost && kind == pontoonpb.RangeCall_COMMIT {
 			return errRefusedInDoubt
+		}
+		if err == nil {
+			a.expectResolution()
 		}
 		if err == nil || refused {
 			return err

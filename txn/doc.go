@@ -72,7 +72,7 @@
 //	execute.go   Execute: attempts until one succeeds, fails for good, or time is up
 //	attempt.go   prepare and abort; decide.go: evaluate, commit, finish; resolve.go: spread and forget
 //	batcher.go   which transactions share an attempt; batch.go: how they are evaluated
-//	stalled.go   keeps transactions that wait for a leader or a stuck lock out of batches
+//	progress.go  finds the ranges that stall a batch; stalled.go keeps their transactions out of batches
 //	layout.go    from a plan to participants, from effects to their ranges; observed.go: the state they showed
 //	leases.go    leases that requests name, and revocations over several ranges
 //	recover.go   Blocked and Unforgotten; outlook.go says in words what they do

@@ -166,7 +166,7 @@ type ending struct {
 	again, pause bool
 	refused      bool // by a range, because an older transaction goes first
 	unmet        bool // a comparison failed in a range, so the request will most likely only read
-	// stalled are the ranges that have no leader, or where a lock that it needs is stuck.
+	// stalled are the ranges that have no leader, have a stuck lock that it needs, or hold up its batch.
 	stalled []ids.Span
 }
 
@@ -177,6 +177,9 @@ func (t *transaction) run(ctx, prepare context.Context) (proto.Message, error) {
 		e := t.try(ctx, prepare, n)
 		if e.stalled != nil {
 			t.setStalled(e.stalled)
+		}
+		if t.flight != nil && n == 0 && e.err == nil && !t.timing.waited {
+			t.s.batcher.measure(time.Since(t.flight.begun), t.flight.patience)
 		}
 		t.s.batcher.land(t.flight)
 		if !e.again || status.Code(e.err) == codes.PermissionDenied {
@@ -238,7 +241,7 @@ func (t *transaction) try(ctx, prepare context.Context, n uint32) ending {
 			return ending{err: err, again: true, pause: true}
 		}
 	}
-	parts, err := layOut(prepare, t.s.net, &t.plan)
+	parts, err := t.layOut(prepare)
 	if err != nil {
 		return ending{err: err, again: true, pause: true}
 	}

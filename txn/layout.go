@@ -29,6 +29,7 @@ type part struct {
 
 	ended      bool          // it knows that the attempt has ended
 	state      partState     // guarded by attempt.mu
+	lagging    bool          // guarded by attempt.mu: its batch has stopped waiting for it
 	yielding   bool          // guarded by attempt.mu: a Yield is under way
 	yieldAgain time.Duration // guarded by attempt.mu: no Yield before this time of the service's clock
 }

@@ -76,6 +76,11 @@ func (n *node) Step(
 		<-ctx.Done()
 		return ctx.Err()
 	}
+	if n.w.intercept != nil {
+		if done, err := n.w.intercept(ctx, key, req, reply); done {
+			return err
+		}
+	}
 	if p, ok := req.(*pontoonpb.PrepareRequest); ok {
 		n.w.mu.Lock()
 		if n.w.unsure[attemptName(p)+string(startOf(p))] {
@@ -181,6 +186,12 @@ func attemptName(p *pontoonpb.PrepareRequest) string {
 
 // Locate implements Net. Its answer may be out of date.
 func (n *node) Locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, error) {
+	if n.w.unlocatable.Contains(span.Start) {
+		if n.w.routeLost {
+			<-ctx.Done()
+		}
+		return nil, &ids.UnavailableError{Reason: "no route"}
+	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	var out []*ids.Descriptor
@@ -236,6 +247,9 @@ func (n *node) Alive(id ids.NodeID) bool {
 
 // Leader implements leaders.
 func (n *node) Leader(key []byte) (ids.Span, ids.NodeID) {
+	if n.w.routeLost && n.w.unlocatable.Contains(key) {
+		return ids.Span{}, 0
+	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	_, span := owner(n.w.bounds, key)

@@ -43,7 +43,7 @@ type peer struct {
 // answer is a node's answer about an attempt that it coordinates or has coordinated.
 type answer struct {
 	active  bool
-	overdue bool // it is active, but began more than trustAge ago
+	overdue bool // it is active, but should have released its locks by now
 	err     error
 }
 

@@ -1,8 +1,10 @@
 package txn
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -123,9 +125,16 @@ const (
 // forgets holds the attempts that all participants have resolved.
 type forgets struct {
 	forgetMu sync.Mutex
-	waiting  []*attempt    // guarded by forgetMu
+	waiting  []resolved    // guarded by forgetMu
 	running  bool          // guarded by forgetMu: a goroutine will take them
 	full     chan struct{} // there is a batch
+}
+
+// resolved is what remains of an attempt that all participants have resolved.
+type resolved struct {
+	id            ids.Attempt
+	anchor        []byte
+	begun, linger time.Duration
 }
 
 // forget makes the anchor forget an attempt, soon. The caller has to be counted.
@@ -137,7 +146,8 @@ func (s *Service) forget(a *attempt) {
 		s.release(a)
 		return
 	}
-	f.waiting = append(f.waiting, a)
+	s.retire(a.id)
+	f.waiting = append(f.waiting, resolved{a.id, a.t.anchor, a.begun, a.t.linger})
 	if len(f.waiting) >= forgetBatch {
 		select {
 		case f.full <- struct{}{}:
@@ -171,19 +181,23 @@ func (s *Service) forgetAll(work context.Context) {
 		}
 		s.work.Each(len(batch), forgetsAtOnce, func(i int) {
 			a := batch[i]
-			if s.sendForget(work, a.id, a.t.anchor, a.t.linger) == nil {
-				a.step(PointForgotten)
+			if s.sendForget(work, a.id, a.anchor, a.linger) == nil {
+				s.cfg.Step(PointForgotten, a.id)
 			}
 		})
-		// Questions about these attempts may still be on their way, and are as slow as their steps were. If they
-		// found no attempt, recovery would repeat its cleanup.
-		grace := min(s.cfg.Clock.Now()-batch[0].begun, 2*nodeCallTimeout)
-		s.work.Start(func(work context.Context) {
-			clock.Sleep(work, grace)
-			for _, a := range batch {
-				s.release(a)
-			}
-		})
+		s.work.Start(func(work context.Context) { s.releaseAfterGrace(work, batch) })
+	}
+}
+
+// releaseAfterGrace keeps each forgotten attempt active for as long again as it took. Questions about it may still
+// be on their way, and are as slow as its steps were. If they found no attempt, recovery would repeat its cleanup.
+func (s *Service) releaseAfterGrace(work context.Context, batch []resolved) {
+	slices.SortFunc(batch, func(a, b resolved) int { return cmp.Compare(b.begun, a.begun) })
+	forgotten := s.cfg.Clock.Now()
+	for _, a := range batch {
+		grace := min(forgotten-a.begun, 2*nodeCallTimeout)
+		clock.Sleep(work, forgotten+grace-s.cfg.Clock.Now())
+		s.releaseID(a.id)
 	}
 }
 

@@ -59,7 +59,7 @@ type Service struct {
 
 	mu       sync.Mutex
 	seq      uint64                   // guarded by mu: sequence number of the last transaction
-	attempts map[ids.Attempt]*attempt // guarded by mu: those whose coordinator may still send steps
+	attempts map[ids.Attempt]*attempt // guarded by mu: those whose coordinator may still send steps; nil once resolved
 }
 
 var _ rangegroup.Transactions = (*Service)(nil)
@@ -130,8 +130,8 @@ func (s *Service) Close() error {
 func (s *Service) standing(id ids.Attempt) answer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	a := s.attempts[id]
-	return answer{active: a != nil, overdue: a != nil && s.cfg.Clock.Now()-a.begun >= trustAge}
+	a, active := s.attempts[id]
+	return answer{active: active, overdue: a != nil && s.cfg.Clock.Now() >= time.Duration(a.overdue.Load())}
 }
 
 func (s *Service) nextSeq() uint64 {
@@ -147,9 +147,18 @@ func (s *Service) enlist(a *attempt) {
 	s.attempts[a.id] = a
 }
 
-// release ends the responsibility for an attempt. From now on only aborts are sent for it.
-func (s *Service) release(a *attempt) {
+// retire keeps a resolved attempt active, but frees its requests and replies, which no quota covers any more.
+func (s *Service) retire(id ids.Attempt) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.attempts, a.id)
+	s.attempts[id] = nil
+}
+
+// release ends the responsibility for an attempt. From now on only aborts are sent for it.
+func (s *Service) release(a *attempt) { s.releaseID(a.id) }
+
+func (s *Service) releaseID(id ids.Attempt) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.attempts, id)
 }

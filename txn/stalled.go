@@ -7,7 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// A range without a leader, or with a stuck lock, must not hold up the transactions of other ranges, nor switch
+// A range that prepares nothing, for whatever reason, must not hold up the transactions of other ranges, nor switch
 // off their batching. So the transactions that need such a range leave their batch and run alone. While one of
 // them still waits, the range is stalled, and new transactions that need it run alone too.
 

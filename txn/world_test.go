@@ -38,6 +38,10 @@ type world struct {
 	leases         *worldLeases  // nil: there are no leases
 	noReaders      bool          // no reader waits for a lock
 	leaderless     ids.Span      // no step is ever sent to these keys
+	unlocatable    ids.Span      // Locate fails for these keys
+	routeLost      bool          // it blocks instead, and no route is cached for them
+	// intercept sees each step before it is sent. If it returns true, the step ends with its error.
+	intercept func(ctx context.Context, key []byte, req, reply proto.Message) (bool, error)
 
 	mu       sync.Mutex
 	rnd      *rand.Rand
