@@ -676,6 +676,7 @@ type FeedBatch struct {
 	Events        []*FeedEvent           `protobuf:"bytes,3,rep,name=events,proto3" json:"events,omitempty"`
 	Subscription  uint64                 `protobuf:"varint,4,opt,name=subscription,proto3" json:"subscription,omitempty"`
 	Ended         *Error                 `protobuf:"bytes,5,opt,name=ended,proto3" json:"ended,omitempty"` // instead of an index and events: nothing follows for the subscription
+	More          bool                   `protobuf:"varint,6,opt,name=more,proto3" json:"more,omitempty"`  // the batch continues in the next one of the subscription; index is that of the batch before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -743,6 +744,13 @@ func (x *FeedBatch) GetEnded() *Error {
 		return x.Ended
 	}
 	return nil
+}
+
+func (x *FeedBatch) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
 }
 
 type FeedEvent struct {
@@ -1481,13 +1489,14 @@ const file_feed_proto_rawDesc = "" +
 	"\fsubscription\x18\x02 \x01(\x04R\fsubscription\"U\n" +
 	"\vFeedBatches\x12.\n" +
 	"\abatches\x18\x01 \x03(\v2\x14.pontoonpb.FeedBatchR\abatches\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x04R\x06number\"\xb7\x01\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\"\xcb\x01\n" +
 	"\tFeedBatch\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1a\n" +
 	"\bresolved\x18\x02 \x01(\x03R\bresolved\x12,\n" +
 	"\x06events\x18\x03 \x03(\v2\x14.pontoonpb.FeedEventR\x06events\x12\"\n" +
 	"\fsubscription\x18\x04 \x01(\x04R\fsubscription\x12&\n" +
-	"\x05ended\x18\x05 \x01(\v2\x10.pontoonpb.ErrorR\x05ended\"\x89\x02\n" +
+	"\x05ended\x18\x05 \x01(\v2\x10.pontoonpb.ErrorR\x05ended\x12\x12\n" +
+	"\x04more\x18\x06 \x01(\bR\x04more\"\x89\x02\n" +
 	"\tFeedEvent\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x10\n" +
 	"\x03rev\x18\x02 \x01(\x03R\x03rev\x12\x0e\n" +

@@ -168,18 +168,24 @@ func (in *inStream) take(answer *pontoonpb.FeedBatches) (unknown []uint64, ok bo
 	return unknown, len(in.mu.feeds) > 0
 }
 
+// deliverLocked passes a batch to its sink. The pieces of a large one are joined first: a reader that began between
+// them would take the earlier ones for part of the history, which a replica need not have yet.
 func (in *inStream) deliverLocked(f *remoteFeed, b *pontoonpb.FeedBatch) {
-	if b.Ended != nil {
+	if f.called = true; b.Ended != nil {
 		delete(in.mu.feeds, f.id)
 		f.sink.Ended(wire.ErrorFromProto(b.Ended))
 		return
 	}
-	out := watch.Batch{Index: b.Index, Resolved: ids.Revision(b.Resolved)}
-	if len(b.Events) > 0 {
-		out.Events = make([]*watch.Event, len(b.Events))
-		for i, ev := range b.Events {
-			out.Events[i] = eventFromProto(ev)
-		}
+	out := watch.Batch{Index: b.Index, Resolved: ids.Revision(b.Resolved), Events: slices.Grow(f.pieces, len(b.Events))}
+	for _, ev := range b.Events {
+		out.Events = append(out.Events, eventFromProto(ev))
+	}
+	// Earlier releases mark a piece only by repeating the index.
+	if b.More || in.token == 0 && len(b.Events) > 0 && b.Index <= f.index {
+		f.pieces = out.Events
+		return
+	}
+	if f.index, f.pieces = b.Index, nil; len(b.Events) > 0 {
 		if span := previousSpan(f.sink); !bytes.Equal(span.Start, f.previous.Start) || !bytes.Equal(span.End, f.previous.End) {
 			f.previous = span
 			in.mu.changed = append(in.mu.changed, &pontoonpb.FeedPreviousSpan{Subscription: f.id, Start: span.Start, End: span.End})
@@ -197,6 +203,7 @@ func (in *inStream) drop(f *remoteFeed, why error) {
 	id, found := f.id, in.mu.feeds[f.id] == f
 	if found {
 		if delete(in.mu.feeds, id); why != nil {
+			f.called = true
 			f.sink.Ended(why)
 		}
 	}
@@ -216,6 +223,7 @@ func (in *inStream) end(why error) {
 	first := !in.mu.ended
 	in.mu.ended = true
 	for _, f := range in.mu.feeds {
+		f.called = true
 		f.sink.Ended(why)
 	}
 	clear(in.mu.feeds)

@@ -69,6 +69,7 @@ type queued struct {
 	feed     *servedFeed
 	batch    rangegroup.FeedBatch
 	bytes    int
+	more     bool // it is a piece of a batch, and not the last
 	ended    error
 	previous ids.Span // set when it leaves the queue
 }
@@ -129,18 +130,19 @@ func (f *servedFeed) Batch(b rangegroup.FeedBatch) {
 // and resolved revision.
 func (out *outStream) queueLocked(f *servedFeed, b rangegroup.FeedBatch) {
 	size, from := 0, 0
-	add := func(piece rangegroup.FeedBatch) {
-		out.mu.queue, out.mu.bytes = append(out.mu.queue, queued{feed: f, batch: piece, bytes: size}), out.mu.bytes+size
+	add := func(piece rangegroup.FeedBatch, more bool) {
+		out.mu.queue = append(out.mu.queue, queued{feed: f, batch: piece, bytes: size, more: more})
+		out.mu.bytes += size
 	}
 	for i, ev := range b.Events {
 		if size > 0 && size+eventSize(ev) > answerBytes {
-			add(rangegroup.FeedBatch{Index: f.index, Events: b.Events[from:i]})
+			add(rangegroup.FeedBatch{Index: f.index, Events: b.Events[from:i]}, true)
 			size, from = 0, i
 		}
 		size += eventSize(ev)
 	}
 	b.Events = b.Events[from:]
-	add(b)
+	add(b, false)
 }
 
 // Ended implements watch.Sink. Events that were queued before the end are sent first.
@@ -265,7 +267,7 @@ func (s *Source) encode(ctx context.Context, part []queued) *pontoonpb.FeedBatch
 	for i, q := range part {
 		w := &pontoonpb.FeedBatch{
 			Subscription: q.feed.id, Index: q.batch.Index, Resolved: int64(q.batch.Resolved), Ended: wire.ErrorToProto(q.ended),
-			Events: make([]*pontoonpb.FeedEvent, len(q.batch.Events)),
+			Events: make([]*pontoonpb.FeedEvent, len(q.batch.Events)), More: q.more,
 		}
 		for j, ev := range q.batch.Events {
 			w.Events[j] = a.add(ev)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -114,6 +115,53 @@ func TestStreamOfRestartedNode(t *testing.T) {
 			t.Errorf("the second subscription: %v; the first has ended: %v", err, over)
 		}
 	})
+}
+
+// TestSinkIsUsedOnce: if a stream ends during a subscription's opening, no other replica gets the sink that it has ended.
+func TestSinkIsUsedOnce(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		src, sink := c.nodes[5].feeds.source, &fakeSink{}
+		var once sync.Once
+		for _, n := range c.nodes {
+			n.feedCalls(func(*pontoonpb.FeedCall) { once.Do(func() { src.inStreams()[0].end(errStreamEnded) }) })
+		}
+		_, err := src.Subscribe(context.Background(), c.Ranges()[0], sink)
+		time.Sleep(time.Second)
+		if n := c.nodes[1].feeds.count() + c.nodes[2].feeds.count() + c.nodes[3].feeds.count(); !ids.Retryable(err) || n > 0 {
+			t.Errorf("%d subscriptions are left after %v", n, err)
+		}
+	})
+}
+
+type batchCounter struct {
+	fakeSink
+	batches atomic.Int64
+}
+
+func (s *batchCounter) Batch(b watch.Batch) {
+	s.batches.Add(1)
+	s.fakeSink.Batch(b)
+}
+
+// TestPiecesAreJoined: a batch that takes several answers reaches the sink whole, also from an earlier release.
+func TestPiecesAreJoined(t *testing.T) {
+	for _, old := range []bool{false, true} {
+		bubble(t, func(c *fakeCluster) {
+			sink := &batchCounter{}
+			c.nodes[1].feedCalls(func(call *pontoonpb.FeedCall) {
+				if o := call.Open; old && o != nil {
+					call.Open = &pontoonpb.FeedOpen{RangeId: o.RangeId, Generation: o.Generation}
+				}
+			})
+			sub := c.subscribeAt(t, sink)
+			defer sub.Cancel()
+			c.nodes[1].feeds.subs[0].sink.Batch(bigBatch(sub.Index+1, make([]byte, 1<<20), 5))
+			time.Sleep(time.Second)
+			if events, _, _, _ := sink.state(); len(events) != 5 || sink.batches.Load() != 1 {
+				t.Errorf("old %v: %d events in %d batches", old, len(events), sink.batches.Load())
+			}
+		})
+	}
 }
 
 type narrowFakeSink struct{ fakeSink }
