@@ -14,11 +14,12 @@ import (
 
 const (
 	// The linger grows above the first share of the node's CPUs, shrinks below the second, and ends below the third.
-	growFrom, shrinkBelow, endBelow = 0.94, 0.9, 0.6
-	// lingerMin is the least linger. Timers are no more precise.
+	growFrom, shrinkBelow, endBelow = 0.95, 0.92, 0.6
+	// The bounds of a linger. Timers are no more precise than the first.
 	lingerMin = 500 * time.Microsecond
-	// LingerMax is the greatest linger.
-	LingerMax = 25 * time.Millisecond
+	lingerMax = 32 * time.Millisecond
+	// lingerStep limits one increase, so that a long linger does not overshoot and leave the CPUs idle.
+	lingerStep = 6 * time.Millisecond
 	// AdjustEvery is how often a busy node adjusts its linger. An idle one looks once a second.
 	AdjustEvery = 250 * time.Millisecond
 )
@@ -47,13 +48,13 @@ func (m *Meter) Adjust(use float64, limit time.Duration) {
 	d := m.Linger()
 	switch {
 	case use >= growFrom:
-		d = max(2*d, lingerMin)
+		d = max(min(2*d, d+lingerStep), lingerMin)
 	case use < endBelow, use < shrinkBelow && d <= lingerMin:
 		d = 0
 	case use < shrinkBelow:
 		d = max(d*3/4, lingerMin)
 	}
-	m.linger.Store(int64(min(d, limit, LingerMax)))
+	m.linger.Store(int64(min(d, limit, lingerMax)))
 }
 
 // Govern adjusts the linger until ctx ends. read returns how many CPUs the node has used since the last call, and how

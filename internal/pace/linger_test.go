@@ -24,7 +24,7 @@ func TestLingerFollowsSaturation(t *testing.T) {
 			least, most time.Duration
 		}{{85, 0, 0}, {150, time.Millisecond, 6 * time.Millisecond}, {900, 20 * time.Millisecond, 20 * time.Millisecond}, {50, 0, 0}} {
 			demand.Store(c.demand)
-			time.Sleep(3 * time.Second)
+			time.Sleep(4 * time.Second)
 			for range 20 {
 				time.Sleep(AdjustEvery)
 				if d := m.Linger(); d < c.least || d > c.most {
