@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 
+	"github.com/pontoon-kv/pontoon/internal/rawio"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/framenet"
 	"go.uber.org/zap"
@@ -75,6 +76,7 @@ func (l *link) dialPlain(s *stream, addr string) error {
 	if err != nil {
 		return err
 	}
+	raw = rawio.Wrap(raw)
 	c := l.clientTLS()
 	if c != nil {
 		raw, c = l.p.t.cfg.PrepareDial(c, raw)

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/pontoon-kv/pontoon/internal/rawio"
 	"github.com/pontoon-kv/pontoon/internal/tlsserve"
 	"go.uber.org/zap"
 )
@@ -64,7 +65,7 @@ func (l *limitedListener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		if l.limit.open.Add(1) <= l.max {
-			return &countedConn{Conn: conn, limit: l.limit}, nil
+			return &countedConn{Conn: rawio.Wrap(conn), limit: l.limit}, nil
 		}
 		l.limit.open.Add(-1)
 		l.limit.log.Warn("too many connections; closed a new one: raise the open file limit (ulimit -n, LimitNOFILE), or find the client that leaks connections",
