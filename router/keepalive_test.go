@@ -12,6 +12,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -21,7 +23,11 @@ type fakeLeases struct{ lease.Records }
 func (fakeLeases) Owner([]byte) ids.RangeID { return 1 }
 
 func (fakeLeases) Step(_ context.Context, _ []byte, _ pontoonpb.RangeCall_Kind, req, reply proto.Message, _ bool) error {
-	for _, id := range req.(*pontoonpb.RenewLeasesRequest).Ids {
+	renew, ok := req.(*pontoonpb.RenewLeasesRequest)
+	if !ok {
+		return status.Error(codes.Internal, "the fake only renews leases")
+	}
+	for _, id := range renew.Ids {
 		l := &pontoonpb.RenewedLease{State: pontoonpb.LeaseState_LEASE_ALIVE, Ttl: 5}
 		if id == 1 {
 			l = &pontoonpb.RenewedLease{State: pontoonpb.LeaseState_LEASE_REVOKING}

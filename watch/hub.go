@@ -260,13 +260,13 @@ var errClosed = errors.New("watch: the hub is closed")
 // enter makes a watcher a member of the fan-in over ranges, and removes it from its old one, if any. A new
 // fan-in begins with what is known.
 func (h *Hub) enter(w *watcher, descs []*ids.Descriptor, known start) error {
-	key := h.narrowKey(w, descs)
+	key, behind := h.narrowKey(w, descs), w.start > 0 && w.start <= h.src.Current()
 	h.mu.Lock()
 	if h.mu.closed {
 		h.mu.Unlock()
 		return errClosed
 	}
-	key = h.chooseLocked(key)
+	key = h.chooseLocked(key, behind)
 	m, fresh := h.mu.fanIns[key], false
 	if m == nil {
 		m, fresh = newFanIn(h, key, descs, known), true

@@ -9,8 +9,9 @@ import (
 // A fan-in over whole ranges serves all their watchers, but brings all their events to the node. If a watcher needs
 // only a part of a range on another node, it gets a narrow fan-in for its own span, whose feeds carry nothing else.
 
-// narrowMax bounds the narrow fan-ins over one run of ranges. Beyond that, one for the whole run is cheaper.
-const narrowMax = 16
+// narrowMax bounds the narrow fan-ins over one run of ranges. Beyond that, one for the whole run is cheaper. Only the
+// watchers of one fan-in share their reads of history, so the bound is lower for a watcher that starts behind.
+const narrowMax, narrowMaxBehind = 16, 2
 
 // runKey names a fan-in. start and end are those of a run of ranges. from and to are set if the fan-in is narrower.
 type runKey struct{ start, end, from, to string }
@@ -49,9 +50,12 @@ func (h *Hub) narrowKey(w *watcher, descs []*ids.Descriptor) runKey {
 }
 
 // chooseLocked returns the key of the fan-in that a watcher enters, given its narrowKey.
-func (h *Hub) chooseLocked(key runKey) runKey {
-	whole := key.whole()
-	if h.mu.fanIns[whole] != nil || h.mu.fanIns[key] == nil && h.mu.narrow[whole] >= narrowMax {
+func (h *Hub) chooseLocked(key runKey, behind bool) runKey {
+	whole, most := key.whole(), narrowMax
+	if behind {
+		most = narrowMaxBehind
+	}
+	if h.mu.fanIns[whole] != nil || h.mu.fanIns[key] == nil && h.mu.narrow[whole] >= most {
 		return whole
 	}
 	return key
