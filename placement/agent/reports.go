@@ -34,6 +34,8 @@ type reporter struct {
 
 // observed is the state of a range led here at the last report.
 type observed struct {
+	writeRate, readRate smoothed
+
 	at            time.Time
 	writes, reads int64
 	replica       ids.ReplicaID // the replica that led
@@ -131,6 +133,19 @@ func (r *reporter) report(whole bool) *pontoonpb.NodeReport {
 	return m
 }
 
+// smoothed is a rate without its jitter. A busy range answers in bursts, so one second differs from the next by more
+// than the balancer tolerates, and a saturated cluster would move replicas because of that.
+type smoothed float64
+
+// add takes a sample and returns the rate. One that has halved or doubled is a real change, and counts at once.
+func (s *smoothed) add(sample float64) float64 {
+	if old := float64(*s); sample > old/2 && sample < 2*old {
+		sample = old + (sample-old)/4
+	}
+	*s = smoothed(sample)
+	return sample
+}
+
 // describe returns the report on a range. If nothing has changed since the last report, it returns nil,
 // unless all is set.
 func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeReport {
@@ -166,7 +181,7 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	o.replica, o.term, o.generation = s.Raft.Replica, s.Raft.Term, s.Descriptor.Generation
 	p := &pontoonpb.RangeReport{
 		RangeId: uint64(id), Term: s.Raft.Term, Generation: uint64(s.Descriptor.Generation),
-		Writes: writes, Reads: reads, Quotas: o.quotas, QuotasUnknown: o.quotasUnknown,
+		Writes: o.writeRate.add(writes), Reads: o.readRate.add(reads), Quotas: o.quotas, QuotasUnknown: o.quotasUnknown,
 	}
 	r.describeSplit(p, s, o, all)
 	p.Bytes = o.bytes()

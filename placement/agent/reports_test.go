@@ -84,3 +84,13 @@ func change(t *testing.T, a *Agent, do func(b *storage.Batch) error) {
 		t.Fatal(err)
 	}
 }
+
+// TestSmoothedRates: jitter is damped, and real changes are reported at once.
+func TestSmoothedRates(t *testing.T) {
+	var s smoothed
+	for _, c := range []struct{ sample, want float64 }{{100, 100}, {140, 110}, {70, 100}, {500, 500}, {0, 0}} {
+		if got := s.add(c.sample); got != c.want {
+			t.Errorf("a sample of %v gives %v, want %v", c.sample, got, c.want)
+		}
+	}
+}
