@@ -254,6 +254,8 @@ func (r *Replica) changedBy(g group, e *raftpb.Entry) error {
 		}
 		if o.moved {
 			r.feeds.end(&ids.WrongRangeError{Range: r.id, Descriptors: o.ranges}, r.applied.Index, false)
+		} else if err := r.leaving(r.desc); err != nil {
+			r.feeds.end(err, r.applied.Index, false)
 		}
 		leads := r.lead != nil
 		if o.born != nil {

@@ -81,14 +81,23 @@ func (h *Host) Subscribe(id ids.RangeID, gen ids.Generation, sink FeedSink) (ind
 	if r.quarantined.Load() {
 		return 0, nil, r.errQuarantined()
 	}
-	if f.mu.closed != nil {
-		return 0, nil, f.mu.closed
+	if err := cmp.Or(f.mu.closed, r.leaving(r.shared.Load().desc)); err != nil {
+		return 0, nil, err
 	}
 	f.ledLocked(r.leaderNode(r.raft()))
 	own := &sink
 	f.mu.subs = append(f.mu.subs, own)
 	sink.Led(f.mu.leader)
 	return f.mu.index, func() { f.leave(own) }, nil
+}
+
+// leaving returns an error if the replica is about to be removed. It may never get the entry that removes it, and its
+// subscribers would then wait for an election timeout.
+func (r *Replica) leaving(d *ids.Descriptor) error {
+	if slices.ContainsFunc(d.Replicas, func(x ids.ReplicaDesc) bool { return x.Replica == r.replica && x.Leaving }) {
+		return &ids.UnavailableError{Range: r.id, Reason: "the replica is being removed"}
+	}
+	return nil
 }
 
 func (f *feeds) leave(own *FeedSink) {

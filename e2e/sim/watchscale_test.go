@@ -179,6 +179,45 @@ func TestWatchOfOneKeyCostsOneKey(t *testing.T) {
 	})
 }
 
+// TestMovesDoNotStallWatchers: a replica hears of its removal only after an election timeout, so its feeds must end
+// before that.
+func TestMovesDoNotStallWatchers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newScaleWorld(t, 6)
+		w.saturated.Store(true) // feeds then stay with their replicas when leaders move
+		events, stop := w.watch(w.Size(), w.keys[3]+"/watched")
+		defer stop()
+		time.Sleep(4 * time.Second)
+		var moves sync.WaitGroup
+		var moved atomic.Bool
+		moves.Go(func() {
+			defer moved.Store(true)
+			for seed := range uint64(8) {
+				w.Move(1, w.keys[3], seed)
+			}
+		})
+		moves.Go(func() {
+			for !moved.Load() {
+				w.put(6, 10, 0, w.keys[3:4])
+			}
+		})
+		var longest time.Duration
+		for !moved.Load() {
+			want := events.Load() + int64(w.Size())
+			w.put(1, 1, 0, []string{w.keys[3] + "/watched"})
+			began := time.Now()
+			for events.Load() < want && time.Since(began) < time.Minute {
+				time.Sleep(10 * time.Millisecond)
+			}
+			longest = max(longest, time.Since(began))
+		}
+		moves.Wait()
+		if t.Logf("the longest delay was %v", longest); longest > 400*time.Millisecond {
+			t.Error("an event waited for a removed replica")
+		}
+	})
+}
+
 // TestSaturationGrowsBatches: saturated nodes put more requests into each log entry, but do not delay a lone writer.
 func TestSaturationGrowsBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
