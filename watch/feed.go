@@ -245,7 +245,7 @@ func (l *input) begin(ctx context.Context) {
 	m.startReads(reads)
 }
 
-// largeReadsMax is how many inputs may read FanInBytes at once. Further ones get an eighth of it, so that many
+// largeReadsMax is how many inputs may read FanInBytes at once. Further ones get a 32nd of it, so that many
 // subscriptions can begin together in little memory.
 const largeReadsMax = 16
 
@@ -253,7 +253,7 @@ const largeReadsMax = 16
 func (l *input) read(ctx context.Context, from ids.Revision, index uint64) {
 	m, limit := l.m, l.m.h.cfg.FanInBytes
 	if m.h.reads.Add(1) > largeReadsMax {
-		limit /= 8
+		limit /= 32
 	}
 	defer m.h.reads.Add(-1)
 	var events []*Event

@@ -82,7 +82,7 @@ func New(cfg Config, src Source) (*Hub, error) {
 	cfg.HistoryBytes = cmp.Or(max(cfg.HistoryBytes, 0), 64<<20)
 	cfg.CatchUps = cmp.Or(max(cfg.CatchUps, 0), 4)
 	cfg.Workers = cmp.Or(max(cfg.Workers, 0), 4)
-	cfg.Joins = cmp.Or(max(cfg.Joins, 0), 64)
+	cfg.Joins = cmp.Or(max(cfg.Joins, 0), 256)
 	cfg.ProgressInterval = cmp.Or(max(cfg.ProgressInterval, 0), 10*time.Minute)
 	cfg.MaxRequestBytes = cmp.Or(max(cfg.MaxRequestBytes, 0), 1536<<10)
 	if cfg.Logger == nil {
@@ -104,8 +104,7 @@ func New(cfg Config, src Source) (*Hub, error) {
 	h.slow.catchUps = map[*catchUp]struct{}{}
 	h.open.streams = map[*stream]struct{}{}
 	h.run.init()
-	h.pool.init()
-	h.catchUps.init()
+	h.pool, h.catchUps = pool{h: h, most: cfg.Joins}, pool{h: h, most: cfg.CatchUps}
 	h.metrics = newHubMetrics(h, cfg.Registerer)
 	return h, nil
 }
@@ -124,12 +123,6 @@ func (h *Hub) Start() error {
 				m.step()
 			}
 		})
-	}
-	for range h.cfg.Joins {
-		h.wg.Go(func() { h.pool.work(h.ctx) })
-	}
-	for range h.cfg.CatchUps {
-		h.wg.Go(func() { h.catchUps.work(h.ctx) })
 	}
 	h.wg.Go(h.keepAges)
 	return nil

@@ -66,6 +66,11 @@ func (m *fanIn) askNodesLocked(need, to ids.Revision) (out []nodeRequest) {
 			continue
 		}
 		req := nodeclaim.Request{Span: m.span, Since: n.cursor, Need: to}
+		if events := mu.waiting.events; len(events) > 0 && m.h.cfg.Pace.Interval() == 0 {
+			// The claim goes as far as it can anyway, and the oldest event must not wait for the newest. On a slow
+			// network, the requests for both overlap instead.
+			req.Need = min(to, max(n.v+1, events[0].Rev))
+		}
 		if n.quiet && !n.invited && len(mu.nodes) >= activityFrom {
 			req.Have = n.v
 		}

@@ -47,32 +47,33 @@ func (q *runQueue) close() {
 	q.cond.Broadcast()
 }
 
-// pool runs tasks that may wait for disks and other nodes, in order of submission. It has as many goroutines
-// as call work.
+// pool runs tasks that may wait for disks and other nodes, in order of submission. It has goroutines only while it has
+// tasks, and at most a fixed number.
 type pool struct {
-	mu     sync.Mutex
-	cond   *sync.Cond
-	tasks  []func(context.Context)
-	closed bool
-}
+	h    *Hub // owns the goroutines
+	most int
 
-func (p *pool) init() { p.cond = sync.NewCond(&p.mu) }
+	mu      sync.Mutex
+	tasks   []func(context.Context)
+	running int
+	closed  bool
+}
 
 func (p *pool) submit(f func(context.Context)) {
 	p.mu.Lock()
-	p.tasks = append(p.tasks, f)
-	p.mu.Unlock()
-	p.cond.Signal()
+	defer p.mu.Unlock()
+	if p.tasks = append(p.tasks, f); p.running < p.most && !p.closed {
+		p.running++
+		p.h.wg.Go(p.work)
+	}
 }
 
-// work runs tasks until the pool is closed.
-func (p *pool) work(ctx context.Context) {
+// work runs tasks until none is left, or the pool is closed.
+func (p *pool) work() {
 	for {
 		p.mu.Lock()
-		for len(p.tasks) == 0 && !p.closed {
-			p.cond.Wait()
-		}
-		if p.closed {
+		if len(p.tasks) == 0 || p.closed {
+			p.running--
 			p.mu.Unlock()
 			return
 		}
@@ -82,13 +83,12 @@ func (p *pool) work(ctx context.Context) {
 			p.tasks = nil
 		}
 		p.mu.Unlock()
-		f(ctx)
+		f(p.h.ctx)
 	}
 }
 
 func (p *pool) close() {
 	p.mu.Lock()
+	defer p.mu.Unlock()
 	p.closed = true
-	p.mu.Unlock()
-	p.cond.Broadcast()
 }

@@ -3,7 +3,6 @@ package rangefeed
 import (
 	"bytes"
 	"context"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -250,10 +249,28 @@ func (in *inStream) tellClosed(subscription uint64) {
 	}
 }
 
-func (in *inStream) state() (feeds []*remoteFeed, heard time.Time) {
+// movable returns the feeds that have stayed long enough, or have lacked a claimed index for behindMax, and the time of
+// the last answer. claimed has the indexes that leaders have claimed since the last call.
+func (in *inStream) movable(stay time.Duration, claimed map[ids.RangeID]uint64) (feeds []*remoteFeed, heard time.Time) {
+	now := time.Now()
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	return slices.Collect(maps.Values(in.mu.feeds)), in.mu.heard
+	for _, f := range in.mu.feeds {
+		if f.claimed <= f.index {
+			f.claimed, f.claimedAt = claimed[f.of], now
+		}
+		if now.Sub(f.opened) > stay || now.Sub(f.claimedAt) > behindMax {
+			feeds = append(feeds, f)
+		}
+	}
+	return feeds, in.mu.heard
+}
+
+// opened notes the index at which a feed begins.
+func (in *inStream) opened(f *remoteFeed, index uint64) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	f.index = max(f.index, index)
 }
 
 // narrowID returns the stream's id if it filters events, and otherwise 0.

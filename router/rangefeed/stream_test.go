@@ -133,6 +133,46 @@ func TestSinkIsUsedOnce(t *testing.T) {
 	})
 }
 
+// TestMovableFeeds: a feed may move before its time only if it has lacked a claimed index for a while.
+func TestMovableFeeds(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		in := c.nodes[5].feeds.source.newStream(1, 1)
+		defer in.cancel()
+		stuck, flowing := &remoteFeed{of: 3, opened: time.Now()}, &remoteFeed{of: 4, opened: time.Now()}
+		in.add(stuck, false)
+		in.add(flowing, false)
+		var feeds []*remoteFeed
+		for i := range uint64(behindMax/tellEvery + 2) {
+			if len(feeds) > 0 {
+				t.Fatalf("a feed may move after %d checks", i)
+			}
+			feeds, _ = in.movable(time.Minute, map[ids.RangeID]uint64{3: i + 1, 4: i + 1})
+			in.opened(flowing, i+1)
+			time.Sleep(tellEvery)
+		}
+		time.Sleep(time.Minute)
+		if all, _ := in.movable(time.Minute, nil); len(feeds) != 1 || feeds[0] != stuck || len(all) != 2 {
+			t.Errorf("%d feeds may move early, and %d in the end", len(feeds), len(all))
+		}
+	})
+}
+
+// TestWideWatchesAreFedByLeaders: a node that lacks some of many watched ranges uses its followers only without a leader.
+func TestWideWatchesAreFedByLeaders(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		src, d := c.nodes[2].feeds.source, c.Ranges()[0]
+		c.nodes[2].Put(t, "a", "1")
+		narrow := src.Remote(d)
+		if _, err := src.Locate(context.Background(), ids.UserSpace); err != nil {
+			t.Fatal(err)
+		}
+		wide := src.Remote(d)
+		if c.nodes[1].Dead.Store(true); narrow || !wide || src.Remote(d) {
+			t.Errorf("remote: %v without a wide watch, %v with one, %v without a leader", narrow, wide, src.Remote(d))
+		}
+	})
+}
+
 type batchCounter struct {
 	fakeSink
 	batches atomic.Int64
