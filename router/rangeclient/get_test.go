@@ -54,6 +54,7 @@ func expectValue(t *testing.T, n *clienttest.Node, key, want string) {
 
 // holdClaims delays the claims of a node until release is called.
 func holdClaims(n *clienttest.Node) (release func()) {
+	synctest.Wait() // for the earlier claims, which have read the hook
 	hold := make(chan struct{})
 	n.OnConfirm = func() (<-chan struct{}, error) { return hold, nil }
 	return func() { close(hold) }

@@ -191,6 +191,7 @@ func TestFeedEnds(t *testing.T) {
 					t.Errorf("ended: %v, %v", over, bad)
 				}
 				sub.Cancel()
+				synctest.Wait() // for the calls that read OnCall
 				c.nodes[4].OnCall = nil
 				c.nodes[1].Dead.Store(false)
 				if name == "this node stops" {
