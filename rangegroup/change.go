@@ -254,7 +254,7 @@ func (r *Replica) changedBy(g group, e *raftpb.Entry) error {
 		}
 		if o.moved {
 			r.feeds.end(&ids.WrongRangeError{Range: r.id, Descriptors: o.ranges}, r.applied.Index, false)
-		} else if err := r.leaving(r.desc); err != nil {
+		} else if err := checkLeaving(r.desc, r.replica); err != nil {
 			r.feeds.end(err, r.applied.Index, false)
 		}
 		leads := r.lead != nil

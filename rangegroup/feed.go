@@ -81,7 +81,7 @@ func (h *Host) Subscribe(id ids.RangeID, gen ids.Generation, sink FeedSink) (ind
 	if r.quarantined.Load() {
 		return 0, nil, r.errQuarantined()
 	}
-	if err := cmp.Or(f.mu.closed, r.leaving(r.shared.Load().desc)); err != nil {
+	if err := cmp.Or(f.mu.closed, checkLeaving(r.shared.Load().desc, r.replica)); err != nil {
 		return 0, nil, err
 	}
 	f.ledLocked(r.leaderNode(r.raft()))
@@ -91,11 +91,11 @@ func (h *Host) Subscribe(id ids.RangeID, gen ids.Generation, sink FeedSink) (ind
 	return f.mu.index, func() { f.leave(own) }, nil
 }
 
-// leaving returns an error if the replica is about to be removed. It may never get the entry that removes it, and its
-// subscribers would then wait for an election timeout.
-func (r *Replica) leaving(d *ids.Descriptor) error {
-	if slices.ContainsFunc(d.Replicas, func(x ids.ReplicaDesc) bool { return x.Replica == r.replica && x.Leaving }) {
-		return &ids.UnavailableError{Range: r.id, Reason: "the replica is being removed"}
+// checkLeaving returns an error if a replica is about to be removed. It may never get the entry that removes it, and
+// its subscribers would then wait for an election timeout.
+func checkLeaving(d *ids.Descriptor, replica ids.ReplicaID) error {
+	if slices.ContainsFunc(d.Replicas, func(x ids.ReplicaDesc) bool { return x.Replica == replica && x.Leaving }) {
+		return &ids.UnavailableError{Range: d.ID, Reason: "the replica is being removed"}
 	}
 	return nil
 }
