@@ -134,7 +134,9 @@ func (m *fanIn) at() ids.Revision { return ids.Revision(m.frontier.Load()) }
 // If not, it returns the revision that the frontier has to reach for that. The caller holds the mu of the
 // watcher's stream.
 func (m *fanIn) deliveredUpTo(w *watcher, to ids.Revision) (ids.Revision, bool) {
-	to = max(to, ids.Revision(w.pos.Load()), ids.Revision(m.heading.Load()))
+	// The frontier counts besides heading, which is 0 until the frontier first moves. History up to the first frontier
+	// does not advance pos.
+	to = max(to, ids.Revision(w.pos.Load()), m.at(), ids.Revision(m.heading.Load()))
 	return to, m.at() >= to
 }
 
