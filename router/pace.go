@@ -69,9 +69,11 @@ func between(from, to *[latencyBuckets]uint64) (n uint64, p99 time.Duration) {
 // Rates returns what the clients of this node have done in the last seconds.
 func (rt *Router) Rates() *pontoonpb.Rates {
 	now := paceSample{at: time.Now(), writes: rt.pace.writes.load(), reads: rt.pace.reads.load()}
-	late := time.Duration(0)
+	out := &pontoonpb.Rates{}
 	if hub := rt.quotas.hub; hub != nil {
-		now.events, late = hub.Released(), hub.Late()
+		stalled, longest := hub.Stalled()
+		now.events, out.EventLateMs = hub.Released(), hub.Late().Milliseconds()
+		out.StalledWatchers, out.StalledMs = uint32(stalled), longest.Milliseconds()
 	}
 	p := &rt.pace
 	p.mu.Lock()
@@ -79,7 +81,6 @@ func (rt *Router) Rates() *pontoonpb.Rates {
 	for len(p.past) > 1 && now.at.Sub(p.past[1].at) >= paceOver {
 		p.past = p.past[1:]
 	}
-	out := &pontoonpb.Rates{EventLateMs: late.Milliseconds()}
 	if len(p.past) > 0 {
 		was := &p.past[0]
 		seconds := max(now.at.Sub(was.at).Seconds(), 0.001)

@@ -26,10 +26,25 @@ type stall struct {
 	since    time.Time
 }
 
-// failBlocked ends the streams that require a leader and have a watcher that a range has blocked for too long.
-// It gets the stalls that its last call returned.
+// blockage describes the watchers that a range has blocked for at least blockedAfter.
+type blockage struct {
+	watchers int
+	longest  time.Duration
+}
+
+// Stalled returns how many watchers of this node are waiting for an unavailable range, and the longest wait.
+func (h *Hub) Stalled() (watchers int, longest time.Duration) {
+	if b := h.blockage.Load(); b != nil {
+		return b.watchers, b.longest
+	}
+	return 0, 0
+}
+
+// failBlocked counts the watchers that a range has blocked for too long, and ends their streams if those require a
+// leader. It gets the stalls that its last call returned.
 func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fanIn]stall) {
 	var blocked map[*fanIn]bool
+	var found blockage
 	for _, m := range h.runs() {
 		if !m.stalled() {
 			continue
@@ -43,19 +58,23 @@ func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fan
 		}
 		if stalls[m] = s; now.Sub(s.since) >= blockedAfter {
 			blocked[m] = true
+			found.longest = max(found.longest, now.Sub(s.since))
 		}
 	}
 	if len(blocked) == 0 {
+		h.blockage.Store(nil)
 		return stalls
 	}
 	h.open.Lock()
 	streams := slices.Collect(maps.Keys(h.open.streams))
 	h.open.Unlock()
 	for _, st := range streams {
-		if st.requiresLeader() && st.watchesAny(blocked) {
+		n := st.watchersOf(blocked)
+		if found.watchers += n; n > 0 && st.requiresLeader() {
 			st.fail(rpctypes.ErrGRPCNoLeader)
 		}
 	}
+	h.blockage.Store(&found)
 	return stalls
 }
 
@@ -82,13 +101,14 @@ func (st *stream) requiresLeader() bool {
 	return len(v) > 0 && v[0] == rpctypes.MetadataHasLeader
 }
 
-func (st *stream) watchesAny(fanIns map[*fanIn]bool) bool {
+// watchersOf counts the stream's live watchers that belong to any of the fan-ins.
+func (st *stream) watchersOf(fanIns map[*fanIn]bool) (n int) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, w := range st.mu.watchers {
 		if w.state < dead && fanIns[w.m] {
-			return true
+			n++
 		}
 	}
-	return false
+	return n
 }

@@ -37,8 +37,9 @@ type Hub struct {
 	reads    atomic.Int32 // inputs that read what came before their feeds
 	history  history
 	ages     ages
-	period   atomic.Uint32 // counts ratePeriods
-	sent     heat.Counter  // events for watchers, each as often as there are watchers that get it
+	blockage atomic.Pointer[blockage] // nil: no watcher is blocked
+	period   atomic.Uint32            // counts ratePeriods
+	sent     heat.Counter             // events for watchers, each as often as there are watchers that get it
 
 	misses atomic.Uint32 // counts the batches with events below a frontier: see missed.go
 

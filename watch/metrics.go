@@ -13,7 +13,7 @@ type hubMetrics struct {
 	events, sent, windows, resolves, spills      prometheus.Counter
 	subscriptions, resubscriptions               prometheus.Counter
 	feeds, fanIns, held, buffered, slow, lagging prometheus.GaugeFunc
-	late                                         prometheus.GaugeFunc
+	late, stalled                                prometheus.GaugeFunc
 	revoked                                      prometheus.GaugeFunc
 }
 
@@ -62,6 +62,10 @@ func newHubMetrics(h *Hub, reg prometheus.Registerer) *hubMetrics {
 	m.lagging = gaugeFunc("lag_revisions", "Lag of the slowest watcher, in revisions.", h.lag)
 	m.late = gaugeFunc("lag_seconds", "Age of the oldest event not yet delivered to a watcher.",
 		func() float64 { return h.late().Seconds() })
+	m.stalled = gaugeFunc("stalled_watchers", "Watchers that have waited at least 8 s for an unavailable range.", func() float64 {
+		watchers, _ := h.Stalled()
+		return float64(watchers)
+	})
 	m.revoked = gaugeFunc("revoked_watchers", "Watchers whose permission has been revoked.",
 		func() (n float64) {
 			h.eachStream(func(st *stream) {
@@ -81,7 +85,7 @@ func (m *hubMetrics) all() []prometheus.Collector {
 	return []prometheus.Collector{
 		m.watchers, m.streams, m.events, m.sent, m.windows, m.resolves, m.spills,
 		m.subscriptions, m.resubscriptions, m.feeds, m.fanIns, m.held, m.buffered, m.slow, m.lagging, m.late,
-		m.revoked,
+		m.stalled, m.revoked,
 	}
 }
 

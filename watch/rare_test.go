@@ -262,3 +262,33 @@ func TestMovesHomeOverMergedRange(t *testing.T) {
 		s.want("0 @2 a@2=1")
 	}, "m", "t")
 }
+
+// TestStalledWatchers: watchers that span an unavailable range are counted until it returns, and no others.
+func TestStalledWatchers(t *testing.T) {
+	inBubble(t, Config{}, func(s *service) {
+		setLeaderless := func(leaderless bool) {
+			s.c.mu.Lock()
+			defer s.c.mu.Unlock()
+			s.c.ranges[1].leaderless = leaderless
+		}
+		expect := func(after time.Duration, want int) {
+			t.Helper()
+			time.Sleep(after)
+			if n, longest := s.hub.Stalled(); n != want || (longest >= blockedAfter) != (want > 0) {
+				t.Errorf("%d watchers are stalled for %v, want %d", n, longest, want)
+			}
+		}
+		s.create(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("z")})
+		s.want("0 @1 created")
+		s.create(&pb.WatchCreateRequest{Key: []byte("b")})
+		s.want("1 @1 created")
+		expect(2*blockedAfter, 0)
+		setLeaderless(true)
+		s.put("a", "1")
+		expect(blockedAfter/2, 0)
+		expect(blockedAfter, 1)
+		setLeaderless(false)
+		s.want("0 @2 a@2=1")
+		expect(2*ageEvery, 0)
+	}, "m")
+}

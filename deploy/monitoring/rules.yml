@@ -113,6 +113,15 @@ groups:
           summary: watchers are lagging
           description: 'A watcher on {{ $labels.instance }} is lagging by {{ $value | humanizeDuration }}.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-watchers
+      - alert: PontoonWatchersStalled
+        expr: pontoon_watch_stalled_watchers > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: watchers are stalled
+          description: '{{ $value }} watchers on {{ $labels.instance }} receive no events, because a watched range is unavailable.'
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#stalled-watchers
       - alert: PontoonLeasesWait
         expr: |-
           deriv(pontoon_lease_revocations_waiting[10m]) > 0

@@ -172,6 +172,21 @@ tests:
               summary: watchers are lagging
               description: 'A watcher on n1 is lagging by 1m 0s.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-watchers
+  - name: PontoonWatchersStalled
+    interval: 1m
+    input_series:
+      - series: 'pontoon_watch_stalled_watchers{job="pontoon-etcd", instance="n1"}'
+        values: 0x5 3x20
+    alert_rule_test:
+      - {alertname: PontoonWatchersStalled, eval_time: 6m}
+      - alertname: PontoonWatchersStalled
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {instance: n1, job: pontoon-etcd, severity: critical}
+            exp_annotations:
+              summary: watchers are stalled
+              description: '3 watchers on n1 receive no events, because a watched range is unavailable.'
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#stalled-watchers
   - name: PontoonLeasesWait
     interval: 1m
     input_series:

@@ -357,7 +357,8 @@ func TestRecoverWhileReshaping(t *testing.T) {
 	})
 }
 
-// TestBlockedWatchNeedsLeader: a stream that requires a leader fails if one of its ranges has no quorum.
+// TestBlockedWatchNeedsLeader: a stream that requires a leader fails if one of its ranges has no quorum. Status
+// reports the watchers of other streams as stalled.
 func TestBlockedWatchNeedsLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, key, survivor, lost := loneLeader(t, 1)
@@ -398,6 +399,17 @@ func TestBlockedWatchNeedsLeader(t *testing.T) {
 		}
 		if healthy.Load() != nil || patient.Load() != nil {
 			t.Errorf("of a healthy range: %v; without require-leader: %v", healthy.Load(), patient.Load())
+		}
+		stalled := func() uint32 {
+			o, err := c.Node(survivor).Process().Admin().Overview(auth.AsNode(ctx), &pontoonpb.OverviewRequest{})
+			c.must(err)
+			if !slices.ContainsFunc(o.Problems, func(p *pontoonpb.Problem) bool { return p.Kind == "watch-stalled" }) {
+				return 0
+			}
+			return o.Rates.StalledWatchers
+		}
+		if n := stalled(); n != 1 {
+			t.Errorf("status reports %d stalled watchers, want the one without require-leader", n)
 		}
 	})
 }

@@ -70,6 +70,7 @@ const (
 var told = map[string][2]string{
 	KindNoMajority:  {"ranges lost quorum and cannot accept writes", "all ranges regained quorum"},
 	KindLeaderless:  {"ranges have no leader", "all ranges have a leader again"},
+	kindStalled:     {"watchers are stalled by an unavailable range", "no watchers are stalled any more"},
 	KindFull:        {"%s is full", "%s accepts writes again"},
 	KindCorrupt:     {"a range has inconsistent replicas", "all replicas are consistent again"},
 	KindSilent:      {"%s is unreachable", "%s is reachable again"},

@@ -113,6 +113,8 @@ func (s *State) rates() *pontoonpb.Rates {
 		sum.WriteP99Us = max(sum.WriteP99Us, r.GetWriteP99Us())
 		sum.ReadP99Us = max(sum.ReadP99Us, r.GetReadP99Us())
 		sum.EventLateMs = max(sum.EventLateMs, r.GetEventLateMs())
+		sum.StalledWatchers += r.GetStalledWatchers()
+		sum.StalledMs = max(sum.StalledMs, r.GetStalledMs())
 	}
 	return sum
 }

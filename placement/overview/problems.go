@@ -285,6 +285,7 @@ func (v *view) problems() []*pontoonpb.Problem {
 		})
 	}
 	p.ranges()
+	p.stalledWatchers()
 	p.corrupt()
 	p.nodes()
 	p.degraded()
@@ -442,7 +443,7 @@ func fullIn(r *pontoonpb.NodeReport) (d time.Duration, known bool) {
 // rank returns the place of a kind among the others.
 func rank(kind string) int {
 	return slices.Index([]string{
-		KindNoLeader, KindNoMajority, KindLeaderless, KindFull, KindCorrupt, KindSilent, KindExpected,
+		KindNoLeader, KindNoMajority, KindLeaderless, kindStalled, KindFull, KindCorrupt, KindSilent, KindExpected,
 		KindLink, KindSlow, KindFewReplicas, KindBehind, KindNoMargin, KindFills, KindDrained,
 	}, kind)
 }

@@ -2533,15 +2533,17 @@ func (x *LinkReport) GetVia() uint64 {
 
 // Rates are of the last seconds.
 type Rates struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Writes        float64                `protobuf:"fixed64,1,opt,name=writes,proto3" json:"writes,omitempty"` // per second
-	Reads         float64                `protobuf:"fixed64,2,opt,name=reads,proto3" json:"reads,omitempty"`
-	Events        float64                `protobuf:"fixed64,3,opt,name=events,proto3" json:"events,omitempty"`
-	WriteP99Us    int64                  `protobuf:"varint,4,opt,name=write_p99_us,json=writeP99Us,proto3" json:"write_p99_us,omitempty"` // of the slowest node
-	ReadP99Us     int64                  `protobuf:"varint,5,opt,name=read_p99_us,json=readP99Us,proto3" json:"read_p99_us,omitempty"`
-	EventLateMs   int64                  `protobuf:"varint,6,opt,name=event_late_ms,json=eventLateMs,proto3" json:"event_late_ms,omitempty"` // of the watcher that is furthest behind
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Writes          float64                `protobuf:"fixed64,1,opt,name=writes,proto3" json:"writes,omitempty"` // per second
+	Reads           float64                `protobuf:"fixed64,2,opt,name=reads,proto3" json:"reads,omitempty"`
+	Events          float64                `protobuf:"fixed64,3,opt,name=events,proto3" json:"events,omitempty"`
+	WriteP99Us      int64                  `protobuf:"varint,4,opt,name=write_p99_us,json=writeP99Us,proto3" json:"write_p99_us,omitempty"` // of the slowest node
+	ReadP99Us       int64                  `protobuf:"varint,5,opt,name=read_p99_us,json=readP99Us,proto3" json:"read_p99_us,omitempty"`
+	EventLateMs     int64                  `protobuf:"varint,6,opt,name=event_late_ms,json=eventLateMs,proto3" json:"event_late_ms,omitempty"`           // of the watcher that is furthest behind
+	StalledWatchers uint32                 `protobuf:"varint,7,opt,name=stalled_watchers,json=stalledWatchers,proto3" json:"stalled_watchers,omitempty"` // watchers that wait for an unavailable range
+	StalledMs       int64                  `protobuf:"varint,8,opt,name=stalled_ms,json=stalledMs,proto3" json:"stalled_ms,omitempty"`                   // the longest such wait
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Rates) Reset() {
@@ -2612,6 +2614,20 @@ func (x *Rates) GetReadP99Us() int64 {
 func (x *Rates) GetEventLateMs() int64 {
 	if x != nil {
 		return x.EventLateMs
+	}
+	return 0
+}
+
+func (x *Rates) GetStalledWatchers() uint32 {
+	if x != nil {
+		return x.StalledWatchers
+	}
+	return 0
+}
+
+func (x *Rates) GetStalledMs() int64 {
+	if x != nil {
+		return x.StalledMs
 	}
 	return 0
 }
@@ -4253,7 +4269,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\"\n" +
 	"\rround_trip_us\x18\x02 \x01(\x03R\vroundTripUs\x12\x1b\n" +
 	"\tbroken_ms\x18\x03 \x01(\x03R\bbrokenMs\x12\x10\n" +
-	"\x03via\x18\x04 \x01(\x04R\x03via\"\xb3\x01\n" +
+	"\x03via\x18\x04 \x01(\x04R\x03via\"\xfd\x01\n" +
 	"\x05Rates\x12\x16\n" +
 	"\x06writes\x18\x01 \x01(\x01R\x06writes\x12\x14\n" +
 	"\x05reads\x18\x02 \x01(\x01R\x05reads\x12\x16\n" +
@@ -4261,7 +4277,10 @@ const file_placement_proto_rawDesc = "" +
 	"\fwrite_p99_us\x18\x04 \x01(\x03R\n" +
 	"writeP99Us\x12\x1e\n" +
 	"\vread_p99_us\x18\x05 \x01(\x03R\treadP99Us\x12\"\n" +
-	"\revent_late_ms\x18\x06 \x01(\x03R\veventLateMs\"\x98\x01\n" +
+	"\revent_late_ms\x18\x06 \x01(\x03R\veventLateMs\x12)\n" +
+	"\x10stalled_watchers\x18\a \x01(\rR\x0fstalledWatchers\x12\x1d\n" +
+	"\n" +
+	"stalled_ms\x18\b \x01(\x03R\tstalledMs\"\x98\x01\n" +
 	"\x10SnapshotProgress\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\x12\x1d\n" +

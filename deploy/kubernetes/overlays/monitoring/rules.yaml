@@ -109,6 +109,16 @@ spec:
       for: 5m
       labels:
         severity: warning
+    - alert: PontoonWatchersStalled
+      annotations:
+        description: '{{ $value }} watchers on {{ $labels.instance }} receive no events,
+          because a watched range is unavailable.'
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#stalled-watchers
+        summary: watchers are stalled
+      expr: pontoon_watch_stalled_watchers > 0
+      for: 1m
+      labels:
+        severity: critical
     - alert: PontoonLeasesWait
       annotations:
         description: The backlog of expired leases on {{ $labels.instance }} is growing.

@@ -363,6 +363,8 @@ export interface Rates {
   write_p99_us?: string
   read_p99_us?: string
   event_late_ms?: string
+  stalled_watchers?: number
+  stalled_ms?: string
 }
 
 export interface ReplicaDescriptor {

@@ -1,0 +1,26 @@
+package overview
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/humanize"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+const kindStalled = "watch-stalled"
+
+// stalledWatchers reports watchers that get no events because one of their ranges is unavailable. Events are delivered in
+// revision order, so that range also holds back those of healthy ranges, and the client sees no error.
+func (p *problems) stalledWatchers() {
+	r := p.rates()
+	if r.StalledWatchers == 0 {
+		return
+	}
+	p.add(kindStalled, &pontoonpb.Problem{
+		Text: fmt.Sprintf("%s stalled for up to %s, waiting for an unavailable range",
+			humanize.GroupedCount(int(r.StalledWatchers), "watcher"), humanize.Duration(time.Duration(r.StalledMs)*time.Millisecond)),
+		Remedy:  "restore the range's quorum or the link to its leader, and the watchers resume without losing events",
+		SinceMs: r.StalledMs, Severe: true,
+	})
+}
