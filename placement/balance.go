@@ -165,9 +165,10 @@ func (s *Service) settings(b *catalog.Catalog) balancer.Settings {
 func (s *Service) cluster() *balancer.Cluster {
 	now := s.cfg.Clock.Now()
 	s.mu.Lock()
-	nodes, ranges, set := s.mu.catalog.Nodes(), s.mu.catalog.Ranges(), s.settings(s.mu.catalog)
+	nodes, dir, set := s.mu.catalog.Nodes(), s.mu.catalog.Directory(), s.settings(s.mu.catalog)
 	voters := s.mu.voters
 	s.mu.Unlock()
+	ranges := dir.All()
 	c := &balancer.Cluster{Now: now, Settings: set, Ranges: make([]balancer.Range, 0, len(ranges))}
 	st := &s.reports
 	st.mu.Lock()
@@ -300,7 +301,7 @@ func (s *Service) execute(ctx context.Context, step balancer.Step) bool {
 		}
 		st.mu.Lock()
 		if r := st.ranges[step.Range]; err == nil && r != nil && step.Kind == balancer.TransferLeader {
-			r.leader, r.since = step.Node, s.cfg.Clock.Now() // the node's report will say the same, later
+			st.setLeaderLocked(r, step.Node, s.cfg.Clock.Now()) // the node's report will say the same, later
 		}
 		if err != nil {
 			st.calm = s.cfg.Clock.Now() + planEvery

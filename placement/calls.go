@@ -4,7 +4,6 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/proto/wire"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -113,20 +112,18 @@ func commandOf(c *pontoonpb.PlacementCall) *pontoonpb.PlacementCommand {
 
 func (s *Service) query(q *pontoonpb.BookQuery) *pontoonpb.PlacementReply {
 	s.mu.Lock()
-	defer s.mu.Unlock()
-	b := s.mu.catalog
+	m, dir := queryCatalog(s.mu.catalog, q), s.mu.catalog.Directory()
+	s.mu.Unlock()
+	queryRanges(dir, q, m)
+	return m
+}
+
+// queryCatalog answers the parts of a query that do not concern the directory.
+func queryCatalog(b *catalog.Catalog, q *pontoonpb.BookQuery) *pontoonpb.PlacementReply {
 	m := &pontoonpb.PlacementReply{Floor: int64(b.Floor())}
 	if q.GetNodes() {
 		for _, n := range b.Nodes() {
 			m.Nodes = append(m.Nodes, catalog.NodeToProto(n))
-		}
-	}
-	if q.GetRanges() {
-		m.Ranges, m.Next = rangesFrom(b.Ranges(), ids.RangeID(q.GetFrom()))
-	}
-	for _, id := range q.GetRangeIds() {
-		if d := b.Range(ids.RangeID(id)); d != nil {
-			m.Ranges = append(m.Ranges, wire.DescriptorToProto(d))
 		}
 	}
 	if q.GetSettings() {
@@ -141,26 +138,6 @@ func (s *Service) query(q *pontoonpb.BookQuery) *pontoonpb.PlacementReply {
 		m.AuthChanges = b.Auth().Changes()
 	}
 	return m
-}
-
-// rangesBytesMax bounds the ranges of one answer, because it has to fit into a message between nodes.
-const rangesBytesMax = 8 << 20
-
-// rangesFrom returns the ranges with an id of at least from, as many as fit into an answer. next is the id of
-// the first range that did not fit, or 0. If from is 0, it returns all ranges.
-func rangesFrom(ds []*ids.Descriptor, from ids.RangeID) (out []*pontoonpb.Descriptor, next uint64) {
-	size := 0
-	for _, d := range ds {
-		if d.ID < from {
-			continue
-		}
-		if from > 0 && size > rangesBytesMax {
-			return out, uint64(d.ID)
-		}
-		p := wire.DescriptorToProto(d)
-		out, size = append(out, p), size+proto.Size(p)
-	}
-	return out, 0
 }
 
 // CheckDisk returns an error if the node is known with another disk.

@@ -34,31 +34,6 @@ func (c *Client) Compact(ctx context.Context, rev ids.Revision) error {
 	return err
 }
 
-// Directory returns the ranges that the placement group knows, by id. They are hints: a newer generation
-// found elsewhere is always right.
-func (c *Client) Directory(ctx context.Context) ([]*ids.Descriptor, error) {
-	var all []*ids.Descriptor
-	for from := uint64(1); ; {
-		r, err := c.query(ctx, &pontoonpb.BookQuery{Ranges: true, From: from})
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, wire.DescriptorsFromProto(r.GetRanges())...)
-		if from = r.GetNext(); from == 0 {
-			return all, nil
-		}
-	}
-}
-
-// Range returns one range that the placement group knows, or nil.
-func (c *Client) Range(ctx context.Context, id ids.RangeID) (*ids.Descriptor, error) {
-	r, err := c.query(ctx, &pontoonpb.BookQuery{RangeIds: []uint64{uint64(id)}})
-	if err != nil || len(r.GetRanges()) == 0 {
-		return nil, err
-	}
-	return wire.DescriptorFromProto(r.Ranges[0]), nil
-}
-
 // Nodes returns the nodes of the cluster, by id.
 func (c *Client) Nodes(ctx context.Context) ([]NodeInfo, error) {
 	r, err := c.query(ctx, &pontoonpb.BookQuery{Nodes: true})

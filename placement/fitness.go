@@ -282,11 +282,4 @@ func (s *reports) evicted() (nodes []uint64) {
 	return nodes
 }
 
-func (s *reports) leadsAnyLocked(n ids.NodeID) bool {
-	for _, r := range s.ranges {
-		if r.leader == n {
-			return true
-		}
-	}
-	return false
-}
+func (s *reports) leadsAnyLocked(n ids.NodeID) bool { return len(s.led[n]) > 0 }

@@ -141,7 +141,7 @@ func TestUnreachableLeaders(t *testing.T) {
 	f.cut(2, 3, 0)
 	f.cut(2, 4, 0) // it leads nothing
 	f.cut(2, 5, 1)
-	st.ranges = map[ids.RangeID]*rangeReport{3: {leader: 3}, 4: {leader: 5}}
+	st.led = map[ids.NodeID]map[ids.RangeID]*rangeReport{3: {3: {leader: 3}}, 5: {4: {leader: 5}}}
 	st.fitness.judge(time.Minute, 1, f)
 	if got := fmt.Sprint(st.unreachableLeaders(f[2].report)); got != "[3]" {
 		t.Errorf("unreachable leaders: %s", got)

@@ -28,6 +28,8 @@ type reports struct {
 	quotas quotas                       // guarded by mu
 	seen   seen                         // guarded by mu
 
+	led map[ids.NodeID]map[ids.RangeID]*rangeReport // guarded by mu: ranges by leader, see setLeaderLocked
+
 	started map[ids.NodeID]release // guarded by mu: by the nodes' registrations
 
 	awaited time.Duration // guarded by mu: until then a caller waits for a member's replicas
@@ -72,6 +74,7 @@ func (s *reports) forget() {
 	s.since = 0
 	s.nodes, s.met = map[ids.NodeID]*nodeReport{}, map[ids.NodeID]met{}
 	s.ranges, s.started = map[ids.RangeID]*rangeReport{}, map[ids.NodeID]release{}
+	s.led = map[ids.NodeID]map[ids.RangeID]*rangeReport{}
 	s.doing, s.marks, s.plan = map[ids.RangeID]*doing{}, map[ids.RangeID]mark{}, nil
 	s.quotas, s.fitness, s.zone = quotas{}, fitness{}, balancer.ZoneWatch{}
 	s.seen = seen{history: &overview.History{}}
@@ -118,30 +121,46 @@ func (s *reports) take(now time.Duration, r *pontoonpb.NodeReport) (whole bool) 
 	for _, rr := range r.GetRanges() {
 		id := ids.RangeID(rr.GetRangeId())
 		led[id] = true
-		old := s.ranges[id]
-		if old != nil && old.report.GetTerm() > rr.GetTerm() {
+		st := s.ranges[id]
+		if st == nil {
+			st = &rangeReport{}
+			s.ranges[id] = st
+		}
+		if st.report.GetTerm() > rr.GetTerm() {
 			continue // the node was deposed and does not know it yet; a term has one leader
 		}
-		st := &rangeReport{report: rr, leader: node, since: now}
-		if old != nil && old.leader == node {
-			st.since = old.since
+		if st.report = rr; st.leader != node {
+			s.setLeaderLocked(st, node, now)
 		}
-		s.ranges[id] = st
 	}
 	for _, id := range r.GetLeft() {
 		if st := s.ranges[ids.RangeID(id)]; st != nil && st.leader == node && !led[ids.RangeID(id)] {
-			st.leader = 0
+			s.setLeaderLocked(st, 0, st.since)
 		}
 	}
 	if !r.GetWhole() {
 		return false
 	}
-	for _, st := range s.ranges {
-		if st.leader == node && !led[ids.RangeID(st.report.GetRangeId())] {
-			st.leader = 0
+	for id, st := range s.led[node] {
+		if !led[id] {
+			s.setLeaderLocked(st, 0, st.since)
 		}
 	}
 	return false
+}
+
+// setLeaderLocked changes the leader of a range, and keeps the index by leader up to date. 0 means unknown.
+func (s *reports) setLeaderLocked(r *rangeReport, leader ids.NodeID, since time.Duration) {
+	id := ids.RangeID(r.report.GetRangeId())
+	delete(s.led[r.leader], id)
+	r.leader, r.since = leader, since
+	if leader == 0 {
+		return
+	}
+	if s.led[leader] == nil {
+		s.led[leader] = map[ids.RangeID]*rangeReport{}
+	}
+	s.led[leader][id] = r
 }
 
 // LeaderOf returns the node that leads a range, as it was last reported. 0: unknown. Only the placement

@@ -2,9 +2,11 @@ package agent
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/placement/internal/directory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"go.uber.org/zap"
@@ -24,22 +26,29 @@ const (
 func (a *Agent) runOrphans(ctx context.Context) {
 	for clock.Sleep(ctx, orphanPeriod) {
 		var lost []rangegroup.Status
+		var starts []ids.Span
 		for _, id := range a.leadership.leaderless(leaderlessTimeouts * a.cfg.ElectionTimeout) {
 			if s, here := a.ranges.Status(id); here {
-				lost = append(lost, s)
+				// A range keeps its first key for life, so this key finds the range, or the one that absorbed it.
+				start := s.Descriptor.Span.Start
+				lost, starts = append(lost, s), append(starts, ids.Span{Start: start, End: ids.Next(start)})
 			}
 		}
 		if len(lost) == 0 {
 			continue
 		}
 		attempt, cancel := context.WithTimeout(ctx, concludeTimeout)
-		ds, err := a.placement.Directory(attempt)
+		ds, err := a.placement.Lookup(attempt, starts)
 		cancel()
 		if err != nil {
 			continue
 		}
+		found := directory.New()
+		for _, d := range ds {
+			found.Update(d)
+		}
 		for i := range lost {
-			if err := a.checkOrphan(&lost[i], ds); err != nil {
+			if err := a.checkOrphan(&lost[i], slices.Collect(found.Touching(starts[i]))); err != nil {
 				a.log.Warn("failed to remove a possibly orphaned replica",
 					zap.Stringer("range", lost[i].Descriptor), zap.Error(err))
 			}

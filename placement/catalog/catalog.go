@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/internal/rejection"
+	"github.com/pontoon-kv/pontoon/placement/internal/directory"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -80,7 +81,7 @@ type Catalog struct {
 	settingsVersion uint64
 	settings        map[string][]byte
 	nodes           map[ids.NodeID]Node
-	ranges          map[ids.RangeID]*ids.Descriptor
+	ranges          *directory.Directory
 	jobs            map[uint64]Job
 	nextJob         uint64
 	holds           map[uint64]Hold
@@ -100,7 +101,7 @@ func New(b Bootstrap) *Catalog {
 		k.nodes[n.ID] = n
 	}
 	for _, d := range b.Ranges {
-		k.ranges[d.ID] = d
+		k.ranges.Put(d)
 		k.nextRange = max(k.nextRange, d.ID+1)
 	}
 	return k
@@ -112,7 +113,7 @@ func empty() *Catalog {
 		nextRange: ids.FirstUserRange + 1,
 		settings:  map[string][]byte{},
 		nodes:     map[ids.NodeID]Node{},
-		ranges:    map[ids.RangeID]*ids.Descriptor{},
+		ranges:    directory.New(),
 		jobs:      map[uint64]Job{},
 		holds:     map[uint64]Hold{},
 		auth:      auth.NewState(),
@@ -153,16 +154,14 @@ func (k *Catalog) Leaving() bool {
 	return false
 }
 
-// Ranges returns all descriptors, by id.
-func (k *Catalog) Ranges() []*ids.Descriptor {
-	return slices.SortedFunc(
-		maps.Values(k.ranges),
-		func(a, b *ids.Descriptor) int { return cmp.Compare(a.ID, b.ID) },
-	)
-}
+// Ranges returns all descriptors, by id. It takes linear time, so a caller that holds a lock uses Directory.
+func (k *Catalog) Ranges() []*ids.Descriptor { return k.ranges.All() }
+
+// Directory returns a snapshot of the descriptors in constant time. It can be read while the catalog changes.
+func (k *Catalog) Directory() *directory.Directory { return k.ranges.Snapshot() }
 
 // Range returns one descriptor, or nil.
-func (k *Catalog) Range(id ids.RangeID) *ids.Descriptor { return k.ranges[id] }
+func (k *Catalog) Range(id ids.RangeID) *ids.Descriptor { return k.ranges.Get(id) }
 
 // Jobs returns all jobs, oldest first.
 func (k *Catalog) Jobs() []Job {
@@ -385,27 +384,16 @@ func (k *Catalog) updateRange(d *ids.Descriptor) (Result, []Record) {
 	if err := d.Validate(); err != nil {
 		return Result{Err: status.Error(codes.InvalidArgument, "pontoon: "+err.Error())}, nil
 	}
-	if old := k.ranges[d.ID]; old != nil && old.Generation >= d.Generation {
+	stored, absorbed := k.ranges.Update(d)
+	if !stored {
 		return Result{}, nil
 	}
-	var absorbed []ids.RangeID
-	for _, o := range k.ranges {
-		if o.Outlives(d) {
-			return Result{}, nil
-		}
-		if d.Outlives(o) {
-			absorbed = append(absorbed, o.ID)
-		}
-	}
 	records := []Record{rangeRecord(d)}
-	slices.Sort(absorbed)
 	for _, id := range absorbed {
-		delete(k.ranges, id)
 		records = append(records, Record{Key: rangeKey(id)})
 	}
-	k.ranges[d.ID] = d
-	if invariants.Enabled {
-		invariants.Must(checkDirectory(k.ranges))
+	if invariants.Enabled && invariants.Sample(k.ranges.Len()) {
+		invariants.Must(checkDirectory(k.ranges.All()))
 	}
 	return Result{}, records
 }

@@ -19,10 +19,10 @@ func TestInvariants(t *testing.T) {
 		{spans{"az": 3, "cm": 4, "mz": 2}, false},
 		{spans{"am": 3, "az": 2}, false},
 	} {
-		ranges := map[ids.RangeID]*ids.Descriptor{ids.PlacementRange: {ID: ids.PlacementRange, Generation: 9}}
+		ranges := []*ids.Descriptor{{ID: ids.PlacementRange, Generation: 9}}
 		for s, gen := range c.ranges {
 			id := ids.FirstUserRange + ids.RangeID(len(ranges))
-			ranges[id] = &ids.Descriptor{ID: id, Generation: gen, Span: ids.UserSpan([]byte(s[:1]), []byte(s[1:]))}
+			ranges = append(ranges, &ids.Descriptor{ID: id, Generation: gen, Span: ids.UserSpan([]byte(s[:1]), []byte(s[1:]))})
 		}
 		if err := checkDirectory(ranges); (err == nil) != c.valid {
 			t.Errorf("%v: %v", c.ranges, err)

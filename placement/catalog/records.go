@@ -185,7 +185,7 @@ func (l *Loader) add(kind byte, value []byte) error {
 		if err := proto.Unmarshal(value, &m); err != nil {
 			return err
 		}
-		k.ranges[ids.RangeID(m.Id)] = wire.DescriptorFromProto(&m)
+		k.ranges.Put(wire.DescriptorFromProto(&m))
 	case kindJob:
 		var m pontoonpb.JobRecord
 		if err := proto.Unmarshal(value, &m); err != nil {

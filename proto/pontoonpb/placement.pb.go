@@ -3601,6 +3601,7 @@ type BookQuery struct {
 	AuthChanges   bool                   `protobuf:"varint,10,opt,name=auth_changes,json=authChanges,proto3" json:"auth_changes,omitempty"` // the last changes of users and roles
 	AuthHave      bool                   `protobuf:"varint,11,opt,name=auth_have,json=authHave,proto3" json:"auth_have,omitempty"`          // the asker has auth_since, and needs only what has changed since
 	AuthFrom      uint64                 `protobuf:"varint,12,opt,name=auth_from,json=authFrom,proto3" json:"auth_from,omitempty"`          // AuthDelta.next of the part before
+	Spans         []*KeySpan             `protobuf:"bytes,13,rep,name=spans,proto3" json:"spans,omitempty"`                                 // the ranges that overlap one of these, or end at its start
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3719,6 +3720,13 @@ func (x *BookQuery) GetAuthFrom() uint64 {
 	return 0
 }
 
+func (x *BookQuery) GetSpans() []*KeySpan {
+	if x != nil {
+		return x.Spans
+	}
+	return nil
+}
+
 type PlacementReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	FirstRange    uint64                 `protobuf:"varint,1,opt,name=first_range,json=firstRange,proto3" json:"first_range,omitempty"` // of allocate_ranges
@@ -3744,11 +3752,13 @@ type PlacementReply struct {
 	AuthError     *Error                 `protobuf:"bytes,22,opt,name=auth_error,json=authError,proto3" json:"auth_error,omitempty"`          // why it was refused: that is an answer, too
 	AuthResponse  []byte                 `protobuf:"bytes,20,opt,name=auth_response,json=authResponse,proto3" json:"auth_response,omitempty"` // and etcd's response, without its header
 	AuthChanges   []*AuthChange          `protobuf:"bytes,21,rep,name=auth_changes,json=authChanges,proto3" json:"auth_changes,omitempty"`
-	Quotas        []*QuotaState          `protobuf:"bytes,23,rep,name=quotas,proto3" json:"quotas,omitempty"`                   // of a report
-	Unreachable   []uint64               `protobuf:"varint,50,rep,packed,name=unreachable,proto3" json:"unreachable,omitempty"` // of a report: live nodes that lead ranges and that the reporter cannot reach
-	Evicted       []uint64               `protobuf:"varint,51,rep,packed,name=evicted,proto3" json:"evicted,omitempty"`         // of a report: nodes that are unfit to lead, and no longer do
-	Features      []string               `protobuf:"bytes,60,rep,name=features,proto3" json:"features,omitempty"`               // of a report: those in force
-	Shown         []byte                 `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                     // OverviewResponse or RangesResponse
+	Quotas        []*QuotaState          `protobuf:"bytes,23,rep,name=quotas,proto3" json:"quotas,omitempty"`                         // of a report
+	Unreachable   []uint64               `protobuf:"varint,50,rep,packed,name=unreachable,proto3" json:"unreachable,omitempty"`       // of a report: live nodes that lead ranges and that the reporter cannot reach
+	Evicted       []uint64               `protobuf:"varint,51,rep,packed,name=evicted,proto3" json:"evicted,omitempty"`               // of a report: nodes that are unfit to lead, and no longer do
+	Features      []string               `protobuf:"bytes,60,rep,name=features,proto3" json:"features,omitempty"`                     // of a report: those in force
+	SpansDone     uint32                 `protobuf:"varint,70,opt,name=spans_done,json=spansDone,proto3" json:"spans_done,omitempty"` // of a query for spans: how many are answered completely
+	ResumeKey     []byte                 `protobuf:"bytes,71,opt,name=resume_key,json=resumeKey,proto3" json:"resume_key,omitempty"`  // and where to go on in the next one. An earlier release sets neither
+	Shown         []byte                 `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                           // OverviewResponse or RangesResponse
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3972,6 +3982,20 @@ func (x *PlacementReply) GetFeatures() []string {
 	return nil
 }
 
+func (x *PlacementReply) GetSpansDone() uint32 {
+	if x != nil {
+		return x.SpansDone
+	}
+	return 0
+}
+
+func (x *PlacementReply) GetResumeKey() []byte {
+	if x != nil {
+		return x.ResumeKey
+	}
+	return nil
+}
+
 func (x *PlacementReply) GetShown() []byte {
 	if x != nil {
 		return x.Shown
@@ -4060,7 +4084,7 @@ var File_placement_proto protoreflect.FileDescriptor
 
 const file_placement_proto_rawDesc = "" +
 	"\n" +
-	"\x0fplacement.proto\x12\tpontoonpb\x1a\vusers.proto\x1a\x0ftransport.proto\"\x99\a\n" +
+	"\x0fplacement.proto\x12\tpontoonpb\x1a\vusers.proto\x1a\x0ftransport.proto\x1a\ttxn.proto\"\x99\a\n" +
 	"\x10PlacementCommand\x121\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.pontoonpb.SequencerLeaseH\x00R\x05lease\x123\n" +
 	"\aceiling\x18\x02 \x01(\v2\x17.pontoonpb.RaiseCeilingH\x00R\aceiling\x127\n" +
@@ -4385,7 +4409,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x06writes\x18\t \x01(\x01R\x06writes\x12\x14\n" +
 	"\x05reads\x18\n" +
 	" \x01(\x01R\x05reads\x12\x18\n" +
-	"\aversion\x18\v \x01(\tR\aversion\"\xbc\x02\n" +
+	"\aversion\x18\v \x01(\tR\aversion\"\xe6\x02\n" +
 	"\tBookQuery\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\bR\x05nodes\x12\x16\n" +
 	"\x06ranges\x18\x02 \x01(\bR\x06ranges\x12\x1a\n" +
@@ -4400,7 +4424,8 @@ const file_placement_proto_rawDesc = "" +
 	"\fauth_changes\x18\n" +
 	" \x01(\bR\vauthChanges\x12\x1b\n" +
 	"\tauth_have\x18\v \x01(\bR\bauthHave\x12\x1b\n" +
-	"\tauth_from\x18\f \x01(\x04R\bauthFrom\"\xb4\a\n" +
+	"\tauth_from\x18\f \x01(\x04R\bauthFrom\x12(\n" +
+	"\x05spans\x18\r \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\"\xf2\a\n" +
 	"\x0ePlacementReply\x12\x1f\n" +
 	"\vfirst_range\x18\x01 \x01(\x04R\n" +
 	"firstRange\x12+\n" +
@@ -4434,7 +4459,11 @@ const file_placement_proto_rawDesc = "" +
 	"\x06quotas\x18\x17 \x03(\v2\x15.pontoonpb.QuotaStateR\x06quotas\x12 \n" +
 	"\vunreachable\x182 \x03(\x04R\vunreachable\x12\x18\n" +
 	"\aevicted\x183 \x03(\x04R\aevicted\x12\x1a\n" +
-	"\bfeatures\x18< \x03(\tR\bfeatures\x12\x14\n" +
+	"\bfeatures\x18< \x03(\tR\bfeatures\x12\x1d\n" +
+	"\n" +
+	"spans_done\x18F \x01(\rR\tspansDone\x12\x1d\n" +
+	"\n" +
+	"resume_key\x18G \x01(\fR\tresumeKey\x12\x14\n" +
 	"\x05shown\x18( \x01(\fR\x05shown\"\xa7\x01\n" +
 	"\fGossipNotice\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x1b\n" +
@@ -4510,9 +4539,10 @@ var file_placement_proto_goTypes = []any{
 	(*Descriptor)(nil),          // 42: pontoonpb.Descriptor
 	(*AuthCommand)(nil),         // 43: pontoonpb.AuthCommand
 	(*SequencerAuthority)(nil),  // 44: pontoonpb.SequencerAuthority
-	(*AuthDelta)(nil),           // 45: pontoonpb.AuthDelta
-	(*Error)(nil),               // 46: pontoonpb.Error
-	(*AuthChange)(nil),          // 47: pontoonpb.AuthChange
+	(*KeySpan)(nil),             // 45: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 46: pontoonpb.AuthDelta
+	(*Error)(nil),               // 47: pontoonpb.Error
+	(*AuthChange)(nil),          // 48: pontoonpb.AuthChange
 }
 var file_placement_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -4572,20 +4602,21 @@ var file_placement_proto_depIdxs = []int32{
 	31, // 54: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
 	35, // 55: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
 	8,  // 56: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	8,  // 57: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	42, // 58: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	16, // 59: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	34, // 60: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	10, // 61: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	45, // 62: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	46, // 63: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	47, // 64: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	31, // 65: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	66, // [66:66] is the sub-list for method output_type
-	66, // [66:66] is the sub-list for method input_type
-	66, // [66:66] is the sub-list for extension type_name
-	66, // [66:66] is the sub-list for extension extendee
-	0,  // [0:66] is the sub-list for field type_name
+	45, // 57: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	8,  // 58: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	42, // 59: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	16, // 60: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	34, // 61: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	10, // 62: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	46, // 63: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	47, // 64: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	48, // 65: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	31, // 66: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	67, // [67:67] is the sub-list for method output_type
+	67, // [67:67] is the sub-list for method input_type
+	67, // [67:67] is the sub-list for extension type_name
+	67, // [67:67] is the sub-list for extension extendee
+	0,  // [0:67] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -4595,6 +4626,7 @@ func file_placement_proto_init() {
 	}
 	file_users_proto_init()
 	file_transport_proto_init()
+	file_txn_proto_init()
 	file_placement_proto_msgTypes[0].OneofWrappers = []any{
 		(*PlacementCommand_Lease)(nil),
 		(*PlacementCommand_Ceiling)(nil),
