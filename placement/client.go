@@ -374,7 +374,7 @@ const pacingLeast = 100 * time.Microsecond
 func (c *Client) send(o outgoing) {
 	n := o.req.Session.N
 	if o.to == c.cfg.Node && c.local() {
-		c.cfg.Local.exchange(o.req, func(a sequencer.Answer) { c.receive(o, a) })
+		c.cfg.Local.seq.exchange(o.req, func(a sequencer.Answer) { c.receive(o, a) })
 		return
 	}
 	payload, err := encodeRequest(&o.req)

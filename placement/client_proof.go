@@ -35,9 +35,7 @@ func (s *Service) promise() (replica ids.ReplicaID, term uint64, ok bool) {
 	if s == nil {
 		return 0, 0, false
 	}
-	s.mu.Lock()
-	g := s.mu.group
-	s.mu.Unlock()
+	g := s.seq.group.Load()
 	if g == nil {
 		return 0, 0, false
 	}

@@ -180,9 +180,9 @@ func (c *cluster) awaitLeader(victim int) time.Duration {
 }
 
 func (s *Service) serving() (uint64, ids.Revision, bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.mu.machine.Serving()
+	s.seq.mu.Lock()
+	defer s.seq.mu.Unlock()
+	return s.seq.mu.machine.Serving()
 }
 
 func TestFreshStoreIsDense(t *testing.T) {

@@ -1,12 +1,70 @@
 package placement
 
 import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
+
+// exchangeServer runs a replica's sequencer. Every write and linearizable read of the cluster passes its lock, so it
+// knows nothing of the catalog: the Service pushes the few values that responses carry.
+//
+// Under mu, only the machine and the clock are called. Service.mu may be held when mu is taken, but not when
+// responses are flushed.
+type exchangeServer struct {
+	clock clock.Clock
+	lease time.Duration                   // D
+	group atomic.Pointer[multiraft.Group] // nil while no replica runs here
+
+	mu struct {
+		sync.Mutex
+		machine *sequencer.Machine
+		hint    ids.NodeID // another node that leads the group, or 0
+		// Until indirectUntil, leadership is proven by ReadIndex, because Group.Prove has failed.
+		indirectUntil time.Duration
+		proofs        pace.Window
+	}
+}
+
+func (s *exchangeServer) init(cfg *Config, state sequencer.State, fresh sequencer.Fresh) {
+	s.clock, s.lease = cfg.Clock, cfg.LeaseDuration
+	s.mu.machine = sequencer.NewMachine(sequencer.Config{
+		Node: cfg.Node, LeaseDuration: cfg.LeaseDuration, Quorum: cfg.Proof == ProofQuorum,
+	}, cfg.Clock.Now(), state, fresh)
+	s.mu.proofs = pace.Window{Meter: pace.Of(cfg.Transport), Wake: s.flush}
+}
+
+// with calls f under the lock. If f may have finished responses, the caller has to flush.
+func (s *exchangeServer) with(f func(m *sequencer.Machine)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f(s.mu.machine)
+}
+
+// changed passes on the replica's role and term, and the node to which requests are referred.
+func (s *exchangeServer) changed(leading bool, term uint64, leader ids.NodeID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.machine.Changed(leading, term)
+	if s.mu.hint = leader; leading {
+		s.mu.hint = 0 // a rejection then means that this node is not the sequencer yet
+	}
+}
+
+func (s *exchangeServer) close() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.proofs.Stop()
+	s.mu.machine.Changed(false, 0)
+}
 
 // replyFunc is the type of the machine's tags. It takes a finished answer, on any goroutine, and must not
 // block.
@@ -18,13 +76,14 @@ type replyFunc func(sequencer.Answer)
 // An answer is computed and then checked against the lease under one lock. It may leave after the lock was
 // released. It was correct at a moment when no other sequencer could serve, and its receiver asked before
 // that moment.
-func (s *Service) exchange(req sequencer.Request, reply replyFunc) {
+func (s *exchangeServer) exchange(req sequencer.Request, reply replyFunc) {
 	s.mu.Lock()
-	if req.OffersProof && s.mu.group != nil {
-		req.Vouched = s.mu.group.Authority()
+	g := s.group.Load()
+	if req.OffersProof && g != nil {
+		req.Vouched = g.Authority()
 	}
-	s.mu.machine.Submit(s.cfg.Clock.Now(), req, reply)
-	g, hungry := s.mu.group, s.mu.machine.Hungry()
+	s.mu.machine.Submit(s.clock.Now(), req, reply)
+	hungry := s.mu.machine.Hungry()
 	s.flushLocked()
 	if hungry && g != nil {
 		g.Schedule()
@@ -32,17 +91,17 @@ func (s *Service) exchange(req sequencer.Request, reply replyFunc) {
 }
 
 // flush sends the answers that may leave now, and begins a proof if others wait for one.
-func (s *Service) flush() {
+func (s *exchangeServer) flush() {
 	s.mu.Lock()
 	s.flushLocked()
 }
 
 // flushLocked is called with mu held and returns without it.
-func (s *Service) flushLocked() {
+func (s *exchangeServer) flushLocked() {
 	var buf [4]sequencer.Reply
 	for {
-		out := s.mu.machine.Flush(s.cfg.Clock.Now(), buf[:0])
-		leader := s.leaderHintLocked()
+		out := s.mu.machine.Flush(s.clock.Now(), buf[:0])
+		leader := s.mu.hint
 		p := s.proofLocked()
 		s.mu.Unlock()
 		deliver(out, leader)
@@ -73,31 +132,42 @@ type proof struct {
 }
 
 // proofLocked begins a proof if answers wait for one.
-func (s *Service) proofLocked() (p proof) {
-	if s.mu.group == nil || !s.wantsProofLocked() {
+func (s *exchangeServer) proofLocked() (p proof) {
+	g := s.group.Load()
+	if g == nil || !s.wantsProofLocked() {
 		return p
 	}
-	p.group = s.mu.group
-	if s.cfg.Clock.Now() >= s.mu.indirectUntil {
+	p.group = g
+	if s.clock.Now() >= s.mu.indirectUntil {
 		p.number, p.term = s.beginProofLocked()
 	}
 	return p
 }
 
+// beginReadIndex returns the number of a proof that the group's worker has to begin as a ReadIndex, or 0.
+func (s *exchangeServer) beginReadIndex() (number uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.clock.Now() < s.mu.indirectUntil && s.wantsProofLocked() {
+		number, _ = s.beginProofLocked()
+	}
+	return number
+}
+
 // wantsProofLocked reports whether answers are waiting for a proof that may begin now.
-func (s *Service) wantsProofLocked() bool {
+func (s *exchangeServer) wantsProofLocked() bool {
 	ahead := s.mu.machine.ProofsAhead()
 	return s.mu.machine.WantsProof() || ahead > 0 && s.mu.proofs.Open(ahead)
 }
 
-func (s *Service) beginProofLocked() (number, term uint64) {
+func (s *exchangeServer) beginProofLocked() (number, term uint64) {
 	s.mu.proofs.Sent()
 	return s.mu.machine.BeginProof()
 }
 
 // proved handles the outcome of a proof. A failed proof is repeated as a ReadIndex. That also works while the
 // group's replicas change, and with nodes of an earlier release.
-func (s *Service) proved(p proof, ok bool) {
+func (s *exchangeServer) proved(p proof, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if ok {
@@ -105,14 +175,7 @@ func (s *Service) proved(p proof, ok bool) {
 		return
 	}
 	s.mu.machine.ProofFailed(p.number)
-	s.mu.indirectUntil = s.cfg.Clock.Now() + s.cfg.LeaseDuration
-}
-
-func (s *Service) leaderHintLocked() ids.NodeID {
-	if s.mu.leading {
-		return 0 // this node, which has just said that it is not the sequencer yet
-	}
-	return s.mu.leader
+	s.mu.indirectUntil = s.clock.Now() + s.lease
 }
 
 func deliver(replies []sequencer.Reply, leader ids.NodeID) {
@@ -125,9 +188,9 @@ func deliver(replies []sequencer.Reply, leader ids.NodeID) {
 	}
 }
 
-// handleExchange serves another node's exchange. The request names the node of its session. So a third node
-// may forward it for a node that cannot reach the sequencer.
-func (s *Service) handleExchange(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
+// handle serves another node's exchange. The request names the node of its session. So a third node may forward it
+// for a node that cannot reach the sequencer.
+func (s *exchangeServer) handle(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
 	req, err := decodeRequest(payload)
 	if err != nil {
 		reply(nil, status.Error(codes.InvalidArgument, "pontoon: malformed exchange request"))

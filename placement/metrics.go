@@ -55,10 +55,12 @@ func (m *serviceMetrics) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (m *serviceMetrics) Collect(ch chan<- prometheus.Metric) {
 	s := m.service
+	s.seq.mu.Lock()
+	stats, sessions, registered := s.seq.mu.machine.Stats()
+	left := s.seq.mu.machine.LeaseLeft(s.cfg.Clock.Now())
+	_, _, serving := s.seq.mu.machine.Serving()
+	s.seq.mu.Unlock()
 	s.mu.Lock()
-	stats, sessions, registered := s.mu.machine.Stats()
-	left := s.mu.machine.LeaseLeft(s.cfg.Clock.Now())
-	_, _, serving := s.mu.machine.Serving()
 	epoch, floor := s.mu.catalog.Sequencer().Epoch, s.mu.catalog.Floor()
 	holds, now := s.mu.catalog.Holds(), s.cfg.Clock.Now()
 	ages := make([]time.Duration, len(holds))

@@ -11,8 +11,7 @@ import (
 // it again, even if edit fails.
 func (s *Service) Reopen(host *multiraft.Host, edit func() error) error {
 	s.mu.Lock()
-	g := s.mu.group
-	s.mu.group = nil
+	g := s.seq.group.Swap(nil)
 	s.mu.Unlock()
 	if g == nil {
 		return errors.New("this node runs no replica of the placement group")
@@ -36,8 +35,7 @@ func (s *Service) restart(host *multiraft.Host) error {
 	}
 	s.state = st
 	s.mu.Lock()
-	s.mu.catalog, s.mu.voters = k, st.Descriptor.Replicas
-	s.mu.machine.Restored(s.cfg.Clock.Now(), k.Sequencer(), s.freshLocked())
+	s.replaceLocked(k, st.Descriptor.Replicas)
 	s.mu.Unlock()
 	g, err := host.Add(multiraft.GroupConfig{
 		State: st, StateMachine: s.StateMachine(), Campaign: len(st.Descriptor.Replicas) == 1,

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -35,31 +34,28 @@ const proposalsMax = 1024
 // The caller calls New, then multiraft.Host.Add with StateMachine, then Start. It calls Close before it
 // closes the group's host.
 //
-// mu guards the machine and the catalog. Under it, only the machine, the catalog and the clock are called. So
-// exchange may be called from anywhere.
+// mu guards the catalog. Under it, only the catalog, the clock and the sequencer's machine are called. Exchanges
+// and proofs never take it.
 type Service struct {
 	cfg     Config
 	log     *zap.Logger
 	metrics *serviceMetrics
+	seq     exchangeServer
+	present atomic.Bool // mu.voters is not empty; written under mu
 
 	mu struct {
 		sync.Mutex
-		machine   *sequencer.Machine
 		catalog   *catalog.Catalog
 		leading   bool
 		leader    ids.NodeID // of the group, as far as known; 0 if unknown
 		voters    []ids.ReplicaDesc
 		proposals []proposal
-		releasing bool             // set by Release: no lease is taken any more
-		handing   bool             // the leadership is being transferred: no lease is taken meanwhile
-		keepUntil time.Duration    // no transfer before this time, because the last one failed
-		group     *multiraft.Group // nil while there is no replica here
-		// Until indirectUntil, leadership is proven by ReadIndex, because Group.Prove has failed.
-		indirectUntil time.Duration
-		proofs        pace.Window
-		holds         map[uint64]holdWatch
-		logged        uint64 // the newest epoch whose beginning was logged
-		closed        bool
+		releasing bool          // set by Release: no lease is taken any more
+		handing   bool          // the leadership is being transferred: no lease is taken meanwhile
+		keepUntil time.Duration // no transfer before this time, because the last one failed
+		holds     map[uint64]holdWatch
+		logged    uint64 // the newest epoch whose beginning was logged
+		closed    bool
 	}
 	reports  reports
 	findings findings
@@ -142,14 +138,10 @@ func New(cfg Config) (*Service, error) {
 	if err := s.load(); err != nil {
 		return nil, err
 	}
-	now := cfg.Clock.Now()
-	s.mu.machine = sequencer.NewMachine(sequencer.Config{
-		Node: cfg.Node, LeaseDuration: cfg.LeaseDuration, Quorum: cfg.Proof == ProofQuorum,
-	}, now, s.mu.catalog.Sequencer(), s.freshLocked())
-	s.mu.proofs = pace.Window{Meter: pace.Of(cfg.Transport), Wake: s.flush}
+	s.seq.init(&cfg, s.mu.catalog.Sequencer(), s.freshLocked())
 	s.metrics = newServiceMetrics(cfg.Registerer, s)
 	if cfg.Transport != nil {
-		cfg.Transport.Handle(transport.MethodExchange, s.handleExchange)
+		cfg.Transport.Handle(transport.MethodExchange, s.seq.handle)
 		cfg.Transport.Handle(transport.MethodPlacement, s.handleCall)
 	}
 	return s, nil
@@ -175,16 +167,25 @@ func (s *Service) load() error {
 		return err
 	}
 	s.mu.catalog = b
-	s.mu.voters = s.state.Descriptor.Replicas
+	s.setVotersLocked(s.state.Descriptor.Replicas)
 	return nil
 }
 
-// Present reports whether this node has a replica of the placement group.
-func (s *Service) Present() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.mu.voters) > 0
+// replaceLocked installs a catalog that was read from the engine again.
+func (s *Service) replaceLocked(k *catalog.Catalog, voters []ids.ReplicaDesc) {
+	s.mu.catalog = k
+	s.setVotersLocked(voters)
+	state, fresh := k.Sequencer(), s.freshLocked()
+	s.seq.with(func(m *sequencer.Machine) { m.Restored(s.cfg.Clock.Now(), state, fresh) })
 }
+
+func (s *Service) setVotersLocked(voters []ids.ReplicaDesc) {
+	s.mu.voters = voters
+	s.present.Store(len(voters) > 0)
+}
+
+// Present reports whether this node has a replica of the placement group.
+func (s *Service) Present() bool { return s.present.Load() }
 
 // Accept is multiraft.Config.AcceptSnapshot for the host of the placement group.
 func (s *Service) Accept(st storage.RangeState) (multiraft.StateMachine, error) {
@@ -198,10 +199,10 @@ func (s *Service) Accept(st storage.RangeState) (multiraft.StateMachine, error) 
 // Removed ends the service's replica after its group has removed it. remove stops the group on this node.
 func (s *Service) Removed(replica ids.ReplicaID, remove func() error) {
 	s.mu.Lock()
-	g := s.mu.group
+	g := s.seq.group.Load()
 	ours := g != nil && !s.mu.closed && g.Status().Replica == replica // it may already know of its removal
 	if ours {
-		s.mu.group = nil
+		s.seq.group.Store(nil)
 		s.done.Add(1)
 	}
 	s.mu.Unlock()
@@ -219,7 +220,7 @@ func (s *Service) Removed(replica ids.ReplicaID, remove func() error) {
 			b.Close()
 		}
 		s.mu.Lock()
-		s.mu.voters = nil // another replica may come only now, after the old one is gone completely
+		s.setVotersLocked(nil) // another replica may come only now, after the old one is gone completely
 		s.mu.Unlock()
 		s.log.Info("this node no longer has a replica of the placement group", zap.Error(err))
 	}()
@@ -231,11 +232,11 @@ func (s *Service) abandon() {
 	if s.mu.leading {
 		s.mu.leading, s.mu.leader = false, 0 // a leader must not name itself any longer
 	}
-	s.mu.machine.Changed(false, 0)
+	s.seq.changed(false, 0, s.mu.leader)
 	pending := s.mu.proposals
 	s.mu.proposals = nil
 	s.mu.Unlock()
-	s.flush()
+	s.seq.flush()
 	for _, p := range pending {
 		p.done(catalog.Result{Err: s.notLeader()})
 	}
@@ -273,7 +274,7 @@ func (s *Service) Start(g *multiraft.Group) {
 	if s.mu.closed {
 		return
 	}
-	s.mu.group = g
+	s.seq.group.Store(g)
 	if period := s.cfg.LeaseDuration / 10; !g.ScheduleTicks(period) {
 		s.done.Go(func() { s.keepTime(g, period) })
 	}
@@ -305,7 +306,7 @@ func (s *Service) keepTime(g *multiraft.Group, period time.Duration) {
 func (s *Service) keeps(g *multiraft.Group) (here, leading bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.mu.group == g, s.mu.leading
+	return s.seq.group.Load() == g, s.mu.leading
 }
 
 // Close stops the service. It does not release the sequencer; Release does.
@@ -313,15 +314,14 @@ func (s *Service) Close() error {
 	s.mu.Lock()
 	closed := s.mu.closed
 	s.mu.closed = true
-	s.mu.proofs.Stop()
-	s.mu.machine.Changed(false, 0)
+	s.seq.close()
 	pending := s.mu.proposals
 	s.mu.proposals = nil
 	s.mu.Unlock()
 	if closed {
 		return nil
 	}
-	s.flush()
+	s.seq.flush()
 	for _, p := range pending {
 		p.done(catalog.Result{Err: s.notLeader()})
 	}
@@ -347,7 +347,7 @@ func (s *Service) Release(ctx context.Context) error {
 // handOver transfers the group's leadership to a live replica, if there is one.
 func (s *Service) handOver() {
 	s.mu.Lock()
-	g, voters := s.mu.group, s.mu.voters
+	g, voters := s.seq.group.Load(), s.mu.voters
 	s.mu.Unlock()
 	if g == nil {
 		return
@@ -395,7 +395,7 @@ func (s *Service) ChangeReplicas(ctx context.Context, op *pontoonpb.ChangeReplic
 // for the lease to end.
 func (s *Service) TransferTo(ctx context.Context, to ids.NodeID) error {
 	s.mu.Lock()
-	g := s.mu.group
+	g := s.seq.group.Load()
 	i := slices.IndexFunc(s.mu.voters, func(r ids.ReplicaDesc) bool { return r.Node == to && !r.Learner })
 	if !s.mu.leading || s.mu.handing || g == nil || i < 0 || s.cfg.Clock.Now() < s.mu.keepUntil {
 		s.mu.Unlock()
@@ -407,7 +407,7 @@ func (s *Service) TransferTo(ctx context.Context, to ids.NodeID) error {
 	defer func() {
 		s.mu.Lock()
 		s.mu.handing = false
-		s.mu.machine.Resume() // if this node still leads, there is no other sequencer
+		s.seq.with((*sequencer.Machine).Resume) // if this node still leads, there is no other sequencer
 		s.mu.Unlock()
 	}()
 	if _, err := s.stopSequencer(ctx); err != nil {
@@ -435,11 +435,10 @@ const keepFor = 10
 // stopSequencer ends the epoch of this node's sequencer cleanly. stopped is false if this node is not the
 // sequencer.
 func (s *Service) stopSequencer(ctx context.Context) (stopped bool, err error) {
-	s.mu.Lock()
-	c, ok := s.mu.machine.Release()
-	s.mu.Unlock()
-	s.flush()
-	if !ok {
+	var c sequencer.Command
+	s.seq.with(func(m *sequencer.Machine) { c, stopped = m.Release() })
+	s.seq.flush()
+	if !stopped {
 		return false, nil
 	}
 	res, err := s.propose(ctx, catalog.EncodeSequencer(c))
@@ -457,7 +456,7 @@ func (s *Service) stopSequencer(ctx context.Context) (stopped bool, err error) {
 
 func (s *Service) enqueue(p proposal) {
 	s.mu.Lock()
-	g := s.mu.group
+	g := s.seq.group.Load()
 	ok := s.mu.leading && !s.mu.closed && g != nil && len(s.mu.proposals) < proposalsMax
 	if ok {
 		s.mu.proposals = append(s.mu.proposals, p)

@@ -38,14 +38,10 @@ func (s stateMachine) Process(g *multiraft.Group) bool {
 	now := s.cfg.Clock.Now() // before anything is proposed: a lease runs from this time
 	var commands []sequencer.Command
 	if !s.mu.releasing && !s.mu.handing && !s.mu.closed {
-		commands = s.mu.machine.Tick(now)
+		s.seq.with(func(m *sequencer.Machine) { commands = m.Tick(now) })
 	}
 	proposals := s.mu.proposals
 	s.mu.proposals = nil
-	var read uint64
-	if now < s.mu.indirectUntil && s.wantsProofLocked() {
-		read, _ = s.beginProofLocked()
-	}
 	first := s.endHoldsLocked(now)
 	if len(commands) > 0 {
 		first = append(first, s.foundingLocked()...)
@@ -64,15 +60,13 @@ func (s stateMachine) Process(g *multiraft.Group) bool {
 	for _, p := range proposals {
 		s.proposeOne(g, p)
 	}
-	if read != 0 {
+	if read := s.seq.beginReadIndex(); read != 0 {
 		if err := g.ReadIndex(strconv.FormatUint(read, 10)); err != nil {
 			s.log.Debug("failed to start a read index request", zap.Error(err))
-			s.mu.Lock()
-			s.mu.machine.ProofFailed(read)
-			s.mu.Unlock()
+			s.seq.with(func(m *sequencer.Machine) { m.ProofFailed(read) })
 		}
 	}
-	s.flush()
+	s.seq.flush()
 	return false
 }
 
@@ -126,10 +120,8 @@ func (s stateMachine) ReadState(_ *multiraft.Group, r multiraft.ReadState) {
 	if err != nil {
 		return
 	}
-	s.mu.Lock()
-	s.mu.machine.Proven(n)
-	s.mu.Unlock()
-	s.flush()
+	s.seq.with(func(m *sequencer.Machine) { m.Proven(n) })
+	s.seq.flush()
 }
 
 // Changed stops the sequencer at once if the replica does not lead any more. It fails calls that wait for
@@ -146,7 +138,7 @@ func (s stateMachine) Changed(g *multiraft.Group, st multiraft.Status) {
 	}
 	s.mu.leader, s.mu.leading = leader, leading
 	if !s.mu.closed {
-		s.mu.machine.Changed(leading, st.Term)
+		s.seq.changed(leading, st.Term, leader)
 	}
 	s.mu.Unlock()
 	s.log.Info(
@@ -159,7 +151,7 @@ func (s stateMachine) Changed(g *multiraft.Group, st multiraft.Status) {
 		s.failWaiters()
 	}
 	s.term = st.Term
-	s.flush()
+	s.seq.flush()
 	if leading {
 		g.Schedule()
 	}
@@ -180,10 +172,7 @@ func (s stateMachine) Apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 		}
 		results[i] = r
 	}
-	// A new leader takes the lease now, not at the next tick.
-	_, _, serving := s.mu.machine.Serving()
-	again := s.mu.machine.Hungry() || s.mu.leading && !serving
-	s.noteServingLocked()
+	again := s.noteServingLocked()
 	s.mu.Unlock()
 	last := entries[len(entries)-1]
 	s.state.Applied.Index, s.state.Applied.Term = last.GetIndex(), last.GetTerm()
@@ -216,17 +205,24 @@ func (s stateMachine) Apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 			wt.done(results[i])
 		}
 	}
-	s.flush()
+	s.seq.flush()
 	if again {
 		g.Schedule()
 	}
 	return nil
 }
 
-// noteServingLocked logs the beginning of an epoch.
-func (s stateMachine) noteServingLocked() {
-	epoch, counter, ok := s.mu.machine.Serving()
-	if ok && epoch != s.mu.logged {
+// noteServingLocked logs the beginning of an epoch. It reports whether the sequencer has a command to propose before
+// the next tick: a higher ceiling, or a new leader's lease.
+func (s stateMachine) noteServingLocked() (again bool) {
+	var epoch uint64
+	var counter ids.Revision
+	var serving bool
+	s.seq.with(func(m *sequencer.Machine) {
+		epoch, counter, serving = m.Serving()
+		again = m.Hungry()
+	})
+	if serving && epoch != s.mu.logged {
 		s.mu.logged = epoch
 		s.log.Info(
 			"serving as the sequencer",
@@ -234,6 +230,7 @@ func (s stateMachine) noteServingLocked() {
 			zap.Int64("counter", int64(counter)),
 		)
 	}
+	return again || s.mu.leading && !serving
 }
 
 func (s stateMachine) applyLocked(
@@ -251,7 +248,7 @@ func (s stateMachine) applyLocked(
 			return res, err
 		}
 		s.state.ConfState, s.state.Descriptor = g.ApplyConfChange(cc), d
-		s.mu.voters = d.Replicas
+		s.setVotersLocked(d.Replicas)
 		batch.SetDescriptor(ids.PlacementRange, d, s.state.ConfState)
 		// The directory lists the group like any other range, but without the span that it has on this
 		// engine.
@@ -280,7 +277,8 @@ func (s stateMachine) applyLocked(
 			lease = sc.Lease
 		}
 	}
-	s.mu.machine.Applied(s.cfg.Clock.Now(), e.GetTerm(), lease, s.mu.catalog.Sequencer(), s.freshLocked())
+	state, fresh := s.mu.catalog.Sequencer(), s.freshLocked()
+	s.seq.with(func(m *sequencer.Machine) { m.Applied(s.cfg.Clock.Now(), e.GetTerm(), lease, state, fresh) })
 	return res, nil
 }
 
@@ -293,10 +291,8 @@ func (s stateMachine) Restored(g *multiraft.Group, st storage.RangeState) error 
 	}
 	s.state = st
 	s.mu.Lock()
-	s.mu.catalog = b
-	s.mu.voters = st.Descriptor.Replicas
-	s.mu.machine.Restored(s.cfg.Clock.Now(), b.Sequencer(), s.freshLocked())
-	first := s.mu.group == nil && !s.mu.closed
+	s.replaceLocked(b, st.Descriptor.Replicas)
+	first := s.seq.group.Load() == nil && !s.mu.closed
 	s.mu.Unlock()
 	if first {
 		s.log.Info("this node now has a replica of the placement group")

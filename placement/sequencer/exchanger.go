@@ -14,6 +14,9 @@ const flightMax = 2
 // pendingMax bounds the joins that wait for an exchange. The pipelines of a node's ranges stay far below it.
 const pendingMax = 1 << 17
 
+// registrationsMax bounds the registrations of one request, and so the time for which it occupies the sequencer.
+const registrationsMax = 256
+
 // Exchanger is the client half of the protocol, one per node. Its driver
 //
 //  1. calls Open to begin a session, and sends the request to the sequencer,
@@ -220,7 +223,7 @@ func (x *Exchanger) next(keepAlive bool, limit int) (Request, bool) {
 	n := 0
 	for ; n < len(x.pending); n++ {
 		w := &x.pending[n]
-		if e.wanted > 0 && e.wanted+int64(w.Want) > wantedMax {
+		if e.wanted > 0 && e.wanted+int64(w.Want) > wantedMax || len(req.Registrations) == registrationsMax {
 			break // the other joins go with the next request
 		}
 		if err := x.admit(s, &w.Join, &req); err != nil {

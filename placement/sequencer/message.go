@@ -78,7 +78,8 @@ type Answer struct {
 	// … Current+Wanted.
 	Current ids.Revision
 	// Standings names every registration of the session that does not count. It is computed in one step with
-	// Current. Each standing is repeated until the node has acknowledged an answer that contained it.
+	// Current. Each standing is repeated until the node has acknowledged an answer that contained it. The
+	// slice is shared and must not be changed.
 	Standings []Standing
 	Fresh     Fresh
 	// AuthFence is the least version of users and roles that counted when Current was current. AuthOld means

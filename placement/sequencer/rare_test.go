@@ -141,7 +141,7 @@ func TestRareRules(t *testing.T) {
 			l, _ := p.take(0, 0)
 			p.commit(1, l, map[int]float64{0: 0})
 			ask := func(node ids.NodeID, seq uint64, g ...Registration) Answer {
-				p.m[0].Submit(0, Request{Session: SessionID{node, 1, 1}, Seq: seq, Epoch: 1, Registrations: g}, nil)
+				p.m[0].Submit(0, Request{Session: SessionID{node, 1, 1}, Seq: seq, Ack: seq - 1, Epoch: 1, Registrations: g}, nil)
 				return p.m[0].Flush(0, nil)[0].Answer
 			}
 			p.answers(0, 2, 1, 0)

@@ -1,6 +1,10 @@
 package sequencer
 
-import "github.com/pontoon-kv/pontoon/proto/ids"
+import (
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
 
 // table is what an epoch's sequencer knows of range leaders and sessions. Within the epoch, the entry of a
 // range is never dropped, because the highest term that ever registered decides.
@@ -26,14 +30,13 @@ type session struct {
 	next uint64 // the Seq expected
 	// promised is the version of users and roles below which the session asks for nothing any more.
 	promised uint64
-	// notices are registrations of this session that do not count. A notice is kept until the node has
-	// acknowledged it, or has made a registration that counts.
-	notices map[ids.RangeID]notice
-}
-
-type notice struct {
-	Standing
-	told uint64 // Seq of the first answer that contained it; 0: none yet
+	// notices are registrations of this session that do not count, oldest first, until the node has acknowledged
+	// them. Answers share the slice, so its elements never change. A notice stays true after the node has
+	// registered again, because it only names the least term and generation that count.
+	notices []Standing
+	// The answer to request toldIn was the first to contain all of notices[:told].
+	told   int
+	toldIn uint64
 }
 
 func newTable() table {
@@ -58,7 +61,7 @@ func (t *table) open(cur *session, id SessionID) (*session, bool) {
 	if cur != nil && (id.Incarnation < cur.id.Incarnation || id.Incarnation == cur.id.Incarnation && id.N <= cur.id.N) {
 		return nil, false // a late request
 	}
-	s := &session{id: id, next: 1, notices: map[ids.RangeID]notice{}}
+	s := &session{id: id, next: 1}
 	t.sessions[id.Node] = s
 	return s, true
 }
@@ -84,7 +87,6 @@ func (t *table) register(s *session, r Registration) {
 		e.holder.note(r.Range, r.Term, e.generation)
 	}
 	e.term, e.registered, e.node, e.holder = r.Term, r.Generation, s.id.Node, s
-	delete(s.notices, r.Range)
 }
 
 // supersedeParent stops the leader of the parent range from serving the child's keys. It counts again when
@@ -110,22 +112,20 @@ func (t *table) entry(r ids.RangeID) *entry {
 }
 
 func (s *session) note(r ids.RangeID, term uint64, gen ids.Generation) {
-	s.notices[r] = notice{Standing: Standing{r, term, gen}}
+	s.notices = append(s.notices, Standing{r, term, gen})
 }
 
-// standings returns the notices for the answer to req. It drops those that the node has processed.
+// standings returns the notices for the answer to req. It drops those that the node has processed. It takes
+// constant time, even for a node that has lost all its ranges.
 func (s *session) standings(req *Request) []Standing {
-	var out []Standing
-	for r, n := range s.notices {
-		if n.told != 0 && n.told <= req.Ack {
-			delete(s.notices, r)
-			continue
+	if s.toldIn <= req.Ack {
+		if s.notices = s.notices[s.told:]; len(s.notices) == 0 {
+			s.notices = nil
 		}
-		if n.told == 0 {
-			n.told = req.Seq
-			s.notices[r] = n
+		s.told, s.toldIn = len(s.notices), 0
+		if s.told > 0 {
+			s.toldIn = req.Seq
 		}
-		out = append(out, n.Standing)
 	}
-	return out
+	return slices.Clip(s.notices)
 }

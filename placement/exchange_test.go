@@ -1,0 +1,62 @@
+package placement
+
+import (
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/placement/sequencer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// This test runs in real time, because virtual time stands still while a goroutine waits for a mutex.
+func TestExchangesIgnoreCatalogLock(t *testing.T) {
+	c, _ := newSlowCluster(t, 3)
+	for _, n := range c.nodes {
+		n.service.mu.Lock()
+		defer n.service.mu.Unlock()
+	}
+	for _, n := range c.nodes {
+		done := make(chan Answer, 1)
+		go n.client.Join(Join{Want: 1, Auth: sequencer.Internal, Done: func(a Answer) { done <- a }})
+		select {
+		case a := <-done:
+			c.must(a.Err)
+		case <-time.After(time.Minute):
+			t.Fatalf("an exchange of node %v waits for the catalog", n.id)
+		}
+	}
+}
+
+// BenchmarkExchangeCeiling measures how many exchanges of a hundred nodes one core serves, with decoding and encoding
+// but without the transport.
+func BenchmarkExchangeCeiling(b *testing.B) {
+	const nodes = 100
+	c := newCluster(b, 1, ProofQuorum)
+	c.nodes[0].take(b, 1)
+	server, epoch := &c.nodes[0].service.seq, c.nodes[0].client.Known()
+	request := func(i int) []byte {
+		payload, err := encodeRequest(&sequencer.Request{
+			Session: sequencer.SessionID{Node: ids.NodeID(2 + i%nodes), N: 1},
+			Seq:     uint64(i / nodes), Epoch: epoch, Wanted: 1, AuthLeast: sequencer.Internal, Local: true,
+		})
+		c.must(err)
+		return payload
+	}
+	payloads := make([][]byte, b.N)
+	for i := range payloads {
+		payloads[i] = request(i)
+	}
+	done := make(chan struct{}, 1)
+	reply := func([]byte, error) { done <- struct{}{} }
+	b.ResetTimer()
+	for _, p := range payloads {
+		server.handle(0, p, reply)
+		<-done
+	}
+	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "exchanges/s")
+	server.with(func(m *sequencer.Machine) {
+		if stats, _, _ := m.Stats(); stats.Exchanges < uint64(b.N) {
+			b.Errorf("%d of %d exchanges were served", stats.Exchanges, b.N)
+		}
+	})
+}
