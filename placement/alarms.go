@@ -15,6 +15,7 @@ type findings struct {
 	known  bool            // guarded by mu: this replica leads, and has planned
 	counts overview.Counts // guarded by mu
 	paused map[string]bool // guarded by mu: schedulers
+	fatal  float64         // guarded by mu: share of the node pairs whose loss stops a range
 }
 
 var (
@@ -25,6 +26,9 @@ var (
 		"Nodes in the cluster, excluding those that are leaving. Reported only by the placement leader.", nil, nil)
 	descMayFail = prometheus.NewDesc("pontoon_nodes_may_fail",
 		"Node failures tolerated before a range loses quorum. Reported only by the placement leader.", nil, nil)
+	descFatalPairs = prometheus.NewDesc("pontoon_fatal_node_pairs_ratio",
+		"Fraction of node pairs whose joint loss would cost a range its quorum. Reported only by the placement leader.",
+		nil, nil)
 	descPaused = prometheus.NewDesc("pontoon_balance_paused",
 		"Whether an operator has paused the scheduler. Reported only by the placement leader.",
 		[]string{"scheduler"}, nil)
@@ -33,9 +37,11 @@ var (
 // find makes the findings from what the leader knows after a plan.
 func (f *findings) find(s *overview.State) {
 	counts := overview.Count(s)
+	fatal, pairs := balancer.FatalPairs(s.Cluster)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.known, f.counts, f.paused = true, counts, s.Cluster.Settings.Paused
+	f.fatal = float64(fatal) / float64(max(pairs, 1))
 }
 
 // forget ends the findings of a replica that does not lead any more.
@@ -59,6 +65,7 @@ func (f *findings) collect(ch chan<- prometheus.Metric) {
 	gauge(descRanges, f.counts.Whole, "whole")
 	gauge(descNodes, f.counts.Nodes)
 	gauge(descMayFail, f.counts.MayFail)
+	ch <- prometheus.MustNewConstMetric(descFatalPairs, prometheus.GaugeValue, f.fatal)
 	for _, name := range balancer.SchedulerNames() {
 		paused := 0
 		if f.paused[name] {

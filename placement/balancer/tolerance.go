@@ -214,5 +214,47 @@ func (t *toleranceCount) list() []Domain {
 	return t.domains
 }
 
+// FatalPairs returns the number of node pairs whose joint loss would cost some range its quorum, and the number
+// of all pairs. It rates the placement of replicas, so it assumes that all other nodes are up.
+func FatalPairs(c *Cluster) (fatal, all int) {
+	index := make(map[ids.NodeID]int, len(c.Nodes))
+	for i := range c.Nodes {
+		if n := &c.Nodes[i]; n.State != Gone && !n.Expected && !ids.IsLearner(n.Labels) {
+			index[n.ID] = len(index)
+		}
+	}
+	nodes := len(index)
+	alone, together := make([]bool, nodes), make([]bool, nodes*nodes)
+	var voters []int
+	for i := range c.Ranges {
+		voters = voters[:0]
+		total := 0
+		for _, r := range c.Ranges[i].Desc.Replicas {
+			if r.Learner || r.Leaving {
+				continue
+			}
+			total++
+			if n, ok := index[r.Node]; ok {
+				voters = append(voters, n)
+			}
+		}
+		spare := len(voters) - quorum(total)
+		for j, a := range voters {
+			alone[a] = alone[a] || spare < 1
+			for _, b := range voters[:j] {
+				if spare < 2 {
+					together[max(a, b)*nodes+min(a, b)] = true
+				}
+			}
+		}
+	}
+	for a := range nodes {
+		for b := range a {
+			fatal += b2i(alone[a] || alone[b] || together[a*nodes+b])
+		}
+	}
+	return fatal, nodes * (nodes - 1) / 2
+}
+
 // quorum returns the number of voters that are a majority.
 func quorum(voters int) int { return voters/2 + 1 }

@@ -21,6 +21,8 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 		MayFail: uint32(v.mayFail), Small: v.small, Ranges: uint32(len(s.Cluster.Ranges)),
 		Paused: s.paused(), UnderWay: s.underWay(), Jobs: s.Jobs, Leaders: s.leaders(), Warnings: s.warnings(),
 	}
+	fatal, pairs := balancer.FatalPairs(s.Cluster)
+	out.FatalPairs, out.NodePairs = uint32(fatal), uint32(pairs)
 	if s.Leader != 0 { // else the settings may be unknown
 		out.Advice = append(Advice(s.Cluster), zoneAdvice(s.Cluster)...)
 		factor, _ := s.targets()

@@ -146,6 +146,8 @@ type OverviewResponse struct {
 	History           []*RateSample   `protobuf:"bytes,32,rep,name=history,proto3" json:"history,omitempty"`                                               // of the last 10 minutes, oldest first; a new placement leader starts over
 	Backups           *BackupOverview `protobuf:"bytes,33,opt,name=backups,proto3" json:"backups,omitempty"`                                               // absent: unknown
 	Warnings          []*Problem      `protobuf:"bytes,34,rep,name=warnings,proto3" json:"warnings,omitempty"`                                             // need attention before they become problems; the cluster is still healthy
+	FatalPairs        uint32          `protobuf:"varint,40,opt,name=fatal_pairs,json=fatalPairs,proto3" json:"fatal_pairs,omitempty"`                      // pairs of nodes whose joint loss would cost some range its quorum
+	NodePairs         uint32          `protobuf:"varint,41,opt,name=node_pairs,json=nodePairs,proto3" json:"node_pairs,omitempty"`                         // all pairs of nodes; 0: unknown, or a single node
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -388,6 +390,20 @@ func (x *OverviewResponse) GetWarnings() []*Problem {
 		return x.Warnings
 	}
 	return nil
+}
+
+func (x *OverviewResponse) GetFatalPairs() uint32 {
+	if x != nil {
+		return x.FatalPairs
+	}
+	return 0
+}
+
+func (x *OverviewResponse) GetNodePairs() uint32 {
+	if x != nil {
+		return x.NodePairs
+	}
+	return 0
 }
 
 // RateSample is OverviewResponse.rates at an earlier time.
@@ -1596,7 +1612,7 @@ var File_overview_proto protoreflect.FileDescriptor
 const file_overview_proto_rawDesc = "" +
 	"\n" +
 	"\x0eoverview.proto\x12\tpontoonpb\x1a\x0fplacement.proto\x1a\x0ftransport.proto\"\x11\n" +
-	"\x0fOverviewRequest\"\xb0\b\n" +
+	"\x0fOverviewRequest\"\xf0\b\n" +
 	"\x10OverviewResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x1a\n" +
@@ -1629,7 +1645,11 @@ const file_overview_proto_rawDesc = "" +
 	"\x12replication_factor\x18\x1f \x01(\rR\x11replicationFactor\x12/\n" +
 	"\ahistory\x18  \x03(\v2\x15.pontoonpb.RateSampleR\ahistory\x123\n" +
 	"\abackups\x18! \x01(\v2\x19.pontoonpb.BackupOverviewR\abackups\x12.\n" +
-	"\bwarnings\x18\" \x03(\v2\x12.pontoonpb.ProblemR\bwarnings\"K\n" +
+	"\bwarnings\x18\" \x03(\v2\x12.pontoonpb.ProblemR\bwarnings\x12\x1f\n" +
+	"\vfatal_pairs\x18( \x01(\rR\n" +
+	"fatalPairs\x12\x1d\n" +
+	"\n" +
+	"node_pairs\x18) \x01(\rR\tnodePairs\"K\n" +
 	"\n" +
 	"RateSample\x12\x15\n" +
 	"\x06age_ms\x18\x01 \x01(\x03R\x05ageMs\x12&\n" +

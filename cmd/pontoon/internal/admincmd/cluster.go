@@ -85,6 +85,7 @@ type clusterView struct {
 	FullSeconds int64             `json:"fullInSeconds,omitempty"`
 	Speed       string            `json:"speed,omitempty"`
 	Leaders     *leadersView      `json:"leaders,omitempty"`
+	FatalPairs  *pairsView        `json:"fatalPairs,omitempty"`
 	Versions    map[string]string `json:"versions,omitempty"` // by node
 	Missing     []string          `json:"missing,omitempty"`  // what this answer lacks, and why
 	Advice      []string          `json:"advice,omitempty"`   // does not affect the exit code
@@ -104,6 +105,13 @@ type leadersView struct {
 	Why       string `json:"why,omitempty"`
 
 	text string
+}
+
+// pairsView counts the pairs of nodes whose joint loss would stop a range.
+type pairsView struct {
+	Count uint32  `json:"count"`
+	Of    uint32  `json:"of"`
+	Share float64 `json:"share"`
 }
 
 // problemView is a problem with what to do about it.
@@ -139,6 +147,9 @@ func newClusterView(a *cli.Conn, o *pontoonpb.OverviewResponse) *clusterView {
 		Disks: o.Fills, FullSeconds: o.FullInSeconds, Speed: o.Speed, Versions: map[string]string{},
 		Missing: o.Errors,
 		verdict: o.Verdict, survives: o.Survives,
+	}
+	if o.NodePairs > 0 {
+		v.FatalPairs = &pairsView{o.FatalPairs, o.NodePairs, float64(o.FatalPairs) / float64(o.NodePairs)}
 	}
 	if l := o.Leaders; l != nil {
 		v.Leaders = &leadersView{"gathered", l.Automatic, l.Why, l.Text}
@@ -215,6 +226,10 @@ func (v *clusterView) Print(w io.Writer, wide bool) error {
 		p.entry("Leaders", v.Leaders.text)
 	}
 	p.entry("Tolerates", v.survives)
+	if f := v.FatalPairs; f != nil && 0 < f.Count && f.Count < f.Of { // otherwise the line above says it all
+		p.entry("Copysets", fmt.Sprintf("%d of %d node pairs (%.0f%%) would stop a range if lost together",
+			f.Count, f.Of, 100*f.Share))
+	}
 	p.entry("Disks", v.Disks)
 	p.entry("Clients", v.Speed)
 	p.entry("Alarms", cli.OrNone(strings.Join(v.Alarms, ", ")))

@@ -233,6 +233,8 @@ export interface OverviewResponse {
   history?: RateSample[]
   backups?: BackupOverview
   warnings?: Problem[]
+  fatal_pairs?: number
+  node_pairs?: number
 }
 
 export interface Paused {
