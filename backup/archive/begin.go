@@ -171,6 +171,7 @@ func (a *Archive) begin(ctx context.Context, o *Options, p *position, held ids.R
 	if old, err := r.resume(ctx, max(p.newest(), held)); old != nil || err != nil {
 		return old, err
 	}
+	r.listPriorLeases(ctx)
 	// What is compacted between these two calls is above the hold, or at most the floor that the second one
 	// returns.
 	var err error

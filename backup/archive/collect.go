@@ -218,6 +218,7 @@ func (r *run) ask(ctx context.Context, node ids.NodeID, req *pontoonpb.BackupWri
 	p = Piece{
 		Start: req.Start, End: req.End, From: ids.Revision(answer.From),
 		Name: answer.Name, Size: answer.Size, SHA256: answer.Sha256, Versions: answer.Versions,
+		Summary: answer.Summary,
 	}
 	if p.From == 0 {
 		p.Floor = r.Floor

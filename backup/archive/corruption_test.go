@@ -188,8 +188,12 @@ func (s *specimen) check(ctx context.Context, a *Archive, p *Point, span ids.Spa
 		return err
 	}
 	if err != nil {
-		if _, imports := a.Restore(ctx, p, BumpDefault, usersAt(0)); imports == nil {
-			return wrongData{fmt.Errorf("an import would begin to write despite: %v", err)}
+		h, imports := a.Restore(ctx, p, BumpDefault, usersAt(0))
+		if imports == nil {
+			imports = h.Read(ctx, ids.UserSpace, "", func(*restore.Version) error { return nil })
+		}
+		if imports == nil {
+			return wrongData{fmt.Errorf("an import would succeed despite: %v", err)}
 		}
 		return err
 	}

@@ -48,5 +48,6 @@
 //
 // Archive.Run in run.go makes a backup, on one node. It asks other nodes to write the pieces, which is
 // Archive.Write. begin.go decides what it builds on. plan.go finds the pieces for a revision, and
-// read.go merges them.
+// read.go merges them. history.go is the source for a new cluster, whose nodes divide the keys among themselves by
+// the summaries of the pieces: see summary.go, extents.go and leases.go.
 package archive

@@ -1,18 +1,15 @@
 package archive
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
-	"slices"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
-	"github.com/pontoon-kv/pontoon/storage/kvevent"
 )
 
 const (
@@ -31,10 +28,12 @@ type History struct {
 	header restore.Header
 }
 
-var _ restore.Source = (*History)(nil)
+var _ restore.Indexed = (*History)(nil)
 
-// Restore prepares the restore of a new cluster from a point for all keys, and verifies every piece of it. The
-// cluster begins bump revisions ahead of the point, without history. With bump 0 it keeps its revisions and
+// Restore prepares the restore of a new cluster from a point for all keys. It checks that the pieces exist, but
+// reads none: each node reads and verifies those that it needs.
+//
+// The cluster begins bump revisions ahead of the point, without history. With bump 0 it keeps its revisions and
 // its history; only the last backup allows that, because clients have seen later revisions than those of
 // others. auth are the users and roles of the new cluster, such as those that Archive.AuthAt returns.
 func (a *Archive) Restore(
@@ -50,7 +49,7 @@ func (a *Archive) Restore(
 	}
 	h := &History{a: a, point: p}
 	first := firstRevision(p.Revision, last, bump)
-	h.header = restore.Header{Revision: first, Floor: first, Auth: auth}
+	h.header = restore.Header{Revision: first, Floor: first, Auth: auth, OrphanTTL: orphanTTL}
 	if bump == 0 {
 		if p.Revision != last {
 			return nil, fmt.Errorf("revisions can be kept only from the last backup, at %d: clients have "+
@@ -58,35 +57,52 @@ func (a *Archive) Restore(
 		}
 		h.header.Floor = p.Floor
 	}
-	known := make(map[int64]int64, len(p.Leases))
-	for _, l := range p.Leases {
-		known[l.ID] = l.TTL
-	}
-	err = h.each(ctx, func(ev *kvevent.Event) error {
-		h.header.Bytes += int64(len(ev.Key) + len(ev.Value))
-		if _, ok := known[ev.Lease]; !ok && ev.Lease != 0 {
-			known[ev.Lease] = orphanTTL
-		}
-		return nil
-	})
-	if err != nil {
+	files := p.files()
+	if err := a.present(ctx, files); err != nil {
 		return nil, err
 	}
-	for id, ttl := range known {
-		h.header.Leases = append(h.header.Leases, restore.Lease{ID: id, TTL: ttl})
-	}
-	slices.SortFunc(h.header.Leases, func(a, b restore.Lease) int { return cmp.Compare(a.ID, b.ID) })
-	id := fmt.Appendf(nil, "%s%s %d %d %d %v",
-		p.top.Cluster, p.top.History, p.Revision, h.header.Revision, h.header.Floor, h.header.Leases)
-	if !auth.IsZero() {
-		users, err := json.Marshal(auth)
-		if err != nil {
+	for _, f := range files { // a node without pieces must fail like the others
+		if _, err := a.identitiesFor(f.name); err != nil {
 			return nil, err
 		}
-		id = append(id, users...)
 	}
-	h.header.ID = sha256.Sum256(id)
-	return h, nil
+	for _, l := range p.Leases {
+		h.header.Leases = append(h.header.Leases, restore.Lease(l))
+	}
+	for _, e := range h.Extents(nil) {
+		h.header.Bytes += e.Read
+	}
+	h.header.ID, err = h.identify(files)
+	return h, err
+}
+
+// files returns the pieces of a point.
+func (p *Point) files() (out []file) {
+	for _, l := range p.within(ids.UserSpace) {
+		for _, part := range l {
+			out = append(out, part.piece.file())
+		}
+	}
+	return out
+}
+
+// identify hashes everything that determines what the nodes write. No node sees all of the data, so the checksums
+// of the pieces stand for it.
+func (h *History) identify(files []file) (id [sha256.Size]byte, err error) {
+	p, sum := h.point, sha256.New()
+	fmt.Fprintf(sum, "%s%s %d %d %d %v\n",
+		p.top.Cluster, p.top.History, p.Revision, h.header.Revision, h.header.Floor, h.header.Leases)
+	for _, f := range files {
+		fmt.Fprintf(sum, "%x\n", f.sha256)
+	}
+	known := h.Attachments(func(lease int64, span ids.Span) {
+		fmt.Fprintf(sum, "%d %x %x\n", lease, span.Start, span.End)
+	})
+	fmt.Fprintln(sum, known)
+	if !h.header.Auth.IsZero() {
+		err = json.NewEncoder(sum).Encode(h.header.Auth)
+	}
+	return [sha256.Size]byte(sum.Sum(nil)), err
 }
 
 // revisionMax leaves room for the writes of the new cluster.
@@ -117,31 +133,34 @@ func (h *History) Header() restore.Header { return h.header }
 
 // Versions implements restore.Source.
 func (h *History) Versions(ctx context.Context, fn func(*restore.Version) error) error {
-	return h.each(ctx, func(ev *kvevent.Event) error {
-		return fn(&restore.Version{Key: ids.EtcdKey(ev.Key), Version: storage.Version{
-			Mod: ev.Rev, Op: ev.Op, Tombstone: ev.Tombstone,
-			Create: ev.Create, Version: ev.Version, Lease: ev.Lease, Value: ev.Value,
-		}})
-	})
+	return h.read(ctx, ids.UserSpace, 0, "", fn)
 }
 
-// each calls fn for each version, one piece after the other.
-func (h *History) each(ctx context.Context, fn func(*kvevent.Event) error) error {
-	for _, l := range h.point.layers {
-		s := &layerStream{a: h.a, ctx: ctx, parts: l.within(ids.UserSpace), to: h.point.Revision}
-		for {
-			ev, err := s.next()
-			if err == nil && ev != nil {
-				err = fn(ev)
-			}
-			if err != nil {
-				s.close()
-				return err
-			}
-			if ev == nil {
-				break
-			}
+// Read implements restore.Indexed.
+func (h *History) Read(ctx context.Context, span ids.Span, tempDir string, fn func(*restore.Version) error) error {
+	return h.read(ctx, span, h.header.Floor, tempDir, fn)
+}
+
+func (h *History) read(
+	ctx context.Context, span ids.Span, floor ids.Revision, tempDir string, fn func(*restore.Version) error,
+) error {
+	m, err := h.a.stream(ctx, h.point, span, floor, tempDir)
+	if err != nil {
+		return err
+	}
+	defer m.close()
+	var v restore.Version
+	for {
+		ev, err := m.next()
+		if ev == nil || err != nil {
+			return err
+		}
+		v = restore.Version{Key: ids.EtcdKey(ev.Key), Version: storage.Version{
+			Mod: ev.Rev, Op: ev.Op, Tombstone: ev.Tombstone,
+			Create: ev.Create, Version: ev.Version, Lease: ev.Lease, Value: ev.Value,
+		}}
+		if err := fn(&v); err != nil {
+			return err
 		}
 	}
-	return nil
 }

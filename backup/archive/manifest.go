@@ -47,6 +47,10 @@ type Manifest struct {
 	Settings   *Settings `json:"settings,omitempty"` // nil: there are none
 	// Gaps is nil unless the backup is incomplete. The pieces of its keys are empty.
 	Gaps *Gaps `json:"gaps,omitempty"`
+	// EndedLeases ended while the backup was made. If LeasesComplete is set, they and Leases are all the leases
+	// that keys from earlier backups can have at Revision; see leases.go.
+	EndedLeases    []Lease `json:"ended_leases,omitempty"`
+	LeasesComplete bool    `json:"leases_complete,omitempty"`
 }
 
 func (m *Manifest) ref() Ref { return Ref{Revision: m.Revision, Base: m.Base, Seq: m.Seq} }
@@ -74,6 +78,7 @@ type Piece struct {
 	Size     int64  `json:"size,omitempty"`
 	SHA256   []byte `json:"sha256,omitempty"`
 	Versions int64  `json:"versions,omitempty"`
+	Summary  []byte `json:"summary,omitempty"` // see summary.go; earlier releases wrote none
 }
 
 // Users names the object with the users and roles. Increments name that of their base until something

@@ -17,8 +17,8 @@ type Point struct {
 	Revision ids.Revision
 	// Floor is the compaction floor: earlier revisions cannot be read from the same pieces.
 	Floor ids.Revision
-	// Leases are those that may have existed at the revision. It may lack one that was granted and revoked
-	// between two backups.
+	// Leases are those that may have existed at the revision. It may lack one that ended before the next
+	// backup was complete.
 	Leases []Lease
 	Bytes  int64 // of the pieces
 	// Time is when the revision is known to have been current; zero if that was not recorded.
@@ -30,6 +30,9 @@ type Point struct {
 
 	layers []layer   // newest first
 	top    *Manifest // the newest backup of the layers
+	// surviving has all leases that still have keys from the layers at survivingFrom and after. nil: unknown.
+	surviving     map[int64]bool
+	survivingFrom int
 	// suspect says that reading is likely to fail: a backup is marked as corrupt, or is for other recipients.
 	suspect bool
 	// state provides users and settings. If it cannot be read, stateErr says why; keys can still be restored.
@@ -179,9 +182,7 @@ func (a *Archive) point(
 	err := a.chain(ctx, refs, top, func(m *Manifest) (more bool) {
 		p.top = cmp.Or(p.top, m)
 		p.suspect = p.suspect || hasRef(corrupt, m.ref())
-		if len(p.layers) < 2 { // the backups on both sides of the revision
-			p.Leases = append(p.Leases, m.Leases...)
-		}
+		p.addLeases(m)
 		var l layer
 		l, open = m.cover(open)
 		for _, part := range l {

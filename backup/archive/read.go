@@ -34,7 +34,8 @@ type layerStream struct {
 	to    ids.Revision
 
 	object *object
-	piece  *decoder // nil: the next part is to be opened
+	piece  *decoder       // nil: the next part is to be opened
+	last   *kvevent.Event // that was returned
 }
 
 func (s *layerStream) next() (*kvevent.Event, error) {
@@ -63,9 +64,21 @@ func (s *layerStream) next() (*kvevent.Event, error) {
 			s.close()
 			s.parts = s.parts[1:]
 		case ev.Rev <= s.to && span.Contains(ev.Key):
+			// The checksum comes last. Until then, corrupt events must not fail the consumer with another error.
+			if ev.Rev < 1 || s.last != nil && compareEvents(s.last, ev) > 0 {
+				return nil, cmp.Or[error](s.object.verify(f), &DamagedError{Object: f.name, Cause: errOrder})
+			}
+			s.last = ev
 			return ev, nil
 		}
 	}
+}
+
+var errOrder = errors.New("the versions are out of order")
+
+// compareEvents orders events by key, and those of a key from new to old.
+func compareEvents(a, b *kvevent.Event) int {
+	return cmp.Or(bytes.Compare(a.Key, b.Key), cmp.Compare(b.Rev, a.Rev))
 }
 
 func (s *layerStream) open(f file) (err error) {
@@ -187,11 +200,9 @@ type headHeap []head
 
 var _ heap.Interface = (*headHeap)(nil)
 
-func (h headHeap) Len() int { return len(h) }
-func (h headHeap) Less(i, j int) bool {
-	return cmp.Or(bytes.Compare(h[i].ev.Key, h[j].ev.Key), cmp.Compare(h[j].ev.Rev, h[i].ev.Rev)) < 0
-}
-func (h headHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
+func (h headHeap) Len() int           { return len(h) }
+func (h headHeap) Less(i, j int) bool { return compareEvents(h[i].ev, h[j].ev) < 0 }
+func (h headHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
 
 // Push implements heap.Interface.
 func (h *headHeap) Push(x any) { *h = append(*h, x.(head)) }
@@ -211,10 +222,10 @@ type spilled struct {
 	d *decoder
 }
 
-// spill writes a stream to a temporary file, and closes the stream.
-func spill(from stream) (_ *spilled, err error) {
+// spill writes a stream to a temporary file, without the versions that the floor hides, and closes the stream.
+func spill(from stream, floor ids.Revision, dir string) (_ *spilled, err error) {
 	defer from.close()
-	f, err := os.CreateTemp("", "pontoon-backup-*")
+	f, err := os.CreateTemp(dir, "pontoon-backup-*")
 	if err != nil {
 		return nil, err
 	}
@@ -230,6 +241,7 @@ func spill(from stream) (_ *spilled, err error) {
 	if err != nil {
 		return nil, err
 	}
+	var below []byte // the last key with a version at or below the floor
 	for {
 		ev, err := from.next()
 		if err != nil {
@@ -237,6 +249,12 @@ func spill(from stream) (_ *spilled, err error) {
 		}
 		if ev == nil {
 			break
+		}
+		if bytes.Equal(below, ev.Key) {
+			continue
+		}
+		if ev.Rev <= floor {
+			below = ev.Key
 		}
 		if err := e.add(ev); err != nil {
 			return nil, err
@@ -259,30 +277,44 @@ func (s *spilled) close() {
 	_ = s.f.Close()
 }
 
-// stream merges all layers of a point.
-func (a *Archive) stream(ctx context.Context, p *Point, span ids.Span) (*merged, error) {
+// stream merges all layers of a point. It may omit versions that a floor hides. Temporary files go to tempDir,
+// or to the system's directory if that is empty.
+func (a *Archive) stream(
+	ctx context.Context, p *Point, span ids.Span, floor ids.Revision, tempDir string,
+) (*merged, error) {
 	var open []stream
-	for _, l := range p.layers {
-		parts := l.within(span)
-		if len(parts) == 0 {
-			continue
-		}
-		open = append(open, &layerStream{a: a, ctx: ctx, parts: parts, to: p.Revision})
+	for _, l := range p.within(span) {
+		open = append(open, &layerStream{a: a, ctx: ctx, parts: l, to: p.Revision})
 	}
-	for len(open) > mergeMax {
+	if len(open) <= mergeMax {
+		return merge(open), nil
+	}
+	// The oldest layer is the full backup. It is usually the largest, so it is never copied.
+	oldest, open := open[len(open)-1], open[:len(open)-1]
+	for len(open) >= mergeMax {
 		// A layer opens its first piece when it is merged. So not more than mergeMax are open here, and the
-		// files in front need no connection.
-		s, err := spill(merge(open[len(open)-mergeMax:]))
-		open = open[:len(open)-mergeMax]
+		// files need no connection.
+		s, err := spill(merge(open[:mergeMax]), floor, tempDir)
+		open = open[mergeMax:]
 		if err != nil {
 			for _, o := range open {
 				o.close()
 			}
 			return nil, err
 		}
-		open = append([]stream{s}, open...)
+		open = append(open, s)
 	}
-	return merge(open), nil
+	return merge(append(open, oldest)), nil
+}
+
+// within returns the layers that have keys of a span, and only those of their parts.
+func (p *Point) within(span ids.Span) (out []layer) {
+	for _, l := range p.layers {
+		if parts := l.within(span); len(parts) > 0 {
+			out = append(out, parts)
+		}
+	}
+	return out
 }
 
 // within returns the parts that have keys of a span.
@@ -308,7 +340,7 @@ func (a *Archive) History(
 	if floor < p.Floor {
 		return &kvevent.CompactedError{Floor: p.Floor}
 	}
-	m, err := a.stream(ctx, p, span)
+	m, err := a.stream(ctx, p, span, floor, "")
 	if err != nil {
 		return err
 	}

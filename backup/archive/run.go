@@ -77,6 +77,9 @@ type run struct {
 	o    *Options
 	at   *position
 	name string // of this object; empty if no key has changed
+	// prior are the leases before the revision was chosen. A resumed backup has none.
+	prior    []Lease
+	hasPrior bool
 
 	Cluster        string
 	Revision, Base ids.Revision
@@ -217,8 +220,8 @@ func (r *run) manifest(ctx context.Context) (*Manifest, error) {
 		Token: r.Token, Parent: r.Parent, Recipients: r.Recipients,
 	}
 	// A lease that is granted later than this has no key at the revision.
-	var err error
-	if m.Leases, err = r.o.Leases(ctx); err != nil {
+	err := r.listLeases(ctx, m)
+	if err != nil {
 		return nil, err
 	}
 	if m.Users, err = r.a.saveUsers(ctx, r.o, m, r.at.base); err != nil {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -293,8 +294,8 @@ func history(all []*version, span ids.Span, floor, to ids.Revision, base bool) (
 			byKey[string(v.Key)] = append(list, &ev)
 		}
 	}
-	for i := range worldKeys {
-		for _, ev := range byKey[string(worldKey(i))] {
+	for _, key := range slices.Sorted(maps.Keys(byKey)) {
+		for _, ev := range byKey[key] {
 			if ev.Rev >= floor || !ev.Tombstone {
 				out = append(out, ev)
 			}

@@ -92,6 +92,7 @@ func (a *Archive) write(
 	var up *upload
 	var events *encoder
 	var startErr error // of newEncoder
+	sum := summarizer{base: ids.Revision(t.From), leases: map[int64]attachment{}}
 	err = backup.ReadSpan(ctx, history, log, span, floor, ids.Revision(t.To), func(ev *kvevent.Event) error {
 		if up == nil { // most ranges do not change between two backups
 			up = a.upload(ctx, pieceName(t, len(recipients) > 0))
@@ -100,6 +101,7 @@ func (a *Archive) write(
 		if startErr != nil {
 			return startErr
 		}
+		sum.add(ev)
 		return events.add(ev)
 	})
 	if up == nil {
@@ -116,6 +118,7 @@ func (a *Archive) write(
 	}
 	return &pontoonpb.BackupPiece{
 		From: t.From, Name: up.name, Size: up.size, Sha256: up.sum.Sum(nil), Versions: events.versions,
+		Summary: sum.encode(),
 	}, nil
 }
 

@@ -1,11 +1,14 @@
 package restore
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
+	"fmt"
 	"maps"
 	"slices"
+	"sort"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -17,24 +20,54 @@ import (
 // leases writes what belongs to leases, as ranges write it themselves when a key is attached: the key's entry
 // in the index, a registration in each range that has keys of the lease, and the lease's record, which names
 // those ranges. All leases are in memory, as they are at the leader of their range.
+//
+// The nodes with the records need not have the ranges with the keys. Either they read all keys nevertheless,
+// or all nodes declare the same spans for each lease beforehand. A record may name more spans than have keys.
 type leases struct {
-	all  map[int64]*lease
-	used []*lease // by the range that is being made
+	history   [32]byte
+	orphanTTL int64
+	declared  bool // the leases and their spans are final before the first key is attached
+	all       map[int64]*lease
+	used      []*lease // by the range that is being made
 }
 
 type lease struct {
 	id, ttl     int64
 	incarnation uint64
-	here        bool // in used
-	spans       []ids.Span
+	here        bool       // in used
+	spans       []ids.Span // in key order
 }
 
 func newLeases(h *Header) *leases {
-	l := &leases{all: make(map[int64]*lease, len(h.Leases))}
+	l := &leases{history: h.ID, orphanTTL: h.OrphanTTL, all: make(map[int64]*lease, len(h.Leases))}
 	for _, from := range h.Leases {
-		l.all[from.ID] = &lease{id: from.ID, ttl: max(from.TTL, 1), incarnation: incarnation(h.ID, from.ID)}
+		l.grant(from.ID, from.TTL)
 	}
 	return l
+}
+
+func (l *leases) grant(id, ttl int64) {
+	l.all[id] = &lease{id: id, ttl: max(ttl, 1), incarnation: incarnation(l.history, id)}
+}
+
+// need returns the lease that a key names, or nil; see Header.OrphanTTL.
+func (l *leases) need(id int64) *lease {
+	if l.all[id] == nil && l.orphanTTL > 0 {
+		l.grant(id, l.orphanTTL)
+	}
+	return l.all[id]
+}
+
+// declare notes that a lease may have keys in a span, which consists of whole ranges.
+func (l *leases) declare(id int64, span ids.Span) {
+	if le := l.need(id); le != nil {
+		le.spans = cover(le.spans, span)
+	}
+}
+
+func (le *lease) covers(key []byte) bool {
+	i := sort.Search(len(le.spans), func(i int) bool { return bytes.Compare(le.spans[i].End, key) > 0 })
+	return i < len(le.spans) && le.spans[i].Contains(key)
 }
 
 // incarnation returns that of a restored lease. Leases are granted with a random one. Here, all replicas need
@@ -48,10 +81,17 @@ func incarnation(history [32]byte, id int64) uint64 {
 // if there is no such lease. The key then stays, as in etcd.
 func (l *leases) attach(load *storage.Load, id int64, key []byte, write bool) (known bool, err error) {
 	le := l.all[id]
+	if !l.declared {
+		le = l.need(id)
+	}
 	if le == nil {
 		return false, nil
 	}
 	if !le.here {
+		if l.declared && !le.covers(key) { // the key would outlive its lease
+			return true, fmt.Errorf("the source's index of leases lacks key %s of lease %016x: restore another backup",
+				ids.KeyString(key), uint64(id))
+		}
 		le.here = true
 		l.used = append(l.used, le)
 	}
@@ -68,7 +108,9 @@ func (l *leases) endRange(load *storage.Load, span ids.Span, write bool) error {
 	slices.SortFunc(l.used, func(a, b *lease) int { return cmp.Compare(uint64(a.id), uint64(b.id)) })
 	for _, le := range l.used {
 		le.here = false
-		le.spans = append(le.spans, span)
+		if !l.declared {
+			le.spans = append(le.spans, span)
+		}
 		if !write {
 			continue
 		}

@@ -21,23 +21,42 @@ type builder struct {
 	load   *storage.Load
 	floor  ids.Revision
 	leases *leases
+	layout *layout // nil: the builder cuts ranges by their size
 	result *Result
 
-	splits [][]byte // of Options that are still ahead
+	splits [][]byte // that are still ahead
 	start  []byte   // of the range, addressed
 	size   int      // of the range
 	here   bool     // the node has a replica of the range
+	counts *Result  // where the range is counted
 
-	key    []byte // of the last version, addressed
-	mod    ids.Revision
-	hidden bool   // all older versions of the key are hidden by the floor
-	sum    uint64 // of what was written
+	key     []byte // of the last version, addressed
+	mod     ids.Revision
+	hidden  bool   // all older versions of the key are hidden by the floor
+	sum     uint64 // of what was written
+	written int64  // bytes
 }
 
-func newBuilder(opt *Options, load *storage.Load, h *Header, result *Result) *builder {
-	return &builder{
-		opt: opt, load: load, floor: h.Floor, leases: newLeases(h), result: result, splits: opt.Splits,
-		start: ids.UserSpace.Start, here: opt.Has(0),
+func newBuilder(opt *Options, load *storage.Load, floor ids.Revision, leases *leases, l *layout) *builder {
+	b := &builder{opt: opt, load: load, floor: floor, leases: leases, layout: l, result: &Result{}, splits: opt.Splits}
+	if l != nil {
+		b.splits, b.result.Shares = l.cuts(), l.shares
+	}
+	b.begin(ids.UserSpace.Start)
+	return b
+}
+
+// begin begins the next range.
+func (b *builder) begin(start []byte) {
+	i := len(b.result.Cuts)
+	if b.layout != nil {
+		i = b.layout.shares[i]
+	}
+	b.start, b.size, b.here, b.counts = start, 0, b.opt.Has(i), b.result
+	if b.here {
+		b.result.Local++
+	} else if b.layout != nil {
+		b.counts = &Result{}
 	}
 }
 
@@ -59,19 +78,19 @@ func (b *builder) add(v *Version, sum uint64) error {
 	v.Replaced = !first && v.Mod == b.mod
 	b.mod = v.Mod
 	if b.hidden {
-		b.result.Hidden++
+		b.counts.Hidden++
 		return nil
 	}
 	if v.Mod <= b.floor {
 		b.hidden = true
 		if v.Tombstone && v.Mod < b.floor {
-			b.result.Hidden++
+			b.counts.Hidden++
 			return nil
 		}
 	}
-	b.result.Versions++
+	b.counts.Versions++
 	if first && !v.Tombstone {
-		b.result.Keys++
+		b.counts.Keys++
 		if v.Lease != 0 {
 			if err := b.attach(v.Lease); err != nil {
 				return err
@@ -83,6 +102,7 @@ func (b *builder) add(v *Version, sum uint64) error {
 		return nil
 	}
 	b.sum += sum
+	b.written += int64(len(b.key) + len(v.Value))
 	return b.load.AddVersion(b.key, &v.Version)
 }
 
@@ -94,7 +114,7 @@ func (b *builder) cut(next []byte) error {
 		}
 		b.splits = b.splits[1:]
 	}
-	if b.size < b.opt.RangeBytes*5/6 {
+	if b.layout != nil || b.size < b.opt.RangeBytes*5/6 {
 		return nil
 	}
 	at, between := directory(ids.EtcdKey(b.key), next)
@@ -124,7 +144,7 @@ func (b *builder) end(key []byte) error {
 		return err
 	}
 	b.result.Cuts = append(b.result.Cuts, at[1:])
-	b.start, b.size, b.here = at, 0, b.opt.Has(len(b.result.Cuts))
+	b.begin(at)
 	return nil
 }
 
@@ -143,7 +163,7 @@ func (b *builder) finish() error {
 	if err := b.endLast(ids.UserSpace.End); err != nil {
 		return err
 	}
-	b.result.Cuts = slices.Clip(b.result.Cuts)
+	b.result.Cuts, b.result.Leases = slices.Clip(b.result.Cuts), int64(len(b.leases.all))
 	if !b.opt.HasSystem {
 		return nil
 	}
@@ -154,7 +174,7 @@ func (b *builder) finish() error {
 func (b *builder) attach(id int64) error {
 	known, err := b.leases.attach(b.load, id, b.key, b.here)
 	if !known {
-		b.result.Unleased++
+		b.counts.Unleased++
 	}
 	return err
 }

@@ -22,8 +22,11 @@ type Options struct {
 	// Splits are user keys at which ranges have to begin, in ascending order. Run makes more ranges if the
 	// data need it.
 	Splits [][]byte
-	// Has reports whether this node has a replica of the i-th range of user keys, counted from 0. HasSystem
-	// says the same of the range with the records of leases.
+	// Shares, if above 1, divides the ranges of user keys into that many groups of about equal size. The node
+	// then sorts and writes only its own shares, and of an Indexed source it reads little else.
+	Shares int
+	// Has reports whether this node has a replica of the i-th share, counted from 0. Without shares, i is the
+	// index of a range of user keys. HasSystem says the same of the range with the records of leases.
 	Has       func(i int) bool
 	HasSystem bool
 	// Finish returns the states of this node's replicas, and values for the node's own metadata.
@@ -44,17 +47,22 @@ type Progress struct {
 // Step is a step of Run.
 type Step int
 
-// The steps of Run, in order.
+// The steps of Run. An Indexed source needs StepCopy instead of the first two.
 const (
 	StepRead  Step = iota // versions are read and sorted in runs
 	StepWrite             // runs are merged into tables
 	StepCheck             // the tables are read back
+	StepCopy              // versions are read in order and written to tables
 )
 
 // Result says what was restored.
 type Result struct {
 	// Cuts are the user keys at which ranges begin, but for the first.
-	Cuts           [][]byte
+	Cuts [][]byte
+	// Shares has the share of each range; nil without Options.Shares. With shares, keys and versions are counted
+	// only in the node's own ranges, of which there are Local.
+	Shares         []int
+	Local          int
 	Keys, Versions int64
 	Leases         int64
 	// Hidden versions were left out because the floor hides them.
@@ -79,51 +87,28 @@ func (e *SpaceError) Error() string {
 func Run(ctx context.Context, opt Options) (_ *Result, err error) {
 	opt.setDefaults()
 	h := opt.Source.Header()
-	end, err := begin(&opt, h.Bytes)
+	leases, done := newLeases(&h), &meter{ctx: ctx, opt: &opt}
+	from, err := newFeed(&opt, &h, leases, done)
+	if err != nil {
+		return nil, err
+	}
+	end, err := begin(&opt, from.space)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = end(err) }()
-	s := newSorter(opt.Engine.FS, opt.Scratch, opt.RunBytes)
-	defer s.close()
-	done := meter{ctx: ctx, opt: &opt, at: Progress{Step: StepRead, Total: h.Bytes}}
-	read := uint64(0) // sum of all versions
-	err = opt.Source.Versions(ctx, func(v *Version) error {
-		if v.Mod > h.Revision {
-			return fmt.Errorf("found a key at revision %d, beyond the last revision %d", v.Mod, h.Revision)
-		}
-		read += sum(v)
-		return errors.Join(s.add(v), done.add(len(v.Key)+len(v.Value)))
-	})
-	if err != nil {
-		return nil, err
-	}
-	return fill(&opt, &h, s, read, &done)
-}
-
-// fill makes the new engine of the sorted versions. read is their sum.
-func fill(opt *Options, h *Header, s *sorter, read uint64, done *meter) (_ *Result, err error) {
 	load, err := storage.NewLoad(opt.Engine)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, load.Close()) }()
-	result := &Result{Leases: int64(len(h.Leases))}
-	b := newBuilder(opt, load, h, result)
-	done.begin(StepWrite)
-	err = s.merge(func(v *Version) error {
-		of := sum(v)
-		read -= of
-		return errors.Join(b.add(v, of), done.add(len(v.Key)+len(v.Value)))
-	})
-	if err == nil && read != 0 {
-		err = damagedError("the sorted runs")
-	}
-	if err == nil {
+	b := newBuilder(&opt, load, h.Floor, leases, from.layout)
+	result := b.result
+	if err = from.each(b.add); err == nil {
 		err = b.finish()
 	}
 	if err == nil {
-		done.begin(StepCheck)
+		done.begin(StepCheck, b.written)
 		err = check(load, b.sum, done)
 	}
 	if err != nil {
@@ -156,7 +141,7 @@ const lockName = "LOCK"
 
 // begin prepares the directories, if the disk has space. The function that it returns has to be called with
 // the result of the restore. It removes the scratch directory, or what the restore has left.
-func begin(opt *Options, size int64) (end func(error) error, err error) {
+func begin(opt *Options, space int64) (end func(error) error, err error) {
 	fs := opt.Engine.FS
 	_, err = fs.Stat(opt.Scratch)
 	begun := err == nil // an earlier restore did not finish
@@ -169,7 +154,7 @@ func begin(opt *Options, size int64) (end func(error) error, err error) {
 	}
 	err = clearUnfinished(opt)
 	if err == nil {
-		err = checkSpace(opt, size)
+		err = checkSpace(opt, space)
 	}
 	if err != nil {
 		err = errors.Join(err, lock.Close())
@@ -203,11 +188,7 @@ func clearUnfinished(opt *Options) error {
 	return err
 }
 
-// spaceFactor is how much space a restore needs, for each byte of the history: once in sorted runs, and once
-// in tables.
-const spaceFactor = 2
-
-func checkSpace(opt *Options, size int64) error {
+func checkSpace(opt *Options, need int64) error {
 	free, fs := opt.Engine.DiskFree, opt.Engine.FS
 	if free == nil {
 		dir := opt.Engine.Dir
@@ -223,8 +204,8 @@ func checkSpace(opt *Options, size int64) error {
 	if err != nil || total == 0 { // a file system that does not know it
 		return nil
 	}
-	if need := spaceFactor * uint64(size); need > left {
-		return &SpaceError{Dir: opt.Engine.Dir, Need: need, Free: left}
+	if uint64(need) > left {
+		return &SpaceError{Dir: opt.Engine.Dir, Need: uint64(need), Free: left}
 	}
 	return nil
 }
@@ -271,8 +252,8 @@ type meter struct {
 
 const progressBytes = 1 << 20
 
-// begin begins the next step, which has as many bytes as the last one.
-func (m *meter) begin(s Step) { m.at, m.next = Progress{Step: s, Total: m.at.Done}, 0 }
+// begin begins the next step.
+func (m *meter) begin(s Step, total int64) { m.at, m.next = Progress{Step: s, Total: total}, 0 }
 
 func (m *meter) add(n int) error {
 	if m.at.Done += int64(n); m.at.Done < m.next {

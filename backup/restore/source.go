@@ -13,8 +13,32 @@ type Source interface {
 	// Header describes the history. It is the same on every node.
 	Header() Header
 	// Versions calls fn for each version, in any order. The version is valid only during the call. An error
-	// of fn ends the call.
+	// of fn ends the call. With Options.Shares, it is called twice.
 	Versions(ctx context.Context, fn func(*Version) error) error
+}
+
+// Indexed is a Source that can describe its keys without reading them, and read a part of them. All nodes must
+// get the same results from it.
+type Indexed interface {
+	Source
+	// Extents divides all keys into spans that are cheap to read separately, in key order. One starts at each of
+	// splits, which are user keys.
+	Extents(splits [][]byte) []Extent
+	// Attachments calls fn for each lease that may have keys, with spans that cover at least those keys. If it
+	// cannot tell, it returns false without calling fn.
+	Attachments(fn func(lease int64, span ids.Span)) (known bool)
+	// Read calls fn for the versions in a span, in key order, each key's newest version first. It may omit those
+	// that the floor hides. Temporary files go to tempDir; "" is the system's directory. The versions are
+	// verified only when Read has returned nil.
+	Read(ctx context.Context, span ids.Span, tempDir string, fn func(*Version) error) error
+}
+
+// Extent estimates the size of the keys from Start up to the start of the next extent.
+type Extent struct {
+	Start []byte // addressed
+	Bytes int64  // that are restored
+	Read  int64  // bytes of keys and values that are read for that
+	Space int64  // that is needed on the disk, including temporary files
 }
 
 // Header describes a history.
@@ -27,6 +51,9 @@ type Header struct {
 	Revision, Floor ids.Revision
 	Leases          []Lease // in any order
 	Auth            etcdfile.Auth
+	// OrphanTTL is the time to live of a lease that a live key names and that Leases lacks. 0: there is no such
+	// lease, and the key never expires.
+	OrphanTTL int64 `json:",omitempty"`
 	// Settings are cluster settings, such as quotas, by name.
 	Settings map[string][]byte
 	// Bytes is about how much data the versions are. It is used for progress, and to see whether the disk is

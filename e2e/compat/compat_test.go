@@ -43,7 +43,7 @@ func TestReleasedData(t *testing.T) {
 					t.Skip("needs -compat.etcdctl")
 				}
 				c := open(t, bin, archive)
-				c.compareData()
+				c.compareData("now.json", "past.json", "lease.json")
 				c.run(*etcdctl, "put", "after/upgrade", "1")
 				if release == checkout.Release1 {
 					return // it had no users, quotas or backups
@@ -51,6 +51,7 @@ func TestReleasedData(t *testing.T) {
 				c.checkPermissionsAndQuota()
 				if stop == "clean" {
 					c.run(bin, "backup", "verify", filepath.Join(c.dir, "backup"))
+					c.restoreBackup()
 				}
 			})
 		}
@@ -111,14 +112,28 @@ type contents struct {
 	Keys      [][]byte
 }
 
-func (c *cluster) compareData() {
+// restoreBackup stops the cluster, and compares the release's data with a cluster that is restored from its backups.
+// There are more nodes than replicas, so each restores a part.
+func (c *cluster) restoreBackup() {
+	c.Stop()
+	var err error
+	c.Cluster, err = proc.NewCluster(c.bin, c.t.TempDir(), 4, "--initial-splits", "k/3,m", "--replicas", "3",
+		"--import", filepath.Join(c.dir, "backup"))
+	must(c.t, err)
+	c.t.Cleanup(c.Stop)
+	must(c.t, c.Start(c.ctx))
+	c.compareData("now.json", "lease.json")
+}
+
+func (c *cluster) compareData(files ...string) {
 	lease := strconv.FormatInt(c.parse(c.read("lease.json")).ID, 16)
-	for file, args := range map[string][]string{
+	commands := map[string][]string{
 		"now.json":   {"get", "", "--from-key"},
 		"past.json":  {"get", "", "--from-key", "--rev", string(bytes.TrimSpace(c.read("past.rev")))},
 		"lease.json": {"lease", "timetolive", lease, "--keys"},
-	} {
-		got, want := c.run(*etcdctl, append(args, "-w", "json")...), c.read(file)
+	}
+	for _, file := range files {
+		got, want := c.run(*etcdctl, append(commands[file], "-w", "json")...), c.read(file)
 		if !reflect.DeepEqual(c.parse(got), c.parse(want)) {
 			c.t.Errorf("%s differs:\n got %.2000s\nwant %.2000s", file, got, want)
 		}

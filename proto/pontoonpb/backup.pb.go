@@ -233,6 +233,7 @@ type BackupPiece struct {
 	Size          int64                  `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
 	Sha256        []byte                 `protobuf:"bytes,4,opt,name=sha256,proto3" json:"sha256,omitempty"`
 	Versions      int64                  `protobuf:"varint,5,opt,name=versions,proto3" json:"versions,omitempty"`
+	Summary       []byte                 `protobuf:"bytes,6,opt,name=summary,proto3" json:"summary,omitempty"` // for the manifest; earlier releases send none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -302,6 +303,13 @@ func (x *BackupPiece) GetVersions() int64 {
 	return 0
 }
 
+func (x *BackupPiece) GetSummary() []byte {
+	if x != nil {
+		return x.Summary
+	}
+	return nil
+}
+
 var File_backup_proto protoreflect.FileDescriptor
 
 const file_backup_proto_rawDesc = "" +
@@ -326,13 +334,14 @@ const file_backup_proto_rawDesc = "" +
 	"\x03end\x18\x05 \x01(\fR\x03end\x12\x12\n" +
 	"\x04from\x18\x06 \x01(\x03R\x04from\x12\x14\n" +
 	"\x05floor\x18\a \x01(\x03R\x05floor\x12\x0e\n" +
-	"\x02to\x18\b \x01(\x03R\x02to\"}\n" +
+	"\x02to\x18\b \x01(\x03R\x02to\"\x97\x01\n" +
 	"\vBackupPiece\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x03R\x04from\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04size\x18\x03 \x01(\x03R\x04size\x12\x16\n" +
 	"\x06sha256\x18\x04 \x01(\fR\x06sha256\x12\x1a\n" +
-	"\bversions\x18\x05 \x01(\x03R\bversionsB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
+	"\bversions\x18\x05 \x01(\x03R\bversions\x12\x18\n" +
+	"\asummary\x18\x06 \x01(\fR\asummaryB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
 
 var (
 	file_backup_proto_rawDescOnce sync.Once

@@ -119,6 +119,9 @@ func (b *Bootstrap) setLayout(factor int) error {
 	if factor != 0 || voters != b.voters || placementVoters != b.placementVoters {
 		b.layout = uint64(factor<<16 | voters<<8 | placementVoters)
 	}
+	if b.history != nil && b.history.Shares != nil {
+		b.layout |= sharesLayout
+	}
 	b.factor, b.voters, b.placementVoters = factor, voters, placementVoters
 	return nil
 }
@@ -183,7 +186,7 @@ func (b *Bootstrap) ranges(splits [][]byte) []*ids.Descriptor {
 			Span:       ids.Span{Start: start, End: end},
 			Generation: 1,
 			Kept:       i > 0 && asked(splits, cuts[i-1]),
-			Replicas:   b.replicas(i, b.voters),
+			Replicas:   b.replicas(b.history.share(i), b.voters),
 		})
 		start = end
 	}

@@ -37,6 +37,8 @@ type importedHistory struct {
 	Cuts      [][]byte     `json:"cuts"` // user keys at which ranges begin, but for the first
 	ClusterID uint64       `json:"cluster_id"`
 	Layout    uint64       `json:"layout,omitempty"` // see Bootstrap
+	// Shares has the share of each range, which determines its nodes. nil: each range is a share of its own.
+	Shares []int `json:"shares,omitempty"`
 	// Auth are the users and roles. The first start passes them to the placement group, and forgets them.
 	Auth etcdfile.Auth `json:"auth,omitzero"`
 	// Settings are cluster settings, such as quotas. The first start passes them to the placement group.
@@ -51,6 +53,18 @@ func (h *importedHistory) inherited() *inheritance {
 	}
 	return h.Inherited
 }
+
+// share returns the share of the i-th range of user keys. h may be nil.
+func (h *importedHistory) share(i int) int {
+	if h == nil || h.Shares == nil {
+		return i
+	}
+	return h.Shares[i]
+}
+
+// sharesLayout marks the layout of an import with shares. Earlier releases would assume other nodes for its
+// ranges; because they compute another layout, they refuse to bootstrap from it instead.
+const sharesLayout = 1 << 32
 
 // importedName is the key of the node's own metadata.
 const importedName = "imported"
@@ -91,6 +105,9 @@ func (h *importedHistory) hash(w io.Writer) {
 	for _, c := range h.Cuts {
 		b = binary.BigEndian.AppendUint64(b, uint64(len(c)))
 		b = append(b, c...)
+	}
+	for _, s := range h.Shares {
+		b = binary.BigEndian.AppendUint64(b, uint64(s))
 	}
 	_, _ = w.Write(b) // a hash never fails
 }
@@ -199,19 +216,27 @@ func importAs(
 		return nil, invalid("import", "failed to import users and roles: %v", err).
 			fix("skip them with --without-auth")
 	}
+	shares := 0
+	// A migration may stream its source from a peer, which is possible only once.
+	if len(b.Nodes) > b.voters && (inherited == nil || inherited.Chosen == nil) {
+		shares = len(b.Nodes)
+	}
 	result, err := restore.Run(ctx, restore.Options{
 		Source: from, Scratch: filepath.Join(c.DataDir, importDir), Splits: c.InitialSplits,
-		Progress: progress,
+		Progress: progress, Shares: shares,
 		Engine: storage.Config{
 			Dir: c.EngineDir(), FS: c.FS, CacheBytes: importCacheBytes, DiskFree: c.DiskFree,
-			Logger: c.Logger, Name: "data",
+			MemTableBytes: importMemTableBytes, Logger: c.Logger, Name: "data",
 		},
 		Has:       func(i int) bool { return has(b.replicas(i, b.voters)) },
 		HasSystem: has(b.replicas(0, b.voters)),
 		Finish: func(r *restore.Result) ([]storage.RangeState, map[string][]byte, error) {
 			begin := &importedHistory{
 				ID: h.ID[:], Revision: h.Revision, Floor: h.Floor, Cuts: r.Cuts, Auth: h.Auth, Layout: b.layout,
-				Settings: h.Settings, Inherited: inherited,
+				Settings: h.Settings, Inherited: inherited, Shares: r.Shares,
+			}
+			if r.Shares != nil {
+				begin.Layout |= sharesLayout
 			}
 			b, err := newBootstrap(c, begin)
 			if err != nil {
@@ -228,6 +253,10 @@ func importAs(
 
 // importCacheBytes is enough for an engine that is written once, from front to back.
 const importCacheBytes = 32 << 20
+
+// importMemTableBytes is small because the data bypass the memtable, and the engine reserves as much disk space
+// for its log.
+const importMemTableBytes = 1 << 20
 
 // CheckImport reports whether the flags and the data directory allow an import. Import does that, too.
 func (c *Config) CheckImport() error {

@@ -254,6 +254,7 @@ func TestHistoryInClusterID(t *testing.T) {
 		"an import": func(*importedHistory) {}, "a file": func(h *importedHistory) { h.ID = []byte{2} },
 		"a revision": func(h *importedHistory) { h.Revision++ },
 		"a floor":    func(h *importedHistory) { h.Floor++ },
+		"shares":     func(h *importedHistory) { h.Shares = []int{0, 1} },
 		"cuts":       func(h *importedHistory) { h.Cuts = [][]byte{[]byte("n")} },
 	} {
 		h := base
@@ -266,5 +267,44 @@ func TestHistoryInClusterID(t *testing.T) {
 			t.Errorf("%s and %s make the same cluster id", what, other)
 		}
 		seen[b.ClusterID] = what
+	}
+}
+
+// TestImportInShares: the ranges of an import are on the nodes of their shares. An earlier release would ignore
+// the shares and assume other nodes, so it must not recognize the import as its own.
+func TestImportInShares(t *testing.T) {
+	c := cluster(t, 6, 1)
+	c.FS, c.Replicas = vfs.NewMem(), 3
+	for key := range byte(17) {
+		c.InitialSplits = append(c.InitialSplits, []byte{3 + key})
+	}
+	result, err := Restore(t.Context(), c, pastOf{revision: 19}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	e, err := storage.Open(storage.Config{Dir: c.EngineDir(), FS: c.FS})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer e.Close()
+	h, err := loadImported(e)
+	if err != nil {
+		t.Fatal(err)
+	}
+	b, err := newBootstrap(c, h)
+	if err != nil || b.layout != h.Layout || result.Local == 0 || result.Local == len(b.Ranges)-2 {
+		t.Fatalf("%+v, layouts %x and %x: %v", result, b.layout, h.Layout, err)
+	}
+	view := e.View()
+	defer view.Close()
+	for _, d := range b.Ranges[2:] {
+		_, local := d.On(b.Self)
+		if n, err := view.Count(d.Span, 19); err != nil || local != (n == 1) {
+			t.Errorf("%v has %d keys here: %v", d, n, err)
+		}
+	}
+	h.Shares = nil
+	if b, err := newBootstrap(c, h); err != nil || b.layout == h.Layout {
+		t.Errorf("without shares the layout is the same: %v", err)
 	}
 }

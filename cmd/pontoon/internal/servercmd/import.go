@@ -218,6 +218,9 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 		humanize.Count(int(result.Keys), "key"), humanize.Count(int(result.Versions), "version"),
 		humanize.Count(int(result.Leases), "lease"), humanize.Count(len(result.Cuts)+1, "range"), h.Revision+1,
 		humanize.Duration(time.Since(began)))
+	if result.Shares != nil {
+		fmt.Fprintf(out, "This node has %d of the ranges, and has counted only their keys and versions.\n", result.Local)
+	}
 	if text := backupcmd.UsersText(&h.Auth); text != "" {
 		state := "off"
 		if h.Auth.Enabled {
@@ -254,6 +257,8 @@ func importStage(p restore.Progress) cli.Stage {
 	switch p.Step {
 	case restore.StepWrite:
 		before, part, text = readShare, writeShare, "tables written"
+	case restore.StepCopy:
+		part, text = readShare+writeShare, "read and written"
 	case restore.StepCheck:
 		before, part, text = readShare+writeShare, checkShare, "tables verified"
 	}

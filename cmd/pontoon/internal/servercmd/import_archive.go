@@ -95,7 +95,7 @@ func (s *pastSource) omit(format string, args ...any) {
 	s.omitted = append(s.omitted, fmt.Sprintf(format, args...))
 }
 
-// openPast opens and verifies backups for an import.
+// openPast opens backups for an import.
 func openPast(ctx context.Context, server *serverOptions) (*pastSource, error) {
 	o := &server.imports
 	a, err := backupcmd.OpenArchive(o.file, o.past.identity)

@@ -1,0 +1,105 @@
+package archive
+
+import (
+	"context"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.uber.org/zap"
+)
+
+// Leases have no revisions, so a backup can only list them at some time. It does that twice:
+//
+//	list ──► choose the revision ──► write the pieces ──► list
+//
+// The second list has every lease of the revision, except those that ended in the meantime. The first list has
+// every lease of the revision that is old enough to have keys in earlier backups. A lease stays listed until its
+// keys are deleted. So if both lists lack a lease that an earlier backup names, its keys are gone at the revision.
+
+// priorLeasesTimeout limits the first listing. Without it, a restore only revives more leases than necessary.
+const priorLeasesTimeout = 30 * time.Second
+
+// listPriorLeases takes the first list. It must be called before the revision is chosen.
+func (r *run) listPriorLeases(ctx context.Context) {
+	if r.Base == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, priorLeasesTimeout)
+	defer cancel()
+	var err error
+	if r.prior, err = r.o.Leases(ctx); err != nil {
+		r.o.Logger.Info("failed to list the leases before a backup; continuing without", zap.Error(err))
+	}
+	r.hasPrior = err == nil
+}
+
+// listLeases takes the second list, and stores both in the manifest.
+func (r *run) listLeases(ctx context.Context, m *Manifest) (err error) {
+	if m.Leases, err = r.o.Leases(ctx); err != nil || !r.hasPrior {
+		return err
+	}
+	m.LeasesComplete = true
+	listed := leaseSet(m.Leases)
+	for _, l := range r.prior {
+		if !listed[l.ID] {
+			m.EndedLeases = append(m.EndedLeases, l)
+		}
+	}
+	return nil
+}
+
+func leaseSet(lists ...[]Lease) map[int64]bool {
+	set := map[int64]bool{}
+	for _, list := range lists {
+		for _, l := range list {
+			set[l.ID] = true
+		}
+	}
+	return set
+}
+
+// addLeases takes the leases of the backup whose layer is added next.
+func (p *Point) addLeases(m *Manifest) {
+	// Between two backups, either of them may have a lease of the revision.
+	if len(p.layers) == 0 || len(p.layers) == 1 && p.Revision < p.top.Revision {
+		p.Leases = append(p.Leases, m.Leases...)
+	}
+	if p.surviving == nil && m.LeasesComplete && m.Revision <= p.Revision {
+		p.surviving, p.survivingFrom = leaseSet(m.Leases, m.EndedLeases), len(p.layers)+1
+	}
+}
+
+// Attachments implements restore.Indexed.
+func (h *History) Attachments(fn func(lease int64, span ids.Span)) (known bool) {
+	p := h.point
+	// A summary cannot know that a later backup has deleted a key, so old ones name many leases that have ended.
+	exist := leaseSet(p.Leases)
+	known = p.eachAttachment(func(layer int, id int64, _ ids.Span) {
+		if p.surviving == nil || layer < p.survivingFrom || p.surviving[id] {
+			exist[id] = true
+		}
+	})
+	return known && p.eachAttachment(func(_ int, id int64, span ids.Span) {
+		if exist[id] {
+			fn(id, span)
+		}
+	})
+}
+
+// eachAttachment calls fn for each lease that, according to the summary of a part, may have keys in it at the
+// point. ok is false if a part has no summary.
+func (p *Point) eachAttachment(fn func(layer int, id int64, span ids.Span)) (ok bool) {
+	for i, l := range p.layers {
+		for _, part := range l.within(ids.UserSpace) {
+			s, ok := part.piece.summary()
+			if !ok || !s.eachLease(func(id int64, a attachment) {
+				if a.contains(p.Revision) {
+					fn(i, id, part.span)
+				}
+			}) {
+				return false
+			}
+		}
+	}
+	return true
+}
