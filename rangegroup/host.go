@@ -102,6 +102,7 @@ type Host struct {
 	mu struct {
 		sync.RWMutex
 		replicas map[ids.RangeID]*Replica
+		byStart  startIndex // the same replicas
 		timers   map[*time.Timer]struct{}
 		removing map[ids.RangeID]chan struct{} // replicas that are being removed; closed when that has ended
 		closed   bool
@@ -142,7 +143,7 @@ func New(cfg Config, deps Deps) (*Host, error) {
 	h.pipelines = pipeline.NewDeps(deps.Engine, deps.Sequencer, deps.Clock, deps.Metrics.pipeline, h.after)
 	h.pipelines.Logger = h.log
 	h.pipelines.Transactions, h.pipelines.Quotas, h.pipelines.Memory = deps.Transactions, deps.Quotas, deps.Memory
-	h.mu.replicas = make(map[ids.RangeID]*Replica)
+	h.mu.replicas, h.mu.byStart = make(map[ids.RangeID]*Replica), newStartIndex()
 	h.mu.timers = make(map[*time.Timer]struct{})
 	h.mu.removing = make(map[ids.RangeID]chan struct{})
 	h.gc = newCollector(h)
@@ -219,7 +220,7 @@ func (h *Host) Close() error {
 	}
 	h.mu.timers = nil
 	replicas := h.mu.replicas
-	h.mu.replicas = nil
+	h.mu.replicas, h.mu.byStart = nil, newStartIndex()
 	h.mu.Unlock()
 	h.removals.Wait()
 	for _, r := range replicas {
@@ -450,9 +451,13 @@ func (h *Host) Transfer(id ids.RangeID, to ids.NodeID) {
 
 // Descriptors returns the descriptors of the local replicas. It leaves out frozen ones, whose ranges may not
 // exist any more.
-func (h *Host) Descriptors() []*ids.Descriptor {
-	var ds []*ids.Descriptor
-	for _, r := range h.all() {
+func (h *Host) Descriptors() []*ids.Descriptor { return unfrozen(h.all()) }
+
+// DescriptorsAround is Descriptors for the replicas that start in a span, and the last one before it.
+func (h *Host) DescriptorsAround(span ids.Span) []*ids.Descriptor { return unfrozen(h.around(span)) }
+
+func unfrozen(rs []*Replica) (ds []*ids.Descriptor) {
+	for _, r := range rs {
 		if d := r.shared.Load().desc; d.Frozen == nil {
 			ds = append(ds, d)
 		}

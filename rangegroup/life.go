@@ -50,7 +50,7 @@ func (h *Host) enter(r *Replica) error {
 	case h.mu.replicas[r.id] != nil:
 		return fmt.Errorf("rangegroup: range %d is already open", r.id)
 	}
-	h.mu.replicas[r.id] = r
+	h.addLocked(r)
 	h.collect(r)
 	h.leadership(r, multiraft.Status{})
 	return nil
@@ -61,6 +61,7 @@ func (h *Host) leave(r *Replica) {
 	h.mu.Lock()
 	if h.mu.replicas[r.id] == r {
 		delete(h.mu.replicas, r.id)
+		h.mu.byStart.Delete(startOf(r))
 		h.gone(r.id)
 		h.heat.Left(r.takeLoad())
 	}
@@ -113,7 +114,7 @@ func (h *Host) Accept(s storage.RangeState) (multiraft.StateMachine, error) {
 	if node, ok := s.Descriptor.NodeOf(s.Replica); !ok || node != h.cfg.Node {
 		return nil, fmt.Errorf("%v has no replica %d on this node", s.Descriptor, s.Replica)
 	}
-	for _, r := range h.all() {
+	for _, r := range h.around(s.Descriptor.Span) {
 		d := r.shared.Load().desc
 		if r.id == s.Descriptor.ID || d.Span.Overlaps(s.Descriptor.Span) && !s.Descriptor.Outlives(d) {
 			return nil, fmt.Errorf("the replica of %v is still here", d)
@@ -217,7 +218,7 @@ func (h *Host) finishAbsorbed(r *Replica, absorber *ids.Descriptor) {
 // here, and the replicas of the ranges that it absorbed. Until the worker has published the new state, the
 // replica is not read. The snapshot may have a smaller span, and less history.
 func (h *Host) Displace(d *ids.Descriptor) (gone []ids.RangeID, err error) {
-	for _, r := range h.all() {
+	for _, r := range h.around(d.Span) {
 		own := r.shared.Load().desc
 		switch {
 		case r.id == d.ID:

@@ -50,7 +50,7 @@ func TestHeirGoesFirst(t *testing.T) {
 	}
 	s.Descriptor = right
 	other := expectedReplica(w.h, s)
-	w.h.mu.replicas[4] = other
+	w.h.addLocked(other)
 	w.h.mu.closed, w.h.mu.removing = false, map[ids.RangeID]chan struct{}{}
 	w.h.stopForAbsorb(other, w.r)
 	w.h.removals.Wait()

@@ -34,7 +34,9 @@ func newMergeWorld(t *testing.T) *mergeWorld {
 	for i, h := range w.hosts {
 		h.pipelines.Transactions = notes{w.stepWorld}
 		h.mu.closed = false
-		h.mu.replicas = map[ids.RangeID]*Replica{3: w.left.replicas[i].Replica, 4: w.right.replicas[i].Replica}
+		h.mu.replicas, h.mu.byStart = map[ids.RangeID]*Replica{}, newStartIndex()
+		h.addLocked(w.left.replicas[i].Replica)
+		h.addLocked(w.right.replicas[i].Replica)
 		h.mu.timers = make(map[*time.Timer]struct{})
 		h.mu.removing = make(map[ids.RangeID]chan struct{})
 		h.stopGroup = func(ids.RangeID) error { return nil }
