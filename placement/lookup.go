@@ -71,9 +71,14 @@ func (c *Client) Range(ctx context.Context, id ids.RangeID) (*ids.Descriptor, er
 type page struct {
 	reply *pontoonpb.PlacementReply
 	size  int
+	last  *ids.Descriptor
 }
 
 func (p *page) add(d *ids.Descriptor) {
+	if d == p.last { // several spans are in one range
+		return
+	}
+	p.last = d
 	m := wire.DescriptorToProto(d)
 	p.reply.Ranges, p.size = append(p.reply.Ranges, m), p.size+proto.Size(m)
 }

@@ -55,7 +55,8 @@ type Sender interface {
 	Alive(n ids.NodeID) bool
 }
 
-// Directory lists the ranges of the cluster. The client asks it only if its cache has no range for a key.
+// Directory lists the ranges of the cluster. The client asks it only if its cache has no range for a key. If it
+// also has the Lookup method of placement.Client, only the missing ranges are read.
 type Directory interface {
 	Descriptors(ctx context.Context) ([]*ids.Descriptor, error)
 }

@@ -2,25 +2,36 @@ package rangeclient
 
 import (
 	"bytes"
-	"cmp"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/tidwall/btree"
 )
 
-// cache maps keys to ranges. Look-ups take no lock: they read an immutable table. A split, a merge or a move
-// replaces the whole table, which is rare compared with requests. The cache may be out of date, because
-// ranges refuse requests for keys that are not theirs.
+// cache maps keys to ranges. Lookups take no lock: they read an immutable B-tree. An update publishes a new
+// tree, which shares all but one path with the old one. The cache may be out of date, because ranges refuse
+// requests for keys that are not theirs.
 type cache struct {
 	self  ids.NodeID
-	table atomic.Pointer[[]*Route] // by start key, disjoint, with gaps
-	mu    sync.Mutex               // held while the table is replaced
-	// doubted has the generations of ranges that were forgotten since the directory was last asked. A local
-	// replica that still reports such a generation may have been left behind.
-	doubted map[ids.RangeID]ids.Generation // guarded by mu
+	table atomic.Pointer[table] // a snapshot of draft
+	mu    sync.Mutex
+	draft *table // guarded by mu
+	// doubted has the routes that were forgotten since the directory was last asked. A local replica that still
+	// reports such a generation may have been left behind.
+	doubted map[ids.RangeID]*ids.Descriptor // guarded by mu
+}
+
+// table has routes by start key. They are disjoint, with gaps.
+type table = btree.BTreeG[tableEntry]
+
+type tableEntry struct {
+	start []byte
+	route *Route
 }
 
 // Route is one range as the client knows it.
@@ -33,6 +44,8 @@ type Route struct {
 	leader atomic.Uint64
 	// unreachable has a bit for each of desc.Replicas to which a request could not be sent.
 	unreachable atomic.Uint64
+	// lookedUp is when the directory was last asked because all replicas were unreachable.
+	lookedUp atomic.Pointer[time.Time]
 }
 
 // Readable reports whether a node has a replica of a range that can serve reads. A learner does not count: it
@@ -44,97 +57,117 @@ func Readable(d *ids.Descriptor, node ids.NodeID) bool {
 
 func (c *cache) init(self ids.NodeID) {
 	c.self = self
-	c.table.Store(&[]*Route{})
+	less := func(a, b tableEntry) bool { return bytes.Compare(a.start, b.start) < 0 }
+	c.draft = btree.NewBTreeGOptions(less, btree.Options{NoLocks: true, Degree: 16})
+	c.table.Store(c.draft.Copy())
+}
+
+// routeAt returns the route of a table that holds a key, or nil.
+func routeAt(t *table, key []byte) (r *Route) {
+	t.Descend(tableEntry{start: key}, func(e tableEntry) bool {
+		if bytes.Compare(key, e.route.desc.Span.End) < 0 {
+			r = e.route
+		}
+		return false
+	})
+	return r
+}
+
+// overlapping calls visit for the routes of a table that overlap a span, in key order, until it returns false.
+// The span must not be empty.
+func overlapping(t *table, span ids.Span, visit func(*Route) bool) {
+	if r := routeAt(t, span.Start); r != nil {
+		if !visit(r) || bytes.Compare(span.End, r.desc.Span.End) <= 0 {
+			return
+		}
+		span.Start = r.desc.Span.End
+	}
+	t.Ascend(tableEntry{start: span.Start}, func(e tableEntry) bool {
+		return bytes.Compare(e.start, span.End) < 0 && visit(e.route)
+	})
 }
 
 // lookup returns the range that holds a key, or nil.
-func (c *cache) lookup(key []byte) *Route {
-	t := *c.table.Load()
-	if i := search(t, key); i >= 0 && bytes.Compare(key, t[i].desc.Span.End) < 0 {
-		return t[i]
-	}
-	return nil
-}
+func (c *cache) lookup(key []byte) *Route { return routeAt(c.table.Load(), key) }
 
-// search returns the last route that starts at or before key, or -1.
-func search(t []*Route, key []byte) int {
-	lo, hi := 0, len(t)
-	for lo < hi {
-		m := int(uint(lo+hi) >> 1)
-		if bytes.Compare(t[m].desc.Span.Start, key) <= 0 {
-			lo = m + 1
-		} else {
-			hi = m
+// before returns the range that holds the keys right before a key, or nil.
+func (c *cache) before(key []byte) (r *Route) {
+	c.table.Load().Descend(tableEntry{start: key}, func(e tableEntry) bool {
+		if bytes.Equal(e.start, key) {
+			return true
 		}
-	}
-	return lo - 1
+		if bytes.Compare(key, e.route.desc.Span.End) <= 0 {
+			r = e.route
+		}
+		return false
+	})
+	return r
 }
 
 // locate appends the routes that cover a span, in key order and without gaps. ok is false if there is a gap.
 // An empty span is covered by the range of its start.
 func (c *cache) locate(into []*Route, span ids.Span) (routes []*Route, ok bool) {
-	t := *c.table.Load()
-	i := search(t, span.Start)
-	if i < 0 || bytes.Compare(span.Start, t[i].desc.Span.End) >= 0 {
+	if span.Empty() {
+		if r := c.lookup(span.Start); r != nil {
+			return append(into, r), true
+		}
 		return into, false
 	}
-	for {
-		into = append(into, t[i])
-		end := t[i].desc.Span.End
-		if bytes.Compare(span.End, end) <= 0 {
-			return into, true
+	covered := span.Start
+	overlapping(c.table.Load(), span, func(r *Route) bool {
+		if bytes.Compare(covered, r.desc.Span.Start) < 0 {
+			return false
 		}
-		i++
-		if i == len(t) || !bytes.Equal(t[i].desc.Span.Start, end) {
-			return into, false
-		}
-	}
+		into, covered = append(into, r), r.desc.Span.End
+		return true
+	})
+	return into, bytes.Compare(span.End, covered) <= 0
 }
+
+// gapsMax bounds the gaps that are looked up separately for one span.
+const gapsMax = 32
+
+// gaps returns the parts of a span that have no route. If there are many, the last one is the rest of the span.
+// An empty span stands for the keys right before its start.
+func (c *cache) gaps(span ids.Span) (gaps []ids.Span) {
+	if span.Empty() {
+		if c.before(span.Start) == nil {
+			return []ids.Span{span}
+		}
+		return nil
+	}
+	rest := span
+	overlapping(c.table.Load(), span, func(r *Route) bool {
+		if gap := (ids.Span{Start: rest.Start, End: r.desc.Span.Start}); !gap.Empty() {
+			gaps = append(gaps, gap)
+		}
+		rest.Start = r.desc.Span.End
+		return len(gaps) < gapsMax
+	})
+	if !rest.Empty() {
+		gaps = append(gaps, rest)
+	}
+	return gaps
+}
+
+// learnMax bounds the descriptors that are added under one hold of the lock, for which Raft workers may wait.
+const learnMax = 256
 
 // learn takes over descriptors that are newer than the cached ones of their spans. It reports whether
 // anything changed.
 func (c *cache) learn(ds []*ids.Descriptor) (changed bool) {
-	if !slices.ContainsFunc(ds, c.lacks) {
-		return false // the usual case, which must not cost a pass over all ranges
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	old := *c.table.Load()
-	known := make(map[ids.RangeID]*Route, len(ds))
-	for _, r := range old {
-		known[r.desc.ID] = r
-	}
-	var news []*Route
-	for _, d := range ds {
-		if d == nil || d.Span.Empty() || d.Validate() != nil {
-			continue
+	for part := range slices.Chunk(ds, learnMax) {
+		if !slices.ContainsFunc(part, c.lacks) {
+			continue // the usual case, which takes no lock
 		}
-		was := known[d.ID]
-		if was != nil && was.desc.Generation >= d.Generation {
-			continue
+		c.mu.Lock()
+		for _, d := range part {
+			changed = c.insertLocked(d) || changed
 		}
-		r := &Route{desc: d}
-		r.local = Readable(d, c.self)
-		if was != nil {
-			if leader := was.leader.Load(); Readable(d, ids.NodeID(leader)) {
-				r.leader.Store(leader)
-			}
-		}
-		known[d.ID] = r
-		news = append(news, r)
+		c.publishLocked()
+		c.mu.Unlock()
 	}
-	if len(news) == 0 {
-		return false
-	}
-	table := merge(old, news, known)
-	if !slices.ContainsFunc(news, func(r *Route) bool { return slices.Contains(table, r) }) {
-		return false // outdated: other ranges have absorbed or split these since
-	}
-	if invariants.Enabled {
-		invariants.Must(checkTable(table))
-	}
-	c.table.Store(&table)
-	return true
+	return changed
 }
 
 // lacks reports whether a descriptor may be newer than the cached one. A range keeps its first key for life.
@@ -146,66 +179,86 @@ func (c *cache) lacks(d *ids.Descriptor) bool {
 	return r == nil || r.desc.ID != d.ID || r.desc.Generation < d.Generation
 }
 
-// merge returns the newest routes of both tables. Where spans overlap, the higher generation wins, and the
-// overlapped route is removed.
-func merge(old, news []*Route, newest map[ids.RangeID]*Route) []*Route {
-	all := make([]*Route, 0, len(old)+len(news))
-	for _, list := range [][]*Route{news, old} {
-		for _, r := range list {
-			if newest[r.desc.ID] == r {
-				all = append(all, r)
-			}
-		}
+// insertLocked adds a route to the draft and removes those that it overlaps, unless one of them is newer.
+func (c *cache) insertLocked(d *ids.Descriptor) bool {
+	if d == nil || d.Span.Empty() || d.Validate() != nil {
+		return false
 	}
-	slices.SortStableFunc(all, func(a, b *Route) int {
-		return bytes.Compare(a.desc.Span.Start, b.desc.Span.Start)
+	var replaced []*Route
+	outdated := false
+	overlapping(c.draft, d.Span, func(o *Route) bool {
+		replaced = append(replaced, o)
+		outdated = o.desc.Generation > d.Generation || o.desc.Generation == d.Generation && o.desc.ID == d.ID
+		return !outdated
 	})
-	out := all[:0]
-	for _, r := range all {
-		keep := true
-		for len(out) > 0 {
-			last := out[len(out)-1]
-			if !last.desc.Span.Overlaps(r.desc.Span) {
-				break
-			}
-			if cmp.Compare(last.desc.Generation, r.desc.Generation) >= 0 {
-				keep = false
-				break
-			}
-			out = out[:len(out)-1]
-		}
-		if keep {
-			out = append(out, r)
-		}
+	if outdated {
+		return false
 	}
-	return slices.Clip(out)
+	r := &Route{desc: d, local: Readable(d, c.self)}
+	for _, o := range replaced {
+		if leader := o.leader.Load(); o.desc.ID == d.ID && Readable(d, ids.NodeID(leader)) {
+			r.leader.Store(leader)
+		}
+		c.draft.Delete(tableEntry{start: o.desc.Span.Start})
+	}
+	c.draft.Set(tableEntry{start: d.Span.Start, route: r})
+	return true
+}
+
+func (c *cache) publishLocked() {
+	c.table.Store(c.draft.Copy())
+	if invariants.Enabled && invariants.Sample(c.draft.Len()) {
+		invariants.Must(checkTable(c.routes()))
+	}
+}
+
+// routes returns all routes, in key order.
+func (c *cache) routes() (all []*Route) {
+	c.table.Load().Scan(func(e tableEntry) bool {
+		all = append(all, e.route)
+		return true
+	})
+	return all
+}
+
+// forget removes a route that was wrong, if no newer one is known. The next lookup then asks the directory.
+func (c *cache) forget(r *Route) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.doubted == nil {
+		c.doubted = make(map[ids.RangeID]*ids.Descriptor)
+	}
+	c.doubted[r.desc.ID] = r.desc
+	if routeAt(c.draft, r.desc.Span.Start) == r {
+		c.draft.Delete(tableEntry{start: r.desc.Span.Start})
+		c.publishLocked()
+	}
 }
 
 // undoubted returns the descriptors without those that were forgotten.
 func (c *cache) undoubted(ds []*ids.Descriptor) []*ids.Descriptor {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return slices.DeleteFunc(ds, func(d *ids.Descriptor) bool { return d.Generation <= c.doubted[d.ID] })
+	return slices.DeleteFunc(ds, func(d *ids.Descriptor) bool {
+		doubted := c.doubted[d.ID]
+		return doubted != nil && d.Generation <= doubted.Generation
+	})
 }
 
-// trust clears the list of doubted generations.
-func (c *cache) trust() {
+// doubts returns the forgotten descriptors.
+func (c *cache) doubts() []*ids.Descriptor {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.doubted = nil
+	return slices.Collect(maps.Values(c.doubted))
 }
 
-// forget removes a route that was wrong, if no newer one is known. The next look-up then asks the directory.
-func (c *cache) forget(r *Route) {
+// trust ends doubts about which the directory has been asked.
+func (c *cache) trust(ds []*ids.Descriptor) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.doubted == nil {
-		c.doubted = make(map[ids.RangeID]ids.Generation)
-	}
-	c.doubted[r.desc.ID] = r.desc.Generation
-	old := *c.table.Load()
-	if i := slices.Index(old, r); i >= 0 {
-		table := slices.Delete(slices.Clone(old), i, i+1)
-		c.table.Store(&table)
+	for _, d := range ds {
+		if c.doubted[d.ID] == d {
+			delete(c.doubted, d.ID)
+		}
 	}
 }

@@ -1,7 +1,6 @@
 package rangeclient
 
 import (
-	"bytes"
 	"context"
 	"errors"
 
@@ -72,24 +71,11 @@ func (c *Client) RangeBefore(ctx context.Context, key []byte) (*ids.Descriptor, 
 	if r := c.cache.before(key); r != nil {
 		return r.desc, nil
 	}
-	if err := c.refresh(ctx); err != nil {
+	if err := c.resolve(ctx, ids.Span{Start: key, End: key}); err != nil {
 		return nil, err
 	}
 	if r := c.cache.before(key); r != nil {
 		return r.desc, nil
 	}
 	return nil, ErrNoRoute
-}
-
-// before returns the range that holds the keys right before a key, or nil.
-func (c *cache) before(key []byte) *Route {
-	t := *c.table.Load()
-	i := search(t, key)
-	if i >= 0 && bytes.Equal(t[i].desc.Span.Start, key) {
-		i--
-	}
-	if i < 0 || bytes.Compare(t[i].desc.Span.End, key) < 0 {
-		return nil
-	}
-	return t[i]
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// checkTable checks that the cache has at most one route for each key, in the order that its binary search needs.
+// checkTable checks that the cache has at most one route for each key, in key order.
 func checkTable(table []*Route) error {
 	if err := invariants.Disjoint(table, func(r *Route) ids.Span { return r.desc.Span }); err != nil {
 		return fmt.Errorf("range cache: %w", err)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
@@ -180,7 +181,8 @@ func (x *roTxn) catchUp() error {
 
 // routeOf returns the range of a key of the txn.
 func (x *roTxn) routeOf(key []byte) *Route {
-	if i := search(x.routes, key); i >= 0 && bytes.Compare(key, x.routes[i].desc.Span.End) < 0 {
+	i := sort.Search(len(x.routes), func(i int) bool { return bytes.Compare(key, x.routes[i].desc.Span.Start) < 0 }) - 1
+	if i >= 0 && bytes.Compare(key, x.routes[i].desc.Span.End) < 0 {
 		return x.routes[i]
 	}
 	return nil

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"slices"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -35,7 +33,7 @@ func (c *Client) route(ctx context.Context, key []byte) (*Route, error) {
 	if r := c.cache.lookup(key); r != nil {
 		return r, nil
 	}
-	if err := c.refresh(ctx); err != nil {
+	if err := c.resolve(ctx, ids.Span{Start: key, End: ids.Next(key)}); err != nil {
 		return nil, err
 	}
 	if r := c.cache.lookup(key); r != nil {
@@ -50,7 +48,10 @@ func (c *Client) locate(ctx context.Context, into []*Route, span ids.Span) ([]*R
 	if ok {
 		return routes, nil
 	}
-	if err := c.refresh(ctx); err != nil {
+	if span.Empty() {
+		span.End = ids.Next(span.Start)
+	}
+	if err := c.resolve(ctx, span); err != nil {
 		return nil, err
 	}
 	if routes, ok = c.cache.locate(into[:0], span); ok {
@@ -59,78 +60,48 @@ func (c *Client) locate(ctx context.Context, into []*Route, span ids.Span) ([]*R
 	return nil, ErrNoRoute
 }
 
-// refresh updates the cache from the local replicas and the directory. Concurrent callers share one look-up.
-func (c *Client) refresh(ctx context.Context) error {
-	if c.cache.learn(c.cache.undoubted(c.ranges.Descriptors())) {
-		return nil // the cache may be complete now; if it is not, the caller tries again
+// Leader returns the range that holds an addressed key and the node that probably leads it, or 0 if this node
+// does not know that. It asks no other node.
+func (c *Client) Leader(key []byte) (span ids.Span, leader ids.NodeID) {
+	r := c.cache.lookup(key)
+	if r == nil {
+		return span, 0
 	}
-	done := c.lookUp(0)
-	if done == nil {
-		return &ids.UnavailableError{Reason: "closing, or overloaded"}
+	if l := r.leader.Load(); l != 0 {
+		return r.desc.Span, ids.NodeID(l)
 	}
-	select {
-	case <-done:
-		c.lookups.mu.Lock()
-		defer c.lookups.mu.Unlock()
-		return c.lookups.err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// lookUp starts reading the directory into the cache, unless a look-up is in flight or the last one began less
-// than pause ago. It returns the channel that the look-up in flight closes, or nil if there is none.
-func (c *Client) lookUp(pause time.Duration) <-chan struct{} {
-	f := &c.lookups
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.done != nil || time.Since(f.began) < pause {
-		return f.done
-	}
-	done := make(chan struct{})
-	started := c.served.Run(func(ctx context.Context) {
-		ctx, cancel := context.WithTimeout(ctx, c.timeout)
-		defer cancel()
-		ds, err := c.dir.Descriptors(ctx)
-		if err != nil {
-			ds = c.ranges.Descriptors() // the local replicas still help
+	if r.local {
+		if st, ok := c.ranges.Status(r.desc.ID); ok {
+			return r.desc.Span, st.Leader
 		}
-		c.cache.learn(ds)
-		c.cache.trust()
-		f.mu.Lock()
-		f.err, f.done = err, nil
-		f.mu.Unlock()
-		close(done)
-	})
-	if started {
-		f.done, f.began = done, time.Now()
 	}
-	return f.done
+	return r.desc.Span, 0
 }
 
-// unreachablePause limits the look-ups for ranges whose replicas are all unreachable, which may last for hours.
-const unreachablePause = time.Second
-
-// noteUnreachable records that a request for a range could not be sent to a node. If that is true of all its
-// replicas, none of them can say that the range has moved, so only the directory can.
-func (c *Client) noteUnreachable(r *Route, node ids.NodeID) {
-	i := slices.IndexFunc(r.desc.Replicas, func(d ids.ReplicaDesc) bool { return d.Node == node })
-	if i < 0 {
-		return
-	}
-	bit, all := uint64(1)<<i, uint64(1)<<len(r.desc.Replicas)-1
-	if r.unreachable.Or(bit)|bit == all {
-		r.unreachable.Store(0)
-		c.lookUp(unreachablePause)
+// Avoid names the slow nodes that lead nothing, replacing the previous ones. The cache forgets that they led.
+// Otherwise the first request to each of their former ranges would wait for their redirect.
+func (c *Client) Avoid(nodes []ids.NodeID) {
+	c.avoided.Store(&nodes)
+	for _, n := range nodes {
+		c.cache.table.Load().Scan(func(e tableEntry) bool {
+			e.route.leader.CompareAndSwap(uint64(n), 0)
+			return true
+		})
 	}
 }
 
-// lookups has the directory look-up that is under way.
-type lookups struct {
-	mu    sync.Mutex
-	done  chan struct{} // closed when it ends; nil: none is under way
-	err   error         // of the last one
-	began time.Time     // of the last one
+// guessLeader returns one replica of a range after the other, by attempt. The first round skips avoided
+// nodes.
+func (c *Client) guessLeader(r *Route, attempt int) ids.NodeID {
+	replicas := r.desc.Replicas
+	if avoided := c.avoided.Load(); avoided != nil && attempt < len(replicas) {
+		for i := range replicas {
+			if n := replicas[(attempt+i)%len(replicas)].Node; !slices.Contains(*avoided, n) {
+				return n
+			}
+		}
+	}
+	return replicas[attempt%len(replicas)].Node
 }
 
 // leaderOf returns the probable leader of a range: the last known one, else the leader that the local replica

@@ -52,7 +52,7 @@ func (twoKeys) Read(_ context.Context, _ ids.RangeID, span ids.Span, _ ids.Revis
 func TestStreamDuringSplits(t *testing.T) {
 	c := (&fakeNode{Ranges: twoKeys{}}).client(t)
 	whole, m := c.cache.table.Load(), ids.UserKey([]byte("m"))
-	left, right := *(*whole)[0].desc, *(*whole)[0].desc
+	left, right := *c.cache.lookup(m).desc, *c.cache.lookup(m).desc
 	left.Generation, left.Span.End = 2, m
 	right.ID, right.Generation, right.Span.Start = left.ID+1, 2, m
 	c.Learn(&left, &right)

@@ -53,6 +53,14 @@ func (d directory) Descriptors(ctx context.Context) ([]*ids.Descriptor, error) {
 	return d.c.Directory(ctx)
 }
 
+func (d directory) Lookup(ctx context.Context, spans []ids.Span) ([]*ids.Descriptor, error) {
+	return d.c.Lookup(ctx, spans)
+}
+
+func (d directory) Range(ctx context.Context, id ids.RangeID) (*ids.Descriptor, error) {
+	return d.c.Range(ctx, id)
+}
+
 // clusterView is the router's view of the cluster as a whole.
 type clusterView struct{ n *Node }
 

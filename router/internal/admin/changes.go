@@ -345,7 +345,7 @@ func askPlacement[T proto.Message](
 // rangeAt returns the range that holds an addressed key. It uses the newest descriptor that the directory or
 // this node has.
 func (s *Service) rangeAt(ctx context.Context, key []byte) (*ids.Descriptor, error) {
-	ds, err := s.deps.Directory.Descriptors(ctx)
+	ds, err := s.lookUp(ctx, ids.Span{Start: key, End: ids.Next(key)})
 	if err != nil {
 		return nil, err
 	}
@@ -355,7 +355,7 @@ func (s *Service) rangeAt(ctx context.Context, key []byte) (*ids.Descriptor, err
 
 // rangeByID does the same for a range id.
 func (s *Service) rangeByID(ctx context.Context, id uint64) (*ids.Descriptor, error) {
-	ds, err := s.deps.Directory.Descriptors(ctx)
+	ds, err := s.lookUpID(ctx, ids.RangeID(id))
 	if err != nil {
 		return nil, err
 	}
@@ -384,8 +384,12 @@ const knownWithin = 2 * time.Second
 func (s *Service) waitKnown(ctx context.Context, after []*ids.Descriptor) {
 	ctx, cancel := context.WithTimeout(ctx, knownWithin)
 	defer cancel()
+	var spans []ids.Span
+	for _, d := range after {
+		spans = append(spans, d.Span)
+	}
 	for {
-		ds, err := s.deps.Directory.Descriptors(ctx)
+		ds, err := s.lookUp(ctx, spans...)
 		missing := slices.ContainsFunc(after, func(d *ids.Descriptor) bool {
 			return !slices.ContainsFunc(ds, func(k *ids.Descriptor) bool { return k.ID == d.ID && k.Generation >= d.Generation })
 		})

@@ -37,7 +37,7 @@ func (s *Service) RangeList(
 	case r.UserOnly:
 		span = ids.UserSpace
 	}
-	ds, err := s.deps.Directory.Descriptors(ctx)
+	ds, err := s.lookUp(ctx, span)
 	if err != nil {
 		return nil, s.deps.ClusterError(ctx, err)
 	}
@@ -56,7 +56,13 @@ func (s *Service) RangeShow(
 	if r.RangeId == 0 && len(r.Key) == 0 {
 		return nil, rpctypes.ErrGRPCEmptyKey
 	}
-	ds, err := s.deps.Directory.Descriptors(ctx)
+	var ds []*ids.Descriptor
+	var err error
+	if r.RangeId != 0 {
+		ds, err = s.lookUpID(ctx, ids.RangeID(r.RangeId))
+	} else {
+		ds, err = s.lookUp(ctx, ids.UserSpan(r.Key, nil))
+	}
 	if err != nil {
 		return nil, s.deps.ClusterError(ctx, err)
 	}
