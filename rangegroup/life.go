@@ -275,17 +275,9 @@ func (h *Host) destroy(r *Replica) error {
 		span = own.Descriptor.Span // the replica may not have been told of the last snapshot
 	}
 	if err == nil {
-		err = h.erase(r.id, r.replica, span)
+		err = h.engine.EraseRange(r.id, r.replica, span)
 	}
 	h.leave(r)
 	h.log.Info("removed a replica", zap.Uint64("range", uint64(r.id)), zap.Uint64("replica", uint64(r.replica)))
 	return err
-}
-
-// erase removes a replica's data, and leaves a tombstone.
-func (h *Host) erase(id ids.RangeID, replica ids.ReplicaID, span ids.Span) error {
-	b := h.engine.NewBatch()
-	defer b.Close()
-	b.RemoveRange(id, replica, span)
-	return b.Commit(true)
 }

@@ -276,26 +276,92 @@ func (b *Batch) RemoveRange(r ids.RangeID, replica ids.ReplicaID, span ids.Span)
 	if r == ids.PlacementRange && span.Empty() {
 		span = ids.SystemSpan
 	}
-	if !span.Empty() {
-		b.key = appendPrefix(b.key[:0], span.Start)
-		b.buf = appendPrefix(b.buf[:0], span.End)
-		b.deleteRange(b.key, b.buf)
-		for kind := byte(1); kind <= KeyedKindMax; kind++ {
-			b.key = appendKeyedBound(b.key[:0], kind, span.Start)
-			b.buf = appendKeyedBound(b.buf[:0], kind, span.End)
-			b.deleteRange(b.key, b.buf)
-		}
+	for _, k := range dataKeys(span) {
+		b.deleteRange(k.Start, k.End)
 	}
 	b.DissolveRange(r, replica)
 }
 
 // DissolveRange deletes a replica like RemoveRange, but keeps its data, which belongs to another replica now.
 func (b *Batch) DissolveRange(r ids.RangeID, replica ids.ReplicaID) {
-	b.key = appendRangeKey(b.key[:0], r, kindTombstone+1)
-	b.buf = appendRangeEnd(b.buf[:0], r)
-	b.deleteRange(b.key, b.buf)
+	k := stateKeys(r)
+	b.deleteRange(k.Start, k.End)
+	b.setTombstone(r, replica)
+}
+
+func (b *Batch) setTombstone(r ids.RangeID, replica ids.ReplicaID) {
 	b.buf = binary.AppendUvarint(b.buf[:0], uint64(replica))
 	b.setState(r, kindTombstone, b.buf)
+}
+
+// dataKeys returns the engine keys of the data in a span: the versions, and each kind of state by user key.
+func dataKeys(span ids.Span) []pebble.KeyRange {
+	if span.Empty() {
+		return nil
+	}
+	keys := []pebble.KeyRange{{Start: appendPrefix(nil, span.Start), End: appendPrefix(nil, span.End)}}
+	for kind := byte(1); kind <= KeyedKindMax; kind++ {
+		keys = append(keys, pebble.KeyRange{
+			Start: appendKeyedBound(nil, kind, span.Start), End: appendKeyedBound(nil, kind, span.End),
+		})
+	}
+	return keys
+}
+
+// stateKeys returns the engine keys of a replica's state and log, without its tombstone.
+func stateKeys(r ids.RangeID) pebble.KeyRange {
+	return pebble.KeyRange{Start: appendRangeKey(nil, r, kindTombstone+1), End: appendRangeEnd(nil, r)}
+}
+
+// EraseRange durably deletes a replica like Batch.RemoveRange, but without range tombstones if it is small (see
+// pointDeletesMax). No other writes to the replica or its span may happen meanwhile.
+func (e *Engine) EraseRange(r ids.RangeID, replica ids.ReplicaID, span ids.Span) error {
+	if r == ids.PlacementRange && span.Empty() {
+		span = ids.SystemSpan
+	}
+	b := e.NewBatch()
+	defer b.Close()
+	// A replica that cannot be read is deleted all the same: that is how a corrupt one is replaced.
+	if few, _ := b.deleteFew(append(dataKeys(span), stateKeys(r))); few {
+		b.setTombstone(r, replica)
+		return b.commitReplacing(span)
+	}
+	b.pb.Reset()
+	b.RemoveRange(r, replica, span)
+	return b.Commit(true)
+}
+
+// deleteFew deletes the engine's records within bounds one by one. It returns false if there are more than
+// pointDeletesMax. The batch must then be discarded.
+func (b *Batch) deleteFew(bounds []pebble.KeyRange) (few bool, err error) {
+	it, err := b.e.db.NewIter(nil)
+	if err != nil {
+		return false, b.e.wrap(err)
+	}
+	found := 0
+	for _, k := range bounds {
+		it.SetBounds(k.Start, k.End)
+		for ok := it.First(); ok && found <= pointDeletesMax; ok = it.Next() {
+			b.delete(it.Key())
+			found++
+		}
+		if it.Error() != nil { // the next seek would clear it
+			break
+		}
+	}
+	err = b.e.wrap(it.Close())
+	return err == nil && found <= pointDeletesMax, err
+}
+
+// commitReplacing is Commit with sync for a batch that replaces all keys of a span.
+func (b *Batch) commitReplacing(span ids.Span) error {
+	if err := errors.Join(b.err, b.e.Err()); err != nil {
+		return err
+	}
+	ticket := b.e.index.beginReplace(span)
+	err := b.commit(true)
+	b.e.index.end(ticket, err)
+	return err
 }
 
 // ApplyWrites appends the effects of an entry, which are the unchanged bytes of a WriteSet. If the bytes are

@@ -205,6 +205,7 @@ func TestBlobsAgainstModel(t *testing.T) {
 				check(t, e.Compact(t.Context()))
 			case 3: // its own snapshot, which excises a part of the tables
 				in := must(e.NewImport(7, s.Descriptor.Span))
+				in.smallMax = 0
 				check(t, e.Export(t.Context(), s, in.Add))
 				check(t, in.Finish(s, nil))
 			case 4:

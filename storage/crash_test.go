@@ -477,6 +477,7 @@ func (c *crashRun) importRange() {
 		fresh.write(c.t, c.rnd, src, span, c.rev)
 	}
 	imp := must(c.e.NewImport(r, span))
+	imp.smallMax = anyImportPath(c.rnd)
 	if err := src.Export(context.Background(), s, imp.Add); err != nil {
 		c.t.Fatal(err)
 	}
@@ -548,6 +549,14 @@ func (c *crashRun) removeOrCreate() {
 		covered = append(covered, s.Descriptor.Span)
 		if c.rnd.IntN(4) == 0 {
 			c.step("remove", false, func() { c.model.remove(r) }, func(b *Batch) { b.RemoveRange(r, s.Replica, s.Descriptor.Span) })
+			return
+		}
+		if c.rnd.IntN(8) == 0 {
+			c.step("erase", false, func() { c.model.remove(r) }, nil)
+			check(c.t, c.e.EraseRange(r, s.Replica, s.Descriptor.Span))
+			c.mu.Lock()
+			c.durable = len(c.want) - 1
+			c.mu.Unlock()
 			return
 		}
 	}

@@ -24,12 +24,18 @@ import (
 //
 // Pebble excises one span per ingest. That span is the range's data, which may be large. Range tombstones in
 // the ingested tables delete the rest. They hide older data, but not the data in the same tables.
+//
+// A small snapshot is kept in memory and committed as one batch instead, see commitSmall.
 type Import struct {
 	e     *Engine
 	r     ids.RangeID
 	span  ids.Span
 	dir   string
 	paths []string
+
+	// small has the records of the range's data until they exceed smallMax bytes. Then they move to a table.
+	small    []byte
+	smallMax int
 
 	w       *sstable.Writer // for the table of the range's data; nil between two tables
 	keyed   *bytes.Buffer   // records of state by user key, kept until Finish: locks, outcomes, lease index
@@ -44,6 +50,10 @@ type Import struct {
 // range of the usual size has at most a few megabytes of it.
 const keyedBytesMax = 256 << 20
 
+// smallSnapshotBytes is the size up to which a snapshot is committed as a batch. An ingest writes and syncs
+// several files and flushes the memtable, which would dominate the cost of moving thousands of small ranges.
+const smallSnapshotBytes = 256 << 10
+
 // NewImport starts to receive a snapshot of a range with the given span (empty for the placement group).
 // Abort or Finish ends the import.
 func (e *Engine) NewImport(r ids.RangeID, span ids.Span) (*Import, error) {
@@ -53,11 +63,8 @@ func (e *Engine) NewImport(r ids.RangeID, span ids.Span) (*Import, error) {
 	if span.Empty() {
 		return nil, fmt.Errorf("storage: import of range %d with empty span %v", r, span)
 	}
-	i := &Import{e: e, r: r, span: span, keyed: new(bytes.Buffer)}
+	i := &Import{e: e, r: r, span: span, keyed: new(bytes.Buffer), smallMax: smallSnapshotBytes}
 	i.dir = e.fs.PathJoin(e.importRoot(), fmt.Sprintf("%d-%d", r, e.imports.Add(1)))
-	if err := e.fs.MkdirAll(i.dir, 0o700); err != nil {
-		return nil, e.wrap(err)
-	}
 	return i, nil
 }
 
@@ -132,12 +139,44 @@ func (i *Import) add(k, value []byte) error {
 		if i.keyed.Len()+len(k)+len(value) > keyedBytesMax {
 			return i.malformed("more than %d bytes of state by user key", keyedBytesMax)
 		}
-		i.keyed.Write(binary.AppendUvarint(i.keyed.AvailableBuffer(), uint64(len(k))))
-		i.keyed.Write(k)
-		i.keyed.Write(binary.AppendUvarint(i.keyed.AvailableBuffer(), uint64(len(value))))
-		i.keyed.Write(value)
+		i.keyed.Write(appendRecord(i.keyed.AvailableBuffer(), k, value))
 		return nil
 	}
+	if len(i.paths) == 0 && len(i.small)+len(k)+len(value) <= i.smallMax {
+		i.small = appendRecord(i.small, k, value)
+		return nil
+	}
+	if err := i.spill(); err != nil {
+		return err
+	}
+	return i.setInTable(k, value)
+}
+
+func appendRecord(records, k, value []byte) []byte {
+	records = append(binary.AppendUvarint(records, uint64(len(k))), k...)
+	return append(binary.AppendUvarint(records, uint64(len(value))), value...)
+}
+
+// eachRecord calls set for the records that appendRecord has written.
+func eachRecord(records []byte, set func(k, value []byte) error) error {
+	for r := (writeReader{rest: records}); len(r.rest) > 0; {
+		k, _ := r.bytes()
+		value, _ := r.bytes()
+		if err := set(k, value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// spill moves the data that is in memory to a table.
+func (i *Import) spill() error {
+	records := i.small
+	i.small = nil
+	return eachRecord(records, i.setInTable)
+}
+
+func (i *Import) setInTable(k, value []byte) error {
 	if i.w != nil && i.w.Raw().EstimatedSize() > ingestFileBytes {
 		if err := i.closeTable(); err != nil {
 			return err
@@ -154,6 +193,9 @@ func (i *Import) add(k, value []byte) error {
 }
 
 func (i *Import) newTable() (*sstable.Writer, error) {
+	if err := i.e.fs.MkdirAll(i.dir, 0o700); err != nil {
+		return nil, i.e.wrap(err)
+	}
 	path := i.e.fs.PathJoin(i.dir, fmt.Sprintf("%d.sst", len(i.paths)))
 	f, err := i.e.fs.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
@@ -221,7 +263,39 @@ func (i *Import) finish(s RangeState, destroy []ids.RangeID) error {
 		cleared = hull(cleared, d)
 		gone = append(gone, old)
 	}
-	if err := i.closeTable(); err != nil {
+	if done, err := i.commitSmall(&s, gone, cleared); done || err != nil {
+		return err
+	}
+	return i.ingest(s, gone, cleared)
+}
+
+// commitSmall is Finish for a small snapshot. It does nothing and returns false if the snapshot, or what it
+// replaces, is too large.
+func (i *Import) commitSmall(s *RangeState, gone []RangeState, cleared ids.Span) (done bool, err error) {
+	if len(i.paths) > 0 || len(i.small)+i.keyed.Len() >= i.smallMax {
+		return false, nil
+	}
+	b := i.e.NewBatch()
+	defer b.Close()
+	old := append(dataKeys(cleared), stateKeys(i.r))
+	for n := range gone {
+		old = append(old, stateKeys(gone[n].Descriptor.ID))
+		b.setTombstone(gone[n].Descriptor.ID, gone[n].Replica)
+	}
+	if few, err := b.deleteFew(old); !few {
+		return false, err
+	}
+	set := func(k, value []byte) error { return b.pb.Set(k, value, nil) }
+	err = errors.Join(eachRecord(i.small, set), eachRecord(i.keyed.Bytes(), set), writeNewState(s, set))
+	if err != nil {
+		return false, err
+	}
+	return true, b.commitReplacing(cleared)
+}
+
+// ingest completes the tables, and replaces a span with them.
+func (i *Import) ingest(s RangeState, gone []RangeState, cleared ids.Span) error {
+	if err := errors.Join(i.spill(), i.closeTable()); err != nil {
 		return err
 	}
 	if err := i.writeKeyed(cleared); err != nil {
@@ -235,11 +309,6 @@ func (i *Import) finish(s RangeState, destroy []ids.RangeID) error {
 	if err := i.e.sync(); err != nil {
 		return err
 	}
-	return i.ingest(cleared)
-}
-
-// ingest replaces a span with the tables.
-func (i *Import) ingest(cleared ids.Span) error {
 	ticket := i.e.index.beginReplace(cleared)
 	err := i.e.guard(func() error {
 		_, err := i.e.db.IngestAndExcise(context.Background(), i.paths, nil, nil,
@@ -271,11 +340,8 @@ func (i *Import) writeKeyed(cleared ids.Span) error {
 	for kind := byte(1); kind <= KeyedKindMax && err == nil; kind++ {
 		err = w.DeleteRange(appendKeyedBound(nil, kind, cleared.Start), appendKeyedBound(nil, kind, cleared.End))
 	}
-	r := writeReader{rest: i.keyed.Bytes()}
-	for len(r.rest) > 0 && err == nil {
-		k, _ := r.bytes()
-		value, _ := r.bytes()
-		err = w.Set(k, value)
+	if err == nil {
+		err = eachRecord(i.keyed.Bytes(), w.Set)
 	}
 	return i.e.wrap(errors.Join(err, w.Close()))
 }
@@ -302,14 +368,14 @@ func (i *Import) writeState(s RangeState, gone []RangeState) error {
 		}
 		err = errors.Join(err, w.DeleteRange(appendRangeKey(nil, r, kindTombstone+1), appendRangeEnd(nil, r)))
 		if r == i.r {
-			err = errors.Join(err, i.writeNewState(w, &s))
+			err = errors.Join(err, writeNewState(&s, w.Set))
 		}
 	}
 	return i.e.wrap(errors.Join(err, w.Close()))
 }
 
 // writeNewState writes the state of one range in key order.
-func (i *Import) writeNewState(w *sstable.Writer, s *RangeState) error {
+func writeNewState(s *RangeState, set func(k, value []byte) error) error {
 	hs := &raftpb.HardState{
 		Term:   proto.Uint64(max(s.HardState.GetTerm(), s.Applied.Term)),
 		Vote:   proto.Uint64(s.HardState.GetVote()),
@@ -335,7 +401,7 @@ func (i *Import) writeNewState(w *sstable.Writer, s *RangeState) error {
 		{kindDescriptor, descriptor},
 		{kindConfState, configuration},
 	} {
-		if err := w.Set(appendRangeKey(nil, s.Descriptor.ID, p.kind), p.value); err != nil {
+		if err := set(appendRangeKey(nil, s.Descriptor.ID, p.kind), p.value); err != nil {
 			return err
 		}
 	}
@@ -345,6 +411,6 @@ func (i *Import) writeNewState(w *sstable.Writer, s *RangeState) error {
 // Abort drops the received data. It may be called after Finish, and twice.
 func (i *Import) Abort() error {
 	err := i.closeTable()
-	i.keyed, i.paths, i.ended = new(bytes.Buffer), nil, false
+	i.keyed, i.small, i.paths, i.ended = new(bytes.Buffer), nil, nil, false
 	return i.e.wrap(errors.Join(err, i.e.fs.RemoveAll(i.dir)))
 }

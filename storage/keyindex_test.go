@@ -229,9 +229,12 @@ func (w *indexWorld) clear(span ids.Span, bySnapshot bool) {
 		s := testState(ids.RangeID(w.rev+10), span)
 		commit(w.t, from, false, func(b *Batch) { b.CreateRange(s) })
 		in := must(w.e.NewImport(s.Descriptor.ID, span))
+		in.smallMax = anyImportPath(w.rnd)
 		check(w.t, from.Export(w.t.Context(), s, in.Add))
 		check(w.t, in.Finish(s, nil))
 		w.rev++
+	} else if w.rnd.IntN(2) == 0 {
+		check(w.t, w.e.EraseRange(5, 1, span))
 	} else {
 		commit(w.t, w.e, false, func(b *Batch) { b.RemoveRange(5, 1, span) })
 	}

@@ -94,6 +94,7 @@ func TestSnapshot(t *testing.T) {
 	sent, chunks := exportAll(t, src, 3)
 	sent.Replica = 8
 	imp := must(dst.NewImport(3, span))
+	imp.smallMax = anyImportPath(rnd)
 	for _, c := range chunks {
 		if err := imp.Add(c); err != nil {
 			t.Fatal(err)
@@ -192,6 +193,7 @@ func TestImportRefuses(t *testing.T) {
 		"other class":     {ids.SystemSpan, [][]byte{data, end}},
 	} {
 		imp := must(dst.NewImport(3, c.span))
+		imp.smallMax = 0
 		var err error
 		for _, chunk := range c.chunks {
 			if err = imp.Add(chunk); err != nil {
