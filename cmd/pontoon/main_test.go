@@ -34,7 +34,7 @@ func TestCommandLines(t *testing.T) {
 		{"server -heartbeat-interval=soon", 2, "expected a number of milliseconds"},
 		{"server --listen-peer-urls=http://%zz", 2, "pontoon: --listen-peer-urls: "},
 		{"dev --nodes 2", 2, "expected 1, 3 or 5"},
-		{"dev --splits 0", 2, "expected 1 to 20000"},
+		{"dev --splits 0", 2, "expected 1 to 100000"},
 		{"dev --log-level loud", 2, "--log-level"},
 		{"completion bash", 0, "bash completion"},
 		{"nonsense", 2, "unknown command"},

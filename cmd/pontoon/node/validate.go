@@ -186,7 +186,7 @@ func (c *Config) checkCluster() *ConfigError {
 }
 
 // initialRangesMax bounds the ranges of a new cluster. Later splits can make more.
-const initialRangesMax = 20_000
+const initialRangesMax = 100_000
 
 func (c *Config) checkSplits() *ConfigError {
 	if len(c.InitialSplits) >= initialRangesMax {

@@ -201,19 +201,24 @@ func (v labelsValue) String() string {
 }
 
 // parseSplits reads a number n of ranges, or a comma-separated list of keys. For a number, the splits divide
-// the keys evenly by their first two bytes. Keys may contain Go's escapes (\x00, \u00e9).
+// the keys evenly by their first two bytes, or three if two are too few. Keys may contain
+// Go's escapes (\x00, \u00e9).
 func parseSplits(s string) ([][]byte, error) {
 	if s == "" {
 		return nil, nil
 	}
 	if n, err := strconv.Atoi(s); err == nil {
-		if n < 1 || n > 20_000 {
-			return nil, fmt.Errorf("invalid range count %d: expected 1 to 20000", n)
+		if n < 1 || n > 100_000 {
+			return nil, fmt.Errorf("invalid range count %d: expected 1 to 100000", n)
 		}
 		keys := make([][]byte, 0, n-1)
 		for i := 1; i < n; i++ {
-			at := i << 16 / n
-			keys = append(keys, []byte{byte(at >> 8), byte(at)})
+			at := int64(i) << 24 / int64(n)
+			key := []byte{byte(at >> 16), byte(at >> 8), byte(at)}
+			if n <= 1<<16 {
+				key = key[:2]
+			}
+			keys = append(keys, key)
 		}
 		return keys, nil
 	}

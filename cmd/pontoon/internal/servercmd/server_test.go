@@ -252,7 +252,7 @@ func TestParseSplits(t *testing.T) {
 	if err != nil || len(keys) != 3 || string(keys[1]) != "\x80\x00" {
 		t.Errorf("%q, %v", keys, err)
 	}
-	if keys, err = parseSplits("20000"); err != nil || len(keys) != 19999 {
+	if keys, err = parseSplits("100000"); err != nil || len(keys) != 99999 {
 		t.Errorf("%d, %v", len(keys), err)
 	}
 	for i := 1; i < len(keys); i++ {
