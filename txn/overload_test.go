@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -91,6 +93,40 @@ func TestSlownessAddsNoSteps(t *testing.T) {
 			steps[pontoonpb.RangeCall_PREPARE] != 2*steps[pontoonpb.RangeCall_COMMIT] {
 			t.Errorf("messages take up to %v: steps beyond the protocol's: %v", delay, steps)
 		}
+	}
+}
+
+// The clients of a saturated coordinator share one batch, instead of forming two that take turns.
+func TestSaturatedCoordinatorRests(t *testing.T) {
+	const clients, warm = 130, 300 * time.Millisecond
+	var mu sync.Mutex
+	ended := map[time.Time]int{} // the members of a batch end at the same virtual time
+	loaded(t, 20*time.Millisecond, func(t *testing.T, w *world) {
+		saturated := &pace.Meter{}
+		saturated.Adjust(1, time.Second)
+		w.nodes[1].svc.batcher.crowd.Meter = saturated
+		var wg sync.WaitGroup
+		begun := time.Now()
+		for c := range clients {
+			wg.Go(func() {
+				for i := 0; time.Since(begun) < 2*warm; i++ {
+					time.Sleep(time.Duration(w.roll(int(2 * time.Millisecond))))
+					if _, err := execute(t.Context(), w, 1, putKeys("v", fmt.Sprint("b", c, ".", i%3), fmt.Sprint("q", c, ".", i%3))); err != nil {
+						t.Error(err)
+					}
+					mu.Lock()
+					if age := time.Since(begun); age > warm && age < 2*warm {
+						ended[time.Now()]++
+					}
+					mu.Unlock()
+				}
+			})
+		}
+		wg.Wait()
+	})
+	sizes := slices.Sorted(maps.Values(ended))
+	if len(sizes) < 2 || sizes[0] < clients*3/4 {
+		t.Errorf("%d clients formed batches of %v", clients, sizes)
 	}
 }
 
