@@ -436,6 +436,24 @@ func TestEndedLeasesStayEnded(t *testing.T) {
 	}
 }
 
+// TestUnlistedLeaseKeepsItsKey restores a revision at which a lease was alive that no backup lists, because it ended
+// while the backup with its key ran. That the next backup lacks it proves nothing for earlier revisions.
+func TestUnlistedLeaseKeepsItsKey(t *testing.T) {
+	c := newLeasing(1)
+	id := c.grant()
+	c.put(0, 10, id)
+	at := c.at + 1
+	c.listing = func() {
+		c.put(1, 10, 0)
+		c.revoke(id)
+		c.listing = nil
+	}
+	c.backUp(t, false)
+	c.backUp(t, false)
+	h := prepare(t, c.a, at, BumpDefault)
+	ring{nodes: 3, replicas: 1}.addsUp(t, h, history(c.all, ids.UserSpace, h.header.Floor, at, true))
+}
+
 // metered counts the bytes that are read from pieces.
 type metered struct {
 	store.Store
