@@ -157,6 +157,29 @@ func TestMovableFeeds(t *testing.T) {
 	})
 }
 
+// TestFeedFollowsLeaderHere: a feed leaves the former leader when this node takes over, unless its replica is behind.
+func TestFeedFollowsLeaderHere(t *testing.T) {
+	for _, behind := range []bool{false, true} {
+		bubble(t, func(c *fakeCluster) {
+			src, d, sink := c.nodes[2].feeds.source, c.Ranges()[0], &fakeSink{}
+			if _, err := src.subscribeAt(context.Background(), 1, d, sink); err != nil {
+				t.Fatal(err)
+			}
+			c.Lead(d.ID, 2)
+			c.nodes[2].Put(t, "a", "1")
+			if behind {
+				src.mu.Lock()
+				src.mu.behind[d.ID] = time.Now()
+				src.mu.Unlock()
+			}
+			time.Sleep(feedStay + time.Second)
+			if _, _, over, _ := sink.state(); (over == nil) != behind {
+				t.Errorf("behind %v: ended with %v", behind, over)
+			}
+		})
+	}
+}
+
 // TestWideWatchesAreFedByLeaders: a node that lacks some of many watched ranges uses its followers only without a leader.
 func TestWideWatchesAreFedByLeaders(t *testing.T) {
 	bubble(t, func(c *fakeCluster) {
