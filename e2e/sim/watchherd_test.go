@@ -74,9 +74,13 @@ func (h *herd) total(name string) (n int64) {
 
 // resume runs n watchers at once, until each has got the update to "new" with its previous version. It returns the
 // passes, calls and scans that they took.
-func (h *herd) resume(client *clientv3.Client, n int, watch func(i int) (string, []clientv3.OpOption)) (passes, calls, scans int64) {
+func (h *herd) resume(n int, watch func(i int) (string, []clientv3.OpOption)) (passes, calls, scans int64) {
 	const passesTotal, scansTotal = "pontoon_watch_catch_up_windows_total", "pontoon_history_scans_total"
 	passes, calls, scans = h.total(passesTotal), h.calls.Load(), h.total(scansTotal)
+	// The client is not reused. It reads no responses while it sends a request, so its many cancellations can
+	// deadlock a simulated stream, whose buffers are far smaller than those of gRPC.
+	client := h.Client(watchingNode, nil)
+	defer client.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -127,7 +131,7 @@ func TestResumingWatchersShareReads(t *testing.T) {
 		}
 		put("new", key(0))
 		time.Sleep(time.Second)
-		passes, calls, scans := h.resume(client, watchers, func(i int) (string, []clientv3.OpOption) {
+		passes, calls, scans := h.resume(watchers, func(i int) (string, []clientv3.OpOption) {
 			return keysStart, []clientv3.OpOption{clientv3.WithRange(keysEnd), clientv3.WithRev(from + int64(i%20))}
 		})
 		t.Logf("prefix: %d passes, %d calls, %d scans", passes, calls, scans)
@@ -138,7 +142,7 @@ func TestResumingWatchersShareReads(t *testing.T) {
 		from = put("old", key(0)) + 1
 		putAll("new")
 		time.Sleep(time.Second)
-		passes, calls, scans = h.resume(client, watchers, func(i int) (string, []clientv3.OpOption) {
+		passes, calls, scans = h.resume(watchers, func(i int) (string, []clientv3.OpOption) {
 			return key(i), []clientv3.OpOption{clientv3.WithRev(from)}
 		})
 		t.Logf("single keys: %d passes, %d calls, %d scans", passes, calls, scans)
