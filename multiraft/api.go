@@ -93,6 +93,8 @@ type Status struct {
 	// TermStart is the index of the first entry of the leader's own term. It is set only on a leader.
 	TermStart uint64
 	Asleep    bool
+	// Incomplete means that a leader sleeps although a replica on an unreachable node lacks entries.
+	Incomplete bool
 }
 
 // ReadState answers Group.ReadIndex.

@@ -42,8 +42,9 @@
 //	scheduler.go  the run queue and the workers
 //	raftlog.go    the log as raft reads it; logwriter.go writes it, truncate.go deletes its old entries
 //	restart.go    the commit index after a restart
-//	sleep.go      groups without work: no ticks, no messages
-//	pulse.go      groups without work that stay awake: fewer heartbeats
+//	sleep.go      groups without work: no ticks, no messages; handshake.go: with earlier releases
+//	pulse.go      which heartbeats an awake leader sends
+//	election.go   how groups replace a dead leader
 //	snapshot.go   how a replica catches up without the log
 //	seed.go       how a voter gets its replica while there is no leader
 //	replicas.go   how the replicas of a group change; dismiss.go: when a removed one stops

@@ -154,6 +154,7 @@ func TestOverwrittenEntriesAreDiscarded(t *testing.T) {
 		for i := range 20 {
 			c.propose(c.r, fmt.Sprint("lost ", i))
 		}
+		c.followers[0].host.Group(c.r).Wake() // as a router would: the leader's node still seems alive
 		c.eventually(10*time.Second, "another leader", func() bool { return c.allLed() && c.leader(c.r) != c.first })
 		long := c.first.onDisk(c.r).Last
 		c.drop.Store(nil)

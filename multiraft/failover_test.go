@@ -80,34 +80,3 @@ func TestMassFailoverDefersToPreferredReplica(t *testing.T) {
 		c.eventually(5*time.Second, "leaders", c.allLed)
 	})
 }
-
-// TestLeaderRestsWithDeadFollower checks that a dead replica, which keeps its group awake, does not cause
-// heartbeats with every tick, and that it catches up when it returns.
-func TestLeaderRestsWithDeadFollower(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond})
-		defer c.close()
-		r := c.ranges[0]
-		c.eventually(5*time.Second, "asleep", func() bool { return c.asleep() == 3 })
-		dead := c.leader(r)
-		dead.crash()
-		c.eventually(5*time.Second, "a new leader", c.allLed)
-		time.Sleep(2 * time.Second)
-		leader := c.leader(r).host
-		term, before := leader.Group(r).Status().Term, count(leader.metrics.sentMessages)
-		const ticks, followers = 90, 2
-		time.Sleep(ticks * leader.cfg.HeartbeatInterval)
-		synctest.Wait()
-		if sent := count(leader.metrics.sentMessages) - before; sent > followers*(ticks/restBeats+1) {
-			t.Errorf("the leader sent %v messages in %d idle ticks", sent, ticks)
-		}
-		if s := leader.Group(r).Status(); s.Role != Leader || s.Term != term {
-			t.Errorf("the leader of term %d was deposed: %+v", term, s)
-		}
-		c.propose(r, "x")
-		c.eventually(100*time.Millisecond, "a commit", func() bool { return c.acked(r, "x") })
-		dead.restart()
-		c.eventually(5*time.Second, "asleep with the node back", func() bool { return c.asleep() == 3 })
-		c.verify()
-	})
-}

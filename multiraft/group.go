@@ -38,6 +38,7 @@ type Group struct {
 	leaderNode atomic.Uint64 // node of the leader, 0 if unknown
 	removing   atomic.Bool
 	ticks      atomic.Bool                // see ScheduleTicks
+	lulled     atomic.Bool                // this leader's followers may be asleep
 	promised   atomic.Uint64              // greatest term of any vote or message; set before it is sent
 	electorate atomic.Pointer[electorate] // nil unless this replica leads; see Prove
 	quickest   atomic.Int32               // index into electorate.others

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/pace"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -71,6 +72,11 @@ type Host struct {
 
 	absentReplicas absentReplicas
 
+	elections  *pacing.Window[*Group]
+	sleepers   pacing.Waiters[ids.NodeID, *Group] // sleeping leaders to wake once a node is alive
+	wakeUps    pacing.Budget                      // per tick; see wakeUpSpread
+	extraBeats pacing.Budget                      // per tick; see extraBeatsMax
+
 	stop     context.CancelFunc // ends the ticker and snapshots
 	ctx      context.Context
 	ticks    atomic.Int64   // counted by the ticker since the start, from 1 on
@@ -121,6 +127,7 @@ func New(cfg Config) (*Host, error) {
 	h.ticks.Store(1)
 	h.turns = make([]activity, cfg.Workers)
 	h.queue.init()
+	h.elections = pacing.NewWindow(electionsMax, h.electionTicks/2, func(g *Group) { g.enqueue(command{kind: commandAdmitted}) })
 	h.writer = newLogWriter(h)
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	h.sender, h.receiver = newSnapshotSender(h), newSnapshotReceiver(h)
@@ -361,8 +368,11 @@ func (h *Host) WakeNode(n ids.NodeID) {
 		// A replica without a known leader may have restarted just before. Its leader may have been on that
 		// node.
 		_, there := g.Descriptor().On(n)
-		if l := ids.NodeID(g.leaderNode.Load()); l == n || l == 0 && there {
+		switch l := ids.NodeID(g.leaderNode.Load()); {
+		case l == n || l == 0 && there:
 			led = append(led, g)
+		case l == h.cfg.Node && there && !h.hasQuorum(g.Descriptor()):
+			h.sleepers.Add(l, g) // it has to step down
 		}
 	}
 	spread := min(time.Duration(len(led))*wakeSpread, h.cfg.ElectionTimeout/2)
@@ -409,6 +419,9 @@ func (h *Host) leaveTicker(of *Host) {
 // tick sends ticks to awake groups and watches which nodes are alive.
 func (h *Host) tick() {
 	h.ticks.Add(1)
+	h.wakeUps.Refill(max(1, int(h.cfg.HeartbeatInterval/wakeUpSpread)))
+	h.extraBeats.Refill(extraBeatsMax)
+	h.elections.Tick()
 	h.watchNodes()
 	h.watchStalls()
 	groups := h.ticked[:0]
@@ -425,7 +438,7 @@ func (h *Host) tick() {
 	h.ticked = groups
 }
 
-// watchNodes notices nodes that died. It checks each node once, however many groups there are.
+// watchNodes notices nodes that died or returned. It checks each node once, however many groups there are.
 func (h *Host) watchNodes() {
 	h.mu.RLock()
 	peers := make([]ids.NodeID, 0, len(h.mu.peers))
@@ -440,8 +453,33 @@ func (h *Host) watchNodes() {
 				zap.Stringer("node", n))
 			h.WakeNode(n)
 		}
-		h.lived[n] = lives
+		if h.lived[n] = lives; lives {
+			h.wakeSleepers(n)
+		}
 	}
+	h.wakeSleepers(h.cfg.Node)
+}
+
+// wakeSleepers wakes some of the leaders that wait for a live node.
+func (h *Host) wakeSleepers(n ids.NodeID) {
+	for _, g := range h.sleepers.Take(n, &h.wakeUps) {
+		g.Wake()
+	}
+}
+
+// hasQuorum reports whether a majority of a range's voters is on live nodes.
+func (h *Host) hasQuorum(d *ids.Descriptor) bool {
+	lead := 0
+	for _, r := range d.Replicas {
+		switch {
+		case r.Learner:
+		case h.alive(r.Node):
+			lead++
+		default:
+			lead--
+		}
+	}
+	return lead > 0
 }
 
 func (h *Host) alive(n ids.NodeID) bool {

@@ -51,6 +51,7 @@ const (
 	commandYield // transfer the leadership, because this node's disk hangs
 	commandWake
 	commandShow       // show the other replicas that this one is here
+	commandAdmitted   // the replica's election may start
 	commandCommitted  // an entry is known to be committed
 	commandLeaderDead // the leader's node died or restarted
 	commandSnapshot   // step a received snapshot

@@ -18,10 +18,14 @@ func (g *Group) handleInput(m turnInput) (woken bool) {
 	}
 	g.reloading = g.reloading && g.appends > 0
 	for _, in := range m.messages {
-		woken = g.handleMessage(in) || woken
+		if g.handleMessage(in) {
+			woken, g.sleep.notified = true, false
+		}
 	}
 	for i := range m.commands {
-		woken = g.handleCommand(&m.commands[i]) || woken
+		if g.handleCommand(&m.commands[i]) {
+			woken, g.sleep.notified = true, false
+		}
 	}
 	g.input = turnInput{}
 	return woken
@@ -69,7 +73,7 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	if carriesReplicated(m) {
 		g.truncator.replicated = m.GetRejectHint()
 	}
-	g.pulse.answered(m.GetFrom())
+	g.pulse.answered(m)
 	if m.GetType() == raftpb.MsgVoteResp && g.deferVote(m) {
 		return true
 	}
@@ -82,15 +86,20 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	switch m.GetType() {
 	case raftpb.MsgTimeoutNow:
 		g.summons = m // campaignIfAsked forgets it if raft has campaigned
-	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
-		g.heardLeader = g.heardLeader || m.GetType() == raftpb.MsgHeartbeat
-		// A heartbeat wakes the group but does not keep it awake, because a proposal to sleep may follow.
+	case raftpb.MsgHeartbeat:
+		g.heardLeader, g.sleep.silent, g.sleep.notified = true, 0, false
+		if isNotice(m) {
+			g.acceptNotice(m)
+		}
+		fallthrough
+	case raftpb.MsgHeartbeatResp:
+		// A heartbeat wakes the group but does not keep it awake, because a handshake may follow.
 		if !g.sleep.awake {
 			g.wake()
 		}
 		return false
 	case raftpb.MsgApp:
-		g.heardLeader = true
+		g.heardLeader, g.sleep.silent = true, 0
 	case raftpb.MsgPreVoteResp:
 		g.tellRejecter(m)
 	}
@@ -194,6 +203,9 @@ func (g *Group) handleCommand(c *command) (woken bool) {
 		g.wakeUp()
 	case commandShow:
 		g.show()
+	case commandAdmitted:
+		g.admitted()
+		return false // a candidate is awake
 	case commandCommitted:
 		g.hearCommitted(c.entry)
 	case commandLeaderDead:
@@ -279,6 +291,7 @@ func (g *Group) finishRemoval() bool {
 	g.publish()
 	g.host.trackPeers(g.desc.Load(), nil) // not earlier, because the replica may just have learnt of others
 	g.host.setAwake(g, false)
+	g.stopWaiting()
 	close(g.done)
 	return true
 }

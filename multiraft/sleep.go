@@ -6,55 +6,53 @@ import (
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// An idle group sleeps: it has no ticks and no messages. This is how it falls asleep and wakes:
+// An idle group sleeps: it has no ticks and no messages. A write wakes it until the next tick:
 //
-//	leader                         follower
-//	  │ idle for idleTicksMin        │
-//	  │── sleep(term, commit, n) ───►│ has exactly that, all of it applied, nothing to do
-//	  │◄─ asleep(term, commit, n) ───│ sleeps
-//	  │ all others confirmed: sleeps │
-//	  ┆                              ┆
-//	  │◄─ any message, wake ─────────│ its node misses the leader's, or a request gets no answer here
-//	  │── heartbeat ────────────────►│
+//	leader                          follower
+//	  │── append ─────────────────────►│
+//	  │◄─ acknowledgement ─────────────│
+//	  │ next tick                      │
+//	  │── sleep notice(commit) ───────►│ applies the entry, sleeps
+//	  │ sleeps                         │
 //
-// If a follower sleeps while its leader stays awake, the next heartbeat wakes it. If the node of a sleeping
-// leader dies, the nodes of its followers notice that. They check each node once per heartbeat, not each
-// group. The replica must then first forget its leader. With CheckQuorum, a replica that remembers a leader,
-// and whose clock stood still, refuses its vote to all candidates.
+// The notice is a heartbeat that gets no response. A follower that misses it stays awake, and asks the leader for
+// a heartbeat before its election timeout.
+//
+// Replicas on dead nodes do not keep a group awake, as long as a quorum lives. If one lacks entries, the leader's
+// host wakes the group when that node is alive again.
+//
+// Safety never depends on any of this. A sleeping leader may have been deposed, like any other.
 const (
-	// idleTicksMin is how many ticks a leader must be idle before it proposes to sleep.
-	idleTicksMin = 5
-	// campaignTicks is the number of ticks without a leader after which the preferred replica campaigns
-	// again. It does so campaignsMax times. After that, election timeouts decide.
-	campaignTicks = 3
-	campaignsMax  = 5
-	// votingMax bounds how long a replica waits for the votes of others, in election timeouts.
-	votingMax = 3
-	// wakeSpread is the delay between the elections of two groups after the node that led them has died. All
-	// of them begin within half an election timeout, so that they end before other replicas time out. A longer
-	// delay saves no work, because the groups are ticked while they wait.
-	wakeSpread = 50 * time.Microsecond
+	// askTicks is how long an awake follower waits for its leader before it asks for a heartbeat.
+	askTicks = restBeats + 2
+	// wakeUpSpread is the delay between two groups that a node's start or return wakes.
+	wakeUpSpread = 200 * time.Microsecond
 )
 
 // sleeper is the sleep state of a group.
 type sleeper struct {
-	awake     bool
+	awake bool
+	// notified means that the last message from the leader was a sleep notice. The follower then has no election
+	// timer, and sleeps whenever it has no work.
+	notified bool
+	silent   int          // ticks since the last message from the leader
+	missing  []ids.NodeID // dead nodes whose return wakes this leader
+
 	idle      int    // ticks without work
-	serial    uint64 // of the current proposal to sleep
-	commit    uint64 // proposed with it
+	serial    uint64 // of the current handshake
 	confirmed []uint64
+
 	// campaignIn is the number of ticks after which this replica campaigns if there is no leader. 0 means
 	// never.
 	campaignIn int
 	campaigns  int
 	votes      int  // ticks for which this replica does not campaign, see voting
 	deferTicks int  // ticks for which this replica leaves the election to another, see deferring
-	asked      bool // this replica has asked the others for the leader
+	asked      bool // this replica has known a leader, or asked the others for it
 	shown      bool // since the last tick, this leader has answered such a question
 }
 
@@ -67,9 +65,10 @@ func (g *Group) wake() {
 		return
 	}
 	g.sleep.awake = true
-	g.status.Asleep = false
+	g.status.Asleep, g.status.Incomplete = false, false
 	g.host.setAwake(g, true)
-	if !g.heardLeader {
+	g.stopWaiting()
+	if !g.heardLeader && !g.sleep.notified {
 		g.wakeLeader() // otherwise the other replicas would soon miss the leader
 	}
 }
@@ -78,18 +77,6 @@ func (g *Group) wake() {
 func (g *Group) wakeLeader() {
 	if l := g.status.Leader; l != 0 && l != g.replica && g.host.alive(g.nodeOf(l)) {
 		g.sendNote(uint64(l), note{kind: noteWake})
-	}
-}
-
-// appear makes a leader send heartbeats, by a tick of raft, so that the others learn of it. It does so at
-// most once between two ticks, however many replicas ask. Otherwise raft's clock would run ahead of the
-// answers, and the leader would step down.
-func (g *Group) appear() {
-	g.wake()
-	if !g.sleep.shown {
-		g.sleep.shown = true
-		g.pulse.show()
-		g.raft.Tick()
 	}
 }
 
@@ -104,7 +91,7 @@ func (g *Group) sendNote(to uint64, n note) {
 	}
 }
 
-// tick handles the end of a heartbeat interval.
+// tick handles the end of a heartbeat interval, except for tickLeader.
 func (g *Group) tick() {
 	if !g.sleep.awake {
 		return // it fell asleep while the tick was under way
@@ -113,153 +100,11 @@ func (g *Group) tick() {
 	if g.voting() || g.deferring() {
 		return
 	}
-	// Some ticks of raft make it treat the followers as dead until they answer. Their log must not be
-	// truncated then. So there is no truncation if appear has caused a tick.
-	if !g.sleep.shown {
-		g.maybeTruncate()
-	}
+	g.maybeTruncate()
 	g.sleep.shown = false
-	if g.status.Role == Leader {
-		g.beat()
+	if g.status.Role != Leader && !g.sleep.notified {
+		g.tickFollower()
 	}
-	g.raft.Tick()
-	g.transferring = g.transferring && g.raft.BasicStatus().LeadTransferee != 0
-	g.leaveJoint()
-	g.releaseHeld()
-	g.sleep.idle++
-	if g.removed() {
-		_ = g.raft.ForgetLeader() // it ignores this replica; if none answers, the node asks elsewhere
-		g.show()
-		return
-	}
-	if g.status.Leader != 0 {
-		g.sleep.campaignIn = 0
-		return
-	}
-	if !g.sleep.asked {
-		g.show() // just started: asks the leader, which may be asleep, for a heartbeat
-	}
-	if g.sleep.campaignIn > 0 {
-		if g.sleep.campaignIn--; g.sleep.campaignIn == 0 {
-			g.campaign()
-		}
-	}
-}
-
-// voting reports whether an election waits for a disk. To write a vote, or an entry before it, may take
-// longer than an election timeout. Without a pause, all replicas would campaign again before any vote is
-// sent, forever. After the write, the pause lasts as long again, because the other disks may be as slow, and
-// busy with other groups.
-func (g *Group) voting() bool {
-	s := &g.sleep
-	switch {
-	case g.status.Leader != 0:
-		s.votes = 0
-	case g.appends > 0:
-		s.votes = min(s.votes+1, votingMax*g.host.electionTicks)
-		return true
-	case s.votes > 0:
-		s.votes--
-		return true
-	}
-	return false
-}
-
-// deferring reports whether this replica still leaves the election to the preferred one, and counts the tick.
-// A node that runs thousands of elections falls behind. If the other replicas timed out meanwhile, they would
-// split the votes and add to the backlog.
-func (g *Group) deferring() bool {
-	if g.sleep.deferTicks == 0 {
-		return false
-	}
-	g.sleep.deferTicks--
-	return true
-}
-
-// removed reports whether this replica was removed from its group. It keeps voting until a quorum confirms
-// the removal; see dismiss.go.
-func (g *Group) removed() bool {
-	if len(g.dismissedBy) > 0 {
-		return true
-	}
-	id, conf := uint64(g.replica), g.log.conf
-	return !slices.Contains(conf.GetVoters(), id) && !slices.Contains(conf.GetVotersOutgoing(), id) &&
-		!slices.Contains(conf.GetLearners(), id) && !slices.Contains(conf.GetLearnersNext(), id)
-}
-
-// show tells the other voters that this replica is here.
-func (g *Group) show() {
-	g.sleep.asked = true
-	for _, id := range g.log.conf.GetVoters() {
-		if id != uint64(g.replica) {
-			g.showTo(id)
-		}
-	}
-}
-
-func (g *Group) showTo(id uint64) {
-	g.sendNote(id, note{kind: noteWake, commit: g.applied.Index, serial: g.applied.Term})
-}
-
-// releaseHeld sends messages that were held back. A leader's tick sends heartbeats with the commit index. But
-// they name at most the index that the replica has acknowledged.
-func (g *Group) releaseHeld() {
-	if len(g.held) == 0 {
-		return
-	}
-	g.peers(func(id uint64, pr tracker.Progress) {
-		for _, m := range g.held {
-			if m.GetTo() == id && pr.Match < g.status.Last {
-				g.due = append(g.due, m)
-			}
-		}
-	})
-	g.held = nil
-}
-
-// campaign starts an election, and schedules another one in case it fails.
-func (g *Group) campaign() {
-	_ = g.raft.Campaign()
-	g.sleep.deferTicks = 0
-	if g.sleep.campaigns++; g.sleep.campaigns < campaignsMax {
-		g.sleep.campaignIn = campaignTicks
-	}
-}
-
-// leaderDied handles the death or restart of the leader's node. delay spreads the elections of many groups.
-func (g *Group) leaderDied(node ids.NodeID, delay int) {
-	if g.status.Role == Leader || g.status.Leader != 0 && g.nodeOf(g.status.Leader) != node {
-		return
-	}
-	slept := !g.sleep.awake
-	g.wake()
-	_ = g.raft.ForgetLeader()
-	g.takeReady()
-	g.changed() // a tick in the same turn must not see the dead leader
-	switch {
-	case g.shouldLead():
-		g.sleep.campaigns, g.sleep.campaignIn, g.sleep.deferTicks = 0, 1+delay, 0
-	case slept && !g.host.alive(node):
-		// The logs of a sleeping group are equal, so the preferred replica can win. In an awake group it may be
-		// behind, and after a restart it may be on the node that is still starting.
-		g.sleep.deferTicks = 2 * int(g.host.spread.Load())
-	}
-}
-
-// shouldLead reports whether this replica is the voter with the lowest id whose node lives.
-func (g *Group) shouldLead() bool {
-	lowest := uint64(0)
-	for _, id := range g.log.conf.GetVoters() {
-		if g.lives(id) && (lowest == 0 || id < lowest) {
-			lowest = id
-		}
-	}
-	return lowest == uint64(g.replica)
-}
-
-// lives reports whether the node of a replica is alive.
-func (g *Group) lives(id uint64) bool {
-	return id == uint64(g.replica) || g.host.alive(g.nodeOf(ids.ReplicaID(id)))
 }
 
 // quiet reports whether all entries in the log are committed, durable and applied.
@@ -268,40 +113,101 @@ func (g *Group) quiet() bool {
 		g.appends == 0 && !g.again && len(g.reads) == 0 && !g.installing && g.sm.Idle()
 }
 
-// maybeSleep makes an idle leader propose to sleep, once per tick.
-func (g *Group) maybeSleep() {
-	if g.status.Role != Leader || g.sleep.idle < idleTicksMin || len(g.sending) > 0 || !g.quiet() ||
-		g.raft.BasicStatus().LeadTransferee != 0 {
-		return
+// lull sends an idle leader's sleep notices. The leader sleeps as well if it has nothing to wait for, and lull
+// reports whether it does.
+func (g *Group) lull() bool {
+	if g.pulse.busy || g.transferring || g.status.Commit < g.status.Last || !g.sm.Idle() || g.needsHandshake() {
+		return false
 	}
-	ready, others := true, 0
-	g.peers(func(_ uint64, pr tracker.Progress) {
-		others++
-		ready = ready && pr.Match == g.status.Last && pr.State == tracker.StateReplicate && pr.RecentActive
+	sleeps := g.maySleep() &&
+		!slices.ContainsFunc(g.pulse.followers, func(f follower) bool { return (f.due || f.unanswered > 0) && g.lives(f.id) })
+	g.updateReplicated()
+	g.peers(func(id uint64, pr tracker.Progress) {
+		// While the leader stays awake, its heartbeats would wake the follower again. So it sends a notice
+		// only in place of the heartbeat that would carry the commit index.
+		if f := g.pulse.follower(id); g.caughtUp(pr) && f.notices && !f.notified && (sleeps || f.commit < g.status.Commit) {
+			g.notify(id)
+		}
 	})
-	if !ready || len(g.log.conf.GetVotersOutgoing()) > 0 {
-		return
-	}
-	if others == 0 {
+	if sleeps {
 		g.fallAsleep()
-		return
 	}
-	g.sleep.commit = g.status.Commit
-	g.peers(func(id uint64, _ tracker.Progress) {
-		g.sendNote(id, note{kind: noteSleep, commit: g.sleep.commit, serial: g.sleep.serial})
+	return sleeps
+}
+
+// notify sends a sleep notice to a follower that has acknowledged the whole log.
+func (g *Group) notify(id uint64) {
+	g.transmit(&raftpb.Message{
+		Type: raftpb.MsgHeartbeat.Enum(), From: new(uint64(g.replica)), To: &id, Term: new(g.status.Term),
+		Commit: new(g.status.Commit), Index: new(g.status.Last),
 	})
 }
 
-// fallAsleep ends the ticks. All replicas have the whole log then, so the log is truncated. Memory that a
-// sleeping group does not need is released.
+// isNotice reports whether a message is a sleep notice. Raft's own heartbeats have no index.
+func isNotice(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgHeartbeat && m.GetIndex() > 0 }
+
+// acceptNotice handles a sleep notice that Raft has just stepped.
+func (g *Group) acceptNotice(m *raftpb.Message) {
+	g.takeReady()
+	if g.hard.GetTerm() != m.GetTerm() || g.soft.Lead != m.GetFrom() {
+		return // the response tells a deposed leader so
+	}
+	if last := len(g.outgoing) - 1; last >= 0 && g.outgoing[last].GetType() == raftpb.MsgHeartbeatResp {
+		g.outgoing = slices.Delete(g.outgoing, last, last+1)
+	}
+	// The host reports a node's death only once, and may have done so while the notice was in the inbox.
+	g.sleep.notified = g.status.Last == m.GetIndex() && g.lives(m.GetFrom())
+}
+
+// maySleep reports whether a leader has no work, and all live replicas have its log and form a quorum. A leader
+// without a quorum stays awake, so that it steps down.
+func (g *Group) maySleep() bool {
+	if len(g.sending) > 0 || len(g.log.conf.GetVotersOutgoing()) > 0 || !g.quiet() || !g.followed() ||
+		g.raft.BasicStatus().LeadTransferee != 0 {
+		return false
+	}
+	voters, live := g.log.conf.GetVoters(), 0
+	for _, id := range voters {
+		if g.lives(id) {
+			live++
+		}
+	}
+	return live > len(voters)/2
+}
+
+// fallAsleep ends the ticks, and releases the memory that a sleeping group does not need.
 func (g *Group) fallAsleep() {
-	g.truncate(g.applied)
+	if g.status.Role == Leader {
+		g.lulled.Store(true)
+		g.awaitMissing()
+	}
+	g.truncateIdle()
 	g.writePending()
-	g.sleep.awake, g.sleep.idle, g.sleep.campaignIn = false, 0, 0
-	g.sleep.confirmed = nil
-	g.truncator.marks, g.truncator.deleted = nil, g.truncator.bytes
+	g.log.dropTail(g.applied.Index)
+	g.sleep.awake, g.sleep.idle, g.sleep.silent, g.sleep.campaignIn = false, 0, 0, 0
+	g.sleep.confirmed, g.held = nil, nil
 	g.status.Asleep = true
 	g.host.setAwake(g, false)
+}
+
+// awaitMissing makes the host wake this leader as soon as the node of a replica that lacks entries is alive.
+func (g *Group) awaitMissing() {
+	g.peers(func(id uint64, pr tracker.Progress) {
+		if !g.caughtUp(pr) {
+			node := g.nodeOf(ids.ReplicaID(id))
+			g.sleep.missing = append(g.sleep.missing, node)
+			g.host.sleepers.Add(node, g)
+			g.status.Incomplete = true
+		}
+	})
+}
+
+// stopWaiting undoes awaitMissing.
+func (g *Group) stopWaiting() {
+	for _, node := range g.sleep.missing {
+		g.host.sleepers.Remove(node, g)
+	}
+	g.sleep.missing = nil
 }
 
 // readNote handles a note. It reports whether the group has to be awake.
@@ -322,62 +228,10 @@ func (g *Group) readNote(n note) bool {
 		g.leaderResigned(n)
 		return true
 	case noteSleep:
-		if n.term != g.hard.GetTerm() || n.commit != g.status.Commit || g.soft.Lead != n.from ||
-			n.from == uint64(g.replica) || !g.quiet() {
-			return true
-		}
-		if g.sleep.awake {
-			g.fallAsleep()
-		}
-		g.sendNote(n.from, note{kind: noteAsleep, commit: n.commit, serial: n.serial})
-		return false
+		return !g.acceptSleep(n)
 	case noteAsleep:
 		g.confirmSleep(n)
 		return false
 	}
 	return false
-}
-
-// confirmSleep counts a follower's confirmation. wake changes the serial number, so a confirmation counts
-// only if the group was idle since the proposal.
-func (g *Group) confirmSleep(n note) {
-	if g.role() != Leader || n.serial != g.sleep.serial || n.term != g.hard.GetTerm() ||
-		n.commit != g.sleep.commit || n.commit != g.status.Commit || !g.sleep.awake || !g.quiet() {
-		return
-	}
-	for _, id := range g.sleep.confirmed {
-		if id == n.from {
-			return
-		}
-	}
-	g.sleep.confirmed = append(g.sleep.confirmed, n.from)
-	missing := 0
-	g.peers(func(id uint64, _ tracker.Progress) {
-		missing++
-		for _, c := range g.sleep.confirmed {
-			if c == id {
-				missing--
-			}
-		}
-	})
-	if missing == 0 {
-		g.fallAsleep()
-	}
-}
-
-// beforeStep prepares the group for a message that raft gets next.
-func (g *Group) beforeStep(m *raftpb.Message) {
-	switch m.GetType() {
-	case raftpb.MsgPreVote, raftpb.MsgVote:
-		// Another replica misses the leader. If the leader's node is gone for this node as well, this replica
-		// forgets the leader, so that it can vote. If the node lives and this replica sleeps, it wakes and
-		// asks the leader for a heartbeat.
-		l := g.status.Leader
-		if l == 0 || l == g.replica {
-			break
-		}
-		if !g.host.alive(g.nodeOf(l)) && g.soft.RaftState == raft.StateFollower {
-			_ = g.raft.ForgetLeader()
-		}
-	}
 }

@@ -29,16 +29,29 @@ func (l *loseNote) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
 	return l.Transport.SendRaft(to, kept)
 }
 
-// TestSleepIsProposedAgain loses a follower's confirmation. The next proposal comes with a heartbeat, which
-// wakes the followers that already sleep. They must sleep again when the leader expects it. Otherwise they
-// would soon miss the leader and replace it.
+// earlierRelease is the transport of a node that does not announce that it accepts sleep notices.
+type earlierRelease struct{ transport.Transport }
+
+func (e earlierRelease) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
+	for _, p := range msgs {
+		if m, err := decodeMessage(p.GetMessage()); err == nil && isResponse(m) {
+			m.Commit = nil
+			p.Message = encodeMessage(m)
+		}
+	}
+	return e.Transport.SendRaft(to, msgs)
+}
+
+// TestSleepIsProposedAgain loses the confirmation of a follower that needs the handshake. A heartbeat may wake
+// the followers that already sleep. They must sleep again when the leader expects it. Otherwise they would soon
+// miss the leader and replace it.
 func TestSleepIsProposedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var net *loseNote
 		c := newClusterWith(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond}, func(n *testNode) {
 			if n.id == 3 {
 				n.wrap = func(inner transport.Transport) transport.Transport {
-					net = &loseNote{Transport: inner, kind: noteAsleep}
+					net = &loseNote{Transport: earlierRelease{inner}, kind: noteAsleep}
 					return net
 				}
 			}

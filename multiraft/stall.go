@@ -117,7 +117,7 @@ func (h *Host) watchStalls() {
 	}
 	n := min(len(w.led), max(1, int(h.cfg.HeartbeatInterval/handOverSpread)))
 	for _, g := range w.led[:n] {
-		if w.held && g.Status().Asleep {
+		if w.held && g.lulled.Load() {
 			g.pass(w.round)
 		} else if w.stalled {
 			g.enqueue(command{kind: commandYield})

@@ -14,8 +14,8 @@ import (
 // may lead next.
 //
 // For a live follower that is further behind, the leader keeps up to logHoldBytes. Beyond that, the follower
-// gets a snapshot, and so does one that was dead for longer. When a group falls asleep, all replicas have all
-// entries, and the whole log is deleted.
+// gets a snapshot, and so does one that was dead for longer. A group that falls asleep deletes its whole log,
+// unless that is too small to be worth a write, or a replica still needs it.
 //
 // Entries that every replica has are deleted as soon as they add up to markBytes. Otherwise the logs of several
 // busy ranges would outlive the memtable, and every value would be flushed and compacted twice.
@@ -25,6 +25,8 @@ const (
 	// truncateTicks is how often a log is truncated, unless it is too large. Each time costs as much as an
 	// entry.
 	truncateTicks = 5
+	// A sleeping group keeps less than idleBytes and idleEntries of a log that all replicas have.
+	idleBytes, idleEntries = 8 << 10, 32
 	// tailTrimBytes is how much a leader keeps in memory between ticks without a check which followers need
 	// it.
 	tailTrimBytes = 64 << 10
@@ -129,7 +131,7 @@ func (g *Group) hold() uint64 {
 				at = max(at, s.index)
 			}
 		}
-		if pr.State == tracker.StateSnapshot || pr.RecentActive {
+		if pr.State == tracker.StateSnapshot || g.responsive(id) {
 			hold = min(hold, at)
 		}
 	})
@@ -162,16 +164,34 @@ func (g *Group) truncateReplicated() {
 	if t.bytes-t.deleted < markBytes || !g.mayTruncate() {
 		return
 	}
-	if g.status.Role == Leader {
-		t.replicated = g.applied.Index
-		g.peers(func(_ uint64, pr tracker.Progress) { t.replicated = min(t.replicated, pr.Match) })
-	}
+	g.updateReplicated()
 	for i := len(t.marks) - 1; i >= 0 && t.marks[i].bytes-t.deleted >= markBytes; i-- {
 		if t.marks[i].at.Index <= t.replicated {
 			g.truncate(t.take(i))
 			return
 		}
 	}
+}
+
+// updateReplicated sets truncator.replicated on a leader.
+func (g *Group) updateReplicated() {
+	if t := &g.truncator; g.status.Role == Leader {
+		t.replicated = g.applied.Index
+		g.peers(func(_ uint64, pr tracker.Progress) { t.replicated = min(t.replicated, pr.Match) })
+	}
+}
+
+// truncateIdle truncates the log of a group that falls asleep. It keeps up to logKeepBytes for a replica on a
+// dead node, which saves a snapshot after a short outage.
+func (g *Group) truncateIdle() {
+	t := &g.truncator
+	g.updateReplicated()
+	bytes, entries := t.bytes-t.deleted, g.applied.Index-g.log.truncated.Index
+	if bytes >= logKeepBytes || t.replicated >= g.applied.Index && (bytes >= idleBytes || entries >= idleEntries) {
+		g.truncate(g.applied)
+		t.deleted = t.bytes
+	}
+	t.marks = nil
 }
 
 // carriesReplicated reports whether a message has truncator.replicated in its RejectHint. Raft does not use

@@ -210,7 +210,7 @@ func (h *Host) CaughtUp(id ids.RangeID) []ids.NodeID {
 	if st.Role != multiraft.Leader {
 		return nil
 	}
-	if st.Asleep { // it fell asleep when all were up to date
+	if st.Asleep && !st.Incomplete { // it fell asleep when all were up to date
 		var all []ids.NodeID
 		for _, rep := range r.shared.Load().desc.Replicas {
 			all = append(all, rep.Node)
