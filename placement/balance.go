@@ -24,6 +24,8 @@ import (
 //	   ▲                                                                               │
 //	   └────────────── newer descriptors ──────────────────────────────────────────────┘
 //
+// Between two plans, it advances the moves of the last one with each round of reports (steps.go).
+//
 // It keeps no important state in memory. Half-done changes are visible in the descriptors, and the operators'
 // jobs are in the catalog.
 
@@ -34,15 +36,12 @@ type Executor interface {
 
 const (
 	// The pause between two plans is planRest times the time that a plan takes, which is 15 ms with 10,000
-	// ranges. It is at least planEvery and at most planWithin. stepTimeout bounds the time of one step, and
-	// stepsMax the steps under way.
+	// ranges. It is at least planEvery and at most planWithin.
 	planEvery  = time.Second
 	planWithin = 10 * time.Second
 	planRest   = 100
 	// planHurry replaces planEvery while a caller waits for a node to be removed, or to get its replicas.
-	planHurry   = planEvery / 5
-	stepTimeout = 15 * time.Second
-	stepsMax    = 64
+	planHurry = balancer.AdvanceEvery
 	// warmUpTime is how long a new placement leader collects reports before it plans. Nodes report every
 	// other second.
 	warmUpTime = 5 * time.Second
@@ -59,7 +58,8 @@ const BalanceSetting = "balance"
 func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 	var planner balancer.Planner
 	var chooser balancer.Chooser
-	for rest := planEvery; s.rest(ctx, rest); {
+	advance := func() { s.advance(ctx, &planner) }
+	for rest := planEvery; s.rest(ctx, rest, advance); {
 		rest = planEvery
 		if here, _ := s.keeps(g); !here {
 			return
@@ -78,17 +78,13 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 		s.look(c, plan)
 		rest = min(max(planEvery, planRest*time.Since(began)), planWithin)
 		s.retire(c)
-		for _, step := range append(steps, plan.Steps...) {
-			if !s.execute(ctx, step) {
-				break
-			}
-		}
+		s.execute(ctx, append(steps, plan.Steps...))
 	}
 }
 
 // rest waits until the next plan is due. It waits less if a caller waits for a member's replicas, or if a node
-// is being removed and no step has failed lately.
-func (s *Service) rest(ctx context.Context, rest time.Duration) bool {
+// is being removed and no step has failed lately. It calls meanwhile every planHurry.
+func (s *Service) rest(ctx context.Context, rest time.Duration, meanwhile func()) bool {
 	look := planHurry
 	if !s.leads() {
 		look = planEvery
@@ -108,6 +104,7 @@ func (s *Service) rest(ctx context.Context, rest time.Duration) bool {
 		if hurry {
 			return true
 		}
+		meanwhile()
 	}
 	return false
 }
@@ -163,36 +160,52 @@ func (s *Service) settings(b *catalog.Catalog) balancer.Settings {
 
 // cluster returns the snapshot from which a plan is made.
 func (s *Service) cluster() *balancer.Cluster {
+	s.mu.Lock()
+	dir := s.mu.catalog.Directory()
+	s.mu.Unlock()
+	return s.clusterOf(dir.All())
+}
+
+// rangesPerLock is the number of ranges that a snapshot reads before it lets reports in.
+const rangesPerLock = 1024
+
+// clusterOf returns a snapshot of all nodes and the given ranges.
+func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	now := s.cfg.Clock.Now()
 	s.mu.Lock()
-	nodes, dir, set := s.mu.catalog.Nodes(), s.mu.catalog.Directory(), s.settings(s.mu.catalog)
-	voters := s.mu.voters
+	nodes, set, voters := s.mu.catalog.Nodes(), s.settings(s.mu.catalog), s.mu.voters
 	s.mu.Unlock()
-	ranges := dir.All()
 	c := &balancer.Cluster{Now: now, Settings: set, Ranges: make([]balancer.Range, 0, len(ranges))}
-	st := &s.reports
+	st, pinnedFor := &s.reports, set.Effective().MoveAgainAfter
+	for chunk := range slices.Chunk(ranges, rangesPerLock) {
+		st.mu.Lock()
+		for _, d := range chunk {
+			r := balancer.Range{Desc: d, Kept: d.Kept}
+			if d.ID == ids.PlacementRange {
+				r.Leader = s.cfg.Node
+				for _, v := range voters {
+					r.CaughtUp = append(r.CaughtUp, v.Node) // the leader checks learners itself
+				}
+			} else if rs := st.ranges[d.ID]; rs != nil {
+				fillRange(&r, rs)
+			}
+			m := st.marks[d.ID]
+			r.ChangedAt, r.SplitAt = m.changed, max(m.split, st.since) // splits of earlier leaders are unknown
+			r.Pinned = m.pinned > 0 && now-m.pinned < pinnedFor
+			if r.Doing = st.underWayLocked(now, d); r.Doing != nil {
+				r.Busy = r.Doing.Kind.String()
+			}
+			c.Ranges = append(c.Ranges, r)
+		}
+		st.mu.Unlock()
+	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, n := range nodes {
 		c.Nodes = append(c.Nodes, s.nodeLocked(now, n))
 	}
-	for _, d := range ranges {
-		r := balancer.Range{Desc: d, Kept: d.Kept}
-		if d.ID == ids.PlacementRange {
-			r.Leader = s.cfg.Node
-			for _, v := range voters {
-				r.CaughtUp = append(r.CaughtUp, v.Node) // the leader checks learners itself
-			}
-		} else if rs := st.ranges[d.ID]; rs != nil {
-			fillRange(&r, rs)
-		}
-		m := st.marks[d.ID]
-		r.ChangedAt, r.SplitAt = m.changed, max(m.split, st.since) // splits of earlier leaders are unknown
-		if do := st.doing[d.ID]; do != nil {
-			step := do.step
-			r.Busy, r.Doing = step.Kind.String(), &step
-		}
-		c.Ranges = append(c.Ranges, r)
+	if st.plan != nil {
+		c.Moves = st.plan.Moves
 	}
 	expectOnly(c)
 	st.zone.Observe(c)
@@ -226,6 +239,7 @@ func fillRange(r *balancer.Range, rs *rangeReport) {
 	p := rs.report
 	r.Leader, r.LeaderSince, r.Bytes, r.Writes, r.Reads = rs.leader, rs.since, p.GetBytes(), p.GetWrites(), p.GetReads()
 	r.HotKey = p.GetHotKey()
+	r.CaughtUp = slices.Grow(r.CaughtUp, len(p.GetCaughtUp()))
 	for _, n := range p.GetCaughtUp() {
 		r.CaughtUp = append(r.CaughtUp, ids.NodeID(n))
 	}
@@ -260,71 +274,6 @@ func (s *Service) nodeLocked(now time.Duration, n catalog.Node) balancer.Node {
 	return out
 }
 
-// execute sends a step to its node. It returns false if enough steps are under way.
-func (s *Service) execute(ctx context.Context, step balancer.Step) bool {
-	now := s.cfg.Clock.Now()
-	st := &s.reports
-	st.mu.Lock()
-	busy := st.doing[step.Range] != nil || st.doing[step.Other] != nil && step.Other != 0
-	full := len(st.doing) >= stepsMax
-	if !busy && !full {
-		st.doing[step.Range] = &doing{step, now}
-		if step.Other != 0 {
-			st.doing[step.Other] = &doing{step, now}
-		}
-	}
-	st.mu.Unlock()
-	if busy || full {
-		return !full
-	}
-	s.mu.Lock()
-	d := s.mu.catalog.Range(step.Range)
-	s.mu.Unlock()
-	s.steps.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, stepTimeout)
-		defer cancel()
-		ds, err := s.executeOne(ctx, step, d)
-		if err != nil {
-			s.log.Info("failed to execute a rebalancing step", zap.Stringer("step", step), zap.Error(err))
-		} else {
-			s.log.Info("balance", zap.Stringer("step", step))
-			changed := []ids.RangeID{step.Range}
-			for _, d := range ds {
-				changed = append(changed, d.ID)
-			}
-			if step.Kind != balancer.TransferLeader {
-				st.note(s.cfg.Clock.Now(), step.Kind == balancer.Split, changed...)
-			}
-			if step.Kind == balancer.AddLearner {
-				st.begin(now, step)
-			}
-		}
-		st.mu.Lock()
-		if r := st.ranges[step.Range]; err == nil && r != nil && step.Kind == balancer.TransferLeader {
-			st.setLeaderLocked(r, step.Node, s.cfg.Clock.Now()) // the node's report will say the same, later
-		}
-		if err != nil {
-			st.calm = s.cfg.Clock.Now() + planEvery
-		}
-		delete(st.doing, step.Range)
-		delete(st.doing, step.Other)
-		st.mu.Unlock()
-	})
-	return true
-}
-
-func (s *Service) executeOne(
-	ctx context.Context, step balancer.Step, d *ids.Descriptor,
-) ([]*ids.Descriptor, error) {
-	if step.Range != ids.PlacementRange {
-		return s.cfg.Executor.Execute(ctx, step, d)
-	}
-	if step.Kind == balancer.TransferLeader {
-		return nil, s.TransferTo(ctx, step.Node)
-	}
-	return nil, s.ChangeReplicas(ctx, ReplicaRequest(step))
-}
-
 // ReplicaRequest returns the request to a range's leader for a step that changes replicas.
 func ReplicaRequest(s balancer.Step) *pontoonpb.ChangeReplicasRequest {
 	req := &pontoonpb.ChangeReplicasRequest{Generation: uint64(s.Generation)}
@@ -340,6 +289,9 @@ func ReplicaRequest(s balancer.Step) *pontoonpb.ChangeReplicasRequest {
 	return req
 }
 
+// byOperator stands for the scheduler in the steps of jobs.
+const byOperator = "operator"
+
 // jobSteps returns the next steps of the operators' jobs. Their ranges are marked busy for the plan that
 // follows.
 func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
@@ -353,10 +305,10 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 			s.endJob(j.ID, over)
 			continue // a half-done move is completed or cancelled like any other
 		case step != nil && r.Busy == "":
-			step.Range, step.Generation, step.Scheduler = r.Desc.ID, r.Desc.Generation, "operator"
+			step.Range, step.Generation, step.Scheduler = r.Desc.ID, r.Desc.Generation, byOperator
 			steps = append(steps, *step)
 		}
-		if r.Busy == "" {
+		if r.Pinned = true; r.Busy == "" {
 			r.Busy = "an operator moves it"
 		}
 	}
@@ -419,6 +371,9 @@ func (s *Service) endJob(id uint64, why string) {
 
 // retire marks nodes as removed if they are leaving and have no replicas left.
 func (s *Service) retire(c *balancer.Cluster) {
+	if !slices.ContainsFunc(c.Nodes, func(n balancer.Node) bool { return n.State == balancer.Leaving }) {
+		return
+	}
 	holds := holders(c)
 	for _, n := range c.Nodes {
 		if n.State != balancer.Leaving || holds[n.ID] {

@@ -56,6 +56,7 @@ func (s *Service) look(c *balancer.Cluster, plan *balancer.Plan) {
 	st := &s.reports
 	st.mu.Lock()
 	st.plan, st.seen.cluster = plan, c
+	st.ended.expire(c.Now)
 	history := st.seen.history
 	arriving := map[ids.RangeID]bool{}
 	for _, a := range plan.Arriving {

@@ -34,6 +34,8 @@ type reports struct {
 
 	awaited time.Duration // guarded by mu: until then a caller waits for a member's replicas
 
+	ended outcomes // guarded by mu
+
 	fitness fitness // guarded by mu
 	zone    balancer.ZoneWatch
 }
@@ -58,8 +60,8 @@ type rangeReport struct {
 	since  time.Duration // when that leader was first reported
 }
 
-// mark is when placement last changed a range, and when it last split it.
-type mark struct{ changed, split time.Duration }
+// mark is when placement last changed a range, when it last split it, and when it last moved it for an operator.
+type mark struct{ changed, split, pinned time.Duration }
 
 // doing is a step that was sent to a range's leader.
 type doing struct {
@@ -77,6 +79,7 @@ func (s *reports) forget() {
 	s.led = map[ids.NodeID]map[ids.RangeID]*rangeReport{}
 	s.doing, s.marks, s.plan = map[ids.RangeID]*doing{}, map[ids.RangeID]mark{}, nil
 	s.quotas, s.fitness, s.zone = quotas{}, fitness{}, balancer.ZoneWatch{}
+	s.ended = outcomes{done: map[ids.RangeID]*doing{}, failed: map[ids.RangeID]bool{}}
 	s.seen = seen{history: &overview.History{}}
 }
 

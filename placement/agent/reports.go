@@ -165,7 +165,9 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	changed := o.term != s.Raft.Term || o.generation != s.Descriptor.Generation || changing(s.Descriptor)
 	busy := writes+reads > 0
 	near := o.near
-	if all || busy || changed || len(near) < len(s.Descriptor.Replicas) {
+	// The list may be older than the last move, and have the right length but the wrong nodes.
+	lacks := func(rep ids.ReplicaDesc) bool { return !slices.Contains(near, rep.Node) }
+	if all || busy || changed || slices.ContainsFunc(s.Descriptor.Replicas, lacks) {
 		near = r.a.ranges.CaughtUp(id) // a new leader knows this a moment later
 	}
 	news := o.measureQuotas(r.a.ranges, id) || busy || o.busy || changed || !slices.Equal(near, o.near)

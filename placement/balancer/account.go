@@ -3,6 +3,7 @@ package balancer
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -55,11 +56,21 @@ type account struct {
 	in, out int
 	// replicas is the number of all replicas on the node, by the directory.
 	replicas int
-	// source marks nodes whose ranges are gathered for moves.
-	source bool
-	// gathered has some of the node's ranges, one of each stride. seen counts them.
-	gathered     []candidate
-	stride, seen int
+	// placed is the number of ranges whose copyset includes the node, and quota is its fair number.
+	placed int
+	quota  float64
+	// headroom is the number of replicas that the node may get now, without holding many more than it will when
+	// all moves are done. added is the number that this plan gives it.
+	headroom, added int
+}
+
+// member reports whether the node can keep voters.
+func (a *account) member() bool { return a.condition <= away && a.State < Leaving && !a.learns }
+
+func (a *account) hasRoom() bool { return a.headroom > a.added }
+
+func (a *account) inLayout() copyset.Node {
+	return copyset.Node{Quota: a.quota, Closed: a.refuses != ""}
 }
 
 // open makes the accounts of all nodes.
@@ -99,7 +110,7 @@ func (p *Planner) open() {
 		a.refuses = p.refusesNew(&a)
 		a.evictIfUnfit()
 		// A leaving node may be away for a moment.
-		if (a.condition == fine || a.condition == away) && n.State != Leaving && !a.learns {
+		if a.member() {
 			p.usable++
 		}
 		p.index[n.ID] = int32(len(p.nodes))

@@ -15,6 +15,8 @@ type Cluster struct {
 	// Ranges are in key order, the placement group first. Another order works, but costs a sort.
 	Ranges   []Range
 	Settings Settings
+	// Moves are those of the last plan. Without them, the planner decides anew where the ranges belong.
+	Moves map[ids.RangeID]*Move
 }
 
 // Lasting reports whether a node stays in the cluster and is not given up. What is sent there may still
@@ -109,9 +111,11 @@ type Range struct {
 	// operator split at the range's start, so that the range is not merged into its left neighbour.
 	HotKey, Kept bool
 	// ChangedAt is the time at which placement last split, merged or moved the range. SplitAt is the time of
-	// its last split, on either side. The balance does not move a range that has just changed, and a range
-	// that was just split is not merged.
+	// its last split, on either side. A range that has just changed is not moved for its size or load, and a
+	// range that was just split is not merged.
 	ChangedAt, SplitAt time.Duration
+	// Pinned says that an operator moves the range, or has just done so. The balance leaves it where it is.
+	Pinned bool
 	// Busy describes what is under way for the range ("snapshot to n4", a merge), or is "". Nothing else is
 	// planned for the range meanwhile.
 	Busy string

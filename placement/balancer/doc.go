@@ -10,7 +10,8 @@
 //	   └────────────────────────────────────────────────────────────────────────────┘
 //
 // The descriptors show which moves are incomplete: a learner is a move that has begun. So a new placement
-// leader continues them, and a step that was lost is planned again.
+// leader continues them, and a step that was lost is planned again. Where a range is to end up is a Move. Moves
+// are kept in memory from plan to plan, and losing them costs only some needless copies.
 //
 // Duties of the caller:
 //
@@ -18,10 +19,10 @@
 //  2. Send each step to the leader of its range. The leader refuses it if the generation has changed.
 //  3. Set Busy on a range while something is under way for it, and count the snapshots on their way to each
 //     node.
-//  4. Plan again, after some seconds or when steps are done.
+//  4. Plan again after some seconds, with the moves of the last plan. Call Advance in between.
 //
 // Start with cluster.go, then read Planner.Plan in plan.go. It calls the schedulers by urgency; each has a
-// file of its own.
+// file of its own. Before them, copysets.go decides which nodes hold which ranges.
 //
 // One decision needs a memory: whether leaders are gathered or spread depends on the load of the last
 // minutes. The caller asks a Chooser for it before each plan.

@@ -30,8 +30,10 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 	if g.leader < 0 {
 		lines = append(lines, "the range has no known leader, so it cannot be changed")
 	}
-	if p.survey.marks[i]&fresh != 0 {
-		lines = append(lines, fmt.Sprintf("not rebalanced until %v after its last change", p.set.MoveAgainAfter))
+	if g.goal != nil {
+		lines = append(lines, p.whereTo(g.goal))
+	} else if p.survey.marks[i]&fresh != 0 {
+		lines = append(lines, fmt.Sprintf("not rebalanced by size or load until %v after its last change", p.set.MoveAgainAfter))
 	}
 	for _, s := range plan.Steps {
 		if s.Range == id || s.Other == id {
@@ -45,7 +47,9 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 		}
 	}
 	lines = append(lines, p.refusalsOf(plan, func(r Refusal) bool { return r.Range == id })...)
-	if p.survey.marks[i]&(taken|busy) == 0 {
+	if idle := p.survey.marks[i]&(taken|busy) == 0; idle && g.goal != nil {
+		lines = append(lines, "next: the move continues when its nodes are ready")
+	} else if idle {
 		lines = append(lines, "next: nothing")
 	}
 	return lines

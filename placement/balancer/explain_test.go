@@ -109,8 +109,8 @@ func TestReasonsForNewNodes(t *testing.T) {
 		set           func(c *Cluster)
 		want          string
 	}{
-		{"a b c d", old, func(*Cluster) {}, ", which has more replicas than d"},
-		{"a b c d", even, func(c *Cluster) { c.Nodes[3].CapacityBytes *= 4 }, ", which has more replicas for its disk size than d"},
+		{"a b c d", old, func(*Cluster) {}, " d, which evens out replicas by disk size"},
+		{"a b c d", even, func(c *Cluster) { c.Nodes[3].CapacityBytes *= 4 }, " d, which evens out replicas by disk size"},
 		{"a b c d e", old, func(c *Cluster) { c.Settings.FollowMembers = true }, "the range has 3 of 5 voters"},
 		{"a b c d e", "a* b c", func(c *Cluster) {
 			c.Ranges[0].Desc.ID, c.Ranges[0].Desc.Span = ids.PlacementRange, ids.Span{}

@@ -76,12 +76,20 @@ func (p *Planner) growsByTwo(g *group) bool {
 // finishMove replaces the voter whose removal helps most by the learner. If the move no longer helps, it
 // removes the learner. This happens, for example, when the node comes back whose replica it was to replace.
 func (p *Planner) finishMove(g *group, l int32) {
-	out := p.survey.outgoing[g.i]
+	out := p.outgoing(g, l)
 	if slices.Contains(g.learners, out) {
 		p.remove(g, out, "removing it improves the range's placement")
 		return
 	}
 	p.promote(g, l, out, "moving from "+p.nodes[out].title())
+}
+
+// outgoing returns the replica that leaves a range with a learner, or with a surplus voter if learner is -1.
+func (p *Planner) outgoing(g *group, learner int32) int32 {
+	if g.goal != nil {
+		return p.departing(g, learner)
+	}
+	return p.survey.outgoing[g.i]
 }
 
 // foresee finds the replicas that will be removed and counts them as gone. Otherwise the balance would plan
@@ -90,11 +98,11 @@ func (p *Planner) finishMove(g *group, l int32) {
 // It replays the moves one by one, as if none had begun. Otherwise a node that gets many replicas would look
 // too full for the first of them.
 func (p *Planner) foresee() {
-	clear(p.survey.outgoing)
 	surplus := func(do func(g *group)) {
 		for _, i := range p.survey.unsettled {
 			g := p.groupOf(i)
-			if len(g.lost)+len(g.leave) == 0 && len(g.voters) >= g.target && len(g.voters)+len(g.learners) > g.target {
+			if g.goal == nil && len(g.lost)+len(g.leave) == 0 && len(g.voters) >= g.target &&
+				len(g.voters)+len(g.learners) > g.target {
 				do(g)
 			}
 		}

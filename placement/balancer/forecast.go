@@ -47,7 +47,7 @@ const forecastPlans = 100
 // before with that of the forecast.
 func Forecast(c *Cluster) (*Cluster, []Step) {
 	after := *c
-	after.Ranges = slices.Clone(c.Ranges)
+	after.Ranges, after.Moves = slices.Clone(c.Ranges), nil
 	set := &after.Settings
 	set.Paused = maps.Clone(set.Paused)
 	if set.Paused == nil {

@@ -20,6 +20,7 @@ type group struct {
 	leader            int32
 	live              int // number of live voters
 	target            int
+	goal              *goal
 }
 
 // groupOf returns the replicas of a range. The result is valid until the next call.
@@ -28,6 +29,7 @@ func (p *Planner) groupOf(i int32) *group {
 	*g = group{
 		i: i, r: &p.ranges[i], leader: p.survey.leaders[i], silent: -1, target: p.targetOf(&p.ranges[i]),
 		voters: g.voters[:0], stay: g.stay[:0], leave: g.leave[:0], lost: g.lost[:0], learners: g.learners[:0],
+		goal: p.survey.goals[i],
 	}
 	for _, s := range p.seatsOf(i) {
 		n := s.node()
@@ -151,7 +153,15 @@ func (p *Planner) remove(g *group, out int32, reason string) {
 // abdicate plans to transfer the leadership away from a replica that is removed. It selects a draining node
 // only if there is no other.
 func (p *Planner) abdicate(g *group) {
-	to := p.transferTarget(g, Up)
+	to := int32(-1)
+	if g.goal != nil { // a voter that stays saves another transfer
+		staying := *g
+		staying.stay = slices.DeleteFunc(slices.Clone(g.stay), func(n int32) bool { return !g.goal.has(n) })
+		to = p.transferTarget(&staying, Up)
+	}
+	if to < 0 {
+		to = p.transferTarget(g, Up)
+	}
 	if to < 0 {
 		to = p.transferTarget(g, Draining)
 	}
@@ -204,8 +214,12 @@ func (p *Planner) transfer(i, to int32, reason string) {
 	p.nodes[to].ledLoad += r.Writes + r.Reads
 }
 
-// grow plans a learner at the best place beside the replicas that stay.
+// grow plans a learner on a node of the range's next copyset, or else at the best place beside the replicas that
+// stay.
 func (p *Planner) grow(g *group, reason string) {
+	if g.goal != nil && p.growTowardGoal(g, reason) || p.partial {
+		return
+	}
 	s, free := p.place(append(slices.Clone(g.stay), g.learners...))
 	switch {
 	case !s.exists():
@@ -223,19 +237,43 @@ func (p *Planner) grow(g *group, reason string) {
 	}
 }
 
+// growTowardGoal reports whether a node of the range's goal takes the replica, now or later. A repair does not wait
+// until that node has shed other replicas, but a decommission does.
+func (p *Planner) growTowardGoal(g *group, reason string) bool {
+	to := p.nextStop(g)
+	switch {
+	case to < 0:
+		return false
+	case p.by != Repair && !p.nodes[to].hasRoom():
+		p.waitForCopies()
+		p.refuse(g.i, to, "waiting: the target node has to shed replicas first")
+	case !p.seeds(g.i, to):
+		p.waitForCopies()
+		p.refuse(g.i, to, "waiting: the nodes involved are at their snapshot limit")
+	default:
+		p.addLearner(g.i, to, reason)
+	}
+	return true
+}
+
 const (
-	// A range below tinyBytes costs round trips rather than bandwidth to copy. So a node that needs a copy of
-	// every range gets tinyPerMove times as many of these at once.
+	// A range below tinyBytes costs round trips rather than bandwidth to copy. So a node sends and receives
+	// tinyPerMove times as many of these at once.
 	tinyBytes   = 256 << 10
 	tinyPerMove = 16
 )
 
-// seeds reports whether range i may be copied now to a node that needs a copy of every range.
-func (p *Planner) seeds(i, to int32) bool {
-	limit, leader := p.set.MovesPerNode, p.survey.leaders[i]
+// copiesMax returns the number of snapshots in flight below which a node may send or receive range i.
+func (p *Planner) copiesMax(i int32) int {
 	if p.ranges[i].Bytes < tinyBytes {
-		limit *= tinyPerMove
+		return p.set.MovesPerNode * tinyPerMove
 	}
+	return p.set.MovesPerNode
+}
+
+// seeds reports whether range i may be copied to a node now.
+func (p *Planner) seeds(i, to int32) bool {
+	limit, leader := p.copiesMax(i), p.survey.leaders[i]
 	return leader >= 0 && p.nodes[leader].out < limit && p.nodes[to].in < limit && p.slotsLeft()
 }
 

@@ -37,6 +37,9 @@ func (p *Planner) balanceLeaders() {
 		if from < 0 || from == home || p.survey.marks[i]&(taken|busy|learning|sequencer) != 0 {
 			continue
 		}
+		if p.survey.goals[i] != nil && p.survey.marks[i]&fresh != 0 {
+			continue // it is halfway to other nodes
+		}
 		if home < 0 && (!p.confined() || p.nodes[from].preferred) && p.lead(from) <= lowest+p.set.LeaderTolerance {
 			continue
 		}

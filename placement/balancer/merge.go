@@ -19,6 +19,8 @@ func (p *Planner) merge() {
 		left, right := p.survey.marks[i-1], p.survey.marks[i]
 		switch {
 		case (left|right)&(taken|busy|leaderless) != 0:
+		case p.survey.goals[i-1] != nil || p.survey.goals[i] != nil:
+			p.refuse(i, -1, "the merge is waiting for a move to finish")
 		case (left|right)&(learning|unsound) != 0:
 			p.refuse(i, -1, "the merge is waiting until both ranges are fully replicated")
 		case p.taught(i-1) || p.taught(i):

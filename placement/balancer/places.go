@@ -96,6 +96,8 @@ func (t *places) addStranger() {
 
 func (t *places) at(node int32, level int) int32 { return t.path[int(node)*(t.levels+1)+level] }
 
+func (t *places) pathOf(node int32) []int32 { return t.path[int(node)*(t.levels+1):][:t.levels+1] }
+
 // setKeys sets the keys of all leaves and sorts the tree.
 func (t *places) setKeys(key func(node int32) float64) {
 	// Parents come before their children. So this loop, which runs backwards, handles every child before its

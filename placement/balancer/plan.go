@@ -2,8 +2,10 @@ package balancer
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -20,6 +22,13 @@ type Plan struct {
 	Waiting int
 	// Health counts the ranges with problems in the snapshot.
 	Health Health
+	// Moves are the unfinished moves, in progress or queued. The caller passes them on in the next Cluster.
+	Moves map[ids.RangeID]*Move
+	// Active are the ranges that Planner.Advance needs, in key order. It is empty if there are no moves.
+	Active []ids.RangeID
+
+	// headroom is that of each node, without the active ranges.
+	headroom map[ids.NodeID]int
 }
 
 // Arrival is a new replica that is not up to date yet.
@@ -124,6 +133,10 @@ type Planner struct {
 	factor factor
 	survey survey
 	group  group
+	// pairs counts the nodes that share a copyset. It is nil if there is no layout to choose.
+	pairs *copyset.Pairs
+	// partial says that the cluster has only some of its ranges, so that the nodes' levels are unknown.
+	partial bool
 
 	plan    *Plan
 	by      string // the running scheduler
@@ -137,20 +150,34 @@ type Planner struct {
 func (p *Planner) Plan(c *Cluster) *Plan {
 	p.prepare(c)
 	p.foresee()
-	for _, s := range schedulers {
-		p.by, p.steps, p.refused, p.waits = s.name, 0, 0, 0
-		if p.set.Paused[s.name] {
-			p.refuse(-1, -1, "paused by an operator")
-			continue
-		}
-		s.run(p)
+	p.layOut()
+	for n := range p.nodes {
+		a := &p.nodes[n]
+		a.headroom += max(int(p.set.Tolerance*a.quota), p.set.MovesPerNode)
 	}
+	for _, s := range schedulers {
+		if s.name == Leaders { // all moves are queued by now
+			p.startMoves()
+		}
+		p.run(s.name, s.run)
+	}
+	p.listMoves()
 	return p.plan
+}
+
+func (p *Planner) run(name string, scheduler func(p *Planner)) {
+	p.by, p.steps, p.refused, p.waits = name, 0, 0, 0
+	if p.set.Paused[name] {
+		p.refuse(-1, -1, "paused by an operator")
+		return
+	}
+	scheduler(p)
 }
 
 // prepare surveys the nodes and ranges of a cluster.
 func (p *Planner) prepare(c *Cluster) {
-	p.c, p.set, p.plan = c, c.Settings.withDefaults(), &Plan{}
+	p.c, p.set, p.plan, p.partial, p.refused = c, c.Settings.withDefaults(), &Plan{}, false, 0
+	clear(p.survey.outgoing)
 	if p.survey.outgoing == nil {
 		p.survey.outgoing = map[int32]int32{}
 	}
@@ -158,20 +185,33 @@ func (p *Planner) prepare(c *Cluster) {
 	p.open()
 	p.places.grow(p.nodes, p.set.SpreadBy)
 	p.look()
+	p.resumeMoves()
 }
 
 // inKeyOrder returns the ranges in key order. It copies them only if they are in another order. The placement
 // group has an empty start and comes first.
 func inKeyOrder(ranges []Range) []Range {
-	less := func(a, b Range) int { return bytes.Compare(a.Desc.Span.Start, b.Desc.Span.Start) }
-	for i := 1; i < len(ranges); i++ {
-		if bytes.Compare(ranges[i-1].Desc.Span.Start, ranges[i].Desc.Span.Start) > 0 {
-			ranges = slices.Clone(ranges)
-			slices.SortStableFunc(ranges, less)
-			break
-		}
+	sorted := true
+	for i := 1; i < len(ranges) && sorted; i++ {
+		sorted = bytes.Compare(ranges[i-1].Desc.Span.Start, ranges[i].Desc.Span.Start) <= 0
 	}
-	return ranges
+	if sorted {
+		return ranges
+	}
+	type start struct { // much cheaper to swap than a Range
+		key []byte
+		at  int
+	}
+	starts := make([]start, len(ranges))
+	for i := range ranges {
+		starts[i] = start{ranges[i].Desc.Span.Start, i}
+	}
+	slices.SortFunc(starts, func(a, b start) int { return cmp.Or(bytes.Compare(a.key, b.key), a.at-b.at) })
+	out := make([]Range, len(ranges))
+	for i, s := range starts {
+		out[i] = ranges[s.at]
+	}
+	return out
 }
 
 // step adds a step for range i. No other step is planned for the range.
@@ -240,8 +280,13 @@ func (p *Planner) addLearner(i, to int32, reason string) {
 	p.step(i, Step{Kind: AddLearner, Node: p.nodes[to].ID, Reason: reason})
 	p.nodes[to].in++
 	p.nodes[p.survey.leaders[i]].out++
+	p.nodes[to].added++
 	p.moves++
-	p.rehold(i, to, 1)
+	if p.survey.goals[i] == nil { // otherwise the range is counted at its goal
+		p.rehold(i, to, 1)
+	} else {
+		p.places.setKey(to, p.placeKey(to))
+	}
 }
 
 // rehold counts a replica of range i that is added (1) or removed (-1).

@@ -210,6 +210,7 @@ func (w *world) round() (steps int, err error) {
 	}
 	w.elect()
 	plan := w.planner.Plan(&w.Cluster)
+	w.Moves = plan.Moves
 	seen := map[ids.RangeID]bool{}
 	for _, s := range plan.Steps {
 		w.note("%v", s)

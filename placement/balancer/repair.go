@@ -61,7 +61,7 @@ func (p *Planner) dropSurplus(g *group) {
 		p.refuse(g.i, g.silent, "keeping a surplus voter while another voter is unreachable")
 		return
 	}
-	p.remove(g, p.survey.outgoing[g.i], "the range has more voters than it needs")
+	p.remove(g, p.outgoing(g, -1), "the range has more voters than it needs")
 }
 
 // surplus returns the voter that a range with too many should lose. It is never the newest, which may have

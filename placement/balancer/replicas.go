@@ -2,239 +2,252 @@ package balancer
 
 import (
 	"cmp"
-	"math"
 	"slices"
+
+	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
 )
 
-// balanceReplicas balances the number of replicas and their bytes over the nodes, in proportion to their
-// disks.
-//
-// A move must do two things. It must narrow a difference that is larger than the tolerance. And it must lower
-// the sum of squares of the nodes' levels, by count and bytes together, by more than a little. So no two
-// moves undo each other, and at some point there are none left.
+// balanceReplicas balances bytes over the nodes. Their numbers of replicas are balanced already, by layOut.
 func (p *Planner) balanceReplicas() {
 	p.teach()
 	if p.fewNodes() {
 		p.refuse(-1, -1, "there are too few nodes for the replication factor: add nodes")
 		return
 	}
-	for _, m := range []int{byBytes, byCount} {
-		p.even(balance{
-			measure: m, tolerance: p.set.Tolerance, turns: []turn{allCrowded, mostCrowded, leftAlone},
-			good: func(r *Range, from, to int32) bool {
-				return p.gain(r, from, to) > 0 && (p.sizes(r)[byWrites] < hotSizeMin || p.cooler(r, from, to, 1))
-			},
-		})
-	}
+	p.even(byBytes, p.set.Tolerance, min(1/p.mean[byCount], p.set.Tolerance)/4)
 }
 
-// gain returns how much a move lowers the sum of squares by count and bytes. The size of the replica itself
-// counts half as much again. So a move whose reverse would be about as good does not happen.
-func (p *Planner) gain(r *Range, from, to int32) (sum float64) {
-	shares := 1/p.nodes[from].share + 1/p.nodes[to].share
-	sizes := p.sizes(r)
-	for m, size := range sizes[:byWrites] {
-		sum += size * (2*(p.level(from, m)-p.level(to, m)) - 1.5*size*shares)
-	}
-	return sum
-}
-
-// balance describes how nodes are balanced by one measure.
+// balance evens out bytes or writes, by moving ranges between copysets or swapping them.
+//
+// An exchange must narrow a difference that is larger than the tolerance, and lower the sum of squares of the nodes'
+// levels by more than its reverse could. So no two exchanges undo each other, and at some point there are none
+// left. None pushes replica counts or node pairs beyond their limits, so none causes a new layout.
 type balance struct {
+	*Planner
 	measure int
-	// tolerance is the difference between nodes that is accepted.
-	tolerance float64
-	// sizeMin is the least that a replica must add to a node to be moved. If it is not 0, the largest ranges
-	// move first.
-	sizeMin float64
-	// turns are the groups of ranges that may move, in this order.
-	turns []turn
-	// good makes the final decision about a move.
-	good func(r *Range, from, to int32) bool
+	// tolerance is the accepted difference between nodes, and sizeMin the least that an exchange must shift.
+	tolerance, sizeMin float64
+	// samples has some ranges of each node that may move, the largest first.
+	samples [][]int32
 }
-
-// turn selects the ranges that may move. If half of the nodes are new, half of all replicas have to move,
-// that is, one and a half of each range. The turns prevent that one range moves three replicas and another
-// none.
-type turn int
 
 const (
-	// allCrowded ranges have all their replicas on full nodes, and mostCrowded ranges all but one. They may
-	// only move to nodes that are not full.
-	allCrowded turn = iota
-	mostCrowded
-	// leftAlone ranges were not changed for twice the time for which any changed range is left alone.
-	leftAlone
-	anyRange
+	// sampleMax bounds the ranges of a node that a plan considers, apart from hot ones.
+	sampleMax = 256
+	// One exchange is the best of triesMax ranges of a node, and as many of each of the targetsMax emptiest nodes.
+	triesMax   = 12
+	targetsMax = 4
 )
 
-// sampleMax bounds the ranges of a node that the balance tries in one plan. They are an even sample of all.
-const sampleMax = 1024
-
-// even moves replicas from the nodes that hold the most to the nodes that hold the least.
-func (p *Planner) even(b balance) {
-	level := func(n int32) float64 { return p.level(n, b.measure) }
-	p.setKeys(level)
-	sources := p.sources(level, b.tolerance)
+// even queues moves from the nodes that hold the most of a measure to those that hold the least.
+func (p *Planner) even(measure int, tolerance, sizeMin float64) {
+	if p.pairs == nil {
+		return
+	}
+	b := &balance{Planner: p, measure: measure, tolerance: tolerance, sizeMin: sizeMin}
+	var sources []int32
+	for n := range p.nodes {
+		if a := &p.nodes[n]; a.condition == fine && a.quota > 0 && len(b.targets(int32(n), 1)) > 0 {
+			sources = append(sources, int32(n))
+		}
+	}
 	if len(sources) == 0 {
 		return
 	}
-	p.gather(sources, &b)
-	for _, turn := range b.turns {
-		for _, n := range sources {
-			p.nodes[n].seen = 0
-		}
-		// The fullest nodes come first. Each gives one replica before any gives a second.
-		for again := true; again; {
-			again = false
-			for _, from := range sources {
-				lowest := p.places.vertices[0].key
-				if p.full() || !p.slotsLeft() || lowest >= keyFull {
-					return
-				}
-				if level(from) > lowest+b.tolerance && p.moveFrom(from, turn, &b) {
-					again = true
-				}
-			}
-		}
-	}
-	for _, n := range sources {
-		if level(n) > p.places.vertices[0].key+b.tolerance {
-			p.refuse(-1, n, "it has more "+measureNames[b.measure]+" for its disk size than other nodes, but its ranges "+
-				"are busy, changed recently, or have no better place now")
-		}
-	}
-}
-
-// sources returns the nodes whose level exceeds that of the emptiest place by more than the tolerance, the
-// fullest first.
-func (p *Planner) sources(level func(n int32) float64, tolerance float64) (sources []int32) {
-	lowest := p.places.vertices[0].key
-	for i := range p.nodes {
-		n, a := int32(i), &p.nodes[i]
-		a.source = a.condition == fine && a.State == Up && level(n) > lowest+tolerance
-		if a.source {
-			sources = append(sources, n)
-		}
-	}
-	slices.SortFunc(sources, func(a, b int32) int { return cmp.Or(cmp.Compare(level(b), level(a)), cmp.Compare(a, b)) })
-	return sources
-}
-
-// candidate is a range that may be moved. The lowest rank comes first: the range that was unchanged for the
-// longest time, or the largest.
-type candidate struct {
-	i    int32
-	rank float64
-}
-
-// gather collects the ranges of the sources that may move: a sample of all, or those that are large enough.
-func (p *Planner) gather(sources []int32, b *balance) {
-	for _, n := range sources {
-		a := &p.nodes[n]
-		a.gathered, a.seen, a.stride = a.gathered[:0], 0, 1
-		if b.sizeMin == 0 {
-			a.stride = a.replicas/sampleMax + 1
-		}
-	}
-	for i, f := range p.survey.marks {
-		if f != 0 {
-			continue
-		}
-		c := candidate{i: int32(i), rank: float64(p.ranges[i].ChangedAt)}
-		if b.sizeMin > 0 {
-			c.rank = -p.sizes(&p.ranges[i])[b.measure]
-			if -c.rank < b.sizeMin {
-				continue
-			}
-		}
-		for _, s := range p.seatsOf(int32(i)) {
-			if a := &p.nodes[s.node()]; a.source {
-				if a.seen%a.stride == 0 {
-					a.gathered = append(a.gathered, c)
-				}
-				a.seen++
-			}
-		}
-	}
-	for _, n := range sources {
-		slices.SortFunc(p.nodes[n].gathered, func(a, b candidate) int {
-			return cmp.Or(cmp.Compare(a.rank, b.rank), cmp.Compare(a.i, b.i))
+	b.sample()
+	// The fullest nodes come first. Each gives one range before any gives a second.
+	for left := p.set.StepsMax; len(sources) > 0 && left > 0; {
+		slices.SortStableFunc(sources, func(x, y int32) int { return cmp.Compare(b.of(y), b.of(x)) })
+		sources = slices.DeleteFunc(sources, func(n int32) bool {
+			done := left > 0 && b.relieve(n)
+			left -= b2i(done)
+			return !done
 		})
 	}
 }
 
-// moveFrom plans one move of a gathered range of a node. It returns false if none is left.
-func (p *Planner) moveFrom(from int32, turn turn, b *balance) bool {
-	a := &p.nodes[from]
-	for a.seen < len(a.gathered) {
-		i := a.gathered[a.seen].i
-		a.seen++
-		if p.survey.marks[i]&taken == 0 && p.move(i, from, turn, b) {
-			return true
-		}
-	}
-	return false
+// of returns a node's level.
+func (b *balance) of(n int32) float64 {
+	return b.weight(n) * b.nodes[n].held[b.measure] / b.mean[b.measure]
 }
 
-// fits reports whether a range has the size that a node needs. A node with few bytes for its replicas needs a
-// large range.
-func (p *Planner) fits(r *Range, to int32) bool {
-	sizes := p.sizes(r)
-	lacks := p.level(to, byCount) - p.level(to, byBytes)
-	return math.Abs(lacks) < p.set.Tolerance/8 || lacks > 0 == (sizes[byBytes] > sizes[byCount])
+// weight converts what a node of mean quota holds into the level of this one.
+func (b *balance) weight(n int32) float64 { return b.mean[byCount] / b.nodes[n].quota }
+
+func (b *balance) size(i int32) float64 { return b.sizes(&b.ranges[i])[b.measure] }
+
+// targets returns the emptiest nodes that accept replicas and are more than the tolerance below a node.
+func (b *balance) targets(from int32, most int) (nodes []int32) {
+	limit := b.of(from) - b.tolerance
+	for i := range b.nodes {
+		n := int32(i)
+		if a := &b.nodes[n]; a.refuses != "" || a.quota == 0 || b.of(n) >= limit {
+			continue
+		}
+		at, _ := slices.BinarySearchFunc(nodes, b.of(n), func(m int32, l float64) int { return cmp.Compare(b.of(m), l) })
+		if nodes = slices.Insert(nodes, at, n); len(nodes) >= most {
+			nodes = nodes[:most]
+			limit = b.of(nodes[most-1])
+		}
+	}
+	return nodes
 }
 
-// move plans to move a range away from a node if that helps. The voter that is removed need not be the node's
-// own. It is the one that finish will choose.
-func (p *Planner) move(i, from int32, turn turn, b *balance) bool {
-	var buf, otherBuf [8]int32
-	voters, others, crowded := buf[:0], otherBuf[:0], 0
-	for _, s := range p.seatsOf(i) {
-		n := s.node()
-		voters = append(voters, n)
-		if n != from {
-			others = append(others, n)
+// sample collects ranges that may move. One that has just changed may not, unless it is queued to move anyway.
+func (b *balance) sample() {
+	b.samples = make([][]int32, len(b.nodes))
+	seen := make([]int, len(b.nodes))
+	for at, f := range b.survey.marks {
+		i := int32(at)
+		if f&^fresh != 0 || f != 0 && b.survey.goals[i] == nil {
+			continue
 		}
-		crowded += b2i(p.fill(n) > 1+p.set.Tolerance/8)
+		var buf [8]int32
+		hot := b.measure == byWrites && b.size(i) >= b.sizeMin
+		for _, n := range b.home(i, buf[:0]) {
+			if hot || seen[n]%(b.nodes[n].placed/sampleMax+1) == 0 {
+				b.samples[n] = append(b.samples[n], i)
+			}
+			seen[n]++
+		}
 	}
-	switch {
-	case turn <= mostCrowded && crowded < len(voters)-int(turn):
-		return false
-	case turn == leftAlone && p.c.Now-p.ranges[i].ChangedAt < 2*p.set.MoveAgainAfter:
+	for _, sample := range b.samples {
+		slices.SortStableFunc(sample, func(x, y int32) int { return cmp.Compare(b.size(y), b.size(x)) })
+	}
+}
+
+// candidate is a range, and the copyset that it is in.
+type candidate struct {
+	i    int32
+	home []int32
+}
+
+// candidates returns ranges of a node that have at least a size, from the largest to the smallest.
+func (b *balance) candidates(n int32, sizeMin float64) (picked []candidate) {
+	b.samples[n] = slices.DeleteFunc(b.samples[n], func(i int32) bool { return b.survey.marks[i]&exchanged != 0 })
+	sample := b.samples[n]
+	for len(sample) > 0 && b.size(sample[len(sample)-1]) < sizeMin {
+		sample = sample[:len(sample)-1]
+	}
+	tries := min(len(sample), triesMax)
+	for t := range tries {
+		i := sample[t*(len(sample)-1)/max(tries-1, 1)]
+		picked = append(picked, candidate{i, b.home(i, nil)})
+	}
+	return picked
+}
+
+// exchange moves a range to another copyset. Unless back is -1, that range moves the other way.
+type exchange struct {
+	candidate
+	to     []int32
+	back   int32
+	target int32   // the node of the other set that it is meant to fill
+	worth  float64 // the gain per copied replica
+}
+
+// relieve queues the best exchange that lowers a node's level, and reports whether there is one.
+func (b *balance) relieve(from int32) bool {
+	targets := b.targets(from, targetsMax)
+	if len(targets) == 0 {
 		return false
 	}
-	to, free := p.place(others)
-	if !free || slices.Contains(voters, to.node) || !p.sends(i) {
+	var best exchange
+	own := b.candidates(from, b.sizeMin)
+	for _, target := range targets {
+		for _, other := range b.candidates(target, 0) {
+			for _, c := range own {
+				if !slices.Contains(other.home, from) {
+					b.consider(&best, exchange{candidate: c, to: other.home, back: -1, target: target})
+					b.consider(&best, exchange{candidate: c, to: other.home, back: other.i, target: target})
+				}
+			}
+		}
+	}
+	if best.worth == 0 {
+		b.considerNewSets(&best, from, own)
+	}
+	if best.worth == 0 {
+		b.refuse(-1, from, "it has more "+measureNames[b.measure]+" for its disk size than other nodes, but its ranges "+
+			"are busy, changed recently, or have no better place now")
 		return false
 	}
-	r, out := &p.ranges[i], p.successor(i, voters, to.node)
-	difference := p.level(out, b.measure) - p.level(to.node, b.measure)
-	if turn <= mostCrowded && !p.fits(r, to.node) {
-		return false
+	move := Move{Scheduler: b.by, Reason: "shifts " + measureNames[b.measure] + " from " + b.nodes[from].title() +
+		" to " + b.nodes[best.target].title()}
+	b.redirect(best.i, b.newGoal(move, best.to))
+	b.survey.marks[best.i] |= exchanged
+	if best.back >= 0 {
+		move.Reason = "makes room for a range with more " + measureNames[b.measure]
+		b.redirect(best.back, b.newGoal(move, best.home))
+		b.survey.marks[best.back] |= exchanged
 	}
-	high := max(p.level(to.node, byCount), p.level(to.node, byBytes))
-	if turn <= mostCrowded && high > 1 || turn == leftAlone && high > 1+b.tolerance/2 && difference < 2*b.tolerance {
-		return false
-	}
-	if out == to.node || difference <= b.tolerance || !b.good(r, out, to.node) {
-		return false
-	}
-	p.addLearner(i, to.node, p.whyMove(out, to.node, b.measure))
-	p.rehold(i, out, -1)
 	return true
 }
 
-// whyMove returns the reason for a move that evens out a measure. Nodes are compared in proportion to their disks,
-// so the source may well hold less than the target.
-func (p *Planner) whyMove(from, to int32, measure int) string {
-	a, b := &p.nodes[from], &p.nodes[to]
-	if p.little[measure] && p.level(from, byCount)-p.level(to, byCount) > p.set.Tolerance {
-		measure = byCount // ExplainNode says that there is too little of the other measure to rebalance by
+// considerNewSets tries to move a single replica. That makes a new copyset, so it needs spare node pairs, unless
+// an operator has paused the scheduler that limits them.
+func (b *balance) considerNewSets(best *exchange, from int32, own []candidate) {
+	budget := copyset.PairBudget(b.usable, b.target)
+	for _, target := range b.targets(from, 4*targetsMax) {
+		for _, c := range own {
+			to := slices.Clone(c.home)
+			to[slices.Index(to, from)] = target
+			if slices.Sort(to); b.set.Paused[Replicas] || b.pairs.Len()+b.pairs.New(to) <= budget {
+				b.consider(best, exchange{candidate: c, to: to, back: -1, target: target})
+			}
+		}
 	}
-	more := measureNames[measure]
-	if a.held[measure] <= b.held[measure] {
-		more += " for its disk size"
+}
+
+// consider replaces the best exchange by another one if that is allowed and worth more.
+func (b *balance) consider(best *exchange, e exchange) {
+	shifted := b.sizes(&b.ranges[e.i])
+	hot, copies := shifted[byWrites] >= hotSizeMin, len(e.to)-copyset.Overlap(e.home, e.to)
+	if e.back >= 0 {
+		back := b.sizes(&b.ranges[e.back])
+		hot, copies = hot || back[byWrites] >= hotSizeMin, 2*copies
+		for m := range shifted {
+			shifted[m] -= back[m]
+		}
 	}
-	return "moving from " + a.title() + ", which has more " + more + " than " + b.title()
+	if shifted[b.measure] < b.sizeMin || slices.Contains(e.home, e.target) {
+		return
+	}
+	e.worth = b.gain(&e, b.measure, shifted[b.measure], 1.5) / float64(copies)
+	switch {
+	case e.worth <= best.worth:
+	case b.measure == byBytes && hot && b.gain(&e, byWrites, shifted[byWrites], 1) < 0: // it would undo a hot move
+	case !b.admits(e.i, e.to, false) || b.places.cost(e.to) > b.places.cost(e.home):
+	case e.back >= 0 && (!b.admits(e.back, e.home, false) || b.places.cost(e.to) < b.places.cost(e.home)):
+	case e.back < 0 && !(b.keepsCounts(e.home, e.to, -1) && b.keepsCounts(e.to, e.home, 1)):
+	default:
+		*best = e
+	}
+}
+
+// gain returns how much an exchange lowers the sum of squares of a measure. With a margin above 1, an exchange
+// whose reverse would be about as good gains nothing.
+func (b *balance) gain(e *exchange, measure int, shifted, margin float64) (sum float64) {
+	add := func(nodes, except []int32, sign float64) {
+		for _, n := range nodes {
+			if !slices.Contains(except, n) {
+				sum += b.weight(n) * shifted * (2*sign*b.nodes[n].held[measure]/b.mean[measure] - margin*shifted)
+			}
+		}
+	}
+	add(e.home, e.to, 1)
+	add(e.to, e.home, -1)
+	return sum
+}
+
+// keepsCounts reports whether nodes may gain or lose a replica: they stay well within the tolerance, or approach it.
+func (b *balance) keepsCounts(nodes, except []int32, change int) bool {
+	for _, n := range nodes {
+		a, tolerance := &b.nodes[n], b.set.Tolerance/2
+		if node := a.inLayout(); !slices.Contains(except, n) &&
+			node.Excess(a.placed+change, tolerance) > node.Excess(a.placed, tolerance) {
+			return false
+		}
+	}
+	return true
 }

@@ -49,11 +49,11 @@ type Settings struct {
 	MergeAfter time.Duration
 	// RepairAfter is how long a node may be silent before its replicas are replaced (5 min).
 	RepairAfter time.Duration
-	// MoveAgainAfter is the time after a change in which the balance does not move a range (5 min).
+	// MoveAgainAfter is the time after a change in which a range is not moved for its size or load (5 min).
 	MoveAgainAfter time.Duration
-	// Tolerance is the difference between two nodes that the balance of replicas accepts, as a share of the
-	// mean (0.04). HotTolerance is that of the balance of load (0.3), and LeaderTolerance that of the balance
-	// of leaders (0.1).
+	// Tolerance is the accepted distance of a node's replicas from its fair number, and the accepted difference
+	// between two nodes' bytes, as a share of the mean (0.04). HotTolerance is the latter for writes (0.3), and
+	// LeaderTolerance for leaders (0.1).
 	Tolerance, HotTolerance, LeaderTolerance float64
 	// SpreadBy are the labels over whose values replicas are spread, the widest first (region, zone, rack,
 	// host).

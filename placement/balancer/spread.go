@@ -11,7 +11,7 @@ func (p *Planner) spread() {
 			p.plan.Unlisted++
 			continue
 		}
-		if p.survey.marks[i]&(taken|busy|leaderless) == 0 {
+		if p.survey.marks[i]&(taken|busy|leaderless) == 0 && p.survey.goals[i] == nil {
 			p.spreadOne(p.groupOf(i))
 		}
 	}

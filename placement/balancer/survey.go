@@ -11,6 +11,8 @@ import (
 type survey struct {
 	marks   []mark
 	leaders []int32 // the node that leads the range, or -1
+	goals   []*goal // the range's move, or nil
+	sets    []int32 // the number of the range's copyset, or -1
 	// seats has the replicas of all ranges, one range after the other. Those of range i are offsets[i] to
 	// offsets[i+1].
 	seats   []seat
@@ -31,7 +33,7 @@ type survey struct {
 	scattered  []int32 // ranges whose replicas could be spread better
 	small      []int32 // the right ranges of pairs that should be merged
 
-	// outgoing has the replica that leaves each range with one too many.
+	// outgoing has the replica that leaves each range with one too many, unless it has a move.
 	outgoing map[int32]int32
 }
 
@@ -46,7 +48,7 @@ func (s seat) node() int32                  { return int32(s >> 1) }
 func (s seat) learner() bool                { return s&1 != 0 }
 
 // mark has the properties of a range that most schedulers need.
-type mark uint8
+type mark uint16
 
 const (
 	taken      mark = 1 << iota // a step is planned
@@ -57,6 +59,8 @@ const (
 	fresh                       // it has just been changed
 	merging                     // it will be merged, with its left or right neighbour
 	sequencer                   // it is the placement group, which is never balanced
+	unplaced                    // an operator or a merge decides where it is, so it is in no copyset
+	exchanged                   // this plan has queued a move for its size or load
 )
 
 // look makes one pass over all ranges.
@@ -109,6 +113,9 @@ func (p *Planner) lookAt(i int32) {
 	}
 	if p.c.Now-r.ChangedAt < p.set.MoveAgainAfter {
 		f |= fresh
+	}
+	if r.Pinned {
+		f |= unplaced
 	}
 	if f&(unsound|learning|busy) == 0 && p.places.cost(h.voters) > s.leastCosts[wanted] {
 		s.scattered = append(s.scattered, i)
@@ -204,10 +211,8 @@ func (p *Planner) lookAtLeader(i int32) {
 	}
 	a := &p.nodes[led]
 	if s.marks[i]&learning != 0 {
-		for _, rep := range r.Desc.Replicas {
-			if rep.Learner && !slices.Contains(r.CaughtUp, rep.Node) {
-				a.out++
-			}
+		for _, seat := range p.seatsOf(i) {
+			a.out += b2i(seat.learner() && !slices.Contains(r.CaughtUp, p.nodes[seat.node()].ID))
 		}
 	}
 	if a.State != Up {
@@ -230,7 +235,7 @@ func (p *Planner) lookAtSize(i int32) {
 	if i > 0 && !paired && p.mergeable(i) {
 		s.small = append(s.small, i)
 		s.marks[i-1] |= merging
-		s.marks[i] |= merging
+		s.marks[i] |= merging | unplaced
 	}
 }
 

@@ -118,7 +118,7 @@ func middle(span ids.Span) []byte {
 // dealer selects nodes for replicas, as cards are dealt. All nodes get equally many replicas, and those of
 // one range are in different places.
 type dealer struct {
-	rng *rand.Rand
+	rng *rand.Rand // nil: the stacks are not shuffled, so the same few hands recur
 	// stacks are the nodes, grouped by the value of their first label. next is the position in each stack.
 	stacks [][]ids.NodeID
 	next   []int
@@ -127,7 +127,10 @@ type dealer struct {
 }
 
 func (s *simulation) newDealer() *dealer {
-	d := &dealer{rng: s.rng}
+	d := &dealer{}
+	if s.Ranges.Scattered {
+		d.rng = s.rng
+	}
 	at := map[string]int{}
 	place := 0
 	for _, g := range s.Nodes {
@@ -163,7 +166,7 @@ func (d *dealer) deal(n int) []ids.NodeID {
 		i := d.turn % len(d.stacks)
 		d.turn++
 		stack := d.stacks[i]
-		if d.next[i] == 0 {
+		if d.next[i] == 0 && d.rng != nil {
 			d.rng.Shuffle(len(stack), func(a, b int) { stack[a], stack[b] = stack[b], stack[a] })
 		}
 		card := stack[d.next[i]]

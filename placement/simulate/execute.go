@@ -13,14 +13,25 @@ import (
 // snapshotLatency is the duration of a snapshot without the time for its bytes.
 const snapshotLatency = 200 * time.Millisecond
 
-// do executes a step. All steps but snapshots are complete before the next plan.
+// execute executes as many steps as the placement leader would have in flight for each node.
+func (s *simulation) execute(steps []balancer.Step) {
+	started := map[ids.NodeID]int{}
+	for _, step := range steps {
+		leader := s.find(step.Range).Leader
+		if started[leader]++; started[leader] <= balancer.StepsPerNode {
+			s.do(step)
+		}
+	}
+}
+
+// do executes a step. All steps but snapshots are complete before the next ones are planned.
 func (s *simulation) do(step balancer.Step) {
 	r := s.find(step.Range)
 	if r == nil || r.Desc.Generation != step.Generation {
 		// Nothing happens between a plan and its steps.
 		panic(fmt.Sprintf("planned for a range that is not there: %v", step))
 	}
-	s.result.count(step)
+	s.result.count(step, s.cluster.Now-epoch)
 	switch step.Kind {
 	case balancer.TransferLeader:
 		r.Leader, r.LeaderSince = step.Node, s.cluster.Now

@@ -44,6 +44,7 @@ func (r *Result) Print(w io.Writer) error {
 	}
 	fmt.Fprintf(w, "\nsteps      %s\n", strings.Join(steps, ", "))
 	fmt.Fprintf(w, "snapshots  %.1f GiB; settled %v after the last event\n", r.MovedBytes/(1<<30), r.SettledAfter)
+	fmt.Fprintf(w, "copysets   %.1f %% of node pairs would stop a range if lost together\n", 100*r.FatalPairs)
 	fmt.Fprintf(w, "planner    at most %v of CPU time per plan; nodes and ranges use %d MiB of memory\n\n",
 		time.Duration(r.SlowestPlan).Round(time.Millisecond), r.DirectoryBytes>>20)
 	for _, f := range r.Findings {

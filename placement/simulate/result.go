@@ -17,7 +17,7 @@ type Result struct {
 	// Steps is the number of steps of each scheduler. MovedBytes is the size of all snapshots.
 	Steps      map[string]int `json:"steps"`
 	MovedBytes float64        `json:"movedBytes"`
-	// MostMoves is the greatest number of times that the balance moved one range between two events.
+	// MostMoves is the greatest number of replicas of one range that the balance moved between two events.
 	MostMoves int `json:"mostMovesOfARange"`
 	// LostQuorum is the number of ranges that had no quorum at some time. LostForNothing is the number of
 	// those that a better plan could have saved.
@@ -25,6 +25,8 @@ type Result struct {
 	LostForNothing int `json:"lostQuorumWithoutCause"`
 	// LeaderPolicies is how often the leader policy auto has decided anew where leaders belong.
 	LeaderPolicies int `json:"leaderPolicies"`
+	// FatalPairs is the share of the node pairs whose loss would stop a range, at the end.
+	FatalPairs float64 `json:"fatalPairs"`
 	// SettledAfter is the time from the last event to the last step.
 	SettledAfter Duration `json:"settledAfter"`
 	// SlowestPlan is CPU time. DirectoryBytes is the memory for the nodes and ranges of the snapshot.
@@ -70,7 +72,8 @@ func (r *Result) OK() bool {
 	return true
 }
 
-func (r *Result) count(s balancer.Step) {
+func (r *Result) count(s balancer.Step, at time.Duration) {
+	r.lastStep = at
 	if r.Steps == nil {
 		r.Steps = map[string]int{}
 	}
@@ -88,9 +91,6 @@ func (r *Result) lostQuorum(_ ids.RangeID, couldNotHelp bool) {
 
 func (r *Result) sample(s *simulation, plan *balancer.Plan, took time.Duration) {
 	now := s.cluster.Now - epoch
-	if len(plan.Steps) > 0 {
-		r.lastStep = now
-	}
 	r.SlowestPlan = max(r.SlowestPlan, Duration(took))
 	sample := Sample{
 		Time: Duration(now), Ranges: len(s.cluster.Ranges), Steps: len(plan.Steps), Snapshots: s.underWay(),
@@ -142,6 +142,11 @@ func (r *Result) finish(s *simulation) {
 	if e.Imbalance != nil {
 		off := max(last.ReplicasOff, last.BytesOff)
 		find(off <= float64(*e.Imbalance), "the final imbalance is %.1f%% of the mean (at most %.1f%%)", 100*off, 100*float64(*e.Imbalance))
+	}
+	fatal, pairs := balancer.FatalPairs(&s.cluster)
+	if r.FatalPairs = float64(fatal) / float64(max(pairs, 1)); e.FatalPairs != nil {
+		find(r.FatalPairs <= float64(*e.FatalPairs), "%.1f%% of node pairs would stop a range (at most %.1f%%)",
+			100*r.FatalPairs, 100*float64(*e.FatalPairs))
 	}
 	if e.Within != nil {
 		find(r.SettledAfter <= *e.Within, "settled %v after the last event (at most %v)", r.SettledAfter, *e.Within)

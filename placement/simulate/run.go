@@ -59,9 +59,9 @@ func Run(ctx context.Context, s *Scenario) (*Result, error) {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
-		steps := sim.plan()
+		plan := sim.plan()
 		// Without steps and snapshots it plans less often.
-		if busy := steps > 0 || sim.underWay() > 0 || sim.left != left; busy {
+		if busy := len(plan.Steps) > 0 || sim.underWay() > 0 || sim.left != left; busy {
 			calm, pause, left = 0, time.Duration(s.PlanEvery), sim.left
 		} else {
 			calm, pause = calm+pause, min(2*pause, 2*time.Minute)
@@ -69,25 +69,42 @@ func Run(ctx context.Context, s *Scenario) (*Result, error) {
 		if sim.left == 0 && calm >= time.Duration(s.CalmFor) || sim.cluster.Now-epoch >= time.Duration(s.StopAfter) {
 			break
 		}
-		sim.advance(sim.cluster.Now + pause)
+		sim.continueMoves(plan, sim.cluster.Now+pause)
 	}
 	sim.result.finish(sim)
 	return sim.result, nil
 }
 
 // plan makes one plan and executes its steps.
-func (s *simulation) plan() (steps int) {
+func (s *simulation) plan() *balancer.Plan {
 	s.drift()
 	s.chooseLeaders()
 	began := cpu.Time()
 	plan := s.planner.Plan(&s.cluster)
 	took := cpu.Time() - began
-	for _, step := range plan.Steps {
-		s.do(step)
-	}
+	s.cluster.Moves = plan.Moves
+	s.execute(plan.Steps)
 	s.sortRanges()
 	s.result.sample(s, plan, took)
-	return len(plan.Steps)
+	return plan
+}
+
+// continueMoves lets time pass until the next plan, and meanwhile advances moves as the placement leader does.
+func (s *simulation) continueMoves(plan *balancer.Plan, until time.Duration) {
+	var active []balancer.Range
+	for len(plan.Active) > 0 && s.cluster.Now+balancer.AdvanceEvery < until {
+		s.advance(s.cluster.Now + balancer.AdvanceEvery)
+		active = active[:0]
+		for _, id := range plan.Active {
+			if r := s.find(id); r != nil {
+				active = append(active, *r)
+			}
+		}
+		c := s.cluster
+		c.Ranges = active
+		s.execute(s.planner.Advance(&c, plan))
+	}
+	s.advance(until)
 }
 
 // underWay returns the number of snapshots under way.

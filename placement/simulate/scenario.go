@@ -18,7 +18,8 @@ type Scenario struct {
 	// About is a description in one line.
 	About string `json:"about"`
 	Seed  uint64 `json:"seed"`
-	// PlanEvery is the time between two plans (10s). The run ends when no events are left and nothing was
+	// PlanEvery is the time between two plans (1s to 10s, by the number of ranges, as in a real cluster). The run
+	// ends when no events are left and nothing was
 	// planned for CalmFor (15m), or after StopAfter (48h).
 	PlanEvery Duration `json:"planEvery"`
 	CalmFor   Duration `json:"calmFor"`
@@ -61,6 +62,8 @@ type RangeGroup struct {
 	Reads  Between `json:"reads"`
 	// Drift is the share of the ranges whose load changes with each plan.
 	Drift Amount `json:"drift"`
+	// Scattered ranges start on random nodes instead of copysets, as in a cluster of an earlier release.
+	Scattered bool `json:"scattered"`
 }
 
 // Settings are the settings of the balancer that a scenario may change.
@@ -116,6 +119,8 @@ type Change struct {
 type Expect struct {
 	// Imbalance bounds the distance of any node from the mean, by replicas and by bytes.
 	Imbalance *Amount `json:"imbalance"`
+	// FatalPairs bounds the share of the node pairs whose loss would stop a range.
+	FatalPairs *Amount `json:"fatalPairs"`
 	// Within bounds the time from the last event to the last step.
 	Within *Duration `json:"within"`
 	// MovesPerRange bounds the number of times that the balance moves a range between two events.
@@ -154,6 +159,9 @@ func Named(name string) (*Scenario, error) {
 	return Parse(raw)
 }
 
+// restPerRange is how long a placement leader rests between two plans, for each range.
+const restPerRange = 150 * time.Microsecond
+
 // Parse reads a scenario and checks it.
 func Parse(raw []byte) (*Scenario, error) {
 	s := &Scenario{}
@@ -161,7 +169,7 @@ func Parse(raw []byte) (*Scenario, error) {
 		return nil, locate(raw, err)
 	}
 	def(&s.Seed, 1)
-	def(&s.PlanEvery, Duration(10*time.Second))
+	def(&s.PlanEvery, Duration(min(max(time.Duration(s.Ranges.Count)*restPerRange, time.Second), 10*time.Second)))
 	def(&s.CalmFor, Duration(15*time.Minute))
 	def(&s.StopAfter, Duration(48*time.Hour))
 	def(&s.Bandwidth, 128<<20)

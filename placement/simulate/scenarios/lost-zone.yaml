@@ -6,4 +6,4 @@ settings: {leaders: spread}
 events:
   - at: 10m
     lose: {where: {zone: b}, for: 1h}
-expect: {imbalance: 5%, lostQuorum: 0}
+expect: {imbalance: 5%, fatalPairs: 25%, lostQuorum: 0}

@@ -8,4 +8,4 @@ settings: {leaders: spread, movesPerNode: 64, stepsMax: 100000}
 events:
   - at: 90m
     lose: {nodes: 50, where: {zone: b}}
-expect: {imbalance: 5%, movesPerRange: 2, lostQuorum: 0, planTime: 1s}
+expect: {imbalance: 5%, fatalPairs: 1%, movesPerRange: 3, lostQuorum: 0, planTime: 1s}

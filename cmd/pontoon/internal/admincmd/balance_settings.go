@@ -51,7 +51,7 @@ var balanceSettings = []balanceSettingInfo{
 	{"splitLoad", aRate, "10000", 10, 1e9, "requests per second at which a range is split"},
 	{"mergeAfter", aDuration, "1h", 1e9, 1e18, "minimum time after a split before a range can be merged"},
 	{"repairAfter", aDuration, "5m", 1e9, 1e18, "how long a node can be unreachable before its replicas are replaced"},
-	{"moveAgainAfter", aDuration, "5m", 1e9, 1e18, "minimum time after a change before a range is rebalanced again"},
+	{"moveAgainAfter", aDuration, "5m", 1e9, 1e18, "minimum time after a change before a range moves for size or load"},
 	{"tolerance", aShare, "0.04", 0.001, 10, "allowed imbalance in replica count, as a fraction of the mean"},
 	{"hotTolerance", aShare, "0.3", 0.001, 10, "allowed imbalance in write load, as a fraction of the mean"},
 	{"leaderTolerance", aShare, "0.1", 0.001, 10, "allowed imbalance in leader count, as a fraction of the mean"},

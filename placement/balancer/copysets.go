@@ -1,0 +1,243 @@
+package balancer
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
+)
+
+// The ranges of a cluster live on a few sets of nodes, the copysets. They are not stored: they are the sets on
+// which ranges are, or will be after their moves. If these sets leave a node outside the tolerance, or join too
+// many pairs of nodes, the planner computes a better layout and queues all moves that lead to it. Queued moves count
+// as done, so later plans find nothing to correct.
+
+// setIndex numbers distinct sets of nodes.
+type setIndex struct {
+	sets []copyset.Set
+	at   map[string]int32
+	key  []byte
+}
+
+// of returns the number of a set of sorted nodes. It adds a set that is new.
+func (x *setIndex) of(nodes []int32) int32 {
+	x.key = x.key[:0]
+	for _, n := range nodes {
+		x.key = binary.LittleEndian.AppendUint32(x.key, uint32(n))
+	}
+	at, ok := x.at[string(x.key)]
+	if !ok {
+		if x.at == nil {
+			x.at = map[string]int32{}
+		}
+		at = int32(len(x.sets))
+		x.at[string(x.key)], x.sets = at, append(x.sets, copyset.Set{Nodes: slices.Clone(nodes)})
+	}
+	return at
+}
+
+// hasChoice reports whether ranges could live on other nodes than they do.
+func (p *Planner) hasChoice() bool { return p.usable > p.target && !p.fewNodes() }
+
+// layOut finds the copysets and the nodes' quotas, and queues the moves to a better layout if one is needed.
+func (p *Planner) layOut() {
+	p.pairs = nil
+	if !p.hasChoice() || p.cutOff {
+		return
+	}
+	var index setIndex
+	ranges := 0
+	p.survey.sets = resize(p.survey.sets, len(p.ranges))
+	for i, f := range p.survey.marks {
+		p.survey.sets[i] = -1
+		if f&(sequencer|unplaced) == 0 {
+			var buf [8]int32
+			s := index.of(p.home(int32(i), buf[:0]))
+			p.survey.sets[i] = s
+			index.sets[s].Ranges++
+			ranges++
+		}
+	}
+	if ranges == 0 {
+		return
+	}
+	p.pairs = copyset.NewPairs(len(p.nodes))
+	for _, s := range index.sets {
+		p.count(s.Nodes, s.Ranges)
+	}
+	p.setQuotas(ranges)
+	if p.set.Paused[Replicas] {
+		return
+	}
+	problem := p.problem()
+	if defects := problem.Check(index.sets); defects.Total() > 0 {
+		p.changeLayout(problem, &index, defects)
+	}
+}
+
+// count adds ranges to a copyset, or removes them if the number is negative.
+func (p *Planner) count(nodes []int32, ranges int) {
+	p.pairs.Add(nodes, ranges)
+	for _, n := range nodes {
+		p.nodes[n].placed += ranges
+	}
+}
+
+func (p *Planner) problem() *copyset.Problem {
+	t := &p.places
+	problem := &copyset.Problem{
+		Size: p.target, Tolerance: p.set.Tolerance, PairsMax: copyset.PairBudget(p.usable, p.target),
+		Spread: func(nodes []int32) bool { return t.cost(nodes) <= p.survey.leastCosts[p.target] },
+	}
+	for n := range p.nodes {
+		a := &p.nodes[n]
+		problem.Nodes = append(problem.Nodes, a.inLayout())
+		if a.quota > 0 {
+			problem.Order = append(problem.Order, int32(n))
+		}
+	}
+	slices.SortFunc(problem.Order, func(a, b int32) int { return slices.Compare(t.pathOf(a), t.pathOf(b)) })
+	return problem
+}
+
+// changeLayout queues the moves to a better layout. It does nothing unless they leave fewer defects, and no other
+// move of the balance adds any. So layouts cannot alternate.
+func (p *Planner) changeLayout(problem *copyset.Problem, index *setIndex, defects copyset.Defects) {
+	a := p.assign(index, problem.Solve(index.sets))
+	for _, m := range a.moves {
+		index.sets[p.survey.sets[m.i]].Ranges--
+		index.sets[m.to].Ranges++
+	}
+	if problem.Check(index.sets).Total() >= defects.Total() {
+		p.by = Replicas
+		p.refuse(-1, -1, "no better layout was found: some nodes accept no replicas, or failure domains restrict them")
+		return
+	}
+	move := Move{Scheduler: Replicas, Reason: "evens out replicas by disk size"}
+	if defects.Replicas == 0 {
+		move.Reason, move.Gradual = "reduces the node pairs that share a range", true
+	}
+	goals := map[int32]*goal{}
+	for _, m := range a.moves {
+		if goals[m.to] == nil {
+			goals[m.to] = p.newGoal(move, index.sets[m.to].Nodes)
+		}
+		p.redirect(m.i, goals[m.to])
+	}
+}
+
+// assignment decides which ranges fill the sets of a new layout.
+type assignment struct {
+	*Planner
+	index *setIndex
+	need  []int     // by set: ranges that it still lacks
+	of    [][]int32 // by node: the sets of the new layout
+	loose []int32   // ranges that have to leave their sets
+	moves []assigned
+}
+
+type assigned struct{ i, to int32 }
+
+// assign finds the ranges that leave their sets, and for each the set that takes the fewest copies to reach.
+func (p *Planner) assign(index *setIndex, layout []copyset.Set) *assignment {
+	a := &assignment{Planner: p, index: index, of: make([][]int32, len(p.nodes))}
+	a.need = make([]int, len(index.sets)+len(layout))
+	var all []int32
+	for _, s := range layout {
+		at := index.of(s.Nodes)
+		a.need[at], all = s.Ranges, append(all, at)
+		for _, n := range s.Nodes {
+			a.of[n] = append(a.of[n], at)
+		}
+	}
+	a.loosen()
+	// A set with a node that accepts no replicas can only take ranges from that node, so it chooses first.
+	a.match(func(i int32) int32 { return a.nearest(i, 1, true) })
+	for overlap := p.target; overlap > 0; overlap-- {
+		a.match(func(i int32) int32 { return a.nearest(i, overlap, false) })
+	}
+	a.match(func(i int32) int32 {
+		for len(all) > 0 && a.need[all[0]] == 0 {
+			all = all[1:]
+		}
+		if at := slices.IndexFunc(all, func(s int32) bool { return a.takes(s, i) }); at >= 0 {
+			return all[at]
+		}
+		return -1
+	})
+	return a
+}
+
+// loosen finds the ranges for which their set has no room. Those with a queued move are the first to leave,
+// because redirecting them is free, and those that are changing or have just changed are the last.
+//
+// Neighbouring ranges often have similar sizes and loads, so it visits them in a scattered order.
+func (a *assignment) loosen() {
+	s, count := &a.survey, len(a.ranges)
+	stride := count * 618 / 1000
+	for gcd(stride, count) != 1 {
+		stride++
+	}
+	for rank := range 3 {
+		for visited, i := 0, 0; visited < count; visited, i = visited+1, (i+stride)%count {
+			own := 1 + b2i(s.goals[i] != nil)
+			if s.marks[i]&(learning|fresh|merging) != 0 {
+				own = 0
+			}
+			switch set := s.sets[i]; {
+			case set < 0 || own != rank:
+			case a.need[set] > 0:
+				a.need[set]--
+			default:
+				a.loose = append(a.loose, int32(i))
+			}
+		}
+	}
+}
+
+func gcd(a, b int) int {
+	for b != 0 {
+		a, b = b, a%b
+	}
+	return a
+}
+
+// match assigns each loose range to the set that find returns, unless that is -1.
+func (a *assignment) match(find func(i int32) int32) {
+	a.loose = slices.DeleteFunc(a.loose, func(i int32) bool {
+		to := find(i)
+		if to >= 0 {
+			a.need[to]--
+			a.moves = append(a.moves, assigned{i, to})
+		}
+		return to >= 0
+	})
+}
+
+// nearest returns a set that takes range i and has at least so many of its replicas already, or -1. If closed is
+// set, one of these must be on a node that accepts no replicas.
+func (a *assignment) nearest(i int32, overlap int, closed bool) int32 {
+	best, most := int32(-1), overlap-1
+	for _, seat := range a.seatsOf(i) {
+		if closed && a.nodes[seat.node()].refuses == "" {
+			continue
+		}
+		for _, s := range a.of[seat.node()] {
+			if a.need[s] == 0 {
+				continue
+			}
+			common := 0
+			for _, n := range a.index.sets[s].Nodes {
+				common += b2i(a.seated(i, n))
+			}
+			if common > most && a.takes(s, i) {
+				best, most = s, common
+			}
+		}
+	}
+	return best
+}
+
+func (a *assignment) takes(set, i int32) bool {
+	return a.need[set] > 0 && a.admits(i, a.index.sets[set].Nodes, false)
+}

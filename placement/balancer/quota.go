@@ -1,0 +1,102 @@
+package balancer
+
+import (
+	"math"
+	"slices"
+)
+
+// domain is a vertex of the tree of places, for the purpose of quotas. Amounts are replicas per range.
+type domain struct {
+	// costs has what the first, second, … replica of a range in this domain adds to the cost of its placement.
+	costs []uint64
+	// weight is the domain's capacity, and most is the most that its nodes can hold.
+	weight, most float64
+}
+
+// setQuotas sets each node's fair number of replicas. Quotas are proportional to disks, as far as failure domains
+// allow: if every range needs a replica in a zone with few nodes, these hold more. A node that accepts no replicas
+// keeps at most those that it has.
+func (p *Planner) setQuotas(ranges int) {
+	t, shares := &p.places, 0.0
+	for n := range p.nodes {
+		if a := &p.nodes[n]; a.member() {
+			shares += a.share
+		}
+	}
+	domains, depth := make([]domain, len(t.vertices)), make([]int, len(t.vertices))
+	for v := 1; v < len(t.vertices); v++ {
+		depth[v] = depth[t.vertices[v].parent] + 1
+	}
+	for v := len(t.vertices) - 1; v > 0; v-- { // children come after their parents
+		x, d := &t.vertices[v], &domains[v]
+		if len(x.children) > 0 {
+			slices.Sort(d.costs)
+			d.costs = d.costs[:min(len(d.costs), p.target)]
+			for i := range d.costs {
+				d.costs[i] += uint64(i) * t.weight[depth[v]-1]
+			}
+		} else if a := &p.nodes[x.node]; a.member() && (a.refuses == "" || a.placed > 0) {
+			*d = domain{costs: []uint64{0}, weight: a.share, most: 1}
+			if a.refuses != "" {
+				d.most = float64(a.placed) / float64(ranges)
+				d.weight = min(a.share, d.most*shares/float64(p.target))
+			}
+		}
+		up := &domains[x.parent]
+		up.costs, up.weight, up.most = append(up.costs, d.costs...), up.weight+d.weight, up.most+d.most
+	}
+	amounts := make([]float64, len(t.vertices))
+	amounts[0] = float64(p.target)
+	for v := range t.vertices {
+		if x := &t.vertices[v]; len(x.children) > 0 {
+			divide(amounts[v], x.children, domains, amounts)
+		} else if v > 0 {
+			p.nodes[x.node].quota = amounts[v] * float64(ranges)
+		}
+	}
+}
+
+// divide shares a domain's replicas among its children by weight. No child gets more or fewer than a best
+// placement of a single range could give it.
+func divide(amount float64, children []int32, domains []domain, amounts []float64) {
+	const rounding = 1e-9
+	var costs []uint64
+	for _, c := range children {
+		costs = append(costs, domains[c].costs...)
+	}
+	if len(costs) == 0 || amount < rounding {
+		return
+	}
+	slices.Sort(costs)
+	fewest, most := min(int(amount+rounding), len(costs)), min(int(math.Ceil(amount-rounding)), len(costs))
+	low, high, room := make([]float64, len(children)), make([]float64, len(children)), 0.0
+	for i, c := range children {
+		for _, cost := range domains[c].costs {
+			low[i] += float64(b2i(fewest > 0 && cost < costs[fewest-1]))
+			high[i] += float64(b2i(cost <= costs[max(most, 1)-1]))
+		}
+		low[i], high[i] = min(low[i], domains[c].most), min(high[i], domains[c].most)
+		room += high[i]
+	}
+	below, above := 0.0, 0.0
+	for i, c := range children {
+		if room < amount-rounding { // some domain is out of space, so the others have to double up
+			high[i] = domains[c].most
+		}
+		if high[i] > 0 {
+			above = max(above, high[i]/domains[c].weight)
+		}
+	}
+	for range 60 {
+		level, sum := (below+above)/2, 0.0
+		for i, c := range children {
+			amounts[c] = min(max(level*domains[c].weight, low[i]), high[i])
+			sum += amounts[c]
+		}
+		if sum < amount {
+			below = level
+		} else {
+			above = level
+		}
+	}
+}

@@ -1,0 +1,165 @@
+package placement
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.uber.org/zap"
+)
+
+const (
+	// stepTimeout bounds the time of one step.
+	stepTimeout = 15 * time.Second
+	// describedWithin is how long the directory may take to show the result of a step.
+	describedWithin = 2 * time.Second
+)
+
+// outcomes remembers the steps that have just ended.
+type outcomes struct {
+	// done has the last change of each range's replicas, and when it ended. Until the directory shows it, the step
+	// counts as under way. Otherwise it would be sent again, and its snapshot would not count against the limits.
+	done map[ids.RangeID]*doing
+	// failed ranges wait for the next plan, so that errors do not speed up retries.
+	failed map[ids.RangeID]bool
+}
+
+// expire is called with each plan.
+func (o *outcomes) expire(now time.Duration) {
+	maps.DeleteFunc(o.done, func(_ ids.RangeID, d *doing) bool { return now-d.at >= describedWithin })
+	clear(o.failed)
+}
+
+// underWayLocked returns the step that is under way for a range, or nil. mu must be held.
+func (s *reports) underWayLocked(now time.Duration, d *ids.Descriptor) *balancer.Step {
+	if do := s.doing[d.ID]; do != nil {
+		return &do.step
+	}
+	if do := s.ended.done[d.ID]; do != nil && do.step.Generation >= d.Generation && now-do.at < describedWithin {
+		return &do.step
+	}
+	return nil
+}
+
+// advance sends the next steps of the last plan's moves, as far as the newest reports allow.
+func (s *Service) advance(ctx context.Context, planner *balancer.Planner) {
+	st := &s.reports
+	st.mu.Lock()
+	plan := st.plan
+	st.mu.Unlock()
+	if plan == nil || len(plan.Active) == 0 || !s.leads() {
+		return
+	}
+	s.mu.Lock()
+	dir, jobs := s.mu.catalog.Directory(), s.mu.catalog.Jobs()
+	s.mu.Unlock()
+	ranges := make([]*ids.Descriptor, 0, len(plan.Active))
+	for _, id := range plan.Active {
+		if d := dir.Get(id); d != nil {
+			ranges = append(ranges, d)
+		}
+	}
+	c := s.clusterOf(ranges)
+	st.mu.Lock()
+	held := maps.Clone(st.ended.failed)
+	st.mu.Unlock()
+	for _, j := range jobs {
+		held[j.Range] = true
+	}
+	for i := range c.Ranges {
+		if r := &c.Ranges[i]; held[r.Desc.ID] {
+			r.Busy = "waiting for the next plan"
+		}
+	}
+	s.execute(ctx, planner.Advance(c, plan))
+}
+
+// execute sends steps to the leaders of their ranges. It skips those for which a leader's node has enough steps in
+// flight: they are planned again.
+func (s *Service) execute(ctx context.Context, steps []balancer.Step) {
+	if len(steps) == 0 {
+		return
+	}
+	now, st := s.cfg.Clock.Now(), &s.reports
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	leaderOf := func(id ids.RangeID) ids.NodeID {
+		if r := st.ranges[id]; r != nil {
+			return r.leader
+		}
+		return 0
+	}
+	inFlight := map[ids.NodeID]int{}
+	for id := range st.doing {
+		inFlight[leaderOf(id)]++
+	}
+	for _, step := range steps {
+		node := leaderOf(step.Range)
+		if st.doing[step.Range] != nil || st.doing[step.Other] != nil || inFlight[node] >= balancer.StepsPerNode {
+			continue
+		}
+		inFlight[node]++
+		st.doing[step.Range] = &doing{step, now}
+		if step.Other != 0 {
+			st.doing[step.Other] = &doing{step, now}
+		}
+		s.steps.Go(func() { s.runStep(ctx, step, now) })
+	}
+}
+
+// runStep executes a step and records its outcome.
+func (s *Service) runStep(ctx context.Context, step balancer.Step, began time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	st := &s.reports
+	ds, err := s.executeOne(ctx, step)
+	now := s.cfg.Clock.Now()
+	if err != nil {
+		s.log.Info("failed to execute a rebalancing step", zap.Stringer("step", step), zap.Error(err))
+	} else {
+		s.log.Info("balance", zap.Stringer("step", step))
+		changed := []ids.RangeID{step.Range}
+		for _, d := range ds {
+			changed = append(changed, d.ID)
+		}
+		if step.Kind != balancer.TransferLeader {
+			st.note(now, step.Kind == balancer.Split, changed...)
+		}
+		if step.Kind == balancer.AddLearner {
+			st.begin(began, step)
+		}
+	}
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	delete(st.doing, step.Range)
+	delete(st.doing, step.Other)
+	switch r := st.ranges[step.Range]; {
+	case err != nil:
+		st.calm, st.ended.failed[step.Range] = now+planEvery, true
+	case step.Kind == balancer.TransferLeader:
+		if r != nil {
+			st.setLeaderLocked(r, step.Node, now) // the node's report will say the same, later
+		}
+	case step.Kind != balancer.Split && step.Kind != balancer.Merge:
+		st.ended.done[step.Range] = &doing{step, now}
+		if m := st.marks[step.Range]; step.Scheduler == byOperator {
+			m.pinned = now
+			st.marks[step.Range] = m
+		}
+	}
+}
+
+func (s *Service) executeOne(ctx context.Context, step balancer.Step) ([]*ids.Descriptor, error) {
+	if step.Range != ids.PlacementRange {
+		s.mu.Lock()
+		d := s.mu.catalog.Range(step.Range)
+		s.mu.Unlock()
+		return s.cfg.Executor.Execute(ctx, step, d)
+	}
+	if step.Kind == balancer.TransferLeader {
+		return nil, s.TransferTo(ctx, step.Node)
+	}
+	return nil, s.ChangeReplicas(ctx, ReplicaRequest(step))
+}
