@@ -15,8 +15,8 @@ const (
 	// catchUpTimeout is how long after its start a node may report that it is behind. If it takes longer,
 	// clients need not be sent elsewhere, because requests go to the leaders anyway.
 	catchUpTimeout = 5 * time.Minute
-	// leaderTimeout is how long after the start a replica without a leader counts as behind. After that the
-	// range has probably lost its majority, and waiting here does not help.
+	// leaderTimeout is how long replicas without a leader count as behind, once their number has stopped falling.
+	// After that their ranges have probably lost their majority, and waiting here does not help.
 	leaderTimeout = 10 * time.Second
 )
 
@@ -27,6 +27,10 @@ type catchUp struct {
 	mu    sync.Mutex
 	done  bool
 	goals map[ids.RangeID]uint64 // the index to apply; only for ranges whose leader has answered
+	// leaderless is the least number of replicas without a leader so far, and progress the age at which it was
+	// reached. Thousands of replicas may take longer than leaderTimeout to find their leaders.
+	leaderless int
+	progress   time.Duration
 }
 
 // catchUpEvery is the interval between two checks of replicas that are behind.
@@ -68,18 +72,26 @@ func (c *catchUp) look(rt *Router, age time.Duration) (behind int, ask map[ids.N
 		return 0, nil
 	}
 	ask = map[ids.NodeID][]uint64{}
+	leaderless := 0
 	for _, s := range rt.ranges.Statuses() {
 		goal, known := c.goals[s.Descriptor.ID]
 		reachable := s.Leader != 0 && (s.Leader == rt.self || rt.client.Alive(s.Leader))
 		switch {
 		case s.Leader == rt.self, known && s.Raft.Applied >= goal:
 			continue
-		case !reachable && age > leaderTimeout:
+		case !reachable:
+			leaderless++
 			continue
-		case reachable && !known:
+		case !known:
 			ask[s.Leader] = append(ask[s.Leader], uint64(s.Descriptor.ID))
 		}
 		behind++
+	}
+	if c.leaderless == 0 || leaderless < c.leaderless {
+		c.leaderless, c.progress = leaderless, age
+	}
+	if age-c.progress <= leaderTimeout {
+		behind += leaderless
 	}
 	if c.done = behind == 0 || age > catchUpTimeout; c.done {
 		c.goals = nil

@@ -482,6 +482,10 @@ func TestCaughtUp(t *testing.T) {
 	expect("no leader for long", true)
 
 	n.open(t, Config{})
+	n.router.catchUp.begun = time.Now().Add(-leaderTimeout - time.Second)
+	expect("no leader yet after a slow start", false)
+
+	n.open(t, Config{})
 	c.Lead(r, 1)
 	expect("restarted", false)
 	n.router.catchUp.begun = time.Now().Add(-catchUpTimeout - time.Second)
