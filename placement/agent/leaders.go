@@ -55,7 +55,7 @@ func (a *Agent) runLeaders(ctx context.Context) {
 	last, since := ids.NodeID(0), time.Now()
 	for clock.Rest(ctx, leadersPeriod) {
 		if better, ok := a.peers.CutOff(); ok {
-			a.transferLeaders(func(d *ids.Descriptor) ids.NodeID { return a.reachableTarget(d, better) })
+			a.transferLeaders(a.leadership.led(), func(d *ids.Descriptor) ids.NodeID { return a.reachableTarget(d, better) })
 			continue
 		}
 		gathers := a.gathers.Load()
@@ -70,7 +70,9 @@ func (a *Agent) runLeaders(ctx context.Context) {
 			!a.peers.Alive(s) || !a.peers.MayLead(s) {
 			continue
 		}
-		a.transferLeaders(func(d *ids.Descriptor) ids.NodeID { return a.leadership.returns(d, s, gathers) })
+		a.transferLeaders(a.leadership.gathered(gathers), func(d *ids.Descriptor) ids.NodeID {
+			return a.leadership.returns(d, s)
+		})
 	}
 }
 
@@ -107,6 +109,7 @@ type leadership struct {
 	mu      sync.Mutex
 	changes map[ids.RangeID]leaderChange // guarded by mu
 	here    map[ids.RangeID]struct{}     // guarded by mu: led by this node
+	fresh   map[ids.RangeID]struct{}     // guarded by mu: those of here that may still count as new
 	// Guarded by mu: the ranges without a known leader, and since when. Ranges with a learner here are always
 	// among them, because a learner would not notice that it has lost its leader.
 	missing map[ids.RangeID]time.Time
@@ -120,7 +123,7 @@ type leaderChange struct {
 func newLeadership() *leadership {
 	return &leadership{
 		changes: map[ids.RangeID]leaderChange{}, here: map[ids.RangeID]struct{}{},
-		missing: map[ids.RangeID]time.Time{},
+		fresh: map[ids.RangeID]struct{}{}, missing: map[ids.RangeID]time.Time{},
 	}
 }
 
@@ -129,13 +132,14 @@ func (l *leadership) note(self ids.NodeID, c rangegroup.Led) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.here, c.Range)
+	delete(l.fresh, c.Range)
 	if c.Gone {
 		delete(l.changes, c.Range)
 		delete(l.missing, c.Range)
 		return
 	}
 	if c.By == self {
-		l.here[c.Range] = struct{}{}
+		l.here[c.Range], l.fresh[c.Range] = struct{}{}, struct{}{}
 	}
 	if c.By != 0 && !c.Learner {
 		delete(l.missing, c.Range)
@@ -169,14 +173,23 @@ func (l *leadership) leaderless(d time.Duration) (out []ids.RangeID) {
 	return out
 }
 
-// returns is the node to, unless it led the range until recently, or the leadership is not one of those that
-// this node gathers. Then it is 0.
-func (l *leadership) returns(d *ids.Descriptor, to ids.NodeID, gathers uint32) ids.NodeID {
+// gathered returns the leaderships that this node hands over to the sequencer's node. With gathersNew, it does
+// not visit the old ones.
+func (l *leadership) gathered(gathers uint32) []ids.RangeID {
+	if gathers == gathersAll {
+		return l.led()
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	t := l.changes[d.ID]
-	age := time.Since(t.since)
-	if t.before == to && age < returnAfter || gathers == gathersNew && age > newFor {
+	maps.DeleteFunc(l.fresh, func(id ids.RangeID, _ struct{}) bool { return time.Since(l.changes[id].since) > newFor })
+	return slices.Collect(maps.Keys(l.fresh))
+}
+
+// returns is the node to, unless it led the range until recently. Then it is 0.
+func (l *leadership) returns(d *ids.Descriptor, to ids.NodeID) ids.NodeID {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if t := l.changes[d.ID]; t.before == to && time.Since(t.since) < returnAfter {
 		return 0
 	}
 	return to
@@ -184,9 +197,9 @@ func (l *leadership) returns(d *ids.Descriptor, to ids.NodeID, gathers uint32) i
 
 // transferLeaders asks ranges led here, at most transfersMax, to move their leadership. The function to names
 // the target for each. Ranges without another replica there stay.
-func (a *Agent) transferLeaders(to func(*ids.Descriptor) ids.NodeID) {
+func (a *Agent) transferLeaders(led []ids.RangeID, to func(*ids.Descriptor) ids.NodeID) {
 	limit := transfersMax
-	for _, id := range a.leadership.led() {
+	for _, id := range led {
 		s, here := a.ranges.Status(id)
 		if limit <= 0 {
 			return
