@@ -1,0 +1,70 @@
+package sim
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/protobuf/proto"
+)
+
+// descriptorCounter counts the descriptors that a node receives from the directory.
+type descriptorCounter struct {
+	node.PeerTransport
+	received *atomic.Int64
+}
+
+func (t descriptorCounter) Go(
+	ctx context.Context, to ids.NodeID, m transport.Method, payload []byte, done func([]byte, error),
+) {
+	t.PeerTransport.Go(ctx, to, m, payload, func(answer []byte, err error) {
+		var reply pontoonpb.PlacementReply
+		if m == transport.MethodPlacement && proto.Unmarshal(answer, &reply) == nil {
+			t.received.Add(int64(len(reply.Ranges)))
+		}
+		done(answer, err)
+	})
+}
+
+// TestStaleRouteReadsFewDescriptors: a node's route leads to a replica that is gone. The node reads that range's
+// descriptor, not the directory.
+func TestStaleRouteReadsFewDescriptors(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const reader = 6 // has no replica of the placement group
+		var received atomic.Int64
+		c := New(t, Options{Seed: 1, Nodes: 6, Splits: 30, Policy: node.LeadersSpread, Configure: func(i int, cfg *node.Config) {
+			withoutRepair(i, cfg)
+			if open := cfg.Transport; i == reader {
+				cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
+					t, err := open(p)
+					return descriptorCounter{t, &received}, err
+				}
+			}
+		}})
+		d, err := c.Node(1).Process().RangeOf(t.Context(), []byte(Key(0)))
+		c.must(err)
+		if _, here := d.On(c.Node(reader).id); here {
+			t.Fatalf("node %d has a replica of %v", reader, d)
+		}
+		old, next := c.indexes([]ids.NodeID{d.Replicas[0].Node})[0], c.indexes([]ids.NodeID{d.Replicas[1].Node})[0]
+		c.Transfer(d.ID, old)
+		time.Sleep(time.Second)
+		mustPut(t, c, reader, Key(0), "before")
+		c.Transfer(d.ID, next)
+		time.Sleep(time.Second)
+		c.must(removeReplica(t.Context(), c, next, Key(0), old))
+		time.Sleep(10 * time.Second)
+
+		received.Store(0)
+		mustPut(t, c, reader, Key(0), "after")
+		if n := received.Load(); n < 1 || n > 2 {
+			t.Errorf("the stale route cost %d descriptors, want its own and at most a neighbour's", n)
+		}
+	})
+}
