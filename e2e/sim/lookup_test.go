@@ -39,7 +39,7 @@ func TestStaleRouteReadsFewDescriptors(t *testing.T) {
 		const reader = 6 // has no replica of the placement group
 		var received atomic.Int64
 		c := New(t, Options{Seed: 1, Nodes: 6, Splits: 30, Policy: node.LeadersSpread, Configure: func(i int, cfg *node.Config) {
-			withoutRepair(i, cfg)
+			cfg.Balance.Paused = map[string]bool{"repair": true, "replicas": true, "spread": true, "leaders": true}
 			if open := cfg.Transport; i == reader {
 				cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
 					t, err := open(p)

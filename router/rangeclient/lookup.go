@@ -133,30 +133,37 @@ func (c *Client) lookUp(ctx context.Context, l *lookup) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	ds, err := c.askDirectory(ctx, coalesce(spans))
+	err := c.askDirectory(ctx, coalesce(spans))
 	if err != nil {
-		ds = c.localDescriptors(spans) // a doubted replica is better than no route
+		c.cache.learn(c.localDescriptors(spans)) // a doubted replica is better than no route
 	}
-	c.cache.learn(ds)
 	c.cache.trust(doubts)
 	return err
 }
 
-func (c *Client) askDirectory(ctx context.Context, spans []ids.Span) ([]*ids.Descriptor, error) {
+// askDirectory caches what the directory has for the spans.
+func (c *Client) askDirectory(ctx context.Context, spans []ids.Span) error {
 	dir, ok := c.dir.(spanDirectory)
 	if !ok {
-		return c.dir.Descriptors(ctx)
+		ds, err := c.dir.Descriptors(ctx)
+		c.cache.learn(ds)
+		return err
 	}
 	ds, err := dir.Lookup(ctx, spans)
-	if err == nil {
-		c.lookups.warmUp.Do(func() { c.served.Run(c.warmUp) })
+	if err != nil {
+		return err
 	}
-	return ds, err
+	c.cache.learn(ds)
+	c.lookups.warmUp.Do(func() { c.served.Run(c.warmUp) })
+	return nil
 }
 
-// warmUp reads the whole directory once, in the background. That costs less than a miss for each range, and lets
-// the node route serializable reads while the placement group is down.
+// warmUp reads the whole directory once, in the background, unless the cache is complete. That costs less than a
+// miss for each range, and lets the node route serializable reads while the placement group is down.
 func (c *Client) warmUp(ctx context.Context) {
+	if len(c.cache.gaps(ids.UserSpace)) == 0 {
+		return
+	}
 	ctx, cancel := context.WithTimeout(ctx, warmUpTimeout)
 	defer cancel()
 	ds, err := c.dir.Descriptors(ctx)
