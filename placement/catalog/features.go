@@ -36,6 +36,7 @@ const (
 	FeatureTxnBatches   = "txn-batches"
 
 	FeatureLeaseBatches  = "lease-batches"
+	FeatureLeaseRanges   = "lease-ranges"
 	FeatureTxnShortLists = "txn-short-lists"
 )
 
@@ -71,6 +72,8 @@ var features = []feature{
 	{FeatureTxnBatches, "batching of cross-range transactions"},
 	// An earlier release rejects the request.
 	{FeatureLeaseBatches, "batching of lease grants and registrations"},
+	// An earlier release cannot name lease ranges, and would merge them whatever the number of their leases.
+	{FeatureLeaseRanges, "splitting of lease ranges"},
 	// An earlier release expects each lock record to list all participants of its transaction.
 	{FeatureTxnShortLists, "smaller lock records"},
 }

@@ -104,6 +104,9 @@ func KeyString(k []byte) string {
 	}
 	switch k[0] {
 	case SpaceSystem:
+		if id, start, ok := ParseLeaseKey(k); ok && start == nil {
+			return fmt.Sprintf("lease:%016x", id) // as etcdctl prints it
+		}
 		return fmt.Sprintf("system:%q", k[1:])
 	case SpaceUser:
 		return fmt.Sprintf("%q", k[1:])

@@ -614,6 +614,7 @@ type RangeSplitRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // where the new range begins
 	Preview       bool                   `protobuf:"varint,2,opt,name=preview,proto3" json:"preview,omitempty"`
+	Lease         int64                  `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"` // instead of key: the first lease ID of the new range
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -660,6 +661,13 @@ func (x *RangeSplitRequest) GetPreview() bool {
 		return x.Preview
 	}
 	return false
+}
+
+func (x *RangeSplitRequest) GetLease() int64 {
+	if x != nil {
+		return x.Lease
+	}
+	return 0
 }
 
 type RangeMergeRequest struct {
@@ -1391,6 +1399,7 @@ type RangeShowRequest struct {
 	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"` // or, if zero:
 	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`                         // the range that holds this key
 	CountKeys     bool                   `protobuf:"varint,3,opt,name=count_keys,json=countKeys,proto3" json:"count_keys,omitempty"`
+	Lease         int64                  `protobuf:"varint,4,opt,name=lease,proto3" json:"lease,omitempty"` // instead of key: the range that holds the record of this lease ID
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1444,6 +1453,13 @@ func (x *RangeShowRequest) GetCountKeys() bool {
 		return x.CountKeys
 	}
 	return false
+}
+
+func (x *RangeShowRequest) GetLease() int64 {
+	if x != nil {
+		return x.Lease
+	}
+	return 0
 }
 
 type RangeShowResponse struct {
@@ -2466,10 +2482,11 @@ const file_admin_proto_rawDesc = "" +
 	"\x05lines\x18\x01 \x03(\fR\x05lines\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x16\n" +
 	"\x06errors\x18\x03 \x03(\tR\x06errors\x12\x14\n" +
-	"\x05level\x18\x04 \x01(\tR\x05level\"?\n" +
+	"\x05level\x18\x04 \x01(\tR\x05level\"U\n" +
 	"\x11RangeSplitRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
-	"\apreview\x18\x02 \x01(\bR\apreview\"^\n" +
+	"\apreview\x18\x02 \x01(\bR\apreview\x12\x14\n" +
+	"\x05lease\x18\x03 \x01(\x03R\x05lease\"^\n" +
 	"\x11RangeMergeRequest\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +
 	"\x05other\x18\x02 \x01(\x04R\x05other\x12\x18\n" +
@@ -2524,12 +2541,13 @@ const file_admin_proto_rawDesc = "" +
 	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12,\n" +
 	"\x06ranges\x18\x04 \x03(\v2\x14.pontoonpb.RangeInfoR\x06ranges\x12\x16\n" +
-	"\x06errors\x18\x05 \x03(\tR\x06errors\"^\n" +
+	"\x06errors\x18\x05 \x03(\tR\x06errors\"t\n" +
 	"\x10RangeShowRequest\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1d\n" +
 	"\n" +
-	"count_keys\x18\x03 \x01(\bR\tcountKeys\"W\n" +
+	"count_keys\x18\x03 \x01(\bR\tcountKeys\x12\x14\n" +
+	"\x05lease\x18\x04 \x01(\x03R\x05lease\"W\n" +
 	"\x11RangeShowResponse\x12*\n" +
 	"\x05range\x18\x01 \x01(\v2\x14.pontoonpb.RangeInfoR\x05range\x12\x16\n" +
 	"\x06errors\x18\x02 \x03(\tR\x06errors\"\xea\x02\n" +

@@ -1270,6 +1270,136 @@ func (x *ListLeasesReply) GetRemainingNs() []int64 {
 	return nil
 }
 
+// LeaseTimersRequest passes the remaining TTLs of leases from a leader that has stopped serving them to the first leader that
+// serves them next. Any other leader ignores it.
+type LeaseTimersRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	Term          uint64                 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`                            // of that leader, or 0:
+	AfterTerm     uint64                 `protobuf:"varint,7,opt,name=after_term,json=afterTerm,proto3" json:"after_term,omitempty"` // of the log entry before its first one
+	Generation    uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`                // of the range when that leader loaded its records
+	Ids           []int64                `protobuf:"fixed64,4,rep,packed,name=ids,proto3" json:"ids,omitempty"`
+	Incarnations  []uint64               `protobuf:"fixed64,5,rep,packed,name=incarnations,proto3" json:"incarnations,omitempty"`                 // one for each id
+	RemainingNs   []int64                `protobuf:"varint,6,rep,packed,name=remaining_ns,json=remainingNs,proto3" json:"remaining_ns,omitempty"` // one for each id
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaseTimersRequest) Reset() {
+	*x = LeaseTimersRequest{}
+	mi := &file_leases_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseTimersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseTimersRequest) ProtoMessage() {}
+
+func (x *LeaseTimersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_leases_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseTimersRequest.ProtoReflect.Descriptor instead.
+func (*LeaseTimersRequest) Descriptor() ([]byte, []int) {
+	return file_leases_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *LeaseTimersRequest) GetRangeId() uint64 {
+	if x != nil {
+		return x.RangeId
+	}
+	return 0
+}
+
+func (x *LeaseTimersRequest) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
+func (x *LeaseTimersRequest) GetAfterTerm() uint64 {
+	if x != nil {
+		return x.AfterTerm
+	}
+	return 0
+}
+
+func (x *LeaseTimersRequest) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *LeaseTimersRequest) GetIds() []int64 {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
+func (x *LeaseTimersRequest) GetIncarnations() []uint64 {
+	if x != nil {
+		return x.Incarnations
+	}
+	return nil
+}
+
+func (x *LeaseTimersRequest) GetRemainingNs() []int64 {
+	if x != nil {
+		return x.RemainingNs
+	}
+	return nil
+}
+
+type LeaseTimersReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaseTimersReply) Reset() {
+	*x = LeaseTimersReply{}
+	mi := &file_leases_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseTimersReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseTimersReply) ProtoMessage() {}
+
+func (x *LeaseTimersReply) ProtoReflect() protoreflect.Message {
+	mi := &file_leases_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseTimersReply.ProtoReflect.Descriptor instead.
+func (*LeaseTimersReply) Descriptor() ([]byte, []int) {
+	return file_leases_proto_rawDescGZIP(), []int{21}
+}
+
 type LeaseKeysRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1281,7 +1411,7 @@ type LeaseKeysRequest struct {
 
 func (x *LeaseKeysRequest) Reset() {
 	*x = LeaseKeysRequest{}
-	mi := &file_leases_proto_msgTypes[20]
+	mi := &file_leases_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1293,7 +1423,7 @@ func (x *LeaseKeysRequest) String() string {
 func (*LeaseKeysRequest) ProtoMessage() {}
 
 func (x *LeaseKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[20]
+	mi := &file_leases_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1306,7 +1436,7 @@ func (x *LeaseKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseKeysRequest.ProtoReflect.Descriptor instead.
 func (*LeaseKeysRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{20}
+	return file_leases_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LeaseKeysRequest) GetId() int64 {
@@ -1340,7 +1470,7 @@ type LeaseKeysReply struct {
 
 func (x *LeaseKeysReply) Reset() {
 	*x = LeaseKeysReply{}
-	mi := &file_leases_proto_msgTypes[21]
+	mi := &file_leases_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1352,7 +1482,7 @@ func (x *LeaseKeysReply) String() string {
 func (*LeaseKeysReply) ProtoMessage() {}
 
 func (x *LeaseKeysReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[21]
+	mi := &file_leases_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1365,7 +1495,7 @@ func (x *LeaseKeysReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseKeysReply.ProtoReflect.Descriptor instead.
 func (*LeaseKeysReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{21}
+	return file_leases_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LeaseKeysReply) GetKeys() [][]byte {
@@ -1394,7 +1524,7 @@ type RevokeHereRequest struct {
 
 func (x *RevokeHereRequest) Reset() {
 	*x = RevokeHereRequest{}
-	mi := &file_leases_proto_msgTypes[22]
+	mi := &file_leases_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1406,7 +1536,7 @@ func (x *RevokeHereRequest) String() string {
 func (*RevokeHereRequest) ProtoMessage() {}
 
 func (x *RevokeHereRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[22]
+	mi := &file_leases_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1419,7 +1549,7 @@ func (x *RevokeHereRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeHereRequest.ProtoReflect.Descriptor instead.
 func (*RevokeHereRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{22}
+	return file_leases_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RevokeHereRequest) GetId() int64 {
@@ -1454,7 +1584,7 @@ type RevokeHereReply struct {
 
 func (x *RevokeHereReply) Reset() {
 	*x = RevokeHereReply{}
-	mi := &file_leases_proto_msgTypes[23]
+	mi := &file_leases_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1466,7 +1596,7 @@ func (x *RevokeHereReply) String() string {
 func (*RevokeHereReply) ProtoMessage() {}
 
 func (x *RevokeHereReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[23]
+	mi := &file_leases_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1479,7 +1609,7 @@ func (x *RevokeHereReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeHereReply.ProtoReflect.Descriptor instead.
 func (*RevokeHereReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{23}
+	return file_leases_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RevokeHereReply) GetRevision() int64 {
@@ -1513,7 +1643,7 @@ type AttachRequest struct {
 
 func (x *AttachRequest) Reset() {
 	*x = AttachRequest{}
-	mi := &file_leases_proto_msgTypes[24]
+	mi := &file_leases_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1525,7 +1655,7 @@ func (x *AttachRequest) String() string {
 func (*AttachRequest) ProtoMessage() {}
 
 func (x *AttachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[24]
+	mi := &file_leases_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1538,7 +1668,7 @@ func (x *AttachRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachRequest.ProtoReflect.Descriptor instead.
 func (*AttachRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{24}
+	return file_leases_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AttachRequest) GetRegistration() *LeaseRegistration {
@@ -1630,7 +1760,19 @@ const file_leases_proto_rawDesc = "" +
 	"\x04ttls\x18\x04 \x03(\x03R\x04ttls\x12(\n" +
 	"\x05spans\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12\x1a\n" +
 	"\brevoking\x18\x14 \x03(\x03R\brevoking\x12!\n" +
-	"\fremaining_ns\x18\x06 \x03(\x03R\vremainingNs\"l\n" +
+	"\fremaining_ns\x18\x06 \x03(\x03R\vremainingNs\"\xdb\x01\n" +
+	"\x12LeaseTimersRequest\x12\x19\n" +
+	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
+	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1d\n" +
+	"\n" +
+	"after_term\x18\a \x01(\x04R\tafterTerm\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x03 \x01(\x04R\n" +
+	"generation\x12\x10\n" +
+	"\x03ids\x18\x04 \x03(\x10R\x03ids\x12\"\n" +
+	"\fincarnations\x18\x05 \x03(\x06R\fincarnations\x12!\n" +
+	"\fremaining_ns\x18\x06 \x03(\x03R\vremainingNs\"\x12\n" +
+	"\x10LeaseTimersReply\"l\n" +
 	"\x10LeaseKeysRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12&\n" +
@@ -1667,7 +1809,7 @@ func file_leases_proto_rawDescGZIP() []byte {
 }
 
 var file_leases_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_leases_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_leases_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_leases_proto_goTypes = []any{
 	(LeaseState)(0),             // 0: pontoonpb.LeaseState
 	(*LeaseRecord)(nil),         // 1: pontoonpb.LeaseRecord
@@ -1690,32 +1832,34 @@ var file_leases_proto_goTypes = []any{
 	(*LookupLeaseReply)(nil),    // 18: pontoonpb.LookupLeaseReply
 	(*ListLeasesRequest)(nil),   // 19: pontoonpb.ListLeasesRequest
 	(*ListLeasesReply)(nil),     // 20: pontoonpb.ListLeasesReply
-	(*LeaseKeysRequest)(nil),    // 21: pontoonpb.LeaseKeysRequest
-	(*LeaseKeysReply)(nil),      // 22: pontoonpb.LeaseKeysReply
-	(*RevokeHereRequest)(nil),   // 23: pontoonpb.RevokeHereRequest
-	(*RevokeHereReply)(nil),     // 24: pontoonpb.RevokeHereReply
-	(*AttachRequest)(nil),       // 25: pontoonpb.AttachRequest
-	(*KeySpan)(nil),             // 26: pontoonpb.KeySpan
+	(*LeaseTimersRequest)(nil),  // 21: pontoonpb.LeaseTimersRequest
+	(*LeaseTimersReply)(nil),    // 22: pontoonpb.LeaseTimersReply
+	(*LeaseKeysRequest)(nil),    // 23: pontoonpb.LeaseKeysRequest
+	(*LeaseKeysReply)(nil),      // 24: pontoonpb.LeaseKeysReply
+	(*RevokeHereRequest)(nil),   // 25: pontoonpb.RevokeHereRequest
+	(*RevokeHereReply)(nil),     // 26: pontoonpb.RevokeHereReply
+	(*AttachRequest)(nil),       // 27: pontoonpb.AttachRequest
+	(*KeySpan)(nil),             // 28: pontoonpb.KeySpan
 }
 var file_leases_proto_depIdxs = []int32{
-	26, // 0: pontoonpb.LeaseRegistration.span:type_name -> pontoonpb.KeySpan
-	26, // 1: pontoonpb.RegisterSpanRequest.span:type_name -> pontoonpb.KeySpan
+	28, // 0: pontoonpb.LeaseRegistration.span:type_name -> pontoonpb.KeySpan
+	28, // 1: pontoonpb.RegisterSpanRequest.span:type_name -> pontoonpb.KeySpan
 	0,  // 2: pontoonpb.RegisterSpanReply.state:type_name -> pontoonpb.LeaseState
 	4,  // 3: pontoonpb.LeaseBatchRequest.grants:type_name -> pontoonpb.GrantLeaseRequest
 	6,  // 4: pontoonpb.LeaseBatchRequest.registrations:type_name -> pontoonpb.RegisterSpanRequest
 	5,  // 5: pontoonpb.LeaseBatchReply.grants:type_name -> pontoonpb.GrantLeaseReply
 	7,  // 6: pontoonpb.LeaseBatchReply.registrations:type_name -> pontoonpb.RegisterSpanReply
-	26, // 7: pontoonpb.MarkLeaseRequest.spans:type_name -> pontoonpb.KeySpan
+	28, // 7: pontoonpb.MarkLeaseRequest.spans:type_name -> pontoonpb.KeySpan
 	0,  // 8: pontoonpb.MarkLeaseReply.state:type_name -> pontoonpb.LeaseState
-	26, // 9: pontoonpb.MarkLeaseReply.spans:type_name -> pontoonpb.KeySpan
+	28, // 9: pontoonpb.MarkLeaseReply.spans:type_name -> pontoonpb.KeySpan
 	16, // 10: pontoonpb.RenewLeasesReply.leases:type_name -> pontoonpb.RenewedLease
 	0,  // 11: pontoonpb.RenewedLease.state:type_name -> pontoonpb.LeaseState
 	0,  // 12: pontoonpb.LookupLeaseReply.state:type_name -> pontoonpb.LeaseState
-	26, // 13: pontoonpb.LookupLeaseReply.spans:type_name -> pontoonpb.KeySpan
-	26, // 14: pontoonpb.ListLeasesRequest.span:type_name -> pontoonpb.KeySpan
-	26, // 15: pontoonpb.ListLeasesReply.spans:type_name -> pontoonpb.KeySpan
-	26, // 16: pontoonpb.LeaseKeysRequest.span:type_name -> pontoonpb.KeySpan
-	26, // 17: pontoonpb.RevokeHereRequest.span:type_name -> pontoonpb.KeySpan
+	28, // 13: pontoonpb.LookupLeaseReply.spans:type_name -> pontoonpb.KeySpan
+	28, // 14: pontoonpb.ListLeasesRequest.span:type_name -> pontoonpb.KeySpan
+	28, // 15: pontoonpb.ListLeasesReply.spans:type_name -> pontoonpb.KeySpan
+	28, // 16: pontoonpb.LeaseKeysRequest.span:type_name -> pontoonpb.KeySpan
+	28, // 17: pontoonpb.RevokeHereRequest.span:type_name -> pontoonpb.KeySpan
 	3,  // 18: pontoonpb.AttachRequest.registration:type_name -> pontoonpb.LeaseRegistration
 	19, // [19:19] is the sub-list for method output_type
 	19, // [19:19] is the sub-list for method input_type
@@ -1736,7 +1880,7 @@ func file_leases_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_leases_proto_rawDesc), len(file_leases_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   25,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -2977,6 +2977,7 @@ type RangeReport struct {
 	HotKey        bool                   `protobuf:"varint,9,opt,name=hot_key,json=hotKey,proto3" json:"hot_key,omitempty"`              // one key makes the load
 	Quotas        []*QuotaUse            `protobuf:"bytes,10,rep,name=quotas,proto3" json:"quotas,omitempty"`
 	QuotasUnknown bool                   `protobuf:"varint,11,opt,name=quotas_unknown,json=quotasUnknown,proto3" json:"quotas_unknown,omitempty"` // it counts its keys
+	Leases        uint64                 `protobuf:"varint,20,opt,name=leases,proto3" json:"leases,omitempty"`                                    // lease records in the range
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3086,6 +3087,13 @@ func (x *RangeReport) GetQuotasUnknown() bool {
 		return x.QuotasUnknown
 	}
 	return false
+}
+
+func (x *RangeReport) GetLeases() uint64 {
+	if x != nil {
+		return x.Leases
+	}
+	return 0
 }
 
 // PlanQuery asks the placement leader what it would do, and why.
@@ -4336,7 +4344,7 @@ const file_placement_proto_rawDesc = "" +
 	"writeShare\x12-\n" +
 	"\x12watchers_elsewhere\x18\n" +
 	" \x01(\x03R\x11watchersElsewhere\x12\x0e\n" +
-	"\x02id\x18\v \x01(\tR\x02id\"\xc7\x02\n" +
+	"\x02id\x18\v \x01(\tR\x02id\"\xdf\x02\n" +
 	"\vRangeReport\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
@@ -4351,7 +4359,8 @@ const file_placement_proto_rawDesc = "" +
 	"\ahot_key\x18\t \x01(\bR\x06hotKey\x12+\n" +
 	"\x06quotas\x18\n" +
 	" \x03(\v2\x13.pontoonpb.QuotaUseR\x06quotas\x12%\n" +
-	"\x0equotas_unknown\x18\v \x01(\bR\rquotasUnknown\"\xa4\x01\n" +
+	"\x0equotas_unknown\x18\v \x01(\bR\rquotasUnknown\x12\x16\n" +
+	"\x06leases\x18\x14 \x01(\x04R\x06leases\"\xa4\x01\n" +
 	"\tPlanQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x121\n" +

@@ -51,6 +51,7 @@ const (
 	RangeCall_LEASE_KEYS    RangeCall_Kind = 20
 	RangeCall_REVOKE_HERE   RangeCall_Kind = 21
 	RangeCall_LEASE_BATCH   RangeCall_Kind = 31
+	RangeCall_LEASE_TIMERS  RangeCall_Kind = 40
 	// Changes of the range itself: the request is one of the messages below, the reply a ChangeReply.
 	RangeCall_SPLIT           RangeCall_Kind = 22
 	RangeCall_CHANGE_REPLICAS RangeCall_Kind = 23
@@ -90,6 +91,7 @@ var (
 		20: "LEASE_KEYS",
 		21: "REVOKE_HERE",
 		31: "LEASE_BATCH",
+		40: "LEASE_TIMERS",
 		22: "SPLIT",
 		23: "CHANGE_REPLICAS",
 		24: "TRANSFER",
@@ -124,6 +126,7 @@ var (
 		"LEASE_KEYS":      20,
 		"REVOKE_HERE":     21,
 		"LEASE_BATCH":     31,
+		"LEASE_TIMERS":    40,
 		"SPLIT":           22,
 		"CHANGE_REPLICAS": 23,
 		"TRANSFER":        24,
@@ -1705,7 +1708,7 @@ var File_range_proto protoreflect.FileDescriptor
 
 const file_range_proto_rawDesc = "" +
 	"\n" +
-	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xca\x06\n" +
+	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xdc\x06\n" +
 	"\tRangeCall\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -1723,7 +1726,7 @@ const file_range_proto_rawDesc = "" +
 	" \x01(\x04R\x04auth\x12\x14\n" +
 	"\x05bytes\x18\v \x01(\x04R\x05bytes\x12\x14\n" +
 	"\x05trace\x18\f \x01(\fR\x05trace\x12,\n" +
-	"\x06counts\x18\r \x03(\v2\x14.pontoonpb.CountPartR\x06counts\"\xc6\x03\n" +
+	"\x06counts\x18\r \x03(\v2\x14.pontoonpb.CountPartR\x06counts\"\xd8\x03\n" +
 	"\x04Kind\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\a\n" +
 	"\x03PUT\x10\x01\x12\x10\n" +
@@ -1755,7 +1758,8 @@ const file_range_proto_rawDesc = "" +
 	"\n" +
 	"LEASE_KEYS\x10\x14\x12\x0f\n" +
 	"\vREVOKE_HERE\x10\x15\x12\x0f\n" +
-	"\vLEASE_BATCH\x10\x1f\x12\t\n" +
+	"\vLEASE_BATCH\x10\x1f\x12\x10\n" +
+	"\fLEASE_TIMERS\x10(\x12\t\n" +
 	"\x05SPLIT\x10\x16\x12\x13\n" +
 	"\x0fCHANGE_REPLICAS\x10\x17\x12\f\n" +
 	"\bTRANSFER\x10\x18\x12\n" +
