@@ -248,6 +248,7 @@ func (r *Replica) changedBy(g group, e *raftpb.Entry) error {
 	if o.ranges != nil {
 		r.publish()
 		g.SetDescriptor(r.desc)
+		r.frozenTimers = frozenTimers{}
 		if o.absorbed != nil {
 			r.host.finishAbsorbed(o.absorbed, r.desc)
 			r.host.collect(r)
@@ -266,6 +267,9 @@ func (r *Replica) changedBy(g group, e *raftpb.Entry) error {
 		r.host.described(r, leads, o.ranges...)
 	}
 	l := r.lead
+	if o.moved {
+		defer o.handOverLeases(l, e.GetTerm())
+	}
 	if l == nil {
 		return nil
 	}
@@ -290,6 +294,7 @@ func (r *Replica) changedBy(g group, e *raftpb.Entry) error {
 // leadAnew begins the leader's work again, in the same term, after keys came or went. All waiting requests
 // are told where the keys are now. The leader's tables of transactions and leases are read again.
 func (r *Replica) leadAnew(l *lead) error {
+	l.transfer = 0 // this leader continues, so it must not hand over its lease timers
 	r.stopLeading(r.wrongRange())
 	r.lead = &lead{term: l.term, fenced: l.fenced}
 	if l.pipeline == nil {

@@ -280,7 +280,8 @@ type Request struct {
 	//     ResolveRequest, QueryRequest, ForgetRequest, SettleRequest, YieldRequest;
 	//   - a step of leases: LeaseKeysRequest, RevokeHereRequest;
 	//   - a step of leases in ranges of the system space: GrantLeaseRequest, RegisterSpanRequest, LeaseBatchRequest,
-	//     MarkLeaseRequest, DropLeaseRequest, RenewLeasesRequest, LookupLeaseRequest, ListLeasesRequest;
+	//     MarkLeaseRequest, DropLeaseRequest, RenewLeasesRequest, LookupLeaseRequest, ListLeasesRequest,
+	//     LeaseTimersRequest;
 	//   - a change of the range itself (see isChange), or a CheckRequest. Both are answered by a ChangeReply.
 	//
 	// A step is answered by the reply of its name.

@@ -7,6 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 // A transfer of leadership stops the pipeline for at most transferMax. It waits up to transferWait for the
@@ -62,6 +63,7 @@ func (r *Replica) stopLeading(why error) {
 	r.lead = nil
 	l.unlist(r)
 	r.tally.Store(nil)
+	r.load.leases.Store(0)
 	if c := l.change; c != nil && c.index != 0 {
 		r.finish(c.p, nil, &ids.AmbiguousError{Range: r.id, Reason: "the leader changed before the range change was applied"})
 	} else if c != nil {
@@ -73,6 +75,47 @@ func (r *Replica) stopLeading(why error) {
 	if b := l.pipeline.Stop(why); len(b) > 0 {
 		r.inDoubt = append(r.inDoubt, b...)
 		r.host.after(inDoubtMax, r.schedule)
+	}
+	if l.transfer != 0 {
+		next := pipeline.Successor{Range: r.id, Generation: r.desc.Generation, AfterTerm: l.term}
+		l.pipeline.LeaseRecords().Timers().HandOver(r.desc.Span, next)
+	}
+	if r.frozen() {
+		r.frozenTimers = frozenTimers{r.desc.Generation, l.pipeline.LeaseRecords().Timers()}
+	}
+}
+
+// notePredecessors tells a new leader's pipeline the term of the last entry of earlier leaders. applied is the
+// term of the entry before the ones that are about to be applied.
+func (l *lead) notePredecessors(applied uint64, entries []*raftpb.Entry) {
+	if applied == l.term {
+		return
+	}
+	for _, e := range entries {
+		if e.GetTerm() != l.term {
+			applied = e.GetTerm()
+		}
+	}
+	l.pipeline.LeaseRecords().SetAfterTerm(applied)
+}
+
+// frozenTimers are the lease timers of a leader that stopped while its range was frozen. They are only valid for
+// that freeze: after a thaw, other leaders may renew the leases.
+type frozenTimers struct {
+	generation ids.Generation
+	timers     *pipeline.LeaseTimers
+}
+
+// handOverLeases passes on the timers of the leases that a split or a merge gave to another range. term is that
+// of the entry, and l this replica's leadership, which has stopped by now. It is nil on a follower.
+func (o *outcomeOfChange) handOverLeases(l *lead, term uint64) {
+	d := o.ranges[len(o.ranges)-1]
+	switch right := o.absorbed; {
+	case right != nil && right.frozenTimers.generation == right.desc.Generation:
+		right.frozenTimers.timers.HandOver(right.desc.Span, pipeline.Successor{Range: d.ID, Term: term, Generation: d.Generation})
+	case right == nil && l != nil && l.term == term && l.pipeline != nil:
+		first := pipeline.Successor{Range: d.ID, Generation: d.Generation, AfterTerm: InitialTerm}
+		l.pipeline.LeaseRecords().Timers().HandOver(d.Span, first)
 	}
 }
 
@@ -88,6 +131,7 @@ func (r *Replica) advance(g group) {
 	if l := r.serving(); l != nil && l.pipeline.Ready() {
 		l.hold(r)
 		l.pipeline.Advance()
+		r.load.leases.Store(int64(l.pipeline.LeaseRecords().Len()))
 		r.maybeTransfer(g, l)
 		r.maybeChange(g, l)
 	}

@@ -33,6 +33,9 @@ func (h *Host) checkSplit(d *ids.Descriptor, op *pontoonpb.SplitRequest) error {
 	case !d.Span.Contains(op.Key) || bytes.Equal(op.Key, d.Span.Start):
 		return status.Errorf(codes.InvalidArgument, "pontoon: range %d %v cannot be split at %s: the key must be inside the range",
 			d.ID, d.Span, ids.KeyString(op.Key))
+	case ids.SystemSpan.Covers(d.Span) && !startsLease(op.Key):
+		return status.Errorf(codes.InvalidArgument, "pontoon: range %d cannot be split at %s: expected a lease ID",
+			d.ID, ids.KeyString(op.Key))
 	case op.NewRange <= uint64(ids.FirstUserRange) || ids.RangeID(op.NewRange) == d.ID:
 		return status.Errorf(codes.InvalidArgument, "pontoon: invalid ID %d for a new range", op.NewRange)
 	}
@@ -44,6 +47,12 @@ func (h *Host) checkSplit(d *ids.Descriptor, op *pontoonpb.SplitRequest) error {
 		return status.Errorf(codes.FailedPrecondition, "pontoon: range ID %d was already used", op.NewRange)
 	}
 	return nil
+}
+
+// startsLease reports whether a key is that of a lease record. A split elsewhere could separate a record from its spans.
+func startsLease(key []byte) bool {
+	_, span, ok := ids.ParseLeaseKey(key)
+	return ok && span == nil
 }
 
 // splitAt returns the two ranges that a split makes of one.

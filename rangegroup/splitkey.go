@@ -7,7 +7,9 @@ import (
 
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 )
@@ -33,12 +35,39 @@ func (h *Host) FindSplitKey(id ids.RangeID) (SplitPoint, error) {
 	}
 	view := h.engine.View()
 	defer view.Close()
+	span := r.shared.Load().desc.Span
+	if ids.SystemSpan.Covers(span) {
+		return findLeaseSplit(view, span)
+	}
 	var s splitKeyFinder
-	err := view.KeySizes(r.shared.Load().desc.Span, func(key []byte, bytes int) bool {
+	err := view.KeySizes(span, func(key []byte, bytes int) bool {
 		s.add(key, bytes)
 		return true
 	})
 	return SplitPoint{Bytes: s.total, Keys: s.keys, Middle: s.middle()}, err
+}
+
+// findLeaseSplit is FindSplitKey for a lease range. It counts leases as keys, and returns the median lease.
+func findLeaseSplit(view *storage.View, span ids.Span) (p SplitPoint, err error) {
+	err = view.ScanSystem(span, func(key, value []byte) bool {
+		if p.Bytes += uint64(len(key) + len(value)); startsLease(key) {
+			p.Keys++
+		}
+		return true
+	})
+	if err != nil || p.Keys < 2 {
+		return p, err
+	}
+	before := p.Keys / 2
+	err = view.ScanSystem(span, func(key, _ []byte) bool {
+		if startsLease(key) {
+			if before--; before < 0 {
+				p.Middle = bytes.Clone(key)
+			}
+		}
+		return p.Middle == nil
+	})
+	return p, err
 }
 
 // splitKeyFinder finds the middle of keys that come in order, in bounded memory. It keeps the best boundary
@@ -247,6 +276,24 @@ func (s *samples) addRequest(op proto.Message) {
 	case *pb.TxnRequest:
 		if anchor := eval.TxnSpans(op).Anchor; anchor != nil {
 			s.add(anchor)
+		}
+	case *pontoonpb.GrantLeaseRequest:
+		s.add(ids.LeaseKey(op.Id))
+	case *pontoonpb.RegisterSpanRequest:
+		s.add(ids.LeaseKey(op.Id))
+	case *pontoonpb.MarkLeaseRequest:
+		s.add(ids.LeaseKey(op.Id))
+	case *pontoonpb.LookupLeaseRequest:
+		s.add(ids.LeaseKey(op.Id))
+	case *pontoonpb.RenewLeasesRequest:
+		if len(op.Ids) > 0 {
+			s.add(ids.LeaseKey(op.Ids[0]))
+		}
+	case *pontoonpb.LeaseBatchRequest:
+		if len(op.Grants) > 0 {
+			s.add(ids.LeaseKey(op.Grants[0].Id))
+		} else if len(op.Registrations) > 0 {
+			s.add(ids.LeaseKey(op.Registrations[0].Id))
 		}
 	}
 }

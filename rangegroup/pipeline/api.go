@@ -54,7 +54,9 @@ func (pl *Pipeline) Renew() (*Pipeline, error) {
 	if !pl.ready {
 		return next, nil // entries of earlier leaders are still to be applied
 	}
-	return next, next.Load()
+	err := next.Load()
+	next.records.keep(pl.LeaseRecords().Timers())
+	return next, err
 }
 
 // Submit takes a request. Some steps need no place in the queue.

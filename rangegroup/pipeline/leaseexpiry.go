@@ -9,9 +9,9 @@ import (
 )
 
 // The expiry of leases. When the leader's registration with the sequencer is confirmed, it starts a timer for
-// each lease, with the full time to live. Until then, an older leader may have told clients that their lease
-// is alive. A range with leases asks for the registration by itself, and stays awake until it has it. So
-// there is always a leader whose timers run.
+// each lease, with the full time to live (but see leasetimers.go). Until then, an older leader may have told
+// clients that their lease is alive. A range with leases asks for the registration by itself, and stays awake
+// until it has it. So there is always a leader whose timers run.
 const (
 	// leaseTick is how often the lease clock is read while timers run. If more than leaseJump passes between
 	// two reads, this process has not run. It could not take keep-alives then, so the time counts for no
@@ -51,6 +51,21 @@ type expiry struct {
 	running bool          // the leader's registration is confirmed
 	queue   dueQueue      // all records, if running
 	wakeAt  time.Duration // when a timer will ask for a turn, for watchExpiry; 0: none will
+
+	elapsed time.Duration // the time of deadlines, as of the last call of now
+	read    time.Duration // the lease clock at that call
+	paused  bool          // the gate was not open at that call
+}
+
+// now returns the time in which deadlines are measured. It stands still during a split, a merge or a leader
+// transfer, because keep-alives wait then, and a range can stay frozen for longer than a TTL.
+func (t *recordTable) now() time.Duration {
+	read := t.pl.deps.leaseClock.now()
+	if !t.paused {
+		t.elapsed += read - t.read
+	}
+	t.read, t.paused = read, t.pl.owner.Gate() != GateOpen
+	return t.elapsed
 }
 
 // expired reports whether a lease has expired.
@@ -61,7 +76,7 @@ func (e *expiry) expired(rec *leaseRecord, now time.Duration) bool {
 // remaining returns the time until a lease expires, not below 0.
 func (e *expiry) remaining(rec *leaseRecord, now time.Duration) time.Duration {
 	if !e.running {
-		return rec.duration()
+		return rec.duration() - rec.spent
 	}
 	return max(0, rec.deadline-now)
 }
@@ -95,10 +110,10 @@ func (pl *Pipeline) startTimers() {
 	if t == nil || t.running {
 		return
 	}
-	now := pl.deps.leaseClock.now()
+	now := t.now()
 	t.running = true
-	for _, rec := range t.records {
-		rec.deadline = max(rec.deadline, now+rec.duration())
+	for _, rec := range t.records.Values() {
+		rec.deadline = max(rec.deadline, now+rec.duration()-rec.spent)
 		t.watch(rec)
 		// Its revocation may have begun in an earlier leader's term, and has to be ended.
 		if rec.revoking {
@@ -122,7 +137,7 @@ func (pl *Pipeline) watchExpiry() {
 		return
 	}
 	pl.startTimers()
-	now := pl.deps.leaseClock.now()
+	now := t.now()
 	told := 0
 	for len(t.queue) > 0 && t.queue[0].due <= now && told < leaseTellMax {
 		rec := t.queue[0]

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"container/heap"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/storage"
+	"github.com/tidwall/btree"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -26,7 +28,9 @@ import (
 // recordTable is what the leader of a range knows of the records in it, including the effects of everything
 // in the pipeline. A nil table is empty.
 type recordTable struct {
-	records map[int64]*leaseRecord
+	pl       *Pipeline
+	records  btree.Map[int64, *leaseRecord]
+	loadedIn ids.Generation // 0 if the leader found no records
 	expiry
 }
 
@@ -37,9 +41,16 @@ type leaseRecord struct {
 	ttl         int64 // seconds
 	revoking    bool
 	spans       []ids.Span    // in key order of their starts
-	deadline    time.Duration // on the lease clock; counts once timers run
-	due         time.Duration // when to look at it, on the lease clock; not after the deadline
+	deadline    time.Duration // in the time of recordTable.now; counts once timers run
+	due         time.Duration // when to look at it; not after the deadline
 	index       int           // in the queue of records by due; -1: not there
+	spent       time.Duration // how much of the TTL passed under earlier leaders, if they handed that over
+	promised    bool          // this leader may have told a client how long the lease lives
+}
+
+// extend restarts the TTL.
+func (rec *leaseRecord) extend(now time.Duration) {
+	rec.deadline, rec.spent, rec.promised = max(rec.deadline, now+rec.duration()), 0, true
 }
 
 func (rec *leaseRecord) state() pontoonpb.LeaseState {
@@ -74,7 +85,7 @@ type recordChange struct {
 	rec           *leaseRecord
 	grants, drops bool
 	marks         bool
-	markedAt      time.Duration // on the lease clock
+	markedAt      time.Duration // in the time of recordTable.now
 	enters        *ids.Span
 	before, after []ids.Span // with enters: the spans without it and with it
 }
@@ -82,17 +93,17 @@ type recordChange struct {
 // recordTable returns the leader's table. The first call creates it.
 func (pl *Pipeline) recordTable() *recordTable {
 	if pl.records == nil {
-		pl.records = &recordTable{records: make(map[int64]*leaseRecord)}
+		pl.records = &recordTable{pl: pl}
 	}
 	return pl.records
 }
 
 // empty reports whether there are no leases. A nil table is empty.
-func (t *recordTable) empty() bool { return t == nil || len(t.records) == 0 }
+func (t *recordTable) empty() bool { return t == nil || t.records.Len() == 0 }
 
 // find returns the record of a lease, or nil. Incarnation 0 stands for any.
 func (t *recordTable) find(id int64, incarnation uint64) *leaseRecord {
-	rec := t.records[id]
+	rec, _ := t.records.Get(id)
 	if rec == nil || incarnation != 0 && rec.incarnation != incarnation {
 		return nil
 	}
@@ -102,10 +113,10 @@ func (t *recordTable) find(id int64, incarnation uint64) *leaseRecord {
 func (t *recordTable) do(c *recordChange) {
 	switch {
 	case c.grants:
-		t.records[c.rec.id] = c.rec
+		t.records.Set(c.rec.id, c.rec)
 		t.watch(c.rec)
 	case c.drops:
-		delete(t.records, c.rec.id)
+		t.records.Delete(c.rec.id)
 		t.unwatch(c.rec)
 	case c.marks:
 		c.rec.revoking = true
@@ -119,10 +130,10 @@ func (t *recordTable) do(c *recordChange) {
 func (t *recordTable) undo(c *recordChange) {
 	switch {
 	case c.grants:
-		delete(t.records, c.rec.id)
+		t.records.Delete(c.rec.id)
 		t.unwatch(c.rec)
 	case c.drops:
-		t.records[c.rec.id] = c.rec
+		t.records.Set(c.rec.id, c.rec)
 		t.watch(c.rec)
 	case c.marks:
 		c.rec.revoking = false
@@ -157,7 +168,8 @@ func (c *recordChange) write(ws *storage.WriteSet) {
 
 // evaluateRecord evaluates a step about records. It returns false if the step is answered already.
 func (pl *Pipeline) evaluateRecord(it *item) (admit bool) {
-	t, now := pl.recordTable(), pl.deps.leaseClock.now()
+	t := pl.recordTable()
+	now := t.now()
 	it.step = &step{}
 	switch op := it.p.Op.(type) {
 	case *pontoonpb.GrantLeaseRequest:
@@ -193,6 +205,9 @@ func (pl *Pipeline) evaluateRecord(it *item) (admit bool) {
 		it.step.reply, it.step.confirm = t.lookup(op.Id, now), true
 	case *pontoonpb.ListLeasesRequest:
 		it.step.reply, it.step.confirm = t.list(op, now), true
+	case *pontoonpb.LeaseTimersRequest:
+		t.takeOver(op, now)
+		it.step.reply = &pontoonpb.LeaseTimersReply{}
 	}
 	return true
 }
@@ -231,18 +246,18 @@ func (t *recordTable) batch(all *step, op *pontoonpb.LeaseBatchRequest, now time
 func (t *recordTable) grant(s *step, op *pontoonpb.GrantLeaseRequest, now time.Duration) {
 	reply := &pontoonpb.GrantLeaseReply{}
 	s.reply, s.confirm = reply, true
-	if rec := t.records[op.Id]; rec != nil {
+	if rec := t.find(op.Id, 0); rec != nil {
 		reply.Exists = rec.incarnation != op.Incarnation // otherwise the request was repeated
 		return
 	}
 	rec := &leaseRecord{id: op.Id, incarnation: op.Incarnation, ttl: op.Ttl, index: -1}
-	rec.deadline = now + rec.duration()
+	rec.extend(now)
 	s.record, s.entry = &recordChange{rec: rec, grants: true}, true
 	s.renews = []*leaseRecord{rec}
 }
 
 func (t *recordTable) enter(s *step, op *pontoonpb.RegisterSpanRequest) {
-	rec, span := t.records[op.Id], wire.SpanFromProto(op.Span)
+	rec, span := t.find(op.Id, 0), wire.SpanFromProto(op.Span)
 	reply := &pontoonpb.RegisterSpanReply{State: rec.state()}
 	// Even if nothing is to be written, the leadership has to be proven: a superseded leader does not know of
 	// a mark.
@@ -291,7 +306,7 @@ func (t *recordTable) mark(s *step, op *pontoonpb.MarkLeaseRequest, now time.Dur
 func (t *recordTable) renew(s *step, op *pontoonpb.RenewLeasesRequest, now time.Duration) {
 	reply := &pontoonpb.RenewLeasesReply{}
 	for _, id := range op.Ids {
-		rec := t.records[id]
+		rec := t.find(id, 0)
 		renewed := &pontoonpb.RenewedLease{State: rec.state()}
 		switch {
 		case rec == nil || rec.revoking:
@@ -299,7 +314,7 @@ func (t *recordTable) renew(s *step, op *pontoonpb.RenewLeasesRequest, now time.
 			renewed.State = pontoonpb.LeaseState_LEASE_REVOKING
 		default:
 			renewed.Ttl = rec.ttl
-			rec.deadline = max(rec.deadline, now+rec.duration())
+			rec.extend(now)
 			s.renews = append(s.renews, rec)
 		}
 		reply.Leases = append(reply.Leases, renewed)
@@ -308,20 +323,21 @@ func (t *recordTable) renew(s *step, op *pontoonpb.RenewLeasesRequest, now time.
 }
 
 // renewed counts the time to live of leases from now on, because a client has just been told of it.
-func (pl *Pipeline) renewed(recs []*leaseRecord) {
+func (t *recordTable) renewed(recs []*leaseRecord) {
 	if len(recs) == 0 {
 		return
 	}
-	now := pl.deps.leaseClock.now()
+	now := t.now()
 	for _, rec := range recs {
-		rec.deadline = max(rec.deadline, now+rec.duration())
+		rec.extend(now)
 	}
 }
 
 func (t *recordTable) lookup(id int64, now time.Duration) *pontoonpb.LookupLeaseReply {
-	rec := t.records[id]
+	rec := t.find(id, 0)
 	reply := &pontoonpb.LookupLeaseReply{State: rec.state()}
 	if rec != nil {
+		rec.promised = true
 		reply.Incarnation, reply.Ttl, reply.Spans = rec.incarnation, rec.ttl, wire.SpansToProto(rec.spans)
 		// ttlMax cuts off a part of the longest times to live. The answer includes it, and no client will see
 		// the difference.
@@ -331,29 +347,32 @@ func (t *recordTable) lookup(id int64, now time.Duration) *pontoonpb.LookupLease
 	return reply
 }
 
+// list returns one page. Its cost depends on the size of the page, not of the table.
 func (t *recordTable) list(op *pontoonpb.ListLeasesRequest, now time.Duration) *pontoonpb.ListLeasesReply {
 	span, limit := wire.SpanFromProto(op.Span), op.Limit
 	reply := &pontoonpb.ListLeasesReply{}
-	for id := range t.records {
-		if span.Contains(ids.LeaseKey(id)) {
-			reply.Ids = append(reply.Ids, id)
-		}
-	}
-	slices.Sort(reply.Ids)
-	if reply.More = limit > 0 && int64(len(reply.Ids)) > limit; reply.More {
-		reply.Ids = reply.Ids[:limit]
+	first := int64(math.MinInt64)
+	if id, _, ok := ids.ParseLeaseKey(span.Start[:min(len(span.Start), len(ids.LeaseKey(0)))]); ok {
+		first = id
 	}
 	var spans []ids.Span
-	for _, id := range reply.Ids {
-		reply.Ttls = append(reply.Ttls, t.records[id].ttl)
-		reply.RemainingNs = append(reply.RemainingNs, int64(t.remaining(t.records[id], now)))
-		if t.records[id].revoking {
+	t.records.Ascend(first, func(id int64, rec *leaseRecord) bool {
+		if key := ids.LeaseKey(id); !span.Contains(key) {
+			return bytes.Compare(key, span.End) < 0 // a later page starts just after the first record
+		}
+		if reply.More = limit > 0 && int64(len(reply.Ids)) == limit; reply.More {
+			return false
+		}
+		reply.Ids, reply.Ttls = append(reply.Ids, id), append(reply.Ttls, rec.ttl)
+		reply.RemainingNs = append(reply.RemainingNs, int64(t.remaining(rec, now)))
+		if rec.revoking {
 			reply.Revoking = append(reply.Revoking, id)
 		}
 		if op.Spans {
-			spans = append(spans, t.records[id].spans...)
+			spans = append(spans, rec.spans...)
 		}
-	}
+		return true
+	})
 	reply.Spans = wire.SpansToProto(join(spans))
 	return reply
 }
@@ -379,7 +398,7 @@ func (pl *Pipeline) loadRecords() error {
 	}
 	view := pl.deps.Engine.View()
 	defer view.Close()
-	t := &recordTable{records: make(map[int64]*leaseRecord)}
+	t := &recordTable{pl: pl, loadedIn: pl.owner.Descriptor().Generation}
 	var bad error
 	err := view.ScanSystem(span, func(key, value []byte) bool {
 		bad = t.load(key, value)
@@ -405,16 +424,16 @@ func (t *recordTable) load(key, value []byte) error {
 		if err := proto.Unmarshal(value, rec); err != nil {
 			return fmt.Errorf("unreadable record of lease %016x: %w", id, err)
 		}
-		t.records[id] = &leaseRecord{
+		t.records.Load(id, &leaseRecord{
 			id: id, incarnation: rec.Incarnation, ttl: rec.Ttl, revoking: rec.Revoking, index: -1,
-		}
+		})
 		return nil
 	}
 	span := &pontoonpb.KeySpan{}
 	if err := proto.Unmarshal(value, span); err != nil {
 		return fmt.Errorf("unreadable span of lease %016x: %w", id, err)
 	}
-	rec := t.records[id] // a record comes before its spans
+	rec := t.find(id, 0) // a record comes before its spans
 	if rec == nil {
 		return fmt.Errorf("a span of lease %016x, which has no record", id)
 	}

@@ -183,7 +183,7 @@ func (pl *Pipeline) finishStep(it *item) {
 	if st.spanDeletions != nil {
 		return
 	}
-	pl.renewed(st.renews)
+	pl.records.renewed(st.renews)
 	pl.finish(it.p, st.reply, nil)
 	if h := st.ends; h != nil && h.spanDeletion != nil {
 		for _, p := range h.spanDeletion.waiting {

@@ -128,6 +128,9 @@ var table = []*Kind{
 	}),
 	row(pontoonpb.RangeCall_LOOKUP_LEASE, Lease, recorded[*pontoonpb.LookupLeaseRequest]),
 	row(pontoonpb.RangeCall_LIST_LEASES, Lease, spanned[*pontoonpb.ListLeasesRequest]),
+	row(pontoonpb.RangeCall_LEASE_TIMERS, Lease, func(s ids.Span, r *pontoonpb.LeaseTimersRequest) bool {
+		return len(r.Ids) == 0 || s.Covers(ids.LeaseRecordSpan(r.Ids[0])) // it ignores leases that it lacks
+	}),
 	row(pontoonpb.RangeCall_LEASE_KEYS, Lease, spanned[*pontoonpb.LeaseKeysRequest]),
 	row(pontoonpb.RangeCall_REVOKE_HERE, Lease, spanned[*pontoonpb.RevokeHereRequest]),
 	// The pipeline makes it for itself when a lease's record has named the range's span.
