@@ -18,9 +18,9 @@ type Config struct {
 	ElectionTimeout time.Duration
 	// Timeout is how long a keep-alive, or a question for a registration, may take (default 7 s).
 	Timeout time.Duration
-	// RevokeRate is how many revocations of expired leases begin in a second (default 2,000).
-	// RevokeConcurrency is how many of them run at a time (default 64). Neither limits revocations by
-	// clients.
+	// RevokeRate is how many revocations of expired leases begin in a second (default 2,000): for each range,
+	// or for the whole node while its CPUs are saturated. RevokeConcurrency is how many of them run on the node
+	// at a time (default 64). Neither limits revocations by clients.
 	RevokeRate        int
 	RevokeConcurrency int
 	// EarlyRevoke reports whether a revocation may be answered before its record is dropped, because no node

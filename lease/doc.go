@@ -7,8 +7,8 @@
 // A lease consists of a record and of keys:
 //
 //   - The record is a system key. It holds the lease's incarnation, its time to live, whether it is being
-//     revoked, and the spans in which it may have keys. The leader of the record's range decides which leases
-//     exist and which have expired.
+//     revoked, and the spans in which it may have keys. Records are ordered by ID, and split into ranges like
+//     user keys. The leader of a record's range decides whether the lease exists and whether it has expired.
 //   - The keys lie in any ranges of user keys. Before a range attaches its first key to a lease, it
 //     registers: its span is added to the record.
 //
@@ -46,7 +46,8 @@
 //   - A client has power over a lease if it has permission for all keys of the lease. Permitted finds that
 //     out, mostly without listing the keys.
 //
-// Start reading with Service in service.go. Then renew.go has keep-alives, revoke.go the end of a lease,
-// register.go the questions of ranges, writer.go their batching with grants, permit.go the permissions of
-// clients, and api.go the interfaces that the caller implements.
+// Start reading with Service in service.go. Then generate.go has the choice of IDs, renew.go keep-alives,
+// revoke.go the end of a lease, expire.go the pacing of expiry, register.go the questions of ranges, writer.go
+// their batching with grants, permit.go the permissions of clients, and api.go the interfaces that the caller
+// implements.
 package lease

@@ -41,7 +41,7 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 	if reg != nil {
 		reg.MustRegister(m.granted, m.revoked, m.expired, m.renewed, m.keys, m.questions, m.batch, m.ending,
 			gauge("revocations_waiting", "Expired leases waiting to be revoked by this node.",
-				func(r *revocations) int { return len(r.waiting) }),
+				(*revocations).waitingLocked),
 			gauge("revocations_running", "Lease revocations in progress on this node.",
 				func(r *revocations) int { return len(r.flights) }))
 	}

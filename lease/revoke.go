@@ -7,7 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -16,20 +15,9 @@ import (
 	"go.uber.org/zap"
 )
 
-const (
-	// expiredMax bounds the expired leases that wait here to be revoked. A lease above the limit is dropped:
-	// the leader of its record's range reports it again.
-	expiredMax = 1 << 16
-	// effortMax bounds the time spent on one revocation. After that, the leader of the record's range reports
-	// the lease again.
-	effortMax = 30 * time.Second
-	// An expired lease may have keys in a range that has no leader. If its revocation takes longer than
-	// slowAfter, it gives its place to another one. At most slowMax revocations may do so at a time.
-	slowAfter = 250 * time.Millisecond
-	slowMax   = 1024
-	// burstMax is how many revocations of expired leases may begin at once after a pause.
-	burstMax = 32
-)
+// effortMax bounds the time spent on one revocation. After that, the leader of the record's range reports the
+// lease again.
+const effortMax = 30 * time.Second
 
 // name identifies a lease. An id alone does not: it can be granted again, with another incarnation.
 type name struct {
@@ -39,7 +27,7 @@ type name struct {
 
 // revocations are the revocations of leases that this node carries out.
 //
-//	Expired ─► waiting, oldest first ─► pace: RevokeRate, RevokeConcurrency ─► Mark ─┐
+//	Expired ─► queue of the range ───► pace: RevokeRate, RevokeConcurrency ─► Mark ─┐
 //	Revoke (a client) ───────────────────────────────────────────────────────► Mark ─┴► flight ─► Drop
 type revocations struct {
 	s     *Service
@@ -47,10 +35,9 @@ type revocations struct {
 	slow  chan struct{} // a token for each slow one
 
 	mu      sync.Mutex
-	waiting []name            // guarded by mu: expired, oldest first
-	known   map[name]struct{} // guarded by mu: expired leases that wait or are being revoked
-	pacing  bool              // guarded by mu: a goroutine runs pace
-	flights map[name]*flight  // guarded by mu
+	queues  map[ids.RangeID]*expiredQueue // guarded by mu
+	known   map[name]*expiredQueue        // guarded by mu: expired leases that wait, or with nil, are being revoked
+	flights map[name]*flight              // guarded by mu
 }
 
 // flight is the deletion of the keys and of the record of a marked lease. Other requests to end the same
@@ -64,7 +51,8 @@ type flight struct {
 
 func (r *revocations) init(s *Service) {
 	r.s, r.slots, r.slow = s, make(chan struct{}, s.cfg.RevokeConcurrency), make(chan struct{}, slowMax)
-	r.known, r.flights = make(map[name]struct{}), make(map[name]*flight)
+	r.queues = make(map[ids.RangeID]*expiredQueue)
+	r.known, r.flights = make(map[name]*expiredQueue), make(map[name]*flight)
 }
 
 // Revoke ends a lease for a client. It returns the revision at which the keys were deleted, or a current one
@@ -218,129 +206,5 @@ func (s *Service) end(ctx context.Context, n name, spans []ids.Span, marked ids.
 	}
 	if !early {
 		f.decide(revision, err)
-	}
-}
-
-// Expired implements rangegroup.Leases: a lease has expired, or its revocation was begun and has not ended.
-func (s *Service) Expired(_ ids.RangeID, lease int64, incarnation uint64) {
-	r, n := &s.ends, name{lease, incarnation}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if _, known := r.known[n]; known || len(r.waiting) >= expiredMax {
-		return
-	}
-	r.known[n] = struct{}{}
-	r.waiting = append(r.waiting, n)
-	if !r.pacing {
-		r.pacing = s.work.Run(r.pace)
-	}
-}
-
-// pace begins the revocations of expired leases. RevokeRate and RevokeConcurrency limit them, so that they do
-// not slow down other requests.
-func (r *revocations) pace(ctx context.Context) {
-	each := time.Second / time.Duration(r.s.cfg.RevokeRate)
-	due := time.Now() // when the next may begin
-	for {
-		n, ok := r.next()
-		if !ok {
-			return
-		}
-		now := time.Now()
-		if earliest := now.Add(-burstMax * each); due.Before(earliest) {
-			due = earliest
-		}
-		if due.After(now) && !clock.Sleep(ctx, due.Sub(now)) {
-			return
-		}
-		due = due.Add(each)
-		select {
-		case r.slots <- struct{}{}:
-		case <-ctx.Done():
-			return
-		}
-		started := r.s.work.Run(func(ctx context.Context) {
-			leave := r.stepAside()
-			r.s.expire(ctx, n)
-			r.forget(n)
-			leave()
-		})
-		if !started {
-			return
-		}
-	}
-}
-
-// stepAside frees the place of a slow revocation for another one: after slowAfter it exchanges the
-// revocation's token for one of r.slow. leave returns the token that the revocation holds by then.
-func (r *revocations) stepAside() (leave func()) {
-	var mu sync.Mutex
-	slots := r.slots // guarded by mu; nil: the token was returned
-	var timer *time.Timer
-	mu.Lock()
-	defer mu.Unlock()
-	timer = time.AfterFunc(slowAfter, func() {
-		mu.Lock()
-		defer mu.Unlock()
-		if slots == nil {
-			return
-		}
-		select {
-		case r.slow <- struct{}{}:
-			<-slots
-			slots = r.slow
-		default:
-			timer.Reset(slowAfter)
-		}
-	})
-	return func() {
-		mu.Lock()
-		defer mu.Unlock()
-		timer.Stop()
-		<-slots
-		slots = nil
-	}
-}
-
-// next removes the oldest lease that waits, and returns it. If none waits, pace ends.
-func (r *revocations) next() (name, bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if len(r.waiting) == 0 {
-		r.waiting, r.pacing = nil, false
-		return name{}, false
-	}
-	n := r.waiting[0]
-	r.waiting = r.waiting[1:]
-	return n, true
-}
-
-func (r *revocations) forget(n name) {
-	r.mu.Lock()
-	delete(r.known, n)
-	r.mu.Unlock()
-}
-
-// expire ends a lease if it has really expired. If that fails, the leader of its record's range reports the
-// lease again.
-func (s *Service) expire(ctx context.Context, n name) {
-	ctx, cancel := context.WithTimeout(auth.AsNode(ctx), effortMax)
-	defer cancel()
-	var reply pontoonpb.MarkLeaseReply
-	req := &pontoonpb.MarkLeaseRequest{Id: n.id, Incarnation: n.incarnation, Expired: true}
-	err := s.records.Step(ctx, ids.LeaseKey(n.id), pontoonpb.RangeCall_MARK_LEASE, req, &reply, true)
-	if err == nil && reply.State == pontoonpb.LeaseState_LEASE_REVOKING {
-		f := s.ends.join(n, &reply)
-		<-f.done
-		if err = f.err; err == nil {
-			s.metrics.expired.Inc()
-		}
-		// If the lease was marked already, this only completes what a client or an earlier attempt began.
-		if !reply.Already && s.cfg.Expired != nil {
-			s.cfg.Expired(n.id, f.revision, f.err)
-		}
-	}
-	if err != nil && ctx.Err() == nil {
-		s.log.Info("failed to revoke an expired lease; will retry", zap.Int64("lease", n.id), zap.Error(err))
 	}
 }

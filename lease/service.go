@@ -43,6 +43,7 @@ type Service struct {
 	minTTL  int64 // seconds
 
 	work     *tasks.Group
+	newIDs   generator
 	renewals renewer
 	writes   writer
 	ends     revocations
@@ -98,7 +99,7 @@ func (s *Service) Grant(ctx context.Context, id, ttl int64) (Granted, error) {
 	for {
 		req := &pontoonpb.GrantLeaseRequest{Id: id, Ttl: max(ttl, s.minTTL), Incarnation: rand.Uint64()}
 		if !chosen {
-			req.Id = rand.Int64N(math.MaxInt64) + 1
+			req.Id = s.newIDs.next(ctx, s.records)
 		}
 		reply, err := s.writes.grant(ctx, req)
 		switch {

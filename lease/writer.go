@@ -3,6 +3,7 @@ package lease
 import (
 	"context"
 	"errors"
+	"maps"
 	"sync"
 	"time"
 
@@ -17,6 +18,8 @@ const (
 	// A call has at most writeBatchMax writes, and takes no more once their spans have writeBytesMax bytes.
 	writeBatchMax = 2048
 	writeBytesMax = 256 << 10
+	// Above writeQueuesKept queues, the idle ones are dropped, because their ranges may have been merged.
+	writeQueuesKept = 1024
 )
 
 // writer sends grants and registrations to the ranges of their records, many with one call.
@@ -80,6 +83,9 @@ func (r *writer) submit(w *write) {
 	defer r.mu.Unlock()
 	q := r.queues[id]
 	if q == nil {
+		if len(r.queues) >= writeQueuesKept {
+			maps.DeleteFunc(r.queues, func(_ ids.RangeID, q *writeQueue) bool { return q.calls == 0 })
+		}
 		q = &writeQueue{crowd: pace.Crowd{Meter: pace.Of(r.s.records), Size: writesCrowd}}
 		r.queues[id] = q
 	}

@@ -39,6 +39,7 @@ var packages = map[string][]string{
 	"e2e": {
 		"client", "cmd/pontoon/node", "auth", "backup", "storage", "storage/kvevent", "multiraft/transport",
 		"rangegroup/eval",
+		"placement/balancer", // node.Node.Carry takes its steps
 		"proto",
 	},
 	"router": {
@@ -419,7 +420,7 @@ var asNode = map[string]string{
 	"cmd/pontoon/node/node.go":    "the node's own work, such as automatic compaction",
 	"e2e/sim/services.go":         "the simulated lease clients, which have no connection to authenticate",
 	"lease/permit.go":             "looking up the record of a lease, for that",
-	"lease/revoke.go":             "ending leases that have expired",
+	"lease/expire.go":             "ending leases that have expired, and handing over their timers",
 	"router/guard/guard.go":       "requests over the socket in the data directory",
 	"router/guard/identity.go":    "none: it recognizes them",
 	"router/guard/leases.go":      "looking up the keys of a lease, to find out what the client needs",
