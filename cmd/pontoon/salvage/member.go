@@ -2,6 +2,7 @@ package salvage
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -24,6 +25,8 @@ func complete(s *Survey) error {
 	}
 	if s.Leases.ID == 0 {
 		missing = append(missing, "the system range")
+	} else if errors.Is(s.Missing, errNoLeases) {
+		missing = append(missing, "some lease ranges")
 	}
 	for _, l := range s.Lost[:min(len(s.Lost), lostListed)] {
 		missing = append(missing, fmt.Sprintf("the keys from %s to %s", ids.KeyString(l.Start), ids.KeyString(l.End)))

@@ -28,8 +28,8 @@ func (r *Range) Whole() bool { return r.Found > r.Votes/2 }
 // Survey is what the directories have.
 type Survey struct {
 	Ranges []Range // of user keys, in key order
-	// Placement is the placement group, which has the users and roles, and Leases the system range. Only Found
-	// and Votes are known.
+	// Placement is the placement group, which has the users and roles, and Leases a lease range that lacks a
+	// majority, if there is one. Only Found and Votes are known.
 	Placement, Leases Range
 	// Lost are the parts of the keyspace of which no directory has a replica.
 	Lost []ids.Span
@@ -105,6 +105,6 @@ func (v *survivors) survey() (*Survey, error) {
 var (
 	errNoPlacement = errors.New("no directory has a replica of the placement group: " +
 		"users and roles are lost, and auth will be disabled")
-	errNoLeases = errors.New("no directory has a replica of the system range: " +
-		"leases are lost, and their keys will expire 60 s after the restore")
+	errNoLeases = errors.New("no directory has a replica of a system range: " +
+		"its leases are lost, and their keys will expire 60 s after the restore")
 )

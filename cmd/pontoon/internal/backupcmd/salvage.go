@@ -122,8 +122,8 @@ func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
 		fmt.Fprintf(w, "No surviving replica has the keys from %s to %s.\n", ids.KeyString(l.Start), spanEnd(l))
 	}
 	if l := &s.Leases; l.ID != 0 && !l.Whole() {
-		fmt.Fprintf(w, "The system range has %d of %s left: recent lease grants and revocations may be missing.\n",
-			l.Found, humanize.Count(l.Votes, "replica"))
+		fmt.Fprintf(w, "System range %d has %d of %s left: recent lease grants and revocations may be missing.\n",
+			l.ID, l.Found, humanize.Count(l.Votes, "replica"))
 	}
 	if s.Missing != nil {
 		for line := range strings.SplitSeq(s.Missing.Error(), "\n") {
