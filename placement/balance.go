@@ -238,7 +238,7 @@ func holders(c *balancer.Cluster) map[ids.NodeID]bool {
 func fillRange(r *balancer.Range, rs *rangeReport) {
 	p := rs.report
 	r.Leader, r.LeaderSince, r.Bytes, r.Writes, r.Reads = rs.leader, rs.since, p.GetBytes(), p.GetWrites(), p.GetReads()
-	r.HotKey = p.GetHotKey()
+	r.HotKey, r.Leases = p.GetHotKey(), p.GetLeases()
 	r.CaughtUp = slices.Grow(r.CaughtUp, len(p.GetCaughtUp()))
 	for _, n := range p.GetCaughtUp() {
 		r.CaughtUp = append(r.CaughtUp, ids.NodeID(n))

@@ -185,7 +185,7 @@ func (k *raftChecker) ranges() (live []*ids.Descriptor) {
 		all = append(all, k.groups[id].newest)
 	}
 	for _, d := range all {
-		if !ids.UserSpace.Covers(d.Span) || !slices.ContainsFunc(all, func(o *ids.Descriptor) bool { return o.Outlives(d) }) {
+		if d.ID == ids.PlacementRange || !slices.ContainsFunc(all, func(o *ids.Descriptor) bool { return o.Outlives(d) }) {
 			live = append(live, d)
 		}
 	}

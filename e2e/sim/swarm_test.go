@@ -187,8 +187,15 @@ func (s *swarm) run(t *testing.T) {
 	t.Logf("%d writes acknowledged, %d nodes left", v.Acked, len(c.staying()))
 }
 
-// disturb injects faults, and changes the membership meanwhile.
+// disturb injects faults, and changes the membership and the lease ranges meanwhile.
 func (s *swarm) disturb(c *Cluster) {
+	if s.on["leases"] {
+		stop := c.churnLeaseRanges()
+		defer func() {
+			splits, merges := stop()
+			c.t.Logf("%d splits and %d merges of lease ranges", splits, merges)
+		}()
+	}
 	if !s.on["membership"] {
 		c.Nemesis(*durationFlag, s.faults)
 		return

@@ -7,6 +7,7 @@ package keynames
 
 import (
 	"bytes"
+	"fmt"
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -33,13 +34,25 @@ func Range(s ids.Span) string {
 	case s.Empty():
 		return "nodes, ranges and revisions" // the placement group
 	case len(s.Start) == 0 || s.Start[0] != ids.SpaceUser:
-		return "leases"
+		return leases(s)
 	}
 	end := s.End
 	if len(end) == 0 || end[0] != ids.SpaceUser {
 		return span(s.Start[1:], nil)
 	}
 	return span(s.Start[1:], end[1:])
+}
+
+// leases returns words for a lease range, with the IDs as etcdctl prints them.
+func leases(s ids.Span) string {
+	words := "leases"
+	if id, _, ok := ids.ParseLeaseKey(s.Start); ok {
+		words += fmt.Sprintf(" from %016x", id)
+	}
+	if id, _, ok := ids.ParseLeaseKey(s.End); ok {
+		words += fmt.Sprintf(" below %016x", id)
+	}
+	return words
 }
 
 // one returns words for a single key. For no key they are empty.

@@ -55,7 +55,7 @@ func (a *Agent) mergeAt(ctx context.Context, at []byte, s *balancer.Step) (*ids.
 		return nil, status.Errorf(codes.Unavailable,
 			"pontoon: the range cannot be merged now: %v", err)
 	}
-	if bytes.Equal(left.Span.End, ids.UserSpace.End) {
+	if bytes.Equal(left.Span.End, ids.UserSpace.End) || bytes.Equal(left.Span.End, ids.SystemSpan.End) {
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"pontoon: %v is the last range: it has no right neighbour", left)
 	}

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -38,6 +40,7 @@ type observed struct {
 
 	at            time.Time
 	writes, reads int64
+	leases        int64
 	replica       ids.ReplicaID // the replica that led
 	term          uint64
 	generation    ids.Generation
@@ -170,7 +173,8 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	if all || busy || changed || slices.ContainsFunc(s.Descriptor.Replicas, lacks) {
 		near = r.a.ranges.CaughtUp(id) // a new leader knows this a moment later
 	}
-	news := o.measureQuotas(r.a.ranges, id) || busy || o.busy || changed || !slices.Equal(near, o.near)
+	news := o.measureQuotas(r.a.ranges, id) || busy || o.busy || changed || !slices.Equal(near, o.near) ||
+		s.Leases != o.leases
 	if !news && !all {
 		o.at = now
 		return nil
@@ -187,7 +191,7 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	}
 	r.describeSplit(p, s, o, all)
 	p.Bytes = o.bytes()
-	o.near = near
+	o.near, o.leases = near, s.Leases
 	for _, node := range near { // every report replaces the last one, so each has this list
 		p.CaughtUp = append(p.CaughtUp, uint64(node))
 	}
@@ -199,16 +203,18 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 // absorbed another one, or if its size on disk has halved.
 func (r *reporter) describeSplit(p *pontoonpb.RangeReport, s *rangegroup.Status, o *observed, all bool) {
 	id := s.Descriptor.ID
-	if !ids.UserSpace.Covers(s.Descriptor.Span) {
+	if !ids.UserSpace.Covers(s.Descriptor.Span) && !r.a.InForce(catalog.FeatureLeaseRanges) {
 		return
 	}
+	p.Leases = uint64(s.Leases)
+	crowded := p.Leases > balancer.SplitLeases(r.splitLoad)
 	end, shrunk := s.Descriptor.Span.End, false
 	if all && o.bytes() > r.splitBytes/4 { // else it is small enough to be merged anyway
 		size := r.a.ranges.Size(id)
 		shrunk = size < o.disk/2
 		o.disk = max(o.disk, size)
 	}
-	if shrunk || !bytes.Equal(o.end, end) ||
+	if shrunk || !bytes.Equal(o.end, end) || crowded && (!o.weighed || s.Leases > o.weight.Keys*5/4) ||
 		o.bytes() > r.splitBytes && (!o.weighed || o.growth > r.splitBytes/4) {
 		w, err := r.a.ranges.FindSplitKey(id)
 		if err != nil {
@@ -221,7 +227,7 @@ func (r *reporter) describeSplit(p *pontoonpb.RangeReport, s *rangegroup.Status,
 	switch {
 	case p.Writes+p.Reads > r.splitLoad:
 		p.SplitKey, p.HotKey = r.a.ranges.LoadSplitKey(id)
-	case o.bytes() > r.splitBytes:
+	case o.bytes() > r.splitBytes, crowded:
 		p.SplitKey = o.weight.Middle
 	}
 }

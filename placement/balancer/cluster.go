@@ -100,6 +100,8 @@ type Range struct {
 	Leader      ids.NodeID
 	LeaderSince time.Duration
 	Bytes       uint64
+	// Leases is the number of lease records in the range.
+	Leases uint64
 	// Writes and Reads are requests per second, smoothed.
 	Writes, Reads float64
 	// CaughtUp are the nodes whose replicas are up to date, learners included, as the leader reports. The

@@ -98,6 +98,7 @@ func (p *Planner) mergeable(i int32) bool {
 	l, r := &p.ranges[i-1], &p.ranges[i]
 	return l.Bytes+r.Bytes < p.set.MergeBytes &&
 		4*(l.Writes+l.Reads+r.Writes+r.Reads) < p.set.SplitLoad &&
+		4*(l.Leases+r.Leases) <= SplitLeases(p.set.SplitLoad) &&
 		!r.Kept &&
 		p.c.Now-max(l.SplitAt, r.SplitAt) >= p.set.MergeAfter &&
 		l.Desc.ID != ids.PlacementRange && r.Desc.ID != ids.PlacementRange &&

@@ -6,6 +6,10 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
+// SplitLeases returns the number of leases above which a range is split, given the load at which it is. Leases
+// are load that has not arrived yet: their keep-alives are batched, and they may all expire at once.
+func SplitLeases(splitLoad float64) uint64 { return uint64(3 * min(splitLoad, 1e15)) }
+
 // split plans splits of ranges that are too large or have too much load, at the keys that their leaders
 // propose.
 func (p *Planner) split() {
@@ -21,6 +25,8 @@ func (p *Planner) split() {
 			continue
 		case r.Bytes > p.set.SplitBytes:
 			reason = "the range is too large"
+		case r.Leases > SplitLeases(p.set.SplitLoad):
+			reason = "the range has too many leases"
 		case load > p.set.SplitLoad && r.HotKey:
 			p.refuse(i, -1, "the load is on a single key, so a split would not help")
 			continue

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -31,6 +32,20 @@ func (s placementAdmin) SetNodeState(ctx context.Context, node ids.NodeID, state
 
 func (s placementAdmin) CheckRemoval(ctx context.Context, node ids.NodeID) error {
 	return s.n.members.CheckRemoval(ctx, node)
+}
+
+// featuresKnownWithin is how long after a start or the end of an upgrade a node may not know the features in force.
+const featuresKnownWithin = 3 * time.Second
+
+func (s placementAdmin) CheckLeaseSplit(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, featuresKnownWithin)
+	defer cancel()
+	for !s.n.agent.InForce(catalog.FeatureLeaseRanges) {
+		if !clock.Sleep(ctx, 50*time.Millisecond) {
+			return catalog.Unready(catalog.FeatureLeaseRanges)
+		}
+	}
+	return nil
 }
 
 func (s placementAdmin) PutJob(ctx context.Context, j *pontoonpb.JobRecord) (uint64, error) {

@@ -39,19 +39,43 @@ func (s *Service) RangeSplit(
 	if err != nil {
 		return nil, err
 	}
-	if len(r.Key) == 0 {
-		return nil, rpctypes.ErrGRPCEmptyKey
+	key, err := namedKey(r.Key, r.Lease)
+	if err != nil {
+		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
+	if c, ok := p.(leaseSplitChecker); ok && r.Lease != 0 {
+		if err := c.CheckLeaseSplit(ctx); err != nil {
+			return nil, err
+		}
+	}
 	x := split{s: s, placement: p, preview: r.Preview}
-	x.req = &pontoonpb.SplitRequest{Key: ids.UserKey(r.Key), Keep: true}
+	x.req = &pontoonpb.SplitRequest{Key: key, Keep: true}
 	err = rangeclient.Retry(ctx, lookAgain, func(int) error { return x.try(ctx) })
 	if err != nil {
 		return nil, adminError(ctx, err)
 	}
-	saySplit(x.resp, r.Key, r.Preview)
+	saySplit(x.resp, key, r.Preview)
 	return x.resp, nil
+}
+
+// namedKey returns the addressed key of a request that names either a user key or a lease ID.
+func namedKey(key []byte, lease int64) ([]byte, error) {
+	switch {
+	case lease != 0 && len(key) > 0:
+		return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: expected a key or a lease ID, not both")
+	case lease != 0:
+		return ids.LeaseKey(lease), nil
+	case len(key) == 0:
+		return nil, rpctypes.ErrGRPCEmptyKey
+	}
+	return ids.UserKey(key), nil
+}
+
+// leaseSplitChecker is a PlacementAdmin that can tell whether all nodes support several lease ranges.
+type leaseSplitChecker interface {
+	CheckLeaseSplit(ctx context.Context) error
 }
 
 // split is a RangeSplit with all its attempts.

@@ -29,16 +29,20 @@ func spanText(d *pontoonpb.Descriptor) string {
 func saySplit(resp *pontoonpb.RangeChangeResponse, key []byte, preview bool) {
 	switch d := resp.Before[0]; {
 	case len(resp.After) == 1:
-		say(resp, "Range %d already starts at %q.", d.Id, key)
+		say(resp, "Range %d already starts at %s.", d.Id, ids.KeyString(key))
 	case preview:
-		say(resp, "Range %d, %s, will be split at %q.", d.Id, spanText(d), key)
+		say(resp, "Range %d, %s, will be split at %s.", d.Id, spanText(d), ids.KeyString(key))
 	default:
 		sayHolds(resp, resp.After[len(resp.After)-1])
 	}
 }
 
 func sayHolds(resp *pontoonpb.RangeChangeResponse, d *pontoonpb.Descriptor) {
-	say(resp, "Range %d holds the keys %s.", d.Id, spanText(d))
+	what := "keys"
+	if ids.SystemSpan.Contains(d.Start) {
+		what = "leases"
+	}
+	say(resp, "Range %d holds the %s %s.", d.Id, what, spanText(d))
 }
 
 func sayMerge(resp *pontoonpb.RangeChangeResponse, preview bool) {

@@ -14,7 +14,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -53,15 +52,15 @@ func (s *Service) RangeList(
 func (s *Service) RangeShow(
 	ctx context.Context, r *pontoonpb.RangeShowRequest,
 ) (*pontoonpb.RangeShowResponse, error) {
-	if r.RangeId == 0 && len(r.Key) == 0 {
-		return nil, rpctypes.ErrGRPCEmptyKey
+	key, err := namedKey(r.Key, r.Lease)
+	if r.RangeId == 0 && err != nil {
+		return nil, err
 	}
 	var ds []*ids.Descriptor
-	var err error
 	if r.RangeId != 0 {
 		ds, err = s.lookUpID(ctx, ids.RangeID(r.RangeId))
 	} else {
-		ds, err = s.lookUp(ctx, ids.UserSpan(r.Key, nil))
+		ds, err = s.lookUp(ctx, ids.Span{Start: key, End: ids.Next(key)})
 	}
 	if err != nil {
 		return nil, s.deps.ClusterError(ctx, err)
@@ -70,11 +69,11 @@ func (s *Service) RangeShow(
 		if r.RangeId != 0 {
 			return d.ID == ids.RangeID(r.RangeId)
 		}
-		return d.Span.Contains(ids.UserKey(r.Key))
+		return d.Span.Contains(key)
 	})
 	if i < 0 {
 		if r.RangeId == 0 {
-			return nil, status.Errorf(codes.NotFound, "pontoon: no range has the key %q", r.Key)
+			return nil, status.Errorf(codes.NotFound, "pontoon: no range has the key %s", ids.KeyString(key))
 		}
 		return nil, status.Errorf(codes.NotFound, "pontoon: there is no range %d", r.RangeId)
 	}

@@ -182,10 +182,17 @@ func (f *fakeCluster) find(id uint64, key []byte) int {
 	})
 }
 
+func keyOrLease(key []byte, lease int64) []byte {
+	if lease != 0 {
+		return ids.LeaseKey(lease)
+	}
+	return ids.UserKey(key)
+}
+
 func (f *fakeCluster) RangeShow(_ context.Context, r *pontoonpb.RangeShowRequest) (*pontoonpb.RangeShowResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	i := f.find(r.RangeId, ids.UserKey(r.Key))
+	i := f.find(r.RangeId, keyOrLease(r.Key, r.Lease))
 	if i < 0 {
 		return nil, status.Errorf(codes.NotFound, "there is no range %d", r.RangeId)
 	}
@@ -197,7 +204,7 @@ func (f *fakeCluster) RangeShow(_ context.Context, r *pontoonpb.RangeShowRequest
 func (f *fakeCluster) RangeSplit(_ context.Context, r *pontoonpb.RangeSplitRequest) (*pontoonpb.RangeChangeResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	key := ids.UserKey(r.Key)
+	key := keyOrLease(r.Key, r.Lease)
 	i := f.find(0, key)
 	was := f.ranges[i]
 	resp := &pontoonpb.RangeChangeResponse{Before: []*pontoonpb.Descriptor{was.Range}}

@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 func newRangeCommand() *cobra.Command {
@@ -63,7 +64,7 @@ func newRangeListCommand() *cobra.Command {
 	cmd.Flags().BoolVar(&req.CountKeys, "count", false, "count live keys (scans every key)")
 	user := cmd.Flags().Lookup("user")
 	user.Value, user.NoOptDefVal = &userOrSpace{&o.Login, &req.UserOnly}, "true"
-	user.Usage = "user to authenticate as: NAME or NAME:PASSWORD; with no value, omit the system range"
+	user.Usage = "user to authenticate as: NAME or NAME:PASSWORD; with no value, omit the lease ranges"
 	return cmd
 }
 
@@ -94,18 +95,23 @@ func (v *userOrSpace) Set(s string) error {
 
 func newRangeShowCommand() *cobra.Command {
 	var (
-		o     cli.ViewOptions
-		count bool
+		o            cli.ViewOptions
+		count, lease bool
 	)
 	cmd := &cobra.Command{
 		Use:   "show RANGE",
 		Short: "Show a range and its replicas",
 		Example: `  pontoon range show 3
-  pontoon range show /registry/pods/default/web  # the range with this key`,
+  pontoon range show /registry/pods/default/web  # the range with this key
+  pontoon range show --lease 694d77aa9e38260f    # the range with this lease`,
 		Args:              cli.OneArg("a range ID (see pontoon range list) or a key"),
 		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req, err := rangeNamed(args[0])
+			if lease {
+				req = &pontoonpb.RangeShowRequest{}
+				req.Lease, err = parseLeaseID(args[0])
+			}
 			if err != nil {
 				return err
 			}
@@ -113,7 +119,7 @@ func newRangeShowCommand() *cobra.Command {
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				resp, err := a.RangeShow(ctx, req)
 				if err != nil {
-					return nil, err
+					return nil, leaseUnsupported(req.Lease, err)
 				}
 				_ = a.LearnNames(ctx)
 				return &rangeDetail{rangeView: newRangeView(a, resp.Range), Errors: resp.Errors}, nil
@@ -122,6 +128,7 @@ func newRangeShowCommand() *cobra.Command {
 	}
 	o.Register(cmd)
 	cmd.Flags().BoolVar(&count, "count", false, "count live keys (scans every key)")
+	cmd.Flags().BoolVar(&lease, "lease", false, "RANGE is a lease ID in hexadecimal: show the range that has its record")
 	return cmd
 }
 
@@ -186,6 +193,24 @@ func parseKey(arg string) ([]byte, error) {
 		return nil, &cli.UsageError{Err: fmt.Errorf("invalid escape sequence in %s; write a backslash as \\\\", arg)}
 	}
 	return []byte(key), nil
+}
+
+// parseLeaseID reads a lease ID as etcdctl or the tables print it.
+func parseLeaseID(arg string) (int64, error) {
+	id, err := strconv.ParseInt(strings.TrimPrefix(arg, "lease:"), 16, 64)
+	if err != nil || id == 0 {
+		return 0, &cli.UsageError{Err: fmt.Errorf(
+			"invalid lease ID %q: expected a nonzero hexadecimal number up to 7fffffffffffffff, as etcdctl prints it", arg)}
+	}
+	return id, nil
+}
+
+// leaseUnsupported explains the error of an earlier release, which ignores the lease ID and misses a key.
+func leaseUnsupported(lease int64, err error) error {
+	if lease != 0 && errors.Is(rpctypes.Error(err), rpctypes.ErrEmptyKey) {
+		return errors.New("the node's release does not support --lease: it keeps all leases in range 2")
+	}
+	return err
 }
 
 // newRangeView is a range as it is printed. Each bound comes in two forms: readable, and exact. The exact form

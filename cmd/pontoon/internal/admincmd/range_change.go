@@ -18,13 +18,20 @@ import (
 )
 
 func newRangeSplitCommand() *cobra.Command {
-	var o cli.ChangeOptions
+	var (
+		o     cli.ChangeOptions
+		lease bool
+	)
 	cmd := &cobra.Command{
 		Use:   "split KEY…",
 		Short: "Split a range at the given key",
-		Long:  "Split the range that contains KEY. The new range starts at KEY and has its replicas on the same nodes.",
+		Long: `Split the range that contains KEY. The new range starts at KEY and has its replicas on the same nodes.
+
+With --lease, each KEY is a lease ID in hexadecimal, which need not exist. IDs are ordered as signed 64-bit
+integers, and generated ones are spread evenly from 1 to 7fffffffffffffff. Duplicates are ignored.`,
 		Example: `  pontoon range split /registry/pods/
-  pontoon range split /a/ /b/ /c/ --yes     # pre-split before a bulk load`,
+  pontoon range split /a/ /b/ /c/ --yes     # pre-split before a bulk load
+  pontoon range split --lease 4000000000000000  # halve the leases`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return &cli.UsageError{Err: errors.New("expected at least one key to split at")}
@@ -33,35 +40,53 @@ func newRangeSplitCommand() *cobra.Command {
 		},
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keys := make([][]byte, len(args))
-			for i, arg := range args {
-				var err error
-				if keys[i], err = parseKey(arg); err != nil {
-					return err
-				}
+			splits, err := parseSplits(args, lease)
+			if err != nil {
+				return err
 			}
-			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error { return splitRange(ctx, &o, cmd, a, keys) })
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error { return splitRange(ctx, &o, cmd, a, splits) })
 		},
 	}
 	o.Register(cmd, false)
+	cmd.Flags().BoolVar(&lease, "lease", false, "split the lease records, at lease IDs instead of keys")
 	return cmd
 }
 
-func splitRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, keys [][]byte) error {
-	out := cmd.OutOrStdout()
-	todo := keys[:0:0]
-	for _, key := range keys {
-		resp, err := a.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{Key: key, Preview: true})
-		if err != nil {
-			return err
+// parseSplits reads keys or lease IDs, and drops duplicates.
+func parseSplits(args []string, lease bool) (splits []*pontoonpb.RangeSplitRequest, err error) {
+	seen := map[string]bool{}
+	for _, arg := range args {
+		req := &pontoonpb.RangeSplitRequest{}
+		if lease {
+			req.Lease, err = parseLeaseID(arg)
+		} else {
+			req.Key, err = parseKey(arg)
 		}
-		d := resp.Before[0]
+		if err != nil {
+			return nil, err
+		}
+		if name := fmt.Sprint(req.Lease, req.Key); !seen[name] {
+			seen[name], splits = true, append(splits, req)
+		}
+	}
+	return splits, nil
+}
+
+func splitRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, splits []*pontoonpb.RangeSplitRequest) error {
+	out := cmd.OutOrStdout()
+	todo := splits[:0:0]
+	for _, req := range splits {
+		resp, err := a.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{Key: req.Key, Lease: req.Lease, Preview: true})
+		if err != nil {
+			return leaseUnsupported(req.Lease, err)
+		}
+		d, at := resp.Before[0], ids.KeyString(resp.After[len(resp.After)-1].Start)
 		if len(resp.After) == 1 {
-			told(out, resp, "Range %d already starts at %q.", d.Id, key)
+			told(out, resp, "Range %d already starts at %s.", d.Id, at)
 			continue
 		}
-		told(out, resp, "Range %d (%s to %s) will be split at %q.", d.Id, ids.KeyString(d.Start), cli.EndText(d), key)
-		todo = append(todo, key)
+		told(out, resp, "Range %d (%s to %s) will be split at %s.", d.Id, ids.KeyString(d.Start), cli.EndText(d), at)
+		todo = append(todo, req)
 	}
 	if len(todo) == 0 {
 		return nil
@@ -69,8 +94,8 @@ func splitRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
-	for _, key := range todo {
-		resp, err := a.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{Key: key})
+	for _, req := range todo {
+		resp, err := a.RangeSplit(ctx, req)
 		if err != nil {
 			return err
 		}
