@@ -62,6 +62,9 @@ func (r *run) collect(ctx context.Context) error {
 	r.Pieces = disjoint(r.Pieces)
 	c := collector{r: r, busy: make(map[ids.NodeID]int), last: time.Now()}
 	c.done = len(r.Pieces)
+	for i := range r.Pieces {
+		c.summaries.admit(&r.Pieces[i])
+	}
 	for _, gap := range gaps(r.Pieces) {
 		ds, err := r.o.Cluster.Locate(ctx, gap)
 		if err != nil {
@@ -145,6 +148,8 @@ type collector struct {
 	bytes int64
 	last  time.Time // of the last success
 	noted time.Time // when the pieces were last written down
+
+	summaries summaryBudget
 }
 
 func (c *collector) take() (t task, ok bool) {
@@ -262,6 +267,7 @@ func (c *collector) add(ctx context.Context, node ids.NodeID, p Piece) error {
 	c.done++
 	c.bytes += p.Size
 	c.last = now
+	c.summaries.admit(&p)
 	c.r.Pieces = append(c.r.Pieces, p)
 	var note *run
 	if c.noted.IsZero() {

@@ -17,6 +17,11 @@ const (
 	summaryFormat = 1
 	// summaryBytesMax keeps a summary within one message between nodes. A larger one is omitted.
 	summaryBytesMax = 8 << 20
+	// summariesBytesMax bounds the large summaries of one backup. They name every lease since the previous backup,
+	// however brief, and servers and restores hold many manifests in memory.
+	summariesBytesMax = 16 << 20
+	// summarySmallBytes is the size up to which a summary is always kept. It adds little to its piece's other fields.
+	summarySmallBytes = 128
 )
 
 type summary struct {
@@ -87,6 +92,20 @@ func (s *summarizer) encode() []byte {
 		return nil
 	}
 	return out
+}
+
+// summaryBudget counts the bytes of the large summaries of a backup.
+type summaryBudget int
+
+// admit counts the summary of a piece, or removes it if it does not fit. A restore then has to read more.
+func (b *summaryBudget) admit(p *Piece) {
+	switch n := summaryBudget(len(p.Summary)); {
+	case n <= summarySmallBytes:
+	case *b+n > summariesBytesMax:
+		p.Summary = nil
+	default:
+		*b += n
+	}
 }
 
 // summary decodes the summary of a piece. ok is false if it has none that this release can read.
