@@ -413,6 +413,43 @@ func TestDecommissionOverfillsNoNode(t *testing.T) {
 	}
 }
 
+// TestSplitsMoveLittle: a cluster whose last range splits again and again moves about one range for each split.
+func TestSplitsMoveLittle(t *testing.T) {
+	for _, zones := range []string{zonesOf("-", 7), zonesOf("-", 20), zonesOf("abc", 20)} {
+		f := newFarm(t, 1, zones, 1, 3)
+		const splits = 200
+		for i := 1; i <= splits; i++ {
+			r := f.Ranges[i-1]
+			r.Desc = &ids.Descriptor{
+				ID: r.Desc.ID + 1, Generation: r.Desc.Generation, Span: ids.Span{Start: key(i), End: key(i + 1)}, Replicas: r.Desc.Replicas,
+			}
+			f.Ranges = append(f.Ranges, r)
+			f.settle()
+			f.expectBalance(zones[0] != '-')
+		}
+		t.Logf("%s: %d copies", zones, f.copies)
+		if f.copies > 4*splits {
+			t.Errorf("%s: %d copies for %d splits", zones, f.copies, splits)
+		}
+	}
+}
+
+// TestRestartsMoveNothing: a rolling restart changes no layout, although each node accepts no replicas for a while.
+func TestRestartsMoveNothing(t *testing.T) {
+	for _, pattern := range []string{"-", "abc"} {
+		f := newFarm(t, 1, zonesOf(pattern, 3), 301, 3)
+		f.join(zonesOf(pattern, 17))
+		f.settle()
+		for n := range f.Nodes {
+			f.Nodes[n].Live, f.Nodes[n].Silent = false, time.Minute
+			if plan := MakePlan(&f.Cluster); len(plan.Moves) > 0 {
+				t.Errorf("%d moves while node %d restarts", len(plan.Moves), n+1)
+			}
+			f.Nodes[n].Live, f.Nodes[n].Silent = true, 0
+		}
+	}
+}
+
 // TestPinnedRangeStays: the balance does not undo what an operator has just done.
 func TestPinnedRangeStays(t *testing.T) {
 	f := newFarm(t, 1, "---", 10, 3)

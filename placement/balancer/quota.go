@@ -29,6 +29,7 @@ func (p *Planner) setQuotas(ranges int) {
 	}
 	for v := len(t.vertices) - 1; v > 0; v-- { // children come after their parents
 		x, d := &t.vertices[v], &domains[v]
+		unusable := 0.0
 		if len(x.children) > 0 {
 			slices.Sort(d.costs)
 			d.costs = d.costs[:min(len(d.costs), p.target)]
@@ -39,11 +40,11 @@ func (p *Planner) setQuotas(ranges int) {
 			*d = domain{costs: []uint64{0}, weight: a.share, most: 1}
 			if a.refuses != "" {
 				d.most = float64(a.placed) / float64(ranges)
-				d.weight = min(a.share, d.most*shares/float64(p.target))
+				unusable = max(a.share-d.most*shares/float64(p.target), 0)
 			}
 		}
 		up := &domains[x.parent]
-		up.costs, up.weight, up.most = append(up.costs, d.costs...), up.weight+d.weight, up.most+d.most
+		up.costs, up.weight, up.most = append(up.costs, d.costs...), up.weight+d.weight-unusable, up.most+d.most
 	}
 	amounts := make([]float64, len(t.vertices))
 	amounts[0] = float64(p.target)
