@@ -27,7 +27,7 @@ func stepWorld(execute executorFunc) *Service {
 	d := &ids.Descriptor{ID: 3, Span: ids.UserSpace, Generation: 1}
 	var nodes []catalog.Node
 	for n := range ids.NodeID(4) {
-		nodes = append(nodes, catalog.Node{ID: n + 1, DiskID: 1})
+		nodes = append(nodes, catalog.Node{ID: n + 1, DiskID: 1, Labels: map[string]string{ids.JoinedLabel: "true"}})
 		if n < 3 {
 			d.Replicas = append(d.Replicas, ids.ReplicaDesc{Node: n + 1, Replica: ids.ReplicaID(n + 1)})
 		}

@@ -399,6 +399,34 @@ func TestHotRanges(t *testing.T) {
 	}
 }
 
+// TestExchangesKeepLayout: moves for bytes and writes leave nothing for a new layout to undo.
+func TestExchangesKeepLayout(t *testing.T) {
+	f := newFarm(t, 1, "---", 400, 3)
+	f.join(zonesOf("-", 9))
+	f.settle()
+	for i := range f.Ranges {
+		if _, on := f.Ranges[i].Desc.On(1); on {
+			f.Ranges[i].Bytes, f.Ranges[i].Writes = 60<<20, float64(1000*(i%2))
+		}
+	}
+	f.Settings.StepsMax = 10_000
+	first := MakePlan(&f.Cluster)
+	counts := f.counts()
+	for id, m := range first.Moves {
+		for i, rep := range f.Ranges[id-10].Desc.Replicas {
+			counts[rep.Node-1]--
+			counts[m.To[i]-1]++
+		}
+	}
+	if slices.Min(counts) < 96 || slices.Max(counts) > 104 {
+		t.Errorf("after the moves, the nodes have %v replicas", counts)
+	}
+	if f.settle(); len(first.Moves) == 0 {
+		t.Error("nothing moved")
+	}
+	f.expectBalance(false)
+}
+
 func TestDecommissionOverfillsNoNode(t *testing.T) {
 	for _, pattern := range []string{"-", "abc"} {
 		f := newFarm(t, 1, zonesOf(pattern, 21), 2100, 3)
