@@ -316,3 +316,28 @@ func testLeaseSplitsAwaitUpgrade(t *testing.T, seed uint64) {
 	c.must(count(2)())
 	c.Eventually(3*time.Minute, "a merge", count(1))
 }
+
+// TestLeaseRangeSplitsByLoad: a few busy leases are split between them, although they are small.
+func TestLeaseRangeSplitsByLoad(t *testing.T) { seeds(t, testLeaseRangeSplitsByLoad) }
+
+func testLeaseRangeSplitsByLoad(t *testing.T, seed uint64) {
+	const leases = 20
+	c := New(t, Options{Seed: seed, Configure: func(_ int, cfg *node.Config) { cfg.Balance.SplitLoad = 200 }})
+	n, rng := c.Node(2), rand.New(rand.NewPCG(seed, 0))
+	for id := range int64(leases) {
+		c.grantWithKey(id+1, 600)
+	}
+	c.Eventually(time.Minute, "a split", func() error {
+		for range 500 {
+			c.must(errorOf(n.Lease().LeaseTimeToLive(t.Context(), &pb.LeaseTimeToLiveRequest{ID: 1 + rng.Int64N(leases)})))
+		}
+		ds := leaseRanges(n)
+		if len(ds) < 2 {
+			return errors.New("there is one lease range")
+		}
+		if id, _, ok := ids.ParseLeaseKey(ds[1].Span.Start); !ok || id < 2 || id > leases {
+			t.Errorf("the lease ranges are %v", ds)
+		}
+		return nil
+	})
+}
