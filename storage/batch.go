@@ -321,7 +321,7 @@ func (e *Engine) EraseRange(r ids.RangeID, replica ids.ReplicaID, span ids.Span)
 	}
 	b := e.NewBatch()
 	defer b.Close()
-	// A replica that cannot be read is deleted all the same: that is how a corrupt one is replaced.
+	// Range tombstones need no read. If the error was a corrupt block, the engine has failed, and so does the commit.
 	if few, _ := b.deleteFew(append(dataKeys(span), stateKeys(r))); few {
 		b.setTombstone(r, replica)
 		return b.commitReplacing(span)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -30,7 +31,7 @@ const (
 	lookupSpansMax = 4096
 	// unreachablePause limits the lookups for a range whose replicas are all unreachable, which may last for hours.
 	unreachablePause = time.Second
-	// warmUpTimeout bounds the one read of the whole directory.
+	// warmUpTimeout bounds the read of the whole directory, and is the least pause after one has failed.
 	warmUpTimeout = time.Minute
 )
 
@@ -39,7 +40,8 @@ type lookups struct {
 	mu      sync.Mutex
 	next    *lookup // guarded by mu: the batch that has not been sent yet, or nil
 	running bool    // guarded by mu: a goroutine is sending batches
-	warmUp  sync.Once
+	// warmed is set once a warm-up has begun, and cleared a while after one has failed.
+	warmed atomic.Bool
 }
 
 // lookup is one batch.
@@ -154,7 +156,9 @@ func (c *Client) askDirectory(ctx context.Context, spans []ids.Span) error {
 		return err
 	}
 	c.cache.learn(ds)
-	c.lookups.warmUp.Do(func() { c.served.Run(c.warmUp) })
+	if !c.lookups.warmed.Swap(true) {
+		c.served.Run(c.warmUp)
+	}
 	return nil
 }
 
@@ -167,10 +171,11 @@ func (c *Client) warmUp(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, warmUpTimeout)
 	defer cancel()
 	ds, err := c.dir.Descriptors(ctx)
+	c.cache.learn(ds)
 	if err != nil {
 		c.log.Debug("failed to warm up the range cache", zap.Error(err))
+		time.AfterFunc(warmUpTimeout, func() { c.lookups.warmed.Store(false) })
 	}
-	c.cache.learn(ds)
 }
 
 // localDescriptors returns at least the descriptors of the local replicas that touch the spans.

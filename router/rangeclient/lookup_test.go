@@ -226,3 +226,42 @@ func TestUnreachableRanges(t *testing.T) {
 		}
 	})
 }
+
+// failingOnce is a directory whose first whole read fails.
+type failingOnce struct{ *countingDirectory }
+
+func (d failingOnce) Descriptors(ctx context.Context) ([]*ids.Descriptor, error) {
+	ds, err := d.countingDirectory.Descriptors(ctx)
+	if d.whole.Load() == 1 {
+		return nil, context.DeadlineExceeded
+	}
+	return ds, err
+}
+
+func TestFailedWarmUpIsRetriedLater(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := failingOnce{&countingDirectory{}}
+		for i := range 50 {
+			dir.ranges = append(dir.ranges, numberedRange(i+3, 1, 2*i, 2*i+2))
+		}
+		c, err := New(Config{Node: 1}, Deps{Ranges: fewReplicas{}, Directory: dir, Sequencer: struct{ Sequencer }{}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		miss := func(key int, wantReads int64) {
+			t.Helper()
+			if _, err := c.RangeOf(t.Context(), numberedKey(key)); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+			if n := dir.whole.Load(); n != wantReads {
+				t.Errorf("after a miss of key %d, the whole directory was read %d times, want %d", key, n, wantReads)
+			}
+		}
+		miss(10, 1)
+		miss(20, 1)
+		time.Sleep(2 * warmUpTimeout)
+		miss(30, 2)
+	})
+}
