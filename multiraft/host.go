@@ -14,6 +14,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/pace"
+	"github.com/pontoon-kv/pontoon/internal/spanindex"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -53,7 +54,8 @@ type Host struct {
 	mu struct {
 		sync.RWMutex
 		groups  map[ids.RangeID]*Group
-		peers   map[ids.NodeID]int // other nodes, with the number of groups that have a replica there
+		byStart spanindex.Index[*Group] // the same groups
+		peers   map[ids.NodeID]int      // other nodes, with the number of groups that have a replica there
 		started bool
 		closed  bool
 		random  *rand.Rand
@@ -204,6 +206,7 @@ func (h *Host) add(cfg GroupConfig, fresh bool) (*Group, error) {
 		h.metrics.moved(roleNone, g.status.Role)
 		h.setAwake(g, true)
 		h.mu.groups[g.r] = g
+		h.mu.byStart.Add(g.desc.Load(), g)
 	}
 	h.mu.Unlock()
 	if err != nil {
@@ -293,6 +296,7 @@ func (h *Host) Remove(r ids.RangeID) error {
 		return ErrClosed
 	}
 	delete(h.mu.groups, r)
+	h.mu.byStart.Remove(r)
 	running := h.mu.started
 	if g != nil {
 		g.removing.Store(true) // before any worker can begin

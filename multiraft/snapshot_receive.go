@@ -201,7 +201,10 @@ func (im *snapshotImport) admit() (sm StateMachine, err error) {
 	if err := im.checkSeed(); err != nil {
 		return nil, err
 	}
-	for _, g := range h.all() {
+	h.mu.RLock()
+	near := h.mu.byStart.Around(d.Span)
+	h.mu.RUnlock()
+	for _, g := range near {
 		other := g.desc.Load()
 		if g.r != d.ID && other.Span.Overlaps(d.Span) && (h.cfg.Displace == nil || !d.Outlives(other)) {
 			return nil, fmt.Errorf("it overlaps the replica of range %d", g.r)

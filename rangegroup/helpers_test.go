@@ -20,7 +20,6 @@ func newTestHost(e *storage.Engine, seq Sequencer) *Host {
 		engine: e, seq: seq, clock: clock.NewVirtual(1, 0), metrics: NewMetrics(nil), log: zap.NewNop().WithOptions(zap.Development()),
 		leadership: func(*Replica, multiraft.Status) {}, gone: func(ids.RangeID) {},
 	}
-	h.mu.byStart = newStartIndex()
 	h.mu.closed = true
 	h.gc = newCollector(h)
 	h.pipelines = pipeline.NewDeps(e, seq, h.clock, h.metrics.pipeline, h.after)

@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/spanindex"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -102,7 +103,7 @@ type Host struct {
 	mu struct {
 		sync.RWMutex
 		replicas map[ids.RangeID]*Replica
-		byStart  startIndex // the same replicas
+		byStart  spanindex.Index[*Replica] // the same replicas
 		timers   map[*time.Timer]struct{}
 		removing map[ids.RangeID]chan struct{} // replicas that are being removed; closed when that has ended
 		closed   bool
@@ -143,7 +144,7 @@ func New(cfg Config, deps Deps) (*Host, error) {
 	h.pipelines = pipeline.NewDeps(deps.Engine, deps.Sequencer, deps.Clock, deps.Metrics.pipeline, h.after)
 	h.pipelines.Logger = h.log
 	h.pipelines.Transactions, h.pipelines.Quotas, h.pipelines.Memory = deps.Transactions, deps.Quotas, deps.Memory
-	h.mu.replicas, h.mu.byStart = make(map[ids.RangeID]*Replica), newStartIndex()
+	h.mu.replicas = make(map[ids.RangeID]*Replica)
 	h.mu.timers = make(map[*time.Timer]struct{})
 	h.mu.removing = make(map[ids.RangeID]chan struct{})
 	h.gc = newCollector(h)
@@ -220,7 +221,7 @@ func (h *Host) Close() error {
 	}
 	h.mu.timers = nil
 	replicas := h.mu.replicas
-	h.mu.replicas, h.mu.byStart = nil, newStartIndex()
+	h.mu.replicas, h.mu.byStart = nil, spanindex.Index[*Replica]{}
 	h.mu.Unlock()
 	h.removals.Wait()
 	for _, r := range replicas {
@@ -266,6 +267,13 @@ func (h *Host) all() []*Replica {
 		rs = append(rs, r)
 	}
 	return rs
+}
+
+// around returns the replicas that may overlap a span; see spanindex.Index.Around.
+func (h *Host) around(span ids.Span) []*Replica {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	return h.mu.byStart.Around(span)
 }
 
 // Request is one request for the leader of a range: one that mutates, a Txn that may turn out not to, or a

@@ -56,12 +56,17 @@ func (h *Host) enter(r *Replica) error {
 	return nil
 }
 
+func (h *Host) addLocked(r *Replica) {
+	h.mu.replicas[r.id] = r
+	h.mu.byStart.Add(r.shared.Load().desc, r)
+}
+
 // leave removes a replica from the host. It also frees the replicas that this one was to absorb.
 func (h *Host) leave(r *Replica) {
 	h.mu.Lock()
 	if h.mu.replicas[r.id] == r {
 		delete(h.mu.replicas, r.id)
-		h.mu.byStart.Delete(startOf(r))
+		h.mu.byStart.Remove(r.id)
 		h.gone(r.id)
 		h.heat.Left(r.takeLoad())
 	}

@@ -34,7 +34,7 @@ func newMergeWorld(t *testing.T) *mergeWorld {
 	for i, h := range w.hosts {
 		h.pipelines.Transactions = notes{w.stepWorld}
 		h.mu.closed = false
-		h.mu.replicas, h.mu.byStart = map[ids.RangeID]*Replica{}, newStartIndex()
+		h.mu.replicas = map[ids.RangeID]*Replica{}
 		h.addLocked(w.left.replicas[i].Replica)
 		h.addLocked(w.right.replicas[i].Replica)
 		h.mu.timers = make(map[*time.Timer]struct{})

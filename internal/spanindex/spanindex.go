@@ -1,0 +1,67 @@
+// Package spanindex finds the replicas of a node that may overlap a span, in logarithmic time.
+package spanindex
+
+import (
+	"bytes"
+	"cmp"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/tidwall/btree"
+)
+
+// Index orders replicas by their first key. A range keeps that key for life, so the index changes only when a
+// replica comes or goes. The zero value is empty. Calls of Around may be concurrent with each other only.
+type Index[T any] struct {
+	tree   *btree.BTreeG[entry[T]]
+	starts map[ids.RangeID][]byte
+}
+
+type entry[T any] struct {
+	start   []byte
+	id      ids.RangeID
+	replica T
+}
+
+// Add adds the replica of a range, replacing an earlier one.
+func (x *Index[T]) Add(d *ids.Descriptor, replica T) {
+	if x.tree == nil {
+		x.starts = map[ids.RangeID][]byte{}
+		x.tree = btree.NewBTreeGOptions(func(a, b entry[T]) bool {
+			return cmp.Or(bytes.Compare(a.start, b.start), cmp.Compare(a.id, b.id)) < 0
+		}, btree.Options{NoLocks: true})
+	}
+	x.Remove(d.ID)
+	x.starts[d.ID] = d.Span.Start
+	x.tree.Set(entry[T]{d.Span.Start, d.ID, replica})
+}
+
+// Remove removes the replica of a range, if there is one.
+func (x *Index[T]) Remove(id ids.RangeID) {
+	if start, ok := x.starts[id]; ok {
+		delete(x.starts, id)
+		x.tree.Delete(entry[T]{start: start, id: id})
+	}
+}
+
+// Around returns the last replica that starts before a span, and those that start in it, in key order.
+//
+// If any replica that starts before the span has keys in it, that last one does too. Replicas overlap each other
+// only while a split or a merge is being applied, and then the inner ones extend to the end of the outer one.
+func (x *Index[T]) Around(span ids.Span) (replicas []T) {
+	if x.tree == nil {
+		return nil
+	}
+	first := entry[T]{start: span.Start} // ID 0 sorts before all replicas with this start
+	x.tree.Descend(first, func(e entry[T]) bool {
+		replicas = append(replicas, e.replica)
+		return false
+	})
+	x.tree.Ascend(first, func(e entry[T]) bool {
+		inside := bytes.Compare(e.start, span.End) < 0
+		if inside {
+			replicas = append(replicas, e.replica)
+		}
+		return inside
+	})
+	return replicas
+}
