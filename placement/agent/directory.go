@@ -2,6 +2,8 @@ package agent
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -59,6 +61,9 @@ func (a *Agent) Changed(leads bool, ds ...*ids.Descriptor) {
 	}
 }
 
+// updatesMax bounds the directory updates that a node has in flight. Concurrent ones share a Raft round.
+const updatesMax = 32
+
 // runDescriptions sends new descriptors to the directory.
 func (a *Agent) runDescriptions(ctx context.Context) {
 	for {
@@ -67,16 +72,30 @@ func (a *Agent) runDescriptions(ctx context.Context) {
 			return
 		case <-a.descriptions.kick:
 		}
-		for _, d := range a.descriptions.take() {
-			attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
-			err := a.placement.UpdateRange(attempt, d)
-			cancel()
-			if err != nil && ctx.Err() == nil {
-				a.log.Info("failed to update the range directory",
-					zap.Stringer("range", d), zap.Error(err))
-				a.descriptions.add(d)
-				clock.Sleep(ctx, 100*time.Millisecond)
+		for ds := range slices.Chunk(slices.Collect(maps.Values(a.descriptions.take())), updatesMax) {
+			var wg sync.WaitGroup
+			for _, d := range ds {
+				wg.Go(func() {
+					if !a.updateDirectory(ctx, d) {
+						a.descriptions.add(d)
+						clock.Sleep(ctx, 100*time.Millisecond)
+					}
+				})
+			}
+			if wg.Wait(); ctx.Err() != nil {
+				return
 			}
 		}
 	}
+}
+
+// updateDirectory sends one descriptor to the directory, and reports whether that succeeded.
+func (a *Agent) updateDirectory(ctx context.Context, d *ids.Descriptor) bool {
+	attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	err := a.placement.UpdateRange(attempt, d)
+	if err != nil && ctx.Err() == nil {
+		a.log.Info("failed to update the range directory", zap.Stringer("range", d), zap.Error(err))
+	}
+	return err == nil
 }

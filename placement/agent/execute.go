@@ -18,6 +18,7 @@ func (a *Agent) Execute(
 	if d == nil {
 		return nil, &ids.WrongRangeError{Range: s.Range}
 	}
+	a.client.Learn(d) // the leader rejects a step that is routed by an older generation
 	var reply *pontoonpb.ChangeReply
 	switch s.Kind {
 	case balancer.Split:
@@ -39,7 +40,12 @@ func (a *Agent) Execute(
 	if err != nil {
 		return nil, err
 	}
-	return wire.DescriptorsFromProto(reply.Ranges), nil
+	// The step ends only when the directory has its result. Otherwise the planner would repeat it.
+	ds := wire.DescriptorsFromProto(reply.Ranges)
+	for _, d := range ds {
+		a.updateDirectory(ctx, d)
+	}
+	return ds, nil
 }
 
 // Split splits the range that holds a key at this key. keep means that placement does not merge the two
