@@ -56,6 +56,9 @@ func (a *Agent) Changed(leads bool, ds ...*ids.Descriptor) {
 	if leads && ds[0].Frozen == nil { // the fate of a frozen range will be known soon
 		a.descriptions.add(ds...)
 	}
+	if leads {
+		a.leadership.touch(ds...)
+	}
 	if leads && changing(ds[0]) {
 		a.seeding.Store(seedingReports)
 	}

@@ -110,6 +110,8 @@ type leadership struct {
 	changes map[ids.RangeID]leaderChange // guarded by mu
 	here    map[ids.RangeID]struct{}     // guarded by mu: led by this node
 	fresh   map[ids.RangeID]struct{}     // guarded by mu: those of here that may still count as new
+	// Guarded by mu: the ranges led here, now or lately, whose leader or descriptor has changed, and when.
+	touched map[ids.RangeID]time.Time
 	// Guarded by mu: the ranges without a known leader, and since when. Ranges with a learner here are always
 	// among them, because a learner would not notice that it has lost its leader.
 	missing map[ids.RangeID]time.Time
@@ -124,6 +126,7 @@ func newLeadership() *leadership {
 	return &leadership{
 		changes: map[ids.RangeID]leaderChange{}, here: map[ids.RangeID]struct{}{},
 		fresh: map[ids.RangeID]struct{}{}, missing: map[ids.RangeID]time.Time{},
+		touched: map[ids.RangeID]time.Time{},
 	}
 }
 
@@ -131,6 +134,9 @@ func newLeadership() *leadership {
 func (l *leadership) note(self ids.NodeID, c rangegroup.Led) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if _, led := l.here[c.Range]; led || c.By == self {
+		l.touched[c.Range] = time.Now()
+	}
 	delete(l.here, c.Range)
 	delete(l.fresh, c.Range)
 	if c.Gone {
@@ -156,6 +162,23 @@ func (l *leadership) led() []ids.RangeID {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Collect(maps.Keys(l.here))
+}
+
+// touch records new descriptors of ranges that are led here.
+func (l *leadership) touch(ds ...*ids.Descriptor) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, d := range ds {
+		l.touched[d.ID] = time.Now()
+	}
+}
+
+// touchedWithin returns the ranges that were touched within d, and forgets the others.
+func (l *leadership) touchedWithin(d time.Duration) []ids.RangeID {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.touched, func(_ ids.RangeID, at time.Time) bool { return time.Since(at) > d })
+	return slices.Collect(maps.Keys(l.touched))
 }
 
 // leaderless returns the ranges that have had no leader for the duration d. Each is returned again after the

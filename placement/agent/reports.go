@@ -3,6 +3,7 @@ package agent
 import (
 	"bytes"
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -27,7 +28,9 @@ const (
 type reporter struct {
 	a       *Agent
 	seen    map[ids.RangeID]*observed
-	filling bool // the last report came early because of heavy writes
+	seeding bool      // the next report is early only because ranges are being moved
+	scanned time.Time // when a report last visited all ranges led here
+	filling bool      // the last report came early because of heavy writes
 	// Above this size and this load, the placement leader wants to know where a range can be split.
 	splitBytes uint64
 	splitLoad  float64
@@ -70,7 +73,12 @@ func (a *Agent) runReports(ctx context.Context) {
 	r := newReporter(a)
 	soon := false // the placement leader lacks the other ranges
 	for round := 0; soon || r.awaitReport(ctx); round++ {
-		m := r.report(round%wholeEvery == 0)
+		whole := round%wholeEvery == 0
+		if round > 0 && r.partial() {
+			round-- // it does not count towards the next whole report
+			whole = false
+		}
+		m := r.report(whole)
 		soon = false
 		attempt, cancel := context.WithTimeout(ctx, 2*reportEvery)
 		reply, err := a.placement.Report(attempt, m)
@@ -116,25 +124,27 @@ func (r *reporter) report(whole bool) *pontoonpb.NodeReport {
 	m.Quotas = a.quotaDemand()
 	r.figures(m)
 	a.measurements(m)
-	led := make(map[ids.RangeID]bool)
-	for _, id := range a.leadership.led() {
-		s, here := a.ranges.Status(id)
-		if !here || s.Raft.Role != multiraft.Leader {
-			continue
-		}
-		led[id] = true
-		if p := r.describe(&s, whole); p != nil {
-			m.Ranges = append(m.Ranges, p)
-		}
+	// Reports come ten times as often while ranges are being moved. Those in between visit only these ranges.
+	visit := a.leadership.touchedWithin(2 * reportEvery)
+	if whole || !r.partial() {
+		visit, r.scanned = append(a.leadership.led(), slices.Collect(maps.Keys(r.seen))...), time.Now()
+		slices.Sort(visit)
 	}
-	for id := range r.seen {
-		if !led[id] {
+	for _, id := range slices.Compact(visit) {
+		if s, here := a.ranges.Status(id); here && s.Raft.Role == multiraft.Leader {
+			if p := r.describe(&s, whole); p != nil {
+				m.Ranges = append(m.Ranges, p)
+			}
+		} else if r.seen[id] != nil {
 			delete(r.seen, id)
 			m.Left = append(m.Left, uint64(id))
 		}
 	}
 	return m
 }
+
+// partial reports whether the next report may leave out the ranges that are not being moved.
+func (r *reporter) partial() bool { return r.seeding && time.Since(r.scanned) < reportEvery }
 
 // smoothed is a rate without its jitter. A busy range answers in bursts, so one second differs from the next by more
 // than the balancer tolerates, and a saturated cluster would move replicas because of that.

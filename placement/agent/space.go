@@ -101,6 +101,7 @@ func (a *Agent) CheckSpace() {
 func (r *reporter) awaitReport(ctx context.Context) bool {
 	const looks = 10
 	a := r.a
+	r.seeding = false
 	enough := uint64(math.MaxUint64)
 	if a.cfg.QuotaBytes > 0 {
 		enough = uint64(a.cfg.QuotaBytes) / 32
@@ -120,11 +121,11 @@ func (r *reporter) awaitReport(ctx context.Context) bool {
 			return false
 		}
 		r.filling = a.engine.Written()-written > enough
-		if a.seeding.Load() > 0 {
-			a.seeding.Add(-1)
+		if r.filling || a.placement.SequencerNode() != leader || a.alarms.full() != full {
 			return true
 		}
-		if r.filling || a.placement.SequencerNode() != leader || a.alarms.full() != full {
+		if r.seeding = a.seeding.Load() > 0; r.seeding {
+			a.seeding.Add(-1)
 			return true
 		}
 	}
