@@ -21,7 +21,7 @@ import (
 // busy ranges would outlive the memtable, and every value would be flushed and compacted twice.
 const (
 	logKeepBytes = 4 << 20
-	logHoldBytes = 64 << 20
+	logHoldBytes = 256 << 20 // the writes to a busy range while a snapshot of its largest size is sent
 	// truncateTicks is how often a log is truncated, unless it is too large. Each time costs as much as an
 	// entry.
 	truncateTicks = 5

@@ -22,7 +22,9 @@ import (
 // SplitPoint is the size of a range, and the key that divides it in the middle.
 type SplitPoint struct {
 	Bytes uint64
-	Keys  int64
+	// History is the part of Bytes that compaction can remove.
+	History uint64
+	Keys    int64
 	// Middle is an addressed key, nil if the range has fewer than two keys.
 	Middle []byte
 }
@@ -40,11 +42,13 @@ func (h *Host) FindSplitKey(id ids.RangeID) (SplitPoint, error) {
 		return findLeaseSplit(view, span)
 	}
 	var s splitKeyFinder
-	err := view.KeySizes(span, func(key []byte, bytes int) bool {
-		s.add(key, bytes)
+	var history uint64
+	err := view.VersionSizes(span, func(key []byte, all, newest int) bool {
+		s.add(key, all)
+		history += uint64(all - newest)
 		return true
 	})
-	return SplitPoint{Bytes: s.total, Keys: s.keys, Middle: s.middle()}, err
+	return SplitPoint{Bytes: s.total, History: history, Keys: s.keys, Middle: s.middle()}, err
 }
 
 // findLeaseSplit is FindSplitKey for a lease range. It counts leases as keys, and returns the median lease.

@@ -64,6 +64,12 @@ func tablesByClass(start []byte) (policy pebble.SpanPolicy, end []byte, err erro
 // KeySizes calls fn for every key of a span of user keys, in order, until fn returns false. bytes is the size
 // of all versions of the key before compression. The key is valid only during the call.
 func (v *View) KeySizes(span ids.Span, fn func(key []byte, bytes int) (more bool)) error {
+	return v.VersionSizes(span, func(key []byte, all, _ int) bool { return fn(key, all) })
+}
+
+// VersionSizes is KeySizes, and also reports the size of each key's newest version, which may be a tombstone.
+// Compaction can remove the others.
+func (v *View) VersionSizes(span ids.Span, fn func(key []byte, all, newest int) (more bool)) error {
 	span = span.Intersect(ids.UserSpace)
 	if span.Empty() {
 		return nil
@@ -75,24 +81,28 @@ func (v *View) KeySizes(span ids.Span, fn func(key []byte, bytes int) (more bool
 	c.busy = true
 	defer func() { c.busy = false }()
 	var last []byte
-	size := 0
+	size, newest := 0, 0
 	for ok := c.it.First(); ok; ok = c.it.Next() {
 		key, _, valid := splitVersionKey(c.it.Key())
 		if !valid {
 			return v.e.corrupt("bad version key %x", c.it.Key())
 		}
 		if last != nil && string(last) != string(key) {
-			if !fn(last, size) {
+			if !fn(last, size, newest) {
 				return nil
 			}
 			size = 0
 		}
 		last = append(last[:0], key...)
 		value := c.it.LazyValue()
-		size += len(c.it.Key()) + value.Len()
+		n := len(c.it.Key()) + value.Len()
+		if size == 0 { // versions come from new to old
+			newest = n
+		}
+		size += n
 	}
 	if err = v.e.wrap(c.it.Error()); err == nil && last != nil {
-		fn(last, size)
+		fn(last, size, newest)
 	}
 	return err
 }

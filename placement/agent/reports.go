@@ -63,8 +63,14 @@ type observed struct {
 
 func (o *observed) bytes() uint64 { return o.weight.Bytes + o.growth }
 
+// mayExceed reports whether the range is too large, provided that all writes since it was weighed were to new
+// keys. History counts only against a higher limit, because the next compaction usually removes it.
+func (o *observed) mayExceed(splitBytes uint64) bool {
+	return o.bytes()-o.weight.History > splitBytes || o.bytes() > balancer.HistoryFactor*splitBytes
+}
+
 func newReporter(a *Agent) *reporter {
-	return &reporter{a: a, seen: map[ids.RangeID]*observed{}, splitBytes: 64 << 20, splitLoad: 10_000}
+	return &reporter{a: a, seen: map[ids.RangeID]*observed{}, splitBytes: 256 << 20, splitLoad: 10_000}
 }
 
 // runReports tells the placement leader the state of this node. The placement leader uses it to plan splits
@@ -225,7 +231,7 @@ func (r *reporter) describeSplit(p *pontoonpb.RangeReport, s *rangegroup.Status,
 		o.disk = max(o.disk, size)
 	}
 	if shrunk || !bytes.Equal(o.end, end) || crowded && (!o.weighed || s.Leases > o.weight.Keys*5/4) ||
-		o.bytes() > r.splitBytes && (!o.weighed || o.growth > r.splitBytes/4) {
+		o.mayExceed(r.splitBytes) && (!o.weighed || o.growth > r.splitBytes/4) {
 		w, err := r.a.ranges.FindSplitKey(id)
 		if err != nil {
 			r.a.log.Info("failed to find a split key", zap.Uint64("range", uint64(id)), zap.Error(err))
@@ -234,10 +240,10 @@ func (r *reporter) describeSplit(p *pontoonpb.RangeReport, s *rangegroup.Status,
 		o.weight, o.end, o.weighed, o.writeBytes, o.growth = w, end, true, s.WriteBytes, 0
 		o.disk = r.a.ranges.Size(id)
 	}
-	switch {
-	case p.Writes+p.Reads > r.splitLoad:
+	if p.Writes+p.Reads > r.splitLoad {
 		p.SplitKey, p.HotKey = r.a.ranges.LoadSplitKey(id)
-	case o.bytes() > r.splitBytes, crowded:
+	}
+	if p.SplitKey == nil && (o.mayExceed(r.splitBytes) || crowded) {
 		p.SplitKey = o.weight.Middle
 	}
 }

@@ -94,3 +94,39 @@ func TestSmoothedRates(t *testing.T) {
 		}
 	}
 }
+
+// TestHistoryDoesNotSplit: the leader proposes a split for the newest versions of its keys, and for history only
+// when compaction has not bounded it.
+func TestHistoryDoesNotSplit(t *testing.T) {
+	for _, c := range []struct {
+		keys, versions int
+		split          bool
+	}{{9, 1, false}, {11, 1, true}, {3, 12, false}, {3, 14, true}, {11, 2, true}} {
+		a := agentWithReplica(t)
+		w := storage.NewWriteSet()
+		for k := range c.keys {
+			for v := range c.versions {
+				value := make([]byte, 10<<10)
+				if v < c.versions-1 {
+					value = make([]byte, 10<<10+100) // so that the oldest version cannot pass for the newest
+				}
+				w.PutVersion(ids.UserKey([]byte{'a' + byte(k)}), &storage.Version{
+					Mod: ids.Revision(2 + v), Create: 2, Version: int64(1 + v), Value: value,
+				})
+			}
+		}
+		r := newReporter(a)
+		r.splitBytes = 100 << 10
+		s := &rangegroup.Status{Descriptor: descriptor(8, 7), Raft: multiraft.Status{Range: 3, Replica: 7}}
+		r.describe(s, true)
+		change(t, a, func(b *storage.Batch) error { return b.ApplyWrites(w.Bytes()) })
+		s.WriteBytes = int64(len(w.Bytes()))
+		p := r.describe(s, true)
+		if p.SplitKey != nil != c.split || p.Bytes < uint64(c.keys*c.versions*10<<10) {
+			t.Errorf("%d keys with %d versions of 10 KiB: %d bytes, split key %q", c.keys, c.versions, p.Bytes, p.SplitKey)
+		}
+		if size, _ := a.ranges.FindSplitKey(3); size.Bytes-size.History > uint64(c.keys*(10<<10+50)) {
+			t.Errorf("%d keys with %d versions of 10 KiB: %+v", c.keys, c.versions, size)
+		}
+	}
+}

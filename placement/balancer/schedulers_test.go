@@ -134,13 +134,14 @@ func TestSplit(t *testing.T) {
 		name, want, refused string
 		set                 func(r *Range)
 	}{
-		{"by size", `10 split "000000x"`, "", func(r *Range) { r.Bytes = 65 << 20 }},
+		{"by size", `10 split "000000x"`, "", func(r *Range) { r.Bytes = 257 << 20 }},
 		{"by load", `10 split "000000x"`, "", func(r *Range) { r.Writes, r.Reads = 6000, 5000 }},
 		{"a hot key", "", "the load is on a single key", func(r *Range) { r.Writes, r.HotKey = 20000, true }},
 		{"small and calm", "", "", func(r *Range) {}},
-		{"an old proposal", "", "split key is stale", func(r *Range) { r.Bytes, r.SplitKey = 65<<20, r.Desc.Span.Start }},
-		{"no proposal", "", "found no split key", func(r *Range) { r.Bytes, r.SplitKey = 200<<20, nil }},
-		{"busy", "", "", func(r *Range) { r.Bytes, r.Busy = 65<<20, "a merge" }},
+		{"an old proposal", "", "split key is stale", func(r *Range) { r.Bytes, r.SplitKey = 257<<20, r.Desc.Span.Start }},
+		{"no proposal", "", "found no split key", func(r *Range) { r.Bytes, r.SplitKey = 2<<30, nil }},
+		{"mostly history", "", "", func(r *Range) { r.Bytes, r.SplitKey = 1000<<20, nil }},
+		{"busy", "", "", func(r *Range) { r.Bytes, r.Busy = 257<<20, "a merge" }},
 	} {
 		c := parseCluster(t, "a b c", "a* b c | a* b c")
 		quiet(c)
@@ -163,10 +164,10 @@ func TestMerge(t *testing.T) {
 		{"the right one joins the left one", "a* b c | b* c d", "11 add a", nil},
 		{"in the place of the one that is elsewhere", "a* b c | b* c d a+", "11 promote a -d", nil},
 		{"whose leader hands over", "a* b c | b c d* a+", "11 lead b", nil},
-		{"too large", "a* b c | a* b c", "", func(c *Cluster) { c.Ranges[0].Bytes = 16 << 20 }},
+		{"too large", "a* b c | a* b c", "", func(c *Cluster) { c.Ranges[0].Bytes = 64 << 20 }},
 		{"too large together", "a* b c | a* b c", "", func(c *Cluster) {
 			// The merged range would be split again.
-			c.Settings.MergeBytes, c.Ranges[0].Bytes, c.Ranges[1].Bytes = 200<<20, 40<<20, 40<<20
+			c.Settings.MergeBytes, c.Ranges[0].Bytes, c.Ranges[1].Bytes = 800<<20, 160<<20, 160<<20
 		}},
 		{"too busy", "a* b c | a* b c", "", func(c *Cluster) { c.Ranges[0].Reads = 4000 }},
 		{"just split", "a* b c | a* b c", "", func(c *Cluster) { c.Ranges[1].SplitAt = c.Now - time.Minute }},

@@ -38,7 +38,7 @@ type Settings struct {
 	Replicas, PlacementReplicas int
 	// FollowMembers gives ranges a voter for each declared member, up to Replicas, or up to five if that is 0.
 	FollowMembers bool `json:"-"`
-	// SplitBytes is the size above which a range is split (64 MiB). Neighbours are merged if they have less
+	// SplitBytes is the size above which a range is split (256 MiB). Neighbours are merged if they have less
 	// than MergeBytes together (a quarter of SplitBytes). MergeBytes is at most half of SplitBytes, because a
 	// larger range would be split again.
 	SplitBytes, MergeBytes uint64
@@ -90,7 +90,7 @@ func (s Settings) Effective() Settings { return s.withDefaults() }
 func (s Settings) withDefaults() Settings {
 	def(&s.Replicas, defaultReplicas)
 	def(&s.PlacementReplicas, 5)
-	def(&s.SplitBytes, 64<<20)
+	def(&s.SplitBytes, 256<<20)
 	def(&s.MergeBytes, s.SplitBytes/4)
 	s.MergeBytes = min(s.MergeBytes, s.SplitBytes/2)
 	def(&s.SplitLoad, 10_000)

@@ -10,6 +10,10 @@ import (
 // are load that has not arrived yet: their keep-alives are batched, and they may all expire at once.
 func SplitLeases(splitLoad float64) uint64 { return uint64(3 * min(splitLoad, 1e15)) }
 
+// HistoryFactor bounds a range, including the history that compaction can remove, as a multiple of SplitBytes.
+// Only a range's leader knows how much is history. Below this bound it proposes a key if the rest is too large.
+const HistoryFactor = 4
+
 // split plans splits of ranges that are too large or have too much load, at the keys that their leaders
 // propose.
 func (p *Planner) split() {
@@ -23,7 +27,7 @@ func (p *Planner) split() {
 			continue
 		case p.survey.marks[i]&(taken|busy|leaderless) != 0 || r.Desc.ID == ids.PlacementRange:
 			continue
-		case r.Bytes > p.set.SplitBytes:
+		case r.Bytes > p.set.SplitBytes && r.SplitKey != nil, r.Bytes > HistoryFactor*p.set.SplitBytes:
 			reason = "the range is too large"
 		case r.Leases > SplitLeases(p.set.SplitLoad):
 			reason = "the range has too many leases"

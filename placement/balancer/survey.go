@@ -227,7 +227,7 @@ func (p *Planner) lookAtLeader(i int32) {
 // lookAtSize finds ranges that may be split or merged.
 func (p *Planner) lookAtSize(i int32) {
 	s, r := &p.survey, &p.ranges[i]
-	if r.SplitKey != nil || r.HotKey || r.Bytes > 2*p.set.SplitBytes {
+	if r.SplitKey != nil || r.HotKey || r.Bytes > (HistoryFactor+1)*p.set.SplitBytes {
 		s.large = append(s.large, i)
 	}
 	// Pairs do not overlap: of three small ranges in a row, the first two are merged.

@@ -131,7 +131,7 @@ func (s *simulation) merge(r, other *balancer.Range) {
 // propose proposes a key to split at, as the leader of a large or busy range does.
 func (s *simulation) propose(r *balancer.Range) {
 	set := s.cluster.Settings
-	def(&set.SplitBytes, 64<<20)
+	def(&set.SplitBytes, 256<<20)
 	def(&set.SplitLoad, 10_000)
 	r.SplitKey = nil
 	if r.Bytes > set.SplitBytes || r.Writes+r.Reads > set.SplitLoad && !r.HotKey {

@@ -45,7 +45,7 @@ type balanceSettingInfo struct {
 var balanceSettings = []balanceSettingInfo{
 	{"replicas", aCount, "3", 1, 9, "replication factor, capped at the node count; auto: one replica per member, up to 5"},
 	{"placementReplicas", aCount, "5", 1, 9, "replication factor of the placement group, capped at the node count"},
-	{"splitBytes", aSize, "64 MiB", 1 << 20, 1 << 40, "size at which a range is split"},
+	{"splitBytes", aSize, "256 MiB", 1 << 20, 1 << 40, "size at which a range is split"},
 	{"mergeBytes", aSize, "splitBytes / 4", 1, 1 << 40, "maximum combined size of two adjacent ranges to merge; at most " +
 		"half of splitBytes"},
 	{"splitLoad", aRate, "10000", 10, 1e9, "requests per second at which a range is split"},
