@@ -51,8 +51,9 @@ func (g *Group) tickFollower() {
 		}
 		return
 	}
-	if !s.asked {
-		g.show() // just started: asks the leader, which may be asleep, for a heartbeat
+	// A learner never campaigns, so only its questions can wake a sleeping leader.
+	if s.silent++; !s.asked || g.status.Role == Learner && s.silent%g.host.electionTicks == 0 {
+		g.show()
 	}
 	if s.campaignIn > 0 {
 		if s.campaignIn--; s.campaignIn == 0 {

@@ -119,6 +119,9 @@ func (g *Group) lull() bool {
 	if g.pulse.busy || g.transferring || g.status.Commit < g.status.Last || !g.sm.Idle() || g.needsHandshake() {
 		return false
 	}
+	if g.applied.Index < min(g.log.lastChange, g.status.Commit) {
+		return false // the change may remove this leader
+	}
 	sleeps := g.maySleep() &&
 		!slices.ContainsFunc(g.pulse.followers, func(f follower) bool { return (f.due || f.unanswered > 0) && g.lives(f.id) })
 	g.updateReplicated()
