@@ -54,6 +54,8 @@ type account struct {
 	led, ledLoad float64
 	// in and out are the numbers of snapshots on their way to and from the node.
 	in, out int
+	// stalled says that a learner on the node has not caught up for a long time.
+	stalled bool
 	// replicas is the number of all replicas on the node, by the directory.
 	replicas int
 	// placed is the number of ranges whose copyset includes the node, and quota is its fair number.

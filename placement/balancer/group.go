@@ -227,10 +227,10 @@ func (p *Planner) grow(g *group, reason string) {
 	case p.usable <= g.target && p.seeds(g.i, s.node): // every node needs a copy, so there is no better place
 		p.addLearner(g.i, s.node, reason)
 	case !free:
-		p.waitForCopies()
+		p.waitForCopies(g, s.node)
 		p.refuse(g.i, s.node, "waiting: the target nodes are at their snapshot limit")
 	case !p.sends(g.i):
-		p.waitForCopies()
+		p.waitForCopies(g, s.node)
 		p.refuse(g.i, g.leader, "waiting: the leader's node is at its snapshot limit")
 	default:
 		p.addLearner(g.i, s.node, reason)
@@ -242,13 +242,13 @@ func (p *Planner) grow(g *group, reason string) {
 func (p *Planner) growTowardGoal(g *group, reason string) bool {
 	to := p.nextStop(g)
 	switch {
-	case to < 0:
+	case to < 0 || p.nodes[to].stalled:
 		return false
 	case p.by != Repair && !p.nodes[to].hasRoom():
-		p.waitForCopies()
+		p.waitForCopies(g, to)
 		p.refuse(g.i, to, "waiting: the target node has to shed replicas first")
 	case !p.seeds(g.i, to):
-		p.waitForCopies()
+		p.waitForCopies(g, to)
 		p.refuse(g.i, to, "waiting: the nodes involved are at their snapshot limit")
 	default:
 		p.addLearner(g.i, to, reason)
@@ -277,10 +277,13 @@ func (p *Planner) seeds(i, to int32) bool {
 	return leader >= 0 && p.nodes[leader].out < limit && p.nodes[to].in < limit && p.slotsLeft()
 }
 
-// waitForCopies counts a range for which there is no free place now.
-func (p *Planner) waitForCopies() {
+// waitForCopies counts a range for which there is no free place now. A repair reserves the next slots of both nodes.
+func (p *Planner) waitForCopies(g *group, to int32) {
 	p.waits++
-	p.plan.Waiting += b2i(p.by == Repair)
+	if p.by == Repair {
+		p.plan.Waiting++
+		p.plan.repairing[p.nodes[g.leader].ID], p.plan.repairing[p.nodes[to].ID] = true, true
+	}
 }
 
 // title returns a node's name for reasons.

@@ -1,6 +1,7 @@
 package balancer
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -250,12 +251,13 @@ func (p *Planner) urgency(i int32) int {
 
 func (p *Planner) startMove(i int32) {
 	from, gradual := &p.nodes[p.survey.leaders[i]], p.survey.goals[i].Gradual
-	if from.out >= p.copiesMax(i) || gradual && from.out > 0 {
+	if from.out >= p.copiesMax(i) || gradual && from.out > 0 || p.plan.repairing[from.ID] {
 		return
 	}
 	g := p.groupOf(i)
 	to := p.nextStop(g)
-	if to >= 0 && p.nodes[to].hasRoom() && p.seeds(i, to) && !(gradual && p.nodes[to].in > 0) {
+	if to >= 0 && p.nodes[to].hasRoom() && p.seeds(i, to) && !(gradual && p.nodes[to].in > 0) &&
+		!p.plan.repairing[p.nodes[to].ID] {
 		p.addLearner(i, to, p.whereTo(g.goal))
 	}
 }
@@ -341,6 +343,7 @@ func (p *Planner) Advance(c *Cluster, last *Plan) []Step {
 		}
 	}
 	p.partial = true
+	maps.Copy(p.plan.repairing, last.repairing)
 	for _, s := range schedulers {
 		if s.name == Finish || s.name == Repair || s.name == Decommission {
 			p.run(s.name, s.run)

@@ -29,6 +29,8 @@ type Plan struct {
 
 	// headroom is that of each node, without the active ranges.
 	headroom map[ids.NodeID]int
+	// repairing are the nodes whose snapshot slots a repair waits for. They start no other moves.
+	repairing map[ids.NodeID]bool
 }
 
 // Arrival is a new replica that is not up to date yet.
@@ -177,6 +179,7 @@ func (p *Planner) run(name string, scheduler func(p *Planner)) {
 // prepare surveys the nodes and ranges of a cluster.
 func (p *Planner) prepare(c *Cluster) {
 	p.c, p.set, p.plan, p.partial, p.refused = c, c.Settings.withDefaults(), &Plan{}, false, 0
+	p.plan.repairing = map[ids.NodeID]bool{}
 	clear(p.survey.outgoing)
 	if p.survey.outgoing == nil {
 		p.survey.outgoing = map[int32]int32{}

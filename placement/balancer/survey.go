@@ -165,6 +165,7 @@ func (p *Planner) headcount(r *Range, buf []int32) headcount {
 		}
 		if rep.Learner {
 			h.learners++
+			a.stalled = a.stalled || !slices.Contains(r.CaughtUp, rep.Node) && p.copyStalled(r)
 			s.arriving[n] += b2i(!slices.Contains(r.CaughtUp, rep.Node))
 			continue
 		}
@@ -210,7 +211,7 @@ func (p *Planner) lookAtLeader(i int32) {
 		return
 	}
 	a := &p.nodes[led]
-	if s.marks[i]&learning != 0 {
+	if s.marks[i]&learning != 0 && (r.Doing != nil || !p.copyStalled(r)) {
 		for _, seat := range p.seatsOf(i) {
 			a.out += b2i(seat.learner() && !slices.Contains(r.CaughtUp, p.nodes[seat.node()].ID))
 		}
@@ -278,3 +279,7 @@ func b2i(b bool) int {
 
 // resize returns a slice of n elements with any content.
 func resize[T any](s []T, n int) []T { return slices.Grow(s[:0], n)[:n] }
+
+// copyStalled reports whether a range's learner has had long enough to catch up. Its snapshot then no longer takes a slot of
+// the leader, and repairs avoid its node, so that one stuck node cannot hold up all others.
+func (p *Planner) copyStalled(r *Range) bool { return p.c.Now-r.ChangedAt >= p.set.RepairAfter/5 }
