@@ -4,18 +4,30 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/protobuf/proto"
 )
 
 // This test runs in real time, because virtual time stands still while a goroutine waits for a mutex.
 func TestExchangesIgnoreCatalogLock(t *testing.T) {
 	c, _ := newSlowCluster(t, 3)
+	query, err := proto.Marshal(&pontoonpb.PlacementCall{
+		Kind: &pontoonpb.PlacementCall_Query{Query: &pontoonpb.BookQuery{Nodes: true}},
+	})
+	c.must(err)
 	for _, n := range c.nodes {
 		n.service.mu.Lock()
 		defer n.service.mu.Unlock()
 	}
 	for _, n := range c.nodes {
+		for _, other := range c.nodes { // a query on the same stream must not hold up the exchange
+			if other != n {
+				n.net.Go(t.Context(), other.id, transport.MethodPlacement, query, func([]byte, error) {})
+			}
+		}
 		done := make(chan Answer, 1)
 		go n.client.Join(Join{Want: 1, Auth: sequencer.Internal, Done: func(a Answer) { done <- a }})
 		select {

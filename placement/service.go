@@ -41,6 +41,7 @@ type Service struct {
 	log     *zap.Logger
 	metrics *serviceMetrics
 	seq     exchangeServer
+	calls   callQueue
 	present atomic.Bool // mu.voters is not empty; written under mu
 
 	mu struct {
@@ -142,7 +143,8 @@ func New(cfg Config) (*Service, error) {
 	s.metrics = newServiceMetrics(cfg.Registerer, s)
 	if cfg.Transport != nil {
 		cfg.Transport.Handle(transport.MethodExchange, s.seq.handle)
-		cfg.Transport.Handle(transport.MethodPlacement, s.handleCall)
+		s.calls.serve = s.handleCall
+		cfg.Transport.Handle(transport.MethodPlacement, s.calls.handle)
 	}
 	return s, nil
 }
@@ -326,6 +328,7 @@ func (s *Service) Close() error {
 		p.done(catalog.Result{Err: s.notLeader()})
 	}
 	s.cancel()
+	s.calls.close()
 	s.done.Wait()
 	return nil
 }
