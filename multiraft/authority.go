@@ -2,8 +2,6 @@ package multiraft
 
 import (
 	"context"
-	"encoding/binary"
-	"errors"
 
 	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -32,13 +30,8 @@ func (g *Group) Promise() (replica ids.ReplicaID, term uint64, ok bool) {
 func AskPromise(
 	ctx context.Context, t transport.Transport, r ids.RangeID, v vouch.Voter, done func(term uint64, err error),
 ) {
-	b := binary.AppendUvarint(make([]byte, 0, 2*binary.MaxVarintLen64), uint64(r))
-	b = binary.AppendUvarint(b, uint64(v.Replica))
-	t.Go(ctx, v.Node, transport.MethodProve, b, func(payload []byte, err error) {
-		term, n := binary.Uvarint(payload)
-		if err == nil && n <= 0 {
-			err = errors.New("malformed proof response")
-		}
+	t.Go(ctx, v.Node, transport.MethodProve, vouch.EncodeRequest(r, v.Replica), func(payload []byte, err error) {
+		term, _, err := vouch.DecodeResponse(payload, err)
 		done(term, err)
 	})
 }

@@ -152,15 +152,14 @@ func (p *proof) end(proven bool) {
 
 // HandleProve answers another node's question of MethodProve.
 func (h *Host) HandleProve(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
-	r, n := binary.Uvarint(payload)
-	replica, m := binary.Uvarint(payload[max(n, 0):])
-	if n <= 0 || m <= 0 {
+	r, replica, ok := vouch.DecodeRequest(payload)
+	if !ok {
 		reply(nil, status.Error(codes.InvalidArgument, "pontoon: malformed proof request"))
 		return
 	}
-	g := h.Group(ids.RangeID(r))
-	if g == nil || g.replica != ids.ReplicaID(replica) || g.removing.Load() {
-		reply(nil, &ids.WrongRangeError{Range: ids.RangeID(r)})
+	g := h.Group(r)
+	if g == nil || g.replica != replica || g.removing.Load() {
+		reply(nil, &ids.WrongRangeError{Range: r})
 		return
 	}
 	reply(binary.AppendUvarint(nil, g.promised.Load()), nil)

@@ -61,9 +61,7 @@ type Client struct {
 		closed   bool
 		diskSeen map[ids.NodeID]uint64
 		nodes    []ids.NodeID // nodes with a replica of the placement group, as far as known; never empty
-		// voucher is the last node that said that another node is the sequencer. It said so at vouched.
-		voucher ids.NodeID
-		vouched time.Duration
+		referral referral
 	}
 	// ctx ends with the client. Every call of the transport gets it.
 	ctx    context.Context
@@ -83,6 +81,19 @@ type connection struct {
 	failed int           // attempts in a row
 	notAt  time.Duration // no attempt before this
 	late   time.Duration // how long the last abandoned opening request took; 0 while there is a session
+}
+
+// referral is what other nodes have said about the sequencer since this node last had a session.
+type referral struct {
+	by, to      ids.NodeID    // the node that spoke last, and the sequencer that it named
+	first, last time.Duration // when that sequencer was named
+}
+
+func (r *referral) note(by, to ids.NodeID, now time.Duration) {
+	if to != r.to {
+		r.to, r.first = to, now
+	}
+	r.by, r.last = by, now
 }
 
 // outgoing is a request and its destination.
@@ -240,11 +251,14 @@ func (c *Client) Hint(n ids.NodeID) {
 // CutOff reports whether probably only this node cannot reach the sequencer. That is so if no answer came for
 // 2·D while another node, which it returns, has just said that there is a sequencer. Leaderships should move
 // to that node.
+//
+// The voters name a dead sequencer for about D, until they miss it. Only a longer referral counts, or a failover would
+// make nodes give all their ranges away.
 func (c *Client) CutOff() (better ids.NodeID, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now, d := c.now(), c.cfg.LeaseDuration
-	return c.mu.voucher, c.mu.voucher != 0 && now-c.mu.heard > 2*d && now-c.mu.vouched < d
+	now, d, r := c.now(), c.cfg.LeaseDuration, c.mu.referral
+	return r.by, r.last-r.first > 3*d/2 && now-c.mu.heard > 2*d && now-r.last < d
 }
 
 // Join adds j to an exchange that starts after this call. j.Done is called exactly once, possibly before Join
@@ -345,8 +359,9 @@ func (c *Client) nextLocked(keepAlive bool) (outgoing, bool) {
 		c.mu.outbox = append(c.mu.outbox[:0], c.mu.outbox[1:]...)
 		return o, true
 	}
-	if p := c.mu.x.Pacing(); p >= pacingLeast && !keepAlive && c.mu.x.InFlight() > 0 && now < c.mu.sent+p {
-		return outgoing{}, false // the answer that is under way calls drive again
+	c.mu.window.Throttle(c.mu.x.Pacing())
+	if !keepAlive && c.mu.x.Pending() > 0 && c.mu.window.Throttled(c.mu.x.InFlight()) {
+		return outgoing{}, false
 	}
 	if now-c.mu.heard > c.cfg.LeaseDuration/4 {
 		c.mu.x.ProveNext()
@@ -365,10 +380,6 @@ func (c *Client) nextLocked(keepAlive bool) (outgoing, bool) {
 	}
 	return outgoing{to: c.mu.conn.node, req: req, at: now}, ok
 }
-
-// pacingLeast is the smallest pacing that a node follows. Below it, the round trips alone space the exchanges
-// enough.
-const pacingLeast = 100 * time.Microsecond
 
 // send sends a request to the sequencer. Its answer goes to receive.
 func (c *Client) send(o outgoing) {
@@ -413,7 +424,7 @@ func (c *Client) receive(o outgoing, a sequencer.Answer) {
 	switch {
 	case !alive:
 		if a.Leader != 0 && a.Leader != o.to {
-			c.mu.voucher, c.mu.vouched = o.to, now
+			c.mu.referral.note(o.to, a.Leader, now)
 		}
 		c.lostLocked(a.Leader, now)
 	case a.Refusal == sequencer.Served:
@@ -454,6 +465,7 @@ func (c *Client) openedLocked(epoch uint64) {
 		c.metrics.leaderChanges.Inc()
 	}
 	k.opened, k.failed, k.hint, k.late = true, 0, 0, 0
+	c.mu.referral = referral{}
 }
 
 // broke handles the failure of the connection of session n.

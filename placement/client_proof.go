@@ -2,7 +2,6 @@ package placement
 
 import (
 	"github.com/pontoon-kv/pontoon/internal/vouch"
-	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -27,7 +26,14 @@ func (c *Client) askPromise(v vouch.Voter, done func(term uint64, err error)) {
 		done(0, transport.ErrNotSent)
 		return
 	}
-	multiraft.AskPromise(c.ctx, c.cfg.Transport, ids.PlacementRange, v, done)
+	request := vouch.EncodeRequest(ids.PlacementRange, v.Replica)
+	c.cfg.Transport.Go(c.ctx, v.Node, transport.MethodProve, request, func(payload []byte, err error) {
+		term, interval, err := vouch.DecodeResponse(payload, err)
+		if err == nil {
+			c.prover.Throttle(interval)
+		}
+		done(term, err)
+	})
 }
 
 // promise implements vouch.Config.Promise. s may be nil.

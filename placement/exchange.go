@@ -14,6 +14,10 @@ import (
 	"google.golang.org/grpc/status"
 )
 
+// exchangesMax is the rate of other nodes' exchanges above which the sequencer asks them to batch more. Its own
+// node's are function calls, and are not limited.
+const exchangesMax = 16_000
+
 // exchangeServer runs a replica's sequencer. Every write and linearizable read of the cluster passes its lock, so it
 // knows nothing of the catalog: the Service pushes the few values that responses carry.
 //
@@ -31,6 +35,7 @@ type exchangeServer struct {
 		// Until indirectUntil, leadership is proven by ReadIndex, because Group.Prove has failed.
 		indirectUntil time.Duration
 		proofs        pace.Window
+		governor      pace.Governor
 	}
 }
 
@@ -40,6 +45,7 @@ func (s *exchangeServer) init(cfg *Config, state sequencer.State, fresh sequence
 		Node: cfg.Node, LeaseDuration: cfg.LeaseDuration, Quorum: cfg.Proof == ProofQuorum,
 	}, cfg.Clock.Now(), state, fresh)
 	s.mu.proofs = pace.Window{Meter: pace.Of(cfg.Transport), Wake: s.flush}
+	s.mu.governor.Limit = exchangesMax
 }
 
 // with calls f under the lock. If f may have finished responses, the caller has to flush.
@@ -78,6 +84,11 @@ type replyFunc func(sequencer.Answer)
 // that moment.
 func (s *exchangeServer) exchange(req sequencer.Request, reply replyFunc) {
 	s.mu.Lock()
+	s.exchangeLocked(req, reply)
+}
+
+// exchangeLocked is called with mu held and returns without it.
+func (s *exchangeServer) exchangeLocked(req sequencer.Request, reply replyFunc) {
 	g := s.group.Load()
 	if req.OffersProof && g != nil {
 		req.Vouched = g.Authority()
@@ -196,5 +207,10 @@ func (s *exchangeServer) handle(_ ids.NodeID, payload []byte, reply func([]byte,
 		reply(nil, status.Error(codes.InvalidArgument, "pontoon: malformed exchange request"))
 		return
 	}
-	s.exchange(req, func(a sequencer.Answer) { reply(encodeAnswer(&a)) })
+	s.mu.Lock()
+	interval := s.mu.governor.Observe(req.Session.Node, time.Now())
+	s.exchangeLocked(req, func(a sequencer.Answer) {
+		a.Pacing = interval
+		reply(encodeAnswer(&a))
+	})
 }

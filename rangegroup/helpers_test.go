@@ -38,7 +38,7 @@ func newTestHost(e *storage.Engine, seq Sequencer) *Host {
 
 // settled reports whether a replica leads, and has nothing left to do.
 func (r *Replica) settled() bool {
-	return r.lead != nil && !r.lead.fenced && r.lead.pipeline.Ready() && r.idle()
+	return r.lead != nil && !r.lead.fenced && r.lead.pipeline.Ready() && r.lead.pipeline.Idle() && r.idle()
 }
 
 func marshal(m proto.Message) []byte {

@@ -18,6 +18,7 @@ type group interface {
 	SetDescriptor(d *ids.Descriptor)
 	Later(n int)
 	Behind(id ids.ReplicaID) (entries uint64, ok bool)
+	Prove(term uint64, done func(ok bool)) (ok, known bool)
 	ReadIndex(ctx string) error
 	TransferLeader(to ids.ReplicaID)
 	TellCommit(index uint64)

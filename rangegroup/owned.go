@@ -3,6 +3,7 @@ package rangegroup
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"
 	"google.golang.org/protobuf/proto"
@@ -31,7 +32,6 @@ func (o owner) Gate() pipeline.Gate {
 }
 
 func (o owner) Propose(data []byte) (uint64, error) { return (*o.r.group.Load()).Propose(data) }
-func (o owner) ReadIndex(ctx string) error          { return (*o.r.group.Load()).ReadIndex(ctx) }
 func (o owner) TellCommit(index uint64)             { (*o.r.group.Load()).TellCommit(index) }
 func (o owner) Watched() bool                       { return o.r.watched() }
 func (o owner) NoteClaim(c Claim)                   { o.r.claims.note(c, o.r.applied.Index) }
@@ -51,6 +51,28 @@ func (o owner) Served(p *pipeline.Proposal) {
 		o.r.host.noteWrite(o.r.id, p, stands)
 	}
 	load.writeBytes.AddBytes(p.Size)
+}
+
+// ReadIndex implements pipeline.Owner. It first asks the voters' nodes for their promises, which wakes no replica. If
+// that fails, Raft's own round of heartbeats proves the term or finds the newer leader.
+func (o owner) ReadIndex(ctx string) error {
+	g := *o.r.group.Load()
+	done := func(proven bool) {
+		o.Post(func() {
+			if proven {
+				o.r.readState(g, multiraft.ReadState{Context: ctx})
+			} else {
+				_ = g.ReadIndex(ctx) // it fails only if the term is over, which ends the pipeline
+			}
+		})
+	}
+	switch proven, known := g.Prove(o.r.lead.term, done); {
+	case proven:
+		done(true)
+	case known:
+		return g.ReadIndex(ctx)
+	}
+	return nil
 }
 
 // Superseded implements pipeline.Owner.

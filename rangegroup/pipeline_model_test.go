@@ -145,6 +145,8 @@ func (g *fakeGroup) ProposeConfChange(cc raftpb.ConfChangeI) (uint64, error) {
 
 func (g *fakeGroup) ApplyConfChange(raftpb.ConfChangeI) *raftpb.ConfState { return &raftpb.ConfState{} }
 
+func (g *fakeGroup) Prove(uint64, func(bool)) (ok, known bool) { return false, true }
+
 func (g *fakeGroup) ReadIndex(ctx string) error {
 	g.reads = append(g.reads, ctx)
 	return nil
@@ -403,7 +405,7 @@ func (w *pipelineWorld) settle() {
 		w.g.reads = nil
 		w.commitSome(1 << 20)
 	}
-	if !w.r.idle() {
+	if l := w.r.serving(); !w.r.idle() || l != nil && !l.pipeline.Idle() {
 		w.violate("not idle after the faults ended")
 	}
 	for i, o := range w.ops {

@@ -1,5 +1,5 @@
 // Package pace adapts a node's batching: it widens the windows when the network is slow, and makes queues linger
-// when the CPUs are saturated (linger.go).
+// when the CPUs are saturated (linger.go). A busy server can also throttle its callers' windows (governor.go).
 //
 // A batching window allows few calls in flight, so that requests that arrive meanwhile share the next call.
 // That saves CPU when a round trip is short. When it is long, each such window adds up to a round trip of
@@ -31,6 +31,10 @@ const (
 	roundTripMin = 500 * time.Microsecond
 	// period is the minimum time for which a sample counts. It counts for at most twice as long.
 	period = time.Minute
+	// throttleMax limits the interval that a server can impose.
+	throttleMax = 50 * time.Millisecond
+	// timerResolution is how late a timer may fire in an idle process.
+	timerResolution = time.Millisecond
 )
 
 // Meter estimates a node's network round trip. It uses the lowest recent sample of each peer, because an
@@ -107,6 +111,7 @@ type Window struct {
 	// Wake is called on a timer's goroutine when a send that Open has denied is due. It should try again.
 	Wake func()
 
+	least       time.Duration // between two sends; see Throttle
 	sent, armed time.Time
 	timer       *time.Timer
 }
@@ -116,9 +121,21 @@ type Window struct {
 // tries again when one of them returns.
 func (w *Window) Open(inFlight int) bool {
 	interval := w.Meter.Interval()
-	if interval == 0 || inFlight >= InFlightMax {
-		return false
-	}
+	return interval > 0 && inFlight < InFlightMax && w.elapsed(interval)
+}
+
+// Throttle sets the least interval between two sends, as a server's Governor has asked. 0 ends the throttling.
+func (w *Window) Throttle(interval time.Duration) { w.least = min(interval, throttleMax) }
+
+// Throttled reports whether waiting work must not be sent yet, even within the queue's own limit. It then arranges a
+// call of Wake. An interval that a timer cannot measure applies only while a call is in flight, whose response will
+// prompt the queue.
+func (w *Window) Throttled(inFlight int) bool {
+	return w.least > 0 && (inFlight > 0 || w.least >= timerResolution) && !w.elapsed(w.least)
+}
+
+// elapsed reports whether an interval has passed since the last send, and otherwise arranges a call of Wake.
+func (w *Window) elapsed(interval time.Duration) bool {
 	due := w.sent.Add(interval)
 	wait := time.Until(due)
 	switch {
@@ -135,7 +152,7 @@ func (w *Window) Open(inFlight int) bool {
 
 // Sent records a send, whether Open or the queue's own limit allowed it.
 func (w *Window) Sent() {
-	if w.Meter.Interval() > 0 {
+	if w.least > 0 || w.Meter.Interval() > 0 {
 		w.sent = time.Now()
 	}
 }

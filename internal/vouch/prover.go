@@ -104,6 +104,13 @@ func (p *Prover) vouchLocally(proof *Proof) {
 // Learn sets the authority that Offer expects. nil means that the sequencer proves its own responses.
 func (p *Prover) Learn(a *Authority) { p.latest.Store(a) }
 
+// Throttle sets the least interval between two proofs, as a voter's response has asked.
+func (p *Prover) Throttle(interval time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.window.Throttle(interval)
+}
+
 // Offer starts a proof for a request that is about to be sent. It returns nil if the request should ask for a
 // proven response instead, or if p is nil.
 func (p *Prover) Offer() *Proof {
@@ -171,7 +178,7 @@ func (p *Prover) next() *Proof {
 				ahead++
 			}
 		}
-		if ahead == 0 || p.mu.window.Open(ahead) {
+		if !p.mu.window.Throttled(ahead) && (ahead == 0 || p.mu.window.Open(ahead)) {
 			p.mu.window.Sent()
 			p.mu.waiting, p.mu.flying = slices.Delete(p.mu.waiting, i, i+1), append(p.mu.flying, proof)
 			return proof

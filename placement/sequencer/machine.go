@@ -182,7 +182,6 @@ func (m *Machine) compute(now time.Duration, q *queued) {
 		Current:   m.counter,
 		Standings: s.standings(&q.req),
 		Fresh:     m.fresh,
-		Pacing:    time.Duration(len(m.table.sessions)) * pacingPerSession,
 	}
 	if q.req.WantsActivity {
 		a.Activity = m.activity.read(m.counter)
@@ -209,10 +208,6 @@ func (m *Machine) compute(now time.Duration, q *queued) {
 func (m *Machine) leavesProofTo(r *Request) bool {
 	return m.cfg.Quorum && r.OffersProof && r.Seq > 0 && r.Vouched != nil && r.Vouched.Term == m.term
 }
-
-// pacingPerSession spaces the exchanges of a thousand nodes. It is about the time that an answer costs the
-// sequencer's node.
-const pacingPerSession = 2 * time.Microsecond
 
 func (m *Machine) refuse(tag any, why Refusal) {
 	m.stats.Refused++

@@ -86,7 +86,7 @@ type Answer struct {
 	// that the request's AuthLeast is below it: then the answer has no revisions.
 	AuthFence uint64
 	AuthOld   bool
-	// Pacing is the shortest time that a busy node should leave between two exchanges.
+	// Pacing is the least interval between two exchanges of the node. The driver of a busy sequencer sets it.
 	Pacing time.Duration
 	// Unproven is set if the node has to prove the response.
 	Unproven *vouch.Authority

@@ -132,10 +132,16 @@ func (pl *Pipeline) Drained() bool {
 	return pl.txns.unlocked() && len(pl.batches) == 0 && pl.registered && pl.owner.Applied() == pl.last
 }
 
-// Idle reports whether nothing is queued or under way, so that the group may sleep.
+// Idle reports whether nothing is queued or under way.
 func (pl *Pipeline) Idle() bool {
-	return pl.empty() && len(pl.confirms) == 0 && pl.unproven.empty() && pl.proving == "" && len(pl.settlers) == 0 &&
-		(pl.txns.quiet() || pl.txns.dormant(pl.deps.Now())) && pl.parked.quiet() && (pl.registered || pl.records.empty())
+	return pl.MaySleep() && len(pl.confirms) == 0 && pl.unproven.empty() && pl.proving == ""
+}
+
+// MaySleep reports whether at most claims and proofs are under way. They need no Raft message, or wake the group
+// themselves, and each schedules the worker when it can continue.
+func (pl *Pipeline) MaySleep() bool {
+	return pl.empty() && len(pl.settlers) == 0 && (pl.txns.quiet() || pl.txns.dormant(pl.deps.Now())) &&
+		pl.parked.quiet() && (pl.registered || pl.records.empty())
 }
 
 // InDoubt is an appended batch whose leader's term ended before the batch was committed here. The log decides

@@ -20,6 +20,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/mesh"
 	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -241,6 +242,21 @@ func (n *Node) handleSnapshot(from ids.NodeID, payload []byte, reply func([]byte
 	h.HandleSnapshot(from, payload, reply)
 }
 
+// proveHandler passes a request for a replica's promise to the host that has the range.
+func proveHandler(n *Node) transport.Handler {
+	var load vouch.Load
+	return func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
+		switch r, _, _ := vouch.DecodeRequest(payload); {
+		case r == ids.PlacementRange:
+			n.placementGroups.HandleProve(from, payload, load.Observe(from, reply))
+		case n.doorstep.closed():
+			reply(nil, &ids.WrongRangeError{Range: r})
+		default:
+			n.groups.HandleProve(from, payload, reply)
+		}
+	}
+}
+
 func (n *Node) openPlacement() (err error) {
 	c := &n.cfg
 	proof := placement.ProofLease
@@ -260,7 +276,7 @@ func (n *Node) openPlacement() (err error) {
 	if err != nil {
 		return err
 	}
-	n.net.Handle(transport.MethodProve, n.placementGroups.HandleProve) // only the sequencer asks for proofs
+	n.net.Handle(transport.MethodProve, proveHandler(n))
 	n.placement, err = placement.New(placement.Config{
 		Node: n.id.Node, Engine: n.placementEngine, Clock: c.Clock, LeaseDuration: c.ElectionTimeout, Proof: proof,
 		Transport: n.net, Seen: gossiper{n}.seen, Executor: executor{n}, Balance: c.balance(),
