@@ -20,6 +20,8 @@ const (
 	writeBytesMax = 256 << 10
 	// Above writeQueuesKept queues, the idle ones are dropped, because their ranges may have been merged.
 	writeQueuesKept = 1024
+	// A write whose batch was refused more than regroupsMax times is sent alone, which finds its range in any case.
+	regroupsMax = 3
 )
 
 // writer sends grants and registrations to the ranges of their records, many with one call.
@@ -42,6 +44,8 @@ type writeQueue struct {
 type write struct {
 	ctx context.Context // the write is not sent after it has ended
 	id  int64
+
+	regrouped int // how often its batch was refused
 
 	grant   *pontoonpb.GrantLeaseRequest // nil for a registration
 	granted *pontoonpb.GrantLeaseReply
@@ -159,7 +163,7 @@ func (r *writer) send(work context.Context, batch []*write) {
 	var reply pontoonpb.LeaseBatchReply
 	err := r.s.records.Step(ctx, ids.LeaseKey(live[0].id), pontoonpb.RangeCall_LEASE_BATCH, req, &reply, true)
 	if _, split := errors.AsType[*ids.WrongRangeError](err); split {
-		r.s.work.Each(len(live), len(live), func(i int) { r.sendOne(work, live[i]) })
+		r.regroup(live)
 		return
 	}
 	if err == nil && (len(reply.Grants) != len(req.Grants) || len(reply.Registrations) != len(req.Registrations)) {
@@ -174,6 +178,17 @@ func (r *writer) send(work context.Context, batch []*write) {
 			w.registered, reply.Registrations = reply.Registrations[0], reply.Registrations[1:]
 		}
 		w.done(w, closingOr(work, err))
+	}
+}
+
+// regroup queues the writes of a batch for their new owners, after their range has split.
+func (r *writer) regroup(batch []*write) {
+	for _, w := range batch {
+		if w.regrouped++; w.regrouped <= regroupsMax {
+			r.submit(w)
+		} else {
+			r.s.work.Start(func(work context.Context) { r.sendOne(work, w) })
+		}
 	}
 }
 
