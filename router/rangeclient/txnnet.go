@@ -49,6 +49,8 @@ func (c *Client) Step(
 		retry, now = to.ifNotSent(err)
 		switch {
 		case to.route == nil:
+		case retry && request.Of(kind).Class == request.Lease:
+			// The route owns the leases, as checked below. A leader that disagrees has yet to apply a merge.
 		case retry && c.refused(err, to.route, key):
 			refused, retry = true, false
 		case !retry && !IsStatus(err):
