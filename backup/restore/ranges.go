@@ -8,7 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-// rangeBytesDefault is about the size of a range. Ranges are split above 64 MiB, so the new ones can
+// rangeBytesDefault is about the size of a range. Ranges are split above 256 MiB, so the new ones can
 // grow.
 //
 // From five sixths of it on, a range ends at the next boundary between two directories of keys. So most
