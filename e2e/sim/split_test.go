@@ -2,6 +2,7 @@ package sim
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -60,5 +61,17 @@ func TestMoveFaults(t *testing.T) {
 		w := c.StartClients(ClientOptions{Compact: true})
 		c.Nemesis(*durationFlag, AllFaults|Splits|Moves)
 		t.Log(c.Verify(w))
+	})
+}
+
+// TestSplitWithStaleRoute: a node that lacks a range can split it, although the range has moved since the node cached it.
+func TestSplitWithStaleRoute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, Options{Seed: 3876475765050334957, Nodes: 4, Splits: -1})
+		for range 20 { // meanwhile the range moves from node 1 to the empty node 4
+			c.put(1, "a")
+			time.Sleep(500 * time.Millisecond)
+		}
+		c.must(c.Split(1, "b"))
 	})
 }

@@ -9,6 +9,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // Execute sends a step of the balance to the leader of the range.
@@ -55,7 +57,14 @@ func (a *Agent) Split(ctx context.Context, key []byte, keep bool) (*pontoonpb.Ch
 	if err != nil {
 		return nil, err
 	}
-	return a.splitRange(ctx, d.Generation, key, keep)
+	reply, err := a.splitRange(ctx, d.Generation, key, keep)
+	if status.Code(err) == codes.FailedPrecondition {
+		// A node without a replica may have cached an older generation. The refusal has brought the current one.
+		if now, lookupErr := a.client.RangeOf(ctx, key); lookupErr == nil && now.Generation != d.Generation {
+			return a.splitRange(ctx, now.Generation, key, keep)
+		}
+	}
+	return reply, err
 }
 
 // splitRange is Split for a range in a known generation.
