@@ -38,8 +38,10 @@ func TestHeat(t *testing.T) {
 		load()
 		c.Move(1, "/b/hot/250", seed)
 		load()
-		c.Align(1, "/b/hot/000")
-		c.Eventually(time.Minute, "merge", func() error { return c.Merge(1, "/b/hot/000") })
+		c.Eventually(time.Minute, "merge", func() error {
+			c.Align(1, "/b/hot/000") // each time, because rebalancing separates the two ranges again
+			return c.Merge(1, "/b/hot/000")
+		})
 		load()
 		for i := 1; i <= 4; i++ {
 			c.must(c.Node(i).Stop())
