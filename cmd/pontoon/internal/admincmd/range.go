@@ -27,8 +27,9 @@ RANGE is a range ID or any key in the range. Quote a key that looks like an ID: 
 		Example: `  pontoon range list
   pontoon range show 3
   pontoon range show /registry/pods/default/web`,
-	}, newRangeListCommand(), newRangeShowCommand(), newRangeHotCommand(), newRangeExplainCommand(),
-		newRangeSplitCommand(), newRangeMergeCommand(), newRangeMoveCommand(), newRangeTransferCommand(),
+	}, newRangeListCommand(), takesKeys(newRangeShowCommand()), newRangeHotCommand(), takesKeys(newRangeExplainCommand()),
+		takesKeys(newRangeSplitCommand()), takesKeys(newRangeMergeCommand()), takesKeys(newRangeMoveCommand()),
+		takesKeys(newRangeTransferCommand()),
 		newRangeCheckCommand(), newRangeRecoverCommand())
 }
 
@@ -203,6 +204,22 @@ func parseLeaseID(arg string) (int64, error) {
 			"invalid lease ID %q: expected a nonzero hexadecimal number up to 7fffffffffffffff, as etcdctl prints it", arg)}
 	}
 	return id, nil
+}
+
+// takesKeys makes a command warn about an argument that looks like the bound of a lease range. It is a valid key, too.
+func takesKeys(cmd *cobra.Command) *cobra.Command {
+	cmd.PreRun = func(cmd *cobra.Command, args []string) {
+		remedy := "pontoon range show --lease prints the ID of a lease range"
+		if cmd.Flags().Lookup("lease") != nil {
+			remedy = "add --lease for a lease ID"
+		}
+		for _, arg := range args {
+			if _, err := parseLeaseID(arg); err == nil && strings.HasPrefix(arg, "lease:") && !cmd.Flags().Changed("lease") {
+				fmt.Fprintf(cmd.ErrOrStderr(), "warning: %s is read as a user key; %s\n", arg, remedy)
+			}
+		}
+	}
+	return cmd
 }
 
 // leaseUnsupported explains the error of an earlier release, which ignores the lease ID and misses a key.

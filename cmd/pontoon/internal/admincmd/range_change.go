@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -69,6 +70,8 @@ func parseSplits(args []string, lease bool) (splits []*pontoonpb.RangeSplitReque
 			seen[name], splits = true, append(splits, req)
 		}
 	}
+	// In descending order, no split changes the bounds that were printed for an earlier one.
+	slices.SortStableFunc(splits, func(a, b *pontoonpb.RangeSplitRequest) int { return cmp.Compare(b.Lease, a.Lease) })
 	return splits, nil
 }
 

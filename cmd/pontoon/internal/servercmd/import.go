@@ -219,7 +219,7 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 		humanize.Count(int(result.Leases), "lease"), humanize.Count(len(result.Cuts)+1, "range"), h.Revision+1,
 		humanize.Duration(time.Since(began)))
 	if result.Shares != nil {
-		fmt.Fprintf(out, "This node has %d of the ranges, and has counted only their keys and versions.\n", result.Local)
+		fmt.Fprintf(out, "This node has %d of the key ranges, and has counted only their keys and versions.\n", result.Local)
 	}
 	if text := backupcmd.UsersText(&h.Auth); text != "" {
 		state := "off"
