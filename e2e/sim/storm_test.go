@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"errors"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -13,6 +14,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // TestStorm combines everything that can happen to a cluster. Ranges are split, merged and moved, and leaders
@@ -109,7 +112,8 @@ func (o *operator) run() {
 		case k == 2 && len(staying) > 3 && len(o.out) == 0:
 			_ = o.set(i, pontoonpb.NodeState_NODE_LEAVING)
 		case k < 5 && len(staying) > 3 && len(o.out) == 0:
-			if o.set(i, pontoonpb.NodeState_NODE_DRAINING) == nil {
+			// A request that times out may take effect all the same.
+			if err := o.set(i, pontoonpb.NodeState_NODE_DRAINING); !refusedState(err) {
 				o.out = append(o.out, i)
 			}
 		case k < 7:
@@ -133,6 +137,11 @@ func (o *operator) finish() {
 func (o *operator) set(i int, s pontoonpb.NodeState) error {
 	through := slices.DeleteFunc(o.c.staying(), func(n *Node) bool { return n.index == i })
 	return o.c.trySetState(through[o.rng.IntN(len(through))].index, i, s)
+}
+
+// refusedState reports whether a change of a node's state certainly had no effect.
+func refusedState(err error) bool {
+	return errors.Is(err, ErrDown) || status.Code(err) == codes.FailedPrecondition
 }
 
 func (o *operator) back() error {
