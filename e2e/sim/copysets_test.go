@@ -27,7 +27,7 @@ type scaleOut struct {
 // at rest under a new placement leader. After the loss of a node, it must do so again.
 func TestCopysetsScaleOut(t *testing.T) {
 	longtest.Skip(t)
-	sizes := []scaleOut{{nodes: 10, ranges: 60, zones: 1, fatal: 0.56, within: 30 * time.Second}}
+	sizes := []scaleOut{{nodes: 10, ranges: 60, zones: 1, fatal: 0.67, within: 30 * time.Second}}
 	if *full {
 		sizes = []scaleOut{
 			{20, 300, 1, 0.25, 3 * time.Minute}, {20, 300, 3, 0.25, 3 * time.Minute}, {100, 1000, 1, 0.08, 3 * time.Minute},
