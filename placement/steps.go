@@ -20,7 +20,7 @@ const (
 // outcomes remembers the steps that have just ended.
 type outcomes struct {
 	// done has the last change of each range's replicas, and when it ended. Until the directory shows it, the step
-	// counts as under way. Otherwise it would be sent again, and its snapshot would not count against the limits.
+	// counts as in flight. Otherwise it would be sent again, and its snapshot would not count against the limits.
 	done map[ids.RangeID]*doing
 	// failed ranges wait for the next plan, so that errors do not speed up retries.
 	failed map[ids.RangeID]bool
@@ -32,7 +32,7 @@ func (o *outcomes) expire(now time.Duration) {
 	clear(o.failed)
 }
 
-// underWayLocked returns the step that is under way for a range, or nil. mu must be held.
+// underWayLocked returns the step that is in flight for a range, or nil. mu must be held.
 func (s *reports) underWayLocked(now time.Duration, d *ids.Descriptor) *balancer.Step {
 	if do := s.doing[d.ID]; do != nil {
 		return &do.step

@@ -15,7 +15,7 @@ type Cluster struct {
 	// Ranges are in key order, the placement group first. Another order works, but costs a sort.
 	Ranges   []Range
 	Settings Settings
-	// Moves are those of the last plan. Without them, the planner decides anew where the ranges belong.
+	// Moves are those of the last plan. Without them, the planner decides from scratch where the ranges belong.
 	Moves map[ids.RangeID]*Move
 }
 

@@ -132,12 +132,12 @@ func (pl *Pipeline) Drained() bool {
 	return pl.txns.unlocked() && len(pl.batches) == 0 && pl.registered && pl.owner.Applied() == pl.last
 }
 
-// Idle reports whether nothing is queued or under way.
+// Idle reports whether nothing is queued or in flight.
 func (pl *Pipeline) Idle() bool {
 	return pl.MaySleep() && len(pl.confirms) == 0 && pl.unproven.empty() && pl.proving == ""
 }
 
-// MaySleep reports whether at most claims and proofs are under way. They need no Raft message, or wake the group
+// MaySleep reports whether at most claims and proofs are in flight. They need no Raft message, or wake the group
 // themselves, and each schedules the worker when it can continue.
 func (pl *Pipeline) MaySleep() bool {
 	return pl.empty() && len(pl.settlers) == 0 && (pl.txns.quiet() || pl.txns.dormant(pl.deps.Now())) &&

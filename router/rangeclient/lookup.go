@@ -106,7 +106,7 @@ func (c *Client) joinLookup(add func(*lookup)) *lookup {
 	return f.next
 }
 
-// runLookups sends batches until there is none left.
+// runLookups sends batches until the queue is empty.
 func (c *Client) runLookups(ctx context.Context) {
 	for f := &c.lookups; ; {
 		f.mu.Lock()

@@ -82,7 +82,7 @@ const solutionsMax = 4
 // without defects, it returns the one with the fewest.
 //
 // It first tries to shift ranges between the current sets. It then releases more and more of them, and lays
-// out the freed capacity anew. The last attempt releases all sets, and so is exact whatever the history.
+// out the freed capacity again. The last attempt releases all sets, and so is exact whatever the history.
 func (p *Problem) Solve(current []Set) []Set {
 	from := p.newLayout(current)
 	ranges := from.ranges()

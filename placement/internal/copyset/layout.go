@@ -172,7 +172,7 @@ func (l *layout) room(from, to []int32) int {
 }
 
 // extreme returns the set under the most pressure that can shrink (sign 1), or the one under the least that can
-// grow (sign -1). It returns -1 if there is none.
+// grow (sign -1). It returns -1 if none is found.
 func (l *layout) extreme(sign float64) int {
 	best, most := -1, math.Inf(-1)
 	for s := range l.sets {
