@@ -148,6 +148,8 @@ type OverviewResponse struct {
 	Warnings          []*Problem      `protobuf:"bytes,34,rep,name=warnings,proto3" json:"warnings,omitempty"`                                             // need attention before they become problems; the cluster is still healthy
 	FatalPairs        uint32          `protobuf:"varint,40,opt,name=fatal_pairs,json=fatalPairs,proto3" json:"fatal_pairs,omitempty"`                      // pairs of nodes whose joint loss would cost some range its quorum
 	NodePairs         uint32          `protobuf:"varint,41,opt,name=node_pairs,json=nodePairs,proto3" json:"node_pairs,omitempty"`                         // all pairs of nodes; 0: unknown, or a single node
+	FaultTolerance    *FaultTolerance `protobuf:"bytes,50,opt,name=fault_tolerance,json=faultTolerance,proto3" json:"fault_tolerance,omitempty"`           // may_fail with failure domains; survives is its text
+	Rebalancing       *Rebalancing    `protobuf:"bytes,51,opt,name=rebalancing,proto3" json:"rebalancing,omitempty"`                                       // absent: the cluster is at rest
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -404,6 +406,20 @@ func (x *OverviewResponse) GetNodePairs() uint32 {
 		return x.NodePairs
 	}
 	return 0
+}
+
+func (x *OverviewResponse) GetFaultTolerance() *FaultTolerance {
+	if x != nil {
+		return x.FaultTolerance
+	}
+	return nil
+}
+
+func (x *OverviewResponse) GetRebalancing() *Rebalancing {
+	if x != nil {
+		return x.Rebalancing
+	}
+	return nil
 }
 
 // RateSample is OverviewResponse.rates at an earlier time.
@@ -1612,7 +1628,7 @@ var File_overview_proto protoreflect.FileDescriptor
 const file_overview_proto_rawDesc = "" +
 	"\n" +
 	"\x0eoverview.proto\x12\tpontoonpb\x1a\x0fplacement.proto\x1a\x0ftransport.proto\"\x11\n" +
-	"\x0fOverviewRequest\"\xf0\b\n" +
+	"\x0fOverviewRequest\"\xee\t\n" +
 	"\x10OverviewResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x1a\n" +
@@ -1649,7 +1665,9 @@ const file_overview_proto_rawDesc = "" +
 	"\vfatal_pairs\x18( \x01(\rR\n" +
 	"fatalPairs\x12\x1d\n" +
 	"\n" +
-	"node_pairs\x18) \x01(\rR\tnodePairs\"K\n" +
+	"node_pairs\x18) \x01(\rR\tnodePairs\x12B\n" +
+	"\x0ffault_tolerance\x182 \x01(\v2\x19.pontoonpb.FaultToleranceR\x0efaultTolerance\x128\n" +
+	"\vrebalancing\x183 \x01(\v2\x16.pontoonpb.RebalancingR\vrebalancing\"K\n" +
 	"\n" +
 	"RateSample\x12\x15\n" +
 	"\x06age_ms\x18\x01 \x01(\x03R\x05ageMs\x12&\n" +
@@ -1793,9 +1811,11 @@ var file_overview_proto_goTypes = []any{
 	(*Rates)(nil),            // 19: pontoonpb.Rates
 	(*PlanStep)(nil),         // 20: pontoonpb.PlanStep
 	(*JobRecord)(nil),        // 21: pontoonpb.JobRecord
-	(*NodeStanding)(nil),     // 22: pontoonpb.NodeStanding
-	(*LinkReport)(nil),       // 23: pontoonpb.LinkReport
-	(*Descriptor)(nil),       // 24: pontoonpb.Descriptor
+	(*FaultTolerance)(nil),   // 22: pontoonpb.FaultTolerance
+	(*Rebalancing)(nil),      // 23: pontoonpb.Rebalancing
+	(*NodeStanding)(nil),     // 24: pontoonpb.NodeStanding
+	(*LinkReport)(nil),       // 25: pontoonpb.LinkReport
+	(*Descriptor)(nil),       // 26: pontoonpb.Descriptor
 }
 var file_overview_proto_depIdxs = []int32{
 	7,  // 0: pontoonpb.OverviewResponse.problems:type_name -> pontoonpb.Problem
@@ -1811,21 +1831,23 @@ var file_overview_proto_depIdxs = []int32{
 	3,  // 10: pontoonpb.OverviewResponse.history:type_name -> pontoonpb.RateSample
 	4,  // 11: pontoonpb.OverviewResponse.backups:type_name -> pontoonpb.BackupOverview
 	7,  // 12: pontoonpb.OverviewResponse.warnings:type_name -> pontoonpb.Problem
-	19, // 13: pontoonpb.RateSample.rates:type_name -> pontoonpb.Rates
-	5,  // 14: pontoonpb.BackupOverview.locations:type_name -> pontoonpb.BackupLocation
-	10, // 15: pontoonpb.EventLog.events:type_name -> pontoonpb.Event
-	22, // 16: pontoonpb.NodeOverview.standing:type_name -> pontoonpb.NodeStanding
-	19, // 17: pontoonpb.NodeOverview.rates:type_name -> pontoonpb.Rates
-	23, // 18: pontoonpb.NodeOverview.broken_links:type_name -> pontoonpb.LinkReport
-	0,  // 19: pontoonpb.RangesRequest.order:type_name -> pontoonpb.RangesRequest.Order
-	15, // 20: pontoonpb.RangesResponse.ranges:type_name -> pontoonpb.RangeRow
-	24, // 21: pontoonpb.RangeRow.range:type_name -> pontoonpb.Descriptor
-	18, // 22: pontoonpb.KeysResponse.children:type_name -> pontoonpb.KeyChild
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	22, // 13: pontoonpb.OverviewResponse.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	23, // 14: pontoonpb.OverviewResponse.rebalancing:type_name -> pontoonpb.Rebalancing
+	19, // 15: pontoonpb.RateSample.rates:type_name -> pontoonpb.Rates
+	5,  // 16: pontoonpb.BackupOverview.locations:type_name -> pontoonpb.BackupLocation
+	10, // 17: pontoonpb.EventLog.events:type_name -> pontoonpb.Event
+	24, // 18: pontoonpb.NodeOverview.standing:type_name -> pontoonpb.NodeStanding
+	19, // 19: pontoonpb.NodeOverview.rates:type_name -> pontoonpb.Rates
+	25, // 20: pontoonpb.NodeOverview.broken_links:type_name -> pontoonpb.LinkReport
+	0,  // 21: pontoonpb.RangesRequest.order:type_name -> pontoonpb.RangesRequest.Order
+	15, // 22: pontoonpb.RangesResponse.ranges:type_name -> pontoonpb.RangeRow
+	26, // 23: pontoonpb.RangeRow.range:type_name -> pontoonpb.Descriptor
+	18, // 24: pontoonpb.KeysResponse.children:type_name -> pontoonpb.KeyChild
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_overview_proto_init() }

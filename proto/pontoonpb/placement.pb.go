@@ -3174,25 +3174,28 @@ func (x *PlanQuery) GetAwaitNode() uint64 {
 }
 
 type PlanReply struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Steps          []*PlanStep            `protobuf:"bytes,1,rep,name=steps,proto3" json:"steps,omitempty"`
-	Refusals       []*PlanStep            `protobuf:"bytes,2,rep,name=refusals,proto3" json:"refusals,omitempty"`
-	Lines          []string               `protobuf:"bytes,3,rep,name=lines,proto3" json:"lines,omitempty"` // explanations
-	MoreRefusals   uint32                 `protobuf:"varint,4,opt,name=more_refusals,json=moreRefusals,proto3" json:"more_refusals,omitempty"`
-	Tolerance      uint32                 `protobuf:"varint,5,opt,name=tolerance,proto3" json:"tolerance,omitempty"`                                 // how many more nodes may fail before some range has no quorum
-	ToleranceAfter uint32                 `protobuf:"varint,6,opt,name=tolerance_after,json=toleranceAfter,proto3" json:"tolerance_after,omitempty"` // with what was supposed
-	Jobs           []*JobRecord           `protobuf:"bytes,7,rep,name=jobs,proto3" json:"jobs,omitempty"`
-	Nodes          []*NodeStanding        `protobuf:"bytes,8,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	UnderWay       []*PlanStep            `protobuf:"bytes,9,rep,name=under_way,json=underWay,proto3" json:"under_way,omitempty"`
-	Quotas         []*QuotaState          `protobuf:"bytes,11,rep,name=quotas,proto3" json:"quotas,omitempty"`
-	Stuck          []*PlanStep            `protobuf:"bytes,10,rep,name=stuck,proto3" json:"stuck,omitempty"`                                      // replicas that the supposed state cannot move off the node, and why: a few of them
-	Unfinished     []string               `protobuf:"bytes,12,rep,name=unfinished,proto3" json:"unfinished,omitempty"`                            // what waits for the end of an upgrade, in words
-	UnfinishedWhy  string                 `protobuf:"bytes,13,opt,name=unfinished_why,json=unfinishedWhy,proto3" json:"unfinished_why,omitempty"` // why the upgrade cannot be finished now; empty: it can
-	Pending        uint32                 `protobuf:"varint,30,opt,name=pending,proto3" json:"pending,omitempty"`                                 // with await_node: ranges that lack the replicas that the node's membership implies
-	PendingReason  string                 `protobuf:"bytes,31,opt,name=pending_reason,json=pendingReason,proto3" json:"pending_reason,omitempty"` // what one of them waits for
-	Says           []string               `protobuf:"bytes,20,rep,name=says,proto3" json:"says,omitempty"`                                        // sentences that say what the supposed state would change
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state               protoimpl.MessageState `protogen:"open.v1"`
+	Steps               []*PlanStep            `protobuf:"bytes,1,rep,name=steps,proto3" json:"steps,omitempty"`
+	Refusals            []*PlanStep            `protobuf:"bytes,2,rep,name=refusals,proto3" json:"refusals,omitempty"`
+	Lines               []string               `protobuf:"bytes,3,rep,name=lines,proto3" json:"lines,omitempty"` // explanations
+	MoreRefusals        uint32                 `protobuf:"varint,4,opt,name=more_refusals,json=moreRefusals,proto3" json:"more_refusals,omitempty"`
+	Tolerance           uint32                 `protobuf:"varint,5,opt,name=tolerance,proto3" json:"tolerance,omitempty"`                                 // how many more nodes may fail before some range has no quorum
+	ToleranceAfter      uint32                 `protobuf:"varint,6,opt,name=tolerance_after,json=toleranceAfter,proto3" json:"tolerance_after,omitempty"` // with what was supposed
+	Jobs                []*JobRecord           `protobuf:"bytes,7,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	Nodes               []*NodeStanding        `protobuf:"bytes,8,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	UnderWay            []*PlanStep            `protobuf:"bytes,9,rep,name=under_way,json=underWay,proto3" json:"under_way,omitempty"`
+	Quotas              []*QuotaState          `protobuf:"bytes,11,rep,name=quotas,proto3" json:"quotas,omitempty"`
+	Stuck               []*PlanStep            `protobuf:"bytes,10,rep,name=stuck,proto3" json:"stuck,omitempty"`                                                          // replicas that the supposed state cannot move off the node, and why: a few of them
+	Unfinished          []string               `protobuf:"bytes,12,rep,name=unfinished,proto3" json:"unfinished,omitempty"`                                                // what waits for the end of an upgrade, in words
+	UnfinishedWhy       string                 `protobuf:"bytes,13,opt,name=unfinished_why,json=unfinishedWhy,proto3" json:"unfinished_why,omitempty"`                     // why the upgrade cannot be finished now; empty: it can
+	Pending             uint32                 `protobuf:"varint,30,opt,name=pending,proto3" json:"pending,omitempty"`                                                     // with await_node: ranges that lack the replicas that the node's membership implies
+	PendingReason       string                 `protobuf:"bytes,31,opt,name=pending_reason,json=pendingReason,proto3" json:"pending_reason,omitempty"`                     // what one of them waits for
+	Says                []string               `protobuf:"bytes,20,rep,name=says,proto3" json:"says,omitempty"`                                                            // sentences that say what the supposed state would change
+	FaultTolerance      *FaultTolerance        `protobuf:"bytes,50,opt,name=fault_tolerance,json=faultTolerance,proto3" json:"fault_tolerance,omitempty"`                  // tolerance, with failure domains
+	FaultToleranceAfter *FaultTolerance        `protobuf:"bytes,51,opt,name=fault_tolerance_after,json=faultToleranceAfter,proto3" json:"fault_tolerance_after,omitempty"` // once all that was supposed is carried out; absent: nothing was supposed
+	Rebalancing         *Rebalancing           `protobuf:"bytes,52,opt,name=rebalancing,proto3" json:"rebalancing,omitempty"`                                              // absent: the cluster is at rest
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *PlanReply) Reset() {
@@ -3337,6 +3340,283 @@ func (x *PlanReply) GetSays() []string {
 	return nil
 }
 
+func (x *PlanReply) GetFaultTolerance() *FaultTolerance {
+	if x != nil {
+		return x.FaultTolerance
+	}
+	return nil
+}
+
+func (x *PlanReply) GetFaultToleranceAfter() *FaultTolerance {
+	if x != nil {
+		return x.FaultToleranceAfter
+	}
+	return nil
+}
+
+func (x *PlanReply) GetRebalancing() *Rebalancing {
+	if x != nil {
+		return x.Rebalancing
+	}
+	return nil
+}
+
+// FaultTolerance says what may fail, beyond the nodes that are unreachable already, before some range loses quorum.
+type FaultTolerance struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Nodes         uint32                 `protobuf:"varint,1,opt,name=nodes,proto3" json:"nodes,omitempty"`    // whichever they are
+	Domains       []*DomainTolerance     `protobuf:"bytes,2,rep,name=domains,proto3" json:"domains,omitempty"` // for each spreadBy label with at least two values, the widest first
+	Text          string                 `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`       // such as "1 node failure, or the loss of any one zone"
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FaultTolerance) Reset() {
+	*x = FaultTolerance{}
+	mi := &file_placement_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FaultTolerance) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FaultTolerance) ProtoMessage() {}
+
+func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FaultTolerance.ProtoReflect.Descriptor instead.
+func (*FaultTolerance) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *FaultTolerance) GetNodes() uint32 {
+	if x != nil {
+		return x.Nodes
+	}
+	return 0
+}
+
+func (x *FaultTolerance) GetDomains() []*DomainTolerance {
+	if x != nil {
+		return x.Domains
+	}
+	return nil
+}
+
+func (x *FaultTolerance) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+// DomainTolerance says which failure domains of one label may fail, one at a time and instead of FaultTolerance.nodes.
+type DomainTolerance struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Label         string                 `protobuf:"bytes,1,opt,name=label,proto3" json:"label,omitempty"`         // such as "zone"
+	Tolerated     []string               `protobuf:"bytes,2,rep,name=tolerated,proto3" json:"tolerated,omitempty"` // values of the label
+	Fatal         []string               `protobuf:"bytes,3,rep,name=fatal,proto3" json:"fatal,omitempty"`         // values whose loss would cost some range its quorum
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DomainTolerance) Reset() {
+	*x = DomainTolerance{}
+	mi := &file_placement_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DomainTolerance) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DomainTolerance) ProtoMessage() {}
+
+func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DomainTolerance.ProtoReflect.Descriptor instead.
+func (*DomainTolerance) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *DomainTolerance) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
+}
+
+func (x *DomainTolerance) GetTolerated() []string {
+	if x != nil {
+		return x.Tolerated
+	}
+	return nil
+}
+
+func (x *DomainTolerance) GetFatal() []string {
+	if x != nil {
+		return x.Fatal
+	}
+	return nil
+}
+
+// Rebalancing is the progress of all repairs, decommissions and moves since the cluster was last at rest. A new
+// placement leader counts from zero.
+type Rebalancing struct {
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	ReplicasLeft      uint32                 `protobuf:"varint,1,opt,name=replicas_left,json=replicasLeft,proto3" json:"replicas_left,omitempty"` // to add, move or remove
+	BytesLeft         uint64                 `protobuf:"varint,2,opt,name=bytes_left,json=bytesLeft,proto3" json:"bytes_left,omitempty"`          // to copy
+	LeadersLeft       uint32                 `protobuf:"varint,3,opt,name=leaders_left,json=leadersLeft,proto3" json:"leaders_left,omitempty"`    // planned transfers
+	RangesLeft        uint32                 `protobuf:"varint,4,opt,name=ranges_left,json=rangesLeft,proto3" json:"ranges_left,omitempty"`       // planned splits and merges
+	ReplicasDone      uint32                 `protobuf:"varint,5,opt,name=replicas_done,json=replicasDone,proto3" json:"replicas_done,omitempty"`
+	ReplicasPerSecond float64                `protobuf:"fixed64,6,opt,name=replicas_per_second,json=replicasPerSecond,proto3" json:"replicas_per_second,omitempty"` // recently
+	BytesPerSecond    float64                `protobuf:"fixed64,7,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
+	RemainingMs       int64                  `protobuf:"varint,8,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"` // estimate; 0: unknown
+	SinceMs           int64                  `protobuf:"varint,9,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`             // time since it began
+	WaitsFor          []string               `protobuf:"bytes,10,rep,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`          // what holds it up, each with a remedy if there is one
+	Blocked           bool                   `protobuf:"varint,11,opt,name=blocked,proto3" json:"blocked,omitempty"`                           // it cannot finish until an operator acts or a node returns
+	Text              string                 `protobuf:"bytes,12,opt,name=text,proto3" json:"text,omitempty"`                                  // what remains, the rate and the estimate in words, without waits_for
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *Rebalancing) Reset() {
+	*x = Rebalancing{}
+	mi := &file_placement_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Rebalancing) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Rebalancing) ProtoMessage() {}
+
+func (x *Rebalancing) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Rebalancing.ProtoReflect.Descriptor instead.
+func (*Rebalancing) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *Rebalancing) GetReplicasLeft() uint32 {
+	if x != nil {
+		return x.ReplicasLeft
+	}
+	return 0
+}
+
+func (x *Rebalancing) GetBytesLeft() uint64 {
+	if x != nil {
+		return x.BytesLeft
+	}
+	return 0
+}
+
+func (x *Rebalancing) GetLeadersLeft() uint32 {
+	if x != nil {
+		return x.LeadersLeft
+	}
+	return 0
+}
+
+func (x *Rebalancing) GetRangesLeft() uint32 {
+	if x != nil {
+		return x.RangesLeft
+	}
+	return 0
+}
+
+func (x *Rebalancing) GetReplicasDone() uint32 {
+	if x != nil {
+		return x.ReplicasDone
+	}
+	return 0
+}
+
+func (x *Rebalancing) GetReplicasPerSecond() float64 {
+	if x != nil {
+		return x.ReplicasPerSecond
+	}
+	return 0
+}
+
+func (x *Rebalancing) GetBytesPerSecond() float64 {
+	if x != nil {
+		return x.BytesPerSecond
+	}
+	return 0
+}
+
+func (x *Rebalancing) GetRemainingMs() int64 {
+	if x != nil {
+		return x.RemainingMs
+	}
+	return 0
+}
+
+func (x *Rebalancing) GetSinceMs() int64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
+func (x *Rebalancing) GetWaitsFor() []string {
+	if x != nil {
+		return x.WaitsFor
+	}
+	return nil
+}
+
+func (x *Rebalancing) GetBlocked() bool {
+	if x != nil {
+		return x.Blocked
+	}
+	return false
+}
+
+func (x *Rebalancing) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
 type PlanStep struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
@@ -3357,7 +3637,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3369,7 +3649,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3382,7 +3662,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{33}
+	return file_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -3489,7 +3769,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3501,7 +3781,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3514,7 +3794,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{34}
+	return file_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -3616,7 +3896,7 @@ type BookQuery struct {
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3628,7 +3908,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3641,7 +3921,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{35}
+	return file_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -3773,7 +4053,7 @@ type PlacementReply struct {
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3785,7 +4065,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3798,7 +4078,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{36}
+	return file_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -4025,7 +4305,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4037,7 +4317,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4050,7 +4330,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{37}
+	return file_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -4368,7 +4648,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x06quotas\x18\x04 \x01(\bR\x06quotas\x12\x1d\n" +
 	"\n" +
 	"await_node\x18\n" +
-	" \x01(\x04R\tawaitNode\"\xea\x04\n" +
+	" \x01(\x04R\tawaitNode\"\xb7\x06\n" +
 	"\tPlanReply\x12)\n" +
 	"\x05steps\x18\x01 \x03(\v2\x13.pontoonpb.PlanStepR\x05steps\x12/\n" +
 	"\brefusals\x18\x02 \x03(\v2\x13.pontoonpb.PlanStepR\brefusals\x12\x14\n" +
@@ -4388,7 +4668,34 @@ const file_placement_proto_rawDesc = "" +
 	"\x0eunfinished_why\x18\r \x01(\tR\runfinishedWhy\x12\x18\n" +
 	"\apending\x18\x1e \x01(\rR\apending\x12%\n" +
 	"\x0epending_reason\x18\x1f \x01(\tR\rpendingReason\x12\x12\n" +
-	"\x04says\x18\x14 \x03(\tR\x04says\"\xb2\x02\n" +
+	"\x04says\x18\x14 \x03(\tR\x04says\x12B\n" +
+	"\x0ffault_tolerance\x182 \x01(\v2\x19.pontoonpb.FaultToleranceR\x0efaultTolerance\x12M\n" +
+	"\x15fault_tolerance_after\x183 \x01(\v2\x19.pontoonpb.FaultToleranceR\x13faultToleranceAfter\x128\n" +
+	"\vrebalancing\x184 \x01(\v2\x16.pontoonpb.RebalancingR\vrebalancing\"p\n" +
+	"\x0eFaultTolerance\x12\x14\n" +
+	"\x05nodes\x18\x01 \x01(\rR\x05nodes\x124\n" +
+	"\adomains\x18\x02 \x03(\v2\x1a.pontoonpb.DomainToleranceR\adomains\x12\x12\n" +
+	"\x04text\x18\x03 \x01(\tR\x04text\"[\n" +
+	"\x0fDomainTolerance\x12\x14\n" +
+	"\x05label\x18\x01 \x01(\tR\x05label\x12\x1c\n" +
+	"\ttolerated\x18\x02 \x03(\tR\ttolerated\x12\x14\n" +
+	"\x05fatal\x18\x03 \x03(\tR\x05fatal\"\x9d\x03\n" +
+	"\vRebalancing\x12#\n" +
+	"\rreplicas_left\x18\x01 \x01(\rR\freplicasLeft\x12\x1d\n" +
+	"\n" +
+	"bytes_left\x18\x02 \x01(\x04R\tbytesLeft\x12!\n" +
+	"\fleaders_left\x18\x03 \x01(\rR\vleadersLeft\x12\x1f\n" +
+	"\vranges_left\x18\x04 \x01(\rR\n" +
+	"rangesLeft\x12#\n" +
+	"\rreplicas_done\x18\x05 \x01(\rR\freplicasDone\x12.\n" +
+	"\x13replicas_per_second\x18\x06 \x01(\x01R\x11replicasPerSecond\x12(\n" +
+	"\x10bytes_per_second\x18\a \x01(\x01R\x0ebytesPerSecond\x12!\n" +
+	"\fremaining_ms\x18\b \x01(\x03R\vremainingMs\x12\x19\n" +
+	"\bsince_ms\x18\t \x01(\x03R\asinceMs\x12\x1b\n" +
+	"\twaits_for\x18\n" +
+	" \x03(\tR\bwaitsFor\x12\x18\n" +
+	"\ablocked\x18\v \x01(\bR\ablocked\x12\x12\n" +
+	"\x04text\x18\f \x01(\tR\x04text\"\xb2\x02\n" +
 	"\bPlanStep\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x19\n" +
 	"\brange_id\x18\x02 \x01(\x04R\arangeId\x12\x12\n" +
@@ -4501,7 +4808,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -4538,20 +4845,23 @@ var file_placement_proto_goTypes = []any{
 	(*RangeReport)(nil),         // 32: pontoonpb.RangeReport
 	(*PlanQuery)(nil),           // 33: pontoonpb.PlanQuery
 	(*PlanReply)(nil),           // 34: pontoonpb.PlanReply
-	(*PlanStep)(nil),            // 35: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 36: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 37: pontoonpb.BookQuery
-	(*PlacementReply)(nil),      // 38: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 39: pontoonpb.GossipNotice
-	nil,                         // 40: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 41: pontoonpb.SequencerActivity.LastEntry
-	(*Descriptor)(nil),          // 42: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 43: pontoonpb.AuthCommand
-	(*SequencerAuthority)(nil),  // 44: pontoonpb.SequencerAuthority
-	(*KeySpan)(nil),             // 45: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 46: pontoonpb.AuthDelta
-	(*Error)(nil),               // 47: pontoonpb.Error
-	(*AuthChange)(nil),          // 48: pontoonpb.AuthChange
+	(*FaultTolerance)(nil),      // 35: pontoonpb.FaultTolerance
+	(*DomainTolerance)(nil),     // 36: pontoonpb.DomainTolerance
+	(*Rebalancing)(nil),         // 37: pontoonpb.Rebalancing
+	(*PlanStep)(nil),            // 38: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 39: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 40: pontoonpb.BookQuery
+	(*PlacementReply)(nil),      // 41: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 42: pontoonpb.GossipNotice
+	nil,                         // 43: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 44: pontoonpb.SequencerActivity.LastEntry
+	(*Descriptor)(nil),          // 45: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 46: pontoonpb.AuthCommand
+	(*SequencerAuthority)(nil),  // 47: pontoonpb.SequencerAuthority
+	(*KeySpan)(nil),             // 48: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 49: pontoonpb.AuthDelta
+	(*Error)(nil),               // 50: pontoonpb.Error
+	(*AuthChange)(nil),          // 51: pontoonpb.AuthChange
 }
 var file_placement_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -4559,7 +4869,7 @@ var file_placement_proto_depIdxs = []int32{
 	5,  // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,  // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	42, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	45, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	7,  // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	8,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
@@ -4568,24 +4878,24 @@ var file_placement_proto_depIdxs = []int32{
 	11, // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
 	12, // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	43, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	46, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
 	14, // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	40, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	43, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
 	0,  // 17: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
 	0,  // 18: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
 	12, // 19: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
 	20, // 20: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
 	1,  // 21: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
 	23, // 22: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	44, // 23: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	47, // 23: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
 	22, // 24: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	41, // 25: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	44, // 25: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
 	6,  // 26: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 27: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
 	7,  // 28: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 29: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	42, // 30: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	37, // 31: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	45, // 30: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	40, // 31: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
 	25, // 32: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
 	8,  // 33: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
 	9,  // 34: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
@@ -4594,7 +4904,7 @@ var file_placement_proto_depIdxs = []int32{
 	33, // 37: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
 	12, // 38: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 39: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	43, // 40: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	46, // 40: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
 	14, // 41: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
 	32, // 42: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
 	29, // 43: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
@@ -4603,29 +4913,33 @@ var file_placement_proto_depIdxs = []int32{
 	26, // 46: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
 	30, // 47: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
 	9,  // 48: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	35, // 49: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	35, // 50: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	38, // 49: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	38, // 50: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
 	10, // 51: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	36, // 52: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	35, // 53: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	39, // 52: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	38, // 53: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
 	31, // 54: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	35, // 55: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	8,  // 56: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	45, // 57: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	8,  // 58: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	42, // 59: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	16, // 60: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	34, // 61: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	10, // 62: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	46, // 63: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	47, // 64: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	48, // 65: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	31, // 66: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	67, // [67:67] is the sub-list for method output_type
-	67, // [67:67] is the sub-list for method input_type
-	67, // [67:67] is the sub-list for extension type_name
-	67, // [67:67] is the sub-list for extension extendee
-	0,  // [0:67] is the sub-list for field type_name
+	38, // 55: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	35, // 56: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	35, // 57: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	37, // 58: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	36, // 59: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	8,  // 60: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	48, // 61: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	8,  // 62: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	45, // 63: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	16, // 64: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	34, // 65: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	10, // 66: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	49, // 67: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	50, // 68: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	51, // 69: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	31, // 70: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	71, // [71:71] is the sub-list for method output_type
+	71, // [71:71] is the sub-list for method input_type
+	71, // [71:71] is the sub-list for extension type_name
+	71, // [71:71] is the sub-list for extension extendee
+	0,  // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -4680,7 +4994,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   40,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -76,6 +76,12 @@ export interface Descriptor {
   change_term?: string
 }
 
+export interface DomainTolerance {
+  label?: string
+  tolerated?: string[]
+  fatal?: string[]
+}
+
 export interface Event {
   time_unix_ms?: string
   text?: string
@@ -83,6 +89,12 @@ export interface Event {
   node?: string
   range_id?: string
   ended?: boolean
+}
+
+export interface FaultTolerance {
+  nodes?: number
+  domains?: DomainTolerance[]
+  text?: string
 }
 
 export interface HeatColumn {
@@ -235,6 +247,8 @@ export interface OverviewResponse {
   warnings?: Problem[]
   fatal_pairs?: number
   node_pairs?: number
+  fault_tolerance?: FaultTolerance
+  rebalancing?: Rebalancing
 }
 
 export interface Paused {
@@ -261,6 +275,9 @@ export interface PlanReply {
   pending?: number
   pending_reason?: string
   says?: string[]
+  fault_tolerance?: FaultTolerance
+  fault_tolerance_after?: FaultTolerance
+  rebalancing?: Rebalancing
 }
 
 export interface PlanStep {
@@ -367,6 +384,21 @@ export interface Rates {
   event_late_ms?: string
   stalled_watchers?: number
   stalled_ms?: string
+}
+
+export interface Rebalancing {
+  replicas_left?: number
+  bytes_left?: string
+  leaders_left?: number
+  ranges_left?: number
+  replicas_done?: number
+  replicas_per_second?: number
+  bytes_per_second?: number
+  remaining_ms?: string
+  since_ms?: string
+  waits_for?: string[]
+  blocked?: boolean
+  text?: string
 }
 
 export interface ReplicaDescriptor {
