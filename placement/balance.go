@@ -155,6 +155,7 @@ func (s *Service) settings(b *catalog.Catalog) balancer.Settings {
 		s.log.Warn("failed to read the rebalancing settings; using the defaults", zap.Error(err))
 	}
 	set.Home, set.FollowMembers = s.cfg.Node, followsMembers(b)
+	set.Rules = b.Rules()
 	return set
 }
 

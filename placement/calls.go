@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -56,6 +57,12 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		}
 		c = &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_FinishUpgrade{
 			FinishUpgrade: &pontoonpb.FinishUpgrade{Features: catalog.Features()}}}
+	}
+	if set := c.GetPutSetting(); rule.IsSetting(set.GetName()) {
+		if err := s.checkRule(set); err != nil {
+			done(nil, err)
+			return
+		}
 	}
 	command := commandOf(c)
 	if command == nil {

@@ -3,6 +3,7 @@ package balancer
 import (
 	"cmp"
 
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -53,13 +54,50 @@ func (f factor) on(nodes int) (ranges, placement int) {
 // Votes reports whether a node can hold voters: it has started, is no learner, and stays in the cluster.
 func (n *Node) Votes() bool { return n.State < Leaving && !n.Expected && !ids.IsLearner(n.Labels) }
 
-// Voters returns how many voters each range and the placement group should have while all nodes are up.
+// Voters returns how many voters a range without a rule and the placement group should have while all nodes are up.
 func (c *Cluster) Voters() (ranges, placement int) {
-	nodes := 0
-	for i := range c.Nodes {
-		nodes += b2i(c.Nodes[i].Votes())
+	f := c.Factors()
+	return f.base.on(f.nodes)
+}
+
+// under returns the factor of the ranges that have a rule.
+func (f factor) under(r *rule.Rule) factor {
+	if r != nil && r.Replicas > 0 {
+		f.ranges, f.declared = r.Replicas, min(f.declared, r.Replicas)
 	}
-	return c.factor().on(nodes)
+	return f
+}
+
+// Factors has the replication factor of every range of a cluster.
+type Factors struct {
+	rules *rule.Set
+	base  factor
+	nodes int // that can hold voters
+}
+
+// Factors returns the replication factors while all nodes are up.
+func (c *Cluster) Factors() Factors {
+	f := Factors{rules: c.Settings.Rules, base: c.factor()}
+	for i := range c.Nodes {
+		f.nodes += b2i(c.Nodes[i].Votes())
+	}
+	return f
+}
+
+// Of returns how many voters a range should have. One that has yet to be split at a rule's boundary keeps its
+// number, unless all of its parts need more or all need fewer.
+func (f Factors) Of(d *ids.Descriptor) int {
+	if d.ID == ids.PlacementRange {
+		_, voters := f.base.on(f.nodes)
+		return voters
+	}
+	_, rules := f.rules.Within(d.Span)
+	least, most := f.nodes+1, 0
+	for _, r := range rules {
+		voters, _ := f.base.under(r).on(f.nodes)
+		least, most = min(least, voters), max(most, voters)
+	}
+	return min(max(d.Voters(), least), most)
 }
 
 // oddBelow returns the greatest odd number up to n, and at least 1.

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -38,6 +39,8 @@ type Settings struct {
 	Replicas, PlacementReplicas int
 	// FollowMembers gives ranges a voter for each declared member, up to Replicas, or up to five if that is 0.
 	FollowMembers bool `json:"-"`
+	// Rules override the replication factor, and restrict the nodes, of key prefixes.
+	Rules *rule.Set `json:"-"`
 	// SplitBytes is the size above which a range is split (256 MiB). Neighbours are merged if they have less
 	// than MergeBytes together (a quarter of SplitBytes). MergeBytes is at most half of SplitBytes, because a
 	// larger range would be split again.

@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/internal/rejection"
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/placement/internal/directory"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -87,6 +88,9 @@ type Catalog struct {
 	holds           map[uint64]Hold
 	auth            *auth.State
 	inForce         []string // features, see features.go
+	// rules caches the rules among the settings, if rulesRead is set.
+	rules     *rule.Set
+	rulesRead bool
 }
 
 // New returns the catalog of a new cluster. A fresh store is at revision 1, so the first ceiling is 1.
@@ -203,9 +207,7 @@ func (k *Catalog) Apply(c *pontoonpb.PlacementCommand) (Result, []Record) {
 		k.nextRange += ids.RangeID(c.AllocateRanges.GetCount())
 		return Result{FirstRange: first}, []Record{k.counters()}
 	case *pontoonpb.PlacementCommand_PutSetting:
-		k.settings[c.PutSetting.GetName()] = c.PutSetting.GetValue()
-		k.settingsVersion++
-		return Result{}, []Record{k.counters(), settingRecord(c.PutSetting)}
+		return k.putSetting(c.PutSetting)
 	case *pontoonpb.PlacementCommand_AddNode:
 		return k.addNode(NodeFromProto(c.AddNode))
 	case *pontoonpb.PlacementCommand_SetNodeState:

@@ -38,6 +38,8 @@ const (
 	FeatureLeaseBatches  = "lease-batches"
 	FeatureLeaseRanges   = "lease-ranges"
 	FeatureTxnShortLists = "txn-short-lists"
+
+	FeatureRules = "rules"
 )
 
 type feature struct {
@@ -76,6 +78,8 @@ var features = []feature{
 	{FeatureLeaseRanges, "splitting of lease ranges"},
 	// An earlier release expects each lock record to list all participants of its transaction.
 	{FeatureTxnShortLists, "smaller lock records"},
+	// A placement leader of an earlier release ignores rules, and would remove the replicas that they add.
+	{FeatureRules, "placement rules"},
 }
 
 // What follows does not wait. An earlier release may find it in its data and in messages:
