@@ -39,7 +39,8 @@ const (
 	FeatureLeaseRanges   = "lease-ranges"
 	FeatureTxnShortLists = "txn-short-lists"
 
-	FeatureRules = "rules"
+	FeatureRules           = "rules"
+	FeatureManualPlacement = "manual-placement"
 )
 
 type feature struct {
@@ -80,13 +81,15 @@ var features = []feature{
 	{FeatureTxnShortLists, "smaller lock records"},
 	// A placement leader of an earlier release ignores rules, and would remove the replicas that they add.
 	{FeatureRules, "placement rules"},
+	// An earlier release drops the new fields of jobs, and would take a change of labels for one of the node's state.
+	{FeatureManualPlacement, "pins, scattering, merges that move replicas and online label changes"},
 }
 
 // What follows does not wait. An earlier release may find it in its data and in messages:
 //
 //   - Quotas, schedules of backups and their requests are settings. An earlier release keeps all settings,
 //     and does nothing with these. So its nodes do not enforce quotas, and make no backups.
-//   - Jobs are those of the earlier release.
+//   - Jobs that move a replica are those of the earlier release.
 //   - New fields of messages are ignored. Each has a meaning for 0, which is that of the earlier release. New
 //     methods between nodes get an error, and every caller has another way.
 //   - The audit log, and files of snapshots, are in directories of their own.

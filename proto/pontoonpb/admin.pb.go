@@ -614,7 +614,9 @@ type RangeSplitRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // where the new range begins
 	Preview       bool                   `protobuf:"varint,2,opt,name=preview,proto3" json:"preview,omitempty"`
-	Lease         int64                  `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"` // instead of key: the first lease ID of the new range
+	Lease         int64                  `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"`                                // instead of key: the first lease ID of the new range
+	Temporary     bool                   `protobuf:"varint,4,opt,name=temporary,proto3" json:"temporary,omitempty"`                        // placement may merge the ranges again
+	KeepSeconds   int64                  `protobuf:"varint,5,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // key is also a prefix, whose ranges are not merged for so long
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -670,11 +672,26 @@ func (x *RangeSplitRequest) GetLease() int64 {
 	return 0
 }
 
+func (x *RangeSplitRequest) GetTemporary() bool {
+	if x != nil {
+		return x.Temporary
+	}
+	return false
+}
+
+func (x *RangeSplitRequest) GetKeepSeconds() int64 {
+	if x != nil {
+		return x.KeepSeconds
+	}
+	return 0
+}
+
 type RangeMergeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	Other         uint64                 `protobuf:"varint,2,opt,name=other,proto3" json:"other,omitempty"` // the neighbour that is meant; refused if it is another one by then. 0: whichever it is
 	Preview       bool                   `protobuf:"varint,3,opt,name=preview,proto3" json:"preview,omitempty"`
+	Align         bool                   `protobuf:"varint,4,opt,name=align,proto3" json:"align,omitempty"` // if the ranges are on different nodes, start a job that moves the right one and then merges them
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -730,11 +747,19 @@ func (x *RangeMergeRequest) GetPreview() bool {
 	return false
 }
 
+func (x *RangeMergeRequest) GetAlign() bool {
+	if x != nil {
+		return x.Align
+	}
+	return false
+}
+
 type RangeTransferRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	To            uint64                 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"` // node
 	Preview       bool                   `protobuf:"varint,3,opt,name=preview,proto3" json:"preview,omitempty"`
+	PinSeconds    int64                  `protobuf:"varint,4,opt,name=pin_seconds,json=pinSeconds,proto3" json:"pin_seconds,omitempty"` // rebalancing leaves the leader there for so long
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -790,12 +815,21 @@ func (x *RangeTransferRequest) GetPreview() bool {
 	return false
 }
 
+func (x *RangeTransferRequest) GetPinSeconds() int64 {
+	if x != nil {
+		return x.PinSeconds
+	}
+	return 0
+}
+
 type RangeMoveRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	From          uint64                 `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"` // node
 	To            uint64                 `protobuf:"varint,3,opt,name=to,proto3" json:"to,omitempty"`
 	Preview       bool                   `protobuf:"varint,4,opt,name=preview,proto3" json:"preview,omitempty"`
+	PinSeconds    int64                  `protobuf:"varint,5,opt,name=pin_seconds,json=pinSeconds,proto3" json:"pin_seconds,omitempty"`         // rebalancing leaves the replicas in place for so long
+	ScatterPrefix []byte                 `protobuf:"bytes,6,opt,name=scatter_prefix,json=scatterPrefix,proto3" json:"scatter_prefix,omitempty"` // instead of one replica: spread the ranges of this prefix evenly over the nodes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -858,11 +892,25 @@ func (x *RangeMoveRequest) GetPreview() bool {
 	return false
 }
 
+func (x *RangeMoveRequest) GetPinSeconds() int64 {
+	if x != nil {
+		return x.PinSeconds
+	}
+	return 0
+}
+
+func (x *RangeMoveRequest) GetScatterPrefix() []byte {
+	if x != nil {
+		return x.ScatterPrefix
+	}
+	return nil
+}
+
 type RangeChangeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Before        []*Descriptor          `protobuf:"bytes,1,rep,name=before,proto3" json:"before,omitempty"`
 	After         []*Descriptor          `protobuf:"bytes,2,rep,name=after,proto3" json:"after,omitempty"` // the same if there was nothing to do
-	Job           uint64                 `protobuf:"varint,3,opt,name=job,proto3" json:"job,omitempty"`    // of a move
+	Job           uint64                 `protobuf:"varint,3,opt,name=job,proto3" json:"job,omitempty"`    // of a move, a scatter, or a merge that has to move replicas
 	Lines         []string               `protobuf:"bytes,4,rep,name=lines,proto3" json:"lines,omitempty"` // sentences that say what changes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2482,24 +2530,32 @@ const file_admin_proto_rawDesc = "" +
 	"\x05lines\x18\x01 \x03(\fR\x05lines\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x16\n" +
 	"\x06errors\x18\x03 \x03(\tR\x06errors\x12\x14\n" +
-	"\x05level\x18\x04 \x01(\tR\x05level\"U\n" +
+	"\x05level\x18\x04 \x01(\tR\x05level\"\x96\x01\n" +
 	"\x11RangeSplitRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\apreview\x18\x02 \x01(\bR\apreview\x12\x14\n" +
-	"\x05lease\x18\x03 \x01(\x03R\x05lease\"^\n" +
+	"\x05lease\x18\x03 \x01(\x03R\x05lease\x12\x1c\n" +
+	"\ttemporary\x18\x04 \x01(\bR\ttemporary\x12!\n" +
+	"\fkeep_seconds\x18\x05 \x01(\x03R\vkeepSeconds\"t\n" +
 	"\x11RangeMergeRequest\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +
 	"\x05other\x18\x02 \x01(\x04R\x05other\x12\x18\n" +
-	"\apreview\x18\x03 \x01(\bR\apreview\"[\n" +
+	"\apreview\x18\x03 \x01(\bR\apreview\x12\x14\n" +
+	"\x05align\x18\x04 \x01(\bR\x05align\"|\n" +
 	"\x14RangeTransferRequest\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\x12\x18\n" +
-	"\apreview\x18\x03 \x01(\bR\apreview\"k\n" +
+	"\apreview\x18\x03 \x01(\bR\apreview\x12\x1f\n" +
+	"\vpin_seconds\x18\x04 \x01(\x03R\n" +
+	"pinSeconds\"\xb3\x01\n" +
 	"\x10RangeMoveRequest\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x04R\x04from\x12\x0e\n" +
 	"\x02to\x18\x03 \x01(\x04R\x02to\x12\x18\n" +
-	"\apreview\x18\x04 \x01(\bR\apreview\"\x99\x01\n" +
+	"\apreview\x18\x04 \x01(\bR\apreview\x12\x1f\n" +
+	"\vpin_seconds\x18\x05 \x01(\x03R\n" +
+	"pinSeconds\x12%\n" +
+	"\x0escatter_prefix\x18\x06 \x01(\fR\rscatterPrefix\"\x99\x01\n" +
 	"\x13RangeChangeResponse\x12-\n" +
 	"\x06before\x18\x01 \x03(\v2\x15.pontoonpb.DescriptorR\x06before\x12+\n" +
 	"\x05after\x18\x02 \x03(\v2\x15.pontoonpb.DescriptorR\x05after\x12\x10\n" +

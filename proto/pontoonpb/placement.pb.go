@@ -805,10 +805,13 @@ func (x *NodeRecord) GetFeatures() []string {
 }
 
 type SetNodeState struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
-	State         NodeState              `protobuf:"varint,2,opt,name=state,proto3,enum=pontoonpb.NodeState" json:"state,omitempty"`
-	Force         bool                   `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"` // Admin.NodeState only: remove the node even if ranges cannot regain quorum without it
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Node   uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	State  NodeState              `protobuf:"varint,2,opt,name=state,proto3,enum=pontoonpb.NodeState" json:"state,omitempty"`
+	Force  bool                   `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`          // Admin.NodeState only: remove the node even if ranges cannot regain quorum without it
+	Others []uint64               `protobuf:"varint,4,rep,packed,name=others,proto3" json:"others,omitempty"` // PlanQuery only: nodes that are decommissioned together with it
+	// Change these labels instead of the state. An empty value removes a label.
+	Labels        map[string]string `protobuf:"bytes,5,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -864,15 +867,34 @@ func (x *SetNodeState) GetForce() bool {
 	return false
 }
 
+func (x *SetNodeState) GetOthers() []uint64 {
+	if x != nil {
+		return x.Others
+	}
+	return nil
+}
+
+func (x *SetNodeState) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
 // JobRecord is something that an operator asked for and that takes a while: placement goes on with it whoever leads it.
 type JobRecord struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`    // 0: the next one
-	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"` // "move"
+	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"` // see package catalog
 	RangeId       uint64                 `protobuf:"varint,3,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	From          uint64                 `protobuf:"varint,4,opt,name=from,proto3" json:"from,omitempty"` // node
 	To            uint64                 `protobuf:"varint,5,opt,name=to,proto3" json:"to,omitempty"`
 	CreatedUnix   int64                  `protobuf:"varint,6,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	Other         uint64                 `protobuf:"varint,7,opt,name=other,proto3" json:"other,omitempty"` // of a merge: the right range
+	Start         []byte                 `protobuf:"bytes,8,opt,name=start,proto3" json:"start,omitempty"`  // of a pin or a scatter: the addressed keys that it covers
+	End           []byte                 `protobuf:"bytes,9,opt,name=end,proto3" json:"end,omitempty"`
+	UntilUnix     int64                  `protobuf:"varint,10,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"` // when a pin expires
+	Pending       uint32                 `protobuf:"varint,11,opt,name=pending,proto3" json:"pending,omitempty"`                      // in a PlanReply: ranges that a scatter has yet to move
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -945,6 +967,41 @@ func (x *JobRecord) GetTo() uint64 {
 func (x *JobRecord) GetCreatedUnix() int64 {
 	if x != nil {
 		return x.CreatedUnix
+	}
+	return 0
+}
+
+func (x *JobRecord) GetOther() uint64 {
+	if x != nil {
+		return x.Other
+	}
+	return 0
+}
+
+func (x *JobRecord) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *JobRecord) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *JobRecord) GetUntilUnix() int64 {
+	if x != nil {
+		return x.UntilUnix
+	}
+	return 0
+}
+
+func (x *JobRecord) GetPending() uint32 {
+	if x != nil {
+		return x.Pending
 	}
 	return 0
 }
@@ -3099,11 +3156,12 @@ func (x *RangeReport) GetLeases() uint64 {
 // PlanQuery asks the placement leader what it would do, and why.
 type PlanQuery struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`        // explain this range
-	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`                             // or this node; neither: the whole plan
-	Suppose       *SetNodeState          `protobuf:"bytes,3,opt,name=suppose,proto3" json:"suppose,omitempty"`                        // as if this had been said
-	Quotas        bool                   `protobuf:"varint,4,opt,name=quotas,proto3" json:"quotas,omitempty"`                         // only the quotas, without a plan
-	AwaitNode     uint64                 `protobuf:"varint,10,opt,name=await_node,json=awaitNode,proto3" json:"await_node,omitempty"` // only the nodes, the jobs, and what is pending for this node; placement plans faster meanwhile
+	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`          // explain this range
+	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`                               // or this node; neither: the whole plan
+	Suppose       *SetNodeState          `protobuf:"bytes,3,opt,name=suppose,proto3" json:"suppose,omitempty"`                          // as if this had been said
+	SupposeJob    *JobRecord             `protobuf:"bytes,80,opt,name=suppose_job,json=supposeJob,proto3" json:"suppose_job,omitempty"` // only check this job: the reply is an error, or has says and may_pin
+	Quotas        bool                   `protobuf:"varint,4,opt,name=quotas,proto3" json:"quotas,omitempty"`                           // only the quotas, without a plan
+	AwaitNode     uint64                 `protobuf:"varint,10,opt,name=await_node,json=awaitNode,proto3" json:"await_node,omitempty"`   // only the nodes, the jobs, and what is pending for this node; placement plans faster meanwhile
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3159,6 +3217,13 @@ func (x *PlanQuery) GetSuppose() *SetNodeState {
 	return nil
 }
 
+func (x *PlanQuery) GetSupposeJob() *JobRecord {
+	if x != nil {
+		return x.SupposeJob
+	}
+	return nil
+}
+
 func (x *PlanQuery) GetQuotas() bool {
 	if x != nil {
 		return x.Quotas
@@ -3190,6 +3255,7 @@ type PlanReply struct {
 	UnfinishedWhy       string                 `protobuf:"bytes,13,opt,name=unfinished_why,json=unfinishedWhy,proto3" json:"unfinished_why,omitempty"`                     // why the upgrade cannot be finished now; empty: it can
 	Pending             uint32                 `protobuf:"varint,30,opt,name=pending,proto3" json:"pending,omitempty"`                                                     // with await_node: ranges that lack the replicas that the node's membership implies
 	PendingReason       string                 `protobuf:"bytes,31,opt,name=pending_reason,json=pendingReason,proto3" json:"pending_reason,omitempty"`                     // what one of them waits for
+	MayPin              bool                   `protobuf:"varint,80,opt,name=may_pin,json=mayPin,proto3" json:"may_pin,omitempty"`                                         // with suppose_job: a pin would keep the result in place
 	Says                []string               `protobuf:"bytes,20,rep,name=says,proto3" json:"says,omitempty"`                                                            // sentences that say what the supposed state would change
 	FaultTolerance      *FaultTolerance        `protobuf:"bytes,50,opt,name=fault_tolerance,json=faultTolerance,proto3" json:"fault_tolerance,omitempty"`                  // tolerance, with failure domains
 	FaultToleranceAfter *FaultTolerance        `protobuf:"bytes,51,opt,name=fault_tolerance_after,json=faultToleranceAfter,proto3" json:"fault_tolerance_after,omitempty"` // once all that was supposed is carried out; absent: nothing was supposed
@@ -3331,6 +3397,13 @@ func (x *PlanReply) GetPendingReason() string {
 		return x.PendingReason
 	}
 	return ""
+}
+
+func (x *PlanReply) GetMayPin() bool {
+	if x != nil {
+		return x.MayPin
+	}
+	return false
 }
 
 func (x *PlanReply) GetSays() []string {
@@ -4424,18 +4497,30 @@ const file_placement_proto_rawDesc = "" +
 	"\bfeatures\x18\t \x03(\tR\bfeatures\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"d\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf4\x01\n" +
 	"\fSetNodeState\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12*\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x14.pontoonpb.NodeStateR\x05state\x12\x14\n" +
-	"\x05force\x18\x03 \x01(\bR\x05force\"\x91\x01\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\x12\x16\n" +
+	"\x06others\x18\x04 \x03(\x04R\x06others\x12;\n" +
+	"\x06labels\x18\x05 \x03(\v2#.pontoonpb.SetNodeState.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x88\x02\n" +
 	"\tJobRecord\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x19\n" +
 	"\brange_id\x18\x03 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04from\x18\x04 \x01(\x04R\x04from\x12\x0e\n" +
 	"\x02to\x18\x05 \x01(\x04R\x02to\x12!\n" +
-	"\fcreated_unix\x18\x06 \x01(\x03R\vcreatedUnix\"\x18\n" +
+	"\fcreated_unix\x18\x06 \x01(\x03R\vcreatedUnix\x12\x14\n" +
+	"\x05other\x18\a \x01(\x04R\x05other\x12\x14\n" +
+	"\x05start\x18\b \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\t \x01(\fR\x03end\x12\x1d\n" +
+	"\n" +
+	"until_unix\x18\n" +
+	" \x01(\x03R\tuntilUnix\x12\x18\n" +
+	"\apending\x18\v \x01(\rR\apending\"\x18\n" +
 	"\x06EndJob\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\"\x82\x01\n" +
 	"\n" +
@@ -4640,15 +4725,17 @@ const file_placement_proto_rawDesc = "" +
 	"\x06quotas\x18\n" +
 	" \x03(\v2\x13.pontoonpb.QuotaUseR\x06quotas\x12%\n" +
 	"\x0equotas_unknown\x18\v \x01(\bR\rquotasUnknown\x12\x16\n" +
-	"\x06leases\x18\x14 \x01(\x04R\x06leases\"\xa4\x01\n" +
+	"\x06leases\x18\x14 \x01(\x04R\x06leases\"\xdb\x01\n" +
 	"\tPlanQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x121\n" +
-	"\asuppose\x18\x03 \x01(\v2\x17.pontoonpb.SetNodeStateR\asuppose\x12\x16\n" +
+	"\asuppose\x18\x03 \x01(\v2\x17.pontoonpb.SetNodeStateR\asuppose\x125\n" +
+	"\vsuppose_job\x18P \x01(\v2\x14.pontoonpb.JobRecordR\n" +
+	"supposeJob\x12\x16\n" +
 	"\x06quotas\x18\x04 \x01(\bR\x06quotas\x12\x1d\n" +
 	"\n" +
 	"await_node\x18\n" +
-	" \x01(\x04R\tawaitNode\"\xb7\x06\n" +
+	" \x01(\x04R\tawaitNode\"\xd0\x06\n" +
 	"\tPlanReply\x12)\n" +
 	"\x05steps\x18\x01 \x03(\v2\x13.pontoonpb.PlanStepR\x05steps\x12/\n" +
 	"\brefusals\x18\x02 \x03(\v2\x13.pontoonpb.PlanStepR\brefusals\x12\x14\n" +
@@ -4667,7 +4754,8 @@ const file_placement_proto_rawDesc = "" +
 	"unfinished\x12%\n" +
 	"\x0eunfinished_why\x18\r \x01(\tR\runfinishedWhy\x12\x18\n" +
 	"\apending\x18\x1e \x01(\rR\apending\x12%\n" +
-	"\x0epending_reason\x18\x1f \x01(\tR\rpendingReason\x12\x12\n" +
+	"\x0epending_reason\x18\x1f \x01(\tR\rpendingReason\x12\x17\n" +
+	"\amay_pin\x18P \x01(\bR\x06mayPin\x12\x12\n" +
 	"\x04says\x18\x14 \x03(\tR\x04says\x12B\n" +
 	"\x0ffault_tolerance\x182 \x01(\v2\x19.pontoonpb.FaultToleranceR\x0efaultTolerance\x12M\n" +
 	"\x15fault_tolerance_after\x183 \x01(\v2\x19.pontoonpb.FaultToleranceR\x13faultToleranceAfter\x128\n" +
@@ -4808,7 +4896,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -4854,14 +4942,15 @@ var file_placement_proto_goTypes = []any{
 	(*PlacementReply)(nil),      // 41: pontoonpb.PlacementReply
 	(*GossipNotice)(nil),        // 42: pontoonpb.GossipNotice
 	nil,                         // 43: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 44: pontoonpb.SequencerActivity.LastEntry
-	(*Descriptor)(nil),          // 45: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 46: pontoonpb.AuthCommand
-	(*SequencerAuthority)(nil),  // 47: pontoonpb.SequencerAuthority
-	(*KeySpan)(nil),             // 48: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 49: pontoonpb.AuthDelta
-	(*Error)(nil),               // 50: pontoonpb.Error
-	(*AuthChange)(nil),          // 51: pontoonpb.AuthChange
+	nil,                         // 44: pontoonpb.SetNodeState.LabelsEntry
+	nil,                         // 45: pontoonpb.SequencerActivity.LastEntry
+	(*Descriptor)(nil),          // 46: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 47: pontoonpb.AuthCommand
+	(*SequencerAuthority)(nil),  // 48: pontoonpb.SequencerAuthority
+	(*KeySpan)(nil),             // 49: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 50: pontoonpb.AuthDelta
+	(*Error)(nil),               // 51: pontoonpb.Error
+	(*AuthChange)(nil),          // 52: pontoonpb.AuthChange
 }
 var file_placement_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -4869,7 +4958,7 @@ var file_placement_proto_depIdxs = []int32{
 	5,  // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,  // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	45, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	46, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	7,  // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	8,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
@@ -4878,68 +4967,70 @@ var file_placement_proto_depIdxs = []int32{
 	11, // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
 	12, // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	46, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	47, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
 	14, // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
 	43, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
 	0,  // 17: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
 	0,  // 18: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
-	12, // 19: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
-	20, // 20: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
-	1,  // 21: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
-	23, // 22: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	47, // 23: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
-	22, // 24: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	44, // 25: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
-	6,  // 26: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
-	8,  // 27: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
-	7,  // 28: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
-	16, // 29: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	45, // 30: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	40, // 31: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
-	25, // 32: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
-	8,  // 33: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
-	9,  // 34: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
-	10, // 35: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
-	11, // 36: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	33, // 37: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
-	12, // 38: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
-	13, // 39: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	46, // 40: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
-	14, // 41: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	32, // 42: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	29, // 43: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	27, // 44: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	28, // 45: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	26, // 46: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
-	30, // 47: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	9,  // 48: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	38, // 49: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	38, // 50: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	10, // 51: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	39, // 52: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	38, // 53: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	31, // 54: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	38, // 55: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	35, // 56: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	35, // 57: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	37, // 58: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	36, // 59: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	8,  // 60: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	48, // 61: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	8,  // 62: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	45, // 63: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	16, // 64: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	34, // 65: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	10, // 66: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	49, // 67: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	50, // 68: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	51, // 69: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	31, // 70: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	71, // [71:71] is the sub-list for method output_type
-	71, // [71:71] is the sub-list for method input_type
-	71, // [71:71] is the sub-list for extension type_name
-	71, // [71:71] is the sub-list for extension extendee
-	0,  // [0:71] is the sub-list for field type_name
+	44, // 19: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
+	12, // 20: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
+	20, // 21: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
+	1,  // 22: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
+	23, // 23: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
+	48, // 24: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	22, // 25: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
+	45, // 26: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	6,  // 27: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
+	8,  // 28: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
+	7,  // 29: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
+	16, // 30: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
+	46, // 31: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	40, // 32: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	25, // 33: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
+	8,  // 34: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
+	9,  // 35: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
+	10, // 36: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
+	11, // 37: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
+	33, // 38: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	12, // 39: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
+	13, // 40: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
+	47, // 41: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	14, // 42: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
+	32, // 43: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	29, // 44: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	27, // 45: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	28, // 46: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	26, // 47: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	30, // 48: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	9,  // 49: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
+	10, // 50: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
+	38, // 51: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	38, // 52: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	10, // 53: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	39, // 54: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	38, // 55: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	31, // 56: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	38, // 57: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	35, // 58: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	35, // 59: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	37, // 60: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	36, // 61: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	8,  // 62: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	49, // 63: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	8,  // 64: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	46, // 65: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	16, // 66: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	34, // 67: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	10, // 68: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	50, // 69: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	51, // 70: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	52, // 71: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	31, // 72: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	73, // [73:73] is the sub-list for method output_type
+	73, // [73:73] is the sub-list for method input_type
+	73, // [73:73] is the sub-list for extension type_name
+	73, // [73:73] is the sub-list for extension extendee
+	0,  // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -4994,7 +5085,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   43,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -136,6 +136,11 @@ export interface JobRecord {
   from?: string
   to?: string
   created_unix?: string
+  other?: string
+  start?: string
+  end?: string
+  until_unix?: string
+  pending?: number
 }
 
 export interface KeyChild {
@@ -274,6 +279,7 @@ export interface PlanReply {
   unfinished_why?: string
   pending?: number
   pending_reason?: string
+  may_pin?: boolean
   says?: string[]
   fault_tolerance?: FaultTolerance
   fault_tolerance_after?: FaultTolerance
