@@ -27,7 +27,7 @@ type scaleOut struct {
 // at rest under a new placement leader. After the loss of a node, it must do so again.
 func TestCopysetsScaleOut(t *testing.T) {
 	longtest.Skip(t)
-	sizes := []scaleOut{{nodes: 10, ranges: 60, zones: 1, fatal: 0.67, within: 30 * time.Second}}
+	sizes := []scaleOut{{nodes: 10, ranges: 60, zones: 1, fatal: 0.47, within: 30 * time.Second}}
 	if *full {
 		sizes = []scaleOut{
 			{20, 300, 1, 0.25, 3 * time.Minute}, {20, 300, 3, 0.25, 3 * time.Minute}, {100, 1000, 1, 0.08, 3 * time.Minute},
@@ -104,9 +104,11 @@ func (s scaleOut) generations(c *Cluster) (sum ids.Generation) {
 }
 
 // awaitBalance waits until all live nodes have their share of the replicas, and checks what status reports.
+// Status rates the ranges as the last plan saw them, so they must have been unchanged for longer than a plan lasts.
 func (s scaleOut) awaitBalance(c *Cluster, what string) {
 	c.t.Helper()
 	began := time.Now()
+	changed, last := began, s.generations(c)
 	for {
 		time.Sleep(time.Second)
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
@@ -118,8 +120,11 @@ func (s scaleOut) awaitBalance(c *Cluster, what string) {
 				c.t.Fatalf("%s: status says: %s", what, p.Text)
 			}
 		}
-		if err = s.balanced(c); err == nil && len(o.UnderWay) == 0 {
-			c.t.Logf("%s: balanced after %v; %d of %d pairs are fatal", what, time.Since(began), o.FatalPairs, o.NodePairs)
+		if now := s.generations(c); now != last {
+			changed, last = time.Now(), now
+		}
+		if err = s.balanced(c); err == nil && len(o.UnderWay) == 0 && time.Since(changed) >= 2*time.Second {
+			c.t.Logf("%s: balanced after %v; %d of %d pairs are fatal", what, changed.Sub(began), o.FatalPairs, o.NodePairs)
 			if o.FatalPairs == 0 || float64(o.FatalPairs) > s.fatal*float64(o.NodePairs) {
 				c.t.Errorf("%s: %d of %d pairs are fatal", what, o.FatalPairs, o.NodePairs)
 			}

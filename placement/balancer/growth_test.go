@@ -1,0 +1,44 @@
+package balancer
+
+import (
+	"fmt"
+	"testing"
+)
+
+// TestGrowthAndRepair: nodes join one after the other while ranges move, and then three fail in turn. Each time,
+// the cluster comes to rest balanced and within its budget of node pairs.
+func TestGrowthAndRepair(t *testing.T) {
+	for _, tc := range []struct {
+		nodes, ranges, seeds int
+		fatal                float64
+	}{{10, 60, *runsFlag, 0.47}, {20, 300, *runsFlag / 4, 0.25}, {100, 1000, *runsFlag / 50, 0.08}} {
+		for _, pattern := range []string{"-", "abc"} {
+			var worst [2]float64 // after growth, and after repairs
+			for seed := range max(tc.seeds, 1) {
+				t.Run(fmt.Sprintf("nodes=%d,zones=%d,seed=%d", tc.nodes, len(pattern), seed), func(t *testing.T) {
+					f := newFarm(t, uint64(seed), zonesOf(pattern, 3), tc.ranges+seed%tc.nodes, 3)
+					for _, zone := range zonesOf(pattern, tc.nodes)[3:] {
+						if f.join(string(zone)); f.IntN(tc.nodes/4) == 0 {
+							f.round()
+						}
+					}
+					victims := f.Perm(tc.nodes / 3)
+					for lost := range 4 {
+						if lost > 0 {
+							f.lose(3*victims[lost-1] + lost - 1) // one of each zone
+						}
+						f.settle()
+						f.expectBalance(pattern != "-")
+						fatal, all := FatalPairs(&f.Cluster)
+						worst[min(lost, 1)] = max(worst[min(lost, 1)], float64(fatal)/float64(all))
+					}
+				})
+			}
+			t.Logf("%d nodes, %d zones: at worst %.1f%% of pairs after growth, and %.1f%% after repairs",
+				tc.nodes, len(pattern), 100*worst[0], 100*worst[1])
+			if max(worst[0], worst[1]) > tc.fatal {
+				t.Errorf("want at most %.0f%%", 100*tc.fatal)
+			}
+		}
+	}
+}
