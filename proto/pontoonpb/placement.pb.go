@@ -3162,6 +3162,7 @@ type PlanQuery struct {
 	SupposeJob    *JobRecord             `protobuf:"bytes,80,opt,name=suppose_job,json=supposeJob,proto3" json:"suppose_job,omitempty"` // only check this job: the reply is an error, or has says and may_pin
 	Quotas        bool                   `protobuf:"varint,4,opt,name=quotas,proto3" json:"quotas,omitempty"`                           // only the quotas, without a plan
 	AwaitNode     uint64                 `protobuf:"varint,10,opt,name=await_node,json=awaitNode,proto3" json:"await_node,omitempty"`   // only the nodes, the jobs, and what is pending for this node; placement plans faster meanwhile
+	Rules         *RuleQuery             `protobuf:"bytes,50,opt,name=rules,proto3" json:"rules,omitempty"`                             // only the placement rules, without a plan
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3238,8 +3239,255 @@ func (x *PlanQuery) GetAwaitNode() uint64 {
 	return 0
 }
 
+func (x *PlanQuery) GetRules() *RuleQuery {
+	if x != nil {
+		return x.Rules
+	}
+	return nil
+}
+
+// RuleQuery asks for the placement rules and their state. A rule is stored with Admin.SettingPut: the setting's name is "rule/"
+// and the prefix, and its value is the rule as JSON.
+type RuleQuery struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Suppose       []*SettingRecord       `protobuf:"bytes,1,rep,name=suppose,proto3" json:"suppose,omitempty"` // preview these changes of rules; an empty value removes one
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RuleQuery) Reset() {
+	*x = RuleQuery{}
+	mi := &file_placement_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RuleQuery) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RuleQuery) ProtoMessage() {}
+
+func (x *RuleQuery) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RuleQuery.ProtoReflect.Descriptor instead.
+func (*RuleQuery) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *RuleQuery) GetSuppose() []*SettingRecord {
+	if x != nil {
+		return x.Suppose
+	}
+	return nil
+}
+
+type RuleReport struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Rules         []*RuleStatus          `protobuf:"bytes,1,rep,name=rules,proto3" json:"rules,omitempty"`     // by prefix, with the supposed changes
+	Effects       []string               `protobuf:"bytes,2,rep,name=effects,proto3" json:"effects,omitempty"` // sentences that say what the supposed changes would do
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RuleReport) Reset() {
+	*x = RuleReport{}
+	mi := &file_placement_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RuleReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RuleReport) ProtoMessage() {}
+
+func (x *RuleReport) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RuleReport.ProtoReflect.Descriptor instead.
+func (*RuleReport) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *RuleReport) GetRules() []*RuleStatus {
+	if x != nil {
+		return x.Rules
+	}
+	return nil
+}
+
+func (x *RuleReport) GetEffects() []string {
+	if x != nil {
+		return x.Effects
+	}
+	return nil
+}
+
+// RuleStatus is a placement rule, and how far the cluster follows it.
+type RuleStatus struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Prefix        string                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Replicas      uint32                 `protobuf:"varint,2,opt,name=replicas,proto3" json:"replicas,omitempty"` // 0: the cluster's replication factor
+	Require       []string               `protobuf:"bytes,3,rep,name=require,proto3" json:"require,omitempty"`    // labels of nodes, as NAME=VALUE
+	Forbid        []string               `protobuf:"bytes,4,rep,name=forbid,proto3" json:"forbid,omitempty"`
+	Leaders       []string               `protobuf:"bytes,5,rep,name=leaders,proto3" json:"leaders,omitempty"`
+	Voters        uint32                 `protobuf:"varint,6,opt,name=voters,proto3" json:"voters,omitempty"`      // that each of its ranges should have with the present nodes
+	Nodes         []uint64               `protobuf:"varint,7,rep,packed,name=nodes,proto3" json:"nodes,omitempty"` // that are eligible for its replicas
+	Ranges        uint32                 `protobuf:"varint,8,opt,name=ranges,proto3" json:"ranges,omitempty"`
+	Bytes         uint64                 `protobuf:"varint,9,opt,name=bytes,proto3" json:"bytes,omitempty"`                                    // of one replica of each range
+	Pending       uint32                 `protobuf:"varint,10,opt,name=pending,proto3" json:"pending,omitempty"`                               // ranges that have yet to be split, or to get the right replicas
+	LedElsewhere  uint32                 `protobuf:"varint,11,opt,name=led_elsewhere,json=ledElsewhere,proto3" json:"led_elsewhere,omitempty"` // ranges whose leader is not on a preferred node
+	Unmet         string                 `protobuf:"bytes,12,opt,name=unmet,proto3" json:"unmet,omitempty"`                                    // why the rule cannot be met, and the remedy; empty: it can
+	State         string                 `protobuf:"bytes,13,opt,name=state,proto3" json:"state,omitempty"`                                    // in a few words, such as "met" or "3 of 8 ranges pending"
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RuleStatus) Reset() {
+	*x = RuleStatus{}
+	mi := &file_placement_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RuleStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RuleStatus) ProtoMessage() {}
+
+func (x *RuleStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RuleStatus.ProtoReflect.Descriptor instead.
+func (*RuleStatus) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *RuleStatus) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *RuleStatus) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *RuleStatus) GetRequire() []string {
+	if x != nil {
+		return x.Require
+	}
+	return nil
+}
+
+func (x *RuleStatus) GetForbid() []string {
+	if x != nil {
+		return x.Forbid
+	}
+	return nil
+}
+
+func (x *RuleStatus) GetLeaders() []string {
+	if x != nil {
+		return x.Leaders
+	}
+	return nil
+}
+
+func (x *RuleStatus) GetVoters() uint32 {
+	if x != nil {
+		return x.Voters
+	}
+	return 0
+}
+
+func (x *RuleStatus) GetNodes() []uint64 {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *RuleStatus) GetRanges() uint32 {
+	if x != nil {
+		return x.Ranges
+	}
+	return 0
+}
+
+func (x *RuleStatus) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *RuleStatus) GetPending() uint32 {
+	if x != nil {
+		return x.Pending
+	}
+	return 0
+}
+
+func (x *RuleStatus) GetLedElsewhere() uint32 {
+	if x != nil {
+		return x.LedElsewhere
+	}
+	return 0
+}
+
+func (x *RuleStatus) GetUnmet() string {
+	if x != nil {
+		return x.Unmet
+	}
+	return ""
+}
+
+func (x *RuleStatus) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
 type PlanReply struct {
 	state               protoimpl.MessageState `protogen:"open.v1"`
+	Rules               *RuleReport            `protobuf:"bytes,70,opt,name=rules,proto3" json:"rules,omitempty"` // the answer to PlanQuery.rules; unset if the leader's release has no rules
 	Steps               []*PlanStep            `protobuf:"bytes,1,rep,name=steps,proto3" json:"steps,omitempty"`
 	Refusals            []*PlanStep            `protobuf:"bytes,2,rep,name=refusals,proto3" json:"refusals,omitempty"`
 	Lines               []string               `protobuf:"bytes,3,rep,name=lines,proto3" json:"lines,omitempty"` // explanations
@@ -3266,7 +3514,7 @@ type PlanReply struct {
 
 func (x *PlanReply) Reset() {
 	*x = PlanReply{}
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3278,7 +3526,7 @@ func (x *PlanReply) String() string {
 func (*PlanReply) ProtoMessage() {}
 
 func (x *PlanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3291,7 +3539,14 @@ func (x *PlanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReply.ProtoReflect.Descriptor instead.
 func (*PlanReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{32}
+	return file_placement_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *PlanReply) GetRules() *RuleReport {
+	if x != nil {
+		return x.Rules
+	}
+	return nil
 }
 
 func (x *PlanReply) GetSteps() []*PlanStep {
@@ -3446,7 +3701,7 @@ type FaultTolerance struct {
 
 func (x *FaultTolerance) Reset() {
 	*x = FaultTolerance{}
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3458,7 +3713,7 @@ func (x *FaultTolerance) String() string {
 func (*FaultTolerance) ProtoMessage() {}
 
 func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3471,7 +3726,7 @@ func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultTolerance.ProtoReflect.Descriptor instead.
 func (*FaultTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{33}
+	return file_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *FaultTolerance) GetNodes() uint32 {
@@ -3507,7 +3762,7 @@ type DomainTolerance struct {
 
 func (x *DomainTolerance) Reset() {
 	*x = DomainTolerance{}
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3519,7 +3774,7 @@ func (x *DomainTolerance) String() string {
 func (*DomainTolerance) ProtoMessage() {}
 
 func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3532,7 +3787,7 @@ func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainTolerance.ProtoReflect.Descriptor instead.
 func (*DomainTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{34}
+	return file_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DomainTolerance) GetLabel() string {
@@ -3578,7 +3833,7 @@ type Rebalancing struct {
 
 func (x *Rebalancing) Reset() {
 	*x = Rebalancing{}
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3590,7 +3845,7 @@ func (x *Rebalancing) String() string {
 func (*Rebalancing) ProtoMessage() {}
 
 func (x *Rebalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3603,7 +3858,7 @@ func (x *Rebalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalancing.ProtoReflect.Descriptor instead.
 func (*Rebalancing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{35}
+	return file_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Rebalancing) GetReplicasLeft() uint32 {
@@ -3710,7 +3965,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3722,7 +3977,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3735,7 +3990,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{36}
+	return file_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -3842,7 +4097,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3854,7 +4109,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3867,7 +4122,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{37}
+	return file_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -3969,7 +4224,7 @@ type BookQuery struct {
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3981,7 +4236,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3994,7 +4249,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{38}
+	return file_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -4126,7 +4381,7 @@ type PlacementReply struct {
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4138,7 +4393,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4151,7 +4406,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{39}
+	return file_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -4378,7 +4633,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4390,7 +4645,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4403,7 +4658,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{40}
+	return file_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -4725,7 +4980,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x06quotas\x18\n" +
 	" \x03(\v2\x13.pontoonpb.QuotaUseR\x06quotas\x12%\n" +
 	"\x0equotas_unknown\x18\v \x01(\bR\rquotasUnknown\x12\x16\n" +
-	"\x06leases\x18\x14 \x01(\x04R\x06leases\"\xdb\x01\n" +
+	"\x06leases\x18\x14 \x01(\x04R\x06leases\"\x87\x02\n" +
 	"\tPlanQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x121\n" +
@@ -4735,8 +4990,32 @@ const file_placement_proto_rawDesc = "" +
 	"\x06quotas\x18\x04 \x01(\bR\x06quotas\x12\x1d\n" +
 	"\n" +
 	"await_node\x18\n" +
-	" \x01(\x04R\tawaitNode\"\xd0\x06\n" +
-	"\tPlanReply\x12)\n" +
+	" \x01(\x04R\tawaitNode\x12*\n" +
+	"\x05rules\x182 \x01(\v2\x14.pontoonpb.RuleQueryR\x05rules\"?\n" +
+	"\tRuleQuery\x122\n" +
+	"\asuppose\x18\x01 \x03(\v2\x18.pontoonpb.SettingRecordR\asuppose\"S\n" +
+	"\n" +
+	"RuleReport\x12+\n" +
+	"\x05rules\x18\x01 \x03(\v2\x15.pontoonpb.RuleStatusR\x05rules\x12\x18\n" +
+	"\aeffects\x18\x02 \x03(\tR\aeffects\"\xd3\x02\n" +
+	"\n" +
+	"RuleStatus\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1a\n" +
+	"\breplicas\x18\x02 \x01(\rR\breplicas\x12\x18\n" +
+	"\arequire\x18\x03 \x03(\tR\arequire\x12\x16\n" +
+	"\x06forbid\x18\x04 \x03(\tR\x06forbid\x12\x18\n" +
+	"\aleaders\x18\x05 \x03(\tR\aleaders\x12\x16\n" +
+	"\x06voters\x18\x06 \x01(\rR\x06voters\x12\x14\n" +
+	"\x05nodes\x18\a \x03(\x04R\x05nodes\x12\x16\n" +
+	"\x06ranges\x18\b \x01(\rR\x06ranges\x12\x14\n" +
+	"\x05bytes\x18\t \x01(\x04R\x05bytes\x12\x18\n" +
+	"\apending\x18\n" +
+	" \x01(\rR\apending\x12#\n" +
+	"\rled_elsewhere\x18\v \x01(\rR\fledElsewhere\x12\x14\n" +
+	"\x05unmet\x18\f \x01(\tR\x05unmet\x12\x14\n" +
+	"\x05state\x18\r \x01(\tR\x05state\"\xfd\x06\n" +
+	"\tPlanReply\x12+\n" +
+	"\x05rules\x18F \x01(\v2\x15.pontoonpb.RuleReportR\x05rules\x12)\n" +
 	"\x05steps\x18\x01 \x03(\v2\x13.pontoonpb.PlanStepR\x05steps\x12/\n" +
 	"\brefusals\x18\x02 \x03(\v2\x13.pontoonpb.PlanStepR\brefusals\x12\x14\n" +
 	"\x05lines\x18\x03 \x03(\tR\x05lines\x12#\n" +
@@ -4896,7 +5175,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -4932,25 +5211,28 @@ var file_placement_proto_goTypes = []any{
 	(*QuotaState)(nil),          // 31: pontoonpb.QuotaState
 	(*RangeReport)(nil),         // 32: pontoonpb.RangeReport
 	(*PlanQuery)(nil),           // 33: pontoonpb.PlanQuery
-	(*PlanReply)(nil),           // 34: pontoonpb.PlanReply
-	(*FaultTolerance)(nil),      // 35: pontoonpb.FaultTolerance
-	(*DomainTolerance)(nil),     // 36: pontoonpb.DomainTolerance
-	(*Rebalancing)(nil),         // 37: pontoonpb.Rebalancing
-	(*PlanStep)(nil),            // 38: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 39: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 40: pontoonpb.BookQuery
-	(*PlacementReply)(nil),      // 41: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 42: pontoonpb.GossipNotice
-	nil,                         // 43: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 44: pontoonpb.SetNodeState.LabelsEntry
-	nil,                         // 45: pontoonpb.SequencerActivity.LastEntry
-	(*Descriptor)(nil),          // 46: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 47: pontoonpb.AuthCommand
-	(*SequencerAuthority)(nil),  // 48: pontoonpb.SequencerAuthority
-	(*KeySpan)(nil),             // 49: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 50: pontoonpb.AuthDelta
-	(*Error)(nil),               // 51: pontoonpb.Error
-	(*AuthChange)(nil),          // 52: pontoonpb.AuthChange
+	(*RuleQuery)(nil),           // 34: pontoonpb.RuleQuery
+	(*RuleReport)(nil),          // 35: pontoonpb.RuleReport
+	(*RuleStatus)(nil),          // 36: pontoonpb.RuleStatus
+	(*PlanReply)(nil),           // 37: pontoonpb.PlanReply
+	(*FaultTolerance)(nil),      // 38: pontoonpb.FaultTolerance
+	(*DomainTolerance)(nil),     // 39: pontoonpb.DomainTolerance
+	(*Rebalancing)(nil),         // 40: pontoonpb.Rebalancing
+	(*PlanStep)(nil),            // 41: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 42: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 43: pontoonpb.BookQuery
+	(*PlacementReply)(nil),      // 44: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 45: pontoonpb.GossipNotice
+	nil,                         // 46: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 47: pontoonpb.SetNodeState.LabelsEntry
+	nil,                         // 48: pontoonpb.SequencerActivity.LastEntry
+	(*Descriptor)(nil),          // 49: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 50: pontoonpb.AuthCommand
+	(*SequencerAuthority)(nil),  // 51: pontoonpb.SequencerAuthority
+	(*KeySpan)(nil),             // 52: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 53: pontoonpb.AuthDelta
+	(*Error)(nil),               // 54: pontoonpb.Error
+	(*AuthChange)(nil),          // 55: pontoonpb.AuthChange
 }
 var file_placement_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -4958,7 +5240,7 @@ var file_placement_proto_depIdxs = []int32{
 	5,  // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,  // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	46, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	49, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	7,  // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	8,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
@@ -4967,25 +5249,25 @@ var file_placement_proto_depIdxs = []int32{
 	11, // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
 	12, // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	47, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	50, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
 	14, // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	43, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	46, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
 	0,  // 17: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
 	0,  // 18: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
-	44, // 19: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
+	47, // 19: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
 	12, // 20: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
 	20, // 21: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
 	1,  // 22: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
 	23, // 23: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	48, // 24: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	51, // 24: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
 	22, // 25: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	45, // 26: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	48, // 26: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
 	6,  // 27: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 28: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
 	7,  // 29: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 30: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	46, // 31: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	40, // 32: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	49, // 31: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	43, // 32: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
 	25, // 33: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
 	8,  // 34: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
 	9,  // 35: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
@@ -4994,7 +5276,7 @@ var file_placement_proto_depIdxs = []int32{
 	33, // 38: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
 	12, // 39: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 40: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	47, // 41: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	50, // 41: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
 	14, // 42: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
 	32, // 43: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
 	29, // 44: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
@@ -5004,33 +5286,37 @@ var file_placement_proto_depIdxs = []int32{
 	30, // 48: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
 	9,  // 49: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
 	10, // 50: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
-	38, // 51: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	38, // 52: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	10, // 53: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	39, // 54: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	38, // 55: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	31, // 56: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	38, // 57: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	35, // 58: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	35, // 59: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	37, // 60: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	36, // 61: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	8,  // 62: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	49, // 63: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	8,  // 64: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	46, // 65: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	16, // 66: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	34, // 67: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	10, // 68: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	50, // 69: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	51, // 70: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	52, // 71: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	31, // 72: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	73, // [73:73] is the sub-list for method output_type
-	73, // [73:73] is the sub-list for method input_type
-	73, // [73:73] is the sub-list for extension type_name
-	73, // [73:73] is the sub-list for extension extendee
-	0,  // [0:73] is the sub-list for field type_name
+	34, // 51: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
+	16, // 52: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
+	36, // 53: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
+	35, // 54: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
+	41, // 55: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	41, // 56: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	10, // 57: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	42, // 58: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	41, // 59: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	31, // 60: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	41, // 61: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	38, // 62: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	38, // 63: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	40, // 64: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	39, // 65: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	8,  // 66: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	52, // 67: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	8,  // 68: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	49, // 69: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	16, // 70: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	37, // 71: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	10, // 72: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	53, // 73: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	54, // 74: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	55, // 75: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	31, // 76: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	77, // [77:77] is the sub-list for method output_type
+	77, // [77:77] is the sub-list for method input_type
+	77, // [77:77] is the sub-list for extension type_name
+	77, // [77:77] is the sub-list for extension extendee
+	0,  // [0:77] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -5085,7 +5371,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   44,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

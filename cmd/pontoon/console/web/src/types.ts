@@ -264,6 +264,7 @@ export interface Paused {
 }
 
 export interface PlanReply {
+  rules?: RuleReport
   steps?: PlanStep[]
   refusals?: PlanStep[]
   lines?: string[]
@@ -430,6 +431,27 @@ export interface ReplicaStatus {
   size_bytes?: string
   keys?: string
   load?: RangeLoad
+}
+
+export interface RuleReport {
+  rules?: RuleStatus[]
+  effects?: string[]
+}
+
+export interface RuleStatus {
+  prefix?: string
+  replicas?: number
+  require?: string[]
+  forbid?: string[]
+  leaders?: string[]
+  voters?: number
+  nodes?: string[]
+  ranges?: number
+  bytes?: string
+  pending?: number
+  led_elsewhere?: number
+  unmet?: string
+  state?: string
 }
 
 export interface SettingRecord {
