@@ -81,7 +81,7 @@ var errTooMany = status.Errorf(codes.ResourceExhausted,
 func (s *Service) AllPermitted(ctx context.Context, check func(keys ids.Span) error) (refusal, err error) {
 	var list []int64
 	mixed := false
-	err = s.list(ctx, true, func(r *pontoonpb.ListLeasesReply) error {
+	err = s.list(ctx, ids.LeaseSpan, true, func(r *pontoonpb.ListLeasesReply) error {
 		list = append(list, r.Ids...)
 		for _, span := range r.Spans {
 			mixed = mixed || check(wire.SpanFromProto(span)) != nil

@@ -256,7 +256,7 @@ func (s *Service) Leases(ctx context.Context) (list []int64, revision ids.Revisi
 	var all []expiring
 	var revoking []int64
 	began := time.Now()
-	err = s.list(ctx, false, func(r *pontoonpb.ListLeasesReply) error {
+	err = s.list(ctx, ids.LeaseSpan, false, func(r *pontoonpb.ListLeasesReply) error {
 		now := time.Since(began)
 		for i, id := range r.Ids {
 			e := expiring{id, now}
@@ -282,7 +282,12 @@ func (s *Service) Leases(ctx context.Context) (list []int64, revision ids.Revisi
 
 // Grants lists all leases with their times to live as granted. Errors: those of Records.
 func (s *Service) Grants(ctx context.Context) (list []Granted, err error) {
-	err = s.list(ctx, false, func(r *pontoonpb.ListLeasesReply) error {
+	return s.GrantsIn(ctx, ids.LeaseSpan)
+}
+
+// GrantsIn is Grants for the leases whose records are in a span. It needs only the ranges of that span.
+func (s *Service) GrantsIn(ctx context.Context, span ids.Span) (list []Granted, err error) {
+	err = s.list(ctx, span.Intersect(ids.LeaseSpan), false, func(r *pontoonpb.ListLeasesReply) error {
 		// A stuck revocation must not prevent backups. Its lease stays in the list, because it may have keys.
 		wait, cancel := context.WithTimeout(ctx, endTimeout)
 		defer cancel()
@@ -308,9 +313,9 @@ func (s *Service) Grants(ctx context.Context) (list []Granted, err error) {
 	return list, err
 }
 
-// list calls f for each page of the list of all leases. The pages have spans if that is set.
-func (s *Service) list(ctx context.Context, spans bool, f func(*pontoonpb.ListLeasesReply) error) error {
-	return s.overRanges(ctx, ids.LeaseSpan, func(part ids.Span) (ids.Span, error) {
+// list calls f for each page of the leases whose records are in a span. The pages have spans if that is set.
+func (s *Service) list(ctx context.Context, records ids.Span, spans bool, f func(*pontoonpb.ListLeasesReply) error) error {
+	return s.overRanges(ctx, records, func(part ids.Span) (ids.Span, error) {
 		var reply pontoonpb.ListLeasesReply
 		req := &pontoonpb.ListLeasesRequest{Span: wire.SpanToProto(part), Limit: listPage, Spans: spans}
 		if err := s.records.Step(ctx, part.Start, pontoonpb.RangeCall_LIST_LEASES, req, &reply, true); err != nil {

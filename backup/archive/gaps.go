@@ -11,8 +11,44 @@ import (
 
 // Gaps says what an incomplete backup lacks.
 type Gaps struct {
-	Keys   []KeySpan `json:"keys,omitempty"`   // in key order, and not adjacent
-	Leases bool      `json:"leases,omitempty"` // keys still name their leases, but the TTLs are unknown
+	Keys []KeySpan `json:"keys,omitempty"` // in key order, and not adjacent
+	// Leases says that leases may be missing. Keys still name them, but the TTLs are unknown. LeaseGaps says which;
+	// without it, as earlier releases write the gaps, all are missing.
+	Leases    bool       `json:"leases,omitempty"`
+	LeaseGaps []LeaseGap `json:"lease_gaps,omitempty"` // in key order, and not adjacent
+}
+
+// LeaseGap is a part of ids.LeaseSpan that could not be listed.
+type LeaseGap struct {
+	Records KeySpan `json:"records"`
+	Carried int     `json:"carried,omitempty"` // how many of its leases were taken from earlier backups
+}
+
+// String describes the leases by their IDs, as etcdctl prints them.
+func (g LeaseGap) String() string {
+	from, to := "the first ID", "the last ID"
+	if id, _, ok := ids.ParseLeaseKey(g.Records.Start); ok {
+		from = fmt.Sprintf("ID %016x", id)
+	}
+	if id, _, ok := ids.ParseLeaseKey(g.Records.End); ok {
+		to = fmt.Sprintf("before ID %016x", id)
+	}
+	text := "leases from " + from + " to " + to
+	if g.Records.span().Covers(ids.LeaseSpan) {
+		text = "leases"
+	}
+	if g.Carried > 0 {
+		text += fmt.Sprintf(" (except %d taken from earlier backups)", g.Carried)
+	}
+	return text
+}
+
+// leaseGaps is LeaseGaps, also for a backup of an earlier release.
+func (g *Gaps) leaseGaps() []LeaseGap {
+	if g.Leases && len(g.LeaseGaps) == 0 {
+		return []LeaseGap{{Records: KeySpan(ids.LeaseSpan)}}
+	}
+	return g.LeaseGaps
 }
 
 // KeySpan is the addressed keys from Start up to, but not including, End.
@@ -40,8 +76,8 @@ func (g *Gaps) Lines() (out []string) {
 	if g == nil {
 		return nil
 	}
-	if g.Leases {
-		out = append(out, "leases")
+	for _, l := range g.leaseGaps() {
+		out = append(out, l.String())
 	}
 	for _, s := range g.Keys {
 		out = append(out, s.String())
@@ -55,7 +91,7 @@ func (g *Gaps) String() string {
 	lines, size := g.Lines(), 0
 	for i, line := range lines {
 		if size += len(line); size > bytesMax {
-			lines = append(lines[:i], fmt.Sprintf("%d key spans that backup list shows", len(lines)-i))
+			lines = append(lines[:i], fmt.Sprintf("%d spans that backup list shows", len(lines)-i))
 			break
 		}
 	}
@@ -69,12 +105,22 @@ func (g *Gaps) Overlaps(span ids.Span) bool {
 
 // covers reports whether g lacks everything that other lacks.
 func (g *Gaps) covers(other *Gaps) bool {
-	for _, o := range other.Keys {
-		if !slices.ContainsFunc(g.Keys, func(s KeySpan) bool {
-			return bytes.Compare(s.Start, o.Start) <= 0 && bytes.Compare(o.End, s.End) <= 0
-		}) {
+	own := g.spans()
+	for _, o := range other.spans() {
+		if !slices.ContainsFunc(own, func(s ids.Span) bool { return s.Covers(o) }) {
 			return false
 		}
 	}
-	return g.Leases || !other.Leases
+	return true
+}
+
+// spans returns the missing keys and lease records.
+func (g *Gaps) spans() (out []ids.Span) {
+	for _, l := range g.leaseGaps() {
+		out = append(out, l.Records.span())
+	}
+	for _, s := range g.Keys {
+		out = append(out, s.span())
+	}
+	return out
 }

@@ -69,8 +69,7 @@ func (a *Archive) RunIncomplete(ctx context.Context, o Options) (*Manifest, erro
 	if gaps == nil {
 		return nil, err
 	}
-	o.Leases = func(context.Context) ([]Lease, error) { return leases, nil }
-	m, err := r.saveIncomplete(ctx, a, gaps)
+	m, err := r.saveIncomplete(ctx, a, gaps, leases)
 	if err != nil {
 		return nil, fmt.Errorf("ranges have lost quorum, and the others were not saved: %w", err)
 	}
@@ -80,15 +79,17 @@ func (a *Archive) RunIncomplete(ctx context.Context, o Options) (*Manifest, erro
 	return m, nil
 }
 
-// saveIncomplete writes everything but the gaps. parent is the archive with the complete backups.
-func (r *run) saveIncomplete(ctx context.Context, parent *Archive, gaps *Gaps) (m *Manifest, err error) {
+// saveIncomplete writes everything but the gaps. parent is the archive with the complete backups, and leases
+// are those outside the gaps.
+func (r *run) saveIncomplete(ctx context.Context, parent *Archive, gaps *Gaps, leases []Lease) (m *Manifest, err error) {
 	if gaps.covers(&Gaps{Keys: []KeySpan{{Start: ids.UserSpace.Start, End: ids.UserSpace.End}}}) {
 		return nil, errors.New("no range can be read: start the lost nodes, or run pontoon range recover")
 	}
 	// The owner and the encryption of both archives apply. Why a backup is full is of no interest here.
 	quiet := *r.o
 	quiet.Logger = zap.NewNop()
-	if _, err := parent.locate(ctx, &quiet); err != nil {
+	complete, err := parent.locate(ctx, &quiet)
+	if err != nil {
 		return nil, err
 	}
 	if r.at, err = r.a.locate(ctx, &quiet); err != nil {
@@ -98,6 +99,11 @@ func (r *run) saveIncomplete(ctx context.Context, parent *Archive, gaps *Gaps) (
 		return nil, fmt.Errorf("there is an incomplete backup of revision %d, and the cluster is at %d: "+
 			"use another directory or prefix", r.at.newest(), r.Revision)
 	}
+	carried, err := r.carryLeases(ctx, complete.tip, gaps.LeaseGaps)
+	if err != nil {
+		return nil, err
+	}
+	r.o.Leases = func(context.Context) ([]Lease, error) { return slices.Concat(leases, carried), nil }
 	// This removes what failed attempts have left. A location that forbids deletes still gets the backup.
 	if err := r.trim(ctx); errors.Is(err, errCompleteInside) {
 		return nil, err

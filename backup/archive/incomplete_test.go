@@ -122,6 +122,89 @@ func TestIncompleteBackupStaysOutOfTheChain(t *testing.T) {
 	})
 }
 
+// leaseOutage adds three lease ranges, which are split at the IDs 0x10 and 0x20.
+type leaseOutage struct {
+	*outage
+	leases     []Lease
+	lostLeases []int64 // IDs whose ranges do not respond
+}
+
+func (c *leaseOutage) Locate(ctx context.Context, span ids.Span) (ds []*ids.Descriptor, err error) {
+	cuts := [][]byte{ids.SystemSpan.Start, ids.LeaseKey(0x10), ids.LeaseKey(0x20), ids.SystemSpan.End}
+	for i := range len(cuts) - 1 {
+		if s := (ids.Span{Start: cuts[i], End: cuts[i+1]}); s.Overlaps(span) {
+			ds = append(ds, &ids.Descriptor{Span: s, Replicas: c.parts[0].desc.Replicas})
+		}
+	}
+	if len(ds) > 0 {
+		return ds, nil
+	}
+	return c.outage.Locate(ctx, span)
+}
+
+func (c *leaseOutage) lacks(span ids.Span) bool {
+	return slices.ContainsFunc(c.lostLeases, func(id int64) bool { return span.Contains(ids.LeaseKey(id)) })
+}
+
+func (c *leaseOutage) Writers(d *ids.Descriptor) []ids.NodeID {
+	if c.lacks(d.Span) {
+		return []ids.NodeID{1}
+	}
+	return c.outage.Writers(d)
+}
+
+func (c *leaseOutage) options() Options {
+	o := c.outage.options()
+	o.Cluster, o.Nodes = c, c
+	o.LeasesIn = func(ctx context.Context, span ids.Span) ([]Lease, error) {
+		some := slices.DeleteFunc(slices.Clone(c.leases), func(l Lease) bool { return !span.Contains(ids.LeaseKey(l.ID)) })
+		if c.lacks(span) {
+			<-ctx.Done()
+		}
+		return some, ctx.Err()
+	}
+	o.Leases = func(ctx context.Context) ([]Lease, error) { return o.LeasesIn(ctx, ids.LeaseSpan) }
+	return o
+}
+
+// TestIncompleteBackupKeepsLeases checks that only leases that an unavailable range has granted since it was last
+// listed are missing.
+func TestIncompleteBackupKeepsLeases(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		keys, a := newOutage()
+		keys.lost = nil
+		c := &leaseOutage{outage: keys, leases: []Lease{{0x01, 100}, {0x02, 100}, {0x11, 200}, {0x21, 300}}}
+		save(t, a, c.options())
+		c.leases = []Lease{{0x01, 100}, {0x03, 400}, {0x11, 200}, {0x12, 500}, {0x21, 300}, {0x22, 600}}
+		want := []Lease{{0x01, 100}, {0x03, 400}, {0x11, 200}, {0x21, 300}, {0x22, 600}}
+		for _, step := range []struct {
+			lost []int64
+			gaps string
+		}{
+			{[]int64{0x11}, "leases from ID 0000000000000010 to before ID 0000000000000020 (except 1 taken from earlier backups)"},
+			{[]int64{0x11, 0x21}, "leases from ID 0000000000000010 to the last ID (except 3 taken from earlier backups)"},
+		} {
+			c.write(1)
+			c.lostLeases = step.lost
+			if m, err := a.RunIncomplete(t.Context(), c.options()); m == nil {
+				t.Fatalf("no incomplete backup: %v", err)
+			}
+			p, err := a.Incomplete().Point(t.Context(), ids.UserSpace, 0)
+			if err != nil || !slices.Equal(p.Leases, want) || !p.Gaps.Leases || p.Gaps.String() != step.gaps {
+				t.Fatalf("without %x: %+v, %v", step.lost, p, err)
+			}
+		}
+	})
+}
+
+func TestLeaseGapsOfEarlierRelease(t *testing.T) {
+	all := &Gaps{Leases: true}
+	some := &Gaps{Leases: true, LeaseGaps: []LeaseGap{{Records: KeySpan{Start: ids.LeaseKey(1), End: ids.LeaseKey(2)}}}}
+	if all.String() != "leases" || !all.covers(some) || some.covers(all) {
+		t.Errorf("%v covers %v: %v, and the reverse: %v", all, some, all.covers(some), some.covers(all))
+	}
+}
+
 func TestNoIncompleteBackupWithoutOutage(t *testing.T) {
 	for name, change := range map[string]func(*outage){
 		"healthy":    func(c *outage) { c.lost = nil },

@@ -2,6 +2,7 @@ package archive
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -46,6 +47,42 @@ func (r *run) listLeases(ctx context.Context, m *Manifest) (err error) {
 		}
 	}
 	return nil
+}
+
+// leasesIn lists the leases whose records are in a span.
+func (o *Options) leasesIn(ctx context.Context, span ids.Span) ([]Lease, error) {
+	if o.LeasesIn != nil {
+		return o.LeasesIn(ctx, span)
+	}
+	all, err := o.Leases(ctx)
+	return slices.DeleteFunc(slices.Clone(all), func(l Lease) bool { return !span.Contains(ids.LeaseKey(l.ID)) }), err
+}
+
+// carryLeases returns the leases in the gaps of an incomplete backup that the last backups have, and counts them in
+// the gaps. A lease's TTL never changes, so its keys then live as long as they should. One that has ended since is
+// restored without keys, and expires. complete is the last complete backup, or nil.
+func (r *run) carryLeases(ctx context.Context, complete *Manifest, gaps []LeaseGap) (carried []Lease, err error) {
+	var known []Lease // newest first
+	if complete != nil {
+		known = complete.Leases
+	}
+	if n := len(r.at.refs); n > 0 && len(gaps) > 0 && (complete == nil || r.at.newest() >= complete.Revision) {
+		switch last, err := r.a.Manifest(ctx, r.at.refs[n-1]); {
+		case err == nil:
+			known = slices.Concat(last.Leases, known) // the outage may have grown since
+		case !isDamaged(err):
+			return nil, err
+		}
+	}
+	taken := map[int64]bool{}
+	for _, l := range known {
+		key := ids.LeaseKey(l.ID)
+		if i := slices.IndexFunc(gaps, func(g LeaseGap) bool { return g.Records.span().Contains(key) }); i >= 0 && !taken[l.ID] {
+			carried, taken[l.ID] = append(carried, l), true
+			gaps[i].Carried++
+		}
+	}
+	return carried, nil
 }
 
 func leaseSet(lists ...[]Lease) map[int64]bool {

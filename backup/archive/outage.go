@@ -40,25 +40,34 @@ func QuorumLost(ctx context.Context, o Options) bool {
 	return false
 }
 
-// probe finds out what cannot be read at the revision of the backup, and reads the leases. The result is nil
-// as soon as everything has responded, or no range lacks quorum.
+// probe finds out what cannot be read at the revision of the backup, and lists the leases of the ranges that
+// respond. gaps is nil as soon as everything has responded, or no range lacks quorum.
 //
 // A range with quorum can be unreadable, too, if it has a lock of a transaction that only a lost range can decide.
 func (r *run) probe(ctx context.Context) (gaps *Gaps, leases []Lease, err error) {
-	pending, noLeases := []ids.Span{ids.UserSpace}, true
+	resolve := func(ctx context.Context, t task) error {
+		_, err := r.o.Cluster.Resolved(ctx, t.desc, r.Revision)
+		return err
+	}
+	var mu sync.Mutex
+	list := func(ctx context.Context, t task) error {
+		some, err := r.o.leasesIn(ctx, t.span)
+		if err == nil {
+			mu.Lock()
+			defer mu.Unlock()
+			leases = append(leases, some...)
+		}
+		return err
+	}
+	keys, records := []ids.Span{ids.UserSpace}, []ids.Span{ids.LeaseSpan}
 	for began := time.Now(); ; {
-		if pending, err = r.unresolved(ctx, pending); err != nil {
+		if keys, err = r.askRanges(ctx, keys, resolve); err != nil {
 			return nil, nil, err
 		}
-		if noLeases {
-			once, cancel := context.WithTimeout(ctx, probeTimeout)
-			leases, err = r.o.Leases(once)
-			cancel()
-			if noLeases = err != nil; noLeases {
-				leases = nil
-			}
+		if records, err = r.askRanges(ctx, records, list); err != nil {
+			return nil, nil, err
 		}
-		if len(pending) == 0 && !noLeases || !QuorumLost(ctx, *r.o) {
+		if len(keys)+len(records) == 0 || !QuorumLost(ctx, *r.o) {
 			return nil, nil, ctx.Err()
 		}
 		if time.Since(began) >= outageAfter {
@@ -68,15 +77,20 @@ func (r *run) probe(ctx context.Context) (gaps *Gaps, leases []Lease, err error)
 			return nil, nil, ctx.Err()
 		}
 	}
-	gaps = &Gaps{Leases: noLeases}
-	for _, s := range pending {
-		gaps.Keys = append(gaps.Keys, KeySpan{Start: s.Start, End: s.End})
+	gaps = &Gaps{Leases: len(records) > 0}
+	for _, s := range keys {
+		gaps.Keys = append(gaps.Keys, KeySpan(s))
+	}
+	for _, s := range records {
+		gaps.LeaseGaps = append(gaps.LeaseGaps, LeaseGap{Records: KeySpan(s)})
 	}
 	return gaps, leases, nil
 }
 
-// unresolved returns the parts of sorted spans that are not final at the revision, with neighbours joined.
-func (r *run) unresolved(ctx context.Context, spans []ids.Span) (out []ids.Span, err error) {
+// askRanges calls ask for each range's part of sorted spans. It returns the parts that fail, with neighbours joined.
+func (r *run) askRanges(
+	ctx context.Context, spans []ids.Span, ask func(context.Context, task) error,
+) (out []ids.Span, err error) {
 	locating, cancel := context.WithTimeout(ctx, outageAfter)
 	defer cancel()
 	var all []task
@@ -95,12 +109,7 @@ func (r *run) unresolved(ctx context.Context, spans []ids.Span) (out []ids.Span,
 	errs := make([]error, len(all))
 	var wg sync.WaitGroup
 	for i, t := range all {
-		wg.Go(func() {
-			errs[i] = tasks.Protect(func() error {
-				_, err := r.o.Cluster.Resolved(once, t.desc, r.Revision)
-				return err
-			})
-		})
+		wg.Go(func() { errs[i] = tasks.Protect(func() error { return ask(once, t) }) })
 	}
 	wg.Wait()
 	for i, t := range all {

@@ -31,6 +31,9 @@ type Options struct {
 	Scheduled bool
 	// Leases returns the leases with their granted times to live.
 	Leases func(ctx context.Context) ([]Lease, error)
+	// LeasesIn is Leases for the records in a part of ids.LeaseSpan. If it is nil, one unavailable lease range
+	// keeps an incomplete backup from listing any lease.
+	LeasesIn func(ctx context.Context, span ids.Span) ([]Lease, error)
 	// Auth returns the users and roles; see backup.Config. nil: there are none.
 	Auth func(ctx context.Context) (etcdfile.Auth, error)
 	// Settings returns the cluster's settings that a backup saves. nil: there are none.

@@ -14,6 +14,9 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	backups "github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	"github.com/pontoon-kv/pontoon/backup/archive/store/storetest"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -242,7 +245,8 @@ func TestLeaseRangeDown(t *testing.T) { seeds(t, testLeaseRangeDown) }
 
 func testLeaseRangeDown(t *testing.T, seed uint64) {
 	const middle = 1 << 62
-	c := New(t, Options{Seed: seed, Nodes: 7, Splits: -1, Drift: -1})
+	a := backups.New(&storetest.Memory{})
+	c := New(t, Options{Seed: seed, Nodes: 7, Splits: -1, Drift: -1, Configure: func(_ int, cfg *node.Config) { cfg.Archive = a }})
 	n, ctx := c.Node(1), context.Background()
 	c.must(splitLeases(n, middle))
 	wanted := []ids.NodeID{c.Node(5).id, c.Node(6).id, c.Node(7).id}
@@ -271,6 +275,17 @@ func testLeaseRangeDown(t *testing.T, seed uint64) {
 	}
 	if list, err := n.Lease().LeaseLeases(ctx, &pb.LeaseLeasesRequest{}); err == nil {
 		t.Errorf("got the partial list %v", list.Leases)
+	}
+	lasting := c.grantWithKey(0, 600)
+	c.must(c.set(1, job.ScheduleSetting(place, &job.Schedule{Since: time.Now(), Every: time.Hour, Full: time.Hour, HoldMax: time.Hour})))
+	var p *backups.Point
+	c.Eventually(2*time.Minute, "an incomplete backup", func() (err error) {
+		p, err = a.Incomplete().Point(ctx, ids.UserSpace, 0)
+		return err
+	})
+	if !slices.Contains(p.Leases, backups.Lease{ID: lasting, TTL: 600}) ||
+		!slices.Contains(p.Gaps.Lines(), "leases from ID 4000000000000000 to the last ID") {
+		t.Errorf("the backup has the leases %v, and lacks %v", p.Leases, p.Gaps)
 	}
 	c.must(errorOf(c.tryRecover(ctx, 1)))
 	if left := c.keysWithTTL(60); left != 1 {

@@ -80,6 +80,13 @@ func (f *front) openArchiver() *archiver {
 	a := &archiver{n: n, locations: map[string]*backupLocation{}}
 	a.cluster = archiveView{cutView{Source: f.source, placement: n.client}}
 	a.ctx, a.cancel = context.WithCancel(auth.AsNode(context.Background()))
+	leasesIn := func(ctx context.Context, span ids.Span) (out []archive.Lease, err error) {
+		granted, err := f.leases.GrantsIn(ctx, span)
+		for _, l := range granted {
+			out = append(out, archive.Lease{ID: l.ID, TTL: l.TTL})
+		}
+		return out, err
+	}
 	a.keeper = job.New(job.Config{
 		Node:     n.cfg.Name,
 		Settings: n.client.Settings, PutSetting: n.client.PutSetting,
@@ -88,13 +95,8 @@ func (f *front) openArchiver() *archiver {
 		Backup: archive.Options{
 			Auth: n.users.Save, Settings: a.operatorSettings, Witness: backupWitness{n.client},
 			Cluster: a.cluster, Nodes: a, ClusterID: n.id.ClusterID,
-			Leases: func(ctx context.Context) (out []archive.Lease, err error) {
-				granted, err := f.leases.Grants(ctx)
-				for _, l := range granted {
-					out = append(out, archive.Lease{ID: l.ID, TTL: l.TTL})
-				}
-				return out, err
-			},
+			Leases:   func(ctx context.Context) ([]archive.Lease, error) { return leasesIn(ctx, ids.LeaseSpan) },
+			LeasesIn: leasesIn,
 		},
 		Metrics: job.NewMetrics(n.cfg.Registerer), Logger: n.log,
 	})

@@ -46,7 +46,7 @@ func FindPoint(
 func gapsText(g *archive.Gaps) string {
 	text := "This backup is INCOMPLETE. Missing:\n  " + strings.Join(g.Lines(), "\n  ")
 	if g.Leases {
-		text += "\nIn a new cluster, keys with a lease expire after 60s unless the lease is renewed."
+		text += "\nIn a new cluster, keys with a missing lease expire after 60s unless the lease is renewed."
 	}
 	return text
 }
