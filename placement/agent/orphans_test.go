@@ -28,7 +28,10 @@ func (silentSequencer) KeepsReplaced() bool   { return true }
 
 // agentWithReplica returns the agent of node 1, which has replica 7 of range 3. The range has another replica
 // on node 2. Nothing runs.
-func agentWithReplica(t *testing.T) *Agent {
+func agentWithReplica(t *testing.T) *Agent { return agentWith(t, descriptor(8, 7)) }
+
+// agentWith is agentWithReplica for another descriptor of the range.
+func agentWith(t *testing.T, d *ids.Descriptor) *Agent {
 	t.Helper()
 	engine, err := storage.Open(storage.Config{
 		Dir: "data", FS: vfs.NewMem(), CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
@@ -48,7 +51,7 @@ func agentWithReplica(t *testing.T) *Agent {
 		t.Fatal(err)
 	}
 	state := storage.RangeState{
-		Descriptor: descriptor(8, 7), Replica: 7,
+		Descriptor: d, Replica: 7,
 		ConfState: raftpb.EnsureConfState(&raftpb.ConfState{Voters: []uint64{2, 7}}),
 		HardState: &raftpb.HardState{Term: proto.Uint64(5), Commit: proto.Uint64(10)},
 		Applied:   storage.Applied{Index: 10, Term: 5},

@@ -214,6 +214,17 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	return p
 }
 
+// leases returns the number of leases in a range. A new leader knows it only once it serves. Until then the stored
+// records are counted, or placement would take the range for empty and merge it.
+func (r *reporter) leases(s *rangegroup.Status) uint64 {
+	if s.Leases == 0 && ids.SystemSpan.Covers(s.Descriptor.Span) {
+		if stored, err := r.a.ranges.FindSplitKey(s.Descriptor.ID); err == nil {
+			return uint64(stored.Keys)
+		}
+	}
+	return uint64(s.Leases)
+}
+
 // describeSplit reports where a range can be split, if it is large or busy. The size is only known exactly
 // after reading the whole range. This is worth its cost if much was written, if the range was split or has
 // absorbed another one, or if its size on disk has halved.
@@ -222,7 +233,7 @@ func (r *reporter) describeSplit(p *pontoonpb.RangeReport, s *rangegroup.Status,
 	if !ids.UserSpace.Covers(s.Descriptor.Span) && !r.a.InForce(catalog.FeatureLeaseRanges) {
 		return
 	}
-	p.Leases = uint64(s.Leases)
+	p.Leases = r.leases(s)
 	crowded := p.Leases > balancer.SplitLeases(r.splitLoad)
 	end, shrunk := s.Descriptor.Span.End, false
 	if all && o.bytes() > r.splitBytes/4 { // else it is small enough to be merged anyway
