@@ -32,7 +32,8 @@ type blockage struct {
 	longest  time.Duration
 }
 
-// Stalled returns how many watchers of this node are waiting for an unavailable range, and the longest wait.
+// Stalled returns how many watchers of this node are waiting for an unavailable range, and the longest wait. Those
+// of streams that require a leader never count: they get an error instead.
 func (h *Hub) Stalled() (watchers int, longest time.Duration) {
 	if b := h.blockage.Load(); b != nil {
 		return b.watchers, b.longest
@@ -40,8 +41,8 @@ func (h *Hub) Stalled() (watchers int, longest time.Duration) {
 	return 0, 0
 }
 
-// failBlocked counts the watchers that a range has blocked for too long, and ends their streams if those require a
-// leader. It gets the stalls that its last call returned.
+// failBlocked ends the streams that require a leader and that a range has blocked for too long, and counts the blocked
+// watchers of the others. It gets the stalls that its last call returned.
 func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fanIn]stall) {
 	var blocked map[*fanIn]bool
 	var found blockage
@@ -69,9 +70,10 @@ func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fan
 	streams := slices.Collect(maps.Keys(h.open.streams))
 	h.open.Unlock()
 	for _, st := range streams {
-		n := st.watchersOf(blocked)
-		if found.watchers += n; n > 0 && st.requiresLeader() {
+		if n := st.watchersOf(blocked); n > 0 && st.requiresLeader() {
 			st.fail(rpctypes.ErrGRPCNoLeader)
+		} else {
+			found.watchers += n
 		}
 	}
 	h.blockage.Store(&found)

@@ -62,10 +62,12 @@ func newHubMetrics(h *Hub, reg prometheus.Registerer) *hubMetrics {
 	m.lagging = gaugeFunc("lag_revisions", "Lag of the slowest watcher, in revisions.", h.lag)
 	m.late = gaugeFunc("lag_seconds", "Age of the oldest event not yet delivered to a watcher.",
 		func() float64 { return h.late().Seconds() })
-	m.stalled = gaugeFunc("stalled_watchers", "Watchers that have waited at least 8 s for an unavailable range.", func() float64 {
-		watchers, _ := h.Stalled()
-		return float64(watchers)
-	})
+	m.stalled = gaugeFunc("stalled_watchers",
+		"Watchers that have waited at least 8 s for an unavailable range. Streams that require a leader are ended instead.",
+		func() float64 {
+			watchers, _ := h.Stalled()
+			return float64(watchers)
+		})
 	m.revoked = gaugeFunc("revoked_watchers", "Watchers whose permission has been revoked.",
 		func() (n float64) {
 			h.eachStream(func(st *stream) {
