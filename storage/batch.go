@@ -35,6 +35,8 @@ type Batch struct {
 	buf   []byte
 	// versions says that the batch may write user keys, so the key index has to see it.
 	versions bool
+	// versionBytes: see VersionBytes.
+	versionBytes int64
 }
 
 var batchPool = sync.Pool{New: func() any { return new(Batch) }}
@@ -42,7 +44,7 @@ var batchPool = sync.Pool{New: func() any { return new(Batch) }}
 // NewBatch returns an empty batch, which must be closed.
 func (e *Engine) NewBatch() *Batch {
 	b := batchPool.Get().(*Batch)
-	b.e, b.pb, b.err, b.versions = e, e.db.NewBatch(), nil, false
+	b.e, b.pb, b.err, b.versions, b.versionBytes = e, e.db.NewBatch(), nil, false, 0
 	return b
 }
 
@@ -63,6 +65,10 @@ func (b *Batch) Len() int {
 	}
 	return b.pb.Len()
 }
+
+// VersionBytes returns the size of the versions that ApplyWrites and Engine.DeleteSpan have written for the batch,
+// as View.KeySizes counts it.
+func (b *Batch) VersionBytes() int64 { return b.versionBytes }
 
 // Commit makes the batch visible. With sync, the batch and everything committed before it are also durable.
 //
@@ -314,13 +320,15 @@ func stateKeys(r ids.RangeID) pebble.KeyRange {
 }
 
 // EraseRange durably deletes a replica like Batch.RemoveRange, but without range tombstones if it is small (see
-// pointDeletesMax). No other writes to the replica or its span may happen meanwhile.
+// pointDeletesMax). No other writes to the replica or its span may happen meanwhile. The disk space is freed in the
+// background.
 func (e *Engine) EraseRange(r ids.RangeID, replica ids.ReplicaID, span ids.Span) error {
 	if r == ids.PlacementRange && span.Empty() {
 		span = ids.SystemSpan
 	}
 	b := e.NewBatch()
 	defer b.Close()
+	defer e.noteErased(span)
 	// Range tombstones need no read. If the error was a corrupt block, the engine has failed, and so does the commit.
 	if few, _ := b.deleteFew(append(dataKeys(span), stateKeys(r))); few {
 		b.setTombstone(r, replica)
@@ -370,13 +378,15 @@ func (b *Batch) ApplyWrites(writeSet []byte) error {
 	if len(writeSet) == 0 {
 		return nil
 	}
-	if err := checkWriteSet(writeSet); err != nil {
+	size, err := checkWriteSet(writeSet)
+	if err != nil {
 		return err
 	}
 	if err := b.apply.SetRepr(writeSet); err != nil {
 		return err
 	}
 	b.versions = true
-	err := b.pb.Apply(&b.apply, nil)
+	b.versionBytes += size
+	err = b.pb.Apply(&b.apply, nil)
 	return errors.Join(err, b.apply.SetRepr(b.empty[:])) // releases the caller's bytes
 }

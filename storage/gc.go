@@ -41,15 +41,21 @@ const (
 // The caller limits the rate by the size of the spans. If GC returns an error, the caller has to repeat it
 // for the same span and the same from.
 func (e *Engine) GC(ctx context.Context, span ids.Span, from, to ids.Revision) (removed int64, err error) {
+	removed, _, err = e.GCSized(ctx, span, from, to)
+	return removed, err
+}
+
+// GCSized is GC, and also returns the size of the removed versions, as View.KeySizes counts it.
+func (e *Engine) GCSized(ctx context.Context, span ids.Span, from, to ids.Revision) (removed, bytes int64, err error) {
 	span = span.Intersect(ids.UserSpace)
 	if span.Empty() || to <= 0 || to < from {
-		return 0, nil
+		return 0, 0, nil
 	}
 	v := e.View()
 	defer v.Close()
 	candidates, err := v.filtered(span, max(from, 1), to)
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
 	g := gc{e: e, to: to, b: e.NewBatch()}
 	err = g.run(ctx, v, candidates, max(from, 1))
@@ -65,7 +71,7 @@ func (e *Engine) GC(ctx context.Context, span ids.Span, from, to ids.Revision) (
 	if g.removed > 0 {
 		e.wake(&e.purging)
 	}
-	return g.removed, e.wrap(err)
+	return g.removed, g.bytes, e.wrap(err)
 }
 
 // flushDeletions starts a flush if GC has removed at least limit bytes since the last call that did. Deletions are
@@ -142,12 +148,44 @@ func (e *Engine) tablesToPurge(negligible uint64) ([]pebble.KeyRange, error) {
 	return disjoint(ranges), nil
 }
 
+// noteErased schedules the compaction of a span whose replica was removed. Pebble would keep its data until the
+// memtable fills and compactions happen to reach it, which is never on a node that gets no writes.
+func (e *Engine) noteErased(span ids.Span) {
+	size, err := e.SpanBytes(span)
+	if err != nil || size == 0 {
+		return
+	}
+	e.mu.Lock()
+	e.mu.erased = append(e.mu.erased, dataKeys(span)[0])
+	e.mu.erasedBytes += size
+	worthwhile := e.mu.erasedBytes >= e.opts.MemTableSize/4
+	e.mu.Unlock()
+	if worthwhile {
+		e.wake(&e.freeing)
+	}
+}
+
+// freeErased compacts the spans of removed replicas. It waits a moment, because they often leave in groups.
+func (e *Engine) freeErased(ctx context.Context) {
+	if !pause(ctx, reclaimDelay) {
+		return
+	}
+	e.mu.Lock()
+	erased := e.mu.erased
+	e.mu.erased, e.mu.erasedBytes = nil, 0
+	e.mu.Unlock()
+	if err := e.compactRanges(ctx, e.coalesce(disjoint(erased))); err != nil && ctx.Err() == nil {
+		e.rare.Warn("failed to free the space of removed replicas; run `etcdctl defrag` to retry", zap.Error(err))
+	}
+}
+
 // gc is one run of GC.
 type gc struct {
 	e       *Engine
 	to      ids.Revision
 	b       *Batch
 	removed int64
+	bytes   int64
 	freed   uint64 // weight of the removed versions
 	seek    []byte
 }
@@ -207,6 +245,7 @@ func (g *gc) collect(v *View, it *pebble.Iterator, key []byte) error {
 			return err
 		}
 		g.removed++
+		g.bytes += int64(len(it.Key()) + value.Len())
 		g.freed += uint64(max(len(it.Key())+value.Len(), deletionWeight))
 	}
 	return it.Error()

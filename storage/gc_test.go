@@ -69,3 +69,45 @@ func TestIdleEnginePurges(t *testing.T) {
 		})
 	}
 }
+
+// TestErasedRangeFreesSpace: an idle engine frees the space of a removed replica, with point or range tombstones,
+// and with values in tables or in blob files.
+func TestErasedRangeFreesSpace(t *testing.T) {
+	for _, c := range []struct{ keys, size int }{{100, 40 << 10}, {8000, 2 << 10}} {
+		inBubble(t, func(t *testing.T, e *Engine) {
+			check(t, e.SeparateValues())
+			writeKeys(t, e, 0, c.keys, 1, incompressible(c.size))
+			check(t, e.Compact(t.Context()))
+			time.Sleep(time.Minute)
+			before := e.DataBytes()
+			check(t, e.EraseRange(3, 1, ids.Span{Start: ids.UserSpace.Start, End: benchKey(nil, c.keys*9/10)}))
+			time.Sleep(10 * time.Second)
+			if after := e.DataBytes(); after > before/3 || after < before/11 {
+				t.Errorf("%+v: %d KiB before, and %d KiB after a tenth remained", c, before>>10, after>>10)
+			}
+		})
+	}
+}
+
+// TestDiskBytesAfterRestart: blob files that were written before Open count, and no longer once they are deleted.
+func TestDiskBytesAfterRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size = 8 << 20
+		cfg := Config{Dir: "data", FS: vfs.NewMem(), MemTableBytes: 1 << 20}
+		e := must(Open(cfg))
+		check(t, e.SeparateValues())
+		writeKeys(t, e, 0, 1000, 1, incompressible(size/1000))
+		check(t, e.Compact(t.Context()))
+		check(t, e.Close())
+		e = must(Open(cfg))
+		defer e.Close()
+		if got := e.Metrics().DiskBytes; got < size {
+			t.Errorf("%d bytes after the restart, want at least %d", got, size)
+		}
+		check(t, e.EraseRange(3, 1, ids.UserSpace))
+		time.Sleep(time.Minute)
+		if got := e.Metrics().DiskBytes; got < 0 || got > size/2 {
+			t.Errorf("%d bytes without data", got)
+		}
+	})
+}

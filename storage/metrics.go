@@ -37,8 +37,10 @@ func (e *Engine) metrics(m *pebble.Metrics) Metrics {
 	p50, p99 := e.SyncLatency()
 	total := m.Total()
 	blobsCompacted := total.BlobBytesCompacted - total.BlobBytesFlushed // Pebble counts flushes in both
+	// Pebble's count of local blob files omits those that existed at Open (cockroachdb/pebble#5493).
+	disk := m.DiskSpaceUsage() - m.BlobFiles.Local.LiveSize + m.BlobFiles.LiveSize
 	return Metrics{
-		DiskBytes:           int64(m.DiskSpaceUsage()),
+		DiskBytes:           int64(disk),
 		MemTableBytes:       m.MemTable.Size,
 		WALBytes:            m.WAL.Size,
 		CacheBytes:          m.BlockCache.Size,

@@ -44,8 +44,8 @@ type Engine struct {
 	separating  atomic.Bool  // large values go to blob files
 	reclaims    atomic.Int32 // calls that need compactions to copy separated values
 
-	jobs                                  sync.WaitGroup
-	filling, tidying, reclaiming, purging job
+	jobs                                           sync.WaitGroup
+	filling, tidying, reclaiming, purging, freeing job
 
 	syncs   syncWindow
 	written atomic.Uint64 // bytes of all batches committed
@@ -63,6 +63,9 @@ type Engine struct {
 	mu struct {
 		sync.Mutex
 		closed bool
+		// erased are the keys of removed replicas whose space is not freed yet, and erasedBytes is its size.
+		erased      []pebble.KeyRange
+		erasedBytes uint64
 	}
 }
 
@@ -78,7 +81,7 @@ func Open(cfg Config) (*Engine, error) {
 	e.rare = seldom(e.log)
 	e.index = newKeyIndex(cfg.CacheBytes / indexCacheShare)
 	e.filling.run, e.tidying.run = e.fillIndex, e.tidyIndex
-	e.reclaiming.run, e.purging.run = e.limitBlobGarbage, e.purgeWhenIdle
+	e.reclaiming.run, e.purging.run, e.freeing.run = e.limitBlobGarbage, e.purgeWhenIdle, e.freeErased
 	e.working, e.stopWork = context.WithCancel(context.Background())
 	if cfg.Dir == "" {
 		return nil, errors.New("storage: no data directory given")

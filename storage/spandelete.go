@@ -123,6 +123,7 @@ func (e *Engine) deleteSpan(d SpanDelete, last *Batch, chunk int) (out SpanDelet
 		tombstone := Version{Mod: d.At, Tombstone: true, Op: d.Op + uint32(out.Keys)}
 		record = appendVersionHeader(record[:0], &tombstone, nil)
 		b.set(key, record)
+		last.versionBytes += int64(len(key) + len(record))
 		if old[0]&flagLease != 0 {
 			if err := decodeVersion(old, rev, &was); err != nil {
 				return err

@@ -182,19 +182,23 @@ func (r *writeReader) bytes() ([]byte, bool) {
 	return b, true
 }
 
-// checkWriteSet returns an error if the bytes of a write set are invalid.
-func checkWriteSet(writeSet []byte) error {
+// checkWriteSet returns an error if the bytes of a write set are invalid. Otherwise it returns
+// the size of the versions.
+func checkWriteSet(writeSet []byte) (versionBytes int64, err error) {
 	r, err := readWrites(writeSet)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	for {
-		del, key, _, ok, err := r.next()
+		del, key, value, ok, err := r.next()
 		if err != nil || !ok {
-			return err
+			return versionBytes, err
 		}
 		if err := checkWrite(key, del); err != nil {
-			return fmt.Errorf("write set rejected: %w", err)
+			return 0, fmt.Errorf("write set rejected: %w", err)
+		}
+		if !del && key[0] == classUser {
+			versionBytes += int64(len(key) + len(value))
 		}
 	}
 }
