@@ -189,6 +189,8 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 				}
 			} else if rs := st.ranges[d.ID]; rs != nil {
 				fillRange(&r, rs)
+			} else {
+				r.Unmeasured = true
 			}
 			m := st.marks[d.ID]
 			r.ChangedAt, r.SplitAt = m.changed, max(m.split, st.since) // splits of earlier leaders are unknown
@@ -239,7 +241,7 @@ func holders(c *balancer.Cluster) map[ids.NodeID]bool {
 func fillRange(r *balancer.Range, rs *rangeReport) {
 	p := rs.report
 	r.Leader, r.LeaderSince, r.Bytes, r.Writes, r.Reads = rs.leader, rs.since, p.GetBytes(), p.GetWrites(), p.GetReads()
-	r.HotKey, r.Leases = p.GetHotKey(), p.GetLeases()
+	r.HotKey, r.Leases, r.Unmeasured = p.GetHotKey(), p.GetLeases(), p.GetUnmeasured()
 	r.CaughtUp = slices.Grow(r.CaughtUp, len(p.GetCaughtUp()))
 	for _, n := range p.GetCaughtUp() {
 		r.CaughtUp = append(r.CaughtUp, ids.NodeID(n))
@@ -253,7 +255,7 @@ func fillRange(r *balancer.Range, rs *rangeReport) {
 func (s *Service) nodeLocked(now time.Duration, n catalog.Node) balancer.Node {
 	out := balancer.Node{ID: n.ID, Name: n.Name, Labels: n.Labels, State: balancer.NodeState(n.State)}
 	if st := s.reports.nodes[n.ID]; st != nil {
-		out.CapacityBytes, out.FreeBytes = st.report.GetCapacityBytes(), st.report.GetFreeBytes()
+		out.CapacityBytes, out.FreeBytes, out.Full = st.report.GetCapacityBytes(), st.report.GetFreeBytes(), st.report.GetFull()
 		out.CPUs, out.UsedCPUs = st.report.GetCpus(), st.report.GetUsedCpus()
 		out.QueueWait = time.Duration(st.report.GetQueueUs()) * time.Microsecond
 		out.SyncLatency = time.Duration(st.report.GetSyncUs()) * time.Microsecond

@@ -14,7 +14,8 @@ import (
 )
 
 // The placement leader finds the nodes that are alive but unfit to lead ranges, and the balancer moves their
-// leaders away. A node is unfit if it is slow, or if a broken link keeps it from serving other nodes.
+// leaders away. A node is unfit if it is slow or short of disk space, or if a broken link keeps it from serving
+// other nodes.
 //
 // Slowness is relative to the median node. So a cluster that is uniformly busy or distant has no slow node,
 // and only a minority can be slow.
@@ -39,6 +40,8 @@ const (
 	// steadyFor is how long a node must have been reporting when another one reports that it cannot reach it.
 	// Otherwise the node was probably down, and the link is fine.
 	steadyFor = 4 * time.Second
+	// observersMax bounds the nodes whose probes count. Otherwise a verdict would sort a sample for each pair of nodes.
+	observersMax = 31
 )
 
 // fitness has the verdicts on the live nodes.
@@ -47,6 +50,7 @@ type fitness struct {
 	broken   map[ids.NodeID][]*pontoonpb.LinkReport // replaced by each verdict, so overviews may keep it
 	unfit    map[ids.NodeID]string                  // see balancer.Node.Unfit
 	remote   map[ids.NodeID]bool                    // see remoteNodes
+	short    map[ids.NodeID]bool                    // of disk space
 }
 
 // slowness is the history of one node. Times are on the service's clock.
@@ -63,7 +67,7 @@ type slowness struct {
 func (s *Service) judgeNodes() {
 	now := s.cfg.Clock.Now()
 	s.mu.Lock()
-	nodes := s.mu.catalog.Nodes()
+	nodes, freeMin := s.mu.catalog.Nodes(), s.settings(s.mu.catalog).Effective().FreeMin
 	s.mu.Unlock()
 	st := &s.reports
 	st.mu.Lock()
@@ -76,6 +80,24 @@ func (s *Service) judgeNodes() {
 	}
 	st.fitness.remote = remoteNodes(nodes)
 	st.fitness.judge(now, s.cfg.Node, live)
+	st.fitness.judgeSpace(freeMin, live)
+}
+
+// judgeSpace finds the nodes that are short of disk space. Such a node fails if its disk fills up completely, so it
+// should not lead until freeMin is free again. If half of the nodes are short, there is no better place for leaders.
+func (f *fitness) judgeSpace(freeMin float64, live map[ids.NodeID]*nodeReport) {
+	short := map[ids.NodeID]bool{}
+	for id, r := range live {
+		n := balancer.Node{CapacityBytes: r.report.GetCapacityBytes(), FreeBytes: r.report.GetFreeBytes(), Full: r.report.GetFull()}
+		if n.ShortOfSpace(freeMin) || f.short[id] && float64(n.FreeBytes) < freeMin*float64(n.CapacityBytes) {
+			short[id] = true
+		}
+	}
+	if f.short = short; 2*len(short) < len(live) {
+		for id := range short {
+			f.unfit[id] = cmp.Or(f.unfit[id], "is short of disk space")
+		}
+	}
 }
 
 // remoteNodes returns the nodes that are labeled with a region in which no majority of the nodes is.
@@ -108,8 +130,10 @@ func (f *fitness) judgeLinks(sequencer ids.NodeID, live map[ids.NodeID]*nodeRepo
 	for from, r := range live {
 		direct := true
 		for _, l := range r.report.GetLinks() {
-			to := live[ids.NodeID(l.Node)]
-			if l.BrokenMs > 0 && to != nil && (l.Via != 0 || r.heard-to.steady >= steadyFor) {
+			if l.BrokenMs == 0 {
+				continue
+			}
+			if to := live[ids.NodeID(l.Node)]; to != nil && (l.Via != 0 || r.heard-to.steady >= steadyFor) {
 				f.broken[from] = append(f.broken[from], l)
 				direct = direct && ids.NodeID(l.Node) != sequencer
 			}
@@ -219,12 +243,16 @@ func measure(live map[ids.NodeID]*nodeReport) *measures {
 	observed := map[ids.NodeID][]time.Duration{}
 	response, sync := map[ids.NodeID]time.Duration{}, map[ids.NodeID]time.Duration{}
 	cpus := map[ids.NodeID]float64{}
-	for n, r := range live {
-		for _, l := range r.report.GetLinks() {
+	nodes := slices.Sorted(maps.Keys(live))
+	observers := min(len(nodes), observersMax)
+	for i := range observers {
+		for _, l := range live[nodes[i*len(nodes)/observers]].report.GetLinks() {
 			if to := ids.NodeID(l.Node); l.RoundTripUs > 0 && live[to] != nil {
 				observed[to] = append(observed[to], time.Duration(l.RoundTripUs)*time.Microsecond)
 			}
 		}
+	}
+	for n, r := range live {
 		if us := r.report.GetSyncUs(); us > 0 {
 			sync[n] = time.Duration(us) * time.Microsecond
 		}

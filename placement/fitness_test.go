@@ -65,6 +65,7 @@ func TestUnfitNodes(t *testing.T) {
 		{"one is slow", 5, ms, func(f fleet) { f.delay(100*ms, 2) }, []ids.NodeID{2}},
 		{"one of three", 3, ms, func(f fleet) { f.delay(100*ms, 1) }, []ids.NodeID{1}},
 		{"two of five", 5, ms, func(f fleet) { f.delay(100*ms, 2, 3) }, []ids.NodeID{2, 3}},
+		{"three of a hundred", 100, ms, func(f fleet) { f.delay(100*ms, 1, 2, 100) }, []ids.NodeID{1, 2, 100}},
 		{"a majority", 5, ms, func(f fleet) { f.delay(100*ms, 2, 3, 4) }, nil},
 		{"one of two", 2, ms, func(f fleet) { f[2].report.SyncUs = 900_000 }, nil},
 		{"within the margin", 5, ms, func(f fleet) { f.delay(40*ms, 2) }, nil},
@@ -148,5 +149,31 @@ func TestUnreachableLeaders(t *testing.T) {
 	}
 	if got := st.unreachableLeaders(newFleet(5, time.Millisecond)[2].report); got != nil {
 		t.Errorf("after the links have healed: %v", got)
+	}
+}
+
+// TestShortNodeIsUnfit: a node stops leading well below freeMin, and resumes only at freeMin.
+func TestShortNodeIsUnfit(t *testing.T) {
+	var f fitness
+	nodes := newFleet(4, time.Millisecond)
+	for _, step := range []struct {
+		free []uint64 // percent
+		want []ids.NodeID
+	}{
+		{[]uint64{8, 50, 50, 50}, nil},
+		{[]uint64{7, 50, 50, 50}, []ids.NodeID{1}},
+		{[]uint64{9, 50, 50, 50}, []ids.NodeID{1}},
+		{[]uint64{9, 7, 50, 50}, nil}, // half of the nodes
+		{[]uint64{11, 7, 50, 50}, []ids.NodeID{2}},
+	} {
+		for i, free := range step.free {
+			r := nodes[ids.NodeID(i+1)].report
+			r.CapacityBytes, r.FreeBytes = 100, free
+		}
+		f.judge(time.Minute, 1, nodes)
+		f.judgeSpace(0.1, nodes)
+		if got := slices.Sorted(maps.Keys(f.unfit)); !slices.Equal(got, step.want) {
+			t.Errorf("with %v%% free, %v are unfit, want %v", step.free, got, step.want)
+		}
 	}
 }

@@ -132,6 +132,9 @@ func (s *reports) take(now time.Duration, r *pontoonpb.NodeReport) (whole bool) 
 		if st.report.GetTerm() > rr.GetTerm() {
 			continue // the node was deposed and does not know it yet; a term has one leader
 		}
+		if rr.GetUnmeasured() && rr.GetGeneration() == st.report.GetGeneration() {
+			rr.Bytes = max(rr.Bytes, st.report.GetBytes()) // the previous leader knew better
+		}
 		if st.report = rr; st.leader != node {
 			s.setLeaderLocked(st, node, now)
 		}

@@ -173,7 +173,10 @@ func (c *collector) remove(r *Replica, w collection) {
 	if s.gone {
 		return
 	}
-	n, err := c.h.engine.GC(c.ctx, s.desc.Span, w.from, w.to)
+	r.size.collections.Add(1)
+	n, bytes, err := c.h.engine.GCSized(c.ctx, s.desc.Span, w.from, w.to)
+	r.size.collected.Add(bytes)
+	r.size.collections.Add(1)
 	c.h.metrics.gcVersions.Add(float64(n))
 	if err != nil {
 		if c.ctx.Err() == nil {

@@ -29,15 +29,8 @@ type SplitPoint struct {
 	Middle []byte
 }
 
-// Weigh reads all keys of a range at its local replica.
-func (h *Host) FindSplitKey(id ids.RangeID) (SplitPoint, error) {
-	r := h.replica(id)
-	if r == nil {
-		return SplitPoint{}, &ids.WrongRangeError{Range: id}
-	}
-	view := h.engine.View()
-	defer view.Close()
-	span := r.shared.Load().desc.Span
+// findSplit reads all keys of a span.
+func findSplit(view *storage.View, span ids.Span) (SplitPoint, error) {
 	if ids.SystemSpan.Covers(span) {
 		return findLeaseSplit(view, span)
 	}
@@ -51,7 +44,7 @@ func (h *Host) FindSplitKey(id ids.RangeID) (SplitPoint, error) {
 	return SplitPoint{Bytes: s.total, History: history, Keys: s.keys, Middle: s.middle()}, err
 }
 
-// findLeaseSplit is FindSplitKey for a lease range. It counts leases as keys, and returns the median lease.
+// findLeaseSplit is findSplit for a lease range. It counts leases as keys, and returns the median lease.
 func findLeaseSplit(view *storage.View, span ids.Span) (p SplitPoint, err error) {
 	err = view.ScanSystem(span, func(key, value []byte) bool {
 		if p.Bytes += uint64(len(key) + len(value)); startsLease(key) {
@@ -163,18 +156,18 @@ func (s *splitKeyFinder) middle() []byte {
 	return best.key
 }
 
-// boundaryOf returns the shortest key above a, and not above b, that begins a directory. If there is none, it
-// returns b. b must be greater than a.
+// directoryNameMax is how much longer than necessary a boundary may be in order to name a whole directory.
+const directoryNameMax = 64
+
+// boundaryOf returns the shortest key above a and not above b. If that is within the name of a directory, it returns
+// the directory, so that its future keys are not divided. b must be greater than a.
 func boundaryOf(a, b []byte) boundary {
 	n := 0
-	for n < len(a) && n < len(b) && a[n] == b[n] {
+	for n < len(a) && a[n] == b[n] {
 		n++
 	}
-	depth := bytes.Count(b[:n], []byte{'/'})
-	if i := bytes.IndexByte(b[min(n, len(b)):], '/'); i >= 0 {
-		return boundary{depth: depth, key: b[:n+i+1]}
-	}
-	return boundary{depth: depth, key: b}
+	name := bytes.IndexByte(b[n:min(n+directoryNameMax, len(b))], '/')
+	return boundary{depth: bytes.Count(b[:n], []byte{'/'}), key: b[:n+max(name, 0)+1]}
 }
 
 // samplesMax is how many keys represent the load of a range.
@@ -226,11 +219,15 @@ func (h *Host) LoadSplitKey(id ids.RangeID) (key []byte, hot bool) {
 	if same > len(keys)/2 {
 		return nil, true
 	}
-	span := r.shared.Load().desc.Span
-	if !span.Contains(middle) || bytes.Equal(middle, span.Start) {
+	first, _ := slices.BinarySearchFunc(keys, middle, bytes.Compare)
+	below, span := keys[first-1], r.shared.Load().desc.Span
+	switch {
+	case !span.Contains(below) || !span.Contains(middle): // sampled before the last split
 		return nil, false
+	case ids.SystemSpan.Covers(span): // a lease range is split only at the key of a lease
+		return middle, false
 	}
-	return middle, false
+	return boundaryOf(below, middle).key, false
 }
 
 // CaughtUp returns the nodes whose replica of a range led here is almost up to date, as of a moment ago.

@@ -2,7 +2,10 @@ package rangegroup
 
 import (
 	"fmt"
+	"strings"
 	"testing"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // TestMiddle: a range is split between directories near the middle, or else in the middle.
@@ -15,6 +18,7 @@ func TestMiddle(t *testing.T) {
 		}
 		return keys
 	}
+	long := strings.Repeat("x", 1000)
 	for name, c := range map[string]struct {
 		keys []string
 		want string
@@ -22,6 +26,9 @@ func TestMiddle(t *testing.T) {
 		"none":             {nil, ""},
 		"one":              {[]string{"a"}, ""},
 		"two":              {[]string{"a", "b"}, "b"},
+		"long keys":        {[]string{"ka" + long, "kb" + long}, "kb"},
+		"a long name":      {[]string{"ka" + long + "/x", "kb" + long + "/x"}, "kb"},
+		"a prefix":         {[]string{"k", "k" + long}, "kx"},
 		"flat":             {paths("k", 1000), "k000500"},
 		"two directories":  {paths("/r/pods/", 600, "/r/secrets/", 400), "/r/secrets/"},
 		"the higher one":   {paths("/r/pods/a/", 300, "/r/pods/b/", 190, "/r/pods/c/", 110, "/r/secrets/a/", 400), "/r/secrets/"},
@@ -49,5 +56,15 @@ func TestMiddle(t *testing.T) {
 				t.Errorf("cut at %q, want about %q", got, c.want)
 			}
 		})
+	}
+}
+
+func TestLoadSplitKeyIsShort(t *testing.T) {
+	w := newFeedWorld(t, 1)
+	for i := range samplesMax {
+		w.r.samples.add(ids.UserKey(fmt.Appendf(nil, "k%02d%s", i, strings.Repeat("x", 1000))))
+	}
+	if key, _ := w.h.LoadSplitKey(3); string(key) != string(ids.UserKey([]byte("k32"))) {
+		t.Errorf("got %q, want k32", key)
 	}
 }

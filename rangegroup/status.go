@@ -67,7 +67,7 @@ func (r *Replica) status() Status {
 
 // Usage is what a replica holds on this node.
 type Usage struct {
-	Bytes uint64 // estimate
+	Bytes uint64 // see DataSize
 	Keys  int64  // live keys at the newest resolved revision; exact
 }
 
@@ -86,16 +86,15 @@ func (h *Host) Size(id ids.RangeID) uint64 {
 }
 
 // Usage measures a local replica. Counting keys reads all of them: it is for operators, not for loops.
-func (h *Host) Usage(id ids.RangeID, countKeys bool) (Usage, error) {
+func (h *Host) Usage(id ids.RangeID, countKeys bool) (_ Usage, err error) {
 	r := h.replica(id)
 	if r == nil {
 		return Usage{}, &ids.WrongRangeError{Range: id}
 	}
 	span := r.shared.Load().desc.Span
-	var u Usage
-	var err error
-	if u.Bytes, err = h.engine.SpanBytes(span); err != nil || !countKeys || !ids.UserSpace.Covers(span) {
-		return u, err
+	u := Usage{Bytes: h.DataSize(id).Bytes}
+	if !countKeys || !ids.UserSpace.Covers(span) {
+		return u, nil
 	}
 	view := h.engine.View()
 	defer view.Close()

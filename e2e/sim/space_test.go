@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -117,7 +118,7 @@ func TestMovedFromFullDisk(t *testing.T) {
 		const disk = 100 << 30
 		c := New(t, Options{Seed: 1, Nodes: 5, Configure: func(i int, cfg *node.Config) {
 			// The test itself moves the replica.
-			cfg.Balance.Paused = map[string]bool{"finish": true, "replicas": true}
+			cfg.Balance.Paused = map[string]bool{"finish": true, "replicas": true, "repair": true}
 			cfg.DiskFree = func() (uint64, uint64, error) {
 				if i == 2 {
 					return disk / 1000, disk, nil
@@ -143,6 +144,90 @@ func TestMovedFromFullDisk(t *testing.T) {
 			})
 		}
 		c.Eventually(time.Minute, "puts are taken", func() error { return every(nil) })
+	})
+}
+
+// TestFullNodeIsEvacuated: another program fills the disk of the sequencer's node. Its leaders and replicas leave,
+// and all ranges take writes again. The replicas return when the disk has space.
+func TestFullNodeIsEvacuated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const disk = 100 << 30
+		var free atomic.Uint64
+		free.Store(disk)
+		c := New(t, Options{Seed: 1, Nodes: 5, Replicas: 3, Configure: func(i int, cfg *node.Config) {
+			cfg.DiskFree = func() (uint64, uint64, error) {
+				if i == 1 {
+					return free.Load(), disk, nil
+				}
+				return disk, disk, nil
+			}
+		}})
+		holds := func(want bool) error {
+			has := false
+			err := c.eachRange(2, func(d *ids.Descriptor) error {
+				_, on := d.On(c.Node(1).id)
+				has = has || on && d.ID != ids.PlacementRange
+				return nil
+			})
+			if err == nil && has != want {
+				err = fmt.Errorf("node 1 has replicas: %v", has)
+			}
+			return err
+		}
+		c.must(holds(true))
+		free.Store(disk / 1000)
+		c.Eventually(20*time.Second, "the node is evacuated", func() error { return holds(false) })
+		if c.Sequencer() == 1 {
+			t.Error("the sequencer is still on the full node")
+		}
+		for i := 1; i <= 5; i++ {
+			for k := range Keys {
+				_, err := c.Node(i).KV().Put(t.Context(), &pb.PutRequest{Key: []byte(Key(k))})
+				c.must(err)
+			}
+			_, err := c.Node(i).Lease().LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 60})
+			c.must(err)
+		}
+		free.Store(disk)
+		c.Eventually(20*time.Second, "replicas return", func() error { return holds(true) })
+	})
+}
+
+// TestRestartsPlanNoStep: ranges of compressible values are at rest, and stay so through a rolling restart. Their
+// reported size does not change either.
+func TestRestartsPlanNoStep(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const keys, value = 400, 4000
+		c := New(t, Options{Seed: 1, Nodes: 4, Replicas: 3, Splits: -1, Configure: func(_ int, cfg *node.Config) {
+			cfg.Balance.SplitBytes, cfg.Balance.MergeAfter, cfg.Balance.MoveAgainAfter = 256<<10, time.Second, time.Second
+		}})
+		for k := range keys {
+			_, err := c.Node(1).KV().Put(t.Context(), &pb.PutRequest{Key: fmt.Appendf(nil, "k%04d", k), Value: make([]byte, value)})
+			c.must(err)
+		}
+		time.Sleep(time.Minute)
+		state := func() (ranges int, generations, bytes uint64) {
+			list, err := c.Node(2).Process().Admin().RangeList(t.Context(), &pontoonpb.RangeListRequest{})
+			c.must(err)
+			for _, r := range list.Ranges {
+				generations, bytes = generations+r.Range.Generation, bytes+r.SizeBytes
+			}
+			return len(list.Ranges), generations, bytes
+		}
+		ranges, generations, bytes := state()
+		if ranges < 8 || bytes < keys*value || bytes > keys*(value+50) {
+			t.Fatalf("%d ranges have %d bytes", ranges, bytes)
+		}
+		for i := 1; i <= 4; i++ {
+			c.Kill(i)
+			time.Sleep(5 * time.Second)
+			c.Restart(i)
+			c.AwaitReady(time.Minute)
+			time.Sleep(15 * time.Second)
+		}
+		if r, g, b := state(); r != ranges || g != generations || b != bytes {
+			t.Errorf("%d ranges with %d bytes at generation %d became %d with %d at %d", ranges, bytes, generations, r, b, g)
+		}
 	})
 }
 

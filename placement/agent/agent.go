@@ -32,6 +32,7 @@ type Agent struct {
 	descriptions descriptions
 	frozen       descriptions // ranges that have long waited for the outcome of a merge
 	alarms       alarms
+	scans        scans
 	compactAt    chan ids.Revision        // capacity 1: the engine is to be compacted once this floor is collected
 	unreachable  atomic.Pointer[[]uint64] // see pontoonpb.PlacementReply
 	features     atomic.Pointer[[]string] // those in force
@@ -42,7 +43,7 @@ func New(c Config, d Deps) *Agent {
 	a := &Agent{
 		cfg: c, deps: d, node: c.Node, log: c.Logger,
 		engine: d.Engine, ranges: d.Ranges, placement: d.Placement, client: d.Client, peers: d.Peers,
-		leadership: newLeadership(), compactAt: make(chan ids.Revision, 1),
+		leadership: newLeadership(), compactAt: make(chan ids.Revision, 1), scans: newScans(),
 	}
 	a.descriptions.kick, a.frozen.kick = make(chan struct{}, 1), make(chan struct{}, 1)
 	a.gathers.Store(gathersBy(&c.Balance))
@@ -54,7 +55,7 @@ func (a *Agent) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	for _, loop := range []func(context.Context){
 		a.runLeaders, a.runDescriptions, a.runReports, a.runMerges,
-		a.runOrphans, a.runChecks, a.runSettings, a.runFlushes, a.runQuotas,
+		a.runOrphans, a.runChecks, a.runSettings, a.runFlushes, a.runQuotas, a.runScans,
 	} {
 		wg.Go(func() { loop(ctx) })
 	}

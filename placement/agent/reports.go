@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/multiraft"
-	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -49,24 +48,12 @@ type observed struct {
 	generation    ids.Generation
 	busy          bool         // the range had load
 	near          []ids.NodeID // nodes whose replicas were up to date, as reported
-	// weight is what the range held when writeBytes was read. growth is what was written since.
-	weight     rangegroup.SplitPoint
-	end        []byte // end of the span that was weighed
-	disk       uint64 // the range's largest size on disk since then
-	weighed    bool
-	writeBytes int64
-	growth     uint64
+	bytes         uint64       // as reported
+	measured      bool
+	splitKey      []byte
 	// What the range has under quotas, as reported. It is unknown while it is counted.
 	quotas        []*pontoonpb.QuotaUse
 	quotasUnknown bool
-}
-
-func (o *observed) bytes() uint64 { return o.weight.Bytes + o.growth }
-
-// mayExceed reports whether the range is too large, provided that all writes since it was weighed were to new
-// keys. History counts only against a higher limit, because the next compaction usually removes it.
-func (o *observed) mayExceed(splitBytes uint64) bool {
-	return o.bytes()-o.weight.History > splitBytes || o.bytes() > balancer.HistoryFactor*splitBytes
 }
 
 func newReporter(a *Agent) *reporter {
@@ -171,12 +158,7 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	now, id := time.Now(), s.Descriptor.ID
 	o := r.seen[id]
 	if o == nil {
-		o = &observed{
-			at: now.Add(-reportEvery), writes: s.Writes, reads: s.Reads, writeBytes: s.WriteBytes,
-			end: s.Descriptor.Span.End,
-		}
-		o.disk = r.a.ranges.Size(id)
-		o.weight.Bytes = o.disk
+		o = &observed{at: now.Add(-reportEvery), writes: s.Writes, reads: s.Reads}
 		r.seen[id] = o
 	}
 	span := max(now.Sub(o.at).Seconds(), 0.001)
@@ -189,25 +171,23 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	if all || busy || changed || slices.ContainsFunc(s.Descriptor.Replicas, lacks) {
 		near = r.a.ranges.CaughtUp(id) // a new leader knows this a moment later
 	}
+	size := r.a.ranges.DataSize(id)
+	splitKey := r.splitKey(s, size)
 	news := o.measureQuotas(r.a.ranges, id) || busy || o.busy || changed || !slices.Equal(near, o.near) ||
-		s.Leases != o.leases
+		s.Leases != o.leases || size.Bytes != o.bytes || size.Measured != o.measured || !bytes.Equal(splitKey, o.splitKey)
 	if !news && !all {
 		o.at = now
 		return nil
 	}
-	if o.generation != s.Descriptor.Generation {
-		o.weighed = false
-	}
-	o.growth = uint64(max(s.WriteBytes-o.writeBytes, 0))
 	o.at, o.writes, o.reads, o.busy = now, s.Writes, s.Reads, busy
 	o.replica, o.term, o.generation = s.Raft.Replica, s.Raft.Term, s.Descriptor.Generation
 	p := &pontoonpb.RangeReport{
 		RangeId: uint64(id), Term: s.Raft.Term, Generation: uint64(s.Descriptor.Generation),
 		Writes: o.writeRate.add(writes), Reads: o.readRate.add(reads), Quotas: o.quotas, QuotasUnknown: o.quotasUnknown,
+		Bytes: size.Bytes, Unmeasured: !size.Measured,
 	}
-	r.describeSplit(p, s, o, all)
-	p.Bytes = o.bytes()
-	o.near, o.leases = near, s.Leases
+	r.describeSplit(p, s, splitKey)
+	o.near, o.leases, o.bytes, o.measured, o.splitKey = near, s.Leases, size.Bytes, size.Measured, splitKey
 	for _, node := range near { // every report replaces the last one, so each has this list
 		p.CaughtUp = append(p.CaughtUp, uint64(node))
 	}
@@ -225,37 +205,17 @@ func (r *reporter) leases(s *rangegroup.Status) uint64 {
 	return uint64(s.Leases)
 }
 
-// describeSplit reports where a range can be split, if it is large or busy. The size is only known exactly
-// after reading the whole range. This is worth its cost if much was written, if the range was split or has
-// absorbed another one, or if its size on disk has halved.
-func (r *reporter) describeSplit(p *pontoonpb.RangeReport, s *rangegroup.Status, o *observed, all bool) {
-	id := s.Descriptor.ID
+// describeSplit reports where a range can be split, if it is busy, or else at the key for its size.
+func (r *reporter) describeSplit(p *pontoonpb.RangeReport, s *rangegroup.Status, bySize []byte) {
 	if !ids.UserSpace.Covers(s.Descriptor.Span) && !r.a.InForce(catalog.FeatureLeaseRanges) {
 		return
 	}
 	p.Leases = r.leases(s)
-	crowded := p.Leases > balancer.SplitLeases(r.splitLoad)
-	end, shrunk := s.Descriptor.Span.End, false
-	if all && o.bytes() > r.splitBytes/4 { // else it is small enough to be merged anyway
-		size := r.a.ranges.Size(id)
-		shrunk = size < o.disk/2
-		o.disk = max(o.disk, size)
-	}
-	if shrunk || !bytes.Equal(o.end, end) || crowded && (!o.weighed || s.Leases > o.weight.Keys*5/4) ||
-		o.mayExceed(r.splitBytes) && (!o.weighed || o.growth > r.splitBytes/4) {
-		w, err := r.a.ranges.FindSplitKey(id)
-		if err != nil {
-			r.a.log.Info("failed to find a split key", zap.Uint64("range", uint64(id)), zap.Error(err))
-			return
-		}
-		o.weight, o.end, o.weighed, o.writeBytes, o.growth = w, end, true, s.WriteBytes, 0
-		o.disk = r.a.ranges.Size(id)
-	}
 	if p.Writes+p.Reads > r.splitLoad {
-		p.SplitKey, p.HotKey = r.a.ranges.LoadSplitKey(id)
+		p.SplitKey, p.HotKey = r.a.ranges.LoadSplitKey(s.Descriptor.ID)
 	}
-	if p.SplitKey == nil && (o.mayExceed(r.splitBytes) || crowded) {
-		p.SplitKey = o.weight.Middle
+	if p.SplitKey == nil {
+		p.SplitKey = bySize
 	}
 }
 

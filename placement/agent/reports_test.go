@@ -1,8 +1,6 @@
 package agent
 
 import (
-	"context"
-	"crypto/rand"
 	"errors"
 	"testing"
 	"time"
@@ -10,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -28,69 +27,39 @@ func TestDeposedHasSuccessor(t *testing.T) {
 	}
 }
 
-// TestMergedRangeIsWeighed: the size of a range includes all that it has absorbed. Otherwise it would absorb
-// more and more neighbours, until another node leads it and finds that it is far too large.
-func TestMergedRangeIsWeighed(t *testing.T) {
-	a := agentWithReplica(t)
-	change(t, a, func(b *storage.Batch) error { return b.ApplyWrites(large().Bytes()) })
-	r := newReporter(a)
-	before, after := descriptor(8, 7), descriptor(9, 7)
-	before.Span.End = ids.UserKey([]byte("m"))
-	replica := multiraft.Status{Range: 3, Replica: 7}
-	r.describe(&rangegroup.Status{Descriptor: before, Raft: replica}, false)
-	if p := r.describe(&rangegroup.Status{Descriptor: after, Raft: replica}, false); p.Bytes < 100<<10 {
-		t.Errorf("it is reported with %d bytes", p.Bytes)
-	}
-}
-
-// TestEmptiedRangeIsSmall: a range is reported as small after its keys were deleted, so that it can be
-// merged. This also holds if the same node has led it all the time.
-func TestEmptiedRangeIsSmall(t *testing.T) {
-	a := agentWithReplica(t)
-	change(t, a, func(b *storage.Batch) error { return b.ApplyWrites(large().Bytes()) })
-	tidy := func() {
-		if err := a.engine.Compact(context.Background()); err != nil {
-			t.Fatal(err)
+// measured returns the report on a range after the scans that it calls for.
+func measured(r *reporter, s *rangegroup.Status) *pontoonpb.RangeReport {
+	r.describe(s, true)
+	for _, queue := range []chan scan{r.a.scans.splits, r.a.scans.leaders} {
+		for len(queue) > 0 {
+			r.a.scan(<-queue)
 		}
 	}
-	tidy()
-	r := newReporter(a)
-	r.splitBytes = 200 << 10
-	now := &rangegroup.Status{Descriptor: descriptor(8, 7), Raft: multiraft.Status{Range: 3, Replica: 7}}
-	if p := r.describe(now, true); p.Bytes < 100<<10 {
-		t.Fatalf("it is reported with %d bytes", p.Bytes)
-	}
-	change(t, a, func(b *storage.Batch) error { b.RemoveRange(9, 1, ids.UserSpace); return nil })
-	tidy()
-	if p := r.describe(now, true); p.Bytes > 0 {
-		t.Errorf("it is reported with %d bytes, and has none", p.Bytes)
-	}
+	return r.describe(s, true)
 }
 
-// TestNewLeaderReportsItsLeases checks the report of a leader that does not serve yet, and so has loaded no leases.
-func TestNewLeaderReportsItsLeases(t *testing.T) {
-	d := descriptor(8, 7)
-	d.Span = ids.SystemSpan
-	a := agentWith(t, d)
-	a.features.Store(&[]string{catalog.FeatureLeaseRanges})
+// TestNewLeaderReportsUncompressedSize: the size on disk is marked as unmeasured, or full ranges would be merged
+// after each restart. The real size follows, even if the range is idle.
+func TestNewLeaderReportsUncompressedSize(t *testing.T) {
+	a := agentWithReplica(t)
 	w := storage.NewWriteSet()
-	for id := range int64(3) {
-		w.PutSystem(ids.LeaseKey(id), []byte("record"))
-	}
+	w.PutVersion(ids.UserKey([]byte("x")), &storage.Version{Mod: 2, Create: 2, Version: 1, Value: make([]byte, 100<<10)})
 	change(t, a, func(b *storage.Batch) error { return b.ApplyWrites(w.Bytes()) })
-	s := &rangegroup.Status{Descriptor: d, Raft: multiraft.Status{Range: 3, Replica: 7}}
-	if p := newReporter(a).describe(s, true); p.Leases != 3 {
-		t.Errorf("it is reported with %d leases, want 3", p.Leases)
+	if err := a.engine.Flush(); err != nil {
+		t.Fatal(err)
 	}
-}
-
-// large returns writes of a known size that cannot be compressed.
-func large() *storage.WriteSet {
-	value := make([]byte, 100<<10)
-	_, _ = rand.Read(value)
-	w := storage.NewWriteSet()
-	w.PutVersion(ids.UserKey([]byte("x")), &storage.Version{Mod: 2, Create: 2, Version: 1, Value: value})
-	return w
+	r := newReporter(a)
+	s := &rangegroup.Status{Descriptor: descriptor(8, 7), Raft: multiraft.Status{Range: 3, Replica: 7}}
+	if p := r.describe(s, true); !p.Unmeasured || p.Bytes > 20<<10 {
+		t.Fatalf("before the scan: %v", p)
+	}
+	a.scan(<-a.scans.leaders)
+	if p := r.describe(s, false); p.GetUnmeasured() || p.GetBytes() < 100<<10 {
+		t.Fatalf("after the scan: %v", p)
+	}
+	if p := r.describe(s, false); p != nil || len(a.scans.leaders) > 0 {
+		t.Errorf("at rest: %v, and %d scans", p, len(a.scans.leaders))
+	}
 }
 
 // change changes the data in the agent's engine, first in memory only.
@@ -136,10 +105,8 @@ func TestHistoryDoesNotSplit(t *testing.T) {
 		r := newReporter(a)
 		r.splitBytes = 100 << 10
 		s := &rangegroup.Status{Descriptor: descriptor(8, 7), Raft: multiraft.Status{Range: 3, Replica: 7}}
-		r.describe(s, true)
 		change(t, a, func(b *storage.Batch) error { return b.ApplyWrites(w.Bytes()) })
-		s.WriteBytes = int64(len(w.Bytes()))
-		p := r.describe(s, true)
+		p := measured(r, s)
 		if p.SplitKey != nil != c.split || p.Bytes < uint64(c.keys*c.versions*10<<10) {
 			t.Errorf("%d keys with %d versions of 10 KiB: %d bytes, split key %q", c.keys, c.versions, p.Bytes, p.SplitKey)
 		}

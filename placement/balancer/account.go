@@ -45,6 +45,8 @@ type account struct {
 	evicted bool
 	// preferred says that the node is in the preferred zone.
 	preferred bool
+	// short says that the node is short of disk space.
+	short bool
 	// refuses is the reason why the node gets no new replicas, or "" if it does.
 	refuses string
 	// share is the node's share of the work: its capacity in units of the mean.
@@ -109,6 +111,7 @@ func (p *Planner) open() {
 		if n.CapacityBytes > 0 && known > 0 {
 			a.share = float64(n.CapacityBytes) * known / capacity
 		}
+		a.short = n.ShortOfSpace(p.set.FreeMin)
 		a.refuses = p.refusesNew(&a)
 		a.evictIfUnfit()
 		// A leaving node may be away for a moment.
@@ -154,7 +157,7 @@ func (p *Planner) refusesNew(a *account) string {
 		return "it is " + a.State.String()
 	case !a.Live:
 		return "it is unreachable"
-	case p.lacksSpace(a):
+	case p.lacksSpace(a) || a.Full:
 		return "its disk is nearly full"
 	}
 	return ""

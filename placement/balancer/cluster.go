@@ -77,6 +77,8 @@ type Node struct {
 	Expected bool
 	// CapacityBytes and FreeBytes are those of the node's disk. 0 means unknown.
 	CapacityBytes, FreeBytes uint64
+	// Full nodes have raised the NOSPACE alarm: their ranges reject puts.
+	Full bool
 	// CPUs is how many CPUs the node may use, and UsedCPUs how many it used when it last reported. 0 means
 	// unknown.
 	CPUs, UsedCPUs float64
@@ -99,7 +101,9 @@ type Range struct {
 	// first seen.
 	Leader      ids.NodeID
 	LeaderSince time.Duration
-	Bytes       uint64
+	// Bytes is the size of all versions before compression. If Unmeasured is set, it may be far too low.
+	Bytes      uint64
+	Unmeasured bool
 	// Leases is the number of lease records in the range.
 	Leases uint64
 	// Writes and Reads are requests per second, smoothed.

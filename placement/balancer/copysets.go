@@ -45,6 +45,7 @@ func (p *Planner) layOut() {
 	if !p.hasChoice() || p.cutOff {
 		return
 	}
+	p.shed()
 	var index setIndex
 	ranges := 0
 	p.survey.sets = resize(p.survey.sets, len(p.ranges))
@@ -119,6 +120,11 @@ func (p *Planner) changeLayout(problem *copyset.Problem, index *setIndex, defect
 	}
 	goals := map[int32]*goal{}
 	for _, m := range a.moves {
+		if p.freesSpace(m.i) { // it keeps its reason and its urgency
+			old := p.survey.goals[m.i]
+			p.redirect(m.i, p.newGoal(Move{Scheduler: old.Scheduler, Reason: old.Reason}, index.sets[m.to].Nodes))
+			continue
+		}
 		if goals[m.to] == nil {
 			goals[m.to] = p.newGoal(move, index.sets[m.to].Nodes)
 		}

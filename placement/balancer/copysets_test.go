@@ -100,7 +100,7 @@ func (f *farm) execute(steps []Step) {
 		}
 		r := &f.Ranges[s.Range-10]
 		if s.Kind == AddLearner {
-			if n := &f.Nodes[s.Node-1]; n.FreeBytes == 0 || n.State != Up {
+			if n := &f.Nodes[s.Node-1]; n.FreeBytes < n.CapacityBytes/10 || n.State != Up {
 				f.Fatalf("%v: the node accepts no replicas", s)
 			}
 			f.copies++
@@ -315,10 +315,13 @@ func TestScatteredClusterConverges(t *testing.T) {
 	f.expectBalance(false)
 }
 
+// nearlyFull is free space at which a node accepts no replicas, but need not shed any.
+const nearlyFull = (1 << 40) / 12
+
 func TestFullNodeShedsReplicas(t *testing.T) {
 	for _, pattern := range []string{"-", "abc"} {
 		f := newFarm(t, 1, zonesOf(pattern, 6), 300, 3)
-		f.Nodes[0].FreeBytes, f.Nodes[1].FreeBytes = 0, 0
+		f.Nodes[0].FreeBytes, f.Nodes[1].FreeBytes = nearlyFull, nearlyFull
 		f.join(zonesOf(pattern, 12))
 		f.settle()
 		f.expectBalance(pattern != "-")
@@ -331,7 +334,7 @@ func TestNodeFillsUpDuringMoves(t *testing.T) {
 	f.join("------")
 	f.round()
 	f.round()
-	f.Nodes[3].FreeBytes = 0
+	f.Nodes[3].FreeBytes = nearlyFull
 	f.settle()
 	held := float64(f.counts()[3])
 	f.expectCounts(func(n int) float64 { return map[bool]float64{true: held, false: (1800 - held) / 8}[n == 3] })

@@ -92,11 +92,11 @@ func (p *Planner) outsiders(i int32, voters []int32) (outsiders []int32) {
 	return outsiders
 }
 
-// mergeable reports whether range i should be merged with its left neighbour. Both must be small and have
-// little load. The boundary must be neither new nor made by an operator.
+// mergeable reports whether range i should be merged with its left neighbour. Both must be known to be small, and
+// have little load. The boundary must be neither new nor made by an operator.
 func (p *Planner) mergeable(i int32) bool {
 	l, r := &p.ranges[i-1], &p.ranges[i]
-	return l.Bytes+r.Bytes < p.set.MergeBytes &&
+	return l.Bytes+r.Bytes < p.set.MergeBytes && !l.Unmeasured && !r.Unmeasured &&
 		4*(l.Writes+l.Reads+r.Writes+r.Reads) < p.set.SplitLoad &&
 		4*(l.Leases+r.Leases) <= SplitLeases(p.set.SplitLoad) &&
 		!r.Kept &&

@@ -52,7 +52,7 @@ func parseNodes(t *testing.T, text string) (nodes []Node) {
 		case "expected":
 			n.State, n.Live, n.Expected = Draining, false, true
 		case "full":
-			n.FreeBytes = 1 << 30
+			n.FreeBytes = 9 << 30
 		case "taking":
 			n.Incoming = 100
 		default:

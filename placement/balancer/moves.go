@@ -79,6 +79,9 @@ func (p *Planner) admits(i int32, nodes []int32, patient bool) bool {
 		if !a.member() || a.refuses != "" && !p.seated(i, n) && !(patient && a.condition == away) {
 			return false
 		}
+		if p.sheds(i, n) || !p.fits(i, n, 1) && !p.seated(i, n) {
+			return false
+		}
 	}
 	var buf [8]int32
 	voters := buf[:0]
@@ -226,8 +229,8 @@ func (p *Planner) departure(g *group, voter int32) int {
 	return b2i(voter != g.leader)
 }
 
-// startMoves adds the next learner of as many moves as the nodes have slots for. Those of hot ranges come first.
-// Then come those that are half done, because the range is outside any copyset meanwhile.
+// startMoves adds the next learner of as many moves as the nodes have slots for. Those of hot ranges and off full
+// disks come first. Then come those that are half done, because the range is outside any copyset meanwhile.
 func (p *Planner) startMoves() {
 	s := &p.survey
 	p.steps, p.waits = 0, 0
@@ -243,7 +246,7 @@ func (p *Planner) startMoves() {
 }
 
 func (p *Planner) urgency(i int32) int {
-	if p.survey.goals[i].Scheduler == Hot {
+	if p.survey.goals[i].Scheduler == Hot || p.freesSpace(i) {
 		return 0
 	}
 	return 1 + b2i(p.survey.marks[i]&fresh == 0)
@@ -257,7 +260,7 @@ func (p *Planner) startMove(i int32) {
 	g := p.groupOf(i)
 	to := p.nextStop(g)
 	if to >= 0 && p.nodes[to].hasRoom() && p.seeds(i, to) && !(gradual && p.nodes[to].in > 0) &&
-		!p.plan.repairing[p.nodes[to].ID] {
+		p.fits(i, to, p.nodes[to].in+1) && !p.plan.repairing[p.nodes[to].ID] {
 		p.addLearner(i, to, p.whereTo(g.goal))
 	}
 }

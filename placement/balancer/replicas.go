@@ -14,6 +14,9 @@ func (p *Planner) balanceReplicas() {
 		p.refuse(-1, -1, "there are too few nodes for the replication factor: add nodes")
 		return
 	}
+	if p.unmeasured() {
+		return
+	}
 	p.even(byBytes, p.set.Tolerance, min(1/p.mean[byCount], p.set.Tolerance)/4)
 }
 

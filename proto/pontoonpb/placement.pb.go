@@ -3035,6 +3035,7 @@ type RangeReport struct {
 	Quotas        []*QuotaUse            `protobuf:"bytes,10,rep,name=quotas,proto3" json:"quotas,omitempty"`
 	QuotasUnknown bool                   `protobuf:"varint,11,opt,name=quotas_unknown,json=quotasUnknown,proto3" json:"quotas_unknown,omitempty"` // it counts its keys
 	Leases        uint64                 `protobuf:"varint,20,opt,name=leases,proto3" json:"leases,omitempty"`                                    // lease records in the range
+	Unmeasured    bool                   `protobuf:"varint,21,opt,name=unmeasured,proto3" json:"unmeasured,omitempty"`                            // bytes may be far too low, because the leader has not read the range yet
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3151,6 +3152,13 @@ func (x *RangeReport) GetLeases() uint64 {
 		return x.Leases
 	}
 	return 0
+}
+
+func (x *RangeReport) GetUnmeasured() bool {
+	if x != nil {
+		return x.Unmeasured
+	}
+	return false
 }
 
 // PlanQuery asks the placement leader what it would do, and why.
@@ -4964,7 +4972,7 @@ const file_placement_proto_rawDesc = "" +
 	"writeShare\x12-\n" +
 	"\x12watchers_elsewhere\x18\n" +
 	" \x01(\x03R\x11watchersElsewhere\x12\x0e\n" +
-	"\x02id\x18\v \x01(\tR\x02id\"\xdf\x02\n" +
+	"\x02id\x18\v \x01(\tR\x02id\"\xff\x02\n" +
 	"\vRangeReport\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
@@ -4980,7 +4988,10 @@ const file_placement_proto_rawDesc = "" +
 	"\x06quotas\x18\n" +
 	" \x03(\v2\x13.pontoonpb.QuotaUseR\x06quotas\x12%\n" +
 	"\x0equotas_unknown\x18\v \x01(\bR\rquotasUnknown\x12\x16\n" +
-	"\x06leases\x18\x14 \x01(\x04R\x06leases\"\x87\x02\n" +
+	"\x06leases\x18\x14 \x01(\x04R\x06leases\x12\x1e\n" +
+	"\n" +
+	"unmeasured\x18\x15 \x01(\bR\n" +
+	"unmeasured\"\x87\x02\n" +
 	"\tPlanQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x121\n" +

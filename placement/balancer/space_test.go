@@ -1,0 +1,120 @@
+package balancer
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// disks is a farm whose nodes report their free space. other is what other programs use.
+type disks struct {
+	*farm
+	other map[int]uint64
+}
+
+const diskBytes = 16 << 30
+
+func newDisks(t *testing.T, seed uint64, zones string, ranges int) *disks {
+	d := &disks{newFarm(t, seed, zones, ranges, 3), map[int]uint64{}}
+	for i := range d.Ranges {
+		d.Ranges[i].Bytes = uint64(d.IntN(256 << 20))
+	}
+	d.rest()
+	return d
+}
+
+func (d *disks) report() {
+	used := map[ids.NodeID]uint64{}
+	for i := range d.Ranges {
+		for _, rep := range d.Ranges[i].Desc.Replicas {
+			used[rep.Node] += d.Ranges[i].Bytes
+		}
+	}
+	for i := range d.Nodes {
+		n := &d.Nodes[i]
+		n.CapacityBytes, n.FreeBytes = diskBytes, diskBytes-min(used[n.ID]+d.other[i], diskBytes)
+		n.Full = n.FreeBytes < diskBytes/20
+	}
+}
+
+// rest plans until nothing is left to do, even after the cooldowns.
+func (d *disks) rest() {
+	d.Helper()
+	for rounds, calm := 0, 0; calm < 2; rounds++ {
+		if d.report(); rounds > 500 {
+			d.Fatalf("still moving after %d copies: %s", d.copies, refusals(MakePlan(&d.Cluster)))
+		}
+		plan := d.planner.Plan(&d.Cluster)
+		d.Moves = plan.Moves
+		d.execute(plan.Steps)
+		if calm++; len(plan.Steps)+len(plan.Moves) > 0 {
+			calm = 0
+		} else {
+			d.Now += 10 * d.Settings.Effective().MoveAgainAfter
+		}
+	}
+}
+
+// TestShortNodeSheds: a node sheds about as much as it must, gets it back when it has space again, and the cluster
+// comes to rest each time.
+func TestShortNodeSheds(t *testing.T) {
+	for seed := range *runsFlag {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			pattern, nodes := []string{"-", "abc"}[seed%2], 6+seed%15
+			d := newDisks(t, uint64(seed), zonesOf(pattern, nodes), 12*nodes)
+			n := d.IntN(nodes)
+			d.other[n] = d.Nodes[n].FreeBytes - uint64(d.IntN(diskBytes*7/100))
+			d.rest()
+			if free := float64(d.Nodes[n].FreeBytes) / diskBytes; free < 0.075 || free > 0.15 {
+				t.Errorf("%.1f%% of the disk is free", 100*free)
+			}
+			d.other[n] = diskBytes
+			if d.rest(); d.counts()[n] > 0 {
+				t.Errorf("%d replicas remain on a full disk", d.counts()[n])
+			}
+			delete(d.other, n)
+			d.rest()
+			d.expectBalance(pattern != "-")
+		})
+	}
+}
+
+func TestLeaseRangeLeavesFirst(t *testing.T) {
+	c := parseCluster(t, "a b c d e", "a b* c | a b* c | a b* c | c* d e | b d* e")
+	c.Ranges[0].Desc.Span, c.Ranges[0].Bytes = ids.SystemSpan, 0
+	c.Ranges[2].Bytes = 4 << 30
+	c.Nodes[0].FreeBytes = 7 << 30
+	c.Settings = Settings{MovesPerNode: 1, SplitBytes: 8 << 30, Paused: map[string]bool{Replicas: true, Leaders: true, MergeRanges: true}}
+	plan := MakePlan(c)
+	if got := script(plan); !strings.HasPrefix(got, "10 add") || len(plan.Steps) > 1 || plan.Moves[11] != nil || plan.Moves[12] == nil {
+		t.Errorf("steps %q, moves %v: want the lease range now, and then only the largest range", got, plan.Moves)
+	}
+}
+
+// TestFullNodeKeepsZoneSpread: the only node of a zone keeps its replicas, and the plan says why.
+func TestFullNodeKeepsZoneSpread(t *testing.T) {
+	d := newDisks(t, 1, "aabbc", 30)
+	d.other[4], d.copies = diskBytes, 0
+	if d.rest(); d.copies > 0 || !strings.Contains(refusals(MakePlan(&d.Cluster)), "short of disk space") {
+		t.Errorf("%d copies; %s", d.copies, refusals(MakePlan(&d.Cluster)))
+	}
+}
+
+// TestUnmeasuredRangesStay: sizes that may be far too low cause neither merges nor moves.
+func TestUnmeasuredRangesStay(t *testing.T) {
+	f := newFarm(t, 1, zonesOf("-", 6), 600, 3)
+	delete(f.Settings.Paused, MergeRanges)
+	for _, unmeasured := range []bool{true, false} {
+		for i := range f.Ranges {
+			r := &f.Ranges[i]
+			if r.Bytes = 200 << 20; i%6 < 2 {
+				r.Bytes, r.Unmeasured = 1<<20, unmeasured
+			}
+		}
+		if plan := MakePlan(&f.Cluster); unmeasured != (len(plan.Steps)+len(plan.Moves) == 0) {
+			t.Errorf("unmeasured %v: %d steps and %d moves", unmeasured, len(plan.Steps), len(plan.Moves))
+		}
+	}
+}
