@@ -75,7 +75,7 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 		s.chooseLeaders(&chooser, c)
 		steps := s.jobSteps(c)
 		plan := planner.Plan(c)
-		s.look(c, plan)
+		s.look(c, plan, planner.Work())
 		rest = min(max(planEvery, planRest*time.Since(began)), planWithin)
 		s.retire(c)
 		s.execute(ctx, append(steps, plan.Steps...))

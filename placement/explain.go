@@ -6,8 +6,11 @@ import (
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // report takes a node's report and returns what the directory lacks.
@@ -48,29 +51,28 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 		return s.pending(ids.NodeID(node)), nil
 	}
 	c := s.cluster()
-	out := &pontoonpb.PlanReply{}
 	margin := balancer.Tolerance(c)
-	out.Tolerance = uint32(max(margin.Nodes, 0))
-	if q.GetSuppose() != nil {
-		for i := range c.Nodes {
-			if uint64(c.Nodes[i].ID) == q.Suppose.GetNode() {
-				c.Nodes[i].State = balancer.NodeState(q.Suppose.GetState())
-			}
-		}
+	out := &pontoonpb.PlanReply{Tolerance: uint32(margin.Nodes), FaultTolerance: overview.FaultTolerance(c)}
+	supposed, err := s.suppose(c, q)
+	if err != nil {
+		return nil, err
+	}
+	if supposed {
+		then := balancer.Outcome(c)
+		out.FaultToleranceAfter = overview.ForecastTolerance(then)
+		out.ToleranceAfter = out.FaultToleranceAfter.Nodes
+		out.Lines = append(out.Lines, "now: "+margin.String(), "then, when all is moved: "+balancer.Tolerance(then).String())
+	}
+	if q.GetSuppose().GetState() == pontoonpb.NodeState_NODE_LEAVING {
 		then, _ := balancer.Forecast(c)
-		after := balancer.Tolerance(then)
-		out.ToleranceAfter = uint32(max(after.Nodes, 0))
-		if q.Suppose.GetState() == pontoonpb.NodeState_NODE_LEAVING {
-			out.Stuck = stuck(then, ids.NodeID(q.Suppose.GetNode()))
-		}
-		out.Lines = append(out.Lines, "now: "+margin.String(), "then, when all is moved: "+after.String())
+		out.Stuck = stuck(then, ids.NodeID(q.Suppose.GetNode()))
 	}
 	switch {
 	case q.GetRangeId() != 0:
 		out.Lines = append(out.Lines, balancer.Explain(c, ids.RangeID(q.GetRangeId()))...)
 	case q.GetNode() != 0:
 		out.Lines = append(out.Lines, balancer.ExplainNode(c, ids.NodeID(q.GetNode()))...)
-	case q.GetSuppose() == nil:
+	case !supposed:
 		out.Lines = append(out.Lines, margin.String())
 	}
 	plan := balancer.MakePlan(c)
@@ -86,6 +88,29 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	s.describeNodes(c, out)
 	s.putInWords(q, out)
 	return out, nil
+}
+
+// suppose changes a snapshot as the command would that a query previews. It reports whether there is one.
+func (s *Service) suppose(c *balancer.Cluster, q *pontoonpb.PlanQuery) (bool, error) {
+	for i := range c.Nodes {
+		if q.GetSuppose() != nil && uint64(c.Nodes[i].ID) == q.Suppose.GetNode() {
+			c.Nodes[i].State = balancer.NodeState(q.Suppose.GetState())
+		}
+	}
+	for _, r := range q.GetSupposeSettings() {
+		switch r.GetName() {
+		case ReplicationSetting:
+			c.Settings.FollowMembers = string(r.GetValue()) == FollowMembers
+		case BalanceSetting:
+			set, err := SettingsOf(s.cfg.Balance, r.GetValue(), nil)
+			if err != nil {
+				return false, status.Errorf(codes.InvalidArgument, "pontoon: invalid rebalancing settings: %v", err)
+			}
+			now := &c.Settings
+			now.Replicas, now.PlacementReplicas, now.SpreadBy = set.Replicas, set.PlacementReplicas, set.SpreadBy
+		}
+	}
+	return q.GetSuppose() != nil || len(q.GetSupposeSettings()) > 0, nil
 }
 
 // stuckMax bounds the replicas that stuck lists.

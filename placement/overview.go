@@ -27,6 +27,8 @@ type seen struct {
 	// maps are replaced, never changed.
 	leaderless, behind map[ids.RangeID]time.Duration
 	history            *overview.History
+	work               balancer.Work // what remained after the last plan
+	done               overview.Done
 	events             []*pontoonpb.Event // of the last days, the oldest first
 	unsaved            bool               // events has some that the catalog lacks
 	saved              time.Duration      // when it was last given some
@@ -41,21 +43,31 @@ type leaving struct {
 // saveEvery is the least time between two writes of events.
 const saveEvery = 2 * time.Second
 
-// begin remembers why a range gets a replica.
-func (s *reports) begin(now time.Duration, step balancer.Step) {
+// executed remembers why a range gets a replica, and counts the changes that are complete.
+func (s *reports) executed(began time.Duration, step balancer.Step) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.seen.begun == nil {
-		s.seen.begun = map[ids.RangeID]overview.Doing{}
+	switch step.Kind {
+	case balancer.AddLearner:
+		if s.seen.begun == nil {
+			s.seen.begun = map[ids.RangeID]overview.Doing{}
+		}
+		s.seen.begun[step.Range] = overview.Doing{Step: step, For: began}
+	case balancer.Promote:
+		s.seen.done.Replicas++
+		if r := s.ranges[step.Range]; r != nil {
+			s.seen.done.Bytes += r.report.GetBytes()
+		}
+	case balancer.RemoveReplica:
+		s.seen.done.Replicas++
 	}
-	s.seen.begun[step.Range] = overview.Doing{Step: step, For: now}
 }
 
 // look keeps a plan and its cluster for overviews, and writes down what has happened since the last one.
-func (s *Service) look(c *balancer.Cluster, plan *balancer.Plan) {
+func (s *Service) look(c *balancer.Cluster, plan *balancer.Plan, work balancer.Work) {
 	st := &s.reports
 	st.mu.Lock()
-	st.plan, st.seen.cluster = plan, c
+	st.plan, st.seen.cluster, st.seen.work = plan, c, work
 	st.ended.expire(c.Now)
 	history := st.seen.history
 	arriving := map[ids.RangeID]bool{}
@@ -213,6 +225,7 @@ func (s *Service) fillState(out *overview.State, nodes []catalog.Node) {
 		out.Nodes = append(out.Nodes, more)
 	}
 	out.Leaderless, out.Behind, out.Broken = st.seen.leaderless, st.seen.behind, st.fitness.broken
+	out.Work, out.Done = st.seen.work, st.seen.done
 	out.Plan, out.Begun = st.plan, map[ids.RangeID]overview.Doing{}
 	for id, d := range st.seen.begun {
 		d.For = now - d.For
@@ -251,6 +264,12 @@ func (s *Service) Alone() (_ *overview.State, ok bool) {
 	return s.known(), true
 }
 
+func (s *reports) history() *overview.History {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.seen.history
+}
+
 // show answers the calls for an overview and for lists of ranges. ok is false for other calls.
 func (s *Service) show(c *pontoonpb.PlacementCall) (shown []byte, ok bool, err error) {
 	var (
@@ -262,10 +281,7 @@ func (s *Service) show(c *pontoonpb.PlacementCall) (shown []byte, ok bool, err e
 		if !s.leads() {
 			return nil, true, s.notLeader()
 		}
-		s.reports.mu.Lock()
-		history := s.reports.seen.history
-		s.reports.mu.Unlock()
-		out = overview.Make(s.known(), history)
+		out = overview.Make(s.known(), s.reports.history())
 	case *pontoonpb.PlacementCall_Ranges:
 		if !s.leads() {
 			return nil, true, s.notLeader()
@@ -283,8 +299,8 @@ func (s *Service) show(c *pontoonpb.PlacementCall) (shown []byte, ok bool, err e
 	return shown, true, err
 }
 
-// putInWords adds to a plan what its steps do in words, the replicas that get their data, and what a
-// supposed state would change.
+// putInWords adds to a plan what its steps do in words, the replicas that get their data, the progress,
+// and what a supposed state would change.
 func (s *Service) putInWords(q *pontoonpb.PlanQuery, out *pontoonpb.PlanReply) {
 	state := s.known()
 	for _, steps := range [][]*pontoonpb.PlanStep{out.Steps, out.UnderWay} {
@@ -293,6 +309,7 @@ func (s *Service) putInWords(q *pontoonpb.PlanQuery, out *pontoonpb.PlanReply) {
 		}
 	}
 	out.UnderWay = append(out.UnderWay, state.Copies()...)
+	out.Rebalancing = overview.Rebalancing(state, s.reports.history())
 	if q.GetSuppose() != nil {
 		out.Says = overview.Supposed(state, q.Suppose, out)
 	}

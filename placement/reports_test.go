@@ -119,7 +119,7 @@ func TestLocksOfEvents(t *testing.T) {
 	s.mu.catalog = catalog.New(catalog.Bootstrap{Nodes: []catalog.Node{{ID: 1, DiskID: 1}}})
 	s.reports.forget()
 	s.reports.seen.events, s.reports.seen.unsaved = []*pontoonpb.Event{{Text: "something"}}, true
-	s.look(&balancer.Cluster{Now: time.Hour}, &balancer.Plan{})
+	s.look(&balancer.Cluster{Now: time.Hour}, &balancer.Plan{}, balancer.Work{})
 	if !proposed {
 		t.Error("the event was not written down")
 	}

@@ -127,9 +127,7 @@ func (s *Service) runStep(ctx context.Context, step balancer.Step, began time.Du
 		if step.Kind != balancer.TransferLeader {
 			st.note(now, step.Kind == balancer.Split, changed...)
 		}
-		if step.Kind == balancer.AddLearner {
-			st.begin(began, step)
-		}
+		st.executed(began, step)
 	}
 	st.mu.Lock()
 	defer st.mu.Unlock()

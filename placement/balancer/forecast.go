@@ -88,6 +88,15 @@ func Forecast(c *Cluster) (*Cluster, []Step) {
 	return &after, steps
 }
 
+// Outcome is the cluster of a Forecast in which no scheduler is paused. A pause postpones the effect of a command,
+// so a preview must not promise that there is none.
+func Outcome(c *Cluster) *Cluster {
+	resumed := *c
+	resumed.Settings.Paused = nil
+	after, _ := Forecast(&resumed)
+	return after
+}
+
 // foretell applies a step at once.
 func (r *Range) foretell(s Step) {
 	if s.Kind == TransferLeader {

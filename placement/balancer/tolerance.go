@@ -26,8 +26,9 @@ type Margin struct {
 
 // Domain is the nodes with one value of a label. They may fail together.
 type Domain struct {
+	// A value that occurs in several wider domains is qualified with theirs: rack "a/r1" is in zone a.
 	Label, Value string
-	Nodes        int
+	Nodes, Live  int
 	// Ranges is the number of ranges that would lose their quorum with the domain. 0 means that it may fail.
 	Ranges int
 }
@@ -124,26 +125,40 @@ func newToleranceCount(c *Cluster) *toleranceCount {
 	for i := range c.Nodes {
 		t.live[c.Nodes[i].ID] = c.Nodes[i].Live && c.Nodes[i].State != Gone
 	}
-	index := map[[2]string]int{}
+	paths := make([]string, len(c.Nodes)) // the values of the wider labels
 	for _, label := range c.Settings.withDefaults().SpreadBy {
-		for i := range c.Nodes {
-			n := &c.Nodes[i]
-			value, ok := n.Labels[label]
-			if !ok || n.State == Gone {
-				continue
-			}
-			at, ok := index[[2]string{label, value}]
-			if !ok {
-				at = len(t.domains)
-				index[[2]string{label, value}] = at
-				t.domains = append(t.domains, Domain{Label: label, Value: value})
-			}
-			t.domains[at].Nodes++
-			t.of[n.ID] = append(t.of[n.ID], at)
-		}
+		t.addDomains(c.Nodes, label, paths)
 	}
 	t.hit = make([]int, len(t.domains))
 	return t
+}
+
+// addDomains adds the domains of a label, and appends each node's value to its path.
+func (t *toleranceCount) addDomains(nodes []Node, label string, paths []string) {
+	byPath, uses := map[string]int{}, map[string]int{}
+	for i := range nodes {
+		n := &nodes[i]
+		value := n.Labels[label]
+		if value == "" || n.State == Gone || n.Expected || ids.IsLearner(n.Labels) {
+			continue
+		}
+		paths[i] += "/" + value
+		at, ok := byPath[paths[i]]
+		if !ok {
+			at = len(t.domains)
+			byPath[paths[i]] = at
+			uses[value]++
+			t.domains = append(t.domains, Domain{Label: label, Value: value})
+		}
+		t.domains[at].Nodes++
+		t.domains[at].Live += b2i(n.Live)
+		t.of[n.ID] = append(t.of[n.ID], at)
+	}
+	for path, at := range byPath {
+		if d := &t.domains[at]; uses[d.Value] > 1 {
+			d.Value = path[1:]
+		}
+	}
 }
 
 // spare returns the number of live voters that a range has beyond its quorum. It records their domains.

@@ -5,31 +5,34 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // kindLowFactor is the kind of the advice about the replication factor.
 const kindLowFactor = "low-replication-factor"
 
-// replicasMax is the largest replication factor that the command line accepts.
-const replicasMax = 9
-
-// Advice says if a cluster is configured to tolerate fewer failures, or to keep fewer copies of a two-node
-// cluster's data, than an etcd cluster of its size. It reads only the nodes and the settings.
+// Advice says if a cluster of an earlier release tolerates fewer failures, or keeps fewer copies, than it would if
+// its replication factor followed the declared members, as etcd's does. Nodes that joined to add capacity do not
+// count, and a factor that an operator has chosen is not questioned. It reads only the nodes and the settings.
 func Advice(c *balancer.Cluster) []*pontoonpb.Problem {
-	nodes := 0
-	for i := range c.Nodes {
-		nodes += b2i(c.Nodes[i].Votes())
+	if c.Settings.Replicas != 0 {
+		return nil
 	}
-	ranges, placement := c.Voters()
-	tolerated, byEtcd := (min(ranges, placement)-1)/2, (nodes-1)/2
-	advice := &pontoonpb.Problem{Kind: kindLowFactor, Remedy: raiseFactor(c, nodes)}
-	switch {
-	case tolerated < byEtcd:
+	members := 0
+	for i := range c.Nodes {
+		members += b2i(c.Nodes[i].Votes() && c.Nodes[i].Labels[ids.JoinedLabel] == "")
+	}
+	auto := *c
+	auto.Settings.FollowMembers = true
+	copies, advised := fewestVoters(c), fewestVoters(&auto)
+	advice := &pontoonpb.Problem{Kind: kindLowFactor, Remedy: "run `pontoon balance settings replicas=auto`"}
+	switch tolerated := (copies - 1) / 2; {
+	case tolerated < (advised-1)/2:
 		advice.Text = fmt.Sprintf("with %s the cluster tolerates %s; etcd with %d members tolerates %d",
-			humanize.GroupedCount(min(ranges, placement), "replica"),
-			humanize.GroupedCount(tolerated, "node failure"), nodes, byEtcd)
-	case nodes == 2 && ranges == 1:
+			humanize.GroupedCount(copies, "replica"), humanize.GroupedCount(tolerated, "node failure"),
+			members, (members-1)/2)
+	case copies == 1 && advised == 2:
 		advice.Text = "the cluster keeps one replica of its data; etcd with 2 members keeps 2"
 	default:
 		return nil
@@ -37,25 +40,8 @@ func Advice(c *balancer.Cluster) []*pontoonpb.Problem {
 	return []*pontoonpb.Problem{advice}
 }
 
-// raiseFactor returns the command that gives a cluster etcd's tolerance, or as much of it as possible. It is
-// empty if the factor cannot be raised.
-func raiseFactor(c *balancer.Cluster, nodes int) string {
-	const command = "run `pontoon balance settings %s`"
-	wanted := min((nodes-1)|1, replicasMax)
-	if nodes == 2 {
-		wanted = 2
-	}
-	auto := *c
-	auto.Settings.Replicas, auto.Settings.FollowMembers = 0, true
-	if ranges, placement := auto.Voters(); min(ranges, placement) >= wanted {
-		return fmt.Sprintf(command, "replicas=auto")
-	}
-	if ranges, placement := c.Voters(); min(ranges, placement) >= wanted {
-		return ""
-	}
-	settings := fmt.Sprintf("replicas=%d", wanted)
-	if c.Settings.Effective().PlacementReplicas < wanted {
-		settings += fmt.Sprintf(" placementReplicas=%d", wanted)
-	}
-	return fmt.Sprintf(command, settings)
+// fewestVoters returns the replication factor of the ranges or of the placement group, whichever is lower.
+func fewestVoters(c *balancer.Cluster) int {
+	ranges, placement := c.Voters()
+	return min(ranges, placement)
 }

@@ -19,9 +19,11 @@ func TestAdvice(t *testing.T) {
 		{members: 2, set: follows}, {members: 5, set: follows}, {members: 6, set: follows},
 		{members: 2, text: "one replica", remedy: "replicas=auto`"},
 		{members: 5, text: "tolerates 1 node failure; etcd with 5 members tolerates 2", remedy: "replicas=auto`"},
-		{members: 3, set: balancer.Settings{Replicas: 2}, text: "tolerates 0", remedy: "replicas=auto`"},
-		{members: 3, joined: 2, set: follows, text: "with 3 replicas", remedy: "replicas=5`"},
-		{members: 7, set: follows, text: "members tolerates 3", remedy: "replicas=7 placementReplicas=7`"},
+		{members: 9, text: "etcd with 9 members", remedy: "replicas=auto`"},
+		{members: 5, joined: 4, text: "etcd with 5 members", remedy: "replicas=auto`"},
+		{members: 3, joined: 6}, {members: 3, joined: 6, set: follows}, {members: 9, set: follows},
+		{members: 3, set: balancer.Settings{Replicas: 2}}, {members: 7, set: balancer.Settings{Replicas: 3}},
+		{members: 5, set: balancer.Settings{PlacementReplicas: 3}},
 	} {
 		c := &balancer.Cluster{Nodes: make([]balancer.Node, tc.members+tc.joined), Settings: tc.set}
 		for i := range tc.joined {

@@ -22,6 +22,7 @@ type History struct {
 	begun map[problemKey]begun // guarded by mu; nil: no update yet
 	last  past                 // guarded by mu
 	rates []rateSample         // guarded by mu; oldest first
+	pace  pace                 // guarded by mu
 }
 
 // problemKey tells problems from each other. There is one of each kind, or one for each node.
@@ -78,6 +79,7 @@ var told = map[string][2]string{
 	KindSlow:        {"%s is slow", "%s is no longer slow"},
 	KindFewReplicas: {"ranges are under-replicated", "all ranges are fully replicated"},
 	KindNoMargin:    {"no fault tolerance left", "fault tolerance restored"},
+	kindDomainFatal: {"the loss of one failure domain would cost quorum", "quorum no longer depends on one failure domain"},
 	KindDrained:     {"%s is drained", "%s is back in service"},
 }
 
@@ -90,6 +92,7 @@ func (h *History) Update(s *State, now time.Time) (news []*pontoonpb.Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.sampleRates(s)
+	h.pace.sample(s)
 	tell := func(kind string, node uint64, ended bool, text string) {
 		news = append(news, &pontoonpb.Event{
 			TimeUnixMs: now.UnixMilli(), Kind: kind, Node: node, Ended: ended, Text: text,
@@ -102,7 +105,7 @@ func (h *History) Update(s *State, now time.Time) (news []*pontoonpb.Event) {
 		}
 	}
 	current := map[problemKey]bool{}
-	for _, p := range Problems(s) {
+	for _, p := range append(Problems(s), s.view().domainWarnings()...) {
 		key := problemKey{p.Kind, p.Node}
 		b, known := h.begun[key]
 		if !known {
@@ -187,7 +190,7 @@ func (h *History) compare(s *State, tell func(kind string, node uint64, ended bo
 	}
 	for i := range s.Cluster.Nodes {
 		n := &s.Cluster.Nodes[i]
-		is := pastNode{n.State, n.Expected, s.Nodes[i].Record.GetIncarnation()}
+		is := pastNode{n.State, s.Nodes[i].unstarted(), s.Nodes[i].Record.GetIncarnation()}
 		now.nodes[n.ID] = is
 		if was, known := h.last.nodes[n.ID]; h.last.nodes != nil {
 			if text := s.changeOf(n, was, known, is); text != "" {

@@ -3,6 +3,7 @@ package overview
 import (
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -23,16 +24,7 @@ func (s *State) leaders() *pontoonpb.LeaderState {
 	case out.Spread:
 		out.Text = "spread"
 	default:
-		out.Text = "colocated on " + s.name(s.Leader)
-	}
-	if out.Automatic && !out.Spread {
-		for i := range s.Cluster.Nodes {
-			if n := &s.Cluster.Nodes[i]; n.ID == s.Leader && n.CPUs > 0 {
-				used := fmt.Sprintf("uses %.0f%% CPU", 100*n.UsedCPUs/n.CPUs)
-				out.Why = s.name(s.Leader) + " " + used
-				out.Text += ", which " + used
-			}
-		}
+		out.Text, out.Why = s.colocated(out.Automatic)
 	}
 	if out.Automatic {
 		out.Text += " (automatic)"
@@ -41,6 +33,24 @@ func (s *State) leaders() *pontoonpb.LeaderState {
 	}
 	out.Text += zoneText(set)
 	return out
+}
+
+// colocated describes leaders that belong on the sequencer's node. It can lead only the ranges that it holds.
+func (s *State) colocated(automatic bool) (text, why string) {
+	name, joint := s.name(s.Leader), ", which "
+	text = "colocated on " + name
+	if h, all := s.view().held[s.Leader], len(s.Cluster.Ranges); h != nil && h.leaders < all && !s.Listening {
+		text += fmt.Sprintf(" where possible: it leads %s of %s", humanize.Number(h.leaders),
+			humanize.GroupedCount(all, "range"))
+		joint = " and "
+	}
+	for i := range s.Cluster.Nodes {
+		if n := &s.Cluster.Nodes[i]; automatic && n.ID == s.Leader && n.CPUs > 0 {
+			used := fmt.Sprintf("uses %.0f%% CPU", 100*n.UsedCPUs/n.CPUs)
+			return text + joint + used, name + " " + used
+		}
+	}
+	return text, ""
 }
 
 // leadersNews says how leaders have begun to move.

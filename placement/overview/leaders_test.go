@@ -7,6 +7,14 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 )
 
+func TestLeadersOfRangesElsewhere(t *testing.T) {
+	s := parseState(t, "n1\nn2\nn3\nn4\nrange 3 - a n1* n2 n3\nrange 4 a max n2* n3 n4")
+	const want = "colocated on n1 where possible: it leads 1 of 2 ranges (configured)"
+	if got := Make(s, nil).Leaders.GetText(); got != want {
+		t.Errorf("%q, not %q", got, want)
+	}
+}
+
 func TestLeaders(t *testing.T) {
 	for _, tc := range []struct {
 		set  balancer.Settings

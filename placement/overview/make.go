@@ -19,7 +19,9 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 	out := &pontoonpb.OverviewResponse{
 		Leader: uint64(s.Leader), Sequencer: uint64(s.Leader), Problems: v.problems(), Next: v.coming(),
 		MayFail: uint32(v.mayFail), Small: v.small, Ranges: uint32(len(s.Cluster.Ranges)),
-		Paused: s.paused(), UnderWay: s.underWay(), Jobs: s.Jobs, Leaders: s.leaders(), Warnings: s.warnings(),
+		Paused: s.paused(), UnderWay: s.underWay(), Jobs: s.Jobs, Leaders: s.leaders(),
+		Warnings:       append(v.domainWarnings(), s.warnings()...),
+		FaultTolerance: v.tolerance, Survives: v.tolerance.Text, Rebalancing: Rebalancing(s, h),
 	}
 	fatal, pairs := balancer.FatalPairs(s.Cluster)
 	out.FatalPairs, out.NodePairs = uint32(fatal), uint32(pairs)
@@ -48,7 +50,7 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 		}
 	}
 	out.Rates = s.rates()
-	out.Verdict, out.Survives = v.verdict(out), v.survives()
+	out.Verdict = v.verdict(out)
 	out.Fills, out.Speed = s.fills(out), speed(out.Rates)
 	if s.Leader != 0 && s.Listening {
 		out.Errors = append(out.Errors,
@@ -80,10 +82,10 @@ func (s *State) node(i int, h *standing) *pontoonpb.NodeOverview {
 		out.FullInSeconds = int64(full.Seconds())
 	}
 	switch {
-	case n.Expected:
-		out.State = "not started yet"
 	case n.State == balancer.Gone:
 		out.State = "removed"
+	case more.unstarted():
+		out.State = "not started yet"
 	case !n.Live && more.Silent >= time.Second:
 		out.State = "unreachable for " + humanize.Duration(more.Silent)
 	case !n.Live:
@@ -183,14 +185,6 @@ func (s *State) fills(out *pontoonpb.OverviewResponse) string {
 	return text
 }
 
-// survives says how many nodes may fail.
-func (v *view) survives() string {
-	if v.mayFail == 0 {
-		return "no node failures"
-	}
-	return humanize.GroupedCount(v.mayFail, "node failure")
-}
-
 // verdict is the first line of every overview.
 func (v *view) verdict(out *pontoonpb.OverviewResponse) string {
 	switch {
@@ -200,8 +194,16 @@ func (v *view) verdict(out *pontoonpb.OverviewResponse) string {
 		return "No problems, but some schedulers are paused; run pontoon balance resume to resume them."
 	case v.small:
 		return "No problems, but the cluster cannot tolerate a node failure: that requires three nodes and three replicas."
+	case len(out.Warnings) > 0 && out.Warnings[0].Kind == kindDomainFatal:
+		return "No problems, but " + out.Warnings[0].Text + "."
 	case len(out.Warnings) > 0:
 		return "No problems, but a disk is nearly full."
+	case out.Rebalancing.GetBlocked():
+		return "No problems, but rebalancing is blocked."
+	case out.Rebalancing.GetReplicasLeft() > 0:
+		return "No problems; rebalancing is in progress."
+	case v.Listening:
+		return "No problems so far; waiting for node reports."
 	}
 	return "All is well."
 }

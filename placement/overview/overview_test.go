@@ -17,7 +17,7 @@ import (
 // state is one of:
 //
 //	n1 WORD…                 a node: silent=41s heard draining leaving gone expected full free=40%
-//	                         grows=1GiB had=20 for=1m slow
+//	                         grows=1GiB had=20 for=1m slow unstarted zone=a rack=r1
 //	range 3 FROM TO NODE…    a range. n1* leads it, n1+ is a learner, n1~ is behind, and n1- is leaving
 //	broken n1 n2 [n3]        n1 reports that its link to n2 is broken, and that n3 relays
 //	leaderless 3 14s         no leader has been known for so long
@@ -43,6 +43,11 @@ func show(o *pontoonpb.OverviewResponse) string {
 		fmt.Fprintf(&b, "%s%s: %s\n", p.Kind, severe, p.Text)
 		if p.Remedy != "" {
 			fmt.Fprintf(&b, "    %s\n", p.Remedy)
+		}
+	}
+	for _, w := range o.Warnings {
+		if w.Kind == kindDomainFatal {
+			fmt.Fprintf(&b, "warning: %s\n    %s\n", w.Text, w.Remedy)
 		}
 	}
 	for _, c := range o.Next {
@@ -151,12 +156,13 @@ func parseNode(t testing.TB, words []string) (balancer.Node, Node) {
 	n := balancer.Node{
 		ID:            nodeID(t, words[0]),
 		Name:          words[0],
+		Labels:        map[string]string{},
 		Live:          true,
 		CapacityBytes: 100 << 30,
 		FreeBytes:     60 << 30,
 	}
 	more := Node{
-		Record: &pontoonpb.NodeRecord{Id: uint64(n.ID), Name: n.Name},
+		Record: &pontoonpb.NodeRecord{Id: uint64(n.ID), Name: n.Name, DiskId: 1},
 		Report: &pontoonpb.NodeReport{},
 	}
 	heard := false
@@ -178,6 +184,11 @@ func parseNode(t testing.TB, words []string) (balancer.Node, Node) {
 			n.State = balancer.Gone
 		case "expected":
 			n.Expected, n.Live, n.CapacityBytes = true, false, 0
+			more.Record.DiskId = 0
+		case "unstarted":
+			n.Live, n.State, more.Record.DiskId = false, balancer.Draining, 0
+		case "zone", "rack":
+			n.Labels[name] = value
 		case "full":
 			more.Report.Full = true
 		case "free":
@@ -196,6 +207,9 @@ func parseNode(t testing.TB, words []string) (balancer.Node, Node) {
 		n.Silent = 0
 	}
 	more.Report.FreeBytes = n.FreeBytes
+	if more.Record.DiskId == 0 {
+		more.Report = nil
+	}
 	more.Record.State = pontoonpb.NodeState(n.State)
 	return n, more
 }

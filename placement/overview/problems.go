@@ -3,7 +3,6 @@ package overview
 import (
 	"cmp"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"time"
@@ -179,8 +178,6 @@ func (t trouble) text(missing time.Duration) string {
 // census has the ranges by their troubles.
 type census struct {
 	of [lost + 1]group
-	// mayFail is how many more nodes may fail, whichever they are, before a range has no majority.
-	mayFail int
 }
 
 // group is some ranges, and the number of all of them.
@@ -208,14 +205,10 @@ func (g *group) keys() string {
 
 // census makes one pass over all ranges. With many of them, the time goes into fetching them from memory.
 func (j *judge) census() *census {
-	c := &census{mayFail: math.MaxInt}
+	c := &census{}
 	for i := range j.s.Cluster.Ranges {
 		r := &j.s.Cluster.Ranges[i]
-		spare := j.spare(r)
-		if spare >= 0 {
-			c.mayFail = min(c.mayFail, spare)
-		}
-		t, missing := j.look(r, spare)
+		t, missing := j.look(r, j.spare(r))
 		j.hold(r, t != fine)
 		if t == fine {
 			continue
@@ -228,9 +221,6 @@ func (j *judge) census() *census {
 			g.first = append(g.first, r.Desc)
 		}
 		g.since = max(g.since, missing)
-	}
-	if c.mayFail == math.MaxInt || c.of[lost].total > 0 {
-		c.mayFail = 0 // there are no ranges, or one has lost its majority already
 	}
 	return c
 }
@@ -259,7 +249,10 @@ func (j *judge) hold(r *balancer.Range, troubled bool) {
 type view struct {
 	*State
 	*census
-	held map[ids.NodeID]*standing
+	held      map[ids.NodeID]*standing
+	tolerance *pontoonpb.FaultTolerance
+	// mayFail is how many more nodes may fail, whichever they are, before a range has no majority.
+	mayFail int
 	// small says that no node may fail even if all is well: there are too few nodes or wanted replicas.
 	small bool
 }
@@ -267,8 +260,10 @@ type view struct {
 func (s *State) view() *view {
 	if s.found == nil {
 		ranges, _ := s.targets()
-		j := s.newJudge()
-		s.found = &view{State: s, census: j.census(), held: j.nodes, small: ranges < 3}
+		j, t := s.newJudge(), FaultTolerance(s.Cluster)
+		s.found = &view{
+			State: s, census: j.census(), held: j.nodes, tolerance: t, mayFail: int(t.Nodes), small: ranges < 3,
+		}
 	}
 	return s.found
 }
@@ -365,6 +360,9 @@ func (p *problems) nodes() {
 			one(KindExpected, name+" was added but has not started yet",
 				"start it with --join, or remove it with pontoon node decommission "+name+" --lost", false)
 			continue
+		case more.unstarted(): // a founding member, which has replicas from the start
+			one(KindExpected, name+" has not started yet", "start it with the same --initial-cluster", false)
+			continue
 		case !n.Live:
 			if silent++; silent <= nodesNamed {
 				p.silent(n, more)
@@ -410,10 +408,13 @@ func (p *problems) silent(n *balancer.Node, more *Node) {
 	if weak := p.held[n.ID].weakened; weak > 0 {
 		text += fmt.Sprintf(": %s under-replicated", humanize.GroupedCount(weak, "range"))
 	}
-	p.add(KindSilent, &pontoonpb.Problem{
-		Text: text, Remedy: "restart the node", Node: uint64(n.ID), SinceMs: more.Silent.Milliseconds(),
-		RangesTotal: uint32(p.held[n.ID].weakened),
-	})
+	m := &pontoonpb.Problem{
+		Text: text, Remedy: "restart the node", Node: uint64(n.ID), RangesTotal: uint32(p.held[n.ID].weakened),
+	}
+	if more.Report != nil { // otherwise it may have joined only a moment ago
+		m.SinceMs = more.Silent.Milliseconds()
+	}
+	p.add(KindSilent, m)
 }
 
 // margin adds that no node may fail, unless there are too few nodes for that anyway.

@@ -39,6 +39,8 @@ type State struct {
 	// Begun has the step that added a new replica of a range.
 	Begun    map[ids.RangeID]Doing
 	Plan     *balancer.Plan // the last one; nil: none was made
+	Work     balancer.Work  // what remained after Plan
+	Done     Done           // by this placement leader
 	Jobs     []*pontoonpb.JobRecord
 	Settings map[string][]byte
 	Events   []*pontoonpb.Event // the oldest first
@@ -64,6 +66,9 @@ type Node struct {
 	Had        int
 	LeavingFor time.Duration
 }
+
+// unstarted reports whether the node has never run.
+func (n *Node) unstarted() bool { return n.Record.GetDiskId() == 0 && n.Report == nil }
 
 // moved returns the part of its replicas that a leaving node has handed over, and about the time until
 // all have left it. 0: unknown.

@@ -1,7 +1,9 @@
 package overview
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -44,11 +46,36 @@ func Supposed(s *State, want *pontoonpb.SetNodeState, reply *pontoonpb.PlanReply
 	default:
 		say("%s (%v) will return to service.", name, was)
 	}
-	say("Node failures tolerated: %d now, %d afterwards.", reply.Tolerance, reply.ToleranceAfter)
-	for _, r := range reply.Refusals {
-		if r.Scheduler == servedBy[state] {
-			say("Range %d is blocked: %s", r.RangeId, r.Reason)
+	lines = append(lines, ToleranceChange(reply.FaultTolerance, reply.FaultToleranceAfter)...)
+	return append(lines, s.obstacles(servedBy[state], reply)...)
+}
+
+// obstacles says what keeps a scheduler from carrying out a command. Waits that end by themselves are left out.
+func (s *State) obstacles(scheduler string, reply *pontoonpb.PlanReply) (lines []string) {
+	needed := []string{scheduler}
+	if scheduler == balancer.Decommission || scheduler == balancer.Repair {
+		needed = append(needed, balancer.Finish)
+	}
+	for _, name := range needed {
+		if s.Cluster.Settings.Paused[name] {
+			lines = append(lines, "This cannot finish while "+pausedText(name)+".")
 		}
 	}
+	if lines != nil {
+		return lines
+	}
+	blocked := reply.Stuck
+	if scheduler == balancer.Drain {
+		blocked = slices.DeleteFunc(slices.Clone(reply.Refusals), func(r *pontoonpb.PlanStep) bool {
+			return r.Scheduler != scheduler
+		})
+	}
+	for _, r := range blocked {
+		lines = append(lines, fmt.Sprintf("Range %d is blocked: %s", r.RangeId, cmp.Or(r.Reason, "it cannot move now")))
+	}
 	return lines
+}
+
+func pausedText(scheduler string) string {
+	return fmt.Sprintf("the %s scheduler is paused: run `pontoon balance resume %[1]s`", scheduler)
 }

@@ -3163,16 +3163,17 @@ func (x *RangeReport) GetUnmeasured() bool {
 
 // PlanQuery asks the placement leader what it would do, and why.
 type PlanQuery struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`          // explain this range
-	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`                               // or this node; neither: the whole plan
-	Suppose       *SetNodeState          `protobuf:"bytes,3,opt,name=suppose,proto3" json:"suppose,omitempty"`                          // as if this had been said
-	SupposeJob    *JobRecord             `protobuf:"bytes,80,opt,name=suppose_job,json=supposeJob,proto3" json:"suppose_job,omitempty"` // only check this job: the reply is an error, or has says and may_pin
-	Quotas        bool                   `protobuf:"varint,4,opt,name=quotas,proto3" json:"quotas,omitempty"`                           // only the quotas, without a plan
-	AwaitNode     uint64                 `protobuf:"varint,10,opt,name=await_node,json=awaitNode,proto3" json:"await_node,omitempty"`   // only the nodes, the jobs, and what is pending for this node; placement plans faster meanwhile
-	Rules         *RuleQuery             `protobuf:"bytes,50,opt,name=rules,proto3" json:"rules,omitempty"`                             // only the placement rules, without a plan
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	RangeId         uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`                         // explain this range
+	Node            uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`                                              // or this node; neither: the whole plan
+	Suppose         *SetNodeState          `protobuf:"bytes,3,opt,name=suppose,proto3" json:"suppose,omitempty"`                                         // as if this had been said
+	SupposeJob      *JobRecord             `protobuf:"bytes,80,opt,name=suppose_job,json=supposeJob,proto3" json:"suppose_job,omitempty"`                // only check this job: the reply is an error, or has says and may_pin
+	Quotas          bool                   `protobuf:"varint,4,opt,name=quotas,proto3" json:"quotas,omitempty"`                                          // only the quotas, without a plan
+	AwaitNode       uint64                 `protobuf:"varint,10,opt,name=await_node,json=awaitNode,proto3" json:"await_node,omitempty"`                  // only the nodes, the jobs, and what is pending for this node; placement plans faster meanwhile
+	Rules           *RuleQuery             `protobuf:"bytes,50,opt,name=rules,proto3" json:"rules,omitempty"`                                            // only the placement rules, without a plan
+	SupposeSettings []*SettingRecord       `protobuf:"bytes,60,rep,name=suppose_settings,json=supposeSettings,proto3" json:"suppose_settings,omitempty"` // as if these rebalancing settings had been put
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *PlanQuery) Reset() {
@@ -3250,6 +3251,13 @@ func (x *PlanQuery) GetAwaitNode() uint64 {
 func (x *PlanQuery) GetRules() *RuleQuery {
 	if x != nil {
 		return x.Rules
+	}
+	return nil
+}
+
+func (x *PlanQuery) GetSupposeSettings() []*SettingRecord {
+	if x != nil {
+		return x.SupposeSettings
 	}
 	return nil
 }
@@ -4991,7 +4999,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x06leases\x18\x14 \x01(\x04R\x06leases\x12\x1e\n" +
 	"\n" +
 	"unmeasured\x18\x15 \x01(\bR\n" +
-	"unmeasured\"\x87\x02\n" +
+	"unmeasured\"\xcc\x02\n" +
 	"\tPlanQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x121\n" +
@@ -5002,7 +5010,8 @@ const file_placement_proto_rawDesc = "" +
 	"\n" +
 	"await_node\x18\n" +
 	" \x01(\x04R\tawaitNode\x12*\n" +
-	"\x05rules\x182 \x01(\v2\x14.pontoonpb.RuleQueryR\x05rules\"?\n" +
+	"\x05rules\x182 \x01(\v2\x14.pontoonpb.RuleQueryR\x05rules\x12C\n" +
+	"\x10suppose_settings\x18< \x03(\v2\x18.pontoonpb.SettingRecordR\x0fsupposeSettings\"?\n" +
 	"\tRuleQuery\x122\n" +
 	"\asuppose\x18\x01 \x03(\v2\x18.pontoonpb.SettingRecordR\asuppose\"S\n" +
 	"\n" +
@@ -5298,36 +5307,37 @@ var file_placement_proto_depIdxs = []int32{
 	9,  // 49: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
 	10, // 50: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
 	34, // 51: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
-	16, // 52: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
-	36, // 53: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	35, // 54: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	41, // 55: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	41, // 56: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	10, // 57: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	42, // 58: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	41, // 59: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	31, // 60: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	41, // 61: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	38, // 62: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	38, // 63: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	40, // 64: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	39, // 65: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	8,  // 66: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	52, // 67: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	8,  // 68: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	49, // 69: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	16, // 70: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	37, // 71: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	10, // 72: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	53, // 73: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	54, // 74: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	55, // 75: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	31, // 76: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	77, // [77:77] is the sub-list for method output_type
-	77, // [77:77] is the sub-list for method input_type
-	77, // [77:77] is the sub-list for extension type_name
-	77, // [77:77] is the sub-list for extension extendee
-	0,  // [0:77] is the sub-list for field type_name
+	16, // 52: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
+	16, // 53: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
+	36, // 54: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
+	35, // 55: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
+	41, // 56: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	41, // 57: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	10, // 58: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	42, // 59: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	41, // 60: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	31, // 61: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	41, // 62: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	38, // 63: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	38, // 64: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	40, // 65: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	39, // 66: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	8,  // 67: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	52, // 68: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	8,  // 69: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	49, // 70: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	16, // 71: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	37, // 72: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	10, // 73: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	53, // 74: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	54, // 75: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	55, // 76: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	31, // 77: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	78, // [78:78] is the sub-list for method output_type
+	78, // [78:78] is the sub-list for method input_type
+	78, // [78:78] is the sub-list for extension type_name
+	78, // [78:78] is the sub-list for extension extendee
+	0,  // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }

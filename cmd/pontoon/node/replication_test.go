@@ -157,7 +157,7 @@ func TestMembersWaitForTheirVotes(t *testing.T) {
 }
 
 // TestJoinedNodes: nodes that come by --join do not raise the replication factor, also after a restart with
-// labels, and the log says what that costs. They report the same term and index as the others, and can lead.
+// labels, and the log does not advise more. They report the same term and index as the others, and can lead.
 func TestJoinedNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGrowing(t, 3, 6, 0)
@@ -172,8 +172,8 @@ func TestJoinedNodes(t *testing.T) {
 		startAll(g.ms[5:])
 		time.Sleep(10 * time.Second)
 		g.wantVoters(3, 5)
-		if logs.FilterMessageSnippet("replication factor").Len() != 1 {
-			t.Errorf("no advice in the log: %v", logs.All())
+		if logs.FilterMessageSnippet("replication factor").Len() != 0 {
+			t.Errorf("advice in the log: %v", logs.All())
 		}
 		outsider := g.ms[slices.IndexFunc(g.ms, func(m *machine) bool { return !m.n.placement.Present() })]
 		before := g.sameStatus()

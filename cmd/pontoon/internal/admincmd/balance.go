@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -138,6 +139,11 @@ type planView struct {
 	Steps        []stepView `json:"steps"`
 	Refusals     []stepView `json:"refusals"`
 	MoreRefusals uint32     `json:"moreRefusals"`
+
+	Domains     []domainView     `json:"failureDomains,omitempty"`
+	Rebalancing *rebalancingView `json:"rebalancing,omitempty"`
+
+	tolerates string // in words; empty from an earlier release
 }
 
 func newPlanView(a *cli.Conn, p *pontoonpb.PlanReply) *planView {
@@ -150,7 +156,8 @@ func newPlanView(a *cli.Conn, p *pontoonpb.PlanReply) *planView {
 	}
 	return &planView{
 		Tolerance: p.GetTolerance(), UnderWay: all(p.GetUnderWay()), Steps: all(p.GetSteps()), Refusals: all(p.GetRefusals()),
-		MoreRefusals: p.GetMoreRefusals(),
+		MoreRefusals: p.GetMoreRefusals(), Domains: newDomainViews(p.GetFaultTolerance()),
+		Rebalancing: newRebalancingView(p.GetRebalancing()), tolerates: p.GetFaultTolerance().GetText(),
 	}
 }
 
@@ -161,7 +168,9 @@ const stepsShown = 20
 const notNow = "Blocked"
 
 func (p *planView) Print(w io.Writer, wide bool) error {
-	fmt.Fprintf(w, "Node failures tolerated: %d\n", p.Tolerance)
+	head := page{w: w}
+	head.entry("Tolerates", cmp.Or(p.tolerates, humanize.Count(p.Tolerance, "node failure")))
+	p.Rebalancing.print(&head)
 	for _, part := range []struct {
 		title string
 		steps []stepView
@@ -170,7 +179,11 @@ func (p *planView) Print(w io.Writer, wide bool) error {
 		{"In progress", p.UnderWay, 0}, {"Next", p.Steps, 0}, {notNow, p.Refusals, int(p.MoreRefusals)},
 	} {
 		if len(part.steps) == 0 {
-			fmt.Fprintf(w, "\n%s: none\n", part.title)
+			text := "none"
+			if part.title == "Next" && p.Rebalancing != nil && p.Rebalancing.ReplicasLeft > 0 {
+				text = "nothing can start now; " + humanize.Count(p.Rebalancing.ReplicasLeft, "replica") + " left"
+			}
+			fmt.Fprintf(w, "\n%s: %s\n", part.title, text)
 			continue
 		}
 		shown := part.steps
@@ -367,16 +380,14 @@ func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %s (currently %s).\n", s.name, set.text(s), before)
 	}
-	wanted, _ := set.settings()
-	if err := previewReplicas(ctx, a, cmd.OutOrStdout(), old, wanted); err != nil {
+	if err := previewReplicas(ctx, a, cmd.OutOrStdout(), old, set); err != nil {
 		return err
 	}
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
-	if wanted.FollowMembers && !old.FollowMembers { // first, so that the factor does not drop in between
-		follow := &pontoonpb.SettingRecord{Name: placement.ReplicationSetting, Value: []byte(placement.FollowMembers)}
-		if _, err := a.SettingPut(ctx, follow); err != nil {
+	if set.follows && !old.FollowMembers { // first, so that the factor does not drop in between
+		if _, err := a.SettingPut(ctx, followMembers()); err != nil {
 			return err
 		}
 	}

@@ -5,10 +5,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -56,13 +59,26 @@ func (r replication) settings() (balancer.Settings, error) {
 	return placement.SettingsOf(balancer.Settings{FollowMembers: r.follows}, raw, nil)
 }
 
+func followMembers() *pontoonpb.SettingRecord {
+	return &pontoonpb.SettingRecord{Name: placement.ReplicationSetting, Value: []byte(placement.FollowMembers)}
+}
+
 // previewReplicas prints what a change of the settings means for copies and fault tolerance, if anything.
-func previewReplicas(ctx context.Context, a *cli.Conn, w io.Writer, before, after balancer.Settings) error {
+func previewReplicas(ctx context.Context, a *cli.Conn, w io.Writer, before balancer.Settings, wanted replication) error {
+	after, _ := wanted.settings()
 	if before.Replicas == after.Replicas && before.PlacementReplicas == after.PlacementReplicas &&
-		before.FollowMembers == after.FollowMembers {
+		before.FollowMembers == after.FollowMembers && slices.Equal(before.SpreadBy, after.SpreadBy) {
 		return nil
 	}
-	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+	raw, err := json.Marshal(wanted.set)
+	if err != nil {
+		return err
+	}
+	supposed := []*pontoonpb.SettingRecord{{Name: cli.BalanceSetting, Value: raw}}
+	if wanted.follows {
+		supposed = append(supposed, followMembers())
+	}
+	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{SupposeSettings: supposed})
 	if err != nil {
 		return err
 	}
@@ -74,15 +90,20 @@ func previewReplicas(ctx context.Context, a *cli.Conn, w io.Writer, before, afte
 			Expected: r.GetDiskId() == 0 && m.GetReplicas() == 0,
 		})
 	}
-	effect := func(set balancer.Settings) (copies, tolerated int) {
+	effect := func(set balancer.Settings) (copies int, tolerated *pontoonpb.FaultTolerance) {
 		c.Settings = set
 		ranges, catalog := c.Voters()
-		return ranges, (min(ranges, catalog) - 1) / 2
+		return ranges, &pontoonpb.FaultTolerance{Nodes: uint32(min(ranges, catalog)-1) / 2}
 	}
 	copiesNow, toleratedNow := effect(before)
 	copies, tolerated := effect(after)
+	if p.FaultToleranceAfter != nil { // an earlier release does not forecast it from the actual replicas
+		toleratedNow, tolerated = p.FaultTolerance, p.FaultToleranceAfter
+	}
 	fmt.Fprintf(w, "Replication factor: %d now, %d afterwards.\n", copiesNow, copies)
-	fmt.Fprintf(w, "Node failures that the cluster survives: %d now, %d afterwards.\n", toleratedNow, tolerated)
+	for _, line := range overview.ToleranceChange(toleratedNow, tolerated) {
+		fmt.Fprintln(w, term.Printable(line))
+	}
 	switch copies {
 	case 1:
 		fmt.Fprintln(w, "With one replica, a disk failure loses data.")

@@ -35,12 +35,12 @@ func newClusterStatusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show cluster health, fault tolerance, disk usage and throughput",
-		Long: `Show current problems and their remedies, upcoming automatic actions, operations in progress, the number of
-node failures tolerated, disk usage, throughput and latency.
+		Long: `Show current problems and their remedies, upcoming automatic actions, rebalancing progress, the node and
+zone failures tolerated, disk usage, throughput and latency.
 
 The exit code is 3 if there is a problem: for example, a node is unreachable or drained, a range is leaderless or
 under-replicated, the cluster cannot tolerate another failure, or an alarm is active. Warnings, such as a disk
-that is at least 85% full, do not affect the exit code.`,
+that is at least 85% full or a zone whose loss would cost quorum, do not affect the exit code.`,
 		Example:           "  pontoon cluster status\n  pontoon cluster status --watch\n  pontoon cluster status -o json",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
@@ -86,6 +86,8 @@ type clusterView struct {
 	Speed       string            `json:"speed,omitempty"`
 	Leaders     *leadersView      `json:"leaders,omitempty"`
 	FatalPairs  *pairsView        `json:"fatalPairs,omitempty"`
+	Domains     []domainView      `json:"failureDomains,omitempty"`
+	Rebalancing *rebalancingView  `json:"rebalancing,omitempty"`
 	Versions    map[string]string `json:"versions,omitempty"` // by node
 	Missing     []string          `json:"missing,omitempty"`  // what this answer lacks, and why
 	Advice      []string          `json:"advice,omitempty"`   // does not affect the exit code
@@ -105,6 +107,20 @@ type leadersView struct {
 	Why       string `json:"why,omitempty"`
 
 	text string
+}
+
+// domainView says which failure domains of one label may fail, one at a time.
+type domainView struct {
+	Label     string   `json:"label"`
+	Tolerated []string `json:"tolerated,omitempty"`
+	Fatal     []string `json:"fatal,omitempty"`
+}
+
+func newDomainViews(t *pontoonpb.FaultTolerance) (out []domainView) {
+	for _, d := range t.GetDomains() {
+		out = append(out, domainView{d.Label, d.Tolerated, d.Fatal})
+	}
+	return out
 }
 
 // pairsView counts the pairs of nodes whose joint loss would stop a range.
@@ -145,7 +161,7 @@ func newClusterView(a *cli.Conn, o *pontoonpb.OverviewResponse) *clusterView {
 		Live: &live, Ranges: &ranges, Tolerance: &o.MayFail, Alarms: []string{}, UnderWay: []stepView{},
 		Jobs: len(o.Jobs), Paused: []string{}, Problems: []string{},
 		Disks: o.Fills, FullSeconds: o.FullInSeconds, Speed: o.Speed, Versions: map[string]string{},
-		Missing: o.Errors,
+		Missing: o.Errors, Domains: newDomainViews(o.FaultTolerance), Rebalancing: newRebalancingView(o.Rebalancing),
 		verdict: o.Verdict, survives: o.Survives,
 	}
 	if o.NodePairs > 0 {
@@ -234,6 +250,7 @@ func (v *clusterView) Print(w io.Writer, wide bool) error {
 	p.entry("Clients", v.Speed)
 	p.entry("Alarms", cli.OrNone(strings.Join(v.Alarms, ", ")))
 	p.entry("Paused", cli.OrNone(strings.Join(v.pauses, ", ")))
+	v.Rebalancing.print(&p)
 	p.entry("In flight", humanize.Count(len(v.UnderWay), "step")+", "+humanize.Count(v.Jobs, "job"))
 	shown := v.UnderWay
 	if !wide {

@@ -541,7 +541,7 @@ func emptied(ctx context.Context, a *cli.Conn, was *pontoonpb.NodeStanding) (cli
 	case now.GetNode().GetState() == pontoonpb.NodeState_NODE_UP:
 		return cli.Stage{}, errors.New("decommissioning was cancelled: the node was returned to service")
 	case now.GetReplicas() > 0:
-		return leftOver(now.Replicas, was.Replicas, "replica", "to move"), nil
+		return withProgress(leftOver(now.Replicas, was.Replicas, "replica", "to move"), p.Rebalancing), nil
 	}
 	_, err = a.NodeState(ctx, &pontoonpb.SetNodeState{Node: was.Node.Id, State: pontoonpb.NodeState_NODE_GONE})
 	// A range still needs the node; the reports are older than that.

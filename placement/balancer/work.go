@@ -1,0 +1,105 @@
+package balancer
+
+import (
+	"slices"
+	"time"
+)
+
+// Work is what remains to be done until a cluster is at rest, as far as a plan knows.
+type Work struct {
+	// Replicas is the number of replicas to add, move or remove. Bytes is the size of those to copy.
+	Replicas int
+	Bytes    uint64
+	// Leaders is the number of planned transfers, and Ranges that of planned splits and merges.
+	Leaders, Ranges int
+	// Active says that replicas are being changed, or that the plan starts to change some.
+	Active bool
+	// Cooldown is the time until the work can begin, if all of it waits for Settings.MoveAgainAfter.
+	Cooldown time.Duration
+}
+
+// Work returns what remains after the last call of Plan. The cluster must not have changed since.
+func (p *Planner) Work() Work {
+	w := workOf(p)
+	if w.Replicas > 0 || !slices.ContainsFunc(p.plan.Refusals, Refusal.unevenNode) {
+		return w
+	}
+	// Some node has too much. Only a plan without the cooldown shows whether that is why nothing moves.
+	cooled := *p.c
+	cooled.Settings.MoveAgainAfter = time.Nanosecond
+	var later Planner
+	moves := later.Plan(&cooled).Moves
+	for i := range p.ranges {
+		r := &p.ranges[i]
+		if wait := r.ChangedAt + p.set.MoveAgainAfter - p.c.Now; wait > 0 && moves[r.Desc.ID] != nil {
+			w.Cooldown = max(w.Cooldown, wait)
+		}
+	}
+	if w.Cooldown > 0 {
+		then := workOf(&later)
+		w.Replicas, w.Bytes = then.Replicas, then.Bytes
+	}
+	return w
+}
+
+// unevenNode reports whether the refusal is about a node with more bytes or writes than others.
+func (r Refusal) unevenNode() bool {
+	return (r.Scheduler == Replicas || r.Scheduler == Hot) && r.Range == 0 && r.Node != 0
+}
+
+func workOf(p *Planner) (w Work) {
+	spreading := p.set.Paused[Spread]
+	for _, s := range p.plan.Steps {
+		switch s.Kind {
+		case TransferLeader:
+			w.Leaders++
+		case Split, Merge:
+			w.Ranges++
+		default:
+			w.Active = true
+			w.Replicas += b2i(s.Kind == AddLearner && s.Scheduler == MergeRanges)
+		}
+	}
+	w.Active = w.Active || len(p.plan.Arriving) > 0
+	add := func(i int32, copies, removals int) {
+		w.Replicas += copies + removals
+		w.Bytes += uint64(copies) * p.ranges[i].Bytes
+	}
+	for at := range p.ranges {
+		i, doing := int32(at), p.ranges[at].Doing
+		w.Active = w.Active || doing != nil && doing.Kind != TransferLeader
+		if p.survey.goals[i] != nil || p.survey.marks[i]&(unsound|learning) != 0 {
+			copies, removals := changesOf(p.groupOf(i))
+			add(i, copies, removals)
+		}
+	}
+	// A range may be spread as well as single moves can make it, so these count only while some are moving.
+	for _, i := range p.survey.scattered {
+		if p.survey.goals[i] == nil && (spreading || w.Active) {
+			add(i, 1, 0)
+		}
+	}
+	for n := range p.nodes {
+		if a := &p.nodes[n]; a.learns && !a.Expected {
+			for i := range p.ranges {
+				add(int32(i), b2i(p.lacksCopy(p.groupOf(int32(i)), int32(n), 0)), 0)
+			}
+			w.Active = w.Active || a.Live && p.survey.arriving[n] > 0
+		}
+	}
+	return w
+}
+
+// changesOf returns the number of replicas that a range has yet to get, and of those that it loses without a
+// successor. A lost voter is no such one: it may stay in case its node returns.
+func changesOf(g *group) (copies, removals int) {
+	copies = max(g.target-len(g.stay), len(g.learners))
+	if g.goal != nil {
+		missing := 0
+		for _, n := range g.goal.nodes {
+			missing += b2i(!slices.Contains(g.voters, n))
+		}
+		copies = max(copies, missing)
+	}
+	return copies, max(len(g.stay)+len(g.leave)-g.target, 0)
+}

@@ -1,0 +1,146 @@
+package overview
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/internal/humanize"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// kindDomainFatal is the kind of the warning that quorum depends on one zone, or another failure domain.
+const kindDomainFatal = "failure-domain-not-tolerated"
+
+// FaultTolerance says what may still fail, given the replicas of all ranges and the nodes that are live.
+func FaultTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
+	m, nodes := balancer.Tolerance(c), 0
+	for i := range c.Nodes {
+		nodes += b2i(counts(&c.Nodes[i]) && !ids.IsLearner(c.Nodes[i].Labels))
+	}
+	out := &pontoonpb.FaultTolerance{Nodes: uint32(m.Nodes)}
+	for _, d := range m.Domains {
+		if d.Nodes == nodes || d.Live == 0 {
+			continue // the label does not tell nodes apart, or the domain has failed already
+		}
+		of := domainsOf(out, d.Label)
+		if of == nil {
+			of = &pontoonpb.DomainTolerance{Label: d.Label}
+			out.Domains = append(out.Domains, of)
+		}
+		if d.Ranges > 0 || m.Lost > 0 {
+			of.Fatal = append(of.Fatal, d.Value)
+		} else {
+			of.Tolerated = append(of.Tolerated, d.Value)
+		}
+	}
+	out.Text = toleranceText(out)
+	return out
+}
+
+// ForecastTolerance is FaultTolerance for a cluster that was forecast. If some domain has to hold a range's
+// majority, the real plans may choose another one than the forecast did. So then none is promised to be safe.
+func ForecastTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
+	out := FaultTolerance(c)
+	for _, d := range out.Domains {
+		if len(d.Fatal) > 0 {
+			d.Tolerated = nil
+		}
+	}
+	return out
+}
+
+func domainsOf(t *pontoonpb.FaultTolerance, label string) *pontoonpb.DomainTolerance {
+	at := slices.IndexFunc(t.GetDomains(), func(d *pontoonpb.DomainTolerance) bool { return d.Label == label })
+	if at < 0 {
+		return nil
+	}
+	return t.Domains[at]
+}
+
+func toleranceText(t *pontoonpb.FaultTolerance) string {
+	var safe, fatal []string
+	for _, d := range t.Domains {
+		if len(d.Fatal) == 0 {
+			safe = append(safe, d.Label)
+		} else {
+			fatal = append(fatal, fatalText(d))
+		}
+	}
+	text, or, not := humanize.GroupedCount(int(t.Nodes), "node failure"), ", or", ", but not"
+	if t.Nodes == 0 {
+		text, or, not = "no node failures", ", except", ", nor"
+	}
+	if len(safe) > 0 {
+		text += or + " the loss of any one " + strings.Join(safe, " or ")
+	}
+	if len(fatal) > 0 {
+		text += not + " the loss of " + strings.Join(fatal, ", or of ")
+	}
+	return text
+}
+
+// fatalText names the domains that must not fail, such as "zone a or b".
+func fatalText(d *pontoonpb.DomainTolerance) string {
+	const most = 3
+	if more := len(d.Fatal) - most; more > 1 {
+		return fmt.Sprintf("%s %s or %d others", d.Label, strings.Join(d.Fatal[:most], ", "), more)
+	}
+	return d.Label + " " + strings.Join(d.Fatal, " or ")
+}
+
+// ToleranceChange compares what may fail now and after a command, in sentences for its preview.
+func ToleranceChange(now, after *pontoonpb.FaultTolerance) []string {
+	lines := []string{fmt.Sprintf("Node failures tolerated: %d now, %d afterwards.", now.GetNodes(), after.GetNodes())}
+	answer := func(d *pontoonpb.DomainTolerance) string {
+		if len(d.GetFatal()) == 0 && len(d.GetTolerated()) > 0 {
+			return "yes"
+		}
+		return "no"
+	}
+	var told []string
+	for _, d := range slices.Concat(now.GetDomains(), after.GetDomains()) {
+		if slices.Contains(told, d.Label) {
+			continue
+		}
+		told = append(told, d.Label)
+		then := domainsOf(after, d.Label)
+		line := fmt.Sprintf("Loss of any one %s tolerated: %s now, %s afterwards", d.Label,
+			answer(domainsOf(now, d.Label)), answer(then))
+		if len(then.GetFatal()) > 0 {
+			line += " (quorum will depend on " + fatalText(then) + ")"
+		}
+		lines = append(lines, line+".")
+	}
+	return lines
+}
+
+// domainWarnings names the failure domains on which quorum depends. These are no problems, because a cluster
+// in two zones cannot avoid them.
+func (v *view) domainWarnings() (out []*pontoonpb.Problem) {
+	if v.small {
+		return nil
+	}
+	for _, d := range v.tolerance.Domains {
+		if len(d.Fatal) > 0 {
+			out = append(out, &pontoonpb.Problem{
+				Kind: kindDomainFatal, Text: "the loss of " + fatalText(d) + " would cost quorum", Remedy: v.domainRemedy(d),
+			})
+		}
+	}
+	return out
+}
+
+func (v *view) domainRemedy(d *pontoonpb.DomainTolerance) string {
+	switch {
+	case v.of[fewer].total+v.of[lost].total > 0:
+		return "restart the unreachable nodes"
+	case len(d.Fatal)+len(d.Tolerated) < 3:
+		return fmt.Sprintf("add nodes in a third %s, or remove %[1]s from the spreadBy setting", d.Label)
+	case v.Work.Replicas > 0:
+		return "wait until rebalancing has finished"
+	}
+	return fmt.Sprintf("add nodes outside this %s, or lower the replicas or placementReplicas setting", d.Label)
+}
