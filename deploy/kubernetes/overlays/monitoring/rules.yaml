@@ -73,6 +73,25 @@ spec:
       expr: increase(pontoon_range_corrupt_total[1h]) > 0
       labels:
         severity: critical
+    - alert: PontoonReplicaStopped
+      annotations:
+        description: A replica on {{ $labels.instance }} cannot read or apply its
+          log, so its range tolerates one failure less.
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-stopped-replica
+        summary: a replica has stopped
+      expr: pontoon_raft_replicas_damaged_total > 0
+      labels:
+        severity: critical
+    - alert: PontoonClusterSplit
+      annotations:
+        description: '{{ $labels.instance }} and its peers disagree about who was
+          removed. Both sides may accept writes.'
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-split-cluster
+        summary: the cluster has split in two
+      expr: pontoon_split_peers > 0
+      for: 1m
+      labels:
+        severity: critical
     - alert: PontoonDiskFullSoon
       annotations:
         description: At the growth rate of the last six hours, {{ $labels.instance
