@@ -3,7 +3,6 @@ package balancer
 import (
 	"time"
 
-	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -60,9 +59,8 @@ type account struct {
 	stalled bool
 	// replicas is the number of all replicas on the node, by the directory.
 	replicas int
-	// placed is the number of ranges whose copyset includes the node, and quota is its fair number.
-	placed int
-	quota  float64
+	// quota is the node's fair number of replicas, of all pools together.
+	quota float64
 	// headroom is the number of replicas that the node may get now, without holding many more than it will when
 	// all moves are done. added is the number that this plan gives it.
 	headroom, added int
@@ -72,10 +70,6 @@ type account struct {
 func (a *account) member() bool { return a.condition <= away && a.State < Leaving && !a.learns }
 
 func (a *account) hasRoom() bool { return a.headroom > a.added }
-
-func (a *account) inLayout() copyset.Node {
-	return copyset.Node{Quota: a.quota, Closed: a.refuses != ""}
-}
 
 // open makes the accounts of all nodes.
 func (p *Planner) open() {

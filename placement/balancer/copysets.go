@@ -10,7 +10,7 @@ import (
 // The ranges of a cluster live on a few sets of nodes, the copysets. They are not stored: they are the sets on
 // which ranges are, or will be after their moves. If these sets leave a node outside the tolerance, or join too
 // many pairs of nodes, the planner computes a better layout and queues all moves that lead to it. Queued moves count
-// as done, so later plans find nothing to correct.
+// as done, so later plans find nothing to correct. Each pool of ranges has a layout of its own.
 
 // setIndex numbers distinct sets of nodes.
 type setIndex struct {
@@ -36,13 +36,9 @@ func (x *setIndex) of(nodes []int32) int32 {
 	return at
 }
 
-// hasChoice reports whether ranges could live on other nodes than they do.
-func (p *Planner) hasChoice() bool { return p.usable > p.target && !p.fewNodes() }
-
-// layOut finds the copysets and the nodes' quotas, and queues the moves to a better layout if one is needed.
-func (p *Planner) layOut() {
-	p.pairs = nil
-	if !p.hasChoice() || p.cutOff {
+// layOut finds a pool's copysets and the nodes' quotas, and queues the moves to a better layout if one is needed.
+func (p *Planner) layOut(o *pool) {
+	if p.cutOff || !slices.ContainsFunc(p.pools.all, (*pool).hasChoice) {
 		return
 	}
 	p.shed()
@@ -51,7 +47,7 @@ func (p *Planner) layOut() {
 	p.survey.sets = resize(p.survey.sets, len(p.ranges))
 	for i, f := range p.survey.marks {
 		p.survey.sets[i] = -1
-		if f&(sequencer|unplaced) == 0 {
+		if f&unplaced == 0 && p.survey.pools[i] == o {
 			var buf [8]int32
 			s := index.of(p.home(int32(i), buf[:0]))
 			p.survey.sets[i] = s
@@ -62,38 +58,49 @@ func (p *Planner) layOut() {
 	if ranges == 0 {
 		return
 	}
-	p.pairs = copyset.NewPairs(len(p.nodes))
-	for _, s := range index.sets {
-		p.count(s.Nodes, s.Ranges)
+	if !o.hasChoice() { // the ranges still count when those of other pools are balanced
+		for _, s := range index.sets {
+			for _, n := range s.Nodes {
+				p.nodes[n].quota += float64(s.Ranges)
+			}
+		}
+		return
 	}
-	p.setQuotas(ranges)
+	o.pairs, o.placed, o.quota = copyset.NewPairs(len(p.nodes)), make([]int, len(p.nodes)), make([]float64, len(p.nodes))
+	for _, s := range index.sets {
+		o.count(s.Nodes, s.Ranges)
+	}
+	p.setQuotas(o, ranges)
 	if p.set.Paused[Replicas] {
 		return
 	}
-	problem := p.problem()
+	problem := p.problem(o)
 	if defects := problem.Check(index.sets); defects.Total() > 0 {
-		p.changeLayout(problem, &index, defects)
+		p.changeLayout(o, problem, &index, defects)
 	}
 }
 
 // count adds ranges to a copyset, or removes them if the number is negative.
-func (p *Planner) count(nodes []int32, ranges int) {
-	p.pairs.Add(nodes, ranges)
+func (o *pool) count(nodes []int32, ranges int) {
+	o.pairs.Add(nodes, ranges)
 	for _, n := range nodes {
-		p.nodes[n].placed += ranges
+		o.placed[n] += ranges
 	}
 }
 
-func (p *Planner) problem() *copyset.Problem {
+func (p *Planner) inLayout(o *pool, n int32) copyset.Node {
+	return copyset.Node{Quota: o.quota[n], Closed: p.nodes[n].refuses != ""}
+}
+
+func (p *Planner) problem(o *pool) *copyset.Problem {
 	t := &p.places
 	problem := &copyset.Problem{
-		Size: p.target, Tolerance: p.set.Tolerance, PairsMax: copyset.PairBudget(p.usable, p.target),
-		Spread: func(nodes []int32) bool { return t.cost(nodes) <= p.survey.leastCosts[p.target] },
+		Size: o.target, Tolerance: p.set.Tolerance, PairsMax: copyset.PairBudget(o.usable, o.target),
+		Spread: func(nodes []int32) bool { return o.cost(nodes) <= o.leastCosts[o.target] },
 	}
 	for n := range p.nodes {
-		a := &p.nodes[n]
-		problem.Nodes = append(problem.Nodes, a.inLayout())
-		if a.quota > 0 {
+		problem.Nodes = append(problem.Nodes, p.inLayout(o, int32(n)))
+		if o.quota[n] > 0 {
 			problem.Order = append(problem.Order, int32(n))
 		}
 	}
@@ -103,8 +110,8 @@ func (p *Planner) problem() *copyset.Problem {
 
 // changeLayout queues the moves to a better layout. It does nothing unless they leave fewer defects, and no other
 // move of the balance adds any. So layouts cannot alternate.
-func (p *Planner) changeLayout(problem *copyset.Problem, index *setIndex, defects copyset.Defects) {
-	a := p.assign(index, problem.Solve(index.sets))
+func (p *Planner) changeLayout(o *pool, problem *copyset.Problem, index *setIndex, defects copyset.Defects) {
+	a := p.assign(o, index, problem.Solve(index.sets))
 	for _, m := range a.moves {
 		index.sets[p.survey.sets[m.i]].Ranges--
 		index.sets[m.to].Ranges++
@@ -115,6 +122,9 @@ func (p *Planner) changeLayout(problem *copyset.Problem, index *setIndex, defect
 		return
 	}
 	move := Move{Scheduler: Replicas, Reason: "evens out replicas by disk size"}
+	if o.barred != nil {
+		move.Reason += " among the nodes that its rule allows"
+	}
 	if defects.Replicas == 0 {
 		move.Reason, move.Gradual = "reduces the node pairs that share a range", true
 	}
@@ -145,7 +155,7 @@ type assignment struct {
 type assigned struct{ i, to int32 }
 
 // assign finds the ranges that leave their sets, and for each the set that takes the fewest copies to reach.
-func (p *Planner) assign(index *setIndex, layout []copyset.Set) *assignment {
+func (p *Planner) assign(o *pool, index *setIndex, layout []copyset.Set) *assignment {
 	a := &assignment{Planner: p, index: index, of: make([][]int32, len(p.nodes))}
 	a.need = make([]int, len(index.sets)+len(layout))
 	var all []int32
@@ -159,7 +169,7 @@ func (p *Planner) assign(index *setIndex, layout []copyset.Set) *assignment {
 	a.loosen()
 	// A set with a node that accepts no replicas can only take ranges from that node, so it chooses first.
 	a.match(func(i int32) int32 { return a.nearest(i, 1, true) })
-	for overlap := p.target; overlap > 0; overlap-- {
+	for overlap := o.target; overlap > 0; overlap-- {
 		a.match(func(i int32) int32 { return a.nearest(i, overlap, false) })
 	}
 	a.match(func(i int32) int32 {

@@ -23,7 +23,7 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 	for _, s := range p.seatsOf(i) {
 		lines = append(lines, "on "+p.describe(s.node(), g, s.learner()))
 	}
-	lines = append(lines, p.describeSpread(g))
+	lines = append(append(lines, p.describeRule(g)...), p.describeSpread(g))
 	if g.r.Busy != "" {
 		lines = append(lines, "in progress: "+g.r.Busy+"; other changes wait until it finishes")
 	}
@@ -160,7 +160,7 @@ func (p *Planner) describeSpread(g *group) string {
 	switch cost := p.places.cost(g.voters); {
 	case p.places.levels == 0:
 		return "no node has a locality label to spread replicas across"
-	case len(g.voters) >= len(p.survey.leastCosts) || cost > p.survey.leastCosts[len(g.voters)]:
+	case len(g.voters) > g.pool.target || g.pool.cost(g.voters) > g.pool.leastCosts[len(g.voters)]:
 		return "its voters could be spread better across " + strings.Join(p.set.SpreadBy, ", ")
 	case cost > 0:
 		return "its voters are spread as widely as the nodes allow"

@@ -2,6 +2,7 @@ package balancer
 
 import (
 	"cmp"
+	"math"
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -60,11 +61,19 @@ func (c *Cluster) Voters() (ranges, placement int) {
 	return f.base.on(f.nodes)
 }
 
-// under returns the factor of the ranges that have a rule.
-func (f factor) under(r *rule.Rule) factor {
-	if r != nil && r.Replicas > 0 {
-		f.ranges, f.declared = r.Replicas, min(f.declared, r.Replicas)
+// under returns the factor of a range whose keys have these rules. One that has yet to be split between several
+// keeps its number of voters, unless all of its parts need more or all need fewer.
+func (f factor) under(rules []*rule.Rule, voters int) factor {
+	least, most := math.MaxInt, 0
+	for _, r := range rules {
+		replicas := f.ranges
+		if r != nil && r.Replicas > 0 {
+			replicas = r.Replicas
+		}
+		least, most = min(least, replicas), max(most, replicas)
 	}
+	f.ranges = min(max(voters, least), most)
+	f.declared = min(f.declared, f.ranges)
 	return f
 }
 
@@ -84,20 +93,15 @@ func (c *Cluster) Factors() Factors {
 	return f
 }
 
-// Of returns how many voters a range should have. One that has yet to be split at a rule's boundary keeps its
-// number, unless all of its parts need more or all need fewer.
+// Of returns how many voters a range should have.
 func (f Factors) Of(d *ids.Descriptor) int {
 	if d.ID == ids.PlacementRange {
 		_, voters := f.base.on(f.nodes)
 		return voters
 	}
 	_, rules := f.rules.Within(d.Span)
-	least, most := f.nodes+1, 0
-	for _, r := range rules {
-		voters, _ := f.base.under(r).on(f.nodes)
-		least, most = min(least, voters), max(most, voters)
-	}
-	return min(max(d.Voters(), least), most)
+	voters, _ := f.base.under(rules, d.Voters()).on(f.nodes)
+	return voters
 }
 
 // oddBelow returns the greatest odd number up to n, and at least 1.

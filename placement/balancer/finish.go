@@ -21,7 +21,7 @@ func (p *Planner) finish() {
 				p.remove(g, l, "its node "+a.title()+" failed or is decommissioning, and it is not a voter yet")
 				return
 			}
-			if a.condition == away && len(g.stay) < g.target && p.places.find(slices.Concat(g.stay, g.learners)).exists() {
+			if a.condition == away && len(g.stay) < g.target && g.pool.find(slices.Concat(g.stay, g.learners)).exists() {
 				p.remove(g, l, "its node "+a.title()+" is unreachable, and the range needs a voter now")
 				return
 			}
@@ -130,19 +130,19 @@ func (p *Planner) foresee() {
 // successor returns the voter of range i that a learner should replace. It returns the learner itself if
 // there is none.
 func (p *Planner) successor(i int32, voters []int32, learner int32) int32 {
-	r := &p.ranges[i]
+	r, o := &p.ranges[i], p.survey.pools[i]
 	// A learner that joins the left neighbour's nodes replaces a voter that is not on them.
 	leavers, joins := voters, false
 	if outsiders := p.outsiders(i, voters); len(outsiders) > 0 && len(p.outsiders(i, []int32{learner})) == 0 {
 		leavers, joins = outsiders, true
 	}
-	now := p.places.cost(voters)
+	now := o.cost(voters)
 	out, least, most := int32(-1), now, 0.0
 	for _, v := range leavers {
-		if r.Desc.ID == ids.PlacementRange && v == p.survey.leaders[i] {
+		if r.Desc.ID == ids.PlacementRange && v == p.survey.leaders[i] && !o.bars(v) {
 			continue // the sequencer does not move only for balance
 		}
-		cost, relief := p.costInstead(voters, v, learner), p.relief(r, v, measures)
+		cost, relief := o.costInstead(voters, v, learner), p.relief(r, v, measures)
 		if v == p.survey.leaders[i] {
 			relief -= p.inertia(r) // a leader should not move for a small gain
 		}
@@ -154,18 +154,6 @@ func (p *Planner) successor(i int32, voters []int32, learner int32) int32 {
 		return learner
 	}
 	return out
-}
-
-// costInstead returns the cost of the voters after one of them is replaced.
-func (p *Planner) costInstead(voters []int32, out, in int32) uint64 {
-	var buf [8]int32
-	after := append(buf[:0], in)
-	for _, v := range voters {
-		if v != out {
-			after = append(after, v)
-		}
-	}
-	return p.places.cost(after)
 }
 
 // relief returns how much it helps to remove a replica from a node. It is the decrease of the sum of squares

@@ -20,6 +20,7 @@ type group struct {
 	leader            int32
 	live              int // number of live voters
 	target            int
+	pool              *pool
 	goal              *goal
 }
 
@@ -27,9 +28,9 @@ type group struct {
 func (p *Planner) groupOf(i int32) *group {
 	g := &p.group
 	*g = group{
-		i: i, r: &p.ranges[i], leader: p.survey.leaders[i], silent: -1, target: p.targetOf(&p.ranges[i]),
+		i: i, r: &p.ranges[i], leader: p.survey.leaders[i], silent: -1, target: p.survey.pools[i].target,
 		voters: g.voters[:0], stay: g.stay[:0], leave: g.leave[:0], lost: g.lost[:0], learners: g.learners[:0],
-		goal: p.survey.goals[i],
+		goal: p.survey.goals[i], pool: p.survey.pools[i],
 	}
 	for _, s := range p.seatsOf(i) {
 		n := s.node()
@@ -52,7 +53,7 @@ func (p *Planner) groupOf(i int32) *group {
 			g.stay = append(g.stay, n)
 		}
 	}
-	if g.target == 1 && p.usable == 2 && len(g.voters) > 1 && p.limited(g.r) {
+	if g.target == 1 && p.usable == 2 && len(g.voters) > 1 && p.limited(g.pool) {
 		// Two voters survive no more failures than one, so a range with one replica gets no second. But if
 		// there already is a second copy of the data, it stays.
 		g.target = 2
@@ -183,17 +184,18 @@ func (p *Planner) handOver(g *group, to int32, reason string) {
 
 // transferTarget returns the best next leader among the voters on nodes in a given state. If leaders are
 // gathered, it is the one on the sequencer's node. Otherwise it is the one on the node with the fewest
-// leaders, in the preferred zone if possible.
+// leaders, in the preferred zone if possible. The range's rule comes before all that.
 func (p *Planner) transferTarget(g *group, state NodeState) int32 {
+	rank := func(n int32) int {
+		return 2*p.ruleRank(g, n) + b2i(p.set.LeaderPolicy == LeadersGathered && p.nodes[n].ID == p.set.Home)
+	}
 	best := int32(-1)
 	for _, n := range g.stay {
 		if n == g.leader || p.nodes[n].State != state || !p.caughtUp(g.r, n) {
 			continue
 		}
-		if p.set.LeaderPolicy == LeadersGathered && p.nodes[n].ID == p.set.Home {
-			return n
-		}
-		if best < 0 || p.leadsBetter(n, best, p.confined() || g.r.Desc.ID == ids.PlacementRange) {
+		if best < 0 || rank(n) > rank(best) ||
+			rank(n) == rank(best) && p.leadsBetter(n, best, p.confined() || g.r.Desc.ID == ids.PlacementRange) {
 			best = n
 		}
 	}
@@ -220,11 +222,13 @@ func (p *Planner) grow(g *group, reason string) {
 	if g.goal != nil && p.growTowardGoal(g, reason) || p.partial {
 		return
 	}
-	s, free := p.place(append(slices.Clone(g.stay), g.learners...))
+	s, free := p.place(g.pool, append(slices.Clone(g.stay), g.learners...))
 	switch {
 	case !s.exists():
 		p.refuse(g.i, -1, "no other node can accept a replica")
-	case p.usable <= g.target && p.seeds(g.i, s.node): // every node needs a copy, so there is no better place
+	case p.by == Decommission && g.pool.bars(s.node) && g.pool.usable >= g.target:
+		p.refuse(g.i, -1, "no other node that the range's rule allows can accept a replica now")
+	case g.pool.usable <= g.target && p.seeds(g.i, s.node): // every node needs a copy, so there is no better place
 		p.addLearner(g.i, s.node, reason)
 	case !free:
 		p.waitForCopies(g, s.node)

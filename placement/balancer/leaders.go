@@ -8,7 +8,7 @@ const leaderStay = 10 * time.Second
 
 // balanceLeaders puts leaders where the policy wants them: on the sequencer's node, or evenly on all nodes by
 // number and load. Ranges without a voter on the sequencer's node are always spread. A preferred zone
-// limits both to its nodes.
+// limits both to its nodes, and so does the leader preference of a rule.
 func (p *Planner) balanceLeaders() {
 	if p.moveSequencer() {
 		return // its successor knows better where the leaders belong
@@ -34,11 +34,14 @@ func (p *Planner) balanceLeaders() {
 			return
 		}
 		from := p.survey.leaders[i]
-		if from < 0 || from == home || p.survey.marks[i]&(taken|busy|learning|sequencer) != 0 {
+		if from < 0 || p.survey.marks[i]&(taken|busy|learning|sequencer) != 0 {
 			continue
 		}
 		if p.survey.goals[i] != nil && p.survey.marks[i]&fresh != 0 {
 			continue // it is halfway to other nodes
+		}
+		if p.leadByRule(int32(i), home) || from == home {
+			continue
 		}
 		if home < 0 && (!p.confined() || p.nodes[from].preferred) && p.lead(from) <= lowest+p.set.LeaderTolerance {
 			continue

@@ -18,7 +18,7 @@ func asLearner(n *Node) *Node {
 }
 
 // teach gives learners a copy of every range and of the placement group. So a learner's disk alone can restore
-// the cluster, and a promotion has no data left to copy.
+// the cluster, and a promotion has no data left to copy. A range whose rule does not allow the node is left out.
 func (p *Planner) teach() {
 	for n := range p.nodes {
 		if a := &p.nodes[n]; a.learns {
@@ -44,7 +44,12 @@ func (p *Planner) teachOne(n int32) {
 		if p.survey.marks[i]&(taken|busy|learning) != 0 || !p.seeds(i, n) {
 			continue
 		}
-		if _, has := p.ranges[i].Desc.On(a.ID); has {
+		rep, has := p.ranges[i].Desc.On(a.ID)
+		barred := p.survey.pools[i].bars(n) && !p.isPlacement(i)
+		if barred && a.stays(rep) {
+			p.step(i, Step{Kind: RemoveReplica, Remove: a.ID, Reason: "the range's rule does not allow the learner " + a.title()})
+		}
+		if has || barred {
 			continue
 		}
 		if g := p.groupOf(i); g.live >= quorum(len(g.voters)) {

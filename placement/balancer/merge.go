@@ -40,11 +40,13 @@ func (p *Planner) mergeOne(i int32) {
 			Kind: Merge, Other: right.Desc.ID, OtherGeneration: right.Desc.Generation, Reason: "both ranges are small",
 		})
 		p.survey.marks[i] |= taken
-	case p.fewNodes() && p.target == 1:
+	case p.limited(p.survey.pools[i]) && p.survey.pools[i].target == 1:
 		// A single replica moves by way of two voters. In a cluster of two nodes both of them would stay.
 		p.refuse(i, to, "merging requires a move to this node, which would leave two voters and no fault tolerance")
 	case p.nodes[to].refuses != "":
 		p.refuse(i, to, "merging requires a move to this node, but "+p.nodes[to].refuses)
+	case p.survey.pools[i].bars(to):
+		p.refuse(i, to, "merging requires a move to this node, which the range's rule does not allow")
 	case !spread:
 		p.refuse(i, to, "merging would reduce its spread across failure domains")
 	case p.nodes[to].in >= p.set.MovesPerNode || !p.slotsLeft() || !p.sends(i):
@@ -66,13 +68,13 @@ func (p *Planner) missingBeside(i int32) (to int32, spread bool) {
 	for _, s := range p.seatsOf(i - 1) {
 		if n := s.node(); !slices.Contains(voters, n) {
 			for _, out := range p.outsiders(i, voters) {
-				if cost := p.costInstead(voters, out, n); to < 0 || cost < least {
+				if cost := p.survey.pools[i].costInstead(voters, out, n); to < 0 || cost < least {
 					to, least = n, cost
 				}
 			}
 		}
 	}
-	return to, least <= p.places.cost(voters)
+	return to, least <= p.survey.pools[i].cost(voters)
 }
 
 // outsiders returns the voters of range i on nodes that the left neighbour does not have. They have to leave

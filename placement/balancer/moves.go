@@ -48,13 +48,13 @@ func (p *Planner) resumeMoves() {
 	s := &p.survey
 	s.goals = resize(s.goals, len(p.ranges))
 	clear(s.goals)
-	if len(p.c.Moves) == 0 || !p.hasChoice() {
+	if len(p.c.Moves) == 0 {
 		return
 	}
 	known := map[*Move]*goal{}
 	for at := range p.ranges {
 		i, m := int32(at), p.c.Moves[p.ranges[at].Desc.ID]
-		if m == nil || p.ranges[i].Pinned || p.set.Paused[m.Scheduler] && s.marks[i]&learning == 0 {
+		if m == nil || !s.pools[i].hasChoice() || p.ranges[i].Pinned || p.set.Paused[m.Scheduler] && s.marks[i]&learning == 0 {
 			continue
 		}
 		g := known[m]
@@ -74,9 +74,10 @@ func (p *Planner) resumeMoves() {
 
 // admits reports whether range i may move to a set of nodes. If patient is set, it may wait for an unreachable one.
 func (p *Planner) admits(i int32, nodes []int32, patient bool) bool {
+	o := p.survey.pools[i]
 	for _, n := range nodes {
 		a := &p.nodes[n]
-		if !a.member() || a.refuses != "" && !p.seated(i, n) && !(patient && a.condition == away) {
+		if !a.member() || o.bars(n) || a.refuses != "" && !p.seated(i, n) && !(patient && a.condition == away) {
 			return false
 		}
 		if p.sheds(i, n) || !p.fits(i, n, 1) && !p.seated(i, n) {
@@ -90,7 +91,7 @@ func (p *Planner) admits(i int32, nodes []int32, patient bool) bool {
 			voters = append(voters, s.node())
 		}
 	}
-	return len(nodes) == p.target && (len(voters) < p.target || p.places.cost(nodes) <= p.places.cost(voters))
+	return len(nodes) == o.target && (len(voters) < o.target || o.cost(nodes) <= o.cost(voters))
 }
 
 // seated reports whether range i has a replica on a node.
@@ -140,8 +141,8 @@ func (p *Planner) setGoal(i int32, g *goal) {
 // redirect is setGoal for a range that is counted in a copyset.
 func (p *Planner) redirect(i int32, g *goal) {
 	var buf [8]int32
-	p.count(p.home(i, buf[:0]), -1)
-	p.count(g.nodes, 1)
+	p.survey.pools[i].count(p.home(i, buf[:0]), -1)
+	p.survey.pools[i].count(g.nodes, 1)
 	p.setGoal(i, g)
 }
 
@@ -180,7 +181,7 @@ func (p *Planner) nextStop(g *group) int32 {
 		rank := 4*b2i(a.hasRoom()) + 2*b2i(p.seeds(g.i, n))
 		if len(g.stay) < g.target {
 			others := slices.Concat(g.stay, g.learners)
-			if p.places.cost(append(others, n)) > p.places.cost(others)+p.places.find(others).cost {
+			if g.pool.cost(append(others, n)) > g.pool.cost(others)+g.pool.find(others).cost {
 				continue
 			}
 		} else if out := p.departing(g, n); out == n {
@@ -201,16 +202,16 @@ func (p *Planner) departing(g *group, learner int32) int32 {
 	if learner >= 0 && !g.goal.has(learner) {
 		return learner
 	}
-	out, least := learner, p.places.cost(g.voters)
+	out, least := learner, g.pool.cost(g.voters)
 	for _, v := range g.voters {
 		if g.goal.has(v) {
 			continue
 		}
 		var cost uint64
 		if learner >= 0 {
-			cost = p.costInstead(g.voters, v, learner)
+			cost = g.pool.costInstead(g.voters, v, learner)
 		} else {
-			cost = p.places.cost(g.others(v))
+			cost = g.pool.cost(g.others(v))
 		}
 		if cost < least || cost == least && (out == learner || p.departure(g, v) > p.departure(g, out)) {
 			out, least = v, cost

@@ -46,6 +46,9 @@ func Pending(c *Cluster, id ids.NodeID) (ranges int, reason string) {
 // lacksCopy reports whether learner n has yet to catch up with a range.
 func (p *Planner) lacksCopy(g *group, n int32, _ int) bool {
 	a := &p.nodes[n]
+	if g.pool.bars(n) && !p.isPlacement(g.i) {
+		return false
+	}
 	if _, has := g.r.Desc.On(a.ID); !has && p.lacksSpace(a) && p.usable > g.target {
 		// The data of a large cluster may not fit on one node. As a voter, it will hold only its share.
 		return false

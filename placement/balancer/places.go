@@ -164,6 +164,28 @@ func (s spot) free() bool   { return s.key < keyFull }
 // find returns the best place for one more replica beside others.
 func (t *places) find(others []int32) spot { return t.below(0, 0, others) }
 
+// findAmong is find for some of the nodes. It visits each of them.
+func (t *places) findAmong(nodes, others []int32) spot {
+	best := spot{key: keyNone}
+	for _, n := range nodes {
+		s := spot{node: n, key: t.vertices[t.at(n, t.levels)].key}
+		if !s.exists() || slices.Contains(others, n) {
+			continue
+		}
+		for _, o := range others {
+			s.cost += t.shared(n, o)
+		}
+		if s.beats(best) {
+			best = s
+		}
+	}
+	return best
+}
+
+func (s spot) beats(other spot) bool {
+	return s.exists() && (!other.exists() || s.cost < other.cost || s.cost == other.cost && s.key < other.key)
+}
+
 // below finds the best place below a vertex. All others are below it too.
 func (t *places) below(v int32, level int, others []int32) spot {
 	best := spot{key: keyNone}
@@ -190,7 +212,7 @@ func (t *places) below(v int32, level int, others []int32) spot {
 		}
 		s := t.below(c, level+1, inside)
 		s.cost += t.weight[level] * uint64(len(inside))
-		if s.exists() && (!best.exists() || s.cost < best.cost || s.cost == best.cost && s.key < best.key) {
+		if s.beats(best) {
 			best = s
 		}
 	}
@@ -228,11 +250,11 @@ func (t *places) cost(nodes []int32) (cost uint64) {
 }
 
 // leastCosts returns the least possible costs of n replicas, for n up to most.
-func (t *places) leastCosts(most int) []uint64 {
+func leastCosts(find func(others []int32) spot, most int) []uint64 {
 	costs := make([]uint64, most+1)
 	var nodes []int32
 	for n := 1; n <= most; n++ {
-		s := t.find(nodes)
+		s := find(nodes)
 		if !s.exists() {
 			// There are fewer nodes than replicas, so no cost is too high.
 			costs[n] = math.MaxUint64

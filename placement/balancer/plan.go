@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -126,17 +125,14 @@ type Planner struct {
 	// ledMean is the mean number of ranges that a node leads. ledLoadMean is the mean number of their
 	// requests per second.
 	ledMean, ledLoadMean float64
-	// target is the number of voters that a range should have. placementTarget is that of the placement
-	// group. usable is the number of nodes that can have them.
-	target, placementTarget, usable int
-	cutOff                          bool // most nodes are silent
-	moves                           int  // number of snapshots under way
+	usable               int  // number of nodes that can keep voters
+	cutOff               bool // most nodes are silent
+	moves                int  // number of snapshots under way
 
 	factor factor
 	survey survey
 	group  group
-	// pairs counts the nodes that share a copyset. It is nil if there is no layout to choose.
-	pairs *copyset.Pairs
+	pools  pools
 	// partial says that the cluster has only some of its ranges, so that the nodes' levels are unknown.
 	partial bool
 
@@ -152,7 +148,9 @@ type Planner struct {
 func (p *Planner) Plan(c *Cluster) *Plan {
 	p.prepare(c)
 	p.foresee()
-	p.layOut()
+	for _, o := range p.pools.all {
+		p.layOut(o)
+	}
 	for n := range p.nodes {
 		a := &p.nodes[n]
 		a.headroom += max(int(p.set.Tolerance*a.quota), p.set.MovesPerNode)
@@ -267,8 +265,8 @@ func (p *Planner) placeKey(n int32) float64 {
 }
 
 // place finds the best place for one more replica beside others. free is false if no place can be used now.
-func (p *Planner) place(others []int32) (s spot, free bool) {
-	s = p.places.find(others)
+func (p *Planner) place(o *pool, others []int32) (s spot, free bool) {
+	s = o.find(others)
 	return s, s.free() && p.slotsLeft()
 }
 

@@ -46,6 +46,8 @@ type world struct {
 	// zones is the number of zones, or 0 for nodes without labels.
 	zones int
 	moves int
+	// alsoCheck is a further check of each step, or nil.
+	alsoCheck func(Step) error
 }
 
 // work is a step under way.
@@ -214,7 +216,11 @@ func (w *world) round() (steps int, err error) {
 	seen := map[ids.RangeID]bool{}
 	for _, s := range plan.Steps {
 		w.note("%v", s)
-		if err := check(&w.Cluster, s); err != nil {
+		err := check(&w.Cluster, s)
+		if err == nil && w.alsoCheck != nil {
+			err = w.alsoCheck(s)
+		}
+		if err != nil {
 			return 0, fmt.Errorf("%v: %w", s, err)
 		}
 		if seen[s.Range] || seen[s.Other] {

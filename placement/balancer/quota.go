@@ -13,13 +13,13 @@ type domain struct {
 	weight, most float64
 }
 
-// setQuotas sets each node's fair number of replicas. Quotas are proportional to disks, as far as failure domains
+// setQuotas sets each node's fair number of a pool's replicas. Quotas are proportional to disks, as far as failure domains
 // allow: if every range needs a replica in a zone with few nodes, these hold more. A node that accepts no replicas
 // keeps at most those that it has.
-func (p *Planner) setQuotas(ranges int) {
+func (p *Planner) setQuotas(o *pool, ranges int) {
 	t, shares := &p.places, 0.0
 	for n := range p.nodes {
-		if a := &p.nodes[n]; a.member() {
+		if a := &p.nodes[n]; a.member() && !o.bars(int32(n)) {
 			shares += a.share
 		}
 	}
@@ -32,27 +32,28 @@ func (p *Planner) setQuotas(ranges int) {
 		unusable := 0.0
 		if len(x.children) > 0 {
 			slices.Sort(d.costs)
-			d.costs = d.costs[:min(len(d.costs), p.target)]
+			d.costs = d.costs[:min(len(d.costs), o.target)]
 			for i := range d.costs {
 				d.costs[i] += uint64(i) * t.weight[depth[v]-1]
 			}
-		} else if a := &p.nodes[x.node]; a.member() && (a.refuses == "" || a.placed > 0) {
+		} else if a := &p.nodes[x.node]; a.member() && !o.bars(x.node) && (a.refuses == "" || o.placed[x.node] > 0) {
 			*d = domain{costs: []uint64{0}, weight: a.share, most: 1}
 			if a.refuses != "" {
-				d.most = float64(a.placed) / float64(ranges)
-				unusable = max(a.share-d.most*shares/float64(p.target), 0)
+				d.most = float64(o.placed[x.node]) / float64(ranges)
+				unusable = max(a.share-d.most*shares/float64(o.target), 0)
 			}
 		}
 		up := &domains[x.parent]
 		up.costs, up.weight, up.most = append(up.costs, d.costs...), up.weight+d.weight-unusable, up.most+d.most
 	}
 	amounts := make([]float64, len(t.vertices))
-	amounts[0] = float64(p.target)
+	amounts[0] = float64(o.target)
 	for v := range t.vertices {
 		if x := &t.vertices[v]; len(x.children) > 0 {
 			divide(amounts[v], x.children, domains, amounts)
 		} else if v > 0 {
-			p.nodes[x.node].quota = amounts[v] * float64(ranges)
+			o.quota[x.node] = amounts[v] * float64(ranges)
+			p.nodes[x.node].quota += o.quota[x.node]
 		}
 	}
 }

@@ -48,7 +48,7 @@ func (p *Planner) tooFew(g *group) string {
 func (p *Planner) dropLost(g *group) {
 	out := g.first(g.lost)
 	survives, would := g.live-quorum(len(g.voters)), (g.target-1)/2
-	if p.nodes[out].removed || !p.limited(g.r) || would > survives {
+	if p.nodes[out].removed || !p.limited(g.pool) || would > survives {
 		p.remove(g, out, "the replica is lost, and the range has enough voters")
 		return
 	}
@@ -59,6 +59,10 @@ func (p *Planner) dropLost(g *group) {
 func (p *Planner) dropSurplus(g *group) {
 	if g.silent >= 0 {
 		p.refuse(g.i, g.silent, "keeping a surplus voter while another voter is unreachable")
+		return
+	}
+	if g.pool.keeps != "" {
+		p.refuse(g.i, -1, "keeping a surplus voter because "+g.pool.keeps)
 		return
 	}
 	p.remove(g, p.outgoing(g, -1), "the range has more voters than it needs")
@@ -76,7 +80,7 @@ func (p *Planner) surplus(g *group) int32 {
 		if p.nodes[v].ID == newest.Node {
 			continue
 		}
-		cost, relief := p.places.cost(g.others(v)), p.relief(g.r, v, measures)
+		cost, relief := g.pool.cost(g.others(v)), p.relief(g.r, v, measures)
 		if out < 0 || cost < least || cost == least && (relief > most || relief == most && out == g.leader) {
 			out, least, most = v, cost, relief
 		}

@@ -10,9 +10,8 @@ import (
 // balanceReplicas balances bytes over the nodes. Their numbers of replicas are balanced already, by layOut.
 func (p *Planner) balanceReplicas() {
 	p.teach()
-	if p.fewNodes() {
+	if slices.ContainsFunc(p.pools.all, p.limited) {
 		p.refuse(-1, -1, "there are too few nodes for the replication factor: add nodes")
-		return
 	}
 	if p.unmeasured() {
 		return
@@ -27,6 +26,7 @@ func (p *Planner) balanceReplicas() {
 // left. None pushes replica counts or node pairs beyond their limits, so none causes a new layout.
 type balance struct {
 	*Planner
+	pool    *pool // ranges change places only with those of their pool
 	measure int
 	// tolerance is the accepted difference between nodes, and sizeMin the least that an exchange must shift.
 	tolerance, sizeMin float64
@@ -44,13 +44,18 @@ const (
 
 // even queues moves from the nodes that hold the most of a measure to those that hold the least.
 func (p *Planner) even(measure int, tolerance, sizeMin float64) {
-	if p.pairs == nil {
-		return
+	for _, o := range p.pools.all {
+		if o.pairs != nil {
+			b := &balance{Planner: p, pool: o, measure: measure, tolerance: tolerance, sizeMin: sizeMin}
+			b.run()
+		}
 	}
-	b := &balance{Planner: p, measure: measure, tolerance: tolerance, sizeMin: sizeMin}
+}
+
+func (b *balance) run() {
 	var sources []int32
-	for n := range p.nodes {
-		if a := &p.nodes[n]; a.condition == fine && a.quota > 0 && len(b.targets(int32(n), 1)) > 0 {
+	for n := range b.nodes {
+		if b.nodes[n].condition == fine && b.pool.quota[n] > 0 && len(b.targets(int32(n), 1)) > 0 {
 			sources = append(sources, int32(n))
 		}
 	}
@@ -59,7 +64,7 @@ func (p *Planner) even(measure int, tolerance, sizeMin float64) {
 	}
 	b.sample()
 	// The fullest nodes come first. Each gives one range before any gives a second.
-	for left := p.set.StepsMax; len(sources) > 0 && left > 0; {
+	for left := b.set.StepsMax; len(sources) > 0 && left > 0; {
 		slices.SortStableFunc(sources, func(x, y int32) int { return cmp.Compare(b.of(y), b.of(x)) })
 		sources = slices.DeleteFunc(sources, func(n int32) bool {
 			done := left > 0 && b.relieve(n)
@@ -84,7 +89,7 @@ func (b *balance) targets(from int32, most int) (nodes []int32) {
 	limit := b.of(from) - b.tolerance
 	for i := range b.nodes {
 		n := int32(i)
-		if a := &b.nodes[n]; a.refuses != "" || a.quota == 0 || b.of(n) >= limit {
+		if b.nodes[n].refuses != "" || b.pool.quota[n] == 0 || b.of(n) >= limit {
 			continue
 		}
 		at, _ := slices.BinarySearchFunc(nodes, b.of(n), func(m int32, l float64) int { return cmp.Compare(b.of(m), l) })
@@ -102,13 +107,13 @@ func (b *balance) sample() {
 	seen := make([]int, len(b.nodes))
 	for at, f := range b.survey.marks {
 		i := int32(at)
-		if f&^fresh != 0 || f != 0 && b.survey.goals[i] == nil {
+		if b.survey.pools[i] != b.pool || f&^fresh != 0 || f != 0 && b.survey.goals[i] == nil {
 			continue
 		}
 		var buf [8]int32
 		hot := b.measure == byWrites && b.size(i) >= b.sizeMin
 		for _, n := range b.home(i, buf[:0]) {
-			if hot || seen[n]%(b.nodes[n].placed/sampleMax+1) == 0 {
+			if hot || seen[n]%(b.pool.placed[n]/sampleMax+1) == 0 {
 				b.samples[n] = append(b.samples[n], i)
 			}
 			seen[n]++
@@ -190,12 +195,12 @@ func (b *balance) relieve(from int32) bool {
 // considerNewSets tries to move a single replica. That makes a new copyset, so it needs spare node pairs, unless
 // an operator has paused the scheduler that limits them.
 func (b *balance) considerNewSets(best *exchange, from int32, own []candidate) {
-	budget := copyset.PairBudget(b.usable, b.target)
+	budget := copyset.PairBudget(b.pool.usable, b.pool.target)
 	for _, target := range b.targets(from, 4*targetsMax) {
 		for _, c := range own {
 			to := slices.Clone(c.home)
 			to[slices.Index(to, from)] = target
-			if slices.Sort(to); b.set.Paused[Replicas] || b.pairs.Len()+b.pairs.New(to) <= budget {
+			if slices.Sort(to); b.set.Paused[Replicas] || b.pool.pairs.Len()+b.pool.pairs.New(to) <= budget {
 				b.consider(best, exchange{candidate: c, to: to, back: -1, target: target})
 			}
 		}
@@ -220,8 +225,8 @@ func (b *balance) consider(best *exchange, e exchange) {
 	switch {
 	case e.worth <= best.worth:
 	case b.measure == byBytes && hot && b.gain(&e, byWrites, shifted[byWrites], 1) < 0: // it would undo a hot move
-	case !b.admits(e.i, e.to, false) || b.places.cost(e.to) > b.places.cost(e.home):
-	case e.back >= 0 && (!b.admits(e.back, e.home, false) || b.places.cost(e.to) < b.places.cost(e.home)):
+	case !b.admits(e.i, e.to, false) || b.pool.cost(e.to) > b.pool.cost(e.home):
+	case e.back >= 0 && (!b.admits(e.back, e.home, false) || b.pool.cost(e.to) < b.pool.cost(e.home)):
 	case e.back < 0 && !(b.keepsCounts(e.home, e.to, -1) && b.keepsCounts(e.to, e.home, 1)):
 	default:
 		*best = e
@@ -246,9 +251,9 @@ func (b *balance) gain(e *exchange, measure int, shifted, margin float64) (sum f
 // keepsCounts reports whether nodes may gain or lose a replica: they stay well within the tolerance, or approach it.
 func (b *balance) keepsCounts(nodes, except []int32, change int) bool {
 	for _, n := range nodes {
-		a, tolerance := &b.nodes[n], b.set.Tolerance/2
-		if node := a.inLayout(); !slices.Contains(except, n) &&
-			node.Excess(a.placed+change, tolerance) > node.Excess(a.placed, tolerance) {
+		placed, tolerance := b.pool.placed[n], b.set.Tolerance/2
+		if node := b.inLayout(b.pool, n); !slices.Contains(except, n) &&
+			node.Excess(placed+change, tolerance) > node.Excess(placed, tolerance) {
 			return false
 		}
 	}

@@ -15,8 +15,9 @@ func SplitLeases(splitLoad float64) uint64 { return uint64(3 * min(splitLoad, 1e
 const HistoryFactor = 4
 
 // split plans splits of ranges that are too large or have too much load, at the keys that their leaders
-// propose.
+// propose. The boundaries of rules come first.
 func (p *Planner) split() {
+	p.splitAtRules()
 	for _, i := range p.survey.large {
 		r := &p.ranges[i]
 		load := r.Writes + r.Reads

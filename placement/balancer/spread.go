@@ -3,7 +3,7 @@ package balancer
 import "slices"
 
 // spread moves replicas that share a location, such as a zone, while another one has no replica of their
-// range.
+// range. It also moves replicas off the nodes that their rule does not allow.
 func (p *Planner) spread() {
 	p.setKeys(p.fill)
 	for _, i := range p.survey.scattered {
@@ -18,12 +18,12 @@ func (p *Planner) spread() {
 }
 
 func (p *Planner) spreadOne(g *group) {
-	now := p.places.cost(g.voters)
+	now := g.pool.cost(g.voters)
 	best, least := spot{key: keyNone}, now
 	for _, v := range g.voters {
 		others := g.others(v)
-		if s := p.places.find(others); s.exists() && !slices.Contains(g.voters, s.node) {
-			if cost := p.places.cost(others) + s.cost; cost < least || cost == least && cost < now && s.key < best.key {
+		if s := g.pool.find(others); s.exists() && !slices.Contains(g.voters, s.node) {
+			if cost := g.pool.cost(others) + s.cost; cost < least || cost == least && cost < now && s.key < best.key {
 				best, least = s, cost
 			}
 		}
@@ -39,7 +39,11 @@ func (p *Planner) spreadOne(g *group) {
 		p.waits++
 		p.refuse(g.i, best.node, "waiting to improve spread: the nodes involved are at their snapshot limit")
 	default:
-		p.addLearner(g.i, best.node, "improves spread by replacing the replica on "+p.nodes[out].title())
+		reason := "improves spread by replacing the replica on "
+		if g.pool.bars(out) && !g.pool.bars(best.node) {
+			reason = "the range's rule does not allow the replica on "
+		}
+		p.addLearner(g.i, best.node, reason+p.nodes[out].title())
 		p.rehold(g.i, out, -1)
 	}
 }

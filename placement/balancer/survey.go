@@ -12,6 +12,7 @@ type survey struct {
 	marks   []mark
 	leaders []int32 // the node that leads the range, or -1
 	goals   []*goal // the range's move, or nil
+	pools   []*pool
 	sets    []int32 // the number of the range's copyset, or -1
 	// seats has the replicas of all ranges, one range after the other. Those of range i are offsets[i] to
 	// offsets[i+1].
@@ -19,9 +20,6 @@ type survey struct {
 	offsets []uint32
 	// arriving is the number of learners on each node that are not caught up.
 	arriving []int
-	// leastCosts has the least possible cost of a number of replicas with the present nodes. See
-	// places.leastCosts.
-	leastCosts []uint64
 
 	// These are the ranges that schedulers have to look at:
 
@@ -30,7 +28,8 @@ type survey struct {
 	endangered [spareMax + 2][]int32
 	drained    []int32 // ranges that are led by nodes which should not lead
 	large      []int32 // ranges that might be split
-	scattered  []int32 // ranges whose replicas could be spread better
+	straddling []int32 // ranges with the boundary of a rule inside
+	scattered  []int32 // ranges whose replicas could be spread better, or be on eligible nodes
 	small      []int32 // the right ranges of pairs that should be merged
 
 	// outgoing has the replica that leaves each range with one too many, unless it has a move.
@@ -61,24 +60,24 @@ const (
 	sequencer                   // it is the placement group, which is never balanced
 	unplaced                    // an operator or a merge decides where it is, so it is in no copyset
 	exchanged                   // this plan has queued a move for its size or load
+	straddles                   // the boundary of a rule lies inside it
 )
 
 // look makes one pass over all ranges.
 func (p *Planner) look() {
 	s, n := &p.survey, len(p.ranges)
-	s.marks, s.leaders = resize(s.marks, n), resize(s.leaders, n)
+	s.marks, s.leaders, s.pools = resize(s.marks, n), resize(s.leaders, n), resize(s.pools, n)
 	s.offsets, s.seats = append(s.offsets[:0], 0), s.seats[:0]
 	s.arriving = resize(s.arriving, len(p.nodes))
 	clear(s.arriving)
-	for _, list := range []*[]int32{&s.unsettled, &s.drained, &s.large, &s.scattered, &s.small} {
+	for _, list := range []*[]int32{&s.unsettled, &s.drained, &s.large, &s.straddling, &s.scattered, &s.small} {
 		*list = (*list)[:0]
 	}
 	for i := range s.endangered {
 		s.endangered[i] = s.endangered[i][:0]
 	}
-	p.setTargets()
 	p.setKeys(func(int32) float64 { return 0 })
-	s.leastCosts = p.places.leastCosts(max(p.target, p.placementTarget))
+	p.openPools()
 	for i := range p.ranges {
 		p.lookAt(int32(i))
 	}
@@ -100,7 +99,13 @@ func (p *Planner) lookAt(i int32) {
 	h := p.headcount(r, buf[:0])
 	s.offsets = append(s.offsets, uint32(len(s.seats)))
 	s.leaders[i] = h.leader
-	f, spare, wanted := h.marks, h.live-quorum(len(h.voters)), p.targetOf(r)
+	o, straddling := p.poolFor(r.Desc)
+	s.pools[i] = o
+	f, spare, wanted := h.marks, h.live-quorum(len(h.voters)), o.target
+	if straddling {
+		f |= straddles | unplaced
+		s.straddling = append(s.straddling, i)
+	}
 	if len(h.voters) != wanted {
 		f |= unsound
 	}
@@ -117,7 +122,7 @@ func (p *Planner) lookAt(i int32) {
 	if r.Pinned {
 		f |= unplaced
 	}
-	if f&(unsound|learning|busy) == 0 && p.places.cost(h.voters) > s.leastCosts[wanted] {
+	if f&(unsound|learning|busy|straddles) == 0 && o.improvable(h.voters) {
 		s.scattered = append(s.scattered, i)
 	}
 	s.marks[i] = f
@@ -233,7 +238,7 @@ func (p *Planner) lookAtSize(i int32) {
 	}
 	// Pairs do not overlap: of three small ranges in a row, the first two are merged.
 	paired := len(s.small) > 0 && s.small[len(s.small)-1] == i-1
-	if i > 0 && !paired && p.mergeable(i) {
+	if i > 0 && !paired && p.mergeable(i) && (s.marks[i-1]|s.marks[i])&straddles == 0 && !p.set.Rules.IsBoundary(r.Desc.Span.Start) {
 		s.small = append(s.small, i)
 		s.marks[i-1] |= merging
 		s.marks[i] |= merging | unplaced
@@ -244,29 +249,6 @@ func (p *Planner) lookAtSize(i int32) {
 func (p *Planner) seatsOf(i int32) []seat {
 	return p.survey.seats[p.survey.offsets[i]:p.survey.offsets[i+1]]
 }
-
-// setTargets sets the number of voters that ranges should have.
-func (p *Planner) setTargets() {
-	p.factor = p.c.factor()
-	p.target, p.placementTarget = p.factor.on(p.usable)
-}
-
-func (p *Planner) targetOf(r *Range) int {
-	if r.Desc.ID == ids.PlacementRange {
-		return p.placementTarget
-	}
-	return p.target
-}
-
-// limited reports whether a range should have fewer voters than configured, because there are too few nodes.
-func (p *Planner) limited(r *Range) bool {
-	if r.Desc.ID == ids.PlacementRange {
-		return p.usable < p.factor.placement
-	}
-	return p.fewNodes()
-}
-
-func (p *Planner) fewNodes() bool { return p.usable < p.factor.ranges }
 
 func (p *Planner) isPlacement(i int32) bool { return p.ranges[i].Desc.ID == ids.PlacementRange }
 

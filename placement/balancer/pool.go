@@ -1,0 +1,180 @@
+package balancer
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// pool is the ranges that have the same replication factor and the same eligible nodes. They share copysets.
+// Without placement rules there are two pools: the placement group, and all other ranges.
+//
+// Eligibility is a cost, not a filter: a replica on a barred node is worse than any spread across failure domains,
+// but better than no replica. So a rule that cannot be met never stops a repair.
+type pool struct {
+	places *places
+	// wanted is the configured number of voters, and target the number that fits the cluster.
+	wanted, target int
+	// barred marks the nodes that a rule excludes, and allowed lists the others. Both are nil if it excludes none.
+	barred  []bool
+	allowed []int32
+	// usable is the number of eligible nodes that can keep voters.
+	usable int
+	// keeps is why surplus voters stay, or "" if they are removed.
+	keeps string
+	// leastCosts has the least possible cost of each number of replicas up to target, with the present nodes.
+	leastCosts []uint64
+
+	// pairs counts the nodes that share a copyset. It is nil if there is no layout to choose. placed has the number
+	// of ranges whose copyset includes each node, and quota the node's fair number.
+	pairs  *copyset.Pairs
+	placed []int
+	quota  []float64
+}
+
+// barredCost is the cost of a replica on a barred node. It exceeds the weight of any label.
+const barredCost = 1 << 60
+
+func (o *pool) bars(n int32) bool { return int(n) < len(o.barred) && o.barred[n] }
+
+// misplaced returns how many of the nodes are barred.
+func (o *pool) misplaced(nodes []int32) (count int) {
+	for _, n := range nodes {
+		count += b2i(o.bars(n))
+	}
+	return count
+}
+
+// cost returns the cost of a range's replicas on these nodes.
+func (o *pool) cost(nodes []int32) uint64 {
+	return o.places.cost(nodes) + uint64(o.misplaced(nodes))*barredCost
+}
+
+// costInstead returns the cost of the voters after one of them is replaced.
+func (o *pool) costInstead(voters []int32, out, in int32) uint64 {
+	var buf [8]int32
+	after := append(buf[:0], in)
+	for _, v := range voters {
+		if v != out {
+			after = append(after, v)
+		}
+	}
+	return o.cost(after)
+}
+
+// find returns the best place for one more replica beside others. It is a barred node only if no other is left.
+func (o *pool) find(others []int32) spot {
+	if s := o.places.findAmong(o.allowed, others); s.exists() {
+		return s
+	}
+	s := o.places.find(others)
+	s.cost += uint64(b2i(o.bars(s.node))) * barredCost
+	return s
+}
+
+// improvable reports whether a full set of voters has a better placement.
+func (o *pool) improvable(voters []int32) bool {
+	return o.cost(voters) > o.leastCosts[o.target] ||
+		o.misplaced(voters) > 0 && o.places.findAmong(o.allowed, voters).exists()
+}
+
+// hasChoice reports whether the ranges could live on other eligible nodes than they do.
+func (o *pool) hasChoice() bool { return o.usable > o.target && o.usable >= o.wanted }
+
+// pools finds the pool of each range.
+type pools struct {
+	all       []*pool
+	placement *pool
+	byRule    map[*rule.Rule]*pool
+}
+
+// openPools forgets the pools of the last plan. The keys of the places must tell which nodes accept replicas.
+func (p *Planner) openPools() {
+	p.factor = p.c.factor()
+	_, target := p.factor.on(p.usable)
+	_, rules := p.set.Rules.Within(ids.SystemSpan)
+	p.pools = pools{byRule: map[*rule.Rule]*pool{}, placement: p.newPool(p.factor.placement, target, rules, "")}
+}
+
+// poolFor returns the pool of a range, and whether it has yet to be split at the boundary of a rule.
+func (p *Planner) poolFor(d *ids.Descriptor) (o *pool, straddles bool) {
+	if d.ID == ids.PlacementRange {
+		return p.pools.placement, false
+	}
+	_, rules := p.set.Rules.Within(d.Span)
+	straddles = len(rules) > 1
+	if o := p.pools.byRule[rules[0]]; o != nil && !straddles {
+		return o, false
+	}
+	f, keeps := p.factor.under(rules, d.Voters()), ""
+	if straddles {
+		keeps = "the range has yet to be split at the boundary of a rule"
+	} else if p.shortage(rules[0]) != "" {
+		keeps = "the range's rule cannot be met"
+	}
+	target, _ := f.on(p.usable)
+	o = p.newPool(f.ranges, target, rules, keeps)
+	if at := slices.IndexFunc(p.pools.all, o.equals); at >= 0 {
+		o = p.pools.all[at]
+	} else {
+		p.pools.all = append(p.pools.all, o)
+	}
+	if !straddles {
+		p.pools.byRule[rules[0]] = o
+	}
+	return o, straddles
+}
+
+func (o *pool) equals(other *pool) bool {
+	return o.wanted == other.wanted && o.target == other.target && o.keeps == other.keeps && slices.Equal(o.barred, other.barred)
+}
+
+// newPool returns a pool whose eligible nodes are those that any of the rules allows.
+func (p *Planner) newPool(wanted, target int, rules []*rule.Rule, keeps string) *pool {
+	o := &pool{places: &p.places, wanted: wanted, target: target, keeps: keeps}
+	for n := range p.c.Nodes {
+		a := &p.nodes[n]
+		allowed := a.State == Gone || slices.ContainsFunc(rules, func(r *rule.Rule) bool { return r.Allows(a.Labels) })
+		if o.barred = append(o.barred, !allowed); allowed {
+			o.allowed = append(o.allowed, int32(n))
+			o.usable += b2i(a.member())
+		}
+	}
+	if len(o.allowed) == len(o.barred) {
+		o.barred, o.allowed = nil, nil
+	}
+	o.leastCosts = leastCosts(o.find, target)
+	return o
+}
+
+// shortage returns why there are too few nodes for a rule's replicas, or "".
+func (p *Planner) shortage(r *rule.Rule) string {
+	if r == nil {
+		return ""
+	}
+	needed := r.Replicas
+	if needed == 0 {
+		needed, _ = p.factor.on(p.usable)
+		needed = max(needed, min(2, p.usable, p.factor.ranges)) // a cluster of two keeps both copies
+	}
+	if eligible := len(p.eligible(r)); eligible < needed {
+		return fmt.Sprintf("it needs %d eligible nodes, but the cluster has %d", needed, eligible)
+	}
+	return ""
+}
+
+// eligible returns the nodes that a rule allows and that can keep voters.
+func (p *Planner) eligible(r *rule.Rule) (nodes []*Node) {
+	for n := range p.nodes {
+		if a := &p.nodes[n]; a.member() && r.Allows(a.Labels) {
+			nodes = append(nodes, a.Node)
+		}
+	}
+	return nodes
+}
+
+// limited reports whether a pool's ranges should have fewer voters than configured, because there are too few nodes.
+func (p *Planner) limited(o *pool) bool { return p.usable < o.wanted }

@@ -1,0 +1,182 @@
+package balancer
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// RuleState says how far a cluster follows a placement rule.
+type RuleState struct {
+	Rule *rule.Rule
+	// Voters is the number that each of its ranges should have, and Nodes are the eligible nodes.
+	Voters int
+	Nodes  []ids.NodeID
+	// Ranges are those with keys of the rule, and Bytes is their size. Pending ones have yet to be split, or to get
+	// the right voters. LedElsewhere counts those whose leader the rule does not prefer.
+	Ranges, Pending, LedElsewhere int
+	Bytes                         uint64
+	// Unmet is why the rule cannot be met with the present nodes, or "".
+	Unmet string
+}
+
+// Rules returns the state of each placement rule.
+func Rules(c *Cluster) []RuleState {
+	if c.Settings.Rules == nil {
+		return nil
+	}
+	var p Planner
+	p.prepare(c)
+	states, at := p.ruleStates(), map[*rule.Rule]*RuleState{}
+	for i := range states {
+		at[states[i].Rule] = &states[i]
+	}
+	for i := range p.ranges {
+		if p.isPlacement(int32(i)) {
+			continue
+		}
+		g := p.groupOf(int32(i))
+		_, rules := p.set.Rules.Within(g.r.Desc.Span)
+		for part, r := range rules {
+			if s := at[r]; s != nil && !slices.Contains(rules[:part], r) {
+				s.Ranges++
+				s.Bytes += g.r.Bytes / uint64(len(rules))
+				s.Pending += b2i(len(rules) > 1 || len(g.voters) != g.target || len(g.lost) > 0 || g.pool.misplaced(g.voters) > 0)
+				s.LedElsewhere += b2i(r.HasLeaders() && (g.leader < 0 || !r.Prefers(p.nodes[g.leader].Labels)))
+			}
+		}
+	}
+	return states
+}
+
+// UnmetRules returns the rules that cannot be met. It does not visit the ranges, so their counts are 0.
+func UnmetRules(c *Cluster) []RuleState {
+	p := Planner{c: c, set: c.Settings.withDefaults(), factor: c.factor()}
+	p.open()
+	return slices.DeleteFunc(p.ruleStates(), func(s RuleState) bool { return s.Unmet == "" })
+}
+
+func (p *Planner) ruleStates() (states []RuleState) {
+	for _, r := range p.set.Rules.All() {
+		s := RuleState{Rule: r, Unmet: p.unmet(r)}
+		s.Voters, _ = p.factor.under([]*rule.Rule{r}, 0).on(p.usable)
+		for _, n := range p.eligible(r) {
+			s.Nodes = append(s.Nodes, n.ID)
+		}
+		states = append(states, s)
+	}
+	return states
+}
+
+// unmet returns why a rule cannot be met, or "".
+func (p *Planner) unmet(r *rule.Rule) string {
+	if why := p.shortage(r); why != "" {
+		return why
+	}
+	if r.HasLeaders() && !slices.ContainsFunc(p.eligible(r), func(n *Node) bool { return r.Prefers(n.Labels) }) {
+		return "it wants leaders on " + strings.Join(r.Leaders, ",") + ", but no eligible node has that"
+	}
+	return ""
+}
+
+// SplitAtRules returns the cluster after the splits at the boundaries of its rules, for a Forecast. The parts of a
+// range get equal shares of its size.
+func SplitAtRules(c *Cluster) *Cluster {
+	after, next := *c, ids.RangeID(0)
+	for i := range c.Ranges {
+		next = max(next, c.Ranges[i].Desc.ID)
+	}
+	after.Ranges = make([]Range, 0, len(c.Ranges))
+	for _, r := range c.Ranges {
+		bounds, _ := c.Settings.Rules.Within(r.Desc.Span)
+		r.Bytes /= uint64(len(bounds) + 1)
+		for _, key := range bounds {
+			next++
+			left, right := *r.Desc, *r.Desc
+			left.Span.End, right.Span.Start, right.ID = key, key, next
+			r.Desc = &left
+			after.Ranges = append(after.Ranges, r)
+			r.Desc, r.Doing = &right, nil
+		}
+		after.Ranges = append(after.Ranges, r)
+	}
+	return &after
+}
+
+// splitAtRules plans the splits at the boundaries of rules. Taking the middle one halves a range's boundaries.
+func (p *Planner) splitAtRules() {
+	for _, i := range p.survey.straddling {
+		switch f := p.survey.marks[i]; {
+		case p.full():
+			p.plan.Unlisted++
+		case f&(taken|busy|leaderless) != 0:
+		case f&learning != 0:
+			p.refuse(i, -1, "the split at the boundary of a rule is waiting for a new replica to catch up")
+		default:
+			bounds, _ := p.set.Rules.Within(p.ranges[i].Desc.Span)
+			p.step(i, Step{Kind: Split, Key: bounds[len(bounds)/2], Reason: "a placement rule begins or ends there"})
+		}
+	}
+}
+
+// leadByRule moves the leader of range i to a voter that its rule prefers: the one on the node home, or else the one
+// that leads the least. It reports false if no such voter can lead, which leaves the range to the leader policy.
+func (p *Planner) leadByRule(i, home int32) bool {
+	r, from, best := &p.ranges[i], p.survey.leaders[i], int32(-1)
+	preference := p.set.Rules.Of(r.Desc)
+	if !preference.HasLeaders() {
+		return false
+	}
+	for _, s := range p.seatsOf(i) {
+		n := s.node()
+		if a := &p.nodes[n]; !s.learner() && a.MayLead() && preference.Prefers(a.Labels) && p.caughtUp(r, n) &&
+			(best < 0 || n == home || best != home && p.lead(n) < p.lead(best)) {
+			best = n
+		}
+	}
+	if best < 0 {
+		return false
+	}
+	better := best == home || !preference.Prefers(p.nodes[from].Labels) ||
+		p.lead(from)-p.lead(best) > max(p.set.LeaderTolerance, 1.5*p.leadSize(r))
+	if best != from && better && p.c.Now-r.LeaderSince >= leaderStay {
+		p.transfer(i, best, fmt.Sprintf("the rule for %v prefers %s", preference, p.nodes[best].title()))
+	}
+	return true
+}
+
+// ruleRank orders the voters that could take over a range's leadership. One that has to leave is the worst.
+func (p *Planner) ruleRank(g *group, n int32) int {
+	preferred := !p.isPlacement(g.i) && p.set.Rules.Of(g.r.Desc).Prefers(p.nodes[n].Labels)
+	return b2i(preferred) - b2i(g.pool.bars(n))
+}
+
+// describeRule returns the lines of Explain about a range's rule.
+func (p *Planner) describeRule(g *group) (lines []string) {
+	bounds, rules := p.set.Rules.Within(g.r.Desc.Span)
+	r := rules[0]
+	switch {
+	case len(bounds) > 0:
+		return []string{"it has yet to be split at " + ids.KeyString(bounds[0]) + ", where a placement rule begins or ends"}
+	case r == nil:
+		return nil
+	case p.isPlacement(g.i):
+		return []string{fmt.Sprintf("it uses the nodes that the rule for %v allows, as far as there are enough", r)}
+	}
+	lines = append(lines, fmt.Sprintf("the rule for %v applies: %s", r, r.Summary()))
+	if why := p.unmet(r); why != "" {
+		lines = append(lines, "the rule cannot be met: "+why)
+	}
+	for _, n := range g.voters {
+		if g.pool.bars(n) {
+			lines = append(lines, "the rule does not allow the replica on "+p.nodes[n].title())
+		}
+	}
+	if r.HasLeaders() && !slices.ContainsFunc(g.voters, func(n int32) bool { return r.Prefers(p.nodes[n].Labels) }) {
+		lines = append(lines, "the rule prefers none of its voters as the leader")
+	}
+	return lines
+}
