@@ -50,7 +50,7 @@ func newTopCommand() *cobra.Command {
 				if !term.IsTerminal(in) || !term.IsTerminal(out) {
 					return printTop(ctx, a, &s, out)
 				}
-				return watchTop(ctx, a, &s, in.(*os.File), term.Unbroken(out).(*os.File), every)
+				return watchTop(ctx, a, &s, in.(*os.File), term.Raw(out).(*os.File), every)
 			})
 		},
 	}

@@ -136,7 +136,7 @@ func (p *Progress) Tell(s Stage) {
 		full := int(s.Share * barWidth)
 		bar := strings.Repeat("=", full) + strings.Repeat(" ", barWidth-full)
 		line := fmt.Sprintf("[%s] %3.0f%%  %s", bar, 100*s.Share, s.Text)
-		fmt.Fprintf(p.Out, "\r%s\x1b[K", term.Cut(line, term.WidthOf(p.Out)))
+		fmt.Fprintf(term.Raw(p.Out), "\r%s\x1b[K", term.Cut(term.Printable(line), term.WidthOf(p.Out)))
 		p.bars++
 		return
 	}

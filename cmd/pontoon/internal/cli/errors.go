@@ -3,10 +3,9 @@ package cli
 import (
 	"errors"
 	"fmt"
-	"strconv"
 	"strings"
-	"unicode"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -88,13 +87,5 @@ func OneLine(err error) string {
 			lines = append(lines, line)
 		}
 	}
-	var out strings.Builder
-	for _, r := range strings.Join(lines, "; ") {
-		if unicode.IsControl(r) {
-			out.WriteString(strings.Trim(strconv.QuoteRune(r), "'"))
-		} else {
-			out.WriteRune(r)
-		}
-	}
-	return out.String()
+	return term.Printable(strings.Join(lines, "; "))
 }

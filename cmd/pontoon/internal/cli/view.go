@@ -83,7 +83,7 @@ func (o *ViewOptions) Show(
 		}
 		out := cmd.OutOrStdout()
 		title := fmt.Sprintf("%s, every %v (Ctrl-C to exit)", cmd.CommandPath(), o.Watch)
-		s := screen{w: term.Unbroken(out), title: title}
+		s := screen{w: term.Raw(out), title: title}
 		s.redraws = term.IsTerminal(out) && (o.output == "table" || o.output == "wide")
 		for {
 			var frame bytes.Buffer
@@ -123,7 +123,7 @@ func (o *ViewOptions) Write(out, errs io.Writer, found Answer) error {
 		if err != nil {
 			return err
 		}
-		_, err = out.Write(text)
+		_, err = term.Raw(out).Write(text) // YAML escapes control characters itself, and ours would change values
 		return err
 	}
 	if w, ok := found.(warner); ok {

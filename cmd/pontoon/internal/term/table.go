@@ -45,7 +45,7 @@ func (t *Table) Row(cells ...any) {
 	}
 	line := make([]string, len(cells))
 	for i, c := range cells {
-		line[i] = fmt.Sprint(c)
+		line[i] = Printable(fmt.Sprint(c))
 	}
 	t.rows = append(t.rows, line)
 }

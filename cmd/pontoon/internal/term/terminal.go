@@ -3,25 +3,27 @@ package term
 import (
 	"io"
 	"os"
-	"strconv"
 	"strings"
 	"unicode/utf8"
 
 	"golang.org/x/term"
 )
 
-// Terminal is the output of a command on a terminal. A line that is too long for it wraps below the
-// beginning of its last column, instead of being cut anywhere. Output into pipes and files is never
-// broken: a terminal is made only by OnTerminal and by tests.
+// Terminal is the output of a command. It escapes control characters, so that no name, label or error from
+// a user can steer the terminal, even through a pipe. A line that is longer than Width wraps below the
+// beginning of its last column. Pipes and files have width 0, and their lines are never broken.
 type Terminal struct {
 	io.Writer
 	Width func() int
 }
 
-// OnTerminal returns a stream that knows its width, if it is a terminal.
+// OnTerminal returns the stream that commands write to instead of w.
 func OnTerminal(w io.Writer) io.Writer {
+	if t, ok := w.(*Terminal); ok {
+		return t
+	}
 	if !IsTerminal(w) {
-		return w
+		return Unbroken(w)
 	}
 	f := w.(*os.File)
 	return &Terminal{f, func() int {
@@ -33,9 +35,11 @@ func OnTerminal(w io.Writer) io.Writer {
 	}}
 }
 
-// Unbroken returns the stream below a terminal. It is for what is copied or read by programs, and for
-// screens.
-func Unbroken(w io.Writer) io.Writer {
+// Unbroken returns a stream that escapes but does not wrap, for output that is copied or read by programs.
+func Unbroken(w io.Writer) io.Writer { return &Terminal{Raw(w), func() int { return 0 }} }
+
+// Raw returns the stream below a Terminal, for control sequences. The caller must escape all other text.
+func Raw(w io.Writer) io.Writer {
 	if t, ok := w.(*Terminal); ok {
 		return t.Writer
 	}
@@ -67,13 +71,13 @@ func IsTerminal(stream any) bool {
 	return err != nil || !os.SameFile(info, null)
 }
 
-// Write breaks lines that are too long. The beginning of a line must not have been written before.
+// Write escapes text, and breaks lines that are too long. The beginning of a line must not have been written before.
 func (t *Terminal) Write(p []byte) (int, error) {
 	width := t.Width()
 	var b strings.Builder
 	for line := range strings.SplitAfterSeq(string(p), "\n") {
 		text, ended := strings.CutSuffix(line, "\n")
-		b.WriteString(strings.Join(fold(text, width), "\n"))
+		b.WriteString(strings.Join(fold(escape(text, "\t"), width), "\n"))
 		if ended {
 			b.WriteByte('\n')
 		}
@@ -88,9 +92,9 @@ func (t *Terminal) Write(p []byte) (int, error) {
 const narrowest = 16
 
 // fold breaks a line at spaces if it is longer than width. The other lines begin below its last column. Two
-// spaces or more are between columns. A line that steers the terminal stays as it is.
+// spaces or more are between columns.
 func fold(line string, width int) (lines []string) {
-	if width < 2*narrowest || utf8.RuneCountInString(line) <= width || strings.ContainsAny(line, "\x1b\r") {
+	if width < 2*narrowest || utf8.RuneCountInString(line) <= width {
 		return []string{line}
 	}
 	r := []rune(strings.TrimRight(line, " "))
@@ -138,16 +142,6 @@ func Wrap(text string, width int) (lines []string) {
 		line, n = line+word, n+size
 	}
 	return append(lines, line)
-}
-
-// Printable replaces characters that could steer a terminal. Names of nodes and clients may have any.
-func Printable(text string) string {
-	return strings.Map(func(r rune) rune {
-		if strconv.IsPrint(r) {
-			return r
-		}
-		return utf8.RuneError
-	}, text)
 }
 
 // Shortened leaves out the middle of a text that is longer than most characters.

@@ -14,7 +14,6 @@ func TestFold(t *testing.T) {
 		{"  list of things that are longer than it", "  list of things that are longer|  than it"},
 		{"a-word-that-is-longer-than-the-terminal more", "a-word-that-is-longer-than-the-terminal|more"},
 		{"trailing spaces are no reason                   ", "trailing spaces are no reason"},
-		{"\x1b[H a line that steers the terminal stays", "\x1b[H a line that steers the terminal stays"},
 	} {
 		if got := strings.Join(fold(tc.line, 32), "|"); got != tc.want {
 			t.Errorf("got  %s\nwant %s", got, tc.want)
