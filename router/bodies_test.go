@@ -165,6 +165,29 @@ func TestBurstOfPuts(t *testing.T) {
 	}
 }
 
+// TestOversizedJSON: a request that can never succeed is not told to retry, even if it exceeds the memory for
+// bodies.
+func TestOversizedJSON(t *testing.T) {
+	withMemory(t, 16*mib, func(n *served) {
+		n.listenMetered()
+		c, err := n.pipe.Dial(n.t.Context())
+		if err != nil {
+			n.t.Fatal(err)
+		}
+		defer c.Close()
+		text := putJSON(8 * mib)
+		go fmt.Fprintf(c, "POST /v3/kv/put HTTP/1.1\r\nHost: node\r\nContent-Length: %d\r\n\r\n%s", len(text), text)
+		resp, err := http.ReadResponse(bufio.NewReader(c), nil)
+		if err != nil {
+			n.t.Fatal(err)
+		}
+		body, _ := io.ReadAll(resp.Body)
+		if resp.StatusCode != http.StatusBadRequest || !strings.Contains(string(body), "request is too large") {
+			n.t.Errorf("%s: %s", resp.Status, body)
+		}
+	})
+}
+
 // TestStalledUpload: a client that stops in the middle of a body loses its memory to others, and is told so.
 func TestStalledUpload(t *testing.T) {
 	withMemory(t, 16*mib, func(n *served) {

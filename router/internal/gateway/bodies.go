@@ -132,9 +132,18 @@ func (b *jsonBody) Read(p []byte) (int, error) {
 		counted = b.read
 	}
 	if !b.receive(intake.JSONCopies*counted, false) {
-		return 0, rpctypes.ErrTooManyRequests
+		return 0, b.rejection()
 	}
 	return n, err
+}
+
+// rejection says why the current message was rejected. An oversized one outgrows the memory that was reserved
+// for it, and a retry cannot help.
+func (b *jsonBody) rejection() error {
+	if b.read > b.most {
+		return rpctypes.ErrGRPCRequestTooLarge
+	}
+	return rpctypes.ErrGRPCRequestTooManyRequests
 }
 
 // decode has f read one message. Its memory is held until the next one, or the end of the request.
@@ -143,7 +152,7 @@ func (b *jsonBody) decode(f func() error) error {
 	b.read = 0
 	err := f()
 	if err == nil && !b.receive(0, true) {
-		return rpctypes.ErrTooManyRequests
+		return b.rejection()
 	}
 	return err
 }
@@ -153,7 +162,7 @@ func jsonError(
 	ctx context.Context, mux *gw.ServeMux, m gw.Marshaler, w http.ResponseWriter, r *http.Request, err error,
 ) {
 	if b, ok := r.Body.(*jsonBody); ok && !b.receive(0, false) {
-		err = rpctypes.ErrGRPCRequestTooManyRequests
+		err = b.rejection()
 	}
 	gw.DefaultHTTPErrorHandler(ctx, mux, m, w, r, err)
 }
