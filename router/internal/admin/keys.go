@@ -62,6 +62,12 @@ func (s *Service) Keys(ctx context.Context, r *pontoonpb.KeysRequest) (*pontoonp
 		resp.Children, resp.Next = l.children[:l.limit], l.children[l.limit].Key
 	}
 	s.measure(ctx, r.Prefix, resp)
+	// The engines' estimates omit what is not flushed yet, but a prefix is at least as large as its children.
+	listed := int64(0)
+	for _, c := range resp.Children {
+		listed += c.Bytes
+	}
+	resp.Bytes = max(resp.Bytes, listed)
 	return resp, nil
 }
 
