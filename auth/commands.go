@@ -156,7 +156,7 @@ func (s *State) userGrantRole(r *pb.AuthUserGrantRoleRequest) (*edit, error) {
 	if u == nil {
 		return nil, rpctypes.ErrGRPCUserNotFound
 	}
-	if r.GetRole() != rootName && s.roles[r.GetRole()] == nil {
+	if r.GetRole() != rootName && r.GetRole() != ViewerRole && s.roles[r.GetRole()] == nil {
 		return nil, rpctypes.ErrGRPCRoleNotFound
 	}
 	i, has := slices.BinarySearch(u.GetRoles(), r.GetRole())

@@ -11,6 +11,8 @@ import (
 	"github.com/pontoon-kv/pontoon/router/guard"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
@@ -207,6 +209,11 @@ func (s *authServer) UserRevokeRole(
 
 // RoleAdd implements etcdserverpb.AuthServer.
 func (s *authServer) RoleAdd(ctx context.Context, r *pb.AuthRoleAddRequest) (*pb.AuthRoleAddResponse, error) {
+	// The state machine accepts the name, as that of earlier releases does.
+	if r.GetName() == auth.ViewerRole {
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"pontoon: role %[1]s is built in: grant it with etcdctl user grant-role USER %[1]s", auth.ViewerRole)
+	}
 	return changeAuth(ctx, s.rt, "RoleAdd", r, &pb.AuthRoleAddResponse{})
 }
 

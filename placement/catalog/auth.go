@@ -16,6 +16,9 @@ func (k *Catalog) changeAuth(c *pontoonpb.AuthCommand) (Result, []Record) {
 	if err := k.needs(FeatureAuth); err != nil {
 		return Result{Err: err}, nil
 	}
+	if !k.Has(FeatureViewer) && k.auth.GrantsViewer(c) {
+		return Result{Err: Unready(FeatureViewer)}, nil
+	}
 	r, changed := k.auth.Apply(c)
 	records := make([]Record, 0, len(changed))
 	for _, m := range changed {

@@ -6,6 +6,7 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/authpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -36,4 +37,19 @@ func changeUsers(t *testing.T, k *Catalog, method string, request proto.Message)
 	}
 	return k.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_Auth{
 		Auth: &pontoonpb.AuthCommand{Method: method, Request: b}}})
+}
+
+// TestViewerNeedsUpgrade: a replica of an earlier release would reject the grant of the built-in role.
+func TestViewerNeedsUpgrade(t *testing.T) {
+	k := New(Bootstrap{})
+	k.finishUpgrade([]string{FeatureAuth})
+	changeUsers(t, k, "UserAdd", &pb.AuthUserAddRequest{Name: "u"})
+	grant := &pb.AuthUserGrantRoleRequest{User: "u", Role: auth.ViewerRole}
+	if r, records := changeUsers(t, k, "UserGrantRole", grant); r.Err == nil || len(records) > 0 {
+		t.Errorf("during the upgrade: %v, %d records", r.Err, len(records))
+	}
+	k.finishUpgrade(Features())
+	if r, _ := changeUsers(t, k, "UserGrantRole", grant); r.Err != nil {
+		t.Errorf("after the upgrade: %v", r.Err)
+	}
 }

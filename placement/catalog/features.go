@@ -41,6 +41,8 @@ const (
 
 	FeatureRules           = "rules"
 	FeatureManualPlacement = "manual-placement"
+
+	FeatureViewer = "viewer"
 )
 
 type feature struct {
@@ -83,6 +85,8 @@ var features = []feature{
 	{FeatureRules, "placement rules"},
 	// An earlier release drops the new fields of jobs, and would take a change of labels for one of the node's state.
 	{FeatureManualPlacement, "pins, scattering, merges that move replicas and online label changes"},
+	// A replica of an earlier release rejects the grant, and so would differ from the others.
+	{FeatureViewer, "the viewer role"},
 }
 
 // What follows does not wait. An earlier release may find it in its data and in messages:

@@ -69,11 +69,12 @@ func (x RangeCheckResponse_Verdict) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RangeCheckResponse_Verdict.Descriptor instead.
 func (RangeCheckResponse_Verdict) EnumDescriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{14, 0}
+	return file_admin_proto_rawDescGZIP(), []int{15, 0}
 }
 
 type MemoryRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"` // 0: all nodes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -106,6 +107,13 @@ func (x *MemoryRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use MemoryRequest.ProtoReflect.Descriptor instead.
 func (*MemoryRequest) Descriptor() ([]byte, []int) {
 	return file_admin_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *MemoryRequest) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
 }
 
 type MemoryResponse struct {
@@ -167,6 +175,7 @@ type NodeMemory struct {
 	Classes       []*MemoryClass         `protobuf:"bytes,3,rep,name=classes,proto3" json:"classes,omitempty"`
 	Lists         []*MemoryFlow          `protobuf:"bytes,4,rep,name=lists,proto3" json:"lists,omitempty"`     // those that hold or want most come first
 	Clients       []*MemoryClient        `protobuf:"bytes,5,rep,name=clients,proto3" json:"clients,omitempty"` // with answers that they have not taken; those with most come first
+	Process       *ProcessUsage          `protobuf:"bytes,6,opt,name=process,proto3" json:"process,omitempty"` // absent: the node's release does not report it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -236,6 +245,82 @@ func (x *NodeMemory) GetClients() []*MemoryClient {
 	return nil
 }
 
+func (x *NodeMemory) GetProcess() *ProcessUsage {
+	if x != nil {
+		return x.Process
+	}
+	return nil
+}
+
+// ProcessUsage is what a node's process uses of its machine.
+type ProcessUsage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	UptimeMs      int64                  `protobuf:"varint,1,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
+	CpuMs         int64                  `protobuf:"varint,2,opt,name=cpu_ms,json=cpuMs,proto3" json:"cpu_ms,omitempty"`                         // CPU time since the node started
+	Cpus          uint32                 `protobuf:"varint,3,opt,name=cpus,proto3" json:"cpus,omitempty"`                                        // that it may use (GOMAXPROCS)
+	ResidentBytes uint64                 `protobuf:"varint,4,opt,name=resident_bytes,json=residentBytes,proto3" json:"resident_bytes,omitempty"` // 0: unknown
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProcessUsage) Reset() {
+	*x = ProcessUsage{}
+	mi := &file_admin_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProcessUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProcessUsage) ProtoMessage() {}
+
+func (x *ProcessUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProcessUsage.ProtoReflect.Descriptor instead.
+func (*ProcessUsage) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ProcessUsage) GetUptimeMs() int64 {
+	if x != nil {
+		return x.UptimeMs
+	}
+	return 0
+}
+
+func (x *ProcessUsage) GetCpuMs() int64 {
+	if x != nil {
+		return x.CpuMs
+	}
+	return 0
+}
+
+func (x *ProcessUsage) GetCpus() uint32 {
+	if x != nil {
+		return x.Cpus
+	}
+	return 0
+}
+
+func (x *ProcessUsage) GetResidentBytes() uint64 {
+	if x != nil {
+		return x.ResidentBytes
+	}
+	return 0
+}
+
 type MemoryClass struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -249,7 +334,7 @@ type MemoryClass struct {
 
 func (x *MemoryClass) Reset() {
 	*x = MemoryClass{}
-	mi := &file_admin_proto_msgTypes[3]
+	mi := &file_admin_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -261,7 +346,7 @@ func (x *MemoryClass) String() string {
 func (*MemoryClass) ProtoMessage() {}
 
 func (x *MemoryClass) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[3]
+	mi := &file_admin_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -274,7 +359,7 @@ func (x *MemoryClass) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemoryClass.ProtoReflect.Descriptor instead.
 func (*MemoryClass) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{3}
+	return file_admin_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *MemoryClass) GetName() string {
@@ -326,7 +411,7 @@ type MemoryFlow struct {
 
 func (x *MemoryFlow) Reset() {
 	*x = MemoryFlow{}
-	mi := &file_admin_proto_msgTypes[4]
+	mi := &file_admin_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -338,7 +423,7 @@ func (x *MemoryFlow) String() string {
 func (*MemoryFlow) ProtoMessage() {}
 
 func (x *MemoryFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[4]
+	mi := &file_admin_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -351,7 +436,7 @@ func (x *MemoryFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemoryFlow.ProtoReflect.Descriptor instead.
 func (*MemoryFlow) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{4}
+	return file_admin_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *MemoryFlow) GetClient() string {
@@ -400,7 +485,7 @@ type MemoryClient struct {
 
 func (x *MemoryClient) Reset() {
 	*x = MemoryClient{}
-	mi := &file_admin_proto_msgTypes[5]
+	mi := &file_admin_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -412,7 +497,7 @@ func (x *MemoryClient) String() string {
 func (*MemoryClient) ProtoMessage() {}
 
 func (x *MemoryClient) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[5]
+	mi := &file_admin_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -425,7 +510,7 @@ func (x *MemoryClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemoryClient.ProtoReflect.Descriptor instead.
 func (*MemoryClient) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{5}
+	return file_admin_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MemoryClient) GetAddress() string {
@@ -465,7 +550,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_admin_proto_msgTypes[6]
+	mi := &file_admin_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -477,7 +562,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[6]
+	mi := &file_admin_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -490,7 +575,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{6}
+	return file_admin_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AuditRequest) GetKey() []byte {
@@ -554,7 +639,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_admin_proto_msgTypes[7]
+	mi := &file_admin_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -566,7 +651,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[7]
+	mi := &file_admin_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -579,7 +664,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{7}
+	return file_admin_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AuditResponse) GetLines() [][]byte {
@@ -623,7 +708,7 @@ type RangeSplitRequest struct {
 
 func (x *RangeSplitRequest) Reset() {
 	*x = RangeSplitRequest{}
-	mi := &file_admin_proto_msgTypes[8]
+	mi := &file_admin_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -635,7 +720,7 @@ func (x *RangeSplitRequest) String() string {
 func (*RangeSplitRequest) ProtoMessage() {}
 
 func (x *RangeSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[8]
+	mi := &file_admin_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -648,7 +733,7 @@ func (x *RangeSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeSplitRequest.ProtoReflect.Descriptor instead.
 func (*RangeSplitRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{8}
+	return file_admin_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RangeSplitRequest) GetKey() []byte {
@@ -698,7 +783,7 @@ type RangeMergeRequest struct {
 
 func (x *RangeMergeRequest) Reset() {
 	*x = RangeMergeRequest{}
-	mi := &file_admin_proto_msgTypes[9]
+	mi := &file_admin_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -710,7 +795,7 @@ func (x *RangeMergeRequest) String() string {
 func (*RangeMergeRequest) ProtoMessage() {}
 
 func (x *RangeMergeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[9]
+	mi := &file_admin_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -723,7 +808,7 @@ func (x *RangeMergeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeMergeRequest.ProtoReflect.Descriptor instead.
 func (*RangeMergeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{9}
+	return file_admin_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RangeMergeRequest) GetRangeId() uint64 {
@@ -766,7 +851,7 @@ type RangeTransferRequest struct {
 
 func (x *RangeTransferRequest) Reset() {
 	*x = RangeTransferRequest{}
-	mi := &file_admin_proto_msgTypes[10]
+	mi := &file_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -778,7 +863,7 @@ func (x *RangeTransferRequest) String() string {
 func (*RangeTransferRequest) ProtoMessage() {}
 
 func (x *RangeTransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[10]
+	mi := &file_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -791,7 +876,7 @@ func (x *RangeTransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeTransferRequest.ProtoReflect.Descriptor instead.
 func (*RangeTransferRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{10}
+	return file_admin_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RangeTransferRequest) GetRangeId() uint64 {
@@ -836,7 +921,7 @@ type RangeMoveRequest struct {
 
 func (x *RangeMoveRequest) Reset() {
 	*x = RangeMoveRequest{}
-	mi := &file_admin_proto_msgTypes[11]
+	mi := &file_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -848,7 +933,7 @@ func (x *RangeMoveRequest) String() string {
 func (*RangeMoveRequest) ProtoMessage() {}
 
 func (x *RangeMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[11]
+	mi := &file_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -861,7 +946,7 @@ func (x *RangeMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeMoveRequest.ProtoReflect.Descriptor instead.
 func (*RangeMoveRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{11}
+	return file_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RangeMoveRequest) GetRangeId() uint64 {
@@ -918,7 +1003,7 @@ type RangeChangeResponse struct {
 
 func (x *RangeChangeResponse) Reset() {
 	*x = RangeChangeResponse{}
-	mi := &file_admin_proto_msgTypes[12]
+	mi := &file_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -930,7 +1015,7 @@ func (x *RangeChangeResponse) String() string {
 func (*RangeChangeResponse) ProtoMessage() {}
 
 func (x *RangeChangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[12]
+	mi := &file_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -943,7 +1028,7 @@ func (x *RangeChangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeChangeResponse.ProtoReflect.Descriptor instead.
 func (*RangeChangeResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{12}
+	return file_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RangeChangeResponse) GetBefore() []*Descriptor {
@@ -984,7 +1069,7 @@ type RangeCheckRequest struct {
 
 func (x *RangeCheckRequest) Reset() {
 	*x = RangeCheckRequest{}
-	mi := &file_admin_proto_msgTypes[13]
+	mi := &file_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -996,7 +1081,7 @@ func (x *RangeCheckRequest) String() string {
 func (*RangeCheckRequest) ProtoMessage() {}
 
 func (x *RangeCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[13]
+	mi := &file_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1009,7 +1094,7 @@ func (x *RangeCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCheckRequest.ProtoReflect.Descriptor instead.
 func (*RangeCheckRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{13}
+	return file_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RangeCheckRequest) GetRangeId() uint64 {
@@ -1039,7 +1124,7 @@ type RangeCheckResponse struct {
 
 func (x *RangeCheckResponse) Reset() {
 	*x = RangeCheckResponse{}
-	mi := &file_admin_proto_msgTypes[14]
+	mi := &file_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1051,7 +1136,7 @@ func (x *RangeCheckResponse) String() string {
 func (*RangeCheckResponse) ProtoMessage() {}
 
 func (x *RangeCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[14]
+	mi := &file_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1064,7 +1149,7 @@ func (x *RangeCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCheckResponse.ProtoReflect.Descriptor instead.
 func (*RangeCheckResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{14}
+	return file_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RangeCheckResponse) GetRange() *Descriptor {
@@ -1115,7 +1200,7 @@ type ReplicaHash struct {
 
 func (x *ReplicaHash) Reset() {
 	*x = ReplicaHash{}
-	mi := &file_admin_proto_msgTypes[15]
+	mi := &file_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1127,7 +1212,7 @@ func (x *ReplicaHash) String() string {
 func (*ReplicaHash) ProtoMessage() {}
 
 func (x *ReplicaHash) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[15]
+	mi := &file_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1140,7 +1225,7 @@ func (x *ReplicaHash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaHash.ProtoReflect.Descriptor instead.
 func (*ReplicaHash) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{15}
+	return file_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReplicaHash) GetNode() uint64 {
@@ -1187,7 +1272,7 @@ type Recorded struct {
 
 func (x *Recorded) Reset() {
 	*x = Recorded{}
-	mi := &file_admin_proto_msgTypes[16]
+	mi := &file_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1199,7 +1284,7 @@ func (x *Recorded) String() string {
 func (*Recorded) ProtoMessage() {}
 
 func (x *Recorded) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[16]
+	mi := &file_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1212,7 +1297,7 @@ func (x *Recorded) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recorded.ProtoReflect.Descriptor instead.
 func (*Recorded) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{16}
+	return file_admin_proto_rawDescGZIP(), []int{17}
 }
 
 type SettingsRequest struct {
@@ -1223,7 +1308,7 @@ type SettingsRequest struct {
 
 func (x *SettingsRequest) Reset() {
 	*x = SettingsRequest{}
-	mi := &file_admin_proto_msgTypes[17]
+	mi := &file_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1235,7 +1320,7 @@ func (x *SettingsRequest) String() string {
 func (*SettingsRequest) ProtoMessage() {}
 
 func (x *SettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[17]
+	mi := &file_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1248,7 +1333,7 @@ func (x *SettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsRequest.ProtoReflect.Descriptor instead.
 func (*SettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{17}
+	return file_admin_proto_rawDescGZIP(), []int{18}
 }
 
 type SettingsResponse struct {
@@ -1260,7 +1345,7 @@ type SettingsResponse struct {
 
 func (x *SettingsResponse) Reset() {
 	*x = SettingsResponse{}
-	mi := &file_admin_proto_msgTypes[18]
+	mi := &file_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1272,7 +1357,7 @@ func (x *SettingsResponse) String() string {
 func (*SettingsResponse) ProtoMessage() {}
 
 func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[18]
+	mi := &file_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1285,7 +1370,7 @@ func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsResponse.ProtoReflect.Descriptor instead.
 func (*SettingsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{18}
+	return file_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SettingsResponse) GetSettings() []*SettingRecord {
@@ -1310,7 +1395,7 @@ type RangeListRequest struct {
 
 func (x *RangeListRequest) Reset() {
 	*x = RangeListRequest{}
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1322,7 +1407,7 @@ func (x *RangeListRequest) String() string {
 func (*RangeListRequest) ProtoMessage() {}
 
 func (x *RangeListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1335,7 +1420,7 @@ func (x *RangeListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeListRequest.ProtoReflect.Descriptor instead.
 func (*RangeListRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{19}
+	return file_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RangeListRequest) GetKey() []byte {
@@ -1379,7 +1464,7 @@ type RangeListResponse struct {
 
 func (x *RangeListResponse) Reset() {
 	*x = RangeListResponse{}
-	mi := &file_admin_proto_msgTypes[20]
+	mi := &file_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1391,7 +1476,7 @@ func (x *RangeListResponse) String() string {
 func (*RangeListResponse) ProtoMessage() {}
 
 func (x *RangeListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[20]
+	mi := &file_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1404,7 +1489,7 @@ func (x *RangeListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeListResponse.ProtoReflect.Descriptor instead.
 func (*RangeListResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{20}
+	return file_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RangeListResponse) GetClusterId() uint64 {
@@ -1454,7 +1539,7 @@ type RangeShowRequest struct {
 
 func (x *RangeShowRequest) Reset() {
 	*x = RangeShowRequest{}
-	mi := &file_admin_proto_msgTypes[21]
+	mi := &file_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1466,7 +1551,7 @@ func (x *RangeShowRequest) String() string {
 func (*RangeShowRequest) ProtoMessage() {}
 
 func (x *RangeShowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[21]
+	mi := &file_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1479,7 +1564,7 @@ func (x *RangeShowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeShowRequest.ProtoReflect.Descriptor instead.
 func (*RangeShowRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{21}
+	return file_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RangeShowRequest) GetRangeId() uint64 {
@@ -1520,7 +1605,7 @@ type RangeShowResponse struct {
 
 func (x *RangeShowResponse) Reset() {
 	*x = RangeShowResponse{}
-	mi := &file_admin_proto_msgTypes[22]
+	mi := &file_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1532,7 +1617,7 @@ func (x *RangeShowResponse) String() string {
 func (*RangeShowResponse) ProtoMessage() {}
 
 func (x *RangeShowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[22]
+	mi := &file_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1545,7 +1630,7 @@ func (x *RangeShowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeShowResponse.ProtoReflect.Descriptor instead.
 func (*RangeShowResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{22}
+	return file_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RangeShowResponse) GetRange() *RangeInfo {
@@ -1580,7 +1665,7 @@ type RangeInfo struct {
 
 func (x *RangeInfo) Reset() {
 	*x = RangeInfo{}
-	mi := &file_admin_proto_msgTypes[23]
+	mi := &file_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1592,7 +1677,7 @@ func (x *RangeInfo) String() string {
 func (*RangeInfo) ProtoMessage() {}
 
 func (x *RangeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[23]
+	mi := &file_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1605,7 +1690,7 @@ func (x *RangeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeInfo.ProtoReflect.Descriptor instead.
 func (*RangeInfo) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{23}
+	return file_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RangeInfo) GetRange() *Descriptor {
@@ -1691,7 +1776,7 @@ type RangeLoad struct {
 
 func (x *RangeLoad) Reset() {
 	*x = RangeLoad{}
-	mi := &file_admin_proto_msgTypes[24]
+	mi := &file_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1703,7 +1788,7 @@ func (x *RangeLoad) String() string {
 func (*RangeLoad) ProtoMessage() {}
 
 func (x *RangeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[24]
+	mi := &file_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1716,7 +1801,7 @@ func (x *RangeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeLoad.ProtoReflect.Descriptor instead.
 func (*RangeLoad) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{24}
+	return file_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RangeLoad) GetWrites() int64 {
@@ -1770,7 +1855,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_admin_proto_msgTypes[25]
+	mi := &file_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1782,7 +1867,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[25]
+	mi := &file_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1795,7 +1880,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{25}
+	return file_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReplicaStatus) GetRange() *Descriptor {
@@ -1926,7 +2011,7 @@ type NodeStatusRequest struct {
 
 func (x *NodeStatusRequest) Reset() {
 	*x = NodeStatusRequest{}
-	mi := &file_admin_proto_msgTypes[26]
+	mi := &file_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1938,7 +2023,7 @@ func (x *NodeStatusRequest) String() string {
 func (*NodeStatusRequest) ProtoMessage() {}
 
 func (x *NodeStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[26]
+	mi := &file_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1951,7 +2036,7 @@ func (x *NodeStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatusRequest.ProtoReflect.Descriptor instead.
 func (*NodeStatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{26}
+	return file_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *NodeStatusRequest) GetRanges() []uint64 {
@@ -2065,7 +2150,7 @@ type HashQuery struct {
 
 func (x *HashQuery) Reset() {
 	*x = HashQuery{}
-	mi := &file_admin_proto_msgTypes[27]
+	mi := &file_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2077,7 +2162,7 @@ func (x *HashQuery) String() string {
 func (*HashQuery) ProtoMessage() {}
 
 func (x *HashQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[27]
+	mi := &file_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2090,7 +2175,7 @@ func (x *HashQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashQuery.ProtoReflect.Descriptor instead.
 func (*HashQuery) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{27}
+	return file_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *HashQuery) GetRangeId() uint64 {
@@ -2144,7 +2229,7 @@ type NodeStatusResponse struct {
 
 func (x *NodeStatusResponse) Reset() {
 	*x = NodeStatusResponse{}
-	mi := &file_admin_proto_msgTypes[28]
+	mi := &file_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2156,7 +2241,7 @@ func (x *NodeStatusResponse) String() string {
 func (*NodeStatusResponse) ProtoMessage() {}
 
 func (x *NodeStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[28]
+	mi := &file_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2169,7 +2254,7 @@ func (x *NodeStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatusResponse.ProtoReflect.Descriptor instead.
 func (*NodeStatusResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{28}
+	return file_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *NodeStatusResponse) GetNode() uint64 {
@@ -2289,7 +2374,7 @@ type SpanSizes struct {
 
 func (x *SpanSizes) Reset() {
 	*x = SpanSizes{}
-	mi := &file_admin_proto_msgTypes[29]
+	mi := &file_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2301,7 +2386,7 @@ func (x *SpanSizes) String() string {
 func (*SpanSizes) ProtoMessage() {}
 
 func (x *SpanSizes) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[29]
+	mi := &file_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2314,7 +2399,7 @@ func (x *SpanSizes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpanSizes.ProtoReflect.Descriptor instead.
 func (*SpanSizes) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{29}
+	return file_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SpanSizes) GetStarts() [][]byte {
@@ -2350,7 +2435,7 @@ type SnapshotSaveRequest struct {
 
 func (x *SnapshotSaveRequest) Reset() {
 	*x = SnapshotSaveRequest{}
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2362,7 +2447,7 @@ func (x *SnapshotSaveRequest) String() string {
 func (*SnapshotSaveRequest) ProtoMessage() {}
 
 func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2375,7 +2460,7 @@ func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{30}
+	return file_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SnapshotSaveRequest) GetResume() uint64 {
@@ -2420,7 +2505,7 @@ type SnapshotSaveResponse struct {
 
 func (x *SnapshotSaveResponse) Reset() {
 	*x = SnapshotSaveResponse{}
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2432,7 +2517,7 @@ func (x *SnapshotSaveResponse) String() string {
 func (*SnapshotSaveResponse) ProtoMessage() {}
 
 func (x *SnapshotSaveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2445,7 +2530,7 @@ func (x *SnapshotSaveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{31}
+	return file_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SnapshotSaveResponse) GetReadBytes() int64 {
@@ -2488,18 +2573,25 @@ var File_admin_proto protoreflect.FileDescriptor
 const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"\vadmin.proto\x12\tpontoonpb\x1a\x0eactivity.proto\x1a\n" +
-	"heat.proto\x1a\x0eoverview.proto\x1a\x0fplacement.proto\x1a\x0ftransport.proto\"\x0f\n" +
-	"\rMemoryRequest\"U\n" +
+	"heat.proto\x1a\x0eoverview.proto\x1a\x0fplacement.proto\x1a\x0ftransport.proto\"#\n" +
+	"\rMemoryRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\"U\n" +
 	"\x0eMemoryResponse\x12+\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x15.pontoonpb.NodeMemoryR\x05nodes\x12\x16\n" +
-	"\x06errors\x18\x02 \x03(\tR\x06errors\"\xc8\x01\n" +
+	"\x06errors\x18\x02 \x03(\tR\x06errors\"\xfb\x01\n" +
 	"\n" +
 	"NodeMemory\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x03R\x05limit\x120\n" +
 	"\aclasses\x18\x03 \x03(\v2\x16.pontoonpb.MemoryClassR\aclasses\x12+\n" +
 	"\x05lists\x18\x04 \x03(\v2\x15.pontoonpb.MemoryFlowR\x05lists\x121\n" +
-	"\aclients\x18\x05 \x03(\v2\x17.pontoonpb.MemoryClientR\aclients\"\x83\x01\n" +
+	"\aclients\x18\x05 \x03(\v2\x17.pontoonpb.MemoryClientR\aclients\x121\n" +
+	"\aprocess\x18\x06 \x01(\v2\x17.pontoonpb.ProcessUsageR\aprocess\"}\n" +
+	"\fProcessUsage\x12\x1b\n" +
+	"\tuptime_ms\x18\x01 \x01(\x03R\buptimeMs\x12\x15\n" +
+	"\x06cpu_ms\x18\x02 \x01(\x03R\x05cpuMs\x12\x12\n" +
+	"\x04cpus\x18\x03 \x01(\rR\x04cpus\x12%\n" +
+	"\x0eresident_bytes\x18\x04 \x01(\x04R\rresidentBytes\"\x83\x01\n" +
 	"\vMemoryClass\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\agranted\x18\x02 \x01(\x03R\agranted\x12\x12\n" +
@@ -2748,159 +2840,161 @@ func file_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_admin_proto_goTypes = []any{
 	(RangeCheckResponse_Verdict)(0), // 0: pontoonpb.RangeCheckResponse.Verdict
 	(*MemoryRequest)(nil),           // 1: pontoonpb.MemoryRequest
 	(*MemoryResponse)(nil),          // 2: pontoonpb.MemoryResponse
 	(*NodeMemory)(nil),              // 3: pontoonpb.NodeMemory
-	(*MemoryClass)(nil),             // 4: pontoonpb.MemoryClass
-	(*MemoryFlow)(nil),              // 5: pontoonpb.MemoryFlow
-	(*MemoryClient)(nil),            // 6: pontoonpb.MemoryClient
-	(*AuditRequest)(nil),            // 7: pontoonpb.AuditRequest
-	(*AuditResponse)(nil),           // 8: pontoonpb.AuditResponse
-	(*RangeSplitRequest)(nil),       // 9: pontoonpb.RangeSplitRequest
-	(*RangeMergeRequest)(nil),       // 10: pontoonpb.RangeMergeRequest
-	(*RangeTransferRequest)(nil),    // 11: pontoonpb.RangeTransferRequest
-	(*RangeMoveRequest)(nil),        // 12: pontoonpb.RangeMoveRequest
-	(*RangeChangeResponse)(nil),     // 13: pontoonpb.RangeChangeResponse
-	(*RangeCheckRequest)(nil),       // 14: pontoonpb.RangeCheckRequest
-	(*RangeCheckResponse)(nil),      // 15: pontoonpb.RangeCheckResponse
-	(*ReplicaHash)(nil),             // 16: pontoonpb.ReplicaHash
-	(*Recorded)(nil),                // 17: pontoonpb.Recorded
-	(*SettingsRequest)(nil),         // 18: pontoonpb.SettingsRequest
-	(*SettingsResponse)(nil),        // 19: pontoonpb.SettingsResponse
-	(*RangeListRequest)(nil),        // 20: pontoonpb.RangeListRequest
-	(*RangeListResponse)(nil),       // 21: pontoonpb.RangeListResponse
-	(*RangeShowRequest)(nil),        // 22: pontoonpb.RangeShowRequest
-	(*RangeShowResponse)(nil),       // 23: pontoonpb.RangeShowResponse
-	(*RangeInfo)(nil),               // 24: pontoonpb.RangeInfo
-	(*RangeLoad)(nil),               // 25: pontoonpb.RangeLoad
-	(*ReplicaStatus)(nil),           // 26: pontoonpb.ReplicaStatus
-	(*NodeStatusRequest)(nil),       // 27: pontoonpb.NodeStatusRequest
-	(*HashQuery)(nil),               // 28: pontoonpb.HashQuery
-	(*NodeStatusResponse)(nil),      // 29: pontoonpb.NodeStatusResponse
-	(*SpanSizes)(nil),               // 30: pontoonpb.SpanSizes
-	(*SnapshotSaveRequest)(nil),     // 31: pontoonpb.SnapshotSaveRequest
-	(*SnapshotSaveResponse)(nil),    // 32: pontoonpb.SnapshotSaveResponse
-	(*Descriptor)(nil),              // 33: pontoonpb.Descriptor
-	(*SettingRecord)(nil),           // 34: pontoonpb.SettingRecord
-	(*HeatRequest)(nil),             // 35: pontoonpb.HeatRequest
-	(*ActivityRequest)(nil),         // 36: pontoonpb.ActivityRequest
-	(*NodeLogRequest)(nil),          // 37: pontoonpb.NodeLogRequest
-	(*NodeDebugRequest)(nil),        // 38: pontoonpb.NodeDebugRequest
-	(*HeatNode)(nil),                // 39: pontoonpb.HeatNode
-	(*SlowResponse)(nil),            // 40: pontoonpb.SlowResponse
-	(*WatchersResponse)(nil),        // 41: pontoonpb.WatchersResponse
-	(*TransactionsResponse)(nil),    // 42: pontoonpb.TransactionsResponse
-	(*NodeLogResponse)(nil),         // 43: pontoonpb.NodeLogResponse
-	(*NodeDebugResponse)(nil),       // 44: pontoonpb.NodeDebugResponse
-	(*PlanQuery)(nil),               // 45: pontoonpb.PlanQuery
-	(*SetNodeState)(nil),            // 46: pontoonpb.SetNodeState
-	(*EndJob)(nil),                  // 47: pontoonpb.EndJob
-	(*FinishUpgrade)(nil),           // 48: pontoonpb.FinishUpgrade
-	(*OverviewRequest)(nil),         // 49: pontoonpb.OverviewRequest
-	(*RangesRequest)(nil),           // 50: pontoonpb.RangesRequest
-	(*KeysRequest)(nil),             // 51: pontoonpb.KeysRequest
-	(*PlanReply)(nil),               // 52: pontoonpb.PlanReply
-	(*OverviewResponse)(nil),        // 53: pontoonpb.OverviewResponse
-	(*RangesResponse)(nil),          // 54: pontoonpb.RangesResponse
-	(*KeysResponse)(nil),            // 55: pontoonpb.KeysResponse
-	(*HeatResponse)(nil),            // 56: pontoonpb.HeatResponse
+	(*ProcessUsage)(nil),            // 4: pontoonpb.ProcessUsage
+	(*MemoryClass)(nil),             // 5: pontoonpb.MemoryClass
+	(*MemoryFlow)(nil),              // 6: pontoonpb.MemoryFlow
+	(*MemoryClient)(nil),            // 7: pontoonpb.MemoryClient
+	(*AuditRequest)(nil),            // 8: pontoonpb.AuditRequest
+	(*AuditResponse)(nil),           // 9: pontoonpb.AuditResponse
+	(*RangeSplitRequest)(nil),       // 10: pontoonpb.RangeSplitRequest
+	(*RangeMergeRequest)(nil),       // 11: pontoonpb.RangeMergeRequest
+	(*RangeTransferRequest)(nil),    // 12: pontoonpb.RangeTransferRequest
+	(*RangeMoveRequest)(nil),        // 13: pontoonpb.RangeMoveRequest
+	(*RangeChangeResponse)(nil),     // 14: pontoonpb.RangeChangeResponse
+	(*RangeCheckRequest)(nil),       // 15: pontoonpb.RangeCheckRequest
+	(*RangeCheckResponse)(nil),      // 16: pontoonpb.RangeCheckResponse
+	(*ReplicaHash)(nil),             // 17: pontoonpb.ReplicaHash
+	(*Recorded)(nil),                // 18: pontoonpb.Recorded
+	(*SettingsRequest)(nil),         // 19: pontoonpb.SettingsRequest
+	(*SettingsResponse)(nil),        // 20: pontoonpb.SettingsResponse
+	(*RangeListRequest)(nil),        // 21: pontoonpb.RangeListRequest
+	(*RangeListResponse)(nil),       // 22: pontoonpb.RangeListResponse
+	(*RangeShowRequest)(nil),        // 23: pontoonpb.RangeShowRequest
+	(*RangeShowResponse)(nil),       // 24: pontoonpb.RangeShowResponse
+	(*RangeInfo)(nil),               // 25: pontoonpb.RangeInfo
+	(*RangeLoad)(nil),               // 26: pontoonpb.RangeLoad
+	(*ReplicaStatus)(nil),           // 27: pontoonpb.ReplicaStatus
+	(*NodeStatusRequest)(nil),       // 28: pontoonpb.NodeStatusRequest
+	(*HashQuery)(nil),               // 29: pontoonpb.HashQuery
+	(*NodeStatusResponse)(nil),      // 30: pontoonpb.NodeStatusResponse
+	(*SpanSizes)(nil),               // 31: pontoonpb.SpanSizes
+	(*SnapshotSaveRequest)(nil),     // 32: pontoonpb.SnapshotSaveRequest
+	(*SnapshotSaveResponse)(nil),    // 33: pontoonpb.SnapshotSaveResponse
+	(*Descriptor)(nil),              // 34: pontoonpb.Descriptor
+	(*SettingRecord)(nil),           // 35: pontoonpb.SettingRecord
+	(*HeatRequest)(nil),             // 36: pontoonpb.HeatRequest
+	(*ActivityRequest)(nil),         // 37: pontoonpb.ActivityRequest
+	(*NodeLogRequest)(nil),          // 38: pontoonpb.NodeLogRequest
+	(*NodeDebugRequest)(nil),        // 39: pontoonpb.NodeDebugRequest
+	(*HeatNode)(nil),                // 40: pontoonpb.HeatNode
+	(*SlowResponse)(nil),            // 41: pontoonpb.SlowResponse
+	(*WatchersResponse)(nil),        // 42: pontoonpb.WatchersResponse
+	(*TransactionsResponse)(nil),    // 43: pontoonpb.TransactionsResponse
+	(*NodeLogResponse)(nil),         // 44: pontoonpb.NodeLogResponse
+	(*NodeDebugResponse)(nil),       // 45: pontoonpb.NodeDebugResponse
+	(*PlanQuery)(nil),               // 46: pontoonpb.PlanQuery
+	(*SetNodeState)(nil),            // 47: pontoonpb.SetNodeState
+	(*EndJob)(nil),                  // 48: pontoonpb.EndJob
+	(*FinishUpgrade)(nil),           // 49: pontoonpb.FinishUpgrade
+	(*OverviewRequest)(nil),         // 50: pontoonpb.OverviewRequest
+	(*RangesRequest)(nil),           // 51: pontoonpb.RangesRequest
+	(*KeysRequest)(nil),             // 52: pontoonpb.KeysRequest
+	(*PlanReply)(nil),               // 53: pontoonpb.PlanReply
+	(*OverviewResponse)(nil),        // 54: pontoonpb.OverviewResponse
+	(*RangesResponse)(nil),          // 55: pontoonpb.RangesResponse
+	(*KeysResponse)(nil),            // 56: pontoonpb.KeysResponse
+	(*HeatResponse)(nil),            // 57: pontoonpb.HeatResponse
 }
 var file_admin_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.MemoryResponse.nodes:type_name -> pontoonpb.NodeMemory
-	4,  // 1: pontoonpb.NodeMemory.classes:type_name -> pontoonpb.MemoryClass
-	5,  // 2: pontoonpb.NodeMemory.lists:type_name -> pontoonpb.MemoryFlow
-	6,  // 3: pontoonpb.NodeMemory.clients:type_name -> pontoonpb.MemoryClient
-	33, // 4: pontoonpb.RangeChangeResponse.before:type_name -> pontoonpb.Descriptor
-	33, // 5: pontoonpb.RangeChangeResponse.after:type_name -> pontoonpb.Descriptor
-	33, // 6: pontoonpb.RangeCheckResponse.range:type_name -> pontoonpb.Descriptor
-	16, // 7: pontoonpb.RangeCheckResponse.replicas:type_name -> pontoonpb.ReplicaHash
-	0,  // 8: pontoonpb.RangeCheckResponse.verdict:type_name -> pontoonpb.RangeCheckResponse.Verdict
-	34, // 9: pontoonpb.SettingsResponse.settings:type_name -> pontoonpb.SettingRecord
-	24, // 10: pontoonpb.RangeListResponse.ranges:type_name -> pontoonpb.RangeInfo
-	24, // 11: pontoonpb.RangeShowResponse.range:type_name -> pontoonpb.RangeInfo
-	33, // 12: pontoonpb.RangeInfo.range:type_name -> pontoonpb.Descriptor
-	25, // 13: pontoonpb.RangeInfo.load:type_name -> pontoonpb.RangeLoad
-	26, // 14: pontoonpb.RangeInfo.replicas:type_name -> pontoonpb.ReplicaStatus
-	33, // 15: pontoonpb.ReplicaStatus.range:type_name -> pontoonpb.Descriptor
-	25, // 16: pontoonpb.ReplicaStatus.load:type_name -> pontoonpb.RangeLoad
-	28, // 17: pontoonpb.NodeStatusRequest.hash:type_name -> pontoonpb.HashQuery
-	7,  // 18: pontoonpb.NodeStatusRequest.audit:type_name -> pontoonpb.AuditRequest
-	35, // 19: pontoonpb.NodeStatusRequest.heat:type_name -> pontoonpb.HeatRequest
-	36, // 20: pontoonpb.NodeStatusRequest.slow:type_name -> pontoonpb.ActivityRequest
-	36, // 21: pontoonpb.NodeStatusRequest.watchers:type_name -> pontoonpb.ActivityRequest
-	36, // 22: pontoonpb.NodeStatusRequest.transactions:type_name -> pontoonpb.ActivityRequest
-	30, // 23: pontoonpb.NodeStatusRequest.sizes:type_name -> pontoonpb.SpanSizes
-	37, // 24: pontoonpb.NodeStatusRequest.log:type_name -> pontoonpb.NodeLogRequest
-	38, // 25: pontoonpb.NodeStatusRequest.debug:type_name -> pontoonpb.NodeDebugRequest
-	26, // 26: pontoonpb.NodeStatusResponse.replicas:type_name -> pontoonpb.ReplicaStatus
-	16, // 27: pontoonpb.NodeStatusResponse.hash:type_name -> pontoonpb.ReplicaHash
-	8,  // 28: pontoonpb.NodeStatusResponse.audit:type_name -> pontoonpb.AuditResponse
-	3,  // 29: pontoonpb.NodeStatusResponse.memory:type_name -> pontoonpb.NodeMemory
-	39, // 30: pontoonpb.NodeStatusResponse.heat:type_name -> pontoonpb.HeatNode
-	40, // 31: pontoonpb.NodeStatusResponse.slow:type_name -> pontoonpb.SlowResponse
-	41, // 32: pontoonpb.NodeStatusResponse.watchers:type_name -> pontoonpb.WatchersResponse
-	42, // 33: pontoonpb.NodeStatusResponse.transactions:type_name -> pontoonpb.TransactionsResponse
-	30, // 34: pontoonpb.NodeStatusResponse.sizes:type_name -> pontoonpb.SpanSizes
-	43, // 35: pontoonpb.NodeStatusResponse.log:type_name -> pontoonpb.NodeLogResponse
-	44, // 36: pontoonpb.NodeStatusResponse.debug:type_name -> pontoonpb.NodeDebugResponse
-	20, // 37: pontoonpb.Admin.RangeList:input_type -> pontoonpb.RangeListRequest
-	22, // 38: pontoonpb.Admin.RangeShow:input_type -> pontoonpb.RangeShowRequest
-	9,  // 39: pontoonpb.Admin.RangeSplit:input_type -> pontoonpb.RangeSplitRequest
-	10, // 40: pontoonpb.Admin.RangeMerge:input_type -> pontoonpb.RangeMergeRequest
-	11, // 41: pontoonpb.Admin.RangeTransfer:input_type -> pontoonpb.RangeTransferRequest
-	12, // 42: pontoonpb.Admin.RangeMove:input_type -> pontoonpb.RangeMoveRequest
-	14, // 43: pontoonpb.Admin.RangeCheck:input_type -> pontoonpb.RangeCheckRequest
-	31, // 44: pontoonpb.Admin.SnapshotSave:input_type -> pontoonpb.SnapshotSaveRequest
-	45, // 45: pontoonpb.Admin.Plan:input_type -> pontoonpb.PlanQuery
-	46, // 46: pontoonpb.Admin.NodeState:input_type -> pontoonpb.SetNodeState
-	47, // 47: pontoonpb.Admin.JobEnd:input_type -> pontoonpb.EndJob
-	18, // 48: pontoonpb.Admin.Settings:input_type -> pontoonpb.SettingsRequest
-	34, // 49: pontoonpb.Admin.SettingPut:input_type -> pontoonpb.SettingRecord
-	48, // 50: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
-	7,  // 51: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
-	1,  // 52: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
-	49, // 53: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
-	50, // 54: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
-	51, // 55: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
-	35, // 56: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
-	36, // 57: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
-	36, // 58: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
-	36, // 59: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
-	37, // 60: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
-	38, // 61: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
-	21, // 62: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
-	23, // 63: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
-	13, // 64: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
-	13, // 65: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
-	13, // 66: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
-	13, // 67: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
-	15, // 68: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
-	32, // 69: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
-	52, // 70: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
-	17, // 71: pontoonpb.Admin.NodeState:output_type -> pontoonpb.Recorded
-	17, // 72: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
-	19, // 73: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
-	17, // 74: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
-	17, // 75: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
-	8,  // 76: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
-	2,  // 77: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
-	53, // 78: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
-	54, // 79: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
-	55, // 80: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
-	56, // 81: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
-	40, // 82: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
-	41, // 83: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
-	42, // 84: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
-	43, // 85: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
-	44, // 86: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
-	62, // [62:87] is the sub-list for method output_type
-	37, // [37:62] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	5,  // 1: pontoonpb.NodeMemory.classes:type_name -> pontoonpb.MemoryClass
+	6,  // 2: pontoonpb.NodeMemory.lists:type_name -> pontoonpb.MemoryFlow
+	7,  // 3: pontoonpb.NodeMemory.clients:type_name -> pontoonpb.MemoryClient
+	4,  // 4: pontoonpb.NodeMemory.process:type_name -> pontoonpb.ProcessUsage
+	34, // 5: pontoonpb.RangeChangeResponse.before:type_name -> pontoonpb.Descriptor
+	34, // 6: pontoonpb.RangeChangeResponse.after:type_name -> pontoonpb.Descriptor
+	34, // 7: pontoonpb.RangeCheckResponse.range:type_name -> pontoonpb.Descriptor
+	17, // 8: pontoonpb.RangeCheckResponse.replicas:type_name -> pontoonpb.ReplicaHash
+	0,  // 9: pontoonpb.RangeCheckResponse.verdict:type_name -> pontoonpb.RangeCheckResponse.Verdict
+	35, // 10: pontoonpb.SettingsResponse.settings:type_name -> pontoonpb.SettingRecord
+	25, // 11: pontoonpb.RangeListResponse.ranges:type_name -> pontoonpb.RangeInfo
+	25, // 12: pontoonpb.RangeShowResponse.range:type_name -> pontoonpb.RangeInfo
+	34, // 13: pontoonpb.RangeInfo.range:type_name -> pontoonpb.Descriptor
+	26, // 14: pontoonpb.RangeInfo.load:type_name -> pontoonpb.RangeLoad
+	27, // 15: pontoonpb.RangeInfo.replicas:type_name -> pontoonpb.ReplicaStatus
+	34, // 16: pontoonpb.ReplicaStatus.range:type_name -> pontoonpb.Descriptor
+	26, // 17: pontoonpb.ReplicaStatus.load:type_name -> pontoonpb.RangeLoad
+	29, // 18: pontoonpb.NodeStatusRequest.hash:type_name -> pontoonpb.HashQuery
+	8,  // 19: pontoonpb.NodeStatusRequest.audit:type_name -> pontoonpb.AuditRequest
+	36, // 20: pontoonpb.NodeStatusRequest.heat:type_name -> pontoonpb.HeatRequest
+	37, // 21: pontoonpb.NodeStatusRequest.slow:type_name -> pontoonpb.ActivityRequest
+	37, // 22: pontoonpb.NodeStatusRequest.watchers:type_name -> pontoonpb.ActivityRequest
+	37, // 23: pontoonpb.NodeStatusRequest.transactions:type_name -> pontoonpb.ActivityRequest
+	31, // 24: pontoonpb.NodeStatusRequest.sizes:type_name -> pontoonpb.SpanSizes
+	38, // 25: pontoonpb.NodeStatusRequest.log:type_name -> pontoonpb.NodeLogRequest
+	39, // 26: pontoonpb.NodeStatusRequest.debug:type_name -> pontoonpb.NodeDebugRequest
+	27, // 27: pontoonpb.NodeStatusResponse.replicas:type_name -> pontoonpb.ReplicaStatus
+	17, // 28: pontoonpb.NodeStatusResponse.hash:type_name -> pontoonpb.ReplicaHash
+	9,  // 29: pontoonpb.NodeStatusResponse.audit:type_name -> pontoonpb.AuditResponse
+	3,  // 30: pontoonpb.NodeStatusResponse.memory:type_name -> pontoonpb.NodeMemory
+	40, // 31: pontoonpb.NodeStatusResponse.heat:type_name -> pontoonpb.HeatNode
+	41, // 32: pontoonpb.NodeStatusResponse.slow:type_name -> pontoonpb.SlowResponse
+	42, // 33: pontoonpb.NodeStatusResponse.watchers:type_name -> pontoonpb.WatchersResponse
+	43, // 34: pontoonpb.NodeStatusResponse.transactions:type_name -> pontoonpb.TransactionsResponse
+	31, // 35: pontoonpb.NodeStatusResponse.sizes:type_name -> pontoonpb.SpanSizes
+	44, // 36: pontoonpb.NodeStatusResponse.log:type_name -> pontoonpb.NodeLogResponse
+	45, // 37: pontoonpb.NodeStatusResponse.debug:type_name -> pontoonpb.NodeDebugResponse
+	21, // 38: pontoonpb.Admin.RangeList:input_type -> pontoonpb.RangeListRequest
+	23, // 39: pontoonpb.Admin.RangeShow:input_type -> pontoonpb.RangeShowRequest
+	10, // 40: pontoonpb.Admin.RangeSplit:input_type -> pontoonpb.RangeSplitRequest
+	11, // 41: pontoonpb.Admin.RangeMerge:input_type -> pontoonpb.RangeMergeRequest
+	12, // 42: pontoonpb.Admin.RangeTransfer:input_type -> pontoonpb.RangeTransferRequest
+	13, // 43: pontoonpb.Admin.RangeMove:input_type -> pontoonpb.RangeMoveRequest
+	15, // 44: pontoonpb.Admin.RangeCheck:input_type -> pontoonpb.RangeCheckRequest
+	32, // 45: pontoonpb.Admin.SnapshotSave:input_type -> pontoonpb.SnapshotSaveRequest
+	46, // 46: pontoonpb.Admin.Plan:input_type -> pontoonpb.PlanQuery
+	47, // 47: pontoonpb.Admin.NodeState:input_type -> pontoonpb.SetNodeState
+	48, // 48: pontoonpb.Admin.JobEnd:input_type -> pontoonpb.EndJob
+	19, // 49: pontoonpb.Admin.Settings:input_type -> pontoonpb.SettingsRequest
+	35, // 50: pontoonpb.Admin.SettingPut:input_type -> pontoonpb.SettingRecord
+	49, // 51: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
+	8,  // 52: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
+	1,  // 53: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
+	50, // 54: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
+	51, // 55: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
+	52, // 56: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
+	36, // 57: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
+	37, // 58: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
+	37, // 59: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
+	37, // 60: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
+	38, // 61: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
+	39, // 62: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
+	22, // 63: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
+	24, // 64: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
+	14, // 65: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
+	14, // 66: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
+	14, // 67: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
+	14, // 68: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
+	16, // 69: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
+	33, // 70: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
+	53, // 71: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
+	18, // 72: pontoonpb.Admin.NodeState:output_type -> pontoonpb.Recorded
+	18, // 73: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
+	20, // 74: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
+	18, // 75: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
+	18, // 76: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
+	9,  // 77: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
+	2,  // 78: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
+	54, // 79: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
+	55, // 80: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
+	56, // 81: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
+	57, // 82: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
+	41, // 83: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
+	42, // 84: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
+	43, // 85: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
+	44, // 86: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
+	45, // 87: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
+	63, // [63:88] is the sub-list for method output_type
+	38, // [38:63] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -2919,7 +3013,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   32,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -146,6 +146,7 @@ type OverviewResponse struct {
 	History           []*RateSample   `protobuf:"bytes,32,rep,name=history,proto3" json:"history,omitempty"`                                               // of the last 10 minutes, oldest first; a new placement leader starts over
 	Backups           *BackupOverview `protobuf:"bytes,33,opt,name=backups,proto3" json:"backups,omitempty"`                                               // absent: unknown
 	Warnings          []*Problem      `protobuf:"bytes,34,rep,name=warnings,proto3" json:"warnings,omitempty"`                                             // need attention before they become problems; the cluster is still healthy
+	KeysHidden        bool            `protobuf:"varint,90,opt,name=keys_hidden,json=keysHidden,proto3" json:"keys_hidden,omitempty"`                      // the client has the viewer role, but not root
 	FatalPairs        uint32          `protobuf:"varint,40,opt,name=fatal_pairs,json=fatalPairs,proto3" json:"fatal_pairs,omitempty"`                      // pairs of nodes whose joint loss would cost some range its quorum
 	NodePairs         uint32          `protobuf:"varint,41,opt,name=node_pairs,json=nodePairs,proto3" json:"node_pairs,omitempty"`                         // all pairs of nodes; 0: unknown, or a single node
 	FaultTolerance    *FaultTolerance `protobuf:"bytes,50,opt,name=fault_tolerance,json=faultTolerance,proto3" json:"fault_tolerance,omitempty"`           // may_fail with failure domains; survives is its text
@@ -392,6 +393,13 @@ func (x *OverviewResponse) GetWarnings() []*Problem {
 		return x.Warnings
 	}
 	return nil
+}
+
+func (x *OverviewResponse) GetKeysHidden() bool {
+	if x != nil {
+		return x.KeysHidden
+	}
+	return false
 }
 
 func (x *OverviewResponse) GetFatalPairs() uint32 {
@@ -1628,7 +1636,8 @@ var File_overview_proto protoreflect.FileDescriptor
 const file_overview_proto_rawDesc = "" +
 	"\n" +
 	"\x0eoverview.proto\x12\tpontoonpb\x1a\x0fplacement.proto\x1a\x0ftransport.proto\"\x11\n" +
-	"\x0fOverviewRequest\"\xee\t\n" +
+	"\x0fOverviewRequest\"\x8f\n" +
+	"\n" +
 	"\x10OverviewResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x1a\n" +
@@ -1662,6 +1671,8 @@ const file_overview_proto_rawDesc = "" +
 	"\ahistory\x18  \x03(\v2\x15.pontoonpb.RateSampleR\ahistory\x123\n" +
 	"\abackups\x18! \x01(\v2\x19.pontoonpb.BackupOverviewR\abackups\x12.\n" +
 	"\bwarnings\x18\" \x03(\v2\x12.pontoonpb.ProblemR\bwarnings\x12\x1f\n" +
+	"\vkeys_hidden\x18Z \x01(\bR\n" +
+	"keysHidden\x12\x1f\n" +
 	"\vfatal_pairs\x18( \x01(\rR\n" +
 	"fatalPairs\x12\x1d\n" +
 	"\n" +

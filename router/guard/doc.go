@@ -19,5 +19,6 @@
 //	guard.go      permits and refuses calls; stream.go does it for the messages of streams
 //	identity.go   finds out which client asks
 //	needs.go      the keys of each request
+//	viewer.go     what the viewer role may ask, and how keys are removed from its responses
 //	fresh.go      the newest copy, for refusals
 package guard

@@ -87,6 +87,9 @@ func (g *Guard) Unary(ctx context.Context, r *Rule, req any, handle grpc.UnaryHa
 	if err != nil {
 		return nil, err
 	}
+	if r.needs == viewer && KeysHidden(ctx) {
+		return redactResult(handle(ctx, req))
+	}
 	return handle(ctx, req)
 }
 
@@ -137,6 +140,7 @@ type pass struct {
 	ctx     auth.PassContext // has what the client shows: a token, or a certificate
 	version atomic.Uint64
 	leased  atomic.Pointer[leased] // nil: the request names no lease
+	viewer  atomic.Bool            // it is permitted only by auth.ViewerRole
 }
 
 // Version implements auth.Pass.
@@ -181,6 +185,11 @@ func (p *pass) try(ctx context.Context, c *auth.Copy) (refusal, err error) {
 		refusal = c.Check(id)
 	case request:
 		refusal = by.may(p.req)
+	case viewer:
+		if refusal = c.CheckRoot(id); refusal != nil && c.IsViewer(id) && viewerMayAsk(p.req) {
+			p.viewer.Store(true)
+			refusal = nil
+		}
 	default:
 		refusal = c.CheckRoot(id)
 	}

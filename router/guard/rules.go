@@ -26,6 +26,8 @@ const (
 	identity
 	// request: it depends on the request, mostly on its keys. See needs.go.
 	request
+	// viewer: the root role, or auth.ViewerRole, which gets the response without keys. See viewer.go.
+	viewer
 	// root: the role of that name.
 	root
 )
@@ -96,22 +98,22 @@ var rules = map[string]*Rule{
 	"/v3electionpb.Election/Observe":  {open, nil},
 	"/v3electionpb.Election/Resign":   {open, nil},
 
-	// Where ranges are cut, and which are hot, tells of keys. So even a look needs root.
-	pontoonpb.Admin_RangeList_FullMethodName:     {root, nil},
-	pontoonpb.Admin_RangeShow_FullMethodName:     {root, nil},
+	// A method is for viewers only if it changes nothing, and is still of use without keys.
+	pontoonpb.Admin_RangeList_FullMethodName:     {viewer, nil},
+	pontoonpb.Admin_RangeShow_FullMethodName:     {viewer, nil},
 	pontoonpb.Admin_RangeSplit_FullMethodName:    {root, nil},
 	pontoonpb.Admin_RangeMerge_FullMethodName:    {root, nil},
 	pontoonpb.Admin_RangeTransfer_FullMethodName: {root, nil},
 	pontoonpb.Admin_RangeMove_FullMethodName:     {root, nil},
 	pontoonpb.Admin_RangeCheck_FullMethodName:    {root, nil},
 	pontoonpb.Admin_SnapshotSave_FullMethodName:  {root, nil},
-	pontoonpb.Admin_Plan_FullMethodName:          {root, nil},
+	pontoonpb.Admin_Plan_FullMethodName:          {viewer, nil},
 	pontoonpb.Admin_NodeState_FullMethodName:     {root, nil},
 	pontoonpb.Admin_JobEnd_FullMethodName:        {root, nil},
 	pontoonpb.Admin_Audit_FullMethodName:         {root, nil},
-	pontoonpb.Admin_Memory_FullMethodName:        {root, nil},
-	pontoonpb.Admin_Overview_FullMethodName:      {root, nil},
-	pontoonpb.Admin_Ranges_FullMethodName:        {root, nil},
+	pontoonpb.Admin_Memory_FullMethodName:        {viewer, nil},
+	pontoonpb.Admin_Overview_FullMethodName:      {viewer, nil},
+	pontoonpb.Admin_Ranges_FullMethodName:        {viewer, nil},
 	pontoonpb.Admin_Keys_FullMethodName:          {request, nil}, // to read the keys that it lists
 	pontoonpb.Admin_Heat_FullMethodName:          {root, nil},
 	pontoonpb.Admin_Slow_FullMethodName:          {root, nil},
@@ -119,7 +121,7 @@ var rules = map[string]*Rule{
 	pontoonpb.Admin_Transactions_FullMethodName:  {root, nil},
 	pontoonpb.Admin_NodeLog_FullMethodName:       {root, nil},
 	pontoonpb.Admin_NodeDebug_FullMethodName:     {root, nil},
-	pontoonpb.Admin_Settings_FullMethodName:      {root, nil},
+	pontoonpb.Admin_Settings_FullMethodName:      {viewer, nil},
 	pontoonpb.Admin_SettingPut_FullMethodName:    {root, nil},
 	pontoonpb.Admin_FinishUpgrade_FullMethodName: {root, nil},
 

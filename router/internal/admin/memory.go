@@ -3,9 +3,16 @@ package admin
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"os"
+	"runtime"
 	"slices"
+	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/cpu"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // memoryLinesMax bounds the flows and the clients that a node reports.
@@ -13,11 +20,17 @@ const memoryLinesMax = 100
 
 // Memory implements pontoonpb.AdminServer.
 func (s *Service) Memory(
-	ctx context.Context, _ *pontoonpb.MemoryRequest,
+	ctx context.Context, r *pontoonpb.MemoryRequest,
 ) (*pontoonpb.MemoryResponse, error) {
 	members, err := s.deps.Cluster.Members(ctx, false)
 	if err != nil {
 		return nil, s.deps.ClusterError(ctx, err)
+	}
+	if r.GetNode() != 0 {
+		members = slices.DeleteFunc(members, func(m Member) bool { return uint64(m.ID) != r.Node })
+		if len(members) == 0 {
+			return nil, status.Errorf(codes.NotFound, "pontoon: there is no node %x", r.Node)
+		}
 	}
 	parent := ctx
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
@@ -38,7 +51,7 @@ func (s *Service) Memory(
 
 // nodeMemory describes the memory of this node.
 func (s *Service) nodeMemory() *pontoonpb.NodeMemory {
-	m := &pontoonpb.NodeMemory{Node: uint64(s.deps.Node), Limit: s.deps.Memory.Limit()}
+	m := &pontoonpb.NodeMemory{Node: uint64(s.deps.Node), Limit: s.deps.Memory.Limit(), Process: s.processUsage()}
 	all, flows := s.deps.Memory.Usage()
 	for _, c := range all {
 		most := c.Most
@@ -60,4 +73,15 @@ func (s *Service) nodeMemory() *pontoonpb.NodeMemory {
 	clients := s.deps.Clients()
 	m.Clients = clients[:min(len(clients), memoryLinesMax)]
 	return m
+}
+
+func (s *Service) processUsage() *pontoonpb.ProcessUsage {
+	var size, resident uint64 // in pages
+	if statm, err := os.ReadFile("/proc/self/statm"); err == nil {
+		_, _ = fmt.Sscan(string(statm), &size, &resident) // resident stays 0, which means unknown
+	}
+	return &pontoonpb.ProcessUsage{
+		UptimeMs: time.Since(s.started).Milliseconds(), CpuMs: (cpu.Time() - s.cpuAtStart).Milliseconds(),
+		Cpus: uint32(runtime.GOMAXPROCS(0)), ResidentBytes: resident * uint64(os.Getpagesize()),
+	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -82,6 +83,13 @@ func (s *Service) Ranges(
 	ctx context.Context,
 	r *pontoonpb.RangesRequest,
 ) (*pontoonpb.RangesResponse, error) {
+	if guard.KeysHidden(ctx) {
+		return s.viewerRanges(ctx, r)
+	}
+	return s.ranges(ctx, r)
+}
+
+func (s *Service) ranges(ctx context.Context, r *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, error) {
 	o, within, cancel, err := s.overviews(ctx)
 	if err != nil {
 		return nil, err

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/cpu"
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -23,11 +24,14 @@ type Service struct {
 	pontoonpb.UnimplementedAdminServer
 	deps   Deps
 	tables chan struct{} // has a token for each table of heat that is being made
+
+	started    time.Time
+	cpuAtStart time.Duration
 }
 
 // New makes the service.
 func New(deps Deps) *Service {
-	return &Service{deps: deps, tables: make(chan struct{}, 1)}
+	return &Service{deps: deps, tables: make(chan struct{}, 1), started: time.Now(), cpuAtStart: cpu.Time()}
 }
 
 // Deps are the parts of the node that the service uses.

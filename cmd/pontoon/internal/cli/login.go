@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -53,8 +54,8 @@ func (l *Login) remedy(text string) string {
 		return "permission denied: pass --user with a user that has role root"
 	case text == rpctypes.ErrPermissionDenied.Error():
 		name, _, _ := strings.Cut(l.User, ":")
-		return "permission denied: user " + name + " does not have role root (grant it with etcdctl user grant-role " + name +
-			" root)"
+		return fmt.Sprintf("permission denied: user %[1]s needs role root, or %[2]s to view status without keys "+
+			"(grant one with etcdctl user grant-role %[1]s ROLE)", name, auth.ViewerRole)
 	case text == rpctypes.ErrAuthFailed.Error():
 		return "authentication failed: invalid user name or password"
 	}
