@@ -79,6 +79,17 @@ test('nodes are those of the command', async () => {
   await check(page, 'nodes')
 })
 
+test('a node has a page of its own', async () => {
+  await show(page, cluster.url, 'nodes')
+  await page.getByRole('link', { name: 'n2' }).click()
+  await page.getByText(cluster.nodes[1].url).waitFor()
+  for (const [name, value] of Object.entries({ CPU: /^\d+%$/, Memory: /^[\d.]+ MiB$/, Uptime: /^\d+m?s$/ }))
+    await page.locator('.tile', { hasText: name }).getByText(value).waitFor()
+  const { nodes } = await cluster.pontoon('node', 'list')
+  assert.equal((await cells('Ranges of n2')).length, nodes[1].replicas)
+  await check(page, 'node')
+})
+
 test('the overview is that of the command', async () => {
   await show(page, cluster.url, 'overview')
   const said = await cluster.pontoon('cluster', 'status')
@@ -87,7 +98,7 @@ test('the overview is that of the command', async () => {
     .getByText(said.problems.length ? `${said.problems.length} problem` : healthy)
     .first()
     .waitFor()
-  await page.locator('.tile', { hasText: 'Tolerates' }).getByText('1 failure').waitFor()
+  await page.locator('.tile', { hasText: 'Tolerates' }).getByText('1 node').waitFor()
   await page.getByText('replication factor 3').waitFor()
   await page.getByText('No backups are scheduled').waitFor()
   const { header } = await cluster.call('v3/maintenance/status')
@@ -205,6 +216,22 @@ test('merge pauses and resumes', async () => {
       kept,
       act === 'Pause' ? '{"paused":{"merge":true},"repairAfter":9223372036854775807}' : '{"repairAfter":9223372036854775807}',
     )
+  }
+})
+
+test('the audit log is filtered by method and prefix', async () => {
+  await show(page, cluster.url, 'activity?view=changes')
+  const methods = async () => [...new Set((await cells('Audit log')).map((r) => r[2]))]
+  assert.ok((await methods()).length > 1)
+  for (const [method, prefix, want] of [
+    ['SettingPut', '', 'Admin/SettingPut'],
+    ['', '/keyboard', 'Admin/RangeSplit'],
+  ]) {
+    await page.getByLabel('Method').fill(method)
+    await page.getByLabel('Key prefix').fill(prefix)
+    await page.getByRole('button', { name: 'Filter' }).click()
+    await settled(page)
+    assert.deepEqual(await methods(), [want])
   }
 })
 

@@ -50,7 +50,26 @@ const step = (n) => ({
   total_bytes: '67000000',
 })
 
+const rebalancing = {
+  replicas_left: 90,
+  replicas_done: 30,
+  text: '90 replicas left, about 9m',
+  waits_for: ['merge is paused: run `pontoon balance resume`'],
+}
+const fault_tolerance = {
+  nodes: 1,
+  domains: [{ label: 'zone', tolerated: ['b', 'c'], fatal: ['a'] }],
+  text: '1 node failure, but not the loss of zone a',
+}
+const rules = [
+  { prefix: '/registry/events/', replicas: 3, require: ['pool=events'], nodes: [id(0), id(1), id(3)], ranges: 8, state: 'met' },
+  { prefix: evil, forbid: ['zone=a'], leaders: ['zone=b'], ranges: 8, pending: 3, state: '3 of 8 ranges pending' },
+  { prefix: '/eu/', require: ['region=eu'], ranges: 1, state: 'cannot be met', unmet: 'no node has region=eu' },
+]
+
 export const overview = {
+  rebalancing,
+  fault_tolerance,
   cluster_id: '1234567890123456789',
   revision: '48112001',
   node: id(0),
@@ -280,6 +299,9 @@ export const answers = {
   },
   'pontoon/v1/plan': (q) => ({
     lines: q.range_id || q.node ? lines : undefined,
+    rules: q.rules && { rules },
+    rebalancing,
+    fault_tolerance,
     steps: [0, 1, 2, 3, 4, 5].map(step),
     under_way: [0, 1].map(step),
     refusals: Array.from({ length: 30 }, (_, i) => step(i)),
@@ -303,6 +325,9 @@ export const answers = {
     settings: [
       { name: 'balance', value: b64('{"splitBytes":134217728,"repairAfter":9223372036854775807,"paused":{"merge":true}}') },
     ],
+  }),
+  'pontoon/v1/memory': ({ node }) => ({
+    nodes: [{ node, process: { uptime_ms: '10800000', cpu_ms: '10800000', cpus: 4, resident_bytes: String(3n << 30n) } }],
   }),
   'pontoon/v1/keys': keys,
   'pontoon/v1/heat': heat,

@@ -100,3 +100,34 @@ test('the heat map has no gaps or zero bytes, and names the busiest prefix', asy
   assert.equal(await page.locator('tbody tr').count(), 3)
   assert.doesNotMatch(await page.locator('main').textContent(), /\\x00/)
 })
+
+test('progress, zone tolerance, rules and dead replicas', async (t) => {
+  const page = await visit(t, 'overview')
+  await has(region(page, 'Rebalancing'), '30 of 120 replicas', 'about 9m', 'merge is paused')
+  await has(page.locator('.tile', { hasText: 'Tolerates' }), '1 node', 'but not zone a')
+  assert.deepEqual(await page.locator('.zone', { hasText: 'Losing this zone' }).count(), 1)
+  await show(page, cluster.url, 'rules')
+  assert.deepEqual(await page.locator('.pill.good').allTextContents(), ['met'])
+  await page.getByText('no node has region=eu').waitFor()
+  await show(page, cluster.url, 'ranges')
+  assert.deepEqual(
+    [...new Set(await page.locator('.down').allTextContents())].filter((s) => !s.includes('n5')),
+    [],
+  )
+  await page.getByText('n5 (down)').first().waitFor()
+})
+
+test('a blocked step names what it affects', async (t) => {
+  const refusals = [
+    { scheduler: 'replicas', reason: 'a', node: overview.nodes[0].standing.node.id },
+    { scheduler: 'replicas', reason: 'b' },
+    { scheduler: 'replicas', reason: 'b' },
+    { scheduler: 'merge', reason: 'c', range_id: '7' },
+  ]
+  const page = await visit(t, 'plan', { 'pontoon/v1/plan': () => ({ refusals }) })
+  const affected = await page.getByRole('table', { name: 'Blocked' }).locator('td:last-child').allInnerTexts()
+  assert.deepEqual(
+    affected.map((s) => s.replace(/\s+/g, ' ')),
+    ['node n1', 'the whole cluster', 'range 7'],
+  )
+})

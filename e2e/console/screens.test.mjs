@@ -16,6 +16,8 @@ const views = [
   `ranges?${seven}&do=why`,
   'nodes?node=11529215046068469760&do=why',
   'nodes?node=11529215046068469761&do=decommission',
+  'nodes?node=11529215046068469762',
+  'rules',
   'plan',
   'plan?do=resume',
   'plan?do=settings',

@@ -38,6 +38,7 @@ const screens = {
   heat: 'heat',
   ranges: 'ranges',
   nodes: 'nodes',
+  node: 'nodes',
   plan: 'plan?why=7',
   keys: `keys?prefix=/registry/pods/kube-system/&key=${pod}`,
   activity: 'activity?view=watchers',
@@ -56,6 +57,10 @@ for (const scheme of ['light', 'dark']) {
       await settled(page)
       if (name === 'ranges') {
         await page.locator('tbody button').nth(3).click()
+        await settled(page)
+      }
+      if (name === 'node') {
+        await page.getByRole('link', { name: 'n1', exact: true }).click()
         await settled(page)
       }
       if (name === 'heat' && (await page.locator('.heatmap').count()))

@@ -2,6 +2,7 @@
 
 import { signal } from '@preact/signals'
 import { clean } from './bytes'
+import { sentence } from './text'
 
 /** An error that the cluster has answered, or that its node could not be reached. */
 export class CallError extends Error {
@@ -89,6 +90,9 @@ export function call<T>(path: string, body: object = {}, signal?: AbortSignal): 
 
 const unimplemented = 12 // gRPC's code
 
+/** The message of a call that the user's roles do not permit. */
+export const denied = 'Permission denied'
+
 function failed(status: number, text: string): CallError {
   let said: { code?: number; message?: string } = {}
   try {
@@ -106,8 +110,6 @@ function failed(status: number, text: string): CallError {
     return new CallError('The cluster runs a version that does not support this request.', unimplemented)
   return new CallError(sentence(message), said.code ?? 14)
 }
-
-const sentence = (s: string) => s.charAt(0).toUpperCase() + s.slice(1)
 
 /** Calls a method of the Admin service: `admin('range/split', …)`. */
 export const admin = <T>(method: string, body: object = {}, signal?: AbortSignal) => call<T>(`pontoon/v1/${method}`, body, signal)

@@ -2,9 +2,9 @@
 
 import { signal } from '@preact/signals'
 import { useEffect, useRef, useState } from 'preact/hooks'
-import { admin, type CallError, loginWanted } from './api'
+import { admin, type CallError, denied, loginWanted, session, user } from './api'
 import { record, type Sample } from './samples'
-import type { OverviewResponse } from './types'
+import type { NodeOverview, OverviewResponse } from './types'
 
 export interface Polled<T> {
   data?: T
@@ -40,6 +40,7 @@ export function usePoll<T>(key: string, load: (signal: AbortSignal) => Promise<T
         const { message, code } = e as CallError
         // What was read before stays, with its time.
         if (!end.signal.aborted) setState((old) => ({ ...(old.key === key ? old : { key, at: 0 }), error: message, code }))
+        if (message === denied) return // each attempt would add a line to the audit log
       }
       next()
     }
@@ -61,20 +62,27 @@ export function usePoll<T>(key: string, load: (signal: AbortSignal) => Promise<T
 /** The overview, which every screen needs for the names of nodes and the number of problems. */
 export const overview = signal<Polled<OverviewResponse>>({ at: 0, reload: () => {} })
 
+/** Whether the user has only the viewer role, which sees no keys. */
+export const isViewer = (): boolean => !!overview.value.data?.keys_hidden
+
+export const isReadOnly = (): boolean => !!session.value.readOnly || isViewer()
+
 /** The rates of the last minutes, for the charts. */
 export const samples = signal<Sample[]>([])
 
 export function useOverview(every: number): void {
-  const polled = usePoll('overview', (s) => admin<OverviewResponse>('overview', {}, s), every)
+  const polled = usePoll(`overview ${user.value?.name}`, (s) => admin<OverviewResponse>('overview', {}, s), every)
   useEffect(() => {
     overview.value = polled
     if (polled.data) samples.value = record(samples.value, polled.data, polled.at)
   }, [polled.at, polled.error, polled.data])
 }
 
+export const nodeOf = (id: string | undefined): NodeOverview | undefined =>
+  overview.value.data?.nodes?.find((n) => n.standing.node.id === id)
+
 /** The name of a node, or its id as etcdctl prints it. */
 export function nodeName(id: string | undefined): string {
   if (!id || id === '0') return 'none'
-  const node = overview.value.data?.nodes?.find((n) => n.standing.node.id === id)
-  return node?.standing.node.name || BigInt(id).toString(16)
+  return nodeOf(id)?.standing.node.name || BigInt(id).toString(16)
 }

@@ -1,7 +1,16 @@
 // Judgments that the overview derives from the cluster's response.
 
 import { num } from './text'
-import type { BackupLocation, NodeOverview, NodeStanding, OverviewResponse, Problem } from './types'
+import type {
+  BackupLocation,
+  DomainTolerance,
+  NodeOverview,
+  NodeStanding,
+  OverviewResponse,
+  Problem,
+  ProcessUsage,
+  RuleStatus,
+} from './types'
 
 export type Tone = 'good' | 'warn' | 'bad'
 
@@ -20,6 +29,32 @@ export function diskShare(n: NodeStanding): number | undefined {
 }
 
 export const diskTone = (n: NodeOverview): Tone | undefined => (n.full ? 'bad' : n.nearly_full ? 'warn' : undefined)
+
+export function toneOf(n: NodeOverview): Tone {
+  if (!n.standing.live || n.full) return 'bad'
+  return n.slow || n.broken_links?.length || (n.standing.node.state ?? 'NODE_UP') !== 'NODE_UP' ? 'warn' : 'good'
+}
+
+export const labels = (n: NodeOverview): string =>
+  Object.entries(n.standing.node.labels ?? {})
+    .map(([k, v]) => `${k}=${v}`)
+    .sort()
+    .join(' ') || 'none'
+
+/** The CPUs that a process has used since an earlier reading, or else since it started. */
+export function cpuUsed(now: ProcessUsage, earlier: ProcessUsage | undefined): number {
+  const since = earlier && num(earlier.uptime_ms) < num(now.uptime_ms) ? earlier : {}
+  return Math.max(0, num(now.cpu_ms) - num(since.cpu_ms)) / Math.max(1, num(now.uptime_ms) - num(since.uptime_ms))
+}
+
+export const ruleTone = (r: RuleStatus): Tone => (r.unmet ? 'bad' : r.pending || r.led_elsewhere ? 'warn' : 'good')
+
+/** Says whether the cluster survives the loss of a zone, rack or other failure domain. */
+export function domainText({ label, fatal = [], tolerated = [] }: DomainTolerance): string {
+  if (fatal.length === 0) return `or any one ${label}`
+  if (tolerated.length === 0) return `but no ${label}`
+  return `but not ${label} ${fatal.slice(0, 3).join(', ')}${fatal.length > 3 ? ` or ${fatal.length - 3} more` : ''}`
+}
 
 /** Conditions that need attention although the cluster reports no problem for them. */
 export function warnings(data: OverviewResponse): Problem[] {

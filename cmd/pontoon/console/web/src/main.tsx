@@ -1,9 +1,9 @@
 import { render } from 'preact'
 import { useEffect, useId, useRef, useState } from 'preact/hooks'
 import { type CallError, loadSession, login, loginWanted, logout, session, user, watchIdle } from './api'
-import { nodeName, overview, useOverview } from './data'
+import { isReadOnly, isViewer, nodeName, overview, useOverview } from './data'
 import { Link } from './parts'
-import { go, href, type Params, route, type Screen, screens, watchAddress } from './route'
+import { go, href, type Params, rootScreens, route, type Screen, screens, watchAddress } from './route'
 import { Activity } from './screens/activity'
 import { Heat } from './screens/heat'
 import { Keys } from './screens/keys'
@@ -11,6 +11,7 @@ import { Nodes } from './screens/nodes'
 import { Overview } from './screens/overview'
 import { Plan } from './screens/plan'
 import { Ranges } from './screens/ranges'
+import { Rules } from './screens/rules'
 import { plural } from './text'
 
 const shown: Record<Screen, () => preact.JSX.Element> = {
@@ -19,6 +20,7 @@ const shown: Record<Screen, () => preact.JSX.Element> = {
   ranges: Ranges,
   nodes: Nodes,
   plan: Plan,
+  rules: Rules,
   keys: Keys,
   activity: Activity,
 }
@@ -34,6 +36,7 @@ function Console() {
     document.title = `${problems > 0 ? `(${problems}) ` : ''}${title(screen)} – Pontoon`
   }, [screen, problems])
   const Shown = shown[screen]
+  const offered = screens.filter((s) => !isViewer() || !rootScreens.includes(s))
   return (
     <>
       <header>
@@ -42,7 +45,7 @@ function Console() {
         </button>
         <span class="brand">Pontoon</span>
         <nav aria-label="Main">
-          {screens.map((s) => (
+          {offered.map((s) => (
             <a key={s} href={href(s)} aria-current={s === screen ? 'page' : undefined}>
               {title(s)}
             </a>
@@ -67,15 +70,15 @@ function User() {
   if (user.value) {
     return (
       <span class="user">
-        {user.value.name}{' '}
+        {user.value.name}
+        {isReadOnly() && ', read-only'}{' '}
         <button type="button" class="link" onClick={() => logout()}>
           log out
         </button>
       </span>
     )
   }
-  const { user: name, readOnly } = session.value
-  const text = [name, readOnly && 'read-only'].filter(Boolean).join(', ')
+  const text = [session.value.user, isReadOnly() && 'read-only'].filter(Boolean).join(', ')
   return text ? <span class="user">{text}</span> : null
 }
 
@@ -139,6 +142,7 @@ function places(text: string): Place[] {
     { text: `keys with prefix ${text}`, to: 'keys', params: { prefix: text } },
     { text: `key ${text}`, to: 'keys', params: { prefix: text.slice(0, text.lastIndexOf('/') + 1), key: text } },
   ]
+  if (isViewer()) return [...out.slice(0, 5), ...keys] // a viewer cannot search ranges by key
   const ranges: Place = { text: `ranges matching ${text}`, to: 'ranges', params: { search: text } }
   return [...out.slice(0, 5), ...(text.includes('/') ? [...keys, ranges] : [ranges, ...keys])]
 }

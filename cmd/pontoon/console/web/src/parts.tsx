@@ -3,9 +3,10 @@
 import { useSignal } from '@preact/signals'
 import type { ComponentChildren } from 'preact'
 import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks'
-import { session } from './api'
+import { Denied } from './access'
+import { denied } from './api'
 import { addressed, type Bytes, fromBase64, keyText } from './bytes'
-import type { Polled } from './data'
+import { isReadOnly, type Polled } from './data'
 import type { Tone } from './health'
 import { href, type Params, type Screen } from './route'
 import { duration, time } from './text'
@@ -64,6 +65,7 @@ export function AsOf({ of, children }: { of: Polled<unknown>; children?: Compone
 
 /** What is shown in place of data: an error, or that it is being read. */
 export function Missing({ of }: { of: Polled<unknown> }) {
+  if (of.error === denied) return <Denied />
   if (of.error) {
     return (
       <p class="error" role="alert">
@@ -154,6 +156,21 @@ export function Tabs({ name, now, tabs }: { name: string; now: string; tabs: { i
       ))}
     </nav>
   )
+}
+
+export function Tile(p: { name: string; value: string; tone?: Tone | false | undefined; children?: ComponentChildren }) {
+  return (
+    <div class="card tile">
+      <dt>{p.name}</dt>
+      <dd class={`figure ${p.tone || ''}`}>{p.value}</dd>
+      <dd class="soft">{p.children}</dd>
+    </div>
+  )
+}
+
+/** A sentence from the server, in which `commands` are quoted. */
+export function Prose({ text }: { text: string }) {
+  return <>{text.split('`').map((part, i) => (i % 2 ? <code key={part}>{part}</code> : part))}</>
 }
 
 /** A usage bar. It is decorative: the number must be next to it. */
@@ -327,7 +344,7 @@ export function Acts({
     <span class="acts">
       {acts
         .map((a): [string, string] => (typeof a === 'string' ? [a, a === 'why' ? 'explain' : a] : a))
-        .filter(([a]) => !session.value.readOnly || looks.includes(a))
+        .filter(([a]) => !isReadOnly() || looks.includes(a))
         .map(([a, text]) => (
           <button type="button" class="link" key={a} aria-expanded={now === a} onClick={() => open(now === a ? undefined : a)}>
             {text}

@@ -11,6 +11,8 @@ export const rate = (n: number | undefined): string =>
 
 export const plural = (n: number, one: string): string => `${count(n)} ${one}${n === 1 ? '' : 's'}`
 
+export const sentence = (s: string): string => s.charAt(0).toUpperCase() + s.slice(1)
+
 /** A size as pontoon's commands print it. */
 export function size(bytes: string | number | undefined): string {
   let n = num(bytes)

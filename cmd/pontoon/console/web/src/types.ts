@@ -171,9 +171,45 @@ export interface LinkReport {
   via?: string
 }
 
+export interface MemoryClass {
+  name?: string
+  granted?: string
+  most?: string
+  waiting?: string
+  refused?: string
+}
+
+export interface MemoryClient {
+  address?: string
+  unsent?: string
+  stalled_ms?: string
+}
+
+export interface MemoryFlow {
+  client?: string
+  prefix?: string
+  granted?: string
+  waiting?: string
+  waited_ms?: string
+}
+
+export interface MemoryResponse {
+  nodes?: NodeMemory[]
+  errors?: string[]
+}
+
 export interface Merge {
   left?: string
   generation?: string
+}
+
+export interface NodeMemory {
+  node?: string
+  limit?: string
+  classes?: MemoryClass[]
+  lists?: MemoryFlow[]
+  clients?: MemoryClient[]
+  process?: ProcessUsage
 }
 
 export interface NodeOverview {
@@ -250,6 +286,7 @@ export interface OverviewResponse {
   history?: RateSample[]
   backups?: BackupOverview
   warnings?: Problem[]
+  keys_hidden?: boolean
   fatal_pairs?: number
   node_pairs?: number
   fault_tolerance?: FaultTolerance
@@ -311,6 +348,13 @@ export interface Problem {
   ranges_total?: number
   since_ms?: string
   severe?: boolean
+}
+
+export interface ProcessUsage {
+  uptime_ms?: string
+  cpu_ms?: string
+  cpus?: number
+  resident_bytes?: string
 }
 
 export interface QuotaState {

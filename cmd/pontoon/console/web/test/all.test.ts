@@ -2,7 +2,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { clean, compare, fromBase64, fromText, join, keyBytes, keyText, prefixEnd, toBase64 } from '../src/bytes'
 import { decode, difference } from '../src/decode'
-import { verdict } from '../src/health'
+import { cpuUsed, domainText, ruleTone, verdict } from '../src/health'
 import { compact, groups } from '../src/heatrows'
 import { record, type Sample } from '../src/samples'
 import { duration, latency, size } from '../src/text'
@@ -183,4 +183,26 @@ test('samples start from the history, mark gaps, and expire', () => {
   all = record(record(all, {}, 1e6 + 4000), data, 1e6 + 60_000)
   assert.deepEqual(writes(all), [1, 3, 3, undefined, undefined, 1, 3])
   assert.deepEqual(writes(record(all, data, 2e6)), [1, 3])
+})
+
+test('CPU usage is that since the last reading, unless the node has restarted', () => {
+  const earlier = { uptime_ms: '10000', cpu_ms: '1000' }
+  assert.equal(cpuUsed(earlier, undefined), 0.1)
+  assert.equal(cpuUsed({ uptime_ms: '12000', cpu_ms: '4000' }, earlier), 1.5)
+  assert.equal(cpuUsed({ uptime_ms: '1000', cpu_ms: '500' }, earlier), 0.5)
+})
+
+test('the loss of a zone is tolerated only if no zone is fatal', () => {
+  assert.equal(domainText({ label: 'zone', tolerated: ['a', 'b'] }), 'or any one zone')
+  assert.equal(domainText({ label: 'zone', tolerated: ['a'], fatal: ['b'] }), 'but not zone b')
+  assert.equal(domainText({ label: 'rack', fatal: ['a', 'b'] }), 'but no rack')
+})
+
+test('a rule is green only if it is met in full', () => {
+  assert.deepEqual([{}, { pending: 1 }, { led_elsewhere: 1 }, { unmet: 'no nodes' }].map(ruleTone), [
+    'good',
+    'warn',
+    'warn',
+    'bad',
+  ])
 })

@@ -1,10 +1,10 @@
 // What the nodes are busy with, and what operators have changed.
 
 import { admin, call, parse } from '../api'
-import { fromBase64, keyText } from '../bytes'
+import { fromBase64, keyBytes, keyText, prefixEnd, toBase64 } from '../bytes'
 import { nodeName, usePoll } from '../data'
 import { AsOf, Key, Lacks, Link, Missing, Table, Tabs } from '../parts'
-import { href, route } from '../route'
+import { change, href, route } from '../route'
 import { count, duration, micros, num, plural, rate, time } from '../text'
 import type {
   AuditResponse,
@@ -230,18 +230,72 @@ interface Line {
   outcome?: string
 }
 
-/** The lines of the audit log that a day has. */
+const periods: Record<string, string> = { 1: 'hour', 24: '24 hours', 168: '7 days', 720: '30 days' }
+const auditMax = 200
+
+function AuditFilter({ hours }: { hours: string }) {
+  const { params } = route.value
+  const field = (name: string, label: string, placeholder: string) => (
+    <label>
+      {label}
+      <input
+        name={name}
+        defaultValue={params[name] ?? ''}
+        placeholder={placeholder}
+        size={14}
+        autocomplete="off"
+        spellcheck={false}
+      />
+    </label>
+  )
+  return (
+    <form
+      key={JSON.stringify(params)}
+      class="filters"
+      aria-label="Filter the audit log"
+      onSubmit={(e) => {
+        e.preventDefault()
+        change(Object.fromEntries([...new FormData(e.currentTarget)].map(([name, value]) => [name, String(value)])))
+      }}
+    >
+      {field('user', 'User', 'any')}
+      {field('method', 'Method', 'such as Put')}
+      {field('prefix', 'Key prefix', 'any')}
+      <label>
+        Last
+        <select name="hours">
+          {Object.entries(periods).map(([value, text]) => (
+            <option key={value} value={value} selected={value === hours}>
+              {text}
+            </option>
+          ))}
+        </select>
+      </label>
+      <button type="submit">Filter</button>
+    </form>
+  )
+}
+
+/** The audit log. The nodes apply the filter, so it also finds records beyond the first page. */
 function Changes() {
-  const all = usePoll('changes', async (s) => {
-    const since = String(BigInt(Date.now() - 86_400_000) * 1_000_000n)
-    const answer = await admin<AuditResponse>('audit', { since_ns: since, limit: '200' }, s)
+  const { user, method, prefix, hours: wanted = '' } = route.value.params
+  const hours = Object.hasOwn(periods, wanted) ? wanted : '24'
+  const all = usePoll(`changes ${JSON.stringify([user, method, prefix, hours])}`, async (s) => {
+    const since_ns = String(BigInt(Date.now() - num(hours) * 3_600_000) * 1_000_000n)
+    const keys = prefix && { key: toBase64(keyBytes(prefix)), range_end: toBase64(prefixEnd(keyBytes(prefix))) }
+    const answer = await admin<AuditResponse>('audit', { user, method, ...keys, since_ns, limit: auditMax }, s)
     const lines = (answer.lines ?? []).map((l) => parse(new TextDecoder().decode(fromBase64(l))) as Line)
     return { ...answer, lines: lines.reverse() }
   })
   return (
     <>
+      <AuditFilter hours={hours} />
       <AsOf of={all}>
-        <span>Last 24 hours</span>
+        {all.data && (
+          <span>
+            {all.data.more ? `The newest ${auditMax} records; filter to see older ones` : plural(all.data.lines.length, 'record')}
+          </span>
+        )}
         <button type="button" class="link" onClick={all.reload}>
           Refresh
         </button>
@@ -253,7 +307,7 @@ function Changes() {
           name="Audit log"
           rows={all.data.lines.map((l, i) => ({ ...l, i }))}
           id={(l) => `${l.i}`}
-          empty="No audit records."
+          empty="No audit records match."
           bad={(l) => !!l.outcome}
           columns={[
             { head: 'Time', cell: (l) => time(Date.parse(l.time ?? '')), kind: 'num' },

@@ -1,12 +1,13 @@
 // The nodes, and how to take one out of service.
 
 import { admin } from '../api'
-import { nodeName, overview } from '../data'
-import { diskShare, diskTone } from '../health'
-import { Acts, AsOf, Change, Meter, Missing, type Proposal, Table } from '../parts'
-import { change, route } from '../route'
+import { nodeName, nodeOf, overview } from '../data'
+import { diskShare, diskTone, labels } from '../health'
+import { Acts, AsOf, Change, Link, Meter, Missing, type Proposal, Table } from '../parts'
+import { change, go, route } from '../route'
 import { num, percent, plural, rate, size } from '../text'
 import type { NodeOverview, NodeState, PlanReply } from '../types'
+import { NodePage } from './node'
 import { Why } from './plan'
 import { Faults } from './zones'
 
@@ -20,6 +21,14 @@ export function Nodes() {
     .filter((n) => all || stateOf(n) !== 'NODE_GONE')
     .sort((a, b) => nodeName(a.standing.node.id).localeCompare(nodeName(b.standing.node.id), 'en', { numeric: true }))
   const open = (id: string) => (to: string | undefined) => change({ node: to && id, do: to }, true)
+  const chosen = act ? undefined : nodeOf(node)
+  if (chosen) {
+    return (
+      <NodePage key={node} n={chosen}>
+        <Acts now={undefined} acts={actsOf(chosen).filter((a) => a !== 'why')} open={(to) => go('nodes', { node, do: to })} />
+      </NodePage>
+    )
+  }
   return (
     <>
       <h1>Nodes</h1>
@@ -35,7 +44,14 @@ export function Nodes() {
           id={(n) => n.standing.node.id}
           bad={(n) => !n.standing.live && stateOf(n) !== 'NODE_GONE'}
           columns={[
-            { head: 'Node', cell: (n) => <b>{nodeName(n.standing.node.id)}</b> },
+            {
+              head: 'Node',
+              cell: (n) => (
+                <Link to="nodes" params={{ node: n.standing.node.id }}>
+                  <b>{nodeName(n.standing.node.id)}</b>
+                </Link>
+              ),
+            },
             {
               head: 'State',
               cell: (n) => (
@@ -72,12 +88,6 @@ export function Nodes() {
     </>
   )
 }
-
-const labels = (n: NodeOverview) =>
-  Object.entries(n.standing.node.labels ?? {})
-    .map(([k, v]) => `${k}=${v}`)
-    .sort()
-    .join(' ') || 'none'
 
 function Disk({ of }: { of: NodeOverview }) {
   const share = diskShare(of.standing)
@@ -132,14 +142,7 @@ function Detail({ n, act = '', close }: { n: NodeOverview; act: string | undefin
   const name = nodeName(r.id)
   const wanted = changes[act]
   if (act === 'why') return <Why node={r.id} />
-  if (!wanted) {
-    return (
-      <p>
-        ID {BigInt(r.id).toString(16)}, client URLs {r.client_urls?.join(', ') || 'unknown'}, peer URLs{' '}
-        {r.peer_urls?.join(', ') || 'unknown'}, {plural(num(n.standing.replicas), 'replica')} with {size(n.standing.bytes)}
-      </p>
-    )
-  }
+  if (!wanted) return null
   return (
     <Change
       key={act}

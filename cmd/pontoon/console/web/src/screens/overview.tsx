@@ -2,11 +2,12 @@
 
 import type { ComponentChildren } from 'preact'
 import { Chart, type Series } from '../chart'
-import { nodeName, overview, samples } from '../data'
-import { backupState, diskShare, diskTone, members, nameOf, type Tone, verdict, warnings } from '../health'
-import { Ago, AsOf, Lacks, Link, Missing } from '../parts'
+import { isReadOnly, nodeName, overview, samples } from '../data'
+import { backupState, diskShare, diskTone, domainText, members, nameOf, type Tone, verdict, warnings } from '../health'
+import { Ago, AsOf, Lacks, Link, Missing, Prose, Tile } from '../parts'
 import { compactRate, count, duration, latency, micros, num, percent, plural, rate, size, time } from '../text'
 import type { OverviewResponse as Data, Problem } from '../types'
+import { Progress } from './plan'
 import { Zones } from './zones'
 
 const throughput: Series[] = [
@@ -91,7 +92,9 @@ function Findings({ name, all }: { name: string; all: Problem[] | undefined }) {
           <li key={p.text} class={p.severe ? 'severe' : ''}>
             <span>{p.text}</span>
             {p.remedy && (
-              <span class="soft">{p.remedy.split('`').map((part, i) => (i % 2 ? <code key={part}>{part}</code> : part))}</span>
+              <span class="soft">
+                <Prose text={p.remedy} />
+              </span>
             )}
             <Links of={p} />
           </li>
@@ -123,16 +126,6 @@ function Links({ of }: { of: Problem }) {
   )
 }
 
-function Tile(p: { name: string; value: string; tone?: Tone | false; children?: ComponentChildren }) {
-  return (
-    <div class="card tile">
-      <dt>{p.name}</dt>
-      <dd class={`figure ${p.tone || ''}`}>{p.value}</dd>
-      <dd class="soft">{p.children}</dd>
-    </div>
-  )
-}
-
 function Tiles({ data }: { data: Data }) {
   const nodes = members(data)
   const live = nodes.filter((n) => n.standing.live)
@@ -150,7 +143,16 @@ function Tiles({ data }: { data: Data }) {
       <Tile name="Live nodes" value={`${live.length} of ${nodes.length}`} tone={down > 0 ? 'bad' : slow > 0 && 'warn'}>
         {[down > 0 && `${down} down`, slow > 0 && `${slow} slow`].filter(Boolean).join(', ') || 'all reachable'}
       </Tile>
-      <Tile name="Tolerates" value={plural(num(data.may_fail), 'failure')} tone={!data.may_fail && (data.small ? 'warn' : 'bad')}>
+      <Tile
+        name="Tolerates losing"
+        value={plural(num(data.may_fail), 'node')}
+        tone={!data.may_fail && (data.small ? 'warn' : 'bad')}
+      >
+        {data.fault_tolerance?.domains?.map((d) => (
+          <div key={d.label} class={d.fatal?.length ? 'warn' : undefined}>
+            {domainText(d)}
+          </div>
+        ))}
         {data.replication_factor && `replication factor ${data.replication_factor}`}
       </Tile>
       <Tile name="Ranges" value={count(data.ranges)} tone={unavailable > 0 && 'bad'}>
@@ -222,7 +224,11 @@ function Rebalancing({ data }: { data: Data }) {
   const { next = [], under_way: steps = [] } = data
   return (
     <Card name="Rebalancing">
-      {next.length === 0 && steps.length === 0 && <p>Nothing is in progress or pending.</p>}
+      {data.rebalancing ? (
+        <Progress of={data.rebalancing} />
+      ) : (
+        next.length === 0 && steps.length === 0 && <p>Nothing is in progress or pending.</p>
+      )}
       {steps.slice(0, 3).map((s) => (
         <p key={`${s.range_id} ${s.kind}`}>
           {s.text}{' '}
@@ -246,10 +252,12 @@ function Rebalancing({ data }: { data: Data }) {
       ))}
       {data.paused?.map((p) => (
         <p key={p.scheduler} class="warn">
-          {p.text}:{' '}
-          <Link to="plan" params={{ do: 'resume' }}>
-            resume
-          </Link>
+          {p.text}{' '}
+          {!isReadOnly() && (
+            <Link to="plan" params={{ do: 'resume' }}>
+              resume
+            </Link>
+          )}
         </p>
       ))}
       {data.leaders?.text && <p class="soft">Leaders are {data.leaders.text}.</p>}

@@ -1,12 +1,12 @@
 // What placement does, what it will do, and what it does not do, with the reasons.
 
-import { admin, session } from '../api'
+import { admin } from '../api'
 import { fromBase64, fromText, toBase64 } from '../bytes'
-import { nodeName, usePoll } from '../data'
-import { Acts, AsOf, Change, Link, Missing, type Proposal, Table } from '../parts'
+import { isReadOnly, nodeName, usePoll } from '../data'
+import { Acts, AsOf, Change, Link, Meter, Missing, type Proposal, Prose, Table } from '../parts'
 import { change, route } from '../route'
-import { count, duration, num, percent, size } from '../text'
-import type { PlanReply as Data, JobRecord as Job, PlanStep, SettingsResponse } from '../types'
+import { count, duration, num, percent, plural, sentence, size } from '../text'
+import type { PlanReply as Data, JobRecord as Job, PlanStep, Rebalancing, SettingsResponse } from '../types'
 
 const schedulers: Record<string, string> = {
   finish: 'completes moves that are in progress',
@@ -23,14 +23,11 @@ const schedulers: Record<string, string> = {
 
 const id = (s: PlanStep) => [s.kind, s.range_id, s.node, s.remove, s.scheduler, s.reason].join(' ')
 
-const RangeLink = ({ id }: { id: string | undefined }) =>
-  num(id) > 0 ? (
-    <Link to="ranges" params={{ search: id, range: id }}>
-      {id}
-    </Link>
-  ) : (
-    <span>–</span>
-  )
+export const RangeLink = ({ id }: { id: string | undefined }) => (
+  <Link to="ranges" params={{ search: id, range: id }}>
+    {id}
+  </Link>
+)
 
 export function Plan() {
   const plan = usePoll('plan', (s) => admin<Data>('plan', {}, s), 5000)
@@ -54,6 +51,13 @@ export function Plan() {
       <Missing of={plan} />
       {data && (
         <>
+          {data.fault_tolerance?.text && <p>Failures tolerated: {data.fault_tolerance.text}.</p>}
+          {data.rebalancing && (
+            <>
+              <h2>Rebalancing</h2>
+              <Progress of={data.rebalancing} />
+            </>
+          )}
           <h2>In progress</h2>
           <Table
             name="In progress"
@@ -134,21 +138,59 @@ function Refusals({ data }: { data: Data }) {
         columns={[
           { head: 'Scheduler', cell: (g) => g[0]?.scheduler },
           { head: 'Reason', cell: (g) => g[0]?.reason, kind: 'wide' },
-          {
-            head: 'Ranges',
-            cell: (g) => (
-              <span class="ids">
-                {g.slice(0, 6).map((s) => (
-                  <RangeLink key={id(s)} id={s.range_id} />
-                ))}
-                {g.length > 6 && <span class="soft">and {count(g.length - 6)} more</span>}
-              </span>
-            ),
-          },
+          { head: 'Affects', cell: (g) => <Affected steps={g} /> },
         ]}
       />
       {num(data.more_refusals) > 0 && <p class="soft">{count(data.more_refusals)} more are not listed.</p>}
     </>
+  )
+}
+
+/** The ranges that are blocked for one reason or, if it is not about ranges, the nodes. */
+function Affected({ steps }: { steps: PlanStep[] }) {
+  const distinct = (field: 'range_id' | 'node') => [...new Set(steps.flatMap((s) => (num(s[field]) > 0 ? [s[field]] : [])))]
+  const ranges = distinct('range_id')
+  const all = ranges.length > 0 ? ranges : distinct('node')
+  if (all.length === 0) return <>the whole cluster</>
+  return (
+    <span class="ids">
+      <span class="soft">{(ranges.length > 0 ? 'range' : 'node') + (all.length > 1 ? 's' : '')}</span>
+      {all.slice(0, 6).map((id) =>
+        ranges.length > 0 ? (
+          <RangeLink key={id} id={id} />
+        ) : (
+          <Link key={id} to="nodes" params={{ node: id }}>
+            {nodeName(id)}
+          </Link>
+        ),
+      )}
+      {all.length > 6 && <span class="soft">and {count(all.length - 6)} more</span>}
+    </span>
+  )
+}
+
+/** What remains of the rebalancing, the estimate, and what it waits for. */
+export function Progress({ of }: { of: Rebalancing }) {
+  const done = num(of.replicas_done)
+  const all = done + num(of.replicas_left)
+  return (
+    <div class="progress">
+      {all > 0 && (
+        <div class="head">
+          <Meter share={done / all} tone={of.blocked ? 'warn' : undefined} />
+          <span>
+            {count(done)} of {plural(all, 'replica')}
+          </span>
+          {of.blocked && <span class="pill warn">blocked</span>}
+        </div>
+      )}
+      <p>{sentence(of.text ?? '')}</p>
+      {of.waits_for?.map((text) => (
+        <p key={text} class={of.blocked ? 'warn' : 'soft'}>
+          Waiting: <Prose text={text} />
+        </p>
+      ))}
+    </div>
   )
 }
 
@@ -307,7 +349,7 @@ function Settings() {
       )}
       <p class="soft">
         <code>pontoon balance settings</code> describes all settings and validates changes
-        {session.value.readOnly ? '.' : '; the console can only pause and resume schedulers.'}
+        {isReadOnly() ? '.' : '; the console can only pause and resume schedulers.'}
       </p>
     </div>
   )

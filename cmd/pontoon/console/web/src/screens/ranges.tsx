@@ -3,8 +3,8 @@
 import { useState } from 'preact/hooks'
 import { admin } from '../api'
 import { addressed, compare, fromBase64, keyBytes, keyText, toBase64 } from '../bytes'
-import { nodeName, overview, usePoll } from '../data'
-import { Acts, AsOf, Bound, Change, Key, Lacks, Link, Missing, type Proposal, Table } from '../parts'
+import { isViewer, nodeName, nodeOf, overview, usePoll } from '../data'
+import { Acts, AsOf, Bound, Change, type Column, Key, Lacks, Link, Missing, type Proposal, Table } from '../parts'
 import { change, href, route } from '../route'
 import { count, plural, rate, size } from '../text'
 import type {
@@ -64,13 +64,7 @@ export function Ranges() {
                 </button>
               ),
             },
-            { head: 'Keys', cell: (r) => <What of={r} /> },
-            { head: 'Start key', cell: (r) => <Bound of={r.range.start} />, kind: 'key' },
-            { head: 'Size', cell: (r) => size(r.bytes), kind: 'num' },
-            { head: 'Writes/s', cell: (r) => rate(r.writes), kind: 'num' },
-            { head: 'Reads/s', cell: (r) => rate(r.reads), kind: 'num' },
-            { head: 'Leader', cell: (r) => nodeName(r.leader) },
-            { head: 'Replicas', cell: (r) => <Replicas of={r.range} /> },
+            ...rangeColumns(),
           ]}
           detail={(r) => range === r.range.id && <Detail row={r} reload={ranges.reload} />}
         />
@@ -81,6 +75,20 @@ export function Ranges() {
       </nav>
     </>
   )
+}
+
+/** The columns after the ID. */
+export function rangeColumns(): Column<RangeRow>[] {
+  const start: Column<RangeRow> = { head: 'Start key', cell: (r) => <Bound of={r.range.start} />, kind: 'key' }
+  return [
+    { head: 'Keys', cell: (r) => <What of={r} /> },
+    ...(isViewer() ? [] : [start]),
+    { head: 'Size', cell: (r) => size(r.bytes), kind: 'num' },
+    { head: 'Writes/s', cell: (r) => rate(r.writes), kind: 'num' },
+    { head: 'Reads/s', cell: (r) => rate(r.reads), kind: 'num' },
+    { head: 'Leader', cell: (r) => nodeName(r.leader) },
+    { head: 'Replicas', cell: (r) => <Replicas of={r.range} /> },
+  ]
 }
 
 function Tabs({ order, search }: { order: string; search: string }) {
@@ -109,7 +117,7 @@ function Filter({ search }: { search: string }) {
         name="search"
         type="search"
         defaultValue={search}
-        placeholder="ID, key or node"
+        placeholder={isViewer() ? 'ID or node' : 'ID, key or node'}
         aria-label="Filter ranges"
         autocomplete="off"
       />
@@ -128,8 +136,22 @@ function What({ of }: { of: RangeRow }) {
 }
 
 function Replicas({ of }: { of: Descriptor }) {
-  const all = of.replicas ?? []
-  return <>{all.map((r) => nodeName(r.node) + (r.learner ? ' (learner)' : r.leaving ? ' (leaving)' : '')).join(' ')}</>
+  return (
+    <span class="replicas">
+      {of.replicas?.map((r, i) => {
+        const node = nodeOf(r.node)
+        const down = node && !node.standing.live
+        const notes = [r.learner && 'learner', r.leaving && 'leaving', down && 'down'].filter(Boolean).join(', ')
+        return (
+          <span key={r.node} class={down ? 'down' : undefined}>
+            {i > 0 && ' '}
+            {nodeName(r.node)}
+            {notes && ` (${notes})`}
+          </span>
+        )
+      })}
+    </span>
+  )
 }
 
 /** Says what a change does, if the server has no sentences for it. */
@@ -164,7 +186,7 @@ function Detail({ row, reload }: { row: RangeRow; reload: () => void }) {
     <div class="panel">
       <p class="links">
         <Acts now={act} acts={acts} open={open} />
-        {users && (
+        {users && !isViewer() && (
           <>
             <Link to="keys" params={{ prefix: folder(start.key) }}>
               keys

@@ -1,7 +1,7 @@
 // The overview's map of nodes by zone.
 
 import { nodeName } from '../data'
-import { diskShare, diskTone, nameOf, type Tone, zones } from '../health'
+import { diskShare, diskTone, nameOf, toneOf, zones } from '../health'
 import { Link, Meter } from '../parts'
 import { count, duration, num, percent, plural, size } from '../text'
 import type { NodeOverview, OverviewResponse } from '../types'
@@ -10,6 +10,7 @@ import type { NodeOverview, OverviewResponse } from '../types'
 const nodesPerZone = 8
 
 export function Zones({ data }: { data: OverviewResponse }) {
+  const fatal = data.fault_tolerance?.domains?.find((d) => d.label === 'zone')?.fatal
   return (
     <section class="zones" aria-label="Nodes by zone">
       {zones(data).map(([zone, nodes]) => {
@@ -25,6 +26,7 @@ export function Zones({ data }: { data: OverviewResponse }) {
                 {plural(total('replicas'), 'replica')}, {plural(total('leaders'), 'leader')}
               </span>
             </h2>
+            {fatal?.includes(zone) && <p class="warn">Losing this zone would cost some ranges their quorum.</p>}
             <ul>
               {shown.map((n) => (
                 <Node key={n.standing.node.id} n={n} sequencer={n.standing.node.id === data.sequencer} />
@@ -36,11 +38,6 @@ export function Zones({ data }: { data: OverviewResponse }) {
       })}
     </section>
   )
-}
-
-function toneOf(n: NodeOverview): Tone {
-  if (!n.standing.live || n.full) return 'bad'
-  return n.slow || n.broken_links?.length || (n.standing.node.state ?? 'NODE_UP') !== 'NODE_UP' ? 'warn' : 'good'
 }
 
 function Node({ n, sequencer }: { n: NodeOverview; sequencer: boolean }) {

@@ -1,0 +1,49 @@
+// The placement rules, and how far the cluster follows them.
+
+import { admin } from '../api'
+import { usePoll } from '../data'
+import { ruleTone } from '../health'
+import { AsOf, Missing, Prose, Table } from '../parts'
+import { count, plural, size } from '../text'
+import type { PlanReply } from '../types'
+
+const listed = (labels: string[] | undefined) => labels?.join(', ') || <span class="soft">none</span>
+
+export function Rules() {
+  const plan = usePoll('rules', (s) => admin<PlanReply>('plan', { rules: {} }, s), 5000)
+  const report = plan.data?.rules
+  return (
+    <>
+      <h1>Placement rules</h1>
+      <AsOf of={plan}>{report && <span>{plural(report.rules?.length ?? 0, 'rule')}; the longest prefix wins</span>}</AsOf>
+      <Missing of={plan} />
+      {plan.data && !report && <p>The placement leader runs a release without placement rules.</p>}
+      {report && (
+        <Table
+          name="Rules"
+          rows={report.rules ?? []}
+          id={(r) => r.prefix ?? ''}
+          empty="There are no rules: all ranges have the cluster's replication factor, and may use any node."
+          bad={(r) => !!r.unmet}
+          columns={[
+            { head: 'Prefix', cell: (r) => (r.prefix ? <bdi class="key">{r.prefix}</bdi> : 'all keys') },
+            { head: 'State', cell: (r) => <span class={`pill ${ruleTone(r)}`}>{r.state}</span> },
+            { head: 'Replicas', cell: (r) => r.replicas ?? 'default', kind: 'num' },
+            { head: 'Required labels', cell: (r) => listed(r.require) },
+            { head: 'Forbidden labels', cell: (r) => listed(r.forbid) },
+            { head: 'Leaders prefer', cell: (r) => listed(r.leaders) },
+            { head: 'Eligible nodes', cell: (r) => count(r.nodes?.length), kind: 'num' },
+            { head: 'Ranges', cell: (r) => count(r.ranges), kind: 'num' },
+            { head: 'Size', cell: (r) => size(r.bytes), kind: 'num' },
+          ]}
+          detail={(r) => r.unmet && <Prose text={r.unmet} />}
+        />
+      )}
+      <p class="soft pages">
+        <span>
+          Change rules with <code>pontoon rule set</code> and <code>pontoon rule remove</code>.
+        </span>
+      </p>
+    </>
+  )
+}

@@ -1,0 +1,66 @@
+// What users other than root see.
+import assert from 'node:assert/strict'
+import { after, before, test } from 'node:test'
+import { check, launch, open, settled, show } from './browser.mjs'
+import { b64, Cluster } from './cluster.mjs'
+
+let cluster
+let browser
+before(async () => {
+  cluster = await Cluster.start({ names: ['n1'], flags: ['--initial-splits', '/secret/', '--bcrypt-cost', '4'] })
+  await cluster.put('/app/color', 'red')
+  await cluster.call('v3/auth/role/add', { name: 'app' })
+  await cluster.call('v3/auth/role/grant', { name: 'app', perm: { key: b64('/app/'), range_end: b64('/app0') } })
+  for (const [user, role] of Object.entries({ root: 'root', alice: 'app', oncall: 'pontoon:viewer' })) {
+    await cluster.call('v3/auth/user/add', { name: user, password: 'pass' })
+    await cluster.call('v3/auth/user/grant', { user, role })
+  }
+  await cluster.call('v3/auth/enable')
+  browser = await launch()
+})
+after(async () => {
+  await browser?.close()
+  await cluster?.stop()
+})
+
+async function logIn(user) {
+  const page = await open(browser)
+  await page.goto(`${cluster.url}/console/`)
+  await page.getByLabel('User').fill(user)
+  await page.getByLabel('Password').fill('pass')
+  await page.getByRole('button', { name: 'Log in' }).click()
+  return page
+}
+
+test('a user without a role for the cluster is led to their keys', async () => {
+  const page = await logIn('alice')
+  await page.getByText('etcdctl user grant-role alice pontoon:viewer').waitFor()
+  await page.getByRole('link', { name: '/app/' }).waitFor()
+  page.faults.length = 0 // the browser logs each denied request
+  await check(page, 'denied')
+  await page.getByRole('link', { name: '/app/' }).click()
+  await page.locator('.tree').getByText('color').waitFor()
+})
+
+test('a viewer has a read-only console without keys', async () => {
+  const page = await logIn('oncall')
+  await page.getByText('1 of 1').waitFor()
+  page.faults.length = 0 // the request before the login
+  const pages = await page.getByRole('navigation', { name: 'Main' }).getByRole('link').allTextContents()
+  assert.deepEqual(pages, ['Overview', 'Ranges', 'Nodes', 'Plan', 'Rules', 'Keys'])
+  const look = async (what) => {
+    assert.doesNotMatch(await page.locator('main').textContent(), /secret/, what)
+    assert.equal(await page.getByRole('button', { name: /^(split|move|drain|decommission|pause)$/ }).count(), 0, what)
+    await check(page, what) // no request was denied
+  }
+  for (const view of ['ranges', 'ranges?search=4&range=4&do=why', 'plan?do=settings', 'rules', 'nodes']) {
+    await show(page, cluster.url, view)
+    await look(view)
+  }
+  await page.getByRole('link', { name: 'n1' }).click()
+  await page.getByRole('table', { name: 'Ranges of n1' }).waitFor()
+  await settled(page)
+  await look('node')
+  await show(page, cluster.url, 'heat')
+  await page.getByText('it requires the root role').waitFor()
+})
