@@ -207,8 +207,10 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	for _, n := range nodes {
 		c.Nodes = append(c.Nodes, s.nodeLocked(now, n))
 	}
+	c.HotSince = map[ids.NodeID]time.Duration{}
 	if st.plan != nil {
 		c.Moves = st.plan.Moves
+		maps.Copy(c.HotSince, st.plan.HotSince)
 	}
 	expectOnly(c)
 	st.zone.Observe(c)

@@ -17,6 +17,9 @@ type Cluster struct {
 	Settings Settings
 	// Moves are those of the last plan. Without them, the planner decides from scratch where the ranges belong.
 	Moves map[ids.RangeID]*Move
+	// HotSince is that of the last plan. With it, a node loses ranges only once it has had too many writes for a
+	// while. nil means that the ranges' rates are exact, as in a simulation.
+	HotSince map[ids.NodeID]time.Duration
 }
 
 // Lasting reports whether a node stays in the cluster and is not given up. What is sent there may still

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -23,6 +24,8 @@ type Plan struct {
 	Health Health
 	// Moves are the unfinished moves, in progress or queued. The caller passes them on in the next Cluster.
 	Moves map[ids.RangeID]*Move
+	// HotSince says since when each node has had too many writes. The caller passes it on in the next Cluster.
+	HotSince map[ids.NodeID]time.Duration
 	// Active are the ranges that Planner.Advance needs, in key order. It is empty if there are no moves.
 	Active []ids.RangeID
 

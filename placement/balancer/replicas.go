@@ -55,7 +55,8 @@ func (p *Planner) even(measure int, tolerance, sizeMin float64) {
 func (b *balance) run() {
 	var sources []int32
 	for n := range b.nodes {
-		if b.nodes[n].condition == fine && b.pool.quota[n] > 0 && len(b.targets(int32(n), 1)) > 0 {
+		if b.nodes[n].condition == fine && b.pool.quota[n] > 0 && len(b.targets(int32(n), 1)) > 0 &&
+			(b.measure != byWrites || b.staysHot(int32(n))) {
 			sources = append(sources, int32(n))
 		}
 	}
@@ -213,6 +214,9 @@ func (b *balance) consider(best *exchange, e exchange) {
 	hot, copies := shifted[byWrites] >= hotSizeMin, len(e.to)-copyset.Overlap(e.home, e.to)
 	if e.back >= 0 {
 		back := b.sizes(&b.ranges[e.back])
+		if b.measure == byWrites && shifted[byWrites] < hotterBy*back[byWrites] {
+			return
+		}
 		hot, copies = hot || back[byWrites] >= hotSizeMin, 2*copies
 		for m := range shifted {
 			shifted[m] -= back[m]
