@@ -22,9 +22,10 @@ import (
 // them.
 
 // proveHedge is how long the first voters may take before the others are asked as well. After proveTimeout
-// the proof fails.
+// the proof fails. On a saturated node every call is slow, so the hedge waits hedgeLingers lingers longer.
 const (
 	proveHedge   = 2 * time.Millisecond
+	hedgeLingers = 4
 	proveTimeout = 500 * time.Millisecond
 )
 
@@ -65,7 +66,7 @@ func (g *Group) Prove(term uint64, done func(ok bool)) (ok, known bool) {
 		return true, true
 	}
 	p.mu.Lock()
-	p.timer = time.AfterFunc(proveHedge, p.late)
+	p.timer = time.AfterFunc(proveHedge+hedgeLingers*g.host.pace.Linger(), p.late)
 	p.mu.Unlock()
 	p.ask((len(e.Others) + 1) / 2)
 	return false, false

@@ -45,7 +45,7 @@ func (s *exchangeServer) init(cfg *Config, state sequencer.State, fresh sequence
 		Node: cfg.Node, LeaseDuration: cfg.LeaseDuration, Quorum: cfg.Proof == ProofQuorum,
 	}, cfg.Clock.Now(), state, fresh)
 	s.mu.proofs = pace.Window{Meter: pace.Of(cfg.Transport), Wake: s.flush}
-	s.mu.governor.Limit = exchangesMax
+	s.mu.governor = pace.Governor{Limit: exchangesMax, Meter: pace.Of(cfg.Transport)}
 }
 
 // with calls f under the lock. If f may have finished responses, the caller has to flush.

@@ -182,7 +182,7 @@ func (m *Mesh) Go(
 ) {
 	r, relayed := m.route(to)
 	if !relayed {
-		if m.pace.Interval() > 0 && (method == transport.MethodExchange || method == transport.MethodProve) {
+		if m.pace.Interval() > 0 {
 			done = m.timed(to, done)
 		}
 		m.Direct.Go(ctx, to, method, payload, done)

@@ -97,9 +97,10 @@ func (m *Meter) RoundTrip() time.Duration {
 	return time.Duration(m.roundTrip.Load())
 }
 
-// Interval returns the time between two paced sends, or 0 if pacing is off.
+// Interval returns the time between two paced sends, or 0 if pacing is off. Pacing spends CPU time to save latency, so
+// a saturated node does not pace. Its calls are slow on any network, and pacing would make them slower still.
 func (m *Meter) Interval() time.Duration {
-	if d := m.RoundTrip(); d >= roundTripMin {
+	if d := m.RoundTrip(); d >= roundTripMin && m.Linger() == 0 {
 		return d / sendsPerRoundTrip
 	}
 	return 0
