@@ -188,7 +188,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 					r.CaughtUp = append(r.CaughtUp, v.Node) // the leader checks learners itself
 				}
 			} else if rs := st.ranges[d.ID]; rs != nil {
-				fillRange(&r, rs)
+				fillRange(&r, rs, now)
 			} else {
 				r.Unmeasured = true
 			}
@@ -240,9 +240,10 @@ func holders(c *balancer.Cluster) map[ids.NodeID]bool {
 	return holds
 }
 
-func fillRange(r *balancer.Range, rs *rangeReport) {
+func fillRange(r *balancer.Range, rs *rangeReport, now time.Duration) {
 	p := rs.report
-	r.Leader, r.LeaderSince, r.Bytes, r.Writes, r.Reads = rs.leader, rs.since, p.GetBytes(), p.GetWrites(), p.GetReads()
+	r.Leader, r.LeaderSince, r.Bytes = rs.leader, rs.since, p.GetBytes()
+	r.Writes, r.Reads = rs.rates(now)
 	r.HotKey, r.Leases, r.Unmeasured = p.GetHotKey(), p.GetLeases(), p.GetUnmeasured()
 	r.CaughtUp = slices.Grow(r.CaughtUp, len(p.GetCaughtUp()))
 	for _, n := range p.GetCaughtUp() {

@@ -58,6 +58,18 @@ type rangeReport struct {
 	report *pontoonpb.RangeReport
 	leader ids.NodeID
 	since  time.Duration // when that leader was first reported
+	// The rates that the previous leader reported last.
+	inheritedWrites, inheritedReads float64
+}
+
+// rates returns a range's requests per second. A new leader has no sample of its own yet. If the range counted as idle
+// meanwhile, its node would attract further leaders, which would then have to move again.
+func (r *rangeReport) rates(now time.Duration) (writes, reads float64) {
+	writes, reads = r.report.GetWrites(), r.report.GetReads()
+	if now-r.since < warmUpTime {
+		return max(writes, r.inheritedWrites), max(reads, r.inheritedReads)
+	}
+	return writes, reads
 }
 
 // mark is when placement last changed a range, when it last split it, and when it last moved it for an operator.
@@ -135,7 +147,9 @@ func (s *reports) take(now time.Duration, r *pontoonpb.NodeReport) (whole bool) 
 		if rr.GetUnmeasured() && rr.GetGeneration() == st.report.GetGeneration() {
 			rr.Bytes = max(rr.Bytes, st.report.GetBytes()) // the previous leader knew better
 		}
+		previous := st.report
 		if st.report = rr; st.leader != node {
+			st.inheritedWrites, st.inheritedReads = previous.GetWrites(), previous.GetReads()
 			s.setLeaderLocked(st, node, now)
 		}
 	}

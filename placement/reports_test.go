@@ -124,3 +124,21 @@ func TestLocksOfEvents(t *testing.T) {
 		t.Error("the event was not written down")
 	}
 }
+
+func TestNewLeaderInheritsRates(t *testing.T) {
+	var s reports
+	s.forget()
+	report := func(at time.Duration, node uint64, writes, reads float64) {
+		s.take(at, &pontoonpb.NodeReport{Node: node, Whole: true, Ranges: []*pontoonpb.RangeReport{
+			{RangeId: 7, Term: node, Writes: writes, Reads: reads},
+		}})
+	}
+	report(time.Second, 1, 300, 500)
+	report(time.Minute, 2, 0, 0)
+	if writes, reads := s.ranges[7].rates(time.Minute + time.Second); writes != 300 || reads != 500 {
+		t.Errorf("just after the transfer: %v writes and %v reads, want the previous leader's 300 and 500", writes, reads)
+	}
+	if writes, reads := s.ranges[7].rates(time.Minute + warmUpTime); writes != 0 || reads != 0 {
+		t.Errorf("later: %v writes and %v reads, want the new leader's 0", writes, reads)
+	}
+}
