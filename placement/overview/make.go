@@ -15,13 +15,14 @@ import (
 // Make returns the overview of a cluster. h completes since when there are problems; nil: nothing is
 // remembered.
 func Make(s *State, h *History) *pontoonpb.OverviewResponse {
-	v := s.view()
+	v, progress := s.view(), Rebalancing(s, h)
+	v.blocked = progress.GetBlocked()
 	out := &pontoonpb.OverviewResponse{
 		Leader: uint64(s.Leader), Sequencer: uint64(s.Leader), Problems: v.problems(), Next: v.coming(),
 		MayFail: uint32(v.mayFail), Small: v.small, Ranges: uint32(len(s.Cluster.Ranges)),
 		Paused: s.paused(), UnderWay: s.underWay(), Jobs: s.Jobs, Leaders: s.leaders(),
 		Warnings:       append(v.domainWarnings(), s.warnings()...),
-		FaultTolerance: v.tolerance, Survives: v.tolerance.Text, Rebalancing: Rebalancing(s, h),
+		FaultTolerance: v.tolerance, Survives: v.tolerance.Text, Rebalancing: progress,
 	}
 	fatal, pairs := balancer.FatalPairs(s.Cluster)
 	out.FatalPairs, out.NodePairs = uint32(fatal), uint32(pairs)
@@ -72,7 +73,7 @@ func (s *State) node(i int, h *standing) *pontoonpb.NodeOverview {
 		Version: more.Report.GetVersion(), Rates: more.Report.GetRates(), Full: more.Report.GetFull(),
 		UsedBytes: more.Report.GetDataBytes(), NearlyFull: s.nearlyFull(i),
 	}
-	part, rest := more.moved(h.replicas)
+	part, rest := more.moved(h.replicas, s.view().blocked)
 	out.Moved, out.MovedInMs = part, rest.Milliseconds()
 	if n.Live {
 		out.Standing.SilentMs = 0
@@ -93,7 +94,10 @@ func (s *State) node(i int, h *standing) *pontoonpb.NodeOverview {
 	case n.State == balancer.Leaving:
 		out.State = "decommissioning"
 		if part > 0 {
-			out.State += fmt.Sprintf(": %.0f%%, about %s left", 100*part, humanize.Duration(max(rest, time.Second)))
+			out.State += fmt.Sprintf(": %.0f%%", 100*part)
+		}
+		if rest > 0 {
+			out.State += ", about " + humanize.Duration(max(rest, time.Second)) + " left"
 		}
 	case n.State == balancer.Draining:
 		out.State = "drained"
@@ -198,15 +202,17 @@ func (v *view) verdict(out *pontoonpb.OverviewResponse) string {
 		return "No problems, but " + out.Warnings[0].Text + "."
 	case len(out.Warnings) > 0:
 		return "No problems, but a disk is nearly full."
-	case out.Rebalancing.GetBlocked():
+	case v.blocked:
 		return "No problems, but rebalancing is blocked."
-	case out.Rebalancing.GetReplicasLeft() > 0:
+	case out.Rebalancing.GetReplicasLeft() > 0 || slices.ContainsFunc(v.Cluster.Nodes, leaving):
 		return "No problems; rebalancing is in progress."
 	case v.Listening:
 		return "No problems so far; waiting for node reports."
 	}
 	return "All is well."
 }
+
+func leaving(n balancer.Node) bool { return n.State == balancer.Leaving }
 
 // underWayMax bounds the steps that an overview lists.
 const underWayMax = 100

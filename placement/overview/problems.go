@@ -255,6 +255,8 @@ type view struct {
 	mayFail int
 	// small says that no node may fail even if all is well: there are too few nodes or wanted replicas.
 	small bool
+	// blocked says that rebalancing makes no progress, so nothing gets an estimate. Make sets it.
+	blocked bool
 }
 
 func (s *State) view() *view {

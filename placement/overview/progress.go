@@ -86,16 +86,22 @@ func Rebalancing(s *State, h *History) *pontoonpb.Rebalancing {
 			h.measure(s, out)
 		}
 		out.WaitsFor = s.waitsFor()
-		remaining := w.Cooldown + s.copying(w.Replicas, w.Bytes) // until a rate is known
-		if out.ReplicasPerSecond > 0 {
-			remaining = time.Duration(float64(w.Replicas) / out.ReplicasPerSecond * float64(time.Second))
-		}
-		if !out.Blocked {
-			out.RemainingMs = max(remaining, time.Second).Milliseconds()
-		}
+		out.RemainingMs = s.estimate(out).Milliseconds()
 	}
 	out.Text = progressText(out)
 	return out
+}
+
+// estimate returns the time that a rebalancing still needs, or 0 if that is unknown.
+func (s *State) estimate(r *pontoonpb.Rebalancing) time.Duration {
+	w := s.Work
+	switch {
+	case r.ReplicasPerSecond > 0:
+		return max(time.Duration(float64(w.Replicas)/r.ReplicasPerSecond*float64(time.Second)), time.Second)
+	case r.Blocked || r.SinceMs > paceWindow.Milliseconds(): // no replica was completed in a whole window
+		return 0
+	}
+	return max(w.Cooldown+s.copying(w.Replicas, w.Bytes), time.Second)
 }
 
 func progressText(r *pontoonpb.Rebalancing) string {

@@ -35,6 +35,10 @@ func TestRebalancing(t *testing.T) {
 			verdict: "paused", text: "80 replicas left, 20 done; blocked", waiting: "pontoon balance resume decommission",
 		},
 		{
+			after: 2 * time.Minute, work: balancer.Work{Replicas: 80, Active: true}, done: Done{27, 100 << 20},
+			verdict: "in progress", text: "80 replicas left, 20 done",
+		},
+		{
 			after: time.Second, work: balancer.Work{Replicas: 3, Cooldown: 4 * time.Minute}, done: Done{Replicas: 104},
 			verdict: "in progress", text: "3 replicas left; about 4m1s to go", waiting: "move again in 4m",
 		},

@@ -72,11 +72,14 @@ func (n *Node) unstarted() bool { return n.Record.GetDiskId() == 0 && n.Report =
 
 // moved returns the part of its replicas that a leaving node has handed over, and about the time until
 // all have left it. 0: unknown.
-func (n *Node) moved(left int) (part float64, rest time.Duration) {
+func (n *Node) moved(left int, blocked bool) (part float64, rest time.Duration) {
 	if n.Had <= left || n.LeavingFor <= 0 {
 		return 0, 0
 	}
 	part = 1 - float64(left)/float64(n.Had)
+	if blocked {
+		return part, 0
+	}
 	return part, time.Duration(float64(n.LeavingFor) * (1 - part) / part)
 }
 

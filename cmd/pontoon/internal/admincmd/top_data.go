@@ -151,6 +151,9 @@ func (d *topData) head(at time.Time, width, height int) []string {
 		}
 		lines = append(lines, "  "+p.Text)
 	}
+	if o.Rebalancing != nil {
+		lines = append(lines, "  PROGRESS "+o.Rebalancing.Text)
+	}
 	for i, c := range o.Next {
 		if height == 0 || i == 0 {
 			lines = append(lines, "  NEXT "+overview.ComingText(c))
