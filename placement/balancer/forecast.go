@@ -88,12 +88,29 @@ func Forecast(c *Cluster) (*Cluster, []Step) {
 	return &after, steps
 }
 
-// Outcome is the cluster of a Forecast in which no scheduler is paused. A pause postpones the effect of a command,
-// so a preview must not promise that there is none.
+// Outcome is the cluster of a Forecast that nothing temporary holds up: a paused scheduler, an election, a lagging
+// replica or a joint configuration. These only postpone the effect of a command, so a preview must not omit it.
 func Outcome(c *Cluster) *Cluster {
-	resumed := *c
-	resumed.Settings.Paused = nil
-	after, _ := Forecast(&resumed)
+	live := map[ids.NodeID]bool{}
+	for i := range c.Nodes {
+		live[c.Nodes[i].ID] = c.Nodes[i].Live && c.Nodes[i].State != Gone
+	}
+	calm := *c
+	calm.Settings.Paused, calm.Ranges = nil, slices.Clone(c.Ranges)
+	for i := range calm.Ranges {
+		r, d := &calm.Ranges[i], *c.Ranges[i].Desc
+		if spare, _ := Spare(&d, func(n ids.NodeID) bool { return live[n] }); spare >= 0 {
+			d.Replicas = slices.DeleteFunc(slices.Clone(d.Replicas), func(rep ids.ReplicaDesc) bool { return rep.Leaving })
+		}
+		r.Desc, r.CaughtUp = &d, nil
+		for _, rep := range d.Replicas {
+			r.CaughtUp = append(r.CaughtUp, rep.Node)
+			if _, ok := d.On(r.Leader); !(ok && live[r.Leader]) && !rep.Learner {
+				r.Leader = rep.Node
+			}
+		}
+	}
+	after, _ := Forecast(&calm)
 	return after
 }
 

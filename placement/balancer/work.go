@@ -101,5 +101,8 @@ func changesOf(g *group) (copies, removals int) {
 		}
 		copies = max(copies, missing)
 	}
+	if g.pool.keeps != "" {
+		return copies, max(len(g.leave)-copies, 0)
+	}
 	return copies, max(len(g.stay)+len(g.leave)-g.target, 0)
 }

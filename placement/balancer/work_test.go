@@ -48,3 +48,12 @@ func TestWorkAfterCooldown(t *testing.T) {
 		t.Errorf("after the cooldown: %+v", w)
 	}
 }
+
+// TestOutcomeWithoutLeader: a range that was just split has no known leader, but a new factor still applies to it.
+func TestOutcomeWithoutLeader(t *testing.T) {
+	c := parseCluster(t, "a b c", "a? b? c?")
+	c.Settings.Replicas = 1
+	if d := Outcome(c).Ranges[0].Desc; d.Voters() != 1 || c.Ranges[0].Leader != 0 {
+		t.Errorf("%v has the replicas %v", d, d.Replicas)
+	}
+}

@@ -40,9 +40,12 @@ func FaultTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
 	return out
 }
 
-// ForecastTolerance is FaultTolerance for a cluster that was forecast. If some domain has to hold a range's
+// ForecastTolerance is FaultTolerance for a balancer.Outcome. If some domain has to hold a range's
 // majority, the real plans may choose another one than the forecast did. So then none is promised to be safe.
 func ForecastTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
+	if split := balancer.SplitAtRules(c); len(split.Ranges) > len(c.Ranges) {
+		c = balancer.Outcome(split) // a recent rule takes effect only after these splits
+	}
 	out := FaultTolerance(c)
 	for _, d := range out.Domains {
 		if len(d.Fatal) > 0 {
