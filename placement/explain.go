@@ -47,6 +47,9 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	if q.GetQuotas() {
 		return s.quotaList(), nil
 	}
+	if q.GetRules() != nil {
+		return s.ruleReport(q.Rules)
+	}
 	if node := q.GetAwaitNode(); node != 0 {
 		return s.pending(ids.NodeID(node)), nil
 	}
@@ -87,6 +90,9 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	out.MoreRefusals = uint32(plan.Unlisted)
 	s.describeNodes(c, out)
 	s.putInWords(q, out)
+	if supposed {
+		out.Says = append(out.Says, overview.RuleWarnings(c)...)
+	}
 	return out, nil
 }
 

@@ -1,6 +1,13 @@
 package placement
 
-import "github.com/pontoon-kv/pontoon/proto/pontoonpb"
+import (
+	"maps"
+
+	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
 
 // checkRule returns why a change of a placement rule is refused, or nil.
 func (s *Service) checkRule(set *pontoonpb.SettingRecord) error {
@@ -10,4 +17,29 @@ func (s *Service) checkRule(set *pontoonpb.SettingRecord) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.mu.catalog.CheckRule(set)
+}
+
+// ruleReport lists the placement rules, or previews changes of them. A preview fails if the changes would.
+func (s *Service) ruleReport(q *pontoonpb.RuleQuery) (*pontoonpb.PlanReply, error) {
+	c, out := s.cluster(), &pontoonpb.PlanReply{}
+	s.describeNodes(c, out)
+	if len(q.GetSuppose()) == 0 {
+		out.Rules = overview.Rules(c)
+		return out, nil
+	}
+	settings := map[string][]byte{}
+	for _, r := range c.Settings.Rules.All() {
+		settings[r.Setting()] = r.Value()
+	}
+	for _, set := range q.GetSuppose() {
+		if err := s.checkRule(set); err != nil {
+			return nil, err
+		}
+		settings[set.GetName()] = set.GetValue()
+	}
+	if maps.DeleteFunc(settings, func(_ string, value []byte) bool { return len(value) == 0 }); len(settings) > rule.Max {
+		return nil, catalog.ErrTooManyRules
+	}
+	out.Rules = overview.PreviewRules(c, rule.FromSettings(settings))
+	return out, nil
 }

@@ -21,7 +21,7 @@ type backupRun struct {
 // does runs a command that has to end with a code. It returns what it prints.
 func (r *backupRun) does(code int, args ...string) string {
 	r.t.Helper()
-	if args[0] != "import" && args[1] != "list" && args[1] != "prune" {
+	if offline := args[0] == "import" || args[0] == "backup" && (args[1] == "list" || args[1] == "prune"); !offline {
 		args = append(args, "--endpoints="+strings.Join(r.cli.Endpoints(), ","))
 	}
 	var out, errs strings.Builder

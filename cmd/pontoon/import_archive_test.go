@@ -44,11 +44,12 @@ func TestImportReport(t *testing.T) {
 	r.put("k", "v")
 	r.does(0, "backup", "create", location)
 	r.does(0, "quota", "set", "/t/", "--keys=3")
+	r.does(0, "rule", "set", "/t/", "--forbid=role=events", "--yes")
 	r.does(0, "balance", "settings", "movesPerNode=7", "--yes")
 	r.does(0, "backup", "schedule", location, "--every=1h")
 	r.does(0, "backup", "create", location)
 	r.says(`(?s)full.*config`, 0, "backup", "list", location)
-	r.says(`(?is)current at .*rebalancing settings \{"movesPerNode":7\}, 1 quota.*Not imported:.*backup schedule`, 0,
+	r.says(`(?is)current at .*rebalancing settings \{"movesPerNode":7\}, 1 quota, 1 placement rule.*Not imported:.*backup schedule`, 0,
 		"import", location, "--data-dir", filepath.Join(tmp, "a"))
 	r.says(`Not imported:\n  quotas`, 0,
 		"import", location, "--without-settings", "--data-dir", filepath.Join(tmp, "b"))

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -32,6 +33,7 @@ func (a *Agent) runSettings(ctx context.Context) {
 			// The placement leader reports errors in the settings.
 			raw, choice := all[placement.BalanceSetting], all[placement.LeadersSetting]
 			set, _ := placement.SettingsOf(a.cfg.Balance, raw, choice)
+			a.leadership.rules.Store(rule.FromSettings(all))
 			a.gathers.Store(gathersBy(&set))
 		}
 	}

@@ -5,9 +5,11 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -115,6 +117,7 @@ type leadership struct {
 	// Guarded by mu: the ranges without a known leader, and since when. Ranges with a learner here are always
 	// among them, because a learner would not notice that it has lost its leader.
 	missing map[ids.RangeID]time.Time
+	rules   atomic.Pointer[rule.Set]
 }
 
 type leaderChange struct {
@@ -208,11 +211,12 @@ func (l *leadership) gathered(gathers uint32) []ids.RangeID {
 	return slices.Collect(maps.Keys(l.fresh))
 }
 
-// returns is the node to, unless it led the range until recently. Then it is 0.
+// returns is the node to, unless it led the range until recently, or the range's rule has a leader preference, which
+// placement follows. Then it is 0.
 func (l *leadership) returns(d *ids.Descriptor, to ids.NodeID) ids.NodeID {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if t := l.changes[d.ID]; t.before == to && time.Since(t.since) < returnAfter {
+	if t := l.changes[d.ID]; t.before == to && time.Since(t.since) < returnAfter || l.rules.Load().Of(d).HasLeaders() {
 		return 0
 	}
 	return to

@@ -55,10 +55,12 @@ func (f factor) on(nodes int) (ranges, placement int) {
 // Votes reports whether a node can hold voters: it has started, is no learner, and stays in the cluster.
 func (n *Node) Votes() bool { return n.State < Leaving && !n.Expected && !ids.IsLearner(n.Labels) }
 
-// Voters returns how many voters a range without a rule and the placement group should have while all nodes are up.
+// Voters returns how many voters a range and the placement group should have while all nodes are up. Of the
+// placement rules, it considers only that of the empty prefix.
 func (c *Cluster) Voters() (ranges, placement int) {
 	f := c.Factors()
-	return f.base.on(f.nodes)
+	_, placement = f.base.on(f.nodes)
+	return f.Of(&ids.Descriptor{Span: ids.SystemSpan}), placement
 }
 
 // under returns the factor of a range whose keys have these rules. One that has yet to be split between several
@@ -102,6 +104,14 @@ func (f Factors) Of(d *ids.Descriptor) int {
 	_, rules := f.rules.Within(d.Span)
 	voters, _ := f.base.under(rules, d.Voters()).on(f.nodes)
 	return voters
+}
+
+// Bounds returns the lowest and the highest replication factor of any key.
+func (f Factors) Bounds() (least, most int) {
+	_, rules := f.rules.Within(ids.UserSpace)
+	least, _ = f.base.under(rules, 0).on(f.nodes)
+	most, _ = f.base.under(rules, math.MaxInt).on(f.nodes)
+	return least, most
 }
 
 // oddBelow returns the greatest odd number up to n, and at least 1.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -161,7 +162,7 @@ func (p *Planner) shortage(r *rule.Rule) string {
 		needed = max(needed, min(2, p.usable, p.factor.ranges)) // a cluster of two keeps both copies
 	}
 	if eligible := len(p.eligible(r)); eligible < needed {
-		return fmt.Sprintf("it needs %d eligible nodes, but the cluster has %d", needed, eligible)
+		return fmt.Sprintf("it needs %s, but the cluster has %d", humanize.Count(needed, "eligible node"), eligible)
 	}
 	return ""
 }

@@ -77,7 +77,7 @@ func (p *Planner) unmet(r *rule.Rule) string {
 		return why
 	}
 	if r.HasLeaders() && !slices.ContainsFunc(p.eligible(r), func(n *Node) bool { return r.Prefers(n.Labels) }) {
-		return "it wants leaders on " + strings.Join(r.Leaders, ",") + ", but no eligible node has that"
+		return "no eligible node matches its leader preference " + strings.Join(r.Leaders, ",")
 	}
 	return ""
 }

@@ -96,7 +96,7 @@ func (p *Planner) shedFrom(n int32, held []int32) {
 		}
 	}
 	if stuck {
-		p.refuse(-1, n, "it is short of disk space, but some of its ranges are pinned, or no other node has "+
+		p.refuse(-1, n, "it is short of disk space, but some of its ranges are pinned, or no other eligible node has "+
 			"space for them in a suitable failure domain: add a node or free some space")
 	}
 }
@@ -104,7 +104,7 @@ func (p *Planner) shedFrom(n int32, held []int32) {
 // moveOff queues a move of range i that replaces only node n, and reports whether there is one.
 func (p *Planner) moveOff(i, n int32) bool {
 	others := slices.DeleteFunc(p.home(i, nil), func(m int32) bool { return m == n })
-	to := p.places.find(others)
+	to := p.survey.pools[i].find(others)
 	if !to.exists() || p.ranges[i].Pinned {
 		return false
 	}

@@ -99,13 +99,13 @@ func (v *view) replacement(n *balancer.Node, more *Node, h *standing) *pontoonpb
 	never := func(why string) *pontoonpb.Coming {
 		return &pontoonpb.Coming{Text: "the replicas on " + name + " will not be replaced: " + why, Node: node}
 	}
-	ranges, _ := v.targets()
+	least, most := v.Cluster.Factors().Bounds()
 	switch {
 	case set.Paused[balancer.Repair]:
 		return never("repair is paused")
 	case silent*2 > present:
 		return never("most nodes are unreachable")
-	case present-silent < ranges:
+	case present-silent < least:
 		return never("no other node can host them")
 	}
 	after := set.RepairAfter
@@ -116,6 +116,9 @@ func (v *view) replacement(n *balancer.Node, more *Node, h *standing) *pontoonpb
 		Text: "the replicas on " + name + " will be replaced", Node: node,
 		InMs:    max(after-more.Silent, 0).Milliseconds(),
 		TakesMs: v.copying(h.replicas, h.bytes).Milliseconds(),
+	}
+	if present-silent < most {
+		c.Text += " where a range does not already use all other nodes"
 	}
 	if n.Silent == 0 && more.Silent > 0 {
 		c.Text += ", unless other nodes can still reach it"

@@ -59,9 +59,9 @@ const (
 
 // judge looks at the ranges of a state.
 type judge struct {
-	s                  *State
-	nodes              map[ids.NodeID]*standing
-	target, placements int
+	s       *State
+	nodes   map[ids.NodeID]*standing
+	factors balancer.Factors
 }
 
 // standing is a node as the ranges need it.
@@ -86,7 +86,7 @@ func (s *State) newJudge() *judge {
 		gone := n.State == balancer.Gone
 		j.nodes[n.ID] = &standing{live: n.Live && !gone, gone: gone, silent: s.Nodes[i].Silent}
 	}
-	j.target, j.placements = s.targets()
+	j.factors = s.Cluster.Factors()
 	return j
 }
 
@@ -111,10 +111,7 @@ func (j *judge) look(r *balancer.Range, spare int) (t trouble, missing time.Dura
 	if missing = j.leaderless(r); missing >= leaderlessAfter {
 		return leaderless, missing
 	}
-	wanted, voters := j.target, 0
-	if r.Desc.ID == ids.PlacementRange {
-		wanted = j.placements
-	}
+	wanted, voters := j.factors.Of(r.Desc), 0
 	for _, d := range r.Desc.Replicas {
 		n := j.nodes[d.Node]
 		if d.Learner || d.Leaving || n == nil || n.gone {
@@ -261,10 +258,10 @@ type view struct {
 
 func (s *State) view() *view {
 	if s.found == nil {
-		ranges, _ := s.targets()
 		j, t := s.newJudge(), FaultTolerance(s.Cluster)
+		least, _ := j.factors.Bounds()
 		s.found = &view{
-			State: s, census: j.census(), held: j.nodes, tolerance: t, mayFail: int(t.Nodes), small: ranges < 3,
+			State: s, census: j.census(), held: j.nodes, tolerance: t, mayFail: int(t.Nodes), small: least < 3,
 		}
 	}
 	return s.found
@@ -287,6 +284,7 @@ func (v *view) problems() []*pontoonpb.Problem {
 	p.nodes()
 	p.degraded()
 	p.margin()
+	p.rules()
 	slices.SortStableFunc(p.all, byRank)
 	return p.all
 }
@@ -447,7 +445,7 @@ func fullIn(r *pontoonpb.NodeReport) (d time.Duration, known bool) {
 func rank(kind string) int {
 	return slices.Index([]string{
 		KindNoLeader, KindNoMajority, KindLeaderless, kindStalled, KindFull, KindCorrupt, KindSilent, KindExpected,
-		KindLink, KindSlow, KindFewReplicas, KindBehind, KindNoMargin, KindFills, KindDrained,
+		KindLink, KindSlow, KindFewReplicas, KindBehind, KindNoMargin, kindRuleUnmet, KindFills, KindDrained,
 	}, kind)
 }
 

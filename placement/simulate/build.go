@@ -1,10 +1,13 @@
 package simulate
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
+	"math/big"
 	"math/rand/v2"
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -19,11 +22,16 @@ func build(s *Scenario) *simulation {
 	}
 	sim.cluster = balancer.Cluster{Now: epoch, Settings: s.Settings.forBalancer()}
 	before := heapBytes()
-	for i := range s.Nodes {
-		sim.addNodes(&s.Nodes[i])
+	if s.live != nil {
+		sim.adopt(s.live)
+	} else {
+		for i := range s.Nodes {
+			sim.addNodes(&s.Nodes[i])
+		}
+		sim.cluster.Settings.Home = 1
+		sim.addRanges()
 	}
-	sim.cluster.Settings.Home = 1
-	sim.addRanges()
+	sim.setRules(s.Rules)
 	sim.result.DirectoryBytes = max(heapBytes(), before) - before // garbage of the process may have gone
 	for i := range s.Events {
 		e := &s.Events[i]
@@ -39,12 +47,20 @@ func heapBytes() uint64 {
 	return m.HeapAlloc
 }
 
+const (
+	defaultCapacity = 1 << 40
+	defaultCPUs     = 4
+)
+
 func (s *simulation) addNodes(g *NodeGroup) {
 	capacity := g.Capacity
-	def(&capacity, 1<<40)
+	def(&capacity, defaultCapacity)
 	cpus := g.CPUs
-	def(&cpus, 4)
+	def(&cpus, defaultCPUs)
 	for i := range g.Count {
+		for s.nodes[s.nextNode] != nil { // taken in a live cluster
+			s.nextNode++
+		}
 		n := balancer.Node{
 			ID: s.nextNode, Name: fmt.Sprintf("n%d", uint64(s.nextNode)), Labels: map[string]string{}, Live: true,
 			CapacityBytes: uint64(capacity), FreeBytes: uint64(capacity), CPUs: cpus,
@@ -62,7 +78,8 @@ func (s *simulation) addNodes(g *NodeGroup) {
 // addRanges makes the placement group, the system range and the user ranges. They are spread evenly over the
 // nodes that are not empty.
 func (s *simulation) addRanges() {
-	count := s.Ranges.Count
+	ends := append(s.bounds(), ids.UserSpace.End)
+	count := len(ends)
 	s.cluster.Ranges = make([]balancer.Range, 0, count+2)
 	d := s.newDealer()
 	add := func(id ids.RangeID, span ids.Span, replicas int) {
@@ -88,11 +105,7 @@ func (s *simulation) addRanges() {
 	add(ids.PlacementRange, ids.Span{}, d.most(5))
 	add(ids.SystemRange, ids.SystemSpan, d.most(wanted))
 	start := ids.UserSpace.Start
-	for i := range count {
-		end := ids.UserSpace.End
-		if i < count-1 {
-			end = userKey(uint64(i+1) * (1 << 63 / uint64(count)) * 2)
-		}
+	for i, end := range ends {
 		add(ids.FirstUserRange+ids.RangeID(i), ids.Span{Start: start, End: end}, d.most(wanted))
 		start = end
 	}
@@ -100,19 +113,20 @@ func (s *simulation) addRanges() {
 	s.index()
 }
 
-// userKey returns an addressed key. Keys sort as their numbers do.
-func userKey(n uint64) []byte { return binary.BigEndian.AppendUint64([]byte{ids.SpaceUser}, n) }
+// userKey returns an addressed key. Keys with the same prefix sort as their numbers do.
+func userKey(prefix string, n uint64) []byte {
+	return binary.BigEndian.AppendUint64(ids.UserKey([]byte(prefix)), n)
+}
 
-// middle returns the key in the middle of a user range.
+// middle returns the key in the middle of a range.
 func middle(span ids.Span) []byte {
-	start, end := uint64(0), uint64(1<<64-1)
-	if len(span.Start) > 1 {
-		start = binary.BigEndian.Uint64(span.Start[1:])
+	width := max(len(span.Start), len(span.End), 8) + 1 // one more byte leaves room between any two keys
+	number := func(key []byte) *big.Int {
+		return new(big.Int).SetBytes(append(slices.Clone(key), make([]byte, width-len(key))...))
 	}
-	if len(span.End) > 1 {
-		end = binary.BigEndian.Uint64(span.End[1:])
-	}
-	return userKey(start + (end-start)/2)
+	sum := number(span.Start)
+	sum.Add(sum, number(span.End))
+	return bytes.TrimRight(sum.Rsh(sum, 1).FillBytes(make([]byte, width)), "\x00")
 }
 
 // dealer selects nodes for replicas, as cards are dealt. All nodes get equally many replicas, and those of

@@ -23,6 +23,8 @@ func (s *simulation) happen(e *Event) {
 		s.changeLoad(e.Load)
 	case e.Grow != nil:
 		s.grow(e.Grow)
+	case e.Rules != nil:
+		s.setRules(*e.Rules)
 	}
 }
 

@@ -192,5 +192,5 @@ func (s *simulation) hold(id ids.NodeID, r *balancer.Range, sign int) {
 	}
 	n.replicas += sign
 	n.bytes += float64(sign) * float64(r.Bytes)
-	b.FreeBytes = b.CapacityBytes - min(b.CapacityBytes, uint64(max(n.bytes, 0)))
+	b.FreeBytes = b.CapacityBytes - min(b.CapacityBytes, uint64(max(n.bytes+n.foreign, 0)))
 }

@@ -2,6 +2,7 @@ package simulate
 
 import (
 	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -106,24 +107,31 @@ func (r *Result) sample(s *simulation, plan *balancer.Plan, took time.Duration) 
 	r.Samples = append(r.Samples, sample)
 }
 
-// farthest returns the greatest distance of a node from the mean, in proportion to its disk.
+// farthest returns the greatest distance of a node from the mean, in proportion to its disk. A node is compared
+// with those that the same placement rules allow.
 func (s *simulation) farthest(held func(n *node) float64) (off float64) {
-	sum, capacity := 0.0, 0.0
-	each := func(do func(held, capacity float64)) {
-		for i := range s.cluster.Nodes {
-			if n := &s.cluster.Nodes[i]; n.Live && n.State == balancer.Up {
-				do(held(s.nodes[n.ID]), float64(n.CapacityBytes))
+	peers := map[string][]*balancer.Node{}
+	for i := range s.cluster.Nodes {
+		if n := &s.cluster.Nodes[i]; n.Live && n.State == balancer.Up {
+			var allowed []byte
+			for _, r := range s.cluster.Settings.Rules.All() {
+				allowed = strconv.AppendBool(allowed, r.Allows(n.Labels))
+			}
+			peers[string(allowed)] = append(peers[string(allowed)], n)
+		}
+	}
+	for _, nodes := range peers {
+		sum, capacity := 0.0, 0.0
+		for _, n := range nodes {
+			sum, capacity = sum+held(s.nodes[n.ID]), capacity+float64(n.CapacityBytes)
+		}
+		for _, n := range nodes {
+			if sum > 0 {
+				level := held(s.nodes[n.ID]) / float64(n.CapacityBytes) * capacity / sum
+				off = max(off, level-1, 1-level)
 			}
 		}
 	}
-	each(func(h, c float64) { sum, capacity = sum+h, capacity+c })
-	if sum == 0 {
-		return 0
-	}
-	each(func(h, c float64) {
-		level := h / c * capacity / sum
-		off = max(off, level-1, 1-level)
-	})
 	return off
 }
 
@@ -136,6 +144,7 @@ func (r *Result) finish(s *simulation) {
 	}
 	find(r.LostForNothing == 0, "%d ranges lost quorum avoidably (expected 0)", r.LostForNothing)
 	find(last.TooFew == 0 || last.Nodes < 3, "%d ranges are under-replicated at the end (expected 0)", last.TooFew)
+	r.Findings = append(r.Findings, ruleFindings(&s.cluster)...)
 	if e.LostQuorum != nil {
 		find(r.LostQuorum <= *e.LostQuorum, "%d ranges lost quorum in total (at most %d)", r.LostQuorum, *e.LostQuorum)
 	}

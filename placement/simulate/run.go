@@ -45,6 +45,8 @@ type node struct {
 	failedAt        time.Duration
 	replicas        int
 	bytes           float64
+	// foreign is the disk usage of a live cluster's node beyond the size of its replicas.
+	foreign float64
 }
 
 // epoch is the beginning of a simulation on the planner's clock. It is late enough that no range looks as if

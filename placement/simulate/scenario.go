@@ -1,6 +1,7 @@
 package simulate
 
 import (
+	"cmp"
 	"embed"
 	"fmt"
 	"io/fs"
@@ -9,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"sigs.k8s.io/yaml"
 )
@@ -30,8 +32,13 @@ type Scenario struct {
 	Nodes     []NodeGroup `json:"nodes"`
 	Ranges    RangeGroup  `json:"ranges"`
 	Settings  Settings    `json:"settings"`
+	Rules     []rule.Rule `json:"rules"`
 	Events    []Event     `json:"events"`
 	Expect    Expect      `json:"expect"`
+	// Prefixes says how many of the ranges begin with a key prefix. The others divide the keyspace evenly.
+	Prefixes map[string]int `json:"prefixes"`
+
+	live *balancer.Cluster // see ParseFor
 }
 
 // NodeGroup is a number of equal nodes.
@@ -93,6 +100,8 @@ type Event struct {
 	// Load changes the load of some ranges, and Grow their size.
 	Load *Change `json:"load"`
 	Grow *Change `json:"grow"`
+	// Rules sets placement rules.
+	Rules *[]rule.Rule `json:"rules"`
 }
 
 // Choice selects nodes.
@@ -164,16 +173,29 @@ const restPerRange = 150 * time.Microsecond
 
 // Parse reads a scenario and checks it.
 func Parse(raw []byte) (*Scenario, error) {
+	s, err := decode(raw)
+	if err != nil {
+		return nil, err
+	}
+	return s, s.complete()
+}
+
+func decode(raw []byte) (*Scenario, error) {
 	s := &Scenario{}
 	if err := yaml.UnmarshalStrict(raw, s); err != nil {
 		return nil, locate(raw, err)
 	}
+	return s, nil
+}
+
+// complete fills in the defaults, and checks the scenario.
+func (s *Scenario) complete() error {
 	def(&s.Seed, 1)
 	def(&s.PlanEvery, Duration(min(max(time.Duration(s.Ranges.Count)*restPerRange, time.Second), 10*time.Second)))
 	def(&s.CalmFor, Duration(15*time.Minute))
 	def(&s.StopAfter, Duration(48*time.Hour))
 	def(&s.Bandwidth, 128<<20)
-	return s, s.validate()
+	return cmp.Or(s.validate(), s.validateRules())
 }
 
 func def[T comparable](v *T, to T) {
@@ -194,7 +216,7 @@ func (s *Scenario) validate() error {
 		}
 	}
 	switch {
-	case full == 0:
+	case full == 0 && s.live == nil:
 		return fmt.Errorf("nodes: no initial nodes to place the ranges on")
 	case s.Ranges.Count < 1:
 		return fmt.Errorf("ranges: count is required")
@@ -211,7 +233,7 @@ func (s *Scenario) validate() error {
 	}
 	for i, e := range s.Events {
 		if e.parts() != 1 {
-			return fmt.Errorf("events: event %d requires one of add, lose, decommission, drain, load or grow", i+1)
+			return fmt.Errorf("events: event %d requires one of add, lose, decommission, drain, load, grow or rules", i+1)
 		}
 	}
 	slices.SortStableFunc(s.Events, func(a, b Event) int { return int(max(min(a.At-b.At, 1), -1)) })
@@ -219,7 +241,7 @@ func (s *Scenario) validate() error {
 }
 
 func (e *Event) parts() (n int) {
-	for _, set := range []bool{e.Add != nil, e.Lose != nil, e.Decommission != nil, e.Drain != nil, e.Load != nil, e.Grow != nil} {
+	for _, set := range []bool{e.Add != nil, e.Lose != nil, e.Decommission != nil, e.Drain != nil, e.Load != nil, e.Grow != nil, e.Rules != nil} {
 		if set {
 			n++
 		}

@@ -111,6 +111,9 @@ func TestParse(t *testing.T) {
 		good + "stopAfter: soon":                    "invalid duration",
 		good + "planEvery: 1ms":                     "at least 1s",
 		good + "expect: {ranges: 3-1}":              "lower bound exceeds",
+		good + "rules: [{replicas: 10}]":            "expected 1 to 9",
+		good + "events: [{rules: [{forbid: [a]}]}]": "expected NAME=VALUE",
+		good + "prefixes: {/a/: 1}":                 "fewer than 1 in total",
 		good + "event: []":                          "event",
 		"nodes: [{count: 3, empty: true}]\nseed: 1": "no initial nodes",
 	} {

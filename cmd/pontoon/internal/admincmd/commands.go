@@ -9,7 +9,7 @@ import "github.com/spf13/cobra"
 func Commands() []*cobra.Command {
 	return []*cobra.Command{
 		newClusterCommand(), newTopCommand(), newNodeCommand(), newRangeCommand(), newHeatCommand(),
-		newBalanceCommand(), newJobCommand(), newQuotaCommand(), newAuditCommand(), newMemoryCommand(),
+		newBalanceCommand(), newJobCommand(), newQuotaCommand(), newRuleCommand(), newAuditCommand(), newMemoryCommand(),
 		newSlowCommand(), newWatchersCommand(), newTransactionsCommand(), newDebugCommand(),
 		newSimulateCommand(), newConsoleCommand(), newVersionCommand(),
 	}

@@ -18,27 +18,39 @@ func newSimulateCommand() *cobra.Command {
 	var (
 		output string
 		seed   uint64
+		live   bool
+		o      cli.ConnOptions
 	)
 	cmd := &cobra.Command{
 		Use:   "simulate SCENARIO",
 		Short: "Simulate range placement for a scenario",
 		Long: `Run the placement schedulers against an in-memory cluster in simulated time. A scenario describes the
 cluster, the events that happen to it and the expected outcome. Pass a scenario file or the name of a built-in
-scenario. The exit code is 1 if an expectation is not met.`,
+scenario. The exit code is 1 if an expectation is not met.
+
+With --live, the simulation starts from the nodes, ranges, settings and rules of a running cluster, and an optional
+file adds rules and events. The cluster is not changed.`,
 		Example: `  pontoon simulate                           # list the built-in scenarios
   pontoon simulate half-empty
-  pontoon simulate ./my-cluster.yaml -o json`,
+  pontoon simulate ./my-cluster.yaml -o json
+  pontoon simulate --live rules.yaml`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if output != "table" && output != "json" {
 				return &cli.UsageError{Err: fmt.Errorf("invalid --output %q: expected table or json", output)}
 			}
-			if len(args) == 0 {
+			if len(args) == 0 && !live {
 				return listScenarios(cmd)
 			}
-			s, err := readScenario(args[0])
+			var s *simulate.Scenario
+			var err error
+			if live {
+				s, err = liveScenario(cmd.Context(), &o, args)
+			} else if s, err = readScenario(args[0]); err != nil {
+				err = &cli.UsageError{Err: err}
+			}
 			if err != nil {
-				return &cli.UsageError{Err: err}
+				return err
 			}
 			if seed != 0 {
 				s.Seed = seed
@@ -63,6 +75,8 @@ scenario. The exit code is 1 if an expectation is not met.`,
 	cmd.Flags().StringVarP(&output, "output", "o", "table", "output format: table or json")
 	cli.RegisterWriteOut(cmd.Flags(), &output, []string{"table", "json"})
 	cmd.Flags().Uint64Var(&seed, "seed", 0, "random seed (default: the scenario's seed)")
+	cmd.Flags().BoolVar(&live, "live", false, "start from a snapshot of the running cluster")
+	o.RegisterConnection(cmd.Flags())
 	return cmd
 }
 

@@ -52,4 +52,4 @@ func gapsText(g *archive.Gaps) string {
 }
 
 // AllSettings names what a cluster has beside its keys, leases and users.
-const AllSettings = "quotas, rebalancing settings and backup schedules"
+const AllSettings = "quotas, placement rules, rebalancing settings and backup schedules"

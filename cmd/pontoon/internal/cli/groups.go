@@ -12,7 +12,7 @@ var commandGroups = []struct {
 	commands  []string
 }{
 	{"server", "Server Commands:", []string{"dev", "server"}},
-	{"manage", "Cluster Management Commands:", []string{"balance", "cluster", "job", "node", "quota", "range"}},
+	{"manage", "Cluster Management Commands:", []string{"balance", "cluster", "job", "node", "quota", "range", "rule"}},
 	{"backup", "Backup and Migration Commands:", []string{"backup", "import", "salvage", "snapshot"}},
 	{"monitor", "Monitoring Commands:", []string{"audit", "console", "heat", "top"}},
 	{"debug", "Troubleshooting Commands:", []string{"debug", "memory", "simulate", "slow", "transactions", "watchers"}},
@@ -31,6 +31,7 @@ var suggestFor = map[string][]string{
 	"node":     {"drain", "undrain", "cordon", "uncordon", "decommission"},
 	"quota":    {"limit", "ratelimit"},
 	"range":    {"split", "merge", "recover", "shard", "region"},
+	"rule":     {"zone", "constraint"},
 	"server":   {"start", "run"},
 	"snapshot": {"restore", "save"},
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/rule"
 )
 
 // restoreSettings returns the settings of a backup that the new cluster gets, and adds them and all others to
@@ -28,12 +29,15 @@ func (s *pastSource) restoreSettings(
 	if !saved {
 		s.omit("%s: the release that wrote this backup did not save them", backupcmd.AllSettings)
 	}
-	restored, quotas := map[string][]byte{}, 0
+	restored, quotas, rules := map[string][]byte{}, 0, 0
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		one := map[string][]byte{name: all[name]}
 		if _, ok, _ := quota.Parse(name, all[name]); ok {
 			restored[name] = all[name]
 			quotas++
+		} else if _, err := rule.Parse(name, all[name]); err == nil {
+			restored[name] = all[name]
+			rules++
 		} else if value := s.balanceOf(name, all[name], replicas); value != nil {
 			restored[name] = value
 			s.restored = append(s.restored, "rebalancing settings "+string(value))
@@ -47,6 +51,9 @@ func (s *pastSource) restoreSettings(
 	}
 	if quotas > 0 {
 		s.restored = append(s.restored, humanize.Count(quotas, "quota"))
+	}
+	if rules > 0 {
+		s.restored = append(s.restored, humanize.Count(rules, "placement rule"))
 	}
 	return restored, nil
 }

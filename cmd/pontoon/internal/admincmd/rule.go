@@ -1,0 +1,322 @@
+package admincmd
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
+	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	"sigs.k8s.io/yaml"
+)
+
+func newRuleCommand() *cobra.Command {
+	return cli.NewNoun(&cobra.Command{
+		Use:   "rule",
+		Short: "Manage placement rules",
+		Long: `Manage placement rules. A rule sets the replication factor, the eligible nodes and the preferred leaders of
+a key prefix. A key follows the rule with the longest matching prefix, and the empty prefix matches all keys.`,
+	}, newRuleListCommand(), newRuleSetCommand(), newRuleRemoveCommand())
+}
+
+func newRuleSetCommand() *cobra.Command {
+	var (
+		o    cli.ChangeOptions
+		r    rule.Rule
+		file string
+	)
+	cmd := &cobra.Command{
+		Use:   "set PREFIX | --file FILE",
+		Short: "Add or replace placement rules",
+		Long: `Add a placement rule, or replace the one with the same prefix. A rule inherits nothing from shorter
+prefixes. Replicas move in the background; follow them with pontoon rule list.
+
+Labels are NAME=VALUE. A node matches --require or --leaders if it has one of the given values of each name.
+A file has the format of pontoon rule list -o yaml. Rules that it does not name are kept.`,
+		Example: `  pontoon rule set /registry/events/ --replicas 3 --require role=events
+  pontoon rule set "" --replicas 5 --forbid role=events --dry-run
+  pontoon rule set --file rules.yaml`,
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			var err error
+			rules := []*rule.Rule{&r}
+			switch {
+			case file == "" && len(args) == 1:
+				r.Prefix = args[0]
+				err = r.Check()
+			case file == "" || len(args) > 0:
+				err = errors.New(`expected one prefix, such as /tenant-a/ or "" for all keys, or --file`)
+			case slices.ContainsFunc([]string{"replicas", "require", "forbid", "leaders"}, cmd.Flags().Changed):
+				err = errors.New("--file cannot be combined with --replicas, --require, --forbid or --leaders")
+			default:
+				rules, err = readRules(file, cmd.InOrStdin())
+			}
+			if err != nil {
+				return &cli.UsageError{Err: err}
+			}
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				return setRules(ctx, &o, cmd, a, rules)
+			})
+		},
+	}
+	o.Register(cmd, false)
+	fs := cmd.Flags()
+	fs.IntVar(&r.Replicas, "replicas", 0, "replication factor, 1 to 9 (default: the cluster's)")
+	fs.StringSliceVar(&r.Require, "require", nil, "labels that a node needs to hold replicas")
+	fs.StringSliceVar(&r.Forbid, "forbid", nil, "labels that exclude a node")
+	fs.StringSliceVar(&r.Leaders, "leaders", nil, "labels of the nodes that should lead")
+	fs.StringVarP(&file, "file", "f", "", "read rules from this YAML file, or from standard input if it is -")
+	return cmd
+}
+
+// ruleFileMax is more than the largest set of rules takes.
+const ruleFileMax = 4 << 20
+
+// readRules reads and checks the rules in a file.
+func readRules(path string, in io.Reader) (rules []*rule.Rule, err error) {
+	if path != "-" {
+		f, err := os.Open(path)
+		if err != nil {
+			return nil, err
+		}
+		defer f.Close()
+		in = f
+	}
+	raw, err := io.ReadAll(io.LimitReader(in, ruleFileMax+1))
+	if err != nil {
+		return nil, err
+	}
+	var file struct {
+		Rules []struct {
+			rule.Rule
+			Prefix *string `json:"prefix"` // a forgotten prefix must not mean all keys
+			Status any     `json:"status"` // printed by rule list
+		} `json:"rules"`
+	}
+	const expected = "expected a list `rules` with the fields prefix, replicas, require, forbid and leaders"
+	if len(raw) > ruleFileMax || bytes.Contains(bytes.TrimSpace(raw), []byte("\n---\n")) {
+		return nil, fmt.Errorf("invalid file %s: expected one YAML document of at most %s", path, humanize.Bytes(ruleFileMax))
+	}
+	if err := yaml.UnmarshalStrict(raw, &file); err != nil {
+		return nil, fmt.Errorf("invalid file %s: %s: %w", path, expected, cmp.Or(errors.Unwrap(err), err))
+	}
+	if len(file.Rules) == 0 {
+		return nil, fmt.Errorf("invalid file %s: %s", path, expected)
+	}
+	for i, entry := range file.Rules {
+		if entry.Prefix == nil {
+			return nil, fmt.Errorf(`%s: rule %d has no prefix: use prefix: "" for all keys`, path, i+1)
+		}
+		r := entry.Rule
+		r.Prefix = *entry.Prefix
+		if err := r.Check(); err != nil {
+			return nil, fmt.Errorf("%s: %w", path, err)
+		}
+		if ruleFor(rules, r.Prefix) != nil {
+			return nil, fmt.Errorf("%s: there are two rules for %v", path, &r)
+		}
+		rules = append(rules, &r)
+	}
+	return rules, nil
+}
+
+func ruleFor(rules []*rule.Rule, prefix string) *rule.Rule {
+	if i := slices.IndexFunc(rules, func(r *rule.Rule) bool { return r.Prefix == prefix }); i >= 0 {
+		return rules[i]
+	}
+	return nil
+}
+
+func setRules(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, rules []*rule.Rule) error {
+	old, err := getRules(ctx, a)
+	if err != nil {
+		return err
+	}
+	// With the longest prefixes first, each key goes straight from its old rule to its new one.
+	slices.SortStableFunc(rules, func(a, b *rule.Rule) int { return len(b.Prefix) - len(a.Prefix) })
+	var changes []*pontoonpb.SettingRecord
+	var lines []string
+	for _, r := range rules {
+		line := fmt.Sprintf("%v will have %s", r, r.Summary())
+		if was := ruleFor(old, r.Prefix); was != nil && bytes.Equal(was.Value(), r.Value()) {
+			continue
+		} else if was != nil {
+			line += " (now: " + was.Summary() + ")"
+		}
+		changes, lines = append(changes, &pontoonpb.SettingRecord{Name: r.Setting(), Value: r.Value()}), append(lines, line+".")
+	}
+	if changes == nil {
+		fmt.Fprintln(cmd.OutOrStdout(), "The cluster already has these rules; nothing was changed.")
+		return nil
+	}
+	return changeRules(ctx, o, cmd, a, changes, lines)
+}
+
+func newRuleRemoveCommand() *cobra.Command {
+	var o cli.ChangeOptions
+	cmd := &cobra.Command{
+		Use:               "remove PREFIX…",
+		Short:             "Remove placement rules",
+		Long:              "Remove placement rules. Their keys then follow the rule of a shorter prefix, or the cluster's settings.",
+		Example:           "  pontoon rule remove /registry/events/\n  pontoon rule remove \"\" --dry-run",
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, prefixes []string) error {
+			if len(prefixes) == 0 {
+				return &cli.UsageError{Err: errors.New("specify the prefix of a rule; see pontoon rule list")}
+			}
+			// With the shortest prefixes first, no key passes through a rule that is about to go.
+			slices.Sort(prefixes)
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				old, err := getRules(ctx, a)
+				if err != nil {
+					return err
+				}
+				var changes []*pontoonpb.SettingRecord
+				var lines []string
+				for _, prefix := range slices.Compact(prefixes) {
+					r := ruleFor(old, prefix)
+					if r == nil {
+						return fmt.Errorf("there is no rule for %q; see pontoon rule list", prefix)
+					}
+					changes = append(changes, &pontoonpb.SettingRecord{Name: r.Setting()})
+					lines = append(lines, fmt.Sprintf("The rule for %v (%s) will be removed.", r, r.Summary()))
+				}
+				return changeRules(ctx, &o, cmd, a, changes, lines)
+			})
+		},
+	}
+	o.Register(cmd, false)
+	return cmd
+}
+
+// changeRules previews changes, which the lines describe, and makes them in order if the operator agrees.
+func changeRules(
+	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, changes []*pontoonpb.SettingRecord, lines []string,
+) error {
+	preview, err := queryRules(ctx, a, changes)
+	if err != nil {
+		return err
+	}
+	for _, line := range append(lines, preview.GetEffects()...) {
+		fmt.Fprintln(cmd.OutOrStdout(), term.Printable(line))
+	}
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	for i, change := range changes {
+		if _, err := a.SettingPut(ctx, change); err != nil {
+			return fmt.Errorf("failed to change rule %d of %d: %s; see pontoon rule list", i+1, len(changes), cli.Plain(err))
+		}
+	}
+	fmt.Fprintln(cmd.OutOrStdout(), "Done. Ranges follow in the background; see pontoon rule list and pontoon cluster status.")
+	return nil
+}
+
+func queryRules(ctx context.Context, a *cli.Conn, suppose []*pontoonpb.SettingRecord) (*pontoonpb.RuleReport, error) {
+	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{Rules: &pontoonpb.RuleQuery{Suppose: suppose}})
+	if err == nil && p.GetRules() == nil { // the placement leader runs an earlier release
+		err = catalog.Unready(catalog.FeatureRules)
+	}
+	return p.GetRules(), err
+}
+
+func getRules(ctx context.Context, a *cli.Conn) (rules []*rule.Rule, err error) {
+	report, err := queryRules(ctx, a, nil)
+	for _, s := range report.GetRules() {
+		rules = append(rules, ruleOf(s))
+	}
+	return rules, err
+}
+
+func ruleOf(s *pontoonpb.RuleStatus) *rule.Rule {
+	return &rule.Rule{Prefix: s.Prefix, Replicas: int(s.Replicas), Require: s.Require, Forbid: s.Forbid, Leaders: s.Leaders}
+}
+
+func newRuleListCommand() *cobra.Command {
+	var o cli.ViewOptions
+	cmd := &cobra.Command{
+		Use:               "list",
+		Short:             "List placement rules and whether they are met",
+		Example:           "  pontoon rule list --watch\n  pontoon rule list -o yaml > rules.yaml",
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE:              func(cmd *cobra.Command, _ []string) error { return o.Show(cmd, showRules) },
+	}
+	o.Register(cmd)
+	return cmd
+}
+
+// ruleTable is the output of rule list.
+type ruleTable struct {
+	Rules []ruleView `json:"rules"`
+}
+
+type ruleView struct {
+	rule.Rule
+	Status ruleStatus `json:"status"`
+}
+
+type ruleStatus struct {
+	State        string   `json:"state"`
+	Unmet        string   `json:"unmet,omitempty"`
+	Voters       uint32   `json:"voters"`
+	Nodes        []string `json:"nodes"`
+	Ranges       uint32   `json:"ranges"`
+	Bytes        uint64   `json:"bytes"`
+	Pending      uint32   `json:"pending"`
+	LedElsewhere uint32   `json:"ledElsewhere"`
+}
+
+func showRules(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+	report, err := queryRules(ctx, a, nil)
+	if err != nil {
+		return nil, err
+	}
+	out := &ruleTable{Rules: []ruleView{}}
+	for _, s := range report.GetRules() {
+		status := ruleStatus{
+			State: s.State, Unmet: s.Unmet, Voters: s.Voters, Nodes: []string{}, Ranges: s.Ranges, Bytes: s.Bytes,
+			Pending: s.Pending, LedElsewhere: s.LedElsewhere,
+		}
+		for _, n := range s.Nodes {
+			status.Nodes = append(status.Nodes, a.NodeName(n))
+		}
+		slices.Sort(status.Nodes)
+		out.Rules = append(out.Rules, ruleView{*ruleOf(s), status})
+	}
+	return out, nil
+}
+
+func (l *ruleTable) Warnings() (lines []string) {
+	for _, r := range l.Rules {
+		if r.Status.Unmet != "" {
+			lines = append(lines, fmt.Sprintf("the rule for %v cannot be met: %s", &r.Rule, r.Status.Unmet))
+		}
+	}
+	return lines
+}
+
+func (l *ruleTable) Print(w io.Writer, wide bool) error {
+	t := term.NewTable(w, wide, []string{"PREFIX", "REPLICAS", "REQUIRE", "FORBID", "LEADERS", "NODES", "RANGES", "SIZE", "STATE"})
+	labels := func(list []string) string { return cli.OrNone(strings.Join(list, ",")) }
+	for _, r := range l.Rules {
+		s, replicas := &r.Status, fmt.Sprint(r.Replicas)
+		if r.Replicas == 0 {
+			replicas = fmt.Sprintf("%d (default)", s.Voters)
+		}
+		t.Row(r.String(), replicas, labels(r.Require), labels(r.Forbid), labels(r.Leaders),
+			fmt.Sprint(len(s.Nodes)), fmt.Sprint(s.Ranges), humanize.Bytes(s.Bytes), s.State)
+	}
+	return t.End()
+}

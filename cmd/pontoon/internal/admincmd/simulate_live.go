@@ -1,0 +1,79 @@
+package admincmd
+
+import (
+	"context"
+	"os"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/simulate"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+)
+
+// liveScenario returns a scenario that starts from the running cluster. files has at most one file.
+func liveScenario(ctx context.Context, o *cli.ConnOptions, files []string) (s *simulate.Scenario, err error) {
+	var raw []byte
+	for _, name := range files {
+		if raw, err = os.ReadFile(name); err != nil {
+			return nil, &cli.UsageError{Err: err}
+		}
+	}
+	err = o.WithConn(ctx, func(ctx context.Context, a *cli.Conn) error {
+		c, err := liveCluster(ctx, a)
+		if err == nil {
+			s, err = simulate.ParseFor(c, raw)
+		}
+		return err
+	})
+	return s, err
+}
+
+// liveCluster reads the nodes, ranges, settings and rules of a running cluster for a simulation.
+func liveCluster(ctx context.Context, a *cli.Conn) (*balancer.Cluster, error) {
+	stored, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
+	if err != nil {
+		return nil, err
+	}
+	all := map[string][]byte{}
+	for _, s := range stored.GetSettings() {
+		all[s.Name] = s.Value
+	}
+	c := &balancer.Cluster{}
+	defaults := balancer.Settings{LeaderPolicy: balancer.LeadersAuto}
+	if c.Settings, err = placement.SettingsOf(defaults, all[placement.BalanceSetting], all[placement.LeadersSetting]); err != nil {
+		return nil, err
+	}
+	c.Settings.Rules = rule.FromSettings(all)
+	c.Settings.FollowMembers = string(all[placement.ReplicationSetting]) == placement.FollowMembers
+	for q := (&pontoonpb.RangesRequest{Limit: 500}); ; {
+		page, err := a.Ranges(ctx, q)
+		if err != nil {
+			return nil, err
+		}
+		for _, row := range page.GetRanges() {
+			d := wire.DescriptorFromProto(row.GetRange())
+			c.Ranges = append(c.Ranges, balancer.Range{
+				Desc: d, Kept: d.Kept, Leader: ids.NodeID(row.Leader), Bytes: row.Bytes, Writes: row.Writes, Reads: row.Reads,
+			})
+		}
+		if c.Settings.Home, q.After = ids.NodeID(page.Leader), page.Next; q.After == "" {
+			break
+		}
+	}
+	// The nodes come last, so that they include every node with a replica.
+	plan, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+	for _, n := range plan.GetNodes() {
+		r := n.GetNode()
+		c.Nodes = append(c.Nodes, balancer.Node{
+			ID: ids.NodeID(r.GetId()), Name: r.GetName(), Labels: r.GetLabels(), State: balancer.NodeState(r.GetState()),
+			Live: n.Live, Silent: time.Duration(n.SilentMs) * time.Millisecond, Expected: r.GetDiskId() == 0 && n.Replicas == 0,
+			CapacityBytes: n.CapacityBytes, FreeBytes: n.FreeBytes,
+		})
+	}
+	return c, err
+}

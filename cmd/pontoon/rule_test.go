@@ -1,0 +1,48 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestRuleCommands(t *testing.T) {
+	d := startDev(t, "--nodes=1")
+	defer d.Stop(t)
+	r := &backupRun{t: t, cli: d.Client(t)}
+	file := func(text string) string {
+		path := filepath.Join(t.TempDir(), "rules.yaml")
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	r.says(`(?s)"/a/" will have 3 replicas.*will add 2 ranges.*cannot be met: it needs 3 eligible nodes.*Dry run`, 0,
+		"rule", "set", "/a/", "--replicas=3", "--dry-run")
+	r.says(`"rules": \[\]`, 0, "rule", "list", "-o", "json")
+	r.says(`pass --yes`, 2, "rule", "set", "/a/", "--replicas=3")
+	r.says(`expected NAME=VALUE`, 2, "rule", "set", "/a/", "--require=ssd")
+	r.says(`expected one prefix`, 2, "rule", "set", "--replicas=3")
+	r.says(`its prefix is`, 1, "cluster", "settings", "rule/x={}", "--yes")
+	for text, want := range map[string]string{
+		"rules: [{replicas: 3}]":                 "rule 1 has no prefix",
+		"rules: [{prefix: a, replica: 3}]":       `unknown field "replica"`,
+		"rules: [{prefix: a}, {prefix: a}]":      "two rules",
+		"rules: [{prefix: a}]\n---\nrules: []\n": "one YAML document",
+		"":                                       "expected a list",
+	} {
+		r.says(want, 2, "rule", "set", "--file", file(text))
+	}
+
+	rules := file(`rules: [{prefix: "", forbid: [role=events]}, {prefix: /a/, require: [role=events]}]`)
+	r.says(`(?s)0 of \d+ ranges break the rule for "".*the rule for "/a/" cannot be met`, 1, "simulate", "--live", rules)
+	r.does(0, "rule", "set", "--file", rules, "--yes")
+	r.says(`(?s)"/a/" +1 \(default\) +role=events .* cannot be met.*warning: .*add or label nodes`, 0, "rule", "list")
+	r.says(`the placement rule for "/a/" cannot be met`, 3, "cluster", "status")
+	r.says(`already has these rules`, 0, "rule", "set", "--file", file(r.does(0, "rule", "list", "-o", "yaml")))
+	r.says(`setting=rule//a/ .*value.require=\[role=events\]`, 0, "audit", "--method=SettingPut")
+
+	r.says(`no rule for "/b/"`, 1, "rule", "remove", "/b/", "--dry-run")
+	r.does(0, "rule", "remove", "", "/a/", "--yes")
+	r.says(`"rules": \[\]`, 0, "rule", "list", "-o", "json")
+}

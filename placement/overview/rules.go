@@ -1,0 +1,104 @@
+package overview
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/humanize"
+	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// kindRuleUnmet is the kind of the problem that a placement rule cannot be met.
+const kindRuleUnmet = "rule-unmet"
+
+const ruleRemedy = "add or label nodes, or change the rule with pontoon rule set"
+
+// Rules returns the placement rules of a cluster, and how far it follows them.
+func Rules(c *balancer.Cluster) *pontoonpb.RuleReport {
+	out := &pontoonpb.RuleReport{}
+	for _, s := range balancer.Rules(c) {
+		r := s.Rule
+		m := &pontoonpb.RuleStatus{
+			Prefix: r.Prefix, Replicas: uint32(r.Replicas), Require: r.Require, Forbid: r.Forbid, Leaders: r.Leaders,
+			Voters: uint32(s.Voters), Ranges: uint32(s.Ranges), Bytes: s.Bytes, Pending: uint32(s.Pending),
+			LedElsewhere: uint32(s.LedElsewhere), State: "met",
+		}
+		for _, n := range s.Nodes {
+			m.Nodes = append(m.Nodes, uint64(n))
+		}
+		switch {
+		case s.Unmet != "":
+			m.State, m.Unmet = "cannot be met", s.Unmet+"; "+ruleRemedy
+		case s.Pending > 0:
+			m.State = humanize.GroupedCount(s.Pending, "range") + " pending"
+		case s.LedElsewhere > 0:
+			m.State = humanize.GroupedCount(s.LedElsewhere, "range") + " led elsewhere"
+		}
+		out.Rules = append(out.Rules, m)
+	}
+	return out
+}
+
+// PreviewRules is Rules for a cluster that has other rules, with the effects of changing to them.
+func PreviewRules(now *balancer.Cluster, rules *rule.Set) *pontoonpb.RuleReport {
+	c := *now
+	c.Settings.Rules = rules
+	split := balancer.SplitAtRules(&c)
+	then, out := balancer.Outcome(split), Rules(&c)
+	say := func(format string, args ...any) { out.Effects = append(out.Effects, fmt.Sprintf(format, args...)) }
+	if splits := len(split.Ranges) - len(c.Ranges); splits > 0 {
+		say("Splitting at the boundaries of the rules will add %s.", humanize.GroupedCount(splits, "range"))
+	}
+	copies, removals, bytes := 0, 0, uint64(0)
+	for i := range split.Ranges {
+		before, after := &split.Ranges[i], &then.Ranges[i]
+		added := votersBeyond(after.Desc, before.Desc)
+		copies, bytes = copies+added, bytes+uint64(added)*before.Bytes
+		removals += votersBeyond(before.Desc, after.Desc)
+	}
+	if copies+removals == 0 {
+		say("No replica has to move.")
+	} else {
+		say("%s (about %s) will be added, and %s removed. Rebalancing may move more.",
+			humanize.GroupedCount(copies, "replica"), humanize.Bytes(bytes), humanize.Number(removals))
+	}
+	out.Effects = slices.Concat(out.Effects, ToleranceChange(FaultTolerance(now), ForecastTolerance(then)), RuleWarnings(&c))
+	for _, name := range []string{balancer.SplitRanges, balancer.Repair, balancer.Spread, balancer.Finish} {
+		if c.Settings.Paused[name] {
+			say("This may not finish while %s.", pausedText(name))
+		}
+	}
+	return out
+}
+
+// votersBeyond counts the voters of d on nodes where other has none.
+func votersBeyond(d, other *ids.Descriptor) (count int) {
+	for _, r := range d.Replicas {
+		there, ok := other.On(r.Node)
+		count += b2i(!r.Learner && (!ok || there.Learner))
+	}
+	return count
+}
+
+// RuleWarnings returns a preview's sentences about the rules that its cluster cannot meet.
+func RuleWarnings(then *balancer.Cluster) (lines []string) {
+	for _, s := range balancer.UnmetRules(then) {
+		lines = append(lines, fmt.Sprintf("Afterwards, the rule for %v cannot be met: %s.", s.Rule, s.Unmet))
+	}
+	return lines
+}
+
+// rules adds the placement rules that cannot be met.
+func (p *problems) rules() {
+	if p.Leader == 0 {
+		return // which nodes are lost is unknown
+	}
+	for _, s := range balancer.UnmetRules(p.Cluster) {
+		p.add(kindRuleUnmet, &pontoonpb.Problem{
+			Text: fmt.Sprintf("the placement rule for %v cannot be met: %s", s.Rule, s.Unmet), Remedy: ruleRemedy,
+		})
+	}
+}
