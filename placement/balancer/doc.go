@@ -21,8 +21,8 @@
 //     node.
 //  4. Plan again after some seconds, with the moves of the last plan. Call Advance in between.
 //
-// Start with cluster.go, then read Planner.Plan in plan.go. It calls the schedulers by urgency; each has a
-// file of its own. Before them, copysets.go decides which nodes hold which ranges, and pool.go which
+// Start with cluster.go, then read Planner.Plan in plan.go. It calls the schedulers by urgency; most have a
+// file of their own. Before them, copysets.go decides which nodes hold which ranges, and pool.go which
 // nodes the placement rules allow.
 //
 // One decision needs a memory: whether leaders are gathered or spread depends on the load of the last
