@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/internal/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -24,19 +25,9 @@ type LeaseGap struct {
 	Carried int     `json:"carried,omitempty"` // how many of its leases were taken from earlier backups
 }
 
-// String describes the leases by their IDs, as etcdctl prints them.
+// String describes the leases by their IDs, as range list does.
 func (g LeaseGap) String() string {
-	from, to := "the first ID", "the last ID"
-	if id, _, ok := ids.ParseLeaseKey(g.Records.Start); ok {
-		from = fmt.Sprintf("ID %016x", id)
-	}
-	if id, _, ok := ids.ParseLeaseKey(g.Records.End); ok {
-		to = fmt.Sprintf("before ID %016x", id)
-	}
-	text := "leases from " + from + " to " + to
-	if g.Records.span().Covers(ids.LeaseSpan) {
-		text = "leases"
-	}
+	text := keynames.Range(g.Records.span())
 	if g.Carried > 0 {
 		text += fmt.Sprintf(" (except %d taken from earlier backups)", g.Carried)
 	}

@@ -181,8 +181,8 @@ func TestIncompleteBackupKeepsLeases(t *testing.T) {
 			lost []int64
 			gaps string
 		}{
-			{[]int64{0x11}, "leases from ID 0000000000000010 to before ID 0000000000000020 (except 1 taken from earlier backups)"},
-			{[]int64{0x11, 0x21}, "leases from ID 0000000000000010 to the last ID (except 3 taken from earlier backups)"},
+			{[]int64{0x11}, "leases from 0000000000000010 below 0000000000000020 (except 1 taken from earlier backups)"},
+			{[]int64{0x11, 0x21}, "leases from 0000000000000010 (except 3 taken from earlier backups)"},
 		} {
 			c.write(1)
 			c.lostLeases = step.lost

@@ -284,7 +284,7 @@ func testLeaseRangeDown(t *testing.T, seed uint64) {
 		return err
 	})
 	if !slices.Contains(p.Leases, backups.Lease{ID: lasting, TTL: 600}) ||
-		!slices.Contains(p.Gaps.Lines(), "leases from ID 4000000000000000 to the last ID") {
+		!slices.Contains(p.Gaps.Lines(), "leases from 4000000000000000") {
 		t.Errorf("the backup has the leases %v, and lacks %v", p.Leases, p.Gaps)
 	}
 	c.must(errorOf(c.tryRecover(ctx, 1)))
