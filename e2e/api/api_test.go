@@ -3,6 +3,8 @@ package api
 import (
 	"errors"
 	"fmt"
+	"go/ast"
+	"go/parser"
 	"go/token"
 	"go/types"
 	"io/fs"
@@ -92,16 +94,35 @@ func members(typ types.Type) (names []string) {
 	return names
 }
 
+// parseDeclarations drops the function bodies of a file. They are no part of an API, and most of the work of
+// type-checking a release with all its dependencies.
+func parseDeclarations(files *token.FileSet, name string, source []byte) (*ast.File, error) {
+	f, err := parser.ParseFile(files, name, source, parser.SkipObjectResolution)
+	if err != nil {
+		return nil, err
+	}
+	for _, d := range f.Decls {
+		if fn, ok := d.(*ast.FuncDecl); ok && fn.Body != nil {
+			fn.Body.List = []ast.Stmt{&ast.ForStmt{Body: &ast.BlockStmt{}}} // needs no return statement
+		}
+	}
+	return f, nil
+}
+
 // load returns the packages of a source tree that other modules can import.
 func load(t *testing.T, dir string) *apidiff.Module {
 	t.Helper()
 	mode := packages.NeedName | packages.NeedTypes | packages.NeedImports | packages.NeedDeps
-	pkgs, err := packages.Load(&packages.Config{Dir: dir, Mode: mode}, "./...")
+	pkgs, err := packages.Load(&packages.Config{Dir: dir, Mode: mode, ParseFile: parseDeclarations}, "./...")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if packages.PrintErrors(pkgs) > 0 {
-		t.Fatalf("%s does not compile", dir)
+	for p := range packages.Postorder(pkgs) {
+		// Without the function bodies, some imports are unused. The type checker calls such errors soft.
+		hard := slices.ContainsFunc(p.TypeErrors, func(e types.Error) bool { return !e.Soft })
+		if hard || len(p.Errors) > len(p.TypeErrors) {
+			t.Fatalf("%s does not compile in %s: %v", p, dir, p.Errors)
+		}
 	}
 	m := &apidiff.Module{Path: module}
 	for _, p := range pkgs {
