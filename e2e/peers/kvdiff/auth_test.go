@@ -42,7 +42,7 @@ func TestAuthAsEtcd(t *testing.T) {
 		first = uint64(time.Now().UnixNano())
 	}
 	t.Logf("-kvdiff.seed=%d", first)
-	for k := range *authSeedsFlag {
+	for k := range runs(*authSeedsFlag) {
 		seed := first + uint64(k)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Parallel()

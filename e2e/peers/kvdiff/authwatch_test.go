@@ -31,7 +31,7 @@ func TestWatchesWithAuth(t *testing.T) {
 		first = uint64(time.Now().UnixNano())
 	}
 	t.Logf("-kvdiff.seed=%d", first)
-	for k := range *authWatchSeedsFlag {
+	for k := range runs(*authWatchSeedsFlag) {
 		seed := first + uint64(k)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Parallel()

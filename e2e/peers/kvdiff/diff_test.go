@@ -54,6 +54,14 @@ func TestSameAsEtcd(t *testing.T) {
 	}
 }
 
+// runs returns how many of its seeds a test tries: half of them with -short.
+func runs(seeds int) int {
+	if testing.Short() {
+		return (seeds + 1) / 2
+	}
+	return seeds
+}
+
 // run is one sequence of requests.
 type run struct {
 	t       *testing.T

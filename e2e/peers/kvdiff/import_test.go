@@ -36,7 +36,7 @@ func TestImport(t *testing.T) {
 		first = uint64(time.Now().UnixNano())
 	}
 	t.Logf("-kvdiff.seed=%d", first)
-	for k := range *importSeedsFlag {
+	for k := range runs(*importSeedsFlag) {
 		seed := first + uint64(k)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Parallel()

@@ -38,7 +38,7 @@ func TestWatchesAsEtcd(t *testing.T) {
 		first = uint64(time.Now().UnixNano())
 	}
 	t.Logf("-kvdiff.seed=%d", first)
-	for k := range *watchSeedsFlag {
+	for k := range runs(*watchSeedsFlag) {
 		seed := first + uint64(k)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Parallel()
