@@ -11,6 +11,7 @@ import (
 	"time"
 	"weak"
 
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
@@ -96,6 +97,7 @@ func typicalFlight(w *world) time.Duration {
 
 // However a range with a leader stalls, it delays the transactions of other ranges once, and they stay batched.
 func TestBatchesBesideStalledRange(t *testing.T) {
+	longtest.Skip(t)
 	for name, stall := range map[string]func(t *testing.T, w *world){
 		"silent": func(_ *testing.T, w *world) { failPrepares(w, neverAnswer) },
 		"refusing": func(_ *testing.T, w *world) {

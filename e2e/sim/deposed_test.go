@@ -7,12 +7,14 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 )
 
 // TestDeposedSequencers deposes the sequencer repeatedly while its node keeps leading ranges, on delayed links
 // and beside other faults. Node 1 has a long election timeout, so as the sequencer it keeps handing out
 // revisions for seconds after its successor has begun. None of them may commit, be read or reach a watcher.
 func TestDeposedSequencers(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 25))
 		delay := []time.Duration{time.Millisecond, 10 * time.Millisecond, 25 * time.Millisecond}[rng.IntN(3)]
@@ -80,6 +82,7 @@ func (n *nemesis) depose() {
 // TestFaultsOnDelayedLinks is TestFaultsAtAnySize with round trips of 2 to 50 ms, at which requests overlap
 // and proofs travel beside replication.
 func TestFaultsOnDelayedLinks(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		opt := anySize(seed)
 		opt.Nodes = 2 + opt.Nodes%4

@@ -33,6 +33,7 @@ func TestFaults(t *testing.T) {
 
 // TestFaultsAtAnySize is TestFaults for 1 to 9 nodes, with partial failures too.
 func TestFaultsAtAnySize(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, anySize(seed))
 		w := c.StartClients(ClientOptions{Clients: 6, Think: 30 * time.Millisecond, Compact: true})
@@ -44,6 +45,7 @@ func TestFaultsAtAnySize(t *testing.T) {
 // TestHotKeys has many clients write and read two keys at once, through elections. So reads and writes of a
 // key share exchanges (schedule 5 of the design's review), and conditions meet pending revisions.
 func TestHotKeys(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed, Splits: 1, Policy: node.LeadersSpread, Sync: 3 * time.Millisecond})
 		w := c.StartClients(ClientOptions{Clients: 24, Keys: 2, Think: 10 * time.Millisecond})

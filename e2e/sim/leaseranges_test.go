@@ -19,6 +19,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/store/storetest"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -202,6 +203,7 @@ func testLeaseTimersContinue(t *testing.T, seed uint64) {
 // TestLeasesUnderChurn: while lease ranges change all the time, renewed leases live, abandoned ones expire, and
 // the list is exact.
 func TestLeasesUnderChurn(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		const each, short, long = 30, 3, 15
 		c := New(t, Options{Nodes: 5, Seed: seed, Drift: -1, CheckRaft: true})

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -46,7 +47,10 @@ func (c *Cluster) grantMany(leases int, deadline time.Time) {
 
 // TestLeaseExpiryScales: placement splits and spreads the leases, so a mass expiry is many times faster than one
 // range's 2,000 a second. No lease expires early, and puts continue.
-func TestLeaseExpiryScales(t *testing.T) { seeds(t, testLeaseExpiryScales) }
+func TestLeaseExpiryScales(t *testing.T) {
+	longtest.Skip(t)
+	seeds(t, testLeaseExpiryScales)
+}
 
 func testLeaseExpiryScales(t *testing.T, seed uint64) {
 	nodes, leases, splitLoad, wait, wantRate := 5, 12_000, 600.0, 25*time.Second, 4000.0

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -147,6 +148,7 @@ func (l *lukewarm) awaitCaughtUp(within time.Duration) time.Duration {
 
 // TestLukewarmPuts: a put to a sleeping range costs two appends, two responses and two sleep notices.
 func TestLukewarmPuts(t *testing.T) {
+	longtest.Skip(t)
 	ranges, puts := 60, 600
 	if *full {
 		ranges, puts = 1000, 10_000
@@ -173,6 +175,7 @@ func TestLukewarmPuts(t *testing.T) {
 
 // TestLukewarmDeadNode: ranges sleep while a node is dead, and its replicas catch up when it returns.
 func TestLukewarmDeadNode(t *testing.T) {
+	longtest.Skip(t)
 	ranges := 100
 	if *full {
 		ranges = 10_000

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -103,6 +104,7 @@ var maintenance = []operation{
 // TestDeadMinority loses one node of seven, so that most ranges have no replica on the node that is asked.
 // Every operation succeeds on every other node. The first snapshot starts before the loss is noticed.
 func TestDeadMinority(t *testing.T) {
+	longtest.Skip(t)
 	for name, fail := range map[string]func(*Cluster, int){
 		"killed": (*Cluster).Kill, "black hole": (*Cluster).Isolate,
 	} {

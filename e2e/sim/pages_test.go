@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -81,6 +82,7 @@ func (p *pages) list(from, to int, limit, at int64) {
 // TestPages lists spans in pages at any node and revision, while keys come and go, ranges are split and
 // merged, and history is compacted. Nodes remember counts from page to page, and every one must be exact.
 func TestPages(t *testing.T) {
+	longtest.Skip(t)
 	const keys = 6000
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -83,6 +84,7 @@ func (c *Cluster) always(during time.Duration, what string, f func() error) {
 // and in any transaction. Changes and deletes go on, and other prefixes notice nothing. That stays so over a
 // split and changes of leaders, also of placement. It ends by itself, and not before a twentieth is free.
 func TestQuotaKeys(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Splits: 1, Policy: node.LeadersSpread})
 		a, b := &tenant{c, "/a/"}, &tenant{c, "/b/"}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/internal/rejection"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -80,6 +81,7 @@ func (c *Cluster) expectSplit() {
 // TestQuorumOutranksPeer: whatever a peer's rejection says, a node that its quorum lists keeps serving, and raises an
 // alarm until the peer is stopped.
 func TestQuorumOutranksPeer(t *testing.T) {
+	longtest.Skip(t)
 	for name, as := range map[string]error{
 		"fence":           nil,
 		"earlier release": earlierFence,

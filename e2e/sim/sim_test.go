@@ -62,6 +62,7 @@ func seeds(t *testing.T, f func(t *testing.T, seed uint64)) {
 
 // TestDense: without faults no request fails, and revisions rise by exactly one, beginning with 2.
 func TestDense(t *testing.T) {
+	longtest.Skip(t)
 	for name, opt := range map[string]Options{
 		"one node": {Nodes: 1}, "three nodes": {Nodes: 3}, "spread": {Nodes: 3, Policy: node.LeadersSpread},
 	} {

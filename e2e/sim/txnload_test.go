@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -124,6 +125,7 @@ func expectCounts(t *testing.T, slow time.Duration, limits map[string]float64, r
 
 // TestTxnCounts: under load, transactions on two random keys share their steps and entries. Slowness adds none.
 func TestTxnCounts(t *testing.T) {
+	longtest.Skip(t)
 	// A node probes a slow range with a Yield if it has not learned its leader yet.
 	limits := map[string]float64{"PREPARE": 0.35, "RESOLVE": 0.35, "YIELD": 0.01, "QUERY": 0.002, "entries": 0.45}
 	expectCounts(t, 80*time.Millisecond, limits, func(ctx context.Context, n *Node, key func() string) error {
@@ -133,6 +135,7 @@ func TestTxnCounts(t *testing.T) {
 
 // TestLeasedPutCounts: under load, grants and the registrations of first puts share their calls and entries.
 func TestLeasedPutCounts(t *testing.T) {
+	longtest.Skip(t)
 	// The first writes of a burst go alone.
 	limits := map[string]float64{"GRANT_LEASE": 0.3, "REGISTER_SPAN": 0.15, "LEASE_BATCH": 0.1, "entries": 0.3}
 	expectCounts(t, 80*time.Millisecond, limits, func(ctx context.Context, n *Node, key func() string) error {

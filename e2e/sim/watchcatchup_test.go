@@ -3,6 +3,8 @@ package sim
 import (
 	"testing"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 )
 
 // metric returns the value of a counter or gauge of watchingNode.
@@ -21,6 +23,7 @@ func (l *watchLoad) metric(name string) float64 {
 // TestCatchUpUnderLoad: a watcher that starts far behind over many ranges becomes synced after a few passes,
 // although more is written during each round trip than an idle fan-in keeps in memory.
 func TestCatchUpUnderLoad(t *testing.T) {
+	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		l := newWatchLoad(t, seed, Keys, false)
 		stop := l.update(4 << 10)

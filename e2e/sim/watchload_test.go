@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -155,6 +156,7 @@ func (l *watchLoad) watch() *loadWatcher {
 // TestPrevKVCallsPerEvent: a prev_kv watcher on a node that lacks some ranges keeps up with updates, and makes no
 // call per event. It also keeps up if the other nodes do not supply previous versions.
 func TestPrevKVCallsPerEvent(t *testing.T) {
+	longtest.Skip(t)
 	for name, oldSources := range map[string]bool{"current sources": false, "old sources": true} {
 		t.Run(name, func(t *testing.T) {
 			seeds(t, func(t *testing.T, seed uint64) {

@@ -129,6 +129,7 @@ func (w *scaleWorld) entries() (n float64) {
 // TestWatchCostsPerPut: with three watching nodes, a put costs few calls, however many nodes lead ranges. Under load
 // it costs a fraction of a call.
 func TestWatchCostsPerPut(t *testing.T) {
+	longtest.Skip(t)
 	const watchers = 3
 	for _, nodes := range []int{8, 24} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
@@ -182,6 +183,7 @@ func TestWatchOfOneKeyCostsOneKey(t *testing.T) {
 // TestMovesDoNotStallWatchers: a replica hears of its removal only after an election timeout, so its feeds must end
 // before that.
 func TestMovesDoNotStallWatchers(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		w := newScaleWorld(t, 6)
 		w.saturated.Store(true) // feeds then stay with their replicas when leaders move
@@ -220,6 +222,7 @@ func TestMovesDoNotStallWatchers(t *testing.T) {
 
 // TestSaturationGrowsBatches: saturated nodes put more requests into each log entry, but do not delay a lone writer.
 func TestSaturationGrowsBatches(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		w := newScaleWorld(t, 6)
 		measure := func() (entries float64, lone time.Duration) {
