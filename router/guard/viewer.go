@@ -32,6 +32,9 @@ func viewerMayAsk(req any) bool {
 	if !ok {
 		return false
 	}
+	if q, isPlan := req.(*pontoonpb.PlanQuery); isPlan && len(q.GetRules().GetSuppose()) > 0 {
+		return false // the preview of a rule counts the ranges of its prefix, which is a key
+	}
 	m := message.ProtoReflect()
 	m.Range(func(f protoreflect.FieldDescriptor, _ protoreflect.Value) bool {
 		ok = slices.Contains(viewerFields[m.Descriptor().Name()], f.Name())

@@ -25,7 +25,10 @@ func TestViewerRequests(t *testing.T) {
 			&pontoonpb.RangeShowRequest{RangeId: 3, CountKeys: true},
 		},
 		pontoonpb.Admin_RangeList_FullMethodName: {&pontoonpb.RangeListRequest{Key: []byte("a"), UserOnly: true}},
-		pontoonpb.Admin_Plan_FullMethodName:      {&pontoonpb.PlanQuery{Quotas: true}, &pontoonpb.PlanQuery{AwaitNode: 1}},
+		pontoonpb.Admin_Plan_FullMethodName: {
+			&pontoonpb.PlanQuery{Quotas: true}, &pontoonpb.PlanQuery{AwaitNode: 1},
+			&pontoonpb.PlanQuery{Rules: &pontoonpb.RuleQuery{Suppose: []*pontoonpb.SettingRecord{{Name: "rule/a"}}}},
+		},
 	} {
 		for _, req := range requests {
 			if err := w.ask(w.g, w.as("viewer"), method, req); !errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
