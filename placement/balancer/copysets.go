@@ -41,7 +41,6 @@ func (p *Planner) layOut(o *pool) {
 	if p.cutOff || !slices.ContainsFunc(p.pools.all, (*pool).hasChoice) {
 		return
 	}
-	p.shed()
 	var index setIndex
 	ranges := 0
 	p.survey.sets = resize(p.survey.sets, len(p.ranges))

@@ -53,6 +53,11 @@ func (p *Planner) groupOf(i int32) *group {
 			g.stay = append(g.stay, n)
 		}
 	}
+	if g.pool.keeps != "" {
+		// Surplus voters that stay are also replaced, up to the cluster's factor. Otherwise each failure would cost one.
+		usual, _ := p.factor.on(p.usable)
+		g.target = max(g.target, min(len(g.voters), usual))
+	}
 	if g.target == 1 && p.usable == 2 && len(g.voters) > 1 && p.limited(g.pool) {
 		// Two voters survive no more failures than one, so a range with one replica gets no second. But if
 		// there already is a second copy of the data, it stays.

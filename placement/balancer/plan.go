@@ -151,6 +151,7 @@ type Planner struct {
 func (p *Planner) Plan(c *Cluster) *Plan {
 	p.prepare(c)
 	p.foresee()
+	p.shed()
 	for _, o := range p.pools.all {
 		p.layOut(o)
 	}

@@ -275,3 +275,15 @@ func TestRulesShareCopysets(t *testing.T) {
 		t.Errorf("%d ranges of %d rules join %d pairs of nodes", len(w.Ranges), len(rules), fatal)
 	}
 }
+
+// TestUnmetRuleKeepsVoters: a range whose rule cannot be met gets a successor for a voter that leaves.
+func TestUnmetRuleKeepsVoters(t *testing.T) {
+	for _, state := range []NodeState{Leaving, Gone} {
+		c := parseCluster(t, "a b c d", "a b* c")
+		c.Nodes[0].State, c.Nodes[0].Live = state, state != Gone
+		c.Settings.Rules = rule.NewSet(&rule.Rule{Replicas: 1, Require: []string{"role=typo"}})
+		if got := script(MakePlan(c)); got != "10 add d" {
+			t.Errorf("a is %v: steps %q, want a new replica on d", state, got)
+		}
+	}
+}

@@ -47,7 +47,8 @@ func (p *Planner) freesSpace(i int32) bool {
 
 // shed queues moves off the nodes that are short of space. It precedes the layout, which finds copysets for them.
 func (p *Planner) shed() {
-	if p.set.Paused[Repair] || !slices.ContainsFunc(p.nodes, func(a account) bool { return a.short }) {
+	if p.set.Paused[Repair] || p.cutOff || !slices.ContainsFunc(p.pools.all, (*pool).hasChoice) ||
+		!slices.ContainsFunc(p.nodes, func(a account) bool { return a.short }) {
 		return
 	}
 	held := make([][]int32, len(p.nodes))
@@ -104,7 +105,13 @@ func (p *Planner) shedFrom(n int32, held []int32) {
 // moveOff queues a move of range i that replaces only node n, and reports whether there is one.
 func (p *Planner) moveOff(i, n int32) bool {
 	others := slices.DeleteFunc(p.home(i, nil), func(m int32) bool { return m == n })
-	to := p.survey.pools[i].find(others)
+	var roomy []int32
+	for m := range int32(len(p.c.Nodes)) {
+		if p.nodes[m].refuses == "" && !p.survey.pools[i].bars(m) && p.fits(i, m, 1) {
+			roomy = append(roomy, m)
+		}
+	}
+	to := p.places.findAmong(roomy, others)
 	if !to.exists() || p.ranges[i].Pinned {
 		return false
 	}

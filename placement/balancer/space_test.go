@@ -118,3 +118,14 @@ func TestUnmeasuredRangesStay(t *testing.T) {
 		}
 	}
 }
+
+// TestShedSkipsNodesWithoutRoom: the node with the fewest replicas may be the one whose disk holds other files.
+func TestShedSkipsNodesWithoutRoom(t *testing.T) {
+	c := parseCluster(t, "a b c d e", "a b* c | b* c e")
+	c.Ranges[0].Bytes, c.Ranges[1].Bytes = 4<<30, 4<<30
+	c.Nodes[0].FreeBytes, c.Nodes[3].FreeBytes = 7<<30, 11<<30
+	c.Settings = Settings{SplitBytes: 8 << 30, Paused: map[string]bool{Replicas: true, Leaders: true, MergeRanges: true}}
+	if got := script(MakePlan(c)); got != "10 add e" {
+		t.Errorf("steps %q, want the range to move to e", got)
+	}
+}
