@@ -200,6 +200,8 @@ func (v *view) verdict(out *pontoonpb.OverviewResponse) string {
 		return "No problems, but the cluster cannot tolerate a node failure: that requires three nodes and three replicas."
 	case len(out.Warnings) > 0 && out.Warnings[0].Kind == kindDomainFatal:
 		return "No problems, but " + out.Warnings[0].Text + "."
+	case v.mayFail == 0 && len(out.Warnings) == 0:
+		return "No problems, but a rule gives some ranges too few replicas to tolerate a node failure."
 	case len(out.Warnings) > 0:
 		return "No problems, but a disk is nearly full."
 	case v.blocked:

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/datadriven"
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -23,6 +24,7 @@ import (
 //	leaderless 3 14s         no leader has been known for so long
 //	set NAME=VALUE           replicas=, paused=, or any other setting of the cluster
 //	alone | listening        there is no placement leader, or it is new
+//	single PREFIX            a rule asks for one replica
 //	unfinished               an upgrade is not finished
 //	plan arriving=3:n4 waiting=2
 //	sends n1 range=3 to=n4 done=10MiB total=40MiB for=5s
@@ -82,6 +84,8 @@ func parseState(t testing.TB, text string) *State {
 	for _, line := range strings.Split(text, "\n") {
 		words := strings.Fields(line)
 		switch words[0] {
+		case "single":
+			s.Cluster.Settings.Rules = rule.NewSet(&rule.Rule{Prefix: words[1], Replicas: 1})
 		case "range":
 			r := parseRange(t, words[1:])
 			s.Cluster.Ranges = append(s.Cluster.Ranges, r)

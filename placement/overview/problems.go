@@ -250,6 +250,8 @@ type view struct {
 	tolerance *pontoonpb.FaultTolerance
 	// mayFail is how many more nodes may fail, whichever they are, before a range has no majority.
 	mayFail int
+	// guarded is the tolerance of the ranges that should survive a failure. A rule may exempt others.
+	guarded *pontoonpb.FaultTolerance
 	// small says that no node may fail even if all is well: there are too few nodes or wanted replicas.
 	small bool
 	// blocked says that rebalancing makes no progress, so nothing gets an estimate. Make sets it.
@@ -259,9 +261,14 @@ type view struct {
 func (s *State) view() *view {
 	if s.found == nil {
 		j, t := s.newJudge(), FaultTolerance(s.Cluster)
-		least, _ := j.factors.Bounds()
+		least, most := j.factors.Bounds()
 		s.found = &view{
-			State: s, census: j.census(), held: j.nodes, tolerance: t, mayFail: int(t.Nodes), small: least < 3,
+			State: s, census: j.census(), held: j.nodes, tolerance: t, guarded: t, mayFail: int(t.Nodes), small: most < 3,
+		}
+		if least < 3 && most >= 3 {
+			c := *s.Cluster
+			c.Ranges = slices.DeleteFunc(slices.Clone(c.Ranges), func(r balancer.Range) bool { return j.factors.Of(r.Desc) < 3 })
+			s.found.guarded = FaultTolerance(&c)
 		}
 	}
 	return s.found
@@ -419,7 +426,7 @@ func (p *problems) silent(n *balancer.Node, more *Node) {
 
 // margin adds that no node may fail, unless there are too few nodes for that anyway.
 func (p *problems) margin() {
-	if p.of[lost].total == 0 && p.mayFail == 0 && !p.small {
+	if p.of[lost].total == 0 && p.guarded.Nodes == 0 && !p.small {
 		p.add(KindNoMargin, &pontoonpb.Problem{
 			Text:   "no fault tolerance left: another node failure would lose quorum (no majority)",
 			Remedy: "restart the unreachable nodes, or add a node",

@@ -126,7 +126,7 @@ func (v *view) domainWarnings() (out []*pontoonpb.Problem) {
 	if v.small {
 		return nil
 	}
-	for _, d := range v.tolerance.Domains {
+	for _, d := range v.guarded.Domains {
 		if len(d.Fatal) > 0 {
 			out = append(out, &pontoonpb.Problem{
 				Kind: kindDomainFatal, Text: "the loss of " + fatalText(d) + " would cost quorum", Remedy: v.domainRemedy(d),
