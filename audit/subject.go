@@ -2,10 +2,12 @@ package audit
 
 import (
 	"bytes"
+	"fmt"
 	"net/url"
 	"strconv"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/internal/keynames"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -167,10 +169,18 @@ func (s *subject) describeAdmin(req any) {
 	case *pontoonpb.RangeTransferRequest:
 		s.say("range", rangeText(r.RangeId), "to", nodeText(r.To))
 	case *pontoonpb.RangeMoveRequest:
+		if len(r.ScatterPrefix) > 0 {
+			s.add(r.ScatterPrefix, keynames.EndOf(r.ScatterPrefix))
+			break
+		}
 		s.say("range", rangeText(r.RangeId), "from", nodeText(r.From), "to", nodeText(r.To))
 	case *pontoonpb.RangeCheckRequest:
 		s.say("range", rangeText(r.RangeId))
 	case *pontoonpb.SetNodeState:
+		if len(r.Labels) > 0 {
+			s.say("node", nodeText(r.Node), "labels", fmt.Sprint(r.Labels))
+			break
+		}
 		s.say("node", nodeText(r.Node), "state", strings.TrimPrefix(r.State.String(), "NODE_"))
 		if r.Force {
 			s.say("force", "true")

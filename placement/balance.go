@@ -175,9 +175,10 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	now := s.cfg.Clock.Now()
 	s.mu.Lock()
 	nodes, set, voters := s.mu.catalog.Nodes(), s.settings(s.mu.catalog), s.mu.voters
+	jobs := s.mu.catalog.Jobs()
 	s.mu.Unlock()
 	c := &balancer.Cluster{Now: now, Settings: set, Ranges: make([]balancer.Range, 0, len(ranges))}
-	st, pinnedFor := &s.reports, set.Effective().MoveAgainAfter
+	st := &s.reports
 	for chunk := range slices.Chunk(ranges, rangesPerLock) {
 		st.mu.Lock()
 		for _, d := range chunk {
@@ -194,7 +195,6 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 			}
 			m := st.marks[d.ID]
 			r.ChangedAt, r.SplitAt = m.changed, max(m.split, st.since) // splits of earlier leaders are unknown
-			r.Pinned = m.pinned > 0 && now-m.pinned < pinnedFor
 			if r.Doing = st.underWayLocked(now, d); r.Doing != nil {
 				r.Busy = r.Doing.Kind.String()
 			}
@@ -202,6 +202,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 		}
 		st.mu.Unlock()
 	}
+	applyPins(&rangeIndex{c: c}, jobs, time.Now())
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, n := range nodes {

@@ -42,7 +42,7 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		return
 	}
 	if q := c.GetPlan(); q != nil {
-		p, err := s.explain(q)
+		p, err := s.answerPlan(q)
 		done(&pontoonpb.PlacementReply{Plan: p}, err)
 		return
 	}
@@ -60,6 +60,12 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 	}
 	if set := c.GetPutSetting(); rule.IsSetting(set.GetName()) {
 		if err := s.checkRule(set); err != nil {
+			done(nil, err)
+			return
+		}
+	}
+	if set := c.GetSetNodeState(); len(set.GetLabels()) > 0 {
+		if _, err := s.relabeled(set); err != nil { // the replicas of an earlier release must never see the command
 			done(nil, err)
 			return
 		}
@@ -82,6 +88,21 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		}
 		done(m, authAnswer(m, &r))
 	})
+}
+
+// answerPlan answers a query for the plan, or for the preview of a command.
+func (s *Service) answerPlan(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
+	switch set := q.GetSuppose(); {
+	case q.GetSupposeJob() != nil:
+		return s.checkJob(catalog.JobFromProto(q.GetSupposeJob()))
+	case len(set.GetLabels()) > 0:
+		return s.previewLabels(set)
+	case len(set.GetOthers()) > 0:
+		return s.previewDecommission(set)
+	}
+	p, err := s.explain(q)
+	s.reports.countPending(p.GetJobs())
+	return p, err
 }
 
 func commandOf(c *pontoonpb.PlacementCall) *pontoonpb.PlacementCommand {
@@ -136,6 +157,11 @@ func queryCatalog(b *catalog.Catalog, q *pontoonpb.BookQuery) *pontoonpb.Placeme
 	if q.GetSettings() {
 		for name, value := range b.Settings() {
 			m.Settings = append(m.Settings, &pontoonpb.SettingRecord{Name: name, Value: value})
+		}
+	}
+	if q.GetJobs() {
+		for _, j := range b.Jobs() {
+			m.Jobs = append(m.Jobs, catalog.JobToProto(j))
 		}
 	}
 	if q.GetAuth() {

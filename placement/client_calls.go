@@ -121,6 +121,24 @@ func (c *Client) SetNodeState(ctx context.Context, n ids.NodeID, s pontoonpb.Nod
 	return err
 }
 
+// SetLabels changes some labels of a node. An empty value removes a label.
+func (c *Client) SetLabels(ctx context.Context, n ids.NodeID, labels map[string]string) error {
+	if len(labels) == 0 {
+		return nil
+	}
+	// A leader of an earlier release would take the command for a change of state. It does not confirm the preview.
+	set := &pontoonpb.SetNodeState{Node: uint64(n), Labels: labels}
+	p, err := c.Plan(ctx, &pontoonpb.PlanQuery{Suppose: set})
+	if err != nil {
+		return err
+	}
+	if p.GetFaultToleranceAfter() == nil {
+		return catalog.Unready(catalog.FeatureManualPlacement)
+	}
+	_, err = c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_SetNodeState{SetNodeState: set}}, true)
+	return err
+}
+
 // PutJob adds a job and returns its id. Placement then executes the job by itself.
 func (c *Client) PutJob(ctx context.Context, j *pontoonpb.JobRecord) (uint64, error) {
 	r, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_PutJob{PutJob: j}}, false)

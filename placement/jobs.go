@@ -1,7 +1,9 @@
 package placement
 
 import (
+	"maps"
 	"slices"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -19,35 +21,197 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 	s.mu.Lock()
 	jobs := s.mu.catalog.Jobs()
 	s.mu.Unlock()
-	for _, j := range jobs {
-		r, step, over := jobStep(c, j)
-		switch {
-		case over != "":
-			s.endJob(j.ID, over)
-			continue // a half-done move is completed or cancelled like any other
-		case step != nil && r.Busy == "":
+	s.reports.mu.Lock()
+	last := s.reports.scatters
+	s.reports.mu.Unlock()
+	index, scatters := &rangeIndex{c: c}, map[uint64]*balancer.Plan{}
+	take := func(r *balancer.Range, step *balancer.Step) {
+		if step != nil && r.Busy == "" {
 			step.Range, step.Generation, step.Scheduler = r.Desc.ID, r.Desc.Generation, byOperator
 			steps = append(steps, *step)
 		}
-		if r.Pinned = true; r.Busy == "" {
-			r.Busy = "an operator moves it"
+		claim(r)
+	}
+	for _, j := range jobs {
+		r, step, over := jobStep(c, j)
+		if j.Kind == catalog.JobScatter {
+			ranges, _ := index.in(j.Span())
+			plan, done := scatter(c, ranges, last[j.ID])
+			if scatters[j.ID], steps = plan, append(steps, plan.Steps...); done {
+				over = "done"
+			}
+		}
+		switch {
+		case over != "":
+			s.endJob(j.ID, over) // a half-done move is completed or cancelled like any other
+		case j.Kind == catalog.JobMerge:
+			left, right := rangeOf(c, j.Range), rangeOf(c, j.Other)
+			left.Pinned, left.Kept, right.Pinned, right.Kept = true, true, true, true
+			if r != nil {
+				take(r, step)
+				claim(right)
+			}
+		case r != nil:
+			take(r, step)
 		}
 	}
+	for r, node := range applyPins(index, jobs, time.Now()) {
+		if step := returnLeader(c, r, node); step != nil {
+			take(r, step)
+		}
+	}
+	s.reports.mu.Lock()
+	s.reports.scatters = scatters
+	s.reports.mu.Unlock()
 	return steps
 }
 
-// jobStep returns the next step of a job, and its range. If there is no next step, over is the reason.
+// claim keeps the planner away from a range that a job is changing.
+func claim(r *balancer.Range) {
+	if r.Pinned = true; r.Busy == "" {
+		r.Busy = "an operator moves it"
+	}
+}
+
+// jobStep returns the next step of a move or a merge, and its range. If a job has ended, over is the reason.
 func jobStep(c *balancer.Cluster, j catalog.Job) (r *balancer.Range, step *balancer.Step, over string) {
-	i := slices.IndexFunc(c.Ranges, func(r balancer.Range) bool { return r.Desc.ID == j.Range })
-	if i < 0 || j.Kind != catalog.JobMove {
+	switch {
+	case j.IsPin() && !j.Until.After(time.Now()):
+		return nil, nil, "the pin has expired"
+	case j.IsPin() || j.Kind == catalog.JobScatter:
+		return nil, nil, ""
+	}
+	r = rangeOf(c, j.Range)
+	switch {
+	case r != nil && j.Kind == catalog.JobMerge:
+		return mergeStep(c, r, rangeOf(c, j.Other))
+	case r == nil || j.Kind != catalog.JobMove:
 		return nil, nil, "the range no longer exists"
 	}
-	r = &c.Ranges[i]
 	step, over = moveStep(c, r, j)
 	if over == "" && !c.Lasting(j.To) {
 		over = "the target node failed or is leaving"
 	}
 	return r, step, over
+}
+
+// mergeStep is jobStep for a merge. While it returns no range, the planner repairs both and finishes their moves.
+func mergeStep(c *balancer.Cluster, left, right *balancer.Range) (_ *balancer.Range, _ *balancer.Step, over string) {
+	switch {
+	case right == nil:
+		return nil, nil, "the right range has been merged"
+	case string(left.Desc.Span.End) != string(right.Desc.Span.Start):
+		return nil, nil, "the ranges are no longer adjacent"
+	}
+	if settled(left.Desc) && settled(right.Desc) && slices.Equal(votersOf(left.Desc), votersOf(right.Desc)) {
+		down := func(id ids.NodeID) bool { n := nodeOf(c, id); return n == nil || !n.Live }
+		if right.Busy != "" || slices.ContainsFunc(votersOf(left.Desc), down) { // a merge needs every replica
+			return nil, nil, ""
+		}
+		return left, &balancer.Step{
+			Kind: balancer.Merge, Other: right.Desc.ID, OtherGeneration: right.Desc.Generation, Reason: "an operator merges them",
+		}, ""
+	}
+	plan, err := align(c, left, right)
+	switch {
+	case err != nil:
+		return nil, nil, "the right range cannot move to the nodes of the left one"
+	case plan != nil && len(plan.Steps) > 0:
+		return right, &plan.Steps[0], ""
+	case plan != nil && len(plan.Arriving) > 0:
+		return right, nil, ""
+	}
+	return nil, nil, ""
+}
+
+// align plans the move of a range to the nodes of its left neighbour. The plan is nil if there is nothing to move yet.
+func align(c *balancer.Cluster, left, right *balancer.Range) (*balancer.Plan, error) {
+	to, id := votersOf(left.Desc), right.Desc.ID
+	if !settled(left.Desc) || slices.Equal(to, votersOf(right.Desc)) {
+		return nil, nil
+	}
+	move := &balancer.Move{To: to, Scheduler: byOperator, Reason: "have the range that an operator merges it with"}
+	plan := planAlone(c, []*balancer.Range{right}, map[ids.RangeID]*balancer.Move{id: move}, false)
+	if plan.Moves[id] == nil && settled(right.Desc) {
+		return nil, refused("range %d cannot move to the nodes of range %d: one of them is drained, full or leaving, or the range "+
+			"would be less fault tolerant there; see pontoon range explain %[2]d", id, left.Desc.ID)
+	}
+	return plan, nil
+}
+
+// scatter balances some ranges as if the cluster had no others, which spreads them evenly. last is its previous plan,
+// or nil. It claims the ranges unless it is done.
+func scatter(c *balancer.Cluster, ranges []*balancer.Range, last *balancer.Plan) (plan *balancer.Plan, done bool) {
+	var moves map[ids.RangeID]*balancer.Move
+	if last != nil {
+		moves = last.Moves
+	}
+	plan = planAlone(c, ranges, moves, true)
+	changing := func(r *balancer.Range) bool { return r.Busy != "" || plan.Moves[r.Desc.ID] != nil }
+	if len(plan.Steps) == 0 && !slices.ContainsFunc(ranges, changing) {
+		return plan, true
+	}
+	for _, r := range ranges {
+		claim(r)
+	}
+	return plan, false
+}
+
+// planAlone makes a plan for some ranges, with all safety rules of the planner. It carries out the given moves and
+// repairs, and with balance it also evens out the replicas of these ranges.
+func planAlone(c *balancer.Cluster, ranges []*balancer.Range, moves map[ids.RangeID]*balancer.Move, balance bool) *balancer.Plan {
+	part := *c
+	part.Ranges, part.Moves = make([]balancer.Range, len(ranges)), moves
+	for i, r := range ranges {
+		part.Ranges[i] = *r
+		part.Ranges[i].Pinned = false // the newer command wins
+	}
+	paused := map[string]bool{}
+	maps.Copy(paused, c.Settings.Paused)
+	paused[balancer.Hot], paused[balancer.Leaders], paused[balancer.MergeRanges] = true, true, true
+	paused[balancer.Replicas], paused[balancer.Finish], part.Settings.Paused = !balance, false, paused
+	return balancer.MakePlan(&part)
+}
+
+// countPending adds to scatter jobs how many ranges they have yet to move.
+func (s *reports) countPending(jobs []*pontoonpb.JobRecord) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, j := range jobs {
+		if plan := s.scatters[j.GetId()]; plan != nil {
+			j.Pending = uint32(len(plan.Moves))
+		}
+	}
+}
+
+func rangeOf(c *balancer.Cluster, id ids.RangeID) *balancer.Range {
+	if i := slices.IndexFunc(c.Ranges, func(r balancer.Range) bool { return r.Desc.ID == id }); i >= 0 {
+		return &c.Ranges[i]
+	}
+	return nil
+}
+
+func nodeOf(c *balancer.Cluster, id ids.NodeID) *balancer.Node {
+	if i := slices.IndexFunc(c.Nodes, func(n balancer.Node) bool { return n.ID == id }); i >= 0 {
+		return &c.Nodes[i]
+	}
+	return nil
+}
+
+// settled reports whether no replica of a range is being added or removed.
+func settled(d *ids.Descriptor) bool {
+	return !slices.ContainsFunc(d.Replicas, func(r ids.ReplicaDesc) bool { return r.Learner || r.Leaving })
+}
+
+// votersOf returns the sorted nodes of a range's voters.
+func votersOf(d *ids.Descriptor) (nodes []ids.NodeID) {
+	for _, r := range d.Replicas {
+		if !r.Learner && !r.Leaving {
+			nodes = append(nodes, r.Node)
+		}
+	}
+	slices.Sort(nodes)
+	return nodes
 }
 
 // moveStep returns the next step of a move, given the descriptor. If there is no next step, over is the

@@ -36,6 +36,8 @@ type reports struct {
 
 	ended outcomes // guarded by mu
 
+	scatters map[uint64]*balancer.Plan // guarded by mu: the last plan of each scatter job; replaced, never changed
+
 	fitness fitness // guarded by mu
 	zone    balancer.ZoneWatch
 }
@@ -72,8 +74,8 @@ func (r *rangeReport) rates(now time.Duration) (writes, reads float64) {
 	return writes, reads
 }
 
-// mark is when placement last changed a range, when it last split it, and when it last moved it for an operator.
-type mark struct{ changed, split, pinned time.Duration }
+// mark is when placement last changed a range, and when it last split it.
+type mark struct{ changed, split time.Duration }
 
 // doing is a step that was sent to a range's leader.
 type doing struct {
@@ -92,7 +94,7 @@ func (s *reports) forget() {
 	s.doing, s.marks, s.plan = map[ids.RangeID]*doing{}, map[ids.RangeID]mark{}, nil
 	s.quotas, s.fitness, s.zone = quotas{}, fitness{}, balancer.ZoneWatch{}
 	s.ended = outcomes{done: map[ids.RangeID]*doing{}, failed: map[ids.RangeID]bool{}}
-	s.seen = seen{history: &overview.History{}}
+	s.seen, s.scatters = seen{history: &overview.History{}}, nil
 }
 
 // heardLocked returns when a node reported last. If it has not yet, that is when this leader learned of it: a

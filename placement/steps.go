@@ -66,7 +66,7 @@ func (s *Service) advance(ctx context.Context, planner *balancer.Planner) {
 	held := maps.Clone(st.ended.failed)
 	st.mu.Unlock()
 	for _, j := range jobs {
-		held[j.Range] = true
+		held[j.Range] = held[j.Range] || !j.IsPin()
 	}
 	for i := range c.Ranges {
 		if r := &c.Ranges[i]; held[r.Desc.ID] {
@@ -142,10 +142,6 @@ func (s *Service) runStep(ctx context.Context, step balancer.Step, began time.Du
 		}
 	case step.Kind != balancer.Split && step.Kind != balancer.Merge:
 		st.ended.done[step.Range] = &doing{step, now}
-		if m := st.marks[step.Range]; step.Scheduler == byOperator {
-			m.pinned = now
-			st.marks[step.Range] = m
-		}
 	}
 }
 

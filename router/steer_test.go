@@ -158,18 +158,30 @@ func TestRangeMergeAndTransfer(t *testing.T) {
 		t.Errorf("node %v leads range 4, want 3", l)
 	}
 
+	// Ranges 3 and 4 are on different nodes, and this placement has no jobs that could align them.
+	for _, align := range []bool{false, true} {
+		_, err := admin.RangeMerge(ctx, &pontoonpb.RangeMergeRequest{RangeId: 3, Preview: true, Align: align})
+		if status.Code(err) != codes.FailedPrecondition {
+			t.Errorf("preview of a merge that cannot succeed: %v", err)
+		}
+	}
+	split, err := admin.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{Key: []byte("c")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	right := split.After[1].Id
 	preview, err := admin.RangeMerge(ctx, &pontoonpb.RangeMergeRequest{RangeId: 3, Preview: true})
-	if err != nil || len(preview.Before) != 2 || spans(preview.After) != `range 3 gen 1 ["",max)` || len(c.Ranges()) != 2 {
+	if err != nil || len(preview.Before) != 2 || spans(preview.After) != `range 3 gen 2 ["","m")` || len(c.Ranges()) != 3 {
 		t.Errorf("preview: %v, %v", preview, err)
 	}
 	if _, err := admin.RangeMerge(ctx, &pontoonpb.RangeMergeRequest{RangeId: 3, Other: 9}); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("with another neighbour: %v", err)
 	}
-	got, err := admin.RangeMerge(ctx, &pontoonpb.RangeMergeRequest{RangeId: 3, Other: 4})
-	if err != nil || spans(got.After) != `range 3 gen 2 ["",max)` {
+	got, err := admin.RangeMerge(ctx, &pontoonpb.RangeMergeRequest{RangeId: 3, Other: right})
+	if err != nil || spans(got.After) != `range 3 gen 3 ["","m")` {
 		t.Errorf("merge: %v, %v", got, err)
 	}
-	for _, id := range []uint64{3, 4} { // the last range, and one that no longer exists
+	for _, id := range []uint64{4, right} { // the last range, and one that no longer exists
 		if _, err := admin.RangeMerge(ctx, &pontoonpb.RangeMergeRequest{RangeId: id}); err == nil {
 			t.Errorf("range %d was merged", id)
 		}

@@ -72,10 +72,27 @@ func (a *Agent) runLeaders(ctx context.Context) {
 			!a.peers.Alive(s) || !a.peers.MayLead(s) {
 			continue
 		}
-		a.transferLeaders(a.leadership.gathered(gathers), func(d *ids.Descriptor) ids.NodeID {
-			return a.leadership.returns(d, s)
-		})
+		a.gather(ctx, a.leadership.gathered(gathers), s)
 	}
+}
+
+// gather hands leaderships over to the sequencer's node, except those that an operator has pinned here. A pin is
+// only moments older than its transfer, so the node asks for the pins whenever it has something to hand over.
+func (a *Agent) gather(ctx context.Context, led []ids.RangeID, to ids.NodeID) {
+	pins := sync.OnceValues(func() ([]ids.Span, error) {
+		ctx, cancel := context.WithTimeout(ctx, a.cfg.ElectionTimeout)
+		defer cancel()
+		return a.placement.PinnedLeaders(ctx)
+	})
+	a.transferLeaders(led, func(d *ids.Descriptor) ids.NodeID {
+		if _, ok := d.On(to); !ok || a.leadership.returns(d, to) == 0 {
+			return 0
+		}
+		if spans, err := pins(); err != nil || slices.ContainsFunc(spans, d.Span.Overlaps) {
+			return 0
+		}
+		return to
+	})
 }
 
 // reachableTarget returns the node that should lead a range if this one does not reach the sequencer. It

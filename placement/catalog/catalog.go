@@ -11,7 +11,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/invariants"
@@ -46,18 +45,6 @@ type Node struct {
 	// features.go.
 	Features []string
 }
-
-// Job is a long task that an operator has requested.
-type Job struct {
-	ID       uint64
-	Kind     string // JobMove
-	Range    ids.RangeID
-	From, To ids.NodeID
-	Created  time.Time
-}
-
-// JobMove replaces the replica on From by one on To.
-const JobMove = "move"
 
 // Bootstrap is the content of a new cluster's catalog.
 type Bootstrap struct {
@@ -211,20 +198,18 @@ func (k *Catalog) Apply(c *pontoonpb.PlacementCommand) (Result, []Record) {
 	case *pontoonpb.PlacementCommand_AddNode:
 		return k.addNode(NodeFromProto(c.AddNode))
 	case *pontoonpb.PlacementCommand_SetNodeState:
+		if labels := c.SetNodeState.GetLabels(); len(labels) > 0 {
+			return k.setLabels(ids.NodeID(c.SetNodeState.GetNode()), labels)
+		}
 		return k.setNodeState(ids.NodeID(c.SetNodeState.GetNode()), c.SetNodeState.GetState())
 	case *pontoonpb.PlacementCommand_PutJob:
-		j := JobFromProto(c.PutJob)
-		j.ID = k.nextJob
-		k.nextJob++
-		k.jobs[j.ID] = j
-		return Result{Job: j.ID}, []Record{k.counters(), jobRecord(j)}
+		return k.putJob(JobFromProto(c.PutJob))
 	case *pontoonpb.PlacementCommand_EndJob:
 		id := c.EndJob.GetId()
 		if _, ok := k.jobs[id]; !ok {
 			return Result{Err: status.Errorf(codes.NotFound, "pontoon: job %d not found", id)}, nil
 		}
-		delete(k.jobs, id)
-		return Result{}, []Record{{Key: record(kindJob, key64(id), nil).Key}}
+		return Result{}, []Record{k.deleteJob(id)}
 	case *pontoonpb.PlacementCommand_PutHold:
 		return k.putHold(HoldFromProto(c.PutHold))
 	case *pontoonpb.PlacementCommand_EndHold:

@@ -236,24 +236,38 @@ func NodeFromProto(m *pontoonpb.NodeRecord) Node {
 
 // JobToProto and JobFromProto convert a job to and from its wire form.
 func JobToProto(j Job) *pontoonpb.JobRecord {
-	return &pontoonpb.JobRecord{
+	m := &pontoonpb.JobRecord{
 		Id:          j.ID,
 		Kind:        j.Kind,
 		RangeId:     uint64(j.Range),
 		From:        uint64(j.From),
 		To:          uint64(j.To),
 		CreatedUnix: j.Created.Unix(),
+		Other:       uint64(j.Other),
+		Start:       []byte(j.Start),
+		End:         []byte(j.End),
 	}
+	if j.IsPin() {
+		m.UntilUnix = j.Until.Unix()
+	}
+	return m
 }
 
 // JobFromProto is the reverse of JobToProto.
 func JobFromProto(m *pontoonpb.JobRecord) Job {
-	return Job{
+	j := Job{
 		ID:      m.GetId(),
 		Kind:    m.GetKind(),
 		Range:   ids.RangeID(m.GetRangeId()),
 		From:    ids.NodeID(m.GetFrom()),
 		To:      ids.NodeID(m.GetTo()),
 		Created: time.Unix(m.GetCreatedUnix(), 0).UTC(),
+		Other:   ids.RangeID(m.GetOther()),
+		Start:   string(m.GetStart()),
+		End:     string(m.GetEnd()),
 	}
+	if m.GetUntilUnix() != 0 {
+		j.Until = time.Unix(m.GetUntilUnix(), 0).UTC()
+	}
+	return j
 }

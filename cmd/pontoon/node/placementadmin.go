@@ -30,6 +30,10 @@ func (s placementAdmin) SetNodeState(ctx context.Context, node ids.NodeID, state
 	return s.n.client.SetNodeState(ctx, node, state)
 }
 
+func (s placementAdmin) SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error {
+	return s.n.client.SetLabels(ctx, node, labels)
+}
+
 func (s placementAdmin) CheckRemoval(ctx context.Context, node ids.NodeID) error {
 	return s.n.members.CheckRemoval(ctx, node)
 }

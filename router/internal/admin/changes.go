@@ -50,13 +50,20 @@ func (s *Service) RangeSplit(
 			return nil, err
 		}
 	}
+	var kept []string
+	if r.KeepSeconds > 0 { // first, so that no range is merged before the prefix's last split
+		if kept, err = s.keepSplit(ctx, r); err != nil {
+			return nil, adminError(ctx, err)
+		}
+	}
 	x := split{s: s, placement: p, preview: r.Preview}
-	x.req = &pontoonpb.SplitRequest{Key: key, Keep: true}
+	x.req = &pontoonpb.SplitRequest{Key: key, Keep: !r.Temporary}
 	err = rangeclient.Retry(ctx, lookAgain, func(int) error { return x.try(ctx) })
 	if err != nil {
 		return nil, adminError(ctx, err)
 	}
 	saySplit(x.resp, key, r.Preview)
+	x.resp.Lines = append(x.resp.Lines, kept...)
 	return x.resp, nil
 }
 
@@ -106,6 +113,9 @@ func (x *split) try(ctx context.Context) error {
 		x.resp = changed(descs{d}, descs{d})
 		return nil
 	case x.preview:
+		if err := x.s.needReplicas(ctx, d); err != nil {
+			return rangeclient.Final(err)
+		}
 		left, right := *d, *d
 		left.Span.End, right.Span.Start, right.ID = key, key, 0
 		x.resp = changed(descs{d}, descs{&left, &right})
@@ -156,12 +166,8 @@ func (s *Service) RangeMerge(
 		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: the right neighbour of range %d is now %d, not %d: check the ranges and retry",
 			left.ID, right.ID, r.Other)
 	}
-	if r.Preview {
-		whole := *left
-		whole.Span.End = right.Span.End
-		resp := changed(descs{left, right}, descs{&whole})
-		sayMerge(resp, true)
-		return resp, nil
+	if resp, err := s.prepareMerge(ctx, r, left, right); resp != nil || err != nil {
+		return resp, err
 	}
 	reply, err := p.Merge(ctx, left.Span.Start)
 	if err != nil {
@@ -175,8 +181,8 @@ func (s *Service) RangeMerge(
 	return resp, nil
 }
 
-// RangeTransfer implements pontoonpb.AdminServer. It does not need placement, because the range's leader does
-// the transfer.
+// RangeTransfer implements pontoonpb.AdminServer. It needs placement only for a pin, because the range's
+// leader does the transfer.
 func (s *Service) RangeTransfer(
 	ctx context.Context, r *pontoonpb.RangeTransferRequest,
 ) (*pontoonpb.RangeChangeResponse, error) {
@@ -189,10 +195,23 @@ func (s *Service) RangeTransfer(
 	if rep, ok := d.On(ids.NodeID(r.To)); !ok || rep.Learner || rep.Leaving {
 		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: range %d has no voter on node %x", d.ID, r.To)
 	}
+	resp := changed(descs{d}, descs{d})
 	if r.Preview {
-		resp := changed(descs{d}, descs{d})
+		if err := s.needReplicas(ctx, d, ids.NodeID(r.To)); err != nil {
+			return nil, err
+		}
 		s.sayTransfer(ctx, resp, ids.NodeID(r.To))
-		return resp, nil
+	}
+	pin, check := newJob(jobPinLeader, d.Span), &pontoonpb.PlanReply{}
+	pin.RangeId, pin.To = r.RangeId, r.To
+	if r.PinSeconds > 0 {
+		if check, err = s.checkJob(ctx, pin); err != nil {
+			return nil, err
+		}
+	}
+	// The pin comes first, or the new leader might hand the leadership back at once.
+	if err := s.pin(ctx, resp, pin, check, r.PinSeconds, r.Preview); err != nil || r.Preview {
+		return resp, err
 	}
 	unavailable := func(err error) (again, now bool) { return status.Code(err) == codes.Unavailable, false }
 	err = rangeclient.Retry(ctx, unavailable, func(int) error {
@@ -203,7 +222,7 @@ func (s *Service) RangeTransfer(
 	if err != nil {
 		return nil, adminError(ctx, err)
 	}
-	return changed(descs{d}, descs{d}), nil
+	return resp, nil
 }
 
 // RangeMove implements pontoonpb.AdminServer.
@@ -216,6 +235,9 @@ func (s *Service) RangeMove(
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
+	if len(r.ScatterPrefix) > 0 {
+		return s.scatter(ctx, r)
+	}
 	d, err := s.rangeByID(ctx, r.RangeId)
 	if err != nil {
 		return nil, adminError(ctx, err)
@@ -233,18 +255,21 @@ func (s *Service) RangeMove(
 	})
 	after.Replicas = append(after.Replicas, ids.ReplicaDesc{Node: ids.NodeID(r.To), Replica: d.NewReplica()})
 	resp := changed(descs{d}, descs{&after})
-	if r.Preview {
-		s.sayMove(ctx, resp, r)
-		return resp, nil
-	}
-	resp.Job, err = p.PutJob(ctx, &pontoonpb.JobRecord{
-		Kind: "move", RangeId: r.RangeId, From: r.From, To: r.To, CreatedUnix: time.Now().Unix(),
-	})
+	job := newJob(jobMove, ids.Span{})
+	job.RangeId, job.From, job.To = r.RangeId, r.From, r.To
+	check, err := s.checkJob(ctx, job)
 	if err != nil {
-		return nil, adminError(ctx, err)
+		return nil, err
+	}
+	if !r.Preview {
+		if resp.Job, err = p.PutJob(ctx, job); err != nil {
+			return nil, adminError(ctx, err)
+		}
 	}
 	s.sayMove(ctx, resp, r)
-	return resp, nil
+	pin := newJob(jobPin, d.Span)
+	pin.RangeId = r.RangeId
+	return resp, s.pin(ctx, resp, pin, check, r.PinSeconds, r.Preview)
 }
 
 // Plan implements pontoonpb.AdminServer.
@@ -258,6 +283,16 @@ func (s *Service) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.
 func (s *Service) NodeState(ctx context.Context, r *pontoonpb.SetNodeState) (*pontoonpb.Recorded, error) {
 	node := ids.NodeID(r.Node)
 	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
+		if len(r.Others) > 0 {
+			return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: others is only for previews; send one request per node")
+		}
+		if len(r.Labels) > 0 {
+			l, ok := p.(labeler)
+			if !ok {
+				return nil, status.Error(codes.Unimplemented, "pontoon: labels cannot be changed online")
+			}
+			return &pontoonpb.Recorded{}, l.SetLabels(ctx, node, r.Labels)
+		}
 		if r.State == pontoonpb.NodeState_NODE_GONE && s.lives(ctx, p, node) {
 			ds, err := s.deps.Directory.Descriptors(ctx)
 			if err != nil {
@@ -277,6 +312,11 @@ func (s *Service) NodeState(ctx context.Context, r *pontoonpb.SetNodeState) (*po
 		}
 		return &pontoonpb.Recorded{}, p.SetNodeState(ctx, node, r.State)
 	})
+}
+
+// labeler is a PlacementAdmin that can change the labels of a node.
+type labeler interface {
+	SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error
 }
 
 // removalChecker is a PlacementAdmin that can tell whether ranges need a node to regain their quorum.

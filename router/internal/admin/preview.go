@@ -69,13 +69,17 @@ func (s *Service) sayTransfer(ctx context.Context, resp *pontoonpb.RangeChangeRe
 	}
 }
 
+func sayStarted(resp *pontoonpb.RangeChangeResponse) {
+	say(resp, "Started job %d; see pontoon job show %d.", resp.Job, resp.Job)
+}
+
 func (s *Service) sayMove(
 	ctx context.Context,
 	resp *pontoonpb.RangeChangeResponse,
 	r *pontoonpb.RangeMoveRequest,
 ) {
 	if resp.Job != 0 {
-		say(resp, "Started job %d; see pontoon job show %d.", resp.Job, resp.Job)
+		sayStarted(resp)
 		return
 	}
 	say(resp, "The replica of range %d on %s will move to %s.", r.RangeId,

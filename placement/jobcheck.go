@@ -1,0 +1,117 @@
+package placement
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/humanize"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// jobsMax bounds the jobs of a cluster, pins included.
+const jobsMax = 10_000
+
+// checkJob says why a job is refused, or what would undo it. A command and its preview both ask, so they fail alike.
+func (s *Service) checkJob(j catalog.Job) (*pontoonpb.PlanReply, error) {
+	if !s.leads() {
+		return nil, s.notLeader()
+	}
+	s.mu.Lock()
+	enabled, jobs := s.mu.catalog.Has(catalog.FeatureManualPlacement), len(s.mu.catalog.Jobs())
+	s.mu.Unlock()
+	if jobs >= jobsMax {
+		return nil, refused("the cluster has %d jobs and pins: wait for some to end, or use pontoon job cancel", jobs)
+	}
+	undone, err := checkJob(s.cluster(), j)
+	if err != nil || undone == "" {
+		return &pontoonpb.PlanReply{MayPin: enabled}, err
+	}
+	// A merge needs no pin, but its job needs the feature.
+	return &pontoonpb.PlanReply{
+		Says: []string{"Warning: this will be undone, because " + undone + "."}, MayPin: enabled && j.Kind == catalog.JobMerge,
+	}, nil
+}
+
+func refused(format string, args ...any) error {
+	return status.Errorf(codes.FailedPrecondition, "pontoon: "+format, args...)
+}
+
+// checkJob returns an error if a job cannot be carried out, and otherwise the reason why it would not last, if any.
+func checkJob(c *balancer.Cluster, j catalog.Job) (undone string, err error) {
+	if j.Kind == catalog.JobScatter || j.Kind == catalog.JobKeepSplit {
+		return "", nil
+	}
+	r, other := rangeOf(c, j.Range), rangeOf(c, j.Other)
+	if r == nil || j.Kind == catalog.JobMerge && other == nil {
+		return "", status.Error(codes.Unavailable, "pontoon: the range has just been split or merged: retry")
+	}
+	if j.Kind == catalog.JobMerge {
+		return checkMerge(c, r, other)
+	}
+	n := nodeOf(c, j.To)
+	switch {
+	case n == nil || n.State == balancer.Gone:
+		return "", refused("node %v is not a member: see pontoon node list", j.To)
+	case !n.Live:
+		return "", refused("node %v is unreachable: start it, or choose another node", j.To)
+	case j.Kind == catalog.JobMove:
+		return checkMove(c, r, j.From, n)
+	}
+	return whyNotLead(c, r, n), nil
+}
+
+func checkMove(c *balancer.Cluster, r *balancer.Range, from ids.NodeID, to *balancer.Node) (undone string, err error) {
+	switch rule := c.Settings.Rules.Of(r.Desc); {
+	case to.State == balancer.Leaving:
+		return "", refused("node %v is being decommissioned: choose another node", to.ID)
+	case shortOfSpace(c, to):
+		return "", refused("node %v is short of disk space: free some, or choose another node", to.ID)
+	case ids.IsLearner(to.Labels):
+		return "", refused("node %v is a learner: promote it first, or choose another node", to.ID)
+	case rule != nil && !rule.Allows(to.Labels):
+		return "", refused("the placement rule for %v does not allow replicas on node %v: choose another node, or change the rule",
+			rule, to.ID)
+	}
+	d := *r.Desc
+	d.Replicas = slices.DeleteFunc(slices.Clone(d.Replicas), func(rep ids.ReplicaDesc) bool {
+		return rep.Node == from || rep.Learner || rep.Leaving
+	})
+	d.Replicas = append(d.Replicas, ids.ReplicaDesc{Node: to.ID, Replica: r.Desc.NewReplica()})
+	moved := balancer.Range{Desc: &d, Leader: to.ID, Bytes: r.Bytes, CaughtUp: votersOf(&d), Pinned: true}
+	then := *c
+	then.Ranges, then.Settings.Paused = []balancer.Range{moved}, nil // a pause only postpones it
+	_, steps := balancer.Forecast(&then)
+	for _, s := range steps {
+		switch {
+		case s.Scheduler == balancer.Spread:
+			return "the spread scheduler keeps the range's replicas in different failure domains, and where its placement rule allows", nil
+		case s.Remove == to.ID:
+			return "the range cannot keep a replica on " + to.Name + ": see pontoon node explain " + to.Name, nil
+		}
+	}
+	return "", nil
+}
+
+func checkMerge(c *balancer.Cluster, left, right *balancer.Range) (undone string, err error) {
+	if start := right.Desc.Span.Start; c.Settings.Rules.IsBoundary(start) {
+		return "", refused("a placement rule starts or ends at %s: see pontoon rule list", ids.KeyString(start))
+	}
+	for _, rep := range slices.Concat(left.Desc.Replicas, right.Desc.Replicas) {
+		if n := nodeOf(c, rep.Node); n != nil && ids.IsLearner(n.Labels) {
+			return "", refused("ranges are not merged while the learner node %v has a copy: promote or remove it first", n.ID)
+		}
+	}
+	if _, err := align(c, left, right); err != nil {
+		return "", err
+	}
+	if limit, _ := c.Settings.SplitsAt(); left.Bytes+right.Bytes > limit {
+		return fmt.Sprintf("the ranges hold %s together, and the split scheduler splits those with more than %s of current data",
+			humanize.Bytes(left.Bytes+right.Bytes), humanize.Bytes(limit)), nil
+	}
+	return "", nil
+}

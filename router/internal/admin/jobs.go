@@ -1,0 +1,213 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
+	"github.com/pontoon-kv/pontoon/internal/keynames"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// The kinds of jobs, which package catalog describes.
+const (
+	jobMove      = "move"
+	jobMerge     = "merge"
+	jobScatter   = "scatter"
+	jobKeepSplit = "keep-split"
+	jobPin       = "pin"
+	jobPinLeader = "pin-leader"
+)
+
+// pinMax bounds the duration of a pin. What is to last belongs in a placement rule.
+const pinMax = 366 * 24 * time.Hour
+
+var errUnfinished = status.Error(codes.FailedPrecondition,
+	"pontoon: this needs a job that is available only once the cluster upgrade is finished: see `pontoon cluster finish-upgrade`")
+
+func newJob(kind string, span ids.Span) *pontoonpb.JobRecord {
+	return &pontoonpb.JobRecord{Kind: kind, Start: span.Start, End: span.End, CreatedUnix: time.Now().Unix()}
+}
+
+func prefixSpan(prefix []byte) ids.Span {
+	if end := keynames.EndOf(prefix); len(end) > 0 {
+		return ids.UserSpan(prefix, end)
+	}
+	return ids.Span{Start: ids.UserKey(prefix), End: ids.UserSpace.End}
+}
+
+// checkJob asks placement whether a job can be carried out. A leader of an earlier release checks nothing, and
+// allows no pin.
+func (s *Service) checkJob(ctx context.Context, j *pontoonpb.JobRecord) (*pontoonpb.PlanReply, error) {
+	return s.Plan(ctx, &pontoonpb.PlanQuery{SupposeJob: j})
+}
+
+// expire makes a job a pin that lasts for at least so many seconds, and returns them in words.
+func expire(pin *pontoonpb.JobRecord, seconds int64) (string, error) {
+	if seconds > int64(pinMax/time.Second) {
+		return "", status.Error(codes.InvalidArgument, "pontoon: invalid duration: expected at most a year; use pontoon rule set instead")
+	}
+	pin.UntilUnix = pin.CreatedUnix + seconds + 1
+	return humanize.Duration(time.Duration(seconds) * time.Second), nil
+}
+
+// pin protects the result of a move or a transfer if the check allows it, and says how long the result will last.
+func (s *Service) pin(
+	ctx context.Context, resp *pontoonpb.RangeChangeResponse, pin *pontoonpb.JobRecord, check *pontoonpb.PlanReply,
+	seconds int64, preview bool,
+) error {
+	const unpinned = "so the schedulers may undo this at any time."
+	duration, err := expire(pin, seconds)
+	switch {
+	case err != nil:
+		return err
+	case len(check.GetSays()) > 0:
+		resp.Lines = append(resp.Lines, check.GetSays()...)
+	case seconds <= 0:
+		say(resp, "The range is not pinned, "+unpinned)
+	case !check.GetMayPin():
+		say(resp, "Ranges cannot be pinned until the cluster upgrade is finished, "+unpinned)
+	case preview:
+		say(resp, "It will be pinned there for %s, unless a repair, drain or decommission needs to move it. "+
+			"After that, the schedulers may move it back.", duration)
+	default:
+		id, err := s.deps.Placement.PutJob(ctx, pin)
+		if err != nil {
+			return adminError(ctx, err)
+		}
+		say(resp, "It is pinned for %s; pontoon job cancel %d releases it earlier.", duration, id)
+	}
+	return nil
+}
+
+// start checks a job that earlier releases lack, and starts it unless this is a preview.
+func (s *Service) start(ctx context.Context, j *pontoonpb.JobRecord, preview bool) (id uint64, err error) {
+	check, err := s.checkJob(ctx, j)
+	switch {
+	case err != nil:
+		return 0, err
+	case !check.GetMayPin():
+		return 0, errUnfinished
+	case preview:
+		return 0, nil
+	}
+	if id, err = s.deps.Placement.PutJob(ctx, j); err != nil {
+		return 0, adminError(ctx, err)
+	}
+	return id, nil
+}
+
+// keepSplit keeps the ranges of the prefix that a split names from being merged, and says so.
+func (s *Service) keepSplit(ctx context.Context, r *pontoonpb.RangeSplitRequest) (lines []string, err error) {
+	if r.Lease != 0 {
+		return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: keep_seconds needs a key prefix, not a lease ID")
+	}
+	pin := newJob(jobKeepSplit, prefixSpan(r.Key))
+	duration, err := expire(pin, r.KeepSeconds)
+	if err != nil {
+		return nil, err
+	}
+	_, err = s.start(ctx, pin, r.Preview)
+	return []string{fmt.Sprintf("The ranges of the prefix %q stay split for %s.", r.Key, duration)}, err
+}
+
+// scatter is RangeMove for a prefix.
+func (s *Service) scatter(ctx context.Context, r *pontoonpb.RangeMoveRequest) (resp *pontoonpb.RangeChangeResponse, err error) {
+	if r.RangeId != 0 || r.From != 0 || r.To != 0 || r.PinSeconds != 0 {
+		return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: expected a prefix to scatter or a replica to move, not both")
+	}
+	resp = &pontoonpb.RangeChangeResponse{}
+	if resp.Job, err = s.start(ctx, newJob(jobScatter, prefixSpan(r.ScatterPrefix)), r.Preview); err != nil {
+		return nil, err
+	}
+	if r.Preview {
+		say(resp, "The ranges of the prefix %q will be spread evenly over the nodes. Rebalancing may move them later, like any others.",
+			r.ScatterPrefix)
+	} else {
+		sayStarted(resp)
+	}
+	return resp, nil
+}
+
+// prepareMerge checks a merge. It answers a preview, or a merge that needs a job. Otherwise the response is nil.
+func (s *Service) prepareMerge(
+	ctx context.Context, r *pontoonpb.RangeMergeRequest, left, right *ids.Descriptor,
+) (resp *pontoonpb.RangeChangeResponse, err error) {
+	job := newJob(jobMerge, ids.Span{})
+	job.RangeId, job.Other = uint64(left.ID), uint64(right.ID)
+	check, err := s.checkJob(ctx, job)
+	if err != nil {
+		return nil, err
+	}
+	apart := rangegroup.Mergeable(left, right)
+	switch {
+	case apart == nil && !r.Preview:
+		return nil, nil
+	case apart != nil && !r.Align:
+		return nil, status.Errorf(codes.FailedPrecondition, "%s; pontoon range merge aligns them first", status.Convert(apart).Message())
+	}
+	var nodes []ids.NodeID
+	for _, rep := range left.Replicas {
+		if !rep.Learner && !rep.Leaving {
+			nodes = append(nodes, rep.Node)
+		}
+	}
+	if err := s.needReplicas(ctx, left, nodes...); err != nil {
+		return nil, err
+	}
+	whole := *left
+	whole.Span.End = right.Span.End
+	resp = changed(descs{left, right}, descs{&whole})
+	if apart != nil {
+		if resp.Job, err = s.start(ctx, job, r.Preview); err != nil {
+			return nil, err
+		}
+	}
+	if !r.Preview {
+		sayStarted(resp)
+		return resp, nil
+	}
+	sayMerge(resp, true)
+	if apart != nil {
+		say(resp, "First, the replicas of range %d will move to the nodes of range %d.", right.ID, left.ID)
+	}
+	resp.Lines = append(resp.Lines, check.GetSays()...)
+	return resp, nil
+}
+
+// replicasWithin is how long a replica may take to appear on its node after a split or a move.
+const replicasWithin = time.Second
+
+// needReplicas returns an error unless a quorum of a range's voters respond, and those on the given nodes. It lets a
+// preview fail where the change would time out.
+func (s *Service) needReplicas(ctx context.Context, d *ids.Descriptor, nodes ...ids.NodeID) error {
+	for began := time.Now(); ; {
+		infos, _ := s.describe(ctx, descs{d}, false)
+		silent := func(n ids.NodeID) bool {
+			return !slices.ContainsFunc(infos[0].Replicas, func(r *pontoonpb.ReplicaStatus) bool { return r.Node == uint64(n) })
+		}
+		up := 0
+		for _, r := range d.Replicas {
+			if !r.Learner && !silent(r.Node) {
+				up++
+			}
+		}
+		var err error
+		if i := slices.IndexFunc(nodes, silent); i >= 0 {
+			err = status.Errorf(codes.FailedPrecondition, "pontoon: the replica of range %d on node %v does not respond: start the node, "+
+				"or see pontoon range explain %[1]d", d.ID, nodes[i])
+		} else if up <= d.Voters()/2 {
+			err = status.Errorf(codes.FailedPrecondition, "pontoon: range %d has no quorum: see pontoon cluster status", d.ID)
+		}
+		if err == nil || time.Since(began) > replicasWithin || !clock.Sleep(ctx, replicasWithin/10) {
+			return err
+		}
+	}
+}
