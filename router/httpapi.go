@@ -37,7 +37,7 @@ func probeContext(r *http.Request) (context.Context, context.CancelFunc) {
 //     fail.
 //   - /readyz is about what this node can serve. It succeeds if any range can be served, because other ranges
 //     may still have their majority.
-//   - /health is /readyz with alarms, in etcd's older form.
+//   - /health is /readyz with alarms, in etcd's older form. A drained node stays healthy.
 func (s *Server) handleOps(mux *http.ServeMux) {
 	mux.HandleFunc("/health", getOnly(s.serveHealth))
 	works := check{"serializable_read", s.works}
@@ -55,6 +55,7 @@ func (s *Server) handleOps(mux *http.ServeMux) {
 		{"linearizable_read", s.reachesSequencer},
 		{"caught_up", s.caughtUp},
 		{"non_learner", s.notLearner},
+		{"not_drained", s.notDrained},
 	})
 	mux.HandleFunc("/version", getOnly(serveVersion))
 	mux.HandleFunc("/debug/vars", getOnly(cmdline.Vars))
@@ -94,6 +95,14 @@ func (s *Server) caughtUp(ctx context.Context) error {
 		return errStarting
 	}
 	return s.rt.caughtUp(ctx)
+}
+
+// notDrained takes a node that is about to be stopped out of load balancers. It still serves its clients.
+func (s *Server) notDrained(ctx context.Context) error {
+	if c, ok := s.rt.cluster.(interface{ InService(context.Context) error }); ok && s.isReady() {
+		return c.InService(ctx)
+	}
+	return nil
 }
 
 func getOnly(h http.HandlerFunc) http.HandlerFunc {

@@ -195,6 +195,15 @@ func openHeat(n *Node) *heatlog.Log {
 	})
 }
 
+// InService is an optional part of router.Cluster.
+func (c clusterView) InService(ctx context.Context) error {
+	nodes, err := c.n.client.Nodes(ctx)
+	if err != nil {
+		nodes = c.n.peers.known()
+	}
+	return c.n.members.InService(nodes)
+}
+
 // ReachesLeaders is an optional part of router.Cluster.
 func (c clusterView) ReachesLeaders() error { return c.n.agent.ReachesLeaders() }
 

@@ -80,7 +80,10 @@ func (bs bootstrapper) introduce() (identity, error) {
 	ask := c.asker()
 	// A rejected handshake often shows only as a broken pipe, so the last TLS error is kept apart.
 	var last, rejected error
-	said := time.Now()
+	var said time.Time
+	if c.SameForAll() { // the other nodes are probably starting too
+		said = time.Now()
+	}
 	for {
 		for _, addr := range addrs {
 			attempt, end := context.WithTimeout(ctx, 5*time.Second)
@@ -97,7 +100,8 @@ func (bs bootstrapper) introduce() (identity, error) {
 			if refusedForGood(err) && c.SameForAll() {
 				return identity{}, bs.alreadyBootstrapped(err)
 			}
-			if refusedForGood(err) || status.Code(err) == codes.NotFound || status.Code(err) == codes.PermissionDenied {
+			switch status.Code(err) {
+			case codes.FailedPrecondition, codes.NotFound, codes.PermissionDenied, codes.AlreadyExists:
 				return identity{}, last
 			}
 		}
@@ -185,11 +189,41 @@ func (n *Node) Introduce(ctx context.Context, req *pontoonpb.IntroduceRequest) (
 	if cert != nil && n.trust.belongsToUser(cert, n.users.Copy()) {
 		err = status.Error(codes.PermissionDenied, "pontoon: the certificate belongs to a user, not to a node: use a "+
 			"node's certificate, or list the nodes with --peer-cert-allowed-cn")
+	} else if req.GetMember() != 0 { // only a question, so it is not audited
+		m, err = door{n: n}.recognize(ctx, ids.NodeID(req.GetMember()))
+		return m, rejection.Response(err)
 	} else {
 		m, err = door{n: n}.admit(ctx, req)
 	}
 	n.auditPeer(audit.Call{Method: audit.MemberJoin, Request: req, Response: m, Err: err}, from, cert)
 	return m, rejection.Response(err)
+}
+
+// recognize tells a node with data whether this cluster knows it. The cluster ID cannot tell, because a cluster
+// that is bootstrapped again with the same flags gets the same one.
+func (d door) recognize(ctx context.Context, id ids.NodeID) (*pontoonpb.Introduction, error) {
+	if _, _, err := d.n.client.Confirm(ctx); err != nil {
+		return nil, err
+	}
+	nodes, err := d.n.client.Nodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !slices.ContainsFunc(nodes, func(m placement.NodeInfo) bool { return m.ID == id }) {
+		id = 0
+	}
+	return &pontoonpb.Introduction{Node: uint64(id)}, nil
+}
+
+// checkName refuses a name that another node has. Nodes without --name share the default, as in etcd.
+func checkName(name string, nodes []placement.NodeInfo) error {
+	for _, m := range nodes {
+		if m.Name == name && name != "" && name != Default().Name && m.State != pontoonpb.NodeState_NODE_GONE {
+			return status.Errorf(codes.AlreadyExists, "pontoon: member %v at %s is already named %q: choose another --name, or "+
+				"remove that member first", m.ID, strings.Join(m.PeerURLs, ","), name)
+		}
+	}
+	return nil
 }
 
 // admit finds the member that a new node is to become, or adds one.
@@ -220,6 +254,9 @@ func (d door) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pont
 		if !req.GetAdd() {
 			return nil, status.Errorf(codes.NotFound, "pontoon: no member has the peer URL %s: add it first with etcdctl member add, "+
 				"or start the node with --join", strings.Join(req.GetPeerUrls(), ","))
+		}
+		if err := checkName(req.GetName(), nodes); err != nil {
+			return nil, err
 		}
 		var labels map[string]string
 		if !req.GetDeclared() {
@@ -319,6 +356,9 @@ func (c *Config) diagnose(ctx context.Context, addr string, err error) error {
 	if err == nil || rejection.Of(err) != nil || strings.Contains(why, "Error while dialing") ||
 		rejection.TLSFailed(err) && !strings.Contains(why, "application protocol") {
 		return err
+	}
+	if status.Code(err) == codes.Unimplemented { // a gRPC server without the service for peers
+		return status.Error(codes.Unavailable, "pontoon: this is a client address: use the node's peer address, by default port 2380")
 	}
 	version := c.etcdVersion(ctx, addr)
 	if version == "" {

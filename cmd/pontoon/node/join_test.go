@@ -10,6 +10,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"go.uber.org/zap/zaptest/observer"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
@@ -110,5 +112,27 @@ func TestJoinOverTLS(t *testing.T) {
 		if m, err := c.askDoor(ctx, addr, &pontoonpb.IntroduceRequest{}); err != nil || m.GetNode() != 7 {
 			t.Errorf("%s: %v, %v", addr, m, err)
 		}
+	}
+}
+
+// TestJoinAtClientAddress: the first attempt tells the operator that the port is the wrong one.
+func TestJoinAtClientAddress(t *testing.T) {
+	l := checked(net.Listen("tcp", "127.0.0.1:0"))
+	s := grpc.NewServer() // like a client port, it has no service for peers
+	go func() { _ = s.Serve(l) }()
+	defer s.Stop()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	core, logs := observer.New(zap.WarnLevel)
+	n := &Node{cfg: Default(), log: zap.New(core, zap.Hooks(func(zapcore.Entry) error { cancel(); return nil }))}
+	attempts := 0
+	n.cfg.Context, n.cfg.Join = ctx, []string{l.Addr().String()}
+	n.cfg.Introduce = func(ctx context.Context, addr string, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+		attempts++
+		return n.cfg.askDoor(ctx, addr, req)
+	}
+	_, err := bootstrapper{n}.introduce()
+	if wantError(t, err, "client address"); attempts != 1 || logs.Len() != 1 {
+		t.Errorf("%d warnings after %d attempts, want one after the first", logs.Len(), attempts)
 	}
 }

@@ -1,9 +1,9 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"errors"
-	"maps"
 	"reflect"
 	"slices"
 	"sync"
@@ -94,17 +94,25 @@ func (r *registrar) info() placement.NodeInfo {
 	}
 }
 
+// labelsName is the key of a node-local value with the configured labels that the node last registered.
+const labelsName = "labels"
+
 // register enters this process in the catalog. If the flags do not change the node's address, the one in the
 // catalog counts. An operator may have changed it while the node was down.
 func (r *registrar) register(ctx context.Context) error {
 	n := r.n
+	last, _, err := n.data.GetNodeValue(labelsName)
+	if err != nil {
+		return err
+	}
 	labels := n.cfg.Labels
 	if n.boot == nil {
 		m, err := r.record(ctx)
 		if err != nil {
 			return err
 		}
-		labels = keepJoined(labels, m.Labels)
+		labels = membership.Labels(labels, m.Labels, last)
+		n.members.NoteStart(m.State)
 		if m.Incarnation > n.incarnation || m.Incarnation == n.incarnation && !r.registered {
 			return status.Errorf(codes.FailedPrecondition, "pontoon: %s is an old copy of the data directory of member %v %s, which has run %d times since: "+
 				"restore the latest copy, or replace the member", n.cfg.DataDir, n.id.Node, n.id.Name, m.Incarnation-n.incarnation+1)
@@ -118,8 +126,16 @@ func (r *registrar) register(ctx context.Context) error {
 	r.registered = true // maybe; so this process's own entry does not look like another process
 	info := r.info()
 	info.Labels = labels
-	if err := n.client.RegisterNode(ctx, info); err != nil || !r.unsaved {
+	if err := n.client.RegisterNode(ctx, info); err != nil {
 		return err
+	}
+	if flag := membership.EncodeLabels(n.cfg.Labels); n.cfg.Labels != nil && !bytes.Equal(flag, last) {
+		if err := n.data.SetNodeValue(labelsName, flag); err != nil {
+			return err
+		}
+	}
+	if !r.unsaved {
+		return nil
 	}
 	// The identity is saved only now. If a start fails before this point, it has changed nothing, and the
 	// next start has to see the change as well.
@@ -163,12 +179,29 @@ func (r *registrar) runRegistration(ctx context.Context) {
 			return
 		case time.Since(said) > 10*time.Second:
 			said = time.Now()
-			n.log.Warn("waiting for the cluster: check that a quorum of the placement nodes is running", zap.Error(err))
+			r.logWaiting(ctx, err)
 		}
 		if !clock.Sleep(ctx, 20*time.Millisecond) {
 			return
 		}
 	}
+}
+
+// logWaiting says why a node cannot register. If --join names a cluster that does not know the node, its data is
+// probably left over from an earlier one. The node still waits, since it may be the flag that is out of date.
+func (r *registrar) logWaiting(ctx context.Context, cause error) {
+	n := r.n
+	for _, addr := range n.cfg.Join {
+		attempt, cancel := context.WithTimeout(ctx, askTimeout)
+		m, err := n.cfg.asker()(attempt, addr, &pontoonpb.IntroduceRequest{Name: n.id.Name, Member: uint64(n.id.Node)})
+		cancel()
+		if err == nil && m.GetNode() == 0 {
+			n.log.Error("the data directory belongs to another cluster than the --join address: to join that cluster, "+
+				"start the node with an empty --data-dir", zap.String("data-dir", n.cfg.DataDir), zap.String("join", addr))
+			return
+		}
+	}
+	n.log.Warn("waiting for the cluster: check that a quorum of the placement nodes is running", zap.Error(cause))
 }
 
 // refusedForGood reports whether a refusal is final until an operator acts. Otherwise the cluster may only
@@ -188,6 +221,7 @@ func (r *registrar) runNodes(ctx context.Context) {
 				n.peers.set(m.ID, m.PeerURLs, m.Incarnation)
 			}
 			n.peers.know(nodes)
+			n.members.NoteNodes(nodes)
 			if err := r.followCluster(attempt, nodes); err != nil {
 				cancel()
 				n.fail(err)
@@ -289,17 +323,6 @@ func addedAsVoter(m *pontoonpb.Introduction) bool {
 		}
 	}
 	return false
-}
-
-// keepJoined returns the labels with which a node registers: its own, and ids.JoinedLabel if its record has
-// it. The node carries the label over, not the catalog, whose replicas must agree across releases.
-func keepJoined(own, recorded map[string]string) map[string]string {
-	if own == nil || recorded[ids.JoinedLabel] == "" {
-		return own // without labels, a registration keeps the recorded ones
-	}
-	labels := maps.Clone(own)
-	labels[ids.JoinedLabel] = recorded[ids.JoinedLabel]
-	return labels
 }
 
 // logAdvice warns if the cluster tolerates fewer failures than an etcd cluster of its size. Nodes that have

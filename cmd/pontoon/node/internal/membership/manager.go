@@ -38,6 +38,8 @@ type Manager struct {
 	cfg Config
 	// unconfirmed is the member whose promotion has timed out at this node, so that a retry can succeed.
 	unconfirmed atomic.Uint64
+	// restarted says that this process has started on a drained node, which has not been undrained since.
+	restarted atomic.Bool
 }
 
 // New returns a Manager.
