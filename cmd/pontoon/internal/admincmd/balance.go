@@ -383,6 +383,9 @@ func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	if err := previewReplicas(ctx, a, cmd.OutOrStdout(), old, set); err != nil {
 		return err
 	}
+	if err := warnOfUnknownLabels(ctx, a, cmd.OutOrStdout(), old, set); err != nil {
+		return err
+	}
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}

@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -18,7 +19,7 @@ import (
 func newJobCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:     "job",
-		Short:   "List and cancel operator-requested jobs",
+		Short:   "List and cancel operator-requested jobs and pins",
 		Example: "  pontoon job list\n  pontoon job cancel 7",
 	}, newJobListCommand(), newJobShowCommand(), newJobCancelCommand())
 }
@@ -29,7 +30,7 @@ func newJobListCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:               "list",
-		Short:             "List unfinished jobs",
+		Short:             "List unfinished jobs, pins and decommissions",
 		Example:           "  pontoon job list --watch",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
@@ -43,12 +44,44 @@ func newJobListCommand() *cobra.Command {
 				for _, j := range p.Jobs {
 					out.Jobs = append(out.Jobs, newJobView(a, j, p))
 				}
+				out.Jobs = append(out.Jobs, decommissions(a, p)...)
 				return out, nil
 			})
 		},
 	}
 	o.Register(cmd)
 	return cmd
+}
+
+// decommissions lists the nodes that are leaving. That is a state of the node, so it has no job ID.
+func decommissions(a *cli.Conn, p *pontoonpb.PlanReply) (jobs []jobView) {
+	for _, n := range newNodeTable(a, p).Nodes {
+		if n.State == nodeStates[pontoonpb.NodeState_NODE_LEAVING] {
+			now := fmt.Sprintf("%s to move; cancel with pontoon node undrain %s", humanize.Count(n.Replicas, "replica"), n.Name)
+			jobs = append(jobs, jobView{Kind: "decommission", From: n.Name, To: a.NodeName(0), Now: now})
+		}
+	}
+	return jobs
+}
+
+// awaitJob waits until a job has ended, for whatever reason.
+func awaitJob(
+	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, id uint64, stage func(*pontoonpb.JobRecord) cli.Stage,
+) error {
+	err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) {
+		p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+		if err != nil {
+			return cli.Stage{}, err
+		}
+		if i := slices.IndexFunc(p.Jobs, func(j *pontoonpb.JobRecord) bool { return j.Id == id }); i >= 0 {
+			return stage(p.Jobs[i]), nil
+		}
+		return cli.Stage{Share: 1, Text: "the job has ended", Done: true}, nil
+	})
+	if err != nil {
+		return fmt.Errorf("job %d: %w", id, err)
+	}
+	return nil
 }
 
 func newJobShowCommand() *cobra.Command {
@@ -65,7 +98,10 @@ func newJobShowCommand() *cobra.Command {
 				if err != nil {
 					return nil, err
 				}
-				out := &jobDetail{jobView: newJobView(a, j, p)}
+				out := &jobDetail{jobView: newJobView(a, j, p), what: a.JobText(j)}
+				if j.RangeId == 0 {
+					return out, nil
+				}
 				explained, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{RangeId: j.RangeId})
 				out.Lines = explained.GetLines()
 				return out, err
@@ -130,8 +166,10 @@ type jobView struct {
 	Range   uint64    `json:"range"`
 	From    string    `json:"from"`
 	To      string    `json:"to"`
-	Created time.Time `json:"created"`
-	Now     string    `json:"now"` // the step in progress
+	Created time.Time `json:"created,omitzero"`
+	Until   time.Time `json:"until,omitzero"` // of a pin
+	Keys    string    `json:"keys,omitempty"` // of a pin or a scatter
+	Now     string    `json:"now"`            // the step in progress
 }
 
 func newJobView(a *cli.Conn, j *pontoonpb.JobRecord, p *pontoonpb.PlanReply) jobView {
@@ -139,8 +177,19 @@ func newJobView(a *cli.Conn, j *pontoonpb.JobRecord, p *pontoonpb.PlanReply) job
 		ID: j.Id, Kind: j.Kind, Range: j.RangeId, From: a.NodeName(j.From), To: a.NodeName(j.To), Created: time.Unix(j.CreatedUnix, 0).UTC(),
 		Now: "waits for its turn",
 	}
+	if len(j.End) > 0 {
+		v.Keys = cli.JobKeys(j)
+	}
+	switch {
+	case j.UntilUnix != 0:
+		v.Until = time.Unix(j.UntilUnix, 0).UTC()
+		v.Now = "expires at " + v.Until.Format(time.RFC3339)
+		return v
+	case j.Pending > 0:
+		v.Now = humanize.Count(j.Pending, "range") + " to move"
+	}
 	for _, s := range p.UnderWay {
-		if s.RangeId == j.RangeId {
+		if s.RangeId == j.RangeId || s.RangeId == j.Other {
 			v.Now = fmt.Sprintf("%s for %s", s.Kind, humanize.Duration(time.Duration(s.SinceMs)*time.Millisecond))
 		}
 	}
@@ -154,7 +203,14 @@ type jobTable struct {
 func (l *jobTable) Print(w io.Writer, wide bool) error {
 	t := term.NewTable(w, wide, []string{"JOB", "KIND", "RANGE", "FROM", "TO", "NOW"}, "CREATED")
 	for _, j := range l.Jobs {
-		t.Row(j.ID, j.Kind, j.Range, j.From, j.To, j.Now, j.Created.Format(time.RFC3339))
+		id, of, created := "-", cmp.Or(j.Keys, "-"), "-"
+		if j.ID != 0 {
+			id, created = fmt.Sprint(j.ID), j.Created.Format(time.RFC3339)
+		}
+		if j.Range != 0 {
+			of = fmt.Sprint(j.Range)
+		}
+		t.Row(id, j.Kind, of, j.From, j.To, j.Now, created)
 	}
 	return t.End()
 }
@@ -163,12 +219,13 @@ func (l *jobTable) Print(w io.Writer, wide bool) error {
 type jobDetail struct {
 	jobView
 	Lines []string `json:"lines"`
+	what  string
 }
 
 func (j *jobDetail) Print(w io.Writer, _ bool) error {
 	err := term.Facts(w,
 		"Job", strconv.FormatUint(j.ID, 10),
-		"What", fmt.Sprintf("%s range %d from %s to %s", j.Kind, j.Range, j.From, j.To),
+		"What", j.what,
 		"Created", j.Created.Format(time.RFC3339),
 		"Now", j.Now)
 	if err != nil {

@@ -2,7 +2,6 @@ package admincmd
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -15,14 +14,12 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 func newNodeCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:   "node",
-		Short: "List, drain and decommission nodes",
+		Short: "List, label, drain and decommission nodes",
 		Long: `NODE is a node name, or a member ID as printed by etcdctl member list.
 
 Drain a node before restarting it: its leaders move to other nodes, so clients are not disrupted. Decommission
@@ -32,7 +29,7 @@ a node to remove it permanently: its replicas move to other nodes first.`,
   pontoon node undrain n2            # after the restart
   pontoon node decommission n2       # remove permanently`,
 	}, newNodeListCommand(), newNodeShowCommand(), newNodeExplainCommand(),
-		newNodeDrainCommand(), newNodeUndrainCommand(), newNodeDecommissionCommand(), newNodeLogCommand())
+		newNodeDrainCommand(), newNodeUndrainCommand(), newNodeDecommissionCommand(), newNodeLabelCommand(), newNodeLogCommand())
 }
 
 const nodeArg = "a node name or ID (see pontoon node list)"
@@ -347,17 +344,23 @@ func wantState(
 	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, n *pontoonpb.NodeStanding, state pontoonpb.NodeState,
 	intro string,
 ) (bool, error) {
-	return setNodeState(ctx, o, cmd, a, &pontoonpb.SetNodeState{Node: n.Node.Id, State: state}, intro)
-}
-
-func setNodeState(
-	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, set *pontoonpb.SetNodeState, intro string,
-) (bool, error) {
-	out := cmd.OutOrStdout()
+	if n.Node.State == pontoonpb.NodeState_NODE_GONE {
+		return false, fmt.Errorf("%s has been removed from the cluster; see pontoon node list", a.NodeName(n.Node.Id))
+	}
+	set := &pontoonpb.SetNodeState{Node: n.Node.Id, State: state}
 	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{Suppose: set})
 	if err != nil {
 		return false, err
 	}
+	printNodePreview(cmd.OutOrStdout(), p, set, intro)
+	if ok, err := o.Agreed(cmd); !ok {
+		return false, err
+	}
+	_, err = a.NodeState(ctx, set)
+	return err == nil, err
+}
+
+func printNodePreview(out io.Writer, p *pontoonpb.PlanReply, set *pontoonpb.SetNodeState, intro string) {
 	lines := p.Says
 	if len(lines) == 0 {
 		lines = append(lines, intro,
@@ -370,17 +373,7 @@ func setNodeState(
 			}
 		}
 	}
-	if note := factorNote(p.Nodes, set); note != "" {
-		lines = append(lines, note)
-	}
-	for _, line := range lines {
-		fmt.Fprintln(out, term.Printable(line))
-	}
-	if ok, err := o.Agreed(cmd); !ok {
-		return false, err
-	}
-	_, err = a.NodeState(ctx, set)
-	return err == nil, err
+	printLines(out, lines...)
 }
 
 // servedBy maps a state to the scheduler that carries it out.
@@ -461,124 +454,4 @@ func newNodeUndrainCommand() *cobra.Command {
 	}
 	o.Register(cmd, false)
 	return cmd
-}
-
-func newNodeDecommissionCommand() *cobra.Command {
-	var (
-		o           cli.ChangeOptions
-		lost, force bool
-	)
-	cmd := &cobra.Command{
-		Use:   "decommission NODE",
-		Short: "Move all replicas off a node and remove it permanently",
-		Long: `Move a node's replicas to other nodes, then remove it from the cluster. It cannot rejoin with the same
-identity. Until its last replica has moved, pontoon node undrain cancels the operation.
-
-If the node has failed permanently, use --lost to replace its replicas immediately from the other nodes.
-This is rejected while a range with a replica on the node has lost quorum; see pontoon range recover.`,
-		Example: `  pontoon node decommission n2
-  pontoon node decommission n2 --dry-run     # preview fault tolerance
-  pontoon node decommission n2 --lost        # after a disk failure`,
-		Args:              cli.OneArg(nodeArg),
-		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if force && !lost {
-				return &cli.UsageError{Err: errors.New("--force requires --lost")}
-			}
-			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				n, _, err := getStanding(ctx, a, args[0])
-				if err != nil {
-					return err
-				}
-				if lost {
-					return giveUp(ctx, &o, cmd, a, n, force)
-				}
-				return decommission(ctx, &o, cmd, a, n)
-			})
-		},
-	}
-	o.Register(cmd, true)
-	cmd.Flags().BoolVar(&lost, "lost", false, "the node has failed permanently: remove it without waiting for its replicas to move")
-	cmd.Flags().BoolVar(&force, "force", false, "with --lost: remove the node even if ranges need it to regain quorum")
-	return cmd
-}
-
-func decommission(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, n *pontoonpb.NodeStanding) error {
-	out, name := cmd.OutOrStdout(), a.NodeName(n.Node.Id)
-	switch {
-	case n.Node.State == pontoonpb.NodeState_NODE_GONE:
-		fmt.Fprintf(out, "%s has already been removed from the cluster.\n", name)
-		return nil
-	case !n.Live:
-		return fmt.Errorf("%s has been unreachable for %s: restart it, or pass --lost if it has failed permanently", name,
-			humanize.Duration(time.Duration(n.SilentMs)*time.Millisecond))
-	}
-	intro := fmt.Sprintf("%s will move its %s (%s) to other nodes, and then be removed from the cluster permanently.",
-		name, humanize.Count(n.Replicas, "replica"), humanize.Bytes(n.Bytes))
-	if ok, err := wantState(ctx, o, cmd, a, n, pontoonpb.NodeState_NODE_LEAVING, intro); !ok {
-		return err
-	}
-	if o.NoWait {
-		fmt.Fprintf(out, "Decommissioning continues in the background. Once %s has no replicas, it is removed and can be stopped.\n", name)
-		return nil
-	}
-	if err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) { return emptied(ctx, a, n) }); err != nil {
-		return err
-	}
-	fmt.Fprintf(out, "%s was removed from the cluster. You can stop it and delete its data.\n", name)
-	return nil
-}
-
-// emptied returns how far the replicas of a node have moved away. When none is left, it removes the node from
-// the cluster.
-func emptied(ctx context.Context, a *cli.Conn, was *pontoonpb.NodeStanding) (cli.Stage, error) {
-	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
-	if err != nil {
-		return cli.Stage{}, err
-	}
-	now := standingOf(p, was.Node.Id)
-	switch {
-	case now.GetNode().GetState() == pontoonpb.NodeState_NODE_UP:
-		return cli.Stage{}, errors.New("decommissioning was cancelled: the node was returned to service")
-	case now.GetReplicas() > 0:
-		return withProgress(leftOver(now.Replicas, was.Replicas, "replica", "to move"), p.Rebalancing), nil
-	}
-	_, err = a.NodeState(ctx, &pontoonpb.SetNodeState{Node: was.Node.Id, State: pontoonpb.NodeState_NODE_GONE})
-	// A range still needs the node; the reports are older than that.
-	if status.Code(err) == codes.FailedPrecondition {
-		return cli.Stage{Share: 0.95, Text: "removing the last replica"}, nil
-	}
-	return cli.Stage{Share: 1, Text: "all replicas moved", Done: err == nil}, err
-}
-
-// giveUp declares a node dead.
-func giveUp(
-	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, n *pontoonpb.NodeStanding, force bool,
-) error {
-	out, name := cmd.OutOrStdout(), a.NodeName(n.Node.Id)
-	if n.Live {
-		return fmt.Errorf("%s is still live: decommission it without --lost", name)
-	}
-	intro := fmt.Sprintf("%s (unreachable for %s) will be removed permanently and cannot rejoin. Its %s will be rebuilt "+
-		"from other nodes.",
-		name, humanize.Duration(time.Duration(n.SilentMs)*time.Millisecond), humanize.Count(n.Replicas, "replica"))
-	s, err := takeSurvey(ctx, a)
-	if err != nil {
-		return err
-	}
-	stranded := s.needing(n.Node.Id)
-	if len(stranded) > 0 {
-		fmt.Fprintf(out, "Warning: without %s, %s (%s). Removing it can make this outage permanent, and requires --force.\n",
-			name, noMajority(stranded), someIDs(stranded))
-	}
-	set := &pontoonpb.SetNodeState{Node: n.Node.Id, State: pontoonpb.NodeState_NODE_GONE, Force: force}
-	if ok, err := setNodeState(ctx, o, cmd, a, set, intro); !ok {
-		return err
-	}
-	if force && len(stranded) > 0 {
-		fmt.Fprintf(out, "%s was removed from the cluster. Run pontoon range recover to rebuild the ranges that lost quorum.\n", name)
-		return nil
-	}
-	fmt.Fprintf(out, "%s was removed from the cluster. Run pontoon cluster status to see when all ranges are fully replicated.\n", name)
-	return nil
 }

@@ -2,6 +2,7 @@ package admincmd
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -15,12 +16,12 @@ func factorNote(nodes []*pontoonpb.NodeStanding, set *pontoonpb.SetNodeState) st
 		return ""
 	}
 	now := balancer.Cluster{Settings: balancer.Settings{FollowMembers: true}}
-	replaced, name := now, ""
+	replaced, names := now, []string{}
 	for _, s := range nodes {
 		n := balancer.Node{State: balancer.NodeState(s.GetNode().GetState()), Labels: s.GetNode().GetLabels()}
 		now.Nodes = append(now.Nodes, n)
-		if s.GetNode().GetId() == set.GetNode() {
-			name, n.Labels = s.GetNode().GetName(), map[string]string{ids.JoinedLabel: "true"}
+		if s.GetNode().GetId() == set.GetNode() || slices.Contains(set.GetOthers(), s.GetNode().GetId()) {
+			names, n.Labels = append(names, s.GetNode().GetName()), map[string]string{ids.JoinedLabel: "true"}
 		}
 		replaced.Nodes = append(replaced.Nodes, n)
 	}
@@ -30,6 +31,10 @@ func factorNote(nodes []*pontoonpb.NodeStanding, set *pontoonpb.SetNodeState) st
 	if after >= before || before < 3 {
 		return ""
 	}
+	if len(names) > 1 {
+		return fmt.Sprintf("With replicas=auto, removing these nodes lowers the replication factor from %d to %d: "+
+			"add their replacements with etcdctl member add, not with --join.", before, after)
+	}
 	return fmt.Sprintf("%s is one of %d members. With replicas=auto, removing it lowers the replication factor "+
-		"to %d: add its replacement with etcdctl member add, not with --join.", name, before, after)
+		"to %d: add its replacement with etcdctl member add, not with --join.", names[0], before, after)
 }

@@ -29,7 +29,7 @@ RANGE is a range ID or any key in the range. Quote a key that looks like an ID: 
   pontoon range show /registry/pods/default/web`,
 	}, newRangeListCommand(), takesKeys(newRangeShowCommand()), newRangeHotCommand(), takesKeys(newRangeExplainCommand()),
 		takesKeys(newRangeSplitCommand()), takesKeys(newRangeMergeCommand()), takesKeys(newRangeMoveCommand()),
-		takesKeys(newRangeTransferCommand()),
+		takesKeys(newRangeTransferCommand()), newRangePresplitCommand(), newRangeScatterCommand(),
 		newRangeCheckCommand(), newRangeRecoverCommand())
 }
 

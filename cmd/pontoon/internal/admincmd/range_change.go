@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -11,7 +12,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -31,7 +31,7 @@ func newRangeSplitCommand() *cobra.Command {
 With --lease, each KEY is a lease ID in hexadecimal, which need not exist. IDs are ordered as signed 64-bit
 integers, and generated ones are spread evenly from 1 to 7fffffffffffffff. Duplicates are ignored.`,
 		Example: `  pontoon range split /registry/pods/
-  pontoon range split /a/ /b/ /c/ --yes     # pre-split before a bulk load
+  pontoon range split /a/ /b/ /c/ --yes     # see also pontoon range presplit
   pontoon range split --lease 4000000000000000  # halve the leases`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
@@ -114,45 +114,78 @@ func told(w io.Writer, resp *pontoonpb.RangeChangeResponse, earlier string, args
 	if len(lines) == 0 {
 		lines = strings.Split(fmt.Sprintf(earlier, args...), "\n")
 	}
-	for _, line := range lines {
-		fmt.Fprintln(w, term.Printable(line))
-	}
+	printLines(w, lines...)
 }
 
 func newRangeMergeCommand() *cobra.Command {
 	var o cli.ChangeOptions
 	cmd := &cobra.Command{
-		Use:               "merge RANGE",
-		Short:             "Merge a range with the next range in key order",
+		Use:   "merge RANGE",
+		Short: "Merge a range with the next range in key order",
+		Long: `Merge a range with the next range in key order. If their replicas are on different nodes, a job first moves those
+of the next range.`,
 		Example:           "  pontoon range merge 3\n  pontoon range merge 3 --dry-run",
 		Args:              cli.OneArg("the ID of the left-hand range (see pontoon range list)"),
 		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return onRange(&o, cmd, args[0], func(ctx context.Context, a *cli.Conn, d *pontoonpb.Descriptor) error {
-				out := cmd.OutOrStdout()
-				req := &pontoonpb.RangeMergeRequest{RangeId: d.Id, Preview: true}
-				resp, err := a.RangeMerge(ctx, req)
-				if err != nil {
-					return err
-				}
-				left, right := resp.Before[0], resp.Before[1]
-				told(out, resp, "Range %d (%s to %s) will be merged with range %d (%s to %s).", left.Id, ids.KeyString(left.Start),
-					cli.EndText(left), right.Id, ids.KeyString(right.Start), cli.EndText(right))
-				if ok, err := o.Agreed(cmd); !ok {
-					return err
-				}
-				req.Preview, req.Other = false, right.Id
-				if resp, err = a.RangeMerge(ctx, req); err != nil {
-					return err
-				}
-				whole := resp.After[0]
-				told(out, resp, "Range %d now spans %s to %s.", whole.Id, ids.KeyString(whole.Start), cli.EndText(whole))
-				return nil
+				return mergeRange(ctx, &o, cmd, a, d.Id)
 			})
 		},
 	}
-	o.Register(cmd, false)
+	o.Register(cmd, true)
 	return cmd
+}
+
+func mergeRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, id uint64) error {
+	out := cmd.OutOrStdout()
+	req := &pontoonpb.RangeMergeRequest{RangeId: id, Preview: true, Align: true}
+	resp, err := a.RangeMerge(ctx, req)
+	if err != nil {
+		return err
+	}
+	left, right := resp.Before[0], resp.Before[1]
+	told(out, resp, "Range %d (%s to %s) will be merged with range %d (%s to %s).", left.Id, ids.KeyString(left.Start),
+		cli.EndText(left), right.Id, ids.KeyString(right.Start), cli.EndText(right))
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	req.Preview, req.Other = false, right.Id
+	if resp, err = a.RangeMerge(ctx, req); err != nil {
+		return err
+	}
+	whole := resp.After[0]
+	if job := resp.Job; job != 0 && !o.NoWait {
+		err := awaitJob(ctx, o, cmd, a, job, func(*pontoonpb.JobRecord) cli.Stage {
+			return cli.Stage{Text: fmt.Sprintf("moving range %d to the nodes of range %d", right.Id, left.Id)}
+		})
+		if err != nil {
+			return err
+		}
+		now, err := a.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: id})
+		if err != nil {
+			return err
+		}
+		if whole, resp.Lines = now.GetRange().GetRange(), nil; bytes.Compare(whole.GetEnd(), right.Start) <= 0 {
+			return fmt.Errorf("job %d ended without merging the ranges; see pontoon range explain %d", job, right.Id)
+		}
+	}
+	told(out, resp, "Range %d now spans %s to %s.", whole.Id, ids.KeyString(whole.Start), cli.EndText(whole))
+	return nil
+}
+
+// pinFlag is how long the result of a move or a transfer is protected from rebalancing.
+type pinFlag struct{ time.Duration }
+
+func (p *pinFlag) register(cmd *cobra.Command) {
+	cmd.Flags().DurationVar(&p.Duration, "pin", time.Hour, "how long rebalancing must not undo the change; 0 to allow it at once")
+}
+
+func (p *pinFlag) seconds() (int64, error) {
+	if p.Duration != 0 && p.Duration < time.Second {
+		return 0, &cli.UsageError{Err: fmt.Errorf("invalid --pin %v: expected 0, or at least 1s", p.Duration)}
+	}
+	return int64(p.Duration / time.Second), nil
 }
 
 // onRange connects to the cluster and finds the range that an argument names.
@@ -172,29 +205,37 @@ func onRange(o *cli.ChangeOptions, cmd *cobra.Command, arg string, run func(cont
 
 func newRangeTransferCommand() *cobra.Command {
 	var (
-		o  cli.ChangeOptions
-		to string
+		o   cli.ChangeOptions
+		to  string
+		pin pinFlag
 	)
 	cmd := &cobra.Command{
-		Use:               "transfer-leader RANGE --to NODE",
-		Short:             "Transfer a range's leadership to another replica",
-		Example:           "  pontoon range transfer-leader 3 --to n2",
+		Use:   "transfer-leader RANGE --to NODE",
+		Short: "Transfer a range's leadership to another replica",
+		Long: `Transfer a range's leadership to another replica, and pin it there. A drain, a decommission or a failure of the node
+still moves it. pontoon job list shows the pin, and pontoon job cancel releases it.`,
+		Example:           "  pontoon range transfer-leader 3 --to n2\n  pontoon range transfer-leader 3 --to n2 --pin 8h",
 		Args:              cli.OneArg("a range ID (see pontoon range list) or a key"),
 		ValidArgsFunction: cli.FirstArg(o.RangeIDs()),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if to == "" {
 				return &cli.UsageError{Err: errors.New("--to is required: specify the node to transfer leadership to")}
 			}
+			seconds, err := pin.seconds()
+			if err != nil {
+				return err
+			}
 			return onRange(&o, cmd, args[0], func(ctx context.Context, a *cli.Conn, d *pontoonpb.Descriptor) error {
 				node, err := a.NodeNamed(ctx, to)
 				if err != nil {
 					return err
 				}
-				return transferLeader(ctx, &o, cmd, a, d, node)
+				return transferLeader(ctx, &o, cmd, a, &pontoonpb.RangeTransferRequest{RangeId: d.Id, To: node, PinSeconds: seconds})
 			})
 		},
 	}
 	o.Register(cmd, true)
+	pin.register(cmd)
 	cmd.Flags().StringVar(&to, "to", "", "name or ID of the node to transfer leadership to")
 	cli.CompleteBy(cmd, "to", o.NodeNames())
 	return cmd
@@ -204,42 +245,47 @@ func newRangeTransferCommand() *cobra.Command {
 // so a transfer that has not happened by then has failed.
 const askAgain = 2 * time.Second
 
-func transferLeader(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, d *pontoonpb.Descriptor, to uint64) error {
-	out := cmd.OutOrStdout()
-	now, err := a.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: d.Id})
+func transferLeader(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, req *pontoonpb.RangeTransferRequest) error {
+	out, id, to := cmd.OutOrStdout(), req.RangeId, req.To
+	now, err := a.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: id})
 	if err != nil {
 		return err
 	}
-	if now.Range.Leader == to {
-		fmt.Fprintf(out, "%s is already the leader of range %d.\n", a.NodeName(to), d.Id)
-		return nil
-	}
-	req := &pontoonpb.RangeTransferRequest{RangeId: d.Id, To: to, Preview: true}
+	req.Preview = true
 	resp, err := a.RangeTransfer(ctx, req)
 	if err != nil {
 		return err
 	}
-	told(out, resp, "%s will take over leadership of range %d from %s.", a.NodeName(to), d.Id, a.NodeName(now.Range.Leader))
+	if now.Range.Leader == to && (req.PinSeconds == 0 || len(resp.Lines) == 0) { // there is nothing to pin either
+		fmt.Fprintf(out, "%s is already the leader of range %d.\n", a.NodeName(to), id)
+		return nil
+	}
+	told(out, resp, "%s will take over leadership of range %d from %s.", a.NodeName(to), id, a.NodeName(now.Range.Leader))
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
 	req.Preview = false
 	for begun := time.Now(); ; {
-		if _, err := a.RangeTransfer(ctx, req); err != nil || o.NoWait {
+		if resp, err = a.RangeTransfer(ctx, req); err != nil {
 			return err
 		}
+		if o.NoWait {
+			printLines(out, resp.Lines...)
+			return nil
+		}
 		for asked := time.Now(); time.Since(asked) < askAgain && clock.Sleep(ctx, cli.AskFirst); {
-			now, err := a.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: d.Id})
+			now, err := a.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: id})
 			switch {
 			case err != nil:
 				return err
 			case now.Range.Leader == to:
-				fmt.Fprintf(out, "%s is now the leader of range %d.\n", a.NodeName(to), d.Id)
+				fmt.Fprintf(out, "%s is now the leader of range %d.\n", a.NodeName(to), id)
+				printLines(out, resp.Lines...)
 				return nil
 			case time.Since(begun) > o.Timeout:
 				return fmt.Errorf("range %d is still led by %s: the replica on %s may be lagging, or leadership moved "+
 					"back; see pontoon range explain %d",
-					d.Id, a.NodeName(now.Range.Leader), a.NodeName(to), d.Id)
+					id, a.NodeName(now.Range.Leader), a.NodeName(to), id)
 			}
 		}
 		if ctx.Err() != nil {
@@ -252,12 +298,16 @@ func newRangeMoveCommand() *cobra.Command {
 	var (
 		o        cli.ChangeOptions
 		from, to string
+		pin      pinFlag
 	)
 	cmd := &cobra.Command{
 		Use:   "move RANGE --from NODE --to NODE",
 		Short: "Move a replica to another node",
 		Long: `Move one of a range's replicas to another node. The old replica is removed only after the new one has
-caught up, so fault tolerance does not drop during the move.`,
+caught up, so fault tolerance does not drop during the move.
+
+The range is then pinned. Repair, decommissioning, failure domains and placement rules override a pin, and the preview
+says so if they would undo the move. pontoon job list shows the pin, and pontoon job cancel releases it.`,
 		Example: `  pontoon range move 3 --from n1 --to n4
   pontoon range move 3 --from n1 --to n4 --dry-run`,
 		Args:              cli.OneArg("a range ID (see pontoon range list) or a key"),
@@ -266,8 +316,12 @@ caught up, so fault tolerance does not drop during the move.`,
 			if from == "" || to == "" {
 				return &cli.UsageError{Err: errors.New("--from and --to are required: specify the source and target nodes")}
 			}
+			seconds, err := pin.seconds()
+			if err != nil {
+				return err
+			}
 			return onRange(&o, cmd, args[0], func(ctx context.Context, a *cli.Conn, d *pontoonpb.Descriptor) error {
-				m := move{rangeID: d.Id}
+				m := move{rangeID: d.Id, pinSeconds: seconds}
 				var err error
 				if m.from, err = a.NodeNamed(ctx, from); err != nil {
 					return err
@@ -280,6 +334,7 @@ caught up, so fault tolerance does not drop during the move.`,
 		},
 	}
 	o.Register(cmd, true)
+	pin.register(cmd)
 	cmd.Flags().StringVar(&from, "from", "", "name or ID of the node to move the replica from")
 	cmd.Flags().StringVar(&to, "to", "", "name or ID of the node to move the replica to")
 	cli.CompleteBy(cmd, "from", o.NodeNames())
@@ -288,11 +343,14 @@ caught up, so fault tolerance does not drop during the move.`,
 }
 
 // move is the move of a replica to another node.
-type move struct{ rangeID, from, to, job uint64 }
+type move struct {
+	rangeID, from, to, job uint64
+	pinSeconds             int64
+}
 
 func moveReplica(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, m *move) error {
 	out := cmd.OutOrStdout()
-	req := &pontoonpb.RangeMoveRequest{RangeId: m.rangeID, From: m.from, To: m.to, Preview: true}
+	req := &pontoonpb.RangeMoveRequest{RangeId: m.rangeID, From: m.from, To: m.to, PinSeconds: m.pinSeconds, Preview: true}
 	resp, err := a.RangeMove(ctx, req)
 	if err != nil {
 		return err
@@ -323,6 +381,7 @@ func moveReplica(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, 
 		return fmt.Errorf("job %d: %w", m.job, err)
 	}
 	fmt.Fprintf(out, "Range %d has moved from %s to %s.\n", m.rangeID, a.NodeName(m.from), a.NodeName(m.to))
+	printLines(out, resp.Lines[min(1, len(resp.Lines)):]...) // the first announces the job, and the others say how long this lasts
 	return nil
 }
 

@@ -75,6 +75,7 @@ revisions resynchronize.`,
 		},
 	}
 	o.Register(cmd, false)
+	o.KeysOnly = true
 	fs := cmd.Flags()
 	fs.StringVar(&o.prefix, "prefix", "", "restore keys with this prefix in the running cluster (empty: all keys)")
 	fs.StringVar(&o.output, "output", "", "write a snapshot file to this path instead of restoring to the cluster")
@@ -231,6 +232,9 @@ func past(
 func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err error) {
 	if _, err := os.Stat(o.output); err == nil {
 		return fmt.Errorf("%s already exists: choose another path", o.output)
+	}
+	if dir, err := os.Stat(filepath.Dir(o.output)); err != nil || !dir.IsDir() {
+		return fmt.Errorf("%s is not a directory: create it, or choose another path", filepath.Dir(o.output))
 	}
 	p, err := o.point(cmd, a, ids.UserSpace)
 	if err != nil {

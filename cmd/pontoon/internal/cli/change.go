@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -23,6 +24,8 @@ type ChangeOptions struct {
 	Yes    bool
 	DryRun bool
 	NoWait bool
+	// KeysOnly says that the command only writes keys, so it does not need the root role.
+	KeysOnly bool
 }
 
 // Register adds the flags to a command. waits says that the change may take a while.
@@ -40,6 +43,9 @@ func (o *ChangeOptions) Register(cmd *cobra.Command, waits bool) {
 func (o *ChangeOptions) Agreed(cmd *cobra.Command) (bool, error) {
 	switch {
 	case o.DryRun:
+		if err := o.mayChange(cmd.Context()); err != nil {
+			return false, err
+		}
 		fmt.Fprintln(cmd.OutOrStdout(), "Dry run: nothing was changed.")
 		return false, nil
 	case o.Yes:
@@ -48,6 +54,18 @@ func (o *ChangeOptions) Agreed(cmd *cobra.Command) (bool, error) {
 		return false, &UsageError{errors.New("nothing was changed: cannot prompt for confirmation without a terminal; pass --yes")}
 	}
 	return Ask(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout())
+}
+
+// mayChange fails if the user may see a preview, but not change the cluster. It asks for a split that is only a
+// preview, and lacks its key.
+func (o *ChangeOptions) mayChange(ctx context.Context) error {
+	if o.conn == nil || o.KeysOnly {
+		return nil
+	}
+	if _, err := o.conn.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{Preview: true}); status.Code(err) == codes.PermissionDenied {
+		return err
+	}
+	return nil
 }
 
 // Ask waits for an answer. Only yes means yes. Ctrl-C means no, and does not end the process by itself.

@@ -32,6 +32,7 @@ type ConnOptions struct {
 	Timeout   time.Duration
 	etcdctl   etcdctlOptions
 	Flags     *pflag.FlagSet
+	conn      *Conn // while WithConn runs
 }
 
 // ConnFlags are the flags that can also be set in the environment, as PONTOON_ENDPOINTS or as etcdctl's
@@ -157,7 +158,9 @@ func (o *ConnOptions) WithConn(ctx context.Context, run func(ctx context.Context
 		Maintenance: pb.NewMaintenanceClient(conn), KV: pb.NewKVClient(conn),
 		Names: map[uint64]string{}, Gone: map[uint64]bool{},
 	}
+	o.conn = a
 	err = run(ctx, a)
+	o.conn = nil
 	var exit *ExitError
 	if err != nil && ctx.Err() != nil && !errors.As(err, &exit) {
 		// The error is only a consequence of the interruption.

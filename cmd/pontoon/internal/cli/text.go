@@ -15,7 +15,20 @@ const BalanceSetting = "balance"
 
 // JobText describes what a job does.
 func (a *Conn) JobText(j *pontoonpb.JobRecord) string {
-	return fmt.Sprintf("%s range %d from %s to %s", j.Kind, j.RangeId, a.NodeName(j.From), a.NodeName(j.To))
+	switch {
+	case j.Other != 0:
+		return fmt.Sprintf("%s range %d with range %d", j.Kind, j.RangeId, j.Other)
+	case len(j.End) == 0:
+		return fmt.Sprintf("%s range %d from %s to %s", j.Kind, j.RangeId, a.NodeName(j.From), a.NodeName(j.To))
+	case j.To != 0:
+		return fmt.Sprintf("%s %s on %s", j.Kind, JobKeys(j), a.NodeName(j.To))
+	}
+	return j.Kind + " " + JobKeys(j)
+}
+
+// JobKeys returns the keys that a pin or a scatter covers.
+func JobKeys(j *pontoonpb.JobRecord) string {
+	return ids.KeyString(j.Start) + " to " + EndText(&pontoonpb.Descriptor{Start: j.Start, End: j.End})
 }
 
 // LimitsText lists the limits of a quota.

@@ -60,7 +60,8 @@ func newDevCommand() *cobra.Command {
 	fs.StringVar(&o.dataDir, "data-dir", "", "directory for persistent data (default: a temporary directory, removed at exit)")
 	fs.Uint16Var(&o.clientPort, "client-port", 2379, "client port of the first node; other nodes use the following ports "+
 		"(0: any free ports)")
-	fs.Var(splitsValue{&o.splits}, "splits", "number of initial ranges, or comma-separated keys to split at")
+	fs.Var(devSplitsValue{splitsValue{&o.splits}}, "splits",
+		"number of initial ranges, half of them for keys that start with /, or comma-separated keys to split at")
 	o.log.register(fs)
 	o.log.level, o.log.format = "warn", "console"
 	fs.Lookup("log-level").DefValue, fs.Lookup("log-format").DefValue = "warn", "console"

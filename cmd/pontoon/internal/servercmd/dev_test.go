@@ -2,6 +2,7 @@ package servercmd
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"os"
 	"strings"
@@ -127,5 +128,27 @@ func TestDevTemporaryData(t *testing.T) {
 	}
 	if !strings.Contains(r.Out.String(), "Removed ") {
 		t.Errorf("not a word about the removal:\n%s", r.Out.String())
+	}
+}
+
+// TestDevSplits: a number of ranges divides the keys that people type, with or without a leading slash.
+func TestDevSplits(t *testing.T) {
+	for _, n := range []int{2, 3, 16, 1000} {
+		var keys [][]byte
+		if err := (devSplitsValue{splitsValue{&keys}}).Set(fmt.Sprint(n)); err != nil || len(keys) != n-1 {
+			t.Fatalf("%d ranges: %d keys, %v", n, len(keys), err)
+		}
+		slashed := 0
+		for i, key := range keys {
+			if i > 0 && string(keys[i-1]) >= string(key) {
+				t.Errorf("%d ranges: %q is not after %q", n, key, keys[i-1])
+			}
+			if key[0] == '/' {
+				slashed++
+			}
+		}
+		if slashed+1 != n-n/2 {
+			t.Errorf("%d of %d ranges are for keys that start with a slash", slashed+1, n)
+		}
 	}
 }

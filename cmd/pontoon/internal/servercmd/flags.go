@@ -168,6 +168,21 @@ func (v splitsValue) String() string {
 	return strings.Join(parts, ",")
 }
 
+// devSplitsValue is splitsValue for keys that people type: a number of ranges divides letters and digits, with and
+// without a leading slash. A server's flag cannot do the same, because its keys are part of the cluster ID.
+type devSplitsValue struct{ splitsValue }
+
+func (v devSplitsValue) Set(s string) error {
+	if err := v.splitsValue.Set(s); err != nil {
+		return err
+	}
+	if n, err := strconv.Atoi(s); err == nil && n > 1 {
+		*v.to = slices.Concat(cli.SplitKeys([]byte("/"), cli.Alphanumeric, n-n/2), [][]byte{[]byte("0")},
+			cli.SplitKeys(nil, cli.Alphanumeric, n/2))
+	}
+	return nil
+}
+
 // labelsValue is a comma-separated list of name=value pairs.
 type labelsValue struct{ to *map[string]string }
 

@@ -1,0 +1,90 @@
+package main
+
+import (
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+)
+
+// dryRuns are run in order, on three nodes whose ranges 3, 4 and 5 meet at f and m. DIR is a backup location.
+var dryRuns = []struct {
+	args string
+	code int
+	says string
+}{
+	{"range split g", 0, "will be split"},
+	{`range split ""`, 1, "key is not provided"},
+	{"range merge 3", 0, "will be merged"},
+	{"range merge z", 1, "no right neighbour"},
+	{"range merge 99", 1, "no range 99"},
+	{"range move 3 --from n1 --to n2", 1, "already has a replica"},
+	{"range move 3 --from n1 --to n9", 1, "not found"},
+	{"range transfer-leader 3 --to n2", 0, "pinned"},
+	{"range transfer-leader 3 --to n2 --pin 10000h", 1, "at most a year"},
+	{"range presplit /p/ --ranges 4 --no-wait", 0, "stay split for 24h"},
+	{"range presplit /p/ --ranges 4 --keep 10000h", 1, "at most a year"},
+	{"range scatter /p/ --no-wait", 0, "spread evenly"},
+	{`range scatter ""`, 2, "invalid prefix"},
+	{"range recover", 0, "nothing to recover"},
+	{"job cancel 1", 0, "pin-leader"},
+	{"job cancel 1", 1, "not found"},
+	{"node label n1 zone=a", 0, "will be zone=a"},
+	{"node label n1 pontoon.learner=true", 1, "reserved"},
+	{"node label n1 a,b=c", 1, "invalid label"},
+	{"node drain n9", 1, "not found"},
+	{"node undrain n9", 1, "not found"},
+	{"node decommission n1 n2 n3", 1, "no other live node"},
+	{"node decommission n2 n3 --lost", 1, "still live"},
+	{"balance settings spreadBy=zone,zonee", 0, `no node has the label "zonee"`},
+	{"balance settings replicas=99", 2, "out of range"},
+	{"balance pause nothing", 2, "nothing"},
+	{"balance resume nothing", 2, "nothing"},
+	{"cluster settings balance=1", 2, "pontoon balance settings"},
+	{"cluster finish-upgrade", 0, "Nothing to finalize"},
+	{"backup restore DIR --output DIR/missing/file", 1, "not a directory"},
+	{"backup prune DIR/missing --keep 1d", 1, "missing"},
+	{"balance pause decommission", 0, "decommission"},
+	{"node decommission n2 n3", 1, "Nothing was changed"},
+	{"node decommission n2 n3 --no-wait", 0, "n2, n3 will move their"},
+}
+
+// TestDryRun: with and without --dry-run, a command ends with the same exit code and for the same reason.
+func TestDryRun(t *testing.T) {
+	d := startDev(t, "--nodes=3", "--splits=f,m")
+	defer d.Stop(t)
+	r, dir := &backupRun{t, d.Client(t)}, filepath.Join(t.TempDir(), "backups")
+	for _, tc := range dryRuns {
+		args := strings.Fields(strings.ReplaceAll(tc.args, "DIR", dir))
+		if out := r.does(tc.code, append(args, "--dry-run")...); !strings.Contains(out, tc.says) {
+			t.Errorf("pontoon %s --dry-run does not say %q:\n%s", tc.args, tc.says, out)
+		}
+		if args[1] != "prune" { // it never asks
+			args = append(args, "--yes")
+		}
+		if out := r.does(tc.code, args...); !strings.Contains(out, tc.says) {
+			t.Errorf("pontoon %s does not say %q:\n%s", tc.args, tc.says, out)
+		}
+	}
+	r.says(`decommission +- +n2 .*\n.*decommission +- +n3 `, 0, "job", "list", "--endpoints="+r.cli.Endpoints()[0])
+}
+
+// TestDryRunsAreComplete: TestDryRun has a case for every command with --dry-run.
+func TestDryRunsAreComplete(t *testing.T) {
+	var visit func(c *cobra.Command)
+	visit = func(c *cobra.Command) {
+		path, tested := strings.Fields(c.CommandPath())[1:], false
+		for _, tc := range dryRuns {
+			tested = tested || slices.Equal(strings.Fields(tc.args)[:2], path)
+		}
+		if c.Flags().Lookup("dry-run") != nil && !tested {
+			t.Errorf("%s has no case in dryRuns", c.CommandPath())
+		}
+		for _, sub := range c.Commands() {
+			visit(sub)
+		}
+	}
+	visit(newRootCommand())
+}

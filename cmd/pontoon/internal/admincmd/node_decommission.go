@@ -1,0 +1,271 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+func newNodeDecommissionCommand() *cobra.Command {
+	var (
+		o           cli.ChangeOptions
+		lost, force bool
+	)
+	cmd := &cobra.Command{
+		Use:   "decommission NODE…",
+		Short: "Move all replicas off nodes and remove them permanently",
+		Long: `Move the replicas of one or more nodes to other nodes, then remove them from the cluster. They cannot rejoin with
+the same identity. Until a node's last replica has moved, pontoon node undrain cancels its removal.
+
+Several nodes are checked together, and no replica moves from one of them to another. If a replica has nowhere to go,
+nothing is changed, unless you pass --no-wait.
+
+If the nodes have failed permanently, use --lost to replace their replicas immediately from the other nodes.
+This is rejected while a range with a replica on one of them has lost quorum; see pontoon range recover.`,
+		Example: `  pontoon node decommission n2
+  pontoon node decommission n7 n8 n9 --dry-run   # preview fault tolerance
+  pontoon node decommission n2 --lost            # after a disk failure`,
+		Args: func(_ *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return &cli.UsageError{Err: errors.New("expected " + nodeArg)}
+			}
+			return nil
+		},
+		ValidArgsFunction: o.NodeNames(),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if force && !lost {
+				return &cli.UsageError{Err: errors.New("--force requires --lost")}
+			}
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				r, err := newRemoval(ctx, a, cmd.OutOrStdout(), args)
+				switch {
+				case err != nil || len(r.nodes) == 0:
+					return err
+				case lost:
+					return r.giveUp(ctx, &o, cmd, force)
+				}
+				return r.decommission(ctx, &o, cmd)
+			})
+		},
+	}
+	o.Register(cmd, true)
+	cmd.Flags().BoolVar(&lost, "lost", false, "the nodes have failed permanently: remove them without waiting for their replicas to move")
+	cmd.Flags().BoolVar(&force, "force", false, "with --lost: remove the nodes even if ranges need them to regain quorum")
+	return cmd
+}
+
+// removal has the nodes that a command removes, as they were when it began.
+type removal struct {
+	a     *cli.Conn
+	out   io.Writer
+	nodes []*pontoonpb.NodeStanding
+	ids   []uint64
+	// all are the nodes of the cluster.
+	all []*pontoonpb.NodeStanding
+}
+
+// newRemoval finds the nodes. It leaves out duplicates, and those that are removed already.
+func newRemoval(ctx context.Context, a *cli.Conn, out io.Writer, args []string) (*removal, error) {
+	r := &removal{a: a, out: out}
+	for _, arg := range args {
+		n, p, err := getStanding(ctx, a, arg)
+		switch {
+		case err != nil:
+			return nil, err
+		case n.Node.State == pontoonpb.NodeState_NODE_GONE:
+			printLines(out, a.NodeName(n.Node.Id)+" has already been removed from the cluster.")
+		case !slices.Contains(r.ids, n.Node.Id):
+			r.nodes, r.ids, r.all = append(r.nodes, n), append(r.ids, n.Node.Id), p.Nodes
+		}
+	}
+	return r, nil
+}
+
+func (r *removal) names() string {
+	names := make([]string, len(r.ids))
+	for i, id := range r.ids {
+		names[i] = r.a.NodeName(id)
+	}
+	return strings.Join(names, ", ")
+}
+
+// pick returns the words for one node, or those for several.
+func (r *removal) pick(one, several string) string {
+	if len(r.nodes) == 1 {
+		return one
+	}
+	return several
+}
+
+// stuckFor is how long a replica must have nowhere to go for a decommission to be refused. A new placement leader or
+// node may not have its reports yet.
+const stuckFor = 3 * time.Second
+
+// preview prints the effect of giving all nodes a state, and returns the replicas that could not leave them.
+// While there are any, it asks again for as long as patience.
+func (r *removal) preview(
+	ctx context.Context, state pontoonpb.NodeState, intro string, patience time.Duration,
+) (stuck []*pontoonpb.PlanStep, err error) {
+	set := &pontoonpb.SetNodeState{Node: r.ids[0], State: state, Others: r.ids[1:]}
+	for began := time.Now(); ; {
+		p, err := r.a.QueryPlan(ctx, &pontoonpb.PlanQuery{Suppose: set})
+		switch {
+		case err != nil:
+			return nil, err
+		case len(set.Others) > 0 && p.FaultToleranceAfter == nil:
+			return nil, fmt.Errorf("%w, or remove one node at a time", errOldLeader)
+		case len(p.Stuck) > 0 && time.Since(began) < patience && clock.Sleep(ctx, patience/10):
+			continue
+		}
+		printNodePreview(r.out, p, set, intro)
+		if note := factorNote(r.all, set); note != "" {
+			printLines(r.out, note)
+		}
+		return p.Stuck, nil
+	}
+}
+
+func (r *removal) setState(ctx context.Context, state pontoonpb.NodeState, force bool) error {
+	for i, id := range r.ids {
+		if _, err := r.a.NodeState(ctx, &pontoonpb.SetNodeState{Node: id, State: state, Force: force}); err != nil {
+			if i > 0 {
+				printLines(r.out, "The nodes before "+r.a.NodeName(id)+" are being removed; run the command again for the others.")
+			}
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command) error {
+	replicas, bytes := uint32(0), uint64(0)
+	for _, n := range r.nodes {
+		if !n.Live {
+			return fmt.Errorf("%s has been unreachable for %s: restart it, or pass --lost if it has failed permanently",
+				r.a.NodeName(n.Node.Id), humanize.Duration(time.Duration(n.SilentMs)*time.Millisecond))
+		}
+		replicas, bytes = replicas+n.Replicas, bytes+n.Bytes
+	}
+	if !slices.ContainsFunc(r.all, func(n *pontoonpb.NodeStanding) bool {
+		return n.Live && n.GetNode().GetState() < pontoonpb.NodeState_NODE_LEAVING && !ids.IsLearner(n.GetNode().GetLabels()) &&
+			!slices.Contains(r.ids, n.GetNode().GetId())
+	}) {
+		return fmt.Errorf("cannot decommission %s: no other live node would remain; add one first", r.names())
+	}
+	intro := fmt.Sprintf("%s will move its %s (%s) to other nodes, and then be removed from the cluster permanently.",
+		r.names(), humanize.Count(replicas, "replica"), humanize.Bytes(bytes))
+	patience := stuckFor
+	if o.NoWait {
+		patience = 0
+	}
+	stuck, err := r.preview(ctx, pontoonpb.NodeState_NODE_LEAVING, intro, patience)
+	if err != nil {
+		return err
+	}
+	if len(stuck) > 0 && !o.NoWait {
+		return fmt.Errorf("cannot move the replica of range %d off %s: %s. Nothing was changed; use --no-wait to start anyway",
+			stuck[0].RangeId, r.a.NodeName(stuck[0].Node), cmp.Or(stuck[0].Reason, "no other node can take it"))
+	}
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	if err := r.setState(ctx, pontoonpb.NodeState_NODE_LEAVING, false); err != nil {
+		return err
+	}
+	if o.NoWait {
+		printLines(r.out, fmt.Sprintf("Decommissioning continues in the background. Once %s has no replicas, it is removed and can be stopped.",
+			r.pick(r.names(), "a node")))
+		return nil
+	}
+	if err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) { return r.emptied(ctx, replicas) }); err != nil {
+		return err
+	}
+	printLines(r.out, r.names()+r.pick(" was removed from the cluster. You can stop it and delete its data.",
+		" were removed from the cluster. You can stop them and delete their data."))
+	return nil
+}
+
+// emptied returns how many of their first replicas have left the nodes. When none is left, it removes them from the
+// cluster.
+func (r *removal) emptied(ctx context.Context, first uint32) (cli.Stage, error) {
+	p, err := r.a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+	if err != nil {
+		return cli.Stage{}, err
+	}
+	left := uint32(0)
+	for _, id := range r.ids {
+		now := standingOf(p, id)
+		if now.GetNode().GetState() < pontoonpb.NodeState_NODE_LEAVING {
+			return cli.Stage{}, fmt.Errorf("decommissioning was cancelled: %s was returned to service", r.pick("the node", r.a.NodeName(id)))
+		}
+		left += now.GetReplicas()
+	}
+	if left > 0 {
+		return withProgress(leftOver(left, first, "replica", "to move"), p.Rebalancing), nil
+	}
+	for _, id := range r.ids {
+		_, err = r.a.NodeState(ctx, &pontoonpb.SetNodeState{Node: id, State: pontoonpb.NodeState_NODE_GONE})
+		if status.Code(err) == codes.FailedPrecondition { // a range still needs the node; the reports are older than that
+			return cli.Stage{Share: 0.95, Text: "removing the last replica"}, nil
+		}
+		if err != nil {
+			return cli.Stage{}, err
+		}
+	}
+	return cli.Stage{Share: 1, Text: "all replicas moved", Done: true}, nil
+}
+
+// giveUp declares the nodes dead.
+func (r *removal) giveUp(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, force bool) error {
+	s, err := takeSurvey(ctx, r.a)
+	if err != nil {
+		return err
+	}
+	var stranded []uint64
+	for _, n := range r.nodes {
+		if n.Live {
+			return fmt.Errorf("%s is still live: decommission it without --lost", r.a.NodeName(n.Node.Id))
+		}
+		stranded = append(stranded, s.needing(n.Node.Id)...)
+	}
+	if stranded = slices.Compact(slices.Sorted(slices.Values(stranded))); len(stranded) > 0 {
+		text := fmt.Sprintf("without %s, %s (%s)", r.names(), noMajority(stranded), someIDs(stranded))
+		if !force {
+			return fmt.Errorf("%s, and the removal would make the outage permanent: start the unreachable nodes; if they are lost, "+
+				"run pontoon range recover; --force removes %s anyway", text, r.pick("the node", "the nodes"))
+		}
+		printLines(r.out, "Warning: "+text+". The removal can make this outage permanent.")
+	}
+	n := r.nodes[0]
+	intro := fmt.Sprintf("%s (unreachable for %s) will be removed permanently and cannot rejoin. Its %s will be rebuilt from other nodes.",
+		r.names(), humanize.Duration(time.Duration(n.SilentMs)*time.Millisecond), humanize.Count(n.Replicas, "replica"))
+	if _, err := r.preview(ctx, pontoonpb.NodeState_NODE_GONE, intro, 0); err != nil {
+		return err
+	}
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	if err := r.setState(ctx, pontoonpb.NodeState_NODE_GONE, force); err != nil {
+		return err
+	}
+	next := "Run pontoon cluster status to see when all ranges are fully replicated."
+	if len(stranded) > 0 {
+		next = "Run pontoon range recover to rebuild the ranges that lost quorum."
+	}
+	printLines(r.out, r.names()+r.pick(" was", " were")+" removed from the cluster. "+next)
+	return nil
+}

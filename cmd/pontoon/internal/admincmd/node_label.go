@@ -1,0 +1,115 @@
+package admincmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+)
+
+func newNodeLabelCommand() *cobra.Command {
+	var o cli.ChangeOptions
+	cmd := &cobra.Command{
+		Use:   "label NODE NAME=VALUE…",
+		Short: "Change a node's labels without a restart",
+		Long: `Set labels of a node, or remove those with an empty value. Its other labels stay. Replicas move if failure domains
+or placement rules require it.
+
+The labels survive restarts. If the node starts with a different --node-labels than last time, the flag replaces them.`,
+		Example: `  pontoon node label n4 zone=b rack=r7
+  pontoon node label n4 rack=              # remove a label`,
+		Args: func(_ *cobra.Command, args []string) error {
+			if len(args) < 2 {
+				return &cli.UsageError{Err: errors.New("expected " + nodeArg + ", and at least one NAME=VALUE")}
+			}
+			return nil
+		},
+		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			changes := map[string]string{}
+			for _, arg := range args[1:] {
+				name, value, ok := strings.Cut(arg, "=")
+				if !ok || name == "" {
+					return &cli.UsageError{Err: fmt.Errorf("invalid label %q: expected NAME=VALUE, or NAME= to remove it", arg)}
+				}
+				changes[name] = value
+			}
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				return labelNode(ctx, &o, cmd, a, args[0], changes)
+			})
+		},
+	}
+	o.Register(cmd, false)
+	return cmd
+}
+
+func labelNode(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, arg string, changes map[string]string) error {
+	n, _, err := getStanding(ctx, a, arg)
+	if err != nil {
+		return err
+	}
+	set := &pontoonpb.SetNodeState{Node: n.Node.Id, Labels: changes}
+	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{Suppose: set})
+	if err != nil {
+		return err
+	}
+	if p.FaultToleranceAfter == nil {
+		return errOldLeader
+	}
+	now := newNodeView(a, n)
+	then := nodeView{Labels: map[string]string{}}
+	maps.Copy(then.Labels, now.Labels)
+	maps.Copy(then.Labels, changes)
+	maps.DeleteFunc(then.Labels, func(_, value string) bool { return value == "" })
+	out := cmd.OutOrStdout()
+	printLines(out, fmt.Sprintf("The labels of %s will be %s (currently %s).", now.Name, then.labelText(), now.labelText()))
+	printLines(out, p.Says...)
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	if _, err := a.NodeState(ctx, set); err != nil {
+		return err
+	}
+	printLines(out, fmt.Sprintf("%s has the labels %s.", now.Name, then.labelText()))
+	return nil
+}
+
+func printLines(w io.Writer, lines ...string) {
+	for _, line := range lines {
+		fmt.Fprintln(w, term.Printable(line))
+	}
+}
+
+// warnOfUnknownLabels warns about names in the spreadBy setting that no node has as a label. They may be typos,
+// and then replicas are not spread at all.
+func warnOfUnknownLabels(ctx context.Context, a *cli.Conn, w io.Writer, old balancer.Settings, set replication) error {
+	wanted, _ := set.settings() // the values were parsed a moment ago
+	if slices.Equal(old.SpreadBy, wanted.SpreadBy) {
+		return nil
+	}
+	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+	if err != nil {
+		return err
+	}
+	known := map[string]bool{}
+	for _, n := range p.Nodes {
+		for name := range n.GetNode().GetLabels() {
+			known[name] = known[name] || n.GetNode().GetState() != pontoonpb.NodeState_NODE_GONE
+		}
+	}
+	for _, name := range wanted.SpreadBy {
+		if !known[name] {
+			fmt.Fprintf(w, "Warning: no node has the label %q, so replicas will not be spread by it. See pontoon node list -o wide.\n", name)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,210 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/humanize"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// presplitMax bounds the ranges that one command makes.
+const presplitMax = 4096
+
+var alphabets = map[string]string{"alphanumeric": cli.Alphanumeric, "hex": "0123456789abcdef", "digits": "0123456789", "bytes": allBytes()}
+
+func allBytes() string {
+	all := make([]byte, 256)
+	for i := range all {
+		all[i] = byte(i)
+	}
+	return string(all)
+}
+
+func newRangePresplitCommand() *cobra.Command {
+	var (
+		o        cli.ChangeOptions
+		ranges   int
+		alphabet string
+		keep     time.Duration
+	)
+	cmd := &cobra.Command{
+		Use:   "presplit PREFIX --ranges N",
+		Short: "Split a prefix into equal ranges and scatter them before a bulk load",
+		Long: `Split a prefix into N ranges and spread them evenly over the nodes, so that a bulk load uses all nodes from the start.
+
+The ranges are equal if the characters that follow the prefix are drawn evenly from --alphabet. For other keys, choose
+the bounds with pontoon range split, and then run pontoon range scatter. After --keep, small ranges are merged again.`,
+		Example: `  pontoon range presplit /users/ --ranges 32
+  pontoon range presplit /blobs/ --ranges 256 --alphabet hex --keep 72h`,
+		Args:              cli.OneArg("a key prefix"),
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			prefix, err := parseScatterPrefix(args[0])
+			if err != nil {
+				return err
+			}
+			if ranges < 2 || ranges > presplitMax {
+				return &cli.UsageError{Err: fmt.Errorf("invalid --ranges %d: expected 2 to %d", ranges, presplitMax)}
+			}
+			if keep < time.Second {
+				return &cli.UsageError{Err: fmt.Errorf("invalid --keep %v: expected at least 1s", keep)}
+			}
+			keys := cli.SplitKeys(prefix, cmp.Or(alphabets[alphabet], alphabet), ranges)
+			if keys == nil {
+				return &cli.UsageError{Err: fmt.Errorf("invalid --alphabet %q: expected a name or at least two different characters", alphabet)}
+			}
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				return presplit(ctx, &o, cmd, a, prefix, keys, keep)
+			})
+		},
+	}
+	o.Register(cmd, true)
+	cmd.Flags().IntVar(&ranges, "ranges", 0, "number of ranges to split the prefix into")
+	cmd.Flags().StringVar(&alphabet, "alphabet", "alphanumeric",
+		"characters that follow the prefix: alphanumeric (0-9, a-z), hex, digits, bytes, or the characters themselves")
+	cmd.Flags().DurationVar(&keep, "keep", 24*time.Hour, "how long the ranges are not merged, even if they are empty")
+	cli.Complete(cmd, "alphabet", slices.Sorted(maps.Keys(alphabets))...)
+	return cmd
+}
+
+func parseScatterPrefix(arg string) ([]byte, error) {
+	prefix, err := parseKey(arg)
+	if err == nil && len(prefix) == 0 {
+		err = &cli.UsageError{Err: errors.New("invalid prefix: expected at least one character")}
+	}
+	return prefix, err
+}
+
+func presplit(
+	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, prefix []byte, keys [][]byte, keep time.Duration,
+) error {
+	out, end := cmd.OutOrStdout(), clientv3.GetPrefixRangeEnd(string(prefix))
+	scatter, err := previewScatter(ctx, a, prefix)
+	if err != nil {
+		return err
+	}
+	first := &pontoonpb.RangeSplitRequest{Key: prefix, Temporary: true, KeepSeconds: int64(keep / time.Second), Preview: true}
+	if _, err := a.RangeSplit(ctx, first); err != nil {
+		return err
+	}
+	list, err := a.RangeList(ctx, &pontoonpb.RangeListRequest{Key: prefix, RangeEnd: []byte(end)})
+	if err != nil {
+		return err
+	}
+	if lost := (&survey{ranges: list.Ranges}).lost(); len(lost) > 0 {
+		return fmt.Errorf("cannot split the prefix: %s (%s); see pontoon cluster status", noMajority(lost), someIDs(lost))
+	}
+	fmt.Fprintf(out, "The prefix %q will be split into %d ranges, at keys from %q to %q. They stay split for %s.\n",
+		prefix, len(keys)+1, keys[0], keys[len(keys)-1], humanize.Duration(keep))
+	told(out, scatter, "")
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	first.Preview = false
+	if _, err := a.RangeSplit(ctx, first); err != nil {
+		return err
+	}
+	if end != "\x00" {
+		keys = append(keys, []byte(end))
+	}
+	progress := cli.Progress{Out: cmd.ErrOrStderr()}
+	for i, key := range keys {
+		if _, err := a.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{Key: key, Temporary: true}); err != nil {
+			return fmt.Errorf("failed to split at %q: %s; run the command again to continue", key, cli.Plain(err))
+		}
+		progress.Tell(cli.Stage{Share: float64(i+1) / float64(len(keys)), Text: "splitting", Done: i == len(keys)-1})
+	}
+	return scatterPrefix(ctx, o, cmd, a, prefix)
+}
+
+func newRangeScatterCommand() *cobra.Command {
+	var o cli.ChangeOptions
+	cmd := &cobra.Command{
+		Use:   "scatter PREFIX",
+		Short: "Spread the ranges of a prefix evenly over the nodes",
+		Long: `Move the ranges of a prefix until every node has its share of them. Failure domains and placement rules apply.
+
+New ranges start on the nodes of the range that they were split from, and rebalancing evens out all ranges together,
+not those of each prefix.`,
+		Example:           "  pontoon range split /app/a /app/b /app/c --yes\n  pontoon range scatter /app/",
+		Args:              cli.OneArg("a key prefix"),
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			prefix, err := parseScatterPrefix(args[0])
+			if err != nil {
+				return err
+			}
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				resp, err := previewScatter(ctx, a, prefix)
+				if err != nil {
+					return err
+				}
+				told(cmd.OutOrStdout(), resp, "")
+				if ok, err := o.Agreed(cmd); !ok {
+					return err
+				}
+				return scatterPrefix(ctx, &o, cmd, a, prefix)
+			})
+		},
+	}
+	o.Register(cmd, true)
+	return cmd
+}
+
+func previewScatter(ctx context.Context, a *cli.Conn, prefix []byte) (*pontoonpb.RangeChangeResponse, error) {
+	resp, err := a.RangeMove(ctx, &pontoonpb.RangeMoveRequest{ScatterPrefix: prefix, Preview: true})
+	if status.Code(err) == codes.NotFound { // it has looked for range 0
+		err = errors.New("this node's release cannot scatter ranges: upgrade all nodes first")
+	}
+	return resp, err
+}
+
+// scatterPrefix starts the job, waits for it, and reports where the ranges are.
+func scatterPrefix(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, prefix []byte) error {
+	resp, err := a.RangeMove(ctx, &pontoonpb.RangeMoveRequest{ScatterPrefix: prefix})
+	if err != nil {
+		return err
+	}
+	if o.NoWait {
+		told(cmd.OutOrStdout(), resp, "")
+		return nil
+	}
+	most := uint32(0)
+	err = awaitJob(ctx, o, cmd, a, resp.Job, func(j *pontoonpb.JobRecord) cli.Stage {
+		if most = max(most, j.Pending); most == 0 {
+			return cli.Stage{Text: "choosing nodes"}
+		}
+		return leftOver(j.Pending, most, "range", "to move")
+	})
+	if err != nil {
+		return err
+	}
+	list, err := a.RangeList(ctx, &pontoonpb.RangeListRequest{Key: prefix, RangeEnd: []byte(clientv3.GetPrefixRangeEnd(string(prefix)))})
+	if err != nil {
+		return err
+	}
+	held := map[uint64]int{}
+	for _, r := range list.Ranges {
+		for _, rep := range r.GetRange().GetReplicas() {
+			held[rep.Node]++
+		}
+	}
+	counts := slices.Sorted(maps.Values(held))
+	if len(counts) == 0 {
+		return errors.New("failed to find the ranges of the prefix; see pontoon range list")
+	}
+	fmt.Fprintf(cmd.OutOrStdout(), "The prefix %q has %s on %s, with %d to %d replicas on each.\n", prefix,
+		humanize.Count(len(list.Ranges), "range"), humanize.Count(len(counts), "node"), counts[0], counts[len(counts)-1])
+	return nil
+}
