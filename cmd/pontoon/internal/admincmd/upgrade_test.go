@@ -3,6 +3,7 @@ package admincmd
 import (
 	"context"
 
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -11,6 +12,9 @@ func (f *fakeCluster) upgradeLocked(p *pontoonpb.PlanReply) {
 	for i, n := range p.Nodes {
 		if f.upgrade == "leader" || f.upgrade == "old" && i == len(p.Nodes)-1 {
 			n.Version = ""
+		}
+		if f.upgrade == "follower" { // only the first node is upgraded, and the leader sees nothing unfinished
+			n.Node.DiskId, n.Node.Features = 1, catalog.Features()[:len(catalog.Features())-min(i, 1)]
 		}
 	}
 	switch f.upgrade {

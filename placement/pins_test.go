@@ -1,0 +1,77 @@
+package placement
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// lopsided returns six nodes, of which the first three have all 26 ranges. They start at the letters.
+func lopsided() *balancer.Cluster {
+	c := &balancer.Cluster{Now: 24 * time.Hour}
+	for n := range ids.NodeID(6) {
+		c.Nodes = append(c.Nodes, balancer.Node{ID: n + 1, Live: true, CapacityBytes: 1 << 40, FreeBytes: 1 << 39})
+	}
+	for i := range byte(26) {
+		d := &ids.Descriptor{ID: 3 + ids.RangeID(i), Span: ids.UserSpan([]byte{'a' + i}, []byte{'b' + i}), Generation: 1}
+		for n := range ids.NodeID(3) {
+			d.Replicas = append(d.Replicas, ids.ReplicaDesc{Node: n + 1, Replica: ids.ReplicaID(n + 1)})
+		}
+		c.Ranges = append(c.Ranges, balancer.Range{Desc: d, Leader: 1, Bytes: 1 << 10, CaughtUp: []ids.NodeID{1, 2, 3}})
+	}
+	return c
+}
+
+// TestPins: what a pin of the ranges from c to t keeps the planner from doing, and what overrides it.
+func TestPins(t *testing.T) {
+	now, span := time.Now(), ids.UserSpan([]byte("c"), []byte("t"))
+	for _, tc := range []struct {
+		name, kind    string
+		left          time.Duration
+		change        func(c *balancer.Cluster)
+		moves, merges bool
+	}{
+		{"pinned", catalog.JobPin, time.Minute, nil, false, false},
+		{"expired", catalog.JobPin, 0, nil, true, true},
+		{"kept split", catalog.JobKeepSplit, time.Minute, nil, true, false},
+		{"full disk", catalog.JobPin, time.Minute, func(c *balancer.Cluster) { c.Nodes[2].FreeBytes = 0 }, true, false},
+		{"decommission", catalog.JobPin, time.Minute, func(c *balancer.Cluster) { c.Nodes[2].State = balancer.Leaving }, true, false},
+		{"repair", catalog.JobPin, time.Minute, func(c *balancer.Cluster) { c.Nodes[2].Live, c.Nodes[2].Silent = false, time.Hour }, true, false},
+	} {
+		plan := func(paused string) (*balancer.Plan, func(ids.RangeID) bool) {
+			c := lopsided()
+			if c.Settings.Paused = map[string]bool{paused: true, balancer.Leaders: true}; tc.change != nil {
+				tc.change(c)
+			}
+			pin := catalog.Job{Kind: tc.kind, Start: string(span.Start), End: string(span.End), Until: now.Add(tc.left)}
+			applyPins(&rangeIndex{c: c}, []catalog.Job{pin}, now)
+			return balancer.MakePlan(c), func(id ids.RangeID) bool { return id != 0 && span.Overlaps(rangeOf(c, id).Desc.Span) }
+		}
+		p, covered := plan(balancer.MergeRanges)
+		moves := slices.ContainsFunc(p.Steps, func(s balancer.Step) bool { return s.Kind == balancer.AddLearner && covered(s.Range) })
+		p, covered = plan(balancer.Replicas)
+		merges := slices.ContainsFunc(p.Steps, func(s balancer.Step) bool {
+			return s.Kind == balancer.Merge && (covered(s.Range) || covered(s.Other))
+		})
+		if moves != tc.moves || merges != tc.merges {
+			t.Errorf("%s: moves %v, merges %v; want %v, %v", tc.name, moves, merges, tc.moves, tc.merges)
+		}
+	}
+}
+
+// TestMergeJobLeavesRepairsAlone: a merge needs every replica, so while one is lost its job must not hold up the repair.
+func TestMergeJobLeavesRepairsAlone(t *testing.T) {
+	c := lopsided()
+	job := catalog.Job{Kind: catalog.JobMerge, Range: 3, Other: 4}
+	if _, step, _ := jobStep(c, job); step == nil || step.Kind != balancer.Merge {
+		t.Errorf("with all replicas live, the step is %v", step)
+	}
+	c.Nodes[2].Live, c.Nodes[2].Silent = false, time.Hour
+	if r, step, over := jobStep(c, job); r != nil || over != "" {
+		t.Errorf("with a lost replica, the job holds the range for %v, or ends: %q", step, over)
+	}
+}
