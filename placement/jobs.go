@@ -102,6 +102,8 @@ func mergeStep(c *balancer.Cluster, left, right *balancer.Range) (_ *balancer.Ra
 		return nil, nil, "the right range has been merged"
 	case string(left.Desc.Span.End) != string(right.Desc.Span.Start):
 		return nil, nil, "the ranges are no longer adjacent"
+	case c.Settings.Rules.IsBoundary(right.Desc.Span.Start):
+		return nil, nil, "a new placement rule separates the ranges"
 	}
 	if settled(left.Desc) && settled(right.Desc) && slices.Equal(votersOf(left.Desc), votersOf(right.Desc)) {
 		down := func(id ids.NodeID) bool { n := nodeOf(c, id); return n == nil || !n.Live }
