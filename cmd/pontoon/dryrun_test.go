@@ -29,6 +29,10 @@ var dryRuns = []struct {
 	{"range scatter /p/ --no-wait", 0, "spread evenly"},
 	{`range scatter ""`, 2, "invalid prefix"},
 	{"range recover", 0, "nothing to recover"},
+	{"rule set m --replicas 3", 0, "3 replicas"},
+	{"range merge g0", 1, "placement rule"},
+	{"rule remove m", 0, "will be removed"},
+	{"rule remove m", 1, "no rule"},
 	{"job cancel 1", 0, "pin-leader"},
 	{"job cancel 1", 1, "not found"},
 	{"node label n1 zone=a", 0, "will be zone=a"},
@@ -53,6 +57,7 @@ var dryRuns = []struct {
 
 // TestDryRun: with and without --dry-run, a command ends with the same exit code and for the same reason.
 func TestDryRun(t *testing.T) {
+	t.Parallel() // it mostly waits
 	d := startDev(t, "--nodes=3", "--splits=f,m")
 	defer d.Stop(t)
 	r, dir := &backupRun{t, d.Client(t)}, filepath.Join(t.TempDir(), "backups")
