@@ -29,11 +29,15 @@ type adminServer struct {
 }
 
 func (rt *Router) newAdmin(deps Deps) *admin.Service {
+	spanBytes := rt.sizes.span
+	if store, ok := deps.Store.(interface{ MeasureSpan(ids.Span) int64 }); ok {
+		spanBytes = store.MeasureSpan
+	}
 	return admin.New(admin.Deps{
 		Node: rt.self, Timeout: rt.timeout, Tasks: rt.served, Logger: rt.log, Client: rt.client,
 		Directory: rt.dir, Replicas: rt.ranges, Cluster: adminCluster{rt.cluster}, Guard: rt.guard,
 		Placement: rt.placement, Watch: deps.Watch, Audit: rt.audit, Memory: rt.memory,
-		Heat: deps.Heat, Locks: deps.Locks, Process: deps.Process, SpanBytes: rt.sizes.span,
+		Heat: deps.Heat, Locks: deps.Locks, Process: deps.Process, SpanBytes: spanBytes,
 		Header: rt.header, ClusterError: rt.clusterError, FullNodes: rt.fullNodes,
 		PieceBytes: rt.cfg.FirstReadBytes,
 		Clients: func() []*pontoonpb.MemoryClient {

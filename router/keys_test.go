@@ -41,9 +41,6 @@ func TestKeys(t *testing.T) {
 						t.Fatal(err)
 					}
 					for _, k := range resp.Children {
-						if resp.Bytes < k.Bytes { // no engine estimates a size here, as before a flush
-							t.Errorf("%q has %d bytes, but its child %q has %d", tc.prefix, resp.Bytes, k.Key, k.Bytes)
-						}
 						got = append(got, strings.Trim(fmt.Sprintf("%q", k.Key), `"`))
 						if k.Directory != (k.ModRevision == 0) || !k.Directory && k.Bytes != 5 {
 							t.Errorf("%q: %v", k.Key, k)

@@ -173,6 +173,25 @@ func (s store) SpanBytes(span ids.Span) int64 {
 	return int64(bytes)
 }
 
+// measuredKeysMax bounds the keys that MeasureSpan reads.
+const measuredKeysMax = 1000
+
+// MeasureSpan returns the size of a span before compression, including data that is not flushed. For a span with
+// many keys it falls back on SpanBytes.
+func (s store) MeasureSpan(span ids.Span) (total int64) {
+	view := s.n.data.View()
+	defer view.Close()
+	keys := 0
+	err := view.KeySizes(span, func(_ []byte, bytes int) bool {
+		keys, total = keys+1, total+int64(bytes)
+		return keys < measuredKeysMax
+	})
+	if err != nil || keys >= measuredKeysMax {
+		return max(total, s.SpanBytes(span))
+	}
+	return total
+}
+
 func (s store) Compact(ctx context.Context) error { return s.n.agent.Compact(ctx) }
 
 // peerView is the agent's view of the other nodes.

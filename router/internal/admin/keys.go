@@ -62,12 +62,6 @@ func (s *Service) Keys(ctx context.Context, r *pontoonpb.KeysRequest) (*pontoonp
 		resp.Children, resp.Next = l.children[:l.limit], l.children[l.limit].Key
 	}
 	s.measure(ctx, r.Prefix, resp)
-	// The engines' estimates omit what is not flushed yet, but a prefix is at least as large as its children.
-	listed := int64(0)
-	for _, c := range resp.Children {
-		listed += c.Bytes
-	}
-	resp.Bytes = max(resp.Bytes, listed)
 	return resp, nil
 }
 
@@ -109,7 +103,7 @@ func (l *level) take(kvs []*mvccpb.KeyValue) error {
 	return nil
 }
 
-// measure sets the sizes of directories, and of the whole prefix, as the engines estimate them. What no
+// measure sets the sizes of directories, and of the whole prefix, as their nodes estimate them. What no
 // node tells in time stays 0.
 func (s *Service) measure(ctx context.Context, prefix []byte, resp *pontoonpb.KeysResponse) {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
@@ -186,12 +180,26 @@ func (s *Service) divide(ctx context.Context, pieces map[ids.NodeID]*spanPieces,
 	}
 }
 
-// nodeSizes estimates what spans take on this node's disk.
+// measureBelow is the size below which a whole range is measured too: a replica's own estimate may omit what was
+// not flushed when it was first asked.
+const measureBelow = 1 << 20
+
+// nodeSizes estimates the sizes of spans that each lie within a range on this node.
 func (s *Service) nodeSizes(q *pontoonpb.SpanSizes) *pontoonpb.SpanSizes {
+	whole := map[[2]string]ids.RangeID{}
+	for _, st := range s.deps.Replicas.Statuses() {
+		if d := st.Descriptor; d != nil {
+			whole[[2]string{string(d.Span.Start), string(d.Span.End)}] = d.ID
+		}
+	}
 	out := &pontoonpb.SpanSizes{}
 	for i := range min(len(q.Starts), len(q.Ends)) {
 		bytes := int64(0)
-		if s.deps.SpanBytes != nil {
+		if id, ok := whole[[2]string{string(q.Starts[i]), string(q.Ends[i])}]; ok {
+			usage, _ := s.deps.Replicas.Usage(id, false) // 0 if the replica has just left
+			bytes = int64(usage.Bytes)
+		}
+		if bytes < measureBelow && s.deps.SpanBytes != nil {
 			bytes = s.deps.SpanBytes(ids.Span{Start: q.Starts[i], End: q.Ends[i]})
 		}
 		out.Bytes = append(out.Bytes, bytes)

@@ -53,7 +53,7 @@ type Deps struct {
 	Heat      *heat.Ring           // nil: this node cannot tell which keys were busy
 	Locks     Locks                // nil: no transaction is shown
 	Process   Process              // nil: nothing is known of it
-	SpanBytes func(ids.Span) int64 // the engine's estimate; nil: none
+	SpanBytes func(ids.Span) int64 // estimates a part of a local range; nil: unknown
 
 	// Header makes the header of a response.
 	Header func() *pb.ResponseHeader
