@@ -1,11 +1,11 @@
 // What placement does, what it will do, and what it does not do, with the reasons.
 
 import { admin } from '../api'
-import { fromBase64, fromText, toBase64 } from '../bytes'
+import { addressed, fromBase64, fromText, keyText, toBase64 } from '../bytes'
 import { isReadOnly, nodeName, usePoll } from '../data'
 import { Acts, AsOf, Change, Link, Meter, Missing, type Proposal, Prose, Table } from '../parts'
 import { change, route } from '../route'
-import { count, duration, num, percent, plural, sentence, size } from '../text'
+import { count, duration, num, percent, plural, sentence, size, time } from '../text'
 import type { PlanReply as Data, JobRecord as Job, PlanStep, Rebalancing, SettingsResponse } from '../types'
 
 const schedulers: Record<string, string> = {
@@ -119,7 +119,18 @@ export function Plan() {
   )
 }
 
-const jobText = (j: Job) => `${j.kind} range ${j.range_id} from ${nodeName(j.from)} to ${nodeName(j.to)}`
+function jobText(j: Job): string {
+  if (j.kind === 'move') return `move range ${j.range_id} from ${nodeName(j.from)} to ${nodeName(j.to)}`
+  if (j.kind === 'merge') return `merge range ${j.range_id} with range ${j.other}`
+  const start = keyText(addressed(fromBase64(j.start)).key)
+  const parts = [
+    j.kind,
+    num(j.range_id) > 0 ? `range ${j.range_id}` : start && `the ranges from ${start}`,
+    num(j.until_unix) > 0 && `until ${time(num(j.until_unix) * 1000)}`,
+    j.pending && `(${plural(j.pending, 'range')} left)`,
+  ]
+  return parts.filter(Boolean).join(' ')
+}
 
 /** Refusals for the same reason are one line. */
 function Refusals({ data }: { data: Data }) {

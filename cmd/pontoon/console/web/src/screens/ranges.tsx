@@ -204,7 +204,7 @@ function Detail({ row, reload }: { row: RangeRow; reload: () => void }) {
           verb="Merge"
           fields={d.id}
           {...ends}
-          look={() => propose('range/merge', { range_id: d.id }, (p) => ({ other: p.before?.[1]?.id }))}
+          look={() => propose('range/merge', { range_id: d.id, align: true }, (p) => ({ other: p.before?.[1]?.id }))}
         />
       )}
       {act === 'lead' && <Lead row={row} {...ends} />}
