@@ -235,6 +235,19 @@ test('the audit log is filtered by method and prefix', async () => {
   }
 })
 
+test('a rule that cannot be met says why', async () => {
+  for (const rule of [
+    { prefix: '/eu/', require: ['region=eu'] },
+    { prefix: '/met/', replicas: 3 },
+  ])
+    await cluster.call('pontoon/v1/setting/put', { name: `rule/${rule.prefix}`, value: b64(JSON.stringify(rule)) })
+  await show(page, cluster.url, 'rules')
+  await page.locator('tr', { hasText: '/eu/' }).locator('.pill.bad').waitFor()
+  await page.locator('tr.detail', { hasText: 'eligible node' }).waitFor()
+  await page.locator('tr', { hasText: '/met/' }).locator('.pill.good').waitFor()
+  await check(page, 'rules')
+})
+
 test('other sites can change nothing', async () => {
   const origins = [{ Origin: 'http://evil.example' }, { 'Sec-Fetch-Site': 'cross-site' }]
   for (const headers of origins) {

@@ -52,8 +52,8 @@ export const ruleTone = (r: RuleStatus): Tone => (r.unmet ? 'bad' : r.pending ||
 /** Says whether the cluster survives the loss of a zone, rack or other failure domain. */
 export function domainText({ label, fatal = [], tolerated = [] }: DomainTolerance): string {
   if (fatal.length === 0) return `or any one ${label}`
-  if (tolerated.length === 0) return `but no ${label}`
-  return `but not ${label} ${fatal.slice(0, 3).join(', ')}${fatal.length > 3 ? ` or ${fatal.length - 3} more` : ''}`
+  if (tolerated.length === 0) return `no ${label}`
+  return `not ${label} ${fatal.slice(0, 3).join(', ')}${fatal.length > 3 ? ` or ${fatal.length - 3} more` : ''}`
 }
 
 /** Conditions that need attention although the cluster reports no problem for them. */

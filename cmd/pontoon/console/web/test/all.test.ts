@@ -194,8 +194,8 @@ test('CPU usage is that since the last reading, unless the node has restarted', 
 
 test('the loss of a zone is tolerated only if no zone is fatal', () => {
   assert.equal(domainText({ label: 'zone', tolerated: ['a', 'b'] }), 'or any one zone')
-  assert.equal(domainText({ label: 'zone', tolerated: ['a'], fatal: ['b'] }), 'but not zone b')
-  assert.equal(domainText({ label: 'rack', fatal: ['a', 'b'] }), 'but no rack')
+  assert.equal(domainText({ label: 'zone', tolerated: ['a'], fatal: ['b'] }), 'not zone b')
+  assert.equal(domainText({ label: 'rack', fatal: ['a', 'b'] }), 'no rack')
 })
 
 test('a rule is green only if it is met in full', () => {

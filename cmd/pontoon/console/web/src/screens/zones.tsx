@@ -26,7 +26,7 @@ export function Zones({ data }: { data: OverviewResponse }) {
                 {plural(total('replicas'), 'replica')}, {plural(total('leaders'), 'leader')}
               </span>
             </h2>
-            {fatal?.includes(zone) && <p class="warn">Losing this zone would cost some ranges their quorum.</p>}
+            {fatal?.includes(zone) && <p class="warn">Losing this zone would cost quorum.</p>}
             <ul>
               {shown.map((n) => (
                 <Node key={n.standing.node.id} n={n} sequencer={n.standing.node.id === data.sequencer} />
