@@ -55,6 +55,9 @@ type account struct {
 	led, ledLoad float64
 	// in and out are the numbers of snapshots on their way to and from the node.
 	in, out int
+	// from counts the incoming snapshots by sender, and streams those that their senders may transfer at once.
+	from    map[int32]int
+	streams int
 	// stalled says that a learner on the node has not caught up for a long time.
 	stalled bool
 	// replicas is the number of all replicas on the node, by the directory.
@@ -217,3 +220,24 @@ func (p *Planner) setMeans() {
 
 // slotsLeft reports whether the cluster as a whole may begin another move.
 func (p *Planner) slotsLeft() bool { return p.set.MovesTotal == 0 || p.moves < p.set.MovesTotal }
+
+// These are the limits of package multiraft. A node queues the snapshots that it cannot send at once, but rejects
+// those that it cannot receive.
+const sentAtOnce, receivedAtOnce = 2, 4
+
+// countSnapshot counts a snapshot for its sender, and for the streams of its receiver.
+func (p *Planner) countSnapshot(from, to int32) {
+	a := &p.nodes[to]
+	if a.from == nil {
+		a.from = map[int32]int{}
+	}
+	p.nodes[from].out++
+	a.streams += b2i(a.from[from] < sentAtOnce)
+	a.from[from]++
+}
+
+// receives reports whether a node would accept one more snapshot from a sender, whenever that begins.
+func (p *Planner) receives(from, to int32) bool {
+	a := &p.nodes[to]
+	return a.from[from] >= sentAtOnce || a.streams < max(receivedAtOnce, p.set.MovesPerNode)
+}

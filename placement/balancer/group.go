@@ -283,7 +283,7 @@ func (p *Planner) copiesMax(i int32) int {
 // seeds reports whether range i may be copied to a node now.
 func (p *Planner) seeds(i, to int32) bool {
 	limit, leader := p.copiesMax(i), p.survey.leaders[i]
-	return leader >= 0 && p.nodes[leader].out < limit && p.nodes[to].in < limit && p.slotsLeft()
+	return leader >= 0 && p.nodes[leader].out < limit && p.nodes[to].in < limit && p.receives(leader, to) && p.slotsLeft()
 }
 
 // waitForCopies counts a range for which there is no free place now. A repair reserves the next slots of both nodes.

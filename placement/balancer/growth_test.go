@@ -3,6 +3,8 @@ package balancer
 import (
 	"fmt"
 	"testing"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // TestGrowthAndRepair: nodes join one after the other while ranges move, and then three fail in turn. Each time,
@@ -40,5 +42,28 @@ func TestGrowthAndRepair(t *testing.T) {
 				t.Errorf("want at most %.0f%%", 100*tc.fatal)
 			}
 		}
+	}
+}
+
+// TestTinyRangesRespectReceiver: many tiny ranges are queued for a new node, but from so few senders that it has to
+// reject none.
+func TestTinyRangesRespectReceiver(t *testing.T) {
+	f := newFarm(t, 1, zonesOf("-", 5), 600, 3)
+	for i := range f.Ranges {
+		f.Ranges[i].Bytes = 100
+	}
+	f.join("-")
+	queued := map[ids.NodeID]int{}
+	for _, s := range MakePlan(&f.Cluster).Steps {
+		if s.Kind == AddLearner && s.Node == 6 {
+			queued[f.Ranges[s.Range-10].Leader]++
+		}
+	}
+	all, atOnce := 0, 0
+	for _, count := range queued {
+		all, atOnce = all+count, atOnce+min(count, sentAtOnce)
+	}
+	if all < 16 || atOnce > receivedAtOnce {
+		t.Errorf("%d snapshots, %d of them at once: %v", all, atOnce, queued)
 	}
 }

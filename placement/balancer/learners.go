@@ -56,7 +56,7 @@ func (p *Planner) teachOne(n int32) {
 			reason := a.title() + " is a learner and gets a non-voting replica"
 			p.step(i, Step{Kind: AddLearner, Node: a.ID, Reason: reason})
 			a.in++
-			p.nodes[g.leader].out++
+			p.countSnapshot(g.leader, n)
 			p.moves++
 		}
 	}

@@ -284,7 +284,7 @@ func (p *Planner) sends(i int32) bool {
 func (p *Planner) addLearner(i, to int32, reason string) {
 	p.step(i, Step{Kind: AddLearner, Node: p.nodes[to].ID, Reason: reason})
 	p.nodes[to].in++
-	p.nodes[p.survey.leaders[i]].out++
+	p.countSnapshot(p.survey.leaders[i], to)
 	p.nodes[to].added++
 	p.moves++
 	if p.survey.goals[i] == nil { // otherwise the range is counted at its goal

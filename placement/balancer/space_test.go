@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -127,5 +128,18 @@ func TestShedSkipsNodesWithoutRoom(t *testing.T) {
 	c.Settings = Settings{SplitBytes: 8 << 30, Paused: map[string]bool{Replicas: true, Leaders: true, MergeRanges: true}}
 	if got := script(MakePlan(c)); got != "10 add e" {
 		t.Errorf("steps %q, want the range to move to e", got)
+	}
+}
+
+// TestSheddingNeedsSpaceAndObeysRules: the two emptiest nodes are forbidden or too small, so the third gets the range.
+func TestSheddingNeedsSpaceAndObeysRules(t *testing.T) {
+	c := parseCluster(t, "a b c d e f", "a b* c | b c f*")
+	c.Ranges[0].Bytes = 4 << 30
+	c.Nodes[0].FreeBytes, c.Nodes[4].FreeBytes = 7<<30, 11<<30
+	c.Nodes[3].Labels = map[string]string{"role": "events"}
+	c.Settings = Settings{SplitBytes: 8 << 30, Paused: map[string]bool{Replicas: true, Leaders: true}}
+	c.Settings.Rules = rule.NewSet(&rule.Rule{Forbid: []string{"role=events"}})
+	if got := script(MakePlan(c)); got != "10 add f" {
+		t.Errorf("got %q, want a copy to f", got)
 	}
 }

@@ -218,7 +218,9 @@ func (p *Planner) lookAtLeader(i int32) {
 	a := &p.nodes[led]
 	if s.marks[i]&learning != 0 && (r.Doing != nil || !p.copyStalled(r)) {
 		for _, seat := range p.seatsOf(i) {
-			a.out += b2i(seat.learner() && !slices.Contains(r.CaughtUp, p.nodes[seat.node()].ID))
+			if seat.learner() && !slices.Contains(r.CaughtUp, p.nodes[seat.node()].ID) {
+				p.countSnapshot(led, seat.node())
+			}
 		}
 	}
 	if a.State != Up {
