@@ -62,6 +62,23 @@ func TestNewLeaderReportsUncompressedSize(t *testing.T) {
 	}
 }
 
+// TestNewLeaderReportsItsLeases checks the report of a leader that does not serve yet, and so has loaded no leases.
+func TestNewLeaderReportsItsLeases(t *testing.T) {
+	d := descriptor(8, 7)
+	d.Span = ids.SystemSpan
+	a := agentWith(t, d)
+	a.features.Store(&[]string{catalog.FeatureLeaseRanges})
+	w := storage.NewWriteSet()
+	for id := range int64(3) {
+		w.PutSystem(ids.LeaseKey(id), []byte("record"))
+	}
+	change(t, a, func(b *storage.Batch) error { return b.ApplyWrites(w.Bytes()) })
+	s := &rangegroup.Status{Descriptor: d, Raft: multiraft.Status{Range: 3, Replica: 7}}
+	if p := newReporter(a).describe(s, true); p.Leases != 3 {
+		t.Errorf("it is reported with %d leases, want 3", p.Leases)
+	}
+}
+
 // change changes the data in the agent's engine, first in memory only.
 func change(t *testing.T, a *Agent, do func(b *storage.Batch) error) {
 	t.Helper()

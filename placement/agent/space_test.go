@@ -2,8 +2,10 @@ package agent
 
 import (
 	"context"
+	"crypto/rand"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
@@ -38,4 +40,13 @@ func TestFull(t *testing.T) {
 	if left, all, _ := a.measureSpace(1<<40, 1<<40); left != 0 || all != 50<<10 {
 		t.Errorf("placement is told of %d bytes free of %d", left, all)
 	}
+}
+
+// large returns writes of a known size that cannot be compressed.
+func large() *storage.WriteSet {
+	value := make([]byte, 100<<10)
+	_, _ = rand.Read(value)
+	w := storage.NewWriteSet()
+	w.PutVersion(ids.UserKey([]byte("x")), &storage.Version{Mod: 2, Create: 2, Version: 1, Value: value})
+	return w
 }
