@@ -47,6 +47,8 @@ func (p *pace) sample(s *State) {
 	}
 	if s.Work.Active {
 		p.active = now.at
+	} else if now.at-p.active >= blockedAfter {
+		p.recent = p.recent[:0] // the time of a pause says nothing about the rate after it
 	}
 	for len(p.recent) > 1 && now.at-p.recent[0].at > paceWindow {
 		p.recent = p.recent[1:]
