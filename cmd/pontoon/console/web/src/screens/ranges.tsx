@@ -328,6 +328,9 @@ function Choice({ name, value, set, nodes }: { name: string; value: string; set:
   )
 }
 
+// How long rebalancing leaves a manual move or transfer in place. It is the CLI's default.
+const pinSeconds = 3600
+
 function Lead({ row, ...ends }: { row: RangeRow } & Ends) {
   const [to, setTo] = useState('')
   const { id, replicas = [] } = row.range
@@ -338,7 +341,7 @@ function Lead({ row, ...ends }: { row: RangeRow } & Ends) {
       verb="Transfer"
       fields={to}
       {...ends}
-      look={() => (to ? propose('range/transfer', { range_id: id, to }) : undefined)}
+      look={() => (to ? propose('range/transfer', { range_id: id, to, pin_seconds: pinSeconds }) : undefined)}
     >
       <Choice name="New leader" value={to} set={setTo} nodes={voters} />
     </Change>
@@ -358,7 +361,7 @@ function Move({ d, ...ends }: { d: Descriptor } & Ends) {
       verb="Move"
       fields={`${from} ${to}`}
       {...ends}
-      look={() => (from && to ? propose('range/move', { range_id: d.id, from, to }) : undefined)}
+      look={() => (from && to ? propose('range/move', { range_id: d.id, from, to, pin_seconds: pinSeconds }) : undefined)}
     >
       <Choice name="From" value={from} set={setFrom} nodes={has} />{' '}
       <Choice name="to" value={to} set={setTo} nodes={others.filter((n) => !has.includes(n))} />
