@@ -61,7 +61,7 @@ var balanceSettings = []balanceSettingInfo{
 	{"movesPerNode", aCount, "4", 1, 1000, "maximum concurrent replica moves into a node, and out of a node"},
 	{"movesTotal", aCount, "no bound", 1, 1e6, "maximum concurrent replica moves in the cluster"},
 	{"stepsMax", aCount, "1000", 1, 1e6, "maximum number of steps that a scheduler plans at once"},
-	{"freeMin", aShare, "0.1", 0.001, 0.9, "fraction of disk to keep free; a node with less gets no new replicas"},
+	{"freeMin", aShare, "0.1", 0.001, 0.9, "fraction of disk to keep free; a node with less gets no new replicas, and soon sheds some"},
 }
 
 func balanceSettingNamed(name string) (*balanceSettingInfo, error) {
