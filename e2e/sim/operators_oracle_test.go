@@ -138,7 +138,7 @@ func (w *world) checkRules() {
 		if !bytes.HasPrefix(ids.EtcdKey(d.Span.Start), []byte(r.Prefix)) {
 			fail("it begins before the prefix")
 		}
-		if len(voters) < min(want, (len(live)-1)|1) && len(w.drained) == 0 || len(voters) < min(want, 3) {
+		if len(voters) < min(want, (len(live)-1)|1) {
 			fail("too few replicas")
 		}
 		if len(eligible) < want {

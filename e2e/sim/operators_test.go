@@ -33,7 +33,7 @@ func TestOperators(t *testing.T) {
 			w := newWorld(t, seed)
 			promised := w.settle()
 			for range 2 + w.rng.IntN(3) {
-				promised = w.command()
+				promised = w.operate()
 			}
 			w.restartAtRest()
 			w.failWhatIsTolerated(promised)
@@ -47,8 +47,7 @@ type world struct {
 	rng      *rand.Rand
 	zones    int
 	labels   map[int]map[string]string // by node
-	drained  map[int]bool
-	replicas int // the setting; 0: auto
+	replicas int                       // the setting; 0: auto
 	rules    map[string]*rule.Rule
 	// ledByHand says that a leader was pinned, which a rule's preference need not overrule.
 	ledByHand bool
@@ -58,7 +57,7 @@ const worldNodesMax = 7
 
 func newWorld(t *testing.T, seed uint64) *world {
 	w := &world{
-		rng: rand.New(rand.NewPCG(seed, 37)), labels: map[int]map[string]string{}, drained: map[int]bool{},
+		rng: rand.New(rand.NewPCG(seed, 37)), labels: map[int]map[string]string{},
 		rules: map[string]*rule.Rule{},
 	}
 	w.zones = []int{1, 2, 3, 3, 3, 4}[w.rng.IntN(6)]
@@ -94,8 +93,10 @@ func (w *world) live() (nodes []int) {
 	return nodes
 }
 
+type adminMethod[Q, R any] = func(pontoonpb.AdminServer, context.Context, Q) (R, error)
+
 // ask calls a method of the admin service on some live node.
-func ask[Q, R any](w *world, method func(pontoonpb.AdminServer, context.Context, Q) (R, error), q Q) (R, error) {
+func ask[Q, R any](w *world, method adminMethod[Q, R], q Q) (R, error) {
 	ctx, cancel := context.WithTimeout(auth.AsNode(context.Background()), 20*time.Second)
 	defer cancel()
 	return method(w.Node(pickOne(w.rng, w.live()...)).Process().Admin(), ctx, q)
@@ -141,7 +142,7 @@ func (w *world) index(id ids.NodeID) int {
 func (w *world) directory() (all []*ids.Descriptor) {
 	w.poll("the directory", func() error {
 		all = nil
-		return w.eachRange(w.Sequencer(), func(d *ids.Descriptor) error {
+		return w.eachRange(pickOne(w.rng, w.live()...), func(d *ids.Descriptor) error {
 			all = append(all, d)
 			return nil
 		})
