@@ -92,7 +92,8 @@ spec:
           timeoutSeconds: 5
           failureThreshold: 3
         readinessProbe:
-          httpGet: {path: /readyz, port: metrics}
+          # A drained pod still votes, so it must count for the disruption budget.
+          httpGet: {path: "/readyz?exclude=not_drained", port: metrics}
           periodSeconds: 5
           timeoutSeconds: 5
           failureThreshold: 1

@@ -28,11 +28,12 @@ func (mg *Manager) NoteNodes(nodes []placement.NodeInfo) pontoonpb.NodeState {
 	return pontoonpb.NodeState_NODE_UP
 }
 
-// InService returns why load balancers should send no new clients to this node, or nil.
+// InService returns why load balancers should send no new clients to this node, or nil. A node that is being
+// decommissioned stays in service: it still votes, and Kubernetes evicts unready pods without regard to quorum.
 func (mg *Manager) InService(nodes []placement.NodeInfo) error {
 	switch state := mg.NoteNodes(nodes); {
-	case state >= pontoonpb.NodeState_NODE_LEAVING:
-		return errors.New("the node is being decommissioned")
+	case state == pontoonpb.NodeState_NODE_GONE:
+		return errors.New("the node was removed from the cluster")
 	case state == pontoonpb.NodeState_NODE_DRAINING && !mg.restarted.Load():
 		return errors.New("the node is drained: restart it, or run pontoon node undrain")
 	}
