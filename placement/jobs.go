@@ -22,7 +22,7 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 	jobs := s.mu.catalog.Jobs()
 	s.mu.Unlock()
 	s.reports.mu.Lock()
-	last := s.reports.scatters
+	last, repairsWait := s.reports.scatters, s.reports.plan != nil && s.reports.plan.Waiting > 0
 	s.reports.mu.Unlock()
 	index, scatters := &rangeIndex{c: c}, map[uint64]*balancer.Plan{}
 	take := func(r *balancer.Range, step *balancer.Step) {
@@ -36,6 +36,10 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 		r, step, over := jobStep(c, j)
 		if j.Kind == catalog.JobScatter {
 			ranges, _ := index.in(j.Span())
+			if repairsWait || slices.ContainsFunc(ranges, func(r *balancer.Range) bool { return losesVoter(c, r) }) {
+				scatters[j.ID] = last[j.ID] // repairs need the snapshot slots, and the planner needs these ranges
+				continue
+			}
 			plan, done := scatter(c, ranges, last[j.ID])
 			if scatters[j.ID], steps = plan, append(steps, plan.Steps...); done {
 				over = "done"
@@ -47,7 +51,7 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 		case j.Kind == catalog.JobMerge:
 			left, right := rangeOf(c, j.Range), rangeOf(c, j.Other)
 			left.Pinned, left.Kept, right.Pinned, right.Kept = true, true, true, true
-			if r != nil {
+			if r != nil && !(repairsWait && step != nil && step.Kind == balancer.AddLearner) {
 				take(r, step)
 				claim(right)
 			}
@@ -64,6 +68,11 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 	s.reports.scatters = scatters
 	s.reports.mu.Unlock()
 	return steps
+}
+
+// losesVoter reports whether a range has a voter that repair or a decommission is to replace.
+func losesVoter(c *balancer.Cluster, r *balancer.Range) bool {
+	return slices.ContainsFunc(r.Desc.Replicas, func(d ids.ReplicaDesc) bool { return !d.Learner && !c.Lasting(d.Node) })
 }
 
 // claim keeps the planner away from a range that a job is changing.

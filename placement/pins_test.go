@@ -8,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // lopsided returns six nodes, of which the first three have all 26 ranges. They start at the letters.
@@ -73,5 +74,27 @@ func TestMergeJobLeavesRepairsAlone(t *testing.T) {
 	c.Nodes[2].Live, c.Nodes[2].Silent = false, time.Hour
 	if r, step, over := jobStep(c, job); r != nil || over != "" {
 		t.Errorf("with a lost replica, the job holds the range for %v, or ends: %q", step, over)
+	}
+}
+
+// TestScatterWaitsForRepairs: a scatter neither takes snapshot slots that repairs wait for, nor ranges that need one.
+func TestScatterWaitsForRepairs(t *testing.T) {
+	for name, tc := range map[string]struct {
+		waiting int
+		lost    bool
+	}{"healthy": {}, "other repairs wait": {waiting: 1}, "a voter is lost": {lost: true}} {
+		c := lopsided()
+		if tc.lost {
+			c.Nodes[2].Live, c.Nodes[2].Silent = false, time.Hour
+		}
+		s := &Service{}
+		s.mu.catalog = catalog.New(catalog.Bootstrap{Nodes: []catalog.Node{{ID: 1, DiskID: 1}}})
+		s.mu.catalog.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutJob{
+			PutJob: &pontoonpb.JobRecord{Kind: catalog.JobScatter, Start: ids.UserSpace.Start, End: ids.UserSpace.End}}})
+		s.reports.plan = &balancer.Plan{Waiting: tc.waiting}
+		steps, want := s.jobSteps(c), name == "healthy"
+		if claimed := c.Ranges[0].Busy != ""; claimed != want || len(steps) > 0 != want {
+			t.Errorf("%s: %d steps, claimed = %v", name, len(steps), claimed)
+		}
 	}
 }
