@@ -67,8 +67,7 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 		out.Lines = append(out.Lines, "now: "+margin.String(), "then, when all is moved: "+balancer.Tolerance(then).String())
 	}
 	if q.GetSuppose().GetState() == pontoonpb.NodeState_NODE_LEAVING {
-		then, _ := balancer.Forecast(c)
-		out.Stuck = stuck(then, ids.NodeID(q.Suppose.GetNode()))
+		out.Stuck = stuck(balancer.Outcome(c), ids.NodeID(q.Suppose.GetNode()))
 	}
 	switch {
 	case q.GetRangeId() != 0:
@@ -153,14 +152,14 @@ func stepToProto(s balancer.Step) *pontoonpb.PlanStep {
 func (s *Service) describeNodes(c *balancer.Cluster, out *pontoonpb.PlanReply) {
 	now := s.cfg.Clock.Now()
 	s.mu.Lock()
-	for _, j := range s.mu.catalog.Jobs() {
+	jobs, records := s.mu.catalog.Jobs(), s.mu.catalog.Nodes()
+	out.Unfinished = s.mu.catalog.Unfinished()
+	s.mu.Unlock()
+	for _, j := range jobs {
 		if _, _, over := jobStep(c, j); over == "" { // otherwise the next plan removes it
 			out.Jobs = append(out.Jobs, catalog.JobToProto(j))
 		}
 	}
-	records := s.mu.catalog.Nodes()
-	out.Unfinished = s.mu.catalog.Unfinished()
-	s.mu.Unlock()
 	if len(out.Unfinished) > 0 {
 		out.UnfinishedWhy = s.whyUnfinished()
 	}

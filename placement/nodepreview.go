@@ -81,12 +81,13 @@ func (s *Service) previewDecommission(set *pontoonpb.SetNodeState) (*pontoonpb.P
 			}
 		}
 	}
-	out := nodePreview(now, balancer.Outcome(c), fmt.Sprintf(what,
+	then := balancer.Outcome(c)
+	out := nodePreview(now, then, fmt.Sprintf(what,
 		strings.Join(names, ", "), humanize.GroupedCount(replicas, "replica"), humanize.Bytes(bytes)))
 	if state == balancer.Gone {
 		return out, nil
 	}
-	then, _ := balancer.Forecast(c)
+	out.Says = append(out.Says, overview.PauseWarnings(&c.Settings, balancer.Decommission)...)
 	for _, id := range nodes {
 		if out.Stuck = stuck(then, ids.NodeID(id)); len(out.Stuck) > 0 {
 			break
@@ -99,6 +100,6 @@ func nodePreview(now *pontoonpb.FaultTolerance, then *balancer.Cluster, what str
 	after := overview.ForecastTolerance(then)
 	return &pontoonpb.PlanReply{
 		Tolerance: now.GetNodes(), ToleranceAfter: after.GetNodes(), FaultTolerance: now, FaultToleranceAfter: after,
-		Says: append([]string{what}, overview.ToleranceChange(now, after)...),
+		Says: slices.Concat([]string{what}, overview.ToleranceChange(now, after), overview.RuleWarnings(then)),
 	}
 }

@@ -51,8 +51,7 @@ var dryRuns = []struct {
 	{"backup restore DIR --output DIR/missing/file", 1, "not a directory"},
 	{"backup prune DIR/missing --keep 1d", 1, "missing"},
 	{"balance pause decommission", 0, "decommission"},
-	{"node decommission n2 n3", 1, "Nothing was changed"},
-	{"node decommission n2 n3 --no-wait", 0, "n2, n3 will move their"},
+	{"node decommission n2 n3 --no-wait", 0, "This cannot finish while"},
 }
 
 // TestDryRun: with and without --dry-run, a command ends with the same exit code and for the same reason.
@@ -74,6 +73,7 @@ func TestDryRun(t *testing.T) {
 		}
 	}
 	r.says(`decommission +- +n2 .*\n.*decommission +- +n3 `, 0, "job", "list", "--endpoints="+r.cli.Endpoints()[0])
+	r.says(`(?s)"pins".*"keep-split".*"decommissions".*"n2"`, 0, "job", "list", "-o", "json", "--endpoints="+r.cli.Endpoints()[0])
 }
 
 // TestDryRunsAreComplete: TestDryRun has a case for every command with --dry-run.

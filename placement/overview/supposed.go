@@ -50,18 +50,23 @@ func Supposed(s *State, want *pontoonpb.SetNodeState, reply *pontoonpb.PlanReply
 	return append(lines, s.obstacles(servedBy[state], reply)...)
 }
 
-// obstacles says what keeps a scheduler from carrying out a command. Waits that end by themselves are left out.
-func (s *State) obstacles(scheduler string, reply *pontoonpb.PlanReply) (lines []string) {
+// PauseWarnings returns a preview's sentences about the paused schedulers that a command would wait for.
+func PauseWarnings(set *balancer.Settings, scheduler string) (lines []string) {
 	needed := []string{scheduler}
 	if scheduler == balancer.Decommission || scheduler == balancer.Repair {
 		needed = append(needed, balancer.Finish)
 	}
 	for _, name := range needed {
-		if s.Cluster.Settings.Paused[name] {
+		if set.Paused[name] {
 			lines = append(lines, "This cannot finish while "+pausedText(name)+".")
 		}
 	}
-	if lines != nil {
+	return lines
+}
+
+// obstacles says what keeps a scheduler from carrying out a command. Waits that end by themselves are left out.
+func (s *State) obstacles(scheduler string, reply *pontoonpb.PlanReply) (lines []string) {
+	if lines = PauseWarnings(&s.Cluster.Settings, scheduler); lines != nil {
 		return lines
 	}
 	blocked := reply.Stuck

@@ -215,10 +215,12 @@ func (d door) recognize(ctx context.Context, id ids.NodeID) (*pontoonpb.Introduc
 	return &pontoonpb.Introduction{Node: uint64(id)}, nil
 }
 
-// checkName refuses a name that another node has. Nodes without --name share the default, as in etcd.
-func checkName(name string, nodes []placement.NodeInfo) error {
+// checkName refuses a name that a live node has. A replacement may take a dead node's name before that is removed, and
+// nodes without --name share the default, as in etcd.
+func (d door) checkName(name string, nodes []placement.NodeInfo) error {
 	for _, m := range nodes {
-		if m.Name == name && name != "" && name != Default().Name && m.State != pontoonpb.NodeState_NODE_GONE {
+		if m.Name == name && name != "" && name != Default().Name && m.State != pontoonpb.NodeState_NODE_GONE &&
+			(m.ID == d.n.id.Node || d.n.net.Alive(m.ID)) {
 			return status.Errorf(codes.AlreadyExists, "pontoon: member %v at %s is already named %q: choose another --name, or "+
 				"remove that member first", m.ID, strings.Join(m.PeerURLs, ","), name)
 		}
@@ -255,7 +257,7 @@ func (d door) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pont
 			return nil, status.Errorf(codes.NotFound, "pontoon: no member has the peer URL %s: add it first with etcdctl member add, "+
 				"or start the node with --join", strings.Join(req.GetPeerUrls(), ","))
 		}
-		if err := checkName(req.GetName(), nodes); err != nil {
+		if err := d.checkName(req.GetName(), nodes); err != nil {
 			return nil, err
 		}
 		var labels map[string]string

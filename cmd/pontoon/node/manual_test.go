@@ -276,6 +276,18 @@ func TestDrainedNodeIsNotReady(t *testing.T) {
 	})
 }
 
+// TestReplacementKeepsName: a node may join under the name of a dead one that has yet to be removed.
+func TestReplacementKeepsName(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGrowing(t, 3, 4, 0)
+		startAll(g.ms[:3])
+		g.ms[2].stop()
+		time.Sleep(15 * time.Second)
+		g.ms[3].cfg.Name = g.ms[2].cfg.Name
+		g.join(3)
+	})
+}
+
 // TestJoinMistakes: a node is told if its name is taken, or if its data is left over from an earlier cluster.
 func TestJoinMistakes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -40,11 +40,14 @@ func newJobListCommand() *cobra.Command {
 				if err != nil {
 					return nil, err
 				}
-				out := &jobTable{Jobs: []jobView{}}
+				out := &jobTable{Jobs: []jobView{}, Decommissions: decommissions(a, p)}
 				for _, j := range p.Jobs {
-					out.Jobs = append(out.Jobs, newJobView(a, j, p))
+					if v := newJobView(a, j, p); v.Until.IsZero() {
+						out.Jobs = append(out.Jobs, v)
+					} else {
+						out.Pins = append(out.Pins, v)
+					}
 				}
-				out.Jobs = append(out.Jobs, decommissions(a, p)...)
 				return out, nil
 			})
 		},
@@ -196,13 +199,16 @@ func newJobView(a *cli.Conn, j *pontoonpb.JobRecord, p *pontoonpb.PlanReply) job
 	return v
 }
 
+// jobTable lists pins and decommissions separately, because scripts wait until Jobs is empty or cancel all of them.
 type jobTable struct {
-	Jobs []jobView `json:"jobs"`
+	Jobs          []jobView `json:"jobs"`
+	Pins          []jobView `json:"pins,omitempty"`
+	Decommissions []jobView `json:"decommissions,omitempty"`
 }
 
 func (l *jobTable) Print(w io.Writer, wide bool) error {
 	t := term.NewTable(w, wide, []string{"JOB", "KIND", "RANGE", "FROM", "TO", "NOW"}, "CREATED")
-	for _, j := range l.Jobs {
+	for _, j := range slices.Concat(l.Jobs, l.Pins, l.Decommissions) {
 		id, of, created := "-", cmp.Or(j.Keys, "-"), "-"
 		if j.ID != 0 {
 			id, created = fmt.Sprint(j.ID), j.Created.Format(time.RFC3339)

@@ -256,7 +256,7 @@ func transferLeader(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Comman
 	if err != nil {
 		return err
 	}
-	if now.Range.Leader == to && (req.PinSeconds == 0 || len(resp.Lines) == 0) { // there is nothing to pin either
+	if now.Range.Leader == to && (!cmd.Flags().Changed("pin") || req.PinSeconds == 0 || len(resp.Lines) == 0) {
 		fmt.Fprintf(out, "%s is already the leader of range %d.\n", a.NodeName(to), id)
 		return nil
 	}
