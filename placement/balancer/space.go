@@ -97,8 +97,8 @@ func (p *Planner) shedFrom(n int32, held []int32) {
 		}
 	}
 	if stuck {
-		p.refuse(-1, n, "it is short of disk space, but some of its ranges are pinned, or no other eligible node has "+
-			"space for them in a suitable failure domain: add a node or free some space")
+		p.refuse(-1, n, "it is short of disk space, but some of its ranges are pinned, or no other node that their rule "+
+			"and failure domains allow has space for them: add such a node, or free some space")
 	}
 }
 

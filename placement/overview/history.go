@@ -201,6 +201,9 @@ func (h *History) compare(s *State, tell func(kind string, node uint64, ended bo
 	for _, j := range s.Jobs {
 		text := fmt.Sprintf("job %d (%s of range %d from %s to %s)", j.Id, j.Kind, j.RangeId,
 			s.name(ids.NodeID(j.From)), s.name(ids.NodeID(j.To)))
+		if j.From == 0 { // only a move has two nodes
+			text = fmt.Sprintf("job %d (%s)", j.Id, j.Kind)
+		}
 		now.jobs[j.Id] = text
 		if h.last.jobs != nil && h.last.jobs[j.Id] == "" {
 			tell(EventJob, 0, false, text+" started")
