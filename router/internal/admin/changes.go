@@ -220,7 +220,10 @@ func (s *Service) RangeTransfer(
 		return err
 	})
 	if err != nil {
-		return nil, adminError(ctx, err)
+		err = adminError(ctx, err)
+	}
+	if err := s.settlePins(ctx, resp, pin, err); err != nil {
+		return nil, err
 	}
 	return resp, nil
 }

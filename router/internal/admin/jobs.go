@@ -82,7 +82,45 @@ func (s *Service) pin(
 		if err != nil {
 			return adminError(ctx, err)
 		}
+		pin.Id = id
 		say(resp, "It is pinned for %s; pontoon job cancel %d releases it earlier.", duration, id)
+	}
+	return nil
+}
+
+// releaseWithin bounds the wait for placement after a transfer, which has to work without it.
+const releaseWithin = 2 * time.Second
+
+// settlePins releases the pins that would contradict the outcome of a transfer: its own if it failed, and otherwise
+// the earlier ones of the range's leader. It returns the transfer's error.
+func (s *Service) settlePins(ctx context.Context, resp *pontoonpb.RangeChangeResponse, pin *pontoonpb.JobRecord, failed error) error {
+	p := s.deps.Placement
+	if p == nil {
+		return failed
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseWithin) // the transfer may have timed out
+	defer cancel()
+	if failed != nil {
+		if pin.Id != 0 && p.EndJob(ctx, pin.Id) != nil {
+			st := status.Convert(failed)
+			return status.Errorf(st.Code(), "%s; its pin may still move the leader: run pontoon job cancel %d", st.Message(), pin.Id)
+		}
+		return failed
+	}
+	plan, err := p.Plan(ctx, &pontoonpb.PlanQuery{})
+	if err != nil {
+		say(resp, "Placement did not answer, so an earlier pin may take the leadership back: see pontoon job list.")
+	}
+	for _, j := range plan.GetJobs() {
+		overlaps := string(j.Start) < string(pin.End) && string(pin.Start) < string(j.End)
+		if j.Kind != jobPinLeader || !overlaps || pin.Id != 0 && j.Id >= pin.Id {
+			continue
+		}
+		if p.EndJob(ctx, j.Id) != nil {
+			say(resp, "An earlier pin may take the leadership back: run pontoon job cancel %d.", j.Id)
+		} else {
+			say(resp, "The earlier pin of its leader (job %d) was released.", j.Id)
+		}
 	}
 	return nil
 }
