@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/overview"
@@ -100,7 +101,9 @@ func previewReplicas(ctx context.Context, a *cli.Conn, w io.Writer, before balan
 	if p.FaultToleranceAfter != nil { // an earlier release does not forecast it from the actual replicas
 		toleratedNow, tolerated = p.FaultTolerance, p.FaultToleranceAfter
 	}
-	fmt.Fprintf(w, "Replication factor: %d now, %d afterwards.\n", copiesNow, copies)
+	if err := printFactors(ctx, a, w, copiesNow, copies); err != nil {
+		return err
+	}
 	for _, line := range overview.ToleranceChange(toleratedNow, tolerated) {
 		fmt.Fprintln(w, term.Printable(line))
 	}
@@ -110,5 +113,32 @@ func previewReplicas(ctx context.Context, a *cli.Conn, w io.Writer, before balan
 	case 2:
 		fmt.Fprintln(w, "With two replicas, a range is unavailable while either of its nodes is down.")
 	}
+	return nil
+}
+
+// printFactors prints the cluster's replication factor before and after a change, and the rules that override it.
+func printFactors(ctx context.Context, a *cli.Conn, w io.Writer, now, after int) error {
+	all, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
+	if err != nil {
+		return err
+	}
+	values := map[string][]byte{}
+	for _, s := range all.GetSettings() {
+		values[s.Name] = s.Value
+	}
+	name, overrides := "Replication factor", []string(nil)
+	for _, r := range rule.FromSettings(values).All() {
+		if r.Replicas == 0 {
+			continue
+		}
+		keys := "its keys"
+		if r.Prefix == "" {
+			keys = "all keys that have no other rule"
+		}
+		name = "Default replication factor"
+		overrides = append(overrides, fmt.Sprintf("The rule for %v overrides it with %d for %s.", r, r.Replicas, keys))
+	}
+	fmt.Fprintf(w, "%s: %d now, %d afterwards.\n", name, now, after)
+	printLines(w, overrides...)
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
@@ -159,5 +160,36 @@ func TestClientVariables(t *testing.T) {
 				t.Errorf("%s: code %d, want %d with %q: %s", tc.args, code, tc.code, tc.out, out.String())
 			}
 		})
+	}
+}
+
+// TestDecommissionRefused: if a replica has nowhere to go, the node stays in service unless --no-wait is given.
+func TestDecommissionRefused(t *testing.T) {
+	f := newFakeCluster()
+	f.stranded, f.stuck = true, true
+	addr := f.serve(t)
+	for _, tc := range []struct {
+		flags, want string
+		up          bool
+	}{
+		{"", "cannot move the replica of range 4 off n2: zone y has no other node. Nothing was changed", true},
+		{" --no-wait", "continues in the background", false},
+	} {
+		got := runLine(t, "node decommission n2 --yes"+tc.flags, addr)
+		f.mu.Lock()
+		up := f.nodes[1].Node.State == pontoonpb.NodeState_NODE_UP
+		f.mu.Unlock()
+		if !strings.Contains(got, tc.want) || up != tc.up || strings.Contains(got, "exit code") != tc.up {
+			t.Errorf("%+v: in service: %v\n%s", tc, up, got)
+		}
+	}
+}
+
+func TestReplicasPreviewNamesRules(t *testing.T) {
+	f := newFakeCluster()
+	f.settings["rule/"] = []byte(`{"prefix":"","replicas":5}`)
+	const want = "Default replication factor: 3 now, 3 afterwards.\nThe rule for \"\" overrides it with 5 for all keys"
+	if got := runLine(t, "balance settings replicas=3 --dry-run", f.serve(t)); !strings.Contains(got, want) {
+		t.Errorf("no %q in\n%s", want, got)
 	}
 }

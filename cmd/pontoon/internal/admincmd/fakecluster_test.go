@@ -43,6 +43,7 @@ type fakeCluster struct {
 	alarm     bool
 	planErr   error
 	stuck     bool // placement makes no progress
+	stranded  bool // a replica cannot leave its node
 	// debugging is for how long a node's log level has changed, in milliseconds.
 	debugging int64
 	// upgrade is how far an upgrade is: "old" (the last node runs an earlier release), "leader" (all do) or
@@ -340,6 +341,9 @@ func (f *fakeCluster) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoonp
 	}
 	f.upgradeLocked(p)
 	if q.Suppose.GetState() == pontoonpb.NodeState_NODE_LEAVING {
+		if f.stranded {
+			p.Stuck = []*pontoonpb.PlanStep{{RangeId: 4, Node: q.Suppose.Node, Reason: "zone y has no other node"}}
+		}
 		p.ToleranceAfter = 0
 		p.Refusals = append(p.Refusals, &pontoonpb.PlanStep{RangeId: 4, Scheduler: "decommission", Reason: "zone y has no other node"})
 	}

@@ -153,7 +153,7 @@ function Tiles({ data }: { data: Data }) {
             {domainText(d)}
           </div>
         ))}
-        {data.replication_factor && `replication factor ${data.replication_factor}`}
+        {data.replication_factor && `replication factor ${data.replication_factor}, unless a rule sets another`}
       </Tile>
       <Tile name="Ranges" value={count(data.ranges)} tone={unavailable > 0 && 'bad'}>
         {unavailable > 0
