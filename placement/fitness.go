@@ -95,7 +95,11 @@ func (f *fitness) judgeSpace(freeMin float64, live map[ids.NodeID]*nodeReport) {
 	}
 	if f.short = short; 2*len(short) < len(live) {
 		for id := range short {
-			f.unfit[id] = cmp.Or(f.unfit[id], "is short of disk space")
+			why := "is short of disk space"
+			if live[id].report.GetFull() {
+				why = "is full"
+			}
+			f.unfit[id] = cmp.Or(f.unfit[id], why)
 		}
 	}
 }

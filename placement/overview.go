@@ -175,13 +175,28 @@ func b2i(b bool) int {
 }
 
 // known returns what this replica knows of the cluster. If it does not lead placement, it has no reports.
-func (s *Service) known() *overview.State {
+func (s *Service) known() *overview.State { return s.knownAs(false) }
+
+// changesVoters reports whether some range may have other voters by now than in the snapshot of a plan.
+func changesVoters(c *balancer.Cluster, plan *balancer.Plan) bool {
+	changes := func(s balancer.Step) bool { return s.Kind == balancer.Promote || s.Kind == balancer.RemoveReplica }
+	for i := range c.Ranges {
+		if doing := c.Ranges[i].Doing; doing != nil && changes(*doing) {
+			return true
+		}
+	}
+	return plan != nil && slices.ContainsFunc(plan.Steps, changes)
+}
+
+// knownAs is known. If current is set, it takes a new snapshot of the ranges while their voters change, because the
+// last plan's would overstate the fault tolerance.
+func (s *Service) knownAs(current bool) *overview.State {
 	now, leads := s.cfg.Clock.Now(), s.leads()
 	st := &s.reports
 	st.mu.Lock()
-	last := st.seen.cluster
+	last, plan := st.seen.cluster, st.plan
 	st.mu.Unlock()
-	if last == nil || !leads {
+	if last == nil || !leads || current && changesVoters(last, plan) {
 		last = s.cluster()
 	}
 	c := *last
@@ -281,7 +296,7 @@ func (s *Service) show(c *pontoonpb.PlacementCall) (shown []byte, ok bool, err e
 		if !s.leads() {
 			return nil, true, s.notLeader()
 		}
-		out = overview.Make(s.known(), s.reports.history())
+		out = overview.Make(s.knownAs(true), s.reports.history())
 	case *pontoonpb.PlacementCall_Ranges:
 		if !s.leads() {
 			return nil, true, s.notLeader()

@@ -154,7 +154,9 @@ func (p *Planner) refusesNew(a *account) string {
 		return "it is " + a.State.String()
 	case !a.Live:
 		return "it is unreachable"
-	case p.lacksSpace(a) || a.Full:
+	case a.Full:
+		return "its disk is full"
+	case p.lacksSpace(a):
 		return "its disk is nearly full"
 	}
 	return ""

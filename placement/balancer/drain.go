@@ -35,7 +35,10 @@ func (a *account) evictIfUnfit() {
 
 // standing completes a sentence about the node's state, such as "is draining".
 func (a *account) standing() string {
-	if a.evicted {
+	switch {
+	case a.Full && a.Live && (a.evicted || a.State == Up):
+		return "is full"
+	case a.evicted:
 		return a.Unfit
 	}
 	return "is " + a.State.String()

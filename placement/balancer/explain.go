@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -24,6 +25,11 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 		lines = append(lines, "on "+p.describe(s.node(), g, s.learner()))
 	}
 	lines = append(append(lines, p.describeRule(g)...), p.describeSpread(g))
+	for _, n := range g.voters {
+		if a := &p.nodes[n]; a.short && a.condition == fine && !p.isPlacement(i) && !p.sheds(i, n) {
+			lines = append(lines, fmt.Sprintf("the replica stays on %s, which is %s, because %s", a.title(), a.shortage(), p.whyStays(i, n)))
+		}
+	}
 	if g.r.Busy != "" {
 		lines = append(lines, "in progress: "+g.r.Busy+"; other changes wait until it finishes")
 	}
@@ -105,23 +111,54 @@ func (p *Planner) describe(n int32, g *group, learner bool) string {
 	case n == g.leader:
 		role = "leader"
 	}
-	fill := p.fill(n)
+	level, _ := p.amongPeers(n)
+	fill := (level[byCount] + level[byBytes]) / 2
 	if p.little[byBytes] {
-		fill = p.level(n, byCount)
+		fill = level[byCount]
 	}
 	return fmt.Sprintf("%s (%s): %s; the node %s%s, at %s of the mean", a.title(), p.whereabouts(n), role, a.standing(), silence(a), percent(fill))
 }
 
+// amongPeers returns a node's levels relative to its peers, the nodes that the same placement rules allow. If the
+// rules set no node apart from it, peers is 0 and the levels are relative to the cluster.
+func (p *Planner) amongPeers(n int32) (level [measures]float64, peers int) {
+	var held [measures]float64
+	a, shares, apart := &p.nodes[n], 0.0, false
+	for i := range p.nodes {
+		o := &p.nodes[i]
+		switch {
+		case o != a && !o.member():
+		case slices.ContainsFunc(p.set.Rules.All(), func(r *rule.Rule) bool { return r.Allows(o.Labels) != r.Allows(a.Labels) }):
+			apart = true
+		default:
+			peers, shares = peers+1, shares+o.share
+			for m := range held {
+				held[m] += o.held[m]
+			}
+		}
+	}
+	for m := range level {
+		if level[m] = p.level(n, m); apart && held[m] > 0 {
+			level[m] = a.held[m] / a.share / (held[m] / shares)
+		}
+	}
+	return level, peers * b2i(apart)
+}
+
 // levels compares a node with the mean, in what the cluster has enough of.
 func (p *Planner) levels(n int32) []string {
-	text := "including moves in progress, it has " + percent(p.level(n, byCount)) + " of the mean in replicas"
+	level, peers := p.amongPeers(n)
+	text := "including moves in progress, it has " + percent(level[byCount]) + " of the mean in replicas"
+	if peers > 0 {
+		text = fmt.Sprintf("among the nodes that the same placement rules allow (%d), and %s", peers, text)
+	}
 	var little []string
 	for _, m := range []int{byBytes, byWrites} {
 		if p.little[m] {
 			little = append(little, measureNames[m])
 			continue
 		}
-		text += fmt.Sprintf(", %s in %s", percent(p.level(n, m)), measureNames[m])
+		text += fmt.Sprintf(", %s in %s", percent(level[m]), measureNames[m])
 	}
 	text += fmt.Sprintf(", and leads %.0f of the ranges", p.nodes[n].led)
 	if little == nil {

@@ -97,13 +97,34 @@ func (p *Planner) shedFrom(n int32, held []int32) {
 		}
 	}
 	if stuck {
-		p.refuse(-1, n, "it is short of disk space, but some of its ranges are pinned, or no other node that their rule "+
+		p.refuse(-1, n, "it is "+a.shortage()+", but some of its ranges are pinned, or no other node that their rule "+
 			"and failure domains allow has space for them: add such a node, or free some space")
 	}
 }
 
-// moveOff queues a move of range i that replaces only node n, and reports whether there is one.
-func (p *Planner) moveOff(i, n int32) bool {
+// shortage describes a node that is short of space.
+func (a *account) shortage() string {
+	if a.Full {
+		return "full"
+	}
+	return "short of disk space"
+}
+
+// whyStays returns why range i is not queued to leave node n, which is short of space.
+func (p *Planner) whyStays(i, n int32) string {
+	switch {
+	case p.set.Paused[Repair]:
+		return "the repair scheduler is paused"
+	case p.ranges[i].Pinned:
+		return "the range is pinned: see pontoon job list"
+	case !p.replacement(i, n).exists():
+		return "no other node that its rule and failure domains allow has space for it: add such a node, or free some space"
+	}
+	return "other ranges move first, or a move would reduce its spread across failure domains"
+}
+
+// replacement returns the best node with space to take the place of node n in range i.
+func (p *Planner) replacement(i, n int32) spot {
 	others := slices.DeleteFunc(p.home(i, nil), func(m int32) bool { return m == n })
 	var roomy []int32
 	for m := range int32(len(p.c.Nodes)) {
@@ -111,11 +132,16 @@ func (p *Planner) moveOff(i, n int32) bool {
 			roomy = append(roomy, m)
 		}
 	}
-	to := p.places.findAmong(roomy, others)
+	return p.places.findAmong(roomy, others)
+}
+
+// moveOff queues a move of range i that replaces only node n, and reports whether there is one.
+func (p *Planner) moveOff(i, n int32) bool {
+	to := p.replacement(i, n)
 	if !to.exists() || p.ranges[i].Pinned {
 		return false
 	}
-	nodes := append(others, to.node)
+	nodes := append(slices.DeleteFunc(p.home(i, nil), func(m int32) bool { return m == n }), to.node)
 	if slices.Sort(nodes); !p.admits(i, nodes, false) {
 		return false
 	}

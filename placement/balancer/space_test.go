@@ -98,7 +98,7 @@ func TestLeaseRangeLeavesFirst(t *testing.T) {
 func TestFullNodeKeepsZoneSpread(t *testing.T) {
 	d := newDisks(t, 1, "aabbc", 30)
 	d.other[4], d.copies = diskBytes, 0
-	if d.rest(); d.copies > 0 || !strings.Contains(refusals(MakePlan(&d.Cluster)), "short of disk space") {
+	if d.rest(); d.copies > 0 || !strings.Contains(refusals(MakePlan(&d.Cluster)), "it is full, but") {
 		t.Errorf("%d copies; %s", d.copies, refusals(MakePlan(&d.Cluster)))
 	}
 }
@@ -141,5 +141,21 @@ func TestSheddingNeedsSpaceAndObeysRules(t *testing.T) {
 	c.Settings.Rules = rule.NewSet(&rule.Rule{Forbid: []string{"role=events"}})
 	if got := script(MakePlan(c)); got != "10 add f" {
 		t.Errorf("got %q, want a copy to f", got)
+	}
+}
+
+// TestExplainFullNode: a full node is called full and is compared with its peers, and its ranges say why they stay.
+func TestExplainFullNode(t *testing.T) {
+	c := parseCluster(t, "a/1 b/1 c/1 d/2 e/2", "a b* c | a b* c")
+	c.Settings.Rules = rule.NewSet(&rule.Rule{Require: []string{"zone=1"}})
+	c.Nodes[0].Full, c.Nodes[0].Unfit = true, "is short of disk space"
+	all := strings.Join(append(ExplainNode(c, nodeID("a")), Explain(c, 10)...), "\n")
+	for _, want := range []string{
+		"a (zone 1) is full: 2 replicas", "its disk is full", "rules allow (3), and including moves in progress, it has 100%",
+		"the node is full, at 100%", "the replica stays on a, which is full, because no other node that its rule",
+	} {
+		if !strings.Contains(all, want) {
+			t.Errorf("no %q in\n%s", want, all)
+		}
 	}
 }

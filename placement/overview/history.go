@@ -2,6 +2,7 @@ package overview
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -41,6 +42,7 @@ type past struct {
 	nodes  map[ids.NodeID]pastNode
 	jobs   map[uint64]string
 	paused []string
+	rules  map[string]string // summaries by quoted prefix
 	policy balancer.LeaderPolicy
 }
 
@@ -48,6 +50,7 @@ type pastNode struct {
 	state       balancer.NodeState
 	expected    bool
 	incarnation uint64
+	labels      string
 }
 
 const (
@@ -180,7 +183,7 @@ func (h *History) complete(now time.Duration, all []*pontoonpb.Problem) {
 	}
 }
 
-// compare finds changes of nodes, jobs and paused schedulers.
+// compare finds changes of nodes, jobs, paused schedulers and rules.
 func (h *History) compare(s *State, tell func(kind string, node uint64, ended bool, text string)) {
 	now := past{
 		nodes: map[ids.NodeID]pastNode{}, jobs: map[uint64]string{}, policy: s.Cluster.Settings.LeaderPolicy,
@@ -190,11 +193,15 @@ func (h *History) compare(s *State, tell func(kind string, node uint64, ended bo
 	}
 	for i := range s.Cluster.Nodes {
 		n := &s.Cluster.Nodes[i]
-		is := pastNode{n.State, s.Nodes[i].unstarted(), s.Nodes[i].Record.GetIncarnation()}
+		is := pastNode{n.State, s.Nodes[i].unstarted(), s.Nodes[i].Record.GetIncarnation(), labelsText(n.Labels)}
 		now.nodes[n.ID] = is
 		if was, known := h.last.nodes[n.ID]; h.last.nodes != nil {
 			if text := s.changeOf(n, was, known, is); text != "" {
 				tell(EventNode, uint64(n.ID), false, text)
+			}
+			if known && !was.expected && is.state != balancer.Gone && was.labels != is.labels {
+				tell(EventNode, uint64(n.ID), false,
+					fmt.Sprintf("the labels of %s changed from %s to %s", s.name(n.ID), was.labels, is.labels))
 			}
 		}
 	}
@@ -232,7 +239,40 @@ func (h *History) compare(s *State, tell func(kind string, node uint64, ended bo
 			}
 		}
 	}
+	now.rules = h.compareRules(s, tell)
 	h.last = now
+}
+
+// compareRules finds changes of placement rules, and returns the rules for the next comparison.
+func (h *History) compareRules(s *State, tell func(kind string, node uint64, ended bool, text string)) map[string]string {
+	now := map[string]string{}
+	for _, r := range s.Cluster.Settings.Rules.All() {
+		prefix := r.String()
+		if now[prefix] = r.Summary(); h.last.rules != nil && h.last.rules[prefix] != now[prefix] {
+			tell(EventSetting, 0, false, "the placement rule for "+prefix+" was set: "+now[prefix])
+		}
+	}
+	for _, prefix := range slices.Sorted(maps.Keys(h.last.rules)) {
+		if now[prefix] == "" {
+			tell(EventSetting, 0, true, "the placement rule for "+prefix+" was removed")
+		}
+	}
+	return now
+}
+
+// labelsText lists the labels that operators set, in order.
+func labelsText(labels map[string]string) string {
+	var all []string
+	for name, value := range labels {
+		if name != ids.JoinedLabel && name != ids.LearnerLabel {
+			all = append(all, name+"="+value)
+		}
+	}
+	if all == nil {
+		return "none"
+	}
+	slices.Sort(all)
+	return strings.ToValidUTF8(strings.Join(all, ","), "?") // or the event could not be stored
 }
 
 // changeOf says what has happened to a node, or nothing.

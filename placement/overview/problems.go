@@ -377,8 +377,7 @@ func (p *problems) nodes() {
 			continue
 		}
 		if more.Report.GetFull() {
-			one(KindFull, name+" is full: ranges with a replica on it accept no more data",
-				"compact and defragment, delete unneeded keys, or increase its disk size or --quota-backend-bytes", true)
+			p.add(KindFull, p.full(n))
 		}
 		if full, known := fullIn(more.Report); known && full < fillsWithin &&
 			more.Report.GetGrowthSeconds() >= int64(growthKnown.Seconds()) {

@@ -142,8 +142,19 @@ func (v *view) domainRemedy(d *pontoonpb.DomainTolerance) string {
 		return "restart the unreachable nodes"
 	case len(d.Fatal)+len(d.Tolerated) < 3:
 		return fmt.Sprintf("add nodes in a third %s, or remove %[1]s from the spreadBy setting", d.Label)
+	case v.domainsStaying(d.Label) < 3:
+		return fmt.Sprintf("add nodes in a third %s, or cancel the decommission with pontoon node undrain", d.Label)
 	case v.Work.Replicas > 0:
 		return "wait until rebalancing has finished"
 	}
 	return fmt.Sprintf("add nodes outside this %s, or lower the replicas or placementReplicas setting", d.Label)
+}
+
+// domainsStaying counts the failure domains of a label that remain once the leaving nodes are gone.
+func (s *State) domainsStaying(label string) (count int) {
+	then := balancer.Cluster{Settings: s.Cluster.Settings, Nodes: slices.DeleteFunc(slices.Clone(s.Cluster.Nodes), leaving)}
+	for _, d := range balancer.Tolerance(&then).Domains {
+		count += b2i(d.Label == label)
+	}
+	return count
 }
