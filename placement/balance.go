@@ -40,6 +40,9 @@ const (
 	planEvery  = time.Second
 	planWithin = 10 * time.Second
 	planRest   = 100
+	// planRestMoving replaces planRest while more moves are queued than a plan makes active. Small ranges move so
+	// fast that the nodes would otherwise wait for the next plan most of the time.
+	planRestMoving = 10
 	// planHurry replaces planEvery while a caller waits for a node to be removed, or to get its replicas.
 	planHurry = balancer.AdvanceEvery
 	// warmUpTime is how long a new placement leader collects reports before it plans. Nodes report every
@@ -76,10 +79,19 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 		steps := s.jobSteps(c)
 		plan := planner.Plan(c)
 		s.look(c, plan, planner.Work())
-		rest = min(max(planEvery, planRest*time.Since(began)), planWithin)
+		rest = restAfter(plan, time.Since(began))
 		s.retire(c)
 		s.execute(ctx, append(steps, plan.Steps...))
 	}
+}
+
+// restAfter returns the pause after a plan that took so long.
+func restAfter(plan *balancer.Plan, took time.Duration) time.Duration {
+	rest := planRest * took
+	if len(plan.Moves) > len(plan.Active) {
+		rest = planRestMoving * took
+	}
+	return min(max(planEvery, rest), planWithin)
 }
 
 // rest waits until the next plan is due. It waits less if a caller waits for a member's replicas, or if a node

@@ -142,3 +142,16 @@ func TestNewLeaderInheritsRates(t *testing.T) {
 		t.Errorf("later: %v writes and %v reads, want the new leader's 0", writes, reads)
 	}
 }
+
+// TestQueuedMovesHastenPlans: only a plan makes queued moves active, so costly plans must not starve them.
+func TestQueuedMovesHastenPlans(t *testing.T) {
+	const took = 200 * time.Millisecond
+	plan := &balancer.Plan{Moves: map[ids.RangeID]*balancer.Move{3: {}, 4: {}}, Active: []ids.RangeID{3, 4}}
+	if rest := restAfter(plan, took); rest != planWithin {
+		t.Errorf("with all moves active, the pause is %v, want %v", rest, planWithin)
+	}
+	plan.Active = plan.Active[:1]
+	if rest := restAfter(plan, took); rest != 2*time.Second {
+		t.Errorf("with a queued move, the pause is %v, want 2s", rest)
+	}
+}
