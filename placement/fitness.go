@@ -302,16 +302,22 @@ func (s *reports) unreachableLeaders(r *pontoonpb.NodeReport) (nodes []uint64) {
 	return nodes
 }
 
-// evicted returns the unfit nodes that have lost all their leaders.
-func (s *reports) evicted() (nodes []uint64) {
+// evicted returns the unfit and the leaving nodes that have lost all their leaders. Other nodes stop routing to them.
+// Otherwise a stale route could have a write in flight at the moment when a leaving node is removed.
+func (s *reports) evicted(k *catalog.Catalog) (nodes []uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for n := range s.fitness.unfit {
-		if !s.leadsAnyLocked(n) {
-			nodes = append(nodes, uint64(n))
+		nodes = append(nodes, uint64(n))
+	}
+	if k.Leaving() {
+		for _, n := range k.Nodes() {
+			if n.State == pontoonpb.NodeState_NODE_LEAVING && s.fitness.unfit[n.ID] == "" {
+				nodes = append(nodes, uint64(n.ID))
+			}
 		}
 	}
-	return nodes
+	return slices.DeleteFunc(nodes, func(n uint64) bool { return s.leadsAnyLocked(ids.NodeID(n)) })
 }
 
 func (s *reports) leadsAnyLocked(n ids.NodeID) bool { return len(s.led[n]) > 0 }

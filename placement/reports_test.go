@@ -155,3 +155,19 @@ func TestQueuedMovesHastenPlans(t *testing.T) {
 		t.Errorf("with a queued move, the pause is %v, want 2s", rest)
 	}
 }
+
+func TestLeavingNodeIsAvoided(t *testing.T) {
+	var s reports
+	s.forget()
+	k := catalog.New(catalog.Bootstrap{Nodes: []catalog.Node{{ID: 1, DiskID: 1}, {ID: 2, DiskID: 2}}})
+	k.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_SetNodeState{
+		SetNodeState: &pontoonpb.SetNodeState{Node: 2, State: pontoonpb.NodeState_NODE_LEAVING}}})
+	s.take(time.Second, &pontoonpb.NodeReport{Node: 2, Whole: true, Ranges: []*pontoonpb.RangeReport{{RangeId: 7}}})
+	if nodes := s.evicted(k); len(nodes) > 0 {
+		t.Errorf("while the node leads a range, %v are avoided", nodes)
+	}
+	s.take(2*time.Second, &pontoonpb.NodeReport{Node: 2, Whole: true})
+	if nodes := s.evicted(k); len(nodes) != 1 || nodes[0] != 2 {
+		t.Errorf("once it leads nothing, %v are avoided, want [2]", nodes)
+	}
+}

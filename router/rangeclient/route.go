@@ -78,7 +78,7 @@ func (c *Client) Leader(key []byte) (span ids.Span, leader ids.NodeID) {
 	return r.desc.Span, 0
 }
 
-// Avoid names the slow nodes that lead nothing, replacing the previous ones. The cache forgets that they led.
+// Avoid names the slow or leaving nodes that lead nothing, replacing the previous ones. The cache forgets that they led.
 // Otherwise the first request to each of their former ranges would wait for their redirect.
 func (c *Client) Avoid(nodes []ids.NodeID) {
 	c.avoided.Store(&nodes)
