@@ -27,6 +27,8 @@ type exchangeServer struct {
 	clock clock.Clock
 	lease time.Duration                   // D
 	group atomic.Pointer[multiraft.Group] // nil while no replica runs here
+	// unanswered counts the exchanges of other nodes that wait for their response.
+	unanswered atomic.Int64
 
 	mu struct {
 		sync.Mutex
@@ -45,7 +47,7 @@ func (s *exchangeServer) init(cfg *Config, state sequencer.State, fresh sequence
 		Node: cfg.Node, LeaseDuration: cfg.LeaseDuration, Quorum: cfg.Proof == ProofQuorum,
 	}, cfg.Clock.Now(), state, fresh)
 	s.mu.proofs = pace.Window{Meter: pace.Of(cfg.Transport), Wake: s.flush}
-	s.mu.governor = pace.Governor{Limit: exchangesMax, Meter: pace.Of(cfg.Transport)}
+	s.mu.governor.Limit = exchangesMax
 }
 
 // with calls f under the lock. If f may have finished responses, the caller has to flush.
@@ -209,7 +211,9 @@ func (s *exchangeServer) handle(_ ids.NodeID, payload []byte, reply func([]byte,
 	}
 	s.mu.Lock()
 	interval := s.mu.governor.Observe(req.Session.Node, time.Now())
+	interval = max(interval, s.mu.proofs.Meter.Backpressure(int(s.unanswered.Add(1))))
 	s.exchangeLocked(req, func(a sequencer.Answer) {
+		s.unanswered.Add(-1)
 		a.Pacing = interval
 		reply(encodeAnswer(&a))
 	})

@@ -21,12 +21,9 @@ const (
 // All callers get the same interval, so it delays the busiest ones first. It never exceeds callers/limit, which is
 // enough if all obey, so callers that ignore it cannot starve the others.
 //
-// A saturated server asks for at least its linger, whatever the rate, because it has no CPU time for more calls.
-//
 // The server's lock must guard it.
 type Governor struct {
-	Limit int    // calls per second
-	Meter *Meter // of the server's node; may be nil
+	Limit int // calls per second
 
 	interval time.Duration
 	since    time.Time // start of the sample
@@ -36,10 +33,6 @@ type Governor struct {
 
 // Observe counts a call, and returns the interval for its response.
 func (g *Governor) Observe(caller ids.NodeID, now time.Time) time.Duration {
-	return max(g.byRate(caller, now), g.Meter.Linger())
-}
-
-func (g *Governor) byRate(caller ids.NodeID, now time.Time) time.Duration {
 	if g.callers == nil {
 		g.callers, g.since = map[ids.NodeID]struct{}{}, now
 	}

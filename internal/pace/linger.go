@@ -32,6 +32,15 @@ func (m *Meter) Linger() time.Duration {
 	return time.Duration(m.linger.Load())
 }
 
+// Backpressure returns the least interval that a server with so many unanswered calls should ask its callers to keep.
+// A saturated one has no CPU time for more calls, but a lone caller has nothing to batch.
+func (m *Meter) Backpressure(unanswered int) time.Duration {
+	if unanswered > 1 {
+		return m.Linger()
+	}
+	return 0
+}
+
 // Spacing returns the least time between two messages to the same peer, for a node that keeps exchanging messages
 // with many. So their total rate does not grow with the number of peers.
 func (m *Meter) Spacing(peers int) time.Duration {

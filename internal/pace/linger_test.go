@@ -53,12 +53,14 @@ func TestPause(t *testing.T) {
 func TestSaturationReducesCalls(t *testing.T) {
 	var m Meter
 	m.Observe(1, 8*time.Millisecond)
-	g := Governor{Limit: 1000, Meter: &m}
-	if paced, asked := m.Interval(), g.Observe(1, time.Now()); paced != time.Millisecond || asked != 0 {
+	if paced, asked := m.Interval(), m.Backpressure(2); paced != time.Millisecond || asked != 0 {
 		t.Fatalf("with spare CPUs: paces every %v and asks callers for %v, want 1ms and 0", paced, asked)
 	}
 	m.Adjust(1, time.Second)
-	if paced, asked := m.Interval(), g.Observe(1, time.Now()); paced != 0 || asked != lingerMin {
+	if paced, asked := m.Interval(), m.Backpressure(2); paced != 0 || asked != lingerMin {
 		t.Errorf("saturated: paces every %v and asks callers for %v, want 0 and %v", paced, asked, lingerMin)
+	}
+	if asked := m.Backpressure(1); asked != 0 {
+		t.Errorf("a lone caller is asked for %v, want 0", asked)
 	}
 }

@@ -40,20 +40,16 @@ func DecodeResponse(payload []byte, err error) (term uint64, interval time.Durat
 // so that the proofs of exchanges that were throttled already do not wait again.
 const callsMax = 20_000
 
-// Load bounds the calls to a placement voter. It is safe for concurrent use.
+// Load bounds the calls to a placement voter. The zero value is ready for use, and is safe for concurrent use.
 type Load struct {
 	mu       sync.Mutex
 	governor pace.Governor // guarded by mu
 }
 
-// NewLoad returns the Load of a voter on the node that has the given meter.
-func NewLoad(meter *pace.Meter) *Load {
-	return &Load{governor: pace.Governor{Limit: callsMax, Meter: meter}}
-}
-
 // Observe counts a call. It returns a reply function that also tells the caller to slow down, if that is needed.
 func (l *Load) Observe(from ids.NodeID, reply func([]byte, error)) func([]byte, error) {
 	l.mu.Lock()
+	l.governor.Limit = callsMax
 	interval := l.governor.Observe(from, time.Now())
 	l.mu.Unlock()
 	if interval == 0 {

@@ -244,7 +244,7 @@ func (n *Node) handleSnapshot(from ids.NodeID, payload []byte, reply func([]byte
 
 // proveHandler passes a request for a replica's promise to the host that has the range.
 func proveHandler(n *Node) transport.Handler {
-	load := vouch.NewLoad(n.net.Pace())
+	var load vouch.Load
 	return func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 		switch r, _, _ := vouch.DecodeRequest(payload); {
 		case r == ids.PlacementRange:
