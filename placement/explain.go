@@ -24,7 +24,7 @@ func (s *Service) report(r *pontoonpb.NodeReport) (*pontoonpb.PlacementReply, er
 	reply.SplitBytes, reply.SplitLoad = s.settings(s.mu.catalog).SplitsAt()
 	now := s.cfg.Clock.Now()
 	reply.Full, reply.Unreachable = s.reports.full(now), s.reports.unreachableLeaders(r)
-	reply.Evicted, reply.Features = s.reports.evicted(s.mu.catalog), s.mu.catalog.InForce()
+	reply.Evicted, reply.Features = s.reports.evicted(now, s.mu.catalog), s.mu.catalog.InForce()
 	if states := s.reports.quotaStates(now, s.mu.catalog, reply.Listening, s.log); len(states) > 0 {
 		reply.Quotas = s.reports.quotasFor(ids.NodeID(r.GetNode()), now, states)
 	}

@@ -302,19 +302,21 @@ func (s *reports) unreachableLeaders(r *pontoonpb.NodeReport) (nodes []uint64) {
 	return nodes
 }
 
-// evicted returns the unfit and the leaving nodes that have lost all their leaders. Other nodes stop routing to them.
-// Otherwise a stale route could have a write in flight at the moment when a leaving node is removed.
-func (s *reports) evicted(k *catalog.Catalog) (nodes []uint64) {
+// avoidFor is how long a leaving or removed node is avoided after its last report. By then, calls to it fail unsent.
+const avoidFor = time.Minute
+
+// evicted returns the unfit, leaving and removed nodes that have lost all their leaders. Other nodes stop routing
+// to them. Otherwise a stale route could have a write in flight at the moment when a removed node stops.
+func (s *reports) evicted(now time.Duration, k *catalog.Catalog) (nodes []uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for n := range s.fitness.unfit {
 		nodes = append(nodes, uint64(n))
 	}
-	if k.Leaving() {
-		for _, n := range k.Nodes() {
-			if n.State == pontoonpb.NodeState_NODE_LEAVING && s.fitness.unfit[n.ID] == "" {
-				nodes = append(nodes, uint64(n.ID))
-			}
+	for _, n := range k.Nodes() {
+		r := s.nodes[n.ID]
+		if n.State >= pontoonpb.NodeState_NODE_LEAVING && r != nil && now-r.heard < avoidFor && s.fitness.unfit[n.ID] == "" {
+			nodes = append(nodes, uint64(n.ID))
 		}
 	}
 	return slices.DeleteFunc(nodes, func(n uint64) bool { return s.leadsAnyLocked(ids.NodeID(n)) })

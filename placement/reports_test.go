@@ -163,11 +163,16 @@ func TestLeavingNodeIsAvoided(t *testing.T) {
 	k.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_SetNodeState{
 		SetNodeState: &pontoonpb.SetNodeState{Node: 2, State: pontoonpb.NodeState_NODE_LEAVING}}})
 	s.take(time.Second, &pontoonpb.NodeReport{Node: 2, Whole: true, Ranges: []*pontoonpb.RangeReport{{RangeId: 7}}})
-	if nodes := s.evicted(k); len(nodes) > 0 {
+	if nodes := s.evicted(2*time.Second, k); len(nodes) > 0 {
 		t.Errorf("while the node leads a range, %v are avoided", nodes)
 	}
 	s.take(2*time.Second, &pontoonpb.NodeReport{Node: 2, Whole: true})
-	if nodes := s.evicted(k); len(nodes) != 1 || nodes[0] != 2 {
+	if nodes := s.evicted(2*time.Second, k); len(nodes) != 1 || nodes[0] != 2 {
 		t.Errorf("once it leads nothing, %v are avoided, want [2]", nodes)
+	}
+	k.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_SetNodeState{
+		SetNodeState: &pontoonpb.SetNodeState{Node: 2, State: pontoonpb.NodeState_NODE_GONE}}})
+	if soon, later := s.evicted(3*time.Second, k), s.evicted(2*avoidFor, k); len(soon) != 1 || len(later) > 0 {
+		t.Errorf("after its removal, %v are avoided, and later %v; want [2] and none", soon, later)
 	}
 }
