@@ -65,9 +65,9 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 		out.FaultToleranceAfter = overview.ForecastTolerance(then)
 		out.ToleranceAfter = out.FaultToleranceAfter.Nodes
 		out.Lines = append(out.Lines, "now: "+margin.String(), "then, when all is moved: "+balancer.Tolerance(then).String())
-	}
-	if q.GetSuppose().GetState() == pontoonpb.NodeState_NODE_LEAVING {
-		out.Stuck = stuck(balancer.Outcome(c), ids.NodeID(q.Suppose.GetNode()))
+		if q.GetSuppose().GetState() == pontoonpb.NodeState_NODE_LEAVING {
+			out.Stuck = stuck(then, ids.NodeID(q.Suppose.GetNode()))
+		}
 	}
 	switch {
 	case q.GetRangeId() != 0:
