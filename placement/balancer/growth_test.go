@@ -7,7 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// TestGrowthAndRepair: nodes join one after the other while ranges move, and then three fail in turn. Each time,
+// TestGrowthAndRepair: nodes join one after the other while ranges move, and then three fail one by one. Each time,
 // the cluster comes to rest balanced and within its budget of node pairs.
 func TestGrowthAndRepair(t *testing.T) {
 	for _, tc := range []struct {

@@ -130,7 +130,7 @@ type Planner struct {
 	ledMean, ledLoadMean float64
 	usable               int  // number of nodes that can keep voters
 	cutOff               bool // most nodes are silent
-	moves                int  // number of snapshots under way
+	moves                int  // number of snapshots in flight
 
 	factor factor
 	survey survey

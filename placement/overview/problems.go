@@ -367,7 +367,7 @@ func (p *problems) nodes() {
 			one(KindExpected, name+" was added but has not started yet",
 				"start it with --join, or remove it with pontoon node decommission "+name+" --lost", false)
 			continue
-		case more.unstarted(): // a founding member, which has replicas from the start
+		case more.unstarted(): // a bootstrap member, which has replicas from the start
 			one(KindExpected, name+" has not started yet", "start it with the same --initial-cluster", false)
 			continue
 		case !n.Live:
