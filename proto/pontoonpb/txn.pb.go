@@ -568,7 +568,10 @@ type PrepareRequest struct {
 	Revoke     *LeaseName `protobuf:"bytes,9,opt,name=revoke,proto3" json:"revoke,omitempty"`
 	RevokeSpan *KeySpan   `protobuf:"bytes,10,opt,name=revoke_span,json=revokeSpan,proto3" json:"revoke_span,omitempty"`
 	// lock_wait_ms, if set, limits the wait for conflicting locks. Time in queues and in the log does not count.
-	LockWaitMs    uint32 `protobuf:"varint,11,opt,name=lock_wait_ms,json=lockWaitMs,proto3" json:"lock_wait_ms,omitempty"`
+	LockWaitMs uint32 `protobuf:"varint,11,opt,name=lock_wait_ms,json=lockWaitMs,proto3" json:"lock_wait_ms,omitempty"`
+	// observe_bytes, if set, limits the records of spans with more than one key. If they exceed it, or if there are too many
+	// keys, the range takes the locks and returns no observations. The coordinator then reads the keys itself.
+	ObserveBytes  uint32 `protobuf:"varint,12,opt,name=observe_bytes,json=observeBytes,proto3" json:"observe_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -676,6 +679,13 @@ func (x *PrepareRequest) GetRevokeSpan() *KeySpan {
 func (x *PrepareRequest) GetLockWaitMs() uint32 {
 	if x != nil {
 		return x.LockWaitMs
+	}
+	return 0
+}
+
+func (x *PrepareRequest) GetObserveBytes() uint32 {
+	if x != nil {
+		return x.ObserveBytes
 	}
 	return 0
 }
@@ -2349,7 +2359,7 @@ const file_txn_proto_rawDesc = "" +
 	"\x05value\x18\x06 \x01(\fR\x05value\"P\n" +
 	"\vObservation\x12+\n" +
 	"\arecords\x18\x01 \x03(\v2\x11.pontoonpb.RecordR\arecords\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\x03R\x05count\"\xbd\x03\n" +
+	"\x05count\x18\x02 \x01(\x03R\x05count\"\xe2\x03\n" +
 	"\x0ePrepareRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12 \n" +
 	"\x03age\x18\x02 \x01(\v2\x0e.pontoonpb.AgeR\x03age\x12\x16\n" +
@@ -2364,7 +2374,8 @@ const file_txn_proto_rawDesc = "" +
 	" \x01(\v2\x12.pontoonpb.KeySpanR\n" +
 	"revokeSpan\x12 \n" +
 	"\flock_wait_ms\x18\v \x01(\rR\n" +
-	"lockWaitMs\"=\n" +
+	"lockWaitMs\x12#\n" +
+	"\robserve_bytes\x18\f \x01(\rR\fobserveBytes\"=\n" +
 	"\tLeaseName\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\"\xfc\x02\n" +
