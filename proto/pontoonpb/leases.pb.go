@@ -78,8 +78,9 @@ type LeaseRecord struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Incarnation   uint64                 `protobuf:"fixed64,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	Ttl           int64                  `protobuf:"varint,3,opt,name=ttl,proto3" json:"ttl,omitempty"`           // seconds
-	Revoking      bool                   `protobuf:"varint,4,opt,name=revoking,proto3" json:"revoking,omitempty"` // it takes no keys and is not kept alive any more
+	Ttl           int64                  `protobuf:"varint,3,opt,name=ttl,proto3" json:"ttl,omitempty"`               // seconds
+	Revoking      bool                   `protobuf:"varint,4,opt,name=revoking,proto3" json:"revoking,omitempty"`     // it takes no keys and is not kept alive any more
+	Checkpoint    int64                  `protobuf:"varint,5,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"` // seconds that were left at the last checkpoint; 0: none since the last renewal
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -140,6 +141,13 @@ func (x *LeaseRecord) GetRevoking() bool {
 		return x.Revoking
 	}
 	return false
+}
+
+func (x *LeaseRecord) GetCheckpoint() int64 {
+	if x != nil {
+		return x.Checkpoint
+	}
+	return 0
 }
 
 // LeaseKey is the value of an index entry: the key that it belongs to is attached to this lease.
@@ -993,6 +1001,7 @@ func (x *RenewedLease) GetTtl() int64 {
 type LookupLeaseRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	AcceptPending bool                   `protobuf:"varint,2,opt,name=accept_pending,json=acceptPending,proto3" json:"accept_pending,omitempty"` // the caller understands timer_pending
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1034,14 +1043,23 @@ func (x *LookupLeaseRequest) GetId() int64 {
 	return 0
 }
 
+func (x *LookupLeaseRequest) GetAcceptPending() bool {
+	if x != nil {
+		return x.AcceptPending
+	}
+	return false
+}
+
 type LookupLeaseReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	State         LeaseState             `protobuf:"varint,1,opt,name=state,proto3,enum=pontoonpb.LeaseState" json:"state,omitempty"`
-	Incarnation   uint64                 `protobuf:"fixed64,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	Ttl           int64                  `protobuf:"varint,3,opt,name=ttl,proto3" json:"ttl,omitempty"`                                    // granted, seconds
-	RemainingMs   int64                  `protobuf:"varint,4,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"` // not below 0
-	Spans         []*KeySpan             `protobuf:"bytes,5,rep,name=spans,proto3" json:"spans,omitempty"`
-	Revision      int64                  `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	State       LeaseState             `protobuf:"varint,1,opt,name=state,proto3,enum=pontoonpb.LeaseState" json:"state,omitempty"`
+	Incarnation uint64                 `protobuf:"fixed64,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Ttl         int64                  `protobuf:"varint,3,opt,name=ttl,proto3" json:"ttl,omitempty"`                                    // granted, seconds
+	RemainingMs int64                  `protobuf:"varint,4,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"` // not below 0
+	Spans       []*KeySpan             `protobuf:"bytes,5,rep,name=spans,proto3" json:"spans,omitempty"`
+	Revision    int64                  `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
+	// timer_pending: the previous leader may still hand over the remaining time, so remaining_ms is not set.
+	TimerPending  bool `protobuf:"varint,7,opt,name=timer_pending,json=timerPending,proto3" json:"timer_pending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1116,6 +1134,13 @@ func (x *LookupLeaseReply) GetRevision() int64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *LookupLeaseReply) GetTimerPending() bool {
+	if x != nil {
+		return x.TimerPending
+	}
+	return false
 }
 
 type ListLeasesRequest struct {
@@ -1400,18 +1425,64 @@ func (*LeaseTimersReply) Descriptor() ([]byte, []int) {
 	return file_leases_proto_rawDescGZIP(), []int{21}
 }
 
+// CheckpointLeasesRequest writes the remaining TTLs of leases to their records. A leader sends it only to itself.
+type CheckpointLeasesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ids           []int64                `protobuf:"varint,1,rep,packed,name=ids,proto3" json:"ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckpointLeasesRequest) Reset() {
+	*x = CheckpointLeasesRequest{}
+	mi := &file_leases_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckpointLeasesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckpointLeasesRequest) ProtoMessage() {}
+
+func (x *CheckpointLeasesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_leases_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckpointLeasesRequest.ProtoReflect.Descriptor instead.
+func (*CheckpointLeasesRequest) Descriptor() ([]byte, []int) {
+	return file_leases_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *CheckpointLeasesRequest) GetIds() []int64 {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
 type LeaseKeysRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Incarnation   uint64                 `protobuf:"fixed64,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	Span          *KeySpan               `protobuf:"bytes,3,opt,name=span,proto3" json:"span,omitempty"`
+	Paged         bool                   `protobuf:"varint,4,opt,name=paged,proto3" json:"paged,omitempty"` // the caller understands more
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LeaseKeysRequest) Reset() {
 	*x = LeaseKeysRequest{}
-	mi := &file_leases_proto_msgTypes[22]
+	mi := &file_leases_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1423,7 +1494,7 @@ func (x *LeaseKeysRequest) String() string {
 func (*LeaseKeysRequest) ProtoMessage() {}
 
 func (x *LeaseKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[22]
+	mi := &file_leases_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1436,7 +1507,7 @@ func (x *LeaseKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseKeysRequest.ProtoReflect.Descriptor instead.
 func (*LeaseKeysRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{22}
+	return file_leases_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LeaseKeysRequest) GetId() int64 {
@@ -1460,17 +1531,25 @@ func (x *LeaseKeysRequest) GetSpan() *KeySpan {
 	return nil
 }
 
+func (x *LeaseKeysRequest) GetPaged() bool {
+	if x != nil {
+		return x.Paged
+	}
+	return false
+}
+
 type LeaseKeysReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Keys          [][]byte               `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"` // addressed, in order
 	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	More          bool                   `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"` // the span has further keys of the lease
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LeaseKeysReply) Reset() {
 	*x = LeaseKeysReply{}
-	mi := &file_leases_proto_msgTypes[23]
+	mi := &file_leases_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1482,7 +1561,7 @@ func (x *LeaseKeysReply) String() string {
 func (*LeaseKeysReply) ProtoMessage() {}
 
 func (x *LeaseKeysReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[23]
+	mi := &file_leases_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1495,7 +1574,7 @@ func (x *LeaseKeysReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseKeysReply.ProtoReflect.Descriptor instead.
 func (*LeaseKeysReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{23}
+	return file_leases_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LeaseKeysReply) GetKeys() [][]byte {
@@ -1512,6 +1591,13 @@ func (x *LeaseKeysReply) GetRevision() int64 {
 	return 0
 }
 
+func (x *LeaseKeysReply) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
 // RevokeHereRequest deletes what keys of a lease there are, where all of them are in one range, and drops its registrations.
 type RevokeHereRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1524,7 +1610,7 @@ type RevokeHereRequest struct {
 
 func (x *RevokeHereRequest) Reset() {
 	*x = RevokeHereRequest{}
-	mi := &file_leases_proto_msgTypes[24]
+	mi := &file_leases_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1536,7 +1622,7 @@ func (x *RevokeHereRequest) String() string {
 func (*RevokeHereRequest) ProtoMessage() {}
 
 func (x *RevokeHereRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[24]
+	mi := &file_leases_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1549,7 +1635,7 @@ func (x *RevokeHereRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeHereRequest.ProtoReflect.Descriptor instead.
 func (*RevokeHereRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{24}
+	return file_leases_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RevokeHereRequest) GetId() int64 {
@@ -1584,7 +1670,7 @@ type RevokeHereReply struct {
 
 func (x *RevokeHereReply) Reset() {
 	*x = RevokeHereReply{}
-	mi := &file_leases_proto_msgTypes[25]
+	mi := &file_leases_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1596,7 +1682,7 @@ func (x *RevokeHereReply) String() string {
 func (*RevokeHereReply) ProtoMessage() {}
 
 func (x *RevokeHereReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[25]
+	mi := &file_leases_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1609,7 +1695,7 @@ func (x *RevokeHereReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeHereReply.ProtoReflect.Descriptor instead.
 func (*RevokeHereReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{25}
+	return file_leases_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RevokeHereReply) GetRevision() int64 {
@@ -1643,7 +1729,7 @@ type AttachRequest struct {
 
 func (x *AttachRequest) Reset() {
 	*x = AttachRequest{}
-	mi := &file_leases_proto_msgTypes[26]
+	mi := &file_leases_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1655,7 +1741,7 @@ func (x *AttachRequest) String() string {
 func (*AttachRequest) ProtoMessage() {}
 
 func (x *AttachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[26]
+	mi := &file_leases_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1668,7 +1754,7 @@ func (x *AttachRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachRequest.ProtoReflect.Descriptor instead.
 func (*AttachRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{26}
+	return file_leases_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AttachRequest) GetRegistration() *LeaseRegistration {
@@ -1682,12 +1768,15 @@ var File_leases_proto protoreflect.FileDescriptor
 
 const file_leases_proto_rawDesc = "" +
 	"\n" +
-	"\fleases.proto\x12\tpontoonpb\x1a\ttxn.proto\"m\n" +
+	"\fleases.proto\x12\tpontoonpb\x1a\ttxn.proto\"\x8d\x01\n" +
 	"\vLeaseRecord\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12\x10\n" +
 	"\x03ttl\x18\x03 \x01(\x03R\x03ttl\x12\x1a\n" +
-	"\brevoking\x18\x04 \x01(\bR\brevoking\"<\n" +
+	"\brevoking\x18\x04 \x01(\bR\brevoking\x12\x1e\n" +
+	"\n" +
+	"checkpoint\x18\x05 \x01(\x03R\n" +
+	"checkpoint\"<\n" +
 	"\bLeaseKey\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\"m\n" +
@@ -1739,16 +1828,18 @@ const file_leases_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"M\n" +
 	"\fRenewedLease\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.pontoonpb.LeaseStateR\x05state\x12\x10\n" +
-	"\x03ttl\x18\x02 \x01(\x03R\x03ttl\"$\n" +
+	"\x03ttl\x18\x02 \x01(\x03R\x03ttl\"K\n" +
 	"\x12LookupLeaseRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x03R\x02id\"\xdc\x01\n" +
+	"\x02id\x18\x01 \x01(\x03R\x02id\x12%\n" +
+	"\x0eaccept_pending\x18\x02 \x01(\bR\racceptPending\"\x81\x02\n" +
 	"\x10LookupLeaseReply\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.pontoonpb.LeaseStateR\x05state\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12\x10\n" +
 	"\x03ttl\x18\x03 \x01(\x03R\x03ttl\x12!\n" +
 	"\fremaining_ms\x18\x04 \x01(\x03R\vremainingMs\x12(\n" +
 	"\x05spans\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12\x1a\n" +
-	"\brevision\x18\x06 \x01(\x03R\brevision\"g\n" +
+	"\brevision\x18\x06 \x01(\x03R\brevision\x12#\n" +
+	"\rtimer_pending\x18\a \x01(\bR\ftimerPending\"g\n" +
 	"\x11ListLeasesRequest\x12&\n" +
 	"\x04span\x18\x01 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x03R\x05limit\x12\x14\n" +
@@ -1772,14 +1863,18 @@ const file_leases_proto_rawDesc = "" +
 	"\x03ids\x18\x04 \x03(\x10R\x03ids\x12\"\n" +
 	"\fincarnations\x18\x05 \x03(\x06R\fincarnations\x12!\n" +
 	"\fremaining_ns\x18\x06 \x03(\x03R\vremainingNs\"\x12\n" +
-	"\x10LeaseTimersReply\"l\n" +
+	"\x10LeaseTimersReply\"+\n" +
+	"\x17CheckpointLeasesRequest\x12\x10\n" +
+	"\x03ids\x18\x01 \x03(\x03R\x03ids\"\x82\x01\n" +
 	"\x10LeaseKeysRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12&\n" +
-	"\x04span\x18\x03 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\"@\n" +
+	"\x04span\x18\x03 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x14\n" +
+	"\x05paged\x18\x04 \x01(\bR\x05paged\"T\n" +
 	"\x0eLeaseKeysReply\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"m\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x12\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"m\n" +
 	"\x11RevokeHereRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12&\n" +
@@ -1809,57 +1904,58 @@ func file_leases_proto_rawDescGZIP() []byte {
 }
 
 var file_leases_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_leases_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_leases_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_leases_proto_goTypes = []any{
-	(LeaseState)(0),             // 0: pontoonpb.LeaseState
-	(*LeaseRecord)(nil),         // 1: pontoonpb.LeaseRecord
-	(*LeaseKey)(nil),            // 2: pontoonpb.LeaseKey
-	(*LeaseRegistration)(nil),   // 3: pontoonpb.LeaseRegistration
-	(*GrantLeaseRequest)(nil),   // 4: pontoonpb.GrantLeaseRequest
-	(*GrantLeaseReply)(nil),     // 5: pontoonpb.GrantLeaseReply
-	(*RegisterSpanRequest)(nil), // 6: pontoonpb.RegisterSpanRequest
-	(*RegisterSpanReply)(nil),   // 7: pontoonpb.RegisterSpanReply
-	(*LeaseBatchRequest)(nil),   // 8: pontoonpb.LeaseBatchRequest
-	(*LeaseBatchReply)(nil),     // 9: pontoonpb.LeaseBatchReply
-	(*MarkLeaseRequest)(nil),    // 10: pontoonpb.MarkLeaseRequest
-	(*MarkLeaseReply)(nil),      // 11: pontoonpb.MarkLeaseReply
-	(*DropLeaseRequest)(nil),    // 12: pontoonpb.DropLeaseRequest
-	(*DropLeaseReply)(nil),      // 13: pontoonpb.DropLeaseReply
-	(*RenewLeasesRequest)(nil),  // 14: pontoonpb.RenewLeasesRequest
-	(*RenewLeasesReply)(nil),    // 15: pontoonpb.RenewLeasesReply
-	(*RenewedLease)(nil),        // 16: pontoonpb.RenewedLease
-	(*LookupLeaseRequest)(nil),  // 17: pontoonpb.LookupLeaseRequest
-	(*LookupLeaseReply)(nil),    // 18: pontoonpb.LookupLeaseReply
-	(*ListLeasesRequest)(nil),   // 19: pontoonpb.ListLeasesRequest
-	(*ListLeasesReply)(nil),     // 20: pontoonpb.ListLeasesReply
-	(*LeaseTimersRequest)(nil),  // 21: pontoonpb.LeaseTimersRequest
-	(*LeaseTimersReply)(nil),    // 22: pontoonpb.LeaseTimersReply
-	(*LeaseKeysRequest)(nil),    // 23: pontoonpb.LeaseKeysRequest
-	(*LeaseKeysReply)(nil),      // 24: pontoonpb.LeaseKeysReply
-	(*RevokeHereRequest)(nil),   // 25: pontoonpb.RevokeHereRequest
-	(*RevokeHereReply)(nil),     // 26: pontoonpb.RevokeHereReply
-	(*AttachRequest)(nil),       // 27: pontoonpb.AttachRequest
-	(*KeySpan)(nil),             // 28: pontoonpb.KeySpan
+	(LeaseState)(0),                 // 0: pontoonpb.LeaseState
+	(*LeaseRecord)(nil),             // 1: pontoonpb.LeaseRecord
+	(*LeaseKey)(nil),                // 2: pontoonpb.LeaseKey
+	(*LeaseRegistration)(nil),       // 3: pontoonpb.LeaseRegistration
+	(*GrantLeaseRequest)(nil),       // 4: pontoonpb.GrantLeaseRequest
+	(*GrantLeaseReply)(nil),         // 5: pontoonpb.GrantLeaseReply
+	(*RegisterSpanRequest)(nil),     // 6: pontoonpb.RegisterSpanRequest
+	(*RegisterSpanReply)(nil),       // 7: pontoonpb.RegisterSpanReply
+	(*LeaseBatchRequest)(nil),       // 8: pontoonpb.LeaseBatchRequest
+	(*LeaseBatchReply)(nil),         // 9: pontoonpb.LeaseBatchReply
+	(*MarkLeaseRequest)(nil),        // 10: pontoonpb.MarkLeaseRequest
+	(*MarkLeaseReply)(nil),          // 11: pontoonpb.MarkLeaseReply
+	(*DropLeaseRequest)(nil),        // 12: pontoonpb.DropLeaseRequest
+	(*DropLeaseReply)(nil),          // 13: pontoonpb.DropLeaseReply
+	(*RenewLeasesRequest)(nil),      // 14: pontoonpb.RenewLeasesRequest
+	(*RenewLeasesReply)(nil),        // 15: pontoonpb.RenewLeasesReply
+	(*RenewedLease)(nil),            // 16: pontoonpb.RenewedLease
+	(*LookupLeaseRequest)(nil),      // 17: pontoonpb.LookupLeaseRequest
+	(*LookupLeaseReply)(nil),        // 18: pontoonpb.LookupLeaseReply
+	(*ListLeasesRequest)(nil),       // 19: pontoonpb.ListLeasesRequest
+	(*ListLeasesReply)(nil),         // 20: pontoonpb.ListLeasesReply
+	(*LeaseTimersRequest)(nil),      // 21: pontoonpb.LeaseTimersRequest
+	(*LeaseTimersReply)(nil),        // 22: pontoonpb.LeaseTimersReply
+	(*CheckpointLeasesRequest)(nil), // 23: pontoonpb.CheckpointLeasesRequest
+	(*LeaseKeysRequest)(nil),        // 24: pontoonpb.LeaseKeysRequest
+	(*LeaseKeysReply)(nil),          // 25: pontoonpb.LeaseKeysReply
+	(*RevokeHereRequest)(nil),       // 26: pontoonpb.RevokeHereRequest
+	(*RevokeHereReply)(nil),         // 27: pontoonpb.RevokeHereReply
+	(*AttachRequest)(nil),           // 28: pontoonpb.AttachRequest
+	(*KeySpan)(nil),                 // 29: pontoonpb.KeySpan
 }
 var file_leases_proto_depIdxs = []int32{
-	28, // 0: pontoonpb.LeaseRegistration.span:type_name -> pontoonpb.KeySpan
-	28, // 1: pontoonpb.RegisterSpanRequest.span:type_name -> pontoonpb.KeySpan
+	29, // 0: pontoonpb.LeaseRegistration.span:type_name -> pontoonpb.KeySpan
+	29, // 1: pontoonpb.RegisterSpanRequest.span:type_name -> pontoonpb.KeySpan
 	0,  // 2: pontoonpb.RegisterSpanReply.state:type_name -> pontoonpb.LeaseState
 	4,  // 3: pontoonpb.LeaseBatchRequest.grants:type_name -> pontoonpb.GrantLeaseRequest
 	6,  // 4: pontoonpb.LeaseBatchRequest.registrations:type_name -> pontoonpb.RegisterSpanRequest
 	5,  // 5: pontoonpb.LeaseBatchReply.grants:type_name -> pontoonpb.GrantLeaseReply
 	7,  // 6: pontoonpb.LeaseBatchReply.registrations:type_name -> pontoonpb.RegisterSpanReply
-	28, // 7: pontoonpb.MarkLeaseRequest.spans:type_name -> pontoonpb.KeySpan
+	29, // 7: pontoonpb.MarkLeaseRequest.spans:type_name -> pontoonpb.KeySpan
 	0,  // 8: pontoonpb.MarkLeaseReply.state:type_name -> pontoonpb.LeaseState
-	28, // 9: pontoonpb.MarkLeaseReply.spans:type_name -> pontoonpb.KeySpan
+	29, // 9: pontoonpb.MarkLeaseReply.spans:type_name -> pontoonpb.KeySpan
 	16, // 10: pontoonpb.RenewLeasesReply.leases:type_name -> pontoonpb.RenewedLease
 	0,  // 11: pontoonpb.RenewedLease.state:type_name -> pontoonpb.LeaseState
 	0,  // 12: pontoonpb.LookupLeaseReply.state:type_name -> pontoonpb.LeaseState
-	28, // 13: pontoonpb.LookupLeaseReply.spans:type_name -> pontoonpb.KeySpan
-	28, // 14: pontoonpb.ListLeasesRequest.span:type_name -> pontoonpb.KeySpan
-	28, // 15: pontoonpb.ListLeasesReply.spans:type_name -> pontoonpb.KeySpan
-	28, // 16: pontoonpb.LeaseKeysRequest.span:type_name -> pontoonpb.KeySpan
-	28, // 17: pontoonpb.RevokeHereRequest.span:type_name -> pontoonpb.KeySpan
+	29, // 13: pontoonpb.LookupLeaseReply.spans:type_name -> pontoonpb.KeySpan
+	29, // 14: pontoonpb.ListLeasesRequest.span:type_name -> pontoonpb.KeySpan
+	29, // 15: pontoonpb.ListLeasesReply.spans:type_name -> pontoonpb.KeySpan
+	29, // 16: pontoonpb.LeaseKeysRequest.span:type_name -> pontoonpb.KeySpan
+	29, // 17: pontoonpb.RevokeHereRequest.span:type_name -> pontoonpb.KeySpan
 	3,  // 18: pontoonpb.AttachRequest.registration:type_name -> pontoonpb.LeaseRegistration
 	19, // [19:19] is the sub-list for method output_type
 	19, // [19:19] is the sub-list for method input_type
@@ -1880,7 +1976,7 @@ func file_leases_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_leases_proto_rawDesc), len(file_leases_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   27,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
