@@ -2,6 +2,7 @@ package balancer
 
 import (
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -18,6 +19,9 @@ type Move struct {
 	Scheduler, Reason string
 	// Gradual moves are not urgent. They use only nodes that send and receive no other snapshot.
 	Gradual bool
+
+	// forcedOff is set if the move breaks a rule or reduces spread. It is the node whose lack of space justifies that.
+	forcedOff ids.NodeID
 }
 
 // The limits of the placement leader, which a simulation has to share.
@@ -54,7 +58,7 @@ func (p *Planner) resumeMoves() {
 	known := map[*Move]*goal{}
 	for at := range p.ranges {
 		i, m := int32(at), p.c.Moves[p.ranges[at].Desc.ID]
-		if m == nil || !s.pools[i].hasChoice() || p.ranges[i].Pinned || p.set.Paused[m.Scheduler] && s.marks[i]&learning == 0 {
+		if m == nil || p.ranges[i].Pinned || p.set.Paused[m.Scheduler] && s.marks[i]&learning == 0 {
 			continue
 		}
 		g := known[m]
@@ -66,23 +70,31 @@ func (p *Planner) resumeMoves() {
 			slices.Sort(g.nodes)
 			known[m] = g
 		}
-		if p.admits(i, g.nodes, true) {
+		if p.stillForced(m) && p.accepts(i, g.nodes, true) || s.pools[i].hasChoice() && p.admits(i, g.nodes, true) {
 			p.setGoal(i, g)
 		}
 	}
 }
 
-// admits reports whether range i may move to a set of nodes. If patient is set, it may wait for an unreachable one.
-func (p *Planner) admits(i int32, nodes []int32, patient bool) bool {
-	o := p.survey.pools[i]
+// accepts reports whether a set of nodes can hold range i. If patient is set, it may wait for an unreachable one.
+func (p *Planner) accepts(i int32, nodes []int32, patient bool) bool {
 	for _, n := range nodes {
 		a := &p.nodes[n]
-		if !a.member() || o.bars(n) || a.refuses != "" && !p.seated(i, n) && !(patient && a.condition == away) {
+		if !a.member() || a.refuses != "" && !p.seated(i, n) && !(patient && a.condition == away) {
 			return false
 		}
 		if p.sheds(i, n) || !p.fits(i, n, 1) && !p.seated(i, n) {
 			return false
 		}
+	}
+	return len(nodes) == p.survey.pools[i].target
+}
+
+// admits is accepts for nodes that the range's rule allows, and that spread it no worse than now.
+func (p *Planner) admits(i int32, nodes []int32, patient bool) bool {
+	o := p.survey.pools[i]
+	if o.misplaced(nodes) > 0 || !p.accepts(i, nodes, patient) {
+		return false
 	}
 	var buf [8]int32
 	voters := buf[:0]
@@ -91,7 +103,7 @@ func (p *Planner) admits(i int32, nodes []int32, patient bool) bool {
 			voters = append(voters, s.node())
 		}
 	}
-	return len(nodes) == o.target && (len(voters) < o.target || o.cost(nodes) <= o.cost(voters))
+	return len(voters) < o.target || o.cost(nodes) <= o.cost(voters)
 }
 
 // seated reports whether range i has a replica on a node.
@@ -203,6 +215,9 @@ func (p *Planner) departing(g *group, learner int32) int32 {
 		return learner
 	}
 	out, least := learner, g.pool.cost(g.voters)
+	if g.goal.forcedOff != 0 {
+		least = math.MaxUint64
+	}
 	for _, v := range g.voters {
 		if g.goal.has(v) {
 			continue

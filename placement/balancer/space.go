@@ -47,8 +47,7 @@ func (p *Planner) freesSpace(i int32) bool {
 
 // shed queues moves off the nodes that are short of space. It precedes the layout, which finds copysets for them.
 func (p *Planner) shed() {
-	if p.set.Paused[Repair] || p.cutOff || !slices.ContainsFunc(p.pools.all, (*pool).hasChoice) ||
-		!slices.ContainsFunc(p.nodes, func(a account) bool { return a.short }) {
+	if p.set.Paused[Repair] || p.cutOff || !slices.ContainsFunc(p.nodes, func(a account) bool { return a.short }) {
 		return
 	}
 	held := make([][]int32, len(p.nodes))
@@ -85,20 +84,21 @@ func (p *Planner) shedFrom(n int32, held []int32) {
 	slices.SortStableFunc(held, func(x, y int32) int {
 		return cmp.Or(isUser(x)-isUser(y), cmp.Compare(p.ranges[y].Bytes, p.ranges[x].Bytes))
 	})
-	stuck := false
-	for _, i := range held {
-		if missing <= 0 && isUser(i) == 1 {
-			return
-		}
-		if p.moveOff(i, n) {
-			missing -= float64(p.ranges[i].Bytes)
-		} else {
-			stuck = true
-		}
+	// A full disk stops writes, which is worse than a broken rule or less spread. But those are the last resort.
+	for _, force := range []bool{false, true} {
+		held = slices.DeleteFunc(held, func(i int32) bool {
+			if missing <= 0 && isUser(i) == 1 {
+				return true
+			}
+			moves := p.moveOff(i, n, force)
+			if moves {
+				missing -= float64(p.ranges[i].Bytes)
+			}
+			return moves
+		})
 	}
-	if stuck {
-		p.refuse(-1, n, "it is "+a.shortage()+", but some of its ranges are pinned, or no other node that their rule "+
-			"and failure domains allow has space for them: add such a node, or free some space")
+	if len(held) > 0 {
+		p.refuse(-1, n, a.title()+" is "+a.shortage()+", but some replicas cannot leave it: "+p.whyStays(held[0], n))
 	}
 }
 
@@ -117,37 +117,65 @@ func (p *Planner) whyStays(i, n int32) string {
 		return "the repair scheduler is paused"
 	case p.ranges[i].Pinned:
 		return "the range is pinned: see pontoon job list"
-	case !p.replacement(i, n).exists():
-		return "no other node that its rule and failure domains allow has space for it: add such a node, or free some space"
+	case !p.replacement(i, p.groupOf(i).voters, n, true).exists():
+		return "no other node can take the range: add a node, or free some space"
 	}
-	return "other ranges move first, or a move would reduce its spread across failure domains"
+	return "other ranges move first, or the range's replicas are changing"
 }
 
-// replacement returns the best node with space to take the place of node n in range i.
-func (p *Planner) replacement(i, n int32) spot {
-	others := slices.DeleteFunc(p.home(i, nil), func(m int32) bool { return m == n })
-	var roomy []int32
+// replacement returns the best node with space to take the place of node n among the nodes of range i. If force is
+// set and the range's rule allows none, it is one that the rule excludes.
+func (p *Planner) replacement(i int32, nodes []int32, n int32, force bool) spot {
+	others := slices.DeleteFunc(slices.Clone(nodes), func(m int32) bool { return m == n })
+	var eligible, barred []int32
 	for m := range int32(len(p.c.Nodes)) {
-		if p.nodes[m].refuses == "" && !p.survey.pools[i].bars(m) && p.fits(i, m, 1) {
-			roomy = append(roomy, m)
+		switch {
+		case p.nodes[m].refuses != "" || !p.fits(i, m, 1):
+		case p.survey.pools[i].bars(m):
+			barred = append(barred, m)
+		default:
+			eligible = append(eligible, m)
 		}
 	}
-	return p.places.findAmong(roomy, others)
+	if s := p.places.findAmong(eligible, others); s.exists() || !force {
+		return s
+	}
+	return p.places.findAmong(barred, others)
 }
 
-// moveOff queues a move of range i that replaces only node n, and reports whether there is one.
-func (p *Planner) moveOff(i, n int32) bool {
-	to := p.replacement(i, n)
-	if !to.exists() || p.ranges[i].Pinned {
+// moveOff queues a move of range i that replaces only node n, and reports whether there is one. If force is set,
+// the move may break the range's rule or reduce its spread. The spread scheduler undoes that once there is space.
+func (p *Planner) moveOff(i, n int32, force bool) bool {
+	nodes := p.home(i, nil)
+	if force { // it replaces a queued move, so that no other replica leaves for a worse place
+		nodes = slices.Clone(p.groupOf(i).voters)
+	}
+	at, to := slices.Index(nodes, n), p.replacement(i, nodes, n, force)
+	if at < 0 || !to.exists() || p.ranges[i].Pinned {
 		return false
 	}
-	nodes := append(slices.DeleteFunc(p.home(i, nil), func(m int32) bool { return m == n }), to.node)
-	if slices.Sort(nodes); !p.admits(i, nodes, false) {
-		return false
+	nodes[at] = to.node
+	slices.Sort(nodes)
+	move := Move{Scheduler: Repair, Reason: "frees disk space on " + p.nodes[n].title()}
+	if !p.admits(i, nodes, false) {
+		if !force || !p.accepts(i, nodes, false) {
+			return false
+		}
+		move.forcedOff = p.nodes[n].ID
+		move.Reason += ", although its placement gets worse: no better node has space"
 	}
-	p.setGoal(i, p.newGoal(Move{Scheduler: Repair, Reason: "frees disk space on " + p.nodes[n].title()}, nodes))
+	p.setGoal(i, p.newGoal(move, nodes))
 	p.places.setKey(to.node, p.placeKey(to.node))
 	return true
+}
+
+// stillForced reports whether a move may make a range's placement worse, because the node that it leaves lacks space.
+func (p *Planner) stillForced(m *Move) bool {
+	if m.forcedOff == 0 {
+		return false
+	}
+	a := &p.nodes[p.node(m.forcedOff)]
+	return a.Full || p.lacksSpace(a)
 }
 
 // unmeasured reports whether bytes cannot be balanced yet, because the size of some range is unknown. One that has lost

@@ -94,12 +94,58 @@ func TestLeaseRangeLeavesFirst(t *testing.T) {
 	}
 }
 
-// TestFullNodeKeepsZoneSpread: the only node of a zone keeps its replicas, and the plan says why.
-func TestFullNodeKeepsZoneSpread(t *testing.T) {
-	d := newDisks(t, 1, "aabbc", 30)
-	d.other[4], d.copies = diskBytes, 0
-	if d.rest(); d.copies > 0 || !strings.Contains(refusals(MakePlan(&d.Cluster)), "it is full, but") {
-		t.Errorf("%d copies; %s", d.copies, refusals(MakePlan(&d.Cluster)))
+// TestLastResortShedding: without a spare node in its zone or rule, a node still sheds what it must, and no more. The
+// replicas return when it has space again, and the cluster comes to rest each time.
+func TestLastResortShedding(t *testing.T) {
+	for seed := range *runsFlag {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			zones := []string{"aabbc", "aaabbbc", "aabbcc", "aaabbbccc"}[seed%4]
+			d, n := newDisks(t, uint64(seed), zones, 40), len(zones)-1
+			if seed%4 >= 2 { // the rule allows one node of each zone
+				for i := len(zones)/3 - 1; i < len(zones); i += len(zones) / 3 {
+					d.Nodes[i].Labels["role"] = "events"
+				}
+				d.Settings.Rules = rule.NewSet(&rule.Rule{Require: []string{"role=events"}})
+				d.rest()
+			}
+			all := d.counts()[n]
+			d.other[n] = d.Nodes[n].FreeBytes - uint64(d.IntN(diskBytes*7/100))
+			d.rest()
+			if free := float64(d.Nodes[n].FreeBytes) / diskBytes; free < 0.075 || free > 0.15 {
+				t.Errorf("%.1f%% of the disk is free", 100*free)
+			}
+			d.other[n] = diskBytes
+			if d.rest(); d.counts()[n] > 0 {
+				t.Errorf("%d replicas remain on a full disk", d.counts()[n])
+			}
+			delete(d.other, n)
+			if d.rest(); d.counts()[n] != all {
+				t.Errorf("the node has %d replicas, want its %d back", d.counts()[n], all)
+			}
+		})
+	}
+}
+
+// TestSheddingPrefersHarmlessMoves: the smaller range leaves, because the larger one would lose a zone.
+func TestSheddingPrefersHarmlessMoves(t *testing.T) {
+	c := parseCluster(t, "a/1 b/2 c/3 d/2", "a b* c | a b* d")
+	c.Ranges[0].Bytes, c.Ranges[1].Bytes = 5<<30, 4<<30
+	c.Nodes[0].FreeBytes = 7 << 30
+	c.Settings = Settings{SplitBytes: 8 << 30, Paused: map[string]bool{Replicas: true, Leaders: true, Spread: true, MergeRanges: true}}
+	if got := script(MakePlan(c)); got != "11 add c" {
+		t.Errorf("steps %q, want only the second range to move", got)
+	}
+}
+
+// TestReplicaReturnsOnlyIfItFits: a node that has just shed a replica does not get it back only to shed it again.
+func TestReplicaReturnsOnlyIfItFits(t *testing.T) {
+	c := parseCluster(t, "a/1 b/2 c/3 d/2", "b* c d")
+	c.Ranges[0].Bytes = 4 << 30
+	c.Settings = Settings{SplitBytes: 8 << 30, Paused: map[string]bool{Replicas: true, Leaders: true}}
+	for free, want := range map[uint64]string{11 << 30: "", 12 << 30: "10 add a"} {
+		if c.Nodes[0].FreeBytes = free; script(MakePlan(c)) != want {
+			t.Errorf("with %d GiB free: steps %q, want %q", free>>30, script(MakePlan(c)), want)
+		}
 	}
 }
 
@@ -147,12 +193,13 @@ func TestSheddingNeedsSpaceAndObeysRules(t *testing.T) {
 // TestExplainFullNode: a full node is called full and is compared with its peers, and its ranges say why they stay.
 func TestExplainFullNode(t *testing.T) {
 	c := parseCluster(t, "a/1 b/1 c/1 d/2 e/2", "a b* c | a b* c")
+	c.Nodes[3].FreeBytes, c.Nodes[4].FreeBytes = 9<<30, 9<<30
 	c.Settings.Rules = rule.NewSet(&rule.Rule{Require: []string{"zone=1"}})
 	c.Nodes[0].Full, c.Nodes[0].Unfit = true, "is short of disk space"
 	all := strings.Join(append(ExplainNode(c, nodeID("a")), Explain(c, 10)...), "\n")
 	for _, want := range []string{
 		"a (zone 1) is full: 2 replicas", "its disk is full", "rules allow (3), and including moves in progress, it has 100%",
-		"the node is full, at 100%", "the replica stays on a, which is full, because no other node that its rule",
+		"the node is full, at 100%", "the replica stays on a, which is full, because no other node can take the range",
 	} {
 		if !strings.Contains(all, want) {
 			t.Errorf("no %q in\n%s", want, all)

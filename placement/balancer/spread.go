@@ -35,6 +35,8 @@ func (p *Planner) spreadOne(g *group) {
 	switch {
 	case !best.exists() || out == best.node:
 		p.refuse(g.i, -1, "its replicas could be spread better, but no single move improves that")
+	case !p.fits(g.i, best.node, p.nodes[best.node].in+1): // the node would shed the replica again
+		p.refuse(g.i, best.node, "its placement could be better, but the node that would improve it has too little free space")
 	case !best.free() || !p.slotsLeft() || !p.sends(g.i):
 		p.waits++
 		p.refuse(g.i, best.node, "waiting to improve spread: the nodes involved are at their snapshot limit")
