@@ -1,7 +1,7 @@
 # Habits. Everything here also works as plain go commands; see README.md.
 GO ?= go
 
-.PHONY: build test test-long ci ci-extended race lint vuln proto bench smoke chaos compare release reference
+.PHONY: build test test-long ci ci-extended race lint vuln proto bench smoke chaos compare release manifests reference
 
 build:            ## the binary, at bin/pontoon
 	$(GO) build -buildvcs=auto -o bin/pontoon ./cmd/pontoon
@@ -47,8 +47,11 @@ smoke:            ## the real etcdctl against pontoon dev
 compare:          ## side by side with etcd under its own benchmark
 	cd e2e/peers && $(GO) run ./speed load
 
-release:          ## archives, checksums and Debian packages, in dist/
+release:          ## archives, Debian packages, the Helm chart and an SBOM, in dist/
 	deploy/release
+
+manifests:        ## regenerate deploy/kubernetes from the Helm chart (needs Helm)
+	deploy/kubernetes/generate
 
 reference:        ## regenerate docs/reference from the code
 	$(GO) test ./cmd/pontoon ./cmd/pontoon/internal/admincmd ./cmd/pontoon/internal/servercmd ./router/internal/gateway \

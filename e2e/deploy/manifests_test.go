@@ -3,7 +3,9 @@ package deploy
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -12,9 +14,11 @@ import (
 	monitoringv1 "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
 	admissionv1 "k8s.io/api/admissionregistration/v1"
 	appsv1 "k8s.io/api/apps/v1"
+	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	policyv1 "k8s.io/api/policy/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/kustomize/api/krusty"
 	"sigs.k8s.io/kustomize/kyaml/filesys"
 	"sigs.k8s.io/yaml"
@@ -23,6 +27,8 @@ import (
 // types are the kinds of objects that the manifests may have.
 var types = map[string]func() any{
 	"apps/v1 StatefulSet":                     func() any { return &appsv1.StatefulSet{} },
+	"batch/v1 Job":                            func() any { return &batchv1.Job{} },
+	"v1 ConfigMap":                            func() any { return &corev1.ConfigMap{} },
 	"v1 Namespace":                            func() any { return &corev1.Namespace{} },
 	"v1 Service":                              func() any { return &corev1.Service{} },
 	"policy/v1 PodDisruptionBudget":           func() any { return &policyv1.PodDisruptionBudget{} },
@@ -39,24 +45,34 @@ var types = map[string]func() any{
 const manifests = "../../deploy/kubernetes"
 
 // build returns the objects of a kustomization.
-func build(t *testing.T, dir string) (objects []any) {
+func build(t *testing.T, dir string) []any {
 	t.Helper()
 	built, err := krusty.MakeKustomizer(krusty.MakeDefaultOptions()).Run(filesys.MakeFsOnDisk(), dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, r := range built.Resources() {
-		kind := r.GetApiVersion() + " " + r.GetKind()
-		text, err := r.AsYAML()
-		if err != nil {
+	text, err := built.AsYaml()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return decode(t, string(text))
+}
+
+// decode strictly decodes a stream of YAML documents.
+func decode(t *testing.T, stream string) (objects []any) {
+	t.Helper()
+	for text := range strings.SplitSeq(stream, "\n---\n") {
+		var meta metav1.TypeMeta
+		if err := yaml.Unmarshal([]byte(text), &meta); err != nil {
 			t.Fatal(err)
 		}
-		if types[kind] == nil {
-			t.Fatalf("%s: the test does not know %s", dir, kind)
+		create := types[meta.APIVersion+" "+meta.Kind]
+		if create == nil {
+			t.Fatalf("the test does not know this kind of object:\n%s", text)
 		}
-		object := types[kind]()
-		if err := yaml.UnmarshalStrict(text, object); err != nil {
-			t.Errorf("%s: %s %s: %v", dir, kind, r.GetName(), err)
+		object := create()
+		if err := yaml.UnmarshalStrict([]byte(text), object); err != nil {
+			t.Errorf("%s: %v", meta.Kind, err)
 		}
 		objects = append(objects, object)
 	}
@@ -73,27 +89,40 @@ func find[T any](objects []any) (out []T) {
 	return out
 }
 
-// TestManifests builds all kustomizations. What they select and mount must be there.
-func TestManifests(t *testing.T) {
-	for _, dir := range []string{"base", "overlays/tls", "overlays/monitoring"} {
-		t.Run(dir, func(t *testing.T) {
-			objects := build(t, filepath.Join(manifests, dir))
-			if dir == "overlays/monitoring" {
-				return
-			}
-			set := find[*appsv1.StatefulSet](objects)[0]
-			checkNames(t, objects, set)
-			c := set.Spec.Template.Spec.Containers[0]
-			if _, err := podsOf(set, "", "ns", 1)[0].env(); err != nil {
-				t.Error(err)
-			}
-			if !c.Resources.Limits.Memory().Equal(*c.Resources.Requests.Memory()) {
-				t.Error("the memory that is requested is not the limit")
-			}
-		})
+// TestManifestsAreCurrent: the committed manifests are what the chart renders.
+func TestManifestsAreCurrent(t *testing.T) {
+	needPrograms(t, "helm")
+	dir := t.TempDir()
+	if err := os.CopyFS(dir, os.DirFS(manifests)); err != nil {
+		t.Fatal(err)
+	}
+	for _, command := range [][]string{{manifests + "/generate", dir}, {"diff", "-ru", manifests, dir}} {
+		if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v; run make manifests\n%s", command[0], err, out)
+		}
 	}
 }
 
+// TestManifests: the kustomizations build, and have the same pods as the chart, which the other tests run.
+func TestManifests(t *testing.T) {
+	for dir, values := range map[string]string{"base": "tls.enabled=false", "overlays/tls": "tls.enabled=true"} {
+		t.Run(dir, func(t *testing.T) {
+			objects := build(t, filepath.Join(manifests, dir))
+			set := find[*appsv1.StatefulSet](objects)[0]
+			checkNames(t, objects, set)
+			want := find[*appsv1.StatefulSet](render(t, "--set", values+",image.repository=pontoon,image.tag=latest"))[0]
+			if !reflect.DeepEqual(set.Spec, want.Spec) {
+				t.Errorf("got %v\nwant %v", &set.Spec, &want.Spec)
+			}
+		})
+	}
+	rules := find[*monitoringv1.PrometheusRule](build(t, manifests+"/overlays/monitoring"))
+	if len(rules) != 1 || len(rules[0].Spec.Groups) == 0 {
+		t.Errorf("the monitoring overlay has no rules: %v", rules)
+	}
+}
+
+// checkNames checks that what the objects select and mount exists.
 func checkNames(t *testing.T, objects []any, set *appsv1.StatefulSet) {
 	t.Helper()
 	labels := set.Spec.Template.Labels

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 
@@ -47,7 +48,7 @@ func alone(t *testing.T) (image string, here bool) {
 	if deadline, ok := t.Deadline(); ok {
 		cmd.Args = append(cmd.Args, "-test.timeout="+time.Until(deadline).String())
 	}
-	cmd.SysProcAttr = netns.Attr(0)
+	cmd.SysProcAttr = netns.Attr(syscall.CLONE_NEWNS) // for shared volumes
 	how := asRoot
 	if os.Getuid() != 0 {
 		how = asSelf
@@ -71,6 +72,16 @@ func cannot(t *testing.T, why string) {
 		t.Fatal(why)
 	}
 	t.Skip(why)
+}
+
+// needPrograms skips a test unless the programs are installed.
+func needPrograms(t *testing.T, names ...string) {
+	t.Helper()
+	for _, name := range names {
+		if _, err := exec.LookPath(name); err != nil {
+			cannot(t, name+" is not installed")
+		}
+	}
 }
 
 // buildImage builds the image's files without its Dockerfile.

@@ -26,7 +26,7 @@ type pod struct {
 	ip   string // all pods share one network, and each has an address of it
 	root string // the image's files, with the volume in their midst
 	spec *corev1.PodSpec
-	meta map[string]string // the values of field references
+	meta map[string]string // the values of field references, and of secrets as NAME/KEY
 
 	mu      sync.Mutex
 	process *os.Process // guarded by mu; nil: none runs
@@ -53,8 +53,10 @@ func (p *pod) env() (out []string, err error) {
 	values := map[string]string{}
 	for _, v := range p.spec.Containers[0].Env {
 		value := v.Value
-		if v.ValueFrom != nil {
-			value = p.meta[v.ValueFrom.FieldRef.FieldPath]
+		if from := v.ValueFrom; from != nil && from.FieldRef != nil {
+			value = p.meta[from.FieldRef.FieldPath]
+		} else if from != nil {
+			value = p.meta[from.SecretKeyRef.Name+"/"+from.SecretKeyRef.Key]
 		}
 		value = reference.ReplaceAllStringFunc(value, func(s string) string {
 			known, ok := values[s[2:len(s)-1]]
@@ -99,6 +101,17 @@ func (p *pod) exec(name string, args ...string) (string, error) {
 	if err != nil {
 		err = fmt.Errorf("%s %s: %w\n%s", name, strings.Join(args, " "), err, out)
 	}
+	return string(out), err
+}
+
+// runJob runs the pod of a job to completion, in the files of p.
+func (p *pod) runJob(spec *corev1.PodSpec) (string, error) {
+	job := &pod{root: p.root, meta: p.meta, spec: spec}
+	cmd, err := job.command("pontoon", spec.Containers[0].Args...)
+	if err != nil {
+		return "", err
+	}
+	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
 

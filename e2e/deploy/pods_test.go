@@ -21,9 +21,9 @@ type set struct {
 	n    int    // how many there are
 }
 
-func newSet(t *testing.T, image, overlay string, most int) *set {
+func newSet(t *testing.T, image string, objects []any, most int) *set {
 	t.Helper()
-	s := find[*appsv1.StatefulSet](build(t, filepath.Join(manifests, overlay)))[0]
+	s := find[*appsv1.StatefulSet](objects)[0]
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	t.Cleanup(cancel)
 	out := &set{t: t, ctx: ctx, pods: podsOf(s, t.TempDir(), "pontoon", most)}
@@ -106,27 +106,45 @@ func (s *set) healthy() {
 	}
 }
 
-// TestPods does with the StatefulSet what operators do, while clients use the cluster.
-func TestPods(t *testing.T) {
-	image, here := alone(t)
-	if !here {
-		return
-	}
-	s := newSet(t, image, "base", 5)
-	began := time.Now()
-	s.scale(3)
-	s.ready()
+// startLoad starts clients that use all pods.
+func (s *set) startLoad() *clients {
+	s.t.Helper()
 	var endpoints []string
 	for _, p := range s.pods {
 		endpoints = append(endpoints, "http://"+p.ip+":2379")
 	}
 	cli, err := clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
 	if err != nil {
-		t.Fatal(err)
+		s.t.Fatal(err)
 	}
-	defer func() { _ = cli.Close() }()
 	load := startClients(s.ctx, cli)
-	defer load.end()
+	s.t.Cleanup(func() {
+		load.end()
+		_ = cli.Close()
+	})
+	return load
+}
+
+// endLoad stops the clients, none of which may have failed.
+func (s *set) endLoad(load *clients) {
+	s.t.Helper()
+	if _, failures := load.end(); len(failures) > 0 {
+		s.t.Errorf("%d requests failed:\n%s", len(failures), strings.Join(failures[:min(10, len(failures))], "\n"))
+	}
+}
+
+// TestPods does with the StatefulSet what operators do, while clients use the cluster.
+func TestPods(t *testing.T) {
+	needPrograms(t, "helm")
+	image, here := alone(t)
+	if !here {
+		return
+	}
+	s := newSet(t, image, render(t), 5)
+	began := time.Now()
+	s.scale(3)
+	s.ready()
+	load := s.startLoad()
 	step := func(what string) {
 		t.Logf("%4.0fs %s: %s", time.Since(began).Seconds(), what, load.report())
 	}
@@ -176,11 +194,7 @@ func TestPods(t *testing.T) {
 		s.ready()
 	}
 	step("restarted one after the other")
-	if _, failures := load.end(); len(failures) > 0 {
-		t.Errorf(
-			"%d requests failed:\n%s", len(failures), strings.Join(failures[:min(10, len(failures))], "\n"),
-		)
-	}
+	s.endLoad(load)
 	for _, p := range s.pods {
 		if p.logged("unknown setting") || p.logged("remove the surrounding characters") {
 			t.Errorf("%s does not take its variables as they are:\n%s", p.name, p.logTail())

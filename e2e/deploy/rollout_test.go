@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// controlPlane is a kube-apiserver with the StatefulSet controller. There is no kubelet: tests report readiness.
+// controlPlane is a kube-apiserver with the StatefulSet and Job controllers. Tests take the place of the kubelet.
 type controlPlane struct {
 	t   *testing.T
 	dir string
@@ -46,7 +46,7 @@ func startControlPlane(t *testing.T, image string) *controlPlane {
 		"--service-account-key-file=key", "--service-account-signing-key-file=key", "--service-account-issuer=test",
 		"--service-cluster-ip-range=10.0.0.0/24", "--disable-admission-plugins=ServiceAccount")
 	c.await("readyz check passed", "get", "--raw", "/readyz?verbose")
-	c.start("kube-controller-manager", "--kubeconfig=kubeconfig", "--controllers=statefulset",
+	c.start("kube-controller-manager", "--kubeconfig=kubeconfig", "--controllers=statefulset,job",
 		"--use-service-account-credentials", "--leader-elect=false", "--secure-port=0")
 	return c
 }
@@ -66,8 +66,9 @@ func (c *controlPlane) start(name string, args ...string) {
 	})
 }
 
-func (c *controlPlane) kubectl(args ...string) (string, error) {
-	cmd := exec.Command("kubectl", args...)
+// run runs a client of the control plane.
+func (c *controlPlane) run(name string, args ...string) (string, error) {
+	cmd := exec.CommandContext(c.t.Context(), name, args...)
 	cmd.Env = []string{"HOME=" + c.dir, "KUBECONFIG=" + filepath.Join(c.dir, "kubeconfig")}
 	out, err := cmd.CombinedOutput()
 	return string(out), err
@@ -75,7 +76,7 @@ func (c *controlPlane) kubectl(args ...string) (string, error) {
 
 func (c *controlPlane) must(args ...string) string {
 	c.t.Helper()
-	out, err := c.kubectl(args...)
+	out, err := c.run("kubectl", args...)
 	if err != nil {
 		c.t.Fatalf("kubectl %s: %v\n%s", strings.Join(args, " "), err, out)
 	}
@@ -86,7 +87,7 @@ func (c *controlPlane) must(args ...string) string {
 func (c *controlPlane) await(want string, args ...string) {
 	c.t.Helper()
 	for end := time.Now().Add(90 * time.Second); ; time.Sleep(300 * time.Millisecond) {
-		out, _ := c.kubectl(args...)
+		out, _ := c.run("kubectl", args...)
 		if strings.Contains(out, want) {
 			return
 		}
@@ -113,13 +114,10 @@ func (c *controlPlane) awaitUpdated(want string) {
 	c.await(want, "get", "pods", "-o", `jsonpath={range .items[*]}[{.spec.containers[0].env[?(@.name=="V")].value}]{end}`)
 }
 
-// TestRollout: a rollout waits while a pod is down, both before it starts and halfway, and then completes.
+// TestRollout: a rollout waits while a pod is down, both before it starts and halfway, and then completes. A
+// scale-in waits until its node has left the cluster.
 func TestRollout(t *testing.T) {
-	for _, name := range []string{"kube-apiserver", "kube-controller-manager", "kubectl"} {
-		if _, err := exec.LookPath(name); err != nil {
-			cannot(t, name+" is not installed")
-		}
-	}
+	needPrograms(t, "kube-apiserver", "kube-controller-manager", "kubectl")
 	image, here := alone(t)
 	if !here {
 		return
@@ -152,6 +150,12 @@ func TestRollout(t *testing.T) {
 	c.setReady("pontoon-0", "True")
 	c.awaitUpdated("[1][1][1]")
 
-	c.must("scale", "statefulset", "pontoon", "--replicas=2") // pontoon-1 is still down
+	c.must("scale", "statefulset", "pontoon", "--replicas=2")
+	c.await("this Pontoon node is still in the cluster", "get", "events")
+	c.must("get", "pod", "pontoon-2")
+	c.setReady("pontoon-2", "False") // as after a decommission; pontoon-1 is still down
 	c.await("NotFound", "get", "pod", "pontoon-2")
+
+	c.must("scale", "statefulset", "pontoon", "--replicas=0") // a full stop
+	c.await("NotFound", "get", "pod", "pontoon-0")
 }

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	certmanagerv1 "github.com/cert-manager/cert-manager/pkg/apis/certmanager/v1"
+	batchv1 "k8s.io/api/batch/v1"
 )
 
 // usages are those that the manifests ask for.
@@ -98,17 +99,19 @@ func (i *issuer) secret(spec *certmanagerv1.CertificateSpec, dir string) {
 	}
 }
 
-// TestPodsWithTLS runs the pods with the certificates that the overlay asks for. Clients need one, too, and
+// TestPodsWithTLS runs the pods with the certificates that the chart asks for. Clients need one, too, and
 // it does not open the peer port.
 func TestPodsWithTLS(t *testing.T) {
+	needPrograms(t, "helm")
 	image, here := alone(t)
 	if !here {
 		return
 	}
-	s := newSet(t, image, "overlays/tls", 4)
+	objects := render(t, "--set", "tls.enabled=true,backup.location=s3://unused")
+	s := newSet(t, image, objects, 4)
 	ca := newIssuer(t)
 	certificates := map[string]*certmanagerv1.CertificateSpec{}
-	for _, c := range find[*certmanagerv1.Certificate](build(t, filepath.Join(manifests, "overlays/tls"))) {
+	for _, c := range find[*certmanagerv1.Certificate](objects) {
 		certificates[c.Spec.SecretName] = &c.Spec
 	}
 	for _, p := range s.pods {
@@ -132,6 +135,11 @@ func TestPodsWithTLS(t *testing.T) {
 		t.Error(err)
 	} else if out != "OK\n" {
 		t.Errorf("put: %s", out)
+	}
+	job := find[*batchv1.Job](objects)[0].Spec.Template.Spec
+	job.Containers[0].Args = []string{"node", "list"}
+	if out, err := pod.runJob(&job); err != nil {
+		t.Errorf("the chart's jobs cannot connect: %v\n%s", err, out)
 	}
 	without := []string{"get", "a", service, "--command-timeout=3s", "--cert=", "--key="}
 	if out, err := pod.exec("etcdctl", without...); err == nil {

@@ -1,3 +1,4 @@
+# Generated from deploy/helm/pontoon. Do not edit: run `make manifests`.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,3 +1,4 @@
+# Generated from deploy/helm/pontoon. Do not edit: run `make manifests`.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

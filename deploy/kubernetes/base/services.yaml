@@ -1,3 +1,4 @@
+# Generated from deploy/helm/pontoon. Do not edit: run `make manifests`.
 # For clients: any pod that is ready.
 apiVersion: v1
 kind: Service

@@ -1,3 +1,4 @@
+# Generated from deploy/helm/pontoon. Do not edit: run `make manifests`.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -20,16 +21,16 @@ spec:
       # Otherwise a Service named pontoon sets PONTOON_PORT and others, which look like settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # Time to transfer leadership before shutdown.
-      terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
         runAsGroup: 65532
-        # The volume belongs to this group. Without the policy, every start would change the ownership of all files.
+        # Volumes belong to this group. Without the policy, every start would change the ownership of all files.
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      # Time to transfer leadership before shutdown.
+      terminationGracePeriodSeconds: 60
       affinity:
         podAntiAffinity:
           # With two pods on one machine, a single failure could cause quorum loss.
@@ -38,7 +39,6 @@ spec:
             labelSelector:
               matchLabels: {app.kubernetes.io/name: pontoon}
       topologySpreadConstraints:
-      # Not DoNotSchedule: that needs machines with this label.
       - topologyKey: topology.kubernetes.io/zone
         maxSkew: 1
         whenUnsatisfiable: ScheduleAnyway
@@ -46,7 +46,7 @@ spec:
           matchLabels: {app.kubernetes.io/name: pontoon}
       containers:
       - name: pontoon
-        image: pontoon
+        image: pontoon:latest
         args: [server]
         # Each flag can be set as a variable, which patches and `kubectl set env` can change one by one.
         env:
@@ -106,7 +106,7 @@ spec:
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true
           capabilities: {drop: [ALL]}
-        # `kubectl describe pod` shows why a node did not start.
+        # `kubectl describe pod` shows why the container failed.
         terminationMessagePolicy: FallbackToLogsOnError
         volumeMounts:
         - {name: data, mountPath: /var/lib/pontoon}

@@ -1,9 +1,10 @@
+# Generated from deploy/helm/pontoon. Do not edit: run `make manifests`.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   # The job's name. Rules and dashboards for etcd look for jobs with etcd in their names.
   name: pontoon-etcd
-  labels: {app.kubernetes.io/name: pontoon}
+  labels: {"app.kubernetes.io/name":"pontoon"}
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: pontoon}

@@ -1,10 +1,9 @@
-# Written by `go test ./... -rules.update` in e2e/deploy, from deploy/monitoring/rules.yml.
+# Generated from deploy/helm/pontoon. Do not edit: run `make manifests`.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  labels:
-    app.kubernetes.io/name: pontoon
   name: pontoon
+  labels: {"app.kubernetes.io/name":"pontoon"}
 spec:
   groups:
   - name: pontoon-recordings
@@ -13,8 +12,8 @@ spec:
       record: pontoon:left_bytes
     - expr: sum by (cluster, namespace, job, grpc_method) (rate(pontoon_request_seconds_count[5m]))
       record: pontoon:requests:rate5m
-    - expr: histogram_quantile(0.99, sum by (cluster, namespace, job, grpc_method,
-        le) (rate(pontoon_request_seconds_bucket[5m])))
+    - expr: histogram_quantile(0.99, sum by (cluster, namespace, job, grpc_method, le)
+        (rate(pontoon_request_seconds_bucket[5m])))
       record: pontoon:request_seconds:p99
     - expr: sum by (cluster, namespace, job) (rate(pontoon_sequencer_revisions_total[5m]))
       record: pontoon:revisions:rate5m
@@ -22,8 +21,8 @@ spec:
     rules:
     - alert: PontoonNoSequencer
       annotations:
-        description: No node of {{ $labels.job }} is the sequencer, so all writes
-          are blocked.
+        description: No node of {{ $labels.job }} is the sequencer, so all writes are
+          blocked.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-cluster-without-a-sequencer
         summary: cluster has no sequencer
       expr: max by (cluster, namespace, job) (pontoon_sequencer_serving) == 0
@@ -36,8 +35,8 @@ spec:
           for their keys wait or fail.'
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#ranges-without-a-leader
         summary: ranges have no leader
-      expr: max by (cluster, namespace, job) (pontoon_ranges{state="leaderless"})
-        > 0
+      expr: max by (cluster, namespace, job) (pontoon_ranges{state="leaderless"}) >
+        0
       for: 1m
       labels:
         severity: critical
@@ -53,8 +52,8 @@ spec:
         severity: warning
     - alert: PontoonNoNodeMayFail
       annotations:
-        description: If one more node of {{ $labels.job }} fails, some ranges will
-          lose quorum.
+        description: If one more node of {{ $labels.job }} fails, some ranges will lose
+          quorum.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#too-few-replicas
         summary: cluster cannot tolerate another node failure
       expr: |-
@@ -66,8 +65,8 @@ spec:
         severity: warning
     - alert: PontoonReplicasDiffer
       annotations:
-        description: A replica on {{ $labels.instance }} was inconsistent with the
-          majority of its range and was replaced.
+        description: A replica on {{ $labels.instance }} was inconsistent with the majority
+          of its range and was replaced.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#replicas-that-differ
         summary: range replicas are inconsistent
       expr: increase(pontoon_range_corrupt_total[1h]) > 0
@@ -75,8 +74,8 @@ spec:
         severity: critical
     - alert: PontoonReplicaStopped
       annotations:
-        description: A replica on {{ $labels.instance }} cannot read or apply its
-          log, so its range tolerates one failure less.
+        description: A replica on {{ $labels.instance }} cannot read or apply its log,
+          so its range tolerates one failure less.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-stopped-replica
         summary: a replica has stopped
       expr: pontoon_raft_replicas_damaged_total > 0
@@ -84,8 +83,8 @@ spec:
         severity: critical
     - alert: PontoonClusterSplit
       annotations:
-        description: '{{ $labels.instance }} and its peers disagree about who was
-          removed. Both sides may accept writes.'
+        description: '{{ $labels.instance }} and its peers disagree about who was removed.
+          Both sides may accept writes.'
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-split-cluster
         summary: the cluster has split in two
       expr: pontoon_split_peers > 0
@@ -94,8 +93,8 @@ spec:
         severity: critical
     - alert: PontoonDiskFullSoon
       annotations:
-        description: At the growth rate of the last six hours, {{ $labels.instance
-          }} will run out of space within three days.
+        description: At the growth rate of the last six hours, {{ $labels.instance }}
+          will run out of space within three days.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-full-node
         summary: node will run out of space within three days
       expr: |-
@@ -107,8 +106,8 @@ spec:
         severity: warning
     - alert: PontoonDiskSlow
       annotations:
-        description: The 99th percentile disk sync latency on {{ $labels.instance
-          }} is {{ $value | humanizeDuration }}.
+        description: The 99th percentile disk sync latency on {{ $labels.instance }}
+          is {{ $value | humanizeDuration }}.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-slow-disk
         summary: disk sync latency is high
       expr: |-
@@ -120,8 +119,8 @@ spec:
         severity: warning
     - alert: PontoonWatchersLate
       annotations:
-        description: A watcher on {{ $labels.instance }} is lagging by {{ $value |
-          humanizeDuration }}.
+        description: A watcher on {{ $labels.instance }} is lagging by {{ $value | humanizeDuration
+          }}.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-watchers
         summary: watchers are lagging
       expr: pontoon_watch_lag_seconds > 30
@@ -153,8 +152,8 @@ spec:
         severity: warning
     - alert: PontoonTransactionInDoubt
       annotations:
-        description: A transaction has held locks on {{ $labels.instance }} for {{
-          $value | humanizeDuration }}. Writes to its keys are blocked.
+        description: A transaction has held locks on {{ $labels.instance }} for {{ $value
+          | humanizeDuration }}. Writes to its keys are blocked.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#transactions-in-doubt
         summary: transaction is in doubt
       expr: pontoon_lock_oldest_seconds > 10
@@ -191,8 +190,7 @@ spec:
         severity: warning
     - alert: PontoonBackupOld
       annotations:
-        description: The newest backup of {{ $labels.job }} is more than two days
-          old.
+        description: The newest backup of {{ $labels.job }} is more than two days old.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
         summary: no recent backup
       expr: |-
@@ -228,12 +226,12 @@ spec:
         severity: info
     - alert: PontoonTwoVersions
       annotations:
-        description: Nodes of {{ $labels.job }} have run {{ $value }} versions for
-          a day. A rolling upgrade is incomplete.
+        description: Nodes of {{ $labels.job }} have run {{ $value }} versions for a
+          day. A rolling upgrade is incomplete.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/upgrade.md#finish
         summary: nodes run different versions
-      expr: count by (cluster, namespace, job) (count by (cluster, namespace, job,
-        version) (pontoon_build_info)) > 1
+      expr: count by (cluster, namespace, job) (count by (cluster, namespace, job, version)
+        (pontoon_build_info)) > 1
       for: 1d
       labels:
         severity: info

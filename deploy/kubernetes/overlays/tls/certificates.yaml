@@ -1,11 +1,4 @@
-# A CA for this namespace only. Client certificates also come from the issuer pontoon-ca.
-apiVersion: cert-manager.io/v1
-kind: Issuer
-metadata:
-  name: pontoon-self-signed
-spec:
-  selfSigned: {}
----
+# Generated from deploy/helm/pontoon. Do not edit: run `make manifests`.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
@@ -19,13 +12,6 @@ spec:
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Never}
   issuerRef: {kind: Issuer, name: pontoon-self-signed}
 ---
-apiVersion: cert-manager.io/v1
-kind: Issuer
-metadata:
-  name: pontoon-ca
-spec:
-  ca: {secretName: pontoon-ca}
----
 # The server certificate. Commands run in a pod use it as a client certificate, so it needs both usages.
 apiVersion: cert-manager.io/v1
 kind: Certificate
@@ -34,9 +20,9 @@ metadata:
 spec:
   secretName: pontoon-clients
   dnsNames:
-  - pontoon.NAMESPACE.svc
-  - pontoon.NAMESPACE.svc.cluster.local
-  - "*.pontoon-peers.NAMESPACE.svc"
+  - pontoon.pontoon.svc
+  - pontoon.pontoon.svc.cluster.local
+  - "*.pontoon-peers.pontoon.svc"
   - pontoon
   - localhost
   ipAddresses: [127.0.0.1]
@@ -54,8 +40,23 @@ spec:
   secretName: pontoon-peers
   commonName: pontoon-peer
   dnsNames:
-  - pontoon-peers.NAMESPACE.svc
-  - "*.pontoon-peers.NAMESPACE.svc"
+  - pontoon-peers.pontoon.svc
+  - "*.pontoon-peers.pontoon.svc"
   usages: [digital signature, key encipherment, server auth, client auth]
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
   issuerRef: {kind: Issuer, name: pontoon-ca}
+---
+# A CA for this namespace only. Client certificates also come from the issuer pontoon-ca.
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  name: pontoon-self-signed
+spec:
+  selfSigned: {}
+---
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  name: pontoon-ca
+spec:
+  ca: {secretName: pontoon-ca}
