@@ -1,4 +1,4 @@
-# Release archives, checksums and Debian packages. `make release` builds them into dist/ on linux/amd64.
+# The release artifacts. Run it through deploy/release, on linux/amd64, which sets the variables of deploy/build.env.
 version: 2
 project_name: pontoon
 
@@ -11,15 +11,19 @@ before:
     - sh -c "mkdir -p bin && sed s,/usr/local/bin/,/usr/bin/, deploy/systemd/pontoon.service > bin/pontoon.service"
 
 builds:
-  # With cgo the storage engine keeps its cache off the Go heap. Static, so that any distribution runs it.
   - id: cgo
     main: ./cmd/pontoon
     targets: [linux_amd64]
     env: [CGO_ENABLED=1]
-    flags: [-trimpath]
-    tags: [netgo, osusergo]
-    ldflags: [-s -w -linkmode external -extldflags -static]
+    flags: [-trimpath, "-tags={{ .Env.STATIC_TAGS }}"]
+    ldflags: ["{{ .Env.STATIC_LDFLAGS }}"]
     mod_timestamp: "{{ .CommitTimestamp }}"
+    hooks:
+      # These run once, because this build has one target. They cannot run earlier, when dist/ must be empty.
+      post:
+        - go run ./deploy/internal/thirdparty -version {{ .Version }} -notices dist/THIRD_PARTY_NOTICES -sbom dist/sbom.cdx.json
+        - helm package deploy/helm/pontoon --version {{ .Version }} --app-version {{ .Version }} --destination dist
+        - deploy/image/build dist/image/out
   - id: cross
     main: ./cmd/pontoon
     targets: [linux_arm64, darwin_arm64, windows_amd64]
@@ -31,7 +35,16 @@ builds:
 archives:
   - name_template: "pontoon_{{ .Version }}_{{ .Os }}_{{ .Arch }}"
     wrap_in_directory: true
-    files: [LICENSE, README.md, CHANGELOG.md, docs, deploy/systemd, deploy/monitoring]
+    files:
+      - LICENSE
+      - README.md
+      - CHANGELOG.md
+      - SECURITY.md
+      - docs
+      - deploy/systemd
+      - deploy/monitoring
+      - {src: dist/THIRD_PARTY_NOTICES, strip_parent: true}
+      - {src: dist/sbom.cdx.json, strip_parent: true}
     format_overrides:
       - {goos: windows, formats: [zip]}
 
@@ -51,15 +64,31 @@ nfpms:
       - {src: deploy/systemd/pontoon.sysusers, dst: /usr/lib/sysusers.d/pontoon.conf, file_info: {mode: 0644}}
       - {src: deploy/systemd/pontoon.env, dst: /etc/pontoon/pontoon.env, type: config|noreplace, file_info: {mode: 0600}}
       - {src: LICENSE, dst: /usr/share/doc/pontoon/copyright, file_info: {mode: 0644}}
+      - {src: dist/THIRD_PARTY_NOTICES, dst: /usr/share/doc/pontoon/THIRD_PARTY_NOTICES, file_info: {mode: 0644}}
+      - {src: dist/sbom.cdx.json, dst: /usr/share/doc/pontoon/sbom.cdx.json, file_info: {mode: 0644}}
     scripts:
       postinstall: deploy/debian/postinst
       preremove: deploy/debian/prerm
 
+dockers:
+  - ids: [cgo]
+    image_templates: ["ghcr.io/pontoon-kv/pontoon:{{ .Version }}"]
+    dockerfile: deploy/image/Dockerfile
+    use: buildx
+    build_flag_templates:
+      - --platform=linux/amd64
+      # The files that the hook above has built replace the Dockerfile's first stage, as in the deployment tests.
+      - --build-context=build={{ .Env.PWD }}/dist/image
+      - --label=org.opencontainers.image.source=https://github.com/pontoon-kv/pontoon
+      - --label=org.opencontainers.image.version={{ .Version }}
+      - --label=org.opencontainers.image.revision={{ .FullCommit }}
+
 checksum:
   name_template: SHA256SUMS
-
-changelog:
-  disable: true
+  extra_files: &extra
+    - glob: dist/pontoon-*.tgz
+    - glob: dist/sbom.cdx.json
 
 release:
-  disable: true
+  prerelease: auto
+  extra_files: *extra

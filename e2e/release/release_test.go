@@ -1,10 +1,15 @@
 package release
 
 import (
+	"archive/zip"
 	"bufio"
+	"bytes"
 	"context"
+	"debug/buildinfo"
+	"encoding/json"
 	"flag"
 	"io"
+	"io/fs"
 	"net/http"
 	"os"
 	"os/exec"
@@ -49,9 +54,83 @@ func TestChecksums(t *testing.T) {
 	verified := run(t, *distFlag, nil, "sha256sum", "--check", sums)
 	for _, pattern := range []string{
 		"*linux_amd64.tar.gz", "*linux_arm64.tar.gz", "*darwin_arm64.tar.gz", "*windows_amd64.zip", "*amd64.deb", "*arm64.deb",
+		"pontoon-*.tgz", "sbom.cdx.json",
 	} {
 		if name := filepath.Base(artifact(t, pattern)); !strings.Contains(verified, name+": OK") {
 			t.Errorf("%s has no checksum", name)
+		}
+	}
+}
+
+// TestThirdParty: the notices and the SBOM in each archive name every module that its binary was linked with.
+func TestThirdParty(t *testing.T) {
+	for _, platform := range []string{"linux_amd64", "linux_arm64", "darwin_arm64", "windows_amd64"} {
+		t.Run(platform, func(t *testing.T) {
+			files := unpack(t, artifact(t, "pontoon_*_"+platform+".*"))
+			read := func(pattern string) []byte {
+				names, _ := fs.Glob(files, "*/"+pattern)
+				if len(names) != 1 {
+					t.Fatalf("expected one %s, got %v", pattern, names)
+				}
+				text, err := fs.ReadFile(files, names[0])
+				if err != nil {
+					t.Fatal(err)
+				}
+				return text
+			}
+			info, err := buildinfo.Read(bytes.NewReader(read("pontoon*")))
+			if err != nil {
+				t.Fatal(err)
+			}
+			var sbom struct {
+				Components []struct{ Name, Version string }
+			}
+			if err := json.Unmarshal(read("sbom.cdx.json"), &sbom); err != nil {
+				t.Fatal(err)
+			}
+			want := []string{"stdlib " + info.GoVersion + ":", "preact ", "uplot "}
+			for _, m := range info.Deps {
+				want = append(want, m.Path+" "+m.Version+":")
+			}
+			var listed strings.Builder
+			for _, c := range sbom.Components {
+				listed.WriteString("\n" + c.Name + " " + c.Version + ":")
+			}
+			for file, text := range map[string]string{"SBOM": listed.String(), "notices": string(read("THIRD_PARTY_NOTICES"))} {
+				for _, component := range want {
+					if !strings.Contains(text, "\n"+component) {
+						t.Errorf("%s is missing from the %s", component, file)
+					}
+				}
+			}
+		})
+	}
+}
+
+// unpack returns the files of a zip or tar archive.
+func unpack(t *testing.T, archive string) fs.FS {
+	t.Helper()
+	if filepath.Ext(archive) != ".zip" {
+		dir := t.TempDir()
+		run(t, dir, nil, "tar", "-xzf", archive)
+		return os.DirFS(dir)
+	}
+	files, err := zip.OpenReader(archive)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = files.Close() })
+	return files
+}
+
+// TestChart: the packaged chart has the monitoring files, which are links in the source, and uses the release's image.
+func TestChart(t *testing.T) {
+	chart := artifact(t, "pontoon-*.tgz")
+	version := strings.TrimSuffix(strings.TrimPrefix(filepath.Base(chart), "pontoon-"), ".tgz")
+	out := run(t, t.TempDir(), nil, "helm", "template", "pontoon", chart, "--kube-version=1.30.0", "--set=monitoring.enabled=true")
+	for _, want := range []string{"alert: PontoonNoSequencer", "image: ghcr.io/pontoon-kv/pontoon:" + version + "\n"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("no %q in:\n%s", want, out)
 		}
 	}
 }

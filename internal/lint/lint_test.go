@@ -401,7 +401,8 @@ func forbiddenCall(s *source, call *ast.CallExpr) string {
 	if !ok {
 		return ""
 	}
-	program := row(s.path) == "cmd/pontoon" && !strings.HasPrefix(s.path, "cmd/pontoon/node/") || row(s.path) == "e2e"
+	program := row(s.path) == "cmd/pontoon" && !strings.HasPrefix(s.path, "cmd/pontoon/node/") || row(s.path) == "e2e" ||
+		strings.HasPrefix(s.path, "deploy/")
 	switch name := pkg.Name + "." + sel.Sel.Name; name {
 	case "os.Exit", "log.Fatal", "log.Fatalf", "log.Print", "log.Printf", "log.Println", "fmt.Print", "fmt.Printf", "fmt.Println":
 		if !program {

@@ -1,0 +1,29 @@
+version: 2
+updates:
+  # One pull request for all modules, because the test modules depend on the main one.
+  - package-ecosystem: gomod
+    directories:
+      - /
+      - /e2e/api
+      - /e2e/deploy
+      - /e2e/internal/netns
+      - /e2e/kubernetes
+      - /e2e/peers
+      - /e2e/peers/benchmark
+      - /e2e/peers/tools
+      - /e2e/suites
+    schedule: {interval: weekly}
+    groups:
+      go: {patterns: ["*"]}
+  # An update of the console also needs `npm run build`, because its bundle is committed.
+  - package-ecosystem: npm
+    directories: [/cmd/pontoon/console/web, /e2e/console, /e2e/peers/languages]
+    schedule: {interval: monthly}
+    groups:
+      npm: {patterns: ["*"]}
+  - package-ecosystem: github-actions
+    directory: /
+    schedule: {interval: monthly}
+  - package-ecosystem: docker
+    directory: /deploy/image
+    schedule: {interval: monthly}
