@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
@@ -57,7 +58,7 @@ func newHeatCommand() *cobra.Command {
 				if err != nil {
 					return nil, err
 				}
-				return busiest(resp, by, string(req.RangeEnd), most), nil
+				return busiest(resp, by, prefix, most), nil
 			})
 		},
 	}
@@ -71,9 +72,10 @@ func newHeatCommand() *cobra.Command {
 	return cmd
 }
 
-// busyPrefix says how often the keys of a directory were used.
+// busyPrefix says how often the keys with a prefix were used.
 type busyPrefix struct {
 	Prefix    string    `json:"prefix"`
+	Base64    []byte    `json:"prefixBase64,omitempty"` // only if Prefix is not UTF-8, which JSON cannot represent
 	PerSecond float64   `json:"perSecond"`
 	Share     float64   `json:"share"` // of all that was asked for
 	Peak      float64   `json:"peakPerSecond"`
@@ -90,30 +92,21 @@ type busyPrefixes struct {
 
 func (b *busyPrefixes) Warnings() []string { return b.Errors }
 
-// busiest adds up the rows of each directory. A busy directory has many. end is where the keys end.
-func busiest(resp *pontoonpb.HeatResponse, by, end string, most int) *busyPrefixes {
+// busiest adds up the rows of each prefix. within is the prefix that was asked for.
+func busiest(resp *pontoonpb.HeatResponse, by, within string, most int) *busyPrefixes {
 	out := &busyPrefixes{By: by, Prefixes: []busyPrefix{}, Errors: resp.Errors}
 	n, seconds, all := len(resp.Columns), 0.0, 0.0
 	if n == 0 {
 		return out
 	}
 	out.From, out.To = time.Unix(resp.Columns[0].FromUnix, 0), time.Unix(resp.Columns[n-1].ToUnix, 0)
-	sums := map[string][]float64{} // by directory: per second, for each column
-	for i, row := range resp.Rows {
-		next := end
-		if i+1 < len(resp.Rows) {
-			next = string(resp.Rows[i+1].Start)
-		}
-		// A row that begins behind a key begins with this key and a zero byte, which is no part of a name.
-		dir := heat.Prefix(strings.TrimSuffix(string(row.Start), "\x00"), next)
-		if cut := strings.LastIndexByte(dir, '/'); cut >= 0 {
-			dir = dir[:cut+1]
-		}
-		if sums[dir] == nil {
-			sums[dir] = make([]float64, n)
+	sums := map[string][]float64{} // by prefix: per second, for each column
+	for i, prefix := range heat.Prefixes(resp, within) {
+		if sums[prefix] == nil {
+			sums[prefix] = make([]float64, n)
 		}
 		for c, v := range resp.Heat[i*n : (i+1)*n] {
-			sums[dir][c] += max(float64(v), 0)
+			sums[prefix][c] += max(float64(v), 0)
 		}
 	}
 	for c, col := range resp.Columns {
@@ -124,9 +117,12 @@ func busiest(resp *pontoonpb.HeatResponse, by, end string, most int) *busyPrefix
 	if seconds == 0 {
 		out.Errors = append(out.Errors, "no data for that time window; nodes record activity once a minute")
 	}
-	for _, dir := range slices.Sorted(maps.Keys(sums)) {
-		p := busyPrefix{Prefix: dir}
-		for c, v := range sums[dir] {
+	for _, prefix := range slices.Sorted(maps.Keys(sums)) {
+		p := busyPrefix{Prefix: prefix}
+		if !utf8.ValidString(prefix) {
+			p.Base64 = []byte(prefix)
+		}
+		for c, v := range sums[prefix] {
 			p.PerSecond += v * float64(resp.Columns[c].ToUnix-resp.Columns[c].FromUnix) / max(seconds, 1)
 			if v > p.Peak {
 				p.Peak, p.PeakAt = v, time.Unix(resp.Columns[c].FromUnix, 0)
