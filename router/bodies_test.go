@@ -60,9 +60,11 @@ func putJSON(size int) string {
 	return fmt.Sprintf(`{"key":"YQ==","value":"%s"}`, base64.StdEncoding.EncodeToString(make([]byte, size)))
 }
 
-func (n *served) post(body io.Reader) error {
+func (n *served) post(body io.Reader) error { return n.postTo("/v3/kv/put", body) }
+
+func (n *served) postTo(path string, body io.Reader) error {
 	client := http.Client{Transport: &http.Transport{DialContext: n.dialNet, DisableKeepAlives: true}}
-	resp, err := client.Post("http://node/v3/kv/put", "application/json", body)
+	resp, err := client.Post("http://node"+path, "application/json", body)
 	if err != nil {
 		return err
 	}

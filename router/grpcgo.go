@@ -22,9 +22,12 @@ const grpcGoWindowMin = 64 << 10
 func (s *Server) newGRPCGo(
 	unary grpc.UnaryServerInterceptor, stream grpc.StreamServerInterceptor, seen traffic,
 ) *grpc.Server {
+	decoding := announced.Decoding{Gate: s.intake}
+	stream = beforeStream(decoding.Stream, stream)
 	if s.intake == nil || !s.cfg.GRPCGo {
 		srv := grpc.NewServer(s.options(unary, stream, seen)...)
-		s.rt.Register(srv)
+		decoding.Server = srv
+		s.rt.Register(decoding)
 		return srv
 	}
 	methods := map[string]bool{}
@@ -43,7 +46,8 @@ func (s *Server) newGRPCGo(
 			}
 			return ctx, nil
 		}))...)
-	s.rt.Register(announced.Registrar{Server: srv, Unary: unary, Methods: methods})
+	decoding.Server = announced.Registrar{Server: srv, Unary: unary, Methods: methods}
+	s.rt.Register(decoding)
 	return srv
 }
 
@@ -73,7 +77,7 @@ func (s *Server) options(
 	opts := []grpc.ServerOption{
 		grpc.Creds(s.unsent.Credentials(observingCredentials{guard.Credentials(), s})),
 		grpc.UnaryInterceptor(unary), grpc.StreamInterceptor(stream),
-		grpc.ForceServerCodecV2(countingCodec{sendbuf.NewCodec(), seen}),
+		grpc.ForceServerCodecV2(announced.Codec{CodecV2: countingCodec{sendbuf.NewCodec(), seen}}),
 		grpc.MaxRecvMsgSize(s.rt.cfg.Limits.MaxRequestBytes + requestOverhead),
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		grpc.StaticStreamWindowSize(int32(max(s.intake.Window(), grpcGoWindowMin))), grpc.StaticConnWindowSize(connWindow),

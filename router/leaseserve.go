@@ -44,7 +44,7 @@ func (s *leaseServer) begin(ctx context.Context) (_ context.Context, leases *lea
 	if rt.leases == nil {
 		return nil, nil, nil, errNoLeases
 	}
-	a, err := rt.admit(ctx, budget.System, 0, requestBytes)
+	a, err := rt.admit(ctx, budget.Reads, 0, requestBytes)
 	if err != nil {
 		return nil, nil, nil, err
 	}

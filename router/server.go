@@ -23,6 +23,7 @@ import (
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
 	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/internal/concurrency"
+	"github.com/pontoon-kv/pontoon/router/internal/connlimit"
 	"github.com/pontoon-kv/pontoon/router/internal/gateway"
 	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/prometheus/client_golang/prometheus"
@@ -109,6 +110,7 @@ type Server struct {
 	trust   *tlsserve.Trust // nil without ServerConfig.CRLFile
 	unsent  *sendbuf.Tracker
 	intake  *intake.Gate // nil: memory has no limit
+	conns   *connlimit.Limiter
 	calls   *callMetrics
 	grpc    *grpc.Server
 	// the same services, for connections on which clients speak only gRPC; or nil
@@ -123,7 +125,7 @@ type Server struct {
 	recipes *concurrency.Services
 	gateway *gateway.Gateway // nil: none
 	api     http.Handler     // everything, with the gateway
-	ops     http.Handler     // health, version and Handlers only
+	ops     *http.ServeMux   // health, version and Handlers only
 	mu      struct {
 		sync.Mutex
 		closed bool
@@ -154,10 +156,11 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 		return nil, err
 	}
 	s.unsent, s.intake = sendbuf.NewTracker(rt.memory, s.limited, isList), intake.New(rt.memory)
+	s.conns = connlimit.New(rt.memory, s.limited)
 	rt.unsent.Store(s.unsent)
 	s.calls = newCallMetrics(cfg.Registerer, cfg.ExtensiveMetrics)
 	in, seen := newInterceptor(rt, s.log, s.calls), newTraffic(cfg.Registerer)
-	unary, stream := s.unsent.Unary(in.unary), s.unsent.Stream(in.stream)
+	unary, stream := s.unsent.Unary(in.unary), s.unsent.Stream(beforeStream(in.stream, s.conns.Stream))
 	if cfg.Trace != nil {
 		unary, stream = beforeUnary(unary, cfg.Trace), beforeStream(stream, cfg.TraceStream)
 	}
@@ -231,7 +234,7 @@ func (s *Server) openHTTP() (err error) {
 	}
 	mux = http.NewServeMux()
 	s.handleOps(mux)
-	json := gateway.GatedJSON(s.unsent.Known(s.gateway), s.rt.cfg.Limits.MaxRequestBytes)
+	json := gateway.GatedJSON(s.unsent.Known(s.gateway), s.intake, s.rt.cfg.Limits.MaxRequestBytes)
 	mux.Handle(gateway.AdminPath, json) // operators need it most while the cluster is not ready
 	v3 := s.onceReady(gateway.WebSockets(s.rt.shutdown, json, s.track))
 	mux.Handle("/v3/", v3)
@@ -279,7 +282,7 @@ func (s *Server) serve(l net.Listener, serveGRPC func(net.Listener)) error {
 	if !ok {
 		return net.ErrClosed
 	}
-	m := sniff.New(l, s.cfg.SniffTimeout)
+	m := s.newMux(l)
 	// A browser opens connections before it needs them. One that is still silent is HTTP/1, and has to stay
 	// so: an answer in HTTP/2 would be an error to the browser.
 	gl, tl, pl, hl := m.Match(onlyGRPC), m.Match(wantsTLS), m.Match(fromProxy), m.Match(sniff.Any)
@@ -288,6 +291,14 @@ func (s *Server) serve(l net.Listener, serveGRPC func(net.Listener)) error {
 	s.wg.Go(func() { s.refuse(pl, tlsserve.ErrProxy) })
 	s.wg.Go(func() { _ = hs.Serve(hl) })
 	return s.ended(m.Serve(s.rt.shutdown, s.acceptFailed))
+}
+
+// newMux returns a mux whose routes get only the connections for which there is memory.
+func (s *Server) newMux(l net.Listener) *sniff.Mux {
+	m := sniff.New(l, s.cfg.SniffTimeout)
+	excess := m.Match(s.conns.Exceeds)
+	s.wg.Go(func() { s.conns.Reject(excess, s.ops) })
+	return m
 }
 
 // refuse closes connections that cannot be served, and logs the reason. Otherwise it would be hard to
@@ -369,13 +380,16 @@ func (s *Server) serveHTTP(l net.Listener, secure bool, h http.Handler) (err err
 		if l, err = s.secure(l); err != nil {
 			return err
 		}
-		l = gateway.HidingTLS{Listener: l}
 	}
 	hs, ok := s.begin(l, h)
 	if !ok {
 		return net.ErrClosed
 	}
-	return s.ended(hs.Serve(l))
+	// The mux also hides TLS from Go's HTTP server, which would serve only HTTP/1 over TLS that is not its own.
+	m := s.newMux(l)
+	all := m.Match(sniff.Any)
+	s.wg.Go(func() { _ = hs.Serve(all) })
+	return s.ended(m.Serve(context.Background(), s.acceptFailed))
 }
 
 func (s *Server) secure(l net.Listener) (net.Listener, error) {

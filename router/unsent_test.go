@@ -63,6 +63,7 @@ func withMemoryOnce(t *testing.T, cfg Config, limit int64, f func(n *served)) {
 		}
 		n.wg.Go(func() { n.s.serveGRPC(n.pipe) })
 		f(n)
+		time.Sleep(time.Second) // Go's HTTP server closes a connection late if it has not read all of a request
 		synctest.Wait()
 		n.atRest()
 		_ = n.pipe.Close()

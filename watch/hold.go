@@ -341,6 +341,7 @@ func (st *stream) removeLocked(w *watcher) *hold {
 		w.state = revoked
 	}
 	delete(st.mu.watchers, w.id)
+	st.countLocked(-w.memory())
 	return r
 }
 

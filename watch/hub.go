@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/cpu"
 	"github.com/pontoon-kv/pontoon/internal/heat"
@@ -31,6 +32,8 @@ type Hub struct {
 	pool     pool
 	catchUps pool
 	wg       sync.WaitGroup // workers, pools, timers
+	// watcherMemory is Config.Memory, except in tests whose buffers are too small for any watcher.
+	watcherMemory *budget.Broker
 
 	buffered atomic.Int64 // bytes that wait to be sent, all streams
 	helpers  atomic.Int32 // goroutines that overlap reads: see overlap.go
@@ -97,7 +100,7 @@ func New(cfg Config, src Source) (*Hub, error) {
 	if cfg.Guard == nil && cfg.Permit != nil {
 		cfg.Guard = permitted{cfg.Permit}
 	}
-	h := &Hub{cfg: cfg, src: src, log: cfg.Logger}
+	h := &Hub{cfg: cfg, src: src, log: cfg.Logger, watcherMemory: cfg.Memory}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	h.mu.fanIns = map[runKey]*fanIn{}
 	h.mu.narrow = map[runKey]int{}

@@ -4,7 +4,62 @@ import (
 	"errors"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
+
+// watcherBytes is the memory of a watcher besides its keys: its struct, its entries in the maps of its stream
+// and its fan-in, and its catch-up.
+const watcherBytes = 640
+
+// reasonNoMemory rejects a watcher.
+const reasonNoMemory = "pontoon: this node has no memory for more watchers: " +
+	"cancel unused watchers, watch a prefix instead of single keys, connect to another node, or raise --memory-limit"
+
+// unaffordable takes the place of a request for a watcher for which there is no memory.
+var unaffordable = &pb.WatchRequest{}
+
+// memory returns what a watcher takes. Its fan-in may have a copy of its keys.
+func (w *watcher) memory() int64 { return watcherBytes + 2*int64(len(w.key)+len(w.end)) }
+
+// requestMemory returns what a request for a watcher reserves until it is handled, and 0 for other requests.
+func requestMemory(req *pb.WatchRequest) int64 {
+	c := req.GetCreateRequest()
+	if c == nil {
+		return 0
+	}
+	return watcherBytes + 2*int64(len(c.Key)+len(c.RangeEnd)) + 4*int64(len(c.Filters))
+}
+
+// reserveLocked takes the memory for a request that was just received. It returns the request to queue.
+func (st *stream) reserveLocked(req *pb.WatchRequest) *pb.WatchRequest {
+	n := requestMemory(req)
+	if n == 0 {
+		return req
+	}
+	if st.mu.closed {
+		return unaffordable
+	}
+	if _, err := st.h.watcherMemory.TakeOrRefuse(budget.Watchers, n); err != nil {
+		return unaffordable
+	}
+	st.mu.memory += n
+	return req
+}
+
+// countLocked counts memory of the stream's watchers, or releases it. Closing the stream releases all of it.
+func (st *stream) countLocked(n int64) {
+	if !st.mu.closed {
+		st.mu.memory += n
+		st.h.watcherMemory.Count(budget.Watchers, n)
+	}
+}
+
+// handled releases the memory of a request. A watcher that it has created has its own.
+func (st *stream) handled(req *pb.WatchRequest) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.countLocked(-requestMemory(req))
+}
 
 // The hub's bounds say how much its buffers may have at most. The node's memory for requests may leave them
 // less.

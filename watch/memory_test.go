@@ -59,3 +59,30 @@ func TestSlowClientYieldsMemory(t *testing.T) {
 		s.awaitAll(slow, 1, 0)
 	})
 }
+
+// TestWatcherLimit: watchers above the limit are rejected, the others keep working, and their memory is released
+// when they are canceled or their stream ends.
+func TestWatcherLimit(t *testing.T) {
+	memory := budget.New(1 << 20)
+	inBubble(t, Config{Memory: memory}, func(s *service) {
+		large := &pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte(strings.Repeat("b", 50<<10))}
+		s.create(large)
+		s.want("0 @1 created")
+		time.Sleep(time.Second) // the request keeps its memory a little longer than it takes to respond
+		s.create(large)
+		s.want("1 @1 created")
+		s.create(large)
+		if resp := <-s.resps; !resp.Canceled || resp.CancelReason != reasonNoMemory {
+			t.Fatalf("the third watcher: %v", resp)
+		}
+		s.drop(0)
+		s.want("0 @1 canceled")
+		s.put("a", "v")
+		s.want("1 @2 a@2=v")
+		s.create(large)
+		s.want("2 @2 created")
+	}, "m")
+	if all, _ := memory.Usage(); all[budget.Watchers].Granted != 0 {
+		t.Errorf("%d bytes are still counted", all[budget.Watchers].Granted)
+	}
+}

@@ -501,7 +501,7 @@ func runModel(t testing.TB, o options) (faults []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m.hub, m.c.hub = hub, hub
+	m.hub, m.c.hub, hub.watcherMemory = hub, hub, budget.New(0)
 	if err := hub.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -538,7 +538,8 @@ func runModel(t testing.TB, o options) (faults []string) {
 	}
 	time.Sleep(2 * lingers) // for the fan-ins to end
 	all, _ := cfg.Memory.Usage()
-	for _, u := range all {
+	watchers, _ := hub.watcherMemory.Usage()
+	for _, u := range append(all, watchers...) {
 		if u.Granted != 0 || u.Waiting != 0 {
 			faults = append(faults, fmt.Sprintf(
 				"%v still have %d bytes of the memory, and %d wait", u.Class, u.Granted, u.Waiting,

@@ -83,6 +83,7 @@ func (st *stream) receive() error {
 			return err
 		}
 		st.mu.Lock()
+		req = st.reserveLocked(req)
 		st.mu.requests = append(st.mu.requests, req)
 		full := len(st.mu.requests) >= requestsMax
 		begin := !st.mu.taking
@@ -148,9 +149,13 @@ func (st *stream) takeAll() error {
 }
 
 func (st *stream) take(req *pb.WatchRequest, x *exchange) error {
+	if req == unaffordable {
+		return st.refuse(reasonNoMemory)
+	}
 	switch r := req.RequestUnion.(type) {
 	case *pb.WatchRequest_CreateRequest:
 		if r.CreateRequest != nil {
+			defer st.handled(req)
 			return st.create(r.CreateRequest, x)
 		}
 	case *pb.WatchRequest_CancelRequest:
@@ -300,6 +305,7 @@ func (st *stream) enlist(w *watcher) bool {
 		return false
 	}
 	st.mu.watchers[w.id] = w
+	st.countLocked(w.memory())
 	st.h.metrics.watchers.Inc()
 	return true
 }

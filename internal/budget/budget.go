@@ -7,7 +7,7 @@
 // # Rules
 //
 //   - The sum of all grants stays within the limit. What is only counted, and never asked for, is the
-//     exception.
+//     exception. So are new connections and watchers, until the requests that were admitted before them end.
 //   - Steps that others wait for never wait here.
 //   - Pieces that are read for other nodes have a share that nothing else uses. So two nodes never wait for
 //     each other's lists.
@@ -48,6 +48,12 @@ const (
 	Lists
 	// Backups is for snapshots, backups, and the comparison of replicas.
 	Backups
+	// Connections is for client connections and their streams, Watchers for watchers, and StreamBacklog for
+	// requests that a stream's handler has not received yet. They never wait. A burst of other requests does not
+	// keep them from their shares, because clients seldom recover from a rejected stream or watcher.
+	Connections
+	Watchers
+	StreamBacklog
 
 	classes = iota
 )
@@ -57,7 +63,7 @@ type class struct {
 	name string
 	most int64 // of all grants of the class
 	// below is how much all classes but Pieces may hold for the class to get more. It differs, so that lower
-	// classes always leave something for those above them.
+	// classes always leave something for those above them. 0: only its own share limits the class.
 	below int64
 	// wait is how long a request waits before it is refused. 0: until its context ends.
 	wait time.Duration
@@ -77,6 +83,10 @@ var table = [classes]class{
 	Pieces:   {name: "pieces", most: piecesShare},
 	Lists:    {name: "lists", most: 8, below: 12, wait: 5 * time.Second},
 	Backups:  {name: "backups", most: 2, below: 11},
+
+	Connections:   {name: "connections", most: 6},
+	Watchers:      {name: "watchers", most: 4},
+	StreamBacklog: {name: "stream-backlog", most: 2},
 }
 
 func (c Class) String() string { return table[c].name }
@@ -187,6 +197,14 @@ func (b *Broker) TakeNow(c Class, bytes int64) (Grant, bool) {
 	return Grant{broker: b, class: c, bytes: bytes}, true
 }
 
+// TakeOrRefuse takes bytes for something that cannot wait. Its error is a *RefusedError.
+func (b *Broker) TakeOrRefuse(c Class, bytes int64) (Grant, error) {
+	if !b.Try(c, bytes) {
+		return Grant{}, b.refuse(&waiter{grant: Grant{class: c}, bytes: bytes, since: time.Now()})
+	}
+	return Grant{broker: b, class: c, bytes: bytes}, nil
+}
+
 // More takes more bytes for a list that turns out larger. It does not wait: if it returns false, the list has
 // to give back what it holds, and may ask for all of it again.
 func (g *Grant) More(bytes int64) bool {
@@ -268,7 +286,7 @@ func (b *Broker) fits(c Class, granted, bytes int64) bool {
 	if granted > b.share(t.most) && granted > bytes {
 		return false
 	}
-	return c == Pieces || b.common() <= b.share(t.below)
+	return t.below == 0 || b.common() <= b.share(t.below)
 }
 
 // common returns what all classes but Pieces hold.

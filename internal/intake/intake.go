@@ -11,6 +11,8 @@
 //     of the connections with most of it.
 //   - A body that stalls is evicted if others need its memory. A slow client loses nothing otherwise.
 //
+// A complete body then needs memory for its decoded form: see Decoded.
+//
 // All bytes are counted as budget.Writes, so that lists and backups leave room for them.
 package intake
 
@@ -68,6 +70,14 @@ func New(memory *budget.Broker) *Gate {
 		memory: memory, share: limit / 8, backlogSoft: limit / 16 * 3, backlogHard: limit / 4,
 		admitted: map[*Body]struct{}{},
 	}
+}
+
+// Memory returns the node's memory, or nil if that has no limit.
+func (g *Gate) Memory() *budget.Broker {
+	if g == nil {
+		return nil
+	}
+	return g.memory
 }
 
 // Window returns how much of a body a client should be allowed to send before admission. It leaves room for

@@ -14,6 +14,18 @@ type Conn struct {
 	net.Conn
 	seen   []byte
 	failed bool // a read has failed or timed out, so no more bytes are awaited
+	closed func()
+}
+
+// OnClose has the first Close call f. Only a matcher may call it, and only one.
+func (c *Conn) OnClose(f func()) { c.closed = sync.OnceFunc(f) }
+
+// Close implements net.Conn.
+func (c *Conn) Close() error {
+	if c.closed != nil {
+		defer c.closed()
+	}
+	return c.Conn.Close()
 }
 
 // HasPrefix reports whether the client's bytes begin with one of the prefixes. It waits only for bytes that
@@ -91,7 +103,7 @@ func (m *Mux) Serve(ctx context.Context, pause func(error)) error {
 			return err
 		}
 		wg.Go(func() {
-			if !m.deliver(ctx, &Conn{Conn: c}) {
+			if c := (&Conn{Conn: c}); !m.deliver(ctx, c) {
 				_ = c.Close()
 			}
 		})
@@ -100,7 +112,7 @@ func (m *Mux) Serve(ctx context.Context, pause func(error)) error {
 
 // deliver reports whether a listener has accepted the connection.
 func (m *Mux) deliver(ctx context.Context, c *Conn) bool {
-	stop := context.AfterFunc(ctx, func() { _ = c.Close() })
+	stop := context.AfterFunc(ctx, func() { _ = c.Conn.Close() })
 	defer stop()
 	_ = c.SetReadDeadline(time.Now().Add(m.timeout)) // if it fails, so does the read
 	for _, r := range m.routes {

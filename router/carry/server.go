@@ -15,6 +15,7 @@ import (
 	"context"
 	"reflect"
 
+	"github.com/pontoon-kv/pontoon/internal/intake"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding"
@@ -37,6 +38,8 @@ type Config struct {
 	MaxCalls int
 	// MaxBytes bounds their requests, of which one may exceed it; 0: no bound.
 	MaxBytes int
+	// Intake has the memory for decoded requests; nil: no limit.
+	Intake *intake.Gate
 }
 
 // callsMax is the default of Config.MaxCalls. A client that sends more waits.

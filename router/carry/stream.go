@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/intake"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -44,10 +45,11 @@ type stream struct {
 
 // call is a call that is served.
 type call struct {
-	req    *callspb.Request
-	method *method
-	ctx    context.Context
-	cancel context.CancelFunc
+	req     *callspb.Request
+	method  *method
+	ctx     context.Context
+	cancel  context.CancelFunc
+	decoded intake.Decoded
 }
 
 // Carry implements callspb.CallsServer.
@@ -212,11 +214,15 @@ func (c *stream) serve(one *call) {
 	var req any
 	resp, err := one.method.desc.Handler(one.method.impl, one.ctx, func(into any) error {
 		req = into
+		if err := one.decoded.Reserve(c.srv.cfg.Intake, one.req.Message, into.(proto.Message)); err != nil {
+			return err
+		}
 		if err := proto.Unmarshal(one.req.Message, into.(proto.Message)); err != nil {
 			return status.Errorf(codes.Internal, "pontoon: failed to decode a carried request: %v", err)
 		}
 		return nil
 	}, c.srv.cfg.Unary)
+	one.decoded.Close()
 	if err == nil {
 		a.data, err = c.srv.cfg.Codec.Marshal(resp)
 	}

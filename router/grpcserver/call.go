@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/pontoon-kv/pontoon/internal/intake"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/mem"
@@ -27,6 +28,8 @@ type call struct {
 	behind   bool   // the connection had unsent responses when the handler started
 	list     bool   // by Config.IsList
 	inbox    *inbox // of a stream; nil: the call is unary
+
+	decoded intake.Decoded // of the request, or of the stream's last message
 
 	// These are guarded by conn.mu.
 	requestEnded bool
@@ -186,6 +189,7 @@ func (t serverStream) Context() context.Context { return t.s }
 // RecvMsg implements grpc.ServerStream.
 func (t serverStream) RecvMsg(into any) error {
 	s := t.s
+	s.decoded.Release()
 	for {
 		m, err, ok := s.inbox.next()
 		if ok {

@@ -305,7 +305,7 @@ func (c *conn) open(f frame, p []byte) error {
 	c.recent = s
 	s.start(h.ctx, transportStream{s}, h.timeout)
 	if h.method.stream != nil {
-		s.inbox = &inbox{wake: make(chan struct{}, 1)}
+		s.inbox = newInbox(c.srv.cfg.Intake.Memory())
 		c.begin(s)
 	}
 	if end {
@@ -414,6 +414,7 @@ func (c *conn) begin(s *call) {
 
 // returned notes that a handler has returned.
 func (c *conn) returned(s *call) {
+	s.decoded.Close()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s.running = false

@@ -6,6 +6,7 @@ import (
 	"io"
 	"sync"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/intake"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding"
@@ -74,7 +75,8 @@ func (s *call) take(p []byte) error {
 				return s.refused(status.Errorf(codes.ResourceExhausted,
 					"grpc: received message larger than max (%d vs. %d)", m.length(), limit))
 			}
-			if m.pooled = m.length() <= len(p); m.pooled {
+			// A pooled buffer may be many times larger than its message, which is too much for a backlog.
+			if m.pooled = m.length() <= len(p) && (s.inbox == nil || s.inbox.size() == 0); m.pooled {
 				m.data = mem.DefaultBufferPool().Get(m.length())
 				*m.data = (*m.data)[:0]
 			} else if m.data = new([]byte); s.inbox == nil || m.length() > intake.Free {
@@ -91,8 +93,10 @@ func (s *call) take(p []byte) error {
 			if !m.body.Complete() {
 				return errNoMemory
 			}
-			s.inbox.put(*m)
-			*m = message{}
+			whole := *m
+			if *m = (message{}); !s.inbox.put(whole) {
+				return errBacklog
+			}
 		}
 	}
 	return nil
@@ -120,6 +124,9 @@ func (s *call) decode(m message, into any) error {
 		}
 	}
 	s.conn.srv.cfg.Received.Add(float64(len(data)))
+	if err := s.decoded.Reserve(s.conn.srv.cfg.Intake, data, into.(proto.Message)); err != nil {
+		return err
+	}
 	if err := proto.Unmarshal(data, into.(proto.Message)); err != nil {
 		return status.Errorf(codes.Internal, "grpc: error unmarshalling request: %v", err)
 	}
@@ -146,22 +153,46 @@ func inflate(c encoding.Compressor, data []byte, limit int) ([]byte, error) {
 type inbox struct {
 	wake     chan struct{} // has one element if there is something new
 	mu       sync.Mutex
-	messages []message // guarded by mu
-	bytes    int       // guarded by mu
-	err      error     // guarded by mu: what comes after the messages
-	closed   bool      // guarded by mu: the handler has returned
+	messages []message    // guarded by mu
+	bytes    int          // guarded by mu
+	err      error        // guarded by mu: what comes after the messages
+	closed   bool         // guarded by mu: the handler has returned
+	backlog  int64        // guarded by mu: the cost of the messages
+	memory   budget.Grant // guarded by mu: covers the backlog above intake.Free
 }
 
-func (in *inbox) put(m message) {
+// messageOverhead is what a message in an inbox takes besides its data.
+const messageOverhead = 128
+
+// errBacklog ends a stream whose client sends far ahead while memory is short.
+var errBacklog = status.Error(codes.ResourceExhausted, "pontoon: this node has no memory for the backlog of this stream: "+
+	"read its responses before sending more requests, or raise --memory-limit")
+
+func newInbox(memory *budget.Broker) *inbox {
+	return &inbox{wake: make(chan struct{}, 1), memory: memory.Hold(budget.StreamBacklog, budget.Flow{}, 0)}
+}
+
+// cost returns the memory of a message in an inbox. That of a large one's data is with its body.
+func (m *message) cost() int64 {
+	if m.body != nil {
+		return messageOverhead
+	}
+	return messageOverhead + int64(m.length())
+}
+
+// put adds a message. It returns false if there is no memory for it.
+func (in *inbox) put(m message) bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if in.closed {
 		m.body.Done()
-		return
+		return true
 	}
 	in.messages = append(in.messages, m)
 	in.bytes += prefixLen + m.length()
+	in.backlog += m.cost()
 	in.signal()
+	return in.backlog <= intake.Free+in.memory.Bytes() || in.memory.More(m.cost()+intake.Free)
 }
 
 // close drops the messages that the handler has left.
@@ -172,6 +203,7 @@ func (in *inbox) close() {
 		m.body.Done()
 	}
 	in.messages, in.closed = nil, true
+	in.memory.Done()
 }
 
 func (in *inbox) end(err error) {
@@ -209,5 +241,8 @@ func (in *inbox) next() (m message, err error, ok bool) {
 		in.messages = nil
 	}
 	in.bytes -= prefixLen + m.length()
+	if in.backlog -= m.cost(); in.backlog < in.memory.Bytes()/2 {
+		in.memory.Return(in.memory.Bytes() - in.backlog)
+	}
 	return m, nil, true
 }

@@ -14,7 +14,7 @@ import (
 //
 //	limit = reserve + block cache (with memtables) + key index + what requests may hold (internal/budget)
 //
-// The reserve is for what no request asks for: Raft logs, connections, and what the garbage collector has not
+// The reserve is for what no request asks for: Raft logs, peer connections, and what the garbage collector has not
 // freed yet. It is a quarter of a small limit, and an eighth of a large one.
 const (
 	memoryLimitMin = 256 << 20

@@ -1,4 +1,5 @@
-// Package announced makes gRPC's own server admit unary requests by their announced length.
+// Package announced makes gRPC's own server admit unary requests by their announced length, and all
+// requests by their decoded size (decoded.go).
 //
 // That server reads a whole request before any interceptor runs, and does not tell its length. So the
 // connection is observed, without changing a byte, and the read is put off until the request is admitted.

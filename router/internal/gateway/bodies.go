@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"encoding/binary"
+	"encoding/json"
 	"io"
 	"net"
 	"net/http"
@@ -32,25 +33,27 @@ func ConnContext(gate *intake.Gate) func(context.Context, net.Conn) context.Cont
 // gatedBody admits the messages in the body of an HTTP request, one at a time.
 type gatedBody struct {
 	io.ReadCloser
-	w      http.ResponseWriter
-	r      *http.Request
-	sender *intake.Sender
+	w       http.ResponseWriter
+	r       *http.Request
+	sender  *intake.Sender // nil: every message is admitted
+	decoded intake.Decoded // of the current message, if it is in JSON
 
 	mu       sync.Mutex
 	message  *intake.Body // guarded by mu; nil: the current message is small
 	rejected bool         // guarded by mu
+	tooWide  error        // guarded by mu: why there is no memory to decode it
 	ended    bool         // guarded by mu: the handler has returned
 }
 
 // gated serves requests with the body that wrap makes.
 func gated(h http.Handler, wrap func(*gatedBody) io.ReadCloser) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if sender, _ := r.Context().Value(senderKey{}).(*intake.Sender); sender != nil {
-			b := &gatedBody{ReadCloser: r.Body, w: w, r: r, sender: sender}
-			defer b.release(true)
-			r = r.WithContext(r.Context()) // a copy
-			r.Body = wrap(b)
-		}
+		sender, _ := r.Context().Value(senderKey{}).(*intake.Sender)
+		b := &gatedBody{ReadCloser: r.Body, w: w, r: r, sender: sender}
+		defer b.decoded.Close()
+		defer b.release(true)
+		r = r.WithContext(r.Context()) // a copy
+		r.Body = wrap(b)
 		h.ServeHTTP(w, r)
 	})
 }
@@ -109,14 +112,15 @@ func (b *gatedBody) release(end bool) {
 // jsonBody has messages in JSON. Their decoder tells it where each begins and ends.
 type jsonBody struct {
 	*gatedBody
+	gate *intake.Gate
 	most int64 // the length of the largest valid request, if it has no padding
 	read int64 // of the current message
 }
 
 // GatedJSON admits the bodies of requests in JSON.
-func GatedJSON(h http.Handler, maxRequestBytes int) http.Handler {
+func GatedJSON(h http.Handler, gate *intake.Gate, maxRequestBytes int) http.Handler {
 	most := 2 * int64(maxRequestBytes)
-	return gated(h, func(b *gatedBody) io.ReadCloser { return &jsonBody{gatedBody: b, most: most} })
+	return gated(h, func(b *gatedBody) io.ReadCloser { return &jsonBody{gatedBody: b, gate: gate, most: most} })
 }
 
 // Read implements io.Reader.
@@ -140,21 +144,35 @@ func (b *jsonBody) Read(p []byte) (int, error) {
 // rejection says why the current message was rejected. An oversized one outgrows the memory that was reserved
 // for it, and a retry cannot help.
 func (b *jsonBody) rejection() error {
-	if b.read > b.most {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch {
+	case b.tooWide != nil:
+		return b.tooWide
+	case b.read > b.most:
 		return rpctypes.ErrGRPCRequestTooLarge
 	}
 	return rpctypes.ErrGRPCRequestTooManyRequests
 }
 
-// decode has f read one message. Its memory is held until the next one, or the end of the request.
-func (b *jsonBody) decode(f func() error) error {
+// next reads the text of one message from d, and reserves the memory to decode it. That is held until the next
+// message, or the end of the request.
+func (b *jsonBody) next(d *json.Decoder) (text json.RawMessage, err error) {
 	b.release(false)
+	b.decoded.Release()
 	b.read = 0
-	err := f()
-	if err == nil && !b.receive(0, true) {
-		return b.rejection()
+	if err := d.Decode(&text); err != nil {
+		return nil, err
 	}
-	return err
+	if !b.receive(0, true) {
+		return nil, b.rejection()
+	}
+	if err = b.decoded.ReserveJSON(b.gate, text); err != nil {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.rejected, b.tooWide = true, err
+	}
+	return text, err
 }
 
 // jsonError writes an error of the gateway, which would report a rejected body as an invalid one.

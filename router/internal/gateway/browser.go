@@ -22,10 +22,7 @@ const anyOrigin = "*"
 type tlsKey struct{}
 
 func markTLS(ctx context.Context, c net.Conn) context.Context {
-	switch outer := c.(type) {
-	case *sniff.Conn:
-		c = outer.Conn
-	case hiddenTLS:
+	if outer, ok := c.(*sniff.Conn); ok {
 		c = outer.Conn
 	}
 	if c, ok := c.(*tlsserve.Conn); ok {
@@ -41,21 +38,6 @@ func WithTLS(ctx context.Context) context.Context { return context.WithValue(ctx
 func TLSConn(ctx context.Context) *tlsserve.Conn {
 	c, _ := ctx.Value(tlsKey{}).(*tlsserve.Conn)
 	return c
-}
-
-// HidingTLS has the connections of a listener, without what shows that they use TLS. If Go's HTTP server sees
-// TLS that it has not made itself, it serves HTTP/1 alone, even to clients that have agreed on HTTP/2.
-type HidingTLS struct{ net.Listener }
-
-type hiddenTLS struct{ net.Conn }
-
-// Accept implements net.Listener.
-func (l HidingTLS) Accept() (net.Conn, error) {
-	c, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
-	}
-	return hiddenTLS{c}, nil
 }
 
 // knownHost reports whether a request names one of hosts. Otherwise a page could let its own

@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
 )
 
 // Gateway serves the JSON form of the API. It translates requests to gRPC and calls the node's own server.
@@ -72,13 +73,19 @@ type boundedJSON struct {
 // NewDecoder implements runtime.Marshaler of the gateway.
 func (j boundedJSON) NewDecoder(r io.Reader) gw.Decoder {
 	bounded := &boundedReader{r: r}
-	d := j.JSONPb.NewDecoder(bounded)
+	d := j.JSONPb.NewDecoder(bounded).(gw.DecoderWrapper)
 	return gw.DecoderFunc(func(v any) error {
 		bounded.left = j.max
-		if body, ok := r.(*jsonBody); ok {
-			return body.decode(func() error { return d.Decode(v) })
+		body, gated := r.(*jsonBody)
+		m, ok := v.(proto.Message)
+		if !gated || !ok {
+			return d.Decode(v)
 		}
-		return d.Decode(v)
+		text, err := body.next(d.Decoder)
+		if err != nil {
+			return err
+		}
+		return j.UnmarshalOptions.Unmarshal(text, m)
 	})
 }
 

@@ -1,0 +1,89 @@
+package announced
+
+import (
+	"context"
+
+	"github.com/pontoon-kv/pontoon/internal/intake"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/proto"
+)
+
+// Decoding registers services whose requests reserve memory before they are decoded. The server must use Codec.
+//
+// Only a codec sees an encoded request, but it does not know the call, and its errors become Internal. So the
+// handler passes it a target, which has both.
+type Decoding struct {
+	Server grpc.ServiceRegistrar
+	Gate   *intake.Gate
+}
+
+// target is a message to decode into. To other codecs it is just that message.
+type target struct {
+	proto.Message
+	gate     *intake.Gate
+	memory   *intake.Decoded
+	rejected error
+}
+
+// decode has recv receive a message.
+func (d Decoding) decode(memory *intake.Decoded, recv func(any) error, into any) error {
+	t := &target{Message: into.(proto.Message), gate: d.Gate, memory: memory}
+	if err := recv(t); err != nil {
+		return err
+	}
+	return t.rejected
+}
+
+// RegisterService implements grpc.ServiceRegistrar.
+func (d Decoding) RegisterService(desc *grpc.ServiceDesc, impl any) {
+	changed := *desc
+	changed.Methods = nil
+	for _, m := range desc.Methods {
+		handler := m.Handler
+		m.Handler = func(srv any, ctx context.Context, recv func(any) error, in grpc.UnaryServerInterceptor) (any, error) {
+			var memory intake.Decoded
+			defer memory.Close()
+			return handler(srv, ctx, func(into any) error { return d.decode(&memory, recv, into) }, in)
+		}
+		changed.Methods = append(changed.Methods, m)
+	}
+	d.Server.RegisterService(&changed, impl)
+}
+
+// Stream does the same for streams. It must be their first interceptor, because the others look at the messages.
+func (d Decoding) Stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	s := &decodingStream{ServerStream: ss, d: d}
+	defer s.memory.Close()
+	return handler(srv, s)
+}
+
+type decodingStream struct {
+	grpc.ServerStream
+	d      Decoding
+	memory intake.Decoded
+}
+
+// RecvMsg implements grpc.ServerStream.
+func (s *decodingStream) RecvMsg(into any) error {
+	s.memory.Release()
+	return s.d.decode(&s.memory, s.ServerStream.RecvMsg, into)
+}
+
+// Codec wraps the codec of a server whose services are registered through Decoding.
+type Codec struct{ encoding.CodecV2 }
+
+// Unmarshal implements encoding.CodecV2.
+func (c Codec) Unmarshal(data mem.BufferSlice, into any) error {
+	t, ok := into.(*target)
+	if !ok {
+		return c.CodecV2.Unmarshal(data, into)
+	}
+	whole := data.MaterializeToBuffer(mem.DefaultBufferPool())
+	defer whole.Free()
+	if t.rejected = t.memory.Reserve(t.gate, whole.ReadOnlyData(), t.Message); t.rejected != nil {
+		return nil
+	}
+	return c.CodecV2.Unmarshal(mem.BufferSlice{whole}, t.Message)
+}
