@@ -50,6 +50,7 @@ var modes = []mode{
 	{"blobs", "values of 100 KiB", 3, blobs.mode},
 	{"scale", "six workloads on 3, 6 and 12 nodes with a CPU quota each; needs root for cgroups", 3, scale},
 	{"watches", "event delay and catch-up on 12 such nodes, and watchers of twice -size keys that resume; needs root", 1, watches},
+	{"overload", "how soon latency is normal after -time of overload by each kind of request, on six nodes", 1, overload},
 	{"ranges", "Pontoon alone: puts into 200 ranges, compared with one", 5, ranges},
 	{"wider", "Pontoon alone: a watch of 10,000 ranges, compared with 1,000", 3, wider},
 	{"capacity", "Pontoon alone: six nodes with -size keys; latency, memory, restart, replacement, backup", 1, capacity},

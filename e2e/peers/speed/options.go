@@ -76,6 +76,8 @@ func parseFlags(m mode, args []string) (*options, error) {
 	switch m.name {
 	case "scale":
 		o.nodeCounts, o.replicas = counts{3, 6, 12}, scaleReplicas
+	case "overload":
+		o.nodeCounts, o.replicas = counts{6}, scaleReplicas
 	case "watches":
 		o.nodeCounts, o.replicas, o.rangeCounts = counts{12}, scaleReplicas, counts{scaleRanges, 1000}
 	}
@@ -87,7 +89,7 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.IntVar(&o.size, "size", 100_000, "keys, versions or Kubernetes nodes, in the modes that name it")
 	fs.IntVar(&o.value, "value", 160, "capacity: `bytes` of each value")
 	fs.DurationVar(&o.time, "time", 0,
-		"length of the load of kube (default 15s) and soak (1h), and of each measurement of scale and watches (5s to 10s)")
+		"length of the load of kube (default 15s), overload (1m) and soak (1h), and of each measurement of scale and watches (5s to 10s)")
 	fs.StringVar(&o.json, "json", "", "also write the figures to this `file`")
 	fs.StringVar(&o.from, "from", "", "measure nothing, and take the figures from this `file` of -json")
 	fs.StringVar(&o.bin, "bin", "", "pontoon `file` to judge (default: built from here)")
@@ -96,7 +98,7 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.StringVar(&o.old, "old", "", "another pontoon `file` to compare with, in the place of etcd; scale: in addition")
 	fs.StringVar(&o.oldFlags, "old-flags", "", "more `flags` for its nodes")
 	fs.StringVar(&o.only, "only", "",
-		"load, scale, watches: only these `workloads`, separated by commas; official: those with this word")
+		"load, overload, scale, watches: only these `workloads`, separated by commas; official: those with this word")
 	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals")
 	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
 	fs.Var(&o.rangeCounts, "ranges", "scale: `number` of initial ranges; watches: several, separated by commas")
