@@ -28,6 +28,9 @@ type Config struct {
 	EarlyRevoke func() bool
 	// Batches reports whether all nodes accept several grants and registrations in one call. Nil: they do not.
 	Batches func() bool
+	// NarrowLocks reports whether all nodes can complete a revocation while other keys of its ranges are written.
+	// Nil: they cannot.
+	NarrowLocks func() bool
 	// Cover returns a span that has all of the given one. Clients with permission for the given span have it
 	// for all of the result. Nil: there are no permissions.
 	Cover func(keys ids.Span) ids.Span

@@ -62,6 +62,9 @@ func (s *Service) Revoke(ctx context.Context, id int64) (ids.Revision, error) {
 	return s.RevokeWithin(ctx, id, nil)
 }
 
+// NarrowLocks tells the leaders of ranges whether a large revocation may lock only the keys of its lease.
+func (s *Service) NarrowLocks() bool { return s.cfg.NarrowLocks != nil && s.cfg.NarrowLocks() }
+
 // ErrChanged says that a lease may have keys for which the client's permission was not checked.
 var ErrChanged = errors.New("lease: the lease may have keys that were not checked")
 

@@ -126,10 +126,18 @@ func (s *Service) TimeToLive(ctx context.Context, id int64, keys bool) (Status, 
 		Exists: r.State != pontoonpb.LeaseState_LEASE_UNKNOWN, GrantedTTL: r.Ttl,
 		Remaining: time.Duration(r.RemainingMs) * time.Millisecond, Revision: ids.Revision(r.Revision),
 	}
-	if st.Exists && keys {
-		err = s.keys(ctx, &st, r, id)
+	if !st.Exists || !keys || len(r.Spans) == 0 {
+		return st, nil
 	}
-	return st, err
+	if err := s.keys(ctx, &st, r, id); err != nil {
+		return Status{}, err
+	}
+	// The keys are listed in pages, so a concurrent revocation may have deleted only the later ones.
+	after, err := s.lookup(ctx, id)
+	if err != nil || after.Incarnation != r.Incarnation {
+		return Status{Revision: ids.Revision(after.GetRevision())}, err
+	}
+	return st, nil
 }
 
 var errRevoking = &ids.UnavailableError{Reason: "a lease is being revoked"}
@@ -208,15 +216,18 @@ func (s *Service) keys(ctx context.Context, st *Status, r *pontoonpb.LookupLease
 func (s *Service) keysIn(ctx context.Context, id int64, inc uint64, span ids.Span) (keys [][]byte, rev ids.Revision, err error) {
 	err = s.overRanges(ctx, span, func(part ids.Span) (ids.Span, error) {
 		var reply pontoonpb.LeaseKeysReply
-		req := &pontoonpb.LeaseKeysRequest{Id: id, Incarnation: inc, Span: wire.SpanToProto(part)}
-		err := s.records.Step(ctx, part.Start, pontoonpb.RangeCall_LEASE_KEYS, req, &reply, true)
-		if err == nil {
-			for _, k := range reply.Keys {
-				keys = append(keys, ids.EtcdKey(k))
-			}
-			rev = max(rev, ids.Revision(reply.Revision))
+		req := &pontoonpb.LeaseKeysRequest{Id: id, Incarnation: inc, Span: wire.SpanToProto(part), Paged: true}
+		if err := s.records.Step(ctx, part.Start, pontoonpb.RangeCall_LEASE_KEYS, req, &reply, true); err != nil {
+			return part, err
 		}
-		return ids.Span{}, err
+		for _, k := range reply.Keys {
+			keys = append(keys, ids.EtcdKey(k))
+		}
+		rev = max(rev, ids.Revision(reply.Revision))
+		if n := len(reply.Keys); reply.More && n > 0 {
+			return ids.Span{Start: ids.Next(reply.Keys[n-1]), End: part.End}, nil
+		}
+		return ids.Span{}, nil
 	})
 	return keys, rev, err
 }

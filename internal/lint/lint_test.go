@@ -61,13 +61,15 @@ var packages = map[string][]string{
 		"placement/sequencer", "multiraft", "storage", "proto",
 	},
 	"rangegroup/pipeline": {
-		"rangegroup/request", "rangegroup/logentry", "rangegroup/eval",
+		"rangegroup/request", "rangegroup/logentry", "rangegroup/eval", "rangegroup/internal/leasestate",
 		"placement/sequencer", "multiraft/transport", "storage", "proto",
 	},
 	"rangegroup/request":  {"rangegroup/eval", "proto"},
 	"rangegroup/logentry": {"storage", "proto"},
 	"rangegroup/eval":     {"storage", "proto"},
 	"rangegroup/keycount": {"storage", "proto"},
+
+	"rangegroup/internal/leasestate": {"proto"},
 
 	"backup":    {"storage", "proto"},
 	"placement": {"auth", "multiraft", "storage", "proto"},

@@ -43,6 +43,8 @@ const (
 	FeatureManualPlacement = "manual-placement"
 
 	FeatureViewer = "viewer"
+
+	FeatureLeaseLocks = "lease-locks"
 )
 
 type feature struct {
@@ -87,6 +89,8 @@ var features = []feature{
 	{FeatureManualPlacement, "pins, scattering, merges that move replicas and online label changes"},
 	// A replica of an earlier release rejects the grant, and so would differ from the others.
 	{FeatureViewer, "the viewer role"},
+	// An earlier release cannot complete a large revocation if other keys of its span have newer versions.
+	{FeatureLeaseLocks, "writes during the revocation of a large lease"},
 }
 
 // What follows does not wait. An earlier release may find it in its data and in messages:

@@ -32,7 +32,7 @@
 //	steps.go        transactions over several ranges; records.go has their tables, locks.go their locks
 //	settle.go       waiting for transactions: by readers, by other transactions, by the node
 //	spandelete.go   deletion of spans, in parts
-//	leases.go       keys that are attached to leases; leasesteps.go and leasewaits.go go with it
+//	leases.go       keys that are attached to leases; leasekeys.go, leasesteps.go and leasewaits.go go with it
 //	leaserecords.go the records of leases, and leaseexpiry.go their deadlines
 //	services.go     claims, and what a pipeline needs of the sequencer, of transactions and of leases
 //	invariants.go   consistency checks of the overlay and the lock table, for test builds

@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
 	"github.com/pontoon-kv/pontoon/storage"
 	"google.golang.org/protobuf/proto"
 )
@@ -34,19 +35,12 @@ import (
 // The lock is held in the range with the keys. Its key is the system key of L's record, which no request of
 // that range can touch.
 
-// leaseTable is what the leader of a range with user keys knows of leases, including the effects of
-// everything in the pipeline. A nil table is empty.
+// leaseTable is what the leader of a range with user keys knows of leases. A nil table is empty.
 type leaseTable struct {
-	leases map[int64]*leased
-}
-
-// leased is a lease as the range knows it. It may mix several incarnations. Of all but the newest, there are
-// only leftovers, while their revocation is under way.
-type leased struct {
-	regs []*registration
-	// keys holds every key whose newest version, in the pipeline or applied, is attached to the lease. It may
-	// hold more, because a flush removes no keys from it. See attached.
-	keys map[string]struct{}
+	// regs includes the effects of everything in the pipeline. A lease ID has registrations of an earlier
+	// incarnation only while its revocation is in progress.
+	regs map[int64][]*registration
+	keys leasestate.Index // as applied; see leaseKeys
 }
 
 // registration allows the range to attach keys of a span to a lease.
@@ -71,7 +65,7 @@ func leaseLock(id int64, exclusive bool) lock {
 func (a *lock) isLeaseLock() bool { return a.span.Start[0] == ids.SpaceSystem }
 
 func newLeaseTable() *leaseTable {
-	return &leaseTable{leases: make(map[int64]*leased)}
+	return &leaseTable{regs: make(map[int64][]*registration)}
 }
 
 // leaseTable returns the leader's table. The first call creates it.
@@ -82,28 +76,17 @@ func (pl *Pipeline) leaseTable() *leaseTable {
 	return pl.leases
 }
 
-func (t *leaseTable) of(id int64) *leased {
-	le := t.leases[id]
-	if le == nil {
-		le = &leased{}
-		t.leases[id] = le
+// of returns the registrations of a lease, oldest first.
+func (t *leaseTable) of(id int64) []*registration {
+	if t == nil {
+		return nil
 	}
-	return le
-}
-
-// prune forgets a lease that has neither registrations nor keys here.
-func (t *leaseTable) prune(id int64) {
-	if le := t.leases[id]; le != nil && len(le.regs) == 0 && len(le.keys) == 0 {
-		delete(t.leases, id)
-	}
+	return t.regs[id]
 }
 
 // registered returns the newest registration of a lease that covers all the spans, or nil.
 func (t *leaseTable) registered(id int64, spans ...ids.Span) *registration {
-	if t == nil || t.leases[id] == nil {
-		return nil
-	}
-	for _, g := range slices.Backward(t.leases[id].regs) { // the newest first
+	for _, g := range slices.Backward(t.of(id)) {
 		if !slices.ContainsFunc(spans, func(s ids.Span) bool { return !g.span.Covers(s) }) {
 			return g
 		}
@@ -113,10 +96,7 @@ func (t *leaseTable) registered(id int64, spans ...ids.Span) *registration {
 
 // registrations returns the registrations of exactly this incarnation of a lease.
 func (t *leaseTable) registrations(name *pontoonpb.LeaseName) (out []*registration) {
-	if t == nil || t.leases[name.Id] == nil {
-		return nil
-	}
-	for _, g := range t.leases[name.Id].regs {
+	for _, g := range t.of(name.Id) {
 		if g.incarnation == name.Incarnation {
 			out = append(out, g)
 		}
@@ -124,116 +104,37 @@ func (t *leaseTable) registrations(name *pontoonpb.LeaseName) (out []*registrati
 	return out
 }
 
-func (t *leaseTable) add(g *registration) {
-	le := t.of(g.id)
-	le.regs = append(le.regs, g)
-}
+func (t *leaseTable) add(g *registration) { t.regs[g.id] = append(t.regs[g.id], g) }
 
 func (t *leaseTable) remove(g *registration) {
-	if le := t.leases[g.id]; le != nil {
-		le.regs = slices.DeleteFunc(le.regs, func(o *registration) bool { return o == g })
-		t.prune(g.id)
+	if t.regs[g.id] = slices.DeleteFunc(t.regs[g.id], func(o *registration) bool { return o == g }); len(t.regs[g.id]) == 0 {
+		delete(t.regs, g.id)
 	}
 }
 
-func (t *leaseTable) attach(id int64, key []byte) {
-	le := t.of(id)
-	if _, ok := le.keys[string(key)]; ok {
-		return
-	}
-	if le.keys == nil {
-		le.keys = make(map[string]struct{})
-	}
-	le.keys[string(key)] = struct{}{}
-}
-
-func (t *leaseTable) detach(id int64, key string) {
-	if le := t.leases[id]; le != nil {
-		delete(le.keys, key)
-		t.prune(id)
-	}
-}
-
-// wrote updates the table for a write that was evaluated.
-func (pl *Pipeline) wrote(w *eval.Write) {
-	if w.Version.Lease != 0 && !w.Version.Tombstone {
-		pl.leaseTable().attach(w.Version.Lease, w.Key)
-	}
-}
-
-// applied removes a key from the table if an applied write has detached it from its lease. The key stays if a
-// write in the pipeline attaches it again.
-func (t *leaseTable) applied(o *overlay, w *eval.Write) {
+// applied changes the table as writeLeaseKey has changed the engine.
+func (t *leaseTable) applied(w *eval.Write) {
 	if t == nil || w.PrevLease == 0 && w.Version.Lease == 0 {
 		return
 	}
-	if w.PrevLease != 0 && (w.Version.Tombstone || w.Version.Lease != w.PrevLease) {
-		t.ended(o, w.PrevLease, w.Key)
-	}
-	if w.Version.Lease != 0 && !w.Version.Tombstone {
-		// An earlier write may have detached the key from this lease, and the pipeline may be flushed.
-		t.attach(w.Version.Lease, w.Key)
-	}
-}
-
-func (t *leaseTable) ended(o *overlay, id int64, key []byte) {
-	if e := o.keys[string(key)]; e == nil || e.version.Tombstone || e.version.Lease != id {
-		t.detach(id, string(key))
+	name := leasestate.Name{ID: w.Version.Lease, Incarnation: w.Incarnation}
+	switch {
+	case w.Version.Tombstone || name.ID == 0:
+		t.keys.Detach(w.PrevLease, w.Key)
+	case name.Incarnation != 0 && !t.keys.Has(name, w.Key):
+		t.keys.Detach(w.PrevLease, w.Key)
+		t.keys.Attach(name, w.Key)
 	}
 }
 
 // deleted does the same for keys that were deleted without being named.
-func (t *leaseTable) deleted(o *overlay, keys []storage.LeasedKey) {
+func (t *leaseTable) deleted(keys []storage.LeasedKey) {
 	if t == nil {
 		return
 	}
 	for _, k := range keys {
-		t.ended(o, k.Lease, k.Key)
+		t.keys.Detach(k.Lease, k.Key)
 	}
-}
-
-// attached returns the keys of a span that are attached to exactly this incarnation of a lease, in order.
-func (pl *Pipeline) attached(view *storage.View, name *pontoonpb.LeaseName, span ids.Span) (keys []string, err error) {
-	if pl.leases == nil || pl.leases.leases[name.Id] == nil {
-		return nil, nil
-	}
-	for key := range pl.leases.leases[name.Id].keys {
-		if !span.Contains([]byte(key)) {
-			continue
-		}
-		id, incarnation, err := pl.leaseOf(view, key)
-		switch {
-		case err != nil:
-			return nil, err
-		case id == name.Id && incarnation == name.Incarnation:
-			keys = append(keys, key)
-		case id != name.Id && pl.overlay.keys[key] == nil: // otherwise a flush may bring it back
-			pl.leases.detach(name.Id, key)
-		}
-	}
-	slices.Sort(keys)
-	return keys, nil
-}
-
-// leaseOf returns the lease that a key is attached to, including the effects of everything in the pipeline.
-func (pl *Pipeline) leaseOf(view *storage.View, key string) (id int64, incarnation uint64, err error) {
-	if e := pl.overlay.keys[key]; e != nil {
-		switch {
-		case e.version.Tombstone || e.version.Lease == 0:
-			return 0, 0, nil
-		case e.incarnation != 0:
-			return e.version.Lease, e.incarnation, nil
-		}
-	}
-	value, ok, err := view.GetKeyed(storage.KeyedLeaseKey, []byte(key), nil)
-	if err != nil || !ok {
-		return 0, 0, err
-	}
-	entry := &pontoonpb.LeaseKey{}
-	if err := proto.Unmarshal(value, entry); err != nil {
-		return 0, 0, fmt.Errorf("unreadable lease index entry for %s: %w", ids.KeyString([]byte(key)), err)
-	}
-	return entry.Id, entry.Incarnation, nil
 }
 
 // writeLeaseKey updates the index of leases for a version.
@@ -347,10 +248,10 @@ func (pl *Pipeline) loadLeases() error {
 			bad = fmt.Errorf("range %d: unreadable lease index entry for %s: %w", pl.id, ids.KeyString(key), err)
 			return false
 		}
-		t.attach(entry.Id, key)
+		t.keys.Attach(leasestate.Name{ID: entry.Id, Incarnation: entry.Incarnation}, key)
 		return true
 	})
-	if err = cmp.Or(err, bad); err == nil && len(t.leases) > 0 {
+	if err = cmp.Or(err, bad); err == nil && (len(t.regs) > 0 || !t.keys.Empty()) {
 		pl.leases = t
 	}
 	return err

@@ -16,11 +16,6 @@ import (
 // The steps of leases in ranges with user keys. These ranges take part in transactions that attach keys or
 // revoke a lease. If a lease has keys in one range only, its revocation is a single request to that range.
 
-// leaseKeysDefault is how many keys of a lease a range locks and deletes one by one, in one entry. If there
-// are more, it locks the whole span. It then deletes them in parts, as for a transaction that deletes spans
-// without naming their keys.
-const leaseKeysDefault = 1024
-
 // leasePart is the part of a Prepare that concerns leases, after its evaluation.
 type leasePart struct {
 	absent  []int64                // leases to attach keys to that do not exist
@@ -31,14 +26,13 @@ type leasePart struct {
 // evaluateLeasePart evaluates the part of a Prepare that concerns leases. If ok is false, the Prepare waits
 // for a registration. h is the attempt if it is prepared already, and nil otherwise.
 func (pl *Pipeline) evaluateLeasePart(
-	env *eval.Env, p *Proposal, op *pontoonpb.PrepareRequest, h *preparedTxn,
-) (part leasePart, ok bool, err error) {
+	p *Proposal, op *pontoonpb.PrepareRequest, h *preparedTxn,
+) (part leasePart, ok bool) {
 	switch {
 	case op.Revoke != nil:
-		part, err = pl.revocation(env, op.Revoke, wire.SpanFromProto(op.RevokeSpan))
-		return part, true, err
+		return pl.revocation(op.Revoke, wire.SpanFromProto(op.RevokeSpan)), true
 	case len(op.Attach) == 0:
-		return part, true, nil
+		return part, true
 	}
 	var missing []int64
 	var all ids.Span
@@ -61,7 +55,7 @@ func (pl *Pipeline) evaluateLeasePart(
 	if len(missing) > 0 {
 		pl.parked.add(p, missing, all)
 	}
-	return part, len(missing) == 0, nil
+	return part, len(missing) == 0
 }
 
 // with returns a Prepare's own locks, and those of this part.
@@ -84,30 +78,21 @@ func lockToProto(l lock) *pontoonpb.TxnLock {
 
 // revocation returns what the revocation of a lease locks and deletes in a span, as of now. With this, the
 // revocation passes the pipeline: registrations that are under way become void.
-func (pl *Pipeline) revocation(
-	env *eval.Env, name *pontoonpb.LeaseName, span ids.Span,
-) (part leasePart, err error) {
+func (pl *Pipeline) revocation(name *pontoonpb.LeaseName, span ids.Span) (part leasePart) {
 	pl.parked.revokePasses(name.Id)
-	keys, err := pl.attached(env.State.(*pipelineState).view, name, span)
-	if err != nil {
-		return part, err
+	attached := revokedKeys(pl, name).in(span)
+	part.revoked = &pontoonpb.Observation{Count: attached.Count()}
+	part.locks = []*pontoonpb.TxnLock{lockToProto(leaseLock(name.Id, true))}
+	keys, more := attached.Page(pl.deps.LeaseKeys, leaseBytesMax)
+	if more || len(keys) == 1 && len(keys[0]) > leaseBytesMax {
+		part.locks = append(part.locks, lockToProto(lock{span: span, exclusive: true}))
+		return part
 	}
-	part.revoked = &pontoonpb.Observation{Count: int64(len(keys))}
-	size := 0
-	for _, k := range keys {
-		size += 2 * len(k) // of the tombstone, and in the index
-	}
-	if len(keys) > pl.deps.LeaseKeys || size > writesMax {
-		part.locks = []*pontoonpb.TxnLock{lockToProto(leaseLock(name.Id, true)), lockToProto(lock{span: span, exclusive: true})}
-		return part, nil
-	}
-	part.locks = append(make([]*pontoonpb.TxnLock, 0, len(keys)+1), lockToProto(leaseLock(name.Id, true)))
-	for _, k := range keys {
-		key := []byte(k)
+	for _, key := range keys {
 		part.revoked.Records = append(part.revoked.Records, &pontoonpb.Record{Key: key, Lease: name.Id})
 		part.locks = append(part.locks, lockToProto(lock{span: ids.Span{Start: key, End: ids.Next(key)}, exclusive: true}))
 	}
-	return part, nil
+	return part
 }
 
 // revokesHere returns the registrations that are removed when an attempt's revocation has ended here.
@@ -135,10 +120,10 @@ func (pl *Pipeline) evaluateRevokeHere(
 	t *txnTable, env *eval.Env, it *item, op *pontoonpb.RevokeHereRequest,
 ) (admit bool) {
 	name := &pontoonpb.LeaseName{Id: op.Id, Incarnation: op.Incarnation}
-	part, err := pl.revocation(env, name, wire.SpanFromProto(op.Span))
-	if many := err == nil && part.revoked.Count > int64(len(part.revoked.Records)); err != nil || many {
+	part := pl.revocation(name, wire.SpanFromProto(op.Span))
+	if part.revoked.Count > int64(len(part.revoked.Records)) {
 		t.locks.freed = true // younger waiters may have waited for it
-		pl.finish(it.p, &pontoonpb.RevokeHereReply{Many: many}, err)
+		pl.finish(it.p, &pontoonpb.RevokeHereReply{Many: true}, nil)
 		return false
 	}
 	if w := pl.plainWaiter(t, it.p, part.locks); t.locks.blocked(&w.party) {
@@ -156,40 +141,28 @@ func (pl *Pipeline) evaluateRevokeHere(
 	return true
 }
 
-// leaseKeysBytesMax bounds the answer with the keys of a lease.
-const leaseKeysBytesMax = 8 << 20
+// unpagedBytesMax bounds the keys in a reply to an earlier release, which cannot ask for further pages.
+const unpagedBytesMax = 8 << 20
 
 var errLeaseKeysTooMany = status.Error(codes.ResourceExhausted,
-	"pontoon: the lease has more than 8 MiB of keys in one range: request it without keys")
+	"pontoon: the lease has more than 8 MiB of keys in one range: send the request to an upgraded node")
 
-// evaluateLeaseKeys lists the keys of a lease. It returns false if the step waits for locks or is answered
+// evaluateLeaseKeys lists a page of a lease's keys. It returns false if the step waits for locks or is answered
 // already. It waits because clients may already know, from elsewhere, what a transaction has decided about
 // the keys.
-func (pl *Pipeline) evaluateLeaseKeys(
-	t *txnTable, env *eval.Env, it *item, op *pontoonpb.LeaseKeysRequest,
-) (admit bool) {
-	name := &pontoonpb.LeaseName{Id: op.Id, Incarnation: op.Incarnation}
-	keys, err := pl.attached(env.State.(*pipelineState).view, name, wire.SpanFromProto(op.Span))
-	if err != nil {
-		pl.finish(it.p, nil, err)
-		return false
-	}
+func (pl *Pipeline) evaluateLeaseKeys(t *txnTable, it *item, op *pontoonpb.LeaseKeysRequest) (admit bool) {
+	keys, span := keysOf(pl, op.Id, op.Incarnation), wire.SpanFromProto(op.Span)
 	// The exclusive lock conflicts with requests that attach keys.
-	locks := []*pontoonpb.TxnLock{lockToProto(leaseLock(op.Id, true))}
-	reply := &pontoonpb.LeaseKeysReply{}
-	size := 0
-	for _, k := range keys {
-		key := []byte(k)
-		locks = append(locks, lockToProto(lock{span: ids.Span{Start: key, End: ids.Next(key)}}))
-		reply.Keys = append(reply.Keys, key)
-		size += len(key) + 8
-	}
-	if size > leaseKeysBytesMax {
-		pl.finish(it.p, nil, errLeaseKeysTooMany)
+	w := pl.plainWaiter(t, it.p, []*pontoonpb.TxnLock{lockToProto(leaseLock(op.Id, true)), {Span: op.Span}})
+	if w.only = keys; t.locks.blocked(&w.party) {
+		pl.wait(t, w)
 		return false
 	}
-	if w := pl.plainWaiter(t, it.p, locks); t.locks.blocked(&w.party) {
-		pl.wait(t, w)
+	reply := &pontoonpb.LeaseKeysReply{}
+	if op.Paged {
+		reply.Keys, reply.More = keys.in(span).Page(leasePageKeys, leasePageBytes)
+	} else if reply.Keys, reply.More = keys.in(span).Page(unpagedBytesMax/8, unpagedBytesMax); reply.More {
+		pl.finish(it.p, nil, errLeaseKeysTooMany)
 		return false
 	}
 	it.step = &step{reply: reply, confirm: true}

@@ -108,7 +108,7 @@ func (pl *Pipeline) evaluatePlain(env *eval.Env, names *leaseNames, it *item) (a
 	t := pl.leases
 	missing, keys := t.setIncarnations(it.result.Writes, names.named)
 	for _, id := range names.named {
-		if (t == nil || t.leases[id] == nil || len(t.leases[id].regs) == 0) && !slices.Contains(missing, id) {
+		if len(t.of(id)) == 0 && !slices.Contains(missing, id) {
 			// The result relies on the lease, too, if a check failed or if nothing is written.
 			missing = append(missing, id)
 		}
@@ -155,7 +155,7 @@ func (w *leaseWaits) add(p *Proposal, missing []int64, keys ids.Span) {
 // toRegister returns the span of a new registration.
 func (w *leaseWaits) toRegister(id int64, keys ids.Span) ids.Span {
 	all := w.pl.owner.Descriptor().Span
-	if le := w.pl.leaseTable().leases[id]; keys.Start == nil || le != nil && len(le.regs) >= leaseSpansMax {
+	if keys.Start == nil || len(w.pl.leases.of(id)) >= leaseSpansMax {
 		return all
 	}
 	return w.pl.deps.Leases.Cover(keys).Intersect(all)

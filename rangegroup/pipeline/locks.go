@@ -31,6 +31,7 @@ type party struct {
 	attempt ids.Attempt // zero for a request of one range
 	age     ids.Age
 	locks   []lock
+	only    *leaseKeys // if set, its span locks cover only these keys
 }
 
 func (p *party) plain() bool { return p.attempt == (ids.Attempt{}) }
@@ -98,7 +99,7 @@ func (x *lockIndex) remove(p *party) {
 func (x *lockIndex) find(p *party, fn func(*party) bool) bool {
 	try := func(l lock, list []indexed) bool {
 		for i := range list {
-			if o := &list[i]; o.conflicts(l) && p.rivals(o.of) && !fn(o.of) {
+			if o := &list[i]; o.conflicts(l) && p.rivals(o.of) && p.collides(l, o) && !fn(o.of) {
 				return false
 			}
 		}

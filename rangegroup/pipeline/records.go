@@ -124,7 +124,9 @@ func (h *preparedTxn) at() []byte {
 // writes reports whether any of the spans overlaps one that the attempt may write.
 func (h *preparedTxn) writes(spans []ids.Span) bool {
 	return slices.ContainsFunc(h.spans, func(own ids.Span) bool {
-		return slices.ContainsFunc(spans, own.Overlaps)
+		return slices.ContainsFunc(spans, func(s ids.Span) bool {
+			return own.Overlaps(s) && h.reaches(lock{span: own, exclusive: true}, s)
+		})
 	})
 }
 
@@ -170,6 +172,7 @@ func (pl *Pipeline) loadTxns() error {
 			return unreadable("lock", key, err)
 		}
 		h := newHeld(rec, now)
+		h.only = revokedKeys(pl, rec.Revoke)
 		t.hold(h)
 		t.unsettled[h.attempt] = h
 		return true

@@ -134,3 +134,9 @@ type Leases interface {
 	// repeated until the record is gone. r is the range that holds the record.
 	Expired(r ids.RangeID, lease int64, incarnation uint64)
 }
+
+// leasePolicy is an optional part of Leases.
+type leasePolicy interface {
+	// NarrowLocks reports whether other keys of a span may be written while a lease's keys there are deleted.
+	NarrowLocks() bool
+}

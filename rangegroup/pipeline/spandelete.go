@@ -78,6 +78,10 @@ func (pl *Pipeline) evaluateSpanDeletion(
 		return false
 	}
 	d.began = pl.deps.Now()
+	if left > 0 && d.left[0].Lease != 0 {
+		deleteLeaseKeys(pl, it, h)
+		return true
+	}
 	if left <= pl.deps.DeletionPiece {
 		it.result = eval.Result{Writes: writes}
 		it.step = &step{reply: &pontoonpb.ResolveReply{}, entry: true, ends: h, deletes: slices.Clone(d.left), drops: pl.revokesHere(h)}
@@ -97,8 +101,7 @@ func (pl *Pipeline) countSpanDeletion(s *pipelineState, del *storage.SpanDelete)
 	if del.Lease == 0 {
 		return s.count(del.Span)
 	}
-	keys, err := pl.attached(s.view, &pontoonpb.LeaseName{Id: del.Lease, Incarnation: del.Incarnation}, del.Span)
-	return int64(len(keys)), err
+	return keysOf(pl, del.Lease, del.Incarnation).in(del.Span).Count(), nil
 }
 
 // takeSpanDeletionTurn takes the turn for a part, and reports whether it was free.
@@ -137,17 +140,22 @@ func (pl *Pipeline) driveSpanDeletion(h *preparedTxn) {
 
 // drainedBy records what an item's entry has deleted, and continues with the rest.
 func (pl *Pipeline) drainedBy(it *item) {
-	if len(it.step.deletes) == 0 {
+	if len(it.step.deletes) == 0 && it.step.named == nil {
 		return
 	}
 	n := min(len(it.step.deletes), len(pl.deleted))
 	done := pl.deleted[:n]
 	pl.deleted = pl.deleted[n:]
 	for i := range done {
-		pl.leases.deleted(&pl.overlay, done[i].Detached)
+		pl.leases.deleted(done[i].Detached)
+	}
+	if it.step.named != nil {
+		done = []storage.SpanDeleted{*it.step.named}
+		pl.txns.locks.freed = true // its lock no longer covers these keys
+		pl.settle()
 	}
 	h := it.step.spanDeletions
-	if h == nil || n == 0 {
+	if h == nil || len(done) == 0 {
 		pl.deps.deletingUntil.Store(0)
 		return
 	}

@@ -39,6 +39,8 @@ type step struct {
 	asked          ids.Span     // a Query's: the span whose effects it wants
 	spanDeletions  *preparedTxn // the transaction whose spans it deletes a part of, which does not end it yet
 
+	named *storage.SpanDeleted // what its writes delete, as a part of a large revocation
+
 	attaches *registration // of a lease
 	question *question     // the question that attaches answers
 	drops    []*registration
@@ -99,7 +101,7 @@ func (pl *Pipeline) evaluateStep(env *eval.Env, p *Proposal) (it item, admit boo
 			return it, false
 		}
 	case *pontoonpb.LeaseKeysRequest:
-		if !pl.evaluateLeaseKeys(t, env, &it, op) {
+		if !pl.evaluateLeaseKeys(t, &it, op) {
 			return it, false
 		}
 	default:
@@ -196,12 +198,8 @@ func (pl *Pipeline) evaluatePrepare(
 			return item{}, false
 		}
 	}
-	part, ok, err := pl.evaluateLeasePart(env, p, op, h)
-	if err != nil || !ok {
-		if err != nil {
-			t.locks.freed = true
-			pl.finish(p, nil, err)
-		}
+	part, ok := pl.evaluateLeasePart(p, op, h)
+	if !ok {
 		return item{}, false
 	}
 	if h == nil && pl.prepareWaits(t, p, op, &part) {
@@ -223,6 +221,7 @@ func (pl *Pipeline) evaluatePrepare(
 			Locks: part.with(op.Locks), Token: newToken(), Floor: current,
 			Revoke: op.Revoke, RevokeSpan: op.RevokeSpan,
 		}, pl.deps.Now())
+		h.only = revokedKeys(pl, op.Revoke)
 		it.step.prepares, it.step.entry = h, true
 		pl.deps.Metrics.prepared.Inc()
 	}
@@ -259,6 +258,7 @@ func (pl *Pipeline) prepareWaits(t *txnTable, p *Proposal, op *pontoonpb.Prepare
 	w := p.waiter
 	if w == nil {
 		w = &waiter{p: p, party: party{attempt: wire.AttemptFromProto(op.Attempt), age: wire.AgeFromProto(op.Age)}}
+		w.only = revokedKeys(pl, op.Revoke)
 	}
 	w.locks = locksFromProto(part.with(op.Locks))
 	if !t.locks.blocked(&w.party) {
