@@ -31,6 +31,11 @@ type Config struct {
 	// NarrowLocks reports whether all nodes can complete a revocation while other keys of its ranges are written.
 	// Nil: they cannot.
 	NarrowLocks func() bool
+	// CheckpointInterval is how long a lease runs without a renewal before its remaining TTL is persisted, and
+	// between later checkpoints. 0: this node's leaders take none.
+	CheckpointInterval time.Duration
+	// MayCheckpoint reports whether all nodes know of checkpoints. Nil: they do not.
+	MayCheckpoint func() bool
 	// Cover returns a span that has all of the given one. Clients with permission for the given span have it
 	// for all of the result. Nil: there are no permissions.
 	Cover func(keys ids.Span) ids.Span

@@ -47,7 +47,7 @@
 //     out, mostly without listing the keys.
 //
 // Start reading with Service in service.go. Then generate.go has the choice of IDs, renew.go keep-alives,
-// revoke.go the end of a lease, expire.go the pacing of expiry, register.go the questions of ranges, writer.go
-// their batching with grants, permit.go the permissions of clients, and api.go the interfaces that the caller
-// implements.
+// revoke.go the end of a lease, expire.go the pacing of expiry, timers.go the handover of TTLs,
+// register.go the questions of ranges, writer.go their batching with grants, permit.go the permissions of
+// clients, and api.go the interfaces that the caller implements.
 package lease

@@ -2,7 +2,6 @@ package lease
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"time"
 
@@ -189,24 +188,4 @@ func (s *Service) expire(ctx context.Context, n name) (responded bool) {
 		s.log.Info("failed to revoke an expired lease; will retry", zap.Int64("lease", n.id), zap.Error(err))
 	}
 	return responded
-}
-
-// HandOver delivers the timers of a leader on this node to its successor. If that fails, or the successor runs an
-// earlier release, the leases keep their full TTL.
-func (s *Service) HandOver(requests []*pontoonpb.LeaseTimersRequest) {
-	s.work.Run(func(ctx context.Context) {
-		ctx, cancel := context.WithTimeout(auth.AsNode(ctx), s.cfg.Timeout)
-		defer cancel()
-		for attempt := 0; len(requests) > 0; attempt++ {
-			req, reply := requests[0], &pontoonpb.LeaseTimersReply{}
-			err := s.records.Step(ctx, ids.LeaseKey(req.Ids[0]), pontoonpb.RangeCall_LEASE_TIMERS, req, reply, true)
-			_, behind := errors.AsType[*ids.WrongRangeError](err) // the successor may not have applied a merge yet
-			if err == nil {
-				requests = requests[1:]
-			} else if !behind || !clock.Sleep(ctx, pause(attempt)) {
-				s.log.Info("failed to hand over lease timers; the TTLs restart", zap.Uint64("range", req.RangeId), zap.Error(err))
-				return
-			}
-		}
-	})
 }

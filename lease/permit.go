@@ -151,10 +151,8 @@ func (l *lookups) run(ctx context.Context, id int64, now *lookup) {
 	for now != nil {
 		within, cancel := context.WithTimeout(auth.AsNode(ctx), l.s.cfg.Timeout)
 		now.reply = &pontoonpb.LookupLeaseReply{}
-		now.err = l.s.records.Step(
-			within, ids.LeaseKey(id), pontoonpb.RangeCall_LOOKUP_LEASE, &pontoonpb.LookupLeaseRequest{Id: id},
-			now.reply, true,
-		)
+		req := &pontoonpb.LookupLeaseRequest{Id: id, AcceptPending: true}
+		now.err = l.s.records.Step(within, ids.LeaseKey(id), pontoonpb.RangeCall_LOOKUP_LEASE, req, now.reply, true)
 		cancel()
 		close(now.done)
 		l.mu.Lock()

@@ -119,6 +119,12 @@ func (s *Service) Grant(ctx context.Context, id, ttl int64) (Granted, error) {
 // TimeToLive looks up a lease. An unknown lease is no error. Errors: those of Records.
 func (s *Service) TimeToLive(ctx context.Context, id int64, keys bool) (Status, error) {
 	r, err := s.lookup(ctx, id)
+	for attempt := 0; err == nil && r.TimerPending; attempt++ {
+		if !clock.Sleep(ctx, pause(attempt)) {
+			return Status{}, ctx.Err()
+		}
+		r, err = s.lookup(ctx, id)
+	}
 	if err != nil {
 		return Status{}, err
 	}
@@ -149,7 +155,7 @@ func (s *Service) lookup(ctx context.Context, id int64) (*pontoonpb.LookupLeaseR
 	giveUp := time.Now().Add(s.cfg.Timeout)
 	for wait := renewAgain; ; wait = min(2*wait, renewAgainMax) {
 		r := &pontoonpb.LookupLeaseReply{}
-		req := &pontoonpb.LookupLeaseRequest{Id: id}
+		req := &pontoonpb.LookupLeaseRequest{Id: id, AcceptPending: true}
 		err := s.records.Step(ctx, ids.LeaseKey(id), pontoonpb.RangeCall_LOOKUP_LEASE, req, r, true)
 		if err != nil || r.State != pontoonpb.LeaseState_LEASE_REVOKING {
 			return r, err

@@ -144,7 +144,7 @@ func (r *Replica) maybeChange(g group, l *lead) {
 	}
 	if c.moves {
 		l.pipeline.RefuseLocks()
-		if !l.pipeline.Drained() {
+		if !l.pipeline.Drained() || l.pipeline.LeaseRecords().AwaitsTimers() && c.by.Sub(now) > changeWait/2 {
 			r.pokeChange(l, now)
 			return
 		}

@@ -153,7 +153,8 @@ func (r *Replica) maybeTransfer(g group, l *lead) {
 		g.Schedule()
 		return
 	}
-	if !l.pipeline.Busy() || now.After(l.transferBy.Add(transferWait-transferMax)) {
+	busy := l.pipeline.Busy() || l.pipeline.LeaseRecords().AwaitsTimers()
+	if !busy || now.After(l.transferBy.Add(transferWait-transferMax)) {
 		g.TransferLeader(l.transfer)
 	}
 	if now.After(l.transferPoke) {

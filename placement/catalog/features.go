@@ -44,7 +44,8 @@ const (
 
 	FeatureViewer = "viewer"
 
-	FeatureLeaseLocks = "lease-locks"
+	FeatureLeaseLocks       = "lease-locks"
+	FeatureLeaseCheckpoints = "lease-checkpoints"
 )
 
 type feature struct {
@@ -91,6 +92,8 @@ var features = []feature{
 	{FeatureViewer, "the viewer role"},
 	// An earlier release cannot complete a large revocation if other keys of its span have newer versions.
 	{FeatureLeaseLocks, "writes during the revocation of a large lease"},
+	// An earlier release would renew a lease and leave its checkpoint, so the next leader would expire it early.
+	{FeatureLeaseCheckpoints, "lease checkpoints"},
 }
 
 // What follows does not wait. An earlier release may find it in its data and in messages:

@@ -198,7 +198,7 @@ func (pl *Pipeline) Stop(why error) (inDoubt []*InDoubt) {
 
 // finish answers a request. The pipeline's own requests have no client.
 func (pl *Pipeline) finish(p *Proposal, resp proto.Message, err error) {
-	if p.question == nil {
+	if !p.internal {
 		pl.owner.Finish(p, resp, err)
 	}
 }

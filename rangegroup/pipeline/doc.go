@@ -34,6 +34,7 @@
 //	spandelete.go   deletion of spans, in parts
 //	leases.go       keys that are attached to leases; leasekeys.go, leasesteps.go and leasewaits.go go with it
 //	leaserecords.go the records of leases, and leaseexpiry.go their deadlines
+//	leasetimers.go  remaining TTLs across planned moves; leasecheckpoints.go: across failures
 //	services.go     claims, and what a pipeline needs of the sequencer, of transactions and of leases
 //	invariants.go   consistency checks of the overlay and the lock table, for test builds
 package pipeline

@@ -9,9 +9,9 @@ import (
 )
 
 // The expiry of leases. When the leader's registration with the sequencer is confirmed, it starts a timer for
-// each lease, with the full time to live (but see leasetimers.go). Until then, an older leader may have told
-// clients that their lease is alive. A range with leases asks for the registration by itself, and stays awake
-// until it has it. So there is always a leader whose timers run.
+// each lease, with the full time to live (but see leasetimers.go and leasecheckpoints.go). Until then, an older
+// leader may have told clients that their lease is alive. A range with leases asks for the registration by
+// itself, and stays awake until it has it. So there is always a leader whose timers run.
 const (
 	// leaseTick is how often the lease clock is read while timers run. If more than leaseJump passes between
 	// two reads, this process has not run. It could not take keep-alives then, so the time counts for no
@@ -23,6 +23,8 @@ const (
 	leaseTellRepeat = 500 * time.Millisecond
 	leaseTellMax    = 2048
 	leaseTellPause  = 10 * time.Millisecond // before the next ones are told
+	// leaseLookMax limits the leases that one turn looks at, such as those that need a checkpoint at the same time.
+	leaseLookMax = 16384
 )
 
 // leaseClock is the host's clock without the time in which the process has not run.
@@ -55,6 +57,8 @@ type expiry struct {
 	elapsed time.Duration // the time of deadlines, as of the last call of now
 	read    time.Duration // the lease clock at that call
 	paused  bool          // the gate was not open at that call
+
+	checkpoints checkpoints
 }
 
 // now returns the time in which deadlines are measured. It stands still during a split, a merge or a leader
@@ -73,12 +77,14 @@ func (e *expiry) expired(rec *leaseRecord, now time.Duration) bool {
 	return e.running && now >= rec.deadline
 }
 
-// remaining returns the time until a lease expires, not below 0.
+// remaining returns the time until a lease expires, not below 0. It is never more than a new leader would give it,
+// even if a renewal has extended the deadline and then failed to remove the checkpoint.
 func (e *expiry) remaining(rec *leaseRecord, now time.Duration) time.Duration {
-	if !e.running {
-		return rec.duration() - rec.spent
+	left := rec.duration() - rec.spent
+	if e.running {
+		left = max(0, rec.deadline-now)
 	}
-	return max(0, rec.deadline-now)
+	return min(left, rec.limit())
 }
 
 // watch starts the timer of a record.
@@ -86,7 +92,7 @@ func (e *expiry) watch(rec *leaseRecord) {
 	if !e.running {
 		return
 	}
-	rec.due = rec.deadline
+	rec.due = e.nextLook(rec)
 	heap.Push(&e.queue, rec)
 }
 
@@ -129,6 +135,7 @@ func (pl *Pipeline) watchExpiry() {
 	if t.empty() {
 		return
 	}
+	t.receiveTimers()
 	if !pl.registered {
 		if !pl.eager {
 			pl.eager = true
@@ -138,11 +145,10 @@ func (pl *Pipeline) watchExpiry() {
 	}
 	pl.startTimers()
 	now := t.now()
-	told := 0
-	for len(t.queue) > 0 && t.queue[0].due <= now && told < leaseTellMax {
+	for told, looked := 0, 0; len(t.queue) > 0 && t.queue[0].due <= now && told < leaseTellMax && looked < leaseLookMax; looked++ {
 		rec := t.queue[0]
 		if !rec.revoking && rec.deadline > now {
-			rec.due = rec.deadline // it was renewed
+			rec.due = t.noteCheckpoint(rec, now)
 		} else {
 			told++
 			rec.due = now + leaseTellRepeat
@@ -152,7 +158,11 @@ func (pl *Pipeline) watchExpiry() {
 		}
 		heap.Fix(&t.queue, 0)
 	}
+	t.proposeCheckpoints(now)
 	wait := leaseTick
+	if len(t.checkpoints.waiting) > 0 {
+		wait = checkpointPause
+	}
 	if len(t.queue) > 0 {
 		wait = min(wait, max(t.queue[0].due-now, leaseTellPause))
 	}

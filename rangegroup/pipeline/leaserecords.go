@@ -31,6 +31,7 @@ type recordTable struct {
 	pl       *Pipeline
 	records  btree.Map[int64, *leaseRecord]
 	loadedIn ids.Generation // 0 if the leader found no records
+	handover handover
 	expiry
 }
 
@@ -46,6 +47,8 @@ type leaseRecord struct {
 	index       int           // in the queue of records by due; -1: not there
 	spent       time.Duration // how much of the TTL passed under earlier leaders, if they handed that over
 	promised    bool          // this leader may have told a client how long the lease lives
+	awaited     bool          // it was loaded, and the previous leader has not handed over its timer
+	checkpoint  int64         // the seconds that its record says are left; 0: it has no checkpoint
 }
 
 // extend restarts the TTL.
@@ -88,14 +91,24 @@ type recordChange struct {
 	markedAt      time.Duration // in the time of recordTable.now
 	enters        *ids.Span
 	before, after []ids.Span // with enters: the spans without it and with it
+	checkpoints   bool
+	from, to      int64 // with checkpoints: the old and the new one
 }
 
 // recordTable returns the leader's table. The first call creates it.
 func (pl *Pipeline) recordTable() *recordTable {
 	if pl.records == nil {
-		pl.records = &recordTable{pl: pl}
+		pl.records = newRecordTable(pl)
 	}
 	return pl.records
+}
+
+func newRecordTable(pl *Pipeline) *recordTable {
+	t := &recordTable{pl: pl}
+	if policy, ok := pl.deps.Leases.(leasePolicy); ok {
+		t.checkpoints.interval = policy.CheckpointInterval()
+	}
+	return t
 }
 
 // empty reports whether there are no leases. A nil table is empty.
@@ -124,6 +137,8 @@ func (t *recordTable) do(c *recordChange) {
 		t.lookAt(c.rec, c.markedAt+leaseTellRepeat)
 	case c.enters != nil:
 		c.rec.spans = c.after
+	case c.checkpoints:
+		c.rec.checkpoint = c.to
 	}
 }
 
@@ -140,6 +155,8 @@ func (t *recordTable) undo(c *recordChange) {
 		t.lookAt(c.rec, c.rec.deadline)
 	case c.enters != nil:
 		c.rec.spans = c.before
+	case c.checkpoints:
+		c.rec.checkpoint = c.from
 	}
 }
 
@@ -147,9 +164,9 @@ func (t *recordTable) undo(c *recordChange) {
 func (c *recordChange) write(ws *storage.WriteSet) {
 	rec := c.rec
 	switch {
-	case c.grants, c.marks:
+	case c.grants, c.marks, c.checkpoints:
 		ws.PutSystem(ids.LeaseKey(rec.id), mustMarshal(&pontoonpb.LeaseRecord{
-			Id: rec.id, Incarnation: rec.incarnation, Ttl: rec.ttl, Revoking: c.marks,
+			Id: rec.id, Incarnation: rec.incarnation, Ttl: rec.ttl, Revoking: c.marks, Checkpoint: c.to,
 		}))
 	case c.drops:
 		for _, s := range rec.spans {
@@ -202,12 +219,14 @@ func (pl *Pipeline) evaluateRecord(it *item) (admit bool) {
 	case *pontoonpb.RenewLeasesRequest:
 		t.renew(it.step, op, now)
 	case *pontoonpb.LookupLeaseRequest:
-		it.step.reply, it.step.confirm = t.lookup(op.Id, now), true
+		it.step.reply, it.step.confirm = t.lookup(op, now), true
 	case *pontoonpb.ListLeasesRequest:
 		it.step.reply, it.step.confirm = t.list(op, now), true
 	case *pontoonpb.LeaseTimersRequest:
 		t.takeOver(op, now)
 		it.step.reply = &pontoonpb.LeaseTimersReply{}
+	case *pontoonpb.CheckpointLeasesRequest:
+		t.checkpoint(it.step, op, now)
 	}
 	return true
 }
@@ -313,7 +332,9 @@ func (t *recordTable) renew(s *step, op *pontoonpb.RenewLeasesRequest, now time.
 		case t.expired(rec, now):
 			renewed.State = pontoonpb.LeaseState_LEASE_REVOKING
 		default:
-			renewed.Ttl = rec.ttl
+			if renewed.Ttl = rec.ttl; rec.checkpoint > 0 {
+				t.setCheckpoint(s, rec, 0)
+			}
 			rec.extend(now)
 			s.renews = append(s.renews, rec)
 		}
@@ -333,17 +354,21 @@ func (t *recordTable) renewed(recs []*leaseRecord) {
 	}
 }
 
-func (t *recordTable) lookup(id int64, now time.Duration) *pontoonpb.LookupLeaseReply {
-	rec := t.find(id, 0)
+func (t *recordTable) lookup(op *pontoonpb.LookupLeaseRequest, now time.Duration) *pontoonpb.LookupLeaseReply {
+	rec := t.find(op.Id, 0)
 	reply := &pontoonpb.LookupLeaseReply{State: rec.state()}
-	if rec != nil {
-		rec.promised = true
-		reply.Incarnation, reply.Ttl, reply.Spans = rec.incarnation, rec.ttl, wire.SpansToProto(rec.spans)
-		// ttlMax cuts off a part of the longest times to live. The answer includes it, and no client will see
-		// the difference.
-		cut := 1000*rec.ttl - rec.duration().Milliseconds()
-		reply.RemainingMs = t.remaining(rec, now).Milliseconds() + cut
+	if rec == nil {
+		return reply
 	}
+	reply.Incarnation, reply.Ttl, reply.Spans = rec.incarnation, rec.ttl, wire.SpansToProto(rec.spans)
+	if reply.TimerPending = op.AcceptPending && rec.awaited && !rec.promised && t.awaitsTimers(); reply.TimerPending {
+		return reply
+	}
+	rec.promised = true
+	// ttlMax cuts off a part of the longest times to live. The answer includes it, and no client will see
+	// the difference.
+	cut := 1000*rec.ttl - rec.duration().Milliseconds()
+	reply.RemainingMs = t.remaining(rec, now).Milliseconds() + cut
 	return reply
 }
 
@@ -398,7 +423,8 @@ func (pl *Pipeline) loadRecords() error {
 	}
 	view := pl.deps.Engine.View()
 	defer view.Close()
-	t := &recordTable{pl: pl, loadedIn: pl.owner.Descriptor().Generation}
+	t := newRecordTable(pl)
+	t.loadedIn = pl.owner.Descriptor().Generation
 	var bad error
 	err := view.ScanSystem(span, func(key, value []byte) bool {
 		bad = t.load(key, value)
@@ -409,6 +435,7 @@ func (pl *Pipeline) loadRecords() error {
 	}
 	if !t.empty() {
 		pl.records = t
+		t.expectTimers()
 	}
 	return nil
 }
@@ -424,9 +451,12 @@ func (t *recordTable) load(key, value []byte) error {
 		if err := proto.Unmarshal(value, rec); err != nil {
 			return fmt.Errorf("unreadable record of lease %016x: %w", id, err)
 		}
-		t.records.Load(id, &leaseRecord{
-			id: id, incarnation: rec.Incarnation, ttl: rec.Ttl, revoking: rec.Revoking, index: -1,
-		})
+		loaded := &leaseRecord{
+			id: id, incarnation: rec.Incarnation, ttl: rec.Ttl, revoking: rec.Revoking, checkpoint: rec.Checkpoint,
+			awaited: true, index: -1,
+		}
+		loaded.spent = loaded.duration() - loaded.limit()
+		t.records.Load(id, loaded)
 		return nil
 	}
 	span := &pontoonpb.KeySpan{}

@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -13,12 +14,52 @@ import (
 //
 //   - It names the one leader that serves the leases next. If another leader came in between, that one may have
 //     renewed them, so the timers are ignored.
-//   - The successor ignores the timers of leases that it has already granted, renewed or reported on.
+//   - The successor ignores the timers of leases that it has already granted, renewed or reported on. So it
+//     reports no remaining TTL while it expects the timers, and briefly delays its own transfer, split or merge.
 //
-// The handover is best effort. Without it, the leases just keep their full TTL.
+// If the handover is lost, the leases restart from their checkpoint or with their full TTL.
 
-// timersPerRequest limits the size of one handover request.
-const timersPerRequest = 16384
+const (
+	// timersPerRequest limits the size of one handover request.
+	timersPerRequest = 16384
+	// timersWait is how long a new leader expects the next request. It cannot tell whether its predecessor has failed.
+	timersWait = time.Second
+)
+
+// handover is a new leader's wait for the timers of its predecessor.
+type handover struct {
+	missing int           // timers
+	until   time.Duration // on Deps.Clock
+}
+
+// expectTimers starts the wait, after the records are loaded.
+func (t *recordTable) expectTimers() {
+	if _, ok := t.pl.deps.Leases.(timerSender); ok {
+		t.handover = handover{missing: t.records.Len(), until: t.pl.deps.Clock.Now() + timersWait}
+	}
+}
+
+func (t *recordTable) awaitsTimers() bool {
+	return t != nil && t.handover.missing > 0 && t.pl.deps.Clock.Now() < t.handover.until
+}
+
+// AwaitsTimers reports whether the previous leader may still hand over timers, which the next leader would lack.
+func (r LeaseRecords) AwaitsTimers() bool { return r.pl.records.awaitsTimers() }
+
+// receiveTimers takes the handover requests out of the queue, which stands still during a transfer or a range change.
+func (t *recordTable) receiveTimers() {
+	if !t.awaitsTimers() {
+		return
+	}
+	t.pl.queue = slices.DeleteFunc(t.pl.queue, func(p *Proposal) bool {
+		op, ok := p.Op.(*pontoonpb.LeaseTimersRequest)
+		if ok {
+			t.takeOver(op, t.now())
+			t.pl.finish(p, &pontoonpb.LeaseTimersReply{}, nil)
+		}
+		return ok
+	})
+}
 
 // Successor identifies a leader by its range, the generation in which it loads the lease records, and a term.
 type Successor struct {
@@ -68,7 +109,7 @@ type leaseTimer struct {
 // Timers returns the remaining TTLs. It returns nil until the pipeline has stopped, because they can grow until then.
 func (r LeaseRecords) Timers() *LeaseTimers {
 	t := r.pl.records
-	if t.empty() || !t.running || !t.pl.stopped {
+	if t.empty() || !t.pl.stopped {
 		return nil
 	}
 	out := &LeaseTimers{leases: t.pl.deps.Leases, timers: make([]leaseTimer, 0, t.records.Len())}
@@ -121,6 +162,7 @@ func (t *recordTable) takeOver(op *pontoonpb.LeaseTimersRequest, now time.Durati
 	if !named || ids.RangeID(op.RangeId) != t.pl.id || ids.Generation(op.Generation) != t.loadedIn {
 		return
 	}
+	t.handover.until = t.pl.deps.Clock.Now() + timersWait
 	for i := range min(len(op.Ids), len(op.Incarnations), len(op.RemainingNs)) {
 		t.resume(leaseTimer{op.Ids[i], op.Incarnations[i], time.Duration(op.RemainingNs[i])}, now)
 	}
@@ -129,12 +171,16 @@ func (t *recordTable) takeOver(op *pontoonpb.LeaseTimersRequest, now time.Durati
 // resume shortens a restarted timer to what was left of it.
 func (t *recordTable) resume(timer leaseTimer, now time.Duration) {
 	rec := t.find(timer.id, timer.incarnation)
+	if rec != nil && rec.awaited {
+		rec.awaited = false
+		t.handover.missing--
+	}
 	if rec == nil || rec.promised || rec.revoking {
 		return
 	}
 	rec.spent = max(0, rec.duration()-timer.remaining)
 	if t.running {
 		rec.deadline = min(rec.deadline, now+timer.remaining)
-		t.lookAt(rec, rec.deadline)
+		t.lookAt(rec, t.nextLook(rec))
 	}
 }

@@ -221,7 +221,7 @@ func (w *leaseWaits) queueAttach(q *question, incarnation uint64) {
 	p := w.pl.deps.NewProposal(&pontoonpb.AttachRequest{Registration: &pontoonpb.LeaseRegistration{
 		Id: q.id, Incarnation: incarnation, Span: wire.SpanToProto(q.span),
 	}}, w.pl.owner.Descriptor().Generation, false, nil)
-	p.question = q
+	p.question, p.internal = q, true
 	w.pl.queue = append(w.pl.queue, p)
 	for _, p := range append(q.waiting, q.askedAfter...) {
 		w.release(p)

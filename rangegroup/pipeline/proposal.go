@@ -29,6 +29,7 @@ type Proposal struct {
 	waiter   *waiter    // set once it has had to wait for locks
 	leases   *leaseWait // set once it has had to wait for leases
 	question *question  // of a registration: the question that it answers
+	internal bool       // the pipeline made it, so no client waits for it
 	yields   bool       // of a Prepare: it is refused if it has to wait for locks
 }
 

@@ -139,4 +139,8 @@ type Leases interface {
 type leasePolicy interface {
 	// NarrowLocks reports whether other keys of a span may be written while a lease's keys there are deleted.
 	NarrowLocks() bool
+	// CheckpointInterval returns the time between checkpoints of a lease, or 0 for none. It does not change.
+	CheckpointInterval() time.Duration
+	// MayCheckpoint reports whether every node removes a checkpoint when it renews the lease.
+	MayCheckpoint() bool
 }

@@ -133,6 +133,7 @@ var table = []*Kind{
 	}),
 	row(pontoonpb.RangeCall_LEASE_KEYS, Lease, spanned[*pontoonpb.LeaseKeysRequest]),
 	row(pontoonpb.RangeCall_REVOKE_HERE, Lease, spanned[*pontoonpb.RevokeHereRequest]),
+	row(pontoonpb.RangeCall_UNKNOWN, Lease, anywhere[*pontoonpb.CheckpointLeasesRequest]), // from the pipeline itself
 	// The pipeline makes it for itself when a lease's record has named the range's span.
 	row(pontoonpb.RangeCall_UNKNOWN, Lease, func(s ids.Span, r *pontoonpb.AttachRequest) bool { return covers(s, r.Registration.GetSpan()) }),
 

@@ -114,6 +114,9 @@ type Config struct {
 	ExtensiveMetrics bool
 	// SlowRequest is the duration above which a unary request is logged.
 	SlowRequest time.Duration
+	// LeaseCheckpointInterval is how often the remaining TTL of a lease that is not renewed is persisted, so that
+	// an election does not restart it. 0 disables checkpoints. etcd uses five minutes.
+	LeaseCheckpointInterval time.Duration
 	// Tracing sends traces of requests to a collector.
 	Tracing Tracing
 	// Audit says which calls of clients are recorded in the data directory.

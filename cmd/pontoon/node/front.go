@@ -95,7 +95,9 @@ func (n *Node) openFront() (err error) {
 		ElectionTimeout: c.ElectionTimeout, Timeout: timeout, Expired: n.leaseExpired, EarlyRevoke: n.revokesEarly,
 		Cover:  func(keys ids.Span) ids.Span { return n.users.Copy().Cover(keys) },
 		Logger: n.log, Registerer: c.Registerer, Batches: n.batchesLeases,
-		NarrowLocks: func() bool { return n.agent.InForce(catalog.FeatureLeaseLocks) },
+		NarrowLocks:        func() bool { return n.agent.InForce(catalog.FeatureLeaseLocks) },
+		MayCheckpoint:      func() bool { return n.agent.InForce(catalog.FeatureLeaseCheckpoints) },
+		CheckpointInterval: c.LeaseCheckpointInterval,
 	}, f.client, f.txns)
 	if err != nil {
 		return err

@@ -53,7 +53,7 @@ func (o *serverOptions) resolve(environ []string) (_ *serverOptions, warnings []
 	if err != nil {
 		return nil, nil, err
 	}
-	odd := o.oddities()
+	odd := append(o.oddities(), o.applyGates()...)
 	if o.cfg.DataDir == "" {
 		if warnings, err = o.chooseDataDir(warnings); err != nil {
 			return nil, nil, err

@@ -19,6 +19,7 @@ type serverOptions struct {
 	cluster    string // --initial-cluster, parsed when all other flags are known
 	compaction struct{ mode, retention string }
 	tls        tlsOptions
+	gates      gateOptions
 	version    bool
 	imports    importOptions
 
@@ -51,6 +52,7 @@ func newServerOptions() *serverOptions {
 	o.monitorFlags(o.groups[len(o.groups)-1].flags)
 	o.tracingFlags(o.group("Distributed tracing"))
 	o.engineFlags(o.group("Storage engine and replication"))
+	o.gates.register(o.group("Feature gates"))
 	for _, g := range o.groups {
 		o.flags.AddFlagSet(g.flags)
 	}

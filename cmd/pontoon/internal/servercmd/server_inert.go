@@ -19,7 +19,6 @@ const (
 	obsolete    = "etcd has also removed this flag"
 	isCompared  = "replica consistency is always checked in the background, at an automatic rate"
 	noV2        = "the v2 API is not supported"
-	leaseTimes  = "remaining lease TTLs are always persisted"
 	noDowngrade = "etcd cannot read Pontoon's data, and a rollback to the previous Pontoon release needs no preparation"
 	timedWhole  = "only whole requests are timed; see --warning-unary-request-duration"
 	ownPace     = "compacted revisions are removed in the background, at an automatic rate"
@@ -39,7 +38,6 @@ var inertFlags = []inertFlag{
 	{name: "bootstrap-defrag-threshold-megabytes", why: noBbolt},
 	{name: "raft-read-timeout", why: "peer streams are long-lived and time out after an election timeout"},
 	{name: "raft-write-timeout", why: "peer streams are long-lived and time out after an election timeout"},
-	{name: "feature-gates", why: "etcd's feature gates do not apply to Pontoon"},
 
 	{name: "discovery", refuse: true, why: noDiscovery},
 	{name: "discovery-token", refuse: true, why: noDiscovery},
@@ -89,8 +87,6 @@ var inertFlags = []inertFlag{
 	{name: "experimental-corrupt-check-time", why: isCompared},
 	{name: "experimental-compact-hash-check-enabled", boolean: true, silent: "true", why: isCompared},
 	{name: "experimental-compact-hash-check-time", why: isCompared},
-	{name: "experimental-enable-lease-checkpoint", boolean: true, silent: "true", why: leaseTimes},
-	{name: "experimental-enable-lease-checkpoint-persist", boolean: true, silent: "true", why: leaseTimes},
 	{name: "experimental-compaction-batch-limit", why: ownPace},
 	{name: "experimental-compaction-sleep-interval", why: ownPace},
 	{name: "experimental-downgrade-check-time", why: noDowngrade},

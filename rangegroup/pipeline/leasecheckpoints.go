@@ -1,0 +1,86 @@
+package pipeline
+
+import (
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// Lease checkpoints work as in etcd. When a lease has run for an interval without a renewal, the leader writes its
+// remaining TTL to the record, and a later leader starts from there instead of the full TTL. A renewal removes the
+// checkpoint before it is acknowledged. Leases that are renewed more often than the interval cost nothing.
+//
+// A leader that takes no checkpoints still honors and removes those that it finds.
+
+// A range writes at most checkpointBatch checkpoints every checkpointPause.
+const (
+	checkpointBatch = 1000
+	checkpointPause = 100 * time.Millisecond
+)
+
+// checkpoints are the checkpoints that a leader has yet to write.
+type checkpoints struct {
+	interval time.Duration // 0: it takes none
+	waiting  []int64
+	last     *Proposal     // the newest batch
+	nextAt   time.Duration // when the next batch may follow
+}
+
+// limit returns the TTL that a new leader would give the lease.
+func (rec *leaseRecord) limit() time.Duration {
+	if rec.checkpoint > 0 {
+		return time.Duration(rec.checkpoint) * time.Second
+	}
+	return rec.duration()
+}
+
+// nextLook returns when a lease expires or needs a checkpoint, unless it is renewed.
+func (e *expiry) nextLook(rec *leaseRecord) time.Duration {
+	if e.checkpoints.interval == 0 {
+		return rec.deadline
+	}
+	return min(rec.deadline, rec.deadline-rec.limit()+e.checkpoints.interval)
+}
+
+// noteCheckpoint queues a checkpoint of a lease if one is due, and returns when to look at the lease again.
+func (t *recordTable) noteCheckpoint(rec *leaseRecord, now time.Duration) time.Duration {
+	if next := t.nextLook(rec); next > now {
+		return next
+	}
+	c := &t.checkpoints
+	if len(c.waiting) < t.records.Len() && t.pl.deps.Leases.(leasePolicy).MayCheckpoint() {
+		c.waiting = append(c.waiting, rec.id)
+	}
+	return min(rec.deadline, now+c.interval)
+}
+
+// proposeCheckpoints queues the next batch, unless the previous one is still in the queue.
+func (t *recordTable) proposeCheckpoints(now time.Duration) {
+	c, pl := &t.checkpoints, t.pl
+	if len(c.waiting) == 0 || now < c.nextAt || slices.Contains(pl.queue, c.last) {
+		return
+	}
+	n := min(len(c.waiting), checkpointBatch)
+	op := &pontoonpb.CheckpointLeasesRequest{Ids: c.waiting[:n:n]}
+	c.waiting, c.nextAt = c.waiting[n:], now+checkpointPause
+	c.last = pl.deps.NewProposal(op, pl.owner.Descriptor().Generation, false, nil)
+	c.last.internal = true
+	pl.queue = append(pl.queue, c.last)
+}
+
+// checkpoint evaluates a batch. It skips leases that were renewed or revoked since they were queued.
+func (t *recordTable) checkpoint(s *step, op *pontoonpb.CheckpointLeasesRequest, now time.Duration) {
+	for _, id := range op.Ids {
+		if rec := t.find(id, 0); rec != nil && !rec.revoking && t.nextLook(rec) <= now {
+			t.setCheckpoint(s, rec, int64(t.remaining(rec, now)/time.Second)+1) // rounded up
+		}
+	}
+}
+
+// setCheckpoint adds the change of a checkpoint to a step, and applies it to the table.
+func (t *recordTable) setCheckpoint(s *step, rec *leaseRecord, seconds int64) {
+	c := &recordChange{rec: rec, checkpoints: true, from: rec.checkpoint, to: seconds}
+	t.do(c)
+	s.records, s.entry = append(s.records, c), true
+}
