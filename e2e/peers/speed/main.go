@@ -43,6 +43,7 @@ var modes = []mode{
 	{"wide", "puts, lists and watches of a prefix with 1,000 ranges", 3, wide.mode},
 	{"files", "cross-range transactions of a file system's metadata", 3, files.mode},
 	{"sessions", "short-lived leases and a contended lock", 3, sessions.mode},
+	{"biglease", "puts while a lease of twice -size keys is listed and revoked", 3, bigLease.mode},
 	{"queue", "reads behind -size deleted keys", 3, queue.mode},
 	{"versions", "reads of keys with many versions", 3, versions.mode},
 	{"objects", "counts and lists of -size objects of 4 KiB", 3, objects.mode},
