@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -116,6 +117,13 @@ func (w *leaseSim) sendRecord(op proto.Message, done func(proto.Message, error))
 // Expired implements Leases. Nothing expires here: the schedule ends the remaining leases.
 func (simLeases) Expired(ids.RangeID, int64, uint64) {}
 
+// upgradedSimLeases lets large revocations lock only the keys of their lease.
+type upgradedSimLeases struct{ simLeases }
+
+func (upgradedSimLeases) NarrowLocks() bool                 { return true }
+func (upgradedSimLeases) MayCheckpoint() bool               { return false }
+func (upgradedSimLeases) CheckpointInterval() time.Duration { return 0 }
+
 func newLeaseSim(t *testing.T, seed uint64) *leaseSim {
 	w := &leaseSim{
 		txnSim: newTxnSim(t, seed), granted: map[uint64]int64{}, marked: map[uint64]ids.Revision{},
@@ -127,7 +135,9 @@ func newLeaseSim(t *testing.T, seed uint64) *leaseSim {
 	w.shape = w.shapeTxn
 	for _, sr := range w.all() {
 		for _, r := range sr.replicas {
-			r.host.pipelines.Leases = simLeases{w}
+			if r.host.pipelines.Leases = (simLeases{w}); seed%4 > 0 {
+				r.host.pipelines.Leases = upgradedSimLeases{simLeases{w}}
+			}
 			r.host.pipelines.LeaseKeys = 1 + int(seed%3) // of five
 		}
 	}
