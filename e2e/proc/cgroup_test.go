@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -30,9 +29,9 @@ func memoryParent() (dir string, v2 bool, err error) {
 	return "", false, errors.New("no cgroup of this process has the memory controller")
 }
 
-// startConfined starts a node in a new cgroup with a memory limit and no swap, as in a container. It skips the test
+// confine has a node start in a new cgroup with a memory limit and no swap, as in a container. It skips the test
 // if it may not create the group. The node is killed and the group removed when the test ends.
-func startConfined(t *testing.T, n *Node, limit int64) {
+func confine(t *testing.T, n *Node, limit int64) {
 	t.Helper()
 	parent, v2, err := memoryParent()
 	if err != nil {
@@ -61,9 +60,7 @@ func startConfined(t *testing.T, n *Node, limit int64) {
 	_ = os.WriteFile(filepath.Join(dir, swap), []byte("0"), 0o600) // a kernel without swap lacks the file
 	// The node must be in the group before it starts, because it derives its own limit from the group's.
 	enter := []string{"-c", `echo $$ > "$0" && exec "$@"`, filepath.Join(dir, "cgroup.procs"), n.bin}
-	if err := n.run(exec.Command("sh", append(enter, n.args...)...)); err != nil {
-		t.Fatal(err)
-	}
+	n.bin, n.args = "sh", append(enter, n.args...)
 }
 
 // takePeak returns the peak resident memory of a node since the last call, or false if the node has exited.

@@ -127,7 +127,10 @@ func TestMemoryLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, n := range c.Nodes {
-		startConfined(t, n, *confinedMiB<<20)
+		confine(t, n, *confinedMiB<<20)
+		if err := n.Start(); err != nil {
+			t.Fatal(err)
+		}
 	}
 	awaitServing(t, c)
 	for _, scale := range []int{1, 10} {
@@ -166,7 +169,10 @@ func (k requestKind) run(t *testing.T, c *Cluster, scale int) {
 	for _, n := range c.Nodes {
 		peak, running := takePeak(n)
 		if most = max(most, peak); !running {
-			t.Fatalf("%s was killed; the end of its log:\n%s", n.Name, n.LogTail(5))
+			t.Errorf("%s was killed; the end of its log:\n%s", n.Name, n.LogTail(3))
+			if err := n.Start(); err != nil { // for the next kinds
+				t.Fatal(err)
+			}
 		}
 	}
 	t.Logf("peak %d MiB", most>>20)

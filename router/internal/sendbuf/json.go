@@ -1,15 +1,17 @@
 package sendbuf
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
+	"google.golang.org/grpc/mem"
 )
 
 // jsonCopies is how much memory an answer in JSON takes, in bytes for each of the message: the message
@@ -17,23 +19,40 @@ import (
 const jsonCopies = 4
 
 // Translated is an interceptor of the gateway's connection to this node. The gateway has the whole answer in
-// memory, and then its JSON form. The memory for these is taken at once or not at all, because the answer is
-// there already. It is given back at the end of the HTTP request.
+// memory, and then its JSON form. The memory for these is taken before the answer is decoded, at once or not at all,
+// because its bytes are there already. It is given back at the end of the HTTP request.
 func (u *Tracker) Translated(
 	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
 	opts ...grpc.CallOption,
 ) error {
-	err := invoke(ctx, method, req, reply, cc, opts...)
-	c := connOf(ctx)
-	m, ok := reply.(proto.Message)
-	if err != nil || c == nil || !ok || SizeOf(m) < CountedBytes {
-		return err
+	codec := &translating{Codec: NewCodec(), conn: connOf(ctx)}
+	err := invoke(ctx, method, req, reply, cc, append(slices.Clip(opts), grpc.ForceCodecV2(codec))...)
+	return cmp.Or(codec.rejected, err)
+}
+
+// translating is the codec of one call of the gateway.
+type translating struct {
+	Codec
+	conn     *clientConn // nil: unknown
+	rejected error       // gRPC would turn an error of Unmarshal into Internal
+}
+
+// Unmarshal implements encoding.CodecV2.
+func (t *translating) Unmarshal(data mem.BufferSlice, into any) error {
+	if t.conn != nil && data.Len() >= CountedBytes {
+		if t.rejected = t.conn.reserve(jsonCopies * int64(data.Len())); t.rejected != nil {
+			return nil
+		}
 	}
+	return t.Codec.Unmarshal(data, into)
+}
+
+// reserve takes memory until the connection is closed.
+func (c *clientConn) reserve(bytes int64) error {
+	u := c.u
 	client, _, _ := net.SplitHostPort(c.RemoteAddr().String())
-	bytes := jsonCopies * int64(proto.Size(m))
 	g := u.budget.Hold(budget.Lists, budget.FlowOf(client, nil), 0)
 	if !g.More(bytes) {
-		proto.Reset(m)
 		if most := u.budget.Most(budget.Lists); bytes > most {
 			return TooLarge(bytes, most)
 		}

@@ -9,6 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// leaseStatusBytes is the encoded size of a lease in a list.
+const leaseStatusBytes = 12
+
 // TooLarge is the error for an answer that can never fit.
 func TooLarge(bytes, most int64) error {
 	return status.Errorf(codes.ResourceExhausted,
@@ -46,6 +49,12 @@ func SizeOf(m proto.Message) (bytes int) {
 				bytes += eval.KVSize(old)
 			}
 		}
+	case *pb.LeaseTimeToLiveResponse:
+		for i := 0; i < len(m.Keys) && bytes < CountedBytes; i++ {
+			bytes += len(m.Keys[i])
+		}
+	case *pb.LeaseLeasesResponse:
+		return leaseStatusBytes * len(m.Leases)
 	case *pb.SnapshotResponse:
 		return len(m.Blob)
 	case *pontoonpb.SnapshotSaveResponse:
