@@ -93,6 +93,62 @@ func TestAnswerThatCannotBeSent(t *testing.T) {
 	}
 }
 
+// TestWorkerLeavesLargeSpansToTheCoordinator: the worker gives up on a span with many keys. It rejects a request
+// without effect, and answers a Prepare with its locks alone, unless the coordinator depends on the keys.
+func TestWorkerLeavesLargeSpansToTheCoordinator(t *testing.T) {
+	const many = 11_000
+	w := newFeedWorld(t, 1)
+	versions := map[string]storage.Version{}
+	for i := range many {
+		versions[fmt.Sprintf("k%05d", i)] = live(5, uint32(i), "v")
+	}
+	w.entry(logentry.Header{Kind: logentry.Writes}, versions)
+	w.seq.current = 5
+	w.elect()
+	w.commitSome(1)
+	do := func(op proto.Message) (resp proto.Message, err error) {
+		w.r.inbox.pushWrite(w.r.propose(op, 1, func(m proto.Message, e error) { resp, err = m, e }))
+		w.settle()
+		return resp, err
+	}
+	for _, op := range []proto.Message{
+		&pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")},
+		&pb.TxnRequest{Compare: []*pb.Compare{{Key: []byte("k"), RangeEnd: []byte("l"), Result: pb.Compare_GREATER}}},
+	} {
+		if _, err := do(op); !ManyWrites(err) {
+			t.Errorf("%v: %v", op, err)
+		}
+	}
+	all, few := wire.SpanToProto(span("k", "l")), wire.SpanToProto(span("k", "k00100"))
+	for i, c := range []struct {
+		observe *pontoonpb.Observe
+		bytes   uint32
+		count   int64 // 0: no observation
+	}{
+		{&pontoonpb.Observe{Span: all, Want: pontoonpb.Observe_COUNT}, 1 << 20, 0},
+		{&pontoonpb.Observe{Span: all, Want: pontoonpb.Observe_VERSIONS}, 1 << 20, 0},
+		{&pontoonpb.Observe{Span: few, Want: pontoonpb.Observe_VALUES}, 1 << 10, 0},
+		{&pontoonpb.Observe{Span: few, Want: pontoonpb.Observe_VALUES}, 1 << 20, 100},
+		{&pontoonpb.Observe{Span: all, Want: pontoonpb.Observe_COUNT}, 0, many},
+		{&pontoonpb.Observe{Span: all, Want: pontoonpb.Observe_VALUES}, 0, many},
+	} {
+		resp, err := do(&pontoonpb.PrepareRequest{
+			Attempt: attempt(uint64(i + 1)), Anchor: all.Start, Locks: []*pontoonpb.TxnLock{{Span: all}},
+			Observe: []*pontoonpb.Observe{c.observe}, ObserveBytes: c.bytes,
+		})
+		if err != nil {
+			t.Fatalf("%d: %v", i, err)
+		}
+		reply, count := resp.(*pontoonpb.PrepareReply), int64(0)
+		if len(reply.Observations) > 0 {
+			count = reply.Observations[0].Count
+		}
+		if reply.Token == 0 || count != c.count {
+			t.Errorf("%d: token %d and %d keys, want a token and %d keys", i, reply.Token, count, c.count)
+		}
+	}
+}
+
 // TestClaimsOfManyRangesFitIntoAMessage: a node asks for the claims of many ranges at once, each of which has
 // a long key locked. Most are answered, and the node can ask for the others again.
 func TestClaimsOfManyRangesFitIntoAMessage(t *testing.T) {

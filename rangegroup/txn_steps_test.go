@@ -50,21 +50,26 @@ func newStepWorld(t *testing.T) *stepWorld {
 // pump lets everything happen that can. Replicas that were deposed and do not know it stay as they are.
 func (w *stepWorld) pump() {
 	for range 12 {
-		for _, sr := range w.ranges {
-			for _, r := range sr.replicas {
-				r.process()
-			}
-		}
-		for _, n := range w.nodes {
-			n.exchange(10)
-			n.deliver()
-		}
-		for _, sr := range w.ranges {
-			w.commit(sr, 1<<20)
-		}
+		w.round()
 	}
 	if w.fail != "" {
 		w.t.Fatal(w.fail)
+	}
+}
+
+// round lets each replica, sequencer client and log take one turn.
+func (w *stepWorld) round() {
+	for _, sr := range w.ranges {
+		for _, r := range sr.replicas {
+			r.process()
+		}
+	}
+	for _, n := range w.nodes {
+		n.exchange(10)
+		n.deliver()
+	}
+	for _, sr := range w.ranges {
+		w.commit(sr, 1<<20)
 	}
 }
 
@@ -622,6 +627,47 @@ func TestSpanDelete(t *testing.T) {
 	})
 	if want := []string{"mtrue 2", "ntrue 3"}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+// TestSpanDeleteAtNewLeader: a new leader continues a deletion with the ordinal at which its predecessor stopped.
+func TestSpanDeleteAtNewLeader(t *testing.T) {
+	const n = 6
+	w := newStepWorld(t)
+	sr := w.ranges[1]
+	all := wire.SpanToProto(sr.span)
+	for i := range n {
+		w.do(4, putOf(fmt.Sprint("m", i), "x"))
+	}
+	op := prepareOf(1, 1, true, "m")
+	op.Locks[0].Span = all
+	w.do(4, op)
+	rev := ids.Revision(w.do(3, putOf("a", "takes a revision")).(*pb.PutResponse).Header.Revision)
+	ordinals := func() (ops []uint32) {
+		view := sr.leader().host.engine.View()
+		defer view.Close()
+		_ = view.Versions(sr.span, rev-1, rev, func(_ []byte, v *storage.Version) bool {
+			ops = append(ops, v.Op)
+			return true
+		})
+		return ops
+	}
+	resolve := &pontoonpb.ResolveRequest{Attempt: attempt(1), Span: all, Commit: true, Revision: int64(rev),
+		Effects: &pontoonpb.Effects{Span: all, Deletes: []*pontoonpb.SpanDelete{{Span: all, Count: n}}}}
+	w.start(4, resolve)
+	for i := 0; i < 20 && len(ordinals()) == 0; i++ {
+		w.round()
+	}
+	w.elect(sr, 1-sr.real)
+	w.pump()
+	if got := len(ordinals()); got == 0 || got == n {
+		t.Fatalf("%d of %d keys were deleted before the election", got, n)
+	}
+	p := w.begins(4, resolve)
+	w.pump()
+	w.answered(p)
+	if got, want := ordinals(), []uint32{0, 1, 2, 3, 4, 5}; !slices.Equal(got, want) {
+		t.Errorf("ordinals %v, want %v", got, want)
 	}
 }
 

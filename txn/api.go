@@ -4,9 +4,11 @@ import (
 	"context"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -36,6 +38,12 @@ type Config struct {
 	// ShortLists reports whether all nodes accept Prepares that list only their own participant, except at the
 	// anchor. nil: they do not.
 	ShortLists func() bool
+	// View calls fn with the spans as a linearizable read sees them, again if a read has failed, and returns
+	// fn's last error or its own. It serves transactions whose keys are too large for the replies to Prepare.
+	// nil: these fail.
+	View func(ctx context.Context, spans []ids.Span, fn func(eval.Pager) error) error
+	// Memory limits the responses of transactions; nil: no limit.
+	Memory *budget.Broker
 	// Step, for tests, is called at each point of the protocol (Point…), by the goroutine that coordinates an
 	// attempt. It may block, and it may stop the node.
 	Step func(point string, a ids.Attempt)

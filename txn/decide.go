@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
@@ -75,10 +76,6 @@ func (a *attempt) evaluate(prepare context.Context) (r eval.Result, again *endin
 	if !a.findLeases() {
 		return r, &ending{err: errLeaseGranted, again: true, pause: true}, nil
 	}
-	seen, err := newObserved(a.parts, t.plan.Blind)
-	if err != nil {
-		return r, &ending{err: t.outward(err)}, nil
-	}
 	current := t.current
 	for _, p := range a.parts {
 		current = max(current, ids.Revision(p.reply.Current))
@@ -86,34 +83,65 @@ func (a *attempt) evaluate(prepare context.Context) (r eval.Result, again *endin
 	if err := t.historic.read(prepare, a.s.net, &t.plan, current); err != nil {
 		return r, &ending{err: err, again: true, pause: true}, nil
 	}
-	r, err = t.evaluate(seen, current)
+	r, err := a.effects(prepare, current)
 	if errors.Is(err, rpctypes.ErrGRPCFutureRev) {
 		// The named revision may not have existed yet when the locked state became current. Only an exchange
 		// made under the locks can tell.
 		if err := t.confirm(prepare); err != nil {
 			return r, &ending{err: err, again: true, pause: true}, nil
 		}
-		r, err = t.evaluate(seen, max(current, t.current))
+		r, err = a.effects(prepare, max(current, t.current))
 	}
 	switch {
 	case err == nil:
 	case isRefusal(err):
 		return r, nil, err
+	case errors.As(err, new(*unreadError)):
+		return r, &ending{err: errors.Unwrap(err), again: true, pause: true}, nil
 	default:
 		return r, &ending{err: t.outward(err)}, nil
 	}
-	if r.Mutates {
-		if t.tooLarge(&r) {
-			return r, &ending{err: errResponseTooLarge}, nil
-		}
-		if eval.WritesSize(r.Writes) > writesBytesMax {
-			return r, &ending{err: errWritesTooMuch}, nil
-		}
-		if err := placeEffects(a.parts, seen, &r); err != nil {
-			return r, &ending{err: t.outward(err)}, nil
-		}
+	if r.Mutates && t.tooLarge(&r) {
+		return r, &ending{err: errResponseTooLarge}, nil
 	}
 	return r, nil, nil
+}
+
+// effects evaluates the request on what the participants returned, and gives each part its effects. If that is
+// not enough, or if it would delete too many keys by name, the coordinator reads the keys itself.
+func (a *attempt) effects(prepare context.Context, current ids.Revision) (eval.Result, error) {
+	if a.t.canView() && slices.ContainsFunc(a.parts, (*part).unobserved) {
+		return a.effectsInView(prepare, current)
+	}
+	seen, err := newObserved(a.parts, a.t.plan.Blind)
+	if err != nil {
+		return eval.Result{}, err
+	}
+	r, err := a.effectsOn(seen, current)
+	if errors.Is(err, errWritesTooMuch) && a.t.canView() {
+		return a.effectsInView(prepare, current)
+	}
+	return r, err
+}
+
+// countingState is a state that can count the keys of the spans that a request deletes.
+type countingState interface {
+	eval.State
+	eval.Counter
+}
+
+func (a *attempt) effectsOn(seen countingState, current ids.Revision) (eval.Result, error) {
+	for _, p := range a.parts {
+		p.effects = nil // of an evaluation whose reads failed halfway
+	}
+	r, err := a.t.evaluate(seen, fullPrefixes(a.parts), current)
+	switch {
+	case err != nil || !r.Mutates:
+		return r, err
+	case eval.WritesSize(r.Writes) > writesBytesMax:
+		return r, errWritesTooMuch
+	}
+	return r, placeEffects(a.parts, seen, &r)
 }
 
 // writesBytesMax bounds what a transaction writes key by key. The anchor gets all of it in one entry, and
@@ -121,8 +149,8 @@ func (a *attempt) evaluate(prepare context.Context) (r eval.Result, again *endin
 // would wait forever for its followers.
 const writesBytesMax = 13 << 20
 
-var errWritesTooMuch = status.Error(codes.ResourceExhausted, "pontoon: the cross-range transaction would write more than 13 "+
-	"MiB; delete without prev_kv, or delete fewer keys at once")
+var errWritesTooMuch = status.Error(codes.ResourceExhausted, "pontoon: the transaction would write more than 13 MiB, "+
+	"including the values that ignore_value keeps: split it into several")
 
 // commit asks the anchor to commit the effects, and spreads its answer. ended gets the answer as soon as it
 // is known.

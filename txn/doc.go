@@ -74,6 +74,7 @@
 //	batcher.go   which transactions share an attempt; batch.go: how they are evaluated
 //	progress.go  finds the ranges that stall a batch; stalled.go keeps their transactions out of batches
 //	layout.go    from a plan to participants, from effects to their ranges; observed.go: the state they showed
+//	large.go     transactions whose keys are too large for the replies to Prepare
 //	leases.go    leases that requests name, and revocations over several ranges
 //	recover.go   Blocked and Unforgotten; outlook.go says in words what they do
 //	peers.go     calls between the services of nodes

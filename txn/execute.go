@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -53,6 +55,9 @@ type transaction struct {
 	lockWait, linger time.Duration
 	// responseMax limits the response to a write, in bytes; 0: no limit.
 	responseMax int
+	memory      eval.Allowance // for its response
+	// unobserved is set once a range of an earlier release has refused to return the keys of its part.
+	unobserved bool
 
 	pass       auth.Pass // of the client; nil: the request has none
 	leaderless []byte    // a key of a participant that had no leader at the last attempt
@@ -93,8 +98,9 @@ func (s *Service) ExecuteForwarded(
 
 	t := &transaction{
 		s: s, op: op, plan: eval.PlanOf(op), anchor: spans.Anchor, floor: -1, pass: auth.PassOf(ctx),
-		responseMax: responseMax,
+		responseMax: responseMax, memory: eval.Allowance{Broker: s.cfg.Memory, Class: budget.Writes},
 	}
+	defer t.memory.Grant.Done() // the router counts the response again
 	t.timing.begun = begun
 	t.attachments = eval.Attachments(op)
 	if err := t.admit(ctx, prepare); err != nil {
@@ -290,7 +296,7 @@ func (t *transaction) withoutLocks(ctx context.Context) ending {
 			return ending{err: err, again: true, pause: true}
 		}
 	}
-	r, err := t.evaluate(&observed{}, t.current)
+	r, err := t.evaluate(&observed{}, nil, t.current)
 	if err != nil {
 		return ending{err: t.outward(err)}
 	}
@@ -306,15 +312,15 @@ var self = eval.Pending(1)
 
 // evaluate computes what the request does and answers, from the observed state of its keys. current is a
 // revision that was given out before the transaction's own will be.
-func (t *transaction) evaluate(seen *observed, current ids.Revision) (eval.Result, error) {
+func (t *transaction) evaluate(seen eval.State, full []quota.Full, current ids.Revision) (eval.Result, error) {
 	if t.batch != nil {
-		return t.batch.evaluate(seen, current)
+		return t.batch.evaluate(seen.(*observed), full, current)
 	}
-	seen.scanAt = t.historic.scan
+	t.memory.Reuse()
 	env := &eval.Env{
 		State: seen, Self: self, Current: current, Floor: t.floor, Fresh: true,
 		LeaseExists: func(id int64) bool { return !slices.Contains(t.absent, id) },
-		Full:        seen.full,
+		Full:        full, Memory: &t.memory, ResponseMax: t.responseMax, Historic: t.historic.answer,
 	}
 	switch r := t.op.(type) {
 	case *pb.TxnRequest:
@@ -337,7 +343,10 @@ func offset(p ids.Revision) ids.Revision { return (p - self) >> 1 }
 
 // outward converts an error of the evaluation into the client's error.
 func (t *transaction) outward(err error) error {
-	if isRefusal(err) {
+	switch {
+	case errors.Is(err, eval.ErrLargeResponse):
+		return errResponseTooLarge
+	case isRefusal(err), status.Code(err) == codes.ResourceExhausted:
 		return err
 	}
 	t.s.log.Error("failed to evaluate a transaction", zap.Error(err), t.keys())

@@ -140,7 +140,7 @@ func (l *layout) learn(ctx context.Context, net Net, span ids.Span) error {
 }
 
 // placeEffects splits the effects of a request at the bounds of the parts.
-func placeEffects(parts []*part, seen *observed, r *eval.Result) error {
+func placeEffects(parts []*part, seen eval.Counter, r *eval.Result) error {
 	at := func(key []byte) (*part, int) {
 		i := sort.Search(len(parts), func(i int) bool { return bytes.Compare(key, parts[i].span.End) < 0 })
 		if i == len(parts) || !parts[i].span.Contains(key) {

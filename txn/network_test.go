@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -281,6 +283,20 @@ func (n *node) Confirm(ctx context.Context) (current, floor ids.Revision, err er
 	return n.w.current, -1, nil
 }
 
+// view is Config.View. It need not wait for other transactions, because its caller has locked the keys.
+func (n *node) view(ctx context.Context, _ []ids.Span, fn func(eval.Pager) error) error {
+	current, _, err := n.Confirm(ctx)
+	if err != nil {
+		return err
+	}
+	return fn(&pager{bound: ids.UserKey([]byte("h")), rnd: rand.New(rand.NewPCG(uint64(current), 0)),
+		state: func(span ids.Span, _ ids.Revision) []*mvccpb.KeyValue {
+			n.w.mu.Lock()
+			defer n.w.mu.Unlock()
+			return n.w.stateLocked(span, current)
+		}})
+}
+
 // ReadTxn implements Net.
 func (n *node) ReadTxn(context.Context, *pb.TxnRequest) (*pb.TxnResponse, bool, error) {
 	return n.w.race.read()
@@ -309,14 +325,12 @@ func (n *node) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse
 		w.mu.Lock()
 		if !slices.ContainsFunc(w.locks, func(l *lock) bool { return l.commitAfter < at && l.span.Overlaps(span) }) {
 			defer w.mu.Unlock()
-			resp := &pb.RangeResponse{}
-			for _, kv := range w.stateLocked(span, at) {
-				if r.KeysOnly {
-					kv.Value, kv.Lease = nil, 0
-				}
-				resp.Kvs = append(resp.Kvs, kv)
+			kvs := w.stateLocked(span, at)
+			part := eval.Part{Count: int64(len(kvs))}
+			if !r.CountOnly {
+				part.KVs = kvs
 			}
-			return resp, nil
+			return eval.Assemble(r, []eval.Part{part}), nil
 		}
 		w.mu.Unlock()
 		if !clock.Sleep(ctx, 5*time.Millisecond) {

@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
 )
 
 // observed is the state of a transaction's keys, as the participants saw it under their locks. The request is
@@ -22,9 +23,6 @@ import (
 type observed struct {
 	pieces []piece    // in key order, without overlap
 	blind  []ids.Span // the plan's
-	full   []quota.Full
-	// scanAt serves reads that name a revision.
-	scanAt func(span ids.Span, at ids.Revision, withValue bool, fn func(key []byte, v *storage.Version) bool) error
 }
 
 // piece is one observation.
@@ -58,13 +56,6 @@ func newObserved(parts []*part, blind []ids.Span) (*observed, error) {
 		if len(p.reply.Observations) != len(p.observe) {
 			return nil, fmt.Errorf("%d observations of %v instead of %d", len(p.reply.Observations), p.span, len(p.observe))
 		}
-		for _, f := range p.reply.Full {
-			level := quota.NoNewKeys
-			if f.NoChanges {
-				level = quota.NoChanges
-			}
-			o.full = append(o.full, quota.Full{Span: wire.SpanFromProto(f.Span), Level: level})
-		}
 		for i, seen := range p.reply.Observations {
 			o.pieces = append(o.pieces, piece{
 				span: p.observe[i].span, want: p.observe[i].want, records: seen.GetRecords(), count: seen.GetCount(),
@@ -73,6 +64,20 @@ func newObserved(parts []*part, blind []ids.Span) (*observed, error) {
 	}
 	slices.SortFunc(o.pieces, func(a, b piece) int { return bytes.Compare(a.span.Start, b.span.Start) })
 	return o, nil
+}
+
+// fullPrefixes returns the prefixes whose quota the participants found used up.
+func fullPrefixes(parts []*part) (full []quota.Full) {
+	for _, p := range parts {
+		for _, f := range p.reply.Full {
+			level := quota.NoNewKeys
+			if f.NoChanges {
+				level = quota.NoChanges
+			}
+			full = append(full, quota.Full{Span: wire.SpanFromProto(f.Span), Level: level})
+		}
+	}
+	return full
 }
 
 // Latest implements eval.State.
@@ -157,14 +162,9 @@ func (o *observed) Scan(span ids.Span, withValue bool, fn func(key []byte, v *st
 	return nil
 }
 
-// ScanAt implements eval.State.
-func (o *observed) ScanAt(
-	span ids.Span, at ids.Revision, withValue bool, fn func(key []byte, v *storage.Version) bool,
-) error {
-	if o.scanAt == nil {
-		return &notObservedError{span, fmt.Sprintf("the state at revision %d", at)}
-	}
-	return o.scanAt(span, at, withValue, fn)
+// ScanAt implements eval.State. It is not called, because historic answers the reads that name a revision.
+func (o *observed) ScanAt(span ids.Span, at ids.Revision, _ bool, _ func([]byte, *storage.Version) bool) error {
+	return &notObservedError{span, fmt.Sprintf("the state at revision %d", at)}
 }
 
 // DeleteSpan implements eval.SpanDeleter.
@@ -205,75 +205,43 @@ func (o *observed) Count(span ids.Span) (n int64, err error) {
 
 // historic holds the reads of a transaction that name a revision. They are made before the locks are taken,
 // because their results do not change any more.
-type historic struct {
-	reads []historicRead
-}
+type historic map[*pb.RangeRequest]historicRead
 
 type historicRead struct {
-	span   ids.Span
-	at     ids.Revision
-	values bool // keys have theirs
-	keys   []*pontoonpb.Record
-	err    error // etcd's, if it was compacted in the meantime
-}
-
-// find returns a read that covers a span. The span is that of a request, or the rest of it behind a limit,
-// which is only counted.
-func (h *historic) find(span ids.Span, at ids.Revision, values bool) *historicRead {
-	for i := range h.reads {
-		if r := &h.reads[i]; r.at == at && (r.values || !values) && r.span.Covers(span) {
-			return r
-		}
-	}
-	return nil
+	resp *pb.RangeResponse
+	err  error // etcd's, if it was compacted in the meantime
 }
 
 // read makes those reads of the plan that are possible at current and were not made yet. It returns only
 // errors after which another try may succeed.
 func (h *historic) read(ctx context.Context, net Net, plan *eval.Plan, current ids.Revision) error {
 	for _, r := range plan.Historic {
-		at, span := ids.Revision(r.Revision), eval.RangeSpan(r)
-		req := historicRequest(r)
-		if at > current || span.Empty() || h.find(span, at, !req.KeysOnly) != nil {
+		if _, done := (*h)[r]; done || ids.Revision(r.Revision) > current || eval.RangeSpan(r).Empty() {
 			continue
 		}
-		got, err := net.Range(ctx, req)
+		req := proto.CloneOf(r)
+		req.Serializable = false
+		resp, err := net.Range(ctx, req)
 		if err != nil && !isRefusal(err) {
 			return err
 		}
-		read := historicRead{span: span, at: at, values: !req.KeysOnly, err: err}
-		for _, kv := range got.GetKvs() {
-			read.keys = append(read.keys, &pontoonpb.Record{
-				Key: ids.UserKey(kv.Key), Create: kv.CreateRevision, Mod: kv.ModRevision, Version: kv.Version,
-				Lease: kv.Lease, Value: kv.Value,
-			})
+		if *h == nil {
+			*h = historic{}
 		}
-		h.reads = append(h.reads, read)
+		(*h)[r] = historicRead{resp, err}
 	}
 	return nil
 }
 
-func (h *historic) scan(
-	span ids.Span, at ids.Revision, withValue bool, fn func(key []byte, v *storage.Version) bool,
-) error {
-	r := h.find(span, at, withValue)
-	if r == nil {
-		return &notObservedError{span, fmt.Sprintf("the state at revision %d", at)}
+// answer is eval.Env.Historic.
+func (h historic) answer(r *pb.RangeRequest) (*pb.RangeResponse, error) {
+	read, ok := h[r]
+	span := eval.RangeSpan(r)
+	switch {
+	case span.Empty():
+		return &pb.RangeResponse{}, nil
+	case !ok:
+		return nil, &notObservedError{span, fmt.Sprintf("the state at revision %d", r.Revision)}
 	}
-	for _, k := range r.keys {
-		if !span.Contains(k.Key) {
-			continue
-		}
-		if v := version(k, withValue); !fn(k.Key, &v) {
-			return nil
-		}
-	}
-	return r.err
-}
-
-// historicRequest asks for everything that the evaluation may need for a range request that names a revision.
-// The evaluation itself filters, sorts and applies the limit.
-func historicRequest(r *pb.RangeRequest) *pb.RangeRequest {
-	q := eval.PlanRange(r)
-	return &pb.RangeRequest{Key: r.Key, RangeEnd: r.RangeEnd, Revision: r.Revision, KeysOnly: !q.WithValue}
+	return read.resp, read.err
 }

@@ -2,6 +2,7 @@ package txn
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -23,6 +25,31 @@ import (
 // ranges, one on the whole state. Answers must be equal, and so must versions and their order. For that,
 // deletes whose keys only the ranges know are written out.
 func TestPlanShowsEnough(t *testing.T) {
+	compareEvaluations(t, func(_ *generator, _ *evaltest.Store, plan *eval.Plan, parts []*part) countingState {
+		seen, err := newObserved(parts, plan.Blind)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return seen
+	})
+}
+
+// TestPagesShowEnough does the same for the state that a coordinator reads itself, in pages.
+func TestPagesShowEnough(t *testing.T) {
+	compareEvaluations(t, func(g *generator, store *evaltest.Store, _ *eval.Plan, _ []*part) countingState {
+		state := func(s ids.Span, at ids.Revision) (kvs []*mvccpb.KeyValue) {
+			_ = store.ScanAt(s, cmp.Or(at, store.Revision()), true, func(key []byte, v *storage.Version) bool {
+				kvs = append(kvs, &mvccpb.KeyValue{Key: bytes.Clone(ids.EtcdKey(key)), CreateRevision: int64(v.Create),
+					ModRevision: int64(v.Mod), Version: v.Version, Lease: v.Lease, Value: bytes.Clone(v.Value)})
+				return true
+			})
+			return kvs
+		}
+		return eval.NewPaged(&pager{state: state, rnd: g.rnd, bound: ids.UserKey(g.key())})
+	})
+}
+
+func compareEvaluations(t *testing.T, stateOf func(*generator, *evaltest.Store, *eval.Plan, []*part) countingState) {
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
 	g := generator{rand.New(rand.NewPCG(seed, 0))}
@@ -35,19 +62,18 @@ func TestPlanShowsEnough(t *testing.T) {
 		}
 		plan := eval.PlanOf(op)
 		parts := g.parts(store, &plan)
-		seen, err := newObserved(parts, plan.Blind)
-		if err != nil {
-			t.Fatal(err)
-		}
+		seen := stateOf(&g, store, &plan, parts)
 		var past historic
 		if err := past.read(t.Context(), reads{store: store}, &plan, store.Revision()); err != nil {
 			t.Fatal(err)
 		}
-		seen.scanAt = past.scan
 		env := eval.Env{Self: self, Current: store.Revision(), Floor: store.Floor(), Fresh: true}
 		env.State = store
 		want, wantErr := evaluateOn(&env, op)
 		env.State = seen
+		if _, paged := seen.(*eval.Paged); !paged || i%2 == 0 { // a txn that only reads has no Env.Historic
+			env.Historic = past.answer
+		}
 		got, gotErr := evaluateOn(&env, op)
 		if wantErr != gotErr {
 			t.Fatalf("%d: %v\nerror %v, want %v", i, op, gotErr, wantErr)
@@ -80,6 +106,54 @@ func TestPlanShowsEnough(t *testing.T) {
 	}
 }
 
+// pager serves a state as two ranges, whose pages often end early.
+type pager struct {
+	state func(ids.Span, ids.Revision) []*mvccpb.KeyValue
+	rnd   *rand.Rand
+	bound []byte
+}
+
+func (p *pager) Split(s ids.Span) ([]ids.Span, error) {
+	return slices.DeleteFunc([]ids.Span{
+		s.Intersect(ids.Span{Start: ids.UserSpace.Start, End: p.bound}),
+		s.Intersect(ids.Span{Start: p.bound, End: ids.UserSpace.End}),
+	}, ids.Span.Empty), nil
+}
+
+func (p *pager) Latest(key []byte, withValue bool) (v storage.Version, ok bool, _ error) {
+	kvs, _, _ := p.Page(ids.Span{Start: key, End: ids.Next(key)}, 0, eval.Query{WithValue: withValue})
+	if len(kvs) == 0 {
+		return v, false, nil
+	}
+	return eval.VersionOf(kvs[0]), true, nil
+}
+
+func (p *pager) Page(s ids.Span, at ids.Revision, q eval.Query) ([]*mvccpb.KeyValue, bool, error) {
+	within := func(r, least, most int64) bool { return r >= least && (most == 0 || r <= most) }
+	all := slices.DeleteFunc(p.state(s, at), func(kv *mvccpb.KeyValue) bool {
+		if !q.WithValue {
+			kv.Value = nil
+		}
+		return !within(kv.ModRevision, q.MinMod, q.MaxMod) || !within(kv.CreateRevision, q.MinCreate, q.MaxCreate)
+	})
+	n := min(len(all), int(q.Limit)+1)
+	page := all[:n]
+	if q.Reverse {
+		page = all[len(all)-n:]
+	}
+	if n > 0 && p.rnd.IntN(2) == 0 {
+		page = page[:1+p.rnd.IntN(n)]
+	}
+	return page, len(page) < len(all), nil
+}
+
+func (p *pager) Count(shares []ids.Span, at ids.Revision) (counts []int64, _ error) {
+	for _, s := range shares {
+		counts = append(counts, int64(len(p.state(s, at))))
+	}
+	return counts, nil
+}
+
 // reads is a Net that only serves reads that name a revision.
 type reads struct {
 	Net
@@ -106,7 +180,7 @@ func sameWrite(a, b eval.Write) bool {
 		a.PrevLease, b.PrevLease = 0, 0
 	}
 	return bytes.Equal(a.Key, b.Key) && a.PrevLease == b.PrevLease && a.Version.Op == b.Version.Op &&
-		a.Version.Tombstone == b.Version.Tombstone && a.Version.Create == b.Version.Create &&
+		a.Version.Replaced == b.Version.Replaced && a.Version.Tombstone == b.Version.Tombstone && a.Version.Create == b.Version.Create &&
 		a.Version.Version == b.Version.Version && bytes.Equal(a.Version.Value, b.Version.Value)
 }
 
@@ -115,7 +189,7 @@ func writeOut(store *evaltest.Store, parts []*part) (out []eval.Write) {
 	for _, p := range parts {
 		for _, w := range p.effects.GetWrites() {
 			v := storage.Version{Mod: self, Create: ids.Revision(w.Create), Version: w.Version, Lease: w.Lease, Op: w.Op,
-				Tombstone: w.Tombstone, Value: w.Value}
+				Tombstone: w.Tombstone, Value: w.Value, Replaced: w.Replaced}
 			if v.Create == 0 && !v.Tombstone {
 				v.Create = self
 			}
@@ -176,7 +250,9 @@ func (g *generator) txn(depth int) *pb.TxnRequest {
 		case pb.Compare_VALUE:
 			c.TargetUnion = &pb.Compare_Value{Value: []byte{'0' + byte(g.rnd.IntN(4))}}
 		case pb.Compare_MOD:
-			c.TargetUnion = &pb.Compare_ModRevision{ModRevision: g.rnd.Int64N(100)}
+			c.TargetUnion = &pb.Compare_ModRevision{ModRevision: g.rnd.Int64N(2000)}
+		case pb.Compare_CREATE:
+			c.TargetUnion = &pb.Compare_CreateRevision{CreateRevision: g.rnd.Int64N(2) * g.rnd.Int64N(2000)}
 		}
 		r.Compare = append(r.Compare, c)
 	}

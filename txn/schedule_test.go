@@ -74,6 +74,8 @@ var profiles = []profile{
 	{"deadly", faults{delay: 5 * time.Millisecond, lost: 0.01, slow: 0.003, dieAt: 0.02, restless: true}, 6, 8},
 	{"cut", faults{delay: 5 * time.Millisecond, lost: 0.02, slow: 0.005, nodeCalls: 0.1, cutAt: 0.01, cutFor: 25 * time.Second}, 6, 8},
 	{"slow", faults{delay: 5 * time.Millisecond, lost: 0.01, slow: 0.1, nodeCalls: 0.5}, 4, 8},
+	{"large", faults{delay: 3 * time.Millisecond, large: 0.3}, 8, 8},
+	{"large-cut", faults{delay: 5 * time.Millisecond, lost: 0.02, slow: 0.02, cutAt: 0.02, cutFor: 25 * time.Second, restless: true, large: 0.3}, 6, 8},
 	{"crowded", faults{delay: 5 * time.Millisecond, batches: true}, 200, 2},
 	{"crowded-lossy", faults{delay: 5 * time.Millisecond, lost: 0.05, slow: 0.03, refuse: 0.03, restless: true, batches: true}, 60, 4},
 	{"crowded-deadly", faults{delay: 5 * time.Millisecond, lost: 0.02, slow: 0.01, dieAt: 0.03, restless: true, batches: true}, 60, 4},
@@ -401,7 +403,7 @@ func TestSchedules(t *testing.T) {
 				}
 			}
 			t.Logf("%d transactions succeeded, %d did not", done, failed)
-			if (p.name == "calm" || p.name == "crowded") && failed > done/4 {
+			if (p.name == "calm" || p.name == "crowded") && failed > done/4 || p.name == "large" && failed > done/8 {
 				t.Errorf("%d of %d transactions failed although nothing was wrong", failed, done+failed)
 			}
 		})

@@ -17,6 +17,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/storage"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -72,8 +74,9 @@ type faults struct {
 	dieAt                         float64       // probability that a node dies at a point of an attempt
 	cutAt                         float64       // that it is cut off for a while there
 	cutFor                        time.Duration
-	restless                      bool // leaders and bounds change
-	batches                       bool // coordinators batch transactions, and send short lists
+	large                         float64 // that a range finds a part too large to return, or, as an earlier release, to prepare
+	restless                      bool    // leaders and bounds change
+	batches                       bool    // coordinators batch transactions, and send short lists
 }
 
 type event struct {
@@ -156,7 +159,7 @@ func (w *world) boot(id ids.NodeID, incarnation uint64) {
 	n := &node{w: w, id: id, number: incarnation}
 	cfg := Config{Node: id, Incarnation: incarnation, Clock: clock.NewVirtual(1, time.Hour), Step: n.at}
 	cfg.Batches = func() bool { return w.faults.batches }
-	cfg.ShortLists = cfg.Batches
+	cfg.ShortLists, cfg.View = cfg.Batches, n.view
 	if w.configure != nil && incarnation == 1 {
 		w.configure(&cfg)
 	}
@@ -346,6 +349,10 @@ func (w *world) handleLocked(key []byte, m proto.Message, done func(proto.Messag
 				return
 			}
 		}
+		if w.largeLocked(r) {
+			done(nil, status.Error(codes.ResourceExhausted, "an earlier release would read too much"))
+			return
+		}
 		w.prepareLocked(r, done)
 	case *pontoonpb.CommitRequest:
 		done(w.commitLocked(r), nil)
@@ -445,10 +452,18 @@ func (w *world) prepareLocked(r *pontoonpb.PrepareRequest, done func(proto.Messa
 				})
 				reply.Observations = append(reply.Observations, seen)
 			}
+			if r.ObserveBytes > 0 && w.largeLocked(r) {
+				reply.Observations = nil
+			}
 			done(reply, nil)
 		},
 	})
 	waited = true
+}
+
+// largeLocked decides whether the keys of a Prepare count as too large.
+func (w *world) largeLocked(r *pontoonpb.PrepareRequest) bool {
+	return w.faults.large > 0 && len(r.Observe) > 0 && w.rnd.Float64() < w.faults.large
 }
 
 // partsLocked splits participants at the bounds of ranges, because adjacent participants are named as one.

@@ -13,6 +13,7 @@
 //	overlay.go   the writes of the txn so far, laid over the state before it
 //	revision.go  provisional revisions: what they decide, and how they are replaced in the end
 //	read.go      a RangeRequest as a plan, its parts, and their assembly
+//	paged.go     a State that is read in pages from the ranges; pagedops.go: operations on it
 //	plan.go      what a request over several ranges needs of each: locks, and what to see under them
 //	check.go     the checks that need no state; spans.go: the keys that a request touches
 //

@@ -49,9 +49,17 @@ type Env struct {
 	Full []quota.Full
 	// Memory limits the keys that a txn or a delete returns; nil: no limit.
 	Memory *Allowance
+	// ResponseMax ends the evaluation with ErrLargeResponse once these keys exceed that many bytes; 0: no limit.
+	ResponseMax int
+	// Historic, if set, answers the ranges of a txn that name a revision, instead of State.ScanAt.
+	Historic func(*pb.RangeRequest) (*pb.RangeResponse, error)
 }
 
-// ErrManyWrites says that a request writes more than one log entry holds.
+// ErrLargeResponse says that a response would exceed Env.ResponseMax.
+var ErrLargeResponse = status.Error(codes.ResourceExhausted, "pontoon: the response is too large to forward")
+
+// ErrManyWrites says that a request is too large for one step of a range's leader: it writes more than one
+// log entry holds, or it reads too much. The client's node then runs it as a transaction, in several steps.
 var ErrManyWrites = status.Error(codes.ResourceExhausted, "pontoon: the request writes more than one entry of the log holds")
 
 // writeOverhead is about what a version takes besides its key and its value.

@@ -38,7 +38,10 @@ func (a *Allowance) Reuse() {
 // keep accounts for more bytes in the response.
 func (e *evaluator) keep(bytes int) error {
 	a := e.env.Memory
-	if e.kept += int64(bytes); a == nil || a.Broker.Limit() == 0 || e.kept <= freeBytes {
+	if e.kept += int64(bytes); e.env.ResponseMax > 0 && e.kept > int64(e.env.ResponseMax) {
+		return ErrLargeResponse
+	}
+	if a == nil || a.Broker.Limit() == 0 || e.kept <= freeBytes {
 		return nil
 	}
 	need, most := responseCopies*e.kept, a.Broker.Most(budget.Lists)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"slices"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -13,6 +14,8 @@ import (
 // evaluator is one request under evaluation: the state before it, and its own writes so far laid over that.
 type evaluator struct {
 	env    *Env
+	txn    *pb.TxnRequest // nil: the request is a delete
+	named  [][]byte       // see namedWrites
 	writes []Write
 	// newest holds the index of a key's last write once there are more than ownLinear writes; fewer are
 	// searched.
@@ -124,12 +127,33 @@ func (e *evaluator) now(etcdKey []byte, withValue bool) (key []byte, v storage.V
 			return w.Key, w.Version, !w.Version.Tombstone, nil
 		}
 	}
+	if len(e.spanDeletes) > 0 {
+		key = ids.UserKey(etcdKey)
+		if slices.ContainsFunc(e.spanDeletes, func(d SpanDelete) bool { return d.Span.Contains(key) }) {
+			return key, v, false, nil
+		}
+	}
 	return e.before(etcdKey, withValue)
 }
 
-// scan goes through the live keys of a span with the request's own writes; key and version are valid during
+// stored goes through the keys of a span that State has at a revision, or, if that is 0, those that the
+// request's SpanDeletes have left. It may skip the keys that q filters out.
+func (e *evaluator) stored(span ids.Span, at ids.Revision, q Query, fn func([]byte, *storage.Version) bool) error {
+	p, paged := e.env.State.(*Paged)
+	switch {
+	case paged && at > 0:
+		return p.scan([]ids.Span{span}, at, q, fn)
+	case paged:
+		return p.scan(e.undeleted(span), 0, q, fn)
+	case at > 0:
+		return e.env.State.ScanAt(span, at, q.WithValue, fn)
+	}
+	return e.env.State.Scan(span, q.WithValue, fn) // no other operation overlaps a SpanDeleter's spans
+}
+
+// scan is stored with the request's own writes, unless it names a revision. Key and version are valid during
 // fn only.
-func (e *evaluator) scan(span ids.Span, withValue bool, fn func(key []byte, v *storage.Version) bool) error {
+func (e *evaluator) scan(span ids.Span, at ids.Revision, q Query, fn func(key []byte, v *storage.Version) bool) error {
 	if span.Empty() {
 		return nil
 	}
@@ -137,8 +161,8 @@ func (e *evaluator) scan(span ids.Span, withValue bool, fn func(key []byte, v *s
 		return err
 	}
 	own := e.ownIn(span)
-	if len(own) == 0 {
-		return e.env.State.Scan(span, withValue, fn)
+	if len(own) == 0 || at > 0 {
+		return e.stored(span, at, q, fn)
 	}
 	more := true
 	next := func() { // deliver own[0], if it is live
@@ -147,7 +171,7 @@ func (e *evaluator) scan(span ids.Span, withValue bool, fn func(key []byte, v *s
 		}
 		own = own[1:]
 	}
-	err := e.env.State.Scan(span, withValue, func(key []byte, v *storage.Version) bool {
+	err := e.stored(span, 0, q, func(key []byte, v *storage.Version) bool {
 		for more && len(own) > 0 {
 			order := bytes.Compare(own[0].Key, key)
 			if order > 0 {

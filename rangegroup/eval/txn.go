@@ -17,7 +17,7 @@ import (
 // order, each seeing the writes before it. Errors: rpctypes.ErrGRPCLeaseNotFound, ErrGRPCKeyNotFound,
 // ErrGRPCFutureRev, ErrGRPCCompacted, ErrGRPCNoSpace, and ErrUndecided.
 func Txn(env *Env, r *pb.TxnRequest) (Result, error) {
-	e := evaluator{env: env}
+	e := evaluator{env: env, txn: r}
 	path, err := e.decide(r, make([]bool, 0, 8))
 	if err != nil {
 		return Result{}, err
@@ -83,11 +83,10 @@ func (e *evaluator) compares(list []*pb.Compare) (bool, error) {
 
 // holds decides one comparison, over a key or over all live keys of a range.
 func (e *evaluator) holds(c *pb.Compare) (holds, decided bool, err error) {
-	withValue := c.Target == pb.Compare_VALUE
 	if len(c.RangeEnd) > 0 {
-		return e.holdsForAll(c, withValue)
+		return e.holdsForAll(c)
 	}
-	_, v, live, err := e.before(c.Key, withValue)
+	_, v, live, err := e.before(c.Key, c.Target == pb.Compare_VALUE)
 	if err != nil {
 		return false, false, err
 	}
@@ -100,10 +99,11 @@ func (e *evaluator) holds(c *pb.Compare) (holds, decided bool, err error) {
 
 // holdsForAll: one key for which the comparison is decidedly false settles it; no key at all is one missing
 // key.
-func (e *evaluator) holdsForAll(c *pb.Compare, withValue bool) (holds, decided bool, err error) {
+func (e *evaluator) holdsForAll(c *pb.Compare) (holds, decided bool, err error) {
 	holds, decided = true, true
 	none := true
-	err = e.scan(ids.UserSpan(c.Key, c.RangeEnd), withValue, func(_ []byte, v *storage.Version) bool {
+	span, q := ids.UserSpan(c.Key, c.RangeEnd), violations(c)
+	err = e.scan(span, 0, q, func(_ []byte, v *storage.Version) bool {
 		none = false
 		h, d := e.env.holdsFor(c, v)
 		if d && !h {
@@ -113,8 +113,15 @@ func (e *evaluator) holdsForAll(c *pb.Compare, withValue bool) (holds, decided b
 		decided = decided && d
 		return true
 	})
-	if err == nil && none {
-		holds = e.env.holdsForNone(c)
+	if err != nil || !none || e.env.holdsForNone(c) {
+		return holds, decided, err
+	}
+	holds = false
+	if q.Filtered() { // the scan may have skipped keys for which it holds
+		err = e.scan(span, 0, Query{KeysOnly: true, Limit: 1}, func([]byte, *storage.Version) bool {
+			holds = true
+			return false
+		})
 	}
 	return holds, decided, err
 }
@@ -298,53 +305,71 @@ func (e *evaluator) put(r *pb.PutRequest) (*pb.ResponseOp, error) {
 	return &b.op, nil
 }
 
-func (e *evaluator) deleteRange(r *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
-	resp := &pb.DeleteRangeResponse{Header: &pb.ResponseHeader{}}
-	var short error
-	gone := func(key []byte, v *storage.Version) Write {
-		resp.Deleted++
-		if r.PrevKv {
-			kv := keyValue(key, v)
-			resp.PrevKvs, short = append(resp.PrevKvs, kv), e.keep(KVSize(kv))
+func (e *evaluator) deleteRange(r *pb.DeleteRangeRequest) (resp *pb.DeleteRangeResponse, err error) {
+	resp = &pb.DeleteRangeResponse{Header: &pb.ResponseHeader{}}
+	p, paged := e.env.State.(*Paged)
+	switch {
+	case len(r.RangeEnd) == 0:
+		err = e.deleteKey(r.Key, r.PrevKv, resp)
+	case paged:
+		err = e.deletePaged(p, r, resp)
+	default:
+		var blind bool
+		if blind, err = e.deleteBlindly(r, resp); err == nil && !blind {
+			err = e.deleteKeys(r, resp)
 		}
-		e.replace(key, v)
-		return Write{Key: key, PrevLease: v.Lease, Version: storage.Version{Mod: e.env.Self, Tombstone: true}}
 	}
-	if len(r.RangeEnd) == 0 {
-		key, v, live, err := e.now(r.Key, r.PrevKv)
-		if err != nil {
-			return nil, err
-		}
-		if live {
-			e.write(gone(key, &v))
-		}
-	} else if blind, err := e.deleteBlindly(r, resp); err != nil {
+	if err != nil {
 		return nil, err
-	} else if !blind {
-		var writes []Write // not made while the scan still goes on
-		size, most := 0, e.env.DeletesMax
-		err := e.scan(ids.UserSpan(r.Key, r.RangeEnd), r.PrevKv, func(key []byte, v *storage.Version) bool {
-			own := *v
-			own.Value = bytes.Clone(v.Value)
-			writes = append(writes, gone(bytes.Clone(key), &own))
-			size += len(key) + writeOverhead
-			return short == nil && (most == 0 || size <= most)
-		})
-		if err != nil {
-			return nil, err
-		}
-		if most > 0 && size > most {
-			return nil, ErrManyWrites
-		}
-		for i := range writes {
-			e.write(writes[i])
-		}
-	}
-	if short != nil {
-		return nil, short
 	}
 	resp.Header.Revision = int64(e.revision())
 	return resp, nil
+}
+
+// tombstone adds a deleted key to a response, and returns the write that deletes it. It keeps key and value.
+func (e *evaluator) tombstone(key []byte, v *storage.Version, prevKV bool, resp *pb.DeleteRangeResponse) (_ Write, err error) {
+	resp.Deleted++
+	if prevKV {
+		kv := keyValue(key, v)
+		resp.PrevKvs, err = append(resp.PrevKvs, kv), e.keep(KVSize(kv))
+	}
+	e.replace(key, v)
+	return Write{Key: key, PrevLease: v.Lease, Version: storage.Version{Mod: e.env.Self, Tombstone: true}}, err
+}
+
+func (e *evaluator) deleteKey(etcdKey []byte, prevKV bool, resp *pb.DeleteRangeResponse) error {
+	key, v, live, err := e.now(etcdKey, prevKV)
+	if err != nil || !live {
+		return err
+	}
+	w, err := e.tombstone(key, &v, prevKV, resp)
+	e.write(w)
+	return err
+}
+
+// deleteKeys deletes a span key by key.
+func (e *evaluator) deleteKeys(r *pb.DeleteRangeRequest, resp *pb.DeleteRangeResponse) error {
+	var writes []Write // not made while the scan still goes on
+	var stop error
+	size := 0
+	err := e.scan(ids.UserSpan(r.Key, r.RangeEnd), 0, Query{WithValue: r.PrevKv}, func(key []byte, v *storage.Version) bool {
+		own := *v
+		own.Value = bytes.Clone(v.Value)
+		var w Write
+		w, stop = e.tombstone(bytes.Clone(key), &own, r.PrevKv, resp)
+		writes = append(writes, w)
+		if size += len(key) + writeOverhead; e.env.DeletesMax > 0 && size > e.env.DeletesMax {
+			stop = ErrManyWrites
+		}
+		return stop == nil
+	})
+	if err = cmp.Or(err, stop); err != nil {
+		return err
+	}
+	for i := range writes {
+		e.write(writes[i])
+	}
+	return nil
 }
 
 // deleteBlindly deletes a span whose keys are not known here, if State allows that.
@@ -361,24 +386,32 @@ func (e *evaluator) deleteBlindly(r *pb.DeleteRangeRequest, resp *pb.DeleteRange
 	if err != nil || !ok {
 		return false, err
 	}
-	if count > 0 {
-		e.spanDeletes = append(e.spanDeletes, SpanDelete{Span: span, Count: count, Op: uint32(e.ops)})
-		e.ops += int(count)
-	}
-	resp.Deleted = count
+	e.deleteSpan(span, count, resp)
 	return true, nil
 }
 
+// deleteSpan deletes a span with count keys, without naming them.
+func (e *evaluator) deleteSpan(span ids.Span, count int64, resp *pb.DeleteRangeResponse) {
+	if count > 0 {
+		e.spanDeletes = append(e.spanDeletes, SpanDelete{Span: span, Count: count, Op: uint32(e.ops)})
+		e.ops += int(count)
+		resp.Deleted += count
+	}
+}
+
 // count counts the live keys of a span that State can count, with the request's own writes.
-func (e *evaluator) count(state Counter, span ids.Span) (Part, error) {
-	n, err := state.Count(span)
-	if err != nil {
-		return Part{}, err
+func (e *evaluator) count(state Counter, span ids.Span) (n int64, _ error) {
+	for _, part := range e.undeleted(span) {
+		stored, err := state.Count(part)
+		if err != nil {
+			return 0, err
+		}
+		n += stored
 	}
 	for _, w := range e.ownIn(span) {
 		v, ok, err := e.env.State.Latest(w.Key, false)
 		if err != nil {
-			return Part{}, err
+			return 0, err
 		}
 		if ok && !v.Tombstone {
 			n--
@@ -387,11 +420,28 @@ func (e *evaluator) count(state Counter, span ids.Span) (Part, error) {
 			n++
 		}
 	}
-	return Part{Count: n}, nil
+	return n, nil
+}
+
+// historicOp answers a range that names a revision through Env.Historic.
+func (e *evaluator) historicOp(r *pb.RangeRequest) (*pb.RangeResponse, error) {
+	got, err := e.env.Historic(r)
+	if err != nil {
+		return nil, err
+	}
+	size := 0
+	for _, kv := range got.Kvs {
+		size += KVSize(kv)
+	}
+	header := &pb.ResponseHeader{Revision: int64(e.revision())}
+	return &pb.RangeResponse{Header: header, Kvs: got.Kvs, More: got.More, Count: got.Count}, e.keep(size)
 }
 
 // rangeOp reads within a txn: its own writes included, unless it names a revision.
 func (e *evaluator) rangeOp(r *pb.RangeRequest) (*pb.RangeResponse, error) {
+	if r.Revision > 0 && e.env.Historic != nil {
+		return e.historicOp(r)
+	}
 	q := PlanRange(r)
 	late := r.Revision <= 0 && e.env.Fresh && len(e.writes) > 0 && IsPending(e.env.Self) &&
 		q.Filtered() && q.maxNamed() > int64(e.env.Current)
@@ -437,29 +487,21 @@ func (e *evaluator) read(r *pb.RangeRequest, q *Query) (Part, error) {
 	if err := e.env.checkSpan(span); err != nil {
 		return Part{}, err
 	}
-	if state, ok := e.env.State.(Counter); ok && q.CountOnly && r.Revision <= 0 {
-		return e.count(state, span)
+	at := ids.Revision(max(r.Revision, 0))
+	if p, ok := e.env.State.(*Paged); ok {
+		return e.readPaged(p, span, at, q)
 	}
-	scan := func(span ids.Span, withValue bool, fn func([]byte, *storage.Version) bool) error {
-		if r.Revision > 0 {
-			return e.env.State.ScanAt(span, ids.Revision(r.Revision), withValue, fn)
-		}
-		return e.scan(span, withValue, fn)
+	if state, ok := e.env.State.(Counter); ok && q.CountOnly && at == 0 {
+		n, err := e.count(state, span)
+		return Part{Count: n}, err
 	}
 	// A State cannot be scanned in reverse order, so everything is read if the last keys are wanted.
 	if q.Reverse {
 		q.Limit = 0
 	}
-	var short error
-	err := scan(span, q.WithValue, func(key []byte, v *storage.Version) bool {
-		had := c.size
-		more := c.addCopy(key, v)
-		short = e.keep(c.size - had)
-		return more && short == nil
-	})
-	err = cmp.Or(err, short)
-	if rest := (ids.Span{Start: ids.Next(c.lastKey), End: span.End}); err == nil && c.full && !rest.Empty() {
-		err = scan(rest, false, func([]byte, *storage.Version) bool {
+	err := e.collect(&c, span, at)
+	if rest := (ids.Span{Start: ids.Next(c.lastKey), End: span.End}); err == nil && c.full {
+		err = e.scan(rest, at, Query{}, func([]byte, *storage.Version) bool {
 			c.count++
 			return true
 		})
@@ -468,4 +510,16 @@ func (e *evaluator) read(r *pb.RangeRequest, q *Query) (Part, error) {
 		return Part{}, err
 	}
 	return c.part()
+}
+
+// collect adds the keys of a span to c, until c is full.
+func (e *evaluator) collect(c *collector, span ids.Span, at ids.Revision) error {
+	var short error
+	err := e.scan(span, at, *c.q, func(key []byte, v *storage.Version) bool {
+		had := c.size
+		more := c.addCopy(key, v)
+		short = e.keep(c.size - had)
+		return more && short == nil
+	})
+	return cmp.Or(err, short)
 }

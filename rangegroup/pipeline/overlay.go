@@ -65,6 +65,42 @@ func (o *overlay) drop(w *eval.Write, seq int64) {
 type pipelineState struct {
 	view    *storage.View
 	overlay *overlay
+	// request is what the current request has scanned, and batch what all requests of the batch have.
+	request, batch scanned
+}
+
+// scanned measures the work of scans, during which the range's worker serves no other request.
+type scanned struct{ keys, bytes int }
+
+const (
+	// scanKeysMax is how many keys a request may scan on the worker: a few milliseconds of work. Beyond that,
+	// or beyond answerBytesMax, its coordinator locks the keys and reads them like any reader.
+	scanKeysMax = 10_000
+	// batchScans is how many of the largest scans fill a batch.
+	batchScans = 8
+)
+
+// exceeds reports whether the work is more than that of the n largest scans.
+func (s scanned) exceeds(n int) bool { return s.keys > n*scanKeysMax || s.bytes > n*answerBytesMax }
+
+// charge adds work to the current request, and reports whether it may go on.
+func (s *pipelineState) charge(keys, bytes int) bool {
+	s.request = scanned{s.request.keys + keys, s.request.bytes + bytes}
+	s.batch = scanned{s.batch.keys + keys, s.batch.bytes + bytes}
+	return !s.request.exceeds(1)
+}
+
+// metered returns fn for a scan that ends when the request has scanned too much.
+func (s *pipelineState) metered(fn func([]byte, *storage.Version) bool) func([]byte, *storage.Version) bool {
+	return func(key []byte, v *storage.Version) bool { return s.charge(1, len(key)+len(v.Value)) && fn(key, v) }
+}
+
+// scanError returns the error of a metered scan.
+func (s *pipelineState) scanError(err error) error {
+	if err == nil && s.request.exceeds(1) {
+		return eval.ErrManyWrites
+	}
+	return err
 }
 
 var _ eval.State = (*pipelineState)(nil)
@@ -79,9 +115,12 @@ func (s *pipelineState) Latest(key []byte, withValue bool) (storage.Version, boo
 	return s.view.Latest(key)
 }
 
-func (s *pipelineState) Scan(
-	span ids.Span, withValue bool, fn func(key []byte, v *storage.Version) bool,
-) error {
+func (s *pipelineState) Scan(span ids.Span, withValue bool, fn func(key []byte, v *storage.Version) bool) error {
+	return s.scanError(s.scan(span, withValue, s.metered(fn)))
+}
+
+// scan is Scan without a limit.
+func (s *pipelineState) scan(span ids.Span, withValue bool, fn func(key []byte, v *storage.Version) bool) error {
 	// The overlay is small, because the pipeline is bounded, and scans inside transactions are rare. Sorting
 	// its keys for each scan is cheaper than keeping it sorted for every put.
 	var pending []string
@@ -122,10 +161,10 @@ func (s *pipelineState) Scan(
 func (s *pipelineState) ScanAt(
 	span ids.Span, at ids.Revision, withValue bool, fn func(key []byte, v *storage.Version) bool,
 ) error {
-	return s.view.Scan(span, at, storage.ScanOptions{WithoutValue: !withValue}, fn)
+	return s.scanError(s.view.Scan(span, at, storage.ScanOptions{WithoutValue: !withValue}, s.metered(fn)))
 }
 
-// see is Scan for callers that keep the keys and versions. A single key is looked up.
+// see is scan for callers that keep the keys and versions. A single key is looked up.
 func (s *pipelineState) see(span ids.Span, withValue bool, fn func(key []byte, v *storage.Version) bool) error {
 	if span.Single() {
 		v, ok, err := s.Latest(span.Start, withValue)
@@ -137,7 +176,7 @@ func (s *pipelineState) see(span ids.Span, withValue bool, fn func(key []byte, v
 		}
 		return err
 	}
-	return s.Scan(span, withValue, func(key []byte, v *storage.Version) bool {
+	return s.scan(span, withValue, func(key []byte, v *storage.Version) bool {
 		own := *v
 		own.Value = nil
 		if withValue {
@@ -147,9 +186,13 @@ func (s *pipelineState) see(span ids.Span, withValue bool, fn func(key []byte, v
 	})
 }
 
-// count counts the live keys of a span without copying any.
-func (s *pipelineState) count(span ids.Span) (int64, error) {
-	n, err := s.view.Count(span, eval.PendingBase-1)
+// count counts the live keys of a span without copying any. If it is metered, it fails like Scan.
+func (s *pipelineState) count(span ids.Span, metered bool) (n int64, err error) {
+	err = s.view.Keys(span, eval.PendingBase-1, func([]byte) bool {
+		n++
+		return !metered || s.charge(1, 0)
+	})
+	err = s.scanError(err)
 	for k, e := range s.overlay.keys {
 		if err != nil {
 			break

@@ -8,8 +8,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/rangegroup/request"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -78,21 +76,11 @@ const putBytesMax = 13 << 20
 // answerBytesMax leaves space for what a message holds besides an answer.
 const answerBytesMax = transport.MaxPayload - 1<<10
 
-// errLargeAnswer refuses a request that could be carried out but not answered. Otherwise its client would be
-// told that it had failed.
-var errLargeAnswer = status.Error(codes.ResourceExhausted,
-	"pontoon: the answer would be larger than what one node sends another; ask for less of what was there")
-
-// inBounds returns the result of a request, or an error if that is too large for an entry or for an answer to
-// another node.
+// inBounds returns the result of a request, or eval.ErrManyWrites if that is too large for an entry or for an
+// answer to another node.
 func (p *Proposal) inBounds(result eval.Result, err error) (eval.Result, error) {
-	switch {
-	case err != nil:
-		return result, err
-	case eval.WritesSize(result.Writes) > writesMax:
+	if err == nil && (eval.WritesSize(result.Writes) > writesMax || p.Remote && proto.Size(result.Response) > answerBytesMax) {
 		return eval.Result{}, eval.ErrManyWrites
-	case p.Remote && proto.Size(result.Response) > answerBytesMax:
-		return eval.Result{}, errLargeAnswer
 	}
-	return result, nil
+	return result, err
 }

@@ -41,6 +41,7 @@ type preparedTxn struct {
 	// cleanup is set once it is decided here, if its locks have to stay until that is applied.
 	cleanup      bool
 	spanDeletion *spanDeletion // its deletion of spans, if that is under way
+	inherited    bool          // it was loaded from the engine, so a deletion may have begun already
 	contradicted bool          // a commit at or below commitAfter has been logged
 }
 
@@ -173,6 +174,7 @@ func (pl *Pipeline) loadTxns() error {
 		}
 		h := newHeld(rec, now)
 		h.only = revokedKeys(pl, rec.Revoke)
+		h.inherited = true
 		t.hold(h)
 		t.unsettled[h.attempt] = h
 		return true

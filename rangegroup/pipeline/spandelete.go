@@ -50,7 +50,7 @@ func (pl *Pipeline) evaluateSpanDeletion(
 	if d == nil {
 		d = &spanDeletion{driver: it.p}
 		for _, del := range deletes {
-			n, err := pl.countSpanDeletion(env.State.(*pipelineState), &del)
+			n, err := pl.countSpanDeletion(env.State.(*pipelineState), h, &del)
 			if err != nil {
 				pl.finish(it.p, nil, err)
 				return false
@@ -97,9 +97,12 @@ func (pl *Pipeline) evaluateSpanDeletion(
 }
 
 // countSpanDeletion counts the keys that the deletion of a span concerns.
-func (pl *Pipeline) countSpanDeletion(s *pipelineState, del *storage.SpanDelete) (int64, error) {
+func (pl *Pipeline) countSpanDeletion(s *pipelineState, h *preparedTxn, del *storage.SpanDelete) (int64, error) {
 	if del.Lease == 0 {
-		return s.count(del.Span)
+		if !h.inherited && del.Limit > 0 {
+			return del.Limit, nil // the coordinator has counted them under the locks, and none was deleted since
+		}
+		return s.count(del.Span, false)
 	}
 	return keysOf(pl, del.Lease, del.Incarnation).in(del.Span).Count(), nil
 }

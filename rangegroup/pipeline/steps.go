@@ -63,12 +63,6 @@ func (s *step) size() (n int) {
 	return n
 }
 
-// observedBytesMax bounds the keys and values that one Prepare answers with.
-const observedBytesMax = 8 << 20
-
-var errObservedTooMuch = status.Error(codes.ResourceExhausted, "pontoon: a transaction over several ranges would read "+
-	"more than 8 MiB in one range; read it on its own or with a limit")
-
 // evaluateStep evaluates a step. If admit is false, the step does not enter a batch: it is answered already,
 // or it waits.
 func (pl *Pipeline) evaluateStep(env *eval.Env, p *Proposal) (it item, admit bool) {
@@ -205,7 +199,7 @@ func (pl *Pipeline) evaluatePrepare(
 	if h == nil && pl.prepareWaits(t, p, op, &part) {
 		return item{}, false
 	}
-	seen, err := observe(env.State.(*pipelineState), op.Observe)
+	seen, err := observe(env.State.(*pipelineState), op)
 	if err != nil {
 		t.locks.freed = true
 		pl.finish(p, nil, err)
@@ -287,42 +281,6 @@ func (pl *Pipeline) unmet(env *eval.Env, op *pontoonpb.PrepareRequest) (bool, er
 		}
 	}
 	return eval.Unmet(env, list)
-}
-
-// observe reads spans as evaluation sees them.
-func observe(s *pipelineState, wanted []*pontoonpb.Observe) ([]*pontoonpb.Observation, error) {
-	out := make([]*pontoonpb.Observation, len(wanted))
-	room := observedBytesMax
-	for i, o := range wanted {
-		span := wire.SpanFromProto(o.Span)
-		seen := &pontoonpb.Observation{}
-		out[i] = seen
-		if o.Want == pontoonpb.Observe_COUNT {
-			n, err := s.count(span)
-			if err != nil {
-				return nil, err
-			}
-			seen.Count = n
-			continue
-		}
-		err := s.see(span, o.Want == pontoonpb.Observe_VALUES, func(key []byte, v *storage.Version) bool {
-			room -= len(key) + len(v.Value) + 32
-			if room >= 0 {
-				seen.Records = append(seen.Records, &pontoonpb.Record{
-					Key: key, Create: int64(v.Create), Mod: int64(v.Mod), Version: v.Version, Lease: v.Lease, Value: v.Value,
-				})
-			}
-			return room >= 0
-		})
-		if err != nil {
-			return nil, err
-		}
-		if room < 0 {
-			return nil, errObservedTooMuch
-		}
-		seen.Count = int64(len(seen.Records))
-	}
-	return out, nil
 }
 
 // known makes an item answer with the outcome of an attempt. It returns false if there is none.

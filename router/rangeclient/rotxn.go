@@ -2,9 +2,11 @@ package rangeclient
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"slices"
 	"sort"
+	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
@@ -22,21 +24,51 @@ import (
 func (c *Client) readOnlyTxn(
 	ctx context.Context, req *pb.TxnRequest, spans []ids.Span, memory *eval.Allowance, t *timing,
 ) (proto.Message, error) {
-	x := &roTxn{reader: reader{client: c, t: *t}, txn: req, spans: spans, memory: memory}
+	var resp proto.Message
+	err := c.atOneRevision(ctx, spans, t, func(x *roTxn) error {
+		leased := false
+		memory.Reuse()
+		env := eval.Env{
+			State: eval.NewPaged(x), Self: x.at + 1, Current: x.at, Floor: x.floor, Fresh: true, Memory: memory,
+			LeaseExists: func(int64) bool {
+				// The Txn would put a key. Only the range of that key knows whether the lease exists.
+				leased = true
+				return true
+			},
+		}
+		res, err := eval.Txn(&env, req)
+		if leased || err == nil && res.Mutates {
+			return nil // only ReadTxn can ask for such a Txn
+		}
+		resp = res.Response
+		return err
+	})
+	return resp, err
+}
+
+// View is for txn.Config.View: it calls fn with the spans as a linearizable read sees them.
+func (c *Client) View(ctx context.Context, spans []ids.Span, fn func(eval.Pager) error) error {
+	return c.atOneRevision(ctx, spans, &timing{start: time.Now()}, func(x *roTxn) error { return fn(x) })
+}
+
+// atOneRevision calls fn with the state of spans at a current revision. If one of its reads fails and may
+// succeed later, fn is called again with a newer state.
+func (c *Client) atOneRevision(ctx context.Context, spans []ids.Span, t *timing, fn func(*roTxn) error) error {
+	x := &roTxn{reader: reader{client: c, t: *t}, spans: spans}
 	x.ctx = deadlineContext{Context: ctx, at: t.start.Add(c.timeout)}
 	defer x.ctx.release()
-	var resp proto.Message
 	err := x.untilDone(func(attempt int) (_ *Route, _ ids.NodeID, err error) {
 		x.failed, x.asked = nil, 0
-		resp, err = x.try(attempt)
+		if err = x.begin(attempt); err == nil {
+			begun := time.Now()
+			err = fn(x)
+			x.t.read.add(time.Since(begun), x.routes[0], c.self)
+		}
 		return x.failed, x.asked, err
 	})
 	x.t.ranges = x.routes
 	*t = x.t
-	if err != nil {
-		return nil, err
-	}
-	return resp, nil
+	return err
 }
 
 // ReadTxn implements txn.Net.
@@ -52,15 +84,13 @@ func (c *Client) ReadTxn(ctx context.Context, req *pb.TxnRequest) (resp *pb.TxnR
 	return msg.(*pb.TxnResponse), true, nil
 }
 
-// roTxn is the state of the keyspace at the revision of a read-only Txn. It uses the routes, claims, clock
-// and context of reader.
+// roTxn is the eval.Pager for the revision at which a Txn reads. It uses the routes, claims, clock and context
+// of reader.
 type roTxn struct {
 	reader
-	txn    *pb.TxnRequest
-	spans  []ids.Span // everything that the Txn may read
-	memory *eval.Allowance
+	spans []ids.Span // everything that the Txn may read
 
-	at ids.Revision
+	at, floor ids.Revision
 	// early has reads of single keys that other nodes were asked for before the Txn needs them. So a Txn with
 	// many keys waits for one round trip, not for one after the other.
 	early map[string]*otherRead
@@ -74,57 +104,34 @@ func (x *roTxn) fail(r *Route, asked ids.NodeID, err error) error {
 	return err
 }
 
-// try is one attempt.
-func (x *roTxn) try(attempt int) (proto.Message, error) {
+// begin chooses the revision of an attempt, and waits until the local replicas can be read there.
+func (x *roTxn) begin(attempt int) error {
 	client := x.client
 	if err := x.locate(); err != nil {
-		return nil, err
+		return err
 	}
 	x.recheckLagging()
 	x.tickets, x.claims = client.askLeaders(x.tickets[:0], x.routes, attempt), x.claims[:0]
 	begun := time.Now()
-	floor := ids.Revision(0)
 	for i := range x.tickets {
 		c, err := client.awaitClaim(&x.ctx, x.routes[i:], x.tickets[i:], attempt)
 		t := x.tickets[i]
 		now := time.Now()
 		x.t.claim.add(now.Sub(begun), x.routes[i], t.asked)
 		if begun = now; err != nil {
-			return nil, x.fail(x.routes[i], t.asked, err)
+			return x.fail(x.routes[i], t.asked, err)
 		}
 		x.claims = append(x.claims, c)
 		if i == 0 {
-			x.at, floor = c.Revision, c.Floor
+			x.at, x.floor = c.Revision, c.Floor
 		}
-		x.at, floor = min(x.at, c.Revision), max(floor, c.Floor)
+		x.at, x.floor = min(x.at, c.Revision), max(x.floor, c.Floor)
 	}
 	if err := permittedAt(&x.ctx, x.claims...); err != nil {
-		return nil, err
+		return err
 	}
 	x.askEarly()
-	if err := x.catchUp(); err != nil {
-		return nil, err
-	}
-	begun = time.Now()
-	leased := false
-	x.memory.Reuse()
-	env := eval.Env{
-		State: x, Self: x.at + 1, Current: x.at, Floor: floor, Fresh: true, Memory: x.memory,
-		LeaseExists: func(int64) bool {
-			// The Txn would put a key. Only the range of that key knows whether the lease exists.
-			leased = true
-			return true
-		},
-	}
-	res, err := eval.Txn(&env, x.txn)
-	x.t.read.add(time.Since(begun), x.routes[0], client.self)
-	switch {
-	case leased || err == nil && res.Mutates:
-		return nil, nil // only ReadTxn can ask for such a Txn
-	case err != nil:
-		return nil, err
-	}
-	return res.Response, nil
+	return x.catchUp()
 }
 
 // locate finds the ranges of all spans, in key order and without duplicates.
@@ -199,7 +206,7 @@ func (x *roTxn) askEarly() {
 		if x.early == nil {
 			x.early = make(map[string]*otherRead)
 		}
-		x.early[string(s.Start)] = x.askOther(r, s, x.at, 1)
+		x.early[string(s.Start)] = x.askOther(r, s, x.at, eval.Query{Limit: 1})
 	}
 }
 
@@ -208,15 +215,20 @@ type otherRead struct {
 	asked  ids.NodeID
 	answer chan answer // has a buffer for one answer
 	taken  bool
-	more   bool // the other node has cut its answer short
-	kvs    []*mvccpb.KeyValue
+	resp   pb.RangeResponse // More is set if the other node has cut it short
 }
 
-// askOther asks another node for the first keys of a span. If the span has more, the answer has more than
-// limit keys, or is cut short.
-func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, limit int64) *otherRead {
-	// The call has the span of the part. The request's own span only has to be valid.
-	req := &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Limit: limit}
+// askOther asks another node for a page or a count, as eval.Pager defines them.
+func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, q eval.Query) *otherRead {
+	// The call has the span of the part. The request's own span only has to be valid. Unless q is KeysOnly,
+	// values are read, because without them the leases would be missing too.
+	req := &pb.RangeRequest{
+		Key: []byte{0}, RangeEnd: []byte{0}, Limit: q.Limit, CountOnly: q.CountOnly, KeysOnly: q.KeysOnly,
+		MinModRevision: q.MinMod, MaxModRevision: q.MaxMod, MinCreateRevision: q.MinCreate, MaxCreateRevision: q.MaxCreate,
+	}
+	if q.Reverse {
+		req.SortOrder = pb.RangeRequest_DESCEND
+	}
 	o := &otherRead{asked: x.client.leaderOf(r, x.t.attempts), answer: make(chan answer, 1)}
 	if o.asked == x.client.self {
 		// The local replica is gone or never existed, so the other replicas are asked in turn.
@@ -237,9 +249,9 @@ func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, limit int64) *ot
 }
 
 // takeOther waits for the answer to askOther. It may be called again for the same read.
-func (x *roTxn) takeOther(r *Route, o *otherRead) ([]*mvccpb.KeyValue, error) {
+func (x *roTxn) takeOther(r *Route, o *otherRead) (*pb.RangeResponse, error) {
 	if o.taken {
-		return o.kvs, nil
+		return &o.resp, nil
 	}
 	var a answer
 	select {
@@ -247,36 +259,17 @@ func (x *roTxn) takeOther(r *Route, o *otherRead) ([]*mvccpb.KeyValue, error) {
 	case <-x.ctx.Done():
 		a.err = x.ctx.Err()
 	}
-	var resp pb.RangeResponse
 	if a.err == nil {
-		a.err = decodeReply(a.bytes, &resp)
+		a.err = decodeReply(a.bytes, &o.resp)
 	}
 	if a.err != nil {
 		return nil, x.fail(r, o.asked, a.err)
 	}
-	o.taken, o.kvs, o.more = true, resp.Kvs, resp.More
-	return o.kvs, nil
+	o.taken = true
+	return &o.resp, nil
 }
 
-// part reads the first keys of a span within a range: up to one more than limit, and fewer if they are large.
-func (x *roTxn) part(
-	r *Route, s ids.Span, at ids.Revision, limit int64, withValue bool,
-) (kvs []*mvccpb.KeyValue, more bool, err error) {
-	if !x.here(r) {
-		// Values are always read here, because without them the leases would be missing too.
-		o := x.askOther(r, s, at, limit)
-		kvs, err = x.takeOther(r, o)
-		return kvs, o.more || int64(len(kvs)) > limit, err
-	}
-	q := eval.Query{WithValue: withValue, Limit: limit + 1, SkipCount: true, Bytes: 2 * scanBytes}
-	part, err := x.client.ranges.Read(&x.ctx, r.desc.ID, s, at, q)
-	if err != nil {
-		return nil, false, x.fail(r, x.client.self, err)
-	}
-	return part.KVs, int64(len(part.KVs)) > limit || sizeOf(part.KVs) > q.Bytes, nil
-}
-
-// Latest implements eval.State. If a key is deleted at the revision, Latest reports that it does not exist.
+// Latest implements eval.Pager. If a key is deleted at the revision, Latest reports that it does not exist.
 func (x *roTxn) Latest(key []byte, withValue bool) (v eval.Version, ok bool, err error) {
 	r := x.routeOf(key)
 	if r == nil {
@@ -284,64 +277,89 @@ func (x *roTxn) Latest(key []byte, withValue bool) (v eval.Version, ok bool, err
 	}
 	var kvs []*mvccpb.KeyValue
 	if o := x.early[string(key)]; o != nil {
-		kvs, err = x.takeOther(r, o)
+		var resp *pb.RangeResponse
+		resp, err = x.takeOther(r, o)
+		kvs = resp.GetKvs()
 	} else {
-		kvs, _, err = x.part(r, ids.Span{Start: key, End: ids.Next(key)}, x.at, 1, withValue)
+		kvs, _, err = x.Page(ids.Span{Start: key, End: ids.Next(key)}, 0, eval.Query{WithValue: withValue, Limit: 1})
 	}
 	if err != nil || len(kvs) == 0 {
 		return v, false, err
 	}
-	return versionOf(kvs[0]), true, nil
+	return eval.VersionOf(kvs[0]), true, nil
 }
 
-// Scan implements eval.State.
-func (x *roTxn) Scan(s ids.Span, withValue bool, fn func(key []byte, v *eval.Version) bool) error {
-	return x.ScanAt(s, x.at, withValue, fn)
-}
-
-const (
-	// scanKeysFirst is how many keys a scan reads first. The size of later reads depends on the bytes so far.
-	scanKeysFirst = 64
-	// scanBytes is the target size of those later reads.
-	scanBytes = 1 << 20
-)
-
-// ScanAt implements eval.State. It reads one range after the other, in pieces, because the Txn may stop
-// anywhere.
-func (x *roTxn) ScanAt(
-	s ids.Span, at ids.Revision, withValue bool, fn func([]byte, *eval.Version) bool,
-) error {
-	limit := int64(scanKeysFirst)
+// Split implements eval.Pager.
+func (x *roTxn) Split(s ids.Span) (shares []ids.Span, _ error) {
 	for !s.Empty() {
 		r := x.routeOf(s.Start)
 		if r == nil {
-			return ErrNoRoute
+			return nil, ErrNoRoute
 		}
-		piece := s.Intersect(r.desc.Span)
-		kvs, more, err := x.part(r, piece, at, limit, withValue)
-		if err != nil {
-			return err
-		}
-		size := 0
-		for _, kv := range kvs {
-			v := versionOf(kv)
-			size += len(kv.Key) + len(kv.Value)
-			if !fn(ids.UserKey(kv.Key), &v) {
-				return nil
-			}
-		}
-		s.Start = piece.End
-		if more {
-			s.Start = ids.Next(ids.UserKey(kvs[len(kvs)-1].Key))
-		}
-		limit = nextChunk(limit, size, scanBytes)
+		shares = append(shares, s.Intersect(r.desc.Span))
+		s.Start = r.desc.Span.End
 	}
-	return nil
+	return shares, nil
 }
 
-func versionOf(kv *mvccpb.KeyValue) eval.Version {
-	return eval.Version{
-		Mod: ids.Revision(kv.ModRevision), Create: ids.Revision(kv.CreateRevision), Version: kv.Version,
-		Lease: kv.Lease, Value: kv.Value,
+// localPageBytes limits a page from a local replica. Other nodes limit their own.
+const localPageBytes = 2 << 20
+
+// Page implements eval.Pager.
+func (x *roTxn) Page(s ids.Span, at ids.Revision, q eval.Query) (kvs []*mvccpb.KeyValue, more bool, err error) {
+	if err := x.ctx.Err(); err != nil {
+		return nil, false, err
 	}
+	r, at := x.routeOf(s.Start), cmp.Or(at, x.at)
+	q.Limit = min(q.Limit, chunkKeysMax)
+	if !x.here(r) {
+		resp, err := x.takeOther(r, x.askOther(r, s, at, q))
+		return resp.GetKvs(), resp.GetMore() || int64(len(resp.GetKvs())) > q.Limit, err
+	}
+	q.Limit, q.SkipCount, q.Bytes = q.Limit+1, true, localPageBytes
+	part, err := x.client.ranges.Read(&x.ctx, r.desc.ID, s, at, q)
+	if err != nil {
+		return nil, false, x.fail(r, x.client.self, err)
+	}
+	return part.KVs, int64(len(part.KVs)) >= q.Limit || sizeOf(part.KVs) > q.Bytes, nil
+}
+
+// countsAhead is how many ranges count their keys for one Txn at a time.
+const countsAhead = 32
+
+// Count implements eval.Pager.
+func (x *roTxn) Count(shares []ids.Span, at ids.Revision) ([]int64, error) {
+	at = cmp.Or(at, x.at)
+	counts := make([]int64, 0, len(shares))
+	for some := range slices.Chunk(shares, countsAhead) {
+		if err := x.ctx.Err(); err != nil {
+			return nil, err
+		}
+		ctx, q := x.ctx.real(), eval.Query{CountOnly: true}
+		others, parts, errs := make([]*otherRead, len(some)), make([]eval.Part, len(some)), make([]error, len(some))
+		var local sync.WaitGroup
+		for i, s := range some {
+			if r := x.routeOf(s.Start); x.here(r) {
+				local.Go(func() { parts[i], errs[i] = x.client.ranges.Read(ctx, r.desc.ID, s, at, q) })
+			} else {
+				others[i] = x.askOther(r, s, at, q)
+			}
+		}
+		local.Wait()
+		for i, s := range some {
+			r := x.routeOf(s.Start)
+			if errs[i] != nil {
+				return nil, x.fail(r, x.client.self, errs[i])
+			}
+			if others[i] != nil {
+				resp, err := x.takeOther(r, others[i])
+				if err != nil {
+					return nil, err
+				}
+				parts[i].Count = resp.Count
+			}
+			counts = append(counts, parts[i].Count)
+		}
+	}
+	return counts, nil
 }

@@ -85,7 +85,7 @@ func (n *Node) openFront() (err error) {
 	f.txns, err = txn.New(txn.Config{
 		Node: n.id.Node, Incarnation: n.incarnation, SlowRequest: c.SlowRequest, Timeout: timeout,
 		Clock: c.Clock, Gone: n.peers.removed, Logger: n.log, Registerer: c.Registerer, Step: c.TxnStep,
-		Batches: n.batchesTxns, ShortLists: n.shortensLists,
+		Batches: n.batchesTxns, ShortLists: n.shortensLists, View: f.client.View, Memory: n.memory,
 	}, f.client, n.ranges)
 	if err != nil {
 		return err

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"net/url"
+	"sync"
 	"testing"
 	"time"
 
@@ -51,8 +52,13 @@ func startNodes(t *testing.T, o clusterOptions) (nodes []*node.Node) {
 	sim := simnet.New(simnet.Options{LivenessTimeout: electionTimeout})
 	t.Cleanup(sim.Close)
 	t.Cleanup(func() {
+		var closing sync.WaitGroup
+		defer closing.Wait()
 		for _, n := range nodes { // the first leads, and can hand over as long as there are others
-			_ = n.Close()
+			closing.Go(func() { _ = n.Close() })
+			if len(nodes) <= 3 { // more would each wait for ranges that have lost their quorum
+				closing.Wait()
+			}
 		}
 	})
 	for i := range o.nodes {
@@ -91,6 +97,9 @@ func config(t *testing.T, o clusterOptions, sim *simnet.Network, i int) node.Con
 	cfg.AdvertisePeerURLs = []url.URL{{Scheme: "http", Host: fmt.Sprintf("10.0.0.%d:2380", i+1)}}
 	cfg.AdvertiseClientURLs = []url.URL{{Scheme: "http", Host: fmt.Sprintf("10.0.0.%d:2379", i+1)}}
 	cfg.InitialSplits = o.splits
+	if o.nodes > 3 {
+		cfg.Replicas = 3 // so that each range has nodes without a replica
+	}
 	cfg.MaxTxnOps = uint(o.maxTxnOps)
 	cfg.ElectionTimeout = electionTimeout
 	cfg.CacheBytes, cfg.MemTableBytes = 16<<20, 16<<20

@@ -28,7 +28,7 @@ var (
 	seedFlag   = flag.Uint64("kvdiff.seed", 0, "the first seed; 0 takes one from the clock")
 	seedsFlag  = flag.Int("kvdiff.seeds", 4, "how many runs, each with the next seed; as many at once as -parallel says")
 	opsFlag    = flag.Int("kvdiff.ops", 6000, "number of requests in each")
-	nodesFlag  = flag.Int("kvdiff.nodes", 0, "nodes of the cluster (0: one for three seeds of four, else three)")
+	nodesFlag  = flag.Int("kvdiff.nodes", 0, "nodes of the cluster, with up to three replicas (0: one for three seeds of four, else three)")
 	splitsFlag = flag.Int("kvdiff.splits", -1, "at how many keys it is cut (-1: 8 to 16)")
 )
 

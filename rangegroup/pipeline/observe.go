@@ -1,0 +1,76 @@
+package pipeline
+
+import (
+	"errors"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/storage"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// observedBytesMax bounds the keys and values that one Prepare answers with.
+const observedBytesMax = 8 << 20
+
+// errObservedTooMuch is for coordinators that cannot read the keys themselves: batches, whose members then run
+// alone, and earlier releases.
+var errObservedTooMuch = status.Error(codes.ResourceExhausted, "pontoon: a transaction over several ranges would read "+
+	"more than 8 MiB in one range; read it on its own or with a limit")
+
+// observe reads the spans of a Prepare as evaluation sees them. It returns no observations if they are large
+// and the coordinator can read the keys itself.
+func observe(s *pipelineState, op *pontoonpb.PrepareRequest) ([]*pontoonpb.Observation, error) {
+	o := observer{state: s, optional: op.ObserveBytes > 0, room: observedBytesMax, spanRoom: int(op.ObserveBytes)}
+	out := make([]*pontoonpb.Observation, len(op.Observe))
+	for i, want := range op.Observe {
+		var err error
+		switch out[i], err = o.observe(want); {
+		case err == nil:
+		case !errors.Is(err, eval.ErrManyWrites):
+			return nil, err
+		case o.optional:
+			return nil, nil
+		default:
+			return nil, errObservedTooMuch
+		}
+	}
+	return out, nil
+}
+
+// observer collects the observations of one Prepare.
+type observer struct {
+	state    *pipelineState
+	optional bool // the coordinator can do without them
+	room     int  // bytes left for all records
+	spanRoom int  // if optional: bytes left for the records of spans with more than one key
+}
+
+// observe reads one span. It fails with eval.ErrManyWrites if there is too much.
+func (o *observer) observe(want *pontoonpb.Observe) (seen *pontoonpb.Observation, err error) {
+	span := wire.SpanFromProto(want.Span)
+	seen = &pontoonpb.Observation{}
+	if want.Want == pontoonpb.Observe_COUNT {
+		seen.Count, err = o.state.count(span, o.optional)
+		return seen, err
+	}
+	fits, metered := true, o.optional && !span.Single()
+	err = o.state.see(span, want.Want == pontoonpb.Observe_VALUES, func(key []byte, v *storage.Version) bool {
+		seen.Records = append(seen.Records, &pontoonpb.Record{
+			Key: key, Create: int64(v.Create), Mod: int64(v.Mod), Version: v.Version, Lease: v.Lease, Value: v.Value,
+		})
+		size := len(key) + len(v.Value) + 32
+		o.room -= size
+		if fits = o.room >= 0; fits && metered {
+			o.spanRoom -= size
+			fits = o.spanRoom >= 0 && o.state.charge(1, size)
+		}
+		return fits
+	})
+	if err == nil && !fits {
+		err = eval.ErrManyWrites
+	}
+	seen.Count = int64(len(seen.Records))
+	return seen, err
+}
