@@ -176,13 +176,13 @@ func (s *Service) cluster() *balancer.Cluster {
 	s.mu.Lock()
 	dir := s.mu.catalog.Directory()
 	s.mu.Unlock()
-	return s.clusterOf(dir.All())
+	return s.clusterOf(dir.InKeyOrder())
 }
 
 // rangesPerLock is the number of ranges that a snapshot reads before it lets reports in.
 const rangesPerLock = 1024
 
-// clusterOf returns a snapshot of all nodes and the given ranges.
+// clusterOf returns a snapshot of all nodes and the given ranges, which are in key order.
 func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	now := s.cfg.Clock.Now()
 	s.mu.Lock()
@@ -214,7 +214,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 		}
 		st.mu.Unlock()
 	}
-	applyPins(&rangeIndex{c: c}, jobs, time.Now())
+	applyPins(c, jobs, time.Now())
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, n := range nodes {

@@ -5,6 +5,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // queuedCallsMax bounds the catalog calls of one node that wait to be served.
@@ -18,8 +20,9 @@ type callQueue struct {
 
 	mu struct {
 		sync.Mutex
-		waiting map[ids.NodeID][]queuedCall // has an entry while the node's goroutine runs
-		closed  bool
+		waiting  map[ids.NodeID][]queuedCall // has an entry while the node's goroutine runs
+		previews int                         // in progress
+		closed   bool
 	}
 }
 
@@ -64,7 +67,33 @@ func (q *callQueue) drain(from ids.NodeID) {
 	}
 }
 
-// close waits for the queued calls, and rejects later ones.
+// previewsMax bounds the previews in progress. They are expensive, and even a viewer may ask for them.
+const previewsMax = 4
+
+var errPreviewsBusy = status.Errorf(codes.Unavailable,
+	"pontoon: the placement leader is already computing %d previews: retry in a few seconds", previewsMax)
+
+// preview starts a preview on its own goroutine, so that it does not delay the reports of the node that asks.
+func (q *callQueue) preview(answer func()) error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	switch {
+	case q.mu.closed:
+		return &ids.NotLeaderError{Range: ids.PlacementRange}
+	case q.mu.previews >= previewsMax:
+		return errPreviewsBusy
+	}
+	q.mu.previews++
+	q.done.Go(func() {
+		answer()
+		q.mu.Lock()
+		q.mu.previews--
+		q.mu.Unlock()
+	})
+	return nil
+}
+
+// close waits for the queued calls and the previews, and rejects later ones.
 func (q *callQueue) close() {
 	q.mu.Lock()
 	q.mu.closed = true

@@ -42,8 +42,15 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		return
 	}
 	if q := c.GetPlan(); q != nil {
-		p, err := s.answerPlan(q)
-		done(&pontoonpb.PlacementReply{Plan: p}, err)
+		answer := func() {
+			p, err := s.answerPlan(q)
+			done(&pontoonpb.PlacementReply{Plan: p}, err)
+		}
+		if !isPreview(q) {
+			answer()
+		} else if err := s.calls.preview(answer); err != nil {
+			done(nil, err)
+		}
 		return
 	}
 	if shown, ok, err := s.show(c); ok {
@@ -90,6 +97,11 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 	})
 }
 
+// isPreview reports whether a query needs a forecast of the whole cluster, which costs up to a hundred plans.
+func isPreview(q *pontoonpb.PlanQuery) bool {
+	return q.GetSuppose() != nil || len(q.GetSupposeSettings()) > 0 || len(q.GetRules().GetSuppose()) > 0
+}
+
 // answerPlan answers a query for the plan, or for the preview of a command.
 func (s *Service) answerPlan(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
 	switch set := q.GetSuppose(); {
@@ -97,8 +109,6 @@ func (s *Service) answerPlan(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, erro
 		return s.checkJob(catalog.JobFromProto(q.GetSupposeJob()))
 	case len(set.GetLabels()) > 0:
 		return s.previewLabels(set)
-	case len(set.GetOthers()) > 0:
-		return s.previewDecommission(set)
 	}
 	p, err := s.explain(q)
 	s.reports.countPending(p.GetJobs())

@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -66,11 +67,12 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 		out.ToleranceAfter = out.FaultToleranceAfter.Nodes
 		out.Lines = append(out.Lines, "now: "+margin.String(), "then, when all is moved: "+balancer.Tolerance(then).String())
 		if q.GetSuppose().GetState() == pontoonpb.NodeState_NODE_LEAVING {
-			out.Stuck = stuck(then, ids.NodeID(q.Suppose.GetNode()))
+			out.Stuck = stuck(then, overview.Named(q.Suppose))
 		}
 	}
 	switch {
 	case q.GetRangeId() != 0:
+		s.claimIfMoving(c, ids.RangeID(q.GetRangeId()))
 		out.Lines = append(out.Lines, balancer.Explain(c, ids.RangeID(q.GetRangeId()))...)
 	case q.GetNode() != 0:
 		out.Lines = append(out.Lines, balancer.ExplainNode(c, ids.NodeID(q.GetNode()))...)
@@ -97,9 +99,17 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 
 // suppose changes a snapshot as the command would that a query previews. It reports whether there is one.
 func (s *Service) suppose(c *balancer.Cluster, q *pontoonpb.PlanQuery) (bool, error) {
-	for i := range c.Nodes {
-		if q.GetSuppose() != nil && uint64(c.Nodes[i].ID) == q.Suppose.GetNode() {
-			c.Nodes[i].State = balancer.NodeState(q.Suppose.GetState())
+	set := q.GetSuppose()
+	if len(set.GetOthers()) > 0 && balancer.NodeState(set.GetState()) < balancer.Leaving {
+		return false, status.Error(codes.InvalidArgument, "pontoon: invalid request: only a removal can name several nodes")
+	}
+	for _, id := range overview.Named(set) {
+		n := nodeOf(c, id)
+		if n == nil {
+			return false, rpctypes.ErrGRPCMemberNotFound
+		}
+		if n.State != balancer.Gone {
+			n.State = balancer.NodeState(set.GetState())
 		}
 	}
 	for _, r := range q.GetSupposeSettings() {
@@ -115,14 +125,14 @@ func (s *Service) suppose(c *balancer.Cluster, q *pontoonpb.PlanQuery) (bool, er
 			now.Replicas, now.PlacementReplicas, now.SpreadBy = set.Replicas, set.PlacementReplicas, set.SpreadBy
 		}
 	}
-	return q.GetSuppose() != nil || len(q.GetSupposeSettings()) > 0, nil
+	return isPreview(q), nil
 }
 
 // stuckMax bounds the replicas that stuck lists.
 const stuckMax = 5
 
-// stuck lists replicas that a node would still have after all possible steps, and what they wait for.
-func stuck(then *balancer.Cluster, node ids.NodeID) (out []*pontoonpb.PlanStep) {
+// stuck lists replicas that some nodes would still have after all possible steps, and what they wait for.
+func stuck(then *balancer.Cluster, nodes []ids.NodeID) (out []*pontoonpb.PlanStep) {
 	why := map[ids.RangeID]string{}
 	for _, r := range balancer.MakePlan(then).Refusals {
 		if r.Range == 0 && r.Scheduler != balancer.Decommission {
@@ -134,8 +144,11 @@ func stuck(then *balancer.Cluster, node ids.NodeID) (out []*pontoonpb.PlanStep) 
 	}
 	for i := range then.Ranges {
 		d := then.Ranges[i].Desc
-		if _, ok := d.On(node); ok && len(out) < stuckMax {
-			out = append(out, &pontoonpb.PlanStep{RangeId: uint64(d.ID), Node: uint64(node), Reason: cmp.Or(why[d.ID], why[0])})
+		for _, node := range nodes {
+			if _, ok := d.On(node); ok && len(out) < stuckMax {
+				out = append(out, &pontoonpb.PlanStep{RangeId: uint64(d.ID), Node: uint64(node), Reason: cmp.Or(why[d.ID], why[0])})
+				break
+			}
 		}
 	}
 	return out

@@ -24,7 +24,7 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 	s.reports.mu.Lock()
 	last, repairsWait := s.reports.scatters, s.reports.plan != nil && s.reports.plan.Waiting > 0
 	s.reports.mu.Unlock()
-	index, scatters := &rangeIndex{c: c}, map[uint64]*balancer.Plan{}
+	scatters := map[uint64]*balancer.Plan{}
 	take := func(r *balancer.Range, step *balancer.Step) {
 		if step != nil && r.Busy == "" {
 			step.Range, step.Generation, step.Scheduler = r.Desc.ID, r.Desc.Generation, byOperator
@@ -35,7 +35,7 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 	for _, j := range jobs {
 		r, step, over := jobStep(c, j)
 		if j.Kind == catalog.JobScatter {
-			ranges, _ := index.in(j.Span())
+			ranges, _ := rangesIn(c, j.Span())
 			if repairsWait || slices.ContainsFunc(ranges, func(r *balancer.Range) bool { return losesVoter(c, r) }) {
 				scatters[j.ID] = last[j.ID] // repairs need the snapshot slots, and the planner needs these ranges
 				continue
@@ -59,7 +59,7 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 			take(r, step)
 		}
 	}
-	for r, node := range applyPins(index, jobs, time.Now()) {
+	for r, node := range applyPins(c, jobs, time.Now()) {
 		if step := returnLeader(c, r, node); step != nil {
 			take(r, step)
 		}
@@ -79,6 +79,25 @@ func losesVoter(c *balancer.Cluster, r *balancer.Range) bool {
 func claim(r *balancer.Range) {
 	if r.Pinned = true; r.Busy == "" {
 		r.Busy = "an operator moves it"
+	}
+}
+
+// claimIfMoving claims a range of a snapshot if a job is changing it, as the next plan will.
+func (s *Service) claimIfMoving(c *balancer.Cluster, id ids.RangeID) {
+	s.mu.Lock()
+	jobs := s.mu.catalog.Jobs()
+	s.mu.Unlock()
+	s.reports.mu.Lock()
+	scatters := s.reports.scatters
+	s.reports.mu.Unlock()
+	for _, j := range jobs {
+		r, _, over := jobStep(c, j)
+		if plan := scatters[j.ID]; plan != nil && plan.Moves[id] != nil {
+			r = rangeOf(c, id)
+		}
+		if r != nil && r.Desc.ID == id && over == "" {
+			claim(r)
+		}
 	}
 }
 

@@ -27,8 +27,8 @@ type seen struct {
 	// maps are replaced, never changed.
 	leaderless, behind map[ids.RangeID]time.Duration
 	history            *overview.History
-	work               balancer.Work // what remained after the last plan
-	done               overview.Done
+	work               balancer.Work      // what remained after the last plan
+	done               overview.Done      // until the last plan
 	events             []*pontoonpb.Event // of the last days, the oldest first
 	unsaved            bool               // events has some that the catalog lacks
 	saved              time.Duration      // when it was last given some
@@ -43,30 +43,26 @@ type leaving struct {
 // saveEvery is the least time between two writes of events.
 const saveEvery = 2 * time.Second
 
-// executed remembers why a range gets a replica, and counts the changes that are complete.
+// executed remembers why a range gets a replica.
 func (s *reports) executed(began time.Duration, step balancer.Step) {
+	if step.Kind != balancer.AddLearner {
+		return
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch step.Kind {
-	case balancer.AddLearner:
-		if s.seen.begun == nil {
-			s.seen.begun = map[ids.RangeID]overview.Doing{}
-		}
-		s.seen.begun[step.Range] = overview.Doing{Step: step, For: began}
-	case balancer.Promote:
-		s.seen.done.Replicas++
-		if r := s.ranges[step.Range]; r != nil {
-			s.seen.done.Bytes += r.report.GetBytes()
-		}
-	case balancer.RemoveReplica:
-		s.seen.done.Replicas++
+	if s.seen.begun == nil {
+		s.seen.begun = map[ids.RangeID]overview.Doing{}
 	}
+	s.seen.begun[step.Range] = overview.Doing{Step: step, For: began}
 }
 
 // look keeps a plan and its cluster for overviews, and writes down what has happened since the last one.
 func (s *Service) look(c *balancer.Cluster, plan *balancer.Plan, work balancer.Work) {
 	st := &s.reports
 	st.mu.Lock()
+	if st.seen.cluster != nil {
+		st.seen.done.Add(st.seen.cluster, c)
+	}
 	st.plan, st.seen.cluster, st.seen.work = plan, c, work
 	st.ended.expire(c.Now)
 	history := st.seen.history

@@ -22,43 +22,29 @@ import (
 // placement does not know yet.
 const returnAfter = 10 * time.Second
 
-// rangeIndex finds the ranges of a snapshot by key. It sorts them at its first use, since most clusters have no pins.
-type rangeIndex struct {
-	c      *balancer.Cluster
-	sorted []*balancer.Range
-}
-
-// in returns the ranges that overlap a span, in key order, and the range that starts at its end or nil.
-func (x *rangeIndex) in(span ids.Span) (ranges []*balancer.Range, next *balancer.Range) {
-	if x.sorted == nil {
-		for i := range x.c.Ranges {
-			if r := &x.c.Ranges[i]; r.Desc.ID != ids.PlacementRange {
-				x.sorted = append(x.sorted, r)
-			}
-		}
-		slices.SortFunc(x.sorted, func(a, b *balancer.Range) int { return bytes.Compare(a.Desc.Span.Start, b.Desc.Span.Start) })
+// rangesIn returns the ranges of a snapshot that overlap a span, and the range that starts at its end or nil.
+func rangesIn(c *balancer.Cluster, span ids.Span) (ranges []*balancer.Range, next *balancer.Range) {
+	all := c.Ranges
+	i := sort.Search(len(all), func(i int) bool { return bytes.Compare(all[i].Desc.Span.End, span.Start) > 0 })
+	for ; i < len(all) && bytes.Compare(all[i].Desc.Span.Start, span.End) < 0; i++ {
+		ranges = append(ranges, &all[i])
 	}
-	from := sort.Search(len(x.sorted), func(i int) bool { return bytes.Compare(x.sorted[i].Desc.Span.End, span.Start) > 0 })
-	to := from
-	for to < len(x.sorted) && bytes.Compare(x.sorted[to].Desc.Span.Start, span.End) < 0 {
-		to++
+	if i < len(all) && bytes.Equal(all[i].Desc.Span.Start, span.End) {
+		next = &all[i]
 	}
-	if to < len(x.sorted) && bytes.Equal(x.sorted[to].Desc.Span.Start, span.End) {
-		next = x.sorted[to]
-	}
-	return x.sorted[from:to], next
+	return ranges, next
 }
 
 // applyPins marks the pinned ranges of a snapshot, and returns the nodes on which leaders are pinned. Jobs are
 // sorted by age, so the newest of two overlapping pins wins.
-func applyPins(x *rangeIndex, jobs []catalog.Job, now time.Time) map[*balancer.Range]ids.NodeID {
+func applyPins(c *balancer.Cluster, jobs []catalog.Job, now time.Time) map[*balancer.Range]ids.NodeID {
 	leaders := map[*balancer.Range]ids.NodeID{}
-	short := func(r ids.ReplicaDesc) bool { return shortOfSpace(x.c, nodeOf(x.c, r.Node)) }
+	short := func(r ids.ReplicaDesc) bool { return shortOfSpace(c, nodeOf(c, r.Node)) }
 	for _, j := range jobs {
 		if !j.Until.After(now) {
 			continue
 		}
-		ranges, next := x.in(j.Span())
+		ranges, next := rangesIn(c, j.Span())
 		if next != nil {
 			next.Kept = true
 		}
@@ -71,10 +57,10 @@ func applyPins(x *rangeIndex, jobs []catalog.Job, now time.Time) map[*balancer.R
 		}
 	}
 	for r, node := range leaders {
-		if n := nodeOf(x.c, node); n == nil || !n.Live || whyNotLead(x.c, r, n) != "" {
+		if n := nodeOf(c, node); n == nil || !n.Live || whyNotLead(c, r, n) != "" {
 			delete(leaders, r)
 		} else if r.Leader == node {
-			r.LeaderSince = x.c.Now // the planner does not rebalance new leaders
+			r.LeaderSince = c.Now // the planner does not rebalance new leaders
 		}
 	}
 	return leaders

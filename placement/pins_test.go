@@ -2,6 +2,7 @@ package placement
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -49,7 +50,7 @@ func TestPins(t *testing.T) {
 				tc.change(c)
 			}
 			pin := catalog.Job{Kind: tc.kind, Start: string(span.Start), End: string(span.End), Until: now.Add(tc.left)}
-			applyPins(&rangeIndex{c: c}, []catalog.Job{pin}, now)
+			applyPins(c, []catalog.Job{pin}, now)
 			return balancer.MakePlan(c), func(id ids.RangeID) bool { return id != 0 && span.Overlaps(rangeOf(c, id).Desc.Span) }
 		}
 		p, covered := plan(balancer.MergeRanges)
@@ -97,4 +98,21 @@ func TestScatterWaitsForRepairs(t *testing.T) {
 			t.Errorf("%s: %d steps, claimed = %v", name, len(steps), claimed)
 		}
 	}
+}
+
+// TestExplainSeesJobs: the range of a job is not explained as if nothing were planned for it.
+func TestExplainSeesJobs(t *testing.T) {
+	s, c := &Service{}, lopsided()
+	s.mu.catalog = catalog.New(catalog.Bootstrap{Nodes: []catalog.Node{{ID: 1, DiskID: 1}}})
+	s.mu.catalog.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutJob{
+		PutJob: &pontoonpb.JobRecord{Kind: catalog.JobScatter, Start: ids.UserSpace.Start, End: ids.UserSpace.End}}})
+	s.jobSteps(lopsided())
+	for id := range s.reports.scatters[s.mu.catalog.Jobs()[0].ID].Moves {
+		s.claimIfMoving(c, id)
+		if lines := balancer.Explain(c, id); !strings.Contains(lines[len(lines)-1], "an operator moves it") {
+			t.Errorf("range %d: %q", id, lines)
+		}
+		return
+	}
+	t.Error("the scatter moves no range")
 }

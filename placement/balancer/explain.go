@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -53,13 +54,36 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 		}
 	}
 	lines = append(lines, p.refusalsOf(plan, func(r Refusal) bool { return r.Range == id })...)
-	if idle := p.survey.marks[i]&(taken|busy) == 0; idle && g.goal != nil {
-		lines = append(lines, "next: the move continues when its nodes are ready")
-	} else if idle {
-		lines = append(lines, "next: nothing")
+	if p.survey.marks[i]&(taken|busy) == 0 {
+		lines = append(lines, "next: "+p.prospect(g))
 	}
 	return lines
 }
+
+// prospect says what lies ahead of a range for which the plan has no step.
+func (p *Planner) prospect(g *group) string {
+	copies, removals := changesOf(g)
+	_, scattered := slices.BinarySearch(p.survey.scattered, g.i)
+	switch {
+	case g.goal != nil:
+		return "the move continues when its nodes are ready"
+	case copies+removals == 0 && !scattered && p.survey.marks[g.i]&straddles == 0:
+		return "nothing"
+	case g.leader < 0 || slices.ContainsFunc(p.plan.Refusals, func(r Refusal) bool { return r.Range == g.r.Desc.ID && !r.Queued() }):
+		return "nothing while the range is blocked"
+	case len(g.learners) > 0:
+		return "the new replica becomes a voter once it has caught up"
+	}
+	for _, name := range []string{Repair, Decommission, Spread, SplitRanges} {
+		if p.set.Paused[name] {
+			return "the range is queued for a change, but the " + name + " scheduler is paused"
+		}
+	}
+	return "the range is queued for a change, which starts when its nodes are ready"
+}
+
+// Queued reports whether the step only waits for its turn, which takes no operator.
+func (r Refusal) Queued() bool { return strings.HasPrefix(r.Reason, "waiting") }
 
 // ExplainNode returns lines that describe a node: what it has compared with the others, the next steps for
 // it, and what is refused and why.
@@ -72,14 +96,14 @@ func ExplainNode(c *Cluster, id ids.NodeID) []string {
 	}
 	a := &p.nodes[n]
 	lines := []string{
-		fmt.Sprintf("%s (%s) %s%s: %d replicas", a.title(), p.whereabouts(n), a.standing(), silence(a), a.replicas),
+		fmt.Sprintf("%s (%s) %s%s: %s", a.title(), p.whereabouts(n), a.standing(), silence(a), humanize.Count(a.replicas, "replica")),
 	}
 	lines = append(lines, p.levels(n)...)
 	if a.refuses != "" {
 		lines = append(lines, "not eligible for new replicas: "+a.refuses)
 	}
 	if a.in >= p.set.MovesPerNode {
-		lines = append(lines, fmt.Sprintf("receiving %d snapshots, the concurrency limit", a.in))
+		lines = append(lines, "receiving "+humanize.Count(a.in, "snapshot")+", the concurrency limit")
 	}
 	const most = 10
 	steps := 0
@@ -91,11 +115,11 @@ func ExplainNode(c *Cluster, id ids.NodeID) []string {
 		}
 	}
 	if steps > most {
-		lines = append(lines, fmt.Sprintf("next: %d more steps", steps-most))
+		lines = append(lines, "next: "+humanize.Count(steps-most, "more step"))
 	}
 	refusals := p.refusalsOf(plan, func(r Refusal) bool { return r.Node == id })
 	if len(refusals) > most {
-		refusals = append(refusals[:most], fmt.Sprintf("%d more blocked steps", len(refusals)-most))
+		refusals = append(refusals[:most], humanize.Count(len(refusals)-most, "more queued or blocked step"))
 	}
 	return append(lines, refusals...)
 }
@@ -119,15 +143,15 @@ func (p *Planner) describe(n int32, g *group, learner bool) string {
 	return fmt.Sprintf("%s (%s): %s; the node %s%s, at %s of the mean", a.title(), p.whereabouts(n), role, a.standing(), silence(a), percent(fill))
 }
 
-// amongPeers returns a node's levels relative to its peers, the nodes that the same placement rules allow. If the
-// rules set no node apart from it, peers is 0 and the levels are relative to the cluster.
+// amongPeers returns a node's levels relative to its peers: the nodes that can keep voters, and that the same
+// placement rules allow. If the rules set no node apart from it, peers is 0 and the levels are relative to the cluster.
 func (p *Planner) amongPeers(n int32) (level [measures]float64, peers int) {
 	var held [measures]float64
 	a, shares, apart := &p.nodes[n], 0.0, false
 	for i := range p.nodes {
 		o := &p.nodes[i]
 		switch {
-		case o != a && !o.member():
+		case !o.member():
 		case slices.ContainsFunc(p.set.Rules.All(), func(r *rule.Rule) bool { return r.Allows(o.Labels) != r.Allows(a.Labels) }):
 			apart = true
 		default:
@@ -219,7 +243,11 @@ func (p *Planner) refusalsOf(plan *Plan, mine func(Refusal) bool) (lines []strin
 			} else if at, ok := p.index[r.Node]; ok && p.focusNode == 0 {
 				where = " (" + p.nodes[at].title() + ")"
 			}
-			lines = append(lines, fmt.Sprintf("%s blocked%s: %s", r.Scheduler, where, r.Reason))
+			state := "blocked"
+			if r.Queued() {
+				state = "queued"
+			}
+			lines = append(lines, fmt.Sprintf("%s %s%s: %s", r.Scheduler, state, where, strings.TrimPrefix(r.Reason, "waiting: ")))
 		}
 	}
 	return lines

@@ -1,9 +1,11 @@
 package balancer
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -48,9 +50,9 @@ func TestExplain(t *testing.T) {
 		got  []string
 		want []string
 	}{
-		{Explain(c, 10), []string{"3 of 3 voters, 2 live", "on a (zone 1): leader", "unreachable for 1h0m0s", "repair blocked (d): waiting"}},
+		{Explain(c, 10), []string{"3 of 3 voters, 2 live", "on a (zone 1): leader", "unreachable for 1h0m0s", "repair queued (d): the"}},
 		{Explain(c, 99), []string{"range 99 not found"}},
-		{ExplainNode(c, nodeID("d")), []string{"d (zone 3) is up: 0 replicas", "receiving 100 snapshots", "repair blocked (range 10): waiting"}},
+		{ExplainNode(c, nodeID("d")), []string{"d (zone 3) is up: 0 replicas", "receiving 100 snapshots", "repair queued (range 10): the"}},
 		{ExplainNode(c, nodeID("c")), []string{"not eligible for new replicas: it is unreachable"}},
 		{ExplainNode(c, 99), []string{"node 63 not found"}},
 		{ExplainNode(c, nodeID("b")), []string{"it has 167% of the mean in replicas, and leads 1 of the ranges\nthe cluster has too few bytes and writes to rebalance by"}},
@@ -126,6 +128,33 @@ func TestReasonsForNewNodes(t *testing.T) {
 		}
 		if len(reasons) == 0 || !strings.HasSuffix(reasons[0], tc.want) {
 			t.Errorf("got %q, want %q", reasons, tc.want)
+		}
+	}
+}
+
+// TestExplainQueued: a range that has to change is never said to have nothing ahead, and a wait is no obstacle.
+func TestExplainQueued(t *testing.T) {
+	for _, tc := range []struct{ nodes, want string }{
+		{"a b c d", "next: nothing$"},
+		{"a b c:leaving d:taking", "decommission queued.*next: the (range is queued|move continues)"},
+		{"a b c:leaving d:full", "decommission blocked.*next: nothing while the range is blocked$"},
+		{"a/z1 b/z1 c/z2 d/z3:taking", "next: the (range is queued|move continues)"},
+	} {
+		got := strings.Join(Explain(parseCluster(t, tc.nodes, "a* b c"), 10), "; ")
+		if !regexp.MustCompile(tc.want).MatchString(got) {
+			t.Errorf("%s: got %q, want %s", tc.nodes, got, tc.want)
+		}
+	}
+}
+
+// TestExplainPeers: all nodes of a group count the same peers, also while one of them is leaving.
+func TestExplainPeers(t *testing.T) {
+	c := parseCluster(t, "a/z1 b/z1 c/z1:leaving d/z1 e/z2", "a* b c")
+	c.Settings.Rules = rule.NewSet(&rule.Rule{Require: []string{"zone=z1"}})
+	for _, name := range []string{"a", "c"} {
+		lines := ExplainNode(c, nodeID(name))
+		if !strings.HasSuffix(lines[0], ": 1 replica") || !strings.Contains(lines[1], "rules allow (3)") {
+			t.Errorf("%s: %q", name, lines)
 		}
 	}
 }

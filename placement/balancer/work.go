@@ -101,8 +101,12 @@ func changesOf(g *group) (copies, removals int) {
 		}
 		copies = max(copies, missing)
 	}
+	removals = len(g.stay) + len(g.leave) - g.target
 	if g.pool.keeps != "" {
-		return copies, max(len(g.leave)-copies, 0)
+		removals = len(g.leave) - copies
 	}
-	return copies, max(len(g.stay)+len(g.leave)-g.target, 0)
+	for _, r := range g.r.Desc.Replicas {
+		removals -= b2i(r.Leaving) // its successor votes already
+	}
+	return copies, max(removals, 0)
 }

@@ -72,18 +72,19 @@ const (
 
 // told has the words for the begin and the end of problems. Other kinds are no events.
 var told = map[string][2]string{
-	KindNoMajority:  {"ranges lost quorum and cannot accept writes", "all ranges regained quorum"},
-	KindLeaderless:  {"ranges have no leader", "all ranges have a leader again"},
-	kindStalled:     {"watchers are stalled by an unavailable range", "no watchers are stalled any more"},
-	KindFull:        {"%s is full", "%s accepts writes again"},
-	KindCorrupt:     {"a range has inconsistent replicas", "all replicas are consistent again"},
-	KindSilent:      {"%s is unreachable", "%s is reachable again"},
-	KindLink:        {"%s has a broken link to another node", "the links of %s recovered"},
-	KindSlow:        {"%s is slow", "%s is no longer slow"},
-	KindFewReplicas: {"ranges are under-replicated", "all ranges are fully replicated"},
-	KindNoMargin:    {"no fault tolerance left", "fault tolerance restored"},
-	kindDomainFatal: {"the loss of one failure domain would cost quorum", "quorum no longer depends on one failure domain"},
-	KindDrained:     {"%s is drained", "%s is back in service"},
+	KindNoMajority:   {"ranges lost quorum and cannot accept writes", "all ranges regained quorum"},
+	KindLeaderless:   {"ranges have no leader", "all ranges have a leader again"},
+	kindStalled:      {"watchers are stalled by an unavailable range", "no watchers are stalled any more"},
+	KindFull:         {"%s is full", "%s accepts writes again"},
+	kindShortOfSpace: {"%s is short of disk space", "%s is no longer short of disk space"},
+	KindCorrupt:      {"a range has inconsistent replicas", "all replicas are consistent again"},
+	KindSilent:       {"%s is unreachable", "%s is reachable again"},
+	KindLink:         {"%s has a broken link to another node", "the links of %s recovered"},
+	KindSlow:         {"%s is slow", "%s is no longer slow"},
+	KindFewReplicas:  {"ranges are under-replicated", "all ranges are fully replicated"},
+	KindNoMargin:     {"no fault tolerance left", "fault tolerance restored"},
+	kindDomainFatal:  {"the loss of one failure domain would cost quorum", "quorum no longer depends on one failure domain"},
+	KindDrained:      {"%s is drained", "%s is back in service"},
 }
 
 // Update compares the state with that of the last call. It returns what has happened in between, the
@@ -108,7 +109,7 @@ func (h *History) Update(s *State, now time.Time) (news []*pontoonpb.Event) {
 		}
 	}
 	current := map[problemKey]bool{}
-	for _, p := range append(Problems(s), s.view().domainWarnings()...) {
+	for _, p := range slices.Concat(Problems(s), s.view().domainWarnings(), s.shortages()) {
 		key := problemKey{p.Kind, p.Node}
 		b, known := h.begun[key]
 		if !known {
@@ -122,7 +123,7 @@ func (h *History) Update(s *State, now time.Time) (news []*pontoonpb.Event) {
 		h.begun[key], current[key] = b, true
 	}
 	for key, b := range h.begun {
-		if current[key] {
+		if current[key] || key.kind == kindShortOfSpace && current[problemKey{KindFull, key.node}] {
 			continue
 		}
 		if b.told && key.kind == KindNoMargin && s.view().mayFail == 0 {

@@ -1,6 +1,7 @@
 package overview
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 	"strings"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -15,6 +17,34 @@ import (
 type Done struct {
 	Replicas int
 	Bytes    uint64
+}
+
+// Add counts the changes of voters between two snapshots, whose ranges are in key order. What remains is counted in
+// the same snapshots, so no replica is both done and left. A voter that replaces another is one change.
+func (d *Done) Add(before, after *balancer.Cluster) {
+	old := before.Ranges
+	for i := range after.Ranges {
+		r := &after.Ranges[i]
+		for len(old) > 0 && old[0].Desc.ID != r.Desc.ID && bytes.Compare(old[0].Desc.Span.Start, r.Desc.Span.Start) <= 0 {
+			old = old[1:]
+		}
+		if len(old) > 0 && old[0].Desc.ID == r.Desc.ID && old[0].Desc != r.Desc {
+			added := VotersBeyond(r.Desc, old[0].Desc)
+			d.Replicas += max(added, VotersBeyond(old[0].Desc, r.Desc))
+			d.Bytes += uint64(added) * r.Bytes
+		}
+	}
+}
+
+// VotersBeyond counts the voters of d on nodes where other has none. The outgoing voters of a joint configuration
+// count as removed.
+func VotersBeyond(d, other *ids.Descriptor) (count int) {
+	votes := func(r ids.ReplicaDesc) bool { return !r.Learner && !r.Leaving }
+	for _, r := range d.Replicas {
+		there, ok := other.On(r.Node)
+		count += b2i(votes(r) && !(ok && votes(there)))
+	}
+	return count
 }
 
 const (
@@ -65,12 +95,17 @@ func (h *History) measure(s *State, out *pontoonpb.Rebalancing) {
 		return
 	}
 	out.SinceMs, out.ReplicasDone = (now - p.first.at).Milliseconds(), uint32(s.Done.Replicas-p.first.done.Replicas)
-	out.Blocked = p.recent[len(p.recent)-1].at-p.active >= blockedAfter
-	if from := p.recent[0]; now-from.at >= time.Second && !out.Blocked {
-		seconds := (now - from.at).Seconds()
-		out.ReplicasPerSecond = float64(s.Done.Replicas-from.done.Replicas) / seconds
-		out.BytesPerSecond = float64(s.Done.Bytes-from.done.Bytes) / seconds
+	from, to := p.recent[0], p.recent[len(p.recent)-1]
+	out.Blocked = to.at-p.active >= blockedAfter
+	if seconds := (to.at - from.at).Seconds(); seconds >= 1 && !out.Blocked {
+		out.ReplicasPerSecond = float64(to.done.Replicas-from.done.Replicas) / seconds
+		out.BytesPerSecond = float64(to.done.Bytes-from.done.Bytes) / seconds
 	}
+}
+
+// stalled reports whether a rebalancing is blocked, or has completed no replica in a whole window.
+func stalled(r *pontoonpb.Rebalancing) bool {
+	return r.Blocked || r.ReplicasPerSecond == 0 && r.SinceMs > paceWindow.Milliseconds()
 }
 
 // Rebalancing returns the progress of all repairs, decommissions and moves, or nil if the cluster is at rest. h
@@ -87,7 +122,7 @@ func Rebalancing(s *State, h *History) *pontoonpb.Rebalancing {
 		if h != nil {
 			h.measure(s, out)
 		}
-		out.WaitsFor = s.waitsFor()
+		out.WaitsFor = s.waitsFor(stalled(out))
 		out.RemainingMs = s.estimate(out).Milliseconds()
 	}
 	out.Text = progressText(out)
@@ -100,7 +135,7 @@ func (s *State) estimate(r *pontoonpb.Rebalancing) time.Duration {
 	switch {
 	case r.ReplicasPerSecond > 0:
 		return max(time.Duration(float64(w.Replicas)/r.ReplicasPerSecond*float64(time.Second)), time.Second)
-	case r.Blocked || r.SinceMs > paceWindow.Milliseconds(): // no replica was completed in a whole window
+	case stalled(r):
 		return 0
 	}
 	return max(w.Cooldown+s.copying(w.Replicas, w.Bytes), time.Second)
@@ -137,8 +172,9 @@ func progressText(r *pontoonpb.Rebalancing) string {
 	return strings.Join(parts, "; ")
 }
 
-// waitsFor says what holds up the replicas that remain.
-func (s *State) waitsFor() (out []string) {
+// waitsFor says what holds up the replicas that remain. Waiting for a turn or for a copy is normal, so it is only
+// named once the rebalancing has stalled.
+func (s *State) waitsFor(stalled bool) (out []string) {
 	if s.Work.Cooldown > 0 {
 		return []string{fmt.Sprintf("ranges that moved recently may move again in %s (the moveAgainAfter setting)",
 			humanize.Duration(max(s.Work.Cooldown, time.Second)))}
@@ -148,7 +184,7 @@ func (s *State) waitsFor() (out []string) {
 			out = append(out, text)
 		}
 	}
-	if copying := len(s.Plan.Arriving); copying > 0 {
+	if copying := len(s.Plan.Arriving); copying > 0 && stalled {
 		add(humanize.GroupedCount(copying, "new replica") + " receiving data (movesPerNode limits how many at once)")
 	}
 	for _, r := range s.Plan.Refusals {
@@ -158,7 +194,7 @@ func (s *State) waitsFor() (out []string) {
 			if !s.Work.Active {
 				add(pausedText(r.Scheduler))
 			}
-		case r.Range != 0:
+		case r.Range != 0 && (stalled || !r.Queued()):
 			add(strings.TrimPrefix(r.Reason, "waiting: "))
 		}
 	}

@@ -1,12 +1,16 @@
 package overview
 
 import (
+	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -54,6 +58,119 @@ func TestRebalancing(t *testing.T) {
 		if !strings.Contains(o.Verdict, step.verdict) || o.Rebalancing.GetText() != step.text ||
 			!strings.Contains(waiting, step.waiting) {
 			t.Errorf("step %d: %q, %q, waiting for %q", i, o.Verdict, o.Rebalancing.GetText(), waiting)
+		}
+	}
+}
+
+// TestProgressAddsUp runs the planner on a cluster whose steps take a random number of plans, and may pass through a
+// joint configuration. In each plan, what is left and what is done add up to the size of the job.
+func TestProgressAddsUp(t *testing.T) {
+	for seed := range uint64(200) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		c, want := randomJob(rng)
+		var (
+			planner balancer.Planner
+			done    Done
+		)
+		for plans := 0; ; plans++ {
+			plan := planner.Plan(c)
+			left := planner.Work().Replicas
+			if left+done.Replicas != want || plans > 1000 {
+				t.Fatalf("seed %d, plan %d: %d left and %d done, of %d", seed, plans, left, done.Replicas, want)
+			}
+			if left == 0 {
+				break
+			}
+			next := carryOut(t, rng, c, plan)
+			done.Add(c, next)
+			c = next
+		}
+	}
+}
+
+// randomJob returns a cluster whose replication factor was just changed by a rule, or that is about to lose a node,
+// and the number of replicas that this adds, moves or removes.
+func randomJob(rng *rand.Rand) (c *balancer.Cluster, replicas int) {
+	nodes, from, to := 6+rng.IntN(4), 3+2*rng.IntN(2), 3+2*rng.IntN(2)
+	c = &balancer.Cluster{Now: testNow}
+	c.Settings.Rules = rule.NewSet(&rule.Rule{Replicas: to})
+	c.Settings.Paused = map[string]bool{balancer.Replicas: true, balancer.MergeRanges: true} // these find more work
+	for n := range ids.NodeID(nodes) {
+		c.Nodes = append(c.Nodes, balancer.Node{ID: n + 1, Live: true})
+	}
+	if from == to {
+		c.Nodes[0].State = balancer.Leaving
+	}
+	key := func(i int) []byte { return fmt.Appendf(nil, "%03d", i) }
+	for i := range 1 + rng.IntN(60) {
+		r := balancer.Range{Desc: &ids.Descriptor{ID: ids.RangeID(100 - i), Span: ids.UserSpan(key(i), key(i+1))}, Bytes: 1 << 20}
+		for at, n := range rng.Perm(nodes)[:from] {
+			r.Leader = ids.NodeID(n + 1)
+			r.Desc.Replicas = append(r.Desc.Replicas, ids.ReplicaDesc{Node: r.Leader, Replica: ids.ReplicaID(at + 1)})
+			r.CaughtUp = append(r.CaughtUp, r.Leader)
+			replicas += b2i(c.Nodes[n].State == balancer.Leaving)
+		}
+		c.Ranges, replicas = append(c.Ranges, r), replicas+max(from-to, to-from)
+	}
+	return c, replicas
+}
+
+// carryOut returns the next snapshot, in which some of the steps in flight have taken effect.
+func carryOut(t *testing.T, rng *rand.Rand, c *balancer.Cluster, plan *balancer.Plan) *balancer.Cluster {
+	next := *c
+	next.Now, next.Ranges, next.Moves = c.Now+time.Second, slices.Clone(c.Ranges), plan.Moves
+	for i := range next.Ranges {
+		r := &next.Ranges[i]
+		if at := slices.IndexFunc(plan.Steps, func(s balancer.Step) bool { return s.Range == r.Desc.ID }); at >= 0 {
+			r.Doing = &plan.Steps[at]
+		}
+		step, d := r.Doing, *r.Desc
+		switch {
+		case rng.IntN(2) == 0:
+		case step == nil:
+			d.Replicas = slices.DeleteFunc(slices.Clone(d.Replicas), func(r ids.ReplicaDesc) bool { return r.Leaving })
+			r.Desc = &d
+		case step.Kind == balancer.TransferLeader:
+			r.Leader, r.Doing = step.Node, nil
+		default:
+			after, err := step.Apply(&d, ids.ReplicaID(10+d.Generation))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if out, ok := d.On(step.Remove); ok && step.Kind == balancer.Promote {
+				out.Leaving = true
+				after.Replicas = append(after.Replicas, out)
+			}
+			r.Desc, r.Doing, r.CaughtUp = after, nil, append(slices.Clone(r.CaughtUp), step.Node)
+		}
+	}
+	return &next
+}
+
+// TestOrdinaryWaits: waiting for a turn or a copy is only reported once nothing has been completed for a while.
+func TestOrdinaryWaits(t *testing.T) {
+	h := &History{}
+	for i, want := range []int{0, 0, 2} {
+		s := parseState(t, "n1\nn2\nn3\nrange 3 - max n1* n2 n3")
+		s.Cluster.Now, s.Work = testNow+time.Duration(i)*paceWindow*2/3, balancer.Work{Replicas: 9, Active: true}
+		s.Plan.Arriving = []balancer.Arrival{{Range: 3, Node: 3}}
+		s.Plan.Refusals = []balancer.Refusal{{Scheduler: balancer.Repair, Range: 3, Reason: "waiting: the nodes are busy"}}
+		h.Update(s, time.Now())
+		if got := Rebalancing(s, h).WaitsFor; len(got) != want {
+			t.Errorf("update %d: waiting for %q", i, got)
+		}
+	}
+}
+
+func TestSupposedSeveral(t *testing.T) {
+	s := parseState(t, "n1\nn2\nn3\nn4\nn5\nrange 3 - max n1* n2 n3")
+	reply := &pontoonpb.PlanReply{FaultTolerance: FaultTolerance(s.Cluster), FaultToleranceAfter: FaultTolerance(s.Cluster)}
+	for state, want := range map[pontoonpb.NodeState]string{
+		pontoonpb.NodeState_NODE_LEAVING: "n2, n3 will move their 2 replicas",
+		pontoonpb.NodeState_NODE_GONE:    "n2, n3 will be removed permanently and cannot rejoin. Their 2 replicas",
+	} {
+		if got := Supposed(s, &pontoonpb.SetNodeState{Node: 2, Others: []uint64{3}, State: state}, reply); !strings.HasPrefix(got[0], want) {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }

@@ -55,9 +55,9 @@ func PreviewRules(now *balancer.Cluster, rules *rule.Set) *pontoonpb.RuleReport 
 	copies, removals, bytes := 0, 0, uint64(0)
 	for i := range split.Ranges {
 		before, after := &split.Ranges[i], &then.Ranges[i]
-		added := votersBeyond(after.Desc, before.Desc)
+		added := VotersBeyond(after.Desc, before.Desc)
 		copies, bytes = copies+added, bytes+uint64(added)*before.Bytes
-		removals += votersBeyond(before.Desc, after.Desc)
+		removals += VotersBeyond(before.Desc, after.Desc)
 	}
 	if copies+removals == 0 {
 		say("No replica has to move.")
@@ -65,7 +65,8 @@ func PreviewRules(now *balancer.Cluster, rules *rule.Set) *pontoonpb.RuleReport 
 		say("%s (about %s) will be added, and %s removed. Rebalancing may move more.",
 			humanize.GroupedCount(copies, "replica"), humanize.Bytes(bytes), humanize.Number(removals))
 	}
-	out.Effects = slices.Concat(out.Effects, ToleranceChange(FaultTolerance(now), ForecastTolerance(then)), RuleWarnings(&c))
+	out.Effects = slices.Concat(out.Effects, ToleranceChange(FaultTolerance(now), ForecastTolerance(then)), RuleWarnings(&c),
+		spareWarnings(&c, out))
 	for _, name := range []string{balancer.SplitRanges, balancer.Repair, balancer.Spread, balancer.Finish} {
 		if c.Settings.Paused[name] {
 			say("This may not finish while %s.", pausedText(name))
@@ -74,19 +75,27 @@ func PreviewRules(now *balancer.Cluster, rules *rule.Set) *pontoonpb.RuleReport 
 	return out
 }
 
-// votersBeyond counts the voters of d on nodes where other has none.
-func votersBeyond(d, other *ids.Descriptor) (count int) {
-	for _, r := range d.Replicas {
-		there, ok := other.On(r.Node)
-		count += b2i(!r.Learner && (!ok || there.Learner))
-	}
-	return count
-}
-
 // RuleWarnings returns a preview's sentences about the rules that its cluster cannot meet.
 func RuleWarnings(then *balancer.Cluster) (lines []string) {
 	for _, s := range balancer.UnmetRules(then) {
 		lines = append(lines, fmt.Sprintf("Afterwards, the rule for %v cannot be met: %s.", s.Rule, s.Unmet))
+	}
+	return lines
+}
+
+// spareWarnings returns a preview's sentences about the rules that have exactly as many eligible nodes as replicas,
+// while the cluster has other nodes.
+func spareWarnings(c *balancer.Cluster, report *pontoonpb.RuleReport) (lines []string) {
+	members := 0
+	for i := range c.Nodes {
+		members += b2i(c.Lasting(c.Nodes[i].ID) && !ids.IsLearner(c.Nodes[i].Labels))
+	}
+	for _, r := range report.Rules {
+		if eligible := len(r.Nodes); r.Unmet == "" && eligible == int(r.Voters) && eligible < members {
+			lines = append(lines, fmt.Sprintf("Warning: the rule for %q has no spare node (%s for %s). If one is lost or runs "+
+				"short of disk space, its replicas move to a node outside the rule, and return once an eligible node can take them.",
+				r.Prefix, humanize.Count(eligible, "eligible node"), humanize.Count(eligible, "replica")))
+		}
 	}
 	return lines
 }

@@ -40,7 +40,7 @@ type State struct {
 	Begun    map[ids.RangeID]Doing
 	Plan     *balancer.Plan // the last one; nil: none was made
 	Work     balancer.Work  // what remained after Plan
-	Done     Done           // by this placement leader
+	Done     Done           // under this placement leader, as of Plan
 	Jobs     []*pontoonpb.JobRecord
 	Settings map[string][]byte
 	Events   []*pontoonpb.Event // the oldest first

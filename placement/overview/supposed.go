@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -17,32 +19,47 @@ var servedBy = map[balancer.NodeState]string{
 	balancer.Gone: balancer.Repair,
 }
 
-// Supposed says in sentences what another state of a node would change. reply has the tolerance and the
+// Named returns the nodes whose state a preview changes.
+func Named(want *pontoonpb.SetNodeState) (nodes []ids.NodeID) {
+	if want == nil {
+		return nil
+	}
+	for _, id := range append([]uint64{want.Node}, want.Others...) {
+		nodes = append(nodes, ids.NodeID(id))
+	}
+	return nodes
+}
+
+// Supposed says in sentences what another state of some nodes would change. reply has the tolerance and the
 // refusals of the plan with that state.
 func Supposed(s *State, want *pontoonpb.SetNodeState, reply *pontoonpb.PlanReply) (lines []string) {
-	id, state := ids.NodeID(want.Node), balancer.NodeState(want.State)
-	h := s.view().held[id]
-	if h == nil {
-		return nil // there is no such node
-	}
-	name, replicas := s.name(id), humanize.GroupedCount(h.replicas, "replica")
-	var silent string
-	was := balancer.Up
+	var (
+		names  []string
+		held   holding
+		was    balancer.NodeState
+		silent time.Duration
+	)
+	nodes, state := Named(want), balancer.NodeState(want.State)
 	for i := range s.Cluster.Nodes {
-		if n := &s.Cluster.Nodes[i]; n.ID == id {
-			was, silent = n.State, humanize.Duration(s.Nodes[i].Silent)
+		if n := &s.Cluster.Nodes[i]; slices.Contains(nodes, n.ID) {
+			h := s.view().held[n.ID]
+			held.replicas, held.leaders, held.bytes = held.replicas+h.replicas, held.leaders+h.leaders, held.bytes+h.bytes
+			names, was, silent = append(names, s.name(n.ID)), n.State, s.Nodes[i].Silent
 		}
 	}
+	name, replicas, several := strings.Join(names, ", "), humanize.GroupedCount(held.replicas, "replica"), len(names) > 1
 	say := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
-	switch state {
-	case balancer.Draining:
-		say("%s will transfer leadership of %s. It keeps its %s.", name, humanize.GroupedCount(h.leaders, "range"),
-			replicas)
-	case balancer.Leaving:
-		say("%s will move its %s (%s) to other nodes, and then be removed from the cluster permanently.",
-			name, replicas, humanize.Bytes(h.bytes))
-	case balancer.Gone:
-		say("%s (unreachable for %s) will be removed permanently and cannot rejoin. Its %s will be rebuilt from other nodes.", name, silent, replicas)
+	switch {
+	case state == balancer.Draining:
+		say("%s will transfer leadership of %s. It keeps its %s.", name, humanize.GroupedCount(held.leaders, "range"), replicas)
+	case state == balancer.Leaving:
+		say("%s will move %s %s (%s) to other nodes, and then be removed from the cluster permanently.",
+			name, [...]string{"its", "their"}[b2i(several)], replicas, humanize.Bytes(held.bytes))
+	case state == balancer.Gone && several:
+		say("%s will be removed permanently and cannot rejoin. Their %s will be rebuilt from other nodes.", name, replicas)
+	case state == balancer.Gone:
+		say("%s (unreachable for %s) will be removed permanently and cannot rejoin. Its %s will be rebuilt from other nodes.",
+			name, humanize.Duration(silent), replicas)
 	default:
 		say("%s (%v) will return to service.", name, was)
 	}
@@ -50,8 +67,8 @@ func Supposed(s *State, want *pontoonpb.SetNodeState, reply *pontoonpb.PlanReply
 	return append(lines, s.obstacles(servedBy[state], reply)...)
 }
 
-// PauseWarnings returns a preview's sentences about the paused schedulers that a command would wait for.
-func PauseWarnings(set *balancer.Settings, scheduler string) (lines []string) {
+// pauseWarnings returns a preview's sentences about the paused schedulers that a command would wait for.
+func pauseWarnings(set *balancer.Settings, scheduler string) (lines []string) {
 	needed := []string{scheduler}
 	if scheduler == balancer.Decommission || scheduler == balancer.Repair {
 		needed = append(needed, balancer.Finish)
@@ -66,7 +83,7 @@ func PauseWarnings(set *balancer.Settings, scheduler string) (lines []string) {
 
 // obstacles says what keeps a scheduler from carrying out a command. Waits that end by themselves are left out.
 func (s *State) obstacles(scheduler string, reply *pontoonpb.PlanReply) (lines []string) {
-	if lines = PauseWarnings(&s.Cluster.Settings, scheduler); lines != nil {
+	if lines = pauseWarnings(&s.Cluster.Settings, scheduler); lines != nil {
 		return lines
 	}
 	blocked := reply.Stuck

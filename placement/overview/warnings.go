@@ -11,8 +11,13 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// kindNearlyFull is the kind of the warning about disk usage.
-const kindNearlyFull = "disk-nearly-full"
+// The kinds of the warnings about disk usage.
+const (
+	kindNearlyFull   = "disk-nearly-full"
+	kindShortOfSpace = "disk-short-of-space"
+)
+
+const diskRemedy = "free disk space, increase the disk size or --quota-backend-bytes, or add nodes"
 
 // nearlyFullPercent leaves time to react before a node stops receiving replicas, by default at 90%.
 const nearlyFullPercent = 85
@@ -33,35 +38,81 @@ func (s *State) nearlyFull(i int) bool {
 		(used >= nearlyFullPercent/100.0 || used > 1-s.Cluster.Settings.Effective().FreeMin)
 }
 
+// shortOfSpace reports whether node i is not full yet, but should lose replicas.
+func (s *State) shortOfSpace(i int) bool {
+	return s.nearlyFull(i) && s.Cluster.Nodes[i].ShortOfSpace(s.Cluster.Settings.Effective().FreeMin)
+}
+
+// shortages returns a warning for each node that is short of space.
+func (s *State) shortages() (out []*pontoonpb.Problem) {
+	for i := range s.Cluster.Nodes {
+		if n := &s.Cluster.Nodes[i]; s.shortOfSpace(i) {
+			out = append(out, &pontoonpb.Problem{
+				Kind: kindShortOfSpace, Node: uint64(n.ID), Remedy: diskRemedy,
+				Text: fmt.Sprintf("%s is short of disk space (%.0f%% used)%s", s.name(n.ID), 100*diskUsage(n), s.shedding(n)),
+			})
+		}
+	}
+	return out
+}
+
+// shedding continues a sentence about a node that lacks space: whether replicas are leaving it, or why they cannot.
+func (s *State) shedding(n *balancer.Node) (text string) {
+	if s.Plan == nil {
+		return ""
+	}
+	if s.Cluster.Settings.Paused[balancer.Repair] {
+		return "; no replica leaves it while " + pausedText(balancer.Repair)
+	}
+	leaving := 0
+	for i := range s.Cluster.Ranges {
+		d := s.Cluster.Ranges[i].Desc
+		if _, has := d.On(n.ID); has && s.Plan.Moves[d.ID] != nil {
+			leaving += b2i(!slices.Contains(s.Plan.Moves[d.ID].To, n.ID))
+		}
+	}
+	if leaving > 0 {
+		text = "; moving " + humanize.GroupedCount(leaving, "replica") + " off it"
+	}
+	for _, r := range s.Plan.Refusals {
+		if r.Scheduler == balancer.Repair && r.Node == n.ID && r.Range == 0 {
+			_, why, found := strings.Cut(r.Reason, ", but ") // the first part repeats that the node lacks space
+			if !found {
+				why = r.Reason
+			}
+			return text + "; " + why
+		}
+	}
+	return text
+}
+
 // warnings returns what needs attention although the cluster is healthy.
 func (s *State) warnings() []*pontoonpb.Problem {
+	out := s.shortages()
 	var disks []string
 	for i := range s.Cluster.Nodes {
-		if n := &s.Cluster.Nodes[i]; s.nearlyFull(i) {
+		if n := &s.Cluster.Nodes[i]; s.nearlyFull(i) && !s.shortOfSpace(i) {
 			disks = append(disks, fmt.Sprintf("%s %.0f%%", s.name(n.ID), 100*diskUsage(n)))
 		}
 	}
 	if len(disks) == 0 {
-		return nil
+		return out
 	}
 	if more := len(disks) - diskNamed; more > 0 {
 		disks = append(disks[:diskNamed], fmt.Sprintf("and %d more", more))
 	}
-	return []*pontoonpb.Problem{{
+	return append(out, &pontoonpb.Problem{
 		Kind: kindNearlyFull,
 		Text: fmt.Sprintf("disk nearly full: %s (above %.4g%%, a node receives no new replicas)",
 			strings.Join(disks, ", "), 100*(1-s.Cluster.Settings.Effective().FreeMin)),
-		Remedy: "free disk space, increase the disk size or --quota-backend-bytes, or add nodes",
-	}}
+		Remedy: diskRemedy,
+	})
 }
 
 // full returns the problem of a full node, with the ranges that reject puts because of it.
 func (s *State) full(n *balancer.Node) *pontoonpb.Problem {
 	const grow = "increase its disk size or --quota-backend-bytes"
 	m, total := &pontoonpb.Problem{Node: uint64(n.ID)}, 0
-	stuck := s.Plan != nil && slices.ContainsFunc(s.Plan.Refusals, func(r balancer.Refusal) bool {
-		return r.Scheduler == balancer.Repair && r.Node == n.ID && r.Range == 0
-	})
 	for i := range s.Cluster.Ranges {
 		d := s.Cluster.Ranges[i].Desc
 		if _, ok := d.On(n.ID); !ok || d.ID == ids.PlacementRange {
@@ -70,7 +121,6 @@ func (s *State) full(n *balancer.Node) *pontoonpb.Problem {
 		if total++; total <= rangesNamed {
 			m.Ranges = append(m.Ranges, uint64(d.ID))
 		}
-		stuck = stuck || !s.hasSpareNode(d)
 	}
 	if total == 0 {
 		m.Text, m.Remedy = s.name(n.ID)+" is full, but no range with data has a replica on it", "free disk space, or "+grow
@@ -78,23 +128,7 @@ func (s *State) full(n *balancer.Node) *pontoonpb.Problem {
 	}
 	m.RangesTotal, m.Severe = uint32(total), true
 	m.Text = fmt.Sprintf("%s is full, so %s with a replica on it cannot accept more data: %s",
-		s.name(n.ID), humanize.GroupedCount(total, "range"), some(m.Ranges, total))
+		s.name(n.ID), humanize.GroupedCount(total, "range"), some(m.Ranges, total)) + s.shedding(n)
 	m.Remedy = "compact and defragment, delete unneeded keys, or " + grow
-	if stuck {
-		m.Remedy = "some replicas cannot leave it: add a node that their placement rule and failure domains allow; or " + m.Remedy
-	}
 	return m
-}
-
-// hasSpareNode reports whether a node that lacks a range has space, and is allowed by the range's rule.
-func (s *State) hasSpareNode(d *ids.Descriptor) bool {
-	rule, freeMin := s.Cluster.Settings.Rules.Of(d), s.Cluster.Settings.Effective().FreeMin
-	for i := range s.Cluster.Nodes {
-		n := &s.Cluster.Nodes[i]
-		if r, has := d.On(n.ID); (!has || r.Learner) && n.Live && n.State == balancer.Up && !ids.IsLearner(n.Labels) &&
-			!n.ShortOfSpace(freeMin) && (rule == nil || rule.Allows(n.Labels)) {
-			return true
-		}
-	}
-	return false
 }

@@ -1,14 +1,16 @@
 package overview
 
 import (
+	"fmt"
+	"regexp"
 	"slices"
 	"strings"
+	"testing"
 	"time"
 
-	"fmt"
-	"testing"
-
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 func TestDiskWarning(t *testing.T) {
@@ -40,21 +42,60 @@ func TestDiskWarning(t *testing.T) {
 	}
 }
 
-func TestFullNode(t *testing.T) {
-	const nodes = "n1 full\nn2\nn3\nn4 zone=x\n"
-	for _, tc := range []struct {
-		ranges, forbid, text string
-		severe, stuck        bool
-	}{
-		{"range 3 - max n2* n3 n4", "zone=y", "no range with data has a replica on it", false, false},
-		{"range 3 - a n2* n3 n4\nrange 4 a max n1 n2* n3", "zone=y", "1 range with a replica on it cannot accept more data: 4", true, false},
-		{"range 3 - max n1 n2* n3", "zone=x", "1 range", true, true},
+// lackingSpace returns a planned state in which n1 has so many percent of its disk free.
+func lackingSpace(t *testing.T, text string, free uint64) *State {
+	s := parseState(t, text)
+	n1 := &s.Cluster.Nodes[0]
+	n1.CapacityBytes, n1.FreeBytes, n1.Full = 100<<30, free<<30, s.Nodes[0].Report.GetFull()
+	s.Plan = balancer.MakePlan(s.Cluster)
+	return s
+}
+
+func TestLackOfSpace(t *testing.T) {
+	const rest = "\nn2\nn3\nn4\nrange 3 - a n2* n3 n4"
+	for text, want := range map[string]string{
+		"n1 full" + rest: `^n1 is full, but no range with data has a replica on it$`,
+		"n1 full" + rest + "\nrange 4 a max n1 n2* n3":     `1 range with a replica on it cannot accept more data: 4; moving 1 replica off it$`,
+		"n1" + rest + "\nrange 4 a max n1 n2* n3":          `^n1 is short of disk space \(94% used\); moving 1 replica off it$`,
+		"n1" + rest + "\nset paused=repair":                `no replica leaves it while the repair scheduler is paused`,
+		"n1\nn2\nn3\nn4 draining\nrange 3 - max n1 n2* n3": `used\); some .*no other node`,
 	} {
-		s := parseState(t, nodes+tc.ranges)
-		s.Cluster.Settings.Rules = rule.NewSet(&rule.Rule{Forbid: []string{tc.forbid}})
-		if p := Problems(s)[0]; !strings.Contains(p.Text, tc.text) || p.Severe != tc.severe ||
-			strings.Contains(p.Remedy, "add a node") != tc.stuck {
-			t.Errorf("%+v: %v", tc, p)
+		o := Make(lackingSpace(t, text, 6), nil)
+		all := slices.DeleteFunc(slices.Concat(o.Problems, o.Warnings), func(p *pontoonpb.Problem) bool { return p.Node != 1 })
+		if len(all) != 1 || !regexp.MustCompile(want).MatchString(all[0].Text) ||
+			all[0].Severe != strings.Contains(want, "cannot accept") {
+			t.Errorf("%q: got %v, want %s", text, all, want)
+		}
+	}
+}
+
+// TestShortOfSpaceEvents: the shortage is logged before the node is full, and does not end when it is.
+func TestShortOfSpaceEvents(t *testing.T) {
+	var h History
+	var got []string
+	for i, free := range []uint64{12, 6, 6, 1, 1, 20} {
+		s := lackingSpace(t, "n1"+strings.Repeat(" full", b2i(free == 1))+"\nn2\nn3\nrange 3 - max n1 n2* n3", free)
+		s.Cluster.Now += time.Duration(i) * time.Minute
+		for _, e := range h.Update(s, time.Now()) {
+			got = append(got, fmt.Sprint(i, " ", e.Text))
+		}
+	}
+	want := []string{
+		"0 n1 is the placement leader", "2 n1 is short of disk space", "4 n1 is full",
+		"5 n1 accepts writes again, after 2m", "5 n1 is no longer short of disk space, after 4m",
+	}
+	if slices.Sort(got); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestSpareWarning(t *testing.T) {
+	const nodes = "n1 zone=a\nn2 zone=a\nn3 zone=a\n"
+	for more, want := range map[string]bool{"n4 zone=b\n": true, "n4 zone=a\nn5 zone=b\n": false, "": false} {
+		c := parseState(t, nodes+more+"range 3 - max n1* n2 n3").Cluster
+		effects := PreviewRules(c, rule.NewSet(&rule.Rule{Prefix: "a", Replicas: 3, Require: []string{"zone=a"}})).Effects
+		if strings.Contains(strings.Join(effects, " "), `the rule for "a" has no spare node`) != want {
+			t.Errorf("with %q: %q", more, effects)
 		}
 	}
 }

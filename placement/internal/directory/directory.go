@@ -52,6 +52,9 @@ func (t *Directory) Get(id ids.RangeID) *ids.Descriptor {
 // All returns all descriptors, by ID.
 func (t *Directory) All() []*ids.Descriptor { return t.byID.Items() }
 
+// InKeyOrder returns all descriptors, by start key. The placement group's is the first.
+func (t *Directory) InKeyOrder() []*ids.Descriptor { return t.byStart.Items() }
+
 // Len returns the number of descriptors.
 func (t *Directory) Len() int { return t.byID.Len() }
 

@@ -165,7 +165,7 @@ func newPlanView(a *cli.Conn, p *pontoonpb.PlanReply) *planView {
 const stepsShown = 20
 
 // notNow is the heading of steps that have to wait. Most of them wait until a copy is complete.
-const notNow = "Blocked"
+const notNow = "Queued or blocked"
 
 func (p *planView) Print(w io.Writer, wide bool) error {
 	head := page{w: w}

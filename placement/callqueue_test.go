@@ -1,0 +1,39 @@
+package placement
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// TestPreviewsAreBounded: beyond the limit, previews fail at once, and other calls are still served.
+func TestPreviewsAreBounded(t *testing.T) {
+	s, release := stepWorld(nil), make(chan struct{})
+	s.present.Store(true)
+	for range previewsMax {
+		if err := s.calls.preview(func() { <-release }); err != nil {
+			t.Fatal(err)
+		}
+	}
+	ask := func(q *pontoonpb.PlanQuery) error {
+		answer := make(chan error, 1)
+		s.call(&pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_Plan{Plan: q}}, func(_ *pontoonpb.PlacementReply, err error) { answer <- err })
+		return <-answer
+	}
+	rules := []*pontoonpb.SettingRecord{{Name: "rule/a"}}
+	previews := []*pontoonpb.PlanQuery{
+		{Suppose: &pontoonpb.SetNodeState{Node: 1}}, {SupposeSettings: rules}, {Rules: &pontoonpb.RuleQuery{Suppose: rules}},
+	}
+	for _, q := range append(previews, &pontoonpb.PlanQuery{}) {
+		if err := ask(q); errors.Is(err, errPreviewsBusy) != slices.Contains(previews, q) {
+			t.Errorf("%v: %v", q, err)
+		}
+	}
+	close(release)
+	s.calls.done.Wait()
+	if err := ask(previews[0]); errors.Is(err, errPreviewsBusy) {
+		t.Errorf("after the others have ended: %v", err)
+	}
+}
