@@ -39,6 +39,7 @@ test('identity, tiles, zones, backups and advice', async (t) => {
   await has(tile('Disk usage'), '68%', 'n4, 160.0 GiB free', 'fills in 19d')
   await has(tile('Writes'), '8,120/s', 'p99 11ms')
   const zone = (name) => page.locator('.zone', { hasText: `Zone ${name}` })
+  await has(zone('a'), '90.0 GiB of data') // the logical size, as in node list
   await has(zone('a'), '1,808 replicas, 602 leaders', 'sequencer', 'Link to n2 broken for 9s, relayed through n4')
   await has(zone('b'), 'Slow: log syncs take 480ms', 'unreachable for 41s')
   await has(region(page, 'Backups'), 'On schedule', 'every 5m', 'revision 48,000,000, encrypted', 'Failing', 'permission denied')

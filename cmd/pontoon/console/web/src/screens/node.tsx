@@ -89,11 +89,11 @@ function Usage({ n }: { n: NodeOverview }) {
           {process?.resident_bytes && 'resident'}
         </Tile>
         <Tile name="Disk usage" value={share === undefined ? 'unknown' : percent(share)} tone={diskTone(n)}>
-          {share !== undefined && `${size(standing.free_bytes)} free, ${size(n.used_bytes)} of data`}
+          {share !== undefined && `${size(standing.free_bytes)} free, ${size(n.used_bytes)} on disk`}
         </Tile>
         <Tile name="Uptime" value={process ? duration(process.uptime_ms) : 'unknown'} />
         <Tile name="Replicas" value={count(standing.replicas)}>
-          {plural(num(standing.leaders), 'leader')}
+          {`${plural(num(standing.leaders), 'leader')}, ${size(standing.bytes)} of data`}
         </Tile>
         <Tile name="Client writes" value={served(n.rates?.writes)}>
           {p99(n.rates?.write_p99_us)}

@@ -110,7 +110,7 @@ export function Plan() {
               { head: 'Reason', cell: (s) => s.reason, kind: 'wide' },
             ]}
           />
-          <h2>Blocked</h2>
+          <h2>Queued or blocked</h2>
           <Refusals data={data} />
           <Ask />
         </>
@@ -145,7 +145,7 @@ function Refusals({ data }: { data: Data }) {
         name="Blocked"
         rows={[...groups.values()]}
         id={(g) => id(g[0] as PlanStep)}
-        empty="No steps are blocked."
+        empty="No steps are queued or blocked."
         columns={[
           { head: 'Scheduler', cell: (g) => g[0]?.scheduler },
           { head: 'Reason', cell: (g) => g[0]?.reason, kind: 'wide' },

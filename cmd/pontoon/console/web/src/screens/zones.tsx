@@ -62,7 +62,7 @@ function Node({ n, sequencer }: { n: NodeOverview; sequencer: boolean }) {
             disk {percent(share)}
             {n.full && ', full'}
           </span>
-          <span>{size(n.used_bytes ?? n.standing.bytes)} of data</span>
+          <span>{size(n.standing.bytes)} of data</span>
         </div>
       )}
       <Faults n={n} />
