@@ -151,7 +151,9 @@ func (r *backupRun) restoreIntoFullQuota(place string) {
 			break
 		}
 	}
-	r.says(`the quota of tenant/ \(1 keys?\) is full`, 1, "backup", "restore", place, "--prefix=tenant/", "--yes")
+	for _, flag := range []string{"--dry-run", "--yes"} {
+		r.says(`the quota of tenant/ \(1 keys?\) is full`, 1, "backup", "restore", place, "--prefix=tenant/", flag)
+	}
 }
 
 // concurrentCreates: one request replaces the other, and both commands get a backup.

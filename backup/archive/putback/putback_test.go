@@ -2,6 +2,7 @@ package putback
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/quota"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -82,6 +84,38 @@ func TestApply(t *testing.T) {
 			t.Errorf("deletions %v: %+v, %v; %d keys were written, want %d",
 				deletions, done, err, len(s.done), len(want))
 		}
+	}
+}
+
+// readOnly is a store on which the client may not write.
+type readOnly struct{ pb.KVClient }
+
+func (readOnly) Txn(context.Context, *pb.TxnRequest, ...grpc.CallOption) (*pb.TxnResponse, error) {
+	return nil, rpctypes.ErrGRPCPermissionDenied
+}
+
+func TestCheck(t *testing.T) {
+	var c Changes
+	if err := errors.Join(c.spool.open(), c.add(change{key: []byte("a"), guard: 7}, "set back"),
+		c.add(change{key: []byte("b")}, "create"), c.spool.flush()); err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	for _, tc := range []struct {
+		prefix string
+		level  quota.Level
+		want   error
+	}{
+		{"a", quota.NoNewKeys, nil}, {"a", quota.NoChanges, rpctypes.ErrGRPCNoSpace},
+		{"b", quota.NoNewKeys, rpctypes.ErrGRPCNoSpace}, {"c", quota.NoChanges, nil},
+	} {
+		full := []quota.Full{{Span: (&quota.Quota{Prefix: tc.prefix}).Span(), Level: tc.level}}
+		if err := c.Check(t.Context(), &store{max: 1, changed: "a"}, false, full); !errors.Is(err, tc.want) {
+			t.Errorf("%+v: %v", tc, err)
+		}
+	}
+	if err := c.Check(t.Context(), readOnly{}, false, nil); !errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
+		t.Errorf("without the permission to write: %v", err)
 	}
 }
 

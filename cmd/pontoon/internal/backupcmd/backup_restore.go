@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -148,6 +150,11 @@ func (o *restoreOptions) putBack(
 	if todo == 0 {
 		return nil
 	}
+	if o.DryRun {
+		if err := changes.Check(ctx, c.KV, o.deletions, slices.Collect(maps.Values(fullQuotas(ctx, c, span)))); err != nil {
+			return explainNoSpace(ctx, c, span, err)
+		}
+	}
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
@@ -163,24 +170,29 @@ func (o *restoreOptions) putBack(
 		fmt.Fprintf(out, "%s skipped because of concurrent changes: run the command again to review them.\n",
 			humanize.Count(int(done.Changed), "key"))
 	}
-	if errors.Is(rpctypes.Error(err), rpctypes.ErrNoSpace) {
-		return noSpaceError(ctx, c, o.prefix)
-	}
-	return err
+	return explainNoSpace(ctx, c, span, err)
 }
 
-// noSpaceError explains why a restore of a prefix was rejected. A quota and a full disk share etcd's error.
-func noSpaceError(ctx context.Context, c *cli.Conn, prefix string) error {
-	var full []string
-	// Without permission to see the quotas, the general hint remains.
+// fullQuotas returns the full quotas that overlap a span, by their descriptions. It finds none without the permission
+// to see quotas.
+func fullQuotas(ctx context.Context, c *cli.Conn, span ids.Span) map[string]quota.Full {
+	full := map[string]quota.Full{}
 	p, _ := c.QueryPlan(ctx, &pontoonpb.PlanQuery{Quotas: true})
 	for _, s := range p.GetQuotas() {
 		q, ok, err := quota.Parse(s.GetQuota(), s.GetLimits())
-		overlaps := strings.HasPrefix(q.Prefix, prefix) || strings.HasPrefix(prefix, q.Prefix)
-		if ok && err == nil && overlaps && quota.Level(s.GetFull()) != quota.HasSpace {
-			full = append(full, fmt.Sprintf("%s (%s)", q.String(), cli.LimitsText(&q.Limits)))
+		if level := quota.Level(s.GetFull()); ok && err == nil && q.Span().Overlaps(span) && level != quota.HasSpace {
+			full[fmt.Sprintf("%s (%s)", q.String(), cli.LimitsText(&q.Limits))] = quota.Full{Span: q.Span(), Level: level}
 		}
 	}
+	return full
+}
+
+// explainNoSpace adds the cause to a restore's error if it is etcd's for a lack of space. A quota and a full disk share it.
+func explainNoSpace(ctx context.Context, c *cli.Conn, span ids.Span, err error) error {
+	if !errors.Is(rpctypes.Error(err), rpctypes.ErrNoSpace) {
+		return err
+	}
+	full := slices.Sorted(maps.Keys(fullQuotas(ctx, c, span)))
 	if len(full) == 0 {
 		return fmt.Errorf("%w: a quota or a node's disk is full; see pontoon quota list and pontoon cluster status",
 			rpctypes.ErrNoSpace)
@@ -240,16 +252,16 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	if err != nil {
 		return err
 	}
+	s, remove, err := past(a, p, 0, filepath.Dir(o.output)) // so a dry run also fails if it cannot write there
+	if err != nil {
+		return err
+	}
+	defer remove()
 	if o.DryRun {
 		fmt.Fprintf(cmd.OutOrStdout(), "Dry run: %s would be read; nothing was written.\n",
 			humanize.Bytes(uint64(p.Bytes)))
 		return nil
 	}
-	s, remove, err := past(a, p, 0, filepath.Dir(o.output))
-	if err != nil {
-		return err
-	}
-	defer remove()
 	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
 	opt := backup.Options{Progress: func(read int64) {
 		bar.Tell(cli.Stage{Text: "read " + humanize.Bytes(uint64(read))})

@@ -1,0 +1,42 @@
+package putback
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+)
+
+// Check changes nothing, and returns the error that Apply would meet in a full quota, or if the client may not write
+// the first key.
+func (c *Changes) Check(ctx context.Context, kv pb.KVClient, deletions bool, full []quota.Full) error {
+	next, err := c.spool.read()
+	if err != nil {
+		return err
+	}
+	for probed := false; ; {
+		ch, err := next()
+		switch {
+		case errors.Is(err, io.EOF):
+			return nil
+		case err != nil:
+			return err
+		case ch.del && !deletions:
+			continue
+		case !ch.del && slices.ContainsFunc(full, func(f quota.Full) bool { return f.Refuses(ids.UserKey(ch.key), ch.guard != 0) }):
+			return rpctypes.ErrGRPCNoSpace
+		}
+		if !probed {
+			// No key has this revision. A transaction is authorized even if its condition fails.
+			probed, ch.guard = true, -1
+			if err := (&writer{kv: kv, done: &Applied{}}).apply(ctx, []change{ch}); err != nil {
+				return err
+			}
+		}
+	}
+}
