@@ -291,9 +291,32 @@ func (k *Catalog) addNode(n Node) (Result, []Record) {
 	if _, known := k.nodes[n.ID]; known || k.urlTaken(n.ID, n.PeerURLs) {
 		return Result{Err: rpctypes.ErrGRPCPeerURLExist}, nil
 	}
+	if err := k.checkJoiningName(n.Name); err != nil {
+		return Result{Err: err}, nil
+	}
 	n.DiskID, n.Incarnation, n.State = 0, 0, pontoonpb.NodeState_NODE_UP
 	k.nodes[n.ID] = n
 	return Result{}, []Record{nodeRecord(n)}
+}
+
+// checkJoiningName refuses the name of a node that has yet to start. Only the log can order two nodes that join at
+// once. Replicas of an earlier release would accept the name, so the check waits for a feature of this release.
+func (k *Catalog) checkJoiningName(name string) error {
+	if name == "" || !k.Has(FeatureManualPlacement) {
+		return nil
+	}
+	for _, n := range k.Nodes() {
+		if n.Name == name && n.DiskID == 0 && n.State != pontoonpb.NodeState_NODE_GONE {
+			return NameTaken(n)
+		}
+	}
+	return nil
+}
+
+// NameTaken is the error for a new node with the name of a member.
+func NameTaken(by Node) error {
+	return status.Errorf(codes.AlreadyExists, "pontoon: member %v at %s is already named %q: choose another --name, or "+
+		"remove that member first", by.ID, strings.Join(by.PeerURLs, ","), by.Name)
 }
 
 // moveNode changes the URLs of a node that has never started.

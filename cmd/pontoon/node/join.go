@@ -215,14 +215,13 @@ func (d door) recognize(ctx context.Context, id ids.NodeID) (*pontoonpb.Introduc
 	return &pontoonpb.Introduction{Node: uint64(id)}, nil
 }
 
-// checkName refuses a name that a live node has. A replacement may take a dead node's name before that is removed, and
-// nodes without --name share the default, as in etcd.
+// checkName refuses a name that a live node has. A replacement may take a dead node's name before that is removed.
+// The catalog refuses the names of nodes that are still joining.
 func (d door) checkName(name string, nodes []placement.NodeInfo) error {
 	for _, m := range nodes {
-		if m.Name == name && name != "" && name != Default().Name && m.State != pontoonpb.NodeState_NODE_GONE &&
+		if m.Name == name && name != "" && m.State != pontoonpb.NodeState_NODE_GONE &&
 			(m.ID == d.n.id.Node || d.n.net.Alive(m.ID)) {
-			return status.Errorf(codes.AlreadyExists, "pontoon: member %v at %s is already named %q: choose another --name, or "+
-				"remove that member first", m.ID, strings.Join(m.PeerURLs, ","), name)
+			return catalog.NameTaken(m)
 		}
 	}
 	return nil
@@ -257,14 +256,18 @@ func (d door) admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pont
 			return nil, status.Errorf(codes.NotFound, "pontoon: no member has the peer URL %s: add it first with etcdctl member add, "+
 				"or start the node with --join", strings.Join(req.GetPeerUrls(), ","))
 		}
-		if err := d.checkName(req.GetName(), nodes); err != nil {
+		name := req.GetName()
+		if name == Default().Name {
+			name = "" // nodes without --name share the default, as in etcd; each registers it later
+		}
+		if err := d.checkName(name, nodes); err != nil {
 			return nil, err
 		}
 		var labels map[string]string
 		if !req.GetDeclared() {
 			labels = map[string]string{ids.JoinedLabel: "true"}
 		}
-		if _, err := d.n.addNode(ctx, req.GetName(), req.GetPeerUrls(), labels); err != nil && !errors.Is(err, rpctypes.ErrGRPCPeerURLExist) {
+		if _, err := d.n.addNode(ctx, name, req.GetPeerUrls(), labels); err != nil && !errors.Is(err, rpctypes.ErrGRPCPeerURLExist) {
 			return nil, err
 		}
 	}

@@ -288,6 +288,34 @@ func TestReplacementKeepsName(t *testing.T) {
 	})
 }
 
+// TestConcurrentJoinsWithOneName: only one node gets a name, whichever members they ask. The default name is shared.
+func TestConcurrentJoinsWithOneName(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGrowing(t, 3, 3, 0)
+		startAll(g.ms)
+		for name, want := range map[string]int{"twin": 1, Default().Name: 3} {
+			results, admitted := make(chan error), 0
+			for i, m := range g.ms {
+				go func() {
+					urls := []string{fmt.Sprintf("http://%s-%d.invalid:2380", name, i)}
+					_, err := m.n.Introduce(t.Context(), &pontoonpb.IntroduceRequest{Name: name, PeerUrls: urls, Add: true})
+					results <- err
+				}()
+			}
+			for range g.ms {
+				if err := <-results; err == nil {
+					admitted++
+				} else {
+					wantError(t, err, "already named")
+				}
+			}
+			if admitted != want {
+				t.Errorf("%d nodes named %s were admitted, want %d", admitted, name, want)
+			}
+		}
+	})
+}
+
 // TestJoinMistakes: a node is told if its name is taken, or if its data is left over from an earlier cluster.
 func TestJoinMistakes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
