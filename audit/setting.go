@@ -17,7 +17,7 @@ const fieldsMax = 32
 
 var (
 	// ownSettings are the settings that Pontoon defines. Others may hold anything, so only their size is recorded.
-	ownSettings = regexp.MustCompile(`^(balance|leaders|paused|events)$|^(quota|backup|rule)/`)
+	ownSettings = regexp.MustCompile(`^(balance|leaders|paused|events|rules)$|^(quota|backup|rule)/`)
 	fieldName   = regexp.MustCompile(`^[A-Za-z]\w{0,31}$`)
 	secretText  = regexp.MustCompile(`(?i)passw|token|secret|credential|private`)
 	// urlExtras are the parts of a URL that may hold credentials.

@@ -65,7 +65,7 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		c = &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_FinishUpgrade{
 			FinishUpgrade: &pontoonpb.FinishUpgrade{Features: catalog.Features()}}}
 	}
-	if set := c.GetPutSetting(); rule.IsSetting(set.GetName()) {
+	if set := c.GetPutSetting(); rule.IsChange(set.GetName()) {
 		if err := s.checkRule(set); err != nil {
 			done(nil, err)
 			return

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -75,6 +76,18 @@ func TestMergeJobLeavesRepairsAlone(t *testing.T) {
 	c.Nodes[2].Live, c.Nodes[2].Silent = false, time.Hour
 	if r, step, over := jobStep(c, job); r != nil || over != "" {
 		t.Errorf("with a lost replica, the job holds the range for %v, or ends: %q", step, over)
+	}
+}
+
+// TestMergeJobStopsAtRule: a merge across the boundary of a rule is refused, and ends if the rule is newer than its job.
+func TestMergeJobStopsAtRule(t *testing.T) {
+	c, job := lopsided(), catalog.Job{Kind: catalog.JobMerge, Range: 3, Other: 4}
+	c.Settings.Rules = rule.NewSet(&rule.Rule{Prefix: "b"})
+	if _, err := checkJob(c, job); err == nil {
+		t.Error("the job is accepted")
+	}
+	if _, step, over := jobStep(c, job); step != nil || over == "" {
+		t.Errorf("the job goes on with %v", step)
 	}
 }
 

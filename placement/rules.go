@@ -35,7 +35,8 @@ func (s *Service) ruleReport(q *pontoonpb.RuleQuery) (*pontoonpb.PlanReply, erro
 		if err := s.checkRule(set); err != nil {
 			return nil, err
 		}
-		settings[set.GetName()] = set.GetValue()
+		changes, _ := rule.Expand(set.GetName(), set.GetValue()) // checked above
+		maps.Copy(settings, changes)
 	}
 	if maps.DeleteFunc(settings, func(_ string, value []byte) bool { return len(value) == 0 }); len(settings) > rule.Max {
 		return nil, catalog.ErrTooManyRules

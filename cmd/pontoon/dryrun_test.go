@@ -47,6 +47,8 @@ var dryRuns = []struct {
 	{"balance pause nothing", 2, "nothing"},
 	{"balance resume nothing", 2, "nothing"},
 	{"cluster settings balance=1", 2, "pontoon balance settings"},
+	{"cluster settings rule/x={}", 1, "its prefix is"},
+	{"cluster settings rules=1", 1, "invalid batch"},
 	{"cluster finish-upgrade", 0, "Nothing to finalize"},
 	{"backup restore DIR --output DIR/missing/file", 1, "not a directory"},
 	{"backup prune DIR/missing --keep 1d", 1, "missing"},

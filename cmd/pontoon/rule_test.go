@@ -3,7 +3,9 @@ package main
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+	"time"
 )
 
 func TestRuleCommands(t *testing.T) {
@@ -36,13 +38,43 @@ func TestRuleCommands(t *testing.T) {
 
 	rules := file(`rules: [{prefix: "", forbid: [role=events]}, {prefix: /a/, require: [role=events]}]`)
 	r.says(`(?s)0 of \d+ ranges break the rule for "".*the rule for "/a/" cannot be met`, 1, "simulate", "--live", rules)
-	r.does(0, "rule", "set", "--file", rules, "--yes")
+	r.says(`(?s)^{\s+"set": .*"effects": .*"applied": false\s+}\n.*Dry run`, 0, "rule", "set", "--file", rules, "--dry-run", "-o", "json")
+	r.says(`"applied": true`, 0, "rule", "set", "--file", rules, "--yes", "-o", "json")
 	r.says(`(?s)"/a/" +1 \(default\) +role=events .* cannot be met.*warning: .*add or label nodes`, 0, "rule", "list")
 	r.says(`the placement rule for "/a/" cannot be met`, 3, "cluster", "status")
 	r.says(`already has these rules`, 0, "rule", "set", "--file", file(r.does(0, "rule", "list", "-o", "yaml")))
-	r.says(`setting=rule//a/ .*value.require=\[role=events\]`, 0, "audit", "--method=SettingPut")
+	r.does(0, "rule", "set", "/a/", "--require=disk=ssd", "--yes")
+	r.says(`setting=rules .*/a/.*role=events`, 0, "audit", "--method=SettingPut")
+	r.says(`setting=rule//a/ .*value.require=\[disk=ssd\]`, 0, "audit", "--method=SettingPut")
 
 	r.says(`no rule for "/b/"`, 1, "rule", "remove", "/b/", "--dry-run")
-	r.does(0, "rule", "remove", "", "/a/", "--yes")
+	r.says(`"remove": \[\s+"",\s+"/a/"`, 0, "rule", "remove", "", "/a/", "--yes", "-o", "json")
 	r.says(`"rules": \[\]`, 0, "rule", "list", "-o", "json")
+}
+
+// TestRestoredRules: a cluster that is started from a backup splits at the boundaries of the backup's rules.
+func TestRestoredRules(t *testing.T) {
+	t.Parallel() // it mostly waits
+	dir := t.TempDir()
+	d := startDev(t, "--nodes=1", "--data-dir", dir)
+	r, location := &backupRun{t: t, cli: d.Client(t)}, filepath.Join(t.TempDir(), "backups")
+	r.put("/t/k", "v")
+	r.does(0, "rule", "set", "/t/", "--forbid=role=events", "--yes")
+	r.does(0, "backup", "create", location)
+	d.Stop(t)
+	if err := os.RemoveAll(filepath.Join(dir, "n1")); err != nil {
+		t.Fatal(err)
+	}
+	r.says(`1 placement rule`, 0, "import", location, "--name=n1", "--data-dir", filepath.Join(dir, "n1"))
+
+	d = startDev(t, "--nodes=1", "--data-dir", dir)
+	defer d.Stop(t)
+	r.cli = d.Client(t)
+	r.says(`"/t/" .* role=events`, 0, "rule", "list")
+	for began := time.Now(); !strings.Contains(r.does(0, "rule", "list"), " met"); time.Sleep(200 * time.Millisecond) {
+		if time.Since(began) > time.Minute {
+			t.Fatal("the restored rule is not met")
+		}
+	}
+	r.says(`/t0`, 0, "range", "list")
 }

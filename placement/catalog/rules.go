@@ -1,6 +1,9 @@
 package catalog
 
 import (
+	"maps"
+	"slices"
+
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
@@ -19,13 +22,19 @@ func (k *Catalog) Rules() *rule.Set {
 	return k.rules
 }
 
-// CheckRule returns why a rule's setting must not be proposed, or nil. This is not part of Apply, because the
+// CheckRule returns why a change of rules must not be proposed, or nil. This is not part of Apply, because the
 // replicas of other releases would decide differently.
 func (k *Catalog) CheckRule(s *pontoonpb.SettingRecord) error {
-	if err := k.needs(FeatureRules); err != nil || len(s.GetValue()) == 0 {
+	if err := k.needs(FeatureRules); err != nil {
 		return err
 	}
-	if _, err := rule.Parse(s.GetName(), s.GetValue()); err != nil {
+	changes, err := rule.Expand(s.GetName(), s.GetValue())
+	for name, value := range changes {
+		if err == nil && len(value) > 0 {
+			_, err = rule.Parse(name, value)
+		}
+	}
+	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "pontoon: %v", err)
 	}
 	return nil
@@ -35,26 +44,44 @@ func (k *Catalog) CheckRule(s *pontoonpb.SettingRecord) error {
 var ErrTooManyRules = status.Errorf(codes.FailedPrecondition,
 	"pontoon: a cluster can have at most %d placement rules: remove one first", rule.Max)
 
-// putSetting changes a setting. A removed rule leaves no record, so the number of records is bounded too.
+// putSetting changes a setting.
 func (k *Catalog) putSetting(s *pontoonpb.SettingRecord) (Result, []Record) {
-	name, stored := s.GetName(), settingRecord(s)
-	isRule := rule.IsSetting(name) && k.Has(FeatureRules)
-	switch {
-	case isRule && len(s.GetValue()) == 0:
-		delete(k.settings, name)
-		stored.Value = nil
-	case isRule && len(k.settings[name]) == 0 && k.storedRules() >= rule.Max:
-		return Result{Err: ErrTooManyRules}, nil
-	default:
-		k.settings[name] = s.GetValue()
+	if rule.IsChange(s.GetName()) && k.Has(FeatureRules) {
+		return k.changeRules(s)
 	}
-	k.rulesRead = k.rulesRead && !rule.IsSetting(name)
+	k.settings[s.GetName()] = s.GetValue()
+	k.rulesRead = k.rulesRead && !rule.IsSetting(s.GetName())
 	k.settingsVersion++
-	return Result{}, []Record{k.counters(), stored}
+	return Result{}, []Record{k.counters(), settingRecord(s)}
 }
 
-func (k *Catalog) storedRules() (count int) {
-	for name, value := range k.settings {
+// changeRules makes all changes of a put, or none. A removed rule leaves no record, so the number of records is
+// bounded too.
+func (k *Catalog) changeRules(s *pontoonpb.SettingRecord) (Result, []Record) {
+	changes, err := rule.Expand(s.GetName(), s.GetValue())
+	if err != nil {
+		return Result{Err: status.Errorf(codes.InvalidArgument, "pontoon: %v", err)}, nil
+	}
+	after := maps.Clone(k.settings)
+	var records []Record
+	for _, name := range slices.Sorted(maps.Keys(changes)) {
+		stored := settingRecord(&pontoonpb.SettingRecord{Name: name, Value: changes[name]})
+		if after[name] = changes[name]; len(changes[name]) == 0 {
+			delete(after, name)
+			stored.Value = nil
+		}
+		records = append(records, stored)
+	}
+	if countRules(after) > max(rule.Max, countRules(k.settings)) {
+		return Result{Err: ErrTooManyRules}, nil
+	}
+	k.settings, k.rulesRead = after, false
+	k.settingsVersion++
+	return Result{}, append(records, k.counters())
+}
+
+func countRules(settings map[string][]byte) (count int) {
+	for name, value := range settings {
 		if rule.IsSetting(name) && len(value) > 0 {
 			count++
 		}

@@ -48,3 +48,32 @@ func TestRules(t *testing.T) {
 		}
 	}
 }
+
+// TestRuleBatch: a batch takes effect as a whole, or not at all.
+func TestRuleBatch(t *testing.T) {
+	k := New(Bootstrap{})
+	k.Apply(finishing(Features()...))
+	record := func(b rule.Batch) *pontoonpb.SettingRecord {
+		return &pontoonpb.SettingRecord{Name: rule.BatchSetting, Value: b.Value()}
+	}
+	put := func(b rule.Batch) error {
+		r, _ := k.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{PutSetting: record(b)}})
+		return r.Err
+	}
+	var many []rule.Rule
+	for i := range rule.Max {
+		many = append(many, rule.Rule{Prefix: fmt.Sprint(i)})
+	}
+	if k.CheckRule(record(rule.Batch{Set: []rule.Rule{{Prefix: "a"}, {Prefix: "b", Replicas: 99}}})) == nil {
+		t.Error("a batch with an invalid rule is accepted")
+	}
+	if err := put(rule.Batch{Set: []rule.Rule{{Prefix: "a"}}}); err != nil {
+		t.Fatal(err)
+	}
+	if err := put(rule.Batch{Set: many}); !errors.Is(err, ErrTooManyRules) || len(k.Rules().All()) != 1 {
+		t.Errorf("a batch beyond the limit leaves %d rules: %v", len(k.Rules().All()), err)
+	}
+	if err := put(rule.Batch{Set: many, Remove: []string{"a"}}); err != nil || len(reloaded(t, k).Settings()) != rule.Max {
+		t.Errorf("a batch up to the limit leaves %d settings: %v", len(k.Settings()), err)
+	}
+}

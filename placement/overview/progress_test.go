@@ -75,6 +75,9 @@ func TestProgressAddsUp(t *testing.T) {
 		for plans := 0; ; plans++ {
 			plan := planner.Plan(c)
 			left := planner.Work().Replicas
+			if plans == 0 && !c.Settings.Paused[balancer.Replicas] {
+				want = max(want, left) // the first plan also lays out the copysets
+			}
 			if left+done.Replicas != want || plans > 1000 {
 				t.Fatalf("seed %d, plan %d: %d left and %d done, of %d", seed, plans, left, done.Replicas, want)
 			}
@@ -94,7 +97,7 @@ func randomJob(rng *rand.Rand) (c *balancer.Cluster, replicas int) {
 	nodes, from, to := 6+rng.IntN(4), 3+2*rng.IntN(2), 3+2*rng.IntN(2)
 	c = &balancer.Cluster{Now: testNow}
 	c.Settings.Rules = rule.NewSet(&rule.Rule{Replicas: to})
-	c.Settings.Paused = map[string]bool{balancer.Replicas: true, balancer.MergeRanges: true} // these find more work
+	c.Settings.Paused = map[string]bool{balancer.Replicas: rng.IntN(2) == 0, balancer.MergeRanges: true}
 	for n := range ids.NodeID(nodes) {
 		c.Nodes = append(c.Nodes, balancer.Node{ID: n + 1, Live: true})
 	}

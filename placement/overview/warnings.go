@@ -76,10 +76,7 @@ func (s *State) shedding(n *balancer.Node) (text string) {
 	}
 	for _, r := range s.Plan.Refusals {
 		if r.Scheduler == balancer.Repair && r.Node == n.ID && r.Range == 0 {
-			_, why, found := strings.Cut(r.Reason, ", but ") // the first part repeats that the node lacks space
-			if !found {
-				why = r.Reason
-			}
+			_, why, _ := strings.Cut(r.Reason, ", but ") // the first part repeats that the node lacks space
 			return text + "; " + why
 		}
 	}

@@ -58,7 +58,7 @@ func TestLackOfSpace(t *testing.T) {
 		"n1 full" + rest + "\nrange 4 a max n1 n2* n3":     `1 range with a replica on it cannot accept more data: 4; moving 1 replica off it$`,
 		"n1" + rest + "\nrange 4 a max n1 n2* n3":          `^n1 is short of disk space \(94% used\); moving 1 replica off it$`,
 		"n1" + rest + "\nset paused=repair":                `no replica leaves it while the repair scheduler is paused`,
-		"n1\nn2\nn3\nn4 draining\nrange 3 - max n1 n2* n3": `used\); some .*no other node`,
+		"n1\nn2\nn3\nn4 draining\nrange 3 - max n1 n2* n3": `used\); some replicas cannot leave it: no other node`,
 	} {
 		o := Make(lackingSpace(t, text, 6), nil)
 		all := slices.DeleteFunc(slices.Concat(o.Problems, o.Warnings), func(p *pontoonpb.Problem) bool { return p.Node != 1 })

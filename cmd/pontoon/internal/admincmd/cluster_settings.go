@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -53,6 +54,7 @@ func setCluster(
 	a *cli.Conn,
 	changes []string,
 ) error {
+	var rules []*pontoonpb.SettingRecord
 	for _, change := range changes {
 		name, value, ok := strings.Cut(change, "=")
 		switch {
@@ -62,8 +64,17 @@ func setCluster(
 			return &cli.UsageError{
 				Err: errors.New("use pontoon balance settings to change individual rebalancing settings"),
 			}
+		case rule.IsChange(name):
+			rules = append(rules, &pontoonpb.SettingRecord{Name: name, Value: []byte(value)})
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %q.\n", name, value)
+	}
+	if rules != nil {
+		preview, err := queryRules(ctx, a, rules)
+		if err != nil {
+			return err
+		}
+		printLines(cmd.OutOrStdout(), preview.GetEffects()...)
 	}
 	if ok, err := o.Agreed(cmd); !ok {
 		return err

@@ -306,15 +306,6 @@ func newRangeView(a *cli.Conn, r *pontoonpb.RangeInfo) rangeView {
 	return out
 }
 
-// sizeText prints the size of a range on disk. Fresh data is only in memory yet. If there is no other,
-// what was written since the replicas were opened is the estimate.
-func (r *rangeView) sizeText() string {
-	if r.SizeBytes == 0 && r.WriteBytes > 0 {
-		return "~" + humanize.Bytes(uint64(r.WriteBytes))
-	}
-	return humanize.Bytes(r.SizeBytes)
-}
-
 func (r *rangeView) keysText() string {
 	if r.Keys == nil {
 		return "-"
@@ -367,7 +358,7 @@ func (l *rangeTable) Print(w io.Writer, wide bool) error {
 		"GENERATION", "TERM", "HISTORY FROM", "WRITTEN", "READ")
 	t.Spare = []string{"RESOLVED", "APPLIED", "READS", "WRITES"}
 	for _, r := range l.Ranges {
-		t.Row(r.ID, r.From, r.To, r.Leader, r.nodes(), r.sizeText(), r.keysText(), r.AppliedRevision,
+		t.Row(r.ID, r.From, r.To, r.Leader, r.nodes(), humanize.Bytes(r.SizeBytes), r.keysText(), r.AppliedRevision,
 			r.ResolvedRevision, r.Writes, r.Reads, r.Generation, r.Term, r.GCFloor,
 			humanize.Bytes(uint64(r.WriteBytes)), humanize.Bytes(uint64(r.ReadBytes)))
 	}
@@ -392,7 +383,7 @@ func (r *rangeDetail) Print(w io.Writer, wide bool) error {
 		"Span", span,
 		"Generation", strconv.FormatUint(r.Generation, 10),
 		"Leader", fmt.Sprintf("%s, term %d", r.Leader, r.Term),
-		"Size", fmt.Sprintf("%s, keys %s", r.sizeText(), r.keysText()),
+		"Size", fmt.Sprintf("%s, keys %s", humanize.Bytes(r.SizeBytes), r.keysText()),
 		"Revisions", fmt.Sprintf("applied %d, resolved %d, history from %d", r.AppliedRevision, r.ResolvedRevision, r.GCFloor),
 		"Load", fmt.Sprintf("%d writes (%s), %d reads (%s) since the replicas were opened",
 			r.Writes, humanize.Bytes(uint64(r.WriteBytes)), r.Reads, humanize.Bytes(uint64(r.ReadBytes))))

@@ -32,7 +32,7 @@ a key prefix. A key follows the rule with the longest matching prefix, and the e
 
 func newRuleSetCommand() *cobra.Command {
 	var (
-		o    cli.ChangeOptions
+		o    ruleOptions
 		r    rule.Rule
 		file string
 	)
@@ -43,7 +43,8 @@ func newRuleSetCommand() *cobra.Command {
 prefixes. Replicas move in the background; follow them with pontoon rule list.
 
 Labels are NAME=VALUE. A node matches --require or --leaders if it has one of the given values of each name.
-A file has the format of pontoon rule list -o yaml. Rules that it does not name are kept.`,
+A file has the format of pontoon rule list -o yaml. It is applied atomically, and rules that it does not
+name are kept.`,
 		Example: `  pontoon rule set /registry/events/ --replicas 3 --require role=events
   pontoon rule set "" --replicas 5 --forbid role=events --dry-run
   pontoon rule set --file rules.yaml`,
@@ -65,12 +66,10 @@ A file has the format of pontoon rule list -o yaml. Rules that it does not name 
 			if err != nil {
 				return &cli.UsageError{Err: err}
 			}
-			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				return setRules(ctx, &o, cmd, a, rules)
-			})
+			return o.change(cmd, func(old []*rule.Rule) (*ruleChange, error) { return settingRules(old, rules), nil })
 		},
 	}
-	o.Register(cmd, false)
+	o.RegisterWithOutput(cmd, &o.view)
 	fs := cmd.Flags()
 	fs.IntVar(&r.Replicas, "replicas", 0, "replication factor, 1 to 9 (default: the cluster's)")
 	fs.StringSliceVar(&r.Require, "require", nil, "labels that a node needs to hold replicas")
@@ -138,15 +137,9 @@ func ruleFor(rules []*rule.Rule, prefix string) *rule.Rule {
 	return nil
 }
 
-func setRules(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, rules []*rule.Rule) error {
-	old, err := getRules(ctx, a)
-	if err != nil {
-		return err
-	}
-	// With the longest prefixes first, each key goes straight from its old rule to its new one.
-	slices.SortStableFunc(rules, func(a, b *rule.Rule) int { return len(b.Prefix) - len(a.Prefix) })
-	var changes []*pontoonpb.SettingRecord
-	var lines []string
+// settingRules returns the change that sets rules. It leaves out those that the cluster already has.
+func settingRules(old, rules []*rule.Rule) *ruleChange {
+	c := &ruleChange{}
 	for _, r := range rules {
 		line := fmt.Sprintf("%v will have %s", r, r.Summary())
 		if was := ruleFor(old, r.Prefix); was != nil && bytes.Equal(was.Value(), r.Value()) {
@@ -154,17 +147,13 @@ func setRules(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *
 		} else if was != nil {
 			line += " (now: " + was.Summary() + ")"
 		}
-		changes, lines = append(changes, &pontoonpb.SettingRecord{Name: r.Setting(), Value: r.Value()}), append(lines, line+".")
+		c.Set, c.Effects = append(c.Set, *r), append(c.Effects, line+".")
 	}
-	if changes == nil {
-		fmt.Fprintln(cmd.OutOrStdout(), "The cluster already has these rules; nothing was changed.")
-		return nil
-	}
-	return changeRules(ctx, o, cmd, a, changes, lines)
+	return c
 }
 
 func newRuleRemoveCommand() *cobra.Command {
-	var o cli.ChangeOptions
+	var o ruleOptions
 	cmd := &cobra.Command{
 		Use:               "remove PREFIX…",
 		Short:             "Remove placement rules",
@@ -175,52 +164,99 @@ func newRuleRemoveCommand() *cobra.Command {
 			if len(prefixes) == 0 {
 				return &cli.UsageError{Err: errors.New("specify the prefix of a rule; see pontoon rule list")}
 			}
-			// With the shortest prefixes first, no key passes through a rule that is about to go.
 			slices.Sort(prefixes)
-			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				old, err := getRules(ctx, a)
-				if err != nil {
-					return err
-				}
-				var changes []*pontoonpb.SettingRecord
-				var lines []string
-				for _, prefix := range slices.Compact(prefixes) {
+			return o.change(cmd, func(old []*rule.Rule) (*ruleChange, error) {
+				c := &ruleChange{Batch: rule.Batch{Remove: slices.Compact(prefixes)}}
+				for _, prefix := range c.Remove {
 					r := ruleFor(old, prefix)
 					if r == nil {
-						return fmt.Errorf("there is no rule for %q; see pontoon rule list", prefix)
+						return nil, fmt.Errorf("there is no rule for %q; see pontoon rule list", prefix)
 					}
-					changes = append(changes, &pontoonpb.SettingRecord{Name: r.Setting()})
-					lines = append(lines, fmt.Sprintf("The rule for %v (%s) will be removed.", r, r.Summary()))
+					c.Effects = append(c.Effects, fmt.Sprintf("The rule for %v (%s) will be removed.", r, r.Summary()))
 				}
-				return changeRules(ctx, &o, cmd, a, changes, lines)
+				return c, nil
 			})
 		},
 	}
-	o.Register(cmd, false)
+	o.RegisterWithOutput(cmd, &o.view)
 	return cmd
 }
 
-// changeRules previews changes, which the lines describe, and makes them in order if the operator agrees.
-func changeRules(
-	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, changes []*pontoonpb.SettingRecord, lines []string,
-) error {
-	preview, err := queryRules(ctx, a, changes)
+// ruleOptions are the flags of the commands that change rules.
+type ruleOptions struct {
+	cli.ChangeOptions
+	view cli.ViewOptions
+}
+
+// ruleChange is the output of rule set and rule remove.
+type ruleChange struct {
+	rule.Batch
+	Effects []string `json:"effects"`
+	Applied bool     `json:"applied"`
+}
+
+// record returns the put that makes the change. A single rule keeps its own setting's name, for the audit log.
+func (c *ruleChange) record() *pontoonpb.SettingRecord {
+	switch {
+	case len(c.Set)+len(c.Remove) > 1:
+		return &pontoonpb.SettingRecord{Name: rule.BatchSetting, Value: c.Value()}
+	case len(c.Set) == 1:
+		return &pontoonpb.SettingRecord{Name: c.Set[0].Setting(), Value: c.Set[0].Value()}
+	}
+	return &pontoonpb.SettingRecord{Name: (&rule.Rule{Prefix: c.Remove[0]}).Setting()}
+}
+
+// Print writes the outcome. The effects were printed before the confirmation.
+func (c *ruleChange) Print(w io.Writer, _ bool) error {
+	if c.Applied {
+		fmt.Fprintln(w, "Done. Ranges follow in the background; see pontoon rule list and pontoon cluster status.")
+	}
+	return nil
+}
+
+// change previews the change that decide derives from the present rules, and makes it if the operator agrees.
+func (o *ruleOptions) change(cmd *cobra.Command, decide func(old []*rule.Rule) (*ruleChange, error)) error {
+	if err := o.view.CheckOutput(); err != nil {
+		return err
+	}
+	out := cmd.OutOrStdout()
+	if !o.view.IsTable() {
+		cmd.SetOut(cmd.ErrOrStderr()) // for the preview and the prompt
+	}
+	return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+		old, err := getRules(ctx, a)
+		if err != nil {
+			return err
+		}
+		c, err := decide(old)
+		if err != nil {
+			return err
+		}
+		if c.Effects == nil {
+			c.Effects = []string{"The cluster already has these rules; nothing was changed."}
+			printLines(cmd.OutOrStdout(), c.Effects...)
+		} else if err := o.apply(ctx, cmd, a, c); err != nil {
+			return err
+		}
+		return o.view.Write(out, cmd.ErrOrStderr(), c)
+	})
+}
+
+func (o *ruleOptions) apply(ctx context.Context, cmd *cobra.Command, a *cli.Conn, c *ruleChange) error {
+	preview, err := queryRules(ctx, a, []*pontoonpb.SettingRecord{c.record()})
 	if err != nil {
 		return err
 	}
-	for _, line := range append(lines, preview.GetEffects()...) {
+	c.Effects = append(c.Effects, preview.GetEffects()...)
+	for _, line := range c.Effects {
 		fmt.Fprintln(cmd.OutOrStdout(), term.Printable(line))
 	}
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
-	for i, change := range changes {
-		if _, err := a.SettingPut(ctx, change); err != nil {
-			return fmt.Errorf("failed to change rule %d of %d: %s; see pontoon rule list", i+1, len(changes), cli.Plain(err))
-		}
-	}
-	fmt.Fprintln(cmd.OutOrStdout(), "Done. Ranges follow in the background; see pontoon rule list and pontoon cluster status.")
-	return nil
+	_, err = a.SettingPut(ctx, c.record())
+	c.Applied = err == nil
+	return err
 }
 
 func queryRules(ctx context.Context, a *cli.Conn, suppose []*pontoonpb.SettingRecord) (*pontoonpb.RuleReport, error) {

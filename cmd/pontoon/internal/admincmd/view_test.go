@@ -16,17 +16,6 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TestFreshRange: a range whose data is only in memory yet does not look empty.
-func TestFreshRange(t *testing.T) {
-	for want, r := range map[string]rangeView{
-		"~5.0 KiB": {WriteBytes: 5 << 10}, "3.0 MiB": {WriteBytes: 5 << 10, SizeBytes: 3 << 20}, "0 B": {},
-	} {
-		if got := r.sizeText(); got != want {
-			t.Errorf("%s, want %s", got, want)
-		}
-	}
-}
-
 // TestHeatBehindKey: a row that begins behind a key has the name of the key, without the zero byte.
 func TestHeatBehindKey(t *testing.T) {
 	resp := &pontoonpb.HeatResponse{

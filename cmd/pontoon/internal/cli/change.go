@@ -30,8 +30,19 @@ type ChangeOptions struct {
 
 // Register adds the flags to a command. waits says that the change may take a while.
 func (o *ChangeOptions) Register(cmd *cobra.Command, waits bool) {
+	o.ConnOptions.Register(cmd.Flags())
+	o.registerChange(cmd, waits)
+}
+
+// RegisterWithOutput is Register for a change that is made at once, and whose result is printed by view.
+func (o *ChangeOptions) RegisterWithOutput(cmd *cobra.Command, view *ViewOptions) {
+	o.RegisterConnection(cmd.Flags())
+	o.registerChange(cmd, false)
+	view.RegisterOutput(cmd)
+}
+
+func (o *ChangeOptions) registerChange(cmd *cobra.Command, waits bool) {
 	fs := cmd.Flags()
-	o.ConnOptions.Register(fs)
 	fs.BoolVarP(&o.Yes, "yes", "y", false, "skip the confirmation prompt")
 	fs.BoolVar(&o.DryRun, "dry-run", false, "show what would happen without changing anything")
 	if waits {

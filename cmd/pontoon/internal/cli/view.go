@@ -63,6 +63,9 @@ func (o *ViewOptions) CheckOutput() error {
 	return nil
 }
 
+// IsTable reports whether the output is for people rather than for programs.
+func (o *ViewOptions) IsTable() bool { return o.output == "table" || o.output == "wide" }
+
 // Show reads from the cluster and prints the answer, once or repeatedly.
 func (o *ViewOptions) Show(
 	cmd *cobra.Command, look func(ctx context.Context, a *Conn) (Answer, error),
@@ -84,7 +87,7 @@ func (o *ViewOptions) Show(
 		out := cmd.OutOrStdout()
 		title := fmt.Sprintf("%s, every %v (Ctrl-C to exit)", cmd.CommandPath(), o.Watch)
 		s := screen{w: term.Raw(out), title: title}
-		s.redraws = term.IsTerminal(out) && (o.output == "table" || o.output == "wide")
+		s.redraws = term.IsTerminal(out) && o.IsTable()
 		for {
 			var frame bytes.Buffer
 			to := &term.Terminal{Writer: &frame, Width: func() int { return term.WidthOf(out) }}

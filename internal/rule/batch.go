@@ -1,0 +1,46 @@
+package rule
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+)
+
+// BatchSetting is the name under which a Batch is put, as JSON. It is not stored: the settings of its rules are.
+const BatchSetting = "rules"
+
+// Batch changes several rules atomically.
+type Batch struct {
+	Set    []Rule   `json:"set,omitempty"`
+	Remove []string `json:"remove,omitempty"` // prefixes
+}
+
+// Value returns the value to put as BatchSetting.
+func (b *Batch) Value() []byte {
+	value, _ := json.Marshal(b) // strings and numbers cannot fail
+	return value
+}
+
+// IsChange reports whether putting a setting changes rules.
+func IsChange(name string) bool { return IsSetting(name) || name == BatchSetting }
+
+// Expand returns the settings that a put changes: those of a batch's rules, or else itself. It does not check the rules.
+func Expand(name string, value []byte) (map[string][]byte, error) {
+	if name != BatchSetting {
+		return map[string][]byte{name: value}, nil
+	}
+	var b Batch
+	dec := json.NewDecoder(bytes.NewReader(value))
+	dec.DisallowUnknownFields()
+	if err := dec.Decode(&b); err != nil {
+		return nil, fmt.Errorf("invalid batch of placement rules: %w; use pontoon rule set", err)
+	}
+	settings := map[string][]byte{}
+	for _, prefix := range b.Remove {
+		settings[settingPrefix+prefix] = nil
+	}
+	for _, r := range b.Set {
+		settings[r.Setting()] = r.Value()
+	}
+	return settings, nil
+}
