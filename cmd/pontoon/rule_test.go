@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/testport"
 )
 
 func TestRuleCommands(t *testing.T) {
@@ -55,18 +57,21 @@ func TestRuleCommands(t *testing.T) {
 // TestRestoredRules: a cluster that is started from a backup splits at the boundaries of the backup's rules.
 func TestRestoredRules(t *testing.T) {
 	t.Parallel() // it mostly waits
-	dir := t.TempDir()
-	d := startDev(t, "--nodes=1", "--data-dir", dir)
+	d := startDev(t, "--nodes=1")
 	r, location := &backupRun{t: t, cli: d.Client(t)}, filepath.Join(t.TempDir(), "backups")
 	r.put("/t/k", "v")
 	r.does(0, "rule", "set", "/t/", "--forbid=role=events", "--yes")
 	r.does(0, "backup", "create", location)
 	d.Stop(t)
-	if err := os.RemoveAll(filepath.Join(dir, "n1")); err != nil {
+
+	// The import must describe the cluster that pontoon dev starts.
+	dir, peer := t.TempDir(), testport.Addr(t)
+	layout := `{"nodes": 1, "peerPorts": [` + peer[strings.LastIndex(peer, ":")+1:] + `]}`
+	if err := os.WriteFile(filepath.Join(dir, "dev.json"), []byte(layout), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r.says(`1 placement rule`, 0, "import", location, "--name=n1", "--data-dir", filepath.Join(dir, "n1"))
-
+	r.says(`1 placement rule`, 0, "import", location, "--data-dir", filepath.Join(dir, "n1"), "--name=n1",
+		"--initial-cluster-token=pontoon-dev", "--initial-cluster=n1=http://"+peer, "--initial-advertise-peer-urls=http://"+peer)
 	d = startDev(t, "--nodes=1", "--data-dir", dir)
 	defer d.Stop(t)
 	r.cli = d.Client(t)
