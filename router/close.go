@@ -13,8 +13,11 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// stopTimeout is how long Close waits for requests to end by themselves.
-const stopTimeout = 2 * time.Second
+// errStopping ends calls that would wait indefinitely. Clients retry its code on another node.
+var errStopping = status.Error(codes.Unavailable, "the node is shutting down")
+
+// stopTimeout is how long Close waits for requests to end by themselves. As in etcd, it is the request timeout.
+func (s *Server) stopTimeout() time.Duration { return 5*time.Second + 2*s.rt.cfg.ElectionTimeout }
 
 // Once the server is closed, clients of HTTP still get answers until there was no request for partingTime. An
 // answer tells them to close the connection. If the server did so, their next request could be on its way.
@@ -23,7 +26,7 @@ const partingTime = 50 * time.Millisecond
 // parting notes when there was a request, and has clients leave once the server is closed.
 func (s *Server) parting(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		s.asked.Store(time.Now().UnixNano())
+		s.asked.Store(int64(time.Since(s.created)))
 		if s.rt.shutdown.Err() != nil {
 			w.Header().Set("Connection", "close")
 		}
@@ -39,11 +42,11 @@ func (s *Server) track() (done func(), ok bool) {
 	if s.mu.closed {
 		return nil, false
 	}
-	s.wg.Add(1)
-	return s.wg.Done, true
+	s.sockets.Add(1)
+	return s.sockets.Done, true
 }
 
-// Close accepts no more requests. It gives those under way a short time to end, then ends them. It may be
+// Close accepts no more requests. It gives those in flight stopTimeout to finish, then ends them. It may be
 // called twice.
 func (s *Server) Close() error {
 	s.mu.Lock()
@@ -59,9 +62,9 @@ func (s *Server) Close() error {
 	for _, l := range lns {
 		_ = l.Close()
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), s.stopTimeout())
 	defer cancel()
-	for time.Since(time.Unix(0, s.asked.Load())) < s.partFor && clock.Sleep(ctx, s.partFor/5) {
+	for time.Since(s.created)-time.Duration(s.asked.Load()) < s.partFor && clock.Sleep(ctx, s.partFor/5) {
 	}
 	// All at once: a client that needs all of this time must not take it from the others.
 	var stops sync.WaitGroup
@@ -74,6 +77,7 @@ func (s *Server) Close() error {
 	}
 	stops.Go(func() { stopGRPC(ctx, s.direct) })
 	stops.Wait()
+	s.sockets.Wait()
 	if s.gateway != nil {
 		s.gateway.Close()
 	}
@@ -103,7 +107,7 @@ func (h endingHealth) Watch(r *healthpb.HealthCheckRequest, ss healthpb.Health_W
 	defer context.AfterFunc(h.shutdown, cancel)()
 	err := h.Server.Watch(r, endingWatch{ss, ctx})
 	if h.shutdown.Err() != nil {
-		return status.Error(codes.Unavailable, "the node is shutting down")
+		return errStopping
 	}
 	return err
 }

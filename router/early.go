@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/guard"
+	"github.com/pontoon-kv/pontoon/router/internal/gateway"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 )
@@ -50,7 +51,7 @@ func (s *Server) awaitReady() bool {
 func (s *Server) onceReady(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !s.isReady() {
-			http.Error(w, errStarting.Error(), http.StatusServiceUnavailable)
+			gateway.Unavailable(w, r, errStarting.Error())
 			return
 		}
 		h.ServeHTTP(w, r)
@@ -122,7 +123,7 @@ func (s *Server) holdOwner(ctx context.Context, method string) error {
 	case <-ctx.Done():
 		return status.FromContextError(ctx.Err()).Err()
 	case <-s.rt.shutdown.Done():
-		return status.FromContextError(s.rt.shutdown.Err()).Err()
+		return errStopping
 	}
 }
 

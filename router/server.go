@@ -118,7 +118,8 @@ type Server struct {
 	direct  grpcServer // the one that serves such connections
 	health  *health.Server
 	healths healthChecks
-	asked   atomic.Int64      // when there was the last request over HTTP; Unix nanoseconds
+	created time.Time
+	asked   atomic.Int64      // the last request over HTTP, as time since created: the wall clock may step
 	partFor time.Duration     // see partingTime
 	loop    *gateway.Loopback // for the gateway
 	own     *gateway.Loopback // for the recipes
@@ -132,7 +133,8 @@ type Server struct {
 		https  []*http.Server
 		lns    []net.Listener
 	}
-	wg sync.WaitGroup // goroutines of Serve, and the loopback's
+	wg      sync.WaitGroup // goroutines of Serve, and the loopback's
+	sockets sync.WaitGroup // WebSockets
 }
 
 // grpcServer is a *grpc.Server or a *grpcserver.Server.
@@ -149,7 +151,7 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	}
 	cfg.SniffTimeout = cmp.Or(cfg.SniffTimeout, 10*time.Second)
 	s := &Server{
-		rt: rt, cfg: cfg, partFor: partingTime,
+		rt: rt, cfg: cfg, created: time.Now(), partFor: partingTime,
 		log: cfg.Logger, limited: tlsserve.Limited(cfg.Logger), refused: tlsserve.Refused(cfg.Logger, "client"),
 	}
 	if err := s.loadCRL(); err != nil {
@@ -236,7 +238,7 @@ func (s *Server) openHTTP() (err error) {
 	s.handleOps(mux)
 	json := gateway.GatedJSON(s.unsent.Known(s.gateway), s.intake, s.rt.cfg.Limits.MaxRequestBytes)
 	mux.Handle(gateway.AdminPath, json) // operators need it most while the cluster is not ready
-	v3 := s.onceReady(gateway.WebSockets(s.rt.shutdown, json, s.track))
+	v3 := s.onceReady(gateway.WebSockets(s.rt.shutdown, s.stopTimeout(), json, s.track))
 	mux.Handle("/v3/", v3)
 	// Clients from the time of etcd 3.3 use this path for the same API.
 	mux.HandleFunc("/v3beta/", func(w http.ResponseWriter, r *http.Request) {
@@ -466,7 +468,7 @@ func (s *Server) begin(l net.Listener, h http.Handler) (*http.Server, bool) {
 func (s *Server) withGRPC(h http.Handler) http.Handler {
 	grpc := s.onceReady(gateway.GatedGRPC(s.unsent.Known(s.grpc), s.rt.cfg.Limits.MaxRequestBytes+requestOverhead))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
+		if gateway.IsGRPC(r) {
 			if c := gateway.TLSConn(r.Context()); c != nil {
 				r = r.WithContext(r.Context()) // a copy
 				state := c.ConnectionState()

@@ -89,10 +89,10 @@ func TestWebSocketsEnd(t *testing.T) {
 	idle := dialSocket(t, r.addr, "/v3/kv/put", nil)
 	ended := make(chan error, 1)
 	go func() {
-		var err error
-		for err == nil { // there may be an error in JSON before the end
-			_, _, err = idle.ReadMessage()
+		if _, last, err := idle.ReadMessage(); !isUnavailable(string(last)) {
+			t.Errorf("the last message is %s, %v; want an error that clients retry", last, err)
 		}
+		_, _, err := idle.ReadMessage()
 		ended <- err
 	}()
 	r.stop()

@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/router/guard"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	"google.golang.org/grpc"
@@ -41,7 +42,7 @@ type Services struct {
 }
 
 // New makes the services. conn leads to the node's own server, which lets it name other clients.
-// Calls in flight end when shutdown does.
+// Calls that wait indefinitely end when shutdown does.
 func New(shutdown context.Context, conn *grpc.ClientConn, g *guard.Guard) *Services {
 	c := clientv3.NewCtxClient(context.Background())
 	c.KV = clientv3.NewKVFromKVClient(pb.NewKVClient(conn), c)
@@ -58,16 +59,27 @@ type recipe struct {
 	c   *clientv3.Client
 }
 
-// begin returns a recipe that ends when its client gives up or the node shuts down. The caller must call end.
+// untilShutdown runs a call that may wait indefinitely. If the node shuts down, the call ends with an error that
+// clients retry.
+func (s *Services) untilShutdown(ctx context.Context, call func(context.Context) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(s.shutdown, cancel)()
+	err := call(ctx)
+	if err != nil && s.shutdown.Err() != nil {
+		return rpctypes.ErrGRPCStopped
+	}
+	return err
+}
+
+// begin returns a recipe that ends with ctx. The caller must call end.
 func (s *Services) begin(ctx context.Context) (r *recipe, end func()) {
 	name := s.guard.RecipeMetadata(ctx)
 	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(ctx, name))
-	unhook := context.AfterFunc(s.shutdown, cancel)
 	// A recipe that was canceled removes its key, and uses the client's own context for that.
 	c := clientv3.NewCtxClient(metadata.NewOutgoingContext(s.c.Ctx(), name))
 	c.KV, c.Lease, c.Watcher = finishingKV{s.c.KV, c.Ctx()}, sharedLease{s.c.Lease}, sharedWatcher{s.c.Watcher}
 	return &recipe{ctx, c}, func() {
-		unhook()
 		cancel()
 		_ = c.Close()
 	}
@@ -200,8 +212,8 @@ func (c *recipe) leader(r *pontoonpb.LeaderRequest) (*pontoonpb.LeaderResponse, 
 	return &pontoonpb.LeaderResponse{Header: etcdHeader(resp.Header), Kv: etcdKeyValue(resp.Kvs[0])}, nil
 }
 
-func (s *Services) observe(r *pontoonpb.LeaderRequest, stream grpc.ServerStream) error {
-	c, end := s.begin(stream.Context())
+func (s *Services) observe(ctx context.Context, r *pontoonpb.LeaderRequest, stream grpc.ServerStream) error {
+	c, end := s.begin(ctx)
 	defer end()
 	e, err := c.observed(r)
 	if err != nil {
@@ -237,17 +249,17 @@ func (s *Services) Register(r grpc.ServiceRegistrar) {
 	r.RegisterService(&grpc.ServiceDesc{
 		ServiceName: LockService, HandlerType: (*any)(nil),
 		Methods: []grpc.MethodDesc{
-			waiting(s, LockService, "Lock", (*recipe).lock),
-			waiting(s, LockService, "Unlock", (*recipe).unlock),
+			unary(s, LockService, "Lock", (*recipe).lock),
+			unary(s, LockService, "Unlock", (*recipe).unlock),
 		},
 	}, s)
 	r.RegisterService(&grpc.ServiceDesc{
 		ServiceName: ElectionService, HandlerType: (*any)(nil),
 		Methods: []grpc.MethodDesc{
-			waiting(s, ElectionService, "Campaign", (*recipe).campaign),
-			waiting(s, ElectionService, "Proclaim", (*recipe).proclaim),
-			waiting(s, ElectionService, "Leader", (*recipe).leader),
-			waiting(s, ElectionService, "Resign", (*recipe).resign),
+			unary(s, ElectionService, "Campaign", (*recipe).campaign),
+			unary(s, ElectionService, "Proclaim", (*recipe).proclaim),
+			unary(s, ElectionService, "Leader", (*recipe).leader),
+			unary(s, ElectionService, "Resign", (*recipe).resign),
 		},
 		Streams: []grpc.StreamDesc{{
 			StreamName: "Observe", ServerStreams: true,
@@ -256,20 +268,29 @@ func (s *Services) Register(r grpc.ServiceRegistrar) {
 				if err := stream.RecvMsg(r); err != nil {
 					return err
 				}
-				return s.observe(r, stream)
+				return s.untilShutdown(stream.Context(), func(ctx context.Context) error { return s.observe(ctx, r, stream) })
 			},
 		}},
 	}, s)
 }
 
-// waiting describes a method that may wait for long: until its client gives up or the node shuts down.
-func waiting[Req, Resp any](
+// unary describes a method. Lock and Campaign wait for other clients, so a shutdown ends them. The others finish.
+func unary[Req, Resp any](
 	s *Services, service, method string, f func(*recipe, *Req) (*Resp, error),
 ) grpc.MethodDesc {
 	call := func(ctx context.Context, req any) (any, error) {
 		c, end := s.begin(ctx)
 		defer end()
 		return f(c, req.(*Req))
+	}
+	if run := call; method == "Lock" || method == "Campaign" {
+		call = func(ctx context.Context, req any) (resp any, err error) {
+			err = s.untilShutdown(ctx, func(ctx context.Context) error {
+				resp, err = run(ctx, req)
+				return err
+			})
+			return resp, err
+		}
 	}
 	return grpc.MethodDesc{MethodName: method, Handler: func(
 		srv any, ctx context.Context, decode func(any) error, interceptor grpc.UnaryServerInterceptor,

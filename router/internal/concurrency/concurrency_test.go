@@ -46,7 +46,7 @@ func TestObserveEndsWithAnError(t *testing.T) {
 	c := clientv3.NewCtxClient(context.Background())
 	c.KV, c.Lease = failingKV{}, lostLease{}
 	s := &Services{c: c, guard: guard.New(guard.Config{Store: noUsers{}}), shutdown: context.Background()}
-	if err := s.observe(&pontoonpb.LeaderRequest{Name: []byte("e")}, observerStream{}); err == nil {
+	if err := s.observe(t.Context(), &pontoonpb.LeaderRequest{Name: []byte("e")}, observerStream{}); err == nil {
 		t.Error("it ended without an error")
 	}
 }

@@ -8,12 +8,16 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"strconv"
+	"strings"
 
 	gw "github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	etcdgw "go.etcd.io/etcd/api/v3/etcdserverpb/gw"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 )
@@ -50,6 +54,30 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) { g.mux.Serv
 
 // Close releases the gateway's handlers.
 func (g *Gateway) Close() { g.cancel() }
+
+// Unavailable rejects a request with gRPC's code for "try again", in the request's protocol. Some clients, such as
+// Patroni, take a response without that code as final, whatever its HTTP status.
+func Unavailable(w http.ResponseWriter, r *http.Request, reason string) {
+	if IsGRPC(r) {
+		w.Header().Set("Content-Type", "application/grpc")
+		w.Header().Set("Grpc-Status", strconv.Itoa(int(codes.Unavailable)))
+		w.Header().Set("Grpc-Message", reason)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(http.StatusServiceUnavailable)
+	_, _ = w.Write(unavailableJSON(reason))
+}
+
+func unavailableJSON(reason string) []byte {
+	b, _ := protojson.Marshal(status.New(codes.Unavailable, reason).Proto()) // a number and a text always marshal
+	return b
+}
+
+// IsGRPC reports whether a request is a gRPC call.
+func IsGRPC(r *http.Request) bool {
+	return r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc")
+}
 
 func newJSONMux() *gw.ServeMux {
 	json := &gw.JSONPb{

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/gorilla/websocket"
@@ -19,12 +20,15 @@ import (
 // it may not have read the last message yet.
 const socketEnd = time.Second
 
+const stoppingText = "the node is shutting down"
+
 // upgrader accepts clients from any origin, because GuardOrigins has refused those of other sites.
 var upgrader = websocket.Upgrader{CheckOrigin: func(*http.Request) bool { return true }}
 
 // WebSockets lets clients call the JSON API over WebSockets, too. h is the API. The sockets are closed when
-// shutdown ends. Go's HTTP server does not wait for them, so track is called for each; it may reject it.
-func WebSockets(shutdown context.Context, h http.Handler, track func() (done func(), ok bool)) http.Handler {
+// shutdown ends, but a single request in flight gets grace to finish. Go's HTTP server does not wait for sockets,
+// so track is called for each; it may reject it.
+func WebSockets(shutdown context.Context, grace time.Duration, h http.Handler, track func() (done func(), ok bool)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !websocket.IsWebSocketUpgrade(r) {
 			h.ServeHTTP(w, r)
@@ -32,7 +36,7 @@ func WebSockets(shutdown context.Context, h http.Handler, track func() (done fun
 		}
 		done, ok := track()
 		if !ok {
-			http.Error(w, "the node is shutting down", http.StatusServiceUnavailable)
+			Unavailable(w, r, stoppingText)
 			return
 		}
 		defer done()
@@ -44,12 +48,12 @@ func WebSockets(shutdown context.Context, h http.Handler, track func() (done fun
 		if err != nil {
 			return // the client has got the reason
 		}
-		serveSocket(shutdown, conn, r, h)
+		serveSocket(shutdown, grace, conn, r, h)
 	})
 }
 
 // serveSocket makes one request of all that a client sends.
-func serveSocket(shutdown context.Context, conn *websocket.Conn, r *http.Request, h http.Handler) {
+func serveSocket(shutdown context.Context, grace time.Duration, conn *websocket.Conn, r *http.Request, h http.Handler) {
 	ctx, cancel := context.WithCancel(r.Context())
 	body, messages := io.Pipe()
 	// A method with one request must not be called without it. A stream simply ends.
@@ -58,10 +62,12 @@ func serveSocket(shutdown context.Context, conn *websocket.Conn, r *http.Request
 		cut = io.EOF
 	}
 	read, answered := make(chan struct{}), make(chan struct{})
+	answer := &socketAnswer{conn: conn, header: http.Header{}}
+	var asked atomic.Bool
 	go func() {
 		defer close(read)
 		defer cancel() // nothing else says that the client is gone
-		passMessages(conn, messages, all)
+		passMessages(conn, messages, all, &asked)
 		_ = messages.CloseWithError(cut)
 	}()
 	var wg sync.WaitGroup
@@ -72,6 +78,14 @@ func serveSocket(shutdown context.Context, conn *websocket.Conn, r *http.Request
 			return
 		case <-shutdown.Done():
 		}
+		if !all && asked.Load() {
+			select {
+			case <-answered:
+				return
+			case <-time.After(grace):
+			}
+		}
+		answer.muted.Store(true)
 		cancel()
 		_ = messages.CloseWithError(cut)
 		select {
@@ -80,9 +94,11 @@ func serveSocket(shutdown context.Context, conn *websocket.Conn, r *http.Request
 			_ = conn.Close()
 		}
 	})
-	answer := &socketAnswer{conn: conn, header: http.Header{}}
 	h.ServeHTTP(answer, socketRequest(ctx, r, body))
 	_ = answer.end()
+	if answer.muted.Load() {
+		_ = conn.WriteMessage(websocket.TextMessage, unavailableJSON(stoppingText))
+	}
 	close(answered)
 	_ = body.Close()
 	reason := websocket.CloseNormalClosure
@@ -101,13 +117,14 @@ func serveSocket(shutdown context.Context, conn *websocket.Conn, r *http.Request
 func isStream(path string) bool { return path == "/v3/watch" || path == "/v3/lease/keepalive" }
 
 // passMessages copies the messages of a client until its connection ends. If only one is wanted, the others
-// are dropped.
-func passMessages(conn *websocket.Conn, to *io.PipeWriter, all bool) {
+// are dropped. It sets asked when the first one begins.
+func passMessages(conn *websocket.Conn, to *io.PipeWriter, all bool, asked *atomic.Bool) {
 	for {
 		_, message, err := conn.NextReader()
 		if err != nil {
 			return
 		}
+		asked.Store(true)
 		if _, err = io.Copy(to, message); err == nil {
 			_, err = to.Write([]byte("\n"))
 		} else if _, err = io.Copy(io.Discard, message); err != nil {
@@ -144,6 +161,8 @@ type socketAnswer struct {
 	conn    *websocket.Conn
 	header  http.Header
 	message io.WriteCloser // nil: none has begun
+	// muted drops further messages, because the error of a canceled request would look final to the client.
+	muted atomic.Bool
 }
 
 // Header implements http.ResponseWriter.
@@ -168,6 +187,9 @@ func (a *socketAnswer) Write(b []byte) (n int, err error) {
 	for n < len(b) {
 		line, _, complete := bytes.Cut(b[n:], []byte("\n"))
 		if a.message == nil && len(line) > 0 {
+			if a.muted.Load() {
+				return len(b), nil
+			}
 			if a.message, err = a.conn.NextWriter(websocket.TextMessage); err != nil {
 				return n, err
 			}

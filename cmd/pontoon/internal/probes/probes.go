@@ -6,9 +6,12 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"encoding/json"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"net/url"
 	"strings"
 	"sync"
 	"time"
@@ -125,19 +128,31 @@ func (s *server) serve(p Port, conn net.Conn) {
 		s.hold(conn, r)
 		return
 	}
+	code, contentType, text := s.answer(req.URL)
 	resp := http.Response{
-		StatusCode: http.StatusServiceUnavailable, ProtoMajor: 1, ProtoMinor: 1, Close: true, Request: req,
-		Header: http.Header{"Content-Type": {"text/plain; charset=utf-8"}},
+		StatusCode: code, ProtoMajor: 1, ProtoMinor: 1, Close: true, Request: req,
+		Header: http.Header{"Content-Type": {contentType}},
+		Body:   io.NopCloser(strings.NewReader(text)), ContentLength: int64(len(text)),
 	}
-	text := s.status + "\n"
-	switch path := req.URL.Path; {
-	case path == "/livez" || strings.HasPrefix(path, "/livez/"):
-		resp.StatusCode = http.StatusOK
-	case path == "/health" && req.URL.Query().Get("serializable") == "true": // the liveness probe of older manifests
-		resp.StatusCode, text = http.StatusOK, `{"health":"true","reason":""}`
-	}
-	resp.Body, resp.ContentLength = io.NopCloser(strings.NewReader(text)), int64(len(text))
 	_ = resp.Write(conn)
+}
+
+// answer returns the response to a request, in the format that a running node has for its path.
+func (s *server) answer(u *url.URL) (code int, contentType, text string) {
+	const plain, inJSON = "text/plain; charset=utf-8", "application/json"
+	quoted, _ := json.Marshal(s.status) // a string always marshals
+	switch first, _, _ := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/"); {
+	case first == "livez":
+		return http.StatusOK, plain, s.status + "\n"
+	case first == "readyz":
+		return http.StatusServiceUnavailable, plain, s.status + "\n"
+	case first == "health" && u.Query().Get("serializable") == "true": // the liveness probe of older manifests
+		return http.StatusOK, inJSON, `{"health":"true","reason":""}`
+	case first == "health":
+		return http.StatusServiceUnavailable, inJSON, fmt.Sprintf(`{"health":"false","reason":%s}`, quoted)
+	}
+	// Clients of the JSON API retry on gRPC's code Unavailable, and may take anything else as final.
+	return http.StatusServiceUnavailable, inJSON, fmt.Sprintf(`{"code":14,"message":%s}`, quoted)
 }
 
 // hold keeps the connection of a gRPC client open without an answer. With each connection that is closed, the

@@ -26,15 +26,22 @@ func TestProbes(t *testing.T) {
 	both, secure := listen(t), listen(t)
 	defer Serve([]Port{{both, true, certs.TLS}, {secure, false, certs.TLS}}, "starting", 0)()
 	for _, base := range []string{"http://" + both.Addr().String(), "https://" + both.Addr().String(), "https://" + secure.Addr().String()} {
-		for path, want := range map[string]int{
-			"/livez": 200, "/health?exclude=NOSPACE&serializable=true": 200, "/readyz": 503, "/health": 503, "/v3/kv/put": 503,
+		for path, want := range map[string]struct {
+			code int
+			body string
+		}{
+			"/livez": {200, "starting\n"}, "/readyz": {503, "starting\n"},
+			"/health?exclude=NOSPACE&serializable=true": {200, `{"health":"true","reason":""}`},
+			"/health":    {503, `{"health":"false","reason":"starting"}`},
+			"/v3/kv/put": {503, `{"code":14,"message":"starting"}`},
 		} {
 			resp, err := certs.Client().Get(base + path)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _ = resp.Body.Close(); resp.StatusCode != want {
-				t.Errorf("%s%s: %d, want %d", base, path, resp.StatusCode, want)
+			body, _ := io.ReadAll(resp.Body)
+			if _ = resp.Body.Close(); resp.StatusCode != want.code || string(body) != want.body {
+				t.Errorf("%s%s: %d %s, want %v", base, path, resp.StatusCode, body, want)
 			}
 		}
 	}
