@@ -342,13 +342,14 @@ func (s *Service) Release(ctx context.Context) error {
 	s.mu.Unlock()
 	stopped, err := s.stopSequencer(ctx)
 	if stopped {
-		s.handOver()
+		s.handOver(ctx)
 	}
 	return err
 }
 
-// handOver transfers the group's leadership to a live replica, if there is one.
-func (s *Service) handOver() {
+// handOver transfers the group's leadership to a live replica, if there is one. It waits for that: if the node
+// closed first, the others would have to wait for an election timeout.
+func (s *Service) handOver(ctx context.Context) {
 	s.mu.Lock()
 	g, voters := s.seq.group.Load(), s.mu.voters
 	s.mu.Unlock()
@@ -357,8 +358,21 @@ func (s *Service) handOver() {
 	}
 	for _, r := range voters {
 		if r.Node != s.cfg.Node && !r.Learner && s.cfg.Transport != nil && s.cfg.Transport.Alive(r.Node) {
-			g.TransferLeader(r.Replica)
+			s.transferLeader(ctx, g, r.Replica)
 			return
+		}
+	}
+}
+
+// transferLeader reports whether this node has lost the group's leadership within one lease duration.
+func (s *Service) transferLeader(ctx context.Context, g *multiraft.Group, to ids.ReplicaID) bool {
+	g.TransferLeader(to)
+	for end := time.Now().Add(s.cfg.LeaseDuration); ; {
+		if _, leading := s.keeps(g); !leading || s.ctx.Err() != nil {
+			return true
+		}
+		if time.Now().After(end) || !clock.Sleep(ctx, s.cfg.LeaseDuration/100) {
+			return false
 		}
 	}
 }
@@ -416,14 +430,11 @@ func (s *Service) TransferTo(ctx context.Context, to ids.NodeID) error {
 	if _, err := s.stopSequencer(ctx); err != nil {
 		return err
 	}
-	g.TransferLeader(replica)
-	for end := time.Now().Add(s.cfg.LeaseDuration); time.Now().Before(end) && s.leads(); {
-		if !clock.Sleep(ctx, s.cfg.LeaseDuration/100) {
-			return ctx.Err()
-		}
-	}
-	if !s.leads() {
+	if s.transferLeader(ctx, g, replica) {
 		return nil
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
 	}
 	s.mu.Lock()
 	s.mu.keepUntil = s.cfg.Clock.Now() + keepFor*s.cfg.LeaseDuration

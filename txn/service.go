@@ -32,7 +32,7 @@ const (
 	// calls of one attempt.
 	transactionsMax = 4096
 	fanOut          = 128
-	// closeGrace is how long Close lets preparing attempts tell their participants to abort.
+	// closeGrace is how long Close lets attempts tell their participants the outcome.
 	closeGrace = 500 * time.Millisecond
 )
 
@@ -112,18 +112,30 @@ func New(cfg Config, net Net, pusher Pusher) (*Service, error) {
 // Start implements the life cycle of the node's services. Goroutines start when there is work.
 func (s *Service) Start() error { return nil }
 
-// Close aborts the attempts that are preparing. Recovery continues those whose outcome is being asked for, or
-// spread. Close returns when no goroutine is left. From then on Execute fails.
+// Close aborts the attempts that are preparing. Recovery continues those that are not resolved after closeGrace.
+// Close returns when no goroutine is left. From then on Execute fails.
 func (s *Service) Close() error {
 	s.halt()
 	s.work.Refuse()
-	// Aborting attempts get a short time to tell their participants. Otherwise other requests would wait for
-	// the deadline of their locks.
-	for deadline := time.Now().Add(closeGrace); s.preparing.Load() > 0 && time.Now().Before(deadline); {
+	// Attempts get a short time to tell their participants. Otherwise other requests would wait for the deadline
+	// of their locks.
+	for deadline := time.Now().Add(closeGrace); s.mayHoldLocks() && time.Now().Before(deadline); {
 		time.Sleep(5 * time.Millisecond)
 	}
 	s.work.Close()
 	return nil
+}
+
+// mayHoldLocks reports whether an attempt has yet to be resolved by all its participants.
+func (s *Service) mayHoldLocks() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, a := range s.attempts {
+		if a != nil {
+			return true
+		}
+	}
+	return s.preparing.Load() > 0
 }
 
 // standing reports whether the coordinator of an attempt of this node may still send steps of it.

@@ -216,11 +216,12 @@ func TestCancel(t *testing.T) {
 	}
 }
 
+// Close leaves no lock behind: it aborts an undecided attempt, and resolves a committed one.
 func TestClose(t *testing.T) {
 	for _, c := range []struct {
-		point string
-		locks int // left after Close
-	}{{PointPreparedSome, 0}, {PointPreparedAll, 0}, {PointCommitted, 1}} {
+		point  string
+		aborts bool
+	}{{PointPreparedSome, true}, {PointPreparedAll, true}, {PointCommitted, false}} {
 		t.Run(c.point, func(t *testing.T) {
 			var w *world
 			var closed chan struct{}
@@ -232,12 +233,6 @@ func TestClose(t *testing.T) {
 					w.nodes[1].dead, w.nodes[1].died = true, time.Now()
 					w.mu.Unlock()
 				}()
-				w.mu.Lock()
-				w.nodes[1].cut = time.Now().Add(time.Second) // so that the outcome does not arrive
-				if c.locks == 0 {
-					w.nodes[1].cut = time.Time{}
-				}
-				w.mu.Unlock()
 				time.Sleep(20 * time.Millisecond)
 			}), func(t *testing.T, the *world) {
 				w, closed = the, make(chan struct{})
@@ -245,14 +240,14 @@ func TestClose(t *testing.T) {
 				_, err := execute(t.Context(), w, 1, putBoth("1"))
 				<-closed
 				var unavailable *ids.UnavailableError
-				if c.locks == 0 && !errors.As(err, &unavailable) {
+				if c.aborts && !errors.As(err, &unavailable) {
 					t.Errorf("error %v", err)
 				}
 				if took := time.Since(begun); took > time.Second {
 					t.Errorf("closing took %v", took)
 				}
 				w.mu.Lock()
-				if len(w.locks) != c.locks {
+				if len(w.locks) != 0 {
 					t.Errorf("%d locks are left", len(w.locks))
 				}
 				w.mu.Unlock()

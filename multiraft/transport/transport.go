@@ -35,6 +35,7 @@ const (
 	MethodRecovery                     // recovery: one step of the recovery of ranges that lost quorum
 	MethodForward                      // rangeclient: pontoonpb.RangeCall with a whole request to coordinate
 	MethodGets                         // rangeclient: pontoonpb.GetsCall
+	MethodGoAway                       // goaway: the incarnation of a node that is stopping
 )
 
 // These are the errors of Call. Errors that the callee returned are typed errors of ids or gRPC status errors

@@ -173,15 +173,21 @@ func (bs bootstrapper) foundWithout(silent []silentNode) error {
 }
 
 // refusedForever returns an error if another node knows this node with another disk, or as removed. It also
-// does so if most nodes refuse this one for any other reason: then this node's flags are wrong.
+// does so if most nodes belong to another cluster: then this node's flags are wrong. An address that leads to the
+// wrong node of this cluster may yet be corrected, so that counts only after foundTimeout.
 func (bs bootstrapper) refusedForever() error {
 	n := bs.n
 	n.refusals.mu.Lock()
 	defer n.refusals.mu.Unlock()
+	foreign := 0
 	for _, why := range n.refusals.by {
-		if rejection.Is(why, rejection.Removed) || rejection.Is(why, rejection.Fenced) || rejection.Is(why, rejection.OtherDisk) ||
-			len(n.refusals.by) > len(n.boot.Nodes)/2 {
+		switch rejection.Of(why).GetReason() {
+		case rejection.Removed, rejection.Fenced, rejection.OtherDisk:
 			return bs.notNew(why)
+		case rejection.OtherCluster:
+			if foreign++; foreign > len(n.boot.Nodes)/2 {
+				return bs.notNew(why)
+			}
 		}
 	}
 	return nil

@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/console"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/compactor"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/goaway"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/internal/cmdline"
 	"github.com/pontoon-kv/pontoon/internal/tracing"
@@ -32,6 +33,7 @@ import (
 	"github.com/pontoon-kv/pontoon/watch"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
 )
 
 // front is the part of the node that clients use. It has the router, the services for transactions over
@@ -50,7 +52,6 @@ type front struct {
 	server *router.Server
 	wg     sync.WaitGroup // goroutines that serve a listener
 	lns    []net.Listener
-	close1 sync.Once
 
 	learning  learning
 	recovery  *recovery.Service
@@ -352,24 +353,37 @@ func (f *front) serve(l net.Listener, serve func(net.Listener) error) {
 	}()
 }
 
-func (f *front) close() error {
-	var err error
-	f.close1.Do(func() {
-		// The watches are closed first: they never end by themselves, and the server waits for all calls that
-		// are under way.
-		err = errors.Join(f.hub.Close(), f.recovery.Close())
-		if f.server != nil {
-			err = errors.Join(err, f.server.Close())
-		}
-		CloseListeners(f.lns)
-		f.wg.Wait()
-		f.pieces.close()
-		// Each service is closed before those that it needs. Leases are revoked by transactions, and
-		// transactions that are still being prepared are aborted through the client.
-		err = errors.Join(err, f.backup.Close(), f.source.Close(), f.leases.Close(), f.txns.Close(),
-			f.router.Close(), f.client.Close(), f.tracer.Close())
-	})
+// stopClients closes the listeners, and waits for the requests of this node's clients.
+func (f *front) stopClients() error {
+	// Watches never end by themselves, and the server waits for all calls in flight.
+	err := errors.Join(f.hub.Close(), f.recovery.Close())
+	if f.server != nil {
+		err = errors.Join(err, f.server.Close())
+	}
+	CloseListeners(f.lns)
+	f.wg.Wait()
 	return err
+}
+
+// stopPeersTimeouts is how many election timeouts forwarded requests get to finish. That covers an election.
+const stopPeersTimeouts = 3
+
+// stopPeers makes other nodes send their requests elsewhere, and waits for those in flight.
+func (f *front) stopPeers() {
+	n := f.n
+	ctx, cancel := context.WithTimeout(context.Background(), stopPeersTimeouts*n.cfg.ElectionTimeout)
+	defer cancel()
+	if nodes := goaway.Notify(ctx, n.net, n.peers.ids(), n.incarnation); len(nodes) > 0 {
+		n.log.Warn("some nodes did not acknowledge the shutdown; their writes in flight may time out", zap.Stringers("nodes", nodes))
+	}
+}
+
+// close closes each service before those that it needs. Leases are revoked by transactions, and transactions
+// that are still being prepared are aborted through the client.
+func (f *front) close() error {
+	f.pieces.close()
+	return errors.Join(f.backup.Close(), f.source.Close(), f.leases.Close(), f.txns.Close(),
+		f.router.Close(), f.client.Close(), f.tracer.Close())
 }
 
 // forwardHandler serves the transactions and revocations that this node coordinates for others.

@@ -62,15 +62,15 @@ const learnerEvery = 100 * time.Millisecond
 
 // learning remembers whether this node is a learner, because every request asks that.
 type learning struct {
-	until atomic.Int64 // when to look again, in Unix nanoseconds
-	is    atomic.Bool
+	looked atomic.Int64 // in Unix nanoseconds
+	is     atomic.Bool
 }
 
 // Learner reports whether this node is a learner, as far as it knows.
 func (c clusterView) Learner() bool {
 	n, l := c.n, &c.n.front.learning
-	if now := time.Now().UnixNano(); now >= l.until.Load() {
-		l.until.Store(now + int64(learnerEvery))
+	if now := time.Now().UnixNano(); time.Duration(now-l.looked.Load()).Abs() >= learnerEvery { // the clock may step back
+		l.looked.Store(now)
 		l.is.Store(slices.ContainsFunc(n.peers.known(), func(m placement.NodeInfo) bool {
 			return m.ID == n.id.Node && ids.IsLearner(m.Labels)
 		}))

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/goaway"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
 	"github.com/pontoon-kv/pontoon/internal/mesh"
@@ -78,9 +79,9 @@ func refusal(reason error) error {
 	return fmt.Errorf("the cluster rejected this node: %s", rejection.Text(reason))
 }
 
-// rejected is called when another node rejects this one. If a majority does so while the node starts, it can
-// never take part. Then it reports the reason and ends, because it would wait for ever. A peer that calls the
-// node removed only makes a claim: see package removal.
+// rejected is called when another node rejects this one. A node with data keeps dialing, because the address may
+// lead to the wrong node for a while, as it does with a stale DNS record. Only its own cluster can end it: by
+// knowing it with another disk, or by confirming that it was removed (see package removal).
 func (n *Node) rejected(by ids.NodeID, reason error) {
 	kind := rejection.Of(reason).GetReason()
 	switch {
@@ -92,23 +93,29 @@ func (n *Node) rejected(by ids.NodeID, reason error) {
 	// It founded a cluster alone, without other nodes to ask, and others joined later.
 	case len(n.id.Members) == 1 && kind == rejection.OtherDisk:
 		n.fail(bootstrapper{n}.alreadyBootstrapped(reason))
-	case n.noteRefusal(by, reason) > len(n.id.Members)/2 && !n.isReady():
-		if kind == rejection.OtherCluster { // start scripts wait for etcd's words
-			n.log.Error("most peers belong to another cluster", zap.String("error", "cluster ID mismatch"))
-		}
+	case n.noteRefusal(by, reason) <= len(n.id.Members)/2 || n.isReady():
+	case kind == rejection.OtherDisk:
 		n.fail(refusal(reason))
+	case kind == rejection.OtherCluster: // start scripts wait for etcd's words
+		n.log.Error("most peers belong to another cluster; check their addresses and this node's --data-dir",
+			zap.String("error", "cluster ID mismatch"))
 	}
 }
 
-// noteRefusal records a rejection, and returns the number of peers that have rejected this node.
-func (n *Node) noteRefusal(by ids.NodeID, reason error) int {
+// noteRefusal records a rejection, and returns the number of peers whose last rejection was of the same kind.
+func (n *Node) noteRefusal(by ids.NodeID, reason error) (alike int) {
 	n.refusals.mu.Lock()
 	defer n.refusals.mu.Unlock()
 	if n.refusals.by == nil {
 		n.refusals.by = make(map[ids.NodeID]error)
 	}
 	n.refusals.by[by] = reason
-	return len(n.refusals.by)
+	for _, other := range n.refusals.by {
+		if rejection.Of(other).GetReason() == rejection.Of(reason).GetReason() {
+			alike++
+		}
+	}
+	return alike
 }
 
 // newMesh makes the node's transport, which relays around broken links.
@@ -121,10 +128,13 @@ func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 	if err != nil {
 		return nil, err
 	}
-	return mesh.New(removal.NewGate(direct, n.separated, n.rejectSeparated, n.rejected), mesh.Config{
+	calls := goaway.New(removal.NewGate(direct, n.separated, n.rejectSeparated, n.rejected))
+	m := mesh.New(calls, mesh.Config{
 		Self: p.Self, DiskID: p.DiskID, Incarnation: p.Incarnation, Nodes: n.peers.ids, CheckPeer: p.CheckPeer,
 		Timeout: p.LivenessTimeout, Pace: &n.pace, Logger: n.log.Named("mesh"), Registerer: n.cfg.Registerer,
-	}), nil
+	})
+	calls.Listen(m)
+	return m, nil
 }
 
 // checkPeer refuses a node that has another disk than the one by which this node or the catalog knows it.

@@ -20,6 +20,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/mesh"
 	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/internal/vouch"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -85,6 +86,7 @@ type Node struct {
 		cancel context.CancelFunc
 		wg     sync.WaitGroup
 	}
+	support *tasks.Group // loops that requests depend on, so they outlast the others
 	ready   chan struct{}
 	failed  chan error
 	closing sync.Once
@@ -125,7 +127,7 @@ func New(cfg Config) (_ *Node, err error) {
 		reg := prometheus.NewRegistry()
 		cfg.Registerer, cfg.Gatherer = reg, reg
 	}
-	n := &Node{cfg: cfg, log: cfg.Logger, ready: make(chan struct{}), failed: make(chan error, 1)}
+	n := &Node{cfg: cfg, log: cfg.Logger, ready: make(chan struct{}), failed: make(chan error, 1), support: tasks.New(0)}
 	n.registrar, n.claimed = registrar{n: n}, make(chan struct{}, 1)
 	n.claims.Register(cfg.Registerer)
 	n.trust = trusts{cfg: &n.cfg, log: n.log, metrics: newCertificateMetrics(cfg.Registerer)}
@@ -369,13 +371,13 @@ func (n *Node) startServices() error {
 	if err := n.startPeers(); err != nil {
 		return err
 	}
-	n.spawn(n.users.Run)
+	n.support.Run(n.users.Run)
 	n.spawn(n.registrar.runRegistration)
 	n.spawn(claimChecker{n}.runClaims)
 	n.spawn(n.front.recovery.Resume)
 	n.spawn(n.runQuarantine)
-	n.spawn(gossiper{n}.run)
-	n.spawn(n.net.Run)
+	n.support.Run(gossiper{n}.run)
+	n.support.Run(n.net.Run)
 	n.spawn(func(ctx context.Context) {
 		cpus := n.cfg.CPUs
 		if cpus == nil {
@@ -487,9 +489,9 @@ func (n *Node) Sequencer() ids.NodeID { return n.client.SequencerNode() }
 // Statuses returns the states of the local replicas.
 func (n *Node) Statuses() []rangegroup.Status { return n.ranges.Statuses() }
 
-// Close stops the node and waits for that. The services for clients end first, the engines last. Leaderships
-// are handed over if another node can take them. If the sequencer is here, it is released, so that no
-// revision is skipped.
+// Close stops the node and waits for that. Requests in flight finish first: those of its own clients, and then,
+// once other nodes lead its ranges, those that peers have forwarded. If the sequencer is here, it is released, so
+// that no revision is skipped. The engines close last.
 func (n *Node) Close() error {
 	n.closing.Do(func() { n.closed = n.close() })
 	return n.closed
@@ -499,6 +501,11 @@ func (n *Node) close() error {
 	n.run.cancel()
 	n.run.wg.Wait()
 	var errs []error
+	if n.net != nil && (n.data.Err() != nil || n.placementEngine.Err() != nil) {
+		// Without its disk the node can neither finish a write nor hand anything over. The sooner its peers
+		// lose it, the sooner they elect other leaders.
+		errs = append(errs, n.net.Close())
+	}
 	// Another node reported the removal. It may not be reachable at the next start, so the removal is saved
 	// here.
 	if n.removed.Load() && n.saved && !n.known.Removed {
@@ -506,14 +513,22 @@ func (n *Node) close() error {
 		errs = append(errs, n.known.save(n.data))
 	}
 	if n.front != nil {
+		errs = append(errs, n.front.stopClients())
+	}
+	if n.isReady() {
+		n.agent.HandOver()
+		n.front.stopPeers()
+		n.agent.HandOver() // the ranges that a split or an election has brought here meanwhile
+	}
+	n.support.Close()
+	if n.front != nil {
 		errs = append(errs, n.front.close())
 		n.heat.Close()
 	}
 	if n.audit != nil {
 		errs = append(errs, n.audit.Close()) // while the engine still knows the space on the disk
 	}
-	if n.client != nil && n.isReady() {
-		n.agent.HandOver()
+	if n.isReady() {
 		release, cancel := context.WithTimeout(context.Background(), 2*n.cfg.ElectionTimeout)
 		if err := n.client.Release(release); err != nil {
 			n.log.Warn("failed to release the sequencer; its successor will skip some revisions", zap.Error(err))

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"strings"
 	"testing"
@@ -107,13 +108,60 @@ func TestActsOnRejections(t *testing.T) {
 	}
 }
 
+// TestPassingRejections: for a while, all peers reject a node. It keeps dialing and then serves, unless it has no
+// data and they are of another cluster, or they know it with another disk.
+func TestPassingRejections(t *testing.T) {
+	for _, tc := range []struct {
+		reason     pontoonpb.Rejection_Reason
+		data, ends bool
+	}{
+		{rejection.Other, true, false}, {rejection.OtherCluster, true, false}, {rejection.OtherDisk, true, true},
+		{rejection.Other, false, false}, {rejection.OtherCluster, false, true},
+	} {
+		t.Run(fmt.Sprintf("%v, data %v", tc.reason, tc.data), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				ms := machines(t, 3)
+				var disks [3]uint64
+				if tc.data {
+					for _, m := range ms {
+						m.start()
+					}
+					for _, m := range ms {
+						m.ready(10 * time.Second)
+					}
+					for i, m := range ms {
+						disks[i] = m.n.id.DiskID
+						m.stop()
+					}
+				}
+				why := rejection.Errorf(tc.reason, "rejected")
+				standIns := []*simnet.Node{
+					ms[1].startRejecting(why, nil, simnet.WithDisk(disks[1])), ms[2].startRejecting(why, nil, simnet.WithDisk(disks[2])),
+				}
+				ms[0].start()
+				time.Sleep(foundTimeout / 2)
+				if ended := len(ms[0].n.Err()) > 0; ended != tc.ends {
+					t.Fatalf("the node has ended: %v, want %v", ended, tc.ends)
+				}
+				if !tc.ends {
+					for i, standIn := range standIns {
+						_ = standIn.Close()
+						ms[i+1].start()
+					}
+					ms[0].ready(20 * time.Second)
+				}
+			})
+		})
+	}
+}
+
 // startRejecting runs a stand-in for a node with data. It rejects handshakes and registrations with these errors.
-func (m *machine) startRejecting(handshake, registration error) {
+func (m *machine) startRejecting(handshake, registration error, opts ...simnet.JoinOption) *simnet.Node {
 	b, err := NewBootstrap(m.cfg)
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	peer := m.net.Join(b.Self, 1, simnet.WithCheckPeer(func(ids.NodeID, uint64) error { return handshake }))
+	peer := m.net.Join(b.Self, 1, append(opts, simnet.WithCheckPeer(func(ids.NodeID, uint64) error { return handshake }))...)
 	peer.Handle(transport.MethodPlacement, func(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
 		var call pontoonpb.PlacementCall
 		if proto.Unmarshal(payload, &call) == nil && call.GetQuery() != nil {
@@ -125,6 +173,7 @@ func (m *machine) startRejecting(handshake, registration error) {
 	if err := peer.Start(); err != nil {
 		m.t.Fatal(err)
 	}
+	return peer
 }
 
 type rejectingDoor struct {
