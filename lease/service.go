@@ -193,6 +193,8 @@ func (s *Service) awaitEnds(ctx context.Context, revoking []int64) (gone map[int
 func (s *Service) keys(ctx context.Context, st *Status, r *pontoonpb.LookupLeaseReply, id int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	memory := &listing{memory: s.cfg.Memory}
+	defer memory.done()
 	var mu sync.Mutex
 	var first error
 	var wg sync.WaitGroup
@@ -201,7 +203,7 @@ func (s *Service) keys(ctx context.Context, st *Status, r *pontoonpb.LookupLease
 		slots <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-slots }()
-			keys, rev, err := s.keysIn(ctx, id, r.Incarnation, wire.SpanFromProto(span))
+			keys, rev, err := s.keysIn(ctx, id, r.Incarnation, wire.SpanFromProto(span), memory)
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil && first == nil {
@@ -219,11 +221,16 @@ func (s *Service) keys(ctx context.Context, st *Status, r *pontoonpb.LookupLease
 }
 
 // keysIn returns the keys of a lease in one span.
-func (s *Service) keysIn(ctx context.Context, id int64, inc uint64, span ids.Span) (keys [][]byte, rev ids.Revision, err error) {
+func (s *Service) keysIn(
+	ctx context.Context, id int64, inc uint64, span ids.Span, memory *listing,
+) (keys [][]byte, rev ids.Revision, err error) {
 	err = s.overRanges(ctx, span, func(part ids.Span) (ids.Span, error) {
 		var reply pontoonpb.LeaseKeysReply
 		req := &pontoonpb.LeaseKeysRequest{Id: id, Incarnation: inc, Span: wire.SpanToProto(part), Paged: true}
 		if err := s.records.Step(ctx, part.Start, pontoonpb.RangeCall_LEASE_KEYS, req, &reply, true); err != nil {
+			return part, err
+		}
+		if err := memory.addKeys(reply.Keys); err != nil {
 			return part, err
 		}
 		for _, k := range reply.Keys {
@@ -272,7 +279,8 @@ func (s *Service) Leases(ctx context.Context) (list []int64, revision ids.Revisi
 	}
 	var all []expiring
 	var revoking []int64
-	began := time.Now()
+	began, memory := time.Now(), &listing{memory: s.cfg.Memory}
+	defer memory.done()
 	err = s.list(ctx, ids.LeaseSpan, false, func(r *pontoonpb.ListLeasesReply) error {
 		now := time.Since(began)
 		for i, id := range r.Ids {
@@ -283,7 +291,7 @@ func (s *Service) Leases(ctx context.Context) (list []int64, revision ids.Revisi
 			all = append(all, e)
 		}
 		revision, revoking = max(revision, ids.Revision(r.Revision)), append(revoking, r.Revoking...)
-		return nil
+		return memory.add(listedBytes * len(r.Ids))
 	})
 	if err != nil {
 		return nil, 0, err

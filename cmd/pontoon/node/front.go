@@ -95,7 +95,7 @@ func (n *Node) openFront() (err error) {
 	f.leases, err = lease.New(lease.Config{
 		ElectionTimeout: c.ElectionTimeout, Timeout: timeout, Expired: n.leaseExpired, EarlyRevoke: n.revokesEarly,
 		Cover:  func(keys ids.Span) ids.Span { return n.users.Copy().Cover(keys) },
-		Logger: n.log, Registerer: c.Registerer, Batches: n.batchesLeases,
+		Logger: n.log, Registerer: c.Registerer, Batches: n.batchesLeases, Memory: n.memory,
 		NarrowLocks:        func() bool { return n.agent.InForce(catalog.FeatureLeaseLocks) },
 		MayCheckpoint:      func() bool { return n.agent.InForce(catalog.FeatureLeaseCheckpoints) },
 		CheckpointInterval: c.LeaseCheckpointInterval,
