@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
@@ -73,6 +74,7 @@ func TestConnectionLimit(t *testing.T) {
 		}
 		n.wantRemedy("a stream", err)
 
+		others := n.memory.Hold(budget.Connections, budget.Flow{}, n.memory.Most(budget.Connections))
 		late := n.dial()
 		defer late.Close()
 		_, err = pb.NewKVClient(late).Range(n.t.Context(), get("a"))
@@ -87,9 +89,10 @@ func TestConnectionLimit(t *testing.T) {
 		}
 
 		cancel()
+		others.Done()
 		time.Sleep(3 * time.Second)
 		if _, err := pb.NewKVClient(late).Range(n.t.Context(), get("a")); err != nil {
-			n.t.Errorf("after the streams have ended: %v", err)
+			n.t.Errorf("after the other connections have ended: %v", err)
 		}
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/status"
 )
 
@@ -24,6 +25,9 @@ const (
 	// that.
 	keepAliveWindow = 1024
 	inOrderTimeout  = 200 * time.Millisecond
+	// renewalBytes is the memory of a renewal in flight. A stream takes it for freeRenewals at a time, and its
+	// own memory covers that many.
+	renewalBytes, freeRenewals = 640, 16
 )
 
 // leaseServer is etcd's Lease service.
@@ -172,6 +176,8 @@ func (s *leaseServer) receive(
 	ctx context.Context, stream pb.Lease_LeaseKeepAliveServer, queue chan<- *renewed,
 ) error {
 	defer close(queue)
+	memory := s.rt.memory.Hold(budget.StreamBacklog, budget.Flow{}, 0)
+	defer memory.Done()
 	for {
 		req, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -182,6 +188,11 @@ func (s *leaseServer) receive(
 		}
 		if err != nil {
 			return err
+		}
+		if more := int64(len(queue)/freeRenewals*freeRenewals)*renewalBytes - memory.Bytes(); more < 0 {
+			memory.Return(-more)
+		} else if more > 0 && !memory.More(more) {
+			return rpctypes.ErrGRPCRequestTooManyRequests
 		}
 		// The header is made before the renewal, because its revision must not be newer than the renewal.
 		w := &renewed{

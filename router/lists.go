@@ -7,6 +7,7 @@ import (
 	"math"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
@@ -48,12 +49,15 @@ func isList(req any) bool {
 
 // small serves a read with few keys.
 func (rt *Router) small(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
-	for bytes := int64(readBytes); ; {
+	for bytes := readBytes + min(wholeCopies*rt.sizes.small.Load(), rt.memory.Most(budget.Reads)/2); ; {
 		a, err := rt.admit(ctx, budget.Reads, 0, bytes)
 		if err != nil {
 			return nil, err
 		}
 		resp, err := rt.client.Read(ctx, r)
+		if err == nil {
+			rt.sizes.noteSmall(resp)
+		}
 		fits := err != nil || a.covers(resp)
 		a.done()
 		if fits {
@@ -212,6 +216,9 @@ func (rt *Router) readTxn(ctx context.Context, m *rangeclient.Mutation) (proto.M
 type sizes struct {
 	span  func(ids.Span) int64 // the engine's estimate; nil: none
 	least int64                // expected of a list without an estimate
+	// small is the moving average of the responses with few keys. Reads reserve it in advance, since otherwise
+	// thousands could be reading large values before the first finds that memory is short.
+	small atomic.Int64
 
 	mu    sync.Mutex
 	last  map[listKey]listSize // guarded by mu
@@ -256,6 +263,17 @@ func (s *sizes) expect(r *pb.RangeRequest, each int64) int64 {
 		bytes = min(bytes, r.Limit*each)
 	}
 	return bytes
+}
+
+// noteSmall adds a response with few keys to their average. Those that need no memory of their own count as empty.
+func (s *sizes) noteSmall(resp *pb.RangeResponse) {
+	bytes := int64(0)
+	if sendbuf.SizeOf(resp) >= sendbuf.CountedBytes {
+		bytes = int64(proto.Size(resp))
+	}
+	if old := s.small.Load(); old != bytes {
+		s.small.Store((3*old + bytes) / 4) // a lost update does no harm
+	}
 }
 
 // note remembers the size of an answer.

@@ -49,7 +49,11 @@ func (g *quickRead) done(resp *pb.RangeResponse) {
 		return
 	}
 	rt := g.in.rt
-	if resp == nil || sendbuf.SizeOf(resp) >= sendbuf.CountedBytes && !rt.hasRoom(resp) {
+	large := resp != nil && sendbuf.SizeOf(resp) >= sendbuf.CountedBytes
+	if large {
+		rt.sizes.noteSmall(resp)
+	}
+	if resp == nil || large && !rt.hasRoom(resp) {
 		g.call.Run(g.ordinary)
 		return
 	}

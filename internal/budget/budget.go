@@ -7,7 +7,7 @@
 // # Rules
 //
 //   - The sum of all grants stays within the limit. What is only counted, and never asked for, is the
-//     exception. So are new connections and watchers, until the requests that were admitted before them end.
+//     exception. So are new connections, streams and watchers, until the requests that were admitted before them end.
 //   - Steps that others wait for never wait here.
 //   - Pieces that are read for other nodes have a share that nothing else uses. So two nodes never wait for
 //     each other's lists.
@@ -48,10 +48,11 @@ const (
 	Lists
 	// Backups is for snapshots, backups, and the comparison of replicas.
 	Backups
-	// Connections is for client connections and their streams, Watchers for watchers, and StreamBacklog for
-	// requests that a stream's handler has not received yet. They never wait. A burst of other requests does not
-	// keep them from their shares, because clients seldom recover from a rejected stream or watcher.
+	// Connections, Streams and Watchers are for what clients keep open, and StreamBacklog is for the requests of
+	// streams that are not answered yet. They never wait. A burst of other requests does not keep them from their
+	// shares, because clients seldom recover from a rejected stream or watcher.
 	Connections
+	Streams
 	Watchers
 	StreamBacklog
 
@@ -84,7 +85,8 @@ var table = [classes]class{
 	Lists:    {name: "lists", most: 8, below: 12, wait: 5 * time.Second},
 	Backups:  {name: "backups", most: 2, below: 11},
 
-	Connections:   {name: "connections", most: 6},
+	Connections:   {name: "connections", most: 4},
+	Streams:       {name: "streams", most: 3},
 	Watchers:      {name: "watchers", most: 4},
 	StreamBacklog: {name: "stream-backlog", most: 2},
 }

@@ -165,16 +165,20 @@ func (srv *Server) encode(m any, comp encoding.Compressor) (e encoded, err error
 		if n > responseMax {
 			return e, tooLarge(n)
 		}
-		buf := mem.DefaultBufferPool().Get(prefixLen + n)
+		pool := mem.DefaultBufferPool()
+		if mem.IsBelowBufferPoolingThreshold(prefixLen + n) {
+			pool = mem.NopBufferPool{} // a pooled buffer would be many times larger than what is counted
+		}
+		buf := pool.Get(prefixLen + n)
 		*buf, err = proto.MarshalOptions{
 			UseCachedSize: true,
 		}.MarshalAppend(appendPrefix((*buf)[:0], 0, n), msg)
 		if err != nil {
-			mem.DefaultBufferPool().Put(buf)
+			pool.Put(buf)
 			return e, marshalError(err)
 		}
 		srv.cfg.Sent.Add(float64(n))
-		return encoded{mem.BufferSlice{mem.NewBuffer(buf, mem.DefaultBufferPool())}, prefixLen + n, true}, nil
+		return encoded{mem.BufferSlice{mem.NewBuffer(buf, pool)}, prefixLen + n, true}, nil
 	}
 	data, err := srv.cfg.Codec.Marshal(m)
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
@@ -80,6 +81,9 @@ type Config struct {
 	CallQueueMessages, CallQueueBytes int
 	CallsInFlight                     int
 	ReplyQueueBytes                   int
+	// Memory counts large answers until they are sent, so that reads for other nodes wait for the network; nil:
+	// they are not counted.
+	Memory *budget.Broker
 
 	Logger     *zap.Logger           // default: none
 	Registerer prometheus.Registerer // default: no metrics

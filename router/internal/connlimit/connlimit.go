@@ -25,7 +25,7 @@ import (
 
 const (
 	// connBytes is the memory of an idle connection: buffers, header tables, TLS state and goroutines.
-	connBytes = 80 << 10
+	connBytes = 64 << 10
 	// streamBytes is the memory of an idle stream: its goroutines, contexts and queues.
 	streamBytes = 32 << 10
 	// At most rejectingMax connections above the limit are open, each for rejectingFor. Further ones are closed at once.
@@ -33,8 +33,11 @@ const (
 	rejectingFor = 2 * time.Second
 )
 
-const reason = "pontoon: this node has no memory for more connections or streams: " +
+const reason = "pontoon: this node has no memory for more connections: " +
 	"share connections between clients, connect to another node, or raise --memory-limit"
+
+var errNoStream = status.Error(codes.ResourceExhausted, "pontoon: this node has no memory for more streams: "+
+	"close unused streams, share them between watchers, connect to another node, or raise --memory-limit")
 
 // Limiter admits the connections and streams of a node.
 type Limiter struct {
@@ -104,10 +107,10 @@ func reject(w http.ResponseWriter, r *http.Request) {
 
 // Stream is an interceptor that admits streams.
 func (l *Limiter) Stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	grant, err := l.memory.TakeOrRefuse(budget.Connections, streamBytes)
+	grant, err := l.memory.TakeOrRefuse(budget.Streams, streamBytes)
 	if err != nil {
 		l.log.Warn("rejected a stream for lack of memory", zap.Error(err))
-		return status.Error(codes.ResourceExhausted, reason)
+		return errNoStream
 	}
 	defer grant.Done()
 	return handler(srv, ss)
