@@ -2,11 +2,13 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -42,15 +44,21 @@ func (b *bench) listAndRevoke(name, prefix string, pad int) {
 	})
 	var revoke, gone float64
 	revoking := b.putsDuring(other, func() {
-		revoke = timed(func() { must(cl.Revoke(b.ctx, lease)) })
+		revoke = b.untilDone(func() error {
+			if _, err := cl.Revoke(b.ctx, lease); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+				return err
+			}
+			return nil // an attempt that timed out has revoked it
+		})
 		// Pontoon responds before it has deleted the keys. A read of them waits for that.
-		gone = revoke + timed(func() {
-			left := must(cl.Get(b.ctx, prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())).Kvs
-			for _, kv := range left {
-				if !strings.HasSuffix(string(kv.Key), "/other") {
-					abort(fmt.Errorf("%s is left", kv.Key))
+		gone = revoke + b.untilDone(func() error {
+			left, err := cl.Get(b.ctx, prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
+			for i := 0; err == nil && i < len(left.Kvs); i++ {
+				if key := string(left.Kvs[i].Key); !strings.HasSuffix(key, "/other") {
+					abort(fmt.Errorf("%s is left", key))
 				}
 			}
+			return err
 		})
 	})
 	b.report(name+": put p99 while listed", "ms", quantile(listing, 0.99), 0)
@@ -67,6 +75,18 @@ func (b *bench) listAndRevoke(name, prefix string, pad int) {
 	}
 }
 
+// untilDone returns the milliseconds until a request succeeds. Only the store that Pontoon is compared with may fail
+// at first: on a slow machine, a revocation stalls it for longer than its request timeout.
+func (b *bench) untilDone(request func() error) float64 {
+	return timed(func() {
+		err := request()
+		for giveUp := time.Now().Add(time.Minute); err != nil && b.store != "pontoon" && time.Now().Before(giveUp); err = request() {
+			time.Sleep(100 * time.Millisecond)
+		}
+		check(err)
+	})
+}
+
 // putsDuring returns the milliseconds that each put took while f ran. The puts start at a fixed rate, so that a
 // stall delays many of them and shows in the percentiles.
 func (b *bench) putsDuring(key func(i int) string, f func()) (took []float64) {
@@ -78,7 +98,10 @@ func (b *bench) putsDuring(key func(i int) string, f func()) (took []float64) {
 		defer tick.Stop()
 		for i := 0; i == 0 || ctx.Err() == nil; i++ {
 			wg.Go(func() {
-				ms := timed(func() { must(b.client(i).Put(b.ctx, key(i), "v")) })
+				ms := b.untilDone(func() error {
+					_, err := b.client(i).Put(b.ctx, key(i), "v")
+					return err
+				})
 				mu.Lock()
 				defer mu.Unlock()
 				took = append(took, ms)
