@@ -164,6 +164,9 @@ func (pl *Pipeline) drainedBy(it *item) {
 	}
 	d := h.spanDeletion
 	took := min(pl.deps.Now().Sub(d.began), spanDeletionTurn)
+	if it.step.named != nil {
+		took = 0 // no pause: replicas need not scan for such a part, and watchers wait for the last one
+	}
 	until := int64(pl.deps.Clock.Now()) + int64(pl.deps.DeletionPause*float64(took))
 	pl.deps.spanDeletionRest.Store(until)
 	pl.deps.deletingUntil.Store(until)
