@@ -102,7 +102,7 @@ func TestReadsWaitForMemory(t *testing.T) {
 			"txn": func() error { _, err := kv.Txn(n.t.Context(), txnOf(req)); return err },
 			"get": func() error { _, err := kv.Range(n.t.Context(), &pb.RangeRequest{Key: []byte("a00000")}); return err },
 		} {
-			other := n.memory.Hold(budget.Writes, budget.Flow{}, n.memory.Most(budget.Reads)-mib/2)
+			other := n.memory.Hold(budget.Writes, budget.Flow{}, n.memory.Most(budget.Writes)-mib/2)
 			time.AfterFunc(time.Second/2, other.Done)
 			begun := time.Now()
 			if err := read(); err != nil || time.Since(begun) != time.Second/2 {

@@ -75,10 +75,11 @@ const whole = 16
 // piecesShare is the share of Pieces, which no other class can use.
 const piecesShare = 2
 
+// Reads and lists get only half: they leave several times their size as garbage, which the collector needs room for.
 var table = [classes]class{
 	System:   {name: "system"},
 	Writes:   {name: "writes", most: whole, below: whole - piecesShare, wait: time.Second},
-	Reads:    {name: "reads", most: whole, below: whole - piecesShare, wait: time.Second},
+	Reads:    {name: "reads", most: 8, below: whole - piecesShare, wait: time.Second},
 	Watches:  {name: "watches", most: 4, below: 13},
 	CatchUps: {name: "catch-ups", most: 2, below: 13},
 	Pieces:   {name: "pieces", most: piecesShare},
