@@ -1,6 +1,8 @@
 package lease
 
 import (
+	"cmp"
+	"context"
 	"sync"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
@@ -15,15 +17,29 @@ const (
 	// listedBytes is what a listed key or lease takes besides the key's bytes, which are in memory keyCopies
 	// times: in a page, in the list, and in the encoded response.
 	listedBytes, keyCopies = 128, 3
+	// pagesBytes is what a list of keys reserves in advance, for the pages that are in flight.
+	pagesBytes = 8 << 20
 )
 
-// listing is the memory for a list of keys or leases while its pages arrive. It never waits for memory, because it
-// already holds some. Its methods may be called concurrently.
+// listing is the memory for a list of keys or leases while its pages arrive. It never waits for memory while it
+// holds some. Its methods may be called concurrently.
 type listing struct {
 	memory *budget.Broker
 	mu     sync.Mutex
 	need   int64        // guarded by mu
 	grant  budget.Grant // guarded by mu
+}
+
+// reserve waits for the memory of the first pages. Otherwise any number of lists could ask for a page at once.
+func (l *listing) reserve(ctx context.Context) error {
+	grant, err := l.memory.Take(ctx, budget.Lists, budget.Flow{}, min(pagesBytes, l.memory.Most(budget.Lists)))
+	if err != nil {
+		return cmp.Or(ctx.Err(), rpctypes.ErrGRPCRequestTooManyRequests)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.grant = grant
+	return nil
 }
 
 // addKeys takes the memory for a page of keys.
@@ -39,7 +55,7 @@ func (l *listing) addKeys(keys [][]byte) error {
 func (l *listing) add(bytes int) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.need += int64(bytes); l.need <= listingFree {
+	if l.need += int64(bytes); l.need <= max(listingFree, l.grant.Bytes()) {
 		return nil
 	}
 	if most := l.memory.Most(budget.Lists); l.need > most {

@@ -194,6 +194,9 @@ func (s *Service) keys(ctx context.Context, st *Status, r *pontoonpb.LookupLease
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	memory := &listing{memory: s.cfg.Memory}
+	if err := memory.reserve(ctx); err != nil {
+		return err
+	}
 	defer memory.done()
 	var mu sync.Mutex
 	var first error
