@@ -36,6 +36,7 @@ type Client struct {
 	prover  *vouch.Prover
 
 	known   atomic.Uint64
+	term    atomic.Uint64
 	current atomic.Int64
 	floor   atomic.Int64
 	authBar atomic.Uint64
@@ -178,6 +179,16 @@ func (c *Client) now() time.Duration { return time.Since(c.born) }
 // Known returns the newest epoch that this node has learnt. A proof of leadership counts for an epoch only if
 // it began after Known returned that epoch.
 func (c *Client) Known() uint64 { return c.known.Load() }
+
+// NoteTerm records a term in which the placement group has had a leader, and returns the greatest one that this node
+// knows. Every session brings the sequencer's term, so the result does not go back when a node restarts.
+func (c *Client) NoteTerm(term uint64) (greatest uint64) {
+	for {
+		if known := c.term.Load(); term <= known || c.term.CompareAndSwap(known, term) {
+			return max(known, term)
+		}
+	}
+}
 
 // Current is the greatest `current` that this node has seen in any answer. All revisions issued later are
 // greater.
@@ -430,6 +441,7 @@ func (c *Client) receive(o outgoing, a sequencer.Answer) {
 	case a.Refusal == sequencer.Served:
 		if o.req.Seq == 0 {
 			c.mu.heard = now
+			c.NoteTerm(a.Term)
 			c.openedLocked(a.Epoch)
 		} else {
 			unproven = c.servedByLocked()

@@ -189,7 +189,7 @@ func (c *Client) noticeAuth(version uint64) {
 			return n.ID == c.cfg.Node || !c.cfg.Transport.Alive(n.ID)
 		})...)
 	}
-	payload := binary.AppendUvarint(nil, version)
+	payload := encodeNotice(version, 0)
 	followed := make(chan struct{}, len(nodes)) // has space for all answers, so that none blocks
 	done := func([]byte, error) { followed <- struct{}{} }
 	for _, n := range nodes {
@@ -208,9 +208,17 @@ func (c *Client) noticeAuth(version uint64) {
 	}
 }
 
-// HandleAuthNotice serves transport.MethodAuthNotice: users and roles have changed.
+// encodeNotice returns the payload of a notice: the version of users and roles to wait for, and the term of the
+// placement group. Either may be 0. Earlier releases send and read only the version.
+func encodeNotice(version, term uint64) []byte {
+	return binary.AppendUvarint(binary.AppendUvarint(nil, version), term)
+}
+
+// HandleAuthNotice serves transport.MethodAuthNotice: users and roles, the term or the compaction floor have changed.
 func (c *Client) HandleAuthNotice(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
-	version, _ := binary.Uvarint(payload)
+	version, n := binary.Uvarint(payload)
+	term, _ := binary.Uvarint(payload[max(n, 0):])
+	c.NoteTerm(term)
 	c.mu.Lock()
 	waits := c.mu.promised < version && !c.mu.closed && len(c.mu.notices) < noticesMax
 	if waits {

@@ -15,7 +15,7 @@ import (
 )
 
 // Compact raises the logical compaction floor to rev. When it returns, every exchange that begins later
-// carries the new floor.
+// carries the new floor, and the placement leader has asked all nodes for one.
 //
 // Its errors are etcd's: rpctypes.ErrGRPCCompacted for a revision at or below the floor, ErrGRPCFutureRev for
 // one that was not given out yet. If the outcome is unknown, the error is *ids.AmbiguousError.

@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -153,7 +154,26 @@ func (s stateMachine) Changed(g *multiraft.Group, st multiraft.Status) {
 	s.term = st.Term
 	s.seq.flush()
 	if leading {
+		s.announce()
 		g.Schedule()
+	}
+}
+
+// announce tells the other nodes that the term or the compaction floor has risen. Clients compare both between
+// nodes, and an idle node would otherwise learn of them only with its next keep-alive.
+func (s stateMachine) announce() {
+	t := s.cfg.Transport
+	if t == nil {
+		return
+	}
+	s.mu.Lock()
+	nodes := s.mu.catalog.Nodes()
+	s.mu.Unlock()
+	payload := encodeNotice(0, s.term)
+	for _, n := range nodes {
+		if n.ID != s.cfg.Node && t.Alive(n.ID) {
+			t.Go(s.ctx, n.ID, transport.MethodAuthNotice, payload, func([]byte, error) {})
+		}
 	}
 }
 
@@ -164,6 +184,7 @@ func (s stateMachine) Apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 	defer batch.Close()
 	results := make([]catalog.Result, len(entries))
 	s.mu.Lock()
+	floor := s.mu.catalog.Floor()
 	for i, e := range entries {
 		r, err := s.applyLocked(g, e, w, batch)
 		if err != nil {
@@ -173,7 +194,11 @@ func (s stateMachine) Apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 		results[i] = r
 	}
 	again := s.noteServingLocked()
+	compacted := s.mu.leading && s.mu.catalog.Floor() > floor
 	s.mu.Unlock()
+	if compacted {
+		s.announce()
+	}
 	last := entries[len(entries)-1]
 	s.state.Applied.Index, s.state.Applied.Term = last.GetIndex(), last.GetTerm()
 	if !w.Empty() {

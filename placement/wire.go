@@ -59,7 +59,7 @@ func encodeAnswer(a *sequencer.Answer) ([]byte, error) {
 	m := &pontoonpb.ExchangeAnswer{
 		Refusal: pontoonpb.ExchangeAnswer_Refusal(
 			a.Refusal,
-		), Leader: uint64(a.Leader), Epoch: a.Epoch, Current: int64(a.Current),
+		), Leader: uint64(a.Leader), Epoch: a.Epoch, Term: a.Term, Current: int64(a.Current),
 		Floor: int64(
 			a.Fresh.Floor,
 		), AuthRevision: a.Fresh.AuthRevision, SettingsVersion: a.Fresh.SettingsVersion,
@@ -94,7 +94,7 @@ func decodeAnswer(payload []byte) (sequencer.Answer, error) {
 	a := sequencer.Answer{
 		Refusal: sequencer.Refusal(
 			m.Refusal,
-		), Leader: ids.NodeID(m.Leader), Epoch: m.Epoch, Current: ids.Revision(m.Current),
+		), Leader: ids.NodeID(m.Leader), Epoch: m.Epoch, Term: m.Term, Current: ids.Revision(m.Current),
 		Fresh: sequencer.Fresh{
 			Floor: ids.Revision(m.Floor), Keep: ids.Revision(m.Keep), AuthRevision: m.AuthRevision,
 			AuthVersion:     m.AuthVersion,

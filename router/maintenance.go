@@ -37,7 +37,7 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 		Leader:           uint64(raft.Leader),
 		RaftIndex:        index,
 		RaftAppliedIndex: index,
-		RaftTerm:         raft.Term,
+		RaftTerm:         header.RaftTerm,
 		DbSizeQuota:      rt.cfg.QuotaBytes,
 		DowngradeInfo:    &pb.DowngradeInfo{},
 		IsLearner:        rt.cluster.Learner() && rt.stillLearner(ctx),

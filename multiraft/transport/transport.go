@@ -28,7 +28,7 @@ const (
 	MethodGossipSync                   // gossip: two nodes exchange everything that they know
 	MethodProve                        // multiraft: the term that a replica has promised
 	MethodBackup                       // cmd/pontoon/node: pontoonpb.BackupWrite
-	MethodAuthNotice                   // placement: users and roles have changed; no content
+	MethodAuthNotice                   // placement: users and roles, the term or the floor have changed
 	MethodPing                         // transport: measures the round trip; no content
 	MethodRelay                        // mesh: pontoonpb.Relayed
 	MethodRelayBulk                    // mesh: the same for snapshots, feeds and backups

@@ -183,6 +183,9 @@ func (m *Machine) compute(now time.Duration, q *queued) {
 		Standings: s.standings(&q.req),
 		Fresh:     m.fresh,
 	}
+	if q.req.Seq == 0 {
+		a.Term = m.term
+	}
 	if q.req.WantsActivity {
 		a.Activity = m.activity.read(m.counter)
 	}

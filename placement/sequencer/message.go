@@ -74,6 +74,7 @@ type Answer struct {
 	Refusal Refusal
 	Leader  ids.NodeID // with NotSequencer: the node that may be the sequencer, or 0
 	Epoch   uint64
+	Term    uint64 // of the placement group, if the answer opens a session; earlier releases send none
 	// Current is the greatest revision given out before this answer. The answer's own revisions are Current+1
 	// … Current+Wanted.
 	Current ids.Revision

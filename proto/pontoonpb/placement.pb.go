@@ -1706,6 +1706,7 @@ type ExchangeAnswer struct {
 	Unproven        *SequencerAuthority    `protobuf:"bytes,15,opt,name=unproven,proto3" json:"unproven,omitempty"`                                 // unset: the sequencer has proven the response
 	EarlyEntries    bool                   `protobuf:"varint,16,opt,name=early_entries,json=earlyEntries,proto3" json:"early_entries,omitempty"`    // leaders may replicate entries during the proof
 	Activity        *SequencerActivity     `protobuf:"bytes,17,opt,name=activity,proto3" json:"activity,omitempty"`                                 // on request
+	Term            uint64                 `protobuf:"varint,18,opt,name=term,proto3" json:"term,omitempty"`                                        // of the placement group; only in the answer that opens a session
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1857,6 +1858,13 @@ func (x *ExchangeAnswer) GetActivity() *SequencerActivity {
 		return x.Activity
 	}
 	return nil
+}
+
+func (x *ExchangeAnswer) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
 }
 
 // SequencerActivity is a nodeclaim.Activity, as of the answer's current revision.
@@ -4847,7 +4855,7 @@ const file_placement_proto_rawDesc = "" +
 	"generation\x18\x03 \x01(\x04R\n" +
 	"generation\x12\x16\n" +
 	"\x06parent\x18\x04 \x01(\x04R\x06parent\x12+\n" +
-	"\x11parent_generation\x18\x05 \x01(\x04R\x10parentGeneration\"\xb2\x05\n" +
+	"\x11parent_generation\x18\x05 \x01(\x04R\x10parentGeneration\"\xc6\x05\n" +
 	"\x0eExchangeAnswer\x12;\n" +
 	"\arefusal\x18\x01 \x01(\x0e2!.pontoonpb.ExchangeAnswer.RefusalR\arefusal\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\x04R\x06leader\x12\x14\n" +
@@ -4867,7 +4875,8 @@ const file_placement_proto_rawDesc = "" +
 	"\x0ekeeps_replaced\x18\x0e \x01(\bR\rkeepsReplaced\x129\n" +
 	"\bunproven\x18\x0f \x01(\v2\x1d.pontoonpb.SequencerAuthorityR\bunproven\x12#\n" +
 	"\rearly_entries\x18\x10 \x01(\bR\fearlyEntries\x128\n" +
-	"\bactivity\x18\x11 \x01(\v2\x1c.pontoonpb.SequencerActivityR\bactivity\"3\n" +
+	"\bactivity\x18\x11 \x01(\v2\x1c.pontoonpb.SequencerActivityR\bactivity\x12\x12\n" +
+	"\x04term\x18\x12 \x01(\x04R\x04term\"3\n" +
 	"\aRefusal\x12\b\n" +
 	"\x04NONE\x10\x00\x12\x11\n" +
 	"\rNOT_SEQUENCER\x10\x01\x12\v\n" +

@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"errors"
-	"sync/atomic"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
 	"github.com/pontoon-kv/pontoon/internal/heat"
@@ -124,26 +123,17 @@ func (c clusterView) UpdateMember(ctx context.Context, id ids.NodeID, peerURLs [
 }
 
 func (c clusterView) Raft() router.RaftStatus {
+	client, term := c.n.client, uint64(rangegroup.InitialTerm)
 	g := c.n.placementGroups.Group(ids.PlacementRange)
 	if g == nil {
-		return router.RaftStatus{Leader: c.n.client.Leader(), Term: c.n.peers.term.raise(rangegroup.InitialTerm)}
+		return router.RaftStatus{Leader: client.Leader(), Term: client.NoteTerm(term)}
 	}
 	s := g.Status()
-	leader, _ := g.ReplicaNode(s.Leader)
-	return router.RaftStatus{Leader: leader, Term: c.n.peers.term.raise(s.Term), Commit: s.Commit, Applied: s.Applied}
-}
-
-// newestTerm is the greatest term of the placement group that this node knows, from its own replica or from
-// gossip. Clients take a member whose term is 0, or goes back, for a stale one.
-type newestTerm struct{ term atomic.Uint64 }
-
-// raise records a term, and returns the greatest.
-func (t *newestTerm) raise(term uint64) uint64 {
-	for {
-		if known := t.term.Load(); term <= known || t.term.CompareAndSwap(known, term) {
-			return max(known, term)
-		}
+	if s.Leader != 0 { // the other nodes may never reach the term of a candidate
+		term = s.Term
 	}
+	leader, _ := g.ReplicaNode(s.Leader)
+	return router.RaftStatus{Leader: leader, Term: client.NoteTerm(term), Commit: s.Commit, Applied: s.Applied}
 }
 
 func (c clusterView) Current() ids.Revision { return c.n.client.Current() }

@@ -19,7 +19,6 @@ import (
 
 // peers has the addresses and states of the other nodes, as far as this node knows them.
 type peers struct {
-	term     newestTerm
 	rebuilds atomic.Uint64 // identity.Rebuilds as last read
 
 	mu        sync.Mutex
@@ -245,7 +244,7 @@ func (g gossiper) notice() gossip.Notice {
 // heard is called when gossip has news about a node.
 func (g gossiper) heard(old, now gossip.Member) {
 	g.n.peers.set(now.Node, now.PeerURLs, now.Incarnation)
-	g.n.peers.term.raise(now.LeadsTerm)
+	g.n.client.NoteTerm(now.LeadsTerm)
 	switch {
 	case !now.Alive:
 		if !g.n.net.Alive(now.Node) { // else the own connection proves that it lives
