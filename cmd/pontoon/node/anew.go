@@ -175,7 +175,7 @@ func (bs bootstrapper) openFirst() (err error) {
 		if history != nil && !c.SameForAll() {
 			return history.mismatch(c)
 		}
-		if err := bs.clearUnfounded(nil); err != nil {
+		if err := bs.clearUnfounded(nil, history.firstTerm()); err != nil {
 			return err
 		}
 		if n.id, err = bs.introduce(); err != nil {

@@ -229,6 +229,7 @@ func (b *Bootstrap) Local() (placement *storage.RangeState, ranges []storage.Ran
 			s.Applied.GCFloor, s.Applied.Collected = b.history.Floor, b.history.Floor
 		}
 		if d.ID == ids.PlacementRange {
+			s.HardState.Term = new(b.history.firstTerm())
 			placement = &s
 		} else {
 			ranges = append(ranges, s)

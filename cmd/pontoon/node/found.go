@@ -396,7 +396,7 @@ func (bs bootstrapper) draft(history *importedHistory) error {
 	if history != nil && (history.ClusterID != b.ClusterID || history.Layout != b.layout) {
 		return history.mismatch(c)
 	}
-	if err := bs.clearUnfounded(b); err != nil {
+	if err := bs.clearUnfounded(b, history.firstTerm()); err != nil {
 		return err
 	}
 	draft, ok, err := loadValue(n.data, draftName)
@@ -460,7 +460,7 @@ func (bs bootstrapper) writeFounding() error {
 // was the same cluster as b, everything stays. So does an import. A replica that has voted or has taken an
 // entry is no such remainder. If there is one without an identity, a part of the directory is missing, and
 // the result is an error.
-func (bs bootstrapper) clearUnfounded(b *Bootstrap) error {
+func (bs bootstrapper) clearUnfounded(b *Bootstrap, firstTerm uint64) error {
 	n := bs.n
 	draft, ok, err := loadValue(n.data, draftName)
 	if err != nil {
@@ -473,7 +473,7 @@ func (bs bootstrapper) clearUnfounded(b *Bootstrap) error {
 			return err
 		}
 		for _, s := range states {
-			if !untouched(&s) {
+			if !untouched(&s, firstTerm) {
 				return invalid("data-dir", "%s has range replicas but no node identity: a part of it is missing",
 					n.cfg.DataDir).fix("restore the whole directory, or start with an empty one and replace the member")
 			}
@@ -503,7 +503,6 @@ func (bs bootstrapper) clearUnfounded(b *Bootstrap) error {
 
 // untouched reports whether a replica is still in the first state of a new cluster. It has neither voted nor
 // taken an entry.
-func untouched(s *storage.RangeState) bool {
-	return s.Last == rangegroup.InitialIndex && s.HardState.GetTerm() == rangegroup.InitialTerm &&
-		s.HardState.GetVote() == 0
+func untouched(s *storage.RangeState, firstTerm uint64) bool {
+	return s.Last == rangegroup.InitialIndex && s.HardState.GetTerm() <= firstTerm && s.HardState.GetVote() == 0
 }

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/restore"
@@ -17,6 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
@@ -31,12 +33,14 @@ import (
 
 // importedHistory says with which history a cluster begins. It is a value of the node's own metadata.
 type importedHistory struct {
-	ID        []byte       `json:"id"` // of the history; see restore.Header
-	Revision  ids.Revision `json:"revision"`
-	Floor     ids.Revision `json:"floor"`
-	Cuts      [][]byte     `json:"cuts"` // user keys at which ranges begin, but for the first
-	ClusterID uint64       `json:"cluster_id"`
-	Layout    uint64       `json:"layout,omitempty"` // see Bootstrap
+	ID       []byte       `json:"id"` // of the history; see restore.Header
+	Revision ids.Revision `json:"revision"`
+	Floor    ids.Revision `json:"floor"`
+	// Term is the least term of the placement group. It differs between nodes, so the cluster id does not cover it.
+	Term      uint64   `json:"term,omitempty"`
+	Cuts      [][]byte `json:"cuts"` // user keys at which ranges begin, but for the first
+	ClusterID uint64   `json:"cluster_id"`
+	Layout    uint64   `json:"layout,omitempty"` // see Bootstrap
 	// Shares has the share of each range, which determines its nodes. nil: each range is a share of its own.
 	Shares []int `json:"shares,omitempty"`
 	// Auth are the users and roles. The first start passes them to the placement group, and forgets them.
@@ -52,6 +56,27 @@ func (h *importedHistory) inherited() *inheritance {
 		return nil
 	}
 	return h.Inherited
+}
+
+// firstTerm returns the term in which this node's placement replica starts. h may be nil.
+func (h *importedHistory) firstTerm() uint64 {
+	if h == nil {
+		return rangegroup.InitialTerm
+	}
+	return max(h.Term, rangegroup.InitialTerm)
+}
+
+// termAfter returns a term above those that clients have seen from an earlier cluster with the same id. Patroni,
+// for one, rejects every response with a lower term. The index in a status, which is the revision plus the term,
+// must not fall either. i may be nil.
+func termAfter(i *inheritance) uint64 {
+	if i != nil && i.Chosen != nil && !i.Lossy {
+		// The state has every committed entry. All members compute the same term, which saves an election.
+		return i.Chosen.Term + i.Chosen.Index - min(i.Chosen.Index, uint64(i.Chosen.Revision))
+	}
+	// A snapshot does not say how far its cluster went afterwards, nor how often it was restored before. But no
+	// cluster's term grows as fast as the time in microseconds, which still is exact as a number in JavaScript.
+	return uint64(max(time.Now().UnixMicro(), 0))
 }
 
 // share returns the share of the i-th range of user keys. h may be nil.
@@ -233,7 +258,7 @@ func importAs(
 		Finish: func(r *restore.Result) ([]storage.RangeState, map[string][]byte, error) {
 			begin := &importedHistory{
 				ID: h.ID[:], Revision: h.Revision, Floor: h.Floor, Cuts: r.Cuts, Auth: h.Auth, Layout: b.layout,
-				Settings: h.Settings, Inherited: inherited, Shares: r.Shares,
+				Settings: h.Settings, Inherited: inherited, Shares: r.Shares, Term: termAfter(inherited),
 			}
 			if r.Shares != nil {
 				begin.Layout |= sharesLayout

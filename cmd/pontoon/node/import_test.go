@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"reflect"
+	"regexp"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -214,7 +215,8 @@ func TestImportWithoutUsers(t *testing.T) {
 	defer e.Close()
 	const want = `{"id":"KAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=","revision":40,"floor":0,"cuts":null,` +
 		`"cluster_id":8243438723418239936}`
-	if v, _, err := e.GetNodeValue(importedName); err != nil || string(v) != want {
+	term := regexp.MustCompile(`"term":\d+,`) // earlier releases ignore it
+	if v, _, err := e.GetNodeValue(importedName); err != nil || term.ReplaceAllString(string(v), "") != want {
 		t.Errorf("%s: %v", v, err)
 	}
 }

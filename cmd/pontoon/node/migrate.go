@@ -37,6 +37,8 @@ type inheritance struct {
 	Replicas  int                     `json:"replicas,omitempty"`
 	// Chosen is the state of an in-place migration, for members that start later.
 	Chosen *pontoonpb.EtcdState `json:"chosen,omitempty"`
+	// Lossy says that the etcd cluster may have gone beyond Chosen: it was restored, or the other members were dropped.
+	Lossy bool `json:"-"`
 }
 
 func inherit(c *Config, cluster, self uint64, members []*pontoonpb.EtcdMember) *inheritance {
@@ -149,7 +151,7 @@ func migrateTo(n *Node, staging string) error {
 		Dial: c.dialPeer, Diagnose: c.diagnose, Logger: n.log,
 		Import: func(ctx context.Context, self uint64, chosen *pontoonpb.EtcdState, from restore.Source) error {
 			i := inherit(c, chosen.ClusterId, self, chosen.Members)
-			i.Chosen = chosen
+			i.Chosen, i.Lossy = chosen, c.ForceNewCluster || chosen.Term <= 1 // etcd's first election is in term 2
 			return importStaged(ctx, c, staging, from, i)
 		},
 	})

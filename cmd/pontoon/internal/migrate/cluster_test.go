@@ -244,6 +244,10 @@ func TestAlone(t *testing.T) {
 	check(t, err)
 	h.stored++
 	h.verify(t, ms[0], read(t, nodes[0]))
+	term := read(t, nodes[0]).Header.RaftTerm
+	if term <= etcdTerm {
+		t.Errorf("term %d after etcd's %d", term, etcdTerm)
+	}
 	stop(nodes[1:]...)
 	check(t, nodes[0].BackupConfig().Local(t.Context(), t.TempDir(), nil, func(s *backup.Snapshot) error {
 		if s.Versions < h.stored {
@@ -254,7 +258,12 @@ func TestAlone(t *testing.T) {
 	stop(nodes[0])
 	for range 2 { // the flag may stay
 		n := start(t, func(c *node.Config) { c.ForceNewCluster = true }, ms[0])[0]
-		h.verify(t, ms[0], read(t, n))
+		got := read(t, n)
+		h.verify(t, ms[0], got)
+		if got.Header.RaftTerm <= term {
+			t.Errorf("term %d after %d", got.Header.RaftTerm, term)
+		}
+		term = got.Header.RaftTerm
 		if list, err := n.Cluster().MemberList(t.Context(), &pb.MemberListRequest{}); len(list.GetMembers()) != 1 {
 			t.Errorf("members %v, %v; want only n1", list, err)
 		}

@@ -22,7 +22,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-const clusterID = 0xc1
+const (
+	clusterID = 0xc1
+	etcdTerm  = 40 // above that of a new cluster
+)
 
 // machine has the directory and the addresses of one member. Its IDs are not those that flags would give it.
 type machine struct {
@@ -108,7 +111,7 @@ func (h history) wal(member uint64) (file []byte) {
 		file = append(binary.LittleEndian.AppendUint64(file, uint64(len(record))), record...)
 	}
 	const metadata, entry, state, snapshot = 1, 2, 3, 5
-	term := uint64(2)
+	term := uint64(etcdTerm)
 	if h.restored {
 		term = 1
 	}
