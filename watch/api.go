@@ -90,6 +90,19 @@ type Source interface {
 	Floor() ids.Revision
 }
 
+// reportSource is an optional part of Source. It is told what clients are about to see, so that the node's reads
+// can include it. Its methods do not block.
+type reportSource interface {
+	NoteAnswered(header ids.Revision)
+	NoteEvent(*Event)
+}
+
+// noReports stands in for a Source that is no reportSource.
+type noReports struct{}
+
+func (noReports) NoteAnswered(ids.Revision) {}
+func (noReports) NoteEvent(*Event)          {}
+
 // Permit decides whether a stream may watch [key, rangeEnd), which are etcd keys as in the request. Its error
 // is a gRPC status with one of etcd's messages, which becomes the reason of the refusal.
 type Permit func(ctx context.Context, key, rangeEnd []byte) error

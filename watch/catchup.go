@@ -265,6 +265,9 @@ func (c *catchUp) syncLocked(m *fanIn, head []*released, pos, header ids.Revisio
 		w.pos.Store(int64(pos))
 	}
 	events, all := c.missingLocked(m, head, pos)
+	if !all {
+		header = 0
+	}
 	sent := w.st.push(w, events, header)
 	if sent < 0 && !all {
 		sent = events[len(events)-1].ev.Rev

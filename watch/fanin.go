@@ -389,6 +389,7 @@ func (m *fanIn) releaseLocked(v ids.Revision) {
 			continue
 		}
 		mu.last = ev
+		m.h.reports.NoteEvent(ev)
 		e := newReleased(ev)
 		mu.ring.add(e)
 		out = append(out, e)

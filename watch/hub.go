@@ -24,6 +24,7 @@ type Hub struct {
 	// These are set at creation.
 	cfg      Config
 	src      Source
+	reports  reportSource
 	log      *zap.Logger
 	metrics  *hubMetrics
 	ctx      context.Context
@@ -100,7 +101,10 @@ func New(cfg Config, src Source) (*Hub, error) {
 	if cfg.Guard == nil && cfg.Permit != nil {
 		cfg.Guard = permitted{cfg.Permit}
 	}
-	h := &Hub{cfg: cfg, src: src, log: cfg.Logger, watcherMemory: cfg.Memory}
+	h := &Hub{cfg: cfg, src: src, reports: noReports{}, log: cfg.Logger, watcherMemory: cfg.Memory}
+	if r, ok := src.(reportSource); ok {
+		h.reports = r
+	}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	h.mu.fanIns = map[runKey]*fanIn{}
 	h.mu.narrow = map[runKey]int{}

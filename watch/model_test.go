@@ -95,6 +95,8 @@ func (s *fakeStream) progress() {
 
 // logical is a watch as its user sees it: one unbroken sequence, although it may be resumed on other streams.
 type logical struct {
+	header ids.Revision // of the last complete response with events
+
 	span     ids.Span
 	flags    uint8
 	lo       ids.Revision // revision of the first event that it should get; 0 until created
@@ -165,8 +167,8 @@ func (l *logical) take(r *pb.WatchResponse) {
 	case len(r.Events) > 0:
 		l.denied.check(l, ids.Revision(r.Events[0].Kv.ModRevision))
 		for _, e := range r.Events {
-			if e.Kv.ModRevision <= int64(l.position) {
-				l.fault("event %d at or below position %d", e.Kv.ModRevision, l.position)
+			if e.Kv.ModRevision <= int64(max(l.position, l.header)) {
+				l.fault("event %d at or below position %d or header %d", e.Kv.ModRevision, l.position, l.header)
 			}
 		}
 		last := ids.Revision(r.Events[len(r.Events)-1].Kv.ModRevision)
@@ -177,7 +179,7 @@ func (l *logical) take(r *pb.WatchResponse) {
 		l.partial = r.Fragment
 		if !r.Fragment {
 			l.ends = append(l.ends, len(l.got))
-			l.position = last
+			l.position, l.header = last, rev
 		}
 	default:
 		l.denied.check(l, rev)

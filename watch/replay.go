@@ -33,7 +33,7 @@ func (c *catchUp) send(win *window, x *content) (more bool) {
 	if c.join(&r) {
 		return false
 	}
-	if !r.flush() {
+	if !r.flush(r.at) {
 		c.pauseWithin(win)
 		return false
 	}
@@ -68,12 +68,13 @@ func (r *replay) add(x *content) bool {
 			return true
 		}
 		if len(r.part) > 0 && r.bytes+size(ev) > responseBytes && ev.Rev != r.part[len(r.part)-1].ev.Rev {
-			room = r.flush()
+			room = r.flush(0)
 		}
 		// A shared form would keep a fetched previous version in the cache, outside of its budget.
 		if e == nil || w.flags&prevKV != 0 && ev.Prev == nil && !e.created() {
 			e = newOld(ev)
 		}
+		r.m.h.reports.NoteEvent(ev)
 		r.part, r.bytes = append(r.part, e), r.bytes+size(ev)
 		return room
 	})
@@ -81,12 +82,13 @@ func (r *replay) add(x *content) bool {
 	return room
 }
 
-// flush queues the events so far. It returns false if the stream could not take all of them.
-func (r *replay) flush() bool {
+// flush queues the events so far, which are all that the watcher lacks up to complete. It returns false if the stream
+// could not take all of them.
+func (r *replay) flush(complete ids.Revision) bool {
 	if len(r.part) == 0 {
 		return true
 	}
-	sent := r.w.st.push(r.w, r.part, r.m.at())
+	sent := r.w.st.push(r.w, r.part, complete)
 	all := sent < 0
 	if all {
 		sent = r.part[len(r.part)-1].ev.Rev
