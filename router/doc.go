@@ -56,7 +56,7 @@
 //   - While auth is on, services refuse a request that package guard has not permitted.
 //   - A request that would exceed the node's limits is refused before it is sent to any range.
 //   - The revision in a response's header is at least what clients of this node have seen. A serializable
-//     read is the exception.
+//     read without quorum is the exception.
 //   - No error that a client sees has a text on which etcd's client would repeat a mutation by itself.
 //
 // # Where to start reading

@@ -112,6 +112,7 @@ func (w *quickWrite) done(resp proto.Message, err error) {
 
 func (w *quickWrite) written(resp proto.Message) {
 	rt := w.in.rt
+	w.first.Succeeded(resp)
 	rt.fill(headerOf(resp))
 	w.succeed(resp, &rt.pace.writes)
 }

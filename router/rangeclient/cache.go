@@ -24,6 +24,7 @@ type cache struct {
 	// doubted has the routes that were forgotten since the directory was last asked. A local replica that still
 	// reports such a generation may have been left behind.
 	doubted map[ids.RangeID]*ids.Descriptor // guarded by mu
+	exposed exposed
 }
 
 // table has routes by start key. They are disjoint, with gaps.
@@ -199,6 +200,7 @@ func (c *cache) insertLocked(d *ids.Descriptor) bool {
 		if leader := o.leader.Load(); o.desc.ID == d.ID && Readable(d, ids.NodeID(leader)) {
 			r.leader.Store(leader)
 		}
+		c.exposed.note(ids.Revision(c.exposed.of(o).Load()), r)
 		c.draft.Delete(tableEntry{start: o.desc.Span.Start})
 	}
 	c.draft.Set(tableEntry{start: d.Span.Start, route: r})

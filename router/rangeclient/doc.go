@@ -63,8 +63,8 @@
 //   - A read uses only claims that were asked for after it arrived. Serializable reads may use older ones.
 //   - Slowness adds no calls. A wait is given up only if it is much longer than comparable ones, or after two
 //     election timeouts.
-//   - The revision of a response is at least what clients of this node have seen. A serializable read is the
-//     exception: it may be older if no newer claim arrives in time.
+//   - The revision of a response is at least what clients of this node have seen. A serializable read without
+//     quorum is the exception: it only includes what they have seen of its own ranges.
 //
 // # Where to start reading
 //

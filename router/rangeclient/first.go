@@ -16,7 +16,7 @@ import (
 // First is the first attempt of a write. Its caller does not wait for the answer, so the write needs no
 // goroutine. Most writes need no other attempt.
 //
-//	Prepare ─► Send ─► done ─┬─ no error
+//	Prepare ─► Send ─► done ─┬─ Succeeded
 //	                         └─ Failed ─┬─ the client's error
 //	                                    └─ Write, with Mutation.First: it continues after this attempt
 type First struct {
@@ -76,6 +76,9 @@ func (f *First) answered(b []byte, err error) {
 	}
 	f.done(resp, nil)
 }
+
+// Succeeded must be called before the client gets the response to a first attempt, so that later reads include it.
+func (f *First) Succeeded(resp proto.Message) { f.client.cache.exposed.note(revisionOf(resp), f.route) }
 
 // Failed says what follows from the error of a first attempt. If again is true, the attempt had no effect,
 // and Write can continue. Otherwise final is the client's error.

@@ -86,7 +86,7 @@ func TestReadAfterHintToItself(t *testing.T) {
 }
 
 // A serializable read may be served by another node. It is then not older than what clients of this node have
-// seen, unless no node can confirm a newer revision in time.
+// seen, even if it has to wait for a leader.
 func TestSerializableByAnotherNode(t *testing.T) {
 	clienttest.Run(t, 4, []string{"m"}, func(c *clienttest.Cluster) {
 		n := c.Nodes[4] // it has no replica of the first range
@@ -112,10 +112,9 @@ func TestSerializableByAnotherNode(t *testing.T) {
 		}
 		rev := n.Put(t, "z", "2")
 		c.Nodes[1].OnConfirm = func() (<-chan struct{}, error) { return nil, &ids.NotLeaderError{} }
-		began := time.Now()
-		if got, err := serial(0); err != nil || got.Header.Revision != rev-1 ||
-			time.Since(began) > rangeclient.FreshBudget {
-			t.Errorf("without a leader, after %v: %v, %v", time.Since(began), got, err)
+		time.AfterFunc(time.Second, func() { c.Nodes[1].OnConfirm = nil })
+		if got, err := serial(0); err != nil || got.Header.Revision != rev {
+			t.Errorf("after an election: %v, %v, want revision %d", got, err, rev)
 		}
 	})
 }

@@ -209,12 +209,6 @@ func TestSerializableMeetsLock(t *testing.T) {
 					time.Since(began) > rangeclient.FreshBudget {
 					t.Errorf("after %v: %v, want %q at %d", time.Since(began), got, value, want)
 				}
-				// Keys beside the lock are read without delay.
-				began = time.Now()
-				got = n.Get(t, &pb.RangeRequest{Key: []byte("j"), Serializable: true})
-				if got.Header.Revision < old || time.Since(began) > 0 {
-					t.Errorf("beside it, after %v: %v", time.Since(began), got)
-				}
 				if tc.dead {
 					// A requested revision is compared with the revisions that can be read.
 					_, err := n.Client.Range(context.Background(),
@@ -226,6 +220,14 @@ func TestSerializableMeetsLock(t *testing.T) {
 					if err != nil || chunks[0].Header.Revision != old {
 						t.Errorf("streamed %v, %v", chunks, err)
 					}
+				}
+				// Keys beside the lock are read without delay.
+				began = time.Now()
+				got = n.Get(t, &pb.RangeRequest{Key: []byte("j"), Serializable: true})
+				if got.Header.Revision < old || time.Since(began) > 0 {
+					t.Errorf("beside it, after %v: %v", time.Since(began), got)
+				}
+				if tc.dead {
 					close(hold)
 				}
 				synctest.Wait()

@@ -25,6 +25,9 @@ type reader struct {
 	t      timing
 	ctx    deadlineContext
 
+	reported   ids.Revision // the greatest revision that this node had reported when the read began
+	localTries int          // attempts of a serializable read with local claims
+
 	routes  []*Route
 	tickets []ticket
 	claims  []rangegroup.Claim
@@ -71,6 +74,7 @@ func (c *Client) read(
 	ctx context.Context, req *pb.RangeRequest, bound some,
 ) (resp *pb.RangeResponse, _ some, err error) {
 	rd := &reader{client: c, req: req, span: userSpan(req.Key, req.RangeEnd), q: eval.PlanRange(req)}
+	rd.reported = ids.Revision(c.answered.Load())
 	rd.readSome(bound)
 	rd.t.start = time.Now()
 	skip := 0
@@ -82,9 +86,8 @@ func (c *Client) read(
 	rd.routes, rd.tickets = rd.one.routes[:0], rd.one.tickets[:0]
 	rd.claims, rd.parts = rd.one.claims[:0], rd.one.parts[:0]
 
-	serializable := req.Serializable
 	err = rd.untilDone(func(attempt int) (*Route, ids.NodeID, error) {
-		if serializable && attempt < 2 {
+		if req.Serializable {
 			return rd.serializable(attempt)
 		}
 		return rd.linearizable(skip + attempt)
@@ -95,7 +98,8 @@ func (c *Client) read(
 		return nil, rd.some, err
 	}
 	resp = eval.Assemble(req, rd.parts)
-	resp.Header.Revision = int64(rd.t.revision)
+	resp.Header.Revision = int64(rd.headerRevision(rd.t.revision))
+	c.cache.exposed.note(rd.t.revision, rd.routes...)
 	c.NoteAnswered(resp.Header.Revision)
 	return resp, rd.some, nil
 }
@@ -344,32 +348,22 @@ func (p *remoteParts) take(rd *reader, i int) (asked ids.NodeID, err error) {
 
 // forward lets another node execute a read of one range: the range's leader, or any replica if the read is
 // serializable. The other node does not know which revisions clients of this node have seen. If its answer is
-// older than those, forward asks for a newer one within the budget.
+// too old for them, forward repeats the read as a linearizable one.
 func (rd *reader) forward(attempt int) (*Route, ids.NodeID, error) {
-	client, named := rd.client, rd.req.Revision
-	seen, compacted := client.answered.Load(), client.compacted.Load()
-	r, asked, err := rd.ask(&rd.ctx, rd.req, attempt)
-	behind := err == nil && (int64(rd.t.revision) < seen || named > 0 && named < compacted) ||
-		errors.Is(err, rpctypes.ErrGRPCFutureRev) && named <= seen
-	if !rd.req.Serializable || !behind {
+	r, asked, err := rd.ask(rd.req, attempt)
+	behind := rd.req.Serializable && (err == nil && !rd.recentEnough(rd.t.revision) ||
+		errors.Is(err, rpctypes.ErrGRPCFutureRev) && ids.Revision(rd.req.Revision) <= rd.reported)
+	if !behind {
 		return r, asked, err
 	}
-	ctx := deadlineContext{Context: &rd.ctx, at: time.Now().Add(freshBudget)}
-	defer ctx.release()
 	newest := proto.CloneOf(rd.req)
 	newest.Serializable = false
-	switch again, leader, failed := rd.ask(&ctx, newest, attempt); {
-	case failed == nil || errors.Is(failed, rpctypes.ErrGRPCCompacted):
-		return again, leader, failed
-	case !IsContext(failed):
-		client.handleReadError(failed, again, leader) // so that the next attempt asks a better node
-	}
-	return r, asked, err
+	return rd.ask(newest, attempt)
 }
 
-// ask lets another node execute a read of one range. If that fails, an earlier result stays.
-func (rd *reader) ask(ctx *deadlineContext, req *pb.RangeRequest, attempt int) (*Route, ids.NodeID, error) {
-	client, r := rd.client, rd.routes[0]
+// ask lets another node execute a read of one range.
+func (rd *reader) ask(req *pb.RangeRequest, attempt int) (*Route, ids.NodeID, error) {
+	client, r, ctx := rd.client, rd.routes[0], &rd.ctx
 	node := client.leaderOf(r, attempt)
 	if node == client.self {
 		// The local replica is gone or never existed, so the other replicas are asked in turn.

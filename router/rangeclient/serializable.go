@@ -2,6 +2,9 @@ package rangeclient
 
 import (
 	"errors"
+	"math"
+	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -13,45 +16,42 @@ const (
 	freshFor = 100 * time.Millisecond
 	// freshBudget is how long a serializable read waits for a newer claim before it uses the one it has.
 	freshBudget = 50 * time.Millisecond
+	// localTriesMax is how often a serializable read tries the local replicas before it relies on the leaders.
+	localTriesMax = 2
+	// sequencerLostAfter is the number of election timeouts after which a silent sequencer is not just failing over.
+	sequencerLostAfter = 4
 )
 
 // serializable is one attempt. It reads the local replicas at the newest revision that all their claims
-// cover, so it works even if no other node can be reached. If claims are old, or older than what this node
-// has answered before, it tries to renew them within a short time.
+// cover, so it works even if no other node can be reached. It tries to renew old claims within a short time.
+// If the claims lack something that this node has reported, the read becomes linearizable.
 func (rd *reader) serializable(attempt int) (*Route, ids.NodeID, error) {
 	client := rd.client
+	if named := ids.Revision(rd.req.Revision); named > 0 && named < client.Compacted() {
+		return nil, 0, rpctypes.ErrGRPCCompacted
+	}
 	var err error
 	if rd.routes, err = client.locate(&rd.ctx, rd.routes[:0], rd.span); err != nil {
 		return nil, 0, err
 	}
 	rd.t.on(rd.routes[0])
-	for _, r := range rd.routes {
-		if r.local {
-			continue
-		}
-		if len(rd.routes) == 1 {
-			return rd.forward(attempt)
-		}
-		return rd.linearizable(attempt)
-	}
 	rd.claims = rd.claims[:0]
-	stale := false
+	least, stale := ids.Revision(math.MaxInt64), false
 	for _, r := range rd.routes {
+		if !r.local {
+			return rd.linearizable(attempt) // a read of one range is forwarded, and stays serializable
+		}
 		c, ok := client.ranges.LocalClaim(r.desc.ID)
 		rd.claims = append(rd.claims, c)
-		stale = stale || !client.fresh(c, ok)
+		least, stale = min(least, c.Revision), stale || !client.fresh(c, ok)
 	}
+	if rd.localTries >= localTriesMax || !rd.recentEnough(least) {
+		return rd.linearizable(attempt)
+	}
+	rd.localTries++
+	rd.lagging = nil // the replicas have applied their own claims
 	if stale {
 		rd.freshen(attempt)
-	}
-	for i, r := range rd.routes {
-		if rd.claims[i].Revision == 0 {
-			// Without a claim, it is unknown which revisions of the replica are final. So there is nothing to
-			// read. The greatest applied revision does not help: a transaction over several ranges may still
-			// add smaller ones.
-			return r, 0,
-				&ids.UnavailableError{Range: r.desc.ID, Reason: "the replica does not know yet what is final"}
-		}
 	}
 	failed, asked, err := rd.readAtClaims()
 	var unavailable *ids.UnavailableError
@@ -59,6 +59,97 @@ func (rd *reader) serializable(attempt int) (*Route, ids.NodeID, error) {
 		return nil, 0, rpctypes.ErrGRPCCompacted // the local replica has already removed this history
 	}
 	return failed, asked, err
+}
+
+// recentEnough reports whether a serializable read may be served from the state at a revision. As in etcd, that
+// state has to include every revision that this node reported before the read.
+//
+// Without quorum, a range cannot prove that it had no writes up to a revision that came from another range. So
+// that reads stay available then, the state only has to include what this node reported about these ranges.
+func (rd *reader) recentEnough(rev ids.Revision) bool {
+	switch named := ids.Revision(rd.req.Revision); {
+	case rev == 0:
+		// Without a claim, it is unknown which revisions of the replica are final. The greatest applied revision
+		// does not help: a transaction over several ranges may still add smaller ones.
+		return false
+	case rev >= rd.reported:
+		return true
+	case named > 0 && named <= rd.reported:
+		return rev >= named
+	}
+	return rd.client.cutOff(rd.span) && rev >= rd.client.cache.exposedIn(rd.span)
+}
+
+// headerRevision returns the revision for the header of a read whose claims reach current. A read at a past
+// revision needs no recent claim, but its header must not go back.
+func (rd *reader) headerRevision(current ids.Revision) ids.Revision {
+	if rd.req.Revision > 0 {
+		return max(current, rd.reported)
+	}
+	return current
+}
+
+// cutOff reports whether waiting for an election is unlikely to yield new claims for a span.
+func (c *Client) cutOff(span ids.Span) bool {
+	routes, _ := c.cache.locate(nil, span)
+	if slices.ContainsFunc(routes, func(r *Route) bool { return c.MayLackQuorum(r.desc) }) {
+		return true
+	}
+	s, ok := c.sequencer.(interface{ Silent() time.Duration })
+	return ok && s.Silent() > sequencerLostAfter*c.cfg.ElectionTimeout
+}
+
+// MayLackQuorum reports whether this node is connected to no majority of a range's voters. It is only a hint: the
+// descriptor may be stale, and other nodes may reach the voters.
+func (c *Client) MayLackQuorum(d *ids.Descriptor) bool {
+	connected := 0
+	for _, r := range d.Replicas {
+		if !r.Learner && !r.Leaving && c.Alive(r.Node) {
+			connected++
+		}
+	}
+	return connected <= d.Voters()/2
+}
+
+// exposed has, for each range, the greatest revision at which a client of this node has written or read its keys,
+// or received an event of them. Ranges may share a slot, which only makes reads without quorum stricter.
+type exposed struct {
+	slots    [4096]atomic.Int64
+	unrouted atomic.Int64 // for keys whose range was unknown
+}
+
+func (e *exposed) of(r *Route) *atomic.Int64 { return &e.slots[int(r.desc.ID)%len(e.slots)] }
+
+// note records that a client is about to see some ranges at a revision.
+func (e *exposed) note(rev ids.Revision, routes ...*Route) {
+	for _, r := range routes {
+		raise(e.of(r), int64(rev))
+	}
+}
+
+// expose is exposed.note for the ranges of some spans.
+func (c *cache) expose(rev ids.Revision, spans ...ids.Span) {
+	for _, span := range spans {
+		routes, ok := c.locate(make([]*Route, 0, 4), span)
+		if c.exposed.note(rev, routes...); !ok {
+			raise(&c.exposed.unrouted, int64(rev))
+		}
+	}
+}
+
+// exposedIn returns the greatest revision at which a client may have seen a key of a span.
+func (c *cache) exposedIn(span ids.Span) ids.Revision {
+	routes, _ := c.locate(nil, span)
+	rev := c.exposed.unrouted.Load()
+	for _, r := range routes {
+		rev = max(rev, c.exposed.of(r).Load())
+	}
+	return ids.Revision(rev)
+}
+
+// NoteEvent records that watchers of this node are about to get an event. Later reads include it.
+func (c *Client) NoteEvent(key []byte, rev ids.Revision) {
+	c.cache.expose(rev, ids.Span{Start: key, End: key})
 }
 
 // freshen renews the claims of all parts within the budget. A claim that cannot be renewed in time stays as

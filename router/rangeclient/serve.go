@@ -192,7 +192,16 @@ func (sv *served) takeClaim(ctx context.Context, at ids.Revision) error {
 		sv.claim = local
 		return nil
 	}
-	return err
+	return sv.leaderError(err)
+}
+
+// leaderError makes the error of a call to the leader one that the reader retries. An error of the transport would
+// reach it as a final one.
+func (sv *served) leaderError(err error) error {
+	if IsStatus(err) || IsContext(err) || ids.Retryable(err) {
+		return err
+	}
+	return &ids.UnavailableError{Range: sv.id, Reason: "failed to reach the leader: " + err.Error()}
 }
 
 // settle waits until no transaction can change the span at or below a revision, and until the local replica
@@ -204,7 +213,7 @@ func (sv *served) settle(ctx context.Context, span ids.Span, at ids.Revision) er
 	}
 	index, err := sv.client.settle(ctx, sv.id, &sv.claim, sv.asked, spans, at).wait(ctx)
 	if err != nil {
-		return err
+		return sv.leaderError(err)
 	}
 	return sv.client.ranges.WaitApplied(ctx, sv.id, index)
 }

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -19,9 +18,6 @@ const (
 	// chunkKeysFirst is the number of keys in a stream's first chunk. The size of later chunks depends on the
 	// bytes so far.
 	chunkKeysFirst = 10
-	// settleAgain is how long a serializable stream waits before it checks again whether a transaction has
-	// been decided.
-	settleAgain = time.Millisecond
 	// chunkKeysMax bounds the keys of a chunk. It matters for keys without values.
 	chunkKeysMax = 1 << 16
 	// The number of keys in a chunk is a guess. If they turn out to have more than chunkExcess times the
@@ -217,6 +213,7 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 	}
 	defer rd.ctx.release()
 	if st.at == 0 {
+		rd.reported = ids.Revision(st.client.answered.Load())
 		err = rd.untilDone(func(attempt int) (*Route, ids.NodeID, error) { return st.begin(rd, attempt) })
 		if err != nil {
 			return nil, false, err
@@ -243,6 +240,7 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 		st.fewer = max(1, min(want, int64(rd.some.keys))/2)
 		return nil, false, nil
 	}
+	st.client.cache.exposed.note(st.at, rd.routes...)
 	kvs = rd.parts[0].KVs
 	if !end && int64(len(kvs)) <= want {
 		st.next.Start = rd.span.End
@@ -259,32 +257,27 @@ func (st *stream) begin(rd *reader, attempt int) (*Route, ids.NodeID, error) {
 		return nil, 0, err
 	}
 	c, ok := client.ranges.LocalClaim(r.desc.ID)
-	if !st.req.Serializable || !client.fresh(c, ok) {
+	usable := st.req.Serializable && rd.recentEnough(c.Revision)
+	if !usable || !client.fresh(c, ok) {
 		leader := client.leaderOf(r, attempt)
 		claim, err := client.confirms.join(r.desc.ID, r.desc.Generation, leader).wait(&rd.ctx)
-		if st.req.Serializable && st.req.Revision <= 0 && claim.Safe() > 0 {
-			// It does not wait for transactions, with one exception. If clients of this node may have seen a
-			// newer revision, it waits for a moment.
-			wait := time.Since(rd.t.start) < freshBudget && int64(claim.Safe()) < client.answered.Load()
-			if wait && clock.Sleep(&rd.ctx, settleAgain) {
-				return st.begin(rd, attempt)
-			}
-			claim.Revision = claim.Safe()
+		if st.req.Serializable && st.req.Revision <= 0 && rd.recentEnough(claim.Safe()) {
+			claim.Revision = claim.Safe() // so it need not wait for transactions
 		}
 		switch {
 		case err == nil:
 			c = claim
-		case !st.req.Serializable || !ok:
+		case !usable:
 			return r, leader, err
 		}
 	}
 	if err := permittedAt(&rd.ctx, c); err != nil {
 		return nil, 0, err
 	}
-	if st.at, err = eval.ReadAt(st.req.Revision, c.Revision, c.Floor); err != nil {
+	if st.at, err = eval.ReadAt(st.req.Revision, c.Revision, max(c.Floor, client.Compacted())); err != nil {
 		return nil, 0, err
 	}
-	st.current = c.Revision
+	st.current = rd.headerRevision(c.Revision)
 	client.streams.add(st)
 	return nil, 0, nil
 }

@@ -81,7 +81,12 @@ func (m *Mutation) response() proto.Message {
 // an attempt may have had an effect. So every attempt but the last is proven to have had none.
 func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, err error) {
 	t := timing{start: time.Now()}
-	defer func() { c.finish(ctx, &t, m.Op, err) }()
+	defer func() {
+		if err == nil {
+			c.noteWritten(m, resp)
+		}
+		c.finish(ctx, &t, m.Op, err)
+	}()
 	first := m.First
 	if first != nil {
 		t, m.First = first.t, nil
@@ -131,6 +136,25 @@ func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, er
 		}
 		t.again(err)
 	}
+}
+
+// noteWritten records that a client is about to see the keys of a mutation at the revision of its response.
+func (c *Client) noteWritten(m *Mutation, resp proto.Message) {
+	rev := revisionOf(resp)
+	if m.Kind != pontoonpb.RangeCall_TXN {
+		c.cache.expose(rev, m.Span)
+		return
+	}
+	c.cache.expose(rev, m.Spans.Reads...)
+	c.cache.expose(rev, m.Spans.Writes...)
+}
+
+// revisionOf returns the revision in the header of a response, or 0.
+func revisionOf(resp proto.Message) ids.Revision {
+	if r, ok := resp.(interface{ GetHeader() *pb.ResponseHeader }); ok {
+		return ids.Revision(r.GetHeader().GetRevision())
+	}
+	return 0
 }
 
 // attempt sends a request once. If the answer has no error, its message is set.

@@ -120,6 +120,7 @@ func (n *Node) openFront() (err error) {
 		return err
 	}
 	n.front = f
+	n.client.OnFloor(f.client.NoteCompacted)
 	n.client.OnFloor(f.hub.FloorRaised)
 	n.users.Replaced = f.hub.PermissionsChanged
 	n.ranges.SetTransactions(f.txns)
