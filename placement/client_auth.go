@@ -208,8 +208,8 @@ func (c *Client) noticeAuth(version uint64) {
 	}
 }
 
-// encodeNotice returns the payload of a notice: the version of users and roles to wait for, and the term of the
-// placement group. Either may be 0. Earlier releases send and read only the version.
+// encodeNotice returns the payload of a notice: the version of users and roles to wait for, or a new term of the
+// placement group. If both are 0, it only asks for an exchange. Earlier releases send and read only the version.
 func encodeNotice(version, term uint64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(nil, version), term)
 }
@@ -217,8 +217,11 @@ func encodeNotice(version, term uint64) []byte {
 // HandleAuthNotice serves transport.MethodAuthNotice: users and roles, the term or the compaction floor have changed.
 func (c *Client) HandleAuthNotice(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
 	version, n := binary.Uvarint(payload)
-	term, _ := binary.Uvarint(payload[max(n, 0):])
-	c.NoteTerm(term)
+	if term, _ := binary.Uvarint(payload[max(n, 0):]); term != 0 {
+		c.NoteTerm(term)
+		reply(nil, nil)
+		return
+	}
 	c.mu.Lock()
 	waits := c.mu.promised < version && !c.mu.closed && len(c.mu.notices) < noticesMax
 	if waits {

@@ -154,14 +154,14 @@ func (s stateMachine) Changed(g *multiraft.Group, st multiraft.Status) {
 	s.term = st.Term
 	s.seq.flush()
 	if leading {
-		s.announce()
+		s.announce(st.Term)
 		g.Schedule()
 	}
 }
 
-// announce tells the other nodes that the term or the compaction floor has risen. Clients compare both between
+// announce tells the other nodes of a new term or, if term is 0, of a compaction. Clients compare both between
 // nodes, and an idle node would otherwise learn of them only with its next keep-alive.
-func (s stateMachine) announce() {
+func (s stateMachine) announce(term uint64) {
 	t := s.cfg.Transport
 	if t == nil {
 		return
@@ -169,7 +169,7 @@ func (s stateMachine) announce() {
 	s.mu.Lock()
 	nodes := s.mu.catalog.Nodes()
 	s.mu.Unlock()
-	payload := encodeNotice(0, s.term)
+	payload := encodeNotice(0, term)
 	for _, n := range nodes {
 		if n.ID != s.cfg.Node && t.Alive(n.ID) {
 			t.Go(s.ctx, n.ID, transport.MethodAuthNotice, payload, func([]byte, error) {})
@@ -197,7 +197,7 @@ func (s stateMachine) Apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 	compacted := s.mu.leading && s.mu.catalog.Floor() > floor
 	s.mu.Unlock()
 	if compacted {
-		s.announce()
+		s.announce(0)
 	}
 	last := entries[len(entries)-1]
 	s.state.Applied.Index, s.state.Applied.Term = last.GetIndex(), last.GetTerm()
