@@ -3,6 +3,8 @@ package monotonic
 import (
 	"context"
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,6 +13,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pontoon-kv/pontoon/e2e/peers/embedded"
@@ -43,11 +46,15 @@ func begin(t *testing.T, etcd string, members int) *life {
 	l.must(err)
 	t.Cleanup(c.Stop)
 	l.start(etcd, c.Nodes...)
-	for range 3 {
+	l.retry("elections", func() error {
 		l.rotateLeader()
-	}
+		if term := l.call(c.Nodes[0], status, false).(*pb.StatusResponse).RaftTerm; term < 10 {
+			return fmt.Errorf("the term is only %d", term)
+		}
+		return nil
+	})
 	for range 50 { // these raise the index, but not the revision
-		l.call(c.Nodes[0], &pb.LeaseGrantRequest{TTL: 3600}, false)
+		l.call(c.Nodes[0], grant, false)
 	}
 	l.check("in etcd", c.Nodes...)
 	return l
@@ -72,50 +79,88 @@ func (l *life) kill(nodes ...*proc.Node) {
 	}
 }
 
-// call repeats a request until it succeeds.
-func (l *life) call(n *proc.Node, req proto.Message, json bool) proto.Message {
+// method is one of etcd's methods, with a request and an empty response.
+type method struct {
+	name, path string // in gRPC and in JSON
+	req, resp  proto.Message
+}
+
+var (
+	key    = []byte("key")
+	grant  = method{"Lease/LeaseGrant", "lease/grant", &pb.LeaseGrantRequest{TTL: 3600}, &pb.LeaseGrantResponse{}}
+	status = method{"Maintenance/Status", "maintenance/status", &pb.StatusRequest{}, &pb.StatusResponse{}}
+	// The first is a write, after which even a member of etcd has applied all that others have reported.
+	checked = []method{
+		{"KV/Put", "kv/put", &pb.PutRequest{Key: key}, &pb.PutResponse{}},
+		{"KV/Range", "kv/range", &pb.RangeRequest{Key: key}, &pb.RangeResponse{}},
+		{"KV/Range", "kv/range", &pb.RangeRequest{Key: key, Serializable: true}, &pb.RangeResponse{}},
+		{"KV/Txn", "kv/txn", &pb.TxnRequest{}, &pb.TxnResponse{}},
+		{"Cluster/MemberList", "cluster/member/list", &pb.MemberListRequest{}, &pb.MemberListResponse{}},
+		{"Auth/AuthStatus", "auth/status", &pb.AuthStatusRequest{}, &pb.AuthStatusResponse{}},
+		grant, status,
+	}
+)
+
+// try sends a request once. The client of package embedded would clear the fields that are compared here.
+func (l *life) try(n *proc.Node, m method, json bool) (proto.Message, error) {
+	ctx, cancel := context.WithTimeout(l.t.Context(), 5*time.Second)
+	defer cancel()
+	resp := proto.Clone(m.resp)
+	if !json {
+		conn := embedded.Dial(l.t, strings.TrimPrefix(n.Client, "http://"))
+		defer conn.Close()
+		return resp, conn.Invoke(ctx, "/etcdserverpb."+m.name, m.req, resp)
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, n.Client+"/v3/"+m.path, strings.NewReader(protojson.Format(m.req)))
+	l.must(err)
+	answer, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return nil, err
+	}
+	defer answer.Body.Close()
+	body, err := io.ReadAll(answer.Body)
+	if err != nil || answer.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("%s: %s, %v", answer.Status, body, err)
+	}
+	return resp, protojson.Unmarshal(body, resp)
+}
+
+// retry repeats a step until it succeeds.
+func (l *life) retry(what string, step func() error) {
 	l.t.Helper()
-	client := embedded.Dial(l.t, strings.TrimPrefix(n.Client, "http://"))
-	defer client.Close()
-	do := client.Do
-	if json {
-		do = client.DoJSON
-	}
-	for end := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
-		ctx, cancel := context.WithTimeout(l.t.Context(), 5*time.Second)
-		resp, err := do(ctx, req)
-		cancel()
-		if err == nil {
-			return resp
-		}
+	end := time.Now().Add(time.Minute)
+	for err := step(); err != nil; err = step() {
 		if time.Now().After(end) {
-			l.t.Fatalf("%s: %T: %v\n%s", n.Name, req, err, n.LogTail(20))
+			l.t.Fatalf("%s: %v", what, err)
 		}
+		time.Sleep(100 * time.Millisecond)
 	}
+}
+
+func (l *life) call(n *proc.Node, m method, json bool) (resp proto.Message) {
+	l.t.Helper()
+	l.retry(n.Name+", "+m.name, func() (err error) {
+		resp, err = l.try(n, m, json)
+		return err
+	})
+	return resp
 }
 
 // rotateLeader asks every member to hand the leadership to the next. Those that do not lead refuse.
 func (l *life) rotateLeader() {
 	for i, n := range l.Nodes {
-		next := l.call(l.Nodes[(i+1)%len(l.Nodes)], &pb.StatusRequest{}, false).(*pb.StatusResponse)
-		ctx, cancel := context.WithTimeout(l.t.Context(), 5*time.Second)
-		_, _ = embedded.Dial(l.t, strings.TrimPrefix(n.Client, "http://")).Do(ctx, &pb.MoveLeaderRequest{TargetID: next.Header.MemberId})
-		cancel()
+		next := l.call(l.Nodes[(i+1)%len(l.Nodes)], status, false).(*pb.StatusResponse).Header.MemberId
+		_, _ = l.try(n, method{"Maintenance/MoveLeader", "", &pb.MoveLeaderRequest{TargetID: next}, &pb.MoveLeaderResponse{}}, false)
 	}
 }
 
-// check sends requests of each service to each node, in gRPC and in JSON. The first is a write, after which even a
-// member of etcd has applied all that others have reported.
+// check sends requests of each service to each node, in gRPC and in JSON.
 func (l *life) check(when string, nodes ...*proc.Node) {
 	l.t.Helper()
-	key := []byte("key")
 	for _, n := range nodes {
 		for _, json := range []bool{false, true} {
-			for _, req := range []proto.Message{
-				&pb.PutRequest{Key: key}, &pb.RangeRequest{Key: key}, &pb.RangeRequest{Key: key, Serializable: true},
-				&pb.TxnRequest{}, &pb.LeaseGrantRequest{TTL: 3600}, &pb.MemberListRequest{}, &pb.AuthStatusRequest{}, &pb.StatusRequest{},
-			} {
-				l.observe(fmt.Sprintf("%s, %s, %T", when, n.Name, req), l.call(n, req, json))
+			for _, m := range checked {
+				l.observe(fmt.Sprintf("%s, %s, %s", when, n.Name, m.name), l.call(n, m, json))
 			}
 		}
 	}
@@ -152,11 +197,15 @@ func (l *life) migrate(bin string) {
 	}
 }
 
+// run repeats a command until it succeeds. A recovery, for one, fails until the nodes have noticed the loss.
 func (l *life) run(bin string, args ...string) {
 	l.t.Helper()
-	if out, err := exec.CommandContext(l.t.Context(), bin, args...).CombinedOutput(); err != nil {
-		l.t.Fatalf("%v: %v\n%s", args, err, out)
-	}
+	l.retry(strings.Join(args, " "), func() error {
+		if out, err := exec.CommandContext(l.t.Context(), bin, args...).CombinedOutput(); err != nil {
+			return fmt.Errorf("%w: %s", err, out)
+		}
+		return nil
+	})
 }
 
 func TestNumbersNeverFall(t *testing.T) {
