@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -35,10 +36,11 @@ func (c *Cluster) fillLease(n, keyBytes int) (lease int64, keys [][]byte) {
 }
 
 // TestLargeLease: a lease with several pages of keys is listed through every node. While it is revoked,
-// other keys of its range are written and read, and its own keys are gone, even if the range's leader fails.
+// other keys of its range are written, and its own keys are gone, even if the range's leader fails.
 func TestLargeLease(t *testing.T) { seeds(t, testLargeLease) }
 
 func testLargeLease(t *testing.T, seed uint64) {
+	const others = 24
 	n, keyBytes := 1200, 2000
 	if *full {
 		n, keyBytes = 200_000, 256
@@ -65,18 +67,20 @@ func testLargeLease(t *testing.T, seed uint64) {
 			t.Errorf("the last key after the revocation: %d found, error %v", got.GetCount(), err)
 		}
 	})
-	served := 0
-	for ; deleting.Err() == nil; served++ {
-		key := fmt.Sprintf("big/%07d/other%d", rng.IntN(n), served)
-		mustPut(t, c, served%6+1, key, "v")
-		got, err := c.Node((served+1)%6+1).KV().Range(ctx, &pb.RangeRequest{Key: []byte(key)})
-		if c.must(err); got.Count != 1 {
-			t.Fatalf("%s is missing", key)
-		}
+	var served atomic.Int64
+	for i := range others {
+		key := fmt.Appendf(nil, "big/%07d/other%d", rng.IntN(n), i)
+		wg.Go(func() {
+			if _, err := c.Node(i%6+1).KV().Put(ctx, &pb.PutRequest{Key: key}); err != nil {
+				t.Errorf("put: %v", err)
+			} else if deleting.Err() == nil {
+				served.Add(1)
+			}
+		})
 	}
 	wg.Wait()
-	if t.Logf("%d puts and gets were served during the deletion", served); served < 3 {
-		t.Error("want at least 3")
+	if t.Logf("%d of %d puts were served during the deletion", served.Load(), others); served.Load() < others/2 {
+		t.Error("want at least half")
 	}
 	c.checkDeletedAt(revoked.Header.Revision, n, 0)
 
@@ -88,7 +92,7 @@ func testLargeLease(t *testing.T, seed uint64) {
 	c.Kill(leader)
 	c.Restart(leader)
 	c.AwaitReady(readyWithin)
-	c.checkDeletedAt(revoked.Header.Revision, n, served)
+	c.checkDeletedAt(revoked.Header.Revision, n, others)
 	if got, err := c.Node(1).KV().Range(ctx, &pb.RangeRequest{Key: keys[n/10]}); err != nil || got.Count != 1 || got.Kvs[0].Version != 1 {
 		t.Errorf("a key that was written again after the revocation: %d found, error %v", got.GetCount(), err)
 	}

@@ -68,6 +68,12 @@ func testLeaseTimeSurvivesPlannedMoves(t *testing.T, seed uint64) {
 				return mergeLeases(n, ds[0], ds[1])
 			})
 		}},
+		{"restart", func() {
+			stopping := leader()
+			c.must(c.Node(stopping).Stop())
+			c.Restart(stopping)
+			c.AwaitReady(readyWithin)
+		}},
 		{"decommission", func() {
 			leaving := c.Node(leader())
 			c.SetState(6, leaving.Index(), pontoonpb.NodeState_NODE_LEAVING)
