@@ -16,7 +16,7 @@ import (
 //
 //	append    ──► refused, as by a replica with an empty log; then the leader sends a snapshot
 //	heartbeat ──► answered; then the leader tries again after a snapshot that was turned away
-//	pre-vote  ──► noteAbsent; then the candidate sends a snapshot (seed.go)
+//	pre-vote  ──► noteAbsent; then the candidate sends a snapshot (a seed)
 //
 // No answer promises anything, so no state has to be kept. An answer to a heartbeat without its context
 // proves no leadership. If the replica was here and was removed, there is no answer.

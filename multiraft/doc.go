@@ -45,8 +45,7 @@
 //	sleep.go      groups without work: no ticks, no messages; handshake.go: with earlier releases
 //	pulse.go      which heartbeats an awake leader sends
 //	election.go   how groups replace a dead leader
-//	snapshot.go   how a replica catches up without the log
-//	seed.go       how a voter gets its replica while there is no leader
+//	snapshot_*.go how a replica catches up without the log; internal/snapshot transfers the data
 //	replicas.go   how the replicas of a group change; dismiss.go: when a removed one stops
 //	early.go      entries that replicate before their proof is complete; reload.go: when it fails
 //	trace.go      the points at which simulations observe a replica

@@ -278,7 +278,7 @@ func (g *Group) enqueue(c command) {
 	if g.inbox.addCommand(c) {
 		g.raise(evInbox)
 	} else if c.snapshot != nil {
-		c.snapshot.finish(errRemoved)
+		c.snapshot.reject(errRemoved)
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/internal/spanindex"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -47,8 +48,8 @@ type Host struct {
 	metrics       *metrics
 	pace          *pace.Meter // of the transport; may be nil
 	writer        *logWriter
-	sender        *snapshotSender
-	receiver      *snapshotReceiver
+	sender        *snapshot.Sender
+	receiver      *snapshot.Receiver
 	queue         runQueue
 
 	mu struct {
@@ -85,7 +86,7 @@ type Host struct {
 	spread   atomic.Int64   // ticks over which the latest WakeNode has spread its elections
 	stalls   stallWatch     // belongs to the ticker
 	turns    []activity     // of the workers
-	loops    sync.WaitGroup // ticker and snapshots
+	loops    sync.WaitGroup // ticker and snapshot sender
 	workers  sync.WaitGroup
 	writing  sync.WaitGroup
 	lived    map[ids.NodeID]bool // belongs to the ticker
@@ -132,7 +133,9 @@ func New(cfg Config) (*Host, error) {
 	h.elections = pacing.NewWindow(electionsMax, h.electionTicks/2, func(g *Group) { g.enqueue(command{kind: commandAdmitted}) })
 	h.writer = newLogWriter(h)
 	h.ctx, h.stop = context.WithCancel(context.Background())
-	h.sender, h.receiver = newSnapshotSender(h), newSnapshotReceiver(h)
+	env := snapshot.Env{Engine: cfg.Engine, Logger: h.log, Count: h.metrics.snapshots, Bytes: h.metrics.snapshotBytes}
+	h.sender = snapshot.NewSender(env, cfg.Transport, cfg.SnapshotBytesPerSecond)
+	h.receiver = snapshot.NewReceiver(env, h.admitSnapshot, h.alive)
 	return h, nil
 }
 
@@ -158,7 +161,7 @@ func (h *Host) Start() error {
 	} else {
 		h.loops.Go(h.tickAll)
 	}
-	h.sender.start()
+	h.loops.Go(func() { h.sender.Run(h.ctx) })
 	return nil
 }
 
@@ -172,7 +175,7 @@ func (h *Host) Close() error {
 	if h.cfg.TickWith != nil {
 		h.leaveTicker(h.cfg.TickWith)
 	}
-	h.sender.close()
+	h.receiver.Close()
 	h.loops.Wait()
 	h.queue.close()
 	h.workers.Wait()

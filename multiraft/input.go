@@ -240,25 +240,10 @@ func (g *Group) refuseInput() {
 	g.input.commands = append(g.input.commands, m.commands...)
 	for _, c := range g.input.commands {
 		if c.snapshot != nil {
-			c.snapshot.finish(errDamaged)
+			c.snapshot.reject(errDamaged)
 		}
 	}
 	g.input = turnInput{}
-}
-
-// reportSnapshot reports the outcome of a snapshot to raft.
-func (g *Group) reportSnapshot(to uint64, err error) {
-	for i, s := range g.sending {
-		if s.replica == to {
-			g.sending = append(g.sending[:i], g.sending[i+1:]...)
-			break
-		}
-	}
-	status := raft.SnapshotFinish
-	if err != nil {
-		status = raft.SnapshotFailure
-	}
-	g.raft.ReportSnapshot(to, status)
 }
 
 // giveUpEntries forgets the committed entries that this replica will never apply. They count as applied, so

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -42,24 +43,24 @@ func (s *seedTest) write(n *testNode, edit func(*storage.Batch)) {
 	}
 }
 
-func (s *seedTest) call(from ids.NodeID, kind snapshotKind, body []byte) error {
+func (s *seedTest) call(from ids.NodeID, kind snapshot.Kind, body []byte) error {
 	answer := make(chan error, 1)
-	s.n.host.HandleSnapshot(from, trailer{77, 1, kind}.append(body), func(_ []byte, err error) { answer <- err })
+	s.n.host.HandleSnapshot(from, snapshot.Trailer{Range: 77, Session: 1, Kind: kind}.Append(body), func(_ []byte, err error) { answer <- err })
 	defer synctest.Wait()
 	return <-answer
 }
 
 // begin starts a seed, or the snapshot of a leader if its term is not 0.
 func (s *seedTest) begin(from ids.NodeID, leaderTerm uint64) error {
-	header := snapshotHeader{to: 3, term: s.state.Applied.Term, state: s.state}
+	header := snapshot.Header{To: 3, Term: s.state.Applied.Term, State: s.state}
 	if leaderTerm != 0 {
-		header.from, header.term = ids.ReplicaID(from), leaderTerm
+		header.From, header.Term = ids.ReplicaID(from), leaderTerm
 	}
-	body, err := header.encode()
+	body, err := header.Encode()
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	return s.call(from, snapshotBegin, body)
+	return s.call(from, snapshot.Begin, body)
 }
 
 func (s *seedTest) end(from ids.NodeID) error {
@@ -68,10 +69,10 @@ func (s *seedTest) end(from ids.NodeID) error {
 		s.t.Fatal(err)
 	}
 	defer x.Close()
-	if err := x.Send(context.Background(), func(chunk []byte) error { return s.call(from, snapshotChunk, chunk) }); err != nil {
+	if err := x.Send(context.Background(), func(chunk []byte) error { return s.call(from, snapshot.Chunk, chunk) }); err != nil {
 		return err
 	}
-	return s.call(from, snapshotEnd, nil)
+	return s.call(from, snapshot.End, nil)
 }
 
 // TestSeedNeverReplacesReplica: a seed would erase the vote and the log of a replica that is or was here, even

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/longtest"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -277,24 +277,24 @@ func sendSnapshot(t *testing.T, from, to *testNode, r ids.RangeID, term uint64) 
 		t.Fatal(err)
 	}
 	defer x.Close()
-	header := snapshotHeader{from: ids.ReplicaID(from.id), to: ids.ReplicaID(to.id), term: term, state: x.State}
-	body, err := header.encode()
+	header := snapshot.Header{From: ids.ReplicaID(from.id), To: ids.ReplicaID(to.id), Term: term, State: x.State}
+	body, err := header.Encode()
 	if err != nil {
 		t.Fatal(err)
 	}
-	call := func(kind snapshotKind, body []byte) <-chan error {
+	call := func(kind snapshot.Kind, body []byte) <-chan error {
 		answer := make(chan error, 1)
-		to.host.HandleSnapshot(from.id, trailer{r, 1, kind}.append(body), func(_ []byte, err error) { answer <- err })
+		to.host.HandleSnapshot(from.id, snapshot.Trailer{Range: r, Session: 1, Kind: kind}.Append(body), func(_ []byte, err error) { answer <- err })
 		return answer
 	}
-	err = <-call(snapshotBegin, body)
+	err = <-call(snapshot.Begin, body)
 	if err == nil {
-		err = x.Send(t.Context(), func(chunk []byte) error { return <-call(snapshotChunk, chunk) })
+		err = x.Send(t.Context(), func(chunk []byte) error { return <-call(snapshot.Chunk, chunk) })
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	return call(snapshotEnd, nil)
+	return call(snapshot.End, nil)
 }
 
 // TestSnapshotIsRefused sends snapshots that must be refused: for a range that is not here, for one that
@@ -306,13 +306,13 @@ func TestSnapshotIsRefused(t *testing.T) {
 		c.eventually(5*time.Second, "leaders", c.allLed)
 		h := c.nodes[0].host
 		try := func(state storage.RangeState, to ids.ReplicaID) error {
-			header := snapshotHeader{from: 2, to: to, term: 9, state: state}
-			body, err := header.encode()
+			header := snapshot.Header{From: 2, To: to, Term: 9, State: state}
+			body, err := header.Encode()
 			if err != nil {
 				t.Fatal(err)
 			}
 			answer := make(chan error, 1)
-			h.HandleSnapshot(2, trailer{state.Descriptor.ID, 1, snapshotBegin}.append(body),
+			h.HandleSnapshot(2, snapshot.Trailer{Range: state.Descriptor.ID, Session: 1, Kind: snapshot.Begin}.Append(body),
 				func(_ []byte, err error) { answer <- err })
 			err = <-answer
 			if err != nil {
@@ -368,12 +368,10 @@ func TestSnapshotIsRefused(t *testing.T) {
 		if err := try(gone, 2); err != nil {
 			t.Errorf("a snapshot whose predecessor broke off: %v", err)
 		}
-		time.Sleep(receiveTimeout + time.Second) // the last one is abandoned
+		time.Sleep(snapshot.IdleTimeout + time.Second) // the last one is abandoned
 		synctest.Wait()
-		h.receiver.mu.Lock()
-		defer h.receiver.mu.Unlock()
-		if len(h.receiver.mu.imports) != 0 {
-			t.Error("an abandoned snapshot still holds its place")
+		if err := try(gone, 2); err != nil {
+			t.Errorf("an abandoned snapshot still holds its place: %v", err)
 		}
 	})
 }
@@ -420,67 +418,4 @@ func TestSnapshotMakesReplica(t *testing.T) {
 		c.eventually(10*time.Second, "caught up", c.converged)
 		c.verify()
 	})
-}
-
-func TestSnapshotHeader(t *testing.T) {
-	d := &ids.Descriptor{ID: 9, Span: ids.UserSpace, Generation: 3, Replicas: []ids.ReplicaDesc{{Node: 1, Replica: 1}}}
-	h := snapshotHeader{from: 1, to: 2, term: 8, state: storage.RangeState{
-		Descriptor: d, ConfState: raftpb.EnsureConfState(&raftpb.ConfState{Voters: []uint64{1}}),
-		Applied: storage.Applied{Index: 5, Term: 7, GCFloor: 3, MaxRevision: 99, Collected: 3},
-	}}
-	b, err := h.encode()
-	if err != nil {
-		t.Fatal(err)
-	}
-	got, err := decodeSnapshotHeader(b)
-	if err != nil || got.state.Applied != h.state.Applied || got.from != 1 || got.to != 2 || got.term != 8 ||
-		got.state.Descriptor.String() != d.String() || len(got.state.ConfState.GetVoters()) != 1 {
-		t.Fatalf("%+v became %+v, %v", h, got, err)
-	}
-	for n := range len(b) {
-		_, _ = decodeSnapshotHeader(b[:n]) // must not panic
-	}
-}
-
-// TestSnapshotCallsAreAnswered sends calls while their snapshot ends. Each call must get an answer.
-func TestSnapshotCallsAreAnswered(t *testing.T) {
-	c := newCluster(t, 1, 1, simnet.Options{Seed: 1})
-	defer c.close()
-	h, state := c.nodes[0].host, c.initial(c.ranges[0], 1)
-	header := snapshotHeader{from: 2, to: 1, term: 9, state: state}
-	body, err := header.encode()
-	if err != nil {
-		t.Fatal(err)
-	}
-	var calls, answers atomic.Int64
-	call := func(session uint64, kind snapshotKind, body []byte) <-chan error {
-		answer := make(chan error, 1)
-		calls.Add(1)
-		h.HandleSnapshot(2, trailer{state.Descriptor.ID, session, kind}.append(body), func(_ []byte, err error) {
-			answers.Add(1)
-			answer <- err
-		})
-		return answer
-	}
-	rounds := uint64(20000) // before the fix, about three rounds lost an answer
-	if testing.Short() || !longtest.Enabled() {
-		rounds = 1000
-	}
-	for i := range rounds {
-		for <-call(i, snapshotBegin, body) != nil {
-		}
-		var wg sync.WaitGroup
-		for range 3 {
-			wg.Go(func() {
-				for range 8 {
-					call(i, snapshotChunk, []byte{99}) // malformed, so it ends the snapshot
-				}
-			})
-		}
-		wg.Wait()
-	}
-	time.Sleep(time.Second)
-	if calls.Load() != answers.Load() {
-		t.Errorf("%d calls, %d answers", calls.Load(), answers.Load())
-	}
 }

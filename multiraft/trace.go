@@ -2,6 +2,7 @@ package multiraft
 
 import (
 	"github.com/pontoon-kv/pontoon/internal/rafttrace"
+	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -36,9 +37,9 @@ func (w *logWriter) trace(p rafttrace.Point, jobs []appendJob) {
 	}
 }
 
-// trace reports a point in the installation of the snapshot to Config.Trace.
-func (im *snapshotImport) trace(p rafttrace.Point) {
-	if trace := im.host.cfg.Trace; trace != nil {
-		trace(rafttrace.Event{Point: p, Replica: im.header.to, Range: im.header.state.Descriptor})
+// traceInstall reports a point in the installation of a snapshot to Config.Trace.
+func (h *Host) traceInstall(p rafttrace.Point, s *storage.RangeState) {
+	if trace := h.cfg.Trace; trace != nil {
+		trace(rafttrace.Event{Point: p, Replica: s.Replica, Range: s.Descriptor})
 	}
 }

@@ -1,10 +1,10 @@
-package multiraft
+package snapshot
 
 import (
 	"errors"
 	"fmt"
 
-	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage"
 )
 
 // A node that skips a split, because it catches up on the parent range by a later snapshot, is a voter of the
@@ -13,48 +13,25 @@ import (
 //
 //	candidate                      node without the replica
 //	  │── pre-vote ─────────────────►│
-//	  │◄─ noteAbsent ────────────────│ after an election timeout
+//	  │◄─ absent ────────────────────│ after an election timeout
 //	  │── snapshot of applied state ►│ creates the replica, which has not voted
 //	  │── pre-vote, vote ───────────►│ an ordinary election
 //
 // Applied state is committed, so the result is a follower that lags behind. That is safe only for a replica
-// that has never voted or acknowledged an entry. So a seed never replaces a replica, and raft never sees it.
+// that has never voted or acknowledged an entry. So a seed never replaces a replica, and Raft never sees it.
 // Only replicas vote, which keeps the term and vote in one place, where every release finds them.
 
 // isSeed reports whether the snapshot comes from a candidate. Releases without seeds reject such a header.
-func (h *snapshotHeader) isSeed() bool { return h.from == 0 }
-
-// seed queues a seed for a voter that has no replica, unless one is pending. If it fails, the next pre-vote
-// causes another.
-func (g *Group) seed(to ids.ReplicaID) {
-	node, ok := g.desc.Load().NodeOf(to)
-	if !ok || g.role() != Candidate {
-		return
-	}
-	s, job := g.host.sender, snapshotJob{group: g, to: to, node: node, seed: true}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.mu.seeds[job] && len(s.mu.jobs) < sendQueueMax {
-		s.mu.seeds[job] = true
-		s.mu.jobs = append(s.mu.jobs, job)
-		s.work.Signal()
-	}
-}
-
-func (s *snapshotSender) seedDone(job snapshotJob) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.mu.seeds, job)
-}
+func (h *Header) isSeed() bool { return h.From == 0 }
 
 // checkSeed rejects a seed if this node has or had its replica. It asks the engine, because a replica that
-// is not running has voted all the same. A removal replaces the state by the tombstone atomically, so the
+// is not running may still have voted. A removal replaces the state by the tombstone atomically, so the
 // state is read first.
-func (im *snapshotImport) checkSeed() error {
-	if !im.header.isSeed() {
+func (h *Header) checkSeed(engine *storage.Engine) error {
+	if !h.isSeed() {
 		return nil
 	}
-	engine, r := im.host.cfg.Engine, im.header.state.Descriptor.ID
+	r := h.State.Descriptor.ID
 	switch _, exists, err := engine.Range(r); {
 	case err != nil:
 		return err
@@ -62,8 +39,8 @@ func (im *snapshotImport) checkSeed() error {
 		return errors.New("the replica exists, so it accepts snapshots only from a leader")
 	}
 	gone, err := engine.Tombstone(r)
-	if err == nil && gone >= im.header.to {
-		err = fmt.Errorf("replica %d was removed from this node", im.header.to)
+	if err == nil && gone >= h.To {
+		err = fmt.Errorf("replica %d was removed from this node", h.To)
 	}
 	return err
 }

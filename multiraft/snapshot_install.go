@@ -1,0 +1,202 @@
+package multiraft
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/pontoon-kv/pontoon/internal/rafttrace"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// A complete snapshot of an existing replica passes through three goroutines:
+//
+//	receiver ── command ──► group: Raft accepts or rejects it
+//	                          └── job ──► log writer: writes all earlier jobs, and blocks later ones
+//	receiver ◄── verdict ─────────────────┘
+//	  └── ingests the tables ──► group: StateMachine.Restored
+
+var (
+	errNotNeeded = errors.New("the replica does not need the snapshot")
+	errLost      = errors.New("a previous snapshot failed to install")
+)
+
+// HandleSnapshot serves transport.MethodSnapshot for this host's ranges.
+func (h *Host) HandleSnapshot(from ids.NodeID, payload []byte, reply func([]byte, error)) {
+	h.receiver.Handle(from, payload, reply)
+}
+
+// SnapshotRange returns the range of a payload of transport.MethodSnapshot, or 0 if the payload is malformed.
+// A node with several hosts uses it to select the host whose HandleSnapshot gets the call.
+func SnapshotRange(payload []byte) ids.RangeID {
+	_, t, _ := snapshot.Split(payload)
+	return t.Range
+}
+
+// admitSnapshot is the host's snapshot.Admit. The replica must exist here, or AcceptSnapshot must accept it. It
+// must never have been removed. The snapshot may share keys only with replicas of ranges that its range has absorbed.
+func (h *Host) admitSnapshot(s *snapshot.Header) (install func(*storage.Import) error, err error) {
+	d := s.State.Descriptor
+	h.mu.RLock()
+	near := h.mu.byStart.Around(d.Span)
+	h.mu.RUnlock()
+	for _, g := range near {
+		other := g.Descriptor()
+		if g.r != d.ID && other.Span.Overlaps(d.Span) && (h.cfg.Displace == nil || !d.Outlives(other)) {
+			return nil, fmt.Errorf("it overlaps the replica of range %d", g.r)
+		}
+	}
+	if g := h.Group(d.ID); g != nil {
+		if g.replica != s.To {
+			return nil, fmt.Errorf("the replica here is %d, not %d", g.replica, s.To)
+		}
+		return func(tables *storage.Import) error { return h.restoreReplica(s, tables) }, nil
+	}
+	gone, err := h.cfg.Engine.Tombstone(d.ID)
+	switch {
+	case err != nil:
+		return nil, err
+	case gone >= s.To:
+		return nil, fmt.Errorf("replica %d was removed from this node", s.To)
+	case h.cfg.AcceptSnapshot == nil:
+		return nil, errors.New("the range has no replica here")
+	}
+	sm, err := h.cfg.AcceptSnapshot(s.State)
+	return func(tables *storage.Import) error { return h.createReplica(s, tables, sm) }, err
+}
+
+// createReplica installs the snapshot of a range that has no replica here, and starts the replica.
+func (h *Host) createReplica(s *snapshot.Header, tables *storage.Import, sm StateMachine) error {
+	state := s.State
+	if h.Group(state.Descriptor.ID) != nil {
+		return errors.New("the replica was created in the meantime")
+	}
+	state.HardState = newHardState(s.Term, 0, state.Applied.Index)
+	state.Truncated = storage.EntryID{Term: state.Applied.Term, Index: state.Applied.Index}
+	state.Last = state.Applied.Index
+	if err := h.ingest(tables, state); err != nil {
+		return err
+	}
+	_, err := h.add(GroupConfig{State: state, StateMachine: sm}, true)
+	return err
+}
+
+// restoreReplica installs the snapshot of a running replica if Raft accepts it.
+func (h *Host) restoreReplica(s *snapshot.Header, tables *storage.Import) error {
+	g := h.Group(s.State.Descriptor.ID)
+	if g == nil {
+		return errRemoved
+	}
+	in := &incomingSnapshot{msg: s.Message(), state: s.State, verdict: make(chan verdict, 1)}
+	g.enqueue(command{kind: commandSnapshot, snapshot: in})
+	select {
+	case v := <-in.verdict:
+		if v.err != nil {
+			return v.err
+		}
+		in.state.HardState = v.hard
+	case <-h.ctx.Done():
+		return ErrClosed
+	}
+	err := h.ingest(tables, in.state)
+	if errors.Is(err, ErrClosed) {
+		return err // the replica itself is intact
+	}
+	g.lost.Store(err != nil)
+	g.complete(completion{installed: in, err: err})
+	h.writer.unblock(g)
+	return err
+}
+
+// ingest stops the replicas that a snapshot displaces, and replaces their data and that of its own replica.
+func (h *Host) ingest(tables *storage.Import, s storage.RangeState) (err error) {
+	var displaced []ids.RangeID
+	if h.cfg.Displace != nil {
+		if displaced, err = h.cfg.Displace(s.Descriptor); err != nil {
+			return err
+		}
+		if h.ctx.Err() != nil {
+			return ErrClosed // the replicas may still be running, see Host.Remove
+		}
+	}
+	h.traceInstall(rafttrace.BeforeInstall, &s)
+	if err := tables.Finish(s, displaced); err != nil {
+		return err
+	}
+	h.traceInstall(rafttrace.AfterInstall, &s)
+	return nil
+}
+
+// incomingSnapshot is a complete snapshot that waits for Raft's verdict.
+type incomingSnapshot struct {
+	msg     *raftpb.Message
+	state   storage.RangeState
+	verdict chan verdict // from the group or the log writer; only the first counts
+}
+
+type verdict struct {
+	hard *raftpb.HardState
+	err  error
+}
+
+// install is called by the log writer when everything before the snapshot is written.
+func (in *incomingSnapshot) install(hard *raftpb.HardState) { in.decide(verdict{hard: hard}) }
+
+func (in *incomingSnapshot) reject(err error) { in.decide(verdict{err: err}) }
+
+func (in *incomingSnapshot) decide(v verdict) {
+	select {
+	case in.verdict <- v:
+	default:
+	}
+}
+
+// stepSnapshot lets Raft decide about a snapshot, in the group's turn.
+func (g *Group) stepSnapshot(in *incomingSnapshot) {
+	if !g.installing {
+		// Earlier messages may commit entries, and none can be applied during the installation.
+		g.processReady()
+	}
+	if g.installing || g.waiting || g.reloading {
+		in.reject(errors.New("another snapshot is being installed, or an entry is being applied"))
+		return
+	}
+	g.heardLeader = true
+	g.incoming = in
+	g.step(in.msg)
+	g.takeReady()
+	if g.incoming != nil {
+		g.incoming = nil
+		in.reject(errNotNeeded)
+	}
+}
+
+// acceptIncoming returns the received snapshot that Raft has accepted. The log then begins after it.
+func (g *Group) acceptIncoming(snap *raftpb.Snapshot) *incomingSnapshot {
+	in := g.incoming
+	at := storage.EntryID{Term: snap.GetMetadata().GetTerm(), Index: snap.GetMetadata().GetIndex()}
+	if in == nil || in.state.Applied.Index != at.Index || in.state.Applied.Term != at.Term {
+		panic(fmt.Sprintf("raft accepted a snapshot at %+v that was never received", at))
+	}
+	g.incoming, g.installing = nil, true
+	g.log.reset(at)
+	g.log.conf = in.state.ConfState
+	g.truncatePending = truncation{}
+	g.hardPending = true // the job always contains a hard state
+	return in
+}
+
+// restored is called after the ingest of a snapshot.
+func (g *Group) restored(in *incomingSnapshot) {
+	g.installing = false
+	in.state.Truncated = storage.EntryID{Term: in.state.Applied.Term, Index: in.state.Applied.Index}
+	in.state.Last = in.state.Applied.Index
+	s := in.state
+	g.applied = s.Truncated
+	g.status.Applied = s.Applied.Index
+	g.truncator = truncator{now: g.truncator.now}
+	g.SetDescriptor(s.Descriptor)
+	g.callback(func() error { return g.sm.Restored(g, s) })
+}
