@@ -23,9 +23,14 @@ import (
 // A removed replica may also go away without such a quorum, once the directory has the change. Voters without a
 // leader then learn of the commit from the directory (LearnChange).
 
-// dismiss tells a removed replica that this one has applied its removal, and how many voters form a quorum.
-func (g *Group) dismiss(replica uint64) {
-	g.sendNote(replica, note{kind: noteGone, commit: uint64(len(g.log.conf.GetVoters())/2 + 1)})
+// fromRemoved records the sender of a message, and reports whether it was removed. Such a replica is ignored. It is told
+// that this one has applied its removal, and how many voters form a quorum.
+func (g *Group) fromRemoved(replica uint64, node ids.NodeID) bool {
+	removed := g.members.saw(ids.ReplicaID(replica), node)
+	if removed {
+		g.sendNote(replica, note{kind: noteGone, commit: uint64(len(g.log.conf.GetVoters())/2 + 1)})
+	}
+	return removed
 }
 
 // dismissed counts a noteGone. It reports whether the replica has to stay awake and ask other voters.
@@ -41,7 +46,7 @@ func (g *Group) dismissed(n note) (awake bool) {
 	}
 	if uint64(len(g.dismissedBy)) < quorum {
 		if first {
-			g.show()
+			g.probeVoters()
 		}
 		return true
 	}
@@ -55,7 +60,7 @@ func (g *Group) dismissed(n note) (awake bool) {
 // longer log, but may be unable to win because it still counts a removed replica.
 func (g *Group) tellRejecter(m *raftpb.Message) {
 	if m.GetReject() && g.role() == Candidate {
-		g.showTo(m.GetFrom())
+		g.probe(m.GetFrom())
 	}
 }
 
@@ -87,6 +92,6 @@ func (g *Group) hearCommitted(at storage.EntryID) {
 	})
 	_ = g.raft.ForgetLeader()
 	if g.role() == Candidate { // this message has made it a follower
-		g.sleep.campaigns, g.sleep.campaignIn = 0, 1
+		g.election.Schedule(1)
 	}
 }

@@ -71,8 +71,8 @@ func testDismissal(t *testing.T, oneKnows bool) {
 		return m.GetCommit() >= end
 	})
 	rule.Store(&lose)
-	short.inspect(r, func(g *Group, _ *machine) { g.sleep.asked = true }) // as after any earlier election
-	c.net.SetDelay(removed.id, leader.id, 15*time.Millisecond, 0)         // the leader answers its last acknowledgement
+	short.inspect(r, func(g *Group, _ *machine) { g.election.Search() }) // as after any earlier election
+	c.net.SetDelay(removed.id, leader.id, 15*time.Millisecond, 0)        // the leader answers its last acknowledgement
 	leader.inspect(r, func(g *Group, _ *machine) {
 		if _, err := g.ProposeConfChange(&raftpb.ConfChangeV2{
 			Transition: raftpb.ConfChangeTransitionJointImplicit.Enum(),

@@ -42,9 +42,9 @@
 //	scheduler.go  the run queue and the workers
 //	raftlog.go    the log as raft reads it; logwriter.go writes it, truncate.go deletes its old entries
 //	restart.go    the commit index after a restart
-//	sleep.go      groups without work: no ticks, no messages; handshake.go: with earlier releases
-//	pulse.go      which heartbeats an awake leader sends
-//	election.go   how groups replace a dead leader
+//	tick.go       the end of a heartbeat interval; internal/quiesce decides which heartbeats are sent
+//	sleep.go      groups without work: no ticks, no messages
+//	election.go   how groups replace a dead leader; internal/election has the timers
 //	snapshot_*.go how a replica catches up without the log; internal/snapshot transfers the data
 //	replicas.go   how the replicas of a group change; dismiss.go: when a removed one stops
 //	early.go      entries that replicate before their proof is complete; reload.go: when it fails

@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/multiraft/internal/election"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -33,19 +35,19 @@ type Group struct {
 	sm      StateMachine
 
 	// These are atomic.
-	state      atomic.Uint32 // events and queue state, see scheduler.go
-	desc       atomic.Pointer[ids.Descriptor]
-	leaderNode atomic.Uint64 // node of the leader, 0 if unknown
-	removing   atomic.Bool
-	ticks      atomic.Bool                // see ScheduleTicks
-	lulled     atomic.Bool                // this leader's followers may be asleep
-	promised   atomic.Uint64              // greatest term of any vote or message; set before it is sent
-	electorate atomic.Pointer[electorate] // nil unless this replica leads; see Prove
-	quickest   atomic.Int32               // index into electorate.others
-	lost       atomic.Bool                // an accepted snapshot is missing: write and acknowledge no more
-	done       chan struct{}              // closed when no worker will ever touch the group again
+	state           atomic.Uint32 // events and queue state, see scheduler.go
+	leaderNode      atomic.Uint64 // node of the leader, 0 if unknown
+	removing        atomic.Bool
+	ticks           atomic.Bool                // see ScheduleTicks
+	followersAsleep atomic.Bool                // this leader's followers may be asleep
+	promised        atomic.Uint64              // greatest term of any vote or message; set before it is sent
+	electorate      atomic.Pointer[electorate] // nil unless this replica leads; see Prove
+	quickest        atomic.Int32               // index into electorate.others
+	lost            atomic.Bool                // an accepted snapshot is missing: write and acknowledge no more
+	done            chan struct{}              // closed when no worker will ever touch the group again
 
-	inbox inbox
+	inbox   inbox
+	members members
 
 	published struct {
 		sync.Mutex
@@ -71,15 +73,12 @@ type Group struct {
 	waiting         bool              // the postponed entries wait for a Schedule
 	readStates      []raft.ReadState
 	local           []*raftpb.Message // responses of this replica to itself
-	outgoing        []*raftpb.Message // of this turn
-	held            []*raftpb.Message // messages that only have a commit index, see holdBack
-	due             []*raftpb.Message // held messages that have to be sent now
-	tell            uint64            // commit index that the others should learn, or 0
+	queue           sendQueue
 	reads           []pendingRead
-	seen            map[uint64]ids.NodeID // nodes of replicas that the descriptor does not name
 	truncator       truncator
 	sleep           sleeper
-	pulse           pulse
+	heartbeats      quiesce.Heartbeats
+	election        election.Timer
 	heardLeader     bool                // in this turn
 	input           turnInput           // being read
 	again           bool                // Process should be called again
@@ -90,7 +89,7 @@ type Group struct {
 	fresh           *storage.RangeState // from a snapshot; Restored has to be called
 	sending         []snapshotSend      // snapshots under way to followers
 	transferring    bool                // leadership may be under way to another replica
-	summons         *raftpb.Message     // a leader's request to take over, see campaignIfAsked; may be nil
+	timeoutNow      *raftpb.Message     // a leader's request to take over, see campaignIfAsked; may be nil
 	early           *earlyEntries       // nil unless this leader has unproven entries
 	reloading       bool                // raft is new, and the log writer still has jobs of the old one; see reload
 	dismissedBy     []uint64            // replicas that have applied this one's removal
@@ -137,27 +136,18 @@ func (g *Group) ScheduleTicks(period time.Duration) bool {
 }
 
 // Descriptor returns the newest descriptor that this replica knows. Any goroutine may call it.
-func (g *Group) Descriptor() *ids.Descriptor { return g.desc.Load() }
+func (g *Group) Descriptor() *ids.Descriptor { return g.members.desc.Load() }
 
 // SetDescriptor sets the nodes of the replicas. StateMachine.Apply calls it when an entry changes them.
 func (g *Group) SetDescriptor(d *ids.Descriptor) {
-	old := g.desc.Swap(d)
+	old := g.members.desc.Swap(d)
 	g.host.trackPeers(old, d)
 	g.noteElectorate()
-	g.leaderNode.Store(uint64(g.nodeOf(g.status.Leader)))
+	g.leaderNode.Store(uint64(g.members.nodeOf(g.status.Leader)))
 }
 
 // ReplicaNode returns the node of a replica. Any goroutine may call it.
-func (g *Group) ReplicaNode(id ids.ReplicaID) (ids.NodeID, bool) { return g.desc.Load().NodeOf(id) }
-
-// nodeOf returns the node of a replica, or 0 if it is unknown. It also finds replicas that are not in the
-// descriptor yet but have sent messages.
-func (g *Group) nodeOf(id ids.ReplicaID) ids.NodeID {
-	if n, ok := g.desc.Load().NodeOf(id); ok {
-		return n
-	}
-	return g.seen[uint64(id)]
-}
+func (g *Group) ReplicaNode(id ids.ReplicaID) (ids.NodeID, bool) { return g.Descriptor().NodeOf(id) }
 
 // Propose appends an entry to the log and returns its index. If it fails with ErrNotLeader or ErrDropped, it
 // had no effect. The data must not be changed afterwards. Only the group's StateMachine may call it, from one
@@ -221,7 +211,7 @@ func (g *Group) Later(n int) { g.later = n }
 // group's StateMachine may call it, from one of its methods.
 func (g *Group) Behind(id ids.ReplicaID) (entries uint64, ok bool) {
 	g.peers(func(other uint64, pr tracker.Progress) {
-		if other == uint64(id) && pr.Match > 0 && pr.State != tracker.StateSnapshot && g.host.alive(g.nodeOf(id)) {
+		if other == uint64(id) && pr.Match > 0 && pr.State != tracker.StateSnapshot && g.members.lives(other) {
 			entries, ok = g.status.Last-min(pr.Match, g.status.Last), true
 		}
 	})
@@ -249,7 +239,7 @@ func (g *Group) Installing() bool { return g.installing }
 
 // TellCommit tells the other replicas without delay when an index is committed. Otherwise they learn it with
 // the next entries or the next heartbeat. Only the group's StateMachine may call it, from one of its methods.
-func (g *Group) TellCommit(index uint64) { g.tell = max(g.tell, index) }
+func (g *Group) TellCommit(index uint64) { g.queue.tell = max(g.queue.tell, index) }
 
 // inRaft calls raft for the state machine. It marks a panic as raft's, not the state machine's; see endTurn.
 func (g *Group) inRaft(fn func() error) error {
@@ -294,7 +284,7 @@ func (g *Group) peers(fn func(id uint64, pr tracker.Progress)) {
 
 // address makes an encoded message ready for the outbox. ok is false if the replica's node is unknown.
 func (g *Group) address(to uint64, payload []byte) (outMessage, bool) {
-	node := g.nodeOf(ids.ReplicaID(to))
+	node := g.members.nodeOf(ids.ReplicaID(to))
 	if node == 0 || node == g.host.cfg.Node {
 		g.host.metrics.droppedNoNode.Inc()
 		return outMessage{}, false

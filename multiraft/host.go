@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/pace"
 	"github.com/pontoon-kv/pontoon/internal/spanindex"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -78,7 +79,7 @@ type Host struct {
 	elections  *pacing.Window[*Group]
 	sleepers   pacing.Waiters[ids.NodeID, *Group] // sleeping leaders to wake once a node is alive
 	wakeUps    pacing.Budget                      // per tick; see wakeUpSpread
-	extraBeats pacing.Budget                      // per tick; see extraBeatsMax
+	extraBeats pacing.Budget                      // per tick; see quiesce.ExtraMax
 
 	stop     context.CancelFunc // ends the ticker and snapshots
 	ctx      context.Context
@@ -205,11 +206,11 @@ func (h *Host) add(cfg GroupConfig, fresh bool) (*Group, error) {
 		err = fmt.Errorf("multiraft: range %d already has a replica on this node", g.r)
 	default:
 		// This comes first. As soon as others find the group, it may fall asleep or learn of other replicas.
-		h.trackPeersLocked(nil, g.desc.Load())
+		h.trackPeersLocked(nil, g.Descriptor())
 		h.metrics.moved(roleNone, g.status.Role)
 		h.setAwake(g, true)
 		h.mu.groups[g.r] = g
-		h.mu.byStart.Add(g.desc.Load(), g)
+		h.mu.byStart.Add(g.Descriptor(), g)
 	}
 	h.mu.Unlock()
 	if err != nil {
@@ -221,7 +222,7 @@ func (h *Host) add(cfg GroupConfig, fresh bool) (*Group, error) {
 	if cfg.Campaign {
 		g.Campaign()
 	} else if cfg.Born {
-		g.enqueue(command{kind: commandShow})
+		g.enqueue(command{kind: commandProbe})
 	}
 	return g, nil
 }
@@ -232,7 +233,8 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 		return nil, errors.New("multiraft: GroupConfig is incomplete")
 	}
 	g = &Group{host: h, r: s.Descriptor.ID, replica: s.Replica, sm: cfg.StateMachine, done: make(chan struct{})}
-	g.desc.Store(s.Descriptor)
+	g.members.self, g.members.alive = s.Replica, h.alive
+	g.members.desc.Store(s.Descriptor)
 	g.applied = storage.EntryID{Term: s.Applied.Term, Index: s.Applied.Index}
 	g.log = newGroupLog(h.cfg.Engine, &s, s.HardState)
 	g.log.at = func() storage.EntryID { return g.applied }
@@ -309,7 +311,7 @@ func (h *Host) Remove(r ids.RangeID) error {
 		return fmt.Errorf("multiraft: range %d has no replica on this node", r)
 	}
 	if !running {
-		h.trackPeers(g.desc.Load(), nil)
+		h.trackPeers(g.Descriptor(), nil)
 		h.setAwake(g, false)
 		return nil
 	}
@@ -427,7 +429,7 @@ func (h *Host) leaveTicker(of *Host) {
 func (h *Host) tick() {
 	h.ticks.Add(1)
 	h.wakeUps.Refill(max(1, int(h.cfg.HeartbeatInterval/wakeUpSpread)))
-	h.extraBeats.Refill(extraBeatsMax)
+	h.extraBeats.Refill(quiesce.ExtraMax)
 	h.elections.Tick()
 	h.watchNodes()
 	h.watchStalls()

@@ -50,7 +50,7 @@ const (
 	commandTransfer
 	commandYield // transfer the leadership, because this node's disk hangs
 	commandWake
-	commandShow       // show the other replicas that this one is here
+	commandProbe      // show the other replicas that this one is here
 	commandAdmitted   // the replica's election may start
 	commandCommitted  // an entry is known to be committed
 	commandLeaderDead // the leader's node died or restarted

@@ -1,7 +1,9 @@
 package multiraft
 
 import (
+	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
@@ -64,7 +66,7 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 		return false
 	}
 	// A follower that forwards a request for a transfer names the future leader in it, not itself.
-	if m.GetType() != raftpb.MsgTransferLeader && g.sawNode(m.GetFrom(), in.from) {
+	if m.GetType() != raftpb.MsgTransferLeader && g.fromRemoved(m.GetFrom(), in.from) {
 		return false
 	}
 	if m.GetType() == raftpb.MsgTimeoutNow && g.host.hangs() {
@@ -73,7 +75,7 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	if carriesReplicated(m) {
 		g.truncator.replicated = m.GetRejectHint()
 	}
-	g.pulse.answered(m)
+	g.heartbeats.Received(m)
 	if m.GetType() == raftpb.MsgVoteResp && g.deferVote(m) {
 		return true
 	}
@@ -85,10 +87,11 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	}
 	switch m.GetType() {
 	case raftpb.MsgTimeoutNow:
-		g.summons = m // campaignIfAsked forgets it if raft has campaigned
+		g.timeoutNow = m // campaignIfAsked forgets it if raft has campaigned
 	case raftpb.MsgHeartbeat:
-		g.heardLeader, g.sleep.silent, g.sleep.notified = true, 0, false
-		if isNotice(m) {
+		g.heardLeader, g.sleep.notified = true, false
+		g.election.Heard()
+		if quiesce.IsNotice(m) {
 			g.acceptNotice(m)
 		}
 		fallthrough
@@ -99,7 +102,8 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 		}
 		return false
 	case raftpb.MsgApp:
-		g.heardLeader, g.sleep.silent = true, 0
+		g.heardLeader = true
+		g.election.Heard()
 	case raftpb.MsgPreVoteResp:
 		g.tellRejecter(m)
 	}
@@ -125,59 +129,54 @@ func (g *Group) handleNote(in inMessage) (woken bool) {
 		g.malformed(in, err)
 		return false
 	}
-	if n.kind != noteGone && g.sawNode(n.from, in.from) {
+	if n.kind != noteGone && g.fromRemoved(n.from, in.from) {
 		return false
 	}
 	if n.kind == noteAbsent {
 		g.seed(ids.ReplicaID(n.from))
 		return false
 	}
-	return g.readNote(n)
+	g.takeReady() // of earlier messages
+	switch n.kind {
+	case noteWake:
+		g.hearCommitted(storage.EntryID{Term: n.logTerm(), Index: n.commit})
+		if g.status.Role == Leader {
+			g.assertLeadership()
+		} else if g.role() == Candidate && g.election.Scheduled() {
+			g.campaign() // the sender may have missed the request for its vote
+		}
+		return true
+	case noteGone:
+		return g.dismissed(n)
+	case noteResigned:
+		g.leaderResigned(n)
+		return true
+	case noteSleep:
+		return !g.acceptSleep(n)
+	case noteAsleep:
+		g.confirmSleep(n)
+	}
+	return false
 }
 
 // campaignIfAsked repeats the leader's request to take over. Raft ignores it while a committed change of the
 // replicas is not applied here, and the leader refuses proposals until its election timeout in the meantime.
 // It reports whether raft got the request.
 func (g *Group) campaignIfAsked() bool {
-	if g.summons == nil {
+	if g.timeoutNow == nil {
 		return false
 	}
 	s := g.raft.BasicStatus()
-	if s.GetTerm() == g.summons.GetTerm() && s.Applied < s.GetCommit() {
+	if s.GetTerm() == g.timeoutNow.GetTerm() && s.Applied < s.GetCommit() {
 		return false
 	}
-	m := g.summons
-	g.summons = nil
+	m := g.timeoutNow
+	g.timeoutNow = nil
 	if s.GetTerm() != m.GetTerm() {
 		return false
 	}
 	g.step(m)
 	return true
-}
-
-// sawNode remembers the node of a replica that is not in the descriptor yet. gone means that the replica was
-// removed. Its messages are ignored, and it is told so.
-func (g *Group) sawNode(replica uint64, node ids.NodeID) (gone bool) {
-	d := g.desc.Load()
-	if _, ok := d.NodeOf(ids.ReplicaID(replica)); ok {
-		return false
-	}
-	if ids.ReplicaID(replica) < d.NextReplica {
-		if g.seen == nil {
-			g.seen = make(map[uint64]ids.NodeID)
-		}
-		g.seen[replica] = node
-		g.dismiss(replica)
-		return true
-	}
-	if g.seen[replica] == node {
-		return false
-	}
-	if g.seen == nil || len(g.seen) > 64 {
-		g.seen = make(map[uint64]ids.NodeID)
-	}
-	g.seen[replica] = node
-	return false
 }
 
 func (g *Group) malformed(in inMessage, err error) {
@@ -190,7 +189,7 @@ func (g *Group) malformed(in inMessage, err error) {
 func (g *Group) handleCommand(c *command) (woken bool) {
 	switch c.kind {
 	case commandCampaign:
-		g.sleep.campaigns = 0
+		g.election.Schedule(0)
 		g.campaign()
 	case commandTransfer:
 		if g.status.Role == Leader || g.status.Leader != 0 {
@@ -201,8 +200,8 @@ func (g *Group) handleCommand(c *command) (woken bool) {
 		g.yield()
 	case commandWake:
 		g.wakeUp()
-	case commandShow:
-		g.show()
+	case commandProbe:
+		g.probeVoters()
 	case commandAdmitted:
 		g.admitted()
 		return false // a candidate is awake
@@ -225,11 +224,11 @@ func (g *Group) wakeUp() {
 	l := g.status.Leader
 	switch {
 	case g.status.Role == Leader:
-		g.appear()
-	case l != 0 && g.host.alive(g.nodeOf(l)):
+		g.assertLeadership()
+	case l != 0 && g.members.lives(uint64(l)):
 		g.wakeLeader()
 	case l != 0:
-		g.leaderDied(g.nodeOf(l), 0)
+		g.leaderDied(g.members.nodeOf(l), 0)
 	}
 }
 
@@ -274,7 +273,7 @@ func (g *Group) finishRemoval() bool {
 	g.host.metrics.moved(g.status.Role, roleNone)
 	g.status.Role, g.status.Leader = Follower, 0
 	g.publish()
-	g.host.trackPeers(g.desc.Load(), nil) // not earlier, because the replica may just have learnt of others
+	g.host.trackPeers(g.Descriptor(), nil) // not earlier, because the replica may just have learnt of others
 	g.host.setAwake(g, false)
 	g.stopWaiting()
 	close(g.done)

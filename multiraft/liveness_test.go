@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/longtest"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -151,7 +152,7 @@ func TestLateAnswersAddFewHeartbeats(t *testing.T) {
 		c.proposeToAll("x")
 		time.Sleep(3 * time.Second)
 		// An extra heartbeat has a response, and causes at most one more append, its response, and a notice.
-		if sent := c.sent() - before; sent > 6*ranges+5*extraBeatsMax {
+		if sent := c.sent() - before; sent > 6*ranges+5*quiesce.ExtraMax {
 			t.Errorf("%v messages for %d writes", sent, ranges)
 		}
 		c.awaitSleep(0)
@@ -164,10 +165,10 @@ func TestMissedNotice(t *testing.T) {
 	runSleepy(t, 1, func(t *testing.T, c *sleepyTest) {
 		term, lost := c.status(1).Term, 0
 		c.intercept(func(_, _ ids.NodeID, m *raftpb.Message) bool {
-			if isNotice(m) {
+			if quiesce.IsNotice(m) {
 				lost++
 			}
-			return isNotice(m) && lost <= 2
+			return quiesce.IsNotice(m) && lost <= 2
 		})
 		c.propose(c.r, "x")
 		time.Sleep(200 * time.Millisecond)
@@ -310,7 +311,7 @@ func TestRollbackEndsNotices(t *testing.T) {
 		c.nodes[1].crash()
 		c.nodes[1].restart()
 		c.intercept(func(_, to ids.NodeID, m *raftpb.Message) bool {
-			if to == 2 && isNotice(m) {
+			if to == 2 && quiesce.IsNotice(m) {
 				t.Error("an earlier release got a sleep notice")
 			}
 			return false
@@ -361,7 +362,7 @@ func TestStartIsPaced(t *testing.T) {
 		asked := 0
 		for _, r := range c.ranges {
 			c.nodes[2].inspect(r, func(g *Group, _ *machine) {
-				if g.sleep.asked && g.status.Role != Candidate {
+				if g.election.Searched() && g.status.Role != Candidate {
 					asked++
 				}
 			})

@@ -43,7 +43,7 @@ func (g *Group) noteElectorate() {
 	e := &electorate{Term: g.status.Term}
 	for _, id := range conf.GetVoters() {
 		if id != uint64(g.replica) {
-			e.Others = append(e.Others, vouch.Voter{Replica: ids.ReplicaID(id), Node: g.nodeOf(ids.ReplicaID(id))})
+			e.Others = append(e.Others, vouch.Voter{Replica: ids.ReplicaID(id), Node: g.members.nodeOf(ids.ReplicaID(id))})
 		}
 	}
 	g.electorate.Store(e)

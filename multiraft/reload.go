@@ -1,6 +1,7 @@
 package multiraft
 
 import (
+	"github.com/pontoon-kv/pontoon/multiraft/internal/election"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/tracker"
 	"go.uber.org/zap"
@@ -26,7 +27,7 @@ func (g *Group) reload() {
 		g.log.cut(jobs[0].prevLast + 1)
 	}
 	g.early = nil
-	g.outgoing, g.held, g.due = nil, nil, nil // they would leave without a stamp
+	g.queue.outgoing, g.queue.held = nil, nil // they would leave without a stamp
 	g.local, g.readStates = nil, nil
 	g.giveUpEntries() // the new raft delivers them again
 	// The followers alone may have committed entries that this replica has just dropped.
@@ -38,7 +39,7 @@ func (g *Group) reload() {
 	g.reloading = g.appends > 0
 	g.status.Last, g.status.Commit = g.log.last, g.hard.GetCommit()
 	// In case the successor's log is too short to win.
-	g.sleep.campaigns, g.sleep.campaignIn = 0, campaignTicks+2
+	g.election.Schedule(election.RetryTicks + 2)
 	g.host.metrics.reloads.Inc()
 	g.host.log.Debug("dropped unproven entries and stepped down", zap.Uint64("range", uint64(g.r)))
 }
@@ -61,7 +62,7 @@ func (g *Group) leaderResigned(n note) {
 	}
 	_ = g.raft.ForgetLeader()
 	if n.serial == uint64(g.replica) {
-		g.sleep.campaigns = 0
+		g.election.Schedule(0)
 		g.campaign()
 	}
 }

@@ -103,7 +103,7 @@ func TestCandidateHearsWhatIsCommitted(t *testing.T) {
 		})
 		c.net.Isolate(behind.id)
 		c.eventually(30*time.Second, "a candidate that nobody answers", func() (stands bool) {
-			behind.inspect(r, func(g *Group, _ *machine) { stands = g.role() == Candidate && g.sleep.campaignIn == 0 })
+			behind.inspect(r, func(g *Group, _ *machine) { stands = g.role() == Candidate && !g.election.Scheduled() })
 			return stands
 		})
 		own := behind.host.Group(r).Status()

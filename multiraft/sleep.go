@@ -4,63 +4,34 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// An idle group sleeps: it has no ticks and no messages. A write wakes it until the next tick:
-//
-//	leader                          follower
-//	  │── append ─────────────────────►│
-//	  │◄─ acknowledgement ─────────────│
-//	  │ next tick                      │
-//	  │── sleep notice(commit) ───────►│ applies the entry, sleeps
-//	  │ sleeps                         │
-//
-// The notice is a heartbeat that gets no response. A follower that misses it stays awake, and asks the leader for
-// a heartbeat before its election timeout.
+// This file carries out the decisions of package quiesce, which describes the protocol.
 //
 // Replicas on dead nodes do not keep a group awake, as long as a quorum lives. If one lacks entries, the leader's
 // host wakes the group when that node is alive again.
-//
-// Safety never depends on any of this. A sleeping leader may have been deposed, like any other.
-const (
-	// askTicks is how long an awake follower waits for its leader before it asks for a heartbeat.
-	askTicks = restBeats + 2
-	// wakeUpSpread is the delay between two groups that a node's start or return wakes.
-	wakeUpSpread = 200 * time.Microsecond
-)
+
+// wakeUpSpread is the delay between two groups that a node's start or return wakes.
+const wakeUpSpread = 200 * time.Microsecond
 
 // sleeper is the sleep state of a group.
 type sleeper struct {
 	awake bool
 	// notified means that the last message from the leader was a sleep notice. The follower then has no election
 	// timer, and sleeps whenever it has no work.
-	notified bool
-	silent   int          // ticks since the last message from the leader
-	missing  []ids.NodeID // dead nodes whose return wakes this leader
-
-	idle      int    // ticks without work
-	serial    uint64 // of the current handshake
-	confirmed []uint64
-
-	// campaignIn is the number of ticks after which this replica campaigns if there is no leader. 0 means
-	// never.
-	campaignIn int
-	campaigns  int
-	votes      int  // ticks for which this replica does not campaign, see voting
-	deferTicks int  // ticks for which this replica leaves the election to another, see deferring
-	asked      bool // this replica has known a leader, or asked the others for it
-	shown      bool // since the last tick, this leader has answered such a question
+	notified  bool
+	missing   []ids.NodeID // dead nodes whose return wakes this leader
+	handshake quiesce.Handshake
+	asserted  bool // assertLeadership has ticked Raft since the last tick
 }
 
 // wake ends the group's sleep, or delays the next one.
 func (g *Group) wake() {
-	g.sleep.idle = 0
-	g.sleep.confirmed = g.sleep.confirmed[:0]
-	g.sleep.serial++
+	g.sleep.handshake.Reset()
 	if g.sleep.awake {
 		return
 	}
@@ -75,35 +46,8 @@ func (g *Group) wake() {
 
 // wakeLeader asks the leader for a heartbeat, if it is on another live node.
 func (g *Group) wakeLeader() {
-	if l := g.status.Leader; l != 0 && l != g.replica && g.host.alive(g.nodeOf(l)) {
+	if l := g.status.Leader; l != 0 && l != g.replica && g.members.lives(uint64(l)) {
 		g.sendNote(uint64(l), note{kind: noteWake})
-	}
-}
-
-// sendNote sends a note after all earlier messages. A confirmation of sleep must not change places with the
-// answer to a heartbeat, because that answer would wake the leader.
-func (g *Group) sendNote(to uint64, n note) {
-	g.takeReady()
-	g.post()
-	n.from, n.term = uint64(g.replica), g.hard.GetTerm()
-	if p, ok := g.address(to, n.encode()); ok {
-		g.out.add(p)
-	}
-}
-
-// tick handles the end of a heartbeat interval, except for tickLeader.
-func (g *Group) tick() {
-	if !g.sleep.awake {
-		return // it fell asleep while the tick was under way
-	}
-	g.writePending()
-	if g.voting() || g.deferring() {
-		return
-	}
-	g.maybeTruncate()
-	g.sleep.shown = false
-	if g.status.Role != Leader && !g.sleep.notified {
-		g.tickFollower()
 	}
 }
 
@@ -113,41 +57,27 @@ func (g *Group) quiet() bool {
 		g.appends == 0 && !g.again && len(g.reads) == 0 && !g.installing && g.sm.Idle()
 }
 
-// lull sends an idle leader's sleep notices. The leader sleeps as well if it has nothing to wait for, and lull
-// reports whether it does.
-func (g *Group) lull() bool {
-	if g.pulse.busy || g.transferring || g.status.Commit < g.status.Last || !g.sm.Idle() || g.needsHandshake() {
+// sendNotices sends an idle leader's sleep notices. The leader sleeps as well if it has nothing to wait for, and
+// sendNotices reports whether it does.
+func (g *Group) sendNotices(v *quiesce.View) (sleeps bool) {
+	if !g.heartbeats.Idle(v) || !g.sm.Idle() {
 		return false
 	}
 	if g.applied.Index < min(g.log.lastChange, g.status.Commit) {
 		return false // the change may remove this leader
 	}
-	sleeps := g.maySleep() &&
-		!slices.ContainsFunc(g.pulse.followers, func(f follower) bool { return (f.due || f.unanswered > 0) && g.lives(f.id) })
+	sleeps = g.maySleep() && g.heartbeats.Settled(v)
 	g.updateReplicated()
-	g.peers(func(id uint64, pr tracker.Progress) {
-		// While the leader stays awake, its heartbeats would wake the follower again. So it sends a notice
-		// only in place of the heartbeat that would carry the commit index.
-		if f := g.pulse.follower(id); g.caughtUp(pr) && f.notices && !f.notified && (sleeps || f.commit < g.status.Commit) {
-			g.notify(id)
+	for _, p := range v.Peers {
+		if g.heartbeats.NeedsNotice(v, p, sleeps) {
+			g.transmit(v.Notice(uint64(g.replica), p.ID, g.status.Term))
 		}
-	})
+	}
 	if sleeps {
 		g.fallAsleep()
 	}
 	return sleeps
 }
-
-// notify sends a sleep notice to a follower that has acknowledged the whole log.
-func (g *Group) notify(id uint64) {
-	g.transmit(&raftpb.Message{
-		Type: raftpb.MsgHeartbeat.Enum(), From: new(uint64(g.replica)), To: &id, Term: new(g.status.Term),
-		Commit: new(g.status.Commit), Index: new(g.status.Last),
-	})
-}
-
-// isNotice reports whether a message is a sleep notice. Raft's own heartbeats have no index.
-func isNotice(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgHeartbeat && m.GetIndex() > 0 }
 
 // acceptNotice handles a sleep notice that Raft has just stepped.
 func (g *Group) acceptNotice(m *raftpb.Message) {
@@ -155,11 +85,9 @@ func (g *Group) acceptNotice(m *raftpb.Message) {
 	if g.hard.GetTerm() != m.GetTerm() || g.soft.Lead != m.GetFrom() {
 		return // the response tells a deposed leader so
 	}
-	if last := len(g.outgoing) - 1; last >= 0 && g.outgoing[last].GetType() == raftpb.MsgHeartbeatResp {
-		g.outgoing = slices.Delete(g.outgoing, last, last+1)
-	}
+	g.queue.retract(raftpb.MsgHeartbeatResp)
 	// The host reports a node's death only once, and may have done so while the notice was in the inbox.
-	g.sleep.notified = g.status.Last == m.GetIndex() && g.lives(m.GetFrom())
+	g.sleep.notified = g.status.Last == m.GetIndex() && g.members.lives(m.GetFrom())
 }
 
 // maySleep reports whether a leader has no work, and all live replicas have its log and form a quorum. A leader
@@ -169,35 +97,39 @@ func (g *Group) maySleep() bool {
 		g.raft.BasicStatus().LeadTransferee != 0 {
 		return false
 	}
-	voters, live := g.log.conf.GetVoters(), 0
-	for _, id := range voters {
-		if g.lives(id) {
-			live++
-		}
-	}
-	return live > len(voters)/2
+	voters := g.log.conf.GetVoters()
+	return len(slices.DeleteFunc(slices.Clone(voters), g.members.dead)) > len(voters)/2
+}
+
+// followed reports whether all live replicas have the leader's whole log.
+func (g *Group) followed() bool {
+	all := true
+	g.peers(func(id uint64, pr tracker.Progress) {
+		all = all && (quiesce.CaughtUp(pr, g.status.Last) || g.members.dead(id))
+	})
+	return all
 }
 
 // fallAsleep ends the ticks, and releases the memory that a sleeping group does not need.
 func (g *Group) fallAsleep() {
 	if g.status.Role == Leader {
-		g.lulled.Store(true)
+		g.followersAsleep.Store(true)
 		g.awaitMissing()
 	}
 	g.truncateIdle()
 	g.writePending()
 	g.log.dropTail(g.applied.Index)
-	g.sleep.awake, g.sleep.idle, g.sleep.silent, g.sleep.campaignIn = false, 0, 0, 0
-	g.sleep.confirmed, g.held = nil, nil
-	g.status.Asleep = true
+	g.election.Sleep()
+	g.sleep.handshake.Reset()
+	g.sleep.awake, g.status.Asleep, g.queue.held = false, true, nil
 	g.host.setAwake(g, false)
 }
 
 // awaitMissing makes the host wake this leader as soon as the node of a replica that lacks entries is alive.
 func (g *Group) awaitMissing() {
 	g.peers(func(id uint64, pr tracker.Progress) {
-		if !g.caughtUp(pr) {
-			node := g.nodeOf(ids.ReplicaID(id))
+		if !quiesce.CaughtUp(pr, g.status.Last) {
+			node := g.members.nodeOf(ids.ReplicaID(id))
 			g.sleep.missing = append(g.sleep.missing, node)
 			g.host.sleepers.Add(node, g)
 			g.status.Incomplete = true
@@ -213,28 +145,39 @@ func (g *Group) stopWaiting() {
 	g.sleep.missing = nil
 }
 
-// readNote handles a note. It reports whether the group has to be awake.
-func (g *Group) readNote(n note) bool {
-	g.takeReady() // of earlier messages
-	switch n.kind {
-	case noteWake:
-		g.hearCommitted(storage.EntryID{Term: n.logTerm(), Index: n.commit})
-		if g.status.Role == Leader {
-			g.appear()
-		} else if g.role() == Candidate && g.sleep.campaignIn > 0 {
-			g.campaign() // it may have missed the request for its vote
+// proposeSleep starts the handshake with replicas of release 0.2 if the group is idle. A leader calls it once per tick.
+func (g *Group) proposeSleep() {
+	serial, due := g.sleep.handshake.Due()
+	if !due {
+		return
+	}
+	if v := g.view(); g.heartbeats.NeedsHandshake(v) && g.maySleep() {
+		for _, p := range v.Peers {
+			if p.Alive {
+				g.sendNote(p.ID, note{kind: noteSleep, commit: g.status.Commit, serial: serial})
+			}
 		}
-		return true
-	case noteGone:
-		return g.dismissed(n)
-	case noteResigned:
-		g.leaderResigned(n)
-		return true
-	case noteSleep:
-		return !g.acceptSleep(n)
-	case noteAsleep:
-		g.confirmSleep(n)
+	}
+}
+
+// acceptSleep responds to a leader's proposal. It reports whether the replica sleeps.
+func (g *Group) acceptSleep(n note) bool {
+	if n.term != g.hard.GetTerm() || n.commit != g.status.Commit || g.soft.Lead != n.from ||
+		n.from == uint64(g.replica) || !g.quiet() {
 		return false
 	}
-	return false
+	if g.sleep.awake {
+		g.truncator.replicated = n.commit // release 0.2 may not send it
+		g.fallAsleep()
+	}
+	g.sendNote(n.from, note{kind: noteAsleep, commit: n.commit, serial: n.serial})
+	return true
+}
+
+// confirmSleep handles a follower's confirmation.
+func (g *Group) confirmSleep(n note) {
+	current := g.role() == Leader && n.term == g.hard.GetTerm() && n.commit == g.status.Commit
+	if current && g.sleep.awake && g.sleep.handshake.Confirm(g.view(), n.from, n.serial) && g.maySleep() {
+		g.fallAsleep()
+	}
 }

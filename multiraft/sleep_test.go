@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 // loseNote is a transport that loses the first note of a kind.
@@ -34,7 +35,7 @@ type earlierRelease struct{ transport.Transport }
 
 func (e earlierRelease) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
 	for _, p := range msgs {
-		if m, err := decodeMessage(p.GetMessage()); err == nil && isResponse(m) {
+		if m, err := decodeMessage(p.GetMessage()); err == nil && (m.GetType() == raftpb.MsgAppResp || m.GetType() == raftpb.MsgHeartbeatResp) {
 			m.Commit = nil
 			p.Message = encodeMessage(m)
 		}

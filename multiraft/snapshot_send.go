@@ -59,7 +59,7 @@ func (g *Group) seed(to ids.ReplicaID) {
 // snapshotJob returns a job that is sent only if wanted still holds for the replica's status.
 func (g *Group) snapshotJob(to ids.ReplicaID, wanted func(Status) bool) snapshot.Job {
 	return snapshot.Job{
-		Range: g.r, To: to, Node: g.nodeOf(to),
+		Range: g.r, To: to, Node: g.members.nodeOf(to),
 		Wanted: func() error {
 			if !wanted(g.Status()) || g.removing.Load() {
 				return errors.New("the replica's role has changed")

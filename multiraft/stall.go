@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
@@ -117,7 +116,7 @@ func (h *Host) watchStalls() {
 	}
 	n := min(len(w.led), max(1, int(h.cfg.HeartbeatInterval/handOverSpread)))
 	for _, g := range w.led[:n] {
-		if w.held && g.lulled.Load() {
+		if w.held && g.followersAsleep.Load() {
 			g.pass(w.round)
 		} else if w.stalled {
 			g.enqueue(command{kind: commandYield})
@@ -233,7 +232,7 @@ func (g *Group) yield() {
 func (g *Group) successor() (best uint64) {
 	var match uint64
 	g.peers(func(id uint64, pr tracker.Progress) {
-		if pr.IsLearner || pr.State == tracker.StateSnapshot || !g.host.alive(g.nodeOf(ids.ReplicaID(id))) {
+		if pr.IsLearner || pr.State == tracker.StateSnapshot || g.members.dead(id) {
 			return
 		}
 		next := id-g.yielded-1 < best-g.yielded-1 // ids count from yielded+1 on, and wrap around

@@ -131,7 +131,7 @@ func (g *Group) hold() uint64 {
 				at = max(at, s.index)
 			}
 		}
-		if pr.State == tracker.StateSnapshot || g.responsive(id) {
+		if pr.State == tracker.StateSnapshot || g.heartbeats.Responsive(id, g.host.electionTicks) && g.members.lives(id) {
 			hold = min(hold, at)
 		}
 	})

@@ -74,8 +74,14 @@ func TestTransfer(t *testing.T) {
 			return func(tables *storage.Import) error { installed = append(installed, *h); return tables.Abort() }, nil
 		}, func(ids.NodeID) bool { return true })
 		defer r.Close()
-		net.Join(2, 1).Handle(transport.MethodSnapshot, r.Handle)
-		s := NewSender(source, net.Join(1, 1), 1<<20)
+		from, to := net.Join(1, 1), net.Join(2, 1)
+		to.Handle(transport.MethodSnapshot, r.Handle)
+		defer from.Close()
+		defer to.Close()
+		if err := errors.Join(from.Start(), to.Start()); err != nil {
+			t.Fatal(err)
+		}
+		s := NewSender(source, from, 1<<20)
 
 		results, checks := make(chan error, 3), 0
 		job := Job{Range: 9, To: 2, Node: 2, Wanted: func() error { return nil }, Done: func(err error) { results <- err }}
