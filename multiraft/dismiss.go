@@ -15,7 +15,7 @@ import (
 //	removed replica                  remaining voter
 //	  │── any message ────────────────►│ has applied the change, durably
 //	  │◄─ noteGone(quorum) ────────────│
-//	  │── noteWake to all voters ─────►│ with every tick, until a quorum has answered
+//	  │── noteWake to all voters ─────►│ with every tick, until a quorum has responded
 //
 // Every later quorum then includes a voter that knows of the change. That voter either wins the election, or
 // tells the voters with longer logs what is committed (tellRejecter).

@@ -12,12 +12,12 @@
 //	log writer ─appended──┤  inbox and events  │
 //	ticker ────tick───────┼──► run queue ──► worker: turn ──┬── messages ──► outbox ──► transport (at once)
 //	Schedule, commands ───┘                    │            └── appends ───► log writer: one batch, one sync
-//	                                           │                              ├── answers to other nodes
-//	                                           └── Apply, ReadState           └── answers to our own groups
+//	                                           │                              ├── responses to other nodes
+//	                                           └── Apply, ReadState           └── responses to local groups
 //
 // A turn has this order:
 //
-//  1. The worker reads the inbox, and raft steps the messages.
+//  1. The worker reads the inbox, and Raft steps the messages.
 //  2. It calls Changed if role, term or leader have changed, and Process if it was scheduled.
 //  3. It applies committed entries.
 //  4. Then the messages leave.
@@ -40,7 +40,7 @@
 //	api.go        Config, StateMachine and the order of its calls
 //	turn.go       a turn of a group; input.go reads the inbox
 //	scheduler.go  the run queue and the workers
-//	raftlog.go    the log as raft reads it; logwriter.go writes it, truncate.go deletes its old entries
+//	raftlog.go    the log as Raft reads it; logwriter.go writes it, truncate.go deletes its old entries
 //	restart.go    the commit index after a restart
 //	tick.go       the end of a heartbeat interval; internal/quiesce decides which heartbeats are sent
 //	sleep.go      groups without work: no ticks, no messages

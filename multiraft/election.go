@@ -11,7 +11,7 @@ import (
 
 // The followers of a sleeping group have no election timer. Their host checks each node once per tick, and wakes
 // the groups of one that has died. A replica must then forget its leader: with CheckQuorum, a replica that
-// remembers a leader, and whose clock stood still, refuses its vote to all candidates.
+// remembers a leader, and whose clock stood still, denies its vote to all candidates.
 //
 // Thousands of groups lose their leader at once, so a host limits its elections in flight. Without a limit they
 // would delay each other beyond the election timeout, and all start again.

@@ -82,22 +82,22 @@ type Group struct {
 	heardLeader     bool                // in this turn
 	input           turnInput           // being read
 	again           bool                // Process should be called again
-	damaged         error               // why the replica stopped for good
+	stopped         error               // why the replica has stopped for good
 	inCallback      bool                // the state machine is running
-	incoming        *incomingSnapshot   // a received snapshot that raft is being asked to take
+	incoming        *incomingSnapshot   // a received snapshot that Raft is deciding about
 	installing      bool                // an accepted snapshot is being ingested
 	fresh           *storage.RangeState // from a snapshot; Restored has to be called
-	sending         []snapshotSend      // snapshots under way to followers
-	transferring    bool                // leadership may be under way to another replica
+	sending         []snapshotSend      // snapshots in flight to followers
+	transferring    bool                // a leadership transfer may be in progress
 	timeoutNow      *raftpb.Message     // a leader's request to take over, see campaignIfAsked; may be nil
 	early           *earlyEntries       // nil unless this leader has unproven entries
-	reloading       bool                // raft is new, and the log writer still has jobs of the old one; see reload
+	reloading       bool                // Raft is new, and the log writer still has jobs of the old one; see reload
 	dismissedBy     []uint64            // replicas that have applied this one's removal
 	pace            commitPace
 	yielded         uint64 // the replica that was last asked to take over because this node's disk hangs
 }
 
-// pendingRead is a ReadIndex without answer.
+// pendingRead is a ReadIndex in flight.
 type pendingRead struct {
 	context string
 	term    uint64
@@ -124,7 +124,7 @@ func (g *Group) publish() {
 func (g *Group) Schedule() { g.raise(evSchedule) }
 
 // ScheduleTicks makes the host call StateMachine.Process at least once per period while this replica leads
-// and is awake. The calls come with the ticks of raft, so they cost no turns of their own, and a proposed
+// and is awake. The calls come with the ticks of Raft, so they cost no turns of their own, and a proposed
 // entry replaces heartbeats. If ticks are rarer than that, ScheduleTicks does nothing and returns false. Any
 // goroutine may call it.
 func (g *Group) ScheduleTicks(period time.Duration) bool {
@@ -164,13 +164,13 @@ func (g *Group) ProposeConfChange(cc raftpb.ConfChangeI) (index uint64, err erro
 }
 
 func (g *Group) propose(step func() error) (uint64, error) {
-	if g.status.Role != Leader || g.damaged != nil {
+	if g.status.Role != Leader || g.stopped != nil {
 		return 0, ErrNotLeader
 	}
 	if err := g.inRaft(step); err != nil {
 		return 0, ErrDropped
 	}
-	g.status.Last++ // Group.turn has already counted the entries that raft appended itself
+	g.status.Last++ // Group.turn has already counted the entries that Raft appended itself
 	g.host.metrics.proposals.Inc()
 	return g.status.Last, nil
 }
@@ -189,8 +189,8 @@ func (g *Group) ApplyConfChange(cc raftpb.ConfChangeI) *raftpb.ConfState {
 	return g.log.conf
 }
 
-// readAlone repeats the pending ReadIndex requests of a leader that has become the only voter. Raft answers
-// new requests at once then. But it would wait forever for answers to the older ones, because it ignores
+// readAlone repeats the pending ReadIndex requests of a leader that has become the only voter. Raft serves
+// new requests at once then. But it would wait forever for responses to the older ones, because it ignores
 // replicas that were removed.
 func (g *Group) readAlone() {
 	v := g.log.conf.GetVoters()
@@ -207,7 +207,7 @@ func (g *Group) readAlone() {
 func (g *Group) Later(n int) { g.later = n }
 
 // Behind returns how many entries another replica lacks, as far as this leader knows. ok is false if the
-// leader cannot tell, if the replica's node is silent, or if the replica waits for a snapshot. Only the
+// leader cannot tell, if the replica's node is unreachable, or if the replica waits for a snapshot. Only the
 // group's StateMachine may call it, from one of its methods.
 func (g *Group) Behind(id ids.ReplicaID) (entries uint64, ok bool) {
 	g.peers(func(other uint64, pr tracker.Progress) {
@@ -219,14 +219,14 @@ func (g *Group) Behind(id ids.ReplicaID) (entries uint64, ok bool) {
 }
 
 // ReadIndex requests a proof that this replica leads now, and a commit index from a moment after the call.
-// StateMachine.ReadState gets the answer if the replica still leads in the same term. Otherwise there is no
-// answer, and Changed reports the end of the term.
+// StateMachine.ReadState gets the result if the replica still leads in the same term. Otherwise there is no
+// result, and Changed reports the end of the term.
 //
 // Meanwhile the group stays awake, and the request is repeated with every heartbeat. Only the group's
 // StateMachine may call ReadIndex, from one of its methods.
 func (g *Group) ReadIndex(context string) error {
-	// A follower would forward the request, and the answer would prove another replica's leadership.
-	if g.status.Role != Leader || g.damaged != nil {
+	// A follower would forward the request, and the response would prove another replica's leadership.
+	if g.status.Role != Leader || g.stopped != nil {
 		return ErrNotLeader
 	}
 	g.reads = append(g.reads, pendingRead{context, g.status.Term})
@@ -241,7 +241,7 @@ func (g *Group) Installing() bool { return g.installing }
 // the next entries or the next heartbeat. Only the group's StateMachine may call it, from one of its methods.
 func (g *Group) TellCommit(index uint64) { g.queue.tell = max(g.queue.tell, index) }
 
-// inRaft calls raft for the state machine. It marks a panic as raft's, not the state machine's; see endTurn.
+// inRaft calls Raft for the state machine. It marks a panic as Raft's, not the state machine's; see endTurn.
 func (g *Group) inRaft(fn func() error) error {
 	was := g.inCallback
 	g.inCallback = false
@@ -260,7 +260,7 @@ func (g *Group) TransferLeader(to ids.ReplicaID) {
 func (g *Group) Campaign() { g.enqueue(command{kind: commandCampaign}) }
 
 // Wake ends the sleep of the group, here and at the leader. Any goroutine may call it, for example when the
-// group does not answer.
+// group does not respond.
 func (g *Group) Wake() { g.enqueue(command{kind: commandWake}) }
 
 // enqueue passes a command to the group, from any goroutine.
@@ -293,13 +293,13 @@ func (g *Group) address(to uint64, payload []byte) (outMessage, bool) {
 	return outMessage{node, msg}, true
 }
 
-// damage stops the replica for good. It keeps its data but sends no messages and no votes. An operator has to
+// stopCorrupt stops the replica for good. It keeps its data but sends no messages and no votes. An operator has to
 // repair it.
-func (g *Group) damage(err error) {
-	if g.damaged != nil {
+func (g *Group) stopCorrupt(err error) {
+	if g.stopped != nil {
 		return
 	}
-	g.damaged = err
+	g.stopped = err
 	g.host.metrics.damaged.Inc()
 	g.host.log.Error("replica stopped: it is corrupt and must be rebuilt from its peers",
 		zap.Uint64("range", uint64(g.r)), zap.Uint64("replica", uint64(g.replica)), zap.Error(err), zap.Stack("stack"))

@@ -28,7 +28,7 @@ import (
 const (
 	// msgBytesMax bounds the entries of one append message, and of one Apply.
 	msgBytesMax = 1 << 20
-	// inflightBytesMax and inflightCountMax bound the appends that a leader has under way to one follower.
+	// inflightBytesMax and inflightCountMax bound the appends that a leader has in flight to one follower.
 	inflightBytesMax = 4 << 20
 	inflightCountMax = 256
 )
@@ -38,7 +38,7 @@ var (
 	ErrClosed = errors.New("multiraft: host is closed")
 
 	errRemoved = errors.New("replica was removed from this node")
-	errDamaged = errors.New("replica is corrupt or removed")
+	errStopped = errors.New("replica is corrupt or removed")
 )
 
 // Host runs groups over one engine and one transport.
@@ -240,10 +240,10 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 	g.log.at = func() storage.EntryID { return g.applied }
 	commit, err := g.log.recoverCommit(max(s.HardState.GetCommit(), s.Applied.Index))
 	if err != nil {
-		g.damage(err) // the node keeps running its other replicas
+		g.stopCorrupt(err) // the node keeps running its other replicas
 	}
 	g.hard = newHardState(s.HardState.GetTerm(), s.HardState.GetVote(), commit)
-	defer func() { // raft panics if the log is impossible
+	defer func() { // Raft panics if the log is impossible
 		if p := recover(); p != nil {
 			g, err = nil, fmt.Errorf("multiraft: range %d: %v", s.Descriptor.ID, p)
 		}
@@ -261,7 +261,7 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 	return g, nil
 }
 
-// startRaft gives the group a new raft, as a follower, from its log and hard state.
+// startRaft gives the group a new Raft, as a follower, from its log and hard state.
 func (g *Group) startRaft() (err error) {
 	h := g.host
 	g.log.hard = g.hard
@@ -418,7 +418,7 @@ func (h *Host) tickAll() {
 	}
 }
 
-// leaveTicker ends the ticks by another host. No tick of this host is under way when it returns.
+// leaveTicker ends the ticks by another host. No tick of this host is running when it returns.
 func (h *Host) leaveTicker(of *Host) {
 	of.ticker.Lock()
 	defer of.ticker.Unlock()

@@ -42,7 +42,7 @@ func (g *Group) completed(c *completion) {
 		g.restored(c.installed)
 	}
 	if g.reloading {
-		return // the responses are for the old raft
+		return // the responses are for the old Raft
 	}
 	for _, r := range c.responses {
 		g.step(r)
@@ -87,7 +87,7 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	}
 	switch m.GetType() {
 	case raftpb.MsgTimeoutNow:
-		g.timeoutNow = m // campaignIfAsked forgets it if raft has campaigned
+		g.timeoutNow = m // campaignIfAsked forgets it if Raft has campaigned
 	case raftpb.MsgHeartbeat:
 		g.heardLeader, g.sleep.notified = true, false
 		g.election.Heard()
@@ -160,8 +160,8 @@ func (g *Group) handleNote(in inMessage) (woken bool) {
 }
 
 // campaignIfAsked repeats the leader's request to take over. Raft ignores it while a committed change of the
-// replicas is not applied here, and the leader refuses proposals until its election timeout in the meantime.
-// It reports whether raft got the request.
+// replicas is not applied here, and the leader rejects proposals until its election timeout in the meantime.
+// It reports whether Raft got the request.
 func (g *Group) campaignIfAsked() bool {
 	if g.timeoutNow == nil {
 		return false
@@ -232,14 +232,14 @@ func (g *Group) wakeUp() {
 	}
 }
 
-// refuseInput answers for a damaged replica, which does not do anything else.
-func (g *Group) refuseInput() {
+// rejectInput empties the inbox of a replica that has stopped.
+func (g *Group) rejectInput() {
 	m := g.inbox.take()
 	g.appends -= len(m.done)
 	g.input.commands = append(g.input.commands, m.commands...)
 	for _, c := range g.input.commands {
 		if c.snapshot != nil {
-			c.snapshot.reject(errDamaged)
+			c.snapshot.reject(errStopped)
 		}
 	}
 	g.input = turnInput{}
@@ -263,8 +263,8 @@ func (g *Group) finishRemoval() bool {
 	if g.inbox.closed() {
 		return true
 	}
-	g.damaged = errRemoved
-	g.refuseInput()
+	g.stopped = errRemoved
+	g.rejectInput()
 	if g.appends > 0 {
 		return true // its completion causes another turn
 	}
@@ -273,7 +273,7 @@ func (g *Group) finishRemoval() bool {
 	g.host.metrics.moved(g.status.Role, roleNone)
 	g.status.Role, g.status.Leader = Follower, 0
 	g.publish()
-	g.host.trackPeers(g.Descriptor(), nil) // not earlier, because the replica may just have learnt of others
+	g.host.trackPeers(g.Descriptor(), nil) // not earlier, because the replica may just have learned of others
 	g.host.setAwake(g, false)
 	g.stopWaiting()
 	close(g.done)
