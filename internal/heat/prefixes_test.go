@@ -45,6 +45,9 @@ func reported(t *testing.T, within string, next func() string) map[string]float6
 		if !strings.HasPrefix(prefix, within) || !strings.HasPrefix(string(table.Rows[i].Start), prefix) {
 			t.Fatalf("row %q within %q is reported as %q", table.Rows[i].Start, within, prefix)
 		}
+		if got := string(table.Rows[i].Prefix); got != prefix {
+			t.Fatalf("row %q has the prefix %q, want %q", table.Rows[i].Start, got, prefix)
+		}
 		shares[prefix] += rows[i].heat / total
 	}
 	return shares

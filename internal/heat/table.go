@@ -34,6 +34,9 @@ func Merge(req *pontoonpb.HeatRequest, nodes []*pontoonpb.HeatNode) *pontoonpb.H
 			out.Heat[i] = -1
 		}
 	}
+	for i, prefix := range Prefixes(out, Prefix(start, end)) {
+		out.Rows[i].Prefix = []byte(prefix)
+	}
 	return out
 }
 

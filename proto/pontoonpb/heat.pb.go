@@ -250,6 +250,7 @@ type HeatRow struct {
 	Start         []byte                 `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`                     // the row ends where the next begins
 	What          string                 `protobuf:"bytes,2,opt,name=what,proto3" json:"what,omitempty"`                       // its keys in words
 	RangeId       uint64                 `protobuf:"varint,3,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"` // that holds start now
+	Prefix        []byte                 `protobuf:"bytes,4,opt,name=prefix,proto3" json:"prefix,omitempty"`                   // under which to report the row: its directory, or one inferred from the heat
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -303,6 +304,13 @@ func (x *HeatRow) GetRangeId() uint64 {
 		return x.RangeId
 	}
 	return 0
+}
+
+func (x *HeatRow) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
 }
 
 type HeatColumn struct {
@@ -549,11 +557,12 @@ const file_heat_proto_rawDesc = "" +
 	"\x04rows\x18\x01 \x03(\v2\x12.pontoonpb.HeatRowR\x04rows\x12/\n" +
 	"\acolumns\x18\x02 \x03(\v2\x15.pontoonpb.HeatColumnR\acolumns\x12\x12\n" +
 	"\x04heat\x18\x03 \x03(\x02R\x04heat\x12\x16\n" +
-	"\x06errors\x18\x04 \x03(\tR\x06errors\"N\n" +
+	"\x06errors\x18\x04 \x03(\tR\x06errors\"f\n" +
 	"\aHeatRow\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x12\n" +
 	"\x04what\x18\x02 \x01(\tR\x04what\x12\x19\n" +
-	"\brange_id\x18\x03 \x01(\x04R\arangeId\"^\n" +
+	"\brange_id\x18\x03 \x01(\x04R\arangeId\x12\x16\n" +
+	"\x06prefix\x18\x04 \x01(\fR\x06prefix\"^\n" +
 	"\n" +
 	"HeatColumn\x12\x1b\n" +
 	"\tfrom_unix\x18\x01 \x01(\x03R\bfromUnix\x12\x1a\n" +

@@ -59,8 +59,11 @@ export function groups({ rows = [], columns = [], heat = [] }: HeatResponse): Gr
     const { key, after } = bound(row.start)
     const next = bound(rows[r + 1]?.start)
     // A row that starts after a key may have no key with that key's prefix. If it ends with a key, that one tells.
-    const own =
+    let own =
       after && next.after ? prefixes(next.key) : prefixes(key).filter((p) => !after || compare(next.key, prefixEnd(p)) <= 0)
+    // Binary keys have no separators, so the server infers their prefix from the heat.
+    const inferred = fromBase64(row.prefix)
+    if (inferred.some((b) => b < 32 || b > 126)) own = [...own.filter((p) => p.length < inferred.length), inferred]
     const total = sum(seconds.map((s, c) => s * (heat[r * columns.length + c] ?? 0)))
     return { own: (own.length || after ? own : [key]).map(keyText), perSecond: total / Math.max(1, sum(seconds)) }
   })

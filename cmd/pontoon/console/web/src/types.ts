@@ -127,6 +127,7 @@ export interface HeatRow {
   start?: string
   what?: string
   range_id?: string
+  prefix?: string
 }
 
 export interface JobRecord {

@@ -128,6 +128,23 @@ test('the heat map folds gaps and unknown edges, and keeps totals', () => {
   assert.equal(compact(heatOf([['', -1]])).rows, undefined)
 })
 
+test('binary keys are grouped by the prefix that the server has inferred', () => {
+  const row = (kind: number, id: number) => ({
+    start: toBase64(Uint8Array.of(47, 0xfd, kind, id, 47)),
+    prefix: toBase64(Uint8Array.of(47, 0xfd, kind)),
+  })
+  const heat = heatOf([
+    ['', 4],
+    ['', 5],
+    ['', 1],
+  ])
+  const got = groups({ ...heat, rows: [row(65, 1), row(65, 2), row(67, 1)] })
+  assert.deepEqual(
+    got.map((g) => `${g.prefix} ${g.perSecond}`),
+    ['/\\xfdA 9', '/\\xfdC 1'],
+  )
+})
+
 test('the busiest prefix is found for any naming scheme', () => {
   const busiest = (key: (i: number) => string) => {
     const rows = Array.from({ length: 40 }, (_, i): [string, number] => [key(100 + i), 1])
