@@ -11,8 +11,6 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // TestDeleteMoreThanAnEntryHolds deletes many keys of one range in one request. Their tombstones are larger
@@ -45,8 +43,8 @@ func TestDeleteMoreThanAnEntryHolds(t *testing.T) {
 	})
 }
 
-// TestDeleteMoreThanACommitHolds deletes keys of several ranges and requests their previous values. So each
-// key has to be named, and the anchor would get all names in one entry. The request fails, and no other does.
+// TestDeleteMoreThanACommitHolds deletes keys of several ranges and requests their previous values. Their
+// names would not fit into the anchor's entry, so the ranges have to delete them as spans.
 func TestDeleteMoreThanACommitHolds(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -65,12 +63,12 @@ func TestDeleteMoreThanACommitHolds(t *testing.T) {
 			}
 		}
 		all := &pb.DeleteRangeRequest{Key: []byte("large/"), RangeEnd: []byte("large0"), PrevKv: true}
-		if _, err := c.Node(1).KV().DeleteRange(ctx, all); status.Code(err) != codes.ResourceExhausted {
-			t.Errorf("deleted with prev_kv: %v", err)
+		if resp, err := c.Node(1).KV().DeleteRange(ctx, all); err != nil || resp.Deleted != keys || len(resp.PrevKvs) != keys {
+			t.Errorf("deleted %d keys, and got %d of them: %v", resp.GetDeleted(), len(resp.GetPrevKvs()), err)
 		}
 		mustPut(t, c, 3, "large/0", "x")
 		all.PrevKv = false
-		if resp, err := c.Node(1).KV().DeleteRange(ctx, all); err != nil || resp.Deleted != keys+1 {
+		if resp, err := c.Node(1).KV().DeleteRange(ctx, all); err != nil || resp.Deleted != 1 {
 			t.Errorf("deleted %d keys: %v", resp.GetDeleted(), err)
 		}
 	})
