@@ -28,7 +28,11 @@ type large struct {
 	next  int // the node for the next request
 }
 
-const largeTxnOps = 1000
+const (
+	largeTxnOps = 1000
+	// largePatience allows for six servers in one process, which each send 50 MB of events.
+	largePatience = 3 * patience
+)
 
 // The prefix "one/" lies in one range. "two/" lies in two, of which the first has nearly all keys.
 var largeSplits = [][]byte{[]byte("p"), []byte("two/9"), []byte("u")}
@@ -69,7 +73,7 @@ func (l *large) fill(prefix string, lease int64) (revision int64) {
 func (l *large) once(name string, req proto.Message) proto.Message {
 	l.t.Helper()
 	l.next = (l.next + 1) % len(l.nodes)
-	ctx, cancel := context.WithTimeout(l.t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(l.t.Context(), largePatience)
 	defer cancel()
 	want, err := embedded.Do(ctx, l.etcd, clone(req))
 	if err != nil {
@@ -116,8 +120,11 @@ func (l *large) deletes(name, prefix string, req proto.Message) {
 	}
 	l.once(name, req)
 	var want []*mvccpb.Event
+	begun := time.Now()
 	for i, w := range sides {
-		w.await(l.t, name+": events", func() bool { return w.counts[0] > 0 })
+		what := fmt.Sprintf("%s: events of watcher %d", name, i)
+		w.awaitWithin(l.t, largePatience, what, func() bool { return w.counts[0] > 0 })
+		l.t.Logf("%s after at most %v", what, time.Since(begun).Round(time.Millisecond))
 		got := flatten(w.since(0, 0))
 		if i == 0 {
 			want = got
@@ -203,7 +210,7 @@ func TestLargeReads(t *testing.T) {
 
 func TestLargeDeletes(t *testing.T) {
 	l := startLarge(t)
-	for p, prefix := range []string{"one/", "two/"} {
+	for p, prefix := range []string{"two/", "one/"} {
 		all := func(prevKV bool) *pb.DeleteRangeRequest {
 			return &pb.DeleteRangeRequest{Key: []byte(prefix), RangeEnd: endOf(prefix), PrevKv: prevKV}
 		}

@@ -75,6 +75,11 @@ func (s *watchSide) Send(r *pb.WatchResponse) error {
 // await waits until a condition on what came holds. Only one goroutine may wait.
 func (s *watchSide) await(t *testing.T, what string, done func() bool) {
 	t.Helper()
+	s.awaitWithin(t, patience, what, done)
+}
+
+func (s *watchSide) awaitWithin(t *testing.T, patience time.Duration, what string, done func() bool) {
+	t.Helper()
 	late := time.NewTimer(patience)
 	defer late.Stop()
 	for {
