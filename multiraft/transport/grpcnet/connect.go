@@ -196,7 +196,7 @@ func (l *link) shakeHands(s *stream) error {
 		_ = s.receive(&f)                               // until it has read this and closed, or time is up
 		return &refusal{reason}
 	}
-	s.incarnation = h.GetIncarnation()
+	s.incarnation, s.version = h.GetIncarnation(), h.GetVersion()
 	l.p.noteHeard()
 	l.p.noteHello(h)
 	return nil

@@ -6,19 +6,24 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/transporttest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // TestStreamIsCheckedAgain: a peer stops accepting a node whose stream is open. The node needs a new handshake after
-// the peer disconnects it, and after a long pause of its own.
+// the peer disconnects it, and after a long pause of its own. A step of its wall clock counts as a pause only
+// if the peer is of another release.
 func TestStreamIsCheckedAgain(t *testing.T) {
-	for _, paused := range []bool{false, true} {
+	for _, event := range []string{"disconnect", "pause", "step", "step with an old peer"} {
 		n := newNetwork(transporttest.Limits{})
 		var rejects atomic.Bool
 		var skipped atomic.Int64
 		cfg := n.config(t, 2, 1)
+		if event == "step with an old peer" {
+			cfg.Version = "old"
+		}
 		cfg.CheckPeer = func(ids.NodeID, uint64) error {
 			if rejects.Load() {
 				return errors.New("declared lost")
@@ -27,17 +32,22 @@ func TestStreamIsCheckedAgain(t *testing.T) {
 		}
 		a, b := n.join(t, n.config(t, 1, 1)), n.join(t, cfg)
 		a.wall = func() time.Time { return time.Now().Add(time.Duration(skipped.Load())) }
+		boot := clock.NewVirtual(1, time.Hour)
+		a.boot = boot
 		b.Handle(transport.MethodNode, echo)
 		startAll(t, a, b)
 		callUntil(t, a, 2, transport.MethodNode)
 		rejects.Store(true)
-		if paused {
-			skipped.Store(int64(2 * a.pauseMax()))
-		} else {
+		switch event {
+		case "disconnect":
 			b.Disconnect(1)
+		case "pause":
+			boot.Jump(2 * a.pauseMax())
+		default:
+			skipped.Store(int64(2 * a.pauseMax()))
 		}
-		if _, err := transport.Call(t.Context(), a, 2, transport.MethodNode, nil); err == nil {
-			t.Errorf("paused: %v; the old stream still serves", paused)
+		if _, err := transport.Call(t.Context(), a, 2, transport.MethodNode, nil); (err == nil) != (event == "step") {
+			t.Errorf("a call on the old stream after a %s: error %v", event, err)
 		}
 	}
 }

@@ -23,6 +23,7 @@ type Transport struct {
 	log      *zap.Logger
 	awake    *clock.Awake // measures silence; ticked by watchLiveness
 	wall     func() time.Time
+	boot     clock.Clock
 	finisher *calls.Finisher
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
@@ -56,6 +57,7 @@ func New(cfg Config) (*Transport, error) {
 		log:         cfg.Logger.Named("transport"),
 		awake:       clock.NewAwake(cfg.LivenessTimeout / livenessTicks),
 		wall:        time.Now,
+		boot:        clock.Machine{},
 		finisher:    calls.NewFinisher(),
 		handlers:    map[transport.Method]transport.Handler{},
 		raftHandler: func(ids.NodeID, []*pontoonpb.RaftMessage) {},
@@ -241,8 +243,15 @@ const livenessTicks = 5
 // clock returns how many nanoseconds this transport has been running. It never returns 0.
 func (t *Transport) clock() int64 { return max(1, t.awake.Now().Nanoseconds()) }
 
-// pausedFor returns a value that grows only by the time for which the process does not run.
-func (t *Transport) pausedFor() time.Duration { return time.Duration(t.wall().UnixNano() - t.clock()) }
+// pausedFor returns a value that grows only by the time for which the process does not run. Only the wall
+// clock can show that a hypervisor has paused the machine, but a step of that clock looks the same and would fail
+// the calls in flight. So it counts only if the peer is of another release, which may not reject an open stream.
+func (t *Transport) pausedFor(s *stream) time.Duration {
+	if s.version == t.cfg.Version {
+		return t.boot.Now() - time.Duration(t.clock())
+	}
+	return time.Duration(t.wall().UnixNano() - t.clock())
+}
 
 // pauseMax is the longest pause of this process that its outgoing streams survive. During a longer one, a recovery
 // may have declared the node lost. Only a handshake reveals that if the peer is of an earlier release.
