@@ -20,7 +20,8 @@ func TestStreamIsCheckedAgain(t *testing.T) {
 		n := newNetwork(transporttest.Limits{})
 		var rejects atomic.Bool
 		var skipped atomic.Int64
-		cfg := n.config(t, 2, 1)
+		own, cfg := n.config(t, 1, 1), n.config(t, 2, 1)
+		own.Version, cfg.Version = "new", "new"
 		if event == "step with an old peer" {
 			cfg.Version = "old"
 		}
@@ -30,7 +31,7 @@ func TestStreamIsCheckedAgain(t *testing.T) {
 			}
 			return nil
 		}
-		a, b := n.join(t, n.config(t, 1, 1)), n.join(t, cfg)
+		a, b := n.join(t, own), n.join(t, cfg)
 		a.wall = func() time.Time { return time.Now().Add(time.Duration(skipped.Load())) }
 		boot := clock.NewVirtual(1, time.Hour)
 		a.boot = boot

@@ -247,7 +247,7 @@ func (t *Transport) clock() int64 { return max(1, t.awake.Now().Nanoseconds()) }
 // clock can show that a hypervisor has paused the machine, but a step of that clock looks the same and would fail
 // the calls in flight. So it counts only if the peer is of another release, which may not reject an open stream.
 func (t *Transport) pausedFor(s *stream) time.Duration {
-	if s.version == t.cfg.Version {
+	if s.version != "" && s.version == t.cfg.Version {
 		return t.boot.Now() - time.Duration(t.clock())
 	}
 	return time.Duration(t.wall().UnixNano() - t.clock())
