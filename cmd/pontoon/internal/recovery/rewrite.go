@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -93,6 +94,16 @@ func rebuildPlacement(e *storage.Engine, r *Replica, d *ids.Descriptor, seen cat
 	return replace(e, s, d, append(records, changed...))
 }
 
+// termAfter returns a term above all that the lost replicas can have reached. The placement group of a restored cluster
+// starts at the Unix time in microseconds, so a member that was restored later may have raised its term by far more than skip.
+func termAfter(survivor uint64, now time.Time) uint64 {
+	const clockTerms = 1 << 40 // elections alone never get there
+	if survivor >= clockTerms {
+		survivor = max(survivor, uint64(max(now.UnixMicro(), 0)))
+	}
+	return survivor + skip
+}
+
 // replace gives a replica a new descriptor and an empty log, and writes records of the catalog, atomically.
 func replace(e *storage.Engine, s storage.RangeState, d *ids.Descriptor, records []catalog.Record) error {
 	tombstone, err := e.Tombstone(d.ID)
@@ -110,7 +121,7 @@ func replace(e *storage.Engine, s storage.RangeState, d *ids.Descriptor, records
 	} else {
 		b.RemoveRange(d.ID, tombstone, foreign)
 	}
-	at := storage.EntryID{Term: s.HardState.GetTerm() + skip, Index: s.Last + indexSkip}
+	at := storage.EntryID{Term: termAfter(s.HardState.GetTerm(), time.Now()), Index: s.Last + indexSkip}
 	s.Descriptor, s.ConfState = d, &raftpb.ConfState{Voters: []uint64{uint64(s.Replica)}}
 	s.HardState = &raftpb.HardState{Term: &at.Term, Commit: &at.Index}
 	s.Applied.Term, s.Applied.Index, s.Truncated = at.Term, at.Index, at
