@@ -42,12 +42,17 @@ func New(t mesh.Direct) *Transport { return &Transport{Direct: t} }
 // Listen receives notices over the transport that is built on t, so that they may be relayed too.
 func (t *Transport) Listen(over transport.Transport) {
 	over.Handle(transport.MethodGoAway, t.handle)
-	over.OnIncarnation(func(id ids.NodeID, incarnation uint64) {
-		p := t.peer(id)
-		p.mu.Lock()
-		defer p.mu.Unlock()
+	over.OnIncarnation(t.meet)
+}
+
+// meet records a peer's process. A relayed message from an earlier process may arrive late, and changes nothing.
+func (t *Transport) meet(id ids.NodeID, incarnation uint64) {
+	p := t.peer(id)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if incarnation > p.incarnation {
 		p.incarnation, p.stopping = incarnation, false
-	})
+	}
 }
 
 func (t *Transport) peer(id ids.NodeID) *peer {

@@ -65,7 +65,8 @@ func TestNotify(t *testing.T) {
 
 		next := start(2, 2)
 		_, _ = transport.Call(t.Context(), next, 1, transport.MethodRange, nil)
-		Notify(t.Context(), next, []ids.NodeID{1}, 1) // the notice of the first process, delayed
+		caller.meet(2, 1) // a relay delivers the notice of the first process late
+		Notify(t.Context(), next, []ids.NodeID{1}, 1)
 		time.Sleep(2 * time.Second)
 		if err := call(caller); err != nil {
 			t.Errorf("a call to the next process: %v", err)
