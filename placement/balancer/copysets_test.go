@@ -100,7 +100,7 @@ func (f *farm) execute(steps []Step) {
 		}
 		r := &f.Ranges[s.Range-10]
 		if s.Kind == AddLearner {
-			if n := &f.Nodes[s.Node-1]; n.FreeBytes < n.CapacityBytes/10 || n.State != Up {
+			if n := &f.Nodes[s.Node-1]; float64(n.FreeBytes) < f.Settings.Effective().FreeMin*float64(n.CapacityBytes) || n.State != Up {
 				f.Fatalf("%v: the node accepts no replicas", s)
 			}
 			f.copies++

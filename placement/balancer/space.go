@@ -15,6 +15,8 @@ const (
 	shortShare = 0.75
 	// freeAfterFull is the least share of its disk that a full node frees, because it stays full until then.
 	freeAfterFull = 0.1
+	// A node is full below 5% or 1 GiB, whatever FreeMin is. No move brings it within half as much again of that.
+	fullShare, fullBytes = 0.075, 1.5 * (1 << 30)
 )
 
 // ShortOfSpace reports whether a node should shed replicas and leaders, given Settings.FreeMin.
@@ -31,7 +33,11 @@ func (n *Node) freeBeyond(share float64) float64 {
 // so it errs on the safe side.
 func (p *Planner) fits(i, n int32, copies int) bool {
 	a := &p.nodes[n]
-	return a.CapacityBytes == 0 || a.freeBeyond(shortShare*p.set.FreeMin) >= float64(copies)*float64(p.ranges[i].Bytes)
+	if a.CapacityBytes == 0 {
+		return true
+	}
+	keep := max(shortShare*p.set.FreeMin, min(fullShare, fullBytes/float64(a.CapacityBytes)))
+	return a.freeBeyond(keep) >= float64(copies)*float64(p.ranges[i].Bytes)
 }
 
 // sheds reports whether range i is queued to leave a node that is short of space.
@@ -87,7 +93,7 @@ func (p *Planner) shedFrom(n int32, held []int32) {
 	// A full disk stops writes, which is worse than a broken rule or less spread. But those are the last resort.
 	for _, force := range []bool{false, true} {
 		held = slices.DeleteFunc(held, func(i int32) bool {
-			if missing <= 0 && isUser(i) == 1 {
+			if missing <= 0 && (isUser(i) == 1 || force && !a.Full) {
 				return true
 			}
 			moves := p.moveOff(i, n, force)

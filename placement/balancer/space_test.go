@@ -36,7 +36,7 @@ func (d *disks) report() {
 	for i := range d.Nodes {
 		n := &d.Nodes[i]
 		n.CapacityBytes, n.FreeBytes = diskBytes, diskBytes-min(used[n.ID]+d.other[i], diskBytes)
-		n.Full = n.FreeBytes < diskBytes/20
+		n.Full = n.FreeBytes < diskBytes/20 || n.Full && n.FreeBytes < diskBytes/10
 	}
 }
 
@@ -109,6 +109,13 @@ func TestLastResortShedding(t *testing.T) {
 				d.rest()
 			}
 			all := d.counts()[n]
+			if seed%3 == 2 { // it must come to rest even if it is full before it is short of space
+				d.Settings.FreeMin, d.other[n] = 0.02, d.Nodes[n].FreeBytes-diskBytes/25
+				d.rest()
+				d.Settings.FreeMin = 0
+				delete(d.other, n)
+				d.rest()
+			}
 			d.other[n] = d.Nodes[n].FreeBytes - uint64(d.IntN(diskBytes*7/100))
 			d.rest()
 			if free := float64(d.Nodes[n].FreeBytes) / diskBytes; free < 0.075 || free > 0.15 {
