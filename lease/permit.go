@@ -58,16 +58,18 @@ func (s *Service) permitted(
 	if len(mixed.Spans) == 0 {
 		return nil, nil
 	}
-	var st Status
-	if err := s.keys(ctx, &st, mixed, id); err != nil {
-		return nil, err
-	}
-	for _, key := range st.Keys {
-		if refusal := check(ids.UserSpan(key, nil)); refusal != nil {
-			return refusal, nil
+	err = s.keyPages(ctx, id, mixed, func(page *pontoonpb.LeaseKeysReply) error {
+		for _, key := range page.Keys {
+			if refusal = check(ids.Span{Start: key, End: ids.Next(key)}); refusal != nil {
+				break
+			}
 		}
+		return refusal
+	})
+	if refusal != nil {
+		return refusal, nil
 	}
-	return nil, nil
+	return nil, err
 }
 
 // checkedMax is how many leases are looked at one by one, if a client may not read everything that lies

@@ -2,12 +2,16 @@ package lease
 
 import (
 	"errors"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 var errRefused = errors.New("refused")
@@ -50,7 +54,8 @@ func TestPermitted(t *testing.T) {
 			before := w.count(pontoonpb.RangeCall_LEASE_KEYS)
 			_, refusal, err := s.Permitted(t.Context(), test.id, within(test.key, test.end))
 			lists := w.count(pontoonpb.RangeCall_LEASE_KEYS) - before
-			if err != nil || refusal != test.want || lists != test.lists {
+			// A refusal cancels the lists that are still under way.
+			if err != nil || refusal != test.want || lists > test.lists || refusal == nil && lists < test.lists {
 				t.Errorf("%+v: %v, %v, %d lists", test, refusal, err, lists)
 			}
 		}
@@ -137,6 +142,22 @@ func TestRevokeWithin(t *testing.T) {
 		grant(t, s, 1, 60) // another lease of this id
 		if _, err := s.RevokeWithin(t.Context(), 1, reach); err == nil {
 			t.Error("another lease was revoked")
+		}
+	})
+}
+
+// TestPermittedKeepsNoKeys: the check needs no memory for the keys of a lease, unlike their list.
+func TestPermittedKeepsNoKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, nil)
+		s := w.service(t, Config{Memory: budget.New(1 << 20)})
+		grant(t, s, 1, 60)
+		w.attach("b"+strings.Repeat("x", 1<<20), 1)
+		if _, refusal, err := s.Permitted(t.Context(), 1, within("a", "c")); refusal != nil || err != nil {
+			t.Errorf("check: %v, %v", refusal, err)
+		}
+		if _, err := s.TimeToLive(t.Context(), 1, true); status.Code(err) != codes.ResourceExhausted {
+			t.Errorf("list: %v", err)
 		}
 	})
 }

@@ -189,63 +189,84 @@ func (s *Service) awaitEnds(ctx context.Context, revoking []int64) (gone map[int
 	return gone, err
 }
 
-// keys adds the keys of a lease to its status. It asks all ranges that may have some.
+// keys adds the keys of a lease to its status.
 func (s *Service) keys(ctx context.Context, st *Status, r *pontoonpb.LookupLeaseReply, id int64) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	memory := &listing{memory: s.cfg.Memory}
 	if err := memory.reserve(ctx); err != nil {
 		return err
 	}
 	defer memory.done()
+	err := s.keyPages(ctx, id, r, func(page *pontoonpb.LeaseKeysReply) error {
+		if err := memory.addKeys(page.Keys); err != nil {
+			return err
+		}
+		for _, k := range page.Keys {
+			st.Keys = append(st.Keys, ids.EtcdKey(k))
+		}
+		st.Revision = max(st.Revision, ids.Revision(page.Revision))
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	slices.SortFunc(st.Keys, bytes.Compare)
+	st.Keys = slices.CompactFunc(st.Keys, bytes.Equal) // spans may overlap: ranges' bounds change
+	return nil
+}
+
+// keyPages asks all ranges that may have keys of a lease. It passes their pages to take, one at a time and in
+// no particular order, until take fails.
+func (s *Service) keyPages(
+	ctx context.Context, id int64, r *pontoonpb.LookupLeaseReply, take func(*pontoonpb.LeaseKeysReply) error,
+) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	var mu sync.Mutex
 	var first error
+	takeInTurn := func(page *pontoonpb.LeaseKeysReply) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if first == nil {
+			first = take(page)
+		}
+		return first
+	}
 	var wg sync.WaitGroup
 	slots := make(chan struct{}, keysFanOut)
 	for _, span := range r.Spans {
 		slots <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-slots }()
-			keys, rev, err := s.keysIn(ctx, id, r.Incarnation, wire.SpanFromProto(span), memory)
-			mu.Lock()
-			defer mu.Unlock()
-			if err != nil && first == nil {
-				first = err
+			if err := s.keysIn(ctx, id, r.Incarnation, wire.SpanFromProto(span), takeInTurn); err != nil {
+				mu.Lock()
+				defer mu.Unlock()
+				first = cmp.Or(first, err)
 				cancel()
 			}
-			st.Keys = append(st.Keys, keys...)
-			st.Revision = max(st.Revision, rev)
 		})
 	}
 	wg.Wait()
-	slices.SortFunc(st.Keys, bytes.Compare)
-	st.Keys = slices.CompactFunc(st.Keys, bytes.Equal) // spans may overlap: ranges' bounds change
 	return first
 }
 
-// keysIn returns the keys of a lease in one span.
+// keysIn passes the keys of a lease in one span to take, page by page.
 func (s *Service) keysIn(
-	ctx context.Context, id int64, inc uint64, span ids.Span, memory *listing,
-) (keys [][]byte, rev ids.Revision, err error) {
-	err = s.overRanges(ctx, span, func(part ids.Span) (ids.Span, error) {
+	ctx context.Context, id int64, inc uint64, span ids.Span, take func(*pontoonpb.LeaseKeysReply) error,
+) error {
+	return s.overRanges(ctx, span, func(part ids.Span) (ids.Span, error) {
 		var reply pontoonpb.LeaseKeysReply
 		req := &pontoonpb.LeaseKeysRequest{Id: id, Incarnation: inc, Span: wire.SpanToProto(part), Paged: true}
 		if err := s.records.Step(ctx, part.Start, pontoonpb.RangeCall_LEASE_KEYS, req, &reply, true); err != nil {
 			return part, err
 		}
-		if err := memory.addKeys(reply.Keys); err != nil {
+		if err := take(&reply); err != nil {
 			return part, err
 		}
-		for _, k := range reply.Keys {
-			keys = append(keys, ids.EtcdKey(k))
-		}
-		rev = max(rev, ids.Revision(reply.Revision))
 		if n := len(reply.Keys); reply.More && n > 0 {
 			return ids.Span{Start: ids.Next(reply.Keys[n-1]), End: part.End}, nil
 		}
 		return ids.Span{}, nil
 	})
-	return keys, rev, err
 }
 
 // overRanges calls f for each range's part of a span, in key order. f returns the rest of its part for
