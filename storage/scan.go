@@ -20,8 +20,10 @@ const (
 // or in reverse order with opt.Reverse. Key and version are valid only during the call. fn may read the same
 // view.
 func (v *View) Scan(span ids.Span, at ids.Revision, opt ScanOptions, fn func(key []byte, ver *Version) (more bool)) error {
-	sc := scan{v: v, at: at, reverse: opt.Reverse, need: needValues, fn: fn}
-	if opt.WithoutValue {
+	sc := scan{v: v, at: at, reverse: opt.Reverse, need: needValues, fn: fn, skipped: opt.Skipped}
+	if opt.KeysOnly {
+		sc.need = needKeys
+	} else if opt.WithoutValue {
 		sc.need = needVersions
 	}
 	return sc.run(span)
@@ -61,10 +63,11 @@ type scan struct {
 	reverse bool
 	need    need
 	fn      func(key []byte, ver *Version) (more bool)
+	skipped func(key []byte) (more bool) // may be nil
 
 	c       *cursor
 	live    int  // keys passed to fn
-	stopped bool // by fn; c.last is the key
+	stopped bool // by fn or skipped; c.last is the key
 }
 
 func (sc *scan) run(span ids.Span) (err error) {
@@ -102,9 +105,17 @@ func (sc *scan) emit(key []byte) {
 	}
 }
 
+// skip reports a version that is not passed to fn.
+func (sc *scan) skip(key []byte) {
+	if sc.skipped != nil && !sc.skipped(key) {
+		sc.stopped, sc.c.last = true, append(sc.c.last[:0], key...)
+	}
+}
+
 // emitRecord emits a record, unless it is a tombstone.
 func (sc *scan) emitRecord(key []byte, rev ids.Revision, record []byte) error {
 	if isTombstone(record) {
+		sc.skip(key)
 		return nil
 	}
 	if sc.need != needKeys {
@@ -214,6 +225,9 @@ func (sc *scan) forward(it *pebble.Iterator) error {
 			return sc.v.e.corrupt("bad version key %x", it.Key())
 		}
 		if rev > sc.at {
+			if sc.skip(key); sc.stopped {
+				return nil
+			}
 			// The next version may belong to another key, so the number of steps is a guess. A seek is
 			// correct in any case.
 			if steps++; steps < stepsBeforeSeek {

@@ -56,7 +56,7 @@ func (o *observer) observe(want *pontoonpb.Observe) (seen *pontoonpb.Observation
 		return seen, err
 	}
 	fits, metered := true, o.optional && !span.Single()
-	err = o.state.see(span, want.Want == pontoonpb.Observe_VALUES, func(key []byte, v *storage.Version) bool {
+	err = o.state.see(span, want.Want == pontoonpb.Observe_VALUES, metered, func(key []byte, v *storage.Version) bool {
 		seen.Records = append(seen.Records, &pontoonpb.Record{
 			Key: key, Create: int64(v.Create), Mod: int64(v.Mod), Version: v.Version, Lease: v.Lease, Value: v.Value,
 		})

@@ -95,6 +95,15 @@ func (s *pipelineState) metered(fn func([]byte, *storage.Version) bool) func([]b
 	return func(key []byte, v *storage.Version) bool { return s.charge(1, len(key)+len(v.Value)) && fn(key, v) }
 }
 
+// options returns the options of a scan. A metered scan also pays for the tombstones that it steps over.
+func (s *pipelineState) options(withValue, metered bool) storage.ScanOptions {
+	opt := storage.ScanOptions{WithoutValue: !withValue}
+	if metered {
+		opt.Skipped = func([]byte) bool { return s.charge(1, 0) }
+	}
+	return opt
+}
+
 // scanError returns the error of a metered scan.
 func (s *pipelineState) scanError(err error) error {
 	if err == nil && s.request.exceeds(1) {
@@ -116,11 +125,11 @@ func (s *pipelineState) Latest(key []byte, withValue bool) (storage.Version, boo
 }
 
 func (s *pipelineState) Scan(span ids.Span, withValue bool, fn func(key []byte, v *storage.Version) bool) error {
-	return s.scanError(s.scan(span, withValue, s.metered(fn)))
+	return s.scanError(s.scan(span, s.options(withValue, true), s.metered(fn)))
 }
 
-// scan is Scan without a limit.
-func (s *pipelineState) scan(span ids.Span, withValue bool, fn func(key []byte, v *storage.Version) bool) error {
+// scan is Scan with the caller's limits. If opt.Skipped ends it, the keys that fn has seen are incomplete.
+func (s *pipelineState) scan(span ids.Span, opt storage.ScanOptions, fn func(key []byte, v *storage.Version) bool) error {
 	// The overlay is small, because the pipeline is bounded, and scans inside transactions are rare. Sorting
 	// its keys for each scan is cheaper than keeping it sorted for every put.
 	var pending []string
@@ -135,7 +144,7 @@ func (s *pipelineState) scan(span ids.Span, withValue bool, fn func(key []byte, 
 		return e.version.Tombstone || fn([]byte(k), &e.version)
 	}
 	more := true
-	err := s.view.Scan(span, eval.PendingBase-1, storage.ScanOptions{WithoutValue: !withValue},
+	err := s.view.Scan(span, eval.PendingBase-1, opt,
 		func(key []byte, v *storage.Version) bool {
 			for more && len(pending) > 0 && pending[0] < string(key) {
 				more = emit(pending[0])
@@ -161,11 +170,14 @@ func (s *pipelineState) scan(span ids.Span, withValue bool, fn func(key []byte, 
 func (s *pipelineState) ScanAt(
 	span ids.Span, at ids.Revision, withValue bool, fn func(key []byte, v *storage.Version) bool,
 ) error {
-	return s.scanError(s.view.Scan(span, at, storage.ScanOptions{WithoutValue: !withValue}, s.metered(fn)))
+	return s.scanError(s.view.Scan(span, at, s.options(withValue, true), s.metered(fn)))
 }
 
-// see is scan for callers that keep the keys and versions. A single key is looked up.
-func (s *pipelineState) see(span ids.Span, withValue bool, fn func(key []byte, v *storage.Version) bool) error {
+// see is scan for callers that keep the keys and versions. A single key is looked up. If it is metered, it
+// charges what it skips, and fails like Scan.
+func (s *pipelineState) see(
+	span ids.Span, withValue, metered bool, fn func(key []byte, v *storage.Version) bool,
+) error {
 	if span.Single() {
 		v, ok, err := s.Latest(span.Start, withValue)
 		if ok && !v.Tombstone {
@@ -176,7 +188,7 @@ func (s *pipelineState) see(span ids.Span, withValue bool, fn func(key []byte, v
 		}
 		return err
 	}
-	return s.scan(span, withValue, func(key []byte, v *storage.Version) bool {
+	err := s.scan(span, s.options(withValue, metered), func(key []byte, v *storage.Version) bool {
 		own := *v
 		own.Value = nil
 		if withValue {
@@ -184,11 +196,14 @@ func (s *pipelineState) see(span ids.Span, withValue bool, fn func(key []byte, v
 		}
 		return fn(bytes.Clone(key), &own)
 	})
+	return s.scanError(err)
 }
 
 // count counts the live keys of a span without copying any. If it is metered, it fails like Scan.
 func (s *pipelineState) count(span ids.Span, metered bool) (n int64, err error) {
-	err = s.view.Keys(span, eval.PendingBase-1, func([]byte) bool {
+	opt := s.options(false, metered)
+	opt.KeysOnly = true
+	err = s.view.Scan(span, eval.PendingBase-1, opt, func([]byte, *storage.Version) bool {
 		n++
 		return !metered || s.charge(1, 0)
 	})
@@ -210,4 +225,21 @@ func (s *pipelineState) count(span ids.Span, metered bool) (n int64, err error) 
 		err = lerr
 	}
 	return n, err
+}
+
+// head returns the longest start of a span that has at most n keys, live or deleted, and their number. n must
+// be positive.
+func (s *pipelineState) head(span ids.Span, n int64) (head ids.Span, keys int64, err error) {
+	head = span
+	step := func(key []byte) bool {
+		if keys >= n && bytes.Compare(key, span.Start) > 0 {
+			head.End = bytes.Clone(key)
+			return false
+		}
+		keys++
+		return true
+	}
+	err = s.view.Scan(span, eval.PendingBase-1, storage.ScanOptions{KeysOnly: true, Skipped: step},
+		func(key []byte, _ *storage.Version) bool { return step(key) })
+	return head, keys, err
 }

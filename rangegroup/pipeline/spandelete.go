@@ -39,6 +39,12 @@ type spanDeletion struct {
 	waiting []*Proposal          // other Resolves of the attempt
 	left    []storage.SpanDelete // Limit is the number of keys that still live in the span
 	began   time.Time            // of the part under way
+
+	// uncounted are the spans that have yet to be counted and moved to left. Of the first, live keys were
+	// found before next.
+	uncounted []storage.SpanDelete
+	next      []byte
+	live      int64
 }
 
 // evaluateSpanDeletion evaluates the next part of a deletion. It returns false if the part has to wait for
@@ -48,18 +54,7 @@ func (pl *Pipeline) evaluateSpanDeletion(
 ) (admit bool) {
 	d := h.spanDeletion
 	if d == nil {
-		d = &spanDeletion{driver: it.p}
-		for _, del := range deletes {
-			n, err := pl.countSpanDeletion(env.State.(*pipelineState), h, &del)
-			if err != nil {
-				pl.finish(it.p, nil, err)
-				return false
-			}
-			del.Op += uint32(max(0, del.Limit-n)) // keys that an earlier leader's entries have deleted
-			if del.Limit = n; n > 0 {
-				d.left = append(d.left, del)
-			}
-		}
+		d = &spanDeletion{driver: it.p, uncounted: deletes}
 		h.spanDeletion = d
 	}
 	if d.driver == nil {
@@ -67,6 +62,15 @@ func (pl *Pipeline) evaluateSpanDeletion(
 	}
 	if d.driver != it.p {
 		d.waiting = append(d.waiting, it.p)
+		return false
+	}
+	if err := pl.countSpanDeletion(env.State.(*pipelineState), h); err != nil {
+		pl.finish(it.p, nil, err)
+		pl.driverGone(it.p)
+		return false
+	}
+	if len(d.uncounted) > 0 {
+		pl.rest(h, it.p)
 		return false
 	}
 	left := int64(0)
@@ -96,15 +100,45 @@ func (pl *Pipeline) evaluateSpanDeletion(
 	return true
 }
 
-// countSpanDeletion counts the keys that the deletion of a span concerns.
-func (pl *Pipeline) countSpanDeletion(s *pipelineState, h *preparedTxn, del *storage.SpanDelete) (int64, error) {
-	if del.Lease == 0 {
-		if !h.inherited && del.Limit > 0 {
-			return del.Limit, nil // the coordinator has counted them under the locks, and none was deleted since
+// countSpanDeletion counts the keys that a deletion still concerns. A new leader needs their exact number to
+// continue the ordinals of the events. One call scans no more keys than a part deletes, and the next continues.
+func (pl *Pipeline) countSpanDeletion(s *pipelineState, h *preparedTxn) error {
+	d := h.spanDeletion
+	for room := pl.deps.DeletionPiece; len(d.uncounted) > 0 && room > 0; {
+		del := &d.uncounted[0]
+		switch {
+		case del.Lease != 0:
+			d.live = keysOf(pl, del.Lease, del.Incarnation).in(del.Span).Count()
+		case !h.inherited && del.Limit > 0:
+			d.live = del.Limit // the coordinator has counted them under the locks, and none was deleted since
+		default:
+			rest := del.Span
+			if d.next != nil {
+				rest.Start = d.next
+			}
+			head, keys, err := s.head(rest, room)
+			if err != nil {
+				return err
+			}
+			n, err := s.count(head, false)
+			if err != nil {
+				return err
+			}
+			room, d.live = room-keys, d.live+n
+			if !head.Covers(rest) {
+				if d.next = head.End; d.live == 0 {
+					del.Span.Start = head.End // so that replicas need not step over what is deleted already
+				}
+				return nil
+			}
 		}
-		return s.count(del.Span, false)
+		del.Op += uint32(max(0, del.Limit-d.live)) // keys that an earlier leader's entries have deleted
+		if del.Limit = d.live; d.live > 0 {
+			d.left = append(d.left, *del)
+		}
+		d.uncounted, d.next, d.live = d.uncounted[1:], nil, 0
 	}
-	return keysOf(pl, del.Lease, del.Incarnation).in(del.Span).Count(), nil
+	return nil
 }
 
 // takeSpanDeletionTurn takes the turn for a part, and reports whether it was free.
