@@ -38,10 +38,10 @@ type Config struct {
 	// ShortLists reports whether all nodes accept Prepares that list only their own participant, except at the
 	// anchor. nil: they do not.
 	ShortLists func() bool
-	// View calls fn with the spans as a linearizable read sees them, again if a read has failed, and returns
+	// View calls fn with the spans of op as a linearizable read sees them, again if a read has failed, and returns
 	// fn's last error or its own. It serves transactions whose keys are too large for the replies to Prepare.
 	// nil: these fail.
-	View func(ctx context.Context, spans []ids.Span, fn func(eval.Pager) error) error
+	View func(ctx context.Context, op proto.Message, spans []ids.Span, fn func(eval.Pager) error) error
 	// Memory limits the responses of transactions; nil: no limit.
 	Memory *budget.Broker
 	// Step, for tests, is called at each point of the protocol (Point…), by the goroutine that coordinates an
@@ -91,6 +91,13 @@ type Net interface {
 	ReadTxn(ctx context.Context, r *pb.TxnRequest) (resp *pb.TxnResponse, ok bool, err error)
 	// Range is a linearizable read. It serves operations of a transaction that name a revision.
 	Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error)
+}
+
+// boundedReads is an optional part of Net. Its methods are Range, but stop reading at about most bytes and
+// then return no response. ReadSome is for small bounds. Without them, reads are charged once they are complete.
+type boundedReads interface {
+	ReadSome(ctx context.Context, r *pb.RangeRequest, most int) (*pb.RangeResponse, int, error)
+	ReadWithin(ctx context.Context, r *pb.RangeRequest, most int) (*pb.RangeResponse, int, error)
 }
 
 // leaders is an optional part of Net. Its methods use only what this node already knows.

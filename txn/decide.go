@@ -80,15 +80,15 @@ func (a *attempt) evaluate(prepare context.Context) (r eval.Result, again *endin
 	for _, p := range a.parts {
 		current = max(current, ids.Revision(p.reply.Current))
 	}
-	if err := t.historic.read(prepare, a.s.net, &t.plan, current); err != nil {
-		return r, &ending{err: err, again: true, pause: true}, nil
+	if err := t.historic.read(prepare, a.s.net, &t.memory, &t.plan, current); err != nil {
+		return r, new(failedRead(err)), nil
 	}
 	r, err := a.effects(prepare, current)
 	if errors.Is(err, rpctypes.ErrGRPCFutureRev) {
 		// The named revision may not have existed yet when the locked state became current. Only an exchange
 		// made under the locks can tell.
 		if err := t.confirm(prepare); err != nil {
-			return r, &ending{err: err, again: true, pause: true}, nil
+			return r, new(failedRead(err)), nil
 		}
 		r, err = a.effects(prepare, max(current, t.current))
 	}

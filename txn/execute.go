@@ -244,7 +244,7 @@ func (t *transaction) try(ctx, prepare context.Context, n uint32) ending {
 	}
 	if t.plan.Named {
 		if err := t.confirm(prepare); err != nil {
-			return ending{err: err, again: true, pause: true}
+			return failedRead(err)
 		}
 	}
 	parts, err := t.layOut(prepare)
@@ -286,14 +286,14 @@ func (t *transaction) confirm(ctx context.Context) error {
 		return err
 	}
 	t.current, t.floor = max(t.current, current), max(t.floor, floor)
-	return t.historic.read(ctx, t.s.net, &t.plan, t.current)
+	return t.historic.read(ctx, t.s.net, &t.memory, &t.plan, t.current)
 }
 
 // withoutLocks evaluates a request that does not use the current state of any key.
 func (t *transaction) withoutLocks(ctx context.Context) ending {
 	if !t.plan.Named {
 		if err := t.confirm(ctx); err != nil {
-			return ending{err: err, again: true, pause: true}
+			return failedRead(err)
 		}
 	}
 	r, err := t.evaluate(&observed{}, nil, t.current)

@@ -63,7 +63,7 @@ func (a *attempt) effectsInView(prepare context.Context, current ids.Revision) (
 	default:
 		spans = a.t.plan.Writes
 	}
-	err := a.s.cfg.View(prepare, spans, func(p eval.Pager) (err error) {
+	err := a.s.cfg.View(prepare, a.t.op, spans, func(p eval.Pager) (err error) {
 		r, err = a.effectsOn(eval.NewPaged(p), current)
 		return err
 	})

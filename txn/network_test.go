@@ -284,7 +284,7 @@ func (n *node) Confirm(ctx context.Context) (current, floor ids.Revision, err er
 }
 
 // view is Config.View. It need not wait for other transactions, because its caller has locked the keys.
-func (n *node) view(ctx context.Context, _ []ids.Span, fn func(eval.Pager) error) error {
+func (n *node) view(ctx context.Context, _ proto.Message, _ []ids.Span, fn func(eval.Pager) error) error {
 	current, _, err := n.Confirm(ctx)
 	if err != nil {
 		return err

@@ -2,7 +2,6 @@ package txn
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 	"slices"
 	"sort"
@@ -13,8 +12,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/storage"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // observed is the state of a transaction's keys, as the participants saw it under their locks. The request is
@@ -201,47 +198,4 @@ func (o *observed) Count(span ids.Span) (n int64, err error) {
 		rest.Start = p.span.End
 	}
 	return n, nil
-}
-
-// historic holds the reads of a transaction that name a revision. They are made before the locks are taken,
-// because their results do not change any more.
-type historic map[*pb.RangeRequest]historicRead
-
-type historicRead struct {
-	resp *pb.RangeResponse
-	err  error // etcd's, if it was compacted in the meantime
-}
-
-// read makes those reads of the plan that are possible at current and were not made yet. It returns only
-// errors after which another try may succeed.
-func (h *historic) read(ctx context.Context, net Net, plan *eval.Plan, current ids.Revision) error {
-	for _, r := range plan.Historic {
-		if _, done := (*h)[r]; done || ids.Revision(r.Revision) > current || eval.RangeSpan(r).Empty() {
-			continue
-		}
-		req := proto.CloneOf(r)
-		req.Serializable = false
-		resp, err := net.Range(ctx, req)
-		if err != nil && !isRefusal(err) {
-			return err
-		}
-		if *h == nil {
-			*h = historic{}
-		}
-		(*h)[r] = historicRead{resp, err}
-	}
-	return nil
-}
-
-// answer is eval.Env.Historic.
-func (h historic) answer(r *pb.RangeRequest) (*pb.RangeResponse, error) {
-	read, ok := h[r]
-	span := eval.RangeSpan(r)
-	switch {
-	case span.Empty():
-		return &pb.RangeResponse{}, nil
-	case !ok:
-		return nil, &notObservedError{span, fmt.Sprintf("the state at revision %d", r.Revision)}
-	}
-	return read.resp, read.err
 }

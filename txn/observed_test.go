@@ -64,7 +64,7 @@ func compareEvaluations(t *testing.T, stateOf func(*generator, *evaltest.Store, 
 		parts := g.parts(store, &plan)
 		seen := stateOf(&g, store, &plan, parts)
 		var past historic
-		if err := past.read(t.Context(), reads{store: store}, &plan, store.Revision()); err != nil {
+		if err := past.read(t.Context(), reads{store: store}, &eval.Allowance{}, &plan, store.Revision()); err != nil {
 			t.Fatal(err)
 		}
 		env := eval.Env{Self: self, Current: store.Revision(), Floor: store.Floor(), Fresh: true}

@@ -44,14 +44,47 @@ func (e *evaluator) keep(bytes int) error {
 	if a == nil || a.Broker.Limit() == 0 || e.kept <= freeBytes {
 		return nil
 	}
-	need, most := responseCopies*e.kept, a.Broker.Most(budget.Lists)
-	if need > most {
-		return status.Errorf(codes.ResourceExhausted,
-			"pontoon: the response exceeds the %d MiB that this node's --memory-limit allows for a transaction: "+
-				"set a limit on its ranges, or read them outside the transaction", most/responseCopies>>20)
+	need := responseCopies * e.kept
+	if err := a.check(e.kept); err != nil {
+		return err
 	}
 	a.used, e.charged = a.used+need-e.charged, need
-	more := a.used - a.Grant.Bytes()
+	return a.grow(a.used, need)
+}
+
+// Most returns how many bytes of keys one response may have, or 0 if there is no limit.
+func (a *Allowance) Most() int64 {
+	if a.Broker.Limit() == 0 {
+		return 0
+	}
+	return a.Broker.Most(budget.Lists) / responseCopies
+}
+
+// Reserve takes the memory for keys that are read before the evaluation, which then uses the same memory for
+// its response. bytes is the size of all such keys. The errors are those of an evaluation that lacks memory.
+func (a *Allowance) Reserve(bytes int64) error {
+	if a.Broker.Limit() == 0 || bytes <= freeBytes {
+		return nil
+	}
+	if err := a.check(bytes); err != nil {
+		return err
+	}
+	return a.grow(responseCopies*bytes, responseCopies*bytes)
+}
+
+// check rejects a response that can never fit.
+func (a *Allowance) check(bytes int64) error {
+	if bytes <= a.Most() {
+		return nil
+	}
+	return status.Errorf(codes.ResourceExhausted,
+		"pontoon: the response exceeds the %d MiB that this node's --memory-limit allows for a transaction: "+
+			"set a limit on its ranges, or read them outside the transaction", a.Most()>>20)
+}
+
+// grow makes the grant hold total bytes, of which the current request needs need.
+func (a *Allowance) grow(total, need int64) error {
+	more := total - a.Grant.Bytes()
 	if more <= 0 {
 		return nil
 	}

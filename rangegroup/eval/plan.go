@@ -3,6 +3,7 @@ package eval
 import (
 	"bytes"
 	"slices"
+	"sort"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
@@ -57,6 +58,12 @@ func PlanOf(op proto.Message) Plan {
 	}
 	p.sweep()
 	return p.plan
+}
+
+// WantsValue reports whether evaluation may read the value of an addressed key.
+func (p *Plan) WantsValue(key []byte) bool {
+	i := sort.Search(len(p.Observe), func(i int) bool { return bytes.Compare(key, p.Observe[i].Span.End) < 0 })
+	return i < len(p.Observe) && p.Observe[i].Span.Contains(key) && p.Observe[i].Want == WantValues
 }
 
 // touch is one operation's interest in a span.

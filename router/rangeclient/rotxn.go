@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"sort"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
@@ -25,7 +27,7 @@ func (c *Client) readOnlyTxn(
 	ctx context.Context, req *pb.TxnRequest, spans []ids.Span, memory *eval.Allowance, t *timing,
 ) (proto.Message, error) {
 	var resp proto.Message
-	err := c.atOneRevision(ctx, spans, t, func(x *roTxn) error {
+	err := c.atOneRevision(ctx, req, spans, t, func(x *roTxn) error {
 		leased := false
 		memory.Reuse()
 		env := eval.Env{
@@ -46,15 +48,17 @@ func (c *Client) readOnlyTxn(
 	return resp, err
 }
 
-// View is for txn.Config.View: it calls fn with the spans as a linearizable read sees them.
-func (c *Client) View(ctx context.Context, spans []ids.Span, fn func(eval.Pager) error) error {
-	return c.atOneRevision(ctx, spans, &timing{start: time.Now()}, func(x *roTxn) error { return fn(x) })
+// View is for txn.Config.View: it calls fn with the spans of op as a linearizable read sees them.
+func (c *Client) View(ctx context.Context, op proto.Message, spans []ids.Span, fn func(eval.Pager) error) error {
+	return c.atOneRevision(ctx, op, spans, &timing{start: time.Now()}, func(x *roTxn) error { return fn(x) })
 }
 
 // atOneRevision calls fn with the state of spans at a current revision. If one of its reads fails and may
 // succeed later, fn is called again with a newer state.
-func (c *Client) atOneRevision(ctx context.Context, spans []ids.Span, t *timing, fn func(*roTxn) error) error {
-	x := &roTxn{reader: reader{client: c, t: *t}, spans: spans}
+func (c *Client) atOneRevision(
+	ctx context.Context, op proto.Message, spans []ids.Span, t *timing, fn func(*roTxn) error,
+) error {
+	x := &roTxn{reader: reader{client: c, t: *t}, op: op, spans: spans}
 	x.ctx = deadlineContext{Context: ctx, at: t.start.Add(c.timeout)}
 	defer x.ctx.release()
 	err := x.untilDone(func(attempt int) (_ *Route, _ ids.NodeID, err error) {
@@ -88,6 +92,7 @@ func (c *Client) ReadTxn(ctx context.Context, req *pb.TxnRequest) (resp *pb.TxnR
 // of reader.
 type roTxn struct {
 	reader
+	op    proto.Message
 	spans []ids.Span // everything that the Txn may read
 
 	at, floor ids.Revision
@@ -195,33 +200,45 @@ func (x *roTxn) routeOf(key []byte) *Route {
 	return nil
 }
 
+// earlyBytes limits the answers that one Txn keeps before it needs them.
+const earlyBytes = 4 << 20
+
+// errNotKept stands for an early answer beyond earlyBytes. The key is read again when it is needed.
+var errNotKept = errors.New("the answer was not kept")
+
 // askEarly asks other nodes for the single keys that have no local replica.
 func (x *roTxn) askEarly() {
 	x.early = nil
+	var plan eval.Plan
+	var room *atomic.Int64
 	for _, s := range x.spans {
 		r := x.routeOf(s.Start)
 		if !s.Single() || r == nil || x.here(r) || x.early[string(s.Start)] != nil {
 			continue
 		}
 		if x.early == nil {
-			x.early = make(map[string]*otherRead)
+			x.early, plan, room = make(map[string]*otherRead), eval.PlanOf(x.op), new(atomic.Int64)
+			room.Store(earlyBytes)
 		}
-		x.early[string(s.Start)] = x.askOther(r, s, x.at, eval.Query{Limit: 1})
+		q := eval.Query{Limit: 1, WithValue: plan.WantsValue(s.Start)}
+		x.early[string(s.Start)] = x.askOther(r, s, x.at, q, room)
 	}
 }
 
 // otherRead is a read by another node, which runs until its answer is taken.
 type otherRead struct {
 	asked  ids.NodeID
+	values bool        // the keys have their values
 	answer chan answer // has a buffer for one answer
 	taken  bool
 	resp   pb.RangeResponse // More is set if the other node has cut it short
 }
 
-// askOther asks another node for a page or a count, as eval.Pager defines them.
-func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, q eval.Query) *otherRead {
+// askOther asks another node for a page or a count, as eval.Pager defines them. If room is set, the answer
+// is subtracted from it, and dropped if it does not fit.
+func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, q eval.Query, room *atomic.Int64) *otherRead {
 	// The call has the span of the part. The request's own span only has to be valid. Unless q is KeysOnly,
-	// values are read, because without them the leases would be missing too.
+	// the values of a span are read, because without them the leases would be missing too.
 	req := &pb.RangeRequest{
 		Key: []byte{0}, RangeEnd: []byte{0}, Limit: q.Limit, CountOnly: q.CountOnly, KeysOnly: q.KeysOnly,
 		MinModRevision: q.MinMod, MaxModRevision: q.MaxMod, MinCreateRevision: q.MinCreate, MaxCreateRevision: q.MaxCreate,
@@ -229,7 +246,11 @@ func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, q eval.Query) *o
 	if q.Reverse {
 		req.SortOrder = pb.RangeRequest_DESCEND
 	}
-	o := &otherRead{asked: x.client.leaderOf(r, x.t.attempts), answer: make(chan answer, 1)}
+	if s.Single() && !q.WithValue && !q.KeysOnly && !q.CountOnly {
+		// This asks for the lease without the value; see serveRead.
+		req.RangeEnd, req.KeysOnly, req.SortTarget = nil, true, pb.RangeRequest_VALUE
+	}
+	o := &otherRead{asked: x.client.leaderOf(r, x.t.attempts), values: !req.KeysOnly, answer: make(chan answer, 1)}
 	if o.asked == x.client.self {
 		// The local replica is gone or never existed, so the other replicas are asked in turn.
 		o.answer <- answer{err: errNoLeader}
@@ -243,8 +264,13 @@ func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, q eval.Query) *o
 		o.answer <- answer{err: err}
 		return o
 	}
-	x.client.sender.Go(x.ctx.real(), o.asked, CallRange, call,
-		func(b []byte, err error) { o.answer <- answer{bytes: b, err: err} })
+	x.client.sender.Go(x.ctx.real(), o.asked, CallRange, call, func(b []byte, err error) {
+		if size := int64(len(b)); room != nil && err == nil && room.Add(-size) < 0 {
+			room.Add(size)
+			b, err = nil, errNotKept
+		}
+		o.answer <- answer{bytes: b, err: err}
+	})
 	return o
 }
 
@@ -258,6 +284,9 @@ func (x *roTxn) takeOther(r *Route, o *otherRead) (*pb.RangeResponse, error) {
 	case a = <-o.answer:
 	case <-x.ctx.Done():
 		a.err = x.ctx.Err()
+	}
+	if errors.Is(a.err, errNotKept) {
+		return nil, a.err
 	}
 	if a.err == nil {
 		a.err = decodeReply(a.bytes, &o.resp)
@@ -276,11 +305,14 @@ func (x *roTxn) Latest(key []byte, withValue bool) (v eval.Version, ok bool, err
 		return v, false, ErrNoRoute
 	}
 	var kvs []*mvccpb.KeyValue
-	if o := x.early[string(key)]; o != nil {
+	err = errNotKept
+	if o := x.early[string(key)]; o != nil && (o.values || !withValue) {
 		var resp *pb.RangeResponse
 		resp, err = x.takeOther(r, o)
 		kvs = resp.GetKvs()
-	} else {
+	}
+	if errors.Is(err, errNotKept) {
+		delete(x.early, string(key))
 		kvs, _, err = x.Page(ids.Span{Start: key, End: ids.Next(key)}, 0, eval.Query{WithValue: withValue, Limit: 1})
 	}
 	if err != nil || len(kvs) == 0 {
@@ -313,7 +345,7 @@ func (x *roTxn) Page(s ids.Span, at ids.Revision, q eval.Query) (kvs []*mvccpb.K
 	r, at := x.routeOf(s.Start), cmp.Or(at, x.at)
 	q.Limit = min(q.Limit, chunkKeysMax)
 	if !x.here(r) {
-		resp, err := x.takeOther(r, x.askOther(r, s, at, q))
+		resp, err := x.takeOther(r, x.askOther(r, s, at, q, nil))
 		return resp.GetKvs(), resp.GetMore() || int64(len(resp.GetKvs())) > q.Limit, err
 	}
 	q.Limit, q.SkipCount, q.Bytes = q.Limit+1, true, localPageBytes
@@ -342,7 +374,7 @@ func (x *roTxn) Count(shares []ids.Span, at ids.Revision) ([]int64, error) {
 			if r := x.routeOf(s.Start); x.here(r) {
 				local.Go(func() { parts[i], errs[i] = x.client.ranges.Read(ctx, r.desc.ID, s, at, q) })
 			} else {
-				others[i] = x.askOther(r, s, at, q)
+				others[i] = x.askOther(r, s, at, q, nil)
 			}
 		}
 		local.Wait()

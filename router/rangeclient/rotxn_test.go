@@ -5,11 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -268,6 +272,47 @@ func TestReadTxnThatWrites(t *testing.T) {
 		_, _, err := n.Client.ReadTxn(context.Background(), swap(1, keep))
 		if !errors.Is(err, rpctypes.ErrGRPCKeyNotFound) {
 			t.Errorf("a key that is not there: %v", err)
+		}
+	})
+}
+
+// A view fetches only the values that its request needs, and keeps few of them before they are needed.
+func TestViewBoundsEarlyReads(t *testing.T) {
+	clienttest.Run(t, 5, []string{"g", "p"}, func(c *clienttest.Cluster) {
+		const keys, size = 8, 1 << 20
+		for i := range keys {
+			c.Do(put(fmt.Sprint("h", i), strings.Repeat("v", size)))
+		}
+		c.Spread(c.Current(), 1)
+		var n *clienttest.Node
+		for _, node := range c.Nodes {
+			if !slices.ContainsFunc(node.Descriptors(), func(d *ids.Descriptor) bool {
+				return d.Span.Contains(ids.UserKey([]byte("h")))
+			}) {
+				n = node
+			}
+		}
+		// Three values fit into what a view keeps. The other five are read twice.
+		for prevKV, want := range map[bool]struct{ calls, bytes int }{false: {keys, 0}, true: {keys + 5, keys * size}} {
+			txn := &pb.TxnRequest{}
+			for i := range keys {
+				r := &pb.PutRequest{Key: fmt.Append(nil, "h", i), PrevKv: prevKV}
+				txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: r}})
+			}
+			spans, before, bytes := eval.TxnSpans(txn).Writes, n.Calls(rangeclient.CallRange), 0
+			err := n.Client.View(context.Background(), txn, spans, func(p eval.Pager) error {
+				for _, s := range spans {
+					v, ok, err := p.Latest(s.Start, prevKV)
+					if err != nil || !ok {
+						return fmt.Errorf("%v: found %v: %w", s, ok, err)
+					}
+					bytes += len(v.Value)
+				}
+				return nil
+			})
+			if calls := n.Calls(rangeclient.CallRange) - before; err != nil || calls != want.calls || bytes != want.bytes {
+				t.Errorf("prev_kv %v: %d calls, %d bytes of values, %v; want %+v", prevKV, calls, bytes, err, want)
+			}
 		}
 	})
 }

@@ -79,6 +79,12 @@ func (c *Client) serveRead(ctx context.Context, call *pontoonpb.RangeCall) (*pb.
 	if err != nil {
 		return nil, err
 	}
+	if req.KeysOnly && len(req.RangeEnd) == 0 {
+		// A sort by value keeps values and leases despite KeysOnly. A single key needs no value to be sorted.
+		for _, kv := range part.KVs {
+			kv.Value = nil
+		}
+	}
 	resp := &pb.RangeResponse{
 		Header: &pb.ResponseHeader{Revision: int64(sv.claim.Revision)}, Kvs: part.KVs, Count: part.Count,
 	}

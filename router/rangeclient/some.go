@@ -11,6 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// Package txn finds ReadSome and ReadWithin by a type assertion, so their signatures must match its boundedReads.
+
 // ReadSome is Read for a caller that has memory for an answer of about most bytes. If the answer is larger,
 // the response is nil, and little more than that was in memory. each is then the average size of its keys
 // with their values.
