@@ -1,4 +1,5 @@
-// Screenshots of each page, on six nodes in three zones under load. $CONSOLE_SHOTS saves them in docs/console.
+// Screenshots of each page, on six nodes in three zones under load. $CONSOLE_SHOTS saves those that the
+// manual shows in docs/console.
 // $CONSOLE_LOAD is the number of seconds that the load runs first: the heat map gains one column per minute.
 import assert from 'node:assert/strict'
 import { mkdir, writeFile } from 'node:fs/promises'
@@ -44,6 +45,16 @@ const screens = {
   activity: 'activity?view=watchers',
 }
 
+const published = new Set([
+  'overview-light',
+  'heat-dark',
+  'ranges-light',
+  'nodes-light',
+  'node-light',
+  'plan-light',
+  'activity-light',
+])
+
 for (const scheme of ['light', 'dark']) {
   test(scheme, async () => {
     const page = await open(browser, { height: 800, scheme })
@@ -68,7 +79,7 @@ for (const scheme of ['light', 'dark']) {
       await page.waitForTimeout(300)
       const png = await page.screenshot()
       assert.ok(png.length <= sizeMax, `${name} has ${png.length} bytes`)
-      if (process.env.CONSOLE_SHOTS) {
+      if (process.env.CONSOLE_SHOTS && published.has(`${name}-${scheme}`)) {
         await mkdir(folder, { recursive: true })
         await writeFile(new URL(`${name}-${scheme}.png`, folder), png)
       }
