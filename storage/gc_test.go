@@ -61,6 +61,8 @@ func TestIdleEnginePurges(t *testing.T) {
 				}
 				time.Sleep(time.Minute)
 				const live = keys / 10 * size
+				// Pebble may compact some deletions by itself, depending on the layout of its tables, so the exact size
+				// varies. The bound is the deleted data that an idle engine may keep.
 				limit := live*100/(100-deletedPercent) + c.memTable/2
 				if got := must(e.SpanBytes(ids.UserSpace)); got < live || got > limit {
 					t.Errorf("%d KiB in tables, want %d to %d\n%s", got>>10, live>>10, limit>>10, e.Levels())
