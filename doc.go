@@ -2,5 +2,5 @@
 // Raft group.
 //
 // The binary is cmd/pontoon. Package cmd/pontoon/node embeds a node in another program, and package client
-// has an option for programs that use etcd's Go client. docs/architecture.md describes the other packages.
+// has an option for programs that use etcd's Go client. docs/internals/architecture.md describes the other packages.
 package pontoon

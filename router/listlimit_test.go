@@ -129,7 +129,7 @@ func TestLargeValuesAfterSmall(t *testing.T) {
 }
 
 // TestPagesOfAPIServer: kube-apiserver doubles its pages, and retries neither with a smaller one nor after
-// "too many requests". With short memory, concurrent pages up to the size in docs/kubernetes.md, three
+// "too many requests". With short memory, concurrent pages up to the size in docs/deploy/kubernetes.md, three
 // quarters of the memory for requests, take turns. A larger one fails with the remedy.
 func TestPagesOfAPIServer(t *testing.T) {
 	longtest.Skip(t)

@@ -13,7 +13,8 @@ import (
 )
 
 // viewerMay says for each of Pontoon's own methods whether the viewer role may call it. A method that is allowed
-// must change nothing, and the guard must remove all keys from its response. Document it in docs/security.md.
+// must change nothing, and the guard must remove all keys from its response. Document it in
+// docs/deploy/tls-authentication-and-rbac.md.
 var viewerMay = map[string]bool{
 	"Admin/Overview": true, "Admin/Plan": true, "Admin/Ranges": true, "Admin/RangeList": true,
 	"Admin/RangeShow": true, "Admin/Settings": true, "Admin/Memory": true,

@@ -1,4 +1,4 @@
-# Scrapes the nodes of a Pontoon cluster. See docs/monitoring.md.
+# Scrapes the nodes of a Pontoon cluster. See docs/operate/monitoring.md.
 global:
   scrape_interval: 30s
   evaluation_interval: 30s

@@ -1,4 +1,4 @@
-# Alerting and recording rules for Pontoon. docs/monitoring.md explains them. etcd's own rules cover the rest: nodes that
+# Alerting and recording rules for Pontoon. docs/operate/monitoring.md explains them. etcd's own rules cover the rest: nodes that
 # are down, slow requests, slow disks. Load them as well.
 #
 # Metrics of the placement leader move to another node after each election, so the rules take the maximum over all
@@ -24,7 +24,7 @@ groups:
         annotations:
           summary: cluster has no sequencer
           description: 'No node of {{ $labels.job }} is the sequencer, so all writes are blocked.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-cluster-without-a-sequencer
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-cluster-without-a-sequencer
       - alert: PontoonRangesLeaderless
         expr: max by (cluster, namespace, job) (pontoon_ranges{state="leaderless"}) > 0
         for: 1m
@@ -33,7 +33,7 @@ groups:
         annotations:
           summary: ranges have no leader
           description: '{{ $value }} ranges of {{ $labels.job }} have no leader. Requests for their keys wait or fail.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#ranges-without-a-leader
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#ranges-without-a-leader
       - alert: PontoonRangesThin
         expr: max by (cluster, namespace, job) (pontoon_ranges{state="thin"}) > 0
         for: 30m
@@ -42,7 +42,7 @@ groups:
         annotations:
           summary: ranges are under-replicated
           description: '{{ $value }} ranges of {{ $labels.job }} have been under-replicated for 30 minutes.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#too-few-replicas
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#too-few-replicas
       - alert: PontoonNoNodeMayFail
         expr: |-
           max by (cluster, namespace, job) (pontoon_nodes_may_fail) == 0
@@ -54,7 +54,7 @@ groups:
         annotations:
           summary: cluster cannot tolerate another node failure
           description: 'If one more node of {{ $labels.job }} fails, some ranges will lose quorum.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#too-few-replicas
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#too-few-replicas
       - alert: PontoonReplicasDiffer
         expr: increase(pontoon_range_corrupt_total[1h]) > 0
         labels:
@@ -62,7 +62,7 @@ groups:
         annotations:
           summary: range replicas are inconsistent
           description: 'A replica on {{ $labels.instance }} was inconsistent with the majority of its range and was replaced.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#replicas-that-differ
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#replicas-that-differ
       - alert: PontoonReplicaStopped
         expr: pontoon_raft_replicas_damaged_total > 0
         labels:
@@ -70,7 +70,7 @@ groups:
         annotations:
           summary: a replica has stopped
           description: 'A replica on {{ $labels.instance }} cannot read or apply its log, so its range tolerates one failure less.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-stopped-replica
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-stopped-replica
       - alert: PontoonClusterSplit
         expr: pontoon_split_peers > 0
         for: 1m
@@ -79,7 +79,7 @@ groups:
         annotations:
           summary: the cluster has split in two
           description: '{{ $labels.instance }} and its peers disagree about who was removed. Both sides may accept writes.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-split-cluster
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-split-cluster
       - alert: PontoonDiskFullSoon
         expr: |-
           predict_linear(pontoon:left_bytes[6h], 3 * 24 * 3600) <= 0
@@ -91,7 +91,7 @@ groups:
         annotations:
           summary: node will run out of space within three days
           description: 'At the growth rate of the last six hours, {{ $labels.instance }} will run out of space within three days.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-full-node
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-full-node
       - alert: PontoonDiskSlow
         expr: |-
           histogram_quantile(0.99, sum by (cluster, namespace, job, instance, le) (rate(pontoon_storage_sync_duration_seconds_bucket[5m])))
@@ -103,7 +103,7 @@ groups:
         annotations:
           summary: disk sync latency is high
           description: 'The 99th percentile disk sync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-slow-disk
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-slow-disk
       - alert: PontoonWatchersLate
         expr: pontoon_watch_lag_seconds > 30
         for: 5m
@@ -112,7 +112,7 @@ groups:
         annotations:
           summary: watchers are lagging
           description: 'A watcher on {{ $labels.instance }} is lagging by {{ $value | humanizeDuration }}.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-watchers
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#late-watchers
       - alert: PontoonWatchersStalled
         expr: pontoon_watch_stalled_watchers > 0
         for: 1m
@@ -121,7 +121,7 @@ groups:
         annotations:
           summary: watchers are stalled
           description: '{{ $value }} watchers on {{ $labels.instance }} receive no events, because a watched range is unavailable.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#stalled-watchers
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#stalled-watchers
       - alert: PontoonLeasesWait
         expr: |-
           deriv(pontoon_lease_revocations_waiting[10m]) > 0
@@ -133,7 +133,7 @@ groups:
         annotations:
           summary: lease revocation is falling behind
           description: 'The backlog of expired leases on {{ $labels.instance }} is growing. Their keys have not been deleted yet.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-leases
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#late-leases
       - alert: PontoonTransactionInDoubt
         expr: pontoon_lock_oldest_seconds > 10
         for: 1m
@@ -142,7 +142,7 @@ groups:
         annotations:
           summary: transaction is in doubt
           description: 'A transaction has held locks on {{ $labels.instance }} for {{ $value | humanizeDuration }}. Writes to its keys are blocked.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#transactions-in-doubt
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#transactions-in-doubt
       - alert: PontoonCertificateExpires
         expr: |-
           pontoon_certificate_expires_seconds < 7 * 24 * 3600
@@ -154,7 +154,7 @@ groups:
         annotations:
           summary: certificate expires soon
           description: '{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#connections
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#connections
       - alert: PontoonBackupFailing
         expr: |-
           max by (cluster, namespace, job, archive) (pontoon_backup_late_seconds)
@@ -168,7 +168,7 @@ groups:
         annotations:
           summary: scheduled backups are failing or overdue
           description: 'Backups of {{ $labels.job }} to location {{ $labels.archive }} are failing or overdue.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/point-in-time-recovery.md#monitoring
       - alert: PontoonBackupOld
         expr: |-
           time() - max by (cluster, namespace, job) (pontoon_backup_last_success_timestamp_seconds) > 2 * 24 * 3600
@@ -180,7 +180,7 @@ groups:
         annotations:
           summary: no recent backup
           description: 'The newest backup of {{ $labels.job }} is more than two days old.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/point-in-time-recovery.md#monitoring
       - alert: PontoonHistoryHeld
         expr: |-
           max by (cluster, namespace, job, reader) (pontoon_hold_age_seconds) > 3600
@@ -192,7 +192,7 @@ groups:
         annotations:
           summary: compacted history is being retained on disk
           description: 'Compacted history of {{ $labels.job }} has been held for {{ $labels.reader }} for more than an hour.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/point-in-time-recovery.md#monitoring
       - alert: PontoonBalancePaused
         expr: max by (cluster, namespace, job, scheduler) (pontoon_balance_paused) == 1
         for: 1d
@@ -201,7 +201,7 @@ groups:
         annotations:
           summary: rebalancing scheduler is paused
           description: 'The scheduler {{ $labels.scheduler }} of {{ $labels.job }} has been paused for a day.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/nodes.md#changing-the-cluster
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/scaling-and-membership.md#changing-the-cluster
       - alert: PontoonTwoVersions
         expr: count by (cluster, namespace, job) (count by (cluster, namespace, job, version) (pontoon_build_info)) > 1
         for: 1d
@@ -210,4 +210,4 @@ groups:
         annotations:
           summary: nodes run different versions
           description: 'Nodes of {{ $labels.job }} have run {{ $value }} versions for a day. A rolling upgrade is incomplete.'
-          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/upgrade.md#finish
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/rolling-upgrades-and-rollback.md#finish

@@ -18,7 +18,7 @@ tests:
             exp_annotations:
               summary: cluster has no sequencer
               description: 'No node of pontoon-etcd is the sequencer, so all writes are blocked.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-cluster-without-a-sequencer
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-cluster-without-a-sequencer
   - name: PontoonRangesLeaderless
     interval: 30s
     input_series:
@@ -33,7 +33,7 @@ tests:
             exp_annotations:
               summary: ranges have no leader
               description: '2 ranges of pontoon-etcd have no leader. Requests for their keys wait or fail.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#ranges-without-a-leader
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#ranges-without-a-leader
   - name: PontoonRangesThin
     interval: 5m
     input_series:
@@ -50,7 +50,7 @@ tests:
             exp_annotations:
               summary: ranges are under-replicated
               description: '7 ranges of pontoon-etcd have been under-replicated for 30 minutes.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#too-few-replicas
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#too-few-replicas
   - name: PontoonNoNodeMayFail
     interval: 5m
     input_series:
@@ -67,7 +67,7 @@ tests:
             exp_annotations:
               summary: cluster cannot tolerate another node failure
               description: 'If one more node of pontoon-etcd fails, some ranges will lose quorum.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#too-few-replicas
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#too-few-replicas
   - name: PontoonReplicasDiffer
     interval: 1m
     input_series:
@@ -82,7 +82,7 @@ tests:
             exp_annotations:
               summary: range replicas are inconsistent
               description: 'A replica on n1 was inconsistent with the majority of its range and was replaced.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#replicas-that-differ
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#replicas-that-differ
   - name: PontoonReplicaStopped
     interval: 1m
     input_series:
@@ -97,7 +97,7 @@ tests:
             exp_annotations:
               summary: a replica has stopped
               description: 'A replica on n1 cannot read or apply its log, so its range tolerates one failure less.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-stopped-replica
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-stopped-replica
   - name: PontoonClusterSplit
     interval: 1m
     input_series:
@@ -112,7 +112,7 @@ tests:
             exp_annotations:
               summary: the cluster has split in two
               description: 'n1 and its peers disagree about who was removed. Both sides may accept writes.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-split-cluster
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-split-cluster
   - name: PontoonDiskFullSoon
     interval: 5m
     input_series:
@@ -133,7 +133,7 @@ tests:
             exp_annotations:
               summary: node will run out of space within three days
               description: 'At the growth rate of the last six hours, n1 will run out of space within three days.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-full-node
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-full-node
   - name: PontoonDiskSlow
     interval: 1m
     input_series:
@@ -156,7 +156,7 @@ tests:
             exp_annotations:
               summary: disk sync latency is high
               description: 'The 99th percentile disk sync latency on n1 is 79.3ms.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-slow-disk
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-slow-disk
   - name: PontoonWatchersLate
     interval: 1m
     input_series:
@@ -171,7 +171,7 @@ tests:
             exp_annotations:
               summary: watchers are lagging
               description: 'A watcher on n1 is lagging by 1m 0s.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-watchers
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#late-watchers
   - name: PontoonWatchersStalled
     interval: 1m
     input_series:
@@ -186,7 +186,7 @@ tests:
             exp_annotations:
               summary: watchers are stalled
               description: '3 watchers on n1 receive no events, because a watched range is unavailable.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#stalled-watchers
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#stalled-watchers
   - name: PontoonLeasesWait
     interval: 1m
     input_series:
@@ -203,7 +203,7 @@ tests:
             exp_annotations:
               summary: lease revocation is falling behind
               description: 'The backlog of expired leases on n1 is growing. Their keys have not been deleted yet.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-leases
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#late-leases
   - name: PontoonTransactionInDoubt
     interval: 30s
     input_series:
@@ -218,7 +218,7 @@ tests:
             exp_annotations:
               summary: transaction is in doubt
               description: 'A transaction has held locks on n1 for 15s. Writes to its keys are blocked.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#transactions-in-doubt
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#transactions-in-doubt
   - name: PontoonCertificateExpires
     interval: 5m
     input_series:
@@ -239,7 +239,7 @@ tests:
             exp_annotations:
               summary: certificate expires soon
               description: 'server.crt on n1 expires in 6d 22h 21m 0s.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#connections
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#connections
   - name: PontoonBackupFailing
     interval: 5m
     input_series:
@@ -260,12 +260,12 @@ tests:
             exp_annotations:
               summary: scheduled backups are failing or overdue
               description: 'Backups of pontoon-etcd to location stalled are failing or overdue.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/point-in-time-recovery.md#monitoring
           - exp_labels: {job: pontoon-etcd, archive: daily, severity: warning}
             exp_annotations:
               summary: scheduled backups are failing or overdue
               description: 'Backups of pontoon-etcd to location daily are failing or overdue.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/point-in-time-recovery.md#monitoring
   - name: PontoonBackupOld
     interval: 5m
     input_series:
@@ -284,7 +284,7 @@ tests:
             exp_annotations:
               summary: no recent backup
               description: 'The newest backup of pontoon-etcd is more than two days old.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/point-in-time-recovery.md#monitoring
   - name: PontoonHistoryHeld
     interval: 5m
     input_series:
@@ -301,7 +301,7 @@ tests:
             exp_annotations:
               summary: compacted history is being retained on disk
               description: 'Compacted history of pontoon-etcd has been held for a backup for more than an hour.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/point-in-time-recovery.md#monitoring
   - name: PontoonBalancePaused
     interval: 5m
     input_series:
@@ -316,7 +316,7 @@ tests:
             exp_annotations:
               summary: rebalancing scheduler is paused
               description: 'The scheduler merge of pontoon-etcd has been paused for a day.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/nodes.md#changing-the-cluster
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/scaling-and-membership.md#changing-the-cluster
   - name: PontoonTwoVersions
     interval: 5m
     input_series:
@@ -333,4 +333,4 @@ tests:
             exp_annotations:
               summary: nodes run different versions
               description: 'Nodes of pontoon-etcd have run 2 versions for a day. A rolling upgrade is incomplete.'
-              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/upgrade.md#finish
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/rolling-upgrades-and-rollback.md#finish

@@ -4,7 +4,7 @@
 //	go test -v .                              a short run; it builds the apiserver, which takes minutes at first
 //	go test -v -run TestTwoAPIServers         two apiservers under full load on six nodes, compared with etcd
 //	go test -v -run TestFigures -figures -objects 5000
-//	                                          the figures of docs/kubernetes.md, beside those with etcd
+//	                                          the figures of docs/deploy/kubernetes.md, beside those with etcd
 //	go test -v -run TestMigration -migrate-mib 1024
 //	                                          the downtime of an in-place migration from etcd
 //

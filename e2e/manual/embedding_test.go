@@ -47,7 +47,7 @@ func TestEmbedding(t *testing.T) {
 		t.Skip("runs together with TestPages, which needs -manual.etcdctl")
 	}
 	t.Parallel()
-	_, example, _ := strings.Cut(read(t, "docs/embedding.md"), "```go\n")
+	_, example, _ := strings.Cut(read(t, "docs/develop/embedding.md"), "```go\n")
 	example, _, _ = strings.Cut(example, "```")
 	program := embeddingMain + strings.Replace(example, "node.Default()", "defaults()", 1)
 	for _, addr := range []string{"localhost:2379", "localhost:2380"} {

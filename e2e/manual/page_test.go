@@ -13,10 +13,29 @@ const root = "../.."
 
 // pages are the README and the operator pages. The slowest come first, because they run in parallel.
 var pages = []string{
-	"docs/nodes.md", "docs/backup.md", "docs/debugging.md", "README.md", "docs/trouble.md", "docs/scheduled-backups.md",
-	"docs/api.md", "docs/audit.md", "docs/client.md", "docs/embedding.md", "docs/first-cluster.md", "docs/guarantees.md",
-	"docs/heat.md", "docs/import.md", "docs/install.md", "docs/kubernetes.md", "docs/maintenance.md", "docs/monitoring.md",
-	"docs/production.md", "docs/quotas.md", "docs/security.md", "docs/status.md", "docs/upgrade.md",
+	"docs/operate/scaling-and-membership.md",
+	"docs/operate/backup-and-disaster-recovery.md",
+	"docs/operate/debugging.md",
+	"README.md",
+	"docs/operate/troubleshooting.md",
+	"docs/operate/point-in-time-recovery.md",
+	"docs/develop/client-api.md",
+	"docs/operate/audit-log.md",
+	"docs/develop/go-client-option.md",
+	"docs/develop/embedding.md",
+	"docs/deploy/bootstrapping.md",
+	"docs/develop/guarantees.md",
+	"docs/operate/finding-hot-spots.md",
+	"docs/deploy/migrating-from-etcd.md",
+	"docs/deploy/installation.md",
+	"docs/deploy/kubernetes.md",
+	"docs/operate/maintenance.md",
+	"docs/operate/monitoring.md",
+	"docs/deploy/production-deployment.md",
+	"docs/operate/quotas-and-rate-limits.md",
+	"docs/deploy/tls-authentication-and-rbac.md",
+	"docs/operate/cluster-health.md",
+	"docs/operate/rolling-upgrades-and-rollback.md",
 }
 
 // block is a fenced shell script and the directives in front of it.
@@ -104,10 +123,21 @@ func TestCommandsExist(t *testing.T) {
 // TestSearchTerms checks that the words which operators search for lead to the right page.
 func TestSearchTerms(t *testing.T) {
 	for term, page := range map[string]string{
-		"troubleshooting": "trouble", "rolling upgrade": "upgrade", "disaster recovery": "backup",
-		"point-in-time": "scheduled-backups", "RBAC": "security", "mTLS": "security", "rebalancing": "placement",
-		"replication factor": "placement", "under-replicated": "trouble", "consistency": "guarantees",
-		"sizing": "production", "tuning": "production", "rate limit": "quotas", "lag": "trouble", "unreachable": "trouble",
+		"troubleshooting":    "operate/troubleshooting",
+		"rolling upgrade":    "operate/rolling-upgrades-and-rollback",
+		"disaster recovery":  "operate/backup-and-disaster-recovery",
+		"point-in-time":      "operate/point-in-time-recovery",
+		"RBAC":               "deploy/tls-authentication-and-rbac",
+		"mTLS":               "deploy/tls-authentication-and-rbac",
+		"rebalancing":        "operate/rebalancing",
+		"replication factor": "operate/rebalancing",
+		"under-replicated":   "operate/troubleshooting",
+		"consistency":        "develop/guarantees",
+		"sizing":             "deploy/production-deployment",
+		"tuning":             "deploy/production-deployment",
+		"rate limit":         "operate/quotas-and-rate-limits",
+		"lag":                "operate/troubleshooting",
+		"unreachable":        "operate/troubleshooting",
 	} {
 		word := regexp.MustCompile(`(?i)\b` + term)
 		if !word.MatchString(read(t, "docs/"+page+".md")) {

@@ -97,8 +97,8 @@ func anchor(title string) string {
 
 // TestRunbooks: each alert leads to a section of the manual.
 func TestRunbooks(t *testing.T) {
-	section := regexp.MustCompile(`^https://github.com/pontoon-kv/pontoon/blob/main/docs/([a-z-]+\.md)#(.+)$`)
-	page := string(read(t, "../../docs/monitoring.md"))
+	section := regexp.MustCompile(`^https://github.com/pontoon-kv/pontoon/blob/main/docs/([a-z/-]+\.md)#(.+)$`)
+	page := string(read(t, "../../docs/operate/monitoring.md"))
 	alerts, _ := ourRules(t)
 	for _, r := range alerts {
 		url := section.FindStringSubmatch(r.Annotations["runbook_url"])
@@ -111,7 +111,7 @@ func TestRunbooks(t *testing.T) {
 			)
 		}
 		if !strings.Contains(page, "`"+r.Alert+"`") {
-			t.Errorf("%s is missing in docs/monitoring.md", r.Alert)
+			t.Errorf("%s is missing in docs/operate/monitoring.md", r.Alert)
 		}
 	}
 }

@@ -162,7 +162,7 @@ func (c *cluster) well() {
 	}
 }
 
-// move drains a node and restarts it with another release, as docs/upgrade.md says.
+// move drains a node and restarts it with another release, as docs/operate/rolling-upgrades-and-rollback.md says.
 func (c *cluster) move(i int, bin string) {
 	c.t.Helper()
 	name := c.Nodes[i].Name

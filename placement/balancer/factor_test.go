@@ -25,7 +25,7 @@ func members(t *testing.T, nodes, ranges, joined, learners string) *Cluster {
 	return c
 }
 
-// TestVoters checks the tables in docs/placement.md.
+// TestVoters checks the tables in docs/operate/rebalancing.md.
 func TestVoters(t *testing.T) {
 	for _, tc := range []struct {
 		nodes, joined, learners string

@@ -146,7 +146,7 @@ func TestReplicasSpread(t *testing.T) {
 	}
 }
 
-// TestReplicasAtBootstrap checks the table in docs/placement.md.
+// TestReplicasAtBootstrap checks the table in docs/operate/rebalancing.md.
 func TestReplicasAtBootstrap(t *testing.T) {
 	for n, want := range map[int][2]int{1: {1, 1}, 2: {2, 2}, 3: {3, 3}, 4: {4, 4}, 5: {5, 5}, 6: {5, 5}} {
 		b := bootstrap(t, cluster(t, n, 1))

@@ -1,4 +1,4 @@
-# The manual's page docs/kubernetes.md explains these values. All objects are named after the release.
+# The manual's page docs/deploy/kubernetes.md explains these values. All objects are named after the release.
 
 # The number of nodes, at least 3. Lowering it decommissions the last nodes before their pods are deleted.
 replicaCount: 3

@@ -34,8 +34,8 @@ func start(t *testing.T) (etcd, pontoon string) {
 type request struct {
 	method, path, body string
 	headers            []string
-	// Pontoon answers in another way, and docs/compatibility.md says why. The test fails if that is not true
-	// any more.
+	// Pontoon answers in another way, and docs/develop/differences-from-etcd.md says why. The test fails if that
+	// is not true any more.
 	differs bool
 }
 

@@ -18,7 +18,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// absent are etcd's metrics that a node does not have. docs/compatibility.md has the reasons.
+// absent are etcd's metrics that a node does not have. docs/develop/differences-from-etcd.md has the reasons.
 var absent = []string{
 	"etcd_debugging_disk_backend_commit_rebalance_duration_seconds",
 	"etcd_debugging_disk_backend_commit_spill_duration_seconds",

@@ -2,5 +2,5 @@
 // compares what they print, and their exit codes.
 //
 // It is a test only. testdata/lines.txt has the lines, and testdata/differences.txt those that differ, each
-// with its row in docs/compatibility.md.
+// with its row in docs/develop/differences-from-etcd.md.
 package linediff

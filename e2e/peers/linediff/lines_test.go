@@ -107,7 +107,7 @@ func compare(etcd, pontoon string) string {
 type difference struct {
 	line string
 	text string // as compare returns it
-	row  string // the first cell of its row in docs/compatibility.md
+	row  string // the first cell of its row in docs/develop/differences-from-etcd.md
 }
 
 const (
@@ -127,7 +127,7 @@ func checkDifferences(t *testing.T, found []difference) {
 			known[line] = append(known[line], difference{line, text, strings.TrimPrefix(row, rowPrefix)})
 		}
 	}
-	table, err := os.ReadFile("../../../docs/compatibility.md")
+	table, err := os.ReadFile("../../../docs/develop/differences-from-etcd.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -144,7 +144,7 @@ func checkDifferences(t *testing.T, found []difference) {
 			t.Logf("differs: %s\n%s", d.line, d.text)
 		}
 		if !strings.Contains(string(table), "\n| "+d.row+" |") {
-			t.Errorf("%s: docs/compatibility.md has no row %q", d.line, d.row)
+			t.Errorf("%s: docs/develop/differences-from-etcd.md has no row %q", d.line, d.row)
 		}
 		fmt.Fprintf(&b, "%s%s\n%s%s\n%s\n", linePrefix, d.line, rowPrefix, d.row, d.text)
 	}

@@ -21,7 +21,7 @@ var httpRoutes = [][2]string{
 	{"/metrics", "[Prometheus metrics](metrics.md)"},
 	{"/v3/", "etcd's API as JSON, and watches over WebSocket"},
 	{"/v3beta/", "The same, under the path of etcd 3.3"},
-	{"/console/", "The [web console](../console.md)"},
+	{"/console/", "The [web console](../operate/web-console.md)"},
 	{"/debug/vars", "Go's expvar, with secrets redacted"},
 	{"/debug/pprof/", "Go profiles, with `--enable-pprof`"},
 }
@@ -31,7 +31,8 @@ func TestAdminReference(t *testing.T) {
 	var page golden.Page
 	page.Printf("# Admin API reference")
 	page.Printf("Every node serves these on its client URLs, and answers for the whole cluster. With " +
-		"[authentication](../security.md) enabled, send a token in the `Authorization` header.")
+		"[authentication](../deploy/tls-authentication-and-rbac.md) enabled, " +
+		"send a token in the `Authorization` header.")
 	page.Printf("## HTTP routes")
 	page.Table("Route", "Description")
 	for _, r := range httpRoutes {
@@ -44,7 +45,8 @@ func TestAdminReference(t *testing.T) {
 	page.Printf("```sh\ncurl http://127.0.0.1:2379%soverview -d '{}'\n```", AdminPath)
 	describeService(t, &page, pontoonpb.File_admin_proto, true)
 	page.Printf("## gRPC service pontoonpb.Recovery")
-	page.Printf("This is the API of [`pontoon range recover`](../backup.md). It has no JSON routes. " +
+	page.Printf("This is the API of [`pontoon range recover`](../operate/backup-and-disaster-recovery.md). " +
+		"It has no JSON routes. " +
 		"[recovery.proto](../../proto/pontoonpb/recovery.proto) defines the messages.")
 	describeService(t, &page, pontoonpb.File_recovery_proto, false)
 	page.Check(t, "admin-api.md")

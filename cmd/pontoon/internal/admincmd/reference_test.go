@@ -15,7 +15,7 @@ func TestSettingsReference(t *testing.T) {
 	var page golden.Page
 	page.Printf("# Cluster settings reference")
 	page.Printf("These settings apply to the whole cluster and take effect without a restart. " +
-		"[Rebalancing](../placement.md) explains how they interact. " +
+		"[Rebalancing](../operate/rebalancing.md) explains how they interact. " +
 		"Settings of a single node are in the [configuration reference](configuration.md).")
 	page.Printf("```sh\npontoon balance settings                    # show all\n" +
 		"pontoon balance settings splitBytes=128MiB  # change one\n" +
@@ -40,7 +40,8 @@ func TestSettingsReference(t *testing.T) {
 	}
 	page.Printf("`pontoon balance pause` and `pontoon balance resume` take the names of these schedulers: `%s`.",
 		strings.Join(balancer.Schedulers(), "`, `"))
-	page.Printf("[Quotas and rate limits](../quotas.md) and [backup schedules](../scheduled-backups.md) are cluster " +
+	page.Printf("[Quotas and rate limits](../operate/quotas-and-rate-limits.md) and " +
+		"[backup schedules](../operate/point-in-time-recovery.md) are cluster " +
 		"settings too, with commands of their own. `pontoon cluster settings` shows all of them as they are stored.")
 	page.Check(t, "settings.md")
 }

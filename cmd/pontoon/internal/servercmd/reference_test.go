@@ -148,7 +148,8 @@ func TestMetricsReference(t *testing.T) {
 	var page golden.Page
 	page.Printf("# Metrics reference")
 	page.Printf("Each node serves these at `/metrics`, beside the standard `go_*` and `process_*` metrics. A metric with " +
-		"labels appears with its first sample. [Monitoring](../monitoring.md) has the dashboard and the alerts.")
+		"labels appears with its first sample. " +
+		"[Monitoring](../operate/monitoring.md) has the dashboard and the alerts.")
 	for _, own := range []bool{true, false} {
 		page.Printf("## %s", map[bool]string{true: "Pontoon metrics", false: "Metrics under etcd's names"}[own])
 		page.Table("Metric", "Type", "Labels", "Description")

@@ -23,7 +23,7 @@ spec:
       annotations:
         description: No node of {{ $labels.job }} is the sequencer, so all writes are
           blocked.
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-cluster-without-a-sequencer
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-cluster-without-a-sequencer
         summary: cluster has no sequencer
       expr: max by (cluster, namespace, job) (pontoon_sequencer_serving) == 0
       for: 30s
@@ -33,7 +33,7 @@ spec:
       annotations:
         description: '{{ $value }} ranges of {{ $labels.job }} have no leader. Requests
           for their keys wait or fail.'
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#ranges-without-a-leader
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#ranges-without-a-leader
         summary: ranges have no leader
       expr: max by (cluster, namespace, job) (pontoon_ranges{state="leaderless"}) >
         0
@@ -44,7 +44,7 @@ spec:
       annotations:
         description: '{{ $value }} ranges of {{ $labels.job }} have been under-replicated
           for 30 minutes.'
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#too-few-replicas
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#too-few-replicas
         summary: ranges are under-replicated
       expr: max by (cluster, namespace, job) (pontoon_ranges{state="thin"}) > 0
       for: 30m
@@ -54,7 +54,7 @@ spec:
       annotations:
         description: If one more node of {{ $labels.job }} fails, some ranges will lose
           quorum.
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#too-few-replicas
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#too-few-replicas
         summary: cluster cannot tolerate another node failure
       expr: |-
         max by (cluster, namespace, job) (pontoon_nodes_may_fail) == 0
@@ -67,7 +67,7 @@ spec:
       annotations:
         description: A replica on {{ $labels.instance }} was inconsistent with the majority
           of its range and was replaced.
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#replicas-that-differ
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#replicas-that-differ
         summary: range replicas are inconsistent
       expr: increase(pontoon_range_corrupt_total[1h]) > 0
       labels:
@@ -76,7 +76,7 @@ spec:
       annotations:
         description: A replica on {{ $labels.instance }} cannot read or apply its log,
           so its range tolerates one failure less.
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-stopped-replica
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-stopped-replica
         summary: a replica has stopped
       expr: pontoon_raft_replicas_damaged_total > 0
       labels:
@@ -85,7 +85,7 @@ spec:
       annotations:
         description: '{{ $labels.instance }} and its peers disagree about who was removed.
           Both sides may accept writes.'
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-split-cluster
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-split-cluster
         summary: the cluster has split in two
       expr: pontoon_split_peers > 0
       for: 1m
@@ -95,7 +95,7 @@ spec:
       annotations:
         description: At the growth rate of the last six hours, {{ $labels.instance }}
           will run out of space within three days.
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-full-node
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-full-node
         summary: node will run out of space within three days
       expr: |-
         predict_linear(pontoon:left_bytes[6h], 3 * 24 * 3600) <= 0
@@ -108,7 +108,7 @@ spec:
       annotations:
         description: The 99th percentile disk sync latency on {{ $labels.instance }}
           is {{ $value | humanizeDuration }}.
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#a-slow-disk
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-slow-disk
         summary: disk sync latency is high
       expr: |-
         histogram_quantile(0.99, sum by (cluster, namespace, job, instance, le) (rate(pontoon_storage_sync_duration_seconds_bucket[5m])))
@@ -121,7 +121,7 @@ spec:
       annotations:
         description: A watcher on {{ $labels.instance }} is lagging by {{ $value | humanizeDuration
           }}.
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-watchers
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#late-watchers
         summary: watchers are lagging
       expr: pontoon_watch_lag_seconds > 30
       for: 5m
@@ -131,7 +131,7 @@ spec:
       annotations:
         description: '{{ $value }} watchers on {{ $labels.instance }} receive no events,
           because a watched range is unavailable.'
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#stalled-watchers
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#stalled-watchers
         summary: watchers are stalled
       expr: pontoon_watch_stalled_watchers > 0
       for: 1m
@@ -141,7 +141,7 @@ spec:
       annotations:
         description: The backlog of expired leases on {{ $labels.instance }} is growing.
           Their keys have not been deleted yet.
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#late-leases
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#late-leases
         summary: lease revocation is falling behind
       expr: |-
         deriv(pontoon_lease_revocations_waiting[10m]) > 0
@@ -154,7 +154,7 @@ spec:
       annotations:
         description: A transaction has held locks on {{ $labels.instance }} for {{ $value
           | humanizeDuration }}. Writes to its keys are blocked.
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#transactions-in-doubt
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#transactions-in-doubt
         summary: transaction is in doubt
       expr: pontoon_lock_oldest_seconds > 10
       for: 1m
@@ -164,7 +164,7 @@ spec:
       annotations:
         description: '{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value
           | humanizeDuration }}.'
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/trouble.md#connections
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#connections
         summary: certificate expires soon
       expr: |-
         pontoon_certificate_expires_seconds < 7 * 24 * 3600
@@ -177,7 +177,7 @@ spec:
       annotations:
         description: Backups of {{ $labels.job }} to location {{ $labels.archive }}
           are failing or overdue.
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/point-in-time-recovery.md#monitoring
         summary: scheduled backups are failing or overdue
       expr: |-
         max by (cluster, namespace, job, archive) (pontoon_backup_late_seconds)
@@ -191,7 +191,7 @@ spec:
     - alert: PontoonBackupOld
       annotations:
         description: The newest backup of {{ $labels.job }} is more than two days old.
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/point-in-time-recovery.md#monitoring
         summary: no recent backup
       expr: |-
         time() - max by (cluster, namespace, job) (pontoon_backup_last_success_timestamp_seconds) > 2 * 24 * 3600
@@ -204,7 +204,7 @@ spec:
       annotations:
         description: Compacted history of {{ $labels.job }} has been held for {{ $labels.reader
           }} for more than an hour.
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/scheduled-backups.md#monitoring
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/point-in-time-recovery.md#monitoring
         summary: compacted history is being retained on disk
       expr: |-
         max by (cluster, namespace, job, reader) (pontoon_hold_age_seconds) > 3600
@@ -217,7 +217,7 @@ spec:
       annotations:
         description: The scheduler {{ $labels.scheduler }} of {{ $labels.job }} has
           been paused for a day.
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/nodes.md#changing-the-cluster
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/scaling-and-membership.md#changing-the-cluster
         summary: rebalancing scheduler is paused
       expr: max by (cluster, namespace, job, scheduler) (pontoon_balance_paused) ==
         1
@@ -228,7 +228,7 @@ spec:
       annotations:
         description: Nodes of {{ $labels.job }} have run {{ $value }} versions for a
           day. A rolling upgrade is incomplete.
-        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/upgrade.md#finish
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/rolling-upgrades-and-rollback.md#finish
         summary: nodes run different versions
       expr: count by (cluster, namespace, job) (count by (cluster, namespace, job, version)
         (pontoon_build_info)) > 1
