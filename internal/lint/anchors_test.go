@@ -19,6 +19,24 @@ var (
 	anchorMention  = regexp.MustCompile(`\b(docs/[a-z/-]+\.md)#([a-z0-9-]+)`)
 )
 
+// releasedLinks are the runbook links in the alert rules of earlier releases, relative to docs. Operators keep
+// those rules, so the links must keep working.
+var releasedLinks = []string{
+	"trouble.md#a-cluster-without-a-sequencer",
+	"trouble.md#ranges-without-a-leader",
+	"trouble.md#too-few-replicas",
+	"trouble.md#a-slow-disk",
+	"trouble.md#late-watchers",
+	"trouble.md#late-leases",
+	"trouble.md#transactions-in-doubt",
+	"trouble.md#a-full-node",
+	"trouble.md#replicas-that-differ",
+	"trouble.md#connections",
+	"nodes.md#changing-the-cluster",
+	"upgrade.md#finish",
+	"scheduled-backups.md#monitoring",
+}
+
 // anchors returns the anchors of a Markdown page, as GitHub derives them.
 func anchors(text string) map[string]bool {
 	text = fencedBlock.ReplaceAllString(text, "")
@@ -77,5 +95,9 @@ func TestAnchors(t *testing.T) {
 	})
 	if len(pages) == 0 {
 		t.Error("found no links to sections")
+	}
+	for _, link := range releasedLinks {
+		page, anchor, _ := strings.Cut(link, "#")
+		check("a released alert rule", filepath.Join("docs", page), anchor)
 	}
 }
