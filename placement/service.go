@@ -347,7 +347,7 @@ func (s *Service) Release(ctx context.Context) error {
 	return err
 }
 
-// handOver transfers the group's leadership to a live replica, if there is one. It waits for that: if the node
+// handOver transfers the group's leadership to a live replica, if a quorum remains. It waits for that: if the node
 // closed first, the others would have to wait for an election timeout.
 func (s *Service) handOver(ctx context.Context) {
 	s.mu.Lock()
@@ -356,11 +356,13 @@ func (s *Service) handOver(ctx context.Context) {
 	if g == nil {
 		return
 	}
-	for _, r := range voters {
-		if r.Node != s.cfg.Node && !r.Learner && s.cfg.Transport != nil && s.cfg.Transport.Alive(r.Node) {
-			s.transferLeader(ctx, g, r.Replica)
-			return
-		}
+	voters = slices.DeleteFunc(slices.Clone(voters), func(r ids.ReplicaDesc) bool { return r.Learner })
+	quorum := len(voters)/2 + 1
+	others := slices.DeleteFunc(voters, func(r ids.ReplicaDesc) bool {
+		return r.Node == s.cfg.Node || s.cfg.Transport == nil || !s.cfg.Transport.Alive(r.Node)
+	})
+	if len(others) >= quorum { // otherwise the successor would only reserve revisions, which the next start would skip
+		s.transferLeader(ctx, g, others[0].Replica)
 	}
 }
 

@@ -360,17 +360,35 @@ func (c *devCluster) watch(i int, n *node.Node) {
 	}
 }
 
-// close stops the sequencer's node first. The other nodes still run then and can record that it has stopped,
-// so no revision is skipped at the next start. Then close stops the others at once. It also closes the
-// listeners of nodes that were never created.
+// sequencer waits up to a second for one of the given nodes to run the sequencer, and returns it or -1.
+func (c *devCluster) sequencer(among []int) int {
+	for end := time.Now().Add(time.Second); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+		for _, i := range among {
+			if b, err := node.NewBootstrap(&c.cfgs[i]); err == nil && c.nodes[i].Sequencer() == b.Self {
+				return i
+			}
+		}
+	}
+	return -1
+}
+
+// close stops the sequencer's node first, and then each of its successors. The other nodes still run then and can
+// record that it has stopped, so no revision is skipped at the next start. Without a quorum, close stops the rest
+// at once. It also closes the listeners of nodes that were never created.
 func (c *devCluster) close() error {
 	close(c.stop)
 	errs := make([]error, len(c.nodes))
-	for i, n := range c.nodes {
-		if b, err := node.NewBootstrap(&c.cfgs[i]); err == nil && n.Sequencer() == b.Self {
-			errs[i] = n.Close() // a second Close, as below, does nothing
+	running := make([]int, len(c.nodes))
+	for i := range running {
+		running[i] = i
+	}
+	for len(running) > len(c.nodes)/2 {
+		i := c.sequencer(running)
+		if i < 0 {
 			break
 		}
+		errs[i] = c.nodes[i].Close() // a second Close, as below, does nothing
+		running = slices.DeleteFunc(running, func(j int) bool { return j == i })
 	}
 	var wg sync.WaitGroup
 	for i, n := range c.nodes {
