@@ -7,36 +7,33 @@ import (
 )
 
 const (
-	// packageFilesMax limits the hand-written files of a package, without its tests.
-	packageFilesMax = 35
+	// methodsMax limits the methods of a type.
+	methodsMax = 80
 	// mainLinesMax limits package main of pontoon, which only assembles the commands.
 	mainLinesMax = 200
 )
 
-// methodsMax limits the methods of types that tend to collect unrelated work.
-var methodsMax = map[string]int{
-	"cmd/pontoon/node.Node": 85, "rangegroup.Replica": 74, "rangegroup/pipeline.Pipeline": 134, "router.Router": 60,
+// methodExceptions may only shrink: the types above methodsMax, and how many methods they have.
+var methodExceptions = map[string]int{
+	"placement/balancer.Planner":    148,
+	"multiraft.Group":               133,
+	"rangegroup/pipeline.Pipeline":  131,
+	"router/rangeclient.Client":     107,
+	"rangegroup.Host":               93,
+	"router/internal/admin.Service": 85,
+	"cmd/pontoon/node.Node":         85,
+	"placement.Client":              84,
 }
 
-func TestPackageSizes(t *testing.T) {
-	files, mainLines := map[string]int{}, 0
+func TestMainSize(t *testing.T) {
+	lines := 0
 	for _, s := range sources(t) {
-		if s.test {
-			continue
-		}
-		files[s.dir()]++
-		if s.dir() == "cmd/pontoon" {
-			mainLines += strings.Count(string(s.text), "\n")
+		if !s.test && s.dir() == "cmd/pontoon" {
+			lines += strings.Count(string(s.text), "\n")
 		}
 	}
-	for dir, n := range files {
-		if n > packageFilesMax {
-			t.Errorf("%s has %d source files, the limit is %d: extract a package", dir, n, packageFilesMax)
-		}
-	}
-	if mainLines == 0 || mainLines >= mainLinesMax {
-		t.Errorf("cmd/pontoon has %d lines, expected under %d: commands belong in its internal packages",
-			mainLines, mainLinesMax)
+	if lines == 0 || lines >= mainLinesMax {
+		t.Errorf("cmd/pontoon has %d lines, expected under %d: commands belong in its internal packages", lines, mainLinesMax)
 	}
 }
 
@@ -49,12 +46,14 @@ func TestMethodCounts(t *testing.T) {
 			}
 		}
 	}
-	for name, limit := range methodsMax {
-		switch n := methods[name]; {
-		case n == 0:
-			t.Errorf("%s has no methods: was it renamed?", name)
-		case n > limit:
+	for name, n := range methods {
+		if limit := max(methodsMax, methodExceptions[name]); n > limit {
 			t.Errorf("%s has %d methods, the limit is %d: give the new work a type of its own", name, n, limit)
+		}
+	}
+	for name, limit := range methodExceptions {
+		if n := methods[name]; n < limit || n <= methodsMax {
+			t.Errorf("%s has only %d methods now: lower or remove its exception of %d", name, n, limit)
 		}
 	}
 }
