@@ -19,10 +19,10 @@ import (
 // TestHeatBehindKey: a row that begins behind a key has the name of the key, without the zero byte.
 func TestHeatBehindKey(t *testing.T) {
 	resp := &pontoonpb.HeatResponse{
-		Columns: []*pontoonpb.HeatColumn{{FromUnix: 0, ToUnix: 60}}, Heat: []float32{1, 2},
-		Rows: []*pontoonpb.HeatRow{{Start: []byte("greeting\x00")}, {Start: []byte("greeting1")}},
+		Columns: []*pontoonpb.HeatColumn{{FromUnix: 0, ToUnix: 60}}, Heat: []float32{1, 2, 0},
+		Rows: []*pontoonpb.HeatRow{{Start: []byte("greeting\x00")}, {Start: []byte("greeting1")}, {Start: []byte("greeting2")}},
 	}
-	if got := busiest(resp, "writes", "greeting2", 9).Prefixes; len(got) != 2 || got[1].Prefix != "greeting" {
+	if got := busiest(resp, "writes", "greet", 9).Prefixes; len(got) != 1 || got[0].Prefix != "greeting" {
 		t.Errorf("%+v", got)
 	}
 }
