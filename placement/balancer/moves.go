@@ -219,7 +219,7 @@ func (p *Planner) departing(g *group, learner int32) int32 {
 		least = math.MaxUint64
 	}
 	for _, v := range g.voters {
-		if g.goal.has(v) {
+		if g.goal.has(v) || learner >= 0 && p.detour(g, v, learner) {
 			continue
 		}
 		var cost uint64
@@ -233,6 +233,13 @@ func (p *Planner) departing(g *group, learner int32) int32 {
 		}
 	}
 	return out
+}
+
+// detour reports whether replacing a voter spreads a range worse than both its voters and its goal do. The pool's
+// cost alone would allow that if the voter is barred.
+func (p *Planner) detour(g *group, out, in int32) bool {
+	t := &p.places
+	return g.pool.bars(out) && t.cost(append(g.others(out), in)) > max(t.cost(g.voters), t.cost(g.goal.nodes))
 }
 
 // departure ranks the voters that a move replaces: the highest goes first. The leader is the last, so that its

@@ -287,3 +287,19 @@ func TestUnmetRuleKeepsVoters(t *testing.T) {
 		}
 	}
 }
+
+// TestMoveOffBarredNodeKeepsSpread: the barred voter is the only one in its zone, so the node in that zone has to
+// replace it, although the goal's other new node comes first.
+func TestMoveOffBarredNodeKeepsSpread(t *testing.T) {
+	c := parseCluster(t, "a/1 b/1 c/1 d/2 e/2 f/3 g/3", "a b* d e g")
+	c.Nodes[6].Labels["role"] = "events"
+	c.Settings = Settings{Replicas: 5, Paused: map[string]bool{Leaders: true}, Rules: rule.NewSet(&rule.Rule{Forbid: []string{"role=events"}})}
+	var p Planner
+	p.prepare(c)
+	p.setGoal(0, p.newGoal(Move{}, []int32{1, 2, 3, 4, 5}))
+	for learner, want := range map[int32]int32{2: 0, 5: 6} {
+		if got := p.departing(p.groupOf(0), learner); got != want {
+			t.Errorf("%s replaces %s, want %s", c.Nodes[learner].Name, c.Nodes[got].Name, c.Nodes[want].Name)
+		}
+	}
+}
