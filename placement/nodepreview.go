@@ -29,18 +29,26 @@ func (s *Service) previewLabels(set *pontoonpb.SetNodeState) (*pontoonpb.PlanRep
 	}
 	c := s.cluster()
 	now := overview.FaultTolerance(c)
+	due := copiesUntil(balancer.Outcome(c), c)
 	if node := nodeOf(c, n.ID); node != nil {
 		node.Labels = n.Labels
 	}
 	then := balancer.Outcome(c)
-	copies := 0
-	for i := range then.Ranges {
-		copies += overview.VotersBeyond(then.Ranges[i].Desc, c.Ranges[i].Desc)
-	}
 	after := overview.ForecastTolerance(then)
-	moves := "Replicas that have to move with these labels: " + humanize.Number(copies) + "."
+	moves := "Replicas that have to move with these labels: 0."
+	if copies := copiesUntil(then, c) - due; copies > 0 {
+		moves = "Replicas that have to move with these labels: " + humanize.Number(copies) + ". Rebalancing may move more."
+	}
 	return &pontoonpb.PlanReply{
 		Tolerance: now.GetNodes(), ToleranceAfter: after.GetNodes(), FaultTolerance: now, FaultToleranceAfter: after,
 		Says: slices.Concat([]string{moves}, overview.ToleranceChange(now, after), overview.RuleWarnings(then)),
 	}, nil
+}
+
+// copiesUntil returns the number of replicas that a cluster has to copy to become its forecast.
+func copiesUntil(then, now *balancer.Cluster) (copies int) {
+	for i := range then.Ranges {
+		copies += overview.VotersBeyond(then.Ranges[i].Desc, now.Ranges[i].Desc)
+	}
+	return copies
 }

@@ -96,7 +96,7 @@ func ExplainNode(c *Cluster, id ids.NodeID) []string {
 	}
 	a := &p.nodes[n]
 	lines := []string{
-		fmt.Sprintf("%s (%s) %s%s: %s", a.title(), p.whereabouts(n), a.standing(), silence(a), humanize.Count(a.replicas, "replica")),
+		fmt.Sprintf("%s (%s) %s: %s", a.title(), p.whereabouts(n), a.availability(), humanize.Count(a.replicas, "replica")),
 	}
 	lines = append(lines, p.levels(n)...)
 	if a.refuses != "" {
@@ -140,7 +140,7 @@ func (p *Planner) describe(n int32, g *group, learner bool) string {
 	if p.little[byBytes] {
 		fill = level[byCount]
 	}
-	return fmt.Sprintf("%s (%s): %s; the node %s%s, at %s of the mean", a.title(), p.whereabouts(n), role, a.standing(), silence(a), percent(fill))
+	return fmt.Sprintf("%s (%s): %s; the node %s, at %s of the mean", a.title(), p.whereabouts(n), role, a.availability(), percent(fill))
 }
 
 // amongPeers returns a node's levels relative to its peers: the nodes that can keep voters, and that the same
@@ -191,14 +191,19 @@ func (p *Planner) levels(n int32) []string {
 	return []string{text, "the cluster has too few " + strings.Join(little, " and ") + " to rebalance by"}
 }
 
-func silence(a *account) string {
+// availability is standing, with what is known of a node that is not live.
+func (a *account) availability() string {
 	if a.Live {
-		return ""
+		return a.standing()
 	}
+	silence := fmt.Sprintf("unreachable for %v", a.Silent.Round(time.Second))
 	if a.Silent < time.Second {
-		return " but is not reporting" // other nodes have heard from it lately
+		silence = "not reporting" // other nodes have heard from it lately
 	}
-	return fmt.Sprintf(" but unreachable for %v", a.Silent.Round(time.Second))
+	if a.State == Up && !a.evicted {
+		return "is down (" + silence + ")"
+	}
+	return a.standing() + " and " + silence
 }
 
 func percent(share float64) string { return fmt.Sprintf("%.0f%%", 100*share) }

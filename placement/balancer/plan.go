@@ -48,6 +48,8 @@ type Health struct {
 	NoQuorum, TooFew int
 	// Moving ranges have a learner.
 	Moving int
+	// Displaced ranges have a voter that their rule excludes, because no eligible node accepts replicas now.
+	Displaced int
 }
 
 // The names of the schedulers, as Settings.Paused, steps and refusals use them.

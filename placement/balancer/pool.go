@@ -82,6 +82,11 @@ func (o *pool) improvable(voters []int32) bool {
 		o.misplaced(voters) > 0 && o.places.findAmong(o.allowed, voters).exists()
 }
 
+// displaces reports whether a rule that has enough nodes must do with a barred one, because they accept no replicas.
+func (o *pool) displaces(voters []int32) bool {
+	return o.keeps == "" && o.misplaced(voters) > 0 && !o.places.findAmong(o.allowed, voters).exists()
+}
+
 // hasChoice reports whether the ranges could live on other eligible nodes than they do.
 func (o *pool) hasChoice() bool { return o.usable > o.target && o.usable >= o.wanted }
 

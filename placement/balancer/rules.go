@@ -175,6 +175,9 @@ func (p *Planner) describeRule(g *group) (lines []string) {
 			lines = append(lines, "the rule does not allow the replica on "+p.nodes[n].title())
 		}
 	}
+	if g.pool.displaces(g.voters) {
+		lines = append(lines, "no other eligible node accepts replicas now: see pontoon node list")
+	}
 	if r.HasLeaders() && !slices.ContainsFunc(g.voters, func(n int32) bool { return r.Prefers(p.nodes[n].Labels) }) {
 		lines = append(lines, "the rule prefers none of its voters as the leader")
 	}

@@ -129,6 +129,7 @@ func (p *Planner) lookAt(i int32) {
 	health := &p.plan.Health
 	health.Moving += b2i(h.learners > 0)
 	health.NoQuorum += b2i(spare < 0)
+	health.Displaced += b2i(f&(sequencer|straddles) == 0 && o.displaces(h.voters))
 	health.TooFew += b2i(h.live < wanted)
 	p.lookAtLeader(i)
 	p.lookAtSize(i)

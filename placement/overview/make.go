@@ -202,6 +202,8 @@ func (v *view) verdict(out *pontoonpb.OverviewResponse) string {
 		return "No problems, but " + out.Warnings[0].Text + "."
 	case v.mayFail == 0 && len(out.Warnings) == 0:
 		return "No problems, but a rule gives some ranges too few replicas to tolerate a node failure."
+	case len(out.Warnings) > 0 && out.Warnings[0].Kind == kindDisplaced:
+		return "No problems, but some replicas are on nodes that their rule excludes."
 	case len(out.Warnings) > 0:
 		return "No problems, but a disk is nearly full."
 	case v.blocked:

@@ -141,7 +141,7 @@ func (v *view) domainRemedy(d *pontoonpb.DomainTolerance) string {
 	case v.of[fewer].total+v.of[lost].total > 0:
 		return "restart the unreachable nodes"
 	case len(d.Fatal)+len(d.Tolerated) < 3:
-		return fmt.Sprintf("add nodes in a third %s, or remove %[1]s from the spreadBy setting", d.Label)
+		return fmt.Sprintf("add nodes in a third %s; to accept the risk, remove %[1]s from the spreadBy setting", d.Label)
 	case v.domainsStaying(d.Label) < 3:
 		return fmt.Sprintf("add nodes in a third %s, or cancel the decommission with pontoon node undrain", d.Label)
 	case v.Work.Replicas > 0:

@@ -17,6 +17,9 @@ const (
 	kindShortOfSpace = "disk-short-of-space"
 )
 
+// kindDisplaced warns of replicas on nodes that their rule excludes.
+const kindDisplaced = "rule-displaced"
+
 const diskRemedy = "free disk space, increase the disk size or --quota-backend-bytes, or add nodes"
 
 // nearlyFullPercent leaves time to react before a node stops receiving replicas, by default at 90%.
@@ -86,6 +89,14 @@ func (s *State) shedding(n *balancer.Node) (text string) {
 // warnings returns what needs attention although the cluster is healthy.
 func (s *State) warnings() []*pontoonpb.Problem {
 	out := s.shortages()
+	if s.Plan != nil && s.Plan.Health.Displaced > 0 {
+		out = slices.Insert(out, 0, &pontoonpb.Problem{
+			Kind: kindDisplaced, RangesTotal: uint32(s.Plan.Health.Displaced),
+			Text: "placement rules are not met for " + humanize.GroupedCount(s.Plan.Health.Displaced, "range") +
+				": replicas are on excluded nodes, because eligible ones lack disk space, or are drained or unreachable",
+			Remedy: "bring these nodes back into service, or add an eligible node; see pontoon rule list",
+		})
+	}
 	var disks []string
 	for i := range s.Cluster.Nodes {
 		if n := &s.Cluster.Nodes[i]; s.nearlyFull(i) && !s.shortOfSpace(i) {

@@ -127,3 +127,16 @@ func TestRuleAndLabelEvents(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+// TestDisplacedWarning: status mentions the rule while its third node cannot take the replica back.
+func TestDisplacedWarning(t *testing.T) {
+	for free, want := range map[uint64]bool{9: true, 50: false} {
+		s := lackingSpace(t, "n1 zone=a\nn2 zone=a\nn3 zone=a\nn4 zone=b\nrange 3 - max n2* n3 n4", free)
+		s.Cluster.Settings.Rules = rule.NewSet(&rule.Rule{Require: []string{"zone=a"}})
+		s.Plan = balancer.MakePlan(s.Cluster)
+		o := Make(s, nil)
+		if got := slices.ContainsFunc(o.Warnings, func(p *pontoonpb.Problem) bool { return p.Kind == kindDisplaced }); got != want {
+			t.Errorf("with %d%% free: warnings %v", free, o.Warnings)
+		}
+	}
+}
