@@ -92,6 +92,29 @@ func TestReadingStopsAtGrant(t *testing.T) {
 	})
 }
 
+// TestLimitWithLargeValues: a node without the replica stops at the limit, even if each piece has only one key.
+func TestLimitWithLargeValues(t *testing.T) {
+	const keys, size = 30, 128 << 10
+	bubble(t, 4, nil, func(c *fakeCluster) {
+		for i := range keys {
+			c.nodes[1].put(t, fmt.Sprintf("a%03d", i), strings.Repeat("v", size))
+		}
+		for _, n := range c.nodes {
+			n.memory = budget.New(16 * mib)
+			n.Memory = n.memory
+			n.Open(rangeclient.Config{})
+			n.open(t, Config{})
+		}
+		for id, n := range c.nodes {
+			before := c.ValueBytesRead.Load()
+			resp, err := n.readKeys(&pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b"), Limit: 3})
+			if read := (c.ValueBytesRead.Load() - before) / size; err != nil || len(resp.Kvs) != 3 || !resp.More || read > keys/2 {
+				t.Errorf("node %d: %d keys after reading %d, %v", id, len(resp.GetKvs()), read, err)
+			}
+		}
+	})
+}
+
 // TestReadsWaitForMemory: a Txn with a range, and a get of a large value, wait while memory is short.
 func TestReadsWaitForMemory(t *testing.T) {
 	withMemory(t, 32*mib, func(n *served) {

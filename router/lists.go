@@ -108,7 +108,7 @@ func (rt *Router) large(ctx context.Context, r *pb.RangeRequest, each int64) (*p
 			return nil, err
 		}
 		if l.need(l.bytes) >= rt.memory.Most(budget.Lists) {
-			return nil, sendbuf.TooLarge(l.bytes, rt.memory.Most(budget.Lists))
+			return nil, sendbuf.TooLarge(l.need(l.bytes), rt.memory.Most(budget.Lists))
 		}
 		l.expected = max(l.expected, 2*l.bytes)
 		l.bytes = 0

@@ -79,7 +79,7 @@ func (a *Allowance) check(bytes int64) error {
 	}
 	return status.Errorf(codes.ResourceExhausted,
 		"pontoon: the response exceeds the %d MiB that this node's --memory-limit allows for a transaction: "+
-			"set a limit on its ranges, or read them outside the transaction", a.Most()>>20)
+			"set a limit on its reads, delete fewer keys at a time with prev_kv, or raise the limit", a.Most()>>20)
 }
 
 // grow makes the grant hold total bytes, of which the current request needs need.

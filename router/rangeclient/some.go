@@ -107,8 +107,9 @@ func (rd *reader) readRest(
 	ctx *deadlineContext, r *Route, node ids.NodeID, req *pb.RangeRequest, span ids.Span, at ids.Revision,
 	resp *pb.RangeResponse,
 ) error {
-	s := &rd.some
-	for last, have := resp.Kvs, s.have; resp.More; {
+	s, limit := &rd.some, eval.PlanRange(req).Limit
+	// If each answer holds only one large key, the other node always has more, even beyond the limit.
+	for last, have := resp.Kvs, s.have; resp.More && (limit == 0 || int64(len(resp.Kvs)) < limit); {
 		if have += sizeOf(last); s.most > 0 && (s.probe || have > s.most) {
 			s.exceeded = true
 			return nil

@@ -15,7 +15,7 @@ const leaseStatusBytes = 12
 // TooLarge is the error for an answer that can never fit.
 func TooLarge(bytes, most int64) error {
 	return status.Errorf(codes.ResourceExhausted,
-		"pontoon: the response needs %d MiB or more, but this node allows %d MiB per "+
+		"pontoon: the response needs %d MiB of memory or more, but this node allows %d MiB per "+
 			"response: paginate with a limit, use RangeStream, or raise --memory-limit",
 		bytes>>20, most>>20)
 }
