@@ -102,7 +102,4 @@ type ScanOptions struct {
 	WithoutValue bool
 	// KeysOnly leaves the whole Version undefined, so that no record is loaded.
 	KeysOnly bool
-	// Skipped, if set, is called when the scan reads a version of a key that it does not return: a tombstone, or
-	// in a forward scan a version that is too new. If it returns false, the scan ends.
-	Skipped func(key []byte) (more bool)
 }

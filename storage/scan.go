@@ -20,7 +20,17 @@ const (
 // or in reverse order with opt.Reverse. Key and version are valid only during the call. fn may read the same
 // view.
 func (v *View) Scan(span ids.Span, at ids.Revision, opt ScanOptions, fn func(key []byte, ver *Version) (more bool)) error {
-	sc := scan{v: v, at: at, reverse: opt.Reverse, need: needValues, fn: fn, skipped: opt.Skipped}
+	return v.ScanMetered(span, at, opt, nil, fn)
+}
+
+// ScanMetered is Scan for callers that bound their work. It calls skipped, unless that is nil, for each version
+// that it reads but does not return: a tombstone, or in a forward scan a version that is too new. If skipped
+// returns false, the scan ends.
+func (v *View) ScanMetered(
+	span ids.Span, at ids.Revision, opt ScanOptions,
+	skipped func(key []byte) (more bool), fn func(key []byte, ver *Version) (more bool),
+) error {
+	sc := scan{v: v, at: at, reverse: opt.Reverse, need: needValues, fn: fn, skipped: skipped}
 	if opt.KeysOnly {
 		sc.need = needKeys
 	} else if opt.WithoutValue {

@@ -95,11 +95,17 @@ func (s *pipelineState) metered(fn func([]byte, *storage.Version) bool) func([]b
 	return func(key []byte, v *storage.Version) bool { return s.charge(1, len(key)+len(v.Value)) && fn(key, v) }
 }
 
+// scanOptions are the arguments of storage.View.ScanMetered.
+type scanOptions struct {
+	storage.ScanOptions
+	skipped func(key []byte) (more bool)
+}
+
 // options returns the options of a scan. A metered scan also pays for the tombstones that it steps over.
-func (s *pipelineState) options(withValue, metered bool) storage.ScanOptions {
-	opt := storage.ScanOptions{WithoutValue: !withValue}
+func (s *pipelineState) options(withValue, metered bool) scanOptions {
+	opt := scanOptions{ScanOptions: storage.ScanOptions{WithoutValue: !withValue}}
 	if metered {
-		opt.Skipped = func([]byte) bool { return s.charge(1, 0) }
+		opt.skipped = func([]byte) bool { return s.charge(1, 0) }
 	}
 	return opt
 }
@@ -128,8 +134,8 @@ func (s *pipelineState) Scan(span ids.Span, withValue bool, fn func(key []byte, 
 	return s.scanError(s.scan(span, s.options(withValue, true), s.metered(fn)))
 }
 
-// scan is Scan with the caller's limits. If opt.Skipped ends it, the keys that fn has seen are incomplete.
-func (s *pipelineState) scan(span ids.Span, opt storage.ScanOptions, fn func(key []byte, v *storage.Version) bool) error {
+// scan is Scan with the caller's limits. If opt.skipped ends it, the keys that fn has seen are incomplete.
+func (s *pipelineState) scan(span ids.Span, opt scanOptions, fn func(key []byte, v *storage.Version) bool) error {
 	// The overlay is small, because the pipeline is bounded, and scans inside transactions are rare. Sorting
 	// its keys for each scan is cheaper than keeping it sorted for every put.
 	var pending []string
@@ -144,7 +150,7 @@ func (s *pipelineState) scan(span ids.Span, opt storage.ScanOptions, fn func(key
 		return e.version.Tombstone || fn([]byte(k), &e.version)
 	}
 	more := true
-	err := s.view.Scan(span, eval.PendingBase-1, opt,
+	err := s.view.ScanMetered(span, eval.PendingBase-1, opt.ScanOptions, opt.skipped,
 		func(key []byte, v *storage.Version) bool {
 			for more && len(pending) > 0 && pending[0] < string(key) {
 				more = emit(pending[0])
@@ -170,7 +176,8 @@ func (s *pipelineState) scan(span ids.Span, opt storage.ScanOptions, fn func(key
 func (s *pipelineState) ScanAt(
 	span ids.Span, at ids.Revision, withValue bool, fn func(key []byte, v *storage.Version) bool,
 ) error {
-	return s.scanError(s.view.Scan(span, at, s.options(withValue, true), s.metered(fn)))
+	opt := s.options(withValue, true)
+	return s.scanError(s.view.ScanMetered(span, at, opt.ScanOptions, opt.skipped, s.metered(fn)))
 }
 
 // see is scan for callers that keep the keys and versions. A single key is looked up. If it is metered, it
@@ -203,7 +210,7 @@ func (s *pipelineState) see(
 func (s *pipelineState) count(span ids.Span, metered bool) (n int64, err error) {
 	opt := s.options(false, metered)
 	opt.KeysOnly = true
-	err = s.view.Scan(span, eval.PendingBase-1, opt, func([]byte, *storage.Version) bool {
+	err = s.view.ScanMetered(span, eval.PendingBase-1, opt.ScanOptions, opt.skipped, func([]byte, *storage.Version) bool {
 		n++
 		return !metered || s.charge(1, 0)
 	})
@@ -239,7 +246,7 @@ func (s *pipelineState) head(span ids.Span, n int64) (head ids.Span, keys int64,
 		keys++
 		return true
 	}
-	err = s.view.Scan(span, eval.PendingBase-1, storage.ScanOptions{KeysOnly: true, Skipped: step},
+	err = s.view.ScanMetered(span, eval.PendingBase-1, storage.ScanOptions{KeysOnly: true}, step,
 		func(key []byte, _ *storage.Version) bool { return step(key) })
 	return head, keys, err
 }
