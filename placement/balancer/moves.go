@@ -219,7 +219,7 @@ func (p *Planner) departing(g *group, learner int32) int32 {
 		least = math.MaxUint64
 	}
 	for _, v := range g.voters {
-		if g.goal.has(v) || learner >= 0 && p.detour(g, v, learner) {
+		if g.goal.has(v) || learner >= 0 && g.detour(&p.places, v, learner) {
 			continue
 		}
 		var cost uint64
@@ -237,8 +237,7 @@ func (p *Planner) departing(g *group, learner int32) int32 {
 
 // detour reports whether replacing a voter spreads a range worse than both its voters and its goal do. The pool's
 // cost alone would allow that if the voter is barred.
-func (p *Planner) detour(g *group, out, in int32) bool {
-	t := &p.places
+func (g *group) detour(t *places, out, in int32) bool {
 	return g.pool.bars(out) && t.cost(append(g.others(out), in)) > max(t.cost(g.voters), t.cost(g.goal.nodes))
 }
 
