@@ -37,6 +37,10 @@ type translating struct {
 	rejected error       // gRPC would turn an error of Unmarshal into Internal
 }
 
+// Name is empty, because gRPC appends it to the content type, which the gateway passes on as a header. etcd's is
+// plain application/grpc.
+func (*translating) Name() string { return "" }
+
 // Unmarshal implements encoding.CodecV2.
 func (t *translating) Unmarshal(data mem.BufferSlice, into any) error {
 	if t.conn != nil && data.Len() >= CountedBytes {
