@@ -4,7 +4,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/cpu"
+	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 )
 
 // pace lets the cluster's clients go first: while CPUs are short, a snapshot takes a quarter of one. It is

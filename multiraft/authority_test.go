@@ -3,7 +3,7 @@ package multiraft
 import (
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/vouch"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 )
 
 // A leader that has voted for its successor does not vouch for itself, even before its role is published.

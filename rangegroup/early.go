@@ -1,7 +1,7 @@
 package rangegroup
 
 import (
-	"github.com/pontoon-kv/pontoon/internal/vouch"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )

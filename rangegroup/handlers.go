@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/pontoon-kv/pontoon/internal/vouch"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"

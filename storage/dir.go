@@ -12,7 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
-	"github.com/pontoon-kv/pontoon/internal/fsync"
+	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
 	"go.uber.org/zap"
 )
 

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/internal/fsync"
+	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
 )
 
 // disk is the file system that Pebble uses. It adds what Pebble leaves to its caller:

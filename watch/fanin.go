@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/pontoon-kv/pontoon/internal/invariants"
-	"github.com/pontoon-kv/pontoon/internal/pace"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"filippo.io/age"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/internal/longtest"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/longtest"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 

@@ -16,7 +16,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/e2e/history"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
-	"github.com/pontoon-kv/pontoon/internal/longtest"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )

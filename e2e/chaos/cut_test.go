@@ -12,7 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/client"
 	"github.com/pontoon-kv/pontoon/e2e/history"
-	"github.com/pontoon-kv/pontoon/internal/longtest"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 // proxy passes the connections of clients on to a node, until a test cuts them.

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/e2e/proc"
-	"github.com/pontoon-kv/pontoon/internal/testport"
+	"github.com/pontoon-kv/pontoon/internal/testing/testport"
 )
 
 // firewall stands in front of the peer port of every node, and silently drops what passes over the

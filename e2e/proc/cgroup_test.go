@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/cgroup"
+	"github.com/pontoon-kv/pontoon/internal/sys/cgroup"
 )
 
 // memoryParent returns the nearest cgroup of this process whose children can have a memory limit.

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
-	"github.com/pontoon-kv/pontoon/internal/testport"
+	"github.com/pontoon-kv/pontoon/internal/testing/testport"
 )
 
 // Build builds the pontoon binary into checkout.BinDir(dir), and returns its path.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/longtest"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 // built is the binary that all tests of this package run. The first one builds it.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/internal/longtest"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 // TestDeposedSequencers deposes the sequencer repeatedly while its node keeps leading ranges, on delayed links

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/internal/longtest"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 // TestEverythingAtOnce is one fixed mix, under a heavier load than TestSwarm: delayed links, deposed sequencers, partitions into

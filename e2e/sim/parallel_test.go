@@ -15,7 +15,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/longtest"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 // A simulation mostly runs one goroutine at a time, so one process cannot keep several cores busy. TestMain therefore

@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 var packages = map[string][]string{
 	"cmd/pontoon": {
 		"router", "audit", "auth", "backup", "txn", "watch", "lease", "rangegroup", "placement", "multiraft",
-		"internal/mesh", "storage", "proto",
+		"cmd/pontoon/node/internal", "storage", "proto",
 	},
 	"client": {"proto/callspb"}, // programs of others import it
 	"e2e": {
@@ -44,12 +44,12 @@ var packages = map[string][]string{
 	},
 	"router": {
 		"router/carry", "router/grpcserver", "router/guard", "router/rangeclient", "router/rangefeed",
-		"audit", "auth", "backup", "rangegroup",
+		"router/internal", "audit", "auth", "backup", "rangegroup",
 		"txn", "watch", "lease", "proto",
 	},
-	"router/carry":       {"proto"},
-	"router/grpcserver":  {},
-	"router/guard":       {"router/rangeclient", "auth", "rangegroup/eval", "proto"},
+	"router/carry":       {"router/internal/intake", "proto"},
+	"router/grpcserver":  {"router/internal/intake"},
+	"router/guard":       {"router/rangeclient", "router/internal/sniff", "auth", "rangegroup/eval", "proto"},
 	"router/rangefeed":   {"router/rangeclient", "auth", "rangegroup", "watch", "proto"},
 	"router/rangeclient": {"auth", "rangegroup", "proto"},
 
@@ -82,8 +82,11 @@ var packages = map[string][]string{
 	"internal":  {"proto"},
 	"proto":     {},
 
-	"multiraft/transport/framenet": {},
-	"internal/mesh":                {"multiraft/transport", "proto"},
+	"multiraft/transport/framenet":      {},
+	"router/internal/intake":            {},
+	"router/internal/sniff":             {},
+	"cmd/pontoon/node/internal/tracing": {},
+	"cmd/pontoon/node/internal/mesh":    {"multiraft/transport", "proto"},
 }
 
 // outside says which packages may touch a module of others; packages below it that all may use are listed as
@@ -104,7 +107,7 @@ var outside = []struct {
 	{"github.com/spf13/cobra", []string{"cmd/pontoon"}, nil},
 	{"github.com/spf13/pflag", []string{"cmd/pontoon"}, nil},
 	{"github.com/hashicorp/memberlist", []string{"placement"}, nil},
-	{"go.opentelemetry.io", []string{"internal"}, nil},
+	{"go.opentelemetry.io", []string{"cmd/pontoon/node/internal/tracing"}, nil},
 	{"github.com/DeRuina/timberjack", []string{"cmd/pontoon"}, nil},
 	{"go.etcd.io/etcd/server", nil, nil}, // peers are compared with, not built on
 	{"math/rand", nil, []string{"math/rand/v2"}},

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/humanize"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 

@@ -3,8 +3,8 @@ package sequencer
 import (
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/pace"
-	"github.com/pontoon-kv/pontoon/internal/vouch"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

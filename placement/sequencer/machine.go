@@ -3,7 +3,7 @@ package sequencer
 import (
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/pace"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -3,7 +3,7 @@ package sequencer
 import (
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/vouch"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 )
 
 // This file is the Exchanger's part in proofs that the requesting node collects. See package vouch.

@@ -3,7 +3,7 @@ package sequencer
 import (
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/vouch"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 )
 
 // A response that waits for the sequencer's proof is overtaken by an unproven one. Release may not take back

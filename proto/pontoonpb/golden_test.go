@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/golden"
+	"github.com/pontoon-kv/pontoon/internal/testing/golden"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"

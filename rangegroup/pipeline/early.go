@@ -1,7 +1,7 @@
 package pipeline
 
 import (
-	"github.com/pontoon-kv/pontoon/internal/vouch"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 )
 

@@ -3,7 +3,7 @@ package pipeline
 import (
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/vouch"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"

@@ -15,8 +15,8 @@ import (
 	"context"
 	"reflect"
 
-	"github.com/pontoon-kv/pontoon/internal/intake"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
+	"github.com/pontoon-kv/pontoon/router/internal/intake"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/metadata"

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/intake"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
+	"github.com/pontoon-kv/pontoon/router/internal/intake"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"

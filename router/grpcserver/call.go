@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/pontoon-kv/pontoon/internal/intake"
+	"github.com/pontoon-kv/pontoon/router/internal/intake"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/mem"

@@ -1,7 +1,7 @@
 package grpcserver
 
 import (
-	"github.com/pontoon-kv/pontoon/internal/intake"
+	"github.com/pontoon-kv/pontoon/router/internal/intake"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 

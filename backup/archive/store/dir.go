@@ -14,7 +14,7 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/internal/fsync"
+	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
 )
 
 // directory is a Store in a directory, which may be mounted from elsewhere. An object is written to a

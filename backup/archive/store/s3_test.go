@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
-	"github.com/pontoon-kv/pontoon/internal/longtest"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 const impatience = 100 * time.Millisecond

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/cgroup"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/sys/cgroup"
 )
 
 // partMax bounds a part of a node. It is less than nodes can send each other in one message.

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/golden"
+	"github.com/pontoon-kv/pontoon/internal/testing/golden"
 )
 
 // TestMetricNames compares the metrics of a running node with a golden file. Dashboards and alerts rely on

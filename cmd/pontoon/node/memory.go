@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pontoon-kv/pontoon/internal/cgroup"
+	"github.com/pontoon-kv/pontoon/internal/sys/cgroup"
 	"go.uber.org/zap"
 )
 

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
 	"github.com/pontoon-kv/pontoon/internal/loglines"
-	"github.com/pontoon-kv/pontoon/internal/longtest"
-	"github.com/pontoon-kv/pontoon/internal/tracing"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/txn"

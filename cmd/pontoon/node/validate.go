@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/audit"
-	"github.com/pontoon-kv/pontoon/internal/tracing"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
 )
 
 // ConfigError is a setting that cannot work. It has the flag, what is wrong with it, and what to do.

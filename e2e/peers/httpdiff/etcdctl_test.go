@@ -11,7 +11,7 @@ import (
 
 	"go.etcd.io/etcd/etcdctl/v3/ctlv3"
 
-	"github.com/pontoon-kv/pontoon/internal/golden"
+	"github.com/pontoon-kv/pontoon/internal/testing/golden"
 )
 
 // optionLine is a flag in the output of `etcdctl options`: its name, its type, and its default.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
-	"github.com/pontoon-kv/pontoon/internal/golden"
+	"github.com/pontoon-kv/pontoon/internal/testing/golden"
 )
 
 // site is a web site whose pages may use both clusters. Their defaults differ; see package httpdiff.

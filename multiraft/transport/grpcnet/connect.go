@@ -10,8 +10,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/rejection"
-	"github.com/pontoon-kv/pontoon/internal/tlsserve"
+	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
+	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/golden"
+	"github.com/pontoon-kv/pontoon/internal/testing/golden"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/framenet"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"

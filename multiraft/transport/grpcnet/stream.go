@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"net"
 
-	"github.com/pontoon-kv/pontoon/internal/rawio"
-	"github.com/pontoon-kv/pontoon/internal/tlsserve"
+	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/internal/sys/rawio"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/framenet"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/credentials"

@@ -3,7 +3,7 @@ package announced
 import (
 	"context"
 
-	"github.com/pontoon-kv/pontoon/internal/intake"
+	"github.com/pontoon-kv/pontoon/router/internal/intake"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"

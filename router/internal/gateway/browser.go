@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/gorilla/websocket"
-	"github.com/pontoon-kv/pontoon/internal/sniff"
-	"github.com/pontoon-kv/pontoon/internal/tlsserve"
+	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/router/internal/sniff"
 )
 
 // anyOrigin in ServerConfig.Origins allows the pages of every site.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/golden"
+	"github.com/pontoon-kv/pontoon/internal/testing/golden"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 )

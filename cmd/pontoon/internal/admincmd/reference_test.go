@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/golden"
+	"github.com/pontoon-kv/pontoon/internal/testing/golden"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cmdtest"
-	"github.com/pontoon-kv/pontoon/internal/testport"
+	"github.com/pontoon-kv/pontoon/internal/testing/testport"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"

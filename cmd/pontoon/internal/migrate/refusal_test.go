@@ -14,7 +14,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/internal/longtest"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 )

@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
-	"github.com/pontoon-kv/pontoon/internal/testport"
+	"github.com/pontoon-kv/pontoon/internal/testing/testport"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/internal/fsync"
+	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )

@@ -14,7 +14,7 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/pontoon-kv/pontoon/internal/mesh"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/mesh"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"google.golang.org/grpc/codes"

@@ -6,8 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/pontoon-kv/pontoon/internal/rawio"
-	"github.com/pontoon-kv/pontoon/internal/tlsserve"
+	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/internal/sys/rawio"
 	"go.uber.org/zap"
 )
 

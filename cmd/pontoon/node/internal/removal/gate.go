@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/pontoon-kv/pontoon/internal/mesh"
-	"github.com/pontoon-kv/pontoon/internal/rejection"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/mesh"
+	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/testport"
+	"github.com/pontoon-kv/pontoon/internal/testing/testport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	collector "go.opentelemetry.io/proto/otlp/collector/trace/v1"

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/cgroup"
+	"github.com/pontoon-kv/pontoon/internal/sys/cgroup"
 )
 
 // Meter measures how many CPUs this process uses, and how many it may use. A process in a control group may
