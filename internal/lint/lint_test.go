@@ -85,7 +85,7 @@ var packages = map[string][]string{
 	"multiraft/transport/framenet":      {},
 	"router/internal/intake":            {},
 	"router/internal/sniff":             {},
-	"cmd/pontoon/node/internal/tracing": {},
+	"cmd/pontoon/node/internal/tracing": {"proto"},
 	"cmd/pontoon/node/internal/mesh":    {"multiraft/transport", "proto"},
 }
 
