@@ -458,7 +458,7 @@ func (h *Host) watchNodes() {
 	for _, n := range peers {
 		lives := h.cfg.Transport.Alive(n)
 		if h.lived[n] && !lives {
-			h.mention(zap.InfoLevel, "node is silent; its ranges need new leaders",
+			h.mention(zap.InfoLevel, "node is unreachable; its ranges need new leaders",
 				zap.Stringer("node", n))
 			h.WakeNode(n)
 		}

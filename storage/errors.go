@@ -54,7 +54,7 @@ type CorruptError struct {
 
 func (e *CorruptError) Error() string {
 	return fmt.Sprintf("data directory %s is corrupt (%s): check the disk and replace the node: "+
-		"run `etcdctl member remove` and `etcdctl member add`, move the damaged --data-dir aside, and restart with "+
+		"run `etcdctl member remove` and `etcdctl member add`, move the corrupt --data-dir aside, and restart with "+
 		"`--initial-cluster-state=existing` (a node that was added with --join needs only the removal); "+
 		"if there is no quorum without this node, run `pontoon salvage`",
 		e.Dir, e.cause())

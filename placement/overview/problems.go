@@ -328,8 +328,8 @@ func (p *problems) ranges() {
 		})
 	}
 	since := humanize.Duration(p.of[leaderless].since)
-	add(lost, KindNoMajority, saves, "range %d has lost quorum (no majority)",
-		"%s ranges have lost quorum (no majority)")
+	add(lost, KindNoMajority, saves, "range %d has lost quorum",
+		"%s ranges have lost quorum")
 	add(leaderless, KindLeaderless, "run pontoon range explain to find the cause",
 		"range %d has had no leader for "+since, "%s ranges have no leader, the longest for "+since)
 	add(few, KindFewReplicas, "", "range %d is under-replicated", "%s ranges are under-replicated")
@@ -427,7 +427,7 @@ func (p *problems) silent(n *balancer.Node, more *Node) {
 func (p *problems) margin() {
 	if p.of[lost].total == 0 && p.guarded.Nodes == 0 && !p.small {
 		p.add(KindNoMargin, &pontoonpb.Problem{
-			Text:   "no fault tolerance left: another node failure would lose quorum (no majority)",
+			Text:   "no fault tolerance left: another node failure would lose quorum",
 			Remedy: "restart the unreachable nodes, or add a node",
 		})
 	}

@@ -197,7 +197,7 @@ func (p *peer) checkLiveness(now int64) {
 		p.t.log.Info("node is reachable again", zap.Stringer("node", p.id))
 		return
 	}
-	p.t.log.Warn("node is silent; marking it unreachable", zap.Stringer("node", p.id), zap.Duration("for", time.Duration(now-heard)))
+	p.t.log.Warn("node is unreachable", zap.Stringer("node", p.id), zap.Duration("for", time.Duration(now-heard)))
 	for _, f := range p.t.onDown {
 		p.t.finisher.Do(func() { f(p.id) })
 	}

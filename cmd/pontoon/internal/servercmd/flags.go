@@ -67,10 +67,13 @@ func (v sizeValue) String() string {
 // unitValue lets an integer flag also take a size with a unit.
 type unitValue struct{ pflag.Value }
 
-// acceptUnits makes a flag a unitValue.
+// acceptUnits makes a flag a unitValue, and shows its default in MiB if that is exact.
 func acceptUnits(fs *pflag.FlagSet, name string) {
 	f := fs.Lookup(name)
 	f.Value = unitValue{f.Value}
+	if n, _ := strconv.ParseInt(f.DefValue, 10, 64); n > 0 && n%(1<<20) == 0 {
+		f.DefValue = strconv.FormatInt(n>>20, 10) + "MiB"
+	}
 }
 
 func (v unitValue) Set(s string) error {

@@ -24,11 +24,11 @@ type logOptions struct {
 }
 
 func (o *logOptions) register(fs *pflag.FlagSet) {
-	o.level, o.format, o.outputs = "info", "json", []string{"default"}
+	o.level, o.format, o.outputs = "info", "json", []string{"stderr"}
 	o.rotation = `{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}`
 	fs.StringVar(&o.level, "log-level", o.level, "log level: debug, info, warn, error, panic or fatal")
 	fs.StringVar(&o.format, "log-format", o.format, "log format: json or console")
-	fs.Var(cli.ListValue{To: &o.outputs}, "log-outputs", "comma-separated log destinations: stderr (or default), stdout, or file paths")
+	fs.Var(cli.ListValue{To: &o.outputs}, "log-outputs", "comma-separated log destinations: stderr, stdout or file paths; etcd's value default means stderr")
 	fs.BoolVar(&o.rotate, "enable-log-rotation", false, "rotate the log file in --log-outputs when it reaches its maximum size")
 	fs.StringVar(&o.rotation, "log-rotation-config-json", o.rotation,
 		"log rotation settings: maxsize (MB), maxage (days) and maxbackups (0: keep all files)")

@@ -107,8 +107,7 @@ function actsOf(n: NodeOverview): string[] {
     case 'NODE_UP':
       return n.standing.live ? ['drain', 'decommission', 'why'] : ['remove', 'why']
   }
-  const undo = stateOf(n) === 'NODE_DRAINING' ? 'undrain' : 'recommission'
-  return n.standing.live ? [undo, 'why'] : [undo, 'remove', 'why']
+  return n.standing.live ? ['undrain', 'why'] : ['undrain', 'remove', 'why']
 }
 
 /** What each act wants of a node. */
@@ -124,7 +123,7 @@ const changes: Record<
   decommission: {
     state: 'NODE_LEAVING',
     title: (n) => `Decommission ${n}`,
-    done: (n) => `${n} is decommissioning. You can recommission it until its last replica has moved.`,
+    done: (n) => `${n} is decommissioning. Until its last replica has moved, undrain cancels that.`,
     severe: true,
   },
   remove: {
@@ -134,7 +133,6 @@ const changes: Record<
     severe: true,
   },
   undrain: { state: 'NODE_UP', title: (n) => `Undrain ${n}`, done: (n) => `${n} is back in service.` },
-  recommission: { state: 'NODE_UP', title: (n) => `Recommission ${n}`, done: (n) => `${n} is back in service.` },
 }
 
 function Detail({ n, act = '', close }: { n: NodeOverview; act: string | undefined; close: () => void }) {
