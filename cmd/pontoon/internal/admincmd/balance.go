@@ -180,8 +180,8 @@ func (p *planView) Print(w io.Writer, wide bool) error {
 	} {
 		if len(part.steps) == 0 {
 			text := "none"
-			if part.title == "Next" && p.Rebalancing != nil && p.Rebalancing.ReplicasLeft > 0 {
-				text = "nothing can start now; " + humanize.Count(p.Rebalancing.ReplicasLeft, "replica") + " left"
+			if part.title == "Next" && p.Rebalancing != nil {
+				text = p.Rebalancing.whyNoSteps()
 			}
 			fmt.Fprintf(w, "\n%s: %s\n", part.title, text)
 			continue

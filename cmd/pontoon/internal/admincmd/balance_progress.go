@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -42,6 +43,15 @@ func (r *rebalancingView) print(p *page) {
 	for _, text := range r.WaitsFor {
 		p.entry("Waiting", text)
 	}
+}
+
+// whyNoSteps explains a plan without steps while work is left. Leader transfers, splits and merges are never queued:
+// those that are left are the steps of the last periodic plan, which has already sent them.
+func (r *rebalancingView) whyNoSteps() string {
+	if r.ReplicasLeft > 0 {
+		return "nothing can start now; " + humanize.Count(r.ReplicasLeft, "replica") + " left"
+	}
+	return "none; the steps that are left have started, and count until the next plan sees them done"
 }
 
 // withProgress adds the cluster's rate, estimate and obstacles to a stage of a command that waits for replicas.

@@ -159,7 +159,7 @@ func newClusterView(a *cli.Conn, o *pontoonpb.OverviewResponse) *clusterView {
 	v := &clusterView{
 		ClusterID: fmt.Sprintf("%x", o.ClusterId), Revision: o.Revision, Sequencer: a.NodeName(o.Sequencer),
 		Live: &live, Ranges: &ranges, Tolerance: &o.MayFail, Alarms: []string{}, UnderWay: []stepView{},
-		Jobs: len(o.Jobs), Paused: []string{}, Problems: []string{},
+		Jobs: runningJobs(o.Jobs), Paused: []string{}, Problems: []string{},
 		Disks: o.Fills, FullSeconds: o.FullInSeconds, Speed: o.Speed, Versions: map[string]string{},
 		Missing: o.Errors, Domains: newDomainViews(o.FaultTolerance), Rebalancing: newRebalancingView(o.Rebalancing),
 		verdict: o.Verdict, survives: o.Survives,

@@ -56,6 +56,16 @@ func newJobListCommand() *cobra.Command {
 	return cmd
 }
 
+// runningJobs counts the jobs that still have work to do. A pin only keeps a finished split or move in place.
+func runningJobs(jobs []*pontoonpb.JobRecord) (count int) {
+	for _, j := range jobs {
+		if j.UntilUnix == 0 {
+			count++
+		}
+	}
+	return count
+}
+
 // decommissions lists the nodes that are leaving. That is a state of the node, so it has no job ID.
 func decommissions(a *cli.Conn, p *pontoonpb.PlanReply) (jobs []jobView) {
 	for _, n := range newNodeTable(a, p).Nodes {
