@@ -15,7 +15,6 @@ const (
 
 // methodExceptions may only shrink: the types above methodsMax, and how many methods they have.
 var methodExceptions = map[string]int{
-	"placement/balancer.Planner":    148,
 	"multiraft.Group":               133,
 	"rangegroup/pipeline.Pipeline":  131,
 	"router/rangeclient.Client":     107,

@@ -36,47 +36,68 @@ func (x *setIndex) of(nodes []int32) int32 {
 	return at
 }
 
-// layOut finds a pool's copysets and the nodes' quotas, and queues the moves to a better layout if one is needed.
-func (p *Planner) layOut(o *pool) {
-	if p.cutOff || !slices.ContainsFunc(p.pools.all, (*pool).hasChoice) {
+// balanceCounts evens out the nodes' numbers of replicas, pool by pool.
+func (p *Planner) balanceCounts() {
+	if p.ledger.cutOff || !slices.ContainsFunc(p.pools.all, (*pool).hasChoice) {
 		return
 	}
+	p.layout = layout{set: p.set, ledger: &p.ledger, survey: &p.survey, queue: &p.queue, sets: p.layout.sets}
+	p.draft.by = Replicas
+	for _, o := range p.pools.all {
+		if !p.layout.layOut(o) {
+			p.draft.refuse(-1, -1, "no better layout was found: some nodes accept no replicas, or failure domains restrict them")
+		}
+	}
+}
+
+// layout assigns the ranges of a pool to copysets.
+type layout struct {
+	set    *Settings
+	ledger *ledger
+	survey *survey
+	queue  *moveQueue
+
+	sets []int32 // by range: the number of its copyset, or -1
+}
+
+// layOut finds a pool's copysets and the nodes' quotas, and queues the moves to a better layout if one is needed.
+// It returns false if one is needed but none was found.
+func (l *layout) layOut(o *pool) bool {
 	var index setIndex
 	ranges := 0
-	p.survey.sets = resize(p.survey.sets, len(p.ranges))
-	for i, f := range p.survey.marks {
-		p.survey.sets[i] = -1
-		if f&unplaced == 0 && p.survey.pools[i] == o {
+	l.sets = resize(l.sets, len(l.survey.ranges))
+	for i, f := range l.survey.marks {
+		l.sets[i] = -1
+		if f&unplaced == 0 && l.survey.pools[i] == o {
 			var buf [8]int32
-			s := index.of(p.home(int32(i), buf[:0]))
-			p.survey.sets[i] = s
+			s := index.of(l.queue.home(int32(i), buf[:0]))
+			l.sets[i] = s
 			index.sets[s].Ranges++
 			ranges++
 		}
 	}
 	if ranges == 0 {
-		return
+		return true
 	}
 	if !o.hasChoice() { // the ranges still count when those of other pools are balanced
 		for _, s := range index.sets {
 			for _, n := range s.Nodes {
-				p.nodes[n].quota += float64(s.Ranges)
+				l.ledger.nodes[n].quota += float64(s.Ranges)
 			}
 		}
-		return
+		return true
 	}
-	o.pairs, o.placed, o.quota = copyset.NewPairs(len(p.nodes)), make([]int, len(p.nodes)), make([]float64, len(p.nodes))
+	o.pairs, o.placed, o.quota = copyset.NewPairs(len(l.ledger.nodes)), make([]int, len(l.ledger.nodes)), make([]float64, len(l.ledger.nodes))
 	for _, s := range index.sets {
 		o.count(s.Nodes, s.Ranges)
 	}
-	p.setQuotas(o, ranges)
-	if p.set.Paused[Replicas] {
-		return
+	l.setQuotas(o, ranges)
+	if l.set.Paused[Replicas] {
+		return true
 	}
-	problem := p.problem(o)
-	if defects := problem.Check(index.sets); defects.Total() > 0 {
-		p.changeLayout(o, problem, &index, defects)
-	}
+	problem := l.problem(o)
+	defects := problem.Check(index.sets)
+	return defects.Total() == 0 || l.changeLayout(o, problem, &index, defects)
 }
 
 // count adds ranges to a copyset, or removes them if the number is negative.
@@ -87,18 +108,18 @@ func (o *pool) count(nodes []int32, ranges int) {
 	}
 }
 
-func (p *Planner) inLayout(o *pool, n int32) copyset.Node {
-	return copyset.Node{Quota: o.quota[n], Closed: p.nodes[n].refuses != ""}
+func (l *ledger) inLayout(o *pool, n int32) copyset.Node {
+	return copyset.Node{Quota: o.quota[n], Closed: l.nodes[n].refuses != ""}
 }
 
-func (p *Planner) problem(o *pool) *copyset.Problem {
-	t := &p.places
+func (l *layout) problem(o *pool) *copyset.Problem {
+	t := &l.ledger.places
 	problem := &copyset.Problem{
-		Size: o.target, Tolerance: p.set.Tolerance, PairsMax: copyset.PairBudget(o.usable, o.target),
+		Size: o.target, Tolerance: l.set.Tolerance, PairsMax: copyset.PairBudget(o.usable, o.target),
 		Spread: func(nodes []int32) bool { return o.cost(nodes) <= o.leastCosts[o.target] },
 	}
-	for n := range p.nodes {
-		problem.Nodes = append(problem.Nodes, p.inLayout(o, int32(n)))
+	for n := range l.ledger.nodes {
+		problem.Nodes = append(problem.Nodes, l.ledger.inLayout(o, int32(n)))
 		if o.quota[n] > 0 {
 			problem.Order = append(problem.Order, int32(n))
 		}
@@ -107,18 +128,16 @@ func (p *Planner) problem(o *pool) *copyset.Problem {
 	return problem
 }
 
-// changeLayout queues the moves to a better layout. It does nothing unless they leave fewer defects, and no other
+// changeLayout queues the moves to a better layout. It returns false unless they leave fewer defects, and no other
 // move of the balance adds any. So layouts cannot alternate.
-func (p *Planner) changeLayout(o *pool, problem *copyset.Problem, index *setIndex, defects copyset.Defects) {
-	a := p.assign(o, index, problem.Solve(index.sets))
+func (l *layout) changeLayout(o *pool, problem *copyset.Problem, index *setIndex, defects copyset.Defects) bool {
+	a := l.assign(o, index, problem.Solve(index.sets))
 	for _, m := range a.moves {
-		index.sets[p.survey.sets[m.i]].Ranges--
+		index.sets[l.sets[m.i]].Ranges--
 		index.sets[m.to].Ranges++
 	}
 	if problem.Check(index.sets).Total() >= defects.Total() {
-		p.by = Replicas
-		p.refuse(-1, -1, "no better layout was found: some nodes accept no replicas, or failure domains restrict them")
-		return
+		return false
 	}
 	move := Move{Scheduler: Replicas, Reason: "evens out replicas by disk size"}
 	if o.barred != nil {
@@ -129,21 +148,22 @@ func (p *Planner) changeLayout(o *pool, problem *copyset.Problem, index *setInde
 	}
 	goals := map[int32]*goal{}
 	for _, m := range a.moves {
-		if p.freesSpace(m.i) { // it keeps its reason and its urgency
-			old := p.survey.goals[m.i]
-			p.redirect(m.i, p.newGoal(Move{Scheduler: old.Scheduler, Reason: old.Reason}, index.sets[m.to].Nodes))
+		if l.queue.freesSpace(m.i) { // it keeps its reason and its urgency
+			old := l.queue.goals[m.i]
+			l.queue.redirect(m.i, l.ledger.newGoal(Move{Scheduler: old.Scheduler, Reason: old.Reason}, index.sets[m.to].Nodes))
 			continue
 		}
 		if goals[m.to] == nil {
-			goals[m.to] = p.newGoal(move, index.sets[m.to].Nodes)
+			goals[m.to] = l.ledger.newGoal(move, index.sets[m.to].Nodes)
 		}
-		p.redirect(m.i, goals[m.to])
+		l.queue.redirect(m.i, goals[m.to])
 	}
+	return true
 }
 
 // assignment decides which ranges fill the sets of a new layout.
 type assignment struct {
-	*Planner
+	*layout
 	index *setIndex
 	need  []int     // by set: ranges that it still lacks
 	of    [][]int32 // by node: the sets of the new layout
@@ -154,11 +174,11 @@ type assignment struct {
 type assigned struct{ i, to int32 }
 
 // assign finds the ranges that leave their sets, and for each the set that takes the fewest copies to reach.
-func (p *Planner) assign(o *pool, index *setIndex, layout []copyset.Set) *assignment {
-	a := &assignment{Planner: p, index: index, of: make([][]int32, len(p.nodes))}
-	a.need = make([]int, len(index.sets)+len(layout))
+func (l *layout) assign(o *pool, index *setIndex, better []copyset.Set) *assignment {
+	a := &assignment{layout: l, index: index, of: make([][]int32, len(l.ledger.nodes))}
+	a.need = make([]int, len(index.sets)+len(better))
 	var all []int32
-	for _, s := range layout {
+	for _, s := range better {
 		at := index.of(s.Nodes)
 		a.need[at], all = s.Ranges, append(all, at)
 		for _, n := range s.Nodes {
@@ -188,18 +208,18 @@ func (p *Planner) assign(o *pool, index *setIndex, layout []copyset.Set) *assign
 //
 // Neighbouring ranges often have similar sizes and loads, so it visits them in a scattered order.
 func (a *assignment) loosen() {
-	s, count := &a.survey, len(a.ranges)
+	s, count := a.survey, len(a.survey.ranges)
 	stride := count * 618 / 1000
 	for gcd(stride, count) != 1 {
 		stride++
 	}
 	for rank := range 3 {
 		for visited, i := 0, 0; visited < count; visited, i = visited+1, (i+stride)%count {
-			own := 1 + b2i(s.goals[i] != nil)
+			own := 1 + b2i(a.queue.goals[i] != nil)
 			if s.marks[i]&(learning|fresh|merging) != 0 {
 				own = 0
 			}
-			switch set := s.sets[i]; {
+			switch set := a.sets[i]; {
 			case set < 0 || own != rank:
 			case a.need[set] > 0:
 				a.need[set]--
@@ -233,8 +253,8 @@ func (a *assignment) match(find func(i int32) int32) {
 // set, one of these must be on a node that accepts no replicas.
 func (a *assignment) nearest(i int32, overlap int, closed bool) int32 {
 	best, most := int32(-1), overlap-1
-	for _, seat := range a.seatsOf(i) {
-		if closed && a.nodes[seat.node()].refuses == "" {
+	for _, seat := range a.survey.seatsOf(i) {
+		if closed && a.ledger.nodes[seat.node()].refuses == "" {
 			continue
 		}
 		for _, s := range a.of[seat.node()] {
@@ -243,7 +263,7 @@ func (a *assignment) nearest(i int32, overlap int, closed bool) int32 {
 			}
 			common := 0
 			for _, n := range a.index.sets[s].Nodes {
-				common += b2i(a.seated(i, n))
+				common += b2i(a.survey.seated(i, n))
 			}
 			if common > most && a.takes(s, i) {
 				best, most = s, common
@@ -254,5 +274,5 @@ func (a *assignment) nearest(i int32, overlap int, closed bool) int32 {
 }
 
 func (a *assignment) takes(set, i int32) bool {
-	return a.need[set] > 0 && a.admits(i, a.index.sets[set].Nodes, false)
+	return a.need[set] > 0 && a.queue.admits(i, a.index.sets[set].Nodes, false)
 }

@@ -21,9 +21,15 @@
 //     node.
 //  4. Plan again after some seconds, with the moves of the last plan. Call Advance in between.
 //
-// Start with cluster.go, then read Planner.Plan in plan.go. It calls the schedulers by urgency; most have a
-// file of their own. Before them, copysets.go decides which nodes hold which ranges, and pool.go which
-// nodes the placement rules allow.
+// Start with cluster.go, then read Planner.Plan in plan.go. It runs the schedulers in order of urgency; most
+// have a file of their own. They work on these parts, each of which uses only those above it:
+//
+//	ledger     ledger.go    the state and load of each node, and its snapshot slots
+//	pools      pool.go      the nodes that the placement rules allow for each range
+//	survey     survey.go    the replicas of each range, and the ranges that need work
+//	moveQueue  moves.go     the moves that are queued or in flight
+//	layout     copysets.go  the copyset of each range
+//	draft      draft.go     the steps and refusals so far, and the limits of each scheduler
 //
 // One decision needs a memory: whether leaders are gathered or spread depends on the load of the last
 // minutes. The caller asks a Chooser for it before each plan.

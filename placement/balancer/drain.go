@@ -4,19 +4,19 @@ package balancer
 // placement group's leader, the sequencer.
 func (p *Planner) drain() {
 	for _, i := range p.survey.drained {
-		if p.full() {
-			p.plan.Unlisted++
+		if p.draft.full() {
+			p.draft.plan.Unlisted++
 			continue
 		}
 		if p.survey.marks[i]&(taken|busy) != 0 {
 			continue
 		}
-		g := p.groupOf(i)
-		leader := &p.nodes[g.leader]
+		g := p.queue.groupOf(i)
+		leader := &p.ledger.nodes[g.leader]
 		to := p.transferTarget(g, Up)
 		if to < 0 && !leader.evicted {
 			// An operator is about to stop the leader's node, so an unfit node is better than none.
-			if last := p.transferTarget(g, Draining); last >= 0 && p.nodes[last].evicted {
+			if last := p.transferTarget(g, Draining); last >= 0 && p.ledger.nodes[last].evicted {
 				to = last
 			}
 		}
@@ -47,7 +47,7 @@ func (a *account) standing() string {
 // decommission moves the replicas of leaving nodes to other nodes. It first adds a learner, and finish then
 // replaces the old replica by it.
 func (p *Planner) decommission() {
-	p.setKeys(p.fill)
+	p.ledger.setKeys(p.ledger.fill)
 	p.eachUnsettled(func(g *group) {
 		if len(g.leave) == 0 {
 			return
@@ -55,9 +55,9 @@ func (p *Planner) decommission() {
 		out := g.first(g.leave)
 		switch {
 		case len(g.stay) >= g.target:
-			p.remove(g, out, p.nodes[out].title()+" is decommissioning, and the range has enough voters")
+			p.remove(g, out, p.ledger.nodes[out].title()+" is decommissioning, and the range has enough voters")
 		case len(g.stay)+len(g.learners) < g.target:
-			p.grow(g, p.nodes[out].title()+" is decommissioning")
+			p.grow(g, p.ledger.nodes[out].title()+" is decommissioning")
 		}
 	})
 }

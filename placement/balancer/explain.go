@@ -14,20 +14,20 @@ import (
 // Explain returns lines that describe a range: why its replicas are where they are, the next step for it, and
 // what is refused and why.
 func Explain(c *Cluster, id ids.RangeID) []string {
-	p := Planner{focus: id}
+	p := Planner{draft: draft{focus: id}}
 	plan := p.Plan(c)
 	i := int32(slices.IndexFunc(p.ranges, func(r Range) bool { return r.Desc.ID == id }))
 	if i < 0 {
 		return []string{fmt.Sprintf("range %d not found", id)}
 	}
-	g := p.groupOf(i)
+	g := p.queue.groupOf(i)
 	lines := []string{fmt.Sprintf("%v: %d of %d voters, %d live", g.r.Desc, len(g.voters), g.target, g.live)}
-	for _, s := range p.seatsOf(i) {
+	for _, s := range p.survey.seatsOf(i) {
 		lines = append(lines, "on "+p.describe(s.node(), g, s.learner()))
 	}
 	lines = append(append(lines, p.describeRule(g)...), p.describeSpread(g))
 	for _, n := range g.voters {
-		if a := &p.nodes[n]; a.short && a.condition == fine && !p.isPlacement(i) && !p.sheds(i, n) {
+		if a := &p.ledger.nodes[n]; a.short && a.condition == fine && !p.survey.isPlacement(i) && !p.queue.sheds(i, n) {
 			lines = append(lines, fmt.Sprintf("the replica stays on %s, which is %s, because %s", a.title(), a.shortage(), p.whyStays(i, n)))
 		}
 	}
@@ -38,18 +38,18 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 		lines = append(lines, "the range has no known leader, so it cannot be changed")
 	}
 	if g.goal != nil {
-		lines = append(lines, p.whereTo(g.goal))
+		lines = append(lines, p.ledger.whereTo(g.goal))
 	} else if p.survey.marks[i]&fresh != 0 {
 		lines = append(lines, fmt.Sprintf("not rebalanced by size or load until %v after its last change", p.set.MoveAgainAfter))
 	}
 	for _, s := range plan.Steps {
 		if s.Range == id || s.Other == id {
-			lines = append(lines, "next: "+p.sentence(s))
+			lines = append(lines, "next: "+p.ledger.sentence(s))
 		}
 	}
 	for _, a := range plan.Arriving {
 		if a.Range == id {
-			on := p.nodes[p.node(a.Node)].title()
+			on := p.ledger.nodes[p.ledger.node(a.Node)].title()
 			lines = append(lines, "in progress: the new replica on "+on+" is catching up")
 		}
 	}
@@ -69,7 +69,7 @@ func (p *Planner) prospect(g *group) string {
 		return "the move continues when its nodes are ready"
 	case copies+removals == 0 && !scattered && p.survey.marks[g.i]&straddles == 0:
 		return "nothing"
-	case g.leader < 0 || slices.ContainsFunc(p.plan.Refusals, func(r Refusal) bool { return r.Range == g.r.Desc.ID && !r.Queued() }):
+	case g.leader < 0 || slices.ContainsFunc(p.draft.plan.Refusals, func(r Refusal) bool { return r.Range == g.r.Desc.ID && !r.Queued() }):
 		return "nothing while the range is blocked"
 	case len(g.learners) > 0:
 		return "the new replica becomes a voter once it has caught up"
@@ -88,17 +88,17 @@ func (r Refusal) Queued() bool { return strings.HasPrefix(r.Reason, "waiting") }
 // ExplainNode returns lines that describe a node: what it has compared with the others, the next steps for
 // it, and what is refused and why.
 func ExplainNode(c *Cluster, id ids.NodeID) []string {
-	p := Planner{focusNode: id}
+	p := Planner{draft: draft{focusNode: id}}
 	plan := p.Plan(c)
-	n, ok := p.index[id]
+	n, ok := p.ledger.index[id]
 	if !ok || int(n) >= len(c.Nodes) {
 		return []string{fmt.Sprintf("node %v not found", id)}
 	}
-	a := &p.nodes[n]
+	a := &p.ledger.nodes[n]
 	lines := []string{
-		fmt.Sprintf("%s (%s) %s: %s", a.title(), p.whereabouts(n), a.availability(), humanize.Count(a.replicas, "replica")),
+		fmt.Sprintf("%s (%s) %s: %s", a.title(), p.ledger.whereabouts(n), a.availability(), humanize.Count(a.replicas, "replica")),
 	}
-	lines = append(lines, p.levels(n)...)
+	lines = append(lines, p.ledger.levels(n)...)
 	if a.refuses != "" {
 		lines = append(lines, "not eligible for new replicas: "+a.refuses)
 	}
@@ -110,7 +110,7 @@ func ExplainNode(c *Cluster, id ids.NodeID) []string {
 	for _, s := range plan.Steps {
 		if s.Node == id || s.Remove == id {
 			if steps++; steps <= most {
-				lines = append(lines, "next: "+p.sentence(s))
+				lines = append(lines, "next: "+p.ledger.sentence(s))
 			}
 		}
 	}
@@ -125,34 +125,34 @@ func ExplainNode(c *Cluster, id ids.NodeID) []string {
 }
 
 func (p *Planner) describe(n int32, g *group, learner bool) string {
-	a := &p.nodes[n]
+	a := &p.ledger.nodes[n]
 	role := "voter"
 	switch {
-	case learner && p.caughtUp(g.r, n):
+	case learner && p.ledger.caughtUp(g.r, n):
 		role = "learner, up to date"
 	case learner:
 		role = "learner, catching up"
 	case n == g.leader:
 		role = "leader"
 	}
-	level, _ := p.amongPeers(n)
+	level, _ := p.ledger.amongPeers(n)
 	fill := (level[byCount] + level[byBytes]) / 2
-	if p.little[byBytes] {
+	if p.ledger.little[byBytes] {
 		fill = level[byCount]
 	}
-	return fmt.Sprintf("%s (%s): %s; the node %s, at %s of the mean", a.title(), p.whereabouts(n), role, a.availability(), percent(fill))
+	return fmt.Sprintf("%s (%s): %s; the node %s, at %s of the mean", a.title(), p.ledger.whereabouts(n), role, a.availability(), percent(fill))
 }
 
 // amongPeers returns a node's levels relative to its peers: the nodes that can keep voters, and that the same
 // placement rules allow. If the rules set no node apart from it, peers is 0 and the levels are relative to the cluster.
-func (p *Planner) amongPeers(n int32) (level [measures]float64, peers int) {
+func (l *ledger) amongPeers(n int32) (level [measures]float64, peers int) {
 	var held [measures]float64
-	a, shares, apart := &p.nodes[n], 0.0, false
-	for i := range p.nodes {
-		o := &p.nodes[i]
+	a, shares, apart := &l.nodes[n], 0.0, false
+	for i := range l.nodes {
+		o := &l.nodes[i]
 		switch {
 		case !o.member():
-		case slices.ContainsFunc(p.set.Rules.All(), func(r *rule.Rule) bool { return r.Allows(o.Labels) != r.Allows(a.Labels) }):
+		case slices.ContainsFunc(l.set.Rules.All(), func(r *rule.Rule) bool { return r.Allows(o.Labels) != r.Allows(a.Labels) }):
 			apart = true
 		default:
 			peers, shares = peers+1, shares+o.share
@@ -162,7 +162,7 @@ func (p *Planner) amongPeers(n int32) (level [measures]float64, peers int) {
 		}
 	}
 	for m := range level {
-		if level[m] = p.level(n, m); apart && held[m] > 0 {
+		if level[m] = l.level(n, m); apart && held[m] > 0 {
 			level[m] = a.held[m] / a.share / (held[m] / shares)
 		}
 	}
@@ -170,21 +170,21 @@ func (p *Planner) amongPeers(n int32) (level [measures]float64, peers int) {
 }
 
 // levels compares a node with the mean, in what the cluster has enough of.
-func (p *Planner) levels(n int32) []string {
-	level, peers := p.amongPeers(n)
+func (l *ledger) levels(n int32) []string {
+	level, peers := l.amongPeers(n)
 	text := "including moves in progress, it has " + percent(level[byCount]) + " of the mean in replicas"
 	if peers > 0 {
 		text = fmt.Sprintf("among the nodes that the same placement rules allow (%d), and %s", peers, text)
 	}
 	var little []string
 	for _, m := range []int{byBytes, byWrites} {
-		if p.little[m] {
+		if l.little[m] {
 			little = append(little, measureNames[m])
 			continue
 		}
 		text += fmt.Sprintf(", %s in %s", percent(level[m]), measureNames[m])
 	}
-	text += fmt.Sprintf(", and leads %.0f of the ranges", p.nodes[n].led)
+	text += fmt.Sprintf(", and leads %.0f of the ranges", l.nodes[n].led)
 	if little == nil {
 		return []string{text}
 	}
@@ -209,11 +209,11 @@ func (a *account) availability() string {
 func percent(share float64) string { return fmt.Sprintf("%.0f%%", 100*share) }
 
 // whereabouts lists those labels of a node that replicas are spread over.
-func (p *Planner) whereabouts(n int32) string {
+func (l *ledger) whereabouts(n int32) string {
 	var parts []string
-	for _, l := range p.set.SpreadBy {
-		if v := p.nodes[n].Labels[l]; v != "" {
-			parts = append(parts, l+" "+v)
+	for _, label := range l.set.SpreadBy {
+		if v := l.nodes[n].Labels[label]; v != "" {
+			parts = append(parts, label+" "+v)
 		}
 	}
 	if parts == nil {
@@ -223,8 +223,8 @@ func (p *Planner) whereabouts(n int32) string {
 }
 
 func (p *Planner) describeSpread(g *group) string {
-	switch cost := p.places.cost(g.voters); {
-	case p.places.levels == 0:
+	switch cost := p.ledger.places.cost(g.voters); {
+	case p.ledger.places.levels == 0:
 		return "no node has a locality label to spread replicas across"
 	case len(g.voters) > g.pool.target || g.pool.cost(g.voters) > g.pool.leastCosts[len(g.voters)]:
 		return "its voters could be spread better across " + strings.Join(p.set.SpreadBy, ", ")
@@ -235,18 +235,18 @@ func (p *Planner) describeSpread(g *group) string {
 }
 
 // sentence returns a step as text, with the nodes' names.
-func (p *Planner) sentence(s Step) string {
-	return s.text(func(id ids.NodeID) string { return p.nodes[p.node(id)].title() })
+func (l *ledger) sentence(s Step) string {
+	return s.text(func(id ids.NodeID) string { return l.nodes[l.node(id)].title() })
 }
 
 func (p *Planner) refusalsOf(plan *Plan, mine func(Refusal) bool) (lines []string) {
 	for _, r := range plan.Refusals {
 		if mine(r) {
 			where := ""
-			if p.focusNode != 0 && r.Range != 0 {
+			if p.draft.focusNode != 0 && r.Range != 0 {
 				where = fmt.Sprintf(" (range %d)", r.Range)
-			} else if at, ok := p.index[r.Node]; ok && p.focusNode == 0 {
-				where = " (" + p.nodes[at].title() + ")"
+			} else if at, ok := p.ledger.index[r.Node]; ok && p.draft.focusNode == 0 {
+				where = " (" + p.ledger.nodes[at].title() + ")"
 			}
 			state := "blocked"
 			if r.Queued() {

@@ -24,18 +24,18 @@ type group struct {
 	goal              *goal
 }
 
-// groupOf returns the replicas of a range. The result is valid until the next call.
-func (p *Planner) groupOf(i int32) *group {
-	g := &p.group
+// replicasOf returns the replicas of a range, without its goal. The result is valid until the next call.
+func (s *survey) replicasOf(i int32) *group {
+	g := &s.group
 	*g = group{
-		i: i, r: &p.ranges[i], leader: p.survey.leaders[i], silent: -1, target: p.survey.pools[i].target,
+		i: i, r: &s.ranges[i], leader: s.leaders[i], silent: -1, target: s.pools[i].target,
 		voters: g.voters[:0], stay: g.stay[:0], leave: g.leave[:0], lost: g.lost[:0], learners: g.learners[:0],
-		goal: p.survey.goals[i], pool: p.survey.pools[i],
+		pool: s.pools[i],
 	}
-	for _, s := range p.seatsOf(i) {
-		n := s.node()
-		a := &p.nodes[n]
-		if s.learner() {
+	for _, st := range s.seatsOf(i) {
+		n := st.node()
+		a := &s.ledger.nodes[n]
+		if st.learner() {
 			g.learners = append(g.learners, n)
 			continue
 		}
@@ -55,10 +55,10 @@ func (p *Planner) groupOf(i int32) *group {
 	}
 	if g.pool.keeps != "" {
 		// Surplus voters that stay are also replaced, up to the cluster's factor. Otherwise each failure would cost one.
-		usual, _ := p.factor.on(p.usable)
+		usual, _ := s.factor.on(s.ledger.usable)
 		g.target = max(g.target, min(len(g.voters), usual))
 	}
-	if g.target == 1 && p.usable == 2 && len(g.voters) > 1 && p.limited(g.pool) {
+	if g.target == 1 && s.ledger.usable == 2 && len(g.voters) > 1 && s.ledger.limited(g.pool) {
 		// Two voters survive no more failures than one, so a range with one replica gets no second. But if
 		// there already is a second copy of the data, it stays.
 		g.target = 2
@@ -70,31 +70,16 @@ func (p *Planner) groupOf(i int32) *group {
 // skips ranges with a change under way, without a known leader or without a quorum.
 func (p *Planner) eachUnsettled(do func(g *group)) {
 	for _, i := range p.survey.unsettled {
-		if p.full() {
-			p.plan.Unlisted++
+		if p.draft.full() {
+			p.draft.plan.Unlisted++
 			continue
 		}
 		if p.survey.marks[i]&(taken|busy|leaderless) == 0 {
-			if g := p.groupOf(i); g.live >= quorum(len(g.voters)) {
+			if g := p.queue.groupOf(i); g.live >= quorum(len(g.voters)) {
 				do(g)
 			}
 		}
 	}
-}
-
-// caughtUp reports whether the replica on a node is live and up to date, as its leader reports.
-func (p *Planner) caughtUp(r *Range, n int32) bool {
-	id := p.nodes[n].ID
-	return p.nodes[n].Live && (id == r.Leader || slices.Contains(r.CaughtUp, id))
-}
-
-// safe reports whether a range would work at once with these voters.
-func (p *Planner) safe(r *Range, voters []int32) bool {
-	good := 0
-	for _, n := range voters {
-		good += b2i(p.caughtUp(r, n))
-	}
-	return good >= quorum(len(voters))
 }
 
 // first returns the voter that is removed first. The leader is the last.
@@ -121,11 +106,11 @@ func (g *group) others(out int32) []int32 {
 // promote plans to make a learner a voter. If out is not -1, the same change removes that voter.
 func (p *Planner) promote(g *group, learner, out int32, reason string) {
 	voters := append(g.others(out), learner)
-	if !p.safe(g.r, voters) {
-		p.refuse(g.i, learner, "too few of the new voters are up to date")
+	if !p.ledger.safe(g.r, voters) {
+		p.draft.refuse(g.i, learner, "too few of the new voters are up to date")
 		return
 	}
-	s := Step{Kind: Promote, Node: p.nodes[learner].ID, Reason: reason}
+	s := Step{Kind: Promote, Node: p.ledger.nodes[learner].ID, Reason: reason}
 	if out >= 0 && out == g.leader {
 		if len(g.voters) > 1 {
 			p.abdicate(g)
@@ -136,9 +121,9 @@ func (p *Planner) promote(g *group, learner, out int32, reason string) {
 		out = -1
 	}
 	if out >= 0 {
-		s.Remove = p.nodes[out].ID
+		s.Remove = p.ledger.nodes[out].ID
 	}
-	p.step(g.i, s)
+	p.draft.step(g.i, s)
 }
 
 // remove plans to remove a replica without a successor.
@@ -148,12 +133,12 @@ func (p *Planner) remove(g *group, out int32, reason string) {
 			p.abdicate(g)
 			return
 		}
-		if !p.safe(g.r, g.others(out)) {
-			p.refuse(g.i, out, "too few of the remaining voters would be up to date")
+		if !p.ledger.safe(g.r, g.others(out)) {
+			p.draft.refuse(g.i, out, "too few of the remaining voters would be up to date")
 			return
 		}
 	}
-	p.step(g.i, Step{Kind: RemoveReplica, Remove: p.nodes[out].ID, Reason: reason})
+	p.draft.step(g.i, Step{Kind: RemoveReplica, Remove: p.ledger.nodes[out].ID, Reason: reason})
 }
 
 // abdicate plans to transfer the leadership away from a replica that is removed. It selects a draining node
@@ -181,7 +166,7 @@ func (p *Planner) handOver(g *group, to int32, reason string) {
 		if p.transferTarget(g, Draining) >= 0 {
 			why = "the other up-to-date voters are on drained nodes; undrain one"
 		}
-		p.refuse(g.i, g.leader, why)
+		p.draft.refuse(g.i, g.leader, why)
 		return
 	}
 	p.transfer(g.i, to, reason)
@@ -192,15 +177,15 @@ func (p *Planner) handOver(g *group, to int32, reason string) {
 // leaders, in the preferred zone if possible. The range's rule comes before all that.
 func (p *Planner) transferTarget(g *group, state NodeState) int32 {
 	rank := func(n int32) int {
-		return 2*p.ruleRank(g, n) + b2i(p.set.LeaderPolicy == LeadersGathered && p.nodes[n].ID == p.set.Home)
+		return 2*p.ruleRank(g, n) + b2i(p.set.LeaderPolicy == LeadersGathered && p.ledger.nodes[n].ID == p.set.Home)
 	}
 	best := int32(-1)
 	for _, n := range g.stay {
-		if n == g.leader || p.nodes[n].State != state || !p.caughtUp(g.r, n) {
+		if n == g.leader || p.ledger.nodes[n].State != state || !p.ledger.caughtUp(g.r, n) {
 			continue
 		}
 		if best < 0 || rank(n) > rank(best) ||
-			rank(n) == rank(best) && p.leadsBetter(n, best, p.confined() || g.r.Desc.ID == ids.PlacementRange) {
+			rank(n) == rank(best) && p.ledger.leadsBetter(n, best, p.set.confined() || g.r.Desc.ID == ids.PlacementRange) {
 			best = n
 		}
 	}
@@ -209,16 +194,16 @@ func (p *Planner) transferTarget(g *group, state NodeState) int32 {
 
 // transfer plans a new leader and counts it.
 func (p *Planner) transfer(i, to int32, reason string) {
-	p.step(i, Step{Kind: TransferLeader, Node: p.nodes[to].ID, Reason: reason})
+	p.draft.step(i, Step{Kind: TransferLeader, Node: p.ledger.nodes[to].ID, Reason: reason})
 	r := &p.ranges[i]
 	if r.Desc.ID == ids.PlacementRange {
 		return
 	}
 	from := p.survey.leaders[i]
-	p.nodes[from].led--
-	p.nodes[from].ledLoad -= r.Writes + r.Reads
-	p.nodes[to].led++
-	p.nodes[to].ledLoad += r.Writes + r.Reads
+	p.ledger.nodes[from].led--
+	p.ledger.nodes[from].ledLoad -= r.Writes + r.Reads
+	p.ledger.nodes[to].led++
+	p.ledger.nodes[to].ledLoad += r.Writes + r.Reads
 }
 
 // grow plans a learner on a node of the range's next copyset, or else at the best place beside the replicas that
@@ -227,20 +212,20 @@ func (p *Planner) grow(g *group, reason string) {
 	if g.goal != nil && p.growTowardGoal(g, reason) || p.partial {
 		return
 	}
-	s, free := p.place(g.pool, append(slices.Clone(g.stay), g.learners...))
+	s, free := p.ledger.place(g.pool, append(slices.Clone(g.stay), g.learners...))
 	switch {
 	case !s.exists():
-		p.refuse(g.i, -1, "no other node can accept a replica")
-	case p.by == Decommission && g.pool.bars(s.node) && g.pool.usable >= g.target:
-		p.refuse(g.i, -1, "no other node that the range's rule allows can accept a replica now")
-	case g.pool.usable <= g.target && p.seeds(g.i, s.node): // every node needs a copy, so there is no better place
+		p.draft.refuse(g.i, -1, "no other node can accept a replica")
+	case p.draft.by == Decommission && g.pool.bars(s.node) && g.pool.usable >= g.target:
+		p.draft.refuse(g.i, -1, "no other node that the range's rule allows can accept a replica now")
+	case g.pool.usable <= g.target && p.survey.seeds(g.i, s.node): // every node needs a copy, so there is no better place
 		p.addLearner(g.i, s.node, reason)
 	case !free:
 		p.waitForCopies(g, s.node)
-		p.refuse(g.i, s.node, "waiting: the target nodes are at their snapshot limit")
-	case !p.sends(g.i):
+		p.draft.refuse(g.i, s.node, "waiting: the target nodes are at their snapshot limit")
+	case !p.survey.sends(g.i):
 		p.waitForCopies(g, s.node)
-		p.refuse(g.i, g.leader, "waiting: the leader's node is at its snapshot limit")
+		p.draft.refuse(g.i, g.leader, "waiting: the leader's node is at its snapshot limit")
 	default:
 		p.addLearner(g.i, s.node, reason)
 	}
@@ -249,49 +234,28 @@ func (p *Planner) grow(g *group, reason string) {
 // growTowardGoal reports whether a node of the range's goal takes the replica, now or later. A repair does not wait
 // until that node has shed other replicas, but a decommission does.
 func (p *Planner) growTowardGoal(g *group, reason string) bool {
-	to := p.nextStop(g)
+	to := p.queue.nextStop(g)
 	switch {
-	case to < 0 || p.nodes[to].stalled:
+	case to < 0 || p.ledger.nodes[to].stalled:
 		return false
-	case p.by != Repair && !p.nodes[to].hasRoom():
+	case p.draft.by != Repair && !p.ledger.nodes[to].hasRoom():
 		p.waitForCopies(g, to)
-		p.refuse(g.i, to, "waiting: the target node has to shed replicas first")
-	case !p.seeds(g.i, to):
+		p.draft.refuse(g.i, to, "waiting: the target node has to shed replicas first")
+	case !p.survey.seeds(g.i, to):
 		p.waitForCopies(g, to)
-		p.refuse(g.i, to, "waiting: the nodes involved are at their snapshot limit")
+		p.draft.refuse(g.i, to, "waiting: the nodes involved are at their snapshot limit")
 	default:
 		p.addLearner(g.i, to, reason)
 	}
 	return true
 }
 
-const (
-	// A range below tinyBytes costs round trips rather than bandwidth to copy. So a node sends and receives
-	// tinyPerMove times as many of these at once.
-	tinyBytes   = 256 << 10
-	tinyPerMove = 16
-)
-
-// copiesMax returns the number of snapshots in flight below which a node may send or receive range i.
-func (p *Planner) copiesMax(i int32) int {
-	if p.ranges[i].Bytes < tinyBytes {
-		return p.set.MovesPerNode * tinyPerMove
-	}
-	return p.set.MovesPerNode
-}
-
-// seeds reports whether range i may be copied to a node now.
-func (p *Planner) seeds(i, to int32) bool {
-	limit, leader := p.copiesMax(i), p.survey.leaders[i]
-	return leader >= 0 && p.nodes[leader].out < limit && p.nodes[to].in < limit && p.receives(leader, to) && p.slotsLeft()
-}
-
 // waitForCopies counts a range for which there is no free place now. A repair reserves the next slots of both nodes.
 func (p *Planner) waitForCopies(g *group, to int32) {
-	p.waits++
-	if p.by == Repair {
-		p.plan.Waiting++
-		p.plan.repairing[p.nodes[g.leader].ID], p.plan.repairing[p.nodes[to].ID] = true, true
+	p.draft.waits++
+	if p.draft.by == Repair {
+		p.draft.plan.Waiting++
+		p.draft.plan.repairing[p.ledger.nodes[g.leader].ID], p.draft.plan.repairing[p.ledger.nodes[to].ID] = true, true
 	}
 }
 

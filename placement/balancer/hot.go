@@ -23,22 +23,37 @@ const hotSizeMin = 0.02
 // cold ones. Every replica has to apply all writes. Reads are balanced by the balance of leaders.
 //
 // The balance of bytes does not undo such a move, because it moves no hot range to nodes with more writes.
-func (p *Planner) balanceWrites() { p.even(byWrites, p.set.HotTolerance, hotSizeMin) }
+func (p *Planner) balanceWrites() {
+	hot := &hotNodes{now: p.c.Now, before: p.c.HotSince}
+	p.even(balance{measure: byWrites, tolerance: p.set.HotTolerance, sizeMin: hotSizeMin, hot: hot})
+	p.draft.plan.HotSince = hot.since
+}
 
-// staysHot records that a node has too many writes, and reports whether that has lasted for long enough.
-func (p *Planner) staysHot(n int32) bool {
-	id := p.nodes[n].ID
-	since, known := p.c.HotSince[id]
+// staysHot records that a node has too many writes, and reports whether that has lasted long enough to move ranges.
+func (b *balance) staysHot(n int32) bool {
+	lasted := b.hot.observe(b.ledger.nodes[n].ID)
+	if !lasted {
+		b.draft.refuse(-1, n, "it has more writes than other nodes, but has had them for less than "+hotAfter.String())
+	}
+	return lasted
+}
+
+// hotNodes tracks since when nodes have had too many writes. A node that one plan does not observe starts over.
+type hotNodes struct {
+	now time.Duration
+	// before is Cluster.HotSince, and since becomes Plan.HotSince.
+	before, since map[ids.NodeID]time.Duration
+}
+
+// observe records that a node is hot now, and reports whether it has been for hotAfter.
+func (h *hotNodes) observe(id ids.NodeID) bool {
+	since, known := h.before[id]
 	if !known {
-		since = p.c.Now
+		since = h.now
 	}
-	if p.plan.HotSince == nil {
-		p.plan.HotSince = map[ids.NodeID]time.Duration{}
+	if h.since == nil {
+		h.since = map[ids.NodeID]time.Duration{}
 	}
-	p.plan.HotSince[id] = since
-	if p.c.HotSince != nil && p.c.Now-since < hotAfter {
-		p.refuse(-1, n, "it has more writes than other nodes, but has had them for less than "+hotAfter.String())
-		return false
-	}
-	return true
+	h.since[id] = since
+	return h.before == nil || h.now-since >= hotAfter
 }

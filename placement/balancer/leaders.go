@@ -14,13 +14,13 @@ func (p *Planner) balanceLeaders() {
 		return // its successor knows better where the leaders belong
 	}
 	home := int32(-1)
-	if at, ok := p.index[p.set.Home]; ok && p.set.LeaderPolicy == LeadersGathered && p.nodes[at].State == Up && p.nodes[at].Live {
+	if at, ok := p.ledger.index[p.set.Home]; ok && p.set.LeaderPolicy == LeadersGathered && p.ledger.nodes[at].State == Up && p.ledger.nodes[at].Live {
 		home = at
 	}
 	lowest := -1.0
-	for n := range p.nodes {
-		if a := &p.nodes[n]; a.State == Up && a.Live && int32(n) != home {
-			if l := p.lead(int32(n)); lowest < 0 || l < lowest {
+	for n := range p.ledger.nodes {
+		if a := &p.ledger.nodes[n]; a.State == Up && a.Live && int32(n) != home {
+			if l := p.ledger.lead(int32(n)); lowest < 0 || l < lowest {
 				lowest = l
 			}
 		}
@@ -30,20 +30,20 @@ func (p *Planner) balanceLeaders() {
 		limit = max(leadersAtOnce, len(p.ranges)/100)
 	}
 	for i := range p.ranges {
-		if p.full() || p.steps >= limit {
+		if p.draft.full() || p.draft.steps >= limit {
 			return
 		}
 		from := p.survey.leaders[i]
 		if from < 0 || p.survey.marks[i]&(taken|busy|learning|sequencer) != 0 {
 			continue
 		}
-		if p.survey.goals[i] != nil && p.survey.marks[i]&fresh != 0 {
+		if p.queue.goals[i] != nil && p.survey.marks[i]&fresh != 0 {
 			continue // it is halfway to other nodes
 		}
 		if p.leadByRule(int32(i), home) || from == home {
 			continue
 		}
-		if home < 0 && (!p.confined() || p.nodes[from].preferred) && p.lead(from) <= lowest+p.set.LeaderTolerance {
+		if home < 0 && (!p.set.confined() || p.ledger.nodes[from].preferred) && p.ledger.lead(from) <= lowest+p.set.LeaderTolerance {
 			continue
 		}
 		p.moveLeader(int32(i), from, home)
@@ -57,47 +57,28 @@ func (p *Planner) moveLeader(i, from, home int32) {
 		return
 	}
 	best := from
-	for _, s := range p.seatsOf(i) {
+	for _, s := range p.survey.seatsOf(i) {
 		n := s.node()
 		if n == home {
-			if p.caughtUp(r, n) {
-				p.transfer(i, n, "leaders are colocated on "+p.nodes[n].title())
+			if p.ledger.caughtUp(r, n) {
+				p.transfer(i, n, "leaders are colocated on "+p.ledger.nodes[n].title())
 			} else {
-				p.refuse(i, n, "leaders are colocated on this node, but its replica is lagging")
+				p.draft.refuse(i, n, "leaders are colocated on this node, but its replica is lagging")
 			}
 			return
 		}
-		if a := &p.nodes[n]; a.State == Up && !a.Unsettled && p.caughtUp(r, n) && p.leadsBetter(n, best, p.confined()) {
+		if a := &p.ledger.nodes[n]; a.State == Up && !a.Unsettled && p.ledger.caughtUp(r, n) && p.ledger.leadsBetter(n, best, p.set.confined()) {
 			best = n
 		}
 	}
-	if p.confined() && p.nodes[best].preferred != p.nodes[from].preferred {
-		if p.nodes[best].preferred {
-			p.transfer(i, best, p.nodes[best].title()+" is in the preferred zone")
+	if p.set.confined() && p.ledger.nodes[best].preferred != p.ledger.nodes[from].preferred {
+		if p.ledger.nodes[best].preferred {
+			p.transfer(i, best, p.ledger.nodes[best].title()+" is in the preferred zone")
 		}
 		return
 	}
-	difference := p.lead(from) - p.lead(best)
-	if difference > p.set.LeaderTolerance && difference > 1.5*p.leadSize(r) {
-		p.transfer(i, best, p.nodes[from].title()+" has more leaders than "+p.nodes[best].title())
+	difference := p.ledger.lead(from) - p.ledger.lead(best)
+	if difference > p.set.LeaderTolerance && difference > 1.5*p.ledger.leadSize(r) {
+		p.transfer(i, best, p.ledger.nodes[from].title()+" has more leaders than "+p.ledger.nodes[best].title())
 	}
-}
-
-// leadsBetter reports whether node a should rather get a leader than b. byZone puts the preferred zone first.
-func (p *Planner) leadsBetter(a, b int32, byZone bool) bool {
-	if byZone && p.attracts(a) != p.attracts(b) {
-		return p.attracts(a)
-	}
-	return p.lead(a) < p.lead(b)
-}
-
-// lead returns how much a node leads, by number and load together. 1 is the mean.
-func (p *Planner) lead(n int32) float64 {
-	a := &p.nodes[n]
-	return (a.led/p.ledMean + a.ledLoad/p.ledLoadMean) / 2
-}
-
-// leadSize returns what the range adds to its leader's node.
-func (p *Planner) leadSize(r *Range) float64 {
-	return (1/p.ledMean + (r.Writes+r.Reads)/p.ledLoadMean) / 2
 }

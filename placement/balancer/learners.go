@@ -2,7 +2,6 @@ package balancer
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -20,10 +19,10 @@ func asLearner(n *Node) *Node {
 // teach gives learners a copy of every range and of the placement group. So a learner's disk alone can restore
 // the cluster, and a promotion has no data left to copy. A range whose rule does not allow the node is left out.
 func (p *Planner) teach() {
-	for n := range p.nodes {
-		if a := &p.nodes[n]; a.learns {
+	for n := range p.ledger.nodes {
+		if a := &p.ledger.nodes[n]; a.learns {
 			if !a.Live || a.Expected {
-				p.refuse(-1, int32(n), "the learner is unreachable")
+				p.draft.refuse(-1, int32(n), "the learner is unreachable")
 				continue
 			}
 			p.teachOne(int32(n))
@@ -32,45 +31,34 @@ func (p *Planner) teach() {
 }
 
 func (p *Planner) teachOne(n int32) {
-	a := &p.nodes[n]
-	if p.lacksSpace(a) {
-		p.refuse(-1, n, "the learner's disk is nearly full")
+	a := &p.ledger.nodes[n]
+	if p.ledger.lacksSpace(a) {
+		p.draft.refuse(-1, n, "the learner's disk is nearly full")
 		return
 	}
-	if behind := p.survey.arriving[n]; behind > 0 {
-		p.refuse(-1, n, fmt.Sprintf("%d replicas of the learner are not up to date yet", behind))
+	if behind := p.ledger.nodes[n].arriving; behind > 0 {
+		p.draft.refuse(-1, n, fmt.Sprintf("%d replicas of the learner are not up to date yet", behind))
 	}
-	for i := int32(0); int(i) < len(p.ranges) && !p.full(); i++ {
-		if p.survey.marks[i]&(taken|busy|learning) != 0 || !p.seeds(i, n) {
+	for i := int32(0); int(i) < len(p.ranges) && !p.draft.full(); i++ {
+		if p.survey.marks[i]&(taken|busy|learning) != 0 || !p.survey.seeds(i, n) {
 			continue
 		}
 		rep, has := p.ranges[i].Desc.On(a.ID)
-		barred := p.survey.pools[i].bars(n) && !p.isPlacement(i)
+		barred := p.survey.pools[i].bars(n) && !p.survey.isPlacement(i)
 		if barred && a.stays(rep) {
-			p.step(i, Step{Kind: RemoveReplica, Remove: a.ID, Reason: "the range's rule does not allow the learner " + a.title()})
+			p.draft.step(i, Step{Kind: RemoveReplica, Remove: a.ID, Reason: "the range's rule does not allow the learner " + a.title()})
 		}
 		if has || barred {
 			continue
 		}
-		if g := p.groupOf(i); g.live >= quorum(len(g.voters)) {
+		if g := p.queue.groupOf(i); g.live >= quorum(len(g.voters)) {
 			reason := a.title() + " is a learner and gets a non-voting replica"
-			p.step(i, Step{Kind: AddLearner, Node: a.ID, Reason: reason})
+			p.draft.step(i, Step{Kind: AddLearner, Node: a.ID, Reason: reason})
 			a.in++
-			p.countSnapshot(g.leader, n)
-			p.moves++
+			p.ledger.countSnapshot(g.leader, n)
+			p.ledger.moves++
 		}
 	}
-}
-
-// lacksSpace reports whether a node's disk is too full for more replicas.
-func (p *Planner) lacksSpace(a *account) bool {
-	return a.CapacityBytes > 0 && float64(a.FreeBytes) < p.set.FreeMin*float64(a.CapacityBytes)
-}
-
-// taught reports whether a learner has a replica of range i. Such a range cannot be merged.
-func (p *Planner) taught(i int32) bool {
-	learner := func(rep ids.ReplicaDesc) bool { return rep.Learner }
-	return slices.ContainsFunc(p.ranges[i].Desc.Replicas, learner)
 }
 
 // stays reports whether a replica remains a learner, because its node is one.

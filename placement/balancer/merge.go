@@ -10,21 +10,21 @@ import (
 // merge plans that small ranges absorb their right neighbours. Both must have replicas on the same nodes, so
 // the right one first moves there.
 func (p *Planner) merge() {
-	p.setKeys(p.fill)
+	p.ledger.setKeys(p.ledger.fill)
 	for _, i := range p.survey.small {
-		if p.full() {
-			p.plan.Unlisted++
+		if p.draft.full() {
+			p.draft.plan.Unlisted++
 			continue
 		}
 		left, right := p.survey.marks[i-1], p.survey.marks[i]
 		switch {
 		case (left|right)&(taken|busy|leaderless) != 0:
-		case p.survey.goals[i-1] != nil || p.survey.goals[i] != nil:
-			p.refuse(i, -1, "the merge is waiting for a move to finish")
+		case p.queue.goals[i-1] != nil || p.queue.goals[i] != nil:
+			p.draft.refuse(i, -1, "the merge is waiting for a move to finish")
 		case (left|right)&(learning|unsound) != 0:
-			p.refuse(i, -1, "the merge is waiting until both ranges are fully replicated")
-		case p.taught(i-1) || p.taught(i):
-			p.refuse(i, -1, "the merge is waiting until the learner member is promoted or removed")
+			p.draft.refuse(i, -1, "the merge is waiting until both ranges are fully replicated")
+		case p.survey.taught(i-1) || p.survey.taught(i):
+			p.draft.refuse(i, -1, "the merge is waiting until the learner member is promoted or removed")
 		default:
 			p.mergeOne(i)
 		}
@@ -33,25 +33,25 @@ func (p *Planner) merge() {
 
 func (p *Planner) mergeOne(i int32) {
 	left, right := &p.ranges[i-1], &p.ranges[i]
-	to, spread := p.missingBeside(i)
+	to, spread := p.survey.missingBeside(i)
 	switch {
 	case to < 0:
-		p.step(i-1, Step{
+		p.draft.step(i-1, Step{
 			Kind: Merge, Other: right.Desc.ID, OtherGeneration: right.Desc.Generation, Reason: "both ranges are small",
 		})
 		p.survey.marks[i] |= taken
-	case p.limited(p.survey.pools[i]) && p.survey.pools[i].target == 1:
+	case p.ledger.limited(p.survey.pools[i]) && p.survey.pools[i].target == 1:
 		// A single replica moves by way of two voters. In a cluster of two nodes both of them would stay.
-		p.refuse(i, to, "merging requires a move to this node, which would leave two voters and no fault tolerance")
-	case p.nodes[to].refuses != "":
-		p.refuse(i, to, "merging requires a move to this node, but "+p.nodes[to].refuses)
+		p.draft.refuse(i, to, "merging requires a move to this node, which would leave two voters and no fault tolerance")
+	case p.ledger.nodes[to].refuses != "":
+		p.draft.refuse(i, to, "merging requires a move to this node, but "+p.ledger.nodes[to].refuses)
 	case p.survey.pools[i].bars(to):
-		p.refuse(i, to, "merging requires a move to this node, which the range's rule does not allow")
+		p.draft.refuse(i, to, "merging requires a move to this node, which the range's rule does not allow")
 	case !spread:
-		p.refuse(i, to, "merging would reduce its spread across failure domains")
-	case p.nodes[to].in >= p.set.MovesPerNode || !p.slotsLeft() || !p.sends(i):
-		p.waits++
-		p.refuse(i, to, "waiting to move for a merge: the nodes involved are at their snapshot limit")
+		p.draft.refuse(i, to, "merging would reduce its spread across failure domains")
+	case p.ledger.nodes[to].in >= p.set.MovesPerNode || !p.ledger.slotsLeft() || !p.survey.sends(i):
+		p.draft.waits++
+		p.draft.refuse(i, to, "waiting to move for a merge: the nodes involved are at their snapshot limit")
 	default:
 		p.addLearner(i, to, "colocating with the preceding range "+left.Desc.String()+" for a merge")
 	}
@@ -59,35 +59,35 @@ func (p *Planner) mergeOne(i int32) {
 
 // missingBeside returns the next node that range i needs to have the nodes of its left neighbour. It returns
 // -1 if the range has them. spread reports whether its replicas are then spread as well as now.
-func (p *Planner) missingBeside(i int32) (to int32, spread bool) {
+func (s *survey) missingBeside(i int32) (to int32, spread bool) {
 	var voters []int32
-	for _, s := range p.seatsOf(i) {
-		voters = append(voters, s.node())
+	for _, st := range s.seatsOf(i) {
+		voters = append(voters, st.node())
 	}
 	to, least := int32(-1), uint64(0)
-	for _, s := range p.seatsOf(i - 1) {
-		if n := s.node(); !slices.Contains(voters, n) {
-			for _, out := range p.outsiders(i, voters) {
-				if cost := p.survey.pools[i].costInstead(voters, out, n); to < 0 || cost < least {
+	for _, st := range s.seatsOf(i - 1) {
+		if n := st.node(); !slices.Contains(voters, n) {
+			for _, out := range s.outsiders(i, voters) {
+				if cost := s.pools[i].costInstead(voters, out, n); to < 0 || cost < least {
 					to, least = n, cost
 				}
 			}
 		}
 	}
-	return to, least <= p.survey.pools[i].cost(voters)
+	return to, least <= s.pools[i].cost(voters)
 }
 
 // outsiders returns the voters of range i on nodes that the left neighbour does not have. They have to leave
 // before a merge.
-func (p *Planner) outsiders(i int32, voters []int32) (outsiders []int32) {
-	if p.survey.marks[i]&merging == 0 {
+func (s *survey) outsiders(i int32, voters []int32) (outsiders []int32) {
+	if s.marks[i]&merging == 0 {
 		return nil
 	}
-	if _, ok := slices.BinarySearch(p.survey.small, i); !ok {
+	if _, ok := slices.BinarySearch(s.small, i); !ok {
 		return nil
 	}
 	for _, v := range voters {
-		if !slices.Contains(p.seatsOf(i-1), newSeat(v, false)) {
+		if !slices.Contains(s.seatsOf(i-1), newSeat(v, false)) {
 			outsiders = append(outsiders, v)
 		}
 	}
@@ -96,15 +96,15 @@ func (p *Planner) outsiders(i int32, voters []int32) (outsiders []int32) {
 
 // mergeable reports whether range i should be merged with its left neighbour. Both must be known to be small, and
 // have little load. The boundary must be neither new nor made by an operator.
-func (p *Planner) mergeable(i int32) bool {
-	l, r := &p.ranges[i-1], &p.ranges[i]
-	return l.Bytes+r.Bytes < p.set.MergeBytes && !l.Unmeasured && !r.Unmeasured &&
-		4*(l.Writes+l.Reads+r.Writes+r.Reads) < p.set.SplitLoad &&
-		4*(l.Leases+r.Leases) <= SplitLeases(p.set.SplitLoad) &&
+func (s *survey) mergeable(i int32) bool {
+	l, r := &s.ranges[i-1], &s.ranges[i]
+	return l.Bytes+r.Bytes < s.set.MergeBytes && !l.Unmeasured && !r.Unmeasured &&
+		4*(l.Writes+l.Reads+r.Writes+r.Reads) < s.set.SplitLoad &&
+		4*(l.Leases+r.Leases) <= SplitLeases(s.set.SplitLoad) &&
 		!r.Kept &&
-		p.c.Now-max(l.SplitAt, r.SplitAt) >= p.set.MergeAfter &&
+		s.now-max(l.SplitAt, r.SplitAt) >= s.set.MergeAfter &&
 		l.Desc.ID != ids.PlacementRange && r.Desc.ID != ids.PlacementRange &&
 		ids.SystemSpan.Covers(l.Desc.Span) == ids.SystemSpan.Covers(r.Desc.Span) &&
 		bytes.Equal(l.Desc.Span.End, r.Desc.Span.Start) &&
-		!p.set.Paused[MergeRanges]
+		!s.set.Paused[MergeRanges]
 }

@@ -38,90 +38,102 @@ type goal struct {
 	nodes []int32
 }
 
-func (p *Planner) newGoal(m Move, nodes []int32) *goal {
+func (l *ledger) newGoal(m Move, nodes []int32) *goal {
 	for _, n := range nodes {
-		m.To = append(m.To, p.nodes[n].ID)
+		m.To = append(m.To, l.nodes[n].ID)
 	}
 	return &goal{&m, slices.Clone(nodes)}
 }
 
 func (g *goal) has(n int32) bool { return slices.Contains(g.nodes, n) }
 
-// resumeMoves takes over the moves of the last plan that are unfinished and still possible.
-func (p *Planner) resumeMoves() {
-	s := &p.survey
-	s.goals = resize(s.goals, len(p.ranges))
-	clear(s.goals)
-	if len(p.c.Moves) == 0 {
+// moveQueue has the moves that are queued or in flight. It counts each in the ledger as if it were complete.
+type moveQueue struct {
+	set    *Settings
+	ledger *ledger
+	survey *survey
+
+	goals []*goal // by range: its move, or nil
+	// outgoing has the replica that leaves each range with one too many, unless it has a move.
+	outgoing map[int32]int32
+}
+
+// groupOf returns the replicas and the goal of a range. The result is valid until the next call.
+func (q *moveQueue) groupOf(i int32) *group {
+	g := q.survey.replicasOf(i)
+	g.goal = q.goals[i]
+	return g
+}
+
+// resume resets the queue to the moves of the last plan that are unfinished and still possible.
+func (q *moveQueue) resume(moves map[ids.RangeID]*Move, set *Settings, l *ledger, s *survey) {
+	*q = moveQueue{set: set, ledger: l, survey: s, goals: resize(q.goals, len(s.ranges)), outgoing: map[int32]int32{}}
+	clear(q.goals)
+	if len(moves) == 0 {
 		return
 	}
 	known := map[*Move]*goal{}
-	for at := range p.ranges {
-		i, m := int32(at), p.c.Moves[p.ranges[at].Desc.ID]
-		if m == nil || p.ranges[i].Pinned || p.set.Paused[m.Scheduler] && s.marks[i]&learning == 0 {
+	for at := range q.survey.ranges {
+		i, m := int32(at), moves[q.survey.ranges[at].Desc.ID]
+		if m == nil || q.survey.ranges[i].Pinned || q.set.Paused[m.Scheduler] && s.marks[i]&learning == 0 {
 			continue
 		}
 		g := known[m]
 		if g == nil {
 			g = &goal{Move: m}
 			for _, id := range m.To {
-				g.nodes = append(g.nodes, p.node(id))
+				g.nodes = append(g.nodes, q.ledger.node(id))
 			}
 			slices.Sort(g.nodes)
 			known[m] = g
 		}
-		if p.stillForced(m) && p.accepts(i, g.nodes, true) || s.pools[i].hasChoice() && p.admits(i, g.nodes, true) {
-			p.setGoal(i, g)
+		if q.ledger.stillForced(m) && q.accepts(i, g.nodes, true) || s.pools[i].hasChoice() && q.admits(i, g.nodes, true) {
+			q.setGoal(i, g)
 		}
 	}
 }
 
 // accepts reports whether a set of nodes can hold range i. If patient is set, it may wait for an unreachable one.
-func (p *Planner) accepts(i int32, nodes []int32, patient bool) bool {
+func (q *moveQueue) accepts(i int32, nodes []int32, patient bool) bool {
 	for _, n := range nodes {
-		a := &p.nodes[n]
-		if !a.member() || a.refuses != "" && !p.seated(i, n) && !(patient && a.condition == away) {
+		a := &q.ledger.nodes[n]
+		if !a.member() || a.refuses != "" && !q.survey.seated(i, n) && !(patient && a.condition == away) {
 			return false
 		}
-		if p.sheds(i, n) || !p.fits(i, n, 1) && !p.seated(i, n) {
+		if q.sheds(i, n) || !q.survey.fits(i, n, 1) && !q.survey.seated(i, n) {
 			return false
 		}
 	}
-	return len(nodes) == p.survey.pools[i].target
+	return len(nodes) == q.survey.pools[i].target
 }
 
 // admits is accepts for nodes that the range's rule allows, and that spread it no worse than now.
-func (p *Planner) admits(i int32, nodes []int32, patient bool) bool {
-	o := p.survey.pools[i]
-	if o.misplaced(nodes) > 0 || !p.accepts(i, nodes, patient) {
+func (q *moveQueue) admits(i int32, nodes []int32, patient bool) bool {
+	o := q.survey.pools[i]
+	if o.misplaced(nodes) > 0 || !q.accepts(i, nodes, patient) {
 		return false
 	}
 	var buf [8]int32
 	voters := buf[:0]
-	for _, s := range p.seatsOf(i) {
-		if !s.learner() && p.nodes[s.node()].member() {
+	for _, s := range q.survey.seatsOf(i) {
+		if !s.learner() && q.ledger.nodes[s.node()].member() {
 			voters = append(voters, s.node())
 		}
 	}
 	return len(voters) < o.target || o.cost(nodes) <= o.cost(voters)
 }
 
-// seated reports whether range i has a replica on a node.
-func (p *Planner) seated(i, n int32) bool {
-	return slices.ContainsFunc(p.seatsOf(i), func(s seat) bool { return s.node() == n })
-}
-
 // home appends the sorted nodes on which range i will be when everything that is planned for it is done.
-func (p *Planner) home(i int32, nodes []int32) []int32 {
-	s := &p.survey
-	if g := s.goals[i]; g != nil {
+func (q *moveQueue) home(i int32, nodes []int32) []int32 {
+	s := q.survey
+	if g := q.goals[i]; g != nil {
 		return append(nodes, g.nodes...)
 	}
-	for _, seat := range p.seatsOf(i) {
+	for _, seat := range q.survey.seatsOf(i) {
 		n := seat.node()
 		if s.marks[i]&(learning|unsound|busy) != 0 {
-			out, ok := s.outgoing[i]
-			if rep, _ := p.ranges[i].Desc.On(p.nodes[n].ID); rep.Leaving || ok && out == n {
+			out, ok := q.outgoing[i]
+			if rep, _ := q.survey.ranges[i].Desc.On(q.ledger.nodes[n].ID); rep.Leaving || ok && out == n {
 				continue
 			}
 		}
@@ -132,76 +144,76 @@ func (p *Planner) home(i int32, nodes []int32) []int32 {
 }
 
 // setGoal gives range i a move, and counts it as done. A move to where the range is cancels the previous one.
-func (p *Planner) setGoal(i int32, g *goal) {
+func (q *moveQueue) setGoal(i int32, g *goal) {
 	var buf [8]int32
-	p.reserve(i, 1)
-	for _, n := range p.home(i, buf[:0]) {
-		p.hold(n, &p.ranges[i], -1)
+	q.reserve(i, 1)
+	for _, n := range q.home(i, buf[:0]) {
+		q.ledger.hold(n, &q.survey.ranges[i], -1)
 	}
 	for _, n := range g.nodes {
-		p.hold(n, &p.ranges[i], 1)
+		q.ledger.hold(n, &q.survey.ranges[i], 1)
 	}
-	p.survey.goals[i] = g
-	delete(p.survey.outgoing, i)
-	if seats := p.seatsOf(i); len(seats) == len(g.nodes) &&
+	q.goals[i] = g
+	delete(q.outgoing, i)
+	if seats := q.survey.seatsOf(i); len(seats) == len(g.nodes) &&
 		!slices.ContainsFunc(seats, func(s seat) bool { return s.learner() || !g.has(s.node()) }) {
-		p.survey.goals[i] = nil
+		q.goals[i] = nil
 	}
-	p.reserve(i, -1)
+	q.reserve(i, -1)
 }
 
 // redirect is setGoal for a range that is counted in a copyset.
-func (p *Planner) redirect(i int32, g *goal) {
+func (q *moveQueue) redirect(i int32, g *goal) {
 	var buf [8]int32
-	p.survey.pools[i].count(p.home(i, buf[:0]), -1)
-	p.survey.pools[i].count(g.nodes, 1)
-	p.setGoal(i, g)
+	q.survey.pools[i].count(q.home(i, buf[:0]), -1)
+	q.survey.pools[i].count(g.nodes, 1)
+	q.setGoal(i, g)
 }
 
 // reserve changes the headroom of the nodes that range i is about to leave by sign, and of those that it is about
 // to join by the opposite. A range that cannot move now must not hold up others, so it does not count.
-func (p *Planner) reserve(i int32, sign int) {
-	g, seats := p.survey.goals[i], p.seatsOf(i)
-	if g == nil || p.survey.marks[i]&leaderless != 0 {
+func (q *moveQueue) reserve(i int32, sign int) {
+	g, seats := q.goals[i], q.survey.seatsOf(i)
+	if g == nil || q.survey.marks[i]&leaderless != 0 {
 		return
 	}
 	for _, s := range seats {
-		if p.nodes[s.node()].condition == away {
+		if q.ledger.nodes[s.node()].condition == away {
 			return
 		}
 	}
-	if slices.ContainsFunc(g.nodes, func(n int32) bool { return p.nodes[n].condition == away }) {
+	if slices.ContainsFunc(g.nodes, func(n int32) bool { return q.ledger.nodes[n].condition == away }) {
 		return
 	}
 	for _, s := range seats {
-		p.nodes[s.node()].headroom += sign
+		q.ledger.nodes[s.node()].headroom += sign
 	}
 	for _, n := range g.nodes {
-		p.nodes[n].headroom -= sign
+		q.ledger.nodes[n].headroom -= sign
 	}
 }
 
 // nextStop returns the node of its move that should get a range's next replica, or -1 if none can. The range
 // must not pass through a worse spread across failure domains. Nodes that can take the replica now come first.
-func (p *Planner) nextStop(g *group) int32 {
+func (q *moveQueue) nextStop(g *group) int32 {
 	best, bestRank := int32(-1), 0
 	for _, n := range g.goal.nodes {
-		a := &p.nodes[n]
-		if a.refuses != "" || p.seated(g.i, n) {
+		a := &q.ledger.nodes[n]
+		if a.refuses != "" || q.survey.seated(g.i, n) {
 			continue
 		}
-		rank := 4*b2i(a.hasRoom()) + 2*b2i(p.seeds(g.i, n))
+		rank := 4*b2i(a.hasRoom()) + 2*b2i(q.survey.seeds(g.i, n))
 		if len(g.stay) < g.target {
 			others := slices.Concat(g.stay, g.learners)
 			if g.pool.cost(append(others, n)) > g.pool.cost(others)+g.pool.find(others).cost {
 				continue
 			}
-		} else if out := p.departing(g, n); out == n {
+		} else if out := q.departing(g, n); out == n {
 			continue
 		} else {
-			rank += b2i(p.departure(g, out) > 0)
+			rank += b2i(q.departure(g, out) > 0)
 		}
-		if best < 0 || rank > bestRank || rank == bestRank && a.in < p.nodes[best].in {
+		if best < 0 || rank > bestRank || rank == bestRank && a.in < q.ledger.nodes[best].in {
 			best, bestRank = n, rank
 		}
 	}
@@ -210,7 +222,7 @@ func (p *Planner) nextStop(g *group) int32 {
 
 // departing returns the voter that a learner replaces on the way to a range's goal, or the learner if it does not
 // lead there. Without a learner (-1), it returns the surplus voter to remove.
-func (p *Planner) departing(g *group, learner int32) int32 {
+func (q *moveQueue) departing(g *group, learner int32) int32 {
 	if learner >= 0 && !g.goal.has(learner) {
 		return learner
 	}
@@ -219,7 +231,7 @@ func (p *Planner) departing(g *group, learner int32) int32 {
 		least = math.MaxUint64
 	}
 	for _, v := range g.voters {
-		if g.goal.has(v) || learner >= 0 && g.detour(&p.places, v, learner) {
+		if g.goal.has(v) || learner >= 0 && g.detour(&q.ledger.places, v, learner) {
 			continue
 		}
 		var cost uint64
@@ -228,7 +240,7 @@ func (p *Planner) departing(g *group, learner int32) int32 {
 		} else {
 			cost = g.pool.cost(g.others(v))
 		}
-		if cost < least || cost == least && (out == learner || p.departure(g, v) > p.departure(g, out)) {
+		if cost < least || cost == least && (out == learner || q.departure(g, v) > q.departure(g, out)) {
 			out, least = v, cost
 		}
 	}
@@ -244,8 +256,8 @@ func (g *group) detour(t *places, out, in int32) bool {
 // departure ranks the voters that a move replaces: the highest goes first. The leader is the last, so that its
 // leadership moves only once. But the node on which leaders are colocated is the first, or it would send every
 // snapshot of the cluster.
-func (p *Planner) departure(g *group, voter int32) int {
-	if p.set.LeaderPolicy == LeadersGathered && p.nodes[voter].ID == p.set.Home && g.r.Bytes >= tinyBytes {
+func (q *moveQueue) departure(g *group, voter int32) int {
+	if q.set.LeaderPolicy == LeadersGathered && q.ledger.nodes[voter].ID == q.set.Home && g.r.Bytes >= tinyBytes {
 		return 2
 	}
 	return b2i(voter != g.leader)
@@ -255,43 +267,43 @@ func (p *Planner) departure(g *group, voter int32) int {
 // disks come first. Then come those that are half done, because the range is outside any copyset meanwhile.
 func (p *Planner) startMoves() {
 	s := &p.survey
-	p.steps, p.waits = 0, 0
+	p.draft.steps, p.draft.waits = 0, 0
 	for rank := range 3 {
-		for at, g := range s.goals {
-			if i := int32(at); g != nil && p.urgency(i) == rank && !p.full() &&
+		for at, g := range p.queue.goals {
+			if i := int32(at); g != nil && p.queue.urgency(i) == rank && !p.draft.full() &&
 				s.marks[i]&(taken|busy|learning|unsound|leaderless) == 0 {
-				p.by = g.Scheduler
+				p.draft.by = g.Scheduler
 				p.startMove(i)
 			}
 		}
 	}
 }
 
-func (p *Planner) urgency(i int32) int {
-	if p.survey.goals[i].Scheduler == Hot || p.freesSpace(i) {
+func (q *moveQueue) urgency(i int32) int {
+	if q.goals[i].Scheduler == Hot || q.freesSpace(i) {
 		return 0
 	}
-	return 1 + b2i(p.survey.marks[i]&fresh == 0)
+	return 1 + b2i(q.survey.marks[i]&fresh == 0)
 }
 
 func (p *Planner) startMove(i int32) {
-	from, gradual := &p.nodes[p.survey.leaders[i]], p.survey.goals[i].Gradual
-	if from.out >= p.copiesMax(i) || gradual && from.out > 0 || p.plan.repairing[from.ID] {
+	from, gradual := &p.ledger.nodes[p.survey.leaders[i]], p.queue.goals[i].Gradual
+	if from.out >= p.survey.copiesMax(i) || gradual && from.out > 0 || p.draft.plan.repairing[from.ID] {
 		return
 	}
-	g := p.groupOf(i)
-	to := p.nextStop(g)
-	if to >= 0 && p.nodes[to].hasRoom() && p.seeds(i, to) && !(gradual && p.nodes[to].in > 0) &&
-		p.fits(i, to, p.nodes[to].in+1) && !p.plan.repairing[p.nodes[to].ID] {
-		p.addLearner(i, to, p.whereTo(g.goal))
+	g := p.queue.groupOf(i)
+	to := p.queue.nextStop(g)
+	if to >= 0 && p.ledger.nodes[to].hasRoom() && p.survey.seeds(i, to) && !(gradual && p.ledger.nodes[to].in > 0) &&
+		p.survey.fits(i, to, p.ledger.nodes[to].in+1) && !p.draft.plan.repairing[p.ledger.nodes[to].ID] {
+		p.addLearner(i, to, p.ledger.whereTo(g.goal))
 	}
 }
 
 // whereTo describes a move.
-func (p *Planner) whereTo(g *goal) string {
+func (l *ledger) whereTo(g *goal) string {
 	names := make([]string, len(g.nodes))
 	for i, n := range g.nodes {
-		names[i] = p.nodes[n].title()
+		names[i] = l.nodes[n].title()
 	}
 	return "moving to " + strings.Join(names, ", ") + ", which " + g.Reason
 }
@@ -300,19 +312,19 @@ func (p *Planner) whereTo(g *goal) string {
 // ranges. That keeps it busy until the next plan.
 const activeMax = 256
 
-// listMoves adds the moves to the plan, and selects the ranges for Advance.
-func (p *Planner) listMoves() {
-	s, plan := &p.survey, p.plan
-	active := make([]bool, len(p.ranges))
-	sending, receiving := make([]int, len(p.nodes)), make([]int, len(p.nodes))
-	limit := max(activeMax, 16*p.set.MovesPerNode)
+// list adds the moves to the plan, and selects the ranges for Advance.
+func (q *moveQueue) list(plan *Plan) {
+	s := q.survey
+	active := make([]bool, len(q.survey.ranges))
+	sending, receiving := make([]int, len(q.ledger.nodes)), make([]int, len(q.ledger.nodes))
+	limit := max(activeMax, 16*q.set.MovesPerNode)
 	consider := func(i int32) {
-		if s.goals[i] == nil || s.leaders[i] < 0 || active[i] || sending[s.leaders[i]] >= limit {
+		if q.goals[i] == nil || s.leaders[i] < 0 || active[i] || sending[s.leaders[i]] >= limit {
 			return
 		}
-		cost := 1 + 7*b2i(p.ranges[i].Bytes >= tinyBytes)
-		for _, n := range s.goals[i].nodes {
-			if !active[i] && receiving[n] < limit && !p.seated(i, n) {
+		cost := 1 + 7*b2i(q.survey.ranges[i].Bytes >= tinyBytes)
+		for _, n := range q.goals[i].nodes {
+			if !active[i] && receiving[n] < limit && !q.survey.seated(i, n) {
 				active[i] = true
 				receiving[n] += cost
 				sending[s.leaders[i]] += cost
@@ -325,32 +337,32 @@ func (p *Planner) listMoves() {
 	clear(sending) // repairs may have to wait for other moves to make room
 	clear(receiving)
 	for rank := range 3 {
-		for i, g := range s.goals {
-			if g != nil && p.urgency(int32(i)) == rank {
+		for i, g := range q.goals {
+			if g != nil && q.urgency(int32(i)) == rank {
 				consider(int32(i))
 			}
 		}
 	}
-	for i, g := range s.goals {
+	for i, g := range q.goals {
 		if g != nil {
 			if plan.Moves == nil {
-				plan.Moves = make(map[ids.RangeID]*Move, len(p.c.Moves))
+				plan.Moves = map[ids.RangeID]*Move{}
 			}
-			plan.Moves[p.ranges[i].Desc.ID] = g.Move
+			plan.Moves[q.survey.ranges[i].Desc.ID] = g.Move
 		}
 	}
 	if plan.Moves == nil {
 		return
 	}
 	for i, f := range s.marks {
-		if active[i] || f&(learning|taken) != 0 || s.goals[i] != nil && f&busy != 0 {
-			plan.Active = append(plan.Active, p.ranges[i].Desc.ID)
-			p.reserve(int32(i), 1)
+		if active[i] || f&(learning|taken) != 0 || q.goals[i] != nil && f&busy != 0 {
+			plan.Active = append(plan.Active, q.survey.ranges[i].Desc.ID)
+			q.reserve(int32(i), 1)
 		}
 	}
-	plan.headroom = make(map[ids.NodeID]int, len(p.nodes))
-	for n := range p.nodes {
-		plan.headroom[p.nodes[n].ID] = p.nodes[n].headroom
+	plan.headroom = make(map[ids.NodeID]int, len(q.ledger.nodes))
+	for n := range q.ledger.nodes {
+		plan.headroom[q.ledger.nodes[n].ID] = q.ledger.nodes[n].headroom
 	}
 }
 
@@ -359,21 +371,64 @@ func (p *Planner) listMoves() {
 // number of ranges.
 func (p *Planner) Advance(c *Cluster, last *Plan) []Step {
 	p.prepare(c)
-	for n := range p.nodes {
-		p.nodes[n].headroom += last.headroom[p.nodes[n].ID]
+	for n := range p.ledger.nodes {
+		p.ledger.nodes[n].headroom += last.headroom[p.ledger.nodes[n].ID]
 	}
-	for i, g := range p.survey.goals {
+	for i, g := range p.queue.goals {
 		if g == nil {
 			p.survey.marks[i] |= taken // its next step depends on what all nodes hold
 		}
 	}
 	p.partial = true
-	maps.Copy(p.plan.repairing, last.repairing)
+	maps.Copy(p.draft.plan.repairing, last.repairing)
 	for _, s := range schedulers {
 		if s.name == Finish || s.name == Repair || s.name == Decommission {
 			p.run(s.name, s.run)
 		}
 	}
 	p.startMoves()
-	return p.plan.Steps
+	return p.draft.plan.Steps
+}
+
+// leaver returns the replica that leaves a range with a learner, or with a surplus voter if learner is -1.
+func (q *moveQueue) leaver(g *group, learner int32) int32 {
+	if g.goal != nil {
+		return q.departing(g, learner)
+	}
+	return q.outgoing[g.i]
+}
+
+// foresee finds the replicas that will be removed and counts them as gone. Otherwise the balance would plan
+// the same moves again.
+//
+// It replays the moves one by one, as if none had begun. Otherwise a node that gets many replicas would look
+// too full for the first of them.
+func (q *moveQueue) foresee() {
+	surplus := func(do func(g *group)) {
+		for _, i := range q.survey.unsettled {
+			g := q.groupOf(i)
+			if g.goal == nil && len(g.lost)+len(g.leave) == 0 && len(g.voters) >= g.target &&
+				len(g.voters)+len(g.learners) > g.target {
+				do(g)
+			}
+		}
+	}
+	surplus(func(g *group) {
+		for _, l := range g.learners {
+			q.survey.rehold(g.i, l, -1)
+		}
+	})
+	surplus(func(g *group) {
+		for _, l := range g.learners {
+			q.survey.rehold(g.i, l, 1)
+		}
+		var out int32
+		if len(g.voters) > g.target {
+			out = q.survey.surplus(g)
+		} else {
+			out = q.survey.successor(g.i, g.voters, g.learners[0])
+		}
+		q.outgoing[g.i] = out
+		q.survey.rehold(g.i, out, -1)
+	})
 }

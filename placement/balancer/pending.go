@@ -13,29 +13,29 @@ import (
 func Pending(c *Cluster, id ids.NodeID) (ranges int, reason string) {
 	var p Planner
 	p.prepare(c)
-	n := p.node(id)
+	n := p.ledger.node(id)
 	lacks, scheduler := p.lacksVoters, Repair
-	if p.nodes[n].learns {
+	if p.ledger.nodes[n].learns {
 		lacks, scheduler = p.lacksCopy, Replicas
 	}
 	accepting := 0
-	for i := range p.nodes {
-		accepting += b2i(p.nodes[i].refuses == "")
+	for i := range p.ledger.nodes {
+		accepting += b2i(p.ledger.nodes[i].refuses == "")
 	}
 	for i := range p.ranges {
-		if !lacks(p.groupOf(int32(i)), n, accepting) {
+		if !lacks(p.queue.groupOf(int32(i)), n, accepting) {
 			continue
 		}
 		if ranges++; ranges == 1 {
 			reason = fmt.Sprintf("range %d is being replicated", p.ranges[i].Desc.ID)
 		}
 	}
-	a := &p.nodes[n]
+	a := &p.ledger.nodes[n]
 	switch {
 	case ranges == 0:
 	case p.set.Paused[scheduler] || p.set.Paused[Finish]:
 		reason = "replication is paused: run `pontoon balance resume`"
-	case p.lacksSpace(a):
+	case p.ledger.lacksSpace(a):
 		reason = "the member's disk is nearly full"
 	case !a.learns && a.refuses != "":
 		reason = "the member gets no replicas because " + a.refuses
@@ -45,15 +45,15 @@ func Pending(c *Cluster, id ids.NodeID) (ranges int, reason string) {
 
 // lacksCopy reports whether learner n has yet to catch up with a range.
 func (p *Planner) lacksCopy(g *group, n int32, _ int) bool {
-	a := &p.nodes[n]
-	if g.pool.bars(n) && !p.isPlacement(g.i) {
+	a := &p.ledger.nodes[n]
+	if g.pool.bars(n) && !p.survey.isPlacement(g.i) {
 		return false
 	}
-	if _, has := g.r.Desc.On(a.ID); !has && p.lacksSpace(a) && p.usable > g.target {
+	if _, has := g.r.Desc.On(a.ID); !has && p.ledger.lacksSpace(a) && p.ledger.usable > g.target {
 		// The data of a large cluster may not fit on one node. As a voter, it will hold only its share.
 		return false
 	}
-	return !p.caughtUp(g.r, n)
+	return !p.ledger.caughtUp(g.r, n)
 }
 
 // lacksVoters reports whether a range has too few voters, and node n or one of the nodes that accept replicas
@@ -68,7 +68,7 @@ func (p *Planner) lacksVoters(g *group, n int32, accepting int) bool {
 		return true // a joint configuration still needs a quorum of the old voters
 	}
 	for _, v := range g.voters {
-		accepting -= b2i(p.nodes[v].refuses == "")
+		accepting -= b2i(p.ledger.nodes[v].refuses == "")
 	}
 	if p.growsByTwo(g) && accepting < 2 {
 		return false // the second new voter is unreachable, and one alone would add no tolerance

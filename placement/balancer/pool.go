@@ -92,44 +92,48 @@ func (o *pool) hasChoice() bool { return o.usable > o.target && o.usable >= o.wa
 
 // pools finds the pool of each range.
 type pools struct {
+	set    *Settings
+	ledger *ledger
+	factor factor
+
 	all       []*pool
 	placement *pool
 	byRule    map[*rule.Rule]*pool
 }
 
-// openPools forgets the pools of the last plan. The keys of the places must tell which nodes accept replicas.
-func (p *Planner) openPools() {
-	p.factor = p.c.factor()
-	_, target := p.factor.on(p.usable)
-	_, rules := p.set.Rules.Within(ids.SystemSpan)
-	p.pools = pools{byRule: map[*rule.Rule]*pool{}, placement: p.newPool(p.factor.placement, target, rules, "")}
+// open forgets the pools of the last plan.
+func (ps *pools) open(l *ledger, set *Settings, f factor) {
+	*ps = pools{set: set, ledger: l, factor: f, byRule: map[*rule.Rule]*pool{}}
+	_, target := f.on(l.usable)
+	_, rules := set.Rules.Within(ids.SystemSpan)
+	ps.placement = ps.newPool(f.placement, target, rules, "")
 }
 
 // poolFor returns the pool of a range, and whether it has yet to be split at the boundary of a rule.
-func (p *Planner) poolFor(d *ids.Descriptor) (o *pool, straddles bool) {
+func (ps *pools) poolFor(d *ids.Descriptor) (o *pool, straddles bool) {
 	if d.ID == ids.PlacementRange {
-		return p.pools.placement, false
+		return ps.placement, false
 	}
-	_, rules := p.set.Rules.Within(d.Span)
+	_, rules := ps.set.Rules.Within(d.Span)
 	straddles = len(rules) > 1
-	if o := p.pools.byRule[rules[0]]; o != nil && !straddles {
+	if o := ps.byRule[rules[0]]; o != nil && !straddles {
 		return o, false
 	}
-	f, keeps := p.factor.under(rules, d.Voters()), ""
+	f, keeps := ps.factor.under(rules, d.Voters()), ""
 	if straddles {
 		keeps = "the range has yet to be split at the boundary of a rule"
-	} else if p.shortage(rules[0]) != "" {
+	} else if ps.shortage(rules[0]) != "" {
 		keeps = "the range's rule cannot be met"
 	}
-	target, _ := f.on(p.usable)
-	o = p.newPool(f.ranges, target, rules, keeps)
-	if at := slices.IndexFunc(p.pools.all, o.equals); at >= 0 {
-		o = p.pools.all[at]
+	target, _ := f.on(ps.ledger.usable)
+	o = ps.newPool(f.ranges, target, rules, keeps)
+	if at := slices.IndexFunc(ps.all, o.equals); at >= 0 {
+		o = ps.all[at]
 	} else {
-		p.pools.all = append(p.pools.all, o)
+		ps.all = append(ps.all, o)
 	}
 	if !straddles {
-		p.pools.byRule[rules[0]] = o
+		ps.byRule[rules[0]] = o
 	}
 	return o, straddles
 }
@@ -139,10 +143,10 @@ func (o *pool) equals(other *pool) bool {
 }
 
 // newPool returns a pool whose eligible nodes are those that any of the rules allows.
-func (p *Planner) newPool(wanted, target int, rules []*rule.Rule, keeps string) *pool {
-	o := &pool{places: &p.places, wanted: wanted, target: target, keeps: keeps}
-	for n := range p.c.Nodes {
-		a := &p.nodes[n]
+func (ps *pools) newPool(wanted, target int, rules []*rule.Rule, keeps string) *pool {
+	o := &pool{places: &ps.ledger.places, wanted: wanted, target: target, keeps: keeps}
+	for n := range ps.ledger.known {
+		a := &ps.ledger.nodes[n]
 		allowed := a.State == Gone || slices.ContainsFunc(rules, func(r *rule.Rule) bool { return r.Allows(a.Labels) })
 		if o.barred = append(o.barred, !allowed); allowed {
 			o.allowed = append(o.allowed, int32(n))
@@ -157,25 +161,25 @@ func (p *Planner) newPool(wanted, target int, rules []*rule.Rule, keeps string) 
 }
 
 // shortage returns why there are too few nodes for a rule's replicas, or "".
-func (p *Planner) shortage(r *rule.Rule) string {
+func (ps *pools) shortage(r *rule.Rule) string {
 	if r == nil {
 		return ""
 	}
 	needed := r.Replicas
 	if needed == 0 {
-		needed, _ = p.factor.on(p.usable)
-		needed = max(needed, min(2, p.usable, p.factor.ranges)) // a cluster of two keeps both copies
+		needed, _ = ps.factor.on(ps.ledger.usable)
+		needed = max(needed, min(2, ps.ledger.usable, ps.factor.ranges)) // a cluster of two keeps both copies
 	}
-	if eligible := len(p.eligible(r)); eligible < needed {
+	if eligible := len(ps.ledger.eligible(r)); eligible < needed {
 		return fmt.Sprintf("it needs %s, but the cluster has %d", humanize.Count(needed, "eligible node"), eligible)
 	}
 	return ""
 }
 
 // eligible returns the nodes that a rule allows and that can keep voters.
-func (p *Planner) eligible(r *rule.Rule) (nodes []*Node) {
-	for n := range p.nodes {
-		if a := &p.nodes[n]; a.member() && r.Allows(a.Labels) {
+func (l *ledger) eligible(r *rule.Rule) (nodes []*Node) {
+	for n := range l.nodes {
+		if a := &l.nodes[n]; a.member() && r.Allows(a.Labels) {
 			nodes = append(nodes, a.Node)
 		}
 	}
@@ -183,4 +187,4 @@ func (p *Planner) eligible(r *rule.Rule) (nodes []*Node) {
 }
 
 // limited reports whether a pool's ranges should have fewer voters than configured, because there are too few nodes.
-func (p *Planner) limited(o *pool) bool { return p.usable < o.wanted }
+func (l *ledger) limited(o *pool) bool { return l.usable < o.wanted }

@@ -16,10 +16,10 @@ type domain struct {
 // setQuotas sets each node's fair number of a pool's replicas. Quotas are proportional to disks, as far as failure domains
 // allow: if every range needs a replica in a zone with few nodes, these hold more. A node that accepts no replicas
 // keeps at most those that it has.
-func (p *Planner) setQuotas(o *pool, ranges int) {
-	t, shares := &p.places, 0.0
-	for n := range p.nodes {
-		if a := &p.nodes[n]; a.member() && !o.bars(int32(n)) {
+func (l *layout) setQuotas(o *pool, ranges int) {
+	t, shares := &l.ledger.places, 0.0
+	for n := range l.ledger.nodes {
+		if a := &l.ledger.nodes[n]; a.member() && !o.bars(int32(n)) {
 			shares += a.share
 		}
 	}
@@ -36,7 +36,7 @@ func (p *Planner) setQuotas(o *pool, ranges int) {
 			for i := range d.costs {
 				d.costs[i] += uint64(i) * t.weight[depth[v]-1]
 			}
-		} else if a := &p.nodes[x.node]; a.member() && !o.bars(x.node) && (a.refuses == "" || o.placed[x.node] > 0) {
+		} else if a := &l.ledger.nodes[x.node]; a.member() && !o.bars(x.node) && (a.refuses == "" || o.placed[x.node] > 0) {
 			*d = domain{costs: []uint64{0}, weight: a.share, most: 1}
 			if a.refuses != "" {
 				d.most = float64(o.placed[x.node]) / float64(ranges)
@@ -53,7 +53,7 @@ func (p *Planner) setQuotas(o *pool, ranges int) {
 			divide(amounts[v], x.children, domains, amounts)
 		} else if v > 0 {
 			o.quota[x.node] = amounts[v] * float64(ranges)
-			p.nodes[x.node].quota += o.quota[x.node]
+			l.ledger.nodes[x.node].quota += o.quota[x.node]
 		}
 	}
 }

@@ -1,9 +1,7 @@
 package balancer
 
 import (
-	"cmp"
 	"fmt"
-	"slices"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -12,7 +10,7 @@ import (
 // surplus ones.
 func (p *Planner) repair() {
 	p.reportStuck()
-	p.setKeys(p.fill)
+	p.ledger.setKeys(p.ledger.fill)
 	p.eachUnsettled(func(g *group) {
 		if len(g.stay)+len(g.leave)+len(g.learners) < g.target {
 			p.grow(g, p.missing(g))
@@ -29,7 +27,7 @@ func (p *Planner) repair() {
 
 func (p *Planner) missing(g *group) string {
 	if len(g.lost) > 0 {
-		return "the replica on " + p.nodes[g.lost[0]].title() + " is lost"
+		return "the replica on " + p.ledger.nodes[g.lost[0]].title() + " is lost"
 	}
 	return p.tooFew(g)
 }
@@ -48,50 +46,30 @@ func (p *Planner) tooFew(g *group) string {
 func (p *Planner) dropLost(g *group) {
 	out := g.first(g.lost)
 	survives, would := g.live-quorum(len(g.voters)), (g.target-1)/2
-	if p.nodes[out].removed || !p.limited(g.pool) || would > survives {
+	if p.ledger.nodes[out].removed || !p.ledger.limited(g.pool) || would > survives {
 		p.remove(g, out, "the replica is lost, and the range has enough voters")
 		return
 	}
-	p.refuse(g.i, out, "the replica is lost and no other node can host it: keeping it in case the node returns")
+	p.draft.refuse(g.i, out, "the replica is lost and no other node can host it: keeping it in case the node returns")
 }
 
 // dropSurplus removes a surplus voter.
 func (p *Planner) dropSurplus(g *group) {
 	if g.silent >= 0 {
-		p.refuse(g.i, g.silent, "keeping a surplus voter while another voter is unreachable")
+		p.draft.refuse(g.i, g.silent, "keeping a surplus voter while another voter is unreachable")
 		return
 	}
 	if g.pool.keeps != "" {
-		p.refuse(g.i, -1, "keeping a surplus voter because "+g.pool.keeps)
+		p.draft.refuse(g.i, -1, "keeping a surplus voter because "+g.pool.keeps)
 		return
 	}
-	p.remove(g, p.outgoing(g, -1), "the range has more voters than it needs")
-}
-
-// surplus returns the voter that a range with too many should lose. It is never the newest, which may have
-// been added to replace the only other one.
-func (p *Planner) surplus(g *group) int32 {
-	if outsiders := p.outsiders(g.i, g.voters); len(outsiders) > 0 {
-		return outsiders[0]
-	}
-	newest := slices.MaxFunc(g.r.Desc.Replicas, func(a, b ids.ReplicaDesc) int { return cmp.Compare(a.Replica, b.Replica) })
-	out, least, most := int32(-1), uint64(0), 0.0
-	for _, v := range g.voters {
-		if p.nodes[v].ID == newest.Node {
-			continue
-		}
-		cost, relief := g.pool.cost(g.others(v)), p.relief(g.r, v, measures)
-		if out < 0 || cost < least || cost == least && (relief > most || relief == most && out == g.leader) {
-			out, least, most = v, cost, relief
-		}
-	}
-	return out
+	p.remove(g, p.queue.leaver(g, -1), "the range has more voters than it needs")
 }
 
 // reportStuck lists the ranges without a quorum, for which no step can help. They come first among the
 // unsettled ones.
 func (p *Planner) reportStuck() {
 	for _, i := range p.survey.endangered[0] {
-		p.refuse(i, -1, "quorum lost: too few voters are live")
+		p.draft.refuse(i, -1, "quorum lost: too few voters are live")
 	}
 }

@@ -7,16 +7,16 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
 )
 
-// balanceReplicas balances bytes over the nodes. Their numbers of replicas are balanced already, by layOut.
+// balanceReplicas balances bytes over the nodes. Their numbers of replicas are balanced already, by balanceCounts.
 func (p *Planner) balanceReplicas() {
 	p.teach()
-	if slices.ContainsFunc(p.pools.all, p.limited) {
-		p.refuse(-1, -1, "there are too few nodes for the replication factor: add nodes")
+	if slices.ContainsFunc(p.pools.all, p.ledger.limited) {
+		p.draft.refuse(-1, -1, "there are too few nodes for the replication factor: add nodes")
 	}
 	if p.unmeasured() {
 		return
 	}
-	p.even(byBytes, p.set.Tolerance, min(1/p.mean[byCount], p.set.Tolerance)/4)
+	p.even(balance{measure: byBytes, tolerance: p.set.Tolerance, sizeMin: min(1/p.ledger.mean[byCount], p.set.Tolerance) / 4})
 }
 
 // balance evens out bytes or writes, by moving ranges between copysets or swapping them.
@@ -25,7 +25,13 @@ func (p *Planner) balanceReplicas() {
 // levels by more than its reverse could. So no two exchanges undo each other, and at some point there are none
 // left. None pushes replica counts or node pairs beyond their limits, so none causes a new layout.
 type balance struct {
-	*Planner
+	set    *Settings
+	ledger *ledger
+	survey *survey
+	queue  *moveQueue
+	draft  *draft
+	hot    *hotNodes // nil unless the measure is writes
+
 	pool    *pool // ranges change places only with those of their pool
 	measure int
 	// tolerance is the accepted difference between nodes, and sizeMin the least that an exchange must shift.
@@ -43,10 +49,11 @@ const (
 )
 
 // even queues moves from the nodes that hold the most of a measure to those that hold the least.
-func (p *Planner) even(measure int, tolerance, sizeMin float64) {
+func (p *Planner) even(b balance) {
+	b.set, b.ledger, b.survey, b.queue, b.draft = p.set, &p.ledger, &p.survey, &p.queue, &p.draft
 	for _, o := range p.pools.all {
 		if o.pairs != nil {
-			b := &balance{Planner: p, pool: o, measure: measure, tolerance: tolerance, sizeMin: sizeMin}
+			b.pool = o
 			b.run()
 		}
 	}
@@ -54,8 +61,8 @@ func (p *Planner) even(measure int, tolerance, sizeMin float64) {
 
 func (b *balance) run() {
 	var sources []int32
-	for n := range b.nodes {
-		if b.nodes[n].condition == fine && b.pool.quota[n] > 0 && len(b.targets(int32(n), 1)) > 0 &&
+	for n := range b.ledger.nodes {
+		if b.ledger.nodes[n].condition == fine && b.pool.quota[n] > 0 && len(b.targets(int32(n), 1)) > 0 &&
 			(b.measure != byWrites || b.staysHot(int32(n))) {
 			sources = append(sources, int32(n))
 		}
@@ -77,20 +84,20 @@ func (b *balance) run() {
 
 // of returns a node's level.
 func (b *balance) of(n int32) float64 {
-	return b.weight(n) * b.nodes[n].held[b.measure] / b.mean[b.measure]
+	return b.weight(n) * b.ledger.nodes[n].held[b.measure] / b.ledger.mean[b.measure]
 }
 
 // weight converts what a node of mean quota holds into the level of this one.
-func (b *balance) weight(n int32) float64 { return b.mean[byCount] / b.nodes[n].quota }
+func (b *balance) weight(n int32) float64 { return b.ledger.mean[byCount] / b.ledger.nodes[n].quota }
 
-func (b *balance) size(i int32) float64 { return b.sizes(&b.ranges[i])[b.measure] }
+func (b *balance) size(i int32) float64 { return b.ledger.sizes(&b.survey.ranges[i])[b.measure] }
 
 // targets returns the emptiest nodes that accept replicas and are more than the tolerance below a node.
 func (b *balance) targets(from int32, most int) (nodes []int32) {
 	limit := b.of(from) - b.tolerance
-	for i := range b.nodes {
+	for i := range b.ledger.nodes {
 		n := int32(i)
-		if b.nodes[n].refuses != "" || b.pool.quota[n] == 0 || b.of(n) >= limit {
+		if b.ledger.nodes[n].refuses != "" || b.pool.quota[n] == 0 || b.of(n) >= limit {
 			continue
 		}
 		at, _ := slices.BinarySearchFunc(nodes, b.of(n), func(m int32, l float64) int { return cmp.Compare(b.of(m), l) })
@@ -104,16 +111,16 @@ func (b *balance) targets(from int32, most int) (nodes []int32) {
 
 // sample collects ranges that may move. One that has just changed may not, unless it is queued to move anyway.
 func (b *balance) sample() {
-	b.samples = make([][]int32, len(b.nodes))
-	seen := make([]int, len(b.nodes))
+	b.samples = make([][]int32, len(b.ledger.nodes))
+	seen := make([]int, len(b.ledger.nodes))
 	for at, f := range b.survey.marks {
 		i := int32(at)
-		if b.survey.pools[i] != b.pool || f&^fresh != 0 || f != 0 && b.survey.goals[i] == nil {
+		if b.survey.pools[i] != b.pool || f&^fresh != 0 || f != 0 && b.queue.goals[i] == nil {
 			continue
 		}
 		var buf [8]int32
 		hot := b.measure == byWrites && b.size(i) >= b.sizeMin
-		for _, n := range b.home(i, buf[:0]) {
+		for _, n := range b.queue.home(i, buf[:0]) {
 			if hot || seen[n]%(b.pool.placed[n]/sampleMax+1) == 0 {
 				b.samples[n] = append(b.samples[n], i)
 			}
@@ -141,7 +148,7 @@ func (b *balance) candidates(n int32, sizeMin float64) (picked []candidate) {
 	tries := min(len(sample), triesMax)
 	for t := range tries {
 		i := sample[t*(len(sample)-1)/max(tries-1, 1)]
-		picked = append(picked, candidate{i, b.home(i, nil)})
+		picked = append(picked, candidate{i, b.queue.home(i, nil)})
 	}
 	return picked
 }
@@ -177,17 +184,17 @@ func (b *balance) relieve(from int32) bool {
 		b.considerNewSets(&best, from, own)
 	}
 	if best.worth == 0 {
-		b.refuse(-1, from, "it has more "+measureNames[b.measure]+" for its disk size than other nodes, but its ranges "+
+		b.draft.refuse(-1, from, "it has more "+measureNames[b.measure]+" for its disk size than other nodes, but its ranges "+
 			"are busy, changed recently, or have no better place now")
 		return false
 	}
-	move := Move{Scheduler: b.by, Reason: "shifts " + measureNames[b.measure] + " from " + b.nodes[from].title() +
-		" to " + b.nodes[best.target].title()}
-	b.redirect(best.i, b.newGoal(move, best.to))
+	move := Move{Scheduler: b.draft.by, Reason: "shifts " + measureNames[b.measure] + " from " + b.ledger.nodes[from].title() +
+		" to " + b.ledger.nodes[best.target].title()}
+	b.queue.redirect(best.i, b.ledger.newGoal(move, best.to))
 	b.survey.marks[best.i] |= exchanged
 	if best.back >= 0 {
 		move.Reason = "makes room for a range with more " + measureNames[b.measure]
-		b.redirect(best.back, b.newGoal(move, best.home))
+		b.queue.redirect(best.back, b.ledger.newGoal(move, best.home))
 		b.survey.marks[best.back] |= exchanged
 	}
 	return true
@@ -210,10 +217,10 @@ func (b *balance) considerNewSets(best *exchange, from int32, own []candidate) {
 
 // consider replaces the best exchange by another one if that is allowed and worth more.
 func (b *balance) consider(best *exchange, e exchange) {
-	shifted := b.sizes(&b.ranges[e.i])
+	shifted := b.ledger.sizes(&b.survey.ranges[e.i])
 	hot, copies := shifted[byWrites] >= hotSizeMin, len(e.to)-copyset.Overlap(e.home, e.to)
 	if e.back >= 0 {
-		back := b.sizes(&b.ranges[e.back])
+		back := b.ledger.sizes(&b.survey.ranges[e.back])
 		if b.measure == byWrites && shifted[byWrites] < hotterBy*back[byWrites] {
 			return
 		}
@@ -229,8 +236,8 @@ func (b *balance) consider(best *exchange, e exchange) {
 	switch {
 	case e.worth <= best.worth:
 	case b.measure == byBytes && hot && b.gain(&e, byWrites, shifted[byWrites], 1) < 0: // it would undo a hot move
-	case !b.admits(e.i, e.to, false) || b.pool.cost(e.to) > b.pool.cost(e.home):
-	case e.back >= 0 && (!b.admits(e.back, e.home, false) || b.pool.cost(e.to) < b.pool.cost(e.home)):
+	case !b.queue.admits(e.i, e.to, false) || b.pool.cost(e.to) > b.pool.cost(e.home):
+	case e.back >= 0 && (!b.queue.admits(e.back, e.home, false) || b.pool.cost(e.to) < b.pool.cost(e.home)):
 	case e.back < 0 && !(b.keepsCounts(e.home, e.to, -1) && b.keepsCounts(e.to, e.home, 1)):
 	default:
 		*best = e
@@ -243,7 +250,7 @@ func (b *balance) gain(e *exchange, measure int, shifted, margin float64) (sum f
 	add := func(nodes, except []int32, sign float64) {
 		for _, n := range nodes {
 			if !slices.Contains(except, n) {
-				sum += b.weight(n) * shifted * (2*sign*b.nodes[n].held[measure]/b.mean[measure] - margin*shifted)
+				sum += b.weight(n) * shifted * (2*sign*b.ledger.nodes[n].held[measure]/b.ledger.mean[measure] - margin*shifted)
 			}
 		}
 	}
@@ -256,7 +263,7 @@ func (b *balance) gain(e *exchange, measure int, shifted, margin float64) (sum f
 func (b *balance) keepsCounts(nodes, except []int32, change int) bool {
 	for _, n := range nodes {
 		placed, tolerance := b.pool.placed[n], b.set.Tolerance/2
-		if node := b.inLayout(b.pool, n); !slices.Contains(except, n) &&
+		if node := b.ledger.inLayout(b.pool, n); !slices.Contains(except, n) &&
 			node.Excess(placed+change, tolerance) > node.Excess(placed, tolerance) {
 			return false
 		}

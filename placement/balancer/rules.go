@@ -30,22 +30,22 @@ func Rules(c *Cluster) []RuleState {
 	}
 	var p Planner
 	p.prepare(c)
-	states, at := p.ruleStates(), map[*rule.Rule]*RuleState{}
+	states, at := p.pools.ruleStates(), map[*rule.Rule]*RuleState{}
 	for i := range states {
 		at[states[i].Rule] = &states[i]
 	}
 	for i := range p.ranges {
-		if p.isPlacement(int32(i)) {
+		if p.survey.isPlacement(int32(i)) {
 			continue
 		}
-		g := p.groupOf(int32(i))
+		g := p.queue.groupOf(int32(i))
 		_, rules := p.set.Rules.Within(g.r.Desc.Span)
 		for part, r := range rules {
 			if s := at[r]; s != nil && !slices.Contains(rules[:part], r) {
 				s.Ranges++
 				s.Bytes += g.r.Bytes / uint64(len(rules))
 				s.Pending += b2i(len(rules) > 1 || len(g.voters) != g.target || len(g.lost) > 0 || g.pool.misplaced(g.voters) > 0)
-				s.LedElsewhere += b2i(r.HasLeaders() && (g.leader < 0 || !r.Prefers(p.nodes[g.leader].Labels)))
+				s.LedElsewhere += b2i(r.HasLeaders() && (g.leader < 0 || !r.Prefers(p.ledger.nodes[g.leader].Labels)))
 			}
 		}
 	}
@@ -54,16 +54,21 @@ func Rules(c *Cluster) []RuleState {
 
 // UnmetRules returns the rules that cannot be met. It does not visit the ranges, so their counts are 0.
 func UnmetRules(c *Cluster) []RuleState {
-	p := Planner{c: c, set: c.Settings.withDefaults(), factor: c.factor()}
-	p.open()
-	return slices.DeleteFunc(p.ruleStates(), func(s RuleState) bool { return s.Unmet == "" })
+	var (
+		l  ledger
+		ps pools
+	)
+	set := c.Settings.withDefaults()
+	l.open(c.Nodes, &set)
+	ps.open(&l, &set, c.factor())
+	return slices.DeleteFunc(ps.ruleStates(), func(s RuleState) bool { return s.Unmet == "" })
 }
 
-func (p *Planner) ruleStates() (states []RuleState) {
-	for _, r := range p.set.Rules.All() {
-		s := RuleState{Rule: r, Unmet: p.unmet(r)}
-		s.Voters, _ = p.factor.under([]*rule.Rule{r}, 0).on(p.usable)
-		for _, n := range p.eligible(r) {
+func (ps *pools) ruleStates() (states []RuleState) {
+	for _, r := range ps.set.Rules.All() {
+		s := RuleState{Rule: r, Unmet: ps.unmet(r)}
+		s.Voters, _ = ps.factor.under([]*rule.Rule{r}, 0).on(ps.ledger.usable)
+		for _, n := range ps.ledger.eligible(r) {
 			s.Nodes = append(s.Nodes, n.ID)
 		}
 		states = append(states, s)
@@ -72,11 +77,11 @@ func (p *Planner) ruleStates() (states []RuleState) {
 }
 
 // unmet returns why a rule cannot be met, or "".
-func (p *Planner) unmet(r *rule.Rule) string {
-	if why := p.shortage(r); why != "" {
+func (ps *pools) unmet(r *rule.Rule) string {
+	if why := ps.shortage(r); why != "" {
 		return why
 	}
-	if r.HasLeaders() && !slices.ContainsFunc(p.eligible(r), func(n *Node) bool { return r.Prefers(n.Labels) }) {
+	if r.HasLeaders() && !slices.ContainsFunc(ps.ledger.eligible(r), func(n *Node) bool { return r.Prefers(n.Labels) }) {
 		return "no eligible node matches its leader preference " + strings.Join(r.Leaders, ",")
 	}
 	return ""
@@ -110,14 +115,14 @@ func SplitAtRules(c *Cluster) *Cluster {
 func (p *Planner) splitAtRules() {
 	for _, i := range p.survey.straddling {
 		switch f := p.survey.marks[i]; {
-		case p.full():
-			p.plan.Unlisted++
+		case p.draft.full():
+			p.draft.plan.Unlisted++
 		case f&(taken|busy|leaderless) != 0:
 		case f&learning != 0:
-			p.refuse(i, -1, "the split at the boundary of a rule is waiting for a new replica to catch up")
+			p.draft.refuse(i, -1, "the split at the boundary of a rule is waiting for a new replica to catch up")
 		default:
 			bounds, _ := p.set.Rules.Within(p.ranges[i].Desc.Span)
-			p.step(i, Step{Kind: Split, Key: bounds[len(bounds)/2], Reason: "a placement rule begins or ends there"})
+			p.draft.step(i, Step{Kind: Split, Key: bounds[len(bounds)/2], Reason: "a placement rule begins or ends there"})
 		}
 	}
 }
@@ -130,27 +135,27 @@ func (p *Planner) leadByRule(i, home int32) bool {
 	if !preference.HasLeaders() {
 		return false
 	}
-	for _, s := range p.seatsOf(i) {
+	for _, s := range p.survey.seatsOf(i) {
 		n := s.node()
-		if a := &p.nodes[n]; !s.learner() && a.MayLead() && preference.Prefers(a.Labels) && p.caughtUp(r, n) &&
-			(best < 0 || n == home || best != home && p.lead(n) < p.lead(best)) {
+		if a := &p.ledger.nodes[n]; !s.learner() && a.MayLead() && preference.Prefers(a.Labels) && p.ledger.caughtUp(r, n) &&
+			(best < 0 || n == home || best != home && p.ledger.lead(n) < p.ledger.lead(best)) {
 			best = n
 		}
 	}
 	if best < 0 {
 		return false
 	}
-	better := best == home || !preference.Prefers(p.nodes[from].Labels) ||
-		p.lead(from)-p.lead(best) > max(p.set.LeaderTolerance, 1.5*p.leadSize(r))
+	better := best == home || !preference.Prefers(p.ledger.nodes[from].Labels) ||
+		p.ledger.lead(from)-p.ledger.lead(best) > max(p.set.LeaderTolerance, 1.5*p.ledger.leadSize(r))
 	if best != from && better && p.c.Now-r.LeaderSince >= leaderStay {
-		p.transfer(i, best, fmt.Sprintf("the rule for %v prefers %s", preference, p.nodes[best].title()))
+		p.transfer(i, best, fmt.Sprintf("the rule for %v prefers %s", preference, p.ledger.nodes[best].title()))
 	}
 	return true
 }
 
 // ruleRank orders the voters that could take over a range's leadership. One that has to leave is the worst.
 func (p *Planner) ruleRank(g *group, n int32) int {
-	preferred := !p.isPlacement(g.i) && p.set.Rules.Of(g.r.Desc).Prefers(p.nodes[n].Labels)
+	preferred := !p.survey.isPlacement(g.i) && p.set.Rules.Of(g.r.Desc).Prefers(p.ledger.nodes[n].Labels)
 	return b2i(preferred) - b2i(g.pool.bars(n))
 }
 
@@ -163,22 +168,22 @@ func (p *Planner) describeRule(g *group) (lines []string) {
 		return []string{"it has yet to be split at " + ids.KeyString(bounds[0]) + ", where a placement rule begins or ends"}
 	case r == nil:
 		return nil
-	case p.isPlacement(g.i):
+	case p.survey.isPlacement(g.i):
 		return []string{fmt.Sprintf("it uses the nodes that the rule for %v allows, as far as there are enough", r)}
 	}
 	lines = append(lines, fmt.Sprintf("the rule for %v applies: %s", r, r.Summary()))
-	if why := p.unmet(r); why != "" {
+	if why := p.pools.unmet(r); why != "" {
 		lines = append(lines, "the rule cannot be met: "+why)
 	}
 	for _, n := range g.voters {
 		if g.pool.bars(n) {
-			lines = append(lines, "the rule does not allow the replica on "+p.nodes[n].title())
+			lines = append(lines, "the rule does not allow the replica on "+p.ledger.nodes[n].title())
 		}
 	}
 	if g.pool.displaces(g.voters) {
 		lines = append(lines, "no other eligible node accepts replicas now: see pontoon node list")
 	}
-	if r.HasLeaders() && !slices.ContainsFunc(g.voters, func(n int32) bool { return r.Prefers(p.nodes[n].Labels) }) {
+	if r.HasLeaders() && !slices.ContainsFunc(g.voters, func(n int32) bool { return r.Prefers(p.ledger.nodes[n].Labels) }) {
 		lines = append(lines, "the rule prefers none of its voters as the leader")
 	}
 	return lines

@@ -296,9 +296,9 @@ func TestMoveOffBarredNodeKeepsSpread(t *testing.T) {
 	c.Settings = Settings{Replicas: 5, Paused: map[string]bool{Leaders: true}, Rules: rule.NewSet(&rule.Rule{Forbid: []string{"role=events"}})}
 	var p Planner
 	p.prepare(c)
-	p.setGoal(0, p.newGoal(Move{}, []int32{1, 2, 3, 4, 5}))
+	p.queue.setGoal(0, p.ledger.newGoal(Move{}, []int32{1, 2, 3, 4, 5}))
 	for learner, want := range map[int32]int32{2: 0, 5: 6} {
-		if got := p.departing(p.groupOf(0), learner); got != want {
+		if got := p.queue.departing(p.queue.groupOf(0), learner); got != want {
 			t.Errorf("%s replaces %s, want %s", c.Nodes[learner].Name, c.Nodes[got].Name, c.Nodes[want].Name)
 		}
 	}

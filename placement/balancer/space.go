@@ -31,43 +31,43 @@ func (n *Node) freeBeyond(share float64) float64 {
 
 // fits reports whether so many ranges like range i leave a node enough space. Sizes are those before compression,
 // so it errs on the safe side.
-func (p *Planner) fits(i, n int32, copies int) bool {
-	a := &p.nodes[n]
+func (s *survey) fits(i, n int32, copies int) bool {
+	a := &s.ledger.nodes[n]
 	if a.CapacityBytes == 0 {
 		return true
 	}
-	keep := max(shortShare*p.set.FreeMin, min(fullShare, fullBytes/float64(a.CapacityBytes)))
-	return a.freeBeyond(keep) >= float64(copies)*float64(p.ranges[i].Bytes)
+	keep := max(shortShare*s.set.FreeMin, min(fullShare, fullBytes/float64(a.CapacityBytes)))
+	return a.freeBeyond(keep) >= float64(copies)*float64(s.ranges[i].Bytes)
 }
 
 // sheds reports whether range i is queued to leave a node that is short of space.
-func (p *Planner) sheds(i, n int32) bool {
-	g := p.survey.goals[i]
-	return g != nil && p.nodes[n].short && !g.has(n) && p.seated(i, n)
+func (q *moveQueue) sheds(i, n int32) bool {
+	g := q.goals[i]
+	return g != nil && q.ledger.nodes[n].short && !g.has(n) && q.survey.seated(i, n)
 }
 
 // freesSpace reports whether range i is queued to leave any node that is short of space.
-func (p *Planner) freesSpace(i int32) bool {
-	return slices.ContainsFunc(p.seatsOf(i), func(s seat) bool { return p.sheds(i, s.node()) })
+func (q *moveQueue) freesSpace(i int32) bool {
+	return slices.ContainsFunc(q.survey.seatsOf(i), func(s seat) bool { return q.sheds(i, s.node()) })
 }
 
 // shed queues moves off the nodes that are short of space. It precedes the layout, which finds copysets for them.
 func (p *Planner) shed() {
-	if p.set.Paused[Repair] || p.cutOff || !slices.ContainsFunc(p.nodes, func(a account) bool { return a.short }) {
+	if p.set.Paused[Repair] || p.ledger.cutOff || !slices.ContainsFunc(p.ledger.nodes, func(a account) bool { return a.short }) {
 		return
 	}
-	held := make([][]int32, len(p.nodes))
+	held := make([][]int32, len(p.ledger.nodes))
 	for i := range int32(len(p.ranges)) {
-		for _, s := range p.seatsOf(i) {
-			if n := s.node(); p.nodes[n].short && !p.isPlacement(i) {
+		for _, s := range p.survey.seatsOf(i) {
+			if n := s.node(); p.ledger.nodes[n].short && !p.survey.isPlacement(i) {
 				held[n] = append(held[n], i)
 			}
 		}
 	}
-	p.by = Repair
-	p.setKeys(p.fill)
-	for n := range p.nodes {
-		if a := &p.nodes[n]; len(held[n]) > 0 && a.condition == fine && a.member() {
+	p.draft.by = Repair
+	p.ledger.setKeys(p.ledger.fill)
+	for n := range p.ledger.nodes {
+		if a := &p.ledger.nodes[n]; len(held[n]) > 0 && a.condition == fine && a.member() {
 			p.shedFrom(int32(n), held[n])
 		}
 	}
@@ -75,17 +75,17 @@ func (p *Planner) shed() {
 
 // shedFrom moves all lease ranges off a node, because every client needs them, and then the largest ranges.
 func (p *Planner) shedFrom(n int32, held []int32) {
-	a, wanted := &p.nodes[n], p.set.FreeMin
+	a, wanted := &p.ledger.nodes[n], p.set.FreeMin
 	if a.Full {
 		wanted = max(wanted, freeAfterFull)
 	}
 	missing := max(-a.freeBeyond(wanted), 1)
 	for _, i := range held {
-		if p.sheds(i, n) {
+		if p.queue.sheds(i, n) {
 			missing -= float64(p.ranges[i].Bytes)
 		}
 	}
-	held = slices.DeleteFunc(held, func(i int32) bool { return p.sheds(i, n) })
+	held = slices.DeleteFunc(held, func(i int32) bool { return p.queue.sheds(i, n) })
 	isUser := func(i int32) int { return b2i(!ids.SystemSpan.Covers(p.ranges[i].Desc.Span)) }
 	slices.SortStableFunc(held, func(x, y int32) int {
 		return cmp.Or(isUser(x)-isUser(y), cmp.Compare(p.ranges[y].Bytes, p.ranges[x].Bytes))
@@ -104,7 +104,7 @@ func (p *Planner) shedFrom(n int32, held []int32) {
 		})
 	}
 	if len(held) > 0 {
-		p.refuse(-1, n, a.title()+" is "+a.shortage()+", but some replicas cannot leave it: "+p.whyStays(held[0], n))
+		p.draft.refuse(-1, n, a.title()+" is "+a.shortage()+", but some replicas cannot leave it: "+p.whyStays(held[0], n))
 	}
 }
 
@@ -123,7 +123,7 @@ func (p *Planner) whyStays(i, n int32) string {
 		return "the repair scheduler is paused"
 	case p.ranges[i].Pinned:
 		return "the range is pinned: see pontoon job list"
-	case !p.replacement(i, p.groupOf(i).voters, n, true).exists():
+	case !p.replacement(i, p.queue.groupOf(i).voters, n, true).exists():
 		return "no other node can take the range: add a node, or free some space"
 	}
 	return "other ranges move first, or the range's replicas are changing"
@@ -136,25 +136,25 @@ func (p *Planner) replacement(i int32, nodes []int32, n int32, force bool) spot 
 	var eligible, barred []int32
 	for m := range int32(len(p.c.Nodes)) {
 		switch {
-		case p.nodes[m].refuses != "" || !p.fits(i, m, 1):
+		case p.ledger.nodes[m].refuses != "" || !p.survey.fits(i, m, 1):
 		case p.survey.pools[i].bars(m):
 			barred = append(barred, m)
 		default:
 			eligible = append(eligible, m)
 		}
 	}
-	if s := p.places.findAmong(eligible, others); s.exists() || !force {
+	if s := p.ledger.places.findAmong(eligible, others); s.exists() || !force {
 		return s
 	}
-	return p.places.findAmong(barred, others)
+	return p.ledger.places.findAmong(barred, others)
 }
 
 // moveOff queues a move of range i that replaces only node n, and reports whether there is one. If force is set,
 // the move may break the range's rule or reduce its spread. The spread scheduler undoes that once there is space.
 func (p *Planner) moveOff(i, n int32, force bool) bool {
-	nodes := p.home(i, nil)
+	nodes := p.queue.home(i, nil)
 	if force { // it replaces a queued move, so that no other replica leaves for a worse place
-		nodes = slices.Clone(p.groupOf(i).voters)
+		nodes = slices.Clone(p.queue.groupOf(i).voters)
 	}
 	at, to := slices.Index(nodes, n), p.replacement(i, nodes, n, force)
 	if at < 0 || !to.exists() || p.ranges[i].Pinned {
@@ -162,26 +162,26 @@ func (p *Planner) moveOff(i, n int32, force bool) bool {
 	}
 	nodes[at] = to.node
 	slices.Sort(nodes)
-	move := Move{Scheduler: Repair, Reason: "frees disk space on " + p.nodes[n].title()}
-	if !p.admits(i, nodes, false) {
-		if !force || !p.accepts(i, nodes, false) {
+	move := Move{Scheduler: Repair, Reason: "frees disk space on " + p.ledger.nodes[n].title()}
+	if !p.queue.admits(i, nodes, false) {
+		if !force || !p.queue.accepts(i, nodes, false) {
 			return false
 		}
-		move.forcedOff = p.nodes[n].ID
+		move.forcedOff = p.ledger.nodes[n].ID
 		move.Reason += ", although its placement gets worse: no better node has space"
 	}
-	p.setGoal(i, p.newGoal(move, nodes))
-	p.places.setKey(to.node, p.placeKey(to.node))
+	p.queue.setGoal(i, p.ledger.newGoal(move, nodes))
+	p.ledger.updateKey(to.node)
 	return true
 }
 
 // stillForced reports whether a move may make a range's placement worse, because the node that it leaves lacks space.
-func (p *Planner) stillForced(m *Move) bool {
+func (l *ledger) stillForced(m *Move) bool {
 	if m.forcedOff == 0 {
 		return false
 	}
-	a := &p.nodes[p.node(m.forcedOff)]
-	return a.Full || p.lacksSpace(a)
+	a := &l.nodes[l.node(m.forcedOff)]
+	return a.Full || l.lacksSpace(a)
 }
 
 // unmeasured reports whether bytes cannot be balanced yet, because the size of some range is unknown. One that has lost
@@ -192,7 +192,7 @@ func (p *Planner) unmeasured() bool {
 			continue
 		}
 		if _, stuck := slices.BinarySearch(p.survey.endangered[0], int32(i)); !stuck {
-			p.refuse(int32(i), -1, "balancing by size is waiting for the range's leader to measure it")
+			p.draft.refuse(int32(i), -1, "balancing by size is waiting for the range's leader to measure it")
 			return true
 		}
 	}

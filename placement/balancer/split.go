@@ -23,8 +23,8 @@ func (p *Planner) split() {
 		load := r.Writes + r.Reads
 		var reason string
 		switch {
-		case p.full():
-			p.plan.Unlisted++
+		case p.draft.full():
+			p.draft.plan.Unlisted++
 			continue
 		case p.survey.marks[i]&(taken|busy|leaderless) != 0 || r.Desc.ID == ids.PlacementRange:
 			continue
@@ -33,7 +33,7 @@ func (p *Planner) split() {
 		case r.Leases > SplitLeases(p.set.SplitLoad):
 			reason = "the range has too many leases"
 		case load > p.set.SplitLoad && r.HotKey:
-			p.refuse(i, -1, "the load is on a single key, so a split would not help")
+			p.draft.refuse(i, -1, "the load is on a single key, so a split would not help")
 			continue
 		case load > p.set.SplitLoad:
 			reason = "the range is overloaded"
@@ -42,13 +42,13 @@ func (p *Planner) split() {
 		}
 		switch {
 		case r.SplitKey == nil:
-			p.refuse(i, -1, reason+", but its leader found no split key")
+			p.draft.refuse(i, -1, reason+", but its leader found no split key")
 		case !r.Desc.Span.Contains(r.SplitKey) || bytes.Equal(r.SplitKey, r.Desc.Span.Start):
-			p.refuse(i, -1, "the proposed split key is stale and outside the range")
+			p.draft.refuse(i, -1, "the proposed split key is stale and outside the range")
 		case p.survey.marks[i]&learning != 0:
-			p.refuse(i, -1, "the split is waiting for a new replica to catch up")
+			p.draft.refuse(i, -1, "the split is waiting for a new replica to catch up")
 		default:
-			p.step(i, Step{Kind: Split, Key: r.SplitKey, Reason: reason})
+			p.draft.step(i, Step{Kind: Split, Key: r.SplitKey, Reason: reason})
 		}
 	}
 }

@@ -5,14 +5,14 @@ import "slices"
 // spread moves replicas that share a location, such as a zone, while another one has no replica of their
 // range. It also moves replicas off the nodes that their rule does not allow.
 func (p *Planner) spread() {
-	p.setKeys(p.fill)
+	p.ledger.setKeys(p.ledger.fill)
 	for _, i := range p.survey.scattered {
-		if p.full() {
-			p.plan.Unlisted++
+		if p.draft.full() {
+			p.draft.plan.Unlisted++
 			continue
 		}
-		if p.survey.marks[i]&(taken|busy|leaderless) == 0 && p.survey.goals[i] == nil {
-			p.spreadOne(p.groupOf(i))
+		if p.survey.marks[i]&(taken|busy|leaderless) == 0 && p.queue.goals[i] == nil {
+			p.spreadOne(p.queue.groupOf(i))
 		}
 	}
 }
@@ -30,22 +30,22 @@ func (p *Planner) spreadOne(g *group) {
 	}
 	out := int32(-1)
 	if best.exists() {
-		out = p.successor(g.i, g.voters, best.node)
+		out = p.survey.successor(g.i, g.voters, best.node)
 	}
 	switch {
 	case !best.exists() || out == best.node:
-		p.refuse(g.i, -1, "its replicas could be spread better, but no single move improves that")
-	case !p.fits(g.i, best.node, p.nodes[best.node].in+1): // the node would shed the replica again
-		p.refuse(g.i, best.node, "its placement could be better, but the node that would improve it has too little free space")
-	case !best.free() || !p.slotsLeft() || !p.sends(g.i):
-		p.waits++
-		p.refuse(g.i, best.node, "waiting to improve spread: the nodes involved are at their snapshot limit")
+		p.draft.refuse(g.i, -1, "its replicas could be spread better, but no single move improves that")
+	case !p.survey.fits(g.i, best.node, p.ledger.nodes[best.node].in+1): // the node would shed the replica again
+		p.draft.refuse(g.i, best.node, "its placement could be better, but the node that would improve it has too little free space")
+	case !best.free() || !p.ledger.slotsLeft() || !p.survey.sends(g.i):
+		p.draft.waits++
+		p.draft.refuse(g.i, best.node, "waiting to improve spread: the nodes involved are at their snapshot limit")
 	default:
 		reason := "improves spread by replacing the replica on "
 		if g.pool.bars(out) && !g.pool.bars(best.node) {
 			reason = "the range's rule does not allow the replica on "
 		}
-		p.addLearner(g.i, best.node, reason+p.nodes[out].title())
-		p.rehold(g.i, out, -1)
+		p.addLearner(g.i, best.node, reason+p.ledger.nodes[out].title())
+		p.survey.rehold(g.i, out, -1)
 	}
 }

@@ -1,7 +1,9 @@
 package balancer
 
 import (
+	"cmp"
 	"slices"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -9,17 +11,21 @@ import (
 // survey has the results of one pass over all ranges. Schedulers use these flat tables. They read the
 // descriptors again only for the few ranges that they change.
 type survey struct {
+	set    *Settings
+	ledger *ledger
+	factor factor
+	now    time.Duration
+	ranges []Range
+	health Health
+	group  group // reused by replicasOf
+
 	marks   []mark
 	leaders []int32 // the node that leads the range, or -1
-	goals   []*goal // the range's move, or nil
 	pools   []*pool
-	sets    []int32 // the number of the range's copyset, or -1
 	// seats has the replicas of all ranges, one range after the other. Those of range i are offsets[i] to
 	// offsets[i+1].
 	seats   []seat
 	offsets []uint32
-	// arriving is the number of learners on each node that are not caught up.
-	arriving []int
 
 	// These are the ranges that schedulers have to look at:
 
@@ -31,9 +37,6 @@ type survey struct {
 	straddling []int32 // ranges with the boundary of a rule inside
 	scattered  []int32 // ranges whose replicas could be spread better, or be on eligible nodes
 	small      []int32 // the right ranges of pairs that should be merged
-
-	// outgoing has the replica that leaves each range with one too many, unless it has a move.
-	outgoing map[int32]int32
 }
 
 // spareMax is the number of spare voters from which on repairs are equally urgent.
@@ -64,42 +67,39 @@ const (
 )
 
 // look makes one pass over all ranges.
-func (p *Planner) look() {
-	s, n := &p.survey, len(p.ranges)
+func (s *survey) look(ranges []Range, now time.Duration, set *Settings, l *ledger, ps *pools) {
+	s.ranges, s.now, s.set, s.ledger, s.factor, s.health = ranges, now, set, l, ps.factor, Health{}
+	n := len(ranges)
 	s.marks, s.leaders, s.pools = resize(s.marks, n), resize(s.leaders, n), resize(s.pools, n)
 	s.offsets, s.seats = append(s.offsets[:0], 0), s.seats[:0]
-	s.arriving = resize(s.arriving, len(p.nodes))
-	clear(s.arriving)
 	for _, list := range []*[]int32{&s.unsettled, &s.drained, &s.large, &s.straddling, &s.scattered, &s.small} {
 		*list = (*list)[:0]
 	}
 	for i := range s.endangered {
 		s.endangered[i] = s.endangered[i][:0]
 	}
-	p.setKeys(func(int32) float64 { return 0 })
-	p.openPools()
-	for i := range p.ranges {
-		p.lookAt(int32(i))
+	for i := range s.ranges {
+		s.lookAt(int32(i), ps)
 	}
 	for _, of := range s.endangered {
 		s.unsettled = append(s.unsettled, of...)
 	}
-	for n, count := range s.arriving {
-		a := &p.nodes[n]
-		p.moves += max(count-a.in, 0)
-		a.in = max(count, a.in)
+	for n := range l.nodes {
+		a := &l.nodes[n]
+		l.moves += max(a.arriving-a.in, 0)
+		a.in = max(a.arriving, a.in)
 	}
-	p.setMeans()
+	l.setMeans()
 }
 
 // lookAt counts one range and adds it to the lists of the schedulers that need it.
-func (p *Planner) lookAt(i int32) {
-	s, r := &p.survey, &p.ranges[i]
+func (s *survey) lookAt(i int32, ps *pools) {
+	r := &s.ranges[i]
 	var buf [8]int32
-	h := p.headcount(r, buf[:0])
+	h := s.headcount(r, buf[:0])
 	s.offsets = append(s.offsets, uint32(len(s.seats)))
 	s.leaders[i] = h.leader
-	o, straddling := p.poolFor(r.Desc)
+	o, straddling := ps.poolFor(r.Desc)
 	s.pools[i] = o
 	f, spare, wanted := h.marks, h.live-quorum(len(h.voters)), o.target
 	if straddling {
@@ -116,7 +116,7 @@ func (p *Planner) lookAt(i int32) {
 		at := max(min(spare, spareMax)+1, 0)
 		s.endangered[at] = append(s.endangered[at], i)
 	}
-	if p.c.Now-r.ChangedAt < p.set.MoveAgainAfter {
+	if s.now-r.ChangedAt < s.set.MoveAgainAfter {
 		f |= fresh
 	}
 	if r.Pinned {
@@ -126,13 +126,13 @@ func (p *Planner) lookAt(i int32) {
 		s.scattered = append(s.scattered, i)
 	}
 	s.marks[i] = f
-	health := &p.plan.Health
+	health := &s.health
 	health.Moving += b2i(h.learners > 0)
 	health.NoQuorum += b2i(spare < 0)
 	health.Displaced += b2i(f&(sequencer|straddles) == 0 && o.displaces(h.voters))
 	health.TooFew += b2i(h.live < wanted)
-	p.lookAtLeader(i)
-	p.lookAtSize(i)
+	s.lookAtLeader(i)
+	s.lookAtSize(i)
 }
 
 // headcount has the counts of a range's replicas.
@@ -145,8 +145,8 @@ type headcount struct {
 }
 
 // headcount counts the replicas of a range, also in the accounts of their nodes.
-func (p *Planner) headcount(r *Range, buf []int32) headcount {
-	s, h := &p.survey, headcount{voters: buf, leader: -1}
+func (s *survey) headcount(r *Range, buf []int32) headcount {
+	h := headcount{voters: buf, leader: -1}
 	if r.Desc.ID == ids.PlacementRange {
 		h.marks |= sequencer
 	}
@@ -154,11 +154,11 @@ func (p *Planner) headcount(r *Range, buf []int32) headcount {
 		h.marks |= busy
 	}
 	for _, rep := range r.Desc.Replicas {
-		n := p.node(rep.Node)
-		a := &p.nodes[n]
+		n := s.ledger.node(rep.Node)
+		a := &s.ledger.nodes[n]
 		a.replicas++
 		if a.stays(rep) {
-			s.arriving[n] += b2i(!slices.Contains(r.CaughtUp, rep.Node))
+			a.arriving += b2i(!slices.Contains(r.CaughtUp, rep.Node))
 			continue
 		}
 		s.seats = append(s.seats, newSeat(n, rep.Learner))
@@ -167,12 +167,12 @@ func (p *Planner) headcount(r *Range, buf []int32) headcount {
 			continue
 		}
 		if h.marks&sequencer == 0 {
-			p.hold(n, r, 1)
+			s.ledger.hold(n, r, 1)
 		}
 		if rep.Learner {
 			h.learners++
-			a.stalled = a.stalled || !slices.Contains(r.CaughtUp, rep.Node) && p.copyStalled(r)
-			s.arriving[n] += b2i(!slices.Contains(r.CaughtUp, rep.Node))
+			a.stalled = a.stalled || !slices.Contains(r.CaughtUp, rep.Node) && s.copyStalled(r)
+			a.arriving += b2i(!slices.Contains(r.CaughtUp, rep.Node))
 			continue
 		}
 		h.voters = append(h.voters, n)
@@ -185,42 +185,42 @@ func (p *Planner) headcount(r *Range, buf []int32) headcount {
 			h.leader = n
 		}
 	}
-	if r.Doing != nil && p.lookAhead(r) {
+	if r.Doing != nil && s.lookAhead(r) {
 		h.learners++
 	}
 	return h
 }
 
 // lookAhead counts a learner that is about to be added. It reports whether there is one.
-func (p *Planner) lookAhead(r *Range) bool {
+func (s *survey) lookAhead(r *Range) bool {
 	if _, there := r.Desc.On(r.Doing.Node); r.Doing.Kind != AddLearner || there {
 		return false
 	}
-	n := p.node(r.Doing.Node)
-	p.survey.seats = append(p.survey.seats, newSeat(n, true))
-	p.survey.arriving[n]++
+	n := s.ledger.node(r.Doing.Node)
+	s.seats = append(s.seats, newSeat(n, true))
+	s.ledger.nodes[n].arriving++
 	if r.Desc.ID != ids.PlacementRange {
-		p.hold(n, r, 1)
+		s.ledger.hold(n, r, 1)
 	}
 	return true
 }
 
 // lookAtLeader counts the range for the node that leads it, or that is about to lead it.
-func (p *Planner) lookAtLeader(i int32) {
-	s, r := &p.survey, &p.ranges[i]
+func (s *survey) lookAtLeader(i int32) {
+	r := &s.ranges[i]
 	led := s.leaders[i]
 	if r.Doing != nil && r.Doing.Kind == TransferLeader {
-		led = p.node(r.Doing.Node)
+		led = s.ledger.node(r.Doing.Node)
 	}
 	if led < 0 {
 		s.marks[i] |= leaderless
 		return
 	}
-	a := &p.nodes[led]
-	if s.marks[i]&learning != 0 && (r.Doing != nil || !p.copyStalled(r)) {
-		for _, seat := range p.seatsOf(i) {
-			if seat.learner() && !slices.Contains(r.CaughtUp, p.nodes[seat.node()].ID) {
-				p.countSnapshot(led, seat.node())
+	a := &s.ledger.nodes[led]
+	if s.marks[i]&learning != 0 && (r.Doing != nil || !s.copyStalled(r)) {
+		for _, seat := range s.seatsOf(i) {
+			if seat.learner() && !slices.Contains(r.CaughtUp, s.ledger.nodes[seat.node()].ID) {
+				s.ledger.countSnapshot(led, seat.node())
 			}
 		}
 	}
@@ -234,14 +234,14 @@ func (p *Planner) lookAtLeader(i int32) {
 }
 
 // lookAtSize finds ranges that may be split or merged.
-func (p *Planner) lookAtSize(i int32) {
-	s, r := &p.survey, &p.ranges[i]
-	if r.SplitKey != nil || r.HotKey || r.Bytes > (HistoryFactor+1)*p.set.SplitBytes {
+func (s *survey) lookAtSize(i int32) {
+	r := &s.ranges[i]
+	if r.SplitKey != nil || r.HotKey || r.Bytes > (HistoryFactor+1)*s.set.SplitBytes {
 		s.large = append(s.large, i)
 	}
 	// Pairs do not overlap: of three small ranges in a row, the first two are merged.
 	paired := len(s.small) > 0 && s.small[len(s.small)-1] == i-1
-	if i > 0 && !paired && p.mergeable(i) && (s.marks[i-1]|s.marks[i])&straddles == 0 && !p.set.Rules.IsBoundary(r.Desc.Span.Start) {
+	if i > 0 && !paired && s.mergeable(i) && (s.marks[i-1]|s.marks[i])&straddles == 0 && !s.set.Rules.IsBoundary(r.Desc.Span.Start) {
 		s.small = append(s.small, i)
 		s.marks[i-1] |= merging
 		s.marks[i] |= merging | unplaced
@@ -249,11 +249,11 @@ func (p *Planner) lookAtSize(i int32) {
 }
 
 // seatsOf returns the replicas of a range.
-func (p *Planner) seatsOf(i int32) []seat {
-	return p.survey.seats[p.survey.offsets[i]:p.survey.offsets[i+1]]
+func (s *survey) seatsOf(i int32) []seat {
+	return s.seats[s.offsets[i]:s.offsets[i+1]]
 }
 
-func (p *Planner) isPlacement(i int32) bool { return p.ranges[i].Desc.ID == ids.PlacementRange }
+func (s *survey) isPlacement(i int32) bool { return s.ranges[i].Desc.ID == ids.PlacementRange }
 
 func b2i(b bool) int {
 	if b {
@@ -267,4 +267,101 @@ func resize[T any](s []T, n int) []T { return slices.Grow(s[:0], n)[:n] }
 
 // copyStalled reports whether a range's learner has had long enough to catch up. Its snapshot then no longer takes a slot of
 // the leader, and repairs avoid its node, so that one stuck node cannot hold up all others.
-func (p *Planner) copyStalled(r *Range) bool { return p.c.Now-r.ChangedAt >= p.set.RepairAfter/5 }
+func (s *survey) copyStalled(r *Range) bool { return s.now-r.ChangedAt >= s.set.RepairAfter/5 }
+
+// successor returns the voter of range i that a learner should replace. It returns the learner itself if
+// there is none.
+func (s *survey) successor(i int32, voters []int32, learner int32) int32 {
+	r, o := &s.ranges[i], s.pools[i]
+	// A learner that joins the left neighbour's nodes replaces a voter that is not on them.
+	leavers, joins := voters, false
+	if outsiders := s.outsiders(i, voters); len(outsiders) > 0 && len(s.outsiders(i, []int32{learner})) == 0 {
+		leavers, joins = outsiders, true
+	}
+	now := o.cost(voters)
+	out, least, most := int32(-1), now, 0.0
+	for _, v := range leavers {
+		if r.Desc.ID == ids.PlacementRange && v == s.leaders[i] && !o.bars(v) {
+			continue // the sequencer does not move only for balance
+		}
+		cost, relief := o.costInstead(voters, v, learner), s.ledger.relief(r, v, measures)
+		if v == s.leaders[i] {
+			relief -= s.ledger.inertia(r) // a leader should not move for a small gain
+		}
+		if cost < least || cost == least && (out < 0 || relief > most) {
+			out, least, most = v, cost, relief
+		}
+	}
+	if out < 0 || !joins && least == now && s.ledger.relief(r, out, byWrites) < s.ledger.relief(r, learner, byWrites)-s.ledger.slack(r) {
+		return learner
+	}
+	return out
+}
+
+const (
+	// A range below tinyBytes costs round trips rather than bandwidth to copy. So a node sends and receives
+	// tinyPerMove times as many of these at once.
+	tinyBytes   = 256 << 10
+	tinyPerMove = 16
+)
+
+// copiesMax returns the number of snapshots in flight below which a node may send or receive range i.
+func (s *survey) copiesMax(i int32) int {
+	if s.ranges[i].Bytes < tinyBytes {
+		return s.set.MovesPerNode * tinyPerMove
+	}
+	return s.set.MovesPerNode
+}
+
+// seeds reports whether range i may be copied to a node now.
+func (s *survey) seeds(i, to int32) bool {
+	limit, leader := s.copiesMax(i), s.leaders[i]
+	return leader >= 0 && s.ledger.nodes[leader].out < limit && s.ledger.nodes[to].in < limit && s.ledger.receives(leader, to) && s.ledger.slotsLeft()
+}
+
+// taught reports whether a learner has a replica of range i. Such a range cannot be merged.
+func (s *survey) taught(i int32) bool {
+	learner := func(rep ids.ReplicaDesc) bool { return rep.Learner }
+	return slices.ContainsFunc(s.ranges[i].Desc.Replicas, learner)
+}
+
+// seated reports whether range i has a replica on a node.
+func (s *survey) seated(i, n int32) bool {
+	return slices.ContainsFunc(s.seatsOf(i), func(st seat) bool { return st.node() == n })
+}
+
+// sends reports whether the leader of range i may send another snapshot.
+func (s *survey) sends(i int32) bool {
+	l := s.leaders[i]
+	return l >= 0 && s.ledger.nodes[l].out < s.set.MovesPerNode
+}
+
+// rehold counts a replica of range i that is added (1) or removed (-1).
+func (s *survey) rehold(i, node int32, sign float64) {
+	if !s.isPlacement(i) {
+		s.ledger.hold(node, &s.ranges[i], sign)
+	}
+	if s.ledger.places.at(node, 0) >= 0 {
+		s.ledger.updateKey(node)
+	}
+}
+
+// surplus returns the voter that a range with too many should lose. It is never the newest, which may have
+// been added to replace the only other one.
+func (s *survey) surplus(g *group) int32 {
+	if outsiders := s.outsiders(g.i, g.voters); len(outsiders) > 0 {
+		return outsiders[0]
+	}
+	newest := slices.MaxFunc(g.r.Desc.Replicas, func(a, b ids.ReplicaDesc) int { return cmp.Compare(a.Replica, b.Replica) })
+	out, least, most := int32(-1), uint64(0), 0.0
+	for _, v := range g.voters {
+		if s.ledger.nodes[v].ID == newest.Node {
+			continue
+		}
+		cost, relief := g.pool.cost(g.others(v)), s.ledger.relief(g.r, v, measures)
+		if out < 0 || cost < least || cost == least && (relief > most || relief == most && out == g.leader) {
+			out, least, most = v, cost, relief
+		}
+	}
+	return out
+}

@@ -21,7 +21,7 @@ type Work struct {
 // Work returns what remains after the last call of Plan. The cluster must not have changed since.
 func (p *Planner) Work() Work {
 	w := workOf(p)
-	if w.Replicas > 0 || !slices.ContainsFunc(p.plan.Refusals, Refusal.unevenNode) {
+	if w.Replicas > 0 || !slices.ContainsFunc(p.draft.plan.Refusals, Refusal.unevenNode) {
 		return w
 	}
 	// Some node has too much. Only a plan without the cooldown shows whether that is why nothing moves.
@@ -49,7 +49,7 @@ func (r Refusal) unevenNode() bool {
 
 func workOf(p *Planner) (w Work) {
 	spreading := p.set.Paused[Spread]
-	for _, s := range p.plan.Steps {
+	for _, s := range p.draft.plan.Steps {
 		switch s.Kind {
 		case TransferLeader:
 			w.Leaders++
@@ -60,7 +60,7 @@ func workOf(p *Planner) (w Work) {
 			w.Replicas += b2i(s.Kind == AddLearner && s.Scheduler == MergeRanges)
 		}
 	}
-	w.Active = w.Active || len(p.plan.Arriving) > 0
+	w.Active = w.Active || len(p.draft.plan.Arriving) > 0
 	add := func(i int32, copies, removals int) {
 		w.Replicas += copies + removals
 		w.Bytes += uint64(copies) * p.ranges[i].Bytes
@@ -68,23 +68,23 @@ func workOf(p *Planner) (w Work) {
 	for at := range p.ranges {
 		i, doing := int32(at), p.ranges[at].Doing
 		w.Active = w.Active || doing != nil && doing.Kind != TransferLeader
-		if p.survey.goals[i] != nil || p.survey.marks[i]&(unsound|learning) != 0 {
-			copies, removals := changesOf(p.groupOf(i))
+		if p.queue.goals[i] != nil || p.survey.marks[i]&(unsound|learning) != 0 {
+			copies, removals := changesOf(p.queue.groupOf(i))
 			add(i, copies, removals)
 		}
 	}
 	// A range may be spread as well as single moves can make it, so these count only while some are moving.
 	for _, i := range p.survey.scattered {
-		if p.survey.goals[i] == nil && (spreading || w.Active) {
+		if p.queue.goals[i] == nil && (spreading || w.Active) {
 			add(i, 1, 0)
 		}
 	}
-	for n := range p.nodes {
-		if a := &p.nodes[n]; a.learns && !a.Expected {
+	for n := range p.ledger.nodes {
+		if a := &p.ledger.nodes[n]; a.learns && !a.Expected {
 			for i := range p.ranges {
-				add(int32(i), b2i(p.lacksCopy(p.groupOf(int32(i)), int32(n), 0)), 0)
+				add(int32(i), b2i(p.lacksCopy(p.queue.groupOf(int32(i)), int32(n), 0)), 0)
 			}
-			w.Active = w.Active || a.Live && p.survey.arriving[n] > 0
+			w.Active = w.Active || a.Live && p.ledger.nodes[n].arriving > 0
 		}
 	}
 	return w

@@ -64,14 +64,8 @@ func (w *ZoneWatch) Observe(c *Cluster) {
 	w.zone, w.settled = c.Settings.PreferredZone, settled
 }
 
-// attracts reports whether leaders should move to a node because of its zone.
-func (p *Planner) attracts(n int32) bool {
-	a := &p.nodes[n]
-	return a.preferred && a.MayLead() && !a.Unsettled
-}
-
 // confined reports whether leaders stay within the preferred zone when they are spread.
-func (p *Planner) confined() bool { return p.set.PreferredZone != "" && !p.set.Overflow }
+func (s *Settings) confined() bool { return s.PreferredZone != "" && !s.Overflow }
 
 // moveSequencer plans the move of the placement group's leader into the preferred zone, and reports whether
 // it has.
@@ -80,15 +74,15 @@ func (p *Planner) moveSequencer() bool {
 		return false
 	}
 	from := p.survey.leaders[0]
-	if from < 0 || p.nodes[from].preferred {
+	if from < 0 || p.ledger.nodes[from].preferred {
 		return false
 	}
-	for _, n := range p.groupOf(0).stay {
-		if p.attracts(n) && p.caughtUp(&p.ranges[0], n) {
-			p.transfer(0, n, p.nodes[n].title()+" is in the preferred zone")
+	for _, n := range p.queue.groupOf(0).stay {
+		if p.ledger.attracts(n) && p.ledger.caughtUp(&p.ranges[0], n) {
+			p.transfer(0, n, p.ledger.nodes[n].title()+" is in the preferred zone")
 			return true
 		}
 	}
-	p.refuse(0, -1, "no voter in the preferred zone has been healthy for a minute")
+	p.draft.refuse(0, -1, "no voter in the preferred zone has been healthy for a minute")
 	return false
 }

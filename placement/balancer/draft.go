@@ -1,0 +1,70 @@
+package balancer
+
+import "github.com/pontoon-kv/pontoon/proto/ids"
+
+const (
+	// refusalsMax bounds the refusals of one scheduler that a plan lists.
+	refusalsMax = 10
+	// waitsMax bounds the ranges without a free place that a scheduler looks at. It leaves the rest for the
+	// next plan, because they wait for the same few nodes.
+	waitsMax = 20_000
+)
+
+// draft collects the steps and refusals of a plan, and enforces the limits of each scheduler.
+type draft struct {
+	set    *Settings
+	ledger *ledger
+	survey *survey
+	// focus and focusNode are the range or node to explain. All its refusals are listed.
+	focus     ids.RangeID
+	focusNode ids.NodeID
+
+	plan    *Plan
+	by      string // the running scheduler
+	steps   int    // number of steps that it has planned
+	refused int    // number of refusals that it has listed
+	waits   int    // number of ranges for which it found no free snapshot slot
+}
+
+// open starts an empty plan. It keeps the focus.
+func (d *draft) open(set *Settings, l *ledger, s *survey) {
+	d.set, d.ledger, d.survey = set, l, s
+	d.plan = &Plan{Health: s.health, repairing: map[ids.NodeID]bool{}}
+	d.begin("")
+}
+
+// begin attributes what follows to a scheduler, and resets the limits.
+func (d *draft) begin(scheduler string) { d.by, d.steps, d.refused, d.waits = scheduler, 0, 0, 0 }
+
+// step adds a step for range i. No other step is planned for the range.
+func (d *draft) step(i int32, s Step) {
+	desc := d.survey.ranges[i].Desc
+	s.Range, s.Generation, s.Scheduler = desc.ID, desc.Generation, d.by
+	d.plan.Steps = append(d.plan.Steps, s)
+	d.survey.marks[i] |= taken
+	d.steps++
+}
+
+// full reports whether the scheduler has reached a bound of a plan, in steps or in ranges that wait. The
+// number of steps has no bound for finish, because incomplete moves would pile up.
+func (d *draft) full() bool {
+	return d.by != Finish && d.steps >= d.set.StepsMax || d.waits >= waitsMax
+}
+
+// refuse records why nothing is done for a range or a node. -1 stands for none.
+func (d *draft) refuse(i, node int32, reason string) {
+	r := Refusal{Scheduler: d.by, Reason: reason}
+	if i >= 0 {
+		r.Range = d.survey.ranges[i].Desc.ID
+	}
+	if node >= 0 {
+		r.Node = d.ledger.nodes[node].ID
+	}
+	wanted := r.Range != 0 && r.Range == d.focus || r.Node != 0 && r.Node == d.focusNode
+	if d.refused >= refusalsMax && !wanted {
+		d.plan.Unlisted++
+		return
+	}
+	d.refused++
+	d.plan.Refusals = append(d.plan.Refusals, r)
+}

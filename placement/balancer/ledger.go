@@ -1,0 +1,373 @@
+package balancer
+
+import (
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// condition says how a planner may use a node.
+type condition uint8
+
+const (
+	// fine nodes serve. A draining node is fine for the replicas that it has.
+	fine condition = iota
+	// away nodes are silent, but not for long enough to be given up.
+	away
+	// leaving nodes serve, and their replicas move to other nodes.
+	leaving
+	// lost nodes are gone, or were silent for too long. Their replicas are replaced.
+	lost
+)
+
+// The measures that are balanced. Each is counted in units of its mean over the nodes.
+const (
+	byCount = iota
+	byBytes
+	byWrites
+	measures
+)
+
+// measureNames are the names of the measures in reasons.
+var measureNames = [measures]string{"replicas", "bytes", "writes"}
+
+// account is a planner's state of a node. It counts what the node will hold when everything under way is
+// done, with the steps of this plan. So nothing is done twice.
+type account struct {
+	*Node
+	condition condition
+	// removed says that an operator removed the node for good, or that it is unknown.
+	removed bool
+	// learns says that the node is a learner, which is live or away.
+	learns bool
+	// evicted says that the node is unfit to lead, and so is planned as if it were draining.
+	evicted bool
+	// preferred says that the node is in the preferred zone.
+	preferred bool
+	// short says that the node is short of disk space.
+	short bool
+	// refuses is the reason why the node gets no new replicas, or "" if it does.
+	refuses string
+	// share is the node's share of the work: its capacity in units of the mean.
+	share float64
+	held  [measures]float64
+	// led is the number of ranges that the node leads. ledLoad is the number of their requests per second.
+	led, ledLoad float64
+	// in and out are the numbers of snapshots on their way to and from the node.
+	in, out int
+	// from counts the incoming snapshots by sender, and streams those that their senders may transfer at once.
+	from    map[int32]int
+	streams int
+	// arriving is the number of learners on the node that have not caught up.
+	arriving int
+	// stalled says that a learner on the node has not caught up for a long time.
+	stalled bool
+	// replicas is the number of all replicas on the node, by the directory.
+	replicas int
+	// quota is the node's fair number of replicas, of all pools together.
+	quota float64
+	// headroom is the number of replicas that the node may get now, without holding many more than it will when
+	// all moves are done. added is the number that this plan gives it.
+	headroom, added int
+}
+
+// member reports whether the node can keep voters.
+func (a *account) member() bool { return a.condition <= away && a.State < Leaving && !a.learns }
+
+func (a *account) hasRoom() bool { return a.headroom > a.added }
+
+// ledger has an account for each node, and measures how full each is relative to the cluster's mean. A node is
+// identified by the index of its account.
+type ledger struct {
+	set   *Settings
+	nodes []account
+	index map[ids.NodeID]int32
+	// known is the number of the cluster's nodes. The accounts after them are for unknown nodes that ranges name.
+	known  int
+	usable int  // number of nodes that can keep voters
+	cutOff bool // most nodes are unreachable
+	moves  int  // number of snapshots in flight
+
+	mean [measures]float64
+	// little marks measures of which the cluster has too little to balance it: their means are lower bounds.
+	little [measures]bool
+	// ledMean is the mean number of ranges that a node leads. ledLoadMean is the mean number of their
+	// requests per second.
+	ledMean, ledLoadMean float64
+
+	// places is sorted by key, a measure of how full a node is.
+	places places
+	key    func(node int32) float64
+}
+
+// open resets the ledger to empty accounts for the nodes.
+func (l *ledger) open(nodes []Node, set *Settings) {
+	l.set, l.known, l.usable = set, len(nodes), 0
+	l.nodes, l.index = l.nodes[:0], make(map[ids.NodeID]int32, len(nodes))
+	present, silent := 0, 0
+	for i := range nodes {
+		if n := &nodes[i]; n.State != Gone && !n.Expected {
+			present++
+			if !n.Live {
+				silent++
+			}
+		}
+	}
+	// If most nodes are silent, the fault is more likely on the planner's side, and repairs would fail
+	// anyway.
+	l.cutOff = silent*2 > present
+	var capacity, known float64
+	for i := range nodes {
+		if n := &nodes[i]; n.State == Up && n.CapacityBytes > 0 && !ids.IsLearner(n.Labels) {
+			capacity += float64(n.CapacityBytes)
+			known++
+		}
+	}
+	for i := range nodes {
+		n := &nodes[i]
+		a := account{Node: n, condition: l.conditionOf(n), share: 1, in: n.Incoming, preferred: l.set.Prefers(n)}
+		a.removed = a.condition == lost && (n.State == Gone || n.State == Leaving)
+		if ids.IsLearner(n.Labels) {
+			a.Node, a.learns = asLearner(n), a.condition <= away
+		}
+		if n.CapacityBytes > 0 && known > 0 {
+			a.share = float64(n.CapacityBytes) * known / capacity
+		}
+		a.short = n.ShortOfSpace(l.set.FreeMin)
+		a.refuses = l.refusesNew(&a)
+		a.evictIfUnfit()
+		// A leaving node may be away for a moment.
+		if a.member() {
+			l.usable++
+		}
+		l.index[n.ID] = int32(len(l.nodes))
+		l.nodes = append(l.nodes, a)
+	}
+	l.moves = 0
+	for i := range l.nodes {
+		l.moves += l.nodes[i].in
+	}
+	l.places.grow(l.nodes, set.SpreadBy)
+	l.setKeys(func(int32) float64 { return 0 })
+}
+
+// LeftAfter is how long a leaving node may be silent before it is given up. Such a node was stopped before
+// its replicas had left, and is not expected back.
+const LeftAfter = 10 * time.Second
+
+func (l *ledger) conditionOf(n *Node) condition {
+	switch {
+	case n.State == Gone || n.Expected:
+		return lost
+	case !n.Live && !l.cutOff && (n.Silent >= l.set.RepairAfter || n.State == Leaving &&
+		n.Silent >= LeftAfter):
+		return lost
+	case !n.Live:
+		return away
+	case n.State == Leaving:
+		return leaving
+	}
+	return fine
+}
+
+// refusesNew returns the reason why a node gets no new replicas.
+func (l *ledger) refusesNew(a *account) string {
+	switch {
+	case a.Expected:
+		return "it was added but has not started yet"
+	case a.learns:
+		return "it is a learner"
+	case a.State != Up:
+		return "it is " + a.State.String()
+	case !a.Live:
+		return "it is unreachable"
+	case a.Full:
+		return "its disk is full"
+	case l.lacksSpace(a):
+		return "its disk is nearly full"
+	}
+	return ""
+}
+
+// node returns the index of a node's account. An unknown node gets the account of a lost one.
+func (l *ledger) node(id ids.NodeID) int32 {
+	if at, ok := l.index[id]; ok {
+		return at
+	}
+	at := int32(len(l.nodes))
+	l.index[id] = at
+	l.nodes = append(l.nodes, account{
+		Node: &Node{ID: id, State: Gone, Silent: time.Duration(1<<63 - 1)}, condition: lost, removed: true, refuses: "it is unknown", share: 1,
+	})
+	l.places.addStranger()
+	return at
+}
+
+// level returns what a node holds, in units of its share of the mean. 1 is balanced.
+func (l *ledger) level(n int32, measure int) float64 {
+	a := &l.nodes[n]
+	return a.held[measure] / (a.share * l.mean[measure])
+}
+
+// fill returns how full a node is, by count and bytes together.
+func (l *ledger) fill(n int32) float64 { return (l.level(n, byCount) + l.level(n, byBytes)) / 2 }
+
+// hold adds a range's replica to a node's account. With sign -1 it removes it.
+func (l *ledger) hold(n int32, r *Range, sign float64) {
+	a := &l.nodes[n]
+	a.held[byCount] += sign
+	a.held[byBytes] += sign * float64(r.Bytes)
+	a.held[byWrites] += sign * r.Writes
+}
+
+// setMeans computes the means. They have lower bounds, because differences in a nearly empty or idle cluster
+// are no reason to move data.
+func (l *ledger) setMeans() {
+	var sum [measures]float64
+	shares := 0.0
+	up, led, ledLoad := 0.0, 0.0, 0.0
+	for i := range l.nodes {
+		a := &l.nodes[i]
+		for m := range sum {
+			sum[m] += a.held[m]
+		}
+		led, ledLoad = led+a.led, ledLoad+a.ledLoad
+		if a.State == Up {
+			shares += a.share
+			up++
+		}
+	}
+	l.ledMean = max(led/max(up, 1), 1)
+	l.ledLoadMean = max(ledLoad/max(up, 1), l.set.SplitLoad/10)
+	floor := [measures]float64{1, 16 * float64(l.set.SplitBytes), l.set.SplitLoad / 10}
+	for m := range sum {
+		l.mean[m] = max(sum[m]/max(shares, 1), floor[m])
+		l.little[m] = m != byCount && l.mean[m] == floor[m]
+	}
+}
+
+// slotsLeft reports whether the cluster as a whole may begin another move.
+func (l *ledger) slotsLeft() bool { return l.set.MovesTotal == 0 || l.moves < l.set.MovesTotal }
+
+// These are the limits of package multiraft. A node queues the snapshots that it cannot send at once, but rejects
+// those that it cannot receive.
+const sentAtOnce, receivedAtOnce = 2, 4
+
+// countSnapshot counts a snapshot for its sender, and for the streams of its receiver.
+func (l *ledger) countSnapshot(from, to int32) {
+	a := &l.nodes[to]
+	if a.from == nil {
+		a.from = map[int32]int{}
+	}
+	l.nodes[from].out++
+	a.streams += b2i(a.from[from] < sentAtOnce)
+	a.from[from]++
+}
+
+// receives reports whether a node would accept one more snapshot from a sender, whenever that begins.
+func (l *ledger) receives(from, to int32) bool {
+	a := &l.nodes[to]
+	return a.from[from] >= sentAtOnce || a.streams < max(receivedAtOnce, l.set.MovesPerNode)
+}
+
+// relief returns how much it helps to remove a replica from a node. It is the decrease of the sum of squares
+// of the nodes' levels, over the first few measures.
+func (l *ledger) relief(r *Range, n int32, first int) (sum float64) {
+	sizes := l.sizes(r)
+	for m, size := range sizes[:first] {
+		sum += size * (2*l.level(n, m) - size/l.nodes[n].share)
+	}
+	return sum
+}
+
+// inertia is the least difference of relief for which a leader moves.
+func (l *ledger) inertia(r *Range) float64 {
+	sizes := l.sizes(r)
+	return (sizes[byCount] + sizes[byBytes]) * l.set.Tolerance / 2
+}
+
+// slack is how much worse a move may look at its end than at its beginning before it is undone. It is wide,
+// because the data was already copied, and an undone move might begin again.
+func (l *ledger) slack(r *Range) (sum float64) {
+	sizes := l.sizes(r)
+	for _, size := range sizes[:byWrites] {
+		sum += size * 4 * (l.set.Tolerance + size)
+	}
+	return sum
+}
+
+// sizes returns what a replica of the range adds to a node of mean capacity, for each measure.
+func (l *ledger) sizes(r *Range) [measures]float64 {
+	return [measures]float64{1 / l.mean[byCount], float64(r.Bytes) / l.mean[byBytes], r.Writes / l.mean[byWrites]}
+}
+
+// caughtUp reports whether the replica on a node is live and up to date, as its leader reports.
+func (l *ledger) caughtUp(r *Range, n int32) bool {
+	id := l.nodes[n].ID
+	return l.nodes[n].Live && (id == r.Leader || slices.Contains(r.CaughtUp, id))
+}
+
+// safe reports whether a range would work at once with these voters.
+func (l *ledger) safe(r *Range, voters []int32) bool {
+	good := 0
+	for _, n := range voters {
+		good += b2i(l.caughtUp(r, n))
+	}
+	return good >= quorum(len(voters))
+}
+
+// leadsBetter reports whether node a should rather get a leader than b. byZone puts the preferred zone first.
+func (l *ledger) leadsBetter(a, b int32, byZone bool) bool {
+	if byZone && l.attracts(a) != l.attracts(b) {
+		return l.attracts(a)
+	}
+	return l.lead(a) < l.lead(b)
+}
+
+// lead returns how much a node leads, by number and load together. 1 is the mean.
+func (l *ledger) lead(n int32) float64 {
+	a := &l.nodes[n]
+	return (a.led/l.ledMean + a.ledLoad/l.ledLoadMean) / 2
+}
+
+// leadSize returns what the range adds to its leader's node.
+func (l *ledger) leadSize(r *Range) float64 {
+	return (1/l.ledMean + (r.Writes+r.Reads)/l.ledLoadMean) / 2
+}
+
+// lacksSpace reports whether a node's disk is too full for more replicas.
+func (l *ledger) lacksSpace(a *account) bool {
+	return a.CapacityBytes > 0 && float64(a.FreeBytes) < l.set.FreeMin*float64(a.CapacityBytes)
+}
+
+// setKeys sorts the places by a key, which is some measure of how full nodes are.
+func (l *ledger) setKeys(key func(node int32) float64) {
+	l.key = key
+	l.places.setKeys(l.placeKey)
+}
+
+// updateKey sorts a node into its place again after its account has changed.
+func (l *ledger) updateKey(n int32) { l.places.setKey(n, l.placeKey(n)) }
+
+func (l *ledger) placeKey(n int32) float64 {
+	switch {
+	case l.nodes[n].refuses != "":
+		return keyNone
+	case l.nodes[n].in >= l.set.MovesPerNode:
+		return keyFull
+	}
+	return l.key(n)
+}
+
+// place finds the best place for one more replica beside others. free is false if no place can be used now.
+func (l *ledger) place(o *pool, others []int32) (s spot, free bool) {
+	s = o.find(others)
+	return s, s.free() && l.slotsLeft()
+}
+
+// attracts reports whether leaders should move to a node because of its zone.
+func (l *ledger) attracts(n int32) bool {
+	a := &l.nodes[n]
+	return a.preferred && a.MayLead() && !a.Unsettled
+}
