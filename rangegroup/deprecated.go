@@ -1,8 +1,8 @@
 package rangegroup
 
 import (
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
@@ -19,10 +19,10 @@ const (
 
 // Errors of an exchange with the sequencer.
 //
-// Deprecated: use the errors of package sequencer.
+// Deprecated: use the errors of package placement.
 var (
-	ErrNeedProof  = sequencer.ErrNeedProof
-	ErrSuperseded = sequencer.ErrSuperseded
+	ErrNeedProof  = exchange.ErrNeedProof
+	ErrSuperseded = exchange.ErrSuperseded
 )
 
 // Weight is a range's size and middle key.

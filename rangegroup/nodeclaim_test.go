@@ -5,10 +5,10 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/multiraft"
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -204,7 +204,7 @@ func TestConfirmAllUnproven(t *testing.T) {
 	})
 	w.seq.joins[0].Done(Answer{Session: 1, Current: w.seq.current, Proof: vouch.Skip(authority)})
 	w.h.ConfirmAll(items, false, func(int, Claim, error) {})
-	if mode := w.seq.joins[1].Proof; claims != manyItems || mode != sequencer.AwaitProof {
+	if mode := w.seq.joins[1].Proof; claims != manyItems || mode != exchange.AwaitProof {
 		t.Errorf("%d claims; a reader that does not prove them joins in mode %d", claims, mode)
 	}
 }

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft"
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
@@ -350,7 +350,7 @@ func (w *pipelineWorld) step() {
 	case p < 80:
 		w.seq.answer(nil, 1+w.rng.Intn(4)*(w.rng.Intn(4)/3))
 	case p < 82:
-		errs := []error{errors.New("session lost"), sequencer.ErrNeedProof}
+		errs := []error{errors.New("session lost"), exchange.ErrNeedProof}
 		w.seq.answer(errs[w.rng.Intn(2)], 1+w.rng.Intn(4))
 	case p < 95:
 		w.commitSome(1 + w.rng.Intn(2))

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/multiraft"
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
@@ -59,7 +59,7 @@ func (n *simSeqNode) exchange(k int) {
 		a := Answer{Session: 1, Current: cur, Floor: -1}
 		switch {
 		case j.Term < n.s.registered[j.Range]:
-			a.Err = sequencer.ErrSuperseded
+			a.Err = exchange.ErrSuperseded
 		default:
 			n.s.registered[j.Range] = j.Term
 			if j.Want > 0 {

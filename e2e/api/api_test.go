@@ -36,6 +36,7 @@ func TestCompatible(t *testing.T) {
 				t.Fatal(err)
 			}
 			released, known := load(t, source), knownChanges(t, release)
+			followMoves(released, current)
 			changes := append(apidiff.ModuleChanges(released, current).Changes, lostMembers(released, current)...)
 			for _, c := range changes {
 				short, _, _ := strings.Cut(c.Message, " from ")
@@ -55,6 +56,32 @@ func knownChanges(t *testing.T, release string) []string {
 		t.Fatal(err)
 	}
 	return strings.Split(string(text), "\n")
+}
+
+// followMoves finds the released types that have moved to an internal package and left an alias behind, and
+// assigns them to their former package. Programs cannot tell the difference, but apidiff would report the type and all
+// its uses as changed, instead of comparing its fields and methods.
+func followMoves(released, current *apidiff.Module) {
+	for _, old := range released.Packages {
+		i := slices.IndexFunc(current.Packages, func(p *types.Package) bool { return p.Path() == old.Path() })
+		if i < 0 {
+			continue
+		}
+		for _, name := range old.Scope().Names() {
+			was, _ := old.Scope().Lookup(name).(*types.TypeName)
+			is, _ := current.Packages[i].Scope().Lookup(name).(*types.TypeName)
+			if was == nil || is == nil || was.IsAlias() || !was.Exported() {
+				continue
+			}
+			if moved, ok := types.Unalias(is.Type()).(*types.Named); ok && internal(moved.Obj().Pkg()) {
+				*moved.Obj() = *types.NewTypeName(is.Pos(), is.Pkg(), name, moved)
+			}
+		}
+	}
+}
+
+func internal(p *types.Package) bool {
+	return p != nil && slices.Contains(strings.Split(p.Path(), "/"), "internal")
 }
 
 // lostMembers returns the fields and methods that types have lost by becoming aliases. apidiff does not
@@ -126,7 +153,7 @@ func load(t *testing.T, dir string) *apidiff.Module {
 	}
 	m := &apidiff.Module{Path: module}
 	for _, p := range pkgs {
-		if p.Name != "main" && !slices.Contains(strings.Split(p.PkgPath, "/"), "internal") {
+		if p.Name != "main" && !internal(p.Types) {
 			m.Packages = append(m.Packages, p.Types)
 		}
 	}

@@ -58,11 +58,11 @@ var packages = map[string][]string{
 	"rangegroup": {
 		"rangegroup/pipeline", "rangegroup/request", "rangegroup/logentry", "rangegroup/eval",
 		"rangegroup/keycount",
-		"placement/sequencer", "multiraft", "storage", "proto",
+		"multiraft", "storage", "proto",
 	},
 	"rangegroup/pipeline": {
 		"rangegroup/request", "rangegroup/logentry", "rangegroup/eval", "rangegroup/internal/leasestate",
-		"placement/sequencer", "multiraft/transport", "storage", "proto",
+		"multiraft/transport", "storage", "proto",
 	},
 	"rangegroup/request":  {"rangegroup/eval", "proto"},
 	"rangegroup/logentry": {"storage", "proto"},

@@ -54,7 +54,7 @@ type Exchanger struct {
 
 	pending []waiting
 	out     []Delivery
-	free    []*exchange
+	free    []*roundTrip
 }
 
 // clientSession is a session as the node sees it.
@@ -63,7 +63,7 @@ type clientSession struct {
 	epoch  uint64 // 0 until the opening request is answered
 	seq    uint64 // of the last exchange sent
 	ack    uint64 // of the last answer processed
-	flight []*exchange
+	flight []*roundTrip
 	pacing time.Duration
 	// promised is the greatest promise sent.
 	promised uint64
@@ -80,8 +80,8 @@ type waiting struct {
 	since time.Duration
 }
 
-// exchange is a request under way, with its joins.
-type exchange struct {
+// roundTrip is an exchange in flight, with its joins.
+type roundTrip struct {
 	seq      uint64
 	wanted   int64
 	joins    []Join
@@ -360,7 +360,7 @@ func (x *Exchanger) processAnswered(s *clientSession) {
 
 // process delivers one answer: first its standings, then the revisions, then the confirmations. So when a
 // confirmation arrives, its range already knows all revisions of this answer and of earlier ones.
-func (x *Exchanger) process(s *clientSession, e *exchange) {
+func (x *Exchanger) process(s *clientSession, e *roundTrip) {
 	x.note(s, e.answer)
 	s.ack = e.seq
 	first := e.answer.Current + 1
@@ -374,7 +374,7 @@ func (x *Exchanger) process(s *clientSession, e *exchange) {
 	x.confirm(s, e)
 }
 
-func (x *Exchanger) confirm(s *clientSession, e *exchange) {
+func (x *Exchanger) confirm(s *clientSession, e *roundTrip) {
 	for i := range e.joins {
 		if j := &e.joins[i]; j.Want == 0 {
 			x.deliver(s, j, e, 0)
@@ -384,7 +384,7 @@ func (x *Exchanger) confirm(s *clientSession, e *exchange) {
 
 // deliver gives a join its result. The answer counts for the join's range if there is no standing against the
 // registration. The registration was sent with this exchange or with an earlier one of the session.
-func (x *Exchanger) deliver(s *clientSession, j *Join, e *exchange, first ids.Revision) {
+func (x *Exchanger) deliver(s *clientSession, j *Join, e *roundTrip, first ids.Revision) {
 	a := &e.answer
 	if err := x.standing(j); err != nil && j.Range != 0 {
 		x.fail(*j, err)
@@ -431,19 +431,19 @@ func (x *Exchanger) Take(buf []Delivery) []Delivery {
 	return buf
 }
 
-func (x *Exchanger) newExchange(seq uint64) *exchange {
+func (x *Exchanger) newExchange(seq uint64) *roundTrip {
 	if n := len(x.free); n > 0 {
 		e := x.free[n-1]
 		x.free = x.free[:n-1]
 		e.seq = seq
 		return e
 	}
-	return &exchange{seq: seq}
+	return &roundTrip{seq: seq}
 }
 
-func (x *Exchanger) recycle(e *exchange) {
+func (x *Exchanger) recycle(e *roundTrip) {
 	clear(e.joins)
-	*e = exchange{joins: e.joins[:0]}
+	*e = roundTrip{joins: e.joins[:0]}
 	if len(x.free) <= pace.InFlightMax {
 		x.free = append(x.free, e)
 	}

@@ -2,9 +2,6 @@ package sequencer
 
 import "time"
 
-// Internal is the version of users and roles of joins that no client's permission stands behind.
-const Internal = ^uint64(0)
-
 // fenceWait is how long a change of users and roles waits for the promises of all nodes. A node that is
 // silent for longer may lose revisions: its leaders throw them away if something ahead of them was refused.
 const fenceWait = 100 * time.Millisecond

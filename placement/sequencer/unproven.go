@@ -8,18 +8,6 @@ import (
 
 // This file is the Exchanger's part in proofs that the requesting node collects. See package vouch.
 
-// ProofMode says when a Join gets its result if the sequencer's response is unproven.
-type ProofMode uint8
-
-const (
-	// AwaitProof delivers the result once it is proven, in order with the other joins of this mode.
-	AwaitProof ProofMode = iota
-	// ParallelProof delivers the result at once, with a Result.Proof that may still be pending or have failed.
-	ParallelProof
-	// NoProof is like ParallelProof, but the proof is skipped unless another join needs it.
-	NoProof
-)
-
 // Prover collects proofs for an Exchanger. *vouch.Prover implements it and documents the methods.
 type Prover interface {
 	Worthwhile(a *vouch.Authority, probe bool) bool
@@ -42,7 +30,7 @@ func (x *Exchanger) ProveNext() { x.proveNext = true }
 
 // offer decides who proves an exchange. If this node does, the proof runs while the request is in flight. All
 // joins have been added, so every vouch is read after they began.
-func (x *Exchanger) offer(e *exchange, req *Request, keepAlive bool) {
+func (x *Exchanger) offer(e *roundTrip, req *Request, keepAlive bool) {
 	if x.prover == nil || !x.prover.Worthwhile(x.authority, keepAlive) {
 		return
 	}
@@ -55,7 +43,7 @@ func (x *Exchanger) offer(e *exchange, req *Request, keepAlive bool) {
 }
 
 // attachProof sets the proof of an exchange whose response has arrived.
-func (x *Exchanger) attachProof(e *exchange) {
+func (x *Exchanger) attachProof(e *roundTrip) {
 	a := e.answer.Unproven
 	if e.offered && !a.Equal(x.authority) {
 		x.authority = a

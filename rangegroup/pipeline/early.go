@@ -1,8 +1,8 @@
 package pipeline
 
 import (
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
 )
 
 // A batch's entry may be proposed during its proof if a follower can give the last vouch. Package multiraft keeps
@@ -42,5 +42,5 @@ func (pl *Pipeline) propose(data []byte, proof *vouch.Proof) (index uint64, err 
 	case vouch.Pending:
 		return pl.owner.(earlyOwner).ProposeEarly(data, proof) // mayProposeEarly has checked the type
 	}
-	return 0, sequencer.ErrSessionLost
+	return 0, exchange.ErrSessionLost
 }

@@ -3,8 +3,8 @@ package pipeline
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/rangegroup/request"
@@ -19,7 +19,7 @@ type Proposal struct {
 	Size       int            // what it counts against the limits of a replica's inbox
 	Arrived    time.Time
 	Remote     bool // another node waits for the answer
-	// Auth is the version of users and roles by which the request was permitted; sequencer.Internal if it
+	// Auth is the version of users and roles by which the request was permitted; exchange.Internal if it
 	// needs no permission.
 	Auth uint64
 	Done func(proto.Message, error)
@@ -35,7 +35,7 @@ type Proposal struct {
 func (d *Deps) NewProposal(op proto.Message, gen ids.Generation, remote bool, done func(proto.Message, error)) *Proposal {
 	return &Proposal{
 		Op: op, Kind: request.For(op), Generation: gen, Size: proto.Size(op) + 64, Arrived: d.Now(), Remote: remote, Done: done,
-		Auth: sequencer.Internal,
+		Auth: exchange.Internal,
 	}
 }
 

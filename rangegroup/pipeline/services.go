@@ -3,8 +3,8 @@ package pipeline
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -12,8 +12,8 @@ import (
 
 // Join is a range leader's request in an exchange, and Answer is what it gets.
 type (
-	Join   = sequencer.Join
-	Answer = sequencer.Result
+	Join   = exchange.Join
+	Answer = exchange.Result
 )
 
 // Sequencer is the part of the node's sequencer client that range leaders use. See placement for the

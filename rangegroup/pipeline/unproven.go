@@ -3,8 +3,8 @@ package pipeline
 import (
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/request"
 )
@@ -59,7 +59,7 @@ func (u *unproven) takeAnswers() {
 			u.wakeAfter(proof)
 			return
 		default:
-			j.answer = Answer{Err: sequencer.ErrSessionLost}
+			j.answer = Answer{Err: exchange.ErrSessionLost}
 		}
 		u.answers = slices.Delete(u.answers, 0, 1)
 		u.pl.take(j)
@@ -91,11 +91,11 @@ func (s *batch) readOnly() bool {
 }
 
 // proofMode returns how readers join an exchange.
-func (pl *Pipeline) proofMode(waiters []*Confirmation) sequencer.ProofMode {
+func (pl *Pipeline) proofMode(waiters []*Confirmation) exchange.ProofMode {
 	if pl.registered && !slices.ContainsFunc(waiters, func(c *Confirmation) bool { return !c.Unproven }) {
-		return sequencer.NoProof
+		return exchange.NoProof
 	}
-	return sequencer.ParallelProof
+	return exchange.ParallelProof
 }
 
 // handOut gives a claim to its readers, or keeps it for those that need its proof.

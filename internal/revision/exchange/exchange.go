@@ -1,0 +1,110 @@
+// Package exchange declares what a range leader asks of the sequencer, and what it gets back. It lies below both
+// rangegroup and placement, so that neither imports the other. placement/sequencer implements the protocol.
+package exchange
+
+import (
+	"errors"
+
+	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// Join is a range leader's request in an exchange. If Range is 0, the caller only needs Current.
+type Join struct {
+	Range ids.RangeID
+	Term  uint64
+	// Want is the number of revisions requested. 0 requests only a confirmation.
+	Want int
+	// Local says that the revisions will be used only in this range, and so not by a cross-range transaction.
+	Local bool
+	// WantsActivity asks for Result.Activity.
+	WantsActivity bool
+	// Proven is the greatest epoch for which the leader's term was proven, by a proof that began after the
+	// epoch was learnt. If the session has a newer epoch in which (Range, Term) was not registered, Done gets
+	// ErrNeedProof.
+	Proven uint64
+	// Parent is the range from which this one was split, and ParentGeneration is the generation that it had
+	// then. Both are zero once the parent is known to be registered above that generation. Generation is this
+	// range's own.
+	Parent           ids.RangeID
+	ParentGeneration ids.Generation
+	Generation       ids.Generation
+	// Auth is the least version of users and roles by which something that needs this answer was permitted;
+	// Internal if it needs no permission.
+	Auth uint64
+	// Proof says whether Done waits for the proof of an unproven response.
+	Proof ProofMode
+	// Done is called exactly once, without any lock held.
+	Done func(Result)
+}
+
+// Internal is the version of users and roles of joins that no client's permission stands behind.
+const Internal = ^uint64(0)
+
+// ProofMode says when a Join gets its result if the sequencer's response is unproven.
+type ProofMode uint8
+
+const (
+	// AwaitProof delivers the result once it is proven, in order with the other joins of this mode.
+	AwaitProof ProofMode = iota
+	// ParallelProof delivers the result at once, with a Result.Proof that may still be pending or have failed.
+	ParallelProof
+	// NoProof is like ParallelProof, but the proof is skipped unless another join needs it.
+	NoProof
+)
+
+// Result answers one Join.
+//
+// If Err is nil, this is proven: when Current was current, no leader of the range with a higher term had
+// registered. Every revision that a newer leader will ever use is greater than Current. The revisions First …
+// First+Want-1 belong to (Range, Term, Session): they are appended to the range's log by that leader in that
+// session, or never used.
+type Result struct {
+	Err     error
+	Session uint64 // rises with each session of this process
+	Current ids.Revision
+	First   ids.Revision // 0 if no revision was requested
+	Floor   ids.Revision // logical compaction floor F as of the exchange; -1 before the first compaction
+	Keep    ids.Revision // the least revision that a hold keeps, as of the exchange; 0: there is no hold
+	Fence   uint64       // the least version of users and roles that counted when Current was current
+	// Proof is nil if the result is proven. Until it is, a later sequencer may have given out greater revisions
+	// before the Join began. What is at or below Current is final all the same.
+	Proof *vouch.Proof
+	// Standings rises whenever the node learns that one of its registrations does not count. So a registration
+	// that counted in one result counts in all results with the same Session and Standings.
+	Standings uint64
+	// EarlyEntries is Fresh.EarlyEntries.
+	EarlyEntries bool
+	// Activity is nil unless it was requested and the sequencer supports it. It is valid without the proof.
+	Activity *nodeclaim.Activity
+}
+
+// The errors of a Join. After each of them, no revision of the Join can be used any more.
+var (
+	// ErrNeedProof means that the leader's term is not proven for the sequencer's epoch. Prove it
+	// (ReadIndex), then join again.
+	ErrNeedProof = errors.New("leadership is not proven for the sequencer's epoch")
+	// ErrSuperseded means that a leader of a higher term has registered. The leader stops serving, because
+	// its term is over.
+	ErrSuperseded = errors.New("a leader of a higher term has registered with the sequencer")
+	// ErrBehind means that a range that was split off this one has registered. Apply the split, then join
+	// again at the higher generation.
+	ErrBehind = errors.New("a range split off this one has registered: join again at a newer generation")
+	// ErrAuthOld means that something was permitted by users and roles that do not count any more. Check it
+	// again, then join again.
+	ErrAuthOld = errors.New("authorized by outdated users and roles")
+	// ErrSessionLost means that the session ended before the answer arrived. Join again.
+	ErrSessionLost = errors.New("the session with the sequencer was lost")
+	// ErrNoSequencer means that no sequencer was found in time, or that too many joins already wait for one.
+	// Join again later.
+	ErrNoSequencer error = &ids.UnavailableError{
+		Range:  ids.PlacementRange,
+		Reason: "no sequencer is reachable",
+	}
+	// ErrClosed means that the client was closed.
+	ErrClosed error = &ids.UnavailableError{
+		Range:  ids.PlacementRange,
+		Reason: "the sequencer client is closed",
+	}
+)
