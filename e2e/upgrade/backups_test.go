@@ -2,19 +2,17 @@ package upgrade
 
 import (
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 )
 
-func TestUpgradeFromRelease2(t *testing.T) { upgradeWithBackups(t, checkout.Release2) }
-func TestUpgradeFromRelease3(t *testing.T) { upgradeWithBackups(t, checkout.Release3) }
-
-// upgradeWithBackups upgrades a cluster of a release that has backups. Old and new nodes write to one backup location in
-// turn, and it has to restore at every stage.
-func upgradeWithBackups(t *testing.T, release string) {
-	c := start(t, release, 3, func(c *cluster) string { return c.last })
+// TestUpgradeFromRelease3 is the rolling upgrade from the previous release. Old and new nodes write to one backup
+// location in turn, and it has to restore at every stage.
+func TestUpgradeFromRelease3(t *testing.T) {
+	c := start(t, checkout.Release3, 3, func(c *cluster) string { return c.last })
 	location := filepath.Join(t.TempDir(), "backups")
 	backUp := func(at []*proc.Node) {
 		c.try(at, "backup", "create", location)
@@ -27,9 +25,15 @@ func upgradeWithBackups(t *testing.T, release string) {
 		c.try(upgraded, "quota", "set", "/tenant/", "--keys", "1000")
 		c.try(upgraded, "range", "split", "k/load/3", "--yes")
 		c.try(upgraded, "range", "merge", "k", "--yes")
+		if len(upgraded) < len(c.Nodes) {
+			out, err := c.pontoonAt(upgraded, "cluster", "finish-upgrade", "--yes")
+			if err == nil || !strings.Contains(out, "earlier release") {
+				t.Errorf("the upgrade was finalized although nodes run the last release: %v\n%s", err, out)
+			}
+		}
 	}
 	c.upgradeUnderLoad(mixed, func() {
-		t.Log(c.must("cluster", "finish-upgrade", "--yes"))
+		c.finish()
 		backUp(c.Nodes)
 		c.well()
 	})

@@ -4,11 +4,9 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"io"
-	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -33,8 +31,9 @@ var (
 type cluster struct {
 	*proc.Cluster
 	binaries
-	t   *testing.T
-	ctx context.Context
+	release string // the commit of binaries.last
+	t       *testing.T
+	ctx     context.Context
 }
 
 // binaries are those of a release and of the current code.
@@ -82,7 +81,7 @@ func startSplit(t *testing.T, commit string, nodes int, release func(c *cluster)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cluster{binaries: binaries{last, now}, t: t}
+	c := &cluster{binaries: binaries{last, now}, release: commit, t: t}
 	args := append([]string{"--initial-splits", strings.Join(splits, ","), "--log-level", "warn"}, flags...)
 	pc, err := proc.NewCluster(release(c), t.TempDir(), nodes, args...)
 	if err != nil {
@@ -112,16 +111,19 @@ func (c *cluster) pontoon(args ...string) (string, error) { return c.pontoonAt(c
 func (c *cluster) pontoonAt(nodes []*proc.Node, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(c.ctx, time.Minute)
 	defer cancel()
-	var urls []string
-	for _, n := range nodes {
-		urls = append(urls, n.Client)
-	}
-	args = append(args, "--endpoints", strings.Join(urls, ","))
+	args = append(args, "--endpoints", strings.Join(endpoints(nodes), ","))
 	out, err := exec.CommandContext(ctx, c.now, args...).CombinedOutput()
 	if err != nil {
 		err = fmt.Errorf("pontoon %s: %w\n%s", strings.Join(args, " "), err, out)
 	}
 	return string(out), err
+}
+
+func endpoints(nodes []*proc.Node) (urls []string) {
+	for _, n := range nodes {
+		urls = append(urls, n.Client)
+	}
+	return urls
 }
 
 func (c *cluster) must(args ...string) string {
@@ -179,17 +181,39 @@ func (c *cluster) restart(i int, bin string) {
 	if bin == c.last {
 		release = "the last release"
 	}
-	if err := n.Stop(30 * time.Second); err != nil {
-		c.t.Fatal(err)
-	}
-	n.Use(bin)
-	if err := n.Start(); err != nil {
-		c.t.Fatal(err)
-	}
-	if err := n.WaitReady(c.ctx); err != nil {
-		c.t.Fatal(err)
-	}
+	c.stop(c.Nodes[i : i+1])
+	c.launch(c.Nodes[i:i+1], bin)
+	c.awaitReady(c.Nodes[i : i+1])
 	c.t.Logf("%s runs %s after %v", n.Name, release, time.Since(began).Round(time.Millisecond))
+}
+
+func (c *cluster) stop(nodes []*proc.Node) {
+	c.t.Helper()
+	for _, n := range nodes {
+		if err := n.Stop(30 * time.Second); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+}
+
+// launch starts stopped nodes with a binary, and does not wait for them.
+func (c *cluster) launch(nodes []*proc.Node, bin string) {
+	c.t.Helper()
+	for _, n := range nodes {
+		n.Use(bin)
+		if err := n.Start(); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+}
+
+func (c *cluster) awaitReady(nodes []*proc.Node) {
+	c.t.Helper()
+	for _, n := range nodes {
+		if err := n.WaitReady(c.ctx); err != nil {
+			c.t.Fatal(err)
+		}
+	}
 }
 
 // startRecipes starts clients that lock, elect leaders and keep leases alive.
@@ -218,12 +242,6 @@ func (c *cluster) startRecipes() *recipes.Run {
 	}
 	c.t.Cleanup(run.Close)
 	return run
-}
-
-// TestUpgrade upgrades a cluster of the first release.
-func TestUpgrade(t *testing.T) {
-	c := start(t, checkout.Release1, 3, func(c *cluster) string { return c.last })
-	c.upgradeUnderLoad(c.mixed, c.finish)
 }
 
 // upgradeUnderLoad upgrades two of three nodes, rolls them back, and then upgrades all, while clients must
@@ -273,121 +291,7 @@ func (c *cluster) upgradeUnderLoad(mixed func(upgraded []*proc.Node), finish fun
 	t.Log(l.summary())
 }
 
-// mixed uses what this release has and the last one has not, at the nodes that run it, while all nodes may
-// still go back. It may be refused, or must leave nothing that the last release cannot read.
-func (c *cluster) mixed(at []*proc.Node) {
-	c.t.Helper()
-	for _, n := range at {
-		c.streams(n, len(at)-1)
-	}
-	began := time.Now()
-	where := filepath.Join(c.t.TempDir(), "x")
-	c.try(at, "snapshot", "save", where+".db")
-	if len(at) > 1 { // the sequencer's node makes backups, and the last one to be upgraded is not that node
-		c.try(at, "backup", "create", where)
-	}
-	c.try(at, "backup", "schedule", where, "--every", "1m")
-	c.try(at, "quota", "set", "/tenant/", "--keys", "1000")
-	c.try(at, "quota", "list")
-	c.try(at, "audit")
-	c.try(at, "memory")
-	c.try(at, "range", "split", "k/load/3", "--yes")
-	c.try(at, "range", "merge", "k", "--yes")
-	cli, err := clientv3.New(clientv3.Config{Endpoints: []string{at[0].Client}, Logger: zap.NewNop()})
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	defer func() { _ = cli.Close() }()
-	ctx, cancel := context.WithTimeout(c.ctx, 10*time.Second)
-	defer cancel()
-	if _, err := cli.RoleAdd(ctx, "r"); err == nil || !strings.Contains(err.Error(), "finish-upgrade") {
-		c.t.Errorf("a role was added before the end of the upgrade: %v", err)
-	}
-	c.replace(ctx, cli, 1)
-	if len(at) < len(c.Nodes) {
-		out, err := c.pontoonAt(at, "cluster", "finish-upgrade", "--yes")
-		if err == nil || !strings.Contains(out, "earlier release") {
-			c.t.Errorf("the upgrade was finished although nodes run the last release: %v\n%s", err, out)
-		}
-	}
-	c.t.Logf(
-		"new commands with %d nodes of this release took %v",
-		len(at),
-		time.Since(began).Round(time.Millisecond),
-	)
-}
-
-// replace deletes a key and puts it again in one transaction. Every node has to be able to read it. Watchers
-// of the past get some of its versions.
-func (c *cluster) replace(ctx context.Context, cli *clientv3.Client, versions int) {
-	c.t.Helper()
-	const key = "~replaced" // the last one
-	_, err := cli.Put(ctx, key, "before")
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	both := []clientv3.Op{clientv3.OpDelete(key, clientv3.WithFromKey()), clientv3.OpPut(key, "after")}
-	txn, err := cli.Txn(ctx).Then(both...).Commit()
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	for _, n := range c.Nodes {
-		one, err := clientv3.New(clientv3.Config{Endpoints: []string{n.Client}, Logger: zap.NewNop()})
-		if err != nil {
-			c.t.Fatal(err)
-		}
-		resp, err := one.Get(ctx, key)
-		if err != nil || len(resp.Kvs) != 1 || string(resp.Kvs[0].Value) != "after" {
-			c.t.Errorf("%s reads a replaced version: %v, %v", n.Name, resp, err)
-		}
-		_ = one.Close()
-	}
-	watch, cancel := context.WithCancel(ctx)
-	defer cancel()
-	past := <-cli.Watch(watch, key, clientv3.WithRev(txn.Header.Revision))
-	if past.Err() != nil || len(past.Events) != versions {
-		c.t.Errorf("a watcher of the past gets %v, not %d versions: %v", past.Events, versions, past.Err())
-	}
-}
-
-// streams waits until a node of this release sends plain frames to the others of this release, and uses gRPC
-// to those of the last one.
-func (c *cluster) streams(n *proc.Node, others int) {
-	c.t.Helper()
-	count := func() (plain, all int) {
-		resp, err := http.Get(n.Client + "/metrics")
-		if err != nil {
-			c.t.Fatal(err)
-		}
-		defer func() { _ = resp.Body.Close() }()
-		text, err := io.ReadAll(resp.Body)
-		if err != nil {
-			c.t.Fatal(err)
-		}
-		for line := range strings.Lines(string(text)) {
-			if strings.HasPrefix(line, `pontoon_transport_streams{class="raft"`) {
-				all++
-				if strings.Contains(line, `protocol="frames"`) {
-					plain++
-				}
-			}
-		}
-		return plain, all
-	}
-	for end := time.Now().Add(20 * time.Second); ; time.Sleep(100 * time.Millisecond) {
-		plain, all := count()
-		if plain == others && all == len(c.Nodes)-1 {
-			return
-		}
-		if time.Now().After(end) {
-			c.t.Errorf("%s has %d streams, %d of them with plain frames; %d others have this release",
-				n.Name, all, plain, others)
-			return
-		}
-	}
-}
-
-// finish ends the upgrade, and looks whether a node of the last release is kept out.
+// finish finalizes the upgrade.
 func (c *cluster) finish() {
 	c.t.Helper()
 	if out := c.must("cluster", "status"); !strings.Contains(out, "finish-upgrade") {
@@ -400,41 +304,21 @@ func (c *cluster) finish() {
 	if out := c.must("version", "--cluster"); strings.Contains(out, "upgrade") {
 		c.t.Errorf("the status after the end of the upgrade:\n%s", out)
 	}
-	cli, err := clientv3.New(clientv3.Config{Endpoints: c.Endpoints(), Logger: zap.NewNop()})
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	defer func() { _ = cli.Close() }()
-	if _, err := cli.RoleAdd(c.ctx, "r"); err != nil {
-		c.t.Errorf("no role can be added after the end of the upgrade: %v", err)
-	}
-	c.replace(c.ctx, cli, 2)
-	c.keptOut(c.Nodes[2])
-	c.well()
 }
 
 // keptOut starts a node with the last release, which has to refuse its data, and then with this one again.
 func (c *cluster) keptOut(n *proc.Node) {
 	c.t.Helper()
-	if err := n.Stop(30 * time.Second); err != nil {
-		c.t.Fatal(err)
-	}
-	n.Use(c.last)
-	if err := n.Start(); err != nil {
-		c.t.Fatal(err)
-	}
+	nodes := []*proc.Node{n}
+	c.stop(nodes)
+	c.launch(nodes, c.last)
 	// It stops at the engine's format or at the catalog, depending on whether the node had switched formats.
-	if err := n.WaitReady(c.ctx); err == nil ||
-		!strings.Contains(err.Error(), "newer version") && !strings.Contains(err.Error(), "run a newer build") {
+	refusal := regexp.MustCompile("newer version|run a newer build|later release")
+	if err := n.WaitReady(c.ctx); err == nil || !refusal.MatchString(err.Error()) {
 		c.t.Errorf("the last release does not refuse the data: %v", err)
 	}
-	n.Use(c.now)
-	if err := n.Start(); err != nil {
-		c.t.Fatal(err)
-	}
-	if err := n.WaitReady(c.ctx); err != nil {
-		c.t.Fatal(err)
-	}
+	c.launch(nodes, c.now)
+	c.awaitReady(nodes)
 }
 
 // equal checks that all replicas of each range have the same data.
@@ -445,7 +329,7 @@ func (c *cluster) equal() {
 
 // TestNewCluster: a cluster that is new from this release needs no end of an upgrade.
 func TestNewCluster(t *testing.T) {
-	c := start(t, checkout.Release1, 1, func(c *cluster) string { return c.now })
+	c := start(t, checkout.Release3, 1, func(c *cluster) string { return c.now })
 	if out := c.must("cluster", "finish-upgrade"); !strings.Contains(out, "Nothing to finalize") {
 		t.Errorf("finish-upgrade says: %s", out)
 	}

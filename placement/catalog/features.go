@@ -19,6 +19,10 @@ import (
 //
 // The first leader of a new cluster puts all features of its release in force (IsNew).
 //
+// Nodes older than 0.2.0 are rejected as peers, but the features that they lack are still gated: after a full
+// restart their logs have to apply with the same results, and an operator who attempts a rolling upgrade has to
+// be able to go back.
+//
 // Decisions depend on the record of the features in force, and never on Node.Features: a replica of an
 // earlier release drops that field, so replicas may differ there until the upgrade is finished.
 

@@ -40,8 +40,8 @@ func isRefusal(err error) bool {
 // gRPC. Between two of them, gRPC must have connected.
 const plainTriesMax = 3
 
-// connect dials the node and exchanges hellos with it. The hello says whether the node takes plain frames. If
-// it has not come yet, it comes over gRPC, which nodes of all releases understand.
+// connect dials the node and exchanges hellos with it. It prefers plain frames. Once those have failed, gRPC
+// shows whether the node is reachable at all, for example through a proxy that passes only HTTP/2.
 func (l *link) connect() (*stream, error) {
 	addr, ok := l.p.t.cfg.Resolve(l.p.id)
 	if !ok {
@@ -52,12 +52,13 @@ func (l *link) connect() (*stream, error) {
 	// name.
 	named := l.clientTLS() == nil || !strings.HasPrefix(addr, socketPrefix)
 	dial := l.dialGRPC
-	if named && l.p.takesPlain.Load() && l.plainTries == 0 {
+	mayTryPlain := l.plainTries < l.p.t.plainTriesMax
+	if named && mayTryPlain && l.plainTries == 0 {
 		dial = l.dialPlain
 	}
 	s, err := l.open(addr, dial)
-	if err == nil && !s.plain && named && l.p.takesPlain.Load() {
-		if l.plainTries < plainTriesMax {
+	if err == nil && !s.plain && named {
+		if mayTryPlain {
 			l.closeStream(s) // it has carried nothing but hellos
 			s, err = l.open(addr, l.dialPlain)
 		} else {
@@ -198,7 +199,7 @@ func (l *link) shakeHands(s *stream) error {
 	}
 	s.incarnation, s.version = h.GetIncarnation(), h.GetVersion()
 	l.p.noteHeard()
-	l.p.noteHello(h)
+	l.p.noteIncarnation(h.GetIncarnation())
 	return nil
 }
 
@@ -255,5 +256,26 @@ func (t *Transport) judge(h *pontoonpb.Hello, want ids.NodeID) error {
 			"node %v dialed node %v but reached node %v; correct --initial-advertise-peer-urls of node %v",
 			from, to, t.cfg.Self, to)
 	}
-	return t.cfg.CheckPeer(from, h.GetDiskId())
+	if err := t.cfg.CheckPeer(from, h.GetDiskId()); err != nil {
+		return err
+	}
+	return t.checkRelease(h)
+}
+
+// checkRelease rejects a peer that is older than 0.2.0. The first release does not offer plain frames, and the
+// second is known only by its version. That says nothing if this node reports it too, as a program that embeds
+// Pontoon may.
+//
+// Those releases act on the text of a rejection, so it must contain none of the phrases of package rejection.
+func (t *Transport) checkRelease(h *pontoonpb.Hello) error {
+	const secondRelease = "0.1.0-dev"
+	isSecond := func(version string) bool {
+		return version == secondRelease || strings.HasPrefix(version, secondRelease+"+")
+	}
+	if h.GetPlainFrames() && (!isSecond(h.GetVersion()) || isSecond(t.cfg.Version)) {
+		return nil
+	}
+	return rejection.Errorf(rejection.Other, "node %v runs a release older than 0.2.0, which node %v does not support: "+
+		"upgrade all nodes to 0.2.0 and run `pontoon cluster finish-upgrade` first, "+
+		"or stop all nodes and start them on the new release", ids.NodeID(h.GetNodeId()), t.cfg.Self)
 }

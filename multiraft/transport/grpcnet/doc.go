@@ -1,5 +1,5 @@
 // Package grpcnet is the real transport between nodes. It uses long-lived streams, with many messages per
-// frame. A stream is a plain connection (package framenet), or gRPC's if the other node has an older release.
+// frame. A stream is a plain connection (package framenet), or gRPC's if a proxy passes only HTTP/2.
 //
 // Each node dials its own streams to another node: one for Raft messages, one for calls, and one for bulk
 // data, which is snapshots and feeds. Each stream has a connection of its own, so that a snapshot never

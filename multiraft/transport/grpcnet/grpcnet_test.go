@@ -35,7 +35,7 @@ import (
 // network is a set of nodes on the loopback interface. A restarted node keeps its port.
 type network struct {
 	limits transporttest.Limits
-	old    func(ids.NodeID) bool // which nodes are of a release without plain frames; nil: none
+	gRPC   bool // the nodes never dial with plain frames
 	mu     sync.Mutex
 	addrs  map[ids.NodeID]string
 	held   chan struct{} // closed when the network goes on; nil while it does
@@ -148,13 +148,14 @@ func (n *network) Join(t *testing.T, c transporttest.Config) transporttest.Node 
 	return n.join(t, cfg)
 }
 
-// join makes a node of the release that the network has for it.
+// join makes a node that dials with the network's protocol.
 func (n *network) join(t testing.TB, cfg Config) *Transport {
 	t.Helper()
-	if n.old != nil && n.old(cfg.Self) {
-		cfg = asOldPeer(t, cfg)
+	d := join(t, cfg)
+	if n.gRPC {
+		d.plainTriesMax = 0
 	}
-	return join(t, cfg)
+	return d
 }
 
 func join(t testing.TB, cfg Config) *Transport {
@@ -173,23 +174,18 @@ func TestConformance(t *testing.T) {
 		t.Cleanup(func() { noLeaks(t) }) // runs last
 		body(t)
 	}
-	for _, release := range []string{"plain", "gRPC"} {
+	for name, gRPC := range protocols {
 		made := func(_ *testing.T, l transporttest.Limits) transporttest.Network {
 			n := newNetwork(l)
-			n.old = releases[release]
+			n.gRPC = gRPC
 			return n
 		}
-		t.Run(release, func(t *testing.T) { transporttest.Run(t, withoutLeaks, made) })
+		t.Run(name, func(t *testing.T) { transporttest.Run(t, withoutLeaks, made) })
 	}
 }
 
-// releases are the clusters during an upgrade: which nodes do not know plain frames yet.
-var releases = map[string]func(ids.NodeID) bool{
-	"plain":         nil,
-	"gRPC":          func(ids.NodeID) bool { return true },
-	"gRPC to plain": func(id ids.NodeID) bool { return id == 1 },
-	"plain to gRPC": func(id ids.NodeID) bool { return id == 2 },
-}
+// protocols are the values of network.gRPC, by name.
+var protocols = map[string]bool{"plain": false, "gRPC": true}
 
 // noLeaks fails the test if goroutines of the transport or of gRPC are left.
 func noLeaks(t *testing.T) {
@@ -312,7 +308,7 @@ func (s breaking) SendMsg(any) error        { return errors.New("the stream brok
 func TestStreamThatBreaksInHandshake(t *testing.T) {
 	d := join(t, newNetwork(transporttest.Limits{}).config(t, 1, 1))
 	startAll(t, d)
-	_ = acceptor{t: d}.Connect(breaking{ctx: t.Context(), hello: &pontoonpb.Hello{ClusterId: 99, NodeId: 2, ToNodeId: 1, Incarnation: 1}})
+	_ = acceptor{t: d}.Connect(breaking{ctx: t.Context(), hello: &pontoonpb.Hello{ClusterId: 99, NodeId: 2, ToNodeId: 1, Incarnation: 1, PlainFrames: true}})
 	p := d.peer(2)
 	for end := time.Now().Add(5 * time.Second); ; time.Sleep(time.Millisecond) {
 		p.mu.Lock()

@@ -27,8 +27,6 @@ type peer struct {
 	links [calls.NumClasses]atomic.Pointer[link]
 	stats [calls.NumClasses]linkStats
 
-	takesPlain atomic.Bool // by its last hello, the node accepts plain frames
-
 	roundTrips prometheus.Histogram
 	pinging    atomic.Bool // a ping to measure the round trip is under way
 
@@ -68,12 +66,6 @@ func (p *peer) noteHeard() { p.heard.Store(p.t.clock()) }
 // incarnationsKept bounds the processes of a node that are remembered. A frame of an older process would have
 // to be under way during that many restarts.
 const incarnationsKept = 16
-
-// noteHello records what the node says of itself.
-func (p *peer) noteHello(h *pontoonpb.Hello) {
-	p.takesPlain.Store(h.GetPlainFrames())
-	p.noteIncarnation(h.GetIncarnation())
-}
 
 // noteIncarnation records the process from which a hello came. If the process is new, it calls the registered
 // functions, and closes the streams to the previous process.

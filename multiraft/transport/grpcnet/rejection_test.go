@@ -53,3 +53,34 @@ func TestRejectionReasons(t *testing.T) {
 		})
 	}
 }
+
+// TestOlderReleases: a peer before 0.2.0 is rejected with the remedy, in words that it does not act on.
+func TestOlderReleases(t *testing.T) {
+	for _, tc := range []struct {
+		own, peer       string
+		plain, rejected bool
+	}{
+		{own: "0.3.0", rejected: true},
+		{own: "0.3.0", peer: "0.1.0-dev", plain: true, rejected: true},
+		{own: "0.3.0", peer: "0.1.0-dev+9a48ee3", plain: true, rejected: true},
+		{own: "0.3.0", peer: "0.2.0+daeb9e6", plain: true},
+		// Programs that embed Pontoon report their own versions, or none.
+		{plain: true},
+		{own: "0.1.0-dev+b", peer: "0.1.0-dev+a", plain: true},
+	} {
+		cfg := newNetwork(transporttest.Limits{}).config(t, 1, 1)
+		cfg.Version = tc.own
+		h := &pontoonpb.Hello{ClusterId: cfg.ClusterID, NodeId: 2, ToNodeId: 1, Version: tc.peer, PlainFrames: tc.plain}
+		err := join(t, cfg).judge(h, 0)
+		if (err != nil) != tc.rejected {
+			t.Errorf("%+v: got %v", tc, err)
+		}
+		if err == nil {
+			continue
+		}
+		byText := rejection.Of(errors.New(err.Error()))
+		if !strings.Contains(err.Error(), "finish-upgrade") || !rejection.Is(err, rejection.Other) || byText != nil {
+			t.Errorf("%+v: %q has the reason %v, and by its text %v", tc, err, rejection.Of(err), byText)
+		}
+	}
+}

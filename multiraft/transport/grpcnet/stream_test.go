@@ -74,52 +74,25 @@ func TestSomeWithTLS(t *testing.T) {
 	}
 }
 
-// TestReleases: plain frames are used between nodes that know them, and gRPC otherwise, with and without TLS.
-func TestReleases(t *testing.T) {
-	for name, old := range releases {
+// TestProtocols: nodes connect with plain frames and with gRPC, with and without TLS.
+func TestProtocols(t *testing.T) {
+	for name, gRPC := range protocols {
 		for _, withTLS := range []bool{false, true} {
 			n := newNetwork(transporttest.Limits{})
-			n.old = old
-			var nodes [2]*Transport
+			n.gRPC = gRPC
 			a, b := n.config(t, 1, 1), n.config(t, 2, 1)
 			if withTLS {
 				a = secure(t, a)
 				b.ServerTLS, b.ClientTLS = a.ServerTLS, a.ClientTLS
 			}
-			nodes[0], nodes[1] = n.join(t, a), n.join(t, b)
-			for _, d := range nodes {
-				d.Handle(transport.MethodRange, echo)
-			}
-			startAll(t, nodes[:]...)
-			callUntil(t, nodes[0], 2, transport.MethodRange)
-			callUntil(t, nodes[1], 1, transport.MethodRange)
-			for i, d := range nodes {
-				if got := plain(d, ids.NodeID(2-i), calls.Calls); got != (old == nil) {
-					t.Errorf("%s, TLS %v: node %d uses plain frames: %v", name, withTLS, i+1, got)
-				}
+			d, e := n.join(t, a), n.join(t, b)
+			e.Handle(transport.MethodRange, echo)
+			startAll(t, d, e)
+			callUntil(t, d, 2, transport.MethodRange)
+			if got := plain(d, 2, calls.Calls); got == gRPC {
+				t.Errorf("%s, TLS %v: plain frames: %v", name, withTLS, got)
 			}
 		}
-	}
-}
-
-// TestChangeOfRelease: a node restarts with another release, and back. The others connect in both cases.
-func TestChangeOfRelease(t *testing.T) {
-	n := newNetwork(transporttest.Limits{})
-	d := join(t, n.config(t, 1, 1))
-	startAll(t, d)
-	for i, old := range []bool{true, false, true, false} {
-		cfg := n.config(t, 2, uint64(i+1))
-		if old {
-			cfg = asOldPeer(t, cfg)
-		}
-		e := join(t, cfg)
-		e.Handle(transport.MethodRange, echo)
-		startAll(t, e)
-		callUntil(t, d, 2, transport.MethodRange)
-		if got := plain(d, 2, calls.Calls); got == old {
-			t.Errorf("process %d: plain frames: %v", i+1, got)
-		}
-		_ = e.Close()
 	}
 }
 
@@ -277,33 +250,21 @@ func TestSilentConnections(t *testing.T) {
 	}
 }
 
-// TestTLS: nodes of all releases connect with TLS. A node without it does not, and the log says why.
+// TestTLS: a node without TLS does not connect to one with it, and the log says why.
 func TestTLS(t *testing.T) {
-	for name, old := range releases {
+	for name, gRPC := range protocols {
 		n := newNetwork(transporttest.Limits{})
-		n.old = old
+		n.gRPC = gRPC
 		core, log := observer.New(zap.WarnLevel)
-		a, b := secure(t, n.config(t, 1, 1)), n.config(t, 2, 1)
-		b.Logger, b.ServerTLS, b.ClientTLS = zap.New(core), a.ServerTLS, a.ClientTLS
-		d, e := n.join(t, a), n.join(t, b)
-		bare := join(t, n.config(t, 3, 1))
+		cfg := secure(t, n.config(t, 2, 1))
+		cfg.Logger = zap.New(core)
+		e, bare := n.join(t, cfg), n.join(t, n.config(t, 1, 1))
 		e.Handle(transport.MethodRange, echo)
-		startAll(t, d, e, bare)
-		callUntil(t, d, 2, transport.MethodRange)
-		if got := plain(d, 2, calls.Calls); got != (old == nil) {
-			t.Errorf("%s: plain frames: %v", name, got)
+		startAll(t, e, bare)
+		if _, err := transport.Call(t.Context(), bare, 2, transport.MethodRange, nil); !errors.Is(err, transport.ErrNotSent) {
+			t.Errorf("%s: a node without TLS: %v", name, err)
 		}
-		for _, known := range []bool{false, true} { // by which protocol the node dials
-			bare.peer(2).takesPlain.Store(known)
-			_, err := transport.Call(t.Context(), bare, 2, transport.MethodRange, nil)
-			if !errors.Is(err, transport.ErrNotSent) {
-				t.Errorf("%s: a node without TLS: %v", name, err)
-			}
-		}
-		if old != nil && old(2) {
-			continue // its relay has rejected the connection
-		}
-		until(t, "the log tells why it was refused", func() bool { // it may come after the refusal
+		until(t, "the log says why it was rejected", func() bool { // it may come after the rejection
 			return log.FilterMessage("rejected connection on peer endpoint").Len() > 0
 		})
 	}

@@ -28,6 +28,8 @@ type Transport struct {
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
 
+	plainTriesMax int // tests set 0, for streams over gRPC
+
 	// These are set before Start.
 	handlers      map[transport.Method]transport.Handler
 	raftHandler   transport.RaftHandler
@@ -61,6 +63,8 @@ func New(cfg Config) (*Transport, error) {
 		finisher:    calls.NewFinisher(),
 		handlers:    map[transport.Method]transport.Handler{},
 		raftHandler: func(ids.NodeID, []*pontoonpb.RaftMessage) {},
+
+		plainTriesMax: plainTriesMax,
 	}
 	t.handlers[transport.MethodPing] = func(_ ids.NodeID, _ []byte, reply func([]byte, error)) {
 		reply(nil, nil)

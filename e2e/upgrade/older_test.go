@@ -1,0 +1,232 @@
+package upgrade
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
+	"github.com/pontoon-kv/pontoon/e2e/proc"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+)
+
+// remedy is part of the error with which a node rejects a peer that is older than 0.2.0.
+const remedy = "upgrade all nodes to 0.2.0 and run `pontoon cluster finish-upgrade` first, or stop all nodes"
+
+// olderReleases runs a test on a cluster of each release from which there is no rolling upgrade.
+func olderReleases(t *testing.T, test func(c *cluster, l *ledger)) {
+	for _, release := range []string{checkout.Release1, checkout.Release2} {
+		t.Run(release, func(t *testing.T) {
+			c := start(t, release, 3, func(c *cluster) string { return c.last })
+			l := &ledger{c: c, acked: map[string]int64{}}
+			l.write(c.Nodes, 50)
+			test(c, l)
+		})
+	}
+}
+
+// TestOlderPeerIsRejected attempts a rolling upgrade. Whichever release has the quorum keeps serving, both sides log
+// the remedy, and each node can still go back or forward with its data.
+func TestOlderPeerIsRejected(t *testing.T) {
+	olderReleases(t, func(c *cluster, l *ledger) {
+		c.stop(c.Nodes[:1])
+		c.launch(c.Nodes[:1], c.now)
+		c.awaitRemedy(c.Nodes)
+		l.write(c.Nodes[1:], 50)
+
+		upgradeTwo := func() {
+			c.stop(c.Nodes[:2])
+			c.launch(c.Nodes[:2], c.now)
+			c.awaitReady(c.Nodes[:2])
+			l.write(c.Nodes[:2], 50)
+		}
+		upgradeTwo()
+		c.stop(c.Nodes[:2])
+		c.launch(c.Nodes[:2], c.last)
+		c.awaitReady(c.Nodes)
+		l.verify(c.Nodes)
+
+		upgradeTwo()
+		c.stop(c.Nodes[2:])
+		c.launch(c.Nodes[2:], c.last)
+		if err := c.Nodes[2].WaitReady(c.ctx); err == nil || c.Nodes[2].ExitCode() <= 0 || !strings.Contains(c.Nodes[2].LogTail(1), remedy) {
+			c.t.Errorf("the old node does not exit with the remedy: %v", err)
+		}
+
+		c.launch(c.Nodes[2:], c.now)
+		c.awaitReady(c.Nodes)
+		c.well()
+		l.verify(c.Nodes)
+		c.equal()
+	})
+}
+
+// TestFullRestart kills all nodes under load, so that their logs have entries that are not applied, and starts
+// them on the current code.
+func TestFullRestart(t *testing.T) {
+	olderReleases(t, func(c *cluster, l *ledger) {
+		l.crashUnderLoad()
+		c.launch(c.Nodes, c.now)
+		c.awaitReady(c.Nodes)
+		c.well()
+		l.verify(c.Nodes)
+		l.write(c.Nodes, 50)
+
+		c.checkFeatures(c.release != checkout.Release1)
+		c.finish()
+		c.checkFeatures(true)
+		l.write(c.Nodes, 50)
+		c.keptOut(c.Nodes[2])
+		c.well()
+		l.verify(c.Nodes)
+		c.equal()
+	})
+}
+
+// checkFeatures checks whether two features that the first release lacks are enabled: roles, and the history of a
+// key that one transaction deletes and puts.
+func (c *cluster) checkFeatures(enabled bool) {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.ctx, 10*time.Second)
+	defer cancel()
+	cli := c.client(c.Nodes)
+	_, err := cli.RoleAdd(ctx, fmt.Sprint(time.Now().UnixNano()))
+	if (err == nil) != enabled || err != nil && !strings.Contains(err.Error(), "finish-upgrade") {
+		c.t.Errorf("adding a role: got %v, want enabled=%v", err, enabled)
+	}
+	const key = "~replaced" // the last one
+	if _, err := cli.Put(ctx, key, "before"); err != nil {
+		c.t.Fatal(err)
+	}
+	txn, err := cli.Txn(ctx).Then(clientv3.OpDelete(key, clientv3.WithFromKey()), clientv3.OpPut(key, "after")).Commit()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	past := <-cli.Watch(ctx, key, clientv3.WithRev(txn.Header.Revision))
+	if want := map[bool]int{false: 1, true: 2}[enabled]; past.Err() != nil || len(past.Events) != want {
+		c.t.Errorf("a replay returns %v, want %d events: %v", past.Events, want, past.Err())
+	}
+}
+
+// awaitRemedy waits until each node has logged the remedy.
+func (c *cluster) awaitRemedy(nodes []*proc.Node) {
+	c.t.Helper()
+	end := time.Now().Add(time.Minute)
+	for _, n := range nodes {
+		for !strings.Contains(n.LogTail(1000), remedy) {
+			if time.Now().After(end) {
+				c.t.Fatalf("%s does not log the remedy", n.Name)
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+	}
+}
+
+func (c *cluster) client(nodes []*proc.Node) *clientv3.Client {
+	c.t.Helper()
+	cli, err := clientv3.New(clientv3.Config{Endpoints: endpoints(nodes), Logger: zap.NewNop()})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.t.Cleanup(func() { _ = cli.Close() })
+	return cli
+}
+
+// ledger writes transactions over two ranges, and remembers those that were acknowledged.
+type ledger struct {
+	c *cluster
+
+	mu    sync.Mutex
+	next  int
+	acked map[string]int64 // revisions, by the common suffix of the two keys
+}
+
+// The ledger's keys are before and after all initial splits.
+const lowKeys, highKeys = "!ledger/", "~ledger/"
+
+// put attempts one transaction, and returns the number of acknowledged ones.
+func (l *ledger) put(ctx context.Context, cli *clientv3.Client) int {
+	l.mu.Lock()
+	l.next++
+	name := fmt.Sprint(l.next)
+	l.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	resp, err := cli.Txn(ctx).Then(clientv3.OpPut(lowKeys+name, name), clientv3.OpPut(highKeys+name, name)).Commit()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err == nil {
+		l.acked[name] = resp.Header.Revision
+	}
+	return len(l.acked)
+}
+
+// write returns once n more transactions are acknowledged.
+func (l *ledger) write(nodes []*proc.Node, n int) {
+	l.c.t.Helper()
+	ctx, cancel := context.WithTimeout(l.c.ctx, time.Minute)
+	defer cancel()
+	cli := l.c.client(nodes)
+	for want := l.put(ctx, cli) + n; l.put(ctx, cli) < want; time.Sleep(time.Millisecond) {
+		if ctx.Err() != nil {
+			l.c.t.Fatalf("%v do not accept writes", endpoints(nodes))
+		}
+	}
+}
+
+// crashUnderLoad kills all nodes while transactions are in flight.
+func (l *ledger) crashUnderLoad() {
+	ctx, cancel := context.WithCancel(l.c.ctx)
+	var writers sync.WaitGroup
+	defer writers.Wait()
+	defer cancel()
+	cli := l.c.client(l.c.Nodes)
+	for range 16 {
+		writers.Go(func() {
+			for ctx.Err() == nil {
+				l.put(ctx, cli)
+			}
+		})
+	}
+	l.write(l.c.Nodes, 500)
+	for _, n := range l.c.Nodes {
+		n.Pause() // so that none sees another one die
+	}
+	for _, n := range l.c.Nodes {
+		if err := n.Kill(); err != nil {
+			l.c.t.Fatal(err)
+		}
+	}
+}
+
+// verify checks that each node reads every acknowledged transaction at its revision, and no half of any other.
+func (l *ledger) verify(nodes []*proc.Node) {
+	t := l.c.t
+	t.Helper()
+	for i, n := range nodes {
+		resp, err := l.c.client(nodes[i:i+1]).Txn(l.c.ctx).
+			Then(clientv3.OpGet(lowKeys, clientv3.WithPrefix()), clientv3.OpGet(highKeys, clientv3.WithPrefix())).Commit()
+		if err != nil {
+			t.Fatalf("%s: %v", n.Name, err)
+		}
+		low, high := map[string]int64{}, map[string]int64{}
+		for j, half := range []map[string]int64{low, high} {
+			for _, kv := range resp.Responses[j].GetResponseRange().Kvs {
+				half[string(kv.Value)] = kv.ModRevision
+			}
+		}
+		if !maps.Equal(low, high) {
+			t.Errorf("%s reads half of a transaction: the ranges have %d and %d keys", n.Name, len(low), len(high))
+		}
+		for name, revision := range l.acked {
+			if low[name] != revision {
+				t.Fatalf("%s reads transaction %s at revision %d, want %d", n.Name, name, low[name], revision)
+			}
+		}
+	}
+}
