@@ -59,8 +59,6 @@ func (s *Service) Overview(
 	defer cancel()
 	resp, err := o.Overview(within)
 	switch {
-	case status.Code(err) == codes.Unimplemented:
-		return nil, errEarlierLeader
 	case ctx.Err() != nil, final(err):
 		return nil, adminError(ctx, err)
 	case err != nil:
@@ -104,22 +102,13 @@ func (s *Service) ranges(ctx context.Context, r *pontoonpb.RangesRequest) (*pont
 			return resp, nil
 		}
 	}
-	if status.Code(err) == codes.Unimplemented {
-		return nil, errEarlierLeader
-	}
 	return nil, adminError(ctx, err)
 }
 
 var errNoOverviews = status.Error(codes.Unimplemented,
 	"pontoon: the cluster overview is not supported by this version")
 
-// errEarlierLeader has the code by which the command line knows that it has to ask in another way.
-var errEarlierLeader = status.Error(codes.Unimplemented,
-	"pontoon: the placement leader runs an earlier release without the cluster overview: upgrade all nodes")
-
-// final reports whether an error is the placement leader's answer. A leader of an earlier release does
-// not know these calls.
+// final reports whether the placement leader has rejected the request as invalid.
 func final(err error) bool {
-	code := status.Code(err)
-	return rangeclient.IsStatus(err) && (code == codes.Unimplemented || code == codes.InvalidArgument)
+	return rangeclient.IsStatus(err) && status.Code(err) == codes.InvalidArgument
 }

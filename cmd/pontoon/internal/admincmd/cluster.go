@@ -17,8 +17,6 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 func newClusterCommand() *cobra.Command {
@@ -77,7 +75,6 @@ type clusterView struct {
 	Paused    []string   `json:"paused,omitzero"` // schedulers
 	Problems  []string   `json:"problems"`
 
-	// Clusters of earlier releases do not say what follows.
 	Details []problemView `json:"problemDetails,omitempty"`
 	Next    []string      `json:"next,omitempty"` // what the cluster will do by itself
 	Disks   string        `json:"disks,omitempty"`
@@ -93,9 +90,7 @@ type clusterView struct {
 	Advice      []string          `json:"advice,omitempty"`   // does not affect the exit code
 	Cautions    []string          `json:"warnings,omitempty"` // nor do these
 
-	silent   []string // nodes that a problem names already
-	small    bool     // with this few nodes or wanted replicas, no node may fail anyway
-	verdict  string   // the server's last line, if there is no problem
+	verdict  string // the server's last line, if there is no problem
 	survives string
 	pauses   []string // with the user and the time
 }
@@ -144,9 +139,6 @@ type problemView struct {
 // getCluster asks for the overview of the cluster. Only a cluster that does not answer at all is an error.
 func getCluster(ctx context.Context, a *cli.Conn) (*clusterView, error) {
 	o, err := a.Overview(ctx, &pontoonpb.OverviewRequest{})
-	if status.Code(err) == codes.Unimplemented {
-		return earlierCluster(ctx, a)
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -230,9 +222,6 @@ func learnOverview(a *cli.Conn, o *pontoonpb.OverviewResponse) {
 func (v *clusterView) Warnings() []string { return v.Missing }
 
 func (v *clusterView) Print(w io.Writer, wide bool) error {
-	if v.verdict == "" {
-		return v.printEarlier(w, wide)
-	}
 	p := page{w: w}
 	p.entry("Cluster", fmt.Sprintf("%s, at revision %d", v.ClusterID, v.Revision))
 	p.entry("Sequencer", v.Sequencer)

@@ -46,7 +46,7 @@ type fakeCluster struct {
 	stranded  bool // a replica cannot leave its node
 	// debugging is for how long a node's log level has changed, in milliseconds.
 	debugging int64
-	// upgrade is how far an upgrade is: "old" (the last node runs an earlier release), "leader" (all do) or
+	// upgrade is how far an upgrade is: "old" (the last node runs an earlier release), "follower" or
 	// "unfinished".
 	upgrade string
 }
@@ -108,14 +108,6 @@ func (f *fakeCluster) MemberList(context.Context, *pb.MemberListRequest) (*pb.Me
 
 func (f *fakeCluster) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
 	return &pb.StatusResponse{Header: &pb.ResponseHeader{ClusterId: 255, Revision: 21}, Leader: 10}, nil
-}
-
-func (f *fakeCluster) Alarm(context.Context, *pb.AlarmRequest) (*pb.AlarmResponse, error) {
-	resp := &pb.AlarmResponse{}
-	if f.alarm {
-		resp.Alarms = []*pb.AlarmMember{{MemberID: 11, Alarm: pb.AlarmType_NOSPACE}}
-	}
-	return resp, nil
 }
 
 func (f *fakeCluster) Memory(context.Context, *pontoonpb.MemoryRequest) (*pontoonpb.MemoryResponse, error) {

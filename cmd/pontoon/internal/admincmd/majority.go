@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
@@ -137,4 +138,17 @@ func noMajority(ranges []uint64) string {
 		return "1 range has no quorum"
 	}
 	return humanize.Count(len(ranges), "range") + " have no quorum"
+}
+
+// someIDs lists the first few ids.
+func someIDs(all []uint64) string {
+	const most = 10
+	var parts []string
+	for _, id := range all[:min(most, len(all))] {
+		parts = append(parts, strconv.FormatUint(id, 10))
+	}
+	if len(all) > most {
+		parts = append(parts, "…")
+	}
+	return strings.Join(parts, ", ")
 }

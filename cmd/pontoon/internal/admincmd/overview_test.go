@@ -18,7 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// newerCluster is a fakeCluster whose release makes overviews. n3 is dead, and its replicas are being
+// newerCluster is a fakeCluster with an overview. n3 is dead, and its replicas are being
 // replaced.
 type newerCluster struct {
 	*fakeCluster

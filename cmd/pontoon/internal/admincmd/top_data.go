@@ -16,8 +16,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // topData is what `pontoon top` shows: the overview, and a table of what is busiest.
@@ -56,11 +54,6 @@ func topNames() []string {
 // getTop asks the cluster for what a screen shows.
 func getTop(ctx context.Context, a *cli.Conn, s *topScreen) (*topData, error) {
 	o, err := a.Overview(ctx, &pontoonpb.OverviewRequest{})
-	if status.Code(err) == codes.Unimplemented {
-		return nil, fmt.Errorf(
-			"the cluster's release does not support top: use pontoon cluster status, or upgrade it",
-		)
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -69,8 +62,6 @@ func getTop(ctx context.Context, a *cli.Conn, s *topScreen) (*topData, error) {
 	v := topViews[s.view]
 	rows, err := v.rows(ctx, a, d, s.filter)
 	switch {
-	case status.Code(err) == codes.Unimplemented:
-		d.note = "the cluster does not report which " + v.name + " are busiest"
 	case err != nil:
 		d.note = v.name + " could not be listed: " + cli.Plain(err)
 	case len(rows) == 1 && v.name == "prefixes":
@@ -324,7 +315,7 @@ func topClients(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([]
 		}
 	}
 	watchers, err := a.Watchers(ctx, &pontoonpb.ActivityRequest{Limit: 1000})
-	if err != nil && status.Code(err) != codes.Unimplemented {
+	if err != nil {
 		return nil, err
 	}
 	for _, w := range watchers.GetWatchers() {

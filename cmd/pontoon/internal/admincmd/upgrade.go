@@ -16,8 +16,6 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 func newFinishUpgradeCommand() *cobra.Command {
@@ -43,9 +41,7 @@ new cluster.`,
 	return cmd
 }
 
-var errOldLeader = errors.New(
-	"the placement leader runs an earlier release: upgrade all nodes first",
-)
+var errOldLeader = errors.New("the placement leader runs an earlier release: upgrade all nodes first")
 
 // reportsWithin is how long nodes may take to report to a new placement leader.
 const reportsWithin = 8 * time.Second
@@ -75,8 +71,6 @@ func finishUpgrade(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	}
 	out, v, behind := cmd.OutOrStdout(), newUpgradeView(a, p), nodesBehind(a, p)
 	switch {
-	case v.oldLeader:
-		return errOldLeader
 	case len(v.Unfinished) == 0 && len(behind) > 0: // the leader is one of them, and knows only its own features
 		return fmt.Errorf("cannot finalize the upgrade yet: an earlier release runs on %s; upgrade all nodes first", strings.Join(behind, ", "))
 	case len(v.Unfinished) == 0 && len(v.Versions) > 1:
@@ -97,9 +91,6 @@ func finishUpgrade(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 		return err
 	}
 	if _, err := a.FinishUpgrade(ctx, &pontoonpb.FinishUpgrade{}); err != nil {
-		if status.Code(err) == codes.Unimplemented {
-			return errOldLeader // it has changed meanwhile
-		}
 		return err
 	}
 	fmt.Fprintln(out, "The upgrade is finalized.")
@@ -124,8 +115,6 @@ type upgradeView struct {
 	Unfinished []string            `json:"unfinishedUpgrade,omitempty"`
 	Silent     []string            `json:"silentNodes,omitempty"` // with the versions of their last reports
 	Unheard    []string            `json:"nodesWithoutReport,omitempty"`
-
-	oldLeader bool // of placement: it knows nothing of versions
 }
 
 // earlierRelease is the version of nodes that do not say theirs.
@@ -151,7 +140,6 @@ func newUpgradeView(a *cli.Conn, p *pontoonpb.PlanReply) *upgradeView {
 		}
 		v.Versions[version] = append(v.Versions[version], name)
 	}
-	v.oldLeader = len(v.Versions) == 1 && len(v.Versions[earlierRelease]) > 0
 	return v
 }
 
@@ -201,12 +189,6 @@ func (v *upgradeView) Print(w io.Writer, output string) error {
 	case "text":
 	default:
 		return &cli.UsageError{Err: fmt.Errorf("invalid --output %q: expected text or json", output)}
-	}
-	if v.oldLeader {
-		fmt.Fprintln(
-			w, "The placement leader runs an earlier release that does not report versions.",
-		)
-		return nil
 	}
 	if len(v.Versions) > 0 {
 		fmt.Fprintf(w, "The nodes run %s.\n", v.versionText())

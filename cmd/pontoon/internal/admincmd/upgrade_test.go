@@ -10,7 +10,7 @@ import (
 // upgradeLocked adds to a plan how far an upgrade is.
 func (f *fakeCluster) upgradeLocked(p *pontoonpb.PlanReply) {
 	for i, n := range p.Nodes {
-		if f.upgrade == "leader" || f.upgrade == "old" && i == len(p.Nodes)-1 {
+		if f.upgrade == "old" && i == len(p.Nodes)-1 {
 			n.Version = ""
 		}
 		if f.upgrade == "follower" { // only the first node is upgraded, and the leader sees nothing unfinished
