@@ -31,7 +31,6 @@ type world struct {
 	revoke  func(n name) error    // guarded by mu: before a revocation
 	ended   map[name]ids.Revision // guarded by mu
 	begun   []time.Time           // guarded by mu: of revocations
-	older   bool                  // lists say no times to live, as in an older release
 }
 
 type call struct {
@@ -241,7 +240,7 @@ func (w *world) list(d *ids.Descriptor, m *pontoonpb.ListLeasesRequest) (proto.M
 	if limit := int(m.Limit); limit > 0 && len(r.Ids) > limit {
 		r.Ids, r.More = r.Ids[:limit], true
 	}
-	for i := 0; i < len(r.Ids) && !w.older; i++ {
+	for i := range r.Ids {
 		r.Ttls = append(r.Ttls, w.leases[r.Ids[i]].ttl)
 		if w.leases[r.Ids[i]].revoking {
 			r.Revoking = append(r.Revoking, r.Ids[i])

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -337,24 +338,16 @@ func (s *Service) Grants(ctx context.Context) (list []Granted, err error) {
 // GrantsIn is Grants for the leases whose records are in a span. It needs only the ranges of that span.
 func (s *Service) GrantsIn(ctx context.Context, span ids.Span) (list []Granted, err error) {
 	err = s.list(ctx, span.Intersect(ids.LeaseSpan), false, func(r *pontoonpb.ListLeasesReply) error {
+		if len(r.Ttls) != len(r.Ids) {
+			return fmt.Errorf("invalid lease list: expected %d TTLs, got %d", len(r.Ids), len(r.Ttls))
+		}
 		// A stuck revocation must not prevent backups. Its lease stays in the list, because it may have keys.
 		wait, cancel := context.WithTimeout(ctx, endTimeout)
 		defer cancel()
 		gone, _ := s.awaitEnds(wait, r.Revoking)
 		for i, id := range r.Ids {
-			if gone[id] {
-				continue
-			}
-			if i < len(r.Ttls) {
+			if !gone[id] {
 				list = append(list, Granted{ID: id, TTL: r.Ttls[i]})
-				continue
-			}
-			st, err := s.TimeToLive(ctx, id, false)
-			if err != nil {
-				return err
-			}
-			if st.Exists {
-				list = append(list, Granted{ID: id, TTL: st.GrantedTTL})
 			}
 		}
 		return nil

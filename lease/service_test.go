@@ -65,12 +65,10 @@ func TestTimeToLiveAndList(t *testing.T) {
 		if err != nil || !slices.Equal(got, want) {
 			t.Fatalf("%d leases, not %d: %v", len(got), len(want), err)
 		}
-		for _, w.older = range []bool{false, true} {
-			all, err := s.Grants(t.Context())
-			wrong := func(g Granted) bool { return g.TTL != 10 || !slices.Contains(want, g.ID) }
-			if err != nil || len(all) != len(want) || slices.ContainsFunc(all, wrong) {
-				t.Errorf("%d leases with their times to live, older=%v: %v", len(all), w.older, err)
-			}
+		all, err := s.Grants(t.Context())
+		wrong := func(g Granted) bool { return g.TTL != 10 || !slices.Contains(want, g.ID) }
+		if err != nil || len(all) != len(want) || slices.ContainsFunc(all, wrong) {
+			t.Errorf("%d leases with their times to live: %v", len(all), err)
 		}
 		for _, k := range []string{"z", "a", "m", "b"} {
 			w.attach(k, 3)

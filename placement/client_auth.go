@@ -9,13 +9,10 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // This file is the node's side of users and roles. Each node has a copy of them, by which it permits
@@ -148,9 +145,6 @@ func (c *Client) AuthChanges(ctx context.Context) ([]*pontoonpb.AuthChange, erro
 // every node. If the outcome is unknown, the error is an *ids.AmbiguousError.
 func (c *Client) ChangeAuth(ctx context.Context, m *pontoonpb.AuthCommand) (response []byte, err error) {
 	r, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_Auth{Auth: m}}, false)
-	if status.Code(err) == codes.Unimplemented { // the leader is of an earlier release
-		err = catalog.Unready(catalog.FeatureAuth)
-	}
 	if err != nil {
 		return nil, err
 	}

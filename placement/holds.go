@@ -32,10 +32,8 @@ func (c *Client) PutHold(
 	return ids.Revision(r.GetHeld()), err
 }
 
-// noHolds reports whether an upgrade is not finished. A leader of an earlier release does not know the call.
-func noHolds(err error) bool {
-	return status.Code(err) == codes.FailedPrecondition || status.Code(err) == codes.Unimplemented
-}
+// noHolds reports whether holds are unavailable because an upgrade is not finalized.
+func noHolds(err error) bool { return status.Code(err) == codes.FailedPrecondition }
 
 // MoveHold begins or renews a hold, and raises it to a revision. A new hold is at the compaction floor at
 // least.

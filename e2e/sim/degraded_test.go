@@ -51,7 +51,7 @@ func (c *Cluster) led(i int) (n int) {
 
 // TestBrokenLink cuts the link between two nodes that lead ranges. Both serve, with a relay or without.
 func TestBrokenLink(t *testing.T) {
-	for name, noRelay := range map[string]func(int) bool{"relayed": nil, "previous release": AllNodes} {
+	for name, noRelay := range map[string]func(int) bool{"relayed": nil, "no relay": AllNodes} {
 		t.Run(name, func(t *testing.T) {
 			seeds(t, func(t *testing.T, seed uint64) {
 				c := New(t, Options{Seed: seed, Nodes: 5, Splits: 9, Policy: node.LeadersSpread, NoRelay: noRelay})

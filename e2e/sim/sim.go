@@ -47,8 +47,7 @@ type Options struct {
 	// nil: empty disks.
 	Disk func(i int) *vfs.MemFS
 
-	// NoRelay reports whether node i is of a release that neither relays nor accepts relayed messages. nil: all
-	// nodes do.
+	// NoRelay reports whether node i neither relays nor accepts relayed messages. nil: all nodes do.
 	NoRelay func(i int) bool
 
 	// CheckRaft checks Raft's safety properties on all replicas at all times. A test that discards committed

@@ -91,9 +91,6 @@ func drawSwarm(seed uint64) *swarm {
 			s.on[f.name], s.names = true, append(s.names, f.name)
 		}
 	}
-	if s.on["upgrade"] {
-		s.opt.NoRelay = s.isOld
-	}
 	if s.on["wide"] { // enough leading nodes that watchers use the sequencer's record of activity
 		s.opt.Nodes, s.opt.Replicas, s.opt.Splits, s.opt.Policy = 8, 3, 11, node.LeadersSpread
 	}

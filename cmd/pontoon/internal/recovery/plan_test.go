@@ -9,8 +9,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // replicaOn returns a replica of a range with voters on nodes 1 to 3. keys is its span, as in "a-m".
@@ -91,18 +89,11 @@ func TestStarved(t *testing.T) {
 }
 
 func TestSurveyRejected(t *testing.T) {
-	for want, tc := range map[string]struct {
-		connected []ids.NodeID
-		err       error
-	}{
-		"without online recovery": {nil, status.Error(codes.Unimplemented, "this node has no method 16")},
-		"is connected to":         {[]ids.NodeID{2}, errors.New("call was not sent")},
-	} {
-		v := &survey{reports: map[ids.NodeID]*response{}, members: map[ids.NodeID]Member{}}
-		v.add(1, &response{Members: []Member{{ID: 1}, {ID: 2}}, Connected: tc.connected})
-		if err := v.complete(map[ids.NodeID]error{2: tc.err}); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %q", err, want)
-		}
+	v := &survey{reports: map[ids.NodeID]*response{}, members: map[ids.NodeID]Member{}}
+	v.add(1, &response{Members: []Member{{ID: 1}, {ID: 2}}, Connected: []ids.NodeID{2}})
+	err := v.complete(map[ids.NodeID]error{2: errors.New("call was not sent")})
+	if want := "is connected to"; err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want %q", err, want)
 	}
 }
 

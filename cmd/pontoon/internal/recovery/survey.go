@@ -186,10 +186,6 @@ func (v *survey) complete(failed map[ids.NodeID]error) error {
 		if m.Removed {
 			continue
 		}
-		if status.Code(failed[id]) == codes.Unimplemented {
-			return refuse("node %s runs a release without online recovery: upgrade it, "+
-				"or stop the surviving nodes and run pontoon salvage", v.name(id))
-		}
 		for from, r := range v.reports {
 			if slices.Contains(r.Connected, id) {
 				return refuse("node %s is connected to %s but failed to report its replicas (%s): "+

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement"
-	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -104,19 +103,8 @@ func (mg *Manager) beginPromotion(ctx context.Context, m placement.NodeInfo) err
 	return mg.cfg.Client.AddNode(ctx, m)
 }
 
-// learnerReady reports whether a learner is up and in sync. A placement leader of an earlier release
-// reports no pending ranges, but its plan shows what is left to do.
+// learnerReady reports whether a learner is up and in sync.
 func learnerReady(p *pontoonpb.PlanReply, id ids.NodeID) bool {
 	m := StandingOf(p, id)
-	if m == nil || !m.GetLive() || m.GetNode().GetDiskId() == 0 || p.GetPending() > 0 {
-		return false
-	}
-	for _, steps := range [][]*pontoonpb.PlanStep{p.GetSteps(), p.GetUnderWay(), p.GetRefusals()} {
-		for _, s := range steps {
-			if s.GetScheduler() == balancer.Replicas && ids.NodeID(s.GetNode()) == id {
-				return false
-			}
-		}
-	}
-	return true
+	return m.GetLive() && m.GetNode().GetDiskId() != 0 && p.GetPending() == 0
 }

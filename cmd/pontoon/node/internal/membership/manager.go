@@ -52,8 +52,7 @@ const (
 	pendingStalled = 10 * time.Second
 )
 
-// pending asks the placement leader which ranges lack the replicas that a member implies. A leader of an
-// earlier release reports none.
+// pending asks the placement leader which ranges lack the replicas that a member implies.
 func (mg *Manager) pending(ctx context.Context, id ids.NodeID) (*pontoonpb.PlanReply, error) {
 	return mg.cfg.Client.Plan(ctx, &pontoonpb.PlanQuery{AwaitNode: uint64(id)})
 }

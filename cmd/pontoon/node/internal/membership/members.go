@@ -186,7 +186,7 @@ func mayLeave(p *pontoonpb.PlanReply, id ids.NodeID) error {
 
 // nowhereToGo refuses the removal of a member if its replicas cannot move to another node.
 func nowhereToGo(p *pontoonpb.PlanReply) error {
-	stuck := p.GetStuck() // placement leaders of earlier releases do not report this
+	stuck := p.GetStuck()
 	if len(stuck) == 0 {
 		return nil
 	}

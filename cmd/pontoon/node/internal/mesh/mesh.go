@@ -37,8 +37,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -232,8 +230,6 @@ func (m *Mesh) send(
 	m.Direct.Go(ctx, r.via, relayMethod(msg), payload, func(b []byte, err error) {
 		reply := &pontoonpb.RelayedReply{}
 		switch {
-		case unsupported(err):
-			done(nil, fmt.Errorf("%w: node %v does not relay", transport.ErrNotSent, r.via))
 		case err != nil:
 			done(nil, err)
 		case proto.Unmarshal(b, reply) != nil:
@@ -258,7 +254,3 @@ func relayMethod(msg *pontoonpb.Relayed) transport.Method {
 	}
 	return transport.MethodRelay
 }
-
-// unsupported reports whether the callee has no handler for the method of a call. The error of a relayed call
-// itself is never mistaken for this, because it travels inside the reply.
-func unsupported(err error) bool { return status.Code(err) == codes.Unimplemented }

@@ -16,6 +16,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -129,7 +131,7 @@ func TestRelay(t *testing.T) {
 		if e, ok := errors.AsType[*ids.NotLeaderError](c.call(2, 1, transport.MethodTxn)); !ok || e.Range != 7 {
 			t.Errorf("the callee's error arrived as %v", e)
 		}
-		if err := c.call(1, 2, transport.MethodFeed); !unsupported(err) {
+		if err := c.call(1, 2, transport.MethodFeed); status.Code(err) != codes.Unimplemented {
 			t.Errorf("unknown method: %v", err)
 		}
 		large := make([]byte, transport.MaxPayload*2/3) // two do not fit into one call
@@ -176,15 +178,6 @@ func TestFlappingLinkStaysRelayed(t *testing.T) {
 
 // TestNoRoute has the cases in which nodes 1 and 2 must stay apart.
 func TestNoRoute(t *testing.T) {
-	old := func(n ids.NodeID) func(*cluster) {
-		return func(c *cluster) {
-			c.stop[n]()
-			if err := c.net.Join(n, 2).Start(); err != nil {
-				c.t.Fatal(err)
-			}
-			c.t.Cleanup(func() { c.net.Crash(n) })
-		}
-	}
 	reject := func(by, n ids.NodeID) func(*cluster) {
 		return func(c *cluster) {
 			c.mu.Lock()
@@ -193,7 +186,6 @@ func TestNoRoute(t *testing.T) {
 		}
 	}
 	for name, prepare := range map[string]func(*cluster){
-		"old relay": old(3), "old destination": old(2),
 		"sender is rejected": reject(2, 1), "destination is rejected": reject(1, 2),
 	} {
 		t.Run(name, func(t *testing.T) {

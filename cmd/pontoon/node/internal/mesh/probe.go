@@ -13,6 +13,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 const (
@@ -87,7 +89,8 @@ func (m *Mesh) probeAll(ctx context.Context) map[ids.NodeID]*probe {
 		wg.Add(1)
 		m.Direct.Go(ctx, n, transport.MethodPing, nil, func(_ []byte, err error) {
 			defer wg.Done()
-			p.direct, p.roundTrip = err == nil || unsupported(err), time.Since(began)
+			// A transport without a handler for pings has responded too.
+			p.direct, p.roundTrip = err == nil || status.Code(err) == codes.Unimplemented, time.Since(began)
 			if p.direct {
 				m.pace.Observe(n, p.roundTrip)
 			}

@@ -36,7 +36,7 @@ func (m *Mesh) forward(msg *pontoonpb.Relayed, payload []byte, reply func([]byte
 		switch {
 		case err == nil:
 			reply(b, nil)
-		case errors.Is(err, transport.ErrNotSent), unsupported(err):
+		case errors.Is(err, transport.ErrNotSent):
 			reply(failure(pontoonpb.RelayedReply_NOT_SENT, err))
 		case status.Code(err) == codes.ResourceExhausted: // the reply is too large, on any route
 			reply(nil, err)
