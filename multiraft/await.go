@@ -8,6 +8,9 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
+// awaited tells the inbox which acknowledgements need a turn. The worker sets it at the end of each turn.
+// During a turn, every event causes another one.
+//
 // Most acknowledgements need no turn. Only one of those for an entry commits it: the second of three. The
 // others stay in the inbox until the next turn, which comes at the next tick at the latest. The same holds
 // for a completed append of a follower. Its answer has already left, and a later message tells it what is
@@ -18,9 +21,6 @@ import (
 //
 // An answer to a heartbeat needs a turn only if the leader has something for the follower: entries that it
 // lacks, or a read that waits for the answer.
-//
-// awaited tells the inbox which acknowledgements need a turn. The worker sets it at the end of each turn.
-// During a turn, every event causes another one.
 type awaited struct {
 	on bool
 	// entry is the last entry of a leader's log. A follower that acknowledges it has the whole log.

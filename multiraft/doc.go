@@ -51,5 +51,5 @@
 //	trace.go      the points at which simulations observe a replica
 //	stall.go      disks that hang; prove.go: a quick proof of leadership
 //
-// docs/multiraft.md describes the whole design, with its bounds.
+// docs/internals/multi-raft.md describes the whole design, with its bounds.
 package multiraft

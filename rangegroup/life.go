@@ -169,8 +169,8 @@ func (h *Host) remove(r *Replica) {
 	})
 }
 
-// halt stops a replica whose data another one on this node is about to take over. When it has stopped, the
-// other one gets a turn. halt reports whether it has stopped already.
+// stopForAbsorb stops a replica that another one on this node is about to absorb, and schedules the absorber once
+// it has stopped. It reports whether the replica had stopped already.
 func (h *Host) stopForAbsorb(r, absorber *Replica) bool {
 	if r.halted.Load() {
 		return true

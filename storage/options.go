@@ -89,7 +89,7 @@ func (c *Config) fit(disk func() (free, total uint64, err error)) {
 	c.MemTableBytes = min(c.MemTableBytes, max(limit, memTableBytesMin))
 }
 
-// options returns Pebble's options, with the reason for each. docs/storage.md repeats them with figures.
+// options returns Pebble's options, with the reason for each. docs/internals/storage.md has the measurements.
 func (e *Engine) options(cfg Config) *pebble.Options {
 	listener := e.eventListener()
 	fs, checks := vfs.WithDiskHealthChecks(e.disk, slowDiskAfter, nil, listener.DiskSlow)

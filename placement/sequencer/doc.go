@@ -14,6 +14,6 @@
 // exchanges of one session. Several exchanges may be in flight, and their answers are processed strictly in
 // order.
 //
-// Start with message.go, which has the messages between the halves. docs/sequencer.md explains the protocol
+// Start with message.go, which has the messages between the halves. docs/internals/sequencer.md explains the protocol
 // and its reasons.
 package sequencer

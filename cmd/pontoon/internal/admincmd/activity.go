@@ -79,7 +79,7 @@ writes to the locked keys are blocked until then. The ANCHOR range decides wheth
 	})
 }
 
-// newSlowView is the output of slow.
+// slowView is the output of slow.
 type slowView struct {
 	Requests []slowRequest `json:"requests"`
 	Errors   []string      `json:"errors,omitempty"`
@@ -181,7 +181,7 @@ func withoutCode(text string) string {
 	return text
 }
 
-// newWatchersView is the output of watchers.
+// watchersView is the output of watchers.
 type watchersView struct {
 	Total    int64        `json:"total"`
 	Watchers []watcherRow `json:"watchers"`
@@ -239,7 +239,7 @@ func (v *watchersView) Print(w io.Writer, wide bool) error {
 	return err
 }
 
-// newTransactionsView is the output of transactions.
+// transactionsView is the output of transactions.
 type transactionsView struct {
 	Transactions []transactionRow `json:"transactions"`
 	Errors       []string         `json:"errors,omitempty"`

@@ -110,7 +110,7 @@ func parseAgo(flag, text string, now time.Time) (int64, error) {
 	return t.UnixNano(), nil
 }
 
-// newAuditTable is the output of audit.
+// auditTable is the output of audit.
 type auditTable struct {
 	Records []audit.Record `json:"records"` // as in the nodes' files
 	More    bool           `json:"more"`    // there are older ones

@@ -51,7 +51,7 @@ func newBalancePlanCommand() *cobra.Command {
 	return cmd
 }
 
-// newStepView is a step of the plan, or a step that was refused, as it is printed.
+// stepView is a step of the plan, or a step that was refused, as it is printed.
 type stepView struct {
 	Kind        string `json:"kind,omitempty"`
 	Range       uint64 `json:"range,omitempty"`
@@ -132,7 +132,7 @@ func printSteps(w io.Writer, wide bool, steps []stepView, running bool) error {
 	return t.End()
 }
 
-// newPlanView is the output of balance plan.
+// planView is the output of balance plan.
 type planView struct {
 	Tolerance    uint32     `json:"tolerance"` // how many more nodes may fail
 	UnderWay     []stepView `json:"underWay"`

@@ -172,7 +172,7 @@ func getJob(ctx context.Context, a *cli.Conn, arg string) (*pontoonpb.JobRecord,
 	return p.Jobs[i], p, nil
 }
 
-// newJobView is a job as it is printed.
+// jobView is a job as it is printed.
 type jobView struct {
 	ID      uint64    `json:"id"`
 	Kind    string    `json:"kind"`

@@ -40,7 +40,7 @@ are waiting for the most memory, and which clients have unread responses.`,
 	return cmd
 }
 
-// newMemoryView is the output of memory.
+// memoryView is the output of memory.
 type memoryView struct {
 	Nodes  []nodeMemory `json:"nodes"`
 	Errors []string     `json:"errors,omitempty"`

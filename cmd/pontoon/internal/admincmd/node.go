@@ -128,7 +128,7 @@ func standingOf(p *pontoonpb.PlanReply, id uint64) *pontoonpb.NodeStanding {
 	return p.Nodes[i]
 }
 
-// newNodeView is a node as it is printed.
+// nodeView is a node as it is printed.
 type nodeView struct {
 	ID            string            `json:"id"` // hexadecimal, as etcdctl prints it
 	Name          string            `json:"name"`
@@ -218,7 +218,7 @@ func (n *nodeView) labelText() string {
 	return cli.OrNone(strings.Join(parts, ","))
 }
 
-// newNodeTable is the output of node list.
+// nodeTable is the output of node list.
 type nodeTable struct {
 	Nodes []nodeView `json:"nodes"`
 }

@@ -230,7 +230,7 @@ func leaseUnsupported(lease int64, err error) error {
 	return err
 }
 
-// newRangeView is a range as it is printed. Each bound comes in two forms: readable, and exact. The exact form
+// rangeView is a range as it is printed. Each bound comes in two forms: readable, and exact. The exact form
 // is the base64 of the user's key without its space byte, or null for the end of a space.
 type rangeView struct {
 	ID               uint64        `json:"id"`
