@@ -75,7 +75,7 @@ type Net interface {
 	// is updated by then, so the caller calls Locate again. It is *ids.AmbiguousError if the outcome is
 	// unknown and again is not set, and ctx's if nothing was sent. All others are errors of ids or a gRPC
 	// status.
-	Step(ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, again bool) error
+	Step(ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, retry bool) error
 	// NodeCall asks the transaction service of another node.
 	NodeCall(ctx context.Context, to ids.NodeID, call *pontoonpb.TxnNodeCall) (*pontoonpb.TxnNodeReply, error)
 	// Alive reports whether this node has heard from another node lately. False does not prove that the other

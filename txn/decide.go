@@ -22,27 +22,27 @@ import (
 
 // decide evaluates the request on the participants' state and asks the anchor to decide. The goroutine that
 // asks continues if the client leaves, because it has to spread the outcome.
-func (a *attempt) decide(ctx, prepare context.Context) ending {
+func (a *attempt) decide(ctx, prepare context.Context) attemptResult {
 	s := a.s
-	r, again, refusal := a.evaluate(prepare)
-	if took := s.cfg.Clock.Now() - a.begun; again == nil && (took > attemptLifeMax || prepare.Err() != nil) {
-		again = &ending{err: fmt.Errorf("prepared after %v", took), again: true}
+	r, retry, refusal := a.evaluate(prepare)
+	if took := s.cfg.Clock.Now() - a.begun; retry == nil && (took > attemptLifeMax || prepare.Err() != nil) {
+		retry = &attemptResult{err: fmt.Errorf("prepared after %v", took), retry: true}
 	}
-	if again != nil {
+	if retry != nil {
 		a.abort()
 		s.preparing.Add(-1)
-		return *again
+		return *retry
 	}
 	s.preparing.Add(-1)
 	a.mu.Lock()
 	a.state = deciding
 	a.mu.Unlock()
 	commit := refusal == nil && r.Mutates
-	ended := make(chan ending, 1)
+	ended := make(chan attemptResult, 1)
 	begun := time.Now()
 	a.t.holds.Add(1)
 	s.work.Start(func(work context.Context) {
-		defer a.t.letGo()
+		defer a.t.release()
 		if commit {
 			a.commit(work, &r, ended)
 		} else {
@@ -60,21 +60,21 @@ func (a *attempt) decide(ctx, prepare context.Context) ending {
 		return e
 	case <-ctx.Done():
 		if !commit {
-			return ending{err: ctx.Err()}
+			return attemptResult{err: ctx.Err()}
 		}
-		return ending{err: &ids.AmbiguousError{Reason: "the client did not wait for the outcome"}}
+		return attemptResult{err: &ids.AmbiguousError{Reason: "the client did not wait for the outcome"}}
 	}
 }
 
 // evaluate returns what the request does, or the error (etcd's) that follows from the state. again means that
 // the attempt must be aborted and repeated.
-func (a *attempt) evaluate(prepare context.Context) (r eval.Result, again *ending, refusal error) {
+func (a *attempt) evaluate(prepare context.Context) (r eval.Result, retry *attemptResult, refusal error) {
 	t := a.t
 	if t.revoke != nil {
 		return a.revocation(), nil, nil
 	}
 	if !a.findLeases() {
-		return r, &ending{err: errLeaseGranted, again: true, pause: true}, nil
+		return r, &attemptResult{err: errLeaseGranted, retry: true, pause: true}, nil
 	}
 	current := t.current
 	for _, p := range a.parts {
@@ -97,12 +97,12 @@ func (a *attempt) evaluate(prepare context.Context) (r eval.Result, again *endin
 	case isRefusal(err):
 		return r, nil, err
 	case errors.As(err, new(*unreadError)):
-		return r, &ending{err: errors.Unwrap(err), again: true, pause: true}, nil
+		return r, &attemptResult{err: errors.Unwrap(err), retry: true, pause: true}, nil
 	default:
-		return r, &ending{err: t.outward(err)}, nil
+		return r, &attemptResult{err: t.outward(err)}, nil
 	}
 	if r.Mutates && t.tooLarge(&r) {
-		return r, &ending{err: errResponseTooLarge}, nil
+		return r, &attemptResult{err: errResponseTooLarge}, nil
 	}
 	return r, nil, nil
 }
@@ -154,7 +154,7 @@ var errWritesTooMuch = status.Error(codes.ResourceExhausted, "pontoon: the trans
 
 // commit asks the anchor to commit the effects, and spreads its answer. ended gets the answer as soon as it
 // is known.
-func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- ending) {
+func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- attemptResult) {
 	s := a.s
 	req := &pontoonpb.CommitRequest{
 		Attempt: wire.AttemptToProto(a.id), Anchor: a.t.anchor, Token: a.anchor.reply.Token,
@@ -179,7 +179,7 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- endi
 	if err != nil {
 		if refused, ok := errors.AsType[*auth.RefusedError](err); ok {
 			a.abort()
-			ended <- ending{err: refused.Refusal}
+			ended <- attemptResult{err: refused.Refusal}
 			return
 		}
 		a.giveUp(err, ended)
@@ -193,7 +193,7 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- endi
 				zap.Stringer("attempt", a.id), zap.Int64("revision", reply.Revision), zap.Int64("floor", req.Floor))
 		}
 		patch(r, ids.Revision(reply.Revision))
-		ended <- ending{resp: r.Response, revision: ids.Revision(reply.Revision), deleted: a.revoked()}
+		ended <- attemptResult{resp: r.Response, revision: ids.Revision(reply.Revision), deleted: a.revoked()}
 		a.spread(work, true, ids.Revision(reply.Revision), len(a.anchor.effects.GetDeletes()) > 0)
 	case pontoonpb.Outcome_OUTCOME_ABORTED:
 		// Recovery was faster, and some participants may not know the outcome yet. But recovery may have
@@ -204,7 +204,7 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- endi
 			return
 		}
 		s.metrics.overtaken.Inc()
-		ended <- ending{err: errors.New("aborted by recovery"), again: true, pause: true}
+		ended <- attemptResult{err: errors.New("aborted by recovery"), retry: true, pause: true}
 		a.spread(work, false, 0, true)
 	default:
 		a.giveUp(fmt.Errorf("the anchor says %v", reply.Outcome), ended)
@@ -228,15 +228,15 @@ func (a *attempt) forceOutcome(work context.Context, outcome *pontoonpb.CommitRe
 
 // giveUp ends an attempt that may have been committed, if its outcome is unknown or cannot be known any more.
 // Recovery then asks the anchor and tells the participants.
-func (a *attempt) giveUp(err error, ended chan<- ending) {
+func (a *attempt) giveUp(err error, ended chan<- attemptResult) {
 	a.s.release(a)
 	a.s.log.Warn("transaction outcome is unknown", zap.Stringer("attempt", a.id), a.t.keys(), zap.Error(err))
-	ended <- ending{err: &ids.AmbiguousError{Reason: err.Error()}}
+	ended <- attemptResult{err: &ids.AmbiguousError{Reason: err.Error()}}
 }
 
 // finish proves at the anchor that everything read was current at one revision. It then tells the
 // participants that the attempt is over. The attempt has no effect, whatever the anchor answers.
-func (a *attempt) finish(work context.Context, r *eval.Result, refusal error, ended chan<- ending) {
+func (a *attempt) finish(work context.Context, r *eval.Result, refusal error, ended chan<- attemptResult) {
 	s := a.s
 	req := &pontoonpb.FinishRequest{
 		Attempt: wire.AttemptToProto(a.id), Anchor: a.t.anchor, Token: a.anchor.reply.Token,
@@ -247,10 +247,10 @@ func (a *attempt) finish(work context.Context, r *eval.Result, refusal error, en
 	if err := a.askAnchor(work, pontoonpb.RangeCall_FINISH, req, &reply); err != nil {
 		a.abort()
 		if refused, ok := errors.AsType[*auth.RefusedError](err); ok {
-			ended <- ending{err: refused.Refusal}
+			ended <- attemptResult{err: refused.Refusal}
 			return
 		}
-		ended <- ending{err: err, again: true}
+		ended <- attemptResult{err: err, retry: true}
 		return
 	}
 	overtaken := false
@@ -258,23 +258,23 @@ func (a *attempt) finish(work context.Context, r *eval.Result, refusal error, en
 	case reply.Outcome != pontoonpb.Outcome_OUTCOME_ABORTED && reply.Outcome != pontoonpb.Outcome_OUTCOME_UNKNOWN:
 		s.log.Error("read-only transaction was decided with an unexpected outcome",
 			zap.Stringer("attempt", a.id), zap.Stringer("outcome", reply.Outcome))
-		ended <- ending{err: &ids.AmbiguousError{Reason: "the anchor says " + reply.Outcome.String()}}
+		ended <- attemptResult{err: &ids.AmbiguousError{Reason: "the anchor says " + reply.Outcome.String()}}
 		s.release(a)
 		return
 	case reply.Outcome == pontoonpb.Outcome_OUTCOME_UNKNOWN || reply.Revision == 0:
 		overtaken = true
 		s.metrics.overtaken.Inc()
-		ended <- ending{err: errors.New("aborted by recovery"), again: true, pause: true}
+		ended <- attemptResult{err: errors.New("aborted by recovery"), retry: true, pause: true}
 	case a.t.revoke != nil:
 		a.step(PointFinished)
 		ended <- a.dropLease(work, ids.Revision(reply.Revision))
 	case refusal != nil:
 		a.step(PointFinished)
-		ended <- ending{err: refusal}
+		ended <- attemptResult{err: refusal}
 	default:
 		a.step(PointFinished)
 		patch(r, ids.Revision(reply.Revision)+1)
-		ended <- ending{resp: r.Response, revision: ids.Revision(reply.Revision) + 1}
+		ended <- attemptResult{resp: r.Response, revision: ids.Revision(reply.Revision) + 1}
 	}
 	a.spread(work, false, 0, overtaken)
 }

@@ -106,7 +106,7 @@ func (s *Service) ExecuteForwarded(
 	if err := t.admit(ctx, prepare); err != nil {
 		return nil, err
 	}
-	defer t.letGo()
+	defer t.release()
 
 	resp, err := t.execute(ctx, prepare)
 	t.timing.took = time.Since(begun)
@@ -117,7 +117,7 @@ func (s *Service) ExecuteForwarded(
 	return resp, err
 }
 
-// admit waits for quota and gives the transaction its name. letGo returns the quota.
+// admit waits for quota and gives the transaction its name. release returns the quota.
 func (t *transaction) admit(ctx, prepare context.Context) error {
 	s := t.s
 	select {
@@ -132,12 +132,12 @@ func (t *transaction) admit(ctx, prepare context.Context) error {
 	return nil
 }
 
-// letGo returns the transaction's quota when its last user has called it.
-func (t *transaction) letGo() {
+// release returns the transaction's quota when its last user has called it.
+func (t *transaction) release() {
 	switch {
 	case t.holds.Add(-1) != 0:
 	case t.batch != nil:
-		t.batch.members[0].t.letGo()
+		t.batch.members[0].t.release()
 	default:
 		<-t.s.slots
 	}
@@ -160,7 +160,7 @@ func (t *transaction) execute(ctx, prepare context.Context) (proto.Message, erro
 }
 
 // ending is the result of an attempt.
-type ending struct {
+type attemptResult struct {
 	resp proto.Message
 	err  error // with again: the reason, for the client if time is up
 	// revision is the transaction's, or the first of a batch. If nothing was written, a revocation has a current
@@ -169,7 +169,7 @@ type ending struct {
 	deleted  int64 // keys of a revocation
 	// again means that the attempt had no effect, never will, and should be repeated: at once, unless pause
 	// is set.
-	again, pause bool
+	retry, pause bool
 	refused      bool // by a range, because an older transaction goes first
 	unmet        bool // a comparison failed in a range, so the request will most likely only read
 	// stalled are the ranges that have no leader, have a stuck lock that it needs, or hold up its batch.
@@ -188,7 +188,7 @@ func (t *transaction) run(ctx, prepare context.Context) (proto.Message, error) {
 			t.s.batcher.measure(time.Since(t.flight.begun), t.flight.patience)
 		}
 		t.s.batcher.land(t.flight)
-		if !e.again || status.Code(e.err) == codes.PermissionDenied {
+		if !e.retry || status.Code(e.err) == codes.PermissionDenied {
 			return e.resp, e.err
 		}
 		t.timing.last = e.err
@@ -235,10 +235,10 @@ func (t *transaction) read(ctx context.Context) (proto.Message, error) {
 }
 
 // try makes one attempt.
-func (t *transaction) try(ctx, prepare context.Context, n uint32) ending {
+func (t *transaction) try(ctx, prepare context.Context, n uint32) attemptResult {
 	if t.leaderless != nil {
 		if err := t.s.awaitLeader(prepare, t.leaderless); err != nil {
-			return ending{err: err, again: true, pause: true}
+			return attemptResult{err: err, retry: true, pause: true}
 		}
 		t.leaderless = nil
 	}
@@ -249,7 +249,7 @@ func (t *transaction) try(ctx, prepare context.Context, n uint32) ending {
 	}
 	parts, err := t.layOut(prepare)
 	if err != nil {
-		return ending{err: err, again: true, pause: true}
+		return attemptResult{err: err, retry: true, pause: true}
 	}
 	t.timing.ranges = len(parts)
 	if len(parts) == 0 {
@@ -260,10 +260,10 @@ func (t *transaction) try(ctx, prepare context.Context, n uint32) ending {
 }
 
 // attempt prepares the parts and asks the anchor to decide.
-func (t *transaction) attempt(ctx, prepare context.Context, n uint32, parts []*part) ending {
+func (t *transaction) attempt(ctx, prepare context.Context, n uint32, parts []*part) attemptResult {
 	a := newAttempt(t, n, parts)
 	if a == nil {
-		return ending{err: status.Errorf(codes.Internal, "pontoon: the anchor %s is in no participant",
+		return attemptResult{err: status.Errorf(codes.Internal, "pontoon: the anchor %s is in no participant",
 			ids.KeyString(t.anchor))}
 	}
 	begun := time.Now()
@@ -290,7 +290,7 @@ func (t *transaction) confirm(ctx context.Context) error {
 }
 
 // withoutLocks evaluates a request that does not use the current state of any key.
-func (t *transaction) withoutLocks(ctx context.Context) ending {
+func (t *transaction) withoutLocks(ctx context.Context) attemptResult {
 	if !t.plan.Named {
 		if err := t.confirm(ctx); err != nil {
 			return failedRead(err)
@@ -298,13 +298,13 @@ func (t *transaction) withoutLocks(ctx context.Context) ending {
 	}
 	r, err := t.evaluate(&observed{}, nil, t.current)
 	if err != nil {
-		return ending{err: t.outward(err)}
+		return attemptResult{err: t.outward(err)}
 	}
 	if r.Mutates {
-		return ending{err: status.Error(codes.Internal, "pontoon: the transaction writes keys that it has not locked")}
+		return attemptResult{err: status.Error(codes.Internal, "pontoon: the transaction writes keys that it has not locked")}
 	}
 	patch(&r, t.current+1)
-	return ending{resp: r.Response}
+	return attemptResult{resp: r.Response}
 }
 
 // self stands for the transaction's revision while it has none.

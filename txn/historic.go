@@ -86,8 +86,8 @@ func (h *historic) fetch(
 
 // failedRead ends an attempt whose reads at past revisions have failed. A lack of memory is final: retrying
 // would hold the memory, and hide the cause behind a timeout.
-func failedRead(err error) ending {
-	return ending{err: err, again: status.Code(err) != codes.ResourceExhausted, pause: true}
+func failedRead(err error) attemptResult {
+	return attemptResult{err: err, retry: status.Code(err) != codes.ResourceExhausted, pause: true}
 }
 
 // answer is eval.Env.Historic.

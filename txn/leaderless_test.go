@@ -16,13 +16,13 @@ import (
 type leaderless struct{ Net }
 
 func (n leaderless) Step(
-	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, again bool,
+	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, retry bool,
 ) error {
 	if string(key) >= string(ids.UserKey([]byte("m"))) {
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	return n.Net.Step(ctx, key, kind, req, reply, again)
+	return n.Net.Step(ctx, key, kind, req, reply, retry)
 }
 
 // If no step was sent to a range without a leader, none has to be ended there. Then the transaction returns
@@ -61,10 +61,10 @@ type asked struct {
 }
 
 func (n asked) Step(
-	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, again bool,
+	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, retry bool,
 ) error {
 	if string(key) >= string(ids.UserKey([]byte("m"))) {
-		return n.leaderless.Step(ctx, key, kind, req, reply, again)
+		return n.leaderless.Step(ctx, key, kind, req, reply, retry)
 	}
 	n.queries <- key
 	return nil

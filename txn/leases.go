@@ -72,11 +72,11 @@ func (s *Service) Revoke(
 	if err := t.admit(ctx, prepare); err != nil {
 		return 0, 0, err
 	}
-	defer t.letGo()
+	defer t.release()
 	for n := uint32(0); ; n++ {
 		e := t.tryRevoke(ctx, prepare, n, spans)
 		var unknown *ids.AmbiguousError
-		if !e.again && !errors.As(e.err, &unknown) {
+		if !e.retry && !errors.As(e.err, &unknown) {
 			return e.revision, e.deleted, e.err
 		}
 		s.metrics.retries.Inc()
@@ -91,15 +91,15 @@ func (s *Service) Revoke(
 
 // tryRevoke makes one attempt. If all spans lie in one range, one entry there is enough, unless the work is
 // too large for it.
-func (t *transaction) tryRevoke(ctx, prepare context.Context, n uint32, spans []ids.Span) ending {
+func (t *transaction) tryRevoke(ctx, prepare context.Context, n uint32, spans []ids.Span) attemptResult {
 	parts, err := layOutSpans(prepare, t.s.net, spans)
 	if err != nil {
-		return ending{err: err, again: true}
+		return attemptResult{err: err, retry: true}
 	}
 	switch len(parts) {
 	case 0:
 		current, _, err := t.s.net.Confirm(prepare)
-		return ending{revision: current, err: err, again: err != nil}
+		return attemptResult{revision: current, err: err, retry: err != nil}
 	case 1:
 		req := &pontoonpb.RevokeHereRequest{
 			Id: t.revoke.Id, Incarnation: t.revoke.Incarnation, Span: wire.SpanToProto(parts[0].span),
@@ -109,7 +109,7 @@ func (t *transaction) tryRevoke(ctx, prepare context.Context, n uint32, spans []
 		if err == nil && reply.Many {
 			break
 		}
-		return ending{revision: ids.Revision(reply.Revision), deleted: reply.Deleted, err: err, again: err != nil && !isFinal(err)}
+		return attemptResult{revision: ids.Revision(reply.Revision), deleted: reply.Deleted, err: err, retry: err != nil && !isFinal(err)}
 	}
 	return t.attempt(ctx, prepare, n, parts)
 }
@@ -165,7 +165,7 @@ func (a *attempt) revoked() (n int64) {
 // dropLease ends an attempt that found no keys. The anchor has confirmed that all locks were held at one
 // revision, so the registrations are removed with the locks. If a lock was lost before, a key may have been
 // attached since. Then the whole revocation has to be repeated.
-func (a *attempt) dropLease(work context.Context, revision ids.Revision) ending {
+func (a *attempt) dropLease(work context.Context, revision ids.Revision) attemptResult {
 	s := a.s
 	ctx, cancel := context.WithTimeout(work, prepareTimeout)
 	defer cancel()
@@ -183,7 +183,7 @@ func (a *attempt) dropLease(work context.Context, revision ids.Revision) ending 
 		}
 	})
 	if missed.Load() {
-		return ending{err: errors.New("a participant may have attached keys again"), again: true}
+		return attemptResult{err: errors.New("a participant may have attached keys again"), retry: true}
 	}
-	return ending{revision: revision}
+	return attemptResult{revision: revision}
 }

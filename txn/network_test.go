@@ -69,7 +69,7 @@ type stepAnswer struct {
 
 // Step implements Net.
 func (n *node) Step(
-	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, again bool,
+	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, retry bool,
 ) error {
 	n.w.mu.Lock()
 	n.w.steps[kind]++
@@ -103,7 +103,7 @@ func (n *node) Step(
 			n.w.mu.Unlock()
 			return err
 		case ids.Retryable(err):
-		case !again:
+		case !retry:
 			if p, ok := req.(*pontoonpb.PrepareRequest); ok {
 				n.w.mu.Lock()
 				n.w.unsure[attemptName(p)+string(startOf(p))] = true

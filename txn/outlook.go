@@ -25,7 +25,7 @@ func (s *Service) Outlook(h *rangegroup.Held) string {
 		return "it is decided; the locks are released once the decision is applied here"
 	case unanswered:
 		return "the anchor range is not responding; the locks are held until it does"
-	case s.peers.silent(h.Attempt.Node) > 0:
+	case s.peers.unreachableFor(h.Attempt.Node) > 0:
 		return "its coordinator is unreachable; " + asked
 	case left > 0:
 		return fmt.Sprintf("its coordinator is being queried; if it has abandoned the transaction, or in %v, %s", left, asked)

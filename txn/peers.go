@@ -30,25 +30,25 @@ type peers struct {
 	mu sync.Mutex
 	// nodes holds the nodes with a call under way or about to start.
 	nodes map[ids.NodeID]*peer // guarded by mu
-	// silentSince is when a node was first found not alive after it was last alive, on the service's clock.
-	silentSince map[ids.NodeID]time.Duration // guarded by mu
+	// unreachableSince is when a node was first found not alive after it was last alive, on the service's clock.
+	unreachableSince map[ids.NodeID]time.Duration // guarded by mu
 }
 
 // peer holds what waits for the next call to a node.
 type peer struct {
 	wounded map[ids.Attempt]struct{}
-	asked   map[ids.Attempt][]chan answer
+	asked   map[ids.Attempt][]chan attemptStatus
 }
 
 // answer is a node's answer about an attempt that it coordinates or has coordinated.
-type answer struct {
+type attemptStatus struct {
 	active  bool
 	overdue bool // it is active, but should have released its locks by now
 	err     error
 }
 
 func (p *peers) init(s *Service) {
-	p.s, p.nodes, p.silentSince = s, map[ids.NodeID]*peer{}, map[ids.NodeID]time.Duration{}
+	p.s, p.nodes, p.unreachableSince = s, map[ids.NodeID]*peer{}, map[ids.NodeID]time.Duration{}
 }
 
 // enqueue calls add with the peer of a node, and makes sure that a call will be sent.
@@ -57,7 +57,7 @@ func (p *peers) enqueue(to ids.NodeID, add func(*peer)) bool {
 	defer p.mu.Unlock()
 	n := p.nodes[to]
 	if n == nil {
-		n = &peer{map[ids.Attempt]struct{}{}, map[ids.Attempt][]chan answer{}}
+		n = &peer{map[ids.Attempt]struct{}{}, map[ids.Attempt][]chan attemptStatus{}}
 		if !p.s.work.Run(func(work context.Context) { p.serve(work, to) }) {
 			return false
 		}
@@ -77,7 +77,7 @@ func (p *peers) serve(work context.Context, to ids.NodeID) {
 			p.mu.Unlock()
 			return
 		}
-		p.nodes[to] = &peer{map[ids.Attempt]struct{}{}, map[ids.Attempt][]chan answer{}}
+		p.nodes[to] = &peer{map[ids.Attempt]struct{}{}, map[ids.Attempt][]chan attemptStatus{}}
 		p.mu.Unlock()
 		p.call(work, to, n)
 	}
@@ -101,7 +101,7 @@ func (p *peers) call(work context.Context, to ids.NodeID, n *peer) {
 		err = errors.New("txn: incomplete response from a node")
 	}
 	for i, a := range asked {
-		got := answer{err: err}
+		got := attemptStatus{err: err}
 		if err == nil {
 			got.active, got.overdue = reply.Active[i], i < len(reply.Overdue) && reply.Overdue[i]
 		}
@@ -112,13 +112,13 @@ func (p *peers) call(work context.Context, to ids.NodeID, n *peer) {
 }
 
 // ask asks the coordinator of an attempt whether it may still send steps of it.
-func (p *peers) ask(ctx context.Context, a ids.Attempt) answer {
+func (p *peers) ask(ctx context.Context, a ids.Attempt) attemptStatus {
 	if a.Node == p.s.cfg.Node {
-		return p.s.standing(a)
+		return p.s.statusOf(a)
 	}
-	ch := make(chan answer, 1)
+	ch := make(chan attemptStatus, 1)
 	if !p.enqueue(a.Node, func(n *peer) { n.asked[a] = append(n.asked[a], ch) }) {
-		return answer{err: context.Canceled}
+		return attemptStatus{err: context.Canceled}
 	}
 	check := time.NewTicker(livenessPause)
 	defer check.Stop()
@@ -127,16 +127,16 @@ func (p *peers) ask(ctx context.Context, a ids.Attempt) answer {
 		case got := <-ch:
 			return got
 		case <-check.C:
-			if p.silent(a.Node) > 0 {
-				return answer{err: errSilent}
+			if p.unreachableFor(a.Node) > 0 {
+				return attemptStatus{err: errUnreachable}
 			}
 		case <-ctx.Done():
-			return answer{err: ctx.Err()}
+			return attemptStatus{err: ctx.Err()}
 		}
 	}
 }
 
-var errSilent = errors.New("txn: the coordinator's node is silent")
+var errUnreachable = errors.New("txn: the coordinator's node is silent")
 
 // wound tells the coordinator of an attempt that an older transaction waits.
 func (p *peers) wound(a ids.Attempt) {
@@ -149,18 +149,18 @@ func (p *peers) wound(a ids.Attempt) {
 
 // silent returns how long a node has been found not alive, or 0 if it is alive. It only learns the state when
 // it is called. The time between two calls counts if the node was silent at both.
-func (p *peers) silent(n ids.NodeID) time.Duration {
+func (p *peers) unreachableFor(n ids.NodeID) time.Duration {
 	alive := p.s.net.Alive(n)
 	now := p.s.cfg.Clock.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if alive {
-		delete(p.silentSince, n)
+		delete(p.unreachableSince, n)
 		return 0
 	}
-	since, ok := p.silentSince[n]
+	since, ok := p.unreachableSince[n]
 	if !ok {
-		p.silentSince[n] = now
+		p.unreachableSince[n] = now
 		return 1
 	}
 	return max(now-since, 1)
@@ -176,12 +176,12 @@ func (s *Service) HandleNode(_ ids.NodeID, payload []byte, reply func([]byte, er
 	for _, a := range call.Wounded {
 		s.Wound(wire.AttemptFromProto(a))
 	}
-	answer := &pontoonpb.TxnNodeReply{}
+	resp := &pontoonpb.TxnNodeReply{}
 	for _, a := range call.Asked {
-		got := s.standing(wire.AttemptFromProto(a))
-		answer.Active, answer.Overdue = append(answer.Active, got.active), append(answer.Overdue, got.overdue)
+		got := s.statusOf(wire.AttemptFromProto(a))
+		resp.Active, resp.Overdue = append(resp.Active, got.active), append(resp.Overdue, got.overdue)
 	}
-	reply(proto.Marshal(answer))
+	reply(proto.Marshal(resp))
 }
 
 // Wound implements rangegroup.Transactions.

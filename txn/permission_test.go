@@ -22,15 +22,15 @@ type losesCommit struct {
 }
 
 func (n *losesCommit) Step(
-	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, again bool,
+	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, retry bool,
 ) error {
 	switch {
 	case kind != pontoonpb.RangeCall_COMMIT:
-		return n.Net.Step(ctx, key, kind, req, reply, again)
+		return n.Net.Step(ctx, key, kind, req, reply, retry)
 	case n.lost:
 		return &auth.RefusedError{Refusal: rpctypes.ErrGRPCPermissionDenied}
 	case n.delivered:
-		_ = n.Net.Step(ctx, key, kind, req, &pontoonpb.CommitReply{}, again)
+		_ = n.Net.Step(ctx, key, kind, req, &pontoonpb.CommitReply{}, retry)
 	}
 	n.lost = true
 	return &ids.AmbiguousError{Reason: "connection lost"}

@@ -129,7 +129,7 @@ func (p *progress) unprepared(d time.Duration) (spans []ids.Span) {
 
 // givesUp reports whether a batch stops after an attempt that could be repeated. If so, e names the stalled ranges,
 // or becomes a failure without effect.
-func (t *transaction) givesUp(e *ending) bool {
+func (t *transaction) givesUp(e *attemptResult) bool {
 	if e.stalled != nil {
 		return true
 	}
@@ -144,6 +144,6 @@ func (t *transaction) givesUp(e *ending) bool {
 	if e.refused {
 		return false // it loses conflicts in changing ranges, which ends when it is the oldest
 	}
-	*e = ending{err: errNoProgress}
+	*e = attemptResult{err: errNoProgress}
 	return true
 }

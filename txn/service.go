@@ -139,11 +139,11 @@ func (s *Service) mayHoldLocks() bool {
 }
 
 // standing reports whether the coordinator of an attempt of this node may still send steps of it.
-func (s *Service) standing(id ids.Attempt) answer {
+func (s *Service) statusOf(id ids.Attempt) attemptStatus {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a, active := s.attempts[id]
-	return answer{active: active, overdue: a != nil && s.cfg.Clock.Now() >= time.Duration(a.overdue.Load())}
+	return attemptStatus{active: active, overdue: a != nil && s.cfg.Clock.Now() >= time.Duration(a.overdue.Load())}
 }
 
 func (s *Service) nextSeq() uint64 {

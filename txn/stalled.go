@@ -74,7 +74,7 @@ func (b *batcher) regroup(f *flight, stalled []ids.Span) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.landLocked(f)
-	var again []*member
+	var retry []*member
 	for _, m := range f.members {
 		if m.expired || b.s.stop.Err() != nil || time.Since(m.t.timing.begun) >= b.s.cfg.Timeout {
 			m.turn <- turn{alone: true} // which reports why its time is up
@@ -83,9 +83,9 @@ func (b *batcher) regroup(f *flight, stalled []ids.Span) {
 		m.t.stalled = slices.DeleteFunc(slices.Clone(stalled), func(s ids.Span) bool { return !m.needs(s) })
 		b.stalled.add(m.t.stalled, 1)
 		b.setQueuedLocked(m, true)
-		again = append(again, m)
+		retry = append(retry, m)
 	}
-	b.queue = append(again, b.queue...)
+	b.queue = append(retry, b.queue...)
 	b.evictLocked()
 	b.scheduleLocked()
 }
