@@ -1,10 +1,10 @@
-// Package router serves the etcd v3 API on one node, over gRPC and JSON. Any node can serve any request,
-// whether it has replicas of the ranges or not.
+// Package router serves the etcd v3 API on one node, over gRPC and JSON. Any node can serve any request, whether or
+// not it has replicas of the ranges involved.
 //
-// The package owns the Server that clients connect to, the limits of each call, and the headers of responses.
-// It has etcd's services, except for Watch, and the service for operators. Package rangeclient sends the
-// requests to the ranges that hold their keys. Package watch has the Watch service, and package rangefeed the
-// events for it. Packages lease and txn do the work behind leases and transactions over several ranges.
+// The package owns the Server that clients connect to, admission control, and response headers. It implements etcd's
+// services, except for Watch, and the Admin service. Package rangeclient sends requests to the ranges that hold their
+// keys. Package watch implements the Watch service, and package rangefeed supplies its events. Packages lease and txn
+// implement leases and cross-range transactions.
 //
 // # A put
 //
@@ -14,8 +14,8 @@
 //
 // # The fast path
 //
-// Most puts, single-range Txns that may write, and linearizable gets of one key take a shorter way, on which they
-// have no goroutine while they wait. It does not matter which node leads the range, or whether this one has a
+// Most puts, single-range Txns that may write, and linearizable single-key gets take a fast path, on which they
+// occupy no goroutine while they wait. It does not matter which node leads the range, or whether this node has a
 // replica.
 //
 //	connection's reader ─► begin: checks, permission, memory, quota ─┬─ write ─► rangeclient.First ─► leader
@@ -26,53 +26,53 @@
 //	                         │                                                                          │
 //	connection's output ◄────┴───────────────────────────────── end: metrics, audit record ◄────────────┘
 //
-// A request takes the ordinary path if
+// A request takes the slow path, with a goroutine and the interceptors, if
 //
 //   - it is sampled for tracing,
 //   - it would have to wait for memory, for a quota, or for its connection's unsent responses,
 //   - it is invalid or not permitted, or names a lease while auth is enabled,
-//   - its range is not in the cache, or it is a get for a leader whose release has no batches of gets,
+//   - its range is not cached, or it is a get and the leader runs a release that cannot serve batches of gets,
 //   - it is a write and an alarm is active, or the node is a learner,
-//   - it does not arrive as a plain call at package grpcserver: JSON, package carry, or gRPC's own server.
+//   - it is not a plain call to package grpcserver, but arrives as JSON, multiplexed (package carry) or through
+//     grpc-go.
 //
-// # What the caller has to do
+// # Setup and shutdown
 //
-//  1. Make the services that a Router uses: a rangeclient.Client, then the services for transactions and
+//  1. Create the services that a Router uses: a rangeclient.Client, then the services for transactions and
 //     leases, then a rangefeed.Source, the hub of package watch and the service for backups.
-//  2. New makes a Router. Deps.Ranges is a *rangegroup.Host. Directory, Cluster and Store are small adapters
+//  2. New creates a Router. Deps.Ranges is a *rangegroup.Host. Directory, Cluster and Store are small adapters
 //     for the placement client and the engine.
 //  3. The transport's handler for MethodNode is Router.HandleNode.
-//  4. NewServer makes the server. Each listener for clients is given to Serve, ServeTLS or ServeBoth.
+//  4. NewServer creates the server. Each listener for clients is given to Serve, ServeTLS or ServeBoth.
 //     Listeners for HTTP alone are given to ServeGateway, and those for metrics alone to ServeHTTP.
 //  5. To stop, close the watch hub first, then the Server, the service for backups, the Source, the lease and
 //     transaction services, the Router, the Client, and last the range host.
 //
-// All methods of a Router may be called from any goroutine. Methods with a context may block until it ends,
-// and so may the methods of the services. HandleNode does not block: it answers through a callback, often
-// from another goroutine.
+// A Router is safe for concurrent use. Methods that take a context, including those of the services, may block until
+// it is done. HandleNode does not block: it responds through a callback, often from another goroutine.
 //
-// # Rules
+// # Invariants
 //
-//   - While auth is on, services refuse a request that package guard has not permitted.
-//   - A request that would exceed the node's limits is refused before it is sent to any range.
-//   - The revision in a response's header is at least what clients of this node have seen. A serializable
-//     read without quorum is the exception.
-//   - No error that a client sees has a text on which etcd's client would repeat a mutation by itself.
+//   - While auth is enabled, services reject any request that package guard has not authorized.
+//   - A request that would exceed the node's limits is rejected before it is sent to any range.
+//   - The revision in a response header is at least the highest that this node's clients have seen, except for a
+//     serializable read without quorum.
+//   - Clients never see an error message that would make etcd's client retry a mutation automatically.
 //
 // # Where to start reading
 //
 //	router.go        Router, its parts, and the headers of responses; api.go has what it needs of the node
-//	kv.go            the KV service; has requests checked by package eval
-//	quick.go         the fast path, with quickread.go and quickwrite.go
-//	space.go         refuses requests that would fill a disk
+//	kv.go            the KV service; package eval validates its requests
+//	fastpath.go      the fast path, with fastpath_read.go and fastpath_write.go
+//	space.go         rejects requests that would fill a disk
 //	leaseserve.go    the Lease service; cluster.go, maintenance.go and auth.go have the others
 //	snapshot.go      snapshots and hashes of the whole cluster
 //	server.go        listeners, gRPC and HTTP; httpapi.go: probes
-//	carried.go       calls that share a stream; package carry serves them
+//	carried.go       multiplexed calls; package carry serves them
 //	interceptor.go   metadata, metrics and panics of each call; audited.go hands it to the audit log, and
 //	                 package guard says whether the client may make it
 //	admin.go         connects the service for operators, which is in internal/admin
 //
-// Below internal are also gateway (JSON and WebSockets), sendbuf (the memory of unsent responses) and
-// concurrency (etcd's locks and elections).
+// The internal directory also has gateway (JSON and WebSockets), sendbuf (memory accounting for unsent responses) and
+// concurrency (etcd's Lock and Election services).
 package router

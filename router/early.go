@@ -13,15 +13,15 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// A node may wait for its cluster for long: a majority may be away, or a member that may have the data does
-// not answer. Probes and metrics are answered meanwhile. Otherwise a supervisor would restart a healthy
-// process again and again, and its wait would never end.
+// A starting node may wait a long time for its cluster: quorum may be lost, or a member that may have the data is
+// unreachable. Probes and metrics are served meanwhile. Otherwise a supervisor would keep restarting a healthy
+// process, and its wait would never end.
 //
-// Connections for gRPC are accepted and kept, without an answer. So a client that balances uses another
-// endpoint, and a client with one endpoint continues as soon as the node is ready.
+// gRPC connections are accepted but not served yet. A load-balancing client then uses another endpoint, and a client
+// with one endpoint proceeds as soon as the node is ready.
 
-// earlyMax bounds the connections that are kept. The oldest are closed first, because most of their clients
-// have given up.
+// earlyMax limits the connections that wait for the node to become ready. The oldest are closed first, because most
+// of their clients have timed out.
 const earlyMax = 256
 
 // isReady reports whether the node serves clients.
@@ -47,7 +47,7 @@ func (s *Server) awaitReady() bool {
 	}
 }
 
-// onceReady refuses requests until the node serves clients.
+// onceReady rejects requests until the node is ready.
 func (s *Server) onceReady(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !s.isReady() {
@@ -74,7 +74,7 @@ func (s *Server) serveGRPC(l net.Listener) {
 	}
 }
 
-// earlyListener keeps connections until they are accepted.
+// earlyListener queues the connections that arrive before the node is ready.
 type earlyListener struct {
 	net.Listener
 	kept chan net.Conn
@@ -106,13 +106,14 @@ func (l *earlyListener) Accept() (net.Conn, error) {
 	return c, nil
 }
 
-// ServeOwner is Serve for the socket of the data directory's owner. It serves the Recovery service even before the
-// node is ready, because a recovery may be what the node is waiting for.
+// ServeOwner is Serve for the Unix socket in the data directory, which only the directory's owner can open. It serves
+// the Recovery service even before the node is ready, because a recovery may be what the node is waiting for.
 func (s *Server) ServeOwner(l net.Listener) error {
 	return s.serve(guard.OwnerListener(l), func(l net.Listener) { _ = s.grpc.Serve(l) })
 }
 
-// holdOwner makes the owner's other calls wait until the node is ready.
+// holdOwner blocks calls on the data directory's socket until the node is ready, except those to the Recovery
+// service.
 func (s *Server) holdOwner(ctx context.Context, method string) error {
 	if s.isReady() || !guard.FromOwner(ctx) || strings.HasPrefix(method, "/"+pontoonpb.Recovery_ServiceDesc.ServiceName+"/") {
 		return nil

@@ -37,13 +37,12 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// requestOverhead is how much larger than the greatest allowed request gRPC's own limit is. So a request that
-// is a little too large gets etcd's error.
+// requestOverhead is added to the maximum request size to get gRPC's message limit, so that a slightly oversized
+// request fails with etcd's error rather than gRPC's.
 const requestOverhead = 512 << 10
 
-// These windows bound the data that a client may send before the server has read it, for one call and for a
-// connection. Without fixed windows gRPC measures the path to choose them. For that it adds a ping to nearly
-// every small request, which costs both sides a write and a read.
+// The HTTP/2 flow control windows, per stream and per connection. Without fixed windows, gRPC estimates the
+// bandwidth-delay product. That adds a ping to nearly every small request, which costs both sides a write and a read.
 const (
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
@@ -53,11 +52,11 @@ const (
 type ServerConfig struct {
 	// MaxConcurrentStreams bounds the streams of one connection; 0: no limit.
 	MaxConcurrentStreams uint32
-	// A client that pings more often than KeepAliveMinTime is disconnected. KeepAliveInterval is the time
-	// between the server's own pings. If a client does not answer one within KeepAliveTimeout, it is
-	// disconnected. 0 means gRPC's default.
+	// A client that pings more often than KeepAliveMinTime is disconnected. KeepAliveInterval is the time between the
+	// server's own pings, and a client that does not acknowledge one within KeepAliveTimeout is disconnected. 0 means
+	// gRPC's default.
 	KeepAliveMinTime, KeepAliveInterval, KeepAliveTimeout time.Duration
-	// SniffTimeout is how long a new connection may send nothing before it counts as HTTP/1 (default 10 s).
+	// SniffTimeout is how long a new connection may stay idle before it is treated as HTTP/1 (default 10 s).
 	SniffTimeout time.Duration
 	// TLS is for the listeners given to ServeTLS, ServeHTTP and ServeGateway; nil: none.
 	TLS *tls.Config
@@ -67,32 +66,32 @@ type ServerConfig struct {
 	Handlers map[string]http.Handler
 	// Pages are added to the HTTP paths of the listeners that serve the API in JSON.
 	Pages map[string]http.Handler
-	// Origins are the web sites whose pages may use the API from a browser, in the form that ParseOrigin
-	// returns. Pages of other sites can change nothing.
+	// Origins are the CORS origins that may use the API from a browser, in the form that ParseOrigin returns. Other
+	// origins cannot modify anything.
 	Origins []string
-	// Hosts are the host names that requests over HTTP without TLS may use for this node; none: any.
+	// Hosts is the allowlist for the Host header of plaintext HTTP requests. If it is empty, any host is allowed.
 	Hosts []string
-	// NoGateway leaves out the JSON form of the API under /v3/.
+	// NoGateway disables the JSON API under /v3/.
 	NoGateway bool
-	// Stuck returns an error if the process no longer works and a restart may help. /livez then fails. Nil:
-	// never.
+	// Stuck, if set, returns an error when the process has stopped making progress and a restart may help. /livez
+	// then fails.
 	Stuck func() error
-	// Ready is closed when clients can be served; nil: at once. Until then only probes and metrics are
-	// answered.
+	// Ready is closed once the node can serve clients; nil means immediately. Until then, only probes and metrics are
+	// served.
 	Ready <-chan struct{}
-	// Trace and TraceStream handle each call behind the server's own interceptors; nil: none.
+	// Trace and TraceStream are optional interceptors that run inside the server's own.
 	Trace       grpc.UnaryServerInterceptor
 	TraceStream grpc.StreamServerInterceptor
 	// Sampler says which calls Trace has to see. If it is nil, Trace sees all, which disables the fast path.
 	Sampler Sampler
-	// GRPCGo has gRPC's own server serve the connections on which clients speak only gRPC. Else package
-	// grpcserver does so, which needs less CPU, and answers other requests on them, too.
+	// GRPCGo serves gRPC-only connections with grpc-go. By default package grpcserver serves them, which needs less
+	// CPU and also handles plain HTTP/2 requests.
 	GRPCGo     bool
 	Logger     *zap.Logger
 	Registerer prometheus.Registerer // nil: no metrics
 	// ExtensiveMetrics adds a histogram of the duration of all calls, as --metrics=extensive of etcd does.
 	ExtensiveMetrics bool
-	// Options are added to those of gRPC's own server. Setting any implies GRPCGo.
+	// Options are additional grpc-go server options. Setting any implies GRPCGo.
 	Options []grpc.ServerOption
 }
 
@@ -105,7 +104,7 @@ type Server struct {
 	rt      *Router
 	cfg     ServerConfig
 	log     *zap.Logger
-	limited *zap.Logger // for messages that clients can cause
+	limited *zap.Logger // rate-limited, for messages that clients can trigger
 	refused func(net.Addr, error)
 	trust   *tlsserve.Trust // nil without ServerConfig.CRLFile
 	unsent  *sendbuf.Tracker
@@ -113,16 +112,16 @@ type Server struct {
 	conns   *connlimit.Limiter
 	calls   *callMetrics
 	grpc    *grpc.Server
-	// the same services, for connections on which clients speak only gRPC; or nil
+	// fast serves the same services on gRPC-only connections. It is nil if grpc-go serves those too.
 	fast    *grpcserver.Server
-	direct  grpcServer // the one that serves such connections
+	direct  grpcServer // serves gRPC-only connections: fast or grpc
 	health  *health.Server
 	healths healthChecks
 	created time.Time
-	asked   atomic.Int64      // the last request over HTTP, as time since created: the wall clock may step
+	asked   atomic.Int64      // time of the last HTTP request, relative to created: the wall clock may step
 	partFor time.Duration     // see partingTime
 	loop    *gateway.Loopback // for the gateway
-	own     *gateway.Loopback // for the recipes
+	own     *gateway.Loopback // for the Lock and Election services
 	recipes *concurrency.Services
 	gateway *gateway.Gateway // nil: none
 	api     http.Handler     // everything, with the gateway
@@ -144,7 +143,7 @@ type grpcServer interface {
 	Stop()
 }
 
-// NewServer makes the server. It serves clients once it is given a listener.
+// NewServer creates a server. It serves clients once it is given a listener.
 func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
@@ -215,18 +214,18 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	return s, nil
 }
 
-// closeLoops ends the recipes and the server's connections to itself.
+// closeLoops stops the Lock and Election services and closes the loopback connections.
 func (s *Server) closeLoops() {
 	s.recipes.Close()
 	s.own.Close()
 	s.loop.Close()
 }
 
-// openHTTP makes the HTTP handlers.
+// openHTTP builds the HTTP handlers.
 func (s *Server) openHTTP() (err error) {
 	mux := http.NewServeMux()
 	s.handleOps(mux)
-	s.ops = mux // these paths change nothing
+	s.ops = mux // these paths are read-only
 	if s.cfg.NoGateway {
 		s.api, err = gateway.GuardOrigins(mux, s.cfg.Origins, s.cfg.Hosts)
 		return err
@@ -253,7 +252,7 @@ func (s *Server) openHTTP() (err error) {
 	return err
 }
 
-// beforeUnary calls one interceptor before another.
+// beforeUnary chains two interceptors.
 func beforeUnary(first, second grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor {
 	return func(
 		ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
@@ -285,8 +284,8 @@ func (s *Server) serve(l net.Listener, serveGRPC func(net.Listener)) error {
 		return net.ErrClosed
 	}
 	m := s.newMux(l)
-	// A browser opens connections before it needs them. One that is still silent is HTTP/1, and has to stay
-	// so: an answer in HTTP/2 would be an error to the browser.
+	// Browsers open connections before they need them. A connection that is still idle must be treated as HTTP/1,
+	// because the browser would take an HTTP/2 preface for an error.
 	gl, tl, pl, hl := m.Match(onlyGRPC), m.Match(wantsTLS), m.Match(fromProxy), m.Match(sniff.Any)
 	s.wg.Go(func() { serveGRPC(gl) })
 	s.wg.Go(func() { s.refuse(tl, errors.New("the client uses TLS, but this URL is http://")) })
@@ -295,7 +294,7 @@ func (s *Server) serve(l net.Listener, serveGRPC func(net.Listener)) error {
 	return s.ended(m.Serve(s.rt.shutdown, s.acceptFailed))
 }
 
-// newMux returns a mux whose routes get only the connections for which there is memory.
+// newMux returns a mux that rejects connections for which there is no memory.
 func (s *Server) newMux(l net.Listener) *sniff.Mux {
 	m := sniff.New(l, s.cfg.SniffTimeout)
 	excess := m.Match(s.conns.Exceeds)
@@ -303,8 +302,8 @@ func (s *Server) newMux(l net.Listener) *sniff.Mux {
 	return m
 }
 
-// refuse closes connections that cannot be served, and logs the reason. Otherwise it would be hard to
-// find, for both sides.
+// refuse closes connections that cannot be served, and logs why. The failure would otherwise be hard to diagnose on
+// either side.
 func (s *Server) refuse(l net.Listener, why error) {
 	for {
 		c, err := l.Accept()
@@ -316,14 +315,14 @@ func (s *Server) refuse(l net.Listener, why error) {
 	}
 }
 
-// onlyGRPC matches HTTP/2 connections, except those whose clients have offered HTTP/1.1 as well: reverse
-// proxies, browsers, curl. These may send gRPC and plain requests on one connection. Clients that only use
-// gRPC offer HTTP/2 alone, and get gRPC's own transport, which is faster.
+// onlyGRPC matches HTTP/2 connections, unless the client also offered HTTP/1.1 in ALPN, as reverse proxies, browsers
+// and curl do. Those may mix gRPC and plain requests on one connection. gRPC clients offer only HTTP/2, and get a
+// native gRPC transport, which is faster.
 func onlyGRPC(sniffed *sniff.Conn) bool {
 	if !sniffed.HasPrefix(http2.ClientPreface) {
 		return false
 	}
-	c, ok := sniffed.Conn.(*tlsserve.Conn) // its first read has made the handshake
+	c, ok := sniffed.Conn.(*tlsserve.Conn) // the first read has completed the handshake
 	return !ok || !c.Offers("http/1.1")
 }
 
@@ -332,8 +331,8 @@ func wantsTLS(c *sniff.Conn) bool { return c.HasPrefix("\x16\x03") }
 
 func fromProxy(c *sniff.Conn) bool { return c.HasPrefix(tlsserve.ProxyHeaders...) }
 
-// acceptPause is the pause after a connection could not be accepted, for example because there were no file
-// descriptors left. Without it, the attempts would use a whole CPU.
+// acceptPause is the delay after Accept fails, for example for lack of file descriptors. Without it, the retries
+// would use a whole CPU.
 const acceptPause = 50 * time.Millisecond
 
 func (s *Server) acceptFailed(err error) {
@@ -387,7 +386,7 @@ func (s *Server) serveHTTP(l net.Listener, secure bool, h http.Handler) (err err
 	if !ok {
 		return net.ErrClosed
 	}
-	// The mux also hides TLS from Go's HTTP server, which would serve only HTTP/1 over TLS that is not its own.
+	// The mux also hides TLS from net/http, which would serve only HTTP/1 on a TLS connection that it did not set up.
 	m := s.newMux(l)
 	all := m.Match(sniff.Any)
 	s.wg.Go(func() { _ = hs.Serve(all) })
@@ -403,7 +402,7 @@ func (s *Server) secure(l net.Listener) (net.Listener, error) {
 	return tlsserve.Listen(l, c, s.refused), nil
 }
 
-// loadCRL puts ServerConfig.CRLFile in force.
+// loadCRL starts to enforce ServerConfig.CRLFile.
 func (s *Server) loadCRL() (err error) {
 	if s.cfg.CRLFile == "" || s.cfg.TLS == nil {
 		return nil
@@ -414,22 +413,22 @@ func (s *Server) loadCRL() (err error) {
 	return err
 }
 
-// newFast makes the server that needs less CPU than gRPC's own.
+// newFast creates the grpcserver.Server, which needs less CPU than grpc-go.
 func (s *Server) newFast(
 	in *interceptor, unary grpc.UnaryServerInterceptor, stream grpc.StreamServerInterceptor, seen traffic,
 ) *grpcserver.Server {
 	c := &s.cfg
-	var quick map[string]*grpcserver.Quick
+	var fastPath map[string]*grpcserver.Quick
 	switch {
 	case c.Trace == nil:
-		quick = quickMethods(in, s.unsent)
+		fastPath = fastPathMethods(in, s.unsent)
 	case c.Sampler != nil:
-		quick = quickMethods(in, s.unsent)
-		unlessTraced(quick, c.Sampler)
+		fastPath = fastPathMethods(in, s.unsent)
+		unlessTraced(fastPath, c.Sampler)
 	}
 	return grpcserver.New(grpcserver.Config{
 		Credentials: s.unsent.Credentials(guard.Credentials()), HTTP: http.HandlerFunc(s.serveWeb),
-		Unary: unary, Stream: stream, Codec: sendbuf.NewCodec(), Quick: quick,
+		Unary: unary, Stream: stream, Codec: sendbuf.NewCodec(), Quick: fastPath,
 		MaxRequestBytes:      s.rt.cfg.Limits.MaxRequestBytes + requestOverhead,
 		MaxConcurrentStreams: c.MaxConcurrentStreams,
 		StreamWindow:         streamWindow, ConnWindow: connWindow, MinPing: c.KeepAliveMinTime,
@@ -439,10 +438,10 @@ func (s *Server) newFast(
 	})
 }
 
-// memoryShare returns one of n parts of the memory for requests. Without a limit it assumes 1 GiB.
+// memoryShare returns 1/n of the request memory budget. Without a limit it assumes 1 GiB.
 func (s *Server) memoryShare(n int64) int { return int(cmp.Or(s.rt.memory.Limit(), 1<<30) / n) }
 
-// begin registers a listener, so that Close can close it.
+// begin creates the HTTP server of a listener, and registers both for Close. It returns false after Close.
 func (s *Server) begin(l net.Listener, h http.Handler) (*http.Server, bool) {
 	hs := &http.Server{
 		Handler: s.parting(h), ConnContext: gateway.ConnContext(s.intake),
@@ -453,7 +452,7 @@ func (s *Server) begin(l net.Listener, h http.Handler) (*http.Server, bool) {
 		},
 	}
 	hs.Protocols.SetHTTP1(true)
-	hs.Protocols.SetUnencryptedHTTP2(true) // if there is TLS, it ends below this server
+	hs.Protocols.SetUnencryptedHTTP2(true) // TLS, if any, is terminated below this server
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.closed {
@@ -470,7 +469,7 @@ func (s *Server) withGRPC(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if gateway.IsGRPC(r) {
 			if c := gateway.TLSConn(r.Context()); c != nil {
-				r = r.WithContext(r.Context()) // a copy
+				r = r.WithContext(r.Context()) // a shallow copy
 				state := c.ConnectionState()
 				r.TLS = &state // gRPC finds the client's certificate there
 			}
@@ -483,7 +482,7 @@ func (s *Server) withGRPC(h http.Handler) http.Handler {
 
 // serveWeb serves requests that are not gRPC, from clients that offer HTTP/2 alone.
 func (s *Server) serveWeb(w http.ResponseWriter, r *http.Request) {
-	defer func() { // as Go's HTTP server does
+	defer func() { // recover from panics, as net/http does
 		if p := recover(); p != nil && p != http.ErrAbortHandler {
 			s.limited.Error("HTTP server", zap.Any("panic", p), zap.Stack("stack"))
 			w.WriteHeader(http.StatusInternalServerError)
@@ -503,7 +502,7 @@ func (e httpErrors) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// ended returns nil instead of an error that Close has caused.
+// ended suppresses a listener's error if Close caused it.
 func (s *Server) ended(err error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -513,7 +512,7 @@ func (s *Server) ended(err error) error {
 	return err
 }
 
-// SetServing sets the answer of gRPC health checks. Initially the node reports that it serves.
+// SetServing sets the status that gRPC health checks report. The initial status is SERVING.
 func (s *Server) SetServing(ok bool) {
 	st := healthpb.HealthCheckResponse_SERVING
 	if !ok {

@@ -406,7 +406,7 @@ func (c *conn) begin(s *call) {
 	s.running, s.behind = true, len(c.lanes) > 0
 	waits := s.behind && c.blocking(s) != nil
 	c.mu.Unlock()
-	if q := s.head.method.quick; q != nil && !waits && s.quick(q) {
+	if q := s.head.method.fastPath; q != nil && !waits && s.tryFastPath(q) {
 		return
 	}
 	c.srv.run(s.serve)

@@ -1,18 +1,18 @@
-// Package grpcserver serves gRPC to clients, and needs less CPU for it than gRPC's own server.
+// Package grpcserver is a gRPC server for client connections that needs less CPU than grpc-go.
 //
 //	connection ─► reader ─► whole requests ─► workers ─► handlers
 //	     ▲                                                  │
 //	     └─── one of the handlers writes for all ◄─ output ◄┘
 //
-// Each connection has one goroutine, which reads. None only writes: an answer is appended to the output of
-// the connection, and the first handler that finds no other one writing yields its processor once and then
-// writes what all have appended. Headers and trailers of a good answer are constant bytes.
+// Each connection has one goroutine, its reader. There is no writer goroutine: a handler appends its response to the
+// connection's output buffer. The first handler to find nobody writing yields the processor once, and then writes
+// everything that has been appended. The headers and trailers of a successful response are precomputed.
 //
-// Memory is limited whatever windows a client chooses and however slowly it reads or sends: see inflow.go for
-// requests, lanes.go for unary responses, and output.go for streams.
+// Memory is bounded whatever windows a client chooses and however slowly it reads or sends: see inflow.go for
+// requests, lanes.go for unary responses, and output.go for streams. fastpath.go serves calls without a goroutine.
 //
-// Requests that are not gRPC go to Config.HTTP. So clients that offer HTTP/2 alone can use that, too.
+// Requests that are not gRPC go to Config.HTTP, so clients that offer only HTTP/2 can make those too.
 //
-// Services, interceptors, metadata and errors are gRPC's own, so that the package can replace *grpc.Server.
-// The tests send the same calls to both and compare what clients see.
+// Services, interceptors, metadata and errors are those of grpc-go, so that the package can replace *grpc.Server. The
+// tests send the same calls to both and compare what clients see.
 package grpcserver

@@ -15,17 +15,17 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// prefixLen is the length of what gRPC puts before each message: whether it is compressed, and its length.
+// prefixLen is the size of gRPC's message prefix: the compressed flag and the length.
 const prefixLen = 5
 
-// message is a message of a client as it arrives.
+// message is a request message that is being received.
 type message struct {
 	prefix   [prefixLen]byte
-	got      int     // of the prefix
+	got      int     // bytes of the prefix received so far
 	data     *[]byte // nil: the prefix is not complete
 	pooled   bool
-	body     *intake.Body // nil: it needs no admission
-	admitted bool         // as of the last frame
+	body     *intake.Body // its memory reservation; nil if it needs none
+	admitted bool         // whether the memory was reserved, as of the last frame
 }
 
 func (m *message) length() int { return int(binary.BigEndian.Uint32(m.prefix[1:])) }
@@ -33,7 +33,7 @@ func (m *message) length() int { return int(binary.BigEndian.Uint32(m.prefix[1:]
 // whole reports whether all of the message has arrived.
 func (m *message) whole() bool { return m.data != nil && len(*m.data) == m.length() }
 
-// free gives back the memory.
+// free releases the buffer.
 func (m *message) free() {
 	if m.data != nil && m.pooled {
 		mem.DefaultBufferPool().Put(m.data)
@@ -41,8 +41,8 @@ func (m *message) free() {
 	m.data = nil
 }
 
-// add appends data to a message of at most total bytes. The buffer gets that size only if the memory is
-// reserved, so that an announced length alone costs nothing.
+// add appends data to a message of at most total bytes. The full buffer is allocated only once its memory is
+// reserved, so that merely announcing a length costs nothing.
 func (m *message) add(p []byte, total int) {
 	if need := len(*m.data) + len(p); need > cap(*m.data) {
 		size := min(max(need, 2*cap(*m.data)), total)
@@ -54,14 +54,14 @@ func (m *message) add(p []byte, total int) {
 	*m.data = append(*m.data, p...)
 }
 
-// take takes data of a request. An error ends the call.
+// take consumes the payload of a DATA frame. An error ends the call.
 func (s *call) take(p []byte) error {
 	if s.head.web != nil {
 		return s.takeBody(p)
 	}
 	for len(p) > 0 {
 		m := &s.message
-		if m.whole() { // of a unary call, which has one
+		if m.whole() { // only a unary call keeps a complete message here
 			return status.Error(codes.Internal,
 				"cardinality violation: received multiple request messages for non-client-streaming RPC")
 		}
@@ -75,7 +75,7 @@ func (s *call) take(p []byte) error {
 				return s.refused(status.Errorf(codes.ResourceExhausted,
 					"grpc: received message larger than max (%d vs. %d)", m.length(), limit))
 			}
-			// A pooled buffer may be many times larger than its message, which is too much for a backlog.
+			// A pooled buffer may be many times larger than its message, which wastes too much memory in a backlog.
 			if m.pooled = m.length() <= len(p) && (s.inbox == nil || s.inbox.size() == 0); m.pooled {
 				m.data = mem.DefaultBufferPool().Get(m.length())
 				*m.data = (*m.data)[:0]
@@ -102,7 +102,8 @@ func (s *call) take(p []byte) error {
 	return nil
 }
 
-// refused has the handler of a stream get an error after the messages before it. Other calls end with it.
+// refused rejects a message. A stream's handler gets err after the messages that are already queued. For a unary
+// call, refused returns err, which ends the call.
 func (s *call) refused(err error) error {
 	if s.inbox == nil {
 		return err
@@ -111,7 +112,7 @@ func (s *call) refused(err error) error {
 	return nil
 }
 
-// decode reads a message of a client.
+// decode decompresses and unmarshals a request message.
 func (s *call) decode(m message, into any) error {
 	data := *m.data
 	if m.prefix[0]&1 != 0 {
@@ -149,19 +150,19 @@ func inflate(c encoding.Compressor, data []byte, limit int) ([]byte, error) {
 	return data, nil
 }
 
-// inbox has the messages of a stream that its handler has not taken yet.
+// inbox queues the messages of a stream until its handler receives them.
 type inbox struct {
-	wake     chan struct{} // has one element if there is something new
+	wake     chan struct{} // signaled when a message or an error arrives
 	mu       sync.Mutex
 	messages []message    // guarded by mu
 	bytes    int          // guarded by mu
-	err      error        // guarded by mu: what comes after the messages
+	err      error        // guarded by mu: returned after the last message
 	closed   bool         // guarded by mu: the handler has returned
-	backlog  int64        // guarded by mu: the cost of the messages
+	backlog  int64        // guarded by mu: the total cost of the messages
 	memory   budget.Grant // guarded by mu: covers the backlog above intake.Free
 }
 
-// messageOverhead is what a message in an inbox takes besides its data.
+// messageOverhead is the memory that a queued message uses in addition to its data.
 const messageOverhead = 128
 
 // errBacklog ends a stream whose client sends far ahead while memory is short.
@@ -172,7 +173,7 @@ func newInbox(memory *budget.Broker) *inbox {
 	return &inbox{wake: make(chan struct{}, 1), memory: memory.Hold(budget.StreamBacklog, budget.Flow{}, 0)}
 }
 
-// cost returns the memory of a message in an inbox. That of a large one's data is with its body.
+// cost returns the memory to charge for a queued message. The data of a large message is already charged to m.body.
 func (m *message) cost() int64 {
 	if m.body != nil {
 		return messageOverhead
@@ -195,7 +196,7 @@ func (in *inbox) put(m message) bool {
 	return in.backlog <= intake.Free+in.memory.Bytes() || in.memory.More(m.cost()+intake.Free)
 }
 
-// close drops the messages that the handler has left.
+// close drops the messages that the handler did not receive.
 func (in *inbox) close() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -228,7 +229,7 @@ func (in *inbox) size() int64 {
 	return int64(in.bytes)
 }
 
-// next returns the next message, or what comes after all of them. If there is nothing yet, ok is false.
+// next returns the next message, or the stream's error once the queue is empty. ok is false if there is neither yet.
 func (in *inbox) next() (m message, err error, ok bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()

@@ -81,11 +81,11 @@ type Server struct {
 
 // method is a method of a service: unary, or a stream.
 type method struct {
-	impl   any
-	unary  *grpc.MethodDesc
-	quick  *Quick // of a unary method; nil: each call gets its handler
-	stream *grpc.StreamDesc
-	info   grpc.StreamServerInfo
+	impl     any
+	unary    *grpc.MethodDesc
+	fastPath *Quick // of a unary method; nil: each call gets its handler
+	stream   *grpc.StreamDesc
+	info     grpc.StreamServerInfo
 }
 
 // New makes a server without services.
@@ -128,7 +128,7 @@ func (s *Server) RegisterService(d *grpc.ServiceDesc, impl any) {
 		m := &d.Methods[i]
 		full := "/" + d.ServiceName + "/" + m.MethodName
 		s.methods[full] = &method{
-			impl: impl, unary: m, quick: s.cfg.Quick[full], info: grpc.StreamServerInfo{FullMethod: full},
+			impl: impl, unary: m, fastPath: s.cfg.Quick[full], info: grpc.StreamServerInfo{FullMethod: full},
 		}
 	}
 	for i := range d.Streams {

@@ -49,7 +49,7 @@ func KeysHidden(ctx context.Context) bool {
 	return ok && p.viewer.Load()
 }
 
-// hidden stands for a key that a viewer may not see.
+// hidden replaces a key that a viewer may not see.
 const hidden = "(hidden)"
 
 // viewerSettings are the cluster settings that a viewer may see. Others name quota prefixes and users.

@@ -6,25 +6,25 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Quick serves calls of a unary method without a goroutine for each. The reader of the connection begins a
-// call, and any goroutine answers it.
+// Quick is the fast path of a unary method: it serves calls without a goroutine for each. The connection's reader
+// starts a call, and any goroutine may respond.
 type Quick struct {
-	// New makes an empty request.
+	// New returns an empty request.
 	New func() proto.Message
-	// Begin begins a call if that is possible without waiting, and returns true. If it returns false, it has
-	// done nothing, and the method's handler is called. It may not keep the connection's reader for long.
+	// Begin starts a call and returns true if it can do so without blocking. If it returns false, it has had no
+	// effect, and the method's handler is called. It runs on the connection's reader, so it must be brief.
 	Begin func(c Waiting, req proto.Message) bool
 }
 
-// Waiting is a call that waits for its answer, and its context.
+// Waiting is a fast-path call that has no response yet. It is also the call's context.
 type Waiting interface {
 	context.Context
-	// Answer answers the call. It is called exactly once, by any goroutine, and does not block.
+	// Answer sends the response. It must be called exactly once, from any goroutine, and does not block.
 	Answer(resp any, err error)
-	// Run has a goroutine of the server call f, which may block.
+	// Run runs f, which may block, on one of the server's goroutines.
 	Run(f func())
-	// Notify has another goroutine call e.Ended if the call ends before its answer: the client has given it
-	// up, or its time is over. The call has to be answered all the same.
+	// Notify arranges for e.Ended to be called on another goroutine if the call is canceled or times out before its
+	// response. Answer must still be called.
 	Notify(e Ender)
 }
 
@@ -36,12 +36,11 @@ func AddValues(c Waiting, add func(context.Context) context.Context) {
 	}
 }
 
-// Ender learns that a call has ended.
+// Ender is notified when a call is canceled or times out.
 type Ender interface{ Ended() }
 
-// quick has the method begin the call on this goroutine, which is the reader. It returns false if a handler
-// is needed.
-func (s *call) quick(q *Quick) bool {
+// tryFastPath tries to start the call on the connection's reader. It returns false if the call needs a handler.
+func (s *call) tryFastPath(q *Quick) bool {
 	if !s.message.whole() {
 		return false
 	}
@@ -50,7 +49,7 @@ func (s *call) quick(q *Quick) bool {
 		return false // the handler gets the same error
 	}
 	s.message.free()
-	s.conn.srv.wg.Add(1) // until the answer
+	s.conn.srv.wg.Add(1) // until Answer
 	if q.Begin(s, req) {
 		return true
 	}

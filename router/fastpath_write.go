@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// quickWrites begins the calls of a method that writes.
-type quickWrites struct {
-	*quickMethod
+// fastPathWrites is the fast path of Put or Txn.
+type fastPathWrites struct {
+	*fastPathMethod
 	mutation func(req proto.Message, l eval.Limits) (m rangeclient.Mutation, size int, err error)
 }
 
@@ -35,9 +35,9 @@ func txnMutation(req proto.Message, l eval.Limits) (m rangeclient.Mutation, size
 	return rangeclient.TxnMutation(r), proto.Size(r), nil
 }
 
-// quickWrite is a write that waits for its first answer.
-type quickWrite struct {
-	quickCall
+// fastPathWrite is a write whose first attempt is in flight.
+type fastPathWrite struct {
+	fastPathCall
 	size     int
 	mutation rangeclient.Mutation
 	first    rangeclient.First
@@ -45,38 +45,39 @@ type quickWrite struct {
 }
 
 // begin implements grpcserver.Quick.
-func (q quickWrites) begin(call grpcserver.Waiting, req proto.Message) bool {
-	w := &quickWrite{}
-	if !q.prepare(w, call, req) {
+func (f fastPathWrites) begin(call grpcserver.Waiting, req proto.Message) bool {
+	w := &fastPathWrite{}
+	if !f.prepare(w, call, req) {
 		return false
 	}
 	w.send()
 	return true
 }
 
-func (w *quickWrite) send() {
-	defer w.catch()
+func (w *fastPathWrite) send() {
+	defer w.recoverPanic()
 	w.timer = time.AfterFunc(w.in.rt.timeout, w.expired)
 	w.first.Send(w.ctx, w.done)
 	w.call.Notify(w)
 }
 
-// prepare does all that comes before the write is sent. It returns false if the service has to do it.
-func (q quickWrites) prepare(w *quickWrite, call grpcserver.Waiting, req proto.Message) (ok bool) {
+// prepare validates, routes and admits a write without sending it. It returns false if the write must take the slow
+// path.
+func (f fastPathWrites) prepare(w *fastPathWrite, call grpcserver.Waiting, req proto.Message) (ok bool) {
 	defer func() {
 		if recover() != nil {
-			ok = false // the interceptor catches the same panic
+			ok = false // the slow path hits the same panic, and reports it
 		}
 	}()
-	rt := q.in.rt
+	rt := f.in.rt
 	if len(rt.cluster.Alarms()) > 0 {
 		return false
 	}
-	if !q.quickMethod.prepare(&w.quickCall, call, req) {
+	if !f.fastPathMethod.prepare(&w.fastPathCall, call, req) {
 		return false
 	}
 	var err error
-	if w.mutation, w.size, err = q.mutation(req, rt.cfg.Limits); err != nil {
+	if w.mutation, w.size, err = f.mutation(req, rt.cfg.Limits); err != nil {
 		return false
 	}
 	w.mutation.Txner = rt.txner
@@ -84,16 +85,17 @@ func (q quickWrites) prepare(w *quickWrite, call grpcserver.Waiting, req proto.M
 		return false
 	}
 	w.admission, ok = rt.admitNow(budget.Writes, int64(w.size), requestBytes+writeCopies*int64(w.size))
-	if ok && !rt.quotas.admitWriteNow(w.ctx, req) { // last, because it counts the write
+	if ok && !rt.quotas.admitWriteNow(w.ctx, req) { // last, because it consumes quota
 		w.admission.done()
 		return false
 	}
 	return ok
 }
 
-// done gets the answer. It runs on a worker of Raft, or on a reader of another node's answers.
-func (w *quickWrite) done(resp proto.Message, err error) {
-	if !w.wins() {
+// done receives the leader's response. It runs on a Raft worker or on the reader of a peer connection, so it must not
+// block.
+func (w *fastPathWrite) done(resp proto.Message, err error) {
+	if !w.tryFinish() {
 		return
 	}
 	w.timer.Stop()
@@ -110,36 +112,36 @@ func (w *quickWrite) done(resp proto.Message, err error) {
 	}
 }
 
-func (w *quickWrite) written(resp proto.Message) {
+func (w *fastPathWrite) written(resp proto.Message) {
 	rt := w.in.rt
 	w.first.Succeeded(resp)
 	rt.fill(headerOf(resp))
 	w.succeed(resp, &rt.pace.writes)
 }
 
-// Ended implements grpcserver.Ender: the client has given up, or its time is over.
-func (w *quickWrite) Ended() {
+// Ended implements grpcserver.Ender: the call was canceled, or its deadline has passed.
+func (w *fastPathWrite) Ended() {
 	w.timer.Stop()
 	w.expired()
 }
 
-// expired ends the wait for the leader. Its late answer changes nothing.
-func (w *quickWrite) expired() {
-	if w.wins() {
+// expired stops waiting for the leader. A late response is ignored.
+func (w *fastPathWrite) expired() {
+	if w.tryFinish() {
 		w.call.Run(func() { w.failed(context.DeadlineExceeded) })
 	}
 }
 
-// failed goes on after a first attempt that has failed. The attempt is repeated only if it had no effect.
-func (w *quickWrite) failed(err error) {
-	again, final := w.first.Failed(w.ctx, err)
-	if !again {
+// failed handles the error of the first attempt. The write is retried only if that attempt had no effect.
+func (w *fastPathWrite) failed(err error) {
+	canRetry, final := w.first.Failed(w.ctx, err)
+	if !canRetry {
 		w.first.Finish(w.ctx, final)
 		w.end(nil, final)
 		return
 	}
 	first := &w.first
-	w.again(&w.in.rt.pace.writes, func(ctx context.Context, _ any) (any, error) {
+	w.retry(&w.in.rt.pace.writes, func(ctx context.Context, _ any) (any, error) {
 		m := w.mutation
 		m.First, first = first, nil
 		return w.in.rt.write(ctx, &m, w.size)

@@ -29,13 +29,13 @@ func limitWrites(n *fakeNode) {
 // TestQuickWritesEverywhere: with a quota and the audit log, puts and Txns need no goroutine on the leader, on a
 // follower, or on a node without a replica. Each has its record.
 func TestQuickWritesEverywhere(t *testing.T) {
-	quickBubble(t, func(t *testing.T, c *fakeCluster) {
+	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
 		txn := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: put("k", "v")}}}}
 		for _, id := range []ids.NodeID{1, 2, 4} {
 			n := c.nodes[id]
 			limitWrites(n)
 			n.log = newAuditLog(t)
-			methods, records := quickCalls(t, n, Config{}), &auditReader{t: t, log: n.log}
+			methods, records := fastPathCalls(t, n, Config{}), &auditReader{t: t, log: n.log}
 			n.get(t, get("k"))
 			for name, req := range map[string]proto.Message{"Put": put("k", "v"), "Txn": txn} {
 				call := newCall(context.Background(), t)
@@ -56,10 +56,10 @@ func TestQuickWritesEverywhere(t *testing.T) {
 // TestQuickWriteIsCountedOnce: a quota counts a write once, even if it is retried, and leaves a write that has
 // to wait to the service.
 func TestQuickWriteIsCountedOnce(t *testing.T) {
-	quickBubble(t, func(t *testing.T, c *fakeCluster) {
+	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
 		n := c.nodes[1]
 		limitWrites(n)
-		q := quickNode(t, n, Config{})
+		q := fastPathNode(t, n, Config{})
 		n.get(t, get("k"))
 		n.OnWrite = func(rangegroup.Request) error {
 			n.OnWrite = nil
@@ -81,10 +81,10 @@ func TestQuickWriteIsCountedOnce(t *testing.T) {
 // TestQuickUnknownOutcomeIsRecorded: a write that may have had its effect is not checked again, which could
 // turn its error into a refusal.
 func TestQuickUnknownOutcomeIsRecorded(t *testing.T) {
-	quickBubble(t, func(t *testing.T, c *fakeCluster) {
+	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
 		n := c.nodes[1]
 		n.log = newAuditLog(t)
-		q := quickNode(t, n, Config{})
+		q := fastPathNode(t, n, Config{})
 		n.get(t, get("k"))
 		n.OnWrite = func(rangegroup.Request) error {
 			n.learner = true // the interceptor would reject the put from now on

@@ -25,20 +25,20 @@ type waitingCall struct {
 	context.Context
 	t       *testing.T
 	ender   grpcserver.Ender
-	answers chan quickAnswer
+	answers chan fastPathResponse
 	ran     atomic.Int32 // how often the call needed a goroutine
 }
 
-type quickAnswer struct {
+type fastPathResponse struct {
 	resp any
 	err  error
 }
 
 func newCall(ctx context.Context, t *testing.T) *waitingCall {
-	return &waitingCall{Context: ctx, t: t, answers: make(chan quickAnswer, 2)}
+	return &waitingCall{Context: ctx, t: t, answers: make(chan fastPathResponse, 2)}
 }
 
-func (c *waitingCall) Answer(resp any, err error) { c.answers <- quickAnswer{resp, err} }
+func (c *waitingCall) Answer(resp any, err error) { c.answers <- fastPathResponse{resp, err} }
 func (c *waitingCall) Run(f func())               { c.ran.Add(1); go f() }
 func (c *waitingCall) Notify(e grpcserver.Ender)  { c.ender = e }
 
@@ -62,18 +62,18 @@ func errText(err error) string {
 	return err.Error()
 }
 
-// quickNode has what begins puts on a node.
-func quickNode(t *testing.T, n *fakeNode, cfg Config) *grpcserver.Quick {
-	return quickCalls(t, n, cfg)[pb.KV_Put_FullMethodName]
+// fastPathNode has what begins puts on a node.
+func fastPathNode(t *testing.T, n *fakeNode, cfg Config) *grpcserver.Quick {
+	return fastPathCalls(t, n, cfg)[pb.KV_Put_FullMethodName]
 }
 
-func quickCalls(t *testing.T, n *fakeNode, cfg Config) map[string]*grpcserver.Quick {
+func fastPathCalls(t *testing.T, n *fakeNode, cfg Config) map[string]*grpcserver.Quick {
 	rt := n.open(t, cfg)
 	in := newInterceptor(rt, zap.NewNop(), newCallMetrics(prometheus.NewRegistry(), false))
-	return quickMethods(in, sendbuf.NewTracker(rt.memory, zap.NewNop(), isList))
+	return fastPathMethods(in, sendbuf.NewTracker(rt.memory, zap.NewNop(), isList))
 }
 
-func quickBubble(t *testing.T, f func(t *testing.T, c *fakeCluster)) {
+func fastPathBubble(t *testing.T, f func(t *testing.T, c *fakeCluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 4) // node 4 has no replica
 		defer c.close()
@@ -95,10 +95,10 @@ func quickBubble(t *testing.T, f func(t *testing.T, c *fakeCluster)) {
 func first[A, B any](a A, _ B) A { return a }
 
 func TestQuickPut(t *testing.T) {
-	quickBubble(t, func(t *testing.T, c *fakeCluster) {
+	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
 		rev := int64(1)
 		for _, id := range []ids.NodeID{1, 2} { // the leader, and a node that has to ask it
-			q := quickNode(t, c.nodes[id], Config{})
+			q := fastPathNode(t, c.nodes[id], Config{})
 			c.nodes[id].get(t, get("k")) // learns the range
 			call := newCall(context.Background(), t)
 			if !q.Begin(call, put("k", "v")) {
@@ -128,9 +128,9 @@ func TestQuickPutFails(t *testing.T) {
 		{"connection lost", 2, clienttest.ErrLost, rpctypes.ErrGRPCTimeoutDueToConnectionLost.Error(), 0},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			quickBubble(t, func(t *testing.T, c *fakeCluster) {
+			fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
 				n := c.nodes[tc.on]
-				q := quickNode(t, n, Config{})
+				q := fastPathNode(t, n, Config{})
 				n.get(t, get("k"))
 				var writes atomic.Int32
 				failed := false
@@ -168,9 +168,9 @@ func TestQuickPutFails(t *testing.T) {
 // TestQuickPutWaits: the range does not answer in time. The late answer changes nothing, and the put holds no
 // memory until then.
 func TestQuickPutWaits(t *testing.T) {
-	quickBubble(t, func(t *testing.T, c *fakeCluster) {
+	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
 		n := c.nodes[1]
-		q := quickNode(t, n, Config{})
+		q := fastPathNode(t, n, Config{})
 		n.get(t, get("k"))
 		held := &clienttest.Held{}
 		n.OnSubmit = held.Add
@@ -203,7 +203,7 @@ func TestQuickPutWaits(t *testing.T) {
 
 // TestQuickPutLeft: the interceptors get the puts to which one of their rules applies.
 func TestQuickPutLeft(t *testing.T) {
-	quickBubble(t, func(t *testing.T, c *fakeCluster) {
+	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
 		n := c.nodes[1]
 		for _, tc := range []struct {
 			name string
@@ -217,7 +217,7 @@ func TestQuickPutLeft(t *testing.T) {
 				n.alarms = []*pb.AlarmMember{{MemberID: 2, Alarm: pb.AlarmType_NOSPACE}}
 			}, put("k", "v")},
 		} {
-			q := quickNode(t, n, tc.cfg)
+			q := fastPathNode(t, n, tc.cfg)
 			n.get(t, get("k"))
 			if tc.set != nil {
 				tc.set()
@@ -232,10 +232,10 @@ func TestQuickPutLeft(t *testing.T) {
 // TestQuickGet reads on the leader's node, on a follower and without a replica. Whatever a claim alone does not answer, the
 // service does.
 func TestQuickGet(t *testing.T) {
-	quickBubble(t, func(t *testing.T, c *fakeCluster) {
+	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
 		for _, id := range []ids.NodeID{1, 2, 4} {
 			n := c.nodes[id]
-			q := quickCalls(t, n, Config{})[pb.KV_Range_FullMethodName]
+			q := fastPathCalls(t, n, Config{})[pb.KV_Range_FullMethodName]
 			old := n.put(t, "k", "old")
 			rev := n.put(t, "k", "new")
 			for _, tc := range []struct {
@@ -283,9 +283,9 @@ func TestQuickGet(t *testing.T) {
 // TestQuickGetWaits: the leader does not answer, and then the replica here is behind. Reads are as current as
 // when they began all the same.
 func TestQuickGetWaits(t *testing.T) {
-	quickBubble(t, func(t *testing.T, c *fakeCluster) {
+	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
 		n := c.nodes[2]
-		q := quickCalls(t, n, Config{})[pb.KV_Range_FullMethodName]
+		q := fastPathCalls(t, n, Config{})[pb.KV_Range_FullMethodName]
 		n.get(t, get("k"))
 		hold := make(chan struct{}) // once it is closed, it holds nothing
 		c.nodes[1].OnConfirm = func() (<-chan struct{}, error) { return hold, nil }

@@ -1,0 +1,84 @@
+package router
+
+import (
+	"context"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/router/grpcserver"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+)
+
+// fastPathReads is the fast path of Range. Only linearizable single-key reads are eligible.
+type fastPathReads struct{ *fastPathMethod }
+
+// fastPathRead is a read that waits for its range's leader.
+type fastPathRead struct {
+	fastPathCall
+	get rangeclient.Get
+}
+
+// begin implements grpcserver.Quick.
+func (f fastPathReads) begin(call grpcserver.Waiting, req proto.Message) bool {
+	r, rt := req.(*pb.RangeRequest), f.in.rt
+	if len(r.RangeEnd) > 0 || r.Serializable || eval.CheckRange(r) != nil {
+		return false
+	}
+	rd := &fastPathRead{}
+	if !f.prepare(&rd.fastPathCall, call, req) {
+		return false
+	}
+	var ok bool
+	if rd.admission, ok = rt.admitNow(budget.Reads, 0, readBytes); !ok {
+		return false
+	}
+	rd.get.Run, rd.get.Done = call.Run, rd.done
+	if !rd.get.Begin(rd.ctx, rt.client, r) {
+		rd.admission.done()
+		return false
+	}
+	call.Notify(rd)
+	return true
+}
+
+func (rd *fastPathRead) done(resp *pb.RangeResponse) {
+	if !rd.tryFinish() {
+		return
+	}
+	rt := rd.in.rt
+	large := resp != nil && sendbuf.SizeOf(resp) >= sendbuf.CountedBytes
+	if large {
+		rt.sizes.noteSmall(resp)
+	}
+	if resp == nil || large && !rt.hasRoom(resp) {
+		rd.call.Run(rd.slowPath)
+		return
+	}
+	rt.fill(resp.Header)
+	rd.succeed(resp, &rt.pace.reads)
+}
+
+// hasRoom reports whether there is memory for a response until it is sent.
+func (rt *Router) hasRoom(resp *pb.RangeResponse) bool {
+	g, ok := rt.memory.TakeNow(budget.Reads, int64(proto.Size(resp)))
+	g.Done()
+	return ok
+}
+
+// Ended implements grpcserver.Ender: the call was canceled, or its deadline has passed.
+func (rd *fastPathRead) Ended() {
+	if rd.tryFinish() {
+		rd.call.Run(rd.slowPath) // fails immediately, with the right error
+	}
+}
+
+// slowPath hands the request to the KV service.
+func (rd *fastPathRead) slowPath() {
+	kv := rd.in.rt.KV()
+	rd.retry(&rd.in.rt.pace.reads, func(ctx context.Context, req any) (any, error) {
+		return kv.Range(rd.get.Resume(ctx), req.(*pb.RangeRequest))
+	})
+}
