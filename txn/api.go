@@ -18,34 +18,33 @@ import (
 // Config configures a Service.
 type Config struct {
 	Node        ids.NodeID
-	Incarnation uint64 // of this process; rises with each start of the node
+	Incarnation uint64 // increases with each start of the node
 	Logger      *zap.Logger
 	Registerer  prometheus.Registerer // nil: no metrics
-	// SlowRequest is the duration from which on a transaction is logged, with where its time went (default
-	// 300 ms).
+	// SlowRequest is the latency above which a transaction is logged with its timings (default 300 ms).
 	SlowRequest time.Duration
-	// Timeout bounds a transaction until its outcome is asked for (default 7 s). The caller's context may end
-	// sooner.
+	// Timeout limits a transaction until the anchor is asked to decide it (default 7 s). The caller's context may
+	// expire sooner.
 	Timeout time.Duration
-	// Gone reports whether a node was removed from the cluster. The cluster refuses connections of such a
-	// node. nil: no node was removed.
+	// Gone reports whether a node was removed from the cluster, which then rejects its connections. If nil, no node
+	// counts as removed.
 	Gone func(ids.NodeID) bool
-	// Clock measures how long an attempt has been running, including time in suspension (default: the
-	// machine's).
+	// Clock measures the age of attempts, including time during which the machine was suspended (default: the system
+	// clock).
 	Clock clock.Clock
-	// Batches reports whether all nodes understand attempts that carry several transactions. nil: they do not.
+	// Batches reports whether all nodes support attempts that combine several transactions. nil means false.
 	Batches func() bool
-	// ShortLists reports whether all nodes accept Prepares that list only their own participant, except at the
-	// anchor. nil: they do not.
+	// ShortLists reports whether all nodes accept a Prepare that lists only its own participant. The anchor always
+	// gets the full list. nil means false.
 	ShortLists func() bool
-	// View calls fn with the spans of op as a linearizable read sees them, again if a read has failed, and returns
-	// fn's last error or its own. It serves transactions whose keys are too large for the replies to Prepare.
-	// nil: these fail.
+	// View calls fn with a linearizable view of the spans of op, and calls it again if a read fails. It returns fn's
+	// last error, or its own. It serves transactions that read too much data for the Prepare responses. If View is
+	// nil, those fail.
 	View func(ctx context.Context, op proto.Message, spans []ids.Span, fn func(eval.Pager) error) error
-	// Memory limits the responses of transactions; nil: no limit.
+	// Memory limits the memory of responses; nil means no limit.
 	Memory *budget.Broker
-	// Step, for tests, is called at each point of the protocol (Point…), by the goroutine that coordinates an
-	// attempt. It may block, and it may stop the node.
+	// Step is a test hook. The goroutine that coordinates an attempt calls it at each Point… of the protocol. It may
+	// block, and it may stop the node.
 	Step func(point string, a ids.Attempt)
 }
 
@@ -54,9 +53,9 @@ const (
 	PointPreparedSome = "prepared-some" // the first of several participants is prepared
 	PointPreparedAll  = "prepared-all"
 	PointBeforeCommit = "before-commit"
-	PointCommitted    = "committed" // the anchor has answered; the client does not know yet
+	PointCommitted    = "committed" // the anchor has responded; the client does not know yet
 	PointBeforeFinish = "before-finish"
-	PointFinished     = "finished"      // nothing was changed
+	PointFinished     = "finished"      // the transaction wrote nothing
 	PointResolvedSome = "resolved-some" // the first of several other participants has resolved
 	PointResolvedAll  = "resolved-all"
 	PointForgotten    = "forgotten"
@@ -67,24 +66,22 @@ const (
 type Net interface {
 	// Locate returns the ranges that cover a span, in key order. Errors: no route, or ctx's.
 	Locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, error)
-	// Step sends one step of a transaction to the leader of the range that owns key, and fills reply. Until
-	// ctx ends, it repeats a step that is proven to have had no effect. If again is set, the step is
-	// idempotent, and Step also repeats it when its outcome is unknown.
+	// Step sends one step of a transaction to the leader of the range that owns key, and fills reply. Until ctx is
+	// done, it retries a step that provably had no effect. If retry is set, the step is idempotent, and is also
+	// retried when its outcome is unknown.
 	//
-	// The error is *ids.WrongRangeError if the owner of key does not own the whole step. The cache of routes
-	// is updated by then, so the caller calls Locate again. It is *ids.AmbiguousError if the outcome is
-	// unknown and again is not set, and ctx's if nothing was sent. All others are errors of ids or a gRPC
-	// status.
+	// The error is *ids.WrongRangeError if the owner of key does not own the whole step. The range cache is up to
+	// date by then, so the caller should call Locate again. It is *ids.AmbiguousError if the outcome is unknown and
+	// retry is not set, and ctx's error if nothing was sent. Any other is an error of package ids or a gRPC status.
 	Step(ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, retry bool) error
-	// NodeCall asks the transaction service of another node.
+	// NodeCall calls the transaction service of another node.
 	NodeCall(ctx context.Context, to ids.NodeID, call *pontoonpb.TxnNodeCall) (*pontoonpb.TxnNodeReply, error)
-	// Alive reports whether this node has heard from another node lately. False does not prove that the other
-	// is gone.
+	// Alive reports whether this node has heard from another node recently. False does not prove that it is down.
 	Alive(n ids.NodeID) bool
 	// Current is the greatest revision that this node has seen.
 	Current() ids.Revision
-	// Confirm makes an exchange that begins after the call. It returns the current revision and the
-	// compaction floor.
+	// Confirm returns the current revision and the compaction floor, from a request to the sequencer that starts
+	// after the call.
 	Confirm(ctx context.Context) (current, floor ids.Revision, err error)
 	// ReadTxn executes a transaction without locks, as a read at one revision. ok is false if the transaction
 	// would change something.
@@ -93,29 +90,30 @@ type Net interface {
 	Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error)
 }
 
-// boundedReads is an optional part of Net. Its methods are Range, but stop reading at about most bytes and
-// then return no response. ReadSome is for small bounds. Without them, reads are charged once they are complete.
+// boundedReads is an optional extension of Net. Its methods are like Range, but stop after about most bytes and then
+// return a nil response. ReadSome is for small limits. Without them, a read's memory is charged only once it is
+// complete.
 type boundedReads interface {
 	ReadSome(ctx context.Context, r *pb.RangeRequest, most int) (*pb.RangeResponse, int, error)
 	ReadWithin(ctx context.Context, r *pb.RangeRequest, most int) (*pb.RangeResponse, int, error)
 }
 
-// leaders is an optional part of Net. Its methods use only what this node already knows.
+// leaders is an optional extension of Net. Its methods use only cached state.
 type leaders interface {
 	// Leader returns the range of a key and the node that probably leads it, or 0.
 	Leader(key []byte) (ids.Span, ids.NodeID)
-	// MayBeLeaderless reports whether there is a reason to doubt that the range of a key has a leader.
+	// MayBeLeaderless reports whether the range of a key is suspected to have no leader.
 	MayBeLeaderless(key []byte) bool
 }
 
-// unknownLeaders stands in for a Net that knows nothing about leaders.
+// unknownLeaders is the fallback for a Net that does not implement leaders.
 type unknownLeaders struct{}
 
 func (unknownLeaders) Leader([]byte) (ids.Span, ids.NodeID) { return ids.Span{}, 0 }
 func (unknownLeaders) MayBeLeaderless([]byte) bool          { return true }
 
-// Pusher is told what an anchor answered about an undecided attempt: its revision will be greater than
-// after.
+// Pusher passes an anchor's promise to a local range that holds a lock: if the undecided attempt commits, its
+// revision will be greater than after. Reads up to that revision can then ignore the lock.
 type Pusher interface {
 	RaiseCommitAfter(r ids.RangeID, a ids.Attempt, after ids.Revision)
 }

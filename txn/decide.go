@@ -20,8 +20,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// decide evaluates the request on the participants' state and asks the anchor to decide. The goroutine that
-// asks continues if the client leaves, because it has to spread the outcome.
+// decide evaluates the request on the participants' state and asks the anchor to decide. That request runs on its own
+// goroutine, which continues if the client cancels, because it must propagate the outcome.
 func (a *attempt) decide(ctx, prepare context.Context) attemptResult {
 	s := a.s
 	r, retry, refusal := a.evaluate(prepare)
@@ -66,8 +66,8 @@ func (a *attempt) decide(ctx, prepare context.Context) attemptResult {
 	}
 }
 
-// evaluate returns what the request does, or the error (etcd's) that follows from the state. again means that
-// the attempt must be aborted and repeated.
+// evaluate returns the request's effects, or in refusal the etcd error that the state causes. If retry is not nil,
+// the attempt must be aborted and ends with that result.
 func (a *attempt) evaluate(prepare context.Context) (r eval.Result, retry *attemptResult, refusal error) {
 	t := a.t
 	if t.revoke != nil {
@@ -85,8 +85,8 @@ func (a *attempt) evaluate(prepare context.Context) (r eval.Result, retry *attem
 	}
 	r, err := a.effects(prepare, current)
 	if errors.Is(err, rpctypes.ErrGRPCFutureRev) {
-		// The named revision may not have existed yet when the locked state became current. Only an exchange
-		// made under the locks can tell.
+		// The requested revision may have been issued while the locks were being taken. Only asking the sequencer
+		// while holding the locks can tell.
 		if err := t.confirm(prepare); err != nil {
 			return r, new(failedRead(err)), nil
 		}
@@ -132,7 +132,7 @@ type countingState interface {
 
 func (a *attempt) effectsOn(seen countingState, current ids.Revision) (eval.Result, error) {
 	for _, p := range a.parts {
-		p.effects = nil // of an evaluation whose reads failed halfway
+		p.effects = nil // left over from an evaluation whose reads failed
 	}
 	r, err := a.t.evaluate(seen, fullPrefixes(a.parts), current)
 	switch {
@@ -144,15 +144,14 @@ func (a *attempt) effectsOn(seen countingState, current ids.Revision) (eval.Resu
 	return r, placeEffects(a.parts, seen, &r)
 }
 
-// writesBytesMax bounds what a transaction writes key by key. The anchor gets all of it in one entry, and
-// that entry has to fit into a message between nodes, with others. If it were larger, the anchor's range
-// would wait forever for its followers.
+// writesBytesMax limits a transaction's point writes. The anchor logs all of them in one entry, which must fit into a
+// peer message together with other entries. A larger one could never be replicated, and would block the range.
 const writesBytesMax = 13 << 20
 
 var errWritesTooMuch = status.Error(codes.ResourceExhausted, "pontoon: the transaction would write more than 13 MiB, "+
 	"including the values that ignore_value keeps: split it into several")
 
-// commit asks the anchor to commit the effects, and spreads its answer. ended gets the answer as soon as it
+// commit asks the anchor to commit the effects, and propagates the outcome. The result is sent on ended as soon as it
 // is known.
 func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- attemptResult) {
 	s := a.s
@@ -196,9 +195,9 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- atte
 		ended <- attemptResult{resp: r.Response, revision: ids.Revision(reply.Revision), deleted: a.revoked()}
 		a.spread(work, true, ids.Revision(reply.Revision), len(a.anchor.effects.GetDeletes()) > 0)
 	case pontoonpb.Outcome_OUTCOME_ABORTED:
-		// Recovery was faster, and some participants may not know the outcome yet. But recovery may have
-		// forgotten a commit of this attempt if the answer took too long. Then the answer may belong to an
-		// even later question.
+		// Recovery aborted the attempt first, and some participants may not know yet. But a response that took too
+		// long cannot be trusted: the attempt may have committed, recovery may have deleted that outcome, and the
+		// response may be to a later retry of the Commit.
 		if s.cfg.Clock.Now()-sent > attemptLifeMax {
 			a.giveUp(errors.New("aborted, perhaps after it was committed and forgotten"), ended)
 			return
@@ -211,10 +210,10 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- atte
 	}
 }
 
-// errRefusedInDoubt means that a repeated Commit is no longer permitted. The lost one may have succeeded.
+// errRefusedInDoubt means that a retried Commit was denied permission. The earlier, lost Commit may have succeeded.
 var errRefusedInDoubt = errors.New("the permission changed after a Commit was lost")
 
-// forceOutcome has the anchor abort the attempt unless it has committed, which needs no permission.
+// forceOutcome asks the anchor to abort the attempt unless it has committed. That needs no permission.
 func (a *attempt) forceOutcome(work context.Context, outcome *pontoonpb.CommitReply) error {
 	req := &pontoonpb.QueryRequest{
 		Attempt: wire.AttemptToProto(a.id), Anchor: a.t.anchor, Participants: a.spans,
@@ -226,16 +225,16 @@ func (a *attempt) forceOutcome(work context.Context, outcome *pontoonpb.CommitRe
 	return err
 }
 
-// giveUp ends an attempt that may have been committed, if its outcome is unknown or cannot be known any more.
-// Recovery then asks the anchor and tells the participants.
+// giveUp abandons an attempt that may have committed, when its outcome is unknown or can no longer be known. Recovery
+// then queries the anchor and informs the participants.
 func (a *attempt) giveUp(err error, ended chan<- attemptResult) {
 	a.s.release(a)
 	a.s.log.Warn("transaction outcome is unknown", zap.Stringer("attempt", a.id), a.t.keys(), zap.Error(err))
 	ended <- attemptResult{err: &ids.AmbiguousError{Reason: err.Error()}}
 }
 
-// finish proves at the anchor that everything read was current at one revision. It then tells the
-// participants that the attempt is over. The attempt has no effect, whatever the anchor answers.
+// finish ends an attempt that writes nothing. The anchor confirms that all its reads were current at one revision,
+// and the participants then release their locks. The attempt has no effect, whatever the anchor responds.
 func (a *attempt) finish(work context.Context, r *eval.Result, refusal error, ended chan<- attemptResult) {
 	s := a.s
 	req := &pontoonpb.FinishRequest{
@@ -279,15 +278,16 @@ func (a *attempt) finish(work context.Context, r *eval.Result, refusal error, en
 	a.spread(work, false, 0, overtaken)
 }
 
-// expectResolution limits how long participants wait for the coordinator, now that it knows the outcome. Resolving
-// takes one round trip and the attempt has taken two, so the limit grows with the load, and overload adds no queries.
+// expectResolution shortens how long participants wait for the coordinator, now that it knows the outcome. Resolving
+// takes one round trip and the attempt has taken two, so the limit grows with the load, and overload causes no extra
+// recovery queries.
 func (a *attempt) expectResolution() {
 	now := a.s.cfg.Clock.Now()
 	a.overdue.Store(int64(min(a.begun+trustAge, now+max(trustDecided, 2*(now-a.begun)))))
 }
 
-// askAnchor repeats a step until the anchor answers. Errors: the service closes, the step took too long,
-// an *auth.RefusedError, which proves that the step had no effect; errRefusedInDoubt does not.
+// askAnchor retries a step until the anchor responds. It fails if the service closes, if effortMax passes, or if
+// permission is denied. An *auth.RefusedError proves that the step had no effect; errRefusedInDoubt does not.
 func (a *attempt) askAnchor(
 	work context.Context, kind pontoonpb.RangeCall_Kind, req, reply proto.Message,
 ) error {
@@ -296,7 +296,7 @@ func (a *attempt) askAnchor(
 	defer cancel()
 	switch {
 	case a.t.revoke != nil:
-		ctx = auth.AsNode(ctx) // the lease is marked, and ends in any case
+		ctx = auth.AsNode(ctx) // the lease is already marked as revoked, so this must not be denied
 	case a.t.pass != nil:
 		ctx = auth.WithPass(ctx, a.t.pass)
 	}

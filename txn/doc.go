@@ -21,34 +21,34 @@
 //
 // The anchor is the first key that the request may write. Its range decides the transaction.
 //
-// A request that changes nothing, or that the state refuses, ends with Finish instead of Commit. The anchor
-// then proves that everything read under the locks was current at one revision, and aborts.
+// A request that writes nothing, or that fails with an etcd error such as "key not found", ends with Finish instead
+// of Commit. The anchor then confirms that all reads under the locks were current at one revision, and aborts.
 //
-// # Rules
+// # Invariants
 //
 //   - Commit or Finish is sent only when all participants are prepared. Before that, only the coordinator can
 //     decide, so it aborts by telling the participants.
 //   - After Commit the coordinator never aborts, because only the anchor decides then.
-//   - A Prepare whose outcome is unknown is not repeated. The attempt is aborted, and the next one has
-//     another name.
-//   - An anchor that does not know an attempt may have forgotten its commit. So the client gets the error
-//     that the outcome is unknown (*ids.AmbiguousError), and nothing is repeated.
-//   - An outcome is forgotten when all participants have resolved it and the coordinator will not send steps
-//     of the attempt again.
-//   - A coordinator that cannot be asked may run on a paused machine, so no time limit holds for it. Its
-//     outcomes stay until its node answers, even as a new process, or is removed from the cluster.
+//   - A Prepare whose outcome is unknown is never resent. The attempt is aborted, and the next one has a new ID.
+//   - An anchor that does not know an attempt may have deleted its committed outcome. So the client gets an
+//     *ids.AmbiguousError, and nothing is retried.
+//   - An outcome is deleted (Forget) once all participants have resolved it and the coordinator will send no more
+//     steps of the attempt.
+//   - An unreachable coordinator may be on a paused machine, so no timeout applies to it. Its outcomes are kept until
+//     its node responds, even as a new process, or is removed from the cluster.
 //
 // # Conflicts
 //
-// The older of two transactions waits. The younger yields where it would wait itself (Wound, Yield): it
-// aborts and tries again with the same age. So the oldest transaction always makes progress.
+// Conflicts are resolved by a variant of wound-wait. The older transaction waits, and notifies the younger (Wound).
+// If the younger is itself waiting for a lock, it aborts (Yield) and retries with the same age. So the oldest
+// transaction always makes progress.
 //
 // Transactions on single keys that conflict at one coordinator, or arrive while it is busy, share an attempt.
 //
 // # Overload
 //
-// Slowness must not cause work. Batches grow as attempts take longer, only a participant that may have no leader
-// is probed, and while a coordinator is active, its anchor is queried only for readers.
+// Slowness must not cause extra work. Batches grow as attempts take longer, only a participant that may have no
+// leader is probed, and while a coordinator is active, its anchor is queried only for readers.
 //
 // # Recovery
 //
@@ -60,23 +60,22 @@
 //   - It makes the anchor abort an abandoned attempt.
 //   - It tells the participants the outcome of a decided one.
 //
-// # What the caller has to do
+// # Usage
 //
-// New makes a Service, and Start starts it. Execute may be called from any goroutine. It expects a request
-// that was checked and whose keys lie in several ranges. Close makes Execute fail, and returns when all
-// goroutines have ended.
+// New creates a Service. Execute may be called from any goroutine. It expects a validated request that spans several
+// ranges. Close makes Execute fail, and returns when all goroutines have exited.
 //
 // # Where to start reading
 //
 //	api.go       Config, and Net: what the package needs of the client of ranges
-//	execute.go   Execute: attempts until one succeeds, fails for good, or time is up
+//	execute.go   Execute: attempts until one succeeds, fails permanently or times out
 //	attempt.go   prepare and abort; decide.go: evaluate, commit, finish; resolve.go: spread and forget
 //	batcher.go   which transactions share an attempt; batch.go: how they are evaluated
 //	progress.go  finds the ranges that stall a batch; stalled.go keeps their transactions out of batches
 //	layout.go    from a plan to participants, from effects to their ranges; observed.go: the state they showed
 //	large.go     transactions whose keys are too large for the replies to Prepare
 //	leases.go    leases that requests name, and revocations over several ranges
-//	recover.go   Blocked and Unforgotten; outlook.go says in words what they do
+//	recover.go   Blocked and Unforgotten; outlook.go explains them to operators
 //	peers.go     calls between the services of nodes
-//	service.go   the life cycle, and all times and bounds
+//	service.go   the life cycle, timeouts and limits
 package txn

@@ -29,11 +29,11 @@ type transaction struct {
 	s      *Service
 	op     proto.Message
 	plan   eval.Plan
-	anchor []byte // addressed
+	anchor []byte // an addressed key: it includes the keyspace byte
 	seq    uint64
 	age    ids.Age
 
-	// current and floor come from an exchange begun after the request arrived, if it names revisions.
+	// If the request names revisions, current and floor are fetched from the sequencer after it arrives.
 	current, floor ids.Revision
 	historic       historic
 	// expect holds comparisons of single keys. If one of them fails, the request only reads.
@@ -45,9 +45,9 @@ type transaction struct {
 	// revoke is the lease to revoke. If it is set, there is no op and no plan.
 	revoke *pontoonpb.LeaseName
 
-	// batch is set if the transaction stands for several. Then there is no op.
+	// batch is set if the transaction combines several others. Then there is no op.
 	batch *batch
-	// flight is what other transactions wait for until the first attempt has ended; nil: none do.
+	// flight, if set, blocks conflicting transactions in the batcher until the first attempt ends.
 	flight  *flight
 	stalled []ids.Span // guarded by batcher.mu: see batcher.stalled
 	// lockWait limits the wait for locks in one range. linger is how long its cleanup steps may wait for a shared
@@ -56,21 +56,22 @@ type transaction struct {
 	// responseMax limits the response to a write, in bytes; 0: no limit.
 	responseMax int
 	memory      eval.Allowance // for its response
-	// unobserved is set once a range of an earlier release has refused to return the keys of its part.
+	// unobserved is set once a range on an earlier release has rejected a Prepare because its keys were too large to
+	// return. Later attempts only lock the keys, and read them separately: see large.go.
 	unobserved bool
 
-	pass       auth.Pass // of the client; nil: the request has none
+	pass       auth.Pass // the client's authorization; nil if the request has none
 	leaderless []byte    // a key of a participant that had no leader at the last attempt
 
-	holds  atomic.Int32 // users of the transaction's quota: Execute, and the work after each attempt
+	holds  atomic.Int32 // references to the admission slot: Execute, and each attempt's background work
 	timing timing
 }
 
-// Execute executes a *pb.TxnRequest or *pb.DeleteRangeRequest whose keys lie in several ranges. The request
-// has to be checked already.
+// Execute executes a *pb.TxnRequest or *pb.DeleteRangeRequest that spans several ranges. The request must have been
+// validated.
 //
-// Errors: etcd's gRPC errors for the client's own mistakes; *ids.AmbiguousError if the outcome is unknown;
-// *ids.UnavailableError or ctx's if time is up and nothing has happened.
+// It returns etcd's gRPC errors for invalid requests, *ids.AmbiguousError if the outcome is unknown, and
+// *ids.UnavailableError or ctx's error if it timed out without effect.
 func (s *Service) Execute(ctx context.Context, op proto.Message, spans eval.Spans) (proto.Message, error) {
 	return s.ExecuteForwarded(ctx, op, spans, 0)
 }
@@ -100,7 +101,7 @@ func (s *Service) ExecuteForwarded(
 		s: s, op: op, plan: eval.PlanOf(op), anchor: spans.Anchor, floor: -1, pass: auth.PassOf(ctx),
 		responseMax: responseMax, memory: eval.Allowance{Broker: s.cfg.Memory, Class: budget.Writes},
 	}
-	defer t.memory.Grant.Done() // the router counts the response again
+	defer t.memory.Grant.Done() // the router charges the response's memory again
 	t.timing.begun = begun
 	t.attachments = eval.Attachments(op)
 	if err := t.admit(ctx, prepare); err != nil {
@@ -117,7 +118,7 @@ func (s *Service) ExecuteForwarded(
 	return resp, err
 }
 
-// admit waits for quota and gives the transaction its name. release returns the quota.
+// admit waits for an admission slot, and assigns the transaction's sequence number and age. release frees the slot.
 func (t *transaction) admit(ctx, prepare context.Context) error {
 	s := t.s
 	select {
@@ -132,7 +133,7 @@ func (t *transaction) admit(ctx, prepare context.Context) error {
 	return nil
 }
 
-// release returns the transaction's quota when its last user has called it.
+// release drops one reference to the admission slot. The last one frees it.
 func (t *transaction) release() {
 	switch {
 	case t.holds.Add(-1) != 0:
@@ -159,24 +160,23 @@ func (t *transaction) execute(ctx, prepare context.Context) (proto.Message, erro
 	return t.run(ctx, prepare)
 }
 
-// ending is the result of an attempt.
 type attemptResult struct {
 	resp proto.Message
-	err  error // with again: the reason, for the client if time is up
-	// revision is the transaction's, or the first of a batch. If nothing was written, a revocation has a current
-	// one here, and others have the one after it.
+	err  error // with retry: the cause, which the client gets on a timeout
+	// revision is the transaction's revision, or the first of a batch. If nothing was written, it is the current
+	// revision for a lease revocation, and the one after it for other requests.
 	revision ids.Revision
-	deleted  int64 // keys of a revocation
-	// again means that the attempt had no effect, never will, and should be repeated: at once, unless pause
-	// is set.
+	deleted  int64 // keys deleted by a lease revocation
+	// retry means that the attempt had no effect, never will, and should be retried: after a backoff if pause is set,
+	// otherwise immediately.
 	retry, pause bool
-	refused      bool // by a range, because an older transaction goes first
+	refused      bool // a range rejected it in favor of an older transaction
 	unmet        bool // a comparison failed in a range, so the request will most likely only read
-	// stalled are the ranges that have no leader, have a stuck lock that it needs, or hold up its batch.
+	// stalled lists the ranges that have no leader, have a stuck lock that the attempt needs, or delay its batch.
 	stalled []ids.Span
 }
 
-// run tries until an attempt succeeds, fails for good, or prepare ends.
+// run retries until an attempt succeeds or fails permanently, or the prepare context is done.
 func (t *transaction) run(ctx, prepare context.Context) (proto.Message, error) {
 	for n := uint32(0); ; n++ {
 		t.timing.attempts++
@@ -200,13 +200,13 @@ func (t *transaction) run(ctx, prepare context.Context) (proto.Message, error) {
 			return nil, t.timeUp(ctx, e.err)
 		}
 		if e.unmet || e.refused && len(t.expect) > 0 {
-			// A transaction that lost a race, or yielded to the winner, need not queue for locks to learn
-			// that.
+			// A transaction that lost a compare-and-swap race, or yielded to the winner, can learn that from a read
+			// without queueing for locks.
 			if resp, err := t.read(prepare); resp != nil || err != nil {
 				return resp, err
 			}
 			if e.unmet {
-				t.expect = nil // it would write after all, so now it queues
+				t.expect = nil // it would write after all, so the next attempt waits for the locks
 			}
 		}
 		t.s.metrics.retries.Inc()
@@ -216,9 +216,9 @@ func (t *transaction) run(ctx, prepare context.Context) (proto.Message, error) {
 	}
 }
 
-// read answers a request that most likely only reads, without locks. Both results are nil if it would write.
-// A write that a range has seen may not have its revision yet, and no read shows it before. So read tries a
-// second time.
+// read executes, without locks, a request that most likely takes a read-only branch. Both results are nil if it would
+// write. A write that a range has seen may not have its revision yet, and is invisible to reads until then, so read
+// tries up to three times.
 func (t *transaction) read(ctx context.Context) (proto.Message, error) {
 	for looks := 0; ; looks++ {
 		resp, ok, err := t.s.net.ReadTxn(ctx, t.op.(*pb.TxnRequest))
@@ -278,8 +278,8 @@ func (t *transaction) attempt(ctx, prepare context.Context, n uint32, parts []*p
 	return a.decide(ctx, prepare)
 }
 
-// confirm makes an exchange, so that revisions in the request can be compared with the current one. It then
-// reads at those that exist.
+// confirm fetches the current revision from the sequencer, to check the revisions that the request names. It then
+// performs the historical reads at those that exist.
 func (t *transaction) confirm(ctx context.Context) error {
 	current, floor, err := t.s.net.Confirm(ctx)
 	if err != nil {
@@ -307,11 +307,11 @@ func (t *transaction) withoutLocks(ctx context.Context) attemptResult {
 	return attemptResult{resp: r.Response}
 }
 
-// self stands for the transaction's revision while it has none.
+// self is the placeholder for the transaction's revision until it commits.
 var self = eval.Pending(1)
 
-// evaluate computes what the request does and answers, from the observed state of its keys. current is a
-// revision that was given out before the transaction's own will be.
+// evaluate computes the request's writes and response from the observed state of its keys. current is a revision that
+// was issued before the transaction's own will be.
 func (t *transaction) evaluate(seen eval.State, full []quota.Full, current ids.Revision) (eval.Result, error) {
 	if t.batch != nil {
 		return t.batch.evaluate(seen.(*observed), full, current)
@@ -331,8 +331,8 @@ func (t *transaction) evaluate(seen eval.State, full []quota.Full, current ids.R
 	return eval.Result{}, fmt.Errorf("%T is not supported across ranges", t.op)
 }
 
-// patch fills in the transaction's revision. In a transaction that changes nothing and is answered at R, that
-// is R + 1.
+// patch replaces the placeholder with the transaction's revision. For a transaction that writes nothing and reads at
+// revision R, pass R + 1.
 func patch(r *eval.Result, revision ids.Revision) {
 	r.Patch(func(p ids.Revision) ids.Revision { return revision + offset(p) })
 }
@@ -353,7 +353,8 @@ func (t *transaction) outward(err error) error {
 	return status.Errorf(codes.Internal, "pontoon: %v", err)
 }
 
-// isRefusal reports whether err is etcd's answer to the request and the state, not a problem in serving it.
+// isRefusal reports whether err is what etcd would return for this request and state, rather than a failure to serve
+// it.
 func isRefusal(err error) bool {
 	for _, e := range []error{
 		rpctypes.ErrGRPCLeaseNotFound, rpctypes.ErrGRPCKeyNotFound, rpctypes.ErrGRPCFutureRev, rpctypes.ErrGRPCCompacted,
@@ -366,8 +367,7 @@ func isRefusal(err error) bool {
 	return false
 }
 
-// timeUp is the error of a transaction that had no effect when its time was up. last is the reason why it had
-// not ended before.
+// timeUp returns the error for a transaction that timed out without effect. last is what had delayed it.
 func (t *transaction) timeUp(ctx context.Context, last error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -382,7 +382,7 @@ func (t *transaction) timeUp(ctx context.Context, last error) error {
 	return &ids.UnavailableError{Reason: reason}
 }
 
-// pause is how long to wait before the next attempt: from about 1 ms doubling to 64 ms, with jitter.
+// pause returns the backoff before the next attempt: about 1 ms, doubling up to 64 ms, with jitter.
 func pause(attempt uint32) time.Duration {
 	d := time.Millisecond << min(attempt, 6)
 	return d/2 + rand.N(d)

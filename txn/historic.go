@@ -15,8 +15,8 @@ import (
 // historicFirstBytes is the size that a read at a past revision is first assumed to have.
 const historicFirstBytes = 64 << 10
 
-// historic holds the reads of a transaction that name a revision. They are made before the locks are taken,
-// because their results do not change any more.
+// historic caches a transaction's reads at past revisions. They run before the locks are taken, because their results
+// cannot change.
 type historic struct {
 	reads map[*pb.RangeRequest]historicRead
 	bytes int64 // of the keys in reads
@@ -24,11 +24,11 @@ type historic struct {
 
 type historicRead struct {
 	resp *pb.RangeResponse
-	err  error // etcd's, if it was compacted in the meantime
+	err  error // etcd's error, if the revision was compacted in the meantime
 }
 
-// read makes those reads of the plan that are possible at current and were not made yet, and charges them to
-// memory. Pass its error to failedRead.
+// read performs the plan's outstanding reads at revisions up to current, and charges them to memory. Pass its error
+// to failedRead.
 func (h *historic) read(
 	ctx context.Context, net Net, memory *eval.Allowance, plan *eval.Plan, current ids.Revision,
 ) error {
@@ -90,7 +90,7 @@ func failedRead(err error) attemptResult {
 	return attemptResult{err: err, retry: status.Code(err) != codes.ResourceExhausted, pause: true}
 }
 
-// answer is eval.Env.Historic.
+// answer implements eval.Env.Historic.
 func (h *historic) answer(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	read, ok := h.reads[r]
 	span := eval.RangeSpan(r)

@@ -13,14 +13,14 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// A range returns the keys of a transaction with its reply to Prepare only if they are few. Otherwise it just
-// locks them. Once all participants are prepared, the keys cannot change, so the coordinator reads them like any
-// linearizable reader: in pages, with limits and filters, and off the ranges' workers. If the locks are lost
-// meanwhile, the anchor has aborted the attempt, and neither Commit nor Finish accepts what was read.
+// A range returns a transaction's keys in its Prepare response only if they are small. Otherwise it just locks them.
+// Once all participants are prepared, the keys cannot change, so the coordinator reads them like any linearizable
+// reader: in pages, with limits and filters, and off the ranges' workers. If the locks are lost meanwhile, the anchor
+// has aborted the attempt, and neither Commit nor Finish accepts what was read.
 
 const (
-	// observeBytes is the size of the spans that the participants of one attempt return together. Each may
-	// return from observeBytesMin to observeBytesMax.
+	// observeBytes is how much data the participants of one attempt may return in total. The share of each is clamped
+	// to between observeBytesMin and observeBytesMax.
 	observeBytes    = 4 << 20
 	observeBytesMin = 8 << 10
 	observeBytesMax = 1 << 20
@@ -30,7 +30,7 @@ const (
 // no request to evaluate on them.
 func (t *transaction) canView() bool { return t.s.cfg.View != nil && t.op != nil }
 
-// askToObserve adds to a Prepare what the range should return of a part.
+// askToObserve adds to a Prepare the spans whose keys the range should return.
 func (a *attempt) askToObserve(req *pontoonpb.PrepareRequest, p *part) {
 	if a.unobserved {
 		return
@@ -52,7 +52,7 @@ type unreadError struct{ cause error }
 func (e *unreadError) Error() string { return "failed to read the locked keys: " + e.cause.Error() }
 func (e *unreadError) Unwrap() error { return e.cause }
 
-// effectsInView is effects on keys that the coordinator reads itself.
+// effectsInView is like effects, but reads the locked keys through Config.View.
 func (a *attempt) effectsInView(prepare context.Context, current ids.Revision) (r eval.Result, _ error) {
 	var spans []ids.Span
 	switch op := a.t.op.(type) {

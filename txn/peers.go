@@ -13,34 +13,34 @@ import (
 )
 
 const (
-	// nodeCallTimeout bounds a call to another node's service. Where it does no harm, a node that does not
-	// answer in time is treated as gone. It equals the deadline of locks, so that a node that is merely slow
-	// keeps them. A caller checks every livenessPause whether the node has fallen silent.
+	// nodeCallTimeout limits a call to another node's service. Where that is safe, a node that does not respond in
+	// time is treated as down. It equals the lock expiry time, so that a merely slow node keeps its locks. A waiting
+	// caller checks every livenessPause whether the node has become unreachable.
 	nodeCallTimeout = 2 * time.Second
 	livenessPause   = 100 * time.Millisecond
-	// woundsMax bounds the attempts of one node that wait to be reported. Ranges repeat them as long as they
-	// matter.
+	// woundsMax limits the wound notifications queued for one node. Dropping one is safe: ranges resend them while
+	// the conflict lasts.
 	woundsMax = 4096
 )
 
-// peers calls the transaction services of other nodes. Each node gets one call at a time. What arrives
-// meanwhile goes with the next call.
+// peers calls the transaction services of other nodes. At most one call to each node is in flight. Requests that
+// arrive meanwhile are batched into the next one.
 type peers struct {
 	s  *Service
 	mu sync.Mutex
-	// nodes holds the nodes with a call under way or about to start.
+	// nodes holds the nodes with a call in flight or about to start.
 	nodes map[ids.NodeID]*peer // guarded by mu
-	// unreachableSince is when a node was first found not alive after it was last alive, on the service's clock.
+	// unreachableSince is when each node was first found unreachable, on the service's clock.
 	unreachableSince map[ids.NodeID]time.Duration // guarded by mu
 }
 
-// peer holds what waits for the next call to a node.
+// peer holds the requests queued for the next call to a node.
 type peer struct {
 	wounded map[ids.Attempt]struct{}
 	asked   map[ids.Attempt][]chan attemptStatus
 }
 
-// answer is a node's answer about an attempt that it coordinates or has coordinated.
+// attemptStatus is what a node reports about an attempt that it coordinates or has coordinated.
 type attemptStatus struct {
 	active  bool
 	overdue bool // it is active, but should have released its locks by now
@@ -67,7 +67,7 @@ func (p *peers) enqueue(to ids.NodeID, add func(*peer)) bool {
 	return true
 }
 
-// serve makes calls to a node until its peer is empty.
+// serve calls a node until nothing is queued for it.
 func (p *peers) serve(work context.Context, to ids.NodeID) {
 	for {
 		p.mu.Lock()
@@ -106,7 +106,7 @@ func (p *peers) call(work context.Context, to ids.NodeID, n *peer) {
 			got.active, got.overdue = reply.Active[i], i < len(reply.Overdue) && reply.Overdue[i]
 		}
 		for _, ch := range n.asked[a] {
-			ch <- got // the channel has a free place
+			ch <- got // buffered, so this cannot block
 		}
 	}
 }
@@ -138,7 +138,7 @@ func (p *peers) ask(ctx context.Context, a ids.Attempt) attemptStatus {
 
 var errUnreachable = errors.New("txn: the coordinator's node is silent")
 
-// wound tells the coordinator of an attempt that an older transaction waits.
+// wound tells the coordinator of an attempt that an older transaction is waiting for its locks.
 func (p *peers) wound(a ids.Attempt) {
 	p.enqueue(a.Node, func(n *peer) {
 		if len(n.wounded) < woundsMax {
@@ -147,8 +147,8 @@ func (p *peers) wound(a ids.Attempt) {
 	})
 }
 
-// silent returns how long a node has been found not alive, or 0 if it is alive. It only learns the state when
-// it is called. The time between two calls counts if the node was silent at both.
+// unreachableFor returns how long a node has been unreachable, or 0 if it is alive. It samples liveness only when it
+// is called: the time between two calls counts if the node was unreachable at both.
 func (p *peers) unreachableFor(n ids.NodeID) time.Duration {
 	alive := p.s.net.Alive(n)
 	now := p.s.cfg.Clock.Now()

@@ -10,7 +10,7 @@ import (
 )
 
 // A stalled range cannot be relied on to say so: its worker may be blocked, or it may run an earlier release. So the
-// coordinator of a batch finds stalls itself, from the answers that it gets anyway.
+// coordinator of a batch detects stalls itself, from the responses that it gets anyway.
 
 // stallMargin is how much longer than a range the coordinator waits, so that a range's own report arrives first.
 const stallMargin = 500 * time.Millisecond
@@ -69,8 +69,8 @@ func (t *transaction) unrouted() (gaps []ids.Span) {
 	return gaps
 }
 
-// lagTimer is called when a part has answered. It fires when the remaining parts of a batch count as stalled. The
-// time that the answer took shows how slow the cluster is now, which the patience reflects only later.
+// lagTimer is called when a part has responded. It fires when the remaining parts of a batch count as stalled. The
+// latency of that response shows how slow the cluster is now, which the flight's patience reflects only later.
 func (a *attempt) lagTimer() <-chan time.Time {
 	if a.t.batch == nil {
 		return nil
@@ -78,7 +78,7 @@ func (a *attempt) lagTimer() <-chan time.Time {
 	return time.After(max(a.t.stallAfter(), 2*(a.s.cfg.Clock.Now()-a.begun)))
 }
 
-// markLagging marks and returns the parts that have not answered.
+// markLagging marks and returns the parts that have not responded.
 func (a *attempt) markLagging() (parts []*part) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -127,8 +127,8 @@ func (p *progress) unprepared(d time.Duration) (spans []ids.Span) {
 	return spans
 }
 
-// givesUp reports whether a batch stops after an attempt that could be repeated. If so, e names the stalled ranges,
-// or becomes a failure without effect.
+// givesUp reports whether a batch should stop although its attempt is retryable. If so, it sets e.stalled to the
+// stalled ranges, or replaces e with a failure that had no effect.
 func (t *transaction) givesUp(e *attemptResult) bool {
 	if e.stalled != nil {
 		return true
@@ -142,7 +142,7 @@ func (t *transaction) givesUp(e *attemptResult) bool {
 		return true
 	}
 	if e.refused {
-		return false // it loses conflicts in changing ranges, which ends when it is the oldest
+		return false // it loses conflicts in varying ranges, which stops once it is the oldest
 	}
 	*e = attemptResult{err: errNoProgress}
 	return true

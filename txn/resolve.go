@@ -25,9 +25,8 @@ type resolution struct {
 	linger   time.Duration      // see transaction.linger
 }
 
-// resolve repeats a resolution until the participant acknowledges it, which happens when its entry is
-// committed. Errors: ctx has ended, the service closes, or it took too long. Then recovery resolves the
-// participant.
+// resolve retries a resolution until the participant acknowledges it, which it does once the log entry is committed.
+// It fails if ctx is done, the service closes, or effortMax passes. Recovery then resolves the participant.
 func (s *Service) resolve(ctx context.Context, r resolution) error {
 	ctx, cancel := context.WithTimeout(ctx, effortMax)
 	defer cancel()
@@ -54,8 +53,8 @@ func (s *Service) resolveOnce(ctx context.Context, r resolution) error {
 	return s.net.Step(ctx, r.span.Start, pontoonpb.RangeCall_RESOLVE, req, &pontoonpb.ResolveReply{}, true)
 }
 
-// resolveInParts resolves a participant whose span lies in several ranges. Either the bounds have moved, or
-// recovery names adjacent participants as one.
+// resolveInParts resolves a participant whose span covers several ranges. Either range boundaries have moved, or
+// recovery has combined adjacent participants.
 func (s *Service) resolveInParts(ctx context.Context, r resolution) error {
 	ds, err := s.net.Locate(ctx, r.span)
 	if err != nil {
@@ -73,8 +72,9 @@ func (s *Service) resolveInParts(ctx context.Context, r resolution) error {
 	return errors.Join(errs...)
 }
 
-// spread tells all participants the outcome, then makes the anchor forget it. The entry that decided has also
-// ended the anchor's own part. The anchor is still told if another node has caused that entry.
+// spread sends the outcome to all participants, then has the anchor delete it. The log entry that decided the attempt
+// also resolved the anchor's own part, so the anchor is included only if anchorToo is set, as when another node
+// caused that entry.
 func (a *attempt) spread(work context.Context, commit bool, revision ids.Revision, anchorToo bool) {
 	s := a.s
 	begun := time.Now()
@@ -111,12 +111,12 @@ func (a *attempt) spread(work context.Context, commit bool, revision ids.Revisio
 	s.forget(a)
 }
 
-// Forgetting is not urgent. Outcomes are forgotten in batches, so that the anchors' ranges write them
-// together.
+// Deleting ("forgetting") an outcome is not urgent. It is done in batches, so that the anchors' ranges can share log
+// entries.
 const (
 	forgetDelay = 100 * time.Millisecond
 	forgetBatch = 512
-	// forgetsMax bounds the outcomes that wait. Recovery handles those beyond it.
+	// forgetsMax limits the queued outcomes. Recovery deletes those that do not fit.
 	forgetsMax    = 8192
 	forgetsAtOnce = 64
 	forgetTimeout = 5 * time.Second
@@ -127,7 +127,7 @@ type forgets struct {
 	forgetMu sync.Mutex
 	waiting  []resolved    // guarded by forgetMu
 	running  bool          // guarded by forgetMu: a goroutine will take them
-	full     chan struct{} // there is a batch
+	full     chan struct{} // signaled when forgetBatch are waiting
 }
 
 // resolved is what remains of an attempt that all participants have resolved.
@@ -137,7 +137,7 @@ type resolved struct {
 	begun, linger time.Duration
 }
 
-// forget makes the anchor forget an attempt, soon. The caller has to be counted.
+// forget queues an attempt's outcome for deletion at the anchor. The caller must be counted in s.work.
 func (s *Service) forget(a *attempt) {
 	f := &s.forgets
 	f.forgetMu.Lock()
@@ -160,7 +160,7 @@ func (s *Service) forget(a *attempt) {
 	}
 }
 
-// forgetAll sends the waiting attempts until none is left.
+// forgetAll sends Forget for the queued attempts until none is left.
 func (s *Service) forgetAll(work context.Context) {
 	f := &s.forgets
 	for {
@@ -189,8 +189,8 @@ func (s *Service) forgetAll(work context.Context) {
 	}
 }
 
-// releaseAfterGrace keeps each forgotten attempt active for as long again as it took. Questions about it may still
-// be on their way, and are as slow as its steps were. If they found no attempt, recovery would repeat its cleanup.
+// releaseAfterGrace keeps each forgotten attempt active for as long again as it took. Status requests for it may
+// still be in flight, and are as slow as its steps were. If they found no attempt, recovery would repeat its cleanup.
 func (s *Service) releaseAfterGrace(work context.Context, batch []resolved) {
 	slices.SortFunc(batch, func(a, b resolved) int { return cmp.Compare(b.begun, a.begun) })
 	forgotten := s.cfg.Clock.Now()

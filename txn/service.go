@@ -14,17 +14,16 @@ import (
 	"go.uber.org/zap"
 )
 
-// Times and bounds. Ranges refuse a Prepare that waited for 5 s, and call a lock expired after 2 s.
+// Timeouts and limits. Ranges reject a Prepare that has waited for 5 s, and consider a lock expired after 2 s.
 const (
-	// attemptLifeMax is how long after its start an attempt may send its Commit. For the same time after the
-	// Commit, the anchor's answer Aborted is trusted. Anchors of this release keep an outcome as long as its
-	// coordinator may ask for it. Those of the first release forget it after 10 s of silence.
+	// attemptLifeMax is how long after its start an attempt may send its Commit, and how long after the Commit an
+	// Aborted response is trusted. Anchors now keep an outcome as long as its coordinator may ask for it, but those
+	// of the first release delete it once the coordinator has been unreachable for 10 s.
 	attemptLifeMax = 8 * time.Second
-	// orphanAge is how long a node that was removed from the cluster must have been silent. After that, none
-	// of its messages can still be under way.
+	// orphanAge is how long a removed node must have been unreachable before none of its messages can be in flight.
 	orphanAge = 30 * time.Second
-	// prepareTimeout bounds a Prepare's call. effortMax bounds the work for an attempt whose outcome is known
-	// or being asked for. After that, recovery continues.
+	// prepareTimeout limits a Prepare call. effortMax limits the work on an attempt whose outcome is known or has
+	// been requested. After that, recovery takes over.
 	prepareTimeout = 7 * time.Second
 	effortMax      = 30 * time.Second
 	// transactionsMax bounds the transactions that this node coordinates at a time, until their last
@@ -48,14 +47,14 @@ type Service struct {
 
 	work    *tasks.Group
 	slots   chan struct{}   // a token for each transaction that is being coordinated
-	stop    context.Context // ends when Close begins: attempts that prepare abort
+	stop    context.Context // canceled when Close starts, which aborts preparing attempts
 	halt    context.CancelFunc
 	peers   peers
 	batcher batcher
 	forgets
 	recovery
 
-	preparing atomic.Int64 // attempts that are being prepared, and aborts under way
+	preparing atomic.Int64 // attempts being prepared, and aborts in progress
 
 	mu       sync.Mutex
 	seq      uint64                   // guarded by mu: sequence number of the last transaction
@@ -64,7 +63,7 @@ type Service struct {
 
 var _ rangegroup.Transactions = (*Service)(nil)
 
-// New makes a Service. Start starts it.
+// New creates a Service.
 func New(cfg Config, net Net, pusher Pusher) (*Service, error) {
 	if cfg.Node == 0 {
 		return nil, errors.New("txn: missing node ID")
@@ -109,7 +108,7 @@ func New(cfg Config, net Net, pusher Pusher) (*Service, error) {
 	return s, nil
 }
 
-// Start implements the life cycle of the node's services. Goroutines start when there is work.
+// Start does nothing: goroutines start on demand. It exists because all of a node's services have it.
 func (s *Service) Start() error { return nil }
 
 // Close aborts the attempts that are preparing. Recovery continues those that are not resolved after closeGrace.
@@ -117,8 +116,8 @@ func (s *Service) Start() error { return nil }
 func (s *Service) Close() error {
 	s.halt()
 	s.work.Refuse()
-	// Attempts get a short time to tell their participants. Otherwise other requests would wait for the deadline
-	// of their locks.
+	// Give attempts a moment to resolve their participants. Otherwise other requests would have to wait for their
+	// locks to expire.
 	for deadline := time.Now().Add(closeGrace); s.mayHoldLocks() && time.Now().Before(deadline); {
 		time.Sleep(5 * time.Millisecond)
 	}
@@ -138,7 +137,7 @@ func (s *Service) mayHoldLocks() bool {
 	return s.preparing.Load() > 0
 }
 
-// standing reports whether the coordinator of an attempt of this node may still send steps of it.
+// statusOf reports whether this node may still send steps of an attempt that it started.
 func (s *Service) statusOf(id ids.Attempt) attemptStatus {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -159,14 +158,14 @@ func (s *Service) enlist(a *attempt) {
 	s.attempts[a.id] = a
 }
 
-// retire keeps a resolved attempt active, but frees its requests and replies, which no quota covers any more.
+// retire keeps a resolved attempt active, but frees its requests and responses, which no admission slot covers now.
 func (s *Service) retire(id ids.Attempt) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.attempts[id] = nil
 }
 
-// release ends the responsibility for an attempt. From now on only aborts are sent for it.
+// release leaves an attempt to recovery. From now on, this coordinator sends only aborts for it.
 func (s *Service) release(a *attempt) { s.releaseID(a.id) }
 
 func (s *Service) releaseID(id ids.Attempt) {
