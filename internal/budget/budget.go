@@ -1,21 +1,21 @@
-// Package budget shares one amount of memory among all requests of a node.
+// Package budget shares one memory budget among all the requests of a node.
 //
-// A request takes what it will hold before it holds it, and gives it back when its answer has left the node.
-// If memory is short, requests wait first and are refused later, those of the lower classes first. A refused
-// request had no effect.
+// A request reserves memory before it uses it, and releases it once its response has been sent. When memory is short,
+// requests first wait and are then rejected, starting with the low-priority classes. A rejected request had no
+// effect.
 //
-// # Rules
+// # Invariants
 //
-//   - The sum of all grants stays within the limit. What is only counted, and never asked for, is the
-//     exception. So are new connections, streams and watchers, until the requests that were admitted before them end.
-//   - Steps that others wait for never wait here.
-//   - Pieces that are read for other nodes have a share that nothing else uses. So two nodes never wait for
-//     each other's lists.
-//   - A list asks once, for all of it, and never waits while it holds memory. A list that turns out larger
-//     may exceed the share of lists, one at a time. The others give back what they hold, and begin again.
-//   - Nothing is refused while there is memory for it.
+//   - The sum of all grants stays within the limit. The exceptions are memory that is only counted (Count, Hold), and
+//     new connections, streams and watchers, until the requests admitted before them have ended.
+//   - Work that other requests depend on never waits here.
+//   - Reads on behalf of other nodes (Pieces) have a dedicated share, so two nodes never deadlock on each other's
+//     lists. A list is a Range request that returns many keys.
+//   - A list reserves all its memory at once, and never waits while holding any. One list at a time may exceed the
+//     share of lists if it turns out larger. Any other releases its memory and starts over.
+//   - Nothing is rejected while there is memory for it.
 //
-// The package has no goroutine, and no other clock than the runtime's.
+// The package starts no goroutines, and uses only the runtime's clock.
 package budget
 
 import (
@@ -33,24 +33,24 @@ type Class uint8
 
 // The classes.
 const (
-	// System is for steps that others wait for, such as lease renewals and probes. It is only counted.
+	// System is for work that others depend on, such as lease renewals and probes. It is counted, but not limited.
 	System Class = iota
-	// Writes is for requests that may write, with their answers. Reads is for answers of a few keys.
+	// Writes is for requests that may write, and their responses. Reads is for responses with a few keys.
 	Writes
 	Reads
-	// Watches is for events that wait for their clients. It never waits: its watchers then read them again
-	// later, with memory of CatchUps.
+	// Watches is for events that are buffered for clients. It never waits: without memory, watchers re-read the
+	// events from history later, charged to CatchUps.
 	Watches
 	CatchUps
-	// Pieces is for parts of answers that are read for other nodes.
+	// Pieces is for partial results that are read on behalf of other nodes.
 	Pieces
-	// Lists is for answers with many keys.
+	// Lists is for responses with many keys.
 	Lists
-	// Backups is for snapshots, backups, and the comparison of replicas.
+	// Backups is for snapshots, backups and replica consistency checks.
 	Backups
-	// Connections, Streams and Watchers are for what clients keep open, and StreamBacklog is for the requests of
-	// streams that are not answered yet. They never wait. A burst of other requests does not keep them from their
-	// shares, because clients seldom recover from a rejected stream or watcher.
+	// Connections, Streams and Watchers are for what clients keep open, and StreamBacklog is for queued requests of
+	// streams. They never wait. A burst of other requests cannot take their shares, because clients seldom recover
+	// from a rejected stream or watcher.
 	Connections
 	Streams
 	Watchers
@@ -59,14 +59,14 @@ const (
 	classes = iota
 )
 
-// class has the bounds of a class. They are shares of the limit, in sixteenths.
+// class holds the limits of a Class, in sixteenths of the total limit.
 type class struct {
 	name string
-	most int64 // of all grants of the class
-	// below is how much all classes but Pieces may hold for the class to get more. It differs, so that lower
-	// classes always leave something for those above them. 0: only its own share limits the class.
+	most int64 // the limit for the sum of the class's grants
+	// below is the total usage, excluding Pieces, up to which the class may get more. It is lower for low-priority
+	// classes, so that they always leave room for the others. If it is 0, only most applies.
 	below int64
-	// wait is how long a request waits before it is refused. 0: until its context ends.
+	// wait is how long a request waits before it is rejected; 0 means until its context is done.
 	wait time.Duration
 }
 
@@ -75,7 +75,8 @@ const whole = 16
 // piecesShare is the share of Pieces, which no other class can use.
 const piecesShare = 2
 
-// Reads and lists get only half: they leave several times their size as garbage, which the collector needs room for.
+// table has the limits of each class. Reads and lists get only half: they leave several times their size as garbage,
+// which the collector needs room for.
 var table = [classes]class{
 	System:   {name: "system"},
 	Writes:   {name: "writes", most: whole, below: whole - piecesShare, wait: time.Second},
@@ -94,15 +95,14 @@ var table = [classes]class{
 
 func (c Class) String() string { return table[c].name }
 
-// waitingMax bounds the requests of a class that wait. writesWaitingShare bounds the bytes of writes that
-// wait, in sixteenths of the limit: they are in memory already.
+// waitingMax limits the waiting requests of a class. writesWaitingShare limits the bytes of waiting writes, which are
+// already in memory, in sixteenths of the limit.
 const (
 	waitingMax         = 1 << 14
 	writesWaitingShare = 1
 )
 
-// Broker gives out the memory. A nil Broker has no limit and counts nothing. Its methods may be called
-// concurrently.
+// Broker grants memory from the budget. It is safe for concurrent use. A nil Broker has no limit and counts nothing.
 type Broker struct {
 	limit int64 // 0: none
 	used  [classes]struct {
@@ -111,25 +111,25 @@ type Broker struct {
 		refused atomic.Int64
 		_       [40]byte // each class has a cache line of its own
 	}
-	waiting atomic.Int32 // all classes together
+	waiting atomic.Int32 // waiting requests of all classes
 
 	mu struct {
 		sync.Mutex
-		queues [classes][]*waiter // those of Lists are in lists
+		queues [classes][]*waiter // except for Lists, whose waiters are in lists
 		lists  fairQueue
-		above  int64          // what the one list holds that may exceed the share of lists
-		held   map[Flow]int64 // by lists; all that they hold changes under this mutex
+		above  int64          // bytes held by the one list that may exceed the share of lists
+		held   map[Flow]int64 // bytes held by lists, which change only under this mutex
 	}
 }
 
-// New makes a broker of some bytes. 0: no limit.
+// New returns a broker with a budget of limit bytes; 0 means no limit.
 func New(limit int64) *Broker {
 	b := &Broker{limit: max(limit, 0)}
 	b.mu.held = map[Flow]int64{}
 	return b
 }
 
-// Limit returns the bytes that a broker gives out, or 0 if it has no limit.
+// Limit returns the budget in bytes, or 0 if there is no limit.
 func (b *Broker) Limit() int64 {
 	if b == nil {
 		return 0
@@ -137,13 +137,13 @@ func (b *Broker) Limit() int64 {
 	return b.limit
 }
 
-// Most returns how much a class may have. Requests for more than that may never be served.
+// Most returns the most that a class can hold. A request for more may never be granted.
 func (b *Broker) Most(c Class) int64 {
 	switch {
 	case b.Limit() == 0:
 		return math.MaxInt64
 	case c == Lists:
-		return b.share(table[c].below) // by the one list that may exceed the share
+		return b.share(table[c].below) // what the one oversized list may hold
 	case c == System:
 		return b.limit
 	}
@@ -152,7 +152,7 @@ func (b *Broker) Most(c Class) int64 {
 
 func (b *Broker) share(sixteenths int64) int64 { return b.limit / whole * sixteenths }
 
-// Grant is memory that was taken. The zero Grant holds nothing. One goroutine at a time may use it.
+// Grant is a memory reservation. The zero Grant holds nothing. It is not safe for concurrent use.
 type Grant struct {
 	broker *Broker
 	class  Class
@@ -161,11 +161,11 @@ type Grant struct {
 	above  bool // it is the one list that may exceed the share of lists
 }
 
-// RefusedError is the error for a request that the broker has refused. The request may be sent again later,
-// unless it is Large: then it needs more than its class can ever have.
+// RefusedError means that the broker rejected a request. The request may be retried later, unless Large is set: then
+// it needs more than its class can ever hold.
 type RefusedError struct {
 	Class                 Class
-	Bytes, Granted, Limit int64 // Granted: to all classes, when it was refused
+	Bytes, Granted, Limit int64 // Granted is the total of all classes at the time
 	Large                 bool
 	Waited                time.Duration
 }
@@ -175,8 +175,8 @@ func (e *RefusedError) Error() string {
 		e.Waited.Round(time.Millisecond), e.Granted, e.Limit)
 }
 
-// Take takes bytes for a request. If memory is short, it waits. Its error is a *RefusedError or that of the
-// context. The flow matters for Lists only.
+// Take reserves bytes for a request, and waits if memory is short. It returns a *RefusedError or the context's error.
+// The flow matters only for Lists.
 func (b *Broker) Take(ctx context.Context, c Class, f Flow, bytes int64) (Grant, error) {
 	if g, ok := b.TakeNow(c, bytes); ok {
 		return g, nil
@@ -188,7 +188,7 @@ func (b *Broker) Take(ctx context.Context, c Class, f Flow, bytes int64) (Grant,
 	return w.grant, nil
 }
 
-// TakeNow takes bytes for a request if that is possible without waiting. Lists always have to wait.
+// TakeNow reserves bytes if that is possible without waiting. It always fails for Lists, which must queue.
 func (b *Broker) TakeNow(c Class, bytes int64) (Grant, bool) {
 	if b == nil {
 		return Grant{}, true
@@ -200,7 +200,7 @@ func (b *Broker) TakeNow(c Class, bytes int64) (Grant, bool) {
 	return Grant{broker: b, class: c, bytes: bytes}, true
 }
 
-// TakeOrRefuse takes bytes for something that cannot wait. Its error is a *RefusedError.
+// TakeOrRefuse reserves bytes for something that cannot wait. Its error is a *RefusedError.
 func (b *Broker) TakeOrRefuse(c Class, bytes int64) (Grant, error) {
 	if !b.Try(c, bytes) {
 		return Grant{}, b.refuse(&waiter{grant: Grant{class: c}, bytes: bytes, since: time.Now()})
@@ -208,8 +208,8 @@ func (b *Broker) TakeOrRefuse(c Class, bytes int64) (Grant, error) {
 	return Grant{broker: b, class: c, bytes: bytes}, nil
 }
 
-// More takes more bytes for a list that turns out larger. It does not wait: if it returns false, the list has
-// to give back what it holds, and may ask for all of it again.
+// More extends a grant without waiting. If it returns false for a list, the list must release its grant, and may then
+// request the full size.
 func (g *Grant) More(bytes int64) bool {
 	b := g.broker
 	if b == nil {
@@ -227,23 +227,23 @@ func (g *Grant) More(bytes int64) bool {
 	return b.takeListLocked(g, bytes)
 }
 
-// Try takes bytes if that is possible at once.
+// Try reserves bytes without waiting, ahead of any waiting requests. The caller releases them with Count.
 func (b *Broker) Try(c Class, bytes int64) bool {
 	if b == nil || b.take(c, bytes) {
 		return true
 	}
 	if b.waiting.Load() > 0 {
-		b.wake() // a request may wait because these bytes were counted for a moment
+		b.wake() // the failed attempt counted its bytes briefly, which may have made a request wait
 	}
 	return false
 }
 
-// Has reports whether a class may have more bytes now.
+// Has reports whether a class could reserve that many more bytes now.
 func (b *Broker) Has(c Class, bytes int64) bool {
 	return b == nil || b.fits(c, b.used[c].granted.Load()+bytes, bytes)
 }
 
-// Count counts bytes that are in use, whether there is memory for them or not. Negative bytes are given back.
+// Count charges bytes that are already in use, even beyond the limit. A negative number releases them.
 func (b *Broker) Count(c Class, bytes int64) {
 	if b == nil {
 		return
@@ -254,7 +254,7 @@ func (b *Broker) Count(c Class, bytes int64) {
 	}
 }
 
-// Hold counts bytes that are in use already, whether there is memory for them or not.
+// Hold returns a grant for bytes that are already in use, even beyond the limit.
 func (b *Broker) Hold(c Class, f Flow, bytes int64) Grant {
 	g := Grant{broker: b, class: c, flow: f}
 	g.Hold(bytes)
@@ -279,8 +279,8 @@ func (b *Broker) take(c Class, bytes int64) bool {
 	return false
 }
 
-// fits reports whether a class may have what it was just granted. A class that has nothing else always gets
-// its share, so that a small limit stops nothing for ever.
+// fits reports whether a class may hold granted bytes, which include the new bytes. A class's only request may exceed
+// its share, so that a small limit cannot block it forever.
 func (b *Broker) fits(c Class, granted, bytes int64) bool {
 	t := &table[c]
 	if b.limit == 0 || c == System {
@@ -302,7 +302,7 @@ func (b *Broker) common() (bytes int64) {
 	return bytes
 }
 
-// Hold adds bytes that are in use already, whether there is memory for them or not.
+// Hold adds bytes that are already in use to a grant, even beyond the limit.
 func (g *Grant) Hold(bytes int64) {
 	b := g.broker
 	if b == nil {
@@ -325,10 +325,10 @@ func (g *Grant) Hold(bytes int64) {
 // Bytes returns what a grant holds.
 func (g *Grant) Bytes() int64 { return g.bytes }
 
-// Done gives back all that a grant holds.
+// Done releases the whole grant.
 func (g *Grant) Done() { g.Return(g.bytes) }
 
-// Return gives back a part of a grant.
+// Return releases part of a grant.
 func (g *Grant) Return(bytes int64) {
 	if g.broker == nil || bytes == 0 {
 		return

@@ -18,8 +18,8 @@ const (
 	digitShare, digitShareOfTwo = 0.6, 0.875
 )
 
-// Prefixes returns, for each row of a table, the prefix under which to report it. The table covers the keys with
-// the prefix within.
+// Prefixes returns, for each row of a heat map (load by key span and time), the prefix under which to report it. The
+// table covers the keys with the prefix within.
 //
 // Paths are reported by directory. A directory says too little if it is the root or the subject of the query, or
 // if its keys are binary. There, prefixes are inferred from the distribution of the heat, whatever separators the

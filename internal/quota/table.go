@@ -14,22 +14,22 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// Table is what a node knows of the quotas: what is used up, and what its own clients may take. Without
-// quotas each question costs one atomic load. A nil Table has no quotas.
+// Table is a node's view of the quotas: which are exhausted, and what share of the rates its own clients may use.
+// Without quotas, each check costs one atomic load. A nil Table has no quotas.
 type Table struct {
 	view atomic.Pointer[view] // nil: there are no quotas
 	mu   sync.Mutex           // held by Update
-	told atomic.Bool          // there was an Update
+	told atomic.Bool          // Update has been called
 }
 
-// view is a Table as of one Update. Only the parts of an entry that its comment names change.
+// view is a snapshot of a Table as of one Update. It is immutable, except for each entry's bucket and watchers.
 type view struct {
 	entries  []*entry // in the order of prefixes; users come last
-	prefixes Index    // the positions in entries
+	prefixes Index    // maps a key to the indexes in entries of its prefixes
 	users    map[string]*entry
 	full     []Full
 	measured []Measured // in the order of their spans' starts
-	ancestry Index      // the positions in measured
+	ancestry Index      // the same for measured
 	nearly   map[string]bool
 }
 
@@ -38,18 +38,18 @@ type entry struct {
 	Quota
 	state     *pontoonpb.QuotaState
 	bucket    *bucket
-	watchers  *atomic.Int64 // on this node: as counted last, and those created since
+	watchers  *atomic.Int64 // on this node: the last count, plus those created since
 	elsewhere int64
 }
 
-// Measured is a quota whose use the leaders of ranges have to know.
+// Measured is a quota on bytes or keys, whose usage range leaders must measure.
 type Measured struct {
 	Setting     string
 	Span        ids.Span // of addressed keys
 	Bytes, Keys bool     // which of them is limited
 }
 
-// Update takes over what the placement leader says.
+// Update replaces the quotas with the states that the placement leader sent.
 func (t *Table) Update(states []*pontoonpb.QuotaState) {
 	if t == nil {
 		return
@@ -100,7 +100,7 @@ func (t *Table) Update(states []*pontoonpb.QuotaState) {
 	t.view.Store(v)
 }
 
-// newEntry returns the entry of a quota. It keeps what the node has counted in an older one, if there is one.
+// newEntry returns the entry of a quota. It keeps the token bucket and the watcher count of old, if that is not nil.
 func newEntry(q *Quota, s *pontoonpb.QuotaState, old *entry) *entry {
 	now := time.Now()
 	e := &entry{Quota: *q, state: s, elsewhere: s.GetWatchersElsewhere()}
@@ -120,7 +120,7 @@ func (t *Table) load() *view {
 	return t.view.Load()
 }
 
-// Told reports whether the node knows which quotas there are. A node that has just started does not.
+// Told reports whether the node has received the quotas since it started.
 func (t *Table) Told() bool { return t == nil || t.told.Load() }
 
 // Any reports whether there are quotas.
@@ -140,7 +140,7 @@ func (t *Table) Full(span ids.Span) (full []Full) {
 	return full
 }
 
-// Measured returns the quotas whose use a range with a span has to know.
+// Measured returns the byte and key quotas that overlap a range's span.
 func (t *Table) Measured(span ids.Span) (in []Measured) {
 	v := t.load()
 	if v == nil || len(v.measured) == 0 || !ids.UserSpace.Covers(span) {
@@ -151,7 +151,7 @@ func (t *Table) Measured(span ids.Span) (in []Measured) {
 		return bytes.Compare(m.Span.Start, k)
 	})
 	if found {
-		from++ // it is its own ancestor
+		from++ // a prefix equal to the start was added above
 	}
 	for _, m := range v.measured[from:] {
 		if bytes.Compare(m.Span.Start, span.End) >= 0 {
@@ -162,19 +162,19 @@ func (t *Table) Measured(span ids.Span) (in []Measured) {
 	return in
 }
 
-// NearlyUsed reports whether the bytes of a quota are so close to its limit that it matters whether history
-// has gone.
+// NearlyUsed reports whether a quota's bytes are so close to its limit that it matters whether compacted history has
+// been collected yet.
 func (t *Table) NearlyUsed(setting string) bool {
 	v := t.load()
 	return v != nil && v.nearly[setting]
 }
 
-// nearly is the share of a quota from which on NearlyUsed says so.
+// nearly is the fraction of a quota above which NearlyUsed is true.
 const nearly = 0.8
 
 // Write is what one request writes: a key for each put and each delete.
 type Write struct {
-	Keys [][]byte      // of etcd
+	Keys [][]byte      // as the client sent them, without the keyspace byte
 	User func() string // called only if users have quotas
 }
 
@@ -184,7 +184,7 @@ type share struct {
 	n int
 }
 
-// shares returns a share for each limit on writes that covers a request.
+// shares returns the tokens that a request needs from each write rate limit that covers it.
 func (v *view) shares(w Write) (all []share) {
 	add := func(e *entry, n int) {
 		if e == nil || e.Writes == 0 {
@@ -205,8 +205,8 @@ func (v *view) shares(w Write) (all []share) {
 	return all
 }
 
-// AdmitWrite waits until the quotas of a request's keys and of its user let it pass, for a second at most.
-// The error is etcd's "too many requests", or the context's.
+// AdmitWrite waits, for at most a second, until the rate limits of a request's keys and user allow it. It returns
+// etcd's "too many requests" or the context's error.
 func (t *Table) AdmitWrite(ctx context.Context, w Write) error {
 	v := t.load()
 	if v == nil {
@@ -233,7 +233,8 @@ func (t *Table) AdmitWrite(ctx context.Context, w Write) error {
 	return nil
 }
 
-// AdmitWriteNow admits a request if it need not wait. Otherwise it counts nothing, and AdmitWrite has to decide.
+// AdmitWriteNow admits a request if it need not wait. Otherwise it consumes nothing, and the caller must use
+// AdmitWrite.
 func (t *Table) AdmitWriteNow(w Write) bool {
 	v := t.load()
 	if v == nil {
@@ -286,8 +287,8 @@ func (t *Table) watched(key []byte, user func() string) (in []*entry) {
 	return in
 }
 
-// CountWatchers counts the node's watchers anew. each calls its argument for each watcher, as AdmitWatch was
-// called for it.
+// CountWatchers recounts the node's watchers. each must call count once per watcher, with the arguments that
+// AdmitWatch got for it.
 func (t *Table) CountWatchers(each func(count func(key []byte, user func() string))) {
 	v := t.load()
 	if v == nil || !slices.ContainsFunc(v.entries, func(e *entry) bool { return e.Watchers > 0 }) {
@@ -304,7 +305,7 @@ func (t *Table) CountWatchers(each func(count func(key []byte, user func() strin
 	}
 }
 
-// Demand returns what the node reports. It is called once for each report.
+// Demand returns this node's use of each quota, for its report to the placement leader. Call it once per report.
 func (t *Table) Demand() (out []*pontoonpb.QuotaDemand) {
 	v := t.load()
 	if v == nil {

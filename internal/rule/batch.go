@@ -6,7 +6,7 @@ import (
 	"fmt"
 )
 
-// BatchSetting is the name under which a Batch is put, as JSON. It is not stored: the settings of its rules are.
+// BatchSetting is the pseudo-setting to which a Batch is written, as JSON. Only the settings of its rules are stored.
 const BatchSetting = "rules"
 
 // Batch changes several rules atomically.
@@ -24,7 +24,8 @@ func (b *Batch) Value() []byte {
 // IsChange reports whether putting a setting changes rules.
 func IsChange(name string) bool { return IsSetting(name) || name == BatchSetting }
 
-// Expand returns the settings that a put changes: those of a batch's rules, or else itself. It does not check the rules.
+// Expand returns the settings that writing a setting changes: those of the rules for a batch, otherwise the setting
+// itself. It does not validate the rules.
 func Expand(name string, value []byte) (map[string][]byte, error) {
 	if name != BatchSetting {
 		return map[string][]byte{name: value}, nil

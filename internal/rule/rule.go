@@ -14,7 +14,7 @@ import (
 
 // Rule places the keys that begin with a prefix. A nil rule stands for the cluster's defaults.
 type Rule struct {
-	// Prefix may be empty. That rule also places the lease ranges, and its labels place the placement group.
+	// Prefix may be empty. That rule also applies to the lease ranges, and its labels apply to the placement group.
 	Prefix string `json:"prefix"`
 	// Replicas is the replication factor, or 0 for the cluster's.
 	Replicas int `json:"replicas,omitempty"`

@@ -18,7 +18,7 @@ type Set struct {
 	segments []*Rule
 }
 
-// NewSet returns the set of some valid rules, or nil if there are none. Of two with one prefix, the later counts.
+// NewSet returns a set of valid rules, or nil if there are none. If two have the same prefix, the later one wins.
 func NewSet(rules ...*Rule) *Set {
 	if len(rules) == 0 {
 		return nil
@@ -98,8 +98,8 @@ func (s *Set) IsBoundary(key []byte) bool {
 	return found
 }
 
-// Within returns the boundaries inside a span, at which a range has yet to be split, and the rules of the
-// resulting parts, which are one more. The results must not be modified.
+// Within returns the rule boundaries inside a span, at which a range has yet to be split, and the rules of the
+// len(bounds)+1 resulting parts. The results must not be modified.
 func (s *Set) Within(span ids.Span) (bounds [][]byte, rules []*Rule) {
 	if s == nil {
 		return nil, noRule

@@ -9,8 +9,8 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// Index orders replicas by their first key. A range keeps that key for life, so the index changes only when a
-// replica comes or goes. The zero value is empty. Calls of Around may be concurrent with each other only.
+// Index orders replicas by their start key. A range's start key never changes, so the index changes only when a
+// replica is added or removed. The zero value is empty. Only calls to Around may run concurrently.
 type Index[T any] struct {
 	tree   *btree.BTreeG[entry[T]]
 	starts map[ids.RangeID][]byte

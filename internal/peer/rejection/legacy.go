@@ -7,8 +7,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// Earlier releases recognize rejections by these texts. As long as they can be part of a cluster, every
-// rejection must contain the text of its reason, and every error of the Door service must begin with nodePrefix.
+// Earlier releases recognize rejections by these texts. As long as they can be part of a cluster, every rejection
+// must contain the text of its reason, and every error of the join service (Door) must begin with nodePrefix.
 const (
 	RemovedText      = "was removed from the cluster"
 	OtherDiskText    = "is known with disk"

@@ -109,9 +109,9 @@ type revocations struct {
 	issuers map[string][]string // by serial number
 }
 
-// find returns a revoked certificate of a credential, or nil. As in etcd, one that was presented is revoked
-// whichever CA has listed its serial number. An intermediate of the CA file is revoked only by its own issuer,
-// and a root never: CAs that count from a fixed number give their first certificate their own serial number.
+// find returns a revoked certificate of a credential, or nil. As in etcd, a presented certificate is revoked if any
+// CA lists its serial number. An intermediate from the CA file is revoked only by its own issuer, and a root never:
+// CAs that number sequentially give their first certificate the same serial number as their own.
 func (r *revocations) find(c credential) *x509.Certificate {
 	for _, cert := range c.certs {
 		if len(r.issuers[string(cert.SerialNumber.Bytes())]) > 0 {

@@ -1,6 +1,6 @@
-// Package tlsserve serves TLS, and logs refused connections with the reason. Go's HTTP server and gRPC
-// either drop these errors or print them without limit. Trust keeps changing CA and CRL files in force, for
-// new and established connections.
+// Package tlsserve serves TLS, and logs rejected connections with the reason. net/http and gRPC either drop these
+// errors or print them without limit. Trust reloads CA and CRL files, and enforces them on new and established
+// connections.
 package tlsserve
 
 import (
@@ -19,8 +19,8 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// Refused returns a function that logs a refused connection. It logs at most ten in a minute, whatever
-// clients do. The message begins like etcd's. endpoint is "client" or "peer".
+// Refused returns a function that logs a rejected connection, at most ten times a minute. The message begins like
+// etcd's. endpoint is "client" or "peer".
 func Refused(log *zap.Logger, endpoint string) func(from net.Addr, why error) {
 	log = Limited(log)
 	return func(from net.Addr, why error) {
@@ -31,14 +31,14 @@ func Refused(log *zap.Logger, endpoint string) func(from net.Addr, why error) {
 	}
 }
 
-// Abandoned reports whether a handshake failed because a probe only connected, or the node stops.
+// Abandoned reports whether a handshake failed only because a TCP probe disconnected, or the node is shutting down.
 func Abandoned(why error) bool { return errors.Is(why, io.EOF) || errors.Is(why, net.ErrClosed) }
 
 // ErrProxy is the error for connections that begin with one of ProxyHeaders.
 var ErrProxy = errors.New(
 	"received a PROXY protocol header, which is not supported: disable it on the load balancer")
 
-// ProxyHeaders begin versions 1 and 2 of the PROXY protocol, by which a proxy tells of its client.
+// ProxyHeaders are the first bytes of versions 1 and 2 of the PROXY protocol.
 var ProxyHeaders = []string{"PROXY", "\r\n\r\n\x00"}
 
 // Limited returns a logger that writes each message at most ten times a minute.
@@ -61,7 +61,7 @@ func Credentials(c *tls.Config, refused func(from net.Addr, why error)) credenti
 // serving returns a listener's copy of c. A configuration for one connection inherits the listener's
 // protocols if it has none.
 func serving(c *tls.Config) *tls.Config {
-	c = c.Clone() // cloned once: a clone for each connection would not know the session tickets of the others
+	c = c.Clone() // only once: a clone per connection would not share session ticket keys
 	ask := c.GetConfigForClient
 	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if raw, ok := hello.Conn.(*rawConn); ok {
@@ -80,7 +80,7 @@ func serving(c *tls.Config) *tls.Config {
 	return c
 }
 
-// Tracked returns a listener whose connections a Trust can close. Listen needs none.
+// Tracked wraps a listener so that a Trust can close its connections. Listen does not need this.
 func Tracked(l net.Listener) net.Listener { return tracked{l} }
 
 type tracked struct{ net.Listener }
@@ -178,7 +178,7 @@ type Conn struct {
 	refused func(net.Addr, error)
 }
 
-// Read makes the handshake first.
+// Read performs the handshake on its first call.
 func (c *Conn) Read(b []byte) (int, error) {
 	c.shake.Do(func() {
 		if err := c.Handshake(); err != nil {
@@ -195,7 +195,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return c.Conn.Read(b)
 }
 
-// Offers reports whether the client could speak a protocol. It is known after the first Read.
+// Offers reports whether the client offered a protocol in ALPN. The result is valid after the first Read.
 func (c *Conn) Offers(proto string) bool { return slices.Contains(c.raw.offered, proto) }
 
 // DialCredentials returns gRPC's TLS credentials for a client. prepare, such as Trust.Client, is called for

@@ -22,9 +22,9 @@ import (
 // reloadEvery is how often established connections are checked against the files.
 const reloadEvery = 5 * time.Second
 
-// Trust keeps a CA file and a CRL file in force while they change. Every handshake reads them, and Run closes
-// established connections whose certificate was revoked or whose CA was removed. If a file becomes unreadable
-// or corrupt, its last good content stays in force.
+// Trust enforces a CA file and a CRL file that may change. Every handshake rereads them, and Run closes established
+// connections whose certificate was revoked or whose CA was removed. If a file becomes unreadable or corrupt, its
+// last valid content still applies.
 type Trust struct {
 	caFile, crlFile string
 	log             *zap.Logger
@@ -51,7 +51,7 @@ func NewTrust(caFile, crlFile string, log *zap.Logger) (*Trust, error) {
 	return t, nil
 }
 
-// CAs returns the CA certificates in force.
+// CAs returns the current CA certificates.
 func (t *Trust) CAs() []*x509.Certificate {
 	if a := t.cas.Load(); a != nil {
 		return a.certs
@@ -125,7 +125,7 @@ func (t *Trust) Enforce() error {
 		if why := t.check(c); why != nil {
 			t.log.Warn("closed a connection whose certificate is no longer trusted",
 				zap.Stringer("remote-addr", conn.RemoteAddr()), zap.Error(why))
-			_ = conn.Close() // below TLS, which would wait for the other side
+			_ = conn.Close() // close the raw connection: closing TLS could block on the other side
 		}
 	}
 	return err
@@ -146,7 +146,7 @@ func (t *Trust) check(c credential) error {
 // Admit decides whether a verified certificate may connect from an address.
 type Admit func(ctx context.Context, cert *x509.Certificate, from net.Addr) error
 
-// Server returns base with the files in force. It is for Listen, or for Credentials on a listener from
+// Server returns a copy of base that enforces the files. Use it with Listen, or with Credentials on a listener from
 // Tracked. admit may be nil.
 func (t *Trust) Server(base *tls.Config, admit Admit) *tls.Config {
 	out := base.Clone()

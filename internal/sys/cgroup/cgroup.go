@@ -15,7 +15,7 @@ import (
 // is then the last directory, and the others do not exist.
 func Dirs(read func(string) ([]byte, error), controller string) (dirs []string) {
 	mount, group := "/sys/fs/cgroup", ""
-	text, _ := read("/proc/self/cgroup") // without it, only the top is known
+	text, _ := read("/proc/self/cgroup") // if it is unreadable, only the root is returned
 	for line := range strings.Lines(string(text)) {
 		// A line has a number, the controllers, and the path of the group. Version 2 names no controllers. If
 		// both versions are in use, the one that names the controller has it.

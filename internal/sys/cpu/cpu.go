@@ -1,5 +1,5 @@
-// Package cpu measures how busy the CPUs are: for work that can wait while others need them (Pressure), and
-// for the cluster, which moves work to other nodes (Meter).
+// Package cpu measures CPU load: Pressure lets background work yield to requests, and Meter reports usage for
+// rebalancing.
 package cpu
 
 import (
@@ -8,8 +8,7 @@ import (
 	"time"
 )
 
-// Pressure reports whether CPUs are short: runnable goroutines then wait for one. The zero value is usable,
-// and its method may be called concurrently.
+// Pressure detects CPU saturation from the Go scheduler's latency. The zero value is ready for concurrent use.
 type Pressure struct {
 	mu     sync.Mutex
 	at     time.Time
@@ -20,12 +19,11 @@ type Pressure struct {
 
 const (
 	every = 50 * time.Millisecond
-	// waitMax is the wait that is too long, if more than one in a hundred waits is as long.
+	// waitMax is the 99th percentile of scheduling latency above which the CPUs count as saturated.
 	waitMax = 1e-3 // seconds
 )
 
-// Short reports whether CPUs were short in the last moments. It is cheap, because it measures only now and
-// then.
+// Short reports whether the CPUs were recently saturated. It is cheap, because it caches its result briefly.
 func (p *Pressure) Short() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

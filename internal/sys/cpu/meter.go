@@ -13,20 +13,20 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/sys/cgroup"
 )
 
-// Meter measures how many CPUs this process uses, and how many it may use. A process in a control group may
-// have less than one. A meter is not for concurrent use.
+// Meter measures how many CPUs this process uses, and how many it may use, which can be less than one in a cgroup. It
+// is not safe for concurrent use.
 type Meter struct {
-	files fs.FS // with the kernel's directories proc and sys
+	files fs.FS // the root file system, for /proc and /sys
 	time  func() time.Duration
 	last  reading
-	over  time.Duration // the least time over which a use is measured; 0: readEvery
+	over  time.Duration // the minimum measurement interval; 0 means readEvery
 	// quotaAt is when the quota was last read.
 	quotaAt time.Time
 	// used and cpus are the last results.
 	used, cpus float64
 }
 
-// reading is the state of the counters at a time.
+// reading is a sample of the counters.
 type reading struct {
 	at        time.Time
 	used      time.Duration
@@ -34,7 +34,7 @@ type reading struct {
 	throttled int64
 }
 
-// quota is what the control group with the tightest limit lets its processes use.
+// quota is the CPU limit of the most restrictive cgroup.
 type quota struct {
 	dir    string // of the group; empty: there is no limit
 	cpus   float64
@@ -44,20 +44,19 @@ type quota struct {
 // NewMeter returns a meter for this process.
 func NewMeter() *Meter { return &Meter{files: os.DirFS("/"), time: Time} }
 
-// NewMeterOver returns a meter that measures over a shorter time than a second.
+// NewMeterOver is NewMeter with a minimum measurement interval other than one second.
 func NewMeterOver(least time.Duration) *Meter {
 	return &Meter{files: os.DirFS("/"), time: Time, over: least}
 }
 
-// readEvery is the least time over which a use is measured, by default. The quota is read no more often.
+// readEvery is the default minimum measurement interval, and the minimum interval between reads of the quota.
 const readEvery = time.Second
 
-// Read returns how many CPUs the process has used since the last call, and how many it may use. Within a
-// second it returns the same again. Both are 0 at the first call, and where this is not known.
+// Read returns how many CPUs the process has used since the last call, and how many it may use. Within the minimum
+// interval it returns the previous result. Both are 0 on the first call, and on systems that do not report CPU time.
 //
-// The kernel stops a group that has used up its quota until the next period begins. Such a period counts as
-// used, even if some of the quota is left: the kernel hands it out to the CPUs in slices, and does not get
-// all of them back.
+// The kernel throttles a cgroup that has used up its quota until the next period. Such a period counts as fully used
+// even if some quota is left, because the kernel hands quota to CPUs in slices and does not get all of them back.
 func (m *Meter) Read() (used, cpus float64) {
 	if !counted || !m.last.at.IsZero() && time.Since(m.last.at) < cmp.Or(m.over, readEvery) {
 		return m.used, m.cpus
@@ -86,8 +85,7 @@ func (m *Meter) Read() (used, cpus float64) {
 	return m.used, m.cpus
 }
 
-// quota finds the control group that limits this process most. The limits of all groups above its own hold as
-// well.
+// quota returns the tightest limit among the process's cgroup and its ancestors.
 func (m *Meter) quota() (tightest quota) {
 	for _, dir := range cgroup.Dirs(m.readFile, "cpu") {
 		if q := m.quotaOf(dir); q.dir != "" && (tightest.dir == "" || q.cpus < tightest.cpus) {
@@ -97,7 +95,7 @@ func (m *Meter) quota() (tightest quota) {
 	return tightest
 }
 
-// quotaOf returns the limit of one group, by version 2 or 1 of control groups.
+// quotaOf returns the limit of one cgroup, v2 or v1.
 func (m *Meter) quotaOf(dir string) quota {
 	f := strings.Fields(m.read(path.Join(dir, "cpu.max")))
 	if len(f) != 2 {
@@ -114,7 +112,7 @@ func (m *Meter) quotaOf(dir string) quota {
 	return quota{dir: dir, cpus: of / period, period: time.Duration(period * float64(time.Microsecond))}
 }
 
-// throttled returns in how many periods a group was stopped.
+// throttled returns the number of periods in which a cgroup was throttled.
 func (m *Meter) throttled(dir string) int64 {
 	if dir == "" {
 		return 0

@@ -4,7 +4,7 @@ package cpu
 
 import "time"
 
-// counted says whether Time counts only this process.
+// counted reports whether Time measures this process's CPU time.
 const counted = false
 
 var started = time.Now()

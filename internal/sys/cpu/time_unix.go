@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// counted says whether Time counts only this process.
+// counted reports whether Time measures this process's CPU time.
 const counted = true
 
 // Time returns the CPU time that this process has used. Unlike a clock it does not count other processes on

@@ -1,8 +1,8 @@
-// Package keynames says in a few words which keys a span has, for lists, tables and logs.
+// Package keynames gives key spans short, readable labels for lists, tables and logs.
 //
-// Keys of Kubernetes, /registry/[group/]resource/[namespace/]name, become words such as "Pods default/a…k".
-// Other keys are shown by what they have in common: "/app/config/ a…k". The words are for people: several
-// spans may have the same ones. They are printable, whatever bytes the keys have.
+// Kubernetes keys, /registry/[group/]resource/[namespace/]name, get labels such as "Pods default/a…k". Other keys are
+// labeled by their common directory: "/app/config/ a…k". Labels are for people, and are not unique. They are always
+// printable.
 package keynames
 
 import (
@@ -13,8 +13,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Of returns words for the keys in [key, rangeEnd), as in etcd's RangeRequest. Without rangeEnd it is one
-// key. If rangeEnd is "\0", the span has no end.
+// Of returns a label for the keys in [key, rangeEnd), as in etcd's RangeRequest. An empty rangeEnd means a single
+// key, and "\0" means no upper bound.
 func Of(key, rangeEnd []byte) string {
 	switch next := len(rangeEnd) - 1; {
 	case string(rangeEnd) == "\x00":
@@ -23,12 +23,12 @@ func Of(key, rangeEnd []byte) string {
 		return one(key)
 	}
 	if len(key) == 1 && key[0] == 0 {
-		key = nil // the least key that a client may use
+		key = nil // the smallest key that a client may use
 	}
 	return span(key, rangeEnd)
 }
 
-// Range returns words for the keys of a range, whose bounds are addressed keys.
+// Range returns a label for a range's span, whose bounds are addressed keys.
 func Range(s ids.Span) string {
 	switch {
 	case s.Empty():
@@ -43,7 +43,7 @@ func Range(s ids.Span) string {
 	return span(s.Start[1:], end[1:])
 }
 
-// leases returns words for a lease range, with the IDs as etcdctl prints them.
+// leases returns a label for a lease range, with the IDs as etcdctl prints them.
 func leases(s ids.Span) string {
 	words := "leases"
 	if id, _, ok := ids.ParseLeaseKey(s.Start); ok {
@@ -55,13 +55,13 @@ func leases(s ids.Span) string {
 	return words
 }
 
-// one returns words for a single key. For no key they are empty.
+// one returns a label for a single key. It is empty for an empty key.
 func one(key []byte) string {
 	name, rest := resourceOf(key)
 	return join(name, short(rest))
 }
 
-// span returns words for the keys from start on and below end. An empty end is the end of all keys.
+// span returns a label for the keys in [start, end). An empty end means no upper bound.
 func span(start, end []byte) string {
 	if len(start) == 0 && len(end) == 0 {
 		return "all keys"
@@ -79,12 +79,12 @@ func span(start, end []byte) string {
 	}
 	from, to := short(start[len(dir):]), ""
 	if bytes.HasPrefix(end, dir) {
-		to = short(bytes.TrimSuffix(end[len(dir):], []byte{0})) // the key before it is the last one
+		to = short(bytes.TrimSuffix(end[len(dir):], []byte{0})) // an end of key+"\0" means that key is the last one
 	}
 	return join(join(name, short(rest)), from+"…"+to)
 }
 
-// below returns words for the keys with a prefix.
+// below returns a label for the keys with a prefix.
 func below(prefix []byte) string {
 	name, rest := resourceOf(prefix)
 	switch {
@@ -126,13 +126,13 @@ func join(head, rest string) string {
 	return head + " " + rest
 }
 
-// partMax bounds the characters of a part of a key. Of a longer part the middle is left out, because its end
-// often tells it from its neighbours.
+// partMax limits the characters shown for a part of a key. A longer part loses its middle, because its end often
+// distinguishes it from its neighbors.
 const partMax = 32
 
 func short(key []byte) string {
 	const most = 8 * partMax
-	if len(key) > most { // so that escaping it costs no more than it shows
+	if len(key) > most { // do not escape bytes that will not be shown
 		key = append(bytes.Clone(key[:most/2]), key[len(key)-most/2:]...)
 	}
 	text := []rune(Text(key))

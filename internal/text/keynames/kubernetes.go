@@ -6,7 +6,7 @@ import (
 )
 
 var (
-	registry = []byte("/registry/") // where an apiserver has its objects, unless it was told otherwise
+	registry = []byte("/registry/") // kube-apiserver's default --etcd-prefix
 	slash    = []byte("/")
 )
 
@@ -48,7 +48,7 @@ func resourceOf(key []byte) (name string, rest []byte) {
 	return name, rest
 }
 
-// kinds has the resources whose names have more than one word, or are not those of their directories.
+// kinds names the resources that cannot be named by capitalizing their directory.
 var kinds = map[string]string{
 	"clusterrolebindings":               "ClusterRoleBindings",
 	"clusterroles":                      "ClusterRoles",

@@ -8,8 +8,8 @@ import (
 	"unicode/utf8"
 )
 
-// Text returns a key as text on one line. Bytes that are no UTF-8, control characters, and characters
-// that are invisible or change the direction of a text are escaped as in Go. So is the backslash.
+// Text returns a key as one line of text. Invalid UTF-8, control characters, invisible or bidirectional formatting
+// characters, and the backslash are escaped as in Go.
 func Text(key []byte) string {
 	for _, c := range key {
 		if c < ' ' || c >= 0x7f || c == '\\' {
