@@ -19,11 +19,11 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// These are the changes that operators make. A change of one range goes to the leader of the range, and is
-// complete when it is answered. Longer work, such as a move or draining a node, is recorded in the cluster's
-// catalog, and placement executes it.
+// This file has the changes that operators make. A change to one range goes to the range's leader, and is complete
+// when the call returns. Longer work, such as a move or a drain, is recorded in the catalog and executed by the
+// placement leader.
 
-// needPlacement returns the interface to placement, or an error that says why there is none.
+// needPlacement returns the placement client, or Unimplemented if there is none.
 func (s *Service) needPlacement() (PlacementAdmin, error) {
 	if s.deps.Placement == nil {
 		return nil, status.Error(codes.Unimplemented, "pontoon: cluster changes are not supported by this version")
@@ -85,7 +85,7 @@ type leaseSplitChecker interface {
 	CheckLeaseSplit(ctx context.Context) error
 }
 
-// split is a RangeSplit with all its attempts.
+// split holds the state of one RangeSplit across its attempts.
 type split struct {
 	s         *Service
 	placement PlacementAdmin
@@ -95,7 +95,7 @@ type split struct {
 	resp      *pontoonpb.RangeChangeResponse
 }
 
-// try is one attempt. It first looks at the range, because an earlier attempt may have had its effect.
+// try makes one attempt. It first looks up the range, because an earlier attempt may have succeeded.
 func (x *split) try(ctx context.Context) error {
 	key := x.req.Key
 	d, err := x.s.rangeAt(ctx, key)
@@ -327,11 +327,11 @@ type removalChecker interface {
 	CheckRemoval(ctx context.Context, node ids.NodeID) error
 }
 
-// failedWithin is longer than a node that has just failed may still count as connected.
+// failedWithin is an upper bound on how long a node that has just failed may still appear connected.
 const failedWithin = 6 * time.Second
 
-// lives reports whether a node lives. If placement has no reports of it, its connections may need a moment to
-// end.
+// lives reports whether a node is up. If placement considers it down but this node is still connected, it waits up to
+// failedWithin for the connection to drop.
 func (s *Service) lives(ctx context.Context, p PlacementAdmin, node ids.NodeID) bool {
 	if node == s.deps.Node {
 		return true
@@ -420,7 +420,7 @@ func (s *Service) rangeAt(ctx context.Context, key []byte) (*ids.Descriptor, err
 	return s.deps.Client.RangeOf(ctx, key)
 }
 
-// rangeByID does the same for a range id.
+// rangeByID is rangeAt for a range ID.
 func (s *Service) rangeByID(ctx context.Context, id uint64) (*ids.Descriptor, error) {
 	ds, err := s.lookUpID(ctx, ids.RangeID(id))
 	if err != nil {
@@ -433,7 +433,7 @@ func (s *Service) rangeByID(ctx context.Context, id uint64) (*ids.Descriptor, er
 	s.deps.Client.Learn(ds...)
 	d, err := s.deps.Client.RangeOf(ctx, ds[i].Span.Start)
 	if err == nil && uint64(d.ID) != id {
-		err = errNoRange(id) // a neighbour has absorbed it
+		err = errNoRange(id) // it was merged into a neighbor
 	}
 	return d, err
 }
@@ -442,12 +442,12 @@ func errNoRange(id uint64) error {
 	return status.Errorf(codes.NotFound, "pontoon: there is no range %d", id)
 }
 
-// knownWithin is how long a change waits until the directory knows about it, which happens in the background.
-// After that time the change is answered as successful too.
+// knownWithin is how long a change waits to appear in the directory, which is updated asynchronously. After that, it
+// is reported as successful anyway.
 const knownWithin = 2 * time.Second
 
-// waitKnown waits until the directory has the ranges that a change has left. So the next look-up shows them,
-// at any node.
+// waitKnown waits until the directory has the ranges that resulted from a change, so that the next lookup on any node
+// shows them.
 func (s *Service) waitKnown(ctx context.Context, after []*ids.Descriptor) {
 	ctx, cancel := context.WithTimeout(ctx, knownWithin)
 	defer cancel()
@@ -472,7 +472,7 @@ func changed(before, after descs) *pontoonpb.RangeChangeResponse {
 	return &pontoonpb.RangeChangeResponse{Before: wire.DescriptorsToProto(before), After: wire.DescriptorsToProto(after)}
 }
 
-// lookAgain is the policy of changes that look at their range before each attempt. They may succeed if the
+// lookAgain is the retry policy of changes that look up their range before each attempt. A retry may succeed if the
 // range has changed or is about to, or if the outcome is unknown.
 func lookAgain(err error) (again, now bool) {
 	var ambiguous *ids.AmbiguousError
@@ -481,7 +481,7 @@ func lookAgain(err error) (again, now bool) {
 		code == codes.FailedPrecondition, false
 }
 
-// adminError turns an error into a text for operators. It says what is wrong, where etcd's errors would not.
+// adminError converts an error for operators. Unlike etcd's generic errors, the result names the cause.
 func adminError(ctx context.Context, err error) error {
 	var ambiguous *ids.AmbiguousError
 	switch {

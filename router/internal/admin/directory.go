@@ -8,13 +8,13 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// indexedDirectory is a rangeclient.Directory that need not be read whole; see placement.Client.
+// indexedDirectory is a rangeclient.Directory that supports lookups by key and by ID; see placement.Client.
 type indexedDirectory interface {
 	Lookup(ctx context.Context, spans []ids.Span) ([]*ids.Descriptor, error)
 	Range(ctx context.Context, id ids.RangeID) (*ids.Descriptor, error)
 }
 
-// lookUp returns at least the ranges of the directory that overlap the spans, by ID.
+// lookUp returns at least the ranges that overlap the spans, sorted by ID.
 func (s *Service) lookUp(ctx context.Context, spans ...ids.Span) ([]*ids.Descriptor, error) {
 	dir, ok := s.deps.Directory.(indexedDirectory)
 	if !ok {

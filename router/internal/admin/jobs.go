@@ -26,7 +26,7 @@ const (
 	jobPinLeader = "pin-leader"
 )
 
-// pinMax bounds the duration of a pin. What is to last belongs in a placement rule.
+// pinMax limits the duration of a pin. Anything permanent belongs in a placement rule.
 const pinMax = 366 * 24 * time.Hour
 
 var errUnfinished = status.Error(codes.FailedPrecondition,
@@ -49,7 +49,7 @@ func (s *Service) checkJob(ctx context.Context, j *pontoonpb.JobRecord) (*pontoo
 	return s.Plan(ctx, &pontoonpb.PlanQuery{SupposeJob: j})
 }
 
-// expire makes a job a pin that lasts for at least so many seconds, and returns them in words.
+// expire makes a pin last for at least the given seconds, and returns that duration formatted for operators.
 func expire(pin *pontoonpb.JobRecord, seconds int64) (string, error) {
 	if seconds > int64(pinMax/time.Second) {
 		return "", status.Error(codes.InvalidArgument, "pontoon: invalid duration: expected at most a year; use pontoon rule set instead")
@@ -58,7 +58,8 @@ func expire(pin *pontoonpb.JobRecord, seconds int64) (string, error) {
 	return humanize.Duration(time.Duration(seconds) * time.Second), nil
 }
 
-// pin protects the result of a move or a transfer if the check allows it, and says how long the result will last.
+// pin keeps the schedulers from undoing a move or a transfer, if check allows it, and adds a line to resp that says
+// for how long.
 func (s *Service) pin(
 	ctx context.Context, resp *pontoonpb.RangeChangeResponse, pin *pontoonpb.JobRecord, check *pontoonpb.PlanReply,
 	seconds int64, preview bool,
@@ -125,7 +126,7 @@ func (s *Service) settlePins(ctx context.Context, resp *pontoonpb.RangeChangeRes
 	return nil
 }
 
-// start checks a job that earlier releases lack, and starts it unless this is a preview.
+// start validates a job of a kind that earlier releases lack, and starts it unless this is a preview.
 func (s *Service) start(ctx context.Context, j *pontoonpb.JobRecord, preview bool) (id uint64, err error) {
 	check, err := s.checkJob(ctx, j)
 	switch {
@@ -142,7 +143,7 @@ func (s *Service) start(ctx context.Context, j *pontoonpb.JobRecord, preview boo
 	return id, nil
 }
 
-// keepSplit keeps the ranges of the prefix that a split names from being merged, and says so.
+// keepSplit prevents merges within the prefix of a split request. It returns the lines to show the operator.
 func (s *Service) keepSplit(ctx context.Context, r *pontoonpb.RangeSplitRequest) (lines []string, err error) {
 	if r.Lease != 0 {
 		return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: keep_seconds needs a key prefix, not a lease ID")
@@ -174,7 +175,8 @@ func (s *Service) scatter(ctx context.Context, r *pontoonpb.RangeMoveRequest) (r
 	return resp, nil
 }
 
-// prepareMerge checks a merge. It answers a preview, or a merge that needs a job. Otherwise the response is nil.
+// prepareMerge validates a merge. It returns the response for a preview, or for a merge that needs a job. Otherwise
+// the response is nil, and the caller merges the ranges.
 func (s *Service) prepareMerge(
 	ctx context.Context, r *pontoonpb.RangeMergeRequest, left, right *ids.Descriptor,
 ) (resp *pontoonpb.RangeChangeResponse, err error) {

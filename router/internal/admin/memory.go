@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// memoryLinesMax bounds the flows and the clients that a node reports.
+// memoryLinesMax limits how many list flows (see budget.Flow) and clients a node reports.
 const memoryLinesMax = 100
 
 // Memory implements pontoonpb.AdminServer.

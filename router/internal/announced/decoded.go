@@ -27,7 +27,7 @@ type target struct {
 	rejected error
 }
 
-// decode has recv receive a message.
+// decode calls recv, reserving the message's memory before it is decoded.
 func (d Decoding) decode(memory *intake.Decoded, recv func(any) error, into any) error {
 	t := &target{Message: into.(proto.Message), gate: d.Gate, memory: memory}
 	if err := recv(t); err != nil {

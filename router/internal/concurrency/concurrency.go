@@ -25,24 +25,23 @@ const (
 	ElectionService = "v3electionpb.Election"
 )
 
-// errNoLeaderKey is etcd's answer to a Proclaim or Resign without a leader key.
+// errNoLeaderKey is etcd's error for a Proclaim or Resign without a leader key.
 var errNoLeaderKey = errors.New(`"leader" field must be provided`)
 
-// errObserveClosed is etcd's answer to an observer when its election can no longer be watched. The client has
-// to observe again.
+// errObserveClosed is etcd's error for an Observe whose election can no longer be watched. The client must call
+// Observe again.
 var errObserveClosed = errors.New("election: observe closed early")
 
-// Services are etcd's Lock and Election services, for clients without these recipes of their own. The server
-// executes the recipes of etcd's client, as a client of itself. Each needs the permissions of the client that
-// calls it.
+// Services implements etcd's Lock and Election services, for clients whose libraries lack these recipes. The server
+// runs the recipes of etcd's Go client against itself, with the permissions of the calling client.
 type Services struct {
 	c        *clientv3.Client
 	guard    *guard.Guard
-	shutdown context.Context // ends when the node shuts down
+	shutdown context.Context // canceled when the node shuts down
 }
 
-// New makes the services. conn leads to the node's own server, which lets it name other clients.
-// Calls that wait indefinitely end when shutdown does.
+// New creates the services. conn is a loopback connection to the node's own server, on which calls may act on behalf
+// of other clients. Calls that wait indefinitely end when shutdown is canceled.
 func New(shutdown context.Context, conn *grpc.ClientConn, g *guard.Guard) *Services {
 	c := clientv3.NewCtxClient(context.Background())
 	c.KV = clientv3.NewKVFromKVClient(pb.NewKVClient(conn), c)
@@ -53,7 +52,7 @@ func New(shutdown context.Context, conn *grpc.ClientConn, g *guard.Guard) *Servi
 
 func (s *Services) Close() { _ = s.c.Close() }
 
-// recipe is one call of a recipe. Its context and its client name the client that has called it.
+// recipe is one Lock or Election call. Its context and its etcd client carry the caller's identity.
 type recipe struct {
 	ctx context.Context
 	c   *clientv3.Client
@@ -85,7 +84,7 @@ func (s *Services) begin(ctx context.Context) (r *recipe, end func()) {
 	}
 }
 
-// finishingKV completes a recipe's transactions even if its client gives up. A recipe that is canceled while it
+// finishingKV completes a recipe's transactions even if the caller cancels. A recipe that is canceled while it
 // creates its key would not learn of the key, which would then block others until its lease expires. The server's
 // request timeout bounds the wait.
 type finishingKV struct {
@@ -95,7 +94,7 @@ type finishingKV struct {
 
 func (kv finishingKV) Txn(context.Context) clientv3.Txn { return kv.KV.Txn(kv.ctx) }
 
-// All recipes share a Watcher and a Lease, so the end of one does not close them.
+// All recipes share one Watcher and one Lease client, so closing a recipe's client must not close them.
 type (
 	sharedWatcher struct{ clientv3.Watcher }
 	sharedLease   struct{ clientv3.Lease }
@@ -104,7 +103,7 @@ type (
 func (sharedWatcher) Close() error { return nil }
 func (sharedLease) Close() error   { return nil }
 
-// KeepAlive keeps nothing alive, because clients do that themselves. The channel is closed when ctx ends.
+// KeepAlive sends no keep-alives, because callers renew their own leases. The channel is closed when ctx is done.
 func (sharedLease) KeepAlive(
 	ctx context.Context, _ clientv3.LeaseID,
 ) (<-chan *clientv3.LeaseKeepAliveResponse, error) {

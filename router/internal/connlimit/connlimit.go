@@ -70,7 +70,8 @@ func (l *Limiter) Exceeds(c *sniff.Conn) bool {
 	return true
 }
 
-// Reject serves the connections that Exceeds has matched, until the listener is closed. Only the paths of ops work.
+// Reject serves the connections that Exceeds has matched, until the listener is closed. Only the probes and metrics
+// of ops succeed.
 func (l *Limiter) Reject(conns net.Listener, ops *http.ServeMux) {
 	hs := &http.Server{
 		Protocols: new(http.Protocols), MaxHeaderBytes: 16 << 10, ErrorLog: log.New(io.Discard, "", 0),
@@ -85,12 +86,12 @@ func (l *Limiter) Reject(conns net.Listener, ops *http.ServeMux) {
 		}),
 	}
 	hs.Protocols.SetHTTP1(true)
-	hs.Protocols.SetUnencryptedHTTP2(true) // if there is TLS, it ends below this server
+	hs.Protocols.SetUnencryptedHTTP2(true) // TLS, if any, is terminated below this server
 	defer hs.Close()
 	_ = hs.Serve(conns)
 }
 
-// reject answers a request in its protocol.
+// reject responds with ResourceExhausted, in gRPC or JSON to match the request.
 func reject(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	if strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {

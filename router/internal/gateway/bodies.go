@@ -16,11 +16,11 @@ import (
 	"golang.org/x/net/http2"
 )
 
-// Requests that come through Go's HTTP server, or over a WebSocket, pass the same gate as those that
+// Request bodies that arrive through net/http or a WebSocket are admitted by the same intake.Gate as those that
 // package grpcserver reads.
 
-// senderKey has the *intake.Sender in the context of a connection. There is none if package grpcserver has
-// admitted the body already.
+// senderKey is the context key of a connection's *intake.Sender. There is none if package grpcserver has already
+// admitted the body.
 type senderKey struct{}
 
 // ConnContext returns the ConnContext of an http.Server whose request bodies pass a gate.
@@ -35,13 +35,13 @@ type gatedBody struct {
 	io.ReadCloser
 	w       http.ResponseWriter
 	r       *http.Request
-	sender  *intake.Sender // nil: every message is admitted
+	sender  *intake.Sender // nil: no admission is needed
 	decoded intake.Decoded // of the current message, if it is in JSON
 
 	mu       sync.Mutex
 	message  *intake.Body // guarded by mu; nil: the current message is small
 	rejected bool         // guarded by mu
-	tooWide  error        // guarded by mu: why there is no memory to decode it
+	tooWide  error        // guarded by mu: set if there is no memory to decode it
 	ended    bool         // guarded by mu: the handler has returned
 }
 
@@ -52,13 +52,13 @@ func gated(h http.Handler, wrap func(*gatedBody) io.ReadCloser) http.Handler {
 		b := &gatedBody{ReadCloser: r.Body, w: w, r: r, sender: sender}
 		defer b.decoded.Close()
 		defer b.release(true)
-		r = r.WithContext(r.Context()) // a copy
+		r = r.WithContext(r.Context()) // a shallow copy
 		r.Body = wrap(b)
 		h.ServeHTTP(w, r)
 	})
 }
 
-// announce asks for the memory of a message, and waits for it if that is safe.
+// announce requests the memory for a message, and waits for it unless that could deadlock.
 func (b *gatedBody) announce(bytes int64) {
 	decided := make(chan struct{}, 2) // admission, and eviction
 	b.mu.Lock()
@@ -109,7 +109,7 @@ func (b *gatedBody) release(end bool) {
 	b.message, b.ended = nil, b.ended || end
 }
 
-// jsonBody has messages in JSON. Their decoder tells it where each begins and ends.
+// jsonBody is a body of JSON messages. Their decoder calls next to mark the boundaries.
 type jsonBody struct {
 	*gatedBody
 	gate *intake.Gate
@@ -175,7 +175,7 @@ func (b *jsonBody) next(d *json.Decoder) (text json.RawMessage, err error) {
 	return text, err
 }
 
-// jsonError writes an error of the gateway, which would report a rejected body as an invalid one.
+// jsonError is the gateway's error handler. The default one would report a rejected body as invalid JSON.
 func jsonError(
 	ctx context.Context, mux *gw.ServeMux, m gw.Marshaler, w http.ResponseWriter, r *http.Request, err error,
 ) {
@@ -185,12 +185,12 @@ func jsonError(
 	gw.DefaultHTTPErrorHandler(ctx, mux, m, w, r, err)
 }
 
-// framedBody has messages of gRPC, each after a prefix with its length.
+// framedBody is a body of length-prefixed gRPC messages.
 type framedBody struct {
 	*gatedBody
 	most    int64 // gRPC rejects a longer message by its prefix
 	prefix  []byte
-	missing int64 // of the current message
+	missing int64 // bytes of the current message not read yet
 }
 
 const grpcPrefixLen = 5

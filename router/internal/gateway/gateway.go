@@ -88,11 +88,11 @@ func newJSONMux() *gw.ServeMux {
 		&gw.HTTPBodyMarshaler{Marshaler: boundedJSON{json, jsonBytesMax}}))
 }
 
-// jsonBytesMax bounds a request in JSON, which is in memory as a whole. It is several times the largest
-// request that a node can be configured to take.
+// jsonBytesMax limits a JSON request, which is buffered whole. It is several times the largest request that a node
+// can be configured to accept.
 const jsonBytesMax = 64 << 20
 
-// boundedJSON is JSON whose requests have at most max bytes. A stream may have any number of them.
+// boundedJSON is a JSON marshaler that limits each request to max bytes. A stream may have any number of requests.
 type boundedJSON struct {
 	*gw.JSONPb
 	max int
@@ -117,7 +117,7 @@ func (j boundedJSON) NewDecoder(r io.Reader) gw.Decoder {
 	})
 }
 
-// boundedReader fails when the bytes that are left have been read.
+// boundedReader fails once it has read left bytes.
 type boundedReader struct {
 	r    io.Reader
 	left int

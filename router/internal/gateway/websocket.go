@@ -13,21 +13,21 @@ import (
 	"github.com/gorilla/websocket"
 )
 
-// Browsers cannot send a request over HTTP while they read its answer. So etcd also serves the JSON API over
-// WebSockets: each message of the client is a request, and each line of the answer is a message.
+// Browsers cannot stream an HTTP request while they read its response. So etcd also serves the JSON API over
+// WebSockets: each message from the client is a request, and each line of the response is a message.
 
-// socketEnd is how long a client may take to confirm that its WebSocket is closed. Without the confirmation
-// it may not have read the last message yet.
+// socketEnd is how long to wait for the client's close frame. Until it arrives, the client may not have read the last
+// message.
 const socketEnd = time.Second
 
 const stoppingText = "the node is shutting down"
 
-// upgrader accepts clients from any origin, because GuardOrigins has refused those of other sites.
+// upgrader accepts any origin, because GuardOrigins has already rejected foreign ones.
 var upgrader = websocket.Upgrader{CheckOrigin: func(*http.Request) bool { return true }}
 
-// WebSockets lets clients call the JSON API over WebSockets, too. h is the API. The sockets are closed when
-// shutdown ends, but a single request in flight gets grace to finish. Go's HTTP server does not wait for sockets,
-// so track is called for each; it may reject it.
+// WebSockets wraps the JSON API h so that it also accepts WebSockets. They are closed when shutdown is canceled, but
+// a unary request in flight gets grace to finish. net/http does not wait for hijacked connections, so track is called
+// for each socket, and may reject it.
 func WebSockets(shutdown context.Context, grace time.Duration, h http.Handler, track func() (done func(), ok bool)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !websocket.IsWebSocketUpgrade(r) {
@@ -46,23 +46,23 @@ func WebSockets(shutdown context.Context, grace time.Duration, h http.Handler, t
 		}
 		conn, err := upgrader.Upgrade(w, r, agreed)
 		if err != nil {
-			return // the client has got the reason
+			return // Upgrade has sent the error to the client
 		}
 		serveSocket(shutdown, grace, conn, r, h)
 	})
 }
 
-// serveSocket makes one request of all that a client sends.
+// serveSocket serves all the messages of a WebSocket as the body of one HTTP request.
 func serveSocket(shutdown context.Context, grace time.Duration, conn *websocket.Conn, r *http.Request, h http.Handler) {
 	ctx, cancel := context.WithCancel(r.Context())
 	body, messages := io.Pipe()
-	// A method with one request must not be called without it. A stream simply ends.
+	// A unary method must not run without its request, so it gets an error. A stream simply ends.
 	all, cut := isStream(r.URL.Path), io.ErrUnexpectedEOF
 	if all {
 		cut = io.EOF
 	}
 	read, answered := make(chan struct{}), make(chan struct{})
-	answer := &socketAnswer{conn: conn, header: http.Header{}}
+	answer := &socketResponse{conn: conn, header: http.Header{}}
 	var asked atomic.Bool
 	go func() {
 		defer close(read)
@@ -90,7 +90,7 @@ func serveSocket(shutdown context.Context, grace time.Duration, conn *websocket.
 		_ = messages.CloseWithError(cut)
 		select {
 		case <-answered:
-		case <-time.After(socketEnd): // the client takes no messages
+		case <-time.After(socketEnd): // the client has stopped reading
 			_ = conn.Close()
 		}
 	})
@@ -112,12 +112,12 @@ func serveSocket(shutdown context.Context, grace time.Duration, conn *websocket.
 	_ = conn.Close()
 }
 
-// isStream reports whether a path has a method that takes more than one message. Methods that take one wait
-// for the end of the request, which a WebSocket cannot express.
+// isStream reports whether a path is a client-streaming method. Unary methods wait for the end of the request body,
+// which a WebSocket cannot signal.
 func isStream(path string) bool { return path == "/v3/watch" || path == "/v3/lease/keepalive" }
 
-// passMessages copies the messages of a client until its connection ends. If only one is wanted, the others
-// are dropped. It sets asked when the first one begins.
+// passMessages copies a client's messages to the request body until the connection ends. Unless all is set, it drops
+// those after the first. It sets asked when the first one starts.
 func passMessages(conn *websocket.Conn, to *io.PipeWriter, all bool, asked *atomic.Bool) {
 	for {
 		_, message, err := conn.NextReader()
@@ -136,8 +136,8 @@ func passMessages(conn *websocket.Conn, to *io.PipeWriter, all bool, asked *atom
 	}
 }
 
-// socketRequest makes the request for the API. Scripts in browsers can set only one header: the list of
-// protocols. So the client's token is in there, after the word Bearer, or in a cookie.
+// socketRequest builds the HTTP request for the API. The only header that browser scripts can set is the protocol
+// list, so the client's token is there, after the word Bearer, or in a cookie.
 func socketRequest(ctx context.Context, r *http.Request, body io.ReadCloser) *http.Request {
 	out := r.Clone(ctx)
 	out.Method, out.Body, out.ContentLength = http.MethodPost, body, -1
@@ -155,35 +155,37 @@ func socketRequest(ctx context.Context, r *http.Request, body io.ReadCloser) *ht
 	return out
 }
 
-// socketAnswer sends each line of an answer as a message. The status and the headers are lost, because a
-// WebSocket has none; the text of an error has its code.
-type socketAnswer struct {
+// socketResponse sends each line of a response as a message. The HTTP status and headers are lost, because a WebSocket
+// has none, but the JSON of an error includes its code.
+type socketResponse struct {
 	conn    *websocket.Conn
 	header  http.Header
-	message io.WriteCloser // nil: none has begun
+	message io.WriteCloser // the message being written, or nil
 	// muted drops further messages, because the error of a canceled request would look final to the client.
 	muted atomic.Bool
 }
 
 // Header implements http.ResponseWriter.
-func (a *socketAnswer) Header() http.Header { return a.header }
+func (a *socketResponse) Header() http.Header { return a.header }
 
 // WriteHeader implements http.ResponseWriter.
-func (a *socketAnswer) WriteHeader(int) {}
+func (a *socketResponse) WriteHeader(int) {}
 
 // Flush implements http.Flusher. A message is sent when it is complete.
-func (a *socketAnswer) Flush() {}
+func (a *socketResponse) Flush() {}
 
 // SetReadDeadline is for http.ResponseController.
-func (a *socketAnswer) SetReadDeadline(t time.Time) error { return a.conn.NetConn().SetReadDeadline(t) }
+func (a *socketResponse) SetReadDeadline(t time.Time) error {
+	return a.conn.NetConn().SetReadDeadline(t)
+}
 
 // SetWriteDeadline is for http.ResponseController.
-func (a *socketAnswer) SetWriteDeadline(t time.Time) error {
+func (a *socketResponse) SetWriteDeadline(t time.Time) error {
 	return a.conn.NetConn().SetWriteDeadline(t)
 }
 
 // Write implements http.ResponseWriter.
-func (a *socketAnswer) Write(b []byte) (n int, err error) {
+func (a *socketResponse) Write(b []byte) (n int, err error) {
 	for n < len(b) {
 		line, _, complete := bytes.Cut(b[n:], []byte("\n"))
 		if a.message == nil && len(line) > 0 {
@@ -210,8 +212,8 @@ func (a *socketAnswer) Write(b []byte) (n int, err error) {
 	return n, nil
 }
 
-// end sends what is left of a message.
-func (a *socketAnswer) end() (err error) {
+// end finishes the message being written.
+func (a *socketResponse) end() (err error) {
 	if a.message != nil {
 		err = a.message.Close()
 		a.message = nil

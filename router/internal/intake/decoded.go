@@ -23,8 +23,8 @@ const (
 	messageBytes = 320
 	// elementBytes is the memory for any other element of a list, including the copies that a growing slice leaves.
 	elementBytes = 64
-	// rejectedFrom is the decoded size from which a request is rejected if memory is short. A smaller one is
-	// only counted: it can wait for admission, or it is a batch of calls that must not fail together.
+	// rejectedFrom is the decoded size at which a request is rejected if memory is short. A smaller one is only
+	// counted: it can wait for admission later, or it is a batch of calls that must not fail together.
 	rejectedFrom = 1 << 20
 )
 

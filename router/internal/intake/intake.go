@@ -2,14 +2,14 @@
 //
 // A transport announces the length of a body, and lets the client send the rest once the body is admitted.
 //
-// # Rules
+// # Invariants
 //
 //   - A body is admitted as a whole, and admission waits only for other bodies. So every admitted body can
 //     finish, and there is no deadlock.
-//   - Connections take turns, and the bodies in transit on one connection get at most half of the memory.
-//   - What a client sends before admission is the backlog. If that is full, bodies are rejected, first those
-//     of the connections with most of it.
-//   - A body that stalls is evicted if others need its memory. A slow client loses nothing otherwise.
+//   - Connections are served round-robin, and one connection's bodies in transit get at most half of the memory.
+//   - Bytes that a client sends before admission form the backlog. If it is full, bodies are rejected, starting with
+//     the connections that hold most of it.
+//   - A body that stalls is evicted only if others need its memory.
 //
 // A complete body then needs memory for its decoded form: see Decoded.
 //
@@ -24,10 +24,10 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 )
 
-// Free is the size up to which a body needs no admission: the router admits such a request soon enough.
+// Free is the size up to which a body needs no admission here: the router's own admission comes soon enough.
 const Free = 16 << 10
 
-// JSONCopies is how often a body in JSON is in memory on its way through the gateway.
+// JSONCopies is how many copies of a JSON body exist while it passes through the gateway.
 const JSONCopies = 3
 
 const (
@@ -35,8 +35,8 @@ const (
 	// progressBytes in that time.
 	stallAfter    = 3 * time.Second
 	progressBytes = 64 << 10
-	// patience applies instead if only bodies of the same connection wait. It is also how long a complete
-	// body keeps others waiting: a call such as Lock may take hours.
+	// patience replaces stallAfter if only bodies of the same connection are waiting. It also limits how long a
+	// complete body may block others: a call such as Lock may take hours.
 	patience   = 10 * time.Second
 	sweepEvery = time.Second / 2
 	// bodyOverhead is what a body in the backlog costs besides its data.
@@ -48,15 +48,15 @@ const (
 // Gate admits the request bodies of a node. A nil Gate has no limit, and returns nil senders.
 type Gate struct {
 	memory *budget.Broker
-	share  int64 // for admitted bodies
-	// Above backlogSoft only connections with less than their fair part may add to the backlog.
+	share  int64 // the limit for admitted bodies
+	// Above backlogSoft, only connections below their fair share may add to the backlog. Above backlogHard, none may.
 	backlogSoft, backlogHard int64
 
 	mu       sync.Mutex
 	reserved int64              // guarded by mu
 	backlog  int64              // guarded by mu
 	admitted map[*Body]struct{} // guarded by mu
-	turns    []*Sender          // guarded by mu: those with waiting bodies
+	turns    []*Sender          // guarded by mu: the round-robin queue of senders with waiting bodies
 	sweeping bool               // guarded by mu: a timer will call sweep
 }
 
@@ -96,7 +96,7 @@ type Sender struct {
 	waiting   []*Body
 	inTransit int64 // reserved for incomplete bodies
 	backlog   int64
-	progress  int64     // bytes since moved
+	progress  int64     // bytes received since the time in moved
 	moved     time.Time // when it last delivered progressBytes
 }
 
@@ -114,7 +114,7 @@ const (
 	waiting state = iota
 	inTransit
 	complete
-	detached // complete, and only counted
+	detached // complete; still charged to the budget, but no longer to Gate.share
 	ended
 )
 
@@ -190,7 +190,7 @@ func (b *Body) Complete() bool {
 	switch b.state {
 	case ended:
 		return false
-	case waiting: // it fitted into the window
+	case waiting: // it fit into the flow control window
 		b.end()
 		b.state, b.bytes = detached, 0
 	case inTransit:
@@ -251,7 +251,7 @@ func (b *Body) end() {
 	b.countBacklog()
 }
 
-// next returns the position of the sender whose turn it is, or -1 if all wait for their own bodies.
+// next returns the index in turns of the next sender to admit, or -1 if each is blocked by its own bodies in transit.
 func (g *Gate) next() int {
 	return slices.IndexFunc(g.turns, func(s *Sender) bool {
 		return s.inTransit == 0 || s.inTransit+s.waiting[0].bytes <= g.share/2

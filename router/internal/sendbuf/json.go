@@ -14,13 +14,13 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// jsonCopies is how much memory an answer in JSON takes, in bytes for each of the message: the message
-// itself, and the text while it grows.
+// jsonCopies is the memory that a JSON response takes per byte of its protobuf message: the decoded message, and the
+// growing text buffer.
 const jsonCopies = 4
 
-// Translated is an interceptor of the gateway's connection to this node. The gateway has the whole answer in
-// memory, and then its JSON form. The memory for these is taken before the answer is decoded, at once or not at all,
-// because its bytes are there already. It is given back at the end of the HTTP request.
+// Translated is a client interceptor for the gateway's loopback connection. The gateway holds the whole response in
+// memory, and then its JSON form. The memory for both is reserved before the response is decoded, without waiting,
+// because its bytes have already arrived. It is released when the HTTP request ends.
 func (u *Tracker) Translated(
 	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
 	opts ...grpc.CallOption,
@@ -66,10 +66,10 @@ func (c *clientConn) reserve(bytes int64) error {
 	return nil
 }
 
-// writtenBytes is how much of an answer is written before it counts as moved.
+// writtenBytes is how much of a response must be written to count as progress.
 const writtenBytes = 64 << 10
 
-// movingWriter notes that a client takes its answer.
+// movingWriter records a client's progress in reading its response.
 type movingWriter struct {
 	http.ResponseWriter
 	conn *clientConn
@@ -78,7 +78,7 @@ type movingWriter struct {
 // Unwrap is for http.ResponseController.
 func (w movingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-// Flush implements http.Flusher, which gRPC wants.
+// Flush implements http.Flusher, which gRPC requires.
 func (w movingWriter) Flush() { _ = http.NewResponseController(w.ResponseWriter).Flush() }
 
 // Write implements http.ResponseWriter.
@@ -96,7 +96,7 @@ func (w movingWriter) Write(b []byte) (n int, err error) {
 	return n + part, err
 }
 
-// moved notes that the client takes its answers.
+// moved records that the client is still reading its responses.
 func (c *clientConn) moved() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

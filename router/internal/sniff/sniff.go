@@ -17,7 +17,7 @@ type Conn struct {
 	closed func()
 }
 
-// OnClose has the first Close call f. Only a matcher may call it, and only one.
+// OnClose registers f to run on the first Close. Only a matcher may call it, and only once per connection.
 func (c *Conn) OnClose(f func()) { c.closed = sync.OnceFunc(f) }
 
 // Close implements net.Conn.
@@ -65,7 +65,7 @@ type Mux struct {
 	root    net.Listener
 	timeout time.Duration
 	routes  []*route
-	done    chan struct{} // closed when Serve accepts no more
+	done    chan struct{} // closed when Serve stops accepting
 }
 
 // New makes a Mux. After timeout, a connection is matched by the bytes that it has sent so far.
