@@ -33,16 +33,16 @@ type Node struct {
 	Name       string
 	PeerURLs   []string
 	ClientURLs []string
-	// DiskID names the data directory with which the node first registered. Before that it is 0. It never
+	// DiskID identifies the data directory with which the node first registered, and is 0 until then. It never
 	// changes: a node that returns with another disk is another node.
 	DiskID uint64
-	// Incarnation is the incarnation of the node's newest process.
+	// Incarnation counts the node's starts, as of its latest registration.
 	Incarnation uint64
 	Labels      map[string]string
 	// State is the state that the operator wants for the node.
 	State pontoonpb.NodeState
-	// Features are what the node's release has, and earlier ones do not. Nothing is decided by it: see
-	// features.go.
+	// Features lists what the node's release supports beyond earlier ones. A feature may be used only once the
+	// catalog has enabled it: see features.go.
 	Features []string
 }
 
@@ -53,7 +53,7 @@ type Bootstrap struct {
 	Ranges []*ids.Descriptor
 	// Auth are the users and roles of an imported history; nil: there are none.
 	Auth *auth.State
-	// Settings are the first values of settings, by name.
+	// Settings are the initial cluster settings, by name.
 	Settings map[string][]byte
 }
 
@@ -74,7 +74,7 @@ type Catalog struct {
 	nextJob         uint64
 	holds           map[uint64]Hold
 	auth            *auth.State
-	inForce         []string // features, see features.go
+	inForce         []string // the enabled features; see features.go
 	// rules caches the rules among the settings, if rulesRead is set.
 	rules     *rule.Set
 	rulesRead bool
@@ -115,7 +115,7 @@ func empty() *Catalog {
 // Sequencer returns the sequencer's part of the catalog.
 func (k *Catalog) Sequencer() sequencer.State { return k.sequencer }
 
-// Floor returns F, the logical compaction floor; NoFloor before the first compaction.
+// Floor returns the compaction revision that clients see, or NoFloor before the first compaction.
 func (k *Catalog) Floor() ids.Revision { return k.floor }
 
 // SettingsVersion counts the changes of settings.
@@ -159,19 +159,18 @@ func (k *Catalog) Jobs() []Job {
 	return slices.SortedFunc(maps.Values(k.jobs), func(a, b Job) int { return cmp.Compare(a.ID, b.ID) })
 }
 
-// Result is the answer to the proposer of a command.
+// Result is returned to the proposer of a command.
 type Result struct {
-	// Err is a gRPC status. It says why the command had no effect. Every replica refuses the command in the
-	// same way.
+	// Err is a gRPC status that says why the command had no effect. Every replica rejects a command in the same way.
 	Err error
 	// FirstRange is the first of the range ids that AllocateRanges reserved.
 	FirstRange ids.RangeID
 	// Job is the id of the new job.
 	Job uint64
-	// Held is the revision that a hold keeps.
+	// Held is the revision whose history a hold protects from garbage collection.
 	Held ids.Revision
-	// AuthResponse is etcd's response to a change of users and roles, without its header. Before it is sent,
-	// the sequencer's fence has to be at AuthFence.
+	// AuthResponse is etcd's response to a change of users and roles, without its header. It may be sent only once
+	// the sequencer rejects requests that were authorized at a version below AuthFence.
 	AuthResponse proto.Message
 	AuthFence    uint64
 	AuthVersion  uint64 // of users and roles after the change
@@ -266,8 +265,8 @@ func (k *Catalog) registerNode(n Node) (Result, []Record) {
 	return Result{}, []Record{nodeRecord(n)}
 }
 
-// addNode adds a node that will join later. A known node is changed: it gets other URLs, if it has never
-// started, or a learner is promoted.
+// addNode adds a node that will join later. For a known node, it updates the peer URLs if the node has never started,
+// or promotes it if it is a learner.
 func (k *Catalog) addNode(n Node) (Result, []Record) {
 	if n.ID == 0 || len(n.PeerURLs) == 0 {
 		return Result{
@@ -299,8 +298,9 @@ func (k *Catalog) addNode(n Node) (Result, []Record) {
 	return Result{}, []Record{nodeRecord(n)}
 }
 
-// checkJoiningName refuses the name of a node that has yet to start. Only the log can order two nodes that join at
-// once. Replicas of an earlier release would accept the name, so the check waits for a feature of this release.
+// checkJoiningName rejects a name that a member that has not started yet already has. Only the log can order two
+// nodes that join concurrently. Replicas of an earlier release would accept the name, so the check is gated on a
+// feature of this release.
 func (k *Catalog) checkJoiningName(name string) error {
 	if name == "" || !k.Has(FeatureManualPlacement) {
 		return nil
@@ -374,7 +374,7 @@ func (k *Catalog) CheckDisk(id ids.NodeID, disk uint64) error {
 	return DiskError(id, old.Name, old.DiskID, disk)
 }
 
-// DiskError says that a node has come with another disk than the known one, and what to do.
+// DiskError is the rejection of a node that returned with a different data directory. It includes the remedy.
 func DiskError(id ids.NodeID, name string, known, came uint64) error {
 	return rejection.Errorf(rejection.OtherDisk,
 		"pontoon: node %v %s "+rejection.OtherDiskText+" %x and came with disk %x: its data directory was lost or replaced; "+

@@ -44,7 +44,7 @@ func (j *Job) Span() ids.Span { return ids.Span{Start: []byte(j.Start), End: []b
 // IsPin reports whether the job has an expiry, and no work of its own.
 func (j *Job) IsPin() bool { return !j.Until.IsZero() }
 
-// putJob adds a job. One for a span replaces an older one of its kind for the same span.
+// putJob adds a job. A job with a span replaces an older one of the same kind and span.
 func (k *Catalog) putJob(j Job) (Result, []Record) {
 	var records []Record
 	for _, old := range k.Jobs() {

@@ -18,7 +18,8 @@ const (
 	reservedLabels = "pontoon."
 )
 
-// Relabeled returns a node with some of its labels changed, or why that is refused. An empty value removes a label.
+// Relabeled returns a node with some of its labels changed, or an error if the change is invalid. An empty value
+// removes a label.
 func (k *Catalog) Relabeled(id ids.NodeID, changes map[string]string) (Node, error) {
 	if err := k.needs(FeatureManualPlacement); err != nil {
 		return Node{}, err

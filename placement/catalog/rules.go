@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Rules returns the placement rules in force. Those of a restored cluster count before its first leader has
+// Rules returns the effective placement rules. Those of a restored cluster apply even before its first leader has
 // enabled the features.
 func (k *Catalog) Rules() *rule.Set {
 	if !k.Has(FeatureRules) && !k.IsNew() {
@@ -55,8 +55,8 @@ func (k *Catalog) putSetting(s *pontoonpb.SettingRecord) (Result, []Record) {
 	return Result{}, []Record{k.counters(), settingRecord(s)}
 }
 
-// changeRules makes all changes of a put, or none. A removed rule leaves no record, so the number of records is
-// bounded too.
+// changeRules applies all the rule changes of a setting, or none. A removed rule leaves no record, so the number of
+// records is bounded too.
 func (k *Catalog) changeRules(s *pontoonpb.SettingRecord) (Result, []Record) {
 	changes, err := rule.Expand(s.GetName(), s.GetValue())
 	if err != nil {

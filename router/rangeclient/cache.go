@@ -13,21 +13,21 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// cache maps keys to ranges. Lookups take no lock: they read an immutable B-tree. An update publishes a new
-// tree, which shares all but one path with the old one. The cache may be out of date, because ranges refuse
+// cache maps keys to ranges. Lookups take no lock: they read an immutable B-tree. An update publishes a new tree,
+// which shares all but one path with the old one. It is safe for the cache to be stale, because ranges reject
 // requests for keys that are not theirs.
 type cache struct {
 	self  ids.NodeID
 	table atomic.Pointer[table] // a snapshot of draft
 	mu    sync.Mutex
 	draft *table // guarded by mu
-	// doubted has the routes that were forgotten since the directory was last asked. A local replica that still
-	// reports such a generation may have been left behind.
+	// doubted has the descriptors that were evicted as wrong since the last directory lookup. A local replica that
+	// still reports such a generation may be stale, so it must not refill the cache.
 	doubted map[ids.RangeID]*ids.Descriptor // guarded by mu
 	exposed exposed
 }
 
-// table has routes by start key. They are disjoint, with gaps.
+// table holds routes by start key. They do not overlap, but may leave gaps.
 type table = btree.BTreeG[tableEntry]
 
 type tableEntry struct {
@@ -35,13 +35,12 @@ type tableEntry struct {
 	route *Route
 }
 
-// Route is one range as the client knows it.
+// Route is a cached range descriptor, with a hint about its leader.
 type Route struct {
 	desc *ids.Descriptor
 	// local says that this node has a replica to read from.
 	local bool
-	// leader is the node that probably leads the range, or 0 if that is unknown. Answers and errors correct
-	// it.
+	// leader is the node that probably leads the range, or 0 if that is unknown. Responses and errors update it.
 	leader atomic.Uint64
 	// unreachable has a bit for each of desc.Replicas to which a request could not be sent.
 	unreachable atomic.Uint64
@@ -151,11 +150,11 @@ func (c *cache) gaps(span ids.Span) (gaps []ids.Span) {
 	return gaps
 }
 
-// learnMax bounds the descriptors that are added under one hold of the lock, for which Raft workers may wait.
+// learnMax limits the descriptors that are added per lock acquisition, because Raft workers may wait for the lock.
 const learnMax = 256
 
-// learn takes over descriptors that are newer than the cached ones of their spans. It reports whether
-// anything changed.
+// learn caches the descriptors that are newer than the cached ones for their spans. It reports whether anything
+// changed.
 func (c *cache) learn(ds []*ids.Descriptor) (changed bool) {
 	for part := range slices.Chunk(ds, learnMax) {
 		if !slices.ContainsFunc(part, c.lacks) {
@@ -223,7 +222,7 @@ func (c *cache) routes() (all []*Route) {
 	return all
 }
 
-// forget removes a route that was wrong, if no newer one is known. The next lookup then asks the directory.
+// forget evicts a route that was wrong, unless a newer one has replaced it. The next lookup then asks the directory.
 func (c *cache) forget(r *Route) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -237,7 +236,7 @@ func (c *cache) forget(r *Route) {
 	}
 }
 
-// undoubted returns the descriptors without those that were forgotten.
+// undoubted filters out the descriptors that are no newer than one that forget has evicted.
 func (c *cache) undoubted(ds []*ids.Descriptor) []*ids.Descriptor {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -247,14 +246,14 @@ func (c *cache) undoubted(ds []*ids.Descriptor) []*ids.Descriptor {
 	})
 }
 
-// doubts returns the forgotten descriptors.
+// doubts returns the descriptors that forget has evicted.
 func (c *cache) doubts() []*ids.Descriptor {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Collect(maps.Values(c.doubted))
 }
 
-// trust ends doubts about which the directory has been asked.
+// trust removes descriptors from doubted once the directory has been asked about them.
 func (c *cache) trust(ds []*ids.Descriptor) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

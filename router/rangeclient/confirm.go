@@ -17,10 +17,11 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// confirmer gets claims from the leaders of ranges. It has the queues of all nodes, including this one.
+// confirmer fetches claims from range leaders. A claim is a revision and a log index: a replica that has applied the
+// index has every write up to the revision. The confirmer has queues for each node, including this one.
 type confirmer struct {
 	client  *Client
-	timeout time.Duration // of one batch; its readers try again until their own time is up
+	timeout time.Duration // per batch; readers retry until their own deadline
 	mu      struct {
 		sync.RWMutex
 		queues map[queueKey]*queue
@@ -40,7 +41,7 @@ func (c *confirmer) init(client *Client) {
 	c.mu.queues = make(map[queueKey]*queue)
 }
 
-// ticket is a reader's place in a batch.
+// ticket identifies a reader's item in a batch.
 type ticket struct {
 	batch *batch // nil: the reader needs no claim
 	item  int
@@ -60,8 +61,8 @@ func (c *Client) askLeader(r *Route, attempt int) ticket {
 	return c.confirms.join(r.desc.ID, r.desc.Generation, c.leaderOf(r, attempt))
 }
 
-// askLeaders is askLeader for all ranges of a request, and appends the tickets. It sends nothing until all
-// have joined, so that each leader's node gets one call.
+// askLeaders is askLeader for all ranges of a request, and appends the tickets. It sends nothing until all are
+// queued, so that each leader's node gets one call.
 func (c *Client) askLeaders(tickets []ticket, routes []*Route, attempt int) []ticket {
 	queues := make([]*queue, 0, 8)
 	for _, r := range routes {
@@ -94,7 +95,7 @@ func (c *confirmer) joinAll(items []confirmItem, leader ids.NodeID) []ticket {
 	return out
 }
 
-// wait returns the claim.
+// wait blocks until the batch has ended, and returns the claim.
 func (t ticket) wait(ctx context.Context) (rangegroup.Claim, error) {
 	b := t.batch
 	select {
@@ -155,7 +156,7 @@ func (c *confirmer) close() {
 	}
 }
 
-// confirmHere asks the local leaders.
+// confirmHere fetches a batch's claims from the leaders on this node.
 func (q *queue) confirmHere(b *batch) {
 	b.proof = q.client.prover().Offer()
 	var left atomic.Int64
@@ -191,7 +192,7 @@ func (b *batch) wireItems() []*pontoonpb.ConfirmItem {
 	return out
 }
 
-// confirmThere asks another node.
+// confirmThere fetches a batch's claims from another node.
 func (q *queue) confirmThere(b *batch) {
 	c := q.client
 	b.proof = c.prover().Offer()
@@ -210,7 +211,7 @@ func (q *queue) confirmThere(b *batch) {
 	})
 }
 
-// decode reads the claims that another node made, and notes them for serializable reads.
+// decode parses the claims that another node made, and caches them for serializable reads.
 func (c *confirmer) decode(items []confirmItem, reply []byte) ([]rangegroup.Claim, []error, error) {
 	var r pontoonpb.ConfirmReply
 	if err := proto.Unmarshal(reply, &r); err != nil {
@@ -235,8 +236,8 @@ func (c *confirmer) decode(items []confirmItem, reply []byte) ([]rangegroup.Clai
 			Generation: ids.Generation(res.GetGeneration()), Floor: ids.Revision(res.GetFloor()),
 			At: time.Now(), Locked: decodeLocked(res.GetLocked()), Fence: res.GetAuthFence(),
 		}
-		// Serializable reads use noted claims without asking a leader. So only the part that no transaction
-		// can change is noted.
+		// Serializable reads use cached claims without asking a leader, so cache only the part that no undecided
+		// transaction can change.
 		safe := claims[i]
 		safe.Revision, safe.Locked = safe.Safe(), nil
 		c.client.ranges.Note(items[i].id, safe)

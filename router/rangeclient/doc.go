@@ -1,10 +1,10 @@
-// Package rangeclient sends requests to the ranges that hold their keys, wherever these are. It has the cache
-// of ranges and their leaders, the retries, and the reads that nodes do for each other. In CockroachDB, this
-// is the DistSender.
+// Package rangeclient sends requests to the ranges that hold their keys, on whichever node. It has the cache of
+// ranges and their leaders, the retry logic, and the reads that nodes serve for each other. It corresponds to
+// CockroachDB's DistSender.
 //
-// Each node has one Client. Package router uses it to serve etcd's API, package rangefeed to find the events
-// for watchers, and packages txn and lease to reach ranges and other nodes. A Client stores no data: package
-// rangegroup has the replicas. It does not limit how many requests are under way either: package router does.
+// Each node has one Client. Package router uses it to serve etcd's API, package rangefeed to find the events for
+// watchers, and packages txn and lease to reach ranges and other nodes. The replicas are in package rangegroup, and
+// admission control is in package router.
 //
 // # A put
 //
@@ -29,39 +29,41 @@
 //	     read both at 50 ──┬─ replica here ─────► wait for index i or j ────► Ranges.Read ──┬──► response
 //	                       └─ no replica here ──► CallRange to a node that has one ─────────┘
 //
-// Each leader makes its claim after the read has arrived. So every write that completed before the read is at
-// or below the least revision of the claims. Reads that wait for claims of the same leader's node share one
-// call. If an undecided transaction has locked some of the keys, the read first sends a Settle to the leader.
+// A claim says that a replica that has applied the index has every write up to the revision. Each leader makes its
+// claim after the read has arrived, so every write that completed before the read is at or below the lowest revision
+// of the claims. Reads that need claims from the same node share one call. If an undecided transaction has locked
+// some of the keys, the read first sends a Settle to the leader.
 //
 // A linearizable read of one key begins as a Get, which needs no goroutine of its own. Gets of ranges without a
 // replica here share one call to their leaders' node.
 //
-// # What the caller has to do
+// # Setup and shutdown
 //
-//  1. New makes a Client. Deps.Ranges is a *rangegroup.Host. Sender wraps the transport: each Call constant
+//  1. New creates a Client. Deps.Ranges is a *rangegroup.Host. Sender wraps the transport: each Call constant
 //     belongs to a transport.Method, and NotSent reports transport.ErrNotSent.
 //  2. The transport's handler for MethodRange is Host.HandleRange(client.ServeRead), and that for MethodGets
 //     is HandleGets. PeerRestarted is called for each new process of another node.
 //  3. Close comes after everything that uses the client, and before the range host is closed.
 //
-// All methods may be called from any goroutine. Those with a context may block until it ends. Go, Claims and
-// ServeRead do not block: they answer through a callback, often from another goroutine. Callbacks that the
+// A Client is safe for concurrent use. Methods that take a context may block until it is done. Go, Claims and
+// ServeRead do not block: they respond through a callback, often from another goroutine. The callbacks that the
 // client passes to Ranges and to Sender do not block either.
 //
-// # Rules
+// # Invariants
 //
-//   - A mutation is never executed twice. It is sent to one node at a time, and sent again only if the error
-//     proves that the last attempt had no effect. Otherwise the caller gets etcd's "outcome unknown".
+//   - A mutation is never executed twice. It is sent to one node at a time, and retried only if the error proves that
+//     the last attempt had no effect. Otherwise the caller gets one of etcd's timeout errors, which mean that the
+//     outcome is unknown.
 //   - These errors prove it: NotLeaderError, WrongRangeError, NotAppendedError and UnavailableError of
 //     package ids, an unknown route or leader, and a call that the transport never sent.
-//   - Reads, and those steps of a transaction that may be repeated, are also sent again after other errors: a
-//     lost connection, an AmbiguousError, or a leader that does not answer in time.
-//   - Nothing is sent again after a gRPC status, or when the request's own time is up. No error that a client
-//     sees has a text on which etcd's client would repeat a mutation by itself.
-//   - The cache of ranges is only a hint. Every call names the generation of its range, and the range refuses
-//     it if the keys have moved.
+//   - Reads and idempotent transaction steps are also retried after a lost connection, an AmbiguousError, or a leader
+//     that does not respond in time.
+//   - Nothing is retried after a gRPC status, or after the request's deadline. Clients never see an error message
+//     that would make etcd's client retry a mutation automatically.
+//   - The range cache is only a hint. Every call names the generation of its range, and the range rejects it if the
+//     keys have moved.
 //   - A read uses only claims that were asked for after it arrived. Serializable reads may use older ones.
-//   - Slowness adds no calls. A wait is given up only if it is much longer than comparable ones, or after two
+//   - Slowness adds no calls. A wait is abandoned only if it is much longer than comparable ones, or after two
 //     election timeouts.
 //   - The revision of a response is at least what clients of this node have seen. A serializable read without
 //     quorum is the exception: it only includes what they have seen of its own ranges.

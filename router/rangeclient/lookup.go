@@ -21,17 +21,17 @@ type spanDirectory interface {
 	Lookup(ctx context.Context, spans []ids.Span) ([]*ids.Descriptor, error)
 }
 
-// spanRanges is the same for Ranges.
+// spanRanges is a Ranges that finds local replicas by key.
 type spanRanges interface {
 	DescriptorsAround(span ids.Span) []*ids.Descriptor
 }
 
 const (
-	// lookupSpansMax bounds a batch. Further misses wait for it all the same, and then try again.
+	// lookupSpansMax limits the spans of a batch. Misses that do not fit wait for it anyway, and then retry.
 	lookupSpansMax = 4096
 	// unreachablePause limits the lookups for a range whose replicas are all unreachable, which may last for hours.
 	unreachablePause = time.Second
-	// warmUpTimeout bounds the read of the whole directory, and is the least pause after one has failed.
+	// warmUpTimeout limits the read of the whole directory, and is also the backoff after a failed one.
 	warmUpTimeout = time.Minute
 )
 
@@ -137,7 +137,7 @@ func (c *Client) lookUp(ctx context.Context, l *lookup) error {
 	defer cancel()
 	err := c.askDirectory(ctx, coalesce(spans))
 	if err != nil {
-		c.cache.learn(c.localDescriptors(spans)) // a doubted replica is better than no route
+		c.cache.learn(c.localDescriptors(spans)) // a possibly stale descriptor is better than no route
 	}
 	c.cache.trust(doubts)
 	return err

@@ -18,14 +18,14 @@ import (
 // sent when the current one has returned. So batches grow with the load. On a slow network the next one is sent
 // earlier: see package pace.
 //
-//	reader ──► next batch ──(none in flight)──► sent ──► answered: all its readers continue
+//	reader ──► next batch ──(none in flight)──► sent ──► response: all its readers continue
 //
-// A reader uses only a batch that was not sent yet when the reader arrived. So the leader makes the claim
-// after that, and this is what makes reads linearizable.
+// A reader only joins a batch that has not been sent yet. So the leader makes the claim after the read started, which
+// is what makes reads linearizable.
 
 var errClosed error = &ids.UnavailableError{Reason: "shutting down"}
 
-// batch is what one call asks for: claims, or gets that the other node serves.
+// batch is the content of one call: requests for claims, or gets for the other node to serve.
 type batch struct {
 	// Guarded by the queue until the batch is sent, then fixed.
 	items []confirmItem
@@ -38,7 +38,7 @@ type batch struct {
 	sent   time.Time
 	ctx    context.Context // of the call to another node
 	cancel context.CancelFunc
-	proof  *vouch.Proof // began after all readers had joined; nil: the leader proves the claims
+	proof  *vouch.Proof // started after all readers had joined; if nil, the leader obtains the proof
 
 	// Written before done is closed, read after. If err is set, the others must not be read.
 	ended   time.Time
@@ -77,20 +77,21 @@ func (b *batch) add(it confirmItem) int {
 type queue struct {
 	queueKey
 	client   *Client
-	send     func(*batch) // begins a call that ends with finish
+	send     func(*batch) // starts a call, which must end in finish
 	timeout  time.Duration
 	patience pace.Patience
 	mu       struct {
 		sync.Mutex
 		waiting []*batch // not sent yet; all but the last are full
-		flying  []*batch // oldest first
+		flying  []*batch // in flight, oldest first
 		sending bool     // a goroutine is in pump's loop
 		window  pace.Window
-		stuckAt time.Time // from then on the batches in flight count as stuck, and another may overtake them
+		stuckAt time.Time // after this time, another batch may overtake those in flight
 		timer   *time.Timer
 		wakeAt  time.Time // of the timer; zero: it is not running
 		closed  bool
-		// restarts counts the processes of the node. unsupported says that the current one lacks the call.
+		// restarts counts the node's restarts. unsupported means that its current process does not implement the
+		// call.
 		restarts    int
 		unsupported bool
 	}
@@ -127,8 +128,7 @@ func (q *queue) openLocked() *batch {
 	return b
 }
 
-// pump sends the waiting batches, as long as they may be sent. Only one goroutine is in the loop, and it
-// sends for all.
+// pump sends as many waiting batches as may be sent. Only one goroutine at a time runs the loop, on behalf of all.
 func (q *queue) pump() {
 	q.mu.Lock()
 	for len(q.mu.waiting) > 0 && !q.mu.sending && q.mayLocked() {
@@ -180,7 +180,7 @@ func (q *queue) call(b *batch, m proto.Message, done func(reply []byte, err erro
 	q.client.sender.Go(b.ctx, q.node, q.kind, payload, done)
 }
 
-// finish ends a batch, unless the batch has timed out before.
+// finish completes a batch, unless it has already timed out.
 func (q *queue) finish(b *batch, claims []rangegroup.Claim, errs []error, err error) {
 	q.mu.Lock()
 	i := slices.Index(q.mu.flying, b)
@@ -199,7 +199,7 @@ func (q *queue) finish(b *batch, claims []rangegroup.Claim, errs []error, err er
 	q.pump()
 }
 
-// end lets all readers of a batch continue.
+// end wakes all readers of a batch.
 func (q *queue) end(b *batch, err error) {
 	if b.cancel != nil {
 		b.cancel()

@@ -25,7 +25,7 @@ type reader struct {
 	t      timing
 	ctx    deadlineContext
 
-	reported   ids.Revision // the greatest revision that this node had reported when the read began
+	reported   ids.Revision // the highest revision that this node had shown to clients when the read began
 	localTries int          // attempts of a serializable read with local claims
 
 	routes  []*Route
@@ -33,13 +33,12 @@ type reader struct {
 	claims  []rangegroup.Claim
 	settles []*settlement // by part; nil: nothing is locked
 	parts   []eval.Part
-	// lagging has the ranges whose local replicas had not applied in time what this read needs. Other nodes
-	// read these.
+	// lagging has the ranges whose local replicas did not catch up in time for this read. Other nodes serve those.
 	lagging      []ids.RangeID
 	gaveUp       int // how often waiting for a local replica has timed out
 	replicaCtx   deadlineContext
 	some         some
-	countsFailed bool // other nodes are not asked for sums again; see counts.go
+	countsFailed bool // a batched count failed, so do not try another; see counts.go
 	// Most reads cover one range. Its state is kept here, which saves allocations.
 	one struct {
 		routes  [1]*Route
@@ -49,7 +48,7 @@ type reader struct {
 	}
 }
 
-// Read executes a range request that has passed the checks. The response's header has only the revision.
+// Read executes a validated Range request. The response's header has only the revision.
 func (c *Client) Read(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	if isGet(req) && resumed(ctx, req) == nil {
 		answer := make(chan *pb.RangeResponse, 1)
@@ -69,7 +68,7 @@ func (c *Client) Read(ctx context.Context, req *pb.RangeRequest) (*pb.RangeRespo
 	return resp, err
 }
 
-// read is Read within a bound. The response is nil if the bound is exceeded.
+// read is Read with a memory limit. The response is nil if the limit is exceeded.
 func (c *Client) read(
 	ctx context.Context, req *pb.RangeRequest, bound some,
 ) (resp *pb.RangeResponse, _ some, err error) {
@@ -104,8 +103,8 @@ func (c *Client) read(
 	return resp, rd.some, nil
 }
 
-// untilDone repeats an attempt until it succeeds, fails for good, or the time is up. try returns the range
-// and the node that its error comes from.
+// untilDone retries an attempt until it succeeds, fails permanently or times out. try returns the range and the node
+// that its error comes from.
 func (rd *reader) untilDone(try func(attempt int) (*Route, ids.NodeID, error)) error {
 	for attempt := 0; ; attempt++ {
 		r, asked, err := try(attempt)
@@ -137,7 +136,7 @@ func (rd *reader) untilDone(try func(attempt int) (*Route, ids.NodeID, error)) e
 	}
 }
 
-// linearizable is one attempt. It gets new claims of all ranges, then reads every part at the least of their
+// linearizable makes one attempt. It fetches new claims for all ranges, then reads every part at the lowest of their
 // revisions.
 func (rd *reader) linearizable(attempt int) (*Route, ids.NodeID, error) {
 	client := rd.client
@@ -166,7 +165,7 @@ func (rd *reader) linearizable(attempt int) (*Route, ids.NodeID, error) {
 	return rd.readAtClaims()
 }
 
-// readAtClaims reads every part at the least revision of the claims.
+// readAtClaims reads every part at the lowest revision of the claims.
 func (rd *reader) readAtClaims() (*Route, ids.NodeID, error) {
 	current, floor := rd.claims[0].Revision, rd.claims[0].Floor
 	for _, c := range rd.claims[1:] {
@@ -184,9 +183,9 @@ func (rd *reader) readAtClaims() (*Route, ids.NodeID, error) {
 	return rd.readParts(at)
 }
 
-// readParts reads all parts at a revision. First it asks other nodes for the parts without a local replica,
-// and leaders about locked parts, all at once. Then it reads the local parts one after the other, in the
-// order in which the limit is applied. So once the limit is reached, later parts need only be counted.
+// readParts reads all parts at a revision. First it concurrently requests the parts without a local replica from
+// other nodes, and asks leaders to settle locked parts. Then it reads the local parts one at a time, in the order in
+// which the limit applies, so that once it is reached, later parts need only be counted.
 func (rd *reader) readParts(at ids.Revision) (*Route, ids.NodeID, error) {
 	if invariants.Enabled {
 		invariants.Must(checkRoutes(rd.span, rd.routes))
@@ -270,14 +269,14 @@ type remoteParts struct {
 	answers map[int]chan answer
 	asked   map[int]ids.NodeID
 	at      ids.Revision
-	next    int // the parts before it, in the order of reading, are local or were asked for
+	next    int // in reading order, earlier parts are local or already requested
 
 	counts   remoteCounts
 	counting bool // no more keys are needed
 	ahead    int  // limits the calls in flight while keys are needed, if there are counts
 }
 
-// ask asks for the parts without a local replica: all of them, or as many as the read's bound allows.
+// ask requests the parts without a local replica: all of them, or as many as the read's memory limit allows.
 func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err error) {
 	for n := len(rd.routes); p.next < n && len(p.answers) < rd.some.ahead(n); p.next++ {
 		i := p.next
@@ -296,7 +295,7 @@ func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err erro
 		}
 		node := rd.client.leaderOf(r, rd.t.attempts)
 		if node == rd.client.self {
-			return r, node, errNoLeader // same as in ask
+			return r, node, errNoLeader // as in reader.ask
 		}
 		call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, rd.req, callPart{
 			auth: permittedBy(&rd.ctx), trace: rd.client.traceOf(&rd.ctx), at: p.at, span: rd.sub(i),
@@ -346,9 +345,9 @@ func (p *remoteParts) take(rd *reader, i int) (asked ids.NodeID, err error) {
 	}
 }
 
-// forward lets another node execute a read of one range: the range's leader, or any replica if the read is
-// serializable. The other node does not know which revisions clients of this node have seen. If its answer is
-// too old for them, forward repeats the read as a linearizable one.
+// forward sends a single-range read to another node: the range's leader, or any replica if the read is serializable.
+// That node does not know which revisions this node's clients have seen. If its response is too old for them, forward
+// repeats the read as a linearizable one.
 func (rd *reader) forward(attempt int) (*Route, ids.NodeID, error) {
 	r, asked, err := rd.ask(rd.req, attempt)
 	behind := rd.req.Serializable && (err == nil && !rd.recentEnough(rd.t.revision) ||
@@ -361,7 +360,7 @@ func (rd *reader) forward(attempt int) (*Route, ids.NodeID, error) {
 	return rd.ask(newest, attempt)
 }
 
-// ask lets another node execute a read of one range.
+// ask sends a single-range read to another node.
 func (rd *reader) ask(req *pb.RangeRequest, attempt int) (*Route, ids.NodeID, error) {
 	client, r, ctx := rd.client, rd.routes[0], &rd.ctx
 	node := client.leaderOf(r, attempt)
@@ -389,7 +388,7 @@ func (rd *reader) ask(req *pb.RangeRequest, attempt int) (*Route, ids.NodeID, er
 	return nil, 0, nil
 }
 
-// readThere lets another node read a range, or a part of it, and waits for the answer.
+// readThere has another node read a range, or a part of it, and waits for the response.
 func (c *Client) readThere(
 	ctx *deadlineContext, r *Route, node ids.NodeID, req *pb.RangeRequest, part callPart,
 ) (*pb.RangeResponse, error) {

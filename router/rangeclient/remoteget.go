@@ -25,8 +25,8 @@ import (
 //
 //	getThere ─► queue ─► CallGets ─► HandleGets ─► claims ─► reads ─► one reply ─► deliverGets
 //
-// The reply waits for all its gets, so the other node declines any that would hold it up or not fit. Read repeats
-// those in calls of their own.
+// The reply waits for all its gets, so the other node declines any that would delay it or not fit. Read retries those
+// in separate calls.
 
 const (
 	// A batch is full with this many gets, or this many bytes of requests.
@@ -112,14 +112,14 @@ func decodeGets(reply []byte, gets int) ([]*pontoonpb.GetResult, error) {
 	return r.Results, nil
 }
 
-// deliverGets ends the reads of a batch of gets that has ended.
+// deliverGets hands the results of a completed batch to its gets.
 func (c *Client) deliverGets(b *batch) {
 	c.remote.outstanding.Add(-int64(len(b.gets)))
 	c.runGets(b.gets, func(gets []*Get) {
 		for _, g := range gets {
 			resp, err := b.response(g.item)
 			if err == nil {
-				err = g.ctx.Err() // Read has logged a request that its client gave up
+				err = g.ctx.Err() // if its client has canceled, Read has already logged the request
 			}
 			if err != nil {
 				c.HandleError(err, g.route, g.asked)
@@ -267,7 +267,7 @@ func declined(err error) *pontoonpb.Error {
 }
 
 // readForOthers is readWhenApplied for the gets of other nodes, whose replies wait meanwhile. If the replica takes
-// much longer than others do, it declines the gets, and declines later ones at once until the replica has caught up.
+// much longer than others do, it declines the gets, and immediately declines later ones until it has caught up.
 func (c *Client) readForOthers(b *batch, gets []*Get) {
 	r, g, begun := &c.remote, gets[0], time.Now()
 	id, index := g.of.id, b.claims[g.item].Index

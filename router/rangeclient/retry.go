@@ -10,11 +10,11 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Policy says after an error whether a request is sent again, and whether that happens at once.
+// Policy decides whether a request is retried after an error, and whether the backoff can be skipped.
 type Policy func(err error) (again, now bool)
 
-// Retry calls try until it succeeds, the policy ends it, or ctx ends. It returns the last error. Puts and
-// reads have loops of their own, which allocate nothing.
+// Retry calls try until it succeeds, the policy gives up, or ctx is done. It returns the last error. Puts and reads
+// have their own loops, which do not allocate.
 func Retry(ctx context.Context, p Policy, try func(attempt int) error) error {
 	for attempt := 0; ; attempt++ {
 		err := try(attempt)
@@ -31,7 +31,7 @@ func Retry(ctx context.Context, p Policy, try func(attempt int) error) error {
 	}
 }
 
-// Always is the policy of requests that end only with their context.
+// Always is the policy that retries until the context is done.
 func Always(error) (again, now bool) { return true, false }
 
 // Final marks an error after which Retry does not try again, whatever the policy is.
@@ -39,7 +39,7 @@ func Final(err error) error { return &finalError{err} }
 
 type finalError struct{ error }
 
-// hopsMax is how often a request follows hints to a leader without a pause.
+// hopsMax is how many leader hints a request follows without a backoff.
 const hopsMax = 3
 
 // pause returns how long to wait before the next attempt. The first attempts that follow a hint do not wait.
@@ -53,7 +53,7 @@ func pause(attempt int, now bool) time.Duration {
 	return d/2 + rand.N(d/2+1)
 }
 
-// target is the range and the node that a request is sent to. It has the policies of requests to ranges.
+// target is the range and the node that a request is sent to. Its methods are the retry policies of such requests.
 type target struct {
 	client *Client
 	route  *Route // nil: the range is unknown

@@ -20,9 +20,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// readOnlyTxn executes a Txn over several ranges that does not write. It takes no locks: like a read, it gets
-// claims of all its ranges, and reads everything at the least of their revisions. The response is nil if the
-// Txn would have to write.
+// readOnlyTxn executes a read-only cross-range Txn. It takes no locks: like a read, it fetches claims for all its
+// ranges, and reads everything at the lowest of their revisions. The response is nil if the Txn would write.
 func (c *Client) readOnlyTxn(
 	ctx context.Context, req *pb.TxnRequest, spans []ids.Span, memory *eval.Allowance, t *timing,
 ) (proto.Message, error) {
@@ -40,7 +39,7 @@ func (c *Client) readOnlyTxn(
 		}
 		res, err := eval.Txn(&env, req)
 		if leased || err == nil && res.Mutates {
-			return nil // only ReadTxn can ask for such a Txn
+			return nil // only ReadTxn passes a Txn that may write
 		}
 		resp = res.Response
 		return err
@@ -88,16 +87,16 @@ func (c *Client) ReadTxn(ctx context.Context, req *pb.TxnRequest) (resp *pb.TxnR
 	return msg.(*pb.TxnResponse), true, nil
 }
 
-// roTxn is the eval.Pager for the revision at which a Txn reads. It uses the routes, claims, clock and context
-// of reader.
+// roTxn is an eval.Pager at the revision of a read-only Txn. It uses the routes, claims, timings and context of
+// reader.
 type roTxn struct {
 	reader
 	op    proto.Message
 	spans []ids.Span // everything that the Txn may read
 
 	at, floor ids.Revision
-	// early has reads of single keys that other nodes were asked for before the Txn needs them. So a Txn with
-	// many keys waits for one round trip, not for one after the other.
+	// early has single keys that are being prefetched from other nodes, so that a Txn with many keys waits for one
+	// round trip instead of one per key.
 	early map[string]*otherRead
 	// The range and the node that the error of a read comes from.
 	failed *Route
@@ -200,13 +199,13 @@ func (x *roTxn) routeOf(key []byte) *Route {
 	return nil
 }
 
-// earlyBytes limits the answers that one Txn keeps before it needs them.
+// earlyBytes limits the prefetched responses that one Txn keeps.
 const earlyBytes = 4 << 20
 
-// errNotKept stands for an early answer beyond earlyBytes. The key is read again when it is needed.
+// errNotKept replaces a prefetched response beyond earlyBytes. The key is read again when it is needed.
 var errNotKept = errors.New("the answer was not kept")
 
-// askEarly asks other nodes for the single keys that have no local replica.
+// askEarly prefetches the single keys that have no local replica.
 func (x *roTxn) askEarly() {
 	x.early = nil
 	var plan eval.Plan
@@ -225,20 +224,20 @@ func (x *roTxn) askEarly() {
 	}
 }
 
-// otherRead is a read by another node, which runs until its answer is taken.
+// otherRead is an asynchronous read on another node.
 type otherRead struct {
 	asked  ids.NodeID
 	values bool        // the keys have their values
-	answer chan answer // has a buffer for one answer
+	answer chan answer // capacity 1
 	taken  bool
-	resp   pb.RangeResponse // More is set if the other node has cut it short
+	resp   pb.RangeResponse // More is set if the other node truncated it
 }
 
-// askOther asks another node for a page or a count, as eval.Pager defines them. If room is set, the answer
-// is subtracted from it, and dropped if it does not fit.
+// askOther requests a page or a count, as eval.Pager defines them, from another node. If room is set, the size of the
+// response is subtracted from it, and a response that does not fit is dropped.
 func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, q eval.Query, room *atomic.Int64) *otherRead {
-	// The call has the span of the part. The request's own span only has to be valid. Unless q is KeysOnly,
-	// the values of a span are read, because without them the leases would be missing too.
+	// The call carries the part's span, so the request's own span only has to be valid. Unless q is KeysOnly, a
+	// span's values are read too, because a keys-only response omits the leases.
 	req := &pb.RangeRequest{
 		Key: []byte{0}, RangeEnd: []byte{0}, Limit: q.Limit, CountOnly: q.CountOnly, KeysOnly: q.KeysOnly,
 		MinModRevision: q.MinMod, MaxModRevision: q.MaxMod, MinCreateRevision: q.MinCreate, MaxCreateRevision: q.MaxCreate,
@@ -274,7 +273,7 @@ func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, q eval.Query, ro
 	return o
 }
 
-// takeOther waits for the answer to askOther. It may be called again for the same read.
+// takeOther waits for the response to askOther. It may be called again for the same read.
 func (x *roTxn) takeOther(r *Route, o *otherRead) (*pb.RangeResponse, error) {
 	if o.taken {
 		return &o.resp, nil
@@ -356,7 +355,7 @@ func (x *roTxn) Page(s ids.Span, at ids.Revision, q eval.Query) (kvs []*mvccpb.K
 	return part.KVs, int64(len(part.KVs)) >= q.Limit || sizeOf(part.KVs) > q.Bytes, nil
 }
 
-// countsAhead is how many ranges count their keys for one Txn at a time.
+// countsAhead limits the ranges that count keys for one Txn concurrently.
 const countsAhead = 32
 
 // Count implements eval.Pager.

@@ -21,7 +21,7 @@ var errNoLeader = errors.New("no leader is known for the range")
 // errExpired is the error if a request, or one of its waits, has timed out.
 var errExpired error = expired{}
 
-// expired is the type of errExpired. For another node it equals context.DeadlineExceeded, so a client there
+// expired is the type of errExpired. Sent to another node, it becomes context.DeadlineExceeded, so a client there
 // gets etcd's timeout error.
 type expired struct{}
 
@@ -78,8 +78,8 @@ func (c *Client) Leader(key []byte) (span ids.Span, leader ids.NodeID) {
 	return r.desc.Span, 0
 }
 
-// Avoid names the slow or leaving nodes that lead nothing, replacing the previous ones. The cache forgets that they led.
-// Otherwise the first request to each of their former ranges would wait for their redirect.
+// Avoid sets the nodes that lead no range because they are slow or draining, and clears the leader hints that name
+// them. Otherwise the first request to each of their former ranges would wait for their redirect.
 func (c *Client) Avoid(nodes []ids.NodeID) {
 	c.avoided.Store(&nodes)
 	for _, n := range nodes {
@@ -90,8 +90,7 @@ func (c *Client) Avoid(nodes []ids.NodeID) {
 	}
 }
 
-// guessLeader returns one replica of a range after the other, by attempt. The first round skips avoided
-// nodes.
+// guessLeader returns a different replica of a range for each attempt, in turn. The first round skips avoided nodes.
 func (c *Client) guessLeader(r *Route, attempt int) ids.NodeID {
 	replicas := r.desc.Replicas
 	if avoided := c.avoided.Load(); avoided != nil && attempt < len(replicas) {
@@ -104,8 +103,8 @@ func (c *Client) guessLeader(r *Route, attempt int) ids.NodeID {
 	return replicas[attempt%len(replicas)].Node
 }
 
-// leaderOf returns the probable leader of a range: the last known one, else the leader that the local replica
-// knows. If both are unknown, it returns one replica after the other, by attempt.
+// leaderOf returns the probable leader of a range: the cached hint, else the leader that the local replica knows,
+// else a guess that rotates with the attempt.
 func (c *Client) leaderOf(r *Route, attempt int) ids.NodeID {
 	if l := r.leader.Load(); l != 0 {
 		return ids.NodeID(l)
@@ -119,9 +118,8 @@ func (c *Client) leaderOf(r *Route, attempt int) ids.NodeID {
 	return c.guessLeader(r, attempt)
 }
 
-// handleError updates the cache from the error of a node that was asked for a range. If retry is set, the
-// request had no effect and may be sent again. If now is set, it should be sent again at once, because the
-// right node is known.
+// handleError updates the cache from the error that a node returned for a range. If retry is set, the request had no
+// effect and may be retried. If now is set, no backoff is needed, because the right node is known.
 func (c *Client) handleError(err error, r *Route, asked ids.NodeID) (retry, now bool) {
 	var (
 		notLeader   *ids.NotLeaderError
@@ -152,7 +150,7 @@ func (c *Client) handleError(err error, r *Route, asked ids.NodeID) (retry, now 
 	case errors.As(err, &notAppended), errors.As(err, &unavailable):
 		return true, false
 	case errors.As(err, &authOld):
-		return true, true // checkAgain was called
+		return true, true // checkAgain has authorized the request again
 	case errors.Is(err, ErrNoRoute):
 		return true, false
 	case errors.Is(err, errNoLeader):
@@ -167,8 +165,8 @@ func (c *Client) handleError(err error, r *Route, asked ids.NodeID) (retry, now 
 	return false, false
 }
 
-// handleReadError is handleError for requests that have no effect, or that may be executed twice. So it also
-// allows a retry after a lost connection or answer.
+// handleReadError is handleError for reads and idempotent requests, so it also allows a retry after a lost connection
+// or response.
 func (c *Client) handleReadError(err error, r *Route, asked ids.NodeID) (retry, now bool) {
 	if retry, now = c.handleError(err, r, asked); retry {
 		return retry, now
@@ -208,13 +206,12 @@ func IsStatus(err error) bool {
 	return ok
 }
 
-// IsContext reports whether an error says that the time of a request is up, or that its client has gone.
+// IsContext reports whether an error is a context's timeout or cancellation.
 func IsContext(err error) bool {
 	return errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 }
 
-// TimeoutError returns etcd's error for a request that has timed out. last is why it was not served until
-// then.
+// TimeoutError returns etcd's error for a request that has timed out. last is the error of its last attempt.
 func TimeoutError(ctx context.Context, last error) error {
 	var (
 		notLeader *ids.NotLeaderError
@@ -233,8 +230,8 @@ func TimeoutError(ctx context.Context, last error) error {
 	return rpctypes.ErrGRPCTimeoutDueToConnectionLost
 }
 
-// writeError returns the client's error for a mutation that is not tried again. remote says that another node
-// was asked last. If the connection to that node failed, the outcome is unknown.
+// writeError returns the client's error for a mutation that is not retried. remote means that the last attempt went
+// to another node, in which case a failed connection leaves the outcome unknown.
 func writeError(ctx context.Context, err error, remote bool) error {
 	var ambiguous *ids.AmbiguousError
 	switch {
@@ -250,7 +247,7 @@ func writeError(ctx context.Context, err error, remote bool) error {
 	return Safe(err)
 }
 
-// TxnError does the same for a transaction over several ranges.
+// TxnError returns the client's error for a failed cross-range transaction.
 func TxnError(ctx context.Context, err error) error {
 	if ids.Retryable(err) {
 		return TimeoutError(ctx, err)
@@ -258,8 +255,8 @@ func TxnError(ctx context.Context, err error) error {
 	return writeError(ctx, err, false)
 }
 
-// ReadError does the same for a read, and for requests that may be repeated like one. For these it does not
-// matter to the client whether an attempt had an effect.
+// ReadError returns the client's error for a failed read or idempotent request, for which it does not matter whether
+// an attempt had an effect.
 func ReadError(ctx context.Context, err error) error {
 	var ambiguous *ids.AmbiguousError
 	switch {
@@ -271,11 +268,10 @@ func ReadError(ctx context.Context, err error) error {
 	return Safe(err)
 }
 
-// repeating has the two texts on which etcd's client repeats a mutation, although that may have had an
-// effect.
+// repeating has the two messages on which etcd's client retries a mutation, even though it may have been applied.
 var repeating = []string{"there is no address available", "there is no connection available"}
 
-// Safe turns any error into a gRPC status. It changes texts that would make clients repeat the request.
+// Safe converts any error into a gRPC status. It replaces messages that would make clients retry a mutation.
 func Safe(err error) error {
 	s, ok := status.FromError(err)
 	if !ok {

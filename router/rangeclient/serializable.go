@@ -18,13 +18,14 @@ const (
 	freshBudget = 50 * time.Millisecond
 	// localTriesMax is how often a serializable read tries the local replicas before it relies on the leaders.
 	localTriesMax = 2
-	// sequencerLostAfter is the number of election timeouts after which a silent sequencer is not just failing over.
+	// sequencerLostAfter is the number of election timeouts after which an unreachable sequencer is not just failing
+	// over.
 	sequencerLostAfter = 4
 )
 
-// serializable is one attempt. It reads the local replicas at the newest revision that all their claims
-// cover, so it works even if no other node can be reached. It tries to renew old claims within a short time.
-// If the claims lack something that this node has reported, the read becomes linearizable.
+// serializable makes one attempt. It reads the local replicas at the newest revision that all their claims cover, so
+// it works even if no other node is reachable. It briefly tries to renew old claims. If the claims miss a revision
+// that this node has shown to clients, the read becomes linearizable.
 func (rd *reader) serializable(attempt int) (*Route, ids.NodeID, error) {
 	client := rd.client
 	if named := ids.Revision(rd.req.Revision); named > 0 && named < client.Compacted() {
@@ -64,8 +65,8 @@ func (rd *reader) serializable(attempt int) (*Route, ids.NodeID, error) {
 // recentEnough reports whether a serializable read may be served from the state at a revision. As in etcd, that
 // state has to include every revision that this node reported before the read.
 //
-// Without quorum, a range cannot prove that it had no writes up to a revision that came from another range. So
-// that reads stay available then, the state only has to include what this node reported about these ranges.
+// Without quorum, a range cannot prove that it had no writes up to a revision that came from another range. To keep
+// reads available then, the state only has to include what this node reported about these ranges.
 func (rd *reader) recentEnough(rev ids.Revision) bool {
 	switch named := ids.Revision(rd.req.Revision); {
 	case rev == 0:
@@ -80,8 +81,8 @@ func (rd *reader) recentEnough(rev ids.Revision) bool {
 	return rd.client.cutOff(rd.span) && rev >= rd.client.cache.exposedIn(rd.span)
 }
 
-// headerRevision returns the revision for the header of a read whose claims reach current. A read at a past
-// revision needs no recent claim, but its header must not go back.
+// headerRevision returns the header revision of a read whose claims reach current. A read at a past revision needs no
+// recent claim, but its header revision must not go backward.
 func (rd *reader) headerRevision(current ids.Revision) ids.Revision {
 	if rd.req.Revision > 0 {
 		return max(current, rd.reported)
@@ -99,7 +100,7 @@ func (c *Client) cutOff(span ids.Span) bool {
 	return ok && s.Silent() > sequencerLostAfter*c.cfg.ElectionTimeout
 }
 
-// MayLackQuorum reports whether this node is connected to no majority of a range's voters. It is only a hint: the
+// MayLackQuorum reports whether this node cannot reach a quorum of a range's voters. It is only a hint: the
 // descriptor may be stale, and other nodes may reach the voters.
 func (c *Client) MayLackQuorum(d *ids.Descriptor) bool {
 	connected := 0
@@ -152,8 +153,7 @@ func (c *Client) NoteEvent(key []byte, rev ids.Revision) {
 	c.cache.expose(rev, ids.Span{Start: key, End: key})
 }
 
-// freshen renews the claims of all parts within the budget. A claim that cannot be renewed in time stays as
-// it is.
+// freshen renews the claims of all parts within freshBudget. A claim that cannot be renewed in time is kept.
 func (rd *reader) freshen(attempt int) {
 	client := rd.client
 	begun := time.Now()

@@ -13,9 +13,8 @@ import (
 
 // Package txn finds ReadSome and ReadWithin by a type assertion, so their signatures must match its boundedReads.
 
-// ReadSome is Read for a caller that has memory for an answer of about most bytes. If the answer is larger,
-// the response is nil, and little more than that was in memory. each is then the average size of its keys
-// with their values.
+// ReadSome is Read with a memory limit of about most bytes. If the result is larger, it stops early and returns a nil
+// response, and each is the average size of the key-value pairs that it read.
 func (c *Client) ReadSome(
 	ctx context.Context, req *pb.RangeRequest, most int,
 ) (resp *pb.RangeResponse, each int, err error) {
@@ -26,8 +25,8 @@ func (c *Client) ReadSome(
 	return nil, s.have / max(s.keys, 1), err
 }
 
-// ReadWithin is ReadSome for a large answer, which may take several messages from other nodes. bytes is how
-// much was read: before a limit is applied to sorted keys, that is more than the response has.
+// ReadWithin is ReadSome for a large result, which may take several messages from other nodes. bytes is how much was
+// read, which exceeds the response's size if keys are sorted before the request's limit is applied.
 func (c *Client) ReadWithin(
 	ctx context.Context, req *pb.RangeRequest, most int,
 ) (resp *pb.RangeResponse, bytes int, err error) {
@@ -35,7 +34,7 @@ func (c *Client) ReadWithin(
 	return resp, s.have, err
 }
 
-// ReadPieces is Read for a large answer. It passes the keys to take in pieces of about some bytes, all at one
+// ReadPieces is Read for a large result. It passes the keys to take in chunks of about the given size, all at one
 // revision. The response has everything but the keys.
 func (c *Client) ReadPieces(
 	ctx context.Context, req *pb.RangeRequest, bytes int, take func([]*mvccpb.KeyValue) error,
@@ -52,23 +51,23 @@ func (c *Client) ReadPieces(
 	return resp, nil
 }
 
-// some bounds what a read has in memory. The zero value does not.
+// readLimit limits the bytes that a read holds in memory. The zero value means no limit.
 type some struct {
 	most, have int
 	keys       int
-	exceeded   bool // the answer is larger, so no more of it is read
-	// probe says that most is less than a message between nodes holds. Other nodes then stop there, too.
+	exceeded   bool // the result is larger than most, so reading has stopped
+	// probe means that most is smaller than one peer message, so other nodes should stop at the limit too.
 	probe bool
 }
 
-// readSome bounds the read, unless s.most is 0.
+// setLimit limits the read, unless l.most is 0.
 func (rd *reader) readSome(s some) {
 	if rd.some = s; s.most > 0 {
 		rd.q.Bytes, rd.q.Partial = s.most, true
 	}
 }
 
-// remoteBytes returns where other nodes may stop reading and counting; 0: nowhere.
+// remoteBytes returns the size at which other nodes may stop reading and counting, or 0 for no limit.
 func (s *some) remoteBytes() int {
 	if s.probe {
 		return s.most
@@ -91,7 +90,7 @@ func sizeOf(kvs []*mvccpb.KeyValue) (bytes int) {
 	return bytes
 }
 
-// add counts the keys of a part. It returns true if the answer is larger than wanted.
+// add counts the keys of a part. It returns true if the limit is exceeded.
 func (s *some) add(kvs []*mvccpb.KeyValue) bool {
 	if s.most == 0 {
 		return false
@@ -101,14 +100,14 @@ func (s *some) add(kvs []*mvccpb.KeyValue) bool {
 	return s.exceeded
 }
 
-// readRest asks another node for the keys that did not fit into its answer, unless the answer is larger than
-// wanted. It reads them at the revision of the first answer.
+// readRest fetches from another node the keys that did not fit into its first response, at the same revision. It
+// stops once the read's limit is exceeded.
 func (rd *reader) readRest(
 	ctx *deadlineContext, r *Route, node ids.NodeID, req *pb.RangeRequest, span ids.Span, at ids.Revision,
 	resp *pb.RangeResponse,
 ) error {
 	s, limit := &rd.some, eval.PlanRange(req).Limit
-	// If each answer holds only one large key, the other node always has more, even beyond the limit.
+	// If each response holds only one large key, the other node always reports more, even beyond the request's limit.
 	for last, have := resp.Kvs, s.have; resp.More && (limit == 0 || int64(len(resp.Kvs)) < limit); {
 		if have += sizeOf(last); s.most > 0 && (s.probe || have > s.most) {
 			s.exceeded = true

@@ -43,8 +43,8 @@ func (c *Client) Step(
 	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, again bool,
 ) error {
 	to := target{client: c}
-	lost := error(nil) // set if an attempt may have had its effect without an answer
-	refused := false   // the step is not for the range that has its key
+	lost := error(nil) // set if an attempt got no response, and so may have had an effect
+	refused := false   // the range that has the key does not own the whole step
 	policy := func(err error) (retry, now bool) {
 		retry, now = to.ifNotSent(err)
 		switch {
@@ -77,7 +77,7 @@ func (c *Client) Step(
 			return Final(&auth.RefusedError{Refusal: refusal})
 		}
 		if err == nil {
-			to.route.leader.CompareAndSwap(0, uint64(to.node)) // a correct guess brings no hint
+			to.route.leader.CompareAndSwap(0, uint64(to.node)) // a correct guess returns no hint, so cache it here
 		}
 		return err
 	})
@@ -87,8 +87,8 @@ func (c *Client) Step(
 	return stepError(ctx, err, lost)
 }
 
-// refused reports whether a range still refuses a step as not its own, and no newer route is known. Another
-// attempt would then get the same answer.
+// refused reports whether a range has rejected a step as not its own, and no newer route is known. A retry would then
+// fail in the same way.
 func (c *Client) refused(err error, r *Route, key []byte) bool {
 	var wrong *ids.WrongRangeError
 	if !errors.As(err, &wrong) || len(wrong.Descriptors) == 0 {
@@ -98,8 +98,8 @@ func (c *Client) refused(err error, r *Route, key []byte) bool {
 	return latest != nil && latest.desc.ID == r.desc.ID && latest.desc.Generation == r.desc.Generation
 }
 
-// stepError returns the error of a step. If an earlier attempt was lost, it may have had its effect. A later
-// refusal does not change that.
+// stepError returns the error of a step. If an earlier attempt was lost, the outcome is unknown, even if a later one
+// was rejected.
 func stepError(ctx context.Context, err, lost error) error {
 	var ambiguous *ids.AmbiguousError
 	switch {
@@ -115,8 +115,8 @@ func stepError(ctx context.Context, err, lost error) error {
 	return &ids.UnavailableError{Reason: err.Error()}
 }
 
-// send sends a step once. If the step may be repeated and the leader does not answer within the timeout of a
-// claim, send returns errExpired.
+// send sends a step once. If the step is idempotent and the leader does not respond within the confirmer's timeout,
+// send returns errExpired.
 func (c *Client) send(
 	ctx context.Context, r *Route, to ids.NodeID, kind pontoonpb.RangeCall_Kind, req, reply proto.Message,
 	again bool,
@@ -162,7 +162,7 @@ func (c *Client) send(
 	return nil
 }
 
-// take sets dst to the content of src, without copying what src refers to.
+// take makes dst a shallow copy of src.
 func take(dst, src proto.Message, r *Route) error {
 	d, s := dst.ProtoReflect(), src.ProtoReflect()
 	if d.Descriptor() != s.Descriptor() {
@@ -191,8 +191,8 @@ func (c *Client) NodeCall(
 // Alive implements txn.Net. This node itself always counts as alive.
 func (c *Client) Alive(id ids.NodeID) bool { return id == c.self || c.sender.Alive(id) }
 
-// MayBeLeaderless reports whether this node has a reason to doubt that the range of a key has a leader: it
-// knows of none, or the leader's node or half of the replicas' nodes are silent. It asks no other node.
+// MayBeLeaderless reports whether the range of a key may have no leader: none is known, or the leader's node or half
+// of the replicas' nodes are unreachable. It asks no other node.
 func (c *Client) MayBeLeaderless(key []byte) bool {
 	r := c.cache.lookup(key)
 	if _, leader := c.Leader(key); r == nil || leader == 0 || !c.Alive(leader) {

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// errSeveralRanges is the answer to a request over several ranges if it has no Txner.
+// errSeveralRanges is returned for a cross-range mutation that has no Txner.
 var errSeveralRanges = status.Error(codes.Unimplemented,
 	"pontoon: this node does not support cross-range writes")
 
@@ -30,32 +30,32 @@ func userSpan(key, rangeEnd []byte) ids.Span {
 	return ids.Span{Start: b[: len(key)+1 : len(key)+1], End: b}
 }
 
-// Mutation is a write request that goes to the leader of its range.
+// Mutation is a write request for the leader of its range.
 type Mutation struct {
 	Kind  pontoonpb.RangeCall_Kind
 	Op    proto.Message
-	Span  ids.Span   // everything that it may touch, as one span
-	Spans eval.Spans // the same in detail; txns only
-	// Txner executes the mutation if its keys lie in several ranges, or if it writes too much for one log
-	// entry. Nil: such a mutation is refused.
+	Span  ids.Span   // the smallest span that covers all keys it may touch
+	Spans eval.Spans // the individual spans; Txns only
+	// Txner executes the mutation if it spans several ranges, or writes too much for one log entry. If Txner is nil,
+	// such a mutation is rejected.
 	Txner Txner
-	// First is the first attempt, if there was one already and Failed has said that Write can continue.
+	// First is the fast path's failed attempt, if there was one and First.Failed has allowed a retry.
 	First *First
-	// Memory is for the response of a Txn that only reads; nil: no limit.
+	// Memory limits the response of a read-only Txn; nil means no limit.
 	Memory *eval.Allowance
 }
 
-// PutMutation makes a mutation of a request that has passed the checks.
+// PutMutation returns the Mutation for a validated Put.
 func PutMutation(r *pb.PutRequest) Mutation {
 	return Mutation{Kind: pontoonpb.RangeCall_PUT, Op: r, Span: userSpan(r.Key, nil)}
 }
 
-// DeleteMutation makes a mutation of a request that has passed the checks.
+// DeleteMutation returns the Mutation for a validated DeleteRange.
 func DeleteMutation(r *pb.DeleteRangeRequest) Mutation {
 	return Mutation{Kind: pontoonpb.RangeCall_DELETE_RANGE, Op: r, Span: userSpan(r.Key, r.RangeEnd)}
 }
 
-// TxnMutation makes a mutation of a request that has passed the checks. It may turn out to be a read.
+// TxnMutation returns the Mutation for a validated Txn, which may turn out to be read-only.
 func TxnMutation(r *pb.TxnRequest) Mutation {
 	m := Mutation{Kind: pontoonpb.RangeCall_TXN, Op: r, Spans: eval.TxnSpans(r)}
 	var any bool
@@ -66,7 +66,7 @@ func TxnMutation(r *pb.TxnRequest) Mutation {
 	return m
 }
 
-// response makes the empty response into which a reply is unmarshalled.
+// response returns an empty response of the right type to unmarshal into.
 func (m *Mutation) response() proto.Message {
 	switch m.Kind {
 	case pontoonpb.RangeCall_PUT:
@@ -77,8 +77,8 @@ func (m *Mutation) response() proto.Message {
 	return &pb.TxnResponse{}
 }
 
-// Write sends a mutation to the leader of its range until it is answered or its time is up. It also stops if
-// an attempt may have had an effect. So every attempt but the last is proven to have had none.
+// Write sends a mutation to the leader of its range, and retries until it gets a response or times out. It retries
+// only attempts that provably had no effect, so a mutation is applied at most once.
 func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, err error) {
 	t := timing{start: time.Now()}
 	defer func() {
@@ -106,7 +106,7 @@ func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, er
 		if r, err = c.route(ctx, m.Span.Start); err == nil {
 			t.on(r)
 			if m.Kind == pontoonpb.RangeCall_TXN && len(m.Spans.Writes) == 0 && len(m.Spans.Reads) > 0 {
-				// A Txn that only reads waits neither for the pipeline nor for locks.
+				// A read-only Txn is served like a read: it does not enter the write pipeline or take locks.
 				return c.readOnlyTxn(ctx, m.Op.(*pb.TxnRequest), m.Spans.Reads, m.Memory, &t)
 			}
 			if !m.Span.Empty() && !r.desc.Span.Covers(m.Span) {
@@ -157,7 +157,7 @@ func revisionOf(resp proto.Message) ids.Revision {
 	return 0
 }
 
-// attempt sends a request once. If the answer has no error, its message is set.
+// attempt sends a request once. On success, a.message is the response.
 func (c *Client) attempt(
 	ctx context.Context, w *waiter, m *Mutation, r *Route, to ids.NodeID,
 ) (a answer, outstanding bool) {
@@ -183,12 +183,12 @@ func (c *Client) attempt(
 	return a, false
 }
 
-// decisionGrace is how much longer than other requests a transaction over several ranges may take. Until its
-// normal time is up, it can still be given up without effect.
+// decisionGrace is how much longer than other requests a cross-range transaction may take. Until the normal timeout
+// it can still be aborted without effect.
 const decisionGrace = time.Second
 
-// overSeveral executes a request whose keys lie in several ranges, or which writes too much for one log
-// entry.
+// overSeveral executes a request as a distributed transaction, because it spans several ranges or writes too much for
+// one log entry.
 func (c *Client) overSeveral(ctx context.Context, m *Mutation, t *timing) (proto.Message, error) {
 	t.several = true
 	spans := m.Spans
@@ -198,7 +198,7 @@ func (c *Client) overSeveral(ctx context.Context, m *Mutation, t *timing) (proto
 	case m.Kind == pontoonpb.RangeCall_DELETE_RANGE:
 		spans = deleteSpans(m.Span)
 	}
-	// If the decision is requested at the last moment, its answer can still arrive.
+	// Leave time for the response to a Commit that is sent at the last moment.
 	timed, cancel := context.WithDeadline(ctx, t.start.Add(c.timeout+decisionGrace))
 	defer cancel()
 	resp := m.response()

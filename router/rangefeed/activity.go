@@ -8,19 +8,20 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// activityRetry is how long nodes are asked directly after the sequencer could not say which of them are quiet. It is
-// then unreachable from here, or of an earlier release.
+// activityRetry is how long nodes are asked for claims directly after the sequencer failed to report which of them
+// are idle. The sequencer is then unreachable from here, or runs an earlier release.
 const activityRetry = 30 * time.Second
 
-// activityCache lets all fan-ins of a node share the sequencer's record of activity, with one request in flight.
+// activityCache shares the sequencer's record of which nodes have written among all of a node's fan-ins, with one
+// request in flight.
 type activityCache struct {
-	ask func(done func(*nodeclaim.Activity)) // nil: there is no such record
+	ask func(done func(*nodeclaim.Activity)) // fetches the record; nil if that is not supported
 
 	mu      sync.Mutex
 	last    *nodeclaim.Activity
 	retryAt time.Time
 	asking  bool
-	waiting []activityWaiter // came after the request in flight was sent
+	waiting []activityWaiter // arrived after the request in flight was sent
 }
 
 type activityWaiter struct {
@@ -28,7 +29,8 @@ type activityWaiter struct {
 	done func(*nodeclaim.Activity)
 }
 
-// await calls done once: with a record that has reached a revision or was requested after the call, or with nil.
+// await calls done once: with a record that has reached the revision need or was requested after the call, or with
+// nil if there is none.
 func (c *activityCache) await(need ids.Revision, done func(*nodeclaim.Activity)) {
 	c.mu.Lock()
 	last := c.last

@@ -19,8 +19,9 @@ import (
 // the round trip of an earlier one.
 const pollsMax = 8
 
-// inStream carries the batches of all subscriptions to one other node. The answers to its polls are numbered and
-// handled in order. If one is lost, all subscriptions end, and their subscribers read what they missed from the history.
+// inStream receives the event batches of all subscriptions to one other node, by long polling. Responses are numbered
+// and handled in order. If one is lost, all subscriptions end, and their subscribers read what they missed from the
+// history.
 //
 // A node of an earlier release does not share streams. Each of its subscriptions has one, with the token 0.
 type inStream struct {
@@ -30,16 +31,16 @@ type inStream struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	mu     struct {
-		sync.Mutex        // held over calls of the sinks
+		sync.Mutex        // held while calling the sinks
 		id         uint64 // on the other node; 0: no subscription has been opened yet
 		ended      bool
 		narrow     bool // it has had a subscription to a part of a range
 		feeds      map[uint64]*remoteFeed
 		lastFeed   uint64
-		polls      int    // whose answers have not been handled
-		handled    uint64 // the number of the last answer
+		polls      int    // polls whose responses have not been handled
+		handled    uint64 // the number of the last response handled
 		early      map[uint64]*pontoonpb.FeedBatches
-		changed    []*pontoonpb.FeedPreviousSpan // for the next poll
+		changed    []*pontoonpb.FeedPreviousSpan // changes to send with the next poll
 		heard      time.Time
 	}
 }
@@ -63,8 +64,8 @@ func (in *inStream) add(f *remoteFeed, narrow bool) bool {
 	return !in.mu.ended
 }
 
-// begin is called with the stream's id from each answer to FeedOpen. Another id means that the other node has dropped
-// the stream with its subscriptions, and made a new one. It returns false if the stream has ended.
+// begin is called with the stream ID from each response to FeedOpen. A different ID means that the other node has
+// dropped the stream with its subscriptions, and created a new one. It returns false if the stream has ended.
 func (in *inStream) begin(id uint64) bool {
 	in.mu.Lock()
 	if in.mu.id == 0 && !in.mu.ended {
@@ -136,8 +137,8 @@ func (in *inStream) answered(b []byte, err error) {
 	in.poll()
 }
 
-// take handles an answer, and those that have overtaken it. It returns the subscriptions that the other node should
-// drop. ok is false if the stream has to end.
+// take handles a response, and any that overtook it. It returns the subscriptions that the other node should drop. ok
+// is false if the stream has to end.
 func (in *inStream) take(answer *pontoonpb.FeedBatches) (unknown []uint64, ok bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -167,8 +168,8 @@ func (in *inStream) take(answer *pontoonpb.FeedBatches) (unknown []uint64, ok bo
 	return unknown, len(in.mu.feeds) > 0
 }
 
-// deliverLocked passes a batch to its sink. The pieces of a large one are joined first: a reader that began between
-// them would take the earlier ones for part of the history, which a replica need not have yet.
+// deliverLocked passes a batch to its sink. The pieces of a large batch are joined first: a watcher that started
+// between them would expect the earlier ones in the history, which a replica may not have yet.
 func (in *inStream) deliverLocked(f *remoteFeed, b *pontoonpb.FeedBatch) {
 	if f.called = true; b.Ended != nil {
 		delete(in.mu.feeds, f.id)
@@ -193,7 +194,7 @@ func (in *inStream) deliverLocked(f *remoteFeed, b *pontoonpb.FeedBatch) {
 	f.sink.Batch(out)
 }
 
-// unsubscribe ends a feed for its subscriber.
+// unsubscribe ends a feed without notifying its sink.
 func (in *inStream) unsubscribe(f *remoteFeed) { in.drop(f, nil) }
 
 // drop ends a feed, and tells its sink the reason if there is one. The last feed ends the stream.
@@ -238,8 +239,8 @@ func (in *inStream) release() {
 	in.tellClosed(0)
 }
 
-// tellClosed tells the other node that a subscription has ended, or with 0 the stream. If that is lost, the node finds
-// out from its next batch, or from the lack of polls.
+// tellClosed tells the other node that a subscription has ended, or the whole stream if subscription is 0. If the
+// message is lost, the node finds out after its next batch, or when the polls stop.
 func (in *inStream) tellClosed(subscription uint64) {
 	in.mu.Lock()
 	id := in.mu.id
@@ -249,8 +250,9 @@ func (in *inStream) tellClosed(subscription uint64) {
 	}
 }
 
-// movable returns the feeds that have stayed long enough, or have lacked a claimed index for behindMax, and the time of
-// the last answer. claimed has the indexes that leaders have claimed since the last call.
+// movable returns the feeds that may move to another node: those older than stay, and those that have lagged behind a
+// claimed index for behindMax. It also returns the time of the last response. claimed has the indexes that leaders
+// have claimed since the last call.
 func (in *inStream) movable(stay time.Duration, claimed map[ids.RangeID]uint64) (feeds []*remoteFeed, heard time.Time) {
 	now := time.Now()
 	in.mu.Lock()

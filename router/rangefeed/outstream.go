@@ -14,10 +14,11 @@ import (
 	"github.com/pontoon-kv/pontoon/watch"
 )
 
-// hurryFor is how long a stream also reports entries without wanted events, after FeedOpen or FeedHurry.
+// hurryFor is how long after FeedOpen or FeedHurry a stream also reports log entries that have no events for the
+// subscriber. See Source.hurry.
 const hurryFor = 2 * time.Second
 
-// streamName is what the subscriptions that share a stream have in common. With the token 0 it is not shared.
+// streamName identifies the stream that a node's subscriptions share. A stream with the token 0 is not shared.
 type streamName struct {
 	from  ids.NodeID
 	token uint64
@@ -35,14 +36,14 @@ type outStream struct {
 		feeds  map[uint64]*servedFeed
 		queue  []queued
 		bytes  int
-		behind []*servedFeed // those whose position is beyond their last queued batch
-		due    bool          // something is worth an answer
+		behind []*servedFeed // feeds that have advanced beyond their last queued batch
+		due    bool          // there is something to send
 
 		polls    []func([]byte, error)
 		answers  uint64
-		pause    time.Duration // between answers, as the subscriber wants it
-		sent     time.Time     // the last answer
-		asked    time.Time     // the last poll, or an empty answer
+		pause    time.Duration // between responses, as the subscriber requests
+		sent     time.Time     // time of the last response
+		asked    time.Time     // time of the last poll or keep-alive response
 		hurryEnd time.Time
 		timer    *time.Timer // sends when the pause ends
 		armed    bool
@@ -53,11 +54,11 @@ type outStream struct {
 type servedFeed struct {
 	id   uint64
 	of   ids.RangeID
-	span ids.Span // of the wanted events; empty: all
+	span ids.Span // the keys whose events are wanted; empty means all
 	out  *outStream
 
 	// These are guarded by the stream's mu.
-	previous ids.Span // in which the events get their previous versions
+	previous ids.Span // the keys whose events get their previous versions
 	cancel   func()
 	index    uint64 // of the replica's last batch
 	resolved ids.Revision
@@ -126,8 +127,8 @@ func (f *servedFeed) Batch(b rangegroup.FeedBatch) {
 	out.sendLocked()
 }
 
-// queueLocked queues a batch, in pieces that fit into an answer. Only the last piece has the batch's index
-// and resolved revision.
+// queueLocked queues a batch, in pieces that each fit into a response. Only the last piece has the batch's index and
+// resolved revision.
 func (out *outStream) queueLocked(f *servedFeed, b rangegroup.FeedBatch) {
 	size, from := 0, 0
 	add := func(piece rangegroup.FeedBatch, more bool) {
@@ -193,8 +194,8 @@ func (out *outStream) hurry() {
 	out.sendLocked()
 }
 
-// sendLocked answers polls while something is due. An idle stream answers at once, and a busy one after its pause. A
-// backlog needs no pause.
+// sendLocked responds to polls while there is something to send. An idle stream responds immediately, and a busy one
+// after its pause, unless it has a backlog.
 func (out *outStream) sendLocked() {
 	for out.mu.due && len(out.mu.polls) > 0 {
 		pause := max(out.mu.pause, out.s.client.Pace().Spacing(1))
@@ -222,7 +223,7 @@ func (out *outStream) armLocked(wait time.Duration) {
 	out.mu.armed = true
 }
 
-// answerLocked answers the oldest poll with the head of the queue.
+// answerLocked responds to the oldest poll with the head of the queue.
 func (out *outStream) answerLocked() {
 	if out.token == 0 && len(out.mu.queue) > 0 && out.mu.queue[0].ended != nil {
 		out.failLocked(out.mu.queue[0].ended) // earlier releases know no other way to end a subscription
@@ -239,8 +240,8 @@ func (out *outStream) answerLocked() {
 	})
 }
 
-// takeLocked removes what fits into one answer from the queue. The positions of feeds without new events follow only
-// the whole queue, because they must not overtake the feeds' events.
+// takeLocked dequeues what fits into one response. The positions of feeds without new events are added only once the
+// queue is empty, because they must not overtake those feeds' events.
 func (out *outStream) takeLocked() []queued {
 	n, size := 0, 0
 	for ; n < len(out.mu.queue) && size < answerBytes && (out.token != 0 || out.mu.queue[n].ended == nil); n++ {
@@ -261,7 +262,7 @@ func (out *outStream) takeLocked() []queued {
 	return part
 }
 
-// encode converts batches to an answer, with the previous versions that are wanted.
+// encode converts batches to a response, and adds the requested previous versions.
 func (s *Source) encode(ctx context.Context, part []queued) *pontoonpb.FeedBatches {
 	out, a := &pontoonpb.FeedBatches{Batches: make([]*pontoonpb.FeedBatch, len(part))}, s.newAnswer(0)
 	for i, q := range part {
@@ -285,8 +286,8 @@ func (s *Source) encode(ctx context.Context, part []queued) *pontoonpb.FeedBatch
 	return out
 }
 
-// elsewhere runs work on another goroutine, if it would take the range's worker too long. If there is none, the
-// work runs here with a canceled context, so that it reads nothing.
+// elsewhere runs do on another goroutine, to keep it off the range's worker. If none is available, do runs here with
+// a canceled context, so that it reads nothing.
 func (out *outStream) elsewhere(do func(context.Context)) {
 	if !out.s.tasks.Run(do) {
 		ctx, cancel := context.WithCancel(context.Background())
@@ -310,7 +311,7 @@ func (out *outStream) failLocked(err error) {
 	}
 }
 
-// close ends a subscription, or with 0 the stream.
+// close ends a subscription, or the whole stream if subscription is 0.
 func (out *outStream) close(subscription uint64) {
 	if subscription == 0 {
 		out.end(errors.New("closed"))
@@ -351,8 +352,8 @@ func (out *outStream) end(err error) {
 	}
 }
 
-// keepAlive answers a poll if the stream has been idle for long. It returns false if the stream has failed or is no
-// longer polled.
+// keepAlive sends an empty response if a poll has waited for feedIdle. It returns false if the stream has failed or
+// is no longer polled.
 func (out *outStream) keepAlive() bool {
 	out.mu.Lock()
 	defer out.mu.Unlock()

@@ -19,7 +19,7 @@ import (
 
 // previousSink is a watch.Sink that has watchers with prev_kv.
 type previousSink interface {
-	// PreviousSpan covers the keys whose previous versions are wanted at present. It may be empty.
+	// PreviousSpan covers the keys whose previous versions are currently wanted. It may be empty.
 	PreviousSpan() ids.Span
 }
 
@@ -30,7 +30,7 @@ func previousSpan(sink watch.Sink) ids.Span {
 	return ids.Span{}
 }
 
-// The bounds of previousCache, in versions and in bytes of a version.
+// The limits of previousCache: its number of slots, and the size of one version.
 const (
 	cachedVersions = 1024
 	cachedBytesMax = 8 << 10
@@ -69,11 +69,11 @@ func (s *Source) VersionsWithPrevious(
 	return s.versions(ctx, d, pastOf(d, span, from, to, index), true, fn)
 }
 
-// suppliedBytesMax is the size beyond which previous versions do not grow an answer. It is well below the transport's
+// suppliedBytesMax is the response size beyond which no previous versions are added. It is well below the transport's
 // limit, and below what a fan-in accepts at once.
 const suppliedBytesMax = 3 * answerBytes
 
-// answer tracks the size of one answer with events of a range, and the time that it spends on previous versions.
+// answer tracks the size of one response with events, and the time spent reading previous versions for it.
 type answer struct {
 	s        *Source
 	id       ids.RangeID

@@ -49,7 +49,7 @@ func (s *Source) versionsLocal(ctx context.Context, past rangegroup.Past, previo
 	if !previous {
 		return s.feeds.Versions(ctx, past, fn)
 	}
-	var held *watch.Event // until the next event shows whether this is the oldest of its key
+	var held *watch.Event // delayed until the next event shows whether it is its key's oldest
 	more := true
 	err := s.feeds.Versions(ctx, past, func(ev *watch.Event) bool {
 		if held != nil {
@@ -131,8 +131,8 @@ func takePage(ask *pontoonpb.FeedVersions, h *pontoonpb.FeedHistory, fn func(*wa
 	return true, nil
 }
 
-// serveVersions answers with a page of history. base asks for the last version of each key at or below the
-// first revision, too.
+// serveVersions returns a page of history. If base is set, it includes each key's last version at or below the first
+// revision.
 func (s *Source) serveVersions(
 	ctx context.Context, v *pontoonpb.FeedVersions, base bool,
 ) (*pontoonpb.FeedHistory, error) {
@@ -140,7 +140,7 @@ func (s *Source) serveVersions(
 	return s.readPage(ctx, &a, v, base)
 }
 
-// readPage adds a page of history to an answer that is not full.
+// readPage adds a page of history to a response that is not full.
 func (s *Source) readPage(
 	ctx context.Context, a *answer, v *pontoonpb.FeedVersions, base bool,
 ) (*pontoonpb.FeedHistory, error) {

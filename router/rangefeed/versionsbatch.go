@@ -82,7 +82,7 @@ func (s *Source) VersionsAt(
 	return append(left, reads...), nil
 }
 
-// callBatch returns a node's answers to the first of some reads, or none if the call fails.
+// callBatch returns a node's responses to a prefix of asks, or none if the call fails.
 func (s *Source) callBatch(ctx context.Context, node ids.NodeID, asks []*pontoonpb.FeedVersions) []*pontoonpb.FeedHistory {
 	payload, err := proto.Marshal(&pontoonpb.FeedCall{VersionsBatch: &pontoonpb.FeedVersionsBatch{Reads: asks}})
 	if err != nil {
@@ -107,7 +107,7 @@ func (s *Source) callBatch(ctx context.Context, node ids.NodeID, asks []*pontoon
 	return nil
 }
 
-// serveBatch answers the reads of a batch in order, until the answer is full or has taken too long.
+// serveBatch serves the reads of a batch in order, until the response is full or has taken too long.
 func (s *Source) serveBatch(batch *pontoonpb.FeedVersionsBatch, reply func([]byte, error)) {
 	ok := s.tasks.Run(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, s.client.CallTimeout())
