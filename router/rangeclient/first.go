@@ -80,15 +80,15 @@ func (f *First) answered(b []byte, err error) {
 // Succeeded must be called before the client gets the response to a first attempt, so that later reads include it.
 func (f *First) Succeeded(resp proto.Message) { f.client.cache.exposed.note(revisionOf(resp), f.route) }
 
-// Failed says what follows from the error of a first attempt. If again is true, the attempt had no effect,
+// Failed says what follows from the error of a first attempt. If retry is true, the attempt had no effect,
 // and Write can continue. Otherwise final is the client's error.
-func (f *First) Failed(ctx context.Context, err error) (again bool, final error) {
+func (f *First) Failed(ctx context.Context, err error) (retry bool, final error) {
 	if errors.As(err, new(*ids.AuthOldError)) || rangegroup.ManyWrites(err) {
 		f.now = true
 		return true, nil
 	}
 	c := f.client
-	if again, f.now = c.handleError(err, f.route, f.asked); again {
+	if retry, f.now = c.handleError(err, f.route, f.asked); retry {
 		c.metrics.retries.Inc()
 		f.t.attempts, f.t.why = 1, err
 		return true, nil

@@ -37,7 +37,7 @@ type reader struct {
 	lagging      []ids.RangeID
 	gaveUp       int // how often waiting for a local replica has timed out
 	replicaCtx   deadlineContext
-	some         some
+	limit        readLimit
 	countsFailed bool // a batched count failed, so do not try another; see counts.go
 	// Most reads cover one range. Its state is kept here, which saves allocations.
 	one struct {
@@ -64,17 +64,17 @@ func (c *Client) Read(ctx context.Context, req *pb.RangeRequest) (*pb.RangeRespo
 			ctx = g.Resume(ctx)
 		}
 	}
-	resp, _, err := c.read(ctx, req, some{})
+	resp, _, err := c.read(ctx, req, readLimit{})
 	return resp, err
 }
 
 // read is Read with a memory limit. The response is nil if the limit is exceeded.
 func (c *Client) read(
-	ctx context.Context, req *pb.RangeRequest, bound some,
-) (resp *pb.RangeResponse, _ some, err error) {
+	ctx context.Context, req *pb.RangeRequest, limit readLimit,
+) (resp *pb.RangeResponse, _ readLimit, err error) {
 	rd := &reader{client: c, req: req, span: userSpan(req.Key, req.RangeEnd), q: eval.PlanRange(req)}
 	rd.reported = ids.Revision(c.answered.Load())
-	rd.readSome(bound)
+	rd.setLimit(limit)
 	rd.t.start = time.Now()
 	skip := 0
 	if g := resumed(ctx, req); g != nil {
@@ -93,14 +93,14 @@ func (c *Client) read(
 	})
 	rd.t.ranges = rd.routes
 	c.finish(ctx, &rd.t, req, err)
-	if err != nil || rd.some.exceeded {
-		return nil, rd.some, err
+	if err != nil || rd.limit.exceeded {
+		return nil, rd.limit, err
 	}
 	resp = eval.Assemble(req, rd.parts)
 	resp.Header.Revision = int64(rd.headerRevision(rd.t.revision))
 	c.cache.exposed.note(rd.t.revision, rd.routes...)
 	c.NoteAnswered(resp.Header.Revision)
-	return resp, rd.some, nil
+	return resp, rd.limit, nil
 }
 
 // untilDone retries an attempt until it succeeds, fails permanently or times out. try returns the range and the node
@@ -132,7 +132,7 @@ func (rd *reader) untilDone(try func(attempt int) (*Route, ids.NodeID, error)) e
 		if d := pause(attempt, now); d > 0 && !clock.Sleep(&rd.ctx, d) {
 			return TimeoutError(rd.ctx.Context, err)
 		}
-		rd.t.again(err)
+		rd.t.retrying(err)
 	}
 }
 
@@ -191,7 +191,7 @@ func (rd *reader) readParts(at ids.Revision) (*Route, ids.NodeID, error) {
 		invariants.Must(checkRoutes(rd.span, rd.routes))
 	}
 	n := len(rd.routes)
-	rd.some.have, rd.some.keys = 0, 0
+	rd.limit.have, rd.limit.keys = 0, 0
 	rd.parts = append(rd.parts[:0], make([]eval.Part, n)...)
 	remote := remoteParts{at: at, ahead: partsAhead, counting: rd.q.CountOnly}
 	remote.counts.ask(rd, at)
@@ -213,11 +213,11 @@ func (rd *reader) readParts(at ids.Revision) (*Route, ids.NodeID, error) {
 		} else if asked, err := remote.take(rd, i); err != nil {
 			return rd.routes[i], asked, err
 		}
-		if rd.some.add(rd.parts[i].KVs) {
+		if rd.limit.add(rd.parts[i].KVs) {
 			return nil, 0, nil
 		}
-		if rd.some.most > 0 {
-			q.Bytes = max(1, rd.some.most-rd.some.have)
+		if rd.limit.most > 0 {
+			q.Bytes = max(1, rd.limit.most-rd.limit.have)
 		}
 		if q.Limit > 0 {
 			if q.Limit -= int64(len(rd.parts[i].KVs)); q.Limit <= 0 {
@@ -278,7 +278,7 @@ type remoteParts struct {
 
 // ask requests the parts without a local replica: all of them, or as many as the read's memory limit allows.
 func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err error) {
-	for n := len(rd.routes); p.next < n && len(p.answers) < rd.some.ahead(n); p.next++ {
+	for n := len(rd.routes); p.next < n && len(p.answers) < rd.limit.ahead(n); p.next++ {
 		i := p.next
 		if rd.q.Reverse {
 			i = n - 1 - i
@@ -300,7 +300,7 @@ func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err erro
 		call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, rd.req, callPart{
 			auth: permittedBy(&rd.ctx), trace: rd.client.traceOf(&rd.ctx), at: p.at, span: rd.sub(i),
 			skipCount: rd.q.SkipCount || p.counts.has(i),
-			bytes:     rd.some.remoteBytes(),
+			bytes:     rd.limit.remoteBytes(),
 		})
 		if err != nil {
 			return r, node, err
@@ -369,8 +369,8 @@ func (rd *reader) ask(req *pb.RangeRequest, attempt int) (*Route, ids.NodeID, er
 		return r, node, errNoLeader
 	}
 	begun := time.Now()
-	rd.some.have, rd.some.keys = 0, 0
-	resp, err := client.readThere(ctx, r, node, req, callPart{bytes: rd.some.remoteBytes()})
+	rd.limit.have, rd.limit.keys = 0, 0
+	resp, err := client.readThere(ctx, r, node, req, callPart{bytes: rd.limit.remoteBytes()})
 	rd.t.remote.add(time.Since(begun), r, node)
 	if err != nil {
 		return r, node, err
@@ -382,7 +382,7 @@ func (rd *reader) ask(req *pb.RangeRequest, attempt int) (*Route, ids.NodeID, er
 	if err := rd.readRest(ctx, r, node, req, rd.span, at, resp); err != nil {
 		return r, node, err
 	}
-	rd.some.add(resp.Kvs)
+	rd.limit.add(resp.Kvs)
 	rd.parts = append(rd.parts[:0], eval.Part{KVs: resp.Kvs, Count: resp.Count})
 	rd.t.revision = ids.Revision(resp.Header.GetRevision())
 	return nil, 0, nil

@@ -11,7 +11,7 @@ import (
 )
 
 // Policy decides whether a request is retried after an error, and whether the backoff can be skipped.
-type Policy func(err error) (again, now bool)
+type Policy func(err error) (retry, now bool)
 
 // Retry calls try until it succeeds, the policy gives up, or ctx is done. It returns the last error. Puts and reads
 // have their own loops, which do not allocate.
@@ -24,15 +24,15 @@ func Retry(ctx context.Context, p Policy, try func(attempt int) error) error {
 		if last, ok := errors.AsType[*finalError](err); ok {
 			return last.error
 		}
-		again, now := p(err)
-		if d := pause(attempt, now); !again || ctx.Err() != nil || d > 0 && !clock.Sleep(ctx, d) {
+		retry, now := p(err)
+		if d := pause(attempt, now); !retry || ctx.Err() != nil || d > 0 && !clock.Sleep(ctx, d) {
 			return err
 		}
 	}
 }
 
 // Always is the policy that retries until the context is done.
-func Always(error) (again, now bool) { return true, false }
+func Always(error) (retry, now bool) { return true, false }
 
 // Final marks an error after which Retry does not try again, whatever the policy is.
 func Final(err error) error { return &finalError{err} }
@@ -71,11 +71,11 @@ func (t *target) find(ctx context.Context, key []byte, attempt int) (err error) 
 
 // ifNotSent is the policy of requests that must not be executed twice. They are sent again only if the error
 // proves that the last attempt had no effect.
-func (t *target) ifNotSent(err error) (again, now bool) {
+func (t *target) ifNotSent(err error) (retry, now bool) {
 	return t.client.handleError(err, t.route, t.node)
 }
 
 // idempotent is the policy of requests that have no effect, or that may be executed twice.
-func (t *target) idempotent(err error) (again, now bool) {
+func (t *target) idempotent(err error) (retry, now bool) {
 	return t.client.handleReadError(err, t.route, t.node)
 }

@@ -362,14 +362,14 @@ const countsAhead = 32
 func (x *roTxn) Count(shares []ids.Span, at ids.Revision) ([]int64, error) {
 	at = cmp.Or(at, x.at)
 	counts := make([]int64, 0, len(shares))
-	for some := range slices.Chunk(shares, countsAhead) {
+	for chunk := range slices.Chunk(shares, countsAhead) {
 		if err := x.ctx.Err(); err != nil {
 			return nil, err
 		}
 		ctx, q := x.ctx.real(), eval.Query{CountOnly: true}
-		others, parts, errs := make([]*otherRead, len(some)), make([]eval.Part, len(some)), make([]error, len(some))
+		others, parts, errs := make([]*otherRead, len(chunk)), make([]eval.Part, len(chunk)), make([]error, len(chunk))
 		var local sync.WaitGroup
-		for i, s := range some {
+		for i, s := range chunk {
 			if r := x.routeOf(s.Start); x.here(r) {
 				local.Go(func() { parts[i], errs[i] = x.client.ranges.Read(ctx, r.desc.ID, s, at, q) })
 			} else {
@@ -377,7 +377,7 @@ func (x *roTxn) Count(shares []ids.Span, at ids.Revision) ([]int64, error) {
 			}
 		}
 		local.Wait()
-		for i, s := range some {
+		for i, s := range chunk {
 			r := x.routeOf(s.Start)
 			if errs[i] != nil {
 				return nil, x.fail(r, x.client.self, errs[i])

@@ -32,8 +32,8 @@ type timing struct {
 
 func (t *timing) on(r *Route) { t.first = r }
 
-// again begins another attempt after one that has failed.
-func (t *timing) again(why error) {
+// retrying begins another attempt after one that has failed.
+func (t *timing) retrying(why error) {
 	t.sent, t.why = time.Now(), why
 	t.claim, t.settle, t.apply, t.read, t.remote = spent{}, spent{}, spent{}, spent{}, spent{}
 }

@@ -209,7 +209,7 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 	q.Limit, q.SkipCount = want+1, true
 	rd := st.reader(q)
 	if want > 1 {
-		rd.readSome(some{most: max(chunkExcess*st.chunkBytes, chunkExcessMin)})
+		rd.setLimit(readLimit{most: max(chunkExcess*st.chunkBytes, chunkExcessMin)})
 	}
 	defer rd.ctx.release()
 	if st.at == 0 {
@@ -236,8 +236,8 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 	if err != nil {
 		return nil, false, err
 	}
-	if rd.some.exceeded {
-		st.fewer = max(1, min(want, int64(rd.some.keys))/2)
+	if rd.limit.exceeded {
+		st.fewer = max(1, min(want, int64(rd.limit.keys))/2)
 		return nil, false, nil
 	}
 	st.client.cache.exposed.note(st.at, rd.routes...)

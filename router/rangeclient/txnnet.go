@@ -40,7 +40,7 @@ func (c *Client) Locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, 
 
 // Step implements txn.Net.
 func (c *Client) Step(
-	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, again bool,
+	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, idempotent bool,
 ) error {
 	to := target{client: c}
 	lost := error(nil) // set if an attempt got no response, and so may have had an effect
@@ -55,7 +55,7 @@ func (c *Client) Step(
 			refused, retry = true, false
 		case !retry && !IsStatus(err):
 			lost = err
-			if again {
+			if idempotent {
 				return to.idempotent(err)
 			}
 		}
@@ -72,7 +72,7 @@ func (c *Client) Step(
 			refused = true
 			return Final(&ids.WrongRangeError{Range: d.ID, Descriptors: []*ids.Descriptor{d}})
 		}
-		err := c.send(ctx, to.route, to.node, kind, req, reply, again)
+		err := c.send(ctx, to.route, to.node, kind, req, reply, idempotent)
 		if refusal := checkAgain(ctx, err); refusal != nil {
 			return Final(&auth.RefusedError{Refusal: refusal})
 		}
@@ -119,10 +119,10 @@ func stepError(ctx context.Context, err, lost error) error {
 // send returns errExpired.
 func (c *Client) send(
 	ctx context.Context, r *Route, to ids.NodeID, kind pontoonpb.RangeCall_Kind, req, reply proto.Message,
-	again bool,
+	idempotent bool,
 ) error {
 	var expired <-chan time.Time
-	if again {
+	if idempotent {
 		t := time.NewTimer(c.confirms.timeout)
 		defer t.Stop()
 		expired = t.C

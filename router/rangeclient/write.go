@@ -98,7 +98,7 @@ func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, er
 		if !w.sleep(ctx, pause(0, first.now)) {
 			return nil, TimeoutError(ctx, t.why)
 		}
-		t.again(t.why)
+		t.retrying(t.why)
 	}
 	for attempt := t.attempts; ; attempt++ {
 		var r *Route
@@ -134,7 +134,7 @@ func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, er
 		if !w.sleep(ctx, pause(attempt, now)) {
 			return nil, TimeoutError(ctx, err)
 		}
-		t.again(err)
+		t.retrying(err)
 	}
 }
 

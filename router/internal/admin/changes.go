@@ -213,7 +213,7 @@ func (s *Service) RangeTransfer(
 	if err := s.pin(ctx, resp, pin, check, r.PinSeconds, r.Preview); err != nil || r.Preview {
 		return resp, err
 	}
-	unavailable := func(err error) (again, now bool) { return status.Code(err) == codes.Unavailable, false }
+	unavailable := func(err error) (retry, now bool) { return status.Code(err) == codes.Unavailable, false }
 	err = rangeclient.Retry(ctx, unavailable, func(int) error {
 		req := &pontoonpb.TransferRequest{Key: d.Span.Start, To: r.To}
 		_, err := s.deps.Client.ChangeRange(ctx, d.Span.Start, req)
@@ -474,7 +474,7 @@ func changed(before, after descs) *pontoonpb.RangeChangeResponse {
 
 // lookAgain is the retry policy of changes that look up their range before each attempt. A retry may succeed if the
 // range has changed or is about to, or if the outcome is unknown.
-func lookAgain(err error) (again, now bool) {
+func lookAgain(err error) (retry, now bool) {
 	var ambiguous *ids.AmbiguousError
 	code := status.Code(err)
 	return errors.As(err, &ambiguous) || ids.Retryable(err) || code == codes.Unavailable ||

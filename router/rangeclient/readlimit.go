@@ -18,11 +18,11 @@ import (
 func (c *Client) ReadSome(
 	ctx context.Context, req *pb.RangeRequest, most int,
 ) (resp *pb.RangeResponse, each int, err error) {
-	resp, s, err := c.read(ctx, req, some{most: most, probe: true})
+	resp, l, err := c.read(ctx, req, readLimit{most: most, probe: true})
 	if resp != nil {
 		return resp, 0, nil
 	}
-	return nil, s.have / max(s.keys, 1), err
+	return nil, l.have / max(l.keys, 1), err
 }
 
 // ReadWithin is ReadSome for a large result, which may take several messages from other nodes. bytes is how much was
@@ -30,8 +30,8 @@ func (c *Client) ReadSome(
 func (c *Client) ReadWithin(
 	ctx context.Context, req *pb.RangeRequest, most int,
 ) (resp *pb.RangeResponse, bytes int, err error) {
-	resp, s, err := c.read(ctx, req, some{most: most})
-	return resp, s.have, err
+	resp, l, err := c.read(ctx, req, readLimit{most: most})
+	return resp, l.have, err
 }
 
 // ReadPieces is Read for a large result. It passes the keys to take in chunks of about the given size, all at one
@@ -52,7 +52,7 @@ func (c *Client) ReadPieces(
 }
 
 // readLimit limits the bytes that a read holds in memory. The zero value means no limit.
-type some struct {
+type readLimit struct {
 	most, have int
 	keys       int
 	exceeded   bool // the result is larger than most, so reading has stopped
@@ -61,26 +61,26 @@ type some struct {
 }
 
 // setLimit limits the read, unless l.most is 0.
-func (rd *reader) readSome(s some) {
-	if rd.some = s; s.most > 0 {
-		rd.q.Bytes, rd.q.Partial = s.most, true
+func (rd *reader) setLimit(l readLimit) {
+	if rd.limit = l; l.most > 0 {
+		rd.q.Bytes, rd.q.Partial = l.most, true
 	}
 }
 
 // remoteBytes returns the size at which other nodes may stop reading and counting, or 0 for no limit.
-func (s *some) remoteBytes() int {
-	if s.probe {
-		return s.most
+func (l *readLimit) remoteBytes() int {
+	if l.probe {
+		return l.most
 	}
 	return 0
 }
 
 // ahead returns how many of n parts may be requested from other nodes at a time.
-func (s *some) ahead(n int) int {
-	if s.most == 0 || s.probe {
+func (l *readLimit) ahead(n int) int {
+	if l.most == 0 || l.probe {
 		return n
 	}
-	return max(2, s.most/readAnswerBytes)
+	return max(2, l.most/readAnswerBytes)
 }
 
 func sizeOf(kvs []*mvccpb.KeyValue) (bytes int) {
@@ -91,13 +91,13 @@ func sizeOf(kvs []*mvccpb.KeyValue) (bytes int) {
 }
 
 // add counts the keys of a part. It returns true if the limit is exceeded.
-func (s *some) add(kvs []*mvccpb.KeyValue) bool {
-	if s.most == 0 {
+func (l *readLimit) add(kvs []*mvccpb.KeyValue) bool {
+	if l.most == 0 {
 		return false
 	}
-	s.have, s.keys = s.have+sizeOf(kvs), s.keys+len(kvs)
-	s.exceeded = s.exceeded || s.have > s.most
-	return s.exceeded
+	l.have, l.keys = l.have+sizeOf(kvs), l.keys+len(kvs)
+	l.exceeded = l.exceeded || l.have > l.most
+	return l.exceeded
 }
 
 // readRest fetches from another node the keys that did not fit into its first response, at the same revision. It
@@ -106,11 +106,11 @@ func (rd *reader) readRest(
 	ctx *deadlineContext, r *Route, node ids.NodeID, req *pb.RangeRequest, span ids.Span, at ids.Revision,
 	resp *pb.RangeResponse,
 ) error {
-	s, limit := &rd.some, eval.PlanRange(req).Limit
+	l, keysMax := &rd.limit, eval.PlanRange(req).Limit
 	// If each response holds only one large key, the other node always reports more, even beyond the request's limit.
-	for last, have := resp.Kvs, s.have; resp.More && (limit == 0 || int64(len(resp.Kvs)) < limit); {
-		if have += sizeOf(last); s.most > 0 && (s.probe || have > s.most) {
-			s.exceeded = true
+	for last, have := resp.Kvs, l.have; resp.More && (keysMax == 0 || int64(len(resp.Kvs)) < keysMax); {
+		if have += sizeOf(last); l.most > 0 && (l.probe || have > l.most) {
+			l.exceeded = true
 			return nil
 		}
 		next := proto.CloneOf(req)
