@@ -244,7 +244,7 @@ func TestGraceAfterForget(t *testing.T) {
 			t.Error(err)
 		}
 		time.Sleep(time.Second)
-		if a, b := s.statusOf(slow).active, s.standing(fast).active; !a || b {
+		if a, b := s.statusOf(slow).active, s.statusOf(fast).active; !a || b {
 			t.Errorf("the slow attempt is active: %v, the fast one: %v", a, b)
 		}
 		runtime.GC()
