@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/migrate"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/migrate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

@@ -11,7 +11,7 @@ import (
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/migrate"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/migrate"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/restore"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/migrate"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/migrate"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"

@@ -21,7 +21,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/migrate"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/migrate"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
