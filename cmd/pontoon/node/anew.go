@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/migrate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
@@ -106,7 +107,7 @@ func (bs bootstrapper) askEach(ctx context.Context, addrs []string) (answers []e
 	for _, addr := range addrs {
 		at, _ := c.hostOf(addr)
 		host, port, err := net.SplitHostPort(at)
-		if c.Introduce != nil || err != nil || strings.HasPrefix(at, socketPrefix) {
+		if c.Introduce != nil || err != nil || strings.HasPrefix(at, listener.SocketPrefix) {
 			ask(addr)
 			continue
 		}

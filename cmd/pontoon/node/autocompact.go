@@ -31,7 +31,7 @@ type AutoCompaction struct {
 // any other text is a duration.
 func ParseAutoCompaction(mode, retention string) (a AutoCompaction, err error) {
 	if mode != CompactPeriodic && mode != CompactRevision {
-		return a, invalid("auto-compaction-mode", "is %q", mode).fix("use periodic or revision")
+		return a, invalid("auto-compaction-mode", "is %q", mode).Fix("use periodic or revision")
 	}
 	a.Mode = mode
 	n, err := strconv.ParseInt(retention, 10, 64)
@@ -43,11 +43,11 @@ func ParseAutoCompaction(mode, retention string) (a AutoCompaction, err error) {
 		a.Period = time.Duration(n) * time.Hour
 	case mode == CompactRevision:
 		return a, invalid("auto-compaction-retention", "invalid number of revisions %q", retention).
-			fix("expected a number such as 10000")
+			Fix("expected a number such as 10000")
 	default:
 		if a.Period, err = time.ParseDuration(retention); err != nil || a.Period < 0 {
 			return a, invalid("auto-compaction-retention", "invalid duration %q", retention).
-				fix("expected a duration such as 8h or 30m, or a number of hours")
+				Fix("expected a duration such as 8h or 30m, or a number of hours")
 		}
 	}
 	return a, nil

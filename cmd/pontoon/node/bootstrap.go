@@ -73,13 +73,13 @@ func newBootstrap(c *Config, h *importedHistory) (*Bootstrap, error) {
 		b.Nodes = append(b.Nodes, n)
 	}
 	if b.Self == 0 {
-		return nil, invalid("initial-cluster", "does not list this node, --name=%s", c.Name).fix("add %s=<its peer URL>", c.Name)
+		return nil, invalid("initial-cluster", "does not list this node, --name=%s", c.Name).Fix("add %s=<its peer URL>", c.Name)
 	}
 	slices.SortFunc(b.Nodes, func(x, y BootstrapNode) int { return strings.Compare(x.Name, y.Name) })
 	for i, n := range b.Nodes {
 		if j := slices.IndexFunc(b.Nodes[:i], func(o BootstrapNode) bool { return o.ID == n.ID }); j >= 0 {
 			return nil, invalid("initial-cluster", "%s and %s have the same peer URLs", b.Nodes[j].Name, n.Name).
-				fix("give each node its own peer URLs")
+				Fix("give each node its own peer URLs")
 		}
 	}
 	b.ClusterID = clusterID(b.Nodes, c.InitialSplits, h)
@@ -107,7 +107,7 @@ func (b *Bootstrap) place(factor int, splits [][]byte) error {
 func (b *Bootstrap) setLayout(factor int) error {
 	if factor < 0 || factor > replicasMax {
 		return invalid("replicas", "%d is out of range", factor).
-			fix("expected 1 to %d, or 0 to follow the number of members", replicasMax)
+			Fix("expected 1 to %d, or 0 to follow the number of members", replicasMax)
 	}
 	c := balancer.Cluster{Nodes: make([]balancer.Node, len(b.Nodes))}
 	b.voters, b.placementVoters = c.Voters()

@@ -155,14 +155,14 @@ func checkTLSFiles(prefix string, info *tlsinfo.TLSInfo) error {
 		flag := prefix + "trusted-ca-file"
 		text, err := os.ReadFile(info.TrustedCAFile)
 		if err != nil {
-			return invalid(flag, "%v", err).fix("check that the file exists and is readable")
+			return invalid(flag, "%v", err).Fix("check that the file exists and is readable")
 		}
 		if !x509.NewCertPool().AppendCertsFromPEM(text) {
 			return invalid(flag, "%s has no certificate", info.TrustedCAFile).
-				fix("use a file with the CA certificates in PEM format")
+				Fix("use a file with the CA certificates in PEM format")
 		}
 		if cas, err = tlsserve.ParseCertificates(text); err != nil {
-			return invalid(flag, "%s: %v", info.TrustedCAFile, err).fix("repair or remove that certificate")
+			return invalid(flag, "%s: %v", info.TrustedCAFile, err).Fix("repair or remove that certificate")
 		}
 	}
 	if info.CRLFile != "" {
@@ -172,16 +172,16 @@ func checkTLSFiles(prefix string, info *tlsinfo.TLSInfo) error {
 		}
 		text, err := os.ReadFile(info.CRLFile)
 		if err != nil {
-			return invalid(flag, "%v", err).fix("check that the file exists and is readable")
+			return invalid(flag, "%v", err).Fix("check that the file exists and is readable")
 		}
 		if bytes.HasPrefix(text, []byte("-----BEGIN")) {
 			return invalid(flag, "%s is in PEM", info.CRLFile).
-				fix("convert it: openssl crl -in %s -outform DER -out FILE", info.CRLFile)
+				Fix("convert it: openssl crl -in %s -outform DER -out FILE", info.CRLFile)
 		}
 		if _, err := tlsserve.ParseCRLs(text, cas); err != nil {
 			return invalid(
 				flag, "%s: %v", info.CRLFile, err,
-			).fix("use a version 2 CRL in DER format; openssl ca writes version 2 if its configuration sets crlnumber")
+			).Fix("use a version 2 CRL in DER format; openssl ca writes version 2 if its configuration sets crlnumber")
 		}
 	}
 	return nil

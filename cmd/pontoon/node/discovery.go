@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 )
 
 // With --discovery-srv, DNS has the initial cluster. It is asked only if the node has to bootstrap or to join.
@@ -65,14 +67,14 @@ func (c *Config) nobodyToJoin() error {
 			"publish an SRV record for each member", c.DiscoverySRV)
 	}
 	return invalid("initial-cluster", "lists no other member, but --initial-cluster-state is existing").
-		fix("use the list that `etcdctl member add` prints, or --join")
+		Fix("use the list that `etcdctl member add` prints, or --join")
 }
 
 // checkDiscovery is checkCluster for a configuration with DiscoverySRV.
 func (c *Config) checkDiscovery() *ConfigError {
 	if len(c.Join) > 0 || len(c.InitialCluster) > 0 && c.discovery.self == "" {
 		return invalid("discovery-srv", "multiple discovery or bootstrap flags are set").
-			fix("use it without --initial-cluster and --join")
+			Fix("use it without --initial-cluster and --join")
 	}
 	return nil
 }
@@ -107,7 +109,7 @@ func (c *Config) discover() error {
 			len(own), c.DiscoverySRV, joinURLs(urls), joinURLs(c.AdvertisePeerURLs))
 	}
 	// As in etcd: a forged record must not lead to just any host with a certificate of a public CA.
-	if c.PeerTLS.TrustedCAFile == "" && slices.ContainsFunc(urls, secureURL) {
+	if c.PeerTLS.TrustedCAFile == "" && slices.ContainsFunc(urls, listener.Secure) {
 		c.PeerTLS.ServerName = c.DiscoverySRV
 	}
 	c.InitialCluster, c.discovery.self = members, own[0]

@@ -161,11 +161,11 @@ func (bs bootstrapper) foundWithout(silent []silentNode) error {
 		}
 		if rejection.TLSFailed(m.why) {
 			return invalid("initial-cluster", "%v is reachable and may have data, but the request to it failed: %s", m, rejection.Text(m.why)).
-				fix("check that the peer certificates of both nodes are valid, and that each trusts the other's CA")
+				Fix("check that the peer certificates of both nodes are valid, and that each trusts the other's CA")
 		}
 		text := cmp.Or(rejection.Text(why), "another node is starting there")
 		return invalid("initial-cluster", "%v cannot be used: %s", m, text).
-			fix("if this node belongs to a cluster that has data, start it with --join, or with --initial-cluster-state=existing after " +
+			Fix("if this node belongs to a cluster that has data, start it with --join, or with --initial-cluster-state=existing after " +
 				"`etcdctl member add`")
 	}
 	n.log.Warn("bootstrapping the cluster without a response from some nodes", zap.Stringers("silent", silent))
@@ -204,7 +204,7 @@ func (bs bootstrapper) notNew(err error) error {
 			return ErrAnew
 		}
 		return invalid("initial-cluster", "the cluster has data, and member %v %s was removed from it", bs.n.id.Node, bs.n.id.Name).
-			fix("add it with `etcdctl member add` and start it with --initial-cluster-state=existing, or start it with --join")
+			Fix("add it with `etcdctl member add` and start it with --initial-cluster-state=existing, or start it with --join")
 	case rejection.OtherDisk:
 		return bs.alreadyBootstrapped(err)
 	}
@@ -223,11 +223,11 @@ func (bs bootstrapper) alreadyBootstrapped(rejected error) error {
 	err := invalid("data-dir", "%s is empty, but member %s %s has already been bootstrapped "+
 		"with another disk", n.cfg.DataDir, id, name)
 	if n.cfg.SameForAll() {
-		return err.fix("restore its data directory; or run `pontoon node "+
+		return err.Fix("restore its data directory; or run `pontoon node "+
 			"decommission %s --lost`, and this node joins as a new one", id)
 	}
 	return err.
-		fix("restore its data directory; or remove the member with `etcdctl member remove %s`, add it again, "+
+		Fix("restore its data directory; or remove the member with `etcdctl member remove %s`, add it again, "+
 			"and start it with --initial-cluster-state=existing", id)
 }
 
@@ -308,7 +308,7 @@ func (bs bootstrapper) askAddress(m BootstrapNode) (down bool, why, final error)
 	}
 	return false, nil, invalid("initial-cluster", "%s at %s belongs to a cluster that has data (%s)",
 		m.Name, m.PeerURLs[0], text).
-		fix("to join it, start this node with --join, or with --initial-cluster-state=existing after `etcdctl member add`")
+		Fix("to join it, start this node with --join, or with --initial-cluster-state=existing after `etcdctl member add`")
 }
 
 // askCatalog returns the nodes in another node's copy of the catalog. It returns none if that node has no
@@ -475,7 +475,7 @@ func (bs bootstrapper) clearUnfounded(b *Bootstrap, firstTerm uint64) error {
 		for _, s := range states {
 			if !untouched(&s, firstTerm) {
 				return invalid("data-dir", "%s has range replicas but no node identity: a part of it is missing",
-					n.cfg.DataDir).fix("restore the whole directory, or start with an empty one and replace the member")
+					n.cfg.DataDir).Fix("restore the whole directory, or start with an empty one and replace the member")
 			}
 			remains = true
 		}

@@ -140,7 +140,7 @@ func (h *importedHistory) hash(w io.Writer) {
 // mismatch returns the error for a first start with other flags than the import had.
 func (h *importedHistory) mismatch(c *Config) error {
 	return invalid("initial-cluster", "%s has an import for another cluster", c.DataDir).
-		fix("start with the same --name, --initial-cluster, --initial-cluster-token, --initial-splits " +
+		Fix("start with the same --name, --initial-cluster, --initial-cluster-token, --initial-splits " +
 			"and --replicas as `pontoon import`, or remove the directory and import again")
 }
 
@@ -239,7 +239,7 @@ func importAs(
 	h := from.Header()
 	if _, err := importedUsers(h.Auth); err != nil {
 		return nil, invalid("import", "failed to import users and roles: %v", err).
-			fix("skip them with --without-auth")
+			Fix("skip them with --without-auth")
 	}
 	shares := 0
 	// A migration may stream its source from a peer, which is possible only once.
@@ -292,15 +292,15 @@ func (c *Config) CheckImport() error {
 	}
 	if c.Joins() {
 		return invalid("import", "applies only to a new cluster, but this node is joining one that has data").
-			fix("remove the flag: the node gets its data from its peers")
+			Fix("remove the flag: the node gets its data from its peers")
 	}
 	if c.HasData() {
 		return invalid("data-dir", "%s already has data", c.DataDir).
-			fix("use a directory that is empty or does not exist")
+			Fix("use a directory that is empty or does not exist")
 	}
 	if c.hasEtcd() {
 		return invalid("data-dir", "%s has the data of an etcd member", c.DataDir).
-			fix("to migrate it in place, start the server on it without --import; to import other data, use an empty directory")
+			Fix("to migrate it in place, start the server on it without --import; to import other data, use an empty directory")
 	}
 	names, err := c.disk().List(c.DataDir)
 	if err == nil && slices.Contains(names, importDir) {

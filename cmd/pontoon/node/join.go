@@ -18,6 +18,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
@@ -112,9 +113,9 @@ func (bs bootstrapper) introduce() (identity, error) {
 		if !clock.Sleep(ctx, 500*time.Millisecond) {
 			err := invalid("join", "failed to join the cluster: %v", cmp.Or(rejected, last))
 			if rejected != nil {
-				return identity{}, err.fix("use a node's certificate; the log of the other node says why it was rejected")
+				return identity{}, err.Fix("use a node's certificate; the log of the other node says why it was rejected")
 			}
-			return identity{}, err.fix("use the peer address of a running node")
+			return identity{}, err.Fix("use the peer address of a running node")
 		}
 	}
 }
@@ -149,9 +150,9 @@ func (c *Config) asker() askFunc {
 // hostOf returns host and port of a peer address, or its socket file, and whether it uses TLS.
 func (c *Config) hostOf(addr string) (host string, secure bool) {
 	if u, err := url.Parse(addr); err == nil && u.Host+u.Path != "" && strings.Contains(addr, "://") {
-		return addressOf(*u), secureURL(*u)
+		return listener.Address(*u), listener.Secure(*u)
 	}
-	return addr, secureURL(c.AdvertisePeerURLs[0]) // for a bare host:port, use TLS if this node does
+	return addr, listener.Secure(c.AdvertisePeerURLs[0]) // for a bare host:port, use TLS if this node does
 }
 
 // askDoor asks another node over its peer address.
@@ -379,7 +380,7 @@ func (c *Config) diagnose(ctx context.Context, addr string, err error) error {
 func (c *Config) etcdVersion(ctx context.Context, addr string) string {
 	host, secure := c.hostOf(addr)
 	t, scheme := &http.Transport{DisableKeepAlives: true}, "http://"
-	if file, ok := strings.CutPrefix(host, socketPrefix); ok {
+	if file, ok := strings.CutPrefix(host, listener.SocketPrefix); ok {
 		host = "localhost"
 		t.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "unix", file)

@@ -28,20 +28,7 @@ type Listener struct {
 }
 
 // Secure reports whether the URL asks for TLS.
-func (l *Listener) Secure() bool { return secureURL(l.URL) }
-
-func secureURL(u url.URL) bool { return u.Scheme == "https" || u.Scheme == "unixs" }
-
-// socketPrefix begins the addresses that are socket files.
-const socketPrefix = "unix:"
-
-// addressOf returns where a URL leads: host:port, or a socket file behind socketPrefix.
-func addressOf(u url.URL) string {
-	if u.Scheme == "unix" || u.Scheme == "unixs" {
-		return socketPrefix + u.Host + u.Path
-	}
-	return u.Host
-}
+func (l *Listener) Secure() bool { return listener.Secure(l.URL) }
 
 // Listen opens a listener for each URL. Errors name the flag. If one listener fails, those already open are
 // closed.
@@ -54,14 +41,14 @@ func Listen(flag string, urls []url.URL, opts GRPC) (out []net.Listener, err err
 	}()
 	lc := net.ListenConfig{Control: opts.control}
 	for _, u := range urls {
-		same := func(l net.Listener) bool { return addressOf(l.(*Listener).URL) == addressOf(u) }
+		same := func(l net.Listener) bool { return listener.Address(l.(*Listener).URL) == listener.Address(u) }
 		if i := slices.IndexFunc(out, same); i >= 0 && !strings.HasSuffix(u.Host, ":0") {
 			same := out[i].(*Listener)
 			same.Both = same.Both || same.URL.Scheme != u.Scheme
 			continue
 		}
 		network, addr := "tcp", u.Host
-		if file, ok := strings.CutPrefix(addressOf(u), socketPrefix); ok {
+		if file, ok := strings.CutPrefix(listener.Address(u), listener.SocketPrefix); ok {
 			network, addr = "unix", file
 			removeStale(file)
 		}
@@ -103,13 +90,13 @@ func listenError(flag string, u url.URL, err error) error {
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		e.Problem = fmt.Sprintf("%s is in use", u.Host+u.Path)
-		return e.fix("stop the process that uses it (another pontoon or etcd?) or choose another port")
+		return e.Fix("stop the process that uses it (another pontoon or etcd?) or choose another port")
 	case errors.Is(err, syscall.EACCES):
-		return e.fix("choose a port above 1023, or run with permission to bind it")
+		return e.Fix("choose a port above 1023, or run with permission to bind it")
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		return e.fix("use an address of this machine, or 0.0.0.0")
+		return e.Fix("use an address of this machine, or 0.0.0.0")
 	}
-	return e.fix("choose an address this machine can listen on")
+	return e.Fix("choose an address this machine can listen on")
 }
 
 // CloseListeners closes listeners that no node has taken over.
@@ -139,7 +126,7 @@ func (c *Config) PrepareTLS(logger *zap.Logger) error {
 	} {
 		t.info.Logger = logger
 		if t.info.CertFile != "" {
-			if !slices.ContainsFunc(t.urls, secureURL) {
+			if !slices.ContainsFunc(t.urls, listener.Secure) {
 				continue
 			}
 			prefix := strings.TrimSuffix(t.flag, "auto-tls")
@@ -148,7 +135,7 @@ func (c *Config) PrepareTLS(logger *zap.Logger) error {
 			}
 			if _, err := t.info.ServerConfig(); err != nil {
 				return invalid(prefix+"cert-file", "failed to set up TLS: %v", err).
-					fix("check that the files are readable and match each other")
+					Fix("check that the files are readable and match each other")
 			}
 			continue
 		}
@@ -157,14 +144,14 @@ func (c *Config) PrepareTLS(logger *zap.Logger) error {
 		}
 		var hosts []string
 		for _, u := range t.urls {
-			if strings.HasPrefix(addressOf(u), socketPrefix) {
+			if strings.HasPrefix(listener.Address(u), listener.SocketPrefix) {
 				u.Host = "localhost:0" // clients of a socket file expect this name
 			}
 			hosts = append(hosts, u.Host)
 		}
 		made, err := tlsinfo.SelfCert(logger, c.TLSDir()+"/"+t.flag, hosts, c.SelfSignedYears)
 		if err != nil {
-			return invalid(t.flag, "failed to generate a certificate: %v", err).fix("provide certificate files instead")
+			return invalid(t.flag, "failed to generate a certificate: %v", err).Fix("provide certificate files instead")
 		}
 		t.info.CertFile, t.info.KeyFile = made.CertFile, made.KeyFile
 		t.info.ClientCertFile, t.info.ClientKeyFile = made.ClientCertFile, made.ClientKeyFile

@@ -40,7 +40,7 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 	} else if err != nil {
 		n.log.Warn("nodes with https:// peer URLs are unreachable", zap.Error(err))
 	}
-	if secureURL(c.AdvertisePeerURLs[0]) == secure { // else the URLs of other nodes may be as wrong
+	if listener.Secure(c.AdvertisePeerURLs[0]) == secure { // else the URLs of other nodes may be as wrong
 		cfg.Secure = p.Secure
 	}
 	return grpcnet.New(cfg)

@@ -109,7 +109,7 @@ func (c *Config) openError(err error) error {
 	}
 	return invalid("data-dir", "%s is not writable by this process, which runs as user %d: %v",
 		c.DataDir, os.Getuid(), err).
-		fix("change its owner with chown -R, and check that its disk is not mounted read-only")
+		Fix("change its owner with chown -R, and check that its disk is not mounted read-only")
 }
 
 func (c *Config) disk() vfs.FS {
@@ -155,7 +155,7 @@ func (c *Config) checkBootstrapping() *ConfigError {
 func (c *Config) checkDataDir() error {
 	names, err := c.disk().List(c.DataDir)
 	if info, found := c.disk().Stat(c.DataDir); found == nil && !info.IsDir() {
-		return invalid("data-dir", "%s is a file", c.DataDir).fix("use a directory")
+		return invalid("data-dir", "%s is a file", c.DataDir).Fix("use a directory")
 	}
 	if err != nil {
 		// The directory does not exist yet. If it cannot be created, the engine reports that.
@@ -168,15 +168,15 @@ func (c *Config) checkDataDir() error {
 	switch {
 	case slices.Contains(names, importDir) && !c.HasData():
 		return invalid("data-dir", "%s has an import that did not finish", c.DataDir).
-			fix("run `pontoon import` again, or remove the directory to start without the data")
+			Fix("run `pontoon import` again, or remove the directory to start without the data")
 	case has(engineDir):
 		return nil
 	case has(placementDir):
 		return invalid("data-dir", "%s has placement/ but no data/: a part of it is missing", c.DataDir).
-			fix("restore the whole directory, or start with an empty one and replace the member")
+			Fix("restore the whole directory, or start with an empty one and replace the member")
 	case has(etcdDir) && !c.hasEtcd():
 		return invalid("data-dir", "%s has the data of an etcd member, but no member/snap/db to migrate", c.DataDir).
-			fix("restore the whole directory, or move member/ away to start without its data")
+			Fix("restore the whole directory, or move member/ away to start without its data")
 	}
 	return nil
 }
@@ -195,7 +195,7 @@ func (n *Node) checkPlacementDir() error {
 		return nil
 	}
 	return invalid("data-dir", "%s has data/ but no placement/: a part of it is missing", n.cfg.DataDir).
-		fix("restore the whole directory, or start with an empty one and replace the member")
+		Fix("restore the whole directory, or start with an empty one and replace the member")
 }
 
 // pairName is a node-local value that is the same random number in both engines of a node.

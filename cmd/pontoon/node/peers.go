@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -31,7 +32,7 @@ type peers struct {
 
 // peerAddr is the address of a node in one of its incarnations.
 type peerAddr struct {
-	host        string // or a socket file, see addressOf
+	host        string // or a socket file, see listener.Address
 	secure      bool   // it has TLS
 	incarnation uint64
 }
@@ -52,7 +53,7 @@ func (p *peers) set(id ids.NodeID, urls []string, incarnation uint64) {
 		p.addr = make(map[ids.NodeID]peerAddr)
 	}
 	if incarnation >= p.addr[id].incarnation && !p.gone[id] {
-		p.addr[id] = peerAddr{addressOf(*u), secureURL(*u), incarnation}
+		p.addr[id] = peerAddr{listener.Address(*u), listener.Secure(*u), incarnation}
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	tlsinfo "go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
@@ -163,7 +164,7 @@ func (ts *trusts) belongsToUser(cert *x509.Certificate, users *auth.Copy) bool {
 
 // openPeerPort reports whether the peer listener accepts callers without a certificate.
 func (c *Config) openPeerPort() bool {
-	overTLS := len(c.ListenPeerURLs) > 0 && secureURL(c.ListenPeerURLs[0])
+	overTLS := len(c.ListenPeerURLs) > 0 && listener.Secure(c.ListenPeerURLs[0])
 	if len(c.PeerListeners) > 0 {
 		l, ok := c.PeerListeners[0].(*Listener)
 		overTLS = ok && l.Secure()

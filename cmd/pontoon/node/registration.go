@@ -63,7 +63,7 @@ func (r *registrar) restart(id identity) error {
 			last = m.PeerURLs
 		case m.Name == c.Name && c.Name != id.Name && membership.SameURLs(m.PeerURLs, flags):
 			return invalid("data-dir", "%s belongs to member %v %s, but the flags are for %s", c.DataDir, id.Node, id.Name, c.Name).
-				fix("give each node its own directory")
+				Fix("give each node its own directory")
 		}
 	}
 	if id.Advertised == nil { // by a release that used the flag at every start

@@ -26,7 +26,7 @@ func ParseInitialCluster(s string) ([]Member, error) {
 		name, addr, ok := strings.Cut(part, "=")
 		if !ok || name == "" || addr == "" {
 			return nil, invalid("initial-cluster", "%q is not name=URL", part).
-				fix("use the form n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380")
+				Fix("use the form n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380")
 		}
 		i := slices.IndexFunc(out, func(m Member) bool { return m.Name == name })
 		if i < 0 {
@@ -50,7 +50,7 @@ func ParseURLs(flag, s string) ([]url.URL, error) {
 		}
 		u, err := url.Parse(part)
 		if err != nil {
-			return nil, invalid(flag, "%q is not a URL", part).fix("use the form http://host:port")
+			return nil, invalid(flag, "%q is not a URL", part).Fix("use the form http://host:port")
 		}
 		out = append(out, *u)
 	}

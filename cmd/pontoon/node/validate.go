@@ -2,7 +2,6 @@ package node
 
 import (
 	"bytes"
-	"fmt"
 	"net"
 	"net/url"
 	"slices"
@@ -10,32 +9,15 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/flagerr"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
 )
 
-// ConfigError is a setting that cannot work. It has the flag, what is wrong with it, and what to do.
-type ConfigError struct {
-	Flag    string // without dashes
-	Problem string
-	Remedy  string
-}
+// ConfigError is a setting that cannot work. Its string fields are Flag (without dashes), Problem and Remedy.
+type ConfigError = flagerr.Error
 
-func (e *ConfigError) Error() string {
-	s := fmt.Sprintf("--%s: %s", e.Flag, e.Problem)
-	if e.Remedy != "" {
-		s += "; " + e.Remedy
-	}
-	return s
-}
-
-func invalid(flag, format string, args ...any) *ConfigError {
-	return &ConfigError{Flag: flag, Problem: fmt.Sprintf(format, args...)}
-}
-
-func (e *ConfigError) fix(format string, args ...any) *ConfigError {
-	e.Remedy = fmt.Sprintf(format, args...)
-	return e
-}
+var invalid = flagerr.Invalid
 
 // electionTimeoutMax is etcd's limit. No network needs a longer timeout.
 const electionTimeoutMax = 50 * time.Second
@@ -55,11 +37,11 @@ func (c *Config) Validate() error {
 func (c *Config) checkIdentity() *ConfigError {
 	switch {
 	case c.Name == "":
-		return invalid("name", "must not be empty").fix("use this node's name from --initial-cluster")
+		return invalid("name", "must not be empty").Fix("use this node's name from --initial-cluster")
 	case strings.ContainsAny(c.Name, "=,"):
-		return invalid("name", "%q contains '=' or ','", c.Name).fix("choose a name without these characters")
+		return invalid("name", "%q contains '=' or ','", c.Name).Fix("choose a name without these characters")
 	case c.DataDir == "":
-		return invalid("data-dir", "must not be empty").fix("specify a directory that no other node uses")
+		return invalid("data-dir", "must not be empty").Fix("specify a directory that no other node uses")
 	}
 	return nil
 }
@@ -82,9 +64,9 @@ func (c *Config) checkURLs() *ConfigError {
 	for _, l := range lists {
 		if len(l.urls) == 0 && !l.injected && !l.optional {
 			if l.flag == "advertise-client-urls" {
-				return invalid(l.flag, "is required when --listen-client-urls is set").fix("specify the URLs at which clients reach this node")
+				return invalid(l.flag, "is required when --listen-client-urls is set").Fix("specify the URLs at which clients reach this node")
 			}
-			return invalid(l.flag, "must not be empty").fix("specify at least one URL")
+			return invalid(l.flag, "must not be empty").Fix("specify at least one URL")
 		}
 		for _, u := range l.urls {
 			if err := checkURL(l.flag, u, l.bind); err != nil {
@@ -95,13 +77,13 @@ func (c *Config) checkURLs() *ConfigError {
 	for _, p := range c.ListenPeerURLs {
 		if p.Scheme != c.ListenPeerURLs[0].Scheme {
 			return invalid("listen-peer-urls", "%s and %s use different schemes", p.String(), c.ListenPeerURLs[0].String()).
-				fix("use https for all of them, or for none")
+				Fix("use https for all of them, or for none")
 		}
 	}
 	for _, u := range c.ListenClientURLs {
 		for _, p := range c.ListenPeerURLs {
 			if u.Host != "" && u.Host == p.Host && !strings.HasSuffix(u.Host, ":0") {
-				return invalid("listen-peer-urls", "%s is also in --listen-client-urls", u.Host).fix("use different ports for clients and peers")
+				return invalid("listen-peer-urls", "%s is also in --listen-client-urls", u.Host).Fix("use different ports for clients and peers")
 			}
 		}
 	}
@@ -115,33 +97,33 @@ func checkURL(flag string, u url.URL, bind bool) *ConfigError {
 	case "unix", "unixs":
 		if u.Host+u.Path == "" {
 			return invalid(flag, "%q has no socket path", u.String()).
-				fix("expected a URL such as %s:///run/pontoon.sock", u.Scheme)
+				Fix("expected a URL such as %s:///run/pontoon.sock", u.Scheme)
 		}
 		return nil
 	case "http", "https":
 	default:
-		return invalid(flag, "%q has an unsupported scheme", u.String()).fix("use http:// or https://")
+		return invalid(flag, "%q has an unsupported scheme", u.String()).Fix("use http:// or https://")
 	}
 	host, port, err := net.SplitHostPort(u.Host)
 	if err != nil || port == "" {
-		return invalid(flag, "%q has no port", u.String()).fix("expected %s://host:port", u.Scheme)
+		return invalid(flag, "%q has no port", u.String()).Fix("expected %s://host:port", u.Scheme)
 	}
 	if u.Path != "" {
-		return invalid(flag, "%q must not have a path", u.String()).fix("expected %s://host:port", u.Scheme)
+		return invalid(flag, "%q must not have a path", u.String()).Fix("expected %s://host:port", u.Scheme)
 	}
 	if bind && host != "" && host != "localhost" && net.ParseIP(host) == nil {
 		return invalid(flag, "%q has a hostname, but listening requires an IP address", u.String()).
-			fix("use an IP address of this machine, or 0.0.0.0")
+			Fix("use an IP address of this machine, or 0.0.0.0")
 	}
 	if !bind && host == "" {
-		return invalid(flag, "%q has no host", u.String()).fix("specify the host at which others reach this node")
+		return invalid(flag, "%q has no host", u.String()).Fix("specify the host at which others reach this node")
 	}
 	return nil
 }
 
 func (c *Config) checkCluster() *ConfigError {
 	if c.InitialClusterState != ClusterNew && c.InitialClusterState != ClusterExisting {
-		return invalid("initial-cluster-state", "invalid value %q", c.InitialClusterState).fix("expected new or existing")
+		return invalid("initial-cluster-state", "invalid value %q", c.InitialClusterState).Fix("expected new or existing")
 	}
 	if c.DiscoverySRV != "" {
 		return c.checkDiscovery()
@@ -150,7 +132,7 @@ func (c *Config) checkCluster() *ConfigError {
 		return nil
 	}
 	if len(c.InitialCluster) == 0 {
-		return invalid("initial-cluster", "must not be empty").fix("list every node as name=peer-URL")
+		return invalid("initial-cluster", "must not be empty").Fix("list every node as name=peer-URL")
 	}
 	self := -1
 	for i, m := range c.InitialCluster {
@@ -158,12 +140,12 @@ func (c *Config) checkCluster() *ConfigError {
 			self = i
 		}
 		if m.Name == "" || len(m.PeerURLs) == 0 {
-			return invalid("initial-cluster", "has an entry without a name or URL").fix("list every node as name=peer-URL")
+			return invalid("initial-cluster", "has an entry without a name or URL").Fix("list every node as name=peer-URL")
 		}
 		for _, s := range m.PeerURLs {
 			u, err := url.Parse(s)
 			if err != nil {
-				return invalid("initial-cluster", "invalid URL %q", s).fix("expected name=http://host:port")
+				return invalid("initial-cluster", "invalid URL %q", s).Fix("expected name=http://host:port")
 			}
 			if err := checkURL("initial-cluster", *u, false); err != nil {
 				return err
@@ -175,12 +157,12 @@ func (c *Config) checkCluster() *ConfigError {
 	}
 	if self < 0 {
 		return invalid("initial-cluster", "does not list this node, --name=%q", c.Name).
-			fix("add %s=%s, or set --name to this node's name in the list", c.Name, joinURLs(c.AdvertisePeerURLs))
+			Fix("add %s=%s, or set --name to this node's name in the list", c.Name, joinURLs(c.AdvertisePeerURLs))
 	}
 	want := c.InitialCluster[self].PeerURLs
 	if err := c.advertises(want, net.DefaultResolver.LookupNetIP); err != nil {
 		return invalid("initial-cluster", "has %s=%s, but --initial-advertise-peer-urls is %s (%v)",
-			c.Name, strings.Join(want, ","), joinURLs(c.AdvertisePeerURLs), err).fix("the two must match")
+			c.Name, strings.Join(want, ","), joinURLs(c.AdvertisePeerURLs), err).Fix("the two must match")
 	}
 	return nil
 }
@@ -191,15 +173,15 @@ const initialRangesMax = 100_000
 func (c *Config) checkSplits() *ConfigError {
 	if len(c.InitialSplits) >= initialRangesMax {
 		return invalid("initial-splits", "would create %d ranges", len(c.InitialSplits)+1).
-			fix("the maximum is %d", initialRangesMax)
+			Fix("the maximum is %d", initialRangesMax)
 	}
 	for i, s := range c.InitialSplits {
 		if len(s) == 0 {
-			return invalid("initial-splits", "contains an empty key").fix("remove it: the first range always starts there")
+			return invalid("initial-splits", "contains an empty key").Fix("remove it: the first range always starts there")
 		}
 		if i > 0 && bytes.Compare(c.InitialSplits[i-1], s) >= 0 {
 			return invalid("initial-splits", "%q does not sort after %q", s, c.InitialSplits[i-1]).
-				fix("list the keys in ascending order, without duplicates")
+				Fix("list the keys in ascending order, without duplicates")
 		}
 	}
 	return nil
@@ -208,20 +190,20 @@ func (c *Config) checkSplits() *ConfigError {
 func (c *Config) checkTimes() *ConfigError {
 	switch {
 	case c.HeartbeatInterval <= 0:
-		return invalid("heartbeat-interval", "must be positive").fix("100 (milliseconds) suits a local network")
+		return invalid("heartbeat-interval", "must be positive").Fix("100 (milliseconds) suits a local network")
 	case c.ElectionTimeout <= 0:
-		return invalid("election-timeout", "must be positive").fix("1000 (milliseconds) suits a local network")
+		return invalid("election-timeout", "must be positive").Fix("1000 (milliseconds) suits a local network")
 	case 5*c.HeartbeatInterval > c.ElectionTimeout:
 		return invalid("election-timeout", "%v is less than five times --heartbeat-interval %v", c.ElectionTimeout, c.HeartbeatInterval).
-			fix("raise it or lower the heartbeat interval; ten times is typical")
+			Fix("raise it or lower the heartbeat interval; ten times is typical")
 	case c.ElectionTimeout > electionTimeoutMax:
-		return invalid("election-timeout", "%v is too long", c.ElectionTimeout).fix("the maximum is %v", electionTimeoutMax)
+		return invalid("election-timeout", "%v is too long", c.ElectionTimeout).Fix("the maximum is %v", electionTimeoutMax)
 	case c.SequencerProof != ProofLease && c.SequencerProof != ProofQuorum:
-		return invalid("sequencer-proof", "invalid value %q", c.SequencerProof).fix("expected lease or quorum")
+		return invalid("sequencer-proof", "invalid value %q", c.SequencerProof).Fix("expected lease or quorum")
 	case !slices.Contains([]LeaderPolicy{LeadersAuto, LeadersGathered, LeadersSpread}, c.LeaderPolicy):
-		return invalid("leader-policy", "invalid value %q", c.LeaderPolicy).fix("expected auto, gathered or spread")
+		return invalid("leader-policy", "invalid value %q", c.LeaderPolicy).Fix("expected auto, gathered or spread")
 	case !slices.Contains(audit.Levels, c.Audit):
-		return invalid("audit", "invalid value %q", c.Audit).fix("expected off, changes or writes")
+		return invalid("audit", "invalid value %q", c.Audit).Fix("expected off, changes or writes")
 	}
 	return nil
 }
@@ -241,33 +223,33 @@ func (c *Config) checkLimits() *ConfigError {
 	switch {
 	case c.ClientTransport != TransportGRPCGo && c.ClientTransport != TransportPontoon:
 		return invalid("client-transport", "invalid value %q", c.ClientTransport).
-			fix("expected %s or %s", TransportGRPCGo, TransportPontoon)
+			Fix("expected %s or %s", TransportGRPCGo, TransportPontoon)
 	case c.MaxTxnOps == 0:
-		return invalid("max-txn-ops", "must be positive").fix("etcd's default is 128")
+		return invalid("max-txn-ops", "must be positive").Fix("etcd's default is 128")
 	case c.MaxRequestBytes == 0 || c.MaxRequestBytes > RequestBytesMax:
-		return invalid("max-request-bytes", "%d is out of range", c.MaxRequestBytes).fix("expected 1 to %d", RequestBytesMax)
+		return invalid("max-request-bytes", "%d is out of range", c.MaxRequestBytes).Fix("expected 1 to %d", RequestBytesMax)
 	case c.MemoryLimit < 0 || c.MemoryLimit > 0 && c.MemoryLimit < memoryLimitMin:
 		return invalid("memory-limit", "%d is too small", c.MemoryLimit).
-			fix("use at least %d MiB, or 0 for no limit", memoryLimitMin>>20)
+			Fix("use at least %d MiB, or 0 for no limit", memoryLimitMin>>20)
 	case c.CacheBytes < 0 || c.CacheBytes > 0 && c.CacheBytes < 1<<20:
-		return invalid("engine-cache-bytes", "%d is too small", c.CacheBytes).fix("use at least 1 MiB")
+		return invalid("engine-cache-bytes", "%d is too small", c.CacheBytes).Fix("use at least 1 MiB")
 	case c.Compactions < 0:
-		return invalid("engine-compactions", "%d is negative", c.Compactions).fix("use 0 for the default")
+		return invalid("engine-compactions", "%d is negative", c.Compactions).Fix("use 0 for the default")
 	case c.SnapshotBytesPerSecond != 0 && c.SnapshotBytesPerSecond < 1<<20:
-		return invalid("snapshot-rate", "%d bytes per second is too slow", c.SnapshotBytesPerSecond).fix("use at least 1MiB")
+		return invalid("snapshot-rate", "%d bytes per second is too slow", c.SnapshotBytesPerSecond).Fix("use at least 1MiB")
 	case c.Tracing.Enabled && (c.Tracing.PerMillion < 0 || c.Tracing.PerMillion > tracing.Million):
 		return invalid("distributed-tracing-sampling-rate", "%d is out of range", c.Tracing.PerMillion).
-			fix("the rate is per million: 1000 traces one request in a thousand")
+			Fix("the rate is per million: 1000 traces one request in a thousand")
 	case c.MemTableBytes > 0 && c.MemTableBytes < memTableBytesMin || c.MemTableBytes > memTableBytesMax:
 		return invalid("engine-memtable-bytes", "%d is out of range", c.MemTableBytes).
-			fix("expected %d to %d", memTableBytesMin, memTableBytesMax)
+			Fix("expected %d to %d", memTableBytesMin, memTableBytesMax)
 	}
 	return nil
 }
 
 func (c *Config) checkAuth() *ConfigError {
 	if _, err := c.tokens(); err != nil {
-		return invalid("auth-token", "%v", err).fix("expected simple, or jwt with the paths of its key files")
+		return invalid("auth-token", "%v", err).Fix("expected simple, or jwt with the paths of its key files")
 	}
 	return nil
 }
@@ -287,17 +269,17 @@ func (c *Config) checkTLS() *ConfigError {
 	}
 	for _, p := range pairs {
 		if (p.cert == "") != (p.key == "") {
-			return invalid(p.prefix+"cert-file", "must be set together with --%skey-file", p.prefix).fix("set both or neither")
+			return invalid(p.prefix+"cert-file", "must be set together with --%skey-file", p.prefix).Fix("set both or neither")
 		}
 		hasCert := p.cert != "" || p.auto
 		for _, u := range p.urls {
-			if secureURL(u) && !hasCert {
+			if listener.Secure(u) && !hasCert {
 				return invalid(p.prefix+"cert-file", "is required to listen on %s", u.String()).
-					fix("set --%scert-file and --%skey-file, or --%sauto-tls", p.prefix, p.prefix, p.prefix)
+					Fix("set --%scert-file and --%skey-file, or --%sauto-tls", p.prefix, p.prefix, p.prefix)
 			}
 		}
-		if p.auth && p.ca == "" && !p.auto && slices.ContainsFunc(p.urls, secureURL) {
-			return invalid(p.prefix+"client-cert-auth", "requires a trusted CA").fix("set --%strusted-ca-file", p.prefix)
+		if p.auth && p.ca == "" && !p.auto && slices.ContainsFunc(p.urls, listener.Secure) {
+			return invalid(p.prefix+"client-cert-auth", "requires a trusted CA").Fix("set --%strusted-ca-file", p.prefix)
 		}
 	}
 	return nil
