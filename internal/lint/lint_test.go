@@ -86,7 +86,11 @@ var packages = map[string][]string{
 	"router/internal/intake":            {},
 	"router/internal/sniff":             {},
 	"cmd/pontoon/node/internal/tracing": {"proto"},
-	"cmd/pontoon/node/internal/mesh":    {"multiraft/transport", "proto"},
+	"cmd/pontoon/node/internal/bootstrap": {
+		"cmd/pontoon/node/internal/flagerr", "cmd/pontoon/node/internal/listener", "cmd/pontoon/node/internal/membership",
+		"cmd/pontoon/internal/etcddir", "backup/etcdfile", "rangegroup", "placement", "multiraft/transport", "storage", "proto",
+	},
+	"cmd/pontoon/node/internal/mesh": {"multiraft/transport", "proto"},
 }
 
 // outside says which packages may touch a module of others; packages below it that all may use are listed as

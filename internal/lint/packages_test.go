@@ -20,7 +20,6 @@ var methodExceptions = map[string]int{
 	"router/rangeclient.Client":     107,
 	"rangegroup.Host":               93,
 	"router/internal/admin.Service": 85,
-	"cmd/pontoon/node.Node":         85,
 	"placement.Client":              84,
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/url"
-	"reflect"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -36,7 +35,7 @@ func cluster(t *testing.T, n, self int, splits ...string) *Config {
 	return &c
 }
 
-func bootstrap(t *testing.T, c *Config) *Bootstrap {
+func mustBootstrap(t *testing.T, c *Config) *Bootstrap {
 	t.Helper()
 	b, err := NewBootstrap(c)
 	if err != nil {
@@ -51,48 +50,14 @@ func TestIDsAreEtcds(t *testing.T) {
 	c := Default()
 	c.DataDir = "data"
 	c.SetInitialClusterFromSelf()
-	b := bootstrap(t, &c)
+	b := mustBootstrap(t, &c)
 	if b.Self != 0x8e9e05c52164694d || b.ClusterID != 0xcdf818194e3a8c32 {
 		t.Errorf("member %v of cluster %x, want 8e9e05c52164694d of cdf818194e3a8c32", b.Self, b.ClusterID)
 	}
 }
 
-func TestEveryNodeComputesTheSame(t *testing.T) {
-	for _, n := range []int{1, 2, 3, 5, 7} {
-		first := bootstrap(t, cluster(t, n, 1, "b", "m", "x"))
-		for self := 2; self <= n; self++ {
-			c := cluster(t, n, self, "b", "m", "x")
-			// The order in which the flag lists the nodes must not matter.
-			for i, j := 0, len(c.InitialCluster)-1; i < j; i, j = i+1, j-1 {
-				c.InitialCluster[i], c.InitialCluster[j] = c.InitialCluster[j], c.InitialCluster[i]
-			}
-			b := bootstrap(t, c)
-			if b.ClusterID != first.ClusterID || !reflect.DeepEqual(b.Ranges, first.Ranges) || !reflect.DeepEqual(b.Nodes, first.Nodes) {
-				t.Errorf("%d nodes: node %d computed another cluster than node 1", n, self)
-			}
-			if b.Self == first.Self {
-				t.Errorf("%d nodes: nodes 1 and %d have the same id", n, self)
-			}
-		}
-	}
-}
-
-func TestClusterIDCoversTheConfiguration(t *testing.T) {
-	base := bootstrap(t, cluster(t, 3, 1, "m")).ClusterID
-	token := cluster(t, 3, 1, "m")
-	token.InitialClusterToken = "other"
-	for what, c := range map[string]*Config{
-		"token": token, "nodes": cluster(t, 2, 1, "m"), "no split": cluster(t, 3, 1), "another split": cluster(t, 3, 1, "n"),
-		"one more split": cluster(t, 3, 1, "m", "n"),
-	} {
-		if id := bootstrap(t, c).ClusterID; id == base {
-			t.Errorf("%s: same cluster id %x", what, id)
-		}
-	}
-}
-
 func TestRangesTileTheKeys(t *testing.T) {
-	b := bootstrap(t, cluster(t, 3, 2, "b", "m"))
+	b := mustBootstrap(t, cluster(t, 3, 2, "b", "m"))
 	want := []string{
 		"range 2 gen 1 [system:\"\",\"\")",
 		"range 3 gen 1 [\"\",\"b\")",
@@ -115,43 +80,6 @@ func TestRangesTileTheKeys(t *testing.T) {
 		if s.Replica != 2 || len(s.ConfState.GetVoters()) != 3 || s.HardState.GetCommit() < s.Applied.Index ||
 			s.Truncated.Index != s.Last || s.Applied.Term != s.Truncated.Term {
 			t.Errorf("bad initial state %+v", s)
-		}
-	}
-}
-
-func TestReplicasSpread(t *testing.T) {
-	for _, n := range []int{4, 5, 7} {
-		var splits []string
-		for i := range 10*n - 1 {
-			splits = append(splits, fmt.Sprintf("k%03d", i))
-		}
-		c := cluster(t, n, 1, splits...)
-		c.Replicas = 3
-		b := bootstrap(t, c)
-		replicas, first := map[ids.NodeID]int{}, map[ids.NodeID]int{}
-		for _, d := range b.Ranges[2:] {
-			if len(d.Replicas) != c.Replicas {
-				t.Fatalf("%v has %d replicas", d, len(d.Replicas))
-			}
-			first[d.Replicas[0].Node]++
-			for _, r := range d.Replicas {
-				replicas[r.Node]++
-			}
-		}
-		for _, node := range b.Nodes {
-			if replicas[node.ID] != 30 || first[node.ID] != 10 {
-				t.Errorf("%d nodes: %s has %d replicas and comes first in %d, want 30 and 10", n, node.Name, replicas[node.ID], first[node.ID])
-			}
-		}
-	}
-}
-
-// TestReplicasAtBootstrap checks the table in docs/operate/rebalancing.md.
-func TestReplicasAtBootstrap(t *testing.T) {
-	for n, want := range map[int][2]int{1: {1, 1}, 2: {2, 2}, 3: {3, 3}, 4: {4, 4}, 5: {5, 5}, 6: {5, 5}} {
-		b := bootstrap(t, cluster(t, n, 1))
-		if got := [2]int{len(b.Ranges[2].Replicas), len(b.Ranges[0].Replicas)}; got != want {
-			t.Errorf("%d nodes: a range has %d replicas, and the placement group %d; want %v", n, got[0], got[1], want)
 		}
 	}
 }

@@ -42,34 +42,6 @@ func (c *Config) listedName() string {
 	return c.Name
 }
 
-// memberURLs returns the peer URLs under which the cluster may know a node that joins. As in etcd, `member add`
-// may have been given the host name in the node's SRV record or --initial-cluster entry, and the node may
-// advertise its IP address.
-func (c *Config) memberURLs() []string {
-	urls := urlStrings(c.AdvertisePeerURLs)
-	if len(c.Join) > 0 { // the node is added with these URLs if it is not a member yet
-		return urls
-	}
-	for _, m := range c.InitialCluster {
-		for _, u := range m.PeerURLs {
-			if m.Name == c.listedName() && !slices.Contains(urls, u) {
-				urls = append(urls, u)
-			}
-		}
-	}
-	return urls
-}
-
-// nobodyToJoin returns the error for a node that has to join a cluster, but knows no other member.
-func (c *Config) nobodyToJoin() error {
-	if c.DiscoverySRV != "" {
-		return fmt.Errorf("failed to join the cluster: the SRV records of %s name only this node; "+
-			"publish an SRV record for each member", c.DiscoverySRV)
-	}
-	return invalid("initial-cluster", "lists no other member, but --initial-cluster-state is existing").
-		Fix("use the list that `etcdctl member add` prints, or --join")
-}
-
 // checkDiscovery is checkCluster for a configuration with DiscoverySRV.
 func (c *Config) checkDiscovery() *ConfigError {
 	if len(c.Join) > 0 || len(c.InitialCluster) > 0 && c.discovery.self == "" {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -108,7 +109,7 @@ func TestFoundWithoutOne(t *testing.T) {
 		ms := machines(t, 3)
 		ms[0].start()
 		ms[1].start()
-		if took := ms[0].ready(2 * time.Minute); took < foundTimeout || took > foundTimeout+10*time.Second {
+		if took := ms[0].ready(2 * time.Minute); took < bootstrap.Timeout || took > bootstrap.Timeout+10*time.Second {
 			t.Errorf("founded after %v", took)
 		}
 		ms[1].ready(10 * time.Second)
@@ -117,8 +118,8 @@ func TestFoundWithoutOne(t *testing.T) {
 		}
 		ms[1].stop()
 		ms[2].start()
-		time.Sleep(2 * foundTimeout)
-		if ms[2].n.doorstep.closed() == false {
+		time.Sleep(2 * bootstrap.Timeout)
+		if ms[2].n.pendingRaft.Holding() == false {
 			t.Error("it takes part in a cluster with data that could not say whether it is new")
 		}
 		ms[1].start()
@@ -239,7 +240,7 @@ func TestFoundBesideRefusedCertificate(t *testing.T) {
 				m.start()
 			}
 			if want == "" {
-				ms[0].ready(2 * foundTimeout)
+				ms[0].ready(2 * bootstrap.Timeout)
 				return
 			}
 			select {

@@ -81,7 +81,7 @@ func (n *Node) openFront() (err error) {
 	}
 	opened = append(opened, f.tracer, f.client)
 	if n.boot != nil {
-		f.client.Learn(n.boot.Ranges...)
+		f.client.Learn(n.boot.Plan.Ranges...)
 	}
 	f.txns, err = txn.New(txn.Config{
 		Node: n.id.Node, Incarnation: n.incarnation, SlowRequest: c.SlowRequest, Timeout: timeout,

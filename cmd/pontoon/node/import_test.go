@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/restore"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -192,7 +193,7 @@ func TestImportUsers(t *testing.T) {
 			if got, err := m.n.users.Save(t.Context()); err != nil || !reflect.DeepEqual(got, saved) {
 				t.Errorf("saved as %+v, not %+v: %v", got, saved, err)
 			}
-			record, _, err := m.n.data.GetNodeValue(importedName)
+			record, _, err := m.n.data.GetNodeValue(bootstrap.HistoryName)
 			if err != nil || len(record) == 0 || strings.Contains(string(record), "auth") {
 				t.Errorf("the record of the import is %s: %v", record, err)
 			}
@@ -216,7 +217,7 @@ func TestImportWithoutUsers(t *testing.T) {
 	const want = `{"id":"KAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=","revision":40,"floor":0,"cuts":null,` +
 		`"cluster_id":8243438723418239936}`
 	term := regexp.MustCompile(`"term":\d+,`) // earlier releases ignore it
-	if v, _, err := e.GetNodeValue(importedName); err != nil || term.ReplaceAllString(string(v), "") != want {
+	if v, _, err := e.GetNodeValue(bootstrap.HistoryName); err != nil || term.ReplaceAllString(string(v), "") != want {
 		t.Errorf("%s: %v", v, err)
 	}
 }
@@ -247,31 +248,6 @@ func TestImportRefused(t *testing.T) {
 	wantError(t, err, "has the data of an etcd member")
 }
 
-// TestHistoryInClusterID: nodes with different histories must not take each other for members.
-func TestHistoryInClusterID(t *testing.T) {
-	c := cluster(t, 3, 1)
-	base := importedHistory{ID: []byte{1}, Revision: 10, Floor: 5, Cuts: [][]byte{[]byte("m")}}
-	seen := map[uint64]string{bootstrap(t, c).ClusterID: "no import"}
-	for what, change := range map[string]func(h *importedHistory){
-		"an import": func(*importedHistory) {}, "a file": func(h *importedHistory) { h.ID = []byte{2} },
-		"a revision": func(h *importedHistory) { h.Revision++ },
-		"a floor":    func(h *importedHistory) { h.Floor++ },
-		"shares":     func(h *importedHistory) { h.Shares = []int{0, 1} },
-		"cuts":       func(h *importedHistory) { h.Cuts = [][]byte{[]byte("n")} },
-	} {
-		h := base
-		change(&h)
-		b, err := newBootstrap(c, &h)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if other, ok := seen[b.ClusterID]; ok {
-			t.Errorf("%s and %s make the same cluster id", what, other)
-		}
-		seen[b.ClusterID] = what
-	}
-}
-
 // TestImportInShares: the ranges of an import are on the nodes of their shares. An earlier release would ignore
 // the shares and assume other nodes, so it must not recognize the import as its own.
 func TestImportInShares(t *testing.T) {
@@ -289,13 +265,13 @@ func TestImportInShares(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer e.Close()
-	h, err := loadImported(e)
+	h, err := bootstrap.LoadHistory(e)
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, err := newBootstrap(c, h)
-	if err != nil || b.layout != h.Layout || result.Local == 0 || result.Local == len(b.Ranges)-2 {
-		t.Fatalf("%+v, layouts %x and %x: %v", result, b.layout, h.Layout, err)
+	b, err := c.plan(h)
+	if err != nil || b.Layout != h.Layout || result.Local == 0 || result.Local == len(b.Ranges)-2 {
+		t.Fatalf("%+v, layouts %x and %x: %v", result, b.Layout, h.Layout, err)
 	}
 	view := e.View()
 	defer view.Close()
@@ -306,7 +282,7 @@ func TestImportInShares(t *testing.T) {
 		}
 	}
 	h.Shares = nil
-	if b, err := newBootstrap(c, h); err != nil || b.layout == h.Layout {
+	if b, err := c.plan(h); err != nil || b.Layout == h.Layout {
 		t.Errorf("without shares the layout is the same: %v", err)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -15,9 +16,9 @@ import (
 func newMembers(n *Node) *membership.Manager {
 	return membership.New(membership.Config{
 		Self: n.id.Node, Client: n.client, MaxLearners: n.cfg.MaxLearners, HeartbeatInterval: n.cfg.HeartbeatInterval,
-		NewID:   func() ids.NodeID { return ids.NodeID(randomID()) },
+		NewID:   func() ids.NodeID { return ids.NodeID(bootstrap.RandomID()) },
 		Removed: n.removed.Load, Alive: n.net.Alive, SetAddress: n.peers.set,
-		PlacementNodes: n.placementNodes, TransferTo: n.placement.TransferTo,
+		PlacementNodes: n.joins.PlacementVoters, TransferTo: n.placement.TransferTo,
 		Leader: func() ids.NodeID { return clusterView{n}.Raft().Leader },
 	})
 }

@@ -1,24 +1,17 @@
 package node
 
 import (
-	"cmp"
 	"context"
-	"crypto/sha1"
-	"encoding/binary"
-	"encoding/json"
 	"fmt"
 	"net"
 	"os"
-	"slices"
 
-	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/migrate"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
-	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -26,68 +19,6 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 )
-
-// inheritance describes a cluster that keeps the IDs and members of an earlier one. It is stored with the import,
-// and replaces the --initial-… flags at the first start, as the data directory does in etcd.
-type inheritance struct {
-	ClusterID uint64                  `json:"cluster_id"`
-	Self      ids.NodeID              `json:"self"`
-	Members   []*pontoonpb.EtcdMember `json:"members"`
-	Splits    [][]byte                `json:"splits,omitempty"`
-	Replicas  int                     `json:"replicas,omitempty"`
-	// Chosen is the state of an in-place migration, for members that start later.
-	Chosen *pontoonpb.EtcdState `json:"chosen,omitempty"`
-	// Lossy says that the etcd cluster may have gone beyond Chosen: it was restored, or the other members were dropped.
-	Lossy bool `json:"-"`
-}
-
-func inherit(c *Config, cluster, self uint64, members []*pontoonpb.EtcdMember) *inheritance {
-	return &inheritance{
-		ClusterID: cluster, Self: ids.NodeID(self), Members: members, Splits: c.InitialSplits, Replicas: c.Replicas,
-	}
-}
-
-// bootstrap returns the description of the new cluster.
-func (i *inheritance) bootstrap(h *importedHistory) (*Bootstrap, error) {
-	b := &Bootstrap{history: h, ClusterID: i.ClusterID, Self: i.Self}
-	for _, m := range i.Members {
-		id := ids.NodeID(m.Id)
-		switch {
-		case migrate.Bootstraps(m):
-			b.Nodes = append(b.Nodes, BootstrapNode{ID: id, Name: m.Name, PeerURLs: m.PeerUrls})
-		case m.Learner:
-			b.later = append(b.later, placement.NodeInfo{
-				ID: id, Name: m.Name, PeerURLs: m.PeerUrls, Labels: map[string]string{ids.LearnerLabel: "true"},
-			})
-		default:
-			b.later = append(b.later, placement.NodeInfo{ID: id, PeerURLs: m.PeerUrls})
-		}
-	}
-	slices.SortFunc(b.Nodes, func(x, y BootstrapNode) int {
-		return cmp.Or(cmp.Compare(x.Name, y.Name), cmp.Compare(x.ID, y.ID))
-	})
-	// The cluster ID does not cover the history here, so the ID that nodes compare has to.
-	sum := sha1.New()
-	h.hash(sum)
-	if err := json.NewEncoder(sum).Encode([]any{b.Nodes, b.later, append([][]byte{}, i.Splits...)}); err != nil {
-		return nil, err
-	}
-	b.salt = binary.BigEndian.Uint64(sum.Sum(nil))
-	return b, b.place(i.Replicas, i.Splits)
-}
-
-// peerURLs returns the node's address. The flags override it only for a sole member, which is often restored with
-// etcdutl's default URL: other members know the node by the stored one.
-func (i *inheritance) peerURLs(c *Config) []string {
-	flags := urlStrings(c.AdvertisePeerURLs)
-	for _, m := range i.Members {
-		if ids.NodeID(m.Id) == i.Self && len(m.PeerUrls) > 0 &&
-			(len(i.Members) > 1 || membership.SameURLs(flags, urlStrings(Default().AdvertisePeerURLs))) {
-			return m.PeerUrls
-		}
-	}
-	return flags
-}
 
 func (c *Config) etcdPaths() etcddir.Paths {
 	p := etcddir.In(c.DataDir, c.EtcdWALDir)
@@ -105,63 +36,23 @@ func (c *Config) context() context.Context {
 	return c.Context
 }
 
-// prepareDataDir replaces the node's state if the operator has asked for that: by providing an etcd member/, or
-// with --force-new-cluster. It runs before the engines open.
+// prepareDataDir migrates an etcd member's data, or forces a new cluster, if the operator has asked for that. It runs
+// before the engines open.
 func prepareDataDir(n *Node) error {
 	c := &n.cfg
 	if c.FS != nil { // etcd's files are on the machine's file system
 		return nil
 	}
-	if err := migrate.Resume(c.DataDir, n.log); err != nil {
-		return c.openError(err)
+	dir := migrate.DataDir{
+		Target: *c.importTarget(), Etcd: c.etcdPaths(), ForceNewCluster: c.ForceNewCluster,
+		CheckSplits: c.checkSplits, Salvage: c.Salvage,
+		Listen: func() (net.Listener, credentials.TransportCredentials, error) { return lendPeerPort(n) },
 	}
-	wanted, err := migrate.Inspect(c.DataDir, c.etcdPaths(), c.HasData())
-	switch {
-	case err != nil:
-		return err
-	case wanted:
-		return c.openError(migrate.Replace(c.DataDir, n.log, func(staging string) error { return migrateTo(n, staging) }))
-	case c.ForceNewCluster && c.HasData():
-		return forceNewCluster(c)
+	others, err := dir.Prepare(c.context())
+	if err == nil && others != nil {
+		c.joinMembers(others)
 	}
-	return nil
-}
-
-// migrateTo imports etcd's data into a staging directory.
-func migrateTo(n *Node, staging string) error {
-	c := &n.cfg
-	if err := c.checkSplits(); err != nil {
-		return err
-	}
-	if err := migrate.Remember(staging, c.etcdPaths()); err != nil {
-		return err
-	}
-	l, creds, err := lendPeerPort(n)
-	if err != nil {
-		return err
-	}
-	var peers []*pontoonpb.EtcdMember
-	for i, m := range c.InitialCluster {
-		if m.Name != c.listedName() { // any distinct ID will do
-			peers = append(peers, &pontoonpb.EtcdMember{Id: uint64(i + 1), Name: m.Name, PeerUrls: m.PeerURLs})
-		}
-	}
-	self, chosen, err := migrate.Run(c.context(), migrate.Config{
-		Paths: c.etcdPaths(), Alone: c.ForceNewCluster, Peers: peers, Listener: l, Credentials: creds,
-		Dial: c.dialPeer, Diagnose: c.diagnose, Logger: n.log,
-		Import: func(ctx context.Context, self uint64, chosen *pontoonpb.EtcdState, from restore.Source) error {
-			i := inherit(c, chosen.ClusterId, self, chosen.Members)
-			i.Chosen, i.Lossy = chosen, c.ForceNewCluster || chosen.Term <= 1 // etcd's first election is in term 2
-			return importStaged(ctx, c, staging, from, i)
-		},
-	})
-	if err != nil {
-		return err
-	}
-	if i := slices.IndexFunc(chosen.Members, func(m *pontoonpb.EtcdMember) bool { return m.Id == self }); !migrate.Bootstraps(chosen.Members[i]) {
-		c.joinMembers(slices.Delete(slices.Clone(chosen.Members), i, i+1))
-	}
-	return nil
+	return err
 }
 
 // joinMembers changes the configuration to that of a member that was added to a cluster of others.
@@ -171,20 +62,6 @@ func (c *Config) joinMembers(others []*pontoonpb.EtcdMember) {
 	for _, m := range others {
 		c.InitialCluster = append(c.InitialCluster, Member{Name: fmt.Sprintf("%x", m.Id), PeerURLs: m.PeerUrls})
 	}
-}
-
-// importStaged imports a history into a staging directory, and logs the progress.
-func importStaged(ctx context.Context, c *Config, staging string, from restore.Source, i *inheritance) error {
-	staged, report := *c, migrate.Progress(c.Logger)
-	staged.DataDir = staging
-	steps := [...]string{restore.StepRead: "sorting keys", restore.StepWrite: "writing tables", restore.StepCheck: "verifying tables"}
-	r, err := importAs(ctx, &staged, from, i, func(p restore.Progress) { report(steps[p.Step], p.Done, p.Total) })
-	if err == nil {
-		h := from.Header()
-		c.Logger.Info("imported the data", zap.Int64("revision", int64(h.Revision)), zap.Int64("keys", r.Keys),
-			zap.Int64("leases", r.Leases), zap.Int("users", len(h.Auth.Users)), zap.Int("ranges", len(r.Cuts)+1))
-	}
-	return err
 }
 
 // lendPeerPort returns the peer listener for use before the transport starts, with the transport's TLS checks.
@@ -218,13 +95,13 @@ func lendPeerPort(n *Node) (_ net.Listener, _ credentials.TransportCredentials, 
 // peerServices returns the function that registers the services for nodes that are not members yet.
 func peerServices(n *Node) func(grpc.ServiceRegistrar) {
 	return func(r grpc.ServiceRegistrar) {
-		pontoonpb.RegisterDoorServer(r, door{n: n})
+		pontoonpb.RegisterDoorServer(r, joinServer{n: n})
 		var chosen *pontoonpb.EtcdState
-		if h, err := loadImported(n.data); err == nil && h.inherited() != nil {
+		if h, err := bootstrap.LoadHistory(n.data); err == nil && h.Inheritance() != nil {
 			chosen = h.Inherited.Chosen
 		}
-		// A member that asks has no disk ID yet, so any one stands for it.
-		migrate.Serve(r, chosen, n.cfg.etcdPaths(), func(m uint64) error { return n.checkPeer(ids.NodeID(m), randomID()) })
+		// A member that asks has no disk ID yet, so a random one is checked.
+		migrate.Serve(r, chosen, n.cfg.etcdPaths(), func(m uint64) error { return n.checkPeer(ids.NodeID(m), bootstrap.RandomID()) })
 	}
 }
 
@@ -246,9 +123,8 @@ func makeMemberDir(c *Config) {
 }
 
 // wasAddedAgain reports whether the operator has replaced this member in etcd's way: removed it, deleted member/,
-// and added a new one with its peer URLs. Only the cluster's word counts, since the old data is still there.
-func wasAddedAgain(n *Node, id *identity) bool {
-	c := &n.cfg
+// and added a new one with its peer URLs. Only the cluster can tell, since the old data is still there.
+func wasAddedAgain(c *Config, id bootstrap.Identity) bool {
 	if c.FS != nil || c.InitialClusterState != ClusterExisting {
 		return false
 	}
@@ -258,21 +134,9 @@ func wasAddedAgain(n *Node, id *identity) bool {
 	if c.discover() != nil {
 		return false // a member with data starts whatever DNS says
 	}
-	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: c.memberURLs()}
-	for _, m := range c.InitialCluster {
-		if m.Name == c.listedName() || len(m.PeerURLs) == 0 {
-			continue
-		}
-		ctx, cancel := context.WithTimeout(c.context(), askTimeout)
-		added, err := n.cfg.asker()(ctx, m.PeerURLs[0], req)
-		cancel()
-		if err == nil {
-			return ids.NodeID(added.GetNode()) != id.Node && added.GetClusterId() == id.wireID()
-		}
-		if refusedForGood(err) { // it is still a member
-			makeMemberDir(c)
-			break
-		}
+	replaced, stillMember := bootstrap.Replaced(c.context(), c.bootstrapConfig(), id)
+	if stillMember {
+		makeMemberDir(c)
 	}
-	return false
+	return replaced
 }

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/goaway"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/mesh"
@@ -76,7 +77,7 @@ func refusal(reason error) error {
 	if rejection.Is(reason, rejection.Removed) {
 		return ErrRemoved
 	}
-	return fmt.Errorf("the cluster rejected this node: %s", rejection.Text(reason))
+	return bootstrap.Rejected(reason)
 }
 
 // rejected is called when another node rejects this one. A node with data keeps dialing, because the address may
@@ -85,37 +86,21 @@ func refusal(reason error) error {
 func (n *Node) rejected(by ids.NodeID, reason error) {
 	kind := rejection.Of(reason).GetReason()
 	switch {
-	case n.doorstep.closed(): // found handles the refusals, and there is no data to lose
-		n.noteRefusal(by, reason)
+	case n.pendingRaft.Holding(): // found handles the refusals, and there is no data to lose
+		n.rejectedBy.Record(by, reason)
 	case n.checkFenced(by) != nil, kind == rejection.Split: // the peer is not part of this node's cluster
 	case kind == rejection.Removed, kind == rejection.Fenced:
 		n.claimedRemoved(by, rejection.Of(reason))
 	// It founded a cluster alone, without other nodes to ask, and others joined later.
 	case len(n.id.Members) == 1 && kind == rejection.OtherDisk:
-		n.fail(bootstrapper{n}.alreadyBootstrapped(reason))
-	case n.noteRefusal(by, reason) <= len(n.id.Members)/2 || n.isReady():
+		n.fail(n.cfg.bootstrapConfig().AlreadyBootstrapped(n.id, reason))
+	case n.rejectedBy.Record(by, reason) <= len(n.id.Members)/2 || n.isReady():
 	case kind == rejection.OtherDisk:
 		n.fail(refusal(reason))
 	case kind == rejection.OtherCluster: // start scripts wait for etcd's words
 		n.log.Error("most peers belong to another cluster; check their addresses and this node's --data-dir",
 			zap.String("error", "cluster ID mismatch"))
 	}
-}
-
-// noteRefusal records a rejection, and returns the number of peers whose last rejection was of the same kind.
-func (n *Node) noteRefusal(by ids.NodeID, reason error) (alike int) {
-	n.refusals.mu.Lock()
-	defer n.refusals.mu.Unlock()
-	if n.refusals.by == nil {
-		n.refusals.by = make(map[ids.NodeID]error)
-	}
-	n.refusals.by[by] = reason
-	for _, other := range n.refusals.by {
-		if rejection.Of(other).GetReason() == rejection.Of(reason).GetReason() {
-			alike++
-		}
-	}
-	return alike
 }
 
 // newMesh makes the node's transport, which relays around broken links.

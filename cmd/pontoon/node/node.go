@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/authcache"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/mesh"
@@ -42,10 +43,10 @@ import (
 type Node struct {
 	cfg   Config
 	log   *zap.Logger
-	id    identity
-	known identity   // the identity as it is saved; belongs to runNodes
-	boot  *Bootstrap // nil if the data directory existed
-	saved bool       // the identity is in the data directory; set before the first loop runs
+	id    bootstrap.Identity
+	known bootstrap.Identity      // the identity as it is saved; belongs to runNodes
+	boot  *bootstrap.Bootstrapper // nil unless this start creates the cluster
+	saved bool                    // the identity is in the data directory; set before the first loop runs
 
 	memory          *budget.Broker // gives requests their memory
 	etcd            etcdMetrics
@@ -59,6 +60,7 @@ type Node struct {
 	placement       *placement.Service
 	client          *placement.Client
 	members         *membership.Manager
+	joins           *bootstrap.JoinService
 	users           *authcache.Cache
 	groups          *multiraft.Host
 	ranges          *rangegroup.Host
@@ -68,18 +70,15 @@ type Node struct {
 	quotas          quota.Table
 	heat            *heatlog.Log
 
-	peers    peers
-	removed  atomic.Bool // the cluster has removed this node
-	claims   removal.Claims
-	claimed  chan struct{} // wakes runClaims
-	refusals struct {      // by other nodes, while this one starts
-		mu sync.Mutex
-		by map[ids.NodeID]error // guarded by mu
-	}
-	doorstep  doorstep
-	registrar registrar
-	address   address
-	trust     trusts
+	peers       peers
+	removed     atomic.Bool // the cluster has removed this node
+	claims      removal.Claims
+	claimed     chan struct{} // wakes runClaims
+	rejectedBy  bootstrap.Rejections
+	pendingRaft bootstrap.PendingRaftMessages
+	registrar   registrar
+	address     address
+	trust       trusts
 
 	run struct { // background loops
 		ctx    context.Context
@@ -190,7 +189,7 @@ func (n *Node) openTransport() (err error) {
 		n.peers.set(m.ID, m.PeerURLs, 0)
 	}
 	p := TransportParams{
-		ClusterID: n.id.wireID(), Self: n.id.Node, DiskID: n.id.DiskID, Incarnation: n.incarnation,
+		ClusterID: n.id.WireID(), Self: n.id.Node, DiskID: n.id.DiskID, Incarnation: n.incarnation,
 		Resolve: n.peers.resolve, Secure: n.peers.secure, CheckPeer: n.checkPeer,
 		LivenessTimeout: n.cfg.ElectionTimeout, OnRejected: n.rejected,
 		OnRefused: func(by ids.NodeID, text string) { n.rejected(by, errors.New(text)) },
@@ -199,7 +198,7 @@ func (n *Node) openTransport() (err error) {
 		return err
 	}
 	n.net.HandleRaft(func(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
-		if !n.doorstep.keep(from, msgs) {
+		if !n.pendingRaft.Add(from, msgs) {
 			n.handleRaft(from, msgs)
 		}
 	})
@@ -231,7 +230,7 @@ func (n *Node) handleRaft(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
 // handleSnapshot passes a call about a snapshot to the host that has the range.
 func (n *Node) handleSnapshot(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 	h := n.groups
-	if n.doorstep.closed() {
+	if n.pendingRaft.Holding() {
 		reply(nil, &ids.WrongRangeError{Range: multiraft.SnapshotRange(payload)})
 		return
 	}
@@ -251,7 +250,7 @@ func proveHandler(n *Node) transport.Handler {
 		switch r, _, _ := vouch.DecodeRequest(payload); {
 		case r == ids.PlacementRange:
 			n.placementGroups.HandleProve(from, payload, load.Observe(from, reply))
-		case n.doorstep.closed():
+		case n.pendingRaft.Holding():
 			reply(nil, &ids.WrongRangeError{Range: r})
 		default:
 			n.groups.HandleProve(from, payload, reply)
@@ -294,6 +293,7 @@ func (n *Node) openPlacement() (err error) {
 	if err != nil {
 		return err
 	}
+	n.joins = newJoinService(n)
 	n.members = newMembers(n)
 	n.users = newUsers(n)
 	n.net.Handle(transport.MethodAuthNotice, n.client.HandleAuthNotice)
@@ -360,7 +360,7 @@ func (n *Node) Start(ctx context.Context) error {
 	}
 	n.spawn(n.trust.runCertificates)
 	if n.boot != nil {
-		return errors.Join(bootstrapper{n}.found(), ctx.Err())
+		return errors.Join(n.bootstrapCluster(), ctx.Err())
 	}
 	return errors.Join(n.startServices(), ctx.Err())
 }
@@ -422,12 +422,12 @@ func (n *Node) startPeers() error {
 	if err := n.front.hub.Start(); err != nil {
 		return err
 	}
-	if n.boot == nil || !n.boot.asks() { // else found has started it already
+	if n.boot == nil || !n.boot.Plan.HasPeers() { // else bootstrapCluster has started it already
 		if err := n.net.Start(); err != nil {
 			return err
 		}
 	}
-	n.doorstep.open(n.handleRaft)
+	n.pendingRaft.Release(n.handleRaft)
 	if err := n.placementGroups.Start(); err != nil {
 		return err
 	}
@@ -510,7 +510,7 @@ func (n *Node) close() error {
 	// here.
 	if n.removed.Load() && n.saved && !n.known.Removed {
 		n.known.Removed = true
-		errs = append(errs, n.known.save(n.data))
+		errs = append(errs, n.known.Save(n.data))
 	}
 	if n.front != nil {
 		errs = append(errs, n.front.stopClients())

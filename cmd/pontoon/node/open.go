@@ -4,20 +4,29 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/migrate"
 	"github.com/pontoon-kv/pontoon/storage"
+	"go.uber.org/zap"
 )
 
-// openEngines opens the data directory and finds out which node it belongs to. An empty directory gets the
-// identity of a node that joins a cluster, or of one that founds a cluster. The second kind becomes valid
-// only after the other nodes have answered, see found.go.
+// engines opens the two engines of a data directory, and reopens them if the first start has to discard their data.
+type engines struct {
+	cfg     *Config
+	metrics *storage.EtcdMetrics
+	onFatal func(error)
+
+	data, placement *storage.Engine // nil while closed
+}
+
+// openEngines opens the data directory and determines the node's identity. An empty directory gets one by joining a
+// cluster, or a draft for bootstrapCluster.
 func (n *Node) openEngines() error {
 	c := &n.cfg
 	if err := prepareDataDir(n); err != nil {
@@ -30,11 +39,13 @@ func (n *Node) openEngines() error {
 	if err := c.disk().RemoveAll(filepath.Join(c.DataDir, importDir)); err != nil {
 		return c.openError(err)
 	}
-	if err := n.openData(); err != nil {
+	e := &engines{cfg: c, metrics: n.etcd.disk, onFatal: n.fail}
+	defer func() { n.data, n.placementEngine = e.data, e.placement }() // also after an error, for Close
+	if err := e.openData(); err != nil {
 		return err
 	}
-	id, known, err := loadIdentity(n.data)
-	replaced := known && wasAddedAgain(n, &id)
+	id, known, err := bootstrap.LoadIdentity(e.data)
+	replaced := known && wasAddedAgain(c, id)
 	switch {
 	case err != nil:
 		return err
@@ -42,75 +53,153 @@ func (n *Node) openEngines() error {
 		return ErrRemoved
 	case id.Removed, replaced:
 		known = false
-		if err = (bootstrapper{n}).putAside(); err == nil {
-			err = bootstrapper{n}.openFirst()
+		if err = e.putAside(); err == nil {
+			err = n.openFirst(e)
 		}
 	case known:
 		n.saved = true
-		if err := n.checkPlacementDir(); err != nil {
+		if err := e.checkPlacementDir(); err != nil {
 			return err
 		}
-		if err := forgetImportedUsers(n.data); err != nil {
+		if err := bootstrap.ForgetImportedUsers(e.data); err != nil {
 			return err
 		}
 		if err := n.registrar.restart(id); err != nil {
 			return err
 		}
-		err = n.openPlacementEngine()
+		err = e.openPlacement()
 	default:
-		err = bootstrapper{n}.openFirst()
+		err = n.openFirst(e)
 	}
 	if err != nil {
 		return err
 	}
-	if err := n.pairEngines(known); err != nil {
+	if err := e.pair(known); err != nil {
 		return err
 	}
 	rememberEtcd(c)
 	if !known {
 		makeMemberDir(c)
-		if err := chooseOwnerSocket(c, n.data); err != nil {
+		if err := chooseOwnerSocket(c, e.data); err != nil {
 			return err
 		}
 	}
-	n.incarnation, err = nextIncarnation(n.data)
+	n.incarnation, err = nextIncarnation(e.data)
 	return err
 }
 
-func (n *Node) openData() (err error) {
+// openFirst gives an empty data directory its identity.
+func (n *Node) openFirst(e *engines) error {
 	c := &n.cfg
-	n.data, err = storage.Open(storage.Config{
+	history, err := bootstrap.LoadHistory(e.data)
+	if err != nil {
+		return err
+	}
+	inherited, urls := history.Inheritance(), urlStrings(c.AdvertisePeerURLs)
+	if inherited == nil {
+		if err := c.checkBootstrapping(); err != nil {
+			return err
+		}
+	}
+	if err := e.openPlacement(); err != nil {
+		return err
+	}
+	switch {
+	case inherited != nil:
+		urls = inherited.PeerURLs(urls, urlStrings(Default().AdvertisePeerURLs))
+		n.boot, err = e.prepareBootstrap(history)
+	case c.Joins():
+		n.id, err = e.join(history)
+		n.saved = err == nil
+	default:
+		if err = bootstrap.CheckSoleMember(c.context(), c.bootstrapConfig()); err == nil {
+			n.boot, err = e.prepareBootstrap(history)
+		}
+	}
+	if n.boot != nil {
+		n.id = n.boot.Identity
+	}
+	n.known = n.id
+	n.address.set(urls)
+	return err
+}
+
+// prepareBootstrap prepares the engines for a new cluster. h is nil if that starts empty.
+func (e *engines) prepareBootstrap(h *bootstrap.History) (*bootstrap.Bootstrapper, error) {
+	plan, err := e.cfg.plan(h)
+	if err != nil {
+		return nil, err
+	}
+	flags := e.cfg.bootstrapConfig()
+	if err := h.Check(flags, plan); err != nil {
+		return nil, err
+	}
+	if err := e.clearLeftovers(plan, h); err != nil {
+		return nil, err
+	}
+	return bootstrap.Prepare(flags, plan, e.data, e.placement)
+}
+
+// join gets an identity from an existing cluster, and saves it. h is the directory's import, or nil.
+func (e *engines) join(h *bootstrap.History) (id bootstrap.Identity, err error) {
+	c := e.cfg
+	if h != nil && !c.SameForAll() {
+		return id, c.bootstrapConfig().ImportMismatch()
+	}
+	if err := e.clearLeftovers(nil, h); err != nil {
+		return id, err
+	}
+	if err := c.discover(); err != nil {
+		return id, err
+	}
+	if id, err = bootstrap.Join(c.context(), c.bootstrapConfig()); err != nil {
+		return id, err
+	}
+	return id, id.Save(e.data)
+}
+
+// clearLeftovers replaces the engines with empty ones if they have bootstrap.Leftovers.
+func (e *engines) clearLeftovers(plan *bootstrap.Plan, h *bootstrap.History) error {
+	c := e.cfg
+	if found, err := bootstrap.Leftovers(c.bootstrapConfig(), plan, h, e.data, e.placement); err != nil || !found {
+		return err
+	}
+	c.Logger.Info("cleaning up after an interrupted start", zap.String("data-dir", c.DataDir))
+	if err := errors.Join(e.data.Close(), e.placement.Close()); err != nil {
+		return err
+	}
+	e.data, e.placement = nil, nil
+	if err := errors.Join(c.disk().RemoveAll(c.PlacementDir()), c.disk().RemoveAll(c.EngineDir())); err != nil {
+		return fmt.Errorf("failed to clear %s: %w", c.DataDir, err)
+	}
+	if err := e.openData(); err != nil {
+		return err
+	}
+	return e.openPlacement()
+}
+
+func (e *engines) openData() (err error) {
+	c := e.cfg
+	e.data, err = storage.Open(storage.Config{
 		Dir: c.EngineDir(), FS: c.FS, CacheBytes: c.CacheBytes, MemTableBytes: c.MemTableBytes,
 		MaxCompactions: c.Compactions,
 		SyncDelay:      c.SyncDelay, DiskFree: c.DiskFree, QuotaBytes: c.QuotaBytes,
-		Logger: n.log, Registerer: n.cfg.Registerer, Etcd: n.etcd.disk, Name: "data", OnFatal: n.fail,
+		Logger: c.Logger, Registerer: e.cfg.Registerer, Etcd: e.metrics, Name: "data", OnFatal: e.onFatal,
 	})
 	return c.openError(err)
 }
 
-func (n *Node) openPlacementEngine() (err error) {
-	c := &n.cfg
-	n.placementEngine, err = storage.Open(storage.Config{
+func (e *engines) openPlacement() (err error) {
+	c := e.cfg
+	e.placement, err = storage.Open(storage.Config{
 		Dir: c.PlacementDir(), FS: c.FS, CacheBytes: max(c.CacheBytes/16, 1<<20),
 		MemTableBytes: max(c.MemTableBytes/16, 1<<20), SyncDelay: c.SyncDelay,
-		Logger: n.log, Registerer: n.cfg.Registerer, Etcd: n.etcd.disk, Name: "placement", OnFatal: n.fail,
+		Logger: c.Logger, Registerer: e.cfg.Registerer, Etcd: e.metrics, Name: "placement", OnFatal: e.onFatal,
 	})
 	return c.openError(err)
 }
 
-// openError returns a clear error for a directory that this process may not write. The engine notices this
-// when it locks the directory, and reports another process's lock.
-func (c *Config) openError(err error) error {
-	if !errors.Is(err, fs.ErrPermission) && !errors.Is(err, syscall.EROFS) {
-		return err
-	}
-	if locked := new(storage.LockedError); errors.As(err, &locked) {
-		err = locked.Cause
-	}
-	return invalid("data-dir", "%s is not writable by this process, which runs as user %d: %v",
-		c.DataDir, os.Getuid(), err).
-		Fix("change its owner with chown -R, and check that its disk is not mounted read-only")
-}
+func (c *Config) openError(err error) error { return migrate.OpenError(c.DataDir, err) }
 
 func (c *Config) disk() vfs.FS {
 	if c.FS != nil {
@@ -124,8 +213,7 @@ const (
 	engineDir    = migrate.EngineDir
 	placementDir = migrate.PlacementDir
 	etcdDir      = "member"
-	// importDir exists while an import is under way, and after one that did not finish.
-	importDir = "import"
+	importDir    = migrate.ImportDir
 )
 
 // ran reports whether a node has run on the data directory. If so, the flags that describe the first start
@@ -183,48 +271,48 @@ func (c *Config) checkDataDir() error {
 
 // checkPlacementDir refuses to start without the placement group's engine if there was one. That engine has
 // the votes of this node's replica. Every process creates it before it counts itself (nextIncarnation).
-func (n *Node) checkPlacementDir() error {
-	if _, ran, err := n.data.GetNodeValue(incarnationName); err != nil || !ran {
+func (e *engines) checkPlacementDir() error {
+	if _, ran, err := e.data.GetNodeValue(incarnationName); err != nil || !ran {
 		return err
 	}
-	names, err := n.cfg.disk().List(n.cfg.PlacementDir())
+	names, err := e.cfg.disk().List(e.cfg.PlacementDir())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if len(names) > 0 {
 		return nil
 	}
-	return invalid("data-dir", "%s has data/ but no placement/: a part of it is missing", n.cfg.DataDir).
+	return invalid("data-dir", "%s has data/ but no placement/: a part of it is missing", e.cfg.DataDir).
 		Fix("restore the whole directory, or start with an empty one and replace the member")
 }
 
 // pairName is a node-local value that is the same random number in both engines of a node.
 const pairName = "pair"
 
-// pairEngines makes sure that the placement engine is the one that belongs to the data engine. An empty one,
+// pair makes sure that the placement engine is the one that belongs to the data engine. An empty one,
 // or another node's, would not have this node's votes. established says that the data engine had an identity
 // before this start; until then, a crash may leave either engine without the other.
-func (n *Node) pairEngines(established bool) error {
-	want, _, err := n.data.GetNodeValue(pairName)
+func (e *engines) pair(established bool) error {
+	want, _, err := e.data.GetNodeValue(pairName)
 	if err != nil {
 		return err
 	}
 	paired := len(want) > 0
-	got, _, err := n.placementEngine.GetNodeValue(pairName)
+	got, _, err := e.placement.GetNodeValue(pairName)
 	switch {
 	case err != nil:
 		return err
 	case paired && bytes.Equal(got, want):
 		return nil
 	case paired && established:
-		return &storage.CorruptError{Dir: n.cfg.DataDir, Cause: errors.New("placement/ is empty or belongs to another node than data/")}
+		return &storage.CorruptError{Dir: e.cfg.DataDir, Cause: errors.New("placement/ is empty or belongs to another node than data/")}
 	case !paired:
-		want = binary.BigEndian.AppendUint64(nil, randomID())
+		want = binary.BigEndian.AppendUint64(nil, bootstrap.RandomID())
 	}
-	if err := n.placementEngine.SetNodeValue(pairName, want); err != nil {
+	if err := e.placement.SetNodeValue(pairName, want); err != nil {
 		return err
 	}
-	return n.data.SetNodeValue(pairName, want)
+	return e.data.SetNodeValue(pairName, want)
 }
 
 // Unpair lets a data engine start with any placement engine. It is for salvage, whose copies never rejoin

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft"
@@ -16,6 +17,8 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/gossip"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // peers has the addresses and states of the other nodes, as far as this node knows them.
@@ -96,6 +99,24 @@ func (p *peers) know(nodes []placement.NodeInfo) {
 			delete(p.addr, m.ID)
 		}
 	}
+}
+
+// lookupPlacement reads the voters of the placement group from the directory, and records how often the group was rebuilt.
+func (p *peers) lookupPlacement(ctx context.Context, client *placement.Client) (out []ids.NodeID, err error) {
+	d, err := client.Range(ctx, ids.PlacementRange)
+	if err != nil {
+		return nil, err
+	}
+	if d == nil {
+		return nil, status.Error(codes.Unavailable, "pontoon: the location of the placement group is not known yet")
+	}
+	p.rebuilds.Store(recovery.Rebuilds(d))
+	for _, r := range d.Replicas {
+		if !r.Learner {
+			out = append(out, r.Node)
+		}
+	}
+	return out, nil
 }
 
 func (p *peers) setPlacement(voters []ids.NodeID) {

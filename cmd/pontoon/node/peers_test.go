@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -49,7 +50,7 @@ func nodeWithEngine(t *testing.T) *Node {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &Node{id: identity{Node: 1}, data: engine, log: zap.NewNop()}
+	return &Node{id: bootstrap.Identity{Node: 1}, data: engine, log: zap.NewNop()}
 }
 
 // TestMovedPeersAreRemembered: the nodes move to other addresses one after the other. Then all start at once,
@@ -67,7 +68,7 @@ func TestMovedPeersAreRemembered(t *testing.T) {
 		if err := (&registrar{n: n}).followCluster(ctx, []placement.NodeInfo{{ID: 1}, {ID: 2, PeerURLs: []string{url}}}); err != nil {
 			t.Fatal(err)
 		}
-		id, _, err := loadIdentity(n.data)
+		id, _, err := bootstrap.LoadIdentity(n.data)
 		if err != nil || len(id.Peers) != 2 || id.Peers[1].PeerURLs[0] != url {
 			t.Errorf("the next start knows %v, not %s: %v", id.Peers, url, err)
 		}
@@ -90,7 +91,7 @@ func TestPlacementIsNotForgotten(t *testing.T) {
 	if err := (&registrar{n: n}).followCluster(ctx, []placement.NodeInfo{{ID: 1}, {ID: 4}}); err != nil {
 		t.Fatal(err)
 	}
-	if id, _, err := loadIdentity(n.data); err != nil || len(id.Placement) != 1 || id.Placement[0] != 4 {
+	if id, _, err := bootstrap.LoadIdentity(n.data); err != nil || len(id.Placement) != 1 || id.Placement[0] != 4 {
 		t.Errorf("it looks for the placement group on %v: %v", id.Placement, err)
 	}
 }
@@ -121,7 +122,7 @@ func TestGoneNodesAreForgotten(t *testing.T) {
 func TestRemovedNodeEnds(t *testing.T) {
 	n := nodeWithEngine(t)
 	err := (&registrar{n: n}).followCluster(t.Context(), []placement.NodeInfo{{ID: 1, State: pontoonpb.NodeState_NODE_GONE}, {ID: 2}})
-	if id, _, lerr := loadIdentity(n.data); !errors.Is(err, ErrRemoved) || !id.Removed {
+	if id, _, lerr := bootstrap.LoadIdentity(n.data); !errors.Is(err, ErrRemoved) || !id.Removed {
 		t.Errorf("%v; the next start knows that: %v, %v", err, id.Removed, lerr)
 	}
 	n.ready, n.failed = make(chan struct{}), make(chan error, 1)

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/framenet"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -67,7 +68,7 @@ func joinWith(t *testing.T, n *Node, ca, id *identityFiles) error {
 	c.PeerTLS = tlsinfo.TLSInfo{CertFile: id.file, KeyFile: id.keyFile, TrustedCAFile: ca.file}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	_, err := c.askDoor(ctx, n.cfg.AdvertisePeerURLs[0].String(), &pontoonpb.IntroduceRequest{
+	_, err := c.dialer().Introduce(ctx, n.cfg.AdvertisePeerURLs[0].String(), &pontoonpb.IntroduceRequest{
 		Name: id.cert.Subject.CommonName, PeerUrls: []string{"https://127.0.0.1:1"}, Add: true,
 	})
 	return err
@@ -188,7 +189,7 @@ func TestOpenPeerPortWarning(t *testing.T) {
 func reaches(t *testing.T, from, to *Node) bool {
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	_, err := bootstrapper{from}.askCatalog(ctx, to.ID())
+	_, err := bootstrap.CatalogNodes(ctx, from.net, to.ID())
 	return err == nil
 }
 
@@ -320,20 +321,6 @@ func TestClientCARotation(t *testing.T) {
 		_ = n.trust.peer.Enforce()
 		if got := checked(n.trust.firstToExpire(file)); !got.Equal(step.trusted[0].cert) {
 			t.Errorf("step %d: the expiry of %s is reported", i, got.Subject)
-		}
-	}
-}
-
-// TestRejectionIsAnAnswer: a node with an empty disk must not bootstrap a second cluster because the first one
-// rejects its certificate.
-func TestRejectionIsAnAnswer(t *testing.T) {
-	n := &Node{cfg: Default()}
-	for text, want := range map[string]int{"remote error: tls: bad certificate": 1, "connection refused": 0} {
-		n.cfg.Introduce = func(context.Context, string, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
-			return nil, status.Error(codes.Unavailable, text)
-		}
-		if answers := (bootstrapper{n}).askEach(t.Context(), []string{"n2:2380"}); len(answers) != want {
-			t.Errorf("%s: answers %v", text, answers)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
@@ -201,7 +202,7 @@ func (cc claimChecker) pollVoters(ctx context.Context) {
 		if voter == n.id.Node || !n.net.Alive(voter) {
 			continue
 		}
-		nodes, _ := bootstrapper{n}.askCatalog(ctx, voter) // a voter that does not respond makes no claim
+		nodes, _ := bootstrap.CatalogNodes(ctx, n.net, voter) // a voter that does not respond makes no claim
 		for _, m := range nodes {
 			if ids.NodeID(m.GetId()) == n.id.Node && m.GetState() == pontoonpb.NodeState_NODE_GONE {
 				n.claims.Add(voter, false)

@@ -9,13 +9,13 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/overview"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
@@ -53,7 +53,7 @@ func (a *address) set(urls []string) {
 }
 
 // restart takes over the identity of the data directory, and applies the changes that the flags make to it.
-func (r *registrar) restart(id identity) error {
+func (r *registrar) restart(id bootstrap.Identity) error {
 	n, c := r.n, &r.n.cfg
 	flags, standard := urlStrings(c.AdvertisePeerURLs), Default()
 	var last []string // as the cluster knew them when this node last read them
@@ -140,7 +140,7 @@ func (r *registrar) register(ctx context.Context) error {
 	// The identity is saved only now. If a start fails before this point, it has changed nothing, and the
 	// next start has to see the change as well.
 	r.unsaved = false
-	return n.known.save(n.data)
+	return n.known.Save(n.data)
 }
 
 // record returns this node's entry in the catalog. It is at least as new as the call.
@@ -174,7 +174,7 @@ func (r *registrar) runRegistration(ctx context.Context) {
 			return
 		case ctx.Err() != nil:
 			return
-		case refusedForGood(err):
+		case bootstrap.Permanent(err):
 			n.fail(refusal(err))
 			return
 		case time.Since(said) > 10*time.Second:
@@ -192,8 +192,8 @@ func (r *registrar) runRegistration(ctx context.Context) {
 func (r *registrar) logWaiting(ctx context.Context, cause error) {
 	n := r.n
 	for _, addr := range n.cfg.Join {
-		attempt, cancel := context.WithTimeout(ctx, askTimeout)
-		m, err := n.cfg.asker()(attempt, addr, &pontoonpb.IntroduceRequest{Name: n.id.Name, Member: uint64(n.id.Node)})
+		attempt, cancel := context.WithTimeout(ctx, bootstrap.RequestTimeout)
+		m, err := n.cfg.dialer().Introduce(attempt, addr, &pontoonpb.IntroduceRequest{Name: n.id.Name, Member: uint64(n.id.Node)})
 		cancel()
 		if err == nil && m.GetNode() == 0 {
 			n.log.Error("the data directory belongs to another cluster than the --join address: to join that cluster, "+
@@ -202,12 +202,6 @@ func (r *registrar) logWaiting(ctx context.Context, cause error) {
 		}
 	}
 	n.log.Warn("waiting for the cluster: check that a quorum of the placement nodes is running", zap.Error(cause))
-}
-
-// refusedForGood reports whether a refusal is final until an operator acts. Otherwise the cluster may only
-// not be ready yet.
-func refusedForGood(err error) bool {
-	return status.Code(err) == codes.FailedPrecondition
 }
 
 // runNodes keeps the addresses of the other nodes up to date.
@@ -248,16 +242,16 @@ func (r *registrar) followCluster(ctx context.Context, nodes []placement.NodeInf
 	for _, m := range nodes {
 		switch {
 		case m.State != pontoonpb.NodeState_NODE_GONE:
-			id.Peers = append(id.Peers, BootstrapNode{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs, DiskID: m.DiskID})
+			id.Peers = append(id.Peers, bootstrap.Member{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs, DiskID: m.DiskID})
 			if m.ID == n.id.Node {
 				n.address.set(m.PeerURLs) // an operator may have changed them
 			}
 		case m.ID == n.id.Node:
 			n.known.Removed = true
-			return errors.Join(ErrRemoved, n.known.save(n.data))
+			return errors.Join(ErrRemoved, n.known.Save(n.data))
 		}
 	}
-	if at, err := n.placementNodes(ctx); err == nil {
+	if at, err := n.peers.lookupPlacement(ctx, n.client); err == nil {
 		id.Placement, id.Rebuilds = at, n.peers.rebuilds.Load()
 		n.client.SetNodes(at)
 		n.peers.setPlacement(at)
@@ -267,7 +261,7 @@ func (r *registrar) followCluster(ctx context.Context, nodes []placement.NodeInf
 		return nil
 	}
 	n.known = id
-	return id.save(n.data)
+	return id.Save(n.data)
 }
 
 // In etcd, a member that serves has all data and a vote, and operators act on that: once the third member is
@@ -301,7 +295,7 @@ func (r *registrar) awaitFirstReplicas(ctx context.Context) error {
 	}
 	logged := time.Now()
 	_, ok := n.members.AwaitPending(ctx, n.id.Node, func(p *pontoonpb.PlanReply) bool {
-		if p.GetPending() > 0 && time.Since(logged) >= foundLogEvery {
+		if p.GetPending() > 0 && time.Since(logged) >= bootstrap.LogInterval {
 			logged = time.Now()
 			n.log.Warn("this new member will serve clients once it has received its replicas",
 				zap.Uint32("pending-ranges", p.GetPending()), zap.String("reason", p.GetPendingReason()))
@@ -313,16 +307,6 @@ func (r *registrar) awaitFirstReplicas(ctx context.Context) error {
 		return ctx.Err()
 	}
 	return n.data.SetNodeValue(replicatedName, []byte{1})
-}
-
-// addedAsVoter reports whether an introduction is that of a declared voting member.
-func addedAsVoter(m *pontoonpb.Introduction) bool {
-	for _, r := range m.GetNodes() {
-		if r.GetId() == m.GetNode() {
-			return !ids.IsLearner(r.GetLabels()) && r.GetLabels()[ids.JoinedLabel] == ""
-		}
-	}
-	return false
 }
 
 // logAdvice warns if the cluster tolerates fewer failures than an etcd cluster of its size. Nodes that have

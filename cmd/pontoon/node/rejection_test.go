@@ -2,14 +2,13 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
@@ -17,7 +16,6 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -34,7 +32,9 @@ const (
 // and removal in a mixed cluster. Each rejection also has its typed reason.
 func TestProtocolTexts(t *testing.T) {
 	n := &Node{cfg: Default()}
-	_, hasData := door{n: n}.introduction(t.Context(), placement.NodeInfo{ID: 10, Name: "n1", DiskID: 1}, nil)
+	urls := []string{"http://n1:2380"}
+	joins := bootstrap.JoinService{Catalog: fixedCatalog{nodes: []placement.NodeInfo{{ID: 10, Name: "n1", PeerURLs: urls, DiskID: 1}}}}
+	_, hasData := joins.Admit(t.Context(), &pontoonpb.IntroduceRequest{PeerUrls: urls})
 	_, starting := n.Introduce(t.Context(), &pontoonpb.IntroduceRequest{})
 	k := catalog.New(catalog.Bootstrap{Nodes: []catalog.Node{{ID: 1, Name: "n1"}}})
 	register := func(disk uint64) error {
@@ -99,7 +99,7 @@ func TestActsOnRejections(t *testing.T) {
 						if !strings.Contains(err.Error(), tc.want) {
 							t.Errorf("got %v, want %q", err, tc.want)
 						}
-					case <-time.After(foundTimeout / 2):
+					case <-time.After(bootstrap.Timeout / 2):
 						t.Error("the node ignores the rejection")
 					}
 				})
@@ -139,7 +139,7 @@ func TestPassingRejections(t *testing.T) {
 					ms[1].startRejecting(why, nil, simnet.WithDisk(disks[1])), ms[2].startRejecting(why, nil, simnet.WithDisk(disks[2])),
 				}
 				ms[0].start()
-				time.Sleep(foundTimeout / 2)
+				time.Sleep(bootstrap.Timeout / 2)
 				if ended := len(ms[0].n.Err()) > 0; ended != tc.ends {
 					t.Fatalf("the node has ended: %v, want %v", ended, tc.ends)
 				}
@@ -176,53 +176,14 @@ func (m *machine) startRejecting(handshake, registration error, opts ...simnet.J
 	return peer
 }
 
-type rejectingDoor struct {
-	pontoonpb.UnimplementedDoorServer
-	errs map[string]error // by the name of the asking node
+// fixedCatalog is a catalog whose nodes never change.
+type fixedCatalog struct {
+	bootstrap.Catalog
+	nodes []placement.NodeInfo
 }
 
-func (d rejectingDoor) Introduce(_ context.Context, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
-	return nil, d.errs[req.GetName()]
-}
+func (c fixedCatalog) Nodes(context.Context) ([]placement.NodeInfo, error) { return c.nodes, nil }
 
-// TestActsOnDoorErrors asks a peer address over gRPC, as a node with an empty disk does before it bootstraps.
-func TestActsOnDoorErrors(t *testing.T) {
-	hasData := rejection.New(&pontoonpb.Rejection{Reason: rejection.HasData, Member: 10, MemberName: "n1"}, "reworded")
-	errs := map[string]error{
-		"data":         rejection.Status(codes.FailedPrecondition, hasData),
-		"old-data":     status.Error(codes.FailedPrecondition, oldHasData),
-		"starting":     rejection.Status(codes.Unavailable, errors.New("reworded, and mentions tls: here")),
-		"old-starting": status.Error(codes.Unavailable, "pontoon: the node is starting"),
-		"proxy":        status.Error(codes.Unavailable, "no healthy upstream"),
-	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := grpc.NewServer()
-	pontoonpb.RegisterDoorServer(s, rejectingDoor{errs: errs})
-	go func() { _ = s.Serve(l) }()
-	defer s.Stop()
-	const named = "member a n1 has already been bootstrapped"
-	for _, tc := range []struct {
-		name, scheme string
-		down, tls    bool
-		final        string
-	}{
-		{name: "data", scheme: "http", final: named},
-		{name: "old-data", scheme: "http", final: named},
-		{name: "starting", scheme: "http"},
-		{name: "old-starting", scheme: "http"},
-		{name: "proxy", scheme: "http", down: true},
-		{name: "plaintext-peer", scheme: "https", tls: true}, // pins the prefix of crypto/tls
-	} {
-		n := &Node{cfg: Default()}
-		n.cfg.Name, n.run.ctx = tc.name, t.Context()
-		peer := BootstrapNode{PeerURLs: []string{tc.scheme + "://" + l.Addr().String()}}
-		down, why, final := bootstrapper{n}.askAddress(peer)
-		if down != tc.down || rejection.TLSFailed(why) != tc.tls ||
-			(final == nil) != (tc.final == "") || !strings.Contains(rejection.Text(final), tc.final) {
-			t.Errorf("%s: down %v, cause %v, final error %v", tc.name, down, why, final)
-		}
-	}
+func (fixedCatalog) Confirm(context.Context) (current, floor ids.Revision, err error) {
+	return 0, 0, nil
 }

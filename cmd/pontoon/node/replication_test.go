@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -243,7 +242,7 @@ func TestFactorIsKept(t *testing.T) {
 		}
 		startAll(g.ms[:3])
 		g.add(3, false).ready(10 * time.Second)
-		if a, b := g.ms[0].n.id, g.ms[3].n.id; a.ClusterID != b.ClusterID || a.wireID() != b.wireID() {
+		if a, b := g.ms[0].n.id, g.ms[3].n.id; a.ClusterID != b.ClusterID || a.WireID() != b.WireID() {
 			t.Errorf("the new member has the identity %+v, and n1 %+v", b, a)
 		}
 		time.Sleep(5 * time.Second)
@@ -258,34 +257,6 @@ func TestFactorIsKept(t *testing.T) {
 	})
 }
 
-// TestLayouts: nodes connect only if they compute the same first state, and clients see etcd's cluster id
-// whatever it is. Earlier releases connect with the plain cluster id.
-func TestLayouts(t *testing.T) {
-	for _, n := range []int{1, 2, 3, 4, 5, 7} {
-		plain, seen := bootstrap(t, cluster(t, n, 1)).ClusterID, map[uint64]int{}
-		for factor := range replicasMax + 1 {
-			c := cluster(t, n, 1)
-			c.Replicas = factor
-			id := newIdentity(c, bootstrap(t, c))
-			if other, ok := seen[id.wireID()]; ok || id.ClusterID != plain {
-				t.Errorf("%d nodes: --replicas=%d has cluster id %x, or connects to --replicas=%d", n, factor, id.ClusterID, other)
-			}
-			seen[id.wireID()] = factor
-		}
-		if factor, ok := seen[plain]; ok != (n == 1 || n == 3) || factor != 0 {
-			t.Errorf("%d nodes: earlier releases connect: %v, to --replicas=%d", n, ok, factor)
-		}
-	}
-	c := cluster(t, 5, 1)
-	if b, err := newBootstrap(c, &importedHistory{}); err != nil || len(b.Ranges[2].Replicas) != 3 || b.layout != 0 {
-		t.Errorf("the import of an earlier release: %+v, %v", b, err)
-	}
-	c.Replicas = replicasMax + 1
-	if _, err := NewBootstrap(c); err == nil || !strings.Contains(err.Error(), "--replicas") {
-		t.Errorf("too many replicas: %v", err)
-	}
-}
-
 // TestLayoutSurvivesRestart: a restarted node has the ids of its first start, whatever its flags say.
 func TestLayoutSurvivesRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -295,7 +266,7 @@ func TestLayoutSurvivesRestart(t *testing.T) {
 		ms[1].stop()
 		ms[1].cfg.Replicas = 1
 		startAll(ms[1:])
-		if got := ms[1].n.id; want.Layout == 0 || got.ClusterID != want.ClusterID || got.wireID() != want.wireID() {
+		if got := ms[1].n.id; want.Layout == 0 || got.ClusterID != want.ClusterID || got.WireID() != want.WireID() {
 			t.Errorf("identity %+v, want %+v", got, want)
 		}
 	})

@@ -5,8 +5,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
-	"github.com/pontoon-kv/pontoon/backup/etcdfile"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/authcache"
 	"github.com/pontoon-kv/pontoon/router"
 	"go.uber.org/zap"
@@ -43,6 +41,3 @@ func (f *front) auth() (*router.Auth, error) {
 	}
 	return &router.Auth{Store: n.users, Tokens: t, Passwords: auth.NewPasswords(int(n.cfg.BcryptCost))}, nil
 }
-
-// importedUsers returns the state of a new cluster that begins with saved users and roles; nil: with none.
-func importedUsers(saved etcdfile.Auth) (*auth.State, error) { return etcddir.LoadUsers(saved) }

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -54,7 +55,7 @@ func (r *run) agree(ctx context.Context) (*state, error) {
 			if err := r.accept(chosen); err != nil {
 				return nil, err
 			}
-			if got.running || Bootstraps(find(chosen, r.own.MemberId)) {
+			if got.running || bootstrap.Bootstraps(find(chosen, r.own.MemberId)) {
 				r.server.chosen.Store(chosen)
 				r.Logger.Info("the members agree on the state to migrate", zap.Int64("revision", chosen.Revision),
 					zap.Uint64("log-index", chosen.Index), zap.Bool("local", bytes.Equal(chosen.Digest, r.own.Digest)))
@@ -122,7 +123,7 @@ func (got *round) choose() *state {
 
 // awaits reports whether the offer of a voter is missing.
 func (got *round) awaits(chosen *state) bool {
-	return slices.ContainsFunc(chosen.GetMembers(), func(m *member) bool { return Bootstraps(m) && got.offers[m.Id] == nil })
+	return slices.ContainsFunc(chosen.GetMembers(), func(m *member) bool { return bootstrap.Bootstraps(m) && got.offers[m.Id] == nil })
 }
 
 // askAll asks all members, including those that only other members' logs name.

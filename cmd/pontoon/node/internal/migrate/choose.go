@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
 )
@@ -32,10 +33,6 @@ func membersOf(list []etcddir.Member) (out []*member) {
 	}
 	return out
 }
-
-// Bootstraps reports whether a member imports the data. Learners, and members that were added but never started,
-// join the cluster afterwards.
-func Bootstraps(m *pontoonpb.EtcdMember) bool { return m.GetName() != "" && !m.GetLearner() }
 
 func find(s *state, id uint64) *member {
 	if i := slices.IndexFunc(s.GetMembers(), func(m *member) bool { return m.Id == id }); i >= 0 {
@@ -121,7 +118,7 @@ func elect(offers map[uint64]*state) (*state, error) {
 	var newest *state
 	for _, id := range slices.Sorted(maps.Keys(offers)) {
 		o := offers[id]
-		if !Bootstraps(find(o, id)) {
+		if !bootstrap.Bootstraps(find(o, id)) {
 			continue
 		}
 		if sharing(o, offers) > voters(o)/2 {
@@ -136,7 +133,7 @@ func elect(offers map[uint64]*state) (*state, error) {
 	}
 	var candidates []*state
 	for _, m := range newest.Members {
-		if Bootstraps(m) {
+		if bootstrap.Bootstraps(m) {
 			candidates = append(candidates, offers[m.Id])
 		}
 	}
@@ -169,7 +166,7 @@ func voters(s *state) (n int) {
 // sharing counts the voters that have a state.
 func sharing(s *state, offers map[uint64]*state) (n int) {
 	for _, m := range s.Members {
-		if o := offers[m.Id]; o != nil && Bootstraps(m) && identical(o, s) {
+		if o := offers[m.Id]; o != nil && bootstrap.Bootstraps(m) && identical(o, s) {
 			n++
 		}
 	}

@@ -14,6 +14,7 @@
 //     whose files are unreadable takes the state of the others only if they have chosen before it started.
 //   - Existing Pontoon data is moved aside, never deleted, and only once its replacement is complete.
 //
-// Start with Run in run.go. inspect.go decides whether a directory needs an import, agree.go collects the offers,
-// and peers.go has both ends of the Migration service.
+// Start with DataDir.Prepare in prepare.go, which also implements --force-new-cluster, and then Run in run.go.
+// inspect.go decides whether a directory needs an import, agree.go collects the offers, and peers.go has both ends of
+// the Migration service. import.go writes the data, also for `pontoon import` and for restores.
 package migrate

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -76,7 +77,7 @@ func Run(ctx context.Context, cfg Config) (self uint64, chosen *pontoonpb.EtcdSt
 	if chosen, err = r.agree(ctx); err != nil {
 		return 0, nil, fmt.Errorf("failed to migrate %s: %w", cfg.Paths.Member, err)
 	}
-	if Bootstraps(find(chosen, r.own.MemberId)) {
+	if bootstrap.Bootstraps(find(chosen, r.own.MemberId)) {
 		err = r.load(ctx, chosen)
 	}
 	return r.own.MemberId, chosen, err

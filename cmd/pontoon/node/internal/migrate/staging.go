@@ -19,6 +19,8 @@ const (
 	EngineDir    = "data"
 	PlacementDir = "placement"
 	AuditDir     = "audit"
+	// ImportDir exists during an import, and after one that did not finish.
+	ImportDir = "import"
 )
 
 // An import is written to stagingDir. Renaming that to committedDir is the commit point: from then on, any start

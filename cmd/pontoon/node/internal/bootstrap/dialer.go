@@ -1,0 +1,166 @@
+package bootstrap
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
+	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
+	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+)
+
+// Dialer reaches other nodes by their peer addresses. A node without an identity cannot use the transport yet.
+type Dialer struct {
+	// TLS loads the configuration for secure addresses. Secure says whether a bare host:port is one.
+	TLS    func() (*tls.Config, *tlsserve.Trust, error)
+	Secure bool
+	// Override replaces the RPC in Introduce, if it is set.
+	Override func(context.Context, string, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error)
+	// NoAddresses is set if nodes reach each other only by ID, through an injected transport.
+	NoAddresses bool
+}
+
+// Introduce sends a request to the JoinService at a peer address.
+func (d Dialer) Introduce(
+	ctx context.Context, addr string, req *pontoonpb.IntroduceRequest, opts ...grpc.DialOption,
+) (*pontoonpb.Introduction, error) {
+	if d.Override != nil {
+		return d.Override(ctx, addr, req)
+	}
+	conn, err := d.Dial(addr, opts...)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = conn.Close() }()
+	m, err := pontoonpb.NewDoorClient(conn).Introduce(ctx, req)
+	return m, d.Diagnose(ctx, addr, err)
+}
+
+// introduceAll calls Introduce at every IP address of addrs, and returns the results from the nodes that are running.
+// One name may resolve to all nodes, including this one, which does not respond yet.
+func (d Dialer) introduceAll(ctx context.Context, addrs []string, req *pontoonpb.IntroduceRequest) (responses []error) {
+	var (
+		mu sync.Mutex
+		wg sync.WaitGroup
+	)
+	call := func(addr string, opts ...grpc.DialOption) {
+		wg.Go(func() {
+			_, err := d.Introduce(ctx, addr, req, opts...)
+			// A node that rejects the handshake is running, and may have data.
+			if err != nil && rejection.Of(err) == nil && !rejection.TLSFailed(err) {
+				return // no node responded
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			responses = append(responses, err)
+		})
+	}
+	for _, addr := range addrs {
+		at, _ := d.hostOf(addr)
+		host, port, err := net.SplitHostPort(at)
+		if d.Override != nil || err != nil || strings.HasPrefix(at, listener.SocketPrefix) {
+			call(addr)
+			continue
+		}
+		ips, _ := net.DefaultResolver.LookupHost(ctx, host) // a name without addresses has no nodes
+		for _, ip := range ips {
+			call(addr, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+				return new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(ip, port))
+			}))
+		}
+	}
+	wg.Wait()
+	return responses
+}
+
+// hostOf returns host and port of a peer address, or its socket file, and whether it uses TLS.
+func (d Dialer) hostOf(addr string) (host string, secure bool) {
+	if u, err := url.Parse(addr); err == nil && u.Host+u.Path != "" && strings.Contains(addr, "://") {
+		return listener.Address(*u), listener.Secure(*u)
+	}
+	return addr, d.Secure
+}
+
+// Dial connects to a peer address.
+func (d Dialer) Dial(addr string, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
+	creds := insecure.NewCredentials()
+	addr, secure := d.hostOf(addr)
+	if secure {
+		t, trust, err := d.TLS()
+		if err != nil {
+			return nil, fmt.Errorf("peer TLS: %w", err)
+		}
+		t = t.Clone()
+		t.NextProtos = []string{"h2"}
+		creds = tlsserve.DialCredentials(t, trust.Client)
+	}
+	// The environment's proxy is ignored, as in package grpcnet.
+	return grpc.NewClient(addr, append(opts, grpc.WithTransportCredentials(creds), grpc.WithNoProxy())...)
+}
+
+// Diagnose replaces the error of a call to a peer address if an etcd listens there. gRPC only reports a protocol
+// error in that case.
+func (d Dialer) Diagnose(ctx context.Context, addr string, err error) error {
+	why := rejection.Text(err) // unless a node has responded, the text is that of this process's gRPC
+	if err == nil || rejection.Of(err) != nil || strings.Contains(why, "Error while dialing") ||
+		rejection.TLSFailed(err) && !strings.Contains(why, "application protocol") {
+		return err
+	}
+	if status.Code(err) == codes.Unimplemented { // a gRPC server without the service for peers
+		return status.Error(codes.Unavailable, "pontoon: this is a client address: use the node's peer address, by default port 2380")
+	}
+	version := d.etcdVersion(ctx, addr)
+	if version == "" {
+		return err
+	}
+	// It counts as a response: the peer is running, and may have data.
+	return rejection.Response(status.Errorf(codes.Unavailable, "pontoon: this peer is an etcd %.20s, and Pontoon cannot form a cluster with "+
+		"etcd: migrate in place by stopping etcd on all members and starting Pontoon on their data directories, "+
+		"or use `pontoon import`", version))
+}
+
+// etcdVersion returns the version that an etcd reports on its peer port, or "".
+func (d Dialer) etcdVersion(ctx context.Context, addr string) string {
+	host, secure := d.hostOf(addr)
+	t, scheme := &http.Transport{DisableKeepAlives: true}, "http://"
+	if file, ok := strings.CutPrefix(host, listener.SocketPrefix); ok {
+		host = "localhost"
+		t.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "unix", file)
+		}
+	}
+	if secure {
+		var err error
+		if t.TLSClientConfig, _, err = d.TLS(); err != nil {
+			return ""
+		}
+		t.TLSClientConfig.NextProtos, scheme = nil, "https://"
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme+host+"/version", nil)
+	if err != nil {
+		return ""
+	}
+	resp, err := t.RoundTrip(req)
+	if err != nil {
+		return ""
+	}
+	defer resp.Body.Close()
+	var version struct {
+		Server string `json:"etcdserver"`
+	}
+	_ = json.NewDecoder(io.LimitReader(resp.Body, 1<<10)).Decode(&version) // anything else is not an etcd
+	return version.Server
+}

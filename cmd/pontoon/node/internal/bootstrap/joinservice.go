@@ -1,0 +1,161 @@
+package bootstrap
+
+import (
+	"context"
+	"crypto/sha1"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
+	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
+	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// confirmTimeout is how long Admit waits for a quorum. It is shorter than the time that a bootstrapping node waits for
+// the response.
+const confirmTimeout = RequestTimeout / 2
+
+// Catalog is the part of placement.Client that a JoinService uses.
+type Catalog interface {
+	Confirm(context.Context) (current, floor ids.Revision, err error)
+	Nodes(context.Context) ([]placement.NodeInfo, error)
+	AddNode(context.Context, placement.NodeInfo) error
+}
+
+// JoinService serves the join requests of other nodes. The caller authenticates and audits them.
+type JoinService struct {
+	Self    Identity
+	Catalog Catalog
+	// Alive reports whether another node is connected.
+	Alive func(ids.NodeID) bool
+	// PlacementVoters looks up the voters of the placement group.
+	PlacementVoters func(context.Context) ([]ids.NodeID, error)
+	// DefaultName is the name of nodes without --name, which several may share.
+	DefaultName string
+}
+
+// Recognize tells a node with data whether this cluster knows it. The cluster ID cannot tell, because a cluster
+// that is bootstrapped again with the same flags gets the same one.
+func (s *JoinService) Recognize(ctx context.Context, id ids.NodeID) (*pontoonpb.Introduction, error) {
+	if _, _, err := s.Catalog.Confirm(ctx); err != nil {
+		return nil, err
+	}
+	nodes, err := s.Catalog.Nodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !slices.ContainsFunc(nodes, func(m placement.NodeInfo) bool { return m.ID == id }) {
+		id = 0
+	}
+	return &pontoonpb.Introduction{Node: uint64(id)}, nil
+}
+
+// checkName rejects a name that a live node has. A replacement may take a dead node's name before that is removed.
+// The catalog rejects the names of nodes that are still joining.
+func (s *JoinService) checkName(name string, nodes []placement.NodeInfo) error {
+	for _, m := range nodes {
+		if m.Name == name && name != "" && m.State != pontoonpb.NodeState_NODE_GONE &&
+			(m.ID == s.Self.Node || s.Alive(m.ID)) {
+			return catalog.NameTaken(m)
+		}
+	}
+	return nil
+}
+
+// Admit finds the member that a new node is to become, or adds one.
+func (s *JoinService) Admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+	for try := range 3 {
+		nodes, err := s.Catalog.Nodes(ctx)
+		if err != nil {
+			return nil, err
+		}
+		i := slices.IndexFunc(nodes, func(m placement.NodeInfo) bool {
+			return m.State != pontoonpb.NodeState_NODE_GONE && membership.SharesURL(m.PeerURLs, req.GetPeerUrls())
+		})
+		if i >= 0 && (try > 0 || nodes[i].DiskID == 0) {
+			return s.introduction(ctx, nodes[i], nodes)
+		}
+		if try == 0 { // the copy that was read may lack the newest additions and removals
+			fresh, cancel := context.WithTimeout(ctx, confirmTimeout)
+			_, _, err := s.Catalog.Confirm(fresh)
+			cancel()
+			switch {
+			case err != nil && i >= 0:
+				return s.introduction(ctx, nodes[i], nodes)
+			case err != nil:
+				return nil, status.Error(codes.Unavailable, "pontoon: the cluster currently has no quorum")
+			}
+			continue
+		}
+		if !req.GetAdd() {
+			return nil, status.Errorf(codes.NotFound, "pontoon: no member has the peer URL %s: add it first with etcdctl member add, "+
+				"or start the node with --join", strings.Join(req.GetPeerUrls(), ","))
+		}
+		name := req.GetName()
+		if name == s.DefaultName {
+			name = "" // nodes without --name share the default, as in etcd; each registers it later
+		}
+		if err := s.checkName(name, nodes); err != nil {
+			return nil, err
+		}
+		var labels map[string]string
+		if !req.GetDeclared() {
+			labels = map[string]string{ids.JoinedLabel: "true"}
+		}
+		if _, err := s.AddNode(ctx, name, req.GetPeerUrls(), labels); err != nil && !errors.Is(err, rpctypes.ErrGRPCPeerURLExist) {
+			return nil, err
+		}
+	}
+	return nil, status.Error(codes.Unavailable, "pontoon: the node was added, but is not visible yet")
+}
+
+func (s *JoinService) introduction(ctx context.Context, who placement.NodeInfo, nodes []placement.NodeInfo) (*pontoonpb.Introduction, error) {
+	if who.DiskID != 0 {
+		reason := &pontoonpb.Rejection{Reason: rejection.HasData, Member: uint64(who.ID), MemberName: who.Name}
+		text := fmt.Sprintf("pontoon: member %v %s"+rejection.HasDataText+": bring its data "+
+			"directory back, or remove the member first", who.ID, who.Name)
+		return nil, rejection.Status(codes.FailedPrecondition, rejection.New(reason, text))
+	}
+	out := &pontoonpb.Introduction{ClusterId: s.Self.WireID(), Layout: s.Self.Layout, Node: uint64(who.ID)}
+	for _, m := range nodes {
+		if m.State != pontoonpb.NodeState_NODE_GONE {
+			out.Nodes = append(out.Nodes, catalog.NodeToProto(m))
+		}
+	}
+	at, err := s.PlacementVoters(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, p := range at {
+		out.Placement = append(out.Placement, uint64(p))
+	}
+	return out, nil
+}
+
+// AddNode adds a member to the catalog, under a new ID.
+func (s *JoinService) AddNode(
+	ctx context.Context, name string, peerURLs []string, labels map[string]string,
+) (placement.NodeInfo, error) {
+	urls := slices.Clone(peerURLs)
+	slices.Sort(urls)
+	h := sha1.New()
+	var word [8]byte
+	binary.BigEndian.PutUint64(word[:], s.Self.ClusterID)
+	h.Write(word[:])
+	binary.BigEndian.PutUint64(word[:], RandomID()) // a new node at an old address gets a new ID
+	h.Write(word[:])
+	for _, u := range urls {
+		h.Write([]byte(u))
+	}
+	m := placement.NodeInfo{ID: ids.NodeID(binary.BigEndian.Uint64(h.Sum(nil)[:8])), Name: name, PeerURLs: urls, Labels: labels}
+	return m, s.Catalog.AddNode(ctx, m)
+}

@@ -1,0 +1,64 @@
+package bootstrap
+
+import (
+	"context"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// memoryCatalog is a Catalog that always has a quorum.
+type memoryCatalog struct{ nodes []placement.NodeInfo }
+
+func (*memoryCatalog) Confirm(context.Context) (current, floor ids.Revision, err error) {
+	return 0, 0, nil
+}
+
+func (c *memoryCatalog) Nodes(context.Context) ([]placement.NodeInfo, error) { return c.nodes, nil }
+
+func (c *memoryCatalog) AddNode(_ context.Context, m placement.NodeInfo) error {
+	c.nodes = append(c.nodes, m)
+	return nil
+}
+
+// TestJoin connects Join to a JoinService whose cluster has the running member n1, and n2 from `member add`.
+func TestJoin(t *testing.T) {
+	for name, tc := range map[string]struct {
+		name, url   string
+		join, voter bool
+		members     int
+		want        string
+	}{
+		"added member":   {name: "n2", url: "http://n2", voter: true, members: 2},
+		"with --join":    {name: "n3", url: "http://n3", join: true, members: 3},
+		"without --join": {name: "n3", url: "http://n3", want: "add it first"},
+		"name in use":    {name: "n1", url: "http://n3", join: true, want: "n1"},
+		"lost disk":      {name: "n1", url: "http://n1", join: true, want: "and data already"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := &JoinService{
+				Self: Identity{Node: 1, ClusterID: 7, Layout: 3},
+				Catalog: &memoryCatalog{[]placement.NodeInfo{
+					{ID: 1, Name: "n1", PeerURLs: []string{"http://n1"}, DiskID: 5}, {ID: 2, PeerURLs: []string{"http://n2"}},
+				}},
+				PlacementVoters: func(context.Context) ([]ids.NodeID, error) { return []ids.NodeID{1}, nil },
+			}
+			c := &Config{Name: tc.name, PeerURLs: []string{tc.url}, InitialCluster: []Member{{Name: "peer", PeerURLs: []string{"http://n1"}}}}
+			if tc.join {
+				c.Join = []string{"http://n1"}
+			}
+			c.Dialer.Override = func(ctx context.Context, _ string, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+				return s.Admit(ctx, req)
+			}
+			id, err := Join(t.Context(), c)
+			if tc.want != "" {
+				wantError(t, err, tc.want)
+			} else if err != nil || id.ClusterID != 7 || id.Layout != 3 || len(id.Members) != tc.members ||
+				id.Node != id.Members[tc.members-1].ID || id.AddedAsVoter != tc.voter {
+				t.Errorf("%+v, %v", id, err)
+			}
+		})
+	}
+}

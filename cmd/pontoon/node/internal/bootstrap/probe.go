@@ -1,0 +1,264 @@
+package bootstrap
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/flagerr"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// Timeout is how long a bootstrap waits for unreachable nodes.
+	Timeout = time.Minute
+	// probeInterval is the time between two rounds of probes.
+	probeInterval = 100 * time.Millisecond
+)
+
+// Wait returns nil once this node may take part in the cluster, or an error if it never may. net must be started,
+// and must record its rejections. register enters this node's disk in the catalog: in a cluster that has data, that
+// must precede its first vote.
+func (b *Bootstrapper) Wait(
+	ctx context.Context, net transport.Transport, rejections *Rejections, register func(context.Context) error,
+) error {
+	began := time.Now()
+	logged := began.Add(RequestTimeout - LogInterval)
+	for {
+		missing, hasData, err := b.probePeers(ctx, net, rejections)
+		if err == nil {
+			err = b.checkRejections(rejections.all())
+		}
+		if err != nil {
+			return err
+		}
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case hasData:
+			attempt, cancel := context.WithTimeout(ctx, RequestTimeout)
+			err = register(attempt)
+			if cancel(); err == nil {
+				return nil
+			} else if Permanent(err) {
+				return b.explain(err)
+			}
+		case len(missing) == 0:
+			return nil
+		case b.Plan.history.Inheritance() != nil && 2*len(missing) < len(b.Plan.Nodes):
+			return nil // as in etcd, a quorum of a migrated or restored cluster serves without the others
+		case time.Since(began) >= Timeout:
+			return b.proceedWithout(missing, rejections.all())
+		}
+		if time.Since(logged) >= LogInterval {
+			logged = time.Now()
+			if hasData {
+				b.cfg.Logger.Warn("the cluster has data, and a quorum is required to confirm that this node is new: start the other nodes",
+					zap.Error(err))
+			} else {
+				b.cfg.Logger.Warn("waiting for the nodes in --initial-cluster before bootstrapping, in case one of them has data",
+					zap.Stringers("unreachable", missing), zap.Strings("why", causes(missing)),
+					zap.Duration("at-most", Timeout-time.Since(began).Round(time.Second)))
+			}
+		}
+		if !clock.Sleep(ctx, probeInterval) {
+			return ctx.Err()
+		}
+	}
+}
+
+// unreachable is a listed node that does not respond under its ID.
+type unreachable struct {
+	Member
+	down  bool  // no process responds at its address
+	cause error // may be nil
+}
+
+func (m unreachable) String() string { return m.Name + "=" + strings.Join(m.PeerURLs, ",") }
+
+func causes(missing []unreachable) (out []string) {
+	for _, m := range missing {
+		out = append(out, m.Name+": "+cmp.Or(rejection.Text(m.cause), "no response"))
+	}
+	return out
+}
+
+// proceedWithout decides on the nodes that are still unreachable after Timeout. One that is down is left out, as in
+// etcd. But another node at its address, or one that rejects this node, may have data, so that is an error.
+func (b *Bootstrapper) proceedWithout(missing []unreachable, rejections map[ids.NodeID]error) error {
+	for _, m := range missing {
+		reason, rejected := rejections[m.ID]
+		if m.down && !rejected {
+			continue
+		}
+		if rejection.TLSFailed(m.cause) {
+			return flagerr.Invalid("initial-cluster", "%v is reachable and may have data, but the request to it failed: %s", m, rejection.Text(m.cause)).
+				Fix("check that the peer certificates of both nodes are valid, and that each trusts the other's CA")
+		}
+		text := cmp.Or(rejection.Text(reason), "another node is starting there")
+		return flagerr.Invalid("initial-cluster", "%v cannot be used: %s", m, text).
+			Fix("if this node belongs to a cluster that has data, start it with --join, or with --initial-cluster-state=existing after " +
+				"`etcdctl member add`")
+	}
+	b.cfg.Logger.Warn("bootstrapping the cluster without a response from some nodes", zap.Stringers("unreachable", missing))
+	return nil
+}
+
+// checkRejections fails if a peer knows this node as removed or with another disk, or if most nodes belong to another
+// cluster, which means that this node's flags are wrong. Other rejections matter only after Timeout: an address that
+// leads to the wrong node of this cluster may yet be corrected.
+func (b *Bootstrapper) checkRejections(rejections map[ids.NodeID]error) error {
+	foreign := 0
+	for _, reason := range rejections {
+		switch rejection.Of(reason).GetReason() {
+		case rejection.Removed, rejection.Fenced, rejection.OtherDisk:
+			return b.explain(reason)
+		case rejection.OtherCluster:
+			if foreign++; foreign > len(b.Plan.Nodes)/2 {
+				return b.explain(reason)
+			}
+		}
+	}
+	return nil
+}
+
+// explain turns a rejection by a cluster that has data into an error for the operator.
+func (b *Bootstrapper) explain(reason error) error {
+	switch rejection.Of(reason).GetReason() {
+	case rejection.Removed, rejection.Fenced:
+		if b.cfg.SameForAll {
+			return ErrRejoin
+		}
+		return flagerr.Invalid("initial-cluster", "the cluster has data, and member %v %s was removed from it", b.Identity.Node, b.Identity.Name).
+			Fix("add it with `etcdctl member add` and start it with --initial-cluster-state=existing, or start it with --join")
+	case rejection.OtherDisk:
+		return b.cfg.AlreadyBootstrapped(b.Identity, reason)
+	}
+	return Rejected(reason)
+}
+
+// probePeers probes all other nodes concurrently. An error is permanent.
+func (b *Bootstrapper) probePeers(
+	ctx context.Context, net transport.Transport, rejections *Rejections,
+) (missing []unreachable, hasData bool, permanent error) {
+	round, cancel := context.WithTimeout(ctx, RequestTimeout)
+	defer cancel()
+	type result struct {
+		unreachable
+		nodes          []*pontoonpb.NodeRecord
+		err, permanent error
+	}
+	results := make(chan result, len(b.Plan.Nodes))
+	for _, m := range b.Plan.Nodes {
+		if m.ID != b.Identity.Node {
+			go func() {
+				r := result{unreachable: unreachable{Member: m}}
+				if r.nodes, r.err = CatalogNodes(round, net, m.ID); r.err != nil {
+					r.down, r.cause, r.permanent = b.probeAddress(ctx, m) // round may have expired
+				}
+				results <- r
+			}()
+		}
+	}
+	for range len(b.Plan.Nodes) - 1 {
+		r := <-results
+		permanent = cmp.Or(permanent, r.permanent)
+		if r.err != nil {
+			missing = append(missing, r.unreachable)
+			continue
+		}
+		rejections.forget(r.ID)
+		hasData = hasData || slices.ContainsFunc(r.nodes, func(n *pontoonpb.NodeRecord) bool { return n.GetDiskId() != 0 })
+	}
+	slices.SortFunc(missing, func(x, y unreachable) int { return cmp.Compare(x.Name, y.Name) })
+	return missing, hasData, permanent
+}
+
+// probeAddress probes the address of a node that does not respond under its ID. The member may have been replaced,
+// or the flags may describe another cluster. A permanent error means that a cluster with data responded.
+func (b *Bootstrapper) probeAddress(ctx context.Context, m Member) (down bool, cause, permanent error) {
+	c := b.cfg
+	if c.Dialer.NoAddresses {
+		return true, nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
+	defer cancel()
+	_, err := c.Dialer.Introduce(ctx, m.PeerURLs[0], &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: c.PeerURLs})
+	text := rejection.Text(err)
+	switch {
+	case err == nil:
+		text = "it expects this node"
+	case Permanent(err):
+		return false, nil, c.AlreadyBootstrapped(b.Identity, err)
+	case status.Code(err) == codes.NotFound:
+	case rejection.Of(err) != nil: // a node that is not ready yet
+		return false, err, nil
+	default:
+		return !rejection.TLSFailed(err), err, nil
+	}
+	if c.SameForAll {
+		return false, nil, ErrRejoin
+	}
+	return false, nil, flagerr.Invalid("initial-cluster", "%s at %s belongs to a cluster that has data (%s)", m.Name, m.PeerURLs[0], text).
+		Fix("to join it, start this node with --join, or with --initial-cluster-state=existing after `etcdctl member add`")
+}
+
+// CatalogNodes returns the nodes in a peer's copy of the catalog, or none if it has no copy.
+func CatalogNodes(ctx context.Context, net transport.Transport, peer ids.NodeID) ([]*pontoonpb.NodeRecord, error) {
+	payload, err := proto.Marshal(&pontoonpb.PlacementCall{
+		Kind: &pontoonpb.PlacementCall_Query{Query: &pontoonpb.BookQuery{Nodes: true}},
+	})
+	if err != nil {
+		return nil, err
+	}
+	response, err := transport.Call(ctx, net, peer, transport.MethodPlacement, payload)
+	var elsewhere *ids.NotLeaderError
+	if errors.As(err, &elsewhere) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	r := &pontoonpb.PlacementReply{}
+	err = proto.Unmarshal(response, r)
+	return r.GetNodes(), err
+}
+
+// CheckSoleMember returns nil once the only node of --initial-cluster may bootstrap. All other nodes join it, so if
+// one of them responds at a --join address, the cluster has data and this node's disk was lost.
+func CheckSoleMember(ctx context.Context, c *Config) error {
+	if !c.SameForAll || len(c.InitialCluster) > 1 {
+		return nil
+	}
+	for {
+		round, cancel := context.WithTimeout(ctx, RequestTimeout)
+		responses := c.Dialer.introduceAll(round, c.Join, &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: c.PeerURLs})
+		cancel()
+		for _, err := range responses {
+			switch {
+			case Permanent(err):
+				return c.AlreadyBootstrapped(Identity{}, err)
+			case err == nil, status.Code(err) == codes.NotFound:
+				return ErrRejoin
+			}
+		}
+		if len(responses) == 0 {
+			return nil
+		}
+		c.Logger.Warn("a cluster exists, but cannot confirm yet whether this node is a member", zap.Errors("responses", responses))
+		if !clock.Sleep(ctx, time.Second) {
+			return ctx.Err()
+		}
+	}
+}
