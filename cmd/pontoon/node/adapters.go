@@ -196,7 +196,7 @@ func (p peerView) CutOff() (ids.NodeID, bool)         { return gossiper(p).cutOf
 func openHeat(n *Node) *heatlog.Log {
 	return heatlog.Open(heatlog.Config{
 		FS: n.cfg.disk(), DataDir: n.cfg.DataDir, Logger: n.log, Current: n.client.Current,
-		TakeLoads: func() []heat.Load { return append(n.ranges.TakeLoads(), n.front.hub.TakeLoad()) },
+		TakeLoads: func() []heat.Load { return append(n.ranges.TakeLoads(), n.frontend.hub.TakeLoad()) },
 		SpareBytes: func() int64 {
 			spare, _ := n.agent.SpareBytes()
 			return spare

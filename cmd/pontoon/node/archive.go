@@ -75,7 +75,7 @@ func (v archiveView) MoveHold(
 	return v.placement.MoveHold(ctx, id, to, ttl, note)
 }
 
-func (f *front) openArchiver() *archiver {
+func (f *frontend) openArchiver() *archiver {
 	n := f.n
 	a := &archiver{n: n, locations: map[string]*backupLocation{}}
 	a.cluster = archiveView{cutView{Source: f.source, placement: n.client}}

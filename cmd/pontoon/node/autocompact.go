@@ -57,7 +57,7 @@ func ParseAutoCompaction(mode, retention string) (a AutoCompaction, err error) {
 func (a AutoCompaction) Enabled() bool { return a.Period > 0 || a.Revisions > 0 }
 
 // newCompactor returns the automatic compaction; nil: there is none.
-func (f *front) newCompactor() *compactor.Compactor {
+func (f *frontend) newCompactor() *compactor.Compactor {
 	n, a := f.n, f.n.cfg.AutoCompaction
 	if !a.Enabled() {
 		return nil
@@ -73,7 +73,7 @@ func (f *front) newCompactor() *compactor.Compactor {
 }
 
 // runAutoCompaction compacts the cluster while this node is the sequencer's.
-func (f *front) runAutoCompaction(ctx context.Context) {
+func (f *frontend) runAutoCompaction(ctx context.Context) {
 	if c := f.compactor; c != nil {
 		c.Run(ctx)
 	}

@@ -18,16 +18,16 @@ import (
 const backupDir = "backup"
 
 // openBackup makes the node's service for snapshots and hashes.
-func (f *front) openBackup() (*backup.Service, error) {
+func (f *frontend) openBackup() (*backup.Service, error) {
 	cfg := f.backupConfig()
 	cfg.Registerer = f.n.cfg.Registerer
 	return backup.New(cfg)
 }
 
 // BackupConfig returns the configuration of the node's service for snapshots and hashes of the whole cluster.
-func (n *Node) BackupConfig() backup.Config { return n.front.backupConfig() }
+func (n *Node) BackupConfig() backup.Config { return n.frontend.backupConfig() }
 
-func (f *front) backupConfig() backup.Config {
+func (f *frontend) backupConfig() backup.Config {
 	n := f.n
 	return backup.Config{
 		FS: n.cfg.disk(), Dir: n.cfg.disk().PathJoin(n.cfg.DataDir, backupDir),

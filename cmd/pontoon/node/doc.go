@@ -7,7 +7,7 @@
 // New opens the services from the bottom up, because each may use those below it:
 //
 //	agent         reports to placement and executes its steps; leaders, merges, checks, full disks
-//	front         the client of ranges; transactions, leases, watches; the router and its listeners
+//	frontend         the client of ranges; transactions, leases, watches; the router and its listeners
 //	  │
 //	ranges        rangegroup.Host: this node's replicas of the ranges 2, 3, …
 //	  │
@@ -52,7 +52,7 @@
 //	registration.go  the node's entry in the catalog, and when it becomes ready
 //	import.go        brings a history into a data directory before the first start
 //	migrate.go       does so with the member/ of an etcd; salvage.go with the node's own data, after quorum is lost
-//	front.go         the services for clients; listen.go has their listeners
+//	frontend.go         the services for clients; listen.go has their listeners
 //	net.go           the transport to other nodes; peertls.go and certificates.go have TLS
 //	peers.go         what the node knows of the others, from the catalog and from gossip
 //	members.go       etcd's changes of members, which internal/membership implements

@@ -14,7 +14,7 @@ import (
 
 // RangeOf returns the range that holds an etcd key, as far as this node knows.
 func (n *Node) RangeOf(ctx context.Context, at []byte) (*ids.Descriptor, error) {
-	return n.front.client.RangeOf(ctx, ids.UserKey(at))
+	return n.frontend.client.RangeOf(ctx, ids.UserKey(at))
 }
 
 // Directory lists the cluster's ranges.
@@ -57,12 +57,12 @@ func (n *Node) ChangeReplicas(
 	ctx context.Context, at []byte, req *pontoonpb.ChangeReplicasRequest,
 ) (*pontoonpb.ChangeReply, error) {
 	key := ids.UserKey(at)
-	d, err := n.front.client.RangeOf(ctx, key)
+	d, err := n.frontend.client.RangeOf(ctx, key)
 	if err != nil {
 		return nil, err
 	}
 	req.Generation = uint64(d.Generation)
-	return n.front.client.ChangeRange(ctx, key, req)
+	return n.frontend.client.ChangeRange(ctx, key, req)
 }
 
 // Merge merges the range that holds an etcd key with its right neighbour. The result keeps the id of the left
@@ -75,7 +75,7 @@ func (n *Node) Merge(ctx context.Context, at []byte) (*ids.Descriptor, error) {
 
 // CheckRange compares the replicas of a range now.
 func (n *Node) CheckRange(ctx context.Context, id ids.RangeID) (*pontoonpb.RangeCheckResponse, error) {
-	return n.front.router.CheckRange(ctx, id, false)
+	return n.frontend.router.CheckRange(ctx, id, false)
 }
 
 // TxnRecords counts the records of transactions over several ranges in all replicas of this node. These are

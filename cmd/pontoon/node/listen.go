@@ -182,7 +182,7 @@ func chooseOwnerSocket(c *Config, data *storage.Engine) error {
 }
 
 // serveOwner serves the owner of the data directory, now or once the socket is needed.
-func (f *front) serveOwner() {
+func (f *frontend) serveOwner() {
 	n := f.n
 	if n.cfg.FS != nil {
 		return // the directory exists only in memory
@@ -193,7 +193,7 @@ func (f *front) serveOwner() {
 	switch {
 	case n.cfg.OwnerSocket == OwnerSocketNever:
 	case n.cfg.OwnerSocket == OwnerSocketAuto && auto:
-		n.spawn(func(ctx context.Context) { // it ends before the front closes, and after start has returned
+		n.spawn(func(ctx context.Context) { // it ends before the frontend closes, and after start has returned
 			if !f.serveOwnerUntilReady(ctx, path) {
 				return
 			}
@@ -212,7 +212,7 @@ func (f *front) serveOwner() {
 
 // serveOwnerUntilReady offers the socket while the node finds no quorum, so that the owner can run a recovery. Its
 // connections outlive it. It returns false if ctx ends first.
-func (f *front) serveOwnerUntilReady(ctx context.Context, path string) bool {
+func (f *frontend) serveOwnerUntilReady(ctx context.Context, path string) bool {
 	overdue := time.NewTimer(quorumTimeouts * f.n.cfg.ElectionTimeout)
 	defer overdue.Stop()
 	for {
@@ -230,7 +230,7 @@ func (f *front) serveOwnerUntilReady(ctx context.Context, path string) bool {
 }
 
 // listenOwner only logs an error and returns nil, because everything else works without the socket.
-func (f *front) listenOwner(path string) net.Listener {
+func (f *frontend) listenOwner(path string) net.Listener {
 	l, err := net.Listen("unix", path)
 	if err == nil {
 		if err = os.Chmod(path, 0o600); err != nil {

@@ -69,7 +69,7 @@ type learning struct {
 
 // Learner reports whether this node is a learner, as far as it knows.
 func (c clusterView) Learner() bool {
-	n, l := c.n, &c.n.front.learning
+	n, l := c.n, &c.n.frontend.learning
 	if now := time.Now().UnixNano(); time.Duration(now-l.looked.Load()).Abs() >= learnerEvery { // the clock may step back
 		l.looked.Store(now)
 		l.is.Store(slices.ContainsFunc(n.peers.known(), func(m placement.NodeInfo) bool {

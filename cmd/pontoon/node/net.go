@@ -72,8 +72,8 @@ func withHTTP2(c *tls.Config) *tls.Config {
 	return c
 }
 
-// refusal returns the error for an operator if the cluster refuses this node.
-func refusal(reason error) error {
+// rejectionError returns the error for an operator if the cluster refuses this node.
+func rejectionError(reason error) error {
 	if rejection.Is(reason, rejection.Removed) {
 		return ErrRemoved
 	}
@@ -96,7 +96,7 @@ func (n *Node) rejected(by ids.NodeID, reason error) {
 		n.fail(n.cfg.bootstrapConfig().AlreadyBootstrapped(n.id, reason))
 	case n.rejectedBy.Record(by, reason) <= len(n.id.Members)/2 || n.isReady():
 	case kind == rejection.OtherDisk:
-		n.fail(refusal(reason))
+		n.fail(rejectionError(reason))
 	case kind == rejection.OtherCluster: // start scripts wait for etcd's words
 		n.log.Error("most peers belong to another cluster; check their addresses and this node's --data-dir",
 			zap.String("error", "cluster ID mismatch"))

@@ -65,7 +65,7 @@ type Node struct {
 	groups          *multiraft.Host
 	ranges          *rangegroup.Host
 	audit           *audit.Log
-	front           *front
+	frontend        *frontend
 	agent           *agent.Agent
 	quotas          quota.Table
 	heat            *heatlog.Log
@@ -153,7 +153,7 @@ func New(cfg Config) (_ *Node, err error) {
 		return nil, err
 	}
 	n.openAudit()
-	if err := n.openFront(); err != nil {
+	if err := n.openFrontend(); err != nil {
 		return nil, err
 	}
 	n.openAgent()
@@ -173,9 +173,9 @@ func (n *Node) fail(err error) {
 	}
 }
 
-// stands ends a node that makes no progress any more. Other nodes lead its ranges by then, and its clients
+// exitOnStall ends a node that makes no progress any more. Other nodes lead its ranges by then, and its clients
 // have to move to them as well.
-func (n *Node) stands(err error) {
+func (n *Node) exitOnStall(err error) {
 	n.fail(fmt.Errorf("the node is exiting after a fatal error: %w; check its disk, then restart it", err))
 }
 
@@ -271,7 +271,7 @@ func (n *Node) openPlacement() (err error) {
 		OnRemoved: func(r ids.RangeID, replica ids.ReplicaID) {
 			n.placement.Removed(replica, func() error { return n.placementGroups.Remove(r) })
 		},
-		OnStuck: n.stands, Trace: c.RaftTrace,
+		OnStuck: n.exitOnStall, Trace: c.RaftTrace,
 		Logger: n.log, Registerer: n.label("placement"), Etcd: n.etcd.raft,
 	})
 	if err != nil {
@@ -309,7 +309,7 @@ func (n *Node) openRanges() (err error) {
 		AcceptSnapshot:    func(s storage.RangeState) (multiraft.StateMachine, error) { return n.ranges.Accept(s) },
 		Displace:          func(d *ids.Descriptor) ([]ids.RangeID, error) { return n.ranges.Displace(d) },
 		OnRemoved:         func(r ids.RangeID, replica ids.ReplicaID) { n.ranges.Removed(r, replica) },
-		OnStuck:           n.stands,
+		OnStuck:           n.exitOnStall,
 		HeartbeatInterval: c.HeartbeatInterval, ElectionTimeout: c.ElectionTimeout, Seed: c.Seed,
 		TickWith: n.placementGroups, Vouch: n.vouches, OnLogWrite: c.logCheck(), Trace: c.RaftTrace,
 		Logger: n.log, Registerer: n.label("data"), Etcd: n.etcd.raft,
@@ -325,10 +325,10 @@ func (n *Node) openRanges() (err error) {
 		Changed: func(leads bool, ds ...*ids.Descriptor) { n.agent.Changed(leads, ds...) },
 		Led:     func(c rangegroup.Led) { n.agent.Led(c) },
 		Frozen:  func(d *ids.Descriptor) { n.agent.Frozen(d) },
-		Doomed:  func(d *ids.Descriptor) bool { return n.front.recovery.Doomed(d) },
+		Doomed:  func(d *ids.Descriptor) bool { return n.frontend.recovery.Doomed(d) },
 		Full:    func() bool { return n.agent.AnyFull() },
 
-		OldestRead: func(ctx context.Context) ids.Revision { return n.front.router.OldestRead(ctx) },
+		OldestRead: func(ctx context.Context) ids.Revision { return n.frontend.router.OldestRead(ctx) },
 	})
 	return err
 }
@@ -344,10 +344,10 @@ func (n *Node) openAgent() {
 		Node: n.id.Node, ElectionTimeout: c.ElectionTimeout, QuotaBytes: c.QuotaBytes, Balance: c.balance(),
 		Version: c.Version, Features: catalog.Features(), Logger: n.log,
 	}, agent.Deps{
-		Engine: n.data, Ranges: n.ranges, Placement: n.client, Client: n.front.client, Peers: peerView{n},
-		Transport: n.net, CheckRange: n.front.router.CheckRange, CorruptAlarms: router.CorruptAlarms,
-		Quotas: &n.quotas, CountWatchers: n.front.router.CountWatchers,
-		Rates: n.front.router.Rates, Sending: n.groups.Sending, CPUs: cpus,
+		Engine: n.data, Ranges: n.ranges, Placement: n.client, Client: n.frontend.client, Peers: peerView{n},
+		Transport: n.net, CheckRange: n.frontend.router.CheckRange, CorruptAlarms: router.CorruptAlarms,
+		Quotas: &n.quotas, CountWatchers: n.frontend.router.CountWatchers,
+		Rates: n.frontend.router.Rates, Sending: n.groups.Sending, CPUs: cpus,
 		Links: n.net.Links, SyncLatency: n.groups.SyncLatency, QueueWait: n.groups.QueueWait, MachineBusy: machineBusy,
 	})
 }
@@ -355,7 +355,7 @@ func (n *Node) openAgent() {
 // Start serves peers and probes at once, and clients as soon as the cluster works. It does not wait for other
 // nodes. Ready is closed when clients are served. If that can never happen, Err delivers the reason.
 func (n *Node) Start(ctx context.Context) error {
-	if err := n.front.start(); err != nil {
+	if err := n.frontend.start(); err != nil {
 		return err
 	}
 	n.spawn(n.trust.runCertificates)
@@ -374,7 +374,7 @@ func (n *Node) startServices() error {
 	n.support.Run(n.users.Run)
 	n.spawn(n.registrar.runRegistration)
 	n.spawn(claimChecker{n}.runClaims)
-	n.spawn(n.front.recovery.Resume)
+	n.spawn(n.frontend.recovery.Resume)
 	n.spawn(n.runQuarantine)
 	n.support.Run(gossiper{n}.run)
 	n.support.Run(n.net.Run)
@@ -386,8 +386,8 @@ func (n *Node) startServices() error {
 		n.pace.Govern(ctx, cpus, n.cfg.HeartbeatInterval/4)
 	})
 	n.spawn(n.agent.Run)
-	n.spawn(n.front.runAutoCompaction)
-	n.spawn(n.front.pieces.keeper.Run)
+	n.spawn(n.frontend.runAutoCompaction)
+	n.spawn(n.frontend.pieces.keeper.Run)
 	n.spawn(n.heat.Run)
 	return nil
 }
@@ -413,13 +413,13 @@ func (n *Node) startPeers() error {
 			return err
 		}
 	}
-	if err := n.front.txns.Start(); err != nil {
+	if err := n.frontend.txns.Start(); err != nil {
 		return err
 	}
-	if err := n.front.leases.Start(); err != nil {
+	if err := n.frontend.leases.Start(); err != nil {
 		return err
 	}
-	if err := n.front.hub.Start(); err != nil {
+	if err := n.frontend.hub.Start(); err != nil {
 		return err
 	}
 	if n.boot == nil || !n.boot.Plan.HasPeers() { // else bootstrapCluster has started it already
@@ -512,17 +512,17 @@ func (n *Node) close() error {
 		n.known.Removed = true
 		errs = append(errs, n.known.Save(n.data))
 	}
-	if n.front != nil {
-		errs = append(errs, n.front.stopClients())
+	if n.frontend != nil {
+		errs = append(errs, n.frontend.stopClients())
 	}
 	if n.isReady() {
 		n.agent.HandOver()
-		n.front.stopPeers()
+		n.frontend.stopPeers()
 		n.agent.HandOver() // the ranges that a split or an election has brought here meanwhile
 	}
 	n.support.Close()
-	if n.front != nil {
-		errs = append(errs, n.front.close())
+	if n.frontend != nil {
+		errs = append(errs, n.frontend.close())
 		n.heat.Close()
 	}
 	if n.audit != nil {

@@ -53,7 +53,7 @@ func (n *Node) openEngines() error {
 		return ErrRemoved
 	case id.Removed, replaced:
 		known = false
-		if err = e.putAside(); err == nil {
+		if err = e.moveAside(); err == nil {
 			err = n.openFirst(e)
 		}
 	case known:

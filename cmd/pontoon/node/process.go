@@ -26,7 +26,7 @@ func (l locks) Held(ctx context.Context, least time.Duration) (held []rangegroup
 	return l.n.ranges.Held(ctx, least)
 }
 
-func (l locks) Outlook(h *rangegroup.Held) string { return l.n.front.txns.Outlook(h) }
+func (l locks) Outlook(h *rangegroup.Held) string { return l.n.frontend.txns.Outlook(h) }
 
 // process is what developers may ask of the process that the node runs in.
 type process struct{ n *Node }

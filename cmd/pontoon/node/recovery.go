@@ -15,7 +15,7 @@ import (
 	"go.uber.org/zap"
 )
 
-func (f *front) openRecovery() (err error) {
+func (f *frontend) openRecovery() (err error) {
 	n := f.n
 	f.recovery, err = recovery.New(recovery.Config{
 		Self: n.id.Node, Data: n.data, Meta: n.placementEngine, Transport: n.net, Ranges: n.ranges,
@@ -27,7 +27,7 @@ func (f *front) openRecovery() (err error) {
 }
 
 // Recovery is the service that rebuilds ranges without quorum, for callers in the same process.
-func (n *Node) Recovery() pontoonpb.RecoveryServer { return n.front.recovery }
+func (n *Node) Recovery() pontoonpb.RecoveryServer { return n.frontend.recovery }
 
 // Recovery implements router's optional interface for this service.
 func (s placementAdmin) Recovery() pontoonpb.RecoveryServer { return s.n.Recovery() }
@@ -48,7 +48,9 @@ func (n *Node) lastKnownMembers() (out []recovery.Member) {
 }
 
 // fenced reports whether a recovery has declared a peer lost.
-func (n *Node) fenced(peer ids.NodeID) bool { return n.front != nil && n.front.recovery.Fenced(peer) }
+func (n *Node) fenced(peer ids.NodeID) bool {
+	return n.frontend != nil && n.frontend.recovery.Fenced(peer)
+}
 
 // checkFenced rejects a peer that a recovery has declared lost. It is called on contact, so the peer is running.
 func (n *Node) checkFenced(peer ids.NodeID) error {
@@ -237,7 +239,7 @@ func (n *Node) runQuarantine(ctx context.Context) {
 	for clock.Rest(ctx, quarantineEvery) {
 		for _, d := range n.ranges.Quarantined() {
 			attempt, cancel := context.WithTimeout(ctx, quorumTimeouts*n.cfg.ElectionTimeout)
-			_, err := n.front.client.ChangeRange(attempt, d.Span.Start,
+			_, err := n.frontend.client.ChangeRange(attempt, d.Span.Start,
 				&pontoonpb.ChangeReplicasRequest{Generation: uint64(d.Generation), Remove: []uint64{uint64(n.id.Node)}})
 			if cancel(); err != nil && ctx.Err() == nil {
 				n.log.Warn("failed to remove a quarantined replica; will retry", zap.Uint64("range", uint64(d.ID)), zap.Error(err))

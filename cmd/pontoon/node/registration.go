@@ -159,7 +159,7 @@ func (r *registrar) record(ctx context.Context) (m placement.NodeInfo, err error
 // runRegistration registers this process in the catalog. After that it admits clients.
 func (r *registrar) runRegistration(ctx context.Context) {
 	n := r.n
-	said := time.Now()
+	logged := time.Now()
 	for {
 		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
 		err := r.register(attempt)
@@ -175,10 +175,10 @@ func (r *registrar) runRegistration(ctx context.Context) {
 		case ctx.Err() != nil:
 			return
 		case bootstrap.Permanent(err):
-			n.fail(refusal(err))
+			n.fail(rejectionError(err))
 			return
-		case time.Since(said) > 10*time.Second:
-			said = time.Now()
+		case time.Since(logged) > 10*time.Second:
+			logged = time.Now()
 			r.logWaiting(ctx, err)
 		}
 		if !clock.Sleep(ctx, 20*time.Millisecond) {

@@ -28,7 +28,7 @@ func (w *withUsers) must(_ any, err error) {
 // spansOf returns the spans in which a lease may have keys.
 func (w *withUsers) spansOf(lease clientv3.LeaseID) (spans []string) {
 	w.t.Helper()
-	_, _, err := w.n.front.leases.Permitted(w.t.Context(), int64(lease), func(keys ids.Span) error {
+	_, _, err := w.n.frontend.leases.Permitted(w.t.Context(), int64(lease), func(keys ids.Span) error {
 		spans = append(spans, keys.String())
 		return nil
 	})

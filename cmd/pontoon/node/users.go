@@ -25,7 +25,7 @@ func (c *Config) tokens() (*auth.Tokens, error) {
 }
 
 // auth returns what the router needs of users and roles.
-func (f *front) auth() (*router.Auth, error) {
+func (f *frontend) auth() (*router.Auth, error) {
 	n := f.n
 	t, err := n.cfg.tokens()
 	if err != nil {

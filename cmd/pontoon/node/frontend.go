@@ -36,9 +36,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// front is the part of the node that clients use. It has the router, the services for transactions over
+// frontend is the part of the node that clients use. It has the router, the services for transactions over
 // several ranges, leases and watches, and the server with its listeners.
-type front struct {
+type frontend struct {
 	n      *Node
 	router *router.Router
 	client *rangeclient.Client // sends requests to ranges
@@ -58,10 +58,10 @@ type front struct {
 	compactor *compactor.Compactor // nil: there is no automatic compaction
 }
 
-// openFront makes the services for clients, each after those that it needs. Then it installs the handlers
+// openFrontend makes the services for clients, each after those that it needs. Then it installs the handlers
 // that other nodes call.
-func (n *Node) openFront() (err error) {
-	f := &front{n: n}
+func (n *Node) openFrontend() (err error) {
+	f := &frontend{n: n}
 	var opened []io.Closer
 	defer func() {
 		if err == nil {
@@ -119,7 +119,7 @@ func (n *Node) openFront() (err error) {
 	if f.router, err = f.newRouter(); err != nil {
 		return err
 	}
-	n.front = f
+	n.frontend = f
 	n.client.OnFloor(f.client.NoteCompacted)
 	n.client.OnFloor(f.hub.FloorRaised)
 	n.users.Replaced = f.hub.PermissionsChanged
@@ -131,7 +131,7 @@ func (n *Node) openFront() (err error) {
 }
 
 // handlePeers installs the handlers that other nodes call.
-func (f *front) handlePeers() {
+func (f *frontend) handlePeers() {
 	n := f.n
 	n.net.Handle(transport.MethodTxn, f.txns.HandleNode)
 	n.net.Handle(transport.MethodForward, f.forwardHandler())
@@ -144,7 +144,7 @@ func (f *front) handlePeers() {
 }
 
 // newClient makes the client of ranges.
-func (f *front) newClient() (*rangeclient.Client, error) {
+func (f *frontend) newClient() (*rangeclient.Client, error) {
 	n, c := f.n, &f.n.cfg
 	cfg := rangeclient.Config{
 		Node: n.id.Node, ElectionTimeout: c.ElectionTimeout, SlowRequest: c.SlowRequest,
@@ -162,7 +162,7 @@ func (f *front) newClient() (*rangeclient.Client, error) {
 }
 
 // openTracing makes what traces calls. It is nil if nothing is traced.
-func (f *front) openTracing() (*tracing.Tracer, error) {
+func (f *frontend) openTracing() (*tracing.Tracer, error) {
 	t := &f.n.cfg.Tracing
 	if !t.Enabled {
 		return nil, nil
@@ -173,7 +173,7 @@ func (f *front) openTracing() (*tracing.Tracer, error) {
 }
 
 // openWatch makes the services for watches.
-func (f *front) openWatch() (err error) {
+func (f *frontend) openWatch() (err error) {
 	n, c := f.n, &f.n.cfg
 	f.source = rangefeed.NewSource(f.client, n.ranges, n.client.Floor)
 	f.hub, err = watch.New(watch.Config{
@@ -186,7 +186,7 @@ func (f *front) openWatch() (err error) {
 }
 
 // newRouter makes the router from the node's configuration.
-func (f *front) newRouter() (*router.Router, error) {
+func (f *frontend) newRouter() (*router.Router, error) {
 	n, c := f.n, &f.n.cfg
 	auth, err := f.auth()
 	if err != nil {
@@ -207,28 +207,28 @@ func (f *front) newRouter() (*router.Router, error) {
 }
 
 // KV is the KV service, for callers in the same process.
-func (n *Node) KV() pb.KVServer { return n.front.router.KV() }
+func (n *Node) KV() pb.KVServer { return n.frontend.router.KV() }
 
 // ClientKV is the KV service as a client gets it: it needs the client's token. See router.Router.ClientKV.
-func (n *Node) ClientKV() pb.KVServer { return n.front.router.ClientKV() }
+func (n *Node) ClientKV() pb.KVServer { return n.frontend.router.ClientKV() }
 
 // Auth is the Auth service, for callers in the same process.
-func (n *Node) Auth() pb.AuthServer { return n.front.router.Auth() }
+func (n *Node) Auth() pb.AuthServer { return n.frontend.router.Auth() }
 
 // Watch is the Watch service, for callers in the same process.
-func (n *Node) Watch() pb.WatchServer { return n.front.router.Watch() }
+func (n *Node) Watch() pb.WatchServer { return n.frontend.router.Watch() }
 
 // Lease is the Lease service, for callers in the same process.
-func (n *Node) Lease() pb.LeaseServer { return n.front.router.Lease() }
+func (n *Node) Lease() pb.LeaseServer { return n.frontend.router.Lease() }
 
 // Cluster is the Cluster service, for callers in the same process.
-func (n *Node) Cluster() pb.ClusterServer { return n.front.router.Cluster() }
+func (n *Node) Cluster() pb.ClusterServer { return n.frontend.router.Cluster() }
 
 // Maintenance is the Maintenance service, for callers in the same process.
-func (n *Node) Maintenance() pb.MaintenanceServer { return n.front.router.Maintenance() }
+func (n *Node) Maintenance() pb.MaintenanceServer { return n.frontend.router.Maintenance() }
 
 // Admin is the service for operators, for callers in the same process.
-func (n *Node) Admin() pontoonpb.AdminServer { return n.front.router.Admin() }
+func (n *Node) Admin() pontoonpb.AdminServer { return n.frontend.router.Admin() }
 
 // ClientAddr is the address of the first client listener. It is empty before Start, and if there is no such
 // listener.
@@ -240,7 +240,7 @@ func (n *Node) ClientAddr() string {
 }
 
 // newServer makes the server for clients from the node's configuration.
-func (f *front) newServer() (*router.Server, error) {
+func (f *frontend) newServer() (*router.Server, error) {
 	c := &f.n.cfg
 	handlers := map[string]http.Handler{}
 	if c.Gatherer != nil {
@@ -286,7 +286,7 @@ func (f *front) newServer() (*router.Server, error) {
 }
 
 // stuck returns an error if the process makes no progress and a restart may help.
-func (f *front) stuck() error { return errors.Join(f.n.groups.Stuck(), f.n.placementGroups.Stuck()) }
+func (f *frontend) stuck() error { return errors.Join(f.n.groups.Stuck(), f.n.placementGroups.Stuck()) }
 
 // secure reports whether a listener was opened for a URL with TLS.
 func secure(l net.Listener) bool {
@@ -296,7 +296,7 @@ func secure(l net.Listener) bool {
 
 // start opens the client listeners, unless the node is headless. Probes are answered at once, clients as soon
 // as the node is ready.
-func (f *front) start() (err error) {
+func (f *frontend) start() (err error) {
 	c := &f.n.cfg
 	if c.Headless {
 		return nil
@@ -342,7 +342,7 @@ func (f *front) start() (err error) {
 	return nil
 }
 
-func (f *front) serve(l net.Listener, serve func(net.Listener) error) {
+func (f *frontend) serve(l net.Listener, serve func(net.Listener) error) {
 	f.lns = append(f.lns, l)
 	f.wg.Add(1)
 	go func() {
@@ -355,7 +355,7 @@ func (f *front) serve(l net.Listener, serve func(net.Listener) error) {
 }
 
 // stopClients closes the listeners, and waits for the requests of this node's clients.
-func (f *front) stopClients() error {
+func (f *frontend) stopClients() error {
 	// Watches never end by themselves, and the server waits for all calls in flight.
 	err := errors.Join(f.hub.Close(), f.recovery.Close())
 	if f.server != nil {
@@ -370,7 +370,7 @@ func (f *front) stopClients() error {
 const stopPeersTimeouts = 3
 
 // stopPeers makes other nodes send their requests elsewhere, and waits for those in flight.
-func (f *front) stopPeers() {
+func (f *frontend) stopPeers() {
 	n := f.n
 	ctx, cancel := context.WithTimeout(context.Background(), stopPeersTimeouts*n.cfg.ElectionTimeout)
 	defer cancel()
@@ -381,14 +381,14 @@ func (f *front) stopPeers() {
 
 // close closes each service before those that it needs. Leases are revoked by transactions, and transactions
 // that are still being prepared are aborted through the client.
-func (f *front) close() error {
+func (f *frontend) close() error {
 	f.pieces.close()
 	return errors.Join(f.backup.Close(), f.source.Close(), f.leases.Close(), f.txns.Close(),
 		f.router.Close(), f.client.Close(), f.tracer.Close())
 }
 
 // forwardHandler serves the transactions and revocations that this node coordinates for others.
-func (f *front) forwardHandler() transport.Handler {
+func (f *frontend) forwardHandler() transport.Handler {
 	with := rangeclient.Coordinators{Txn: f.txns.ExecuteForwarded, Revoke: f.leases.RevokeForwarded}
 	return f.tracer.Serve(f.client.HandleForward(with))
 }

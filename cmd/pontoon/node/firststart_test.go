@@ -85,9 +85,9 @@ func (m *machine) ready(within time.Duration) time.Duration {
 	return time.Since(began)
 }
 
-// TestFoundTogether: if all nodes are new, they found the cluster without waiting for a timeout, also if one
+// TestBootstrapTogether: if all nodes are new, they found the cluster without waiting for a timeout, also if one
 // of them starts a little later.
-func TestFoundTogether(t *testing.T) {
+func TestBootstrapTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ms := machines(t, 3)
 		ms[0].start()
@@ -102,9 +102,9 @@ func TestFoundTogether(t *testing.T) {
 	})
 }
 
-// TestFoundWithoutOne: one node of the list does not run. The others found the cluster after a minute. The
+// TestBootstrapWithoutOne: one node of the list does not run. The others found the cluster after a minute. The
 // node joins the same cluster later, even if it has to ask while the cluster has no majority.
-func TestFoundWithoutOne(t *testing.T) {
+func TestBootstrapWithoutOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ms := machines(t, 3)
 		ms[0].start()
@@ -130,9 +130,9 @@ func TestFoundWithoutOne(t *testing.T) {
 	})
 }
 
-// TestFoundAgain: a process ends while it waits to found a cluster, perhaps after its disk was registered.
+// TestBootstrapAgain: a process ends while it waits to found a cluster, perhaps after its disk was registered.
 // The next process continues with the same disk id. With other flags it begins anew.
-func TestFoundAgain(t *testing.T) {
+func TestBootstrapAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ms := machines(t, 3)
 		ms[0].start()
@@ -208,10 +208,10 @@ func refuse(code codes.Code, why string) introduceFunc {
 	}
 }
 
-// TestFoundNamesTheMember: a member that came by `member add` has lost its disk, and starts with the flags of
+// TestBootstrapNamesTheMember: a member that came by `member add` has lost its disk, and starts with the flags of
 // a first start. These flags make a different id than the member's. The error names the member's own id,
 // because only that one can be removed.
-func TestFoundNamesTheMember(t *testing.T) {
+func TestBootstrapNamesTheMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := machines(t, 3)[0]
 		m.cfg.Introduce = refuse(codes.FailedPrecondition, "pontoon: member 6083f5a8658f4980 n1 has this peer URL and data already: bring …")
@@ -227,10 +227,10 @@ func TestFoundNamesTheMember(t *testing.T) {
 	})
 }
 
-// TestFoundBesideRefusedCertificate: the other nodes run, but a certificate keeps a node with an empty disk
+// TestBootstrapBesideRefusedCertificate: the other nodes run, but a certificate keeps a node with an empty disk
 // from reaching them. They may have data. So the node does not found a cluster without them, and its error
 // names the certificate.
-func TestFoundBesideRefusedCertificate(t *testing.T) {
+func TestBootstrapBesideRefusedCertificate(t *testing.T) {
 	const expired = "transport: authentication handshake failed: tls: x509: certificate has expired"
 	for why, want := range map[string]string{expired: "certificate has expired", "connection refused": ""} {
 		synctest.Test(t, func(t *testing.T) {

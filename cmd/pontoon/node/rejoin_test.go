@@ -181,9 +181,9 @@ func TestSameFlagsLostDisk(t *testing.T) {
 	})
 }
 
-// TestSameFlagsOneFounder: the cluster began with one node. When that loses its disk, no other listed node
+// TestSameFlagsOneInitialMember: the cluster began with one node. When that loses its disk, no other listed node
 // can say that there are data. Those that have joined can.
-func TestSameFlagsOneFounder(t *testing.T) {
+func TestSameFlagsOneInitialMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPods(t, 4)
 		for _, m := range p.ms {

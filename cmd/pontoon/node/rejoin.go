@@ -37,9 +37,9 @@ func (c *Config) wasMember() bool {
 	return err == nil && slices.ContainsFunc(names, aside)
 }
 
-// putAside moves the data of a removed node to a directory below the data directory, and opens an empty
+// moveAside moves the data of a removed node to a directory below the data directory, and opens an empty
 // engine. Only an operator deletes the old data.
-func (e *engines) putAside() error {
+func (e *engines) moveAside() error {
 	c, disk := e.cfg, e.cfg.disk()
 	err := e.data.Close()
 	e.data = nil
