@@ -2,5 +2,6 @@
 // Raft group.
 //
 // The binary is cmd/pontoon. Package cmd/pontoon/node embeds a node in another program, and package client
-// has an option for programs that use etcd's Go client. docs/internals/architecture.md describes the other packages.
+// has an option for programs that use etcd's Go client. These two are the packages for users. The other public
+// packages stay compatible, but get no new exported names; docs/internals/architecture.md describes them.
 package pontoon
