@@ -20,7 +20,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// sender is the way of the client of ranges to other nodes. It maps calls to methods of the transport.
+// sender adapts the transport to rangeclient.Sender.
 type sender struct{ t transport.Transport }
 
 var _ rangeclient.Sender = sender{}
@@ -45,7 +45,7 @@ func (s sender) NotSent(err error) bool { return errors.Is(err, transport.ErrNot
 
 func (s sender) Alive(n ids.NodeID) bool { return s.t.Alive(n) }
 
-// directory is the cluster's directory of ranges, as the client of ranges and the router use it.
+// directory adapts the placement client to the range directory that rangeclient and the router use.
 type directory struct{ c *placement.Client }
 
 func (d directory) Descriptors(ctx context.Context) ([]*ids.Descriptor, error) {
@@ -67,8 +67,8 @@ var _ router.Cluster = clusterView{}
 
 func (c clusterView) Members(ctx context.Context, linearizable bool) ([]router.Member, error) {
 	if linearizable {
-		// Any replica of the placement group may answer the read below. The confirmation makes the client use
-		// a replica that has everything that was done before the call.
+		// Any replica of the placement group may serve the read below. Confirm makes the client use one that has
+		// applied every change that completed before the call.
 		if _, _, err := c.n.client.Confirm(ctx); err != nil {
 			return nil, err
 		}
@@ -148,7 +148,7 @@ func (c clusterView) Compact(ctx context.Context, at ids.Revision) error {
 
 func (c clusterView) Alarms() []*pb.AlarmMember { return c.n.agent.Alarms() }
 
-// store gives the operator's service access to the engine.
+// store gives the Admin and Maintenance services access to the engine.
 type store struct{ n *Node }
 
 var _ router.Store = store{}
@@ -157,13 +157,13 @@ func (s store) Size() (total, inUse int64) { return s.n.data.Size() }
 
 func (s store) SizeLimit() int64 { return s.n.agent.SizeLimit() }
 
-// SpanBytes estimates what a span takes on the disk; 0: unknown.
+// SpanBytes estimates the disk usage of a span; 0: unknown.
 func (s store) SpanBytes(span ids.Span) int64 {
 	bytes, _ := s.n.data.SpanBytes(span)
 	return int64(bytes)
 }
 
-// measuredKeysMax bounds the keys that MeasureSpan reads.
+// measuredKeysMax limits the keys that MeasureSpan reads.
 const measuredKeysMax = 1000
 
 // MeasureSpan returns the size of a span before compression, including data that is not flushed. For a span with
@@ -192,7 +192,7 @@ func (p peerView) MayLead(id ids.NodeID) bool         { return p.n.peers.mayLead
 func (p peerView) MissesSequencer(id ids.NodeID) bool { return gossiper(p).sequencerless(id) }
 func (p peerView) CutOff() (ids.NodeID, bool)         { return gossiper(p).cutOff() }
 
-// openHeat reads the node's history of heat. The parts that it samples are created later.
+// openHeat opens the node's history of hot keys and ranges. The services that it samples are created later.
 func openHeat(n *Node) *heatlog.Log {
 	return heatlog.Open(heatlog.Config{
 		FS: n.cfg.disk(), DataDir: n.cfg.DataDir, Logger: n.log, Current: n.client.Current,
@@ -216,8 +216,8 @@ func (c clusterView) InService(ctx context.Context) error {
 // ReachesLeaders is an optional part of router.Cluster.
 func (c clusterView) ReachesLeaders() error { return c.n.agent.ReachesLeaders() }
 
-// Held returns the least revision that a backup or snapshot holds; 0: none does. The router asks for it
-// during a physical compaction.
+// Held returns the lowest revision that a backup or snapshot protects from compaction, or 0. The router needs it for a
+// physical compaction.
 func (c clusterView) Held(ctx context.Context) (ids.Revision, error) {
 	answer := make(chan placement.Answer, 1)
 	c.n.client.Join(placement.Join{Auth: sequencer.Internal, Done: func(a placement.Answer) { answer <- a }})
@@ -229,7 +229,8 @@ func (c clusterView) Held(ctx context.Context) (ids.Revision, error) {
 	}
 }
 
-// vouches lets the node's placement replica vouch for the early entries of its other ranges.
+// vouches reports whether the local placement replica vouches for a sequencer's term, so that other ranges may store
+// entries whose proof is incomplete. See stamp and vouch in the glossary.
 func (n *Node) vouches(replica ids.ReplicaID, term uint64) bool {
 	return n.placementGroups.Vouches(ids.PlacementRange, replica, term)
 }

@@ -45,7 +45,7 @@ func machines(t *testing.T, n int) []*machine {
 			m.stop()
 		}
 		net.Close()
-		time.Sleep(10 * time.Second) // memberlist's Close does not wait for probes that are under way
+		time.Sleep(10 * time.Second) // memberlist's Close does not wait for probes that are in flight
 	})
 	return ms
 }
@@ -85,7 +85,7 @@ func (m *machine) ready(within time.Duration) time.Duration {
 	return time.Since(began)
 }
 
-// TestBootstrapTogether: if all nodes are new, they found the cluster without waiting for a timeout, also if one
+// TestBootstrapTogether: if all nodes are new, they bootstrap the cluster without waiting for a timeout, also if one
 // of them starts a little later.
 func TestBootstrapTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -102,7 +102,7 @@ func TestBootstrapTogether(t *testing.T) {
 	})
 }
 
-// TestBootstrapWithoutOne: one node of the list does not run. The others found the cluster after a minute. The
+// TestBootstrapWithoutOne: one node of the list does not run. The others bootstrap the cluster after a minute. The
 // node joins the same cluster later, even if it has to ask while the cluster has no majority.
 func TestBootstrapWithoutOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -110,7 +110,7 @@ func TestBootstrapWithoutOne(t *testing.T) {
 		ms[0].start()
 		ms[1].start()
 		if took := ms[0].ready(2 * time.Minute); took < bootstrap.Timeout || took > bootstrap.Timeout+10*time.Second {
-			t.Errorf("founded after %v", took)
+			t.Errorf("bootstrapped after %v", took)
 		}
 		ms[1].ready(10 * time.Second)
 		if _, err := ms[0].n.KV().Put(t.Context(), &pb.PutRequest{Key: []byte("a")}); err != nil {
@@ -130,8 +130,8 @@ func TestBootstrapWithoutOne(t *testing.T) {
 	})
 }
 
-// TestBootstrapAgain: a process ends while it waits to found a cluster, perhaps after its disk was registered.
-// The next process continues with the same disk id. With other flags it begins anew.
+// TestBootstrapAgain: a process ends while it waits to bootstrap a cluster, perhaps after its disk was registered.
+// The next process continues with the same disk id. With other flags it starts from scratch.
 func TestBootstrapAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ms := machines(t, 3)
@@ -228,7 +228,7 @@ func TestBootstrapNamesTheMember(t *testing.T) {
 }
 
 // TestBootstrapBesideRefusedCertificate: the other nodes run, but a certificate keeps a node with an empty disk
-// from reaching them. They may have data. So the node does not found a cluster without them, and its error
+// from reaching them. They may have data. So the node does not bootstrap a cluster without them, and its error
 // names the certificate.
 func TestBootstrapBesideRefusedCertificate(t *testing.T) {
 	const expired = "transport: authentication handshake failed: tls: x509: certificate has expired"
@@ -249,7 +249,7 @@ func TestBootstrapBesideRefusedCertificate(t *testing.T) {
 					t.Errorf("%v; want %s", err, want)
 				}
 			case <-ms[0].n.Ready():
-				t.Error("a cluster was founded beside nodes that may have data")
+				t.Error("a cluster was bootstrapped beside nodes that may have data")
 			}
 		})
 	}

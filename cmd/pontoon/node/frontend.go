@@ -36,8 +36,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// frontend is the part of the node that clients use. It has the router, the services for transactions over
-// several ranges, leases and watches, and the server with its listeners.
+// frontend is the client-facing part of the node: the router, the services for cross-range transactions, leases and
+// watches, and the server with its listeners.
 type frontend struct {
 	n      *Node
 	router *router.Router
@@ -58,8 +58,7 @@ type frontend struct {
 	compactor *compactor.Compactor // nil: there is no automatic compaction
 }
 
-// openFrontend makes the services for clients, each after those that it needs. Then it installs the handlers
-// that other nodes call.
+// openFrontend creates the client-facing services in dependency order, and registers their handlers for other nodes.
 func (n *Node) openFrontend() (err error) {
 	f := &frontend{n: n}
 	var opened []io.Closer
@@ -143,7 +142,6 @@ func (f *frontend) handlePeers() {
 	n.net.Handle(transport.MethodFeed, f.source.HandleFeed)
 }
 
-// newClient makes the client of ranges.
 func (f *frontend) newClient() (*rangeclient.Client, error) {
 	n, c := f.n, &f.n.cfg
 	cfg := rangeclient.Config{
@@ -161,7 +159,7 @@ func (f *frontend) newClient() (*rangeclient.Client, error) {
 	})
 }
 
-// openTracing makes what traces calls. It is nil if nothing is traced.
+// openTracing returns nil if tracing is disabled.
 func (f *frontend) openTracing() (*tracing.Tracer, error) {
 	t := &f.n.cfg.Tracing
 	if !t.Enabled {
@@ -172,7 +170,6 @@ func (f *frontend) openTracing() (*tracing.Tracer, error) {
 	})
 }
 
-// openWatch makes the services for watches.
 func (f *frontend) openWatch() (err error) {
 	n, c := f.n, &f.n.cfg
 	f.source = rangefeed.NewSource(f.client, n.ranges, n.client.Floor)
@@ -185,7 +182,6 @@ func (f *frontend) openWatch() (err error) {
 	return err
 }
 
-// newRouter makes the router from the node's configuration.
 func (f *frontend) newRouter() (*router.Router, error) {
 	n, c := f.n, &f.n.cfg
 	auth, err := f.auth()
@@ -209,7 +205,7 @@ func (f *frontend) newRouter() (*router.Router, error) {
 // KV is the KV service, for callers in the same process.
 func (n *Node) KV() pb.KVServer { return n.frontend.router.KV() }
 
-// ClientKV is the KV service as a client gets it: it needs the client's token. See router.Router.ClientKV.
+// ClientKV is the KV service with authentication: requests need a client's token. See router.Router.ClientKV.
 func (n *Node) ClientKV() pb.KVServer { return n.frontend.router.ClientKV() }
 
 // Auth is the Auth service, for callers in the same process.
@@ -239,7 +235,6 @@ func (n *Node) ClientAddr() string {
 	return n.cfg.ClientListeners[0].Addr().String()
 }
 
-// newServer makes the server for clients from the node's configuration.
 func (f *frontend) newServer() (*router.Server, error) {
 	c := &f.n.cfg
 	handlers := map[string]http.Handler{}
@@ -294,8 +289,8 @@ func secure(l net.Listener) bool {
 	return ok && (s.Secure() || s.Both)
 }
 
-// start opens the client listeners, unless the node is headless. Probes are answered at once, clients as soon
-// as the node is ready.
+// start opens the client listeners, unless the node is headless. Health probes are served at once, and clients once the
+// node is ready.
 func (f *frontend) start() (err error) {
 	c := &f.n.cfg
 	if c.Headless {
@@ -356,7 +351,7 @@ func (f *frontend) serve(l net.Listener, serve func(net.Listener) error) {
 
 // stopClients closes the listeners, and waits for the requests of this node's clients.
 func (f *frontend) stopClients() error {
-	// Watches never end by themselves, and the server waits for all calls in flight.
+	// The server waits for all calls in flight, and watches never finish unless the hub is closed.
 	err := errors.Join(f.hub.Close(), f.recovery.Close())
 	if f.server != nil {
 		err = errors.Join(err, f.server.Close())

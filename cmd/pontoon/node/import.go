@@ -13,8 +13,8 @@ import (
 // HasData reports whether the data directory has the data of a node, or a complete import.
 func (c *Config) HasData() bool { return migrate.HasData(c.disk(), c.DataDir) }
 
-// Import fills the data directory with a history, for the first start of this node in a new cluster. Every
-// node of that cluster needs an import of the same history with the same flags. progress may be nil.
+// Import writes a history, such as an etcd snapshot, to the data directory, for this node's first start in a new
+// cluster. Every node of that cluster must import the same history with the same flags. progress may be nil.
 func Import(
 	ctx context.Context, c *Config, from restore.Source, progress func(restore.Progress),
 ) (*restore.Result, error) {

@@ -23,7 +23,7 @@ import (
 type Listener struct {
 	net.Listener
 	URL url.URL
-	// Both says that the address serves connections with TLS and without.
+	// Both is set if the address serves connections both with and without TLS.
 	Both bool
 }
 
@@ -61,7 +61,7 @@ func Listen(flag string, urls []url.URL, opts GRPC) (out []net.Listener, err err
 	return out, nil
 }
 
-// removeStale removes the socket file of a dead process. It would make the address busy for ever.
+// removeStale removes the socket file of a dead process, which would keep the address in use forever.
 func removeStale(file string) {
 	if info, err := os.Lstat(file); err != nil || info.Mode()&os.ModeSocket == 0 {
 		return
@@ -70,7 +70,7 @@ func removeStale(file string) {
 	if err == nil {
 		_ = c.Close()
 	}
-	if errors.Is(err, syscall.ECONNREFUSED) { // else there is a process, which may be busy
+	if errors.Is(err, syscall.ECONNREFUSED) { // otherwise a process is listening, but may be busy
 		_ = os.Remove(file)
 	}
 }
@@ -99,14 +99,14 @@ func listenError(flag string, u url.URL, err error) error {
 	return e.Fix("choose an address this machine can listen on")
 }
 
-// CloseListeners closes listeners that no node has taken over.
+// CloseListeners closes listeners that were not passed to a node.
 func CloseListeners(ls []net.Listener) {
 	for _, l := range ls {
 		_ = l.Close()
 	}
 }
 
-// clientSideURLs are the listen URLs that use the clients' certificate.
+// clientSideURLs returns the listen URLs that use Config.ClientTLS.
 func (c *Config) clientSideURLs() []url.URL {
 	return slices.Concat(c.ListenClientURLs, c.ListenHTTPURLs, c.ListenMetricsURLs)
 }
@@ -181,19 +181,19 @@ func chooseOwnerSocket(c *Config, data *storage.Engine) error {
 	return data.SetNodeValue(ownerAutoName, []byte{1})
 }
 
-// serveOwner serves the owner of the data directory, now or once the socket is needed.
+// serveOwner serves the owner socket (OwnerSocketName), now or once it is needed.
 func (f *frontend) serveOwner() {
 	n := f.n
 	if n.cfg.FS != nil {
 		return // the directory exists only in memory
 	}
 	path := filepath.Join(n.cfg.DataDir, OwnerSocketName)
-	_ = os.Remove(path) // of a process that was killed; only one process has the directory
+	_ = os.Remove(path) // left by a killed process; this one has locked the directory
 	_, auto, _ := n.data.GetNodeValue(ownerAutoName)
 	switch {
 	case n.cfg.OwnerSocket == OwnerSocketNever:
 	case n.cfg.OwnerSocket == OwnerSocketAuto && auto:
-		n.spawn(func(ctx context.Context) { // it ends before the frontend closes, and after start has returned
+		n.spawn(func(ctx context.Context) { // this returns before the frontend closes
 			if !f.serveOwnerUntilReady(ctx, path) {
 				return
 			}

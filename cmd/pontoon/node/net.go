@@ -17,7 +17,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// newGRPCTransport makes the default transport, over the peer listeners.
+// newGRPCTransport creates the default transport, on the peer listeners.
 func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 	c := &n.cfg
 	if len(c.PeerListeners) == 0 {
@@ -41,7 +41,7 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 	} else if err != nil {
 		n.log.Warn("nodes with https:// peer URLs are unreachable", zap.Error(err))
 	}
-	if listener.Secure(c.AdvertisePeerURLs[0]) == secure { // else the URLs of other nodes may be as wrong
+	if listener.Secure(c.AdvertisePeerURLs[0]) == secure { // otherwise the schemes of other nodes' URLs may be wrong too
 		cfg.Secure = p.Secure
 	}
 	return grpcnet.New(cfg)
@@ -72,7 +72,7 @@ func withHTTP2(c *tls.Config) *tls.Config {
 	return c
 }
 
-// rejectionError returns the error for an operator if the cluster refuses this node.
+// rejectionError returns the operator's error for a rejection by the cluster.
 func rejectionError(reason error) error {
 	if rejection.Is(reason, rejection.Removed) {
 		return ErrRemoved
@@ -80,18 +80,18 @@ func rejectionError(reason error) error {
 	return bootstrap.Rejected(reason)
 }
 
-// rejected is called when another node rejects this one. A node with data keeps dialing, because the address may
-// lead to the wrong node for a while, as it does with a stale DNS record. Only its own cluster can end it: by
-// knowing it with another disk, or by confirming that it was removed (see package removal).
+// rejected is called when another node rejects this one. A node with data keeps dialing, because the address may lead
+// to the wrong node for a while, as it does with a stale DNS record. Only its own cluster can make it exit: by knowing
+// it with another disk, or by confirming that it was removed (see package removal).
 func (n *Node) rejected(by ids.NodeID, reason error) {
 	kind := rejection.Of(reason).GetReason()
 	switch {
-	case n.pendingRaft.Holding(): // found handles the refusals, and there is no data to lose
+	case n.pendingRaft.Holding(): // Bootstrapper.Wait decides, and there is no data to lose
 		n.rejectedBy.Record(by, reason)
 	case n.checkFenced(by) != nil, kind == rejection.Split: // the peer is not part of this node's cluster
 	case kind == rejection.Removed, kind == rejection.Fenced:
 		n.claimedRemoved(by, rejection.Of(reason))
-	// It founded a cluster alone, without other nodes to ask, and others joined later.
+	// This node bootstrapped alone, with no peers to probe, but the nodes that joined later know another disk.
 	case len(n.id.Members) == 1 && kind == rejection.OtherDisk:
 		n.fail(n.cfg.bootstrapConfig().AlreadyBootstrapped(n.id, reason))
 	case n.rejectedBy.Record(by, reason) <= len(n.id.Members)/2 || n.isReady():
@@ -103,7 +103,7 @@ func (n *Node) rejected(by ids.NodeID, reason error) {
 	}
 }
 
-// newMesh makes the node's transport, which relays around broken links.
+// newMesh creates the node's transport, which relays around broken links.
 func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 	open := n.cfg.Transport
 	if open == nil {
@@ -122,7 +122,7 @@ func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 	return m, nil
 }
 
-// checkPeer refuses a node that has another disk than the one by which this node or the catalog knows it.
+// checkPeer rejects a peer that is fenced or removed, or has another disk than this node or the catalog knows.
 func (n *Node) checkPeer(peer ids.NodeID, disk uint64) error {
 	if err := n.checkFenced(peer); err != nil {
 		return err

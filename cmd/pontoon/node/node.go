@@ -48,7 +48,7 @@ type Node struct {
 	boot  *bootstrap.Bootstrapper // nil unless this start creates the cluster
 	saved bool                    // the identity is in the data directory; set before the first loop runs
 
-	memory          *budget.Broker // gives requests their memory
+	memory          *budget.Broker // the memory budget of requests
 	etcd            etcdMetrics
 	incarnation     uint64
 	data            *storage.Engine
@@ -85,19 +85,19 @@ type Node struct {
 		cancel context.CancelFunc
 		wg     sync.WaitGroup
 	}
-	support *tasks.Group // loops that requests depend on, so they outlast the others
+	support *tasks.Group // loops that requests depend on; they stop after the others
 	ready   chan struct{}
 	failed  chan error
 	closing sync.Once
 	closed  error
 }
 
-// ErrRemoved ends a node that was removed from its cluster, and every later start on its data directory. It
-// does not mean a failure.
+// ErrRemoved stops a node that was removed from its cluster, and fails every later start on its data directory. It does
+// not indicate a fault.
 var ErrRemoved = errors.New("this node was removed from the cluster; to rejoin as a new node, start it with an empty --data-dir and --join")
 
-// ErrFenced ends a node that its peers reject as removed, usually after a range recovery, if no quorum of its own
-// can confirm that. It matches ErrRemoved, so test for it first: nothing is stored, the next start tries again, and
+// ErrFenced stops a node that its peers reject as removed, usually after a range recovery, if it reaches no quorum that
+// could confirm that. It matches ErrRemoved, so test for it first: nothing is stored, the next start tries again, and
 // the data may have acknowledged writes that the peers lack.
 var ErrFenced error = fencedError{}
 
@@ -173,8 +173,8 @@ func (n *Node) fail(err error) {
 	}
 }
 
-// exitOnStall ends a node that makes no progress any more. Other nodes lead its ranges by then, and its clients
-// have to move to them as well.
+// exitOnStall stops a node whose Raft groups no longer make progress. Other nodes lead its ranges by then, and its
+// clients have to move to them too.
 func (n *Node) exitOnStall(err error) {
 	n.fail(fmt.Errorf("the node is exiting after a fatal error: %w; check its disk, then restart it", err))
 }
@@ -227,7 +227,7 @@ func (n *Node) handleRaft(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
 	}
 }
 
-// handleSnapshot passes a call about a snapshot to the host that has the range.
+// handleSnapshot passes a Raft snapshot RPC to the host that has the range.
 func (n *Node) handleSnapshot(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 	h := n.groups
 	if n.pendingRaft.Holding() {
@@ -243,7 +243,7 @@ func (n *Node) handleSnapshot(from ids.NodeID, payload []byte, reply func([]byte
 	h.HandleSnapshot(from, payload, reply)
 }
 
-// proveHandler passes a request for a replica's promise to the host that has the range.
+// proveHandler passes a request for a vouch (see the glossary) to the host that has the range.
 func proveHandler(n *Node) transport.Handler {
 	var load vouch.Load
 	return func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
@@ -333,7 +333,7 @@ func (n *Node) openRanges() (err error) {
 	return err
 }
 
-// openAgent makes the agent, which needs all services below the clients.
+// openAgent creates the agent, which depends on all other services.
 func (n *Node) openAgent() {
 	c := &n.cfg
 	cpus, machineBusy := c.CPUs, (func() float64)(nil)
@@ -352,7 +352,7 @@ func (n *Node) openAgent() {
 	})
 }
 
-// Start serves peers and probes at once, and clients as soon as the cluster works. It does not wait for other
+// Start serves peers and health probes at once, and clients as soon as the cluster works. It does not wait for other
 // nodes. Ready is closed when clients are served. If that can never happen, Err delivers the reason.
 func (n *Node) Start(ctx context.Context) error {
 	if err := n.frontend.start(); err != nil {
@@ -365,7 +365,7 @@ func (n *Node) Start(ctx context.Context) error {
 	return errors.Join(n.startServices(), ctx.Err())
 }
 
-// startServices starts all services that a node of a cluster has.
+// startServices starts the Raft groups and the background loops. The identity must be saved.
 func (n *Node) startServices() error {
 	n.agent.CheckSpace() // other nodes may need the result before the first report
 	if err := n.startPeers(); err != nil {
@@ -392,12 +392,12 @@ func (n *Node) startServices() error {
 	return nil
 }
 
-// startPeers starts the services that work without clients.
+// startPeers starts the replicas, and the services that other nodes call.
 func (n *Node) startPeers() error {
 	if n.placement.Present() {
 		g, err := n.placementGroups.Add(multiraft.GroupConfig{
 			State: n.placement.State(), StateMachine: n.placement.StateMachine(),
-			Campaign: n.firstChoice(n.placement.State().Descriptor),
+			Campaign: n.campaignsAtStart(n.placement.State().Descriptor),
 		})
 		if err != nil {
 			return err
@@ -409,7 +409,7 @@ func (n *Node) startPeers() error {
 		return err
 	}
 	for _, s := range states {
-		if err := n.ranges.Add(s, n.firstChoice(s.Descriptor)); err != nil {
+		if err := n.ranges.Add(s, n.campaignsAtStart(s.Descriptor)); err != nil {
 			return err
 		}
 	}
@@ -441,9 +441,9 @@ func (n *Node) startPeers() error {
 	return n.gossip.Start()
 }
 
-// firstChoice reports whether this node should campaign for a range at once. At the cluster's first start the
-// range's preferred leader does so. A single replica always does.
-func (n *Node) firstChoice(d *ids.Descriptor) bool {
+// campaignsAtStart reports whether this node should campaign for a range without waiting for an election timeout. A
+// sole replica always does, and at bootstrap so does the range's preferred leader.
+func (n *Node) campaignsAtStart(d *ids.Descriptor) bool {
 	if len(d.Replicas) == 1 {
 		return true
 	}
@@ -473,17 +473,17 @@ func (n *Node) spawn(f func(context.Context)) {
 // Ready is closed when clients are served.
 func (n *Node) Ready() <-chan struct{} { return n.ready }
 
-// Err delivers the error that makes the node useless. The node must then be closed.
+// Err delivers a fatal error. The node must then be closed.
 func (n *Node) Err() <-chan error { return n.failed }
 
-// ID is the node's id, which is etcd's member id.
+// ID returns the node's ID, which is etcd's member ID.
 func (n *Node) ID() ids.NodeID { return n.id.Node }
 
 // Transfer asks a range that this node leads to move its leadership to another node; see
 // rangegroup.Host.Transfer.
 func (n *Node) Transfer(r ids.RangeID, to ids.NodeID) { n.ranges.Transfer(r, to) }
 
-// Sequencer is the node that this one considers the sequencer. It is 0 until one is found.
+// Sequencer returns the node that this one considers the sequencer, or 0 until one is found.
 func (n *Node) Sequencer() ids.NodeID { return n.client.SequencerNode() }
 
 // Statuses returns the states of the local replicas.
@@ -502,12 +502,11 @@ func (n *Node) close() error {
 	n.run.wg.Wait()
 	var errs []error
 	if n.net != nil && (n.data.Err() != nil || n.placementEngine.Err() != nil) {
-		// Without its disk the node can neither finish a write nor hand anything over. The sooner its peers
-		// lose it, the sooner they elect other leaders.
+		// After a disk failure the node can neither finish a write nor transfer leadership. The sooner it disconnects,
+		// the sooner its peers elect other leaders.
 		errs = append(errs, n.net.Close())
 	}
-	// Another node reported the removal. It may not be reachable at the next start, so the removal is saved
-	// here.
+	// The peer that reported the removal may be unreachable at the next start, so the removal is saved.
 	if n.removed.Load() && n.saved && !n.known.Removed {
 		n.known.Removed = true
 		errs = append(errs, n.known.Save(n.data))

@@ -35,7 +35,7 @@ func (n *Node) openEngines() error {
 	if err := c.checkDataDir(); err != nil {
 		return err
 	}
-	// A process that was killed at the end of an import has left its runs.
+	// A process that was killed at the end of an import leaves its sorted runs behind.
 	if err := c.disk().RemoveAll(filepath.Join(c.DataDir, importDir)); err != nil {
 		return c.openError(err)
 	}
@@ -216,8 +216,7 @@ const (
 	importDir    = migrate.ImportDir
 )
 
-// ran reports whether a node has run on the data directory. If so, the flags that describe the first start
-// have no effect.
+// ran reports whether a node has run on the data directory. If so, the flags of the first start have no effect.
 func (c *Config) ran() bool {
 	inside, err := c.disk().List(c.PlacementDir())
 	return err == nil && len(inside) > 0
@@ -238,8 +237,7 @@ func (c *Config) checkBootstrapping() *ConfigError {
 	return c.checkSplits()
 }
 
-// checkDataDir refuses a directory with data that this node would not find. It runs before anything is
-// written there.
+// checkDataDir rejects a directory whose data this node would ignore. It runs before anything is written there.
 func (c *Config) checkDataDir() error {
 	names, err := c.disk().List(c.DataDir)
 	if info, found := c.disk().Stat(c.DataDir); found == nil && !info.IsDir() {
@@ -269,8 +267,8 @@ func (c *Config) checkDataDir() error {
 	return nil
 }
 
-// checkPlacementDir refuses to start without the placement group's engine if there was one. That engine has
-// the votes of this node's replica. Every process creates it before it counts itself (nextIncarnation).
+// checkPlacementDir fails if the placement engine, which has the votes of this node's placement replica, has
+// disappeared. Every start creates it before nextIncarnation, so it must exist if an incarnation is stored.
 func (e *engines) checkPlacementDir() error {
 	if _, ran, err := e.data.GetNodeValue(incarnationName); err != nil || !ran {
 		return err
@@ -289,9 +287,9 @@ func (e *engines) checkPlacementDir() error {
 // pairName is a node-local value that is the same random number in both engines of a node.
 const pairName = "pair"
 
-// pair makes sure that the placement engine is the one that belongs to the data engine. An empty one,
-// or another node's, would not have this node's votes. established says that the data engine had an identity
-// before this start; until then, a crash may leave either engine without the other.
+// pair checks that the placement engine belongs to the data engine. An empty one, or another node's, would lack this
+// node's votes. established is set if the data engine had an identity before this start; until then, a crash may leave
+// either engine without the other.
 func (e *engines) pair(established bool) error {
 	want, _, err := e.data.GetNodeValue(pairName)
 	if err != nil {

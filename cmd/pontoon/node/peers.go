@@ -29,7 +29,7 @@ type peers struct {
 	addr      map[ids.NodeID]peerAddr // guarded by mu
 	processes map[ids.NodeID]uint64   // guarded by mu: the newest incarnation seen running
 	nodes     []placement.NodeInfo    // guarded by mu: as last read from the catalog
-	gone      map[ids.NodeID]bool     // guarded by mu: removed for good
+	gone      map[ids.NodeID]bool     // guarded by mu: permanently removed
 	placement []ids.NodeID            // guarded by mu: the placement voters as last read; nil: not read yet
 }
 
@@ -40,8 +40,8 @@ type peerAddr struct {
 	incarnation uint64
 }
 
-// set records the address of a node in the given incarnation. News about an older incarnation than the known
-// one is late and changes nothing: the catalog and gossip report the same moves at different times.
+// set records the address of a node, unless a newer incarnation is known: the catalog and gossip report the same
+// address change at different times.
 func (p *peers) set(id ids.NodeID, urls []string, incarnation uint64) {
 	if len(urls) == 0 {
 		return
@@ -218,10 +218,10 @@ func (g gossiper) open() {
 	}, g.notice())
 }
 
-// noticePeriod is how often this node looks whether its own notice has changed.
+// noticePeriod is how often this node checks whether the state that it gossips has changed.
 const noticePeriod = 300 * time.Millisecond
 
-// run keeps this node's own notice up to date. If the sequencer is silent, it looks for a new one.
+// run keeps this node's gossiped state up to date. If the sequencer is unreachable, it looks for a new one.
 func (g gossiper) run(ctx context.Context) {
 	for clock.Rest(ctx, noticePeriod) {
 		g.n.gossip.Say(g.notice())
@@ -231,8 +231,8 @@ func (g gossiper) run(ctx context.Context) {
 	}
 }
 
-// hintLeader tells the client which node leads the placement group, according to gossip. The client needs
-// this if members were exchanged quickly: all nodes that it knows may have left the group.
+// hintLeader tells the client which node leads the placement group, according to gossip. The client needs this if
+// members were replaced quickly: all nodes that it knows may have left the group.
 func (g gossiper) hintLeader() {
 	// If this node leads, a deposed leader that is unaware of it must not draw the client away.
 	leader := gossip.Member{Node: g.n.id.Node, Notice: g.notice()}
@@ -252,7 +252,7 @@ func (g gossiper) notice() gossip.Notice {
 		PeerURLs:    urlStrings(g.n.cfg.AdvertisePeerURLs), ClientURLs: urlStrings(g.n.cfg.AdvertiseClientURLs),
 	}
 	if g.n.client == nil {
-		return m // the node is still being put together
+		return m // New has not finished
 	}
 	m.Session = g.n.client.Served()
 	if group := g.n.placementGroups.Group(ids.PlacementRange); group != nil {
@@ -263,13 +263,13 @@ func (g gossiper) notice() gossip.Notice {
 	return m
 }
 
-// heard is called when gossip has news about a node.
+// heard is called when a node's gossiped state changes.
 func (g gossiper) heard(old, now gossip.Member) {
 	g.n.peers.set(now.Node, now.PeerURLs, now.Incarnation)
 	g.n.client.NoteTerm(now.LeadsTerm)
 	switch {
 	case !now.Alive:
-		if !g.n.net.Alive(now.Node) { // else the own connection proves that it lives
+		if !g.n.net.Alive(now.Node) { // a working connection overrules gossip
 			g.n.groups.WakeNode(now.Node)
 		}
 		return
@@ -279,15 +279,15 @@ func (g gossiper) heard(old, now gossip.Member) {
 	g.restarted(now.Node, now.Incarnation)
 }
 
-// restarted wakes the ranges that a node led as an earlier process. Only the first news of the new process
-// does this, from the transport or from gossip. Later the node may lead again.
+// restarted wakes the ranges that a node led before it restarted. Only the first report of the new process does this,
+// from the transport or from gossip, because later the node may lead again.
 func (g gossiper) restarted(peer ids.NodeID, incarnation uint64) {
 	if g.n.groups != nil && g.n.peers.newProcess(peer, incarnation) {
 		g.n.groups.WakeNode(peer)
 	}
 }
 
-// seen reports whether other nodes say that a node lives.
+// seen reports whether gossip considers a node alive.
 func (g gossiper) seen(peer ids.NodeID) bool {
 	m, ok := g.n.gossip.Member(peer)
 	return ok && m.Alive
@@ -299,10 +299,9 @@ func (g gossiper) sequencerless(peer ids.NodeID) bool {
 	return ok && m.Alive && !m.Session
 }
 
-// cutOff reports whether this node alone does not reach the sequencer. It also returns a node that does. The
-// nodes of the placement group may say so, or gossip if they cannot be reached either. Gossip is believed
-// only after a longer silence. If the sequencer fails, the other nodes need a moment to report that they miss
-// it too.
+// cutOff reports whether only this node cannot reach the sequencer, and returns a node that can. It relies on the
+// placement voters or, if those are unreachable too, on gossip. Gossip is trusted only after a longer outage: if the
+// sequencer has failed, the other nodes need a moment to report that they have lost it too.
 func (g gossiper) cutOff() (better ids.NodeID, ok bool) {
 	if better, ok = g.n.client.CutOff(); ok {
 		return better, true

@@ -17,7 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/router"
 )
 
-// placementAdmin connects the operator's service to placement.
+// placementAdmin connects the Admin service to placement.
 type placementAdmin struct{ n *Node }
 
 var _ router.PlacementAdmin = placementAdmin{}
@@ -38,7 +38,7 @@ func (s placementAdmin) CheckRemoval(ctx context.Context, node ids.NodeID) error
 	return s.n.members.CheckRemoval(ctx, node)
 }
 
-// featuresKnownWithin is how long after a start or the end of an upgrade a node may not know the features in force.
+// featuresKnownWithin is how long a node may take to learn the enabled features, after its start or finish-upgrade.
 const featuresKnownWithin = 3 * time.Second
 
 func (s placementAdmin) CheckLeaseSplit(ctx context.Context) error {
@@ -98,8 +98,8 @@ func (s placementAdmin) Overview(ctx context.Context) (*pontoonpb.OverviewRespon
 	return out, err
 }
 
-// peerName names a node in the report of a split. The report outlasts a removed node by minutes, in which a
-// replacement may take its name. The advice to stop it must not be taken for that one.
+// peerName names a node in the report of a split cluster. The report outlasts a removed node by minutes, in which a
+// replacement may take its name. The operator must not be told to stop the replacement.
 func (s placementAdmin) peerName(id ids.NodeID) string {
 	if s.n.peers.removed(id) || s.n.fenced(id) {
 		return fmt.Sprintf("the former %s (ID %v)", s.n.nameOf(id), id)
@@ -123,14 +123,14 @@ func (s placementAdmin) RangesAlone(r *pontoonpb.RangesRequest) (*pontoonpb.Rang
 	return overview.Rows(s.knownAlone(), r)
 }
 
-// NoteSetting writes down which user has paused schedulers, and when.
+// NoteSetting records which user has paused schedulers, and when.
 func (s placementAdmin) NoteSetting(ctx context.Context, name string, value []byte, user string) error {
 	if name != placement.BalanceSetting {
 		return nil
 	}
 	set, err := placement.SettingsOf(balancer.Settings{}, value, nil)
 	if err != nil {
-		return nil // placement says so in its log
+		return nil // placement logs the error
 	}
 	all, err := s.n.client.Settings(ctx)
 	if err != nil {
@@ -144,8 +144,8 @@ func (s placementAdmin) NoteSetting(ctx context.Context, name string, value []by
 	return s.n.PutSetting(ctx, overview.PausedSetting, noted)
 }
 
-// knownAlone returns what this node knows of the cluster without asking another. A replica of the
-// placement group knows all nodes and ranges. Without one, the node knows the ranges that it has itself.
+// knownAlone returns what this node knows without contacting others: all nodes and ranges if it has a placement
+// replica, and otherwise its own ranges.
 func (s placementAdmin) knownAlone() *overview.State {
 	n := s.n
 	if state, ok := n.placement.Alone(); ok {
@@ -171,8 +171,8 @@ func leaderOf(n *Node, id ids.RangeID) ids.NodeID {
 	return s.Leader
 }
 
-// incompleteShown is how long an incomplete backup to a location without a schedule is a problem. The location
-// may never be used again.
+// incompleteShown is how long an incomplete backup is reported if its location has no schedule, and so may never be
+// used again.
 const incompleteShown = 24 * time.Hour
 
 // addBackupProblems adds the state of backups, and their problems, to placement's overview.

@@ -63,7 +63,7 @@ func (n *Node) checkFenced(peer ids.NodeID) error {
 	return rejection.Errorf(rejection.Fenced, "pontoon: node %v was declared lost "+rejection.FencedText, peer)
 }
 
-// separated reports whether a peer is on the other side of a split.
+// separated reports whether the cluster has split in two, and a peer is on the other side.
 func (n *Node) separated(peer ids.NodeID) bool { return n.fenced(peer) || n.claims.Separated(peer) }
 
 // rejectSeparated returns the error for a peer on the other side of a split.
@@ -104,7 +104,8 @@ const (
 // claimChecker decides on the claims that a node was removed.
 type claimChecker struct{ n *Node }
 
-// replicaLineage returns the lineage of the local placement replica, or 0 if there is none. See pontoonpb.Rejection.
+// replicaLineage returns the lineage of the local placement replica: one more than the number of recoveries that have
+// rebuilt the group, or 0 without a replica. See pontoonpb.Rejection.
 func (cc claimChecker) replicaLineage() uint64 {
 	if groups := cc.n.placementGroups; groups != nil {
 		if g := groups.Group(ids.PlacementRange); g != nil {
@@ -155,7 +156,7 @@ func (cc claimChecker) runClaims(ctx context.Context) {
 	}
 }
 
-// checkClaims returns the error that ends the node, if any.
+// checkClaims returns an error if the node must exit.
 func (cc claimChecker) checkClaims(ctx context.Context, claims []removal.Claim, started time.Time) error {
 	n := cc.n
 	patience := quorumTimeouts * n.cfg.ElectionTimeout
@@ -185,7 +186,8 @@ func (cc claimChecker) checkClaims(ctx context.Context, claims []removal.Claim, 
 	for _, c := range claims {
 		c.Refuted = false
 		n.logSplit(c.Problem(n.id.Name, n.nameOf(c.By)))
-		// This is how a lost node returns. One that has seen a partition heal has more reason to wait.
+		// A claim right after the start suggests a lost node that has returned. After a healed partition, the node
+		// keeps waiting.
 		returned := !n.isReady() && !split && c.Since.Sub(started) < patience
 		if returned && !n.cfg.WaitWhenFenced {
 			return ErrFenced

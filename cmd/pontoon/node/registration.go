@@ -26,13 +26,13 @@ import (
 type registrar struct {
 	n     *Node
 	moved bool // the flags give the node a different address than at its last start
-	// Both belong to runRegistration. unsaved: this start has changed the identity. registered: this process
-	// may be in the catalog.
+	// Both belong to runRegistration. unsaved: this start has changed the identity. registered: this process may
+	// already be in the catalog.
 	unsaved, registered bool
 }
 
-// If the disk has data, the --initial-… flags have no effect, as in etcd: the cluster may have grown since.
-// Two properties of a node may change at a restart: its name, and the address at which other nodes reach it.
+// If the disk has data, the --initial-… flags have no effect, as in etcd: the cluster may have grown since. Only the
+// name and the peer URLs of a node may change at a restart.
 
 // address has the node's peer URLs that the cluster should know.
 type address struct {
@@ -52,7 +52,7 @@ func (a *address) set(urls []string) {
 	a.urls = urls
 }
 
-// restart takes over the identity of the data directory, and applies the changes that the flags make to it.
+// restart adopts the identity of the data directory, with the name and the address that the flags give it.
 func (r *registrar) restart(id bootstrap.Identity) error {
 	n, c := r.n, &r.n.cfg
 	flags, standard := urlStrings(c.AdvertisePeerURLs), Default()
@@ -66,7 +66,7 @@ func (r *registrar) restart(id bootstrap.Identity) error {
 				Fix("give each node its own directory")
 		}
 	}
-	if id.Advertised == nil { // by a release that used the flag at every start
+	if id.Advertised == nil { // saved by a release that used the flag at every start
 		id.Advertised = last
 	}
 	changed := !membership.SameURLs(flags, id.Advertised) && !membership.SameURLs(flags, urlStrings(standard.AdvertisePeerURLs))
@@ -97,8 +97,8 @@ func (r *registrar) info() placement.NodeInfo {
 // labelsName is the key of a node-local value with the configured labels that the node last registered.
 const labelsName = "labels"
 
-// register enters this process in the catalog. If the flags do not change the node's address, the one in the
-// catalog counts. An operator may have changed it while the node was down.
+// register enters this process in the catalog. Unless the flags have changed the node's address, the one in the catalog
+// takes precedence: an operator may have updated it while the node was down.
 func (r *registrar) register(ctx context.Context) error {
 	n := r.n
 	last, _, err := n.data.GetNodeValue(labelsName)
@@ -123,7 +123,7 @@ func (r *registrar) register(ctx context.Context) error {
 			n.address.set(m.PeerURLs)
 		}
 	}
-	r.registered = true // maybe; so this process's own entry does not look like another process
+	r.registered = true // even if the call fails, so that a retry does not take this entry for another process
 	info := r.info()
 	info.Labels = labels
 	if err := n.client.RegisterNode(ctx, info); err != nil {
@@ -143,9 +143,9 @@ func (r *registrar) register(ctx context.Context) error {
 	return n.known.Save(n.data)
 }
 
-// record returns this node's entry in the catalog. It is at least as new as the call.
+// record returns this node's entry in the catalog, from a linearizable read.
 func (r *registrar) record(ctx context.Context) (m placement.NodeInfo, err error) {
-	// Without this, the answer may come from this node's own copy, which is as old as its last stop.
+	// Without this, the response may come from this node's own copy, which is as old as its last stop.
 	if _, _, err := r.n.client.Confirm(ctx); err != nil {
 		return m, err
 	}
@@ -233,8 +233,8 @@ func (r *registrar) runNodes(ctx context.Context) {
 	}
 }
 
-// followCluster takes over changes of the cluster. It saves where the placement group is, because a later
-// start has to know that. It returns ErrRemoved if this node was removed.
+// followCluster saves the current members and placement voters, which the next start needs to find the cluster. It
+// returns ErrRemoved if this node was removed.
 func (r *registrar) followCluster(ctx context.Context, nodes []placement.NodeInfo) error {
 	n := r.n
 	id := n.known
@@ -283,8 +283,8 @@ func (r *registrar) admitClients(ctx context.Context) {
 	r.logAdvice(ctx)
 }
 
-// awaitFirstReplicas waits until a new voting member has its votes. The wait resumes after a restart. Once it
-// is over, later starts do not wait, because that would take a node from a cluster that is short of nodes.
+// awaitFirstReplicas waits until the replicas of a new voting member are voters. The wait resumes after a restart. Once
+// it is over, later starts do not wait, because a cluster that has lost nodes needs this one to serve.
 func (r *registrar) awaitFirstReplicas(ctx context.Context) error {
 	n := r.n
 	if !n.id.AddedAsVoter {

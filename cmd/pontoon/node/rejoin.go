@@ -9,15 +9,15 @@ import (
 	"go.uber.org/zap"
 )
 
-// ErrAnew ends a node that can only join its cluster as a new one. Start it again with the same Config, but
-// with InitialClusterState set to ClusterExisting.
+// ErrAnew stops a node that can enter its cluster only as a new member. Start it again with the same Config, but with
+// InitialClusterState set to ClusterExisting.
 var ErrAnew = bootstrap.ErrRejoin
 
-// SameForAll reports whether the flags are those of all nodes: they say both how to found the cluster and how
-// to join it.
+// SameForAll reports whether all nodes can share these flags, because they say both how to bootstrap the cluster and
+// how to join it.
 func (c *Config) SameForAll() bool { return len(c.InitialCluster) > 0 && len(c.Join) > 0 }
 
-// Joins reports whether a node with an empty data directory joins a cluster, instead of founding one.
+// Joins reports whether a node with an empty data directory joins a cluster, instead of bootstrapping one.
 func (c *Config) Joins() bool {
 	if c.InitialClusterState == ClusterExisting || len(c.Join) == 0 {
 		return c.InitialClusterState == ClusterExisting
@@ -29,8 +29,8 @@ func (c *Config) Joins() bool {
 // removedPrefix begins the names of directories with the data of removed nodes.
 const removedPrefix = "removed-"
 
-// wasMember reports whether the data of a removed node were put aside here. Then there is a cluster with
-// data, and this node must not found a new one, even if no other node answers.
+// wasMember reports whether a removed node's data was moved aside here. Then a cluster with data exists, and this node
+// must not bootstrap a new one, even if no other node responds.
 func (c *Config) wasMember() bool {
 	names, err := c.disk().List(c.DataDir)
 	aside := func(name string) bool { return strings.HasPrefix(name, removedPrefix) }

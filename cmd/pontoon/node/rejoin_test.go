@@ -18,7 +18,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// pods are machines whose nodes all have the same flags: the first three found the cluster, and all others
+// pods are machines whose nodes all have the same flags: the first three bootstrap the cluster, and all others
 // join it.
 type pods struct {
 	t  *testing.T
@@ -152,7 +152,7 @@ func TestSameFlags(t *testing.T) {
 	}
 }
 
-// TestSameFlagsLostDisk: the disks of a founding node and of one that joined are lost. The nodes are refused
+// TestSameFlagsLostDisk: the disks of a bootstrapping node and of one that joined are lost. The nodes are rejected
 // until they are given up. Then the same flags make new nodes of them.
 func TestSameFlagsLostDisk(t *testing.T) {
 	longtest.Skip(t)
@@ -207,7 +207,7 @@ func TestSameFlagsOneInitialMember(t *testing.T) {
 }
 
 // TestSameFlagsAfterRemoval: a node was removed while it was down, or while it served. At its next start its
-// old data are put aside, and it is a new node. It never founds a new cluster, even if no other node answers.
+// old data are moved aside, and it is a new node. It never bootstraps a new cluster, even if no other node responds.
 func TestSameFlagsAfterRemoval(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPods(t, 4)
@@ -244,7 +244,7 @@ func TestSameFlagsAfterRemoval(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !m.cfg.Joins() {
-			t.Error("it would found a cluster, although there is one")
+			t.Error("it would bootstrap a cluster, although there is one")
 		}
 	})
 }

@@ -19,8 +19,8 @@ type Origin struct {
 	Node      ids.NodeID
 	Name      string
 	Removed   bool
-	// Disks are the disk ids of the node and its peers. They tell apart clusters that were bootstrapped with
-	// the same flags, and so have the same cluster id.
+	// Disks are the disk IDs of the node and its peers. They distinguish clusters that were bootstrapped with the same
+	// flags, and so have the same cluster ID.
 	Disks map[ids.NodeID]uint64
 }
 

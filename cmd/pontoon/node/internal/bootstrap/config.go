@@ -44,7 +44,7 @@ type Config struct {
 	Logger *zap.Logger
 }
 
-// Permanent reports whether a rejection stands until an operator acts. After other errors, a retry may succeed.
+// Permanent reports whether a rejection lasts until an operator acts. After other errors, a retry may succeed.
 func Permanent(err error) bool { return status.Code(err) == codes.FailedPrecondition }
 
 // Rejected returns the operator's error for a rejection by the cluster.

@@ -57,7 +57,7 @@ type Config struct {
 	CheckPeer func(node ids.NodeID, disk uint64) error
 	// Timeout is how long a probe may take. It is raised to the probe interval.
 	Timeout time.Duration
-	// Pace gets the round trips that the mesh observes. If it is nil, the mesh makes a meter.
+	// Pace receives the round trips that the mesh observes. If it is nil, the mesh uses its own meter.
 	Pace       *pace.Meter
 	Logger     *zap.Logger
 	Registerer prometheus.Registerer
@@ -121,8 +121,8 @@ func New(direct Direct, cfg Config) *Mesh {
 // Pace returns the node's estimate of the network round trip.
 func (m *Mesh) Pace() *pace.Meter { return m.pace }
 
-// timed makes a call a sample of the round trip. While CPUs are busy, the few probes may all be slow and turn
-// pacing on in a fast network. The fastest of many calls turns it off again.
+// timed records the duration of a call as a round-trip sample. While CPUs are busy, the few probes may all be slow and
+// enable pacing on a fast network. The fastest of many calls disables it again.
 func (m *Mesh) timed(to ids.NodeID, done func([]byte, error)) func([]byte, error) {
 	began := time.Now()
 	return func(payload []byte, err error) {
@@ -150,7 +150,7 @@ func (m *Mesh) OnIncarnation(f func(n ids.NodeID, incarnation uint64)) {
 	m.onIncarnation = append(m.onIncarnation, f)
 }
 
-// meet announces a node's process, unless it is the one that was last heard over any route.
+// meet calls the OnIncarnation callbacks, unless this incarnation of the node is the last one seen on any route.
 func (m *Mesh) meet(n ids.NodeID, incarnation uint64) {
 	m.met.Lock()
 	defer m.met.Unlock()

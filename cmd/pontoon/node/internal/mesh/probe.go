@@ -34,12 +34,12 @@ const (
 	samplesMin, samplesKept = 5, 10
 )
 
-// link is what the probes have found out about another node.
+// link is the state of the connection to another node, according to the probes.
 type link struct {
 	failing    time.Time // since when the direct link has been broken; zero: it works
 	lost       time.Time // since when no route has worked; zero: one does
 	route      route     // zero: direct
-	bad, good  int       // consecutive rounds in which only a relay worked; in which the direct link did
+	bad, good  int       // consecutive rounds in which only a relay worked (bad), or the direct link did (good)
 	confirmed  bool      // bad has reached confirmRounds, and the link is still relayed
 	roundTrips []time.Duration
 }
@@ -71,7 +71,7 @@ func (m *Mesh) Run(ctx context.Context) {
 	}
 }
 
-// probeAll probes every node directly, and through relays if its link is in doubt.
+// probeAll probes every node directly, and also through the relays of relaysFor.
 func (m *Mesh) probeAll(ctx context.Context) map[ids.NodeID]*probe {
 	ctx, cancel := context.WithTimeout(ctx, m.cfg.Timeout)
 	defer cancel()

@@ -26,8 +26,8 @@ const (
 		"and apply the remedy below; if one does, never start etcd again, and replace the member that has the error"
 )
 
-// agree returns the state that all members migrate. While any member objects, it refuses, but does not return: the
-// others have to see the objection for as long as it holds, also after they restart.
+// agree returns the state that all members migrate. While any member objects, it logs an error but does not return: the
+// others must see the objection for as long as it applies, even after they restart.
 func (r *run) agree(ctx context.Context) (*state, error) {
 	if r.Alone {
 		chosen, self := proto.CloneOf(r.own), find(r.own, r.own.MemberId)
@@ -90,7 +90,7 @@ func (r *run) accept(chosen *state) error {
 	return err
 }
 
-// report logs why the migration does not go on, at most every few seconds.
+// report logs why the migration is waiting, at most every few seconds.
 func (r *run) report(level zapcore.Level, text string, reasons []string) {
 	if time.Since(r.warned) >= logEvery {
 		r.warned = time.Now()

@@ -26,7 +26,7 @@ type Config struct {
 	Paths etcddir.Paths
 	// Alone drops all other members, as --force-new-cluster does.
 	Alone bool
-	// Peers are the other members as the flags name them. They count only if etcd's files name none that is readable.
+	// Peers are the other members as the flags name them. They are used only if etcd's files name none that is readable.
 	Peers []*pontoonpb.EtcdMember
 	// Listener accepts the peers' connections, with Credentials. Run closes it.
 	Listener    net.Listener
@@ -84,7 +84,7 @@ func Run(ctx context.Context, cfg Config) (self uint64, chosen *pontoonpb.EtcdSt
 }
 
 // read reads the member's directory. If that fails and there are other members, this one has to stay and tell them:
-// they would take its absence for an outage, and go on without it.
+// they would take its absence for an outage, and continue without it.
 func (r *run) read(ctx context.Context) (*files, error) {
 	report := Progress(r.Logger)
 	dir, err := etcddir.Open(ctx, r.Paths, func(done, total int64) { report("scanning etcd's database", done, total) })
@@ -130,7 +130,7 @@ func Progress(log *zap.Logger) func(step string, done, total int64) {
 	}
 }
 
-// serve answers the peers. The function that it returns lets their transfers finish, and then stops.
+// serve serves the peers. The function that it returns lets their transfers finish, and then stops.
 func (r *run) serve(ctx context.Context) (stop func()) {
 	s := grpc.NewServer(grpc.Creds(r.Credentials), grpc.WaitForHandlers(true), grpc.ConnectionTimeout(askTimeout),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),

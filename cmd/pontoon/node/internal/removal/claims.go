@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	// claimFor is how long a claim stands. The transport reports a repeated rejection once a minute.
+	// claimFor is how long a claim is valid. The transport reports a repeated rejection once a minute.
 	claimFor = 3 * time.Minute
 	// sightingFor is how long a lost node counts as running after it last tried to connect.
 	sightingFor = 30 * time.Second
@@ -33,7 +33,7 @@ const (
 // Claims has the recent claims that this node was removed, and the sightings of nodes that it has fenced. The
 // zero value is empty. Its methods may be called concurrently, and do not block.
 type Claims struct {
-	some    atomic.Bool // by is not empty; every message asks
+	some    atomic.Bool // by is not empty; checked for every message
 	mu      sync.Mutex
 	by      map[ids.NodeID]*Claim    // guarded by mu
 	sighted map[ids.NodeID]time.Time // guarded by mu
@@ -73,7 +73,7 @@ func (cs *Claims) expireLocked() {
 	maps.DeleteFunc(cs.sighted, func(_ ids.NodeID, last time.Time) bool { return time.Since(last) > sightingFor })
 }
 
-// All returns the standing claims, by node.
+// All returns the valid claims, ordered by node.
 func (cs *Claims) All() (out []Claim) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -102,7 +102,7 @@ func (cs *Claims) Refute(by ids.NodeID) {
 	}
 }
 
-// Refuted reports whether a peer has a standing claim that the quorum contradicts.
+// Refuted reports whether a peer has a valid claim that the quorum contradicts.
 func (cs *Claims) Refuted(by ids.NodeID) bool {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()

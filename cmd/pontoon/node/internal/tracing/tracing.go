@@ -1,5 +1,5 @@
 // Package tracing sends traces of requests to an OpenTelemetry collector, as etcd does. A trace has a span
-// for the call, and one for each part of the time that the call took.
+// for the call, and one for each of its phases.
 //
 // Whether a call is traced is decided before anything is recorded, so the other calls cost next to nothing.
 package tracing
@@ -31,30 +31,29 @@ import (
 // Million is the sampling rate at which every call is traced.
 const Million = 1_000_000
 
-// closeMax bounds the time in which the last spans are sent. The collector may not answer.
+// closeMax limits the time for sending the last spans, in case the collector is unreachable.
 const closeMax = time.Second
 
 // Config has the values of etcd's flags --distributed-tracing-….
 type Config struct {
 	Address string // of the collector, host and port
-	// Service is the same for all nodes of a cluster. Instance is this node's own; empty: none.
+	// Service is the same for all nodes of a cluster. Instance identifies this node, and may be empty.
 	Service, Instance string
-	// PerMillion is how many of a million calls are traced. A client that traces a call decides for it.
+	// PerMillion is how many of a million calls are traced. A client's own sampling decision takes precedence.
 	PerMillion int
 	Logger     *zap.Logger
 }
 
-// Tracer traces calls. Its methods may be called concurrently. A nil Tracer can be closed, and its Serve
-// changes nothing.
+// Tracer traces calls. Its methods may be called concurrently. Close and Serve also work on a nil Tracer.
 type Tracer struct {
 	cfg      Config
 	provider *sdk.TracerProvider
 	tracer   trace.Tracer
 	calls    stats.Handler // makes the spans of calls
-	traced   atomic.Int64  // calls under way that are traced
+	traced   atomic.Int64  // traced calls in flight
 }
 
-// New makes a Tracer. It does not wait for the collector: spans are dropped while that does not answer.
+// New returns a Tracer. It does not wait for the collector: spans are dropped while that is unreachable.
 func New(ctx context.Context, cfg Config) (*Tracer, error) {
 	exporter, err := otlptracegrpc.New(ctx, otlptracegrpc.WithInsecure(),
 		otlptracegrpc.WithEndpoint(cfg.Address))
@@ -67,7 +66,7 @@ func New(ctx context.Context, cfg Config) (*Tracer, error) {
 	}
 	t := &Tracer{cfg: cfg, provider: sdk.NewTracerProvider(
 		sdk.WithBatcher(reporting{exporter, cfg.Logger}), sdk.WithResource(resource.NewSchemaless(about...)),
-		sdk.WithSampler(sdk.AlwaysSample()), // wants has decided
+		sdk.WithSampler(sdk.AlwaysSample()), // only sampled calls reach the SDK
 	)}
 	t.tracer = t.provider.Tracer("github.com/pontoon-kv/pontoon")
 	t.calls = otelgrpc.NewServerHandler(otelgrpc.WithTracerProvider(t.provider),
@@ -77,7 +76,7 @@ func New(ctx context.Context, cfg Config) (*Tracer, error) {
 	return t, nil
 }
 
-// Close sends the last spans, if the collector answers soon.
+// Close flushes the remaining spans, if the collector responds soon.
 func (t *Tracer) Close() error {
 	if t == nil {
 		return nil
@@ -90,8 +89,8 @@ func (t *Tracer) Close() error {
 	return nil
 }
 
-// Unary is an interceptor that traces calls. gRPC's own way, a handler of its events, would cost every call
-// 19 allocations.
+// Unary is an interceptor that traces calls. gRPC's usual mechanism, a stats.Handler, would cost every call 19
+// allocations.
 func (t *Tracer) Unary(
 	ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler,
 ) (resp any, err error) {
@@ -115,7 +114,6 @@ func (t *Tracer) Stream(
 	return handle(srv, tracedStream{ss, ctx})
 }
 
-// tracedStream is the stream of a call that is traced.
 type tracedStream struct {
 	grpc.ServerStream
 	ctx context.Context
@@ -123,7 +121,7 @@ type tracedStream struct {
 
 func (s tracedStream) Context() context.Context { return s.ctx }
 
-// begin begins the span of a call.
+// begin starts the span of a call.
 func (t *Tracer) begin(ctx context.Context, method string) (traced context.Context, end func(error)) {
 	t.traced.Add(1)
 	begun := time.Now()
@@ -139,8 +137,8 @@ func (t *Tracer) Traces(ctx context.Context) bool {
 	return t.traced.Load() > 0 && trace.SpanFromContext(ctx).IsRecording()
 }
 
-// Parts adds the parts of a request to the trace of its call. They are laid one after the other, in their
-// order, from the beginning of the request.
+// Parts adds the phases of a request to its trace. Only their durations are known, so their spans are placed back to
+// back from the start of the request.
 func (t *Tracer) Parts(ctx context.Context, begun time.Time, r *pontoonpb.SlowRequest) {
 	call := trace.SpanFromContext(ctx)
 	call.SetAttributes(attribute.String("key", string(r.Key)),
@@ -157,10 +155,10 @@ func (t *Tracer) Parts(ctx context.Context, begun time.Time, r *pontoonpb.SlowRe
 	}
 }
 
-// headerLength is the length of what Header returns: the ids of a trace and of a span.
+// headerLength is the length of a Header: a trace ID and a span ID.
 const headerLength = 16 + 8
 
-// Header returns what Serve needs on another node to add to the trace of a call; nil: the call is not traced.
+// Header returns the trace context that Serve reads on another node, or nil if the call is not traced.
 func (t *Tracer) Header(ctx context.Context) []byte {
 	if !t.Traces(ctx) {
 		return nil
@@ -179,8 +177,7 @@ const (
 	callRange protowire.Number = 1
 )
 
-// Serve returns a handler of RangeCalls that adds a span for each call that is traced: from its arrival to
-// its answer.
+// Serve wraps a handler of RangeCalls. For each traced call, it adds a span from the arrival to the response.
 func (t *Tracer) Serve(handle Handler) Handler {
 	if t == nil {
 		return handle
@@ -193,7 +190,7 @@ func (t *Tracer) Serve(handle Handler) Handler {
 		}
 		header, n := protowire.ConsumeBytes(payload[len(first):])
 		if n < 0 || len(header) != headerLength {
-			handle(from, payload, reply) // it refuses the call if that is malformed
+			handle(from, payload, reply) // which rejects a malformed call
 			return
 		}
 		id := uint64(0)
@@ -218,7 +215,7 @@ func (t *Tracer) Serve(handle Handler) Handler {
 
 type decisionKey struct{}
 
-// WithDecision returns a context for which the interceptors follow a result of Sample.
+// WithDecision returns a context in which the interceptors use a result of Sample, instead of sampling again.
 func (t *Tracer) WithDecision(ctx context.Context, traced bool) context.Context {
 	return context.WithValue(ctx, decisionKey{}, traced)
 }
@@ -231,7 +228,7 @@ func (t *Tracer) wants(ctx context.Context) bool {
 	return t.Sample(ctx)
 }
 
-// Sample decides whether a call is traced. If its client traces calls, the client has decided.
+// Sample decides whether a call is traced. A client's own sampling decision takes precedence.
 func (t *Tracer) Sample(ctx context.Context) bool {
 	if v := metadata.ValueFromIncomingContext(ctx, "traceparent"); len(v) > 0 {
 		of := propagation.TraceContext{}.Extract(ctx, propagation.MapCarrier{"traceparent": v[0]})
@@ -242,7 +239,7 @@ func (t *Tracer) Sample(ctx context.Context) bool {
 	return rand.N(Million) < t.cfg.PerMillion
 }
 
-// reporting logs that spans could not be sent. The package of OpenTelemetry would print that.
+// reporting logs export errors, which OpenTelemetry would print to standard error.
 type reporting struct {
 	sdk.SpanExporter
 	log *zap.Logger
