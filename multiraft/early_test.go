@@ -173,7 +173,9 @@ func TestStaleEntryReachesNoDisk(t *testing.T) {
 		e.propose(e.r, stale+", because it depends on the entry before")
 		e.after(700 * time.Millisecond)
 		end(false)
-		e.after(10 * earlyTrip) // it takes three, unless a replica's first leaderless tick restarts the campaign
+		// The election takes three round trips, but a replica's first tick without a leader can restart it. The bound
+		// allows for that, and is still far below the election timeout that the followers would otherwise wait for.
+		e.after(10 * earlyTrip)
 		if l := e.cluster.leader(e.r); l == nil || e.status(l).Term == term {
 			e.t.Error("no new leader within a fifth of an election timeout")
 		}

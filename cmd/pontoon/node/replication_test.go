@@ -186,9 +186,7 @@ func TestJoinedNodes(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		// Nodes outside the placement group learn its term by gossip. A broadcast can miss one, which then has to
-		// wait for the periodic full exchange.
-		time.Sleep(90 * time.Second)
+		time.Sleep(5 * time.Second)
 		after := g.sameStatus()
 		if after.Leader != move.TargetID || after.RaftTerm <= before.RaftTerm || after.RaftIndex < before.RaftIndex+50 {
 			t.Errorf("before: %v\nafter: %v", before, after)
