@@ -75,8 +75,8 @@ func (e *Engine) View() *View {
 	return v
 }
 
-// Close releases the pinned state. It may be called twice, but not after the view was passed to another
-// owner.
+// Close releases the pinned state. Call it exactly once: the view returns to a pool, so a second call could close
+// another caller's view.
 func (v *View) Close() {
 	if v.e == nil {
 		return
