@@ -67,10 +67,8 @@ func capacity(o *options) ([]*figure, error) {
 		return nil, fmt.Errorf("the store has %d of %d keys", got, o.size)
 	}
 	peak = max(peak, b.peakMemory(c.Nodes[:capacityNodes-1]), b.peakMemory(c.Nodes[capacityNodes:]))
-	return []*figure{{
-		Name: "peak memory of a node, compared with the limit", Unit: "MiB", Goal: 1, Less: true,
-		A: []float64{peak}, B: []float64{capacityMemoryMiB},
-	}}, nil
+	b.limit("peak memory of a node", "MiB", peak, capacityMemoryMiB)
+	return b.limits, nil
 }
 
 // randomRequests reports the p99 of gets and puts of random keys.

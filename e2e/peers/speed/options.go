@@ -35,6 +35,8 @@ type options struct {
 	quick    bool
 	together bool
 
+	conns int // of client
+
 	// of scale and watches
 	nodeCounts, rangeCounts counts
 	quota                   float64
@@ -72,7 +74,7 @@ func (c *counts) Set(text string) error {
 }
 
 func parseFlags(m mode, args []string) (*options, error) {
-	o := &options{nodeCounts: counts{3}, rangeCounts: counts{scaleRanges}}
+	o := &options{nodeCounts: counts{3}, rangeCounts: counts{scaleRanges}, size: 100_000, clients: 200}
 	switch m.name {
 	case "scale":
 		o.nodeCounts, o.replicas = counts{3, 6, 12}, scaleReplicas
@@ -80,13 +82,19 @@ func parseFlags(m mode, args []string) (*options, error) {
 		o.nodeCounts, o.replicas = counts{6}, scaleReplicas
 	case "watches":
 		o.nodeCounts, o.replicas, o.rangeCounts = counts{12}, scaleReplicas, counts{scaleRanges, 1000}
+	case "dormant":
+		o.rangeCounts = counts{10_000}
+	case "client":
+		o.clients = 1000
+	case "grow":
+		o.size = 2_000_000
 	}
 	fs := flag.NewFlagSet("speed "+m.name, flag.ExitOnError)
 	fs.IntVar(&o.rounds, "rounds", m.rounds, "rounds, each with every store")
 	fs.Var(&o.nodeCounts, "nodes", "`number` of nodes of each cluster; scale: several, separated by commas")
 	fs.IntVar(&o.replicas, "replicas", o.replicas, "Pontoon's replication factor, and the number of etcd members; 0: as -nodes")
 	fs.DurationVar(&o.rtt, "rtt", 0, "round-trip time to add between nodes")
-	fs.IntVar(&o.size, "size", 100_000, "keys, versions or Kubernetes nodes, in the modes that name it")
+	fs.IntVar(&o.size, "size", o.size, "keys, versions or Kubernetes nodes, in the modes that name it")
 	fs.IntVar(&o.value, "value", 160, "capacity: `bytes` of each value")
 	fs.DurationVar(&o.time, "time", 0,
 		"length of the load of kube (default 15s), overload (1m) and soak (1h), and of each measurement of scale and watches (5s to 10s)")
@@ -101,9 +109,10 @@ func parseFlags(m mode, args []string) (*options, error) {
 		"load, overload, scale, watches: only these `workloads`, separated by commas; official: those with this word")
 	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals")
 	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
-	fs.Var(&o.rangeCounts, "ranges", "scale: `number` of initial ranges; watches: several, separated by commas")
+	fs.Var(&o.rangeCounts, "ranges", "scale, dormant: `number` of initial ranges; watches: several, separated by commas")
 	fs.Float64Var(&o.quota, "quota", 10, "scale, watches: `percent` of a core for each node of every store")
-	fs.IntVar(&o.clients, "clients", 200, "scale, watches: concurrent callers for each node")
+	fs.IntVar(&o.clients, "clients", o.clients, "scale, watches: concurrent callers for each node; client: in total")
+	fs.IntVar(&o.conns, "conns", 4, "client: etcd clients that the callers share, each connected to every node")
 	fs.IntVar(&o.keys, "keys", 5000, "scale, watches: keys that are updated under watchers")
 	fs.StringVar(&o.distributionName, "distribution", "uniform",
 		"scale, watches: how keys are drawn: uniform, zipf (popular keys are scattered) or hotspot (they are adjacent)")
@@ -132,12 +141,14 @@ func (o *options) validate(mode string) error {
 		{"nodes", "one number in this mode", scale || len(o.nodeCounts) == 1},
 		{"replicas", "at most -nodes, and for scale 1 or more", o.replicas <= o.nodeCounts[0] && (o.replicas > 0 || o.replicas == 0 && !scale)},
 		{"ranges", "one number in this mode", mode == "watches" || len(o.rangeCounts) == 1},
-		{"ranges", "at most 5000, whose split keys fit on a command line", slices.Max(o.rangeCounts) <= 5000},
+		{"ranges", "at most 5000, whose split keys fit on a command line", mode == "dormant" || slices.Max(o.rangeCounts) <= 5000},
 		{"size", "1000 or more", o.size >= 1000},
 		{"value", "0 or more", o.value >= 0},
 		{"rtt, -time or -warm", "0 or more", min(o.rtt, o.time, o.warm) >= 0},
 		{"quota", "1 or more", o.quota >= 1},
-		{"clients", "1 or more", o.clients >= 1},
+		{"size", fmt.Sprint("at most ", loadSpan, " in this mode"), o.size <= loadSpan || mode != "delete" && mode != "watchcost"},
+		{"nodes", "3 or more in this mode", o.nodes >= 3 || mode != "failover" && mode != "dormant"},
+		{"clients or -conns", "1 or more", min(o.clients, o.conns) >= 1},
 		{"keys", fmt.Sprint("1 to ", loadSpan), o.keys >= 1 && o.keys <= loadSpan},
 		{"watchers", "1 to twice -size, which may be at most 500000",
 			mode != "watches" || o.watchers >= 1 && o.watchers <= 2*o.size && 2*o.size <= loadSpan},

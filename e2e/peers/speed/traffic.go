@@ -67,6 +67,16 @@ type phase struct {
 	callers      atomic.Int64 // those that have completed a request
 }
 
+// rate waits for a while, and returns the requests per second in that time. It ends the run if any has failed.
+func (p *phase) rate(span time.Duration) float64 {
+	before := p.done.Load()
+	time.Sleep(span)
+	if err := p.lastError.Load(); err != nil {
+		abort(*err)
+	}
+	return float64(p.done.Load()-before) / span.Seconds()
+}
+
 // traffic is a set of callers. They change phases one by one, each between two requests, so that the store
 // neither runs dry nor gets a burst.
 type traffic struct {

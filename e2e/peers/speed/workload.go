@@ -22,6 +22,7 @@ type workload struct {
 	// spread returns the splits for more nodes than replicas, where each node must lack some of the workload's
 	// keys. It is nil if splits does that.
 	spread func(*options) string
+	flags  []string // for the nodes of both sides
 	run    func(*bench)
 }
 
@@ -51,14 +52,18 @@ func (w workload) mode(o *options) ([]*figure, error) {
 
 // compare runs the workload on a new cluster of each side in each round. The sides alternate in going first.
 func (w workload) compare(o *options, a, b side) (figures []*figure, err error) {
+	var limits []*figure
 	for round := range o.rounds {
 		for i := range 2 {
 			i ^= round % 2
-			rows, err := w.runOn(o, []side{a, b}[i])
+			run, err := w.runOn(o, []side{a, b}[i])
 			if err != nil {
 				return nil, err
 			}
-			for _, row := range rows {
+			if i == 0 {
+				limits = mergeRound(limits, run.limits)
+			}
+			for _, row := range run.results {
 				at := slices.IndexFunc(figures, func(f *figure) bool { return f.Name == row.name })
 				if at < 0 {
 					at, figures = len(figures), append(figures, &figure{Name: row.name, Unit: row.unit, Less: true})
@@ -71,11 +76,23 @@ func (w workload) compare(o *options, a, b side) (figures []*figure, err error) 
 			}
 		}
 	}
-	return figures, nil
+	return append(figures, limits...), nil
 }
 
-func (w workload) runOn(o *options, s side) ([]result, error) {
-	c, err := o.start(s.store, s.store, o.members(s.store), s.splits)
+// alone runs the workload on a new Pontoon cluster in each round, and judges only its limits.
+func (w workload) alone(o *options) (limits []*figure, err error) {
+	for range o.rounds {
+		run, err := w.runOn(o, side{"pontoon", w.splitsFor(o)})
+		if err != nil {
+			return nil, err
+		}
+		limits = mergeRound(limits, run.limits)
+	}
+	return limits, nil
+}
+
+func (w workload) runOn(o *options, s side) (*bench, error) {
+	c, err := o.start(s.store, s.store, o.members(s.store), s.splits, w.flags...)
 	if err != nil {
 		return nil, err
 	}
@@ -86,7 +103,7 @@ func (w workload) runOn(o *options, s side) ([]result, error) {
 	if s.store == "pontoon" {
 		o.printSpread(c)
 	}
-	return b.results, nil
+	return b, nil
 }
 
 // bench is one run of a workload on one cluster.
@@ -96,6 +113,7 @@ type bench struct {
 	store   string
 	ctx     context.Context
 	results []result
+	limits  []*figure
 }
 
 // result is a cost. goal is the highest acceptable ratio to the other side, or 0 if there is none.
@@ -110,6 +128,23 @@ func (b *bench) report(name, unit string, value, goal float64) {
 		goal = 0 // the goals are relative to etcd
 	}
 	b.results = append(b.results, result{name, unit, value, b.o.goal(goal)})
+}
+
+// limit reports a cost that has an absolute limit, instead of a goal relative to the other side.
+func (b *bench) limit(name, unit string, value, limit float64) {
+	b.report(name, unit, value, 0)
+	b.limits = append(b.limits, &figure{
+		Name: name + ", compared with its limit", Unit: unit, Goal: 1, Less: true, A: []float64{value}, B: []float64{limit},
+	})
+}
+
+// until returns the milliseconds until a condition holds. It ends the run after five minutes.
+func (b *bench) until(condition string, holds func() bool) float64 {
+	return timed(func() {
+		if !await(5*time.Minute, func() bool { time.Sleep(40 * time.Millisecond); return holds() }) {
+			abort(fmt.Errorf("timed out waiting until %s", condition))
+		}
+	})
 }
 
 // must ends the run if a request fails, because its results would be meaningless.
