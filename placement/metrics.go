@@ -13,7 +13,7 @@ type serviceMetrics struct{ service *Service }
 var holdLabels = []string{"id", "reader"}
 
 var (
-	descServing    = prometheus.NewDesc("pontoon_sequencer_serving", "Whether this node is the sequencer and holds a valid lease.", nil, nil)
+	descServing    = prometheus.NewDesc("pontoon_sequencer_serving", "Whether this node is the sequencer and can assign revisions.", nil, nil)
 	descEpoch      = prometheus.NewDesc("pontoon_sequencer_epoch", "Newest epoch in this replica's catalog.", nil, nil)
 	descLease      = prometheus.NewDesc("pontoon_sequencer_lease_remaining_seconds", "Time remaining on the sequencer lease, or 0 on other nodes.", nil, nil)
 	descIssued     = prometheus.NewDesc("pontoon_sequencer_revisions_total", "Revisions issued by this process.", nil, nil)
