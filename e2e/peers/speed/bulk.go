@@ -124,26 +124,27 @@ func grow(o *options) ([]*figure, error) {
 		return nil, errors.New("invalid -size: expected enough keys for a split")
 	}
 	b.limit("put p99 in seconds with a split", "ms", quantile(splitting, 0.99), quantile(calm, 0.99)+50)
-	b.report("until balanced", "ms", b.until("replicas are balanced", func() bool { return b.balanced(len(c.Nodes)) }), 0)
+	b.report("until balanced", "ms", b.until("replicas are balanced", func() bool { return b.balanced(len(c.Nodes), 0) }), 0)
+	dead := must(b.client(1).Status(b.ctx, c.Nodes[1].Client)).Header.MemberId
 	check(c.Nodes[1].Kill())
-	b.report("kill -9 until repaired", "ms", b.until("replicas are replaced", func() bool { return b.balanced(len(c.Nodes) - 1) }), 0)
+	b.report("kill -9 until repaired", "ms", b.until("replicas are replaced", func() bool { return b.balanced(len(c.Nodes)-1, dead) }), 0)
 	return b.limits, nil
 }
 
-// balanced reports whether every range has three live voters, and each of the live nodes has its share of them, within
-// 20% and two replicas.
-func (b *bench) balanced(live int) bool {
+// balanced reports whether every range has three voters, none of them on the dead node, and each live node has its
+// share of them, within 20% and two replicas.
+func (b *bench) balanced(live int, dead uint64) bool {
 	resp, err := pontoonpb.NewAdminClient(b.client(0).ActiveConnection()).RangeList(b.ctx, &pontoonpb.RangeListRequest{UserOnly: true})
 	if err != nil {
 		return false
 	}
 	held := map[uint64]float64{}
 	for _, r := range resp.Ranges {
-		if len(r.Range.Replicas) != 3 || len(r.Replicas) != 3 { // only live replicas report
+		if len(r.Range.Replicas) != 3 {
 			return false
 		}
 		for _, replica := range r.Range.Replicas {
-			if replica.Learner || replica.Leaving {
+			if replica.Learner || replica.Leaving || replica.Node == dead {
 				return false
 			}
 			held[replica.Node]++

@@ -20,7 +20,9 @@ import (
 // sequencer's node.
 var failover = workload{run: func(b *bench) {
 	stop := func(n *proc.Node) error { return n.Stop(time.Minute) }
+	freeze := func(n *proc.Node) error { n.Pause(); return nil } // as in a power failure, no connection closes
 	b.outage("leader killed", 0, (*proc.Node).Kill)
+	b.outage("leader frozen", 0, freeze)
 	b.outage("leader stopped", 0, stop)
 	b.outage("follower killed", 1, (*proc.Node).Kill)
 }}
@@ -35,6 +37,7 @@ func (b *bench) outage(name string, offset int, fault func(*proc.Node) error) {
 	check(fault(b.Nodes[at]))
 	b.report(name+": pause of puts", "ms", puts.finish(), 0)
 	b.report(name+": pause of gets", "ms", gets.finish(), 0)
+	check(b.Nodes[at].Kill())
 	check(b.Nodes[at].Start())
 	check(b.Nodes[at].WaitReady(b.ctx))
 	time.Sleep(3 * time.Second) // leaders move to their places

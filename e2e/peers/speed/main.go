@@ -52,7 +52,7 @@ var modes = []mode{
 	{"delete", "puts while one request deletes -size keys", 3, deleteAll.mode},
 	{"expiry", "puts while half of -size leases, with a TTL of -time, expire together", 1, expiry.mode},
 	{"watchcost", "memory of -size idle watchers; puts under a stalled watcher, and one that replays history", 1, watchCost.mode},
-	{"failover", "how long puts and gets pause when a node is killed or stopped", 3, failover.mode},
+	{"failover", "how long puts and gets pause when a node is killed, frozen or stopped", 3, failover.mode},
 	{"scale", "six workloads on 3, 6 and 12 nodes with a CPU quota each; needs root for cgroups", 3, scale},
 	{"watches", "event delay and catch-up on 12 such nodes, and watchers of twice -size keys that resume; needs root", 1, watches},
 	{"overload", "how soon latency is normal after -time of overload by each kind of request, on six nodes", 1, overload},
