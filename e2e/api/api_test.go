@@ -80,6 +80,17 @@ func followMoves(released, current *apidiff.Module) {
 	}
 }
 
+// forgetDirectory makes the types of an internal package compare by the package's name. No program can import it, so
+// moving it breaks none, even if exported signatures mention its types.
+func forgetDirectory(p *types.Package) {
+	anywhere := types.NewPackage("internal/"+p.Name(), p.Name())
+	for _, name := range p.Scope().Names() {
+		if obj, ok := p.Scope().Lookup(name).(*types.TypeName); ok && !obj.IsAlias() {
+			*obj = *types.NewTypeName(obj.Pos(), anywhere, name, obj.Type())
+		}
+	}
+}
+
 func internal(p *types.Package) bool {
 	return p != nil && slices.Contains(strings.Split(p.Path(), "/"), "internal")
 }
@@ -149,6 +160,11 @@ func load(t *testing.T, dir string) *apidiff.Module {
 		hard := slices.ContainsFunc(p.TypeErrors, func(e types.Error) bool { return !e.Soft })
 		if hard || len(p.Errors) > len(p.TypeErrors) {
 			t.Fatalf("%s does not compile in %s: %v", p, dir, p.Errors)
+		}
+	}
+	for p := range packages.Postorder(pkgs) {
+		if strings.HasPrefix(p.PkgPath, module+"/") && internal(p.Types) {
+			forgetDirectory(p.Types)
 		}
 	}
 	m := &apidiff.Module{Path: module}
