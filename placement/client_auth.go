@@ -3,7 +3,6 @@ package placement
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"slices"
 	"time"
 
@@ -23,51 +22,23 @@ import (
 
 // OnAuth sets a function that the driver calls when there is a newer version of users and roles. It must not
 // block. Call OnAuth before Start.
-func (c *Client) OnAuth(f func(version uint64)) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.mu.onAuth = f
-}
-
-func (c *Client) authLocked() (version uint64, tell func(uint64)) {
-	version = c.mu.x.Fresh().AuthVersion
-	if version <= c.mu.toldAuth || c.mu.onAuth == nil {
-		return version, nil
-	}
-	c.mu.toldAuth = version
-	return version, c.mu.onAuth
-}
+func (c *Client) OnAuth(f func(version uint64)) { c.session.OnAuth(f) }
 
 // AuthBar returns the least version of users and roles by which a request may be permitted, as far as this
 // node knows.
-func (c *Client) AuthBar() uint64 { return c.authBar.Load() }
+func (c *Client) AuthBar() uint64 { return c.session.AuthBar() }
 
 // PromiseAuth says that this node permits nothing any more by a version of users and roles below the given
 // one. The sequencer is told at once.
-func (c *Client) PromiseAuth(version uint64) {
-	var follows []authNotice
-	c.mu.Lock()
-	c.mu.x.PromiseAuth(version)
-	c.mu.promised = max(c.mu.promised, version)
-	c.mu.notices = slices.DeleteFunc(c.mu.notices, func(n authNotice) bool {
-		if n.version <= version {
-			follows = append(follows, n)
-		}
-		return n.version <= version
-	})
-	c.publishLocked()
-	c.drive()
-	for _, n := range follows {
-		n.reply(nil, nil)
-	}
-}
+func (c *Client) PromiseAuth(version uint64) { c.session.PromiseAuth(version) }
 
 // ConfirmAuth returns the newest version of users and roles. What it takes away holds everywhere when
 // ConfirmAuth returns.
 func (c *Client) ConfirmAuth(ctx context.Context) (version uint64, err error) {
-	fence, fresh, err := c.authExchange(ctx)
-	if err != nil || fence >= fresh.AuthRevision {
-		return fresh.AuthVersion, err
+	r := c.session.Confirm(ctx)
+	fresh := c.session.Fresh()
+	if r.Err != nil || r.Fence >= fresh.AuthRevision {
+		return fresh.AuthVersion, r.Err
 	}
 	return fresh.AuthVersion, c.awaitAuth(ctx, fresh.AuthRevision, fresh.AuthVersion)
 }
@@ -76,32 +47,11 @@ func (c *Client) ConfirmAuth(ctx context.Context) (version uint64, err error) {
 // this version. Then every later one does.
 func (c *Client) awaitAuth(ctx context.Context, fence, version uint64) error {
 	for pause := time.Millisecond; ; pause = min(2*pause, 20*time.Millisecond) {
-		at, fresh, err := c.authExchange(ctx)
-		if err == nil && at >= fence && fresh.AuthVersion >= version {
+		if r := c.session.Confirm(ctx); r.Err == nil && r.Fence >= fence && c.session.Fresh().AuthVersion >= version {
 			return nil
 		}
 		if !clock.Sleep(ctx, pause) {
 			return ctx.Err()
-		}
-	}
-}
-
-// authExchange makes an exchange that begins after the call.
-func (c *Client) authExchange(ctx context.Context) (fence uint64, fresh sequencer.Fresh, err error) {
-	ch := make(chan Answer, 1)
-	for {
-		c.Join(Join{Auth: sequencer.Internal, Done: func(a Answer) { ch <- a }})
-		select {
-		case a := <-ch:
-			if errors.Is(a.Err, ErrSessionLost) {
-				continue
-			}
-			c.mu.Lock()
-			fresh = c.mu.x.Fresh()
-			c.mu.Unlock()
-			return a.Fence, fresh, a.Err
-		case <-ctx.Done():
-			return 0, fresh, ctx.Err()
 		}
 	}
 }
@@ -162,15 +112,6 @@ func (c *Client) ChangeAuth(ctx context.Context, m *pontoonpb.AuthCommand) (resp
 // longer permits what needs no other node by its old copy, until it hears of the change.
 const noticeWait = 100 * time.Millisecond
 
-// authNotice asks a node to say when it permits nothing any more by a version below the given one.
-type authNotice struct {
-	version uint64
-	reply   func([]byte, error)
-}
-
-// noticesMax bounds the notices that a node has not answered.
-const noticesMax = 1024
-
 // noticeAuth tells all nodes that live of a change, and waits until they have followed it. Serializable reads
 // and watches go by the copies alone. And the fence need not wait for nodes without requests.
 func (c *Client) noticeAuth(version uint64) {
@@ -216,14 +157,6 @@ func (c *Client) HandleAuthNotice(_ ids.NodeID, payload []byte, reply func([]byt
 		reply(nil, nil)
 		return
 	}
-	c.mu.Lock()
-	waits := c.mu.promised < version && !c.mu.closed && len(c.mu.notices) < noticesMax
-	if waits {
-		c.mu.notices = append(c.mu.notices, authNotice{version, reply})
-	}
-	c.mu.Unlock()
-	if !waits {
-		reply(nil, nil)
-	}
+	c.session.AwaitPromise(version, reply)
 	c.Join(Join{Auth: sequencer.Internal, Done: func(Answer) {}}) // its answer tells of the change
 }

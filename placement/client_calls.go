@@ -7,6 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/internal/session"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -196,10 +197,7 @@ func (c *Client) call(ctx context.Context, call *pontoonpb.PlacementCall, repeat
 	to := c.SequencerNode()
 	for attempt := 0; ; attempt++ {
 		if to == 0 || to == c.cfg.Node && !c.local() {
-			c.mu.Lock()
-			nodes := c.candidatesLocked()
-			to = nodes[attempt%len(nodes)]
-			c.mu.Unlock()
+			to = c.session.Candidate(attempt)
 		}
 		r, err := c.callOne(ctx, to, call, payload)
 		var notLeader *ids.NotLeaderError
@@ -222,7 +220,7 @@ func (c *Client) call(ctx context.Context, call *pontoonpb.PlacementCall, repeat
 			return nil, err
 		}
 		if attempt >= 2 || to == 0 {
-			if !clock.Sleep(ctx, min(retryMin<<min(attempt, 4), retryMax)) {
+			if !clock.Sleep(ctx, min(session.RetryMin<<min(attempt, 4), session.RetryMax)) {
 				return nil, ctx.Err()
 			}
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/placement/internal/session"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"google.golang.org/grpc/codes"
@@ -204,7 +205,7 @@ func deliver(replies []sequencer.Reply, leader ids.NodeID) {
 // handle serves another node's exchange. The request names the node of its session. So a third node may forward it
 // for a node that cannot reach the sequencer.
 func (s *exchangeServer) handle(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
-	req, err := decodeRequest(payload)
+	req, err := session.DecodeRequest(payload)
 	if err != nil {
 		reply(nil, status.Error(codes.InvalidArgument, "pontoon: malformed exchange request"))
 		return
@@ -215,6 +216,6 @@ func (s *exchangeServer) handle(_ ids.NodeID, payload []byte, reply func([]byte,
 	s.exchangeLocked(req, func(a sequencer.Answer) {
 		s.unanswered.Add(-1)
 		a.Pacing = interval
-		reply(encodeAnswer(&a))
+		reply(session.EncodeAnswer(&a))
 	})
 }

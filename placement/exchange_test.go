@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/placement/internal/session"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -47,7 +48,7 @@ func BenchmarkExchangeCeiling(b *testing.B) {
 	c.nodes[0].take(b, 1)
 	server, epoch := &c.nodes[0].service.seq, c.nodes[0].client.Known()
 	request := func(i int) []byte {
-		payload, err := encodeRequest(&sequencer.Request{
+		payload, err := session.EncodeRequest(&sequencer.Request{
 			Session: sequencer.SessionID{Node: ids.NodeID(2 + i%nodes), N: 1},
 			Seq:     uint64(i / nodes), Epoch: epoch, Wanted: 1, AuthLeast: sequencer.Internal, Local: true,
 		})

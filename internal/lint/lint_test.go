@@ -72,7 +72,7 @@ var packages = map[string][]string{
 	"rangegroup/internal/leasestate": {"proto"},
 
 	"backup":    {"storage", "proto"},
-	"placement": {"auth", "multiraft", "storage", "proto"},
+	"placement": {"placement/internal/session", "auth", "multiraft", "storage", "proto"},
 	"audit":     {"proto"},
 	"auth":      {"proto"},
 	"multiraft": {"multiraft/transport/framenet", "storage", "proto"},
@@ -81,6 +81,8 @@ var packages = map[string][]string{
 	"storage":   {"proto"},
 	"internal":  {"proto"},
 	"proto":     {},
+
+	"placement/internal/session": {"placement/catalog", "placement/sequencer", "multiraft/transport", "proto"},
 
 	"multiraft/transport/framenet":      {},
 	"router/internal/intake":            {},

@@ -20,7 +20,6 @@ var methodExceptions = map[string]int{
 	"router/rangeclient.Client":     107,
 	"rangegroup.Host":               93,
 	"router/internal/admin.Service": 85,
-	"placement.Client":              84,
 }
 
 func TestMainSize(t *testing.T) {

@@ -1,4 +1,4 @@
-package placement
+package session
 
 import (
 	"time"
@@ -14,7 +14,8 @@ import (
 // This file encodes exchanges. The sequencer's own types are plain structs, so an exchange with a sequencer
 // on the same node is not encoded.
 
-func encodeRequest(r *sequencer.Request) ([]byte, error) {
+// EncodeRequest returns the payload of transport.MethodExchange.
+func EncodeRequest(r *sequencer.Request) ([]byte, error) {
 	m := &pontoonpb.ExchangeRequest{
 		Node: uint64(r.Session.Node), Incarnation: r.Session.Incarnation, Session: r.Session.N,
 		Seq: r.Seq, Epoch: r.Epoch, Ack: r.Ack, Wanted: r.Wanted, AuthPromise: r.AuthPromise,
@@ -35,7 +36,8 @@ func encodeRequest(r *sequencer.Request) ([]byte, error) {
 	return proto.Marshal(m)
 }
 
-func decodeRequest(payload []byte) (sequencer.Request, error) {
+// DecodeRequest reverses EncodeRequest.
+func DecodeRequest(payload []byte) (sequencer.Request, error) {
 	var m pontoonpb.ExchangeRequest
 	if err := proto.Unmarshal(payload, &m); err != nil {
 		return sequencer.Request{}, err
@@ -47,22 +49,17 @@ func decodeRequest(payload []byte) (sequencer.Request, error) {
 	}
 	for _, g := range m.Registrations {
 		r.Registrations = append(r.Registrations, sequencer.Registration{
-			Range: ids.RangeID(
-				g.GetRangeId(),
-			), Term: g.GetTerm(), Generation: ids.Generation(g.GetGeneration()),
+			Range: ids.RangeID(g.GetRangeId()), Term: g.GetTerm(), Generation: ids.Generation(g.GetGeneration()),
 			Parent: ids.RangeID(g.GetParent()), ParentGeneration: ids.Generation(g.GetParentGeneration())})
 	}
 	return r, nil
 }
 
-func encodeAnswer(a *sequencer.Answer) ([]byte, error) {
+// EncodeAnswer returns the payload of the response to an exchange.
+func EncodeAnswer(a *sequencer.Answer) ([]byte, error) {
 	m := &pontoonpb.ExchangeAnswer{
-		Refusal: pontoonpb.ExchangeAnswer_Refusal(
-			a.Refusal,
-		), Leader: uint64(a.Leader), Epoch: a.Epoch, Term: a.Term, Current: int64(a.Current),
-		Floor: int64(
-			a.Fresh.Floor,
-		), AuthRevision: a.Fresh.AuthRevision, SettingsVersion: a.Fresh.SettingsVersion,
+		Refusal: pontoonpb.ExchangeAnswer_Refusal(a.Refusal), Leader: uint64(a.Leader), Epoch: a.Epoch, Term: a.Term, Current: int64(a.Current),
+		Floor: int64(a.Fresh.Floor), AuthRevision: a.Fresh.AuthRevision, SettingsVersion: a.Fresh.SettingsVersion,
 		PacingUs: uint32(a.Pacing / time.Microsecond), Keep: int64(a.Fresh.Keep),
 		AuthFence: a.AuthFence, AuthOld: a.AuthOld, AuthVersion: a.Fresh.AuthVersion,
 		KeepsReplaced: a.Fresh.KeepsReplaced, EarlyEntries: a.Fresh.EarlyEntries, Unproven: a.Unproven.ToProto(),
@@ -82,7 +79,8 @@ func encodeAnswer(a *sequencer.Answer) ([]byte, error) {
 	return proto.Marshal(m)
 }
 
-func decodeAnswer(payload []byte) (sequencer.Answer, error) {
+// DecodeAnswer reverses EncodeAnswer.
+func DecodeAnswer(payload []byte) (sequencer.Answer, error) {
 	var m pontoonpb.ExchangeAnswer
 	if err := proto.Unmarshal(payload, &m); err != nil {
 		return sequencer.Answer{}, err
@@ -92,9 +90,7 @@ func decodeAnswer(payload []byte) (sequencer.Answer, error) {
 		return sequencer.Answer{}, err
 	}
 	a := sequencer.Answer{
-		Refusal: sequencer.Refusal(
-			m.Refusal,
-		), Leader: ids.NodeID(m.Leader), Epoch: m.Epoch, Term: m.Term, Current: ids.Revision(m.Current),
+		Refusal: sequencer.Refusal(m.Refusal), Leader: ids.NodeID(m.Leader), Epoch: m.Epoch, Term: m.Term, Current: ids.Revision(m.Current),
 		Fresh: sequencer.Fresh{
 			Floor: ids.Revision(m.Floor), Keep: ids.Revision(m.Keep), AuthRevision: m.AuthRevision,
 			AuthVersion:     m.AuthVersion,
