@@ -167,7 +167,7 @@ func (r *Replica) pokeChange(l *lead, now time.Time) {
 	l.pipeline.Register()
 	if now.After(l.change.poke) {
 		l.change.poke = now.Add(changePoke)
-		r.host.after(changePoke+time.Millisecond, r.schedule)
+		r.host.replicas.After(changePoke+time.Millisecond, r.schedule)
 	}
 }
 
@@ -251,7 +251,7 @@ func (r *Replica) changedBy(g group, e *raftpb.Entry) error {
 		r.frozenTimers = frozenTimers{}
 		if o.absorbed != nil {
 			r.host.finishAbsorbed(o.absorbed, r.desc)
-			r.host.collect(r)
+			r.host.gc.enqueue(r)
 		}
 		if o.moved {
 			r.feeds.end(&ids.WrongRangeError{Range: r.id, Descriptors: o.ranges}, r.applied.Index, false)
@@ -264,7 +264,7 @@ func (r *Replica) changedBy(g group, e *raftpb.Entry) error {
 				return err
 			}
 		}
-		r.host.described(r, leads, o.ranges...)
+		r.host.described(leads, o.ranges...)
 	}
 	l := r.lead
 	if o.moved {

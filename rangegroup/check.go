@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/registry"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -112,7 +113,8 @@ func (r *Replica) takeHash(e *raftpb.Entry) {
 		close(c.taken)
 		return
 	}
-	started := r.host.inBackground(func(ctx context.Context) {
+	ctx := r.host.gc.ctx // ends when the host is closed
+	started := ctx.Err() == nil && r.host.replicas.Go(func() {
 		defer x.Close()
 		c.err = tasks.Protect(func() (err error) { c.sum, err = hash(ctx, x, slowly); return err })
 		if p := (*tasks.PanicError)(nil); errors.As(c.err, &p) {
@@ -122,7 +124,7 @@ func (r *Replica) takeHash(e *raftpb.Entry) {
 	})
 	if !started {
 		x.Close()
-		c.err = errClosing
+		c.err = registry.ErrClosed
 		close(c.taken)
 	}
 }
@@ -144,23 +146,11 @@ func hash(ctx context.Context, x *storage.Export, slowly bool) (uint64, error) {
 	})
 }
 
-// inBackground runs f on a goroutine of its own. It returns false if the host is closed. ctx ends when the
-// host is closed.
-func (h *Host) inBackground(f func(ctx context.Context)) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.mu.closed || h.gc.ctx.Err() != nil {
-		return false
-	}
-	h.removals.Go(func() { f(h.gc.ctx) })
-	return true
-}
-
 var errNoHash = errors.New("the replica was restored from a snapshot or reopened since")
 
 // Hash waits for the hash that the local replica takes at an index of the range's log.
 func (h *Host) Hash(ctx context.Context, id ids.RangeID, index uint64) (sum uint64, replica ids.ReplicaID, err error) {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return 0, 0, &ids.WrongRangeError{Range: id}
 	}

@@ -14,7 +14,7 @@ import (
 
 // confirmOne asks ConfirmAll for one claim, and answers the exchange after a delay. The worker does not run.
 func (w *pipelineWorld) confirmOne(exchange time.Duration) <-chan error {
-	w.h.mu.replicas = map[ids.RangeID]*Replica{3: w.r}
+	w.h.register(w.r).Seal()
 	result := make(chan error, 2)
 	w.h.ConfirmAll([]*pontoonpb.ConfirmItem{{RangeId: 3, Generation: 1}}, false,
 		func(_ int, _ Claim, err error) { result <- err })

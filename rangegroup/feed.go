@@ -68,7 +68,7 @@ type feeds struct {
 // The sink may be called before Subscribe returns. cancel ends the subscription, and returns when no call to
 // the sink is under way. The sink must not call it.
 func (h *Host) Subscribe(id ids.RangeID, gen ids.Generation, sink FeedSink) (index uint64, cancel func(), err error) {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return 0, nil, &ids.WrongRangeError{Range: id}
 	}
@@ -290,7 +290,7 @@ func spanTombstones(
 func (h *Host) Watched(ranges []ids.RangeID, d time.Duration) {
 	now := h.clock.Now()
 	for _, id := range ranges {
-		r := h.replica(id)
+		r := h.replicas.Get(id)
 		if r == nil {
 			continue
 		}

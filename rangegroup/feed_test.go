@@ -120,7 +120,7 @@ func (w *pipelineWorld) subscribe() (*recorder, func()) {
 
 func newFeedWorld(t *testing.T, seed int64) *pipelineWorld {
 	w := newPipelineWorld(t, seed)
-	w.h.mu.replicas = map[ids.RangeID]*Replica{3: w.r}
+	w.h.register(w.r).Seal()
 	return w
 }
 
@@ -466,7 +466,7 @@ func TestFeedAfterRestart(t *testing.T) {
 	st := machine{w.r}.SnapshotState(nil)
 	w.r = newReplica(w.h, st)
 	w.r.setGroup(w.g)
-	w.h.mu.replicas = map[ids.RangeID]*Replica{3: w.r}
+	w.h.register(w.r).Seal()
 	index, cancel, err := w.h.Subscribe(3, 1, &recorder{got: map[string]bool{}})
 	if err != nil {
 		t.Fatal(err)

@@ -86,7 +86,7 @@ func (c *collector) runFloors() {
 
 // raise asks every range that this node leads to replicate a new G, if that frees versions.
 func (c *collector) raise(floor ids.Revision) {
-	for _, r := range c.h.all() {
+	for _, r := range c.h.replicas.All() {
 		s := r.shared.Load()
 		if !r.behind(s, floor) || r.raft().Role != multiraft.Leader {
 			continue
@@ -108,7 +108,7 @@ func (c *collector) raise(floor ids.Revision) {
 // DiscardHistory asks a range to replicate a new G, whatever its readers need. It does not wait, and has no effect
 // unless this node leads the range. floor must not be above F.
 func (h *Host) DiscardHistory(id ids.RangeID, floor ids.Revision) {
-	if r := h.replica(id); r != nil {
+	if r := h.replicas.Get(id); r != nil {
 		if turn, _ := r.inbox.push(event{floor: floor}); turn {
 			r.schedule()
 		}
@@ -127,11 +127,11 @@ func (r *Replica) proposeFloor(g group, floor ids.Revision) {
 	}
 }
 
-// collect queues the removal that a replica has to do. There is one when G has risen, or when the node
+// enqueue queues the removal that a replica has to do. There is one when G has risen, or when the node
 // stopped before an earlier removal was done. A replica also takes over the removals of a range that it
 // absorbs. It is called on the replica's worker, or before the replica has one.
-func (h *Host) collect(r *Replica) {
-	c, w := h.gc, collection{r.applied.Collected, r.applied.GCFloor}
+func (c *collector) enqueue(r *Replica) {
+	w := collection{r.applied.Collected, r.applied.GCFloor}
 	if w.from >= w.to {
 		return
 	}

@@ -47,7 +47,7 @@ func TestCollectionIsMadeUpFor(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.h.gc = newCollector(w.h)
-	w.h.mu.closed, w.h.mu.replicas = false, map[ids.RangeID]*Replica{}
+	w.h.register()
 	r := newReplica(w.h, s)
 	if err := w.h.enter(r); err != nil {
 		t.Fatal(err)

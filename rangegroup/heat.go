@@ -16,17 +16,15 @@ import (
 // TakeLoads returns what the replicas of clients' keys have counted since the last call. The load of replicas
 // that have left since then is in Deps.Heat.
 func (h *Host) TakeLoads() (loads []heat.Load) {
-	h.mu.RLock() // leave takes the load of a replica once it is not listed any more
-	defer h.mu.RUnlock()
-	for _, r := range h.mu.replicas {
+	h.replicas.Each(func(r *Replica) { // not All: leave takes the load of a replica that is being removed
 		if l := r.takeLoad(); l.Counts != (heat.Counts{}) {
 			loads = append(loads, l)
 		}
-	}
+	})
 	return loads
 }
 
-// takeLoad returns what the replica has counted since the last call. The host's lock is held.
+// takeLoad returns what the replica has counted since the last call. The registry's lock is held.
 func (r *Replica) takeLoad() heat.Load {
 	l := heat.Load{Source: r.id, Span: r.shared.Load().desc.Span}
 	if ids.UserSpace.Covers(l.Span) {
@@ -38,15 +36,15 @@ func (r *Replica) takeLoad() heat.Load {
 }
 
 // noteWrite notes the keys of a write. A write without keys counts like the others of the range.
-func (h *Host) noteWrite(id ids.RangeID, p *pipeline.Proposal, stands uint64) {
+func noteWrite(s *heat.Sampler, id ids.RangeID, p *pipeline.Proposal, stands uint64) {
 	if keys, ok := written(p.Op); ok && ids.UserSpace.Covers(keys) {
-		h.heat.Note(heat.Writes, id, keys, stands, p.Size)
+		s.Note(heat.Writes, id, keys, stands, p.Size)
 	}
 }
 
 // noteRead notes the keys of a read. Of a list it notes those that were found, because the client may read it
 // in pages.
-func (h *Host) noteRead(id ids.RangeID, keys ids.Span, part *eval.Part, stands uint64) {
+func noteRead(s *heat.Sampler, id ids.RangeID, keys ids.Span, part *eval.Part, stands uint64) {
 	if !ids.UserSpace.Covers(keys) {
 		return
 	}
@@ -57,7 +55,7 @@ func (h *Host) noteRead(id ids.RangeID, keys ids.Span, part *eval.Part, stands u
 		}
 		keys = ids.Span{Start: ids.UserKey(first), End: ids.Next(ids.UserKey(last))}
 	}
-	h.heat.Note(heat.Reads, id, keys, stands, 0)
+	s.Note(heat.Reads, id, keys, stands, 0)
 }
 
 // written returns keys that a write is for. Of several it returns the first, which stands for the others.

@@ -15,7 +15,7 @@ type Held = pipeline.Held
 // workers are busy or stuck.
 func (h *Host) Held(ctx context.Context, least time.Duration) (held []Held, silent int) {
 	var led []*Replica
-	for _, r := range h.all() {
+	for _, r := range h.replicas.All() {
 		// A range does not sleep while a transaction holds locks there.
 		if st := r.raft(); !st.Asleep && r.leaderNode(st) == h.cfg.Node {
 			led = append(led, r)

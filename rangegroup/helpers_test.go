@@ -8,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/registry"
 	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
@@ -20,9 +21,9 @@ func newTestHost(e *storage.Engine, seq Sequencer) *Host {
 		engine: e, seq: seq, clock: clock.NewVirtual(1, 0), metrics: NewMetrics(nil), log: zap.NewNop().WithOptions(zap.Development()),
 		leadership: func(*Replica, multiraft.Status) {}, gone: func(ids.RangeID) {},
 	}
-	h.mu.closed = true
+	h.register().Seal()
 	h.gc = newCollector(h)
-	h.pipelines = pipeline.NewDeps(e, seq, h.clock, h.metrics.pipeline, h.after)
+	h.pipelines = pipeline.NewDeps(e, seq, h.clock, h.metrics.pipeline, func(d time.Duration, f func()) { h.replicas.After(d, f) })
 	h.pipelines.Logger = h.log
 	// Time passes with the calls, so that a busy machine makes no request too old.
 	at := time.Now()
@@ -34,6 +35,17 @@ func newTestHost(e *storage.Engine, seq Sequencer) *Host {
 	h.pipelines.DeletionPiece, h.pipelines.DeletionPause = 1, 0
 	h.pipelines.RetryPause, h.pipelines.CleanupDelay = 0, 0
 	return h
+}
+
+// register gives a host a new registry with these replicas. Timers, removals and splits work until it is sealed.
+func (h *Host) register(replicas ...*Replica) *registry.Registry[*Replica] {
+	h.replicas = registry.New[*Replica]()
+	for _, r := range replicas {
+		if err := h.replicas.Add(r.shared.Load().desc, r, func() {}); err != nil {
+			panic(err)
+		}
+	}
+	return h.replicas
 }
 
 // settled reports whether a replica leads, and has nothing left to do.

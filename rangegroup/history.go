@@ -65,7 +65,7 @@ func (h *Host) historyView(ctx context.Context, r *Replica, p *Past) (*storage.V
 // versions of each key newest first. fn may keep the event. Errors: ids.WrongRangeError, ids.UnavailableError
 // if the replica is behind, CompactedError, ctx's, the engine's.
 func (h *Host) Versions(ctx context.Context, p Past, fn func(*Event) bool) error {
-	r := h.replica(p.Range)
+	r := h.replicas.Get(p.Range)
 	view, err := h.historyView(ctx, r, &p)
 	if err != nil {
 		return err
@@ -103,12 +103,12 @@ func (h *Host) Versions(ctx context.Context, p Past, fn func(*Event) bool) error
 // the error is an ids.UnavailableError. Otherwise the errors are those of Versions.
 func (h *Host) Previous(ctx context.Context, id ids.RangeID, key []byte, rev ids.Revision) (*Event, error) {
 	span := ids.Span{Start: key, End: ids.Next(key)}
-	view, err := h.historyView(ctx, h.replica(id), &Past{Range: id, Span: span, From: rev - 1})
+	view, err := h.historyView(ctx, h.replicas.Get(id), &Past{Range: id, Span: span, From: rev - 1})
 	if err != nil {
 		return nil, err
 	}
 	defer view.Close()
-	if r := h.replica(id); r != nil && rev-1 < r.shared.Load().gcFloor {
+	if r := h.replicas.Get(id); r != nil && rev-1 < r.shared.Load().gcFloor {
 		return nil, &CompactedError{Range: id, Floor: r.shared.Load().gcFloor}
 	}
 	there, err := view.Has(key, rev)

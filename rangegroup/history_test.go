@@ -57,7 +57,8 @@ func TestRecentWrites(t *testing.T) {
 			case 2: // a restart
 				w.r = newReplica(w.h, machine{w.r}.SnapshotState(nil))
 				w.r.setGroup(w.g)
-				w.h.mu.replicas[3], final = w.r, rev
+				w.h.register(w.r).Seal()
+				final = rev
 			case 3, 4, 5, 6: // a transaction that is resolved late
 				late := max(rev-5, final+1)
 				h.TxnFirst, h.TxnLast = late, late
@@ -88,7 +89,7 @@ func TestHistoryAfterSnapshot(t *testing.T) {
 	behind := newReplica(w.h, machine{w.r}.SnapshotState(nil))
 	w.many(3, 10)
 	behind.restored(machine{w.r}.SnapshotState(nil))
-	w.h.mu.replicas[3] = behind
+	w.h.register(behind).Seal()
 	checkVersions(t, w.h, Past{Range: 3, Span: ids.UserSpace, From: 9, To: 10})
 }
 

@@ -3,7 +3,6 @@ package rangegroup
 import (
 	"context"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -13,10 +12,10 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
-	"github.com/pontoon-kv/pontoon/internal/spanindex"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/registry"
 	"github.com/pontoon-kv/pontoon/rangegroup/keycount"
 	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -77,6 +76,7 @@ type Led struct {
 // Host holds the replicas of one node.
 type Host struct {
 	cfg        Config
+	replicas   *registry.Registry[*Replica]
 	engine     *storage.Engine
 	groups     *multiraft.Host
 	seq        Sequencer
@@ -99,16 +99,6 @@ type Host struct {
 	recounts   recounter
 	leaders    nodeclaim.Table
 	claimWaits pace.Patience // for workers, in ConfirmAll
-
-	mu struct {
-		sync.RWMutex
-		replicas map[ids.RangeID]*Replica
-		byStart  spanindex.Index[*Replica] // the same replicas
-		timers   map[*time.Timer]struct{}
-		removing map[ids.RangeID]chan struct{} // replicas that are being removed; closed when that has ended
-		closed   bool
-	}
-	removals sync.WaitGroup // and other short tasks in the background
 }
 
 // New checks the configuration and returns a host without replicas.
@@ -129,7 +119,7 @@ func New(cfg Config, deps Deps) (*Host, error) {
 		cfg: cfg, engine: deps.Engine, groups: deps.Groups, seq: deps.Sequencer, clock: deps.Clock,
 		metrics: deps.Metrics, log: cfg.Logger, changed: deps.Changed,
 		frozen: deps.Frozen, full: deps.Full, heat: deps.Heat, stopGroup: deps.Groups.Remove,
-		oldestRead: deps.OldestRead, doomed: deps.Doomed,
+		oldestRead: deps.OldestRead, doomed: deps.Doomed, replicas: registry.New[*Replica](),
 	}
 	h.leadership = func(r *Replica, s multiraft.Status) {
 		if deps.Led != nil {
@@ -141,12 +131,9 @@ func New(cfg Config, deps Deps) (*Host, error) {
 			deps.Led(Led{Range: id, Gone: true})
 		}
 	}
-	h.pipelines = pipeline.NewDeps(deps.Engine, deps.Sequencer, deps.Clock, deps.Metrics.pipeline, h.after)
+	h.pipelines = pipeline.NewDeps(deps.Engine, deps.Sequencer, deps.Clock, deps.Metrics.pipeline, h.replicas.After)
 	h.pipelines.Logger = h.log
 	h.pipelines.Transactions, h.pipelines.Quotas, h.pipelines.Memory = deps.Transactions, deps.Quotas, deps.Memory
-	h.mu.replicas = make(map[ids.RangeID]*Replica)
-	h.mu.timers = make(map[*time.Timer]struct{})
-	h.mu.removing = make(map[ids.RangeID]chan struct{})
 	h.gc = newCollector(h)
 	return h, nil
 }
@@ -162,7 +149,7 @@ func (h *Host) SetLeases(l Leases) { h.pipelines.Leases = l }
 // so: the transaction's revision will be greater than floor. Readers at or below floor need not wait for it
 // any more.
 func (h *Host) RaiseCommitAfter(id ids.RangeID, a ids.Attempt, floor ids.Revision) {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return
 	}
@@ -210,71 +197,14 @@ func (h *Host) Start() error {
 func (h *Host) Close() error {
 	h.gc.stop()
 	h.recounts.stop()
-	h.mu.Lock()
-	if h.mu.closed {
-		h.mu.Unlock()
-		return nil
-	}
-	h.mu.closed = true
-	for t := range h.mu.timers {
-		t.Stop()
-	}
-	h.mu.timers = nil
-	replicas := h.mu.replicas
-	h.mu.replicas, h.mu.byStart = nil, spanindex.Index[*Replica]{}
-	h.mu.Unlock()
-	h.removals.Wait()
-	for _, r := range replicas {
+	for _, r := range h.replicas.Close() {
 		r.stop(r.closing())
 	}
 	return nil
 }
 
-// after calls f once after d, unless the host is closed by then.
-func (h *Host) after(d time.Duration, f func()) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.mu.closed {
-		return
-	}
-	var t *time.Timer
-	t = time.AfterFunc(d, func() {
-		h.mu.Lock()
-		_, live := h.mu.timers[t]
-		delete(h.mu.timers, t)
-		h.mu.Unlock()
-		if live {
-			f()
-		}
-	})
-	h.mu.timers[t] = struct{}{}
-}
-
 // now is the time that the pipelines of the node go by.
 func (h *Host) now() time.Time { return h.pipelines.Now() }
-
-func (h *Host) replica(id ids.RangeID) *Replica {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	return h.mu.replicas[id]
-}
-
-func (h *Host) all() []*Replica {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	rs := make([]*Replica, 0, len(h.mu.replicas))
-	for _, r := range h.mu.replicas {
-		rs = append(rs, r)
-	}
-	return rs
-}
-
-// around returns the replicas that may overlap a span; see spanindex.Index.Around.
-func (h *Host) around(span ids.Span) []*Replica {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	return h.mu.byStart.Around(span)
-}
 
 // Request is one request for the leader of a range: one that mutates, a Txn that may turn out not to, or a
 // step.
@@ -306,7 +236,7 @@ type Request struct {
 // once, on another goroutine or before Submit returns, and must not block. Its error is one of ids' typed
 // errors or an etcd gRPC error. After any error but an AmbiguousError, the request has had no effect.
 func (h *Host) Submit(req Request, done func(resp proto.Message, err error)) {
-	r := h.replica(req.Range)
+	r := h.replicas.Get(req.Range)
 	if r == nil {
 		done(nil, &ids.WrongRangeError{Range: req.Range})
 		return
@@ -335,7 +265,7 @@ func (h *Host) Confirm(id ids.RangeID, gen ids.Generation, done func(Claim, erro
 }
 
 func (h *Host) confirm(id ids.RangeID, c *pipeline.Confirmation) {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		c.Done(Claim{}, &ids.WrongRangeError{Range: id})
 		return
@@ -352,7 +282,7 @@ func (h *Host) confirm(id ids.RangeID, c *pipeline.Confirmation) {
 
 // Note records a claim that the range's leader made, for serializable reads at this node's replica.
 func (h *Host) Note(id ids.RangeID, c Claim) {
-	if r := h.replica(id); r != nil {
+	if r := h.replicas.Get(id); r != nil {
 		c.At = h.now()
 		r.claims.note(c.AtSafe(), r.waits.index.Load())
 	}
@@ -360,7 +290,7 @@ func (h *Host) Note(id ids.RangeID, c Claim) {
 
 // LocalClaim returns the newest claim that the local replica can serve at once.
 func (h *Host) LocalClaim(id ids.RangeID) (Claim, bool) {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil || r.quarantined.Load() {
 		return Claim{}, false
 	}
@@ -370,7 +300,7 @@ func (h *Host) LocalClaim(id ids.RangeID) (Claim, bool) {
 // WaitApplied returns once the local replica has applied index. It returns an error if the replica is gone or
 // ctx ends.
 func (h *Host) WaitApplied(ctx context.Context, id ids.RangeID, index uint64) error {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return &ids.WrongRangeError{Range: id}
 	}
@@ -384,7 +314,7 @@ func (h *Host) WaitApplied(ctx context.Context, id ids.RangeID, index uint64) er
 func (h *Host) Read(
 	ctx context.Context, id ids.RangeID, span ids.Span, at ids.Revision, q eval.Query,
 ) (eval.Part, error) {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return eval.Part{}, &ids.WrongRangeError{Range: id}
 	}
@@ -426,7 +356,7 @@ func (h *Host) Read(
 		r.samples.add(span.Start)
 	}
 	if stands > 0 {
-		h.noteRead(r.id, span, &part, stands)
+		noteRead(h.heat, r.id, span, &part, stands)
 	}
 	return part, nil
 }
@@ -442,7 +372,7 @@ func (r *Replica) wrongRangeShared() error {
 // Transfer asks the leader of a range to hand the leadership to the replica on another node, once no batch is
 // under way. Requests wait meanwhile. The transfer is given up after a second.
 func (h *Host) Transfer(id ids.RangeID, to ids.NodeID) {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return
 	}
@@ -460,10 +390,12 @@ func (h *Host) Transfer(id ids.RangeID, to ids.NodeID) {
 
 // Descriptors returns the descriptors of the local replicas. It leaves out frozen ones, whose ranges may not
 // exist any more.
-func (h *Host) Descriptors() []*ids.Descriptor { return unfrozen(h.all()) }
+func (h *Host) Descriptors() []*ids.Descriptor { return unfrozen(h.replicas.All()) }
 
 // DescriptorsAround is Descriptors for the replicas that start in a span, and the last one before it.
-func (h *Host) DescriptorsAround(span ids.Span) []*ids.Descriptor { return unfrozen(h.around(span)) }
+func (h *Host) DescriptorsAround(span ids.Span) []*ids.Descriptor {
+	return unfrozen(h.replicas.Around(span))
+}
 
 func unfrozen(rs []*Replica) (ds []*ids.Descriptor) {
 	for _, r := range rs {

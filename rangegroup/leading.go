@@ -74,7 +74,7 @@ func (r *Replica) stopLeading(why error) {
 	}
 	if b := l.pipeline.Stop(why); len(b) > 0 {
 		r.inDoubt = append(r.inDoubt, b...)
-		r.host.after(inDoubtMax, r.schedule)
+		r.host.replicas.After(inDoubtMax, r.schedule)
 	}
 	if l.transfer != 0 {
 		next := pipeline.Successor{Range: r.id, Generation: r.desc.Generation, AfterTerm: l.term}
@@ -159,6 +159,6 @@ func (r *Replica) maybeTransfer(g group, l *lead) {
 	}
 	if now.After(l.transferPoke) {
 		l.transferPoke = now.Add(transferPokeEvery)
-		r.host.after(transferPokeEvery+time.Millisecond, r.schedule) // until it has happened or is given up
+		r.host.replicas.After(transferPokeEvery+time.Millisecond, r.schedule) // until it has happened or is given up
 	}
 }

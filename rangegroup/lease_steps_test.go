@@ -462,7 +462,7 @@ func TestLeaseTimersGoOn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseWorld(t)
 		for _, r := range w.sys.replicas {
-			r.host.mu.closed, r.host.mu.timers = false, map[*time.Timer]struct{}{}
+			r.host.register()
 			r.host.clock.(*clock.Virtual).SetRate(1)
 		}
 		w.grants(7, 1, 5)
@@ -484,10 +484,7 @@ func TestLeaseTimersGoOn(t *testing.T) {
 			t.Errorf("told %d times", n)
 		}
 		for _, r := range w.sys.replicas {
-			r.host.mu.closed = true
-			for timer := range r.host.mu.timers {
-				timer.Stop()
-			}
+			r.host.replicas.Seal()
 		}
 	})
 }

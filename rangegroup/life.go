@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/registry"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
@@ -21,7 +22,7 @@ func (h *Host) openSplitChild(s storage.RangeState, campaign bool) error {
 		return err
 	}
 	if err := h.enter(r); err != nil {
-		if errors.Is(err, errClosing) {
+		if errors.Is(err, registry.ErrClosed) {
 			return nil // it is opened at the next start
 		}
 		return err
@@ -38,78 +39,22 @@ func (h *Host) openSplitChild(s storage.RangeState, campaign bool) error {
 	return nil
 }
 
-var errClosing = errors.New("rangegroup: the host is closed")
-
 // enter adds a replica to the host.
 func (h *Host) enter(r *Replica) error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	switch {
-	case h.mu.closed:
-		return errClosing
-	case h.mu.replicas[r.id] != nil:
-		return fmt.Errorf("rangegroup: range %d is already open", r.id)
-	}
-	h.addLocked(r)
-	h.collect(r)
-	h.leadership(r, multiraft.Status{})
-	return nil
-}
-
-func (h *Host) addLocked(r *Replica) {
-	h.mu.replicas[r.id] = r
-	h.mu.byStart.Add(r.shared.Load().desc, r)
+	return h.replicas.Add(r.shared.Load().desc, r, func() {
+		h.gc.enqueue(r)
+		h.leadership(r, multiraft.Status{})
+	})
 }
 
 // leave removes a replica from the host. It also frees the replicas that this one was to absorb.
 func (h *Host) leave(r *Replica) {
-	h.mu.Lock()
-	if h.mu.replicas[r.id] == r {
-		delete(h.mu.replicas, r.id)
-		h.mu.byStart.Remove(r.id)
+	removing := h.replicas.Remove(r.id, r, func() {
 		h.gone(r.id)
 		h.heat.Left(r.takeLoad())
-	}
-	h.cancelRemovalLocked(r)
-	var left []*Replica
-	for id := range h.mu.removing {
-		if o := h.mu.replicas[id]; o != nil && o.absorber.Load() == r {
-			left = append(left, o)
-		}
-	}
-	h.mu.Unlock()
-	for _, o := range left {
-		h.removeUnclaimed(o, r)
-	}
-}
-
-// beginRemoval marks a replica as being removed. It returns false if that is impossible, say because the
-// replica is marked already. The caller that gets true has to do the removal: f does it, or the caller itself
-// if f is nil.
-func (h *Host) beginRemoval(r *Replica, f func()) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.mu.closed || h.mu.replicas[r.id] != r || h.mu.removing[r.id] != nil {
-		return false // the next start finds what is left
-	}
-	h.mu.removing[r.id] = make(chan struct{})
-	if f != nil {
-		h.removals.Go(f)
-	}
-	return true
-}
-
-func (h *Host) cancelRemoval(r *Replica) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.cancelRemovalLocked(r)
-}
-
-// cancelRemovalLocked takes the mark of beginRemoval back.
-func (h *Host) cancelRemovalLocked(r *Replica) {
-	if ch := h.mu.removing[r.id]; ch != nil {
-		close(ch)
-		delete(h.mu.removing, r.id)
+	})
+	for _, other := range removing {
+		h.removeUnclaimed(other, r)
 	}
 }
 
@@ -119,7 +64,7 @@ func (h *Host) Accept(s storage.RangeState) (multiraft.StateMachine, error) {
 	if node, ok := s.Descriptor.NodeOf(s.Replica); !ok || node != h.cfg.Node {
 		return nil, fmt.Errorf("%v has no replica %d on this node", s.Descriptor, s.Replica)
 	}
-	for _, r := range h.around(s.Descriptor.Span) {
+	for _, r := range h.replicas.Around(s.Descriptor.Span) {
 		d := r.shared.Load().desc
 		if r.id == s.Descriptor.ID || d.Span.Overlaps(s.Descriptor.Span) && !s.Descriptor.Outlives(d) {
 			return nil, fmt.Errorf("the replica of %v is still here", d)
@@ -130,16 +75,16 @@ func (h *Host) Accept(s storage.RangeState) (multiraft.StateMachine, error) {
 
 // settleIn adds a replica to the host when its snapshot has arrived.
 func (h *Host) settleIn(r *Replica, g *multiraft.Group) error {
-	if err := h.enter(r); err != nil && !errors.Is(err, errClosing) {
+	if err := h.enter(r); err != nil && !errors.Is(err, registry.ErrClosed) {
 		return err
 	}
 	r.setGroup(g)
-	h.described(r, false, r.desc)
+	h.described(false, r.desc)
 	return nil
 }
 
 // described tells the rest of the node that ranges with replicas here have changed.
-func (h *Host) described(r *Replica, leads bool, ds ...*ids.Descriptor) {
+func (h *Host) described(leads bool, ds ...*ids.Descriptor) {
 	if h.changed != nil {
 		h.changed(leads, ds...)
 	}
@@ -148,7 +93,7 @@ func (h *Host) described(r *Replica, leads bool, ds ...*ids.Descriptor) {
 // Removed is multiraft.Config.OnRemoved: another replica says that this one does not belong to the range any
 // more.
 func (h *Host) Removed(id ids.RangeID, replica ids.ReplicaID) {
-	if r := h.replica(id); r != nil && r.replica == replica {
+	if r := h.replicas.Get(id); r != nil && r.replica == replica {
 		h.remove(r)
 	}
 }
@@ -162,7 +107,7 @@ func (h *Host) LearnChange(d *ids.Descriptor) {
 
 // remove ends a replica that does not belong to its range any more, and frees its data. It does not wait.
 func (h *Host) remove(r *Replica) {
-	h.beginRemoval(r, func() {
+	h.replicas.BeginRemoval(r.id, r, func() {
 		if err := h.discard(r); err != nil {
 			h.log.Warn("failed to delete an obsolete replica from disk", zap.Uint64("range", uint64(r.id)), zap.Error(err))
 		}
@@ -175,10 +120,10 @@ func (h *Host) stopForAbsorb(r, absorber *Replica) bool {
 	if r.halted.Load() {
 		return true
 	}
-	h.beginRemoval(r, func() {
+	h.replicas.BeginRemoval(r.id, r, func() {
 		switch err := h.stopGroup(r.id); {
 		case errors.Is(err, multiraft.ErrClosed):
-			h.cancelRemoval(r) // its group still runs; the next start brings the entry again
+			h.replicas.CancelRemoval(r.id) // its group still runs; the next start brings the entry again
 			return
 		case err != nil:
 			h.log.Info("the replica being merged had already stopped", zap.Uint64("range", uint64(r.id)), zap.Error(err))
@@ -186,7 +131,7 @@ func (h *Host) stopForAbsorb(r, absorber *Replica) bool {
 		r.absorber.Store(absorber)
 		r.halted.Store(true)
 		absorber.schedule()
-		if h.replica(absorber.id) != absorber {
+		if h.replicas.Get(absorber.id) != absorber {
 			h.removeUnclaimed(r, absorber)
 		}
 	})
@@ -196,11 +141,8 @@ func (h *Host) stopForAbsorb(r, absorber *Replica) bool {
 // removeUnclaimed frees the data of a replica that has stopped to be absorbed, if the absorbing replica has
 // gone without taking the data over. Their range is absorbed on other nodes.
 func (h *Host) removeUnclaimed(r, absorber *Replica) {
-	h.mu.RLock()
-	// If it is not here, the data were taken over, or the next start finds them.
-	here := !h.mu.closed && h.mu.replicas[r.id] == r
-	h.mu.RUnlock()
-	if !here || !r.absorber.CompareAndSwap(absorber, nil) {
+	// If r is not registered, its data were taken over, or the host is closed and the next start finds them.
+	if h.replicas.Get(r.id) != r || !r.absorber.CompareAndSwap(absorber, nil) {
 		return
 	}
 	if err := h.destroy(r); err != nil {
@@ -223,7 +165,7 @@ func (h *Host) finishAbsorbed(r *Replica, absorber *ids.Descriptor) {
 // here, and the replicas of the ranges that it absorbed. Until the worker has published the new state, the
 // replica is not read. The snapshot may have a smaller span, and less history.
 func (h *Host) Displace(d *ids.Descriptor) (gone []ids.RangeID, err error) {
-	for _, r := range h.around(d.Span) {
+	for _, r := range h.replicas.Around(d.Span) {
 		own := r.shared.Load().desc
 		switch {
 		case r.id == d.ID:
@@ -235,10 +177,10 @@ func (h *Host) Displace(d *ids.Descriptor) (gone []ids.RangeID, err error) {
 			return nil, fmt.Errorf("%v has a replica here", own)
 		}
 		gone = append(gone, r.id)
-		if h.beginRemoval(r, nil) {
+		if h.replicas.BeginRemoval(r.id, r, nil) {
 			switch err := h.stopGroup(r.id); {
 			case errors.Is(err, multiraft.ErrClosed):
-				h.cancelRemoval(r)
+				h.replicas.CancelRemoval(r.id)
 				return nil, err
 			case err != nil:
 				h.log.Info("the displaced replica had already stopped", zap.Uint64("range", uint64(r.id)), zap.Error(err))
@@ -246,14 +188,8 @@ func (h *Host) Displace(d *ids.Descriptor) (gone []ids.RangeID, err error) {
 			h.finishAbsorbed(r, d)
 			continue
 		}
-		h.mu.RLock()
-		ended, closed := h.mu.removing[r.id], h.mu.closed
-		h.mu.RUnlock()
-		switch {
-		case closed:
-			return nil, errClosing
-		case ended != nil:
-			<-ended
+		if err := h.replicas.AwaitRemoval(r.id); err != nil {
+			return nil, err
 		}
 	}
 	return gone, nil
@@ -261,7 +197,7 @@ func (h *Host) Displace(d *ids.Descriptor) (gone []ids.RangeID, err error) {
 
 func (h *Host) discard(r *Replica) error {
 	if err := h.stopGroup(r.id); err != nil {
-		h.cancelRemoval(r)
+		h.replicas.CancelRemoval(r.id)
 		return err
 	}
 	return h.destroy(r)

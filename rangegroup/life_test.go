@@ -50,10 +50,9 @@ func TestHeirGoesFirst(t *testing.T) {
 	}
 	s.Descriptor = right
 	other := expectedReplica(w.h, s)
-	w.h.addLocked(other)
-	w.h.mu.closed, w.h.mu.removing = false, map[ids.RangeID]chan struct{}{}
+	w.h.register(append(w.h.replicas.All(), other)...)
 	w.h.stopForAbsorb(other, w.r)
-	w.h.removals.Wait()
+	w.h.replicas.Wait()
 	if err := w.h.discard(w.r); err != nil {
 		t.Fatal(err)
 	}

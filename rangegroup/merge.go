@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/registry"
 	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
@@ -184,7 +185,7 @@ func absorbs(d *ids.Descriptor, op *pontoonpb.AbsorbRequest) bool {
 // has everything that its range had when it froze: it confirmed that before the entry was made.
 func (r *Replica) applyAbsorb(b *storage.Batch, op *pontoonpb.AbsorbRequest) error {
 	right := wire.DescriptorFromProto(op.Right)
-	other := r.host.replica(right.ID)
+	other := r.host.replicas.Get(right.ID)
 	switch {
 	case other == nil:
 		return fmt.Errorf("%v is being merged but has no replica on this node", right)
@@ -222,27 +223,28 @@ func (r *Replica) waitsForNeighbour(e *raftpb.Entry) bool {
 	if err := proto.Unmarshal(e.GetData()[1:], m); err != nil || m.GetAbsorb() == nil || !absorbs(r.desc, m.GetAbsorb()) {
 		return false
 	}
-	other := r.host.replica(ids.RangeID(m.GetAbsorb().GetRight().GetId()))
+	other := r.host.replicas.Get(ids.RangeID(m.GetAbsorb().GetRight().GetId()))
 	return other != nil && !r.host.stopForAbsorb(other, r)
 }
 
 // watchFrozen reports a frozen replica again and again, until its generation changes.
-func (h *Host) watchFrozen(r *Replica, d *ids.Descriptor, turn int) {
-	h.after(mergePatience, func() {
+func (r *Replica) watchFrozen(d *ids.Descriptor, turn int) {
+	h := r.host
+	h.replicas.After(mergePatience, func() {
 		if s := r.shared.Load(); s.gone || s.desc.Generation != d.Generation {
 			return
 		}
 		if h.frozen != nil && (turn%followersTurn == 0 || r.raft().Role == multiraft.Leader) {
 			h.frozen(d)
 		}
-		h.watchFrozen(r, d, turn+1)
+		r.watchFrozen(d, turn+1)
 	})
 }
 
 // Absorbed says that a merge has happened. If the local replica of the right range is frozen for it, its
 // service ends.
 func (h *Host) Absorbed(id ids.RangeID, m ids.Merge) error {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return nil
 	}
@@ -255,7 +257,7 @@ func (h *Host) Absorbed(id ids.RangeID, m ids.Merge) error {
 // Outlived says that by has absorbed the range of a local replica, directly or not. If that replica is not
 // frozen, it had left its range before.
 func (h *Host) Outlived(id ids.RangeID, by *ids.Descriptor) error {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return nil
 	}
@@ -296,7 +298,7 @@ func (h *Host) leftBehind(r *Replica, m ids.Merge) error {
 // awaitFrozen returns once the local replica of a frozen range has, on disk, everything that the range had
 // when it froze.
 func (h *Host) awaitFrozen(ctx context.Context, id ids.RangeID, op *pontoonpb.AwaitFrozenRequest) error {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return &ids.WrongRangeError{Range: id}
 	}
@@ -324,15 +326,12 @@ func (h *Host) handleAwaitFrozen(call *pontoonpb.RangeCall, reply func([]byte, e
 // AwaitFrozen asks the local replica of a frozen range to confirm that it has, on disk, everything that the
 // range had when it froze. done is called exactly once.
 func (h *Host) AwaitFrozen(id ids.RangeID, op *pontoonpb.AwaitFrozenRequest, done func(error)) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.mu.closed {
-		done(errClosing)
-		return
-	}
-	h.removals.Go(func() {
+	started := h.replicas.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), mergePatience)
 		defer cancel()
 		done(h.awaitFrozen(ctx, id, op))
 	})
+	if !started {
+		done(registry.ErrClosed)
+	}
 }

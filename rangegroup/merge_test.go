@@ -33,12 +33,7 @@ func newMergeWorld(t *testing.T) *mergeWorld {
 	w.left, w.right = w.ranges[0], w.ranges[1]
 	for i, h := range w.hosts {
 		h.pipelines.Transactions = notes{w.stepWorld}
-		h.mu.closed = false
-		h.mu.replicas = map[ids.RangeID]*Replica{}
-		h.addLocked(w.left.replicas[i].Replica)
-		h.addLocked(w.right.replicas[i].Replica)
-		h.mu.timers = make(map[*time.Timer]struct{})
-		h.mu.removing = make(map[ids.RangeID]chan struct{})
+		h.register(w.left.replicas[i].Replica, w.right.replicas[i].Replica)
 		h.stopGroup = func(ids.RangeID) error { return nil }
 		h.frozen = func(d *ids.Descriptor) { w.frozen = append(w.frozen, d) }
 		t.Cleanup(func() { _ = h.Close() })
@@ -66,7 +61,7 @@ func (w *mergeWorld) run(commits ...*simRange) {
 			w.commit(sr, 1<<20)
 		}
 		for _, h := range w.hosts {
-			h.removals.Wait()
+			h.replicas.Wait()
 		}
 	}
 }
@@ -77,7 +72,7 @@ func (w *mergeWorld) follow(ranges ...*simRange) {
 		for _, r := range sr.replicas {
 			for r.g.commit < sr.committed && w.fail == "" && !r.halted.Load() {
 				w.learn(sr, r)
-				r.host.removals.Wait()
+				r.host.replicas.Wait()
 			}
 		}
 	}
@@ -116,7 +111,7 @@ func (w *mergeWorld) store(i int) {
 	b := w.hosts[i].engine.NewBatch()
 	defer b.Close()
 	for _, sr := range w.ranges {
-		if r := sr.replicas[i]; w.hosts[i].replica(sr.id) == r.Replica {
+		if r := sr.replicas[i]; w.hosts[i].replicas.Get(sr.id) == r.Replica {
 			b.Append(sr.id, r.g.log, r.g.first-1)
 		}
 	}
@@ -181,7 +176,7 @@ func TestMerge(t *testing.T) {
 		w.store(i)
 		states, err := h.engine.Ranges()
 		gone, terr := h.engine.Tombstone(4)
-		if err != nil || terr != nil || len(states) != 1 || gone != ids.ReplicaID(i+1) || h.replica(4) != nil {
+		if err != nil || terr != nil || len(states) != 1 || gone != ids.ReplicaID(i+1) || h.replicas.Get(4) != nil {
 			t.Errorf("node %d holds %d replicas, replica %d of range 4 is gone: %v %v", i+1, len(states), gone, err, terr)
 		}
 		if a, m := w.valueOn(h, "a"), w.valueOn(h, "m"); a != "1" || m != "4" {
@@ -360,12 +355,12 @@ func (w *mergeWorld) readWhileReplaced() {
 	w.put(w.left, "c", "there")
 	w.follow(w.left)
 	from, to := w.left.leader(), w.left.replicas[1]
-	from.host.mu.closed = true // the new range is of no interest here
+	from.host.replicas.Seal() // the new range is of no interest here
 	w.ask(w.left, &pontoonpb.SplitRequest{
 		Generation: uint64(from.desc.Generation), Key: ids.UserKey([]byte("b")), NewRange: 9,
 	})
 	w.run(w.left)
-	from.host.mu.closed = false
+	from.host.register(from.host.replicas.All()...)
 	w.store(0)
 	w.store(1)
 	state := w.snapshot(from, to)
@@ -414,9 +409,9 @@ func (w *mergeWorld) splitAgain() {
 	split := w.ask(w.left, &pontoonpb.SplitRequest{
 		Generation: uint64(w.left.leader().desc.Generation), Key: w.right.span.Start, NewRange: 9,
 	})
-	w.left.leader().host.mu.closed = true // the new range is of no interest here
+	w.left.leader().host.replicas.Seal() // the new range is of no interest here
 	w.run(w.left)
-	w.left.leader().host.mu.closed = false
+	w.left.leader().host.register(w.left.leader().host.replicas.All()...)
 	w.answered(split)
 	asked := w.refuse(absorb.Generation)
 	w.run(w.left)

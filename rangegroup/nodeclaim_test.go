@@ -156,7 +156,7 @@ const manyItems = 5
 // confirmMany asks for several claims that share a join, and lets one exchange answer it.
 func (w *pipelineWorld) confirmMany(gen uint64) (claims []Claim) {
 	items := slices.Repeat([]*pontoonpb.ConfirmItem{{RangeId: 3, Generation: gen}}, manyItems)
-	w.h.mu.replicas = map[ids.RangeID]*Replica{3: w.r}
+	w.h.register(w.r).Seal()
 	w.h.ConfirmAll(items, false, func(_ int, c Claim, err error) {
 		if err == nil {
 			claims = append(claims, c)
@@ -194,7 +194,7 @@ func testConfirmAll(t *testing.T) {
 // TestConfirmAllUnproven: a reader that proves claims itself is told that it has to.
 func TestConfirmAllUnproven(t *testing.T) {
 	w := idleLeader(t)
-	w.h.mu.replicas = map[ids.RangeID]*Replica{3: w.r}
+	w.h.register(w.r).Seal()
 	items := slices.Repeat([]*pontoonpb.ConfirmItem{{RangeId: 3, Generation: 1}}, manyItems)
 	authority, claims := &vouch.Authority{Term: 7}, 0
 	w.h.ConfirmAll(items, true, func(_ int, c Claim, err error) {

@@ -48,7 +48,7 @@ func (o owner) Served(p *pipeline.Proposal) {
 		o.r.samples.addRequest(p.Op)
 	}
 	if stands > 0 {
-		o.r.host.noteWrite(o.r.id, p, stands)
+		noteWrite(o.r.host.heat, o.r.id, p, stands)
 	}
 	load.writeBytes.AddBytes(p.Size)
 }
@@ -102,5 +102,5 @@ func (o owner) Turn(after time.Duration) {
 		o.r.schedule()
 		return
 	}
-	o.r.host.after(after, o.r.schedule)
+	o.r.host.replicas.After(after, o.r.schedule)
 }

@@ -11,7 +11,7 @@ import (
 // Quarantine stops a replica that differs from the others from serving. If it leads, it hands the leadership over.
 // The caller has to have the replica removed.
 func (h *Host) Quarantine(id ids.RangeID, replica ids.ReplicaID) {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil || r.replica != replica || !r.quarantine() {
 		return
 	}
@@ -26,7 +26,7 @@ func (h *Host) Quarantine(id ids.RangeID, replica ids.ReplicaID) {
 
 // Quarantined returns the ranges whose local replicas are quarantined.
 func (h *Host) Quarantined() (out []*ids.Descriptor) {
-	for _, r := range h.all() {
+	for _, r := range h.replicas.All() {
 		if r.quarantined.Load() {
 			out = append(out, r.shared.Load().desc)
 		}
@@ -79,7 +79,7 @@ func (r *Replica) abdicate() {
 			}
 		}
 	}
-	r.host.after(transferPause, func() {
+	r.host.replicas.After(transferPause, func() {
 		if turn, _ := r.inbox.push(event{run: (*Replica).abdicate}); turn {
 			r.schedule()
 		}

@@ -105,7 +105,7 @@ func (t *tally) uses() []*pontoonpb.QuotaUse {
 // QuotaUses returns what a range that is led here has under each quota. known is false if CountQuotas has to
 // count first.
 func (h *Host) QuotaUses(id ids.RangeID) (uses []*pontoonpb.QuotaUse, known bool) {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return nil, true
 	}
@@ -128,7 +128,7 @@ func (h *Host) QuotaUses(id ids.RangeID) (uses []*pontoonpb.QuotaUse, known bool
 // CountQuotas scans a range that is led here, if its use of quotas is not known, or if history has gone that
 // matters. It returns how long that took. Only one call may run at a time.
 func (h *Host) CountQuotas(ctx context.Context, id ids.RangeID) (took time.Duration, err error) {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return 0, nil
 	}

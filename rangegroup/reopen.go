@@ -9,12 +9,12 @@ import (
 // Reopen stops a local replica, calls edit to change its stored state, and starts it again, even if edit
 // fails. Requests in flight fail, and feeds end.
 func (h *Host) Reopen(id ids.RangeID, edit func() error) error {
-	r := h.replica(id)
-	if r == nil || !h.beginRemoval(r, nil) {
+	r := h.replicas.Get(id)
+	if r == nil || !h.replicas.BeginRemoval(r.id, r, nil) {
 		return &ids.WrongRangeError{Range: id}
 	}
 	if err := h.stopGroup(id); err != nil {
-		h.cancelRemoval(r)
+		h.replicas.CancelRemoval(r.id)
 		return err
 	}
 	closed := *r.shared.Load()
@@ -28,7 +28,7 @@ func (h *Host) Reopen(id ids.RangeID, edit func() error) error {
 		err = h.Add(s, len(s.Descriptor.Replicas) == 1)
 	}
 	if err == nil {
-		h.described(r, false, s.Descriptor)
+		h.described(false, s.Descriptor)
 	}
 	return errors.Join(failed, err)
 }

@@ -56,7 +56,7 @@ func (c *collector) unread(expired, settled ids.Revision) ids.Revision {
 		return r.behind(r.shared.Load(), settled) && r.raft().Role == multiraft.Leader
 	}
 	// Until an upgrade is finished, backups cannot hold history and rely on the retention time.
-	if settled == expired || c.h.oldestRead == nil || !c.h.seq.KeepsReplaced() || !slices.ContainsFunc(c.h.all(), waits) {
+	if settled == expired || c.h.oldestRead == nil || !c.h.seq.KeepsReplaced() || !slices.ContainsFunc(c.h.replicas.All(), waits) {
 		return expired
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, confirmTimeout)
@@ -91,7 +91,7 @@ func (h *Host) AwaitCollected(ctx context.Context, floor ids.Revision) error {
 }
 
 func (h *Host) owes(floor ids.Revision) bool {
-	for _, r := range h.all() {
+	for _, r := range h.replicas.All() {
 		if s := r.shared.Load(); r.behind(s, floor) || ids.Revision(r.load.collected.Load()) < s.gcFloor {
 			return true
 		}

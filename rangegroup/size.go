@@ -41,24 +41,24 @@ func (t *sizeTracker) newBase(span ids.Span) *sizeBase {
 }
 
 // sizeBase returns a replica's last reading. Without one, it starts from the size on disk.
-func (h *Host) sizeBase(r *Replica) *sizeBase {
+func (r *Replica) sizeBase() *sizeBase {
 	old, span := r.size.base.Load(), r.shared.Load().desc.Span
 	if old != nil && old.span.Covers(span) && span.Covers(old.span) {
 		return old
 	}
 	base := r.size.newBase(span)
-	base.Bytes = h.Size(r.id)
+	base.Bytes = r.host.Size(r.id)
 	r.size.base.CompareAndSwap(old, base)
 	return base
 }
 
 // DataSize returns the size of a local replica, without reading its data.
 func (h *Host) DataSize(id ids.RangeID) DataSize {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return DataSize{}
 	}
-	base := h.sizeBase(r)
+	base := r.sizeBase()
 	s := DataSize{SplitPoint: base.SplitPoint, Added: uint64(r.size.added.Load() - base.added), Measured: base.measured}
 	s.Bytes += s.Added
 	s.Bytes -= min(s.Bytes, uint64(r.size.collected.Load()-base.collected))
@@ -68,11 +68,11 @@ func (h *Host) DataSize(id ids.RangeID) DataSize {
 
 // FindSplitKey reads all keys of a local replica. DataSize starts from the result.
 func (h *Host) FindSplitKey(id ids.RangeID) (_ SplitPoint, err error) {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return SplitPoint{}, &ids.WrongRangeError{Range: id}
 	}
-	old, collections := h.sizeBase(r), r.size.collections.Load()
+	old, collections := r.sizeBase(), r.size.collections.Load()
 	base := r.size.newBase(old.span)
 	view := h.engine.View()
 	defer view.Close()

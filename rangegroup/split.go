@@ -43,7 +43,7 @@ func (h *Host) checkSplit(d *ids.Descriptor, op *pontoonpb.SplitRequest) error {
 	case err != nil:
 		return err
 	// A node that had a replica of the earlier range would delete the data of the new one.
-	case gone != 0 || h.replica(ids.RangeID(op.NewRange)) != nil:
+	case gone != 0 || h.replicas.Get(ids.RangeID(op.NewRange)) != nil:
 		return status.Errorf(codes.FailedPrecondition, "pontoon: range ID %d was already used", op.NewRange)
 	}
 	return nil

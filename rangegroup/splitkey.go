@@ -194,7 +194,7 @@ func (s *samples) add(key []byte) {
 // LoadSplitKey returns the key that divides the load in the middle. hot says that a single key makes most of
 // the load. While too little is known, it returns nil and false.
 func (h *Host) LoadSplitKey(id ids.RangeID) (key []byte, hot bool) {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return nil, false
 	}
@@ -232,7 +232,7 @@ func (h *Host) LoadSplitKey(id ids.RangeID) (key []byte, hot bool) {
 
 // CaughtUp returns the nodes whose replica of a range led here is almost up to date, as of a moment ago.
 func (h *Host) CaughtUp(id ids.RangeID) []ids.NodeID {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return nil
 	}

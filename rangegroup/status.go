@@ -33,7 +33,7 @@ type load struct {
 
 // Status returns one local replica's status.
 func (h *Host) Status(id ids.RangeID) (Status, bool) {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return Status{}, false
 	}
@@ -42,7 +42,7 @@ func (h *Host) Status(id ids.RangeID) (Status, bool) {
 
 // Statuses returns the status of every local replica, in no particular order.
 func (h *Host) Statuses() []Status {
-	rs := h.all()
+	rs := h.replicas.All()
 	out := make([]Status, 0, len(rs))
 	for _, r := range rs {
 		out = append(out, r.status())
@@ -74,7 +74,7 @@ type Usage struct {
 // Size returns an estimate of the disk space that a local replica takes. It leaves out what is only in memory
 // yet.
 func (h *Host) Size(id ids.RangeID) uint64 {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return 0
 	}
@@ -87,7 +87,7 @@ func (h *Host) Size(id ids.RangeID) uint64 {
 
 // Usage measures a local replica. Counting keys reads all of them: it is for operators, not for loops.
 func (h *Host) Usage(id ids.RangeID, countKeys bool) (_ Usage, err error) {
-	r := h.replica(id)
+	r := h.replicas.Get(id)
 	if r == nil {
 		return Usage{}, &ids.WrongRangeError{Range: id}
 	}

@@ -57,7 +57,7 @@ var packages = map[string][]string{
 	"placement/agent": {"placement", "rangegroup", "multiraft", "storage", "proto"},
 	"rangegroup": {
 		"rangegroup/pipeline", "rangegroup/request", "rangegroup/logentry", "rangegroup/eval",
-		"rangegroup/keycount",
+		"rangegroup/keycount", "rangegroup/internal/registry",
 		"multiraft", "storage", "proto",
 	},
 	"rangegroup/pipeline": {
@@ -70,6 +70,8 @@ var packages = map[string][]string{
 	"rangegroup/keycount": {"storage", "proto"},
 
 	"rangegroup/internal/leasestate": {"proto"},
+
+	"rangegroup/internal/registry": {"proto"},
 
 	"backup":    {"storage", "proto"},
 	"placement": {"placement/internal/session", "auth", "multiraft", "storage", "proto"},

@@ -18,7 +18,6 @@ var methodExceptions = map[string]int{
 	"multiraft.Group":               133,
 	"rangegroup/pipeline.Pipeline":  131,
 	"router/rangeclient.Client":     107,
-	"rangegroup.Host":               93,
 	"router/internal/admin.Service": 85,
 }
 
