@@ -24,7 +24,7 @@ import (
 //	   ▲                                                                               │
 //	   └────────────── newer descriptors ──────────────────────────────────────────────┘
 //
-// Between two plans, it advances the moves of the last one with each round of reports (steps.go).
+// Between two plans, it sends the next steps of the last plan's moves as reports come in (steps.go).
 //
 // It keeps no important state in memory. Half-done changes are visible in the descriptors, and the operators'
 // jobs are in the catalog.
@@ -40,24 +40,26 @@ const (
 	planEvery  = time.Second
 	planWithin = 10 * time.Second
 	planRest   = 100
-	// planRestMoving replaces planRest while more moves are queued than a plan makes active. Small ranges move so
-	// fast that the nodes would otherwise wait for the next plan most of the time.
+	// planRestMoving replaces planRest while more moves are queued than one plan starts. Small ranges move so fast that
+	// the nodes would otherwise spend most of their time waiting for the next plan.
 	planRestMoving = 10
-	// planHurry replaces planEvery while a caller waits for a node to be removed, or to get its replicas.
+	// planHurry replaces planEvery while a caller waits for a node to be removed, or for a new node to get its
+	// replicas.
 	planHurry = balancer.AdvanceEvery
 	// warmUpTime is how long a new placement leader collects reports before it plans. Nodes report every
 	// other second.
 	warmUpTime = 5 * time.Second
 	// silentAfter is the time without a report after which a node counts as dead.
 	silentAfter = 5 * time.Second
-	// hearsayMax is how long a silent node is not replaced because other nodes still hear from it.
+	// hearsayMax limits how long the replacement of an unreachable node is delayed because other nodes still hear from
+	// it.
 	hearsayMax = time.Hour
 )
 
 // BalanceSetting is the name of the setting that holds balancer.Settings, as JSON.
 const BalanceSetting = "balance"
 
-// runBalance plans as long as this replica leads and the service runs.
+// runBalance runs the planner for as long as this replica leads and the service runs.
 func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 	var planner balancer.Planner
 	var chooser balancer.Chooser
@@ -85,7 +87,7 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 	}
 }
 
-// restAfter returns the pause after a plan that took so long.
+// restAfter returns the pause before the next plan, given how long the last one took to compute.
 func restAfter(plan *balancer.Plan, took time.Duration) time.Duration {
 	rest := planRest * took
 	if len(plan.Moves) > len(plan.Active) {
@@ -145,8 +147,8 @@ func (s *Service) warmedUp() bool {
 	})
 }
 
-// SettingsOf returns the settings of the balance, given the values of BalanceSetting and LeadersSetting. What
-// an operator has set replaces what is configured.
+// SettingsOf returns the rebalancing settings, given the values of BalanceSetting and LeadersSetting. An operator's
+// settings take precedence over the configured ones.
 func SettingsOf(configured balancer.Settings, raw, choice []byte) (balancer.Settings, error) {
 	set := configured
 	if len(raw) == 0 {
@@ -179,7 +181,7 @@ func (s *Service) cluster() *balancer.Cluster {
 	return s.clusterOf(dir.InKeyOrder())
 }
 
-// rangesPerLock is the number of ranges that a snapshot reads before it lets reports in.
+// rangesPerLock is how many ranges a snapshot reads before it releases the lock, so that reports are not blocked.
 const rangesPerLock = 1024
 
 // clusterOf returns a snapshot of all nodes and the given ranges, which are in key order.
@@ -206,7 +208,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 				r.Unmeasured = true
 			}
 			m := st.marks[d.ID]
-			r.ChangedAt, r.SplitAt = m.changed, max(m.split, st.since) // splits of earlier leaders are unknown
+			r.ChangedAt, r.SplitAt = m.changed, max(m.split, st.since) // a previous leader may have split it just before this one took over
 			if r.Doing = st.underWayLocked(now, d); r.Doing != nil {
 				r.Busy = r.Doing.Kind.String()
 			}
@@ -230,8 +232,8 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	return c
 }
 
-// expectOnly takes back that nodes are expected if they have replicas. The first nodes of a new cluster
-// have some before they start.
+// expectOnly clears the Expected flag of nodes that have replicas. The nodes that bootstrap a cluster have replicas
+// before they first start.
 func expectOnly(c *balancer.Cluster) {
 	if slices.ContainsFunc(c.Nodes, func(n balancer.Node) bool { return n.Expected }) {
 		holds := holders(c)
@@ -267,7 +269,7 @@ func fillRange(r *balancer.Range, rs *rangeReport, now time.Duration) {
 	}
 }
 
-// nodeLocked describes a node. reports.mu must be held.
+// nodeLocked returns the planner's view of a node. reports.mu must be held.
 func (s *Service) nodeLocked(now time.Duration, n catalog.Node) balancer.Node {
 	out := balancer.Node{ID: n.ID, Name: n.Name, Labels: n.Labels, State: balancer.NodeState(n.State)}
 	if st := s.reports.nodes[n.ID]; st != nil {

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// queuedCallsMax bounds the catalog calls of one node that wait to be served.
+// queuedCallsMax limits the queued catalog calls of one node.
 const queuedCallsMax = 4096
 
 // callQueue takes catalog calls off the transport's goroutine, which also delivers the caller's exchanges and proofs.
@@ -67,7 +67,8 @@ func (q *callQueue) drain(from ids.NodeID) {
 	}
 }
 
-// previewsMax bounds the previews in progress. They are expensive, and even a viewer may ask for them.
+// previewsMax limits the previews (dry runs of a command) in progress. They are expensive, and read-only users may
+// request them.
 const previewsMax = 4
 
 var errPreviewsBusy = status.Errorf(codes.Unavailable,

@@ -26,8 +26,8 @@ func (s *Service) handleCall(_ ids.NodeID, payload []byte, reply func([]byte, er
 	})
 }
 
-// call executes one call. Queries read this replica's copy. Everything else passes the log, on the leader.
-// done is called exactly once, perhaps before call returns.
+// call executes one call. Queries read this replica's copy of the catalog. Everything else goes through the leader's
+// log. done is called exactly once, possibly before call returns.
 func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.PlacementReply, error)) {
 	if !s.Present() {
 		done(nil, s.notLeader())
@@ -102,7 +102,7 @@ func isPreview(q *pontoonpb.PlanQuery) bool {
 	return q.GetSuppose() != nil || len(q.GetSupposeSettings()) > 0 || len(q.GetRules().GetSuppose()) > 0
 }
 
-// answerPlan answers a query for the plan, or for the preview of a command.
+// answerPlan serves a query for the plan, or for the preview of a command.
 func (s *Service) answerPlan(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
 	switch set := q.GetSuppose(); {
 	case q.GetSupposeJob() != nil:
@@ -156,7 +156,7 @@ func (s *Service) query(q *pontoonpb.BookQuery) *pontoonpb.PlacementReply {
 	return m
 }
 
-// queryCatalog answers the parts of a query that do not concern the directory.
+// queryCatalog serves the parts of a query that do not concern the directory.
 func queryCatalog(b *catalog.Catalog, q *pontoonpb.BookQuery) *pontoonpb.PlacementReply {
 	m := &pontoonpb.PlacementReply{Floor: int64(b.Floor())}
 	if q.GetNodes() {
@@ -183,7 +183,7 @@ func queryCatalog(b *catalog.Catalog, q *pontoonpb.BookQuery) *pontoonpb.Placeme
 	return m
 }
 
-// CheckDisk returns an error if the node is known with another disk.
+// CheckDisk returns an error if the node has registered with a different disk ID.
 func (s *Service) CheckDisk(n ids.NodeID, disk uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -91,64 +91,58 @@ func (c *Client) Pace() *pace.Meter { return pace.Of(c.cfg.Transport) }
 // SetNodes sets the nodes on which the placement group has its replicas now.
 func (c *Client) SetNodes(nodes []ids.NodeID) { c.session.SetNodes(nodes) }
 
-// Known returns the newest epoch that this node has learnt. A proof of leadership counts for an epoch only if
-// it began after Known returned that epoch.
+// Known returns the newest epoch that this node has seen. A proof of leadership is valid for an epoch only if it began
+// after Known returned that epoch.
 func (c *Client) Known() uint64 { return c.session.Known() }
 
 // NoteTerm records a term in which the placement group has had a leader, and returns the greatest one that this node
 // knows. Every session brings the sequencer's term, so the result does not go back when a node restarts.
 func (c *Client) NoteTerm(term uint64) (greatest uint64) { return c.session.NoteTerm(term) }
 
-// Current is the greatest `current` that this node has seen in any answer. All revisions issued later are
-// greater.
+// Current returns the greatest current revision that any response has carried. All revisions issued later are greater.
 func (c *Client) Current() ids.Revision { return c.session.Current() }
 
-// Floor is the newest logical compaction floor F that this node has seen; -1 before the first compaction.
+// Floor returns the newest compaction revision that this node has seen, or -1 before the first compaction.
 func (c *Client) Floor() ids.Revision { return c.session.Floor() }
 
-// KeepsReplaced reports whether versions are kept that their own revision has replaced. It is false until the
-// node has heard that all nodes can read them.
+// KeepsReplaced reports whether to store versions that a later write of the same revision overwrites. It is false until
+// this node learns that all nodes can read them.
 func (c *Client) KeepsReplaced() bool { return c.session.KeepsReplaced() }
 
-// OnFloor sets a function that the driver calls for every rise of the floor, in order. It must not block.
-// Call OnFloor before Start.
+// OnFloor adds a function that is called for every increase of the floor, in order. It must not block. Call OnFloor
+// before Start.
 func (c *Client) OnFloor(f func(ids.Revision)) { c.session.OnFloor(f) }
 
 // SequencerNode returns the node of the current session, or of the last one. It is 0 if no sequencer was
 // found yet.
 func (c *Client) SequencerNode() ids.NodeID { return c.session.SequencerNode() }
 
-// Leader returns the node of the sequencer, or 0 if it has not answered in the last 2·D.
+// Leader returns the sequencer's node, or 0 unless Served.
 func (c *Client) Leader() ids.NodeID { return c.session.Leader() }
 
-// Silent returns how long the sequencer has not answered.
+// Silent returns the time since the last proven response from the sequencer.
 func (c *Client) Silent() time.Duration { return c.session.Silent() }
 
-// Served reports whether the sequencer answered in the last 2·D.
+// Served reports whether the sequencer has responded within twice ClientConfig.LeaseDuration.
 func (c *Client) Served() bool { return c.session.Served() }
 
 // Hint names the node that may lead the placement group. A client without a session tries that node next,
 // even if it did not know of a replica there. The group may have moved while this node was away.
 func (c *Client) Hint(n ids.NodeID) { c.session.Hint(n) }
 
-// CutOff reports whether probably only this node cannot reach the sequencer. That is so if no answer came for
-// 2·D while another node, which it returns, has just said that there is a sequencer. Leaderships should move
-// to that node.
-//
-// The voters name a dead sequencer for about D, until they miss it. Only a longer referral counts, or a failover would
-// make nodes give all their ranges away.
+// CutOff reports whether probably only this node cannot reach the sequencer, and returns a node that can. Leaders
+// should move to that node.
 func (c *Client) CutOff() (better ids.NodeID, ok bool) { return c.session.CutOff() }
 
 // Join adds j to an exchange that starts after this call. j.Done is called exactly once, possibly before Join
 // returns, possibly on another goroutine. It must not block, and it may join again.
 //
-// The Done calls of one node are made one at a time, in the order of exchanges. Within one answer, joins that
-// wanted revisions come first. Joins that await their proof keep this order only among themselves.
+// The Done calls of one node are made one at a time, in the order of the exchanges. Within one exchange, joins that
+// requested revisions come first. Joins that await their proof keep this order only among themselves.
 func (c *Client) Join(j Join) { c.session.Join(j) }
 
-// Confirm takes part in an exchange for a caller without a range. It returns a revision at or above that of
-// everything completed before the call, and the compaction floor at that time. These need no permission of
-// any client.
+// Confirm joins an exchange, for a caller without a range. It returns a revision at or above that of every write
+// completed before the call, and the compaction floor at that time. It is not subject to authorization.
 func (c *Client) Confirm(ctx context.Context) (current, floor ids.Revision, err error) {
 	r := c.session.Confirm(ctx)
 	return r.Current, r.Floor, r.Err

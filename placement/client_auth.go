@@ -14,26 +14,24 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/wire"
 )
 
-// This file is the node's side of users and roles. Each node has a copy of them, by which it permits
-// requests. A change that takes something away is answered when the fence of the sequencer has risen to it:
-// see sequencer.Request.AuthLeast.
+// This file is the node's side of users and roles. Each node authorizes requests with its own copy of them. A change
+// that revokes access returns only once the sequencer rejects requests that older copies have authorized; its fence is
+// the least version that it accepts. See sequencer.Request.AuthLeast.
 //
 //	OnAuth ──► the node fetches the new version (AuthSince) ──► PromiseAuth ──► the fence rises
 
-// OnAuth sets a function that the driver calls when there is a newer version of users and roles. It must not
-// block. Call OnAuth before Start.
+// OnAuth sets a function that is called when there is a newer version of users and roles. It must not block. Call
+// OnAuth before Start.
 func (c *Client) OnAuth(f func(version uint64)) { c.session.OnAuth(f) }
 
-// AuthBar returns the least version of users and roles by which a request may be permitted, as far as this
-// node knows.
+// AuthBar returns the least version of users and roles that may authorize a request, as far as this node knows.
 func (c *Client) AuthBar() uint64 { return c.session.AuthBar() }
 
-// PromiseAuth says that this node permits nothing any more by a version of users and roles below the given
+// PromiseAuth declares that this node no longer authorizes requests with a version of users and roles below the given
 // one. The sequencer is told at once.
 func (c *Client) PromiseAuth(version uint64) { c.session.PromiseAuth(version) }
 
-// ConfirmAuth returns the newest version of users and roles. What it takes away holds everywhere when
-// ConfirmAuth returns.
+// ConfirmAuth returns the newest version of users and roles, once its revocations are enforced on all nodes.
 func (c *Client) ConfirmAuth(ctx context.Context) (version uint64, err error) {
 	r := c.session.Confirm(ctx)
 	fresh := c.session.Fresh()
@@ -108,12 +106,12 @@ func (c *Client) ChangeAuth(ctx context.Context, m *pontoonpb.AuthCommand) (resp
 	return r.GetAuthResponse(), wire.ErrorFromProto(r.GetAuthError())
 }
 
-// noticeWait is how long a change of users and roles waits for nodes to follow. A node that is silent for
-// longer permits what needs no other node by its old copy, until it hears of the change.
+// noticeWait is how long a change of users and roles waits for nodes to adopt it. A node that is unreachable for longer
+// authorizes purely local requests with its old copy, until it learns of the change.
 const noticeWait = 100 * time.Millisecond
 
-// noticeAuth tells all nodes that live of a change, and waits until they have followed it. Serializable reads
-// and watches go by the copies alone. And the fence need not wait for nodes without requests.
+// noticeAuth notifies all live nodes of a change, and waits until they have adopted it. Serializable reads and watches
+// are checked only against a node's copy. It also saves the fence from waiting for idle nodes.
 func (c *Client) noticeAuth(version uint64) {
 	ctx, cancel := context.WithTimeout(c.ctx, noticeWait)
 	defer cancel()
@@ -125,7 +123,7 @@ func (c *Client) noticeAuth(version uint64) {
 		})...)
 	}
 	payload := encodeNotice(version, 0)
-	followed := make(chan struct{}, len(nodes)) // has space for all answers, so that none blocks
+	followed := make(chan struct{}, len(nodes)) // has room for all replies, so that none blocks
 	done := func([]byte, error) { followed <- struct{}{} }
 	for _, n := range nodes {
 		if n.ID == c.cfg.Node {
@@ -158,5 +156,5 @@ func (c *Client) HandleAuthNotice(_ ids.NodeID, payload []byte, reply func([]byt
 		return
 	}
 	c.session.AwaitPromise(version, reply)
-	c.Join(Join{Auth: sequencer.Internal, Done: func(Answer) {}}) // its answer tells of the change
+	c.Join(Join{Auth: sequencer.Internal, Done: func(Answer) {}}) // the response carries the change
 }

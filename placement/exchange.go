@@ -28,7 +28,7 @@ type exchangeServer struct {
 	clock clock.Clock
 	lease time.Duration                   // D
 	group atomic.Pointer[multiraft.Group] // nil while no replica runs here
-	// unanswered counts the exchanges of other nodes that wait for their response.
+	// unanswered counts the exchanges of other nodes that are waiting for their responses.
 	unanswered atomic.Int64
 
 	mu struct {
@@ -51,7 +51,7 @@ func (s *exchangeServer) init(cfg *Config, state sequencer.State, fresh sequence
 	s.mu.governor.Limit = exchangesMax
 }
 
-// with calls f under the lock. If f may have finished responses, the caller has to flush.
+// with calls f under the lock. If f may have completed responses, the caller must flush.
 func (s *exchangeServer) with(f func(m *sequencer.Machine)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -75,16 +75,14 @@ func (s *exchangeServer) close() {
 	s.mu.machine.Changed(false, 0)
 }
 
-// replyFunc is the type of the machine's tags. It takes a finished answer, on any goroutine, and must not
-// block.
+// replyFunc is the type of the machine's tags. It receives a response, on any goroutine, and must not block.
 type replyFunc func(sequencer.Answer)
 
 // exchange serves one request. It calls reply exactly once, perhaps before it returns. The requests of a
 // session are served in the order in which exchange was called.
 //
-// An answer is computed and then checked against the lease under one lock. It may leave after the lock was
-// released. It was correct at a moment when no other sequencer could serve, and its receiver asked before
-// that moment.
+// A response is computed and checked against the lease under one lock, but may be sent after the lock is released. That
+// is safe: it was correct at a moment when no other sequencer could serve, and the request was made before that moment.
 func (s *exchangeServer) exchange(req sequencer.Request, reply replyFunc) {
 	s.mu.Lock()
 	s.exchangeLocked(req, reply)
@@ -104,7 +102,7 @@ func (s *exchangeServer) exchangeLocked(req sequencer.Request, reply replyFunc) 
 	}
 }
 
-// flush sends the answers that may leave now, and begins a proof if others wait for one.
+// flush sends the responses that are ready, and starts a proof if others wait for one.
 func (s *exchangeServer) flush() {
 	s.mu.Lock()
 	s.flushLocked()
@@ -138,14 +136,14 @@ func (s *exchangeServer) flushLocked() {
 	}
 }
 
-// proof is a question to a majority of the placement group: does this replica still lead? See
+// proof is a check with a majority of the placement group that this replica still leads. See
 // sequencer.Machine.BeginProof.
 type proof struct {
 	group        *multiraft.Group // nil: no proof is needed
 	number, term uint64           // number 0: it has to be a ReadIndex
 }
 
-// proofLocked begins a proof if answers wait for one.
+// proofLocked starts a proof if responses wait for one.
 func (s *exchangeServer) proofLocked() (p proof) {
 	g := s.group.Load()
 	if g == nil || !s.wantsProofLocked() {
@@ -168,7 +166,7 @@ func (s *exchangeServer) beginReadIndex() (number uint64) {
 	return number
 }
 
-// wantsProofLocked reports whether answers are waiting for a proof that may begin now.
+// wantsProofLocked reports whether responses are waiting for a proof that may start now.
 func (s *exchangeServer) wantsProofLocked() bool {
 	ahead := s.mu.machine.ProofsAhead()
 	return s.mu.machine.WantsProof() || ahead > 0 && s.mu.proofs.Open(ahead)
@@ -179,8 +177,8 @@ func (s *exchangeServer) beginProofLocked() (number, term uint64) {
 	return s.mu.machine.BeginProof()
 }
 
-// proved handles the outcome of a proof. A failed proof is repeated as a ReadIndex. That also works while the
-// group's replicas change, and with nodes of an earlier release.
+// proved handles the outcome of a proof. A failed proof is retried as a ReadIndex, which also works during a
+// configuration change, and with nodes of an earlier release.
 func (s *exchangeServer) proved(p proof, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

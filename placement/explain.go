@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// report takes a node's report and returns what the directory lacks.
+// report stores a node's report. The reply tells the node what the leader still needs from it.
 func (s *Service) report(r *pontoonpb.NodeReport) (*pontoonpb.PlacementReply, error) {
 	if !s.leads() {
 		return nil, s.notLeader()
@@ -40,7 +40,7 @@ func (s *Service) report(r *pontoonpb.NodeReport) (*pontoonpb.PlacementReply, er
 	return reply, nil
 }
 
-// explain answers an operator's question about the plan.
+// explain serves an operator's query: what the planner would do, and why.
 func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
 	if !s.leads() {
 		return nil, s.notLeader()
@@ -97,7 +97,7 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	return out, nil
 }
 
-// suppose changes a snapshot as the command would that a query previews. It reports whether there is one.
+// suppose applies to a snapshot the command that a query previews. It reports whether the query has such a command.
 func (s *Service) suppose(c *balancer.Cluster, q *pontoonpb.PlanQuery) (bool, error) {
 	set := q.GetSuppose()
 	if len(set.GetOthers()) > 0 && balancer.NodeState(set.GetState()) < balancer.Leaving {
@@ -128,15 +128,15 @@ func (s *Service) suppose(c *balancer.Cluster, q *pontoonpb.PlanQuery) (bool, er
 	return isPreview(q), nil
 }
 
-// stuckMax bounds the replicas that stuck lists.
+// stuckMax limits the result of stuck.
 const stuckMax = 5
 
-// stuck lists replicas that some nodes would still have after all possible steps, and what they wait for.
+// stuck lists the replicas that the given nodes would still have at the end of a forecast, and what blocks their moves.
 func stuck(then *balancer.Cluster, nodes []ids.NodeID) (out []*pontoonpb.PlanStep) {
 	why := map[ids.RangeID]string{}
 	for _, r := range balancer.MakePlan(then).Refusals {
 		if r.Range == 0 && r.Scheduler != balancer.Decommission {
-			continue // the forecast itself omits the balance
+			continue // the forecast itself omits rebalancing
 		}
 		if why[r.Range] == "" {
 			why[r.Range] = r.Reason
@@ -161,7 +161,7 @@ func stepToProto(s balancer.Step) *pontoonpb.PlanStep {
 	}
 }
 
-// describeNodes adds the nodes, the jobs, and the steps under way.
+// describeNodes adds the nodes, the jobs and the steps in flight to a reply.
 func (s *Service) describeNodes(c *balancer.Cluster, out *pontoonpb.PlanReply) {
 	now := s.cfg.Clock.Now()
 	s.mu.Lock()

@@ -37,33 +37,34 @@ const (
 	// time doubles, up to recoverMax, if the node has recovered within recoverMax before.
 	recoverAfter = 30 * time.Second
 	recoverMax   = 10 * time.Minute
-	// steadyFor is how long a node must have been reporting when another one reports that it cannot reach it.
-	// Otherwise the node was probably down, and the link is fine.
+	// steadyFor is how long a node must have been sending reports before another node's failure to reach it counts as a
+	// broken link. Otherwise the node was probably down, and the link is fine.
 	steadyFor = 4 * time.Second
-	// observersMax bounds the nodes whose probes count. Otherwise a verdict would sort a sample for each pair of nodes.
+	// observersMax limits the nodes whose probes are used. Otherwise each evaluation would sort a sample for every pair
+	// of nodes.
 	observersMax = 31
 )
 
-// fitness has the verdicts on the live nodes.
+// fitness records which live nodes should not lead ranges, and why.
 type fitness struct {
-	slowness map[ids.NodeID]*slowness               // nil before the first verdict
-	broken   map[ids.NodeID][]*pontoonpb.LinkReport // replaced by each verdict, so overviews may keep it
+	slowness map[ids.NodeID]*slowness               // nil before the first evaluation
+	broken   map[ids.NodeID][]*pontoonpb.LinkReport // replaced by each evaluation, so overviews may keep it
 	unfit    map[ids.NodeID]string                  // see balancer.Node.Unfit
 	remote   map[ids.NodeID]bool                    // see remoteNodes
-	short    map[ids.NodeID]bool                    // of disk space
+	short    map[ids.NodeID]bool                    // nodes that are low on disk space
 }
 
 // slowness is the history of one node. Times are on the service's clock.
 type slowness struct {
 	why       string        // not empty while the node is slow
-	changing  bool          // the reports contradict the verdict
-	since     time.Duration // of changing
+	changing  bool          // recent reports contradict why
+	since     time.Duration // when changing became true
 	hold      time.Duration // how long recovery takes; 0: it was never slow
 	recovered time.Duration
 	best      time.Duration // the lowest response time; 0: unknown
 }
 
-// judgeNodes updates the verdicts from the newest reports.
+// judgeNodes reevaluates the fitness of all nodes from the newest reports.
 func (s *Service) judgeNodes() {
 	now := s.cfg.Clock.Now()
 	s.mu.Lock()
@@ -104,7 +105,7 @@ func (f *fitness) judgeSpace(freeMin float64, live map[ids.NodeID]*nodeReport) {
 	}
 }
 
-// remoteNodes returns the nodes that are labeled with a region in which no majority of the nodes is.
+// remoteNodes returns the nodes whose region label names a region with at most half of the nodes.
 func remoteNodes(nodes []catalog.Node) map[ids.NodeID]bool {
 	members, inRegion := 0, map[string]int{}
 	for _, n := range nodes {
@@ -159,7 +160,8 @@ func (f *fitness) judgeLinks(sequencer ids.NodeID, live map[ids.NodeID]*nodeRepo
 func (f *fitness) judgeSpeed(now time.Duration, live map[ids.NodeID]*nodeReport) {
 	after := slowAfter
 	if f.slowness == nil {
-		// The previous placement leader may have stepped down because it is slow, and its verdict is lost.
+		// The previous placement leader may have stepped down because it is slow. Its findings are lost, so do not
+		// wait.
 		f.slowness, after = map[ids.NodeID]*slowness{}, 0
 	}
 	maps.DeleteFunc(f.slowness, func(n ids.NodeID, s *slowness) bool {
@@ -241,8 +243,8 @@ func newMeasured[T time.Duration | float64](of map[ids.NodeID]T) measured[T] {
 	return m
 }
 
-// measure condenses the reports. A node's response time is the one that most other nodes observe, so neither
-// a slow observer nor a single slow link counts against it.
+// measure summarizes the reports. A node's response time is the one that most other nodes observe, so neither a slow
+// observer nor a single slow link counts against it.
 func measure(live map[ids.NodeID]*nodeReport) *measures {
 	observed := map[ids.NodeID][]time.Duration{}
 	response, sync := map[ids.NodeID]time.Duration{}, map[ids.NodeID]time.Duration{}
@@ -270,7 +272,7 @@ func measure(live map[ids.NodeID]*nodeReport) *measures {
 	return &measures{newMeasured(response), newMeasured(sync), newMeasured(cpus)}
 }
 
-// slow returns in what way a node exceeds the limits divided by strictness, or "" if it does not.
+// slow describes which limit a node exceeds, or returns "". The limits are divided by strictness.
 func (m *measures) slow(n ids.NodeID, strictness time.Duration) string {
 	margin := slowMargin
 	if m.cpus.of[n] >= max(busyCPUs, busyFactor*m.cpus.median) {
@@ -286,8 +288,8 @@ func (m *measures) slow(n ids.NodeID, strictness time.Duration) string {
 	return cmp.Or(describe("response time", m.response), describe("disk sync latency", m.sync))
 }
 
-// unreachableLeaders returns the live nodes that lead ranges and to which a node has no route. A report
-// that says so has just come, so links that have healed since the last verdict do not count.
+// unreachableLeaders returns the live nodes that lead ranges and to which the reporting node has no route. It uses the
+// report that has just arrived, so links that have healed since the last evaluation do not count.
 func (s *reports) unreachableLeaders(r *pontoonpb.NodeReport) (nodes []uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -302,7 +304,8 @@ func (s *reports) unreachableLeaders(r *pontoonpb.NodeReport) (nodes []uint64) {
 	return nodes
 }
 
-// avoidFor is how long a leaving or removed node is avoided after its last report. By then, calls to it fail unsent.
+// avoidFor is how long a leaving or removed node is avoided after its last report. By then, calls to it fail before
+// they are sent, and so can be retried safely.
 const avoidFor = time.Minute
 
 // evicted returns the unfit, leaving and removed nodes that have lost all their leaders. Other nodes stop routing

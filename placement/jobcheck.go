@@ -13,10 +13,11 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// jobsMax bounds the jobs of a cluster, pins included.
+// jobsMax limits the jobs of a cluster, including pins.
 const jobsMax = 10_000
 
-// checkJob says why a job is refused, or what would undo it. A command and its preview both ask, so they fail alike.
+// checkJob returns an error if a job is rejected, and otherwise what would later undo its result. A command and its
+// preview both call it, so they fail alike.
 func (s *Service) checkJob(j catalog.Job) (*pontoonpb.PlanReply, error) {
 	if !s.leads() {
 		return nil, s.notLeader()
@@ -41,7 +42,8 @@ func refused(format string, args ...any) error {
 	return status.Errorf(codes.FailedPrecondition, "pontoon: "+format, args...)
 }
 
-// checkJob returns an error if a job cannot be carried out, and otherwise the reason why it would not last, if any.
+// checkJob returns an error if a job cannot be executed. Otherwise it returns why the planner would undo its result, or
+// "".
 func checkJob(c *balancer.Cluster, j catalog.Job) (undone string, err error) {
 	if j.Kind == catalog.JobScatter || j.Kind == catalog.JobKeepSplit {
 		return "", nil

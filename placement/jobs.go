@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// byOperator stands for the scheduler in the steps of jobs.
+// byOperator is the scheduler name in the steps of operators' jobs.
 const byOperator = "operator"
 
 // jobSteps returns the next steps of the operators' jobs. Their ranges are marked busy for the plan that
@@ -70,12 +70,12 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 	return steps
 }
 
-// losesVoter reports whether a range has a voter that repair or a decommission is to replace.
+// losesVoter reports whether a range has a voter that a repair or a decommission is going to replace.
 func losesVoter(c *balancer.Cluster, r *balancer.Range) bool {
 	return slices.ContainsFunc(r.Desc.Replicas, func(d ids.ReplicaDesc) bool { return !d.Learner && !c.Lasting(d.Node) })
 }
 
-// claim keeps the planner away from a range that a job is changing.
+// claim marks a range as busy, so that the planner leaves it alone while a job changes it.
 func claim(r *balancer.Range) {
 	if r.Pinned = true; r.Busy == "" {
 		r.Busy = "an operator moves it"
@@ -169,8 +169,8 @@ func align(c *balancer.Cluster, left, right *balancer.Range) (*balancer.Plan, er
 	return plan, nil
 }
 
-// scatter balances some ranges as if the cluster had no others, which spreads them evenly. last is its previous plan,
-// or nil. It claims the ranges unless it is done.
+// scatter spreads the given ranges evenly, by balancing them as if the cluster had no others. last is its previous
+// plan, or nil. It marks the ranges as busy unless it is done.
 func scatter(c *balancer.Cluster, ranges []*balancer.Range, last *balancer.Plan) (plan *balancer.Plan, done bool) {
 	var moves map[ids.RangeID]*balancer.Move
 	if last != nil {
@@ -203,7 +203,7 @@ func planAlone(c *balancer.Cluster, ranges []*balancer.Range, moves map[ids.Rang
 	return balancer.MakePlan(&part)
 }
 
-// countPending adds to scatter jobs how many ranges they have yet to move.
+// countPending fills in, for each scatter job, how many ranges it has yet to move.
 func (s *reports) countPending(jobs []*pontoonpb.JobRecord) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -244,8 +244,7 @@ func votersOf(d *ids.Descriptor) (nodes []ids.NodeID) {
 	return nodes
 }
 
-// moveStep returns the next step of a move, given the descriptor. If there is no next step, over is the
-// reason.
+// moveStep returns the next step of a move, based on the range's descriptor. If the move has ended, over is the reason.
 func moveStep(c *balancer.Cluster, r *balancer.Range, j catalog.Job) (step *balancer.Step, over string) {
 	at, there := r.Desc.On(j.To)
 	_, still := r.Desc.On(j.From)
@@ -259,7 +258,7 @@ func moveStep(c *balancer.Cluster, r *balancer.Range, j catalog.Job) (step *bala
 		return &balancer.Step{Kind: balancer.AddLearner, Node: j.To, Reason: reason}, ""
 	case slices.ContainsFunc(r.Desc.Replicas, func(d ids.ReplicaDesc) bool { return d.Leaving }):
 		return nil, ""
-	case there && !at.Learner && r.Desc.Voters() > 2: // if it has one voter, both vote for a while
+	case there && !at.Learner && r.Desc.Voters() > 2: // a range with one voter keeps both the old and the new one for a while
 		return nil, "the node now has another replica of the range"
 	case r.Leader == j.From && !at.Learner:
 		return &balancer.Step{Kind: balancer.TransferLeader, Node: j.To, Reason: reason}, ""

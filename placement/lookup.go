@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// pageBytes bounds the spans of a directory query and the descriptors of its reply. Exchanges with the
-// sequencer share the connection, and must not queue behind a large message.
+// pageBytes limits the spans of a directory query and the descriptors of its reply. Exchanges with the sequencer share
+// the connection, and must not queue behind a large message.
 const pageBytes = 256 << 10
 
 // Directory returns the ranges that the placement group knows, by id. They are hints: a newer generation
@@ -85,7 +85,7 @@ func (p *page) add(d *ids.Descriptor) {
 
 func (p *page) full() bool { return p.size >= pageBytes }
 
-// queryRanges answers the part of a query that concerns the directory.
+// queryRanges serves the part of a query that concerns the directory.
 func queryRanges(dir *directory.Directory, q *pontoonpb.BookQuery, reply *pontoonpb.PlacementReply) {
 	p := page{reply: reply}
 	if q.GetRanges() {

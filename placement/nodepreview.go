@@ -11,7 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// relabeled returns a node as a change of its labels would leave it.
+// relabeled returns a node's record with a change of its labels applied.
 func (s *Service) relabeled(set *pontoonpb.SetNodeState) (catalog.Node, error) {
 	if !s.leads() { // a follower may not know yet that the upgrade is finished
 		return catalog.Node{}, s.notLeader()
@@ -21,7 +21,7 @@ func (s *Service) relabeled(set *pontoonpb.SetNodeState) (catalog.Node, error) {
 	return s.mu.catalog.Relabeled(ids.NodeID(set.GetNode()), set.GetLabels())
 }
 
-// previewLabels says what other labels of a node would change.
+// previewLabels reports the effects that a change of a node's labels would have.
 func (s *Service) previewLabels(set *pontoonpb.SetNodeState) (*pontoonpb.PlanReply, error) {
 	n, err := s.relabeled(set)
 	if err != nil {
@@ -45,7 +45,7 @@ func (s *Service) previewLabels(set *pontoonpb.SetNodeState) (*pontoonpb.PlanRep
 	}, nil
 }
 
-// copiesUntil returns the number of replicas that a cluster has to copy to become its forecast.
+// copiesUntil returns how many replicas must be copied to get from the snapshot now to the forecast then.
 func copiesUntil(then, now *balancer.Cluster) (copies int) {
 	for i := range then.Ranges {
 		copies += overview.VotersBeyond(then.Ranges[i].Desc, now.Ranges[i].Desc)

@@ -17,33 +17,33 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// seen is what the placement leader remembers for overviews. They are made from memory: the ranges are
-// those of the last plan, and only the nodes are looked at again.
+// seen is the placement leader's in-memory state for overviews. An overview reuses the ranges of the last plan, and
+// reads only the nodes again.
 type seen struct {
 	cluster *balancer.Cluster              // of the last plan; nil: none was made
-	begun   map[ids.RangeID]overview.Doing // steps that added a replica; For is when
-	leaving map[ids.NodeID]leaving         // since the leader has seen it
-	// leaderless and behind have since when ranges have had no leader, or a replica that is behind. The
-	// maps are replaced, never changed.
+	begun   map[ids.RangeID]overview.Doing // steps that added a replica; For is the start time
+	leaving map[ids.NodeID]leaving         // the nodes that are leaving, as first seen by this leader
+	// leaderless and behind record since when a range has had no leader, or a lagging replica. The maps are replaced,
+	// never modified.
 	leaderless, behind map[ids.RangeID]time.Duration
 	history            *overview.History
 	work               balancer.Work      // what remained after the last plan
-	done               overview.Done      // until the last plan
-	events             []*pontoonpb.Event // of the last days, the oldest first
-	unsaved            bool               // events has some that the catalog lacks
-	saved              time.Duration      // when it was last given some
+	done               overview.Done      // what was completed up to the last plan
+	events             []*pontoonpb.Event // of the last few days, oldest first
+	unsaved            bool               // some events are not in the catalog yet
+	saved              time.Duration      // when events were last written to the catalog
 }
 
-// leaving is what a leaving node had at first.
+// leaving is what a node held when it began to leave, for reporting its progress.
 type leaving struct {
 	at       time.Duration
 	replicas int
 }
 
-// saveEvery is the least time between two writes of events.
+// saveEvery is the minimum interval between two writes of events.
 const saveEvery = 2 * time.Second
 
-// executed remembers why a range gets a replica.
+// executed records a step that adds a replica, so that overviews can show its reason.
 func (s *reports) executed(began time.Duration, step balancer.Step) {
 	if step.Kind != balancer.AddLearner {
 		return
@@ -56,7 +56,7 @@ func (s *reports) executed(began time.Duration, step balancer.Step) {
 	s.seen.begun[step.Range] = overview.Doing{Step: step, For: began}
 }
 
-// look keeps a plan and its cluster for overviews, and writes down what has happened since the last one.
+// look stores a plan and its snapshot for overviews, and records the events since the previous plan.
 func (s *Service) look(c *balancer.Cluster, plan *balancer.Plan, work balancer.Work) {
 	st := &s.reports
 	st.mu.Lock()
@@ -99,8 +99,8 @@ func (s *Service) look(c *balancer.Cluster, plan *balancer.Plan, work balancer.W
 	})
 }
 
-// addEvents adds events. It returns the value of the setting to write down, or nil if there is nothing new or
-// the last write was a moment ago.
+// addEvents appends events. It returns the setting value to persist, or nil if nothing is new or the last write was
+// less than saveEvery ago.
 func (s *reports) addEvents(at time.Duration, now time.Time, news []*pontoonpb.Event) []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,7 +118,7 @@ func (s *reports) addEvents(at time.Duration, now time.Time, news []*pontoonpb.E
 	return value
 }
 
-// followLeaving notes what leaving nodes had at first. reports.mu must be held.
+// followLeaving records what each leaving node held when it began to leave. reports.mu must be held.
 func (v *seen) followLeaving(c *balancer.Cluster) {
 	now := map[ids.NodeID]leaving{}
 	for i := range c.Nodes {
@@ -137,7 +137,7 @@ func (v *seen) followLeaving(c *balancer.Cluster) {
 	v.leaving = now
 }
 
-// followRanges notes since when ranges have no leader, or a replica that is behind. reports.mu must be held.
+// followRanges updates leaderless and behind. reports.mu must be held.
 func (v *seen) followRanges(c *balancer.Cluster) {
 	live := map[ids.NodeID]bool{}
 	for i := range c.Nodes {
@@ -170,10 +170,10 @@ func b2i(b bool) int {
 	return 0
 }
 
-// known returns what this replica knows of the cluster. If it does not lead placement, it has no reports.
+// known returns this replica's view of the cluster. Only the placement leader's view includes the nodes' reports.
 func (s *Service) known() *overview.State { return s.knownAs(false) }
 
-// changesVoters reports whether some range may have other voters by now than in the snapshot of a plan.
+// changesVoters reports whether the voters of some range may have changed since a plan's snapshot was taken.
 func changesVoters(c *balancer.Cluster, plan *balancer.Plan) bool {
 	changes := func(s balancer.Step) bool { return s.Kind == balancer.Promote || s.Kind == balancer.RemoveReplica }
 	for i := range c.Ranges {
@@ -253,7 +253,7 @@ func (s *Service) fillState(out *overview.State, nodes []catalog.Node) {
 	out.Events = st.seen.events[:len(st.seen.events):len(st.seen.events)]
 }
 
-// stateAlone completes a state that has nothing but this replica's catalog, and which nodes this one hears.
+// stateAlone completes a state without reports, from this replica's catalog and the nodes that this node can reach.
 func (s *Service) stateAlone(out *overview.State, nodes []catalog.Node) {
 	for _, n := range nodes {
 		live := n.ID == s.cfg.Node || s.cfg.Transport != nil && s.cfg.Transport.Alive(n.ID)
@@ -266,8 +266,8 @@ func (s *Service) stateAlone(out *overview.State, nodes []catalog.Node) {
 	out.Events = overview.Events(out.Settings[overview.EventsSetting])
 }
 
-// Alone returns what this replica knows of the cluster without a leader. ok is false if there is no
-// replica here.
+// Alone returns this replica's view of the cluster, for use when there is no placement leader. ok is false if this node
+// has no replica.
 func (s *Service) Alone() (_ *overview.State, ok bool) {
 	if !s.Present() {
 		return nil, false
@@ -281,7 +281,7 @@ func (s *reports) history() *overview.History {
 	return s.seen.history
 }
 
-// show answers the calls for an overview and for lists of ranges. ok is false for other calls.
+// show serves the calls for an overview and for lists of ranges. ok is false for other calls.
 func (s *Service) show(c *pontoonpb.PlacementCall) (shown []byte, ok bool, err error) {
 	var (
 		out proto.Message
@@ -310,8 +310,8 @@ func (s *Service) show(c *pontoonpb.PlacementCall) (shown []byte, ok bool, err e
 	return shown, true, err
 }
 
-// putInWords adds to a plan what its steps do in words, the replicas that get their data, the progress,
-// and what a supposed state would change.
+// putInWords adds the human-readable parts to a plan reply: descriptions of its steps, the replicas that are receiving
+// data, the progress, and the effects of a previewed change.
 func (s *Service) putInWords(q *pontoonpb.PlanQuery, out *pontoonpb.PlanReply) {
 	state := s.known()
 	for _, steps := range [][]*pontoonpb.PlanStep{out.Steps, out.UnderWay} {

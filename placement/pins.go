@@ -18,8 +18,8 @@ import (
 // so it outlasts the placement leader, and operators can list and cancel it. Whatever protects data overrides a pin:
 // repair, drain, decommission, a lack of disk space, the spread across failure domains and placement rules.
 
-// returnAfter is how long a pinned leadership stays on another node. Its own may have given it up for a reason that
-// placement does not know yet.
+// returnAfter is how long a pinned leadership may stay on another node. The pinned node may have given it up for a
+// reason that placement does not know yet.
 const returnAfter = 10 * time.Second
 
 // rangesIn returns the ranges of a snapshot that overlap a span, and the range that starts at its end or nil.
@@ -70,7 +70,7 @@ func shortOfSpace(c *balancer.Cluster, n *balancer.Node) bool {
 	return n != nil && n.ShortOfSpace(c.Settings.Effective().FreeMin)
 }
 
-// whyNotLead returns what overrides a pin of a range's leader on a live node, or "".
+// whyNotLead returns why a live node must not lead a range even if the leader is pinned to it, or "".
 func whyNotLead(c *balancer.Cluster, r *balancer.Range, n *balancer.Node) string {
 	rule := c.Settings.Rules.Of(r.Desc)
 	preferred := func(id ids.NodeID) bool {

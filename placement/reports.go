@@ -17,22 +17,22 @@ import (
 type reports struct {
 	// mu may be locked while Service.mu is held, and never the other way around.
 	mu     sync.Mutex
-	since  time.Duration                // guarded by mu: begin of this leadership; 0: not known yet
+	since  time.Duration                // guarded by mu: start of this leadership; 0: not known yet
 	nodes  map[ids.NodeID]*nodeReport   // guarded by mu
 	met    map[ids.NodeID]met           // guarded by mu: nodes that have not reported yet
 	ranges map[ids.RangeID]*rangeReport // guarded by mu
-	doing  map[ids.RangeID]*doing       // guarded by mu: steps under way
+	doing  map[ids.RangeID]*doing       // guarded by mu: steps in flight
 	marks  map[ids.RangeID]mark         // guarded by mu: when placement last changed a range
 	plan   *balancer.Plan               // guarded by mu: the newest
-	calm   time.Duration                // guarded by mu: until then planHurry is not used
+	calm   time.Duration                // guarded by mu: planHurry is not used before this time
 	quotas quotas                       // guarded by mu
 	seen   seen                         // guarded by mu
 
 	led map[ids.NodeID]map[ids.RangeID]*rangeReport // guarded by mu: ranges by leader, see setLeaderLocked
 
-	started map[ids.NodeID]release // guarded by mu: by the nodes' registrations
+	started map[ids.NodeID]release // guarded by mu: the release that each node has registered with
 
-	awaited time.Duration // guarded by mu: until then a caller waits for a member's replicas
+	awaited time.Duration // guarded by mu: until this time, a caller waits for a member's replicas
 
 	ended outcomes // guarded by mu
 
@@ -42,20 +42,20 @@ type reports struct {
 	zone    balancer.ZoneWatch
 }
 
-// nodeReport is the newest report of a node, and when it came.
+// nodeReport is the newest report of a node, and when it arrived.
 type nodeReport struct {
 	report *pontoonpb.NodeReport
 	heard  time.Duration
-	steady time.Duration // since when the node has reported without falling silent
+	steady time.Duration // since when the node has reported without a gap
 }
 
-// met is when this leader first saw a node with this disk. Before a node's first start its disk is 0.
+// met records when this leader first saw a node with this disk ID. The ID is 0 before the node's first start.
 type met struct {
 	disk uint64
 	at   time.Duration
 }
 
-// rangeReport is what the leader of a range has reported last.
+// rangeReport is the last report from the leader of a range.
 type rangeReport struct {
 	report *pontoonpb.RangeReport
 	leader ids.NodeID
@@ -83,7 +83,7 @@ type doing struct {
 	at   time.Duration
 }
 
-// forget clears everything, for a replica that has begun to lead.
+// forget clears all state when this replica becomes the leader.
 func (s *reports) forget() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -97,8 +97,8 @@ func (s *reports) forget() {
 	s.seen, s.scatters = seen{history: &overview.History{}}, nil
 }
 
-// heardLocked returns when a node reported last. If it has not yet, that is when this leader learned of it: a
-// node that has just joined was not silent before. mu must be held.
+// heardLocked returns when a node last reported. If it never has, it returns when this leader learned of the node, so
+// that one that has just joined does not count as unreachable. mu must be held.
 func (s *reports) heardLocked(now time.Duration, n catalog.Node) time.Duration {
 	if r := s.nodes[n.ID]; r != nil {
 		return r.heard
@@ -110,14 +110,14 @@ func (s *reports) heardLocked(now time.Duration, n catalog.Node) time.Duration {
 	if !known || first.disk != n.DiskID {
 		first = met{n.DiskID, now}
 		if !known && now-s.since <= 2*warmUpTime {
-			first.at = s.since // it was there before
+			first.at = s.since // the node predates this leadership
 		}
 		s.met[n.ID] = first
 	}
 	return first.at
 }
 
-// take stores a report. It returns whether the next one has to be complete.
+// take stores a report. It returns whether the node's next report must be a full one.
 func (s *reports) take(now time.Duration, r *pontoonpb.NodeReport) (whole bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -147,7 +147,7 @@ func (s *reports) take(now time.Duration, r *pontoonpb.NodeReport) (whole bool) 
 			continue // the node was deposed and does not know it yet; a term has one leader
 		}
 		if rr.GetUnmeasured() && rr.GetGeneration() == st.report.GetGeneration() {
-			rr.Bytes = max(rr.Bytes, st.report.GetBytes()) // the previous leader knew better
+			rr.Bytes = max(rr.Bytes, st.report.GetBytes()) // the previous leader had a better estimate
 		}
 		previous := st.report
 		if st.report = rr; st.leader != node {

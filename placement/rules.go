@@ -9,7 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// checkRule returns why a change of a placement rule is refused, or nil.
+// checkRule returns an error if a change of a placement rule is rejected.
 func (s *Service) checkRule(set *pontoonpb.SettingRecord) error {
 	if !s.leads() { // a follower may not know yet that the upgrade is finished
 		return s.notLeader()

@@ -23,10 +23,10 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// defaultLease is D if none is configured: an election timeout.
+// defaultLease is the default of Config.LeaseDuration, called D in comments. It equals the election timeout.
 const defaultLease = time.Second
 
-// proposalsMax bounds the calls that wait to be proposed.
+// proposalsMax limits the calls that wait to be proposed.
 const proposalsMax = 1024
 
 // Service is one replica of the placement group: the catalog and, while it leads, the sequencer.
@@ -51,11 +51,11 @@ type Service struct {
 		leader    ids.NodeID // of the group, as far as known; 0 if unknown
 		voters    []ids.ReplicaDesc
 		proposals []proposal
-		releasing bool          // set by Release: no lease is taken any more
+		releasing bool          // set by Release: the sequencer never takes a lease again
 		handing   bool          // the leadership is being transferred: no lease is taken meanwhile
 		keepUntil time.Duration // no transfer before this time, because the last one failed
 		holds     map[uint64]holdWatch
-		logged    uint64 // the newest epoch whose beginning was logged
+		logged    uint64 // the newest epoch whose start was logged
 		closed    bool
 	}
 	reports  reports
@@ -70,7 +70,7 @@ type Service struct {
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
 	done   sync.WaitGroup
-	steps  sync.WaitGroup // steps of the balance under way
+	steps  sync.WaitGroup // rebalancing steps in flight
 }
 
 // proposal is a command from a caller that waits to be proposed, or a change of the group's own replicas.
@@ -83,7 +83,7 @@ type proposal struct {
 // waiter waits for a log entry to be applied.
 type waiter struct {
 	term     uint64
-	replicas bool // the entry should be a change of replicas
+	replicas bool // the entry is expected to be a configuration change
 	done     func(catalog.Result)
 }
 
@@ -118,9 +118,8 @@ func InitEngine(e *storage.Engine, s storage.RangeState, b Bootstrap) error {
 	return batch.Commit(true)
 }
 
-// New loads the catalog and returns the service. Start starts it. New also installs the handlers of the
-// placement's methods. Without a replica on the engine, the service refers callers to other nodes, until the
-// group creates a replica here (Accept).
+// New loads the catalog and registers the placement methods with the transport. The service does nothing until Start.
+// If the engine has no replica, the service redirects callers to other nodes until the group creates one here (Accept).
 func New(cfg Config) (*Service, error) {
 	if cfg.Node == 0 || cfg.Engine == nil || cfg.Clock == nil {
 		return nil, errors.New("placement: Config needs Node, Engine and Clock")
@@ -173,7 +172,7 @@ func (s *Service) load() error {
 	return nil
 }
 
-// replaceLocked installs a catalog that was read from the engine again.
+// replaceLocked installs a catalog that was reloaded from the engine.
 func (s *Service) replaceLocked(k *catalog.Catalog, voters []ids.ReplicaDesc) {
 	s.mu.catalog = k
 	s.setVotersLocked(voters)
@@ -198,7 +197,7 @@ func (s *Service) Accept(st storage.RangeState) (multiraft.StateMachine, error) 
 	return s.StateMachine(), nil
 }
 
-// Removed ends the service's replica after its group has removed it. remove stops the group on this node.
+// Removed deletes this node's replica after its group has removed it. remove stops the group on this node.
 func (s *Service) Removed(replica ids.ReplicaID, remove func() error) {
 	s.mu.Lock()
 	g := s.seq.group.Load()
@@ -228,11 +227,11 @@ func (s *Service) Removed(replica ids.ReplicaID, remove func() error) {
 	}()
 }
 
-// abandon ends everything that a replica did as a leader, after its group has stopped.
+// abandon clears a replica's leader state after its group has stopped.
 func (s *Service) abandon() {
 	s.mu.Lock()
 	if s.mu.leading {
-		s.mu.leading, s.mu.leader = false, 0 // a leader must not name itself any longer
+		s.mu.leading, s.mu.leader = false, 0 // it must stop redirecting callers to itself
 	}
 	s.seq.changed(false, 0, s.mu.leader)
 	pending := s.mu.proposals
@@ -333,9 +332,9 @@ func (s *Service) Close() error {
 	return nil
 }
 
-// Release is for a node that shuts down. If it is the sequencer, the sequencer stops and writes down its
-// counter, so that no revision is skipped. When that is committed, Release transfers the group's leadership
-// to another live node and returns. After Release, this node takes no sequencer lease any more.
+// Release prepares for a shutdown. If this node is the sequencer, it stops and persists its counter, so that no
+// revision is skipped. Once that is committed, Release transfers the group's leadership to another live node and
+// returns. This node never becomes the sequencer again.
 func (s *Service) Release(ctx context.Context) error {
 	s.mu.Lock()
 	s.mu.releasing = true
@@ -409,9 +408,8 @@ func (s *Service) ChangeReplicas(ctx context.Context, op *pontoonpb.ChangeReplic
 	}
 }
 
-// TransferTo transfers the group's leadership, and with it the sequencer, to another node. The sequencer
-// first stops and writes down its counter. So no revision is skipped, and the next sequencer need not wait
-// for the lease to end.
+// TransferTo transfers the group's leadership, and with it the sequencer, to another node. The sequencer first stops
+// and persists its counter. So no revision is skipped, and the next sequencer need not wait for the lease to expire.
 func (s *Service) TransferTo(ctx context.Context, to ids.NodeID) error {
 	s.mu.Lock()
 	g := s.seq.group.Load()
@@ -444,8 +442,8 @@ func (s *Service) TransferTo(ctx context.Context, to ids.NodeID) error {
 	return status.Errorf(codes.Unavailable, "pontoon: failed to transfer leadership of the placement group to node %v", to)
 }
 
-// keepFor is how many D the leadership stays after a failed transfer. Each transfer costs one D without a
-// sequencer.
+// keepFor is the pause after a failed transfer, in lease durations. Each attempt leaves the cluster without a sequencer
+// for one lease duration.
 const keepFor = 10
 
 // stopSequencer ends the epoch of this node's sequencer cleanly. stopped is false if this node is not the
@@ -490,7 +488,7 @@ func (s *Service) notLeader() error {
 	defer s.mu.Unlock()
 	e := &ids.NotLeaderError{Range: ids.PlacementRange, Leader: s.mu.leader}
 	if s.mu.leading {
-		e.Leader = 0 // this node leads, but cannot take the command now
+		e.Leader = 0 // this node leads, but cannot accept the command now
 	}
 	return e
 }

@@ -32,8 +32,7 @@ var errNotNow = status.Error(
 
 var errNoEffect = status.Error(codes.InvalidArgument, "pontoon: failed to encode the placement command")
 
-// Process proposes the commands of the sequencer and of callers. It also begins the ReadIndex that answers
-// wait for.
+// Process proposes the commands of the sequencer and of callers. It also starts a ReadIndex if responses wait for one.
 func (s stateMachine) Process(g *multiraft.Group) bool {
 	s.mu.Lock()
 	now := s.cfg.Clock.Now() // before anything is proposed: a lease runs from this time
@@ -115,7 +114,7 @@ func (s stateMachine) proposeReplicas(g *multiraft.Group, p proposal) {
 	s.waiters[index] = waiter{term: s.term, replicas: true, done: p.done}
 }
 
-// ReadState releases the answers that were computed before the ReadIndex began.
+// ReadState releases the responses that were computed before the ReadIndex began.
 func (s stateMachine) ReadState(_ *multiraft.Group, r multiraft.ReadState) {
 	n, err := strconv.ParseUint(r.Context, 10, 64)
 	if err != nil {
@@ -237,8 +236,8 @@ func (s stateMachine) Apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 	return nil
 }
 
-// noteServingLocked logs the beginning of an epoch. It reports whether the sequencer has a command to propose before
-// the next tick: a higher ceiling, or a new leader's lease.
+// noteServingLocked logs the start of an epoch. It reports whether the sequencer has a command to propose before the
+// next tick: a higher ceiling, or a new leader's lease.
 func (s stateMachine) noteServingLocked() (again bool) {
 	var epoch uint64
 	var counter ids.Revision
@@ -307,8 +306,8 @@ func (s stateMachine) applyLocked(
 	return res, nil
 }
 
-// Restored handles an ingested snapshot. It reads the catalog again, and the lease of another holder counts
-// as seen now.
+// Restored reloads the catalog after a snapshot was ingested. Another node's lease is treated as if it had just been
+// renewed.
 func (s stateMachine) Restored(g *multiraft.Group, st storage.RangeState) error {
 	b, err := loadCatalog(s.cfg.Engine)
 	if err != nil {
@@ -326,6 +325,6 @@ func (s stateMachine) Restored(g *multiraft.Group, st storage.RangeState) error 
 	return nil
 }
 
-// Idle returns false. The sequencer's lease is renewed all the time, and a failover of this group must not
-// begin asleep.
+// Idle returns false, so the group never sleeps. The sequencer's lease is renewed continuously, and a failover must not
+// wait for the group to wake up.
 func (s stateMachine) Idle() bool { return false }

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// stepTimeout bounds the time of one step.
+	// stepTimeout limits the duration of one step.
 	stepTimeout = 15 * time.Second
 	// describedWithin is how long the directory may take to show the result of a step.
 	describedWithin = 2 * time.Second
@@ -26,7 +26,7 @@ type outcomes struct {
 	failed map[ids.RangeID]bool
 }
 
-// expire is called with each plan.
+// expire forgets failures and old results. It is called for each plan.
 func (o *outcomes) expire(now time.Duration) {
 	maps.DeleteFunc(o.done, func(_ ids.RangeID, d *doing) bool { return now-d.at >= describedWithin })
 	clear(o.failed)

@@ -26,9 +26,9 @@ type Past struct {
 	Base       bool
 }
 
-// historyView pins the state of a local replica that fits p, and checks that it has all versions above
-// p.From. Everything that is applied before the pin is in the view. A span or history that is still there
-// after the pin was there at the pin, because both only get worse.
+// historyView pins the state of a local replica that fits p, and checks that it has all versions above p.From.
+// Everything applied before the pin is in the view. Checking the span and the history after the pin is enough, because
+// the replica does not regain what it has lost.
 func (h *Host) historyView(ctx context.Context, r *Replica, p *Past) (*storage.View, error) {
 	if r == nil {
 		return nil, &ids.WrongRangeError{Range: p.Range}
@@ -74,7 +74,7 @@ func (h *Host) Versions(ctx context.Context, p Past, fn func(*Event) bool) error
 	var last []byte // keys with many versions share their bytes
 	var gaveUp error
 	each := func(key []byte, v *storage.Version) bool {
-		if gaveUp = ctx.Err(); gaveUp != nil && !v.Replaced { // readers go on between two revisions
+		if gaveUp = ctx.Err(); gaveUp != nil && !v.Replaced { // stop only between two revisions, where a reader can resume
 			return false
 		}
 		if last == nil || !bytes.Equal(last, key) {
@@ -125,7 +125,7 @@ func (h *Host) Previous(ctx context.Context, id ids.RangeID, key []byte, rev ids
 	return &Event{Key: key, Rev: v.Mod, Op: v.Op, Create: v.Create, Version: v.Version, Lease: v.Lease, Value: v.Value}, nil
 }
 
-// The bounds of recentWrites. With more changes than that, a scan costs little per event.
+// The limits of recentWrites. With more changes than that, a scan costs little per event.
 const (
 	recentWritesMax   = 256
 	recentKeyBytesMax = 256
@@ -148,7 +148,7 @@ type recentWrite struct {
 	rev ids.Revision
 }
 
-// skipTo records that versions up to a revision may exist without being listed.
+// skipTo records that versions up to a revision may be missing from the list.
 func (w *recentWrites) skipTo(rev ids.Revision) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -26,9 +26,8 @@ import (
 // Config configures a Host.
 type Config struct {
 	Node ids.NodeID
-	// Retention limits how long compacted history stays on disk for reads that began before the compaction,
-	// and for watchers that are behind (default 5 min). Without such readers it goes earlier; see
-	// Deps.OldestRead.
+	// Retention limits how long compacted history stays on disk for reads that began before the compaction, and for
+	// lagging watchers (default 5 min). Without such readers it is removed earlier; see Deps.OldestRead.
 	Retention time.Duration
 	Logger    *zap.Logger
 }
@@ -46,19 +45,19 @@ type Deps struct {
 	Quotas       *quota.Table   // nil: there are none
 	Memory       *budget.Broker // for large responses of writes; nil: no limit
 	Heat         *heat.Sampler  // gets the keys of some requests; may be nil
-	// Full reports whether a node is full. Then history goes as soon as a compaction allows it. Nil: never.
+	// Full reports whether a node's disk is full. History is then removed as soon as a compaction allows it. Nil:
+	// never.
 	Full func() bool
 	// OldestRead returns the least revision that a reader on any node still needs, or 0 if that is unknown.
 	// Nil: always unknown.
 	OldestRead func(context.Context) ids.Revision
-	// Led, if set, is called when the leader of a range with a replica here has changed. It must not block.
+	// Led, if set, is called when a range with a local replica has a new leader. It must not block.
 	Led func(Led)
-	// Changed, if set, is called when ranges with replicas here have other descriptors, or when new ranges
-	// were created. leads says that this node's replica led the change. It must not block.
+	// Changed, if set, is called when the descriptors of local replicas have changed, or when new ranges were created.
+	// leads means that the local replica led the change. It must not block.
 	Changed func(leads bool, ds ...*ids.Descriptor)
-	// Frozen, if set, is called for a range with a replica here that has waited too long for the outcome of a
-	// merge. The call is repeated. The callee finds out the outcome, then has the range thawed or calls
-	// Absorbed. It must not block.
+	// Frozen, if set, is called repeatedly for a local replica that has waited too long for the outcome of a merge. The
+	// callee looks up the outcome, and then thaws the range or calls Absorbed. It must not block.
 	Frozen func(d *ids.Descriptor)
 	// Doomed, if set, reports whether a recovery still has to rebuild a range. Until then its replicas
 	// apply their logs, but take no requests as leaders. It is called for every request, and must not block.
@@ -203,10 +202,10 @@ func (h *Host) Close() error {
 	return nil
 }
 
-// now is the time that the pipelines of the node go by.
+// now returns the time on the pipelines' clock, which tests replace.
 func (h *Host) now() time.Time { return h.pipelines.Now() }
 
-// Request is one request for the leader of a range: one that mutates, a Txn that may turn out not to, or a
+// Request is a request for the leader of a range: a write, a Txn (which may turn out to be read-only), or an internal
 // step.
 type Request struct {
 	Range      ids.RangeID
@@ -220,15 +219,13 @@ type Request struct {
 	//   - a step of leases in ranges of the system space: GrantLeaseRequest, RegisterSpanRequest, LeaseBatchRequest,
 	//     MarkLeaseRequest, DropLeaseRequest, RenewLeasesRequest, LookupLeaseRequest, ListLeasesRequest,
 	//     LeaseTimersRequest;
-	//   - a change of the range itself (see isChange), or a CheckRequest. Both are answered by a ChangeReply.
+	//   - a change of the range itself (see isChange), or a CheckRequest. Both get a ChangeReply.
 	//
-	// A step is answered by the reply of its name.
+	// A step's response is the message of the same name that ends in Reply.
 	Op proto.Message
-	// Remote says that the answer goes to another node, so that it may not be larger than
-	// transport.MaxPayload.
+	// Remote means that the response goes to another node, and so is limited to transport.MaxPayload.
 	Remote bool
-	// Auth is the version of users and roles by which the request was permitted, for kinds with
-	// request.Kind.Permitted.
+	// Auth is the version of users and roles that authorized the request, for kinds with request.Kind.Permitted.
 	Auth uint64
 }
 
@@ -329,8 +326,8 @@ func (h *Host) Read(
 	if err != nil {
 		return eval.Part{}, err
 	}
-	// The result is right only if the replica was still there, with this much history, when the view was
-	// pinned. Both only get worse, so that a check afterwards is enough.
+	// The result is valid only if the replica still had the span and this much history when the view was pinned. It
+	// never regains either, so checking afterwards is enough.
 	s = r.shared.Load()
 	switch {
 	case s.gone || !s.desc.Span.Covers(span):
@@ -345,7 +342,7 @@ func (h *Host) Read(
 	}
 	if counter != nil {
 		if counter.Oldest() < s.gcFloor {
-			return h.Read(ctx, id, span, at, q) // history that the count has used went meanwhile
+			return h.Read(ctx, id, span, at, q) // the count used history that was removed meanwhile
 		}
 		if !r.quarantined.Load() {
 			counter.Keep()
@@ -369,8 +366,8 @@ func (r *Replica) wrongRangeShared() error {
 	return &ids.WrongRangeError{Range: r.id, Descriptors: []*ids.Descriptor{r.shared.Load().desc}}
 }
 
-// Transfer asks the leader of a range to hand the leadership to the replica on another node, once no batch is
-// under way. Requests wait meanwhile. The transfer is given up after a second.
+// Transfer asks the leader of a range to transfer the leadership to the replica on another node, once no batch is in
+// flight. Requests wait meanwhile. The transfer times out after a second.
 func (h *Host) Transfer(id ids.RangeID, to ids.NodeID) {
 	r := h.replicas.Get(id)
 	if r == nil {

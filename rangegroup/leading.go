@@ -10,9 +10,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// A transfer of leadership stops the pipeline for at most transferMax. It waits up to transferWait for the
-// batches under way. If the transfer fails, say because the other replica still waits for a snapshot, the
-// next one may begin after transferPause.
+// A leadership transfer stops the pipeline for at most transferMax. It waits up to transferWait for the batches in
+// flight. If the transfer fails, for example because the other replica still waits for a snapshot, the next one may
+// start after transferPause.
 const (
 	transferMax       = time.Second
 	transferWait      = 200 * time.Millisecond
@@ -25,21 +25,21 @@ type lead struct {
 	term     uint64
 	fenced   bool               // it serves nothing any more, mostly because a newer leader has registered
 	pipeline *pipeline.Pipeline // nil if fenced
-	// transfer is the replica that gets the leadership once no batch is under way; 0: none.
+	// transfer is the replica that gets the leadership once no batch is in flight; 0: none.
 	transfer         ids.ReplicaID
-	transferBy       time.Time // when the transfer is given up
+	transferBy       time.Time // the transfer's deadline
 	transferPoke     time.Time // when to set the next timer for it
 	noTransferBefore time.Time // set after a transfer that failed
-	change           *change   // of the range itself; nil: none is under way
+	change           *change   // the split, merge or replica change in progress, or nil
 	listing          listing
 }
 
-// inDoubtMax bounds how long a client waits for the outcome of a batch in doubt. A replica that is cut off,
-// or has a disk that hangs, may never apply the entry.
+// inDoubtMax limits how long a client waits for the outcome of a batch that was appended before its leader stepped
+// down. A replica that is partitioned, or whose disk hangs, may never apply the entry.
 const inDoubtMax = 1500 * time.Millisecond
 
-// giveUpInDoubt answers that the outcome is unknown, for all batches in doubt since before a time. A zero
-// time means all.
+// giveUpInDoubt fails batches with an ambiguous error if they have been in doubt since before a time. A zero time means
+// all batches.
 func (r *Replica) giveUpInDoubt(before time.Time, reason string) {
 	r.inDoubt = slices.DeleteFunc(r.inDoubt, func(b *pipeline.InDoubt) bool {
 		if !before.IsZero() && b.Since.After(before) {
@@ -56,8 +56,8 @@ func (r *Replica) startLeading(s multiraft.Status) {
 	r.host.metrics.terms.Inc()
 }
 
-// stopLeading ends a term. Appended batches are answered later, by what the log says. An appended change of
-// the range is ambiguous. All other requests fail with why.
+// stopLeading ends a term. Appended batches are in doubt: they get their responses later, when the log shows whether
+// they committed. An appended change of the range fails as ambiguous. All other requests fail with why.
 func (r *Replica) stopLeading(why error) {
 	l := r.lead
 	r.lead = nil
@@ -119,14 +119,14 @@ func (o *outcomeOfChange) handOverLeases(l *lead, term uint64) {
 	}
 }
 
-// fence ends the service of a leader for the rest of its term. Waiting requests fail with why.
+// fence stops a leader from serving for the rest of its term. Waiting requests fail with why.
 func (r *Replica) fence(why error) {
 	term := r.lead.term
 	r.stopLeading(why)
 	r.lead = &lead{term: term, fenced: true}
 }
 
-// advance does everything that need not wait.
+// advance runs the leader's pipeline as far as it can without waiting, and publishes its progress.
 func (r *Replica) advance(g group) {
 	if l := r.serving(); l != nil && l.pipeline.Ready() {
 		l.hold(r)
@@ -138,9 +138,9 @@ func (r *Replica) advance(g group) {
 	r.lead.publish(r, g)
 }
 
-// maybeTransfer hands leadership over once no batch is under way, so that no request fails. If that takes
-// longer than transferWait, say because the sequencer does not answer, it stops waiting. Then the log
-// decides about the appended requests, and the others have to be sent to the next leader.
+// maybeTransfer transfers the leadership once no batch is in flight, so that no request fails. If that takes longer
+// than transferWait, for example because the sequencer does not respond, it transfers anyway. Then the log decides the
+// outcome of the appended requests, and the others must be retried at the next leader.
 func (r *Replica) maybeTransfer(g group, l *lead) {
 	if l.transfer == 0 {
 		return
@@ -159,6 +159,6 @@ func (r *Replica) maybeTransfer(g group, l *lead) {
 	}
 	if now.After(l.transferPoke) {
 		l.transferPoke = now.Add(transferPokeEvery)
-		r.host.replicas.After(transferPokeEvery+time.Millisecond, r.schedule) // until it has happened or is given up
+		r.host.replicas.After(transferPokeEvery+time.Millisecond, r.schedule) // poll until it succeeds or times out
 	}
 }

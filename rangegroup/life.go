@@ -11,8 +11,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// How replicas come to a node and leave it while it runs. The causes are splits, merges, snapshots for new
-// replicas, and changes of a range's replicas.
+// This file adds and removes the replicas of a running node. The causes are splits, merges, snapshots for new replicas,
+// and changes of a range's replicas.
 
 // openSplitChild opens the replica of a range that a split has created. Its state is in the engine already.
 // It is called on the worker of the range that was split.
@@ -83,7 +83,7 @@ func (h *Host) settleIn(r *Replica, g *multiraft.Group) error {
 	return nil
 }
 
-// described tells the rest of the node that ranges with replicas here have changed.
+// described notifies the rest of the node that the descriptors of local replicas have changed.
 func (h *Host) described(leads bool, ds ...*ids.Descriptor) {
 	if h.changed != nil {
 		h.changed(leads, ds...)
@@ -105,7 +105,7 @@ func (h *Host) LearnChange(d *ids.Descriptor) {
 	}
 }
 
-// remove ends a replica that does not belong to its range any more, and frees its data. It does not wait.
+// remove deletes a replica that no longer belongs to its range, in the background.
 func (h *Host) remove(r *Replica) {
 	h.replicas.BeginRemoval(r.id, r, func() {
 		if err := h.discard(r); err != nil {
@@ -114,8 +114,8 @@ func (h *Host) remove(r *Replica) {
 	})
 }
 
-// stopForAbsorb stops a replica that another one on this node is about to absorb, and schedules the absorber once
-// it has stopped. It reports whether the replica had stopped already.
+// stopForAbsorb stops a replica whose data another local replica is about to take over in a merge, and then schedules
+// that absorber. It does not wait, and reports whether the replica has stopped already.
 func (h *Host) stopForAbsorb(r, absorber *Replica) bool {
 	if r.halted.Load() {
 		return true
@@ -123,7 +123,7 @@ func (h *Host) stopForAbsorb(r, absorber *Replica) bool {
 	h.replicas.BeginRemoval(r.id, r, func() {
 		switch err := h.stopGroup(r.id); {
 		case errors.Is(err, multiraft.ErrClosed):
-			h.replicas.CancelRemoval(r.id) // its group still runs; the next start brings the entry again
+			h.replicas.CancelRemoval(r.id) // its group still runs; the next start replays the merge entry
 			return
 		case err != nil:
 			h.log.Info("the replica being merged had already stopped", zap.Uint64("range", uint64(r.id)), zap.Error(err))
@@ -138,8 +138,8 @@ func (h *Host) stopForAbsorb(r, absorber *Replica) bool {
 	return false
 }
 
-// removeUnclaimed frees the data of a replica that has stopped to be absorbed, if the absorbing replica has
-// gone without taking the data over. Their range is absorbed on other nodes.
+// removeUnclaimed deletes a replica that was stopped for a merge, if its absorber was removed before it took over the
+// data. The merge completes on the other nodes.
 func (h *Host) removeUnclaimed(r, absorber *Replica) {
 	// If r is not registered, its data were taken over, or the host is closed and the next start finds them.
 	if h.replicas.Get(r.id) != r || !r.absorber.CompareAndSwap(absorber, nil) {
@@ -150,8 +150,8 @@ func (h *Host) removeUnclaimed(r, absorber *Replica) {
 	}
 }
 
-// finishAbsorbed ends a stopped replica whose data belong to another one now. Waiting requests are told the
-// range of that one.
+// finishAbsorbed removes a stopped replica whose data now belong to the absorber. Waiting requests are redirected to
+// the absorber's range.
 func (h *Host) finishAbsorbed(r *Replica, absorber *ids.Descriptor) {
 	s := *r.shared.Load()
 	s.gone = true

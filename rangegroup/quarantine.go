@@ -5,11 +5,11 @@ import (
 	"go.uber.org/zap"
 )
 
-// A replica that differs from the majority is quarantined: it serves nothing until it is removed. The quarantine is
-// stored, and follows the replica's keys through splits and merges.
+// A replica that is inconsistent with the majority is quarantined: it serves nothing until it is removed. The
+// quarantine is persisted, and follows the replica's keys through splits and merges.
 
-// Quarantine stops a replica that differs from the others from serving. If it leads, it hands the leadership over.
-// The caller has to have the replica removed.
+// Quarantine stops an inconsistent replica from serving. If it leads, it transfers the leadership. The caller must
+// arrange for the replica's removal.
 func (h *Host) Quarantine(id ids.RangeID, replica ids.ReplicaID) {
 	r := h.replicas.Get(id)
 	if r == nil || r.replica != replica || !r.quarantine() {
@@ -34,7 +34,7 @@ func (h *Host) Quarantined() (out []*ids.Descriptor) {
 	return out
 }
 
-// loadQuarantine restores the quarantine of a replica that does not run yet.
+// loadQuarantine restores a persisted quarantine. It is called before the replica starts.
 func (r *Replica) loadQuarantine() error {
 	stored, err := r.host.engine.Quarantined(r.id, r.replica)
 	if stored {
@@ -60,13 +60,11 @@ func (r *Replica) quarantine() bool {
 	return true
 }
 
-// errQuarantined returns the error of a quarantined replica.
 func (r *Replica) errQuarantined() error {
 	return &ids.UnavailableError{Range: r.id, Reason: "the replica is inconsistent and is being replaced"}
 }
 
-// abdicate ends the leadership of a quarantined replica whenever it has one: another voter is asked to take
-// over.
+// abdicate transfers the leadership to another voter whenever the quarantined replica leads.
 func (r *Replica) abdicate() {
 	if l := r.lead; l != nil && !l.fenced {
 		r.fence(r.notLeader())

@@ -9,12 +9,12 @@ import (
 // DataSize is the size of a range: all versions of its keys and values, before compression. Unlike disk usage, it is
 // the same on all replicas, and does not change with flushes and compactions.
 //
-// A replica learns it by reading its data once, in FindSplitKey, and then follows its writes and garbage collections.
-// It has to read again after a restart, a split, a merge or a snapshot.
+// A replica measures it by scanning its data once, in FindSplitKey, and then tracks its writes and garbage collections.
+// It must scan again after a restart, a split, a merge or a snapshot.
 type DataSize struct {
-	// SplitPoint has Keys and Middle as of the last reading. Bytes is current, and History is a lower bound.
+	// SplitPoint has Keys and Middle as of the last scan. Bytes is current, and History is a lower bound.
 	SplitPoint
-	// Added is what was written since the last reading.
+	// Added is the number of bytes written since the last scan.
 	Added uint64
 	// Measured is false while Bytes is only an estimate, which may be far too low.
 	Measured bool
@@ -40,7 +40,7 @@ func (t *sizeTracker) newBase(span ids.Span) *sizeBase {
 	return &sizeBase{span: span, added: t.added.Load(), collected: t.collected.Load()}
 }
 
-// sizeBase returns a replica's last reading. Without one, it starts from the size on disk.
+// sizeBase returns the result of the replica's last scan. Without one, it starts from the size on disk.
 func (r *Replica) sizeBase() *sizeBase {
 	old, span := r.size.base.Load(), r.shared.Load().desc.Span
 	if old != nil && old.span.Covers(span) && span.Covers(old.span) {
@@ -66,7 +66,7 @@ func (h *Host) DataSize(id ids.RangeID) DataSize {
 	return s
 }
 
-// FindSplitKey reads all keys of a local replica. DataSize starts from the result.
+// FindSplitKey scans all keys of a local replica. The result becomes the baseline of DataSize.
 func (h *Host) FindSplitKey(id ids.RangeID) (_ SplitPoint, err error) {
 	r := h.replicas.Get(id)
 	if r == nil {
@@ -79,7 +79,8 @@ func (h *Host) FindSplitKey(id ids.RangeID) (_ SplitPoint, err error) {
 	if base.SplitPoint, err = findSplit(view, base.span); err != nil {
 		return SplitPoint{}, err
 	}
-	// What a concurrent collection removes may be missing from the view, and be subtracted again.
+	// Versions that a concurrent garbage collection removes may be missing from the view, and then be subtracted a
+	// second time.
 	base.measured = collections%2 == 0 && collections == r.size.collections.Load()
 	r.size.base.CompareAndSwap(old, base)
 	return base.SplitPoint, nil

@@ -14,10 +14,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Where to split a range: in the middle of its bytes, or of its load. Keys are mostly paths
-// (/registry/pods/ns/name), and a client that lists a directory should find it in one range. So a split by
-// size goes between two directories, if there is such a boundary near the middle. The higher up it is, the
-// better.
+// This file chooses where to split a range: in the middle of its bytes, or of its load. Keys are mostly paths
+// (/registry/pods/ns/name), and a client that lists a directory should find it in one range. So a split by size falls
+// between two directories if there is such a boundary near the middle, and prefers those closer to the root.
 
 // SplitPoint is the size of a range, and the key that divides it in the middle.
 type SplitPoint struct {
@@ -67,14 +66,14 @@ func findLeaseSplit(view *storage.View, span ids.Span) (p SplitPoint, err error)
 	return p, err
 }
 
-// splitKeyFinder finds the middle of keys that come in order, in bounded memory. It keeps the best boundary
-// of each stretch of bytes. When there are too many stretches, it makes them longer.
+// splitKeyFinder finds the middle of a sorted stream of keys, in bounded memory. It divides the stream into stretches
+// of equal size and keeps the best boundary of each. When there are too many stretches, it doubles their size.
 type splitKeyFinder struct {
 	total     uint64
 	keys      int64
 	last      []byte
 	stretch   uint64 // bytes
-	begun     uint64 // where the newest stretch begins
+	begun     uint64 // offset of the newest stretch
 	bounds    []boundary
 	candidate boundary
 }
@@ -89,7 +88,7 @@ type boundary struct {
 const (
 	stretchLeast = 16 << 10
 	stretchesMax = 1024
-	// A boundary higher up is preferred if it leaves at least this share of the bytes on the smaller side.
+	// A boundary closer to the root is preferred if it leaves at least this share of the bytes on the smaller side.
 	cutShareLeast = 0.3
 )
 
@@ -116,7 +115,7 @@ func (s *splitKeyFinder) add(key []byte, size int) {
 	s.keys++
 }
 
-// halve joins each two neighbouring stretches.
+// halve merges neighboring stretches in pairs.
 func (s *splitKeyFinder) halve() {
 	keep := s.bounds[:0]
 	for i := 0; i+1 < len(s.bounds); i += 2 {
@@ -191,8 +190,8 @@ func (s *samples) add(key []byte) {
 	s.n++
 }
 
-// LoadSplitKey returns the key that divides the load in the middle. hot says that a single key makes most of
-// the load. While too little is known, it returns nil and false.
+// LoadSplitKey returns the key that halves a range's load. hot means that a single key causes most of the load. With
+// too few samples, it returns nil and false.
 func (h *Host) LoadSplitKey(id ids.RangeID) (key []byte, hot bool) {
 	r := h.replicas.Get(id)
 	if r == nil {
@@ -230,7 +229,7 @@ func (h *Host) LoadSplitKey(id ids.RangeID) (key []byte, hot bool) {
 	return boundaryOf(below, middle).key, false
 }
 
-// CaughtUp returns the nodes whose replica of a range led here is almost up to date, as of a moment ago.
+// CaughtUp returns the nodes whose replicas were recently almost up to date, for a range that this node leads.
 func (h *Host) CaughtUp(id ids.RangeID) []ids.NodeID {
 	r := h.replicas.Get(id)
 	if r == nil {
@@ -240,7 +239,7 @@ func (h *Host) CaughtUp(id ids.RangeID) []ids.NodeID {
 	if st.Role != multiraft.Leader {
 		return nil
 	}
-	if st.Asleep && !st.Incomplete { // it fell asleep when all were up to date
+	if st.Asleep && !st.Incomplete { // it went to sleep with all replicas up to date
 		var all []ids.NodeID
 		for _, rep := range r.shared.Load().desc.Replicas {
 			all = append(all, rep.Node)

@@ -10,7 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Join is a range leader's request in an exchange. If Range is 0, the caller only needs Current.
+// Join is a range leader's request in an exchange. If Range is 0, the caller only needs Result.Current.
 type Join struct {
 	Range ids.RangeID
 	Term  uint64
@@ -20,8 +20,8 @@ type Join struct {
 	Local bool
 	// WantsActivity asks for Result.Activity.
 	WantsActivity bool
-	// Proven is the greatest epoch for which the leader's term was proven, by a proof that began after the
-	// epoch was learnt. If the session has a newer epoch in which (Range, Term) was not registered, Done gets
+	// Proven is the greatest epoch for which the leader has confirmed its term, by a ReadIndex that began after it
+	// learned of the epoch. If the session has a newer epoch in which (Range, Term) is not registered, Done gets
 	// ErrNeedProof.
 	Proven uint64
 	// Parent is the range from which this one was split, and ParentGeneration is the generation that it had
@@ -30,8 +30,7 @@ type Join struct {
 	Parent           ids.RangeID
 	ParentGeneration ids.Generation
 	Generation       ids.Generation
-	// Auth is the least version of users and roles by which something that needs this answer was permitted;
-	// Internal if it needs no permission.
+	// Auth is the oldest version of users and roles that authorized any request behind this Join, or Internal.
 	Auth uint64
 	// Proof says whether Done waits for the proof of an unproven response.
 	Proof ProofMode
@@ -39,7 +38,7 @@ type Join struct {
 	Done func(Result)
 }
 
-// Internal is the version of users and roles of joins that no client's permission stands behind.
+// Internal is the Join.Auth of work that needs no client's permission.
 const Internal = ^uint64(0)
 
 // ProofMode says when a Join gets its result if the sequencer's response is unproven.
@@ -54,12 +53,11 @@ const (
 	NoProof
 )
 
-// Result answers one Join.
+// Result is the response to one Join.
 //
-// If Err is nil, this is proven: when Current was current, no leader of the range with a higher term had
-// registered. Every revision that a newer leader will ever use is greater than Current. The revisions First …
-// First+Want-1 belong to (Range, Term, Session): they are appended to the range's log by that leader in that
-// session, or never used.
+// If Err is nil, no leader of the range with a higher term had registered when the sequencer read Current. So every
+// revision that a newer leader will ever use is greater than Current. The revisions First … First+Want-1 belong to
+// (Range, Term, Session): that leader appends them to the range's log in that session, or they are never used.
 type Result struct {
 	Err     error
 	Session uint64 // rises with each session of this process
@@ -67,14 +65,14 @@ type Result struct {
 	First   ids.Revision // 0 if no revision was requested
 	Floor   ids.Revision // logical compaction floor F as of the exchange; -1 before the first compaction
 	Keep    ids.Revision // the least revision that a hold keeps, as of the exchange; 0: there is no hold
-	Fence   uint64       // the least version of users and roles that counted when Current was current
-	// Proof is nil if the result is proven. Until it is, a later sequencer may have given out greater revisions
-	// before the Join began. What is at or below Current is final all the same.
+	Fence   uint64       // the oldest version of users and roles that the sequencer accepted when it read Current
+	// Proof is nil if the sequencer has proven that it was not deposed. Until that is proven, a later sequencer may
+	// have issued greater revisions before the Join began. Revisions up to Current are final either way.
 	Proof *vouch.Proof
-	// Standings rises whenever the node learns that one of its registrations does not count. So a registration
-	// that counted in one result counts in all results with the same Session and Standings.
+	// Standings increases whenever the node learns that one of its registrations is superseded. So a registration that
+	// was valid in one result is valid in all results with the same Session and Standings.
 	Standings uint64
-	// EarlyEntries is Fresh.EarlyEntries.
+	// EarlyEntries means that all nodes can replicate an entry while its proof is pending.
 	EarlyEntries bool
 	// Activity is nil unless it was requested and the sequencer supports it. It is valid without the proof.
 	Activity *nodeclaim.Activity
@@ -85,16 +83,16 @@ var (
 	// ErrNeedProof means that the leader's term is not proven for the sequencer's epoch. Prove it
 	// (ReadIndex), then join again.
 	ErrNeedProof = errors.New("leadership is not proven for the sequencer's epoch")
-	// ErrSuperseded means that a leader of a higher term has registered. The leader stops serving, because
-	// its term is over.
+	// ErrSuperseded means that a leader of a higher term has registered. The caller's term is over, so it must stop
+	// serving.
 	ErrSuperseded = errors.New("a leader of a higher term has registered with the sequencer")
 	// ErrBehind means that a range that was split off this one has registered. Apply the split, then join
 	// again at the higher generation.
 	ErrBehind = errors.New("a range split off this one has registered: join again at a newer generation")
-	// ErrAuthOld means that something was permitted by users and roles that do not count any more. Check it
-	// again, then join again.
+	// ErrAuthOld means that a request was authorized with outdated users and roles. Authorize it again, then join
+	// again.
 	ErrAuthOld = errors.New("authorized by outdated users and roles")
-	// ErrSessionLost means that the session ended before the answer arrived. Join again.
+	// ErrSessionLost means that the session ended before the response arrived. Join again.
 	ErrSessionLost = errors.New("the session with the sequencer was lost")
 	// ErrNoSequencer means that no sequencer was found in time, or that too many joins already wait for one.
 	// Join again later.

@@ -11,9 +11,9 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Tenure identifies the registrations for which an answer of the sequencer counts. If two answers have the same
-// tenure, they belong to one session and no registration was superseded between them. So a range that has passed
-// the fence in one of them passes it in the other. The zero value matches no answer.
+// Tenure identifies the registrations that a response of the sequencer confirms. If two responses have the same tenure,
+// they belong to one session and no registration was superseded between them. So a range that has passed the fence in
+// one of them passes it in the other. The zero value matches no response.
 type Tenure struct{ Session, Standings uint64 }
 
 func (t Tenure) before(o Tenure) bool {
@@ -47,9 +47,9 @@ const (
 type Table struct {
 	mu      sync.Mutex
 	at      Cursor
-	current ids.Revision // of the newest answer
-	tenure  Tenure       // of that answer
-	entries list.List    // of *Entry; the front has changed last
+	current ids.Revision // of the newest response
+	tenure  Tenure       // of that response
+	entries list.List    // of *Entry; the most recently changed is first
 	holding map[*Entry]struct{}
 	removed int
 }
@@ -76,7 +76,7 @@ type waiter struct {
 	timer    *time.Timer
 }
 
-// Note records the current revision of an answer of the sequencer.
+// Note records the current revision from a response of the sequencer.
 func (t *Table) Note(current ids.Revision, tenure Tenure) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -130,7 +130,7 @@ func (t *Table) setHoldLocked(e *Entry, hold ids.Revision) {
 	t.holding[e], e.since = struct{}{}, time.Now()
 }
 
-// Publish replaces a leader's progress. It may answer requests.
+// Publish replaces a leader's progress. It may complete calls of Await.
 func (t *Table) Publish(e *Entry, p Progress) {
 	t.mu.Lock()
 	moved := p.Hold != e.Hold
@@ -145,7 +145,7 @@ func (t *Table) Publish(e *Entry, p Progress) {
 	t.wakeLocked(e)
 }
 
-// Remove ends a leader's entry. It may answer requests.
+// Remove removes a leader's entry. It may complete calls of Await.
 func (t *Table) Remove(e *Entry) {
 	t.mu.Lock()
 	e.removed = true
@@ -203,7 +203,7 @@ func (t *Table) try(w *waiter) {
 				continue
 			}
 			if patience = min(patience, left); blocker == nil || e.Hold > blocker.Hold {
-				blocker = e // it has begun last, so the others will probably have ended before it
+				blocker = e // it began last, so the others will probably have ended before it
 			}
 		}
 		revision = min(revision, e.Hold)

@@ -9,8 +9,9 @@ const (
 	distantInFlight   = 64
 )
 
-// Crowd limits the calls in flight of a batching queue by its load. A few requests never wait for one another.
-// Many share one call at a time, so batches grow as calls get slower. The queue's own lock must guard it.
+// Crowd limits the calls in flight of a batching queue, depending on its load. Under light load, requests never wait
+// for one another. Under heavy load they share one call at a time, so batches grow as calls get slower. The queue's own
+// lock must guard it.
 type Crowd struct {
 	Meter *Meter
 	// Size divided by the number of requests in progress is the limit, but at least one.

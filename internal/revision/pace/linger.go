@@ -7,20 +7,21 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 )
 
-// A saturated node does not batch by itself: every frame, sync and log entry is as small as the moment allows, and
-// their fixed costs take the CPU that requests need. So while the CPUs are saturated, queues that had several
-// items last time wait a little before they send again. That time is the linger. It grows until the CPUs have room,
-// and is zero on a node that has room anyway.
+// A saturated node does not batch automatically: every frame, sync and log entry holds only what happens to be queued,
+// and their fixed costs take the CPU that requests need. So while the CPUs are saturated, a queue whose last send had
+// several items waits a little before the next. That delay is the linger. It grows until the CPUs have headroom, and is
+// zero on a node that is not saturated.
 
 const (
-	// The linger grows above the first share of the node's CPUs, shrinks below the second, and ends below the third.
+	// The linger grows while CPU utilization is above the first value, shrinks below the second, and ends below the
+	// third.
 	growFrom, shrinkBelow, endBelow = 0.95, 0.92, 0.6
 	// The bounds of a linger. Timers are no more precise than the first.
 	lingerMin = 500 * time.Microsecond
 	lingerMax = 32 * time.Millisecond
 	// lingerStep limits one increase, so that a long linger does not overshoot and leave the CPUs idle.
 	lingerStep = 6 * time.Millisecond
-	// AdjustEvery is how often a busy node adjusts its linger. An idle one looks once a second.
+	// AdjustEvery is how often a busy node adjusts its linger. An idle one checks once a second.
 	AdjustEvery = 250 * time.Millisecond
 )
 
@@ -32,8 +33,8 @@ func (m *Meter) Linger() time.Duration {
 	return time.Duration(m.linger.Load())
 }
 
-// Backpressure returns the least interval that a server with so many unanswered calls should ask its callers to keep.
-// A saturated one has no CPU time for more calls, but a lone caller has nothing to batch.
+// Backpressure returns the minimum interval between calls that a server should impose on its callers, given its calls
+// in progress. A saturated server has no CPU time for more calls, but a lone caller has nothing to batch.
 func (m *Meter) Backpressure(unanswered int) time.Duration {
 	if unanswered > 1 {
 		return m.Linger()
@@ -83,7 +84,7 @@ func (m *Meter) Govern(ctx context.Context, read func() (used, cpus float64), li
 }
 
 // Pause makes a sender linger after it has sent a batch. A batch of one item shows no concurrency, and a large one has
-// paid for itself, so neither is followed by a pause.
+// amortized its fixed costs, so neither is followed by a pause.
 func Pause(ctx context.Context, linger time.Duration, items, bytes int) {
 	if linger > 0 && items > 1 && bytes < batchBytesEnough {
 		clock.Sleep(ctx, linger)

@@ -27,7 +27,7 @@ type Voter struct {
 	Node    ids.NodeID
 }
 
-// Authority is what an unproven response rests on. It is immutable.
+// Authority is the term and the voters for which an unproven response must be proven. It is immutable.
 type Authority struct {
 	Term uint64 // of the placement group, in which the sequencer leads
 	// Others are the voters besides the sequencer, whose own vouch is implied. There is at least one.

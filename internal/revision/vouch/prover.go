@@ -52,9 +52,9 @@ func NewProver(cfg Config) *Prover {
 	return p
 }
 
-// Worthwhile reports whether this node should offer to prove a response that is expected to have the given
-// authority. On a fast network that is so only if it takes no call, because all nodes share the sequencer's
-// own proofs. If the authority is unknown, or probe is set, an offer is the way to learn it.
+// Worthwhile reports whether this node should offer to prove a response that is expected to have the given authority.
+// On a fast network it should only if that needs no remote call, because the sequencer's own proofs are shared by all
+// nodes. If the authority is unknown, or probe is set, an offer is the way to learn it.
 func (p *Prover) Worthwhile(a *Authority, probe bool) bool {
 	if a == nil {
 		return true
@@ -134,7 +134,7 @@ func (p *Prover) Resume(offered *Proof, a *Authority) *Proof {
 	return p.Enlist(a)
 }
 
-// Together calls f, and starts the proofs that it enlists only afterwards, so that they are one. f must not
+// Together calls f, and starts the proofs that f enlists only afterwards, so that they are merged into one. f must not
 // block. p may be nil.
 func (p *Prover) Together(f func()) {
 	if p != nil {
@@ -145,7 +145,7 @@ func (p *Prover) Together(f func()) {
 	f()
 }
 
-// Start starts the enlisted proofs, as far as the window allows. The others start later by themselves.
+// Start starts the enlisted proofs, as far as the window allows. The others start automatically later.
 func (p *Prover) Start() {
 	if p.held.Load() == 0 {
 		p.start()

@@ -23,12 +23,11 @@ func (s *Session) authLocked() (version uint64, tell func(uint64)) {
 	return version, s.mu.onAuth
 }
 
-// AuthBar returns the least version of users and roles by which a request may be permitted, as far as this
-// node knows.
+// AuthBar returns the least version of users and roles that may authorize a Join.
 func (s *Session) AuthBar() uint64 { return s.authBar.Load() }
 
-// PromiseAuth says that this node permits nothing any more by a version of users and roles below the given
-// one. The sequencer is told at once.
+// PromiseAuth tells the sequencer that this node no longer authorizes requests with a version of users and roles below
+// the given one.
 func (s *Session) PromiseAuth(version uint64) {
 	var follows []authNotice
 	s.mu.Lock()
@@ -47,13 +46,13 @@ func (s *Session) PromiseAuth(version uint64) {
 	}
 }
 
-// authNotice asks a node to say when it permits nothing any more by a version below the given one.
+// authNotice is a call of AwaitPromise that is waiting.
 type authNotice struct {
 	version uint64
 	reply   func([]byte, error)
 }
 
-// noticesMax bounds the notices that a node has not answered.
+// noticesMax limits the waiting calls of AwaitPromise.
 const noticesMax = 1024
 
 // AwaitPromise calls reply once PromiseAuth has reached a version. It replies at once if the Session is closed or too

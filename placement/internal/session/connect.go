@@ -8,8 +8,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// keepSession is the client's only goroutine. It opens sessions, closes silent ones, and fails joins that
-// have waited too long.
+// keepSession is the Session's only goroutine. It opens sessions, closes those whose sequencer is unreachable, and
+// fails joins that have waited too long.
 func (s *Session) keepSession() {
 	t := time.NewTimer(0)
 	defer t.Stop()
@@ -24,7 +24,7 @@ func (s *Session) keepSession() {
 	}
 }
 
-// tend does everything that is due and returns when to call it again.
+// tend handles the timeouts and keep-alives that are due, and returns the time until the next one.
 func (s *Session) tend() time.Duration {
 	d := s.cfg.Timeout
 	now := s.now()

@@ -7,7 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// This file connects the client to its prover, which proves the sequencer's unproven responses.
+// This file connects the Session to its vouch.Prover, which checks that the sequencer of a response was not deposed.
 
 func (s *Session) initProver() {
 	s.prover = vouch.NewProver(vouch.Config{
@@ -34,8 +34,8 @@ func (s *Session) askPromise(v vouch.Voter, done func(term uint64, err error)) {
 	})
 }
 
-// servedByLocked notes the response that has just arrived. A deposed sequencer responds too, so only a proven
-// response counts as heard. It returns the proof if the caller has to pass it to watchProof.
+// servedByLocked records the response that has just arrived. A deposed sequencer responds too, so only a proven
+// response shows that the sequencer is reachable. It returns the proof if the caller must pass it to watchProof.
 func (s *Session) servedByLocked() (watch *vouch.Proof) {
 	s.mu.answered = s.now()
 	switch p := s.mu.x.LastProof(); {

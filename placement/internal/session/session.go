@@ -50,10 +50,9 @@ type Local interface {
 
 // Session keeps a session with the sequencer open, and replaces it when it is lost. It is safe for concurrent use.
 //
-// The first goroutine that finds work becomes the driver. It sends requests and delivers results, one after
-// the other and without a lock, until no work is left. Other goroutines only queue their work and return. So
-// results arrive strictly in order, and a Done may join again. Joins that arrive while the driver is busy
-// share the next exchange.
+// The first goroutine that finds work becomes the driver. It sends requests and delivers results, one at a time and
+// without the lock, until no work is left. Other goroutines only queue their work and return. So results arrive
+// strictly in order, and a Done may join again. Joins that arrive while the driver is busy share the next exchange.
 //
 //	Join ──► pending ──► driver: Next ──► outbox ──► sequencer, here or elsewhere
 //	Done ◄── driver: Take ◄── Receive ◄──────────────┘
@@ -78,43 +77,43 @@ type Session struct {
 		driving  bool
 		window   pace.Window
 		conn     connection
-		heard    time.Duration // when an answer was last proven; see now
-		answered time.Duration // when the newest answer arrived, or the wait for one began
-		watched  *vouch.Proof  // the proof that watchProof got last
+		heard    time.Duration // when a response was last proven; see now
+		answered time.Duration // when the newest response arrived, or the wait for one began
+		watched  *vouch.Proof  // the last proof passed to watchProof
 		sent     time.Duration // when the newest exchange was sent
 		onFloor  []func(ids.Revision)
-		told     ids.Revision // the floor that onFloor got last
+		told     ids.Revision // the last floor passed to onFloor
 		onAuth   func(version uint64)
-		toldAuth uint64 // the version that onAuth got last
+		toldAuth uint64 // the last version passed to onAuth
 		promised uint64 // the greatest version in PromiseAuth
 		notices  []authNotice
 		closed   bool
 		nodes    []ids.NodeID // nodes with a replica of the placement group, as far as known; never empty
 		referral referral
 	}
-	// ctx ends with the client. Every call of the transport gets it.
+	// ctx ends with Close, and cancels the calls in flight.
 	ctx    context.Context
 	cancel context.CancelFunc
 	wake   chan struct{}
 	done   sync.WaitGroup
 }
 
-// connection is the node of the session, and what is known about where to find the sequencer.
+// connection is the state of the search for the sequencer.
 type connection struct {
 	node   ids.NodeID // the sequencer of the open or opening session
 	opened bool
-	since  time.Duration // of the opening request under way; 0: none
+	since  time.Duration // when the opening request in flight was sent; 0: none
 	hint   ids.NodeID    // the node to try next; 0: the next in turn
 	turn   int
 	epoch  uint64        // of the newest session
-	failed int           // attempts in a row
+	failed int           // consecutive failed attempts
 	notAt  time.Duration // no attempt before this
 	late   time.Duration // how long the last abandoned opening request took; 0 while there is a session
 }
 
-// referral is what other nodes have said about the sequencer since this node last had a session.
+// referral records the redirects to a sequencer that other nodes have sent since this node last had a session.
 type referral struct {
-	by, to      ids.NodeID    // the node that spoke last, and the sequencer that it named
+	by, to      ids.NodeID    // the last node to redirect, and the sequencer that it named
 	first, last time.Duration // when that sequencer was named
 }
 
@@ -155,7 +154,7 @@ func (s *Session) Start() {
 	}()
 }
 
-// Close fails all waiting requests with ErrClosed or sequencer.ErrSessionLost, and waits for the client's goroutine.
+// Close fails all waiting requests with ErrClosed or ErrSessionLost, and waits for the goroutine that Start started.
 func (s *Session) Close() {
 	s.mu.Lock()
 	s.mu.closed = true
@@ -184,15 +183,13 @@ func (s *Session) SetNodes(nodes []ids.NodeID) {
 	s.mu.nodes = nodes
 }
 
-// now is the client's own time. It is used for timeouts only; correctness never depends on it.
+// now returns the time since New. It is used only for timeouts; correctness never depends on it.
 func (s *Session) now() time.Duration { return time.Since(s.born) }
 
-// Known returns the newest epoch that this node has learnt. A proof of leadership counts for an epoch only if
-// it began after Known returned that epoch.
+// Known returns the newest epoch seen.
 func (s *Session) Known() uint64 { return s.known.Load() }
 
-// NoteTerm records a term in which the placement group has had a leader, and returns the greatest one that this node
-// knows. Every session brings the sequencer's term, so the result does not go back when a node restarts.
+// NoteTerm records a term of the placement group, and returns the greatest one seen.
 func (s *Session) NoteTerm(term uint64) (greatest uint64) {
 	for {
 		if known := s.term.Load(); term <= known || s.term.CompareAndSwap(known, term) {
@@ -201,19 +198,16 @@ func (s *Session) NoteTerm(term uint64) (greatest uint64) {
 	}
 }
 
-// Current is the greatest `current` that this node has seen in any answer. All revisions issued later are
-// greater.
+// Current returns the greatest current revision seen.
 func (s *Session) Current() ids.Revision { return ids.Revision(s.current.Load()) }
 
-// Floor is the newest logical compaction floor F that this node has seen; -1 before the first compaction.
+// Floor returns the newest compaction revision seen, or -1.
 func (s *Session) Floor() ids.Revision { return ids.Revision(s.floor.Load()) }
 
-// KeepsReplaced reports whether versions are kept that their own revision has replaced. It is false until the
-// node has heard that all nodes can read them.
+// KeepsReplaced returns sequencer.Fresh.KeepsReplaced without taking the lock.
 func (s *Session) KeepsReplaced() bool { return s.keeps.Load() }
 
-// OnFloor sets a function that the driver calls for every rise of the floor, in order. It must not block.
-// Call OnFloor before Start.
+// OnFloor adds a function that the driver calls for every increase of the floor, in order. It must not block.
 func (s *Session) OnFloor(f func(ids.Revision)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -228,7 +222,7 @@ func (s *Session) SequencerNode() ids.NodeID {
 	return s.mu.conn.node
 }
 
-// Leader returns the node of the sequencer, or 0 if it has not answered in the last 2·D.
+// Leader returns the sequencer's node, or 0 unless Served.
 func (s *Session) Leader() ids.NodeID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -238,14 +232,14 @@ func (s *Session) Leader() ids.NodeID {
 	return s.mu.conn.node
 }
 
-// Silent returns how long the sequencer has not answered.
+// Silent returns the time since the last proven response.
 func (s *Session) Silent() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.now() - s.mu.heard
 }
 
-// Served reports whether the sequencer answered in the last 2·D.
+// Served reports whether there was a proven response in the last 2·D.
 func (s *Session) Served() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -256,8 +250,8 @@ func (s *Session) servedLocked() bool {
 	return s.mu.heard != 0 && s.now()-s.mu.heard <= 2*s.cfg.Timeout
 }
 
-// Hint names the node that may lead the placement group. A client without a session tries that node next,
-// even if it did not know of a replica there. The group may have moved while this node was away.
+// Hint names a node that may lead the placement group. If no session is open, that node is tried next, even if it was
+// not known to have a replica. The group may have moved while this node was down.
 func (s *Session) Hint(n ids.NodeID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -270,12 +264,11 @@ func (s *Session) Hint(n ids.NodeID) {
 	s.mu.conn.hint = n
 }
 
-// CutOff reports whether probably only this node cannot reach the sequencer. That is so if no answer came for
-// 2·D while another node, which it returns, has just said that there is a sequencer. Leaderships should move
-// to that node.
+// CutOff reports whether probably only this node cannot reach the sequencer: it has had no response for 2·D, although
+// another node, which CutOff returns, has just redirected it to a sequencer.
 //
-// The voters name a dead sequencer for about D, until they miss it. Only a longer referral counts, or a failover would
-// make nodes give all their ranges away.
+// Voters keep redirecting to a dead sequencer for about D, until they time out. Only redirects that last longer count.
+// Otherwise a failover would make nodes transfer all their leaders away.
 func (s *Session) CutOff() (better ids.NodeID, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -283,11 +276,8 @@ func (s *Session) CutOff() (better ids.NodeID, ok bool) {
 	return r.by, r.last-r.first > 3*d/2 && now-s.mu.heard > 2*d && now-r.last < d
 }
 
-// Join adds j to an exchange that starts after this call. j.Done is called exactly once, possibly before Join
-// returns, possibly on another goroutine. It must not block, and it may join again.
-//
-// The Done calls of one node are made one at a time, in the order of exchanges. Within one answer, joins that
-// wanted revisions come first. Joins that await their proof keep this order only among themselves.
+// Join adds j to an exchange that starts after this call. The driver calls j.Done exactly once, possibly before Join
+// returns.
 func (s *Session) Join(j sequencer.Join) {
 	now := s.now()
 	s.mu.Lock()
@@ -318,7 +308,7 @@ func (s *Session) Confirm(ctx context.Context) sequencer.Result {
 	}
 }
 
-// resume drives the client after an event that came from elsewhere.
+// resume runs the driver when the pacing timer fires.
 func (s *Session) resume() {
 	s.mu.Lock()
 	s.drive()
@@ -336,7 +326,7 @@ func (s *Session) drive() {
 		floor, listeners := s.floorLocked()
 		version, onAuth := s.authLocked()
 		out, send := s.nextLocked(false)
-		// This has to follow nextLocked, which refuses joins without a proof even if it returns no request.
+		// This must follow nextLocked, which may fail joins even if it returns no request.
 		results = s.mu.x.Take(results[:0])
 		if len(results) == 0 && !send && listeners == nil && onAuth == nil {
 			break
@@ -401,7 +391,7 @@ func (s *Session) nextLocked(keepAlive bool) (outgoing, bool) {
 	return outgoing{to: s.mu.conn.node, req: req, at: now}, ok
 }
 
-// send sends a request to the sequencer. Its answer goes to receive.
+// send sends a request to the sequencer. The response goes to receive.
 func (s *Session) send(o outgoing) {
 	n := o.req.Session.N
 	if o.to == s.cfg.Node && s.cfg.Local.Present() {
@@ -427,7 +417,7 @@ func (s *Session) send(o outgoing) {
 	})
 }
 
-// receive takes an answer, from any goroutine.
+// receive handles a response, on any goroutine.
 func (s *Session) receive(o outgoing, a sequencer.Answer) {
 	n := o.req.Session.N
 	s.mu.Lock()
@@ -465,7 +455,7 @@ func (s *Session) receive(o outgoing, a sequencer.Answer) {
 	}
 }
 
-// publishLocked publishes the values of an answer, before any caller gets its result.
+// publishLocked updates the values that are read without the lock. It must precede the delivery of results.
 func (s *Session) publishLocked() {
 	s.known.Store(s.mu.x.Known())
 	s.prover.Learn(s.mu.x.Authority())
@@ -489,7 +479,7 @@ func (s *Session) openedLocked(epoch uint64) {
 	s.mu.referral = referral{}
 }
 
-// broke handles the failure of the connection of session n.
+// broke ends session n after a transport error.
 func (s *Session) broke(n uint64, err error) {
 	s.mu.Lock()
 	cur, _, _ := s.mu.x.Session()
@@ -503,7 +493,7 @@ func (s *Session) broke(n uint64, err error) {
 	s.drive()
 }
 
-// lostLocked notes that there is no session, and where and when to try next.
+// lostLocked records that there is no session, and decides where and when to try next.
 func (s *Session) lostLocked(hint ids.NodeID, now time.Duration) {
 	k := &s.mu.conn
 	if k.opened {
@@ -511,8 +501,8 @@ func (s *Session) lostLocked(hint ids.NodeID, now time.Duration) {
 	}
 	k.opened, k.hint, k.since = false, hint, 0
 	k.failed++
-	// The first attempts follow at once: to a hint, or to another replica that may know the leader. After
-	// them, the group is probably electing.
+	// The first attempts are immediate: to a hint, or to another replica that may know the leader. If they fail, the
+	// group is probably electing a leader.
 	k.notAt = now
 	if k.failed > 2 {
 		step := min(RetryMin<<min(k.failed-3, 4), RetryMax)
