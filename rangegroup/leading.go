@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
 	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -77,7 +78,7 @@ func (r *Replica) stopLeading(why error) {
 		r.host.replicas.After(inDoubtMax, r.schedule)
 	}
 	if l.transfer != 0 {
-		next := pipeline.Successor{Range: r.id, Generation: r.desc.Generation, AfterTerm: l.term}
+		next := leasestate.Successor{Range: r.id, Generation: r.desc.Generation, AfterTerm: l.term}
 		l.pipeline.LeaseRecords().Timers().HandOver(r.desc.Span, next)
 	}
 	if r.frozen() {
@@ -103,7 +104,7 @@ func (l *lead) notePredecessors(applied uint64, entries []*raftpb.Entry) {
 // that freeze: after a thaw, other leaders may renew the leases.
 type frozenTimers struct {
 	generation ids.Generation
-	timers     *pipeline.LeaseTimers
+	timers     *leasestate.Timers
 }
 
 // handOverLeases passes on the timers of the leases that a split or a merge gave to another range. term is that
@@ -112,9 +113,9 @@ func (o *outcomeOfChange) handOverLeases(l *lead, term uint64) {
 	d := o.ranges[len(o.ranges)-1]
 	switch right := o.absorbed; {
 	case right != nil && right.frozenTimers.generation == right.desc.Generation:
-		right.frozenTimers.timers.HandOver(right.desc.Span, pipeline.Successor{Range: d.ID, Term: term, Generation: d.Generation})
+		right.frozenTimers.timers.HandOver(right.desc.Span, leasestate.Successor{Range: d.ID, Term: term, Generation: d.Generation})
 	case right == nil && l != nil && l.term == term && l.pipeline != nil:
-		first := pipeline.Successor{Range: d.ID, Generation: d.Generation, AfterTerm: InitialTerm}
+		first := leasestate.Successor{Range: d.ID, Generation: d.Generation, AfterTerm: InitialTerm}
 		l.pipeline.LeaseRecords().Timers().HandOver(d.Span, first)
 	}
 }

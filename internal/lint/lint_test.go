@@ -57,19 +57,26 @@ var packages = map[string][]string{
 	"placement/agent": {"placement", "rangegroup", "multiraft", "storage", "proto"},
 	"rangegroup": {
 		"rangegroup/pipeline", "rangegroup/request", "rangegroup/logentry", "rangegroup/eval",
-		"rangegroup/keycount", "rangegroup/internal/registry",
+		"rangegroup/keycount", "rangegroup/internal/leasestate", "rangegroup/internal/registry",
 		"multiraft", "storage", "proto",
 	},
 	"rangegroup/pipeline": {
-		"rangegroup/request", "rangegroup/logentry", "rangegroup/eval", "rangegroup/internal/leasestate",
-		"multiraft/transport", "storage", "proto",
+		"rangegroup/request", "rangegroup/logentry", "rangegroup/eval",
+		"rangegroup/internal/participant", "rangegroup/internal/overlay", "rangegroup/internal/leasestate",
+		"storage", "proto",
 	},
 	"rangegroup/request":  {"rangegroup/eval", "proto"},
 	"rangegroup/logentry": {"storage", "proto"},
 	"rangegroup/eval":     {"storage", "proto"},
 	"rangegroup/keycount": {"storage", "proto"},
 
-	"rangegroup/internal/leasestate": {"proto"},
+	"rangegroup/internal/participant": {
+		"rangegroup/internal/overlay", "rangegroup/internal/leasestate", "rangegroup/internal/locktable", "rangegroup/eval",
+		"storage", "proto",
+	},
+	"rangegroup/internal/overlay":    {"rangegroup/internal/leasestate", "rangegroup/eval", "multiraft/transport", "storage", "proto"},
+	"rangegroup/internal/leasestate": {"rangegroup/eval", "storage", "proto"},
+	"rangegroup/internal/locktable":  {"proto"},
 
 	"rangegroup/internal/registry": {"proto"},
 

@@ -16,7 +16,6 @@ const (
 // methodExceptions may only shrink: the types above methodsMax, and how many methods they have.
 var methodExceptions = map[string]int{
 	"multiraft.Group":               133,
-	"rangegroup/pipeline.Pipeline":  131,
 	"router/rangeclient.Client":     107,
 	"router/internal/admin.Service": 85,
 }

@@ -8,8 +8,9 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/participant"
 	"github.com/pontoon-kv/pontoon/storage"
-	"google.golang.org/protobuf/proto"
 )
 
 // New returns the pipeline of a leader that has just been elected. last is the end of its log.
@@ -24,7 +25,14 @@ func newPipeline(d *Deps, o Owner, id ids.RangeID, term, last, proven uint64) *P
 		deps: d, owner: o, id: id, term: term, last: last, proven: proven,
 		window: pace.Window{Meter: d.Pace, Wake: func() { o.Turn(0) }},
 	}
-	pl.unproven.pl, pl.parked.pl = pl, pl
+	pl.unproven.pl, pl.queue, pl.worker = pl, queue{deps: d, owner: o}, worker{Owner: o}
+	shared := &leasestate.Deps{Queue: &pl.queue, Worker: &pl.worker, Clock: nodeClock{d}, Service: leaseService{d}}
+	pl.records = leasestate.NewRecords(shared, &d.leaseClock, id, term)
+	pl.leases = leasestate.NewAttachments(shared.Service, pl.overlay.Attachments)
+	pl.leaseWaits = leasestate.NewWaits(shared, pl.leases, d.Metrics.leaseWaits, d.Metrics.txns.Rejected)
+	pl.txns = participant.New(id, participant.Deps{
+		Deps: shared, Node: node{d}, Leases: pl.leases, LeaseWaits: pl.leaseWaits, Metrics: &d.Metrics.txns, Deletions: &d.deletions,
+	})
 	return pl
 }
 
@@ -34,10 +42,16 @@ func (pl *Pipeline) Load() error {
 	if pl.ready {
 		return nil
 	}
-	for _, load := range []func() error{pl.loadTxns, pl.loadLeases, pl.loadRecords} {
-		if err := load(); err != nil {
-			return err
-		}
+	view := pl.deps.Engine.View()
+	defer view.Close()
+	if err := pl.txns.Load(view); err != nil {
+		return err
+	}
+	if err := pl.leases.Load(view, pl.owner.Descriptor()); err != nil {
+		return err
+	}
+	if err := pl.records.Load(view, pl.owner.Descriptor()); err != nil {
+		return err
 	}
 	pl.ready = true
 	return nil
@@ -55,7 +69,7 @@ func (pl *Pipeline) Renew() (*Pipeline, error) {
 		return next, nil // entries of earlier leaders are still to be applied
 	}
 	err := next.Load()
-	next.records.keep(pl.LeaseRecords().Timers())
+	next.records.Keep(pl.records.Timers())
 	return next, err
 }
 
@@ -67,9 +81,13 @@ func (pl *Pipeline) Submit(p *Proposal) {
 	case *pontoonpb.YieldRequest:
 		pl.yield(p, op)
 	case *pontoonpb.QueryRequest:
-		pl.acceptQuery(p, op)
+		if pl.txns.Decidable(op) {
+			pl.queue.add(p)
+		} else {
+			pl.queryUndecided(p, op)
+		}
 	default:
-		pl.queue = append(pl.queue, p)
+		pl.queue.add(p)
 	}
 }
 
@@ -80,7 +98,7 @@ func (pl *Pipeline) Confirm(c *Confirmation) { pl.confirms = append(pl.confirms,
 func (pl *Pipeline) Register() {
 	// A local sequencer responds at once. Without the last condition, each response would cause another exchange.
 	if !pl.registered && len(pl.confirms) == 0 && pl.unproven.empty() {
-		pl.Confirm(&Confirmation{Generation: pl.owner.Descriptor().Generation, Done: func(Claim, error) {}})
+		pl.confirm(func(Claim, error) {})
 	}
 }
 
@@ -93,9 +111,7 @@ func (pl *Pipeline) Last() uint64 { return pl.last }
 // Applied forgets the requests whose entries are applied, up to index. deleted are the spans that these
 // entries have deleted, in their order.
 func (pl *Pipeline) Applied(index uint64, deleted []storage.SpanDeleted) {
-	pl.deleted = deleted
-	pl.forgetApplied(index)
-	pl.deleted = nil
+	pl.forgetApplied(index, deleted)
 	if invariants.Enabled {
 		invariants.Must(checkPipeline(pl))
 	}
@@ -108,12 +124,12 @@ func (pl *Pipeline) Gather() int {
 		return 0
 	case rest > 0:
 		return rest
-	case len(pl.queue) == 0 && pl.deps.Pace.Interval() > 0:
+	case pl.queue.len() == 0 && pl.deps.Pace.Interval() > 0:
 		return 0 // the first request starts a batch, or sets the window's timer
 	case len(pl.batches) >= batchesMax:
 		return math.MaxInt
 	case k > 0:
-		return max(0, pl.deps.BatchMin[k]-len(pl.queue))
+		return max(0, pl.deps.BatchMin[k]-pl.queue.len())
 	}
 	return 0
 }
@@ -123,13 +139,13 @@ func (pl *Pipeline) Busy() bool { return len(pl.batches) > 0 }
 
 // Waiting reports whether requests wait that an applied entry may let continue.
 func (pl *Pipeline) Waiting() bool {
-	return len(pl.queue) > 0 || len(pl.confirms) > 0 || !pl.txns.quiet()
+	return pl.queue.len() > 0 || len(pl.confirms) > 0 || !pl.txns.Quiet()
 }
 
 // Drained reports whether the range may give keys away: no transaction holds locks, everything that was
 // appended is applied, and no older leader can serve any more.
 func (pl *Pipeline) Drained() bool {
-	return pl.txns.unlocked() && len(pl.batches) == 0 && pl.registered && pl.owner.Applied() == pl.last
+	return pl.txns.Unlocked() && len(pl.batches) == 0 && pl.registered && pl.owner.Applied() == pl.last
 }
 
 // Idle reports whether nothing is queued or in flight.
@@ -140,8 +156,8 @@ func (pl *Pipeline) Idle() bool {
 // MaySleep reports whether at most claims and proofs are in flight. They need no Raft message, or wake the group
 // themselves, and each schedules the worker when it can continue.
 func (pl *Pipeline) MaySleep() bool {
-	return pl.empty() && len(pl.settlers) == 0 && (pl.txns.quiet() || pl.txns.dormant(pl.deps.Now())) &&
-		pl.parked.quiet() && (pl.registered || pl.records.empty())
+	return pl.queue.len() == 0 && !pl.Busy() && !pl.txns.HasSettlers() && (pl.txns.Quiet() || pl.txns.Dormant(pl.deps.Now())) &&
+		pl.leaseWaits.Quiet() && (pl.registered || pl.records.Len() == 0)
 }
 
 // InDoubt is an appended batch whose leader's term ended before the batch was committed here. The log decides
@@ -163,32 +179,21 @@ func (b *InDoubt) Fail(err error) { b.pl.reject(b.batch, err) }
 
 // Stop ends the pipeline. It returns the batches that are in doubt. All other requests fail with why.
 func (pl *Pipeline) Stop(why error) (inDoubt []*InDoubt) {
-	pl.stopped = true
+	pl.worker.stopped = true
+	pl.records.Stop()
 	pl.window.Stop()
 	for _, s := range pl.batches {
-		pl.abandonSpanDeletions(s)
+		pl.abandonDeletions(s)
 		if s.appended && s.entry {
 			inDoubt = append(inDoubt, &InDoubt{Term: pl.term, Index: s.index, Since: pl.deps.Now(), pl: pl, batch: s})
 			continue
 		}
 		pl.reject(s, why)
 	}
-	for _, p := range pl.queue {
-		pl.finish(p, nil, why)
+	for _, p := range pl.queue.items {
+		pl.queue.finish(p, nil, why)
 	}
-	if t := pl.txns; t != nil {
-		for _, w := range t.locks.waiters {
-			pl.finish(w.p, nil, why)
-		}
-		for _, h := range t.prepared {
-			pl.abandonWaiting(h, why)
-		}
-	}
-	pl.parked.abandon(why)
-	for _, s := range pl.settlers {
-		s.gone = true
-		pl.finish(s.p, nil, why)
-	}
+	pl.txns.Stop(why)
 	pl.unproven.abandon(why)
 	for _, c := range pl.confirms {
 		c.Done(Claim{}, why)
@@ -196,25 +201,9 @@ func (pl *Pipeline) Stop(why error) (inDoubt []*InDoubt) {
 	return inDoubt
 }
 
-// finish answers a request. The pipeline's own requests have no client.
-func (pl *Pipeline) finish(p *Proposal, resp proto.Message, err error) {
-	if !p.internal {
-		pl.owner.Finish(p, resp, err)
-	}
-}
-
 // reject fails all requests of a batch.
 func (pl *Pipeline) reject(s *batch, why error) {
 	for i := range s.items {
-		pl.finish(s.items[i].p, nil, why)
+		pl.queue.finish(s.items[i].p, nil, why)
 	}
-}
-
-// post runs f on the worker, unless the pipeline has ended by then.
-func (pl *Pipeline) post(f func()) {
-	pl.owner.Post(func() {
-		if !pl.stopped {
-			f()
-		}
-	})
 }

@@ -10,11 +10,11 @@ const lingerMax = 500 * time.Millisecond
 // request. If so, a timer ends that wait. They do not wait while they may hold up a reader, a request that
 // needs their locks, or a change of the range.
 func (pl *Pipeline) delaysCleanup() bool {
-	if len(pl.settlers) > 0 || pl.txns != nil && len(pl.txns.locks.waiters) > 0 || pl.owner.Gate() != GateOpen {
+	if pl.txns.HasSettlers() || pl.txns.HasWaiters() || pl.owner.Gate() != GateOpen {
 		return false
 	}
 	var due time.Time
-	for i, p := range pl.queue {
+	for i, p := range pl.queue.items {
 		if !p.Kind.Cleanup {
 			return false
 		}

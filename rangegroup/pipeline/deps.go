@@ -9,13 +9,18 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/participant"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
 
 const (
-	retryPauseDefault   = 10 * time.Millisecond
-	cleanupDelayDefault = 2 * time.Millisecond
+	retryPauseDefault        = 10 * time.Millisecond
+	cleanupDelayDefault      = 2 * time.Millisecond
+	leaseKeysDefault         = 1024
+	spanDeletionPieceDefault = 1024 // a few milliseconds of work
+	spanDeletionPauseDefault = 1.5  // leaves most of the time to other work
 )
 
 // Deps is what the pipelines of one node share.
@@ -45,22 +50,19 @@ type Deps struct {
 	DeletionPause float64
 	LeaseKeys     int // keys of a lease that are locked and deleted one by one
 
-	leaseClock       leaseClock
-	readSerial       atomic.Uint64
-	spanDeletionRest atomic.Int64 // on Clock: no part of a deletion of spans begins before this
-	deletingUntil    atomic.Int64 // on Clock: until then, a part of a deletion of spans has its turn; see spandelete.go
+	leaseClock leasestate.RunClock
+	readSerial atomic.Uint64
+	deletions  participant.DeletionPacer
 }
 
 // NewDeps returns the dependencies with the default limits.
 func NewDeps(e *storage.Engine, s Sequencer, c clock.Clock, m *Metrics, after func(time.Duration, func())) *Deps {
-	d := &Deps{
+	return &Deps{
 		Engine: e, Sequencer: s, Clock: c, Metrics: m, Now: time.Now, After: after, BatchMin: defaultBatchMin,
 		DeletionPiece: spanDeletionPieceDefault, LeaseKeys: leaseKeysDefault, RetryPause: retryPauseDefault,
 		CleanupDelay: cleanupDelayDefault, DeletionPause: spanDeletionPauseDefault, Pace: pace.Of(s),
 		Logger: zap.NewNop(),
 	}
-	d.leaseClock.clock = c
-	return d
 }
 
 func (d *Deps) nextReadContext() string { return strconv.FormatUint(d.readSerial.Add(1), 36) }

@@ -29,7 +29,7 @@ func (pl *Pipeline) mayProposeEarly(a *Answer) bool {
 	}
 	if pl.unproven.almost != a.Proof { // with five voters, a nearby one may vouch soon
 		pl.unproven.almost = a.Proof
-		a.Proof.OnAlmost(func() { pl.post(pl.unproven.takeAnswers) })
+		a.Proof.OnAlmost(func() { pl.worker.Post(pl.unproven.takeAnswers) })
 	}
 	return false
 }

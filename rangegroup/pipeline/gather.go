@@ -3,6 +3,8 @@ package pipeline
 import (
 	"slices"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // Every log entry costs each replica about as much as several puts. On a saturated node, a range with concurrent
@@ -31,7 +33,12 @@ func (g *gathering) begin(pl *Pipeline, s *batch) {
 
 // hurries reports whether a request is a step that must not rest. The registration of a lease is only a part of the
 // put behind it.
-func (p *Proposal) hurries() bool { return p.Kind.Step() && p.question == nil }
+func (p *Proposal) hurries() bool { return p.Kind.Step() && !p.registersLease() }
+
+func (p *Proposal) registersLease() bool {
+	_, ok := p.Op.(*pontoonpb.AttachRequest)
+	return ok
+}
 
 // writers returns the number of clients' requests in a batch, or 0 if one of its items hurries.
 func (s *batch) writers() (n int) {
@@ -39,7 +46,7 @@ func (s *batch) writers() (n int) {
 		switch p := s.items[i].p; {
 		case p.hurries():
 			return 0
-		case p.question == nil:
+		case !p.registersLease():
 			n++
 		}
 	}
@@ -48,9 +55,9 @@ func (s *batch) writers() (n int) {
 
 // missing returns how many more requests would end the rest, or 0 if the range does not rest.
 func (g *gathering) missing(pl *Pipeline) int {
-	if g.until.IsZero() || len(pl.queue) >= restEnough || !pl.deps.Now().Before(g.until) ||
-		slices.ContainsFunc(pl.queue, (*Proposal).hurries) {
+	if g.until.IsZero() || pl.queue.len() >= restEnough || !pl.deps.Now().Before(g.until) ||
+		slices.ContainsFunc(pl.queue.items, (*Proposal).hurries) {
 		return 0
 	}
-	return restEnough - len(pl.queue)
+	return restEnough - pl.queue.len()
 }

@@ -1,8 +1,6 @@
 package pipeline
 
 import (
-	"cmp"
-	"slices"
 	"time"
 )
 
@@ -15,46 +13,10 @@ type Held struct {
 	Ending bool
 }
 
-// heldMax bounds the transactions that Held returns.
-const heldMax = 1000
-
-// Held returns the transactions that hold locks for at least some time, the oldest first.
+// Held returns the transactions that have held locks for at least some time, oldest first, and at most 1000.
 func (pl *Pipeline) Held(least time.Duration) (out []Held) {
-	t := pl.txns
-	if t == nil {
-		return nil
-	}
-	now := pl.deps.Now()
-	var old []*preparedTxn
-	for _, h := range t.prepared {
-		if now.Sub(h.since) >= least {
-			old = append(old, h)
-		}
-	}
-	slices.SortFunc(old,
-		func(a, b *preparedTxn) int { return cmp.Or(a.since.Compare(b.since), a.age.Compare(b.age)) })
-	for _, h := range old[:min(len(old), heldMax)] {
-		out = append(out, Held{
-			Blocked: pl.blockedBy(h, 0, now), Waiting: pl.waitingFor(h),
-			Ending: h.cleanup || h.spanDeletion != nil,
-		})
+	for _, h := range pl.txns.Held(least) {
+		out = append(out, Held{Blocked: Blocked(h.Blocked), Waiting: h.Waiting, Ending: h.Ending})
 	}
 	return out
-}
-
-// waitingFor counts the requests that a transaction is in the way of: writes, and reads of what it may write.
-func (pl *Pipeline) waitingFor(h *preparedTxn) (n int) {
-	var its lockIndex
-	its.add(&h.party)
-	for _, w := range pl.txns.locks.waiters {
-		if its.hits(&w.party) {
-			n++
-		}
-	}
-	for _, s := range pl.settlers {
-		if h.commitAfter < s.at && h.writes(s.spans) {
-			n++
-		}
-	}
-	return n
 }

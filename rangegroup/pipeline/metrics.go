@@ -3,6 +3,7 @@ package pipeline
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/participant"
 	"github.com/prometheus/client_golang/prometheus"
 )
 
@@ -11,13 +12,8 @@ import (
 type Metrics struct {
 	entryItems   prometheus.Histogram
 	writeSeconds prometheus.Histogram
-	prepared     prometheus.Counter
-	refused      prometheus.Counter
-	unmet        prometheus.Counter
-	lockWaits    prometheus.Counter
 	leaseWaits   prometheus.Counter
-	wounds       prometheus.Counter
-	lockAges     lockAges
+	txns         participant.Metrics
 }
 
 // NewMetrics registers the series; reg may be nil.
@@ -31,34 +27,36 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			Name: "pontoon_lane_request_seconds", Help: "Latency of write requests at the range leader.",
 			Buckets: prometheus.ExponentialBuckets(0.0001, 2, 16),
 		}),
-		prepared: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "pontoon_lock_prepared_total", Help: "Cross-range transaction parts that acquired their locks.",
-		}),
-		refused: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "pontoon_lock_refused_total", Help: "Cross-range transaction parts that were denied their locks.",
-		}),
-		unmet: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "pontoon_lock_unmet_total",
-			Help: "Cross-range transaction parts that took no locks because their comparisons failed.",
-		}),
-		lockWaits: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "pontoon_lock_waits_total", Help: "Requests that waited for a transaction's locks.",
-		}),
 		leaseWaits: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "pontoon_lease_waits_total",
 			Help: "Requests that waited for a lease to be verified and their range to be registered with it.",
 		}),
-		wounds: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "pontoon_lock_wounds_total", Help: "Notifications to younger transactions that an older request is waiting for their locks.",
-		}),
+		txns: participant.Metrics{
+			Prepared: prometheus.NewCounter(prometheus.CounterOpts{
+				Name: "pontoon_lock_prepared_total", Help: "Cross-range transaction parts that acquired their locks.",
+			}),
+			Rejected: prometheus.NewCounter(prometheus.CounterOpts{
+				Name: "pontoon_lock_refused_total", Help: "Cross-range transaction parts that were denied their locks.",
+			}),
+			Unmet: prometheus.NewCounter(prometheus.CounterOpts{
+				Name: "pontoon_lock_unmet_total",
+				Help: "Cross-range transaction parts that took no locks because their comparisons failed.",
+			}),
+			LockWaits: prometheus.NewCounter(prometheus.CounterOpts{
+				Name: "pontoon_lock_waits_total", Help: "Requests that waited for a transaction's locks.",
+			}),
+			Wounds: prometheus.NewCounter(prometheus.CounterOpts{
+				Name: "pontoon_lock_wounds_total", Help: "Notifications to younger transactions that an older request is waiting for their locks.",
+			}),
+		},
 	}
 	if reg != nil {
 		oldest := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "pontoon_lock_oldest_seconds",
 			Help: "Age of the oldest cross-range transaction lock, or 0 if none is older than 2s.",
-		}, func() float64 { return m.lockAges.oldest(time.Now()).Seconds() })
-		reg.MustRegister(m.entryItems, m.writeSeconds, m.prepared, m.refused, m.unmet, m.lockWaits,
-			m.leaseWaits, m.wounds, oldest)
+		}, func() float64 { return m.txns.LockAges.Oldest(time.Now()).Seconds() })
+		reg.MustRegister(m.entryItems, m.writeSeconds, m.txns.Prepared, m.txns.Rejected, m.txns.Unmet, m.txns.LockWaits,
+			m.leaseWaits, m.txns.Wounds, oldest)
 	}
 	return m
 }

@@ -4,9 +4,10 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
-	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/overlay"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/participant"
 	"github.com/pontoon-kv/pontoon/rangegroup/request"
 	"google.golang.org/protobuf/proto"
 )
@@ -24,11 +25,8 @@ type Proposal struct {
 	Auth uint64
 	Done func(proto.Message, error)
 
-	waiter   *waiter    // set once it has had to wait for locks
-	leases   *leaseWait // set once it has had to wait for leases
-	question *question  // of a registration: the question that it answers
-	internal bool       // the pipeline made it, so no client waits for it
-	yields   bool       // of a Prepare: it is refused if it has to wait for locks
+	request  *participant.Request // nil until waitable is called
+	internal bool                 // the pipeline made it, so no client waits for it
 }
 
 // NewProposal returns the proposal of a request that has just arrived.
@@ -73,13 +71,10 @@ const writesMax = 4 << 20
 // may allow is below it, but a key that is attached to a lease counts twice.
 const putBytesMax = 13 << 20
 
-// answerBytesMax leaves space for what a message holds besides an answer.
-const answerBytesMax = transport.MaxPayload - 1<<10
-
 // inBounds returns the result of a request, or eval.ErrManyWrites if that is too large for an entry or for an
 // answer to another node.
 func (p *Proposal) inBounds(result eval.Result, err error) (eval.Result, error) {
-	if err == nil && (eval.WritesSize(result.Writes) > writesMax || p.Remote && proto.Size(result.Response) > answerBytesMax) {
+	if err == nil && (eval.WritesSize(result.Writes) > writesMax || p.Remote && proto.Size(result.Response) > overlay.ResponseBytesMax) {
 		return eval.Result{}, eval.ErrManyWrites
 	}
 	return result, err

@@ -144,3 +144,9 @@ type leasePolicy interface {
 	// MayCheckpoint reports whether every node removes a checkpoint when it renews the lease.
 	MayCheckpoint() bool
 }
+
+// timerSender is an optional part of Leases.
+type timerSender interface {
+	// HandOver sends each request to the range of its first lease. It does not block.
+	HandOver(requests []*pontoonpb.LeaseTimersRequest)
+}

@@ -29,14 +29,7 @@ func (pl *Pipeline) Hold() (hold ids.Revision, locked bool) {
 			hold = min(hold, s.current)
 		}
 	}
-	if pl.txns != nil {
-		for _, h := range pl.txns.unsettled {
-			if len(h.spans) > 0 && h.commitAfter <= hold {
-				hold, locked = h.commitAfter, true
-			}
-		}
-	}
-	return hold, locked
+	return pl.txns.Hold(hold)
 }
 
 // Claiming reports whether the range can claim with the answer of an exchange that it has not joined itself.

@@ -71,7 +71,7 @@ func (u *unproven) takeAnswers() {
 func (u *unproven) tooLow(j *Exchanged) bool {
 	first := j.answer.First
 	return first > 0 && (first <= u.pl.lastRev ||
-		slices.ContainsFunc(j.batch.items, func(it item) bool { return it.step != nil && first <= it.step.commitAfter }))
+		slices.ContainsFunc(j.batch.items, func(it item) bool { return it.txn != nil && first <= it.txn.CommitAfter }))
 }
 
 // usable reports whether an answer may be taken before its proof.
@@ -86,7 +86,7 @@ func (u *unproven) usable(j *Exchanged) bool {
 // readOnly reports whether a batch's requests can still be rejected after it has passed the pipeline.
 func (s *batch) readOnly() bool {
 	return !s.entry && !slices.ContainsFunc(s.items, func(it item) bool {
-		return it.step != nil && it.p.Kind.Class != request.Lease
+		return it.txn != nil && it.p.Kind.Class != request.Lease
 	})
 }
 
@@ -139,7 +139,7 @@ func (u *unproven) await(a awaited) {
 func (u *unproven) wakeAfter(proof *vouch.Proof) {
 	if u.watched != proof {
 		u.watched = proof
-		proof.Then(func(bool) { u.pl.post(u.proofEnded) })
+		proof.Then(func(bool) { u.pl.worker.Post(u.proofEnded) })
 	}
 }
 

@@ -1,15 +1,13 @@
-package pipeline
+package leasestate
 
 import (
 	"container/heap"
 	"sync"
 	"time"
-
-	"github.com/pontoon-kv/pontoon/internal/clock"
 )
 
 // The expiry of leases. When the leader's registration with the sequencer is confirmed, it starts a timer for
-// each lease, with the full time to live (but see leasetimers.go and leasecheckpoints.go). Until then, an older
+// each lease, with the full time to live (but see timers.go and checkpoints.go). Until then, an older
 // leader may have told clients that their lease is alive. A range with leases asks for the registration by
 // itself, and stays awake until it has it. So there is always a leader whose timers run.
 const (
@@ -27,20 +25,18 @@ const (
 	leaseLookMax = 16384
 )
 
-// leaseClock is the host's clock without the time in which the process has not run.
-type leaseClock struct {
-	clock clock.Clock
-
+// RunClock is the host's clock without the time in which the process has not run.
+type RunClock struct {
 	mu      sync.Mutex
 	last    time.Duration // guarded by mu: on clock
 	skipped time.Duration // guarded by mu
 }
 
 // now returns the time on the lease clock. It must be called every leaseTick or so while timers run.
-func (c *leaseClock) now() time.Duration {
+func (c *RunClock) now(host Clock) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := c.clock.Now()
+	now := host.Monotonic()
 	if gap := now - c.last; gap > leaseJump {
 		c.skipped += gap
 	}
@@ -52,7 +48,7 @@ func (c *leaseClock) now() time.Duration {
 type expiry struct {
 	running bool          // the leader's registration is confirmed
 	queue   dueQueue      // all records, if running
-	wakeAt  time.Duration // when a timer will ask for a turn, for watchExpiry; 0: none will
+	wakeAt  time.Duration // when a timer will ask for a turn, for Tick; 0: none will
 
 	elapsed time.Duration // the time of deadlines, as of the last call of now
 	read    time.Duration // the lease clock at that call
@@ -63,12 +59,12 @@ type expiry struct {
 
 // now returns the time in which deadlines are measured. It stands still during a split, a merge or a leader
 // transfer, because keep-alives wait then, and a range can stay frozen for longer than a TTL.
-func (t *recordTable) now() time.Duration {
-	read := t.pl.deps.leaseClock.now()
+func (t *Records) now() time.Duration {
+	read := t.clock.now(t.deps.Clock)
 	if !t.paused {
 		t.elapsed += read - t.read
 	}
-	t.read, t.paused = read, t.pl.owner.Gate() != GateOpen
+	t.read, t.paused = read, t.deps.Worker.Paused()
 	return t.elapsed
 }
 
@@ -88,12 +84,12 @@ func (e *expiry) remaining(rec *leaseRecord, now time.Duration) time.Duration {
 }
 
 // watch starts the timer of a record.
-func (e *expiry) watch(rec *leaseRecord) {
-	if !e.running {
+func (t *Records) watch(rec *leaseRecord) {
+	if !t.running {
 		return
 	}
-	rec.due = e.nextLook(rec)
-	heap.Push(&e.queue, rec)
+	rec.due = t.nextLook(rec)
+	heap.Push(&t.queue, rec)
 }
 
 func (e *expiry) unwatch(rec *leaseRecord) {
@@ -111,9 +107,8 @@ func (e *expiry) lookAt(rec *leaseRecord, due time.Duration) {
 }
 
 // startTimers starts the timers of all records when the leader's registration is confirmed.
-func (pl *Pipeline) startTimers() {
-	t := pl.records
-	if t == nil || t.running {
+func (t *Records) startTimers() {
+	if t.running {
 		return
 	}
 	now := t.now()
@@ -128,22 +123,10 @@ func (pl *Pipeline) startTimers() {
 	}
 }
 
-// watchExpiry reports the leases that are due, and makes sure that it is called again. A leader that has
-// leases and is not registered asks for the registration.
-func (pl *Pipeline) watchExpiry() {
-	t := pl.records
-	if t.empty() {
-		return
-	}
-	t.receiveTimers()
-	if !pl.registered {
-		if !pl.eager {
-			pl.eager = true
-			pl.confirms = append(pl.confirms, &Confirmation{Generation: pl.owner.Descriptor().Generation, Done: func(Claim, error) {}})
-		}
-		return
-	}
-	pl.startTimers()
+// Tick reports expired leases, queues checkpoints, and schedules the worker for the next call. The first call starts
+// the timers, so the leader must be registered with the sequencer by then.
+func (t *Records) Tick() {
+	t.startTimers()
 	now := t.now()
 	for told, looked := 0, 0; len(t.queue) > 0 && t.queue[0].due <= now && told < leaseTellMax && looked < leaseLookMax; looked++ {
 		rec := t.queue[0]
@@ -152,9 +135,7 @@ func (pl *Pipeline) watchExpiry() {
 		} else {
 			told++
 			rec.due = now + leaseTellRepeat
-			if pl.deps.Leases != nil {
-				pl.deps.Leases.Expired(pl.id, rec.id, rec.incarnation)
-			}
+			t.deps.Service.Expired(t.id, rec.id, rec.incarnation)
 		}
 		heap.Fix(&t.queue, 0)
 	}
@@ -168,10 +149,42 @@ func (pl *Pipeline) watchExpiry() {
 	}
 	if t.wakeAt == 0 || now+wait < t.wakeAt {
 		t.wakeAt = now + wait
-		pl.deps.After(wait, func() {
-			pl.deps.leaseClock.now()
+		t.deps.Clock.After(wait, func() {
+			t.clock.now(t.deps.Clock)
 			// The lease clock may not have come as far as the time that this timer was for.
-			pl.post(func() { t.wakeAt = 0 })
+			t.deps.Worker.Post(func() { t.wakeAt = 0 })
 		})
 	}
+}
+
+// The queue of records by when to look at them is a heap.
+
+type dueQueue []*leaseRecord
+
+var _ heap.Interface = (*dueQueue)(nil)
+
+func (q dueQueue) Len() int           { return len(q) }
+func (q dueQueue) Less(i, j int) bool { return q[i].due < q[j].due }
+
+func (q dueQueue) Swap(i, j int) {
+	q[i], q[j] = q[j], q[i]
+	q[i].index, q[j].index = i, j
+}
+
+// Push implements heap.Interface.
+func (q *dueQueue) Push(x any) {
+	rec := x.(*leaseRecord)
+	rec.index = len(*q)
+	*q = append(*q, rec)
+}
+
+// Pop implements heap.Interface.
+func (q *dueQueue) Pop() any {
+	old := *q
+	n := len(old) - 1
+	rec := old[n]
+	old[n] = nil
+	*q = old[:n]
+	rec.index = -1
+	return rec
 }

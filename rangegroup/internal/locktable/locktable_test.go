@@ -1,4 +1,4 @@
-package pipeline
+package locktable
 
 import (
 	"fmt"
@@ -8,11 +8,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/rangegroup/eval"
-	"github.com/pontoon-kv/pontoon/storage"
+)
+
+type (
+	lockTable = Table[int]
+	waiter    = Waiter[int]
 )
 
 // lockWorld drives several lock tables, one per range, as transactions and requests of one range use them.
@@ -29,7 +30,7 @@ type lockWorld struct {
 
 func span(from, to string) ids.Span { return ids.UserSpan([]byte(from), []byte(to)) }
 
-func randomLocks(rng *rand.Rand) (ls []lock) {
+func randomLocks(rng *rand.Rand) (ls []Lock) {
 	for range 1 + rng.IntN(3) {
 		k := string('a' + rune(rng.IntN(5)))
 		sp := span(k, "")
@@ -37,27 +38,27 @@ func randomLocks(rng *rand.Rand) (ls []lock) {
 			sp = span(k, string('b'+rune(rng.IntN(6))))
 		}
 		if !sp.Empty() {
-			ls = append(ls, lock{sp, rng.IntN(2) == 0})
+			ls = append(ls, Lock{sp, rng.IntN(2) == 0})
 		}
 	}
 	if len(ls) == 0 {
-		ls = []lock{{span("a", ""), true}}
+		ls = []Lock{{span("a", ""), true}}
 	}
 	return ls
 }
 
 func conflict(a, b *waiter) bool {
-	if a.plain() && b.plain() || a.attempt == b.attempt {
+	if a.Plain() && b.Plain() || a.Attempt == b.Attempt {
 		return false
 	}
-	return slices.ContainsFunc(a.locks, func(l lock) bool { return slices.ContainsFunc(b.locks, l.conflicts) })
+	return slices.ContainsFunc(a.Locks, func(l Lock) bool { return slices.ContainsFunc(b.Locks, l.conflicts) })
 }
 
 func (w *lockWorld) arrive(i int) {
 	w.next++
-	p := &waiter{party: party{age: ids.Age{Revision: ids.Revision(w.rng.IntN(int(w.next) + 1)), Seq: w.next}, locks: randomLocks(w.rng)}}
+	p := &waiter{Party: Party{Age: ids.Age{Revision: ids.Revision(w.rng.IntN(int(w.next) + 1)), Seq: w.next}, Locks: randomLocks(w.rng)}}
 	if w.rng.IntN(3) > 0 {
-		p.attempt = ids.Attempt{Node: 1, Seq: w.next, Number: 1}
+		p.Attempt = ids.Attempt{Node: 1, Seq: w.next, Number: 1}
 	}
 	w.try(i, p)
 }
@@ -70,18 +71,18 @@ func (w *lockWorld) try(i int, p *waiter) {
 		want = want || conflict(o, p)
 	}
 	for o := range w.waiters[i] {
-		want = want || conflict(o, p) && o.age.Compare(p.age) < 0
+		want = want || conflict(o, p) && o.Age.Compare(p.Age) < 0
 	}
-	if got := t.blocked(&p.party); got != want {
-		w.t.Fatalf("table %d: %v blocked is %v, want %v", i, p.party, got, want)
+	if got := t.Blocked(&p.Party); got != want {
+		w.t.Fatalf("table %d: %v blocked is %v, want %v", i, p.Party, got, want)
 	}
 	if !want {
 		w.enter(i, p)
 		return
 	}
-	t.wait(p)
+	t.Wait(p)
 	w.waiters[i][p] = true
-	t.wounded(&p.party, func(a ids.Attempt) { w.wounds[a] = true })
+	t.Wounded(&p.Party, func(a ids.Attempt) { w.wounds[a] = true })
 	w.checkEdges(i)
 }
 
@@ -89,11 +90,11 @@ func (w *lockWorld) try(i int, p *waiter) {
 func (w *lockWorld) enter(i int, p *waiter) {
 	for o := range w.holders[i] {
 		if conflict(o, p) {
-			w.t.Fatalf("table %d: %v enters beside %v", i, p.party, o.party)
+			w.t.Fatalf("table %d: %v enters beside %v", i, p.Party, o.Party)
 		}
 	}
-	if !p.plain() {
-		w.tables[i].hold(&p.party)
+	if !p.Plain() {
+		w.tables[i].Hold(&p.Party)
 		w.holders[i][p] = true
 	}
 }
@@ -105,18 +106,18 @@ func (w *lockWorld) checkEdges(i int) {
 		for o := range w.holders[i] {
 			if conflict(o, p) {
 				edges++
-				if o.age.Compare(p.age) > 0 && !w.wounds[o.attempt] {
-					w.t.Fatalf("table %d: %v waits for the younger %v, which is not wounded", i, p.party, o.party)
+				if o.Age.Compare(p.Age) > 0 && !w.wounds[o.Attempt] {
+					w.t.Fatalf("table %d: %v waits for the younger %v, which is not wounded", i, p.Party, o.Party)
 				}
 			}
 		}
 		for o := range w.waiters[i] {
-			if o.age.Compare(p.age) < 0 && conflict(o, p) {
+			if o.Age.Compare(p.Age) < 0 && conflict(o, p) {
 				edges++
 			}
 		}
 		if edges == 0 && !w.tables[i].freed {
-			w.t.Fatalf("table %d: %v waits for nobody", i, p.party)
+			w.t.Fatalf("table %d: %v waits for nobody", i, p.Party)
 		}
 	}
 }
@@ -124,20 +125,20 @@ func (w *lockWorld) checkEdges(i int) {
 // grant lets those parties in that need not wait any more.
 func (w *lockWorld) grant(i int) {
 	var last *waiter
-	for _, p := range w.tables[i].grant() {
+	for _, p := range w.tables[i].Grant() {
 		delete(w.waiters[i], p)
-		if last != nil && last.age.Compare(p.age) > 0 {
+		if last != nil && last.Age.Compare(p.Age) > 0 {
 			w.t.Fatalf("table %d: granted the younger first", i)
 		}
 		last = p
 		w.try(i, p) // it is evaluated, and finds the same
 		if w.waiters[i][p] {
-			w.t.Fatalf("table %d: %v was let go and has to wait", i, p.party)
+			w.t.Fatalf("table %d: %v was let go and has to wait", i, p.Party)
 		}
 	}
 	// Wounds are repeated while parties wait.
 	for _, p := range w.tables[i].waiters {
-		w.tables[i].wounded(&p.party, func(a ids.Attempt) { w.wounds[a] = true })
+		w.tables[i].Wounded(&p.Party, func(a ids.Attempt) { w.wounds[a] = true })
 	}
 	w.checkEdges(i)
 }
@@ -150,7 +151,7 @@ func pick(rng *rand.Rand, m map[*waiter]bool) *waiter {
 	if len(all) == 0 {
 		return nil
 	}
-	slices.SortFunc(all, func(a, b *waiter) int { return a.age.Compare(b.age) })
+	slices.SortFunc(all, func(a, b *waiter) int { return a.Age.Compare(b.Age) })
 	return all[rng.IntN(len(all))]
 }
 
@@ -172,13 +173,13 @@ func TestLockTable(t *testing.T) {
 			case 2, 3:
 				if p := pick(w.rng, w.holders[i]); p != nil {
 					delete(w.holders[i], p)
-					w.tables[i].release(&p.party)
+					w.tables[i].Release(&p.Party)
 					w.grant(i)
 				}
 			case 4:
 				if p := pick(w.rng, w.waiters[i]); p != nil {
 					delete(w.waiters[i], p)
-					w.tables[i].leave(func(o *waiter) bool { return o == p })
+					w.tables[i].Leave(func(o *waiter) bool { return o == p })
 					w.grant(i)
 				}
 			}
@@ -186,10 +187,10 @@ func TestLockTable(t *testing.T) {
 		for i, table := range w.tables { // no waiter is left behind
 			for p := pick(w.rng, w.holders[i]); p != nil; p = pick(w.rng, w.holders[i]) {
 				delete(w.holders[i], p)
-				table.release(&p.party)
+				table.Release(&p.Party)
 				w.grant(i)
 			}
-			if len(table.waiters) > 0 || !table.idle() || !table.waiting.empty() {
+			if len(table.waiters) > 0 || !table.Idle() || !table.waiting.empty() {
 				t.Fatalf("seed %d: %d wait in a table that nobody holds anything in", seed, len(table.waiters))
 			}
 		}
@@ -203,9 +204,9 @@ func TestNoDeadlock(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 2))
 		tables := []*lockTable{{}, {}, {}}
 		type txn struct {
-			age     ids.Age
+			Age     ids.Age
 			number  uint32
-			locks   [3][]lock
+			locks   [3][]Lock
 			order   []int
 			at      int // how many of order it holds
 			waits   *waiter
@@ -214,7 +215,7 @@ func TestNoDeadlock(t *testing.T) {
 		}
 		var live []*txn
 		for i := range 6 {
-			x := &txn{age: ids.Age{Revision: ids.Revision(rng.IntN(3)), Seq: uint64(i)}, order: rng.Perm(3)[:2]}
+			x := &txn{Age: ids.Age{Revision: ids.Revision(rng.IntN(3)), Seq: uint64(i)}, order: rng.Perm(3)[:2]}
 			for _, k := range x.order {
 				x.locks[k] = randomLocks(rng)
 			}
@@ -222,7 +223,7 @@ func TestNoDeadlock(t *testing.T) {
 		}
 		of := func(a ids.Attempt) *txn {
 			for _, x := range live {
-				if x.age.Seq == a.Seq {
+				if x.Age.Seq == a.Seq {
 					return x
 				}
 			}
@@ -231,7 +232,7 @@ func TestNoDeadlock(t *testing.T) {
 		free := func(x *txn) {
 			for k, h := range x.holds {
 				if h != nil {
-					tables[k].release(&h.party)
+					tables[k].Release(&h.Party)
 					x.holds[k] = nil
 				}
 			}
@@ -251,37 +252,37 @@ func TestNoDeadlock(t *testing.T) {
 				free(x)
 				live = slices.DeleteFunc(live, func(o *txn) bool { return o == x })
 			case x.waits != nil:
-				tables[k].wounded(&x.waits.party, func(a ids.Attempt) {
+				tables[k].Wounded(&x.waits.Party, func(a ids.Attempt) {
 					y := of(a)
 					if y == nil || y.waits == nil {
 						return
 					}
-					oldest := slices.MinFunc(live, func(a, b *txn) int { return a.age.Compare(b.age) })
+					oldest := slices.MinFunc(live, func(a, b *txn) int { return a.Age.Compare(b.Age) })
 					if y == oldest {
 						t.Fatalf("seed %d: the oldest gives up", seed)
 					}
-					tables[y.order[y.at]].leave(func(w *waiter) bool { return w == y.waits })
+					tables[y.order[y.at]].Leave(func(w *waiter) bool { return w == y.waits })
 					y.waits = nil
 					y.number++
 					y.retries++
 					free(y)
 				})
 			default:
-				w := &waiter{party: party{attempt: ids.Attempt{Seq: x.age.Seq, Number: x.number}, age: x.age, locks: x.locks[k]}}
-				if tables[k].blocked(&w.party) {
+				w := &waiter{Party: Party{Attempt: ids.Attempt{Seq: x.Age.Seq, Number: x.number}, Age: x.Age, Locks: x.locks[k]}}
+				if tables[k].Blocked(&w.Party) {
 					x.waits = w
-					tables[k].wait(w)
+					tables[k].Wait(w)
 				} else {
-					tables[k].hold(&w.party)
+					tables[k].Hold(&w.Party)
 					x.holds[k] = w
 					x.at++
 				}
 			}
 			for k, table := range tables {
-				for _, w := range table.grant() {
-					y := of(w.attempt)
+				for _, w := range table.Grant() {
+					y := of(w.Attempt)
 					y.waits = nil
-					table.hold(&w.party)
+					table.Hold(&w.Party)
 					y.holds[k] = w
 					y.at++
 				}
@@ -290,87 +291,66 @@ func TestNoDeadlock(t *testing.T) {
 	}
 }
 
-func TestLockedSpansAreMerged(t *testing.T) {
-	tab := newTxnTable()
-	for i := range 1000 {
-		k := fmt.Sprintf("%04d", i)
-		h := &preparedTxn{commitAfter: ids.Revision(10 + i%7), spans: []ids.Span{span(k, "")}}
-		h.attempt = ids.Attempt{Seq: uint64(i + 1)}
-		tab.unsettled[h.attempt] = h
-	}
-	ls := tab.locked(16)
-	if len(ls) > lockedSpansMax {
-		t.Fatalf("%d spans", len(ls))
-	}
-	for i := range 1000 {
-		k := ids.UserKey(fmt.Appendf(nil, "%04d", i))
-		floor := ids.Revision(10 + i%7)
-		if floor == 16 {
-			continue
-		}
-		if !slices.ContainsFunc(ls, func(l LockedSpan) bool { return l.Span.Contains(k) && l.CommitAfter <= floor }) {
-			t.Fatalf("lock %d is not covered", i)
-		}
-	}
-	if got := tab.locked(10); len(got) != 0 {
-		t.Errorf("a claim at the floor lists %d locks", len(got))
-	}
-}
-
-// TestClaimOfLongKeysFitsIntoMessages: claims go to other nodes, those of many ranges together. However long
-// the locked keys are, one claim takes little of a message, and covers all locked keys.
-func TestClaimOfLongKeysFitsIntoMessages(t *testing.T) {
-	table, all := newTxnTable(), map[string]bool{}
-	for i := range uint64(200) {
-		key := ids.UserKey(fmt.Appendf(nil, "%03d%s", i, strings.Repeat("x", 60<<10)))
-		all[string(key)] = true
-		h := newHeld(&pontoonpb.PreparedRecord{Attempt: &pontoonpb.Attempt{Node: 9, Incarnation: 1, Seq: i + 1, Number: 1}, Floor: int64(i + 5), Locks: []*pontoonpb.TxnLock{
-			lockToProto(lock{span: ids.Span{Start: key, End: ids.Next(key)}, exclusive: true}),
-		}}, time.Now())
-		table.unsettled[h.attempt] = h
-	}
-	size := 0
-	for _, s := range table.locked(1000) {
-		size += len(s.Span.Start) + len(s.Span.End)
-		for key := range all {
-			if s.Span.Contains([]byte(key)) {
-				delete(all, key)
-			}
-		}
-	}
-	if size > transport.MaxPayload/64 || len(all) > 0 {
-		t.Errorf("a claim has %d bytes of locked spans, and leaves out %d keys", size, len(all))
-	}
-}
-
 // TestThousandsWaitForLock: thousands of clients wait for a locked key. When they continue, that must not
 // hold up the range's worker and its Raft groups.
 func TestThousandsWaitForLock(t *testing.T) {
 	var table lockTable
-	holder := &party{attempt: ids.Attempt{Seq: 1}, locks: []lock{{span("a", ""), true}}}
-	table.hold(holder)
+	holder := &Party{Attempt: ids.Attempt{Seq: 1}, Locks: []Lock{{span("a", ""), true}}}
+	table.Hold(holder)
 	for i := range uint64(16000) {
-		table.wait(&waiter{party: party{age: ids.Age{Revision: 1, Seq: i}, locks: []lock{{span("a", ""), true}}}})
+		table.Wait(&waiter{Party: Party{Age: ids.Age{Revision: 1, Seq: i}, Locks: []Lock{{span("a", ""), true}}}})
 	}
-	table.release(holder)
+	table.Release(holder)
 	began := time.Now()
-	n := len(table.grant())
+	n := len(table.Grant())
 	if took := time.Since(began); n != 16000 || took > 300*time.Millisecond {
 		t.Errorf("%d continue after %v", n, took)
 	}
 }
 
-// TestSmallWritesCount: very many small keys with a lease take no more of an entry than the limits count for
-// them.
-func TestSmallWritesCount(t *testing.T) {
-	w := eval.Write{Key: ids.UserKey([]byte("k123456")), Incarnation: 1 << 62, Version: storage.Version{
-		Mod: 1 << 40, Create: 1 << 40, Version: 1, Lease: 1 << 60, Op: 200_000,
-	}}
-	ws := storage.NewWriteSet()
-	empty := len(ws.Bytes())
-	ws.PutVersion(w.Key, &w.Version)
-	writeLeaseKey(ws, &w)
-	if takes, counts := len(ws.Bytes())-empty, eval.WritesSize([]eval.Write{w}); takes > counts {
-		t.Errorf("a write takes %d bytes, and counts as %d", takes, counts)
+func TestCheck(t *testing.T) {
+	key := func(k string) string { return string(span(k, "").Start) }
+	var table *lockTable
+	var holders []*Party
+	var granted bool
+	hold := func(locks ...Lock) {
+		holders = append(holders, &Party{Attempt: ids.Attempt{Seq: uint64(len(holders) + 1)}, Locks: locks})
+		table.Hold(holders[len(holders)-1])
+	}
+	releaseAll := func() {
+		for _, h := range holders {
+			table.Release(h)
+		}
+		holders = nil
+	}
+	for i, c := range []struct {
+		want   string
+		change func()
+	}{
+		{"<nil>", func() {}},
+		{"conflicting locks", func() { hold(Lock{span("s", ""), true}) }},
+		{"conflicting locks", func() { hold(Lock{span("n", ""), false}) }},
+		{"held locks: 2 locks", func() { holders = holders[1:] }},
+		{"missing from the index", func() { table.held.spans = nil }},
+		{"indexed under", func() { table.held.points[key("k")][0].Span = span("l", "") }},
+		{"empty entry", func() { table.held.points[key("l")] = nil }},
+		{"awaited locks: 1 locks", func() { table.waiters = table.waiters[1:] }},
+		{"not ordered by age", func() { slices.Reverse(table.waiters) }},
+		{"<nil>", releaseAll},
+		{"lost wakeup", func() { releaseAll(); table.freed = false }},
+		{"<nil>", func() { releaseAll(); table.freed, granted = false, true }},
+	} {
+		// One transaction holds k and [m,p), two share s, and two requests wait for k.
+		table, holders, granted = &lockTable{}, nil, false
+		hold(Lock{span("k", ""), true}, Lock{span("m", "p"), true})
+		hold(Lock{span("s", ""), false})
+		hold(Lock{span("s", ""), false})
+		for n := range uint64(2) {
+			table.Wait(&waiter{Party: Party{Age: ids.Age{Seq: n}, Locks: []Lock{{span("k", ""), true}}}})
+		}
+		c.change()
+		if got := fmt.Sprint(table.Check(holders, granted)); !strings.Contains(got, c.want) {
+			t.Errorf("case %d: got %s, want %s", i, got, c.want)
+		}
 	}
 }

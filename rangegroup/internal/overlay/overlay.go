@@ -1,20 +1,22 @@
-package pipeline
+package overlay
 
 import (
 	"bytes"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-// overlay holds the newest version of every key that a batch in the pipeline writes, until the batch is
+// Overlay holds the newest version of every key that a batch in the pipeline writes, until the batch is
 // applied. Evaluation sees it on top of the applied state, so that a thousand clients that put one key do not
 // wait for one another.
 //
 // Its revisions are provisional until the batch has its own (eval.PendingBase).
-type overlay struct {
+type Overlay struct {
 	keys  map[string]*overlaid
 	bytes int
 }
@@ -26,7 +28,8 @@ type overlaid struct {
 	incarnation uint64
 }
 
-func (o *overlay) set(w *eval.Write, seq int64) {
+// Set records a write of mutation seq.
+func (o *Overlay) Set(w *eval.Write, seq int64) {
 	if o.keys == nil {
 		o.keys = make(map[string]*overlaid)
 	}
@@ -42,16 +45,16 @@ func (o *overlay) set(w *eval.Write, seq int64) {
 	o.keys[string(w.Key)] = &overlaid{version: w.Version, seq: seq, incarnation: w.Incarnation}
 }
 
-// settle replaces the provisional revisions of what request seq wrote, unless a later request has overwritten
+// Renumber replaces the provisional revisions of what request seq wrote, unless a later request has overwritten
 // it.
-func (o *overlay) settle(w *eval.Write, seq int64) {
+func (o *Overlay) Renumber(w *eval.Write, seq int64) {
 	if e := o.keys[string(w.Key)]; e != nil && e.seq == seq {
 		e.version.Mod, e.version.Create = w.Version.Mod, w.Version.Create
 	}
 }
 
-// drop removes what request seq wrote, because it is applied, unless a later request has overwritten it.
-func (o *overlay) drop(w *eval.Write, seq int64) {
+// Drop removes what request seq wrote, because it is applied, unless a later request has overwritten it.
+func (o *Overlay) Drop(w *eval.Write, seq int64) {
 	if e := o.keys[string(w.Key)]; e != nil && e.seq == seq {
 		o.bytes -= len(e.version.Value) + len(w.Key)
 		delete(o.keys, string(w.Key))
@@ -61,10 +64,37 @@ func (o *overlay) drop(w *eval.Write, seq int64) {
 	}
 }
 
-// pipelineState is what evaluation sees: eval.State over the applied state and the overlay.
-type pipelineState struct {
+// Len returns the number of keys.
+func (o *Overlay) Len() int { return len(o.keys) }
+
+// Attachments returns the lease that each key has after its last write, at least for the keys in a span.
+func (o *Overlay) Attachments(span ids.Span) leasestate.Pending {
+	return func(yield func(string, leasestate.Name) bool) {
+		if span.Single() {
+			if e := o.keys[string(span.Start)]; e != nil {
+				yield(string(span.Start), e.lease())
+			}
+			return
+		}
+		for key, e := range o.keys {
+			if !yield(key, e.lease()) {
+				return
+			}
+		}
+	}
+}
+
+func (e *overlaid) lease() leasestate.Name {
+	if e.version.Tombstone || e.version.Lease == 0 {
+		return leasestate.Name{}
+	}
+	return leasestate.Name{ID: e.version.Lease, Incarnation: e.incarnation}
+}
+
+// State is what evaluation sees: eval.State over the applied state and the overlay.
+type State struct {
 	view    *storage.View
-	overlay *overlay
+	overlay *Overlay
 	// request is what the current request has scanned, and batch what all requests of the batch have.
 	request, batch scanned
 }
@@ -74,25 +104,37 @@ type scanned struct{ keys, bytes int }
 
 const (
 	// scanKeysMax is how many keys a request may scan on the worker: a few milliseconds of work. Beyond that,
-	// or beyond answerBytesMax, its coordinator locks the keys and reads them like any reader.
+	// or beyond ResponseBytesMax, its coordinator locks the keys and reads them like any reader.
 	scanKeysMax = 10_000
 	// batchScans is how many of the largest scans fill a batch.
 	batchScans = 8
 )
 
-// exceeds reports whether the work is more than that of the n largest scans.
-func (s scanned) exceeds(n int) bool { return s.keys > n*scanKeysMax || s.bytes > n*answerBytesMax }
+// ResponseBytesMax is the largest response that fits into a message to another node.
+const ResponseBytesMax = transport.MaxPayload - 1<<10
 
-// charge adds work to the current request, and reports whether it may go on.
-func (s *pipelineState) charge(keys, bytes int) bool {
+// Over returns the state of a batch's evaluation: the overlay on top of a view of the engine.
+func (o *Overlay) Over(view *storage.View) *State { return &State{view: view, overlay: o} }
+
+// NextRequest gives the next request of the batch its own scan budget.
+func (s *State) NextRequest() { s.request = scanned{} }
+
+// BatchFull reports whether the batch has used up its scan budget.
+func (s *State) BatchFull() bool { return s.batch.exceeds(batchScans) }
+
+// exceeds reports whether the work is more than that of the n largest scans.
+func (s scanned) exceeds(n int) bool { return s.keys > n*scanKeysMax || s.bytes > n*ResponseBytesMax }
+
+// Charge adds work to the current request, and reports whether it may go on.
+func (s *State) Charge(keys, bytes int) bool {
 	s.request = scanned{s.request.keys + keys, s.request.bytes + bytes}
 	s.batch = scanned{s.batch.keys + keys, s.batch.bytes + bytes}
 	return !s.request.exceeds(1)
 }
 
 // metered returns fn for a scan that ends when the request has scanned too much.
-func (s *pipelineState) metered(fn func([]byte, *storage.Version) bool) func([]byte, *storage.Version) bool {
-	return func(key []byte, v *storage.Version) bool { return s.charge(1, len(key)+len(v.Value)) && fn(key, v) }
+func (s *State) metered(fn func([]byte, *storage.Version) bool) func([]byte, *storage.Version) bool {
+	return func(key []byte, v *storage.Version) bool { return s.Charge(1, len(key)+len(v.Value)) && fn(key, v) }
 }
 
 // scanOptions are the arguments of storage.View.ScanMetered.
@@ -102,25 +144,26 @@ type scanOptions struct {
 }
 
 // options returns the options of a scan. A metered scan also pays for the tombstones that it steps over.
-func (s *pipelineState) options(withValue, metered bool) scanOptions {
+func (s *State) options(withValue, metered bool) scanOptions {
 	opt := scanOptions{ScanOptions: storage.ScanOptions{WithoutValue: !withValue}}
 	if metered {
-		opt.skipped = func([]byte) bool { return s.charge(1, 0) }
+		opt.skipped = func([]byte) bool { return s.Charge(1, 0) }
 	}
 	return opt
 }
 
 // scanError returns the error of a metered scan.
-func (s *pipelineState) scanError(err error) error {
+func (s *State) scanError(err error) error {
 	if err == nil && s.request.exceeds(1) {
 		return eval.ErrManyWrites
 	}
 	return err
 }
 
-var _ eval.State = (*pipelineState)(nil)
+var _ eval.State = (*State)(nil)
 
-func (s *pipelineState) Latest(key []byte, withValue bool) (storage.Version, bool, error) {
+// Latest implements eval.State.
+func (s *State) Latest(key []byte, withValue bool) (storage.Version, bool, error) {
 	if e := s.overlay.keys[string(key)]; e != nil {
 		return e.version, true, nil
 	}
@@ -130,12 +173,13 @@ func (s *pipelineState) Latest(key []byte, withValue bool) (storage.Version, boo
 	return s.view.Latest(key)
 }
 
-func (s *pipelineState) Scan(span ids.Span, withValue bool, fn func(key []byte, v *storage.Version) bool) error {
+// Scan implements eval.State.
+func (s *State) Scan(span ids.Span, withValue bool, fn func(key []byte, v *storage.Version) bool) error {
 	return s.scanError(s.scan(span, s.options(withValue, true), s.metered(fn)))
 }
 
 // scan is Scan with the caller's limits. If opt.skipped ends it, the keys that fn has seen are incomplete.
-func (s *pipelineState) scan(span ids.Span, opt scanOptions, fn func(key []byte, v *storage.Version) bool) error {
+func (s *State) scan(span ids.Span, opt scanOptions, fn func(key []byte, v *storage.Version) bool) error {
 	// The overlay is small, because the pipeline is bounded, and scans inside transactions are rare. Sorting
 	// its keys for each scan is cheaper than keeping it sorted for every put.
 	var pending []string
@@ -173,16 +217,17 @@ func (s *pipelineState) scan(span ids.Span, opt scanOptions, fn func(key []byte,
 	return err
 }
 
-func (s *pipelineState) ScanAt(
+// ScanAt implements eval.State.
+func (s *State) ScanAt(
 	span ids.Span, at ids.Revision, withValue bool, fn func(key []byte, v *storage.Version) bool,
 ) error {
 	opt := s.options(withValue, true)
 	return s.scanError(s.view.ScanMetered(span, at, opt.ScanOptions, opt.skipped, s.metered(fn)))
 }
 
-// see is scan for callers that keep the keys and versions. A single key is looked up. If it is metered, it
+// See is scan for callers that keep the keys and versions. A single key is looked up. If it is metered, it
 // charges what it skips, and fails like Scan.
-func (s *pipelineState) see(
+func (s *State) See(
 	span ids.Span, withValue, metered bool, fn func(key []byte, v *storage.Version) bool,
 ) error {
 	if span.Single() {
@@ -206,13 +251,13 @@ func (s *pipelineState) see(
 	return s.scanError(err)
 }
 
-// count counts the live keys of a span without copying any. If it is metered, it fails like Scan.
-func (s *pipelineState) count(span ids.Span, metered bool) (n int64, err error) {
+// Count counts the live keys of a span without copying any. If it is metered, it fails like Scan.
+func (s *State) Count(span ids.Span, metered bool) (n int64, err error) {
 	opt := s.options(false, metered)
 	opt.KeysOnly = true
 	err = s.view.ScanMetered(span, eval.PendingBase-1, opt.ScanOptions, opt.skipped, func([]byte, *storage.Version) bool {
 		n++
-		return !metered || s.charge(1, 0)
+		return !metered || s.Charge(1, 0)
 	})
 	err = s.scanError(err)
 	for k, e := range s.overlay.keys {
@@ -234,9 +279,9 @@ func (s *pipelineState) count(span ids.Span, metered bool) (n int64, err error) 
 	return n, err
 }
 
-// head returns the longest start of a span that has at most n keys, live or deleted, and their number. n must
+// Head returns the longest start of a span that has at most n keys, live or deleted, and their number. n must
 // be positive.
-func (s *pipelineState) head(span ids.Span, n int64) (head ids.Span, keys int64, err error) {
+func (s *State) Head(span ids.Span, n int64) (head ids.Span, keys int64, err error) {
 	head = span
 	step := func(key []byte) bool {
 		if keys >= n && bytes.Compare(key, span.Start) > 0 {

@@ -1,7 +1,6 @@
-package pipeline
+package leasestate
 
 import (
-	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -21,10 +20,9 @@ const (
 
 // checkpoints are the checkpoints that a leader has yet to write.
 type checkpoints struct {
-	interval time.Duration // 0: it takes none
-	waiting  []int64
-	last     *Proposal     // the newest batch
-	nextAt   time.Duration // when the next batch may follow
+	waiting []int64
+	last    *Request      // the newest batch
+	nextAt  time.Duration // when the next batch may follow
 }
 
 // limit returns the TTL that a new leader would give the lease.
@@ -36,41 +34,40 @@ func (rec *leaseRecord) limit() time.Duration {
 }
 
 // nextLook returns when a lease expires or needs a checkpoint, unless it is renewed.
-func (e *expiry) nextLook(rec *leaseRecord) time.Duration {
-	if e.checkpoints.interval == 0 {
+func (t *Records) nextLook(rec *leaseRecord) time.Duration {
+	interval := t.deps.Service.CheckpointInterval()
+	if interval == 0 {
 		return rec.deadline
 	}
-	return min(rec.deadline, rec.deadline-rec.limit()+e.checkpoints.interval)
+	return min(rec.deadline, rec.deadline-rec.limit()+interval)
 }
 
 // noteCheckpoint queues a checkpoint of a lease if one is due, and returns when to look at the lease again.
-func (t *recordTable) noteCheckpoint(rec *leaseRecord, now time.Duration) time.Duration {
+func (t *Records) noteCheckpoint(rec *leaseRecord, now time.Duration) time.Duration {
 	if next := t.nextLook(rec); next > now {
 		return next
 	}
 	c := &t.checkpoints
-	if len(c.waiting) < t.records.Len() && t.pl.deps.Leases.(leasePolicy).MayCheckpoint() {
+	if len(c.waiting) < t.records.Len() && t.deps.Service.MayCheckpoint() {
 		c.waiting = append(c.waiting, rec.id)
 	}
-	return min(rec.deadline, now+c.interval)
+	return min(rec.deadline, now+t.deps.Service.CheckpointInterval())
 }
 
 // proposeCheckpoints queues the next batch, unless the previous one is still in the queue.
-func (t *recordTable) proposeCheckpoints(now time.Duration) {
-	c, pl := &t.checkpoints, t.pl
-	if len(c.waiting) == 0 || now < c.nextAt || slices.Contains(pl.queue, c.last) {
+func (t *Records) proposeCheckpoints(now time.Duration) {
+	c := &t.checkpoints
+	if len(c.waiting) == 0 || now < c.nextAt || c.last != nil && t.deps.Queue.Contains(c.last) {
 		return
 	}
 	n := min(len(c.waiting), checkpointBatch)
 	op := &pontoonpb.CheckpointLeasesRequest{Ids: c.waiting[:n:n]}
 	c.waiting, c.nextAt = c.waiting[n:], now+checkpointPause
-	c.last = pl.deps.NewProposal(op, pl.owner.Descriptor().Generation, false, nil)
-	c.last.internal = true
-	pl.queue = append(pl.queue, c.last)
+	c.last = t.deps.Queue.PushInternal(op)
 }
 
 // checkpoint evaluates a batch. It skips leases that were renewed or revoked since they were queued.
-func (t *recordTable) checkpoint(s *step, op *pontoonpb.CheckpointLeasesRequest, now time.Duration) {
+func (t *Records) checkpoint(s *Step, op *pontoonpb.CheckpointLeasesRequest, now time.Duration) {
 	for _, id := range op.Ids {
 		if rec := t.find(id, 0); rec != nil && !rec.revoking && t.nextLook(rec) <= now {
 			t.setCheckpoint(s, rec, int64(t.remaining(rec, now)/time.Second)+1) // rounded up
@@ -79,8 +76,8 @@ func (t *recordTable) checkpoint(s *step, op *pontoonpb.CheckpointLeasesRequest,
 }
 
 // setCheckpoint adds the change of a checkpoint to a step, and applies it to the table.
-func (t *recordTable) setCheckpoint(s *step, rec *leaseRecord, seconds int64) {
+func (t *Records) setCheckpoint(s *Step, rec *leaseRecord, seconds int64) {
 	c := &recordChange{rec: rec, checkpoints: true, from: rec.checkpoint, to: seconds}
 	t.do(c)
-	s.records, s.entry = append(s.records, c), true
+	s.records, s.Entry = append(s.records, c), true
 }

@@ -1,4 +1,4 @@
-package pipeline
+package participant
 
 import (
 	"errors"
@@ -6,6 +6,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/overlay"
 	"github.com/pontoon-kv/pontoon/storage"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -21,7 +22,7 @@ var errObservedTooMuch = status.Error(codes.ResourceExhausted, "pontoon: a trans
 
 // observe reads the spans of a Prepare as evaluation sees them. It returns no observations if they are large
 // and the coordinator can read the keys itself.
-func observe(s *pipelineState, op *pontoonpb.PrepareRequest) ([]*pontoonpb.Observation, error) {
+func observe(s *overlay.State, op *pontoonpb.PrepareRequest) ([]*pontoonpb.Observation, error) {
 	o := observer{state: s, optional: op.ObserveBytes > 0, room: observedBytesMax, spanRoom: int(op.ObserveBytes)}
 	out := make([]*pontoonpb.Observation, len(op.Observe))
 	for i, want := range op.Observe {
@@ -41,7 +42,7 @@ func observe(s *pipelineState, op *pontoonpb.PrepareRequest) ([]*pontoonpb.Obser
 
 // observer collects the observations of one Prepare.
 type observer struct {
-	state    *pipelineState
+	state    *overlay.State
 	optional bool // the coordinator can do without them
 	room     int  // bytes left for all records
 	spanRoom int  // if optional: bytes left for the records of spans with more than one key
@@ -52,11 +53,11 @@ func (o *observer) observe(want *pontoonpb.Observe) (seen *pontoonpb.Observation
 	span := wire.SpanFromProto(want.Span)
 	seen = &pontoonpb.Observation{}
 	if want.Want == pontoonpb.Observe_COUNT {
-		seen.Count, err = o.state.count(span, o.optional)
+		seen.Count, err = o.state.Count(span, o.optional)
 		return seen, err
 	}
 	fits, metered := true, o.optional && !span.Single()
-	err = o.state.see(span, want.Want == pontoonpb.Observe_VALUES, metered, func(key []byte, v *storage.Version) bool {
+	err = o.state.See(span, want.Want == pontoonpb.Observe_VALUES, metered, func(key []byte, v *storage.Version) bool {
 		seen.Records = append(seen.Records, &pontoonpb.Record{
 			Key: key, Create: int64(v.Create), Mod: int64(v.Mod), Version: v.Version, Lease: v.Lease, Value: v.Value,
 		})
@@ -64,7 +65,7 @@ func (o *observer) observe(want *pontoonpb.Observe) (seen *pontoonpb.Observation
 		o.room -= size
 		if fits = o.room >= 0; fits && metered {
 			o.spanRoom -= size
-			fits = o.spanRoom >= 0 && o.state.charge(1, size)
+			fits = o.spanRoom >= 0 && o.state.Charge(1, size)
 		}
 		return fits
 	})

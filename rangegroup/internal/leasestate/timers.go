@@ -1,7 +1,6 @@
-package pipeline
+package leasestate
 
 import (
-	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -29,37 +28,26 @@ const (
 // handover is a new leader's wait for the timers of its predecessor.
 type handover struct {
 	missing int           // timers
-	until   time.Duration // on Deps.Clock
+	until   time.Duration // on Clock.Monotonic
 }
 
 // expectTimers starts the wait, after the records are loaded.
-func (t *recordTable) expectTimers() {
-	if _, ok := t.pl.deps.Leases.(timerSender); ok {
-		t.handover = handover{missing: t.records.Len(), until: t.pl.deps.Clock.Now() + timersWait}
+func (t *Records) expectTimers() {
+	if t.deps.Service.HandsOver() {
+		t.handover = handover{missing: t.records.Len(), until: t.deps.Clock.Monotonic() + timersWait}
 	}
-}
-
-func (t *recordTable) awaitsTimers() bool {
-	return t != nil && t.handover.missing > 0 && t.pl.deps.Clock.Now() < t.handover.until
 }
 
 // AwaitsTimers reports whether the previous leader may still hand over timers, which the next leader would lack.
-func (r LeaseRecords) AwaitsTimers() bool { return r.pl.records.awaitsTimers() }
-
-// receiveTimers takes the handover requests out of the queue, which stands still during a transfer or a range change.
-func (t *recordTable) receiveTimers() {
-	if !t.awaitsTimers() {
-		return
-	}
-	t.pl.queue = slices.DeleteFunc(t.pl.queue, func(p *Proposal) bool {
-		op, ok := p.Op.(*pontoonpb.LeaseTimersRequest)
-		if ok {
-			t.takeOver(op, t.now())
-			t.pl.finish(p, &pontoonpb.LeaseTimersReply{}, nil)
-		}
-		return ok
-	})
+func (t *Records) AwaitsTimers() bool {
+	return t.handover.missing > 0 && t.deps.Clock.Monotonic() < t.handover.until
 }
+
+// ReceiveTimers handles a handover request outside of a batch.
+func (t *Records) ReceiveTimers(op *pontoonpb.LeaseTimersRequest) { t.takeOver(op, t.now()) }
+
+// Stop records that the leader has stopped serving, so that Timers is final.
+func (t *Records) Stop() { t.stopped = true }
 
 // Successor identifies a leader by its range, the generation in which it loads the lease records, and a term.
 type Successor struct {
@@ -71,33 +59,13 @@ type Successor struct {
 	Term, AfterTerm uint64
 }
 
-// timerSender is an optional part of Leases.
-type timerSender interface {
-	// HandOver sends each request to the range of its first lease. It does not block.
-	HandOver(requests []*pontoonpb.LeaseTimersRequest)
-}
-
-// LeaseRecords is the replica's access to the lease records of a leader.
-type LeaseRecords struct{ pl *Pipeline }
-
-// LeaseRecords returns a value that only the replica's worker may use.
-func (pl *Pipeline) LeaseRecords() LeaseRecords { return LeaseRecords{pl} }
-
-// Len returns the number of leases.
-func (r LeaseRecords) Len() int {
-	if r.pl.records == nil {
-		return 0
-	}
-	return r.pl.records.records.Len()
-}
-
 // SetAfterTerm records the term of the last log entry of earlier leaders. It must be final by Load.
-func (r LeaseRecords) SetAfterTerm(term uint64) { r.pl.afterTerm = term }
+func (t *Records) SetAfterTerm(term uint64) { t.afterTerm = term }
 
-// LeaseTimers are the remaining TTLs of a stopped leader's leases. A nil value is empty.
-type LeaseTimers struct {
-	leases Leases
-	timers []leaseTimer // in ID order
+// Timers are the remaining TTLs of a stopped leader's leases. A nil value is empty.
+type Timers struct {
+	service Service
+	timers  []leaseTimer // in ID order
 }
 
 type leaseTimer struct {
@@ -107,12 +75,11 @@ type leaseTimer struct {
 }
 
 // Timers returns the remaining TTLs. It returns nil until the pipeline has stopped, because they can grow until then.
-func (r LeaseRecords) Timers() *LeaseTimers {
-	t := r.pl.records
-	if t.empty() || !t.pl.stopped {
+func (t *Records) Timers() *Timers {
+	if t.Len() == 0 || !t.stopped {
 		return nil
 	}
-	out := &LeaseTimers{leases: t.pl.deps.Leases, timers: make([]leaseTimer, 0, t.records.Len())}
+	out := &Timers{service: t.deps.Service, timers: make([]leaseTimer, 0, t.records.Len())}
 	t.records.Scan(func(id int64, rec *leaseRecord) bool {
 		out.timers = append(out.timers, leaseTimer{id, rec.incarnation, t.remaining(rec, t.elapsed)})
 		return true
@@ -121,7 +88,7 @@ func (r LeaseRecords) Timers() *LeaseTimers {
 }
 
 // HandOver sends the timers of the leases in a span to the leader that serves them next.
-func (l *LeaseTimers) HandOver(span ids.Span, to Successor) {
+func (l *Timers) HandOver(span ids.Span, to Successor) {
 	if l == nil {
 		return
 	}
@@ -140,14 +107,14 @@ func (l *LeaseTimers) HandOver(span ids.Span, to Successor) {
 		req.Ids, req.Incarnations = append(req.Ids, timer.id), append(req.Incarnations, timer.incarnation)
 		req.RemainingNs = append(req.RemainingNs, int64(timer.remaining))
 	}
-	if sender, ok := l.leases.(timerSender); ok && len(requests) > 0 {
-		sender.HandOver(requests)
+	if len(requests) > 0 {
+		l.service.HandOver(requests)
 	}
 }
 
-// keep continues the timers of the same leader's previous pipeline.
-func (t *recordTable) keep(l *LeaseTimers) {
-	if t == nil || l == nil {
+// Keep continues the timers of the same leader's previous pipeline.
+func (t *Records) Keep(l *Timers) {
+	if t.Len() == 0 || l == nil {
 		return
 	}
 	now := t.now()
@@ -157,19 +124,19 @@ func (t *recordTable) keep(l *LeaseTimers) {
 }
 
 // takeOver continues the timers of another leader, if they are meant for this one.
-func (t *recordTable) takeOver(op *pontoonpb.LeaseTimersRequest, now time.Duration) {
-	named := op.Term == t.pl.term || op.AfterTerm != 0 && op.AfterTerm == t.pl.afterTerm
-	if !named || ids.RangeID(op.RangeId) != t.pl.id || ids.Generation(op.Generation) != t.loadedIn {
+func (t *Records) takeOver(op *pontoonpb.LeaseTimersRequest, now time.Duration) {
+	named := op.Term == t.term || op.AfterTerm != 0 && op.AfterTerm == t.afterTerm
+	if !named || ids.RangeID(op.RangeId) != t.id || ids.Generation(op.Generation) != t.loadedIn {
 		return
 	}
-	t.handover.until = t.pl.deps.Clock.Now() + timersWait
+	t.handover.until = t.deps.Clock.Monotonic() + timersWait
 	for i := range min(len(op.Ids), len(op.Incarnations), len(op.RemainingNs)) {
 		t.resume(leaseTimer{op.Ids[i], op.Incarnations[i], time.Duration(op.RemainingNs[i])}, now)
 	}
 }
 
 // resume shortens a restarted timer to what was left of it.
-func (t *recordTable) resume(timer leaseTimer, now time.Duration) {
+func (t *Records) resume(timer leaseTimer, now time.Duration) {
 	rec := t.find(timer.id, timer.incarnation)
 	if rec != nil && rec.awaited {
 		rec.awaited = false

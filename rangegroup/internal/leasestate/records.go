@@ -1,9 +1,8 @@
-package pipeline
+package leasestate
 
 import (
 	"bytes"
 	"cmp"
-	"container/heap"
 	"fmt"
 	"math"
 	"slices"
@@ -25,10 +24,16 @@ import (
 // after them has proven the leadership. So a superseded leader promises nothing. What the leader knows of
 // deadlines is in leaseexpiry.go.
 
-// recordTable is what the leader of a range knows of the records in it, including the effects of everything
-// in the pipeline. A nil table is empty.
-type recordTable struct {
-	pl       *Pipeline
+// Records is what the leader of a range knows of the records in it, including the effects of everything
+// in the pipeline.
+type Records struct {
+	deps      *Deps
+	clock     *RunClock
+	id        ids.RangeID
+	term      uint64
+	afterTerm uint64 // of the log entry before this leader's first; 0 after a split or a merge
+	stopped   bool
+
 	records  btree.Map[int64, *leaseRecord]
 	loadedIn ids.Generation // 0 if the leader found no records
 	handover handover
@@ -42,7 +47,7 @@ type leaseRecord struct {
 	ttl         int64 // seconds
 	revoking    bool
 	spans       []ids.Span    // in key order of their starts
-	deadline    time.Duration // in the time of recordTable.now; counts once timers run
+	deadline    time.Duration // in the time of Records.now; counts once timers run
 	due         time.Duration // when to look at it; not after the deadline
 	index       int           // in the queue of records by due; -1: not there
 	spent       time.Duration // how much of the TTL passed under earlier leaders, if they handed that over
@@ -88,34 +93,23 @@ type recordChange struct {
 	rec           *leaseRecord
 	grants, drops bool
 	marks         bool
-	markedAt      time.Duration // in the time of recordTable.now
+	markedAt      time.Duration // in the time of Records.now
 	enters        *ids.Span
 	before, after []ids.Span // with enters: the spans without it and with it
 	checkpoints   bool
 	from, to      int64 // with checkpoints: the old and the new one
 }
 
-// recordTable returns the leader's table. The first call creates it.
-func (pl *Pipeline) recordTable() *recordTable {
-	if pl.records == nil {
-		pl.records = newRecordTable(pl)
-	}
-	return pl.records
+// NewRecords returns the empty table of a range's leader in a term.
+func NewRecords(d *Deps, c *RunClock, id ids.RangeID, term uint64) *Records {
+	return &Records{deps: d, clock: c, id: id, term: term}
 }
 
-func newRecordTable(pl *Pipeline) *recordTable {
-	t := &recordTable{pl: pl}
-	if policy, ok := pl.deps.Leases.(leasePolicy); ok {
-		t.checkpoints.interval = policy.CheckpointInterval()
-	}
-	return t
-}
-
-// empty reports whether there are no leases. A nil table is empty.
-func (t *recordTable) empty() bool { return t == nil || t.records.Len() == 0 }
+// Len returns the number of leases.
+func (t *Records) Len() int { return t.records.Len() }
 
 // find returns the record of a lease, or nil. Incarnation 0 stands for any.
-func (t *recordTable) find(id int64, incarnation uint64) *leaseRecord {
+func (t *Records) find(id int64, incarnation uint64) *leaseRecord {
 	rec, _ := t.records.Get(id)
 	if rec == nil || incarnation != 0 && rec.incarnation != incarnation {
 		return nil
@@ -123,7 +117,7 @@ func (t *recordTable) find(id int64, incarnation uint64) *leaseRecord {
 	return rec
 }
 
-func (t *recordTable) do(c *recordChange) {
+func (t *Records) do(c *recordChange) {
 	switch {
 	case c.grants:
 		t.records.Set(c.rec.id, c.rec)
@@ -142,7 +136,7 @@ func (t *recordTable) do(c *recordChange) {
 	}
 }
 
-func (t *recordTable) undo(c *recordChange) {
+func (t *Records) undo(c *recordChange) {
 	switch {
 	case c.grants:
 		t.records.Delete(c.rec.id)
@@ -183,52 +177,112 @@ func (c *recordChange) write(ws *storage.WriteSet) {
 	}
 }
 
-// evaluateRecord evaluates a step about records. It returns false if the step is answered already.
-func (pl *Pipeline) evaluateRecord(it *item) (admit bool) {
-	t := pl.recordTable()
-	now := t.now()
-	it.step = &step{}
-	switch op := it.p.Op.(type) {
+// Step is an evaluated request about lease records.
+type Step struct {
+	Reply   proto.Message
+	Entry   bool // it needs a log entry
+	Confirm bool // its response needs an exchange that began after its evaluation
+
+	record  *recordChange
+	records []*recordChange // of a request for many leases
+	renews  []*leaseRecord  // the leases whose TTL the response reports
+}
+
+// Evaluate evaluates a request and applies it to the table. An error rejects the request at once.
+func (t *Records) Evaluate(op proto.Message) (*Step, error) {
+	now, s := t.now(), &Step{}
+	switch op := op.(type) {
 	case *pontoonpb.GrantLeaseRequest:
 		if invalidGrant(op) {
-			pl.finish(it.p, nil, errInvalidGrant)
-			return false
+			return nil, errInvalidGrant
 		}
-		t.grant(it.step, op, now)
+		t.grant(s, op, now)
 	case *pontoonpb.RegisterSpanRequest:
-		t.enter(it.step, op)
+		t.enter(s, op)
 	case *pontoonpb.LeaseBatchRequest:
 		if slices.ContainsFunc(op.Grants, invalidGrant) {
-			pl.finish(it.p, nil, errInvalidGrant)
-			return false
+			return nil, errInvalidGrant
 		}
-		t.batch(it.step, op, now)
+		t.batch(s, op, now)
 	case *pontoonpb.MarkLeaseRequest:
-		t.mark(it.step, op, now)
+		t.mark(s, op, now)
 	case *pontoonpb.DropLeaseRequest:
-		reply := &pontoonpb.DropLeaseReply{}
 		rec := t.find(op.Id, op.Incarnation)
 		if rec != nil && !rec.revoking || op.Incarnation == 0 {
-			pl.finish(it.p, nil, status.Errorf(codes.FailedPrecondition, "pontoon: lease %016x is not being revoked", op.Id))
-			return false
+			return nil, status.Errorf(codes.FailedPrecondition, "pontoon: lease %016x is not being revoked", op.Id)
 		}
-		it.step.reply, it.step.confirm = reply, true
+		s.Reply, s.Confirm = &pontoonpb.DropLeaseReply{}, true
 		if rec != nil {
-			it.step.record, it.step.entry = &recordChange{rec: rec, drops: true}, true
+			s.record, s.Entry = &recordChange{rec: rec, drops: true}, true
 		}
 	case *pontoonpb.RenewLeasesRequest:
-		t.renew(it.step, op, now)
+		t.renew(s, op, now)
 	case *pontoonpb.LookupLeaseRequest:
-		it.step.reply, it.step.confirm = t.lookup(op, now), true
+		s.Reply, s.Confirm = t.lookup(op, now), true
 	case *pontoonpb.ListLeasesRequest:
-		it.step.reply, it.step.confirm = t.list(op, now), true
+		s.Reply, s.Confirm = t.list(op, now), true
 	case *pontoonpb.LeaseTimersRequest:
 		t.takeOver(op, now)
-		it.step.reply = &pontoonpb.LeaseTimersReply{}
+		s.Reply = &pontoonpb.LeaseTimersReply{}
 	case *pontoonpb.CheckpointLeasesRequest:
-		t.checkpoint(it.step, op, now)
+		t.checkpoint(s, op, now)
 	}
-	return true
+	if s.record != nil {
+		t.do(s.record)
+	}
+	return s, nil
+}
+
+// Undo reverts a step whose batch was not appended. Steps are undone newest first.
+func (t *Records) Undo(s *Step) {
+	if s.record != nil {
+		t.undo(s.record)
+	}
+	for _, c := range slices.Backward(s.records) {
+		t.undo(c)
+	}
+}
+
+// Size returns what the step adds to its log entry beyond its request: the spans of a deleted record.
+func (s *Step) Size() (n int) {
+	if c := s.record; c != nil && c.drops {
+		for _, span := range c.rec.spans {
+			n += len(span.Start) + 32
+		}
+	}
+	return n
+}
+
+// SetRevision sets the revision that the response reports.
+func (s *Step) SetRevision(current ids.Revision) {
+	switch reply := s.Reply.(type) {
+	case *pontoonpb.GrantLeaseReply:
+		reply.Revision = int64(current)
+	case *pontoonpb.LeaseBatchReply:
+		for _, g := range reply.Grants {
+			g.Revision = int64(current)
+		}
+	case *pontoonpb.MarkLeaseReply:
+		reply.Revision = int64(current)
+	case *pontoonpb.DropLeaseReply:
+		reply.Revision = int64(current)
+	case *pontoonpb.RenewLeasesReply:
+		reply.Revision = int64(current)
+	case *pontoonpb.LookupLeaseReply:
+		reply.Revision = int64(current)
+	case *pontoonpb.ListLeasesReply:
+		reply.Revision = int64(current)
+	}
+}
+
+// Write adds the step's changes to its log entry.
+func (s *Step) Write(ws *storage.WriteSet) {
+	if s.record != nil {
+		s.record.write(ws)
+	}
+	for _, c := range s.records {
+		c.write(ws)
+	}
 }
 
 var errInvalidGrant = status.Error(codes.InvalidArgument, "pontoon: the lease has no incarnation or no TTL")
@@ -236,12 +290,12 @@ var errInvalidGrant = status.Error(codes.InvalidArgument, "pontoon: the lease ha
 func invalidGrant(op *pontoonpb.GrantLeaseRequest) bool { return op.Incarnation == 0 || op.Ttl <= 0 }
 
 // batch evaluates many grants and registrations as one step. Each must see those before it, so their changes
-// are applied to the table here, and not by doLease.
-func (t *recordTable) batch(all *step, op *pontoonpb.LeaseBatchRequest, now time.Duration) {
+// are applied to the table here, and not by Evaluate.
+func (t *Records) batch(all *Step, op *pontoonpb.LeaseBatchRequest, now time.Duration) {
 	reply := &pontoonpb.LeaseBatchReply{}
-	all.reply = reply
-	add := func(one *step) {
-		all.entry, all.confirm = all.entry || one.entry, all.confirm || one.confirm
+	all.Reply = reply
+	add := func(one *Step) {
+		all.Entry, all.Confirm = all.Entry || one.Entry, all.Confirm || one.Confirm
 		all.renews = append(all.renews, one.renews...)
 		if one.record != nil {
 			t.do(one.record)
@@ -249,38 +303,38 @@ func (t *recordTable) batch(all *step, op *pontoonpb.LeaseBatchRequest, now time
 		}
 	}
 	for _, g := range op.Grants {
-		var one step
+		var one Step
 		t.grant(&one, g, now)
-		reply.Grants = append(reply.Grants, one.reply.(*pontoonpb.GrantLeaseReply))
+		reply.Grants = append(reply.Grants, one.Reply.(*pontoonpb.GrantLeaseReply))
 		add(&one)
 	}
 	for _, r := range op.Registrations {
-		var one step
+		var one Step
 		t.enter(&one, r)
-		reply.Registrations = append(reply.Registrations, one.reply.(*pontoonpb.RegisterSpanReply))
+		reply.Registrations = append(reply.Registrations, one.Reply.(*pontoonpb.RegisterSpanReply))
 		add(&one)
 	}
 }
 
-func (t *recordTable) grant(s *step, op *pontoonpb.GrantLeaseRequest, now time.Duration) {
+func (t *Records) grant(s *Step, op *pontoonpb.GrantLeaseRequest, now time.Duration) {
 	reply := &pontoonpb.GrantLeaseReply{}
-	s.reply, s.confirm = reply, true
+	s.Reply, s.Confirm = reply, true
 	if rec := t.find(op.Id, 0); rec != nil {
 		reply.Exists = rec.incarnation != op.Incarnation // otherwise the request was repeated
 		return
 	}
 	rec := &leaseRecord{id: op.Id, incarnation: op.Incarnation, ttl: op.Ttl, index: -1}
 	rec.extend(now)
-	s.record, s.entry = &recordChange{rec: rec, grants: true}, true
+	s.record, s.Entry = &recordChange{rec: rec, grants: true}, true
 	s.renews = []*leaseRecord{rec}
 }
 
-func (t *recordTable) enter(s *step, op *pontoonpb.RegisterSpanRequest) {
+func (t *Records) enter(s *Step, op *pontoonpb.RegisterSpanRequest) {
 	rec, span := t.find(op.Id, 0), wire.SpanFromProto(op.Span)
 	reply := &pontoonpb.RegisterSpanReply{State: rec.state()}
 	// Even if nothing is to be written, the leadership has to be proven: a superseded leader does not know of
 	// a mark.
-	s.reply, s.confirm = reply, true
+	s.Reply, s.Confirm = reply, true
 	if rec == nil || rec.revoking || span.Empty() {
 		return
 	}
@@ -296,13 +350,13 @@ func (t *recordTable) enter(s *step, op *pontoonpb.RegisterSpanRequest) {
 	}
 	i, _ := slices.BinarySearchFunc(c.after, span, func(o, span ids.Span) int { return bytes.Compare(o.Start, span.Start) })
 	c.after = slices.Insert(c.after, i, span)
-	s.record, s.entry, s.confirm = c, true, false
+	s.record, s.Entry, s.Confirm = c, true, false
 }
 
-func (t *recordTable) mark(s *step, op *pontoonpb.MarkLeaseRequest, now time.Duration) {
+func (t *Records) mark(s *Step, op *pontoonpb.MarkLeaseRequest, now time.Duration) {
 	rec := t.find(op.Id, op.Incarnation)
 	reply := &pontoonpb.MarkLeaseReply{State: rec.state()}
-	s.reply, s.confirm = reply, true
+	s.Reply, s.Confirm = reply, true
 	if rec == nil {
 		return
 	}
@@ -314,7 +368,7 @@ func (t *recordTable) mark(s *step, op *pontoonpb.MarkLeaseRequest, now time.Dur
 		if reply.Changed = op.Checked && !rec.within(wire.SpansFromProto(op.Spans)); reply.Changed {
 			return
 		}
-		s.record, s.entry = &recordChange{rec: rec, marks: true, markedAt: now}, true
+		s.record, s.Entry = &recordChange{rec: rec, marks: true, markedAt: now}, true
 		reply.State = pontoonpb.LeaseState_LEASE_REVOKING
 	}
 	reply.Spans = wire.SpansToProto(rec.spans)
@@ -322,7 +376,7 @@ func (t *recordTable) mark(s *step, op *pontoonpb.MarkLeaseRequest, now time.Dur
 
 // renew extends leases. An expired lease counts as being revoked, because that is about to begin. The
 // client's node then asks again until the lease is gone.
-func (t *recordTable) renew(s *step, op *pontoonpb.RenewLeasesRequest, now time.Duration) {
+func (t *Records) renew(s *Step, op *pontoonpb.RenewLeasesRequest, now time.Duration) {
 	reply := &pontoonpb.RenewLeasesReply{}
 	for _, id := range op.Ids {
 		rec := t.find(id, 0)
@@ -340,28 +394,28 @@ func (t *recordTable) renew(s *step, op *pontoonpb.RenewLeasesRequest, now time.
 		}
 		reply.Leases = append(reply.Leases, renewed)
 	}
-	s.reply, s.confirm = reply, true
+	s.Reply, s.Confirm = reply, true
 }
 
-// renewed counts the time to live of leases from now on, because a client has just been told of it.
-func (t *recordTable) renewed(recs []*leaseRecord) {
-	if len(recs) == 0 {
+// Responded counts the time to live of leases from now on, because a client has just been told of it.
+func (t *Records) Responded(s *Step) {
+	if len(s.renews) == 0 {
 		return
 	}
 	now := t.now()
-	for _, rec := range recs {
+	for _, rec := range s.renews {
 		rec.extend(now)
 	}
 }
 
-func (t *recordTable) lookup(op *pontoonpb.LookupLeaseRequest, now time.Duration) *pontoonpb.LookupLeaseReply {
+func (t *Records) lookup(op *pontoonpb.LookupLeaseRequest, now time.Duration) *pontoonpb.LookupLeaseReply {
 	rec := t.find(op.Id, 0)
 	reply := &pontoonpb.LookupLeaseReply{State: rec.state()}
 	if rec == nil {
 		return reply
 	}
 	reply.Incarnation, reply.Ttl, reply.Spans = rec.incarnation, rec.ttl, wire.SpansToProto(rec.spans)
-	if reply.TimerPending = op.AcceptPending && rec.awaited && !rec.promised && t.awaitsTimers(); reply.TimerPending {
+	if reply.TimerPending = op.AcceptPending && rec.awaited && !rec.promised && t.AwaitsTimers(); reply.TimerPending {
 		return reply
 	}
 	rec.promised = true
@@ -373,7 +427,7 @@ func (t *recordTable) lookup(op *pontoonpb.LookupLeaseRequest, now time.Duration
 }
 
 // list returns one page. Its cost depends on the size of the page, not of the table.
-func (t *recordTable) list(op *pontoonpb.ListLeasesRequest, now time.Duration) *pontoonpb.ListLeasesReply {
+func (t *Records) list(op *pontoonpb.ListLeasesRequest, now time.Duration) *pontoonpb.ListLeasesReply {
 	span, limit := wire.SpanFromProto(op.Span), op.Limit
 	reply := &pontoonpb.ListLeasesReply{}
 	first := int64(math.MinInt64)
@@ -407,7 +461,7 @@ func join(spans []ids.Span) (out []ids.Span) {
 	slices.SortFunc(spans, func(a, b ids.Span) int { return bytes.Compare(a.Start, b.Start) })
 	for _, s := range spans {
 		if n := len(out); n > 0 && bytes.Compare(s.Start, out[n-1].End) <= 0 {
-			out[n-1] = hull(out[n-1], s)
+			out[n-1] = Hull(out[n-1], s)
 			continue
 		}
 		out = append(out, s)
@@ -415,33 +469,30 @@ func join(spans []ids.Span) (out []ids.Span) {
 	return out
 }
 
-// loadRecords reads the records of leases when the leader becomes ready.
-func (pl *Pipeline) loadRecords() error {
-	span := pl.owner.Descriptor().Span.Intersect(ids.LeaseSpan)
+// Load reads the records of leases when the leader becomes ready.
+func (t *Records) Load(view *storage.View, d *ids.Descriptor) error {
+	span := d.Span.Intersect(ids.LeaseSpan)
 	if span.Empty() {
 		return nil
 	}
-	view := pl.deps.Engine.View()
-	defer view.Close()
-	t := newRecordTable(pl)
-	t.loadedIn = pl.owner.Descriptor().Generation
 	var bad error
 	err := view.ScanSystem(span, func(key, value []byte) bool {
 		bad = t.load(key, value)
 		return bad == nil
 	})
 	if err = cmp.Or(err, bad); err != nil {
-		return fmt.Errorf("range %d: %w", pl.id, err)
+		t.records.Clear()
+		return fmt.Errorf("range %d: %w", t.id, err)
 	}
-	if !t.empty() {
-		pl.records = t
+	if t.Len() > 0 {
+		t.loadedIn = d.Generation
 		t.expectTimers()
 	}
 	return nil
 }
 
 // load adds one system key to the table.
-func (t *recordTable) load(key, value []byte) error {
+func (t *Records) load(key, value []byte) error {
 	id, start, ok := ids.ParseLeaseKey(key)
 	if !ok {
 		return fmt.Errorf("unreadable system key %s", ids.KeyString(key))
@@ -469,36 +520,4 @@ func (t *recordTable) load(key, value []byte) error {
 	}
 	rec.spans = append(rec.spans, wire.SpanFromProto(span))
 	return nil
-}
-
-// The queue of records by when to look at them is a heap.
-
-type dueQueue []*leaseRecord
-
-var _ heap.Interface = (*dueQueue)(nil)
-
-func (q dueQueue) Len() int           { return len(q) }
-func (q dueQueue) Less(i, j int) bool { return q[i].due < q[j].due }
-
-func (q dueQueue) Swap(i, j int) {
-	q[i], q[j] = q[j], q[i]
-	q[i].index, q[j].index = i, j
-}
-
-// Push implements heap.Interface.
-func (q *dueQueue) Push(x any) {
-	rec := x.(*leaseRecord)
-	rec.index = len(*q)
-	*q = append(*q, rec)
-}
-
-// Pop implements heap.Interface.
-func (q *dueQueue) Pop() any {
-	old := *q
-	n := len(old) - 1
-	rec := old[n]
-	old[n] = nil
-	*q = old[:n]
-	rec.index = -1
-	return rec
 }

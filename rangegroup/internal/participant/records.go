@@ -1,4 +1,4 @@
-package pipeline
+package participant
 
 import (
 	"cmp"
@@ -10,15 +10,16 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/locktable"
 	"github.com/pontoon-kv/pontoon/storage"
 	"google.golang.org/protobuf/proto"
 )
 
-// txnTable is what the leader of a range knows of transactions over several ranges. It is loaded from the
+// table is what the leader of a range knows of transactions over several ranges. It is loaded from the
 // replicated records when the leader becomes ready. All fields but unsettled include the effects of
 // everything in the pipeline, as evaluation sees them.
-type txnTable struct {
-	locks    lockTable
+type table struct {
+	locks    locktable.Table[*Request]
 	prepared map[ids.Attempt]*preparedTxn
 	outcomes map[ids.Attempt]*outcome
 	// unsettled are the transactions that cap claims: their Prepared is appended, and the step that ends them
@@ -26,13 +27,11 @@ type txnTable struct {
 	// Otherwise its entry could be lost with its leader. The same versions would then come at a greater
 	// index, which a reader with the claim does not wait for.
 	unsettled map[ids.Attempt]*preparedTxn
-	serial    uint64    // counts the requests of one range that had to wait
-	look      time.Time // when something may be due: see watch
 }
 
 // preparedTxn is a transaction that is prepared here.
 type preparedTxn struct {
-	party
+	locktable.Party
 	record      *pontoonpb.PreparedRecord
 	commitAfter ids.Revision // its commit-after bound: that of the record, or a greater one from the anchor
 	spans       []ids.Span   // those of its exclusive locks
@@ -56,27 +55,27 @@ type outcome struct {
 	committed bool
 }
 
-func newTxnTable() *txnTable {
-	return &txnTable{
+func newTable() table {
+	return table{
 		prepared: make(map[ids.Attempt]*preparedTxn), outcomes: make(map[ids.Attempt]*outcome),
 		unsettled: make(map[ids.Attempt]*preparedTxn),
 	}
 }
 
-// quiet reports whether there is nothing to watch, so that the group may sleep. A nil table is quiet.
-func (t *txnTable) quiet() bool {
-	return t == nil || len(t.prepared) == 0 && len(t.outcomes) == 0 && len(t.unsettled) == 0 && t.locks.idle()
+// Quiet reports whether there is nothing to watch, so that the group may sleep.
+func (t *table) Quiet() bool {
+	return len(t.prepared) == 0 && len(t.outcomes) == 0 && len(t.unsettled) == 0 && t.locks.Idle()
 }
 
-// unlocked reports whether no transaction holds locks here, and none caps claims any more.
-func (t *txnTable) unlocked() bool {
-	return t == nil || len(t.prepared) == 0 && len(t.unsettled) == 0
+// Unlocked reports whether no transaction holds locks here, and none caps claims any more.
+func (t *table) Unlocked() bool {
+	return len(t.prepared) == 0 && len(t.unsettled) == 0
 }
 
-// dormant reports whether the table has only outcomes whose coordinators have been silent for long. These may
+// Dormant reports whether the table has only outcomes whose coordinators have been silent for long. These may
 // stay for days, and the range may sleep meanwhile.
-func (t *txnTable) dormant(now time.Time) bool {
-	if len(t.prepared) > 0 || len(t.unsettled) > 0 || !t.locks.idle() {
+func (t *table) Dormant(now time.Time) bool {
+	if len(t.prepared) > 0 || len(t.unsettled) > 0 || !t.locks.Idle() {
 		return false
 	}
 	for _, o := range t.outcomes {
@@ -93,23 +92,23 @@ func (o *outcome) due() time.Time {
 	return o.told.Add(max(unforgottenWait, o.told.Sub(o.since)/3))
 }
 
-// newHeld returns the leader's view of a record.
-func newHeld(rec *pontoonpb.PreparedRecord, now time.Time) *preparedTxn {
+// newPrepared returns the leader's view of a record.
+func newPrepared(rec *pontoonpb.PreparedRecord, now time.Time) *preparedTxn {
 	h := &preparedTxn{record: rec, commitAfter: ids.Revision(rec.Floor), since: now}
-	h.attempt, h.age = wire.AttemptFromProto(rec.Attempt), wire.AgeFromProto(rec.Age)
-	h.locks = locksFromProto(rec.Locks)
-	for _, l := range h.locks {
-		if l.exclusive && !l.isLeaseLock() {
-			h.spans = append(h.spans, l.span)
+	h.Attempt, h.Age = wire.AttemptFromProto(rec.Attempt), wire.AgeFromProto(rec.Age)
+	h.Locks = locksFromProto(rec.Locks)
+	for _, l := range h.Locks {
+		if l.Exclusive && !isLeaseLock(l) {
+			h.spans = append(h.spans, l.Span)
 		}
 	}
 	return h
 }
 
-func locksFromProto(ls []*pontoonpb.TxnLock) []lock {
-	out := make([]lock, len(ls))
+func locksFromProto(ls []*pontoonpb.TxnLock) []locktable.Lock {
+	out := make([]locktable.Lock, len(ls))
 	for i, l := range ls {
-		out[i] = lock{span: wire.SpanFromProto(l.Span), exclusive: l.Exclusive}
+		out[i] = locktable.Lock{Span: wire.SpanFromProto(l.Span), Exclusive: l.Exclusive}
 	}
 	return out
 }
@@ -119,14 +118,14 @@ func (h *preparedTxn) at() []byte {
 	if h.record.Revoke != nil {
 		return h.record.RevokeSpan.Start
 	}
-	return firstKey(h.locks)
+	return firstKey(h.Locks)
 }
 
 // writes reports whether any of the spans overlaps one that the attempt may write.
 func (h *preparedTxn) writes(spans []ids.Span) bool {
 	return slices.ContainsFunc(h.spans, func(own ids.Span) bool {
 		return slices.ContainsFunc(spans, func(s ids.Span) bool {
-			return own.Overlaps(s) && h.reaches(lock{span: own, exclusive: true}, s)
+			return own.Overlaps(s) && h.Reaches(locktable.Lock{Span: own, Exclusive: true}, s)
 		})
 	})
 }
@@ -137,79 +136,71 @@ func (h *preparedTxn) covers(op *pontoonpb.PrepareRequest) bool {
 	if op.Revoke != nil || h.record.Revoke != nil {
 		return h.record.Revoke != nil && wire.SpanFromProto(h.record.RevokeSpan).Covers(wire.SpanFromProto(op.RevokeSpan))
 	}
-	return !slices.ContainsFunc(locksFromProto(op.Locks), func(l lock) bool {
-		return !slices.ContainsFunc(h.locks, func(own lock) bool { return own.span.Covers(l.span) && (own.exclusive || !l.exclusive) })
+	return !slices.ContainsFunc(locksFromProto(op.Locks), func(l locktable.Lock) bool {
+		return !slices.ContainsFunc(h.Locks, func(own locktable.Lock) bool { return own.Span.Covers(l.Span) && (own.Exclusive || !l.Exclusive) })
 	})
 }
 
 // hold adds a prepared transaction and its locks.
-func (t *txnTable) hold(h *preparedTxn) {
-	t.prepared[h.attempt] = h
-	t.locks.hold(&h.party)
+func (t *table) hold(h *preparedTxn) {
+	t.prepared[h.Attempt] = h
+	t.locks.Hold(&h.Party)
 }
 
 // release is the inverse of hold.
-func (t *txnTable) release(h *preparedTxn) {
-	delete(t.prepared, h.attempt)
-	t.locks.release(&h.party)
+func (t *table) release(h *preparedTxn) {
+	delete(t.prepared, h.Attempt)
+	t.locks.Release(&h.Party)
 }
 
-// loadTxns reads the records of transactions when the leader becomes ready.
-func (pl *Pipeline) loadTxns() error {
-	if !ids.UserSpace.Covers(pl.owner.Descriptor().Span) {
+// Load reads the records of transactions when the leader becomes ready.
+func (p *Participant) Load(view *storage.View) error {
+	if !ids.UserSpace.Covers(p.span()) {
 		return nil
 	}
-	view := pl.deps.Engine.View()
-	defer view.Close()
-	t, now := newTxnTable(), pl.deps.Now()
+	loaded, now := newTable(), p.Clock.Now()
 	var bad error
 	unreadable := func(what string, key []byte, err error) bool {
-		bad = fmt.Errorf("range %d: unreadable %s at %s: %w", pl.id, what, ids.KeyString(key), err)
+		bad = fmt.Errorf("range %d: unreadable %s at %s: %w", p.id, what, ids.KeyString(key), err)
 		return false
 	}
-	err := view.ScanKeyed(storage.KeyedLock, pl.owner.Descriptor().Span, func(key, _, value []byte) bool {
+	err := view.ScanKeyed(storage.KeyedLock, p.span(), func(key, _, value []byte) bool {
 		rec := &pontoonpb.PreparedRecord{}
 		if err := proto.Unmarshal(value, rec); err != nil {
 			return unreadable("lock", key, err)
 		}
-		h := newHeld(rec, now)
-		h.only = revokedKeys(pl, rec.Revoke)
+		h := newPrepared(rec, now)
+		h.Only = p.revokedKeys(rec.Revoke)
 		h.inherited = true
-		t.hold(h)
-		t.unsettled[h.attempt] = h
+		loaded.hold(h)
+		loaded.unsettled[h.Attempt] = h
 		return true
 	})
 	if err = cmp.Or(err, bad); err != nil {
 		return err
 	}
-	err = view.ScanKeyed(storage.KeyedOutcome, pl.owner.Descriptor().Span, func(key, _, value []byte) bool {
+	err = view.ScanKeyed(storage.KeyedOutcome, p.span(), func(key, _, value []byte) bool {
 		rec := &pontoonpb.OutcomeRecord{}
 		if err := proto.Unmarshal(value, rec); err != nil {
 			return unreadable("outcome", key, err)
 		}
 		o := &outcome{attempt: wire.AttemptFromProto(rec.Attempt), record: rec, since: now, committed: true}
-		t.outcomes[o.attempt] = o
+		loaded.outcomes[o.attempt] = o
 		return true
 	})
 	if err = cmp.Or(err, bad); err != nil {
 		return err
 	}
-	if !t.quiet() {
-		pl.txns = t
-	}
+	p.table = loaded
 	return nil
 }
 
-// transactions returns the leader's table. The first call creates it.
-func (pl *Pipeline) transactions() *txnTable {
-	if pl.txns == nil {
-		pl.txns = newTxnTable()
-	}
-	return pl.txns
-}
-
 func putRecord(ws *storage.WriteSet, kind byte, key []byte, a ids.Attempt, record proto.Message) {
-	ws.PutKeyed(kind, key, a.Append(nil), mustMarshal(record))
+	value, err := proto.Marshal(record)
+	if err != nil {
+		panic(fmt.Sprintf("rangegroup: failed to marshal a record: %v", err))
+	}
+	ws.PutKeyed(kind, key, a.Append(nil), value)
 }
 
 // effectsWithin divides the effects of a transaction with revision self. writes and deletes are those within

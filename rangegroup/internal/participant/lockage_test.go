@@ -1,4 +1,4 @@
-package pipeline
+package participant
 
 import (
 	"testing"
@@ -7,20 +7,20 @@ import (
 
 // TestLockAges holds a lock for a minute. Its age is known meanwhile, and forgotten soon after it has ended.
 func TestLockAges(t *testing.T) {
-	var a lockAges
+	var a LockAges
 	now := time.Now()
-	if got := a.oldest(now); got != 0 {
+	if got := a.Oldest(now); got != 0 {
 		t.Errorf("without locks: %v", got)
 	}
 	for age := lockDeadline; age < time.Minute; age += expiredRepeat {
 		now = now.Add(expiredRepeat)
 		a.report(now, age)
 		a.report(now, lockDeadline) // of a younger lock
-		if got := a.oldest(now); got != age {
+		if got := a.Oldest(now); got != age {
 			t.Fatalf("a lock of %v: %v", age, got)
 		}
 	}
-	if got := a.oldest(now.Add(2 * lockAgeWindow)); got != 0 {
+	if got := a.Oldest(now.Add(2 * lockAgeWindow)); got != 0 {
 		t.Errorf("after its end: %v", got)
 	}
 }

@@ -1,0 +1,24 @@
+package leasestate
+
+import (
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/storage"
+)
+
+// TestSmallWritesCount: very many small keys with a lease take no more of an entry than the limits count for
+// them.
+func TestSmallWritesCount(t *testing.T) {
+	w := eval.Write{Key: ids.UserKey([]byte("k123456")), Incarnation: 1 << 62, Version: storage.Version{
+		Mod: 1 << 40, Create: 1 << 40, Version: 1, Lease: 1 << 60, Op: 200_000,
+	}}
+	ws := storage.NewWriteSet()
+	empty := len(ws.Bytes())
+	ws.PutVersion(w.Key, &w.Version)
+	WriteKey(ws, &w)
+	if takes, counts := len(ws.Bytes())-empty, eval.WritesSize([]eval.Write{w}); takes > counts {
+		t.Errorf("a write takes %d bytes, and counts as %d", takes, counts)
+	}
+}

@@ -1,0 +1,171 @@
+// Package participant is a range leader's side of cross-range transactions, whose coordinators are in package txn.
+// It also evaluates the requests that attach keys to a lease or revoke one, because they take the same locks.
+//
+// A step is one request of a transaction, such as Prepare, Commit or Resolve. Steps pass through the leader's
+// pipeline like any other request, so each sees the effects of those ahead of it. The pipeline reports their progress:
+//
+//	Evaluate ──► Step.Number ──► Step.Write ──► Appended ──► Committed ──► Respond ──► Applied
+//	    └──► Undo, if the batch is not appended
+//
+// Only the worker that runs the range may use a Participant.
+package participant
+
+import (
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/locktable"
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
+)
+
+// Participant holds the transactions, lock waiters and blocked readers of one leader.
+type Participant struct {
+	Deps
+	id ids.RangeID
+	table
+	settlers []*Settler
+	serial   uint64    // orders the single-range requests that wait for locks
+	checkAt  time.Time // when Tick next has work
+	timerAt  time.Time // when the pending timer schedules the worker
+}
+
+// Deps is what a Participant uses.
+type Deps struct {
+	*leasestate.Deps
+	Node       Node
+	Leases     *leasestate.Attachments
+	LeaseWaits *leasestate.Waits
+	Metrics    *Metrics
+	Deletions  *DeletionPacer
+}
+
+// Node is what all participants of a node share.
+type Node interface {
+	// Current returns the greatest revision that the node has seen, and Floor the compaction revision.
+	Current() ids.Revision
+	Floor() ids.Revision
+	// Transactions returns the node's transaction service, or nil if there is none.
+	Transactions() Transactions
+	// HasLeases reports whether the node has a lease service. Without one, no lease exists.
+	HasLeases() bool
+	Limits() Limits
+	Logger() *zap.Logger
+}
+
+// Limits divide large deletions into log entries.
+type Limits struct {
+	DeletionPiece int64   // keys that one entry deletes
+	DeletionPause float64 // the pause after each entry, as a multiple of the time that it took; 0: no pacing
+	LeaseKeys     int     // keys of a lease that are locked individually
+}
+
+// Transactions receives the notices that let the transaction service recover from lost coordinators. The methods
+// must not block. A notice is repeated until its cause is gone.
+type Transactions interface {
+	Blocked(Blocked)
+	Wound(ids.Attempt)
+	Unforgotten(Unforgotten)
+}
+
+// Blocked is a lock that a request waits for, or that is past its deadline. It converts to pipeline.Blocked, which
+// documents the fields.
+type Blocked struct {
+	Range        ids.RangeID
+	Attempt      ids.Attempt
+	Anchor       []byte
+	Participants []ids.Span
+	Spans        []ids.Span
+	At           ids.Revision
+	Expired      bool
+	Age          time.Duration
+}
+
+// Unforgotten is an outcome that its coordinator should have removed by now. It converts to pipeline.Unforgotten.
+type Unforgotten struct {
+	Range        ids.RangeID
+	Attempt      ids.Attempt
+	Anchor       []byte
+	Committed    bool
+	Revision     ids.Revision
+	Participants []ids.Span
+	Age          time.Duration
+}
+
+// Metrics are shared by the participants of a node.
+type Metrics struct {
+	Prepared, Rejected, Unmet, LockWaits, Wounds prometheus.Counter
+	LockAges                                     LockAges
+}
+
+// Request is a request that may have to wait for locks or leases.
+type Request struct {
+	leasestate.Request
+
+	waiter    waiter
+	waited    bool      // it has had to wait for locks, so waiter keeps its age
+	since     time.Time // when it first had to wait
+	woundedAt time.Time // when it last wounded the holders that block it
+	yields    bool      // of a Prepare: it is rejected instead of waiting for locks
+	drives    bool      // of a Resolve: it has taken part in a span deletion
+}
+
+type waiter = locktable.Waiter[*Request]
+
+// Waited reports whether the request has had to wait for locks. A nil Request has not.
+func (r *Request) Waited() bool { return r != nil && r.waited }
+
+// New returns a participant without transactions.
+func New(id ids.RangeID, d Deps) *Participant {
+	return &Participant{Deps: d, id: id, table: newTable()}
+}
+
+func (p *Participant) finish(r *Request, resp proto.Message, err error) {
+	p.Queue.Finish(&r.Request, resp, err)
+}
+
+func (p *Participant) span() ids.Span { return p.Worker.Descriptor().Span }
+
+// Dropped cleans up after a request that was taken out of the queue and rejected without being evaluated.
+func (p *Participant) Dropped(r *Request) {
+	if r == nil {
+		return
+	}
+	if r.drives {
+		p.replaceDriver(r)
+	}
+	p.LeaseWaits.Dequeued(&r.Request)
+	if r.waited {
+		p.locks.Wake()
+	}
+}
+
+// Stop rejects all requests that wait for locks, deletions, leases or outcomes.
+func (p *Participant) Stop(why error) {
+	for _, w := range p.locks.Waiters() {
+		p.finish(w.Request, nil, why)
+	}
+	for _, h := range p.prepared {
+		p.finishDeletion(h, nil, why)
+	}
+	p.LeaseWaits.Abandon(why)
+	for _, s := range p.settlers {
+		s.done = true
+		p.finish(s.request, nil, why)
+	}
+}
+
+// CheckCost estimates the work of Check.
+func (p *Participant) CheckCost() int { return p.locks.CheckCost(len(p.prepared)) }
+
+// Check verifies the lock table against the prepared transactions. granted is true if the queue holds a request that
+// has waited for locks.
+func (p *Participant) Check(granted bool) error {
+	var holders []*locktable.Party
+	for _, h := range p.prepared {
+		holders = append(holders, &h.Party)
+	}
+	return p.locks.Check(holders, granted)
+}

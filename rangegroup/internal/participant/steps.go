@@ -1,0 +1,534 @@
+package participant
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/overlay"
+	"github.com/pontoon-kv/pontoon/storage"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// Step is an evaluated request that enters a batch.
+type Step struct {
+	Reply   proto.Message
+	Entry   bool // it needs a log entry, if only to prove that this leader was still leading
+	Confirm bool // its response needs an exchange that began after its evaluation
+
+	Result eval.Result // the versions that it writes
+	// Fixed is the revision of a Resolve's versions, which the transaction's anchor chose. It is 0 for other steps.
+	Fixed       ids.Revision
+	Extra       int          // revisions that a Commit takes after its own, for a batch of transactions
+	CommitAfter ids.Revision // a Commit's revision must be greater
+	Deletes     []storage.SpanDelete
+
+	request  *Request
+	prepares *preparedTxn
+	ends     *preparedTxn
+	decides  *outcome // the outcome that it creates
+	reports  *outcome // the outcome that it responds with
+	forgets  *outcome
+	queried  ids.Span // the span whose effects a Query wants
+
+	continues *preparedTxn         // the transaction whose deletion it advances without completing it
+	named     *storage.SpanDeleted // what its writes delete, as one piece of a large revocation
+
+	attaches *leasestate.Registration
+	drops    []*leasestate.Registration
+}
+
+// Size returns what a step adds to its log entry beyond its request and its writes: the locks of a revocation, which
+// the range finds itself.
+func (s *Step) Size() int {
+	if h := s.prepares; h != nil && h.record.Revoke != nil {
+		return proto.Size(h.record)
+	}
+	return 0
+}
+
+// Evaluate evaluates a step and applies it to the tables. It returns nil if the step does not enter a batch, because
+// it has its response already or has to wait. state must be env.State. A Query must be Decidable.
+func (p *Participant) Evaluate(env *eval.Env, state *overlay.State, r *Request) (s *Step) {
+	switch op := r.Op.(type) {
+	case *pontoonpb.PrepareRequest:
+		s = p.evaluatePrepare(env, state, r, op)
+	case *pontoonpb.CommitRequest:
+		s = p.evaluateCommit(env, op)
+	case *pontoonpb.FinishRequest:
+		s = p.evaluateFinish(op)
+	case *pontoonpb.ResolveRequest:
+		s = p.evaluateResolve(state, r, op)
+	case *pontoonpb.QueryRequest:
+		s = p.evaluateQuery(op)
+	case *pontoonpb.ForgetRequest:
+		o := p.outcomes[wire.AttemptFromProto(op.Attempt)]
+		s = &Step{Reply: &pontoonpb.ForgetReply{}, Entry: o != nil, forgets: o}
+	case *pontoonpb.AttachRequest:
+		s = p.evaluateAttach(r, op)
+	case *pontoonpb.RevokeHereRequest:
+		s = p.evaluateRevokeHere(env, r, op)
+	case *pontoonpb.LeaseKeysRequest:
+		s = p.evaluateLeaseKeys(r, op)
+	default:
+		p.finish(r, nil, fmt.Errorf("range %d: a step of unknown type %T", p.id, r.Op))
+	}
+	if s == nil {
+		return nil
+	}
+	s.request = r
+	p.do(s)
+	for _, g := range s.drops {
+		p.Leases.Remove(g)
+	}
+	return s
+}
+
+// Undo reverts a step whose batch was not appended. Steps are undone newest first.
+func (p *Participant) Undo(s *Step) {
+	for _, g := range s.drops {
+		p.Leases.Add(g)
+	}
+	if s.attaches != nil {
+		p.LeaseWaits.UndoAttach(&s.request.Request, s.attaches)
+	}
+	p.undo(s)
+}
+
+// do applies a step to the table.
+func (t *table) do(s *Step) {
+	switch {
+	case s.prepares != nil:
+		t.hold(s.prepares)
+	case s.ends != nil && len(s.Deletes) > 0:
+		// The overlay cannot show deleted spans, so the locks stay until the deletion is applied.
+		s.ends.cleanup = true
+	case s.ends != nil:
+		t.release(s.ends)
+	}
+	if s.decides != nil {
+		t.outcomes[s.decides.attempt] = s.decides
+	}
+	if s.forgets != nil {
+		delete(t.outcomes, s.forgets.attempt)
+	}
+}
+
+// undo is the inverse of do. Steps are undone in the opposite order.
+func (t *table) undo(s *Step) {
+	if s.forgets != nil {
+		t.outcomes[s.forgets.attempt] = s.forgets
+	}
+	if s.decides != nil {
+		delete(t.outcomes, s.decides.attempt)
+	}
+	switch {
+	case s.prepares != nil:
+		t.release(s.prepares)
+	case s.ends != nil && len(s.Deletes) > 0:
+		s.ends.cleanup = false
+	case s.ends != nil:
+		t.hold(s.ends)
+	}
+}
+
+func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Request, op *pontoonpb.PrepareRequest) *Step {
+	a := wire.AttemptFromProto(op.Attempt)
+	reject := func(reason string) *Step {
+		p.Metrics.Rejected.Inc()
+		p.locks.Wake()
+		p.finish(r, &pontoonpb.PrepareReply{Refused: true, Reason: reason}, nil)
+		return nil
+	}
+	if len(op.Locks) == 0 && op.Revoke == nil || a == (ids.Attempt{}) {
+		p.finish(r, nil, status.Error(codes.InvalidArgument, "pontoon: a Prepare without locks or attempt"))
+		return nil
+	}
+	if p.outcomes[a] != nil {
+		return reject("it is decided")
+	}
+	h := p.prepared[a]
+	if h != nil && h.cleanup || h == nil && p.unsettled[a] != nil {
+		return reject("it is decided")
+	}
+	if h != nil && !h.covers(op) {
+		return reject("it has locks of what was another range") // since then, two ranges have merged
+	}
+	if h == nil {
+		if failed, err := unmet(env, op); err != nil || failed {
+			p.Metrics.Unmet.Inc()
+			p.locks.Wake()
+			p.finish(r, &pontoonpb.PrepareReply{Refused: true, Unmet: true, Reason: "it compares in vain"}, err)
+			return nil
+		}
+	}
+	part, ok := p.evaluateLeasePart(r, op, h)
+	if !ok {
+		return nil
+	}
+	if h == nil && p.prepareWaits(r, op, &part) {
+		return nil
+	}
+	seen, err := observe(state, op)
+	if err != nil {
+		p.locks.Wake()
+		p.finish(r, nil, err)
+		return nil
+	}
+	s := &Step{}
+	// env.Current may be older than the newest claim. The commit-after bound must not be, because a reader at
+	// that claim does not wait for this transaction.
+	current := int64(max(env.Current, p.Node.Current()))
+	if h == nil {
+		h = newPrepared(&pontoonpb.PreparedRecord{
+			Attempt: op.Attempt, Age: op.Age, Anchor: op.Anchor, Participants: op.Participants,
+			Locks: part.with(op.Locks), Token: newToken(), Floor: current,
+			Revoke: op.Revoke, RevokeSpan: op.RevokeSpan,
+		}, p.Clock.Now())
+		h.Only = p.revokedKeys(op.Revoke)
+		s.prepares, s.Entry = h, true
+		p.Metrics.Prepared.Inc()
+	}
+	s.Reply = &pontoonpb.PrepareReply{
+		Token: h.record.Token, Floor: h.record.Floor, Observations: seen, Current: current, Waited: r.waited,
+		NoLease: part.absent, Revoked: part.revoked, Full: fullWithin(env.Full, op.Locks),
+	}
+	return s
+}
+
+// fullWithin returns the prefixes whose quota is used up and in which a transaction may write. Its
+// coordinator refuses what has no space there.
+func fullWithin(full []quota.Full, locks []*pontoonpb.TxnLock) (out []*pontoonpb.FullSpan) {
+	for _, f := range full {
+		if slices.ContainsFunc(locks, func(l *pontoonpb.TxnLock) bool {
+			return l.Exclusive && f.Span.Overlaps(wire.SpanFromProto(l.Span))
+		}) {
+			out = append(out, &pontoonpb.FullSpan{
+				Span: wire.SpanToProto(f.Span), NoChanges: f.Level >= quota.NoChanges,
+			})
+		}
+	}
+	return out
+}
+
+// newToken returns a name for one Prepared record, unique among all ranges. A counter would repeat itself:
+// ranges split and merge, and each has terms of its own.
+func newToken() uint64 { return 1 + rand.Uint64N(1<<63) }
+
+// prepareWaits reports whether a Prepare has to wait for locks. If so, it is among the waiters from now on,
+// unless it yields.
+func (p *Participant) prepareWaits(r *Request, op *pontoonpb.PrepareRequest, part *leasePart) bool {
+	w := &r.waiter
+	if !r.waited {
+		w.Request, w.Attempt, w.Age = r, wire.AttemptFromProto(op.Attempt), wire.AgeFromProto(op.Age)
+		w.Only = p.revokedKeys(op.Revoke)
+	}
+	w.Locks = locksFromProto(part.with(op.Locks))
+	if !p.locks.Blocked(&w.Party) {
+		return false
+	}
+	if r.yields {
+		p.locks.Wake()
+		p.rejectWaiter(w, reasonYielded)
+		return true
+	}
+	p.wait(r)
+	return true
+}
+
+// unmet reports whether one of the comparisons in op.Expect is false. They are sent only if the transaction
+// writes nothing in that case, so that it needs no locks.
+func unmet(env *eval.Env, op *pontoonpb.PrepareRequest) (bool, error) {
+	if len(op.Expect) == 0 {
+		return false, nil
+	}
+	list := make([]*pb.Compare, len(op.Expect))
+	for i, b := range op.Expect {
+		list[i] = &pb.Compare{}
+		if err := proto.Unmarshal(b, list[i]); err != nil {
+			return false, status.Errorf(codes.InvalidArgument, "malformed comparison: %v", err)
+		}
+	}
+	return eval.Unmet(env, list)
+}
+
+// reportOutcome returns a step that responds with the outcome of an attempt, or nil if there is none.
+func (t *table) reportOutcome(a ids.Attempt, reply proto.Message) *Step {
+	if o := t.outcomes[a]; o != nil {
+		return &Step{Reply: reply, reports: o}
+	}
+	return nil
+}
+
+// unknownStep answers that nothing is known of an attempt. It needs a log entry, which proves that this
+// leader would know.
+func unknownStep(reply proto.Message) *Step { return &Step{Reply: reply, Entry: true} }
+
+func (p *Participant) evaluateCommit(env *eval.Env, op *pontoonpb.CommitRequest) *Step {
+	a := wire.AttemptFromProto(op.Attempt)
+	reply := &pontoonpb.CommitReply{}
+	if s := p.reportOutcome(a, reply); s != nil {
+		return s
+	}
+	h := p.prepared[a]
+	if h == nil || h.record.Token != op.Token {
+		return unknownStep(reply)
+	}
+	writes, deletes, elsewhere := effectsWithin(op.Effects, p.span(), env.Self)
+	p.Leases.SetTxnIncarnations(writes, h.locksLease)
+	if len(deletes) > 0 {
+		// This entry makes the decision. Its effects here take more than one entry, so a Resolve brings them,
+		// as in other ranges.
+		writes, elsewhere, h = nil, op.Effects, nil
+	}
+	s := &Step{
+		Result: eval.Result{Writes: writes, Mutates: true}, Extra: int(op.ExtraRevisions),
+		Reply: reply, Entry: true, ends: h, drops: p.revokesHere(h), CommitAfter: ids.Revision(op.Floor),
+		decides: &outcome{attempt: a, since: p.Clock.Now(), record: &pontoonpb.OutcomeRecord{
+			Attempt: op.Attempt, Anchor: op.Anchor, Committed: true, Participants: op.Participants, Effects: elsewhere,
+		}},
+	}
+	s.reports = s.decides
+	return s
+}
+
+func (p *Participant) evaluateFinish(op *pontoonpb.FinishRequest) *Step {
+	a := wire.AttemptFromProto(op.Attempt)
+	reply := &pontoonpb.FinishReply{}
+	if s := p.reportOutcome(a, reply); s != nil {
+		return s
+	}
+	h := p.prepared[a]
+	if h == nil || h.record.Token != op.Token {
+		return unknownStep(reply)
+	}
+	s := &Step{Reply: reply, Entry: true, Confirm: true, ends: h, decides: p.abortedOutcome(op.Attempt, op.Anchor, op.Participants)}
+	if op.DropLease {
+		s.drops = p.revokesHere(h)
+	}
+	s.reports = s.decides
+	return s
+}
+
+func (p *Participant) abortedOutcome(a *pontoonpb.Attempt, anchor []byte, participants []*pontoonpb.KeySpan) *outcome {
+	return &outcome{attempt: wire.AttemptFromProto(a), since: p.Clock.Now(), record: &pontoonpb.OutcomeRecord{
+		Attempt: a, Anchor: anchor, Participants: participants,
+	}}
+}
+
+// evaluateResolve applies a transaction's outcome to this range, and releases its locks.
+func (p *Participant) evaluateResolve(state *overlay.State, r *Request, op *pontoonpb.ResolveRequest) *Step {
+	a := wire.AttemptFromProto(op.Attempt)
+	reply := &pontoonpb.ResolveReply{}
+	p.rejectWaiting(a, "it was aborted")
+	h := p.prepared[a]
+	switch {
+	case h == nil || h.cleanup:
+		// An abort needs no proof: if its outcome was forgotten, the attempt counts as aborted all the same.
+		// For a commit, the entry proves that it took effect here before.
+		return &Step{Reply: reply, Entry: op.Commit}
+	case !op.Commit:
+		s := &Step{Reply: reply, Entry: true, ends: h}
+		if reply.Dropped = op.DropLease; reply.Dropped {
+			s.drops = p.revokesHere(h)
+		}
+		return s
+	}
+	rev := ids.Revision(op.Revision)
+	p.checkBound(h, rev)
+	var effects []*pontoonpb.Effects
+	if op.Effects != nil {
+		effects = append(effects, op.Effects)
+	}
+	writes, deletes, _ := effectsWithin(effects, p.span(), rev)
+	p.Leases.SetTxnIncarnations(writes, h.locksLease)
+	if len(deletes) == 0 {
+		return &Step{Reply: reply, Entry: true, Result: eval.Result{Writes: writes}, Fixed: rev, ends: h, drops: p.revokesHere(h)}
+	}
+	s := p.evaluateSpanDeletion(state, r, h, writes, deletes)
+	if s != nil {
+		s.Fixed = rev
+	}
+	return s
+}
+
+// checkBound reports a commit at or below the attempt's commit-after bound, once. Only an anchor that a recovery
+// has rebuilt contradicts itself like this, and every node learns of that recovery's compaction first. The writes
+// are applied all the same: their keys were locked throughout, so nothing newer exists.
+func (p *Participant) checkBound(h *preparedTxn, rev ids.Revision) {
+	if rev > h.commitAfter || h.contradicted {
+		return
+	}
+	h.contradicted = true
+	report := p.Node.Logger().DPanic
+	if rev < p.Node.Floor() {
+		report = p.Node.Logger().Warn
+	}
+	report("a transaction committed below a revision that was read without it; expected only after `pontoon range recover`",
+		zap.Uint64("range", uint64(p.id)), zap.Stringer("attempt", h.Attempt),
+		zap.Int64("revision", int64(rev)), zap.Int64("commit_after", int64(h.commitAfter)))
+}
+
+// evaluateQuery responds with the outcome of an attempt. If there is none, it aborts the attempt.
+func (p *Participant) evaluateQuery(op *pontoonpb.QueryRequest) *Step {
+	a := wire.AttemptFromProto(op.Attempt)
+	reply := &pontoonpb.QueryReply{}
+	s := p.reportOutcome(a, reply)
+	if s == nil {
+		participants := op.Participants
+		h := p.prepared[a]
+		if h != nil && len(h.record.Participants) > 0 {
+			participants = h.record.Participants
+		}
+		p.rejectWaiting(a, "it was aborted")
+		s = &Step{Reply: reply, Entry: true, ends: h, decides: p.abortedOutcome(op.Attempt, op.Anchor, participants)}
+		s.reports = s.decides
+	}
+	s.queried = wire.SpanFromProto(op.Span)
+	return s
+}
+
+// Revisions are what a step learns when its batch gets its revisions.
+type Revisions struct {
+	Own       ids.Revision // of the step, if it mutates
+	Exchanged ids.Revision // the sequencer's current revision, if the batch had an exchange
+	Latest    ids.Revision // Exchanged, or that of the last mutation ahead of the step if that is greater
+}
+
+// Number completes a step's response and its records. final maps a provisional revision to the real one.
+func (s *Step) Number(revs Revisions, final func(ids.Revision) ids.Revision) {
+	if o := s.decides; o != nil {
+		switch {
+		case s.Result.Mutates:
+			rev := revs.Own
+			if rev <= s.CommitAfter {
+				panic(fmt.Sprintf("rangegroup: attempt %v commits at %d, not above its floor %d", o.attempt, rev, s.CommitAfter))
+			}
+			o.record.Revision = int64(rev)
+		case s.Confirm:
+			o.record.Revision = int64(revs.Exchanged)
+		}
+	}
+	switch reply := s.Reply.(type) {
+	case *pontoonpb.PrepareReply:
+		patchObservations(reply.Observations, final)
+	case *pontoonpb.CommitReply:
+		reply.Outcome, reply.Revision = s.reports.verdict()
+	case *pontoonpb.FinishReply:
+		reply.Outcome, reply.Revision = s.reports.verdict()
+	case *pontoonpb.QueryReply:
+		reply.Outcome, reply.Revision = s.reports.verdict()
+		if s.reports.record.Committed {
+			reply.Effects = effectsFor(s.reports.record.Effects, s.queried)
+		}
+	case *pontoonpb.RevokeHereReply:
+		if reply.Revision = int64(revs.Latest); s.Result.Mutates {
+			reply.Revision = int64(revs.Own)
+		}
+	case *pontoonpb.LeaseKeysReply:
+		reply.Revision = int64(revs.Latest)
+	}
+}
+
+// verdict returns an outcome in the form in which it is sent. nil is unknown.
+func (o *outcome) verdict() (pontoonpb.Outcome, int64) {
+	switch {
+	case o == nil:
+		return pontoonpb.Outcome_OUTCOME_UNKNOWN, 0
+	case o.record.Committed:
+		return pontoonpb.Outcome_OUTCOME_COMMITTED, o.record.Revision
+	}
+	return pontoonpb.Outcome_OUTCOME_ABORTED, o.record.Revision
+}
+
+func patchObservations(seen []*pontoonpb.Observation, rev func(ids.Revision) ids.Revision) {
+	for _, o := range seen {
+		for _, rec := range o.Records {
+			if r := ids.Revision(rec.Mod); eval.IsPending(r) {
+				rec.Mod = int64(rev(r))
+			}
+			if r := ids.Revision(rec.Create); eval.IsPending(r) {
+				rec.Create = int64(rev(r))
+			}
+		}
+	}
+}
+
+// Write adds the records that a step changes to its entry.
+func (s *Step) Write(ws *storage.WriteSet) {
+	if h := s.prepares; h != nil {
+		putRecord(ws, storage.KeyedLock, h.at(), h.Attempt, h.record)
+	}
+	if h := s.ends; h != nil {
+		ws.DeleteKeyed(storage.KeyedLock, h.at(), h.Attempt.Append(nil))
+	}
+	if o := s.decides; o != nil {
+		putRecord(ws, storage.KeyedOutcome, o.record.Anchor, o.attempt, o.record)
+	}
+	if o := s.forgets; o != nil {
+		ws.DeleteKeyed(storage.KeyedOutcome, o.record.Anchor, o.attempt.Append(nil))
+	}
+	if s.attaches != nil {
+		s.attaches.Write(ws)
+	}
+	for _, g := range s.drops {
+		g.Delete(ws)
+	}
+}
+
+// Appended updates which transactions cap claims when a step is appended.
+func (t *table) Appended(s *Step) {
+	if h := s.prepares; h != nil {
+		t.unsettled[h.Attempt] = h
+	}
+	if h := s.ends; h != nil && s.Fixed == 0 {
+		delete(t.unsettled, h.Attempt)
+	}
+}
+
+// Committed does the same for steps that have to be committed first, and reports whether a transaction caps
+// claims no more.
+func (t *table) Committed(s *Step) (settled bool) {
+	if o := s.decides; o != nil {
+		o.committed = true
+	}
+	h := s.ends
+	if h == nil || s.Fixed == 0 || t.unsettled[h.Attempt] != h {
+		return false
+	}
+	delete(t.unsettled, h.Attempt)
+	return true
+}
+
+// Respond sends the response of a committed step. A Resolve whose deletion continues gets none yet.
+func (p *Participant) Respond(s *Step) {
+	if s.Partial() {
+		return
+	}
+	p.finish(s.request, s.Reply, nil)
+	if s.ends != nil {
+		p.finishDeletion(s.ends, &pontoonpb.ResolveReply{}, nil)
+	}
+}
+
+// Applied releases the locks that had to stay until a step was applied, and continues its deletion. deleted has the
+// results of s.Deletes. It reports whether a lock has shrunk, so that readers may no longer be blocked.
+func (p *Participant) Applied(s *Step, deleted []storage.SpanDeleted) (shrunk bool) {
+	if s.ends != nil && len(s.Deletes) > 0 {
+		p.release(s.ends)
+	}
+	if len(s.Deletes) > 0 || s.named != nil {
+		p.pieceApplied(s, deleted)
+	}
+	return s.named != nil
+}
