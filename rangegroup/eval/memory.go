@@ -10,20 +10,20 @@ import (
 const (
 	// freeBytes is how large a response may get before it needs memory of the budget.
 	freeBytes = 128 << 10
-	// responseCopies is how often a response is in memory: as keys, encoded, and as garbage.
+	// responseCopies is how many copies of a response are in memory: as keys, encoded, and as garbage.
 	responseCopies = 3
 )
 
-// Allowance is the memory for the keys that requests return. Evaluation takes more as it reads, never waits
-// for it, and stops if there is none. A nil Allowance has no limit. One goroutine at a time may use it.
+// Allowance is the memory for the keys that requests return. Evaluation takes more as it reads, and fails instead of
+// waiting if there is none. A nil Allowance has no limit. It is not safe for concurrent use.
 type Allowance struct {
 	Broker *budget.Broker
 	// Class is budget.Lists if the owner can wait and try again. Otherwise it is budget.Writes, for which
 	// lists always leave room.
 	Class budget.Class
-	// Grant is what it holds. The owner may set it beforehand, and must release it.
+	// Grant is the memory that it holds. The owner may set it beforehand, and must release it.
 	Grant budget.Grant
-	// Short is what a request needed when it failed for lack of memory, and 0 if none did.
+	// Short is the number of bytes that a request needed when it failed for lack of memory, or 0.
 	Short int64
 	used  int64
 }
@@ -82,7 +82,7 @@ func (a *Allowance) check(bytes int64) error {
 			"set a limit on its reads, delete fewer keys at a time with prev_kv, or raise the limit", a.Most()>>20)
 }
 
-// grow makes the grant hold total bytes, of which the current request needs need.
+// grow extends the grant to total bytes. If that fails, it sets Short to need, the current request's share.
 func (a *Allowance) grow(total, need int64) error {
 	more := total - a.Grant.Bytes()
 	if more <= 0 {

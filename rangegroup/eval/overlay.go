@@ -11,7 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-// evaluator is one request under evaluation: the state before it, and its own writes so far laid over that.
+// evaluator evaluates one request. It overlays the request's own writes on the state before it.
 type evaluator struct {
 	env    *Env
 	txn    *pb.TxnRequest // nil: the request is a delete
@@ -21,12 +21,12 @@ type evaluator struct {
 	// searched.
 	newest      map[string]int
 	spanDeletes []SpanDelete
-	ops         int // ordinals that are used up: one for each write, and for each key of a span delete
+	ops         int // events so far: one for each write, and for each key of a span delete
 	late        []deferredRange
 	// kept is the size of the keys in the response, and charged what Env.Memory has counted for them.
 	kept, charged int64
 
-	// memo is the last key read from the state before the request, as a txn mostly compares and writes the
+	// memo caches the last key read from the state before the request, because a txn usually compares and writes the
 	// same key.
 	memo struct {
 		key       []byte // addressed; nil: nothing yet
@@ -39,8 +39,8 @@ type evaluator struct {
 // ownLinear is the number of own writes up to which a search is cheaper than a map.
 const ownLinear = 16
 
-// revision is what an operation reports now: the revision before the request until that has written
-// something.
+// revision returns the revision in an operation's response header: the one before the request, until the request has
+// written something.
 func (e *evaluator) revision() ids.Revision {
 	if e.ops > 0 {
 		return e.env.Self
@@ -69,7 +69,7 @@ func (e *evaluator) write(w Write) {
 	}
 }
 
-// replace marks the version before a write, if this request has made it too.
+// replace marks the previous version of a key as replaced within its revision, if this request wrote it.
 func (e *evaluator) replace(key []byte, prev *storage.Version) {
 	if prev.Mod == e.env.Self {
 		e.own(key).Version.Replaced = true
@@ -116,7 +116,7 @@ func (e *evaluator) before(etcdKey []byte, withValue bool) (key []byte, v storag
 	return key, m.version, m.ok && !m.version.Tombstone, nil
 }
 
-// now reads an etcd key with the request's own writes.
+// now reads an etcd key, including the request's own writes.
 func (e *evaluator) now(etcdKey []byte, withValue bool) (key []byte, v storage.Version, live bool, err error) {
 	if len(e.writes) > 0 {
 		key = e.memo.key
@@ -136,8 +136,8 @@ func (e *evaluator) now(etcdKey []byte, withValue bool) (key []byte, v storage.V
 	return e.before(etcdKey, withValue)
 }
 
-// stored goes through the keys of a span that State has at a revision, or, if that is 0, those that the
-// request's SpanDeletes have left. It may skip the keys that q filters out.
+// stored scans the keys of a span that State has at a revision. At revision 0, it scans the current keys outside the
+// request's SpanDeletes. It may skip the keys that q filters out.
 func (e *evaluator) stored(span ids.Span, at ids.Revision, q Query, fn func([]byte, *storage.Version) bool) error {
 	p, paged := e.env.State.(*Paged)
 	switch {
@@ -151,8 +151,8 @@ func (e *evaluator) stored(span ids.Span, at ids.Revision, q Query, fn func([]by
 	return e.env.State.Scan(span, q.WithValue, fn) // no other operation overlaps a SpanDeleter's spans
 }
 
-// scan is stored with the request's own writes, unless it names a revision. Key and version are valid during
-// fn only.
+// scan is like stored, but includes the request's own writes at revision 0. The key and version are only valid during
+// fn.
 func (e *evaluator) scan(span ids.Span, at ids.Revision, q Query, fn func(key []byte, v *storage.Version) bool) error {
 	if span.Empty() {
 		return nil

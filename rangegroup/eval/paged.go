@@ -9,12 +9,12 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-// Pager reads the keyspace at one revision, from ranges that may be on other nodes. In its methods, a
-// revision of 0 stands for that revision.
+// Pager reads the keyspace at one revision, from ranges that may be on other nodes. In its methods, at is an older
+// revision, or 0 for that one.
 type Pager interface {
 	// Latest is State.Latest.
 	Latest(key []byte, withValue bool) (v storage.Version, ok bool, err error)
-	// Split divides a span at the boundaries of ranges. The other methods take such shares, or parts of them.
+	// Split divides a span at range boundaries. The other methods take these shares, or parts of them.
 	Split(span ids.Span) ([]ids.Span, error)
 	// Page returns the first q.Limit+1 keys that pass q's filters, or the last ones with q.Reverse, in key order.
 	// If they are large, it may return only the first few of these. more is false if no key was left out.
@@ -23,8 +23,8 @@ type Pager interface {
 	Count(shares []ids.Span, at ids.Revision) ([]int64, error)
 }
 
-// Paged is the State of a Pager. Evaluation leaves limits, filters and counts to the ranges, holds one page
-// at a time besides the response, and deletes spans without naming their keys. So a request may touch any
+// Paged is a State that reads through a Pager. Evaluation pushes limits, filters and counts down to the ranges, holds
+// one page at a time besides the response, and deletes spans without listing their keys. So a request may touch any
 // number of keys.
 type Paged struct {
 	pager  Pager
@@ -41,7 +41,7 @@ const (
 	// counted. Pages then grow to about pageBytes.
 	pageKeysFirst = 64
 	pageBytes     = 1 << 20
-	// pageKeysMax limits a page of the last keys, which ranges do not limit by size.
+	// pageKeysMax limits the keys of a reverse page, because ranges do not limit its bytes.
 	pageKeysMax = 4096
 )
 
@@ -67,7 +67,7 @@ func (p *Paged) ScanAt(span ids.Span, at ids.Revision, withValue bool, fn func([
 	return p.scan([]ids.Span{span}, at, Query{WithValue: withValue}, fn)
 }
 
-// Count implements Counter. It asks for each count only once.
+// Count implements Counter. It caches the count of each share.
 func (p *Paged) Count(span ids.Span) (int64, error) { return p.count(span, 0) }
 
 func (p *Paged) count(span ids.Span, at ids.Revision) (n int64, err error) {
@@ -151,8 +151,8 @@ func (p *Paged) scan(spans []ids.Span, at ids.Revision, q Query, fn func([]byte,
 	return nil
 }
 
-// startOfLast returns a key from which on at least n keys of the spans pass q's filters, or nil if there may
-// be fewer.
+// startOfLast returns a key such that at least n keys of the spans, from that key on, pass q's filters. It returns nil
+// if there may be fewer.
 func (p *Paged) startOfLast(spans []ids.Span, at ids.Revision, q Query, n int64) ([]byte, error) {
 	shares, err := p.split(spans)
 	if err != nil {

@@ -48,7 +48,8 @@ func (e *evaluator) readPaged(p *Paged, span ids.Span, at ids.Revision, q *Query
 	return c.part()
 }
 
-// violations returns a query for the keys that fail a comparison. It has no filter if none can express that.
+// violations returns a query for the keys that fail a comparison. If no filter can express that, the query returns all
+// keys.
 func violations(c *pb.Compare) Query {
 	q := Query{WithValue: c.Target == pb.Compare_VALUE}
 	q.KeysOnly = !q.WithValue && c.Target != pb.Compare_LEASE
@@ -69,8 +70,8 @@ func violations(c *pb.Compare) Query {
 	return q
 }
 
-// deletePaged deletes a span of a Paged state. A key that the request may also write on its own is deleted by
-// name, because a range cannot order a SpanDelete and another write of the same key. The gaps between these
+// deletePaged deletes a span of a Paged state. Keys that another operation of the request may write are deleted
+// individually, because a range cannot order a SpanDelete and another write of the same key. The gaps between these
 // keys become SpanDeletes.
 func (e *evaluator) deletePaged(p *Paged, r *pb.DeleteRangeRequest, resp *pb.DeleteRangeResponse) error {
 	for _, rest := range e.undeleted(ids.UserSpan(r.Key, r.RangeEnd)) {

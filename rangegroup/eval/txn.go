@@ -11,11 +11,11 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-// Txn evaluates a transaction that CheckTxn has passed, in etcd's three steps. First, all comparisons are
-// decided on the state before the txn, including those of nested txns on the way. Then the operations on the
-// path taken are checked against that same state, and one failure fails the whole. Last, they are executed in
-// order, each seeing the writes before it. Errors: rpctypes.ErrGRPCLeaseNotFound, ErrGRPCKeyNotFound,
-// ErrGRPCFutureRev, ErrGRPCCompacted, ErrGRPCNoSpace, and ErrUndecided.
+// Txn evaluates a transaction that has passed CheckTxn, in etcd's three phases. First, all comparisons are decided on
+// the state before the txn, including those of the nested txns that are reached. Then the chosen operations are
+// checked against that same state, and one failure fails the txn. Last, they are executed in order, each seeing the
+// writes before it. Errors: rpctypes.ErrGRPCLeaseNotFound, ErrGRPCKeyNotFound, ErrGRPCFutureRev, ErrGRPCCompacted,
+// ErrGRPCNoSpace, and ErrUndecided.
 func Txn(env *Env, r *pb.TxnRequest) (Result, error) {
 	e := evaluator{env: env, txn: r}
 	path, err := e.decide(r, make([]bool, 0, 8))
@@ -33,8 +33,8 @@ func Txn(env *Env, r *pb.TxnRequest) (Result, error) {
 	return e.result(resp), nil
 }
 
-// The path of a txn is which branch it and each nested txn on the way takes, in the order in which they are
-// met. Each step below returns what is left of it.
+// The path of a txn lists the branch that it and each reached nested txn takes, depth first. check and execute consume
+// their part of the path and return the rest.
 
 func branch(r *pb.TxnRequest, succeeded bool) []*pb.RequestOp {
 	if succeeded {
@@ -60,8 +60,8 @@ func (e *evaluator) decide(r *pb.TxnRequest, path []bool) ([]bool, error) {
 	return path, nil
 }
 
-// compares decides a list of comparisons. One that is decidedly false settles the list, whatever is not
-// decided.
+// compares evaluates a list of comparisons. It returns ErrUndecided if one depends on a revision that is not known
+// yet, unless another one is false.
 func (e *evaluator) compares(list []*pb.Compare) (bool, error) {
 	undecided := false
 	for _, c := range list {
@@ -81,7 +81,8 @@ func (e *evaluator) compares(list []*pb.Compare) (bool, error) {
 	return true, nil
 }
 
-// holds decides one comparison, over a key or over all live keys of a range.
+// holds evaluates one comparison, for a key or for all live keys of a span. decided is false if the result depends on
+// a revision that is not known yet.
 func (e *evaluator) holds(c *pb.Compare) (holds, decided bool, err error) {
 	if len(c.RangeEnd) > 0 {
 		return e.holdsForAll(c)
@@ -97,8 +98,8 @@ func (e *evaluator) holds(c *pb.Compare) (holds, decided bool, err error) {
 	return holds, decided, nil
 }
 
-// holdsForAll: one key for which the comparison is decidedly false settles it; no key at all is one missing
-// key.
+// holdsForAll evaluates a comparison over a span. It is false if it is false for any key. An empty span compares like
+// one missing key.
 func (e *evaluator) holdsForAll(c *pb.Compare) (holds, decided bool, err error) {
 	holds, decided = true, true
 	none := true
@@ -126,8 +127,8 @@ func (e *evaluator) holdsForAll(c *pb.Compare) (holds, decided bool, err error) 
 	return holds, decided, err
 }
 
-// holdsForNone decides a comparison for a missing key: false for a value, whatever the operator, else that of
-// zero.
+// holdsForNone evaluates a comparison for a missing key. As in etcd, a value comparison is false whatever its
+// operator, and the other targets are zero.
 func (env *Env) holdsForNone(c *pb.Compare) bool {
 	if c.Target == pb.Compare_VALUE {
 		return false
@@ -136,9 +137,8 @@ func (env *Env) holdsForNone(c *pb.Compare) bool {
 	return holds
 }
 
-// holdsFor decides a comparison for one version. Requests that etcd takes although they make no sense get the
-// same answers as from etcd. An unknown target compares equal, a missing operand is zero, an unknown operator
-// holds.
+// holdsFor evaluates a comparison for one version. Malformed comparisons behave as in etcd: an unknown target compares
+// equal, a missing operand is zero, and an unknown operator is true.
 func (env *Env) holdsFor(c *pb.Compare, v *storage.Version) (holds, decided bool) {
 	order, decided := 0, true
 	switch c.Target {
@@ -186,7 +186,7 @@ func (env *Env) holdsFor(c *pb.Compare, v *storage.Version) (holds, decided bool
 	return true, true
 }
 
-// check looks for what fails the operations on the path, on the state before the txn.
+// check returns the first error of the operations on the path, judged by the state before the txn.
 func (e *evaluator) check(r *pb.TxnRequest, path []bool) (rest []bool, err error) {
 	succeeded, rest := path[0], path[1:]
 	for _, op := range branch(r, succeeded) {
@@ -205,8 +205,8 @@ func (e *evaluator) check(r *pb.TxnRequest, path []bool) (rest []bool, err error
 	return rest, nil
 }
 
-// checkRevision decides about a revision that the client named. Unlike a range on its own, a txn takes a
-// negative one literally.
+// checkRevision validates the revision of a Range operation. Unlike a standalone Range, a txn does not treat a
+// negative one as the current revision.
 func (e *evaluator) checkRevision(named int64) error {
 	switch {
 	case named == 0:
@@ -249,29 +249,29 @@ func (e *evaluator) execute(r *pb.TxnRequest, path []bool) (resp *pb.TxnResponse
 	resp = &b.resp
 	resp.Header, resp.Succeeded, resp.Responses = &b.header, succeeded, make([]*pb.ResponseOp, len(ops))
 	for i, op := range ops {
-		var answer *pb.ResponseOp
+		var result *pb.ResponseOp
 		switch o := op.Request.(type) {
 		case *pb.RequestOp_RequestPut:
-			answer, err = e.put(o.RequestPut)
+			result, err = e.put(o.RequestPut)
 		case *pb.RequestOp_RequestRange:
 			var m *pb.RangeResponse
 			m, err = e.rangeOp(o.RequestRange)
-			answer = &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: m}}
+			result = &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: m}}
 		case *pb.RequestOp_RequestDeleteRange:
 			var m *pb.DeleteRangeResponse
 			m, err = e.deleteRange(o.RequestDeleteRange)
-			answer = &pb.ResponseOp{Response: &pb.ResponseOp_ResponseDeleteRange{ResponseDeleteRange: m}}
+			result = &pb.ResponseOp{Response: &pb.ResponseOp_ResponseDeleteRange{ResponseDeleteRange: m}}
 		case *pb.RequestOp_RequestTxn:
 			var m *pb.TxnResponse
 			m, rest, err = e.execute(o.RequestTxn, rest)
-			answer = &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: m}}
+			result = &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: m}}
 		default:
-			answer = &pb.ResponseOp{} // CheckTxn does not let it pass
+			result = &pb.ResponseOp{} // CheckTxn rejects it
 		}
 		if err != nil {
 			return nil, nil, err
 		}
-		resp.Responses[i] = answer
+		resp.Responses[i] = result
 	}
 	return resp, rest, nil
 }
@@ -282,8 +282,8 @@ func (e *evaluator) put(r *pb.PutRequest) (*pb.ResponseOp, error) {
 		return nil, err
 	}
 	if !live && (r.IgnoreValue || r.IgnoreLease) {
-		// The key was there when the path was checked. This txn has deleted it since, by a delete up to the
-		// end of the keyspace, which the check for duplicate keys lets pass. etcd crashes in this case.
+		// The key existed when the path was checked. This txn has deleted it since, with a delete up to the end of the
+		// keyspace, which the check for duplicate keys misses. etcd crashes in this case.
 		return nil, rpctypes.ErrGRPCKeyNotFound
 	}
 	b := &struct { // allocated together
@@ -326,7 +326,7 @@ func (e *evaluator) deleteRange(r *pb.DeleteRangeRequest) (resp *pb.DeleteRangeR
 	return resp, nil
 }
 
-// tombstone adds a deleted key to a response, and returns the write that deletes it. It keeps key and value.
+// tombstone adds a deleted key to a response, and returns the write that deletes it. It retains key and value.
 func (e *evaluator) tombstone(key []byte, v *storage.Version, prevKV bool, resp *pb.DeleteRangeResponse) (_ Write, err error) {
 	resp.Deleted++
 	if prevKV {
@@ -349,7 +349,7 @@ func (e *evaluator) deleteKey(etcdKey []byte, prevKV bool, resp *pb.DeleteRangeR
 
 // deleteKeys deletes a span key by key.
 func (e *evaluator) deleteKeys(r *pb.DeleteRangeRequest, resp *pb.DeleteRangeResponse) error {
-	var writes []Write // not made while the scan still goes on
+	var writes []Write // added after the scan, which reads e.writes
 	var stop error
 	size := 0
 	err := e.scan(ids.UserSpan(r.Key, r.RangeEnd), 0, Query{WithValue: r.PrevKv}, func(key []byte, v *storage.Version) bool {
@@ -372,7 +372,7 @@ func (e *evaluator) deleteKeys(r *pb.DeleteRangeRequest, resp *pb.DeleteRangeRes
 	return nil
 }
 
-// deleteBlindly deletes a span whose keys are not known here, if State allows that.
+// deleteBlindly deletes a span without reading its keys, if the State allows that.
 func (e *evaluator) deleteBlindly(r *pb.DeleteRangeRequest, resp *pb.DeleteRangeResponse) (done bool, err error) {
 	blind, ok := e.env.State.(SpanDeleter)
 	span := ids.UserSpan(r.Key, r.RangeEnd)
@@ -390,7 +390,7 @@ func (e *evaluator) deleteBlindly(r *pb.DeleteRangeRequest, resp *pb.DeleteRange
 	return true, nil
 }
 
-// deleteSpan deletes a span with count keys, without naming them.
+// deleteSpan deletes a span with count keys, without listing them.
 func (e *evaluator) deleteSpan(span ids.Span, count int64, resp *pb.DeleteRangeResponse) {
 	if count > 0 {
 		e.spanDeletes = append(e.spanDeletes, SpanDelete{Span: span, Count: count, Op: uint32(e.ops)})
@@ -423,7 +423,7 @@ func (e *evaluator) count(state Counter, span ids.Span) (n int64, _ error) {
 	return n, nil
 }
 
-// historicOp answers a range that names a revision through Env.Historic.
+// historicOp serves a Range at an explicit revision through Env.Historic.
 func (e *evaluator) historicOp(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	got, err := e.env.Historic(r)
 	if err != nil {
@@ -437,7 +437,7 @@ func (e *evaluator) historicOp(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return &pb.RangeResponse{Header: header, Kvs: got.Kvs, More: got.More, Count: got.Count}, e.keep(size)
 }
 
-// rangeOp reads within a txn: its own writes included, unless it names a revision.
+// rangeOp serves a Range within a txn. It sees the txn's own writes, unless it has an explicit revision.
 func (e *evaluator) rangeOp(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	if r.Revision > 0 && e.env.Historic != nil {
 		return e.historicOp(r)

@@ -15,8 +15,8 @@ import (
 
 // New returns the pipeline of a leader that has just been elected. last is the end of its log.
 func New(d *Deps, o Owner, id ids.RangeID, term, last uint64) *Pipeline {
-	// The first entry of the term leaves for the followers after this. Its commit proves leadership for every
-	// epoch that is known now.
+	// The term's first entry is sent to the followers after this call, so its commit proves leadership for every
+	// sequencer epoch that is known now.
 	return newPipeline(d, o, id, term, last, d.Sequencer.Known())
 }
 
@@ -36,8 +36,8 @@ func newPipeline(d *Deps, o Owner, id ids.RangeID, term, last, proven uint64) *P
 	return pl
 }
 
-// Load reads what the range keeps of transactions and leases. The replica calls it when an entry of the
-// leader's own term is applied: then everything that earlier leaders may have acknowledged is applied, too.
+// Load reads the range's transactions and leases. The replica calls it when an entry of the leader's own term is
+// applied: then everything that earlier leaders may have acknowledged is applied, too.
 func (pl *Pipeline) Load() error {
 	if pl.ready {
 		return nil
@@ -60,8 +60,7 @@ func (pl *Pipeline) Load() error {
 // Ready reports whether Load has succeeded.
 func (pl *Pipeline) Ready() bool { return pl.ready }
 
-// Renew returns the pipeline that follows in the same term, after keys came or went. This one must be
-// stopped.
+// Renew returns the next pipeline of the same term, after a split or a merge. This one must be stopped.
 func (pl *Pipeline) Renew() (*Pipeline, error) {
 	next := newPipeline(pl.deps, pl.owner, pl.id, pl.term, pl.last, pl.proven)
 	next.registered, next.lastRev, next.lastResolved = pl.registered, pl.lastRev, pl.lastResolved
@@ -73,7 +72,7 @@ func (pl *Pipeline) Renew() (*Pipeline, error) {
 	return next, err
 }
 
-// Submit takes a request. Some steps need no place in the queue.
+// Submit takes a request. Settles, Yields and some Queries bypass the queue.
 func (pl *Pipeline) Submit(p *Proposal) {
 	switch op := p.Op.(type) {
 	case *pontoonpb.SettleRequest:
@@ -94,7 +93,7 @@ func (pl *Pipeline) Submit(p *Proposal) {
 // Confirm takes a request for a claim.
 func (pl *Pipeline) Confirm(c *Confirmation) { pl.confirms = append(pl.confirms, c) }
 
-// Register asks for an exchange, unless one has succeeded in this term or is on its way.
+// Register starts an exchange with the sequencer, unless one has succeeded in this term or is in flight.
 func (pl *Pipeline) Register() {
 	// A local sequencer responds at once. Without the last condition, each response would cause another exchange.
 	if !pl.registered && len(pl.confirms) == 0 && pl.unproven.empty() {
@@ -102,7 +101,7 @@ func (pl *Pipeline) Register() {
 	}
 }
 
-// Appended says that the replica itself has appended an entry, at index.
+// Appended reports an entry that the replica has appended itself, at index.
 func (pl *Pipeline) Appended(index uint64) { pl.last = max(pl.last, index) }
 
 // Last returns the greatest index that this leader appended, or inherited.
@@ -117,7 +116,7 @@ func (pl *Pipeline) Applied(index uint64, deleted []storage.SpanDeleted) {
 	}
 }
 
-// Gather returns how many new requests are worth a turn of the worker. 0: any.
+// Gather returns how many new requests must arrive before it is worth scheduling the worker. 0 means any.
 func (pl *Pipeline) Gather() int {
 	switch k, rest := pl.urgent(), pl.gather.missing(pl); {
 	case !pl.ready:
@@ -134,10 +133,10 @@ func (pl *Pipeline) Gather() int {
 	return 0
 }
 
-// Busy reports whether a batch is under way.
+// Busy reports whether a batch is in flight.
 func (pl *Pipeline) Busy() bool { return len(pl.batches) > 0 }
 
-// Waiting reports whether requests wait that an applied entry may let continue.
+// Waiting reports whether any request is waiting that an applied entry could unblock.
 func (pl *Pipeline) Waiting() bool {
 	return pl.queue.len() > 0 || len(pl.confirms) > 0 || !pl.txns.Quiet()
 }
@@ -160,9 +159,8 @@ func (pl *Pipeline) MaySleep() bool {
 		pl.leaseWaits.Quiet() && (pl.registered || pl.records.Len() == 0)
 }
 
-// InDoubt is an appended batch whose leader's term ended before the batch was committed here. The log decides
-// about it. If the same entry is at its index, the batch took effect. If it is another entry, the batch did
-// not.
+// InDoubt is an appended batch whose leader lost its term before it learned of the commit. The batch took effect if
+// and only if the entry that is committed at its index has its term.
 type InDoubt struct {
 	Term, Index uint64
 	Since       time.Time
@@ -171,24 +169,24 @@ type InDoubt struct {
 	batch *batch
 }
 
-// Answer answers the batch's requests: it is committed.
-func (b *InDoubt) Answer() { b.pl.answer(b.batch) }
+// Answer responds to the batch's requests, after its entry was committed.
+func (d *InDoubt) Answer() { d.pl.answer(d.batch) }
 
 // Fail fails the batch's requests.
-func (b *InDoubt) Fail(err error) { b.pl.reject(b.batch, err) }
+func (d *InDoubt) Fail(err error) { d.pl.reject(d.batch, err) }
 
 // Stop ends the pipeline. It returns the batches that are in doubt. All other requests fail with why.
 func (pl *Pipeline) Stop(why error) (inDoubt []*InDoubt) {
 	pl.worker.stopped = true
 	pl.records.Stop()
 	pl.window.Stop()
-	for _, s := range pl.batches {
-		pl.abandonDeletions(s)
-		if s.appended && s.entry {
-			inDoubt = append(inDoubt, &InDoubt{Term: pl.term, Index: s.index, Since: pl.deps.Now(), pl: pl, batch: s})
+	for _, b := range pl.batches {
+		pl.abandonDeletions(b)
+		if b.appended && b.entry {
+			inDoubt = append(inDoubt, &InDoubt{Term: pl.term, Index: b.index, Since: pl.deps.Now(), pl: pl, batch: b})
 			continue
 		}
-		pl.reject(s, why)
+		pl.reject(b, why)
 	}
 	for _, p := range pl.queue.items {
 		pl.queue.finish(p, nil, why)
@@ -202,8 +200,8 @@ func (pl *Pipeline) Stop(why error) (inDoubt []*InDoubt) {
 }
 
 // reject fails all requests of a batch.
-func (pl *Pipeline) reject(s *batch, why error) {
-	for i := range s.items {
-		pl.queue.finish(s.items[i].p, nil, why)
+func (pl *Pipeline) reject(b *batch, why error) {
+	for i := range b.items {
+		pl.queue.finish(b.items[i].p, nil, why)
 	}
 }

@@ -2,13 +2,13 @@ package pipeline
 
 import "time"
 
-// lingerMax limits the wait that a coordinator can ask for. It is well below lockDeadline, so that a lock
-// does not expire while its Resolve waits.
+// lingerMax limits the delay that a coordinator can request. It is well below the 2 s after which a lock is reported
+// as expired, so that this does not happen while its Resolve waits.
 const lingerMax = 500 * time.Millisecond
 
-// delaysCleanup reports whether the queue holds only cleanup steps that wait to share the entry of another
-// request. If so, a timer ends that wait. They do not wait while they may hold up a reader, a request that
-// needs their locks, or a change of the range.
+// delaysCleanup reports whether the queue holds only cleanup steps (Resolve and Forget) that are waiting to share the
+// entry of another request. If so, a timer ends that wait. They do not wait while they may block a reader, a request
+// that needs their locks, or a change of the range.
 func (pl *Pipeline) delaysCleanup() bool {
 	if pl.txns.HasSettlers() || pl.txns.HasWaiters() || pl.owner.Gate() != GateOpen {
 		return false

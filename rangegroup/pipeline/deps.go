@@ -39,14 +39,14 @@ type Deps struct {
 	Pace         *pace.Meter                     // nil: only BatchMin decides when a batch begins
 
 	BatchMin   BatchMin
-	RetryPause time.Duration // after an exchange or an append that was refused
-	// CleanupDelay is how long cleanup steps wait for other requests to share their log entry: mostly the
-	// next request takes them along. They do not wait if a request waits for a lock or for a transaction's
-	// outcome. A coordinator under load asks for a longer wait.
+	RetryPause time.Duration // after a rejected exchange or append
+	// CleanupDelay is how long a Resolve or Forget waits to share its log entry with another request. It does not wait
+	// if a request is waiting for a lock or for a transaction's outcome. A coordinator under load asks for a longer
+	// delay.
 	CleanupDelay  time.Duration
 	DeletionPiece int64 // keys of a span that one entry deletes
-	// DeletionPause is the length of the pause after each part of a deletion, as a multiple of the time that
-	// the part took from its evaluation until it was applied. 0: the parts do not wait for one another.
+	// DeletionPause is the pause after each piece of a span deletion, as a multiple of the time from the piece's
+	// evaluation until it was applied. With 0, pieces are not paced.
 	DeletionPause float64
 	LeaseKeys     int // keys of a lease that are locked and deleted one by one
 

@@ -8,31 +8,32 @@ import (
 )
 
 // Every log entry costs each replica about as much as several puts. On a saturated node, a range with concurrent
-// writers therefore rests after it has begun a batch, so that the next one is larger.
+// writers therefore pauses after it has started a batch, so that the next one is larger.
 
 const (
-	// restLingers is the rest in multiples of the node's linger. A write passes about this many queues that linger.
-	restLingers = 8
-	// restEnough is the number of waiting requests that ends a rest.
-	restEnough = 128
+	// pauseLingers is the pause in multiples of the node's batching delay (pace.Meter.Linger). A write passes through
+	// about this many queues with that delay.
+	pauseLingers = 8
+	// pauseRequestsMax is the number of waiting requests that ends a pause.
+	pauseRequestsMax = 128
 )
 
-// gathering is the rest of a range between two batches.
+// gathering is the pause between two batches.
 type gathering struct {
 	until time.Time // zero: the next batch may begin at any time
 }
 
-// begin is called for each new batch. A lone writer would gain nothing from a rest, and steps hold locks.
-func (g *gathering) begin(pl *Pipeline, s *batch) {
+// begin is called for each new batch. A lone writer would gain nothing from a pause, and steps hold locks.
+func (g *gathering) begin(pl *Pipeline, b *batch) {
 	g.until = time.Time{}
-	if rest := restLingers * pl.deps.Pace.Linger(); rest > 0 && s.writers() > 1 && s.bytes < batchBytesMax/8 {
-		g.until = pl.deps.Now().Add(rest)
-		pl.owner.Turn(rest + time.Microsecond)
+	if pause := pauseLingers * pl.deps.Pace.Linger(); pause > 0 && b.writers() > 1 && b.bytes < batchBytesMax/8 {
+		g.until = pl.deps.Now().Add(pause)
+		pl.owner.Turn(pause + time.Microsecond)
 	}
 }
 
-// hurries reports whether a request is a step that must not rest. The registration of a lease is only a part of the
-// put behind it.
+// hurries reports whether a request is a step that must not be delayed. A lease registration may be, because it only
+// serves the put behind it.
 func (p *Proposal) hurries() bool { return p.Kind.Step() && !p.registersLease() }
 
 func (p *Proposal) registersLease() bool {
@@ -41,9 +42,9 @@ func (p *Proposal) registersLease() bool {
 }
 
 // writers returns the number of clients' requests in a batch, or 0 if one of its items hurries.
-func (s *batch) writers() (n int) {
-	for i := range s.items {
-		switch p := s.items[i].p; {
+func (b *batch) writers() (n int) {
+	for i := range b.items {
+		switch p := b.items[i].p; {
 		case p.hurries():
 			return 0
 		case !p.registersLease():
@@ -53,11 +54,11 @@ func (s *batch) writers() (n int) {
 	return n
 }
 
-// missing returns how many more requests would end the rest, or 0 if the range does not rest.
+// missing returns how many more requests would end the pause, or 0 if there is none.
 func (g *gathering) missing(pl *Pipeline) int {
-	if g.until.IsZero() || pl.queue.len() >= restEnough || !pl.deps.Now().Before(g.until) ||
+	if g.until.IsZero() || pl.queue.len() >= pauseRequestsMax || !pl.deps.Now().Before(g.until) ||
 		slices.ContainsFunc(pl.queue.items, (*Proposal).hurries) {
 		return 0
 	}
-	return restEnough - pl.queue.len()
+	return pauseRequestsMax - pl.queue.len()
 }

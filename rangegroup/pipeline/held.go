@@ -4,12 +4,12 @@ import (
 	"time"
 )
 
-// Held describes the locks of a transaction over several ranges in one of them, as its leader sees them.
+// Held describes the locks that a cross-range transaction holds in one range.
 type Held struct {
 	Blocked
 	// Waiting counts the requests that wait for these locks.
 	Waiting int
-	// Ending says that the transaction is decided, and that its locks only stay until that is applied here.
+	// Ending is true if the transaction is decided, and that its locks only stay until that is applied here.
 	Ending bool
 }
 

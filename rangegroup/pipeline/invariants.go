@@ -14,8 +14,8 @@ import (
 // checkPipeline checks the overlay and the lock table between two calls of the owner. Large ones are sampled.
 func checkPipeline(pl *Pipeline) (err error) {
 	size := pl.overlay.Len()
-	for _, s := range pl.batches {
-		size += len(s.items)
+	for _, b := range pl.batches {
+		size += len(b.items)
 	}
 	if invariants.Sample(size) {
 		err = checkOverlay(&pl.overlay, pl.batches)
@@ -33,10 +33,10 @@ func checkPipeline(pl *Pipeline) (err error) {
 func checkOverlay(o *overlay.Overlay, batches []*batch) error {
 	var unnumbered error
 	err := o.Check(func(yield func(*eval.Write, int64) bool) {
-		for _, s := range slices.Backward(batches) {
-			for _, it := range slices.Backward(s.items) {
+		for _, b := range slices.Backward(batches) {
+			for _, it := range slices.Backward(b.items) {
 				for _, w := range slices.Backward(it.result.Writes) {
-					if s.appended && (eval.IsPending(w.Version.Mod) || eval.IsPending(w.Version.Create)) {
+					if b.appended && (eval.IsPending(w.Version.Mod) || eval.IsPending(w.Version.Create)) {
 						unnumbered = fmt.Errorf("the appended write of %s has a provisional revision", ids.KeyString(w.Key))
 					}
 					if !yield(&w, it.seq) {

@@ -16,9 +16,9 @@ func keyOf(k string) string { return string(ids.UserKey([]byte(k))) }
 // busyPipeline has an appended batch that writes a and b, and an open one that overwrites b.
 func busyPipeline() *Pipeline {
 	pl := &Pipeline{txns: participant.New(1, participant.Deps{})}
-	write := func(s *batch, key string, seq int64, rev ids.Revision) {
+	write := func(b *batch, key string, seq int64, rev ids.Revision) {
 		w := eval.Write{Key: []byte(keyOf(key)), Version: storage.Version{Mod: rev, Create: 2, Value: []byte("v")}}
-		s.items = append(s.items, item{seq: seq, result: eval.Result{Mutates: true, Writes: []eval.Write{w}}})
+		b.items = append(b.items, item{seq: seq, result: eval.Result{Mutates: true, Writes: []eval.Write{w}}})
 		pl.overlay.Set(&w, seq)
 	}
 	pl.batches = []*batch{{appended: true}, {}}

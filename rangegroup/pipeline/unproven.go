@@ -84,8 +84,8 @@ func (u *unproven) usable(j *Exchanged) bool {
 }
 
 // readOnly reports whether a batch's requests can still be rejected after it has passed the pipeline.
-func (s *batch) readOnly() bool {
-	return !s.entry && !slices.ContainsFunc(s.items, func(it item) bool {
+func (b *batch) readOnly() bool {
+	return !b.entry && !slices.ContainsFunc(b.items, func(it item) bool {
 		return it.txn != nil && it.p.Kind.Class != request.Lease
 	})
 }
@@ -122,12 +122,12 @@ func (u *unproven) handOut(c Claim, waiters []*Confirmation, proof *vouch.Proof)
 
 // answer answers the requests of a committed batch. No entry is committed without its proof, but a batch
 // that has no entry may still lack it.
-func (u *unproven) answer(s *batch) {
-	if proof := s.answer.Proof; !s.entry && proof.State() != vouch.Proven {
-		u.await(awaited{proof: proof, batch: s})
+func (u *unproven) answer(b *batch) {
+	if proof := b.answer.Proof; !b.entry && proof.State() != vouch.Proven {
+		u.await(awaited{proof: proof, batch: b})
 		return
 	}
-	u.pl.answer(s)
+	u.pl.answer(b)
 }
 
 func (u *unproven) await(a awaited) {

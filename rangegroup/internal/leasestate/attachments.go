@@ -15,24 +15,22 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A range can attach keys to a lease whose record another range holds. Before that, the record has to name
-// the range's span:
+// A range can attach keys to a lease whose record is in another range. It first has to register, which adds its span
+// to the record:
 //
 //	put k, lease L ──► no registration ──► waits, Register(L, span) ──► L's record names the span
 //	                                                                               │
 //	    k's version, its entry in the index ◄── put ◄── the registration's entry ◄─┘
 //
-// A revocation of L marks the record first. From then on, the record names every range that may have keys of
-// L. If a revocation passes the pipeline while a registration is under way, the registration is void: its
-// answer may be older than the mark.
+// A revocation of L marks the record first. From then on, the record lists every range that may have keys of L. If the
+// revocation is evaluated here while a registration is in flight, the registration is void: its response may predate
+// the mark.
 //
-// If there are permissions, a registration is only for keys that have the same ones. So the spans in L's
-// record tell whether a client may write all keys of L, and the keys need not be listed.
+// With authentication, a registration covers only keys with the same permissions. So the spans in L's record show
+// whether a client may write all keys of L, without listing the keys.
 //
-// A request that attaches keys to L needs a shared lock of L. A revocation holds that lock exclusively,
-// together with the keys that it deletes. The entry that deletes the keys removes the registrations as well.
-// The lock is held in the range with the keys. Its key is the system key of L's record, which no request of
-// that range can touch.
+// A request that attaches keys to L needs a shared lock on L, in the range with the keys. A revocation holds that lock
+// exclusively, together with the keys that it deletes. The entry that deletes the keys also removes the registrations.
 
 // Attachments is what the leader of a range with user keys knows of leases.
 type Attachments struct {
@@ -50,7 +48,7 @@ type Registration struct {
 	id          int64
 	incarnation uint64
 	span        ids.Span
-	at          []byte // the key that its record in the engine belongs to
+	at          []byte // the key under which the engine stores it
 }
 
 func (g *Registration) suffix() []byte {
@@ -107,7 +105,7 @@ func (t *Attachments) Remove(g *Registration) {
 	}
 }
 
-// Applied changes the table as WriteKey has changed the engine.
+// Applied updates the table for an applied write, as WriteKey has updated the engine.
 func (t *Attachments) Applied(w *eval.Write) {
 	if w.PrevLease == 0 && w.Version.Lease == 0 {
 		return
@@ -122,14 +120,14 @@ func (t *Attachments) Applied(w *eval.Write) {
 	}
 }
 
-// Deleted does the same for keys that were deleted without being named.
+// Deleted detaches the keys that an applied span deletion has removed.
 func (t *Attachments) Deleted(keys []storage.LeasedKey) {
 	for _, k := range keys {
 		t.keys.Detach(k.Lease, k.Key)
 	}
 }
 
-// WriteKey updates the index of leases for a version.
+// WriteKey adds the change of the engine's lease index that a write causes to a log entry.
 func WriteKey(ws *storage.WriteSet, w *eval.Write) {
 	lease := w.Version.Lease
 	if w.Version.Tombstone {
@@ -154,8 +152,8 @@ func mustMarshal(m proto.Message) []byte {
 	return b
 }
 
-// SetIncarnations sets the incarnations of the leases that a request's writes name. It returns the leases
-// that lack a registration for one of their keys, and the smallest span with all such keys.
+// SetIncarnations fills in the lease incarnations of a request's writes. named are the leases that the request refers
+// to. It returns those that lack a registration, and the smallest span with all keys that need one.
 func (t *Attachments) SetIncarnations(writes []eval.Write, named []int64) (missing []int64, keys ids.Span) {
 	for i := range writes {
 		w := &writes[i]
@@ -181,7 +179,7 @@ func (t *Attachments) SetIncarnations(writes []eval.Write, named []int64) (missi
 	return missing, keys
 }
 
-// Hull returns the smallest span that has both. The zero span has nothing.
+// Hull returns the smallest span that contains both. a may be the zero span, which is empty.
 func Hull(a, b ids.Span) ids.Span {
 	if a.Start == nil {
 		return b
@@ -195,9 +193,8 @@ func Hull(a, b ids.Span) ids.Span {
 	return a
 }
 
-// SetTxnIncarnations does the same for the writes of a transaction. Only keys that are attached anew need it.
-// For these, the transaction has held the lock of the lease since its Prepare, so that the registration is
-// still there.
+// SetTxnIncarnations is SetIncarnations for the writes of a cross-range transaction. Only newly attached keys need it.
+// For these, the transaction has locked the lease since its Prepare, so the registration still exists.
 func (t *Attachments) SetTxnIncarnations(writes []eval.Write, locked func(lease int64) bool) {
 	for i := range writes {
 		w := &writes[i]

@@ -33,8 +33,8 @@ func (rec *leaseRecord) limit() time.Duration {
 	return rec.duration()
 }
 
-// nextLook returns when a lease expires or needs a checkpoint, unless it is renewed.
-func (t *Records) nextLook(rec *leaseRecord) time.Duration {
+// nextCheck returns when a lease expires or needs a checkpoint, unless it is renewed first.
+func (t *Records) nextCheck(rec *leaseRecord) time.Duration {
 	interval := t.deps.Service.CheckpointInterval()
 	if interval == 0 {
 		return rec.deadline
@@ -42,9 +42,9 @@ func (t *Records) nextLook(rec *leaseRecord) time.Duration {
 	return min(rec.deadline, rec.deadline-rec.limit()+interval)
 }
 
-// noteCheckpoint queues a checkpoint of a lease if one is due, and returns when to look at the lease again.
+// noteCheckpoint queues a checkpoint of a lease if one is due, and returns when to check the lease again.
 func (t *Records) noteCheckpoint(rec *leaseRecord, now time.Duration) time.Duration {
-	if next := t.nextLook(rec); next > now {
+	if next := t.nextCheck(rec); next > now {
 		return next
 	}
 	c := &t.checkpoints
@@ -69,7 +69,7 @@ func (t *Records) proposeCheckpoints(now time.Duration) {
 // checkpoint evaluates a batch. It skips leases that were renewed or revoked since they were queued.
 func (t *Records) checkpoint(s *Step, op *pontoonpb.CheckpointLeasesRequest, now time.Duration) {
 	for _, id := range op.Ids {
-		if rec := t.find(id, 0); rec != nil && !rec.revoking && t.nextLook(rec) <= now {
+		if rec := t.find(id, 0); rec != nil && !rec.revoking && t.nextCheck(rec) <= now {
 			t.setCheckpoint(s, rec, int64(t.remaining(rec, now)/time.Second)+1) // rounded up
 		}
 	}

@@ -6,33 +6,33 @@ import (
 	"time"
 )
 
-// The expiry of leases. When the leader's registration with the sequencer is confirmed, it starts a timer for
-// each lease, with the full time to live (but see timers.go and checkpoints.go). Until then, an older
-// leader may have told clients that their lease is alive. A range with leases asks for the registration by
-// itself, and stays awake until it has it. So there is always a leader whose timers run.
+// A leader starts the timers of its leases when its registration with the sequencer is confirmed. Until then, an older
+// leader may still be renewing them. Each timer starts with the full TTL, but see timers.go and checkpoints.go. A
+// range with leases registers without waiting for a request, and does not sleep before that, so there is always a
+// leader whose timers run.
 const (
-	// leaseTick is how often the lease clock is read while timers run. If more than leaseJump passes between
-	// two reads, this process has not run. It could not take keep-alives then, so the time counts for no
-	// lease.
+	// leaseTick is how often the RunClock is read while timers run. If more than leaseJump passes between two reads,
+	// the process was suspended. It could not receive keep-alives then, so no lease is charged for that time.
 	leaseTick = 250 * time.Millisecond
 	leaseJump = time.Second
-	// leaseTellRepeat is when the lease service is told again of a lease that is due. At most leaseTellMax
-	// are told at a time, those that have waited longest first.
-	leaseTellRepeat = 500 * time.Millisecond
-	leaseTellMax    = 2048
-	leaseTellPause  = 10 * time.Millisecond // before the next ones are told
-	// leaseLookMax limits the leases that one turn looks at, such as those that need a checkpoint at the same time.
-	leaseLookMax = 16384
+	// reportInterval is the interval at which an expired lease is reported again. One Tick reports at most
+	// reportsMax leases, the most overdue first.
+	reportInterval = 500 * time.Millisecond
+	reportsMax     = 2048
+	reportPause    = 10 * time.Millisecond // before the next ones are reported
+	// checksMax limits the leases that one Tick checks, for example when many need a checkpoint at once.
+	checksMax = 16384
 )
 
-// RunClock is the host's clock without the time in which the process has not run.
+// RunClock is a node's monotonic clock, minus the time in which the process was suspended. The zero value is ready to
+// use, by any goroutine.
 type RunClock struct {
 	mu      sync.Mutex
-	last    time.Duration // guarded by mu: on clock
+	last    time.Duration // guarded by mu: the last reading of the monotonic clock
 	skipped time.Duration // guarded by mu
 }
 
-// now returns the time on the lease clock. It must be called every leaseTick or so while timers run.
+// now returns the time. It must be called about every leaseTick while timers run.
 func (c *RunClock) now(host Clock) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -48,16 +48,16 @@ func (c *RunClock) now(host Clock) time.Duration {
 type expiry struct {
 	running bool          // the leader's registration is confirmed
 	queue   dueQueue      // all records, if running
-	wakeAt  time.Duration // when a timer will ask for a turn, for Tick; 0: none will
+	wakeAt  time.Duration // when the pending timer schedules the worker, or 0
 
 	elapsed time.Duration // the time of deadlines, as of the last call of now
-	read    time.Duration // the lease clock at that call
-	paused  bool          // the gate was not open at that call
+	read    time.Duration // the RunClock at that call
+	paused  bool          // the range was paused at that call
 
 	checkpoints checkpoints
 }
 
-// now returns the time in which deadlines are measured. It stands still during a split, a merge or a leader
+// now returns the time in which deadlines are measured. It does not advance during a split, a merge or a leader
 // transfer, because keep-alives wait then, and a range can stay frozen for longer than a TTL.
 func (t *Records) now() time.Duration {
 	read := t.clock.now(t.deps.Clock)
@@ -83,23 +83,23 @@ func (e *expiry) remaining(rec *leaseRecord, now time.Duration) time.Duration {
 	return min(left, rec.limit())
 }
 
-// watch starts the timer of a record.
-func (t *Records) watch(rec *leaseRecord) {
+// startTimer starts the timer of a record.
+func (t *Records) startTimer(rec *leaseRecord) {
 	if !t.running {
 		return
 	}
-	rec.due = t.nextLook(rec)
+	rec.due = t.nextCheck(rec)
 	heap.Push(&t.queue, rec)
 }
 
-func (e *expiry) unwatch(rec *leaseRecord) {
+func (e *expiry) stopTimer(rec *leaseRecord) {
 	if rec.index >= 0 {
 		heap.Remove(&e.queue, rec.index)
 	}
 }
 
-// lookAt sets when to look at a record.
-func (e *expiry) lookAt(rec *leaseRecord, due time.Duration) {
+// checkAt sets when Tick next checks a record.
+func (e *expiry) checkAt(rec *leaseRecord, due time.Duration) {
 	if rec.index >= 0 {
 		rec.due = due
 		heap.Fix(&e.queue, rec.index)
@@ -115,10 +115,10 @@ func (t *Records) startTimers() {
 	t.running = true
 	for _, rec := range t.records.Values() {
 		rec.deadline = max(rec.deadline, now+rec.duration()-rec.spent)
-		t.watch(rec)
-		// Its revocation may have begun in an earlier leader's term, and has to be ended.
+		t.startTimer(rec)
+		// An earlier leader began its revocation, which has to be completed.
 		if rec.revoking {
-			t.lookAt(rec, now)
+			t.checkAt(rec, now)
 		}
 	}
 }
@@ -128,13 +128,13 @@ func (t *Records) startTimers() {
 func (t *Records) Tick() {
 	t.startTimers()
 	now := t.now()
-	for told, looked := 0, 0; len(t.queue) > 0 && t.queue[0].due <= now && told < leaseTellMax && looked < leaseLookMax; looked++ {
+	for reported, checked := 0, 0; len(t.queue) > 0 && t.queue[0].due <= now && reported < reportsMax && checked < checksMax; checked++ {
 		rec := t.queue[0]
 		if !rec.revoking && rec.deadline > now {
 			rec.due = t.noteCheckpoint(rec, now)
 		} else {
-			told++
-			rec.due = now + leaseTellRepeat
+			reported++
+			rec.due = now + reportInterval
 			t.deps.Service.Expired(t.id, rec.id, rec.incarnation)
 		}
 		heap.Fix(&t.queue, 0)
@@ -145,20 +145,19 @@ func (t *Records) Tick() {
 		wait = checkpointPause
 	}
 	if len(t.queue) > 0 {
-		wait = min(wait, max(t.queue[0].due-now, leaseTellPause))
+		wait = min(wait, max(t.queue[0].due-now, reportPause))
 	}
 	if t.wakeAt == 0 || now+wait < t.wakeAt {
 		t.wakeAt = now + wait
 		t.deps.Clock.After(wait, func() {
 			t.clock.now(t.deps.Clock)
-			// The lease clock may not have come as far as the time that this timer was for.
+			// The RunClock may not have reached the time that this timer was set for.
 			t.deps.Worker.Post(func() { t.wakeAt = 0 })
 		})
 	}
 }
 
-// The queue of records by when to look at them is a heap.
-
+// dueQueue is a heap of records, ordered by when Tick next checks them.
 type dueQueue []*leaseRecord
 
 var _ heap.Interface = (*dueQueue)(nil)

@@ -1,5 +1,6 @@
-// Package leasestate tracks which keys of a range are attached to which lease. It is the leader's in-memory copy
-// of the engine's lease index, sorted by lease, so that the cost of a query does not grow with the size of a lease.
+// Package leasestate is what a range leader keeps in memory about leases. A range with user keys has Attachments, the
+// leases that its keys are attached to, and Waits, the requests that wait to attach one. A lease range has Records,
+// the leases themselves and their timers. Only the worker that runs the range may use them.
 package leasestate
 
 import (
@@ -16,7 +17,8 @@ type Name struct {
 	Incarnation uint64
 }
 
-// Index holds the attachments that are applied. The zero value is empty. It is not safe for concurrent use.
+// Index is a copy of the engine's lease index, sorted by lease, so that the cost of a query does not grow with the
+// size of a lease. It holds only applied attachments. The zero value is empty. It is not safe for concurrent use.
 type Index struct {
 	// An ID has several incarnations only while the revocation of an earlier one is in progress.
 	leases map[int64][]*keySet

@@ -18,11 +18,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// The records of leases, in ranges of the system space. Requests for them pass the pipeline like any other
-// step. A request that changes a record makes a log entry. Others, above all keep-alives, are answered like
-// requests that change nothing. By then, everything ahead of them is committed, and an exchange that began
-// after them has proven the leadership. So a superseded leader promises nothing. What the leader knows of
-// deadlines is in leaseexpiry.go.
+// Lease records are stored in the ranges of the system keyspace, and their requests pass through the leader's
+// pipeline. A request that changes a record makes a log entry. The others, mostly keep-alives, get their response once
+// everything ahead of them is committed and a later exchange with the sequencer has proven the leadership. So a
+// superseded leader never extends a lease. Deadlines are in expiry.go.
 
 // Records is what the leader of a range knows of the records in it, including the effects of everything
 // in the pipeline.
@@ -47,13 +46,13 @@ type leaseRecord struct {
 	ttl         int64 // seconds
 	revoking    bool
 	spans       []ids.Span    // in key order of their starts
-	deadline    time.Duration // in the time of Records.now; counts once timers run
-	due         time.Duration // when to look at it; not after the deadline
-	index       int           // in the queue of records by due; -1: not there
+	deadline    time.Duration // in the time of Records.now; takes effect once timers run
+	due         time.Duration // when Tick next checks it; not after the deadline
+	index       int           // its position in the dueQueue, or -1
 	spent       time.Duration // how much of the TTL passed under earlier leaders, if they handed that over
 	promised    bool          // this leader may have told a client how long the lease lives
 	awaited     bool          // it was loaded, and the previous leader has not handed over its timer
-	checkpoint  int64         // the seconds that its record says are left; 0: it has no checkpoint
+	checkpoint  int64         // the remaining seconds that are stored in its record, or 0
 }
 
 // extend restarts the TTL.
@@ -94,8 +93,8 @@ type recordChange struct {
 	grants, drops bool
 	marks         bool
 	markedAt      time.Duration // in the time of Records.now
-	enters        *ids.Span
-	before, after []ids.Span // with enters: the spans without it and with it
+	registers     *ids.Span
+	before, after []ids.Span // with registers: the record's spans before and after
 	checkpoints   bool
 	from, to      int64 // with checkpoints: the old and the new one
 }
@@ -121,15 +120,15 @@ func (t *Records) do(c *recordChange) {
 	switch {
 	case c.grants:
 		t.records.Set(c.rec.id, c.rec)
-		t.watch(c.rec)
+		t.startTimer(c.rec)
 	case c.drops:
 		t.records.Delete(c.rec.id)
-		t.unwatch(c.rec)
+		t.stopTimer(c.rec)
 	case c.marks:
 		c.rec.revoking = true
 		// In most cases, the node that marks a record also ends the lease.
-		t.lookAt(c.rec, c.markedAt+leaseTellRepeat)
-	case c.enters != nil:
+		t.checkAt(c.rec, c.markedAt+reportInterval)
+	case c.registers != nil:
 		c.rec.spans = c.after
 	case c.checkpoints:
 		c.rec.checkpoint = c.to
@@ -140,14 +139,14 @@ func (t *Records) undo(c *recordChange) {
 	switch {
 	case c.grants:
 		t.records.Delete(c.rec.id)
-		t.unwatch(c.rec)
+		t.stopTimer(c.rec)
 	case c.drops:
 		t.records.Set(c.rec.id, c.rec)
-		t.watch(c.rec)
+		t.startTimer(c.rec)
 	case c.marks:
 		c.rec.revoking = false
-		t.lookAt(c.rec, c.rec.deadline)
-	case c.enters != nil:
+		t.checkAt(c.rec, c.rec.deadline)
+	case c.registers != nil:
 		c.rec.spans = c.before
 	case c.checkpoints:
 		c.rec.checkpoint = c.from
@@ -167,13 +166,13 @@ func (c *recordChange) write(ws *storage.WriteSet) {
 			ws.DeleteSystem(ids.LeaseSpanKey(rec.id, s.Start))
 		}
 		ws.DeleteSystem(ids.LeaseKey(rec.id))
-	case c.enters != nil:
+	case c.registers != nil:
 		for _, s := range c.before {
-			if c.enters.Covers(s) {
+			if c.registers.Covers(s) {
 				ws.DeleteSystem(ids.LeaseSpanKey(rec.id, s.Start))
 			}
 		}
-		ws.PutSystem(ids.LeaseSpanKey(rec.id, c.enters.Start), mustMarshal(wire.SpanToProto(*c.enters)))
+		ws.PutSystem(ids.LeaseSpanKey(rec.id, c.registers.Start), mustMarshal(wire.SpanToProto(*c.registers)))
 	}
 }
 
@@ -198,7 +197,7 @@ func (t *Records) Evaluate(op proto.Message) (*Step, error) {
 		}
 		t.grant(s, op, now)
 	case *pontoonpb.RegisterSpanRequest:
-		t.enter(s, op)
+		t.register(s, op)
 	case *pontoonpb.LeaseBatchRequest:
 		if slices.ContainsFunc(op.Grants, invalidGrant) {
 			return nil, errInvalidGrant
@@ -310,7 +309,7 @@ func (t *Records) batch(all *Step, op *pontoonpb.LeaseBatchRequest, now time.Dur
 	}
 	for _, r := range op.Registrations {
 		var one Step
-		t.enter(&one, r)
+		t.register(&one, r)
 		reply.Registrations = append(reply.Registrations, one.Reply.(*pontoonpb.RegisterSpanReply))
 		add(&one)
 	}
@@ -320,7 +319,7 @@ func (t *Records) grant(s *Step, op *pontoonpb.GrantLeaseRequest, now time.Durat
 	reply := &pontoonpb.GrantLeaseReply{}
 	s.Reply, s.Confirm = reply, true
 	if rec := t.find(op.Id, 0); rec != nil {
-		reply.Exists = rec.incarnation != op.Incarnation // otherwise the request was repeated
+		reply.Exists = rec.incarnation != op.Incarnation // otherwise the request is a retry
 		return
 	}
 	rec := &leaseRecord{id: op.Id, incarnation: op.Incarnation, ttl: op.Ttl, index: -1}
@@ -329,11 +328,12 @@ func (t *Records) grant(s *Step, op *pontoonpb.GrantLeaseRequest, now time.Durat
 	s.renews = []*leaseRecord{rec}
 }
 
-func (t *Records) enter(s *Step, op *pontoonpb.RegisterSpanRequest) {
+// register adds a span to a lease's record, replacing those that it covers.
+func (t *Records) register(s *Step, op *pontoonpb.RegisterSpanRequest) {
 	rec, span := t.find(op.Id, 0), wire.SpanFromProto(op.Span)
 	reply := &pontoonpb.RegisterSpanReply{State: rec.state()}
-	// Even if nothing is to be written, the leadership has to be proven: a superseded leader does not know of
-	// a mark.
+	// Even if nothing is written, the leadership has to be proven: a superseded leader may not know that a revocation
+	// has marked the record.
 	s.Reply, s.Confirm = reply, true
 	if rec == nil || rec.revoking || span.Empty() {
 		return
@@ -342,7 +342,7 @@ func (t *Records) enter(s *Step, op *pontoonpb.RegisterSpanRequest) {
 	if slices.ContainsFunc(rec.spans, func(o ids.Span) bool { return o.Covers(span) }) {
 		return
 	}
-	c := &recordChange{rec: rec, enters: &span, before: rec.spans}
+	c := &recordChange{rec: rec, registers: &span, before: rec.spans}
 	for _, o := range rec.spans {
 		if !span.Covers(o) {
 			c.after = append(c.after, o)
@@ -353,6 +353,7 @@ func (t *Records) enter(s *Step, op *pontoonpb.RegisterSpanRequest) {
 	s.record, s.Entry, s.Confirm = c, true, false
 }
 
+// mark begins a revocation, and responds with the spans that may have keys of the lease.
 func (t *Records) mark(s *Step, op *pontoonpb.MarkLeaseRequest, now time.Duration) {
 	rec := t.find(op.Id, op.Incarnation)
 	reply := &pontoonpb.MarkLeaseReply{State: rec.state()}
@@ -374,8 +375,8 @@ func (t *Records) mark(s *Step, op *pontoonpb.MarkLeaseRequest, now time.Duratio
 	reply.Spans = wire.SpansToProto(rec.spans)
 }
 
-// renew extends leases. An expired lease counts as being revoked, because that is about to begin. The
-// client's node then asks again until the lease is gone.
+// renew extends leases. An expired lease is reported as being revoked, because that is about to begin. The client's
+// node then retries until the lease is gone.
 func (t *Records) renew(s *Step, op *pontoonpb.RenewLeasesRequest, now time.Duration) {
 	reply := &pontoonpb.RenewLeasesReply{}
 	for _, id := range op.Ids {
@@ -397,7 +398,7 @@ func (t *Records) renew(s *Step, op *pontoonpb.RenewLeasesRequest, now time.Dura
 	s.Reply, s.Confirm = reply, true
 }
 
-// Responded counts the time to live of leases from now on, because a client has just been told of it.
+// Responded restarts the TTLs that a step's response reports, because the client counts them from when it gets it.
 func (t *Records) Responded(s *Step) {
 	if len(s.renews) == 0 {
 		return
@@ -419,8 +420,7 @@ func (t *Records) lookup(op *pontoonpb.LookupLeaseRequest, now time.Duration) *p
 		return reply
 	}
 	rec.promised = true
-	// ttlMax cuts off a part of the longest times to live. The answer includes it, and no client will see
-	// the difference.
+	// ttlMax truncates the longest TTLs. The response adds the difference back, so that clients do not see it.
 	cut := 1000*rec.ttl - rec.duration().Milliseconds()
 	reply.RemainingMs = t.remaining(rec, now).Milliseconds() + cut
 	return reply
@@ -452,12 +452,12 @@ func (t *Records) list(op *pontoonpb.ListLeasesRequest, now time.Duration) *pont
 		}
 		return true
 	})
-	reply.Spans = wire.SpansToProto(join(spans))
+	reply.Spans = wire.SpansToProto(mergeSpans(spans))
 	return reply
 }
 
-// join returns the same keys in as few spans as possible.
-func join(spans []ids.Span) (out []ids.Span) {
+// mergeSpans returns the same keys in as few spans as possible.
+func mergeSpans(spans []ids.Span) (out []ids.Span) {
 	slices.SortFunc(spans, func(a, b ids.Span) int { return bytes.Compare(a.Start, b.Start) })
 	for _, s := range spans {
 		if n := len(out); n > 0 && bytes.Compare(s.Start, out[n-1].End) <= 0 {

@@ -27,7 +27,7 @@ const (
 
 // handover is a new leader's wait for the timers of its predecessor.
 type handover struct {
-	missing int           // timers
+	missing int           // the number of timers that have not arrived
 	until   time.Duration // on Clock.Monotonic
 }
 
@@ -53,9 +53,9 @@ func (t *Records) Stop() { t.stopped = true }
 type Successor struct {
 	Range      ids.RangeID
 	Generation ids.Generation
-	// Term names a leader that is in office. AfterTerm instead names one that is yet to be elected, which can take
-	// several terms: the one whose first log entry follows an entry of that term. No other leader has served in
-	// between, because a leader commits an entry first.
+	// Term identifies a leader that is already elected. AfterTerm instead identifies one that is yet to be elected,
+	// which can take several terms: the one whose first log entry follows an entry of that term. No other leader has
+	// served in between, because a leader commits an entry before it serves.
 	Term, AfterTerm uint64
 }
 
@@ -74,7 +74,7 @@ type leaseTimer struct {
 	remaining   time.Duration
 }
 
-// Timers returns the remaining TTLs. It returns nil until the pipeline has stopped, because they can grow until then.
+// Timers returns the remaining TTLs. It returns nil before Stop, because they can grow until then.
 func (t *Records) Timers() *Timers {
 	if t.Len() == 0 || !t.stopped {
 		return nil
@@ -148,6 +148,6 @@ func (t *Records) resume(timer leaseTimer, now time.Duration) {
 	rec.spent = max(0, rec.duration()-timer.remaining)
 	if t.running {
 		rec.deadline = min(rec.deadline, now+timer.remaining)
-		t.lookAt(rec, t.nextLook(rec))
+		t.checkAt(rec, t.nextCheck(rec))
 	}
 }

@@ -10,30 +10,30 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Requests that name a lease without a registration wait outside the pipeline, until it is known whether the
-// lease exists.
+// A request that refers to a lease with which its range is not registered waits outside the pipeline, until the range
+// has registered or has learned that the lease does not exist.
 
 const (
-	// leaseAsksMax limits the in-flight questions of one range. Others wait.
-	leaseAsksMax = 1024
-	// leaseSpansMax is how many registrations of a lease a range has. After that it makes one for all keys.
-	leaseSpansMax    = 8
-	waitMax          = 5 * time.Second        // the router has given up by then
-	leaseLookRepeat  = 250 * time.Millisecond // how often requests that have waited too long are looked for
-	leaseAskPauseMax = 100 * time.Millisecond // between two tries of a question
+	// inFlightMax limits the Register calls that one range has in flight.
+	inFlightMax = 1024
+	// leaseSpansMax is how many spans a range registers with one lease. After that, it registers all of its keys.
+	leaseSpansMax   = 8
+	waitMax         = 5 * time.Second        // the router has given up by then
+	timeoutInterval = 250 * time.Millisecond // the interval of the check for timeouts
+	backoffMax      = 100 * time.Millisecond // the longest backoff between Register calls
 )
 
-// Waits holds those requests, and asks the ranges with the leases' records on their behalf.
+// Waits holds those requests, and registers the range on their behalf.
 type Waits struct {
 	deps            *Deps
 	leases          *Attachments
 	waits, rejected prometheus.Counter
 
-	// asking are the questions whose registration is not evaluated yet, one for each lease.
-	asking map[int64]*registration
-	later  []*registration // not asked yet, because too many are in flight
-	asked  int             // questions in flight
-	look   time.Time       // when a timer will ask for a turn, for watch
+	// pending has the registrations whose AttachRequest is not evaluated yet, at most one for each lease.
+	pending  map[int64]*registration
+	deferred []*registration // not sent yet, because too many are in flight
+	inFlight int             // Register calls in flight
+	timerAt  time.Time       // when the pending timer schedules the worker
 }
 
 // NewWaits returns an empty set. The counters are for requests that wait, and for Prepares that it rejects.
@@ -42,52 +42,53 @@ func NewWaits(d *Deps, leases *Attachments, waits, rejected prometheus.Counter) 
 }
 
 // Quiet reports whether no request is waiting.
-func (w *Waits) Quiet() bool { return len(w.asking) == 0 }
+func (w *Waits) Quiet() bool { return len(w.pending) == 0 }
 
-// track makes q the question of its lease. It returns false if the lease already has one.
+// track makes q the pending registration of its lease. It returns false if the lease already has one.
 func (w *Waits) track(q *registration) bool {
-	if w.asking[q.id] != nil {
+	if w.pending[q.id] != nil {
 		return false
 	}
-	if w.asking == nil { // most ranges never see a lease
-		w.asking = make(map[int64]*registration)
+	if w.pending == nil { // most ranges never see a lease
+		w.pending = make(map[int64]*registration)
 	}
-	w.asking[q.id] = q
+	w.pending[q.id] = q
 	return true
 }
 
-// question asks the range that holds a lease's record for a registration.
+// registration is a registration in progress: a Register call to the lease's range, and then an AttachRequest that
+// stores the result in this range.
 type registration struct {
 	id   int64
 	span ids.Span
-	// waiting are the requests that came before the question was asked, askedAfter those that came after. The
-	// answer that there is no such lease does not count for the latter: the lease may have been granted
-	// before they came.
-	waiting, askedAfter []*Request
-	underWay            bool
-	deferred            bool          // not asked yet, because too many are in flight
-	again               time.Time     // not in flight: when to ask
-	pause               time.Duration // the last wait before another try
-	attaching           bool          // answered: the registration is in the queue
-	void                bool          // a revocation has passed the pipeline since it was asked
+	// waiting are the requests that arrived before Register was called, and arrivedLater those that arrived later. A
+	// response that the lease does not exist is not valid for the latter: it may have been granted before they
+	// arrived.
+	waiting, arrivedLater []*Request
+	inFlight              bool
+	deferred              bool          // not sent yet, because too many are in flight
+	retryAt               time.Time     // when to retry, unless it is in flight
+	backoff               time.Duration // the last backoff
+	attaching             bool          // Register has succeeded, and the AttachRequest is queued
+	void                  bool          // a revocation was evaluated since Register was called
 }
 
-// Add makes a request wait outside the pipeline, until it is known of each missing lease whether it exists.
-// keys has all keys that the request attaches to them; it is the zero span if there are none.
+// Add makes a request wait for the missing leases, and then returns it to the queue. keys spans the keys that it
+// attaches to them, and is the zero span if there are none.
 func (w *Waits) Add(p *Request, missing []int64, keys ids.Span) {
 	w.waits.Inc()
 	for _, id := range missing {
-		q := w.asking[id]
+		q := w.pending[id]
 		switch {
 		case q == nil:
 			q = &registration{id: id, span: w.toRegister(id, keys), waiting: []*Request{p}}
 			w.track(q)
 			p.left++
-			w.ask(q)
+			w.send(q)
 		case q.attaching:
 			continue // the registration is in the queue
-		case q.underWay:
-			q.askedAfter = append(q.askedAfter, p)
+		case q.inFlight:
+			q.arrivedLater = append(q.arrivedLater, p)
 			p.left++
 		default:
 			q.waiting = append(q.waiting, p)
@@ -108,57 +109,57 @@ func (w *Waits) toRegister(id int64, keys ids.Span) ids.Span {
 	return w.deps.Service.Cover(keys).Intersect(all)
 }
 
-// ask asks the range that holds the lease's record for a registration.
-func (w *Waits) ask(q *registration) {
-	if w.asked >= leaseAsksMax {
-		w.later, q.deferred = append(w.later, q), true
+// send calls Register, or defers that if too many calls are in flight.
+func (w *Waits) send(q *registration) {
+	if w.inFlight >= inFlightMax {
+		w.deferred, q.deferred = append(w.deferred, q), true
 		return
 	}
-	w.asked++
-	q.underWay, q.deferred, q.void = true, false, false
-	q.waiting, q.askedAfter = append(q.waiting, q.askedAfter...), nil
+	w.inFlight++
+	q.inFlight, q.deferred, q.void = true, false, false
+	q.waiting, q.arrivedLater = append(q.waiting, q.arrivedLater...), nil
 	w.deps.Service.Register(q.id, q.span, func(state pontoonpb.LeaseState, incarnation uint64, err error) {
-		w.deps.Worker.Post(func() { w.answered(q, state, incarnation, err) })
+		w.deps.Worker.Post(func() { w.handleResult(q, state, incarnation, err) })
 	})
 }
 
-// answered handles the answer to a question.
-func (w *Waits) answered(q *registration, state pontoonpb.LeaseState, incarnation uint64, err error) {
-	w.asked--
-	q.underWay = false
+// handleResult handles the result of Register.
+func (w *Waits) handleResult(q *registration, state pontoonpb.LeaseState, incarnation uint64, err error) {
+	w.inFlight--
+	q.inFlight = false
 	switch {
 	case err != nil:
-		w.askLater(q, 2*w.deps.Service.RetryPause())
+		w.retryLater(q, 2*w.deps.Service.RetryPause())
 	case state == pontoonpb.LeaseState_LEASE_REVOKING:
 		// A transaction may hold the lease's lock in another range, where the revocation waits for it. So no
 		// Prepare may wait here.
 		w.fail(q, (*Request).IsPrepare, func(p *Request) { w.reject(p, "its lease is being revoked") })
-		w.askLater(q, w.deps.Service.RetryPause()/2)
+		w.retryLater(q, w.deps.Service.RetryPause()/2)
 	case state == pontoonpb.LeaseState_LEASE_UNKNOWN:
-		waited, late := q.waiting, q.askedAfter
-		q.waiting, q.askedAfter = nil, nil
+		waited, late := q.waiting, q.arrivedLater
+		q.waiting, q.arrivedLater = nil, nil
 		for _, p := range waited {
 			p.absent = append(p.absent, q.id)
 			w.release(p)
 		}
 		if q.waiting = late; len(late) > 0 {
-			w.ask(q)
+			w.send(q)
 		} else {
-			delete(w.asking, q.id)
+			delete(w.pending, q.id)
 		}
 	case q.void:
-		w.ask(q)
+		w.send(q)
 	default:
 		w.queueAttach(q, incarnation)
 	}
-	for w.asked < leaseAsksMax && len(w.later) > 0 {
-		next := w.later[0]
-		w.later = w.later[1:]
-		if next.deferred = false; len(next.waiting)+len(next.askedAfter) == 0 {
-			delete(w.asking, next.id) // no request waits any more
+	for w.inFlight < inFlightMax && len(w.deferred) > 0 {
+		next := w.deferred[0]
+		w.deferred = w.deferred[1:]
+		if next.deferred = false; len(next.waiting)+len(next.arrivedLater) == 0 {
+			delete(w.pending, next.id) // no request waits any more
 			continue
 		}
-		w.ask(next)
+		w.send(next)
 	}
 }
 
@@ -169,10 +170,10 @@ func (w *Waits) queueAttach(q *registration, incarnation uint64) {
 		Id: q.id, Incarnation: incarnation, Span: wire.SpanToProto(q.span),
 	}})
 	p.registration = q
-	for _, p := range append(q.waiting, q.askedAfter...) {
+	for _, p := range append(q.waiting, q.arrivedLater...) {
 		w.release(p)
 	}
-	q.waiting, q.askedAfter = nil, nil
+	q.waiting, q.arrivedLater = nil, nil
 }
 
 // release ends one of the waits of a request. After the last one, the request is queued again.
@@ -182,44 +183,44 @@ func (w *Waits) release(p *Request) {
 	}
 }
 
-// askLater repeats a question with exponential backoff, because the record's range may be overloaded.
-func (w *Waits) askLater(q *registration, least time.Duration) {
-	q.pause = max(least, min(2*q.pause, leaseAskPauseMax))
-	q.again = w.deps.Clock.Now().Add(q.pause)
-	w.wakeIn(q.pause)
+// retryLater retries Register with exponential backoff, because the lease's range may be overloaded.
+func (w *Waits) retryLater(q *registration, least time.Duration) {
+	q.backoff = max(least, min(2*q.backoff, backoffMax))
+	q.retryAt = w.deps.Clock.Now().Add(q.backoff)
+	w.wakeIn(q.backoff)
 }
 
-// wakeIn makes sure that watch is called when some time has passed.
+// wakeIn schedules the worker for a Tick after at most wait.
 func (w *Waits) wakeIn(wait time.Duration) {
 	now := w.deps.Clock.Now()
-	if due := now.Add(wait); w.look.Before(now) || due.Before(w.look) {
-		w.look = due
+	if due := now.Add(wait); w.timerAt.Before(now) || due.Before(w.timerAt) {
+		w.timerAt = due
 		w.deps.Worker.Turn(wait + time.Microsecond)
 	}
 }
 
-// Tick asks the questions again that are due, and fails requests that have waited too long.
+// Tick retries the registrations that are due, and rejects requests that have waited too long.
 func (w *Waits) Tick() {
 	if w.Quiet() {
 		return
 	}
 	now := w.deps.Clock.Now()
-	if w.look.After(now) {
+	if w.timerAt.After(now) {
 		return
 	}
-	wait := leaseLookRepeat
-	for _, q := range w.asking {
+	wait := timeoutInterval
+	for _, q := range w.pending {
 		w.fail(q, func(p *Request) bool { return now.Sub(p.Arrived) > waitMax }, func(p *Request) {
 			w.deps.Queue.Finish(p, nil, &ids.NotAppendedError{Range: w.deps.Worker.Descriptor().ID, Reason: "waited too long for its lease"})
 		})
 		switch {
-		case q.underWay || q.attaching || q.deferred:
-		case len(q.waiting)+len(q.askedAfter) == 0:
-			delete(w.asking, q.id)
-		case !q.again.After(now):
-			w.ask(q)
+		case q.inFlight || q.attaching || q.deferred:
+		case len(q.waiting)+len(q.arrivedLater) == 0:
+			delete(w.pending, q.id)
+		case !q.retryAt.After(now):
+			w.send(q)
 		default:
-			wait = min(wait, q.again.Sub(now))
+			wait = min(wait, q.retryAt.Sub(now))
 		}
 	}
 	w.wakeIn(wait)
@@ -230,9 +231,9 @@ func (w *Waits) reject(p *Request, reason string) {
 	w.deps.Queue.Finish(p, &pontoonpb.PrepareReply{Refused: true, Reason: reason}, nil)
 }
 
-// RejectPrepare refuses an attempt's Prepare that waits for leases.
+// RejectPrepare rejects an attempt's Prepare that waits for leases.
 func (w *Waits) RejectPrepare(a ids.Attempt, reason string) {
-	for _, q := range w.asking {
+	for _, q := range w.pending {
 		w.fail(q, func(p *Request) bool {
 			op, ok := p.Op.(*pontoonpb.PrepareRequest)
 			return ok && wire.AttemptFromProto(op.Attempt) == a
@@ -240,39 +241,39 @@ func (w *Waits) RejectPrepare(a ids.Attempt, reason string) {
 	}
 }
 
-// fail ends the waits of those requests that wait for a question and that fn picks.
+// fail removes the requests for which fn is true from a registration, and calls end once for each.
 func (w *Waits) fail(q *registration, fn func(*Request) bool, end func(*Request)) {
 	fail := func(p *Request) bool {
 		if !fn(p) {
 			return false
 		}
-		if !p.failed { // it may wait for several questions
+		if !p.failed { // it may wait for several leases
 			p.failed = true
 			end(p)
 		}
 		return true
 	}
-	q.waiting, q.askedAfter = slices.DeleteFunc(q.waiting, fail), slices.DeleteFunc(q.askedAfter, fail)
+	q.waiting, q.arrivedLater = slices.DeleteFunc(q.waiting, fail), slices.DeleteFunc(q.arrivedLater, fail)
 }
 
 // Abandon fails all requests that wait for leases with why.
 func (w *Waits) Abandon(why error) {
-	for _, q := range w.asking {
+	for _, q := range w.pending {
 		w.fail(q, func(*Request) bool { return true }, func(p *Request) { w.deps.Queue.Finish(p, nil, why) })
 	}
 }
 
-// Void voids the in-flight registration of a lease.
+// Void voids the pending registration of a lease, because a revocation is being evaluated.
 func (w *Waits) Void(id int64) {
-	if q := w.asking[id]; q != nil {
+	if q := w.pending[id]; q != nil {
 		q.void = true
 	}
 }
 
 // Dequeued forgets the registration of an AttachRequest that has left the queue. It ignores other requests.
 func (w *Waits) Dequeued(p *Request) {
-	if q := p.registration; q != nil && w.asking[q.id] == q {
-		delete(w.asking, q.id)
+	if q := p.registration; q != nil && w.pending[q.id] == q {
+		delete(w.pending, q.id)
 	}
 }
 

@@ -1,3 +1,13 @@
+// Package locktable holds the locks of one range and the requests that wait for them.
+//
+// A cross-range transaction holds its locks from the evaluation of its Prepare until the evaluation of the step that
+// ends it. A single-range request holds no locks, but waits for those of transactions. A waiter stays outside the
+// leader's pipeline, so that the request that frees its lock can pass. It continues when it conflicts with no holder
+// and no older waiter.
+//
+// Deadlocks are prevented by wound-wait. A waiter waits for older parties, and wounds younger holders. If a wounded
+// transaction is itself waiting somewhere, its coordinator aborts the attempt and retries with the same age. So no
+// cycle lasts, and the oldest transaction is never aborted.
 package locktable
 
 import (
@@ -5,17 +15,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
-
-// The locks of a range, as evaluation sees them. A transaction over several ranges holds its locks from the
-// evaluation of its Prepare until the evaluation of the step that ends it. A request of one range holds no
-// locks, but waits for those of transactions.
-//
-// A waiter stays outside the pipeline, because the request that frees its lock has to pass. It continues when
-// it conflicts with no holder and no older waiter.
-//
-// This is wound-wait. A waiter waits for older parties, or for a younger holder. The younger holder is
-// wounded: if it waits somewhere itself, its coordinator gives up, and tries again with its old age. So no
-// cycle lasts, and the oldest transaction never gives up.
 
 // Lock is a span that a party holds or wants: exclusive to write it, shared to rely on what was read there.
 type Lock struct {
@@ -25,9 +24,9 @@ type Lock struct {
 
 func (a Lock) conflicts(b Lock) bool { return (a.Exclusive || b.Exclusive) && a.Span.Overlaps(b.Span) }
 
-// Party holds locks or waits for them. It is a transaction over several ranges, or a request of one range.
+// Party holds locks or waits for them. It is a cross-range transaction or a single-range request.
 type Party struct {
-	Attempt ids.Attempt // zero for a request of one range
+	Attempt ids.Attempt // zero for a single-range request
 	Age     ids.Age
 	Locks   []Lock
 	Only    LeaseKeys // if set, its span locks cover only these keys
@@ -61,8 +60,7 @@ func (p *Party) collides(l Lock, o *indexed) bool {
 // Plain reports whether the party is a single-range request, which waits for locks but never holds any.
 func (p *Party) Plain() bool { return p.Attempt == (ids.Attempt{}) }
 
-// rivals reports whether two parties can be in each other's way. Requests of one range hold nothing, so they
-// never wait for one another.
+// rivals reports whether two parties can block each other. Single-range requests hold nothing, so they never do.
 func (p *Party) rivals(o *Party) bool { return p.Attempt != o.Attempt }
 
 // Waiter is a party that waits, with the request that continues after the wait.
@@ -117,8 +115,8 @@ func (x *lockIndex) remove(p *Party) {
 	}
 }
 
-// find calls fn for the rivals of p whose locks conflict with one of p's, for some of them several times.
-// When fn returns false, find stops and returns false.
+// find calls fn for each rival of p that has a conflicting lock, possibly more than once. It stops and returns false
+// when fn does.
 func (x *lockIndex) find(p *Party, fn func(*Party) bool) bool {
 	try := func(l Lock, list []indexed) bool {
 		for i := range list {
@@ -157,7 +155,7 @@ type Table[R any] struct {
 	held    lockIndex
 	waiting lockIndex
 	waiters []*Waiter[R] // oldest first
-	// freed says that a waiter may be able to continue: a lock was released, or another waiter left.
+	// freed is set when a waiter may be able to continue: a lock was released, or another waiter left.
 	freed bool
 }
 
@@ -196,8 +194,7 @@ func (t *Table[R]) Wait(w *Waiter[R]) {
 	t.waiting.add(&w.Party)
 }
 
-// leaveOneByOne is up to how many waiters that leave at once are removed from the index one by one. For more,
-// the index is rebuilt.
+// leaveOneByOne is the most waiters that Leave removes from the index individually. For more, it rebuilds the index.
 const leaveOneByOne = 8
 
 // Waits reports whether an attempt's Prepare waits.
@@ -205,7 +202,7 @@ func (t *Table[R]) Waits(a ids.Attempt) bool {
 	return slices.ContainsFunc(t.waiters, func(w *Waiter[R]) bool { return w.Attempt == a })
 }
 
-// Leave removes the waiters that fn picks, and returns them, oldest first.
+// Leave removes the waiters for which fn is true, and returns them, oldest first.
 func (t *Table[R]) Leave(fn func(*Waiter[R]) bool) (gone []*Waiter[R]) {
 	t.waiters = slices.DeleteFunc(t.waiters, func(w *Waiter[R]) bool {
 		if !fn(w) {

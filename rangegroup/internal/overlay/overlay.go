@@ -1,3 +1,5 @@
+// Package overlay lets a range leader evaluate requests on top of writes that are not applied yet, so that a thousand
+// clients that put one key do not wait for one another. It also limits how much an evaluation may scan.
 package overlay
 
 import (
@@ -11,11 +13,10 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-// Overlay holds the newest version of every key that a batch in the pipeline writes, until the batch is
-// applied. Evaluation sees it on top of the applied state, so that a thousand clients that put one key do not
-// wait for one another.
+// Overlay holds the newest version of every key that a batch in the pipeline writes, until the batch is applied. Each
+// write has the sequence number of its request, which counts the leader's mutations.
 //
-// Its revisions are provisional until the batch has its own (eval.PendingBase).
+// Its revisions are provisional (see eval.PendingBase) until the sequencer has responded for the batch.
 type Overlay struct {
 	keys  map[string]*overlaid
 	bytes int
@@ -103,8 +104,9 @@ type State struct {
 type scanned struct{ keys, bytes int }
 
 const (
-	// scanKeysMax is how many keys a request may scan on the worker: a few milliseconds of work. Beyond that,
-	// or beyond ResponseBytesMax, its coordinator locks the keys and reads them like any reader.
+	// scanKeysMax is how many keys a request may scan on the worker: a few milliseconds of work. Beyond that, or
+	// beyond ResponseBytesMax, it runs as a cross-range transaction, whose coordinator locks the keys and reads them
+	// off the worker.
 	scanKeysMax = 10_000
 	// batchScans is how many of the largest scans fill a batch.
 	batchScans = 8
@@ -125,14 +127,14 @@ func (s *State) BatchFull() bool { return s.batch.exceeds(batchScans) }
 // exceeds reports whether the work is more than that of the n largest scans.
 func (s scanned) exceeds(n int) bool { return s.keys > n*scanKeysMax || s.bytes > n*ResponseBytesMax }
 
-// Charge adds work to the current request, and reports whether it may go on.
+// Charge adds work to the current request, and reports whether it may continue.
 func (s *State) Charge(keys, bytes int) bool {
 	s.request = scanned{s.request.keys + keys, s.request.bytes + bytes}
 	s.batch = scanned{s.batch.keys + keys, s.batch.bytes + bytes}
 	return !s.request.exceeds(1)
 }
 
-// metered returns fn for a scan that ends when the request has scanned too much.
+// metered wraps the callback of a scan, so that the scan stops when the request has used up its budget.
 func (s *State) metered(fn func([]byte, *storage.Version) bool) func([]byte, *storage.Version) bool {
 	return func(key []byte, v *storage.Version) bool { return s.Charge(1, len(key)+len(v.Value)) && fn(key, v) }
 }
@@ -143,7 +145,7 @@ type scanOptions struct {
 	skipped func(key []byte) (more bool)
 }
 
-// options returns the options of a scan. A metered scan also pays for the tombstones that it steps over.
+// options returns the options of a scan. A metered scan is also charged for the tombstones that it skips.
 func (s *State) options(withValue, metered bool) scanOptions {
 	opt := scanOptions{ScanOptions: storage.ScanOptions{WithoutValue: !withValue}}
 	if metered {
@@ -152,7 +154,7 @@ func (s *State) options(withValue, metered bool) scanOptions {
 	return opt
 }
 
-// scanError returns the error of a metered scan.
+// scanError returns eval.ErrManyWrites if a scan has stopped because of the request's budget, and otherwise err.
 func (s *State) scanError(err error) error {
 	if err == nil && s.request.exceeds(1) {
 		return eval.ErrManyWrites
@@ -225,8 +227,8 @@ func (s *State) ScanAt(
 	return s.scanError(s.view.ScanMetered(span, at, opt.ScanOptions, opt.skipped, s.metered(fn)))
 }
 
-// See is scan for callers that keep the keys and versions. A single key is looked up. If it is metered, it
-// charges what it skips, and fails like Scan.
+// See is Scan for callers that retain the keys and versions. If metered is set, skipped tombstones count against the
+// request's budget; the caller charges for the keys that it gets.
 func (s *State) See(
 	span ids.Span, withValue, metered bool, fn func(key []byte, v *storage.Version) bool,
 ) error {
@@ -279,7 +281,7 @@ func (s *State) Count(span ids.Span, metered bool) (n int64, err error) {
 	return n, err
 }
 
-// Head returns the longest start of a span that has at most n keys, live or deleted, and their number. n must
+// Head returns the longest prefix of a span that has at most n applied keys, live or deleted, and their number. n must
 // be positive.
 func (s *State) Head(span ids.Span, n int64) (head ids.Span, keys int64, err error) {
 	head = span

@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// The steps of leases in ranges with user keys. These ranges take part in transactions that attach keys or
-// revoke a lease. If a lease has keys in one range only, its revocation is a single request to that range.
+// Ranges with user keys take part in the transactions that attach keys to a lease or revoke it. If a lease has keys in
+// only one range, its revocation is a single RevokeHere request to that range.
 
 // A lease can have millions of keys, so no step handles more than a page of them. Its locks do not list them
 // either: a span lock is narrowed to the keys of the lease, and other requests in that span continue.
@@ -133,8 +133,8 @@ func lockToProto(l locktable.Lock) *pontoonpb.TxnLock {
 	return &pontoonpb.TxnLock{Span: wire.SpanToProto(l.Span), Exclusive: l.Exclusive}
 }
 
-// revocation returns what the revocation of a lease locks and deletes in a span, as of now. With this, the
-// revocation passes the pipeline: registrations that are under way become void.
+// revocation returns what the revocation of a lease would now lock and delete in a span. It also voids the
+// registration of the lease that is in flight, if any.
 func (p *Participant) revocation(name *pontoonpb.LeaseName, span ids.Span) (part leasePart) {
 	p.LeaseWaits.Void(name.Id)
 	attached := p.Leases.KeysOf(name.Id, name.Incarnation).In(span)
@@ -166,8 +166,8 @@ func (p *Participant) stepWaits(r *Request, locks []*pontoonpb.TxnLock, only loc
 	return p.plainWaits(r)
 }
 
-// evaluateRevokeHere deletes the keys of a lease that has keys in this range only. It returns nil if the
-// step waits for locks or is answered already.
+// evaluateRevokeHere deletes the keys of a lease that has keys only in this range. If they do not fit into one entry,
+// it responds with Many, and the caller uses a transaction.
 func (p *Participant) evaluateRevokeHere(env *eval.Env, r *Request, op *pontoonpb.RevokeHereRequest) *Step {
 	name := &pontoonpb.LeaseName{Id: op.Id, Incarnation: op.Incarnation}
 	part := p.revocation(name, wire.SpanFromProto(op.Span))
@@ -196,9 +196,8 @@ const unpagedBytesMax = 8 << 20
 var errLeaseKeysTooMany = status.Error(codes.ResourceExhausted,
 	"pontoon: the lease has more than 8 MiB of keys in one range: send the request to an upgraded node")
 
-// evaluateLeaseKeys lists a page of a lease's keys. It returns nil if the step waits for locks or is answered
-// already. It waits because clients may already know, from elsewhere, what a transaction has decided about
-// the keys.
+// evaluateLeaseKeys lists a page of a lease's keys. It waits for locks, because a client may already have seen the
+// outcome of a transaction on these keys.
 func (p *Participant) evaluateLeaseKeys(r *Request, op *pontoonpb.LeaseKeysRequest) *Step {
 	keys, span := p.Leases.KeysOf(op.Id, op.Incarnation), wire.SpanFromProto(op.Span)
 	// The exclusive lock conflicts with requests that attach keys.

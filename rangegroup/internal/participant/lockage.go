@@ -5,13 +5,12 @@ import (
 	"time"
 )
 
-// LockAges has the age of the oldest lock that the leaders of this node hold for a transaction. Pipelines
-// report the locks older than lockDeadline every expiredRepeat. A lock that ends is reported no more, so only
-// the reports of the last seconds count.
+// LockAges tracks the age of the oldest transaction lock on a node. Participants report locks older than lockDeadline
+// every expiredRepeat. Nothing is reported when a lock is released, so only the reports of the last few seconds count.
 type LockAges struct {
 	mu        sync.Mutex
-	began     time.Time     // of the present window
-	now, past time.Duration // the greatest age reported in the present window, and in the one before
+	began     time.Time     // of the current window
+	now, past time.Duration // the greatest age reported in the current window, and in the one before
 }
 
 // lockAgeWindow is several times expiredRepeat, because a busy worker may report late.

@@ -12,11 +12,11 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// observedBytesMax bounds the keys and values that one Prepare answers with.
+// observedBytesMax limits the keys and values in the response to one Prepare.
 const observedBytesMax = 8 << 20
 
-// errObservedTooMuch is for coordinators that cannot read the keys themselves: batches, whose members then run
-// alone, and earlier releases.
+// errObservedTooMuch is for coordinators that cannot read the keys themselves: those of earlier releases, and batches
+// of transactions, whose members are then retried separately.
 var errObservedTooMuch = status.Error(codes.ResourceExhausted, "pontoon: a transaction over several ranges would read "+
 	"more than 8 MiB in one range; read it on its own or with a limit")
 

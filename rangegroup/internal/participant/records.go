@@ -15,17 +15,16 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// table is what the leader of a range knows of transactions over several ranges. It is loaded from the
-// replicated records when the leader becomes ready. All fields but unsettled include the effects of
-// everything in the pipeline, as evaluation sees them.
+// table holds the cross-range transactions of a range. It is loaded from the replicated records when the leader
+// becomes ready. All fields but unsettled include the effects of every evaluated step.
 type table struct {
 	locks    locktable.Table[*Request]
 	prepared map[ids.Attempt]*preparedTxn
 	outcomes map[ids.Attempt]*outcome
-	// unsettled are the transactions that cap claims: their Prepared is appended, and the step that ends them
-	// is not. If that step brings versions of a revision from elsewhere, it even has to be committed.
-	// Otherwise its entry could be lost with its leader. The same versions would then come at a greater
-	// index, which a reader with the claim does not wait for.
+	// unsettled are the transactions that hold back claims: their Prepare is appended, and the step that ends them is
+	// not. A Resolve that writes versions at the anchor's revision even has to be committed. Otherwise its entry could
+	// be lost with this leader, and the same versions would return at a greater log index, which a reader with the
+	// claim does not wait for.
 	unsettled map[ids.Attempt]*preparedTxn
 }
 
@@ -36,20 +35,20 @@ type preparedTxn struct {
 	commitAfter ids.Revision // its commit-after bound: that of the record, or a greater one from the anchor
 	spans       []ids.Span   // those of its exclusive locks
 	since       time.Time    // when this leader first saw it
-	told        time.Time    // when it was last reported as expired
+	reportedAt  time.Time    // when it was last reported as expired
 	// cleanup is set once it is decided here, if its locks have to stay until that is applied.
 	cleanup      bool
-	spanDeletion *spanDeletion // its deletion of spans, if that is under way
+	spanDeletion *spanDeletion // its span deletion, if one is in progress
 	inherited    bool          // it was loaded from the engine, so a deletion may have begun already
 	contradicted bool          // a commit at or below commitAfter has been logged
 }
 
 // outcome is a decision that this range keeps, because it owns the transaction's anchor.
 type outcome struct {
-	attempt ids.Attempt
-	record  *pontoonpb.OutcomeRecord
-	since   time.Time
-	told    time.Time
+	attempt    ids.Attempt
+	record     *pontoonpb.OutcomeRecord
+	since      time.Time
+	reportedAt time.Time
 	// committed says that the outcome's entry is committed. Until then it may be lost with this leader, and
 	// no request may act on it.
 	committed bool
@@ -62,7 +61,7 @@ func newTable() table {
 	}
 }
 
-// Quiet reports whether there is nothing to watch, so that the group may sleep.
+// Quiet reports whether there are no transactions, outcomes or waiters, so that the range may sleep.
 func (t *table) Quiet() bool {
 	return len(t.prepared) == 0 && len(t.outcomes) == 0 && len(t.unsettled) == 0 && t.locks.Idle()
 }
@@ -72,24 +71,23 @@ func (t *table) Unlocked() bool {
 	return len(t.prepared) == 0 && len(t.unsettled) == 0
 }
 
-// Dormant reports whether the table has only outcomes whose coordinators have been silent for long. These may
-// stay for days, and the range may sleep meanwhile.
+// Dormant reports whether the table has only outcomes whose coordinators have been unreachable for a long time. These
+// may stay for days, and the range may sleep meanwhile.
 func (t *table) Dormant(now time.Time) bool {
 	if len(t.prepared) > 0 || len(t.unsettled) > 0 || !t.locks.Idle() {
 		return false
 	}
 	for _, o := range t.outcomes {
-		if !o.committed || o.told.IsZero() || now.Sub(o.since) < dormantAge {
+		if !o.committed || o.reportedAt.IsZero() || now.Sub(o.since) < dormantAge {
 			return false
 		}
 	}
 	return true
 }
 
-// due returns when the outcome is reported again: less and less often, as its coordinator may be away for
-// long.
+// due returns when the outcome is reported again. The interval grows, because its coordinator may be down for long.
 func (o *outcome) due() time.Time {
-	return o.told.Add(max(unforgottenWait, o.told.Sub(o.since)/3))
+	return o.reportedAt.Add(max(unforgottenWait, o.reportedAt.Sub(o.since)/3))
 }
 
 // newPrepared returns the leader's view of a record.
@@ -113,7 +111,7 @@ func locksFromProto(ls []*pontoonpb.TxnLock) []locktable.Lock {
 	return out
 }
 
-// at returns the key that the record belongs to: the first locked key, or the start of a revocation's span.
+// at returns the key under which the record is stored: the first locked key, or the start of a revocation's span.
 func (h *preparedTxn) at() []byte {
 	if h.record.Revoke != nil {
 		return h.record.RevokeSpan.Start
@@ -130,8 +128,7 @@ func (h *preparedTxn) writes(spans []ids.Span) bool {
 	})
 }
 
-// covers reports whether the attempt holds all locks that a Prepare asks for. Then the Prepare is a
-// repetition, and not one for other keys.
+// covers reports whether the attempt holds all locks that a Prepare asks for, so that the Prepare is a retry.
 func (h *preparedTxn) covers(op *pontoonpb.PrepareRequest) bool {
 	if op.Revoke != nil || h.record.Revoke != nil {
 		return h.record.Revoke != nil && wire.SpanFromProto(h.record.RevokeSpan).Covers(wire.SpanFromProto(op.RevokeSpan))
@@ -203,8 +200,8 @@ func putRecord(ws *storage.WriteSet, kind byte, key []byte, a ids.Attempt, recor
 	ws.PutKeyed(kind, key, a.Append(nil), value)
 }
 
-// effectsWithin divides the effects of a transaction with revision self. writes and deletes are those within
-// a span, elsewhere are the others.
+// effectsWithin partitions the effects of a transaction with revision self. writes and deletes are those within a
+// span, and elsewhere are the rest.
 func effectsWithin(effects []*pontoonpb.Effects, span ids.Span, self ids.Revision) (
 	writes []eval.Write, deletes []storage.SpanDelete, elsewhere []*pontoonpb.Effects,
 ) {

@@ -32,10 +32,10 @@ type Settler struct {
 // was superseded without noticing does not know what its successor has prepared.
 func (p *Participant) AddSettler(r *Request, op *pontoonpb.SettleRequest) *Settler {
 	s := &Settler{
-		request: r, spans: wire.SpansFromProto(op.Spans), at: ids.Revision(op.At), notified: r.Arrived.Add(settlePatience - settleRepeat),
+		request: r, spans: wire.SpansFromProto(op.Spans), at: ids.Revision(op.At), notified: r.Arrived.Add(settleDelay - settleRepeat),
 	}
 	p.settlers = append(p.settlers, s)
-	p.checkBy(r.Arrived.Add(settlePatience))
+	p.checkBy(r.Arrived.Add(settleDelay))
 	return s
 }
 
@@ -86,8 +86,7 @@ func (p *Participant) Undecided(op *pontoonpb.QueryRequest, current ids.Revision
 	return &pontoonpb.QueryReply{} // it may have been committed and forgotten, so its revision is unknown
 }
 
-// unsettledBelow reports whether undecided transactions are in the way of a Settle. It calls fn for each
-// until fn returns false.
+// unsettledBelow reports whether undecided transactions block a Settle. It calls fn for each until fn returns false.
 func (t *table) unsettledBelow(s *Settler, fn func(*preparedTxn) bool) (any bool) {
 	for _, h := range t.unsettled {
 		if h.commitAfter < s.at && h.writes(s.spans) {
@@ -100,7 +99,7 @@ func (t *table) unsettledBelow(s *Settler, fn func(*preparedTxn) bool) (any bool
 	return any
 }
 
-// RaiseCommitAfter raises an attempt's commit-after bound to what its anchor said.
+// RaiseCommitAfter raises an attempt's commit-after bound to what its anchor reported. Call Settle next.
 func (p *Participant) RaiseCommitAfter(a ids.Attempt, floor ids.Revision) {
 	for _, h := range []*preparedTxn{p.prepared[a], p.unsettled[a]} {
 		if h != nil {
@@ -138,7 +137,7 @@ func (t *table) Locked(at ids.Revision) (out []LockedSpan) {
 	if len(out) <= most {
 		return out
 	}
-	// There are too many: neighbouring spans are listed as one.
+	// There are too many, so adjacent spans are merged.
 	merged, k := out[:0], (len(out)+most-1)/most
 	for part := range slices.Chunk(out, k) {
 		m := part[0]

@@ -13,42 +13,40 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A transaction may delete spans without naming their keys, even if these are millions. While a replica
-// applies an entry, it does nothing else for its range. So such a deletion takes several entries, each of
-// which deletes a small part:
+// A transaction may delete spans without listing their keys, of which there may be millions. A replica does nothing
+// else for its range while it applies an entry, so such a deletion takes several entries, each of which deletes a
+// small piece:
 //
-//	Resolve ──► part ──applied──► part ──applied──► … ──► last part, other writes, end of locks
+//	Resolve ──► piece ──applied──► piece ──applied──► … ──► last piece, other writes, release of locks
 //
-// The locks stay until the last part is applied, so no reader sees the span half empty. If the leader
-// changes, the Resolve is sent to the new one. That continues where the applied entries end, because the keys
-// that they deleted do not live any more.
+// The locks stay until the last piece is applied, so no reader sees the span half empty. If the leader changes, the
+// Resolve is sent to the new one, which resumes at the first key that is still live.
 
 const (
-	// The parts of all deletions on a node take turns, with a pause after each, so that other work gets done
-	// in between. A turn also ends after spanDeletionTurn, because the part may have been lost with its
-	// leader.
+	// The pieces of all deletions on a node take turns, with a pause after each for other work. A turn times out after
+	// spanDeletionTurn, because its piece may have been lost with its leader.
 	spanDeletionTurn = 100 * time.Millisecond
 	// spanDeletionSmall is the number of keys up to which a deletion needs no turn.
 	spanDeletionSmall = 64
-	spanDeletionWait  = 2 * time.Millisecond // at least, before the next attempt to get a turn
+	spanDeletionWait  = 2 * time.Millisecond // the least wait before the next attempt to get a turn
 )
 
-// spanDeletion is a deletion of spans under way.
+// spanDeletion is the progress of a transaction's span deletions.
 type spanDeletion struct {
-	driver  *Request             // the Resolve that passes the pipeline once for each part
+	driver  *Request             // the Resolve that is evaluated once for each piece
 	waiting []*Request           // other Resolves of the attempt
 	left    []storage.SpanDelete // Limit is the number of keys that still live in the span
-	began   time.Time            // of the part under way
+	began   time.Time            // when the current piece was evaluated
 
-	// uncounted are the spans that have yet to be counted and moved to left. Of the first, live keys were
-	// found before next.
+	// uncounted are the spans that have yet to be counted and moved to left. The count of the first resumes at next,
+	// and has found live keys so far.
 	uncounted []storage.SpanDelete
 	next      []byte
 	live      int64
 }
 
-// evaluateSpanDeletion evaluates the next part of a deletion. It returns nil if the part has to wait for
-// its turn, or if another Resolve of the attempt drives the deletion.
+// evaluateSpanDeletion evaluates the next piece of a deletion. It returns nil if the piece has to wait for its turn,
+// or if another Resolve of the attempt drives the deletion.
 func (p *Participant) evaluateSpanDeletion(
 	state *overlay.State, r *Request, h *preparedTxn, writes []eval.Write, deletes []storage.SpanDelete,
 ) *Step {
@@ -71,7 +69,7 @@ func (p *Participant) evaluateSpanDeletion(
 		return nil
 	}
 	if len(d.uncounted) > 0 {
-		p.rest(h, r)
+		p.pauseDeletion(h, r)
 		return nil
 	}
 	left := int64(0)
@@ -79,7 +77,7 @@ func (p *Participant) evaluateSpanDeletion(
 		left += d.left[i].Limit
 	}
 	if left > spanDeletionSmall && !p.takeDeletionTurn() {
-		p.rest(h, r)
+		p.pauseDeletion(h, r)
 		return nil
 	}
 	d.began = p.Clock.Now()
@@ -121,8 +119,8 @@ func (p *Participant) deleteLeaseKeys(h *preparedTxn) *Step {
 // Partial reports whether the step deletes only one piece, so that its Resolve gets no response from this entry.
 func (s *Step) Partial() bool { return s.continues != nil }
 
-// countSpanDeletion counts the keys that a deletion still concerns. A new leader needs their exact number to
-// continue the ordinals of the events. One call scans no more keys than a part deletes, and the next continues.
+// countSpanDeletion counts the keys that are left to delete. A new leader needs the exact number to continue the order
+// of the events within the revision. One call scans no more keys than a piece deletes, and the next call resumes.
 func (p *Participant) countSpanDeletion(s *overlay.State, h *preparedTxn) error {
 	d := h.spanDeletion
 	for room := p.Node.Limits().DeletionPiece; len(d.uncounted) > 0 && room > 0; {
@@ -181,8 +179,8 @@ func (p *Participant) takeDeletionTurn() bool {
 	return until <= now && p.Deletions.takenUntil.CompareAndSwap(until, now+int64(spanDeletionTurn))
 }
 
-// rest makes a deletion wait until its node may get the turn again.
-func (p *Participant) rest(h *preparedTxn, driver *Request) {
+// pauseDeletion pauses a deletion until the node's next turn may be free.
+func (p *Participant) pauseDeletion(h *preparedTxn, driver *Request) {
 	h.spanDeletion.driver = nil
 	h.spanDeletion.waiting = slices.Insert(h.spanDeletion.waiting, 0, driver)
 	if p.Node.Limits().DeletionPause == 0 {
@@ -193,7 +191,7 @@ func (p *Participant) rest(h *preparedTxn, driver *Request) {
 	p.Clock.After(wait, func() { p.Worker.Post(func() { p.driveSpanDeletion(h) }) })
 }
 
-// driveSpanDeletion makes the first Resolve that waits for a deletion drive it.
+// driveSpanDeletion queues the first waiting Resolve as the driver of a deletion that has none.
 func (p *Participant) driveSpanDeletion(h *preparedTxn) {
 	d := h.spanDeletion
 	if p.prepared[h.Attempt] != h || d == nil || d.driver != nil || len(d.waiting) == 0 {
@@ -222,7 +220,7 @@ func (p *Participant) pieceApplied(s *Step, done []storage.SpanDeleted) {
 	d := h.spanDeletion
 	took := min(p.Clock.Now().Sub(d.began), spanDeletionTurn)
 	if s.named != nil {
-		took = 0 // no pause: replicas need not scan for such a part, and watchers wait for the last one
+		took = 0 // no pause: replicas need not scan for such a piece, and watchers wait for the last one
 	}
 	until := int64(p.Clock.Monotonic()) + int64(p.Node.Limits().DeletionPause*float64(took))
 	p.Deletions.pausedUntil.Store(until)
@@ -232,10 +230,10 @@ func (p *Participant) pieceApplied(s *Step, done []storage.SpanDeleted) {
 	if first.Limit <= 0 || first.Span.Empty() || done[0].Keys == 0 {
 		d.left = d.left[1:]
 	}
-	p.rest(h, s.request)
+	p.pauseDeletion(h, s.request)
 }
 
-// replaceDriver lets another Resolve drive a deletion, if its driver was answered before the end.
+// replaceDriver lets another Resolve drive a deletion whose driver has failed.
 func (p *Participant) replaceDriver(r *Request) {
 	for _, h := range p.prepared {
 		if h.spanDeletion != nil && h.spanDeletion.driver == r {

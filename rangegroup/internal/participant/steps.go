@@ -207,7 +207,7 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 }
 
 // fullWithin returns the prefixes whose quota is used up and in which a transaction may write. Its
-// coordinator refuses what has no space there.
+// coordinator rejects the writes that would exceed it.
 func fullWithin(full []quota.Full, locks []*pontoonpb.TxnLock) (out []*pontoonpb.FullSpan) {
 	for _, f := range full {
 		if slices.ContainsFunc(locks, func(l *pontoonpb.TxnLock) bool {
@@ -221,12 +221,12 @@ func fullWithin(full []quota.Full, locks []*pontoonpb.TxnLock) (out []*pontoonpb
 	return out
 }
 
-// newToken returns a name for one Prepared record, unique among all ranges. A counter would repeat itself:
-// ranges split and merge, and each has terms of its own.
+// newToken returns an ID for one prepared record, unique among all ranges. A counter would repeat: ranges split and
+// merge, and each has its own terms.
 func newToken() uint64 { return 1 + rand.Uint64N(1<<63) }
 
-// prepareWaits reports whether a Prepare has to wait for locks. If so, it is among the waiters from now on,
-// unless it yields.
+// prepareWaits reports whether a Prepare is blocked by locks. If so, it waits, or is rejected if it has been asked to
+// yield.
 func (p *Participant) prepareWaits(r *Request, op *pontoonpb.PrepareRequest, part *leasePart) bool {
 	w := &r.waiter
 	if !r.waited {
@@ -270,8 +270,8 @@ func (t *table) reportOutcome(a ids.Attempt, reply proto.Message) *Step {
 	return nil
 }
 
-// unknownStep answers that nothing is known of an attempt. It needs a log entry, which proves that this
-// leader would know.
+// unknownStep responds that nothing is known of an attempt. It needs a log entry, which proves that no newer leader
+// knows more.
 func unknownStep(reply proto.Message) *Step { return &Step{Reply: reply, Entry: true} }
 
 func (p *Participant) evaluateCommit(env *eval.Env, op *pontoonpb.CommitRequest) *Step {
@@ -287,8 +287,8 @@ func (p *Participant) evaluateCommit(env *eval.Env, op *pontoonpb.CommitRequest)
 	writes, deletes, elsewhere := effectsWithin(op.Effects, p.span(), env.Self)
 	p.Leases.SetTxnIncarnations(writes, h.locksLease)
 	if len(deletes) > 0 {
-		// This entry makes the decision. Its effects here take more than one entry, so a Resolve brings them,
-		// as in other ranges.
+		// This entry commits the transaction. Its span deletions may need several entries, so a Resolve applies the
+		// effects, as in the other ranges.
 		writes, elsewhere, h = nil, op.Effects, nil
 	}
 	s := &Step{
@@ -362,9 +362,9 @@ func (p *Participant) evaluateResolve(state *overlay.State, r *Request, op *pont
 	return s
 }
 
-// checkBound reports a commit at or below the attempt's commit-after bound, once. Only an anchor that a recovery
-// has rebuilt contradicts itself like this, and every node learns of that recovery's compaction first. The writes
-// are applied all the same: their keys were locked throughout, so nothing newer exists.
+// checkBound logs a commit at or below the attempt's commit-after bound, once. That can only happen if the anchor's
+// range was rebuilt by a recovery, whose compaction every node learns of first. The writes are applied anyway: their
+// keys were locked throughout, so nothing newer exists.
 func (p *Participant) checkBound(h *preparedTxn, rev ids.Revision) {
 	if rev > h.commitAfter || h.contradicted {
 		return
@@ -440,7 +440,7 @@ func (s *Step) Number(revs Revisions, final func(ids.Revision) ids.Revision) {
 	}
 }
 
-// verdict returns an outcome in the form in which it is sent. nil is unknown.
+// verdict returns an outcome as responses report it. A nil outcome is unknown.
 func (o *outcome) verdict() (pontoonpb.Outcome, int64) {
 	switch {
 	case o == nil:
@@ -496,8 +496,8 @@ func (t *table) Appended(s *Step) {
 	}
 }
 
-// Committed does the same for steps that have to be committed first, and reports whether a transaction caps
-// claims no more.
+// Committed does the same for steps that have to be committed first. It reports whether a transaction has stopped
+// holding back claims.
 func (t *table) Committed(s *Step) (settled bool) {
 	if o := s.decides; o != nil {
 		o.committed = true

@@ -10,28 +10,28 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/wire"
 )
 
-// Times for requests that wait for undecided transactions, and for the notices about these.
+// Timeouts of requests that wait for transactions, and intervals of the notices to the transaction service.
 const (
-	settlePatience  = 3 * time.Millisecond  // before a leader asks about the transactions in a reader's way
-	settleRepeat    = 50 * time.Millisecond // before it asks again
+	settleDelay     = 3 * time.Millisecond  // until the transactions that block a reader are reported
+	settleRepeat    = 50 * time.Millisecond // until they are reported again
 	woundRepeat     = 50 * time.Millisecond
 	lockWaitMax     = 5 * time.Second
-	lockDeadline    = 2 * time.Second        // since this leader saw the lock
-	lockSuspect     = 200 * time.Millisecond // if a request waits for the lock: its coordinator may be gone
+	lockDeadline    = 2 * time.Second        // the age at which a lock is reported as expired
+	lockSuspect     = 200 * time.Millisecond // the age at which it is reported if requests are waiting
 	expiredRepeat   = 500 * time.Millisecond
 	unforgottenWait = 2 * time.Second
 	dormantAge      = time.Minute // an older outcome does not keep its range awake
 )
 
-// checkBy makes watch look at the table at a time, or earlier.
+// checkBy makes Tick run its checks no later than at.
 func (p *Participant) checkBy(at time.Time) {
 	if p.checkAt.IsZero() || at.Before(p.checkAt) {
 		p.checkAt = at
 	}
 }
 
-// Tick does what is due: it reports locks and outcomes that have stayed for long, and ends waits that take
-// too long.
+// Tick reports locks and outcomes that have stayed for too long, times out waiters, and schedules the worker for the
+// next checks.
 func (p *Participant) Tick() {
 	if p.Quiet() {
 		return
@@ -65,12 +65,12 @@ func (p *Participant) checkWaiters(now time.Time) {
 	for _, w := range p.locks.Leave(func(w *waiter) bool { return now.Sub(w.Request.Arrived) >= lockWaitMax }) {
 		p.rejectWaiter(w, "waited too long for other transactions")
 	}
-	for _, w := range p.locks.Leave(func(w *waiter) bool { return w.Request.impatient(now) }) {
+	for _, w := range p.locks.Leave(func(w *waiter) bool { return w.Request.waitExpired(now) }) {
 		p.Metrics.Rejected.Inc()
 		p.finish(w.Request, &pontoonpb.PrepareReply{Refused: true, Reason: "a lock is stuck", Waited: true, Stuck: true}, nil)
 	}
 	for _, w := range p.locks.Waiters() {
-		// A repetition only makes up for a lost wound, so the interval doubles.
+		// A repeated wound only replaces a lost one, so the interval doubles.
 		if r := w.Request; now.Sub(r.woundedAt) >= max(woundRepeat, r.woundedAt.Sub(r.since)) {
 			p.wound(r, now)
 		}
@@ -78,15 +78,15 @@ func (p *Participant) checkWaiters(now time.Time) {
 	}
 }
 
-// impatient reports whether a Prepare has waited for locks as long as its coordinator allows.
-func (r *Request) impatient(now time.Time) bool {
+// waitExpired reports whether a Prepare has waited for locks as long as its coordinator allows.
+func (r *Request) waitExpired(now time.Time) bool {
 	op, _ := r.Op.(*pontoonpb.PrepareRequest)
 	return op.GetLockWaitMs() > 0 && now.Sub(r.since) >= time.Duration(op.LockWaitMs)*time.Millisecond
 }
 
 func (p *Participant) checkSettlers(now time.Time) {
-	var told []*preparedTxn
-	var ats []ids.Revision // for each of told, the greatest revision that a reader waits for
+	var blockers []*preparedTxn
+	var ats []ids.Revision // for each of blockers, the greatest revision that a reader waits for
 	for _, s := range p.settlers {
 		if wait := s.notified.Add(settleRepeat).Sub(now); wait > 0 {
 			p.checkBy(now.Add(wait))
@@ -98,15 +98,15 @@ func (p *Participant) checkSettlers(now time.Time) {
 			if p.prepared[h.Attempt] != h {
 				return true // its Resolve is in the pipeline, so the anchor has nothing to add
 			}
-			if i := slices.Index(told, h); i >= 0 {
+			if i := slices.Index(blockers, h); i >= 0 {
 				ats[i] = max(ats[i], s.at)
 			} else {
-				told, ats = append(told, h), append(ats, s.at)
+				blockers, ats = append(blockers, h), append(ats, s.at)
 			}
 			return true
 		})
 	}
-	for i, h := range told {
+	for i, h := range blockers {
 		if p.Node.Transactions() != nil {
 			p.Node.Transactions().Blocked(p.blockedBy(h, ats[i], now))
 		}
@@ -145,19 +145,19 @@ func (p *Participant) checkRecords(now time.Time) {
 	if p.Node.Transactions() == nil {
 		return
 	}
-	tellFrom := lockDeadline
+	reportAge := lockDeadline
 	if len(p.locks.Waiters()) > 0 {
-		tellFrom = lockSuspect
+		reportAge = lockSuspect
 	}
 	for _, h := range p.prepared {
-		if now.Sub(h.since) >= tellFrom && now.Sub(h.told) >= expiredRepeat && !h.cleanup && h.spanDeletion == nil {
-			h.told = now
+		if now.Sub(h.since) >= reportAge && now.Sub(h.reportedAt) >= expiredRepeat && !h.cleanup && h.spanDeletion == nil {
+			h.reportedAt = now
 			p.Node.Transactions().Blocked(p.blockedBy(h, 0, now))
 		}
 	}
 	for _, o := range p.outcomes {
-		if o.committed && now.Sub(o.since) >= unforgottenWait && (o.told.IsZero() || !now.Before(o.due())) {
-			o.told = now
+		if o.committed && now.Sub(o.since) >= unforgottenWait && (o.reportedAt.IsZero() || !now.Before(o.due())) {
+			o.reportedAt = now
 			p.Node.Transactions().Unforgotten(Unforgotten{
 				Range: p.id, Attempt: o.attempt, Anchor: o.record.Anchor, Committed: o.record.Committed,
 				Revision: ids.Revision(o.record.Revision), Participants: wire.SpansFromProto(o.record.Participants),
