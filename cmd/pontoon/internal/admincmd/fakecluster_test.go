@@ -194,6 +194,15 @@ func (f *fakeCluster) RangeShow(_ context.Context, r *pontoonpb.RangeShowRequest
 	return resp, nil
 }
 
+// says stands for the sentences in which a cluster describes a change. Commands print them unchanged.
+func says(preview bool, format string, args ...any) []string {
+	stage := "done"
+	if preview {
+		stage = "preview"
+	}
+	return []string{fmt.Sprintf("<%s: %s>", stage, fmt.Sprintf(format, args...))}
+}
+
 func (f *fakeCluster) RangeSplit(_ context.Context, r *pontoonpb.RangeSplitRequest) (*pontoonpb.RangeChangeResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -202,13 +211,14 @@ func (f *fakeCluster) RangeSplit(_ context.Context, r *pontoonpb.RangeSplitReque
 	was := f.ranges[i]
 	resp := &pontoonpb.RangeChangeResponse{Before: []*pontoonpb.Descriptor{was.Range}}
 	if bytes.Equal(was.Range.Start, key) {
-		resp.After = resp.Before
+		resp.After, resp.Lines = resp.Before, says(r.Preview, "range %d starts at %s", was.Range.Id, ids.KeyString(key))
 		return resp, nil
 	}
 	left, right := proto.Clone(was).(*pontoonpb.RangeInfo), proto.Clone(was).(*pontoonpb.RangeInfo)
 	left.Range.End, right.Range.Start = key, key
 	right.Range.Id = 0
 	resp.After = []*pontoonpb.Descriptor{left.Range, right.Range}
+	resp.Lines = says(r.Preview, "split range %d at %s", was.Range.Id, ids.KeyString(key))
 	if !r.Preview {
 		right.Range.Id = f.nextID
 		f.nextID++
@@ -232,6 +242,7 @@ func (f *fakeCluster) RangeMerge(_ context.Context, r *pontoonpb.RangeMergeReque
 	}
 	return &pontoonpb.RangeChangeResponse{
 		Before: []*pontoonpb.Descriptor{left.Range, right.Range}, After: []*pontoonpb.Descriptor{whole.Range},
+		Lines: says(r.Preview, "merge ranges %d and %d", left.Range.Id, right.Range.Id),
 	}, nil
 }
 
@@ -245,7 +256,10 @@ func (f *fakeCluster) RangeTransfer(_ context.Context, r *pontoonpb.RangeTransfe
 	if !r.Preview && !f.stuck {
 		info.Leader = r.To
 	}
-	return &pontoonpb.RangeChangeResponse{Before: []*pontoonpb.Descriptor{info.Range}, After: []*pontoonpb.Descriptor{info.Range}}, nil
+	return &pontoonpb.RangeChangeResponse{
+		Before: []*pontoonpb.Descriptor{info.Range}, After: []*pontoonpb.Descriptor{info.Range},
+		Lines: says(r.Preview, "transfer range %d to node %x", r.RangeId, r.To),
+	}, nil
 }
 
 func (f *fakeCluster) RangeCheck(_ context.Context, r *pontoonpb.RangeCheckRequest) (*pontoonpb.RangeCheckResponse, error) {
@@ -282,6 +296,7 @@ func (f *fakeCluster) RangeMove(_ context.Context, r *pontoonpb.RangeMoveRequest
 		}
 	}
 	resp := &pontoonpb.RangeChangeResponse{Before: []*pontoonpb.Descriptor{before}, After: []*pontoonpb.Descriptor{after}}
+	resp.Lines = says(r.Preview, "move range %d from node %x to node %x", r.RangeId, r.From, r.To)
 	if !r.Preview {
 		resp.Job = f.nextJob
 		f.nextJob++
@@ -332,12 +347,13 @@ func (f *fakeCluster) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoonp
 		p.Nodes = append(p.Nodes, n)
 	}
 	f.upgradeLocked(p)
+	if set := q.Suppose; set != nil {
+		p.Says = says(true, "set node %x to %v", set.Node, set.State)
+	}
 	if q.Suppose.GetState() == pontoonpb.NodeState_NODE_LEAVING {
 		if f.stranded {
 			p.Stuck = []*pontoonpb.PlanStep{{RangeId: 4, Node: q.Suppose.Node, Reason: "zone y has no other node"}}
 		}
-		p.ToleranceAfter = 0
-		p.Refusals = append(p.Refusals, &pontoonpb.PlanStep{RangeId: 4, Scheduler: "decommission", Reason: "zone y has no other node"})
 	}
 	if q.RangeId != 0 || q.Node != 0 {
 		p.Lines = []string{"why it is so", "next: nothing"}

@@ -305,14 +305,12 @@ If stopping the node would cost any range its quorum, nothing is changed and the
 					return err
 				}
 				name := a.NodeName(n.Node.Id)
-				intro := fmt.Sprintf("%s will transfer leadership of %s. It keeps its %s.", name,
-					humanize.Count(n.Leaders, "range"), humanize.Count(n.Replicas, "replica"))
 				if !o.NoWait { // with --no-wait, the command does not promise that the node may be stopped
 					if _, err := mayStop(ctx, a, n.Node.Id); err != nil {
 						return fmt.Errorf("%w. Nothing was changed; use --no-wait to move the leaders anyway", err)
 					}
 				}
-				if ok, err := wantState(ctx, &o, cmd, a, n, pontoonpb.NodeState_NODE_DRAINING, intro); !ok {
+				if ok, err := wantState(ctx, &o, cmd, a, n, pontoonpb.NodeState_NODE_DRAINING); !ok {
 					return err
 				}
 				if o.NoWait {
@@ -338,11 +336,9 @@ If stopping the node would cost any range its quorum, nothing is changed and the
 }
 
 // wantState describes the effect of a new state for a node, and sets the state if the operator agrees. It reports
-// whether the state was set. Earlier releases do not say what would change; then the output begins with
-// intro.
+// whether the state was set.
 func wantState(
 	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, n *pontoonpb.NodeStanding, state pontoonpb.NodeState,
-	intro string,
 ) (bool, error) {
 	if n.Node.State == pontoonpb.NodeState_NODE_GONE {
 		return false, fmt.Errorf("%s has been removed from the cluster; see pontoon node list", a.NodeName(n.Node.Id))
@@ -352,33 +348,12 @@ func wantState(
 	if err != nil {
 		return false, err
 	}
-	printNodePreview(cmd.OutOrStdout(), p, set, intro)
+	printLines(cmd.OutOrStdout(), p.Says...)
 	if ok, err := o.Agreed(cmd); !ok {
 		return false, err
 	}
 	_, err = a.NodeState(ctx, set)
 	return err == nil, err
-}
-
-func printNodePreview(out io.Writer, p *pontoonpb.PlanReply, set *pontoonpb.SetNodeState, intro string) {
-	lines := p.Says
-	if len(lines) == 0 {
-		lines = append(lines, intro,
-			fmt.Sprintf(
-				"Node failures tolerated: %d now, %d afterwards.", p.Tolerance, p.ToleranceAfter,
-			))
-		for _, r := range p.Refusals {
-			if r.Scheduler == servedBy[set.State] {
-				lines = append(lines, fmt.Sprintf("Range %d is blocked: %s", r.RangeId, r.Reason))
-			}
-		}
-	}
-	printLines(out, lines...)
-}
-
-// servedBy maps a state to the scheduler that carries it out.
-var servedBy = map[pontoonpb.NodeState]string{
-	pontoonpb.NodeState_NODE_DRAINING: "drain", pontoonpb.NodeState_NODE_LEAVING: "decommission", pontoonpb.NodeState_NODE_GONE: "repair",
 }
 
 // drained returns how far a node has handed over its leaderships, and the sequencer if it has it. was is the
@@ -441,10 +416,7 @@ func newNodeUndrainCommand() *cobra.Command {
 					fmt.Fprintf(out, "%s is already in service.\n", name)
 					return nil
 				}
-				intro := fmt.Sprintf(
-					"%s (%s) will return to service.", name, nodeStates[n.Node.State],
-				)
-				if ok, err := wantState(ctx, &o, cmd, a, n, pontoonpb.NodeState_NODE_UP, intro); !ok {
+				if ok, err := wantState(ctx, &o, cmd, a, n, pontoonpb.NodeState_NODE_UP); !ok {
 					return err
 				}
 				fmt.Fprintf(out, "%s is back in service.\n", name)

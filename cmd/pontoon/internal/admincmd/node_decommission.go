@@ -118,7 +118,7 @@ const stuckFor = 3 * time.Second
 // preview prints the effect of giving all nodes a state, and returns the replicas that could not leave them.
 // While there are any, it asks again for as long as patience.
 func (r *removal) preview(
-	ctx context.Context, state pontoonpb.NodeState, intro string, patience time.Duration,
+	ctx context.Context, state pontoonpb.NodeState, patience time.Duration,
 ) (stuck []*pontoonpb.PlanStep, err error) {
 	set := &pontoonpb.SetNodeState{Node: r.ids[0], State: state, Others: r.ids[1:]}
 	for began := time.Now(); ; {
@@ -131,7 +131,7 @@ func (r *removal) preview(
 		case len(p.Stuck) > 0 && time.Since(began) < patience && clock.Sleep(ctx, patience/10):
 			continue
 		}
-		printNodePreview(r.out, p, set, intro)
+		printLines(r.out, p.Says...)
 		if note := factorNote(r.all, set); note != "" {
 			printLines(r.out, note)
 		}
@@ -152,13 +152,13 @@ func (r *removal) setState(ctx context.Context, state pontoonpb.NodeState, force
 }
 
 func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command) error {
-	replicas, bytes := uint32(0), uint64(0)
+	var replicas uint32
 	for _, n := range r.nodes {
 		if !n.Live {
 			return fmt.Errorf("%s has been unreachable for %s: restart it, or pass --lost if it has failed permanently",
 				r.a.NodeName(n.Node.Id), humanize.Duration(time.Duration(n.SilentMs)*time.Millisecond))
 		}
-		replicas, bytes = replicas+n.Replicas, bytes+n.Bytes
+		replicas += n.Replicas
 	}
 	if !slices.ContainsFunc(r.all, func(n *pontoonpb.NodeStanding) bool {
 		return n.Live && n.GetNode().GetState() < pontoonpb.NodeState_NODE_LEAVING && !ids.IsLearner(n.GetNode().GetLabels()) &&
@@ -166,13 +166,11 @@ func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *c
 	}) {
 		return fmt.Errorf("cannot decommission %s: no other live node would remain; add one first", r.names())
 	}
-	intro := fmt.Sprintf("%s will move its %s (%s) to other nodes, and then be removed from the cluster permanently.",
-		r.names(), humanize.Count(replicas, "replica"), humanize.Bytes(bytes))
 	patience := stuckFor
 	if o.NoWait {
 		patience = 0
 	}
-	stuck, err := r.preview(ctx, pontoonpb.NodeState_NODE_LEAVING, intro, patience)
+	stuck, err := r.preview(ctx, pontoonpb.NodeState_NODE_LEAVING, patience)
 	if err != nil {
 		return err
 	}
@@ -250,10 +248,7 @@ func (r *removal) giveUp(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.C
 		}
 		printLines(r.out, "Warning: "+text+". The removal can make this outage permanent.")
 	}
-	n := r.nodes[0]
-	intro := fmt.Sprintf("%s (unreachable for %s) will be removed permanently and cannot rejoin. Its %s will be rebuilt from other nodes.",
-		r.names(), humanize.Duration(time.Duration(n.SilentMs)*time.Millisecond), humanize.Count(n.Replicas, "replica"))
-	if _, err := r.preview(ctx, pontoonpb.NodeState_NODE_GONE, intro, 0); err != nil {
+	if _, err := r.preview(ctx, pontoonpb.NodeState_NODE_GONE, 0); err != nil {
 		return err
 	}
 	if ok, err := o.Agreed(cmd); !ok {

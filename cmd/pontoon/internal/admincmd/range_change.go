@@ -6,9 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
@@ -83,13 +81,10 @@ func splitRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 		if err != nil {
 			return leaseUnsupported(req.Lease, err)
 		}
-		d, at := resp.Before[0], ids.KeyString(resp.After[len(resp.After)-1].Start)
-		if len(resp.After) == 1 {
-			told(out, resp, "Range %d already starts at %s.", d.Id, at)
-			continue
+		printLines(out, resp.Lines...)
+		if len(resp.After) > 1 { // else a range starts there already
+			todo = append(todo, req)
 		}
-		told(out, resp, "Range %d (%s to %s) will be split at %s.", d.Id, ids.KeyString(d.Start), cli.EndText(d), at)
-		todo = append(todo, req)
 	}
 	if len(todo) == 0 {
 		return nil
@@ -102,19 +97,9 @@ func splitRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 		if err != nil {
 			return err
 		}
-		right := resp.After[len(resp.After)-1]
-		told(out, resp, "Range %d now spans %s to %s.", right.Id, ids.KeyString(right.Start), cli.EndText(right))
+		printLines(out, resp.Lines...)
 	}
 	return nil
-}
-
-// told prints what the cluster says of a change. Earlier releases say nothing, so there is a text for them.
-func told(w io.Writer, resp *pontoonpb.RangeChangeResponse, earlier string, args ...any) {
-	lines := resp.Lines
-	if len(lines) == 0 {
-		lines = strings.Split(fmt.Sprintf(earlier, args...), "\n")
-	}
-	printLines(w, lines...)
 }
 
 func newRangeMergeCommand() *cobra.Command {
@@ -145,8 +130,7 @@ func mergeRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 		return err
 	}
 	left, right := resp.Before[0], resp.Before[1]
-	told(out, resp, "Range %d (%s to %s) will be merged with range %d (%s to %s).", left.Id, ids.KeyString(left.Start),
-		cli.EndText(left), right.Id, ids.KeyString(right.Start), cli.EndText(right))
+	printLines(out, resp.Lines...)
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
@@ -154,23 +138,25 @@ func mergeRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 	if resp, err = a.RangeMerge(ctx, req); err != nil {
 		return err
 	}
-	whole := resp.After[0]
-	if job := resp.Job; job != 0 && !o.NoWait {
-		err := awaitJob(ctx, o, cmd, a, job, func(*pontoonpb.JobRecord) cli.Stage {
-			return cli.Stage{Text: fmt.Sprintf("moving range %d to the nodes of range %d", right.Id, left.Id)}
-		})
-		if err != nil {
-			return err
-		}
-		now, err := a.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: id})
-		if err != nil {
-			return err
-		}
-		if whole, resp.Lines = now.GetRange().GetRange(), nil; bytes.Compare(whole.GetEnd(), right.Start) <= 0 {
-			return fmt.Errorf("job %d ended without merging the ranges; see pontoon range explain %d", job, right.Id)
-		}
+	if resp.Job == 0 || o.NoWait {
+		printLines(out, resp.Lines...)
+		return nil
 	}
-	told(out, resp, "Range %d now spans %s to %s.", whole.Id, ids.KeyString(whole.Start), cli.EndText(whole))
+	err = awaitJob(ctx, o, cmd, a, resp.Job, func(*pontoonpb.JobRecord) cli.Stage {
+		return cli.Stage{Text: fmt.Sprintf("moving range %d to the nodes of range %d", right.Id, left.Id)}
+	})
+	if err != nil {
+		return err
+	}
+	now, err := a.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: id})
+	if err != nil {
+		return err
+	}
+	whole := now.GetRange().GetRange()
+	if bytes.Compare(whole.GetEnd(), right.Start) <= 0 {
+		return fmt.Errorf("job %d ended without merging the ranges; see pontoon range explain %d", resp.Job, right.Id)
+	}
+	fmt.Fprintf(out, "Range %d now spans %s to %s.\n", whole.Id, ids.KeyString(whole.Start), cli.EndText(whole))
 	return nil
 }
 
@@ -256,11 +242,11 @@ func transferLeader(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Comman
 	if err != nil {
 		return err
 	}
-	if now.Range.Leader == to && (!cmd.Flags().Changed("pin") || req.PinSeconds == 0 || len(resp.Lines) == 0) {
+	if now.Range.Leader == to && (!cmd.Flags().Changed("pin") || req.PinSeconds == 0) {
 		fmt.Fprintf(out, "%s is already the leader of range %d.\n", a.NodeName(to), id)
 		return nil
 	}
-	told(out, resp, "%s will take over leadership of range %d from %s.", a.NodeName(to), id, a.NodeName(now.Range.Leader))
+	printLines(out, resp.Lines...)
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
@@ -355,16 +341,7 @@ func moveReplica(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, 
 	if err != nil {
 		return err
 	}
-	var nodes []*pontoonpb.NodeStanding
-	if len(resp.Lines) == 0 {
-		p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{RangeId: m.rangeID})
-		if err != nil {
-			return err
-		}
-		nodes = p.Nodes
-	}
-	told(out, resp, "The replica of range %d will move from %s to %s.\n"+spareLine, m.rangeID, a.NodeName(m.from), a.NodeName(m.to),
-		spareText(spare(resp.Before[0], nodes)), spareText(spare(resp.After[0], nodes)))
+	printLines(out, resp.Lines...)
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
@@ -374,7 +351,7 @@ func moveReplica(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, 
 	}
 	m.job = resp.Job
 	if o.NoWait {
-		told(out, resp, "Started job %d; track it with pontoon job show %d.", m.job, m.job)
+		printLines(out, resp.Lines...)
 		return nil
 	}
 	if err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) { return m.look(ctx, a) }); err != nil {
@@ -430,33 +407,4 @@ func (m *move) progress(ctx context.Context, a *cli.Conn) (cli.Stage, error) {
 	default:
 		return cli.Stage{Share: 0.1, Text: to + " is receiving a snapshot"}, nil
 	}
-}
-
-// spare returns how many more nodes a range can lose, according to placement's view of the nodes. Below 0 the
-// range has no quorum.
-func spare(d *pontoonpb.Descriptor, nodes []*pontoonpb.NodeStanding) int {
-	live := map[uint64]bool{}
-	for _, n := range nodes {
-		live[n.GetNode().GetId()] = n.Live
-	}
-	voters, up := 0, 0
-	for _, r := range d.Replicas {
-		if r.Learner || r.Leaving {
-			continue
-		}
-		voters++
-		if live[r.Node] {
-			up++
-		}
-	}
-	return up - voters/2 - 1
-}
-
-const spareLine = "Failures tolerated by this range: %s now, %s afterwards."
-
-func spareText(n int) string {
-	if n < 0 {
-		return "none (quorum lost)"
-	}
-	return fmt.Sprint(n)
 }

@@ -107,7 +107,7 @@ func presplit(
 	}
 	fmt.Fprintf(out, "The prefix %q will be split into %d ranges, at keys from %q to %q. They stay split for %s.\n",
 		prefix, len(keys)+1, keys[0], keys[len(keys)-1], humanize.Duration(keep))
-	told(out, scatter, "")
+	printLines(out, scatter.Lines...)
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
@@ -150,7 +150,7 @@ not those of each prefix.`,
 				if err != nil {
 					return err
 				}
-				told(cmd.OutOrStdout(), resp, "")
+				printLines(cmd.OutOrStdout(), resp.Lines...)
 				if ok, err := o.Agreed(cmd); !ok {
 					return err
 				}
@@ -177,7 +177,7 @@ func scatterPrefix(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 		return err
 	}
 	if o.NoWait {
-		told(cmd.OutOrStdout(), resp, "")
+		printLines(cmd.OutOrStdout(), resp.Lines...)
 		return nil
 	}
 	most := uint32(0)
