@@ -72,7 +72,7 @@ var packages = map[string][]string{
 
 	"rangegroup/internal/participant": {
 		"rangegroup/internal/overlay", "rangegroup/internal/leasestate", "rangegroup/internal/locktable", "rangegroup/eval",
-		"storage", "proto",
+		"multiraft/transport", "storage", "proto",
 	},
 	"rangegroup/internal/overlay":    {"rangegroup/internal/leasestate", "rangegroup/eval", "multiraft/transport", "storage", "proto"},
 	"rangegroup/internal/leasestate": {"rangegroup/eval", "storage", "proto"},

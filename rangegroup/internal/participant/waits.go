@@ -47,9 +47,9 @@ func (p *Participant) plainWaits(r *Request) bool {
 func plainLocks(op proto.Message) (ls []locktable.Lock) {
 	switch op := op.(type) {
 	case *pb.PutRequest:
-		return []locktable.Lock{{span: eval.PutSpan(op), Exclusive: true}}
+		return []locktable.Lock{{Span: eval.PutSpan(op), Exclusive: true}}
 	case *pb.DeleteRangeRequest:
-		return []locktable.Lock{{span: eval.DeleteSpan(op), Exclusive: true}}
+		return []locktable.Lock{{Span: eval.DeleteSpan(op), Exclusive: true}}
 	case *pb.TxnRequest:
 		spans := eval.TxnSpans(op)
 		for _, s := range spans.Reads {
