@@ -72,7 +72,7 @@ func (a *awaited) completed(c *completion) (turn bool) {
 func (g *Group) awaits(appended bool) (a awaited) {
 	s := &g.status
 	if !g.sleep.awake || g.again || g.installing || g.transferring || len(g.reads) > 0 || len(g.sending) > 0 ||
-		s.Commit != g.applied.Index { // a committed entry is not durable here yet
+		s.Commit != g.log.Applied.Index { // a committed entry is not durable here yet
 		return a
 	}
 	switch s.Role {
@@ -80,7 +80,7 @@ func (g *Group) awaits(appended bool) (a awaited) {
 		a.on = s.Leader != 0
 	case Leader:
 		a.entry = storage.EntryID{Term: s.Term, Index: s.Last}
-		a.on = len(g.log.conf.GetVotersOutgoing()) == 0
+		a.on = len(g.log.Conf.GetVotersOutgoing()) == 0
 		if s.Commit < s.Last {
 			a.missing = g.acksMissing(appended)
 			a.on = a.on && a.missing > 0
@@ -94,7 +94,7 @@ func (g *Group) awaits(appended bool) (a awaited) {
 // acksMissing returns how many more voters must have the last entry to commit it. In the turn that appended
 // the entry, no voter has it.
 func (g *Group) acksMissing(appended bool) int {
-	missing := len(g.log.conf.GetVoters())/2 + 1
+	missing := len(g.log.Conf.GetVoters())/2 + 1
 	if appended {
 		return missing
 	}

@@ -28,7 +28,7 @@ import (
 func (g *Group) fromRemoved(replica uint64, node ids.NodeID) bool {
 	removed := g.members.saw(ids.ReplicaID(replica), node)
 	if removed {
-		g.sendNote(replica, note{kind: noteGone, commit: uint64(len(g.log.conf.GetVoters())/2 + 1)})
+		g.sendNote(replica, note{kind: noteGone, commit: uint64(len(g.log.Conf.GetVoters())/2 + 1)})
 	}
 	return removed
 }
@@ -41,7 +41,7 @@ func (g *Group) dismissed(n note) (awake bool) {
 	}
 	quorum := n.commit
 	if quorum == 0 { // an earlier release does not send it
-		others := slices.DeleteFunc(slices.Clone(g.log.conf.GetVoters()), func(id uint64) bool { return id == uint64(g.replica) })
+		others := slices.DeleteFunc(slices.Clone(g.log.Conf.GetVoters()), func(id uint64) bool { return id == uint64(g.replica) })
 		quorum = uint64(len(others)/2 + 1)
 	}
 	if uint64(len(g.dismissedBy)) < quorum {

@@ -40,8 +40,7 @@
 //	api.go        Config, StateMachine and the order of its calls
 //	turn.go       a turn of a group; input.go reads the inbox
 //	scheduler.go  the run queue and the workers
-//	raftlog.go    the log as Raft reads it; logwriter.go writes it, truncate.go deletes its old entries
-//	restart.go    the commit index after a restart
+//	logwriter.go  writes the logs; internal/raftlog reads and truncates them, and recovers the commit index
 //	tick.go       the end of a heartbeat interval; internal/quiesce decides which heartbeats are sent
 //	sleep.go      groups without work: no ticks, no messages
 //	election.go   how groups replace a dead leader; internal/election has the timers

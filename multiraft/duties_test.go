@@ -4,9 +4,7 @@ package multiraft
 // duties, with their tests.
 
 import (
-	"errors"
 	"fmt"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"sync/atomic"
@@ -19,8 +17,6 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/storage"
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 )
@@ -65,7 +61,7 @@ func (c *dutyTest) settle() {
 func (c *dutyTest) status(n *testNode) Status { return n.host.Group(c.r).Status() }
 
 func (c *dutyTest) conf(n *testNode) (conf *raftpb.ConfState) {
-	n.inspect(c.r, func(g *Group, _ *machine) { conf = g.log.conf })
+	n.inspect(c.r, func(g *Group, _ *machine) { conf = g.log.Conf })
 	return conf
 }
 
@@ -213,7 +209,7 @@ func TestSnapshotKeepsConfigurationAndVote(t *testing.T) {
 		behind.crash()
 		c.first.inspect(c.r, func(g *Group, _ *machine) { c.addLearners(g, 7) })
 		time.Sleep(5 * time.Second)
-		c.first.inspect(c.r, func(g *Group, _ *machine) { g.truncate(g.applied) })
+		c.first.inspect(c.r, func(g *Group, _ *machine) { g.truncator.Truncate(g.log.Applied) })
 		behind.restart()
 		c.settle()
 		restored := 0
@@ -309,81 +305,4 @@ func TestReplicaIDsAreNotReused(t *testing.T) {
 			t.Errorf("seed %d: only %d replicas were added", seed, additions)
 		}
 	}
-}
-
-// TestLogAgreesWithMemoryStorage compares groupLog with the library's own raft.Storage, through appends,
-// overwrites, truncations and restarts.
-func TestLogAgreesWithMemoryStorage(t *testing.T) {
-	engine, err := storage.Open(storage.Config{Dir: "data", FS: vfs.NewMem()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer engine.Close()
-	for seed := range uint64(30) {
-		rng := rand.New(rand.NewPCG(seed, 0))
-		state := &storage.RangeState{Descriptor: &ids.Descriptor{ID: ids.RangeID(seed + 1)}}
-		l, want, term := newGroupLog(engine, state, nil), raft.NewMemoryStorage(), uint64(1)
-		for step := range 60 {
-			b, first := engine.NewBatch(), l.truncated.Index+1
-			at := first + rng.Uint64N(l.last+2-first) // up to one past the end
-			switch k := rng.IntN(8); {
-			case k < 5:
-				if k > 0 {
-					at = l.last + 1
-				} else {
-					term++
-				}
-				var entries []*raftpb.Entry
-				for i := range 1 + rng.Uint64N(4) {
-					entries = append(entries, &raftpb.Entry{Index: new(at + i), Term: new(term), Data: []byte{byte(step)}})
-				}
-				b.Append(l.r, entries, l.last)
-				l.append(entries)
-				err = want.Append(entries)
-			case k == 5 && at <= l.last:
-				to := storage.EntryID{Index: at}
-				to.Term, _ = want.Term(at)
-				b.Truncate(l.r, l.truncated.Index, to)
-				l.truncate(to)
-				err = want.Compact(at)
-			case k == 6:
-				l.dropTail(at)
-			default:
-				state.Truncated, state.Last = l.truncated, l.last
-				l = newGroupLog(engine, state, nil)
-			}
-			if err := errors.Join(err, b.Commit(false), compareLogs(l, want, rng)); err != nil {
-				t.Fatalf("seed %d, step %d: %v", seed, step, err)
-			}
-			b.Close()
-		}
-	}
-}
-
-func compareLogs(got, want raft.Storage, rng *rand.Rand) error {
-	first, _ := want.FirstIndex()
-	last, _ := want.LastIndex()
-	gotFirst, _ := got.FirstIndex()
-	if gotLast, _ := got.LastIndex(); gotFirst != first || gotLast != last {
-		return fmt.Errorf("the log is [%d, %d], want [%d, %d]", gotFirst, gotLast, first, last)
-	}
-	for range 5 {
-		i := rng.Uint64N(last + 2)
-		term, err := got.Term(i)
-		if wantTerm, wantErr := want.Term(i); term != wantTerm || err != wantErr {
-			return fmt.Errorf("Term(%d) = %d, %v, want %d, %v", i, term, err, wantTerm, wantErr)
-		}
-		if i > last {
-			continue
-		}
-		hi, limit := i+1+rng.Uint64N(last+1-i), []uint64{0, math.MaxUint64}[rng.IntN(2)]
-		entries, err := got.Entries(i, hi, limit)
-		wantEntries, wantErr := want.Entries(i, hi, limit)
-		if err != wantErr || !slices.EqualFunc(entries, wantEntries, func(a, b *raftpb.Entry) bool {
-			return a.GetIndex() == b.GetIndex() && a.GetTerm() == b.GetTerm() && slices.Equal(a.GetData(), b.GetData())
-		}) {
-			return fmt.Errorf("Entries(%d, %d, %d) = %v, %v, want %v, %v", i, hi, limit, entries, err, wantEntries, wantErr)
-		}
-	}
-	return nil
 }

@@ -31,7 +31,7 @@ func (g *Group) removed() bool { return len(g.dismissedBy) > 0 || !g.member(uint
 
 // member reports whether the configuration has a replica.
 func (g *Group) member(id uint64) bool {
-	conf := g.log.conf
+	conf := g.log.Conf
 	return slices.Contains(conf.GetVoters(), id) || slices.Contains(conf.GetVotersOutgoing(), id) ||
 		slices.Contains(conf.GetLearners(), id) || slices.Contains(conf.GetLearnersNext(), id)
 }
@@ -39,7 +39,7 @@ func (g *Group) member(id uint64) bool {
 // probeVoters tells the other voters that this replica is here, so that a sleeping leader sends it a heartbeat.
 func (g *Group) probeVoters() {
 	g.election.Search()
-	for _, id := range g.log.conf.GetVoters() {
+	for _, id := range g.log.Conf.GetVoters() {
 		if id != uint64(g.replica) {
 			g.probe(id)
 		}
@@ -47,7 +47,7 @@ func (g *Group) probeVoters() {
 }
 
 func (g *Group) probe(id uint64) {
-	g.sendNote(id, note{kind: noteWake, commit: g.applied.Index, serial: g.applied.Term})
+	g.sendNote(id, note{kind: noteWake, commit: g.log.Applied.Index, serial: g.log.Applied.Term})
 }
 
 // campaign starts an election, and schedules another one in case it fails.
@@ -85,7 +85,7 @@ func (g *Group) leaderDied(node ids.NodeID, delay int) {
 	g.takeReady()
 	g.changed() // a tick in the same turn must not see the dead leader
 	switch {
-	case g.members.preferred(g.log.conf.GetVoters()):
+	case g.members.preferred(g.log.Conf.GetVoters()):
 		g.election.Schedule(1 + delay)
 		g.election.Defer(0)
 	case slept && !g.host.alive(node):

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/multiraft/internal/election"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -57,44 +58,41 @@ type Group struct {
 	// The worker that holds the group owns the rest.
 	raft *raft.RawNode
 	soft raft.SoftState
-	log  *groupLog
+	log  *raftlog.Log
 	out  *outbox // of the worker, during a turn
 	// hard is the newest hard state. hardPending is set until the log writer has its term and vote. A newer
-	// commit index alone is not written; recoverCommit restores as much of it as safety requires.
-	hard        *raftpb.HardState
-	hardPending bool
-	// truncatePending is a truncation that also waits for an append. It is zero if none waits.
-	truncatePending truncation
-	appends         int // handed to the log writer and not completed
-	status          Status
-	applied         storage.EntryID
-	toApply         []*raftpb.Message // MsgStorageApply not done yet
-	later           int               // number of entries in the current Apply that are postponed; see Later
-	waiting         bool              // the postponed entries wait for a Schedule
-	readStates      []raft.ReadState
-	local           []*raftpb.Message // responses of this replica to itself
-	queue           sendQueue
-	reads           []pendingRead
-	truncator       truncator
-	sleep           sleeper
-	heartbeats      quiesce.Heartbeats
-	election        election.Timer
-	heardLeader     bool                // in this turn
-	input           turnInput           // being read
-	again           bool                // Process should be called again
-	stopped         error               // why the replica has stopped for good
-	inCallback      bool                // the state machine is running
-	incoming        *incomingSnapshot   // a received snapshot that Raft is deciding about
-	installing      bool                // an accepted snapshot is being ingested
-	fresh           *storage.RangeState // from a snapshot; Restored has to be called
-	sending         []snapshotSend      // snapshots in flight to followers
-	transferring    bool                // a leadership transfer may be in progress
-	timeoutNow      *raftpb.Message     // a leader's request to take over, see campaignIfAsked; may be nil
-	early           *earlyEntries       // nil unless this leader has unproven entries
-	reloading       bool                // Raft is new, and the log writer still has jobs of the old one; see reload
-	dismissedBy     []uint64            // replicas that have applied this one's removal
-	pace            commitPace
-	yielded         uint64 // the replica that was last asked to take over because this node's disk hangs
+	// commit index alone is not written; Log.RecoverCommit restores as much of it as safety requires.
+	hard         *raftpb.HardState
+	hardPending  bool
+	appends      int // handed to the log writer and not completed
+	status       Status
+	toApply      []*raftpb.Message // MsgStorageApply not done yet
+	later        int               // number of entries in the current Apply that are postponed; see Later
+	waiting      bool              // the postponed entries wait for a Schedule
+	readStates   []raft.ReadState
+	local        []*raftpb.Message // responses of this replica to itself
+	queue        sendQueue
+	reads        []pendingRead
+	truncator    raftlog.Truncator
+	sleep        sleeper
+	heartbeats   quiesce.Heartbeats
+	election     election.Timer
+	heardLeader  bool                // in this turn
+	input        turnInput           // being read
+	again        bool                // Process should be called again
+	stopped      error               // why the replica has stopped for good
+	inCallback   bool                // the state machine is running
+	incoming     *incomingSnapshot   // a received snapshot that Raft is deciding about
+	installing   bool                // an accepted snapshot is being ingested
+	fresh        *storage.RangeState // from a snapshot; Restored has to be called
+	sending      []snapshotSend      // snapshots in flight to followers
+	transferring bool                // a leadership transfer may be in progress
+	timeoutNow   *raftpb.Message     // a leader's request to take over, see campaignIfAsked; may be nil
+	early        *earlyEntries       // nil unless this leader has unproven entries
+	reloading    bool                // Raft is new, and the log writer still has jobs of the old one; see reload
+	dismissedBy  []uint64            // replicas that have applied this one's removal
+	pace         commitPace
+	yielded      uint64 // the replica that was last asked to take over because this node's disk hangs
 }
 
 // pendingRead is a ReadIndex in flight.
@@ -178,7 +176,7 @@ func (g *Group) propose(step func() error) (uint64, error) {
 // ApplyConfChange applies a committed configuration change and returns the new configuration.
 // StateMachine.Apply calls it for each change that it does not reject.
 func (g *Group) ApplyConfChange(cc raftpb.ConfChangeI) *raftpb.ConfState {
-	_ = g.inRaft(func() error { g.log.conf = g.raft.ApplyConfChange(cc); return nil })
+	_ = g.inRaft(func() error { g.log.Conf = g.raft.ApplyConfChange(cc); return nil })
 	if g.status.Role == Leader {
 		// From now on this leader tells a removed replica to stop. If it then failed before the followers had
 		// learned of the commit, they would wait forever for that replica's vote.
@@ -186,15 +184,15 @@ func (g *Group) ApplyConfChange(cc raftpb.ConfChangeI) *raftpb.ConfState {
 	}
 	g.noteElectorate()
 	g.readAlone()
-	return g.log.conf
+	return g.log.Conf
 }
 
 // readAlone repeats the pending ReadIndex requests of a leader that has become the only voter. Raft serves
 // new requests at once then. But it would wait forever for responses to the older ones, because it ignores
 // replicas that were removed.
 func (g *Group) readAlone() {
-	v := g.log.conf.GetVoters()
-	if len(v) != 1 || v[0] != uint64(g.replica) || len(g.log.conf.GetVotersOutgoing()) > 0 {
+	v := g.log.Conf.GetVoters()
+	if len(v) != 1 || v[0] != uint64(g.replica) || len(g.log.Conf.GetVotersOutgoing()) > 0 {
 		return
 	}
 	for _, r := range g.reads {

@@ -17,10 +17,10 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/spanindex"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3"
 	"go.uber.org/zap"
 )
@@ -235,10 +235,9 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 	g = &Group{host: h, r: s.Descriptor.ID, replica: s.Replica, sm: cfg.StateMachine, done: make(chan struct{})}
 	g.members.self, g.members.alive = s.Replica, h.alive
 	g.members.desc.Store(s.Descriptor)
-	g.applied = storage.EntryID{Term: s.Applied.Term, Index: s.Applied.Index}
-	g.log = newGroupLog(h.cfg.Engine, &s, s.HardState)
-	g.log.at = func() storage.EntryID { return g.applied }
-	commit, err := g.log.recoverCommit(max(s.HardState.GetCommit(), s.Applied.Index))
+	g.log = raftlog.New(h.cfg.Engine, &s, s.HardState)
+	g.truncator = raftlog.NewTruncator(g.log, h.metrics.truncations)
+	commit, err := g.log.RecoverCommit(max(s.HardState.GetCommit(), s.Applied.Index))
 	if err != nil {
 		g.stopCorrupt(err) // the node keeps running its other replicas
 	}
@@ -255,7 +254,7 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 	g.promised.Store(g.hard.GetTerm())
 	g.status = Status{
 		Range: g.r, Replica: g.replica, Role: g.role(), Term: g.hard.GetTerm(),
-		Commit: g.hard.GetCommit(), Applied: g.applied.Index, Last: g.log.last,
+		Commit: g.hard.GetCommit(), Applied: g.log.Applied.Index, Last: g.log.Last(),
 	}
 	g.publish()
 	return g, nil
@@ -264,13 +263,13 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 // startRaft gives the group a new Raft, as a follower, from its log and hard state.
 func (g *Group) startRaft() (err error) {
 	h := g.host
-	g.log.hard = g.hard
+	g.log.Hard = g.hard
 	g.raft, err = raft.NewRawNode(&raft.Config{
 		ID:                        uint64(g.replica),
 		ElectionTick:              h.electionTicks,
 		HeartbeatTick:             1,
 		Storage:                   g.log,
-		Applied:                   g.applied.Index,
+		Applied:                   g.log.Applied.Index,
 		AsyncStorageWrites:        true,
 		MaxSizePerMsg:             msgBytesMax,
 		MaxUncommittedEntriesSize: 0, // unlimited: the state machine has a bound, and relies on the order

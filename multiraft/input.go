@@ -73,7 +73,7 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 		return false // otherwise the new leader could not write either
 	}
 	if carriesReplicated(m) {
-		g.truncator.replicated = m.GetRejectHint()
+		g.truncator.Replicated = m.GetRejectHint()
 	}
 	g.heartbeats.Received(m)
 	if m.GetType() == raftpb.MsgVoteResp && g.deferVote(m) {
@@ -250,8 +250,8 @@ func (g *Group) rejectInput() {
 func (g *Group) giveUpEntries() {
 	for _, m := range g.toApply {
 		ents := m.GetEntries()
-		if last := ents[len(ents)-1].GetIndex(); last > g.applied.Index {
-			g.host.cfg.Etcd.applied.Add(min(uint64(len(ents)), last-g.applied.Index))
+		if last := ents[len(ents)-1].GetIndex(); last > g.log.Applied.Index {
+			g.host.cfg.Etcd.applied.Add(min(uint64(len(ents)), last-g.log.Applied.Index))
 		}
 	}
 	g.toApply = nil

@@ -41,7 +41,7 @@ func TestReadOfLastVoter(t *testing.T) {
 		group.Schedule()
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		if n := len(group.log.conf.GetVoters()); n != 1 {
+		if n := len(group.log.Conf.GetVoters()); n != 1 {
 			t.Fatalf("%d voters are left", n)
 		}
 		if !m.answered("last") {

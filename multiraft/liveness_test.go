@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -116,8 +117,8 @@ func TestWriteCostsSixMessages(t *testing.T) {
 				t.Fatalf("write %d took %v messages, and %d replicas sleep", i, sent, c.asleep())
 			}
 		}
-		if n := (truncations() - truncated) / 3; n < writes/idleEntries-1 || n > writes/idleEntries+1 {
-			t.Errorf("%v truncations per replica for %d writes, want one per %d", n, writes, idleEntries)
+		if n := (truncations() - truncated) / 3; n < writes/raftlog.IdleEntries-1 || n > writes/raftlog.IdleEntries+1 {
+			t.Errorf("%v truncations per replica for %d writes, want one per %d", n, writes, raftlog.IdleEntries)
 		}
 		c.wantLeader(term)
 	})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -27,10 +28,10 @@ type appendJob struct {
 	group    *Group
 	hard     *raftpb.HardState // nil: not newer
 	entries  []*raftpb.Entry
-	prevLast uint64            // last index of the log before
-	truncate truncation        // zero: no entries are deleted
-	sync     bool              // responses wait for the disk
-	install  *incomingSnapshot // replace the range by a snapshot, first
+	prevLast uint64             // last index of the log before
+	truncate raftlog.Truncation // zero: no entries are deleted
+	sync     bool               // responses wait for the disk
+	install  *incomingSnapshot  // replace the range by a snapshot, first
 	// These are sent when the job is done.
 	remote []outMessage
 	local  []*raftpb.Message
@@ -38,7 +39,7 @@ type appendJob struct {
 
 func (a *appendJob) bytes() (n int64) {
 	for _, e := range a.entries {
-		n += entryBytes(e)
+		n += raftlog.EntryBytes(e)
 	}
 	return n + 64
 }
@@ -165,8 +166,8 @@ func (w *logWriter) write(jobs []appendJob) (size int64) {
 			check(r, a.entries)
 		}
 		b.Append(r, a.entries, a.prevLast)
-		if a.truncate != (truncation{}) {
-			b.Truncate(r, a.truncate.from, a.truncate.to)
+		if a.truncate != (raftlog.Truncation{}) {
+			b.Truncate(r, a.truncate.From, a.truncate.To)
 		}
 	}
 	start := time.Now()

@@ -35,7 +35,7 @@ type electorate = vouch.Authority
 // noteElectorate publishes the voters that can prove this replica's leadership. It publishes none unless the
 // replica leads and a single plain majority decides.
 func (g *Group) noteElectorate() {
-	conf := g.log.conf
+	conf := g.log.Conf
 	if g.status.Role != Leader || len(conf.GetVotersOutgoing()) > 0 {
 		g.electorate.Store(nil)
 		return

@@ -24,20 +24,20 @@ func (g *Group) reload() {
 		g.resign()
 	}
 	if jobs := g.early.jobs; len(jobs) > 0 {
-		g.log.cut(jobs[0].prevLast + 1)
+		g.log.Cut(jobs[0].prevLast + 1)
 	}
 	g.early = nil
 	g.queue.outgoing, g.queue.held = nil, nil // they would leave without a stamp
 	g.local, g.readStates = nil, nil
 	g.giveUpEntries() // the new raft delivers them again
 	// The followers alone may have committed entries that this replica has just dropped.
-	g.hard = newHardState(g.hard.GetTerm(), g.hard.GetVote(), min(g.hard.GetCommit(), g.log.last))
+	g.hard = newHardState(g.hard.GetTerm(), g.hard.GetVote(), min(g.hard.GetCommit(), g.log.Last()))
 	if err := g.startRaft(); err != nil {
 		panic(err) // for endTurn
 	}
 	// The new raft takes the whole log for durable, so it stays idle until the log writer has caught up.
 	g.reloading = g.appends > 0
-	g.status.Last, g.status.Commit = g.log.last, g.hard.GetCommit()
+	g.status.Last, g.status.Commit = g.log.Last(), g.hard.GetCommit()
 	// In case the successor's log is too short to win.
 	g.election.Schedule(election.RetryTicks + 2)
 	g.host.metrics.reloads.Inc()

@@ -164,7 +164,7 @@ func ReadReplicas(was *ids.Descriptor, e *raftpb.Entry) (*ids.Descriptor, *raftp
 // leaveJoint proposes the end of a joint configuration if Raft has failed to. Raft drops that proposal during a
 // leadership transfer, and retries only after applying another entry, which an idle group never does.
 func (g *Group) leaveJoint() {
-	if g.status.Role == Leader && g.log.conf.GetAutoLeave() && g.applied.Index == g.log.last && !g.transferring {
+	if g.status.Role == Leader && g.log.Conf.GetAutoLeave() && g.log.Applied.Index == g.log.Last() && !g.transferring {
 		_ = g.raft.ProposeConfChange(&raftpb.ConfChangeV2{}) // if it is dropped, the next tick retries
 	}
 }

@@ -53,7 +53,7 @@ func (g *Group) wakeLeader() {
 
 // quiet reports whether all entries in the log are committed, durable and applied.
 func (g *Group) quiet() bool {
-	return g.status.Last == g.status.Commit && g.applied.Index == g.status.Commit &&
+	return g.status.Last == g.status.Commit && g.log.Applied.Index == g.status.Commit &&
 		g.appends == 0 && !g.again && len(g.reads) == 0 && !g.installing && g.sm.Idle()
 }
 
@@ -63,7 +63,7 @@ func (g *Group) sendNotices(v *quiesce.View) (sleeps bool) {
 	if !g.heartbeats.Idle(v) || !g.sm.Idle() {
 		return false
 	}
-	if g.applied.Index < min(g.log.lastChange, g.status.Commit) {
+	if g.log.Applied.Index < min(g.log.LastChange(), g.status.Commit) {
 		return false // the change may remove this leader
 	}
 	sleeps = g.maySleep() && g.heartbeats.Settled(v)
@@ -93,11 +93,11 @@ func (g *Group) acceptNotice(m *raftpb.Message) {
 // maySleep reports whether a leader has no work, and all live replicas have its log and form a quorum. A leader
 // without a quorum stays awake, so that it steps down.
 func (g *Group) maySleep() bool {
-	if len(g.sending) > 0 || len(g.log.conf.GetVotersOutgoing()) > 0 || !g.quiet() || !g.followed() ||
+	if len(g.sending) > 0 || len(g.log.Conf.GetVotersOutgoing()) > 0 || !g.quiet() || !g.followed() ||
 		g.raft.BasicStatus().LeadTransferee != 0 {
 		return false
 	}
-	voters := g.log.conf.GetVoters()
+	voters := g.log.Conf.GetVoters()
 	return len(slices.DeleteFunc(slices.Clone(voters), g.members.dead)) > len(voters)/2
 }
 
@@ -116,9 +116,10 @@ func (g *Group) fallAsleep() {
 		g.followersAsleep.Store(true)
 		g.awaitMissing()
 	}
-	g.truncateIdle()
+	g.updateReplicated()
+	g.truncator.TruncateIdle()
 	g.writePending()
-	g.log.dropTail(g.applied.Index)
+	g.log.DropTail(g.log.Applied.Index)
 	g.election.Sleep()
 	g.sleep.handshake.Reset()
 	g.sleep.awake, g.status.Asleep, g.queue.held = false, true, nil
@@ -167,7 +168,7 @@ func (g *Group) acceptSleep(n note) bool {
 		return false
 	}
 	if g.sleep.awake {
-		g.truncator.replicated = n.commit // release 0.2 may not send it
+		g.truncator.Replicated = n.commit // release 0.2 may not send it
 		g.fallAsleep()
 	}
 	g.sendNote(n.from, note{kind: noteAsleep, commit: n.commit, serial: n.serial})

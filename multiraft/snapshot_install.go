@@ -181,10 +181,10 @@ func (g *Group) acceptIncoming(snap *raftpb.Snapshot) *incomingSnapshot {
 		panic(fmt.Sprintf("raft accepted a snapshot at %+v that was never received", at))
 	}
 	g.incoming, g.installing = nil, true
-	g.log.reset(at)
-	g.log.conf = in.state.ConfState
-	g.truncatePending = truncation{}
-	g.hardPending = true // the job always contains a hard state
+	g.log.Reset(at)
+	g.log.Conf = in.state.ConfState
+	g.truncator.TakePending() // the snapshot deletes the whole log
+	g.hardPending = true      // the job always contains a hard state
 	return in
 }
 
@@ -194,9 +194,9 @@ func (g *Group) restored(in *incomingSnapshot) {
 	in.state.Truncated = storage.EntryID{Term: in.state.Applied.Term, Index: in.state.Applied.Index}
 	in.state.Last = in.state.Applied.Index
 	s := in.state
-	g.applied = s.Truncated
+	g.log.Applied = s.Truncated
 	g.status.Applied = s.Applied.Index
-	g.truncator = truncator{now: g.truncator.now}
+	g.truncator.Restored()
 	g.SetDescriptor(s.Descriptor)
 	g.callback(func() error { return g.sm.Restored(g, s) })
 }

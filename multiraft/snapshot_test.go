@@ -11,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
@@ -23,7 +24,10 @@ import (
 
 // logSize returns the number of entries in a replica's log, and the bytes of those in memory.
 func (n *testNode) logSize(r ids.RangeID) (entries uint64, tail int64) {
-	n.inspect(r, func(g *Group, _ *machine) { entries, tail = g.log.last-g.log.truncated.Index, g.log.tailBytes })
+	n.inspect(r, func(g *Group, _ *machine) {
+		first, _ := g.log.FirstIndex()
+		entries, tail = g.log.Last()+1-first, g.log.TailBytes()
+	})
 	return entries, tail
 }
 
@@ -49,10 +53,10 @@ func TestLogIsTruncated(t *testing.T) {
 		synctest.Wait()
 		for _, n := range c.nodes {
 			got, tail := n.logSize(r)
-			if got*entry > logKeepBytes+4<<20 {
+			if got*entry > raftlog.KeepBytes+4<<20 {
 				t.Errorf("node %v: %d bytes of log under load", n.id, got*entry)
 			}
-			if tail > 2*tailBytesMax {
+			if tail > 2*raftlog.TailBytesMax {
 				t.Errorf("node %v: %d bytes of log in memory", n.id, tail)
 			}
 		}

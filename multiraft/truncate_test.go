@@ -2,14 +2,12 @@ package multiraft
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
-	"github.com/pontoon-kv/pontoon/storage"
-	"go.etcd.io/raft/v3/raftpb"
 )
 
 // TestReplicatedEntriesAreDeleted checks that leaders and followers delete large entries promptly if all replicas
@@ -20,10 +18,10 @@ func TestReplicatedEntriesAreDeleted(t *testing.T) {
 		defer c.close()
 		r := c.ranges[0]
 		c.eventually(5*time.Second, "a leader", c.allLed)
-		const entries = 20 // less than logKeepBytes, in less than an election timeout
+		const entries = 20 // less than raftlog.KeepBytes, in less than an election timeout
 		write := func() {
 			for i := range entries {
-				c.propose(r, fmt.Sprint(i)+string(make([]byte, markBytes)))
+				c.propose(r, fmt.Sprint(i)+string(make([]byte, raftlog.MarkBytes)))
 				time.Sleep(10 * time.Millisecond)
 			}
 		}
@@ -83,29 +81,4 @@ func TestCampaignDuringPartialApply(t *testing.T) {
 		c.eventually(10*time.Second, "converged", c.converged)
 		c.verify()
 	})
-}
-
-// TestHeldLogIsBounded lets a live follower hold the log forever, at various write rates.
-func TestHeldLogIsBounded(t *testing.T) {
-	for seed := range uint64(8) {
-		rng := rand.New(rand.NewPCG(seed, 0))
-		data, perTick := make([]byte, 1<<(12+rng.IntN(8))), 1+rng.IntN(20)
-		var (
-			tr          truncator
-			at, deleted storage.EntryID
-		)
-		for tr.bytes < 5*logHoldBytes {
-			for range perTick {
-				at.Index++
-				tr.applied(at, []*raftpb.Entry{{Data: data}})
-			}
-			tr.tick(at, deleted)
-			if to, ok := tr.choose(0, 10); ok {
-				deleted = to
-			}
-			if kept := int(at.Index-deleted.Index) * len(data); kept > logHoldBytes*5/4 || len(tr.marks) > marksMax {
-				t.Fatalf("seed %d: the log has %d MiB and %d marks", seed, kept>>20, len(tr.marks))
-			}
-		}
-	}
 }

@@ -1,4 +1,7 @@
-package multiraft
+// Package raftlog has a replica's log as Raft reads it, and decides when its old entries are deleted. It reads the
+// engine but never writes it: the caller passes appends and truncations to its log writer. Nothing in the package
+// is safe for concurrent use.
+package raftlog
 
 import (
 	"errors"
@@ -13,7 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// groupLog is a group's log as raft reads it (raft.Storage): the engine's log with its newest part in memory.
+// Log is a group's log as raft reads it (raft.Storage): the engine's log with its newest part in memory.
 // It belongs to the worker that holds the group.
 //
 //	                    tail in memory
@@ -25,19 +28,18 @@ import (
 // Raft itself keeps entries until it learns that they are durable. So an entry is looked up here only when
 // the engine has it. The tail serves reads that come soon: by Apply, and for followers that are slightly
 // behind.
-type groupLog struct {
+type Log struct {
 	engine *storage.Engine
 	r      ids.RangeID
 
-	hard *raftpb.HardState      // as of the start
-	conf *raftpb.ConfState      // the newest
-	at   func() storage.EntryID // the last applied entry
+	// The caller keeps these up to date.
+	Hard    *raftpb.HardState // as of the start of Raft
+	Conf    *raftpb.ConfState // the last applied configuration
+	Applied storage.EntryID   // the last applied entry
 
-	truncated storage.EntryID
-	last      uint64 // last index that the log writer got; truncated.Index if the log is empty
-	// lastChange is the index of the last configuration change in the log. Changes up to the commit index at startup
-	// are left out.
-	lastChange uint64
+	truncated  storage.EntryID
+	last       uint64 // last index that the log writer got; truncated.Index if the log is empty
+	lastChange uint64 // see LastChange
 
 	tail      []*raftpb.Entry // contiguous, ends at last, or is empty
 	tailBytes int64
@@ -46,11 +48,16 @@ type groupLog struct {
 	runs []termRun
 }
 
+// TailBytesMax bounds the applied entries in memory that are kept for followers.
+const TailBytesMax = 1 << 20
+
 type termRun struct{ index, term uint64 }
 
-func newGroupLog(e *storage.Engine, s *storage.RangeState, hard *raftpb.HardState) *groupLog {
-	l := &groupLog{engine: e, r: s.Descriptor.ID, hard: hard, conf: s.ConfState}
-	l.reset(s.Truncated)
+// New returns the log of a stored replica.
+func New(e *storage.Engine, s *storage.RangeState, hard *raftpb.HardState) *Log {
+	l := &Log{engine: e, r: s.Descriptor.ID, Hard: hard, Conf: s.ConfState}
+	l.Applied = storage.EntryID{Term: s.Applied.Term, Index: s.Applied.Index}
+	l.Reset(s.Truncated)
 	l.last = max(s.Last, s.Truncated.Index)
 	if l.last > l.truncated.Index {
 		l.runs = nil // the terms in between are not known
@@ -58,18 +65,27 @@ func newGroupLog(e *storage.Engine, s *storage.RangeState, hard *raftpb.HardStat
 	return l
 }
 
-// reset makes the log empty after an entry, at the start or for a snapshot.
-func (l *groupLog) reset(at storage.EntryID) {
+// Last returns the last index that the log writer has received.
+func (l *Log) Last() uint64 { return l.last }
+
+// LastChange returns the index of the last configuration change. It omits changes that were committed at startup.
+func (l *Log) LastChange() uint64 { return l.lastChange }
+
+// TailBytes returns the size of the entries in memory.
+func (l *Log) TailBytes() int64 { return l.tailBytes }
+
+// Reset makes the log empty after an entry, at the start or for a snapshot.
+func (l *Log) Reset(at storage.EntryID) {
 	l.truncated, l.last = at, at.Index
 	l.tail, l.tailBytes = nil, 0
 	l.runs = []termRun{{at.Index, at.Term}}
 }
 
-// append adds entries that are on the way to the log writer. They may overwrite the end of the log.
-func (l *groupLog) append(ents []*raftpb.Entry) {
+// Append adds entries that are on the way to the log writer. They may overwrite the end of the log.
+func (l *Log) Append(ents []*raftpb.Entry) {
 	first := ents[0].GetIndex()
 	if first <= l.last {
-		l.cut(first)
+		l.Cut(first)
 	}
 	for _, e := range ents {
 		if n := len(l.runs); n == 0 || l.runs[n-1].term != e.GetTerm() {
@@ -78,14 +94,14 @@ func (l *groupLog) append(ents []*raftpb.Entry) {
 		if e.GetType() != raftpb.EntryNormal {
 			l.lastChange = e.GetIndex()
 		}
-		l.tailBytes += entryBytes(e)
+		l.tailBytes += EntryBytes(e)
 	}
 	l.tail = append(l.tail, ents...)
 	l.last = ents[len(ents)-1].GetIndex()
 }
 
-// cut removes the entries from index first on.
-func (l *groupLog) cut(first uint64) {
+// Cut removes the entries from index first on.
+func (l *Log) Cut(first uint64) {
 	for n := len(l.runs); n > 0 && l.runs[n-1].index >= first; n-- {
 		l.runs = l.runs[:n-1]
 	}
@@ -96,7 +112,7 @@ func (l *groupLog) cut(first uint64) {
 			keep = int(first - from)
 		}
 		for _, e := range l.tail[keep:] {
-			l.tailBytes -= entryBytes(e)
+			l.tailBytes -= EntryBytes(e)
 		}
 		clear(l.tail[keep:])
 		l.tail = l.tail[:keep]
@@ -104,15 +120,15 @@ func (l *groupLog) cut(first uint64) {
 	l.last = first - 1
 }
 
-// dropTail removes entries up to and including an index from the tail. If it removes many, the rest moves to
+// DropTail removes entries up to and including an index from the tail. If it removes many, the rest moves to
 // a new array.
-func (l *groupLog) dropTail(index uint64) {
+func (l *Log) DropTail(index uint64) {
 	if len(l.tail) == 0 || index < l.tail[0].GetIndex() {
 		return
 	}
 	n := min(int(index-l.tail[0].GetIndex())+1, len(l.tail))
 	for i, e := range l.tail[:n] {
-		l.tailBytes -= entryBytes(e)
+		l.tailBytes -= EntryBytes(e)
 		l.tail[i] = nil
 	}
 	l.tail = l.tail[n:]
@@ -121,9 +137,22 @@ func (l *groupLog) dropTail(index uint64) {
 	}
 }
 
+// TrimTail drops applied entries from memory. Up to TailBytesMax, it keeps those after needed(), the lowest index
+// that a follower has.
+func (l *Log) TrimTail(needed func() uint64) {
+	if len(l.tail) == 0 || l.tail[0].GetIndex() > l.Applied.Index {
+		return
+	}
+	upTo := l.Applied.Index
+	if l.tailBytes < TailBytesMax {
+		upTo = min(upTo, needed())
+	}
+	l.DropTail(upTo)
+}
+
 // truncate records that the log is deleted up to and including an entry.
-func (l *groupLog) truncate(to storage.EntryID) {
-	l.dropTail(to.Index)
+func (l *Log) truncate(to storage.EntryID) {
+	l.DropTail(to.Index)
 	i := sort.Search(len(l.runs), func(i int) bool { return l.runs[i].index > to.Index })
 	if i > 0 {
 		l.runs = append([]termRun{{to.Index, to.Term}}, l.runs[i:]...)
@@ -134,16 +163,17 @@ func (l *groupLog) truncate(to storage.EntryID) {
 	l.truncated = to
 }
 
-func entryBytes(e *raftpb.Entry) int64 { return int64(len(e.GetData())) + 64 }
+// EntryBytes returns the size of an entry, including an estimate of its overhead.
+func EntryBytes(e *raftpb.Entry) int64 { return int64(len(e.GetData())) + 64 }
 
 // InitialState implements raft.Storage.
-func (l *groupLog) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
-	return l.hard, raftpb.EnsureConfState(l.conf), nil
+func (l *Log) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
+	return l.Hard, raftpb.EnsureConfState(l.Conf), nil
 }
 
 // Entries implements raft.Storage. The caller owns the returned slice. Raft keeps it in the messages that
 // request an Apply, and counts its bytes again afterwards. The tail may have dropped the entries by then.
-func (l *groupLog) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
+func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	if lo <= l.truncated.Index {
 		return nil, raft.ErrCompacted
 	}
@@ -158,7 +188,7 @@ func (l *groupLog) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	ents := l.tail[from : hi-l.tail[0].GetIndex()]
 	var size uint64
 	for i, e := range ents {
-		if size += uint64(entryBytes(e)); size > maxSize && i > 0 {
+		if size += uint64(EntryBytes(e)); size > maxSize && i > 0 {
 			return slices.Clone(ents[:i]), nil
 		}
 	}
@@ -166,7 +196,7 @@ func (l *groupLog) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 }
 
 // Term implements raft.Storage.
-func (l *groupLog) Term(i uint64) (uint64, error) {
+func (l *Log) Term(i uint64) (uint64, error) {
 	switch {
 	case i == l.truncated.Index:
 		return l.truncated.Term, nil
@@ -188,8 +218,8 @@ func (l *groupLog) Term(i uint64) (uint64, error) {
 }
 
 // check returns raft's own errors, and panics for all others, as raft would. If a log cannot be read or has a
-// gap, that ends the replica (see Group.endTurn).
-func (l *groupLog) check(err error) error {
+// gap, the caller stops the replica.
+func (l *Log) check(err error) error {
 	if err != nil && !errors.Is(err, raft.ErrCompacted) {
 		panic(fmt.Errorf("failed to read the log: %w", err))
 	}
@@ -198,16 +228,16 @@ func (l *groupLog) check(err error) error {
 
 // LastIndex implements raft.Storage. Raft calls it only when it holds no entries itself. Then everything that
 // the log writer got is durable.
-func (l *groupLog) LastIndex() (uint64, error) { return l.last, nil }
+func (l *Log) LastIndex() (uint64, error) { return l.last, nil }
 
 // FirstIndex implements raft.Storage.
-func (l *groupLog) FirstIndex() (uint64, error) { return l.truncated.Index + 1, nil }
+func (l *Log) FirstIndex() (uint64, error) { return l.truncated.Index + 1, nil }
 
 // Snapshot implements raft.Storage. The data is sent separately. Its sender uses the state at the time when
 // it begins, which is this one or a later one.
-func (l *groupLog) Snapshot() (*raftpb.Snapshot, error) {
-	at := l.at()
+func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
+	at := l.Applied
 	return &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{
-		Index: proto.Uint64(at.Index), Term: proto.Uint64(at.Term), ConfState: raftpb.EnsureConfState(l.conf),
+		Index: proto.Uint64(at.Index), Term: proto.Uint64(at.Term), ConfState: raftpb.EnsureConfState(l.Conf),
 	}}, nil
 }

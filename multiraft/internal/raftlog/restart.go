@@ -1,4 +1,4 @@
-package multiraft
+package raftlog
 
 import (
 	"fmt"
@@ -6,7 +6,10 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// recoverCommit returns the commit index with which a replica may restart, given the stored one. It also sets
+// scanBytesMax bounds one read of RecoverCommit.
+const scanBytesMax = 1 << 20
+
+// RecoverCommit returns the commit index with which a replica may restart, given the stored one. It also sets
 // lastChange.
 //
 // The Raft library switches to a configuration when it is applied, and does not campaign while a committed
@@ -17,10 +20,10 @@ import (
 // The stored commit index can be too old for that, because most appends do not write it. But a
 // leader proposes a change only after it has applied the previous one, so the log itself proves that every
 // change except the last is committed. Unlike an extra write, this also protects logs from earlier releases.
-func (l *groupLog) recoverCommit(stored uint64) (uint64, error) {
+func (l *Log) RecoverCommit(stored uint64) (uint64, error) {
 	commit := stored
 	for next := stored + 1; next <= l.last; {
-		entries, err := l.engine.Entries(l.r, next, l.last+1, msgBytesMax)
+		entries, err := l.engine.Entries(l.r, next, l.last+1, scanBytesMax)
 		if err != nil {
 			return stored, fmt.Errorf("failed to read the log from entry %d: %w", next, err)
 		}

@@ -1,0 +1,178 @@
+package raftlog
+
+import (
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/storage"
+	"github.com/prometheus/client_golang/prometheus"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// Every replica truncates its own log. It keeps the entries that it has applied within the last election
+// timeout, up to KeepBytes, for followers that are slightly behind. A follower keeps them too, because it
+// may lead next.
+//
+// For a live follower that is further behind, the leader keeps up to holdBytes. Beyond that, the follower
+// gets a snapshot, and so does one that was dead for longer. A group that falls asleep deletes its whole log,
+// unless that is too small to be worth a write, or a replica still needs it.
+//
+// Entries that every replica has are deleted as soon as they add up to MarkBytes. Otherwise the logs of several
+// busy ranges would outlive the memtable, and every value would be flushed and compacted twice.
+const (
+	KeepBytes = 4 << 20
+	holdBytes = 256 << 20 // the writes to a busy range while a snapshot of its largest size is sent
+	// truncateTicks is how often a log is truncated, unless it is too large. Each time costs as much as an
+	// entry.
+	truncateTicks = 5
+	// A sleeping group keeps less than idleBytes and IdleEntries of a log that all replicas have.
+	idleBytes, IdleEntries = 8 << 10, 32
+	// MarkBytes is how much is applied between two marks. marksMax bounds the marks.
+	MarkBytes = 64 << 10
+	marksMax  = 128
+)
+
+// Truncator decides up to which entry a log is deleted.
+type Truncator struct {
+	log     *Log
+	count   prometheus.Counter
+	pending Truncation // not written yet; zero: none
+
+	bytes   int64  // of everything applied since the start
+	deleted int64  // how much of that is deleted
+	now     int    // ticks since the start
+	marks   []mark // rising
+	// Replicated is an index that all replicas have, or 0. The leader sends it to its followers. It is only a
+	// hint: deleting an applied entry too early costs a snapshot at worst.
+	Replicated uint64
+}
+
+// NewTruncator returns a truncator that counts its truncations in count.
+func NewTruncator(l *Log, count prometheus.Counter) Truncator { return Truncator{log: l, count: count} }
+
+// Truncation deletes the entries after index From, up to and including To.
+type Truncation struct {
+	From uint64
+	To   storage.EntryID
+}
+
+// mark records how far the replica had applied its log at some moment.
+type mark struct {
+	at    storage.EntryID
+	bytes int64
+	tick  int
+}
+
+// Applied records entries that were just applied. Log.Applied must be the last of them.
+func (t *Truncator) Applied(ents []*raftpb.Entry) {
+	for _, e := range ents {
+		t.bytes += EntryBytes(e)
+	}
+	if n := len(t.marks); n == 0 && t.bytes >= MarkBytes || n > 0 && t.bytes-t.marks[n-1].bytes >= MarkBytes {
+		t.mark()
+	}
+}
+
+// Tick records the applied entry at a tick.
+func (t *Truncator) Tick() {
+	at, truncated := t.log.Applied, t.log.truncated
+	t.now++
+	if n := len(t.marks); n == 0 && at.Index > truncated.Index || n > 0 && at.Index > t.marks[n-1].at.Index {
+		t.mark()
+	}
+}
+
+func (t *Truncator) mark() {
+	if len(t.marks) >= marksMax {
+		t.thin()
+	}
+	t.marks = append(t.marks, mark{t.log.Applied, t.bytes, t.now})
+}
+
+// thin drops the old mark that leaves the smallest gap. So the marks keep covering the whole log evenly, however
+// long a follower holds it.
+func (t *Truncator) thin() {
+	gap := func(i int) int64 { return t.marks[i+1].bytes - t.marks[i-1].bytes }
+	best := 1
+	for i := 2; i < len(t.marks)/2; i++ {
+		if gap(i) < gap(best) {
+			best = i
+		}
+	}
+	t.marks = slices.Delete(t.marks, best, best+1)
+}
+
+// take drops the marks up to and including one, and returns its entry.
+func (t *Truncator) take(i int) storage.EntryID {
+	m := t.marks[i]
+	t.marks, t.deleted = slices.Delete(t.marks, 0, i+1), m.bytes
+	return m.at
+}
+
+// Due reports whether TruncateOld should run in this tick. Groups take turns, unless a log is too large.
+func (t *Truncator) Due() bool {
+	return len(t.marks) > 0 && ((t.now+int(t.log.r))%truncateTicks == 0 || t.bytes-t.marks[0].bytes >= KeepBytes)
+}
+
+// TruncateOld deletes the entries that are older than keepTicks or beyond KeepBytes. Up to holdBytes, it keeps those
+// after hold, the lowest index that a live follower has.
+func (t *Truncator) TruncateOld(hold uint64, keepTicks int) {
+	for i := len(t.marks) - 1; i >= 0; i-- {
+		m := t.marks[i]
+		kept := t.bytes - m.bytes
+		if (t.now-m.tick >= keepTicks || kept >= KeepBytes) && (m.at.Index <= hold || kept >= holdBytes) {
+			t.Truncate(t.take(i))
+			return
+		}
+	}
+}
+
+// Large reports whether enough is applied for TruncateReplicated to have any effect.
+func (t *Truncator) Large() bool { return t.bytes-t.deleted >= MarkBytes }
+
+// TruncateReplicated deletes the entries that all replicas have, if they are large enough to be worth a write.
+func (t *Truncator) TruncateReplicated() {
+	for i := len(t.marks) - 1; i >= 0 && t.marks[i].bytes-t.deleted >= MarkBytes; i-- {
+		if t.marks[i].at.Index <= t.Replicated {
+			t.Truncate(t.take(i))
+			return
+		}
+	}
+}
+
+// TruncateIdle truncates the log of a group that falls asleep. It keeps up to KeepBytes for a replica on a
+// dead node, which saves a snapshot after a short outage.
+func (t *Truncator) TruncateIdle() {
+	applied := t.log.Applied
+	bytes, entries := t.bytes-t.deleted, applied.Index-t.log.truncated.Index
+	if bytes >= KeepBytes || t.Replicated >= applied.Index && (bytes >= idleBytes || entries >= IdleEntries) {
+		t.Truncate(applied)
+		t.deleted = t.bytes
+	}
+	t.marks = nil
+}
+
+// Truncate deletes the log up to an applied entry. The deletion is written with the next append. The batch
+// that applied the entry was committed before. So after a crash, a replica has the entry or its effect.
+func (t *Truncator) Truncate(to storage.EntryID) {
+	if to.Index <= t.log.truncated.Index {
+		return
+	}
+	if !t.HasPending() {
+		t.pending.From = t.log.truncated.Index
+	}
+	t.pending.To = to
+	t.log.truncate(to)
+	t.count.Inc()
+}
+
+// HasPending reports whether a truncation has yet to be written.
+func (t *Truncator) HasPending() bool { return t.pending != Truncation{} }
+
+// TakePending returns all truncations since its last call as one, or the zero value.
+func (t *Truncator) TakePending() (p Truncation) {
+	p, t.pending = t.pending, Truncation{}
+	return p
+}
+
+// Restored forgets the applied entries, which a snapshot has replaced.
+func (t *Truncator) Restored() { t.bytes, t.deleted, t.marks, t.Replicated = 0, 0, nil, 0 }

@@ -1,0 +1,94 @@
+package raftlog
+
+import (
+	"math"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage"
+	"github.com/prometheus/client_golang/prometheus"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+func newTruncator() *Truncator {
+	l := New(nil, &storage.RangeState{Descriptor: &ids.Descriptor{}}, nil)
+	return new(NewTruncator(l, prometheus.NewCounter(prometheus.CounterOpts{Name: "truncations"})))
+}
+
+// apply appends and applies n entries.
+func apply(tr *Truncator, n int, data []byte) {
+	for range n {
+		tr.log.Applied = storage.EntryID{Term: 1, Index: tr.log.last + 1}
+		ents := []*raftpb.Entry{{Term: new(uint64(1)), Index: new(tr.log.Applied.Index), Data: data}}
+		tr.log.Append(ents)
+		tr.Applied(ents)
+	}
+}
+
+// TestHeldLogIsBounded lets a live follower hold the log forever, at various write rates.
+func TestHeldLogIsBounded(t *testing.T) {
+	for seed := range uint64(8) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		data, perTick := make([]byte, 1<<(12+rng.IntN(8))), 1+rng.IntN(20)
+		for tr := newTruncator(); tr.bytes < 5*holdBytes; {
+			apply(tr, perTick, data)
+			tr.log.DropTail(tr.log.last)
+			tr.Tick()
+			tr.TruncateOld(0, 10)
+			if kept := int(tr.log.last-tr.log.truncated.Index) * len(data); kept > holdBytes*5/4 || len(tr.marks) > marksMax {
+				t.Fatalf("seed %d: the log has %d MiB and %d marks", seed, kept>>20, len(tr.marks))
+			}
+		}
+	}
+}
+
+func TestPendingTruncationsMerge(t *testing.T) {
+	tr := newTruncator()
+	apply(tr, 9, make([]byte, MarkBytes))
+	for _, step := range []struct{ from, to uint64 }{{0, 4}, {4, 8}} {
+		for _, tr.Replicated = range []uint64{step.to - 1, step.to, step.to - 2} {
+			tr.TruncateReplicated()
+		}
+		if p := tr.TakePending(); p.From != step.from || p.To.Index != step.to || tr.HasPending() {
+			t.Errorf("got %+v, want %+v once", p, step)
+		}
+	}
+}
+
+func TestTruncateIdle(t *testing.T) {
+	for _, test := range []struct {
+		name          string
+		entries, size int
+		replicated    uint64
+		want          bool
+	}{
+		{"too small", IdleEntries - 1, 1, IdleEntries - 1, false},
+		{"many entries", IdleEntries, 1, IdleEntries, true},
+		{"many bytes", 1, idleBytes, 1, true},
+		{"needed by a replica", IdleEntries, idleBytes, IdleEntries - 1, false},
+		{"too large to keep", 1, KeepBytes, 0, true},
+	} {
+		tr := newTruncator()
+		apply(tr, test.entries, make([]byte, test.size))
+		tr.Replicated = test.replicated
+		if tr.TruncateIdle(); tr.HasPending() != test.want {
+			t.Errorf("%s: truncated is %v", test.name, !test.want)
+		}
+	}
+}
+
+func TestTrimTail(t *testing.T) {
+	for _, test := range []struct {
+		size   int
+		needed uint64
+		want   int
+	}{{1, 3, 7}, {1, math.MaxUint64, 2}, {TailBytesMax, 3, 2}} {
+		tr := newTruncator()
+		apply(tr, 10, make([]byte, test.size))
+		tr.log.Applied.Index = 8
+		if tr.log.TrimTail(func() uint64 { return test.needed }); len(tr.log.tail) != test.want {
+			t.Errorf("%+v: %d entries remain", test, len(tr.log.tail))
+		}
+	}
+}
