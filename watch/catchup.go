@@ -22,7 +22,7 @@ type catchUp struct {
 	within    *window // of which the stream could take only a part
 	elastic   elastic
 	goal      ids.Revision // the frontier when it first needed history; 0: it has needed none
-	gone      ids.Revision // a read has found that history below it is gone
+	lookBack  ids.Revision // history up to here is not read on behalf of others: it is compacted, or too dense
 	credited  bool         // it has added to the credit for wide windows
 }
 
@@ -159,6 +159,14 @@ func (c *catchUp) failed(win *window, err error) {
 		h.resume(append(h.endWindow(win, nil), c))
 		return
 	}
+	if errors.Is(err, errTooDense) {
+		again := append(h.endWindow(win, nil), c)
+		for _, o := range again {
+			o.lookBack = max(o.lookBack, win.needed-(win.needed-win.from)/2)
+		}
+		h.resume(again)
+		return
+	}
 	var compacted *CompactedError
 	gone, failures := errors.As(err, &compacted), c.failures+1
 	again := slices.DeleteFunc(append(h.endWindow(win, nil), c), func(o *catchUp) bool {
@@ -166,7 +174,7 @@ func (c *catchUp) failed(win *window, err error) {
 		if !gone {
 			return false
 		}
-		o.gone = max(o.gone, compacted.Floor)
+		o.lookBack = max(o.lookBack, compacted.Floor-1)
 		if pos := ids.Revision(o.w.pos.Load()); pos > win.from && pos+1 >= compacted.Floor {
 			return false // only the earlier part of the window is gone
 		}

@@ -22,12 +22,14 @@ const passHelpers = 32
 type plan struct {
 	series   seriesKey
 	from, to ids.Revision // to falls when the window is cut
+	needed   ids.Revision // see window
+	spare    int64        // falls with each event up to needed
 	ranges   []RangeRead
 }
 
 // planOf returns the plan of a new window, which a watcher is about to read.
 func (m *fanIn) planOf(win *window, w *watcher) *plan {
-	pl, span := &plan{series: win.series, from: win.from, to: win.to}, m.span
+	pl, span := &plan{series: win.series, from: win.from, to: win.to, needed: win.needed, spare: win.spare}, m.span
 	if !pl.series.wide() {
 		span = w.span()
 	}
@@ -75,6 +77,9 @@ type batchSource interface {
 
 // errTooWide ends the read of a wide window that exceeds its limit.
 var errTooWide = errors.New("watch: too much history for a wide window")
+
+// errTooDense ends a read that finds too many events before its reader's position. The next goes back half as far.
+var errTooDense = errors.New("watch: too much history before the watcher's position")
 
 // collector gathers the events of one window from its ranges, which are read concurrently.
 type collector struct {
@@ -217,7 +222,12 @@ func (k *collector) add(ev *Event) bool {
 		return k.err == nil
 	}
 	k.events, k.bytes = append(k.events, ev), k.bytes+pl.size(ev)
+	if ev.Rev <= pl.needed {
+		pl.spare -= pl.size(ev)
+	}
 	switch {
+	case pl.spare < 0:
+		k.err = errTooDense
 	case k.bytes <= k.cutAt || k.growLocked():
 	case pl.series.wide():
 		k.err = errTooWide

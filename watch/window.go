@@ -31,6 +31,8 @@ const (
 	// wideCredit is the size of wide reads that one watcher pays for. Reading that much costs about as much as
 	// a few calls to another node.
 	wideCredit = 32 << 10
+	// See spareFor.
+	spareMin, spareFactor = 256 << 10, 6
 )
 
 // history is the hub's cache of windows. Its mutex is taken last, and guards all windows and sharing states.
@@ -62,7 +64,10 @@ type window struct {
 	m        *fanIn
 	series   seriesKey
 	from, to ids.Revision
-	readers  atomic.Int32 // watchers that have got only a part of it; it is evicted last
+	// Its reader needs only the events above needed. The read is abandoned if the others exceed spare bytes.
+	needed  ids.Revision
+	spare   int64
+	readers atomic.Int32 // watchers that have got only a part of it; it is evicted last
 
 	listed  bool
 	waiters []*catchUp    // while it is being read
@@ -184,7 +189,10 @@ func (h *Hub) findWindow(c *catchUp, m *fanIn, frontier ids.Revision) (*window, 
 	if key.wide() || i < len(series) {
 		// Watchers come from different positions. Reading four times as far back keeps the number of
 		// passes logarithmic, even if each watcher is further behind than the last.
-		win.from = min(pos, max(pos-min(3*(frontier-pos), revisions/2), floor-1, c.gone-1, 1))
+		win.from = min(pos, max(pos-min(3*(frontier-pos), revisions/2), floor-1, c.lookBack, 1))
+	}
+	if !key.wide() {
+		win.needed, win.spare = pos, spareFor(series[i:])
 	}
 	if i > 0 {
 		win.from = max(win.from, series[i-1].to)
@@ -197,6 +205,17 @@ func (h *Hub) findWindow(c *catchUp, m *fanIn, frontier ids.Revision) (*window, 
 	}
 	s.windows[key] = slices.Insert(series, i, win)
 	return win, nil
+}
+
+// spareFor returns the size of the history that a watcher may read on behalf of others, given the windows that it will
+// need next. Otherwise it could read all of a bulk load that precedes the positions of all watchers.
+func spareFor(next []*window) (bytes int64) {
+	for _, win := range next {
+		if win.content != nil {
+			bytes += win.content.bytes
+		}
+	}
+	return spareMin + spareFactor*bytes
 }
 
 // worthWide reports whether a watcher should read a wide window: only other spans have needed history, and there is

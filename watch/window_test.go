@@ -142,6 +142,29 @@ func TestHerdSharesHistory(t *testing.T) {
 	}
 }
 
+// TestHerdSkipsEarlierBulkLoad: reading back on behalf of later watchers stops short of history that none needs.
+func TestHerdSkipsEarlierBulkLoad(t *testing.T) {
+	const loaded, watchers, ranges = 600, 130, 4
+	src := &countingSource{}
+	withSource(t, Config{}, src.over, func(s *service) {
+		for i := range loaded {
+			s.put(fmt.Sprintf("k%d/%03d", i%ranges, i), strings.Repeat("v", 32<<10))
+		}
+		for i := range 3 * watchers {
+			s.put("other", fmt.Sprint(i))
+		}
+		s.put("k0/last", "")
+		var watches []*logical
+		for i := range watchers {
+			watches = append(watches, prefixWatch("k", s.c.Current()-ids.Revision(1+3*i), 0))
+		}
+		s.resume(watches, 5*readTrip)
+		if reads, events := src.reads.Load(), src.events.Load(); reads > 25*ranges || events > loaded/4 {
+			s.t.Errorf("%d reads of %d events", reads, events)
+		}
+	}, "k1", "k2", "k3")
+}
+
 // TestFewWatchersReadOwnKeys: a few watchers of quiet keys do not read the history of their busy range.
 func TestFewWatchersReadOwnKeys(t *testing.T) {
 	src := &countingSource{}
