@@ -191,7 +191,9 @@ type RangeCall struct {
 	Trace []byte `protobuf:"bytes,12,opt,name=trace,proto3" json:"trace,omitempty"`
 	// RANGE only, instead of a range and a request: parts to count at read_revision. The response has the sum. An earlier
 	// release rejects the call, because its request has no key.
-	Counts        []*CountPart `protobuf:"bytes,13,rep,name=counts,proto3" json:"counts,omitempty"`
+	Counts []*CountPart `protobuf:"bytes,13,rep,name=counts,proto3" json:"counts,omitempty"`
+	// Of a forwarded transaction: how much longer its client waits. 0 means unknown.
+	TimeoutMs     uint64 `protobuf:"varint,14,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -315,6 +317,13 @@ func (x *RangeCall) GetCounts() []*CountPart {
 		return x.Counts
 	}
 	return nil
+}
+
+func (x *RangeCall) GetTimeoutMs() uint64 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
 }
 
 // CountPart is a span within one range. A replica that has applied index has all its events up to the call's revision.
@@ -1708,7 +1717,7 @@ var File_range_proto protoreflect.FileDescriptor
 
 const file_range_proto_rawDesc = "" +
 	"\n" +
-	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xdc\x06\n" +
+	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xfb\x06\n" +
 	"\tRangeCall\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -1726,7 +1735,9 @@ const file_range_proto_rawDesc = "" +
 	" \x01(\x04R\x04auth\x12\x14\n" +
 	"\x05bytes\x18\v \x01(\x04R\x05bytes\x12\x14\n" +
 	"\x05trace\x18\f \x01(\fR\x05trace\x12,\n" +
-	"\x06counts\x18\r \x03(\v2\x14.pontoonpb.CountPartR\x06counts\"\xd8\x03\n" +
+	"\x06counts\x18\r \x03(\v2\x14.pontoonpb.CountPartR\x06counts\x12\x1d\n" +
+	"\n" +
+	"timeout_ms\x18\x0e \x01(\x04R\ttimeoutMs\"\xd8\x03\n" +
 	"\x04Kind\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\a\n" +
 	"\x03PUT\x10\x01\x12\x10\n" +

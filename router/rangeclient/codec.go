@@ -25,6 +25,7 @@ const (
 	callAuth       protowire.Number = 10
 	callBytes      protowire.Number = 11
 	callTrace      protowire.Number = 12
+	callTimeout    protowire.Number = 14
 	replyResponse  protowire.Number = 1
 )
 
@@ -35,7 +36,8 @@ type callPart struct {
 	at        ids.Revision
 	span      ids.Span
 	skipCount bool
-	bytes     int    // see some
+	bytes     int    // see readLimit
+	timeoutMs uint64 // how much longer the client waits; 0: unknown
 	trace     []byte // nil: the request is not traced
 }
 
@@ -72,6 +74,9 @@ func encodeCall(
 	}
 	if part.auth != 0 {
 		uint(callAuth, part.auth)
+	}
+	if part.timeoutMs != 0 {
+		uint(callTimeout, part.timeoutMs)
 	}
 	b = protowire.AppendTag(b, callRequest, protowire.BytesType)
 	b = protowire.AppendVarint(b, uint64(size))
