@@ -297,8 +297,14 @@ func (c *cluster) finish() {
 	if out := c.must("cluster", "status"); !strings.Contains(out, "finish-upgrade") {
 		c.t.Errorf("the status does not say what the upgrade waits for:\n%s", out)
 	}
-	if out := c.must("version", "--cluster"); !strings.Contains(out, "not finalized") {
-		c.t.Errorf("the status does not say that the upgrade is not finished:\n%s", out)
+	// Nodes report every 2 s, so one that has just restarted may still be listed with its previous version.
+	out := c.must("version", "--cluster")
+	for end := time.Now().Add(10 * time.Second); !strings.Contains(out, "not finalized"); out = c.must("version", "--cluster") {
+		if time.Now().After(end) {
+			c.t.Errorf("the status does not say that the upgrade is not finished:\n%s", out)
+			break
+		}
+		time.Sleep(200 * time.Millisecond)
 	}
 	c.t.Log(c.must("cluster", "finish-upgrade", "--yes"))
 	if out := c.must("version", "--cluster"); strings.Contains(out, "upgrade") {
