@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 )
 
 // cluster is a running cluster of one store.
@@ -101,8 +102,9 @@ func (c *cluster) connect() error {
 }
 
 // dial returns a new client of the nodes in turn.
-func (c *cluster) dial(i int) *clientv3.Client {
-	return must(clientv3.New(clientv3.Config{Endpoints: []string{c.Nodes[i%len(c.Nodes)].Client}, Logger: zap.NewNop()}))
+func (c *cluster) dial(i int, options ...grpc.DialOption) *clientv3.Client {
+	endpoints := []string{c.Nodes[i%len(c.Nodes)].Client}
+	return must(clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop(), DialOptions: options}))
 }
 
 // printSpread shows how many ranges a run has written to, and how many of them the best-placed node lacks. It

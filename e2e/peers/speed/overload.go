@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -12,10 +13,14 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 )
 
 // In the overload mode, far more callers than the cluster can serve send one kind of request. Each gives up after
 // overloadTimeout and retries at once. When they stop, the mode measures how long the cluster stays slow.
+//
+// The clients share the CPU with the nodes, so they fall behind, and go on sending for a while what their callers have
+// given up on. Each such request has a fresh timeout. The goal therefore counts from the last request sent.
 const (
 	overloadTimeout = 250 * time.Millisecond
 	overloadConns   = 24
@@ -92,33 +97,39 @@ func overload(o *options) (figures []*figure, err error) {
 		if !o.selected(k.name) {
 			continue
 		}
-		recovery := &figure{Name: k.name + ": latency is normal after", Unit: "s", Less: true}
+		recovery := &figure{Name: k.name + ": normal latency, after the last request was sent", Unit: "s", Less: true}
+		total := &figure{Name: k.name + ": normal latency, after the callers stopped", Unit: "s", Less: true}
 		served := &figure{Name: k.name + ": served in time during the overload", Unit: "/s"}
 		for range o.rounds {
-			took, rate := o.overloadOn("pontoon", k)
-			baseTook, baseRate := o.overloadOn(o.baseline(), k)
-			recovery.add(took.Seconds(), baseTook.Seconds())
-			served.add(rate, baseRate)
-			if took > recoveryGoal {
-				recovery.Invalid = fmt.Sprintf("Pontoon took %.1f s, and the goal is %v", took.Seconds(), recoveryGoal)
+			got, base := o.overloadOn("pontoon", k), o.overloadOn(o.baseline(), k)
+			recovery.add(got.afterSent.Seconds(), base.afterSent.Seconds())
+			total.add(got.afterStop.Seconds(), base.afterStop.Seconds())
+			served.add(got.rate, base.rate)
+			if got.afterSent > recoveryGoal {
+				recovery.Invalid = fmt.Sprintf("Pontoon took %.1f s, and the goal is %v", got.afterSent.Seconds(), recoveryGoal)
 			}
 		}
-		figures = append(figures, recovery, served)
+		figures = append(figures, recovery, total, served)
 	}
 	return figures, nil
 }
 
-// overloadOn overloads a new cluster. It returns the time until latency is normal again, and the rate of the requests
-// that succeeded.
-func (o *options) overloadOn(store string, k overloadKind) (recovery time.Duration, rate float64) {
+type overloadResult struct {
+	afterStop, afterSent time.Duration // until latency is normal again
+	rate                 float64       // of the requests that succeeded
+}
+
+// overloadOn overloads a new cluster.
+func (o *options) overloadOn(store string, k overloadKind) overloadResult {
 	c := must(o.start(store, store, o.members(store), evenSplits(loadSpan, o.shardedRanges(), loadKey)))
 	defer c.Stop()
 	b := &bench{cluster: c, o: o, store: store, ctx: context.Background()}
 	b.fill(overloadKeys, func(i int) clientv3.Op { return clientv3.OpPut(spreadKey(i, overloadKeys), value(1<<10)) })
 	must(pb.NewLeaseClient(c.client(0).ActiveConnection()).LeaseGrant(b.ctx, &pb.LeaseGrantRequest{ID: overloadLease, TTL: 3600}))
 	conns := make([]*clientv3.Client, overloadConns)
+	var writes lastWrite
 	for i := range conns {
-		conns[i] = c.dial(i)
+		conns[i] = c.dial(i, grpc.WithContextDialer(writes.dial))
 		defer conns[i].Close() // not before the recovery: closing would end the requests that a node still has
 	}
 	var before []float64
@@ -129,10 +140,38 @@ func (o *options) overloadOn(store string, k overloadKind) (recovery time.Durati
 
 	length := o.duration(time.Minute)
 	served, sent := k.apply(conns, length)
-	recovery = b.awaitNormal(normal)
+	stopped := time.Now()
+	r := overloadResult{afterStop: b.awaitNormal(normal), rate: float64(served) / length.Seconds()}
+	r.afterSent = max(0, r.afterStop-max(0, writes.at().Sub(stopped)))
 	fmt.Fprintf(os.Stderr, "%s: %s: %d of %d requests were served in time; a probe took at most %v again after %.2f s\n",
-		store, k.name, served, sent, normal.Round(time.Millisecond), recovery.Seconds())
-	return recovery, float64(served) / length.Seconds()
+		store, k.name, served, sent, normal.Round(time.Millisecond), r.afterStop.Seconds())
+	return r
+}
+
+// lastWrite records when any of its connections last sent requests.
+type lastWrite struct{ nanos atomic.Int64 }
+
+func (l *lastWrite) at() time.Time { return time.Unix(0, l.nanos.Load()) }
+
+func (l *lastWrite) dial(ctx context.Context, address string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	if err != nil {
+		return nil, err
+	}
+	return recordedConn{conn, l}, nil
+}
+
+type recordedConn struct {
+	net.Conn
+	last *lastWrite
+}
+
+func (c recordedConn) Write(p []byte) (int, error) {
+	const controlBytesMax = 100 // pings and window updates
+	if len(p) > controlBytesMax {
+		c.last.nanos.Store(time.Now().UnixNano())
+	}
+	return c.Conn.Write(p)
 }
 
 // apply sends requests for some time, and returns when the last has succeeded or timed out.
