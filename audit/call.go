@@ -137,7 +137,7 @@ func onlyReads(req any) bool {
 		return r.Action == pb.DowngradeRequest_VALIDATE
 	case *pontoonpb.NodeLogRequest:
 		return r.Level == ""
-	case interface{ GetPreview() bool }: // pontoon's commands ask for what would change
+	case previewRequest: // pontoon's commands ask for what would change
 		return r.GetPreview()
 	}
 	return false
@@ -189,3 +189,13 @@ func outcomeOf(err error) (code codes.Code, outcome string) {
 func shortName(method string) string {
 	return method[strings.LastIndexByte(method, '.')+1:]
 }
+
+// previewRequest is an admin request that can be a dry run.
+type previewRequest interface{ GetPreview() bool }
+
+var (
+	_ previewRequest = (*pontoonpb.RangeSplitRequest)(nil)
+	_ previewRequest = (*pontoonpb.RangeMergeRequest)(nil)
+	_ previewRequest = (*pontoonpb.RangeTransferRequest)(nil)
+	_ previewRequest = (*pontoonpb.RangeMoveRequest)(nil)
+)

@@ -202,14 +202,32 @@ func revisionOf(resp any) int64 {
 	switch r := resp.(type) {
 	case *pb.PutResponse: // the one that comes most often
 		return r.GetHeader().GetRevision()
-	case interface{ GetHeader() *pb.ResponseHeader }:
+	case etcdResponse:
 		return r.GetHeader().GetRevision()
-	case interface {
-		GetHeader() *pontoonpb.EtcdHeader
-	}:
+	case recipeResponse:
 		return r.GetHeader().GetRevision()
-	case interface{ GetRevision() int64 }:
+	case revisionResponse:
 		return r.GetRevision()
 	}
 	return 0
 }
+
+// etcdResponse is a response of etcd's API.
+type etcdResponse interface{ GetHeader() *pb.ResponseHeader }
+
+var _ etcdResponse = (*pb.TxnResponse)(nil)
+
+// recipeResponse is a response of etcd's Lock or Election service.
+type recipeResponse interface{ GetHeader() *pontoonpb.EtcdHeader }
+
+var _ recipeResponse = (*pontoonpb.LockResponse)(nil)
+
+// revisionResponse is an admin response with a revision.
+type revisionResponse interface{ GetRevision() int64 }
+
+var (
+	_ revisionResponse = (*pontoonpb.RangeListResponse)(nil)
+	_ revisionResponse = (*pontoonpb.SnapshotSaveResponse)(nil)
+	_ revisionResponse = (*pontoonpb.OverviewResponse)(nil)
+	_ revisionResponse = (*pontoonpb.KeysResponse)(nil)
+)

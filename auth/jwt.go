@@ -2,6 +2,9 @@ package auth
 
 import (
 	"crypto"
+	"crypto/ecdsa"
+	"crypto/ed25519"
+	"crypto/rsa"
 	"errors"
 	"fmt"
 	"maps"
@@ -99,7 +102,6 @@ func (t *jwtTokens) setKeys(private, public []byte) (err error) {
 	if err != nil {
 		return fmt.Errorf("priv-key: %w", err)
 	}
-	type publicKey interface{ Equal(crypto.PublicKey) bool }
 	if k, ok := t.verifyKey.(publicKey); ok && !k.Equal(signer.Public()) {
 		return errors.New("priv-key and pub-key do not match")
 	}
@@ -166,3 +168,12 @@ func (t *jwtTokens) read(_ *Copy, token string, _ time.Time) (*grant, error) {
 	}
 	return g, nil
 }
+
+// publicKey is the key that verifies an asymmetric signature.
+type publicKey interface{ Equal(crypto.PublicKey) bool }
+
+var (
+	_ publicKey = (*rsa.PublicKey)(nil)
+	_ publicKey = (*ecdsa.PublicKey)(nil)
+	_ publicKey = ed25519.PublicKey(nil)
+)

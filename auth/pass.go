@@ -15,6 +15,8 @@ type Pass interface {
 	Renew(ctx context.Context, version uint64) error
 }
 
+var _ Pass = node{}
+
 // RefusedError says that a step of a request had no effect, because the request is not permitted any more.
 // Refusal is etcd's error.
 type RefusedError struct{ Refusal error }

@@ -68,14 +68,6 @@ type Records interface {
 	Owner(key []byte) ids.RangeID
 }
 
-// forwarder is an optional part of Records.
-type forwarder interface {
-	// Forward has the leader of the range that owns key coordinate a request. If done is false, the request has
-	// had no effect.
-	Forward(ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message) (
-		done bool, err error)
-}
-
 // Revoker deletes the keys of leases.
 type Revoker interface {
 	// Revoke deletes every key in the spans that is attached to the lease, all at one revision, and removes

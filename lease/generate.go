@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -54,15 +55,9 @@ func drawRun(ctx context.Context, records Records) (base int64) {
 	return base
 }
 
-// liveness is an optional part of Records.
-type liveness interface {
-	// Alive reports whether a node is reachable from this one. It does not block.
-	Alive(ids.NodeID) bool
-}
-
 // lacksQuorum reports whether most voters of a lease's range are known to be unreachable.
 func lacksQuorum(ctx context.Context, records Records, id int64) bool {
-	nodes, ok := records.(liveness)
+	nodes, ok := records.(optional.Liveness)
 	if !ok {
 		return false
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -75,7 +76,7 @@ func (s *Service) RevokeWithin(ctx context.Context, id int64, checked *Reach) (i
 	if checked != nil {
 		req.Incarnation, req.Checked, req.Spans = checked.incarnation, true, checked.spans
 	}
-	if to, ok := s.records.(forwarder); ok {
+	if to, ok := s.records.(optional.Forwarder); ok {
 		var reply pontoonpb.MarkLeaseReply
 		switch done, err := to.Forward(ctx, ids.LeaseKey(id), pontoonpb.RangeCall_MARK_LEASE, req, &reply); {
 		case done && reply.Changed:

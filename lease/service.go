@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -51,6 +52,11 @@ type Service struct {
 	lookups  lookups
 	asking   chan struct{} // a token for each question for a registration
 }
+
+var (
+	_ optional.LeasePolicy      = (*Service)(nil)
+	_ optional.LeaseTimerSender = (*Service)(nil)
+)
 
 // New checks the configuration and returns a Service. Start has to be called next.
 func New(cfg Config, records Records, revoker Revoker) (*Service, error) {

@@ -136,10 +136,6 @@ type StateMachine interface {
 	Idle() bool
 }
 
-// quarantiner is implemented by a StateMachine whose data may be found inconsistent with that of the other
-// replicas. While Quarantined returns true, the replica sends no snapshot. Any goroutine may call it.
-type quarantiner interface{ Quarantined() bool }
-
 // GroupConfig describes a replica to Host.Add.
 type GroupConfig struct {
 	State        storage.RangeState

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/raft/v3"
@@ -67,7 +68,7 @@ func (g *Group) snapshotJob(to ids.ReplicaID, wanted func(Status) bool) snapshot
 			return nil
 		},
 		Sound: func() error {
-			if q, ok := g.sm.(quarantiner); ok && q.Quarantined() {
+			if q, ok := g.sm.(optional.Quarantiner); ok && q.Quarantined() {
 				return errors.New("the replica is quarantined")
 			}
 			return nil

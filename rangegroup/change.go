@@ -63,7 +63,7 @@ func (r *Replica) acceptChange(g group, p *pipeline.Proposal) {
 		r.acceptRefuse(g, l, p, op)
 		return
 	}
-	asked := p.Op.(interface{ GetGeneration() uint64 }).GetGeneration()
+	asked := p.Op.(changeRequest).GetGeneration()
 	_, thaws := p.Op.(*pontoonpb.ThawRequest)
 	switch {
 	case asked < uint64(r.desc.Generation):
@@ -304,3 +304,14 @@ func (r *Replica) leadAnew(l *lead) error {
 	r.lead.pipeline, err = l.pipeline.Renew()
 	return err
 }
+
+// changeRequest is a request to change a range at a given generation.
+type changeRequest interface{ GetGeneration() uint64 }
+
+var (
+	_ changeRequest = (*pontoonpb.SplitRequest)(nil)
+	_ changeRequest = (*pontoonpb.ChangeReplicasRequest)(nil)
+	_ changeRequest = (*pontoonpb.FreezeRequest)(nil)
+	_ changeRequest = (*pontoonpb.AbsorbRequest)(nil)
+	_ changeRequest = (*pontoonpb.ThawRequest)(nil)
+)

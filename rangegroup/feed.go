@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -181,7 +182,7 @@ func (m machine) Appended(entries []*raftpb.Entry) {
 		}
 	}
 	for _, s := range f.mu.subs {
-		if sink, ok := (*s).(interface{ Appended(ids.Revision) }); ok && rev > 0 {
+		if sink, ok := (*s).(optional.AppendSink); ok && rev > 0 {
 			sink.Appended(rev)
 		}
 	}

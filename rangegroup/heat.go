@@ -73,10 +73,31 @@ func written(op proto.Message) (ids.Span, bool) {
 		if len(op.Locks) > 0 {
 			return wire.SpanFromProto(op.Locks[0].Span), true
 		}
-	case interface{ GetAnchor() []byte }:
+	case anchoredRequest:
 		return ids.Span{Start: op.GetAnchor(), End: ids.Next(op.GetAnchor())}, len(op.GetAnchor()) > 0
-	case interface{ GetSpan() *pontoonpb.KeySpan }:
+	case spanRequest:
 		return wire.SpanFromProto(op.GetSpan()), true
 	}
 	return ids.Span{}, false
 }
+
+// anchoredRequest is a request to the range of a transaction's anchor.
+type anchoredRequest interface{ GetAnchor() []byte }
+
+var (
+	_ anchoredRequest = (*pontoonpb.CommitRequest)(nil)
+	_ anchoredRequest = (*pontoonpb.FinishRequest)(nil)
+	_ anchoredRequest = (*pontoonpb.QueryRequest)(nil)
+	_ anchoredRequest = (*pontoonpb.ForgetRequest)(nil)
+)
+
+// spanRequest is a request for one span.
+type spanRequest interface{ GetSpan() *pontoonpb.KeySpan }
+
+var (
+	_ spanRequest = (*pontoonpb.ResolveRequest)(nil)
+	_ spanRequest = (*pontoonpb.RegisterSpanRequest)(nil)
+	_ spanRequest = (*pontoonpb.ListLeasesRequest)(nil)
+	_ spanRequest = (*pontoonpb.LeaseKeysRequest)(nil)
+	_ spanRequest = (*pontoonpb.RevokeHereRequest)(nil)
+)

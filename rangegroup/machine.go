@@ -1,6 +1,7 @@
 package rangegroup
 
 import (
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -34,7 +35,11 @@ var _ group = (*multiraft.Group)(nil)
 // methods.
 type machine struct{ r *Replica }
 
-var _ multiraft.StateMachine = machine{}
+var (
+	_ multiraft.StateMachine  = machine{}
+	_ optional.Quarantiner    = machine{}
+	_ optional.AppendObserver = machine{}
+)
 
 func (m machine) Process(g *multiraft.Group) bool {
 	m.r.process(g)

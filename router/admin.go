@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/guard"
@@ -30,7 +31,7 @@ type adminServer struct {
 
 func (rt *Router) newAdmin(deps Deps) *admin.Service {
 	spanBytes := rt.sizes.span
-	if store, ok := deps.Store.(interface{ MeasureSpan(ids.Span) int64 }); ok {
+	if store, ok := deps.Store.(optional.SpanMeasurer); ok {
 		spanBytes = store.MeasureSpan
 	}
 	return admin.New(admin.Deps{
@@ -68,15 +69,10 @@ func (c adminCluster) Members(ctx context.Context, linearizable bool) ([]admin.M
 }
 
 func (c adminCluster) Held(ctx context.Context) (ids.Revision, error) {
-	if h, ok := c.Cluster.(holder); ok {
+	if h, ok := c.Cluster.(optional.RevisionHolder); ok {
 		return h.Held(ctx)
 	}
 	return 0, nil
-}
-
-// holder is a Cluster that knows the least revision that is held for a backup or snapshot; 0: none is.
-type holder interface {
-	Held(ctx context.Context) (ids.Revision, error)
 }
 
 // HandleNode serves transport.MethodNode: the status of this node's replicas.

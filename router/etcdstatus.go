@@ -6,12 +6,10 @@ import (
 	"runtime"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/api/v3/version"
 )
-
-// sizeLimited is a Store that knows the size at which the node takes no more data.
-type sizeLimited interface{ SizeLimit() int64 }
 
 // registerStatus adds the metrics of this node's state under etcd's names.
 func (rt *Router) registerStatus(reg prometheus.Registerer) {
@@ -53,7 +51,7 @@ func (rt *Router) registerStatus(reg prometheus.Registerer) {
 				return float64(inUse)
 			}}
 	}
-	if store, ok := rt.store.(sizeLimited); ok {
+	if store, ok := rt.store.(optional.SizeLimiter); ok {
 		gauges["etcd_server_quota_backend_bytes"] = gauge{
 			"Size at which this node rejects new data, set by its quota or its disk.",
 			func() float64 { return float64(store.SizeLimit()) }}

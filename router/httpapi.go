@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/cmdline"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/router/internal/gateway"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -81,7 +82,7 @@ func (s *Server) reachesSequencer(ctx context.Context) error {
 	if rangeclient.IsContext(err) {
 		return fmt.Errorf("timed out waiting for the sequencer")
 	}
-	if c, ok := s.rt.cluster.(interface{ ReachesLeaders() error }); ok && err == nil {
+	if c, ok := s.rt.cluster.(optional.LeaderChecker); ok && err == nil {
 		return c.ReachesLeaders()
 	}
 	return err
@@ -99,7 +100,7 @@ func (s *Server) caughtUp(ctx context.Context) error {
 
 // notDrained takes a node that is about to be stopped out of load balancers. It still serves its clients.
 func (s *Server) notDrained(ctx context.Context) error {
-	if c, ok := s.rt.cluster.(interface{ InService(context.Context) error }); ok && s.isReady() {
+	if c, ok := s.rt.cluster.(optional.ServiceChecker); ok && s.isReady() {
 		return c.InService(ctx)
 	}
 	return nil

@@ -3,6 +3,7 @@ package router
 import (
 	"context"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -45,7 +46,7 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	if rt.store != nil {
 		resp.DbSize, resp.DbSizeInUse = rt.store.Size()
 	}
-	if store, ok := rt.store.(sizeLimited); ok {
+	if store, ok := rt.store.(optional.SizeLimiter); ok {
 		resp.DbSizeQuota = store.SizeLimit()
 	}
 	if raft.Leader == 0 {

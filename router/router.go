@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/lease"
@@ -105,7 +106,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	rt.quotas = quotas{table: deps.Quotas, hub: deps.Watch, guard: rt.guard}
 	rt.catchUp.begun = time.Now()
 	rt.sizes.least = 2 * int64(cfg.FirstReadBytes)
-	if store, ok := deps.Store.(interface{ SpanBytes(ids.Span) int64 }); ok {
+	if store, ok := deps.Store.(optional.SpanSizer); ok {
 		rt.sizes.span = store.SpanBytes
 	}
 	if rt.backup == nil {
@@ -162,9 +163,7 @@ func (rt *Router) Register(s grpc.ServiceRegistrar) {
 	pb.RegisterLeaseServer(s, rt.Lease())
 	pontoonpb.RegisterAdminServer(s, rt.Admin())
 	var recovery pontoonpb.RecoveryServer = pontoonpb.UnimplementedRecoveryServer{}
-	if p, ok := rt.placement.(interface {
-		Recovery() pontoonpb.RecoveryServer
-	}); ok {
+	if p, ok := rt.placement.(optional.Recoverer); ok {
 		recovery = p.Recovery()
 	}
 	pontoonpb.RegisterRecoveryServer(s, recovery)

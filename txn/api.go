@@ -90,23 +90,7 @@ type Net interface {
 	Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error)
 }
 
-// boundedReads is an optional extension of Net. Its methods are like Range, but stop after about most bytes and then
-// return a nil response. ReadSome is for small limits. Without them, a read's memory is charged only once it is
-// complete.
-type boundedReads interface {
-	ReadSome(ctx context.Context, r *pb.RangeRequest, most int) (*pb.RangeResponse, int, error)
-	ReadWithin(ctx context.Context, r *pb.RangeRequest, most int) (*pb.RangeResponse, int, error)
-}
-
-// leaders is an optional extension of Net. Its methods use only cached state.
-type leaders interface {
-	// Leader returns the range of a key and the node that probably leads it, or 0.
-	Leader(key []byte) (ids.Span, ids.NodeID)
-	// MayBeLeaderless reports whether the range of a key is suspected to have no leader.
-	MayBeLeaderless(key []byte) bool
-}
-
-// unknownLeaders is the fallback for a Net that does not implement leaders.
+// unknownLeaders is the fallback for a Net that does not implement optional.LeaderCache.
 type unknownLeaders struct{}
 
 func (unknownLeaders) Leader([]byte) (ids.Span, ids.NodeID) { return ids.Span{}, 0 }

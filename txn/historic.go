@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -60,7 +61,7 @@ func (h *historic) read(
 func (h *historic) fetch(
 	ctx context.Context, net Net, memory *eval.Allowance, req *pb.RangeRequest,
 ) (*pb.RangeResponse, error) {
-	bounded, ok := net.(boundedReads)
+	bounded, ok := net.(optional.BoundedReader)
 	if !ok || memory.Most() == 0 {
 		return net.Range(ctx, req)
 	}

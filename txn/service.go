@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -40,7 +41,7 @@ const (
 type Service struct {
 	cfg     Config
 	net     Net
-	leaders leaders
+	leaders optional.LeaderCache
 	pusher  Pusher
 	log     *zap.Logger
 	metrics *metrics
@@ -96,7 +97,7 @@ func New(cfg Config, net Net, pusher Pusher) (*Service, error) {
 		cfg: cfg, net: net, pusher: pusher, log: cfg.Logger.Named("txn"), work: tasks.New(0),
 		slots: make(chan struct{}, transactionsMax), attempts: map[ids.Attempt]*attempt{},
 	}
-	if s.leaders, _ = net.(leaders); s.leaders == nil {
+	if s.leaders, _ = net.(optional.LeaderCache); s.leaders == nil {
 		s.leaders = unknownLeaders{}
 	}
 	s.stop, s.halt = context.WithCancel(context.Background())

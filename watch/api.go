@@ -90,14 +90,7 @@ type Source interface {
 	Floor() ids.Revision
 }
 
-// reportSource is an optional part of Source. It is told what clients are about to see, so that the node's reads
-// can include it. Its methods do not block.
-type reportSource interface {
-	NoteAnswered(header ids.Revision)
-	NoteEvent(*Event)
-}
-
-// noReports stands in for a Source that is no reportSource.
+// noReports stands in for a Source that is no optional.ReportSource.
 type noReports struct{}
 
 func (noReports) NoteAnswered(ids.Revision) {}

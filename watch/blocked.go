@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
@@ -13,12 +14,6 @@ import (
 // blockedAfter is how long a frontier may be stuck before streams that require a leader fail. It is much longer
 // than an election, because the error ends all watches of the stream.
 const blockedAfter = 8 * time.Second
-
-// quorumSource is a Source that can tell when a range may have lost quorum. An idle fan-in sends no requests,
-// so it would not notice by itself.
-type quorumSource interface {
-	MayLackQuorum(d *ids.Descriptor) bool
-}
 
 // stall says since when a fan-in has been waiting at a frontier.
 type stall struct {
@@ -83,7 +78,7 @@ func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fan
 // stalled reports whether the fan-in is waiting for a range. If a range may have lost quorum, it makes the fan-in
 // ask, so that a later call can tell.
 func (m *fanIn) stalled() bool {
-	src, canTell := m.h.src.(quorumSource)
+	src, canTell := m.h.src.(optional.QuorumSource)
 	current := m.h.src.Current()
 	m.mu.Lock()
 	waits := !m.mu.born || len(m.mu.waiting.events) > 0 || m.at() < max(m.mu.spillTo, m.mu.resolveTo)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/invariants"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -63,16 +64,6 @@ func (pl *plan) size(ev *Event) int64 {
 		return n + formOverhead + previousOverhead
 	}
 	return n + formOverhead
-}
-
-// batchSource is a Source that can read many ranges of another node with one call.
-type batchSource interface {
-	// HistoryNode returns the node that should serve the history of a range, or 0 if it needs no call.
-	HistoryNode(d *ids.Descriptor) ids.NodeID
-	// VersionsAt is Versions for several ranges of a node. It returns the reads that the node did not serve, for
-	// which it has not called fn.
-	VersionsAt(ctx context.Context, node ids.NodeID, reads []RangeRead, from, to ids.Revision, previous bool,
-		fn func(*Event) bool) (left []RangeRead, err error)
 }
 
 // errTooWide ends the read of a wide window that exceeds its limit.
@@ -156,7 +147,7 @@ func (k *collector) collect(ctx context.Context) ([]*Event, error) {
 
 // readByNode reads the ranges of each other node together. It returns those that have to be read one by one.
 func (k *collector) readByNode(ctx context.Context) (single []RangeRead) {
-	src, ok := k.h.src.(batchSource)
+	src, ok := k.h.src.(optional.BatchSource[RangeRead, Event])
 	if !ok || len(k.pl.ranges) == 1 {
 		return k.pl.ranges
 	}

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -31,6 +32,12 @@ type feed struct {
 		opener    *input // stands in for inputs until the first one has joined
 	}
 }
+
+var (
+	_ optional.HintSink     = (*feed)(nil)
+	_ optional.NarrowSink   = (*feed)(nil)
+	_ optional.PreviousSink = (*feed)(nil)
+)
 
 // feedFor returns the running feed of an input's range, or begins one.
 func (h *Hub) feedFor(ctx context.Context, l *input) (*feed, error) {

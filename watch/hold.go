@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -43,16 +44,10 @@ func (st *stream) watches() bool {
 	return len(st.mu.watchers) > 0
 }
 
-// sessionClient is a Client whose identity outlives the token of its stream.
-type sessionClient interface {
-	// Context is that of the call. The guard identifies the client by it even if the token has expired.
-	Context() context.Context
-}
-
 // identified returns the context in which a stream with watchers is authorized. gRPC cannot renew the token of
 // an open stream, and etcd's grpc-proxy, which has no password, cannot open another.
 func (st *stream) identified() context.Context {
-	if c, ok := st.client.(sessionClient); ok {
+	if c, ok := st.client.(optional.SessionClient); ok {
 		return c.Context()
 	}
 	return st.out.Context()

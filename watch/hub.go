@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -24,7 +25,7 @@ type Hub struct {
 	// These are set at creation.
 	cfg      Config
 	src      Source
-	reports  reportSource
+	reports  optional.ReportSource[Event]
 	log      *zap.Logger
 	metrics  *hubMetrics
 	ctx      context.Context
@@ -102,7 +103,7 @@ func New(cfg Config, src Source) (*Hub, error) {
 		cfg.Guard = permitted{cfg.Permit}
 	}
 	h := &Hub{cfg: cfg, src: src, reports: noReports{}, log: cfg.Logger, watcherMemory: cfg.Memory}
-	if r, ok := src.(reportSource); ok {
+	if r, ok := src.(optional.ReportSource[Event]); ok {
 		h.reports = r
 	}
 	h.ctx, h.cancel = context.WithCancel(context.Background())

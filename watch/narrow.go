@@ -3,6 +3,7 @@ package watch
 import (
 	"cmp"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -26,14 +27,8 @@ func (k runKey) span() ids.Span {
 	return ids.Span{Start: []byte(cmp.Or(k.from, k.start)), End: []byte(cmp.Or(k.to, k.end))}
 }
 
-// remoteSource is a Source that gets the events of some ranges from other nodes. Their sinks get only the events in
-// WatchedSpan.
-type remoteSource interface {
-	Remote(d *ids.Descriptor) bool
-}
-
 func (h *Hub) remote(d *ids.Descriptor) bool {
-	src, ok := h.src.(remoteSource)
+	src, ok := h.src.(optional.RemoteSource)
 	return ok && src.Remote(d)
 }
 

@@ -3,6 +3,7 @@ package watch
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -26,12 +27,6 @@ const (
 	// nodeRetry is the pause after a node claim has failed, for example because the node runs an older release.
 	nodeRetry = time.Second
 )
-
-// nodeSource is a Source that has node claims.
-type nodeSource interface {
-	// ClaimNode gets a node's claim. It calls done once, from any goroutine.
-	ClaimNode(node ids.NodeID, req nodeclaim.Request, done func(*nodeclaim.Claim, error))
-}
 
 // leaderNode is what a fan-in knows of a node that leads some of its ranges. It is guarded by the fan-in's mu.
 type leaderNode struct {
@@ -89,7 +84,7 @@ func (m *fanIn) askNodesLocked(need, to ids.Revision) (out []nodeRequest) {
 }
 
 func (m *fanIn) askNode(r nodeRequest) {
-	m.h.src.(nodeSource).ClaimNode(r.node.id, r.Request, func(c *nodeclaim.Claim, err error) {
+	m.h.src.(optional.NodeClaimSource).ClaimNode(r.node.id, r.Request, func(c *nodeclaim.Claim, err error) {
 		if err == nil {
 			r.claim = c
 		}
@@ -102,7 +97,7 @@ func (m *fanIn) askNode(r nodeRequest) {
 
 // inviteLocked notes that a node has made a claim for an input, so that its node claims take over.
 func (m *fanIn) inviteLocked(l *input, id ids.NodeID) {
-	if _, ok := m.h.src.(nodeSource); !ok || id == 0 || len(m.mu.inputs) < nodeClaimsFrom {
+	if _, ok := m.h.src.(optional.NodeClaimSource); !ok || id == 0 || len(m.mu.inputs) < nodeClaimsFrom {
 		return
 	}
 	n := m.mu.nodes[id]

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
@@ -76,19 +77,13 @@ func (f *feed) PreviousSpan() (span ids.Span) {
 	return span
 }
 
-// previousSource is a Source that can supply previous versions in reads of history.
-type previousSource interface {
-	VersionsWithPrevious(ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
-		fn func(*Event) bool) error
-}
-
 // versionsFunc is Source.Versions.
 type versionsFunc = func(ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
 	fn func(*Event) bool) error
 
 // versions returns the Source's method for reading history, with or without previous versions.
 func (h *Hub) versions(previous bool) versionsFunc {
-	if src, ok := h.src.(previousSource); ok && previous {
+	if src, ok := h.src.(optional.PreviousSource[Event]); ok && previous {
 		return src.VersionsWithPrevious
 	}
 	return h.src.Versions

@@ -12,7 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// HistoryNode implements batchSource. A quick cluster has only local replicas.
+// HistoryNode implements optional.BatchSource. A quick cluster has only local replicas.
 func (c *fakeCluster) HistoryNode(d *ids.Descriptor) ids.NodeID {
 	if c.quick {
 		return 0
@@ -20,7 +20,7 @@ func (c *fakeCluster) HistoryNode(d *ids.Descriptor) ids.NodeID {
 	return ids.NodeID(d.ID % 3)
 }
 
-// VersionsAt implements batchSource. It leaves some reads to the caller.
+// VersionsAt implements optional.BatchSource. It leaves some reads to the caller.
 func (c *fakeCluster) VersionsAt(
 	ctx context.Context, _ ids.NodeID, reads []RangeRead, from, to ids.Revision, _ bool, fn func(*Event) bool,
 ) (left []RangeRead, err error) {

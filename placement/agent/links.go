@@ -3,6 +3,7 @@ package agent
 import (
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -23,14 +24,11 @@ func (a *Agent) measurements(m *pontoonpb.NodeReport) {
 	}
 }
 
-// avoider is an optional part of RangeClient.
-type avoider interface{ Avoid(nodes []ids.NodeID) }
-
 // takeVerdicts applies what the placement leader has concluded from the measurements of all nodes.
 func (a *Agent) takeVerdicts(reply *pontoonpb.PlacementReply) {
 	a.unreachable.Store(&reply.Unreachable)
 	a.features.Store(&reply.Features)
-	if client, ok := a.client.(avoider); ok {
+	if client, ok := a.client.(optional.Avoider); ok {
 		var evicted []ids.NodeID
 		for _, n := range reply.Evicted {
 			evicted = append(evicted, ids.NodeID(n))

@@ -31,6 +31,8 @@ type Paged struct {
 	counts map[countKey]int64
 }
 
+var _ Counter = (*Paged)(nil)
+
 type countKey struct {
 	start, end string
 	at         ids.Revision

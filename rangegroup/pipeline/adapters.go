@@ -3,6 +3,7 @@ package pipeline
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/participant"
@@ -81,29 +82,29 @@ func (s leaseService) Expired(r ids.RangeID, lease int64, incarnation uint64) {
 }
 
 func (s leaseService) NarrowLocks() bool {
-	policy, ok := s.d.Leases.(leasePolicy)
+	policy, ok := s.d.Leases.(optional.LeasePolicy)
 	return ok && policy.NarrowLocks()
 }
 
 func (s leaseService) CheckpointInterval() time.Duration {
-	if policy, ok := s.d.Leases.(leasePolicy); ok {
+	if policy, ok := s.d.Leases.(optional.LeasePolicy); ok {
 		return policy.CheckpointInterval()
 	}
 	return 0
 }
 
 func (s leaseService) MayCheckpoint() bool {
-	policy, ok := s.d.Leases.(leasePolicy)
+	policy, ok := s.d.Leases.(optional.LeasePolicy)
 	return ok && policy.MayCheckpoint()
 }
 
 func (s leaseService) HandsOver() bool {
-	_, ok := s.d.Leases.(timerSender)
+	_, ok := s.d.Leases.(optional.LeaseTimerSender)
 	return ok
 }
 
 func (s leaseService) HandOver(requests []*pontoonpb.LeaseTimersRequest) {
-	if sender, ok := s.d.Leases.(timerSender); ok {
+	if sender, ok := s.d.Leases.(optional.LeaseTimerSender); ok {
 		sender.HandOver(requests)
 	}
 }

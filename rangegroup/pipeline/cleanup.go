@@ -1,6 +1,10 @@
 package pipeline
 
-import "time"
+import (
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
 
 // lingerMax limits the delay that a coordinator can request. It is well below the 2 s after which a lock is reported
 // as expired, so that this does not happen while its Resolve waits.
@@ -35,9 +39,17 @@ func (pl *Pipeline) delaysCleanup() bool {
 
 // linger returns how long a cleanup step may wait according to its coordinator, which sets that under load.
 func (p *Proposal) linger() time.Duration {
-	op, ok := p.Op.(interface{ GetLingerMs() uint32 })
+	op, ok := p.Op.(cleanupRequest)
 	if !ok {
 		return 0
 	}
 	return min(time.Duration(op.GetLingerMs())*time.Millisecond, lingerMax)
 }
+
+// cleanupRequest is a transaction step that may be delayed.
+type cleanupRequest interface{ GetLingerMs() uint32 }
+
+var (
+	_ cleanupRequest = (*pontoonpb.ResolveRequest)(nil)
+	_ cleanupRequest = (*pontoonpb.ForgetRequest)(nil)
+)

@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 )
@@ -9,18 +10,10 @@ import (
 // such an entry off every disk until it is proven, so its commit implies the proof. Nothing else in the pipeline
 // changes: an appended entry could always be lost with its leader.
 
-// earlyOwner is an Owner that can replicate an entry during its proof.
-type earlyOwner interface {
-	// CanVouch reports whether a follower's vouch alone would complete a proof.
-	CanVouch(*vouch.Proof) bool
-	// ProposeEarly is Owner.Propose for an unproven entry. If the proof fails, the term ends.
-	ProposeEarly(data []byte, proof *vouch.Proof) (index uint64, err error)
-}
-
 // mayProposeEarly reports whether a batch's entry should be proposed before its pending proof. A failed proof
 // then costs an election, so a fast network, on which there is little to gain, does without.
 func (pl *Pipeline) mayProposeEarly(a *Answer) bool {
-	o, ok := pl.owner.(earlyOwner)
+	o, ok := pl.owner.(optional.EarlyProposer)
 	if !ok || !a.EarlyEntries || pl.deps.Pace.Interval() == 0 {
 		return false
 	}
@@ -40,7 +33,7 @@ func (pl *Pipeline) propose(data []byte, proof *vouch.Proof) (index uint64, err 
 	case vouch.Proven:
 		return pl.owner.Propose(data)
 	case vouch.Pending:
-		return pl.owner.(earlyOwner).ProposeEarly(data, proof) // mayProposeEarly has checked the type
+		return pl.owner.(optional.EarlyProposer).ProposeEarly(data, proof) // mayProposeEarly has checked the type
 	}
 	return 0, exchange.ErrSessionLost
 }

@@ -134,19 +134,3 @@ type Leases interface {
 	// repeated until the record is gone. r is the range that holds the record.
 	Expired(r ids.RangeID, lease int64, incarnation uint64)
 }
-
-// leasePolicy is an optional part of Leases.
-type leasePolicy interface {
-	// NarrowLocks reports whether other keys of a span may be written while a lease's keys there are deleted.
-	NarrowLocks() bool
-	// CheckpointInterval returns the time between checkpoints of a lease, or 0 for none. It does not change.
-	CheckpointInterval() time.Duration
-	// MayCheckpoint reports whether every node removes a checkpoint when it renews the lease.
-	MayCheckpoint() bool
-}
-
-// timerSender is an optional part of Leases.
-type timerSender interface {
-	// HandOver sends each request to the range of its first lease. It does not block.
-	HandOver(requests []*pontoonpb.LeaseTimersRequest)
-}

@@ -8,23 +8,21 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup"
 	"go.uber.org/zap"
 )
 
 // A cache miss is resolved from the local replicas, or else by asking the directory for the missing keys. One
 // lookup is in flight at a time. The misses that occur meanwhile share the next one.
 
-// spanDirectory is a Directory that finds ranges by key. Any other Directory is read whole.
-type spanDirectory interface {
-	// Lookup returns at least the ranges that overlap one of the spans or end at its start.
-	Lookup(ctx context.Context, spans []ids.Span) ([]*ids.Descriptor, error)
-}
-
 // spanRanges is a Ranges that finds local replicas by key.
 type spanRanges interface {
 	DescriptorsAround(span ids.Span) []*ids.Descriptor
 }
+
+var _ spanRanges = (*rangegroup.Host)(nil)
 
 const (
 	// lookupSpansMax limits the spans of a batch. Misses that do not fit wait for it anyway, and then retry.
@@ -145,7 +143,7 @@ func (c *Client) lookUp(ctx context.Context, l *lookup) error {
 
 // askDirectory caches what the directory has for the spans.
 func (c *Client) askDirectory(ctx context.Context, spans []ids.Span) error {
-	dir, ok := c.dir.(spanDirectory)
+	dir, ok := c.dir.(optional.SpanDirectory)
 	if !ok {
 		ds, err := c.dir.Descriptors(ctx)
 		c.cache.learn(ds)

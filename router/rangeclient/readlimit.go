@@ -11,8 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Package txn finds ReadSome and ReadWithin by a type assertion, so their signatures must match its boundedReads.
-
 // ReadSome is Read with a memory limit of about most bytes. If the result is larger, it stops early and returns a nil
 // response, and each is the average size of the key-value pairs that it read.
 func (c *Client) ReadSome(

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
@@ -96,7 +97,7 @@ func (c *Client) cutOff(span ids.Span) bool {
 	if slices.ContainsFunc(routes, func(r *Route) bool { return c.MayLackQuorum(r.desc) }) {
 		return true
 	}
-	s, ok := c.sequencer.(interface{ Silent() time.Duration })
+	s, ok := c.sequencer.(optional.MonitoredSequencer)
 	return ok && s.Silent() > sequencerLostAfter*c.cfg.ElectionTimeout
 }
 

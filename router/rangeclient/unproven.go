@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -14,16 +15,15 @@ import (
 // not what is newest. The reader's node proves it, and collects the vouches while its call is in flight. So a
 // read at a follower takes one round trip if the leader is on the sequencer's node.
 
-// provingSequencer is an optional part of Sequencer. Without it, leaders prove all claims.
-type provingSequencer interface{ Prover() *vouch.Prover }
-
 // unprovenRanges is an optional part of Ranges.
 type unprovenRanges interface {
 	ConfirmUnproven(r ids.RangeID, gen ids.Generation, done func(rangegroup.Claim, error))
 }
 
+var _ unprovenRanges = (*rangegroup.Host)(nil)
+
 func (c *Client) prover() *vouch.Prover {
-	if s, ok := c.sequencer.(provingSequencer); ok {
+	if s, ok := c.sequencer.(optional.ProvingSequencer); ok {
 		return s.Prover()
 	}
 	return nil

@@ -151,7 +151,7 @@ func (c *Client) noteWritten(m *Mutation, resp proto.Message) {
 
 // revisionOf returns the revision in the header of a response, or 0.
 func revisionOf(resp proto.Message) ids.Revision {
-	if r, ok := resp.(interface{ GetHeader() *pb.ResponseHeader }); ok {
+	if r, ok := resp.(etcdResponse); ok {
 		return ids.Revision(r.GetHeader().GetRevision())
 	}
 	return 0
@@ -220,3 +220,12 @@ func (c *Client) overSeveral(ctx context.Context, m *Mutation, t *timing) (proto
 	}
 	return resp, nil
 }
+
+// etcdResponse is a response of etcd's API.
+type etcdResponse interface{ GetHeader() *pb.ResponseHeader }
+
+var (
+	_ etcdResponse = (*pb.PutResponse)(nil)
+	_ etcdResponse = (*pb.DeleteRangeResponse)(nil)
+	_ etcdResponse = (*pb.TxnResponse)(nil)
+)

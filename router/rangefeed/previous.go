@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -17,14 +18,8 @@ import (
 // best effort: the receiver fetches what was not supplied. Live events of local replicas never carry them, because the
 // hub can read them just as cheaply when it needs them.
 
-// previousSink is a watch.Sink that has watchers with prev_kv.
-type previousSink interface {
-	// PreviousSpan covers the keys whose previous versions are currently wanted. It may be empty.
-	PreviousSpan() ids.Span
-}
-
 func previousSpan(sink watch.Sink) ids.Span {
-	if sink, ok := sink.(previousSink); ok {
+	if sink, ok := sink.(optional.PreviousSink); ok {
 		return sink.PreviousSpan()
 	}
 	return ids.Span{}

@@ -14,6 +14,8 @@ type localClaims interface {
 	LocalClaim(ids.RangeID) (rangegroup.Claim, bool)
 }
 
+var _ localClaims = (*rangegroup.Host)(nil)
+
 // withoutLeader returns the answer for a range whose leader made no claim. If the range has lost quorum, that is
 // the last claim that the local replica knows. So new watchers get the history up to there, as they do from an
 // etcd member without a leader.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
@@ -48,6 +49,8 @@ func (s sender) Alive(n ids.NodeID) bool { return s.t.Alive(n) }
 // directory adapts the placement client to the range directory that rangeclient and the router use.
 type directory struct{ c *placement.Client }
 
+var _ optional.IndexedDirectory = directory{}
+
 func (d directory) Descriptors(ctx context.Context) ([]*ids.Descriptor, error) {
 	return d.c.Directory(ctx)
 }
@@ -63,7 +66,12 @@ func (d directory) Range(ctx context.Context, id ids.RangeID) (*ids.Descriptor, 
 // clusterView is the router's view of the cluster as a whole.
 type clusterView struct{ n *Node }
 
-var _ router.Cluster = clusterView{}
+var (
+	_ router.Cluster          = clusterView{}
+	_ optional.LeaderChecker  = clusterView{}
+	_ optional.ServiceChecker = clusterView{}
+	_ optional.RevisionHolder = clusterView{}
+)
 
 func (c clusterView) Members(ctx context.Context, linearizable bool) ([]router.Member, error) {
 	if linearizable {
@@ -151,7 +159,12 @@ func (c clusterView) Alarms() []*pb.AlarmMember { return c.n.agent.Alarms() }
 // store gives the Admin and Maintenance services access to the engine.
 type store struct{ n *Node }
 
-var _ router.Store = store{}
+var (
+	_ router.Store          = store{}
+	_ optional.SizeLimiter  = store{}
+	_ optional.SpanSizer    = store{}
+	_ optional.SpanMeasurer = store{}
+)
 
 func (s store) Size() (total, inUse int64) { return s.n.data.Size() }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -20,7 +21,13 @@ import (
 // placementAdmin connects the Admin service to placement.
 type placementAdmin struct{ n *Node }
 
-var _ router.PlacementAdmin = placementAdmin{}
+var (
+	_ router.PlacementAdmin      = placementAdmin{}
+	_ optional.LeaseSplitChecker = placementAdmin{}
+	_ optional.Labeler           = placementAdmin{}
+	_ optional.RemovalChecker    = placementAdmin{}
+	_ optional.Recoverer         = placementAdmin{}
+)
 
 func (s placementAdmin) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
 	return s.n.client.Plan(ctx, q)

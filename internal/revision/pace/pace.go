@@ -52,10 +52,13 @@ type Meter struct {
 	}
 }
 
-// Of returns the meter of a dependency that has a method Pace, and nil otherwise. The node's transport owns the
-// meter, and the clients built on it pass it on.
+// Source is a dependency that has a meter. The node's transport owns the meter, and the clients built on it pass
+// it on.
+type Source interface{ Pace() *Meter }
+
+// Of returns the meter of a dependency that is a Source, and nil otherwise.
 func Of(dependency any) *Meter {
-	if d, ok := dependency.(interface{ Pace() *Meter }); ok {
+	if d, ok := dependency.(Source); ok {
 		return d.Pace()
 	}
 	return nil

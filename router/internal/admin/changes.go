@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -45,7 +46,7 @@ func (s *Service) RangeSplit(
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
-	if c, ok := p.(leaseSplitChecker); ok && r.Lease != 0 {
+	if c, ok := p.(optional.LeaseSplitChecker); ok && r.Lease != 0 {
 		if err := c.CheckLeaseSplit(ctx); err != nil {
 			return nil, err
 		}
@@ -78,11 +79,6 @@ func namedKey(key []byte, lease int64) ([]byte, error) {
 		return nil, rpctypes.ErrGRPCEmptyKey
 	}
 	return ids.UserKey(key), nil
-}
-
-// leaseSplitChecker is a PlacementAdmin that can tell whether all nodes support several lease ranges.
-type leaseSplitChecker interface {
-	CheckLeaseSplit(ctx context.Context) error
 }
 
 // split holds the state of one RangeSplit across its attempts.
@@ -290,7 +286,7 @@ func (s *Service) NodeState(ctx context.Context, r *pontoonpb.SetNodeState) (*po
 			return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: others is only for previews; send one request per node")
 		}
 		if len(r.Labels) > 0 {
-			l, ok := p.(labeler)
+			l, ok := p.(optional.Labeler)
 			if !ok {
 				return nil, status.Error(codes.Unimplemented, "pontoon: labels cannot be changed online")
 			}
@@ -308,23 +304,13 @@ func (s *Service) NodeState(ctx context.Context, r *pontoonpb.SetNodeState) (*po
 				}
 			}
 		}
-		if c, ok := p.(removalChecker); ok && r.State == pontoonpb.NodeState_NODE_GONE && !r.Force {
+		if c, ok := p.(optional.RemovalChecker); ok && r.State == pontoonpb.NodeState_NODE_GONE && !r.Force {
 			if err := c.CheckRemoval(ctx, node); err != nil {
 				return nil, err
 			}
 		}
 		return &pontoonpb.Recorded{}, p.SetNodeState(ctx, node, r.State)
 	})
-}
-
-// labeler is a PlacementAdmin that can change the labels of a node.
-type labeler interface {
-	SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error
-}
-
-// removalChecker is a PlacementAdmin that can tell whether ranges need a node to regain their quorum.
-type removalChecker interface {
-	CheckRemoval(ctx context.Context, node ids.NodeID) error
 }
 
 // failedWithin is an upper bound on how long a node that has just failed may still appear connected.

@@ -5,18 +5,13 @@ import (
 	"context"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// indexedDirectory is a rangeclient.Directory that supports lookups by key and by ID; see placement.Client.
-type indexedDirectory interface {
-	Lookup(ctx context.Context, spans []ids.Span) ([]*ids.Descriptor, error)
-	Range(ctx context.Context, id ids.RangeID) (*ids.Descriptor, error)
-}
-
 // lookUp returns at least the ranges that overlap the spans, sorted by ID.
 func (s *Service) lookUp(ctx context.Context, spans ...ids.Span) ([]*ids.Descriptor, error) {
-	dir, ok := s.deps.Directory.(indexedDirectory)
+	dir, ok := s.deps.Directory.(optional.IndexedDirectory)
 	if !ok {
 		return s.deps.Directory.Descriptors(ctx)
 	}
@@ -29,7 +24,7 @@ func (s *Service) lookUp(ctx context.Context, spans ...ids.Span) ([]*ids.Descrip
 
 // lookUpID returns at least the range with an ID, if the directory has it, and its neighbours.
 func (s *Service) lookUpID(ctx context.Context, id ids.RangeID) ([]*ids.Descriptor, error) {
-	dir, ok := s.deps.Directory.(indexedDirectory)
+	dir, ok := s.deps.Directory.(optional.IndexedDirectory)
 	if !ok {
 		return s.deps.Directory.Descriptors(ctx)
 	}

@@ -95,7 +95,7 @@ func (m *Mux) Serve(ctx context.Context, pause func(error)) error {
 	defer close(m.done)
 	for {
 		c, err := m.root.Accept()
-		if t, ok := err.(interface{ Temporary() bool }); ok && t.Temporary() {
+		if t, ok := err.(temporary); ok && t.Temporary() {
 			pause(err)
 			continue
 		}
@@ -148,3 +148,8 @@ func (r *route) Accept() (net.Conn, error) {
 		return nil, net.ErrClosed
 	}
 }
+
+// temporary is an error of Accept after which others may succeed.
+type temporary interface{ Temporary() bool }
+
+var _ temporary = (*net.OpError)(nil)

@@ -23,8 +23,11 @@ type Answer interface {
 	Print(w io.Writer, wide bool) error
 }
 
-// warner is an answer that may be incomplete. The warnings say why.
-type warner interface{ Warnings() []string }
+// Warner is an Answer that may be incomplete. The warnings say why.
+type Warner interface {
+	Answer
+	Warnings() []string
+}
 
 // ViewOptions say how an answer is shown.
 type ViewOptions struct {
@@ -129,7 +132,7 @@ func (o *ViewOptions) Write(out, errs io.Writer, found Answer) error {
 		_, err = term.Raw(out).Write(text) // YAML escapes control characters itself, and ours would change values
 		return err
 	}
-	if w, ok := found.(warner); ok {
+	if w, ok := found.(Warner); ok {
 		for _, text := range w.Warnings() {
 			fmt.Fprintf(errs, "warning: %s\n", text)
 		}

@@ -128,7 +128,7 @@ func (u *users) change(method string, request proto.Message, older bool) error {
 		Caller: &pontoonpb.AuthCaller{Internal: true}, Method: method, Request: data, TokenKey: auth.NewTokenKey(),
 	})
 	// etcd 3.4 logs passwords in the clear, and each member salts them for itself.
-	plain, ok := request.(interface{ GetPassword() string })
+	plain, ok := request.(passwordRequest)
 	if ok && plain.GetPassword() != "" && status.Code(result.Err) == codes.InvalidArgument {
 		return ambiguous("it has a password that is not hashed")
 	}
@@ -240,3 +240,11 @@ func (s *store) leaseNeeds(id int64) (n []auth.Need) {
 	}
 	return n
 }
+
+// passwordRequest is a request that may have a plaintext password.
+type passwordRequest interface{ GetPassword() string }
+
+var (
+	_ passwordRequest = (*pb.AuthUserAddRequest)(nil)
+	_ passwordRequest = (*pb.AuthUserChangePasswordRequest)(nil)
+)

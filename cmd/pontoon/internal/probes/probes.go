@@ -35,6 +35,11 @@ type Listener interface {
 	SetDeadline(time.Time) error
 }
 
+var (
+	_ Listener = (*net.TCPListener)(nil)
+	_ Listener = (*net.UnixListener)(nil)
+)
+
 // Port is a listener, and what it accepts.
 type Port struct {
 	Listener

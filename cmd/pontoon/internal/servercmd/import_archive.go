@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
@@ -90,6 +91,8 @@ type pastSource struct {
 	restored []string // settings that the new cluster gets
 	omitted  []string // what it does not get
 }
+
+var _ restore.Indexed = (*pastSource)(nil)
 
 func (s *pastSource) omit(format string, args ...any) {
 	s.omitted = append(s.omitted, fmt.Sprintf(format, args...))

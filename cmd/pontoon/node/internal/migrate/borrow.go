@@ -23,6 +23,11 @@ type deadliner interface {
 	SetDeadline(time.Time) error
 }
 
+var (
+	_ deadliner = (*net.TCPListener)(nil)
+	_ deadliner = (*net.UnixListener)(nil)
+)
+
 type borrowed struct {
 	deadliner
 	closed    atomic.Bool

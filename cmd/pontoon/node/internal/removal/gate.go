@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/mesh"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -58,7 +59,7 @@ func (g *Gate) HandleRaft(h transport.RaftHandler) {
 // disconnect ends a peer's connections if the transport can. A peer of an earlier release would otherwise consider
 // this node alive, and elect no new leaders for its ranges.
 func (g *Gate) disconnect(peer ids.NodeID) {
-	if t, ok := g.Direct.(interface{ Disconnect(ids.NodeID) }); ok {
+	if t, ok := g.Direct.(optional.Disconnecter); ok {
 		t.Disconnect(peer)
 	}
 }

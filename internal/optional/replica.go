@@ -1,0 +1,49 @@
+package optional
+
+import (
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// Quarantiner is a multiraft.StateMachine whose data may be found inconsistent with that of the other replicas.
+type Quarantiner interface {
+	// Quarantined reports whether the replica must not send snapshots. Any goroutine may call it.
+	Quarantined() bool
+}
+
+// AppendObserver is a multiraft.StateMachine that is notified of new log entries.
+type AppendObserver interface {
+	// Appended is a hint: the entries are neither durable nor committed.
+	Appended([]*raftpb.Entry)
+}
+
+// EarlyProposer is a pipeline.Owner that can replicate an entry while its proof is in flight.
+type EarlyProposer interface {
+	// CanVouch reports whether a follower's vouch alone would complete a proof.
+	CanVouch(*vouch.Proof) bool
+	// ProposeEarly is Owner.Propose for an unproven entry. If the proof fails, the term ends.
+	ProposeEarly(data []byte, proof *vouch.Proof) (index uint64, err error)
+}
+
+// LeasePolicy is a pipeline.Leases that knows which lease features the cluster has enabled.
+type LeasePolicy interface {
+	// NarrowLocks reports whether other keys of a span may be written while a lease's keys there are deleted.
+	NarrowLocks() bool
+	// CheckpointInterval returns the time between checkpoints of a lease, or 0 for none. It does not change.
+	CheckpointInterval() time.Duration
+	// MayCheckpoint reports whether every node removes a checkpoint when it renews the lease.
+	MayCheckpoint() bool
+}
+
+// LeaseTimerSender is a pipeline.Leases that passes the remaining TTLs of leases to their next leader.
+type LeaseTimerSender interface {
+	// HandOver sends each request to the range of its first lease. It does not block.
+	HandOver(requests []*pontoonpb.LeaseTimersRequest)
+}
+
+// Disconnecter is a transport that can close its connections to a peer.
+type Disconnecter interface{ Disconnect(ids.NodeID) }

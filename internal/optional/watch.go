@@ -1,0 +1,77 @@
+package optional
+
+import (
+	"context"
+
+	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// AppendSink is a rangegroup.FeedSink or watch.Sink that takes a hint when its replica has appended an entry with a
+// revision. Hints make claims arrive sooner.
+type AppendSink interface{ Appended(ids.Revision) }
+
+// HintSink is a watch.Sink that also takes a hint when the range's leader has changed.
+type HintSink interface {
+	AppendSink
+	LeaderChanged()
+}
+
+// NarrowSink is a watch.Sink that may need only some keys of its range.
+type NarrowSink interface {
+	// WatchedSpan covers the keys whose events it needs. It does not change. Empty means all keys.
+	WatchedSpan() ids.Span
+}
+
+// PreviousSink is a watch.Sink that has watchers with prev_kv.
+type PreviousSink interface {
+	// PreviousSpan covers the keys whose previous versions are currently wanted. It may be empty.
+	PreviousSpan() ids.Span
+}
+
+// ReportSource is a watch.Source that is notified of what clients are about to see, so that the node's reads can
+// include it. Its methods do not block.
+type ReportSource[Event any] interface {
+	NoteAnswered(header ids.Revision)
+	NoteEvent(*Event)
+}
+
+// QuorumSource is a watch.Source that can tell when a range may have lost quorum. An idle fan-in sends no
+// requests, so it would not notice by itself.
+type QuorumSource interface {
+	MayLackQuorum(d *ids.Descriptor) bool
+}
+
+// BatchSource is a watch.Source that can read many ranges of another node with one call.
+type BatchSource[RangeRead, Event any] interface {
+	// HistoryNode returns the node that should serve the history of a range, or 0 if it needs no call.
+	HistoryNode(d *ids.Descriptor) ids.NodeID
+	// VersionsAt is Versions for several ranges of a node. It returns the reads that the node did not serve, for
+	// which it has not called fn.
+	VersionsAt(ctx context.Context, node ids.NodeID, reads []RangeRead, from, to ids.Revision, previous bool,
+		fn func(*Event) bool) (left []RangeRead, err error)
+}
+
+// RemoteSource is a watch.Source that gets the events of some ranges from other nodes. Their sinks get only the
+// events in WatchedSpan.
+type RemoteSource interface {
+	Remote(d *ids.Descriptor) bool
+}
+
+// NodeClaimSource is a watch.Source that can get one claim for all ranges that a node leads.
+type NodeClaimSource interface {
+	// ClaimNode calls done once, from any goroutine.
+	ClaimNode(node ids.NodeID, req nodeclaim.Request, done func(*nodeclaim.Claim, error))
+}
+
+// PreviousSource is a watch.Source that can supply previous versions in reads of history.
+type PreviousSource[Event any] interface {
+	VersionsWithPrevious(ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
+		fn func(*Event) bool) error
+}
+
+// SessionClient is a watch.Client whose identity outlives the token of its stream.
+type SessionClient interface {
+	// Context is that of the call. The guard identifies the client by it even if the token has expired.
+	Context() context.Context
+}
