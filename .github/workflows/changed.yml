@@ -1,0 +1,33 @@
+name: Changed
+
+on:
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    outputs:
+      stages: ${{ steps.list.outputs.stages }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - id: list
+        shell: bash
+        run: |
+          stages=$(.ci/changed "origin/$GITHUB_BASE_REF" | jq --raw-input --null-input --compact-output '[inputs]')
+          echo "stages=$stages" >> "$GITHUB_OUTPUT"
+  extended:
+    needs: list
+    if: needs.list.outputs.stages != '[]'
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: ${{ fromJSON(needs.list.outputs.stages) }}
+    uses: ./.github/workflows/stage.yml
+    with:
+      stage: ${{ matrix.stage }}
