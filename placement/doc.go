@@ -22,7 +22,7 @@
 // # Where to start reading
 //
 //	client.go        Client.Join; internal/session finds the sequencer and sends the exchanges
-//	exchange.go      Service.exchange: how the sequencer answers, and how it proves that it leads
+//	exchange.go      exchangeServer: how the sequencer responds, and how it proves that it leads
 //	service.go       the replica; statemachine.go applies its log; calls.go serves calls to the catalog
 //	balance.go       plans and their steps; reports.go has the reports of the nodes; explain.go shows plans
 //

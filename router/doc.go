@@ -8,6 +8,8 @@
 //
 // # A put
 //
+// This is the slow path, which can serve any request. Most puts take the fast path below instead.
+//
 //	client ─► interceptor ─► guard ─► kvServer.Put ─► eval.CheckPut ─► admit ─► Client.Write ─► leader
 //	  ▲                                                                                             │
 //	  └────────────────────────── fill: the header ◄────────────── revision ◄───────────────────────┘
@@ -64,6 +66,7 @@
 //	router.go        Router, its parts, and the headers of responses; api.go has what it needs of the node
 //	kv.go            the KV service; package eval validates its requests
 //	fastpath.go      the fast path, with fastpath_read.go and fastpath_write.go
+//	admission.go     reserves memory for a request; quotas.go applies quotas and rate limits
 //	space.go         rejects requests that would fill a disk
 //	leaseserve.go    the Lease service; cluster.go, maintenance.go and auth.go have the others
 //	snapshot.go      snapshots and hashes of the whole cluster
