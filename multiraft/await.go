@@ -2,9 +2,7 @@ package multiraft
 
 import (
 	"github.com/pontoon-kv/pontoon/storage"
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
-	"go.etcd.io/raft/v3/tracker"
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
@@ -71,7 +69,7 @@ func (a *awaited) completed(c *completion) (turn bool) {
 // turn.
 func (g *Group) awaits(appended bool) (a awaited) {
 	s := &g.status
-	if !g.sleep.awake || g.again || g.installing || g.transferring || len(g.reads) > 0 || len(g.sending) > 0 ||
+	if !g.sleep.awake || g.again || g.installing || g.raft.Transferring || g.raft.Reading() || g.raft.SendsSnapshot() ||
 		s.Commit != g.log.Applied.Index { // a committed entry is not durable here yet
 		return a
 	}
@@ -82,28 +80,13 @@ func (g *Group) awaits(appended bool) (a awaited) {
 		a.entry = storage.EntryID{Term: s.Term, Index: s.Last}
 		a.on = len(g.log.Conf.GetVotersOutgoing()) == 0
 		if s.Commit < s.Last {
-			a.missing = g.acksMissing(appended)
+			a.missing = g.raft.AcksMissing(s.Last, appended)
 			a.on = a.on && a.missing > 0
 		} else {
-			a.whole = g.followed()
+			a.whole = g.raft.CaughtUp(g.status.Last)
 		}
 	}
 	return a
-}
-
-// acksMissing returns how many more voters must have the last entry to commit it. In the turn that appended
-// the entry, no voter has it.
-func (g *Group) acksMissing(appended bool) int {
-	missing := len(g.log.Conf.GetVoters())/2 + 1
-	if appended {
-		return missing
-	}
-	g.raft.WithProgress(func(_ uint64, typ raft.ProgressType, pr tracker.Progress) {
-		if typ == raft.ProgressTypePeer && pr.Match >= g.status.Last {
-			missing--
-		}
-	})
-	return missing
 }
 
 // ackLenMax is larger than any encoded acknowledgement.

@@ -79,14 +79,14 @@ const noReplica uint64 = math.MaxInt64
 // That entry may have removed a replica whose vote this one would otherwise wait for.
 func (g *Group) hearCommitted(at storage.EntryID) {
 	g.takeReady() // of earlier messages
-	if g.soft.Lead != 0 || g.installing || g.reloading || at.Index <= g.status.Commit || at.Index > g.status.Last {
+	if g.raft.Soft.Lead != 0 || g.installing || g.reloading || at.Index <= g.status.Commit || at.Index > g.status.Last {
 		return
 	}
 	if term, err := g.log.Term(at.Index); err != nil || term != at.Term {
 		return // another leader's entry, which will be overwritten
 	}
 	// Raft accepts a commit index only from a leader.
-	g.step(&raftpb.Message{
+	g.raft.Step(&raftpb.Message{
 		Type: raftpb.MsgHeartbeat.Enum(), To: new(uint64(g.replica)), From: new(noReplica),
 		Term: new(g.hard.GetTerm()), Commit: new(at.Index),
 	})

@@ -103,7 +103,7 @@ func (g *Group) beforeStep(m *raftpb.Message) {
 	switch l := g.status.Leader; {
 	case l == g.replica:
 		g.assertLeadership() // another replica misses this leader
-	case l == 0 || g.soft.RaftState != raft.StateFollower:
+	case l == 0 || g.raft.Soft.RaftState != raft.StateFollower:
 	case g.members.dead(uint64(l)):
 		_ = g.raft.ForgetLeader() // so that this replica can vote
 	case g.sleep.notified && m.GetFrom() == uint64(l) && m.GetTerm() > g.status.Term:

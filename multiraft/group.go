@@ -9,10 +9,10 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/internal/election"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/raftnode"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
 	"go.uber.org/zap"
@@ -56,49 +56,36 @@ type Group struct {
 	}
 
 	// The worker that holds the group owns the rest.
-	raft *raft.RawNode
-	soft raft.SoftState
+	raft raftnode.Node
 	log  *raftlog.Log
 	out  *outbox // of the worker, during a turn
 	// hard is the newest hard state. hardPending is set until the log writer has its term and vote. A newer
 	// commit index alone is not written; Log.RecoverCommit restores as much of it as safety requires.
-	hard         *raftpb.HardState
-	hardPending  bool
-	appends      int // handed to the log writer and not completed
-	status       Status
-	toApply      []*raftpb.Message // MsgStorageApply not done yet
-	later        int               // number of entries in the current Apply that are postponed; see Later
-	waiting      bool              // the postponed entries wait for a Schedule
-	readStates   []raft.ReadState
-	local        []*raftpb.Message // responses of this replica to itself
-	queue        sendQueue
-	reads        []pendingRead
-	truncator    raftlog.Truncator
-	sleep        sleeper
-	heartbeats   quiesce.Heartbeats
-	election     election.Timer
-	heardLeader  bool                // in this turn
-	input        turnInput           // being read
-	again        bool                // Process should be called again
-	stopped      error               // why the replica has stopped for good
-	inCallback   bool                // the state machine is running
-	incoming     *incomingSnapshot   // a received snapshot that Raft is deciding about
-	installing   bool                // an accepted snapshot is being ingested
-	fresh        *storage.RangeState // from a snapshot; Restored has to be called
-	sending      []snapshotSend      // snapshots in flight to followers
-	transferring bool                // a leadership transfer may be in progress
-	timeoutNow   *raftpb.Message     // a leader's request to take over, see campaignIfAsked; may be nil
-	early        *earlyEntries       // nil unless this leader has unproven entries
-	reloading    bool                // Raft is new, and the log writer still has jobs of the old one; see reload
-	dismissedBy  []uint64            // replicas that have applied this one's removal
-	pace         commitPace
-	yielded      uint64 // the replica that was last asked to take over because this node's disk hangs
-}
-
-// pendingRead is a ReadIndex in flight.
-type pendingRead struct {
-	context string
-	term    uint64
+	hard        *raftpb.HardState
+	hardPending bool
+	appends     int // handed to the log writer and not completed
+	status      Status
+	toApply     []*raftpb.Message // MsgStorageApply not done yet
+	later       int               // number of entries in the current Apply that are postponed; see Later
+	waiting     bool              // the postponed entries wait for a Schedule
+	local       []*raftpb.Message // responses of this replica to itself
+	queue       sendQueue
+	truncator   raftlog.Truncator
+	sleep       sleeper
+	heartbeats  quiesce.Heartbeats
+	election    election.Timer
+	heardLeader bool                // in this turn
+	input       turnInput           // being read
+	again       bool                // Process should be called again
+	stopped     error               // why the replica has stopped for good
+	inCallback  bool                // the state machine is running
+	incoming    *incomingSnapshot   // a received snapshot that Raft is deciding about
+	installing  bool                // an accepted snapshot is being ingested
+	fresh       *storage.RangeState // from a snapshot; Restored has to be called
+	early       *earlyEntries       // nil unless this leader has unproven entries
+	reloading   bool                // Raft is new, and the log writer still has jobs of the old one; see reload
+	dismissedBy []uint64            // replicas that have applied this one's removal
+	pace        commitPace
 }
 
 // Range returns the group's range.
@@ -183,21 +170,8 @@ func (g *Group) ApplyConfChange(cc raftpb.ConfChangeI) *raftpb.ConfState {
 		g.TellCommit(g.status.Commit)
 	}
 	g.noteElectorate()
-	g.readAlone()
+	_ = g.inRaft(func() error { g.raft.RepeatReadsIfAlone(); return nil })
 	return g.log.Conf
-}
-
-// readAlone repeats the pending ReadIndex requests of a leader that has become the only voter. Raft serves
-// new requests at once then. But it would wait forever for responses to the older ones, because it ignores
-// replicas that were removed.
-func (g *Group) readAlone() {
-	v := g.log.Conf.GetVoters()
-	if len(v) != 1 || v[0] != uint64(g.replica) || len(g.log.Conf.GetVotersOutgoing()) > 0 {
-		return
-	}
-	for _, r := range g.reads {
-		_ = g.inRaft(func() error { g.raft.ReadIndex([]byte(r.context)); return nil })
-	}
 }
 
 // Later says that only the first n entries of the current StateMachine.Apply are applied, because the next
@@ -208,7 +182,7 @@ func (g *Group) Later(n int) { g.later = n }
 // leader cannot tell, if the replica's node is unreachable, or if the replica waits for a snapshot. Only the
 // group's StateMachine may call it, from one of its methods.
 func (g *Group) Behind(id ids.ReplicaID) (entries uint64, ok bool) {
-	g.peers(func(other uint64, pr tracker.Progress) {
+	g.raft.Peers(func(other uint64, pr tracker.Progress) {
 		if other == uint64(id) && pr.Match > 0 && pr.State != tracker.StateSnapshot && g.members.lives(other) {
 			entries, ok = g.status.Last-min(pr.Match, g.status.Last), true
 		}
@@ -227,8 +201,7 @@ func (g *Group) ReadIndex(context string) error {
 	if g.status.Role != Leader || g.stopped != nil {
 		return ErrNotLeader
 	}
-	g.reads = append(g.reads, pendingRead{context, g.status.Term})
-	return g.inRaft(func() error { g.raft.ReadIndex([]byte(context)); return nil })
+	return g.inRaft(func() error { g.raft.ReadIndex(context, g.status.Term); return nil })
 }
 
 // Installing reports whether a snapshot is replacing the replica's data in the engine. The state machine must
@@ -268,16 +241,6 @@ func (g *Group) enqueue(c command) {
 	} else if c.snapshot != nil {
 		c.snapshot.reject(errRemoved)
 	}
-}
-
-// peers calls fn for the progress of every other replica, as the leader sees it.
-func (g *Group) peers(fn func(id uint64, pr tracker.Progress)) {
-	self := uint64(g.replica)
-	g.raft.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		if id != self {
-			fn(id, pr)
-		}
-	})
 }
 
 // address makes an encoded message ready for the outbox. ok is false if the replica's node is unknown.

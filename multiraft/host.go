@@ -18,19 +18,11 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/raftnode"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"go.etcd.io/raft/v3"
 	"go.uber.org/zap"
-)
-
-const (
-	// msgBytesMax bounds the entries of one append message, and of one Apply.
-	msgBytesMax = 1 << 20
-	// inflightBytesMax and inflightCountMax bound the appends that a leader has in flight to one follower.
-	inflightBytesMax = 4 << 20
-	inflightCountMax = 256
 )
 
 var (
@@ -247,8 +239,12 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 			g, err = nil, fmt.Errorf("multiraft: range %d: %v", s.Descriptor.ID, p)
 		}
 	}()
-	if err := g.startRaft(); err != nil {
-		return nil, err
+	g.raft = raftnode.New(raftnode.Config{
+		ID: uint64(g.replica), ElectionTicks: h.electionTicks, Log: g.log, Alive: g.members.lives,
+		Logger: raftLogger{h.log.Sugar().With("range", uint64(g.r))},
+	})
+	if err := g.raft.Start(g.hard); err != nil {
+		return nil, fmt.Errorf("multiraft: range %d: %w", g.r, err)
 	}
 	g.sleep.awake = true
 	g.promised.Store(g.hard.GetTerm())
@@ -258,35 +254,6 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 	}
 	g.publish()
 	return g, nil
-}
-
-// startRaft gives the group a new Raft, as a follower, from its log and hard state.
-func (g *Group) startRaft() (err error) {
-	h := g.host
-	g.log.Hard = g.hard
-	g.raft, err = raft.NewRawNode(&raft.Config{
-		ID:                        uint64(g.replica),
-		ElectionTick:              h.electionTicks,
-		HeartbeatTick:             1,
-		Storage:                   g.log,
-		Applied:                   g.log.Applied.Index,
-		AsyncStorageWrites:        true,
-		MaxSizePerMsg:             msgBytesMax,
-		MaxUncommittedEntriesSize: 0, // unlimited: the state machine has a bound, and relies on the order
-		MaxInflightMsgs:           inflightCountMax,
-		MaxInflightBytes:          inflightBytesMax,
-		CheckQuorum:               true,
-		PreVote:                   true,
-		ReadOnlyOption:            raft.ReadOnlySafe,
-		DisableProposalForwarding: true,
-		StepDownOnRemoval:         true,
-		Logger:                    raftLogger{h.log.Sugar().With("range", uint64(g.r))},
-	})
-	if err != nil {
-		return fmt.Errorf("multiraft: range %d: %w", g.r, err)
-	}
-	g.soft = raft.SoftState{RaftState: raft.StateFollower}
-	return nil
 }
 
 // Remove stops a replica. It waits until no worker uses the replica and none of its data is on the way to the

@@ -45,7 +45,7 @@ func (g *Group) completed(c *completion) {
 		return // the responses are for the old Raft
 	}
 	for _, r := range c.responses {
-		g.step(r)
+		g.raft.Step(r)
 	}
 }
 
@@ -83,11 +83,11 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	if g.early != nil {
 		g.stepEarly(m)
 	} else {
-		g.step(m)
+		g.raft.Step(m)
 	}
 	switch m.GetType() {
 	case raftpb.MsgTimeoutNow:
-		g.timeoutNow = m // campaignIfAsked forgets it if Raft has campaigned
+		g.raft.RememberTimeoutNow(m)
 	case raftpb.MsgHeartbeat:
 		g.heardLeader, g.sleep.notified = true, false
 		g.election.Heard()
@@ -115,7 +115,7 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 // failure it could then win the same term again, and give different entries the same index and term.
 func (g *Group) deferVote(m *raftpb.Message) bool {
 	g.takeReady() // the term may have begun in this turn
-	if g.appends == 0 || g.soft.RaftState != raft.StateCandidate {
+	if g.appends == 0 || g.raft.Soft.RaftState != raft.StateCandidate {
 		return false
 	}
 	g.handOver(appendJob{group: g, local: []*raftpb.Message{m}})
@@ -159,26 +159,6 @@ func (g *Group) handleNote(in inMessage) (woken bool) {
 	return false
 }
 
-// campaignIfAsked repeats the leader's request to take over. Raft ignores it while a committed change of the
-// replicas is not applied here, and the leader rejects proposals until its election timeout in the meantime.
-// It reports whether Raft got the request.
-func (g *Group) campaignIfAsked() bool {
-	if g.timeoutNow == nil {
-		return false
-	}
-	s := g.raft.BasicStatus()
-	if s.GetTerm() == g.timeoutNow.GetTerm() && s.Applied < s.GetCommit() {
-		return false
-	}
-	m := g.timeoutNow
-	g.timeoutNow = nil
-	if s.GetTerm() != m.GetTerm() {
-		return false
-	}
-	g.step(m)
-	return true
-}
-
 func (g *Group) malformed(in inMessage, err error) {
 	g.host.metrics.droppedMalformed.Inc()
 	g.host.log.Warn("dropped a malformed Raft message", zap.Uint64("range", uint64(g.r)),
@@ -194,10 +174,11 @@ func (g *Group) handleCommand(c *command) (woken bool) {
 	case commandTransfer:
 		if g.status.Role == Leader || g.status.Leader != 0 {
 			g.raft.TransferLeader(uint64(c.replica))
-			g.transferring = true
 		}
 	case commandYield:
-		g.yield()
+		if g.status.Role == Leader {
+			g.raft.Yield()
+		}
 	case commandWake:
 		g.wakeUp()
 	case commandProbe:
@@ -213,7 +194,7 @@ func (g *Group) handleCommand(c *command) (woken bool) {
 	case commandSnapshot:
 		g.stepSnapshot(c.snapshot)
 	case commandReport:
-		g.reportSnapshot(uint64(c.replica), c.err)
+		g.raft.SnapshotDone(uint64(c.replica), c.err)
 	}
 	return true
 }

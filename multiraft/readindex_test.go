@@ -140,7 +140,7 @@ func TestForgottenLeaderVotes(t *testing.T) {
 			Term: proto.Uint64(follower.hard.GetTerm() + 1), Index: proto.Uint64(100), LogTerm: proto.Uint64(100),
 		}
 		votes := func() bool { // called directly, because nothing else runs in the bubble
-			_ = follower.raft.Step(ask)
+			follower.raft.Step(ask)
 			return follower.raft.HasReady()
 		}
 		if votes() {

@@ -2,7 +2,6 @@ package multiraft
 
 import (
 	"github.com/pontoon-kv/pontoon/multiraft/internal/election"
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/tracker"
 	"go.uber.org/zap"
 )
@@ -12,15 +11,9 @@ import (
 // win the next election with it. So the replica does what a crash would do. It drops everything that its log
 // writer has not received, and starts a new raft from the rest.
 
-// deposed reports whether raft has left the term in which the early entries were proposed.
-func (g *Group) deposed() bool {
-	s := g.raft.BasicStatus()
-	return s.RaftState != raft.StateLeader || s.GetTerm() != g.early.term
-}
-
 // reload drops the held log writes and all unsent messages, and makes this replica a follower.
 func (g *Group) reload() {
-	if !g.deposed() {
+	if g.raft.Leads(g.early.term) {
 		g.resign()
 	}
 	if jobs := g.early.jobs; len(jobs) > 0 {
@@ -28,11 +21,11 @@ func (g *Group) reload() {
 	}
 	g.early = nil
 	g.queue.outgoing, g.queue.held = nil, nil // they would leave without a stamp
-	g.local, g.readStates = nil, nil
+	g.local = nil
 	g.giveUpEntries() // the new raft delivers them again
 	// The followers alone may have committed entries that this replica has just dropped.
 	g.hard = newHardState(g.hard.GetTerm(), g.hard.GetVote(), min(g.hard.GetCommit(), g.log.Last()))
-	if err := g.startRaft(); err != nil {
+	if err := g.raft.Start(g.hard); err != nil {
 		panic(err) // for endTurn
 	}
 	// The new raft takes the whole log for durable, so it stays idle until the log writer has caught up.
@@ -47,8 +40,8 @@ func (g *Group) reload() {
 // resign tells the followers that this leader's term is over, and which of them should campaign. Otherwise they
 // would wait for an election timeout.
 func (g *Group) resign() {
-	n := note{kind: noteResigned, from: uint64(g.replica), term: g.early.term, serial: g.successor()}
-	g.peers(func(id uint64, _ tracker.Progress) {
+	n := note{kind: noteResigned, from: uint64(g.replica), term: g.early.term, serial: g.raft.Successor()}
+	g.raft.Peers(func(id uint64, _ tracker.Progress) {
 		if p, ok := g.address(id, n.encode()); ok {
 			g.out.add(p)
 		}
@@ -57,7 +50,7 @@ func (g *Group) resign() {
 
 // leaderResigned handles a noteResigned.
 func (g *Group) leaderResigned(n note) {
-	if n.term != g.hard.GetTerm() || n.from != g.soft.Lead {
+	if n.term != g.hard.GetTerm() || n.from != g.raft.Soft.Lead {
 		return
 	}
 	_ = g.raft.ForgetLeader()

@@ -160,11 +160,3 @@ func ReadReplicas(was *ids.Descriptor, e *raftpb.Entry) (*ids.Descriptor, *raftp
 	d.ChangeIndex, d.ChangeTerm = e.GetIndex(), e.GetTerm()
 	return d, cc, nil
 }
-
-// leaveJoint proposes the end of a joint configuration if Raft has failed to. Raft drops that proposal during a
-// leadership transfer, and retries only after applying another entry, which an idle group never does.
-func (g *Group) leaveJoint() {
-	if g.status.Role == Leader && g.log.Conf.GetAutoLeave() && g.log.Applied.Index == g.log.Last() && !g.transferring {
-		_ = g.raft.ProposeConfChange(&raftpb.ConfChangeV2{}) // if it is dropped, the next tick retries
-	}
-}

@@ -54,7 +54,7 @@ func (g *Group) wakeLeader() {
 // quiet reports whether all entries in the log are committed, durable and applied.
 func (g *Group) quiet() bool {
 	return g.status.Last == g.status.Commit && g.log.Applied.Index == g.status.Commit &&
-		g.appends == 0 && !g.again && len(g.reads) == 0 && !g.installing && g.sm.Idle()
+		g.appends == 0 && !g.again && !g.raft.Reading() && !g.installing && g.sm.Idle()
 }
 
 // sendNotices sends an idle leader's sleep notices. The leader sleeps as well if it has nothing to wait for, and
@@ -82,7 +82,7 @@ func (g *Group) sendNotices(v *quiesce.View) (sleeps bool) {
 // acceptNotice handles a sleep notice that Raft has just stepped.
 func (g *Group) acceptNotice(m *raftpb.Message) {
 	g.takeReady()
-	if g.hard.GetTerm() != m.GetTerm() || g.soft.Lead != m.GetFrom() {
+	if g.hard.GetTerm() != m.GetTerm() || g.raft.Soft.Lead != m.GetFrom() {
 		return // the response tells a deposed leader so
 	}
 	g.queue.retract(raftpb.MsgHeartbeatResp)
@@ -93,21 +93,12 @@ func (g *Group) acceptNotice(m *raftpb.Message) {
 // maySleep reports whether a leader has no work, and all live replicas have its log and form a quorum. A leader
 // without a quorum stays awake, so that it steps down.
 func (g *Group) maySleep() bool {
-	if len(g.sending) > 0 || len(g.log.Conf.GetVotersOutgoing()) > 0 || !g.quiet() || !g.followed() ||
+	if g.raft.SendsSnapshot() || len(g.log.Conf.GetVotersOutgoing()) > 0 || !g.quiet() || !g.raft.CaughtUp(g.status.Last) ||
 		g.raft.BasicStatus().LeadTransferee != 0 {
 		return false
 	}
 	voters := g.log.Conf.GetVoters()
 	return len(slices.DeleteFunc(slices.Clone(voters), g.members.dead)) > len(voters)/2
-}
-
-// followed reports whether all live replicas have the leader's whole log.
-func (g *Group) followed() bool {
-	all := true
-	g.peers(func(id uint64, pr tracker.Progress) {
-		all = all && (quiesce.CaughtUp(pr, g.status.Last) || g.members.dead(id))
-	})
-	return all
 }
 
 // fallAsleep ends the ticks, and releases the memory that a sleeping group does not need.
@@ -128,7 +119,7 @@ func (g *Group) fallAsleep() {
 
 // awaitMissing makes the host wake this leader as soon as the node of a replica that lacks entries is alive.
 func (g *Group) awaitMissing() {
-	g.peers(func(id uint64, pr tracker.Progress) {
+	g.raft.Peers(func(id uint64, pr tracker.Progress) {
 		if !quiesce.CaughtUp(pr, g.status.Last) {
 			node := g.members.nodeOf(ids.ReplicaID(id))
 			g.sleep.missing = append(g.sleep.missing, node)
@@ -152,7 +143,7 @@ func (g *Group) proposeSleep() {
 	if !due {
 		return
 	}
-	if v := g.view(); g.heartbeats.NeedsHandshake(v) && g.maySleep() {
+	if v := g.raft.View(g.status.Last, g.status.Commit); g.heartbeats.NeedsHandshake(v) && g.maySleep() {
 		for _, p := range v.Peers {
 			if p.Alive {
 				g.sendNote(p.ID, note{kind: noteSleep, commit: g.status.Commit, serial: serial})
@@ -163,7 +154,7 @@ func (g *Group) proposeSleep() {
 
 // acceptSleep responds to a leader's proposal. It reports whether the replica sleeps.
 func (g *Group) acceptSleep(n note) bool {
-	if n.term != g.hard.GetTerm() || n.commit != g.status.Commit || g.soft.Lead != n.from ||
+	if n.term != g.hard.GetTerm() || n.commit != g.status.Commit || g.raft.Soft.Lead != n.from ||
 		n.from == uint64(g.replica) || !g.quiet() {
 		return false
 	}
@@ -178,7 +169,7 @@ func (g *Group) acceptSleep(n note) bool {
 // confirmSleep handles a follower's confirmation.
 func (g *Group) confirmSleep(n note) {
 	current := g.role() == Leader && n.term == g.hard.GetTerm() && n.commit == g.status.Commit
-	if current && g.sleep.awake && g.sleep.handshake.Confirm(g.view(), n.from, n.serial) && g.maySleep() {
+	if current && g.sleep.awake && g.sleep.handshake.Confirm(g.raft.View(g.status.Last, g.status.Commit), n.from, n.serial) && g.maySleep() {
 		g.fallAsleep()
 	}
 }

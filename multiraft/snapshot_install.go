@@ -165,7 +165,7 @@ func (g *Group) stepSnapshot(in *incomingSnapshot) {
 	}
 	g.heardLeader = true
 	g.incoming = in
-	g.step(in.msg)
+	g.raft.Step(in.msg)
 	g.takeReady()
 	if g.incoming != nil {
 		g.incoming = nil

@@ -2,13 +2,11 @@ package multiraft
 
 import (
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -30,16 +28,10 @@ func (h *Host) Sending() []Sending {
 	return all
 }
 
-// snapshotSend is the group's record of a snapshot that is queued or in flight.
-type snapshotSend struct {
-	replica uint64
-	index   uint64 // the snapshot has at least this index
-}
-
 // sendSnapshot queues the snapshot that a MsgSnap of Raft stands for.
 func (g *Group) sendSnapshot(m *raftpb.Message) {
 	to, term := ids.ReplicaID(m.GetTo()), m.GetTerm()
-	g.sending = append(g.sending, snapshotSend{m.GetTo(), m.GetSnapshot().GetMetadata().GetIndex()})
+	g.raft.SnapshotQueued(m)
 	job := g.snapshotJob(to, func(s Status) bool { return s.Role == Leader && s.Term == term })
 	job.From, job.Term = g.replica, term
 	job.Done = func(err error) { g.enqueue(command{kind: commandReport, replica: to, err: err}) }
@@ -74,16 +66,4 @@ func (g *Group) snapshotJob(to ids.ReplicaID, wanted func(Status) bool) snapshot
 			return nil
 		},
 	}
-}
-
-// reportSnapshot reports the result of a snapshot to Raft.
-func (g *Group) reportSnapshot(to uint64, err error) {
-	if i := slices.IndexFunc(g.sending, func(s snapshotSend) bool { return s.replica == to }); i >= 0 {
-		g.sending = slices.Delete(g.sending, i, i+1)
-	}
-	status := raft.SnapshotFinish
-	if err != nil {
-		status = raft.SnapshotFailure
-	}
-	g.raft.ReportSnapshot(to, status)
 }

@@ -7,7 +7,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/raft/v3/raftpb"
-	"go.etcd.io/raft/v3/tracker"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"google.golang.org/protobuf/proto"
@@ -213,32 +212,4 @@ func (g *Group) keepPace() {
 		}
 		p.index = 0
 	}
-}
-
-// yield transfers leadership to the live voter with the longest log. That does not need this node's disk. If
-// several voters are equal, it chooses a different one each time, because a node whose own disk hangs does
-// not take over.
-func (g *Group) yield() {
-	if g.status.Role != Leader || g.raft.BasicStatus().LeadTransferee != 0 {
-		return
-	}
-	if best := g.successor(); best != 0 {
-		g.raft.TransferLeader(best)
-		g.transferring, g.yielded = true, best
-	}
-}
-
-// successor returns the live voter with the longest log, or 0.
-func (g *Group) successor() (best uint64) {
-	var match uint64
-	g.peers(func(id uint64, pr tracker.Progress) {
-		if pr.IsLearner || pr.State == tracker.StateSnapshot || g.members.dead(id) {
-			return
-		}
-		next := id-g.yielded-1 < best-g.yielded-1 // ids count from yielded+1 on, and wrap around
-		if best == 0 || pr.Match > match || pr.Match == match && next {
-			best, match = id, pr.Match
-		}
-	})
-	return best
 }

@@ -1,7 +1,6 @@
 package multiraft
 
 import (
-	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"go.etcd.io/raft/v3/tracker"
 )
 
@@ -28,7 +27,7 @@ func (g *Group) tickFollower() {
 		return // the node has just started, and other replicas ask for their leaders first
 	}
 	g.raft.Tick()
-	g.transferring = false
+	g.raft.Transferring = false
 	switch {
 	case g.removed():
 		_ = g.raft.ForgetLeader() // it ignores this replica; if no voter responds, the node asks elsewhere
@@ -51,7 +50,7 @@ func (g *Group) tickFollower() {
 // tickLeader ends a heartbeat interval of a leader. It runs last in the turn, so that it sees the turn's appends.
 func (g *Group) tickLeader() {
 	g.post()
-	v := g.view()
+	v := g.raft.View(g.status.Last, g.status.Commit)
 	g.heartbeats.Observe(v, g.host.ticks.Load(), g.host.pace.Linger() > 0)
 	g.sleep.handshake.Tick()
 	if g.sendNotices(v) {
@@ -59,19 +58,9 @@ func (g *Group) tickLeader() {
 	}
 	g.heartbeats.Schedule(v, g.host.electionTicks, &g.host.extraBeats)
 	g.raft.Tick()
-	g.transferring = g.transferring && g.raft.BasicStatus().LeadTransferee != 0
-	g.leaveJoint()
+	g.raft.Transferring = g.raft.Transferring && g.raft.BasicStatus().LeadTransferee != 0
+	g.raft.LeaveJoint()
 	g.processReady()
-}
-
-// view returns a leader's state. It allocates, so it is meant for ticks rather than for every turn.
-func (g *Group) view() *quiesce.View {
-	v := &quiesce.View{Last: g.status.Last, Commit: g.status.Commit, Transferring: g.transferring}
-	v.Peers = make([]quiesce.Peer, 0, len(g.Descriptor().Replicas))
-	g.peers(func(id uint64, pr tracker.Progress) {
-		v.Peers = append(v.Peers, quiesce.Peer{ID: id, Progress: pr, Alive: g.members.lives(id)})
-	})
-	return v
 }
 
 // assertLeadership makes a leader send heartbeats, by an extra tick of Raft. It does so at most once between two
@@ -79,7 +68,7 @@ func (g *Group) view() *quiesce.View {
 // step down.
 func (g *Group) assertLeadership() {
 	g.wake()
-	g.peers(func(id uint64, _ tracker.Progress) { g.heartbeats.Force(id) })
+	g.raft.Peers(func(id uint64, _ tracker.Progress) { g.heartbeats.Force(id) })
 	if !g.sleep.asserted {
 		g.sleep.asserted = true
 		g.raft.Tick()

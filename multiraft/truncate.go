@@ -4,7 +4,6 @@ import (
 	"math"
 
 	"go.etcd.io/raft/v3/raftpb"
-	"go.etcd.io/raft/v3/tracker"
 )
 
 // This file tells raftlog.Truncator when it may run, and what the followers still need.
@@ -14,22 +13,10 @@ const tailTrimBytes = 64 << 10
 
 // hold returns the lowest index that a live replica has, as far as a leader knows, or the greatest number.
 func (g *Group) hold() uint64 {
-	hold := uint64(math.MaxUint64)
 	if g.status.Role != Leader {
-		return hold
+		return math.MaxUint64
 	}
-	g.peers(func(id uint64, pr tracker.Progress) {
-		at := pr.Match
-		for _, s := range g.sending {
-			if s.replica == id {
-				at = max(at, s.index)
-			}
-		}
-		if pr.State == tracker.StateSnapshot || g.heartbeats.Responsive(id, g.host.electionTicks) && g.members.lives(id) {
-			hold = min(hold, at)
-		}
-	})
-	return hold
+	return g.raft.LowestMatch(func(id uint64) bool { return g.heartbeats.Responsive(id, g.host.electionTicks) })
 }
 
 // mayTruncate reports whether applied entries may be deleted. Raft learns that entries are applied only when
@@ -55,9 +42,8 @@ func (g *Group) truncateReplicated() {
 
 // updateReplicated sets truncator.Replicated on a leader.
 func (g *Group) updateReplicated() {
-	if t := &g.truncator; g.status.Role == Leader {
-		t.Replicated = g.log.Applied.Index
-		g.peers(func(_ uint64, pr tracker.Progress) { t.Replicated = min(t.Replicated, pr.Match) })
+	if g.status.Role == Leader {
+		g.truncator.Replicated = g.raft.Replicated()
 	}
 }
 

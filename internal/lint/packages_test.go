@@ -15,7 +15,7 @@ const (
 
 // methodExceptions may only shrink: the types above methodsMax, and how many methods they have.
 var methodExceptions = map[string]int{
-	"multiraft.Group":               130,
+	"multiraft.Group":               117,
 	"router/rangeclient.Client":     107,
 	"router/internal/admin.Service": 85,
 }
