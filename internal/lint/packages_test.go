@@ -17,7 +17,7 @@ const (
 var methodExceptions = map[string]int{
 	"multiraft.Group":               117,
 	"router/rangeclient.Client":     107,
-	"router/internal/admin.Service": 85,
+	"router/internal/admin.Service": 81,
 }
 
 func TestMainSize(t *testing.T) {

@@ -274,23 +274,3 @@ func (s *Service) alarm(ctx context.Context, id ids.RangeID, odd []*pontoonpb.Re
 	}
 	return st.PutSetting(ctx, CorruptSetting(id), []byte(value))
 }
-
-// nodeHash answers a HashQuery.
-func (s *Service) nodeHash(ctx context.Context, q *pontoonpb.HashQuery) *pontoonpb.NodeStatusResponse {
-	resp := &pontoonpb.NodeStatusResponse{Node: uint64(s.deps.Node), Hash: &pontoonpb.ReplicaHash{Node: uint64(s.deps.Node), Replica: q.Replica}}
-	if q.Fence {
-		s.deps.Replicas.Quarantine(ids.RangeID(q.RangeId), ids.ReplicaID(q.Replica))
-		return resp
-	}
-	ctx, cancel := context.WithTimeout(ctx, slowCheckTimeout)
-	defer cancel()
-	sum, replica, err := s.deps.Replicas.Hash(ctx, ids.RangeID(q.RangeId), q.Index)
-	resp.Hash.Hash = sum
-	switch {
-	case err != nil:
-		resp.Hash.Error = err.Error()
-	case uint64(replica) != q.Replica:
-		resp.Hash.Error = "the replica has been replaced"
-	}
-	return resp
-}

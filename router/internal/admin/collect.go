@@ -125,14 +125,3 @@ func (s *Service) checkHeld(ctx context.Context, floor ids.Revision) error {
 		"revision %d stays on disk until a backup or snapshot has read it, and is then removed automatically; "+
 		"omit --physical, or run pontoon backup create before compacting", floor, held)
 }
-
-// nodeCollect removes history from this node.
-func (s *Service) nodeCollect(ctx context.Context, floor ids.Revision) *pontoonpb.NodeStatusResponse {
-	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
-	defer cancel()
-	resp := &pontoonpb.NodeStatusResponse{Node: uint64(s.deps.Node)}
-	if err := s.deps.Replicas.CollectNow(ctx, floor); err != nil {
-		resp.Refused = "history is left"
-	}
-	return resp
-}

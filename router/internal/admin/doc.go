@@ -4,10 +4,11 @@
 //
 //	service.go   Service and what it needs of the node
 //	ranges.go    describes ranges; sends and answers status queries
+//	replicas.go  what this node reports about its own replicas
 //	changes.go   splits, merges, moves and settings; preview.go describes them
 //	check.go     the consistency check
 //	collect.go   physical compaction
 //	activity.go  slow requests, watchers and transactions; audit, heat, keys, memory and process are alike
 //
-// Most of its tests are in package router, which has the fake cluster.
+// The tests that need a cluster are in package router.
 package admin

@@ -179,30 +179,3 @@ func (s *Service) divide(ctx context.Context, pieces map[ids.NodeID]*spanPieces,
 		p.into = append(p.into, into)
 	}
 }
-
-// measureBelow is the size below which a whole range is measured too: a replica's own estimate may omit what was
-// not flushed when it was first asked.
-const measureBelow = 1 << 20
-
-// nodeSizes estimates the sizes of spans that each lie within a range on this node.
-func (s *Service) nodeSizes(q *pontoonpb.SpanSizes) *pontoonpb.SpanSizes {
-	whole := map[[2]string]ids.RangeID{}
-	for _, st := range s.deps.Replicas.Statuses() {
-		if d := st.Descriptor; d != nil {
-			whole[[2]string{string(d.Span.Start), string(d.Span.End)}] = d.ID
-		}
-	}
-	out := &pontoonpb.SpanSizes{}
-	for i := range min(len(q.Starts), len(q.Ends)) {
-		bytes := int64(0)
-		if id, ok := whole[[2]string{string(q.Starts[i]), string(q.Ends[i])}]; ok {
-			usage, _ := s.deps.Replicas.Usage(id, false) // 0 if the replica has just left
-			bytes = int64(usage.Bytes)
-		}
-		if bytes < measureBelow && s.deps.SpanBytes != nil {
-			bytes = s.deps.SpanBytes(ids.Span{Start: q.Starts[i], End: q.Ends[i]})
-		}
-		out.Bytes = append(out.Bytes, bytes)
-	}
-	return out
-}

@@ -275,12 +275,12 @@ func (s *Service) nodeStatus(ctx context.Context, req *pontoonpb.NodeStatusReque
 	resp := &pontoonpb.NodeStatusResponse{Node: uint64(s.deps.Node)}
 	switch {
 	case req.Hash != nil:
-		return s.nodeHash(ctx, req.Hash)
+		return s.local.hash(ctx, req.Hash)
 	case req.Memory:
 		resp.Memory = s.nodeMemory()
 		return resp
 	case req.Sizes != nil:
-		resp.Sizes = s.nodeSizes(req.Sizes)
+		resp.Sizes = s.local.sizes(req.Sizes)
 		return resp
 	case req.Heat != nil:
 		resp.Heat = s.nodeHeat(ctx, req.Heat)
@@ -301,7 +301,7 @@ func (s *Service) nodeStatus(ctx context.Context, req *pontoonpb.NodeStatusReque
 		resp.OldestRead = int64(s.nodeOldestRead())
 		return resp
 	case req.Collect > 0:
-		return s.nodeCollect(ctx, ids.Revision(req.Collect))
+		return s.local.collect(ctx, ids.Revision(req.Collect))
 	case req.Log != nil || req.Debug != nil:
 		return s.nodeProcess(ctx, req)
 	}
@@ -319,7 +319,7 @@ func (s *Service) nodeStatus(ctx context.Context, req *pontoonpb.NodeStatusReque
 		}
 	}
 	for _, st := range all {
-		resp.Replicas = append(resp.Replicas, s.replicaStatus(st, req.CountKeys))
+		resp.Replicas = append(resp.Replicas, s.local.status(st, req.CountKeys))
 	}
 	return resp
 }
@@ -335,25 +335,4 @@ func (s *Service) placementStatus() []*pontoonpb.ReplicaStatus {
 		Range: &pontoonpb.Descriptor{Id: uint64(ids.PlacementRange)}, Node: uint64(s.deps.Node), Leader: uint64(st.Leader), Term: st.Term,
 		CommitIndex: st.Commit, AppliedIndex: st.Applied, LastIndex: st.Commit, Keys: -1, Load: &pontoonpb.RangeLoad{},
 	}}
-}
-
-func (s *Service) replicaStatus(st rangegroup.Status, countKeys bool) *pontoonpb.ReplicaStatus {
-	p := &pontoonpb.ReplicaStatus{
-		Range: wire.DescriptorToProto(st.Descriptor), Node: uint64(s.deps.Node), Replica: uint64(st.Raft.Replica),
-		Leader: uint64(st.Leader), Term: st.Raft.Term, CommitIndex: st.Raft.Commit, AppliedIndex: st.Raft.Applied,
-		LastIndex: st.Raft.Last, Asleep: st.Raft.Asleep, AppliedRevision: int64(st.MaxRevision),
-		ResolvedRevision: int64(st.Resolved), GcFloor: int64(st.GCFloor), Keys: -1,
-		Load: &pontoonpb.RangeLoad{
-			Writes: st.Writes, Reads: st.Reads, WriteBytes: st.WriteBytes, ReadBytes: st.ReadBytes,
-		},
-	}
-	// Only the leader counts keys, because all replicas hold the same keys.
-	count := countKeys && st.Leader == s.deps.Node
-	if u, err := s.deps.Replicas.Usage(st.Descriptor.ID, count); err == nil {
-		p.SizeBytes = u.Bytes
-		if count {
-			p.Keys = u.Keys
-		}
-	}
-	return p
 }

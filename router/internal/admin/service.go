@@ -23,6 +23,7 @@ import (
 type Service struct {
 	pontoonpb.UnimplementedAdminServer
 	deps   Deps
+	local  localReplicas
 	tables chan struct{} // has a token for each table of heat that is being made
 
 	started    time.Time
@@ -31,7 +32,10 @@ type Service struct {
 
 // New makes the service.
 func New(deps Deps) *Service {
-	return &Service{deps: deps, tables: make(chan struct{}, 1), started: time.Now(), cpuAtStart: cpu.Time()}
+	return &Service{
+		deps: deps, tables: make(chan struct{}, 1), started: time.Now(), cpuAtStart: cpu.Time(),
+		local: localReplicas{node: deps.Node, replicas: deps.Replicas, spanBytes: deps.SpanBytes},
+	}
 }
 
 // Deps are the parts of the node that the service uses.
