@@ -15,9 +15,8 @@ const (
 
 // methodExceptions may only shrink: the types above methodsMax, and how many methods they have.
 var methodExceptions = map[string]int{
-	"multiraft.Group":               117,
-	"router/rangeclient.Client":     107,
-	"router/internal/admin.Service": 81,
+	"multiraft.Group":           117,
+	"router/rangeclient.Client": 107,
 }
 
 func TestMainSize(t *testing.T) {

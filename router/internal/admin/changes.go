@@ -94,12 +94,12 @@ type split struct {
 // try makes one attempt. It first looks up the range, because an earlier attempt may have succeeded.
 func (x *split) try(ctx context.Context) error {
 	key := x.req.Key
-	d, err := x.s.rangeAt(ctx, key)
+	d, err := x.s.finder.rangeAt(ctx, key)
 	switch {
 	case err != nil:
 		return rangeclient.Final(err)
 	case bytes.Equal(d.Span.Start, key) && uint64(d.ID) == x.req.NewRange: // an earlier attempt succeeded
-		left, err := x.s.rangeAt(ctx, x.before.Span.Start)
+		left, err := x.s.finder.rangeAt(ctx, x.before.Span.Start)
 		if err != nil {
 			return rangeclient.Final(err)
 		}
@@ -132,7 +132,7 @@ func (x *split) try(ctx context.Context) error {
 		return err
 	}
 	after := wire.DescriptorsFromProto(reply.Ranges)
-	x.s.waitKnown(ctx, after)
+	x.s.finder.waitKnown(ctx, after)
 	x.resp = changed(descs{d}, after)
 	return nil
 }
@@ -147,14 +147,14 @@ func (s *Service) RangeMerge(
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
-	left, err := s.rangeByID(ctx, r.RangeId)
+	left, err := s.finder.rangeByID(ctx, r.RangeId)
 	if err != nil {
 		return nil, adminError(ctx, err)
 	}
 	if bytes.Equal(left.Span.End, ids.SystemSpan.End) || bytes.Equal(left.Span.End, ids.UserSpace.End) {
 		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: range %d is the last of its keyspace: it has no right neighbour to merge with", left.ID)
 	}
-	right, err := s.rangeAt(ctx, left.Span.End)
+	right, err := s.finder.rangeAt(ctx, left.Span.End)
 	if err != nil {
 		return nil, adminError(ctx, err)
 	}
@@ -171,7 +171,7 @@ func (s *Service) RangeMerge(
 	}
 	after := wire.DescriptorsFromProto(reply.Ranges)
 	s.deps.Client.Learn(after...)
-	s.waitKnown(ctx, after)
+	s.finder.waitKnown(ctx, after)
 	resp := changed(descs{left, right}, after)
 	sayMerge(resp, false)
 	return resp, nil
@@ -184,7 +184,7 @@ func (s *Service) RangeTransfer(
 ) (*pontoonpb.RangeChangeResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
-	d, err := s.rangeByID(ctx, r.RangeId)
+	d, err := s.finder.rangeByID(ctx, r.RangeId)
 	if err != nil {
 		return nil, adminError(ctx, err)
 	}
@@ -237,7 +237,7 @@ func (s *Service) RangeMove(
 	if len(r.ScatterPrefix) > 0 {
 		return s.scatter(ctx, r)
 	}
-	d, err := s.rangeByID(ctx, r.RangeId)
+	d, err := s.finder.rangeByID(ctx, r.RangeId)
 	if err != nil {
 		return nil, adminError(ctx, err)
 	}
@@ -393,63 +393,6 @@ func askPlacement[T proto.Message](
 		return none, adminError(ctx, err)
 	}
 	return resp, nil
-}
-
-// rangeAt returns the range that holds an addressed key. It uses the newest descriptor that the directory or
-// this node has.
-func (s *Service) rangeAt(ctx context.Context, key []byte) (*ids.Descriptor, error) {
-	ds, err := s.lookUp(ctx, ids.Span{Start: key, End: ids.Next(key)})
-	if err != nil {
-		return nil, err
-	}
-	s.deps.Client.Learn(ds...)
-	return s.deps.Client.RangeOf(ctx, key)
-}
-
-// rangeByID is rangeAt for a range ID.
-func (s *Service) rangeByID(ctx context.Context, id uint64) (*ids.Descriptor, error) {
-	ds, err := s.lookUpID(ctx, ids.RangeID(id))
-	if err != nil {
-		return nil, err
-	}
-	i := slices.IndexFunc(ds, func(d *ids.Descriptor) bool { return uint64(d.ID) == id && !d.Span.Empty() })
-	if i < 0 {
-		return nil, errNoRange(id)
-	}
-	s.deps.Client.Learn(ds...)
-	d, err := s.deps.Client.RangeOf(ctx, ds[i].Span.Start)
-	if err == nil && uint64(d.ID) != id {
-		err = errNoRange(id) // it was merged into a neighbor
-	}
-	return d, err
-}
-
-func errNoRange(id uint64) error {
-	return status.Errorf(codes.NotFound, "pontoon: there is no range %d", id)
-}
-
-// knownWithin is how long a change waits to appear in the directory, which is updated asynchronously. After that, it
-// is reported as successful anyway.
-const knownWithin = 2 * time.Second
-
-// waitKnown waits until the directory has the ranges that resulted from a change, so that the next lookup on any node
-// shows them.
-func (s *Service) waitKnown(ctx context.Context, after []*ids.Descriptor) {
-	ctx, cancel := context.WithTimeout(ctx, knownWithin)
-	defer cancel()
-	var spans []ids.Span
-	for _, d := range after {
-		spans = append(spans, d.Span)
-	}
-	for {
-		ds, err := s.lookUp(ctx, spans...)
-		missing := slices.ContainsFunc(after, func(d *ids.Descriptor) bool {
-			return !slices.ContainsFunc(ds, func(k *ids.Descriptor) bool { return k.ID == d.ID && k.Generation >= d.Generation })
-		})
-		if err == nil && !missing || !clock.Sleep(ctx, 10*time.Millisecond) {
-			return
-		}
-	}
 }
 
 type descs = []*ids.Descriptor

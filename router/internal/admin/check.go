@@ -72,7 +72,7 @@ func (s *Service) rangeToCheck(ctx context.Context, id uint64, attempt int) (*id
 	if st, ok := s.deps.Replicas.Status(ids.RangeID(id)); ok && st.Leader == s.deps.Node && attempt == 0 {
 		return st.Descriptor, nil
 	}
-	return s.rangeByID(ctx, id)
+	return s.finder.rangeByID(ctx, id)
 }
 
 // checkRange compares the replicas of a range. It changes nothing.

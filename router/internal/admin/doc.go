@@ -5,6 +5,7 @@
 //	service.go   Service and what it needs of the node
 //	ranges.go    describes ranges; sends and answers status queries
 //	replicas.go  what this node reports about its own replicas
+//	directory.go finds ranges by key or ID
 //	changes.go   splits, merges, moves and settings; preview.go describes them
 //	check.go     the consistency check
 //	collect.go   physical compaction

@@ -36,7 +36,7 @@ func (s *Service) RangeList(
 	case r.UserOnly:
 		span = ids.UserSpace
 	}
-	ds, err := s.lookUp(ctx, span)
+	ds, err := s.finder.lookUp(ctx, span)
 	if err != nil {
 		return nil, s.deps.ClusterError(ctx, err)
 	}
@@ -58,9 +58,9 @@ func (s *Service) RangeShow(
 	}
 	var ds []*ids.Descriptor
 	if r.RangeId != 0 {
-		ds, err = s.lookUpID(ctx, ids.RangeID(r.RangeId))
+		ds, err = s.finder.lookUpID(ctx, ids.RangeID(r.RangeId))
 	} else {
-		ds, err = s.lookUp(ctx, ids.Span{Start: key, End: ids.Next(key)})
+		ds, err = s.finder.lookUp(ctx, ids.Span{Start: key, End: ids.Next(key)})
 	}
 	if err != nil {
 		return nil, s.deps.ClusterError(ctx, err)

@@ -24,6 +24,7 @@ type Service struct {
 	pontoonpb.UnimplementedAdminServer
 	deps   Deps
 	local  localReplicas
+	finder rangeFinder
 	tables chan struct{} // has a token for each table of heat that is being made
 
 	started    time.Time
@@ -34,7 +35,8 @@ type Service struct {
 func New(deps Deps) *Service {
 	return &Service{
 		deps: deps, tables: make(chan struct{}, 1), started: time.Now(), cpuAtStart: cpu.Time(),
-		local: localReplicas{node: deps.Node, replicas: deps.Replicas, spanBytes: deps.SpanBytes},
+		local:  localReplicas{node: deps.Node, replicas: deps.Replicas, spanBytes: deps.SpanBytes},
+		finder: rangeFinder{dir: deps.Directory, cache: deps.Client},
 	}
 }
 

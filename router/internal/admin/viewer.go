@@ -64,7 +64,7 @@ func (s *Service) rangeRow(ctx context.Context, id uint64) (*pontoonpb.RangesRes
 
 // descriptorOf returns nil if there is no such range.
 func (s *Service) descriptorOf(ctx context.Context, id uint64) (*ids.Descriptor, error) {
-	ds, err := s.lookUpID(ctx, ids.RangeID(id))
+	ds, err := s.finder.lookUpID(ctx, ids.RangeID(id))
 	if err != nil {
 		return nil, s.deps.ClusterError(ctx, err)
 	}
