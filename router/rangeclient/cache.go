@@ -55,11 +55,12 @@ func Readable(d *ids.Descriptor, node ids.NodeID) bool {
 	return here && !r.Learner
 }
 
-func (c *cache) init(self ids.NodeID) {
-	c.self = self
+func newCache(self ids.NodeID) *cache {
+	c := &cache{self: self}
 	less := func(a, b tableEntry) bool { return bytes.Compare(a.start, b.start) < 0 }
 	c.draft = btree.NewBTreeGOptions(less, btree.Options{NoLocks: true, Degree: 16})
 	c.table.Store(c.draft.Copy())
+	return c
 }
 
 // routeAt returns the route of a table that holds a key, or nil.

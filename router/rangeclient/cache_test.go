@@ -16,8 +16,7 @@ func TestCacheFollowsRanges(t *testing.T) {
 	whole, left, right := desc(3, 1, "a", "z"), desc(3, 2, "a", "m"), desc(4, 2, "m", "z")
 	frozen, both := desc(4, 3, "m", "z"), desc(3, 4, "a", "z")
 	cutLeft, cutRight := desc(3, 5, "a", "m"), desc(5, 5, "m", "z")
-	var c cache
-	c.init(1)
+	c := newCache(1)
 	for i, step := range []struct {
 		learn   *ids.Descriptor
 		changed bool

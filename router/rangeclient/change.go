@@ -42,7 +42,7 @@ func (c *Client) ChangeRange(
 
 // RangeOf returns the range that holds an addressed key, as far as this node knows.
 func (c *Client) RangeOf(ctx context.Context, key []byte) (*ids.Descriptor, error) {
-	r, err := c.route(ctx, key)
+	r, err := c.resolver.route(ctx, key)
 	if err != nil {
 		return nil, err
 	}
@@ -71,7 +71,7 @@ func (c *Client) RangeBefore(ctx context.Context, key []byte) (*ids.Descriptor, 
 	if r := c.cache.before(key); r != nil {
 		return r.desc, nil
 	}
-	if err := c.resolve(ctx, ids.Span{Start: key, End: key}); err != nil {
+	if err := c.resolver.resolve(ctx, ids.Span{Start: key, End: key}); err != nil {
 		return nil, err
 	}
 	if r := c.cache.before(key); r != nil {

@@ -24,14 +24,13 @@ type Client struct {
 	timeout   time.Duration // of one client request
 	ranges    Ranges
 	sender    Sender
-	dir       Directory
 	sequencer Sequencer
 	log       *zap.Logger
 	metrics   *metrics
 	memory    *budget.Broker
 
-	cache    cache
-	lookups  lookups
+	cache    *cache
+	resolver *resolver
 	waiters  waiters
 	slow     slowRequests
 	streams  openStreams
@@ -66,11 +65,14 @@ func New(cfg Config, deps Deps) (*Client, error) {
 	}
 	c := &Client{
 		cfg: cfg, self: cfg.Node, timeout: 5*time.Second + 2*cfg.ElectionTimeout,
-		ranges: deps.Ranges, sender: deps.Sender, dir: deps.Directory, sequencer: deps.Sequencer,
+		ranges: deps.Ranges, sender: deps.Sender, sequencer: deps.Sequencer,
 		log: cfg.Logger, metrics: newMetrics(cfg.Registerer), memory: deps.Memory,
 	}
 	c.served, c.forwards = tasks.New(servedMax), tasks.New(forwardsMax)
-	c.cache.init(cfg.Node)
+	c.cache = newCache(cfg.Node)
+	c.resolver = &resolver{
+		cache: c.cache, dir: deps.Directory, ranges: c.ranges, tasks: c.served, timeout: c.timeout, log: cfg.Logger,
+	}
 	c.confirms.init(c)
 	return c, nil
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/optional"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"go.uber.org/zap"
@@ -33,8 +34,15 @@ const (
 	warmUpTimeout = time.Minute
 )
 
-// lookups batches the directory lookups of a client.
-type lookups struct {
+// resolver finds the routes of keys, and fills the cache if it has none.
+type resolver struct {
+	cache   *cache
+	dir     Directory
+	ranges  Ranges
+	tasks   *tasks.Group  // runs the lookups
+	timeout time.Duration // of one lookup
+	log     *zap.Logger
+
 	mu      sync.Mutex
 	next    *lookup // guarded by mu: the batch that has not been sent yet, or nil
 	running bool    // guarded by mu: a goroutine is sending batches
@@ -50,14 +58,46 @@ type lookup struct {
 	err    error // set before done is closed
 }
 
+// route finds the range of a key. It asks the directory if the cache has none.
+func (res *resolver) route(ctx context.Context, key []byte) (*Route, error) {
+	if r := res.cache.lookup(key); r != nil {
+		return r, nil
+	}
+	if err := res.resolve(ctx, ids.Span{Start: key, End: ids.Next(key)}); err != nil {
+		return nil, err
+	}
+	if r := res.cache.lookup(key); r != nil {
+		return r, nil
+	}
+	return nil, ErrNoRoute
+}
+
+// locate finds the ranges of a span. It asks the directory if the cache has gaps.
+func (res *resolver) locate(ctx context.Context, into []*Route, span ids.Span) ([]*Route, error) {
+	routes, ok := res.cache.locate(into, span)
+	if ok {
+		return routes, nil
+	}
+	if span.Empty() {
+		span.End = ids.Next(span.Start)
+	}
+	if err := res.resolve(ctx, span); err != nil {
+		return nil, err
+	}
+	if routes, ok = res.cache.locate(into[:0], span); ok {
+		return routes, nil
+	}
+	return nil, ErrNoRoute
+}
+
 // resolve tries to fill the cache's gaps in a span. An empty span stands for the keys right before its start.
-func (c *Client) resolve(ctx context.Context, span ids.Span) error {
-	c.cache.learn(c.cache.undoubted(c.localDescriptors(c.cache.gaps(span))))
-	if len(c.cache.gaps(span)) == 0 {
+func (res *resolver) resolve(ctx context.Context, span ids.Span) error {
+	res.cache.learn(res.cache.undoubted(res.localDescriptors(res.cache.gaps(span))))
+	if len(res.cache.gaps(span)) == 0 {
 		return nil
 	}
 	span = ids.Span{Start: bytes.Clone(span.Start), End: bytes.Clone(span.End)} // the lookup may outlive the request
-	l := c.joinLookup(func(l *lookup) { l.missed = append(l.missed, span) })
+	l := res.joinLookup(func(l *lookup) { l.missed = append(l.missed, span) })
 	if l == nil {
 		return &ids.UnavailableError{Reason: "closing, or overloaded"}
 	}
@@ -71,7 +111,7 @@ func (c *Client) resolve(ctx context.Context, span ids.Span) error {
 
 // noteUnreachable records that a request for a range could not be sent to a node. If that is true of all its
 // replicas, none of them can say that the range has moved, so only the directory can.
-func (c *Client) noteUnreachable(r *Route, node ids.NodeID) {
+func (res *resolver) noteUnreachable(r *Route, node ids.NodeID) {
 	i := slices.IndexFunc(r.desc.Replicas, func(d ids.ReplicaDesc) bool { return d.Node == node })
 	if i < 0 {
 		return
@@ -83,47 +123,46 @@ func (c *Client) noteUnreachable(r *Route, node ids.NodeID) {
 	r.unreachable.Store(0)
 	now, last := time.Now(), r.lookedUp.Load()
 	if (last == nil || now.Sub(*last) >= unreachablePause) && r.lookedUp.CompareAndSwap(last, &now) {
-		c.joinLookup(func(l *lookup) { l.stale = append(l.stale, r.desc.Span) })
+		res.joinLookup(func(l *lookup) { l.stale = append(l.stale, r.desc.Span) })
 	}
 }
 
 // joinLookup lets add extend the next batch, and returns that batch. It returns nil if no lookup can be started.
-func (c *Client) joinLookup(add func(*lookup)) *lookup {
-	f := &c.lookups
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.running = f.running || c.served.Run(c.runLookups); !f.running {
+func (res *resolver) joinLookup(add func(*lookup)) *lookup {
+	res.mu.Lock()
+	defer res.mu.Unlock()
+	if res.running = res.running || res.tasks.Run(res.runLookups); !res.running {
 		return nil
 	}
-	if f.next == nil {
-		f.next = &lookup{done: make(chan struct{})}
+	if res.next == nil {
+		res.next = &lookup{done: make(chan struct{})}
 	}
-	if len(f.next.missed)+len(f.next.stale) < lookupSpansMax {
-		add(f.next)
+	if len(res.next.missed)+len(res.next.stale) < lookupSpansMax {
+		add(res.next)
 	}
-	return f.next
+	return res.next
 }
 
 // runLookups sends batches until the queue is empty.
-func (c *Client) runLookups(ctx context.Context) {
-	for f := &c.lookups; ; {
-		f.mu.Lock()
-		l := f.next
-		f.next, f.running = nil, l != nil
-		f.mu.Unlock()
+func (res *resolver) runLookups(ctx context.Context) {
+	for {
+		res.mu.Lock()
+		l := res.next
+		res.next, res.running = nil, l != nil
+		res.mu.Unlock()
 		if l == nil {
 			return
 		}
-		l.err = c.lookUp(ctx, l)
+		l.err = res.lookUp(ctx, l)
 		close(l.done)
 	}
 }
 
 // lookUp asks the directory for a batch, and for the routes that have turned out wrong.
-func (c *Client) lookUp(ctx context.Context, l *lookup) error {
-	spans, doubts := l.stale, c.cache.doubts()
+func (res *resolver) lookUp(ctx context.Context, l *lookup) error {
+	spans, doubts := l.stale, res.cache.doubts()
 	for _, s := range l.missed {
-		spans = append(spans, c.cache.gaps(s)...)
+		spans = append(spans, res.cache.gaps(s)...)
 	}
 	for _, d := range doubts {
 		spans = append(spans, d.Span)
@@ -131,56 +170,56 @@ func (c *Client) lookUp(ctx context.Context, l *lookup) error {
 	if len(spans) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	ctx, cancel := context.WithTimeout(ctx, res.timeout)
 	defer cancel()
-	err := c.askDirectory(ctx, coalesce(spans))
+	err := res.askDirectory(ctx, coalesce(spans))
 	if err != nil {
-		c.cache.learn(c.localDescriptors(spans)) // a possibly stale descriptor is better than no route
+		res.cache.learn(res.localDescriptors(spans)) // a possibly stale descriptor is better than no route
 	}
-	c.cache.trust(doubts)
+	res.cache.trust(doubts)
 	return err
 }
 
 // askDirectory caches what the directory has for the spans.
-func (c *Client) askDirectory(ctx context.Context, spans []ids.Span) error {
-	dir, ok := c.dir.(optional.SpanDirectory)
+func (res *resolver) askDirectory(ctx context.Context, spans []ids.Span) error {
+	dir, ok := res.dir.(optional.SpanDirectory)
 	if !ok {
-		ds, err := c.dir.Descriptors(ctx)
-		c.cache.learn(ds)
+		ds, err := res.dir.Descriptors(ctx)
+		res.cache.learn(ds)
 		return err
 	}
 	ds, err := dir.Lookup(ctx, spans)
 	if err != nil {
 		return err
 	}
-	c.cache.learn(ds)
-	if !c.lookups.warmed.Swap(true) {
-		c.served.Run(c.warmUp)
+	res.cache.learn(ds)
+	if !res.warmed.Swap(true) {
+		res.tasks.Run(res.warmUp)
 	}
 	return nil
 }
 
 // warmUp reads the whole directory once, in the background, unless the cache is complete. That costs less than a
 // miss for each range, and lets the node route serializable reads while the placement group is down.
-func (c *Client) warmUp(ctx context.Context) {
-	if len(c.cache.gaps(ids.UserSpace)) == 0 {
+func (res *resolver) warmUp(ctx context.Context) {
+	if len(res.cache.gaps(ids.UserSpace)) == 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, warmUpTimeout)
 	defer cancel()
-	ds, err := c.dir.Descriptors(ctx)
-	c.cache.learn(ds)
+	ds, err := res.dir.Descriptors(ctx)
+	res.cache.learn(ds)
 	if err != nil {
-		c.log.Debug("failed to warm up the range cache", zap.Error(err))
-		time.AfterFunc(warmUpTimeout, func() { c.lookups.warmed.Store(false) })
+		res.log.Debug("failed to warm up the range cache", zap.Error(err))
+		time.AfterFunc(warmUpTimeout, func() { res.warmed.Store(false) })
 	}
 }
 
 // localDescriptors returns at least the descriptors of the local replicas that touch the spans.
-func (c *Client) localDescriptors(spans []ids.Span) (ds []*ids.Descriptor) {
-	ranges, ok := c.ranges.(spanRanges)
+func (res *resolver) localDescriptors(spans []ids.Span) (ds []*ids.Descriptor) {
+	ranges, ok := res.ranges.(spanRanges)
 	if !ok {
-		return c.ranges.Descriptors()
+		return res.ranges.Descriptors()
 	}
 	for _, s := range spans {
 		ds = append(ds, ranges.DescriptorsAround(s)...)

@@ -12,7 +12,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.uber.org/zap"
 )
 
 func numberedKey(i int) []byte { return ids.UserKey(fmt.Appendf(nil, "%07d", i)) }
@@ -29,8 +31,7 @@ func TestCacheAgainstModel(t *testing.T) {
 	const keys = 600
 	for seed := range uint64(10) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
-		var c cache
-		c.init(1)
+		c := newCache(1)
 		model := make([]*ids.Descriptor, keys+40)
 		drop := func(old *ids.Descriptor) {
 			for k := range model {
@@ -58,7 +59,7 @@ func TestCacheAgainstModel(t *testing.T) {
 				drop(r.desc)
 			}
 			start = 1 + rnd.IntN(keys)
-			if err := compareCache(&c, model, start, start+1+rnd.IntN(30)); err != nil {
+			if err := compareCache(c, model, start, start+1+rnd.IntN(30)); err != nil {
 				t.Fatalf("seed %d, step %d: %v", seed, step, err)
 			}
 		}
@@ -116,7 +117,7 @@ func (d *countingDirectory) Lookup(_ context.Context, spans []ids.Span) (found [
 	return found, nil
 }
 
-// fewReplicas are the local replicas of a client that must not list them all.
+// fewReplicas are the local replicas of a resolver that must not list them all.
 type fewReplicas struct {
 	Ranges
 	local []*ids.Descriptor
@@ -124,19 +125,23 @@ type fewReplicas struct {
 
 func (f fewReplicas) DescriptorsAround(ids.Span) []*ids.Descriptor { return slices.Clone(f.local) }
 
-// withWarmClient runs f with a client that has cached all ranges. Since then they have moved to generation 2.
-func withWarmClient(t *testing.T, ranges int, local []*ids.Descriptor, f func(*testing.T, *Client, *countingDirectory)) {
+func testResolver(t *testing.T, dir Directory, local []*ids.Descriptor) *resolver {
+	group := tasks.New(8)
+	t.Cleanup(group.Close)
+	return &resolver{
+		cache: newCache(1), dir: dir, ranges: fewReplicas{local: local}, tasks: group, timeout: time.Minute, log: zap.NewNop(),
+	}
+}
+
+// withWarmCache runs f with a resolver that has cached all ranges. Since then they have moved to generation 2.
+func withWarmCache(t *testing.T, ranges int, local []*ids.Descriptor, f func(*testing.T, *resolver, *countingDirectory)) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := &countingDirectory{}
 		for i := range ranges {
 			dir.ranges = append(dir.ranges, numberedRange(i+3, 1, 2*i, 2*i+2))
 		}
-		c, err := New(Config{Node: 1}, Deps{Ranges: fewReplicas{local: local}, Directory: dir, Sequencer: struct{ Sequencer }{}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
-		if _, err := c.RangeBefore(t.Context(), numberedKey(2)); err != nil {
+		c := testResolver(t, dir, local)
+		if err := c.resolve(t.Context(), ids.Span{Start: numberedKey(2), End: numberedKey(2)}); err != nil {
 			t.Fatal(err)
 		}
 		synctest.Wait()
@@ -156,19 +161,19 @@ func withWarmClient(t *testing.T, ranges int, local []*ids.Descriptor, f func(*t
 }
 
 // refuse makes the cached route of a key fail as at a node that has lost its replica.
-func refuse(c *Client, key int) {
-	c.HandleError(&ids.WrongRangeError{}, c.cache.lookup(numberedKey(key)), 2)
+func refuse(c *resolver, key int) {
+	c.cache.forget(c.cache.lookup(numberedKey(key)))
 }
 
-func expectMoved(t *testing.T, c *Client, key int) {
-	if d, err := c.RangeOf(t.Context(), numberedKey(key)); err != nil || d.Generation != 2 {
-		t.Errorf("key %d is in %v: %v", key, d, err)
+func expectMoved(t *testing.T, c *resolver, key int) {
+	if r, err := c.route(t.Context(), numberedKey(key)); err != nil || r.desc.Generation != 2 {
+		t.Errorf("key %d has route %+v: %v", key, r, err)
 	}
 }
 
 func TestStaleRouteCost(t *testing.T) {
 	for _, ranges := range []int{100, 10_000} {
-		withWarmClient(t, ranges, nil, func(t *testing.T, c *Client, dir *countingDirectory) {
+		withWarmCache(t, ranges, nil, func(t *testing.T, c *resolver, dir *countingDirectory) {
 			refuse(c, 51)
 			expectMoved(t, c, 51)
 			if calls, read := dir.calls.Load(), dir.descriptors.Load(); calls != 1 || read > 2 {
@@ -179,7 +184,7 @@ func TestStaleRouteCost(t *testing.T) {
 }
 
 func TestConcurrentMissesShareLookups(t *testing.T) {
-	withWarmClient(t, 300, nil, func(t *testing.T, c *Client, dir *countingDirectory) {
+	withWarmCache(t, 300, nil, func(t *testing.T, c *resolver, dir *countingDirectory) {
 		var wg sync.WaitGroup
 		for i := range 100 {
 			wg.Go(func() {
@@ -198,7 +203,7 @@ func TestConcurrentMissesShareLookups(t *testing.T) {
 // has ended in between.
 func TestLeftBehindReplica(t *testing.T) {
 	local := []*ids.Descriptor{numberedRange(8, 1, 10, 12)}
-	withWarmClient(t, 100, local, func(t *testing.T, c *Client, _ *countingDirectory) {
+	withWarmCache(t, 100, local, func(t *testing.T, c *resolver, _ *countingDirectory) {
 		refuse(c, 100)
 		go expectMoved(t, c, 100)
 		synctest.Wait()
@@ -210,7 +215,7 @@ func TestLeftBehindReplica(t *testing.T) {
 
 // TestUnreachableRanges: each range without a reachable replica is looked up at once, and then rarely.
 func TestUnreachableRanges(t *testing.T) {
-	withWarmClient(t, 100, nil, func(t *testing.T, c *Client, dir *countingDirectory) {
+	withWarmCache(t, 100, nil, func(t *testing.T, c *resolver, dir *countingDirectory) {
 		for key := 10; key < 100; key += 10 {
 			c.noteUnreachable(c.cache.lookup(numberedKey(key)), 2)
 			time.Sleep(2 * time.Millisecond)
@@ -244,14 +249,10 @@ func TestFailedWarmUpIsRetriedLater(t *testing.T) {
 		for i := range 50 {
 			dir.ranges = append(dir.ranges, numberedRange(i+3, 1, 2*i, 2*i+2))
 		}
-		c, err := New(Config{Node: 1}, Deps{Ranges: fewReplicas{}, Directory: dir, Sequencer: struct{ Sequencer }{}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
+		c := testResolver(t, dir, nil)
 		miss := func(key int, wantReads int64) {
 			t.Helper()
-			if _, err := c.RangeOf(t.Context(), numberedKey(key)); err != nil {
+			if _, err := c.route(t.Context(), numberedKey(key)); err != nil {
 				t.Fatal(err)
 			}
 			synctest.Wait()

@@ -141,7 +141,7 @@ func (rd *reader) untilDone(try func(attempt int) (*Route, ids.NodeID, error)) e
 func (rd *reader) linearizable(attempt int) (*Route, ids.NodeID, error) {
 	client := rd.client
 	var err error
-	if rd.routes, err = client.locate(&rd.ctx, rd.routes[:0], rd.span); err != nil {
+	if rd.routes, err = client.resolver.locate(&rd.ctx, rd.routes[:0], rd.span); err != nil {
 		return nil, 0, err
 	}
 	rd.t.on(rd.routes[0])

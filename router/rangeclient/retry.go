@@ -62,7 +62,7 @@ type target struct {
 
 // find sets the target of an attempt to the range of a key, and to its probable leader.
 func (t *target) find(ctx context.Context, key []byte, attempt int) (err error) {
-	if t.route, err = t.client.route(ctx, key); err != nil {
+	if t.route, err = t.client.resolver.route(ctx, key); err != nil {
 		return err
 	}
 	t.node = t.client.leaderOf(t.route, attempt)

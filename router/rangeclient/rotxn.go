@@ -142,7 +142,7 @@ func (x *roTxn) begin(attempt int) error {
 func (x *roTxn) locate() error {
 	x.routes = nil
 	for _, s := range x.spans {
-		routes, err := x.client.locate(&x.ctx, nil, s)
+		routes, err := x.client.resolver.locate(&x.ctx, nil, s)
 		if err != nil {
 			return err
 		}

@@ -28,38 +28,6 @@ type expired struct{}
 func (expired) Error() string    { return context.DeadlineExceeded.Error() }
 func (expired) Code() codes.Code { return codes.DeadlineExceeded }
 
-// route finds the range of a key. It asks the directory if the cache has none.
-func (c *Client) route(ctx context.Context, key []byte) (*Route, error) {
-	if r := c.cache.lookup(key); r != nil {
-		return r, nil
-	}
-	if err := c.resolve(ctx, ids.Span{Start: key, End: ids.Next(key)}); err != nil {
-		return nil, err
-	}
-	if r := c.cache.lookup(key); r != nil {
-		return r, nil
-	}
-	return nil, ErrNoRoute
-}
-
-// locate finds the ranges of a span. It asks the directory if the cache has gaps.
-func (c *Client) locate(ctx context.Context, into []*Route, span ids.Span) ([]*Route, error) {
-	routes, ok := c.cache.locate(into, span)
-	if ok {
-		return routes, nil
-	}
-	if span.Empty() {
-		span.End = ids.Next(span.Start)
-	}
-	if err := c.resolve(ctx, span); err != nil {
-		return nil, err
-	}
-	if routes, ok = c.cache.locate(into[:0], span); ok {
-		return routes, nil
-	}
-	return nil, ErrNoRoute
-}
-
 // Leader returns the range that holds an addressed key and the node that probably leads it, or 0 if this node
 // does not know that. It asks no other node.
 func (c *Client) Leader(key []byte) (span ids.Span, leader ids.NodeID) {
@@ -159,7 +127,7 @@ func (c *Client) handleError(err error, r *Route, asked ids.NodeID) (retry, now 
 		return true, false
 	case asked != c.self && asked != 0 && c.sender.NotSent(err):
 		r.leader.CompareAndSwap(uint64(asked), 0)
-		c.noteUnreachable(r, asked)
+		c.resolver.noteUnreachable(r, asked)
 		return true, false
 	}
 	return false, false

@@ -33,7 +33,7 @@ func (rd *reader) serializable(attempt int) (*Route, ids.NodeID, error) {
 		return nil, 0, rpctypes.ErrGRPCCompacted
 	}
 	var err error
-	if rd.routes, err = client.locate(&rd.ctx, rd.routes[:0], rd.span); err != nil {
+	if rd.routes, err = client.resolver.locate(&rd.ctx, rd.routes[:0], rd.span); err != nil {
 		return nil, 0, err
 	}
 	rd.t.on(rd.routes[0])

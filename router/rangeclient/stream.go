@@ -166,7 +166,7 @@ func (st *stream) count() (int64, error) {
 	rd.req = req
 	defer rd.ctx.release()
 	err := rd.untilDone(func(attempt int) (_ *Route, _ ids.NodeID, err error) {
-		if rd.routes, err = st.client.locate(&rd.ctx, rd.routes[:0], rd.span); err != nil {
+		if rd.routes, err = st.client.resolver.locate(&rd.ctx, rd.routes[:0], rd.span); err != nil {
 			return nil, 0, err
 		}
 		return rd.atRevision(st.at, attempt)
@@ -222,7 +222,7 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 	span := rd.span
 	err = rd.untilDone(func(attempt int) (*Route, ids.NodeID, error) {
 		// Only one range is read at a time, so that a chunk never collects parts of many ranges.
-		r, err := st.client.route(&rd.ctx, span.Start)
+		r, err := st.client.resolver.route(&rd.ctx, span.Start)
 		if err != nil {
 			return nil, 0, err
 		}
@@ -252,7 +252,7 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 // every write that completed before it, in any range.
 func (st *stream) begin(rd *reader, attempt int) (*Route, ids.NodeID, error) {
 	client := st.client
-	r, err := client.route(&rd.ctx, rd.span.Start)
+	r, err := client.resolver.route(&rd.ctx, rd.span.Start)
 	if err != nil {
 		return nil, 0, err
 	}

@@ -22,7 +22,7 @@ func (c *Client) Locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, 
 	defer timed.release()
 	var routes []*Route
 	err := Retry(&timed, Always, func(int) (err error) {
-		routes, err = c.locate(ctx, nil, span)
+		routes, err = c.resolver.locate(ctx, nil, span)
 		return err
 	})
 	switch {

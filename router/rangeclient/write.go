@@ -103,7 +103,7 @@ func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, er
 	for attempt := t.attempts; ; attempt++ {
 		var r *Route
 		var asked ids.NodeID
-		if r, err = c.route(ctx, m.Span.Start); err == nil {
+		if r, err = c.resolver.route(ctx, m.Span.Start); err == nil {
 			t.on(r)
 			if m.Kind == pontoonpb.RangeCall_TXN && len(m.Spans.Writes) == 0 && len(m.Spans.Reads) > 0 {
 				// A read-only Txn is served like a read: it does not enter the write pipeline or take locks.
