@@ -107,7 +107,7 @@ func (c *Client) CallTimeout() time.Duration { return c.confirms.timeout }
 // candidates returns the other nodes with replicas of a range: first the leader's, then those that are alive.
 func (c *Client) candidates(r *Route) []ids.NodeID {
 	var out, dead []ids.NodeID
-	leader := c.leaderOf(r, rand.IntN(len(r.desc.Replicas)))
+	leader := c.leaders.of(r, rand.IntN(len(r.desc.Replicas)))
 	for _, rep := range r.desc.Replicas {
 		switch {
 		case rep.Node == c.self:

@@ -31,7 +31,7 @@ func (c *Client) Claims(ranges []*ids.Descriptor, done func(*Claimed)) {
 	var nodes map[ids.NodeID]*asked
 	for _, d := range ranges {
 		r := c.RouteOf(d)
-		leader := c.leaderOf(r, rand.IntN(len(d.Replicas)))
+		leader := c.leaders.of(r, rand.IntN(len(d.Replicas)))
 		gen := d.Generation
 		if r.desc.Span.Covers(d.Span) {
 			gen = r.desc.Generation // a feed continues after changes that leave the range its keys
@@ -121,7 +121,7 @@ func (c *Client) redirect(ctx context.Context, routes []*Route, tickets []ticket
 		if err == nil || i == 0 && !notLeader {
 			continue
 		}
-		if _, known := c.handleReadError(err, routes[i], t.asked); known && notLeader {
+		if _, known := c.leaders.handleReadError(err, routes[i], t.asked); known && notLeader {
 			moved = append(moved, i)
 		}
 	}
@@ -146,7 +146,7 @@ func (c *Client) FindLeader(ctx context.Context, r *Route) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, findTimeout)
 	defer cancel()
-	asked := c.leaderOf(r, rand.IntN(len(r.desc.Replicas)))
+	asked := c.leaders.of(r, rand.IntN(len(r.desc.Replicas)))
 	if _, err := c.confirms.join(r.desc.ID, r.desc.Generation, asked).wait(ctx); err != nil {
 		c.HandleError(err, r, asked)
 	} else {

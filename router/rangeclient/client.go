@@ -31,6 +31,7 @@ type Client struct {
 
 	cache    *cache
 	resolver *resolver
+	leaders  *leaderTracker
 	waiters  waiters
 	slow     slowRequests
 	streams  openStreams
@@ -39,8 +40,6 @@ type Client struct {
 	txns     ownTxns
 	served   *tasks.Group // reads for other nodes, and directory look-ups
 	forwards *tasks.Group // requests that this node coordinates for others
-
-	avoided atomic.Pointer[[]ids.NodeID] // see Avoid
 
 	// answered is the greatest revision in the header of any response of this node. So clients of this node
 	// may have seen it.
@@ -73,6 +72,7 @@ func New(cfg Config, deps Deps) (*Client, error) {
 	c.resolver = &resolver{
 		cache: c.cache, dir: deps.Directory, ranges: c.ranges, tasks: c.served, timeout: c.timeout, log: cfg.Logger,
 	}
+	c.leaders = &leaderTracker{self: c.self, ranges: c.ranges, sender: c.sender, cache: c.cache, resolver: c.resolver}
 	c.confirms.init(c)
 	return c, nil
 }

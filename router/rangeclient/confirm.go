@@ -58,7 +58,7 @@ func (c *confirmer) join(id ids.RangeID, gen ids.Generation, leader ids.NodeID) 
 
 // askLeader asks the probable leader of a range for a claim.
 func (c *Client) askLeader(r *Route, attempt int) ticket {
-	return c.confirms.join(r.desc.ID, r.desc.Generation, c.leaderOf(r, attempt))
+	return c.confirms.join(r.desc.ID, r.desc.Generation, c.leaders.of(r, attempt))
 }
 
 // askLeaders is askLeader for all ranges of a request, and appends the tickets. It sends nothing until all are
@@ -66,7 +66,7 @@ func (c *Client) askLeader(r *Route, attempt int) ticket {
 func (c *Client) askLeaders(tickets []ticket, routes []*Route, attempt int) []ticket {
 	queues := make([]*queue, 0, 8)
 	for _, r := range routes {
-		q := c.confirms.queue(c.leaderOf(r, attempt), CallConfirm)
+		q := c.confirms.queue(c.leaders.of(r, attempt), CallConfirm)
 		tickets = append(tickets, q.add(confirmItem{r.desc.ID, r.desc.Generation}))
 		queues = append(queues, q)
 	}

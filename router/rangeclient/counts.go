@@ -36,7 +36,7 @@ func (rd *reader) countable(at ids.Revision) (byNode map[ids.NodeID][]int, parts
 		if rd.here(r) || rd.claims[i].Safe() < at {
 			continue
 		}
-		if node := rd.client.leaderOf(r, rd.t.attempts); node != rd.client.self {
+		if node := rd.client.leaders.of(r, rd.t.attempts); node != rd.client.self {
 			if byNode == nil {
 				byNode = map[ids.NodeID][]int{}
 			}

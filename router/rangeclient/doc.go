@@ -11,7 +11,7 @@
 //	Client.Write
 //	  │
 //	  ▼
-//	route: range of the key ──► leaderOf ──┬─ this node ─────► Ranges.Submit ───────┬──► response
+//	route: range of the key ──► its leader ┬─ this node ─────► Ranges.Submit ───────┬──► response
 //	  ▲                                    └─ another node ──► Sender.Go, CallRange ┘
 //	  │                                                                             │
 //	  └── handleError: the error proves that the put had no effect ◄────────────────┘
@@ -71,7 +71,8 @@
 // # Where to start reading
 //
 //	client.go        Client and its parts; api.go has what it needs of the node
-//	write.go         put, delete and Txn; route.go finds ranges and leaders, and decides about errors
+//	write.go         put, delete and Txn; route.go has the errors that clients get
+//	lookup.go        finds ranges; cache.go caches them; leaders.go finds their leaders, and decides about retries
 //	retry.go         the attempts of steps of transactions and leases, and of changes of ranges
 //	read.go          reads; confirm.go gets claims, settle.go resolves locks, serve.go reads for other nodes
 //	get.go           reads of one key; remoteget.go: on other nodes; queue.go batches them, and claims

@@ -37,7 +37,7 @@ func (c *Client) Prepare(m *Mutation, f *First) bool {
 	if r == nil || reads || !r.desc.Span.Covers(m.Span) {
 		return false
 	}
-	*f = First{client: c, mutation: m, route: r, asked: c.leaderOf(r, 0)}
+	*f = First{client: c, mutation: m, route: r, asked: c.leaders.of(r, 0)}
 	f.t.start, f.t.asked = time.Now(), f.asked
 	f.t.on(r)
 	return true
@@ -88,7 +88,7 @@ func (f *First) Failed(ctx context.Context, err error) (retry bool, final error)
 		return true, nil
 	}
 	c := f.client
-	if retry, f.now = c.handleError(err, f.route, f.asked); retry {
+	if retry, f.now = c.leaders.handleError(err, f.route, f.asked); retry {
 		c.metrics.retries.Inc()
 		f.t.attempts, f.t.why = 1, err
 		return true, nil

@@ -117,7 +117,7 @@ func (rd *reader) untilDone(try func(attempt int) (*Route, ids.NodeID, error)) e
 		retry, now := false, false
 		switch {
 		case r != nil:
-			retry, now = rd.client.handleReadError(err, r, asked)
+			retry, now = rd.client.leaders.handleReadError(err, r, asked)
 		case !IsContext(err) && !IsStatus(err):
 			retry = true // there is no route yet
 		}
@@ -293,7 +293,7 @@ func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err erro
 		if p.answers == nil {
 			p.answers, p.asked = make(map[int]chan answer), make(map[int]ids.NodeID)
 		}
-		node := rd.client.leaderOf(r, rd.t.attempts)
+		node := rd.client.leaders.of(r, rd.t.attempts)
 		if node == rd.client.self {
 			return r, node, errNoLeader // as in reader.ask
 		}
@@ -363,7 +363,7 @@ func (rd *reader) forward(attempt int) (*Route, ids.NodeID, error) {
 // ask sends a single-range read to another node.
 func (rd *reader) ask(req *pb.RangeRequest, attempt int) (*Route, ids.NodeID, error) {
 	client, r, ctx := rd.client, rd.routes[0], &rd.ctx
-	node := client.leaderOf(r, attempt)
+	node := client.leaders.of(r, attempt)
 	if node == client.self {
 		// The local replica is gone or never existed, so the other replicas are asked in turn.
 		return r, node, errNoLeader

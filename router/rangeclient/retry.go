@@ -65,17 +65,17 @@ func (t *target) find(ctx context.Context, key []byte, attempt int) (err error) 
 	if t.route, err = t.client.resolver.route(ctx, key); err != nil {
 		return err
 	}
-	t.node = t.client.leaderOf(t.route, attempt)
+	t.node = t.client.leaders.of(t.route, attempt)
 	return nil
 }
 
 // ifNotSent is the policy of requests that must not be executed twice. They are sent again only if the error
 // proves that the last attempt had no effect.
 func (t *target) ifNotSent(err error) (retry, now bool) {
-	return t.client.handleError(err, t.route, t.node)
+	return t.client.leaders.handleError(err, t.route, t.node)
 }
 
 // idempotent is the policy of requests that have no effect, or that may be executed twice.
 func (t *target) idempotent(err error) (retry, now bool) {
-	return t.client.handleReadError(err, t.route, t.node)
+	return t.client.leaders.handleReadError(err, t.route, t.node)
 }

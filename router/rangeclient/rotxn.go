@@ -249,7 +249,7 @@ func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, q eval.Query, ro
 		// This asks for the lease without the value; see serveRead.
 		req.RangeEnd, req.KeysOnly, req.SortTarget = nil, true, pb.RangeRequest_VALUE
 	}
-	o := &otherRead{asked: x.client.leaderOf(r, x.t.attempts), values: !req.KeysOnly, answer: make(chan answer, 1)}
+	o := &otherRead{asked: x.client.leaders.of(r, x.t.attempts), values: !req.KeysOnly, answer: make(chan answer, 1)}
 	if o.asked == x.client.self {
 		// The local replica is gone or never existed, so the other replicas are asked in turn.
 		o.answer <- answer{err: errNoLeader}

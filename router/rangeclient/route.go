@@ -3,7 +3,6 @@ package rangeclient
 import (
 	"context"
 	"errors"
-	"slices"
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -48,112 +47,12 @@ func (c *Client) Leader(key []byte) (span ids.Span, leader ids.NodeID) {
 
 // Avoid sets the nodes that lead no range because they are slow or draining, and clears the leader hints that name
 // them. Otherwise the first request to each of their former ranges would wait for their redirect.
-func (c *Client) Avoid(nodes []ids.NodeID) {
-	c.avoided.Store(&nodes)
-	for _, n := range nodes {
-		c.cache.table.Load().Scan(func(e tableEntry) bool {
-			e.route.leader.CompareAndSwap(uint64(n), 0)
-			return true
-		})
-	}
-}
-
-// guessLeader returns a different replica of a range for each attempt, in turn. The first round skips avoided nodes.
-func (c *Client) guessLeader(r *Route, attempt int) ids.NodeID {
-	replicas := r.desc.Replicas
-	if avoided := c.avoided.Load(); avoided != nil && attempt < len(replicas) {
-		for i := range replicas {
-			if n := replicas[(attempt+i)%len(replicas)].Node; !slices.Contains(*avoided, n) {
-				return n
-			}
-		}
-	}
-	return replicas[attempt%len(replicas)].Node
-}
-
-// leaderOf returns the probable leader of a range: the cached hint, else the leader that the local replica knows,
-// else a guess that rotates with the attempt.
-func (c *Client) leaderOf(r *Route, attempt int) ids.NodeID {
-	if l := r.leader.Load(); l != 0 {
-		return ids.NodeID(l)
-	}
-	if r.local {
-		if st, ok := c.ranges.Status(r.desc.ID); ok && st.Leader != 0 {
-			r.leader.CompareAndSwap(0, uint64(st.Leader))
-			return st.Leader
-		}
-	}
-	return c.guessLeader(r, attempt)
-}
-
-// handleError updates the cache from the error that a node returned for a range. If retry is set, the request had no
-// effect and may be retried. If now is set, no backoff is needed, because the right node is known.
-func (c *Client) handleError(err error, r *Route, asked ids.NodeID) (retry, now bool) {
-	var (
-		notLeader   *ids.NotLeaderError
-		wrongRange  *ids.WrongRangeError
-		notAppended *ids.NotAppendedError
-		unavailable *ids.UnavailableError
-		authOld     *ids.AuthOldError
-	)
-	switch {
-	case r == nil: // the request has not been sent: the range is unknown, or the directory could not be read
-		return ids.Retryable(err) || !IsContext(err), false
-	case errors.As(err, &notLeader):
-		hint := notLeader.Leader
-		if hint == asked {
-			hint = 0
-		}
-		if l := r.leader.Load(); l == 0 || l == uint64(asked) {
-			r.leader.CompareAndSwap(l, uint64(hint))
-		}
-		return true, hint != 0
-	case errors.As(err, &wrongRange):
-		changed := c.cache.learn(wrongRange.Descriptors)
-		if len(wrongRange.Descriptors) == 0 {
-			r.leader.CompareAndSwap(uint64(asked), 0)
-			c.cache.forget(r)
-		}
-		return true, changed
-	case errors.As(err, &notAppended), errors.As(err, &unavailable):
-		return true, false
-	case errors.As(err, &authOld):
-		return true, true // checkAgain has authorized the request again
-	case errors.Is(err, ErrNoRoute):
-		return true, false
-	case errors.Is(err, errNoLeader):
-		// The route may still name this node, which has lost its replica.
-		r.leader.CompareAndSwap(uint64(asked), 0)
-		return true, false
-	case asked != c.self && asked != 0 && c.sender.NotSent(err):
-		r.leader.CompareAndSwap(uint64(asked), 0)
-		c.resolver.noteUnreachable(r, asked)
-		return true, false
-	}
-	return false, false
-}
-
-// handleReadError is handleError for reads and idempotent requests, so it also allows a retry after a lost connection
-// or response.
-func (c *Client) handleReadError(err error, r *Route, asked ids.NodeID) (retry, now bool) {
-	if retry, now = c.handleError(err, r, asked); retry {
-		return retry, now
-	}
-	if IsStatus(err) || IsContext(err) {
-		return false, false
-	}
-	var ambiguous *ids.AmbiguousError
-	if asked != c.self || errors.Is(err, errExpired) || errors.As(err, &ambiguous) {
-		r.leader.CompareAndSwap(uint64(asked), 0)
-		return true, false
-	}
-	return false, false
-}
+func (c *Client) Avoid(nodes []ids.NodeID) { c.leaders.avoid(nodes) }
 
 // HandleError updates the cache from the error of a node that was asked for a range. err may be nil.
 func (c *Client) HandleError(err error, r *Route, asked ids.NodeID) {
 	if err != nil {
-		c.handleReadError(err, r, asked)
+		c.leaders.handleReadError(err, r, asked)
 	}
 }
 

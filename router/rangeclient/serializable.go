@@ -170,7 +170,7 @@ func (rd *reader) freshen(attempt int) {
 		case err == nil:
 			rd.claims[i] = c
 		case !IsContext(err):
-			client.handleReadError(err, r, rd.tickets[i].asked) // so that the next attempt asks a better node
+			client.leaders.handleReadError(err, r, rd.tickets[i].asked) // so that the next attempt asks a better node
 		}
 	}
 	rd.t.claim.add(time.Since(begun), rd.routes[0], rd.tickets[0].asked)
@@ -200,7 +200,7 @@ func (rd *reader) settleOrStepBack(ctx *deadlineContext) {
 				c.Index = index
 			} else {
 				if !IsContext(err) {
-					client.handleReadError(err, r, asked)
+					client.leaders.handleReadError(err, r, asked)
 				}
 				_, after := lockedBelow(c, []ids.Span{rd.sub(i)}, at)
 				c.Revision = max(after, 1)

@@ -259,7 +259,7 @@ func (st *stream) begin(rd *reader, attempt int) (*Route, ids.NodeID, error) {
 	c, ok := client.ranges.LocalClaim(r.desc.ID)
 	usable := st.req.Serializable && rd.recentEnough(c.Revision)
 	if !usable || !client.fresh(c, ok) {
-		leader := client.leaderOf(r, attempt)
+		leader := client.leaders.of(r, attempt)
 		claim, err := client.confirms.join(r.desc.ID, r.desc.Generation, leader).wait(&rd.ctx)
 		if st.req.Serializable && st.req.Revision <= 0 && rd.recentEnough(claim.Safe()) {
 			claim.Revision = claim.Safe() // so it need not wait for transactions

@@ -112,7 +112,7 @@ func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, er
 			if !m.Span.Empty() && !r.desc.Span.Covers(m.Span) {
 				return c.overSeveral(ctx, m, &t)
 			}
-			asked = c.leaderOf(r, attempt)
+			asked = c.leaders.of(r, attempt)
 			t.asked = asked
 			var a answer
 			if a, outstanding = c.attempt(ctx, w, m, r, asked); a.err == nil {
@@ -125,7 +125,7 @@ func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, er
 		if refusal := checkAgain(ctx, err); refusal != nil {
 			return nil, refusal
 		}
-		retry, now := c.handleError(err, r, asked)
+		retry, now := c.leaders.handleError(err, r, asked)
 		if !retry {
 			return nil, writeError(ctx, err, asked != c.self && asked != 0)
 		}
