@@ -25,7 +25,6 @@ type Client struct {
 	ranges    Ranges
 	sender    Sender
 	sequencer Sequencer
-	log       *zap.Logger
 	metrics   *metrics
 	memory    *budget.Broker
 
@@ -33,7 +32,7 @@ type Client struct {
 	resolver *resolver
 	leaders  *leaderTracker
 	waiters  waiters
-	slow     slowRequests
+	requests *requestLog
 	streams  openStreams
 	confirms confirmer
 	remote   remoteGets
@@ -65,7 +64,7 @@ func New(cfg Config, deps Deps) (*Client, error) {
 	c := &Client{
 		cfg: cfg, self: cfg.Node, timeout: 5*time.Second + 2*cfg.ElectionTimeout,
 		ranges: deps.Ranges, sender: deps.Sender, sequencer: deps.Sequencer,
-		log: cfg.Logger, metrics: newMetrics(cfg.Registerer), memory: deps.Memory,
+		metrics: newMetrics(cfg.Registerer), memory: deps.Memory,
 	}
 	c.served, c.forwards = tasks.New(servedMax), tasks.New(forwardsMax)
 	c.cache = newCache(cfg.Node)
@@ -73,6 +72,10 @@ func New(cfg Config, deps Deps) (*Client, error) {
 		cache: c.cache, dir: deps.Directory, ranges: c.ranges, tasks: c.served, timeout: c.timeout, log: cfg.Logger,
 	}
 	c.leaders = &leaderTracker{self: c.self, ranges: c.ranges, sender: c.sender, cache: c.cache, resolver: c.resolver}
+	c.requests = &requestLog{
+		self: c.self, threshold: cfg.SlowRequest, caller: cfg.Caller, tracer: cfg.Tracer, log: cfg.Logger,
+		slowCount: c.metrics.slow,
+	}
 	c.confirms.init(c)
 	return c, nil
 }

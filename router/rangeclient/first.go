@@ -98,9 +98,9 @@ func (f *First) Failed(ctx context.Context, err error) (retry bool, final error)
 
 // Slow reports whether a write that has ended is to be logged as slow. Then the caller has to call Finish on a
 // goroutine that may block.
-func (f *First) Slow() bool { return f.client.logsSlow(&f.t, time.Since(f.t.start)) }
+func (f *First) Slow() bool { return f.client.requests.logsSlow(&f.t, time.Since(f.t.start)) }
 
 // Finish logs a slow write. err is the client's error.
 func (f *First) Finish(ctx context.Context, err error) {
-	f.client.finish(ctx, &f.t, f.mutation.Op, err)
+	f.client.requests.finish(ctx, &f.t, f.mutation.Op, err)
 }

@@ -92,7 +92,7 @@ func (c *Client) read(
 		return rd.linearizable(skip + attempt)
 	})
 	rd.t.ranges = rd.routes
-	c.finish(ctx, &rd.t, req, err)
+	c.requests.finish(ctx, &rd.t, req, err)
 	if err != nil || rd.limit.exceeded {
 		return nil, rd.limit, err
 	}
@@ -298,7 +298,7 @@ func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err erro
 			return r, node, errNoLeader // as in reader.ask
 		}
 		call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, rd.req, callPart{
-			auth: permittedBy(&rd.ctx), trace: rd.client.traceOf(&rd.ctx), at: p.at, span: rd.sub(i),
+			auth: permittedBy(&rd.ctx), trace: rd.client.requests.traceOf(&rd.ctx), at: p.at, span: rd.sub(i),
 			skipCount: rd.q.SkipCount || p.counts.has(i),
 			bytes:     rd.limit.remoteBytes(),
 		})
@@ -392,7 +392,7 @@ func (rd *reader) ask(req *pb.RangeRequest, attempt int) (*Route, ids.NodeID, er
 func (c *Client) readThere(
 	ctx *deadlineContext, r *Route, node ids.NodeID, req *pb.RangeRequest, part callPart,
 ) (*pb.RangeResponse, error) {
-	part.auth, part.trace = permittedBy(ctx), c.traceOf(ctx)
+	part.auth, part.trace = permittedBy(ctx), c.requests.traceOf(ctx)
 	call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, req, part)
 	if err != nil {
 		return nil, err

@@ -38,7 +38,7 @@ func (c *Client) ReadPieces(
 	ctx context.Context, req *pb.RangeRequest, bytes int, take func([]*mvccpb.KeyValue) error,
 ) (resp *pb.RangeResponse, err error) {
 	t := timing{start: time.Now()}
-	defer func() { c.finish(ctx, &t, req, err) }()
+	defer func() { c.requests.finish(ctx, &t, req, err) }()
 	err = c.stream(ctx, req, bytes, func(chunk *pb.RangeResponse) error {
 		resp = &pb.RangeResponse{Header: chunk.Header, Count: chunk.Count, More: chunk.More}
 		return take(chunk.Kvs)

@@ -257,7 +257,7 @@ func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, q eval.Query, ro
 	}
 	call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, req,
 		callPart{
-			auth: permittedBy(&x.ctx), trace: x.client.traceOf(&x.ctx), at: at, span: s, skipCount: true,
+			auth: permittedBy(&x.ctx), trace: x.client.requests.traceOf(&x.ctx), at: at, span: s, skipCount: true,
 		})
 	if err != nil {
 		o.answer <- answer{err: err}

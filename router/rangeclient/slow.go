@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
@@ -83,17 +84,28 @@ func (t *timing) phases(req proto.Message, took time.Duration) []phase {
 	return []phase{failed, {last, "in_lane", "writing"}}
 }
 
-// traces reports whether a request is traced.
-func (c *Client) traces(ctx context.Context) bool {
-	return c.cfg.Tracer != nil && c.cfg.Tracer.Traces(ctx)
+// requestLog reports requests that have ended: slow ones to the log and to operators, traced ones to the tracer.
+type requestLog struct {
+	self      ids.NodeID
+	threshold time.Duration                                // from which a request is slow
+	caller    func(context.Context) (address, user string) // may be nil
+	tracer    Tracer                                       // may be nil
+	log       *zap.Logger
+	slowCount prometheus.Counter
+	slow      slowRequests
 }
 
-// traceOf returns what tells another node to which trace a request belongs; nil: it is not traced.
-func (c *Client) traceOf(ctx context.Context) []byte {
-	if c.cfg.Tracer == nil {
+// traces reports whether a request is traced.
+func (l *requestLog) traces(ctx context.Context) bool {
+	return l.tracer != nil && l.tracer.Traces(ctx)
+}
+
+// traceOf returns the trace header for calls to other nodes, or nil if the request is not traced.
+func (l *requestLog) traceOf(ctx context.Context) []byte {
+	if l.tracer == nil {
 		return nil
 	}
-	return c.cfg.Tracer.Header(ctx)
+	return l.tracer.Header(ctx)
 }
 
 // slowTextMax bounds the texts of errors that are kept.
@@ -121,36 +133,36 @@ const (
 )
 
 // logsSlow counts a request that is slow, once, and reports whether it is logged.
-func (c *Client) logsSlow(t *timing, took time.Duration) bool {
-	if !t.slow && took >= c.cfg.SlowRequest {
-		c.metrics.slow.Inc()
-		t.slow, t.logged = true, c.slow.admit()
+func (l *requestLog) logsSlow(t *timing, took time.Duration) bool {
+	if !t.slow && took >= l.threshold {
+		l.slowCount.Inc()
+		t.slow, t.logged = true, l.slow.admit()
 	}
 	return t.logged
 }
 
 // finish ends the timing of a request. A slow request is logged with its keys, its ranges and the time of
 // each phase, but without values. It is also kept for operators.
-func (c *Client) finish(ctx context.Context, t *timing, req proto.Message, err error) {
+func (l *requestLog) finish(ctx context.Context, t *timing, req proto.Message, err error) {
 	took := time.Since(t.start)
-	slow := c.logsSlow(t, took)
-	traced := c.traces(ctx)
+	slow := l.logsSlow(t, took)
+	traced := l.traces(ctx)
 	if !slow && !traced {
 		return
 	}
 	phases := t.phases(req, took)
 	r := newSlowRequest(req, took, phases, err)
 	if traced {
-		c.cfg.Tracer.Parts(ctx, t.start, r)
+		l.tracer.Parts(ctx, t.start, r)
 	}
 	if !slow {
 		return
 	}
-	if c.cfg.Caller != nil {
-		r.Client, r.User = c.cfg.Caller(ctx)
+	if l.caller != nil {
+		r.Client, r.User = l.caller(ctx)
 	}
-	r.Node = uint64(c.self)
-	c.slow.add(r)
+	r.Node = uint64(l.self)
+	l.slow.add(r)
 	fields := make([]zap.Field, 0, 16)
 	fields = append(fields, zap.Duration("took", took))
 	fields = append(fields, t.whatFor(req)...)
@@ -168,7 +180,7 @@ func (c *Client) finish(ctx context.Context, t *timing, req proto.Message, err e
 	if err != nil {
 		fields = append(fields, zap.Error(err))
 	}
-	c.log.Warn("slow request", fields...)
+	l.log.Warn("slow request", fields...)
 }
 
 // whatFor returns the log fields that describe the request.

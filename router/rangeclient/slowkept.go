@@ -52,8 +52,9 @@ func (s *slowRequests) add(r *pontoonpb.SlowRequest) {
 }
 
 // Slow returns the last slow requests of this node, the newest first. The caller must not change them.
-func (c *Client) Slow() []*pontoonpb.SlowRequest {
-	s := &c.slow
+func (c *Client) Slow() []*pontoonpb.SlowRequest { return c.requests.slow.newestFirst() }
+
+func (s *slowRequests) newestFirst() []*pontoonpb.SlowRequest {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	out := make([]*pontoonpb.SlowRequest, 0, len(s.kept))

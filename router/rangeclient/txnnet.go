@@ -134,7 +134,7 @@ func (c *Client) send(
 		},
 			func(m proto.Message, err error) { ch <- answer{message: m, err: err} })
 	} else {
-		call, err := encodeCall(r.desc, kind, req, callPart{auth: permittedBy(ctx), trace: c.traceOf(ctx)})
+		call, err := encodeCall(r.desc, kind, req, callPart{auth: permittedBy(ctx), trace: c.requests.traceOf(ctx)})
 		if err != nil {
 			return &ids.UnavailableError{Range: r.desc.ID, Reason: err.Error()}
 		}

@@ -85,7 +85,7 @@ func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, er
 		if err == nil {
 			c.noteWritten(m, resp)
 		}
-		c.finish(ctx, &t, m.Op, err)
+		c.requests.finish(ctx, &t, m.Op, err)
 	}()
 	first := m.First
 	if first != nil {
@@ -167,7 +167,7 @@ func (c *Client) attempt(
 		}, w.message)
 		return w.wait(ctx)
 	}
-	call, err := encodeCall(r.desc, m.Kind, m.Op, callPart{auth: permittedBy(ctx), trace: c.traceOf(ctx)})
+	call, err := encodeCall(r.desc, m.Kind, m.Op, callPart{auth: permittedBy(ctx), trace: c.requests.traceOf(ctx)})
 	if err != nil {
 		return answer{err: status.Error(codes.Internal, err.Error())}, false
 	}
