@@ -16,7 +16,7 @@ const (
 // methodExceptions may only shrink: the types above methodsMax, and how many methods they have.
 var methodExceptions = map[string]int{
 	"multiraft.Group":           117,
-	"router/rangeclient.Client": 89,
+	"router/rangeclient.Client": 88,
 }
 
 func TestMainSize(t *testing.T) {

@@ -3,13 +3,11 @@ package rangeclient
 import (
 	"cmp"
 	"errors"
-	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -33,18 +31,13 @@ type Client struct {
 	leaders  *leaderTracker
 	waiters  waiters
 	requests *requestLog
+	seen     *watermarks
 	streams  openStreams
 	confirms confirmer
 	remote   remoteGets
 	txns     ownTxns
 	served   *tasks.Group // reads for other nodes, and directory look-ups
 	forwards *tasks.Group // requests that this node coordinates for others
-
-	// answered is the greatest revision in the header of any response of this node. So clients of this node
-	// may have seen it.
-	answered atomic.Int64
-	// compacted is the greatest compaction floor on which an answer of this node to a client was based.
-	compacted atomic.Int64
 }
 
 // New makes a client. It starts nothing: the first request does.
@@ -67,7 +60,7 @@ func New(cfg Config, deps Deps) (*Client, error) {
 		metrics: newMetrics(cfg.Registerer), memory: deps.Memory,
 	}
 	c.served, c.forwards = tasks.New(servedMax), tasks.New(forwardsMax)
-	c.cache = newCache(cfg.Node)
+	c.cache, c.seen = newCache(cfg.Node), &watermarks{}
 	c.resolver = &resolver{
 		cache: c.cache, dir: deps.Directory, ranges: c.ranges, tasks: c.served, timeout: c.timeout, log: cfg.Logger,
 	}
@@ -100,33 +93,16 @@ func (c *Client) Learn(ds ...*ids.Descriptor) { c.cache.learn(ds) }
 
 // NoteAnswered records a revision that is about to be sent to a client of this node. Later reads are not
 // older.
-func (c *Client) NoteAnswered(r int64) { raise(&c.answered, r) }
+func (c *Client) NoteAnswered(r int64) { raise(&c.seen.revision, r) }
 
 // NoteCompacted records a compaction floor that a client of this node knows.
-func (c *Client) NoteCompacted(floor ids.Revision) { raise(&c.compacted, int64(floor)) }
+func (c *Client) NoteCompacted(floor ids.Revision) { raise(&c.seen.floor, int64(floor)) }
 
 // Compacted returns the greatest compaction floor that a client of this node may know.
-func (c *Client) Compacted() ids.Revision { return ids.Revision(c.compacted.Load()) }
+func (c *Client) Compacted() ids.Revision { return ids.Revision(c.seen.floor.Load()) }
 
 // Known returns the greatest revision that this node has heard of, or sent in a response.
-func (c *Client) Known() int64 { return max(c.answered.Load(), int64(c.sequencer.Current()), 1) }
-
-// raise sets a to r, unless a is greater.
-func raise(a *atomic.Int64, r int64) {
-	for {
-		old := a.Load()
-		if r <= old || a.CompareAndSwap(old, r) {
-			return
-		}
-	}
-}
-
-// fresh reports whether a serializable read may use a local claim without asking the leader. The claim must
-// be recent, and not older than what clients of this node have seen.
-func (c *Client) fresh(claim rangegroup.Claim, ok bool) bool {
-	return ok && time.Since(claim.At) < freshFor && int64(claim.Revision) >= c.answered.Load() &&
-		max(int64(claim.Floor), 0) >= c.compacted.Load()
-}
+func (c *Client) Known() int64 { return max(c.seen.revision.Load(), int64(c.sequencer.Current()), 1) }
 
 // metrics measure the work between requests and ranges.
 type metrics struct {

@@ -73,7 +73,7 @@ func (c *Client) read(
 	ctx context.Context, req *pb.RangeRequest, limit readLimit,
 ) (resp *pb.RangeResponse, _ readLimit, err error) {
 	rd := &reader{client: c, req: req, span: userSpan(req.Key, req.RangeEnd), q: eval.PlanRange(req)}
-	rd.reported = ids.Revision(c.answered.Load())
+	rd.reported = ids.Revision(c.seen.revision.Load())
 	rd.setLimit(limit)
 	rd.t.start = time.Now()
 	skip := 0
@@ -171,7 +171,7 @@ func (rd *reader) readAtClaims() (*Route, ids.NodeID, error) {
 	for _, c := range rd.claims[1:] {
 		current, floor = min(current, c.Revision), max(floor, c.Floor)
 	}
-	raise(&rd.client.compacted, int64(floor))
+	raise(&rd.client.seen.floor, int64(floor))
 	if err := permittedAt(&rd.ctx, rd.claims...); err != nil {
 		return nil, 0, err
 	}

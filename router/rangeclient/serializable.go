@@ -45,7 +45,7 @@ func (rd *reader) serializable(attempt int) (*Route, ids.NodeID, error) {
 		}
 		c, ok := client.ranges.LocalClaim(r.desc.ID)
 		rd.claims = append(rd.claims, c)
-		least, stale = min(least, c.Revision), stale || !client.fresh(c, ok)
+		least, stale = min(least, c.Revision), stale || !client.seen.fresh(c, ok)
 	}
 	if rd.localTries >= localTriesMax || !rd.recentEnough(least) {
 		return rd.linearizable(attempt)

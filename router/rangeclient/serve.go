@@ -170,7 +170,7 @@ type served struct {
 func (sv *served) takeClaim(ctx context.Context, at ids.Revision) error {
 	client := sv.client
 	local, ok := client.ranges.LocalClaim(sv.id)
-	if ok && at > 0 && local.Revision >= at || sv.serializable && client.fresh(local, ok) {
+	if ok && at > 0 && local.Revision >= at || sv.serializable && client.seen.fresh(local, ok) {
 		sv.claim, sv.asked = local, client.self
 		return nil
 	}

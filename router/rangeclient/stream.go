@@ -213,7 +213,7 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 	}
 	defer rd.ctx.release()
 	if st.at == 0 {
-		rd.reported = ids.Revision(st.client.answered.Load())
+		rd.reported = ids.Revision(st.client.seen.revision.Load())
 		err = rd.untilDone(func(attempt int) (*Route, ids.NodeID, error) { return st.begin(rd, attempt) })
 		if err != nil {
 			return nil, false, err
@@ -258,7 +258,7 @@ func (st *stream) begin(rd *reader, attempt int) (*Route, ids.NodeID, error) {
 	}
 	c, ok := client.ranges.LocalClaim(r.desc.ID)
 	usable := st.req.Serializable && rd.recentEnough(c.Revision)
-	if !usable || !client.fresh(c, ok) {
+	if !usable || !client.seen.fresh(c, ok) {
 		leader := client.leaders.of(r, attempt)
 		claim, err := client.confirms.join(r.desc.ID, r.desc.Generation, leader).wait(&rd.ctx)
 		if st.req.Serializable && st.req.Revision <= 0 && rd.recentEnough(claim.Safe()) {
