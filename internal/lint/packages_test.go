@@ -15,8 +15,7 @@ const (
 
 // methodExceptions may only shrink: the types above methodsMax, and how many methods they have.
 var methodExceptions = map[string]int{
-	"multiraft.Group":           117,
-	"router/rangeclient.Client": 88,
+	"multiraft.Group": 117,
 }
 
 func TestMainSize(t *testing.T) {

@@ -34,7 +34,7 @@ type Client struct {
 	seen     *watermarks
 	streams  openStreams
 	confirms confirmer
-	remote   remoteGets
+	gets     *getRunner
 	txns     ownTxns
 	served   *tasks.Group // reads for other nodes, and directory look-ups
 	forwards *tasks.Group // requests that this node coordinates for others
@@ -68,6 +68,11 @@ func New(cfg Config, deps Deps) (*Client, error) {
 	c.requests = &requestLog{
 		self: c.self, threshold: cfg.SlowRequest, caller: cfg.Caller, tracer: cfg.Tracer, log: cfg.Logger,
 		slowCount: c.metrics.slow,
+	}
+	c.gets = &getRunner{
+		self: c.self, ranges: c.ranges, sequencer: c.sequencer, tasks: c.served,
+		electionTimeout: cfg.ElectionTimeout, timeout: c.timeout,
+		cache: c.cache, leaders: c.leaders, seen: c.seen, requests: c.requests,
 	}
 	c.confirms.init(c)
 	return c, nil

@@ -17,8 +17,8 @@ var errBehind = errors.New("the replica here is behind")
 
 // replicaTimeout returns how long a read waits for a local replica, given how long its claims took. If they were
 // slow too, the replica is probably not behind the others, and asking another node would only add load.
-func (c *Client) replicaTimeout(claims time.Duration) time.Duration {
-	return max(ReplicaTimeout, min(4*claims, c.cfg.ElectionTimeout))
+func replicaTimeout(claims, electionTimeout time.Duration) time.Duration {
+	return max(ReplicaTimeout, min(4*claims, electionTimeout))
 }
 
 // here reports whether this read uses the local replica of a range.
@@ -37,7 +37,7 @@ func (rd *reader) recheckLagging() {
 // and gets a later index. So each attempt waits longer: otherwise a replica that is always a little behind
 // would never be in time.
 func (rd *reader) waitApplied(id ids.RangeID, index uint64) error {
-	timeout := rd.client.replicaTimeout(rd.t.claim.total) << min(2*rd.gaveUp, 8)
+	timeout := replicaTimeout(rd.t.claim.total, rd.client.cfg.ElectionTimeout) << min(2*rd.gaveUp, 8)
 	rd.replicaCtx = deadlineContext{Context: &rd.ctx, at: time.Now().Add(timeout)}
 	defer rd.replicaCtx.release()
 	err := rd.client.ranges.WaitApplied(&rd.replicaCtx, id, index)

@@ -145,7 +145,7 @@ func (q *queue) pump() {
 // mayLocked reports whether the first waiting batch may be sent. If not, it arranges another attempt.
 func (q *queue) mayLocked() bool {
 	n := len(q.mu.flying)
-	if n == 0 || len(q.mu.waiting) > 1 || q.kind == CallGets && q.client.remote.few() ||
+	if n == 0 || len(q.mu.waiting) > 1 || q.kind == CallGets && q.client.gets.few() ||
 		!time.Now().Before(q.mu.stuckAt) || q.mu.window.Open(n) {
 		return true
 	}
@@ -207,9 +207,9 @@ func (q *queue) end(b *batch, err error) {
 	b.ended, b.err = time.Now(), err
 	close(b.done)
 	if q.kind == CallGets {
-		q.client.deliverGets(b)
+		q.client.gets.deliverGets(b)
 	} else {
-		q.client.readGets(b)
+		q.client.gets.readGets(b)
 	}
 }
 

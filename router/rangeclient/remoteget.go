@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
@@ -37,15 +36,7 @@ const (
 	fewGets = 8
 )
 
-// remoteGets is the state of the gets that this node exchanges with others.
-type remoteGets struct {
-	outstanding atomic.Int64 // this node's, queued or in flight
-	// The rest is for gets that this node serves.
-	applies pace.Patience
-	stuck   sync.Map // has the ids.RangeID of each replica whose apply is overdue
-}
-
-func (r *remoteGets) few() bool { return r.outstanding.Load() <= fewGets }
+func (gr *getRunner) few() bool { return gr.outstanding.Load() <= fewGets }
 
 // getThere puts a read into a batch of gets that has not been sent. It returns false if it cannot.
 func (c *Client) getThere(g *Get) bool {
@@ -70,7 +61,7 @@ func (c *Client) getThere(g *Get) bool {
 	}
 	g.item = len(b.gets)
 	b.gets, b.calls, b.bytes = append(b.gets, g), append(b.calls, item), b.bytes+len(request)
-	c.remote.outstanding.Add(1)
+	c.gets.outstanding.Add(1)
 	return true
 }
 
@@ -113,22 +104,22 @@ func decodeGets(reply []byte, gets int) ([]*pontoonpb.GetResult, error) {
 }
 
 // deliverGets hands the results of a completed batch to its gets.
-func (c *Client) deliverGets(b *batch) {
-	c.remote.outstanding.Add(-int64(len(b.gets)))
-	c.runGets(b.gets, func(gets []*Get) {
+func (gr *getRunner) deliverGets(b *batch) {
+	gr.outstanding.Add(-int64(len(b.gets)))
+	gr.runGets(b.gets, func(gets []*Get) {
 		for _, g := range gets {
 			resp, err := b.response(g.item)
 			if err == nil {
 				err = g.ctx.Err() // if its client has canceled, Read has already logged the request
 			}
 			if err != nil {
-				c.HandleError(err, g.route, g.asked)
+				gr.leaders.handleReadError(err, g.route, g.asked)
 				g.fail(err)
 				continue
 			}
 			var t timing
 			t.remote.add(b.ended.Sub(g.begun), g.route, g.asked)
-			g.succeed(c, resp, &t)
+			g.succeed(gr, resp, &t)
 		}
 	})
 }
@@ -268,25 +259,25 @@ func declined(err error) *pontoonpb.Error {
 
 // readForOthers is readWhenApplied for the gets of other nodes, whose replies wait meanwhile. If the replica takes
 // much longer than others do, it declines the gets, and immediately declines later ones until it has caught up.
-func (c *Client) readForOthers(b *batch, gets []*Get) {
-	r, g, begun := &c.remote, gets[0], time.Now()
+func (gr *getRunner) readForOthers(b *batch, gets []*Get) {
+	g, begun := gets[0], time.Now()
 	id, index := g.of.id, b.claims[g.item].Index
-	if _, stuck := r.stuck.Load(id); stuck {
+	if _, stuck := gr.stuck.Load(id); stuck {
 		failGets(gets, errBehind)
 		return
 	}
-	limit := min(r.applies.Limit(max(b.ended.Sub(g.begun), c.Pace().RoundTrip())), c.cfg.ElectionTimeout)
-	if c.awaitApplied(id, index, limit) {
-		r.applies.Observe(time.Since(begun))
-		c.readEach(b, gets)
+	limit := min(gr.applies.Limit(max(b.ended.Sub(g.begun), pace.Of(gr.sequencer).RoundTrip())), gr.electionTimeout)
+	if gr.awaitApplied(id, index, limit) {
+		gr.applies.Observe(time.Since(begun))
+		gr.readEach(b, gets)
 		return
 	}
-	_, known := r.stuck.LoadOrStore(id, nil)
+	_, known := gr.stuck.LoadOrStore(id, nil)
 	failGets(gets, errBehind)
 	if !known {
-		if c.awaitApplied(id, index, c.timeout) {
-			r.applies.Observe(limit)
+		if gr.awaitApplied(id, index, gr.timeout) {
+			gr.applies.Observe(limit)
 		}
-		r.stuck.Delete(id)
+		gr.stuck.Delete(id)
 	}
 }
