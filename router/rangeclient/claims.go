@@ -37,7 +37,7 @@ func (c *Client) Claims(ranges []*ids.Descriptor, done func(*Claimed)) {
 			gen = r.desc.Generation // a feed continues after changes that leave the range its keys
 		}
 		if leader == c.self {
-			c.confirmLocal(confirmItem{d.ID, gen}, true,
+			c.confirms.confirmLocal(confirmItem{d.ID, gen}, true,
 				func(claim rangegroup.Claim, err error) { c.claimed(r, leader, claim, err, done) })
 			continue
 		}

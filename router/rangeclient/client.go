@@ -33,8 +33,7 @@ type Client struct {
 	requests *requestLog
 	seen     *watermarks
 	streams  openStreams
-	confirms confirmer
-	gets     *getRunner
+	confirms *confirmer
 	txns     ownTxns
 	served   *tasks.Group // reads for other nodes, and directory look-ups
 	forwards *tasks.Group // requests that this node coordinates for others
@@ -69,12 +68,15 @@ func New(cfg Config, deps Deps) (*Client, error) {
 		self: c.self, threshold: cfg.SlowRequest, caller: cfg.Caller, tracer: cfg.Tracer, log: cfg.Logger,
 		slowCount: c.metrics.slow,
 	}
-	c.gets = &getRunner{
+	gets := &getRunner{
 		self: c.self, ranges: c.ranges, sequencer: c.sequencer, tasks: c.served,
 		electionTimeout: cfg.ElectionTimeout, timeout: c.timeout,
 		cache: c.cache, leaders: c.leaders, seen: c.seen, requests: c.requests,
 	}
-	c.confirms.init(c)
+	c.confirms = &confirmer{
+		self: c.self, ranges: c.ranges, sender: c.sender, sequencer: c.sequencer, gets: gets,
+		ctx: c.served.Context(), calls: c.metrics.confirms, timeout: 2 * cfg.ElectionTimeout,
+	}
 	return c, nil
 }
 

@@ -14,15 +14,22 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup"
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/proto"
 )
 
 // confirmer fetches claims from range leaders. A claim is a revision and a log index: a replica that has applied the
 // index has every write up to the revision. The confirmer has queues for each node, including this one.
 type confirmer struct {
-	client  *Client
-	timeout time.Duration // per batch; readers retry until their own deadline
-	mu      struct {
+	self      ids.NodeID
+	ranges    Ranges
+	sender    Sender
+	sequencer Sequencer
+	gets      *getRunner         // completes the Gets of each batch
+	ctx       context.Context    // the parent of all calls
+	calls     prometheus.Counter // of claims, to other nodes
+	timeout   time.Duration      // per batch; readers retry until their own deadline
+	mu        struct {
 		sync.RWMutex
 		queues map[queueKey]*queue
 		closed bool
@@ -33,12 +40,6 @@ type confirmer struct {
 type queueKey struct {
 	node ids.NodeID
 	kind CallKind // CallConfirm or CallGets
-}
-
-func (c *confirmer) init(client *Client) {
-	c.client = client
-	c.timeout = 2 * client.cfg.ElectionTimeout
-	c.mu.queues = make(map[queueKey]*queue)
 }
 
 // ticket identifies a reader's item in a batch.
@@ -70,7 +71,7 @@ func (c *Client) askLeaders(tickets []ticket, routes []*Route, attempt int) []ti
 		tickets = append(tickets, q.add(confirmItem{r.desc.ID, r.desc.Generation}))
 		queues = append(queues, q)
 	}
-	c.prover().Together(func() {
+	c.confirms.prover().Together(func() {
 		for _, q := range queues {
 			q.pump()
 		}
@@ -132,12 +133,15 @@ func (c *confirmer) queue(node ids.NodeID, kind CallKind) *queue {
 	if q = c.mu.queues[key]; q != nil {
 		return q
 	}
-	q = &queue{client: c.client, queueKey: key, timeout: c.timeout}
-	q.mu.window, q.mu.closed = pace.Window{Meter: c.client.Pace(), Wake: q.pump}, c.mu.closed
+	if c.mu.queues == nil {
+		c.mu.queues = make(map[queueKey]*queue)
+	}
+	q = &queue{confirmer: c, queueKey: key, timeout: c.timeout}
+	q.mu.window, q.mu.closed = pace.Window{Meter: pace.Of(c.sequencer), Wake: q.pump}, c.mu.closed
 	switch {
 	case kind == CallGets:
 		q.send = q.sendGets
-	case node == c.client.self:
+	case node == c.self:
 		q.send = q.confirmHere
 	default:
 		q.send = q.confirmThere
@@ -158,7 +162,7 @@ func (c *confirmer) close() {
 
 // confirmHere fetches a batch's claims from the leaders on this node.
 func (q *queue) confirmHere(b *batch) {
-	b.proof = q.client.prover().Offer()
+	b.proof = q.confirmer.prover().Offer()
 	var left atomic.Int64
 	left.Store(int64(len(b.items)))
 	claims, errs := make([]rangegroup.Claim, len(b.items)), make([]error, len(b.items))
@@ -167,12 +171,12 @@ func (q *queue) confirmHere(b *batch) {
 			q.prove(b, claims, errs)
 		}
 	}
-	if r, ok := q.client.ranges.(sharedRanges); ok {
+	if r, ok := q.confirmer.ranges.(sharedRanges); ok {
 		r.ConfirmAllLocal(b.wireItems(), b.proof != nil, done)
 		return
 	}
 	for i, it := range b.items {
-		q.client.confirmLocal(it, b.proof != nil, func(claim rangegroup.Claim, err error) { done(i, claim, err) })
+		q.confirmer.confirmLocal(it, b.proof != nil, func(claim rangegroup.Claim, err error) { done(i, claim, err) })
 	}
 }
 
@@ -194,15 +198,15 @@ func (b *batch) wireItems() []*pontoonpb.ConfirmItem {
 
 // confirmThere fetches a batch's claims from another node.
 func (q *queue) confirmThere(b *batch) {
-	c := q.client
+	c := q.confirmer
 	b.proof = c.prover().Offer()
-	c.metrics.confirms.Inc()
+	c.calls.Inc()
 	q.call(b, &pontoonpb.ConfirmCall{Items: b.wireItems(), OffersProof: b.proof != nil}, func(reply []byte, err error) {
 		if err != nil {
 			q.finish(b, nil, nil, err)
 			return
 		}
-		claims, errs, err := c.confirms.decode(b.items, reply)
+		claims, errs, err := c.decode(b.items, reply)
 		if err != nil {
 			q.finish(b, nil, nil, err)
 			return
@@ -240,7 +244,7 @@ func (c *confirmer) decode(items []confirmItem, reply []byte) ([]rangegroup.Clai
 		// transaction can change.
 		safe := claims[i]
 		safe.Revision, safe.Locked = safe.Safe(), nil
-		c.client.ranges.Note(items[i].id, safe)
+		c.ranges.Note(items[i].id, safe)
 		claims[i].Unproven = authorities[res.GetUnproven()]
 	}
 	return claims, errs, nil

@@ -61,8 +61,7 @@ func TestClaimsArePaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader, seq := &distantLeader{roundTrip: 16 * time.Millisecond}, &pacedSequencer{}
 		seq.meter.Observe(2, leader.roundTrip)
-		c := (&fakeNode{}).client(t)
-		c.sender, c.sequencer = leader, seq
+		c := (&fakeNode{Sender: leader, sequencer: seq}).client(t)
 		var routes []*Route
 		for id := range ids.RangeID(4) {
 			routes = append(routes, &Route{desc: &ids.Descriptor{ID: 10 + id}})

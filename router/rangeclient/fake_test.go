@@ -1,6 +1,7 @@
 package rangeclient
 
 import (
+	"cmp"
 	"errors"
 	"testing"
 
@@ -18,11 +19,12 @@ var (
 type fakeNode struct {
 	Ranges
 	Sender
+	sequencer Sequencer // nil: one that is never called
 }
 
 func (n *fakeNode) client(t testing.TB) *Client {
 	c, err := New(Config{Node: 1},
-		Deps{Ranges: n, Sender: n, Directory: fakeDirectory{}, Sequencer: fakeSequencer{}})
+		Deps{Ranges: n, Sender: n, Directory: fakeDirectory{}, Sequencer: cmp.Or[Sequencer](n.sequencer, fakeSequencer{})})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -76,11 +76,11 @@ func (b *batch) add(it confirmItem) int {
 // queue collects the requests of one kind for one node.
 type queue struct {
 	queueKey
-	client   *Client
-	send     func(*batch) // starts a call, which must end in finish
-	timeout  time.Duration
-	patience pace.Patience
-	mu       struct {
+	confirmer *confirmer
+	send      func(*batch) // starts a call, which must end in finish
+	timeout   time.Duration
+	patience  pace.Patience
+	mu        struct {
 		sync.Mutex
 		waiting []*batch // not sent yet; all but the last are full
 		flying  []*batch // in flight, oldest first
@@ -145,7 +145,7 @@ func (q *queue) pump() {
 // mayLocked reports whether the first waiting batch may be sent. If not, it arranges another attempt.
 func (q *queue) mayLocked() bool {
 	n := len(q.mu.flying)
-	if n == 0 || len(q.mu.waiting) > 1 || q.kind == CallGets && q.client.gets.few() ||
+	if n == 0 || len(q.mu.waiting) > 1 || q.kind == CallGets && q.confirmer.gets.few() ||
 		!time.Now().Before(q.mu.stuckAt) || q.mu.window.Open(n) {
 		return true
 	}
@@ -158,8 +158,8 @@ func (q *queue) takeLocked() *batch {
 	b := q.mu.waiting[0]
 	q.mu.waiting = slices.Delete(q.mu.waiting, 0, 1)
 	b.sent = time.Now()
-	if q.node != q.client.self {
-		b.ctx, b.cancel = context.WithCancel(q.client.served.Context())
+	if q.node != q.confirmer.self {
+		b.ctx, b.cancel = context.WithCancel(q.confirmer.ctx)
 	}
 	// Each batch in flight doubles the wait, so a node that has stopped responding gets few calls.
 	const doublingsMax = 6
@@ -177,7 +177,7 @@ func (q *queue) call(b *batch, m proto.Message, done func(reply []byte, err erro
 		done(nil, err)
 		return
 	}
-	q.client.sender.Go(b.ctx, q.node, q.kind, payload, done)
+	q.confirmer.sender.Go(b.ctx, q.node, q.kind, payload, done)
 }
 
 // finish completes a batch, unless it has already timed out.
@@ -207,9 +207,9 @@ func (q *queue) end(b *batch, err error) {
 	b.ended, b.err = time.Now(), err
 	close(b.done)
 	if q.kind == CallGets {
-		q.client.gets.deliverGets(b)
+		q.confirmer.gets.deliverGets(b)
 	} else {
-		q.client.gets.readGets(b)
+		q.confirmer.gets.readGets(b)
 	}
 }
 

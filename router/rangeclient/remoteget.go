@@ -39,7 +39,7 @@ const (
 func (gr *getRunner) few() bool { return gr.outstanding.Load() <= fewGets }
 
 // getThere puts a read into a batch of gets that has not been sent. It returns false if it cannot.
-func (c *Client) getThere(g *Get) bool {
+func (c *confirmer) getThere(g *Get) bool {
 	if g.asked == c.self {
 		return false // the route is outdated
 	}
@@ -48,7 +48,7 @@ func (c *Client) getThere(g *Get) bool {
 		return false
 	}
 	item := &pontoonpb.GetItem{RangeId: uint64(g.of.id), Generation: uint64(g.of.gen), Auth: g.auth, Request: request}
-	q := c.confirms.queue(g.asked, CallGets)
+	q := c.queue(g.asked, CallGets)
 	defer q.pump()
 	q.mu.Lock()
 	defer q.mu.Unlock()

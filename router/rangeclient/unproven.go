@@ -22,7 +22,7 @@ type unprovenRanges interface {
 
 var _ unprovenRanges = (*rangegroup.Host)(nil)
 
-func (c *Client) prover() *vouch.Prover {
+func (c *confirmer) prover() *vouch.Prover {
 	if s, ok := c.sequencer.(optional.ProvingSequencer); ok {
 		return s.Prover()
 	}
@@ -30,7 +30,7 @@ func (c *Client) prover() *vouch.Prover {
 }
 
 // confirmLocal asks the local leader for a claim, which may be unproven if the caller allows that.
-func (c *Client) confirmLocal(it confirmItem, unproven bool, done func(rangegroup.Claim, error)) {
+func (c *confirmer) confirmLocal(it confirmItem, unproven bool, done func(rangegroup.Claim, error)) {
 	if r, ok := c.ranges.(unprovenRanges); ok && unproven {
 		r.ConfirmUnproven(it.id, it.gen, done)
 		return
@@ -50,7 +50,7 @@ func (q *queue) prove(b *batch, claims []rangegroup.Claim, errs []error) {
 		return
 	}
 	a := claims[i].Unproven
-	q.client.prover().Resume(b.proof, a).Then(func(proven bool) {
+	q.confirmer.prover().Resume(b.proof, a).Then(func(proven bool) {
 		for i := range claims {
 			if !a.Equal(claims[i].Unproven) {
 				continue

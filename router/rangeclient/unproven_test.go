@@ -54,13 +54,16 @@ func TestReaderProvesClaims(t *testing.T) {
 				Ask:     func(_ vouch.Voter, done func(uint64, error)) { done(8, nil) },
 			})
 			prover.Learn(c.expected)
-			client := (&fakeNode{}).client(t)
-			client.sequencer = sequencerWithProver{prover: prover}
-			client.sender = cannedLeader{reply: &pontoonpb.ConfirmReply{
+			leader := cannedLeader{reply: &pontoonpb.ConfirmReply{
 				Results:     []*pontoonpb.ConfirmResult{{Revision: 49, Unproven: c.position}},
 				Authorities: []*pontoonpb.SequencerAuthority{c.got.ToProto()},
 			}}
-			claim, err := client.confirms.join(ids.FirstUserRange, 1, 2).wait(t.Context())
+			confirms := &confirmer{
+				self: 1, ranges: &fakeNode{}, sender: leader, sequencer: sequencerWithProver{prover: prover},
+				gets: &getRunner{}, ctx: t.Context(), calls: &fakeCounter{}, timeout: time.Second,
+			}
+			defer confirms.close()
+			claim, err := confirms.join(ids.FirstUserRange, 1, 2).wait(t.Context())
 			if (err == nil) != c.served || (claim.Revision == 49) != c.served || claim.Unproven != nil {
 				t.Errorf("%s: claim %+v, error %v", name, claim, err)
 			}
