@@ -27,8 +27,19 @@ func (c *Client) Go(
 	c.sender.Go(ctx, to, kind, payload, done)
 }
 
-// call sends a call to another node and waits for its reply.
-func (c *Client) call(ctx context.Context, to ids.NodeID, kind CallKind, req, reply proto.Message) error {
+// CallAny calls one other node with a replica of a range after the other, until one answers or says that the
+// route is wrong. It returns the node that was called last. The call must be idempotent: a node that cannot
+// be reached yields an ids.UnavailableError, and does not hide the error of a node that did respond.
+func (c *Client) CallAny(
+	ctx context.Context, r *Route, kind CallKind, req, reply proto.Message,
+) (node ids.NodeID, err error) {
+	return c.TryReplicas(ctx, r, func(ctx context.Context, node ids.NodeID) error {
+		return c.Call(ctx, node, kind, req, reply)
+	})
+}
+
+// Call sends a call to another node and waits for its reply.
+func (c *Client) Call(ctx context.Context, to ids.NodeID, kind CallKind, req, reply proto.Message) error {
 	payload, err := proto.Marshal(req)
 	if err != nil {
 		return err
@@ -44,22 +55,6 @@ func (c *Client) call(ctx context.Context, to ids.NodeID, kind CallKind, req, re
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-}
-
-// CallAny calls one other node with a replica of a range after the other, until one answers or says that the
-// route is wrong. It returns the node that was called last. The call must be idempotent: a node that cannot
-// be reached yields an ids.UnavailableError, and does not hide the error of a node that did respond.
-func (c *Client) CallAny(
-	ctx context.Context, r *Route, kind CallKind, req, reply proto.Message,
-) (node ids.NodeID, err error) {
-	return c.TryReplicas(ctx, r, func(ctx context.Context, node ids.NodeID) error {
-		return c.call(ctx, node, kind, req, reply)
-	})
-}
-
-// Call sends a call to another node and waits for its reply.
-func (c *Client) Call(ctx context.Context, to ids.NodeID, kind CallKind, req, reply proto.Message) error {
-	return c.call(ctx, to, kind, req, reply)
 }
 
 // TryReplicas is CallAny for a call that differs from node to node. try makes it.

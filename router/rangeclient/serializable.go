@@ -9,7 +9,9 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -137,6 +139,17 @@ func (c *cache) expose(rev ids.Revision, spans ...ids.Span) {
 			raise(&c.exposed.unrouted, int64(rev))
 		}
 	}
+}
+
+// exposeWritten records that a client is about to see the keys of a mutation at the revision of its response.
+func (c *cache) exposeWritten(m *Mutation, resp proto.Message) {
+	rev := revisionOf(resp)
+	if m.Kind != pontoonpb.RangeCall_TXN {
+		c.expose(rev, m.Span)
+		return
+	}
+	c.expose(rev, m.Spans.Reads...)
+	c.expose(rev, m.Spans.Writes...)
 }
 
 // exposedIn returns the greatest revision at which a client may have seen a key of a span.

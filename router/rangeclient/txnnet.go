@@ -182,7 +182,7 @@ func (c *Client) NodeCall(
 	ctx context.Context, to ids.NodeID, call *pontoonpb.TxnNodeCall,
 ) (*pontoonpb.TxnNodeReply, error) {
 	reply := &pontoonpb.TxnNodeReply{}
-	if err := c.call(ctx, to, CallTxn, call, reply); err != nil {
+	if err := c.Call(ctx, to, CallTxn, call, reply); err != nil {
 		return nil, err
 	}
 	return reply, nil

@@ -83,7 +83,7 @@ func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, er
 	t := timing{start: time.Now()}
 	defer func() {
 		if err == nil {
-			c.noteWritten(m, resp)
+			c.cache.exposeWritten(m, resp)
 		}
 		c.requests.finish(ctx, &t, m.Op, err)
 	}()
@@ -136,17 +136,6 @@ func (c *Client) Write(ctx context.Context, m *Mutation) (resp proto.Message, er
 		}
 		t.retrying(err)
 	}
-}
-
-// noteWritten records that a client is about to see the keys of a mutation at the revision of its response.
-func (c *Client) noteWritten(m *Mutation, resp proto.Message) {
-	rev := revisionOf(resp)
-	if m.Kind != pontoonpb.RangeCall_TXN {
-		c.cache.expose(rev, m.Span)
-		return
-	}
-	c.cache.expose(rev, m.Spans.Reads...)
-	c.cache.expose(rev, m.Spans.Writes...)
 }
 
 // revisionOf returns the revision in the header of a response, or 0.
