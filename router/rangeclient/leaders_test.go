@@ -49,3 +49,12 @@ func TestAvoidedNodeIsGuessedLast(t *testing.T) {
 		}
 	}
 }
+
+// A node that has lost its replica has no descriptor to return, so only the directory can correct the route.
+func TestLostReplicaEvictsRoute(t *testing.T) {
+	lt, r := testTracker(4, nil)
+	lt.handleError(&ids.WrongRangeError{}, r, 2)
+	if lt.cache.lookup(r.desc.Span.Start) != nil || len(lt.cache.doubts()) != 1 {
+		t.Error("the route is still cached, or not doubted")
+	}
+}
