@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"go.uber.org/zap"
@@ -51,8 +52,6 @@ const (
 	awayMax    = 30 * time.Second
 	// rangeAwayMax is the same for one range, which may be repaired meanwhile.
 	rangeAwayMax = 2 * time.Minute
-	// retryMax is the longest pause before a range without a leader is asked again.
-	retryMax = time.Second
 )
 
 // cut is everything that happened between the compaction floor and a revision, over all ranges. What lies at
@@ -150,7 +149,7 @@ func (c *cut) readSpan(ctx context.Context, span ids.Span, fn func(*kvevent.Even
 				zap.Error(err),
 			)
 		}
-		if !clock.Sleep(ctx, pause(attempt)) {
+		if !clock.Sleep(ctx, backoff.Delay(attempt)) {
 			return err
 		}
 	}
@@ -237,7 +236,7 @@ func insist(ctx context.Context, f func(ctx context.Context) error) error {
 		case time.Since(began) > awayMax:
 			return noMajority("the placement group", err)
 		}
-		clock.Sleep(ctx, pause(attempt))
+		clock.Sleep(ctx, backoff.Delay(attempt))
 	}
 }
 
@@ -262,4 +261,5 @@ func NoQuorum(err error) bool {
 	})
 }
 
-func pause(attempt int) time.Duration { return min(10*time.Millisecond<<min(attempt, 7), retryMax) }
+// backoff spaces the requests to the sequencer, or to a range without a leader.
+var backoff = retry.Backoff{Min: 10 * time.Millisecond, Max: time.Second}

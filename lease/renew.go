@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -19,11 +20,10 @@ const (
 	renewInFlight = 4
 	// renewalsMax bounds the renewals that are not answered yet.
 	renewalsMax = 1 << 17
-	// A lease that is being revoked is asked about again until it is gone. The first pause is renewAgain; it
-	// doubles each time, up to renewAgainMax.
-	renewAgain    = 5 * time.Millisecond
-	renewAgainMax = 100 * time.Millisecond
 )
+
+// revokingBackoff spaces the renewals of a lease that is being revoked. They are retried until it is gone.
+var revokingBackoff = retry.Backoff{Min: 5 * time.Millisecond, Max: 100 * time.Millisecond}
 
 // renewer keeps leases alive, many with one call.
 type renewer struct {
@@ -189,7 +189,7 @@ func (r *renewer) send(ctx context.Context, batch []*renewal) {
 		case pontoonpb.LeaseState_LEASE_ALIVE:
 			w.done(l.Ttl, nil)
 		case pontoonpb.LeaseState_LEASE_REVOKING:
-			w.again = min(max(2*w.again, renewAgain), renewAgainMax)
+			w.again = revokingBackoff.Next(w.again)
 			r.later(w.again, &ids.UnavailableError{Reason: "the lease is being revoked"}, w)
 		default:
 			w.done(0, nil)
@@ -213,7 +213,7 @@ func (r *renewer) failed(batch []*renewal, err error, expired bool) {
 		w.done(0, err)
 	}
 	if len(anew) > 0 {
-		r.later(pause(anew[0].attempt-1), err, anew...)
+		r.later(backoff.Delay(anew[0].attempt-1), err, anew...)
 	}
 }
 

@@ -189,7 +189,7 @@ func (s *Service) end(ctx context.Context, n name, spans []ids.Span, marked ids.
 			break
 		}
 		s.log.Debug("retrying lease revocation", zap.Int64("lease", n.id), zap.Error(err))
-		if !clock.Sleep(ctx, pause(attempt)) {
+		if !clock.Sleep(ctx, backoff.Delay(attempt)) {
 			f.decide(0, err)
 			return
 		}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/optional"
+	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -127,7 +128,7 @@ func (s *Service) Grant(ctx context.Context, id, ttl int64) (Granted, error) {
 func (s *Service) TimeToLive(ctx context.Context, id int64, keys bool) (Status, error) {
 	r, err := s.lookup(ctx, id)
 	for attempt := 0; err == nil && r.TimerPending; attempt++ {
-		if !clock.Sleep(ctx, pause(attempt)) {
+		if !clock.Sleep(ctx, backoff.Delay(attempt)) {
 			return Status{}, ctx.Err()
 		}
 		r, err = s.lookup(ctx, id)
@@ -160,7 +161,7 @@ var errRevoking = &ids.UnavailableError{Reason: "a lease is being revoked"}
 // shown as gone, because its keys may still exist.
 func (s *Service) lookup(ctx context.Context, id int64) (*pontoonpb.LookupLeaseReply, error) {
 	giveUp := time.Now().Add(s.cfg.Timeout)
-	for wait := renewAgain; ; wait = min(2*wait, renewAgainMax) {
+	for wait := revokingBackoff.Min; ; wait = revokingBackoff.Next(wait) {
 		r := &pontoonpb.LookupLeaseReply{}
 		req := &pontoonpb.LookupLeaseRequest{Id: id, AcceptPending: true}
 		err := s.records.Step(ctx, ids.LeaseKey(id), pontoonpb.RangeCall_LOOKUP_LEASE, req, r, true)
@@ -293,7 +294,7 @@ func (s *Service) overRanges(ctx context.Context, span ids.Span, f func(part ids
 		switch {
 		case err == nil:
 			span.Start = ds[0].Span.End
-		case !errors.As(err, &wrong) || !clock.Sleep(ctx, pause(attempt)):
+		case !errors.As(err, &wrong) || !clock.Sleep(ctx, backoff.Delay(attempt)):
 			return err
 		}
 		attempt++
@@ -380,8 +381,5 @@ func (s *Service) list(ctx context.Context, records ids.Span, spans bool, f func
 	})
 }
 
-// pause returns the time to wait before the next attempt: 2 ms, doubled each time up to 100 ms, with jitter.
-func pause(attempt int) time.Duration {
-	d := min(2*time.Millisecond<<min(attempt, 6), 100*time.Millisecond)
-	return d/2 + rand.N(d/2+1)
-}
+// backoff spaces the attempts of a request to a range.
+var backoff = retry.Backoff{Min: 2 * time.Millisecond, Max: 100 * time.Millisecond, Jitter: retry.Shorten}

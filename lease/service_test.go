@@ -240,7 +240,7 @@ func TestRenewWhileRevoking(t *testing.T) {
 		w.mu.Lock()
 		delete(w.leases, 1)
 		w.mu.Unlock()
-		pass(renewAgainMax + 10*time.Millisecond)
+		pass(revokingBackoff.Max + 10*time.Millisecond)
 		if ttl, ok, err := r.of(1); !ok || ttl != 0 || err != nil {
 			t.Errorf("gone: %v, %d, %v", ok, ttl, err)
 		}

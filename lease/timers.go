@@ -34,7 +34,7 @@ func (s *Service) HandOver(requests []*pontoonpb.LeaseTimersRequest) {
 			_, behind := errors.AsType[*ids.WrongRangeError](err) // the successor may not have applied a merge yet
 			if err == nil {
 				requests = requests[1:]
-			} else if !behind || !clock.Sleep(ctx, pause(attempt)) {
+			} else if !behind || !clock.Sleep(ctx, backoff.Delay(attempt)) {
 				s.log.Info("failed to hand over lease timers; the TTLs restart", zap.Uint64("range", req.RangeId), zap.Error(err))
 				return
 			}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -384,6 +384,5 @@ func (t *transaction) timeUp(ctx context.Context, last error) error {
 
 // pause returns the backoff before the next attempt: about 1 ms, doubling up to 64 ms, with jitter.
 func pause(attempt uint32) time.Duration {
-	d := time.Millisecond << min(attempt, 6)
-	return d/2 + rand.N(d)
+	return retry.Backoff{Min: time.Millisecond, Max: 64 * time.Millisecond, Jitter: retry.Spread}.Delay(int(attempt))
 }

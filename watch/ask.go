@@ -38,7 +38,9 @@ func (q *requests) restLocked(m *fanIn, d time.Duration) {
 	})
 }
 
-func (q *requests) backoff() time.Duration { return min(backoff(q.useless), 100*time.Millisecond) }
+func (q *requests) backoff() time.Duration {
+	return min(backoff.Delay(q.useless), 100*time.Millisecond)
+}
 
 // request is a request for the claim of one input.
 type request struct {

@@ -182,7 +182,7 @@ func (c *catchUp) failed(win *window, err error) {
 		o.done()
 		return true
 	})
-	h.after(backoff(failures), func() { h.resume(again) })
+	h.after(backoff.Delay(failures), func() { h.resume(again) })
 }
 
 // enter takes the watcher into the fan-in's set if possible. If it needs history first, enter returns the frontier and

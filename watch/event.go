@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
@@ -40,10 +41,8 @@ func newReleased(ev *Event) *released {
 	return e
 }
 
-// backoff returns the wait after the try-th failure in a row, counted from 0.
-func backoff(try int) time.Duration {
-	return min(time.Millisecond<<min(try, 10), 200*time.Millisecond)
-}
+// backoff spaces the retries after consecutive failures.
+var backoff = retry.Backoff{Min: time.Millisecond, Max: 200 * time.Millisecond}
 
 // cut calls f with parts of events, in order, until f returns false. Each part is good for one response. It
 // has whole revisions, at most responseRevisions of them, and about responseBytes.

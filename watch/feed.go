@@ -329,7 +329,7 @@ func (l *input) replace(ctx context.Context) {
 	}
 	if err != nil {
 		l.failures++
-		d := backoff(l.failures)
+		d := backoff.Delay(l.failures)
 		m.mu.Unlock()
 		m.h.after(d, func() { m.h.pool.submit(l.replace) })
 		return
@@ -352,7 +352,7 @@ func (l *input) replace(ctx context.Context) {
 	m.mu.Unlock()
 	m.h.metrics.resubscriptions.Inc()
 	for _, n := range inputs {
-		n.start(backoff(l.failures))
+		n.start(backoff.Delay(l.failures))
 	}
 }
 

@@ -251,7 +251,7 @@ func (h *Hub) attach(ctx context.Context, w *watcher) error {
 			return h.enter(w, descs, start{})
 		}
 		h.log.Debug("no ranges for a watcher yet", zap.Error(err))
-		if !clock.Sleep(ctx, backoff(try)) {
+		if !clock.Sleep(ctx, backoff.Delay(try)) {
 			return ctx.Err()
 		}
 	}

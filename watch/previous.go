@@ -190,7 +190,7 @@ func readPrevious(ctx context.Context, src Source, ev *Event) (*Event, error) {
 		case errors.As(err, &compacted):
 			return nil, nil // as etcd does
 		}
-		if !clock.Sleep(ctx, backoff(try)) {
+		if !clock.Sleep(ctx, backoff.Delay(try)) {
 			return nil, ctx.Err()
 		}
 	}

@@ -193,7 +193,7 @@ func (st *stream) confirm(x *exchange) (err error) {
 			return st.ctx.Err()
 		}
 		st.h.log.Debug("watch request is waiting for the sequencer", zap.Error(err))
-		if !clock.Sleep(st.ctx, backoff(try)) {
+		if !clock.Sleep(st.ctx, backoff.Delay(try)) {
 			return st.ctx.Err()
 		}
 	}

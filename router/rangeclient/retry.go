@@ -3,10 +3,10 @@ package rangeclient
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -48,9 +48,7 @@ func pause(attempt int, now bool) time.Duration {
 	if now && attempt < hopsMax {
 		return 0
 	}
-	d := 2 * time.Millisecond << min(attempt, 6)
-	d = min(d, 100*time.Millisecond)
-	return d/2 + rand.N(d/2+1)
+	return retry.Backoff{Min: 2 * time.Millisecond, Max: 100 * time.Millisecond, Jitter: retry.Shorten}.Delay(attempt)
 }
 
 // target is the range and the node that a request is sent to. Its methods are the retry policies of such requests.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
@@ -125,7 +126,7 @@ func (l *location) reap() {
 		return
 	}
 	if l.running.failed {
-		l.retry = time.Now().Add(min(retryFirst<<min(l.failures, 10), retryMax))
+		l.retry = time.Now().Add(retry.Backoff{Min: retryFirst, Max: retryMax}.Delay(l.failures))
 		l.failures++
 	} else {
 		l.failures, l.retry = 0, time.Time{}

@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -59,6 +60,7 @@ func (u *Cache) heard(version uint64) {
 
 // Run fetches each new version, until ctx ends.
 func (u *Cache) Run(ctx context.Context) {
+	backoff := retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
 	for {
 		select {
 		case <-ctx.Done():
@@ -69,9 +71,7 @@ func (u *Cache) Run(ctx context.Context) {
 			if err := u.fetch(ctx); err != nil && attempt%100 == 10 {
 				u.log.Warn("failed to read updated users and roles; some requests are delayed", zap.Error(err))
 			}
-			if u.Copy().Version() < u.wanted.Load() && !clock.Sleep(
-				ctx, min(time.Millisecond<<min(attempt, 7), 100*time.Millisecond),
-			) {
+			if u.Copy().Version() < u.wanted.Load() && !clock.Sleep(ctx, backoff.Delay(attempt)) {
 				return
 			}
 		}
