@@ -103,16 +103,16 @@ func (s *Service) sort(ctx context.Context) (*sorter, error) {
 		return nil, err
 	}
 	dir := s.cfg.FS.PathJoin(s.cfg.Dir, strconv.FormatInt(s.runs.Add(1), 10))
-	sorted, err := newSorter(s.cfg.FS, dir, s.cfg.MemoryBytes)
+	sorted, err := newSorter(s.cfg.FS, dir, s.cfg.MemoryBytes, func() error {
+		if s.cfg.Space == nil {
+			return nil
+		}
+		free, _ := s.cfg.Space()
+		return s.enough(int64(s.cfg.MemoryBytes), free)
+	})
 	sorted.memory = g
 	if err != nil {
 		return nil, errors.Join(err, sorted.close())
-	}
-	if s.cfg.Space != nil {
-		sorted.space = func() error {
-			free, _ := s.cfg.Space()
-			return s.enough(int64(s.cfg.MemoryBytes), free)
-		}
 	}
 	return sorted, nil
 }

@@ -16,7 +16,7 @@ import (
 func TestSorter(t *testing.T) {
 	for _, memory := range []int{1 << 20, 1000, 1} {
 		fs := vfs.NewMem()
-		s, err := newSorter(fs, "tmp", memory)
+		s, err := newSorter(fs, "tmp", memory, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

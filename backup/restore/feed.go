@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/backup/internal/extsort"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -122,19 +123,19 @@ func readAll(opt *Options, h *Header, done *meter, fn func(*Version, uint64) err
 func sorted(
 	opt *Options, done *meter, fn func(*Version, uint64) error, read func(add func(*Version, uint64) error) error,
 ) error {
-	s := newSorter(opt.Engine.FS, opt.Scratch, opt.RunBytes)
-	defer s.close()
+	s := extsort.New(extsort.Config{FS: opt.Engine.FS, Dir: opt.Scratch, RunBytes: opt.RunBytes, Background: true})
+	defer s.Close()
 	pending, size := uint64(0), int64(0) // the sum of the versions in the sorter, and their bytes
 	err := read(func(v *Version, sum uint64) error {
 		pending += sum
 		size += int64(len(v.Key) + len(v.Value))
-		return s.add(v)
+		return addVersion(s, v)
 	})
 	if err != nil {
 		return err
 	}
 	done.begin(StepWrite, size)
-	err = s.merge(func(v *Version) error {
+	err = eachVersion(s, func(v *Version) error {
 		of := sum(v)
 		pending -= of
 		return errors.Join(fn(v, of), done.add(len(v.Key)+len(v.Value)))

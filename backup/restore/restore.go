@@ -2,6 +2,7 @@ package restore
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 
@@ -234,10 +235,23 @@ func damagedError(what string) error {
 		"check the disk and the memory of this machine", what)
 }
 
+// headerSize is the size of a version without its key and value. It counts toward the size of a range, so changing it
+// would make releases split the same backup at different keys.
+const headerSize = 45
+
 // sum returns a hash of a version. The sum of these hashes does not depend on their order.
 func sum(v *Version) uint64 {
 	var h [headerSize]byte
-	putHeader(h[:], v)
+	binary.LittleEndian.PutUint32(h[0:], uint32(len(v.Key)))
+	binary.LittleEndian.PutUint32(h[4:], uint32(len(v.Value)))
+	binary.LittleEndian.PutUint64(h[8:], uint64(v.Mod))
+	binary.LittleEndian.PutUint32(h[16:], v.Op)
+	if v.Tombstone {
+		h[20] = 1
+	}
+	binary.LittleEndian.PutUint64(h[21:], uint64(v.Create))
+	binary.LittleEndian.PutUint64(h[29:], uint64(v.Version.Version))
+	binary.LittleEndian.PutUint64(h[37:], uint64(v.Lease))
 	d := xxhash.Sum64(h[:])
 	return d ^ xxhash.Sum64(v.Key)*3 ^ xxhash.Sum64(v.Value)*5
 }
