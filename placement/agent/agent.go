@@ -27,7 +27,7 @@ type Agent struct {
 	peers     Peers
 
 	leadership   *leadership
-	gathers      atomic.Uint32 // which leaders this node gathers: gathersNone, gathersNew or gathersAll
+	colocation   atomic.Uint32 // colocateNone, colocateNew or colocateAll
 	seeding      atomic.Int32  // number of early reports that are due because a range led here has a new learner
 	descriptions descriptions
 	frozen       descriptions // ranges that have long waited for the outcome of a merge
@@ -46,7 +46,7 @@ func New(c Config, d Deps) *Agent {
 		leadership: newLeadership(), compactAt: make(chan ids.Revision, 1), scans: newScans(),
 	}
 	a.descriptions.kick, a.frozen.kick = make(chan struct{}, 1), make(chan struct{}, 1)
-	a.gathers.Store(gathersBy(&c.Balance))
+	a.colocation.Store(colocationMode(&c.Balance))
 	return a
 }
 

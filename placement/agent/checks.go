@@ -34,7 +34,7 @@ func (a *Agent) runSettings(ctx context.Context) {
 			raw, choice := all[placement.BalanceSetting], all[placement.LeadersSetting]
 			set, _ := placement.SettingsOf(a.cfg.Balance, raw, choice)
 			a.leadership.rules.Store(rule.FromSettings(all))
-			a.gathers.Store(gathersBy(&set))
+			a.colocation.Store(colocationMode(&set))
 		}
 	}
 }

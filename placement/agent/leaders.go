@@ -30,22 +30,22 @@ const (
 
 // The leaderships that a node hands over to the sequencer's node.
 const (
-	gathersNone uint32 = iota // leaders are spread, or it is not known yet where they belong
-	// gathersNew: the cluster gathers leaders by itself. The ones that came here by an election follow the
+	colocateNone uint32 = iota // leaders are spread, or it is not known yet where they belong
+	// colocateNew: the cluster gathers leaders by itself. The ones that came here by an election follow the
 	// sequencer at once. The placement leader moves all others, a few at a time.
-	gathersNew
-	gathersAll
+	colocateNew
+	colocateAll
 )
 
-// gathersBy returns which leaderships a node hands over by the settings of the balance.
-func gathersBy(set *balancer.Settings) uint32 {
+// colocationMode returns which leaderships a node hands over by the settings of the balance.
+func colocationMode(set *balancer.Settings) uint32 {
 	switch {
 	case set.LeaderPolicy != balancer.LeadersGathered:
-		return gathersNone
+		return colocateNone
 	case set.Automatic:
-		return gathersNew
+		return colocateNew
 	}
-	return gathersAll
+	return colocateAll
 }
 
 // runLeaders follows the leader policy. If leaders are gathered, they belong on the sequencer's node, where
@@ -60,8 +60,8 @@ func (a *Agent) runLeaders(ctx context.Context) {
 			a.transferLeaders(a.leadership.led(), func(d *ids.Descriptor) ids.NodeID { return a.reachableTarget(d, better) })
 			continue
 		}
-		gathers := a.gathers.Load()
-		if gathers == gathersNone {
+		mode := a.colocation.Load()
+		if mode == colocateNone {
 			continue // placement spreads leaders, because this needs a view of the whole cluster
 		}
 		s := a.placement.SequencerNode()
@@ -72,20 +72,20 @@ func (a *Agent) runLeaders(ctx context.Context) {
 			!a.peers.Alive(s) || !a.peers.MayLead(s) {
 			continue
 		}
-		a.gather(ctx, a.leadership.gathered(gathers), s)
+		a.colocate(ctx, a.leadership.toColocate(mode), s)
 	}
 }
 
-// gather hands leaderships over to the sequencer's node, except those that an operator has pinned here. A pin is
+// colocate hands leaderships over to the sequencer's node, except those that an operator has pinned here. A pin is
 // only moments older than its transfer, so the node asks for the pins whenever it has something to hand over.
-func (a *Agent) gather(ctx context.Context, led []ids.RangeID, to ids.NodeID) {
+func (a *Agent) colocate(ctx context.Context, led []ids.RangeID, to ids.NodeID) {
 	pins := sync.OnceValues(func() ([]ids.Span, error) {
 		ctx, cancel := context.WithTimeout(ctx, a.cfg.ElectionTimeout)
 		defer cancel()
 		return a.placement.PinnedLeaders(ctx)
 	})
 	a.transferLeaders(led, func(d *ids.Descriptor) ids.NodeID {
-		if _, ok := d.On(to); !ok || a.leadership.returns(d, to) == 0 {
+		if _, ok := d.On(to); !ok || a.leadership.colocationTarget(d, to) == 0 {
 			return 0
 		}
 		if spans, err := pins(); err != nil || slices.ContainsFunc(spans, d.Span.Overlaps) {
@@ -216,10 +216,10 @@ func (l *leadership) leaderless(d time.Duration) (out []ids.RangeID) {
 	return out
 }
 
-// gathered returns the leaderships that this node hands over to the sequencer's node. With gathersNew, it does
+// toColocate returns the leaderships that this node hands over to the sequencer's node. With colocateNew, it does
 // not visit the old ones.
-func (l *leadership) gathered(gathers uint32) []ids.RangeID {
-	if gathers == gathersAll {
+func (l *leadership) toColocate(mode uint32) []ids.RangeID {
+	if mode == colocateAll {
 		return l.led()
 	}
 	l.mu.Lock()
@@ -228,9 +228,9 @@ func (l *leadership) gathered(gathers uint32) []ids.RangeID {
 	return slices.Collect(maps.Keys(l.fresh))
 }
 
-// returns is the node to, unless it led the range until recently, or the range's rule has a leader preference, which
+// colocationTarget is the node to, unless it led the range until recently, or the range's rule has a leader preference, which
 // placement follows. Then it is 0.
-func (l *leadership) returns(d *ids.Descriptor, to ids.NodeID) ids.NodeID {
+func (l *leadership) colocationTarget(d *ids.Descriptor, to ids.NodeID) ids.NodeID {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if t := l.changes[d.ID]; t.before == to && time.Since(t.since) < returnAfter || l.rules.Load().Of(d).HasLeaders() {

@@ -38,7 +38,7 @@ func (x *setIndex) of(nodes []int32) int32 {
 
 // balanceCounts evens out the nodes' numbers of replicas, pool by pool.
 func (p *Planner) balanceCounts() {
-	if p.ledger.cutOff || !slices.ContainsFunc(p.pools.all, (*pool).hasChoice) {
+	if p.ledger.partitioned || !slices.ContainsFunc(p.pools.all, (*pool).hasChoice) {
 		return
 	}
 	p.layout = layout{set: p.set, ledger: &p.ledger, survey: &p.survey, queue: &p.queue, sets: p.layout.sets}
@@ -70,7 +70,7 @@ func (l *layout) layOut(o *pool) bool {
 		l.sets[i] = -1
 		if f&unplaced == 0 && l.survey.pools[i] == o {
 			var buf [8]int32
-			s := index.of(l.queue.home(int32(i), buf[:0]))
+			s := index.of(l.queue.finalNodes(int32(i), buf[:0]))
 			l.sets[i] = s
 			index.sets[s].Ranges++
 			ranges++
@@ -87,7 +87,8 @@ func (l *layout) layOut(o *pool) bool {
 		}
 		return true
 	}
-	o.pairs, o.placed, o.quota = copyset.NewPairs(len(l.ledger.nodes)), make([]int, len(l.ledger.nodes)), make([]float64, len(l.ledger.nodes))
+	nodes := len(l.ledger.nodes)
+	o.pairs, o.placed, o.quota = copyset.NewPairs(nodes), make([]int, nodes), make([]float64, nodes)
 	for _, s := range index.sets {
 		o.count(s.Nodes, s.Ranges)
 	}
@@ -109,7 +110,7 @@ func (o *pool) count(nodes []int32, ranges int) {
 }
 
 func (l *ledger) inLayout(o *pool, n int32) copyset.Node {
-	return copyset.Node{Quota: o.quota[n], Closed: l.nodes[n].refuses != ""}
+	return copyset.Node{Quota: o.quota[n], Closed: l.nodes[n].ineligible != ""}
 }
 
 func (l *layout) problem(o *pool) *copyset.Problem {
@@ -253,17 +254,17 @@ func (a *assignment) match(find func(i int32) int32) {
 // set, one of these must be on a node that accepts no replicas.
 func (a *assignment) nearest(i int32, overlap int, closed bool) int32 {
 	best, most := int32(-1), overlap-1
-	for _, seat := range a.survey.seatsOf(i) {
-		if closed && a.ledger.nodes[seat.node()].refuses == "" {
+	for _, rep := range a.survey.replicasOf(i) {
+		if closed && a.ledger.nodes[rep.node()].ineligible == "" {
 			continue
 		}
-		for _, s := range a.of[seat.node()] {
+		for _, s := range a.of[rep.node()] {
 			if a.need[s] == 0 {
 				continue
 			}
 			common := 0
 			for _, n := range a.index.sets[s].Nodes {
-				common += b2i(a.survey.seated(i, n))
+				common += b2i(a.survey.hasReplica(i, n))
 			}
 			if common > most && a.takes(s, i) {
 				best, most = s, common

@@ -106,7 +106,7 @@ func (f *farm) execute(steps []Step) {
 			f.copies++
 		}
 		voters, zones := f.safety(r)
-		r.foretell(s)
+		r.applyStep(s)
 		freesDisk := s.Remove != 0 && f.Nodes[s.Remove-1].FreeBytes < f.Nodes[s.Remove-1].CapacityBytes/10
 		if v, z := f.safety(r); v < voters || z < zones && !freesDisk {
 			f.Fatalf("%v leaves %d voters in %d zones, of %d in %d", s, v, z, voters, zones)

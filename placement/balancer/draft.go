@@ -41,7 +41,7 @@ func (d *draft) step(i int32, s Step) {
 	desc := d.survey.ranges[i].Desc
 	s.Range, s.Generation, s.Scheduler = desc.ID, desc.Generation, d.by
 	d.plan.Steps = append(d.plan.Steps, s)
-	d.survey.marks[i] |= taken
+	d.survey.marks[i] |= hasStep
 	d.steps++
 }
 

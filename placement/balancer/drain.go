@@ -8,7 +8,7 @@ func (p *Planner) drain() {
 			p.draft.plan.Unlisted++
 			continue
 		}
-		if p.survey.marks[i]&(taken|busy) != 0 {
+		if p.survey.marks[i]&(hasStep|busy) != 0 {
 			continue
 		}
 		g := p.queue.groupOf(i)
@@ -20,7 +20,7 @@ func (p *Planner) drain() {
 				to = last
 			}
 		}
-		p.handOver(g, to, leader.title()+" "+leader.standing())
+		p.transferOrRefuse(g, to, leader.title()+" "+leader.stateText())
 	}
 }
 
@@ -33,8 +33,8 @@ func (a *account) evictIfUnfit() {
 	}
 }
 
-// standing completes a sentence about the node's state, such as "is draining".
-func (a *account) standing() string {
+// stateText completes a sentence about the node's state, such as "is draining".
+func (a *account) stateText() string {
 	switch {
 	case a.Full && a.Live && (a.evicted || a.State == Up):
 		return "is full"
@@ -52,7 +52,7 @@ func (p *Planner) decommission() {
 		if len(g.leave) == 0 {
 			return
 		}
-		out := g.first(g.leave)
+		out := g.firstToRemove(g.leave)
 		switch {
 		case len(g.stay) >= g.target:
 			p.remove(g, out, p.ledger.nodes[out].title()+" is decommissioning, and the range has enough voters")

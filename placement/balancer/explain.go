@@ -22,12 +22,12 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 	}
 	g := p.queue.groupOf(i)
 	lines := []string{fmt.Sprintf("%v: %d of %d voters, %d live", g.r.Desc, len(g.voters), g.target, g.live)}
-	for _, s := range p.survey.seatsOf(i) {
+	for _, s := range p.survey.replicasOf(i) {
 		lines = append(lines, "on "+p.describe(s.node(), g, s.learner()))
 	}
 	lines = append(append(lines, p.describeRule(g)...), p.describeSpread(g))
 	for _, n := range g.voters {
-		if a := &p.ledger.nodes[n]; a.short && a.condition == fine && !p.survey.isPlacement(i) && !p.queue.sheds(i, n) {
+		if a := &p.ledger.nodes[n]; a.short && a.condition == healthy && !p.survey.isPlacement(i) && !p.queue.sheds(i, n) {
 			lines = append(lines, fmt.Sprintf("the replica stays on %s, which is %s, because %s", a.title(), a.shortage(), p.whyStays(i, n)))
 		}
 	}
@@ -38,7 +38,7 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 		lines = append(lines, "the range has no known leader, so it cannot be changed")
 	}
 	if g.goal != nil {
-		lines = append(lines, p.ledger.whereTo(g.goal))
+		lines = append(lines, p.ledger.describeMove(g.goal))
 	} else if p.survey.marks[i]&fresh != 0 {
 		lines = append(lines, fmt.Sprintf("not rebalanced by size or load until %v after its last change", p.set.MoveAgainAfter))
 	}
@@ -54,14 +54,14 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 		}
 	}
 	lines = append(lines, p.refusalsOf(plan, func(r Refusal) bool { return r.Range == id })...)
-	if p.survey.marks[i]&(taken|busy) == 0 {
-		lines = append(lines, "next: "+p.prospect(g))
+	if p.survey.marks[i]&(hasStep|busy) == 0 {
+		lines = append(lines, "next: "+p.nextChange(g))
 	}
 	return lines
 }
 
-// prospect says what lies ahead of a range for which the plan has no step.
-func (p *Planner) prospect(g *group) string {
+// nextChange says what lies ahead of a range for which the plan has no step.
+func (p *Planner) nextChange(g *group) string {
 	copies, removals := changesOf(g)
 	_, scattered := slices.BinarySearch(p.survey.scattered, g.i)
 	switch {
@@ -96,11 +96,11 @@ func ExplainNode(c *Cluster, id ids.NodeID) []string {
 	}
 	a := &p.ledger.nodes[n]
 	lines := []string{
-		fmt.Sprintf("%s (%s) %s: %s", a.title(), p.ledger.whereabouts(n), a.availability(), humanize.Count(a.replicas, "replica")),
+		fmt.Sprintf("%s (%s) %s: %s", a.title(), p.ledger.locality(n), a.availability(), humanize.Count(a.replicas, "replica")),
 	}
 	lines = append(lines, p.ledger.levels(n)...)
-	if a.refuses != "" {
-		lines = append(lines, "not eligible for new replicas: "+a.refuses)
+	if a.ineligible != "" {
+		lines = append(lines, "not eligible for new replicas: "+a.ineligible)
 	}
 	if a.in >= p.set.MovesPerNode {
 		lines = append(lines, "receiving "+humanize.Count(a.in, "snapshot")+", the concurrency limit")
@@ -140,7 +140,7 @@ func (p *Planner) describe(n int32, g *group, learner bool) string {
 	if p.ledger.little[byBytes] {
 		fill = level[byCount]
 	}
-	return fmt.Sprintf("%s (%s): %s; the node %s, at %s of the mean", a.title(), p.ledger.whereabouts(n), role, a.availability(), percent(fill))
+	return fmt.Sprintf("%s (%s): %s; the node %s, at %s of the mean", a.title(), p.ledger.locality(n), role, a.availability(), percent(fill))
 }
 
 // amongPeers returns a node's levels relative to its peers: the nodes that can keep voters, and that the same
@@ -194,7 +194,7 @@ func (l *ledger) levels(n int32) []string {
 // availability is standing, with what is known of a node that is not live.
 func (a *account) availability() string {
 	if a.Live {
-		return a.standing()
+		return a.stateText()
 	}
 	silence := fmt.Sprintf("unreachable for %v", a.Silent.Round(time.Second))
 	if a.Silent < time.Second {
@@ -203,13 +203,13 @@ func (a *account) availability() string {
 	if a.State == Up && !a.evicted {
 		return "is down (" + silence + ")"
 	}
-	return a.standing() + " and " + silence
+	return a.stateText() + " and " + silence
 }
 
 func percent(share float64) string { return fmt.Sprintf("%.0f%%", 100*share) }
 
-// whereabouts lists those labels of a node that replicas are spread over.
-func (l *ledger) whereabouts(n int32) string {
+// locality lists those labels of a node that replicas are spread over.
+func (l *ledger) locality(n int32) string {
 	var parts []string
 	for _, label := range l.set.SpreadBy {
 		if v := l.nodes[n].Labels[label]; v != "" {

@@ -15,11 +15,11 @@ func (p *Planner) finish() {
 		var ready []int32
 		for _, l := range g.learners {
 			a := &p.ledger.nodes[l]
-			if a.condition == lost || a.condition == leaving || a.condition == away && a.Silent >= p.set.RepairAfter/5 {
+			if a.condition == lost || a.condition == leaving || a.condition == unreachable && a.Silent >= p.set.RepairAfter/5 {
 				p.remove(g, l, "its node "+a.title()+" failed or is decommissioning, and it is not a voter yet")
 				return
 			}
-			if a.condition == away && len(g.stay) < g.target && g.pool.find(slices.Concat(g.stay, g.learners)).exists() {
+			if a.condition == unreachable && len(g.stay) < g.target && g.pool.find(slices.Concat(g.stay, g.learners)).exists() {
 				p.remove(g, l, "its node "+a.title()+" is unreachable, and the range needs a voter now")
 				return
 			}
@@ -43,10 +43,10 @@ func (p *Planner) finishOne(g *group, ready []int32) {
 	short := len(g.stay) < g.target
 	switch {
 	case short && len(g.lost) > 0:
-		out := g.first(g.lost)
+		out := g.firstToRemove(g.lost)
 		p.promote(g, l, out, "replaces the replica on "+p.ledger.nodes[out].title()+", which is lost")
 	case short && len(g.leave) > 0:
-		out := g.first(g.leave)
+		out := g.firstToRemove(g.leave)
 		p.promote(g, l, out, "replaces the replica on "+p.ledger.nodes[out].title()+", which is decommissioning")
 	case short && len(ready) == 1 && p.growsByTwo(g):
 		p.draft.refuse(g.i, l, "waiting for a second new replica, to avoid an even number of voters")
@@ -56,8 +56,8 @@ func (p *Planner) finishOne(g *group, ready []int32) {
 		// These voters go first, without successors, because there are enough voters.
 	case len(g.voters) > g.target:
 		p.remove(g, l, "the range has enough voters")
-	case g.silent >= 0:
-		p.draft.refuse(g.i, g.silent, "the move is waiting for an unreachable voter")
+	case g.unreachable >= 0:
+		p.draft.refuse(g.i, g.unreachable, "the move is waiting for an unreachable voter")
 	default:
 		p.finishMove(g, l)
 	}

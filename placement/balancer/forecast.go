@@ -62,7 +62,7 @@ func Forecast(c *Cluster) (*Cluster, []Step) {
 		r := &after.Ranges[i]
 		at[r.Desc.ID] = i
 		if r.Doing != nil {
-			r.foretell(*r.Doing)
+			r.applyStep(*r.Doing)
 		}
 		r.Busy, r.Doing = "", nil
 		for _, rep := range r.Desc.Replicas {
@@ -81,7 +81,7 @@ func Forecast(c *Cluster) (*Cluster, []Step) {
 			break
 		}
 		for _, s := range plan.Steps {
-			after.Ranges[at[s.Range]].foretell(s)
+			after.Ranges[at[s.Range]].applyStep(s)
 		}
 		steps = append(steps, plan.Steps...)
 	}
@@ -114,8 +114,8 @@ func Outcome(c *Cluster) *Cluster {
 	return after
 }
 
-// foretell applies a step at once.
-func (r *Range) foretell(s Step) {
+// applyStep applies a step at once.
+func (r *Range) applyStep(s Step) {
 	if s.Kind == TransferLeader {
 		r.Leader = s.Node
 		return

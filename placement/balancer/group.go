@@ -16,7 +16,7 @@ type group struct {
 	// stay are the voters that may stay, silent ones included. leave and lost are the voters that have to go.
 	stay, leave, lost []int32
 	learners          []int32
-	silent            int32 // one of the silent voters that stay, or -1
+	unreachable       int32 // one of the silent voters that stay, or -1
 	leader            int32
 	live              int // number of live voters
 	target            int
@@ -24,15 +24,15 @@ type group struct {
 	goal              *goal
 }
 
-// replicasOf returns the replicas of a range, without its goal. The result is valid until the next call.
-func (s *survey) replicasOf(i int32) *group {
+// classify returns the replicas of a range, without its goal. The result is valid until the next call.
+func (s *survey) classify(i int32) *group {
 	g := &s.group
 	*g = group{
-		i: i, r: &s.ranges[i], leader: s.leaders[i], silent: -1, target: s.pools[i].target,
+		i: i, r: &s.ranges[i], leader: s.leaders[i], unreachable: -1, target: s.pools[i].target,
 		voters: g.voters[:0], stay: g.stay[:0], leave: g.leave[:0], lost: g.lost[:0], learners: g.learners[:0],
 		pool: s.pools[i],
 	}
-	for _, st := range s.seatsOf(i) {
+	for _, st := range s.replicasOf(i) {
 		n := st.node()
 		a := &s.ledger.nodes[n]
 		if st.learner() {
@@ -46,14 +46,14 @@ func (s *survey) replicasOf(i int32) *group {
 			g.lost = append(g.lost, n)
 		case leaving:
 			g.leave = append(g.leave, n)
-		case away:
-			g.silent = n
+		case unreachable:
+			g.unreachable = n
 			fallthrough
 		default:
 			g.stay = append(g.stay, n)
 		}
 	}
-	if g.pool.keeps != "" {
+	if g.pool.keepSurplus != "" {
 		// Surplus voters that stay are also replaced, up to the cluster's factor. Otherwise each failure would cost one.
 		usual, _ := s.factor.on(s.ledger.usable)
 		g.target = max(g.target, min(len(g.voters), usual))
@@ -74,7 +74,7 @@ func (p *Planner) eachUnsettled(do func(g *group)) {
 			p.draft.plan.Unlisted++
 			continue
 		}
-		if p.survey.marks[i]&(taken|busy|leaderless) == 0 {
+		if p.survey.marks[i]&(hasStep|busy|leaderless) == 0 {
 			if g := p.queue.groupOf(i); g.live >= quorum(len(g.voters)) {
 				do(g)
 			}
@@ -82,8 +82,8 @@ func (p *Planner) eachUnsettled(do func(g *group)) {
 	}
 }
 
-// first returns the voter that is removed first. The leader is the last.
-func (g *group) first(voters []int32) int32 {
+// firstToRemove returns the voter that is removed first. The leader is the last.
+func (g *group) firstToRemove(voters []int32) int32 {
 	for _, n := range voters {
 		if n != g.leader {
 			return n
@@ -113,7 +113,7 @@ func (p *Planner) promote(g *group, learner, out int32, reason string) {
 	s := Step{Kind: Promote, Node: p.ledger.nodes[learner].ID, Reason: reason}
 	if out >= 0 && out == g.leader {
 		if len(g.voters) > 1 {
-			p.abdicate(g)
+			p.moveLeaderAway(g)
 			return
 		}
 		// No other voter could lead. Once there are two voters, the leader transfers its leadership and is
@@ -130,7 +130,7 @@ func (p *Planner) promote(g *group, learner, out int32, reason string) {
 func (p *Planner) remove(g *group, out int32, reason string) {
 	if slices.Contains(g.voters, out) {
 		if out == g.leader {
-			p.abdicate(g)
+			p.moveLeaderAway(g)
 			return
 		}
 		if !p.ledger.safe(g.r, g.others(out)) {
@@ -141,9 +141,9 @@ func (p *Planner) remove(g *group, out int32, reason string) {
 	p.draft.step(g.i, Step{Kind: RemoveReplica, Remove: p.ledger.nodes[out].ID, Reason: reason})
 }
 
-// abdicate plans to transfer the leadership away from a replica that is removed. It selects a draining node
+// moveLeaderAway plans to transfer the leadership away from a replica that is removed. It selects a draining node
 // only if there is no other.
-func (p *Planner) abdicate(g *group) {
+func (p *Planner) moveLeaderAway(g *group) {
 	to := int32(-1)
 	if g.goal != nil { // a voter that stays saves another transfer
 		staying := *g
@@ -156,11 +156,11 @@ func (p *Planner) abdicate(g *group) {
 	if to < 0 {
 		to = p.transferTarget(g, Draining)
 	}
-	p.handOver(g, to, "the leader must move before its replica is removed")
+	p.transferOrRefuse(g, to, "the leader must move before its replica is removed")
 }
 
-// handOver plans to transfer the leadership, or a refusal if there is no node for it.
-func (p *Planner) handOver(g *group, to int32, reason string) {
+// transferOrRefuse plans to transfer the leadership, or a refusal if there is no node for it.
+func (p *Planner) transferOrRefuse(g *group, to int32, reason string) {
 	if to < 0 {
 		why := "no other eligible voter is up to date"
 		if p.transferTarget(g, Draining) >= 0 {
@@ -218,12 +218,12 @@ func (p *Planner) grow(g *group, reason string) {
 		p.draft.refuse(g.i, -1, "no other node can accept a replica")
 	case p.draft.by == Decommission && g.pool.bars(s.node) && g.pool.usable >= g.target:
 		p.draft.refuse(g.i, -1, "no other node that the range's rule allows can accept a replica now")
-	case g.pool.usable <= g.target && p.survey.seeds(g.i, s.node): // every node needs a copy, so there is no better place
+	case g.pool.usable <= g.target && p.survey.canCopy(g.i, s.node): // every node needs a copy, so there is no better place
 		p.addLearner(g.i, s.node, reason)
 	case !free:
 		p.waitForCopies(g, s.node)
 		p.draft.refuse(g.i, s.node, "waiting: the target nodes are at their snapshot limit")
-	case !p.survey.sends(g.i):
+	case !p.survey.canSend(g.i):
 		p.waitForCopies(g, s.node)
 		p.draft.refuse(g.i, g.leader, "waiting: the leader's node is at its snapshot limit")
 	default:
@@ -234,14 +234,14 @@ func (p *Planner) grow(g *group, reason string) {
 // growTowardGoal reports whether a node of the range's goal takes the replica, now or later. A repair does not wait
 // until that node has shed other replicas, but a decommission does.
 func (p *Planner) growTowardGoal(g *group, reason string) bool {
-	to := p.queue.nextStop(g)
+	to := p.queue.nextTarget(g)
 	switch {
 	case to < 0 || p.ledger.nodes[to].stalled:
 		return false
 	case p.draft.by != Repair && !p.ledger.nodes[to].hasRoom():
 		p.waitForCopies(g, to)
 		p.draft.refuse(g.i, to, "waiting: the target node has to shed replicas first")
-	case !p.survey.seeds(g.i, to):
+	case !p.survey.canCopy(g.i, to):
 		p.waitForCopies(g, to)
 		p.draft.refuse(g.i, to, "waiting: the nodes involved are at their snapshot limit")
 	default:

@@ -14,13 +14,14 @@ func (p *Planner) balanceLeaders() {
 		return // its successor knows better where the leaders belong
 	}
 	home := int32(-1)
-	if at, ok := p.ledger.index[p.set.Home]; ok && p.set.LeaderPolicy == LeadersGathered && p.ledger.nodes[at].State == Up && p.ledger.nodes[at].Live {
+	if at, ok := p.ledger.index[p.set.Home]; ok && p.set.LeaderPolicy == LeadersGathered &&
+		p.ledger.nodes[at].State == Up && p.ledger.nodes[at].Live {
 		home = at
 	}
 	lowest := -1.0
 	for n := range p.ledger.nodes {
 		if a := &p.ledger.nodes[n]; a.State == Up && a.Live && int32(n) != home {
-			if l := p.ledger.lead(int32(n)); lowest < 0 || l < lowest {
+			if l := p.ledger.leaderLevel(int32(n)); lowest < 0 || l < lowest {
 				lowest = l
 			}
 		}
@@ -34,7 +35,7 @@ func (p *Planner) balanceLeaders() {
 			return
 		}
 		from := p.survey.leaders[i]
-		if from < 0 || p.survey.marks[i]&(taken|busy|learning|sequencer) != 0 {
+		if from < 0 || p.survey.marks[i]&(hasStep|busy|learning|sequencer) != 0 {
 			continue
 		}
 		if p.queue.goals[i] != nil && p.survey.marks[i]&fresh != 0 {
@@ -43,7 +44,7 @@ func (p *Planner) balanceLeaders() {
 		if p.leadByRule(int32(i), home) || from == home {
 			continue
 		}
-		if home < 0 && (!p.set.confined() || p.ledger.nodes[from].preferred) && p.ledger.lead(from) <= lowest+p.set.LeaderTolerance {
+		if home < 0 && (!p.set.confined() || p.ledger.nodes[from].preferred) && p.ledger.leaderLevel(from) <= lowest+p.set.LeaderTolerance {
 			continue
 		}
 		p.moveLeader(int32(i), from, home)
@@ -57,7 +58,7 @@ func (p *Planner) moveLeader(i, from, home int32) {
 		return
 	}
 	best := from
-	for _, s := range p.survey.seatsOf(i) {
+	for _, s := range p.survey.replicasOf(i) {
 		n := s.node()
 		if n == home {
 			if p.ledger.caughtUp(r, n) {
@@ -67,7 +68,8 @@ func (p *Planner) moveLeader(i, from, home int32) {
 			}
 			return
 		}
-		if a := &p.ledger.nodes[n]; a.State == Up && !a.Unsettled && p.ledger.caughtUp(r, n) && p.ledger.leadsBetter(n, best, p.set.confined()) {
+		if a := &p.ledger.nodes[n]; a.State == Up && !a.Unsettled && p.ledger.caughtUp(r, n) &&
+			p.ledger.leadsBetter(n, best, p.set.confined()) {
 			best = n
 		}
 	}
@@ -77,8 +79,8 @@ func (p *Planner) moveLeader(i, from, home int32) {
 		}
 		return
 	}
-	difference := p.ledger.lead(from) - p.ledger.lead(best)
-	if difference > p.set.LeaderTolerance && difference > 1.5*p.ledger.leadSize(r) {
+	difference := p.ledger.leaderLevel(from) - p.ledger.leaderLevel(best)
+	if difference > p.set.LeaderTolerance && difference > 1.5*p.ledger.leaderLevelOf(r) {
 		p.transfer(i, best, p.ledger.nodes[from].title()+" has more leaders than "+p.ledger.nodes[best].title())
 	}
 }

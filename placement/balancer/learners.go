@@ -16,21 +16,21 @@ func asLearner(n *Node) *Node {
 	return &drained
 }
 
-// teach gives learners a copy of every range and of the placement group. So a learner's disk alone can restore
+// fillLearnerNodes gives learners a copy of every range and of the placement group. So a learner's disk alone can restore
 // the cluster, and a promotion has no data left to copy. A range whose rule does not allow the node is left out.
-func (p *Planner) teach() {
+func (p *Planner) fillLearnerNodes() {
 	for n := range p.ledger.nodes {
-		if a := &p.ledger.nodes[n]; a.learns {
+		if a := &p.ledger.nodes[n]; a.isLearner {
 			if !a.Live || a.Expected {
 				p.draft.refuse(-1, int32(n), "the learner is unreachable")
 				continue
 			}
-			p.teachOne(int32(n))
+			p.fillLearnerNode(int32(n))
 		}
 	}
 }
 
-func (p *Planner) teachOne(n int32) {
+func (p *Planner) fillLearnerNode(n int32) {
 	a := &p.ledger.nodes[n]
 	if p.ledger.lacksSpace(a) {
 		p.draft.refuse(-1, n, "the learner's disk is nearly full")
@@ -40,12 +40,12 @@ func (p *Planner) teachOne(n int32) {
 		p.draft.refuse(-1, n, fmt.Sprintf("%d replicas of the learner are not up to date yet", behind))
 	}
 	for i := int32(0); int(i) < len(p.ranges) && !p.draft.full(); i++ {
-		if p.survey.marks[i]&(taken|busy|learning) != 0 || !p.survey.seeds(i, n) {
+		if p.survey.marks[i]&(hasStep|busy|learning) != 0 || !p.survey.canCopy(i, n) {
 			continue
 		}
 		rep, has := p.ranges[i].Desc.On(a.ID)
 		barred := p.survey.pools[i].bars(n) && !p.survey.isPlacement(i)
-		if barred && a.stays(rep) {
+		if barred && a.staysLearner(rep) {
 			p.draft.step(i, Step{Kind: RemoveReplica, Remove: a.ID, Reason: "the range's rule does not allow the learner " + a.title()})
 		}
 		if has || barred {
@@ -61,7 +61,7 @@ func (p *Planner) teachOne(n int32) {
 	}
 }
 
-// stays reports whether a replica remains a learner, because its node is one.
-func (a *account) stays(rep ids.ReplicaDesc) bool {
-	return a.learns && rep.Learner && !rep.Leaving
+// staysLearner reports whether a replica remains a learner, because its node is one.
+func (a *account) staysLearner(rep ids.ReplicaDesc) bool {
+	return a.isLearner && rep.Learner && !rep.Leaving
 }

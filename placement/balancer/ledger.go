@@ -11,10 +11,10 @@ import (
 type condition uint8
 
 const (
-	// fine nodes serve. A draining node is fine for the replicas that it has.
-	fine condition = iota
-	// away nodes are silent, but not for long enough to be given up.
-	away
+	// healthy nodes serve. A draining node is fine for the replicas that it has.
+	healthy condition = iota
+	// unreachable nodes are silent, but not for long enough to be given up.
+	unreachable
 	// leaving nodes serve, and their replicas move to other nodes.
 	leaving
 	// lost nodes are gone, or were silent for too long. Their replicas are replaced.
@@ -39,16 +39,16 @@ type account struct {
 	condition condition
 	// removed says that an operator removed the node for good, or that it is unknown.
 	removed bool
-	// learns says that the node is a learner, which is live or away.
-	learns bool
+	// isLearner says that the node is a learner, which is live or away.
+	isLearner bool
 	// evicted says that the node is unfit to lead, and so is planned as if it were draining.
 	evicted bool
 	// preferred says that the node is in the preferred zone.
 	preferred bool
 	// short says that the node is short of disk space.
 	short bool
-	// refuses is the reason why the node gets no new replicas, or "" if it does.
-	refuses string
+	// ineligible is the reason why the node gets no new replicas, or "" if it does.
+	ineligible string
 	// share is the node's share of the work: its capacity in units of the mean.
 	share float64
 	held  [measures]float64
@@ -73,7 +73,9 @@ type account struct {
 }
 
 // member reports whether the node can keep voters.
-func (a *account) member() bool { return a.condition <= away && a.State < Leaving && !a.learns }
+func (a *account) member() bool {
+	return a.condition <= unreachable && a.State < Leaving && !a.isLearner
+}
 
 func (a *account) hasRoom() bool { return a.headroom > a.added }
 
@@ -84,10 +86,10 @@ type ledger struct {
 	nodes []account
 	index map[ids.NodeID]int32
 	// known is the number of the cluster's nodes. The accounts after them are for unknown nodes that ranges name.
-	known  int
-	usable int  // number of nodes that can keep voters
-	cutOff bool // most nodes are unreachable
-	moves  int  // number of snapshots in flight
+	known       int
+	usable      int  // number of nodes that can keep voters
+	partitioned bool // most nodes are unreachable
+	moves       int  // number of snapshots in flight
 
 	mean [measures]float64
 	// little marks measures of which the cluster has too little to balance it: their means are lower bounds.
@@ -105,18 +107,18 @@ type ledger struct {
 func (l *ledger) open(nodes []Node, set *Settings) {
 	l.set, l.known, l.usable = set, len(nodes), 0
 	l.nodes, l.index = l.nodes[:0], make(map[ids.NodeID]int32, len(nodes))
-	present, silent := 0, 0
+	present, down := 0, 0
 	for i := range nodes {
 		if n := &nodes[i]; n.State != Gone && !n.Expected {
 			present++
 			if !n.Live {
-				silent++
+				down++
 			}
 		}
 	}
 	// If most nodes are silent, the fault is more likely on the planner's side, and repairs would fail
 	// anyway.
-	l.cutOff = silent*2 > present
+	l.partitioned = down*2 > present
 	var capacity, known float64
 	for i := range nodes {
 		if n := &nodes[i]; n.State == Up && n.CapacityBytes > 0 && !ids.IsLearner(n.Labels) {
@@ -129,13 +131,13 @@ func (l *ledger) open(nodes []Node, set *Settings) {
 		a := account{Node: n, condition: l.conditionOf(n), share: 1, in: n.Incoming, preferred: l.set.Prefers(n)}
 		a.removed = a.condition == lost && (n.State == Gone || n.State == Leaving)
 		if ids.IsLearner(n.Labels) {
-			a.Node, a.learns = asLearner(n), a.condition <= away
+			a.Node, a.isLearner = asLearner(n), a.condition <= unreachable
 		}
 		if n.CapacityBytes > 0 && known > 0 {
 			a.share = float64(n.CapacityBytes) * known / capacity
 		}
 		a.short = n.ShortOfSpace(l.set.FreeMin)
-		a.refuses = l.refusesNew(&a)
+		a.ineligible = l.whyIneligible(&a)
 		a.evictIfUnfit()
 		// A leaving node may be away for a moment.
 		if a.member() {
@@ -160,23 +162,23 @@ func (l *ledger) conditionOf(n *Node) condition {
 	switch {
 	case n.State == Gone || n.Expected:
 		return lost
-	case !n.Live && !l.cutOff && (n.Silent >= l.set.RepairAfter || n.State == Leaving &&
+	case !n.Live && !l.partitioned && (n.Silent >= l.set.RepairAfter || n.State == Leaving &&
 		n.Silent >= LeftAfter):
 		return lost
 	case !n.Live:
-		return away
+		return unreachable
 	case n.State == Leaving:
 		return leaving
 	}
-	return fine
+	return healthy
 }
 
-// refusesNew returns the reason why a node gets no new replicas.
-func (l *ledger) refusesNew(a *account) string {
+// whyIneligible returns the reason why a node gets no new replicas.
+func (l *ledger) whyIneligible(a *account) string {
 	switch {
 	case a.Expected:
 		return "it was added but has not started yet"
-	case a.learns:
+	case a.isLearner:
 		return "it is a learner"
 	case a.State != Up:
 		return "it is " + a.State.String()
@@ -198,9 +200,9 @@ func (l *ledger) node(id ids.NodeID) int32 {
 	at := int32(len(l.nodes))
 	l.index[id] = at
 	l.nodes = append(l.nodes, account{
-		Node: &Node{ID: id, State: Gone, Silent: time.Duration(1<<63 - 1)}, condition: lost, removed: true, refuses: "it is unknown", share: 1,
+		Node: &Node{ID: id, State: Gone, Silent: time.Duration(1<<63 - 1)}, condition: lost, removed: true, ineligible: "it is unknown", share: 1,
 	})
-	l.places.addStranger()
+	l.places.addUnknown()
 	return at
 }
 
@@ -265,8 +267,8 @@ func (l *ledger) countSnapshot(from, to int32) {
 	a.from[from]++
 }
 
-// receives reports whether a node would accept one more snapshot from a sender, whenever that begins.
-func (l *ledger) receives(from, to int32) bool {
+// canReceive reports whether a node would accept one more snapshot from a sender, whenever that begins.
+func (l *ledger) canReceive(from, to int32) bool {
 	a := &l.nodes[to]
 	return a.from[from] >= sentAtOnce || a.streams < max(receivedAtOnce, l.set.MovesPerNode)
 }
@@ -322,17 +324,17 @@ func (l *ledger) leadsBetter(a, b int32, byZone bool) bool {
 	if byZone && l.attracts(a) != l.attracts(b) {
 		return l.attracts(a)
 	}
-	return l.lead(a) < l.lead(b)
+	return l.leaderLevel(a) < l.leaderLevel(b)
 }
 
-// lead returns how much a node leads, by number and load together. 1 is the mean.
-func (l *ledger) lead(n int32) float64 {
+// leaderLevel returns how much a node leads, by number and load together. 1 is the mean.
+func (l *ledger) leaderLevel(n int32) float64 {
 	a := &l.nodes[n]
 	return (a.led/l.ledMean + a.ledLoad/l.ledLoadMean) / 2
 }
 
-// leadSize returns what the range adds to its leader's node.
-func (l *ledger) leadSize(r *Range) float64 {
+// leaderLevelOf returns what the range adds to its leader's node.
+func (l *ledger) leaderLevelOf(r *Range) float64 {
 	return (1/l.ledMean + (r.Writes+r.Reads)/l.ledLoadMean) / 2
 }
 
@@ -352,7 +354,7 @@ func (l *ledger) updateKey(n int32) { l.places.setKey(n, l.placeKey(n)) }
 
 func (l *ledger) placeKey(n int32) float64 {
 	switch {
-	case l.nodes[n].refuses != "":
+	case l.nodes[n].ineligible != "":
 		return keyNone
 	case l.nodes[n].in >= l.set.MovesPerNode:
 		return keyFull

@@ -18,12 +18,12 @@ func (p *Planner) merge() {
 		}
 		left, right := p.survey.marks[i-1], p.survey.marks[i]
 		switch {
-		case (left|right)&(taken|busy|leaderless) != 0:
+		case (left|right)&(hasStep|busy|leaderless) != 0:
 		case p.queue.goals[i-1] != nil || p.queue.goals[i] != nil:
 			p.draft.refuse(i, -1, "the merge is waiting for a move to finish")
-		case (left|right)&(learning|unsound) != 0:
+		case (left|right)&(learning|misreplicated) != 0:
 			p.draft.refuse(i, -1, "the merge is waiting until both ranges are fully replicated")
-		case p.survey.taught(i-1) || p.survey.taught(i):
+		case p.survey.hasLearner(i-1) || p.survey.hasLearner(i):
 			p.draft.refuse(i, -1, "the merge is waiting until the learner member is promoted or removed")
 		default:
 			p.mergeOne(i)
@@ -39,17 +39,17 @@ func (p *Planner) mergeOne(i int32) {
 		p.draft.step(i-1, Step{
 			Kind: Merge, Other: right.Desc.ID, OtherGeneration: right.Desc.Generation, Reason: "both ranges are small",
 		})
-		p.survey.marks[i] |= taken
+		p.survey.marks[i] |= hasStep
 	case p.ledger.limited(p.survey.pools[i]) && p.survey.pools[i].target == 1:
 		// A single replica moves by way of two voters. In a cluster of two nodes both of them would stay.
 		p.draft.refuse(i, to, "merging requires a move to this node, which would leave two voters and no fault tolerance")
-	case p.ledger.nodes[to].refuses != "":
-		p.draft.refuse(i, to, "merging requires a move to this node, but "+p.ledger.nodes[to].refuses)
+	case p.ledger.nodes[to].ineligible != "":
+		p.draft.refuse(i, to, "merging requires a move to this node, but "+p.ledger.nodes[to].ineligible)
 	case p.survey.pools[i].bars(to):
 		p.draft.refuse(i, to, "merging requires a move to this node, which the range's rule does not allow")
 	case !spread:
 		p.draft.refuse(i, to, "merging would reduce its spread across failure domains")
-	case p.ledger.nodes[to].in >= p.set.MovesPerNode || !p.ledger.slotsLeft() || !p.survey.sends(i):
+	case p.ledger.nodes[to].in >= p.set.MovesPerNode || !p.ledger.slotsLeft() || !p.survey.canSend(i):
 		p.draft.waits++
 		p.draft.refuse(i, to, "waiting to move for a merge: the nodes involved are at their snapshot limit")
 	default:
@@ -61,11 +61,11 @@ func (p *Planner) mergeOne(i int32) {
 // -1 if the range has them. spread reports whether its replicas are then spread as well as now.
 func (s *survey) missingBeside(i int32) (to int32, spread bool) {
 	var voters []int32
-	for _, st := range s.seatsOf(i) {
+	for _, st := range s.replicasOf(i) {
 		voters = append(voters, st.node())
 	}
 	to, least := int32(-1), uint64(0)
-	for _, st := range s.seatsOf(i - 1) {
+	for _, st := range s.replicasOf(i - 1) {
 		if n := st.node(); !slices.Contains(voters, n) {
 			for _, out := range s.outsiders(i, voters) {
 				if cost := s.pools[i].costInstead(voters, out, n); to < 0 || cost < least {
@@ -87,7 +87,7 @@ func (s *survey) outsiders(i int32, voters []int32) (outsiders []int32) {
 		return nil
 	}
 	for _, v := range voters {
-		if !slices.Contains(s.seatsOf(i-1), newSeat(v, false)) {
+		if !slices.Contains(s.replicasOf(i-1), newReplica(v, false)) {
 			outsiders = append(outsiders, v)
 		}
 	}

@@ -60,7 +60,7 @@ type moveQueue struct {
 
 // groupOf returns the replicas and the goal of a range. The result is valid until the next call.
 func (q *moveQueue) groupOf(i int32) *group {
-	g := q.survey.replicasOf(i)
+	g := q.survey.classify(i)
 	g.goal = q.goals[i]
 	return g
 }
@@ -97,10 +97,10 @@ func (q *moveQueue) resume(moves map[ids.RangeID]*Move, set *Settings, l *ledger
 func (q *moveQueue) accepts(i int32, nodes []int32, patient bool) bool {
 	for _, n := range nodes {
 		a := &q.ledger.nodes[n]
-		if !a.member() || a.refuses != "" && !q.survey.seated(i, n) && !(patient && a.condition == away) {
+		if !a.member() || a.ineligible != "" && !q.survey.hasReplica(i, n) && !(patient && a.condition == unreachable) {
 			return false
 		}
-		if q.sheds(i, n) || !q.survey.fits(i, n, 1) && !q.survey.seated(i, n) {
+		if q.sheds(i, n) || !q.survey.fits(i, n, 1) && !q.survey.hasReplica(i, n) {
 			return false
 		}
 	}
@@ -115,7 +115,7 @@ func (q *moveQueue) admits(i int32, nodes []int32, patient bool) bool {
 	}
 	var buf [8]int32
 	voters := buf[:0]
-	for _, s := range q.survey.seatsOf(i) {
+	for _, s := range q.survey.replicasOf(i) {
 		if !s.learner() && q.ledger.nodes[s.node()].member() {
 			voters = append(voters, s.node())
 		}
@@ -123,17 +123,17 @@ func (q *moveQueue) admits(i int32, nodes []int32, patient bool) bool {
 	return len(voters) < o.target || o.cost(nodes) <= o.cost(voters)
 }
 
-// home appends the sorted nodes on which range i will be when everything that is planned for it is done.
-func (q *moveQueue) home(i int32, nodes []int32) []int32 {
+// finalNodes appends the sorted nodes on which range i will be when everything that is planned for it is done.
+func (q *moveQueue) finalNodes(i int32, nodes []int32) []int32 {
 	s := q.survey
 	if g := q.goals[i]; g != nil {
 		return append(nodes, g.nodes...)
 	}
-	for _, seat := range q.survey.seatsOf(i) {
-		n := seat.node()
-		if s.marks[i]&(learning|unsound|busy) != 0 {
+	for _, rep := range q.survey.replicasOf(i) {
+		n := rep.node()
+		if s.marks[i]&(learning|misreplicated|busy) != 0 {
 			out, ok := q.outgoing[i]
-			if rep, _ := q.survey.ranges[i].Desc.On(q.ledger.nodes[n].ID); rep.Leaving || ok && out == n {
+			if desc, _ := q.survey.ranges[i].Desc.On(q.ledger.nodes[n].ID); desc.Leaving || ok && out == n {
 				continue
 			}
 		}
@@ -147,7 +147,7 @@ func (q *moveQueue) home(i int32, nodes []int32) []int32 {
 func (q *moveQueue) setGoal(i int32, g *goal) {
 	var buf [8]int32
 	q.reserve(i, 1)
-	for _, n := range q.home(i, buf[:0]) {
+	for _, n := range q.finalNodes(i, buf[:0]) {
 		q.ledger.hold(n, &q.survey.ranges[i], -1)
 	}
 	for _, n := range g.nodes {
@@ -155,8 +155,8 @@ func (q *moveQueue) setGoal(i int32, g *goal) {
 	}
 	q.goals[i] = g
 	delete(q.outgoing, i)
-	if seats := q.survey.seatsOf(i); len(seats) == len(g.nodes) &&
-		!slices.ContainsFunc(seats, func(s seat) bool { return s.learner() || !g.has(s.node()) }) {
+	if replicas := q.survey.replicasOf(i); len(replicas) == len(g.nodes) &&
+		!slices.ContainsFunc(replicas, func(s replica) bool { return s.learner() || !g.has(s.node()) }) {
 		q.goals[i] = nil
 	}
 	q.reserve(i, -1)
@@ -165,7 +165,7 @@ func (q *moveQueue) setGoal(i int32, g *goal) {
 // redirect is setGoal for a range that is counted in a copyset.
 func (q *moveQueue) redirect(i int32, g *goal) {
 	var buf [8]int32
-	q.survey.pools[i].count(q.home(i, buf[:0]), -1)
+	q.survey.pools[i].count(q.finalNodes(i, buf[:0]), -1)
 	q.survey.pools[i].count(g.nodes, 1)
 	q.setGoal(i, g)
 }
@@ -173,19 +173,19 @@ func (q *moveQueue) redirect(i int32, g *goal) {
 // reserve changes the headroom of the nodes that range i is about to leave by sign, and of those that it is about
 // to join by the opposite. A range that cannot move now must not hold up others, so it does not count.
 func (q *moveQueue) reserve(i int32, sign int) {
-	g, seats := q.goals[i], q.survey.seatsOf(i)
+	g, replicas := q.goals[i], q.survey.replicasOf(i)
 	if g == nil || q.survey.marks[i]&leaderless != 0 {
 		return
 	}
-	for _, s := range seats {
-		if q.ledger.nodes[s.node()].condition == away {
+	for _, s := range replicas {
+		if q.ledger.nodes[s.node()].condition == unreachable {
 			return
 		}
 	}
-	if slices.ContainsFunc(g.nodes, func(n int32) bool { return q.ledger.nodes[n].condition == away }) {
+	if slices.ContainsFunc(g.nodes, func(n int32) bool { return q.ledger.nodes[n].condition == unreachable }) {
 		return
 	}
-	for _, s := range seats {
+	for _, s := range replicas {
 		q.ledger.nodes[s.node()].headroom += sign
 	}
 	for _, n := range g.nodes {
@@ -193,16 +193,16 @@ func (q *moveQueue) reserve(i int32, sign int) {
 	}
 }
 
-// nextStop returns the node of its move that should get a range's next replica, or -1 if none can. The range
+// nextTarget returns the node of its move that should get a range's next replica, or -1 if none can. The range
 // must not pass through a worse spread across failure domains. Nodes that can take the replica now come first.
-func (q *moveQueue) nextStop(g *group) int32 {
+func (q *moveQueue) nextTarget(g *group) int32 {
 	best, bestRank := int32(-1), 0
 	for _, n := range g.goal.nodes {
 		a := &q.ledger.nodes[n]
-		if a.refuses != "" || q.survey.seated(g.i, n) {
+		if a.ineligible != "" || q.survey.hasReplica(g.i, n) {
 			continue
 		}
-		rank := 4*b2i(a.hasRoom()) + 2*b2i(q.survey.seeds(g.i, n))
+		rank := 4*b2i(a.hasRoom()) + 2*b2i(q.survey.canCopy(g.i, n))
 		if len(g.stay) < g.target {
 			others := slices.Concat(g.stay, g.learners)
 			if g.pool.cost(append(others, n)) > g.pool.cost(others)+g.pool.find(others).cost {
@@ -271,7 +271,7 @@ func (p *Planner) startMoves() {
 	for rank := range 3 {
 		for at, g := range p.queue.goals {
 			if i := int32(at); g != nil && p.queue.urgency(i) == rank && !p.draft.full() &&
-				s.marks[i]&(taken|busy|learning|unsound|leaderless) == 0 {
+				s.marks[i]&(hasStep|busy|learning|misreplicated|leaderless) == 0 {
 				p.draft.by = g.Scheduler
 				p.startMove(i)
 			}
@@ -292,15 +292,15 @@ func (p *Planner) startMove(i int32) {
 		return
 	}
 	g := p.queue.groupOf(i)
-	to := p.queue.nextStop(g)
-	if to >= 0 && p.ledger.nodes[to].hasRoom() && p.survey.seeds(i, to) && !(gradual && p.ledger.nodes[to].in > 0) &&
+	to := p.queue.nextTarget(g)
+	if to >= 0 && p.ledger.nodes[to].hasRoom() && p.survey.canCopy(i, to) && !(gradual && p.ledger.nodes[to].in > 0) &&
 		p.survey.fits(i, to, p.ledger.nodes[to].in+1) && !p.draft.plan.repairing[p.ledger.nodes[to].ID] {
-		p.addLearner(i, to, p.ledger.whereTo(g.goal))
+		p.addLearner(i, to, p.ledger.describeMove(g.goal))
 	}
 }
 
-// whereTo describes a move.
-func (l *ledger) whereTo(g *goal) string {
+// describeMove describes a move.
+func (l *ledger) describeMove(g *goal) string {
 	names := make([]string, len(g.nodes))
 	for i, n := range g.nodes {
 		names[i] = l.nodes[n].title()
@@ -324,7 +324,7 @@ func (q *moveQueue) list(plan *Plan) {
 		}
 		cost := 1 + 7*b2i(q.survey.ranges[i].Bytes >= tinyBytes)
 		for _, n := range q.goals[i].nodes {
-			if !active[i] && receiving[n] < limit && !q.survey.seated(i, n) {
+			if !active[i] && receiving[n] < limit && !q.survey.hasReplica(i, n) {
 				active[i] = true
 				receiving[n] += cost
 				sending[s.leaders[i]] += cost
@@ -355,7 +355,7 @@ func (q *moveQueue) list(plan *Plan) {
 		return
 	}
 	for i, f := range s.marks {
-		if active[i] || f&(learning|taken) != 0 || q.goals[i] != nil && f&busy != 0 {
+		if active[i] || f&(learning|hasStep) != 0 || q.goals[i] != nil && f&busy != 0 {
 			plan.Active = append(plan.Active, q.survey.ranges[i].Desc.ID)
 			q.reserve(int32(i), 1)
 		}
@@ -376,7 +376,7 @@ func (p *Planner) Advance(c *Cluster, last *Plan) []Step {
 	}
 	for i, g := range p.queue.goals {
 		if g == nil {
-			p.survey.marks[i] |= taken // its next step depends on what all nodes hold
+			p.survey.marks[i] |= hasStep // its next step depends on what all nodes hold
 		}
 	}
 	p.partial = true
@@ -398,12 +398,12 @@ func (q *moveQueue) leaver(g *group, learner int32) int32 {
 	return q.outgoing[g.i]
 }
 
-// foresee finds the replicas that will be removed and counts them as gone. Otherwise the balance would plan
+// predictRemovals finds the replicas that will be removed and counts them as gone. Otherwise the balance would plan
 // the same moves again.
 //
 // It replays the moves one by one, as if none had begun. Otherwise a node that gets many replicas would look
 // too full for the first of them.
-func (q *moveQueue) foresee() {
+func (q *moveQueue) predictRemovals() {
 	surplus := func(do func(g *group)) {
 		for _, i := range q.survey.unsettled {
 			g := q.groupOf(i)
@@ -415,20 +415,20 @@ func (q *moveQueue) foresee() {
 	}
 	surplus(func(g *group) {
 		for _, l := range g.learners {
-			q.survey.rehold(g.i, l, -1)
+			q.survey.countReplica(g.i, l, -1)
 		}
 	})
 	surplus(func(g *group) {
 		for _, l := range g.learners {
-			q.survey.rehold(g.i, l, 1)
+			q.survey.countReplica(g.i, l, 1)
 		}
 		var out int32
 		if len(g.voters) > g.target {
 			out = q.survey.surplus(g)
 		} else {
-			out = q.survey.successor(g.i, g.voters, g.learners[0])
+			out = q.survey.voterToReplace(g.i, g.voters, g.learners[0])
 		}
 		q.outgoing[g.i] = out
-		q.survey.rehold(g.i, out, -1)
+		q.survey.countReplica(g.i, out, -1)
 	})
 }

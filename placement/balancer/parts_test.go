@@ -26,7 +26,7 @@ func openPools(c *Cluster) *pools {
 
 func openSurvey(c *Cluster) *survey {
 	s, ps := new(survey), openPools(c)
-	s.look(c.Ranges, c.Now, ps.set, ps.ledger, ps)
+	s.scan(c.Ranges, c.Now, ps.set, ps.ledger, ps)
 	return s
 }
 
@@ -46,8 +46,8 @@ func replicaCounts(l *ledger) (counts []int) {
 
 func TestLedgerConditions(t *testing.T) {
 	for nodes, want := range map[string][]condition{
-		"a b:leaving c:silent d:lost e:draining": {fine, leaving, away, lost, fine},
-		"a b:lost c:lost":                        {fine, away, away}, // the planner's own node may be partitioned
+		"a b:leaving c:silent d:lost e:draining": {healthy, leaving, unreachable, lost, healthy},
+		"a b:lost c:lost":                        {healthy, unreachable, unreachable}, // the planner's own node may be partitioned
 	} {
 		l := openLedger(parseCluster(t, nodes, "a*"))
 		for n := range want {
@@ -67,8 +67,8 @@ func TestLedgerLimitsIncomingStreams(t *testing.T) {
 		l.countSnapshot(from, 0)
 	}
 	// b queues its third snapshot itself, so a fourth opens no stream.
-	if !l.receives(1, 0) || l.receives(3, 0) {
-		t.Errorf("with %d streams, a accepts from b: %v, from d: %v", l.nodes[0].streams, l.receives(1, 0), l.receives(3, 0))
+	if !l.canReceive(1, 0) || l.canReceive(3, 0) {
+		t.Errorf("with %d streams, a accepts from b: %v, from d: %v", l.nodes[0].streams, l.canReceive(1, 0), l.canReceive(3, 0))
 	}
 }
 
@@ -91,7 +91,7 @@ func TestSurveyOrdersRepairs(t *testing.T) {
 	if want := (Health{NoQuorum: 1, TooFew: 2, Moving: 1}); s.health != want {
 		t.Errorf("health %+v, want %+v", s.health, want)
 	}
-	if g := s.replicasOf(2); !slices.Equal(g.stay, []int32{0, 1}) || !slices.Equal(g.lost, []int32{3}) {
+	if g := s.classify(2); !slices.Equal(g.stay, []int32{0, 1}) || !slices.Equal(g.lost, []int32{3}) {
 		t.Errorf("voters %v stay and %v are lost", g.stay, g.lost)
 	}
 }
@@ -132,7 +132,7 @@ func TestDraftLimits(t *testing.T) {
 	}
 	for scheduler, want := range map[string]bool{Repair: true, Finish: false} {
 		d.begin(scheduler)
-		if d.step(0, Step{Kind: Split}); d.full() != want || s.marks[0]&taken == 0 {
+		if d.step(0, Step{Kind: Split}); d.full() != want || s.marks[0]&hasStep == 0 {
 			t.Errorf("%s after one step: full: %v, marks %b", scheduler, d.full(), s.marks[0])
 		}
 	}

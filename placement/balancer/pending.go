@@ -15,12 +15,12 @@ func Pending(c *Cluster, id ids.NodeID) (ranges int, reason string) {
 	p.prepare(c)
 	n := p.ledger.node(id)
 	lacks, scheduler := p.lacksVoters, Repair
-	if p.ledger.nodes[n].learns {
+	if p.ledger.nodes[n].isLearner {
 		lacks, scheduler = p.lacksCopy, Replicas
 	}
 	accepting := 0
 	for i := range p.ledger.nodes {
-		accepting += b2i(p.ledger.nodes[i].refuses == "")
+		accepting += b2i(p.ledger.nodes[i].ineligible == "")
 	}
 	for i := range p.ranges {
 		if !lacks(p.queue.groupOf(int32(i)), n, accepting) {
@@ -37,8 +37,8 @@ func Pending(c *Cluster, id ids.NodeID) (ranges int, reason string) {
 		reason = "replication is paused: run `pontoon balance resume`"
 	case p.ledger.lacksSpace(a):
 		reason = "the member's disk is nearly full"
-	case !a.learns && a.refuses != "":
-		reason = "the member gets no replicas because " + a.refuses
+	case !a.isLearner && a.ineligible != "":
+		reason = "the member gets no replicas because " + a.ineligible
 	}
 	return ranges, reason
 }
@@ -68,7 +68,7 @@ func (p *Planner) lacksVoters(g *group, n int32, accepting int) bool {
 		return true // a joint configuration still needs a quorum of the old voters
 	}
 	for _, v := range g.voters {
-		accepting -= b2i(p.ledger.nodes[v].refuses == "")
+		accepting -= b2i(p.ledger.nodes[v].ineligible == "")
 	}
 	if p.growsByTwo(g) && accepting < 2 {
 		return false // the second new voter is unreachable, and one alone would add no tolerance

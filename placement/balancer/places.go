@@ -87,8 +87,8 @@ func (t *places) add(parent int32) int32 {
 	return v
 }
 
-// addStranger gives an unknown node a path that it shares with no other node.
-func (t *places) addStranger() {
+// addUnknown gives an unknown node a path that it shares with no other node.
+func (t *places) addUnknown() {
 	for range t.levels + 1 {
 		t.path = append(t.path, -1)
 	}

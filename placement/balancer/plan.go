@@ -125,7 +125,7 @@ type Planner struct {
 // Plan returns the next steps for a cluster.
 func (p *Planner) Plan(c *Cluster) *Plan {
 	p.prepare(c)
-	p.queue.foresee()
+	p.queue.predictRemovals()
 	p.shed()
 	p.balanceCounts()
 	for n := range p.ledger.nodes {
@@ -157,7 +157,7 @@ func (p *Planner) prepare(c *Cluster) {
 	p.c, p.set, p.ranges, p.partial = c, &set, inKeyOrder(c.Ranges), false
 	p.ledger.open(c.Nodes, p.set)
 	p.pools.open(&p.ledger, p.set, c.factor())
-	p.survey.look(p.ranges, c.Now, p.set, &p.ledger, &p.pools)
+	p.survey.scan(p.ranges, c.Now, p.set, &p.ledger, &p.pools)
 	p.queue.resume(c.Moves, p.set, &p.ledger, &p.survey)
 	p.draft.open(p.set, &p.ledger, &p.survey)
 }
@@ -196,7 +196,7 @@ func (p *Planner) addLearner(i, to int32, reason string) {
 	p.ledger.nodes[to].added++
 	p.ledger.moves++
 	if p.queue.goals[i] == nil { // otherwise the range is counted at its goal
-		p.survey.rehold(i, to, 1)
+		p.survey.countReplica(i, to, 1)
 	} else {
 		p.ledger.updateKey(to)
 	}

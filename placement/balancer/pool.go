@@ -24,8 +24,8 @@ type pool struct {
 	allowed []int32
 	// usable is the number of eligible nodes that can keep voters.
 	usable int
-	// keeps is why surplus voters stay, or "" if they are removed.
-	keeps string
+	// keepSurplus is why surplus voters stay, or "" if they are removed.
+	keepSurplus string
 	// leastCosts has the least possible cost of each number of replicas up to target, with the present nodes.
 	leastCosts []uint64
 
@@ -84,7 +84,7 @@ func (o *pool) improvable(voters []int32) bool {
 
 // displaces reports whether a rule that has enough nodes must do with a barred one, because they accept no replicas.
 func (o *pool) displaces(voters []int32) bool {
-	return o.keeps == "" && o.misplaced(voters) > 0 && !o.places.findAmong(o.allowed, voters).exists()
+	return o.keepSurplus == "" && o.misplaced(voters) > 0 && !o.places.findAmong(o.allowed, voters).exists()
 }
 
 // hasChoice reports whether the ranges could live on other eligible nodes than they do.
@@ -119,14 +119,14 @@ func (ps *pools) poolFor(d *ids.Descriptor) (o *pool, straddles bool) {
 	if o := ps.byRule[rules[0]]; o != nil && !straddles {
 		return o, false
 	}
-	f, keeps := ps.factor.under(rules, d.Voters()), ""
+	f, keepSurplus := ps.factor.under(rules, d.Voters()), ""
 	if straddles {
-		keeps = "the range has yet to be split at the boundary of a rule"
+		keepSurplus = "the range has yet to be split at the boundary of a rule"
 	} else if ps.shortage(rules[0]) != "" {
-		keeps = "the range's rule cannot be met"
+		keepSurplus = "the range's rule cannot be met"
 	}
 	target, _ := f.on(ps.ledger.usable)
-	o = ps.newPool(f.ranges, target, rules, keeps)
+	o = ps.newPool(f.ranges, target, rules, keepSurplus)
 	if at := slices.IndexFunc(ps.all, o.equals); at >= 0 {
 		o = ps.all[at]
 	} else {
@@ -139,12 +139,12 @@ func (ps *pools) poolFor(d *ids.Descriptor) (o *pool, straddles bool) {
 }
 
 func (o *pool) equals(other *pool) bool {
-	return o.wanted == other.wanted && o.target == other.target && o.keeps == other.keeps && slices.Equal(o.barred, other.barred)
+	return o.wanted == other.wanted && o.target == other.target && o.keepSurplus == other.keepSurplus && slices.Equal(o.barred, other.barred)
 }
 
 // newPool returns a pool whose eligible nodes are those that any of the rules allows.
-func (ps *pools) newPool(wanted, target int, rules []*rule.Rule, keeps string) *pool {
-	o := &pool{places: &ps.ledger.places, wanted: wanted, target: target, keeps: keeps}
+func (ps *pools) newPool(wanted, target int, rules []*rule.Rule, keepSurplus string) *pool {
+	o := &pool{places: &ps.ledger.places, wanted: wanted, target: target, keepSurplus: keepSurplus}
 	for n := range ps.ledger.known {
 		a := &ps.ledger.nodes[n]
 		allowed := a.State == Gone || slices.ContainsFunc(rules, func(r *rule.Rule) bool { return r.Allows(a.Labels) })

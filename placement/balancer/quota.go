@@ -36,9 +36,9 @@ func (l *layout) setQuotas(o *pool, ranges int) {
 			for i := range d.costs {
 				d.costs[i] += uint64(i) * t.weight[depth[v]-1]
 			}
-		} else if a := &l.ledger.nodes[x.node]; a.member() && !o.bars(x.node) && (a.refuses == "" || o.placed[x.node] > 0) {
+		} else if a := &l.ledger.nodes[x.node]; a.member() && !o.bars(x.node) && (a.ineligible == "" || o.placed[x.node] > 0) {
 			*d = domain{costs: []uint64{0}, weight: a.share, most: 1}
-			if a.refuses != "" {
+			if a.ineligible != "" {
 				d.most = float64(o.placed[x.node]) / float64(ranges)
 				unusable = max(a.share-d.most*shares/float64(o.target), 0)
 			}

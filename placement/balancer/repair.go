@@ -44,7 +44,7 @@ func (p *Planner) tooFew(g *group) string {
 // dropLost removes a lost voter without a successor. If no node could have the successor, the voter stays,
 // because its node may come back. It is removed all the same if the range then survives more failures.
 func (p *Planner) dropLost(g *group) {
-	out := g.first(g.lost)
+	out := g.firstToRemove(g.lost)
 	survives, would := g.live-quorum(len(g.voters)), (g.target-1)/2
 	if p.ledger.nodes[out].removed || !p.ledger.limited(g.pool) || would > survives {
 		p.remove(g, out, "the replica is lost, and the range has enough voters")
@@ -55,12 +55,12 @@ func (p *Planner) dropLost(g *group) {
 
 // dropSurplus removes a surplus voter.
 func (p *Planner) dropSurplus(g *group) {
-	if g.silent >= 0 {
-		p.draft.refuse(g.i, g.silent, "keeping a surplus voter while another voter is unreachable")
+	if g.unreachable >= 0 {
+		p.draft.refuse(g.i, g.unreachable, "keeping a surplus voter while another voter is unreachable")
 		return
 	}
-	if g.pool.keeps != "" {
-		p.draft.refuse(g.i, -1, "keeping a surplus voter because "+g.pool.keeps)
+	if g.pool.keepSurplus != "" {
+		p.draft.refuse(g.i, -1, "keeping a surplus voter because "+g.pool.keepSurplus)
 		return
 	}
 	p.remove(g, p.queue.leaver(g, -1), "the range has more voters than it needs")
@@ -69,7 +69,7 @@ func (p *Planner) dropSurplus(g *group) {
 // reportStuck lists the ranges without a quorum, for which no step can help. They come first among the
 // unsettled ones.
 func (p *Planner) reportStuck() {
-	for _, i := range p.survey.endangered[0] {
+	for _, i := range p.survey.bySpareVoters[0] {
 		p.draft.refuse(i, -1, "quorum lost: too few voters are live")
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 // balanceReplicas balances bytes over the nodes. Their numbers of replicas are balanced already, by balanceCounts.
 func (p *Planner) balanceReplicas() {
-	p.teach()
+	p.fillLearnerNodes()
 	if slices.ContainsFunc(p.pools.all, p.ledger.limited) {
 		p.draft.refuse(-1, -1, "there are too few nodes for the replication factor: add nodes")
 	}
@@ -62,7 +62,7 @@ func (p *Planner) even(b balance) {
 func (b *balance) run() {
 	var sources []int32
 	for n := range b.ledger.nodes {
-		if b.ledger.nodes[n].condition == fine && b.pool.quota[n] > 0 && len(b.targets(int32(n), 1)) > 0 &&
+		if b.ledger.nodes[n].condition == healthy && b.pool.quota[n] > 0 && len(b.targets(int32(n), 1)) > 0 &&
 			(b.measure != byWrites || b.staysHot(int32(n))) {
 			sources = append(sources, int32(n))
 		}
@@ -97,7 +97,7 @@ func (b *balance) targets(from int32, most int) (nodes []int32) {
 	limit := b.of(from) - b.tolerance
 	for i := range b.ledger.nodes {
 		n := int32(i)
-		if b.ledger.nodes[n].refuses != "" || b.pool.quota[n] == 0 || b.of(n) >= limit {
+		if b.ledger.nodes[n].ineligible != "" || b.pool.quota[n] == 0 || b.of(n) >= limit {
 			continue
 		}
 		at, _ := slices.BinarySearchFunc(nodes, b.of(n), func(m int32, l float64) int { return cmp.Compare(b.of(m), l) })
@@ -120,7 +120,7 @@ func (b *balance) sample() {
 		}
 		var buf [8]int32
 		hot := b.measure == byWrites && b.size(i) >= b.sizeMin
-		for _, n := range b.queue.home(i, buf[:0]) {
+		for _, n := range b.queue.finalNodes(i, buf[:0]) {
 			if hot || seen[n]%(b.pool.placed[n]/sampleMax+1) == 0 {
 				b.samples[n] = append(b.samples[n], i)
 			}
@@ -148,7 +148,7 @@ func (b *balance) candidates(n int32, sizeMin float64) (picked []candidate) {
 	tries := min(len(sample), triesMax)
 	for t := range tries {
 		i := sample[t*(len(sample)-1)/max(tries-1, 1)]
-		picked = append(picked, candidate{i, b.queue.home(i, nil)})
+		picked = append(picked, candidate{i, b.queue.finalNodes(i, nil)})
 	}
 	return picked
 }

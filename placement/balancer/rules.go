@@ -117,7 +117,7 @@ func (p *Planner) splitAtRules() {
 		switch f := p.survey.marks[i]; {
 		case p.draft.full():
 			p.draft.plan.Unlisted++
-		case f&(taken|busy|leaderless) != 0:
+		case f&(hasStep|busy|leaderless) != 0:
 		case f&learning != 0:
 			p.draft.refuse(i, -1, "the split at the boundary of a rule is waiting for a new replica to catch up")
 		default:
@@ -135,10 +135,10 @@ func (p *Planner) leadByRule(i, home int32) bool {
 	if !preference.HasLeaders() {
 		return false
 	}
-	for _, s := range p.survey.seatsOf(i) {
+	for _, s := range p.survey.replicasOf(i) {
 		n := s.node()
 		if a := &p.ledger.nodes[n]; !s.learner() && a.MayLead() && preference.Prefers(a.Labels) && p.ledger.caughtUp(r, n) &&
-			(best < 0 || n == home || best != home && p.ledger.lead(n) < p.ledger.lead(best)) {
+			(best < 0 || n == home || best != home && p.ledger.leaderLevel(n) < p.ledger.leaderLevel(best)) {
 			best = n
 		}
 	}
@@ -146,7 +146,7 @@ func (p *Planner) leadByRule(i, home int32) bool {
 		return false
 	}
 	better := best == home || !preference.Prefers(p.ledger.nodes[from].Labels) ||
-		p.ledger.lead(from)-p.ledger.lead(best) > max(p.set.LeaderTolerance, 1.5*p.ledger.leadSize(r))
+		p.ledger.leaderLevel(from)-p.ledger.leaderLevel(best) > max(p.set.LeaderTolerance, 1.5*p.ledger.leaderLevelOf(r))
 	if best != from && better && p.c.Now-r.LeaderSince >= leaderStay {
 		p.transfer(i, best, fmt.Sprintf("the rule for %v prefers %s", preference, p.ledger.nodes[best].title()))
 	}

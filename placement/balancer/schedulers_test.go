@@ -205,7 +205,7 @@ func TestMergeOfTwoNodes(t *testing.T) {
 	for range 10 {
 		plan := MakePlan(c)
 		for _, s := range plan.Steps {
-			c.Ranges[s.Range-10].foretell(s)
+			c.Ranges[s.Range-10].applyStep(s)
 		}
 	}
 	for i := range c.Ranges {

@@ -43,22 +43,22 @@ func (s *survey) fits(i, n int32, copies int) bool {
 // sheds reports whether range i is queued to leave a node that is short of space.
 func (q *moveQueue) sheds(i, n int32) bool {
 	g := q.goals[i]
-	return g != nil && q.ledger.nodes[n].short && !g.has(n) && q.survey.seated(i, n)
+	return g != nil && q.ledger.nodes[n].short && !g.has(n) && q.survey.hasReplica(i, n)
 }
 
 // freesSpace reports whether range i is queued to leave any node that is short of space.
 func (q *moveQueue) freesSpace(i int32) bool {
-	return slices.ContainsFunc(q.survey.seatsOf(i), func(s seat) bool { return q.sheds(i, s.node()) })
+	return slices.ContainsFunc(q.survey.replicasOf(i), func(s replica) bool { return q.sheds(i, s.node()) })
 }
 
 // shed queues moves off the nodes that are short of space. It precedes the layout, which finds copysets for them.
 func (p *Planner) shed() {
-	if p.set.Paused[Repair] || p.ledger.cutOff || !slices.ContainsFunc(p.ledger.nodes, func(a account) bool { return a.short }) {
+	if p.set.Paused[Repair] || p.ledger.partitioned || !slices.ContainsFunc(p.ledger.nodes, func(a account) bool { return a.short }) {
 		return
 	}
 	held := make([][]int32, len(p.ledger.nodes))
 	for i := range int32(len(p.ranges)) {
-		for _, s := range p.survey.seatsOf(i) {
+		for _, s := range p.survey.replicasOf(i) {
 			if n := s.node(); p.ledger.nodes[n].short && !p.survey.isPlacement(i) {
 				held[n] = append(held[n], i)
 			}
@@ -67,7 +67,7 @@ func (p *Planner) shed() {
 	p.draft.by = Repair
 	p.ledger.setKeys(p.ledger.fill)
 	for n := range p.ledger.nodes {
-		if a := &p.ledger.nodes[n]; len(held[n]) > 0 && a.condition == fine && a.member() {
+		if a := &p.ledger.nodes[n]; len(held[n]) > 0 && a.condition == healthy && a.member() {
 			p.shedFrom(int32(n), held[n])
 		}
 	}
@@ -136,7 +136,7 @@ func (p *Planner) replacement(i int32, nodes []int32, n int32, force bool) spot 
 	var eligible, barred []int32
 	for m := range int32(len(p.c.Nodes)) {
 		switch {
-		case p.ledger.nodes[m].refuses != "" || !p.survey.fits(i, m, 1):
+		case p.ledger.nodes[m].ineligible != "" || !p.survey.fits(i, m, 1):
 		case p.survey.pools[i].bars(m):
 			barred = append(barred, m)
 		default:
@@ -152,7 +152,7 @@ func (p *Planner) replacement(i int32, nodes []int32, n int32, force bool) spot 
 // moveOff queues a move of range i that replaces only node n, and reports whether there is one. If force is set,
 // the move may break the range's rule or reduce its spread. The spread scheduler undoes that once there is space.
 func (p *Planner) moveOff(i, n int32, force bool) bool {
-	nodes := p.queue.home(i, nil)
+	nodes := p.queue.finalNodes(i, nil)
 	if force { // it replaces a queued move, so that no other replica leaves for a worse place
 		nodes = slices.Clone(p.queue.groupOf(i).voters)
 	}
@@ -191,7 +191,7 @@ func (p *Planner) unmeasured() bool {
 		if !p.ranges[i].Unmeasured {
 			continue
 		}
-		if _, stuck := slices.BinarySearch(p.survey.endangered[0], int32(i)); !stuck {
+		if _, stuck := slices.BinarySearch(p.survey.bySpareVoters[0], int32(i)); !stuck {
 			p.draft.refuse(int32(i), -1, "balancing by size is waiting for the range's leader to measure it")
 			return true
 		}

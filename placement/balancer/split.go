@@ -26,7 +26,7 @@ func (p *Planner) split() {
 		case p.draft.full():
 			p.draft.plan.Unlisted++
 			continue
-		case p.survey.marks[i]&(taken|busy|leaderless) != 0 || r.Desc.ID == ids.PlacementRange:
+		case p.survey.marks[i]&(hasStep|busy|leaderless) != 0 || r.Desc.ID == ids.PlacementRange:
 			continue
 		case r.Bytes > p.set.SplitBytes && r.SplitKey != nil, r.Bytes > HistoryFactor*p.set.SplitBytes:
 			reason = "the range is too large"

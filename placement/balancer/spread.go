@@ -11,7 +11,7 @@ func (p *Planner) spread() {
 			p.draft.plan.Unlisted++
 			continue
 		}
-		if p.survey.marks[i]&(taken|busy|leaderless) == 0 && p.queue.goals[i] == nil {
+		if p.survey.marks[i]&(hasStep|busy|leaderless) == 0 && p.queue.goals[i] == nil {
 			p.spreadOne(p.queue.groupOf(i))
 		}
 	}
@@ -30,14 +30,14 @@ func (p *Planner) spreadOne(g *group) {
 	}
 	out := int32(-1)
 	if best.exists() {
-		out = p.survey.successor(g.i, g.voters, best.node)
+		out = p.survey.voterToReplace(g.i, g.voters, best.node)
 	}
 	switch {
 	case !best.exists() || out == best.node:
 		p.draft.refuse(g.i, -1, "its replicas could be spread better, but no single move improves that")
 	case !p.survey.fits(g.i, best.node, p.ledger.nodes[best.node].in+1): // the node would shed the replica again
 		p.draft.refuse(g.i, best.node, "its placement could be better, but the node that would improve it has too little free space")
-	case !best.free() || !p.ledger.slotsLeft() || !p.survey.sends(g.i):
+	case !best.free() || !p.ledger.slotsLeft() || !p.survey.canSend(g.i):
 		p.draft.waits++
 		p.draft.refuse(g.i, best.node, "waiting to improve spread: the nodes involved are at their snapshot limit")
 	default:
@@ -46,6 +46,6 @@ func (p *Planner) spreadOne(g *group) {
 			reason = "the range's rule does not allow the replica on "
 		}
 		p.addLearner(g.i, best.node, reason+p.ledger.nodes[out].title())
-		p.survey.rehold(g.i, out, -1)
+		p.survey.countReplica(g.i, out, -1)
 	}
 }

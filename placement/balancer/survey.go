@@ -17,71 +17,71 @@ type survey struct {
 	now    time.Duration
 	ranges []Range
 	health Health
-	group  group // reused by replicasOf
+	group  group // reused by classify
 
 	marks   []mark
 	leaders []int32 // the node that leads the range, or -1
 	pools   []*pool
-	// seats has the replicas of all ranges, one range after the other. Those of range i are offsets[i] to
+	// replicas has the replicas of all ranges, one range after the other. Those of range i are offsets[i] to
 	// offsets[i+1].
-	seats   []seat
-	offsets []uint32
+	replicas []replica
+	offsets  []uint32
 
 	// These are the ranges that schedulers have to look at:
 
 	// unsettled ranges have a learner or do not have the right voters. The most endangered come first.
-	unsettled  []int32
-	endangered [spareMax + 2][]int32
-	drained    []int32 // ranges that are led by nodes which should not lead
-	large      []int32 // ranges that might be split
-	straddling []int32 // ranges with the boundary of a rule inside
-	scattered  []int32 // ranges whose replicas could be spread better, or be on eligible nodes
-	small      []int32 // the right ranges of pairs that should be merged
+	unsettled     []int32
+	bySpareVoters [spareMax + 2][]int32
+	drained       []int32 // ranges that are led by nodes which should not lead
+	large         []int32 // ranges that might be split
+	straddling    []int32 // ranges with the boundary of a rule inside
+	scattered     []int32 // ranges whose replicas could be spread better, or be on eligible nodes
+	small         []int32 // the right ranges of pairs that should be merged
 }
 
 // spareMax is the number of spare voters from which on repairs are equally urgent.
 const spareMax = 2
 
-// seat is a replica's node, and whether the replica is a learner.
-type seat int32
+// replica is a replica's node, and whether the replica is a learner.
+type replica int32
 
-func newSeat(node int32, learner bool) seat { return seat(node<<1 | int32(b2i(learner))) }
-func (s seat) node() int32                  { return int32(s >> 1) }
-func (s seat) learner() bool                { return s&1 != 0 }
+func newReplica(node int32, learner bool) replica { return replica(node<<1 | int32(b2i(learner))) }
+func (s replica) node() int32                     { return int32(s >> 1) }
+func (s replica) learner() bool                   { return s&1 != 0 }
 
 // mark has the properties of a range that most schedulers need.
 type mark uint16
 
 const (
-	taken      mark = 1 << iota // a step is planned
-	busy                        // something is under way
-	learning                    // it has a learner
-	unsound                     // a voter is silent, lost or leaving, or their number is wrong
-	leaderless                  // no leader is known that could execute a step
-	fresh                       // it has just been changed
-	merging                     // it will be merged, with its left or right neighbour
-	sequencer                   // it is the placement group, which is never balanced
-	unplaced                    // an operator or a merge decides where it is, so it is in no copyset
-	exchanged                   // this plan has queued a move for its size or load
-	straddles                   // the boundary of a rule lies inside it
+	hasStep       mark = 1 << iota // a step is planned
+	busy                           // something is under way
+	learning                       // it has a learner
+	misreplicated                  // a voter is silent, lost or leaving, or their number is wrong
+	leaderless                     // no leader is known that could execute a step
+	fresh                          // it has just been changed
+	merging                        // it will be merged, with its left or right neighbour
+	sequencer                      // it is the placement group, which is never balanced
+	unplaced                       // an operator or a merge decides where it is, so it is in no copyset
+	exchanged                      // this plan has queued a move for its size or load
+	straddles                      // the boundary of a rule lies inside it
 )
 
-// look makes one pass over all ranges.
-func (s *survey) look(ranges []Range, now time.Duration, set *Settings, l *ledger, ps *pools) {
+// scan makes one pass over all ranges.
+func (s *survey) scan(ranges []Range, now time.Duration, set *Settings, l *ledger, ps *pools) {
 	s.ranges, s.now, s.set, s.ledger, s.factor, s.health = ranges, now, set, l, ps.factor, Health{}
 	n := len(ranges)
 	s.marks, s.leaders, s.pools = resize(s.marks, n), resize(s.leaders, n), resize(s.pools, n)
-	s.offsets, s.seats = append(s.offsets[:0], 0), s.seats[:0]
+	s.offsets, s.replicas = append(s.offsets[:0], 0), s.replicas[:0]
 	for _, list := range []*[]int32{&s.unsettled, &s.drained, &s.large, &s.straddling, &s.scattered, &s.small} {
 		*list = (*list)[:0]
 	}
-	for i := range s.endangered {
-		s.endangered[i] = s.endangered[i][:0]
+	for i := range s.bySpareVoters {
+		s.bySpareVoters[i] = s.bySpareVoters[i][:0]
 	}
 	for i := range s.ranges {
-		s.lookAt(int32(i), ps)
+		s.scanRange(int32(i), ps)
 	}
-	for _, of := range s.endangered {
+	for _, of := range s.bySpareVoters {
 		s.unsettled = append(s.unsettled, of...)
 	}
 	for n := range l.nodes {
@@ -92,12 +92,12 @@ func (s *survey) look(ranges []Range, now time.Duration, set *Settings, l *ledge
 	l.setMeans()
 }
 
-// lookAt counts one range and adds it to the lists of the schedulers that need it.
-func (s *survey) lookAt(i int32, ps *pools) {
+// scanRange counts one range and adds it to the lists of the schedulers that need it.
+func (s *survey) scanRange(i int32, ps *pools) {
 	r := &s.ranges[i]
 	var buf [8]int32
 	h := s.headcount(r, buf[:0])
-	s.offsets = append(s.offsets, uint32(len(s.seats)))
+	s.offsets = append(s.offsets, uint32(len(s.replicas)))
 	s.leaders[i] = h.leader
 	o, straddling := ps.poolFor(r.Desc)
 	s.pools[i] = o
@@ -107,14 +107,14 @@ func (s *survey) lookAt(i int32, ps *pools) {
 		s.straddling = append(s.straddling, i)
 	}
 	if len(h.voters) != wanted {
-		f |= unsound
+		f |= misreplicated
 	}
 	if h.learners > 0 {
 		f |= learning
 	}
 	if len(h.voters) != wanted || h.off || h.learners > 0 || spare < 0 {
 		at := max(min(spare, spareMax)+1, 0)
-		s.endangered[at] = append(s.endangered[at], i)
+		s.bySpareVoters[at] = append(s.bySpareVoters[at], i)
 	}
 	if s.now-r.ChangedAt < s.set.MoveAgainAfter {
 		f |= fresh
@@ -122,7 +122,7 @@ func (s *survey) lookAt(i int32, ps *pools) {
 	if r.Pinned {
 		f |= unplaced
 	}
-	if f&(unsound|learning|busy|straddles) == 0 && o.improvable(h.voters) {
+	if f&(misreplicated|learning|busy|straddles) == 0 && o.improvable(h.voters) {
 		s.scattered = append(s.scattered, i)
 	}
 	s.marks[i] = f
@@ -131,8 +131,8 @@ func (s *survey) lookAt(i int32, ps *pools) {
 	health.NoQuorum += b2i(spare < 0)
 	health.Displaced += b2i(f&(sequencer|straddles) == 0 && o.displaces(h.voters))
 	health.TooFew += b2i(h.live < wanted)
-	s.lookAtLeader(i)
-	s.lookAtSize(i)
+	s.scanLeader(i)
+	s.scanSize(i)
 }
 
 // headcount has the counts of a range's replicas.
@@ -157,11 +157,11 @@ func (s *survey) headcount(r *Range, buf []int32) headcount {
 		n := s.ledger.node(rep.Node)
 		a := &s.ledger.nodes[n]
 		a.replicas++
-		if a.stays(rep) {
+		if a.staysLearner(rep) {
 			a.arriving += b2i(!slices.Contains(r.CaughtUp, rep.Node))
 			continue
 		}
-		s.seats = append(s.seats, newSeat(n, rep.Learner))
+		s.replicas = append(s.replicas, newReplica(n, rep.Learner))
 		if rep.Leaving {
 			h.marks |= busy
 			continue
@@ -177,27 +177,27 @@ func (s *survey) headcount(r *Range, buf []int32) headcount {
 		}
 		h.voters = append(h.voters, n)
 		h.live += b2i(a.Live)
-		if a.condition != fine {
-			h.marks |= unsound
-			h.off = h.off || a.condition != away
+		if a.condition != healthy {
+			h.marks |= misreplicated
+			h.off = h.off || a.condition != unreachable
 		}
 		if rep.Node == r.Leader && a.Live {
 			h.leader = n
 		}
 	}
-	if r.Doing != nil && s.lookAhead(r) {
+	if r.Doing != nil && s.countPendingLearner(r) {
 		h.learners++
 	}
 	return h
 }
 
-// lookAhead counts a learner that is about to be added. It reports whether there is one.
-func (s *survey) lookAhead(r *Range) bool {
+// countPendingLearner counts a learner that is about to be added. It reports whether there is one.
+func (s *survey) countPendingLearner(r *Range) bool {
 	if _, there := r.Desc.On(r.Doing.Node); r.Doing.Kind != AddLearner || there {
 		return false
 	}
 	n := s.ledger.node(r.Doing.Node)
-	s.seats = append(s.seats, newSeat(n, true))
+	s.replicas = append(s.replicas, newReplica(n, true))
 	s.ledger.nodes[n].arriving++
 	if r.Desc.ID != ids.PlacementRange {
 		s.ledger.hold(n, r, 1)
@@ -205,8 +205,8 @@ func (s *survey) lookAhead(r *Range) bool {
 	return true
 }
 
-// lookAtLeader counts the range for the node that leads it, or that is about to lead it.
-func (s *survey) lookAtLeader(i int32) {
+// scanLeader counts the range for the node that leads it, or that is about to lead it.
+func (s *survey) scanLeader(i int32) {
 	r := &s.ranges[i]
 	led := s.leaders[i]
 	if r.Doing != nil && r.Doing.Kind == TransferLeader {
@@ -218,9 +218,9 @@ func (s *survey) lookAtLeader(i int32) {
 	}
 	a := &s.ledger.nodes[led]
 	if s.marks[i]&learning != 0 && (r.Doing != nil || !s.copyStalled(r)) {
-		for _, seat := range s.seatsOf(i) {
-			if seat.learner() && !slices.Contains(r.CaughtUp, s.ledger.nodes[seat.node()].ID) {
-				s.ledger.countSnapshot(led, seat.node())
+		for _, rep := range s.replicasOf(i) {
+			if rep.learner() && !slices.Contains(r.CaughtUp, s.ledger.nodes[rep.node()].ID) {
+				s.ledger.countSnapshot(led, rep.node())
 			}
 		}
 	}
@@ -233,8 +233,8 @@ func (s *survey) lookAtLeader(i int32) {
 	}
 }
 
-// lookAtSize finds ranges that may be split or merged.
-func (s *survey) lookAtSize(i int32) {
+// scanSize finds ranges that may be split or merged.
+func (s *survey) scanSize(i int32) {
 	r := &s.ranges[i]
 	if r.SplitKey != nil || r.HotKey || r.Bytes > (HistoryFactor+1)*s.set.SplitBytes {
 		s.large = append(s.large, i)
@@ -248,9 +248,9 @@ func (s *survey) lookAtSize(i int32) {
 	}
 }
 
-// seatsOf returns the replicas of a range.
-func (s *survey) seatsOf(i int32) []seat {
-	return s.seats[s.offsets[i]:s.offsets[i+1]]
+// replicasOf returns the replicas of a range.
+func (s *survey) replicasOf(i int32) []replica {
+	return s.replicas[s.offsets[i]:s.offsets[i+1]]
 }
 
 func (s *survey) isPlacement(i int32) bool { return s.ranges[i].Desc.ID == ids.PlacementRange }
@@ -269,9 +269,9 @@ func resize[T any](s []T, n int) []T { return slices.Grow(s[:0], n)[:n] }
 // the leader, and repairs avoid its node, so that one stuck node cannot hold up all others.
 func (s *survey) copyStalled(r *Range) bool { return s.now-r.ChangedAt >= s.set.RepairAfter/5 }
 
-// successor returns the voter of range i that a learner should replace. It returns the learner itself if
+// voterToReplace returns the voter of range i that a learner should replace. It returns the learner itself if
 // there is none.
-func (s *survey) successor(i int32, voters []int32, learner int32) int32 {
+func (s *survey) voterToReplace(i int32, voters []int32, learner int32) int32 {
 	r, o := &s.ranges[i], s.pools[i]
 	// A learner that joins the left neighbour's nodes replaces a voter that is not on them.
 	leavers, joins := voters, false
@@ -313,31 +313,31 @@ func (s *survey) copiesMax(i int32) int {
 	return s.set.MovesPerNode
 }
 
-// seeds reports whether range i may be copied to a node now.
-func (s *survey) seeds(i, to int32) bool {
-	limit, leader := s.copiesMax(i), s.leaders[i]
-	return leader >= 0 && s.ledger.nodes[leader].out < limit && s.ledger.nodes[to].in < limit && s.ledger.receives(leader, to) && s.ledger.slotsLeft()
+// canCopy reports whether range i may be copied to a node now.
+func (s *survey) canCopy(i, to int32) bool {
+	l, limit, leader := s.ledger, s.copiesMax(i), s.leaders[i]
+	return leader >= 0 && l.nodes[leader].out < limit && l.nodes[to].in < limit && l.canReceive(leader, to) && l.slotsLeft()
 }
 
-// taught reports whether a learner has a replica of range i. Such a range cannot be merged.
-func (s *survey) taught(i int32) bool {
+// hasLearner reports whether a learner has a replica of range i. Such a range cannot be merged.
+func (s *survey) hasLearner(i int32) bool {
 	learner := func(rep ids.ReplicaDesc) bool { return rep.Learner }
 	return slices.ContainsFunc(s.ranges[i].Desc.Replicas, learner)
 }
 
-// seated reports whether range i has a replica on a node.
-func (s *survey) seated(i, n int32) bool {
-	return slices.ContainsFunc(s.seatsOf(i), func(st seat) bool { return st.node() == n })
+// hasReplica reports whether range i has a replica on a node.
+func (s *survey) hasReplica(i, n int32) bool {
+	return slices.ContainsFunc(s.replicasOf(i), func(st replica) bool { return st.node() == n })
 }
 
-// sends reports whether the leader of range i may send another snapshot.
-func (s *survey) sends(i int32) bool {
+// canSend reports whether the leader of range i may send another snapshot.
+func (s *survey) canSend(i int32) bool {
 	l := s.leaders[i]
 	return l >= 0 && s.ledger.nodes[l].out < s.set.MovesPerNode
 }
 
-// rehold counts a replica of range i that is added (1) or removed (-1).
-func (s *survey) rehold(i, node int32, sign float64) {
+// countReplica counts a replica of range i that is added (1) or removed (-1).
+func (s *survey) countReplica(i, node int32, sign float64) {
 	if !s.isPlacement(i) {
 		s.ledger.hold(node, &s.ranges[i], sign)
 	}

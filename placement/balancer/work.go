@@ -68,7 +68,7 @@ func workOf(p *Planner) (w Work) {
 	for at := range p.ranges {
 		i, doing := int32(at), p.ranges[at].Doing
 		w.Active = w.Active || doing != nil && doing.Kind != TransferLeader
-		if p.queue.goals[i] != nil || p.survey.marks[i]&(unsound|learning) != 0 {
+		if p.queue.goals[i] != nil || p.survey.marks[i]&(misreplicated|learning) != 0 {
 			copies, removals := changesOf(p.queue.groupOf(i))
 			add(i, copies, removals)
 		}
@@ -80,7 +80,7 @@ func workOf(p *Planner) (w Work) {
 		}
 	}
 	for n := range p.ledger.nodes {
-		if a := &p.ledger.nodes[n]; a.learns && !a.Expected {
+		if a := &p.ledger.nodes[n]; a.isLearner && !a.Expected {
 			for i := range p.ranges {
 				add(int32(i), b2i(p.lacksCopy(p.queue.groupOf(int32(i)), int32(n), 0)), 0)
 			}
@@ -102,7 +102,7 @@ func changesOf(g *group) (copies, removals int) {
 		copies = max(copies, missing)
 	}
 	removals = len(g.stay) + len(g.leave) - g.target
-	if g.pool.keeps != "" {
+	if g.pool.keepSurplus != "" {
 		removals = len(g.leave) - copies
 	}
 	for _, r := range g.r.Desc.Replicas {

@@ -70,7 +70,7 @@ func (s *Settings) confined() bool { return s.PreferredZone != "" && !s.Overflow
 // moveSequencer plans the move of the placement group's leader into the preferred zone, and reports whether
 // it has.
 func (p *Planner) moveSequencer() bool {
-	if p.set.PreferredZone == "" || len(p.ranges) == 0 || p.survey.marks[0]&(sequencer|taken|busy) != sequencer {
+	if p.set.PreferredZone == "" || len(p.ranges) == 0 || p.survey.marks[0]&(sequencer|hasStep|busy) != sequencer {
 		return false
 	}
 	from := p.survey.leaders[0]

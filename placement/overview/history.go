@@ -33,8 +33,8 @@ type problemKey struct {
 }
 
 type begun struct {
-	at   time.Duration // on the clock of State.Cluster.Now
-	told bool          // there is an event
+	at       time.Duration // on the clock of State.Cluster.Now
+	recorded bool          // there is an event
 }
 
 // past is what the next update is compared with.
@@ -54,8 +54,8 @@ type pastNode struct {
 }
 
 const (
-	// toldAfter is how long a problem lasts before it is an event.
-	toldAfter = 5 * time.Second
+	// eventAfter is how long a problem lasts before it is an event.
+	eventAfter = 5 * time.Second
 	// eventsMax and eventsFor bound the events that are kept.
 	eventsMax = 200
 	eventsFor = 14 * 24 * time.Hour
@@ -71,7 +71,7 @@ const (
 )
 
 // told has the words for the begin and the end of problems. Other kinds are no events.
-var told = map[string][2]string{
+var problemEvents = map[string][2]string{
 	KindNoMajority:   {"ranges lost quorum and cannot accept writes", "all ranges regained quorum"},
 	KindLeaderless:   {"ranges have no leader", "all ranges have a leader again"},
 	kindStalled:      {"watchers are stalled by an unavailable range", "no watchers are stalled any more"},
@@ -89,7 +89,7 @@ var told = map[string][2]string{
 
 // Update compares the state with that of the last call. It returns what has happened in between, the
 // oldest first.
-func (h *History) Update(s *State, now time.Time) (news []*pontoonpb.Event) {
+func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 	if s.Listening {
 		return nil
 	}
@@ -97,15 +97,15 @@ func (h *History) Update(s *State, now time.Time) (news []*pontoonpb.Event) {
 	defer h.mu.Unlock()
 	h.sampleRates(s)
 	h.pace.sample(s)
-	tell := func(kind string, node uint64, ended bool, text string) {
-		news = append(news, &pontoonpb.Event{
+	record := func(kind string, node uint64, ended bool, text string) {
+		events = append(events, &pontoonpb.Event{
 			TimeUnixMs: now.UnixMilli(), Kind: kind, Node: node, Ended: ended, Text: text,
 		})
 	}
 	if h.begun == nil {
 		h.continueFrom(s, now)
 		if i := lastOf(s.Events, EventLeader); i < 0 || s.Events[i].Node != uint64(s.Leader) {
-			tell(EventLeader, uint64(s.Leader), false, s.name(s.Leader)+" is the placement leader")
+			record(EventLeader, uint64(s.Leader), false, s.name(s.Leader)+" is the placement leader")
 		}
 	}
 	current := map[problemKey]bool{}
@@ -115,10 +115,10 @@ func (h *History) Update(s *State, now time.Time) (news []*pontoonpb.Event) {
 		if !known {
 			b.at = s.Cluster.Now - time.Duration(p.SinceMs)*time.Millisecond
 		}
-		if words, ok := told[p.Kind]; ok && !b.told && s.Cluster.Now-b.at >= toldAfter {
-			b.told = true
-			tell(p.Kind, p.Node, false, s.about(words[0], p.Node))
-			news[len(news)-1].TimeUnixMs -= (s.Cluster.Now - b.at).Milliseconds() // when it began
+		if words, ok := problemEvents[p.Kind]; ok && !b.recorded && s.Cluster.Now-b.at >= eventAfter {
+			b.recorded = true
+			record(p.Kind, p.Node, false, s.about(words[0], p.Node))
+			events[len(events)-1].TimeUnixMs -= (s.Cluster.Now - b.at).Milliseconds() // when it began
 		}
 		h.begun[key], current[key] = b, true
 	}
@@ -126,17 +126,17 @@ func (h *History) Update(s *State, now time.Time) (news []*pontoonpb.Event) {
 		if current[key] || key.kind == kindShortOfSpace && current[problemKey{KindFull, key.node}] {
 			continue
 		}
-		if b.told && key.kind == KindNoMargin && s.view().mayFail == 0 {
+		if b.recorded && key.kind == KindNoMargin && s.view().mayFail == 0 {
 			continue // it is true all the same: there is a worse problem, or the cluster is small now
 		}
-		if b.told && !s.removed(key.node) {
-			text := s.about(told[key.kind][1], key.node)
-			tell(key.kind, key.node, true, text+", after "+humanize.Duration(s.Cluster.Now-b.at))
+		if b.recorded && !s.removed(key.node) {
+			text := s.about(problemEvents[key.kind][1], key.node)
+			record(key.kind, key.node, true, text+", after "+humanize.Duration(s.Cluster.Now-b.at))
 		}
 		delete(h.begun, key)
 	}
-	h.compare(s, tell)
-	return news
+	h.compare(s, record)
+	return events
 }
 
 // removed reports whether a node is not part of the cluster any more. Then its problems have ended with it.
@@ -165,11 +165,11 @@ func (h *History) continueFrom(s *State, now time.Time) {
 	h.begun = map[problemKey]begun{}
 	for _, e := range s.Events {
 		key := problemKey{e.Kind, e.Node}
-		if _, ok := told[e.Kind]; !ok || e.Ended {
+		if _, ok := problemEvents[e.Kind]; !ok || e.Ended {
 			delete(h.begun, key)
 			continue
 		}
-		h.begun[key] = begun{at: s.Cluster.Now - now.Sub(time.UnixMilli(e.TimeUnixMs)), told: true}
+		h.begun[key] = begun{at: s.Cluster.Now - now.Sub(time.UnixMilli(e.TimeUnixMs)), recorded: true}
 	}
 }
 
@@ -185,12 +185,12 @@ func (h *History) complete(now time.Duration, all []*pontoonpb.Problem) {
 }
 
 // compare finds changes of nodes, jobs, paused schedulers and rules.
-func (h *History) compare(s *State, tell func(kind string, node uint64, ended bool, text string)) {
+func (h *History) compare(s *State, record func(kind string, node uint64, ended bool, text string)) {
 	now := past{
 		nodes: map[ids.NodeID]pastNode{}, jobs: map[uint64]string{}, policy: s.Cluster.Settings.LeaderPolicy,
 	}
 	if h.last.nodes != nil && h.last.policy != now.policy {
-		tell(EventLeaders, 0, false, s.leadersNews())
+		record(EventLeaders, 0, false, s.leadersNews())
 	}
 	for i := range s.Cluster.Nodes {
 		n := &s.Cluster.Nodes[i]
@@ -198,10 +198,10 @@ func (h *History) compare(s *State, tell func(kind string, node uint64, ended bo
 		now.nodes[n.ID] = is
 		if was, known := h.last.nodes[n.ID]; h.last.nodes != nil {
 			if text := s.changeOf(n, was, known, is); text != "" {
-				tell(EventNode, uint64(n.ID), false, text)
+				record(EventNode, uint64(n.ID), false, text)
 			}
 			if known && !was.expected && is.state != balancer.Gone && was.labels != is.labels {
-				tell(EventNode, uint64(n.ID), false,
+				record(EventNode, uint64(n.ID), false,
 					fmt.Sprintf("the labels of %s changed from %s to %s", s.name(n.ID), was.labels, is.labels))
 			}
 		}
@@ -214,12 +214,12 @@ func (h *History) compare(s *State, tell func(kind string, node uint64, ended bo
 		}
 		now.jobs[j.Id] = text
 		if h.last.jobs != nil && h.last.jobs[j.Id] == "" {
-			tell(EventJob, 0, false, text+" started")
+			record(EventJob, 0, false, text+" started")
 		}
 	}
 	for id, text := range h.last.jobs {
 		if now.jobs[id] == "" {
-			tell(EventJob, 0, true, text+" ended")
+			record(EventJob, 0, true, text+" ended")
 		}
 	}
 	for name, is := range s.Cluster.Settings.Paused {
@@ -231,31 +231,31 @@ func (h *History) compare(s *State, tell func(kind string, node uint64, ended bo
 	if h.last.nodes != nil {
 		for _, name := range now.paused {
 			if !slices.Contains(h.last.paused, name) {
-				tell(EventSetting, 0, false, name+" is paused")
+				record(EventSetting, 0, false, name+" is paused")
 			}
 		}
 		for _, name := range h.last.paused {
 			if !slices.Contains(now.paused, name) {
-				tell(EventSetting, 0, true, name+" was resumed")
+				record(EventSetting, 0, true, name+" was resumed")
 			}
 		}
 	}
-	now.rules = h.compareRules(s, tell)
+	now.rules = h.compareRules(s, record)
 	h.last = now
 }
 
 // compareRules finds changes of placement rules, and returns the rules for the next comparison.
-func (h *History) compareRules(s *State, tell func(kind string, node uint64, ended bool, text string)) map[string]string {
+func (h *History) compareRules(s *State, record func(kind string, node uint64, ended bool, text string)) map[string]string {
 	now := map[string]string{}
 	for _, r := range s.Cluster.Settings.Rules.All() {
 		prefix := r.String()
 		if now[prefix] = r.Summary(); h.last.rules != nil && h.last.rules[prefix] != now[prefix] {
-			tell(EventSetting, 0, false, "the placement rule for "+prefix+" was set: "+now[prefix])
+			record(EventSetting, 0, false, "the placement rule for "+prefix+" was set: "+now[prefix])
 		}
 	}
 	for _, prefix := range slices.Sorted(maps.Keys(h.last.rules)) {
 		if now[prefix] == "" {
-			tell(EventSetting, 0, true, "the placement rule for "+prefix+" was removed")
+			record(EventSetting, 0, true, "the placement rule for "+prefix+" was removed")
 		}
 	}
 	return now
@@ -311,8 +311,8 @@ func Events(value []byte) []*pontoonpb.Event {
 
 // AddEvents returns the value of EventsSetting with more events, without those that are too old. It is
 // nil if a text of them cannot be stored.
-func AddEvents(events, news []*pontoonpb.Event, now time.Time) []byte {
-	all := slices.Concat(events, news)
+func AddEvents(events, added []*pontoonpb.Event, now time.Time) []byte {
+	all := slices.Concat(events, added)
 	all = all[max(len(all)-eventsMax, 0):]
 	all = slices.DeleteFunc(all, func(e *pontoonpb.Event) bool {
 		return now.Sub(time.UnixMilli(e.TimeUnixMs)) > eventsFor

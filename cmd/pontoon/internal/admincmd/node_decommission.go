@@ -56,7 +56,7 @@ This is rejected while a range with a replica on one of them has lost quorum; se
 				case err != nil || len(r.nodes) == 0:
 					return err
 				case lost:
-					return r.giveUp(ctx, &o, cmd, force)
+					return r.declareLost(ctx, &o, cmd, force)
 				}
 				return r.decommission(ctx, &o, cmd)
 			})
@@ -227,8 +227,8 @@ func (r *removal) emptied(ctx context.Context, first uint32) (cli.Stage, error) 
 	return cli.Stage{Share: 1, Text: "all replicas moved", Done: true}, nil
 }
 
-// giveUp declares the nodes dead.
-func (r *removal) giveUp(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, force bool) error {
+// declareLost declares the nodes dead.
+func (r *removal) declareLost(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, force bool) error {
 	s, err := takeSurvey(ctx, r.a)
 	if err != nil {
 		return err

@@ -227,9 +227,9 @@ still moves it. pontoon job list shows the pin, and pontoon job cancel releases 
 	return cmd
 }
 
-// askAgain is the time after which a leadership transfer is requested again. A leader tries for one second,
+// transferRetry is the time after which a leadership transfer is requested again. A leader tries for one second,
 // so a transfer that has not happened by then has failed.
-const askAgain = 2 * time.Second
+const transferRetry = 2 * time.Second
 
 func transferLeader(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, req *pontoonpb.RangeTransferRequest) error {
 	out, id, to := cmd.OutOrStdout(), req.RangeId, req.To
@@ -259,7 +259,7 @@ func transferLeader(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Comman
 			printLines(out, resp.Lines...)
 			return nil
 		}
-		for asked := time.Now(); time.Since(asked) < askAgain && clock.Sleep(ctx, cli.AskFirst); {
+		for asked := time.Now(); time.Since(asked) < transferRetry && clock.Sleep(ctx, cli.AskFirst); {
 			now, err := a.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: id})
 			switch {
 			case err != nil:

@@ -133,7 +133,7 @@ func (s *server) serve(p Port, conn net.Conn) {
 		s.hold(conn, r)
 		return
 	}
-	code, contentType, text := s.answer(req.URL)
+	code, contentType, text := s.response(req.URL)
 	resp := http.Response{
 		StatusCode: code, ProtoMajor: 1, ProtoMinor: 1, Close: true, Request: req,
 		Header: http.Header{"Content-Type": {contentType}},
@@ -142,8 +142,8 @@ func (s *server) serve(p Port, conn net.Conn) {
 	_ = resp.Write(conn)
 }
 
-// answer returns the response to a request, in the format that a running node has for its path.
-func (s *server) answer(u *url.URL) (code int, contentType, text string) {
+// response returns the response to a request, in the format that a running node has for its path.
+func (s *server) response(u *url.URL) (code int, contentType, text string) {
 	const plain, inJSON = "text/plain; charset=utf-8", "application/json"
 	quoted, _ := json.Marshal(s.status) // a string always marshals
 	switch first, _, _ := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/"); {

@@ -132,7 +132,7 @@ func forceOnSecondSignal(ctx context.Context, out io.Writer, removeDir string) f
 		again := make(chan os.Signal, 1)
 		signal.Notify(again, syscall.SIGINT, syscall.SIGTERM)
 		defer signal.Stop(again)
-		if !impatient(again, done) {
+		if !awaitSecondSignal(again, done) {
 			return
 		}
 		if removeDir != "" {
@@ -144,9 +144,9 @@ func forceOnSecondSignal(ctx context.Context, out io.Writer, removeDir string) f
 	return func() { close(done) }
 }
 
-// impatient waits for a second signal, and returns true when it comes. It returns false if the process
+// awaitSecondSignal waits for a second signal, and returns true when it comes. It returns false if the process
 // finishes its work before.
-func impatient(again <-chan os.Signal, done <-chan struct{}) bool {
+func awaitSecondSignal(again <-chan os.Signal, done <-chan struct{}) bool {
 	for first := time.Now(); ; {
 		select {
 		case <-again:

@@ -27,7 +27,7 @@ func startDev(t *testing.T, o *devOptions) *cmdtest.Dev {
 func TestSameSignalTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		signals, forced := make(chan os.Signal, 1), make(chan bool, 1)
-		go func() { forced <- impatient(signals, nil) }()
+		go func() { forced <- awaitSecondSignal(signals, nil) }()
 		synctest.Wait()
 		signals <- syscall.SIGTERM
 		synctest.Wait()
