@@ -45,15 +45,15 @@ func (p *descriptions) take() map[ids.RangeID]*ids.Descriptor {
 	return ds
 }
 
-// seedingReports is the number of early reports after a range has got a learner. Placement promotes a learner
-// only when a report says that it has caught up, which takes milliseconds for a small range.
+// seedingReports is the number of early reports sent after a range gains a learner. Placement promotes a learner only
+// once a report shows it caught up, which takes milliseconds for a small range.
 const seedingReports = 5
 
-// Changed is called when the ranges of local replicas have changed. The client of ranges learns
-// the change at once, the directory soon after.
+// Changed is called when the descriptors of local replicas have changed. The range client is updated immediately, and
+// the directory asynchronously.
 func (a *Agent) Changed(leads bool, ds ...*ids.Descriptor) {
 	a.client.Learn(ds...)
-	if leads && ds[0].Frozen == nil { // the fate of a frozen range will be known soon
+	if leads && ds[0].Frozen == nil { // a frozen range will soon be merged away or unfrozen
 		a.descriptions.add(ds...)
 	}
 	if leads {

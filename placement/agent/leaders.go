@@ -18,26 +18,26 @@ import (
 
 const (
 	leadersPeriod = 300 * time.Millisecond
-	// transfersMax bounds the leaderships that one round hands over. Each costs an election, which is cheap,
-	// but ten thousand at once are not.
+	// transfersMax limits the leadership transfers of one round. Each costs an election, which is cheap, but ten
+	// thousand at once are not.
 	transfersMax = 64
-	// returnAfter is how long a leadership stays on this node after it came from the node where it belongs.
-	// That node may have given it up for a reason that only it can see.
+	// returnAfter is how long this node keeps a leadership that it got from the sequencer's node, which may have
+	// stepped down for a reason that only it can see.
 	returnAfter = 10 * time.Second
-	// newFor is how long a leadership counts as new here.
+	// newFor is how long a leadership counts as new on this node.
 	newFor = 30 * time.Second
 )
 
-// The leaderships that a node hands over to the sequencer's node.
+// The colocation modes select the leaderships that a node transfers to the sequencer's node.
 const (
-	colocateNone uint32 = iota // leaders are spread, or it is not known yet where they belong
-	// colocateNew: the cluster gathers leaders by itself. The ones that came here by an election follow the
-	// sequencer at once. The placement leader moves all others, a few at a time.
+	colocateNone uint32 = iota // leaders are spread, or the policy is not known yet
+	// colocateNew applies if the cluster chose colocation automatically. Newly elected leaders move to the sequencer's
+	// node immediately. The placement leader moves all others, a few at a time.
 	colocateNew
 	colocateAll
 )
 
-// colocationMode returns which leaderships a node hands over by the settings of the balance.
+// colocationMode returns the mode for the rebalancing settings.
 func colocationMode(set *balancer.Settings) uint32 {
 	switch {
 	case set.LeaderPolicy != balancer.LeadersGathered:
@@ -48,11 +48,11 @@ func colocationMode(set *balancer.Settings) uint32 {
 	return colocateAll
 }
 
-// runLeaders follows the leader policy. If leaders are gathered, they belong on the sequencer's node, where
-// an exchange is a function call. So other nodes hand their leaderships over if that node has a replica.
+// runLeaders applies the leader policy. Colocated leaders belong on the sequencer's node, where an exchange is a
+// function call, so other nodes transfer their leaderships to it if it has a replica.
 //
-// If this node alone does not reach the sequencer, it hands over all its leaderships. Its Raft groups would
-// see no fault, but its ranges would make no progress.
+// If only this node cannot reach the sequencer, it transfers all its leaderships away. Its Raft groups would see no
+// fault, but its ranges would make no progress.
 func (a *Agent) runLeaders(ctx context.Context) {
 	last, since := ids.NodeID(0), time.Now()
 	for clock.Rest(ctx, leadersPeriod) {
@@ -76,8 +76,8 @@ func (a *Agent) runLeaders(ctx context.Context) {
 	}
 }
 
-// colocate hands leaderships over to the sequencer's node, except those that an operator has pinned here. A pin is
-// only moments older than its transfer, so the node asks for the pins whenever it has something to hand over.
+// colocate transfers leaderships to the sequencer's node, except those that an operator has pinned here. A pin is
+// created just before its transfer, so the node fetches the pins whenever it has something to transfer.
 func (a *Agent) colocate(ctx context.Context, led []ids.RangeID, to ids.NodeID) {
 	pins := sync.OnceValues(func() ([]ids.Span, error) {
 		ctx, cancel := context.WithTimeout(ctx, a.cfg.ElectionTimeout)
@@ -95,9 +95,8 @@ func (a *Agent) colocate(ctx context.Context, led []ids.RangeID, to ids.NodeID) 
 	})
 }
 
-// reachableTarget returns the node that should lead a range if this one does not reach the sequencer. It
-// prefers the node better, which does. Otherwise it takes another one, unless that reports the same fault. 0
-// means none.
+// reachableTarget returns the node that should lead a range while this one cannot reach the sequencer, or 0. It prefers
+// better, a node that can. Otherwise it picks another one that does not report the same fault.
 func (a *Agent) reachableTarget(d *ids.Descriptor, better ids.NodeID) ids.NodeID {
 	if r, ok := d.On(better); ok && !r.Learner {
 		return better
@@ -128,8 +127,8 @@ type leadership struct {
 	mu      sync.Mutex
 	changes map[ids.RangeID]leaderChange // guarded by mu
 	here    map[ids.RangeID]struct{}     // guarded by mu: led by this node
-	fresh   map[ids.RangeID]struct{}     // guarded by mu: those of here that may still count as new
-	// Guarded by mu: the ranges led here, now or lately, whose leader or descriptor has changed, and when.
+	fresh   map[ids.RangeID]struct{}     // guarded by mu: the subset of here that may still count as new
+	// Guarded by mu: the ranges led here, now or recently, whose leader or descriptor has changed, and when.
 	touched map[ids.RangeID]time.Time
 	// Guarded by mu: the ranges without a known leader, and since when. Ranges with a learner here are always
 	// among them, because a learner would not notice that it has lost its leader.
@@ -150,7 +149,7 @@ func newLeadership() *leadership {
 	}
 }
 
-// note records a change. self is this node.
+// note records a leader change. self is this node.
 func (l *leadership) note(self ids.NodeID, c rangegroup.Led) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -216,8 +215,8 @@ func (l *leadership) leaderless(d time.Duration) (out []ids.RangeID) {
 	return out
 }
 
-// toColocate returns the leaderships that this node hands over to the sequencer's node. With colocateNew, it does
-// not visit the old ones.
+// toColocate returns the ranges whose leadership this node transfers to the sequencer's node. With colocateNew, it
+// visits only the new ones.
 func (l *leadership) toColocate(mode uint32) []ids.RangeID {
 	if mode == colocateAll {
 		return l.led()
@@ -228,8 +227,8 @@ func (l *leadership) toColocate(mode uint32) []ids.RangeID {
 	return slices.Collect(maps.Keys(l.fresh))
 }
 
-// colocationTarget is the node to, unless it led the range until recently, or the range's rule has a leader preference, which
-// placement follows. Then it is 0.
+// colocationTarget returns to, or 0 if that node led the range until recently or the range's rule has a leader
+// preference, which placement applies.
 func (l *leadership) colocationTarget(d *ids.Descriptor, to ids.NodeID) ids.NodeID {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -239,8 +238,8 @@ func (l *leadership) colocationTarget(d *ids.Descriptor, to ids.NodeID) ids.Node
 	return to
 }
 
-// transferLeaders asks ranges led here, at most transfersMax, to move their leadership. The function to names
-// the target for each. Ranges without another replica there stay.
+// transferLeaders starts leadership transfers for up to transfersMax ranges led here. to returns the target for each.
+// Ranges without a replica on their target are skipped.
 func (a *Agent) transferLeaders(led []ids.RangeID, to func(*ids.Descriptor) ids.NodeID) {
 	limit := transfersMax
 	for _, id := range led {
@@ -259,8 +258,7 @@ func (a *Agent) transferLeaders(led []ids.RangeID, to func(*ids.Descriptor) ids.
 	}
 }
 
-// HandOver hands every leadership to a live node before this one stops. It takes at most an election
-// timeout.
+// HandOver transfers every leadership to a live node before this one stops. It takes at most an election timeout.
 func (a *Agent) HandOver() {
 	deadline := time.Now().Add(a.cfg.ElectionTimeout)
 	for time.Now().Before(deadline) {

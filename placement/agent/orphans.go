@@ -29,7 +29,7 @@ func (a *Agent) runOrphans(ctx context.Context) {
 		var starts []ids.Span
 		for _, id := range a.leadership.leaderless(leaderlessTimeouts * a.cfg.ElectionTimeout) {
 			if s, here := a.ranges.Status(id); here {
-				// A range keeps its first key for life, so this key finds the range, or the one that absorbed it.
+				// A range's start key never changes, so it finds the range, or the one that absorbed it.
 				start := s.Descriptor.Span.Start
 				lost, starts = append(lost, s), append(starts, ids.Span{Start: start, End: ids.Next(start)})
 			}
@@ -56,9 +56,8 @@ func (a *Agent) runOrphans(ctx context.Context) {
 	}
 }
 
-// checkOrphan removes a local replica if the newest descriptors do not contain it, and otherwise passes their
-// replica change on to it. By now the node may have another replica of the range, which these descriptors do not
-// contain yet.
+// checkOrphan removes a local replica if the newest descriptors do not list it, and otherwise passes their replica
+// change on to it. By now the node may have a newer replica of the range, which these descriptors do not list yet.
 func (a *Agent) checkOrphan(s *rangegroup.Status, newest []*ids.Descriptor) error {
 	// A replica that knows of its removal is missing in its own descriptor.
 	own, mine := s.Descriptor, s.Raft.Replica

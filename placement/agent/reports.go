@@ -15,15 +15,15 @@ import (
 	"go.uber.org/zap"
 )
 
-// reportEvery is the time between two reports to the placement leader. Every wholeEvery-th report describes
-// all ranges again.
+// reportEvery is the interval between reports to the placement leader. Every wholeEvery-th one is a full report, which
+// lists all ranges.
 const (
 	reportEvery = 2 * time.Second
 	wholeEvery  = 30
 )
 
-// reporter makes the reports of a node: the size and load of each range that it leads. Idle ranges appear
-// only in whole reports, so they cost nothing otherwise.
+// reporter builds a node's reports: the size and load of each range that it leads. Idle ranges appear only in full
+// reports, so they cost nothing otherwise.
 type reporter struct {
 	a       *Agent
 	seen    map[ids.RangeID]*observed
@@ -51,7 +51,7 @@ type observed struct {
 	bytes         uint64       // as reported
 	measured      bool
 	splitKey      []byte
-	// What the range has under quotas, as reported. It is unknown while it is counted.
+	// The range's quota usage, as reported. It is unknown while it is being counted.
 	quotas        []*pontoonpb.QuotaUse
 	quotasUnknown bool
 }
@@ -68,7 +68,7 @@ func (a *Agent) runReports(ctx context.Context) {
 	for round := 0; soon || r.awaitReport(ctx); round++ {
 		whole := round%wholeEvery == 0
 		if round > 0 && r.partial() {
-			round-- // it does not count towards the next whole report
+			round-- // it does not count towards the next full report
 			whole = false
 		}
 		m := r.report(whole)
@@ -98,7 +98,7 @@ func (a *Agent) runReports(ctx context.Context) {
 	}
 }
 
-// leave removes replicas that still lead although their range has continued without them.
+// leave removes local replicas that still act as leaders although their range has removed them.
 func (r *reporter) leave(gone []uint64) {
 	for _, id := range gone {
 		if o := r.seen[ids.RangeID(id)]; o != nil { // the node may have another replica of the range by now
@@ -139,11 +139,12 @@ func (r *reporter) report(whole bool) *pontoonpb.NodeReport {
 // partial reports whether the next report may leave out the ranges that are not being moved.
 func (r *reporter) partial() bool { return r.seeding && time.Since(r.scanned) < reportEvery }
 
-// smoothed is a rate without its jitter. A busy range answers in bursts, so one second differs from the next by more
-// than the balancer tolerates, and a saturated cluster would move replicas because of that.
+// smoothed is a rate without its jitter. A busy range responds in bursts, so consecutive seconds differ by more than
+// the balancer tolerates, and a saturated cluster would move replicas because of that.
 type smoothed float64
 
-// add takes a sample and returns the rate. One that has halved or doubled is a real change, and counts at once.
+// add takes a sample and returns the rate. A sample that has halved or doubled is a real change, and applies
+// immediately.
 func (s *smoothed) add(sample float64) float64 {
 	if old := float64(*s); sample > old/2 && sample < 2*old {
 		sample = old + (sample-old)/4
@@ -169,7 +170,7 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	// The list may be older than the last move, and have the right length but the wrong nodes.
 	lacks := func(rep ids.ReplicaDesc) bool { return !slices.Contains(near, rep.Node) }
 	if all || busy || changed || slices.ContainsFunc(s.Descriptor.Replicas, lacks) {
-		near = r.a.ranges.CaughtUp(id) // a new leader knows this a moment later
+		near = r.a.ranges.CaughtUp(id) // a new leader learns this a moment later
 	}
 	size := r.a.ranges.DataSize(id)
 	splitKey := r.splitKey(s, size)
@@ -205,7 +206,7 @@ func (r *reporter) leases(s *rangegroup.Status) uint64 {
 	return uint64(s.Leases)
 }
 
-// describeSplit reports where a range can be split, if it is busy, or else at the key for its size.
+// describeSplit reports a split key: by load if the range is busy, and otherwise by size.
 func (r *reporter) describeSplit(p *pontoonpb.RangeReport, s *rangegroup.Status, bySize []byte) {
 	if !ids.UserSpace.Covers(s.Descriptor.Span) && !r.a.InForce(catalog.FeatureLeaseRanges) {
 		return

@@ -11,17 +11,17 @@ import (
 	"go.uber.org/zap"
 )
 
-// scan asks for a replica to be read, in order to learn its size and its split key. That can take seconds, so
-// reports do not wait for it.
+// scan is a request to read a replica, to learn its size and split key. That can take seconds, so reports do not wait
+// for it.
 type scan struct {
 	id ids.RangeID
-	// These are from the size that called for the scan. They show whether another scan has run since.
+	// These come from the size estimate that triggered the request. They show whether another scan has run since.
 	added    uint64
 	keys     int64
 	measured bool
 }
 
-// scans are queues by priority. A request that finds its queue full is repeated by a later report.
+// scans has a queue for each priority. If a queue is full, a later report retries the request.
 type scans struct {
 	splits    chan scan // ranges led here that may need a split
 	leaders   chan scan // other ranges led here
@@ -107,7 +107,7 @@ func (r *reporter) splitKey(s *rangegroup.Status, size rangegroup.DataSize) []by
 	unscanned := size.Added - min(size.Added, r.splitBytes/4)
 	large, due := exceeds(size.Bytes), exceeds(size.Bytes-min(size.Bytes, unscanned))
 	outdated := large && unscanned > 0
-	if ids.SystemSpan.Covers(s.Descriptor.Span) { // its records are not versions, so their size is not followed
+	if ids.SystemSpan.Covers(s.Descriptor.Span) { // its records are not versioned, so their size is not tracked
 		most := int64(balancer.SplitLeases(r.splitLoad))
 		large, due = large || s.Leases > most, due || s.Leases > most && size.Keys > most*3/4
 		outdated = max(s.Leases-size.Keys, size.Keys-s.Leases) > size.Keys/4

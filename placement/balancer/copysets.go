@@ -129,8 +129,8 @@ func (l *layout) problem(o *pool) *copyset.Problem {
 	return problem
 }
 
-// changeLayout queues the moves to a better layout. It returns false unless they leave fewer defects, and no other
-// move of the balance adds any. So layouts cannot alternate.
+// changeLayout queues the moves to a better layout, unless that has as many defects; then it returns false. No other
+// rebalancing move adds a defect, so layouts cannot oscillate.
 func (l *layout) changeLayout(o *pool, problem *copyset.Problem, index *setIndex, defects copyset.Defects) bool {
 	a := l.assign(o, index, problem.Solve(index.sets))
 	for _, m := range a.moves {
@@ -250,8 +250,8 @@ func (a *assignment) match(find func(i int32) int32) {
 	})
 }
 
-// nearest returns a set that takes range i and has at least so many of its replicas already, or -1. If closed is
-// set, one of these must be on a node that accepts no replicas.
+// nearest returns a set that can take range i and already has at least overlap of its replicas, or -1. If closed is
+// set, one of these replicas must be on a node that accepts no new ones.
 func (a *assignment) nearest(i int32, overlap int, closed bool) int32 {
 	best, most := int32(-1), overlap-1
 	for _, rep := range a.survey.replicasOf(i) {

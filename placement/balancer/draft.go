@@ -5,8 +5,8 @@ import "github.com/pontoon-kv/pontoon/proto/ids"
 const (
 	// refusalsMax bounds the refusals of one scheduler that a plan lists.
 	refusalsMax = 10
-	// waitsMax bounds the ranges without a free place that a scheduler looks at. It leaves the rest for the
-	// next plan, because they wait for the same few nodes.
+	// waitsMax limits how many ranges a scheduler finds waiting for a snapshot slot before it stops. The rest are left
+	// for the next plan, because they wait for the same few nodes.
 	waitsMax = 20_000
 )
 

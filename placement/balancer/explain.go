@@ -11,8 +11,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Explain returns lines that describe a range: why its replicas are where they are, the next step for it, and
-// what is refused and why.
+// Explain returns lines that describe a range: why its replicas are where they are, its next step, and which steps are
+// queued or blocked.
 func Explain(c *Cluster, id ids.RangeID) []string {
 	p := Planner{draft: draft{focus: id}}
 	plan := p.Plan(c)
@@ -60,7 +60,7 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 	return lines
 }
 
-// nextChange says what lies ahead of a range for which the plan has no step.
+// nextChange describes what will happen to a range for which the plan has no step.
 func (p *Planner) nextChange(g *group) string {
 	copies, removals := changesOf(g)
 	_, scattered := slices.BinarySearch(p.survey.scattered, g.i)
@@ -82,11 +82,11 @@ func (p *Planner) nextChange(g *group) string {
 	return "the range is queued for a change, which starts when its nodes are ready"
 }
 
-// Queued reports whether the step only waits for its turn, which takes no operator.
+// Queued reports whether the step only waits for its turn, and needs no action from an operator.
 func (r Refusal) Queued() bool { return strings.HasPrefix(r.Reason, "waiting") }
 
-// ExplainNode returns lines that describe a node: what it has compared with the others, the next steps for
-// it, and what is refused and why.
+// ExplainNode returns lines that describe a node: its load relative to the others, its next steps, and which steps are
+// queued or blocked.
 func ExplainNode(c *Cluster, id ids.NodeID) []string {
 	p := Planner{draft: draft{focusNode: id}}
 	plan := p.Plan(c)
@@ -169,7 +169,7 @@ func (l *ledger) amongPeers(n int32) (level [measures]float64, peers int) {
 	return level, peers * b2i(apart)
 }
 
-// levels compares a node with the mean, in what the cluster has enough of.
+// levels compares a node with the mean, for each measure that is large enough to be balanced.
 func (l *ledger) levels(n int32) []string {
 	level, peers := l.amongPeers(n)
 	text := "including moves in progress, it has " + percent(level[byCount]) + " of the mean in replicas"
@@ -191,7 +191,7 @@ func (l *ledger) levels(n int32) []string {
 	return []string{text, "the cluster has too few " + strings.Join(little, " and ") + " to rebalance by"}
 }
 
-// availability is standing, with what is known of a node that is not live.
+// availability extends stateText with how long the node has been unreachable.
 func (a *account) availability() string {
 	if a.Live {
 		return a.stateText()

@@ -39,7 +39,7 @@ func (c *Cluster) factor() factor {
 	return f
 }
 
-// on returns the numbers of voters if only so many nodes can hold replicas.
+// on returns the numbers of voters for a cluster in which the given number of nodes can hold replicas.
 func (f factor) on(nodes int) (ranges, placement int) {
 	fit := func(wanted int) int {
 		if nodes >= wanted {
@@ -63,8 +63,8 @@ func (c *Cluster) Voters() (ranges, placement int) {
 	return f.Of(&ids.Descriptor{Span: ids.SystemSpan}), placement
 }
 
-// under returns the factor of a range whose keys have these rules. One that has yet to be split between several
-// keeps its number of voters, unless all of its parts need more or all need fewer.
+// under returns the replication factor of a range whose keys fall under these rules. A range that spans several rules
+// keeps its number of voters until it is split, unless all rules need more or all need fewer.
 func (f factor) under(rules []*rule.Rule, voters int) factor {
 	least, most := math.MaxInt, 0
 	for _, r := range rules {

@@ -53,7 +53,7 @@ func (p *Planner) finishOne(g *group, ready []int32) {
 	case short:
 		p.promote(g, l, -1, p.tooFew(g))
 	case len(g.lost)+len(g.leave) > 0:
-		// These voters go first, without successors, because there are enough voters.
+		// There are enough voters, so the lost and leaving ones are removed first, without replacements.
 	case len(g.voters) > g.target:
 		p.remove(g, l, "the range has enough voters")
 	case g.unreachable >= 0:
@@ -71,8 +71,8 @@ func (p *Planner) growsByTwo(g *group) bool {
 	return len(g.stay) == voters && voters%2 == 1 && voters+1 < g.target && voters >= p.pools.factor.declared
 }
 
-// finishMove replaces the voter whose removal helps most by the learner. If the move no longer helps, it
-// removes the learner. This happens, for example, when the node comes back whose replica it was to replace.
+// finishMove promotes the learner in place of the voter whose removal helps most. If the move no longer helps, for
+// example because the node that it was to replace has returned, it removes the learner.
 func (p *Planner) finishMove(g *group, l int32) {
 	out := p.queue.leaver(g, l)
 	if slices.Contains(g.learners, out) {

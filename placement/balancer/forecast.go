@@ -8,8 +8,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Apply returns the descriptor after a step that changes replicas, as the range itself computes it. replica
-// is the id of a new replica. The error is the reason why the range would refuse the step.
+// Apply returns the descriptor after a step that changes replicas, as the range itself computes it. replica is the ID
+// for a new replica. The error is why the range would reject the step.
 func (s Step) Apply(d *ids.Descriptor, replica ids.ReplicaID) (*ids.Descriptor, error) {
 	if d.ID != s.Range || d.Generation != s.Generation {
 		return nil, fmt.Errorf("%v is no longer at generation %d", d, s.Generation)
@@ -40,8 +40,8 @@ func (s Step) Apply(d *ids.Descriptor, replica ids.ReplicaID) (*ids.Descriptor, 
 // forecastPlans bounds the rounds of a forecast. A replica needs three rounds to move.
 const forecastPlans = 100
 
-// Forecast returns the cluster after all steps of repair, drain, decommission and spread, and these steps. It
-// leaves out balance, splits and merges.
+// Forecast returns the cluster after all steps of repair, drain, decommission and spread, and those steps. It does not
+// rebalance, split or merge.
 //
 // A dry run changes a copy of the cluster as the operator's command would. It then compares the Tolerance
 // before with that of the forecast.
@@ -88,8 +88,8 @@ func Forecast(c *Cluster) (*Cluster, []Step) {
 	return &after, steps
 }
 
-// Outcome is the cluster of a Forecast that nothing temporary holds up: a paused scheduler, an election, a lagging
-// replica or a joint configuration. These only postpone the effect of a command, so a preview must not omit it.
+// Outcome returns the cluster of a Forecast that ignores temporary obstacles: a paused scheduler, an election, a
+// lagging replica or a joint configuration. They only delay a command's effect, which a preview must still show.
 func Outcome(c *Cluster) *Cluster {
 	live := map[ids.NodeID]bool{}
 	for i := range c.Nodes {

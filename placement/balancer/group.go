@@ -7,16 +7,16 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// group has the replicas of one range, sorted by what has to happen to them. Its elements are indexes of
-// accounts.
+// group classifies the replicas of one range by what has to happen to them. Nodes are ledger indexes.
 type group struct {
 	i      int32
 	r      *Range
 	voters []int32
-	// stay are the voters that may stay, silent ones included. leave and lost are the voters that have to go.
+	// stay are the voters that may stay, including unreachable ones. leave are on decommissioning nodes, and lost on
+	// lost ones.
 	stay, leave, lost []int32
 	learners          []int32
-	unreachable       int32 // one of the silent voters that stay, or -1
+	unreachable       int32 // one of the unreachable voters in stay, or -1
 	leader            int32
 	live              int // number of live voters
 	target            int
@@ -54,7 +54,8 @@ func (s *survey) classify(i int32) *group {
 		}
 	}
 	if g.pool.keepSurplus != "" {
-		// Surplus voters that stay are also replaced, up to the cluster's factor. Otherwise each failure would cost one.
+		// Surplus voters that are kept are also repaired, up to the cluster's replication factor. Otherwise each
+		// failure would permanently cost one.
 		usual, _ := s.factor.on(s.ledger.usable)
 		g.target = max(g.target, min(len(g.voters), usual))
 	}
@@ -66,8 +67,8 @@ func (s *survey) classify(i int32) *group {
 	return g
 }
 
-// eachUnsettled calls do for the ranges that do not have the right replicas, the most endangered first. It
-// skips ranges with a change under way, without a known leader or without a quorum.
+// eachUnsettled calls do for the ranges that do not have the right replicas, those closest to losing quorum first. It
+// skips ranges with a change in flight, without a known leader or without a quorum.
 func (p *Planner) eachUnsettled(do func(g *group)) {
 	for _, i := range p.survey.unsettled {
 		if p.draft.full() {
@@ -82,7 +83,7 @@ func (p *Planner) eachUnsettled(do func(g *group)) {
 	}
 }
 
-// firstToRemove returns the voter that is removed first. The leader is the last.
+// firstToRemove picks one of the voters to remove. It picks the leader only if there is no other.
 func (g *group) firstToRemove(voters []int32) int32 {
 	for _, n := range voters {
 		if n != g.leader {
@@ -126,7 +127,7 @@ func (p *Planner) promote(g *group, learner, out int32, reason string) {
 	p.draft.step(g.i, s)
 }
 
-// remove plans to remove a replica without a successor.
+// remove plans to remove a replica without replacing it.
 func (p *Planner) remove(g *group, out int32, reason string) {
 	if slices.Contains(g.voters, out) {
 		if out == g.leader {
@@ -172,9 +173,9 @@ func (p *Planner) transferOrRefuse(g *group, to int32, reason string) {
 	p.transfer(g.i, to, reason)
 }
 
-// transferTarget returns the best next leader among the voters on nodes in a given state. If leaders are
-// gathered, it is the one on the sequencer's node. Otherwise it is the one on the node with the fewest
-// leaders, in the preferred zone if possible. The range's rule comes before all that.
+// transferTarget returns the best next leader among the voters on nodes in a given state. The range's rule takes
+// precedence. Next comes the sequencer's node if leaders are colocated, and then the node with the fewest leaders, in
+// the preferred zone if possible.
 func (p *Planner) transferTarget(g *group, state NodeState) int32 {
 	rank := func(n int32) int {
 		return 2*p.ruleRank(g, n) + b2i(p.set.LeaderPolicy == LeadersGathered && p.ledger.nodes[n].ID == p.set.Home)
@@ -250,7 +251,7 @@ func (p *Planner) growTowardGoal(g *group, reason string) bool {
 	return true
 }
 
-// waitForCopies counts a range for which there is no free place now. A repair reserves the next slots of both nodes.
+// waitForCopies counts a range that waits for a snapshot slot. A repair reserves the next slots of both nodes.
 func (p *Planner) waitForCopies(g *group, to int32) {
 	p.draft.waits++
 	if p.draft.by == Repair {

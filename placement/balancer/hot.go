@@ -19,10 +19,10 @@ const (
 // its writes. If all ranges have less, nodes with equally many ranges have equal load.
 const hotSizeMin = 0.02
 
-// balanceWrites moves ranges with many writes off nodes that have too many of them, if necessary in exchange for
-// cold ones. Every replica has to apply all writes. Reads are balanced by the balance of leaders.
+// balanceWrites moves write-heavy ranges off hot nodes, if necessary in exchange for cold ranges. Every replica applies
+// all writes, whereas reads are balanced by moving leaders.
 //
-// The balance of bytes does not undo such a move, because it moves no hot range to nodes with more writes.
+// Balancing by size does not undo such a move, because it never moves a hot range to nodes with more writes.
 func (p *Planner) balanceWrites() {
 	hot := &hotNodes{now: p.c.Now, before: p.c.HotSince}
 	p.even(balance{measure: byWrites, tolerance: p.set.HotTolerance, sizeMin: hotSizeMin, hot: hot})

@@ -2,8 +2,8 @@ package balancer
 
 import "time"
 
-// leaderStay is the time for which a new leader is not moved. The last node may have given up the leadership
-// for a reason that only it knows.
+// leaderStay is how long a new leader is left in place. Its predecessor may have stepped down for a reason that the
+// planner cannot see.
 const leaderStay = 10 * time.Second
 
 // balanceLeaders puts leaders where the policy wants them: on the sequencer's node, or evenly on all nodes by
@@ -11,7 +11,7 @@ const leaderStay = 10 * time.Second
 // limits both to its nodes, and so does the leader preference of a rule.
 func (p *Planner) balanceLeaders() {
 	if p.moveSequencer() {
-		return // its successor knows better where the leaders belong
+		return // the next placement leader decides where the other leaders belong
 	}
 	home := int32(-1)
 	if at, ok := p.ledger.index[p.set.Home]; ok && p.set.LeaderPolicy == LeadersGathered &&
@@ -39,7 +39,7 @@ func (p *Planner) balanceLeaders() {
 			continue
 		}
 		if p.queue.goals[i] != nil && p.survey.marks[i]&fresh != 0 {
-			continue // it is halfway to other nodes
+			continue // it is in the middle of a move
 		}
 		if p.leadByRule(int32(i), home) || from == home {
 			continue

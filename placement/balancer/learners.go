@@ -6,18 +6,18 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// A learner is a node that gets data, but no vote and no leadership (etcd's `member add --learner`). When it
-// is promoted, its replicas are learners like any others: finish makes them voters, or removes them.
+// A learner member is a node that gets data, but no vote and no leadership (etcd's `member add --learner`). Once it is
+// promoted, its replicas are ordinary Raft learners: finish makes them voters, or removes them.
 
-// asLearner returns the node of a learner's account. The schedulers take it for a drained one.
+// asLearner returns a copy of a learner member's node that the schedulers treat as draining.
 func asLearner(n *Node) *Node {
 	drained := *n
 	drained.State = max(n.State, Draining)
 	return &drained
 }
 
-// fillLearnerNodes gives learners a copy of every range and of the placement group. So a learner's disk alone can restore
-// the cluster, and a promotion has no data left to copy. A range whose rule does not allow the node is left out.
+// fillLearnerNodes gives learner members a copy of every range and of the placement group. A learner's disk alone can
+// then restore the cluster, and a promotion has no data left to copy. Ranges whose rule excludes the node are left out.
 func (p *Planner) fillLearnerNodes() {
 	for n := range p.ledger.nodes {
 		if a := &p.ledger.nodes[n]; a.isLearner {

@@ -7,17 +7,17 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// condition says how a planner may use a node.
+// condition classifies a node by what happens to its replicas.
 type condition uint8
 
 const (
-	// healthy nodes serve. A draining node is fine for the replicas that it has.
+	// healthy nodes are live and keep their replicas. That includes draining nodes.
 	healthy condition = iota
-	// unreachable nodes are silent, but not for long enough to be given up.
+	// unreachable nodes are down, but not for long enough to replace their replicas.
 	unreachable
 	// leaving nodes serve, and their replicas move to other nodes.
 	leaving
-	// lost nodes are gone, or were silent for too long. Their replicas are replaced.
+	// lost nodes were removed, or have been unreachable for too long. Their replicas are replaced.
 	lost
 )
 
@@ -32,20 +32,20 @@ const (
 // measureNames are the names of the measures in reasons.
 var measureNames = [measures]string{"replicas", "bytes", "writes"}
 
-// account is a planner's state of a node. It counts what the node will hold when everything under way is
-// done, with the steps of this plan. So nothing is done twice.
+// account is the planner's state of a node. It counts what the node will hold once the steps in flight and those of
+// this plan are complete, so that no work is planned twice.
 type account struct {
 	*Node
 	condition condition
-	// removed says that an operator removed the node for good, or that it is unknown.
+	// removed is set if an operator removed the node permanently, or if it is unknown.
 	removed bool
-	// isLearner says that the node is a learner, which is live or away.
+	// isLearner is set for a learner member that is healthy or unreachable.
 	isLearner bool
-	// evicted says that the node is unfit to lead, and so is planned as if it were draining.
+	// evicted is set if the node is unfit to lead. It is then planned as if it were draining.
 	evicted bool
-	// preferred says that the node is in the preferred zone.
+	// preferred is set if the node is in the preferred zone.
 	preferred bool
-	// short says that the node is short of disk space.
+	// short is set if the node is short of disk space, and must shed replicas.
 	short bool
 	// ineligible is the reason why the node gets no new replicas, or "" if it does.
 	ineligible string
@@ -54,18 +54,19 @@ type account struct {
 	held  [measures]float64
 	// led is the number of ranges that the node leads. ledLoad is the number of their requests per second.
 	led, ledLoad float64
-	// in and out are the numbers of snapshots on their way to and from the node.
+	// in and out count the snapshots in flight to and from the node.
 	in, out int
-	// from counts the incoming snapshots by sender, and streams those that their senders may transfer at once.
+	// from counts the incoming snapshots by sender. streams counts those that can be transferred concurrently; the
+	// others are queued at their senders.
 	from    map[int32]int
 	streams int
 	// arriving is the number of learners on the node that have not caught up.
 	arriving int
-	// stalled says that a learner on the node has not caught up for a long time.
+	// stalled is set if a learner on the node has failed to catch up for a long time.
 	stalled bool
-	// replicas is the number of all replicas on the node, by the directory.
+	// replicas is the number of replicas that the directory lists on the node.
 	replicas int
-	// quota is the node's fair number of replicas, of all pools together.
+	// quota is the node's fair share of replicas, summed over all pools.
 	quota float64
 	// headroom is the number of replicas that the node may get now, without holding many more than it will when
 	// all moves are done. added is the number that this plan gives it.
@@ -92,7 +93,7 @@ type ledger struct {
 	moves       int  // number of snapshots in flight
 
 	mean [measures]float64
-	// little marks measures of which the cluster has too little to balance it: their means are lower bounds.
+	// little marks the measures whose totals are too small to be worth balancing. Their means are set to a floor.
 	little [measures]bool
 	// ledMean is the mean number of ranges that a node leads. ledLoadMean is the mean number of their
 	// requests per second.
@@ -116,8 +117,7 @@ func (l *ledger) open(nodes []Node, set *Settings) {
 			}
 		}
 	}
-	// If most nodes are silent, the fault is more likely on the planner's side, and repairs would fail
-	// anyway.
+	// If most nodes are unreachable, the planner's own node is probably partitioned, and repairs would fail anyway.
 	l.partitioned = down*2 > present
 	var capacity, known float64
 	for i := range nodes {
@@ -139,7 +139,6 @@ func (l *ledger) open(nodes []Node, set *Settings) {
 		a.short = n.ShortOfSpace(l.set.FreeMin)
 		a.ineligible = l.whyIneligible(&a)
 		a.evictIfUnfit()
-		// A leaving node may be away for a moment.
 		if a.member() {
 			l.usable++
 		}
@@ -154,8 +153,8 @@ func (l *ledger) open(nodes []Node, set *Settings) {
 	l.setKeys(func(int32) float64 { return 0 })
 }
 
-// LeftAfter is how long a leaving node may be silent before it is given up. Such a node was stopped before
-// its replicas had left, and is not expected back.
+// LeftAfter is how long a decommissioning node may be unreachable before it counts as lost. Such a node was stopped
+// before its replicas had moved, and is not expected back.
 const LeftAfter = 10 * time.Second
 
 func (l *ledger) conditionOf(n *Node) condition {
@@ -206,7 +205,7 @@ func (l *ledger) node(id ids.NodeID) int32 {
 	return at
 }
 
-// level returns what a node holds, in units of its share of the mean. 1 is balanced.
+// level returns how much of a measure a node holds, relative to its fair share. 1 is balanced.
 func (l *ledger) level(n int32, measure int) float64 {
 	a := &l.nodes[n]
 	return a.held[measure] / (a.share * l.mean[measure])
@@ -273,8 +272,8 @@ func (l *ledger) canReceive(from, to int32) bool {
 	return a.from[from] >= sentAtOnce || a.streams < max(receivedAtOnce, l.set.MovesPerNode)
 }
 
-// relief returns how much it helps to remove a replica from a node. It is the decrease of the sum of squares
-// of the nodes' levels, over the first few measures.
+// relief returns the benefit of removing a range's replica from a node: the decrease in the sum of squares of the
+// nodes' levels. Only the measures below first count.
 func (l *ledger) relief(r *Range, n int32, first int) (sum float64) {
 	sizes := l.sizes(r)
 	for m, size := range sizes[:first] {
@@ -283,7 +282,7 @@ func (l *ledger) relief(r *Range, n int32, first int) (sum float64) {
 	return sum
 }
 
-// inertia is the least difference of relief for which a leader moves.
+// inertia is the extra relief needed to prefer removing the leader's replica to removing a follower's.
 func (l *ledger) inertia(r *Range) float64 {
 	sizes := l.sizes(r)
 	return (sizes[byCount] + sizes[byBytes]) * l.set.Tolerance / 2
@@ -310,7 +309,7 @@ func (l *ledger) caughtUp(r *Range, n int32) bool {
 	return l.nodes[n].Live && (id == r.Leader || slices.Contains(r.CaughtUp, id))
 }
 
-// safe reports whether a range would work at once with these voters.
+// safe reports whether a quorum of these voters is live and up to date.
 func (l *ledger) safe(r *Range, voters []int32) bool {
 	good := 0
 	for _, n := range voters {
@@ -319,7 +318,7 @@ func (l *ledger) safe(r *Range, voters []int32) bool {
 	return good >= quorum(len(voters))
 }
 
-// leadsBetter reports whether node a should rather get a leader than b. byZone puts the preferred zone first.
+// leadsBetter reports whether node a is a better target for a leader than b. byZone puts the preferred zone first.
 func (l *ledger) leadsBetter(a, b int32, byZone bool) bool {
 	if byZone && l.attracts(a) != l.attracts(b) {
 		return l.attracts(a)
@@ -327,13 +326,13 @@ func (l *ledger) leadsBetter(a, b int32, byZone bool) bool {
 	return l.leaderLevel(a) < l.leaderLevel(b)
 }
 
-// leaderLevel returns how much a node leads, by number and load together. 1 is the mean.
+// leaderLevel returns a node's share of leaders, averaged over their count and their load. 1 is the mean.
 func (l *ledger) leaderLevel(n int32) float64 {
 	a := &l.nodes[n]
 	return (a.led/l.ledMean + a.ledLoad/l.ledLoadMean) / 2
 }
 
-// leaderLevelOf returns what the range adds to its leader's node.
+// leaderLevelOf returns how much a range adds to the leaderLevel of its leader's node.
 func (l *ledger) leaderLevelOf(r *Range) float64 {
 	return (1/l.ledMean + (r.Writes+r.Reads)/l.ledLoadMean) / 2
 }
@@ -362,7 +361,7 @@ func (l *ledger) placeKey(n int32) float64 {
 	return l.key(n)
 }
 
-// place finds the best place for one more replica beside others. free is false if no place can be used now.
+// place finds the best node for one more replica beside others. free is false if it has no snapshot slot now.
 func (l *ledger) place(o *pool, others []int32) (s spot, free bool) {
 	s = o.find(others)
 	return s, s.free() && l.slotsLeft()

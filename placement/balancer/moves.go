@@ -10,8 +10,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Move is the decision that a range belongs on other nodes. It waits until its nodes have free snapshot slots, and
-// then replaces one replica after the other. Ranges may share a Move, so it must not be modified.
+// Move is the decision that a range belongs on other nodes. It waits until its nodes have free snapshot slots, and then
+// replaces the replicas one at a time. Ranges may share a Move, so it must not be modified.
 type Move struct {
 	// To are the nodes of the range's voters after the move.
 	To []ids.NodeID
@@ -93,7 +93,7 @@ func (q *moveQueue) resume(moves map[ids.RangeID]*Move, set *Settings, l *ledger
 	}
 }
 
-// accepts reports whether a set of nodes can hold range i. If patient is set, it may wait for an unreachable one.
+// accepts reports whether a set of nodes can hold range i. If patient is set, it may include unreachable nodes.
 func (q *moveQueue) accepts(i int32, nodes []int32, patient bool) bool {
 	for _, n := range nodes {
 		a := &q.ledger.nodes[n]
@@ -107,7 +107,8 @@ func (q *moveQueue) accepts(i int32, nodes []int32, patient bool) bool {
 	return len(nodes) == q.survey.pools[i].target
 }
 
-// admits is accepts for nodes that the range's rule allows, and that spread it no worse than now.
+// admits is like accepts, but also requires that the range's rule allows the nodes, and that they spread it across
+// failure domains at least as well as now.
 func (q *moveQueue) admits(i int32, nodes []int32, patient bool) bool {
 	o := q.survey.pools[i]
 	if o.misplaced(nodes) > 0 || !q.accepts(i, nodes, patient) {
@@ -162,7 +163,7 @@ func (q *moveQueue) setGoal(i int32, g *goal) {
 	q.reserve(i, -1)
 }
 
-// redirect is setGoal for a range that is counted in a copyset.
+// redirect is like setGoal, but also updates the copyset counts of the range's pool.
 func (q *moveQueue) redirect(i int32, g *goal) {
 	var buf [8]int32
 	q.survey.pools[i].count(q.finalNodes(i, buf[:0]), -1)
@@ -170,8 +171,8 @@ func (q *moveQueue) redirect(i int32, g *goal) {
 	q.setGoal(i, g)
 }
 
-// reserve changes the headroom of the nodes that range i is about to leave by sign, and of those that it is about
-// to join by the opposite. A range that cannot move now must not hold up others, so it does not count.
+// reserve adds sign to the headroom of the nodes that range i is on, and subtracts it from those of its goal. It skips
+// a range that cannot move now, so that it does not hold up others.
 func (q *moveQueue) reserve(i int32, sign int) {
 	g, replicas := q.goals[i], q.survey.replicasOf(i)
 	if g == nil || q.survey.marks[i]&leaderless != 0 {
@@ -299,7 +300,6 @@ func (p *Planner) startMove(i int32) {
 	}
 }
 
-// describeMove describes a move.
 func (l *ledger) describeMove(g *goal) string {
 	names := make([]string, len(g.nodes))
 	for i, n := range g.nodes {
@@ -308,8 +308,8 @@ func (l *ledger) describeMove(g *goal) string {
 	return "moving to " + strings.Join(names, ", ") + ", which " + g.Reason
 }
 
-// A node has up to activeMax queued moves of tiny ranges among the active ones, or an eighth as many of other
-// ranges. That keeps it busy until the next plan.
+// activeMax limits the queued moves per node that Plan.Active lists. A range that is not tiny counts eight times. That
+// is enough to keep the node busy until the next plan.
 const activeMax = 256
 
 // list adds the moves to the plan, and selects the ranges for Advance.
@@ -398,8 +398,8 @@ func (q *moveQueue) leaver(g *group, learner int32) int32 {
 	return q.outgoing[g.i]
 }
 
-// predictRemovals finds the replicas that will be removed and counts them as gone. Otherwise the balance would plan
-// the same moves again.
+// predictRemovals finds the replicas that will be removed and counts them as gone. Otherwise rebalancing would plan the
+// same moves again.
 //
 // It replays the moves one by one, as if none had begun. Otherwise a node that gets many replicas would look
 // too full for the first of them.

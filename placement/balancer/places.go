@@ -32,8 +32,8 @@ type vertex struct {
 	node int32
 }
 
-// These keys mark nodes that cannot be used: keyFull for now, because the node takes too many snapshots, and
-// keyNone at all.
+// These keys mark nodes that cannot take a replica: keyFull while the node is at its snapshot limit, and keyNone if it
+// is ineligible.
 var (
 	keyFull = math.MaxFloat64
 	keyNone = math.Inf(1)
@@ -149,7 +149,7 @@ func (t *places) reorder(parent, v int32) {
 	t.vertices[v].place = i
 }
 
-// spot is a place for a replica.
+// spot is a candidate node for a new replica.
 type spot struct {
 	node int32
 	key  float64
@@ -157,7 +157,7 @@ type spot struct {
 	cost uint64
 }
 
-// exists reports whether there is a place at all. free reports whether it can be used now.
+// exists reports whether a node was found. free reports whether it can receive a snapshot now.
 func (s spot) exists() bool { return s.key < keyNone }
 func (s spot) free() bool   { return s.key < keyFull }
 
@@ -186,7 +186,7 @@ func (s spot) beats(other spot) bool {
 	return s.exists() && (!other.exists() || s.cost < other.cost || s.cost == other.cost && s.key < other.key)
 }
 
-// below finds the best place below a vertex. All others are below it too.
+// below finds the best node in the subtree of v. others must be in that subtree too.
 func (t *places) below(v int32, level int, others []int32) spot {
 	best := spot{key: keyNone}
 	for _, c := range t.vertices[v].children {

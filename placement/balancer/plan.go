@@ -16,20 +16,20 @@ type Plan struct {
 	// Refusals are some refusals of each scheduler. Unlisted is the number of those that were left out.
 	Refusals []Refusal
 	Unlisted int
-	// Arriving are new replicas that get their data. Their moves go on when they are up to date.
+	// Arriving are new replicas that are still receiving data. Their moves resume once they have caught up.
 	Arriving []Arrival
-	// Waiting is the number of repairs that begin when nodes can take and send more snapshots.
+	// Waiting is the number of repairs that wait for snapshot slots.
 	Waiting int
 	// Health counts the ranges with problems in the snapshot.
 	Health Health
 	// Moves are the unfinished moves, in progress or queued. The caller passes them on in the next Cluster.
 	Moves map[ids.RangeID]*Move
-	// HotSince says since when each node has had too many writes. The caller passes it on in the next Cluster.
+	// HotSince is when each hot node began to have too many writes. The caller passes it on in the next Cluster.
 	HotSince map[ids.NodeID]time.Duration
 	// Active are the ranges that Planner.Advance needs, in key order. It is empty if there are no moves.
 	Active []ids.RangeID
 
-	// headroom is that of each node, without the active ranges.
+	// headroom is each node's account.headroom, not counting the active ranges.
 	headroom map[ids.NodeID]int
 	// repairing are the nodes whose snapshot slots a repair waits for. They start no other moves.
 	repairing map[ids.NodeID]bool
@@ -66,7 +66,7 @@ const (
 	MergeRanges  = "merge"
 )
 
-// schedulers run in this order. The steps of one count for all after it, and a range gets one step at most.
+// schedulers run in this order. Each sees the effect of the earlier ones' steps, and a range gets at most one step.
 var schedulers = []struct {
 	name string
 	run  func(p *Planner)

@@ -82,7 +82,8 @@ func (o *pool) improvable(voters []int32) bool {
 		o.misplaced(voters) > 0 && o.places.findAmong(o.allowed, voters).exists()
 }
 
-// displaces reports whether a rule that has enough nodes must do with a barred one, because they accept no replicas.
+// displaces reports whether a voter has to stay on a barred node because the eligible ones accept no replicas, although
+// there are enough of them.
 func (o *pool) displaces(voters []int32) bool {
 	return o.keepSurplus == "" && o.misplaced(voters) > 0 && !o.places.findAmong(o.allowed, voters).exists()
 }

@@ -5,11 +5,11 @@ import (
 	"slices"
 )
 
-// domain is a vertex of the tree of places, for the purpose of quotas. Amounts are replicas per range.
+// domain is a failure domain, a vertex of the places tree, as quotas see it. Amounts are replicas per range.
 type domain struct {
 	// costs has what the first, second, … replica of a range in this domain adds to the cost of its placement.
 	costs []uint64
-	// weight is the domain's capacity, and most is the most that its nodes can hold.
+	// weight is the domain's disk capacity, and most is the largest amount that its nodes can hold.
 	weight, most float64
 }
 

@@ -19,7 +19,7 @@ func (p *Planner) balanceReplicas() {
 	p.even(balance{measure: byBytes, tolerance: p.set.Tolerance, sizeMin: min(1/p.ledger.mean[byCount], p.set.Tolerance) / 4})
 }
 
-// balance evens out bytes or writes, by moving ranges between copysets or swapping them.
+// balance evens out bytes or writes by exchanges: it moves a range to another copyset, or swaps two ranges.
 //
 // An exchange must narrow a difference that is larger than the tolerance, and lower the sum of squares of the nodes'
 // levels by more than its reverse could. So no two exchanges undo each other, and at some point there are none
@@ -32,7 +32,7 @@ type balance struct {
 	draft  *draft
 	hot    *hotNodes // nil unless the measure is writes
 
-	pool    *pool // ranges change places only with those of their pool
+	pool    *pool // ranges are exchanged only within their pool
 	measure int
 	// tolerance is the accepted difference between nodes, and sizeMin the least that an exchange must shift.
 	tolerance, sizeMin float64
@@ -87,7 +87,7 @@ func (b *balance) of(n int32) float64 {
 	return b.weight(n) * b.ledger.nodes[n].held[b.measure] / b.ledger.mean[b.measure]
 }
 
-// weight converts what a node of mean quota holds into the level of this one.
+// weight scales a node's holdings by its quota, so that nodes with different disks are comparable.
 func (b *balance) weight(n int32) float64 { return b.ledger.mean[byCount] / b.ledger.nodes[n].quota }
 
 func (b *balance) size(i int32) float64 { return b.ledger.sizes(&b.survey.ranges[i])[b.measure] }

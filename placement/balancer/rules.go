@@ -9,7 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// RuleState says how far a cluster follows a placement rule.
+// RuleState describes how far a cluster complies with a placement rule.
 type RuleState struct {
 	Rule *rule.Rule
 	// Voters is the number that each of its ranges should have, and Nodes are the eligible nodes.
@@ -127,8 +127,9 @@ func (p *Planner) splitAtRules() {
 	}
 }
 
-// leadByRule moves the leader of range i to a voter that its rule prefers: the one on the node home, or else the one
-// that leads the least. It reports false if no such voter can lead, which leaves the range to the leader policy.
+// leadByRule moves the leader of range i to a voter that its rule prefers: the one on home, the node where leaders are
+// colocated, or else the one with the fewest leaders. It returns false if no such voter can lead, which leaves the
+// range to the leader policy.
 func (p *Planner) leadByRule(i, home int32) bool {
 	r, from, best := &p.ranges[i], p.survey.leaders[i], int32(-1)
 	preference := p.set.Rules.Of(r.Desc)

@@ -15,7 +15,7 @@ const (
 	shortShare = 0.75
 	// freeAfterFull is the least share of its disk that a full node frees, because it stays full until then.
 	freeAfterFull = 0.1
-	// A node is full below 5% or 1 GiB, whatever FreeMin is. No move brings it within half as much again of that.
+	// A node is full below 5% or 1 GiB of free space, whatever FreeMin is. A move must leave it 1.5 times that much.
 	fullShare, fullBytes = 0.075, 1.5 * (1 << 30)
 )
 
@@ -29,8 +29,8 @@ func (n *Node) freeBeyond(share float64) float64 {
 	return float64(n.FreeBytes) - share*float64(n.CapacityBytes)
 }
 
-// fits reports whether so many ranges like range i leave a node enough space. Sizes are those before compression,
-// so it errs on the safe side.
+// fits reports whether a node has space for the given number of copies of range i. Sizes are uncompressed, so it errs
+// on the safe side.
 func (s *survey) fits(i, n int32, copies int) bool {
 	a := &s.ledger.nodes[n]
 	if a.CapacityBytes == 0 {

@@ -29,20 +29,20 @@ type survey struct {
 
 	// These are the ranges that schedulers have to look at:
 
-	// unsettled ranges have a learner or do not have the right voters. The most endangered come first.
+	// unsettled ranges have a learner or do not have the right voters. Those closest to losing quorum come first.
 	unsettled     []int32
 	bySpareVoters [spareMax + 2][]int32
 	drained       []int32 // ranges that are led by nodes which should not lead
 	large         []int32 // ranges that might be split
 	straddling    []int32 // ranges with the boundary of a rule inside
 	scattered     []int32 // ranges whose replicas could be spread better, or be on eligible nodes
-	small         []int32 // the right ranges of pairs that should be merged
+	small         []int32 // the right-hand range of each pair that should be merged
 }
 
-// spareMax is the number of spare voters from which on repairs are equally urgent.
+// spareMax is the number of voters beyond a quorum at or above which all repairs are equally urgent.
 const spareMax = 2
 
-// replica is a replica's node, and whether the replica is a learner.
+// replica packs a node's index and whether its replica is a learner.
 type replica int32
 
 func newReplica(node int32, learner bool) replica { return replica(node<<1 | int32(b2i(learner))) }
@@ -54,11 +54,11 @@ type mark uint16
 
 const (
 	hasStep       mark = 1 << iota // a step is planned
-	busy                           // something is under way
+	busy                           // a change is in flight
 	learning                       // it has a learner
-	misreplicated                  // a voter is silent, lost or leaving, or their number is wrong
+	misreplicated                  // a voter is unreachable, lost or leaving, or their number is wrong
 	leaderless                     // no leader is known that could execute a step
-	fresh                          // it has just been changed
+	fresh                          // it changed within Settings.MoveAgainAfter
 	merging                        // it will be merged, with its left or right neighbour
 	sequencer                      // it is the placement group, which is never balanced
 	unplaced                       // an operator or a merge decides where it is, so it is in no copyset
@@ -262,7 +262,7 @@ func b2i(b bool) int {
 	return 0
 }
 
-// resize returns a slice of n elements with any content.
+// resize returns a slice of n elements, which it does not clear.
 func resize[T any](s []T, n int) []T { return slices.Grow(s[:0], n)[:n] }
 
 // copyStalled reports whether a range's learner has had long enough to catch up. Its snapshot then no longer takes a slot of
@@ -273,7 +273,7 @@ func (s *survey) copyStalled(r *Range) bool { return s.now-r.ChangedAt >= s.set.
 // there is none.
 func (s *survey) voterToReplace(i int32, voters []int32, learner int32) int32 {
 	r, o := &s.ranges[i], s.pools[i]
-	// A learner that joins the left neighbour's nodes replaces a voter that is not on them.
+	// If the learner is there to prepare a merge, it replaces a voter on a node that the left neighbour lacks.
 	leavers, joins := voters, false
 	if outsiders := s.outsiders(i, voters); len(outsiders) > 0 && len(s.outsiders(i, []int32{learner})) == 0 {
 		leavers, joins = outsiders, true
@@ -319,7 +319,7 @@ func (s *survey) canCopy(i, to int32) bool {
 	return leader >= 0 && l.nodes[leader].out < limit && l.nodes[to].in < limit && l.canReceive(leader, to) && l.slotsLeft()
 }
 
-// hasLearner reports whether a learner has a replica of range i. Such a range cannot be merged.
+// hasLearner reports whether range i has a non-voting replica. Such a range cannot be merged.
 func (s *survey) hasLearner(i int32) bool {
 	learner := func(rep ids.ReplicaDesc) bool { return rep.Learner }
 	return slices.ContainsFunc(s.ranges[i].Desc.Replicas, learner)

@@ -9,10 +9,10 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Margin says what may still fail before ranges lose their quorum.
+// Margin describes the failures that the cluster tolerates before a range loses quorum.
 type Margin struct {
-	// Nodes is the number of further nodes, whichever they are, that may fail before a range loses its
-	// quorum. It is 0 if a range has lost it already.
+	// Nodes is the number of further node failures that every range tolerates. It is 0 if a range has already lost
+	// quorum.
 	Nodes int
 	// Weakest are some of the ranges that lose their quorum if one more node fails. WeakestCount is the
 	// number of all of them.
@@ -29,14 +29,14 @@ type Domain struct {
 	// A value that occurs in several wider domains is qualified with theirs: rack "a/r1" is in zone a.
 	Label, Value string
 	Nodes, Live  int
-	// Ranges is the number of ranges that would lose their quorum with the domain. 0 means that it may fail.
+	// Ranges is the number of ranges that would lose quorum if the domain failed. 0 means that its loss is tolerated.
 	Ranges int
 }
 
 // weakestMax bounds the weakest ranges that are listed.
 const weakestMax = 5
 
-// Tolerance computes what may still fail. Nodes that are silent or gone count as failed.
+// Tolerance computes the failures that the cluster tolerates. Unreachable and removed nodes count as failed.
 func Tolerance(c *Cluster) *Margin {
 	m := &Margin{Nodes: -1}
 	t := newToleranceCount(c)
@@ -182,11 +182,11 @@ func (t *toleranceCount) spare(d *ids.Descriptor) int {
 	return max(spare, min(after, 0)) // the pessimistic assumption is no reason to report a range as lost
 }
 
-// Spare returns the number of live voters that a range has beyond its quorum. after is that number once the
-// change under way is complete.
+// Spare returns the number of live voters that a range has beyond its quorum. after is that number once the change in
+// flight is complete.
 //
-// While voters are being replaced, the range needs a majority of the old voters too. The descriptor does not
-// show which of the new voters are also old ones, so Spare assumes the worst.
+// In a joint configuration, the range needs a quorum of the old voters too. The descriptor does not show which of the
+// new voters are also old ones, so Spare assumes the worst.
 func Spare(d *ids.Descriptor, live func(ids.NodeID) bool) (spare, after int) {
 	voters, up, leaving, leavingUp := 0, 0, 0, 0
 	for _, r := range d.Replicas {
@@ -271,5 +271,4 @@ func FatalPairs(c *Cluster) (fatal, all int) {
 	return fatal, nodes * (nodes - 1) / 2
 }
 
-// quorum returns the number of voters that are a majority.
 func quorum(voters int) int { return voters/2 + 1 }

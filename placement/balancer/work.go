@@ -5,14 +5,14 @@ import (
 	"time"
 )
 
-// Work is what remains to be done until a cluster is at rest, as far as a plan knows.
+// Work is the rebalancing that remains, as far as a plan knows.
 type Work struct {
 	// Replicas is the number of replicas to add, move or remove. Bytes is the size of those to copy.
 	Replicas int
 	Bytes    uint64
 	// Leaders is the number of planned transfers, and Ranges that of planned splits and merges.
 	Leaders, Ranges int
-	// Active says that replicas are being changed, or that the plan starts to change some.
+	// Active is set if replicas are being changed, or the plan starts to change some.
 	Active bool
 	// Cooldown is the time until the work can begin, if all of it waits for Settings.MoveAgainAfter.
 	Cooldown time.Duration
@@ -24,7 +24,7 @@ func (p *Planner) Work() Work {
 	if w.Replicas > 0 || !slices.ContainsFunc(p.draft.plan.Refusals, Refusal.unevenNode) {
 		return w
 	}
-	// Some node has too much. Only a plan without the cooldown shows whether that is why nothing moves.
+	// Some node has too many bytes or writes. Only a plan without the cooldown shows whether that is why nothing moves.
 	cooled := *p.c
 	cooled.Settings.MoveAgainAfter = time.Nanosecond
 	var later Planner
@@ -91,7 +91,7 @@ func workOf(p *Planner) (w Work) {
 }
 
 // changesOf returns the number of replicas that a range has yet to get, and of those that it loses without a
-// successor. A lost voter is no such one: it may stay in case its node returns.
+// replacement. The latter excludes lost voters, which may stay in case their nodes return.
 func changesOf(g *group) (copies, removals int) {
 	copies = max(g.target-len(g.stay), len(g.learners))
 	if g.goal != nil {
@@ -106,7 +106,7 @@ func changesOf(g *group) (copies, removals int) {
 		removals = len(g.leave) - copies
 	}
 	for _, r := range g.r.Desc.Replicas {
-		removals -= b2i(r.Leaving) // its successor votes already
+		removals -= b2i(r.Leaving) // its replacement votes already
 	}
 	return copies, max(removals, 0)
 }

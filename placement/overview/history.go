@@ -15,9 +15,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// History knows since when the cluster has its problems, and finds out what has happened. The placement
-// leader has one, and updates it with each plan. A new leader continues from the events of the last one.
-// The methods may be called concurrently.
+// History tracks when each problem began, and turns changes of the cluster into events. The placement leader updates it
+// with each plan, and a new leader resumes from its predecessor's events. It is safe for concurrent use.
 type History struct {
 	mu    sync.Mutex
 	begun map[problemKey]begun // guarded by mu; nil: no update yet
@@ -26,7 +25,7 @@ type History struct {
 	pace  pace                 // guarded by mu
 }
 
-// problemKey tells problems from each other. There is one of each kind, or one for each node.
+// problemKey identifies a problem. Each kind occurs once per cluster, or once per node.
 type problemKey struct {
 	kind string
 	node uint64
@@ -34,10 +33,10 @@ type problemKey struct {
 
 type begun struct {
 	at       time.Duration // on the clock of State.Cluster.Now
-	recorded bool          // there is an event
+	recorded bool          // an event was recorded for it
 }
 
-// past is what the next update is compared with.
+// past is the state at the last update.
 type past struct {
 	nodes  map[ids.NodeID]pastNode
 	jobs   map[uint64]string
@@ -54,14 +53,14 @@ type pastNode struct {
 }
 
 const (
-	// eventAfter is how long a problem lasts before it is an event.
+	// eventAfter is how long a problem must last before an event is recorded.
 	eventAfter = 5 * time.Second
 	// eventsMax and eventsFor bound the events that are kept.
 	eventsMax = 200
 	eventsFor = 14 * 24 * time.Hour
 )
 
-// The kinds of events that are no problems.
+// The kinds of events that are not problems.
 const (
 	EventNode    = "node"
 	EventJob     = "job"
@@ -70,7 +69,7 @@ const (
 	EventLeaders = "leaders"
 )
 
-// told has the words for the begin and the end of problems. Other kinds are no events.
+// problemEvents has the event texts for the start and the end of a problem. Other kinds record no events.
 var problemEvents = map[string][2]string{
 	KindNoMajority:   {"ranges lost quorum and cannot accept writes", "all ranges regained quorum"},
 	KindLeaderless:   {"ranges have no leader", "all ranges have a leader again"},
@@ -87,8 +86,7 @@ var problemEvents = map[string][2]string{
 	KindDrained:      {"%s is drained", "%s is back in service"},
 }
 
-// Update compares the state with that of the last call. It returns what has happened in between, the
-// oldest first.
+// Update compares the state with that of the last call, and returns the events in between, oldest first.
 func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 	if s.Listening {
 		return nil
@@ -127,7 +125,7 @@ func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 			continue
 		}
 		if b.recorded && key.kind == KindNoMargin && s.view().mayFail == 0 {
-			continue // it is true all the same: there is a worse problem, or the cluster is small now
+			continue // it still holds, but a worse problem hides it, or the cluster has shrunk
 		}
 		if b.recorded && !s.removed(key.node) {
 			text := s.about(problemEvents[key.kind][1], key.node)
@@ -139,13 +137,13 @@ func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 	return events
 }
 
-// removed reports whether a node is not part of the cluster any more. Then its problems have ended with it.
+// removed reports whether a node has left the cluster. Its problems then end without an event.
 func (s *State) removed(node uint64) bool {
 	held := s.view().held[ids.NodeID(node)]
 	return node != 0 && (held == nil || held.gone)
 }
 
-// about puts the name of a node into a text that has a place for it.
+// about replaces the %s in a text with a node's name.
 func (s *State) about(text string, node uint64) string {
 	return strings.Replace(text, "%s", s.name(ids.NodeID(node)), 1)
 }
@@ -160,7 +158,7 @@ func lastOf(events []*pontoonpb.Event, kind string) int {
 	return -1
 }
 
-// continueFrom takes over the problems that have begun under an earlier leader.
+// continueFrom restores the problems that were still open under the previous leader.
 func (h *History) continueFrom(s *State, now time.Time) {
 	h.begun = map[problemKey]begun{}
 	for _, e := range s.Events {
@@ -173,7 +171,7 @@ func (h *History) continueFrom(s *State, now time.Time) {
 	}
 }
 
-// complete sets since when there are problems.
+// complete sets each problem's SinceMs from the history.
 func (h *History) complete(now time.Duration, all []*pontoonpb.Problem) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -276,7 +274,7 @@ func labelsText(labels map[string]string) string {
 	return strings.ToValidUTF8(strings.Join(all, ","), "?") // or the event could not be stored
 }
 
-// changeOf says what has happened to a node, or nothing.
+// changeOf describes how a node has changed, or returns "".
 func (s *State) changeOf(n *balancer.Node, was pastNode, known bool, is pastNode) string {
 	name := s.name(n.ID)
 	switch {
@@ -296,11 +294,11 @@ func (s *State) changeOf(n *balancer.Node, was pastNode, known bool, is pastNode
 	return ""
 }
 
-// EventsSetting is the name of the setting that has the events of the last days, as a pontoonpb.EventLog.
-// It is a setting, because all releases keep those, and replicate them.
+// EventsSetting is the name of the setting that stores recent events, as a pontoonpb.EventLog. It is a setting because
+// every release preserves and replicates those.
 const EventsSetting = "events"
 
-// Events returns the events in the value of EventsSetting. What cannot be read is lost.
+// Events decodes the value of EventsSetting. Events that cannot be decoded are dropped.
 func Events(value []byte) []*pontoonpb.Event {
 	var log pontoonpb.EventLog
 	if proto.Unmarshal(value, &log) != nil {
@@ -309,8 +307,8 @@ func Events(value []byte) []*pontoonpb.Event {
 	return log.Events
 }
 
-// AddEvents returns the value of EventsSetting with more events, without those that are too old. It is
-// nil if a text of them cannot be stored.
+// AddEvents appends events to the value of EventsSetting, and drops those that are too old. It returns nil if an event
+// cannot be encoded.
 func AddEvents(events, added []*pontoonpb.Event, now time.Time) []byte {
 	all := slices.Concat(events, added)
 	all = all[max(len(all)-eventsMax, 0):]

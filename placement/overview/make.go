@@ -12,8 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// Make returns the overview of a cluster. h completes since when there are problems; nil: nothing is
-// remembered.
+// Make returns the overview of a cluster. h supplies the start times of problems, and may be nil.
 func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 	v, progress := s.view(), Rebalancing(s, h)
 	v.blocked = progress.GetBlocked()
@@ -60,7 +59,6 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 	return out
 }
 
-// node describes a node.
 func (s *State) node(i int, h *standing) *pontoonpb.NodeOverview {
 	n, more := &s.Cluster.Nodes[i], &s.Nodes[i]
 	out := &pontoonpb.NodeOverview{
@@ -127,7 +125,7 @@ func (s *State) rates() *pontoonpb.Rates {
 	return sum
 }
 
-// speed returns rates in words.
+// speed formats rates as text.
 func speed(r *pontoonpb.Rates) string {
 	part := func(what string, perSecond float64, p99 int64) string {
 		text := what + " " + humanize.PerSecond(perSecond)
@@ -147,7 +145,7 @@ func speed(r *pontoonpb.Rates) string {
 // diskNamed bounds the nodes whose disks are listed one by one.
 const diskNamed = 5
 
-// fills says how full the disks are.
+// fills describes the disk usage.
 func (s *State) fills(out *pontoonpb.OverviewResponse) string {
 	type disk struct {
 		name string
@@ -194,7 +192,7 @@ func (v *view) verdict(out *pontoonpb.OverviewResponse) string {
 	switch {
 	case len(out.Problems) > 0:
 		return humanize.GroupedCount(len(out.Problems), "problem")
-	case len(out.Paused) > 0: // an operator has paused them, and may have forgotten it
+	case len(out.Paused) > 0: // an operator may have forgotten to resume them
 		return "No problems, but some schedulers are paused; run pontoon balance resume to resume them."
 	case v.small:
 		return "No problems, but the cluster cannot tolerate a node failure: that requires three nodes and three replicas."
@@ -221,7 +219,7 @@ func leaving(n balancer.Node) bool { return n.State == balancer.Leaving }
 // underWayMax bounds the steps that an overview lists.
 const underWayMax = 100
 
-// underWay returns the steps that placement waits for, and the replicas that get their data.
+// underWay returns the steps in flight, and the replicas that are receiving data.
 func (s *State) underWay() (out []*pontoonpb.PlanStep) {
 	for i := range s.Doing {
 		out = append(out, s.stepToProto(&s.Doing[i]))
@@ -233,7 +231,7 @@ func (s *State) underWay() (out []*pontoonpb.PlanStep) {
 	return out[:min(len(out), underWayMax)]
 }
 
-// stepToProto returns the wire form of a step, with what it does in words.
+// stepToProto returns the wire form of a step, with a description.
 func (s *State) stepToProto(d *Doing) *pontoonpb.PlanStep {
 	step := &d.Step
 	p := &pontoonpb.PlanStep{
@@ -246,7 +244,7 @@ func (s *State) stepToProto(d *Doing) *pontoonpb.PlanStep {
 	return p
 }
 
-// Copies returns the new replicas that do not have all of their data yet, with how much of it has come.
+// Copies returns the new replicas that are still receiving data, with their progress.
 func (s *State) Copies() (out []*pontoonpb.PlanStep) {
 	if s.Plan == nil {
 		return nil

@@ -30,51 +30,51 @@ const (
 )
 
 const (
-	// leaderlessAfter is how long a range may have no leader that placement knows. An election takes a
-	// second, and nodes report every other second.
+	// leaderlessAfter is how long a range may lack a known leader before that is a problem. An election takes a second,
+	// and nodes report every other second.
 	leaderlessAfter = 5 * time.Second
-	// behindAfter is how long a replica may be behind. Under load one always is, for a moment.
+	// behindAfter is how long a replica may lag before that is a problem. Under load, replicas always lag briefly.
 	behindAfter = 5 * time.Second
-	// fillsWithin is the time until a disk is full from which on that is a problem. The growth of less than
-	// growthKnown says nothing about so long a time.
+	// A disk is a problem if it is forecast to be full within fillsWithin. The forecast needs growth data for at least
+	// growthKnown.
 	fillsWithin = 3 * 24 * time.Hour
 	growthKnown = 24 * time.Hour
-	// nodesNamed bounds the silent nodes that have a problem of their own, and rangesNamed the ranges that a
-	// problem lists.
+	// nodesNamed limits the unreachable nodes that are reported individually, and rangesNamed the ranges that a problem
+	// lists.
 	nodesNamed  = 20
 	rangesNamed = 100
 )
 
-// trouble is what is wrong with a range, the worst last.
+// trouble is a range's health, ordered from best to worst.
 type trouble uint8
 
 const (
 	fine       trouble = iota
-	fewer              // a voter is on a silent node
-	behind             // a voter on a live node lacks entries
-	few                // it has fewer voters than it should have
+	fewer              // a voter is on an unreachable node
+	behind             // a voter on a live node is lagging
+	few                // it has fewer voters than its replication factor
 	leaderless         // no leader is known
-	lost               // it has no majority
+	lost               // it has lost quorum
 )
 
-// judge looks at the ranges of a state.
+// judge assesses the health of ranges.
 type judge struct {
 	s       *State
 	nodes   map[ids.NodeID]*standing
 	factors balancer.Factors
 }
 
-// standing is a node as the ranges need it.
+// standing is the state of a node that matters to its ranges' health.
 type standing struct {
 	live, gone bool
 	silent     time.Duration
 	holding
 }
 
-// holding is what a node has.
+// holding sums up the replicas on a node.
 type holding struct {
 	replicas, leaders int
-	weakened          int // ranges that lack a voter because the node is silent
+	weakened          int // ranges that lack a voter because the node is unreachable
 	bytes             uint64
 	writes, reads     float64
 }
@@ -90,20 +90,20 @@ func (s *State) newJudge() *judge {
 	return j
 }
 
-// live reports whether a node lives. One that is unknown does not.
+// live reports whether a node is known and live.
 func (j *judge) live(id ids.NodeID) bool {
 	n := j.nodes[id]
 	return n != nil && n.live
 }
 
-// spare returns how many more voters a range may lose before it has no majority. Below 0 it has none.
-// While voters are exchanged, the worst case is no reason to say that.
+// spare returns how many more voter failures a range tolerates. It is negative if the range has lost quorum. The worst
+// case of a joint configuration alone does not make it negative.
 func (j *judge) spare(r *balancer.Range) int {
 	spare, after := balancer.Spare(r.Desc, j.live)
 	return max(spare, min(after, 0))
 }
 
-// look returns the worst that is wrong with a range, and for how long a leader has been missing.
+// look returns a range's worst trouble, and how long it has had no leader.
 func (j *judge) look(r *balancer.Range, spare int) (t trouble, missing time.Duration) {
 	if spare < 0 {
 		return lost, 0
@@ -131,8 +131,7 @@ func (j *judge) look(r *balancer.Range, spare int) (t trouble, missing time.Dura
 	return t, 0
 }
 
-// IsBehind reports whether a voter of a range lacks entries, as its leader reports. live says which nodes
-// live.
+// IsBehind reports whether a range's leader reports a lagging voter on a live node.
 func IsBehind(r *balancer.Range, live func(ids.NodeID) bool) bool {
 	return len(r.CaughtUp) > 0 && slices.ContainsFunc(r.Desc.Replicas, func(d ids.ReplicaDesc) bool {
 		return !d.Learner && !d.Leaving && d.Node != r.Leader && live(d.Node) &&
@@ -140,11 +139,11 @@ func IsBehind(r *balancer.Range, live func(ids.NodeID) bool) bool {
 	})
 }
 
-// leaderless returns for how long no leader of a range is known.
+// leaderless returns how long a range has had no known leader.
 func (j *judge) leaderless(r *balancer.Range) time.Duration {
 	switch {
 	case j.s.Leader == 0 || j.s.Listening || r.Desc.ID == ids.PlacementRange:
-		return 0 // there are no reports that could name it
+		return 0 // no report could have named it yet
 	case r.Leader == 0:
 		if since, ok := j.s.Leaderless[r.Desc.ID]; ok {
 			return j.s.Cluster.Now - since
@@ -172,12 +171,12 @@ func (t trouble) text(missing time.Duration) string {
 	return ""
 }
 
-// census has the ranges by their troubles.
+// census groups the ranges by their trouble.
 type census struct {
 	of [lost + 1]group
 }
 
-// group is some ranges, and the number of all of them.
+// group counts ranges, and lists the first few.
 type group struct {
 	ranges []uint64
 	total  int
@@ -188,7 +187,7 @@ type group struct {
 // spansNamed limits the ranges whose keys a problem names.
 const spansNamed = 3
 
-// keys returns the keys of the first ranges in words.
+// keys formats the key spans of the first ranges.
 func (g *group) keys() string {
 	words := make([]string, len(g.first))
 	for i, d := range g.first {
@@ -200,7 +199,7 @@ func (g *group) keys() string {
 	return strings.Join(words, "; ")
 }
 
-// census makes one pass over all ranges. With many of them, the time goes into fetching them from memory.
+// census makes a single pass over all ranges, because cache misses dominate its cost in large clusters.
 func (j *judge) census() *census {
 	c := &census{}
 	for i := range j.s.Cluster.Ranges {
@@ -222,7 +221,7 @@ func (j *judge) census() *census {
 	return c
 }
 
-// hold counts a range for the nodes that have it.
+// hold adds a range to the totals of the nodes that have its replicas.
 func (j *judge) hold(r *balancer.Range, troubled bool) {
 	for _, d := range r.Desc.Replicas {
 		n := j.nodes[d.Node]
@@ -242,19 +241,20 @@ func (j *judge) hold(r *balancer.Range, troubled bool) {
 	}
 }
 
-// view is a State with what was found out about its ranges.
+// view is a State with the census of its ranges.
 type view struct {
 	*State
 	*census
 	held      map[ids.NodeID]*standing
 	tolerance *pontoonpb.FaultTolerance
-	// mayFail is how many more nodes may fail, whichever they are, before a range has no majority.
+	// mayFail is the number of further node failures that every range tolerates.
 	mayFail int
 	// guarded is the tolerance of the ranges that should survive a failure. A rule may exempt others.
 	guarded *pontoonpb.FaultTolerance
-	// small says that no node may fail even if all is well: there are too few nodes or wanted replicas.
+	// small is set if even a healthy cluster would tolerate no failure, because it has too few nodes or its replication
+	// factor is too low.
 	small bool
-	// blocked says that rebalancing makes no progress, so nothing gets an estimate. Make sets it.
+	// blocked is set by Make if rebalancing makes no progress. Nothing then gets a time estimate.
 	blocked bool
 }
 
@@ -274,7 +274,7 @@ func (s *State) view() *view {
 	return s.found
 }
 
-// Problems returns what an operator has to know of, the worst first.
+// Problems returns what needs an operator's attention, most severe first.
 func Problems(s *State) []*pontoonpb.Problem { return s.view().problems() }
 
 func (v *view) problems() []*pontoonpb.Problem {
@@ -296,7 +296,7 @@ func (v *view) problems() []*pontoonpb.Problem {
 	return p.all
 }
 
-// problems collects them.
+// problems accumulates the problems of a view.
 type problems struct {
 	*view
 	all []*pontoonpb.Problem
@@ -337,7 +337,7 @@ func (p *problems) ranges() {
 		"%s ranges have lagging replicas")
 }
 
-// corrupt adds the alarms for replicas that differ.
+// corrupt adds the alarms for inconsistent replicas.
 func (p *problems) corrupt() {
 	for _, c := range p.corruptReplicas() {
 		p.add(KindCorrupt, &pontoonpb.Problem{
@@ -404,7 +404,7 @@ func (p *problems) nodes() {
 	}
 }
 
-// silent adds a node that cannot be reached.
+// silent adds the problem of an unreachable node.
 func (p *problems) silent(n *balancer.Node, more *Node) {
 	name := p.name(n.ID)
 	text := name + " unreachable"
@@ -423,7 +423,7 @@ func (p *problems) silent(n *balancer.Node, more *Node) {
 	p.add(KindSilent, m)
 }
 
-// margin adds that no node may fail, unless there are too few nodes for that anyway.
+// margin adds the problem that no node failure is tolerated, unless the cluster is too small to tolerate one anyway.
 func (p *problems) margin() {
 	if p.of[lost].total == 0 && p.guarded.Nodes == 0 && !p.small {
 		p.add(KindNoMargin, &pontoonpb.Problem{
@@ -433,8 +433,8 @@ func (p *problems) margin() {
 	}
 }
 
-// fullIn returns when a node's disk is full if it goes on as in the last days. known is false if that is
-// unknown, or never.
+// fullIn returns the time until a node's disk is full at its recent growth rate. known is false if there is no
+// forecast, or the disk is not filling up.
 func fullIn(r *pontoonpb.NodeReport) (d time.Duration, known bool) {
 	if r.GetGrowthSeconds() == 0 || r.GetGrowth() <= 0 {
 		return 0, false
@@ -447,7 +447,7 @@ func fullIn(r *pontoonpb.NodeReport) (d time.Duration, known bool) {
 	return time.Duration(seconds * float64(time.Second)), true
 }
 
-// rank returns the place of a kind among the others.
+// rank returns the sort position of a problem kind.
 func rank(kind string) int {
 	return slices.Index([]string{
 		KindNoLeader, KindNoMajority, KindLeaderless, kindStalled, KindFull, KindCorrupt, KindSilent, KindExpected,

@@ -57,7 +57,7 @@ const (
 	waitsNamed = 3
 )
 
-// pace follows a rebalancing from the last plan that left nothing to do.
+// pace tracks the rate of a rebalancing, starting at the last plan that had no work left.
 type pace struct {
 	first  paceSample
 	recent []paceSample  // those within paceWindow, oldest first
@@ -78,7 +78,7 @@ func (p *pace) sample(s *State) {
 	if s.Work.Active {
 		p.active = now.at
 	} else if now.at-p.active >= blockedAfter {
-		p.recent = p.recent[:0] // the time of a pause says nothing about the rate after it
+		p.recent = p.recent[:0] // a pause must not lower the rate that is measured after it
 	}
 	for len(p.recent) > 1 && now.at-p.recent[0].at > paceWindow {
 		p.recent = p.recent[1:]
@@ -108,8 +108,8 @@ func stalled(r *pontoonpb.Rebalancing) bool {
 	return r.Blocked || r.ReplicasPerSecond == 0 && r.SinceMs > paceWindow.Milliseconds()
 }
 
-// Rebalancing returns the progress of all repairs, decommissions and moves, or nil if the cluster is at rest. h
-// has the rate; nil: nothing is remembered.
+// Rebalancing returns the progress of all repairs, decommissions and moves, or nil if there are none. h supplies the
+// rate, and may be nil.
 func Rebalancing(s *State, h *History) *pontoonpb.Rebalancing {
 	w := s.Work
 	if w.Replicas+w.Leaders+w.Ranges == 0 {

@@ -16,7 +16,7 @@ const kindRuleUnmet = "rule-unmet"
 
 const ruleRemedy = "add or label nodes, or change the rule with pontoon rule set"
 
-// Rules returns the placement rules of a cluster, and how far it follows them.
+// Rules returns the placement rules of a cluster, and how far it complies with them.
 func Rules(c *balancer.Cluster) *pontoonpb.RuleReport {
 	out := &pontoonpb.RuleReport{}
 	for _, s := range balancer.Rules(c) {
@@ -42,7 +42,7 @@ func Rules(c *balancer.Cluster) *pontoonpb.RuleReport {
 	return out
 }
 
-// PreviewRules is Rules for a cluster that has other rules, with the effects of changing to them.
+// PreviewRules is like Rules for a proposed set of rules, and adds the effects of the change.
 func PreviewRules(now *balancer.Cluster, rules *rule.Set) *pontoonpb.RuleReport {
 	c := *now
 	c.Settings.Rules = rules

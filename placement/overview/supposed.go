@@ -13,7 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// servedBy has the schedulers that carry out what an operator wants of a node.
+// servedBy lists the schedulers that carry out each node state.
 var servedBy = map[balancer.NodeState]string{
 	balancer.Draining: balancer.Drain, balancer.Leaving: balancer.Decommission,
 	balancer.Gone: balancer.Repair,
@@ -30,8 +30,8 @@ func Named(want *pontoonpb.SetNodeState) (nodes []ids.NodeID) {
 	return nodes
 }
 
-// Supposed says in sentences what another state of some nodes would change. reply has the tolerance and the
-// refusals of the plan with that state.
+// Supposed describes the effects of changing the state of some nodes, for a preview. reply has the fault tolerance and
+// the refusals of the plan that assumes the new state.
 func Supposed(s *State, want *pontoonpb.SetNodeState, reply *pontoonpb.PlanReply) (lines []string) {
 	var (
 		names  []string
@@ -81,7 +81,7 @@ func pauseWarnings(set *balancer.Settings, scheduler string) (lines []string) {
 	return lines
 }
 
-// obstacles says what keeps a scheduler from carrying out a command. Waits that end by themselves are left out.
+// obstacles describes what keeps a scheduler from carrying out a command. It omits steps that are only queued.
 func (s *State) obstacles(scheduler string, reply *pontoonpb.PlanReply) (lines []string) {
 	if lines = pauseWarnings(&s.Cluster.Settings, scheduler); lines != nil {
 		return lines

@@ -14,7 +14,7 @@ import (
 // kindDomainFatal is the kind of the warning that quorum depends on one zone, or another failure domain.
 const kindDomainFatal = "failure-domain-not-tolerated"
 
-// FaultTolerance says what may still fail, given the replicas of all ranges and the nodes that are live.
+// FaultTolerance returns the failures that the cluster tolerates, given its replicas and its live nodes.
 func FaultTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
 	m, nodes := balancer.Tolerance(c), 0
 	for i := range c.Nodes {
@@ -23,7 +23,7 @@ func FaultTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
 	out := &pontoonpb.FaultTolerance{Nodes: uint32(m.Nodes)}
 	for _, d := range m.Domains {
 		if d.Nodes == nodes || d.Live == 0 {
-			continue // the label does not tell nodes apart, or the domain has failed already
+			continue // all nodes have the same value, or the domain has already failed
 		}
 		of := domainsOf(out, d.Label)
 		if of == nil {
@@ -40,8 +40,8 @@ func FaultTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
 	return out
 }
 
-// ForecastTolerance is FaultTolerance for a balancer.Outcome. If some domain has to hold a range's
-// majority, the real plans may choose another one than the forecast did. So then none is promised to be safe.
+// ForecastTolerance is like FaultTolerance for a balancer.Outcome. If some domain has to hold a quorum of a range, the
+// real plans may choose a different one than the forecast did, so no domain is then reported as safe to lose.
 func ForecastTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
 	if split := balancer.SplitAtRules(c); len(split.Ranges) > len(c.Ranges) {
 		c = balancer.Outcome(split) // a recent rule takes effect only after these splits
@@ -94,7 +94,7 @@ func fatalText(d *pontoonpb.DomainTolerance) string {
 	return d.Label + " " + strings.Join(d.Fatal, " or ")
 }
 
-// ToleranceChange compares what may fail now and after a command, in sentences for its preview.
+// ToleranceChange compares the fault tolerance before and after a command, for its preview.
 func ToleranceChange(now, after *pontoonpb.FaultTolerance) []string {
 	lines := []string{fmt.Sprintf("Node failures tolerated: %d now, %d afterwards.", now.GetNodes(), after.GetNodes())}
 	answer := func(d *pontoonpb.DomainTolerance) string {
@@ -120,8 +120,8 @@ func ToleranceChange(now, after *pontoonpb.FaultTolerance) []string {
 	return lines
 }
 
-// domainWarnings names the failure domains on which quorum depends. These are no problems, because a cluster
-// in two zones cannot avoid them.
+// domainWarnings names the failure domains on which quorum depends. They are warnings rather than problems, because a
+// cluster in two zones cannot avoid them.
 func (v *view) domainWarnings() (out []*pontoonpb.Problem) {
 	if v.small {
 		return nil

@@ -33,7 +33,7 @@ func diskUsage(n *balancer.Node) float64 {
 	return float64(n.CapacityBytes-min(n.FreeBytes, n.CapacityBytes)) / float64(n.CapacityBytes)
 }
 
-// nearlyFull reports whether node i gets a warning. A full node has a problem instead.
+// nearlyFull reports whether node i gets a disk usage warning. A full node is reported as a problem instead.
 func (s *State) nearlyFull(i int) bool {
 	n := &s.Cluster.Nodes[i]
 	used := diskUsage(n)

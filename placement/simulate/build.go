@@ -32,7 +32,7 @@ func build(s *Scenario) *simulation {
 		sim.addRanges()
 	}
 	sim.setRules(s.Rules)
-	sim.result.DirectoryBytes = max(heapBytes(), before) - before // garbage of the process may have gone
+	sim.result.DirectoryBytes = max(heapBytes(), before) - before // the heap can shrink if older garbage was collected
 	for i := range s.Events {
 		e := &s.Events[i]
 		sim.event(epoch+time.Duration(e.At), func() { sim.happen(e) })
@@ -129,10 +129,10 @@ func middle(span ids.Span) []byte {
 	return bytes.TrimRight(sum.Rsh(sum, 1).FillBytes(make([]byte, width)), "\x00")
 }
 
-// dealer selects nodes for replicas, as cards are dealt. All nodes get equally many replicas, and those of
-// one range are in different places.
+// dealer assigns replicas to nodes round-robin, like dealing cards. All nodes get equally many replicas, and those of
+// one range are in different failure domains.
 type dealer struct {
-	rng *rand.Rand // nil: the stacks are not shuffled, so the same few hands recur
+	rng *rand.Rand // nil: the stacks are not shuffled, so the same few copysets recur
 	// stacks are the nodes, grouped by the value of their first label. next is the position in each stack.
 	stacks [][]ids.NodeID
 	next   []int
@@ -170,7 +170,7 @@ func (s *simulation) newDealer() *dealer {
 	return d
 }
 
-// most returns the number of replicas for which there are nodes. It is odd.
+// most returns the largest odd replication factor that the nodes allow.
 func (d *dealer) most(wanted int) int { return max((min(wanted, d.count)-1)|1, 1) }
 
 // deal returns n different nodes. The stacks take turns, and a stack is shuffled when it is used up.

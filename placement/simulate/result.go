@@ -18,13 +18,13 @@ type Result struct {
 	// Steps is the number of steps of each scheduler. MovedBytes is the size of all snapshots.
 	Steps      map[string]int `json:"steps"`
 	MovedBytes float64        `json:"movedBytes"`
-	// MostMoves is the greatest number of replicas of one range that the balance moved between two events.
+	// MostMoves is the greatest number of replicas of one range that rebalancing moved between two events.
 	MostMoves int `json:"mostMovesOfARange"`
 	// LostQuorum is the number of ranges that had no quorum at some time. LostForNothing is the number of
 	// those that a better plan could have saved.
 	LostQuorum     int `json:"lostQuorum"`
 	LostForNothing int `json:"lostQuorumWithoutCause"`
-	// LeaderPolicies is how often the leader policy auto has decided anew where leaders belong.
+	// LeaderPolicies is how often the leader policy auto switched between colocated and spread leaders.
 	LeaderPolicies int `json:"leaderPolicies"`
 	// FatalPairs is the share of the node pairs whose loss would stop a range, at the end.
 	FatalPairs float64 `json:"fatalPairs"`
@@ -45,14 +45,13 @@ type Sample struct {
 	// Nodes is the number of live nodes, and Ranges that of all ranges.
 	Nodes  int `json:"nodes"`
 	Ranges int `json:"ranges"`
-	// Steps is the number of planned steps. Snapshots is the number of snapshots under way, with those of the
-	// plan.
+	// Steps is the number of planned steps. Snapshots is the number of snapshots in flight, including the plan's.
 	Steps     int `json:"steps"`
 	Snapshots int `json:"snapshots"`
 	// ReplicasOff and BytesOff are the greatest distance of a node from the mean, as a share of the mean.
 	ReplicasOff float64 `json:"replicasOff"`
 	BytesOff    float64 `json:"bytesOff"`
-	// TooFew ranges have too few live voters. NoQuorum ranges have no majority.
+	// TooFew ranges are under-replicated. NoQuorum ranges have lost quorum.
 	TooFew   int `json:"tooFewVoters"`
 	NoQuorum int `json:"noQuorum"`
 }

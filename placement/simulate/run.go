@@ -28,19 +28,19 @@ type simulation struct {
 	nodes     map[ids.NodeID]*node
 	nextNode  ids.NodeID
 	nextRange ids.RangeID
-	// at has the position of each range in cluster.Ranges, by its id. -1 means none. Ranges that were split
-	// off wait in born until the next plan. Merged ranges have no descriptor and are removed then.
+	// at maps a range ID to its position in cluster.Ranges, or -1. Ranges that were split off wait in born until the
+	// next plan. Merged ranges have no descriptor, and are removed then.
 	at    []int32
 	born  []balancer.Range
 	swept bool
-	// moves is the number of times that the balance moved each range since the last event.
+	// moves counts how often rebalancing moved each range since the last event.
 	moves []uint8
 }
 
 // node has the state of a node that the balancer does not see. Its index in cluster.Nodes never changes.
 type node struct {
 	place int
-	// sending and taking are the times at which the node's link is free, for each direction.
+	// sending and taking are the times at which the node's outgoing and incoming links become free.
 	sending, taking time.Duration
 	failedAt        time.Duration
 	replicas        int
@@ -53,7 +53,7 @@ type node struct {
 // it had just changed.
 const epoch = 1000 * time.Hour
 
-// Run runs a scenario. It fails only if ctx ends.
+// Run runs a scenario. It fails only if ctx is done.
 func Run(ctx context.Context, s *Scenario) (*Result, error) {
 	sim := build(s)
 	left := sim.left
@@ -109,7 +109,7 @@ func (s *simulation) continueMoves(plan *balancer.Plan, until time.Duration) {
 	s.advance(until)
 }
 
-// underWay returns the number of snapshots under way.
+// underWay returns the number of snapshots in flight.
 func (s *simulation) underWay() int { return len(s.agenda) - s.left }
 
 // advance executes everything on the agenda up to a time.
@@ -134,7 +134,7 @@ func (s *simulation) later(at time.Duration, do func()) {
 	heap.Push(&s.agenda, item{at: at, seq: s.seq, do: do})
 }
 
-// event adds an item to the agenda that is a reason for the balance to move ranges.
+// event adds an item to the agenda that justifies new rebalancing moves.
 func (s *simulation) event(at time.Duration, do func()) {
 	s.left++
 	s.later(at, func() {

@@ -20,9 +20,8 @@ type Scenario struct {
 	// About is a description in one line.
 	About string `json:"about"`
 	Seed  uint64 `json:"seed"`
-	// PlanEvery is the time between two plans (1s to 10s, by the number of ranges, as in a real cluster). The run
-	// ends when no events are left and nothing was
-	// planned for CalmFor (15m), or after StopAfter (48h).
+	// PlanEvery is the time between two plans (1s to 10s, by the number of ranges, as in a real cluster). The run ends
+	// when no events are left and nothing was planned for CalmFor (15m), or after StopAfter (48h).
 	PlanEvery Duration `json:"planEvery"`
 	CalmFor   Duration `json:"calmFor"`
 	StopAfter Duration `json:"stopAfter"`
@@ -110,7 +109,7 @@ type Choice struct {
 	Nodes int `json:"nodes"`
 	// Where selects only nodes with these labels.
 	Where map[string]string `json:"where"`
-	// For is the duration. 0 means for good.
+	// For is the duration. 0 means permanently.
 	For Duration `json:"for"`
 }
 
@@ -120,7 +119,7 @@ type Change struct {
 	Size   Between `json:"size"`
 	Writes Between `json:"writes"`
 	Reads  Between `json:"reads"`
-	// For is the duration of a load. 0 means for good. The size of a range does not shrink again.
+	// For is the duration of a load. 0 means permanently. A change of size is always permanent.
 	For Duration `json:"for"`
 }
 
@@ -132,14 +131,14 @@ type Expect struct {
 	FatalPairs *Amount `json:"fatalPairs"`
 	// Within bounds the time from the last event to the last step.
 	Within *Duration `json:"within"`
-	// MovesPerRange bounds the number of times that the balance moves a range between two events.
+	// MovesPerRange bounds the number of times that rebalancing moves a range between two events.
 	MovesPerRange *int `json:"movesPerRange"`
 	// PlanTime bounds the CPU time of any plan.
 	PlanTime *Duration `json:"planTime"`
 	// LostQuorum bounds the number of ranges that lose their quorum at some time. By default, only ranges may
 	// lose it that no plan could have saved.
 	LostQuorum *int `json:"lostQuorum"`
-	// LeaderPolicies is how often the leader policy auto decides anew where leaders belong.
+	// LeaderPolicies is how often the leader policy auto switches between colocated and spread leaders.
 	LeaderPolicies *int `json:"leaderPolicies"`
 	// StepsAtOnce bounds the steps of any plan after the first minute.
 	StepsAtOnce *int `json:"stepsAtOnce"`
@@ -168,7 +167,7 @@ func Named(name string) (*Scenario, error) {
 	return Parse(raw)
 }
 
-// restPerRange is how long a placement leader rests between two plans, for each range.
+// restPerRange is how much each range adds to the placement leader's pause between plans.
 const restPerRange = 150 * time.Microsecond
 
 // Parse reads a scenario and checks it.

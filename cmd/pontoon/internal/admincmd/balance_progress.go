@@ -23,7 +23,7 @@ type rebalancingView struct {
 	Text              string   `json:"text"`
 }
 
-// newRebalancingView returns nil for a cluster at rest.
+// newRebalancingView returns nil if no rebalancing is in progress.
 func newRebalancingView(r *pontoonpb.Rebalancing) *rebalancingView {
 	if r == nil {
 		return nil

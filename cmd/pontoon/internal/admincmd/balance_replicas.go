@@ -29,7 +29,7 @@ type replication struct {
 	follows bool // see placement.ReplicationSetting
 }
 
-// text is settingsOfBalance.text, with the default of replicas that applies to this cluster.
+// text is like settingsOfBalance.text, but shows the default replication factor that applies to this cluster.
 func (r replication) text(info *balanceSettingInfo) string {
 	return r.set.text(r.withDefault(info))
 }

@@ -59,8 +59,7 @@ that is at least 85% full or a zone whose loss would cost quorum, do not affect 
 	return cmd
 }
 
-// newClusterView is the output of cluster status. If a value could not be read, it is absent, and a problem says
-// so.
+// clusterView is the output of cluster status. A value that could not be read is absent, and reported as a problem.
 type clusterView struct {
 	ClusterID string     `json:"clusterId"`
 	Revision  int64      `json:"revision"`
@@ -76,9 +75,9 @@ type clusterView struct {
 	Problems  []string   `json:"problems"`
 
 	Details []problemView `json:"problemDetails,omitempty"`
-	Next    []string      `json:"next,omitempty"` // what the cluster will do by itself
+	Next    []string      `json:"next,omitempty"` // upcoming automatic actions
 	Disks   string        `json:"disks,omitempty"`
-	// until the first disk is full; absent: not soon
+	// FullSeconds is the time until the first disk is full. It is absent unless that is soon.
 	FullSeconds int64             `json:"fullInSeconds,omitempty"`
 	Speed       string            `json:"speed,omitempty"`
 	Leaders     *leadersView      `json:"leaders,omitempty"`
@@ -86,25 +85,25 @@ type clusterView struct {
 	Domains     []domainView      `json:"failureDomains,omitempty"`
 	Rebalancing *rebalancingView  `json:"rebalancing,omitempty"`
 	Versions    map[string]string `json:"versions,omitempty"` // by node
-	Missing     []string          `json:"missing,omitempty"`  // what this answer lacks, and why
+	Missing     []string          `json:"missing,omitempty"`  // what this response lacks, and why
 	Advice      []string          `json:"advice,omitempty"`   // does not affect the exit code
-	Cautions    []string          `json:"warnings,omitempty"` // nor do these
+	Cautions    []string          `json:"warnings,omitempty"` // do not affect the exit code
 
 	verdict  string // the server's last line, if there is no problem
 	survives string
 	pauses   []string // with the user and the time
 }
 
-// leadersView says where the leaders of ranges belong.
+// leadersView describes where range leaders are placed.
 type leadersView struct {
 	State     string `json:"state"`     // spread or gathered
-	Automatic bool   `json:"automatic"` // the cluster decides it by itself
+	Automatic bool   `json:"automatic"` // the cluster chose the state automatically
 	Why       string `json:"why,omitempty"`
 
 	text string
 }
 
-// domainView says which failure domains of one label may fail, one at a time.
+// domainView lists the failure domains of one label by whether the cluster tolerates the loss of each.
 type domainView struct {
 	Label     string   `json:"label"`
 	Tolerated []string `json:"tolerated,omitempty"`
@@ -125,7 +124,7 @@ type pairsView struct {
 	Share float64 `json:"share"`
 }
 
-// problemView is a problem with what to do about it.
+// problemView is a problem and its remedy.
 type problemView struct {
 	Text        string   `json:"text"`
 	Kind        string   `json:"kind"`
@@ -136,7 +135,7 @@ type problemView struct {
 	Severe      bool     `json:"severe"` // clients notice it
 }
 
-// getCluster asks for the overview of the cluster. Only a cluster that does not answer at all is an error.
+// getCluster requests the cluster overview. It fails only if the cluster does not respond at all.
 func getCluster(ctx context.Context, a *cli.Conn) (*clusterView, error) {
 	o, err := a.Overview(ctx, &pontoonpb.OverviewRequest{})
 	if err != nil {
@@ -287,13 +286,13 @@ func (v *clusterView) versionText() string {
 	return "; " + strings.Join(parts, "; ")
 }
 
-// page prints entries with a name in front.
+// page prints labeled lines.
 type page struct {
 	w   io.Writer
 	err error
 }
 
-// entryIndent is the width of the names.
+// entryIndent is the width of the label column.
 const entryIndent = 11
 
 func (p *page) entry(name, text string) {
@@ -302,7 +301,7 @@ func (p *page) entry(name, text string) {
 	}
 }
 
-// newClusterEventsCommand shows what placement remembers.
+// newClusterEventsCommand lists the events that the placement leader has recorded.
 func newClusterEventsCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
@@ -321,7 +320,7 @@ left, jobs, recoveries, and paused schedulers. For changes made by clients, use 
 				}
 				learnOverview(a, resp)
 				out := &eventTable{Events: []eventView{}}
-				// They come with the newest one first, but those of one moment in their order.
+				// Events arrive newest first, but those with the same timestamp are in chronological order.
 				slices.SortStableFunc(resp.Events, func(x, y *pontoonpb.Event) int {
 					return cmp.Compare(x.TimeUnixMs, y.TimeUnixMs)
 				})

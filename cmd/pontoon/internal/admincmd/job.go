@@ -155,7 +155,6 @@ func newJobCancelCommand() *cobra.Command {
 	return cmd
 }
 
-// getJob finds a job by its id.
 func getJob(ctx context.Context, a *cli.Conn, arg string) (*pontoonpb.JobRecord, *pontoonpb.PlanReply, error) {
 	id, err := strconv.ParseUint(arg, 10, 64)
 	if err != nil {

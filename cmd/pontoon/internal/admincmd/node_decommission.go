@@ -103,7 +103,7 @@ func (r *removal) names() string {
 	return strings.Join(names, ", ")
 }
 
-// pick returns the words for one node, or those for several.
+// pick returns the singular or the plural wording, by the number of nodes.
 func (r *removal) pick(one, several string) string {
 	if len(r.nodes) == 1 {
 		return one
@@ -111,12 +111,12 @@ func (r *removal) pick(one, several string) string {
 	return several
 }
 
-// stuckFor is how long a replica must have nowhere to go for a decommission to be refused. A new placement leader or
+// stuckFor is how long a replica must have no target node before a decommission is rejected. A new placement leader or
 // node may not have its reports yet.
 const stuckFor = 3 * time.Second
 
-// preview prints the effect of giving all nodes a state, and returns the replicas that could not leave them.
-// While there are any, it asks again for as long as patience.
+// preview prints the effect of giving all nodes a state, and returns the replicas that could not leave them. While
+// there are any, it retries for up to patience.
 func (r *removal) preview(
 	ctx context.Context, state pontoonpb.NodeState, patience time.Duration,
 ) (stuck []*pontoonpb.PlanStep, err error) {
@@ -197,8 +197,8 @@ func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *c
 	return nil
 }
 
-// emptied returns how many of their first replicas have left the nodes. When none is left, it removes them from the
-// cluster.
+// emptied reports how many of the nodes' initial replicas have moved away. When none is left, it removes the nodes from
+// the cluster.
 func (r *removal) emptied(ctx context.Context, first uint32) (cli.Stage, error) {
 	p, err := r.a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
 	if err != nil {
@@ -217,7 +217,7 @@ func (r *removal) emptied(ctx context.Context, first uint32) (cli.Stage, error) 
 	}
 	for _, id := range r.ids {
 		_, err = r.a.NodeState(ctx, &pontoonpb.SetNodeState{Node: id, State: pontoonpb.NodeState_NODE_GONE})
-		if status.Code(err) == codes.FailedPrecondition { // a range still needs the node; the reports are older than that
+		if status.Code(err) == codes.FailedPrecondition { // a range still needs the node; the reports are stale
 			return cli.Stage{Share: 0.95, Text: "removing the last replica"}, nil
 		}
 		if err != nil {
@@ -227,7 +227,7 @@ func (r *removal) emptied(ctx context.Context, first uint32) (cli.Stage, error) 
 	return cli.Stage{Share: 1, Text: "all replicas moved", Done: true}, nil
 }
 
-// declareLost declares the nodes dead.
+// declareLost removes the nodes without waiting for their replicas to move.
 func (r *removal) declareLost(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, force bool) error {
 	s, err := takeSurvey(ctx, r.a)
 	if err != nil {

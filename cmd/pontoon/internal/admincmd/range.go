@@ -69,8 +69,8 @@ func newRangeListCommand() *cobra.Command {
 	return cmd
 }
 
-// userOrSpace is the flag --user of `range list`. It asked for the ranges of user keys before there were
-// users.
+// userOrSpace is the --user flag of `range list`. Without a value it selects the ranges of user keys, as it did before
+// --user NAME was the login flag.
 type userOrSpace struct {
 	login    *cli.Login
 	userOnly *bool
@@ -164,7 +164,7 @@ func newRangeExplainCommand() *cobra.Command {
 	return cmd
 }
 
-// rangeNamed reads the operator's name of a range: an id or a key.
+// rangeNamed parses a range argument: an ID or a key.
 func rangeNamed(arg string) (*pontoonpb.RangeShowRequest, error) {
 	if id, err := strconv.ParseUint(arg, 10, 64); err == nil {
 		if id == 0 {
@@ -260,7 +260,7 @@ type replicaView struct {
 	NodeID          string `json:"nodeId"` // hexadecimal, as etcdctl prints it
 	Learner         bool   `json:"learner,omitempty"`
 	Leaving         bool   `json:"leaving,omitempty"`
-	Answered        bool   `json:"answered"` // the rest is there only if so
+	Answered        bool   `json:"answered"` // the following fields are set only if the replica responded
 	Leader          string `json:"leader,omitempty"`
 	Term            uint64 `json:"term,omitempty"`
 	Commit          uint64 `json:"commit,omitempty"`

@@ -227,8 +227,8 @@ still moves it. pontoon job list shows the pin, and pontoon job cancel releases 
 	return cmd
 }
 
-// transferRetry is the time after which a leadership transfer is requested again. A leader tries for one second,
-// so a transfer that has not happened by then has failed.
+// transferRetry is the time after which a leadership transfer is requested again. A leader tries for one second, so a
+// transfer that has not happened by then has failed.
 const transferRetry = 2 * time.Second
 
 func transferLeader(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, req *pontoonpb.RangeTransferRequest) error {
@@ -362,7 +362,7 @@ func moveReplica(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, 
 	return nil
 }
 
-// look returns how far the move is.
+// look polls the progress of the move.
 func (m *move) look(ctx context.Context, a *cli.Conn) (cli.Stage, error) {
 	s, err := m.progress(ctx, a)
 	if err != nil || s.Share > 0 {

@@ -164,7 +164,7 @@ not those of each prefix.`,
 
 func previewScatter(ctx context.Context, a *cli.Conn, prefix []byte) (*pontoonpb.RangeChangeResponse, error) {
 	resp, err := a.RangeMove(ctx, &pontoonpb.RangeMoveRequest{ScatterPrefix: prefix, Preview: true})
-	if status.Code(err) == codes.NotFound { // it has looked for range 0
+	if status.Code(err) == codes.NotFound { // an earlier release ignores the prefix and looks up range 0
 		err = errors.New("this node's release cannot scatter ranges: upgrade all nodes first")
 	}
 	return resp, err

@@ -79,7 +79,7 @@ name are kept.`,
 	return cmd
 }
 
-// ruleFileMax is more than the largest set of rules takes.
+// ruleFileMax limits the size of a rules file. It exceeds that of the largest valid set.
 const ruleFileMax = 4 << 20
 
 // readRules reads and checks the rules in a file.

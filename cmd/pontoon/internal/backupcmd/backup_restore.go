@@ -104,7 +104,7 @@ func (o *restoreOptions) checkPointInTime(cmd *cobra.Command) error {
 	return nil
 }
 
-// point finds the point to restore, and says which it is.
+// point finds the point in time to restore, and prints it.
 func (o *restoreOptions) point(cmd *cobra.Command, a *archive.Archive, span ids.Span) (*archive.Point, error) {
 	p, text, err := FindPoint(cmd.Context(), a, span, o.at, o.revision)
 	if err == nil {
@@ -187,7 +187,8 @@ func fullQuotas(ctx context.Context, c *cli.Conn, span ids.Span) map[string]quot
 	return full
 }
 
-// explainNoSpace adds the cause to a restore's error if it is etcd's for a lack of space. A quota and a full disk share it.
+// explainNoSpace adds the cause to a restore's error if it is etcd's NOSPACE error, which both an exhausted quota and a
+// full disk return.
 func explainNoSpace(ctx context.Context, c *cli.Conn, span ids.Span, err error) error {
 	if !errors.Is(rpctypes.Error(err), rpctypes.ErrNoSpace) {
 		return err
@@ -214,7 +215,7 @@ func changesText(c *putback.Counts, deletions bool) string {
 	return text
 }
 
-// past opens package backup's service on a point of an archive. Its temporary files go to a new directory in
+// past opens a backup service that reads an archive at a point in time. Its temporary files go to a new directory in
 // dir.
 func past(
 	a *archive.Archive, p *archive.Point, floor ids.Revision, dir string,

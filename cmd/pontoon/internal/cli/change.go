@@ -17,18 +17,18 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// ChangeOptions are the options of every command that changes the cluster. Such a command says what will
-// happen, asks, makes the change, and waits until it is done.
+// ChangeOptions are the options of every command that changes the cluster. Such a command prints a preview, asks for
+// confirmation, makes the change, and waits until it is done.
 type ChangeOptions struct {
 	ConnOptions
 	Yes    bool
 	DryRun bool
 	NoWait bool
-	// KeysOnly says that the command only writes keys, so it does not need the root role.
+	// KeysOnly is set if the command only writes keys, so it does not need the root role.
 	KeysOnly bool
 }
 
-// Register adds the flags to a command. waits says that the change may take a while.
+// Register adds the flags to a command. waits is set if the change may take a while.
 func (o *ChangeOptions) Register(cmd *cobra.Command, waits bool) {
 	o.ConnOptions.Register(cmd.Flags())
 	o.registerChange(cmd, waits)
@@ -50,7 +50,7 @@ func (o *ChangeOptions) registerChange(cmd *cobra.Command, waits bool) {
 	}
 }
 
-// Agreed asks whether to make the change that was just described, and returns the answer.
+// Agreed asks the user to confirm the change that was just described.
 func (o *ChangeOptions) Agreed(cmd *cobra.Command) (bool, error) {
 	switch {
 	case o.DryRun:
@@ -67,8 +67,8 @@ func (o *ChangeOptions) Agreed(cmd *cobra.Command) (bool, error) {
 	return Ask(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout())
 }
 
-// mayChange fails if the user may see a preview, but not change the cluster. It asks for a split that is only a
-// preview, and lacks its key.
+// mayChange fails if the user may see a preview, but not change the cluster. It probes the permission with a dry-run
+// split that has no key.
 func (o *ChangeOptions) mayChange(ctx context.Context) error {
 	if o.conn == nil || o.KeysOnly {
 		return nil
@@ -79,11 +79,11 @@ func (o *ChangeOptions) mayChange(ctx context.Context) error {
 	return nil
 }
 
-// Ask waits for an answer. Only yes means yes. Ctrl-C means no, and does not end the process by itself.
+// Ask prompts for confirmation. Only yes means yes. Ctrl-C means no, and does not exit the process.
 func Ask(ctx context.Context, in io.Reader, out io.Writer) (bool, error) {
 	fmt.Fprint(out, "Continue? [y/N] ")
 	line := make(chan string, 1)
-	go func() { // without an answer, this goroutine ends with the process
+	go func() { // without input, this goroutine runs until the process exits
 		text, _ := bufio.NewReader(in).ReadString('\n') // the end of the input means no
 		line <- text
 	}()
@@ -103,7 +103,7 @@ func Ask(ctx context.Context, in io.Reader, out io.Writer) (bool, error) {
 // ExitInterrupted is the exit code after Ctrl-C, as in shells.
 const ExitInterrupted = 130
 
-// Stage is the progress of long work.
+// Stage is the progress of a long-running operation.
 type Stage struct {
 	Share float64 // done, from 0 to 1
 	Text  string
@@ -111,15 +111,15 @@ type Stage struct {
 }
 
 const (
-	// The time between two questions about the progress is short at first, then grows.
+	// The polling interval starts short, and then grows.
 	AskFirst = 50 * time.Millisecond
 	AskLater = time.Second // the longest interval
-	// DeafFor is how long the cluster may be unreachable meanwhile, because nodes restart and leaders change.
+	// DeafFor is how long polling tolerates an unreachable cluster, because nodes restart and leaders change.
 	DeafFor = time.Minute
 )
 
-// Await waits until work in the cluster is done, and shows its progress. The work continues if await ends
-// early.
+// Await waits until an operation in the cluster is done, and shows its progress. The operation continues if Await
+// returns early.
 func (o *ChangeOptions) Await(ctx context.Context, cmd *cobra.Command, look func(ctx context.Context) (Stage, error)) error {
 	p := Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
 	defer p.End()
@@ -142,7 +142,7 @@ func (o *ChangeOptions) Await(ctx context.Context, cmd *cobra.Command, look func
 	}
 }
 
-// Progress shows how far work is. On a terminal it draws a bar, elsewhere it prints a line from time to time.
+// Progress displays an operation's progress: as a bar on a terminal, and as occasional lines elsewhere.
 type Progress struct {
 	Out     io.Writer
 	Redraws bool

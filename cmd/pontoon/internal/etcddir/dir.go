@@ -31,7 +31,7 @@ import (
 type Paths struct {
 	Member string // the directory member/
 	WAL    string // etcd's --wal-dir; empty: member/wal
-	// MaxLearners is etcd's --max-learners, by which it has rejected some entries of the log. 0 means 1.
+	// MaxLearners is etcd's --max-learners, which determines the log entries that it rejected. 0 means 1.
 	MaxLearners int
 }
 
@@ -90,13 +90,13 @@ type Dir struct {
 	Content       *etcdfile.Content // of the database alone
 	Cluster, Self uint64
 	Members       []Member // by ID
-	// MembersError says why Members is unknown. An import into a new cluster does not need them.
+	// MembersError is why Members is unknown. An import into a new cluster does not need them.
 	MembersError error
 	// V2 describes the keys of the v2 API, which are not part of the state. It is empty if there are none.
 	V2 string
 	// Term and Index are those of the last log entry. Commit is the last index known to be committed.
 	Term, Index, Commit uint64
-	// Restored says that `etcdutl snapshot restore` made the directory, and that no etcd has run on it.
+	// Restored is set if `etcdutl snapshot restore` created the directory, and no etcd has run on it.
 	Restored bool
 	// Replayed counts the log entries that the database lacked.
 	Replayed int
@@ -130,7 +130,7 @@ func Restored(p Paths) (bool, error) {
 	return d.Restored, d.Close()
 }
 
-// ErrInUse says that etcd still runs on the directory.
+// ErrInUse means that etcd is still running on the directory.
 var ErrInUse = errors.New("the file is in use by a running etcd")
 
 // open reads everything but the keys. After an error, d has what could be read, and db may be set.
@@ -180,7 +180,7 @@ func (d *Dir) openDB(path string) (db *etcdfile.File, err error) {
 	return db, err
 }
 
-// Error says why a directory cannot be read, and has as much of the member's identity as can be.
+// Error is why a directory cannot be read, with as much of the member's identity as is readable.
 type Error struct {
 	Err                   error
 	Remedy                string // may be empty

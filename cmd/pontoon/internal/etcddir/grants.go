@@ -44,7 +44,8 @@ func (u *users) grant(r *pb.AuthRoleGrantPermissionRequest, older bool) error {
 // stableSortMax is the length up to which Go sorts by insertion.
 const stableSortMax = 12
 
-// dependsOnOrder reports whether a grant takes something away only if its range is the first of those at its key.
+// dependsOnOrder reports whether a grant's effect depends on the order of the permissions at its key: it revokes access
+// only if its range comes first.
 func dependsOnOrder(role *authpb.Role, p *authpb.Permission) bool {
 	atKey, narrows := 0, false
 	for _, old := range role.KeyPermission {
@@ -56,7 +57,7 @@ func dependsOnOrder(role *authpb.Role, p *authpb.Permission) bool {
 	return atKey > 1 && narrows && p.PermType != authpb.Permission_READWRITE
 }
 
-// track repeats in u.roles a change that has succeeded in u.state.
+// track applies to u.roles a change that has succeeded in u.state.
 func (u *users) track(request proto.Message) {
 	switch r := request.(type) {
 	case *pb.AuthRoleAddRequest:
@@ -103,7 +104,7 @@ func (u *users) findsEmpty(user string, n auth.Need) (found, ties bool) {
 	return tree.Contains(adt.NewBytesAffineInterval(n.Key, n.End)), ties && skips
 }
 
-// inFlightMax is how many requests are assumed to be logged at most before an earlier one has taken effect.
+// inFlightMax is the assumed limit of requests that are logged before an earlier one takes effect.
 const inFlightMax = 32
 
 // wasLenient reports whether an etcd 3.4 or 3.5 has granted permissions for empty ranges, as the early patch

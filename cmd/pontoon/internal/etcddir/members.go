@@ -36,9 +36,9 @@ func newMembership() *membership {
 
 // readMembers sets d.Members and d.V2, as of the end of the log.
 //
-// Who is a member, and who votes, is Raft's configuration: that of the last snapshot, plus the log after it. The
-// database's bucket "members" cannot be trusted with that in any release. 3.5.1 to 3.5.19 never update a record in
-// it, a restore by 3.4 leaves the old cluster's members there, and both faults survive an upgrade.
+// Raft's configuration determines the members and voters: that of the last snapshot, plus the log after it. The
+// database's "members" bucket is unreliable in every release. 3.5.1 to 3.5.19 never update a record in it, a restore by
+// 3.4 leaves the old cluster's members there, and both faults survive an upgrade.
 //
 // Names and URLs come from where etcd reads them: the snapshot's v2 store before 3.6, and the bucket from then on.
 func (d *Dir) readMembers(db *etcdfile.File) error {

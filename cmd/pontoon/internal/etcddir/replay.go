@@ -22,8 +22,8 @@ const (
 	leaseTTLMax = 9_000_000_000
 )
 
-// store is the part of etcd's state machine that the end of a log needs. It has to assign the revisions and
-// ordinals that etcd would, because clients have seen them. Only keys that the requests touch are in memory.
+// store is the part of etcd's state machine needed to replay the log's tail. It must assign the same revisions and
+// sub-revisions as etcd, because clients have seen them. Only keys that the requests touch are in memory.
 type store struct {
 	requests []*pb.InternalRaftRequest
 	first    uint64 // log index of requests[0]
@@ -107,7 +107,7 @@ func (s span) has(key []byte) bool {
 	return bytes.Compare(key, s.key) >= 0 && (string(s.end) == "\x00" || bytes.Compare(key, s.end) < 0)
 }
 
-// touched says which keys some requests depend on.
+// touched is the set of keys that some requests depend on.
 type touched struct {
 	keys   map[string]bool
 	spans  []span

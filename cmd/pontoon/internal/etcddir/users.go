@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// errAmbiguous says that only the etcd that wrote an entry can apply it.
+// errAmbiguous means that an entry's effect depends on the etcd release that wrote it.
 var errAmbiguous = errors.New("its result depends on the etcd release")
 
 func ambiguous(what string) error { return fmt.Errorf("%s: %w", what, errAmbiguous) }
@@ -81,7 +81,7 @@ type users struct {
 	roles map[string]*authpb.Role
 	// reordered has the roles in which permissions with the same key may be in another order than in etcd.
 	reordered map[string]bool
-	// lenient says that this etcd grants permissions for empty key ranges, see wasLenient.
+	// lenient is set if this etcd grants permissions for empty key ranges; see wasLenient.
 	lenient bool
 }
 

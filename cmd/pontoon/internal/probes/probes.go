@@ -1,5 +1,5 @@
-// Package probes answers liveness probes on the ports of a process that runs no node: before the node is open,
-// and after it was removed. It only borrows the listeners, so the node can take them over.
+// Package probes serves liveness probes on the ports of a process that runs no node: before the node is open, and after
+// it was removed. It only borrows the listeners, so the node can take them over.
 package probes
 
 import (
@@ -54,8 +54,8 @@ type server struct {
 	wg          sync.WaitGroup
 }
 
-// Serve answers from after a delay until stop is called: liveness probes with 200, and all other requests with
-// 503. Both have status as their text. stop closes the connections, and leaves the listeners open.
+// Serve starts responding after a delay, until stop is called: to liveness probes with 200, and to all other requests
+// with 503. Both have status as their text. stop closes the connections, and leaves the listeners open.
 func Serve(ports []Port, status string, after time.Duration) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &server{ctx: ctx, status: status, conns: make(chan struct{}, connsMax), held: make(chan struct{}, heldMax)}
@@ -111,7 +111,7 @@ type peeked struct {
 
 func (c peeked) Read(b []byte) (int, error) { return c.r.Read(b) }
 
-// serve answers one request.
+// serve handles one request.
 func (s *server) serve(p Port, conn net.Conn) {
 	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
 	r := bufio.NewReader(io.LimitReader(conn, requestBytesMax))
@@ -142,7 +142,7 @@ func (s *server) serve(p Port, conn net.Conn) {
 	_ = resp.Write(conn)
 }
 
-// response returns the response to a request, in the format that a running node has for its path.
+// response returns the response to a request, in the format that a running node uses for its path.
 func (s *server) response(u *url.URL) (code int, contentType, text string) {
 	const plain, inJSON = "text/plain; charset=utf-8", "application/json"
 	quoted, _ := json.Marshal(s.status) // a string always marshals
@@ -160,8 +160,8 @@ func (s *server) response(u *url.URL) (code int, contentType, text string) {
 	return http.StatusServiceUnavailable, inJSON, fmt.Sprintf(`{"code":14,"message":%s}`, quoted)
 }
 
-// hold keeps the connection of a gRPC client open without an answer. With each connection that is closed, the
-// client would wait longer before the next, and would return long after the node is up.
+// hold keeps a gRPC client's connection open without responding. Each closed connection would increase the client's
+// backoff, so that it would reconnect long after the node is up.
 func (s *server) hold(conn net.Conn, r io.Reader) {
 	select {
 	case s.held <- struct{}{}:

@@ -24,7 +24,7 @@ const (
 	// retryFor is how long a step is retried. It covers an election and the search for the new sequencer.
 	retryFor   = 30 * time.Second
 	retryPause = 200 * time.Millisecond
-	// starvedFor is how long a range must be starved before it is rebuilt.
+	// starvedFor is how long a range must lack a quorum because of missing replicas (see starved) before it is rebuilt.
 	starvedFor = 5 * time.Second
 	// backupChains is the prefix of the settings that link the next incremental backup to the last one.
 	backupChains = "backup/chain/"
@@ -112,7 +112,7 @@ func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (
 		targets = slices.Insert(targets, 0, r.Placement)
 	}
 	if len(targets) == 0 && len(r.Gaps) == 0 && !r.unfinished {
-		return r, nil // unreachable nodes may return, and are replaced otherwise
+		return r, nil // unreachable nodes may return, or else are replaced by normal repair
 	}
 	for _, id := range r.unreachable {
 		r.report.Lost = append(r.report.Lost, r.node(id))
@@ -184,7 +184,7 @@ func (r *run) checkConfirmed(lost []uint64) error {
 	return nil
 }
 
-// describe inspects the survivors of ranges.
+// describe inspects the surviving replicas of ranges.
 func (r *run) describe(ctx context.Context, ranges []*Range) (out []*pontoonpb.RecoveredRange, err error) {
 	resps, err := r.onSurvivors(ctx, stepInspect, ranges)
 	if err != nil {
@@ -212,7 +212,7 @@ func (r *run) describe(ctx context.Context, ranges []*Range) (out []*pontoonpb.R
 	return out, nil
 }
 
-// checkCatalog rejects a placement survivor that lacks changes which running nodes cannot unlearn.
+// checkCatalog rejects a surviving placement replica that lacks changes which running nodes have already applied.
 func (r *run) checkCatalog(inspected *response) error {
 	const remedy = "start a lost node, or stop the surviving nodes and run pontoon salvage"
 	if inspected.AuthVersion < r.authVersion {
@@ -304,7 +304,7 @@ func (r *run) execute(ctx context.Context) error {
 	return err
 }
 
-// rebuild rebuilds ranges whose tails are applied, and adds them to the report.
+// rebuild rebuilds ranges whose log tails are applied, and adds them to the report.
 func (r *run) rebuild(ctx context.Context, ranges []*Range) error {
 	described, err := r.describe(ctx, ranges)
 	if err != nil {
@@ -377,7 +377,8 @@ func (r *run) promoteLearners(ctx context.Context) error {
 	return nil
 }
 
-// recoverRanges replays the tails of the survivors, which may split and merge ranges, and then rebuilds them.
+// recoverRanges replays the log tails of the surviving replicas, which may split and merge ranges, and then rebuilds
+// the ranges.
 func (r *run) recoverRanges(ctx context.Context) error {
 	for {
 		if err := r.refresh(ctx); err != nil {

@@ -13,11 +13,11 @@ import (
 // fenceName is the node-local value that holds the fence.
 const fenceName = "recovery"
 
-// fence is a node's durable state. It does not depend on the catalog, which may have no quorum, and which a
+// fence is a node's durable recovery state. It does not depend on the catalog, which may have no quorum, and which a
 // node without a placement replica does not check its peers against.
 type fence struct {
-	// Ballot names the only recovery that the node obeys. A recovery proceeds once all surviving nodes have
-	// accepted its ballot, so two of them cannot pick different survivors for a range.
+	// Ballot identifies the only recovery whose steps the node accepts. A recovery proceeds once all surviving nodes
+	// have accepted its ballot, so two recoveries cannot pick different replicas to rebuild a range from.
 	Ballot uint64       `json:"ballot"`
 	Lost   []ids.NodeID `json:"lost"` // never admitted again
 	// Unfinished is set until the recovery has completed all steps.

@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A replayed tail may commit a transaction at a revision that the lost replicas had ruled out. Its participants
-// then write below revisions that were read without it. A watcher with a live feed is canceled when the write
-// arrives. One that has to read history would skip it, so the participants give up their history first.
+// Replaying a log tail may commit a transaction at a revision that the lost replicas had ruled out. Its participants
+// then write below revisions that were read without it. A watcher with a live feed is canceled when the write arrives.
+// One that has to read history would skip it, so the participants compact their history first.
 
 // compactParticipants raises the physical floor of all ranges with locks whose anchors are in the given ranges.
 func (r *run) compactParticipants(ctx context.Context, anchors []*Range) error {
@@ -28,7 +28,7 @@ func (r *run) compactParticipants(ctx context.Context, anchors []*Range) error {
 	if err != nil {
 		return err
 	}
-	// A follower may lag, so the leader has the last word.
+	// A follower may lag, so the leader's response takes precedence.
 	pending, settled := map[ids.RangeID]bool{}, map[ids.RangeID]bool{}
 	for _, resp := range resps {
 		for _, id := range resp.Leads {

@@ -56,7 +56,7 @@ type Service struct {
 	pontoonpb.UnimplementedRecoveryServer
 	cfg      Config
 	fence    atomic.Pointer[fence]
-	changing chan struct{} // has a token while a step changes the fence or replicas
+	changing chan struct{} // a lock, held while a step changes the fence or replicas
 	work     *tasks.Group
 }
 

@@ -115,12 +115,11 @@ func runDev(ctx context.Context, out io.Writer, o *devOptions) (err error) {
 	}
 }
 
-// sameSignal is the time within which a second signal counts as the first one. For example, timeout(1) sends
-// its signal to the process and to the process group.
+// sameSignal is the time within which a second signal counts as a duplicate of the first. For example, timeout(1) sends
+// its signal to both the process and its process group.
 const sameSignal = 500 * time.Millisecond
 
-// forceOnSecondSignal ends the process at once on a second Ctrl-C. The returned function stops waiting for
-// it.
+// forceOnSecondSignal exits the process immediately on a second Ctrl-C. The returned function cancels that.
 func forceOnSecondSignal(ctx context.Context, out io.Writer, removeDir string) func() {
 	done := make(chan struct{})
 	go func() {
@@ -144,8 +143,7 @@ func forceOnSecondSignal(ctx context.Context, out io.Writer, removeDir string) f
 	return func() { close(done) }
 }
 
-// awaitSecondSignal waits for a second signal, and returns true when it comes. It returns false if the process
-// finishes its work before.
+// awaitSecondSignal returns true when a second signal arrives, or false if the process finishes its work first.
 func awaitSecondSignal(again <-chan os.Signal, done <-chan struct{}) bool {
 	for first := time.Now(); ; {
 		select {
@@ -174,7 +172,7 @@ type devCluster struct {
 type devLayout struct {
 	Nodes     int      `json:"nodes"`
 	PeerPorts []int    `json:"peerPorts"`
-	Splits    [][]byte `json:"splits"` // for information: later splits do not come here
+	Splits    [][]byte `json:"splits"` // informational: later splits are not recorded
 }
 
 func newDevCluster(o *devOptions, dir string, log *processLog) (c *devCluster, err error) {
@@ -238,7 +236,7 @@ func devNode(o *devOptions, dir string, i int, layout *devLayout) (node.Config, 
 	// The nodes run on one machine, so each gets its share of the resources of one node.
 	cfg.CacheBytes /= int64(o.nodes)
 	cfg.MemoryLimit = node.DefaultMemoryLimit(o.nodes)
-	cfg.LeaderPolicy = node.LeadersGathered // other nodes have no other CPUs
+	cfg.LeaderPolicy = node.LeadersGathered // the nodes share the same CPUs, so spreading gains nothing
 	reg := prometheus.NewRegistry()
 	if i == 0 { // the process is counted once
 		reg = node.NewRegistry(cli.FullVersion())
@@ -349,7 +347,7 @@ func (c *devCluster) watch(i int, n *node.Node) {
 	select {
 	case err := <-n.Err():
 		if errors.Is(err, node.ErrRemoved) {
-			_ = n.Close() // a server would have ended; closing the cluster reports the error again
+			_ = n.Close() // a server would exit; closing the cluster reports the error again
 			return
 		}
 		select {

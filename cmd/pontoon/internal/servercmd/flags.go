@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Kinds of values that pflag does not have. Each writes directly into the field for which it was made.
+// Flag value types that pflag lacks. Each writes directly into its configuration field.
 
 // urlsValue is a comma-separated list of URLs.
 type urlsValue struct {
@@ -110,7 +110,7 @@ func (v millisValue) String() string {
 	return strconv.FormatInt(v.to.Milliseconds(), 10)
 }
 
-// originsValue is a comma-separated list of web sites.
+// originsValue is a comma-separated list of web origins.
 type originsValue struct{ to *[]string }
 
 func (v originsValue) Set(s string) error {
@@ -254,7 +254,7 @@ func parseSplits(s string) ([][]byte, error) {
 	return keys, nil
 }
 
-// inertValue keeps the value of a flag that has no effect here.
+// inertValue stores the value of an etcd flag that Pontoon accepts but ignores.
 type inertValue struct{ text string }
 
 func (v *inertValue) Set(s string) error { v.text = s; return nil }

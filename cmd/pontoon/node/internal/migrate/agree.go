@@ -73,8 +73,8 @@ func (r *run) agree(ctx context.Context) (*state, error) {
 	}
 }
 
-// accept checks the chosen state against this member's files. If they are unreadable, the others have chosen before
-// they could know. Their state has every committed write, so the member takes it.
+// accept checks the chosen state against this member's files. If they are unreadable, the others chose without knowing
+// that. Their state has every committed write, so the member accepts it.
 func (r *run) accept(chosen *state) error {
 	if r.dir != nil {
 		return accept(r.own, chosen, r.own.Commit, int64(r.dir.Applied()))
@@ -109,7 +109,7 @@ type round struct {
 	failed     []string
 }
 
-// choose returns the state that the offers determine. It is nil if a member objects, or may yet.
+// choose returns the state that the offers determine. It is nil if a member objects, or still might.
 func (got *round) choose() *state {
 	chosen, err := choose(got.offers)
 	if err != nil {
@@ -126,7 +126,7 @@ func (got *round) awaits(chosen *state) bool {
 	return slices.ContainsFunc(chosen.GetMembers(), func(m *member) bool { return bootstrap.Bootstraps(m) && got.offers[m.Id] == nil })
 }
 
-// askAll asks all members, including those that only other members' logs name.
+// askAll requests the offers of all members, including those that only other members' logs name.
 func (r *run) askAll(ctx context.Context) *round {
 	got := &round{offers: map[uint64]*state{}}
 	if r.dir != nil {

@@ -54,7 +54,7 @@ func identical(a, b *state) bool {
 }
 
 // choose returns the state to migrate, given the offers by member ID. It is nil while offers are missing. An error
-// says that the offers contradict each other.
+// means that the offers contradict each other.
 func choose(offers map[uint64]*state) (*state, error) {
 	ids := slices.Sorted(maps.Keys(offers))
 	for i, a := range ids {

@@ -49,8 +49,8 @@ type server struct {
 type files struct {
 	// own is the member's state. If the directory is unreadable, it has only what is known of the member's identity.
 	own        *state
-	dir        *etcddir.Dir   // or
-	unreadable *etcddir.Error // why not
+	dir        *etcddir.Dir   // nil if the directory is unreadable
+	unreadable *etcddir.Error // set if dir is nil
 }
 
 // Serve registers the service of a running node, for members that start later. chosen is the state that the

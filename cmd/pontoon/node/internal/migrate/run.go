@@ -116,7 +116,7 @@ func (r *run) read(ctx context.Context) (*files, error) {
 	return &files{own: own, unreadable: e}, nil
 }
 
-// Progress returns a function that logs how far a step is, when it starts and then every few seconds.
+// Progress returns a function that logs a step's progress, when it starts and then every few seconds.
 func Progress(log *zap.Logger) func(step string, done, total int64) {
 	var (
 		last     time.Time
