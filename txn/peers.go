@@ -136,7 +136,7 @@ func (p *peers) ask(ctx context.Context, a ids.Attempt) attemptStatus {
 	}
 }
 
-var errUnreachable = errors.New("txn: the coordinator's node is silent")
+var errUnreachable = errors.New("txn: the coordinator's node is unreachable")
 
 // wound tells the coordinator of an attempt that an older transaction is waiting for its locks.
 func (p *peers) wound(a ids.Attempt) {

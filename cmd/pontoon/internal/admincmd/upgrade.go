@@ -109,7 +109,7 @@ func nodesBehind(a *cli.Conn, p *pontoonpb.PlanReply) (names []string) {
 	return names
 }
 
-// newUpgradeView says which versions the nodes run, and what waits for the end of an upgrade.
+// upgradeView shows which versions the nodes run, and which features wait for the upgrade to be finalized.
 type upgradeView struct {
 	Versions   map[string][]string `json:"versions,omitempty"` // names of the nodes, by version
 	Unfinished []string            `json:"unfinishedUpgrade,omitempty"`
