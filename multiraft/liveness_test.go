@@ -343,8 +343,10 @@ func TestElectionsInFlightAreBounded(t *testing.T) {
 		})
 		c.net.SetDelay(3, 2, 80*time.Millisecond, 0)
 		c.nodes[0].crash()
-		c.eventually(2*time.Second, "a pre-vote", func() bool { return preVotes.Load() > 0 })
-		time.Sleep(50 * time.Millisecond)
+		// A replica campaigns in the tick that detects the crash, or in the next one if it wakes too late for that.
+		// No election ends before the second tick, because each takes two delayed responses.
+		c.eventually(2*time.Second, "the pre-votes", func() bool { return preVotes.Load() >= electionsMax })
+		time.Sleep(30 * time.Millisecond)
 		if n := preVotes.Load(); n != electionsMax {
 			t.Errorf("%d elections are in flight, want %d", n, electionsMax)
 		}
