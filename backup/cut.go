@@ -20,7 +20,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Cluster is what a cut needs of the cluster. Its errors are those of package ids, or ctx's.
+// Cluster is what is needed to read all ranges consistently at one revision. Its errors are those of package ids, or
+// ctx's.
 type Cluster interface {
 	// PutHold begins or renews a hold: from its return on, no range removes history above the returned
 	// revision. Without renewals it ends after about ttl.
@@ -43,14 +44,14 @@ type Cluster interface {
 }
 
 const (
-	// holdTTL is how long a hold outlives the node that reads.
+	// holdTTL is how long history stays held after the reading node has died.
 	holdTTL     = time.Minute
 	holdRenewal = 15 * time.Second
-	// attemptMax bounds one question to the placement group. Without an answer for awayMax, a majority is
-	// taken to be lost.
+	// attemptMax limits one request to the placement group. If none succeeds for awayMax, its quorum is considered
+	// lost.
 	attemptMax = 5 * time.Second
 	awayMax    = 30 * time.Second
-	// rangeAwayMax is the same for one range, which may be repaired meanwhile.
+	// rangeAwayMax is how long a range may be unavailable before the read fails. It may be repaired meanwhile.
 	rangeAwayMax = 2 * time.Minute
 )
 
@@ -102,7 +103,7 @@ func openCut(ctx context.Context, cl Cluster, log *zap.Logger, note string) (*cu
 	return c, nil
 }
 
-// close ends the hold. A hold that cannot be ended ends by itself.
+// close releases the hold on history. If that fails, the hold expires.
 func (c *cut) close() {
 	c.cancel()
 	c.wg.Wait()
@@ -120,8 +121,8 @@ func (c *cut) read(ctx context.Context, fn func(*kvevent.Event) error) error {
 
 // readSpan is read for a part of the keys.
 //
-// It goes on by key, never by range: a range may split, merge and move meanwhile. So a position is what was
-// read, and the rest is located anew after an error.
+// It tracks its progress by key, never by range, because ranges may split, merge and move meanwhile. After an error, it
+// looks up the ranges of the remaining keys again.
 func (c *cut) readSpan(ctx context.Context, span ids.Span, fn func(*kvevent.Event) error) error {
 	at, moved := position{start: span.Start}, time.Now()
 	for attempt := 0; bytes.Compare(at.start, span.End) < 0; {
@@ -156,8 +157,8 @@ func (c *cut) readSpan(ctx context.Context, span ids.Span, fn func(*kvevent.Even
 	return nil
 }
 
-// position is how far a cut was read: all keys before start, and of start the versions from below on. 0:
-// none.
+// position is how far a cut was read: all keys before start, and the versions of start at or above the revision below.
+// If below is 0, no version of start was read.
 type position struct {
 	start []byte
 	below ids.Revision
@@ -167,8 +168,8 @@ func (p *position) equal(q *position) bool {
 	return bytes.Equal(p.start, q.start) && p.below == q.below
 }
 
-// readRange reads from a position to the end of a range or of the span. An index means something in the log
-// of one range only, so each range is asked for its own.
+// readRange reads from a position to the end of a range or of the span. A log index is valid only in one range, so each
+// range is asked for its own.
 func (c *cut) readRange(
 	ctx context.Context, d *ids.Descriptor, span ids.Span, at *position, fn func(*kvevent.Event) error,
 ) error {
@@ -188,7 +189,7 @@ func (c *cut) readRange(
 			}
 			*at = position{start: ev.Key, below: ev.Rev}
 			if ev.Rev <= c.floor {
-				*at = position{start: ids.Next(ev.Key)} // the last that counts
+				*at = position{start: ids.Next(ev.Key)} // older versions of this key are compacted
 			}
 			return true
 		})
@@ -218,13 +219,13 @@ type sinkError struct{ error }
 
 func (e *sinkError) Unwrap() error { return e.error }
 
-// again reports whether a range can be asked again: it has changed, or has no leader at the moment.
+// again reports whether an error is worth a retry: the range has changed, or has no leader at the moment.
 func again(err error) bool {
 	var own *sinkError
 	return !errors.As(err, &own) && (ids.Retryable(err) || errors.Is(err, context.DeadlineExceeded))
 }
 
-// insist calls f until it succeeds, as long as the cluster may be away for a moment only.
+// insist retries a request to the placement group after temporary errors, for up to awayMax.
 func insist(ctx context.Context, f func(ctx context.Context) error) error {
 	for began, attempt := time.Now(), 0; ; attempt++ {
 		once, cancel := context.WithTimeout(ctx, attemptMax)

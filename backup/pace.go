@@ -7,8 +7,8 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 )
 
-// pace lets the cluster's clients go first: while CPUs are short, a snapshot takes a quarter of one. It is
-// used by one goroutine.
+// pace gives priority to client requests: while the CPUs are saturated, a snapshot uses a quarter of one. It is used by
+// one goroutine.
 type pace struct {
 	cpus  cpu.Pressure
 	bytes int
@@ -16,9 +16,9 @@ type pace struct {
 }
 
 const (
-	// paceBytes is the work between two looks at the CPUs.
+	// paceBytes is the number of bytes processed between two checks of the CPU load.
 	paceBytes = 256 << 10
-	// pauseMax bounds a pause, because the time before it may have been spent with waiting.
+	// pauseMax limits a pause, because the time before it may have been spent waiting, not computing.
 	pauseMax = 20 * time.Millisecond
 )
 
@@ -36,7 +36,7 @@ func (p *pace) did(bytes int) {
 	p.bytes, p.since = 0, time.Now()
 }
 
-// paced is a writer that goes at the pace.
+// paced is a writer that pauses while the CPUs are saturated.
 type paced struct {
 	w io.Writer
 	n int64

@@ -26,23 +26,24 @@ import (
 type Config struct {
 	FS  vfs.FS
 	Dir string // for sorted versions; the service removes what an earlier process has left there
-	// MemoryBytes is what a sort takes of the memory (default 64 MiB, or less if Memory has less). The rest
-	// goes to the disk.
+	// MemoryBytes is the memory that a sort may use (default 64 MiB, or less if Memory has less). The rest spills to
+	// disk.
 	MemoryBytes int
-	// Memory is the node's memory for requests. A snapshot waits for its part of it, without an end. nil: no
+	// Memory is the node's memory budget for requests. A snapshot waits for its part without a timeout. nil means no
 	// limit.
 	Memory *budget.Broker
 
 	Cluster Cluster
 	Leases  func(ctx context.Context) ([]etcdfile.Lease, error) // with their granted times to live
 	Members func(ctx context.Context) ([]etcdfile.Record, error)
-	// Auth returns the users and roles. It has all changes that were answered before the call. nil: there are
-	// none.
+	// Auth returns the users and roles, with all changes that were acknowledged before the call. nil means that there
+	// are none.
 	Auth func(ctx context.Context) (etcdfile.Auth, error)
 	// Space returns the bytes that a snapshot may take on the disk, and how much the node's own data takes.
 	// nil: unlimited.
 	Space func() (free, data int64)
-	// Local passes a snapshot of this node's own replicas to use, and works in dir. nil: see Options.AllowStale.
+	// Local makes a snapshot from this node's own replicas, with temporary files in dir, and passes it to use. It may
+	// be nil; see Options.AllowStale.
 	Local  func(ctx context.Context, dir string, progress func(read int64), use func(*Snapshot) error) error
 	Logger *zap.Logger
 	// Registerer gets the metrics; nil: no metrics.
@@ -53,9 +54,9 @@ type Config struct {
 type Service struct {
 	cfg     Config
 	metrics *metrics
-	saving  chan struct{} // has a place for the snapshot that is made or sent
-	kept    *kept         // nil: none; only for the one with the place in saving
-	hashing chan struct{} // has a place for the hash that is made
+	saving  chan struct{} // semaphore of capacity 1: held while a snapshot is made or sent
+	kept    *kept         // guarded by saving: the snapshot retained for a client to resume, or nil
+	hashing chan struct{} // semaphore of capacity 1: held while a hash is computed
 	runs    atomic.Int64  // numbers the directories of sorters
 
 	ctx    context.Context // ends with the service
@@ -63,7 +64,8 @@ type Service struct {
 	wg     sync.WaitGroup
 }
 
-// kept is a snapshot that waits for its reader to come back. Each wait has its own.
+// kept is a snapshot that is retained so that its client can resume an interrupted download. Each interruption makes a
+// new kept.
 type kept struct {
 	snap *Snapshot
 	end  context.CancelFunc // ends the wait
@@ -208,7 +210,7 @@ func (s *Service) drop(snap *Snapshot) {
 	}
 }
 
-// make reads the cluster into sorted runs. The caller has the place in saving.
+// make reads the cluster into sorted runs. The caller holds the saving semaphore.
 func (s *Service) make(ctx context.Context, progress func(int64)) (*Snapshot, error) {
 	if s.cfg.Space != nil {
 		free, data := s.cfg.Space()

@@ -8,13 +8,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// findings are what the placement leader tells operators of the cluster as a whole, as metrics. They are made
-// with each plan. So a scrape costs the same with any number of ranges.
+// findings are the cluster-wide metrics that the placement leader exports. They are computed with each plan, so a
+// scrape costs the same with any number of ranges.
 type findings struct {
 	mu     sync.Mutex
 	known  bool            // guarded by mu: this replica leads, and has planned
 	counts overview.Counts // guarded by mu
-	paused map[string]bool // guarded by mu: schedulers
+	paused map[string]bool // guarded by mu: the paused schedulers, by name
 	fatal  float64         // guarded by mu: share of the node pairs whose loss stops a range
 }
 
@@ -34,7 +34,7 @@ var (
 		[]string{"scheduler"}, nil)
 )
 
-// find makes the findings from what the leader knows after a plan.
+// find computes the cluster-wide metrics from what the leader knows after a plan.
 func (f *findings) find(s *overview.State) {
 	counts := overview.Count(s)
 	fatal, pairs := balancer.FatalPairs(s.Cluster)
@@ -44,7 +44,7 @@ func (f *findings) find(s *overview.State) {
 	f.fatal = float64(fatal) / float64(max(pairs, 1))
 }
 
-// forget ends the findings of a replica that does not lead any more.
+// forget clears the cluster-wide metrics when this replica stops leading.
 func (f *findings) forget() {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -35,8 +35,8 @@ type Executor interface {
 }
 
 const (
-	// The pause between two plans is planRest times the time that a plan takes, which is 15 ms with 10,000
-	// ranges. It is at least planEvery and at most planWithin.
+	// The pause between two plans is planRest times the time that a plan takes (15 ms with 10,000 ranges). The pause is
+	// at least planEvery and at most planWithin.
 	planEvery  = time.Second
 	planWithin = 10 * time.Second
 	planRest   = 100
@@ -200,7 +200,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 			if d.ID == ids.PlacementRange {
 				r.Leader = s.cfg.Node
 				for _, v := range voters {
-					r.CaughtUp = append(r.CaughtUp, v.Node) // the leader checks learners itself
+					r.CaughtUp = append(r.CaughtUp, v.Node) // assumed: the leader checks a learner before promoting it
 				}
 			} else if rs := st.ranges[d.ID]; rs != nil {
 				fillRange(&r, rs, now)

@@ -72,7 +72,7 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		}
 	}
 	if set := c.GetSetNodeState(); len(set.GetLabels()) > 0 {
-		if _, err := s.relabeled(set); err != nil { // the replicas of an earlier release must never see the command
+		if _, err := s.relabeled(set); err != nil { // replicas of an earlier release would misread the command
 			done(nil, err)
 			return
 		}

@@ -134,15 +134,17 @@ func (c *Client) Hint(n ids.NodeID) { c.session.Hint(n) }
 // should move to that node.
 func (c *Client) CutOff() (better ids.NodeID, ok bool) { return c.session.CutOff() }
 
-// Join adds j to an exchange that starts after this call. j.Done is called exactly once, possibly before Join
-// returns, possibly on another goroutine. It must not block, and it may join again.
+// Join adds a range leader's request to an exchange with the sequencer that starts after this call. j.Done is called
+// exactly once, possibly before Join returns, possibly on another goroutine. It must not block, and it may call Join
+// again.
 //
-// The Done calls of one node are made one at a time, in the order of the exchanges. Within one exchange, joins that
-// requested revisions come first. Joins that await their proof keep this order only among themselves.
+// The Done calls of one node are made one at a time, in the order of the exchanges. Within one exchange, requests for
+// revisions come first. Requests that await their proof (AwaitProof) keep this order only among themselves.
 func (c *Client) Join(j Join) { c.session.Join(j) }
 
-// Confirm joins an exchange, for a caller without a range. It returns a revision at or above that of every write
-// completed before the call, and the compaction floor at that time. It is not subject to authorization.
+// Confirm asks the sequencer for the current revision, for a caller without a range. It returns a revision at or above
+// that of every write completed before the call, and the compaction floor at that time. It is not subject to
+// authorization.
 func (c *Client) Confirm(ctx context.Context) (current, floor ids.Revision, err error) {
 	r := c.session.Confirm(ctx)
 	return r.Current, r.Floor, r.Err

@@ -41,8 +41,8 @@ func (c *Client) ConfirmAuth(ctx context.Context) (version uint64, err error) {
 	return fresh.AuthVersion, c.awaitAuth(ctx, fresh.AuthRevision, fresh.AuthVersion)
 }
 
-// awaitAuth returns once an exchange that began after the call had at least this fence, and knew at least
-// this version. Then every later one does.
+// awaitAuth waits until an exchange that began after the call shows that the sequencer rejects versions of users and
+// roles below fence, and knows at least the given version. All later exchanges then do too.
 func (c *Client) awaitAuth(ctx context.Context, fence, version uint64) error {
 	for pause := time.Millisecond; ; pause = min(2*pause, 20*time.Millisecond) {
 		if r := c.session.Confirm(ctx); r.Err == nil && r.Fence >= fence && c.session.Fresh().AuthVersion >= version {
@@ -54,7 +54,7 @@ func (c *Client) awaitAuth(ctx context.Context, fence, version uint64) error {
 	}
 }
 
-// AuthSince returns how users and roles have changed since a version; nil: not at all. have says that the
+// AuthSince returns how users and roles have changed since a version, or nil if they have not. have says that the
 // caller has that version, so that it needs only the difference.
 func (c *Client) AuthSince(ctx context.Context, version uint64, have bool) (*pontoonpb.AuthDelta, error) {
 	var all *pontoonpb.AuthDelta
@@ -70,7 +70,7 @@ func (c *Client) AuthSince(ctx context.Context, version uint64, have bool) (*pon
 		case from == 0:
 			all = part
 		case part.GetState().GetVersion() != all.GetState().GetVersion():
-			from = 0 // something has changed between two parts
+			from = 0 // users or roles changed between two pages, so start over
 			continue
 		default:
 			all.Users, all.Roles = append(
@@ -97,7 +97,7 @@ func (c *Client) ChangeAuth(ctx context.Context, m *pontoonpb.AuthCommand) (resp
 		return nil, err
 	}
 	c.noticeAuth(r.GetAuthVersion())
-	// The commit proves nothing yet: an earlier sequencer may still serve, and know nothing of the change.
+	// The commit alone is not enough: an earlier sequencer that knows nothing of the change may still be serving.
 	if err := c.awaitAuth(ctx, r.GetAuthVersion(), r.GetAuthState()); err != nil {
 		return nil, &ids.AmbiguousError{
 			Range: ids.PlacementRange, Reason: "the change was made, but may not have reached all nodes yet: " + err.Error(),
@@ -111,7 +111,8 @@ func (c *Client) ChangeAuth(ctx context.Context, m *pontoonpb.AuthCommand) (resp
 const noticeWait = 100 * time.Millisecond
 
 // noticeAuth notifies all live nodes of a change, and waits until they have adopted it. Serializable reads and watches
-// are checked only against a node's copy. It also saves the fence from waiting for idle nodes.
+// are checked only against a node's copy. It also saves the sequencer from waiting for idle nodes before it enforces
+// the change.
 func (c *Client) noticeAuth(version uint64) {
 	ctx, cancel := context.WithTimeout(c.ctx, noticeWait)
 	defer cancel()

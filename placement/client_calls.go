@@ -15,8 +15,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Compact raises the logical compaction floor to rev. When it returns, every exchange that begins later
-// carries the new floor, and the placement leader has asked all nodes for one.
+// Compact raises the logical compaction floor to rev. When it returns, every exchange that begins later carries the new
+// floor, and the placement leader has asked all nodes to make an exchange.
 //
 // Its errors are etcd's: rpctypes.ErrGRPCCompacted for a revision at or below the floor, ErrGRPCFutureRev for
 // one that was not given out yet. If the outcome is unknown, the error is *ids.AmbiguousError.
@@ -127,7 +127,8 @@ func (c *Client) SetLabels(ctx context.Context, n ids.NodeID, labels map[string]
 	if len(labels) == 0 {
 		return nil
 	}
-	// A leader of an earlier release would take the command for a change of state. It does not confirm the preview.
+	// Preview the change first. A placement leader of an earlier release would mistake the command for a change of the
+	// node's state; it is recognized by not confirming the preview.
 	set := &pontoonpb.SetNodeState{Node: uint64(n), Labels: labels}
 	p, err := c.Plan(ctx, &pontoonpb.PlanQuery{Suppose: set})
 	if err != nil {
@@ -152,8 +153,8 @@ func (c *Client) EndJob(ctx context.Context, id uint64) error {
 	return err
 }
 
-// FinishUpgrade puts the features of this release in force. From then on, no node of an earlier one can come
-// back. It fails (FailedPrecondition) if a node is silent, or runs an earlier release.
+// FinishUpgrade enables the features of this release. From then on, no node of an earlier release can rejoin. It fails
+// (FailedPrecondition) if a node is unreachable, or runs an earlier release.
 func (c *Client) FinishUpgrade(ctx context.Context) error {
 	_, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_FinishUpgrade{
 		FinishUpgrade: &pontoonpb.FinishUpgrade{}}}, true)
@@ -172,9 +173,8 @@ func (c *Client) Report(ctx context.Context, m *pontoonpb.NodeReport) (*pontoonp
 	return c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_Report{Report: m}}, true)
 }
 
-// Release is for a clean shutdown. If this node is the sequencer, it stops and writes down its counter, so
-// that its successor skips no revision. After that, no Join succeeds here until a session with the successor
-// is open.
+// Release is for a clean shutdown. If this node is the sequencer, it stops and persists its counter, so that its
+// successor skips no revision. After that, this node gets no revisions until it has a session with the successor.
 func (c *Client) Release(ctx context.Context) error {
 	if !c.local() {
 		return nil

@@ -16,7 +16,7 @@
 //  1. InitEngine prepares the engine of a node that gets a replica when the cluster is created.
 //  2. New makes a Service. multiraft.Host.Add adds it to a host, with its StateMachine. Then call Start.
 //  3. NewClient makes the Client that every node needs. Then call its Start.
-//  4. For a clean shutdown, Release writes down the sequencer's counter, so that no revision is skipped.
+//  4. For a clean shutdown, Release persists the sequencer's counter, so that no revision is skipped.
 //  5. Close the Service before the group's host.
 //
 // # Where to start reading

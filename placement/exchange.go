@@ -26,7 +26,7 @@ const exchangesMax = 16_000
 // responses are flushed.
 type exchangeServer struct {
 	clock clock.Clock
-	lease time.Duration                   // D
+	lease time.Duration                   // duration of the sequencer's leader lease; see Config.LeaseDuration
 	group atomic.Pointer[multiraft.Group] // nil while no replica runs here
 	// unanswered counts the exchanges of other nodes that are waiting for their responses.
 	unanswered atomic.Int64
@@ -75,7 +75,8 @@ func (s *exchangeServer) close() {
 	s.mu.machine.Changed(false, 0)
 }
 
-// replyFunc is the type of the machine's tags. It receives a response, on any goroutine, and must not block.
+// replyFunc is the callback that is passed to sequencer.Machine.Submit as a request's tag. It receives the response, on
+// any goroutine, and must not block.
 type replyFunc func(sequencer.Answer)
 
 // exchange serves one request. It calls reply exactly once, perhaps before it returns. The requests of a
@@ -121,7 +122,7 @@ func (s *exchangeServer) flushLocked() {
 			return
 		}
 		if p.number == 0 {
-			p.group.Schedule() // for ReadIndex, see Process
+			p.group.Schedule() // the group's worker starts the ReadIndex; see stateMachine.Process
 			return
 		}
 		ok, known := p.group.Prove(p.term, func(ok bool) {
@@ -140,7 +141,7 @@ func (s *exchangeServer) flushLocked() {
 // sequencer.Machine.BeginProof.
 type proof struct {
 	group        *multiraft.Group // nil: no proof is needed
-	number, term uint64           // number 0: it has to be a ReadIndex
+	number, term uint64           // number is 0 if the proof has to be a ReadIndex
 }
 
 // proofLocked starts a proof if responses wait for one.

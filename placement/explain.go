@@ -34,7 +34,7 @@ func (s *Service) report(r *pontoonpb.NodeReport) (*pontoonpb.PlacementReply, er
 		if d == nil || uint64(d.Generation) < rr.GetGeneration() {
 			reply.Wanted = append(reply.Wanted, rr.GetRangeId())
 		} else if _, counts := d.On(ids.NodeID(r.GetNode())); !counts && uint64(d.Generation) > rr.GetGeneration() {
-			reply.Gone = append(reply.Gone, rr.GetRangeId()) // the others have removed its replica
+			reply.Gone = append(reply.Gone, rr.GetRangeId()) // the range has removed the reporting node's replica
 		}
 	}
 	return reply, nil
@@ -169,7 +169,7 @@ func (s *Service) describeNodes(c *balancer.Cluster, out *pontoonpb.PlanReply) {
 	out.Unfinished = s.mu.catalog.Unfinished()
 	s.mu.Unlock()
 	for _, j := range jobs {
-		if _, _, over := jobStep(c, j); over == "" { // otherwise the next plan removes it
+		if _, _, over := jobStep(c, j); over == "" { // a job that has ended is removed by the next plan
 			out.Jobs = append(out.Jobs, catalog.JobToProto(j))
 		}
 	}

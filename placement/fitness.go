@@ -160,8 +160,8 @@ func (f *fitness) judgeLinks(sequencer ids.NodeID, live map[ids.NodeID]*nodeRepo
 func (f *fitness) judgeSpeed(now time.Duration, live map[ids.NodeID]*nodeReport) {
 	after := slowAfter
 	if f.slowness == nil {
-		// The previous placement leader may have stepped down because it is slow. Its findings are lost, so do not
-		// wait.
+		// This is a new placement leader's first evaluation. Its predecessor may have stepped down because it is slow,
+		// and what it knew is lost, so do not wait for slowAfter.
 		f.slowness, after = map[ids.NodeID]*slowness{}, 0
 	}
 	maps.DeleteFunc(f.slowness, func(n ids.NodeID, s *slowness) bool {

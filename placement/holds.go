@@ -12,11 +12,11 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// PutHold begins a hold, or renews one. From its return on, no exchange says that history above the returned
-// revision may go. A hold without renewals ends after about ttl.
+// PutHold creates or renews a hold, which protects history from compaction. Once it returns, no replica is told that it
+// may remove history above the returned revision. A hold that is not renewed expires after about ttl.
 //
-// While an upgrade is not finished there are no holds. The result is the compaction floor then, and what a
-// later compaction lets go stays on the disks for a few minutes only.
+// Holds are unavailable until an upgrade is finished. The result is then the compaction floor, and history that a later
+// compaction releases stays on disk for only a few minutes.
 func (c *Client) PutHold(
 	ctx context.Context,
 	id uint64,
@@ -35,8 +35,8 @@ func (c *Client) PutHold(
 // noHolds reports whether holds are unavailable because an upgrade is not finalized.
 func noHolds(err error) bool { return status.Code(err) == codes.FailedPrecondition }
 
-// MoveHold begins or renews a hold, and raises it to a revision. A new hold is at the compaction floor at
-// least.
+// MoveHold creates or renews a hold on history, and raises it to a revision. A new hold is never below the compaction
+// floor.
 func (c *Client) MoveHold(
 	ctx context.Context, id uint64, to ids.Revision, ttl time.Duration, note string,
 ) error {
@@ -65,7 +65,8 @@ type holdWatch struct {
 	since    time.Duration // when this leader first saw the last renewal, or last proposed the end
 }
 
-// endHoldsLocked returns the commands that end the holds without renewals. A new leader counts anew.
+// endHoldsLocked returns the commands that end the holds that were not renewed in time. A new placement leader restarts
+// their TTLs.
 func (s *Service) endHoldsLocked(now time.Duration) (commands []*pontoonpb.PlacementCommand) {
 	if !s.mu.leading {
 		s.mu.holds = nil

@@ -16,8 +16,8 @@ import (
 // jobsMax limits the jobs of a cluster, including pins.
 const jobsMax = 10_000
 
-// checkJob returns an error if a job is rejected, and otherwise what would later undo its result. A command and its
-// preview both call it, so they fail alike.
+// checkJob returns an error if a job is rejected, and otherwise a reply that warns if rebalancing would later undo its
+// result. A command and its preview both call it, so they fail alike.
 func (s *Service) checkJob(j catalog.Job) (*pontoonpb.PlanReply, error) {
 	if !s.leads() {
 		return nil, s.notLeader()
@@ -32,7 +32,8 @@ func (s *Service) checkJob(j catalog.Job) (*pontoonpb.PlanReply, error) {
 	if err != nil || undone == "" {
 		return &pontoonpb.PlanReply{MayPin: enabled}, err
 	}
-	// A merge needs no pin, but its job needs the feature.
+	// A pin would not keep this result in place. For a merge, which needs no pin, MayPin only says that the feature
+	// that its job needs is enabled.
 	return &pontoonpb.PlanReply{
 		Says: []string{"Warning: this will be undone, because " + undone + "."}, MayPin: enabled && j.Kind == catalog.JobMerge,
 	}, nil
@@ -86,7 +87,7 @@ func checkMove(c *balancer.Cluster, r *balancer.Range, from ids.NodeID, to *bala
 	d.Replicas = append(d.Replicas, ids.ReplicaDesc{Node: to.ID, Replica: r.Desc.NewReplica()})
 	moved := balancer.Range{Desc: &d, Leader: to.ID, Bytes: r.Bytes, CaughtUp: votersOf(&d), Pinned: true}
 	then := *c
-	then.Ranges, then.Settings.Paused = []balancer.Range{moved}, nil // a pause only postpones it
+	then.Ranges, then.Settings.Paused = []balancer.Range{moved}, nil // a pause only delays the undoing
 	_, steps := balancer.Forecast(&then)
 	for _, s := range steps {
 		switch {

@@ -37,7 +37,7 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 		if j.Kind == catalog.JobScatter {
 			ranges, _ := rangesIn(c, j.Span())
 			if repairsWait || slices.ContainsFunc(ranges, func(r *balancer.Range) bool { return losesVoter(c, r) }) {
-				scatters[j.ID] = last[j.ID] // repairs need the snapshot slots, and the planner needs these ranges
+				scatters[j.ID] = last[j.ID] // postpone it: repairs need the snapshot slots and these ranges
 				continue
 			}
 			plan, done := scatter(c, ranges, last[j.ID])
@@ -82,7 +82,7 @@ func claim(r *balancer.Range) {
 	}
 }
 
-// claimIfMoving claims a range of a snapshot if a job is changing it, as the next plan will.
+// claimIfMoving marks a range of a snapshot as busy if a job is changing it, as the next plan will.
 func (s *Service) claimIfMoving(c *balancer.Cluster, id ids.RangeID) {
 	s.mu.Lock()
 	jobs := s.mu.catalog.Jobs()
@@ -194,7 +194,7 @@ func planAlone(c *balancer.Cluster, ranges []*balancer.Range, moves map[ids.Rang
 	part.Ranges, part.Moves = make([]balancer.Range, len(ranges)), moves
 	for i, r := range ranges {
 		part.Ranges[i] = *r
-		part.Ranges[i].Pinned = false // the newer command wins
+		part.Ranges[i].Pinned = false // a newer command overrides an older pin
 	}
 	paused := map[string]bool{}
 	maps.Copy(paused, c.Settings.Paused)

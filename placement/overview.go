@@ -71,7 +71,9 @@ func (s *Service) look(c *balancer.Cluster, plan *balancer.Plan, work balancer.W
 		arriving[a.Range] = true
 	}
 	for id, d := range st.seen.begun {
-		if !arriving[id] && c.Now-d.For > planWithin { // the range may get its replica only after this plan
+		// Forget the step once its replica is no longer catching up. Keep it for at least planWithin, because this plan
+		// may predate the new learner.
+		if !arriving[id] && c.Now-d.For > planWithin {
 			delete(st.seen.begun, id)
 		}
 	}
@@ -184,8 +186,8 @@ func changesVoters(c *balancer.Cluster, plan *balancer.Plan) bool {
 	return plan != nil && slices.ContainsFunc(plan.Steps, changes)
 }
 
-// knownAs is known. If current is set, it takes a new snapshot of the ranges while their voters change, because the
-// last plan's would overstate the fault tolerance.
+// knownAs implements known. If current is set, it takes a new snapshot of the ranges while their voters change, because
+// the last plan's would overstate the fault tolerance.
 func (s *Service) knownAs(current bool) *overview.State {
 	now, leads := s.cfg.Clock.Now(), s.leads()
 	st := &s.reports
@@ -212,7 +214,7 @@ func (s *Service) knownAs(current bool) *overview.State {
 	}
 	expectOnly(&c)
 	for _, j := range jobs {
-		if _, _, over := jobStep(&c, j); over == "" { // otherwise the next plan removes it
+		if _, _, over := jobStep(&c, j); over == "" { // a job that has ended is removed by the next plan
 			out.Jobs = append(out.Jobs, catalog.JobToProto(j))
 		}
 	}

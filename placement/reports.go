@@ -23,7 +23,7 @@ type reports struct {
 	ranges map[ids.RangeID]*rangeReport // guarded by mu
 	doing  map[ids.RangeID]*doing       // guarded by mu: steps in flight
 	marks  map[ids.RangeID]mark         // guarded by mu: when placement last changed a range
-	plan   *balancer.Plan               // guarded by mu: the newest
+	plan   *balancer.Plan               // guarded by mu: the newest plan
 	calm   time.Duration                // guarded by mu: planHurry is not used before this time
 	quotas quotas                       // guarded by mu
 	seen   seen                         // guarded by mu

@@ -23,7 +23,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// defaultLease is the default of Config.LeaseDuration, called D in comments. It equals the election timeout.
+// defaultLease is the default duration of the sequencer's leader lease (Config.LeaseDuration). It equals the election
+// timeout.
 const defaultLease = time.Second
 
 // proposalsMax limits the calls that wait to be proposed.
@@ -221,7 +222,7 @@ func (s *Service) Removed(replica ids.ReplicaID, remove func() error) {
 			b.Close()
 		}
 		s.mu.Lock()
-		s.setVotersLocked(nil) // another replica may come only now, after the old one is gone completely
+		s.setVotersLocked(nil) // accept a new replica only now that the old one is completely gone
 		s.mu.Unlock()
 		s.log.Info("this node no longer has a replica of the placement group", zap.Error(err))
 	}()
@@ -267,8 +268,8 @@ func loadCatalog(e *storage.Engine) (*catalog.Catalog, error) {
 // State returns the replica's state for multiraft.GroupConfig. It is valid until the group is started.
 func (s *Service) State() storage.RangeState { return s.state }
 
-// Start starts the service's work for the group that was made with StateMachine. The worker is scheduled ten
-// times per D, which is enough to renew the lease every D/3.
+// Start starts the service's work for the group that was made with StateMachine. The worker is scheduled ten times per
+// LeaseDuration, which is enough to renew the sequencer's lease three times in that period.
 func (s *Service) Start(g *multiraft.Group) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -35,7 +35,7 @@ var errNoEffect = status.Error(codes.InvalidArgument, "pontoon: failed to encode
 // Process proposes the commands of the sequencer and of callers. It also starts a ReadIndex if responses wait for one.
 func (s stateMachine) Process(g *multiraft.Group) bool {
 	s.mu.Lock()
-	now := s.cfg.Clock.Now() // before anything is proposed: a lease runs from this time
+	now := s.cfg.Clock.Now() // read before proposing: the sequencer's lease runs from this time
 	var commands []sequencer.Command
 	if !s.mu.releasing && !s.mu.handing && !s.mu.closed {
 		s.seq.with(func(m *sequencer.Machine) { commands = m.Tick(now) })
@@ -306,8 +306,8 @@ func (s stateMachine) applyLocked(
 	return res, nil
 }
 
-// Restored reloads the catalog after a snapshot was ingested. Another node's lease is treated as if it had just been
-// renewed.
+// Restored reloads the catalog after a snapshot was ingested. If another node holds the sequencer's lease, it is
+// assumed to have just been renewed, because this node cannot know when it was.
 func (s stateMachine) Restored(g *multiraft.Group, st storage.RangeState) error {
 	b, err := loadCatalog(s.cfg.Engine)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// position says where the next backup joins the archive.
+// position describes the existing backups that the next one follows.
 type position struct {
 	refs     []Ref
 	evidence *evidence
@@ -20,7 +20,7 @@ type position struct {
 	base     *Manifest // tip, if the next backup may be an increment
 }
 
-// lookBack limits the search for a manifest that says whose backups these are.
+// lookBack limits how many manifests are searched for one that identifies the cluster that made the backups.
 const lookBack = 64
 
 // locate checks that the cluster may write to the archive, and decides whether the backup is full.
@@ -89,7 +89,7 @@ func (a *Archive) guardEncryption(ctx context.Context, o *Options, refs []Ref, n
 
 // chooseBase sets p.tip and p.base.
 func (a *Archive) chooseBase(ctx context.Context, o *Options, p *position, newest *Manifest) error {
-	if newest != nil && newest.Gaps != nil { // nothing builds on it
+	if newest != nil && newest.Gaps != nil { // an incomplete backup is never a base
 		if a.prefix == "" {
 			return errIncompleteLocation
 		}
@@ -145,7 +145,7 @@ func (p *position) seq(revision, base ids.Revision) int {
 	}
 	last := p.refs[len(p.refs)-1]
 	if base == 0 && last.Seq == 0 && last.Base > 0 {
-		return 0 // this name is free, and earlier releases can read it
+		return 0 // the name without a number is unused, and earlier releases can read it
 	}
 	return last.Seq + 1
 }
@@ -165,15 +165,16 @@ func (a *Archive) newRun(o *Options, p *position) *run {
 	return r
 }
 
-// begin resumes an interrupted backup, or begins one. held is what the hold for the next backup keeps.
+// begin resumes an interrupted backup, or begins one. held is the revision from which history is held for the next
+// backup, or 0.
 func (a *Archive) begin(ctx context.Context, o *Options, p *position, held ids.Revision) (*run, error) {
 	r := a.newRun(o, p)
 	if old, err := r.resume(ctx, max(p.newest(), held)); old != nil || err != nil {
 		return old, err
 	}
 	r.listPriorLeases(ctx)
-	// What is compacted between these two calls is above the hold, or at most the floor that the second one
-	// returns.
+	// Hold the history first, and then choose the revision. Whatever is compacted between the two calls is either
+	// protected by the hold, or at or below the floor that Confirm returns.
 	var err error
 	if r.Held, err = o.Cluster.PutHold(ctx, r.Hold, runHoldTTL, holdNote); err != nil {
 		return nil, fmt.Errorf("failed to hold history: %w", err)
@@ -181,7 +182,7 @@ func (a *Archive) begin(ctx context.Context, o *Options, p *position, held ids.R
 	if r.Revision, r.Floor, err = o.Cluster.Confirm(ctx); err != nil {
 		return nil, err
 	}
-	r.Time = time.Now().UTC() // a restore to a point in time has nothing that was written later
+	r.Time = time.Now().UTC() // taken after Confirm, so the backup has nothing written later than Time
 	if r.Base == 0 && held > 0 {
 		// History since the last backup is held, even if it is compacted. Without it, the points in time
 		// between that backup and the compaction floor would be lost.
@@ -204,7 +205,7 @@ func (a *Archive) begin(ctx context.Context, o *Options, p *position, held ids.R
 	return r, r.note(ctx)
 }
 
-// record stores the backup's token in the cluster.
+// record stores the backup's random token in the cluster, as evidence that both share a history; see Witness.
 func (r *run) record(ctx context.Context) error {
 	tip := ""
 	if r.at.tip != nil {
@@ -213,8 +214,8 @@ func (r *run) record(ctx context.Context) error {
 	return r.at.evidence.record(ctx, r.Token, tip)
 }
 
-// resume looks for an interrupted backup that can stand in for r: one of at least a revision, whose history
-// is still held.
+// resume looks for an interrupted backup that can be finished instead of r. Its revision must be at least least, and
+// its history must still be held.
 func (r *run) resume(ctx context.Context, least ids.Revision) (*run, error) {
 	var names []string
 	err := r.a.store.List(ctx, unfinishedDir, func(f store.Object) error {

@@ -21,14 +21,15 @@ import (
 
 // Nodes are the nodes that write the pieces.
 type Nodes interface {
-	// Writers returns the live nodes that may write the history of a range. The last one is asked only if the
-	// others cannot: its replica leads.
+	// Writers returns the live nodes that may write the history of a range. The range's leader comes last, and is asked
+	// only if the others fail.
 	Writers(d *ids.Descriptor) []ids.NodeID
 	// Write has a node call Archive.Write. The node may be this one.
 	Write(ctx context.Context, node ids.NodeID, t *pontoonpb.BackupWrite) (*pontoonpb.BackupPiece, error)
 }
 
-// RefusedError is an answer of a node that another try does not change. Only its text travels.
+// RefusedError is a node's permanent failure to write a piece, which a retry would not fix. Only its text is sent
+// between nodes.
 type RefusedError struct{ Reason string }
 
 func (e *RefusedError) Error() string { return e.Reason }
@@ -130,7 +131,7 @@ func gaps(pieces []Piece) (out []ids.Span) {
 	return out
 }
 
-// task is a piece that is missing: the keys that a range had when the backup began.
+// task is a piece that has yet to be written. It covers the keys that one range had when the backup began.
 type task struct {
 	span ids.Span
 	desc *ids.Descriptor
@@ -146,8 +147,8 @@ type collector struct {
 	busy  map[ids.NodeID]int // pieces that a node is writing
 	done  int
 	bytes int64
-	last  time.Time // of the last success
-	noted time.Time // when the pieces were last written down
+	last  time.Time // when a piece was last completed
+	noted time.Time // when the list of pieces was last saved in the archive
 
 	summaries summaryBudget
 }
@@ -190,7 +191,7 @@ func (c *collector) write(ctx context.Context, t task) error {
 		writers := r.o.Nodes.Writers(t.desc)
 		node := c.pick(writers, failed)
 		var p Piece
-		if node != 0 { // else the last error stands
+		if node != 0 { // if no node is left, err keeps the last error
 			p, err = r.ask(ctx, node, req)
 		}
 		if err == nil {
@@ -199,7 +200,7 @@ func (c *collector) write(ctx context.Context, t task) error {
 		patience := stuckAfter
 		if !strings.Contains(err.Error(), putFailed) {
 			unwritable = 0
-		} else if unwritable++; unwritable > 2*(len(writers)+1) { // each round ends with node 0
+		} else if unwritable++; unwritable > 2*(len(writers)+1) { // two rounds, each ending with node 0
 			patience = unwritableAfter
 		}
 		if failed[node] = true; node == 0 { // all have failed
@@ -254,12 +255,13 @@ func (c *collector) fail(ctx context.Context, node ids.NodeID, err error, patien
 	return nil
 }
 
-// overtaken reports whether the note of the backup is gone. Then the nodes don't find it either.
+// overtaken reports whether the backup's progress file in unfinished/ is gone, as it is once another node has finished
+// the backup. The nodes that write pieces cannot find it either.
 func (r *run) overtaken(ctx context.Context) bool {
 	return errors.Is(r.a.getJSON(ctx, r.name, &run{}), store.ErrNotFound)
 }
 
-// add takes a piece. From time to time it writes down those that there are.
+// add records a completed piece. From time to time it saves the list of pieces, so that the backup can be resumed.
 func (c *collector) add(ctx context.Context, node ids.NodeID, p Piece) error {
 	c.mu.Lock()
 	now := time.Now()

@@ -1,10 +1,10 @@
 // Package archive keeps backups of a cluster: the history of all keys since the last full backup, in many
 // files that a store.Store holds. A restore reads the cluster as it was at any revision since then.
 //
-// A backup at revision R is a manifest with a list of pieces. A piece is a rectangle, keys × revisions, and
-// has every version in it. The pieces of an increment begin behind the revision of its base, the backup
-// before it. Those of a full backup begin with everything that compactions have left. If history was held
-// since the last backup, that is all since then.
+// A backup at revision R is a manifest with a list of pieces. A piece is a rectangle, keys × revisions, and has every
+// version in it. The pieces of an increment begin after the revision of its base, the backup before it. Those of a full
+// backup begin with everything that compactions have left. If history was held since the last backup, that is every
+// version since then.
 //
 //	revision
 //	   R2 ┌───────┬─────────┬──┐ increment
@@ -32,7 +32,7 @@
 //
 // # Rules
 //
-//   - D1: the history behind a backup is held until the next one is there. The hold moves; it never ends and
+//   - D1: the history after a backup is held until the next one exists. The hold moves; it never ends and
 //     begins again.
 //   - D2: each manifest's pieces tile the keys, and the chain of its bases tiles the revisions. Every reader
 //     proves that before it reads.

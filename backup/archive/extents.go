@@ -11,9 +11,9 @@ import (
 // tally adds up what the pieces say about the keys between two adjacent piece boundaries. It has only integers,
 // because all nodes must get the same result on any processor.
 type tally struct {
-	bytes       int64 // of all versions
-	keys        int64 // that are live at the point
-	versionSize int64 // the largest average of a piece
+	bytes       int64 // size of all versions
+	keys        int64 // number of keys that are live at the restored revision
+	versionSize int64 // the largest average version size of any piece
 	spillable   int64 // compressed bytes of all but the oldest layer
 }
 

@@ -61,7 +61,7 @@ func (a *Archive) Restore(
 	if err := a.present(ctx, files); err != nil {
 		return nil, err
 	}
-	for _, f := range files { // a node without pieces must fail like the others
+	for _, f := range files { // check all pieces, so that a node that reads none fails like the others
 		if _, err := a.identitiesFor(f.name); err != nil {
 			return nil, err
 		}

@@ -85,7 +85,8 @@ func (r *run) saveIncomplete(ctx context.Context, parent *Archive, gaps *Gaps, l
 	if gaps.covers(&Gaps{Keys: []KeySpan{{Start: ids.UserSpace.Start, End: ids.UserSpace.End}}}) {
 		return nil, errors.New("no range can be read: start the lost nodes, or run pontoon range recover")
 	}
-	// The owner and the encryption of both archives apply. Why a backup is full is of no interest here.
+	// Apply the complete archive's checks of the owning cluster and of encryption too. Discard its log, which would
+	// only explain why the next backup is full.
 	quiet := *r.o
 	quiet.Logger = zap.NewNop()
 	complete, err := parent.locate(ctx, &quiet)

@@ -95,7 +95,7 @@ func leaseSet(lists ...[]Lease) map[int64]bool {
 	return set
 }
 
-// addLeases takes the leases of the backup whose layer is added next.
+// addLeases adds the leases of a backup to the point. It is called before that backup's layer is added.
 func (p *Point) addLeases(m *Manifest) {
 	// Between two backups, either of them may have a lease of the revision.
 	if len(p.layers) == 0 || len(p.layers) == 1 && p.Revision < p.top.Revision {

@@ -36,8 +36,8 @@ type Manifest struct {
 	// Legacy manifests have none of the following fields; see legacy.go.
 
 	Seq int `json:"seq,omitempty"` // see Ref
-	// History is equal in backups that are proven to be of one history. Origin and Token are the evidence;
-	// see Witness.
+	// History is a random ID that backups share if they are proven to come from the same cluster history. Origin and
+	// Token are the evidence; see Witness.
 	History string `json:"history,omitempty"`
 	Origin  string `json:"origin,omitempty"`
 	Token   string `json:"token,omitempty"`
@@ -65,26 +65,26 @@ func (m *Manifest) encrypted() bool {
 		slices.ContainsFunc(m.files(), func(f file) bool { return encrypted(f.name) })
 }
 
-// Piece is a rectangle of keys and revisions. It has all versions of its keys behind From.
+// Piece is one data file of a backup. It has all versions of the keys in a span, from after revision From up to the
+// backup's revision.
 type Piece struct {
-	Start []byte `json:"start"` // addressed
+	Start []byte `json:"start"` // an addressed key
 	End   []byte `json:"end"`
 	// From is the base's revision, or 0. In the latter case the piece has the whole history since Floor, and
 	// the last version of each key at or below that.
 	From  ids.Revision `json:"from"`
 	Floor ids.Revision `json:"floor,omitempty"`
 
-	Name     string `json:"name,omitempty"` // of the object; empty: there are no versions, and no object
+	Name     string `json:"name,omitempty"` // the file's name; empty: there are no versions, and no file
 	Size     int64  `json:"size,omitempty"`
 	SHA256   []byte `json:"sha256,omitempty"`
 	Versions int64  `json:"versions,omitempty"`
 	Summary  []byte `json:"summary,omitempty"` // see summary.go; earlier releases wrote none
 }
 
-// Users names the object with the users and roles. Increments name that of their base until something
-// changes.
+// Users names the file with the users and roles. An incremental backup reuses the file of its base until they change.
 type Users struct {
-	// Enabled and Revision are those of etcdfile.Auth. Together they differ after each change.
+	// Enabled and Revision are those of etcdfile.Auth. Every change of users or roles alters at least one of them.
 	Enabled  bool   `json:"enabled"`
 	Revision uint64 `json:"revision"`
 
@@ -125,7 +125,8 @@ func (m *Manifest) Changed() (n int) {
 	return n
 }
 
-// check proves that the pieces tile the keys, and that each continues the base or needs none.
+// check verifies that the pieces cover all keys without overlap, and that each either continues from the base backup or
+// has the whole history.
 func (m *Manifest) check() error {
 	if m.Format > format && (m.Format != incompleteFormat || m.Gaps == nil) {
 		return fmt.Errorf("unsupported format %d: this release reads formats up to %d; use a newer release",
@@ -154,7 +155,7 @@ func (m *Manifest) check() error {
 	return nil
 }
 
-// compact joins neighbours without versions.
+// compact merges adjacent pieces that have no versions.
 func compact(pieces []Piece) []Piece {
 	out := pieces[:0:0]
 	for _, p := range pieces {
@@ -256,7 +257,7 @@ func (a *Archive) Manifest(ctx context.Context, r Ref) (*Manifest, error) {
 	return m, nil
 }
 
-// DamagedError says that an object is missing, or not what was written. Other errors may pass.
+// DamagedError says that a file is missing or corrupt. Other errors may be temporary.
 type DamagedError struct {
 	Object string
 	Cause  error

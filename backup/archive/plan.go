@@ -20,7 +20,7 @@ type Point struct {
 	// Leases are those that may have existed at the revision. It may lack one that ended before the next
 	// backup was complete.
 	Leases []Lease
-	Bytes  int64 // of the pieces
+	Bytes  int64 // total size of the pieces
 	// Time is when the revision is known to have been current; zero if that was not recorded.
 	Time time.Time
 	// StateTime is the time of the backup that provides users and settings, which have no revisions.
@@ -30,7 +30,7 @@ type Point struct {
 
 	layers []layer   // newest first
 	top    *Manifest // the newest backup of the layers
-	// surviving has all leases that still have keys from the layers at survivingFrom and after. nil: unknown.
+	// surviving has all leases that still have keys in layers[survivingFrom:]. nil means unknown.
 	surviving     map[int64]bool
 	survivingFrom int
 	// suspect says that reading is likely to fail: a backup is marked as corrupt, or is for other recipients.
@@ -61,8 +61,8 @@ func (e *GoneError) Error() string {
 		e.Revision, e.Oldest, e.Newest)
 }
 
-// Point finds the pieces for some keys at a revision, and proves that they have all of the history. 0 is the
-// newest backup.
+// Point finds the pieces needed to read a span at a revision, and verifies that they have all of its history. Revision
+// 0 means the newest backup.
 //
 // Of several backups of a revision it takes the first, so that later backups do not change the result.
 func (a *Archive) Point(ctx context.Context, span ids.Span, at ids.Revision) (*Point, error) {
@@ -136,8 +136,8 @@ func (a *Archive) setState(p *Point, before *Manifest) {
 
 // search returns the point from the chain of first, or of another backup that accept allows.
 //
-// The first backup that has the revision need not serve: its chain may be broken or for a lost key, or a
-// compaction may have come between. Another one can have the same history.
+// The first backup that has the revision may be unusable: its chain may be broken or encrypted for a lost key, or the
+// revision may have been compacted before it was made. Another one can have the same history.
 func (a *Archive) search(
 	ctx context.Context, refs []Ref, first Ref, span ids.Span, at ids.Revision, accept func(*Manifest) bool,
 ) (*Point, error) {
@@ -147,7 +147,7 @@ func (a *Archive) search(
 	}
 	tops := []Ref{first}
 	for _, r := range refs[firstAt(refs, at):] {
-		if r.Base < at && compareRefs(r, first) != 0 { // else its chain comes through another one of these
+		if r.Base < at && compareRefs(r, first) != 0 { // the chain of a later increment leads through one of these anyway
 			tops = append(tops, r)
 		}
 	}
@@ -178,7 +178,7 @@ func (a *Archive) point(
 	ctx context.Context, refs, corrupt []Ref, top Ref, span ids.Span, at ids.Revision,
 ) (*Point, error) {
 	p := &Point{Revision: at}
-	open := []ids.Span{span} // keys whose history is not whole yet
+	open := []ids.Span{span} // keys whose history needs older backups
 	err := a.chain(ctx, refs, top, func(m *Manifest) (more bool) {
 		p.top = cmp.Or(p.top, m)
 		p.suspect = p.suspect || hasRef(corrupt, m.ref())
@@ -219,7 +219,7 @@ func (m *Manifest) cover(spans []ids.Span) (l layer, rest []ids.Span) {
 				continue
 			}
 			if p.Name != "" || p.From == 0 {
-				l = append(l, part{piece: *p, span: both}) // the rest of the manifest may go
+				l = append(l, part{piece: *p, span: both}) // a copy, so that the manifest can be freed
 			}
 			if p.From == 0 {
 				continue

@@ -19,9 +19,9 @@ import (
 // more, some are merged into a temporary file first.
 const mergeMax = 24
 
-// stream brings events in key order, each key's newest version first.
+// stream yields events in key order, each key's newest version first.
 type stream interface {
-	// next returns the next event, or nil behind the last one.
+	// next returns the next event, or nil after the last one.
 	next() (*kvevent.Event, error)
 	close()
 }
@@ -35,7 +35,7 @@ type layerStream struct {
 
 	object *object
 	piece  *decoder       // nil: the next part is to be opened
-	last   *kvevent.Event // that was returned
+	last   *kvevent.Event // the last event returned
 }
 
 func (s *layerStream) next() (*kvevent.Event, error) {
@@ -121,7 +121,8 @@ func (a *Archive) canDecrypt(m *Manifest) bool {
 var ErrEncrypted = errors.New(
 	"the backups are encrypted: pass your age identity with --identity FILE")
 
-// explain tells what is damaged from what is only out of reach. err is that of reading the content.
+// explain classifies an error from reading a file's content, to tell a corrupt file from one that is merely
+// inaccessible.
 func (o *object) explain(f file, err error) error {
 	var damaged *DamagedError
 	var other *age.NoIdentityMatchError
@@ -185,7 +186,7 @@ func (m *merged) next() (*kvevent.Event, error) {
 		return nil, m.err
 	}
 	h := heap.Pop((*headHeap)(&m.heads)).(head)
-	m.push(h.from) // an error comes with the next call
+	m.push(h.from) // a read error is returned by the next call
 	return h.ev, nil
 }
 
@@ -215,8 +216,8 @@ func (h *headHeap) Pop() any {
 	return x
 }
 
-// spilled is a stream that was written to a temporary file. The file has no name any more, so nothing is left
-// of it when the process ends.
+// spilled is a stream that was written to a temporary file. The file is already unlinked, so nothing is left of it when
+// the process ends.
 type spilled struct {
 	f *os.File
 	d *decoder
@@ -345,7 +346,7 @@ func (a *Archive) History(
 		return err
 	}
 	defer m.close()
-	var below []byte // the last key whose version at or below the floor has come
+	var below []byte // the last key for which a version at or below the floor was seen
 	for {
 		ev, err := m.next()
 		if ev == nil || err != nil {

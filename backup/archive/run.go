@@ -21,7 +21,7 @@ type Options struct {
 	Cluster    Cluster
 	Nodes      Nodes
 	ClusterID  uint64
-	Location   string   // of the archive, for the nodes
+	Location   string   // the archive's location, by which other nodes open it
 	Recipients []string // public keys of age; empty: the pieces are not encrypted
 	Full       bool     // begin a new chain
 	// AllowPlaintext permits a backup without Recipients although the newest backup is encrypted.
@@ -40,7 +40,7 @@ type Options struct {
 	Settings func(ctx context.Context) (map[string][]byte, error)
 	// Witness ties the backups to the cluster's history. nil: only ClusterID is compared.
 	Witness Witness
-	// Moments returns what is known of the revisions behind the first one. nil: nothing.
+	// Moments returns the known revisions after the given one, with their times. It may be nil.
 	Moments func(after ids.Revision) []Moment
 	// Hold is the id of the hold that keeps history until the next backup, and HoldFor is how long it lasts
 	// without a renewal. 0: nothing is held, and the next backup is larger if the cluster is compacted.
@@ -58,18 +58,18 @@ var ErrPlaintext = errors.New("the backups at this location are encrypted, and n
 // Progress says how far a backup is.
 type Progress struct {
 	Revision, Base ids.Revision
-	Done, Total    int // ranges
+	Done, Total    int // numbers of ranges
 	Bytes          int64
 }
 
 const (
-	// runHoldTTL is how long the history of a backup is held after its node died. Another node goes on with
-	// the backup, if it begins before that.
+	// runHoldTTL is how long the history of a backup stays held after its node has died. Another node can resume the
+	// backup within that time.
 	runHoldTTL     = 5 * time.Minute
 	runHoldRenewal = time.Minute
 	// runMax is how long a backup may take.
 	runMax = 24 * time.Hour
-	// noteEvery is how often the pieces so far are written down.
+	// noteEvery is how often the list of completed pieces is saved in the archive.
 	noteEvery = 10 * time.Second
 )
 
@@ -79,17 +79,17 @@ type run struct {
 	a    *Archive
 	o    *Options
 	at   *position
-	name string // of this object; empty if no key has changed
+	name string // the file in unfinished/ that stores this struct; empty if no key has changed
 	// prior are the leases before the revision was chosen. A resumed backup has none.
 	prior    []Lease
 	hasPrior bool
 
 	Cluster        string
 	Revision, Base ids.Revision
-	Floor          ids.Revision // of pieces with the whole history, at least 1
+	Floor          ids.Revision // compaction floor of the pieces that have the whole history; at least 1
 	Time           time.Time    // when Revision was current
 	Hold           uint64
-	Held           ids.Revision // what the hold keeps
+	Held           ids.Revision // the revision from which Hold protects history
 	Pieces         []Piece
 
 	Seq                    int // these are as in Manifest
@@ -116,8 +116,8 @@ func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 	}
 	var held ids.Revision
 	if o.HoldFor > 0 {
-		// A new hold begins at the compaction floor. So it has to be there before the revision, to be moved
-		// up to that later.
+		// A new hold starts at the compaction floor. It has to exist before the backup's revision is chosen, so that it
+		// can be raised to that revision afterwards.
 		if held, err = o.Cluster.PutHold(ctx, o.Hold, o.HoldFor, holdNextNote); err != nil {
 			return nil, fmt.Errorf("failed to hold history: %w", err)
 		}
@@ -134,7 +134,7 @@ func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 	defer stop()
 	if err := r.collect(ctx); err != nil {
 		if refused := (*RefusedError)(nil); errors.As(err, &refused) {
-			err = errors.Join(err, a.store.Delete(ctx, r.name)) // the next try begins anew
+			err = errors.Join(err, a.store.Delete(ctx, r.name)) // the next attempt starts from scratch
 		}
 		return nil, err
 	}
@@ -172,10 +172,10 @@ func recipientSet(keys []string) (out []string) {
 
 const holdNote = "a backup"
 
-// note writes down how far the backup is.
+// note saves the backup's progress in the archive, so that it can be resumed.
 func (r *run) note(ctx context.Context) error { return r.a.putJSON(ctx, r.name, r) }
 
-// renewHold renews the hold until the returned function is called, perhaps twice.
+// renewHold keeps renewing the backup's hold on history until stop is called. stop may be called twice.
 func (r *run) renewHold(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
@@ -234,7 +234,8 @@ func (r *run) manifest(ctx context.Context) (*Manifest, error) {
 		return nil, err
 	}
 	if r.o.Moments != nil {
-		// A compaction since the base hides nothing, unless a piece had to start from scratch.
+		// Record the times of all revisions since the base. But if a piece does not build on the base, it lacks the
+		// revisions below the compaction floor, so those cannot be restored.
 		after := r.Base
 		if slices.ContainsFunc(m.Pieces, func(p Piece) bool { return p.From == 0 }) {
 			after = max(after, r.Floor-1)
@@ -251,11 +252,11 @@ func (r *run) manifest(ctx context.Context) (*Manifest, error) {
 	return m, nil
 }
 
-// commit writes the manifest and reads it back. Only with it the pieces count.
+// commit writes the manifest, which makes the backup visible, and reads it back.
 func (r *run) commit(ctx context.Context, m *Manifest) (*Manifest, error) {
 	if err := r.a.present(ctx, m.files()); err != nil {
 		if isDamaged(err) && r.name != "" {
-			err = errors.Join(err, r.a.store.Delete(ctx, r.name)) // the next try begins anew
+			err = errors.Join(err, r.a.store.Delete(ctx, r.name)) // the next attempt starts from scratch
 		}
 		return nil, err
 	}
@@ -264,7 +265,7 @@ func (r *run) commit(ctx context.Context, m *Manifest) (*Manifest, error) {
 	if err != nil {
 		return nil, err
 	}
-	// An existing one is of another node, or of a call whose response was lost.
+	// If the manifest exists, another node wrote it, or an earlier call whose response was lost.
 	if err := r.a.store.PutIfAbsent(ctx, name, data); err != nil && !errors.Is(err, store.ErrExists) {
 		return nil, err
 	}
@@ -278,7 +279,7 @@ func (r *run) commit(ctx context.Context, m *Manifest) (*Manifest, error) {
 	return m, r.a.setLatest(ctx, m)
 }
 
-// end lets the history go that only this backup needed.
+// end releases the history that only this backup needed.
 func (r *run) end(ctx context.Context, m *Manifest) error {
 	if r.o.HoldFor > 0 {
 		// The next increment begins here.

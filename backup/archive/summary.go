@@ -26,7 +26,7 @@ const (
 
 type summary struct {
 	bytes  int64  // of the keys and values of all versions
-	keys   int64  // by how much the piece changes the number of live keys
+	keys   int64  // net change in the number of live keys
 	leases []byte // encoded; see eachLease
 }
 

@@ -33,7 +33,7 @@ type Cluster interface {
 	MoveHold(ctx context.Context, id uint64, to ids.Revision, ttl time.Duration, note string) error
 }
 
-// increments is a cluster whose history begins behind a floor, without the last versions at or below it.
+// increments adapts a Cluster for incremental backups: its History returns only the versions above the floor.
 type increments struct{ Cluster }
 
 func (c increments) History(
@@ -47,8 +47,8 @@ func (c increments) History(
 var ErrNotShared = errors.New("the nodes do not share the directory: mount the same " +
 	"file system on every node, or use an S3-compatible store")
 
-// Write writes the piece of a backup that a node was asked for, and reads it back. If the history behind the
-// last backup is gone, the piece has the whole history instead; the answer says so.
+// Write writes the piece of a backup that this node was asked for, and reads it back. If the history since the last
+// backup was compacted, the piece has the whole remaining history instead, and the response says so.
 func (a *Archive) Write(
 	ctx context.Context, cl Cluster, log *zap.Logger, t *pontoonpb.BackupWrite,
 ) (*pontoonpb.BackupPiece, error) {
@@ -122,8 +122,8 @@ func (a *Archive) write(
 	}, nil
 }
 
-// pieceName returns a name that no other piece has. Two nodes may write the same keys at the same revision:
-// the content can differ then, for the floor has risen between the two.
+// pieceName returns a name that no other piece has. Two nodes may write the same keys at the same revision: the content
+// can then differ, because the compaction floor may have risen in between.
 func pieceName(t *pontoonpb.BackupWrite, sealed bool) string {
 	prefix := piecePrefix(ids.Span{Start: t.Start, End: t.End}, ids.Revision(t.From), ids.Revision(t.To))
 	name := fmt.Sprintf("%s%016x.zst", prefix, rand.Uint64())
@@ -181,7 +181,7 @@ func (u *upload) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// finish waits until the object is written. After an error it is given up.
+// finish waits until the file is written. If err is not nil, it aborts the upload.
 func (u *upload) finish(err error) error {
 	_ = u.pipe.CloseWithError(err) // nil: the end of the object
 	if put := <-u.done; err == nil {
@@ -198,7 +198,7 @@ func (a *Archive) readBack(ctx context.Context, u *upload) error {
 		return err
 	}
 	if n != u.size || string(sum.Sum(nil)) != string(u.sum.Sum(nil)) {
-		_ = a.store.Delete(ctx, u.name) // else it goes with the next prune
+		_ = a.store.Delete(ctx, u.name) // if this fails, the next prune deletes it
 		return &DamagedError{
 			Object: u.name, Cause: fmt.Errorf("wrote %d bytes, but read back %d different bytes", u.size, n),
 		}

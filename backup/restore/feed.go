@@ -9,11 +9,11 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// feed brings the versions that a node needs in key order, each key's newest version first.
+// feed yields the versions that a node needs in key order, each key's newest version first.
 type feed struct {
-	// layout is nil without shares. Ranges are then cut as the versions pass.
+	// layout is nil if Options.Shares is not used. Range boundaries are then chosen while the versions are read.
 	layout *layout
-	space  int64 // on the disk, at the peak
+	space  int64 // peak disk space needed, in bytes
 	each   func(fn func(v *Version, sum uint64) error) error
 }
 
@@ -21,8 +21,8 @@ type feed struct {
 // runs, and once in tables.
 const spaceFactor = 2
 
-// newFeed plans how to read the source. Before the first version, the feed declares the spans of the leases,
-// unless a node with their records gets to see all keys.
+// newFeed plans how to read the source. Before the first version, the feed declares the spans in which each lease may
+// have keys, unless the nodes that store the lease records read all keys anyway.
 func newFeed(opt *Options, h *Header, leases *leases, done *meter) (*feed, error) {
 	if from, ok := opt.Source.(Indexed); ok {
 		return indexedFeed(opt, from, leases, done), nil
@@ -48,7 +48,8 @@ func indexedFeed(opt *Options, from Indexed, leases *leases, done *meter) *feed 
 		spans, size = f.layout.local(opt.Has)
 		leases.declared = from.Attachments(func(id int64, span ids.Span) { leases.declare(id, f.layout.widen(span)) })
 		if !leases.declared && opt.HasSystem {
-			// Only the keys can tell which leases they need. The foreign ones are read, but not written.
+			// The source cannot say which spans have keys of each lease, so this node, which stores the lease records,
+			// has to read all keys. It still writes only those of its own ranges.
 			spans, size.Read = []ids.Span{ids.UserSpace}, all.Read
 		}
 	}
@@ -109,7 +110,7 @@ func sampledFeed(opt *Options, h *Header, leases *leases, done *meter) (*feed, e
 	}}, nil
 }
 
-// readAll calls fn for each version of the source, with its sum.
+// readAll calls fn for each version of the source, with its hash.
 func readAll(opt *Options, h *Header, done *meter, fn func(*Version, uint64) error) error {
 	return opt.Source.Versions(done.ctx, func(v *Version) error {
 		if v.Mod > h.Revision {
@@ -125,7 +126,7 @@ func sorted(
 ) error {
 	s := extsort.New(extsort.Config{FS: opt.Engine.FS, Dir: opt.Scratch, RunBytes: opt.RunBytes, Background: true})
 	defer s.Close()
-	pending, size := uint64(0), int64(0) // the sum of the versions in the sorter, and their bytes
+	pending, size := uint64(0), int64(0) // sum of the hashes of the versions in the sorter, and their bytes
 	err := read(func(v *Version, sum uint64) error {
 		pending += sum
 		size += int64(len(v.Key) + len(v.Value))

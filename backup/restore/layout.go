@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// rangesPerShare is how many ranges a share has at least, if the data allow it. Shares differ by up to one
-	// range, so smaller ranges balance better.
+	// rangesPerShare is the least number of ranges in a share (see Options.Shares), if the data allow it. Shares differ
+	// by up to one range, so smaller ranges balance better.
 	rangesPerShare = 16
-	// rangeShrinkMax limits how far ranges shrink for that: to 1 MiB by default.
+	// rangeShrinkMax limits the factor by which ranges shrink to reach rangesPerShare: to 1 MiB by default.
 	rangeShrinkMax = 48
 	// rangeOverhead is the weight of a range besides its data, as a fraction of Options.RangeBytes. It spreads
 	// the empty ranges that Options.Splits can make.
@@ -23,7 +23,7 @@ const (
 // are adjacent, so that few of the source's files are read for more than one share.
 type layout struct {
 	ranges []Extent
-	shares []int // by range, ascending
+	shares []int // the share of each range, ascending
 }
 
 // newLayout joins extents into ranges. An extent must start at each of opt.Splits.

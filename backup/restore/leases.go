@@ -28,13 +28,13 @@ type leases struct {
 	orphanTTL int64
 	declared  bool // the leases and their spans are final before the first key is attached
 	all       map[int64]*lease
-	used      []*lease // by the range that is being made
+	used      []*lease // the leases with keys in the range that is being built
 }
 
 type lease struct {
 	id, ttl     int64
 	incarnation uint64
-	here        bool       // in used
+	here        bool       // the lease is in leases.used
 	spans       []ids.Span // in key order
 }
 
@@ -70,8 +70,8 @@ func (le *lease) covers(key []byte) bool {
 	return i < len(le.spans) && le.spans[i].Contains(key)
 }
 
-// incarnation returns that of a restored lease. Leases are granted with a random one. Here, all replicas need
-// the same, and another restore of the same lease another one.
+// incarnation returns the incarnation of a restored lease. A granted lease gets a random one. Here it is derived from
+// the history's ID, because all replicas need the same one, and another restore of the lease a different one.
 func incarnation(history [32]byte, id int64) uint64 {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64(history[:], uint64(id)))
 	return max(binary.BigEndian.Uint64(sum[:]), 1)
@@ -103,7 +103,7 @@ func (l *leases) attach(load *storage.Load, id int64, key []byte, write bool) (k
 	)
 }
 
-// endRange writes the registrations of a range.
+// endRange writes the records that say which leases have keys in a finished range.
 func (l *leases) endRange(load *storage.Load, span ids.Span, write bool) error {
 	slices.SortFunc(l.used, func(a, b *lease) int { return cmp.Compare(uint64(a.id), uint64(b.id)) })
 	for _, le := range l.used {
@@ -126,9 +126,9 @@ func (l *leases) endRange(load *storage.Load, span ids.Span, write bool) error {
 	return nil
 }
 
-// write writes the records.
+// write writes the records of all leases.
 func (l *leases) write(load *storage.Load) error {
-	for _, id := range slices.Sorted(maps.Keys(l.all)) { // the order of their keys
+	for _, id := range slices.Sorted(maps.Keys(l.all)) { // IDs sort as the keys of their records do
 		le := l.all[id]
 		record := marshal(&pontoonpb.LeaseRecord{Id: id, Incarnation: le.incarnation, Ttl: le.ttl})
 		if err := load.AddSystem(ids.LeaseKey(id), record); err != nil {

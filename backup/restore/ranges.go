@@ -11,8 +11,8 @@ import (
 // rangeBytesDefault is about the size of a range. Ranges are split above 256 MiB, so the new ones can
 // grow.
 //
-// From five sixths of it on, a range ends at the next boundary between two directories of keys. So most
-// directories are in one range, and can be listed there. At seven sixths, a range ends at the next key.
+// Once a range has five sixths of this size, it ends at the next boundary between two directories of keys. So most
+// directories can be listed from one range. At seven sixths, a range ends at the next key.
 const rangeBytesDefault = 48 << 20
 
 // builder makes ranges of versions that come in order. It writes those of which the node has a replica.
@@ -24,16 +24,16 @@ type builder struct {
 	layout *layout // nil: the builder cuts ranges by their size
 	result *Result
 
-	splits [][]byte // that are still ahead
-	start  []byte   // of the range, addressed
-	size   int      // of the range
+	splits [][]byte // the required split keys that are not reached yet
+	start  []byte   // addressed start key of the current range
+	size   int      // bytes in the current range
 	here   bool     // the node has a replica of the range
 	counts *Result  // where the range is counted
 
-	key     []byte // of the last version, addressed
+	key     []byte // addressed key of the last version
 	mod     ids.Revision
 	hidden  bool   // all older versions of the key are hidden by the floor
-	sum     uint64 // of what was written
+	sum     uint64 // sum of the hashes of the versions written
 	written int64  // bytes
 }
 
@@ -60,7 +60,7 @@ func (b *builder) begin(start []byte) {
 	}
 }
 
-// add takes the next version, and its sum.
+// add adds the next version. sum is its hash.
 func (b *builder) add(v *Version, sum uint64) error {
 	if len(v.Key) == 0 {
 		// `etcdutl snapshot restore --bump-revision` leaves such a version to raise the revision. It is no
@@ -106,7 +106,7 @@ func (b *builder) add(v *Version, sum uint64) error {
 	return b.load.AddVersion(b.key, &v.Version)
 }
 
-// cut ends ranges before a key, if it is time.
+// cut ends the current range before the key next, if a split is required there or the range is large enough.
 func (b *builder) cut(next []byte) error {
 	for len(b.splits) > 0 && bytes.Compare(b.splits[0], next) <= 0 {
 		if err := b.end(b.splits[0]); err != nil {

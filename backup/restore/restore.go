@@ -58,7 +58,7 @@ const (
 
 // Result says what was restored.
 type Result struct {
-	// Cuts are the user keys at which ranges begin, but for the first.
+	// Cuts are the user keys at which ranges begin, except for the first range.
 	Cuts [][]byte
 	// Shares has the share of each range; nil without Options.Shares. With shares, keys and versions are counted
 	// only in the node's own ranges, of which there are Local.
@@ -172,7 +172,7 @@ func begin(opt *Options, space int64) (end func(error) error, err error) {
 	}, nil
 }
 
-// clearUnfinished removes what a restore has left that did not finish, but for the scratch directory itself.
+// clearUnfinished removes the files of an unfinished restore, except for the scratch directory itself.
 func clearUnfinished(opt *Options) error {
 	fs := opt.Engine.FS
 	if _, err := fs.Stat(fs.PathJoin(opt.Engine.Dir, storage.CreatingName)); err == nil {
@@ -202,7 +202,7 @@ func checkSpace(opt *Options, need int64) error {
 		}
 	}
 	left, total, err := free()
-	if err != nil || total == 0 { // a file system that does not know it
+	if err != nil || total == 0 { // the file system does not report its size
 		return nil
 	}
 	if uint64(need) > left {
@@ -211,7 +211,7 @@ func checkSpace(opt *Options, need int64) error {
 	return nil
 }
 
-// check reads the tables back, and compares what they have with the sum of what was written.
+// check reads the tables back, and compares the sum of their versions' hashes with that of the versions written.
 func check(load *storage.Load, want uint64, done *meter) error {
 	view, err := load.Ingest()
 	if err != nil {

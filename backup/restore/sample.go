@@ -16,17 +16,17 @@ const (
 // sampler estimates how the bytes of a history are distributed over its keys, by priority sampling. A version's
 // priority is derived from its hash, so the sample does not depend on the order of the versions.
 type sampler struct {
-	limit     int    // of the number of samples
+	limit     int    // the maximum number of samples
 	threshold uint64 // the least priority that is kept; also about the bytes between two samples
 	samples   []sample
 }
 
 type sample struct {
-	key            []byte // addressed
+	key            []byte // an addressed key
 	size, priority uint64
 }
 
-// add offers a version. hash is its sum.
+// add offers a version, with its hash, to the sample.
 func (s *sampler) add(v *Version, hash uint64) {
 	size := uint64(len(v.Key) + len(v.Value) + headerSize)
 	priority := size << 32 / (hash>>32 + 1)

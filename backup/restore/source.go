@@ -35,16 +35,16 @@ type Indexed interface {
 
 // Extent estimates the size of the keys from Start up to the start of the next extent.
 type Extent struct {
-	Start []byte // addressed
-	Bytes int64  // that are restored
-	Read  int64  // bytes of keys and values that are read for that
-	Space int64  // that is needed on the disk, including temporary files
+	Start []byte // an addressed key
+	Bytes int64  // size of the restored data
+	Read  int64  // bytes of keys and values that are read to restore it
+	Space int64  // disk space needed, including temporary files
 }
 
 // Header describes a history.
 type Header struct {
-	// ID names the history and everything that was asked to be changed in it. Two sources with the same id
-	// have the same header and versions.
+	// ID identifies the history, including any changes that the restore makes to it. Two sources with the same ID have
+	// the same header and versions.
 	ID [32]byte
 	// Revision is that of the restored cluster; its first write gets the next one. Floor is the compaction
 	// floor; 0: nothing was compacted. Floor is never above Revision.
@@ -64,7 +64,7 @@ type Header struct {
 // Lease is a lease with its time to live in seconds.
 type Lease struct{ ID, TTL int64 }
 
-// Version is a version of a key. Key is etcd's, without the space byte.
+// Version is a version of a key. Key is etcd's, without the leading keyspace byte.
 type Version struct {
 	Key []byte
 	storage.Version

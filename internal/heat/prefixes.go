@@ -13,8 +13,9 @@ const (
 	// wordShare is the share of its parent's heat that a byte needs to extend a prefix. The bytes of hashes and
 	// random names stay far below it.
 	wordShare = 0.25
-	// A digit needs more, because evenly used counters are lopsided: 56% of the numbers below 2,000 begin with 1,
-	// and with leading zeros, a counter that has just gained a digit has two branches of any ratio.
+	// A digit needs a larger share than wordShare, because even uniformly used counters have skewed digits: 56% of the
+	// numbers below 2,000 begin with 1. digitShareOfTwo applies if only two different bytes follow the prefix, as when
+	// a zero-padded counter has just gained a digit; their ratio can then be anything.
 	digitShare, digitShareOfTwo = 0.6, 0.875
 )
 

@@ -6,8 +6,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// Merge makes the table of what the nodes answered. The request has passed Complete. Rows get a start, and
-// the caller fills in the rest.
+// Merge combines the nodes' request counts into one heat map. req must have been passed to Complete. Merge sets only
+// the start key of each row, and the caller fills in the rest.
 func Merge(req *pontoonpb.HeatRequest, nodes []*pontoonpb.HeatNode) *pontoonpb.HeatResponse {
 	t := table{columns: columnsOf(req)}
 	start, end := Keys(req)
@@ -51,10 +51,10 @@ func columnsOf(req *pontoonpb.HeatRequest) (out []*pontoonpb.HeatColumn) {
 // piecesMax bounds the memory that rowsOf needs.
 const piecesMax = 16384
 
-// rowsOf returns the starts of at most most rows that cover [start, end). Each has its share of the heat, as
-// far as the borders of directories allow.
+// rowsOf divides [start, end) into no more than most rows, and returns their start keys. The rows get about equally
+// many requests, as far as the boundaries of key directories allow.
 func rowsOf(nodes []*pontoonpb.HeatNode, start, end string, most int) (rows []string) {
-	// This piece has no requests, only the borders that the rows need.
+	// This empty piece only makes sure that there are boundaries at start and end.
 	pieces := []piece{{start: start, end: end}}
 	for _, n := range nodes {
 		for _, c := range n.Columns {
@@ -83,17 +83,17 @@ func rowsOf(nodes []*pontoonpb.HeatNode, start, end string, most int) (rows []st
 // table is a HeatResponse that is being made.
 type table struct {
 	columns []*pontoonpb.HeatColumn
-	rows    []string  // where they start
-	cells   []float64 // per second, row after row
-	known   []bool    // a node can tell of the column
-	// borders are rows, with a further one before them and one behind them if there are keys. before is how
-	// many come before the rows.
+	rows    []string  // the start key of each row
+	cells   []float64 // requests per second, row after row
+	known   []bool    // by column: some node has data for its time
+	// borders are the start keys of the rows, plus an entry each for the keys before and after the table, if there are
+	// any. before is the number of entries that precede the rows.
 	borders []string
 	before  int
 }
 
-// add adds what a node has counted. If the node knows only a part of a column's time, its heat in that part
-// counts for the column.
+// add adds a node's request counts. If the node has data for only a part of a column's time, its rate in that part
+// stands for the whole column.
 func (t *table) add(n *pontoonpb.HeatNode) {
 	seconds := make([]float64, len(t.columns))
 	t.each(n, func(_ *pontoonpb.HeatNodeColumn, at int, overlap float64) { seconds[at] += overlap })

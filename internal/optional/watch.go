@@ -29,8 +29,8 @@ type PreviousSink interface {
 	PreviousSpan() ids.Span
 }
 
-// ReportSource is a watch.Source that is notified of what clients are about to see, so that the node's reads can
-// include it. Its methods do not block.
+// ReportSource is a watch.Source that is told which revisions and events watch clients are about to see, so that later
+// reads on this node reflect them. Its methods do not block.
 type ReportSource[Event any] interface {
 	NoteAnswered(header ids.Revision)
 	NoteEvent(*Event)

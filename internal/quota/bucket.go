@@ -8,18 +8,18 @@ import (
 const (
 	// waitMax is how long a write waits for its turn at most.
 	waitMax = time.Second
-	// burst is for how long writes that were not used may be made up for.
+	// burst is the size of a token bucket, as the time that it takes to fill.
 	burst = 100 * time.Millisecond
 )
 
-// bucket spreads writes over time. A write that takes more than there is makes later ones wait.
+// bucket is a token bucket that limits the rate of writes. A request may overdraw it, which makes later ones wait.
 type bucket struct {
 	mu     sync.Mutex
-	rate   float64   // guarded by mu: per second
+	rate   float64   // guarded by mu: writes per second
 	tokens float64   // guarded by mu: negative while writes wait
-	at     time.Time // guarded by mu: when tokens was right
-	asked  float64   // guarded by mu: since the last call of demand, with what was refused
-	since  time.Time // guarded by mu: of that call
+	at     time.Time // guarded by mu: when tokens was last refilled
+	asked  float64   // guarded by mu: writes requested since the last call of demand, even if rejected
+	since  time.Time // guarded by mu: when demand was last called
 }
 
 func (b *bucket) setRate(now time.Time, rate float64) {
@@ -36,7 +36,7 @@ func (b *bucket) refillLocked(now time.Time) {
 	}
 }
 
-// take takes n writes. It returns how long they have to wait, or false if that is too long.
+// take takes the tokens for n writes. It returns how long they have to wait, or false if that is too long.
 func (b *bucket) take(now time.Time, n int) (wait time.Duration, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -52,7 +52,7 @@ func (b *bucket) take(now time.Time, n int) (wait time.Duration, ok bool) {
 	return wait, true
 }
 
-// takeNow takes n writes if they need not wait. Otherwise it counts nothing, not even their demand.
+// takeNow takes the tokens for n writes if they need not wait. Otherwise it changes nothing, not even the demand.
 func (b *bucket) takeNow(now time.Time, n int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -70,7 +70,7 @@ func (b *bucket) undo(n int) {
 	b.tokens, b.asked = b.tokens+float64(n), max(0, b.asked-float64(n))
 }
 
-// giveBack returns writes that were taken and not made.
+// giveBack returns the tokens of n writes that were not executed.
 func (b *bucket) giveBack(n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -29,7 +29,7 @@ type view struct {
 	users    map[string]*entry
 	full     []Full
 	measured []Measured // in the order of their spans' starts
-	ancestry Index      // the same for measured
+	ancestry Index      // maps a key to the indexes in measured of its prefixes
 	nearly   map[string]bool
 }
 

@@ -33,9 +33,9 @@ type Agent struct {
 	frozen       descriptions // ranges that have long waited for the outcome of a merge
 	alarms       alarms
 	scans        scans
-	compactAt    chan ids.Revision        // capacity 1: the engine is to be compacted once this floor is collected
+	compactAt    chan ids.Revision        // capacity 1: compact the engine once the history below this floor is removed
 	unreachable  atomic.Pointer[[]uint64] // see pontoonpb.PlacementReply
-	features     atomic.Pointer[[]string] // those in force
+	features     atomic.Pointer[[]string] // the cluster's enabled features
 }
 
 // New returns an agent that does nothing until Run.

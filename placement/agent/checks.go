@@ -14,9 +14,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// A node checks the ranges that it leads, one after the other: all replicas of a range must be equal. A hash
-// for such a background check computes only a tenth of the time. Three replicas take part in each check. So a
-// node spends less than a hundredth of a core if it rests for checkRest times the duration of the last check.
+// A node checks the consistency of the ranges that it leads, one after the other, by comparing hashes of their
+// replicas. Background hashing is throttled to a tenth of a core, and three replicas take part in each check. So a node
+// spends less than a hundredth of a core if it rests for checkRest times the duration of the last check.
 const (
 	checkEvery = 10 * time.Second
 	checkRest  = 30
@@ -30,7 +30,7 @@ func (a *Agent) runSettings(ctx context.Context) {
 		cancel()
 		if err == nil {
 			a.alarms.setCorrupt(a.deps.CorruptAlarms(all))
-			// The placement leader reports errors in the settings.
+			// Errors in the settings are ignored here, because the placement leader reports them.
 			raw, choice := all[placement.BalanceSetting], all[placement.LeadersSetting]
 			set, _ := placement.SettingsOf(a.cfg.Balance, raw, choice)
 			a.leadership.rules.Store(rule.FromSettings(all))

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Execute sends a step of the balance to the leader of the range.
+// Execute sends a rebalancing step to the leader of its range.
 func (a *Agent) Execute(
 	ctx context.Context, s balancer.Step, d *ids.Descriptor,
 ) (_ []*ids.Descriptor, err error) {
@@ -59,7 +59,7 @@ func (a *Agent) Split(ctx context.Context, key []byte, keep bool) (*pontoonpb.Ch
 	}
 	reply, err := a.splitRange(ctx, d.Generation, key, keep)
 	if status.Code(err) == codes.FailedPrecondition {
-		// A node without a replica may have cached an older generation. The refusal has brought the current one.
+		// A node without a replica may have cached an older generation. The rejection has updated the cache.
 		if now, lookupErr := a.client.RangeOf(ctx, key); lookupErr == nil && now.Generation != d.Generation {
 			return a.splitRange(ctx, now.Generation, key, keep)
 		}

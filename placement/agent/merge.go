@@ -44,7 +44,8 @@ func (a *Agent) Merge(ctx context.Context, key []byte) (*ids.Descriptor, error) 
 	return a.mergeAt(ctx, key, nil)
 }
 
-// mergeAt is Merge. If the merge is a step of the balance, the ranges must be those for which it was planned.
+// mergeAt implements Merge. If s is not nil, the merge is that rebalancing step, and the ranges must be those for which
+// it was planned.
 func (a *Agent) mergeAt(ctx context.Context, at []byte, s *balancer.Step) (*ids.Descriptor, error) {
 	within, cancel := context.WithTimeout(ctx, mergeTimeout)
 	defer cancel()
@@ -92,13 +93,13 @@ func (a *Agent) mergeAt(ctx context.Context, at []byte, s *balancer.Step) (*ids.
 			return wire.DescriptorFromProto(reply.Ranges[0]), nil
 		}
 	}
-	// The caller's context may have ended. But only this call knows yet that the right range need not stay
-	// frozen.
+	// Conclude the merge even if the caller's context has ended: no other node knows yet that the right range can be
+	// unfrozen.
 	conclude, end := context.WithTimeout(context.WithoutCancel(ctx), concludeTimeout)
 	defer end()
 	both, serr := a.concludeMerge(conclude, m)
 	switch {
-	case serr != nil: // the nodes with its replicas will try as well
+	case serr != nil: // the nodes with replicas of the frozen range will conclude the merge later
 		return nil, errors.Join(err, serr)
 	case both == nil:
 		return nil, status.Errorf(codes.Unavailable,

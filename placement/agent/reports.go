@@ -64,11 +64,11 @@ func newReporter(a *Agent) *reporter {
 // and moves.
 func (a *Agent) runReports(ctx context.Context) {
 	r := newReporter(a)
-	soon := false // the placement leader lacks the other ranges
+	soon := false // send a full report at once, because the placement leader has asked for one
 	for round := 0; soon || r.awaitReport(ctx); round++ {
 		whole := round%wholeEvery == 0
 		if round > 0 && r.partial() {
-			round-- // it does not count towards the next full report
+			round-- // a partial report does not count towards the next full one
 			whole = false
 		}
 		m := r.report(whole)
@@ -167,10 +167,10 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	changed := o.term != s.Raft.Term || o.generation != s.Descriptor.Generation || changing(s.Descriptor)
 	busy := writes+reads > 0
 	near := o.near
-	// The list may be older than the last move, and have the right length but the wrong nodes.
+	// The last list of up-to-date replicas may predate a move, and have the right length but the wrong nodes.
 	lacks := func(rep ids.ReplicaDesc) bool { return !slices.Contains(near, rep.Node) }
 	if all || busy || changed || slices.ContainsFunc(s.Descriptor.Replicas, lacks) {
-		near = r.a.ranges.CaughtUp(id) // a new leader learns this a moment later
+		near = r.a.ranges.CaughtUp(id) // a new leader learns only after a moment which replicas are up to date
 	}
 	size := r.a.ranges.DataSize(id)
 	splitKey := r.splitKey(s, size)

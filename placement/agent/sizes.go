@@ -103,7 +103,8 @@ func (r *reporter) splitKey(s *rangegroup.Status, size rangegroup.DataSize) []by
 	exceeds := func(bytes uint64) bool {
 		return bytes > size.History+r.splitBytes || bytes > balancer.HistoryFactor*r.splitBytes
 	}
-	// The writes since the last scan may have replaced keys or added some. Up to this much, they count as added.
+	// The bytes written since the last scan may have overwritten keys or added new ones. Up to a quarter of the split
+	// size is assumed to be growth; the rest counts towards a split only after another scan.
 	unscanned := size.Added - min(size.Added, r.splitBytes/4)
 	large, due := exceeds(size.Bytes), exceeds(size.Bytes-min(size.Bytes, unscanned))
 	outdated := large && unscanned > 0

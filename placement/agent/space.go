@@ -19,8 +19,8 @@ import (
 const (
 	reserveBytes = 1 << 30
 	reserveShare = 20 // on a disk of less than 20 GiB the reserve is a twentieth of it
-	// relief keeps a node from changing between full and not full. A full node needs a tenth more free space
-	// than the limit before it counts as not full.
+	// relief is the hysteresis of the full state. A full node needs a tenth more free space than the limit before it
+	// counts as not full.
 	relief = 10
 )
 
@@ -150,8 +150,8 @@ const collectTimeout = 3 * time.Second
 // disarm the alarm. So Compact then first waits until the history below the compaction floor is removed.
 // Afterwards it checks at once whether this node is still full.
 //
-// The compaction itself can show that the node is full, because data in memory do not count before. Then the
-// history goes sooner from now on, and the engine is compacted once more.
+// The compaction itself can show that the node is full, because memtables do not count until they are flushed. A full
+// node removes history sooner, so the engine is then compacted once more.
 func (a *Agent) Compact(ctx context.Context) error {
 	for full := a.alarms.anyFull(); ; full = true {
 		if full {
@@ -180,7 +180,7 @@ func (a *Agent) awaitHistory(ctx context.Context) {
 			zap.Error(err))
 		select {
 		case a.compactAt <- floor:
-		default: // one is asked for already
+		default: // a compaction is already pending
 		}
 	}
 }
@@ -188,9 +188,9 @@ func (a *Agent) awaitHistory(ctx context.Context) {
 // flushEvery is how often a full node flushes its engine.
 const flushEvery = time.Minute
 
-// runFlushes flushes the engine of a full node, so that deleted data leave its disk. The engine flushes by
-// itself only when a memtable has filled. On a node that refuses puts this may never happen. It also ends
-// what Compact had no time for.
+// runFlushes flushes the engine of a full node, so that deleted data leave its disk. The engine flushes by itself only
+// when a memtable has filled. On a node that refuses puts this may never happen. It also repeats a compaction for which
+// Compact could not wait until the history was removed.
 func (a *Agent) runFlushes(ctx context.Context) {
 	t := time.NewTicker(flushEvery)
 	defer t.Stop()

@@ -17,13 +17,13 @@ type Cluster struct {
 	Settings Settings
 	// Moves are those of the last plan. Without them, the planner decides from scratch where the ranges belong.
 	Moves map[ids.RangeID]*Move
-	// HotSince is that of the last plan. With it, a node loses ranges only once it has had too many writes for a
-	// while. nil means that the ranges' rates are exact, as in a simulation.
+	// HotSince is the last plan's Plan.HotSince. With it, a node loses ranges only once it has had too many writes for
+	// a while. nil means that the ranges' rates are exact, as in a simulation.
 	HotSince map[ids.NodeID]time.Duration
 }
 
-// Lasting reports whether a node stays in the cluster and is not given up. What is sent there may still
-// arrive.
+// Lasting reports whether a node stays in the cluster and is not considered lost, so that a snapshot sent to it may
+// still arrive.
 func (c *Cluster) Lasting(id ids.NodeID) bool {
 	i := slices.IndexFunc(c.Nodes, func(n Node) bool { return n.ID == id })
 	return i >= 0 && c.Nodes[i].State < Leaving && !c.Nodes[i].Expected && (c.Nodes[i].Live || c.Nodes[i].Silent < c.Settings.withDefaults().RepairAfter)
@@ -123,12 +123,12 @@ type Range struct {
 	// its last split, on either side. A range that has just changed is not moved for its size or load, and a
 	// range that was just split is not merged.
 	ChangedAt, SplitAt time.Duration
-	// Pinned says that an operator moves the range, or has just done so. The balance leaves it where it is.
+	// Pinned says that an operator moves the range, or has just done so. Rebalancing leaves it where it is.
 	Pinned bool
 	// Busy describes what is under way for the range ("snapshot to n4", a merge), or is "". Nothing else is
 	// planned for the range meanwhile.
 	Busy string
-	// Doing is the step under way, if there is one. It counts as done, so that the balance does not do the
-	// same with another range.
+	// Doing is the step in flight, if there is one. It counts as done, so that the planner does not correct the same
+	// imbalance again with another range.
 	Doing *Step
 }

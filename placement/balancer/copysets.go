@@ -149,7 +149,7 @@ func (l *layout) changeLayout(o *pool, problem *copyset.Problem, index *setIndex
 	}
 	goals := map[int32]*goal{}
 	for _, m := range a.moves {
-		if l.queue.freesSpace(m.i) { // it keeps its reason and its urgency
+		if l.queue.freesSpace(m.i) { // a move off a full disk keeps its reason and its urgency
 			old := l.queue.goals[m.i]
 			l.queue.redirect(m.i, l.ledger.newGoal(Move{Scheduler: old.Scheduler, Reason: old.Reason}, index.sets[m.to].Nodes))
 			continue

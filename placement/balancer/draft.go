@@ -45,8 +45,8 @@ func (d *draft) step(i int32, s Step) {
 	d.steps++
 }
 
-// full reports whether the scheduler has reached a bound of a plan, in steps or in ranges that wait. The
-// number of steps has no bound for finish, because incomplete moves would pile up.
+// full reports whether the running scheduler must stop, because it has planned too many steps or found too many waiting
+// ranges. The finish scheduler has no limit on steps, because incomplete moves would pile up.
 func (d *draft) full() bool {
 	return d.by != Finish && d.steps >= d.set.StepsMax || d.waits >= waitsMax
 }

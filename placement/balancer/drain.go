@@ -1,7 +1,7 @@
 package balancer
 
-// drain moves leaders off nodes that should not have any. Unlike the balance of leaders, it also moves the
-// placement group's leader, the sequencer.
+// drain moves leaders off nodes that should not have any. Unlike balanceLeaders, it also moves the placement group's
+// leader, the sequencer.
 func (p *Planner) drain() {
 	for _, i := range p.survey.drained {
 		if p.draft.full() {
@@ -44,7 +44,7 @@ func (a *account) stateText() string {
 	return "is " + a.State.String()
 }
 
-// decommission moves the replicas of leaving nodes to other nodes. It first adds a learner, and finish then
+// decommission moves the replicas of leaving nodes to other nodes. It first adds a learner, and Planner.finish then
 // replaces the old replica by it.
 func (p *Planner) decommission() {
 	p.ledger.setKeys(p.ledger.fill)

@@ -48,7 +48,8 @@ func (f factor) on(nodes int) (ranges, placement int) {
 		return oddBelow(nodes) // an even number tolerates no more failures than the odd one below it
 	}
 	ranges = max(fit(f.ranges), min(f.declared, nodes))
-	// Copies of the ranges are of no use without a copy of the catalog.
+	// Up to its configured number, the placement group gets at least as many voters as the ranges, whose copies are
+	// of no use without a copy of the catalog.
 	return ranges, max(fit(f.placement), min(ranges, f.placement))
 }
 

@@ -24,7 +24,7 @@ type group struct {
 	goal              *goal
 }
 
-// classify returns the replicas of a range, without its goal. The result is valid until the next call.
+// classify returns the replicas of a range, without its queued move. The result is valid until the next call.
 func (s *survey) classify(i int32) *group {
 	g := &s.group
 	*g = group{
@@ -146,7 +146,7 @@ func (p *Planner) remove(g *group, out int32, reason string) {
 // only if there is no other.
 func (p *Planner) moveLeaderAway(g *group) {
 	to := int32(-1)
-	if g.goal != nil { // a voter that stays saves another transfer
+	if g.goal != nil { // prefer a voter that the queued move keeps, to save another transfer
 		staying := *g
 		staying.stay = slices.DeleteFunc(slices.Clone(g.stay), func(n int32) bool { return !g.goal.has(n) })
 		to = p.transferTarget(&staying, Up)
@@ -232,8 +232,8 @@ func (p *Planner) grow(g *group, reason string) {
 	}
 }
 
-// growTowardGoal reports whether a node of the range's goal takes the replica, now or later. A repair does not wait
-// until that node has shed other replicas, but a decommission does.
+// growTowardGoal reports whether one of the nodes to which the range is queued to move takes the new replica, now or
+// later. A repair does not wait until that node has shed other replicas, but a decommission does.
 func (p *Planner) growTowardGoal(g *group, reason string) bool {
 	to := p.queue.nextTarget(g)
 	switch {
@@ -260,7 +260,7 @@ func (p *Planner) waitForCopies(g *group, to int32) {
 	}
 }
 
-// title returns a node's name for reasons.
+// title returns a node's name as it appears in the reasons of steps and refusals.
 func (n *Node) title() string {
 	if n.Name != "" {
 		return n.Name

@@ -29,7 +29,7 @@ const (
 	measures
 )
 
-// measureNames are the names of the measures in reasons.
+// measureNames are the names of the measures in messages to operators.
 var measureNames = [measures]string{"replicas", "bytes", "writes"}
 
 // account is the planner's state of a node. It counts what the node will hold once the steps in flight and those of
@@ -273,7 +273,7 @@ func (l *ledger) canReceive(from, to int32) bool {
 }
 
 // relief returns the benefit of removing a range's replica from a node: the decrease in the sum of squares of the
-// nodes' levels. Only the measures below first count.
+// nodes' levels. Only the measures whose index is below first are included.
 func (l *ledger) relief(r *Range, n int32, first int) (sum float64) {
 	sizes := l.sizes(r)
 	for m, size := range sizes[:first] {
@@ -282,7 +282,7 @@ func (l *ledger) relief(r *Range, n int32, first int) (sum float64) {
 	return sum
 }
 
-// inertia is the extra relief needed to prefer removing the leader's replica to removing a follower's.
+// inertia is the extra benefit (see relief) needed to prefer removing the leader's replica to removing a follower's.
 func (l *ledger) inertia(r *Range) float64 {
 	sizes := l.sizes(r)
 	return (sizes[byCount] + sizes[byBytes]) * l.set.Tolerance / 2
@@ -342,7 +342,7 @@ func (l *ledger) lacksSpace(a *account) bool {
 	return a.CapacityBytes > 0 && float64(a.FreeBytes) < l.set.FreeMin*float64(a.CapacityBytes)
 }
 
-// setKeys sorts the places by a key, which is some measure of how full nodes are.
+// setKeys sorts the nodes in the tree of locations by a key, which is some measure of how full they are.
 func (l *ledger) setKeys(key func(node int32) float64) {
 	l.key = key
 	l.places.setKeys(l.placeKey)

@@ -58,7 +58,7 @@ type moveQueue struct {
 	outgoing map[int32]int32
 }
 
-// groupOf returns the replicas and the goal of a range. The result is valid until the next call.
+// groupOf returns the replicas and the queued move of a range. The result is valid until the next call.
 func (q *moveQueue) groupOf(i int32) *group {
 	g := q.survey.classify(i)
 	g.goal = q.goals[i]
@@ -171,8 +171,9 @@ func (q *moveQueue) redirect(i int32, g *goal) {
 	q.setGoal(i, g)
 }
 
-// reserve adds sign to the headroom of the nodes that range i is on, and subtracts it from those of its goal. It skips
-// a range that cannot move now, so that it does not hold up others.
+// reserve counts the queued move of range i in the nodes' headroom: it adds sign for the nodes that the range is on,
+// and subtracts it for those that it moves to. It skips a range that cannot move now, so that it does not hold up
+// others.
 func (q *moveQueue) reserve(i int32, sign int) {
 	g, replicas := q.goals[i], q.survey.replicasOf(i)
 	if g == nil || q.survey.marks[i]&leaderless != 0 {
@@ -221,8 +222,8 @@ func (q *moveQueue) nextTarget(g *group) int32 {
 	return best
 }
 
-// departing returns the voter that a learner replaces on the way to a range's goal, or the learner if it does not
-// lead there. Without a learner (-1), it returns the surplus voter to remove.
+// departing returns the voter that a learner replaces as part of the range's queued move, or the learner itself if it
+// is not part of that move. Without a learner (-1), it returns the surplus voter to remove.
 func (q *moveQueue) departing(g *group, learner int32) int32 {
 	if learner >= 0 && !g.goal.has(learner) {
 		return learner
@@ -248,8 +249,8 @@ func (q *moveQueue) departing(g *group, learner int32) int32 {
 	return out
 }
 
-// detour reports whether replacing a voter spreads a range worse than both its voters and its goal do. The pool's
-// cost alone would allow that if the voter is barred.
+// detour reports whether replacing a voter would spread a range across failure domains worse than both its current and
+// its final nodes do. The pool's cost alone would allow that if a rule excludes the voter's node.
 func (g *group) detour(t *places, out, in int32) bool {
 	return g.pool.bars(out) && t.cost(append(g.others(out), in)) > max(t.cost(g.voters), t.cost(g.goal.nodes))
 }
@@ -376,7 +377,7 @@ func (p *Planner) Advance(c *Cluster, last *Plan) []Step {
 	}
 	for i, g := range p.queue.goals {
 		if g == nil {
-			p.survey.marks[i] |= hasStep // its next step depends on what all nodes hold
+			p.survey.marks[i] |= hasStep // leave it to the next full plan: its next step depends on what all nodes hold
 		}
 	}
 	p.partial = true

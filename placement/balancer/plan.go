@@ -195,7 +195,7 @@ func (p *Planner) addLearner(i, to int32, reason string) {
 	p.ledger.countSnapshot(p.survey.leaders[i], to)
 	p.ledger.nodes[to].added++
 	p.ledger.moves++
-	if p.queue.goals[i] == nil { // otherwise the range is counted at its goal
+	if p.queue.goals[i] == nil { // a range with a queued move is already counted on its final nodes
 		p.survey.countReplica(i, to, 1)
 	} else {
 		p.ledger.updateKey(to)

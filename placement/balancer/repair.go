@@ -41,8 +41,8 @@ func (p *Planner) tooFew(g *group) string {
 	return fmt.Sprintf("%s has %d of %d voters", what, len(g.voters), g.target)
 }
 
-// dropLost removes a lost voter without a successor. If no node could have the successor, the voter stays,
-// because its node may come back. It is removed all the same if the range then survives more failures.
+// dropLost removes a lost voter without replacing it. If no node could take a replacement, the voter stays, because its
+// node may come back. It is removed all the same if the range then survives more failures.
 func (p *Planner) dropLost(g *group) {
 	out := g.firstToRemove(g.lost)
 	survives, would := g.live-quorum(len(g.voters)), (g.target-1)/2
@@ -66,8 +66,7 @@ func (p *Planner) dropSurplus(g *group) {
 	p.remove(g, p.queue.leaver(g, -1), "the range has more voters than it needs")
 }
 
-// reportStuck lists the ranges without a quorum, for which no step can help. They come first among the
-// unsettled ones.
+// reportStuck lists the ranges without a quorum, for which no step can help. They come first in survey.unsettled.
 func (p *Planner) reportStuck() {
 	for _, i := range p.survey.bySpareVoters[0] {
 		p.draft.refuse(i, -1, "quorum lost: too few voters are live")

@@ -82,7 +82,7 @@ func (b *balance) run() {
 	}
 }
 
-// of returns a node's level.
+// of returns how much of the measure a node holds, relative to its fair share.
 func (b *balance) of(n int32) float64 {
 	return b.weight(n) * b.ledger.nodes[n].held[b.measure] / b.ledger.mean[b.measure]
 }
@@ -235,7 +235,7 @@ func (b *balance) consider(best *exchange, e exchange) {
 	e.worth = b.gain(&e, b.measure, shifted[b.measure], 1.5) / float64(copies)
 	switch {
 	case e.worth <= best.worth:
-	case b.measure == byBytes && hot && b.gain(&e, byWrites, shifted[byWrites], 1) < 0: // it would undo a hot move
+	case b.measure == byBytes && hot && b.gain(&e, byWrites, shifted[byWrites], 1) < 0: // it would unbalance writes
 	case !b.queue.admits(e.i, e.to, false) || b.pool.cost(e.to) > b.pool.cost(e.home):
 	case e.back >= 0 && (!b.queue.admits(e.back, e.home, false) || b.pool.cost(e.to) < b.pool.cost(e.home)):
 	case e.back < 0 && !(b.keepsCounts(e.home, e.to, -1) && b.keepsCounts(e.to, e.home, 1)):

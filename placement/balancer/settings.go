@@ -22,8 +22,8 @@ const (
 	LeadersAuto
 )
 
-// UnmarshalJSON reads the policy in the settings of a cluster. There LeadersAuto is null, because an earlier
-// release reads these settings as well. It takes null for the value of its flag.
+// UnmarshalJSON reads the policy in the settings of a cluster. LeadersAuto is stored as null, because an earlier
+// release reads these settings too: it does not know that policy, and on null keeps the value of its command-line flag.
 func (p *LeaderPolicy) UnmarshalJSON(text []byte) error {
 	if string(text) == "null" {
 		*p = LeadersAuto
@@ -80,7 +80,7 @@ type Settings struct {
 	// MovesPerNode bounds the snapshots that a node receives at once, and those that it sends (4). MovesTotal
 	// bounds those of the whole cluster (unlimited).
 	MovesPerNode, MovesTotal int
-	// StepsMax bounds the steps that one scheduler plans at once (1000). It does not apply to finish.
+	// StepsMax bounds the steps that one scheduler plans at once (1000). It does not apply to the finish scheduler.
 	StepsMax int
 	// FreeMin is the share of a disk that should stay free (0.1). A node with less gets no new replicas.
 	FreeMin float64

@@ -51,7 +51,8 @@ func (q *moveQueue) freesSpace(i int32) bool {
 	return slices.ContainsFunc(q.survey.replicasOf(i), func(s replica) bool { return q.sheds(i, s.node()) })
 }
 
-// shed queues moves off the nodes that are short of space. It precedes the layout, which finds copysets for them.
+// shed queues moves off the nodes that are short of space. It runs before the copyset layout, which then finds copysets
+// for those ranges.
 func (p *Planner) shed() {
 	if p.set.Paused[Repair] || p.ledger.partitioned || !slices.ContainsFunc(p.ledger.nodes, func(a account) bool { return a.short }) {
 		return

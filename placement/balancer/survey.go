@@ -61,7 +61,7 @@ const (
 	fresh                          // it changed within Settings.MoveAgainAfter
 	merging                        // it will be merged, with its left or right neighbour
 	sequencer                      // it is the placement group, which is never balanced
-	unplaced                       // an operator or a merge decides where it is, so it is in no copyset
+	unplaced                       // in no copyset: it is pinned, follows a merge, or straddles a rule boundary
 	exchanged                      // this plan has queued a move for its size or load
 	straddles                      // the boundary of a rule lies inside it
 )

@@ -106,7 +106,7 @@ func changesOf(g *group) (copies, removals int) {
 		removals = len(g.leave) - copies
 	}
 	for _, r := range g.r.Desc.Replicas {
-		removals -= b2i(r.Leaving) // its replacement votes already
+		removals -= b2i(r.Leaving) // the outgoing voter's replacement is already a voter
 	}
 	return copies, max(removals, 0)
 }

@@ -35,7 +35,7 @@ func (n *Node) MayLead() bool {
 // ZoneWatch remembers since when the nodes of the preferred zone have been able to lead.
 type ZoneWatch struct {
 	zone    string
-	settled map[ids.NodeID]time.Duration // from when on; nil before the first Observe
+	settled map[ids.NodeID]time.Duration // when each node may attract leaders; nil before the first Observe
 }
 
 // Observe updates the watch, and sets Node.Unsettled.

@@ -10,8 +10,8 @@ import (
 // Auth returns users and roles. Only Apply changes them.
 func (k *Catalog) Auth() *auth.State { return k.auth }
 
-// changeAuth changes users and roles, if every node knows them. Otherwise a node of an earlier release would
-// go on serving clients without a look at their permissions.
+// changeAuth changes users and roles, provided that all nodes support them. Otherwise a node of an earlier release
+// would keep serving clients without checking their permissions.
 func (k *Catalog) changeAuth(c *pontoonpb.AuthCommand) (Result, []Record) {
 	if err := k.needs(FeatureAuth); err != nil {
 		return Result{Err: err}, nil
@@ -34,7 +34,7 @@ func authRecord(m auth.Record) Record {
 	}
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m.Value)
 	if err != nil {
-		panic("catalog: failed to encode an auth record") // decoding has refused it
+		panic("catalog: failed to encode an auth record") // invalid input would have failed to decode
 	}
 	return Record{key, value}
 }

@@ -11,9 +11,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// While a cluster is upgraded node by node, each node can go back to the earlier release in the same way. So
-// until the operator says `pontoon cluster finish-upgrade`, nothing may be stored that the earlier release
-// cannot read or would treat differently. What needs that is a feature:
+// During a rolling upgrade, each node can still be rolled back. So until the operator runs `pontoon cluster
+// finish-upgrade`, nothing may be stored that the earlier release cannot read or would treat differently. Anything that
+// stores such data is gated as a feature:
 //
 //	features of this release are refused ──finish-upgrade──► nodes of earlier releases are refused
 //
@@ -26,7 +26,7 @@ import (
 // Decisions depend on the record of the features in force, and never on Node.Features: a replica of an
 // earlier release drops that field, so replicas may differ there until the upgrade is finished.
 
-// The features, by the names that nodes register. A name stays for ever.
+// The features, by the names that nodes register. A name must never change.
 const (
 	FeatureAuth     = "auth"
 	FeatureHolds    = "holds"
@@ -54,21 +54,20 @@ const (
 
 type feature struct {
 	name string
-	what string // in words, for operators
+	what string // description for operators
 }
 
 // features has everything that must wait for the end of an upgrade to this release.
 var features = []feature{
-	// An earlier release serves any client without a look at its permissions. Its replicas of the catalog
-	// take the command for nothing, and so differ from the others. And it cannot open a data directory with a
-	// record of users or roles.
+	// An earlier release serves any client without checking its permissions. Its replicas of the catalog ignore the
+	// command, and so diverge from the others. And it cannot open a data directory with a record of users or roles.
 	{FeatureAuth, "users and roles"},
-	// An earlier release opens a data directory with holds, but takes the commands for nothing, and drops the
-	// holds when it writes BookCounters. So its replicas would differ, and after a change of the leader
-	// history might go that a backup still needs. Without holds, backups rely on Config.Retention.
+	// An earlier release opens a data directory with holds, but ignores their commands, and drops the holds when it
+	// writes BookCounters. So its replicas would diverge, and after a leader change, history that a backup still needs
+	// might be removed. Without holds, backups rely on Config.Retention.
 	{FeatureHolds, "history holds for backups"},
-	// An earlier release keeps the setting with the choice, and does not know what it means: its nodes would
-	// gather the leaders that placement spreads.
+	// An earlier release stores the setting that says whether leaders are spread, but ignores it: its nodes would move
+	// the leaders back to the sequencer's node.
 	{FeatureLeaders, "spreading leaders under load"},
 	// An earlier release takes a learner for a full member, and gives it votes.
 	{FeatureLearners, "learners"},
@@ -76,7 +75,8 @@ var features = []feature{
 	{FeatureReplaced, "all versions of a key that one transaction puts and deletes"},
 	// An earlier release neither checks blob files nor frees their space, and refuses the format version.
 	{FeatureBlobFiles, "separate storage of large values"},
-	// An earlier release drops a stamped append, and would get each entry only when it is sent again.
+	// An earlier release drops an append whose entries are not proven yet, and would get each entry only when it is
+	// sent again.
 	{FeatureEarlyEntries, "writes in one round trip"},
 	// An earlier release shows a lease as alive until its record is dropped.
 	{FeatureEarlyRevoke, "faster lease revocation"},
@@ -100,7 +100,7 @@ var features = []feature{
 	{FeatureLeaseCheckpoints, "lease checkpoints"},
 }
 
-// What follows does not wait. An earlier release may find it in its data and in messages:
+// The following is not gated, so an earlier release may find it in its data and in messages:
 //
 //   - Quotas, schedules of backups and their requests are settings. An earlier release keeps all settings,
 //     and does nothing with these. So its nodes do not enforce quotas, and make no backups.
@@ -118,7 +118,7 @@ func Features() []string {
 	return names
 }
 
-// featureWords returns features in words.
+// featureWords describes features for operators.
 func featureWords(names []string) string {
 	words := slices.Clone(names)
 	for i, name := range names {
@@ -165,7 +165,7 @@ func (k *Catalog) needs(name string) error {
 	return Unready(name)
 }
 
-// Unready is the error for what needs a feature before the end of an upgrade.
+// Unready returns the error for using a feature before the upgrade is finished.
 func Unready(name string) error {
 	return status.Errorf(codes.FailedPrecondition,
 		"pontoon: the cluster upgrade is not finished, which is required for %s: see "+
@@ -197,7 +197,7 @@ func (k *Catalog) finishUpgrade(names []string) (Result, []Record) {
 	k.inForce = append(slices.Clone(k.inForce), missing...)
 	records := []Record{k.featureRecord()}
 	for _, n := range k.Nodes() {
-		// From here on, the replicas are equal in this field, too.
+		// Replicas of earlier releases dropped this field. Overwrite it, so that all replicas agree from here on.
 		n.Features = slices.Clone(k.inForce)
 		k.nodes[n.ID] = n
 		records = append(records, nodeRecord(n))
@@ -213,7 +213,7 @@ func (k *Catalog) featureRecord() Record {
 	return record(kindFeatures, nil, &pontoonpb.FeatureState{InForce: k.inForce})
 }
 
-// errNewer is why this release cannot go on.
+// errNewer is the error for data that needs features which this release does not have.
 var errNewer = errors.New("written by a later release: start this node with that release")
 
 // knowsAll returns an error if a feature is unknown to this release.

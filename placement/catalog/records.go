@@ -47,7 +47,7 @@ func record(kind byte, id []byte, m proto.Message) Record {
 	}
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil {
-		panic(fmt.Sprintf("catalog: failed to encode a record: %v", err)) // decoding has refused it
+		panic(fmt.Sprintf("catalog: failed to encode a record: %v", err)) // invalid input would have failed to decode
 	}
 	return Record{key, value}
 }

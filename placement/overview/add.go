@@ -7,7 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// The kinds of problems that placement does not know of. They rank below all others.
+// The kinds of problems that are detected outside placement. They rank below all others.
 const (
 	KindBackupFailed  = "backup-failed"
 	KindBackupOverdue = "backup-overdue"

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// copyRate is how much a node sends of snapshots, in bytes per second (multiraft.Config). A replica
-	// also needs moveTime until it may vote, because that takes some plans.
+	// copyRate is the rate at which a node sends snapshots, in bytes per second (multiraft.Config). A new replica also
+	// needs moveTime until it may vote, because its promotion takes a few plans.
 	copyRate = 32 << 20
 	moveTime = 4 * time.Second
 )
@@ -73,7 +73,7 @@ func (v *view) coming() (out []*pontoonpb.Coming) {
 	return out[:min(len(out), nodesNamed)]
 }
 
-// ComingText returns the whole sentence about something that will happen, with its times.
+// ComingText formats an upcoming automatic action as a sentence, with its times.
 func ComingText(c *pontoonpb.Coming) string {
 	text := c.Text
 	if c.InMs > 0 {

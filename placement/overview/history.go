@@ -116,7 +116,7 @@ func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 		if words, ok := problemEvents[p.Kind]; ok && !b.recorded && s.Cluster.Now-b.at >= eventAfter {
 			b.recorded = true
 			record(p.Kind, p.Node, false, s.about(words[0], p.Node))
-			events[len(events)-1].TimeUnixMs -= (s.Cluster.Now - b.at).Milliseconds() // when it began
+			events[len(events)-1].TimeUnixMs -= (s.Cluster.Now - b.at).Milliseconds() // backdate to the problem's start
 		}
 		h.begun[key], current[key] = b, true
 	}
@@ -271,7 +271,7 @@ func labelsText(labels map[string]string) string {
 		return "none"
 	}
 	slices.Sort(all)
-	return strings.ToValidUTF8(strings.Join(all, ","), "?") // or the event could not be stored
+	return strings.ToValidUTF8(strings.Join(all, ","), "?") // protobuf rejects invalid UTF-8
 }
 
 // changeOf describes how a node has changed, or returns "".

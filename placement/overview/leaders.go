@@ -53,7 +53,7 @@ func (s *State) colocated(automatic bool) (text, why string) {
 	return text, ""
 }
 
-// leadersNews says how leaders have begun to move.
+// leadersNews returns the text of the event for a change of the leader policy.
 func (s *State) leadersNews() string {
 	set := &s.Cluster.Settings
 	text := "leaders are colocated on one node"

@@ -25,7 +25,7 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 	}
 	fatal, pairs := balancer.FatalPairs(s.Cluster)
 	out.FatalPairs, out.NodePairs = uint32(fatal), uint32(pairs)
-	if s.Leader != 0 { // else the settings may be unknown
+	if s.Leader != 0 { // without a placement leader, the settings may be unknown
 		out.Advice = append(Advice(s.Cluster), zoneAdvice(s.Cluster)...)
 		factor, _ := s.targets()
 		out.ReplicationFactor = uint32(factor)

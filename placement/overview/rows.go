@@ -25,19 +25,20 @@ const (
 	rowsMax   = 500
 )
 
-// place is where a range is in a list: by weight, the heaviest first, then by key.
+// place is a range's position in a sorted list: by weight (the value that is sorted by), the greatest first, then by
+// key.
 type place struct {
 	weight float64
 	start  []byte
 	id     ids.RangeID
-	at     int // in Cluster.Ranges
+	at     int // index in Cluster.Ranges
 }
 
 func comparePlaces(a, b place) int {
 	return cmp.Or(cmp.Compare(b.weight, a.weight), bytes.Compare(a.start, b.start), cmp.Compare(a.id, b.id))
 }
 
-// String returns the place as RangesRequest.after has it.
+// String encodes the position as a page cursor, for RangesRequest.after.
 func (a *place) String() string {
 	return fmt.Sprintf("%x-%x-%x", math.Float64bits(a.weight), uint64(a.id), a.start)
 }
@@ -120,7 +121,7 @@ func Rows(s *State, q *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, erro
 // first returns the first n of all by an order. It never sorts more than 2n at once.
 func first[T any](all iter.Seq[T], n int, compare func(a, b T) int) []T {
 	var out []T
-	cut := false // out[n-1] is the last that can be in the result
+	cut := false // once set, nothing that sorts after out[n-1] can be in the result
 	for v := range all {
 		if cut && compare(v, out[n-1]) >= 0 {
 			continue
@@ -139,7 +140,7 @@ type search struct {
 	text, lower string
 	id          ids.RangeID
 	node        ids.NodeID
-	key, end    []byte // addressed: the keys that begin with the text
+	key, end    []byte // the span of addressed keys that begin with the text
 }
 
 func (s *State) newSearch(text string) *search {
@@ -178,6 +179,6 @@ func (q *search) matches(r *balancer.Range) bool {
 		strings.Contains(strings.ToLower(What(r.Desc)), q.lower)
 }
 
-// near reports whether a key begins like the bound of a range. Without that, any text would be a key of
-// some range.
+// near reports whether a key has the same first byte as the bound of a range, after the keyspace byte. Without this
+// check, any search text would match some range as a key.
 func near(key, bound []byte) bool { return len(key) > 1 && len(bound) > 1 && key[1] == bound[1] }

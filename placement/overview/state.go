@@ -25,22 +25,22 @@ type State struct {
 	Cluster *balancer.Cluster
 	// Nodes has more about Cluster.Nodes, in the same order.
 	Nodes []Node
-	// Leader is the node that leads placement, or 0. Then this is only what the answering node knows
-	// itself: it has no reports of other nodes.
+	// Leader is the placement leader's node. If it is 0, the State has only what the responding node knows itself,
+	// without the reports of other nodes.
 	Leader ids.NodeID
-	// Listening says that the leader is new. Before it has heard from all nodes, it does not know what leads
-	// where.
+	// Listening says that the placement leader is new and has not heard from all nodes, so it does not know all range
+	// leaders yet.
 	Listening bool
-	// Leaderless has since when placement has known no leader of a range, on the clock of Cluster.Now.
+	// Leaderless records since when each range has had no known leader, on the clock of Cluster.Now.
 	Leaderless map[ids.RangeID]time.Duration
-	// Behind has since when a replica of a range has been behind.
+	// Behind records since when each range has had a lagging replica.
 	Behind map[ids.RangeID]time.Duration
 	Doing  []Doing // steps that placement waits for
 	// Begun has the step that added a new replica of a range.
 	Begun    map[ids.RangeID]Doing
 	Plan     *balancer.Plan // the last one; nil: none was made
 	Work     balancer.Work  // what remained after Plan
-	Done     Done           // under this placement leader, as of Plan
+	Done     Done           // the work completed under this placement leader, as of Plan
 	Jobs     []*pontoonpb.JobRecord
 	Settings map[string][]byte
 	Events   []*pontoonpb.Event // the oldest first
@@ -49,20 +49,20 @@ type State struct {
 	// Unfinished says that an upgrade is not finished, see catalog.Unfinished.
 	Unfinished bool
 
-	// found is what a pass over the ranges has found out; nil: there was none yet. A state is not for
-	// concurrent use.
+	// found caches the result of a pass over the ranges, or is nil. So a State is not safe for concurrent use.
 	found *view
 }
 
-// Node is what a State has of a node beside balancer.Node.
+// Node has the details of a node that balancer.Node lacks.
 type Node struct {
 	Record *pontoonpb.NodeRecord
-	// Silent is the time since the node's last report, or since its leader began to listen. Unlike
-	// balancer.Node.Silent it counts although other nodes may hear the node.
+	// Silent is the time since the node's last report, or since the placement leader began to collect reports. Unlike
+	// balancer.Node.Silent, it grows even if other nodes still hear from the node.
 	Silent time.Duration
 	Report *pontoonpb.NodeReport // the last one; nil: none
 	Slow   string                // in what way the node is slow; empty: it is not
-	// A leaving node had Had replicas when placement first saw that, LeavingFor ago. 0: unknown.
+	// For a leaving node, Had is its number of replicas when placement first saw it leaving, and LeavingFor is the time
+	// since then. 0 means unknown.
 	Had        int
 	LeavingFor time.Duration
 }
@@ -70,8 +70,8 @@ type Node struct {
 // unstarted reports whether the node has never run.
 func (n *Node) unstarted() bool { return n.Record.GetDiskId() == 0 && n.Report == nil }
 
-// moved returns the part of its replicas that a leaving node has handed over, and about the time until
-// all have left it. 0: unknown.
+// moved returns the fraction of a leaving node's replicas that have moved away, and an estimate of the time that the
+// rest will take. 0 means unknown.
 func (n *Node) moved(left int, blocked bool) (part float64, rest time.Duration) {
 	if n.Had <= left || n.LeavingFor <= 0 {
 		return 0, 0

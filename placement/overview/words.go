@@ -35,7 +35,7 @@ func listed(names []string) string {
 	return strings.Join(names[:last], ", ") + " and " + names[last]
 }
 
-// What returns the keys of a range in words.
+// What describes the keys of a range for operators.
 func What(d *ids.Descriptor) string {
 	if d.ID == ids.PlacementRange {
 		return keynames.Range(ids.Span{})

@@ -5,7 +5,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// activity records who has got which revisions in an epoch. See nodeclaim.Activity.
+// activity records the last revision that each node was allocated in an epoch. See nodeclaim.Activity.
 type activity struct {
 	barrier ids.Revision
 	last    map[ids.NodeID]ids.Revision
@@ -16,10 +16,11 @@ func newActivity(start ids.Revision) activity {
 	return activity{barrier: start, last: map[ids.NodeID]ids.Revision{}}
 }
 
-// registered notes that a leader has registered while a revision was current.
+// registered records that a range leader has registered at the given current revision. Earlier claims may cover a range
+// that has changed nodes, so they must not be extended.
 func (a *activity) registered(current ids.Revision) { a.barrier = current + 1 }
 
-// allocated notes a request's revisions, up to last.
+// allocated records that a request was given the revisions up to last.
 func (a *activity) allocated(req *Request, last ids.Revision) {
 	switch {
 	case req.Wanted == 0:

@@ -11,7 +11,8 @@ import (
 // flightMax limits the exchanges in flight, except for those that NextPaced starts.
 const flightMax = 2
 
-// pendingMax bounds the joins that wait for an exchange. The pipelines of a node's ranges stay far below it.
+// pendingMax limits the range leaders' requests (Joins) that wait to be sent. The pipelines of a node's ranges stay far
+// below it.
 const pendingMax = 1 << 17
 
 // registrationsMax bounds the registrations of one request, and so the time for which it occupies the sequencer.
@@ -20,7 +21,8 @@ const registrationsMax = 256
 // Exchanger is the client half of the protocol, one per node. Its driver
 //
 //  1. calls Open to begin a session, and sends the request to the sequencer,
-//  2. calls Join for each join, then Next until it returns false, and sends these requests in order,
+//  2. calls Join for each request of a range leader, then Next until it returns false, and sends what Next returns
+//     in order,
 //  3. calls Receive for each answer, in any order, and Close when the connection failed or was silent too
 //     long,
 //  4. after each of these calls, gets the results with Take and delivers them in that order, one at a time.
@@ -30,27 +32,28 @@ type Exchanger struct {
 	node        ids.NodeID
 	incarnation uint64
 
-	n       uint64 // of the newest session
-	known   uint64 // the newest epoch learnt
+	n       uint64 // number of the newest session
+	known   uint64 // the newest sequencer epoch seen
 	current ids.Revision
 	fresh   Fresh
-	// fence is the greatest fence in any answer. promise is what the next request may promise: from then on,
-	// all joins are permitted by at least this version of users and roles.
+	// fence is the oldest auth version (of users and roles) that the sequencer still accepts, as far as its answers
+	// have said. promise is the oldest version with which this node still authorizes requests; see PromiseAuth.
 	fence, promise uint64
 
 	session *clientSession // nil between sessions
-	// registered has the last registration that was sent for each range. standings has what the sequencer of
-	// the epoch known has answered against it. Within an epoch, standings only rise.
+	// registered has the last registration that was sent for each range. standings has, for each range whose
+	// registration the sequencer of the newest epoch has found superseded, the least term and generation that it
+	// accepts. Within an epoch, standings only rise.
 	registered map[ids.RangeID]held
 	standings  map[ids.RangeID]Standing
-	raised     uint64 // how often a standing has risen
+	raised     uint64 // counts the changes of standings; see Result.Standings
 
-	// See unproven.go.
+	// State of the proofs that this node collects to show that the sequencer was not deposed; see unproven.go.
 	prover    Prover // nil: the sequencer proves all responses
 	authority *vouch.Authority
 	lastProof *vouch.Proof
 	proveNext bool
-	unproven  []Delivery // of joins that await their proofs, in order
+	unproven  []Delivery // results withheld until the sequencer's leadership is proven, in order
 
 	pending []waiting
 	out     []Delivery
@@ -65,11 +68,11 @@ type clientSession struct {
 	ack    uint64 // of the last answer processed
 	flight []*roundTrip
 	pacing time.Duration
-	// promised is the greatest promise sent.
+	// promised is the greatest Request.AuthPromise sent in this session.
 	promised uint64
 }
 
-// held is a registration that was sent.
+// held is a range leader's registration that was sent to the sequencer.
 type held struct {
 	session, epoch, term uint64
 	generation           ids.Generation
@@ -80,7 +83,7 @@ type waiting struct {
 	since time.Duration
 }
 
-// roundTrip is an exchange in flight, with its joins.
+// roundTrip is an exchange in flight, with the range leaders' requests that it carries.
 type roundTrip struct {
 	seq      uint64
 	wanted   int64
@@ -92,7 +95,7 @@ type roundTrip struct {
 	proof               *vouch.Proof
 }
 
-// Delivery is a result and the join that gets it.
+// Delivery is a result and the callback (Join.Done) to pass it to.
 type Delivery struct {
 	Done   func(Result)
 	Result Result
@@ -104,13 +107,15 @@ func NewExchanger(node ids.NodeID, incarnation uint64) *Exchanger {
 		registered: map[ids.RangeID]held{}, standings: map[ids.RangeID]Standing{}}
 }
 
-// Known returns the newest epoch learnt. A proof of leadership counts for an epoch if it begins after that.
+// Known returns the newest sequencer epoch seen. A range leader's ReadIndex is valid for an epoch only if it began
+// after Known returned that epoch.
 func (x *Exchanger) Known() uint64 { return x.known }
 
-// Current returns the greatest current seen. Revisions given out from now on are greater.
+// Current returns the greatest current revision in any answer. Revisions issued from now on are greater.
 func (x *Exchanger) Current() ids.Revision { return x.current }
 
-// Fresh returns the fresh values of the newest answer.
+// Fresh returns the cluster-wide values in the sequencer's latest answer, such as the compaction floor and the auth and
+// settings versions.
 func (x *Exchanger) Fresh() Fresh { return x.fresh }
 
 // Session returns the session's number and epoch; ready is false until it is open.
@@ -121,7 +126,7 @@ func (x *Exchanger) Session() (n, epoch uint64, ready bool) {
 	return x.n, x.session.epoch, x.session.epoch != 0
 }
 
-// Pending returns how many joins wait to be sent.
+// Pending returns how many requests of range leaders wait to be sent.
 func (x *Exchanger) Pending() int { return len(x.pending) }
 
 // InFlight returns how many exchanges are under way.
@@ -140,29 +145,29 @@ func (x *Exchanger) Pacing() time.Duration {
 	return x.session.pacing
 }
 
-// Join adds a join to the next exchange.
+// Join queues a range leader's request for the next exchange.
 func (x *Exchanger) Join(now time.Duration, j Join) {
 	if len(x.pending) >= pendingMax {
 		x.fail(j, ErrNoSequencer)
 		return
 	}
 	if j.Auth < x.AuthBar() {
-		// This is the last join of its range so far. So it loses no revisions of others if it is refused now.
+		// No later request of its range is queued yet. So rejecting it now wastes no revisions of other requests.
 		x.fail(j, ErrAuthOld)
 		return
 	}
 	x.pending = append(x.pending, waiting{j, now})
 }
 
-// PromiseAuth says that the node has at least this version of users and roles, and permits nothing by an
-// older one. The next request tells the sequencer.
+// PromiseAuth declares that this node no longer authorizes requests with a version of users and roles below the given
+// one. The next exchange tells the sequencer.
 func (x *Exchanger) PromiseAuth(version uint64) { x.promise = max(x.promise, version) }
 
-// AuthBar returns the least version of users and roles that a join may have.
+// AuthBar returns the oldest version of users and roles that is accepted in Join.Auth.
 func (x *Exchanger) AuthBar() uint64 { return max(x.promise, x.fence) }
 
-// Open closes the current session and returns the request that opens the next one. Joins that were not sent
-// yet continue to wait.
+// Open closes the current session and returns the request that opens the next one. Range leaders' requests that were
+// not sent yet stay queued.
 func (x *Exchanger) Open() Request {
 	x.Close()
 	x.n++
@@ -170,8 +175,8 @@ func (x *Exchanger) Open() Request {
 	return Request{Session: x.session.id}
 }
 
-// Close ends the session. All joins in exchanges under way get ErrSessionLost. Answers that still arrive for
-// the session are dropped.
+// Close ends the session. The range leaders' requests that are in flight fail with ErrSessionLost. Answers that still
+// arrive for the session are dropped.
 func (x *Exchanger) Close() {
 	s := x.session
 	if s == nil {
@@ -185,7 +190,7 @@ func (x *Exchanger) Close() {
 	}
 }
 
-// Expire fails the joins that have waited for a session since before the given time.
+// Expire fails the range leaders' requests that were queued before the given time and are still unsent.
 func (x *Exchanger) Expire(before time.Duration, err error) {
 	n := 0
 	for n < len(x.pending) && x.pending[n].since < before {
@@ -199,9 +204,9 @@ func (x *Exchanger) fail(j Join, err error) {
 	x.emit(&j, Result{Err: err, Session: x.n, Current: x.current, Floor: x.fresh.Floor})
 }
 
-// Next returns the next request to send, if there are joins and fewer than flightMax exchanges are under way.
-// An idle node calls it with keepAlive from time to time. So it notices the end of the sequencer and gets
-// fresh values.
+// Next returns the next exchange to send, if range leaders' requests are queued and fewer than flightMax exchanges are
+// in flight. An idle node calls it with keepAlive from time to time, to notice a failed sequencer and to refresh the
+// cluster-wide values (Fresh).
 func (x *Exchanger) Next(keepAlive bool) (Request, bool) { return x.next(keepAlive, flightMax) }
 
 // NextPaced is Next with a higher limit, for a driver that paces its exchanges on a slow network.
@@ -224,7 +229,7 @@ func (x *Exchanger) next(keepAlive bool, limit int) (Request, bool) {
 	for ; n < len(x.pending); n++ {
 		w := &x.pending[n]
 		if e.wanted > 0 && e.wanted+int64(w.Want) > wantedMax || len(req.Registrations) == registrationsMax {
-			break // the other joins go with the next request
+			break // the rest stay queued for the next exchange
 		}
 		if err := x.admit(s, &w.Join, &req); err != nil {
 			x.fail(w.Join, err)
@@ -237,7 +242,7 @@ func (x *Exchanger) next(keepAlive bool, limit int) (Request, bool) {
 		req.WantsActivity = req.WantsActivity || w.WantsActivity
 	}
 	if n == len(x.pending) {
-		req.AuthPromise = x.promise // otherwise, joins from before the promise go with the next request
+		req.AuthPromise = x.promise // only now: the queue may have held requests authorized by older versions
 	}
 	rest := copy(x.pending, x.pending[n:])
 	clear(x.pending[rest:])
@@ -253,8 +258,8 @@ func (x *Exchanger) next(keepAlive bool, limit int) (Request, bool) {
 	return req, true
 }
 
-// admit decides whether a join may go into the request. If this session has not sent the registration of the
-// join's range yet, admit adds it.
+// admit returns an error if a range leader's request must not be sent. Otherwise it adds the leader's registration to
+// req, unless this session has sent it already.
 func (x *Exchanger) admit(s *clientSession, j *Join, req *Request) error {
 	if j.Range == 0 {
 		return nil
@@ -266,7 +271,7 @@ func (x *Exchanger) admit(s *clientSession, j *Join, req *Request) error {
 	sameEpoch := h.epoch == s.epoch
 	switch {
 	case sameEpoch && h.term > j.Term:
-		return ErrSuperseded // by this node itself
+		return ErrSuperseded // this node has registered a higher term itself
 	case h.session == s.id.N && h.term == j.Term && h.generation >= j.Generation:
 		return nil
 	case j.Proven < s.epoch && !(sameEpoch && h.term == j.Term):
@@ -281,7 +286,7 @@ func (x *Exchanger) admit(s *clientSession, j *Join, req *Request) error {
 	return nil
 }
 
-// standing returns an error if a standing of the sequencer forbids the join.
+// standing returns an error if the sequencer has reported that the request's term or range generation is superseded.
 func (x *Exchanger) standing(j *Join) error {
 	st, ok := x.standings[j.Range]
 	switch {
@@ -327,7 +332,8 @@ func (x *Exchanger) find(n uint64) *clientSession {
 	return nil
 }
 
-// opened learns the epoch. Only proofs of leadership that begin after this count for it.
+// opened handles the answer that opens a session, and records its epoch. A range leader's ReadIndex is valid for that
+// epoch only if it begins afterwards.
 func (x *Exchanger) opened(s *clientSession, a Answer) bool {
 	switch {
 	case s.epoch != 0:
@@ -358,8 +364,9 @@ func (x *Exchanger) processAnswered(s *clientSession) {
 	}
 }
 
-// process delivers one answer: first its standings, then the revisions, then the confirmations. So when a
-// confirmation arrives, its range already knows all revisions of this answer and of earlier ones.
+// process delivers one answer. It first records superseded registrations, then serves the requests for revisions, and
+// then those that only confirm leadership. So when a confirmation arrives, its range already knows all revisions of
+// this answer and of earlier ones.
 func (x *Exchanger) process(s *clientSession, e *roundTrip) {
 	x.note(s, e.answer)
 	s.ack = e.seq
@@ -382,8 +389,9 @@ func (x *Exchanger) confirm(s *clientSession, e *roundTrip) {
 	}
 }
 
-// deliver gives a join its result. The answer counts for the join's range if there is no standing against the
-// registration. The registration was sent with this exchange or with an earlier one of the session.
+// deliver queues the result of one range leader's request. The answer is valid for the range unless the sequencer has
+// reported its registration as superseded. The registration was sent with this exchange or with an earlier one of the
+// session.
 func (x *Exchanger) deliver(s *clientSession, j *Join, e *roundTrip, first ids.Revision) {
 	a := &e.answer
 	if err := x.standing(j); err != nil && j.Range != 0 {

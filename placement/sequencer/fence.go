@@ -2,28 +2,29 @@ package sequencer
 
 import "time"
 
-// fenceWait is how long a change of users and roles waits for the promises of all nodes. A node that is
-// silent for longer may lose revisions: its leaders throw them away if something ahead of them was refused.
+// fenceWait is how long a change of users and roles waits for all nodes to confirm that they have adopted it. A node
+// that is silent for longer may waste revisions: if one of its exchanges is rejected, its leaders discard the revisions
+// of later ones.
 const fenceWait = 100 * time.Millisecond
 
-// fence is the least version of users and roles by which something may be permitted now. A change that takes
-// something away, such as a revoked role, raises it:
+// fence is the oldest version of users and roles with which a request may be authorized. A change that takes access
+// away, such as revoking a role, raises it:
 //
-//	change ─► Fresh.AuthRevision: all answers say what comes ─► nodes promise to ask for nothing below it
-//	      ─► the fence rises: what is below it gets no revision
+//	change ─► answers announce it (Fresh.AuthRevision) ─► nodes promise to use no older version (AuthPromise)
+//	      ─► the fence rises: requests authorized by older versions get no revisions
 //
-// The promise comes before the fence, so that no exchange is refused that has others' revisions behind it.
+// Waiting for the nodes first avoids rejecting an exchange while later ones of the same node already have revisions.
 type fence struct {
-	version uint64        // in force
-	next    uint64        // to come into force; nothing is to come if it is not above version
-	since   time.Duration // since when next is to come
+	version uint64        // enforced now
+	next    uint64        // to be enforced next, if it is above version
+	since   time.Duration // when the wait for next began
 }
 
-// begin starts an epoch. An earlier sequencer may have enforced all that is in the log.
+// begin starts an epoch by enforcing the newest version in the log, because an earlier sequencer may have done so.
 func (f *fence) begin(coming uint64) { *f = fence{version: coming} }
 
-// raise raises the fence as far as all sessions have promised. After fenceWait it does not wait for them any
-// more.
+// raise raises the fence towards the version coming, as far as all nodes have adopted it. After fenceWait it stops
+// waiting for them.
 func (f *fence) raise(now time.Duration, coming uint64, t *table) {
 	if f.version >= coming {
 		return

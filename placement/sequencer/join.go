@@ -22,7 +22,7 @@ const (
 // Internal is the Join.Auth of work that needs no client's permission.
 const Internal = exchange.Internal
 
-// The errors of a Join.
+// The errors with which a range leader's request (Join) can fail.
 var (
 	ErrNeedProof   = exchange.ErrNeedProof
 	ErrSuperseded  = exchange.ErrSuperseded

@@ -20,16 +20,16 @@ const (
 	phaseReleased
 )
 
-// foreign is the last lease of another holder. That holder may serve until D has passed on this node's clock
-// since the lease was seen.
+// foreign is the last sequencer lease that another node held. That node may serve until the lease's duration d has
+// passed on this node's clock since at, when the lease was seen here.
 type foreign struct {
 	waits bool
 	at    time.Duration
 	d     time.Duration
 }
 
-// ceilingBlock is the smallest step by which the ceiling rises. A busy sequencer takes about one second's
-// load.
+// ceilingBlock is the smallest step by which the ceiling rises. A busy sequencer reserves about one second's worth of
+// revisions.
 const ceilingBlock = 1000
 
 // If the ceiling has to rise again within ceilingRush, the last step was too small for the load.
@@ -39,14 +39,14 @@ const (
 	ceilingBlockMax = 1 << 20
 )
 
-// ceilingAsk holds the ceiling that was asked for, and the rate at which revisions are given out.
+// ceilingAsk holds the last ceiling that was proposed, and the rate at which revisions are issued.
 type ceilingAsk struct {
 	asked  ids.Revision // the highest ceiling proposed in this epoch
 	at     time.Duration
 	issued int64 // revisions given out since rateAt
 	rateAt time.Duration
 	rate   int64 // revisions a second, in the last window
-	block  int64 // of the last proposal
+	block  int64 // the step of the last proposal
 }
 
 // proofs numbers the proofs of leadership, for Config.Quorum. Answers computed now need the next proof that
@@ -59,8 +59,8 @@ type proofs struct {
 
 func (p *proofs) next() uint64 { return p.begun + 1 }
 
-// Applied handles an applied entry of the placement log. It gets the entry's Raft term, its lease (or nil),
-// and the state after it.
+// Applied handles an applied entry of the placement log. It gets the entry's Raft term, the sequencer lease in it (or
+// nil), and the state after it.
 func (m *Machine) Applied(now time.Duration, term uint64, l *Lease, s State, f Fresh) {
 	m.state, m.fresh = s, f
 	if m.leading && term == m.term {
@@ -85,7 +85,7 @@ func (m *Machine) noteForeign(now time.Duration, s State) {
 	m.foreign = foreign{waits: true, at: now, d: s.Duration}
 }
 
-// ownLease handles a committed lease of this node. It counts only if the node proposed it in its current term
+// ownLease handles a committed sequencer lease of this node. It counts only if the node proposed it in its current term
 // as leader. It runs from the moment before it was proposed.
 func (m *Machine) ownLease(now time.Duration, term uint64, l *Lease) {
 	if m.phase != phaseProposed && m.phase != phaseServing || l.Epoch != m.epoch || term != m.term ||
@@ -97,7 +97,8 @@ func (m *Machine) ownLease(now time.Duration, term uint64, l *Lease) {
 		m.leaseFrom = max(m.leaseFrom, from)
 		return
 	}
-	// Everything that older sequencers replicated lies before this entry. So this ceiling is the last one.
+	// Everything that older sequencers replicated precedes this entry, so none of them issued a revision above this
+	// ceiling.
 	m.phase, m.leaseFrom = phaseServing, from
 	m.counter = m.state.Ceiling
 	m.table, m.activity = newTable(), newActivity(m.counter)
@@ -106,8 +107,8 @@ func (m *Machine) ownLease(now time.Duration, term uint64, l *Lease) {
 	m.proofs.confirmed, m.proofs.pending = m.proofs.begun, false
 }
 
-// leaseHolds reports whether no other sequencer can have served before now. Both clocks may be off by 5 %, so
-// the holder uses nine tenths of D.
+// leaseHolds reports whether no other sequencer can have served before now. Both clocks may be off by 5 %, so the
+// holder uses nine tenths of Config.LeaseDuration.
 func (m *Machine) leaseHolds(now time.Duration) bool {
 	if m.phase != phaseServing {
 		return false
@@ -119,7 +120,7 @@ func (m *Machine) usable() time.Duration {
 	return m.cfg.LeaseDuration * 9 / 10
 }
 
-// LeaseLeft returns how long the lease still holds, or 0 if this node is not the sequencer.
+// LeaseLeft returns how long the sequencer's lease still holds, or 0 if this node is not the sequencer.
 func (m *Machine) LeaseLeft(now time.Duration) time.Duration {
 	if m.phase != phaseServing {
 		return 0
@@ -180,7 +181,7 @@ func (m *Machine) raise(now time.Duration) (Command, bool) {
 		return Command{}, false
 	}
 	if c.asked > m.state.Ceiling && c.asked >= need && now < c.at+m.cfg.LeaseDuration/3 {
-		return Command{}, false // under way
+		return Command{}, false // a sufficient ceiling is already proposed
 	}
 	block := max(ceilingBlock, c.rate)
 	if c.block > 0 && now < c.at+ceilingRush {
@@ -192,7 +193,7 @@ func (m *Machine) raise(now time.Duration) (Command, bool) {
 	return Command{Ceiling: &Ceiling{Epoch: m.epoch, Ceiling: c.asked}}, true
 }
 
-// low is how many revisions must be left below the ceiling: half of the last step.
+// low is the number of unused revisions below the ceiling at which it is raised: half of the last step.
 func (m *Machine) low() ids.Revision { return ids.Revision(max(ceilingBlock, m.ceiling.block)) / 2 }
 
 func (m *Machine) needed() ids.Revision {
@@ -208,14 +209,15 @@ func (m *Machine) Hungry() bool {
 	return m.phase == phaseServing && (len(m.queue) > 0 || m.state.Ceiling-m.counter < m.low() && m.ceiling.asked <= m.state.Ceiling)
 }
 
-// Release ends the epoch for good. It returns the command that tells the successor the counter. The next
-// epoch begins in another term, or after Resume. ok is false if no epoch is served. Answers that Flush has
-// not released are refused. The successor gives out their revisions again, unless a later answer has left.
+// Release ends the epoch permanently. It returns the command that passes the counter to the next sequencer. The next
+// epoch begins in another term, or after Resume. ok is false if no epoch is served. Answers that Flush has not returned
+// yet become rejections, and the next sequencer reissues their revisions, unless a later answer was sent.
 func (m *Machine) Release() (c Command, ok bool) {
 	if m.phase != phaseServing {
 		return Command{}, false
 	}
-	// Proven answers leave in the order in which they were computed, so only unproven ones can have overtaken.
+	// Take back the revisions of unsent answers. Proven answers are sent in the order in which they were computed, so
+	// only unproven ones (up to exposed) can have overtaken them.
 	for i := range m.computed {
 		if a := &m.computed[i].Answer; a.Refusal == Served {
 			m.counter = max(a.Current, m.exposed)

@@ -10,16 +10,16 @@ import (
 // wantedMax bounds the revisions of one request. It is far more than a node's pipelines can hold.
 const wantedMax = 1 << 20
 
-// queueMax bounds the requests that wait for a higher ceiling: a full window for each of 4,096 nodes.
+// queueMax limits the requests that wait for a higher ceiling: the most that 4,096 nodes can have in flight.
 const queueMax = 4096 * pace.InFlightMax
 
 // Config configures a Machine.
 type Config struct {
 	Node ids.NodeID
-	// LeaseDuration is D.
+	// LeaseDuration is the duration of the sequencer's leader lease.
 	LeaseDuration time.Duration
-	// Quorum replaces the clock. Answers then wait for a proof of leadership that began after they were
-	// computed, or leave unproven if the request offers to prove them.
+	// Quorum replaces the clock-based lease with a check by a majority. Answers then wait for a proof of leadership
+	// that began after they were computed, or are sent unproven if the requester offers to prove them.
 	Quorum bool
 }
 
@@ -27,7 +27,7 @@ type Config struct {
 //
 //  1. calls Changed when the replica's role or term changes, before any event of the new term,
 //  2. calls Applied after each entry of the placement log was applied,
-//  3. on the leader, calls Tick at least every D/10 and whenever Hungry returns true, and proposes the
+//  3. on the leader, calls Tick ten times per LeaseDuration and whenever Hungry returns true, and proposes the
 //     commands that Tick returns,
 //  4. calls Submit for each request, then Flush with a time taken after Submit returned, and sends the
 //     replies.
@@ -40,7 +40,7 @@ type Machine struct {
 	// These are the last values from Raft.
 	leading  bool
 	term     uint64
-	complete bool // leading, and an entry of this term is applied: state is complete
+	complete bool // an entry of this leader's term is applied, so state is up to date
 
 	state   State
 	fresh   Fresh
@@ -79,7 +79,7 @@ type queued struct {
 type computed struct {
 	Reply
 	epoch uint64
-	proof uint64 // the proof that releases it, with Config.Quorum
+	proof uint64 // with Config.Quorum: number of the leadership proof that it waits for
 }
 
 // Reply is a finished answer. Tag is the value that Submit got with the request.
@@ -88,8 +88,8 @@ type Reply struct {
 	Answer Answer
 }
 
-// NewMachine returns the machine of a replica, with the state on its disk. Another holder's lease counts as
-// seen at this moment.
+// NewMachine returns the machine of a replica, with the state on its disk. If another node holds the sequencer's lease,
+// it is assumed to have just been renewed.
 func NewMachine(cfg Config, now time.Duration, s State, f Fresh) *Machine {
 	m := &Machine{cfg: cfg, state: s, fresh: f}
 	m.noteForeign(now, s)
@@ -114,7 +114,7 @@ func (m *Machine) Changed(leading bool, term uint64) {
 	m.leading, m.term, m.complete = leading, term, false
 }
 
-// stop ends serving at once. Answers that have not left yet never leave.
+// stop ends serving at once. Queued requests and unsent answers become rejections.
 func (m *Machine) stop(next phase) {
 	m.phase = next
 	m.ceiling = ceilingAsk{}
@@ -162,8 +162,8 @@ func (m *Machine) run(now time.Duration) {
 	}
 }
 
-// compute computes one answer in one step: first registrations, then standings together with Current, then
-// the revisions.
+// compute computes one answer atomically. It records the request's registrations, then reads the superseded ones
+// together with the current revision, and then allocates the new revisions.
 func (m *Machine) compute(now time.Duration, q *queued) {
 	s, ok := m.table.admit(&q.req, m.epoch)
 	if !ok {
@@ -189,7 +189,7 @@ func (m *Machine) compute(now time.Duration, q *queued) {
 	if q.req.WantsActivity {
 		a.Activity = m.activity.read(m.counter)
 	}
-	// Its own requests of this exchange came before the promise.
+	// AuthPromise applies only to later exchanges, so it is recorded after this one was checked against the fence.
 	s.promised = max(s.promised, q.req.AuthPromise)
 	m.stats.Exchanges++
 	if !a.AuthOld {
@@ -217,9 +217,9 @@ func (m *Machine) refuse(tag any, why Refusal) {
 	m.computed = append(m.computed, computed{Reply: Reply{tag, Answer{Refusal: why}}})
 }
 
-// Flush appends to out the replies that may leave. now must be a time taken after they were computed. If the
-// lease still holds then, no other sequencer can have served when they were computed. Otherwise Flush returns
-// refusals instead.
+// Flush appends to out the replies that may be sent. now must be a time taken after they were computed. If the lease
+// still holds then, no other sequencer can have served when they were computed. Otherwise Flush returns refusals
+// instead.
 func (m *Machine) Flush(now time.Duration, out []Reply) []Reply {
 	holds := m.leaseHolds(now)
 	n := 0

@@ -37,17 +37,17 @@ type Request struct {
 	Wanted  int64
 	// Registrations are processed before the revisions of the same exchange are given out.
 	Registrations []Registration
-	// AuthLeast is the least version of users and roles by which something in this request was permitted.
-	// From the next request on, it is at least AuthPromise.
+	// AuthLeast is the oldest version of users and roles that authorized anything in this request. AuthPromise is the
+	// node's guarantee that AuthLeast is at least this in all later requests.
 	AuthLeast, AuthPromise uint64
 	// Local says that all wanted revisions will be used only in the ranges that asked for them.
 	Local bool
 	// WantsActivity asks for Answer.Activity.
 	WantsActivity bool
-	// OffersProof says that the node can prove the response itself.
+	// OffersProof says that the node can itself prove that the sequencer was not deposed; see package vouch.
 	OffersProof bool
-	// Vouched is not sent. The sequencer's driver sets it if its replica has vouched for its term after the
-	// request arrived. Only then can an offer be accepted.
+	// Vouched is not sent. The sequencer's driver sets it if its replica has vouched for its term after the request
+	// arrived. Only then can OffersProof be accepted.
 	Vouched *vouch.Authority
 }
 
@@ -58,11 +58,11 @@ type Refusal uint8
 const (
 	Served       Refusal = iota
 	NotSequencer         // this node is not the sequencer (any more)
-	BadSession           // unknown, replaced, of another epoch, or out of order
+	BadSession           // the session is unknown, replaced or of another epoch, or the request is out of order
 )
 
-// Standing says that a registration of the asking session does not count. Only a registration with at least
-// this Term and Generation does.
+// Standing tells a node that its registration as the leader of Range is superseded. The sequencer accepts only one with
+// at least this Term and Generation.
 type Standing struct {
 	Range      ids.RangeID
 	Term       uint64
@@ -78,32 +78,35 @@ type Answer struct {
 	// Current is the greatest revision given out before this answer. The answer's own revisions are Current+1
 	// … Current+Wanted.
 	Current ids.Revision
-	// Standings names every registration of the session that does not count. It is computed in one step with
-	// Current. Each standing is repeated until the node has acknowledged an answer that contained it. The
-	// slice is shared and must not be changed.
+	// Standings names every superseded registration of the session. It is read atomically with Current. Each standing
+	// is repeated until the node has acknowledged an answer that contained it. The slice is shared and must not be
+	// changed.
 	Standings []Standing
 	Fresh     Fresh
-	// AuthFence is the least version of users and roles that counted when Current was current. AuthOld means
-	// that the request's AuthLeast is below it: then the answer has no revisions.
+	// AuthFence is the oldest version of users and roles that the sequencer accepted when it read Current. AuthOld
+	// means that the request's AuthLeast is below it: then the answer has no revisions.
 	AuthFence uint64
 	AuthOld   bool
 	// Pacing is the least interval between two exchanges of the node. The driver of a busy sequencer sets it.
 	Pacing time.Duration
-	// Unproven is set if the node has to prove the response.
+	// Unproven is set if the requesting node has to prove that the sequencer was not deposed. It says which voters to
+	// ask.
 	Unproven *vouch.Authority
-	// Activity is computed in one step with Current. Earlier releases send none.
+	// Activity is read atomically with Current. Earlier releases send none.
 	Activity *nodeclaim.Activity
 }
 
-// Fresh holds the values that every answer carries, because all nodes must know them at once.
+// Fresh holds the cluster-wide values that every answer carries, because all nodes must learn of changes at once.
 type Fresh struct {
-	Floor           ids.Revision // F, the logical compaction floor; -1 before the first compaction
-	Keep            ids.Revision // the least revision that a hold keeps; 0: there is no hold
-	AuthRevision    uint64       // the version of users and roles to which the fence rises; see fence
+	Floor           ids.Revision // the compaction revision that clients see; -1 before the first compaction
+	Keep            ids.Revision // the oldest revision that a backup or snapshot holds; 0: none
+	AuthRevision    uint64       // the version of users and roles with the last revocation; see fence
 	AuthVersion     uint64       // the newest version of users and roles
 	SettingsVersion uint64
-	// KeepsReplaced says that versions are kept that their own revision has replaced; it stays true.
+	// KeepsReplaced says that a version of a key is stored even if a later write of the same revision overwrites it. It
+	// never becomes false again.
 	KeepsReplaced bool
-	// EarlyEntries says that all nodes can replicate an entry during its proof; it stays true.
+	// EarlyEntries says that all nodes can replicate an entry while the proof of its revisions is pending. It never
+	// becomes false again.
 	EarlyEntries bool
 }

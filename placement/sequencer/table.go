@@ -16,11 +16,11 @@ type table struct {
 // entry is the registration of a range.
 type entry struct {
 	term uint64 // the highest registered term
-	// generation is the lowest generation that counts. It is above that of the split by which a registered
-	// child left this range.
+	// generation is the lowest descriptor generation that is accepted. Once a range split off this one has registered,
+	// it excludes the generations before that split.
 	generation ids.Generation
 	registered ids.Generation // the generation that holder registered
-	node       ids.NodeID     // of holder; the leader of term
+	node       ids.NodeID     // the node of holder, which leads in term
 	holder     *session       // the session that registered term
 }
 
@@ -28,11 +28,11 @@ type entry struct {
 type session struct {
 	id   SessionID
 	next uint64 // the Seq expected
-	// promised is the version of users and roles below which the session asks for nothing any more.
+	// promised is the node's Request.AuthPromise: it no longer authorizes requests with older users and roles.
 	promised uint64
-	// notices are registrations of this session that do not count, oldest first, until the node has acknowledged
-	// them. Answers share the slice, so its elements never change. A notice stays true after the node has
-	// registered again, because it only names the least term and generation that count.
+	// notices are the superseded registrations of this session, oldest first, until the node has acknowledged them.
+	// Answers share the slice, so its elements never change. A notice stays true after the node has registered again,
+	// because it only names the least term and generation that are accepted.
 	notices []Standing
 	// The answer to request toldIn was the first to contain all of notices[:told].
 	told   int
@@ -66,8 +66,8 @@ func (t *table) open(cur *session, id SessionID) (*session, bool) {
 	return s, true
 }
 
-// register accepts a registration unless it is below what the table knows. The previous holder of the range
-// gets a notice that its registration does not count any more.
+// register records a range's leader, unless its term or generation is outdated. The session that loses out, this one or
+// the range's previous one, gets a notice that its registration is superseded.
 func (t *table) register(s *session, r Registration) {
 	if r.Parent != 0 {
 		t.supersedeParent(r)
@@ -78,7 +78,7 @@ func (t *table) register(s *session, r Registration) {
 		s.note(r.Range, e.term, e.generation)
 		return
 	case r.Term == e.term && e.node != 0 && e.node != s.id.Node:
-		// Two leaders in one term are impossible in Raft. So neither counts.
+		// Two leaders in one term are impossible in Raft, so reject both.
 		s.note(r.Range, r.Term+1, e.generation)
 		e.holder.note(r.Range, r.Term+1, e.generation)
 		return
@@ -89,8 +89,8 @@ func (t *table) register(s *session, r Registration) {
 	e.term, e.registered, e.node, e.holder = r.Term, r.Generation, s.id.Node, s
 }
 
-// supersedeParent stops the leader of the parent range from serving the child's keys. It counts again when
-// its generation shows that it has applied the split.
+// supersedeParent stops the leader of the parent range from serving the keys that were split off. That leader is
+// accepted again once its generation shows that it has applied the split.
 func (t *table) supersedeParent(child Registration) {
 	p := t.entry(child.Parent)
 	if p.generation > child.ParentGeneration {

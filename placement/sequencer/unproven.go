@@ -6,7 +6,8 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 )
 
-// This file is the Exchanger's part in proofs that the requesting node collects. See package vouch.
+// This file lets the requesting node, instead of the sequencer, prove that the sequencer was not deposed. That saves a
+// round trip. See package vouch.
 
 // Prover collects proofs for an Exchanger. *vouch.Prover implements it and documents the methods.
 type Prover interface {
@@ -18,18 +19,20 @@ type Prover interface {
 // proof that LastProof returned has ended.
 func (x *Exchanger) UseProver(p Prover) { x.prover = p }
 
-// Authority returns the authority that the next unproven response is expected to have, or nil.
+// Authority returns the sequencer's term and the placement voters that the next unproven response is expected to name,
+// or nil.
 func (x *Exchanger) Authority() *vouch.Authority { return x.authority }
 
 // LastProof returns the proof of the response that Receive got last.
 func (x *Exchanger) LastProof() *vouch.Proof { return x.lastProof }
 
-// ProveNext makes the next exchange collect a proof even if its joins need none. Otherwise a node that only
-// serves claims to others would not notice that its sequencer is deposed.
+// ProveNext makes the next exchange prove the sequencer's leadership even if none of its requests needs that. Otherwise
+// a node that only serves claims to others would not notice that its sequencer is deposed.
 func (x *Exchanger) ProveNext() { x.proveNext = true }
 
-// offer decides who proves an exchange. If this node does, the proof runs while the request is in flight. All
-// joins have been added, so every vouch is read after they began.
+// offer decides whether this node or the sequencer proves the sequencer's leadership for an exchange. If this node
+// does, the proof runs while the exchange is in flight. All range leaders' requests have been added, so every vouch is
+// read after they began.
 func (x *Exchanger) offer(e *roundTrip, req *Request, keepAlive bool) {
 	if x.prover == nil || !x.prover.Worthwhile(x.authority, keepAlive) {
 		return
@@ -51,7 +54,7 @@ func (x *Exchanger) attachProof(e *roundTrip) {
 	switch {
 	case a == nil:
 		e.proof = nil
-	case !e.offered: // a sequencer does not do this
+	case !e.offered: // protocol violation: unproven although this node did not offer a proof
 		e.proof = vouch.NewProof(a)
 		e.proof.Fail()
 	case !e.needsProof:

@@ -58,7 +58,7 @@ func (s *simulation) addNodes(g *NodeGroup) {
 	cpus := g.CPUs
 	def(&cpus, defaultCPUs)
 	for i := range g.Count {
-		for s.nodes[s.nextNode] != nil { // taken in a live cluster
+		for s.nodes[s.nextNode] != nil { // skip the IDs that a snapshot of a real cluster uses
 			s.nextNode++
 		}
 		n := balancer.Node{

@@ -28,7 +28,7 @@ func (s *simulation) execute(steps []balancer.Step) {
 func (s *simulation) do(step balancer.Step) {
 	r := s.find(step.Range)
 	if r == nil || r.Desc.Generation != step.Generation {
-		// Nothing happens between a plan and its steps.
+		// The simulated cluster does not change between a plan and its steps, so this is a bug.
 		panic(fmt.Sprintf("planned for a range that is not there: %v", step))
 	}
 	s.result.count(step, s.cluster.Now-epoch)

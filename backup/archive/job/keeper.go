@@ -18,19 +18,18 @@ import (
 
 // Config is what a Keeper needs. Only Metrics may be nil.
 type Config struct {
-	Node string // its name, for errors
+	Node string // this node's name, for error messages
 	// Settings returns the cluster's settings, and PutSetting sets one.
 	Settings   func(ctx context.Context) (map[string][]byte, error)
 	PutSetting func(ctx context.Context, name string, value []byte) error
-	// Leads reports whether this node makes the backups. If two nodes believe that, they do the work twice,
-	// and nothing else happens.
+	// Leads reports whether this node makes the backups. If two nodes believe that, the only harm is duplicate work.
 	Leads func() bool
 	// Current returns the greatest revision that this node knows.
 	Current func() ids.Revision
 	// NoSpace reports whether a disk of the cluster is full. Then no history is held.
 	NoSpace func() bool
 	Open    func(location string) (*archive.Archive, error)
-	Backup  archive.Options // without what depends on the location
+	Backup  archive.Options // the options that are the same for all locations
 	Metrics *Metrics
 	Logger  *zap.Logger
 }
@@ -69,12 +68,12 @@ type Keeper struct {
 // location is what the keeper remembers of a backup location.
 type location struct {
 	running  *attempt  // nil: none
-	began    time.Time // of the last attempt
-	failures int       // in a row
+	began    time.Time // when the last attempt began
+	failures int       // consecutive failed attempts
 	retry    time.Time // no scheduled attempt begins before this
-	since    time.Time // of the schedule that the failures were counted for
+	since    time.Time // Schedule.Since of the schedule that the failures were counted for
 	renewed  time.Time // when the hold was last renewed
-	holding  string    // the spelling for which this keeper has renewed a hold; empty: none
+	holding  string    // the location, as spelled in its schedule, whose hold is renewed; empty: none
 }
 
 // New makes a keeper.
@@ -120,7 +119,7 @@ func (k *Keeper) tick(ctx context.Context) {
 	}
 }
 
-// reap takes note of a finished attempt.
+// reap records the result of an attempt, if it has finished.
 func (l *location) reap() {
 	if l.running == nil || !l.running.done.Load() {
 		return
@@ -151,7 +150,7 @@ func (k *Keeper) look(ctx context.Context, l *location, aliases []*Target) {
 	t, now := aliases[0], time.Now()
 	k.cfg.Metrics.look(now, t)
 	k.hold(ctx, l, t, now)
-	if s := t.Schedule; s != nil && !l.since.Equal(s.Since) { // the edit may have fixed the cause
+	if s := t.Schedule; s != nil && !l.since.Equal(s.Since) { // an edited schedule may have fixed the cause of the failures
 		l.since, l.failures, l.retry = s.Since, 0, time.Time{}
 	}
 	if a := l.running; a != nil {
@@ -225,13 +224,13 @@ func (k *Keeper) hold(ctx context.Context, l *location, t *Target, now time.Time
 	switch d := k.holdFor(t); {
 	case l.holding != "" && (d == 0 || l.holding != t.Location):
 		if l.running != nil && t.Schedule == nil {
-			return // it may still move the hold
+			return // the running backup may still move the hold
 		}
 		if err = cluster.EndHold(ctx, holdID(l.holding)); err == nil {
 			l.holding, l.renewed = "", time.Time{}
 		}
 	case t.Schedule == nil, now.Sub(l.renewed) < holdMin/4 && (d == 0 || l.holding != ""):
-	case d == 0: // an earlier leader may have left one
+	case d == 0: // an earlier leader may have left a hold
 		l.renewed = now
 		err = cluster.EndHold(ctx, holdID(t.Location))
 	case !holdExpired(t, now):

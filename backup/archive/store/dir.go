@@ -285,7 +285,7 @@ func (d *directory) Delete(ctx context.Context, name string) error {
 			return err
 		}
 		for path != d.root {
-			if path = filepath.Dir(path); path == d.root || os.Remove(path) != nil { // it has other objects
+			if path = filepath.Dir(path); path == d.root || os.Remove(path) != nil { // the directory is not empty
 				break
 			}
 		}

@@ -70,7 +70,7 @@ func Of(err error) *pontoonpb.Rejection {
 	detail, text := explicit(err), status.Convert(err).Message()
 	switch {
 	case detail.GetReason() == Removed && strings.Contains(text, FencedText):
-		return &pontoonpb.Rejection{Reason: Fenced} // an earlier release has no reason of its own for a fence
+		return &pontoonpb.Rejection{Reason: Fenced} // an earlier release reports fencing by range recovery as a removal
 	case detail != nil || err == nil:
 		return detail
 	}

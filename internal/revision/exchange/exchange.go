@@ -10,7 +10,9 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Join is a range leader's request in an exchange. If Range is 0, the caller only needs Result.Current.
+// Join is a range leader's request to the sequencer, for revisions or for a confirmation that no newer leader exists.
+// It is so named because it joins those of the node's other ranges in one exchange. If Range is 0, the caller only
+// needs Result.Current.
 type Join struct {
 	Range ids.RangeID
 	Term  uint64
@@ -45,11 +47,11 @@ const Internal = ^uint64(0)
 type ProofMode uint8
 
 const (
-	// AwaitProof delivers the result once it is proven, in order with the other joins of this mode.
+	// AwaitProof delivers the result once it is proven, in order with the other requests of this mode.
 	AwaitProof ProofMode = iota
 	// ParallelProof delivers the result at once, with a Result.Proof that may still be pending or have failed.
 	ParallelProof
-	// NoProof is like ParallelProof, but the proof is skipped unless another join needs it.
+	// NoProof is like ParallelProof, but the proof is skipped unless another request in the exchange needs it.
 	NoProof
 )
 
@@ -63,8 +65,8 @@ type Result struct {
 	Session uint64 // rises with each session of this process
 	Current ids.Revision
 	First   ids.Revision // 0 if no revision was requested
-	Floor   ids.Revision // logical compaction floor F as of the exchange; -1 before the first compaction
-	Keep    ids.Revision // the least revision that a hold keeps, as of the exchange; 0: there is no hold
+	Floor   ids.Revision // the compaction revision that clients see; -1 before the first compaction
+	Keep    ids.Revision // the oldest revision that a backup or snapshot holds; 0: none
 	Fence   uint64       // the oldest version of users and roles that the sequencer accepted when it read Current
 	// Proof is nil if the sequencer has proven that it was not deposed. Until that is proven, a later sequencer may
 	// have issued greater revisions before the Join began. Revisions up to Current are final either way.
@@ -78,24 +80,23 @@ type Result struct {
 	Activity *nodeclaim.Activity
 }
 
-// The errors of a Join. After each of them, no revision of the Join can be used any more.
+// The errors with which a range leader's request (Join) can fail. None of its revisions can be used afterwards.
 var (
-	// ErrNeedProof means that the leader's term is not proven for the sequencer's epoch. Prove it
-	// (ReadIndex), then join again.
+	// ErrNeedProof means that the leader's term is not proven for the sequencer's epoch. Prove it (ReadIndex), then
+	// retry.
 	ErrNeedProof = errors.New("leadership is not proven for the sequencer's epoch")
 	// ErrSuperseded means that a leader of a higher term has registered. The caller's term is over, so it must stop
 	// serving.
 	ErrSuperseded = errors.New("a leader of a higher term has registered with the sequencer")
-	// ErrBehind means that a range that was split off this one has registered. Apply the split, then join
-	// again at the higher generation.
+	// ErrBehind means that a range that was split off this one has registered. Apply the split, then retry at the
+	// higher generation.
 	ErrBehind = errors.New("a range split off this one has registered: join again at a newer generation")
-	// ErrAuthOld means that a request was authorized with outdated users and roles. Authorize it again, then join
-	// again.
+	// ErrAuthOld means that a request was authorized with outdated users and roles. Authorize it again, then retry.
 	ErrAuthOld = errors.New("authorized by outdated users and roles")
-	// ErrSessionLost means that the session ended before the response arrived. Join again.
+	// ErrSessionLost means that the session ended before the response arrived. The caller may retry.
 	ErrSessionLost = errors.New("the session with the sequencer was lost")
-	// ErrNoSequencer means that no sequencer was found in time, or that too many joins already wait for one.
-	// Join again later.
+	// ErrNoSequencer means that no sequencer was found in time, or that too many requests already wait for one. The
+	// caller may retry later.
 	ErrNoSequencer error = &ids.UnavailableError{
 		Range:  ids.PlacementRange,
 		Reason: "no sequencer is reachable",

@@ -12,21 +12,22 @@ import (
 )
 
 // Tenure identifies the registrations that a response of the sequencer confirms. If two responses have the same tenure,
-// they belong to one session and no registration was superseded between them. So a range that has passed the fence in
-// one of them passes it in the other. The zero value matches no response.
+// they belong to one session and no registration was superseded between them. So a range leader that one of them
+// confirms is confirmed by the other too. The zero value matches no response.
 type Tenure struct{ Session, Standings uint64 }
 
 func (t Tenure) before(o Tenure) bool {
 	return t.Session < o.Session || t.Session == o.Session && t.Standings < o.Standings
 }
 
-// NoHold is the hold of a leader that has nothing in progress.
+// NoHold is the Progress.Hold of a leader that has no writes in progress, and so does not limit the node's claims.
 const NoHold ids.Revision = math.MaxInt64
 
 // Progress is what a leader publishes: every event that it has not applied at Index is above Hold, or gets its
 // revision after the leader's next call of Table.Hold.
 type Progress struct {
-	// Tenure is the one in which the leader has passed the fence last. The zero value withdraws the range.
+	// Tenure is that of the last sequencer response that confirmed this leader. The zero value excludes the range from
+	// the node's claims.
 	Tenure Tenure
 	Index  uint64
 	Hold   ids.Revision
@@ -37,8 +38,8 @@ type Progress struct {
 const (
 	// removedMin is how many removed entries a table keeps at least, for callers that have not seen their removal.
 	removedMin = 1024
-	// StuckAfter is how long a claim waits for a hold that does not move. The range has probably lost its quorum or its
-	// disk, and its watchers must look for the next leader.
+	// StuckAfter is how long a claim waits for a range whose Progress.Hold does not advance. The range has probably
+	// lost its quorum or its disk, and its watchers must look for the next leader.
 	StuckAfter = time.Second
 )
 
@@ -60,14 +61,14 @@ type Entry struct {
 	span ids.Span
 	Progress
 	since     time.Time // when Hold was set
-	withdrawn bool      // its hold has lasted too long
+	withdrawn bool      // excluded from claims, because it has held them back too long
 	removed   bool
 	waiters   []*waiter
 	version   uint64
 	element   *list.Element
 }
 
-// waiter is a request that waits for a hold.
+// waiter is a request for a claim that waits until a range's Hold advances.
 type waiter struct {
 	Request
 	lockWait time.Duration
@@ -178,8 +179,8 @@ func (t *Table) wakeLocked(e *Entry) {
 	}
 }
 
-// Await calls done once with a claim that reaches the needed revision, or Current if that is lower. A range is
-// withdrawn if a transaction holds it back for lockWait, or anything else for a second. done must not block.
+// Await calls done once with a claim that reaches the needed revision, or Current if that is lower. A range is left out
+// of the claim if a transaction holds it back for lockWait, or anything else for StuckAfter. done must not block.
 func (t *Table) Await(req Request, lockWait time.Duration, done func(*Claim)) {
 	t.try(&waiter{Request: req, lockWait: lockWait, done: done})
 }
@@ -203,7 +204,7 @@ func (t *Table) try(w *waiter) {
 				continue
 			}
 			if patience = min(patience, left); blocker == nil || e.Hold > blocker.Hold {
-				blocker = e // it began last, so the others will probably have ended before it
+				blocker = e // wait for the newest hold: the others will probably end first
 			}
 		}
 		revision = min(revision, e.Hold)

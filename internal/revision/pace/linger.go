@@ -16,7 +16,7 @@ const (
 	// The linger grows while CPU utilization is above the first value, shrinks below the second, and ends below the
 	// third.
 	growFrom, shrinkBelow, endBelow = 0.95, 0.92, 0.6
-	// The bounds of a linger. Timers are no more precise than the first.
+	// The bounds of the linger, the delay between two sends. Timers are no more precise than lingerMin.
 	lingerMin = 500 * time.Microsecond
 	lingerMax = 32 * time.Millisecond
 	// lingerStep limits one increase, so that a long linger does not overshoot and leave the CPUs idle.

@@ -29,7 +29,8 @@ const (
 	sendsPerRoundTrip = 8
 	// roundTripMin is the round trip below which pacing is off, because larger batches are worth more.
 	roundTripMin = 500 * time.Microsecond
-	// period is the minimum time for which a sample counts. It counts for at most twice as long.
+	// period is the minimum time for which a round-trip sample is remembered. It is remembered for at most twice as
+	// long.
 	period = time.Minute
 	// throttleMax limits the interval that a server can impose.
 	throttleMax = 50 * time.Millisecond
@@ -115,7 +116,7 @@ type Window struct {
 	// Wake is called on a timer's goroutine when a send that Open has denied is due. It should try again.
 	Wake func()
 
-	least       time.Duration // between two sends; see Throttle
+	least       time.Duration // minimum interval between two sends; see Throttle
 	sent, armed time.Time
 	timer       *time.Timer
 }

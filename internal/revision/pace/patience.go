@@ -8,7 +8,7 @@ import (
 const (
 	// PatienceMin is the shortest wait that can count as stuck.
 	PatienceMin = 50 * time.Millisecond
-	// patienceFactor is how many times longer than recent waits a stuck one is.
+	// patienceFactor is how many times longer than recent waits a wait must be to count as stuck.
 	patienceFactor = 4
 	// patienceHalfLife is how quickly a long wait is forgotten.
 	patienceHalfLife = 2 * time.Second

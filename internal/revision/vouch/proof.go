@@ -39,7 +39,7 @@ type Proof struct {
 // NewProof returns a pending proof without vouches.
 func NewProof(a *Authority) *Proof { return &Proof{authority: a} }
 
-// Skip returns a proof that only names the authority.
+// Skip returns a proof in state Skipped, which names the authority but collects no vouches.
 func Skip(a *Authority) *Proof {
 	p := NewProof(a)
 	p.state.Store(uint32(Skipped))
@@ -62,7 +62,8 @@ func (p *Proof) Authority() *Authority {
 	return p.authority
 }
 
-// Promised counts the greatest term that a replica has promised. It ignores replicas that are not voters.
+// Promised records the greatest Raft term in which a replica has voted or sent a message. It is a vouch unless that is
+// later than the sequencer's. Replicas that are not voters are ignored.
 func (p *Proof) Promised(replica ids.ReplicaID, term uint64) {
 	if term > p.authority.Term {
 		p.Deny(replica)

@@ -18,8 +18,8 @@ const suspendFor = 10
 // Config configures a Prover.
 type Config struct {
 	Self ids.NodeID
-	// Promise returns this node's placement replica and the greatest term that it has promised. ok is false if
-	// there is no replica.
+	// Promise returns this node's placement replica and the greatest Raft term in which it has voted or sent a message.
+	// ok is false if there is no replica.
 	Promise func() (replica ids.ReplicaID, term uint64, ok bool)
 	// Ask gets the same from a voter on another node. It calls done exactly once.
 	Ask     func(v Voter, done func(term uint64, err error))
@@ -101,7 +101,7 @@ func (p *Prover) vouchLocally(proof *Proof) {
 	}
 }
 
-// Learn sets the authority that Offer expects. nil means that the sequencer proves its own responses.
+// Learn sets the sequencer's term and voters that Offer assumes. nil means that the sequencer proves its own responses.
 func (p *Prover) Learn(a *Authority) { p.latest.Store(a) }
 
 // Throttle sets the least interval between two proofs, as a voter's response has asked.

@@ -171,8 +171,8 @@ func (l *layout) room(from, to []int32) int {
 	return room
 }
 
-// extreme returns the set under the most pressure that can shrink (sign 1), or the one under the least that can
-// grow (sign -1). It returns -1 if none is found.
+// extreme returns the set on the most overloaded nodes that can shrink (sign 1), or the one on the most underloaded
+// nodes that can grow (sign -1). It returns -1 if none is found.
 func (l *layout) extreme(sign float64) int {
 	best, most := -1, math.Inf(-1)
 	for s := range l.sets {

@@ -23,7 +23,7 @@ func (s *Session) authLocked() (version uint64, tell func(uint64)) {
 	return version, s.mu.onAuth
 }
 
-// AuthBar returns the least version of users and roles that may authorize a Join.
+// AuthBar returns the least version of users and roles that may authorize a request to the sequencer.
 func (s *Session) AuthBar() uint64 { return s.authBar.Load() }
 
 // PromiseAuth tells the sequencer that this node no longer authorizes requests with a version of users and roles below
@@ -46,7 +46,7 @@ func (s *Session) PromiseAuth(version uint64) {
 	}
 }
 
-// authNotice is a call of AwaitPromise that is waiting.
+// authNotice is a call of AwaitPromise that waits for this node to adopt a version of users and roles.
 type authNotice struct {
 	version uint64
 	reply   func([]byte, error)
@@ -55,8 +55,8 @@ type authNotice struct {
 // noticesMax limits the waiting calls of AwaitPromise.
 const noticesMax = 1024
 
-// AwaitPromise calls reply once PromiseAuth has reached a version. It replies at once if the Session is closed or too
-// many calls wait, and with an error if it is closed meanwhile.
+// AwaitPromise calls reply once this node has adopted a version of users and roles (see PromiseAuth). It replies at
+// once if the Session is closed or too many calls wait, and with an error if it is closed meanwhile.
 func (s *Session) AwaitPromise(version uint64, reply func([]byte, error)) {
 	s.mu.Lock()
 	waits := s.mu.promised < version && !s.mu.closed && len(s.mu.notices) < noticesMax

@@ -9,7 +9,7 @@ import (
 )
 
 // keepSession is the Session's only goroutine. It opens sessions, closes those whose sequencer is unreachable, and
-// fails joins that have waited too long.
+// fails requests that have waited too long.
 func (s *Session) keepSession() {
 	t := time.NewTimer(0)
 	defer t.Stop()

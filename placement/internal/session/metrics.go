@@ -9,7 +9,7 @@ import (
 // metrics count a node's exchanges.
 type metrics struct {
 	joins, exchanges, sessions prometheus.Counter
-	leaderChanges              prometheus.Counter // etcd's name
+	leaderChanges              prometheus.Counter // exported under etcd's metric name
 	latency                    prometheus.Histogram
 }
 

@@ -30,8 +30,8 @@ type Config struct {
 	// Nodes may have a replica of the placement group. It must not be empty.
 	Nodes []ids.NodeID
 	Local Local
-	// Timeout is D, the election timeout. An exchange without a response for 2·D ends its session. A Join that finds
-	// no sequencer for 5·D fails.
+	// Timeout is the election timeout. An exchange without a response for twice as long ends its session. A request
+	// that finds no sequencer for five times as long fails.
 	Timeout    time.Duration
 	Transport  transport.Transport // may be nil in a cluster of one node
 	Logger     *zap.Logger
@@ -44,7 +44,8 @@ type Local interface {
 	Present() bool
 	// Exchange serves a request without the network. It calls reply exactly once, possibly before it returns.
 	Exchange(req sequencer.Request, reply func(sequencer.Answer))
-	// Promise is vouch.Config.Promise. It is also called while no replica is present.
+	// Promise returns the replica and the greatest term in which it has voted or sent a message; see
+	// vouch.Config.Promise. It is also called while no replica is present.
 	Promise() (replica ids.ReplicaID, term uint64, ok bool)
 }
 
@@ -52,7 +53,8 @@ type Local interface {
 //
 // The first goroutine that finds work becomes the driver. It sends requests and delivers results, one at a time and
 // without the lock, until no work is left. Other goroutines only queue their work and return. So results arrive
-// strictly in order, and a Done may join again. Joins that arrive while the driver is busy share the next exchange.
+// strictly in order, and a Done callback may call Join again. Requests that arrive while the driver is busy share the
+// next exchange.
 //
 //	Join ──► pending ──► driver: Next ──► outbox ──► sequencer, here or elsewhere
 //	Done ◄── driver: Take ◄── Receive ◄──────────────┘
@@ -239,7 +241,7 @@ func (s *Session) Silent() time.Duration {
 	return s.now() - s.mu.heard
 }
 
-// Served reports whether there was a proven response in the last 2·D.
+// Served reports whether there was a proven response within twice Config.Timeout.
 func (s *Session) Served() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -264,11 +266,11 @@ func (s *Session) Hint(n ids.NodeID) {
 	s.mu.conn.hint = n
 }
 
-// CutOff reports whether probably only this node cannot reach the sequencer: it has had no response for 2·D, although
-// another node, which CutOff returns, has just redirected it to a sequencer.
+// CutOff reports whether probably only this node cannot reach the sequencer: it has had no response for twice
+// Config.Timeout, although another node, which CutOff returns, has just redirected it to a sequencer.
 //
-// Voters keep redirecting to a dead sequencer for about D, until they time out. Only redirects that last longer count.
-// Otherwise a failover would make nodes transfer all their leaders away.
+// Voters keep redirecting to a dead sequencer until their election timeout expires. Only redirects that last longer
+// count. Otherwise a failover would make nodes transfer all their leaders away.
 func (s *Session) CutOff() (better ids.NodeID, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -276,8 +278,8 @@ func (s *Session) CutOff() (better ids.NodeID, ok bool) {
 	return r.by, r.last-r.first > 3*d/2 && now-s.mu.heard > 2*d && now-r.last < d
 }
 
-// Join adds j to an exchange that starts after this call. The driver calls j.Done exactly once, possibly before Join
-// returns.
+// Join adds a range leader's request to an exchange that starts after this call. The driver calls j.Done exactly once,
+// possibly before Join returns.
 func (s *Session) Join(j sequencer.Join) {
 	now := s.now()
 	s.mu.Lock()
@@ -291,7 +293,8 @@ func (s *Session) Join(j sequencer.Join) {
 	s.drive()
 }
 
-// Confirm joins an exchange without a range, and waits for the result. It retries if the session is lost.
+// Confirm asks the sequencer for the current revision, on behalf of no range, and waits for the result. It retries if
+// the session is lost.
 func (s *Session) Confirm(ctx context.Context) sequencer.Result {
 	ch := make(chan sequencer.Result, 1)
 	for {
@@ -326,7 +329,7 @@ func (s *Session) drive() {
 		floor, listeners := s.floorLocked()
 		version, onAuth := s.authLocked()
 		out, send := s.nextLocked(false)
-		// This must follow nextLocked, which may fail joins even if it returns no request.
+		// This must follow nextLocked, which may fail queued requests even if it returns nothing to send.
 		results = s.mu.x.Take(results[:0])
 		if len(results) == 0 && !send && listeners == nil && onAuth == nil {
 			break
@@ -514,8 +517,8 @@ func (s *Session) lostLocked(hint ids.NodeID, now time.Duration) {
 	}
 }
 
-// RetryMin and RetryMax bound the pause between two attempts to find the sequencer. A failover takes at least
-// D, and the attempts of a thousand nodes must not be a load.
+// RetryMin and RetryMax bound the pause between two attempts to find the sequencer. A failover takes at least an
+// election timeout, and the attempts of a thousand nodes must not overload the placement replicas.
 const (
 	RetryMin = 10 * time.Millisecond
 	RetryMax = 100 * time.Millisecond
