@@ -342,6 +342,12 @@ func TestElectionsInFlightAreBounded(t *testing.T) {
 			return false
 		})
 		c.net.SetDelay(3, 2, 80*time.Millisecond, 0)
+		// Idle nodes ping each other at different times, and a node grants no vote until it has detected the crash.
+		// A last frame to both nodes makes them detect it together.
+		for to := ids.NodeID(2); to <= 3; to++ {
+			c.nodes[0].net.SendRaft(to, nil)
+		}
+		time.Sleep(2 * time.Millisecond)
 		c.nodes[0].crash()
 		// A replica campaigns in the tick that detects the crash, or in the next one if it wakes too late for that.
 		// No election ends before the second tick, because each takes two delayed responses.
