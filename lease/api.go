@@ -17,7 +17,7 @@ type Config struct {
 	// ElectionTimeout (default 1 s) determines the shortest time to live of a lease: 1.5 election timeouts,
 	// rounded up to whole seconds.
 	ElectionTimeout time.Duration
-	// Timeout is how long a keep-alive, or a question for a registration, may take (default 7 s).
+	// Timeout limits a keep-alive, or a range's request to register with a lease (default 7 s).
 	Timeout time.Duration
 	// RevokeRate is how many revocations of expired leases begin in a second (default 2,000): for each range,
 	// or for the whole node while its CPUs are saturated. RevokeConcurrency is how many of them run on the node
@@ -39,8 +39,8 @@ type Config struct {
 	CheckpointInterval time.Duration
 	// MayCheckpoint reports whether all nodes know of checkpoints. Nil: they do not.
 	MayCheckpoint func() bool
-	// Cover returns a span that has all of the given one. Clients with permission for the given span have it
-	// for all of the result. Nil: there are no permissions.
+	// Cover widens a span as far as permissions are uniform: a client with permission for the given span has it for all
+	// of the result. Nil: there are no permissions.
 	Cover func(keys ids.Span) ids.Span
 	// Expired is called when an expired lease was revoked at a revision. It is also called, with an error, if
 	// that has not worked yet; another attempt is not reported. It must not block. Nil: nothing is called.
@@ -78,7 +78,7 @@ type Revoker interface {
 
 // Granted is a new lease.
 type Granted struct {
-	ID, TTL  int64 // seconds
+	ID, TTL  int64 // TTL is in seconds
 	Revision ids.Revision
 }
 
@@ -88,6 +88,6 @@ type Status struct {
 	GrantedTTL int64 // seconds
 	// Remaining is the time until it expires; not below 0.
 	Remaining time.Duration
-	Keys      [][]byte // as clients know them, in order; only if asked for
+	Keys      [][]byte // the attached etcd keys, sorted; set only on request
 	Revision  ids.Revision
 }

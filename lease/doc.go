@@ -43,11 +43,11 @@
 //   - A client's revocation is answered when the keys are deleted. So no request shows a marked lease as alive:
 //     it waits until the record is gone.
 //   - Only one revocation of a lease runs on a node. Other requests to end the lease wait for it.
-//   - A client has power over a lease if it has permission for all keys of the lease. Permitted finds that
-//     out, mostly without listing the keys.
+//   - A client may use a lease if it has permission for all keys of the lease. Permitted finds that out, mostly without
+//     listing the keys.
 //
-// Start reading with Service in service.go. Then generate.go has the choice of IDs, renew.go keep-alives,
-// revoke.go the end of a lease, expire.go the pacing of expiry, timers.go the handover of TTLs,
-// register.go the questions of ranges, writer.go their batching with grants, permit.go the permissions of
-// clients, and api.go the interfaces that the caller implements.
+// Start reading with Service in service.go. Then generate.go has the choice of IDs, renew.go keep-alives, revoke.go the
+// end of a lease, expire.go the pacing of expiry, timers.go the handover of TTLs, register.go the registrations of
+// ranges, writer.go their batching with grants, permit.go the permissions of clients, and api.go the interfaces that
+// the caller implements.
 package lease

@@ -17,8 +17,8 @@ const (
 	// expiredMax bounds the expired leases of one range that wait here to be revoked. A lease above the limit is
 	// dropped: the leader of its record's range reports it again.
 	expiredMax = 1 << 16
-	// An expired lease may have keys in a range that has no leader. If its revocation takes longer than
-	// slowAfter, it gives its place to another one. At most slowMax revocations may do so at a time.
+	// An expired lease may have keys in a range that has no leader. If its revocation takes longer than slowAfter, it
+	// stops counting against RevokeConcurrency. At most slowMax revocations are exempt at a time.
 	slowAfter = 250 * time.Millisecond
 	slowMax   = 1024
 	// burstMax is how many revocations of expired leases may begin at once after a pause.
@@ -108,8 +108,8 @@ func (r *revocations) next(q *expiredQueue) (n name, pause time.Duration, ok boo
 	return name{}, 0, false
 }
 
-// abandon empties the queue of an unavailable range, whose leases would otherwise take the places of other
-// ranges' leases. Its leader reports them again.
+// abandon empties the queue of an unavailable range, whose leases would otherwise take the concurrency slots that other
+// ranges need. Its leader reports them again.
 func (r *revocations) abandon(q *expiredQueue) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -134,8 +134,8 @@ func (r *revocations) forget(n name) {
 	r.mu.Unlock()
 }
 
-// stepAside frees the place of a slow revocation for another one: after slowAfter it exchanges the
-// revocation's token for one of r.slow. leave returns the token that the revocation holds by then.
+// stepAside frees the concurrency slot of a slow revocation: after slowAfter it exchanges the revocation's token of
+// r.slots for one of r.slow. leave releases the token that the revocation holds by then.
 func (r *revocations) stepAside() (leave func()) {
 	var mu sync.Mutex
 	slots := r.slots // guarded by mu; nil: the token was returned

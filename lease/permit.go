@@ -12,11 +12,12 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// A client has power over a lease if it has permission for all keys of the lease. The keys may lie in many
-// ranges. But the record names the spans in which they lie, and a range registers a span in which all keys
-// have the same permissions (Cover). So in most cases it is enough to check these spans.
+// A client may use a lease if it has permission for all keys of the lease. The keys may lie in many ranges. But the
+// record names the spans in which they lie, and a range registers a span in which all keys have the same permissions
+// (Cover). So in most cases it is enough to check these spans.
 
-// Reach is where a lease could have keys when a client's permission was checked. Nil stands for everywhere.
+// Reach holds the spans in which a lease could have keys when a client's permission was checked. Nil stands for
+// everywhere.
 type Reach struct {
 	incarnation uint64
 	spans       []*pontoonpb.KeySpan
@@ -72,8 +73,8 @@ func (s *Service) permitted(
 	return nil, err
 }
 
-// checkedMax is how many leases are looked at one by one, if a client may not read everything that lies
-// between their keys.
+// checkedMax limits the leases that AllPermitted checks individually. That is necessary if the client lacks permission
+// for some span in which leases may have keys.
 const checkedMax = 10_000
 
 var errTooMany = status.Errorf(codes.ResourceExhausted,
@@ -110,7 +111,7 @@ type lookups struct {
 	s *Service
 
 	mu     sync.Mutex
-	leases map[int64]*lookup // guarded by mu: that under way for each lease
+	leases map[int64]*lookup // guarded by mu: the lookup in flight for each lease
 }
 
 // lookup is a call, and the answer to the callers that wait for it.
@@ -123,7 +124,7 @@ type lookup struct {
 
 func (l *lookups) init(s *Service) { l.s, l.leases = s, make(map[int64]*lookup) }
 
-// join returns a record as of a moment after the call.
+// join returns a lease's record, from a lookup that begins after the call. Concurrent callers share that lookup.
 func (l *lookups) join(ctx context.Context, id int64) (*pontoonpb.LookupLeaseReply, error) {
 	mine := &lookup{done: make(chan struct{})}
 	l.mu.Lock()

@@ -8,8 +8,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/wire"
 )
 
-// questionsMax bounds the questions for registrations that are under way. Ranges bound their own questions,
-// and ask only once for all requests that name the same lease.
+// questionsMax limits the Register calls in progress on this node. Each range also limits its own, and makes only one
+// for all requests that name the same lease.
 const questionsMax = 8192
 
 // Register implements rangegroup.Leases: it asks the range that holds a lease's record to add a span to it. A

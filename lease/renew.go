@@ -47,7 +47,7 @@ type renewal struct {
 	id      int64
 	giveUp  time.Time
 	attempt int
-	again   time.Duration // the last wait for the end of a revocation
+	again   time.Duration // the last backoff while it waited for a revocation to end
 	done    func(ttl int64, err error)
 }
 
@@ -197,9 +197,8 @@ func (r *renewer) send(ctx context.Context, batch []*renewal) {
 	}
 }
 
-// failed ends renewals with an error. It submits those again that were sent to a range that does not hold all
-// of the records. expired says that the time of the oldest renewal is up: then those that still have time are
-// submitted again, too.
+// failed ends renewals with an error. Those that were sent to a range that does not hold all of the records are retried
+// instead. expired means that the oldest renewal has timed out; those that still have time are then retried too.
 func (r *renewer) failed(batch []*renewal, err error, expired bool) {
 	var wrong *ids.WrongRangeError
 	now := time.Now()

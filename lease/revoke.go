@@ -37,7 +37,7 @@ type revocations struct {
 
 	mu      sync.Mutex
 	queues  map[ids.RangeID]*expiredQueue // guarded by mu
-	known   map[name]*expiredQueue        // guarded by mu: expired leases that wait, or with nil, are being revoked
+	known   map[name]*expiredQueue        // guarded by mu: the queue of each expired lease; nil while it is being revoked
 	flights map[name]*flight              // guarded by mu
 }
 
@@ -117,7 +117,7 @@ func (s *Service) revoke(ctx context.Context, req *pontoonpb.MarkLeaseRequest) (
 	case reply.Changed:
 		return 0, ErrChanged
 	case reply.State == pontoonpb.LeaseState_LEASE_UNKNOWN && lost != nil:
-		return 0, lost // perhaps this request has ended it
+		return 0, lost // the first attempt, whose response was lost, may have revoked it
 	case reply.State == pontoonpb.LeaseState_LEASE_UNKNOWN:
 		return 0, rpctypes.ErrGRPCLeaseNotFound
 	}
@@ -131,13 +131,13 @@ func (s *Service) revoke(ctx context.Context, req *pontoonpb.MarkLeaseRequest) (
 	case f.err != nil:
 		return 0, &ids.AmbiguousError{Reason: "the lease is being revoked: " + f.err.Error()}
 	case reply.Already && lost == nil:
-		return 0, rpctypes.ErrGRPCLeaseNotFound // another request has ended it, before this one
+		return 0, rpctypes.ErrGRPCLeaseNotFound // another request began the revocation first
 	}
 	s.metrics.revoked.Inc()
 	return f.revision, nil
 }
 
-// join begins to end a marked lease. If that is under way already, it returns the flight that does so.
+// join starts the revocation of a marked lease, or returns the one that is already in progress.
 func (r *revocations) join(n name, marked *pontoonpb.MarkLeaseReply) *flight {
 	r.mu.Lock()
 	if f := r.flights[n]; f != nil {

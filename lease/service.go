@@ -51,7 +51,7 @@ type Service struct {
 	writes   writer
 	ends     revocations
 	lookups  lookups
-	asking   chan struct{} // a token for each question for a registration
+	asking   chan struct{} // semaphore that limits the Register calls in progress
 }
 
 var (
@@ -83,7 +83,7 @@ func New(cfg Config, records Records, revoker Revoker) (*Service, error) {
 	return s, nil
 }
 
-// Start implements the life cycle of the node's parts. It does nothing: goroutines start when there is work.
+// Start does nothing: goroutines start on demand. It exists because all of a node's services have it.
 func (s *Service) Start() error { return nil }
 
 // Close fails all requests under way, and returns when no goroutine is left. Later requests fail at once. It
@@ -218,7 +218,7 @@ func (s *Service) keys(ctx context.Context, st *Status, r *pontoonpb.LookupLease
 		return err
 	}
 	slices.SortFunc(st.Keys, bytes.Compare)
-	st.Keys = slices.CompactFunc(st.Keys, bytes.Equal) // spans may overlap: ranges' bounds change
+	st.Keys = slices.CompactFunc(st.Keys, bytes.Equal) // spans may overlap, because range boundaries change
 	return nil
 }
 

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// writesCrowd divided by the number of writes in progress for a range is the limit of calls in flight.
+	// The limit on calls in flight to a range is writesCrowd divided by the number of its writes in progress.
 	writesCrowd = 64
 	// A call has at most writeBatchMax writes, and takes no more once their spans have writeBytesMax bytes.
 	writeBatchMax = 2048
@@ -126,7 +126,7 @@ func (q *writeQueue) take() (batch []*write) {
 	return batch
 }
 
-// returned ends a call of n writes.
+// returned records the end of a call with n writes, which took the given time.
 func (r *writer) returned(q *writeQueue, n int, took time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

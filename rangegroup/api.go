@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// These are what the rest of the node has to know of a leader's pipeline.
+// These aliases export the types of package pipeline that the rest of the node needs.
 type (
 	Claim        = pipeline.Claim
 	LockedSpan   = pipeline.LockedSpan

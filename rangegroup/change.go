@@ -16,21 +16,21 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A change of the range itself: its bounds (split.go, merge.go) or its replicas (replicas.go). The leader
-// makes one change at a time, and refuses others meanwhile. A request for a change names the generation of
-// the range that its sender knows. If that is outdated, it is refused, and the sender looks again.
+// This file handles changes of the range itself: of its bounds (split.go, merge.go) or of its replicas (replicas.go).
+// The leader makes one change at a time, and refuses others meanwhile. A request for a change names the generation of
+// the range that its sender knows. If that is outdated, it is refused, and the sender refreshes its descriptor.
 //
 //	accepted ──no locks, pipeline empty──► appended ──► applied: another descriptor, answered
 //	    └────────── not in time ─────────► refused
 //
-// A change that gives keys away, or gets some, waits first until the pipeline is empty. From its append on,
-// the leader serves nothing: it neither evaluates, nor claims, nor confirms. It cannot know when the entry is
-// committed. From then on the keys may have another leader, in a term of another range, so that no fence
-// would stop the old one. Waiting requests are told of the new ranges when the entry is applied.
+// A change that gives keys away, or gets some, waits first until the pipeline is empty. From its append on, the leader
+// serves nothing: it evaluates no requests and makes no claims. It cannot know when the entry commits, and from that
+// moment the keys may have a leader in another range. Terms of different ranges are unrelated, so the sequencer's fence
+// would not stop the old leader. Waiting requests are told of the new ranges when the entry is applied.
 const (
 	// changeWait is how long locks of transactions may hold up a change. New locks are refused meanwhile.
 	changeWait = 200 * time.Millisecond
-	// changePoke is how often the leader looks whether it can go on.
+	// changePoke is how often the leader checks whether a waiting change can proceed.
 	changePoke = 5 * time.Millisecond
 )
 
@@ -39,9 +39,9 @@ type change struct {
 	p *pipeline.Proposal
 	// moves says that the range gives keys away or gets some, so that the pipeline has to be empty.
 	moves bool
-	by    time.Time // when it is given up, unless it is appended
-	poke  time.Time // when to set the next timer for it
-	index uint64    // of its entry; 0: not appended
+	by    time.Time // the deadline for appending its entry
+	poke  time.Time // when to set the next timer that rechecks the change
+	index uint64    // log index of its entry; 0 until it is appended
 }
 
 func errNotNow(r ids.RangeID, why string) error {
@@ -67,7 +67,7 @@ func (r *Replica) acceptChange(g group, p *pipeline.Proposal) {
 	_, thaws := p.Op.(*pontoonpb.ThawRequest)
 	switch {
 	case asked < uint64(r.desc.Generation):
-		r.finish(p, nil, r.wrongRange()) // the sender learns the newer one
+		r.finish(p, nil, r.wrongRange()) // the error tells the sender the newer generation
 		return
 	case asked > uint64(r.desc.Generation):
 		r.finish(p, nil, errNotNow(r.id, "it does not know its newest generation yet"))
@@ -91,7 +91,7 @@ func (r *Replica) acceptChange(g group, p *pipeline.Proposal) {
 	r.maybeChange(g, l)
 }
 
-// checkChange refuses changes that are impossible. moves says that keys come or go.
+// checkChange rejects changes that are impossible. moves is true if the range would gain or lose keys.
 func (r *Replica) checkChange(g group, op proto.Message) (moves bool, err error) {
 	switch op := op.(type) {
 	case *pontoonpb.SplitRequest:
@@ -124,7 +124,8 @@ func (r *Replica) beginTransfer(l *lead, to ids.NodeID) error {
 	return nil
 }
 
-// handing reports whether the range has given keys away, as far as the leader can tell.
+// handing reports whether the range's keys may already belong to another range: it is frozen, or a change that moves
+// keys is appended.
 func (r *Replica) handing(l *lead) bool {
 	return r.frozen() || l.change != nil && l.change.moves && l.change.index != 0
 }
@@ -161,8 +162,8 @@ func (r *Replica) maybeChange(g group, l *lead) {
 	g.TellCommit(index)
 }
 
-// pokeChange makes sure that the change is looked at again. If the leader has not registered yet, it asks for
-// an exchange. When the keys get another leader, no older one may still be able to serve.
+// pokeChange schedules another check of a waiting change. It also registers the leader with the sequencer if necessary,
+// because no earlier leader may still be able to serve when the keys move to another range.
 func (r *Replica) pokeChange(l *lead, now time.Time) {
 	l.pipeline.Register()
 	if now.After(l.change.poke) {
@@ -227,10 +228,10 @@ func (r *Replica) applyChange(b *storage.Batch, g group, e *raftpb.Entry) error 
 
 // outcomeOfChange is what an entry did to the range. It is kept until the rest of the node has been told.
 type outcomeOfChange struct {
-	ranges   []*ids.Descriptor   // as they are now, this one first; nil: the entry had no effect
+	ranges   []*ids.Descriptor   // the resulting descriptors, this range's first; nil if the entry had no effect
 	born     *storage.RangeState // the new range's replica here, if a split has created one
-	moved    bool                // keys came or went
-	absorbed *Replica            // the neighbour's replica here, if its keys came
+	moved    bool                // the range gained or lost keys
+	absorbed *Replica            // the neighbour's local replica, if a merge took over its keys
 	// removed says that this replica does not belong to the range any more.
 	removed bool
 }
@@ -240,8 +241,8 @@ func (r *Replica) changedBy(g group, e *raftpb.Entry) error {
 	o := r.outcome
 	r.outcome = outcomeOfChange{}
 	if o.removed {
-		// The other replicas may need this one's vote until they know of the removal, too. One that knows
-		// says so: multiraft.Config.OnRemoved. But subscribers here get nothing any more.
+		// The other replicas may need this one's vote until they know of the removal too, so it keeps running until one
+		// of them reports that (multiraft.Config.OnRemoved). But it will get no more events, so its feeds end now.
 		r.feeds.end(&ids.WrongRangeError{Range: r.id, Descriptors: o.ranges}, r.applied.Index, true)
 		return nil
 	}
@@ -291,8 +292,8 @@ func (r *Replica) changedBy(g group, e *raftpb.Entry) error {
 	return nil
 }
 
-// leadAnew begins the leader's work again, in the same term, after keys came or went. All waiting requests
-// are told where the keys are now. The leader's tables of transactions and leases are read again.
+// leadAnew restarts the leader's pipeline in the same term, after the range has gained or lost keys. All waiting
+// requests are told where the keys are now. The leader's tables of transactions and leases are reloaded.
 func (r *Replica) leadAnew(l *lead) error {
 	l.transfer = 0 // this leader continues, so it must not hand over its lease timers
 	r.stopLeading(r.wrongRange())

@@ -43,7 +43,8 @@ type hashed struct {
 	err   error
 }
 
-// expect announces a hash, before a reader can see that the entry is applied.
+// expect registers the hash for an index as pending. It is called before a reader can see that the entry is applied, so
+// that Hash finds something to wait for.
 func (c *checks) expect(index uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -129,7 +130,8 @@ func (r *Replica) takeHash(e *raftpb.Entry) {
 	}
 }
 
-// slowShare is how many times longer a slow hash pauses than it works. No request waits for such a hash.
+// slowShare throttles a low-priority hash: it pauses this many times as long as it works. No request waits for such a
+// hash.
 const slowShare = 10
 
 func hash(ctx context.Context, x *storage.Export, slowly bool) (uint64, error) {

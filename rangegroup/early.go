@@ -6,11 +6,11 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// CanVouch reports whether a follower's vouch alone would complete a proof.
+// CanVouch reports whether a vouch from a follower of this range would be enough to complete the sequencer's proof.
 func (o owner) CanVouch(p *vouch.Proof) bool { return (*o.r.group.Load()).CanVouch(stampOf(p)) }
 
-// ProposeEarly replicates an entry during its proof. The group itself awaits the outcome, because the pipeline
-// may stop before it.
+// ProposeEarly replicates an entry while the sequencer's proof for its revisions is still pending. The Raft group
+// itself awaits the proof, because the pipeline may stop before it ends.
 func (o owner) ProposeEarly(data []byte, p *vouch.Proof) (uint64, error) {
 	return (*o.r.group.Load()).ProposeEarly(data, stampOf(p), p.Then)
 }

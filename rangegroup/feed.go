@@ -25,7 +25,7 @@ import (
 // which its subscription began, then takes the batches. It then has everything, because the batches are those
 // of all greater indices.
 
-// The events are those of package kvevent.
+// These aliases re-export the event types of package kvevent.
 type (
 	Event          = kvevent.Event
 	FeedBatch      = kvevent.Batch
@@ -53,7 +53,7 @@ const spanDeleteEventsMax = 16384
 type feeds struct {
 	mu struct {
 		sync.Mutex
-		index  uint64 // applied, and delivered to all subscribers
+		index  uint64 // the log index up to which entries are applied and delivered to all subscribers
 		leader ids.NodeID
 		subs   []*FeedSink
 		closed error // why new subscriptions are refused; nil: they are not
@@ -163,8 +163,8 @@ func (f *feeds) deliver(r *Replica, entries []*raftpb.Entry, resolved ids.Revisi
 	}
 }
 
-// Appended tells the subscribers that take hints of the greatest revision in entries that the replica has
-// appended. The entries may still be overwritten.
+// Appended reports the greatest revision in newly appended entries to the subscribers that accept such hints. The
+// entries are not committed, and may still be overwritten.
 func (m machine) Appended(entries []*raftpb.Entry) {
 	f := &m.r.feeds
 	f.mu.Lock()
@@ -225,8 +225,8 @@ func decodeEvents(engine *storage.Engine, entries []*raftpb.Entry) ([]*Event, er
 	return lasting(all), nil
 }
 
-// lasting removes the versions of a key that others of the same revision have overwritten. There are some
-// until an upgrade is finished: see catalog.FeatureReplaced. The engine does not have them, so readers of
+// lasting removes the versions of a key that a later write in the same revision has overwritten. Entries contain such
+// versions until an upgrade is finished: see catalog.FeatureReplaced. The engine does not store them, so readers of
 // history do not see them either.
 func lasting(all []*Event) []*Event {
 	var replaced map[*Event]bool
@@ -268,7 +268,7 @@ func spanTombstones(
 	for _, d := range deletes {
 		err := view.Versions(d.Span, d.At-1, d.At, func(key []byte, v *storage.Version) bool {
 			if v.Op < d.Op {
-				return true // of another deletion
+				return true // this tombstone belongs to another deletion
 			}
 			if n++; n <= spanDeleteEventsMax {
 				_ = add(key, v)

@@ -23,7 +23,7 @@ type collector struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	work   chan struct{} // there is something in mu.owed
+	work   chan struct{} // signaled when mu.owed has a removal to run
 
 	mu struct {
 		sync.Mutex
@@ -76,7 +76,8 @@ func (c *collector) runFloors() {
 		now := c.h.clock.Now()
 		keep, soon := c.retention()
 		expired, settled := floors.advance(now, c.h.seq.Floor(), keep)
-		// Earlier floors are repeated: a range may have had a reader then, no leader, or a leader elsewhere.
+		// The same floor is proposed again periodically: last time, a range may have had a reader, no leader, or a
+		// leader on another node.
 		if settled > 0 && (soon || now-raised >= period || settled > tried && now-raised >= readGrace) {
 			raised, tried = now, settled
 			c.raise(c.unread(expired, settled))
@@ -95,7 +96,7 @@ func (c *collector) raise(floor ids.Revision) {
 		claim, err := c.h.ConfirmWait(ctx, r.id, s.desc.Generation)
 		cancel()
 		if err != nil {
-			continue // the next round, or the next leader, does it
+			continue // the next round, or the next leader, raises its floor
 		}
 		g := min(floor, claim.Safe())
 		if claim.Keep > 0 {
@@ -189,7 +190,8 @@ func (c *collector) remove(r *Replica, w collection) {
 		return
 	}
 	turn, _ := r.inbox.push(event{run: func(r *Replica) {
-		// Otherwise the replica has got keys meanwhile, or had got some before that have more to remove.
+		// Record the progress only if the removal covered everything. A merge may have added keys meanwhile, or keys
+		// with older versions still to remove.
 		if s.desc.Span.Covers(r.desc.Span) && w.from <= r.applied.Collected && r.applied.Collected < w.to {
 			r.collected(w.to)
 		}
@@ -205,7 +207,7 @@ func (r *Replica) collected(to ids.Revision) {
 	r.applied.Collected = to
 	r.load.collected.Store(int64(to))
 	if g := r.group.Load(); g == nil || (*g).Installing() {
-		return // the disk may have the state of a snapshot already
+		return // a snapshot may already have replaced the state on disk
 	}
 	b := r.host.engine.NewBatch()
 	defer b.Close()

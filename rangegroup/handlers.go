@@ -94,9 +94,9 @@ const confirmLockedMax = 12 << 20
 type confirmGather struct {
 	mu          sync.Mutex
 	results     []*pontoonpb.ConfirmResult // guarded by mu, each written once
-	left        int                        // guarded by mu
+	left        int                        // guarded by mu: results still missing
 	locked      int                        // guarded by mu: bytes of the locks that the claims list
-	authorities []*vouch.Authority         // guarded by mu: of the unproven claims
+	authorities []*vouch.Authority         // guarded by mu: the sequencer terms for which the caller must prove claims
 	reply       func([]byte, error)
 }
 
@@ -112,7 +112,7 @@ func (g *confirmGather) done(i int, c Claim, err error) {
 	}
 	g.mu.Lock()
 	if err == nil && locked > 0 && g.locked+locked > confirmLockedMax {
-		// The claims of the other ranges are good.
+		// Only this range fails. The claims of the other ranges stay valid.
 		err = &ids.UnavailableError{Reason: "too many long keys are locked to fit in one response"}
 	}
 	if err != nil {

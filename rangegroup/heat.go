@@ -16,7 +16,8 @@ import (
 // TakeLoads returns what the replicas of clients' keys have counted since the last call. The load of replicas
 // that have left since then is in Deps.Heat.
 func (h *Host) TakeLoads() (loads []heat.Load) {
-	h.replicas.Each(func(r *Replica) { // not All: leave takes the load of a replica that is being removed
+	// Each, not All, so that a replica cannot be removed meanwhile; leave takes the load of removed ones.
+	h.replicas.Each(func(r *Replica) {
 		if l := r.takeLoad(); l.Counts != (heat.Counts{}) {
 			loads = append(loads, l)
 		}
@@ -35,15 +36,16 @@ func (r *Replica) takeLoad() heat.Load {
 	return l
 }
 
-// noteWrite notes the keys of a write. A write without keys counts like the others of the range.
+// noteWrite adds the keys of a write to the heat sample. stands is the number of requests that it represents. A write
+// without keys is not sampled, and so counts like the others of the range.
 func noteWrite(s *heat.Sampler, id ids.RangeID, p *pipeline.Proposal, stands uint64) {
 	if keys, ok := written(p.Op); ok && ids.UserSpace.Covers(keys) {
 		s.Note(heat.Writes, id, keys, stands, p.Size)
 	}
 }
 
-// noteRead notes the keys of a read. Of a list it notes those that were found, because the client may read it
-// in pages.
+// noteRead adds the keys of a read to the heat sample. For a list it uses the keys that were returned, because a client
+// that reads in pages requests the whole remaining span each time.
 func noteRead(s *heat.Sampler, id ids.RangeID, keys ids.Span, part *eval.Part, stands uint64) {
 	if !ids.UserSpace.Covers(keys) {
 		return
@@ -58,7 +60,7 @@ func noteRead(s *heat.Sampler, id ids.RangeID, keys ids.Span, part *eval.Part, s
 	s.Note(heat.Reads, id, keys, stands, 0)
 }
 
-// written returns keys that a write is for. Of several it returns the first, which stands for the others.
+// written returns the keys that a write touches. If it has several spans, the first one represents them all.
 func written(op proto.Message) (ids.Span, bool) {
 	switch op := op.(type) {
 	case *pb.PutRequest:

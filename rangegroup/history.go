@@ -138,9 +138,9 @@ const (
 // accounts for all that the view has.
 type recentWrites struct {
 	mu     sync.Mutex
-	since  ids.Revision // every version above it is in writes
+	since  ids.Revision // writes has every version above this revision
 	writes []recentWrite
-	next   int // the oldest write, once there are recentWritesMax
+	next   int // index of the oldest write, once the ring buffer is full
 }
 
 type recentWrite struct {
@@ -159,7 +159,7 @@ func (w *recentWrites) skipTo(rev ids.Revision) {
 func (w *recentWrites) add(h *logentry.Header, writes []byte) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for i := range h.Deletes { // the entry does not list the keys
+	for i := range h.Deletes { // a span deletion does not list its keys, so they cannot be recorded
 		w.since = max(w.since, h.Deletes[i].At)
 	}
 	return storage.DecodeWrites(writes, func(key []byte, v *storage.Version) error {

@@ -59,8 +59,8 @@ type Deps struct {
 	// Frozen, if set, is called repeatedly for a local replica that has waited too long for the outcome of a merge. The
 	// callee looks up the outcome, and then thaws the range or calls Absorbed. It must not block.
 	Frozen func(d *ids.Descriptor)
-	// Doomed, if set, reports whether a recovery still has to rebuild a range. Until then its replicas
-	// apply their logs, but take no requests as leaders. It is called for every request, and must not block.
+	// Doomed, if set, reports whether a range has lost quorum and a recovery has yet to rebuild it. Until then its
+	// replicas apply their logs, but take no requests as leaders. It is called for every request, and must not block.
 	Doomed func(d *ids.Descriptor) bool
 }
 
@@ -89,7 +89,7 @@ type Host struct {
 	doomed     func(d *ids.Descriptor) bool
 	stopGroup  func(ids.RangeID) error
 	full       func() bool  // nil: never
-	collecting atomic.Int32 // calls that wait until history is gone
+	collecting atomic.Int32 // number of calls that wait until compacted history is removed
 	oldestRead func(context.Context) ids.Revision
 	heat       *heat.Sampler
 	gc         *collector
@@ -97,7 +97,7 @@ type Host struct {
 	counts     keycount.Counts
 	recounts   recounter
 	leaders    nodeclaim.Table
-	claimWaits pace.Patience // for workers, in ConfirmAll
+	claimWaits pace.Patience // adaptive timeout of ConfirmAll's wait for the ranges' workers
 }
 
 // New checks the configuration and returns a host without replicas.
@@ -176,11 +176,11 @@ func (h *Host) Add(s storage.RangeState, campaign bool) error {
 		return err
 	}
 	r.setGroup(g)
-	g.Schedule() // for requests that were queued before
+	g.Schedule() // serves the requests that were queued before the group existed
 	if s.Applied.MaxRevision > 1 {
 		h.recounts.add(r, recountLater)
 	} else {
-		h.recounts.add(r, recountSoon) // it is empty
+		h.recounts.add(r, recountSoon) // it is empty, so counting its keys is cheap
 	}
 	return nil
 }

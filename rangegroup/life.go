@@ -205,7 +205,7 @@ func (h *Host) discard(r *Replica) error {
 
 // destroy frees the data of a stopped replica.
 func (h *Host) destroy(r *Replica) error {
-	// No worker runs the replica any more. Readers check this after they have read.
+	// No worker runs the replica any more, so publish here that it is gone. Readers check that after they have read.
 	s := *r.shared.Load()
 	s.gone = true
 	r.shared.Store(&s)

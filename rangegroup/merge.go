@@ -30,10 +30,10 @@ import (
 //	  │ Absorb: gen 4 → 8, [a,z)             │
 //	  │ on each node, as it is applied: ─────┼─► the right replica's group and Raft state go, its data stay
 //
-// The log of the left range decides, by its generation. Absorb and Refuse take effect only in the generation
-// that the merge is named by, and each ends that generation. So there is exactly one outcome. A node that
-// wants to know it has to make the left range refuse. A frozen range thaws only after that. If the driver is
-// silent, the nodes with replicas of the frozen range ask (Deps.Frozen).
+// The log of the left range decides, by its generation. Absorb and Refuse take effect only in the generation that
+// identifies the merge, and each ends that generation. So there is exactly one outcome. A node that wants to know it
+// has to make the left range refuse. A frozen range thaws only after that. If the driver is silent, the nodes with
+// replicas of the frozen range ask (Deps.Frozen).
 //
 // If the left range ends where the right one begins, that does not prove that the merge failed. The left
 // range may have absorbed the right one, and may have been split there again. So a descriptor says since
@@ -42,8 +42,8 @@ const (
 	// mergeBehindMax is how many entries a replica may miss when its range is to be frozen. All replicas have
 	// to get everything before the merge goes on.
 	mergeBehindMax = 100
-	// mergePatience is how long a range stays frozen before its leader's node asks for the outcome of the
-	// merge. The other nodes do so each followersTurn-th time.
+	// mergePatience is how long a range stays frozen before its leader's node asks for the outcome of the merge, and
+	// the interval at which it asks again. The other nodes ask only once in followersTurn intervals.
 	mergePatience = time.Second
 	followersTurn = 4
 )
@@ -118,7 +118,7 @@ func checkReplicasExist(g group, d *ids.Descriptor, self ids.ReplicaID) error {
 	return nil
 }
 
-// checkThaw refuses a Thaw after another merge than the one that the range is frozen for.
+// checkThaw rejects a Thaw that belongs to a different merge than the one that the range is frozen for.
 func checkThaw(d *ids.Descriptor, op *pontoonpb.ThawRequest) error {
 	m := ids.Merge{Left: ids.RangeID(op.Merge.GetLeft()), Generation: ids.Generation(op.Merge.GetGeneration())}
 	if *d.Frozen != m {
@@ -227,7 +227,7 @@ func (r *Replica) waitsForNeighbour(e *raftpb.Entry) bool {
 	return other != nil && !r.host.stopForAbsorb(other, r)
 }
 
-// watchFrozen reports a frozen replica again and again, until its generation changes.
+// watchFrozen periodically reports a frozen replica to Deps.Frozen, until its generation changes.
 func (r *Replica) watchFrozen(d *ids.Descriptor, turn int) {
 	h := r.host
 	h.replicas.After(mergePatience, func() {
@@ -241,8 +241,8 @@ func (r *Replica) watchFrozen(d *ids.Descriptor, turn int) {
 	})
 }
 
-// Absorbed says that a merge has happened. If the local replica of the right range is frozen for it, its
-// service ends.
+// Absorbed reports that a merge has happened. If the local replica of the right range is frozen for that merge, it
+// stops serving.
 func (h *Host) Absorbed(id ids.RangeID, m ids.Merge) error {
 	r := h.replicas.Get(id)
 	if r == nil {
@@ -254,8 +254,8 @@ func (h *Host) Absorbed(id ids.RangeID, m ids.Merge) error {
 	return h.leftBehind(r, m)
 }
 
-// Outlived says that by has absorbed the range of a local replica, directly or not. If that replica is not
-// frozen, it had left its range before.
+// Outlived reports that the range with the descriptor by has absorbed the range of a local replica, directly or through
+// several merges. If that replica is not frozen, it was removed from its range before the merge, and is deleted.
 func (h *Host) Outlived(id ids.RangeID, by *ids.Descriptor) error {
 	r := h.replicas.Get(id)
 	if r == nil {
@@ -284,7 +284,7 @@ func (h *Host) leftBehind(r *Replica, m ids.Merge) error {
 		h.remove(r)
 		return nil
 	}
-	turn, _ := r.inbox.push(event{run: func(r *Replica) { // no request may wait here
+	turn, _ := r.inbox.push(event{run: func(r *Replica) { // fails the requests that wait at this replica
 		if r.serving() != nil {
 			r.fence(&ids.WrongRangeError{Range: r.id})
 		}

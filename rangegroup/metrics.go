@@ -14,7 +14,7 @@ type Metrics struct {
 	feedEvents prometheus.Counter
 	scans      prometheus.Counter
 	fenced     prometheus.Counter
-	pending    prometheus.Gauge // etcd's name
+	pending    prometheus.Gauge // exported under the name that etcd uses
 }
 
 // NewMetrics registers the series; reg may be nil.

@@ -57,8 +57,8 @@ func (o owner) Served(p *pipeline.Proposal) {
 	load.writeBytes.AddBytes(p.Size)
 }
 
-// ReadIndex implements pipeline.Owner. It first asks the voters' nodes for their promises, which wakes no replica. If
-// that fails, Raft's own round of heartbeats proves the term or finds the newer leader.
+// ReadIndex implements pipeline.Owner. It first asks the voters' nodes whether they have seen a later term, which wakes
+// no sleeping replica. If that fails, Raft's own round of heartbeats proves the term or finds the newer leader.
 func (o owner) ReadIndex(ctx string) error {
 	g := *o.r.group.Load()
 	done := func(proven bool) {

@@ -19,9 +19,9 @@ type tally struct {
 	of     []quota.Measured
 	index  quota.Index
 	span   ids.Span
-	before []*pontoonpb.QuotaUse // what the tally that it replaces has counted; nil: unknown
-	// collected is up to which floor the range had removed old versions. If it is more by now, there may be
-	// fewer bytes.
+	before []*pontoonpb.QuotaUse // the counts of the tally that this one replaces; nil if unknown
+	// collected is the floor up to which the range had removed old versions when the tally began. If that has risen
+	// since, the byte counts may be too high.
 	collected ids.Revision
 
 	counts []count
@@ -29,7 +29,7 @@ type tally struct {
 	stale  atomic.Bool // it has missed something and has to be replaced
 }
 
-// count belongs to one quota.
+// count is the usage under one quota.
 type count struct{ keys, bytes atomic.Int64 }
 
 // versionOverhead is about what the engine stores of a version besides its key and its value.
@@ -45,7 +45,7 @@ func newTally(of []quota.Measured, span ids.Span, collected ids.Revision) *tally
 	return t
 }
 
-// apply counts the writes of an entry. A version with the number 1 makes a key, and a tombstone ends one.
+// apply counts the writes of an entry. Version 1 of a key adds a key, and a tombstone removes one.
 func (t *tally) apply(writes []byte) error {
 	return storage.DecodeWrites(writes, func(key []byte, v *storage.Version) error {
 		t.index.Each(ids.EtcdKey(key), func(i int) {
@@ -61,7 +61,7 @@ func (t *tally) apply(writes []byte) error {
 	})
 }
 
-// drained counts the keys of a span that were deleted without being named.
+// drained subtracts the keys of a span deletion, which does not list them.
 func (t *tally) drained(span ids.Span, keys int64) {
 	for i := range t.of {
 		switch {
@@ -69,7 +69,7 @@ func (t *tally) drained(span ids.Span, keys int64) {
 			t.counts[i].keys.Add(-keys)
 			t.counts[i].bytes.Add(keys * int64(len(span.Start)+versionOverhead))
 		case t.of[i].Span.Overlaps(span):
-			t.stale.Store(true) // some of the keys lie outside
+			t.stale.Store(true) // it is unknown how many of the keys were under this quota
 		}
 	}
 }
@@ -168,7 +168,7 @@ func (h *Host) CountQuotas(ctx context.Context, id ids.RangeID) (took time.Durat
 	return time.Since(began), nil
 }
 
-// freed reports whether old versions were removed since the tally began, of a quota that is nearly used up.
+// freed reports whether old versions were removed since the tally began, and one of its quotas is nearly used up.
 func (t *tally) freed(collected ids.Revision, quotas *quota.Table) bool {
 	return collected > t.collected &&
 		slices.ContainsFunc(

@@ -10,21 +10,21 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// fullRetention takes the place of Config.Retention while a node is full, or while a client waits until
-// history is gone. It is for reads that are under way.
+// fullRetention replaces Config.Retention while a node's disk is full, or while a client waits for history to be
+// removed. It lets reads in progress finish.
 const fullRetention = time.Second
 
-// beat is how often the collector looks at the floor. Ranges are asked to follow it less often, unless a
-// node is full.
+// beat is how often the collector checks the compaction floor. Ranges are asked to remove history less often, unless a
+// node's disk is full.
 const beat = 250 * time.Millisecond
 
 // readGrace is how long compacted history always stays. Requests of one round trip do not register as
 // readers; one that takes longer is retried.
 const readGrace = 2 * time.Second
 
-// floorHistory remembers since when the compaction floors of the last retention time have stood.
+// floorHistory remembers when each recent compaction floor was first seen.
 type floorHistory struct {
-	recent  []seenFloor // rising
+	recent  []seenFloor // in ascending order
 	expired ids.Revision
 }
 
@@ -33,8 +33,8 @@ type seenFloor struct {
 	floor ids.Revision
 }
 
-// advance records the current floor. It returns the greatest floor that has stood for keep, and the greatest
-// that has stood for keep or for readGrace.
+// advance records the current floor. expired is the greatest floor that is at least keep old, and settled the greatest
+// that is at least keep or readGrace old.
 func (fh *floorHistory) advance(now time.Duration, floor ids.Revision, keep time.Duration) (expired, settled ids.Revision) {
 	if n := len(fh.recent); floor > fh.expired && (n == 0 || floor > fh.recent[n-1].floor) {
 		fh.recent = append(fh.recent, seenFloor{now, floor})
@@ -64,7 +64,7 @@ func (c *collector) unread(expired, settled ids.Revision) ids.Revision {
 	return max(expired, min(settled, c.h.oldestRead(ctx)))
 }
 
-// retention is for how long history stays now, and whether it has to go soon.
+// retention returns how long compacted history is kept now, and whether its removal is urgent.
 func (c *collector) retention() (keep time.Duration, soon bool) {
 	if c.h.full != nil && c.h.full() || c.h.collecting.Load() > 0 {
 		return min(fullRetention, c.h.cfg.Retention), true
@@ -72,15 +72,16 @@ func (c *collector) retention() (keep time.Duration, soon bool) {
 	return c.h.cfg.Retention, false
 }
 
-// CollectNow is AwaitCollected without Config.Retention. The leaders of the ranges have to do the same.
+// CollectNow is like AwaitCollected, but does not wait for Config.Retention. It must also be called on the nodes that
+// lead the ranges.
 func (h *Host) CollectNow(ctx context.Context, floor ids.Revision) error {
 	h.collecting.Add(1)
 	defer h.collecting.Add(-1)
 	return h.AwaitCollected(ctx, floor)
 }
 
-// AwaitCollected returns once the replicas here have removed what a compaction up to floor lets go, or with
-// the context's error.
+// AwaitCollected returns once the local replicas have removed the versions that a compaction at floor makes obsolete,
+// or with the context's error.
 func (h *Host) AwaitCollected(ctx context.Context, floor ids.Revision) error {
 	for h.owes(floor) {
 		if !clock.Sleep(ctx, 20*time.Millisecond) {

@@ -20,8 +20,8 @@ import (
 // then know nothing of the new range. Each of them reports when its replica exists, and the candidate then
 // asks again for its vote.
 
-// The initial term and index of a new range's log. The entries up to there are imagined: every replica counts
-// them as applied.
+// The initial term and index of a new range's log. The entries up to there do not exist: every replica counts them as
+// applied.
 const (
 	InitialTerm  = 5
 	InitialIndex = 10
@@ -42,7 +42,8 @@ func (h *Host) checkSplit(d *ids.Descriptor, op *pontoonpb.SplitRequest) error {
 	switch gone, err := h.engine.Tombstone(ids.RangeID(op.NewRange)); {
 	case err != nil:
 		return err
-	// A node that had a replica of the earlier range would delete the data of the new one.
+	// The new range's ID was used before. A node that had a replica of that earlier range would delete the data of the
+	// new one.
 	case gone != 0 || h.replicas.Get(ids.RangeID(op.NewRange)) != nil:
 		return status.Errorf(codes.FailedPrecondition, "pontoon: range ID %d was already used", op.NewRange)
 	}

@@ -72,7 +72,7 @@ type splitKeyFinder struct {
 	total     uint64
 	keys      int64
 	last      []byte
-	stretch   uint64 // bytes
+	stretch   uint64 // the size of each stretch, in bytes
 	begun     uint64 // offset of the newest stretch
 	bounds    []boundary
 	candidate boundary

@@ -19,7 +19,7 @@ type (
 	Overviews interface{ admin.Overviews }
 	// Locks are the locks that transactions over several ranges hold in ranges led by this node.
 	Locks interface{ admin.Locks }
-	// Process is the process that a node runs in, as its developers see it.
+	// Process gives access to the node's process for debugging: its log level and the parts of a debug bundle.
 	Process interface{ admin.Process }
 )
 
@@ -103,9 +103,9 @@ func (rt *Router) Caller(ctx context.Context) (address, user string) {
 	return guard.Address(ctx), rt.guard.User(ctx)
 }
 
-// CorruptSetting names the setting that holds the alarm of a range. Its value lists the nodes whose replicas
-// are odd, as hexadecimal numbers with commas. It is 0 if the odd replicas are unknown, and empty if there is
-// no alarm.
+// CorruptSetting names the setting that holds the alarm of a range. Its value lists the nodes whose replicas differ
+// from the majority, as hexadecimal numbers with commas. It is 0 if it is unknown which ones differ, and empty if there
+// is no alarm.
 func CorruptSetting(r ids.RangeID) string { return admin.CorruptSetting(r) }
 
 // CorruptAlarms returns the alarms among the cluster's settings, in etcd's form.

@@ -209,7 +209,7 @@ func (s *authServer) UserRevokeRole(
 
 // RoleAdd implements etcdserverpb.AuthServer.
 func (s *authServer) RoleAdd(ctx context.Context, r *pb.AuthRoleAddRequest) (*pb.AuthRoleAddResponse, error) {
-	// The state machine accepts the name, as that of earlier releases does.
+	// The name is reserved here, because the state machine must keep accepting it, as that of earlier releases does.
 	if r.GetName() == auth.ViewerRole {
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"pontoon: role %[1]s is built in: grant it with etcdctl user grant-role USER %[1]s", auth.ViewerRole)

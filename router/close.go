@@ -19,11 +19,13 @@ var errStopping = status.Error(codes.Unavailable, "the node is shutting down")
 // stopTimeout is how long Close waits for requests to end by themselves. As in etcd, it is the request timeout.
 func (s *Server) stopTimeout() time.Duration { return 5*time.Second + 2*s.rt.cfg.ElectionTimeout }
 
-// Once the server is closed, clients of HTTP still get answers until there was no request for partingTime. An
-// answer tells them to close the connection. If the server did so, their next request could be on its way.
+// After Close, HTTP clients still get responses until no request has arrived for partingTime. Each response tells the
+// client to close the connection. If the server closed it instead, the client's next request could already be on its
+// way.
 const partingTime = 50 * time.Millisecond
 
-// parting notes when there was a request, and has clients leave once the server is closed.
+// parting records the time of each HTTP request. Once the server is closed, it tells clients to close their
+// connections.
 func (s *Server) parting(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s.asked.Store(int64(time.Since(s.created)))
@@ -34,8 +36,8 @@ func (s *Server) parting(h http.Handler) http.Handler {
 	})
 }
 
-// track makes Close wait for a connection that Go's HTTP server has given away, until done is called. It
-// returns false if the server is closed.
+// track makes Close wait for a hijacked connection, such as a WebSocket, until done is called. It returns false if the
+// server is closed.
 func (s *Server) track() (done func(), ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -66,7 +68,7 @@ func (s *Server) Close() error {
 	defer cancel()
 	for time.Since(s.created)-time.Duration(s.asked.Load()) < s.partFor && clock.Sleep(ctx, s.partFor/5) {
 	}
-	// All at once: a client that needs all of this time must not take it from the others.
+	// Stop the servers concurrently, so that a slow client of one does not use up the timeout of the others.
 	var stops sync.WaitGroup
 	for _, h := range https {
 		stops.Go(func() {
@@ -87,7 +89,7 @@ func (s *Server) Close() error {
 	return nil
 }
 
-// stopGRPC stops a server when all calls have ended, or ctx.
+// stopGRPC stops a server gracefully, or by force once ctx is done.
 func stopGRPC(ctx context.Context, s grpcServer) {
 	defer context.AfterFunc(ctx, s.Stop)()
 	s.GracefulStop()

@@ -60,7 +60,7 @@ type observingCredentials struct {
 // ServerHandshake implements credentials.TransportCredentials.
 func (c observingCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn, info, err := c.TransportCredentials.ServerHandshake(raw)
-	// What comes over the node's connections to itself was admitted at the front. It must not wait again.
+	// Requests on the loopback connections were admitted when they reached the node. They must not wait again.
 	if err == nil && c.s.intake != nil && c.s.cfg.GRPCGo && raw.RemoteAddr().Network() != guard.InMemory {
 		conn = announced.NewConn(conn, c.s.intake.NewSender(), c.s.rt.cfg.Limits.MaxRequestBytes+requestOverhead)
 	}

@@ -69,7 +69,7 @@ func (rt *Router) mutate(ctx context.Context, m *rangeclient.Mutation, size int)
 	if err := rt.guard.Checked(ctx); err != nil {
 		return nil, err
 	}
-	if m.First == nil { // otherwise the first attempt was counted
+	if m.First == nil { // a retry of the fast path was already counted
 		if err := rt.quotas.admitWrite(ctx, m.Op); err != nil {
 			return nil, err
 		}

@@ -25,8 +25,8 @@ const (
 	// that.
 	keepAliveWindow = 1024
 	inOrderTimeout  = 200 * time.Millisecond
-	// renewalBytes is the memory of a renewal in flight. A stream takes it for freeRenewals at a time, and its
-	// own memory covers that many.
+	// renewalBytes is the memory of a renewal in flight. A stream reserves it in units of freeRenewals. The first unit
+	// is covered by the stream's own memory.
 	renewalBytes, freeRenewals = 640, 16
 )
 
@@ -230,7 +230,7 @@ func (s *leaseServer) keepAlive(ctx context.Context, w *renewed) {
 		s.rt.leases.KeepAlive(id, end)
 	}
 	if !s.rt.served.Run(ask) {
-		ask(s.rt.shutdown) // too many ask already: the client's next requests wait
+		ask(s.rt.shutdown) // too many checks are running, so check here and let the client's next requests wait
 	}
 }
 

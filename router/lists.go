@@ -23,8 +23,8 @@ import (
 const (
 	// smallKeys is the limit of keys up to which a read counts as small.
 	smallKeys = 10
-	// wholeCopies is how much memory a list takes that is not read in pieces, in bytes for each of its
-	// answer: its keys, the encoded answer, and garbage.
+	// wholeCopies is the memory that a list takes per byte of its response, if it is not read in pieces: its keys, the
+	// encoded response, and garbage.
 	wholeCopies = 3
 	// pieceBytes is the size of the pieces in which a list is read.
 	pieceBytes = 512 << 10
@@ -63,7 +63,7 @@ func (rt *Router) small(ctx context.Context, r *pb.RangeRequest) (*pb.RangeRespo
 		if fits {
 			return resp, err
 		}
-		bytes = int64(proto.Size(resp)) // its values are large: it waits for their memory without them
+		bytes = int64(proto.Size(resp)) // the values are large: drop them, wait for that much memory, and read again
 	}
 }
 
@@ -123,7 +123,7 @@ type list struct {
 	out      *sendbuf.Pending // nil: the caller is in this process
 	grant    budget.Grant
 	expected int64 // size of the answer
-	bytes    int64 // of the answer so far, encoded
+	bytes    int64 // the encoded size of the response so far
 }
 
 // inPieces reports whether the list can be read and encoded piece by piece. Each piece is then in memory only
@@ -142,7 +142,7 @@ func (l *list) need(bytes int64) int64 {
 	return wholeCopies * bytes
 }
 
-// holds reports whether the memory is enough for what was read, or gets more.
+// holds reports whether the reserved memory covers what was read, and tries to reserve more if not.
 func (l *list) holds() bool {
 	more := l.need(l.bytes) - l.grant.Bytes()
 	return more <= 0 || l.grant.More(max(more, l.grant.Bytes()/4)) || l.grant.More(more)
@@ -160,7 +160,7 @@ func (l *list) read(ctx context.Context) (*pb.RangeResponse, error) {
 		if l.bytes = list.Bytes(); !l.holds() {
 			return errMore
 		}
-		runtime.Gosched() // writers go first: they need a processor often, and never for long
+		runtime.Gosched() // let writes run first: they need a processor often, but never for long
 		return nil
 	})
 	if err != nil {
@@ -210,19 +210,19 @@ func (rt *Router) readTxn(ctx context.Context, m *rangeclient.Mutation) (proto.M
 	}
 }
 
-// sizes predicts how large the answers to lists are. Most lists are repeated, so the last answer to the same
-// request says it best. For a new one, the engine's estimate is corrected by how wrong such estimates were
-// lately: data is compressed on the disk, and has a history there.
+// sizes predicts how large the answers to lists are. Most lists are repeated, so the last answer to the same request is
+// the best estimate. For a new one, the engine's estimate is corrected by how wrong such estimates were lately: data is
+// compressed on the disk, and has a history there.
 type sizes struct {
 	span  func(ids.Span) int64 // the engine's estimate; nil: none
-	least int64                // expected of a list without an estimate
+	least int64                // the size to expect if there is no estimate
 	// small is the moving average of the responses with few keys. Reads reserve it in advance, since otherwise
 	// thousands could be reading large values before the first finds that memory is short.
 	small atomic.Int64
 
 	mu    sync.Mutex
 	last  map[listKey]listSize // guarded by mu
-	ratio float64              // guarded by mu: of the answers' sizes to the estimates
+	ratio float64              // guarded by mu: the recent ratio of actual sizes to the engine's estimates
 }
 
 type listKey struct {
@@ -238,7 +238,7 @@ type listSize struct {
 }
 
 const (
-	// sizesMax bounds the requests whose answers are remembered, for sizeFor at most.
+	// The response sizes of at most sizesMax requests are remembered, each for at most sizeFor.
 	sizesMax = 1024
 	sizeFor  = 10 * time.Minute
 )
@@ -292,7 +292,7 @@ func (s *sizes) note(r *pb.RangeRequest, bytes int64) {
 	}
 	key := keyOfList(r)
 	if _, known := s.last[key]; !known && len(s.last) >= sizesMax {
-		for other := range s.last { // any one
+		for other := range s.last { // evict an arbitrary entry
 			delete(s.last, other)
 			break
 		}

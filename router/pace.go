@@ -11,8 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// pace knows how many requests the clients of this node make, and how long these take. Each request costs one
-// atomic addition.
+// pace measures the rate and the latency of this node's client requests. Each request costs one atomic addition.
 type pace struct {
 	writes, reads latencies
 
@@ -96,7 +95,7 @@ func (rt *Router) Rates() *pontoonpb.Rates {
 	return out
 }
 
-// timedKV is the KV service with a watch on its requests.
+// timedKV wraps the KV service and records the latency of its requests.
 type timedKV struct {
 	pb.KVServer
 	pace *pace

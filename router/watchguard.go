@@ -9,8 +9,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// WatchGuard knows what a router's clients may watch. A router is made after its hub of watches, so the guard
-// gets it when there is a client.
+// WatchGuard checks what a router's clients may watch. It is a function because the router is created after the watch
+// hub, and so has to be looked up when a client arrives.
 type WatchGuard func() *Router
 
 // On implements watch.Guard.

@@ -96,7 +96,7 @@ type unknownLeaders struct{}
 func (unknownLeaders) Leader([]byte) (ids.Span, ids.NodeID) { return ids.Span{}, 0 }
 func (unknownLeaders) MayBeLeaderless([]byte) bool          { return true }
 
-// Pusher passes an anchor's promise to a local range that holds a lock: if the undecided attempt commits, its
+// Pusher tells a local range that holds a lock what the anchor has reported: if the undecided attempt commits, its
 // revision will be greater than after. Reads up to that revision can then ignore the lock.
 type Pusher interface {
 	RaiseCommitAfter(r ids.RangeID, a ids.Attempt, after ids.Revision)

@@ -47,7 +47,8 @@ type transaction struct {
 
 	// batch is set if the transaction combines several others. Then there is no op.
 	batch *batch
-	// flight, if set, blocks conflicting transactions in the batcher until the first attempt ends.
+	// flight, if set, is the transaction's registration in the batcher. It blocks conflicting transactions there until
+	// the first attempt ends.
 	flight  *flight
 	stalled []ids.Span // guarded by batcher.mu: see batcher.stalled
 	// lockWait limits the wait for locks in one range. linger is how long its cleanup steps may wait for a shared
@@ -55,7 +56,7 @@ type transaction struct {
 	lockWait, linger time.Duration
 	// responseMax limits the response to a write, in bytes; 0: no limit.
 	responseMax int
-	memory      eval.Allowance // for its response
+	memory      eval.Allowance // limits the memory of the response
 	// unobserved is set once a range on an earlier release has rejected a Prepare because its keys were too large to
 	// return. Later attempts only lock the keys, and read them separately: see large.go.
 	unobserved bool

@@ -14,20 +14,20 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 )
 
-// part is one range's part of an attempt. Its first block never changes. The goroutine that prepares the part
-// writes reply. Others read reply only after they learnt, under attempt.mu or from its channel, that the part
-// is prepared.
+// part is one range's share of an attempt. The fields up to attach never change. The goroutine that prepares the part
+// writes reply. Others read reply only after they have learned, under attempt.mu or from the result channel, that the
+// part is prepared.
 type part struct {
-	within  ids.Span // its range
+	within  ids.Span // the span of the whole range
 	span    ids.Span // the smallest span that holds its locks; it names the participant
 	locks   []*pontoonpb.TxnLock
 	observe []observe
-	attach  []int64 // leases that the request may attach keys of the part to
+	attach  []int64 // leases to which the request may attach keys of this part
 
 	reply   pontoonpb.PrepareReply
-	effects *pontoonpb.Effects // what the attempt does here; nil: nothing
+	effects *pontoonpb.Effects // the attempt's writes and deletes in this range; nil if none
 
-	ended      bool          // it knows that the attempt has ended
+	ended      bool          // the participant knows that the attempt has ended
 	state      partState     // guarded by attempt.mu
 	lagging    bool          // guarded by attempt.mu: its batch has stopped waiting for it
 	yielding   bool          // guarded by attempt.mu: a Yield is under way
@@ -44,9 +44,9 @@ type observe struct {
 type partState uint8
 
 const (
-	partAsked    partState = iota // or will be asked soon
-	partPrepared                  // it is held, until the attempt ends
-	partFree                      // no lock is held: proven
+	partAsked    partState = iota // the Prepare was sent, or is about to be
+	partPrepared                  // the lock is held until the attempt ends
+	partFree                      // it is certain that no lock is held
 	partUnknown                   // a lock may be held, or be taken later
 )
 

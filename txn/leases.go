@@ -138,7 +138,7 @@ func (a *attempt) revocation() (r eval.Result) {
 		r.Mutates = true
 		p.effects = &pontoonpb.Effects{Span: wire.SpanToProto(p.span)}
 		for _, rec := range found {
-			named += 2*len(rec.Key) + 32 // of the tombstone, and in the index
+			named += 2*len(rec.Key) + 32 // the key is stored twice: in the tombstone and in the lease index
 		}
 		if int64(len(found)) < n || named > writesBytesMax { // too many to name each key
 			p.effects.Deletes = []*pontoonpb.SpanDelete{{Span: p.effects.Span, Op: op, Count: n, Lease: a.t.revoke}}

@@ -111,9 +111,9 @@ func (m *metrics) finish(t *transaction, err error) {
 type timing struct {
 	begun                      time.Time
 	took                       time.Duration
-	admitted, prepare, decide  time.Duration // waiting for quota; both phases, over all attempts
+	admitted, prepare, decide  time.Duration // time waiting for admission, and in each phase over all attempts
 	attempts, refused, retiled int
-	ranges                     int // of the last attempt
+	ranges                     int // number of participants in the last attempt
 	waited                     bool
 	last                       error // why the attempt before the last one failed
 }

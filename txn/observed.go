@@ -19,10 +19,10 @@ import (
 // bug here or in eval.Plan. It fails the evaluation, because a gap must not look like an absent key.
 type observed struct {
 	pieces []piece    // in key order, without overlap
-	blind  []ids.Span // the plan's
+	blind  []ids.Span // spans that are deleted without reading their keys; see eval.Plan.Blind
 }
 
-// piece is one observation.
+// piece is the state of one span, as a participant returned it.
 type piece struct {
 	span    ids.Span
 	want    pontoonpb.Observe_Want

@@ -70,7 +70,7 @@ func (t *transaction) unrouted() (gaps []ids.Span) {
 }
 
 // lagTimer is called when a part has responded. It fires when the remaining parts of a batch count as stalled. The
-// latency of that response shows how slow the cluster is now, which the flight's patience reflects only later.
+// latency of that response shows how slow the cluster is now, which the batch's own timeout reflects only later.
 func (a *attempt) lagTimer() <-chan time.Time {
 	if a.t.batch == nil {
 		return nil
@@ -98,7 +98,8 @@ func (a *attempt) notePrepared(p *part, lagged bool) {
 		return
 	}
 	if lagged && !p.reply.Waited {
-		// The range was merely slow. Unless the patience grows, every batch gives up on it.
+		// The range was slow, not blocked by a lock. Record its latency so that the batch timeout grows. Otherwise
+		// every later batch would time out on it too.
 		a.s.batcher.measure(a.s.cfg.Clock.Now()-a.begun, a.t.lockWait)
 	}
 	b.mu.Lock()
@@ -142,7 +143,7 @@ func (t *transaction) givesUp(e *attemptResult) bool {
 		return true
 	}
 	if e.refused {
-		return false // it loses conflicts in varying ranges, which stops once it is the oldest
+		return false // the batch only loses lock conflicts, which stops once it is the oldest transaction
 	}
 	*e = attemptResult{err: errNoProgress}
 	return true

@@ -68,8 +68,8 @@ func (b *batcher) evictLocked() {
 	})
 }
 
-// regroup lands a batch that had no effect, because ranges stalled or it timed out. Members that can still succeed in
-// a batch go back to the head of the queue.
+// regroup ends a batch that had no effect, because ranges stalled or it timed out. Members that can still succeed in a
+// batch go back to the head of the queue.
 func (b *batcher) regroup(f *flight, stalled []ids.Span) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -77,7 +77,7 @@ func (b *batcher) regroup(f *flight, stalled []ids.Span) {
 	var retry []*member
 	for _, m := range f.members {
 		if m.expired || b.s.stop.Err() != nil || time.Since(m.t.timing.begun) >= b.s.cfg.Timeout {
-			m.turn <- turn{alone: true} // its own run reports the timeout
+			m.turn <- turn{alone: true} // it has timed out, or the service is closing; running alone reports that
 			continue
 		}
 		m.t.stalled = slices.DeleteFunc(slices.Clone(stalled), func(s ids.Span) bool { return !m.needs(s) })

@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// The events are those of package kvevent.
+// These aliases re-export the event types of package kvevent.
 type (
 	Event          = kvevent.Event
 	Batch          = kvevent.Batch
@@ -40,8 +40,8 @@ type Subscription struct {
 	Cancel func()
 }
 
-// Claim is a promise of a range's leader: every event at or below Revision is final. A replica that has
-// applied Index has all of them.
+// Claim is a guarantee by a range's leader: every event at or below Revision is final. A replica that has applied Index
+// has all of them.
 type Claim struct {
 	Range    ids.RangeID
 	Revision ids.Revision
@@ -102,8 +102,8 @@ type Permit func(ctx context.Context, key, rangeEnd []byte) error
 
 // Guard knows what clients may watch. Its methods may be called concurrently. Only Permit may block.
 type Guard interface {
-	// On reports whether clients need permissions. If so, the hub makes an exchange before it calls Permit,
-	// which begins after the request came.
+	// On reports whether authentication is enabled. If so, the hub calls Source.Confirm between the request's arrival
+	// and Permit, so that the permissions are up to date.
 	On() bool
 	// Permit is called before a watcher is created.
 	Permit(ctx context.Context, key, rangeEnd []byte) error
@@ -119,7 +119,7 @@ type Client interface {
 
 // Access is what a client may watch. Values can be compared with ==. Equal ones permit the same.
 type Access interface {
-	// Permit decides like the type of that name. It does not block, and does not keep its arguments.
+	// Permit is like the function type Permit, but does not block and does not keep its arguments.
 	Permit(key, rangeEnd []byte) error
 }
 
@@ -132,12 +132,12 @@ type Config struct {
 	// StreamBytes is the same bound for one stream (default 4 MiB). A watcher whose response exceeds it reads
 	// history from storage when its client reads again.
 	StreamBytes int64
-	// FanInBytes bounds, for one run of ranges, the events that wait until other ranges are resolved. It also
-	// bounds the events of a run that no worker has handled yet (default 8 MiB, each).
+	// FanInBytes limits the events that one fan-in holds back until its other ranges are resolved. It separately limits
+	// the fan-in's events that no worker has handled yet (default 8 MiB each).
 	FanInBytes int64
 	// Deprecated: use FanInBytes, which takes precedence.
 	MergeBytes int64
-	// WindowBytes is the size of a pass over history if HistoryBytes is used up (default 1 MiB). Such a pass
+	// WindowBytes is the size of one read of history (a pass) if HistoryBytes is used up (default 1 MiB). Such a pass
 	// holds at most twice as much in memory, unless a single revision is larger. CatchUps passes run at once.
 	WindowBytes int64
 	// HistoryBytes bounds the history that is cached for watchers that are behind (default 64 MiB). One pass

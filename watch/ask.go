@@ -10,20 +10,20 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// claimTimeout is the timeout for a claim's index. After it another claim is requested as well. The leader
-// may have died with the entries up to that index, and the range may have no new entries for long.
-// On a saturated node the timeout is claimLingers times its linger longer.
+// claimTimeout is how long an input waits for its feed to deliver a claim's index, before it also requests another
+// claim. The leader may have died with the entries up to that index, and the range may have no new entries for long. A
+// saturated node adds claimLingers times its batching delay (pace.Meter.Linger).
 const (
 	claimTimeout = 100 * time.Millisecond
 	claimLingers = 32
 )
 
-// requests are the requests for claims of one input, or of one node.
+// requests tracks the claim requests for one input, or to one node.
 type requests struct {
 	inFlight int
 	askedFor ids.Revision // the revision that the fan-in needed at the last request
-	resting  bool         // a pause: another request would not help now
-	useless  int          // requests in a row that brought nothing new
+	resting  bool         // requests are paused, because another one would not help now
+	useless  int          // consecutive requests that did not advance the resolved revision
 }
 
 // restLocked pauses the requests.
@@ -45,7 +45,7 @@ func (q *requests) backoff() time.Duration {
 // request is a request for the claim of one input.
 type request struct {
 	input  *input
-	before ids.Revision // the input's vp at that time
+	before ids.Revision // the input's vp when the request was sent
 }
 
 // arrival is a claim and the requests that it is for.
@@ -54,7 +54,7 @@ type arrival struct {
 	claim    Claim
 }
 
-// asking is what one step of a fan-in requests.
+// asking lists the claims that one step of a fan-in requests.
 type asking struct {
 	ranges []request
 	nodes  []nodeRequest
@@ -85,7 +85,8 @@ func (m *fanIn) askLocked() (out asking) {
 	if len(mu.waiting.events) > 0 {
 		need = max(need, mu.waiting.top)
 	}
-	// An appended entry may never commit, so it is worth only one request. Its own range needs none.
+	// An appended entry may never commit, so its revision is requested only once. The range that has appended it is not
+	// asked.
 	to := max(need, mu.appended)
 	mu.byV.below(to, func(l *input) {
 		if l.vp < need || l.vp < to && max(l.askedFor, l.appended) < to {
@@ -99,7 +100,7 @@ func (m *fanIn) askLocked() (out asking) {
 	return out
 }
 
-// awaited returns how many claims of the input are expected to count soon.
+// awaited returns how many of the input's claims wait for an index that its feed should deliver soon.
 func (l *input) awaited() int {
 	if l.doubted {
 		return 0
@@ -118,7 +119,7 @@ func (m *fanIn) mayAskLocked(q *requests, awaited int, to ids.Revision) bool {
 	return true
 }
 
-// ask requests claims. Their arrival makes the fan-in dirty.
+// ask requests claims. Each response schedules another step of the fan-in.
 func (m *fanIn) ask(a asking) {
 	for _, r := range a.nodes {
 		m.askNode(r)
@@ -159,7 +160,7 @@ func (l *input) answeredLocked(c Claim, before ids.Revision) {
 	l.m.inviteLocked(l, c.By)
 }
 
-// claimedLocked takes a claim, which counts once its index was delivered.
+// claimedLocked records a claim. It takes effect once the feed has delivered its index.
 func (l *input) claimedLocked(rev ids.Revision, index uint64) {
 	l.claims = append(l.claims, Claim{Revision: rev, Index: index})
 	l.applyClaimsLocked()
@@ -170,7 +171,8 @@ func (l *input) claimedLocked(rev ids.Revision, index uint64) {
 	l.watchIndexLocked()
 }
 
-// watchIndexLocked has another claim requested if the input waits for an index while its feed stands still.
+// watchIndexLocked starts a timer that requests another claim if the input waits for an index and its feed makes no
+// progress.
 func (l *input) watchIndexLocked() {
 	if l.timed || l.gone || !l.awaitsIndex() {
 		return
@@ -220,7 +222,8 @@ func (f *feed) Appended(rev ids.Revision) {
 	}
 }
 
-// hint changes the input's inbox. A fan-in with one input has no use for hints.
+// hint calls set under the inbox's lock, and schedules the fan-in. It does nothing if the fan-in has only one input,
+// because hints only speed up the wait for other ranges.
 func (l *input) hint(set func()) {
 	if m := l.m; m.several.Load() {
 		m.in.mu.Lock()

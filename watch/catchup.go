@@ -17,17 +17,18 @@ import (
 type catchUp struct {
 	w         *watcher
 	begun     time.Time
-	revisions int64   // of the next window that it reads
-	failures  int     // in a row
-	within    *window // of which the stream could take only a part
+	revisions int64   // the size of the next window to read, in revisions
+	failures  int     // consecutive failed reads
+	within    *window // a window that was only partly sent, because the stream was full
 	elastic   elastic
 	goal      ids.Revision // the frontier when it first needed history; 0: it has needed none
 	lookBack  ids.Revision // history up to here is not read on behalf of others: it is compacted, or too dense
-	credited  bool         // it has added to the credit for wide windows
+	credited  bool         // it has added its share to sharing.credit
 }
 
-// The bounds of a window, in revisions. Its size adapts to what the last pass read. Each pass visits all ranges of the
-// span, even if it finds little, so the passes of a watcher far behind grow as far as the budget allows.
+// The bounds of a window, in revisions. Its size adapts to how much history the last one had. Each pass, or read of one
+// window, visits all ranges of the span, even if it finds little, so the passes of a watcher far behind grow as far as
+// the budget allows.
 const (
 	windowFirst = 1 << 15
 	windowMax   = 1 << 40
@@ -65,8 +66,8 @@ func (h *Hub) resume(cs []*catchUp) {
 	}
 }
 
-// run sends the watcher cached windows until the ring has what is missing, and then takes it into the set. It stops
-// early if the stream is full, or if a window has to be read first.
+// run sends cached windows of history to the watcher until the fan-in's ring of recent events has the rest, and then
+// adds it to the synced watchers. It stops early if the stream is full, or if a window has to be read first.
 func (c *catchUp) run(ctx context.Context) {
 	w := c.w
 	m := w.st.fanInOf(w)
@@ -185,8 +186,8 @@ func (c *catchUp) failed(win *window, err error) {
 	h.after(backoff.Delay(failures), func() { h.resume(again) })
 }
 
-// enter takes the watcher into the fan-in's set if possible. If it needs history first, enter returns the frontier and
-// true.
+// enter adds the watcher to the fan-in's synced watchers if possible. If it needs history first, enter returns the
+// frontier and true.
 func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 	w := c.w
 	m.mu.Lock()
@@ -195,10 +196,10 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 	p, pos := m.at(), ids.Revision(w.pos.Load())
 	switch {
 	case mu.ended:
-		c.done() // the hub closes: a fan-in with members does not end otherwise
+		c.done() // the hub is closing; nothing else ends a fan-in that has members
 		return 0, false
 	case mu.missed.concerns(w):
-		m.h.catchUps.submit(func(context.Context) { c.cancelMissed() }) // it takes the hub's mu
+		m.h.catchUps.submit(func(context.Context) { c.cancelMissed() }) // asynchronous, because it takes the hub's mu
 		return 0, false
 	case !mu.born:
 		c.credit(m)
@@ -228,7 +229,7 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 	return p, true
 }
 
-// credit adds the watcher's share to the credit for wide windows, once.
+// credit adds the watcher's share to the budget for reading wide windows (see window.go), once.
 func (c *catchUp) credit(m *fanIn) {
 	if !c.credited {
 		c.credited = true
@@ -265,8 +266,8 @@ func keep(list []*catchUp, c *catchUp) []*catchUp {
 	return append(list, c)
 }
 
-// syncLocked sends the watcher head, which are its unsent events up to pos, and what the ring has above pos. It then takes
-// the watcher into the set. For this watcher these events are history, although others may have got them live.
+// syncLocked sends head, the watcher's unsent events up to pos, followed by the ring's events above pos. It then adds
+// the watcher to the synced ones. For this watcher these events are history, although others may have got them live.
 func (c *catchUp) syncLocked(m *fanIn, head []*released, pos, header ids.Revision) {
 	w := c.w
 	if len(head) == 0 {
@@ -314,6 +315,6 @@ func (c *catchUp) missingLocked(m *fanIn, head []*released, pos ids.Revision) (e
 	return events, all
 }
 
-// compacted reports whether a compaction has removed an event, although the history of its revision is still
-// there: of each key, the floor has only the last version. A watcher that is still below the floor was promised all events.
+// compacted reports whether a compaction has removed an event although its revision can still be watched: at the floor,
+// only the last version of each key remains. A watcher that is still below the floor must get all events.
 func compacted(ev *Event, floor ids.Revision) bool { return ev.Replaced && ev.Rev == floor }

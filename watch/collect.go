@@ -16,15 +16,15 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// passHelpers bounds the reads that one pass makes concurrently, besides that of its own goroutine.
+// passHelpers limits the extra goroutines that read ranges concurrently for one window of history.
 const passHelpers = 32
 
-// plan is what one pass reads.
+// plan describes one pass: the read of one window of history from its ranges.
 type plan struct {
 	series   seriesKey
-	from, to ids.Revision // to falls when the window is cut
-	needed   ids.Revision // see window
-	spare    int64        // falls with each event up to needed
+	from, to ids.Revision // to is lowered if the window exceeds its memory limit
+	needed   ids.Revision // the reader itself needs only the events above this revision
+	spare    int64        // bytes left for events up to needed, which are read for other watchers
 	ranges   []RangeRead
 }
 
@@ -80,7 +80,7 @@ type collector struct {
 	mu     sync.Mutex
 	pl     *plan
 	limit  int64 // the memory that is reserved
-	cutAt  int64 // at least limit
+	cutAt  int64 // the size above which the window is shortened; at least limit
 	events []*Event
 	bytes  int64
 	err    error
@@ -199,7 +199,7 @@ func (k *collector) overlap(n int, slow bool, read func(i int, to ids.Revision) 
 		}
 	}
 	var wg sync.WaitGroup
-	// A read from another node holds a page of about two windows.
+	// Each helper reserves memory for one page from another node, which is about twice WindowBytes.
 	k.h.startHelpers(&wg, min(passHelpers, n-int(started.Load())-1), budget.CatchUps, 2*k.h.cfg.WindowBytes, all)
 	all()
 	wg.Wait()
@@ -224,7 +224,8 @@ func (k *collector) add(ev *Event) bool {
 		k.err = errTooWide
 	case pl.to > pl.from+1:
 		k.events, k.bytes, pl.to = pl.shorten(k.events, k.limit/2)
-		// One revision may be larger: do not sort again for each of its events.
+		// A single revision may exceed the limit. Raise the threshold, so that not each of its events causes another
+		// sort.
 		k.cutAt = max(k.limit, 2*k.bytes)
 	}
 	return k.err == nil

@@ -6,13 +6,13 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Reading history yields to writers. While CPUs are short and the cluster is written to, a watcher far behind
-// pauses between passes. The pause is bounded by a multiple of the pass, and the watcher still gains on the
-// writers. Within the ring's reach it does not pause.
+// Reading history yields to writers. While CPUs are short and the cluster is written to, a watcher far behind pauses
+// between passes (reads of history). The pause is bounded by a multiple of the pass's duration, and the watcher still
+// gains on the writers. A watcher that has almost caught up (see fanIn.withinReach) does not pause.
 
 // elastic is the pause of one catch-up. It belongs to the catch-up's holder.
 type elastic struct {
-	current ids.Revision // at the end of the last pass that was long enough for a pause
+	current ids.Revision // the current revision after the last pass that took at least restWorth
 	at      time.Time    // when that was
 	until   time.Time
 }
@@ -27,7 +27,7 @@ const (
 	gainPercent = 120
 )
 
-// passed sets the pause after a pass over some revisions.
+// passed sets the pause after a pass that advanced by moved revisions. short means that CPUs are short.
 func (e *elastic) passed(took time.Duration, moved, current ids.Revision, short bool) {
 	if took < restWorth {
 		return

@@ -15,18 +15,19 @@ type released struct {
 	old   bool // read from history
 	plain mvccpb.Event
 	kv    mvccpb.KeyValue
-	// self and sent are the event as a slice. Many responses hold nothing else.
+	// self and sent hold this event as one-element slices, which saves allocations for the many responses with one
+	// event.
 	self [1]*released
 	sent [1]*mvccpb.Event
 
 	prev struct {
 		sync.Mutex
 		event *mvccpb.Event // with the previous version, if there is one; nil until read
-		busy  chan struct{} // a goroutine reads; closed when it is done
+		busy  chan struct{} // set while a goroutine reads the previous version; closed when it is done
 	}
 }
 
-// newReleased makes the form that is sent. The key aliases ev.Key, which is never modified.
+// newReleased converts an event to its wire form. The key aliases ev.Key, which is never modified.
 func newReleased(ev *Event) *released {
 	e := &released{ev: ev}
 	e.kv.Key, e.kv.ModRevision = ids.EtcdKey(ev.Key), int64(ev.Rev)
@@ -44,8 +45,8 @@ func newReleased(ev *Event) *released {
 // backoff spaces the retries after consecutive failures.
 var backoff = retry.Backoff{Min: time.Millisecond, Max: 200 * time.Millisecond}
 
-// cut calls f with parts of events, in order, until f returns false. Each part is good for one response. It
-// has whole revisions, at most responseRevisions of them, and about responseBytes.
+// cut splits events into responses, and calls f for each in order until f returns false. Each has whole revisions, at
+// most responseRevisions of them, and about responseBytes.
 func cut(events []*released, f func(part []*released, bytes int64) bool) {
 	from, revisions, bytes := 0, 0, int64(0)
 	for i, e := range events {

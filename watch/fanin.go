@@ -12,12 +12,13 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// fanIn joins the feeds of one contiguous run of ranges, for all watchers of that run.
+// fanIn merges the feeds of a run of adjacent ranges, for all watchers of that run. Its "set" holds the synced
+// watchers, which get each event when it is released.
 //
 // Invariants:
 //   - Everything at or below the frontier was sent to all watchers of the set.
-//   - The frontier is the least v of all inputs. Consider the events above the frontier and above spillTo. If
-//     their batch was handled, or the read that found them is complete, they are in waiting.
+//   - The frontier is the least resolved revision (input.v) of all inputs. Consider the events above the frontier and
+//     above spillTo. If their batch was handled, or the read that found them is complete, they are in waiting.
 //   - While the frontier is below spillTo, nothing is released and the set is empty. The fan-in had exceeded
 //     its bound, so its watchers read from storage what is final, up to the frontier.
 type fanIn struct {
@@ -52,33 +53,33 @@ type fanIn struct {
 type fanInState struct {
 	sync.Mutex
 	inputs  []*input  // in key order, tiling the span
-	byV     inputHeap // those that are not parked
+	byV     inputHeap // the inputs that are not parked (see nodes.go), least resolved first
 	started bool      // the frontier is known
-	born    bool      // every input was live once
+	born    bool      // every input has been live, so watchers can be served
 	ended   bool
-	foreign bool // the ranges have changed since the run was made: some watchers may belong to another fan-in
+	foreign bool // the ranges have split or merged, so some watchers may belong to another fan-in
 	moving  bool // rehome is scheduled
 
 	toRead    int // inputs that have joined their feeds since the last reads began
 	waiting   pending
 	last      *Event       // the last event that was released
-	counted   int64        // bytes of waiting that the node's memory knows of
-	spillTo   ids.Revision // above the frontier: see the invariants
+	counted   int64        // bytes of waiting that are charged to the node's memory budget
+	spillTo   ids.Revision // events up to here were dropped to save memory; see fanIn's invariants
 	resolveTo ids.Revision // the frontier has to get here, for a progress notification or a compaction
 	appended  ids.Revision // the greatest revision in an entry that the node has appended; only a hint
 
 	nodes   map[ids.NodeID]*leaderNode
-	window  pace.Window // of requests for claims
-	spacing bool        // the nodes were asked a moment ago
+	window  pace.Window // paces the requests for claims
+	spacing bool        // node claims are paused until the next round
 
 	missed missed
 
 	set      watcherSet
 	ring     ring
 	gathers  []gather
-	joining  []*catchUp // until the fan-in is born
-	parked   []*catchUp // until the frontier moves
-	progress []waiter   // until the frontier is at their revision
+	joining  []*catchUp // catch-ups that wait until born is set
+	parked   []*catchUp // catch-ups that wait until the frontier moves
+	progress []waiter   // streams that wait until the frontier reaches a revision
 }
 
 // waiter is a stream that waits until the frontier is at a revision.
@@ -108,7 +109,7 @@ func newFanIn(h *Hub, key runKey, descs []*ids.Descriptor, s start) *fanIn {
 	m.mu.nodes = map[ids.NodeID]*leaderNode{}
 	m.mu.window = pace.Window{Meter: h.cfg.Pace, Wake: func() { h.dirty(m) }}
 	m.mu.started = frontier > 0
-	m.mu.resolveTo = h.src.Floor() // an earlier fan-in may have lost its watchers before it got there
+	m.mu.resolveTo = h.src.Floor() // an earlier fan-in may have lost its watchers before it reached the floor
 	m.frontier.Store(int64(frontier))
 	m.mu.ring.backlog.h = h
 	m.mu.ring.reset(frontier)
@@ -134,8 +135,8 @@ func (m *fanIn) at() ids.Revision { return ids.Revision(m.frontier.Load()) }
 // If not, it returns the revision that the frontier has to reach for that. The caller holds the mu of the
 // watcher's stream.
 func (m *fanIn) deliveredUpTo(w *watcher, to ids.Revision) (ids.Revision, bool) {
-	// The frontier counts besides heading, which is 0 until the frontier first moves. History up to the first frontier
-	// does not advance pos.
+	// heading is 0 until the frontier first moves, and history up to the first frontier does not advance pos. So the
+	// frontier itself has to be included too.
 	to = max(to, ids.Revision(w.pos.Load()), m.at(), ids.Revision(m.heading.Load()))
 	return to, m.at() >= to
 }
@@ -222,8 +223,7 @@ func (m *fanIn) takeLocked(n news) {
 	}
 }
 
-// retireLocked ends an input. It stays in its place, and holds the frontier, until it is
-// replaced.
+// retireLocked ends an input. It stays among the inputs, and keeps the frontier from advancing, until it is replaced.
 func (m *fanIn) retireLocked(l *input) {
 	l.gone = true
 	l.detachLocked(l.node)
@@ -257,7 +257,7 @@ func (m *fanIn) addLocked(l *input, ev *Event) {
 	}
 	m.mu.waiting.add(ev)
 	if m.mu.waiting.bytes > m.h.cfg.FanInBytes {
-		// Events that can be released now do not count.
+		// Events that can be released right away are no reason to drop the heap.
 		if v := m.resolvedLocked(); !m.mu.born || m.mu.waiting.events[0].Rev > v {
 			m.spillLocked(m.mu.waiting.top)
 		}
@@ -280,7 +280,7 @@ func (m *fanIn) spillLocked(to ids.Revision) {
 	}
 }
 
-// evictLocked takes a watcher out of the set, and parks its catch-up.
+// evictLocked removes a watcher from the synced ones. Its catch-up waits until the frontier moves.
 func (m *fanIn) evictLocked(w *watcher) {
 	m.mu.set.remove(w)
 	w.pos.Store(max(w.pos.Load(), m.frontier.Load()))
@@ -289,8 +289,8 @@ func (m *fanIn) evictLocked(w *watcher) {
 	}
 }
 
-// beginReadsLocked finds the first frontier, once every input has a resolved revision. It returns the inputs
-// that have to read.
+// beginReadsLocked finds the first frontier, once every input has a resolved revision. It returns the inputs that now
+// have to read the history from before their subscriptions.
 func (m *fanIn) beginReadsLocked() (reads []*input) {
 	mu := &m.mu
 	if mu.ended {
@@ -313,7 +313,7 @@ func (m *fanIn) beginReadsLocked() (reads []*input) {
 			mu.spillTo = 0 // no watcher needs what was dropped
 		}
 		for _, l := range mu.inputs {
-			l.v = first // all equal: any order is a heap
+			l.v = first // all inputs get the same value, so the heap stays valid
 		}
 	}
 	if mu.toRead == 0 {
@@ -401,7 +401,8 @@ func (m *fanIn) releaseLocked(v ids.Revision) {
 	m.dispatchLocked(out)
 }
 
-// dispatchLocked queues events for the watchers of the set. A watcher whose stream is full leaves the set.
+// dispatchLocked queues events for the synced watchers. A watcher whose stream is full stops being synced, and catches
+// up later.
 func (m *fanIn) dispatchLocked(events []*released) {
 	mu := &m.mu
 	if mu.set.n == 0 {

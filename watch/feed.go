@@ -19,17 +19,17 @@ import (
 type feed struct {
 	h     *Hub
 	key   feedKey
-	span  ids.Span      // of the range; it does not change while the feed lives
+	span  ids.Span      // the range's span; it does not change while the feed lives
 	ready chan struct{} // closed when Subscribe has returned
-	err   error         // of Subscribe; valid once ready
-	sub   Subscription  // valid once ready
+	err   error         // Subscribe's error; valid once ready is closed
+	sub   Subscription  // valid once ready is closed
 
 	mu struct {
 		sync.Mutex
 		ended     bool
 		delivered uint64
 		inputs    []*input
-		opener    *input // stands in for inputs until the first one has joined
+		opener    *input // the input that opened the feed; it stands in for inputs until one has joined
 	}
 }
 
@@ -140,8 +140,8 @@ func (f *feed) Ended(err error) {
 //
 //	new ── feed joined ──► subscribed ── versions above from read ──► live
 //
-// Batches go into the heap from the first state on. v rises only in the last state, because nothing may be
-// missing below it.
+// Batches go into the fan-in's heap of waiting events from the first state on. The resolved revision v rises only in
+// the last state, because nothing may be missing below it.
 type input struct {
 	// These are set at creation.
 	m    *fanIn
@@ -160,27 +160,27 @@ type input struct {
 
 	// The rest is guarded by m.mu.
 	feed *feed // nil until joined
-	// Versions above from have to be read. Negative: above the frontier, once that is known.
+	// The input has to read the history above from. If it is negative, the first frontier is used once that is known.
 	from      ids.Revision
 	reading   bool
 	live      bool
 	gone      bool
-	v         ids.Revision // everything at or below it is released or in the heap
-	vp        ids.Revision // what v becomes when the input is live
+	v         ids.Revision // resolved revision: all events up to it are released or in the heap
+	vp        ids.Revision // the pending value of v, which takes effect once the input is live
 	delivered uint64
-	fed       uint64 // the position of its own feed, which may lag behind delivered
-	at        int    // in the legHeap
-	failures  int    // in a row, of this input and of those that it replaces
+	fed       uint64 // the log index that its own feed has reached; may lag behind delivered
+	at        int    // its index in the inputHeap
+	failures  int    // consecutive failures of this input and of those that it replaces
 
 	requests
-	claims   []Claim      // that wait for their index
+	claims   []Claim      // claims whose index the feed has not delivered yet
 	timed    bool         // the timer for claimTimeout runs
 	doubted  bool         // the timer has fired: request another claim
 	appended ids.Revision // the greatest revision in an entry of the range that the node has appended
 
-	node   *leaderNode     // whose claims cover it; nil: it needs its own
-	listed nodeclaim.Range // as that node has listed it last
-	parked bool            // it is not in the heap, and is resolved up to the node's revision at least
+	node   *leaderNode     // the node whose node claims cover it; nil if it needs its own claims
+	listed nodeclaim.Range // its range's entry in that node's latest claims
+	parked bool            // it is not in byV, because it is resolved up to its node's revision
 }
 
 // take adds a batch to the fan-in's inbox.
@@ -299,7 +299,8 @@ func (l *input) read(ctx context.Context, from ids.Revision, index uint64) {
 	m.h.dirty(m)
 }
 
-// raiseLocked sets v to vp if the input is live, and parks it if possible.
+// raiseLocked advances the resolved revision v to the pending vp if the input is live, and parks the input if possible
+// (see nodes.go).
 func (l *input) raiseLocked() {
 	if l.live && l.vp > l.v {
 		l.v, l.useless = l.vp, 0
@@ -344,7 +345,8 @@ func (l *input) replace(ctx context.Context) {
 			m: m, desc: d, span: d.Span.Intersect(l.span), v: l.v, from: from, failures: l.failures + 1,
 		}
 		if d.ID == l.desc.ID {
-			// v depends on this index. For another range, the state at d's generation includes it.
+			// v is valid only for a replica that has applied this index. For another range, the state at d's generation
+			// includes it.
 			inputs[i].delivered = l.delivered
 		}
 	}

@@ -20,10 +20,10 @@ import (
 //	permitted ── PermissionsChanged ──► held ── PermissionsChanged ──► permitted: it goes on without a gap
 //	                                     └───── after holdMax ───────► canceled, with the reason
 //
-// The client gets nothing of a held watcher, and no progress for all watchers of the stream. The watcher
-// stays where it is until it has an event. Then it leaves the fan-in's set, as if its stream were full. What
-// was queued for it is dropped when its turn comes. If it is permitted again after that, another watcher
-// takes its place, and reads from storage what was dropped.
+// The client gets no responses for a held watcher, and no progress notification for the whole stream. The watcher stays
+// where it is until it has an event. Then it leaves the fan-in's set, as if its stream were full. What was queued for
+// it is dropped when its turn comes. If it is permitted again after that, another watcher takes its place, and reads
+// from storage what was dropped.
 
 // If the client has to identify itself anew, for example because its user has another password, the call ends
 // instead. etcd's client then begins another one, with a new token, and resumes its watches.
@@ -62,13 +62,14 @@ type hold struct {
 	reason error
 	since  time.Time
 	lost   ids.Revision // the first revision that was dropped; 0: none was
-	c      *catchUp     // waits for the end of the hold; nil if the watcher has not got there
+	c      *catchUp     // the catch-up that waits for the hold to end, or nil
 }
 
 // permissions are what is known of the permissions of a stream's client. Its mutex is taken before any other.
 type permissions struct {
 	sync.Mutex
-	// access is that by which all watchers were checked. It is nil if they were checked by different ones.
+	// access is the permissions against which all watchers were checked. It is nil if they were not all checked against
+	// the same ones.
 	access Access
 }
 
@@ -132,8 +133,8 @@ func (h *Hub) PermissionsChanged() {
 // guarded reports whether a new watcher needs permission.
 func (h *Hub) guarded() bool { return h.cfg.Guard != nil && h.cfg.Guard.On() }
 
-// admit makes a watcher one of the stream's. It returns the reason if it may not. The permissions may have
-// changed since the guard was asked. PermissionsChanged comes after that, and finds the watcher.
+// admit adds a watcher to the stream, or returns the reason for rejecting it. It checks the permissions again, because
+// they may have changed since the guard was asked. For a later change, PermissionsChanged finds the watcher.
 func (st *stream) admit(w *watcher, key, end []byte) (refusal string) {
 	if st.client != nil {
 		st.permissions.Lock()
@@ -155,8 +156,8 @@ func (st *stream) admit(w *watcher, key, end []byte) (refusal string) {
 // recheck is one pass over all watchers.
 type recheck struct {
 	now      time.Time
-	held     bool       // some watchers are held since this pass
-	watchers []*watcher // a buffer, as are the others
+	held     bool       // this pass has put some watchers on hold
+	watchers []*watcher // a reusable buffer, like the fields below
 	refusals []error
 	key, end []byte
 }
@@ -242,12 +243,12 @@ func (st *stream) apply(watchers []*watcher, refusals []error, refused bool, now
 // freed is a watcher that was held and is permitted again.
 type freed struct {
 	w    *watcher
-	next *watcher // takes its place, if something was dropped
-	m    *fanIn   // of next
-	c    *catchUp // that of w, if next takes its place
+	next *watcher // replaces w if some of its events were dropped
+	m    *fanIn   // the fan-in of next
+	c    *catchUp // the catch-up of w, if next replaces w
 }
 
-// endHoldLocked returns the hold of a watcher that is not held any more; nil: it was not.
+// endHoldLocked ends a watcher's hold and returns it, or nil if the watcher was not held.
 func (st *stream) endHoldLocked(w *watcher) *hold {
 	r := w.hold
 	if r != nil {
@@ -265,7 +266,7 @@ func (st *stream) freeLocked(w *watcher) freed {
 		}
 		return freed{w: w}
 	}
-	// What is still queued for w must not be sent before what was dropped. For another watcher, it is not.
+	// Responses still queued for w must not overtake the dropped ones. Replacing w with a new watcher discards them.
 	next := &watcher{
 		st: st, key: w.key, end: w.end, id: w.id, start: w.start, flags: w.flags, due: true, m: w.m, misses: w.misses,
 	}
@@ -365,7 +366,7 @@ func (st *stream) awaitRest(w *watcher) error {
 			return nil
 		}
 		select {
-		case <-st.wake: // nothing is missed: afterwards the sender looks at everything
+		case <-st.wake: // taking this wake-up is safe: the sender checks all its work afterwards
 		case <-st.ctx.Done():
 			return st.ctx.Err()
 		}

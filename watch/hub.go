@@ -39,18 +39,18 @@ type Hub struct {
 
 	buffered atomic.Int64 // bytes that wait to be sent, all streams
 	helpers  atomic.Int32 // goroutines that overlap reads: see overlap.go
-	reads    atomic.Int32 // inputs that read what came before their feeds
+	reads    atomic.Int32 // number of inputs that are reading the history from before their subscriptions
 	history  history
 	ages     ages
 	blockage atomic.Pointer[blockage] // nil: no watcher is blocked
-	period   atomic.Uint32            // counts ratePeriods
-	sent     heat.Counter             // events for watchers, each as often as there are watchers that get it
+	period   atomic.Uint32            // the number of the current ratePeriod
+	sent     heat.Counter             // events sent, counted once for each watcher
 
 	misses atomic.Uint32 // counts the batches with events below a frontier: see missed.go
 
-	backlogs struct { // of all rings
+	backlogs struct { // totals over the backlogs of all fan-ins; see ring.go
 		bytes  atomic.Int64
-		active atomic.Int64 // those with passes
+		active atomic.Int64 // number of backlogs in use
 	}
 
 	processors cpu.Pressure
@@ -276,7 +276,7 @@ func (h *Hub) enter(w *watcher, descs []*ids.Descriptor, known start) error {
 		h.countLocked(key, 1)
 	}
 	old, ok := w.st.move(w, m)
-	first := m.members == 0 // without members it sent no requests
+	first := m.members == 0 // a fan-in without members has requested no claims
 	if ok {
 		m.members++
 		m.wanted.Store(true)
@@ -363,7 +363,7 @@ func (m *fanIn) end() {
 	m.mu.waiting.drop()
 	m.countLocked()
 	m.mu.ring.reset(0)
-	waited := append(m.mu.joining, m.mu.parked...) // their watchers are gone
+	waited := append(m.mu.joining, m.mu.parked...) // the watchers of these catch-ups are gone
 	m.mu.joining, m.mu.parked = nil, nil
 	m.mu.Unlock()
 	for _, c := range waited {
@@ -376,8 +376,8 @@ func (m *fanIn) end() {
 	}
 }
 
-// rehomeAfter is the time from a change of ranges until watchers move. Until then, their run has more ranges
-// than they need. So they get the same events, a little later.
+// rehomeAfter is the time from a change of ranges until watchers move. Until then, their fan-in has more ranges than
+// they need. So they get the same events, a little later.
 const rehomeAfter = time.Second
 
 func (m *fanIn) rehomeSoonLocked() {
@@ -387,8 +387,8 @@ func (m *fanIn) rehomeSoonLocked() {
 	}
 }
 
-// rehome moves watchers whose run of ranges is no longer this fan-in's, after ranges were split or merged. It
-// runs in the pool.
+// rehome moves watchers to other fan-ins if a split or merge has changed the ranges that they need. It runs in the
+// pool.
 func (m *fanIn) rehome(context.Context) {
 	type mover struct {
 		w     *watcher
@@ -418,7 +418,7 @@ func (m *fanIn) rehome(context.Context) {
 	}
 }
 
-// homeLocked returns the ranges of a watcher's run, or nil if they are those of the fan-in.
+// homeLocked returns the ranges that a watcher needs, or nil if they are exactly the fan-in's.
 func (m *fanIn) homeLocked(w *watcher) []*ids.Descriptor {
 	inputs := m.inputsLocked(w.span())
 	descs := make([]*ids.Descriptor, 0, len(inputs))

@@ -13,7 +13,7 @@ import (
 // long one has been waiting. The zero value remembers nothing.
 type ages struct {
 	mu    sync.Mutex
-	marks []mark // ascending in both; guarded by mu
+	marks []mark // ascending in time and in revision; guarded by mu
 }
 
 // mark says that the current revision was known at a time.
@@ -25,8 +25,8 @@ type mark struct {
 const (
 	ageEvery = time.Second
 	agesMax  = 512
-	// ageParts is how many times greater the age of a mark is than its distance from the next, when marks are
-	// thinned out. So 400 marks reach back ten years.
+	// ageParts sets the resolution of old marks: after thinning, the gap between two marks is about 1/ageParts of their
+	// age. So 400 marks reach back ten years.
 	ageParts = 20
 )
 
@@ -67,7 +67,7 @@ func (h *Hub) keepAges() {
 		h.ages.note(now, h.src.Current())
 		h.period.Store(uint32(now.Sub(begun) / ratePeriod))
 		h.expireWindows(now.Add(-windowKept))
-		stalls = h.failBlocked(stalls, now) // here, so that an idle node wakes only once for all of this
+		stalls = h.failBlocked(stalls, now) // done in this loop, so that an idle node needs only one timer
 	}
 }
 

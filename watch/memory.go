@@ -15,10 +15,11 @@ const watcherBytes = 640
 const reasonNoMemory = "pontoon: this node has no memory for more watchers: " +
 	"cancel unused watchers, watch a prefix instead of single keys, connect to another node, or raise --memory-limit"
 
-// unaffordable takes the place of a request for a watcher for which there is no memory.
+// unaffordable is queued in place of a create request for which there is no memory, so that its rejection stays in
+// order.
 var unaffordable = &pb.WatchRequest{}
 
-// memory returns what a watcher takes. Its fan-in may have a copy of its keys.
+// memory returns the bytes that a watcher takes. Its keys count twice, because its fan-in may have a copy.
 func (w *watcher) memory() int64 { return watcherBytes + 2*int64(len(w.key)+len(w.end)) }
 
 // requestMemory returns what a request for a watcher reserves until it is handled, and 0 for other requests.
@@ -61,8 +62,7 @@ func (st *stream) handled(req *pb.WatchRequest) {
 	st.countLocked(-requestMemory(req))
 }
 
-// The hub's bounds say how much its buffers may have at most. The node's memory for requests may leave them
-// less.
+// The hub's Config gives the upper limits of its buffers. The node's memory budget may allow less.
 
 // buffer counts bytes that will wait for a client. It returns false if there is no memory for them. first
 // says that nothing else waits for this client: then there always is.
@@ -105,7 +105,7 @@ func (h *Hub) repay(n int64) {
 // for memory here: other watchers need this worker to join their fan-ins.
 var errNoMemory = errors.New("watch: no memory to read history")
 
-// countLocked counts what the fan-in holds back.
+// countLocked charges the fan-in's waiting events to the node's memory budget.
 func (m *fanIn) countLocked() {
 	if n := m.mu.waiting.bytes - m.mu.counted; n != 0 {
 		m.mu.counted += n

@@ -99,8 +99,8 @@ func (m *hubMetrics) unregister(reg prometheus.Registerer) {
 	}
 }
 
-// lag is the distance in revisions from the current one to the slowest watcher, or to the slowest run that
-// holds events.
+// lag is the distance in revisions from the current one to the slowest watcher, or to the slowest fan-in that holds
+// events.
 func (h *Hub) lag() float64 {
 	current := int64(h.src.Current())
 	least := current
@@ -119,7 +119,7 @@ func (h *Hub) lag() float64 {
 	return float64(current - least)
 }
 
-// held returns the bytes in the heaps and inboxes of all runs.
+// held returns the bytes of events in the heaps and inboxes of all fan-ins.
 func (h *Hub) held() (bytes float64) {
 	for _, m := range h.runs() {
 		m.mu.Lock()

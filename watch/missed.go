@@ -49,8 +49,8 @@ func (m *fanIn) checkBatchLocked(l *input, b Batch) {
 	}
 }
 
-// missLocked takes the affected watchers out of the set, so that they get nothing further. They are canceled when
-// their catch-ups run, as are those that were catching up already.
+// missLocked removes the affected watchers from the synced ones, so that they get nothing further. They are canceled
+// when their catch-ups run, as are those that were catching up already.
 func (m *fanIn) missLocked(x missed) {
 	x.seq = m.h.misses.Add(1)
 	for _, w := range m.mu.set.all() {

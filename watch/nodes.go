@@ -33,11 +33,11 @@ type leaderNode struct {
 	requests
 	id      ids.NodeID
 	cursor  nodeclaim.Cursor
-	v       ids.Revision                    // of the claim at cursor
-	ranges  map[ids.RangeID]nodeclaim.Range // that this claim covers
-	parked  int                             // inputs
-	invited bool                            // it has claimed a range since
-	quiet   bool                            // its last claim listed nothing
+	v       ids.Revision                    // the revision of the node claim at cursor
+	ranges  map[ids.RangeID]nodeclaim.Range // the ranges that this claim covers
+	parked  int                             // number of inputs parked on this node
+	invited bool                            // since that claim, the node has responded to a range's own request for a claim
+	quiet   bool                            // its last claim listed no changed range
 }
 
 func (n *leaderNode) wanted() bool { return len(n.ranges) > 0 || n.invited }
@@ -49,8 +49,8 @@ type nodeRequest struct {
 	claim *nodeclaim.Claim // nil: the request has failed
 }
 
-// askNodesLocked decides which nodes to ask for a claim of revision to. All must reach need, but the rest is only
-// worth one request. The rounds are spaced, so that their cost does not grow with the rate of events.
+// askNodesLocked decides which nodes to ask for a claim of revision to. A node is asked until it reaches need, but only
+// once for the revisions beyond that. The rounds are spaced, so that their cost does not grow with the rate of events.
 func (m *fanIn) askNodesLocked(need, to ids.Revision) (out []nodeRequest) {
 	mu := &m.mu
 	if mu.spacing {
@@ -130,13 +130,14 @@ func (m *fanIn) nodeAnsweredLocked(r nodeRequest) {
 	if c.Revision > n.v {
 		n.useless = 0
 	} else if n.inFlight == 0 && c.Revision < n.askedFor {
-		n.restLocked(m, n.backoff()) // its sequencer is behind
+		n.restLocked(m, n.backoff()) // the node's sequencer is behind the requested revision
 	}
 	if c.Full() {
 		m.forgetLocked(n)
 		n.resting = false // an earlier failure must not delay the inputs that are attached now
 	}
-	// Inputs that have changed leave with the old revision, before the new one counts for those that stay.
+	// Detach the inputs of changed ranges first, so that they keep the old revision. The new one applies only to those
+	// that stay.
 	for _, r := range c.Changes {
 		if old, ok := n.ranges[r.ID]; ok {
 			m.eachInputLocked(old, func(l *input) { l.detachLocked(n) })

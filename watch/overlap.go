@@ -21,7 +21,7 @@ const (
 // node is short of memory or helpers there may be none, so the caller must be able to do all the work itself.
 func (h *Hub) startHelpers(wg *sync.WaitGroup, n int, class budget.Class, bytes int64, work func()) {
 	memory := h.cfg.Memory
-	spare := memory.Most(class) / 4 // for those that cannot do without
+	spare := memory.Most(class) / 4 // kept free for reads that cannot proceed without memory
 	for range n {
 		if h.helpers.Add(1) > helpersMax || !memory.Has(class, bytes+spare) || !memory.Try(class, bytes) {
 			h.helpers.Add(-1)

@@ -188,7 +188,7 @@ func readPrevious(ctx context.Context, src Source, ev *Event) (*Event, error) {
 		case err == nil:
 			return old, nil
 		case errors.As(err, &compacted):
-			return nil, nil // as etcd does
+			return nil, nil // as in etcd, a compacted previous version is omitted
 		}
 		if !clock.Sleep(ctx, backoff.Delay(try)) {
 			return nil, ctx.Err()
@@ -253,7 +253,7 @@ func (st *stream) readAhead(rest []*released, valueBytes int64) {
 			if ev := e.known(); ev == nil && !h.prevCompacted(e) {
 				missing = append(missing, e)
 			} else if e.ev.Prev == nil {
-				fetched.Add(int64(len(ev.GetPrevKv().GetValue()))) // by an earlier round
+				fetched.Add(int64(len(ev.GetPrevKv().GetValue()))) // an earlier round has already fetched it
 			}
 		}
 	}

@@ -11,14 +11,14 @@ import (
 type replay struct {
 	w     *watcher
 	m     *fanIn
-	at    ids.Revision // everything up to it is queued, or in part
-	part  []*released  // not queued yet
-	bytes int64        // of part
+	at    ids.Revision // all events up to this revision are queued, or are in the field part
+	part  []*released  // the events of the next response, not queued yet
+	bytes int64        // the size of part
 }
 
-// send queues the watcher's events of a window and of the cached ones that follow it, and takes the watcher into the
-// set if the ring has the rest. It returns true if the watcher needs another window, and false if it is synced or its
-// stream is full.
+// send queues the watcher's events of a window and of the cached ones that follow it, and makes the watcher synced if
+// the fan-in's ring of recent events has the rest. It returns true if the watcher needs another window, and false if it
+// is synced or its stream is full.
 func (c *catchUp) send(win *window, x *content) (more bool) {
 	m := win.m
 	r := replay{w: c.w, m: m, at: ids.Revision(c.w.pos.Load())}
@@ -48,7 +48,8 @@ func (c *catchUp) pauseWithin(win *window) {
 	c.w.st.fallBehind(c)
 }
 
-// join ends a replay with the ring's events. It returns false if the watcher cannot join the set from there.
+// join ends a replay by sending the ring's recent events. It returns false if the watcher cannot become synced from its
+// position, for example because the ring does not reach back that far.
 func (c *catchUp) join(r *replay) bool {
 	r.m.mu.Lock()
 	defer r.m.mu.Unlock()
@@ -70,7 +71,8 @@ func (r *replay) add(x *content) bool {
 		if len(r.part) > 0 && r.bytes+size(ev) > responseBytes && ev.Rev != r.part[len(r.part)-1].ev.Rev {
 			room = r.flush(0)
 		}
-		// A shared form would keep a fetched previous version in the cache, outside of its budget.
+		// Do not use the window's shared wire form if the previous version has yet to be fetched. It would stay in the
+		// cache, outside of its budget.
 		if e == nil || w.flags&prevKV != 0 && ev.Prev == nil && !e.created() {
 			e = newOld(ev)
 		}

@@ -8,8 +8,9 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// A watcher can join a fan-in only if the ring has all that was released during its last pass over history. Under load
-// that is a lot. So while watchers read history, a ring keeps what it evicts in a backlog, within a node-wide budget.
+// A watcher that catches up can become synced only if the fan-in's ring has all events that were released during the
+// watcher's last read of history. Under load that is a lot. So while watchers read history, a ring keeps what it evicts
+// in a backlog, within a node-wide budget.
 
 const (
 	// The bounds of a ring without its backlog.
@@ -19,12 +20,13 @@ const (
 	backlogsBytes = 32 << 20
 	// backlogKept is how long a backlog outlasts a pass and its pause. The client reads the pass's events meanwhile.
 	backlogKept = 5 * time.Second
-	// reachMax bounds the reach of a ring with few events, in revisions.
+	// reachMax limits, in revisions, how far behind a watcher may be and still count as almost caught up; see
+	// withinReach.
 	reachMax = 1 << 16
 )
 
-// ring has the events that a fan-in released last. So the last step of a watcher, from history to the
-// present, reads nothing. The fan-in's mu guards it.
+// ring has the events that a fan-in released last. A watcher that catches up takes its final events from here, without
+// reading from storage. The fan-in's mu guards it.
 type ring struct {
 	low     ids.Revision // every event above it, up to the frontier, is in events
 	events  []*released
@@ -39,7 +41,7 @@ type backlog struct {
 	low    ids.Revision // every event above it, up to the frontier, is here or in the ring
 	events []*Event
 	bytes  int64
-	passes int // running and recent ones; without any, the backlog is empty
+	passes int // running and recent reads of history; without any, the backlog is empty
 }
 
 func (r *ring) add(e *released) {
@@ -139,8 +141,8 @@ func (m *fanIn) endPass() {
 	}
 }
 
-// withinReach reports whether a position is no further below the backlog than the revisions that a full one holds.
-// A watcher there is about to join, and a pause would only let the backlog overflow.
+// withinReach reports whether a watcher at pos has almost caught up: it is behind the backlog by no more revisions than
+// a full backlog holds. Pausing such a watcher would only let the backlog overflow.
 func (m *fanIn) withinReach(pos ids.Revision) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

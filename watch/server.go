@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// The reasons of refusals are etcd's.
+// The reasons for rejecting a watch, in etcd's words.
 const (
 	reasonEmptyRange  = "mvcc: watcher range is empty"
 	reasonDuplicateID = "mvcc: duplicate watch ID provided on the WatchStream"
@@ -107,7 +107,8 @@ func (st *stream) receive() error {
 	}
 }
 
-// asks reports whether a request needs an exchange. Further requests are then received meanwhile.
+// asks reports whether handling a request has to wait for the sequencer. If so, further requests are received
+// meanwhile.
 func (st *stream) asks(req *pb.WatchRequest) bool {
 	switch r := req.RequestUnion.(type) {
 	case *pb.WatchRequest_CreateRequest:
@@ -118,8 +119,8 @@ func (st *stream) asks(req *pb.WatchRequest) bool {
 	return false
 }
 
-// beginsAbove reports whether a watch begins now, or above the next revision after the one that is known to
-// be current.
+// beginsAbove reports whether a watch starts now (StartRevision is 0) or after known+1, where known is the newest
+// revision that this node knows.
 func beginsAbove(req *pb.WatchCreateRequest, known ids.Revision) bool {
 	return req.StartRevision == 0 || ids.Revision(req.StartRevision) > known+1
 }
@@ -175,7 +176,8 @@ func (st *stream) take(req *pb.WatchRequest, x *exchange) error {
 	return nil
 }
 
-// exchange is the sequencer's answer to a question that was sent after some requests had come.
+// exchange caches a response of the sequencer that was requested after a group of watch requests had arrived, so that
+// they can share it.
 type exchange struct {
 	done           bool
 	current, floor ids.Revision
@@ -211,7 +213,8 @@ func (st *stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 	}
 	if g := st.h.cfg.Guard; g != nil {
 		if g.On() {
-			// Nothing that the watcher does later would show that the permissions known here are old.
+			// Contact the sequencer first, so that this node learns of changed permissions. Nothing that the watcher
+			// does later would reveal that they were stale.
 			if err := st.confirm(x); err != nil {
 				return err
 			}
@@ -244,7 +247,7 @@ func (st *stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 		}
 		current, floor = x.current, x.floor
 	}
-	// The stream may have sent events meanwhile. These were before this answer, and headers must not go back.
+	// The stream may have sent newer events meanwhile, and the revisions in its headers must not go back.
 	st.mu.Lock()
 	at := max(current, st.mu.last)
 	st.mu.Unlock()
@@ -310,7 +313,7 @@ func (st *stream) enlist(w *watcher) bool {
 	return true
 }
 
-// refuse answers a request to create a watcher.
+// refuse rejects a request to create a watcher.
 func (st *stream) refuse(reason string) error {
 	return st.control(&pb.WatchResponse{
 		Header: st.headerNow(), WatchId: allWatchers, Created: true, Canceled: true, CancelReason: reason,

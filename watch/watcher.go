@@ -37,26 +37,26 @@ type watcher struct {
 	id       int64
 	start    ids.Revision // the revision that the client requested
 
-	// pos is the watcher's position: everything at or below it is queued or filtered out. While the watcher
-	// is synced, so is everything up to the fan-in's frontier. The holder of the watcher writes pos; while
-	// synced, under the fan-in's mu.
+	// pos is the watcher's position: everything at or below it is queued or filtered out. While the watcher is synced,
+	// so is everything up to the fan-in's frontier. The owner of the watcher's catchUp writes pos. While the watcher is
+	// synced, it is written under the fan-in's mu.
 	pos atomic.Int64
 
 	m    *fanIn // guarded by st.mu; nil once detached
 	hold *hold  // guarded by st.mu; nil unless the watcher is held
 
 	// These are guarded by m.mu.
-	node       *node // its place in the set, if end is not empty
+	node       *node // its node in the watcherSet's interval tree, if it watches a span
 	next, prev *watcher
 	slot       int32 // its index in fanIn.gathers + 1, during a dispatch
-	in         bool  // it is in the set
+	in         bool  // it is in its fan-in's watcherSet
 
 	misses uint32 // Hub.misses at creation
 
 	flags uint8
 	state watcherState // guarded by st.mu
 	due   bool         // guarded by st.mu: send a progress notification at the next tick
-	sent  rate         // events; guarded by st.mu
+	sent  rate         // the rate of events sent; guarded by st.mu
 }
 
 func (w *watcher) span() ids.Span {

@@ -31,7 +31,7 @@ const (
 	// wideCredit is the size of wide reads that one watcher pays for. Reading that much costs about as much as
 	// a few calls to another node.
 	wideCredit = 32 << 10
-	// See spareFor.
+	// Parameters of spareFor, which limits the history that a watcher reads for others.
 	spareMin, spareFactor = 256 << 10, 6
 )
 
@@ -41,7 +41,7 @@ type history struct {
 
 	mu     sync.Mutex
 	lru    list.List // of *window, least recently used first; without those that are being read
-	cached int64     // bytes of lru
+	cached int64     // bytes of the windows in lru
 }
 
 // sharing is a fan-in's part of the cache.
@@ -67,10 +67,10 @@ type window struct {
 	// Its reader needs only the events above needed. The read is abandoned if the others exceed spare bytes.
 	needed  ids.Revision
 	spare   int64
-	readers atomic.Int32 // watchers that have got only a part of it; it is evicted last
+	readers atomic.Int32 // number of watchers that have got only a part of it; such a window is evicted last
 
 	listed  bool
-	waiters []*catchUp    // while it is being read
+	waiters []*catchUp    // catch-ups that wait while it is being read
 	content *content      // nil while it is being read, and after eviction
 	place   *list.Element // in history.lru
 	used    time.Time
@@ -80,7 +80,7 @@ type window struct {
 type content struct {
 	to     ids.Revision
 	events []*Event    // in the order in which they are sent
-	forms  []*released // of events, unless the window is wide
+	forms  []*released // the wire forms of events, unless the window is wide
 	byKey  []int32     // if it is wide: the indexes of events, ordered by key
 	bytes  int64
 	next   int64 // revisions that the following window should have

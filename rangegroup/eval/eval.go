@@ -15,9 +15,9 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-// ErrUndecided says that the outcome depends on revisions that are not known yet. The client named a number
-// that has to be compared with a pending revision, with the present, or with the compaction floor. For that,
-// Env is not Fresh enough. Nothing has happened; the request is evaluated again with a Fresh Env.
+// ErrUndecided says that the outcome depends on revisions that are not known yet. The client named a number that has to
+// be compared with a pending revision, with the present, or with the compaction floor. That needs an Env with Fresh
+// set. Nothing has happened; the request is evaluated again with a Fresh Env.
 var ErrUndecided = errors.New("eval: depends on revisions that are not known yet")
 
 // Env is what one request is evaluated against. It is not modified.
@@ -28,7 +28,7 @@ type Env struct {
 	// Self is the revision of the request if it changes anything: Pending(seq), or a real revision if that is
 	// known. A read-only txn at revision R is evaluated with Self = R+1.
 	Self ids.Revision
-	// Current is the greatest `current` seen: every pending revision is greater.
+	// Current is the greatest current revision seen from the sequencer. Every pending revision will be greater.
 	Current ids.Revision
 	// Floor is the logical compaction floor F. It is negative as long as nothing was ever compacted, which
 	// shows only in how a txn takes a revision of -1.
@@ -71,7 +71,7 @@ func WritesSize(writes []Write) (n int) {
 		w := &writes[i]
 		n += len(w.Key) + len(w.Version.Value) + writeOverhead
 		if w.PrevLease != 0 || w.Version.Lease != 0 {
-			n += len(w.Key) + writeOverhead // in the index of leases
+			n += len(w.Key) + writeOverhead // the key is stored again in the lease index
 		}
 	}
 	return n
@@ -109,13 +109,13 @@ type Counter interface {
 // SpanDelete deletes all keys of a span, which only the ranges know.
 type SpanDelete struct {
 	Span  ids.Span
-	Count int64  // above 0
+	Count int64  // the number of keys deleted; always positive
 	Op    uint32 // the ordinal of the first key's deletion; the others follow in key order
 }
 
 // Write is one version that a request creates.
 type Write struct {
-	Key []byte // addressed
+	Key []byte // an addressed key
 	// Version.Mod is Env.Self, Version.Op the ordinal of the write in its request: etcd's sub revision.
 	Version storage.Version
 	// PrevLease is the lease that the key was attached to before this write, 0 if none.
@@ -131,8 +131,8 @@ type Result struct {
 	// a key and delete it as well. That is possible in two nested txns, or by a delete up to the end of the
 	// keyspace. All but the last of these versions are Replaced.
 	Writes []Write
-	// SpanDeletes are further tombstones, if the State is a SpanDeleter: their ordinals lie among those of
-	// Writes.
+	// SpanDeletes are deletions of whole spans, used if the State is a SpanDeleter. Their ordinals interleave with
+	// those of Writes.
 	SpanDeletes []SpanDelete
 	// Response is a *pb.PutResponse, *pb.DeleteRangeResponse or *pb.TxnResponse. Its revisions are
 	// provisional as far as Env's are; its header carries nothing but the revision.
@@ -189,7 +189,7 @@ func DeleteRange(env *Env, r *pb.DeleteRangeRequest) (Result, error) {
 	return e.result(resp), nil
 }
 
-// putWrite returns the version that a put makes of the one before it. Its ordinal is set later.
+// putWrite returns the version that a put creates, given the key's previous version. Its ordinal is set later.
 func putWrite(self ids.Revision, key []byte, r *pb.PutRequest, prev *storage.Version, live bool) Write {
 	w := Write{Key: key, Version: storage.Version{
 		Mod: self, Create: self, Version: 1, Lease: r.Lease, Value: r.Value,

@@ -178,7 +178,7 @@ func (e *evaluator) scan(span ids.Span, at ids.Revision, q Query, fn func(key []
 				break
 			}
 			next()
-			if order == 0 { // it hides the older version
+			if order == 0 { // the request's own write hides the stored version
 				return more
 			}
 		}

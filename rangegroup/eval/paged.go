@@ -10,7 +10,7 @@ import (
 )
 
 // Pager reads the keyspace at one revision, from ranges that may be on other nodes. In its methods, at is an older
-// revision, or 0 for that one.
+// revision to read at, or 0 for the Pager's own.
 type Pager interface {
 	// Latest is State.Latest.
 	Latest(key []byte, withValue bool) (v storage.Version, ok bool, err error)

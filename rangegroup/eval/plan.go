@@ -14,7 +14,7 @@ import (
 // Want is what a request needs to know of a span's live keys; each includes those before it.
 type Want uint8
 
-// What can be wanted.
+// The levels of detail that a request can need.
 const (
 	WantCount    Want = iota // how many there are
 	WantVersions             // the keys and their versions, without values
@@ -27,9 +27,8 @@ type Observe struct {
 	Want Want
 }
 
-// Plan is what a request that is evaluated away from its ranges needs of them: what to lock, and what to see
-// under the locks. Spans are addressed and without a possible key in common within one list, and each list is
-// in key order.
+// Plan is what a request that is evaluated away from its ranges needs of them: what to lock, and what to see under the
+// locks. Each list has disjoint spans of addressed keys, in key order.
 type Plan struct {
 	// Reads are compared or read and not written; Writes are put or deleted. Adjacent spans are merged.
 	Reads, Writes []ids.Span
@@ -39,10 +38,11 @@ type Plan struct {
 	// Blind are the deletes that need only a count. Nothing else in the request touches their keys, and the
 	// client does not want to see them. A State that is a SpanDeleter may answer for exactly these spans.
 	Blind []ids.Span
-	// Historic are the ranges that name a revision. They need no lock and no observation; State.ScanAt
-	// answers them.
+	// Historic are the request's Range operations at an explicit revision. They need no lock and no observation;
+	// State.ScanAt answers them.
 	Historic []*pb.RangeRequest
-	// Named says that some range names a revision, be it a negative one: evaluation needs a Fresh Env.
+	// Named is set if a Range operation has an explicit revision, even a negative one. Evaluation then needs a Fresh
+	// Env.
 	Named bool
 }
 
@@ -66,12 +66,12 @@ func (p *Plan) WantsValue(key []byte) bool {
 	return i < len(p.Observe) && p.Observe[i].Span.Contains(key) && p.Observe[i].Want == WantValues
 }
 
-// touch is one operation's interest in a span.
+// touch records that one operation of the request reads or writes a span.
 type touch struct {
 	span  ids.Span
 	want  Want
 	write bool
-	blind bool // a delete that could be blind, if nothing else touches its keys
+	blind bool // a delete that need not read its keys, if no other operation touches them
 }
 
 // planner collects the touches of a request, then sweeps over their bounds.
@@ -137,7 +137,7 @@ func (p *planner) delete(r *pb.DeleteRangeRequest) {
 	p.add(r.Key, r.RangeEnd, touch{want: wantIf(r.PrevKv), write: true, blind: !r.PrevKv})
 }
 
-// edges counts how many of some touches begin, less how many end, at each bound.
+// edges has, for each span boundary, the number of touches that begin there minus the number that end there.
 type edges []int
 
 func (e edges) add(from, to int) {
@@ -192,8 +192,8 @@ func (p *planner) sweep() {
 	}
 }
 
-// decideBlind decides which deletes are blind: those whose pieces no other operation touches. The others need
-// versions.
+// decideBlind decides which deletes need only a count (Plan.Blind): those whose keys no other operation touches. The
+// others need the keys' versions.
 func (p *planner) decideBlind(bounds int, at func([]byte) int) {
 	all := make(edges, bounds)
 	for i := range p.touches {

@@ -266,7 +266,7 @@ func (e *evaluator) execute(r *pb.TxnRequest, path []bool) (resp *pb.TxnResponse
 			m, rest, err = e.execute(o.RequestTxn, rest)
 			result = &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: m}}
 		default:
-			result = &pb.ResponseOp{} // CheckTxn rejects it
+			result = &pb.ResponseOp{} // an empty operation; CheckTxn has already rejected those
 		}
 		if err != nil {
 			return nil, nil, err

@@ -95,7 +95,8 @@ func (pl *Pipeline) Confirm(c *Confirmation) { pl.confirms = append(pl.confirms,
 
 // Register starts an exchange with the sequencer, unless one has succeeded in this term or is in flight.
 func (pl *Pipeline) Register() {
-	// A local sequencer responds at once. Without the last condition, each response would cause another exchange.
+	// A local sequencer responds at once. Without the last condition, each response that waits for its proof would
+	// cause another exchange.
 	if !pl.registered && len(pl.confirms) == 0 && pl.unproven.empty() {
 		pl.confirm(func(Claim, error) {})
 	}

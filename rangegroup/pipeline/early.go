@@ -6,12 +6,13 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 )
 
-// A batch's entry may be proposed during its proof if a follower can give the last vouch. Package multiraft keeps
-// such an entry off every disk until it is proven, so its commit implies the proof. Nothing else in the pipeline
-// changes: an appended entry could always be lost with its leader.
+// A batch's entry may be proposed before the sequencer's leadership is proven, if a follower of the range can give the
+// last vouch that the proof lacks. Package multiraft keeps such an entry off every disk until it is proven, so its
+// commit implies the proof. Nothing else in the pipeline changes: an appended entry could always be lost with its
+// leader.
 
-// mayProposeEarly reports whether a batch's entry should be proposed before its pending proof. A failed proof
-// then costs an election, so a fast network, on which there is little to gain, does without.
+// mayProposeEarly reports whether a batch's entry should be proposed before its pending proof. A failed proof then
+// costs an election, so this is not done on a fast network, where there is little to gain.
 func (pl *Pipeline) mayProposeEarly(a *Answer) bool {
 	o, ok := pl.owner.(optional.EarlyProposer)
 	if !ok || !a.EarlyEntries || pl.deps.Pace.Interval() == 0 {
@@ -27,7 +28,8 @@ func (pl *Pipeline) mayProposeEarly(a *Answer) bool {
 	return false
 }
 
-// propose appends an entry that rests on a proof. The proof may have ended since the answer was taken.
+// propose appends an entry whose revisions are valid only if a proof succeeds. The proof may have succeeded or failed
+// since the sequencer's response was handled.
 func (pl *Pipeline) propose(data []byte, proof *vouch.Proof) (index uint64, err error) {
 	switch proof.State() {
 	case vouch.Proven:

@@ -23,7 +23,8 @@ type gathering struct {
 	until time.Time // zero: the next batch may begin at any time
 }
 
-// begin is called for each new batch. A lone writer would gain nothing from a pause, and steps hold locks.
+// begin starts the pause after a new batch, if it is worthwhile. A lone writer would gain nothing from a pause, and
+// transaction steps would hold their locks longer.
 func (g *gathering) begin(pl *Pipeline, b *batch) {
 	g.until = time.Time{}
 	if pause := pauseLingers * pl.deps.Pace.Linger(); pause > 0 && b.writers() > 1 && b.bytes < batchBytesMax/8 {

@@ -9,7 +9,7 @@ type Held struct {
 	Blocked
 	// Waiting counts the requests that wait for these locks.
 	Waiting int
-	// Ending is true if the transaction is decided, and that its locks only stay until that is applied here.
+	// Ending is true if the transaction is decided, and its locks only stay until the outcome is applied here.
 	Ending bool
 }
 

@@ -48,9 +48,9 @@ type Confirmation struct {
 // Exchanged is a sequencer's answer on its way back to the worker.
 type Exchanged struct {
 	Term    uint64
-	batch   *batch          // the batch whose revisions these are, or
-	waiters []*Confirmation // the readers that are confirmed, or
-	fresh   *Pipeline       // the pipeline whose undecided request waits for it
+	batch   *batch          // exactly one of these three is set: the batch that gets the revisions,
+	waiters []*Confirmation // the readers that get a claim,
+	fresh   *Pipeline       // or the pipeline whose undecided request needs the current revision
 	answer  Answer
 }
 

@@ -10,47 +10,48 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// Join is a range leader's request in an exchange, and Answer is what it gets.
+// Join is a range leader's request to the sequencer, which travels in the node's next exchange. Answer is the response
+// to it.
 type (
 	Join   = exchange.Join
 	Answer = exchange.Result
 )
 
-// Sequencer is the part of the node's sequencer client that range leaders use. See placement for the
-// protocol. A range relies on nothing but the sentences here.
+// Sequencer is the part of the node's sequencer client that range leaders use. See placement for the protocol. A range
+// relies only on the guarantees documented here.
 type Sequencer interface {
 	// Join adds j to an exchange that starts after this call. j.Done is called exactly once, possibly before
 	// Join returns, possibly on another goroutine. It must not block.
 	//
-	// The Done calls of one node are made strictly in the order of exchanges. Within one answer, allocations
-	// (Want > 0) come before confirmations (Want == 0). So a range that queues what Done brings sees its
-	// revisions in order. The pipeline's joins do not await their proofs: see unproven.go.
+	// The Done calls of one node are made strictly in the order of exchanges. Within one answer, allocations (Want > 0)
+	// come before confirmations (Want == 0). So a range that queues what Done brings sees its revisions in order. The
+	// pipeline gets its responses before their proofs are complete: see unproven.go.
 	Join(j Join)
 	// Known returns the newest epoch that this node has learnt of. A proof of leadership counts for an epoch
 	// only if it began after Known returned that epoch.
 	Known() (epoch uint64)
-	// Current is the greatest `current` that this node has seen in any answer. All revisions issued later are
+	// Current is the greatest current revision that this node has seen in any response. All revisions issued later are
 	// greater.
 	Current() ids.Revision
 	// Floor is the newest logical compaction floor F that this node has seen.
 	Floor() ids.Revision
-	// AuthBar is the least version of users and roles by which a request may be permitted, as far as this
-	// node knows.
+	// AuthBar is the oldest version of users and roles at which a request may have been authorized, as far as this node
+	// knows. Requests with an older one must be authorized again.
 	AuthBar() uint64
 	// KeepsReplaced reports whether versions are kept that their own revision has replaced.
 	KeepsReplaced() bool
 }
 
-// Claim is a promise of a range's leader: every event at or below Revision is final, on the span that the
-// range had at Generation. A replica has all of these events once it has applied Index. CockroachDB calls
-// this a closed timestamp.
+// Claim is a guarantee by a range's leader: every event at or below Revision is final, on the span that the range had
+// at Generation. A replica has all of these events once it has applied Index. CockroachDB calls this a closed
+// timestamp.
 type Claim struct {
 	Revision   ids.Revision
 	Index      uint64
 	Generation ids.Generation
 	Floor      ids.Revision // logical compaction floor F as of the claim
-	Keep       ids.Revision // the least revision that a hold keeps, as of the claim; 0: none; not sent
-	Fence      uint64       // the least version of users and roles that counted when the claim was made
+	Keep       ids.Revision // the least revision that a hold on history keeps, or 0; not sent to other nodes
+	Fence      uint64       // the oldest valid version of users and roles when the claim was made
 	At         time.Time    // when it was made or received here; zero if unknown; not sent
 	// Locked are the exclusive locks of undecided transactions that the claim does not cover. Within such a
 	// span, only events at or below its Floor are final. A read at a greater revision that touches the span

@@ -5,7 +5,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// TenureOf returns the tenure of a sequencer's response, or the zero value if the exchange has failed.
+// TenureOf returns the nodeclaim.Tenure of a sequencer's response, which identifies the leader registrations that it
+// confirms. It returns the zero value if the exchange has failed.
 func TenureOf(a *Answer) nodeclaim.Tenure {
 	if a.Err != nil {
 		return nodeclaim.Tenure{}
@@ -13,7 +14,7 @@ func TenureOf(a *Answer) nodeclaim.Tenure {
 	return nodeclaim.Tenure{Session: a.Session, Standings: a.Standings}
 }
 
-// Tenure returns the tenure in which this response has confirmed the range's leader.
+// Tenure is TenureOf for this response.
 func (a *Exchanged) Tenure() nodeclaim.Tenure { return TenureOf(&a.answer) }
 
 // Current returns the response's current revision.
@@ -31,13 +32,14 @@ func (pl *Pipeline) Hold() (hold ids.Revision, locked bool) {
 	return pl.txns.Hold(hold)
 }
 
-// Claiming reports whether the range can make a claim from an exchange that it has not joined itself.
+// Claiming reports whether the range can make a claim from a sequencer response that it has not requested itself.
 func (pl *Pipeline) Claiming() bool {
 	return pl.ready && pl.registered && pl.owner.Gate() != GateClosed
 }
 
-// Share makes a claim from the response of an exchange that the node has joined for all its ranges. The range must be
-// Claiming, must have been confirmed in the response's tenure, and must have received all earlier responses.
+// Share makes a claim from a sequencer response that the node has requested for all its ranges. The range must be
+// Claiming, must have been confirmed by a response with the same nodeclaim.Tenure, and must have received all earlier
+// responses.
 func (pl *Pipeline) Share(a *Answer, c *Confirmation) {
 	pl.Answered(&Exchanged{Term: pl.term, answer: *a, waiters: []*Confirmation{c}})
 }

@@ -20,13 +20,13 @@ import (
 //
 // A leader that is not registered takes nothing unproven, because its predecessor may still serve.
 
-// unproven holds what waits for proofs.
+// unproven holds the sequencer responses and the results that wait until the sequencer's leadership is proven.
 type unproven struct {
 	pl      *Pipeline
-	answers []*Exchanged // not taken yet, in order
-	results []awaited    // computed, but not released
-	watched *vouch.Proof // the last one that was asked to wake the pipeline
-	almost  *vouch.Proof // the last one that was asked to do so when one vouch is missing
+	answers []*Exchanged // responses that are not handled yet, in order
+	results []awaited    // computed, but withheld from their clients
+	watched *vouch.Proof // the last proof that was asked to wake the pipeline when it ends
+	almost  *vouch.Proof // the last proof that was asked to wake it when only one vouch is missing
 }
 
 // awaited is a result that needs a proof: a claim and its readers, or a batch without an entry.
@@ -66,7 +66,7 @@ func (u *unproven) takeAnswers() {
 	}
 }
 
-// tooLow reports whether an answer's revisions are not above one that was known when its batch joined. Only a
+// tooLow reports whether an answer's revisions are not above one that was known when its batch requested them. Only a
 // deposed sequencer gives out such revisions, and its proof cannot succeed.
 func (u *unproven) tooLow(j *Exchanged) bool {
 	first := j.answer.First
@@ -90,7 +90,8 @@ func (b *batch) readOnly() bool {
 	})
 }
 
-// proofMode returns how readers join an exchange.
+// proofMode returns whether the sequencer request for these readers needs a proof. It does not if the leader is
+// registered and all of them accept unproven claims.
 func (pl *Pipeline) proofMode(waiters []*Confirmation) exchange.ProofMode {
 	if pl.registered && !slices.ContainsFunc(waiters, func(c *Confirmation) bool { return !c.Unproven }) {
 		return exchange.NoProof

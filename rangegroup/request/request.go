@@ -44,8 +44,8 @@ type Kind struct {
 	// EndsLocks says that the request can release locks. It is accepted even if the range's inbox is full,
 	// because the requests that fill it may wait for those locks.
 	EndsLocks bool
-	// Permitted says that a client's permission may stand behind the request. So it is checked again if users
-	// and roles have changed meanwhile.
+	// Permitted is set if the request may act on behalf of an authenticated client. It is then authorized again if
+	// users and roles have changed meanwhile.
 	Permitted bool
 
 	empty proto.Message
@@ -82,12 +82,12 @@ func covers(s ids.Span, spans ...*pontoonpb.KeySpan) bool {
 	return !slices.ContainsFunc(spans, func(o *pontoonpb.KeySpan) bool { return !s.Covers(wire.SpanFromProto(o)) })
 }
 
-// anchored is for steps that the range of a transaction's anchor takes.
+// anchored is the ownership check of steps that go to the range of a transaction's anchor.
 func anchored[P interface{ GetAnchor() []byte }](s ids.Span, r P) bool {
 	return s.Contains(r.GetAnchor())
 }
 
-// recorded is for steps that the range with a lease's record takes.
+// recorded is the ownership check of steps that go to the range with a lease's record.
 func recorded[P interface{ GetId() int64 }](s ids.Span, r P) bool {
 	return s.Covers(ids.LeaseRecordSpan(r.GetId()))
 }
@@ -96,7 +96,7 @@ func spanned[P interface{ GetSpan() *pontoonpb.KeySpan }](s ids.Span, r P) bool 
 	return covers(s, r.GetSpan())
 }
 
-// anywhere is for requests that name the range itself, by its generation, and no keys.
+// anywhere is the ownership check of requests that have no keys, and name the range by its generation.
 func anywhere[P proto.Message](ids.Span, P) bool { return true }
 
 var table = []*Kind{
@@ -122,7 +122,8 @@ var table = []*Kind{
 	row(pontoonpb.RangeCall_MARK_LEASE, Lease, recorded[*pontoonpb.MarkLeaseRequest]).permitted(),
 	row(pontoonpb.RangeCall_DROP_LEASE, Lease, recorded[*pontoonpb.DropLeaseRequest]),
 	row(pontoonpb.RangeCall_RENEW_LEASES, Lease, func(s ids.Span, r *pontoonpb.RenewLeasesRequest) bool {
-		// Records are in the order of their ids, and there may be thousands.
+		// Records are ordered by lease ID, and there may be thousands of IDs, so only the least and the greatest are
+		// checked.
 		return len(r.Ids) == 0 || s.Covers(ids.LeaseRecordSpan(slices.Min(r.Ids))) &&
 			s.Covers(ids.LeaseRecordSpan(slices.Max(r.Ids)))
 	}),
@@ -134,7 +135,7 @@ var table = []*Kind{
 	row(pontoonpb.RangeCall_LEASE_KEYS, Lease, spanned[*pontoonpb.LeaseKeysRequest]),
 	row(pontoonpb.RangeCall_REVOKE_HERE, Lease, spanned[*pontoonpb.RevokeHereRequest]),
 	row(pontoonpb.RangeCall_UNKNOWN, Lease, anywhere[*pontoonpb.CheckpointLeasesRequest]), // from the pipeline itself
-	// The pipeline makes it for itself when a lease's record has named the range's span.
+	// The pipeline creates this request itself, once the range's span has been added to a lease's record.
 	row(pontoonpb.RangeCall_UNKNOWN, Lease, func(s ids.Span, r *pontoonpb.AttachRequest) bool { return covers(s, r.Registration.GetSpan()) }),
 
 	row(pontoonpb.RangeCall_SPLIT, Change, anywhere[*pontoonpb.SplitRequest]),

@@ -29,14 +29,14 @@ type Config struct {
 	Codec encoding.CodecV2
 	// Node is the id of this node.
 	Node uint64
-	// Locate returns the range of a request that has succeeded, if another node leads it than the client has
-	// thought. Else it returns nil.
+	// Locate returns the range of a successful request if its leader is not the one that the client named, and
+	// otherwise nil.
 	Locate func(req any, leader uint64) *callspb.Range
 	// Shutdown ends when the node begins to stop. Clients are told to leave then.
 	Shutdown context.Context
 	// MaxCalls bounds the calls of a stream that are served at the same time; 0: a default.
 	MaxCalls int
-	// MaxBytes bounds their requests, of which one may exceed it; 0: no bound.
+	// MaxBytes limits the total size of those calls' requests, but one request may exceed it; 0: no limit.
 	MaxBytes int
 	// Intake has the memory for decoded requests; nil: no limit.
 	Intake *intake.Gate

@@ -19,7 +19,7 @@ import (
 const (
 	// unsentMax bounds the bytes of answers that wait while more requests are read.
 	unsentMax = 1 << 20
-	// workerIdle is how long a worker waits for another call. Its stack has the right size already.
+	// workerIdle is how long a worker waits for another call. Reusing it avoids growing a new goroutine's stack.
 	workerIdle = time.Second
 )
 
@@ -27,7 +27,7 @@ const (
 type stream struct {
 	srv  *Server
 	ss   grpc.BidiStreamingServer[callspb.Requests, callspb.Answers]
-	work chan *call // to idle workers
+	work chan *call // hands calls to idle workers
 	done chan struct{}
 	wg   sync.WaitGroup // workers
 
@@ -36,8 +36,8 @@ type stream struct {
 
 	mu      sync.Mutex
 	changed sync.Cond        // signalled when there may be space for another call
-	calls   map[uint64]*call // guarded by mu: those that are served; clients choose the ids
-	serving int              // guarded by mu: how many there are
+	calls   map[uint64]*call // guarded by mu: the calls in progress, by the ID that the client chose
+	serving int              // guarded by mu: the number of calls in progress
 	bytes   int              // guarded by mu: the size of their requests
 	ended   bool             // guarded by mu: the client has gone
 	output                   // guarded by mu
@@ -170,8 +170,8 @@ func (c *stream) begin(r *callspb.Request) *call {
 	return one
 }
 
-// contextOf returns the context of a call, without its time. It does not end with the stream's, because all
-// calls would share a lock for that: leave cancels each.
+// contextOf returns the context of a call, without its deadline. It is not derived from the stream's cancellation,
+// because all calls would contend for that context's lock. Instead, leave cancels each call.
 func (c *stream) contextOf(m *method, fields []*callspb.Field) context.Context {
 	ctx := c.contexts[m]
 	if ctx == nil {
@@ -182,7 +182,7 @@ func (c *stream) contextOf(m *method, fields []*callspb.Field) context.Context {
 	if len(fields) == 0 {
 		return ctx
 	}
-	// The stream's values come first, as those of credentials do in a call that comes alone.
+	// The stream's metadata comes first, as per-RPC credentials do in an ordinary call.
 	md, _ := metadata.FromIncomingContext(ctx)
 	for _, f := range fields {
 		md.Append(f.Key, string(f.Value))
@@ -247,7 +247,7 @@ func statusOf(err error) []byte {
 		s = status.FromContextError(err)
 	}
 	b, err := proto.Marshal(s.Proto())
-	if err != nil { // details that are no messages
+	if err != nil { // the status has details that cannot be marshaled
 		b, _ = proto.Marshal(status.New(s.Code(), "pontoon: failed to encode the error").Proto())
 	}
 	return b

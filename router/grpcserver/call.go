@@ -26,15 +26,15 @@ type call struct {
 	received int64
 	discards bool   // the call has ended, and the rest of its request is dropped
 	behind   bool   // the connection had unsent responses when the handler started
-	list     bool   // by Config.IsList
-	inbox    *inbox // of a stream; nil: the call is unary
+	list     bool   // the response may be very large; see Config.IsList
+	inbox    *inbox // queues the messages of a stream; nil for a unary call
 
-	decoded intake.Decoded // of the request, or of the stream's last message
+	decoded intake.Decoded // memory reserved for the decoded request, or for a stream's last message
 
 	// These are guarded by conn.mu.
 	requestEnded bool
 	running      bool // the handler is called and has not returned
-	orphan       bool // it still runs, and the client has given the call up
+	orphan       bool // the client has canceled the call, but its handler still runs
 	header       metadata.MD
 	trailer      metadata.MD
 	headersSent  bool
@@ -213,7 +213,7 @@ func (t serverStream) RecvMsg(into any) error {
 	}
 }
 
-// SendMsg implements grpc.ServerStream. It waits while the client takes too little.
+// SendMsg implements grpc.ServerStream. It blocks while the client reads too slowly.
 func (t serverStream) SendMsg(m any) error {
 	s := t.s
 	data, err := s.conn.srv.encode(m, s.head.compressor)
@@ -227,5 +227,5 @@ func (t serverStream) SendMsg(m any) error {
 type encoded struct {
 	data  mem.BufferSlice
 	bytes int
-	plain bool // to read the buffers is to look into memory
+	plain bool // the buffers are plain memory, so reading them is cheap
 }

@@ -23,7 +23,7 @@ const (
 	// nothing, and uselessMax the frames in a row that do nothing.
 	repliesMax = 10000
 	uselessMax = 10000
-	// resetMax bounds the calls of a connection that the client has given up, and whose handlers still run.
+	// resetMax limits a connection's calls that the client has canceled but whose handlers still run.
 	resetMax = 1000
 	// continuationsMax bounds the frames of one block of headers.
 	continuationsMax = 128
@@ -33,30 +33,30 @@ const (
 type conn struct {
 	srv    *Server
 	nc     net.Conn
-	ctx    context.Context // has the client; it ends with the connection
+	ctx    context.Context // carries the peer's identity, and ends with the connection
 	cancel context.CancelFunc
-	frames atomic.Uint64 // read so far
+	frames atomic.Uint64 // number of frames read so far
 	sender *intake.Sender
 
 	// These belong to the reader.
 	r       *bufio.Reader
 	headers *headerDecoder
-	last    uint32 // the greatest stream of the client
-	recent  *call  // that of the last headers: mostly the next data is its
-	block   block  // headers that are not complete
+	last    uint32 // the greatest stream ID that the client has used
+	recent  *call  // the call of the last HEADERS frame, which usually gets the next DATA frame
+	block   block  // an incomplete header block
 	useless int
-	credit  uint32 // bytes of data that the client does not know to be read
-	wakes   bool   // there is something to write
+	credit  uint32 // bytes of data that were read, but not yet returned in a WINDOW_UPDATE
+	wakes   bool   // the reader has queued output that has to be flushed
 	pings   pingPolicy
 
 	mu       sync.Mutex
 	changed  sync.Cond         // signalled when the reader may be able to continue
-	calls    map[uint32]*call  // guarded by mu: those without the end of their answer
-	newest   uint32            // guarded by mu: the greatest stream with a call
-	resets   int               // guarded by mu: handlers of calls that are not in calls any more
-	lanes    map[laneKey]*lane // guarded by mu: those that are in use
+	calls    map[uint32]*call  // guarded by mu: the calls whose responses are not complete
+	newest   uint32            // guarded by mu: the greatest stream ID that has started a call
+	resets   int               // guarded by mu: handlers that still run for canceled calls
+	lanes    map[laneKey]*lane // guarded by mu: the lanes in use; see lanes.go
 	draining bool              // guarded by mu: new calls are left to another connection
-	left     bool              // guarded by mu: the last call has ended, too
+	left     bool              // guarded by mu: it is draining, and its last call has ended
 	output                     // guarded by mu
 }
 
@@ -156,13 +156,13 @@ func (c *conn) read() error {
 func (c *conn) peek(n int) ([]byte, error) {
 	if c.wakes && c.r.Buffered() < n {
 		c.wakes = false
-		c.flushLater() // the reader never writes: a client may not read before it has written
+		c.flushLater() // the reader must not block in a write: the client may itself be blocked writing
 	}
 	return c.r.Peek(n)
 }
 
-// throttle stops the reader while a client reads not even headers and control frames, or has cancelled many
-// calls whose handlers still run. conn.mu must be held.
+// throttle blocks the reader while a client does not even read headers and control frames, or has canceled many calls
+// whose handlers still run. conn.mu must be held.
 func (c *conn) throttle() {
 	for c.failed == nil && (c.resets > resetMax || len(c.out) > outStop) {
 		c.startWriter()

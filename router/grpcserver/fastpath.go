@@ -49,7 +49,7 @@ func (s *call) tryFastPath(q *Quick) bool {
 		return false // the handler gets the same error
 	}
 	s.message.free()
-	s.conn.srv.wg.Add(1) // until Answer
+	s.conn.srv.wg.Add(1) // Answer calls Done
 	if q.Begin(s, req) {
 		return true
 	}

@@ -12,9 +12,9 @@ import (
 
 // inflow is the flow control of a call's request. It is guarded by conn.mu.
 type inflow struct {
-	arrived, allowed int64        // offsets in the stream's data
-	missing          int          // bytes of the current message
-	body             *intake.Body // of the current message; nil: it needs no admission
+	arrived, allowed int64        // bytes of the stream's data that have arrived, and that its window allows
+	missing          int          // bytes of the current message that have not arrived
+	body             *intake.Body // the current message's memory reservation; nil if it needs none
 	deferred         bool         // body waits for admission
 }
 

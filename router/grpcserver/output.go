@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// writeMax is about how much of the messages goes into one write.
+	// writeMax is roughly how many bytes of messages go into one write.
 	writeMax = 64 << 10
-	// unsentMax is how much of its messages a stream may have waiting before SendMsg waits.
+	// unsentMax is how many bytes of messages a stream may have queued before SendMsg blocks.
 	unsentMax = 64 << 10
 	// outMax limits the messages in out, whatever the client's windows allow. Others wait in their outboxes.
 	outMax = 64 << 10
@@ -34,15 +34,15 @@ const (
 //	large messages, or no room for them ─► outbox ─► take ┴─► one write
 type output struct {
 	out, spare []byte // what is written next, and the buffer of the last write
-	writing    bool   // one goroutine at a time
+	writing    bool   // a goroutine is writing to the connection; only one may at a time
 	due        bool   // a goroutine was asked to write, and has not begun
 	failed     error  // nothing can be written any more
-	replies    int    // in out
-	spoke      bool   // there was something for a call since the client's last ping
+	replies    int    // number of replies to control frames in out
+	spoke      bool   // a response frame was queued since the client's last ping
 	encoder    headerEncoder
-	window     int64   // what the client takes of all streams
+	window     int64   // the connection's send window, shared by all streams
 	initial    int64   // the window of new streams
-	ready      []*call // those with something in their outbox, and a window
+	ready      []*call // calls that have data in their outbox and an open send window
 	bandwidth  ping    // a ping of the client that measures its bandwidth
 	pieces     []piece // belongs to the goroutine that writes
 }
@@ -51,10 +51,10 @@ type output struct {
 type outbox struct {
 	window int64
 	queue  mem.BufferSlice
-	offset int // in the first buffer of the queue
+	offset int // bytes already sent of the first buffer in the queue
 	queued int // bytes
 	queues bool
-	status *status.Status // the end of the call, after the queue; nil: it goes on
+	status *status.Status // the final status, sent after the queue; nil while the call runs
 	room   chan struct{}  // SendMsg waits here
 }
 
@@ -62,9 +62,9 @@ type outbox struct {
 type piece struct {
 	buf      mem.Buffer
 	from, to int
-	frame    int    // if above 0, a frame with so much data begins here
-	stream   uint32 // of the frame
-	tail     []byte // frames that follow
+	frame    int    // if positive, a DATA frame of this length begins here
+	stream   uint32 // the stream ID of that frame
+	tail     []byte // encoded frames to write after this piece
 }
 
 func (o *output) init() {
@@ -116,8 +116,8 @@ func (c *conn) answer(s *call, resp any, err error) {
 	c.finish(s, &data, status.New(codes.OK, ""))
 }
 
-// answerNow appends a whole answer of n bytes to the output. It returns false if there is no room for
-// it, or if it has other headers than most.
+// answerNow appends a whole answer of n bytes to the output. It returns false if there is no room for it, or if it
+// cannot use the precomputed headers.
 func (c *conn) answerNow(s *call, m proto.Message, n int) (bool, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -167,7 +167,7 @@ func (srv *Server) encode(m any, comp encoding.Compressor) (e encoded, err error
 		}
 		pool := mem.DefaultBufferPool()
 		if mem.IsBelowBufferPoolingThreshold(prefixLen + n) {
-			pool = mem.NopBufferPool{} // a pooled buffer would be many times larger than what is counted
+			pool = mem.NopBufferPool{} // a pooled buffer could be far larger than the memory charged for it
 		}
 		buf := pool.Get(prefixLen + n)
 		*buf, err = proto.MarshalOptions{
@@ -236,7 +236,7 @@ func (c *conn) trailersOf(b []byte, s *call) []byte {
 	}
 	b = appendFrame(b, 0, http2.FrameHeaders, http2.FlagHeadersEndStream, s.id)
 	switch {
-	case s.head.web != nil && s.status.Message() != "": // errNoMemory
+	case s.head.web != nil && s.status.Message() != "": // the status is errNoMemory
 		b = c.encoder.status(b, http.StatusTooManyRequests)
 	case s.head.web != nil: // its body is too large
 		b = c.encoder.status(b, http.StatusRequestEntityTooLarge)
@@ -301,8 +301,8 @@ func (c *conn) refuse(s *call) {
 	c.wakes = true
 }
 
-// send sends a message of a stream. It waits while the client takes too little. If the outboxes of all
-// streams are full, each may have only one message.
+// send sends a message of a stream. It blocks while the client reads too slowly. If the outboxes of all streams are
+// full, each may have only one message.
 func (c *conn) send(s *call, m encoded) error {
 	c.mu.Lock()
 	if c.calls[s.id] != s || s.status != nil {
@@ -339,7 +339,7 @@ func (c *conn) send(s *call, m encoded) error {
 func (c *conn) push(s *call, m encoded) {
 	c.spoke = true
 	small := m.plain && m.bytes <= frameMax
-	if small && s.queued == 0 && len(c.ready) == 0 && c.fits(s, m.bytes) { // else it takes its turn
+	if small && s.queued == 0 && len(c.ready) == 0 && c.fits(s, m.bytes) { // otherwise it queues behind other calls
 		c.out = appendFrame(c.out, m.bytes, http2.FrameData, 0, s.id)
 		for _, b := range m.data {
 			c.out = append(c.out, b.ReadOnlyData()...)
@@ -358,7 +358,7 @@ func (c *conn) push(s *call, m encoded) {
 	c.makeReady(s)
 }
 
-// makeReady has the next write include messages of a call, if its window allows that. conn.mu must be held.
+// makeReady queues a call for the next write, if its flow-control window is open. conn.mu must be held.
 func (c *conn) makeReady(s *call) {
 	if !s.queues && s.queued > 0 && s.window > 0 {
 		s.queues = true
@@ -381,14 +381,14 @@ func (c *conn) dropQueue(s *call) {
 	queue.Free()
 }
 
-// take takes out of the outboxes what the client's windows and one write allow. conn.mu must be held. To read
-// the buffers may take long, so that is left to the caller.
+// take removes from the outboxes as much as the client's windows and one write allow. conn.mu must be held. Reading the
+// buffers may be slow, so that is left to the caller.
 func (c *conn) take() []piece {
 	c.pieces = c.pieces[:0]
 	for room := writeMax; room > 0 && c.window > 0 && len(c.ready) > 0; {
 		s := c.ready[0]
 		c.ready[0], c.ready, s.queues = nil, c.ready[1:], false
-		if s.window <= 0 { // the client has made it smaller
+		if s.window <= 0 { // the client has shrunk the window
 			continue
 		}
 		n := int(min(int64(s.queued), frameMax, c.window, s.window))

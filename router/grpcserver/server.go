@@ -21,11 +21,11 @@ import (
 
 // Config configures a Server.
 type Config struct {
-	// Credentials make the handshake of each connection, and tell of its client.
+	// Credentials perform the handshake of each connection, and identify its client.
 	Credentials credentials.TransportCredentials
 	Unary       grpc.UnaryServerInterceptor
 	Stream      grpc.StreamServerInterceptor
-	// Codec encodes the answers that are no proto.Message. All requests are.
+	// Codec encodes the responses that are not a proto.Message. Requests always are one.
 	Codec encoding.CodecV2
 	// Quick has the methods, by full name, whose calls need no goroutine of their own.
 	Quick map[string]*Quick
@@ -64,17 +64,17 @@ func (uncounted) Add(float64) {}
 type Server struct {
 	cfg     Config
 	methods map[string]*method // by full name; not changed once the server serves
-	work    chan func()        // to idle workers
+	work    chan func()        // hands work to idle workers
 	done    chan struct{}      // closed by Stop
-	wg      sync.WaitGroup     // readers, workers, and calls without a handler
+	wg      sync.WaitGroup     // counts readers, workers, and fast-path calls
 
-	// Each call begins with initialWindow. One with many requests then gets streamWindow.
+	// Each call begins with a receive window of initialWindow. A stream with many requests then gets streamWindow.
 	initialWindow, streamWindow uint32
 	streamed                    atomic.Int64 // bytes in the outboxes of streams
 
 	mu        sync.Mutex
 	closed    bool          // guarded by mu: no connection is accepted any more
-	empty     chan struct{} // closed when that is so, and no connection is open
+	empty     chan struct{} // closed once the server is closed and its last connection has ended
 	listeners map[net.Listener]struct{}
 	conns     map[*conn]struct{}
 }
@@ -239,8 +239,8 @@ func (s *Server) serve(raw net.Conn) {
 	}
 }
 
-// workerIdle is how long a worker waits for more work before it ends. A worker that goes on has a stack of
-// the right size already.
+// workerIdle is how long a worker waits for more work before it exits. Reusing it avoids growing a new goroutine's
+// stack.
 const workerIdle = 5 * time.Second
 
 // run has a worker run f, or a new one if all are busy.

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// web is what the headers of a request say that is not gRPC.
+// web holds the headers of a plain HTTP/2 request, one that is not gRPC.
 type web struct {
 	verb, path, host string
 	header           http.Header
@@ -68,7 +68,7 @@ func (s *call) takeBody(p []byte) error {
 	return nil
 }
 
-// webMax limits a body. JSON is longer than what it stands for.
+// webMax limits the body of such a request. It allows for JSON being longer than protobuf.
 func (srv *Server) webMax() int { return 2 * srv.cfg.MaxRequestBytes }
 
 // webLength returns how long the body can get.
@@ -131,7 +131,7 @@ func (a *webAnswer) WriteHeader(code int) {
 	for name, values := range a.header {
 		switch name {
 		case "Connection", "Keep-Alive", "Proxy-Connection", "Trailer", "Transfer-Encoding", "Upgrade":
-			continue // HTTP/2 has none of them
+			continue // HTTP/2 forbids connection-specific headers
 		}
 		for _, v := range values {
 			b = appendField(b, strings.ToLower(name), v)
@@ -140,7 +140,7 @@ func (a *webAnswer) WriteHeader(code int) {
 	c.out = endBlock(b, at)
 }
 
-// Write implements http.ResponseWriter. It waits while the client takes too little.
+// Write implements http.ResponseWriter. It blocks while the client reads too slowly.
 func (a *webAnswer) Write(p []byte) (int, error) {
 	if !a.begun {
 		if a.header.Get("Content-Type") == "" {
@@ -161,8 +161,7 @@ func (a *webAnswer) Write(p []byte) (int, error) {
 // Flush implements http.Flusher. Everything is sent at once.
 func (a *webAnswer) Flush() {}
 
-// SetWriteDeadline is for http.ResponseController. It is only called to end an answer that the client does
-// not take.
+// SetWriteDeadline is for http.ResponseController. It is only called to abort a response that the client does not read.
 func (a *webAnswer) SetWriteDeadline(time.Time) error {
 	a.call.end(context.Canceled)
 	return nil

@@ -51,10 +51,10 @@ func TLSInfo(c *tlsserve.Conn) credentials.TLSInfo {
 	}
 }
 
-// The recipes for locks and elections call this node like a client, over a connection in memory. On this
-// connection alone the caller can say which client it is: its metadata has the identity. Other connections
-// must not be able to, whatever metadata they send. So it is the connection that counts, and not the name of
-// the key.
+// The recipes, which implement etcd's Lock and Election services, call this node like a client, over a connection in
+// memory. On this connection alone the caller can say which client it is: its metadata has the identity. Other
+// connections must not be able to, whatever metadata they send. So it is the connection that counts, and not the name
+// of the metadata key.
 
 const recipeKey = "pontoon-client-bin"
 

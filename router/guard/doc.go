@@ -8,8 +8,8 @@
 // # Rules
 //
 //   - A method without a rule is refused, whether auth is on or off. So a new method has to get one.
-//   - An old copy refuses no client. A refusal rests on a copy that has every change of users and roles that
-//     was answered before the request came.
+//   - A stale copy of the users and roles never causes a refusal. A refusal rests on a copy that has every change of
+//     users and roles that was answered before the request came.
 //   - A permitted request has an auth.Pass in its context. While auth is on, services refuse a request
 //     without one.
 //

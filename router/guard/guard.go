@@ -20,7 +20,7 @@ import (
 type Store interface {
 	// Copy returns the copy that the node has. It does not block.
 	Copy() *auth.Copy
-	// Heard returns the newest version of which an exchange has told this node.
+	// Heard returns the newest version of users and roles that the sequencer has reported to this node.
 	Heard() uint64
 	// Await waits until the copy has at least the given version.
 	Await(ctx context.Context, version uint64) (*auth.Copy, error)
@@ -76,7 +76,7 @@ func (g *Guard) Unary(ctx context.Context, r *Rule, req any, handle grpc.UnaryHa
 		return handle(ctx, req)
 	}
 	if g.cfg.Store.Copy().Fence() == 0 {
-		// Auth was never on, so no range asks by which version the request was permitted.
+		// Auth has never been on, so ranges do not check the auth version of the request.
 		resp, err := handle(ctx, req)
 		if err == nil || !errors.Is(err, rpctypes.ErrGRPCUserEmpty) || !g.turnedOn(ctx) {
 			return resp, err
@@ -137,7 +137,7 @@ type pass struct {
 	g       *Guard
 	rule    *Rule
 	req     any
-	ctx     auth.PassContext // has what the client shows: a token, or a certificate
+	ctx     auth.PassContext // carries the client's token or certificate
 	version atomic.Uint64
 	leased  atomic.Pointer[leased] // nil: the request names no lease
 	viewer  atomic.Bool            // it is permitted only by auth.ViewerRole
@@ -171,8 +171,8 @@ func (p *pass) Renew(ctx context.Context, version uint64) error {
 	return cmp.Or(refusal, err)
 }
 
-// try checks the request by a copy. It returns etcd's error if the copy refuses the request, and another one
-// if that could not be found out.
+// try checks the request against a copy of the users and roles. refusal is etcd's error if the copy denies the request,
+// and err is set if the check itself failed.
 func (p *pass) try(ctx context.Context, c *auth.Copy) (refusal, err error) {
 	id, refusal := p.g.identify(p.ctx.Context, c)
 	if refusal != nil {
@@ -204,7 +204,7 @@ func (p *pass) try(ctx context.Context, c *auth.Copy) (refusal, err error) {
 	return refusal, err
 }
 
-// Fresh returns a copy that has every change that was answered before the call.
+// Fresh returns a copy of the users and roles with every change that was acknowledged before the call.
 func (g *Guard) Fresh(ctx context.Context) (*auth.Copy, error) {
 	ctx, cancel := context.WithTimeout(ctx, g.cfg.Timeout)
 	defer cancel()

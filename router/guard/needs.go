@@ -64,7 +64,7 @@ func (c *client) read(key, end []byte) error {
 	return c.copy.Check(c.Identity, auth.Need{Key: key, End: end})
 }
 
-// readBelow needs every key with a prefix.
+// readBelow checks that the client may read every key with a prefix.
 func (c *client) readBelow(prefix []byte) error {
 	end := keynames.EndOf(prefix)
 	if len(end) == 0 {
@@ -80,8 +80,8 @@ func (c *client) write(key, end []byte) error {
 	return c.copy.Check(c.Identity, auth.Need{Write: true, Key: key, End: end})
 }
 
-// put needs more with a lease: a client that attaches a key could otherwise delete the lease's other keys,
-// which it may not write.
+// put checks a Put. With a lease, the client also needs write permission for the lease's other keys. A client that
+// attaches a key could otherwise delete keys that it may not write.
 func (c *client) put(r *pb.PutRequest) error {
 	err := c.write(r.GetKey(), nil)
 	if err == nil && r.GetPrevKv() {
@@ -135,7 +135,7 @@ func (c *client) lease(id int64, write bool) error {
 	return c.copy.Check(c.Identity)
 }
 
-// own lets clients look at what is theirs, and those with role root at everything.
+// own allows a request about the client's own user or roles (theirs), and any such request for the root role.
 func (c *client) own(theirs bool) error {
 	if err := c.copy.Check(c.Identity); err != nil || theirs {
 		return err

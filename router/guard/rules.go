@@ -83,13 +83,14 @@ var rules = map[string]*Rule{
 	pb.Auth_UserGrantRole_FullMethodName:        {root, nil},
 	pb.Auth_UserRevokeRole_FullMethodName:       {root, nil},
 	pb.Auth_RoleAdd_FullMethodName:              {root, nil},
-	pb.Auth_RoleGet_FullMethodName:              {request, nil}, // and the roles that they have
+	pb.Auth_RoleGet_FullMethodName:              {request, nil}, // clients may see the roles that they have
 	pb.Auth_RoleList_FullMethodName:             {root, nil},
 	pb.Auth_RoleDelete_FullMethodName:           {root, nil},
 	pb.Auth_RoleGrantPermission_FullMethodName:  {root, nil},
 	pb.Auth_RoleRevokePermission_FullMethodName: {root, nil},
 
-	// A recipe calls the other services as its client, and they check what it does.
+	// The Lock and Election services call the other services on behalf of their client, and those check its
+	// permissions.
 	"/v3lockpb.Lock/Lock":             {open, nil},
 	"/v3lockpb.Lock/Unlock":           {open, nil},
 	"/v3electionpb.Election/Campaign": {open, nil},
@@ -114,7 +115,7 @@ var rules = map[string]*Rule{
 	pontoonpb.Admin_Memory_FullMethodName:        {viewer, nil},
 	pontoonpb.Admin_Overview_FullMethodName:      {viewer, nil},
 	pontoonpb.Admin_Ranges_FullMethodName:        {viewer, nil},
-	pontoonpb.Admin_Keys_FullMethodName:          {request, nil}, // to read the keys that it lists
+	pontoonpb.Admin_Keys_FullMethodName:          {request, nil}, // needs read permission for the keys that it lists
 	pontoonpb.Admin_Heat_FullMethodName:          {root, nil},
 	pontoonpb.Admin_Slow_FullMethodName:          {root, nil},
 	pontoonpb.Admin_Watchers_FullMethodName:      {root, nil},

@@ -34,7 +34,7 @@ func (c *Client) Claims(ranges []*ids.Descriptor, done func(*Claimed)) {
 		leader := c.leaders.of(r, rand.IntN(len(d.Replicas)))
 		gen := d.Generation
 		if r.desc.Span.Covers(d.Span) {
-			gen = r.desc.Generation // a feed continues after changes that leave the range its keys
+			gen = r.desc.Generation // a feed survives changes that keep the range's keys, so use the newer generation
 		}
 		if leader == c.self {
 			c.confirms.confirmLocal(confirmItem{d.ID, gen}, true,
@@ -72,13 +72,13 @@ func (c *Client) claimed(r *Route, by ids.NodeID, claim rangegroup.Claim, err er
 			err = unreachable(r.desc.ID, by, err)
 		}
 	} else {
-		r.leader.CompareAndSwap(0, uint64(by)) // the leader was a guess, and has answered
+		r.leader.CompareAndSwap(0, uint64(by)) // if the leader was only a guess, its response has confirmed it
 	}
 	done(&Claimed{Range: r.desc, By: by, Claim: claim, Err: err, route: r})
 }
 
-// Settle settles all locks that hold a claim back, at the claim's revision. Then a replica that has applied
-// index has every event up to that revision. If ok is false, a lock may still hold the claim back.
+// Settle asks the leader to resolve all transaction locks that a claim lists, as of the claim's revision. Then a
+// replica that has applied index has every event up to that revision. If ok is false, some locks may be unresolved.
 func (c *Client) Settle(ctx context.Context, cl *Claimed) (index uint64, ok bool) {
 	spans, _ := lockedBelow(&cl.Claim, []ids.Span{cl.Range.Span}, cl.Claim.Revision)
 	if len(spans) == 0 {

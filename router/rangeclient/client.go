@@ -19,7 +19,7 @@ type Client struct {
 	// Set by New.
 	cfg       Config
 	self      ids.NodeID
-	timeout   time.Duration // of one client request
+	timeout   time.Duration // the time limit of one client request
 	ranges    Ranges
 	sender    Sender
 	sequencer Sequencer
@@ -80,8 +80,8 @@ func New(cfg Config, deps Deps) (*Client, error) {
 	return c, nil
 }
 
-// servedMax bounds the reads that this node serves for others. They wait for disks and claims. If there are
-// more than this, they would only wait.
+// servedMax limits the concurrent reads that this node serves for other nodes. They wait for disks and claims, so
+// admitting more would only lengthen the queues.
 const servedMax = 8192
 
 // Close fails the requests that still wait, and waits for the client's goroutines. Later requests fail.

@@ -27,7 +27,7 @@ type confirmer struct {
 	sequencer Sequencer
 	gets      *getRunner         // completes the Gets of each batch
 	ctx       context.Context    // the parent of all calls
-	calls     prometheus.Counter // of claims, to other nodes
+	calls     prometheus.Counter // counts the calls for claims to other nodes
 	timeout   time.Duration      // per batch; readers retry until their own deadline
 	mu        struct {
 		sync.RWMutex
@@ -82,8 +82,7 @@ func (c *Client) askLeaders(tickets []ticket, routes []*Route, attempt int) []ti
 // Pace returns the node's estimate of the network round trip, or nil if there is none.
 func (c *Client) Pace() *pace.Meter { return pace.Of(c.sequencer) }
 
-// joinAll does the same as join for many ranges whose leaders are on one other node. All of them go into one
-// batch.
+// joinAll is like join for many ranges whose leaders are on one other node. All of them go into one batch.
 func (c *confirmer) joinAll(items []confirmItem, leader ids.NodeID) []ticket {
 	out := make([]ticket, len(items))
 	q := c.queue(leader, CallConfirm)

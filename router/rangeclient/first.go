@@ -59,7 +59,7 @@ func (f *First) Send(ctx context.Context, done func(resp proto.Message, err erro
 		return
 	}
 	f.done = done
-	// The call stays under way if the client gives up. Its answer then comes for nothing.
+	// The call is not canceled if the client gives up. Its response is then ignored.
 	c.sender.Go(context.WithoutCancel(ctx), f.asked, CallRange, call, f.answered)
 }
 

@@ -49,7 +49,7 @@ type batch struct {
 	done    chan struct{}
 }
 
-// add returns the place of an item in a batch. Equal items share one place.
+// add returns the index of an item in a batch. Equal items share one index.
 func (b *batch) add(it confirmItem) int {
 	const few = 8
 	if b.index == nil {
@@ -88,7 +88,7 @@ type queue struct {
 		window  pace.Window
 		stuckAt time.Time // after this time, another batch may overtake those in flight
 		timer   *time.Timer
-		wakeAt  time.Time // of the timer; zero: it is not running
+		wakeAt  time.Time // when the timer fires; zero if it is not running
 		closed  bool
 		// restarts counts the node's restarts. unsupported means that its current process does not implement the
 		// call.

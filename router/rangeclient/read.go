@@ -31,7 +31,7 @@ type reader struct {
 	routes  []*Route
 	tickets []ticket
 	claims  []rangegroup.Claim
-	settles []*settlement // by part; nil: nothing is locked
+	settles []*settlement // pending Settle requests, indexed like parts; nil if nothing is locked
 	parts   []eval.Part
 	// lagging has the ranges whose local replicas did not catch up in time for this read. Other nodes serve those.
 	lagging      []ids.RangeID
@@ -273,7 +273,7 @@ type remoteParts struct {
 
 	counts   remoteCounts
 	counting bool // no more keys are needed
-	ahead    int  // limits the calls in flight while keys are needed, if there are counts
+	ahead    int  // with batched counts: limits the calls in flight while keys are still needed
 }
 
 // ask requests the parts without a local replica: all of them, or as many as the read's memory limit allows.
@@ -295,7 +295,7 @@ func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err erro
 		}
 		node := rd.client.leaders.of(r, rd.t.attempts)
 		if node == rd.client.self {
-			return r, node, errNoLeader // as in reader.ask
+			return r, node, errNoLeader // the local replica is gone, so the other replicas are asked in turn
 		}
 		call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, rd.req, callPart{
 			auth: permittedBy(&rd.ctx), trace: rd.client.requests.traceOf(&rd.ctx), at: p.at, span: rd.sub(i),

@@ -80,7 +80,8 @@ func (c *Client) serveRead(ctx context.Context, call *pontoonpb.RangeCall) (*pb.
 		return nil, err
 	}
 	if req.KeysOnly && len(req.RangeEnd) == 0 {
-		// A sort by value keeps values and leases despite KeysOnly. A single key needs no value to be sorted.
+		// A keys-only read of one key that sorts by value asks for the key's lease (see roTxn.askOther). The value was
+		// read along with it, but need not be sent.
 		for _, kv := range part.KVs {
 			kv.Value = nil
 		}
@@ -94,8 +95,8 @@ func (c *Client) serveRead(ctx context.Context, call *pontoonpb.RangeCall) (*pb.
 	return resp, nil
 }
 
-// readPiece reads about q.Bytes of a part. If a limit takes the last keys, the piece has the first of those,
-// so they are found without their values first.
+// readPiece reads about q.Bytes of a part, for one response. If the limit selects the last keys of the part, the
+// response must begin with the first of them, so that key is found first by a read without values.
 func (c *Client) readPiece(
 	ctx context.Context, id ids.RangeID, span ids.Span, at ids.Revision, q eval.Query,
 ) (eval.Part, error) {
@@ -119,21 +120,23 @@ func (c *Client) readPiece(
 const readAnswerBytes = 8 << 20
 
 const (
-	// pieceCopies is how often a piece is in memory: as keys, encoded, and in the reply.
+	// pieceCopies is how many copies of a piece (one response to another node's read) are in memory: as keys, encoded,
+	// and in the reply.
 	pieceCopies = 3
-	// pieces is how many of the largest size there is always memory for.
+	// pieces is how many responses of the largest size must fit into the memory budget at once.
 	pieces = 8
-	// fewKeys is the limit of keys up to which a read for another node counts as fewBytes.
+	// A read for another node with a limit of at most fewKeys keys is assumed to take fewBytes of memory.
 	fewKeys  = 10
 	fewBytes = 64 << 10
 )
 
-// pieceBytes is the size of a piece. It is smaller if this node has little memory for pieces.
+// pieceBytes returns the size limit of one response to another node's read. It is smaller if this node has little
+// memory for them.
 func (c *Client) pieceBytes() int {
 	return int(min(readAnswerBytes, c.memory.Most(budget.Pieces)/pieces/pieceCopies))
 }
 
-// pieceMemory returns the memory for a piece of at most some bytes.
+// pieceMemory returns the memory to reserve for a response to r of at most the given size.
 func pieceMemory(r *pb.RangeRequest, most int) int64 {
 	if len(r.RangeEnd) == 0 || r.CountOnly || r.Limit > 0 && r.Limit <= fewKeys {
 		return fewBytes
@@ -201,7 +204,7 @@ func (sv *served) takeClaim(ctx context.Context, at ids.Revision) error {
 	return sv.leaderError(err)
 }
 
-// leaderError makes the error of a call to the leader one that the reader retries. An error of the transport would
+// leaderError converts a failed call to the leader into an error that the reading node retries. A transport error would
 // reach it as a final one.
 func (sv *served) leaderError(err error) error {
 	if IsStatus(err) || IsContext(err) || ids.Retryable(err) {

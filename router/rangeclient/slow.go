@@ -17,29 +17,29 @@ import (
 // timing records how long the phases of a request took.
 type timing struct {
 	start    time.Time
-	sent     time.Time // when the last attempt began; zero: there was only one
-	attempts int       // failed ones
-	why      error     // of the last failed attempt
+	sent     time.Time // when the last attempt began; zero if there was only one
+	attempts int       // number of failed attempts
+	why      error     // error of the last failed attempt
 	// Reads: the time that the last attempt has spent on claims, on undecided transactions, on waiting for
 	// local replicas, on reading, and on waiting for other nodes that read.
 	claim, settle, apply, read, remote spent
-	first                              *Route       // the first range it touches
-	ranges                             []*Route     // reads: all of them
-	asked                              ids.NodeID   // mutations: the node that was asked last
-	revision                           ids.Revision // reads: the current revision
-	several                            bool         // mutations: its keys lie in several ranges
-	slow, logged                       bool         // see logsSlow
+	first                              *Route       // the first range that the request touches
+	ranges                             []*Route     // for reads: all ranges
+	asked                              ids.NodeID   // for mutations: the node that was asked last
+	revision                           ids.Revision // for reads: the current revision
+	several                            bool         // for mutations: the keys lie in several ranges
+	slow, logged                       bool         // counted as slow, and chosen for the log; see logsSlow
 }
 
 func (t *timing) on(r *Route) { t.first = r }
 
-// retrying begins another attempt after one that has failed.
+// retrying records a failed attempt, and resets the phase times for the next one.
 func (t *timing) retrying(why error) {
 	t.sent, t.why = time.Now(), why
 	t.claim, t.settle, t.apply, t.read, t.remote = spent{}, spent{}, spent{}, spent{}, spent{}
 }
 
-// spent is the time of a phase over all ranges, and the range and node that took most of it.
+// spent is the total time of one phase over all ranges, with the range and the node of its longest wait.
 type spent struct {
 	total, most time.Duration
 	on          *Route
@@ -55,8 +55,8 @@ func (s *spent) add(d time.Duration, on *Route, node ids.NodeID) {
 // phase is a part of a request's time.
 type phase struct {
 	spent
-	name string // in the log
-	text string // for operators
+	name string // the field name in the log
+	text string // the description that operators see
 }
 
 // phases returns where the time of a request went, in this order. The rest of the time went into encoding,
@@ -87,7 +87,7 @@ func (t *timing) phases(req proto.Message, took time.Duration) []phase {
 // requestLog reports requests that have ended: slow ones to the log and to operators, traced ones to the tracer.
 type requestLog struct {
 	self      ids.NodeID
-	threshold time.Duration                                // from which a request is slow
+	threshold time.Duration                                // the duration from which a request counts as slow
 	caller    func(context.Context) (address, user string) // may be nil
 	tracer    Tracer                                       // may be nil
 	log       *zap.Logger
@@ -108,7 +108,7 @@ func (l *requestLog) traceOf(ctx context.Context) []byte {
 	return l.tracer.Header(ctx)
 }
 
-// slowTextMax bounds the texts of errors that are kept.
+// slowTextMax limits the length of the error text that is kept with a slow request.
 const slowTextMax = 200
 
 func (t *timing) whyText() string {
@@ -125,14 +125,15 @@ func cut(s string, most int) string {
 	return strings.ToValidUTF8(s[:most], "") + "…"
 }
 
-// These limits bound the log line of a slow request: keys, bytes of each key, ranges.
+// Limits of a slow request's log line: the number of keys, the bytes of each key, and the number of ranges.
 const (
 	slowKeysMax     = 4
 	slowKeyBytesMax = 64
 	slowRangesMax   = 8
 )
 
-// logsSlow counts a request that is slow, once, and reports whether it is logged.
+// logsSlow reports whether a request is slow and the rate limit allows logging it. It counts each slow request only
+// once, even if it is called again.
 func (l *requestLog) logsSlow(t *timing, took time.Duration) bool {
 	if !t.slow && took >= l.threshold {
 		l.slowCount.Inc()

@@ -24,7 +24,7 @@ type slowRequests struct {
 	mu   sync.Mutex
 	kept []*pontoonpb.SlowRequest // guarded by mu: a ring; the messages are never changed
 	next int                      // guarded by mu: where the next one goes
-	paid time.Time                // guarded by mu: when the rate limit has made up for all that were admitted
+	paid time.Time                // guarded by mu: the time at which the rate limit allows a full burst again
 }
 
 // admit reports whether another slow request may be described now.
@@ -64,7 +64,7 @@ func (s *slowRequests) newestFirst() []*pontoonpb.SlowRequest {
 	return out
 }
 
-// newSlowRequest describes a request that has ended, without values. Node, client and user are left open.
+// newSlowRequest describes a request that has ended, without values. Node, client and user are left unset.
 func newSlowRequest(req proto.Message, took time.Duration, phases []phase, err error) *pontoonpb.SlowRequest {
 	r := &pontoonpb.SlowRequest{TimeUnixMs: time.Now().UnixMilli(), TookUs: took.Microseconds()}
 	switch q := req.(type) {
@@ -79,7 +79,7 @@ func newSlowRequest(req proto.Message, took time.Duration, phases []phase, err e
 		k.addTxn(q)
 		r.Method, r.Key, r.RangeEnd = "KV/Txn", k.first, k.firstEnd
 	}
-	// The request's own slices may be part of a large message.
+	// Copy the keys, because the request's own slices may keep a large message in memory.
 	r.Key, r.RangeEnd = keptKey(r.Key), keptKey(r.RangeEnd)
 	if err != nil {
 		r.Error = cut(err.Error(), slowTextMax)

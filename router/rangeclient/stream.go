@@ -60,7 +60,7 @@ type stream struct {
 
 	chunkBytes int
 
-	at, current ids.Revision // 0 until the first chunk
+	at, current ids.Revision // the read revision, and the current one; 0 until the first chunk
 	sent        int64
 	fewer       int64 // if not 0, the last read was too large, and this many keys should fit
 }
@@ -69,7 +69,7 @@ func (st *stream) run() error {
 	chunk := int64(chunkKeysFirst)
 	for {
 		if p := auth.PassOf(st.ctx); p != nil && st.sent > 0 {
-			// A long stream ends when its client may not read any more.
+			// Check the permission again for each chunk, so that a long stream ends when it is revoked.
 			if err := p.Renew(st.ctx, 0); err != nil {
 				return err
 			}
@@ -93,7 +93,7 @@ func (st *stream) run() error {
 		}
 		unsent := st.unsent(kvs)
 		eval.SortChunk(st.req, kvs)
-		kvs = kvs[:min(want, int64(len(kvs)))] // as in a Range, a limit leaves out the last one of the order
+		kvs = kvs[:min(want, int64(len(kvs)))] // as in a Range, the limit drops the last key in sort order
 		st.sent += int64(len(kvs))
 		st.limit -= int64(len(kvs))
 		if st.limit > 0 && !end {
@@ -262,7 +262,7 @@ func (st *stream) begin(rd *reader, attempt int) (*Route, ids.NodeID, error) {
 		leader := client.leaders.of(r, attempt)
 		claim, err := client.confirms.join(r.desc.ID, r.desc.Generation, leader).wait(&rd.ctx)
 		if st.req.Serializable && st.req.Revision <= 0 && rd.recentEnough(claim.Safe()) {
-			claim.Revision = claim.Safe() // so it need not wait for transactions
+			claim.Revision = claim.Safe() // below all locks, so that the stream need not wait for transactions
 		}
 		switch {
 		case err == nil:

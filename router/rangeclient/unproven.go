@@ -11,9 +11,9 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup"
 )
 
-// A leader may make a claim from an unproven response of the sequencer. Such a claim shows what is final, but
-// not what is newest. The reader's node proves it, and collects the vouches while its call is in flight. So a
-// read at a follower takes one round trip if the leader is on the sequencer's node.
+// A leader may make a claim before the sequencer's leadership is proven. Such a claim shows what is final, but a newer
+// sequencer may have issued later revisions. The reader's node obtains the proof, and collects the vouches while its
+// call is in flight. So a read at a follower takes one round trip if the leader is on the sequencer's node.
 
 // unprovenRanges is an optional part of Ranges.
 type unprovenRanges interface {
@@ -64,7 +64,8 @@ func (q *queue) prove(b *batch, claims []rangegroup.Claim, errs []error) {
 	})
 }
 
-// decodeAuthorities returns the authorities of a reply, indexed by ConfirmResult.Unproven.
+// decodeAuthorities returns the sequencer terms and voters for which a reply's claims must be proven, indexed by
+// ConfirmResult.Unproven.
 func decodeAuthorities(r *pontoonpb.ConfirmReply) ([]*vouch.Authority, error) {
 	out := make([]*vouch.Authority, 1, 2)
 	for _, m := range r.Authorities {

@@ -9,7 +9,7 @@ import (
 
 // watermarks record what clients of this node may have seen, so that later reads do not go back behind it.
 type watermarks struct {
-	revision atomic.Int64 // the greatest in the header of any response
+	revision atomic.Int64 // the greatest revision in the header of any response
 	floor    atomic.Int64 // the greatest compaction floor on which a response was based
 }
 

@@ -32,7 +32,7 @@ type inStream struct {
 	cancel context.CancelFunc
 	mu     struct {
 		sync.Mutex        // held while calling the sinks
-		id         uint64 // on the other node; 0: no subscription has been opened yet
+		id         uint64 // the stream's ID on the other node; 0 until a subscription is opened
 		ended      bool
 		narrow     bool // it has had a subscription to a part of a range
 		feeds      map[uint64]*remoteFeed
@@ -40,7 +40,7 @@ type inStream struct {
 		polls      int    // polls whose responses have not been handled
 		handled    uint64 // the number of the last response handled
 		early      map[uint64]*pontoonpb.FeedBatches
-		changed    []*pontoonpb.FeedPreviousSpan // changes to send with the next poll
+		changed    []*pontoonpb.FeedPreviousSpan // changes of the keys that need previous versions, to send with the next poll
 		heard      time.Time
 	}
 }

@@ -41,7 +41,7 @@ type outStream struct {
 
 		polls    []func([]byte, error)
 		answers  uint64
-		pause    time.Duration // between responses, as the subscriber requests
+		pause    time.Duration // the least time between responses, as the subscriber requests
 		sent     time.Time     // time of the last response
 		asked    time.Time     // time of the last poll or keep-alive response
 		hurryEnd time.Time
@@ -60,7 +60,7 @@ type servedFeed struct {
 	// These are guarded by the stream's mu.
 	previous ids.Span // the keys whose events get their previous versions
 	cancel   func()
-	index    uint64 // of the replica's last batch
+	index    uint64 // log index of the replica's last batch
 	resolved ids.Revision
 	unsent   bool // index and resolved are in no queued batch
 }
@@ -72,7 +72,7 @@ type queued struct {
 	bytes    int
 	more     bool // it is a piece of a batch, and not the last
 	ended    error
-	previous ids.Span // set when it leaves the queue
+	previous ids.Span // copy of servedFeed.previous, made when the batch leaves the queue
 }
 
 func newOutStream(s *Source, id uint64, name streamName) *outStream {
@@ -81,7 +81,7 @@ func newOutStream(s *Source, id uint64, name streamName) *outStream {
 	return out
 }
 
-// add returns false if the stream has ended.
+// add registers a feed with the stream. It returns false if the stream has ended, or already has a feed with that ID.
 func (out *outStream) add(f *servedFeed) bool {
 	out.mu.Lock()
 	defer out.mu.Unlock()

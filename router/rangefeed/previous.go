@@ -36,7 +36,7 @@ const (
 type previousCache [cachedVersions]atomic.Pointer[cachedPrevious]
 
 type cachedPrevious struct {
-	rev  ids.Revision // of the event
+	rev  ids.Revision // the revision of the event whose previous version is cached
 	prev *watch.Event
 }
 

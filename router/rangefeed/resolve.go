@@ -14,13 +14,14 @@ import (
 // the revision that is safe without the transaction.
 const settleWait = 100 * time.Millisecond
 
-// settling is a Settle of a whole range for watchers, while it is under way.
+// settling is a Settle in progress that resolves the transaction locks of a whole range for watchers.
 type settling struct {
-	safe    ids.Revision // the greatest revision that was answered meanwhile
+	safe    ids.Revision // the greatest revision that was reported to watchers meanwhile
 	waiters []*settleWaiter
 }
 
-// settleWaiter is a claim that contains nothing new until a transaction is settled.
+// settleWaiter is a watcher's request for a claim that waits for a Settle, because the revision below the locks is not
+// new.
 type settleWaiter struct {
 	safe watch.Claim
 	once sync.Once
@@ -80,7 +81,7 @@ func (s *Source) claimed(c *rangeclient.Claimed, done func(watch.Claim)) {
 	}
 }
 
-// settle settles all locks that hold a claim back, at the claim's revision.
+// settle asks the leader to resolve all locks that a claim lists, as of the claim's revision.
 func (s *Source) settle(ctx context.Context, c *rangeclient.Claimed, st *settling) {
 	out := watch.Claim{Range: c.Range.ID}
 	if index, ok := s.client.Settle(ctx, c); ok {

@@ -125,7 +125,7 @@ func takePage(ask *pontoonpb.FeedVersions, h *pontoonpb.FeedHistory, fn func(*wa
 	}
 	last := h.Events[len(h.Events)-1]
 	ask.Start, ask.Below = last.Key, last.Rev
-	if last.Rev <= ask.From { // the last version of the key that is wanted
+	if last.Rev <= ask.From { // no older version of this key is wanted
 		ask.Start, ask.Below = ids.Next(last.Key), 0
 	}
 	return true, nil

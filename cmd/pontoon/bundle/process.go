@@ -14,7 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/sys/cgroup"
 )
 
-// partMax bounds a part of a node. It is less than nodes can send each other in one message.
+// partMax limits one part of a node's debug bundle, so that it fits into one message between nodes.
 const partMax = 8 << 20
 
 // Goroutines returns where the goroutines of this process are, and how many are at each place.

@@ -27,14 +27,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// archiver is a node's part in the cluster's backups. It writes pieces when the sequencer's node asks for
-// them. If this is that node, its keeper makes the backups.
+// archiver is a node's part in the cluster's backups. It writes pieces, the files of a backup, when the sequencer's
+// node asks for them. On that node, its job.Keeper also schedules and coordinates the backups.
 type archiver struct {
 	n       *Node
 	cluster archiveView
 	keeper  *job.Keeper
 
-	ctx    context.Context // of the pieces that are being written
+	ctx    context.Context // the context of the pieces that are being written
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
@@ -48,13 +48,13 @@ type archiver struct {
 type backupLocation struct {
 	archive *archive.Archive
 	writing chan struct{} // a semaphore for the pieces that hold memory
-	pieces  int           // guarded by archiver.mu: being written, or waiting for that
+	pieces  int           // guarded by archiver.mu: pieces that are being written, or wait for it
 	used    time.Time     // guarded by archiver.mu
 }
 
 const (
-	// piecesMax is how many pieces a node accepts at once for a location. A keeper asks for two, which
-	// leaves room for those of an earlier one.
+	// piecesMax is how many pieces a node accepts at once for a location. The coordinator (job.Keeper) asks for two,
+	// which leaves room for those of a deposed one.
 	piecesMax = 4
 	// locationsMax is how many locations a node keeps open. It is more than a keeper uses at once.
 	locationsMax = 32

@@ -45,7 +45,7 @@ func (f *frontend) backupConfig() backup.Config {
 	}
 }
 
-// cutView is what a cut sees of the cluster.
+// cutView gives package backup the view of the cluster that it needs for a consistent snapshot.
 type cutView struct {
 	*rangefeed.Source
 	placement *placement.Client

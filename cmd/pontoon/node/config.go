@@ -244,8 +244,8 @@ type Injected struct {
 	// Retention limits how long compacted history stays on disk for reads in flight (default 5 min).
 	Retention time.Duration
 	Logger    *zap.Logger // nil: nothing is logged
-	// Lines are behind Logger: they change its level and have its last lines. Settings returns the settings
-	// of the process, without secrets. Operators can ask for both. Nil: there is nothing to tell.
+	// Lines controls Logger's level and keeps its last lines. Settings returns the settings of the process, without
+	// secrets. Operators can ask for both. Either may be nil.
 	Lines      *loglines.Lines
 	Settings   func() []byte
 	Registerer prometheus.Registerer
@@ -381,7 +381,7 @@ func urlStrings(us []url.URL) []string {
 // joinURLs prints URLs in the form that a flag takes.
 func joinURLs(us []url.URL) string { return strings.Join(urlStrings(us), ",") }
 
-// balance returns the settings of the balance in this node's configuration.
+// balance returns the rebalancer settings of this configuration, with LeaderPolicy applied.
 func (c *Config) balance() balancer.Settings {
 	s := c.Balance
 	switch c.LeaderPolicy {

@@ -41,7 +41,7 @@ func (e executor) Execute(
 	return e.n.agent.Execute(ctx, s, d)
 }
 
-// Carry executes a step of the balance. It sends the step to the leader of the range.
+// Carry executes one step of a rebalancing plan. It sends the step to the leader of the range.
 func (n *Node) Carry(ctx context.Context, s balancer.Step, d *ids.Descriptor) ([]*ids.Descriptor, error) {
 	return n.agent.Execute(ctx, s, d)
 }

@@ -19,8 +19,8 @@ import (
 const (
 	memoryLimitMin = 256 << 20
 	smallReserve   = 256 << 20
-	// cacheShare is the part of the rest that the cache may have, and memTableShare the part of the cache for
-	// one memtable. Of those there may be four while the disk is slow.
+	// cacheShare and the shares below are divisors. The cache may have 1/cacheShare of the limit minus the reserve, and
+	// one memtable 1/memTableShare of the cache. There may be four memtables while the disk is slow.
 	cacheShare    = 3
 	memTableShare = 8
 	// placementShare is the size of the placement group's engine, as a part of the node's.
@@ -109,9 +109,9 @@ func availableMemory(read func(string) ([]byte, error)) int64 {
 		}
 	}
 	for _, dir := range cgroup.Dirs(read, "memory") {
-		for _, file := range []string{"memory.max", "memory.high", "memory.limit_in_bytes"} { // the last: version 1
+		for _, file := range []string{"memory.max", "memory.high", "memory.limit_in_bytes"} { // the last is for cgroup v1
 			text, _ := read(path.Join(dir, file))
-			n, _ := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64) // "max": none
+			n, _ := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64) // "max" parses as 0, which means no limit
 			lower(n)
 		}
 	}

@@ -517,7 +517,7 @@ func (n *Node) close() error {
 	if n.isReady() {
 		n.agent.HandOver()
 		n.frontend.stopPeers()
-		n.agent.HandOver() // the ranges that a split or an election has brought here meanwhile
+		n.agent.HandOver() // hands over the ranges that a split or an election has made this node lead meanwhile
 	}
 	n.support.Close()
 	if n.frontend != nil {
@@ -525,7 +525,7 @@ func (n *Node) close() error {
 		n.heat.Close()
 	}
 	if n.audit != nil {
-		errs = append(errs, n.audit.Close()) // while the engine still knows the space on the disk
+		errs = append(errs, n.audit.Close()) // before the engine closes, because the audit log asks it for the free disk space
 	}
 	if n.isReady() {
 		release, cancel := context.WithTimeout(context.Background(), 2*n.cfg.ElectionTimeout)

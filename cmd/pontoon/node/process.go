@@ -28,7 +28,7 @@ func (l locks) Held(ctx context.Context, least time.Duration) (held []rangegroup
 
 func (l locks) Outlook(h *rangegroup.Held) string { return l.n.frontend.txns.Outlook(h) }
 
-// process is what developers may ask of the process that the node runs in.
+// process gives the Admin service access to the node's process, for debugging.
 type process struct{ n *Node }
 
 var _ router.Process = process{}
@@ -68,7 +68,7 @@ type part struct {
 	make       func(context.Context) ([]byte, error)
 }
 
-// at returns a function for a part that takes no time.
+// at adapts a function that returns at once, and so needs no context, to a part of a debug bundle.
 func at(make func() ([]byte, error)) func(context.Context) ([]byte, error) {
 	return func(context.Context) ([]byte, error) { return make() }
 }
@@ -131,7 +131,7 @@ func (p process) metricsText() ([]byte, error) {
 	families, err := p.n.cfg.Gatherer.Gather()
 	var out bytes.Buffer
 	enc := expfmt.NewEncoder(&out, expfmt.NewFormat(expfmt.TypeTextPlain))
-	for _, f := range families { // what there is, also after an error
+	for _, f := range families { // use whatever was gathered, even after an error
 		err = errors.Join(err, enc.Encode(f))
 	}
 	return out.Bytes(), err

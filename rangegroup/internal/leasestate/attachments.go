@@ -37,7 +37,7 @@ type Attachments struct {
 	// regs includes the effects of everything in the pipeline. A lease ID has registrations of an earlier
 	// incarnation only while its revocation is in progress.
 	regs map[int64][]*Registration
-	keys Index // as applied; see LeaseKeys
+	keys Index // the applied attachments; LeaseKeys adds the pending writes
 
 	service Service
 	pending func(ids.Span) Pending
@@ -172,7 +172,8 @@ func (t *Attachments) SetIncarnations(writes []eval.Write, named []int64) (missi
 	}
 	for _, id := range named {
 		if len(t.of(id)) == 0 && !slices.Contains(missing, id) {
-			// The result relies on the lease, too, if a check failed or if nothing is written.
+			// Evaluation assumed that this lease exists. Verify that even if the request failed or wrote no key with
+			// it, because a missing lease would change the response.
 			missing = append(missing, id)
 		}
 	}

@@ -50,7 +50,7 @@ type expiry struct {
 	queue   dueQueue      // all records, if running
 	wakeAt  time.Duration // when the pending timer schedules the worker, or 0
 
-	elapsed time.Duration // the time of deadlines, as of the last call of now
+	elapsed time.Duration // the clock that deadlines use, as of the last call of now
 	read    time.Duration // the RunClock at that call
 	paused  bool          // the range was paused at that call
 

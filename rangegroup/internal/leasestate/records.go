@@ -30,11 +30,11 @@ type Records struct {
 	clock     *RunClock
 	id        ids.RangeID
 	term      uint64
-	afterTerm uint64 // of the log entry before this leader's first; 0 after a split or a merge
+	afterTerm uint64 // term of the log entry before this leader's first; 0 after a split or a merge
 	stopped   bool
 
 	records  btree.Map[int64, *leaseRecord]
-	loadedIn ids.Generation // 0 if the leader found no records
+	loadedIn ids.Generation // the range's generation when the records were loaded; 0 if there were none
 	handover handover
 	expiry
 }
@@ -51,7 +51,7 @@ type leaseRecord struct {
 	index       int           // its position in the dueQueue, or -1
 	spent       time.Duration // how much of the TTL passed under earlier leaders, if they handed that over
 	promised    bool          // this leader may have told a client how long the lease lives
-	awaited     bool          // it was loaded, and the previous leader has not handed over its timer
+	awaited     bool          // it was inherited, and the previous leader has not handed over its timer yet
 	checkpoint  int64         // the remaining seconds that are stored in its record, or 0
 }
 
@@ -96,7 +96,7 @@ type recordChange struct {
 	registers     *ids.Span
 	before, after []ids.Span // with registers: the record's spans before and after
 	checkpoints   bool
-	from, to      int64 // with checkpoints: the old and the new one
+	from, to      int64 // with checkpoints: the old and the new remaining TTL, in seconds
 }
 
 // NewRecords returns the empty table of a range's leader in a term.
@@ -126,7 +126,7 @@ func (t *Records) do(c *recordChange) {
 		t.stopTimer(c.rec)
 	case c.marks:
 		c.rec.revoking = true
-		// In most cases, the node that marks a record also ends the lease.
+		// The node that marks a record usually completes the revocation too, so wait before reporting the lease.
 		t.checkAt(c.rec, c.markedAt+reportInterval)
 	case c.registers != nil:
 		c.rec.spans = c.after
@@ -183,7 +183,7 @@ type Step struct {
 	Confirm bool // its response needs an exchange that began after its evaluation
 
 	record  *recordChange
-	records []*recordChange // of a request for many leases
+	records []*recordChange // the changes of a request for many leases
 	renews  []*leaseRecord  // the leases whose TTL the response reports
 }
 

@@ -7,9 +7,9 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// A new leader restarts every TTL, because it cannot know what its predecessor promised. If splits, merges and
-// leader transfers did the same, rebalancing could keep a lease with a long TTL alive forever. So the outgoing
-// leader hands over the remaining TTLs after it has stopped serving:
+// A new leader restarts every TTL, because it cannot know which renewals its predecessor acknowledged. If splits,
+// merges and leader transfers did the same, rebalancing could keep a lease with a long TTL alive forever. So the
+// outgoing leader hands over the remaining TTLs after it has stopped serving:
 //
 //   - It names the one leader that serves the leases next. If another leader came in between, that one may have
 //     renewed them, so the timers are ignored.

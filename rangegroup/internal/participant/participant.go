@@ -108,8 +108,8 @@ type Request struct {
 	waited    bool      // it has had to wait for locks, so waiter keeps its age
 	since     time.Time // when it first had to wait
 	woundedAt time.Time // when it last wounded the holders that block it
-	yields    bool      // of a Prepare: it is rejected instead of waiting for locks
-	drives    bool      // of a Resolve: it has taken part in a span deletion
+	yields    bool      // set on a Prepare that is to be rejected instead of waiting for locks
+	drives    bool      // set on a Resolve that may drive a span deletion; another takes over if it is dropped
 }
 
 type waiter = locktable.Waiter[*Request]

@@ -40,7 +40,7 @@ type preparedTxn struct {
 	cleanup      bool
 	spanDeletion *spanDeletion // its span deletion, if one is in progress
 	inherited    bool          // it was loaded from the engine, so a deletion may have begun already
-	contradicted bool          // a commit at or below commitAfter has been logged
+	contradicted bool          // an error was logged because it committed at or below commitAfter
 }
 
 // outcome is a decision that this range keeps, because it owns the transaction's anchor.

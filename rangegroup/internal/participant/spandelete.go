@@ -163,7 +163,7 @@ func (p *Participant) countSpanDeletion(s *overlay.State, h *preparedTxn) error 
 // DeletionPacer makes the pieces of all deletions on a node take turns. The zero value is ready to use.
 type DeletionPacer struct {
 	pausedUntil atomic.Int64 // on the monotonic clock: the end of the pause after the last piece
-	takenUntil  atomic.Int64 // until then, a piece has the turn
+	takenUntil  atomic.Int64 // until this time, one deletion has the node's turn
 }
 
 // Release frees the turn, whichever deletion has it. Call it when a piece may have been lost.

@@ -42,7 +42,7 @@ type Step struct {
 	queried  ids.Span // the span whose effects a Query wants
 
 	continues *preparedTxn         // the transaction whose deletion it advances without completing it
-	named     *storage.SpanDeleted // what its writes delete, as one piece of a large revocation
+	named     *storage.SpanDeleted // the keys that it deletes by name, as one piece of a large revocation
 
 	attaches *leasestate.Registration
 	drops    []*leasestate.Registration
@@ -162,7 +162,7 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 		return reject("it is decided")
 	}
 	if h != nil && !h.covers(op) {
-		return reject("it has locks of what was another range") // since then, two ranges have merged
+		return reject("it has locks of what was another range") // the attempt prepared in two ranges that have since merged
 	}
 	if h == nil {
 		if failed, err := unmet(env, op); err != nil || failed {

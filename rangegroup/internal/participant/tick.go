@@ -70,7 +70,7 @@ func (p *Participant) checkWaiters(now time.Time) {
 		p.finish(w.Request, &pontoonpb.PrepareReply{Refused: true, Reason: "a lock is stuck", Waited: true, Stuck: true}, nil)
 	}
 	for _, w := range p.locks.Waiters() {
-		// A repeated wound only replaces a lost one, so the interval doubles.
+		// A wound is resent only in case the last one was lost, so the interval between them doubles.
 		if r := w.Request; now.Sub(r.woundedAt) >= max(woundRepeat, r.woundedAt.Sub(r.since)) {
 			p.wound(r, now)
 		}

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// This file answers what the nodes are busy with. The node that is asked asks all others.
+// This file reports what the nodes are busy with. The node that gets the request collects it from all others.
 
 // Locks are the locks that transactions over several ranges hold in ranges led by this node.
 type Locks interface {
@@ -29,11 +29,12 @@ const (
 	// activityRows is how many rows a call returns, and activityRowsMax how many it may ask for.
 	activityRows    = 100
 	activityRowsMax = 1000
-	// lockedSince is from which age on the locks of a transaction are worth a look. Recovery begins then.
+	// lockedSince is the age from which a transaction's locks are shown. Recovery of the locks begins at that age.
 	lockedSince = 2 * time.Second
 	// lockedKeys bounds the keys of a transaction that are shown.
 	lockedKeys = 4
-	// activityTimeout is how long a node may take. It leaves the node that asks a little of nodeTimeout.
+	// activityTimeout is how long a node may take to respond. It is below nodeTimeout, so that its response arrives in
+	// time.
 	activityTimeout = nodeTimeout * 3 / 4
 )
 

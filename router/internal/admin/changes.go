@@ -52,7 +52,7 @@ func (s *Service) RangeSplit(
 		}
 	}
 	var kept []string
-	if r.KeepSeconds > 0 { // first, so that no range is merged before the prefix's last split
+	if r.KeepSeconds > 0 { // pin first, so that no range is merged before the prefix's last split
 		if kept, err = s.keepSplit(ctx, r); err != nil {
 			return nil, adminError(ctx, err)
 		}

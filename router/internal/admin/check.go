@@ -147,8 +147,8 @@ func judge(replicas []*pontoonpb.ReplicaHash) pontoonpb.RangeCheckResponse_Verdi
 	return pontoonpb.RangeCheckResponse_DIFFERENT
 }
 
-// removeOdd raises the alarm, then quarantines and removes the odd replicas. It returns a text with the
-// results.
+// removeOdd raises the alarm, then quarantines and removes the replicas that differ from the majority. It returns a
+// text with the results.
 func (s *Service) removeOdd(ctx context.Context, resp *pontoonpb.RangeCheckResponse) string {
 	d := wire.DescriptorFromProto(resp.Range)
 	var odd []*pontoonpb.ReplicaHash
@@ -192,7 +192,7 @@ func (s *Service) replace(ctx context.Context, d *ids.Descriptor, odd *pontoonpb
 	if err := <-fenced; err != nil {
 		return fmt.Errorf("failed to fence it: %w", err)
 	}
-	var last error // the context's own errors say less
+	var last error // more informative than the context's own error
 	err := rangeclient.Retry(ctx, rangeclient.Always, func(int) error {
 		now, err := s.deps.Client.RangeOf(ctx, d.Span.Start)
 		if err == nil {
@@ -234,9 +234,9 @@ func (s *Service) recover(ctx context.Context, resp *pontoonpb.RangeCheckRespons
 // corruptPrefix begins the names of the settings that are alarms.
 const corruptPrefix = "corrupt/"
 
-// CorruptSetting names the setting that holds the alarm of a range. Its value lists the nodes whose replicas
-// are odd, as hexadecimal numbers with commas. It is 0 if the odd replicas are unknown, and empty if there is
-// no alarm.
+// CorruptSetting names the setting that holds the alarm of a range. Its value lists the nodes whose replicas differ
+// from the majority, as hexadecimal numbers with commas. It is 0 if it is unknown which ones differ, and empty if there
+// is no alarm.
 func CorruptSetting(r ids.RangeID) string { return corruptPrefix + strconv.FormatUint(uint64(r), 10) }
 
 // CorruptAlarms returns the alarms among the cluster's settings, in etcd's form.

@@ -15,12 +15,12 @@ import (
 )
 
 const (
-	// collectTimeout is how long a node works on one question for the end of history. The question is then
-	// asked again, so that no node works for a client that has gone.
+	// collectTimeout is how long a node works on one request to remove compacted history. The request is then repeated,
+	// so that no node keeps working for a client that has gone.
 	collectTimeout = 2 * time.Second
 	collectPause   = 50 * time.Millisecond
-	// heldPatience is how long a physical compaction waits for history that is held. That of a schedule is
-	// held until its next backup, which may be hours away.
+	// heldPatience is how long a physical compaction waits for history that a backup or snapshot holds. A backup
+	// schedule holds history until its next backup, which may be hours away.
 	heldPatience = 10 * time.Second
 	// defragPatience is how long a defragmentation waits for compacted history to be removed. etcdctl times
 	// out after 5 s.
@@ -33,7 +33,7 @@ const (
 func (s *Service) CollectAll(ctx context.Context, floor int64) error {
 	patience := time.Now().Add(heldPatience)
 	if deadline, ok := ctx.Deadline(); ok && deadline.Before(patience.Add(2*collectTimeout)) {
-		patience = deadline.Add(-2 * collectTimeout) // the reason has to arrive in time
+		patience = deadline.Add(-2 * collectTimeout) // stop early, so that the client gets the reason before its deadline
 	}
 	for {
 		if time.Now().After(patience) {

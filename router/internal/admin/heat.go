@@ -26,7 +26,7 @@ func (s *Service) Heat(
 	if err != nil {
 		return nil, status.Errorf(codes.InvalidArgument, "pontoon: %v", err)
 	}
-	select { // the answers take memory, so one table is made after the other
+	select { // the nodes' responses take memory, so requests are served one at a time
 	case s.tables <- struct{}{}:
 		defer func() { <-s.tables }()
 	case <-parent.Done():
@@ -72,7 +72,7 @@ func (s *Service) nodeHeat(ctx context.Context, r *pontoonpb.HeatRequest) *ponto
 	if s.deps.Heat == nil || err != nil {
 		return nil
 	}
-	members, _ := s.deps.Cluster.Members(ctx, false) // from memory
+	members, _ := s.deps.Cluster.Members(ctx, false) // served from memory, without a quorum
 	return s.deps.Heat.Answer(r, heatBytesMax/max(len(members), 1))
 }
 
@@ -84,7 +84,7 @@ func (s *Service) describeRows(ctx context.Context, r *pontoonpb.HeatRequest, ro
 		if i+1 < len(rows) {
 			next = rows[i+1].Start
 		} else if end == "" {
-			next = []byte{0} // no end
+			next = []byte{0} // etcd's range end for "no upper bound"
 		}
 		row.What = keynames.Of(row.Start, next)
 	}

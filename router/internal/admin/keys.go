@@ -19,8 +19,8 @@ const (
 	keysMax   = 500
 )
 
-// Keys implements pontoonpb.AdminServer. It reads only the beginning of each directory, and goes on
-// behind it. So a level takes as long as it has children, whatever is below them.
+// Keys implements pontoonpb.AdminServer. It reads only the first keys of each directory, and then skips past it. So the
+// cost of listing a level depends on its number of children, and not on what is below them.
 func (s *Service) Keys(ctx context.Context, r *pontoonpb.KeysRequest) (*pontoonpb.KeysResponse, error) {
 	if err := s.deps.Guard.Checked(ctx); err != nil {
 		return nil, err
@@ -74,7 +74,7 @@ type level struct {
 	done     bool
 }
 
-// errSkip ends a read, because what follows next is in a directory that is known by now.
+// errSkip ends a read because the following keys are in a directory that is already listed.
 var errSkip = errors.New("the rest is in a directory")
 
 func (l *level) take(kvs []*mvccpb.KeyValue) error {
@@ -103,8 +103,8 @@ func (l *level) take(kvs []*mvccpb.KeyValue) error {
 	return nil
 }
 
-// measure sets the sizes of directories, and of the whole prefix, as their nodes estimate them. What no
-// node tells in time stays 0.
+// measure sets the sizes of directories, and of the whole prefix, as their nodes estimate them. A size that no node
+// reports in time stays 0.
 func (s *Service) measure(ctx context.Context, prefix []byte, resp *pontoonpb.KeysResponse) {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()

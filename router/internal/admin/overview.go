@@ -26,8 +26,8 @@ type Overviews interface {
 	NoteSetting(ctx context.Context, name string, value []byte, user string) error
 }
 
-// The placement leader has leaderWait for an overview. If no leader is known, an election has electionWait to
-// produce one. Then this node answers alone.
+// leaderWait is how long the placement leader may take to return an overview. If no leader is known, electionWait is
+// how long to wait for one. After that, this node responds from its own knowledge.
 const (
 	leaderWait   = 2 * time.Second
 	electionWait = time.Second

@@ -119,7 +119,7 @@ func (s *Service) describe(
 		}
 		for _, s := range r.resp.Replicas {
 			id := ids.RangeID(s.GetRange().GetId())
-			if id == ids.PlacementRange { // a node does not know the number of its replica there
+			if id == ids.PlacementRange { // a node does not report the ID of its placement replica
 				i := slices.IndexFunc(ds, func(d *ids.Descriptor) bool { return d.ID == id })
 				on, _ := ds[max(i, 0)].On(r.node)
 				s.Replica = uint64(on.Replica)
@@ -164,7 +164,7 @@ func (s *Service) unanswered(ctx context.Context, failed map[ids.NodeID]error) (
 
 // nodeName returns the name of a node, or its id if it has no name.
 func (s *Service) nodeName(ctx context.Context, node ids.NodeID) string {
-	members, _ := s.deps.Cluster.Members(ctx, false) // from memory
+	members, _ := s.deps.Cluster.Members(ctx, false) // served from memory, without a quorum
 	for _, m := range members {
 		if m.ID == node && m.Name != "" {
 			return m.Name

@@ -25,7 +25,7 @@ type Service struct {
 	deps   Deps
 	local  localReplicas
 	finder rangeFinder
-	tables chan struct{} // has a token for each table of heat that is being made
+	tables chan struct{} // semaphore for the Heat requests in progress
 
 	started    time.Time
 	cpuAtStart time.Duration
@@ -58,7 +58,7 @@ type Deps struct {
 	Memory    *budget.Broker       // nil: memory has no limit
 	Heat      *heat.Ring           // nil: this node cannot tell which keys were busy
 	Locks     Locks                // nil: no transaction is shown
-	Process   Process              // nil: nothing is known of it
+	Process   Process              // nil: the process cannot be inspected
 	SpanBytes func(ids.Span) int64 // estimates a part of a local range; nil: unknown
 
 	// Header makes the header of a response.

@@ -40,7 +40,7 @@ type Conn struct {
 	err     error  // follows pending
 	header  []byte // of the next frame, while it is incomplete
 	frame   http2.FrameHeader
-	left    int               // of the frame's payload
+	left    int               // bytes of the current frame's payload that are still to come
 	opened  http2.FrameHeader // the last HEADERS frame
 
 	mu       sync.Mutex
@@ -114,7 +114,7 @@ type request struct {
 	over     bool          // decided is closed
 	rejected bool          // not changed once decided is closed
 	cancel   context.CancelFunc
-	stop     func() bool // the cleanup at the end of the call
+	stop     func() bool // cancels the cleanup that runs at the end of the call
 }
 
 type requestKey struct{}

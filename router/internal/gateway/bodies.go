@@ -36,7 +36,7 @@ type gatedBody struct {
 	w       http.ResponseWriter
 	r       *http.Request
 	sender  *intake.Sender // nil: no admission is needed
-	decoded intake.Decoded // of the current message, if it is in JSON
+	decoded intake.Decoded // memory reserved for decoding the current message, if it is JSON
 
 	mu       sync.Mutex
 	message  *intake.Body // guarded by mu; nil: the current message is small
@@ -60,7 +60,7 @@ func gated(h http.Handler, wrap func(*gatedBody) io.ReadCloser) http.Handler {
 
 // announce requests the memory for a message, and waits for it unless that could deadlock.
 func (b *gatedBody) announce(bytes int64) {
-	decided := make(chan struct{}, 2) // admission, and eviction
+	decided := make(chan struct{}, 2) // one notification for admission, and one for eviction
 	b.mu.Lock()
 	if b.ended {
 		b.mu.Unlock()
@@ -114,7 +114,7 @@ type jsonBody struct {
 	*gatedBody
 	gate *intake.Gate
 	most int64 // the length of the largest valid request, if it has no padding
-	read int64 // of the current message
+	read int64 // bytes read of the current message
 }
 
 // GatedJSON admits the bodies of requests in JSON.

@@ -35,8 +35,8 @@ const (
 	// progressBytes in that time.
 	stallAfter    = 3 * time.Second
 	progressBytes = 64 << 10
-	// patience replaces stallAfter if only bodies of the same connection are waiting. It also limits how long a
-	// complete body may block others: a call such as Lock may take hours.
+	// patience is the longer timeout that replaces stallAfter if only bodies of the same connection are waiting. It
+	// also limits how long a complete body may block others: a call such as Lock may take hours.
 	patience   = 10 * time.Second
 	sweepEvery = time.Second / 2
 	// bodyOverhead is what a body in the backlog costs besides its data.

@@ -48,9 +48,9 @@ type Node struct {
 	// Handlers serve the calls that are not for ranges.
 	Handlers map[rangeclient.CallKind]Handler
 
-	Fence       uint64      // of its claims
-	Stalled     ids.RangeID // its replica here applies nothing
-	Ignorant    bool        // the replicas prove nothing about their own state
+	Fence       uint64      // the Claim.Fence of the node's claims
+	Stalled     ids.RangeID // a range whose replica on this node applies nothing
+	Ignorant    bool        // LocalClaim derives no claim from a replica's applied state
 	Dead        atomic.Bool // other nodes do not hear from this one
 	NoSequencer atomic.Bool // exchanges with the sequencer wait until their context ends
 
@@ -273,7 +273,7 @@ func (n *Node) LocalClaim(id ids.RangeID) (rangegroup.Claim, bool) {
 	if c, ok := n.mu.claims[id]; ok && c.Index <= uint64(n.mu.applied) {
 		return c, true
 	}
-	// This is what a replica's own state proves. Its age is unknown.
+	// Derive a claim from the replica's applied state. Its age is unknown.
 	c := rangegroup.Claim{Revision: n.mu.applied, Index: uint64(n.mu.applied)}
 	for _, l := range n.c.mu.locks {
 		if l.id == id && (l.settled == 0 || l.settled > c.Index) {

@@ -86,7 +86,7 @@ type slowView struct {
 }
 
 type slowRequest struct {
-	Time     time.Time  `json:"time"` // of its end
+	Time     time.Time  `json:"time"` // when the request ended
 	Node     string     `json:"node"`
 	Method   string     `json:"method"`
 	Key      string     `json:"key"`
@@ -247,12 +247,12 @@ type transactionsView struct {
 
 type transactionRow struct {
 	ID      string   `json:"id"`
-	Node    string   `json:"node"` // that leads the range
+	Node    string   `json:"node"` // the leader of the range
 	Range   uint64   `json:"range"`
 	Anchor  uint64   `json:"anchor"`
 	Age     float64  `json:"ageSeconds"`
 	Locks   uint32   `json:"locks"`
-	Keys    []string `json:"keys"` // some of them
+	Keys    []string `json:"keys"` // a sample of the locked keys
 	Waiting uint32   `json:"waiting"`
 	State   string   `json:"state"`
 }

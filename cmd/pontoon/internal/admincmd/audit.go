@@ -66,8 +66,8 @@ A key search matches only the first four keys of a transaction; keys that it may
 
 // read completes the request from the arguments and flags.
 func (o *auditOptions) read(args []string, now time.Time) (err error) {
-	// All commands have --key for the key of the client's certificate. Without a certificate it makes no
-	// sense, and here it is the obvious name for something else.
+	// All commands have --key for the key of the client's certificate. Without --cert that is meaningless, so here
+	// --key is then taken as the etcd key to filter by.
 	if f := o.Flags.Lookup("key"); f.Changed && !o.Flags.Changed("cert") {
 		args = append(args, f.Value.String())
 		f.Changed = false // so that the environment can still set it

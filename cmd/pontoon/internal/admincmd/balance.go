@@ -62,7 +62,7 @@ type stepView struct {
 	Scheduler   string `json:"scheduler"`
 	Reason      string `json:"reason"`
 	SinceMillis int64  `json:"sinceMillis,omitempty"`
-	DoneBytes   uint64 `json:"doneBytes,omitempty"` // of a copy that is on its way
+	DoneBytes   uint64 `json:"doneBytes,omitempty"` // bytes copied so far, of a snapshot in progress
 	TotalBytes  uint64 `json:"totalBytes,omitempty"`
 	Text        string `json:"text,omitempty"` // what it does
 }
@@ -143,7 +143,7 @@ type planView struct {
 	Domains     []domainView     `json:"failureDomains,omitempty"`
 	Rebalancing *rebalancingView `json:"rebalancing,omitempty"`
 
-	tolerates string // in words; empty from an earlier release
+	tolerates string // the fault tolerance in words; empty from an earlier release
 }
 
 func newPlanView(a *cli.Conn, p *pontoonpb.PlanReply) *planView {
@@ -347,7 +347,7 @@ func newBalanceSettingsCommand() *cobra.Command {
 				})
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				c.ConnOptions = o.ConnOptions // only now does it include the environment
+				c.ConnOptions = o.ConnOptions // copied here, because only now do the options include the environment
 				return changeBalance(ctx, &c, cmd, a, set)
 			})
 		},

@@ -91,7 +91,7 @@ type clusterView struct {
 
 	verdict  string // the server's last line, if there is no problem
 	survives string
-	pauses   []string // with the user and the time
+	pauses   []string // descriptions of the paused schedulers, with who paused them and when
 }
 
 // leadersView describes where range leaders are placed.
@@ -230,7 +230,7 @@ func (v *clusterView) Print(w io.Writer, wide bool) error {
 		p.entry("Leaders", v.Leaders.text)
 	}
 	p.entry("Tolerates", v.survives)
-	if f := v.FatalPairs; f != nil && 0 < f.Count && f.Count < f.Of { // otherwise the line above says it all
+	if f := v.FatalPairs; f != nil && 0 < f.Count && f.Count < f.Of { // otherwise the count adds nothing to the line above
 		p.entry("Copysets", fmt.Sprintf("%d of %d node pairs (%.0f%%) would stop a range if lost together",
 			f.Count, f.Of, 100*f.Share))
 	}

@@ -37,7 +37,7 @@ pontoon balance settings to view their descriptions and change them.`,
 				})
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				c.ConnOptions = o.ConnOptions // only now does it include the environment
+				c.ConnOptions = o.ConnOptions // copied here, because only now do the options include the environment
 				return setCluster(ctx, &c, cmd, a, args)
 			})
 		},

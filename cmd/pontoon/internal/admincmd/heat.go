@@ -77,7 +77,7 @@ type busyPrefix struct {
 	Prefix    string    `json:"prefix"`
 	Base64    []byte    `json:"prefixBase64,omitempty"` // only if Prefix is not UTF-8, which JSON cannot represent
 	PerSecond float64   `json:"perSecond"`
-	Share     float64   `json:"share"` // of all that was asked for
+	Share     float64   `json:"share"` // its fraction of the total under the requested prefix
 	Peak      float64   `json:"peakPerSecond"`
 	PeakAt    time.Time `json:"peakAt"`
 }

@@ -179,8 +179,8 @@ type jobView struct {
 	From    string    `json:"from"`
 	To      string    `json:"to"`
 	Created time.Time `json:"created,omitzero"`
-	Until   time.Time `json:"until,omitzero"` // of a pin
-	Keys    string    `json:"keys,omitempty"` // of a pin or a scatter
+	Until   time.Time `json:"until,omitzero"` // when a pin expires
+	Keys    string    `json:"keys,omitempty"` // the keys that a pin or a scatter covers
 	Now     string    `json:"now"`            // the step in progress
 }
 

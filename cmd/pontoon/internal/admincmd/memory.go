@@ -52,7 +52,7 @@ type nodeMemory struct {
 	Held    int64          `json:"heldBytes"`
 	Classes []memoryClass  `json:"classes"`
 	Lists   []memoryFlow   `json:"lists"`
-	Clients []memoryClient `json:"clients"` // with answers that they have not taken
+	Clients []memoryClient `json:"clients"` // clients that have unsent responses
 }
 
 type memoryClass struct {

@@ -132,7 +132,7 @@ func standingOf(p *pontoonpb.PlanReply, id uint64) *pontoonpb.NodeStanding {
 type nodeView struct {
 	ID            string            `json:"id"` // hexadecimal, as etcdctl prints it
 	Name          string            `json:"name"`
-	State         string            `json:"state"` // what is wanted of it
+	State         string            `json:"state"` // the state that the operator has requested
 	Live          bool              `json:"live"`
 	SilentMillis  int64             `json:"silentMillis,omitempty"`
 	Reported      bool              `json:"reported"` // if not, leaders, disk and load are unknown
@@ -179,7 +179,7 @@ func (n *nodeView) liveText() string {
 		return "yes"
 	case silent < time.Second: // it was heard a moment ago, or never
 		return "no"
-	case !n.Reported: // placement's leader counts only from its own start
+	case !n.Reported: // the placement leader measures silence only since its election
 		return "no, unreachable for " + humanize.Duration(silent) + " or longer"
 	}
 	return "no, unreachable for " + humanize.Duration(silent)
@@ -392,7 +392,7 @@ func drained(ctx context.Context, a *cli.Conn, was *pontoonpb.NodeStanding) (cli
 	return cli.Stage{Share: 1, Text: "all leaders transferred", Done: true}, nil
 }
 
-// leftOver returns the stage of work that is not finished.
+// leftOver returns the progress of unfinished work, of which left items remain.
 func leftOver(left, of uint32, one, what string) cli.Stage {
 	return cli.Stage{Share: 0.9 * (1 - float64(left)/float64(max(of, left))), Text: humanize.Count(left, one) + " " + what}
 }

@@ -48,7 +48,7 @@ expires, the node reverts to its --log-level.`,
 				}
 				r.Node = id
 				resp, err := a.NodeLog(ctx, r)
-				r.Level = "" // --watch only looks
+				r.Level = "" // --watch only shows the level, and must not set it again
 				return &logLevel{
 					Node: a.NodeName(id), Level: resp.GetLevel(), Usual: resp.GetUsual(),
 					Left: (time.Duration(resp.GetLeftMs()) * time.Millisecond).Seconds(),

@@ -146,7 +146,7 @@ func newQuotaRemoveCommand() *cobra.Command {
 	return cmd
 }
 
-// getQuotas returns the quotas among the cluster's settings, by the names of these.
+// getQuotas returns the cluster's quotas, by the names of the settings that store them.
 func getQuotas(ctx context.Context, a *cli.Conn) (map[string]quota.Quota, error) {
 	resp, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
 	if err != nil {
@@ -204,7 +204,7 @@ func showQuotas(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 	for _, s := range p.GetQuotas() {
 		q, ok, err := quota.Parse(s.GetQuota(), s.GetLimits())
 		if !ok || err != nil {
-			continue // of a newer version
+			continue // a quota of a newer release, which this one cannot read
 		}
 		v := quotaView{
 			ID: s.GetId(), Prefix: q.Prefix, User: q.User, Limits: q.Limits, name: q.String(),

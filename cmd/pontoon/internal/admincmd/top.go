@@ -63,7 +63,7 @@ func newTopCommand() *cobra.Command {
 
 // topScreen is what the operator has chosen to see.
 type topScreen struct {
-	view     int // in topViews
+	view     int // index into topViews
 	filter   string
 	typing   bool // keys go into the filter
 	problems bool
@@ -170,7 +170,7 @@ func watchTop(ctx context.Context, a *cli.Conn, s *topScreen, in, out *os.File, 
 		return fmt.Errorf("failed to set up the terminal: %w", err)
 	}
 	defer func() { _ = xterm.Restore(int(in.Fd()), before) }()
-	// Another screen, without the cursor. What was on the first one comes back at the end.
+	// Switch to the terminal's alternate screen and hide the cursor. The original screen is restored on exit.
 	fmt.Fprint(out, "\x1b[?1049h\x1b[?25l")
 	defer fmt.Fprint(out, "\x1b[?25h\x1b[?1049l")
 	keys := make(chan rune)

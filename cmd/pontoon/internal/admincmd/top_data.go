@@ -134,7 +134,7 @@ func (d *topData) head(at time.Time, width, height int) []string {
 	if len(o.Problems) == 0 {
 		return append(lines, o.Verdict, "")
 	}
-	const most = 3 // the others are behind p
+	const most = 3 // the key p shows the other problems
 	lines = append(lines, fmt.Sprintf("%s (p)", strings.ToUpper(o.Verdict)))
 	for i, p := range o.Problems {
 		if height > 0 && i == most {
@@ -206,7 +206,7 @@ func topRanges(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([][
 // heatFor is the time over which the load of prefixes is measured. Nodes count it by the minute.
 const heatFor = 5 * time.Minute
 
-// meanHeat returns the mean heat of a row, over the times that a node can tell of.
+// meanHeat returns the mean rate of a row, over the columns for which some node has data.
 func meanHeat(resp *pontoonpb.HeatResponse, row int) float64 {
 	sum, known := 0.0, 0
 	for c := range resp.Columns {
@@ -217,8 +217,8 @@ func meanHeat(resp *pontoonpb.HeatResponse, row int) float64 {
 	return sum / float64(max(known, 1))
 }
 
-// topPrefixes asks for the heat of the last minutes. Each kind of heat has rows of its own, which are put
-// together by their words.
+// topPrefixes returns the busiest prefixes of the last minutes. Each kind of heat has its own rows, which are joined by
+// their labels.
 func topPrefixes(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([][]string, error) {
 	kinds := []pontoonpb.HeatKind{
 		pontoonpb.HeatKind_HEAT_WRITES, pontoonpb.HeatKind_HEAT_READS, pontoonpb.HeatKind_HEAT_BYTES,
@@ -284,7 +284,7 @@ func topNodes(_ context.Context, a *cli.Conn, d *topData, filter string) ([][]st
 	return rows, nil
 }
 
-// topClients adds up the watchers of each client, and what it has not taken of its answers.
+// topClients adds up the watchers and the unsent response bytes of each client.
 func topClients(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([][]string, error) {
 	type client struct {
 		name             string

@@ -79,7 +79,7 @@ type backupTable struct {
 
 type backupView struct {
 	Revision int64     `json:"revision"`
-	Base     int64     `json:"base"` // 0: it is full
+	Base     int64     `json:"base"` // the revision of the backup that it builds on; 0 for a full backup
 	Time     time.Time `json:"time"`
 	Size     int64     `json:"size"`
 	Changed  int       `json:"changed"`

@@ -63,7 +63,7 @@ still be started, start them instead. If the surviving nodes are still running, 
 			}
 			p := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
 			o.Progress = func(read int64) { p.Tell(cli.Stage{Text: "read " + humanize.Bytes(uint64(read))}) }
-			var users salvage.Range // the replicas that have them
+			var users salvage.Range // the surviving replicas that have the users and roles
 			o.Confirm = func(s *salvage.Survey) error {
 				users = s.Placement
 				return printSurvey(cmd.OutOrStdout(), s, partial)

@@ -73,7 +73,7 @@ the same FILE within ten minutes to resume.`,
 	return cmd
 }
 
-// saveOptions are the flags of a save, and how far it is.
+// saveOptions holds the flags and the progress of `snapshot save`.
 type saveOptions struct {
 	admin    cli.ConnOptions
 	path     string
@@ -86,7 +86,7 @@ type saveOptions struct {
 	got      int64
 	// noQuorum says that a node has reported the loss of quorum. stale then accepts a node's own replicas.
 	noQuorum, stale bool
-	part            *os.File // has what came so far; its name has the snapshot's id
+	part            *os.File // the partial download; its name includes the snapshot's ID
 }
 
 // save writes the snapshot beside its path, checks it, and renames it. Only the node that made a snapshot can
@@ -207,7 +207,8 @@ func (o *saveOptions) take(m *pontoonpb.SnapshotSaveResponse) error {
 	return nil
 }
 
-// findPart looks for what an earlier command has left.
+// findPart opens the partial download (PATH.ID.part) of an earlier run, if any, and sets id and got so that the
+// download resumes.
 func (o *saveOptions) findPart() error {
 	dir, file := filepath.Split(o.path)
 	entries, err := os.ReadDir(cmp.Or(dir, "."))

@@ -130,7 +130,7 @@ func (o *ConnOptions) config() (cfg clientv3.Config, err error) {
 	cfg.DialTimeout = o.Timeout // for the login
 	o.etcdctl.into(&cfg)
 	if cfg.Token = o.etcdctl.token; cfg.Token != "" {
-		return cfg, nil // as in etcdctl, it wins over a user
+		return cfg, nil // as in etcdctl, a token takes precedence over a user
 	}
 	return cfg, o.Login.into(&cfg)
 }
@@ -172,7 +172,7 @@ func (o *ConnOptions) WithConn(ctx context.Context, run func(ctx context.Context
 	return err
 }
 
-// explained returns an error of the cluster, or of the way to it, in an operator's words.
+// explained rewords an error of the cluster, or of the connection to it, for an operator.
 func (o *ConnOptions) explained(ctx context.Context, a *Conn, err error) error {
 	text, endpoints := Plain(err), strings.Join(o.Endpoints, ",")
 	switch {
@@ -269,7 +269,7 @@ func (a *Conn) LearnNames(ctx context.Context) error {
 	return unanswered(err)
 }
 
-// unanswered adds to an error that the placement leader has not answered where an operator finds out why.
+// unanswered adds a hint on where to find the cause to an error that says that the placement leader has not responded.
 func unanswered(err error) error {
 	if err != nil && Plain(err) == noAnswer {
 		const hint = "pontoon: " + noAnswer + "; run pontoon cluster status to diagnose"
@@ -302,7 +302,7 @@ func (a *Conn) NodeName(id uint64) string {
 // nodeByID finds nodes in the texts of the cluster.
 var nodeByID = regexp.MustCompile(`\bnode [0-9a-f]+\b`)
 
-// WithNames puts the names of nodes in the place of their ids.
+// WithNames replaces the node IDs in a text with the nodes' names.
 func (a *Conn) WithNames(ctx context.Context, text string) string {
 	if !nodeByID.MatchString(text) {
 		return text

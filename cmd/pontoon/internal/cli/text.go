@@ -10,7 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// BalanceSetting is the name under which the cluster keeps the settings of the balance.
+// BalanceSetting is the name under which the cluster keeps the rebalancer's settings.
 const BalanceSetting = "balance"
 
 // JobText describes what a job does.

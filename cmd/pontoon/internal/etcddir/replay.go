@@ -22,8 +22,9 @@ const (
 	leaseTTLMax = 9_000_000_000
 )
 
-// store is the part of etcd's state machine needed to replay the log's tail. It must assign the same revisions and
-// sub-revisions as etcd, because clients have seen them. Only keys that the requests touch are in memory.
+// store is the part of etcd's state machine needed to replay the log entries that the database lacks. It must assign
+// the same revisions and sub-revisions as etcd, because clients have seen them. Only keys that the requests touch are
+// in memory.
 type store struct {
 	requests []*pb.InternalRaftRequest
 	first    uint64 // log index of requests[0]
@@ -37,7 +38,7 @@ type store struct {
 	revision, floor ids.Revision
 
 	versions []restore.Version // written by the requests
-	op       uint32            // changes of the current request
+	op       uint32            // the number of changes so far in the current request: the next sub-revision
 }
 
 type alarm struct {

@@ -35,7 +35,7 @@ type run struct {
 	s *Service
 	*survey
 	ballot uint64
-	// doomed has the ranges that this run has found without quorum.
+	// doomed has the ranges that this run has found without quorum, and so must rebuild.
 	doomed []doom
 	// abandoned has the keys that may be replaced by empty ranges.
 	abandoned []ids.Span
@@ -89,7 +89,7 @@ func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (
 	if err := r.refresh(ctx); err != nil {
 		return nil, err
 	}
-	if first := r.starved(); len(first) > 0 { // a range is also starved for a moment after its split
+	if first := r.starved(); len(first) > 0 { // a range also lacks replicas for a moment after its split
 		if !clock.Sleep(ctx, starvedFor) {
 			return nil, ctx.Err()
 		}
@@ -102,7 +102,7 @@ func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (
 			}
 		}
 	}
-	r.abandoned = r.Gaps // only what the plan shows
+	r.abandoned = r.Gaps // only the gaps that the operator has seen in the plan
 	r.report = &pontoonpb.RecoveryReport{
 		Interrupted:    r.unfinished,
 		LostHaveQuorum: r.Placement.Quorum(func(n ids.NodeID) bool { return slices.Contains(r.unreachable, n) }),
@@ -280,7 +280,7 @@ func (r *run) execute(ctx context.Context) error {
 	if _, err := r.onAll(ctx, request{Step: stepFence, Lost: lost}); err != nil {
 		return err
 	}
-	r.report.Ranges = nil // the plan's are replaced by those that are rebuilt
+	r.report.Ranges = nil // drop the planned ranges; the report lists those that are actually rebuilt
 	for _, step := range []func(context.Context) error{
 		r.recoverPlacement,
 		r.dropReplaced,
@@ -304,13 +304,13 @@ func (r *run) execute(ctx context.Context) error {
 	return err
 }
 
-// rebuild rebuilds ranges whose log tails are applied, and adds them to the report.
+// rebuild rebuilds ranges whose survivors have applied their whole logs, and adds them to the report.
 func (r *run) rebuild(ctx context.Context, ranges []*Range) error {
 	described, err := r.describe(ctx, ranges)
 	if err != nil {
 		return err
 	}
-	for _, d := range described { // first, because a step that fails may have rebuilt some
+	for _, d := range described { // report them first, because a step that fails may have rebuilt some
 		same := func(o *pontoonpb.RecoveredRange) bool { return o.Range.Id == d.Range.Id }
 		r.report.Ranges = append(slices.DeleteFunc(r.report.Ranges, same), d)
 	}
@@ -377,8 +377,8 @@ func (r *run) promoteLearners(ctx context.Context) error {
 	return nil
 }
 
-// recoverRanges replays the log tails of the surviving replicas, which may split and merge ranges, and then rebuilds
-// the ranges.
+// recoverRanges makes the surviving replicas apply the rest of their logs, which may split and merge ranges, and then
+// rebuilds the ranges.
 func (r *run) recoverRanges(ctx context.Context) error {
 	for {
 		if err := r.refresh(ctx); err != nil {
@@ -408,8 +408,9 @@ func (r *run) recoverRanges(ctx context.Context) error {
 	}
 }
 
-// replay applies the tails of the survivors. That may restore a quorum in which any replica can lead, so all nodes
-// first store that the ranges must not serve. They get a replay without targets, which earlier releases ignore.
+// replay makes the survivors apply their log tails, the entries that they have not applied yet. That may restore a
+// quorum in which any replica can lead, so all nodes first store that the ranges must not serve. They get a replay
+// without targets, which earlier releases ignore.
 func (r *run) replay(ctx context.Context, tails []*Range) error {
 	req := request{Step: stepReplay}
 	for _, g := range tails {

@@ -45,7 +45,7 @@ func (r *run) endEvent() *pontoonpb.Event {
 	return &pontoonpb.Event{TimeUnixMs: time.Now().UnixMilli(), Kind: overview.EventRecovery, Text: text, Ended: true}
 }
 
-// record adds an event to those of pontoon cluster events, unless an earlier attempt has.
+// record adds an event to the log that `pontoon cluster events` shows, unless an earlier attempt has added it.
 func (r *run) record(ctx context.Context, e *pontoonpb.Event) error {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()

@@ -19,15 +19,17 @@ type fence struct {
 	// Ballot identifies the only recovery whose steps the node accepts. A recovery proceeds once all surviving nodes
 	// have accepted its ballot, so two recoveries cannot pick different replicas to rebuild a range from.
 	Ballot uint64       `json:"ballot"`
-	Lost   []ids.NodeID `json:"lost"` // never admitted again
+	Lost   []ids.NodeID `json:"lost"` // nodes that are rejected from now on
 	// Unfinished is set until the recovery has completed all steps.
 	Unfinished bool `json:"unfinished"`
-	// Doomed has the ranges whose tails an unfinished recovery replays, on any node.
+	// Doomed has the ranges that an unfinished recovery must rebuild, because it makes their survivors, on any node,
+	// apply log entries that may not be committed.
 	Doomed []doom `json:"doomed,omitempty"`
 }
 
-// doom marks a range that was found without quorum. Once its tail is replayed, the range and those that it splits
-// off must be rebuilt, even if the tail leads to a configuration that has a quorum.
+// doom marks a range that was found without quorum. Once its survivor has applied its unapplied log entries (its tail),
+// the range and those that it splits off must be rebuilt, even if these entries lead to a configuration that has a
+// quorum.
 type doom struct {
 	Span       ids.Span
 	Generation ids.Generation
@@ -35,17 +37,20 @@ type doom struct {
 
 func doomOf(g *Range) doom { return doom{g.Span, g.Newest.Desc.Generation} }
 
-// pending reports whether a range is doomed and not rebuilt yet.
+// pending reports whether d belongs to a range that was found without quorum and has not been rebuilt yet. A rebuild
+// raises the generation by skip.
 func pending(doomed []doom, d *ids.Descriptor) bool {
 	return slices.ContainsFunc(doomed, func(was doom) bool {
 		return was.Span.Contains(d.Span.Start) && d.Generation < was.Generation+skip
 	})
 }
 
-// Doomed reports whether an unfinished recovery may have replayed a range's tail, and still has to rebuild it.
+// Doomed reports whether an unfinished recovery still has to rebuild a range, whose replicas may have applied log
+// entries that never committed.
 func (s *Service) Doomed(d *ids.Descriptor) bool { return pending(s.fence.Load().Doomed, d) }
 
-// saveDoomed stores that ranges are doomed, before their tails are replayed.
+// saveDoomed durably records that ranges must be rebuilt. It is called before their survivors apply the rest of their
+// logs.
 func (s *Service) saveDoomed(doomed []doom) error {
 	f := *s.fence.Load()
 	f.Doomed = slices.Clone(f.Doomed)

@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Replaying a log tail may commit a transaction at a revision that the lost replicas had ruled out. Its participants
-// then write below revisions that were read without it. A watcher with a live feed is canceled when the write arrives.
-// One that has to read history would skip it, so the participants compact their history first.
+// Applying the rest of a survivor's log may commit a transaction at a revision that the lost replicas had ruled out.
+// Its participants then write below revisions that were read without it. A watcher with a live feed is canceled when
+// the write arrives. One that has to read history would skip it, so the participants compact their history first.
 
 // compactParticipants raises the physical floor of all ranges with locks whose anchors are in the given ranges.
 func (r *run) compactParticipants(ctx context.Context, anchors []*Range) error {
@@ -39,7 +39,7 @@ func (r *run) compactParticipants(ctx context.Context, anchors []*Range) error {
 		}
 	}
 	for _, g := range r.Ranges {
-		if pending[g.ID] && !settled[g.ID] && !r.isDoomed(g) { // a rebuild raises the floor itself
+		if pending[g.ID] && !settled[g.ID] && !r.isDoomed(g) { // a range that will be rebuilt gets its floor from the rebuild
 			return r.notCompacted(g.ID)
 		}
 	}

@@ -56,7 +56,7 @@ type Service struct {
 	pontoonpb.UnimplementedRecoveryServer
 	cfg      Config
 	fence    atomic.Pointer[fence]
-	changing chan struct{} // a lock, held while a step changes the fence or replicas
+	changing chan struct{} // a semaphore, held while a step changes the fence or replicas
 	work     *tasks.Group
 }
 
@@ -98,11 +98,11 @@ const (
 type request struct {
 	Step    string
 	Ballot  uint64
-	Lost    []ids.NodeID     // fence
-	Targets []target         // inspect, replay, rebuild, drop, create
-	Doomed  []doom           // replay
-	Seen    catalog.Counters // confirm, rebuild, create
-	Spans   []ids.Span       // confirm, leases
+	Lost    []ids.NodeID     // used by the step fence
+	Targets []target         // used by the steps inspect, replay, rebuild, drop and create
+	Doomed  []doom           // used by the step replay
+	Seen    catalog.Counters // used by the steps confirm, rebuild and create
+	Spans   []ids.Span       // used by the steps confirm and leases
 }
 
 type target struct {
@@ -111,7 +111,7 @@ type target struct {
 }
 
 type response struct {
-	// survey
+	// Set by the step survey.
 	Replicas  []*Replica
 	Leads     []ids.RangeID
 	Members   []Member
@@ -119,12 +119,13 @@ type response struct {
 	Sighted   []ids.NodeID
 	Fence     fence
 	Seen      catalog.Counters
-	// survey: as heard by the node; inspect: as in its placement replica, whose nodes are in Members
+	// The step survey sets the newest version that the node has heard of. The step inspect sets that of its placement
+	// replica, and puts that replica's nodes in Members.
 	AuthVersion uint64
-	Contents    map[ids.RangeID]Content // inspect
-	Deleted     int64                   // leases
-	Holds       []catalog.Hold          // confirm
-	Locked      []ids.RangeID           // confirm, which also sets Leads
+	Contents    map[ids.RangeID]Content // set by the step inspect
+	Deleted     int64                   // set by the step leases
+	Holds       []catalog.Hold          // set by the step confirm
+	Locked      []ids.RangeID           // set by the step confirm, as is Leads
 }
 
 func (s *Service) handle(from ids.NodeID, payload []byte, reply func([]byte, error)) {
@@ -272,7 +273,7 @@ func (s *Service) inspect(targets []target) (resp *response, err error) {
 	return resp, nil
 }
 
-// rewrite replays or rebuilds replicas. It returns when their tails are applied, or when they lead.
+// rewrite replays or rebuilds replicas. It returns when they have applied their whole logs, or when they lead.
 func (s *Service) rewrite(ctx context.Context, req *request) error {
 	c := &s.cfg
 	wanted := map[ids.RangeID]uint64{}

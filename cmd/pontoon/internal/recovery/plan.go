@@ -14,9 +14,9 @@ type Range struct {
 	// Span is the range's keys. It is narrower than the survivor's if that missed a split.
 	Span     ids.Span
 	Replicas []*Replica
-	// Survivor has the most up-to-date log, and so every entry that any of the others knows to be committed.
-	// Newest has the newest descriptor. Once the survivor's tail is applied, their descriptors are the same.
-	// The exception is a quarantined replica, which is the survivor only if no other member has its keys.
+	// Survivor has the most up-to-date log, and so every entry that any of the others knows to be committed. Newest has
+	// the newest descriptor. Once the survivor has applied its whole log, their descriptors are the same. The exception
+	// is a quarantined replica, which is the survivor only if no other member has its keys.
 	Survivor, Newest *Replica
 	// Discarded is a quarantined replica whose log is longer than the survivor's, or nil.
 	Discarded *Replica
@@ -58,7 +58,8 @@ func (r *Range) VotersLeft(d *ids.Descriptor, trusted func(ids.NodeID) bool) (le
 
 func anyNode(ids.NodeID) bool { return true }
 
-// intact reports whether a majority of the range's replicas exists, and not only of their nodes.
+// intact reports whether the range is not frozen and a majority of its voters still have their replicas. A surviving
+// node may have lost its replica.
 func (r *Range) intact() bool {
 	d := r.Newest.Desc
 	return d.Frozen == nil && r.VotersLeft(d, anyNode) > d.Voters()/2
@@ -133,8 +134,8 @@ func disjoint(sorted []*Range) (out []*Range) {
 		sameStart := bytes.Equal(left.Span.Start, r.Span.Start)
 		absorbed := sameStart || left.Newest.Desc.Outlives(r.Newest.Desc)
 		if left.intact() != r.intact() {
-			// A replayed tail may contain a split that never committed. Generations that come from it must
-			// not displace a range that has its quorum.
+			// A recovery may have applied a split that never committed. Generations that come from it must not displace
+			// a range that has its quorum.
 			absorbed = left.intact()
 		}
 		switch {

@@ -71,8 +71,8 @@ func (r *run) recreate(ctx context.Context) error {
 		d := r.filling(SoleVoter(first+ids.RangeID(i), gap, home).Descriptor, listed)
 		req := &request{Step: stepCreate, Ballot: r.ballot, Targets: []target{{Rebuilt: d}}, Seen: r.seen}
 		req.Seen.Floor = ids.Revision(r.report.Compacted)
-		// First, because a call that fails may have created the range. The retry would then find no gap, and the
-		// leases would not be reconciled.
+		// Report the range first, because a call that fails may have created the range. The retry would then find no
+		// gap, and the leases would not be reconciled.
 		earlier := func(o *pontoonpb.RecoveredRange) bool { return o.Empty && bytes.Equal(o.Range.Start, gap.Start) }
 		r.report.Ranges = append(slices.DeleteFunc(r.report.Ranges, earlier), describeGap(d.ID, gap))
 		if _, err := r.s.call(ctx, home, req); err != nil {

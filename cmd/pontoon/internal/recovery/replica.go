@@ -21,7 +21,7 @@ type Replica struct {
 	ID               ids.ReplicaID
 	Desc             *ids.Descriptor
 	Voters, Outgoing []uint64        // Outgoing is set in a joint configuration
-	Last             storage.EntryID // of the log
+	Last             storage.EntryID // the last entry of its log
 	Applied          uint64
 	MaxRevision      ids.Revision
 	GCFloor          ids.Revision
@@ -178,8 +178,8 @@ func eachEntry(e *storage.Engine, s *storage.RangeState, from uint64, fn func(*r
 	return nil
 }
 
-// ReadCatalog returns the catalog of a placement replica with its log tail applied, and the records that the
-// tail changes. Configuration changes are skipped, because a rebuild replaces the configuration.
+// ReadCatalog returns the catalog of a placement replica as it is after applying its whole log, and the records that
+// the unapplied entries change. Configuration changes are skipped, because a rebuild replaces the configuration.
 func ReadCatalog(e *storage.Engine) (k *catalog.Catalog, changed []catalog.Record, err error) {
 	s, there, err := e.Range(ids.PlacementRange)
 	if err != nil || !there {

@@ -97,7 +97,7 @@ func rebuildPlacement(e *storage.Engine, r *Replica, d *ids.Descriptor, seen cat
 // termAfter returns a term above all that the lost replicas can have reached. The placement group of a restored cluster
 // starts at the Unix time in microseconds, so a member that was restored later may have raised its term by far more than skip.
 func termAfter(survivor uint64, now time.Time) uint64 {
-	const clockTerms = 1 << 40 // elections alone never get there
+	const clockTerms = 1 << 40 // terms this high come from the clock; elections alone never reach them
 	if survivor >= clockTerms {
 		survivor = max(survivor, uint64(max(now.UnixMicro(), 0)))
 	}
@@ -126,7 +126,7 @@ func replace(e *storage.Engine, s storage.RangeState, d *ids.Descriptor, records
 	s.HardState = &raftpb.HardState{Term: &at.Term, Commit: &at.Index}
 	s.Applied.Term, s.Applied.Index, s.Truncated = at.Term, at.Index, at
 	b.CreateRange(s)
-	b.SetQuarantined(d.ID, 0) // it is all that is left of the range
+	b.SetQuarantined(d.ID, 0) // lift any quarantine, because this replica is all that is left of the range
 	if err := WriteRecords(b, records); err != nil {
 		return err
 	}

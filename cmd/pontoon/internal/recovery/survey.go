@@ -30,7 +30,7 @@ type survey struct {
 	unreachable []ids.NodeID          // members that are not removed
 	ballot      uint64
 	unfinished  bool
-	replayed    []doom // by any recovery that has not finished
+	replayed    []doom // the ranges that any unfinished recovery must rebuild
 	seen        catalog.Counters
 	authVersion uint64
 }

@@ -21,15 +21,15 @@ const (
 	crashKept = crashMax / 4
 )
 
-// leave has the process leave in its data directory what tells of its end: the text of a crash, and the last
-// lines of its log. The returned function writes these lines.
+// leave arranges for the process to record how it ended in its data directory: the text of a crash, and the last lines
+// of its log. The returned function writes these lines.
 func leave(dataDir string, log *processLog) func() {
 	dir := filepath.Join(dataDir, bundle.LeftDir)
 	if err := keepCrash(dir); err != nil {
 		log.Warn("failed to set up the crash log; crashes will be reported only on stderr", zap.Error(err))
 	}
 	return func() {
-		// The node has ended, mostly for a reason that the log has. Its directory may have been put aside.
+		// The node has ended, usually for a reason that is in the log. Its directory may have been moved aside.
 		err := os.WriteFile(filepath.Join(dir, bundle.LastLog), log.lines.Last(), 0o600)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			log.Warn("failed to keep recent log lines in the data directory", zap.Error(err))

@@ -26,7 +26,7 @@ import (
 type importOptions struct {
 	file string // "": nothing
 	restore.EtcdOptions
-	past pastOptions // if the file is a place with backups
+	past pastOptions // used if the source is a backup location
 	// offline says that only the import is wanted, and no running node.
 	offline bool
 	// keepMembers stores the membership with the data, as `snapshot restore` does.
@@ -245,7 +245,7 @@ func interrupted(ctx context.Context, err error) error {
 	return err
 }
 
-// The shares of the steps in the whole work.
+// Each step's fraction of the whole import, for the progress bar.
 const (
 	readShare  = 0.4
 	writeShare = 0.5
@@ -267,8 +267,7 @@ func importStage(p restore.Progress) cli.Stage {
 
 func share(done, total int64) float64 { return min(float64(done)/float64(max(total, 1)), 1) }
 
-// notTaken lists what the file has and the new cluster has not. from is nil if the history is that of
-// backups.
+// notTaken lists what the source has but the import leaves out. from is nil if the source is a backup.
 func notTaken(from *etcdSource, r *restore.Result) (notes []string) {
 	note := func(format string, args ...any) { notes = append(notes, fmt.Sprintf(format, args...)) }
 	if from != nil {

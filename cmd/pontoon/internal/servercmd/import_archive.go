@@ -19,8 +19,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// pastOptions say what to take of backups. They are flags of `pontoon import` alone. The zero value is the
-// last backup.
+// pastOptions select which backup, and which parts of it, to import. They are flags of `pontoon import` alone. The zero
+// value is the last backup.
 type pastOptions struct {
 	at              string
 	revision        int64

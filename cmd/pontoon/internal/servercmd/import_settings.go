@@ -58,7 +58,7 @@ func (s *pastSource) restoreSettings(
 	return restored, nil
 }
 
-// balanceOf returns the value that the new cluster gets for the balance settings. It returns nil for any other
+// balanceOf returns the value that the new cluster gets for the rebalancer's settings. It returns nil for any other
 // setting, and if nothing is left.
 func (s *pastSource) balanceOf(name string, value []byte, replicas int) []byte {
 	var set map[string]json.RawMessage

@@ -38,7 +38,7 @@ func (o *logOptions) register(fs *pflag.FlagSet) {
 type processLog struct {
 	*zap.Logger
 	lines *loglines.Lines
-	close func() // of the outputs
+	close func() // closes the outputs
 }
 
 // Close writes what is left.
@@ -97,8 +97,8 @@ func (o *logOptions) open() (*processLog, error) {
 	return &processLog{Logger: lg, lines: lines, close: closeOutputs}, nil
 }
 
-// tryFile reports whether a log file can be written. Without this check, what is in its place would be
-// renamed, even a directory.
+// tryFile reports whether a log file can be written. Without this check, log rotation would rename whatever is at the
+// path, even a directory.
 func tryFile(path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err

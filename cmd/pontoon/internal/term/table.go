@@ -12,8 +12,8 @@ import (
 
 // Table has columns under headings. The last columns appear only in the wide format.
 //
-// A table that is too wide for the terminal loses the columns in spare, and its longest cells their middle.
-// Its last column goes on below itself. The wide format, and output that is not to a terminal, is complete.
+// If a table is too wide for the terminal, the columns in Spare are left out, the longest cells are shortened in the
+// middle, and the last column wraps. The wide format, and output that is not to a terminal, is complete.
 type Table struct {
 	w     io.Writer
 	show  int // number of columns shown; 0: all, and there are no headings
@@ -123,7 +123,7 @@ func (t *Table) shortenLongest(before, by int) bool {
 	return longest > 0
 }
 
-// leaveOut removes columns until the table fits: first those that say nothing, then those in spare.
+// leaveOut removes columns until the table fits: first those without content, then those in Spare.
 func (t *Table) leaveOut(width int) {
 	head := t.rows[0]
 	for i := len(head) - 1; i > 0; i-- {

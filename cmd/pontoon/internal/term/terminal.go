@@ -124,7 +124,7 @@ func fold(line string, width int) (lines []string) {
 	return append(lines, string(r))
 }
 
-// Wrap breaks a text into lines of at most some characters, at spaces. A width below 10 does not.
+// Wrap breaks a text at spaces into lines of at most width characters. A width below 10 disables wrapping.
 func Wrap(text string, width int) (lines []string) {
 	if width < 10 {
 		return []string{text}
@@ -159,7 +159,7 @@ const (
 	DefaultHeight = 24
 )
 
-// Cut shortens a line to a width. 0 is no end.
+// Cut shortens a line to a width. 0 means no limit.
 func Cut(line string, width int) string {
 	if width <= 0 || utf8.RuneCountInString(line) <= width {
 		return line

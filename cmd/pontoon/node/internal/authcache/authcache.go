@@ -17,16 +17,16 @@ import (
 	"go.uber.org/zap"
 )
 
-// Cache keeps this node's copy of the cluster's users and roles. The node permits requests by it.
+// Cache keeps this node's copy of the cluster's users and roles. The node authorizes requests against it.
 //
 //	an answer of the sequencer names a newer version ─► fetch ─► the copy is replaced ─► Replaced ─► promise
 //
-// A change that takes something away is answered once all nodes have promised. So by then, each has a copy
-// with it, and everything that goes by the copy knows.
+// In the last step, the node promises the sequencer that it no longer authorizes anything by an older version. A change
+// that revokes access is acknowledged once all nodes have promised, so it is then in force everywhere.
 type Cache struct {
 	client *placement.Client
 	log    *zap.Logger
-	// Replaced is called after each replacement, and returns when nothing goes by the old copy any more.
+	// Replaced is called after each replacement, and returns when nothing relies on the old copy any more.
 	Replaced func()
 
 	warning string
@@ -104,8 +104,8 @@ func (u *Cache) fetch(ctx context.Context) error {
 	return nil
 }
 
-// First gets the copy that the node has to have before it serves clients. If the cluster began with the users
-// of an import, nothing can sign tokens yet. All nodes send a key for that then, and the first one counts.
+// First fetches the copy that the node needs before it serves clients. If the cluster began with the users of an
+// import, there is no key to sign tokens yet. Every node then proposes one, and the first one wins.
 func (u *Cache) First(ctx context.Context) error {
 	c, err := u.current(ctx)
 	if err != nil || !c.NeedsTokenKey() {

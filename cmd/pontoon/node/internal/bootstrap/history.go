@@ -33,7 +33,8 @@ type History struct {
 	Cuts      [][]byte `json:"cuts"` // user keys at which ranges begin, except the first range
 	ClusterID uint64   `json:"cluster_id"`
 	Layout    uint64   `json:"layout,omitempty"` // see Plan
-	// Shares has the share of each range, which determines its nodes. nil: each range is a share of its own.
+	// Shares assigns each range to a share, a group of ranges whose replicas are on the same nodes. If it is nil, each
+	// range is its own share.
 	Shares []int `json:"shares,omitempty"`
 	// Auth are the users and roles. The first start passes them to the placement group, and deletes them here.
 	Auth etcdfile.Auth `json:"auth,omitzero"`

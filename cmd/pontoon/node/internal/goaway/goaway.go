@@ -33,7 +33,7 @@ type peer struct {
 	incarnation uint64                // guarded by mu: the peer's current process
 	stopping    bool                  // guarded by mu: that process has sent its notice
 	calls       int                   // guarded by mu: in flight
-	drained     []func([]byte, error) // guarded by mu: responds to the notices
+	drained     []func([]byte, error) // guarded by mu: replies to the peer's notices, called once no call is in flight
 }
 
 // New wraps a transport that has not been started.

@@ -1,4 +1,5 @@
-// Package heatlog records a node's heat, one column for each minute, and keeps that history across restarts.
+// Package heatlog records which keys were busy on a node (its heat), one column of the heat map for each minute, and
+// keeps that history across restarts.
 package heatlog
 
 import (
@@ -21,9 +22,9 @@ import (
 const (
 	// File is the file below --data-dir that keeps the history of heat. It may be removed.
 	File = "heat"
-	// heatSavedEvery is how much of that history a node may lose that is killed.
+	// heatSavedEvery is the interval at which the history is saved, and so the most that a killed node loses.
 	heatSavedEvery = time.Hour
-	// heatFileMax is the size of a file that cannot be one of heat.
+	// heatFileMax limits the file that is loaded. A larger one cannot be a valid history.
 	heatFileMax = 64 << 20
 )
 
@@ -47,7 +48,7 @@ type Log struct {
 	cfg      Config
 	running  bool         // Run has begun
 	from     int64        // when the current column began, in Unix seconds
-	revision ids.Revision // of the cluster at that time
+	revision ids.Revision // the cluster's revision at that time
 }
 
 // Open reads the history of heat.

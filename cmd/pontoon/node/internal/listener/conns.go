@@ -14,7 +14,7 @@ import (
 // Connections take file descriptors. If the engine gets none for its next log file, it ends the process. So
 // connections are limited: the engine keeps at least ownFiles descriptors, or half of a very low limit.
 const (
-	ownFiles    = 150     // as many as etcd keeps
+	ownFiles    = 150     // as many as etcd reserves
 	ownFilesMax = 5000    // the engine never opens more
 	connsMax    = 1 << 20 // if the system has no limit
 	// MonitorConns are additional connections for the URLs that only serve monitoring. A node without free

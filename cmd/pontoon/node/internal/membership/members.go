@@ -308,7 +308,7 @@ func (mg *Manager) CheckRemoval(ctx context.Context, node ids.NodeID) error {
 		if i < 0 {
 			return nil
 		}
-		// Spare assumes the worst during a joint configuration, which is brief.
+		// The check assumes the worst during a joint configuration. That is brief, so retry for a while.
 		if time.Since(began) > removalDoubt || !clock.Sleep(ctx, removalPoll) {
 			return status.Errorf(codes.FailedPrecondition, "pontoon: range %d has no quorum without node %v, and removing the "+
 				"node would make the outage permanent: start the unreachable nodes; if "+

@@ -102,7 +102,7 @@ func (r *run) report(level zapcore.Level, text string, reasons []string) {
 // etcd since.
 type round struct {
 	offers     map[uint64]*state
-	chosen     *state // by a peer
+	chosen     *state // the state that a peer has already chosen, if any
 	running    bool   // a peer has completed its import
 	reading    bool   // a peer is still reading its files
 	objections []string

@@ -149,8 +149,8 @@ type Verdict int
 // The verdicts.
 const (
 	Undecided Verdict = iota // the voters that make no claim may still form a quorum
-	Fenced                   // they cannot
-	Removed                  // they could not even with the voters whose claims come from a fence
+	Fenced                   // the voters that make no claim cannot form a quorum
+	Removed                  // nor could they together with the voters whose claims come from a fence
 )
 
 // Judge returns the verdict of claims, given the voters of the placement group.
