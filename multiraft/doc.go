@@ -46,7 +46,7 @@
 //	election.go   how groups replace a dead leader; internal/election has the timers
 //	snapshot_*.go how a replica catches up without the log; internal/snapshot transfers the data
 //	replicas.go   how the replicas of a group change; dismiss.go: when a removed one stops
-//	early.go      entries that replicate before their proof is complete; reload.go: when it fails
+//	early.go      entries that replicate before their proof is complete (internal/early); reload.go: when it fails
 //	trace.go      the points at which simulations observe a replica
 //	stall.go      disks that hang; prove.go: a quick proof of leadership
 //

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/multiraft/internal/early"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/election"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
@@ -74,17 +75,17 @@ type Group struct {
 	sleep       sleeper
 	heartbeats  quiesce.Heartbeats
 	election    election.Timer
-	heardLeader bool                // in this turn
-	input       turnInput           // being read
-	again       bool                // Process should be called again
-	stopped     error               // why the replica has stopped for good
-	inCallback  bool                // the state machine is running
-	incoming    *incomingSnapshot   // a received snapshot that Raft is deciding about
-	installing  bool                // an accepted snapshot is being ingested
-	fresh       *storage.RangeState // from a snapshot; Restored has to be called
-	early       *earlyEntries       // nil unless this leader has unproven entries
-	reloading   bool                // Raft is new, and the log writer still has jobs of the old one; see reload
-	dismissedBy []uint64            // replicas that have applied this one's removal
+	heardLeader bool                      // in this turn
+	input       turnInput                 // being read
+	again       bool                      // Process should be called again
+	stopped     error                     // why the replica has stopped for good
+	inCallback  bool                      // the state machine is running
+	incoming    *incomingSnapshot         // a received snapshot that Raft is deciding about
+	installing  bool                      // an accepted snapshot is being ingested
+	fresh       *storage.RangeState       // from a snapshot; Restored has to be called
+	early       *early.Entries[appendJob] // nil unless this leader has unproven entries
+	reloading   bool                      // Raft is new, and the log writer still has jobs of the old one; see reload
+	dismissedBy []uint64                  // replicas that have applied this one's removal
 	pace        commitPace
 }
 

@@ -37,6 +37,14 @@ type appendJob struct {
 	local  []*raftpb.Message
 }
 
+// LastIndex implements early.Write.
+func (a appendJob) LastIndex() uint64 {
+	if len(a.entries) == 0 {
+		return 0
+	}
+	return a.entries[len(a.entries)-1].GetIndex()
+}
+
 func (a *appendJob) bytes() (n int64) {
 	for _, e := range a.entries {
 		n += raftlog.EntryBytes(e)

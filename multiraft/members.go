@@ -54,14 +54,3 @@ func (m *members) preferred(voters []uint64) bool {
 	self := uint64(m.self)
 	return slices.Contains(voters, self) && !slices.ContainsFunc(voters, func(id uint64) bool { return id < self && m.lives(id) })
 }
-
-// voucher returns the placement replica on a follower's node that can complete a proof, or 0.
-func (m *members) voucher(s Stamp, follower uint64) ids.ReplicaID {
-	node := m.nodeOf(ids.ReplicaID(follower))
-	for _, v := range s.Voters {
-		if v.Node == node {
-			return v.Replica
-		}
-	}
-	return 0
-}

@@ -13,10 +13,10 @@ import (
 
 // reload drops the held log writes and all unsent messages, and makes this replica a follower.
 func (g *Group) reload() {
-	if g.raft.Leads(g.early.term) {
+	if g.raft.Leads(g.early.Term) {
 		g.resign()
 	}
-	if jobs := g.early.jobs; len(jobs) > 0 {
+	if jobs := g.early.Held(); len(jobs) > 0 {
 		g.log.Cut(jobs[0].prevLast + 1)
 	}
 	g.early = nil
@@ -40,7 +40,7 @@ func (g *Group) reload() {
 // resign tells the followers that this leader's term is over, and which of them should campaign. Otherwise they
 // would wait for an election timeout.
 func (g *Group) resign() {
-	n := note{kind: noteResigned, from: uint64(g.replica), term: g.early.term, serial: g.raft.Successor()}
+	n := note{kind: noteResigned, from: uint64(g.replica), term: g.early.Term, serial: g.raft.Successor()}
 	g.raft.Peers(func(id uint64, _ tracker.Progress) {
 		if p, ok := g.address(id, n.encode()); ok {
 			g.out.add(p)
