@@ -249,7 +249,7 @@ func (m *machine) Quarantined() bool { return m.quarantined.Load() }
 
 // describe drops removed replicas from the descriptor. A replica that was removed itself keeps the old one.
 func (m *machine) describe(g *Group) {
-	if g.removed() {
+	if g.members.removed(g.log.Conf) {
 		return
 	}
 	d, conf := *m.state.Descriptor, m.state.ConfState

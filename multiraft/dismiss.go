@@ -2,7 +2,6 @@ package multiraft
 
 import (
 	"math"
-	"slices"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -35,16 +34,7 @@ func (g *Group) fromRemoved(replica uint64, node ids.NodeID) bool {
 
 // dismissed counts a noteGone. It reports whether the replica has to stay awake and ask other voters.
 func (g *Group) dismissed(n note) (awake bool) {
-	first := len(g.dismissedBy) == 0
-	if !slices.Contains(g.dismissedBy, n.from) {
-		g.dismissedBy = append(g.dismissedBy, n.from)
-	}
-	quorum := n.commit
-	if quorum == 0 { // an earlier release does not send it
-		others := slices.DeleteFunc(slices.Clone(g.log.Conf.GetVoters()), func(id uint64) bool { return id == uint64(g.replica) })
-		quorum = uint64(len(others)/2 + 1)
-	}
-	if uint64(len(g.dismissedBy)) < quorum {
+	if first, confirmed := g.members.dismiss(n.from, n.commit, g.log.Conf.GetVoters()); !confirmed {
 		if first {
 			g.probeVoters()
 		}

@@ -361,7 +361,7 @@ func TestAbsentReplicaRejectsStampedAppend(t *testing.T) {
 			return false
 		})
 		m := &raftpb.Message{Type: raftpb.MsgApp.Enum(), From: proto.Uint64(1), To: proto.Uint64(2), Term: proto.Uint64(6)}
-		p, _ := e.leader.host.Group(e.r).address(uint64(e.a.id), encodeMessageAfter(note{kind: noteStamped}.encode(), m))
+		p, _ := e.leader.host.Group(e.r).members.address(uint64(e.a.id), encodeMessageAfter(note{kind: noteStamped}.encode(), m))
 		p.msg.RangeId = 77
 		for range 2 {
 			e.a.host.absentReplicas.answer(e.a.host, e.leader.id, p.msg)

@@ -1,7 +1,6 @@
 package multiraft
 
 import (
-	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -24,17 +23,6 @@ const (
 	// timeout no longer counts.
 	electionsMax = 256
 )
-
-// removed reports whether this replica was removed from its group. It keeps voting until a quorum confirms
-// the removal; see dismiss.go.
-func (g *Group) removed() bool { return len(g.dismissedBy) > 0 || !g.member(uint64(g.replica)) }
-
-// member reports whether the configuration has a replica.
-func (g *Group) member(id uint64) bool {
-	conf := g.log.Conf
-	return slices.Contains(conf.GetVoters(), id) || slices.Contains(conf.GetVotersOutgoing(), id) ||
-		slices.Contains(conf.GetLearners(), id) || slices.Contains(conf.GetLearnersNext(), id)
-}
 
 // probeVoters tells the other voters that this replica is here, so that a sleeping leader sends it a heartbeat.
 func (g *Group) probeVoters() {

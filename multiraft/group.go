@@ -12,7 +12,6 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftnode"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
@@ -85,7 +84,6 @@ type Group struct {
 	fresh       *storage.RangeState       // from a snapshot; Restored has to be called
 	early       *early.Entries[appendJob] // nil unless this leader has unproven entries
 	reloading   bool                      // Raft is new, and the log writer still has jobs of the old one; see reload
-	dismissedBy []uint64                  // replicas that have applied this one's removal
 	pace        commitPace
 }
 
@@ -242,17 +240,6 @@ func (g *Group) enqueue(c command) {
 	} else if c.snapshot != nil {
 		c.snapshot.reject(errRemoved)
 	}
-}
-
-// address makes an encoded message ready for the outbox. ok is false if the replica's node is unknown.
-func (g *Group) address(to uint64, payload []byte) (outMessage, bool) {
-	node := g.members.nodeOf(ids.ReplicaID(to))
-	if node == 0 || node == g.host.cfg.Node {
-		g.host.metrics.droppedNoNode.Inc()
-		return outMessage{}, false
-	}
-	msg := &pontoonpb.RaftMessage{RangeId: uint64(g.r), ToReplica: to, Message: payload}
-	return outMessage{node, msg}, true
 }
 
 // stopCorrupt stops the replica for good. It keeps its data but sends no messages and no votes. An operator has to

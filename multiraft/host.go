@@ -225,7 +225,7 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 		return nil, errors.New("multiraft: GroupConfig is incomplete")
 	}
 	g = &Group{host: h, r: s.Descriptor.ID, replica: s.Replica, sm: cfg.StateMachine, done: make(chan struct{})}
-	g.members.self, g.members.alive = s.Replica, h.alive
+	g.members = members{r: g.r, self: s.Replica, node: h.cfg.Node, dropped: h.metrics.droppedNoNode, alive: h.alive}
 	g.members.desc.Store(s.Descriptor)
 	g.log = raftlog.New(h.cfg.Engine, &s, s.HardState)
 	g.truncator = raftlog.NewTruncator(g.log, h.metrics.truncations)

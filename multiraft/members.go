@@ -4,19 +4,28 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/prometheus/client_golang/prometheus"
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 // seenMax bounds the replicas that are known only from their messages.
 const seenMax = 64
 
-// members maps the replicas of a group to their nodes. Any goroutine may load desc; the rest belongs to the
-// worker that holds the group.
+// members maps the replicas of a group to their nodes, and knows which were removed. Any goroutine may load desc;
+// the rest belongs to the worker that holds the group.
 type members struct {
-	self  ids.ReplicaID
-	alive func(ids.NodeID) bool
-	desc  atomic.Pointer[ids.Descriptor]
-	seen  map[ids.ReplicaID]ids.NodeID // replicas that have sent messages, but are not in desc
+	r       ids.RangeID
+	self    ids.ReplicaID
+	node    ids.NodeID         // this one
+	dropped prometheus.Counter // messages to a replica whose node is unknown
+	alive   func(ids.NodeID) bool
+	desc    atomic.Pointer[ids.Descriptor]
+	seen    map[ids.ReplicaID]ids.NodeID // replicas that have sent messages, but are not in desc
+
+	dismissedBy []uint64 // replicas that have applied this one's removal
 }
 
 // nodeOf returns the node of a replica, or 0 if it is unknown.
@@ -53,4 +62,50 @@ func (m *members) saw(id ids.ReplicaID, node ids.NodeID) (removed bool) {
 func (m *members) preferred(voters []uint64) bool {
 	self := uint64(m.self)
 	return slices.Contains(voters, self) && !slices.ContainsFunc(voters, func(id uint64) bool { return id < self && m.lives(id) })
+}
+
+// address makes an encoded message ready for the outbox. ok is false if the replica's node is unknown.
+func (m *members) address(to uint64, payload []byte) (_ outMessage, ok bool) {
+	node := m.nodeOf(ids.ReplicaID(to))
+	if node == 0 || node == m.node {
+		m.dropped.Inc()
+		return outMessage{}, false
+	}
+	msg := &pontoonpb.RaftMessage{RangeId: uint64(m.r), ToReplica: to, Message: payload}
+	return outMessage{node, msg}, true
+}
+
+// sortResponses encodes the responses to other replicas and passes them to remote. It returns the rest.
+func (m *members) sortResponses(responses []*raftpb.Message, remote func(outMessage)) (local []*raftpb.Message) {
+	for _, r := range responses {
+		if r.GetTo() == uint64(m.self) {
+			local = append(local, r)
+		} else if p, ok := m.address(r.GetTo(), encodeMessage(quiesce.Announce(r))); ok {
+			remote(p)
+		}
+	}
+	return local
+}
+
+// removed reports whether this replica was removed from its group. It keeps voting until a quorum confirms
+// the removal; see dismiss.go.
+func (m *members) removed(conf *raftpb.ConfState) bool {
+	id := uint64(m.self)
+	member := slices.Contains(conf.GetVoters(), id) || slices.Contains(conf.GetVotersOutgoing(), id) ||
+		slices.Contains(conf.GetLearners(), id) || slices.Contains(conf.GetLearnersNext(), id)
+	return len(m.dismissedBy) > 0 || !member
+}
+
+// dismiss records that another replica has applied this one's removal. It reports whether that is the first report,
+// and whether a quorum has reported. An earlier release sends no quorum, which is then derived from voters.
+func (m *members) dismiss(from, quorum uint64, voters []uint64) (first, confirmed bool) {
+	first = len(m.dismissedBy) == 0
+	if !slices.Contains(m.dismissedBy, from) {
+		m.dismissedBy = append(m.dismissedBy, from)
+	}
+	if quorum == 0 {
+		others := slices.DeleteFunc(slices.Clone(voters), func(id uint64) bool { return id == uint64(m.self) })
+		quorum = uint64(len(others)/2 + 1)
+	}
+	return first, uint64(len(m.dismissedBy)) >= quorum
 }

@@ -42,7 +42,7 @@ func (g *Group) reload() {
 func (g *Group) resign() {
 	n := note{kind: noteResigned, from: uint64(g.replica), term: g.early.Term, serial: g.raft.Successor()}
 	g.raft.Peers(func(id uint64, _ tracker.Progress) {
-		if p, ok := g.address(id, n.encode()); ok {
+		if p, ok := g.members.address(id, n.encode()); ok {
 			g.out.add(p)
 		}
 	})

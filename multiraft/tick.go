@@ -29,7 +29,7 @@ func (g *Group) tickFollower() {
 	g.raft.Tick()
 	g.raft.Transferring = false
 	switch {
-	case g.removed():
+	case g.members.removed(g.log.Conf):
 		_ = g.raft.ForgetLeader() // it ignores this replica; if no voter responds, the node asks elsewhere
 		g.probeVoters()
 	case g.status.Leader != 0:
