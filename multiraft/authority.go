@@ -23,7 +23,7 @@ func (g *Group) Authority() *vouch.Authority {
 
 // Promise returns the replica and the greatest term that it has promised. ok is false if it is being removed.
 func (g *Group) Promise() (replica ids.ReplicaID, term uint64, ok bool) {
-	return g.replica, g.promised.Load(), !g.removing.Load()
+	return g.replica, g.promised.Load(), !g.inbox.removing.Load()
 }
 
 // AskPromise gets the greatest term that a voter on another node has promised. Host.HandleProve responds.

@@ -58,7 +58,7 @@ func (g *Group) tellRejecter(m *raftpb.Message) {
 // descriptor's replica change, it applies that change. Any goroutine may call it.
 func (g *Group) LearnChange(d *ids.Descriptor) {
 	if d.ID == g.r && d.Generation > g.Descriptor().Generation {
-		g.enqueue(command{kind: commandCommitted, entry: storage.EntryID{Term: d.ChangeTerm, Index: d.ChangeIndex}})
+		g.inbox.enqueue(command{kind: commandCommitted, entry: storage.EntryID{Term: d.ChangeTerm, Index: d.ChangeIndex}})
 	}
 }
 

@@ -36,9 +36,7 @@ type Group struct {
 	sm      StateMachine
 
 	// These are atomic.
-	state           atomic.Uint32 // events and queue state, see scheduler.go
-	leaderNode      atomic.Uint64 // node of the leader, 0 if unknown
-	removing        atomic.Bool
+	leaderNode      atomic.Uint64              // node of the leader, 0 if unknown
 	ticks           atomic.Bool                // see ScheduleTicks
 	followersAsleep atomic.Bool                // this leader's followers may be asleep
 	promised        atomic.Uint64              // greatest term of any vote or message; set before it is sent
@@ -105,7 +103,7 @@ func (g *Group) publish() {
 
 // Schedule requests a call of StateMachine.Process. Any goroutine may call it. All calls before Process
 // begins count as one.
-func (g *Group) Schedule() { g.raise(evSchedule) }
+func (g *Group) Schedule() { g.inbox.raise(evSchedule) }
 
 // ScheduleTicks makes the host call StateMachine.Process at least once per period while this replica leads
 // and is awake. The calls come with the ticks of Raft, so they cost no turns of their own, and a proposed
@@ -223,24 +221,15 @@ func (g *Group) inRaft(fn func() error) error {
 // TransferLeader asks the group's leader to transfer its leadership to a voter. The voter must be up to date
 // within an election timeout. Any goroutine may call it.
 func (g *Group) TransferLeader(to ids.ReplicaID) {
-	g.enqueue(command{kind: commandTransfer, replica: to})
+	g.inbox.enqueue(command{kind: commandTransfer, replica: to})
 }
 
 // Campaign makes the replica campaign. Any goroutine may call it.
-func (g *Group) Campaign() { g.enqueue(command{kind: commandCampaign}) }
+func (g *Group) Campaign() { g.inbox.enqueue(command{kind: commandCampaign}) }
 
 // Wake ends the sleep of the group, here and at the leader. Any goroutine may call it, for example when the
 // group does not respond.
-func (g *Group) Wake() { g.enqueue(command{kind: commandWake}) }
-
-// enqueue passes a command to the group, from any goroutine.
-func (g *Group) enqueue(c command) {
-	if g.inbox.addCommand(c) {
-		g.raise(evInbox)
-	} else if c.snapshot != nil {
-		c.snapshot.reject(errRemoved)
-	}
-}
+func (g *Group) Wake() { g.inbox.enqueue(command{kind: commandWake}) }
 
 // stopCorrupt stops the replica for good. It keeps its data but sends no messages and no votes. An operator has to
 // repair it.

@@ -22,6 +22,7 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
 
@@ -123,7 +124,7 @@ func New(cfg Config) (*Host, error) {
 	h.ticks.Store(1)
 	h.turns = make([]activity, cfg.Workers)
 	h.queue.init()
-	h.elections = pacing.NewWindow(electionsMax, h.electionTicks/2, func(g *Group) { g.enqueue(command{kind: commandAdmitted}) })
+	h.elections = pacing.NewWindow(electionsMax, h.electionTicks/2, func(g *Group) { g.inbox.enqueue(command{kind: commandAdmitted}) })
 	h.writer = newLogWriter(h)
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	env := snapshot.Env{Engine: cfg.Engine, Logger: h.log, Count: h.metrics.snapshots, Bytes: h.metrics.snapshotBytes}
@@ -214,7 +215,7 @@ func (h *Host) add(cfg GroupConfig, fresh bool) (*Group, error) {
 	if cfg.Campaign {
 		g.Campaign()
 	} else if cfg.Born {
-		g.enqueue(command{kind: commandProbe})
+		g.inbox.enqueue(command{kind: commandProbe})
 	}
 	return g, nil
 }
@@ -224,11 +225,7 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 	if s.Descriptor == nil || s.HardState == nil || s.ConfState == nil || s.Replica == 0 || cfg.StateMachine == nil {
 		return nil, errors.New("multiraft: GroupConfig is incomplete")
 	}
-	g = &Group{host: h, r: s.Descriptor.ID, replica: s.Replica, sm: cfg.StateMachine, done: make(chan struct{})}
-	g.members = members{r: g.r, self: s.Replica, node: h.cfg.Node, dropped: h.metrics.droppedNoNode, alive: h.alive}
-	g.members.desc.Store(s.Descriptor)
-	g.log = raftlog.New(h.cfg.Engine, &s, s.HardState)
-	g.truncator = raftlog.NewTruncator(g.log, h.metrics.truncations)
+	g = h.assemble(&s, cfg.StateMachine)
 	commit, err := g.log.RecoverCommit(max(s.HardState.GetCommit(), s.Applied.Index))
 	if err != nil {
 		g.stopCorrupt(err) // the node keeps running its other replicas
@@ -239,10 +236,6 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 			g, err = nil, fmt.Errorf("multiraft: range %d: %v", s.Descriptor.ID, p)
 		}
 	}()
-	g.raft = raftnode.New(raftnode.Config{
-		ID: uint64(g.replica), ElectionTicks: h.electionTicks, Log: g.log, Alive: g.members.lives,
-		Logger: raftLogger{h.log.Sugar().With("range", uint64(g.r))},
-	})
 	if err := g.raft.Start(g.hard); err != nil {
 		return nil, fmt.Errorf("multiraft: range %d: %w", g.r, err)
 	}
@@ -254,6 +247,21 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 	}
 	g.publish()
 	return g, nil
+}
+
+// assemble creates the parts of a group and connects them. It does no I/O.
+func (h *Host) assemble(s *storage.RangeState, sm StateMachine) *Group {
+	g := &Group{host: h, r: s.Descriptor.ID, replica: s.Replica, sm: sm, done: make(chan struct{})}
+	g.inbox.push = func() { h.queue.push(g) }
+	g.members = members{r: g.r, self: s.Replica, node: h.cfg.Node, dropped: h.metrics.droppedNoNode, alive: h.alive}
+	g.members.desc.Store(s.Descriptor)
+	g.log = raftlog.New(h.cfg.Engine, s, s.HardState)
+	g.truncator = raftlog.NewTruncator(g.log, h.metrics.truncations)
+	g.raft = raftnode.New(raftnode.Config{
+		ID: uint64(g.replica), ElectionTicks: h.electionTicks, Log: g.log, Alive: g.members.lives,
+		Logger: raftLogger{h.log.Sugar().With("range", uint64(g.r))},
+	})
+	return g
 }
 
 // Remove stops a replica. It waits until no worker uses the replica and none of its data is on the way to the
@@ -270,7 +278,7 @@ func (h *Host) Remove(r ids.RangeID) error {
 	h.mu.byStart.Remove(r)
 	running := h.mu.started
 	if g != nil {
-		g.removing.Store(true) // before any worker can begin
+		g.inbox.removing.Store(true) // before any worker can begin
 	}
 	h.mu.Unlock()
 	if g == nil {
@@ -281,7 +289,7 @@ func (h *Host) Remove(r ids.RangeID) error {
 		h.setAwake(g, false)
 		return nil
 	}
-	g.raise(evRemove)
+	g.inbox.raise(evRemove)
 	select {
 	case <-g.done:
 		return nil
@@ -329,7 +337,7 @@ func (h *Host) HandleRaft(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
 			if turn, ok := g.inbox.addMessage(inMessage{from, m.GetMessage()}); !ok {
 				h.metrics.droppedFull.Inc()
 			} else if turn {
-				g.raise(evInbox)
+				g.inbox.raise(evInbox)
 			}
 		}
 	}
@@ -360,7 +368,7 @@ func (h *Host) WakeNode(n ids.NodeID) {
 			delay = h.mu.random.IntN(ticks)
 			h.mu.Unlock()
 		}
-		g.enqueue(command{kind: commandLeaderDead, node: n, delay: delay})
+		g.inbox.enqueue(command{kind: commandLeaderDead, node: n, delay: delay})
 	}
 }
 
@@ -407,7 +415,7 @@ func (h *Host) tick() {
 	h.awake.Unlock()
 	h.countLate(groups)
 	for _, g := range groups {
-		g.raise(evTick)
+		g.inbox.raise(evTick)
 	}
 	clear(groups)
 	h.ticked = groups

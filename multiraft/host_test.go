@@ -387,7 +387,7 @@ func TestAddedFallsAsleep(t *testing.T) {
 					here = true
 					g.inbox.addMessage(inMessage{2, heartbeat})
 					g.inbox.addMessage(inMessage{2, sleep})
-					for g.raise(evInbox); !g.Status().Asleep; {
+					for g.inbox.raise(evInbox); !g.Status().Asleep; {
 						runtime.Gosched()
 					}
 				}

@@ -3,6 +3,7 @@ package multiraft
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -17,8 +18,13 @@ const (
 	inboxCountMax = 4096
 )
 
-// inbox holds events for a group from other goroutines.
+// inbox holds events for a group from other goroutines, and schedules the group's turns. Its address identifies the
+// group to parts that only send it events.
 type inbox struct {
+	push     func()        // adds the group to the run queue
+	state    atomic.Uint32 // pending events, and whether the group is queued or held; see scheduler.go
+	removing atomic.Bool   // Host.Remove was called
+
 	mu struct {
 		sync.Mutex
 		messages []inMessage
@@ -67,6 +73,22 @@ type command struct {
 	entry    storage.EntryID
 	snapshot *incomingSnapshot
 	err      error
+}
+
+// enqueue passes a command to the group.
+func (b *inbox) enqueue(c command) {
+	if b.addCommand(c) {
+		b.raise(evInbox)
+	} else if c.snapshot != nil {
+		c.snapshot.reject(errRemoved)
+	}
+}
+
+// complete passes a completed append to the group. A removal waits for the last one, so it always needs a turn.
+func (b *inbox) complete(c completion) {
+	if b.addCompletion(c) || b.removing.Load() {
+		b.raise(evInbox)
+	}
 }
 
 // addMessage adds a message. ok is false if the inbox is full. turn means that the group needs a turn for it.

@@ -200,7 +200,7 @@ func (w *logWriter) refuse(a appendJob) bool {
 		return false
 	}
 	w.backlog.Add(-a.bytes())
-	a.group.complete(completion{err: errLost})
+	a.group.inbox.complete(completion{err: errLost})
 	return true
 }
 
@@ -222,7 +222,7 @@ func (w *logWriter) tell(jobs []appendJob, err error) {
 			a.install.install(a.hard) // completes the job when done
 			continue
 		}
-		a.group.complete(completion{responses: a.local, err: err})
+		a.group.inbox.complete(completion{responses: a.local, err: err})
 	}
 }
 
@@ -234,12 +234,6 @@ func (w *logWriter) unblock(g *Group) {
 	w.mu.jobs = append(held[:len(held):len(held)], w.mu.jobs...)
 	w.mu.Unlock()
 	w.work.Signal()
-}
-
-func (g *Group) complete(c completion) {
-	if g.inbox.addCompletion(c) || g.removing.Load() {
-		g.raise(evInbox)
-	}
 }
 
 const (

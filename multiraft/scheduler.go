@@ -88,28 +88,28 @@ func (q *runQueue) close() {
 }
 
 // raise sets an event and queues the group unless it is queued or held.
-func (g *Group) raise(event uint32) {
-	if old := g.state.Or(event | stQueued); old&stQueued == 0 {
-		g.host.queue.push(g)
+func (b *inbox) raise(event uint32) {
+	if old := b.state.Or(event | stQueued); old&stQueued == 0 {
+		b.push()
 	}
 }
 
+// queued reports whether the group is in the queue or held by a worker.
+func (b *inbox) queued() bool { return b.state.Load()&stQueued != 0 }
+
 // begin takes the events of a group that was popped.
-func (g *Group) begin() uint32 {
-	old := g.state.Swap(stQueued | stRunning)
-	return old & evAll
-}
+func (b *inbox) begin() uint32 { return b.state.Swap(stQueued|stRunning) & evAll }
 
 // release returns the group after its turn. If there are new events, it goes to the end of the queue.
-func (g *Group) release() {
+func (b *inbox) release() {
 	for {
-		old := g.state.Load()
+		old := b.state.Load()
 		if old&evAll != 0 {
-			if g.state.CompareAndSwap(old, old&^stRunning) {
-				g.host.queue.push(g)
+			if b.state.CompareAndSwap(old, old&^stRunning) {
+				b.push()
 				return
 			}
-		} else if g.state.CompareAndSwap(old, 0) {
+		} else if b.state.CompareAndSwap(old, 0) {
 			return
 		}
 	}
@@ -126,12 +126,12 @@ func (h *Host) work(turn *activity) {
 		}
 		turn.begin(h)
 		for _, g := range held {
-			g.turn(g.begin(), out)
+			g.turn(g.inbox.begin(), out)
 		}
 		turn.end()
 		out.flush()
 		for i, g := range held {
-			g.release()
+			g.inbox.release()
 			held[i] = nil
 		}
 	}

@@ -116,7 +116,7 @@ func TestLeaderDiesAtATick(t *testing.T) {
 		c.nodes[2].crash()
 		for _, n := range c.nodes[:2] {
 			n.host.WakeNode(3)
-			n.host.Group(r).raise(evTick)
+			n.host.Group(r).inbox.raise(evTick)
 		}
 		close(release)
 		c.eventually(500*time.Millisecond, "the next leader", func() bool { return c.leader(r) == next })

@@ -90,7 +90,7 @@ func (h *Host) restoreReplica(s *snapshot.Header, tables *storage.Import) error 
 		return errRemoved
 	}
 	in := &incomingSnapshot{msg: s.Message(), state: s.State, verdict: make(chan verdict, 1)}
-	g.enqueue(command{kind: commandSnapshot, snapshot: in})
+	g.inbox.enqueue(command{kind: commandSnapshot, snapshot: in})
 	select {
 	case v := <-in.verdict:
 		if v.err != nil {
@@ -105,7 +105,7 @@ func (h *Host) restoreReplica(s *snapshot.Header, tables *storage.Import) error 
 		return err // the replica itself is intact
 	}
 	g.lost.Store(err != nil)
-	g.complete(completion{installed: in, err: err})
+	g.inbox.complete(completion{installed: in, err: err})
 	h.writer.unblock(g)
 	return err
 }

@@ -34,7 +34,7 @@ func (g *Group) sendSnapshot(m *raftpb.Message) {
 	g.raft.SnapshotQueued(m)
 	job := g.snapshotJob(to, func(s Status) bool { return s.Role == Leader && s.Term == term })
 	job.From, job.Term = g.replica, term
-	job.Done = func(err error) { g.enqueue(command{kind: commandReport, replica: to, err: err}) }
+	job.Done = func(err error) { g.inbox.enqueue(command{kind: commandReport, replica: to, err: err}) }
 	if job.Node == 0 {
 		job.Done(errors.New("the replica's node is unknown"))
 	} else if err := g.host.sender.Enqueue(job); err != nil {
@@ -54,7 +54,7 @@ func (g *Group) snapshotJob(to ids.ReplicaID, wanted func(Status) bool) snapshot
 	return snapshot.Job{
 		Range: g.r, To: to, Node: g.members.nodeOf(to),
 		Wanted: func() error {
-			if !wanted(g.Status()) || g.removing.Load() {
+			if !wanted(g.Status()) || g.inbox.removing.Load() {
 				return errors.New("the replica's role has changed")
 			}
 			return nil

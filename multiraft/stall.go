@@ -107,7 +107,7 @@ func (h *Host) watchStalls() {
 		w.round++
 		w.led = w.led[:0]
 		for _, g := range h.all() {
-			concerned := w.stalled || held == len(h.turns) || g.state.Load()&stQueued != 0
+			concerned := w.stalled || held == len(h.turns) || g.inbox.queued()
 			if concerned && g.Status().Role == Leader {
 				w.led = append(w.led, g)
 			}
@@ -118,7 +118,7 @@ func (h *Host) watchStalls() {
 		if w.held && g.followersAsleep.Load() {
 			g.pass(w.round)
 		} else if w.stalled {
-			g.enqueue(command{kind: commandYield})
+			g.inbox.enqueue(command{kind: commandYield})
 		}
 	}
 	w.led = w.led[n:]
