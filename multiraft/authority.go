@@ -2,20 +2,53 @@ package multiraft
 
 import (
 	"context"
+	"sync/atomic"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.etcd.io/raft/v3/raftpb"
 )
 
-// This file lets another node collect a leader's proof: see package vouch. Any goroutine may call its functions.
+// This file lets another node collect a leader's proof: see package vouch. Any goroutine may call its exported functions.
+
+// authority is what other goroutines need to prove a replica's leadership, or to vouch for another's, without a turn.
+type authority struct {
+	promised   atomic.Uint64                   // greatest term of any vote or message; set before it is sent
+	electorate atomic.Pointer[vouch.Authority] // nil unless this replica leads; replaced, never changed
+	quickest   atomic.Int32                    // index into electorate.Others; see Group.Prove
+}
+
+// update publishes the voters that can prove this replica's leadership. It publishes none unless the replica leads
+// and a single plain majority decides. Only the worker that holds the group may call it.
+func (a *authority) update(s *Status, conf *raftpb.ConfState, m *members) {
+	if s.Role != Leader || len(conf.GetVotersOutgoing()) > 0 {
+		a.electorate.Store(nil)
+		return
+	}
+	e := &vouch.Authority{Term: s.Term}
+	for _, id := range conf.GetVoters() {
+		if id := ids.ReplicaID(id); id != m.self {
+			e.Others = append(e.Others, vouch.Voter{Replica: id, Node: m.nodeOf(id)})
+		}
+	}
+	a.electorate.Store(e)
+}
+
+// current returns the electorate, or nil if there is none or the replica has promised a later term.
+func (a *authority) current() *vouch.Authority {
+	if e := a.electorate.Load(); e != nil && a.promised.Load() == e.Term {
+		return e
+	}
+	return nil
+}
 
 // Authority returns the term in which this replica leads and the other voters, and thereby vouches for that
 // term. It returns nil if the replica does not lead, has promised a later term, is the only voter, or is in a
 // joint configuration.
 func (g *Group) Authority() *vouch.Authority {
-	e := g.electorate.Load()
-	if e == nil || len(e.Others) == 0 || g.promised.Load() != e.Term {
+	e := g.authority.current()
+	if e == nil || len(e.Others) == 0 {
 		return nil
 	}
 	return e
@@ -23,7 +56,7 @@ func (g *Group) Authority() *vouch.Authority {
 
 // Promise returns the replica and the greatest term that it has promised. ok is false if it is being removed.
 func (g *Group) Promise() (replica ids.ReplicaID, term uint64, ok bool) {
-	return g.replica, g.promised.Load(), !g.inbox.removing.Load()
+	return g.replica, g.authority.promised.Load(), !g.inbox.removing.Load()
 }
 
 // AskPromise gets the greatest term that a voter on another node has promised. Host.HandleProve responds.

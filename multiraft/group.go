@@ -36,22 +36,17 @@ type Group struct {
 	sm      StateMachine
 
 	// These are atomic.
-	leaderNode      atomic.Uint64              // node of the leader, 0 if unknown
-	ticks           atomic.Bool                // see ScheduleTicks
-	followersAsleep atomic.Bool                // this leader's followers may be asleep
-	promised        atomic.Uint64              // greatest term of any vote or message; set before it is sent
-	electorate      atomic.Pointer[electorate] // nil unless this replica leads; see Prove
-	quickest        atomic.Int32               // index into electorate.others
-	lost            atomic.Bool                // an accepted snapshot is missing: write and acknowledge no more
-	done            chan struct{}              // closed when no worker will ever touch the group again
+	leaderNode      atomic.Uint64 // node of the leader, 0 if unknown
+	ticks           atomic.Bool   // see ScheduleTicks
+	followersAsleep atomic.Bool   // this leader's followers may be asleep
+	lost            atomic.Bool   // an accepted snapshot is missing: write and acknowledge no more
+	done            chan struct{} // closed when no worker will ever touch the group again
 
-	inbox   inbox
-	members members
-
-	published struct {
-		sync.Mutex
-		status Status
-	}
+	// These say which of their fields other goroutines may use.
+	inbox     inbox
+	members   members
+	published publishedStatus
+	authority authority
 
 	// The worker that holds the group owns the rest.
 	raft raftnode.Node
@@ -85,21 +80,32 @@ type Group struct {
 	pace        commitPace
 }
 
+// publishedStatus is the copy of a group's status that other goroutines read.
+type publishedStatus struct {
+	mu     sync.Mutex
+	status Status // written under mu, and only by the worker that holds the group
+}
+
+func (p *publishedStatus) load() Status {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.status
+}
+
+// store takes the lock only if the status has changed.
+func (p *publishedStatus) store(s *Status) {
+	if *s != p.status {
+		p.mu.Lock()
+		p.status = *s
+		p.mu.Unlock()
+	}
+}
+
 // Range returns the group's range.
 func (g *Group) Range() ids.RangeID { return g.r }
 
 // Status returns the newest published status. Any goroutine may call it.
-func (g *Group) Status() Status {
-	g.published.Lock()
-	defer g.published.Unlock()
-	return g.published.status
-}
-
-func (g *Group) publish() {
-	g.published.Lock()
-	g.published.status = g.status
-	g.published.Unlock()
-}
+func (g *Group) Status() Status { return g.published.load() }
 
 // Schedule requests a call of StateMachine.Process. Any goroutine may call it. All calls before Process
 // begins count as one.
@@ -124,7 +130,7 @@ func (g *Group) Descriptor() *ids.Descriptor { return g.members.desc.Load() }
 func (g *Group) SetDescriptor(d *ids.Descriptor) {
 	old := g.members.desc.Swap(d)
 	g.host.trackPeers(old, d)
-	g.noteElectorate()
+	g.authority.update(&g.status, g.log.Conf, &g.members)
 	g.leaderNode.Store(uint64(g.members.nodeOf(g.status.Leader)))
 }
 
@@ -166,7 +172,7 @@ func (g *Group) ApplyConfChange(cc raftpb.ConfChangeI) *raftpb.ConfState {
 		// learned of the commit, they would wait forever for that replica's vote.
 		g.TellCommit(g.status.Commit)
 	}
-	g.noteElectorate()
+	g.authority.update(&g.status, g.log.Conf, &g.members)
 	_ = g.inRaft(func() error { g.raft.RepeatReadsIfAlone(); return nil })
 	return g.log.Conf
 }

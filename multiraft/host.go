@@ -240,12 +240,12 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 		return nil, fmt.Errorf("multiraft: range %d: %w", g.r, err)
 	}
 	g.sleep.awake = true
-	g.promised.Store(g.hard.GetTerm())
+	g.authority.promised.Store(g.hard.GetTerm())
 	g.status = Status{
 		Range: g.r, Replica: g.replica, Role: g.role(), Term: g.hard.GetTerm(),
 		Commit: g.hard.GetCommit(), Applied: g.log.Applied.Index, Last: g.log.Last(),
 	}
-	g.publish()
+	g.published.store(&g.status)
 	return g, nil
 }
 

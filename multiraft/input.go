@@ -253,7 +253,7 @@ func (g *Group) finishRemoval() bool {
 	g.giveUpEntries()
 	g.host.metrics.moved(g.status.Role, roleNone)
 	g.status.Role, g.status.Leader = Follower, 0
-	g.publish()
+	g.published.store(&g.status)
 	g.host.trackPeers(g.Descriptor(), nil) // not earlier, because the replica may just have learned of others
 	g.host.setAwake(g, false)
 	g.stopWaiting()

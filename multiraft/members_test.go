@@ -8,9 +8,20 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-func TestMembersSortResponses(t *testing.T) {
-	m := &members{r: 7, self: 1, node: 10, dropped: prometheus.NewCounter(prometheus.CounterOpts{Name: "dropped"})}
+// testMembers returns the members of range 7 as replica 1 sees them. Replicas 1 and 2 are on the live nodes 10 and 20,
+// and replica 3 was removed.
+func testMembers() *members {
+	m := &members{r: 7, self: 1, node: 10, dropped: testCounter(), alive: func(ids.NodeID) bool { return true }}
 	m.desc.Store(&ids.Descriptor{NextReplica: 4, Replicas: []ids.ReplicaDesc{{Replica: 1, Node: 10}, {Replica: 2, Node: 20}}})
+	return m
+}
+
+func testCounter() prometheus.Counter {
+	return prometheus.NewCounter(prometheus.CounterOpts{Name: "test"})
+}
+
+func TestMembersSortResponses(t *testing.T) {
+	m := testMembers()
 	if !m.saw(3, 10) || m.saw(4, 40) {
 		t.Error("only a replica below NextReplica can have been removed")
 	}

@@ -29,26 +29,6 @@ const (
 	proveTimeout = 500 * time.Millisecond
 )
 
-// electorate has the voters of a group, as its leader knows them. It is replaced, never changed.
-type electorate = vouch.Authority
-
-// noteElectorate publishes the voters that can prove this replica's leadership. It publishes none unless the
-// replica leads and a single plain majority decides.
-func (g *Group) noteElectorate() {
-	conf := g.log.Conf
-	if g.status.Role != Leader || len(conf.GetVotersOutgoing()) > 0 {
-		g.electorate.Store(nil)
-		return
-	}
-	e := &electorate{Term: g.status.Term}
-	for _, id := range conf.GetVoters() {
-		if id != uint64(g.replica) {
-			e.Others = append(e.Others, vouch.Voter{Replica: ids.ReplicaID(id), Node: g.members.nodeOf(ids.ReplicaID(id))})
-		}
-	}
-	g.electorate.Store(e)
-}
-
 // Prove finds out whether this replica, the leader in a term, was still the newest leader at some moment
 // after the call. ok is false if it was not, or if that is unknown. ReadIndex takes longer, but gives an
 // answer in more cases.
@@ -56,11 +36,11 @@ func (g *Group) noteElectorate() {
 // If the answer is known at once, it is returned. Otherwise done is called once, later. It must not block.
 // Any goroutine may call Prove.
 func (g *Group) Prove(term uint64, done func(ok bool)) (ok, known bool) {
-	e := g.electorate.Load()
-	if e == nil || e.Term != term || g.promised.Load() != term {
+	e := g.authority.current()
+	if e == nil || e.Term != term {
 		return false, true
 	}
-	p := &proof{g: g, e: e, first: int(g.quickest.Load()), done: done}
+	p := &proof{g: g, e: e, first: int(g.authority.quickest.Load()), done: done}
 	p.missing, p.open = (len(e.Others)+1)/2, len(e.Others)
 	if p.missing == 0 {
 		return true, true
@@ -75,7 +55,7 @@ func (g *Group) Prove(term uint64, done func(ok bool)) (ok, known bool) {
 // proof is one question to a majority.
 type proof struct {
 	g     *Group
-	e     *electorate
+	e     *vouch.Authority
 	first int // the voter that is asked first, because it answered last time
 	done  func(bool)
 
@@ -114,7 +94,7 @@ func (p *proof) answered(at int, vouches bool) {
 	p.mu.Unlock()
 	switch {
 	case proven:
-		p.g.quickest.Store(int32(at))
+		p.g.authority.quickest.Store(int32(at))
 		p.end(true)
 	case !possible:
 		p.end(false)
@@ -148,7 +128,7 @@ func (p *proof) end(proven bool) {
 	if over {
 		return
 	}
-	p.done(proven && p.g.promised.Load() == p.e.Term)
+	p.done(proven && p.g.authority.promised.Load() == p.e.Term)
 }
 
 // HandleProve answers another node's question of MethodProve.
@@ -163,5 +143,5 @@ func (h *Host) HandleProve(_ ids.NodeID, payload []byte, reply func([]byte, erro
 		reply(nil, &ids.WrongRangeError{Range: r})
 		return
 	}
-	reply(binary.AppendUvarint(nil, g.promised.Load()), nil)
+	reply(binary.AppendUvarint(nil, g.authority.promised.Load()), nil)
 }

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
@@ -116,7 +117,7 @@ func (h *Host) watchStalls() {
 	n := min(len(w.led), max(1, int(h.cfg.HeartbeatInterval/handOverSpread)))
 	for _, g := range w.led[:n] {
 		if w.held && g.followersAsleep.Load() {
-			g.pass(w.round)
+			h.sendTimeoutNow(g.Status(), g.Descriptor().Replicas, w.round)
 		} else if w.stalled {
 			g.inbox.enqueue(command{kind: commandYield})
 		}
@@ -147,21 +148,20 @@ func (h *Host) mention(level zapcore.Level, msg string, fields ...zap.Field) {
 	h.loops.Go(func() { h.log.Log(level, msg, fields...) })
 }
 
-// pass asks another replica to campaign. It needs no turn of the group, which may never come. The followers
-// of a sleeping group do not miss heartbeats, but they have its whole log.
-func (g *Group) pass(round int) {
-	s, rs := g.Status(), g.Descriptor().Replicas
-	for i := range rs {
-		r := rs[(round+i)%len(rs)]
-		if r.Replica == g.replica || r.Learner || r.Leaving || !g.host.alive(r.Node) {
+// sendTimeoutNow asks another replica to take over from the leader with status s. It needs no turn of the group, which
+// may never come. The followers of a sleeping group do not miss heartbeats, but they have its whole log.
+func (h *Host) sendTimeoutNow(s Status, replicas []ids.ReplicaDesc, round int) {
+	for i := range replicas {
+		r := replicas[(round+i)%len(replicas)]
+		if r.Replica == s.Replica || r.Learner || r.Leaving || !h.alive(r.Node) {
 			continue
 		}
 		m := &raftpb.Message{
 			Type: raftpb.MsgTimeoutNow.Enum(), Term: proto.Uint64(s.Term),
-			To: proto.Uint64(uint64(r.Replica)), From: proto.Uint64(uint64(g.replica)),
+			To: proto.Uint64(uint64(r.Replica)), From: proto.Uint64(uint64(s.Replica)),
 		}
-		g.host.cfg.Transport.SendRaft(r.Node, []*pontoonpb.RaftMessage{{
-			RangeId: uint64(g.r), ToReplica: uint64(r.Replica), Message: encodeMessage(m),
+		h.cfg.Transport.SendRaft(r.Node, []*pontoonpb.RaftMessage{{
+			RangeId: uint64(s.Range), ToReplica: uint64(r.Replica), Message: encodeMessage(m),
 		}})
 		return
 	}
@@ -194,19 +194,17 @@ type commitPace struct {
 	at, took atomic.Int64
 }
 
-// keepPace checks whether the watched entry is committed.
-func (g *Group) keepPace() {
-	p := &g.pace
-	appended := g.status.Last > p.last
-	p.last = g.status.Last
+// observe checks whether the watched entry is committed. writing says that the replica has log writes in flight.
+func (p *commitPace) observe(s *Status, writing bool, now int64) {
+	appended := s.Last > p.last
+	p.last = s.Last
 	switch {
-	case g.status.Role != Leader:
+	case s.Role != Leader:
 		p.index = 0
 	case p.index == 0 && appended:
-		p.index, p.from = g.status.Last, g.host.ticks.Load()
-	case p.index != 0 && g.status.Commit >= p.index:
-		if g.appends > 0 {
-			now := g.host.ticks.Load()
+		p.index, p.from = s.Last, now
+	case p.index != 0 && s.Commit >= p.index:
+		if writing {
 			p.took.Store(now - p.from)
 			p.at.Store(now)
 		}

@@ -81,3 +81,15 @@ func TestHungDisk(t *testing.T) {
 		c.verify()
 	})
 }
+
+func TestCommitPaceCountsCommitsDuringAWrite(t *testing.T) {
+	for _, writing := range []bool{false, true} {
+		var p commitPace
+		p.observe(&Status{Role: Leader, Last: 5, Commit: 4}, true, 10)
+		p.observe(&Status{Role: Leader, Last: 6, Commit: 4}, true, 11)
+		p.observe(&Status{Role: Leader, Last: 6, Commit: 5}, writing, 13)
+		if at, took := p.at.Load(), p.took.Load(); writing && (at != 13 || took != 3) || !writing && at != 0 {
+			t.Errorf("writing %v: committed in tick %d after %d ticks", writing, at, took)
+		}
+	}
+}
