@@ -69,7 +69,8 @@ func (a *awaited) completed(c *completion) (turn bool) {
 // turn.
 func (g *Group) awaits(appended bool) (a awaited) {
 	s := &g.status
-	if !g.sleep.awake || g.again || g.installing || g.raft.Transferring || g.raft.Reading() || g.raft.SendsSnapshot() ||
+	if !g.sleep.awake || g.again || g.appender.installing ||
+		g.raft.Transferring || g.raft.Reading() || g.raft.SendsSnapshot() ||
 		s.Commit != g.log.Applied.Index { // a committed entry is not durable here yet
 		return a
 	}

@@ -69,7 +69,8 @@ const noReplica uint64 = math.MaxInt64
 // That entry may have removed a replica whose vote this one would otherwise wait for.
 func (g *Group) hearCommitted(at storage.EntryID) {
 	g.takeReady() // of earlier messages
-	if g.raft.Soft.Lead != 0 || g.installing || g.reloading || at.Index <= g.status.Commit || at.Index > g.status.Last {
+	if g.raft.Soft.Lead != 0 || g.appender.installing || g.reloading ||
+		at.Index <= g.status.Commit || at.Index > g.status.Last {
 		return
 	}
 	if term, err := g.log.Term(at.Index); err != nil || term != at.Term {
@@ -78,7 +79,7 @@ func (g *Group) hearCommitted(at storage.EntryID) {
 	// Raft accepts a commit index only from a leader.
 	g.raft.Step(&raftpb.Message{
 		Type: raftpb.MsgHeartbeat.Enum(), To: new(uint64(g.replica)), From: new(noReplica),
-		Term: new(g.hard.GetTerm()), Commit: new(at.Index),
+		Term: new(g.appender.hard.GetTerm()), Commit: new(at.Index),
 	})
 	_ = g.raft.ForgetLeader()
 	if g.role() == Candidate { // this message has made it a follower

@@ -234,22 +234,22 @@ func TestLogWriterKeepsOrder(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		w := newLogWriter(&Host{})
-		groups := []*Group{{r: 1}, {r: 2}, {r: 3}}
-		added, taken, installing := map[*Group]uint64{}, map[*Group]uint64{}, map[*Group]bool{}
+		groups := []*appender{{}, {}, {}}
+		added, taken, installing := map[*appender]uint64{}, map[*appender]uint64{}, map[*appender]bool{}
 		take := func() {
 			jobs, _ := w.next()
 			for _, a := range jobs {
-				if installing[a.group] || a.prevLast != taken[a.group] {
-					t.Fatalf("seed %d: job %d follows %d jobs; installing: %v", seed, a.prevLast, taken[a.group], installing[a.group])
+				if installing[a.from] || a.prevLast != taken[a.from] {
+					t.Fatalf("seed %d: job %d follows %d jobs; installing: %v", seed, a.prevLast, taken[a.from], installing[a.from])
 				}
-				taken[a.group]++
-				installing[a.group] = a.install != nil
+				taken[a.from]++
+				installing[a.from] = a.install != nil
 			}
 		}
 		for step := 0; step < 100 || len(w.mu.jobs)+len(w.mu.blocked) > 0; step++ {
 			switch g, k := groups[rng.IntN(len(groups))], rng.IntN(10); {
 			case k < 6 && step < 100:
-				a := appendJob{group: g, prevLast: added[g], entries: large[:k%2]}
+				a := appendJob{from: g, prevLast: added[g], entries: large[:k%2]}
 				if k == 0 {
 					a.install = &incomingSnapshot{}
 				}

@@ -39,7 +39,6 @@ type Group struct {
 	leaderNode      atomic.Uint64 // node of the leader, 0 if unknown
 	ticks           atomic.Bool   // see ScheduleTicks
 	followersAsleep atomic.Bool   // this leader's followers may be asleep
-	lost            atomic.Bool   // an accepted snapshot is missing: write and acknowledge no more
 	done            chan struct{} // closed when no worker will ever touch the group again
 
 	// These say which of their fields other goroutines may use.
@@ -49,14 +48,10 @@ type Group struct {
 	authority authority
 
 	// The worker that holds the group owns the rest.
-	raft raftnode.Node
-	log  *raftlog.Log
-	out  *outbox // of the worker, during a turn
-	// hard is the newest hard state. hardPending is set until the log writer has its term and vote. A newer
-	// commit index alone is not written; Log.RecoverCommit restores as much of it as safety requires.
-	hard        *raftpb.HardState
-	hardPending bool
-	appends     int // handed to the log writer and not completed
+	raft        raftnode.Node
+	log         *raftlog.Log
+	appender    appender
+	out         *outbox // of the worker, during a turn
 	status      Status
 	toApply     []*raftpb.Message // MsgStorageApply not done yet
 	later       int               // number of entries in the current Apply that are postponed; see Later
@@ -72,8 +67,6 @@ type Group struct {
 	again       bool                      // Process should be called again
 	stopped     error                     // why the replica has stopped for good
 	inCallback  bool                      // the state machine is running
-	incoming    *incomingSnapshot         // a received snapshot that Raft is deciding about
-	installing  bool                      // an accepted snapshot is being ingested
 	fresh       *storage.RangeState       // from a snapshot; Restored has to be called
 	early       *early.Entries[appendJob] // nil unless this leader has unproven entries
 	reloading   bool                      // Raft is new, and the log writer still has jobs of the old one; see reload
@@ -209,7 +202,7 @@ func (g *Group) ReadIndex(context string) error {
 
 // Installing reports whether a snapshot is replacing the replica's data in the engine. The state machine must
 // not write that data then. Only the group's StateMachine may call it, from one of its methods.
-func (g *Group) Installing() bool { return g.installing }
+func (g *Group) Installing() bool { return g.appender.installing }
 
 // TellCommit tells the other replicas without delay when an index is committed. Otherwise they learn it with
 // the next entries or the next heartbeat. Only the group's StateMachine may call it, from one of its methods.

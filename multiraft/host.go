@@ -230,20 +230,20 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 	if err != nil {
 		g.stopCorrupt(err) // the node keeps running its other replicas
 	}
-	g.hard = newHardState(s.HardState.GetTerm(), s.HardState.GetVote(), commit)
+	g.appender.hard = newHardState(s.HardState.GetTerm(), s.HardState.GetVote(), commit)
 	defer func() { // Raft panics if the log is impossible
 		if p := recover(); p != nil {
 			g, err = nil, fmt.Errorf("multiraft: range %d: %v", s.Descriptor.ID, p)
 		}
 	}()
-	if err := g.raft.Start(g.hard); err != nil {
+	if err := g.raft.Start(g.appender.hard); err != nil {
 		return nil, fmt.Errorf("multiraft: range %d: %w", g.r, err)
 	}
 	g.sleep.awake = true
-	g.authority.promised.Store(g.hard.GetTerm())
+	g.authority.promised.Store(g.appender.hard.GetTerm())
 	g.status = Status{
-		Range: g.r, Replica: g.replica, Role: g.role(), Term: g.hard.GetTerm(),
-		Commit: g.hard.GetCommit(), Applied: g.log.Applied.Index, Last: g.log.Last(),
+		Range: g.r, Replica: g.replica, Role: g.role(), Term: g.appender.hard.GetTerm(),
+		Commit: g.appender.hard.GetCommit(), Applied: g.log.Applied.Index, Last: g.log.Last(),
 	}
 	g.published.store(&g.status)
 	return g, nil
@@ -261,6 +261,7 @@ func (h *Host) assemble(s *storage.RangeState, sm StateMachine) *Group {
 		ID: uint64(g.replica), ElectionTicks: h.electionTicks, Log: g.log, Alive: g.members.lives,
 		Logger: raftLogger{h.log.Sugar().With("range", uint64(g.r))},
 	})
+	g.appender = appender{writer: h.writer, log: g.log, truncator: &g.truncator, members: &g.members, inbox: &g.inbox}
 	return g
 }
 

@@ -14,11 +14,11 @@ import (
 func (g *Group) handleInput(m turnInput) (woken bool) {
 	g.heardLeader = false
 	g.input = m
-	g.appends -= len(m.done)
+	g.appender.inFlight -= len(m.done)
 	for i := range m.done {
 		g.completed(&m.done[i])
 	}
-	g.reloading = g.reloading && g.appends > 0
+	g.reloading = g.reloading && g.appender.inFlight > 0
 	for _, in := range m.messages {
 		if g.handleMessage(in) {
 			woken, g.sleep.notified = true, false
@@ -115,10 +115,10 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 // failure it could then win the same term again, and give different entries the same index and term.
 func (g *Group) deferVote(m *raftpb.Message) bool {
 	g.takeReady() // the term may have begun in this turn
-	if g.appends == 0 || g.raft.Soft.RaftState != raft.StateCandidate {
+	if g.appender.inFlight == 0 || g.raft.Soft.RaftState != raft.StateCandidate {
 		return false
 	}
-	g.handOver(appendJob{group: g, local: []*raftpb.Message{m}})
+	g.appender.add(appendJob{local: []*raftpb.Message{m}})
 	return true
 }
 
@@ -216,7 +216,7 @@ func (g *Group) wakeUp() {
 // rejectInput empties the inbox of a replica that has stopped.
 func (g *Group) rejectInput() {
 	m := g.inbox.take()
-	g.appends -= len(m.done)
+	g.appender.inFlight -= len(m.done)
 	g.input.commands = append(g.input.commands, m.commands...)
 	for _, c := range g.input.commands {
 		if c.snapshot != nil {
@@ -246,7 +246,7 @@ func (g *Group) finishRemoval() bool {
 	}
 	g.stopped = errRemoved
 	g.rejectInput()
-	if g.appends > 0 {
+	if g.appender.inFlight > 0 {
 		return true // its completion causes another turn
 	}
 	g.inbox.close()

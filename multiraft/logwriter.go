@@ -25,7 +25,7 @@ const (
 
 // appendJob is a write to the log of one group.
 type appendJob struct {
-	group    *Group
+	from     *appender         // set by appender.add
 	hard     *raftpb.HardState // nil: not newer
 	entries  []*raftpb.Entry
 	prevLast uint64             // last index of the log before
@@ -62,7 +62,7 @@ type logWriter struct {
 	mu      struct {
 		sync.Mutex
 		jobs    []appendJob
-		blocked map[*Group][]appendJob // jobs behind a snapshot that is being installed
+		blocked map[*appender][]appendJob // jobs behind a snapshot that is being installed
 		closed  bool
 	}
 	work sync.Cond // mu.jobs is not empty, or mu.closed
@@ -73,7 +73,7 @@ type logWriter struct {
 func newLogWriter(h *Host) *logWriter {
 	w := &logWriter{host: h, out: newOutbox(h)}
 	w.work.L = &w.mu.Mutex
-	w.mu.blocked = make(map[*Group][]appendJob)
+	w.mu.blocked = make(map[*appender][]appendJob)
 	return w
 }
 
@@ -129,12 +129,12 @@ func (w *logWriter) next() (jobs []appendJob, ok bool) {
 			break
 		}
 		taken++
-		if b, ok := w.mu.blocked[a.group]; ok {
-			w.mu.blocked[a.group] = append(b, *a)
+		if b, ok := w.mu.blocked[a.from]; ok {
+			w.mu.blocked[a.from] = append(b, *a)
 			continue
 		}
 		if a.install != nil {
-			w.mu.blocked[a.group] = nil
+			w.mu.blocked[a.from] = nil
 		}
 		size += a.bytes()
 		jobs = append(jobs, *a)
@@ -156,7 +156,7 @@ func (w *logWriter) write(jobs []appendJob) (size int64) {
 	b := w.host.cfg.Engine.NewBatch()
 	defer b.Close()
 	// The jobs are sorted by key, because the engine then finds each position near the last one.
-	slices.SortStableFunc(jobs, func(a, b appendJob) int { return cmp.Compare(a.group.r, b.group.r) })
+	slices.SortStableFunc(jobs, func(a, b appendJob) int { return cmp.Compare(a.from.members.r, b.from.members.r) })
 	sync, entries := false, 0
 	for i := range jobs {
 		a := &jobs[i]
@@ -166,7 +166,7 @@ func (w *logWriter) write(jobs []appendJob) (size int64) {
 		}
 		sync = sync || a.sync
 		entries += len(a.entries)
-		r := a.group.r
+		r := a.from.members.r
 		if a.hard != nil {
 			b.SetHardState(r, a.hard)
 		}
@@ -196,11 +196,11 @@ func (w *logWriter) write(jobs []appendJob) (size int64) {
 
 // refuse fails a job that follows a missing snapshot.
 func (w *logWriter) refuse(a appendJob) bool {
-	if !a.group.lost.Load() {
+	if !a.from.lost.Load() {
 		return false
 	}
 	w.backlog.Add(-a.bytes())
-	a.group.inbox.complete(completion{err: errLost})
+	a.from.inbox.complete(completion{err: errLost})
 	return true
 }
 
@@ -222,15 +222,15 @@ func (w *logWriter) tell(jobs []appendJob, err error) {
 			a.install.install(a.hard) // completes the job when done
 			continue
 		}
-		a.group.inbox.complete(completion{responses: a.local, err: err})
+		a.from.inbox.complete(completion{responses: a.local, err: err})
 	}
 }
 
 // unblock releases a group's appends that had to wait for the installation of a snapshot.
-func (w *logWriter) unblock(g *Group) {
+func (w *logWriter) unblock(a *appender) {
 	w.mu.Lock()
-	held := w.mu.blocked[g]
-	delete(w.mu.blocked, g)
+	held := w.mu.blocked[a]
+	delete(w.mu.blocked, a)
 	w.mu.jobs = append(held[:len(held):len(held)], w.mu.jobs...)
 	w.mu.Unlock()
 	w.work.Signal()

@@ -137,7 +137,7 @@ func TestForgottenLeaderVotes(t *testing.T) {
 		}
 		ask := &raftpb.Message{
 			Type: raftpb.MsgPreVote.Enum(), From: proto.Uint64(9), To: proto.Uint64(uint64(follower.replica)),
-			Term: proto.Uint64(follower.hard.GetTerm() + 1), Index: proto.Uint64(100), LogTerm: proto.Uint64(100),
+			Term: proto.Uint64(follower.appender.hard.GetTerm() + 1), Index: proto.Uint64(100), LogTerm: proto.Uint64(100),
 		}
 		votes := func() bool { // called directly, because nothing else runs in the bubble
 			follower.raft.Step(ask)

@@ -24,13 +24,14 @@ func (g *Group) reload() {
 	g.local = nil
 	g.giveUpEntries() // the new raft delivers them again
 	// The followers alone may have committed entries that this replica has just dropped.
-	g.hard = newHardState(g.hard.GetTerm(), g.hard.GetVote(), min(g.hard.GetCommit(), g.log.Last()))
-	if err := g.raft.Start(g.hard); err != nil {
+	old := g.appender.hard
+	g.appender.hard = newHardState(old.GetTerm(), old.GetVote(), min(old.GetCommit(), g.log.Last()))
+	if err := g.raft.Start(g.appender.hard); err != nil {
 		panic(err) // for endTurn
 	}
 	// The new raft takes the whole log for durable, so it stays idle until the log writer has caught up.
-	g.reloading = g.appends > 0
-	g.status.Last, g.status.Commit = g.log.Last(), g.hard.GetCommit()
+	g.reloading = g.appender.inFlight > 0
+	g.status.Last, g.status.Commit = g.log.Last(), g.appender.hard.GetCommit()
 	// In case the successor's log is too short to win.
 	g.election.Schedule(election.RetryTicks + 2)
 	g.host.metrics.reloads.Inc()
@@ -50,7 +51,7 @@ func (g *Group) resign() {
 
 // leaderResigned handles a noteResigned.
 func (g *Group) leaderResigned(n note) {
-	if n.term != g.hard.GetTerm() || n.from != g.raft.Soft.Lead {
+	if n.term != g.appender.hard.GetTerm() || n.from != g.raft.Soft.Lead {
 		return
 	}
 	_ = g.raft.ForgetLeader()

@@ -54,7 +54,7 @@ func (g *Group) wakeLeader() {
 // quiet reports whether all entries in the log are committed, durable and applied.
 func (g *Group) quiet() bool {
 	return g.status.Last == g.status.Commit && g.log.Applied.Index == g.status.Commit &&
-		g.appends == 0 && !g.again && !g.raft.Reading() && !g.installing && g.sm.Idle()
+		g.appender.inFlight == 0 && !g.again && !g.raft.Reading() && !g.appender.installing && g.sm.Idle()
 }
 
 // sendNotices sends an idle leader's sleep notices. The leader sleeps as well if it has nothing to wait for, and
@@ -82,7 +82,7 @@ func (g *Group) sendNotices(v *quiesce.View) (sleeps bool) {
 // acceptNotice handles a sleep notice that Raft has just stepped.
 func (g *Group) acceptNotice(m *raftpb.Message) {
 	g.takeReady()
-	if g.hard.GetTerm() != m.GetTerm() || g.raft.Soft.Lead != m.GetFrom() {
+	if g.appender.hard.GetTerm() != m.GetTerm() || g.raft.Soft.Lead != m.GetFrom() {
 		return // the response tells a deposed leader so
 	}
 	g.queue.retract(raftpb.MsgHeartbeatResp)
@@ -109,7 +109,7 @@ func (g *Group) fallAsleep() {
 	}
 	g.updateReplicated()
 	g.truncator.TruncateIdle()
-	g.writePending()
+	g.appender.flush()
 	g.log.DropTail(g.log.Applied.Index)
 	g.election.Sleep()
 	g.sleep.handshake.Reset()
@@ -154,7 +154,7 @@ func (g *Group) proposeSleep() {
 
 // acceptSleep responds to a leader's proposal. It reports whether the replica sleeps.
 func (g *Group) acceptSleep(n note) bool {
-	if n.term != g.hard.GetTerm() || n.commit != g.status.Commit || g.raft.Soft.Lead != n.from ||
+	if n.term != g.appender.hard.GetTerm() || n.commit != g.status.Commit || g.raft.Soft.Lead != n.from ||
 		n.from == uint64(g.replica) || !g.quiet() {
 		return false
 	}
@@ -168,7 +168,7 @@ func (g *Group) acceptSleep(n note) bool {
 
 // confirmSleep handles a follower's confirmation.
 func (g *Group) confirmSleep(n note) {
-	current := g.role() == Leader && n.term == g.hard.GetTerm() && n.commit == g.status.Commit
+	current := g.role() == Leader && n.term == g.appender.hard.GetTerm() && n.commit == g.status.Commit
 	if current && g.sleep.awake && g.sleep.handshake.Confirm(g.raft.View(g.status.Last, g.status.Commit), n.from, n.serial) && g.maySleep() {
 		g.fallAsleep()
 	}

@@ -104,9 +104,9 @@ func (h *Host) restoreReplica(s *snapshot.Header, tables *storage.Import) error 
 	if errors.Is(err, ErrClosed) {
 		return err // the replica itself is intact
 	}
-	g.lost.Store(err != nil)
+	g.appender.lost.Store(err != nil)
 	g.inbox.complete(completion{installed: in, err: err})
-	h.writer.unblock(g)
+	h.writer.unblock(&g.appender)
 	return err
 }
 
@@ -155,42 +155,27 @@ func (in *incomingSnapshot) decide(v verdict) {
 
 // stepSnapshot lets Raft decide about a snapshot, in the group's turn.
 func (g *Group) stepSnapshot(in *incomingSnapshot) {
-	if !g.installing {
+	if !g.appender.installing {
 		// Earlier messages may commit entries, and none can be applied during the installation.
 		g.processReady()
 	}
-	if g.installing || g.waiting || g.reloading {
+	if g.appender.installing || g.waiting || g.reloading {
 		in.reject(errors.New("another snapshot is being installed, or an entry is being applied"))
 		return
 	}
 	g.heardLeader = true
-	g.incoming = in
+	g.appender.incoming = in
 	g.raft.Step(in.msg)
 	g.takeReady()
-	if g.incoming != nil {
-		g.incoming = nil
+	if g.appender.incoming != nil {
+		g.appender.incoming = nil
 		in.reject(errNotNeeded)
 	}
 }
 
-// acceptIncoming returns the received snapshot that Raft has accepted. The log then begins after it.
-func (g *Group) acceptIncoming(snap *raftpb.Snapshot) *incomingSnapshot {
-	in := g.incoming
-	at := storage.EntryID{Term: snap.GetMetadata().GetTerm(), Index: snap.GetMetadata().GetIndex()}
-	if in == nil || in.state.Applied.Index != at.Index || in.state.Applied.Term != at.Term {
-		panic(fmt.Sprintf("raft accepted a snapshot at %+v that was never received", at))
-	}
-	g.incoming, g.installing = nil, true
-	g.log.Reset(at)
-	g.log.Conf = in.state.ConfState
-	g.truncator.TakePending() // the snapshot deletes the whole log
-	g.hardPending = true      // the job always contains a hard state
-	return in
-}
-
 // restored is called after the ingest of a snapshot.
 func (g *Group) restored(in *incomingSnapshot) {
-	g.installing = false
+	g.appender.installing = false
 	in.state.Truncated = storage.EntryID{Term: in.state.Applied.Term, Index: in.state.Applied.Index}
 	in.state.Last = in.state.Applied.Index
 	s := in.state

@@ -9,8 +9,8 @@ func (g *Group) tick() {
 	if !g.sleep.awake {
 		return // it fell asleep after the tick was raised
 	}
-	g.writePending()
-	if g.election.Paused(g.status.Leader != 0, g.appends > 0, g.host.electionTicks) {
+	g.appender.flush()
+	if g.election.Paused(g.status.Leader != 0, g.appender.inFlight > 0, g.host.electionTicks) {
 		return
 	}
 	g.maybeTruncate()

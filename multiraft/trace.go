@@ -32,7 +32,8 @@ func (w *logWriter) trace(p rafttrace.Point, jobs []appendJob) {
 	}
 	for i := range jobs {
 		if a := &jobs[i]; a.sync {
-			trace(rafttrace.Event{Point: p, Replica: a.group.replica, Range: a.group.Descriptor(), Entries: a.entries})
+			m := a.from.members
+			trace(rafttrace.Event{Point: p, Replica: m.self, Range: m.desc.Load(), Entries: a.entries})
 		}
 	}
 }
