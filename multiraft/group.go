@@ -51,11 +51,9 @@ type Group struct {
 	raft        raftnode.Node
 	log         *raftlog.Log
 	appender    appender
+	toApply     applyQueue
 	out         *outbox // of the worker, during a turn
 	status      Status
-	toApply     []*raftpb.Message // MsgStorageApply not done yet
-	later       int               // number of entries in the current Apply that are postponed; see Later
-	waiting     bool              // the postponed entries wait for a Schedule
 	local       []*raftpb.Message // responses of this replica to itself
 	queue       sendQueue
 	truncator   raftlog.Truncator
@@ -66,11 +64,12 @@ type Group struct {
 	input       turnInput                 // being read
 	again       bool                      // Process should be called again
 	stopped     error                     // why the replica has stopped for good
-	inCallback  bool                      // the state machine is running
 	fresh       *storage.RangeState       // from a snapshot; Restored has to be called
 	early       *early.Entries[appendJob] // nil unless this leader has unproven entries
 	reloading   bool                      // Raft is new, and the log writer still has jobs of the old one; see reload
 	pace        commitPace
+	guard       panicGuard
+	tracer      tracer
 }
 
 // publishedStatus is the copy of a group's status that other goroutines read.
@@ -148,7 +147,7 @@ func (g *Group) propose(step func() error) (uint64, error) {
 	if g.status.Role != Leader || g.stopped != nil {
 		return 0, ErrNotLeader
 	}
-	if err := g.inRaft(step); err != nil {
+	if err := g.guard.raft(step); err != nil {
 		return 0, ErrDropped
 	}
 	g.status.Last++ // Group.turn has already counted the entries that Raft appended itself
@@ -159,20 +158,20 @@ func (g *Group) propose(step func() error) (uint64, error) {
 // ApplyConfChange applies a committed configuration change and returns the new configuration.
 // StateMachine.Apply calls it for each change that it does not reject.
 func (g *Group) ApplyConfChange(cc raftpb.ConfChangeI) *raftpb.ConfState {
-	_ = g.inRaft(func() error { g.log.Conf = g.raft.ApplyConfChange(cc); return nil })
+	_ = g.guard.raft(func() error { g.log.Conf = g.raft.ApplyConfChange(cc); return nil })
 	if g.status.Role == Leader {
 		// From now on this leader tells a removed replica to stop. If it then failed before the followers had
 		// learned of the commit, they would wait forever for that replica's vote.
 		g.TellCommit(g.status.Commit)
 	}
 	g.authority.update(&g.status, g.log.Conf, &g.members)
-	_ = g.inRaft(func() error { g.raft.RepeatReadsIfAlone(); return nil })
+	_ = g.guard.raft(func() error { g.raft.RepeatReadsIfAlone(); return nil })
 	return g.log.Conf
 }
 
 // Later says that only the first n entries of the current StateMachine.Apply are applied, because the next
 // one has to wait. Apply gets the others after the next Schedule. Only StateMachine.Apply may call it.
-func (g *Group) Later(n int) { g.later = n }
+func (g *Group) Later(n int) { g.toApply.taken = n }
 
 // Behind returns how many entries another replica lacks, as far as this leader knows. ok is false if the
 // leader cannot tell, if the replica's node is unreachable, or if the replica waits for a snapshot. Only the
@@ -197,7 +196,7 @@ func (g *Group) ReadIndex(context string) error {
 	if g.status.Role != Leader || g.stopped != nil {
 		return ErrNotLeader
 	}
-	return g.inRaft(func() error { g.raft.ReadIndex(context, g.status.Term); return nil })
+	return g.guard.raft(func() error { g.raft.ReadIndex(context, g.status.Term); return nil })
 }
 
 // Installing reports whether a snapshot is replacing the replica's data in the engine. The state machine must
@@ -207,15 +206,6 @@ func (g *Group) Installing() bool { return g.appender.installing }
 // TellCommit tells the other replicas without delay when an index is committed. Otherwise they learn it with
 // the next entries or the next heartbeat. Only the group's StateMachine may call it, from one of its methods.
 func (g *Group) TellCommit(index uint64) { g.queue.tell = max(g.queue.tell, index) }
-
-// inRaft calls Raft for the state machine. It marks a panic as Raft's, not the state machine's; see endTurn.
-func (g *Group) inRaft(fn func() error) error {
-	was := g.inCallback
-	g.inCallback = false
-	err := fn()
-	g.inCallback = was
-	return err
-}
 
 // TransferLeader asks the group's leader to transfer its leadership to a voter. The voter must be up to date
 // within an election timeout. Any goroutine may call it.

@@ -262,6 +262,8 @@ func (h *Host) assemble(s *storage.RangeState, sm StateMachine) *Group {
 		Logger: raftLogger{h.log.Sugar().With("range", uint64(g.r))},
 	})
 	g.appender = appender{writer: h.writer, log: g.log, truncator: &g.truncator, members: &g.members, inbox: &g.inbox}
+	g.toApply = applyQueue{log: g.log, metrics: h.cfg.Etcd}
+	g.tracer = tracer{trace: h.cfg.Trace, members: &g.members}
 	return g
 }
 

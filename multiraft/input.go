@@ -226,18 +226,6 @@ func (g *Group) rejectInput() {
 	g.input = turnInput{}
 }
 
-// giveUpEntries forgets the committed entries that this replica will never apply. They count as applied, so
-// that the metrics do not show a backlog for ever.
-func (g *Group) giveUpEntries() {
-	for _, m := range g.toApply {
-		ents := m.GetEntries()
-		if last := ents[len(ents)-1].GetIndex(); last > g.log.Applied.Index {
-			g.host.cfg.Etcd.applied.Add(min(uint64(len(ents)), last-g.log.Applied.Index))
-		}
-	}
-	g.toApply = nil
-}
-
 // finishRemoval ends the group when the log writer has no more jobs of it. It reports whether the turn is
 // over.
 func (g *Group) finishRemoval() bool {
@@ -250,7 +238,7 @@ func (g *Group) finishRemoval() bool {
 		return true // its completion causes another turn
 	}
 	g.inbox.close()
-	g.giveUpEntries()
+	g.toApply.abandon()
 	g.host.metrics.moved(g.status.Role, roleNone)
 	g.status.Role, g.status.Leader = Follower, 0
 	g.published.store(&g.status)

@@ -22,7 +22,7 @@ func (g *Group) reload() {
 	g.early = nil
 	g.queue.outgoing, g.queue.held = nil, nil // they would leave without a stamp
 	g.local = nil
-	g.giveUpEntries() // the new raft delivers them again
+	g.toApply.abandon() // the new raft delivers them again
 	// The followers alone may have committed entries that this replica has just dropped.
 	old := g.appender.hard
 	g.appender.hard = newHardState(old.GetTerm(), old.GetVote(), min(old.GetCommit(), g.log.Last()))

@@ -159,7 +159,7 @@ func (g *Group) stepSnapshot(in *incomingSnapshot) {
 		// Earlier messages may commit entries, and none can be applied during the installation.
 		g.processReady()
 	}
-	if g.appender.installing || g.waiting || g.reloading {
+	if g.appender.installing || g.toApply.waiting || g.reloading {
 		in.reject(errors.New("another snapshot is being installed, or an entry is being applied"))
 		return
 	}
@@ -183,5 +183,5 @@ func (g *Group) restored(in *incomingSnapshot) {
 	g.status.Applied = s.Applied.Index
 	g.truncator.Restored()
 	g.SetDescriptor(s.Descriptor)
-	g.callback(func() error { return g.sm.Restored(g, s) })
+	g.guard.stateMachine(func() error { return g.sm.Restored(g, s) })
 }

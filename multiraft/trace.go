@@ -2,25 +2,31 @@ package multiraft
 
 import (
 	"github.com/pontoon-kv/pontoon/internal/rafttrace"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// trace reports a point in the group's turn to Config.Trace.
-func (g *Group) trace(p rafttrace.Point, entries []*raftpb.Entry) {
-	if trace := g.host.cfg.Trace; trace != nil {
-		trace(rafttrace.Event{Point: p, Replica: g.replica, Range: g.Descriptor(), Entries: entries, Term: g.status.Term})
+// tracer reports the points of a group's turn.
+type tracer struct {
+	trace   rafttrace.Func // Config.Trace; may be nil
+	members *members
+}
+
+func (t *tracer) emit(p rafttrace.Point, term uint64, entries []*raftpb.Entry) {
+	if t.trace != nil {
+		t.trace(rafttrace.Event{Point: p, Replica: t.members.self, Range: t.members.desc.Load(), Entries: entries, Term: term})
 	}
 }
 
-// traceElected reports a new leader, whose log ends with its first own entry.
-func (g *Group) traceElected() {
-	if g.host.cfg.Trace == nil {
+// elected reports a new leader, with the entry before its first own one.
+func (t *tracer) elected(s *Status, log *raftlog.Log) {
+	if t.trace == nil {
 		return
 	}
-	before := g.status.TermStart - 1
-	if term, err := g.log.Term(before); err == nil {
-		g.trace(rafttrace.Elected, []*raftpb.Entry{{Index: &before, Term: &term}})
+	before := s.TermStart - 1
+	if term, err := log.Term(before); err == nil {
+		t.emit(rafttrace.Elected, s.Term, []*raftpb.Entry{{Index: &before, Term: &term}})
 	}
 }
 

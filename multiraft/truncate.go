@@ -21,7 +21,7 @@ func (g *Group) hold() uint64 {
 
 // mayTruncate reports whether applied entries may be deleted. Raft learns that entries are applied only when
 // their whole batch is. Until then it reads them before it campaigns, and panics if they are gone.
-func (g *Group) mayTruncate() bool { return len(g.toApply) == 0 && !g.appender.installing }
+func (g *Group) mayTruncate() bool { return len(g.toApply.batches) == 0 && !g.appender.installing }
 
 // maybeTruncate runs once per tick, and truncates the log if no replica needs its oldest entries.
 func (g *Group) maybeTruncate() {
