@@ -3,6 +3,9 @@ package multiraft
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/multiraft/internal/election"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/raftnode"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -24,6 +27,54 @@ const (
 	electionsMax = 256
 )
 
+// elector starts a replica's campaigns, within the host's limit of elections in flight. It belongs to the worker that
+// holds the group.
+type elector struct {
+	election.Timer
+	raft    *raftnode.Node
+	members *members
+	window  *pacing.Window[*inbox] // the host's elections
+	inbox   *inbox                 // gets commandAdmitted
+}
+
+// campaign starts an election, and schedules another one in case it fails.
+func (e *elector) campaign() {
+	_ = e.raft.Campaign()
+	e.Campaigned()
+}
+
+// queued reports whether a message is a pre-vote that is dropped, because the host has too many elections in
+// flight. Elections without a live quorum do not count. They write nothing, and would hold up the others.
+func (e *elector) queued(m *raftpb.Message) bool {
+	return m.GetType() == raftpb.MsgPreVote && e.members.hasQuorum() && !e.window.Enter(e.inbox)
+}
+
+// resume repeats the pre-votes that were dropped while the election was queued.
+func (e *elector) resume() {
+	switch e.raft.BasicStatus().RaftState {
+	case raft.StatePreCandidate:
+		_ = e.raft.Campaign()
+		e.Admitted()
+	case raft.StateFollower, raft.StateLeader:
+		e.leave()
+	}
+}
+
+// leave frees the election's slot in the host's window.
+func (e *elector) leave() { e.window.Leave(e.inbox) }
+
+// leaderResigned handles a noteResigned. term is this replica's.
+func (e *elector) leaderResigned(n note, term uint64) {
+	if n.term != term || n.from != e.raft.Soft.Lead {
+		return
+	}
+	_ = e.raft.ForgetLeader()
+	if n.serial == uint64(e.members.self) {
+		e.Schedule(0)
+		e.campaign()
+	}
+}
+
 // probeVoters tells the other voters that this replica is here, so that a sleeping leader sends it a heartbeat.
 func (g *Group) probeVoters() {
 	g.election.Search()
@@ -36,29 +87,6 @@ func (g *Group) probeVoters() {
 
 func (g *Group) probe(id uint64) {
 	g.sendNote(id, note{kind: noteWake, commit: g.log.Applied.Index, serial: g.log.Applied.Term})
-}
-
-// campaign starts an election, and schedules another one in case it fails.
-func (g *Group) campaign() {
-	_ = g.raft.Campaign()
-	g.election.Campaigned()
-}
-
-// electionQueued reports whether a message is a pre-vote that is dropped, because the host has too many elections in
-// flight. Elections without a live quorum do not count. They write nothing, and would hold up the others.
-func (g *Group) electionQueued(m *raftpb.Message) bool {
-	return m.GetType() == raftpb.MsgPreVote && g.host.hasQuorum(g.Descriptor()) && !g.host.elections.Enter(g)
-}
-
-// admitted repeats the pre-votes that electionQueued has dropped.
-func (g *Group) admitted() {
-	switch g.raft.BasicStatus().RaftState {
-	case raft.StatePreCandidate:
-		_ = g.raft.Campaign()
-		g.election.Admitted()
-	case raft.StateFollower, raft.StateLeader:
-		g.host.elections.Leave(g)
-	}
 }
 
 // leaderDied handles the death or restart of the leader's node. delay spreads the elections of many groups.

@@ -6,9 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/multiraft/internal/early"
-	"github.com/pontoon-kv/pontoon/multiraft/internal/election"
-	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftnode"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -36,10 +33,9 @@ type Group struct {
 	sm      StateMachine
 
 	// These are atomic.
-	leaderNode      atomic.Uint64 // node of the leader, 0 if unknown
-	ticks           atomic.Bool   // see ScheduleTicks
-	followersAsleep atomic.Bool   // this leader's followers may be asleep
-	done            chan struct{} // closed when no worker will ever touch the group again
+	leaderNode atomic.Uint64 // node of the leader, 0 if unknown
+	ticks      atomic.Bool   // see ScheduleTicks
+	done       chan struct{} // closed when no worker will ever touch the group again
 
 	// These say which of their fields other goroutines may use.
 	inbox     inbox
@@ -51,22 +47,20 @@ type Group struct {
 	raft        raftnode.Node
 	log         *raftlog.Log
 	appender    appender
+	sender      sender
 	toApply     applyQueue
-	out         *outbox // of the worker, during a turn
 	status      Status
 	local       []*raftpb.Message // responses of this replica to itself
-	queue       sendQueue
 	truncator   raftlog.Truncator
 	sleep       sleeper
-	heartbeats  quiesce.Heartbeats
-	election    election.Timer
-	heardLeader bool                      // in this turn
-	input       turnInput                 // being read
-	again       bool                      // Process should be called again
-	stopped     error                     // why the replica has stopped for good
-	fresh       *storage.RangeState       // from a snapshot; Restored has to be called
-	early       *early.Entries[appendJob] // nil unless this leader has unproven entries
-	reloading   bool                      // Raft is new, and the log writer still has jobs of the old one; see reload
+	election    elector
+	heardLeader bool                // in this turn
+	input       turnInput           // being read
+	again       bool                // Process should be called again
+	stopped     error               // why the replica has stopped for good
+	fresh       *storage.RangeState // from a snapshot; Restored has to be called
+	early       *earlyEntries       // nil unless this leader has unproven entries
+	reloading   bool                // Raft is new, and the log writer still has jobs of the old one; see reload
 	pace        commitPace
 	guard       panicGuard
 	tracer      tracer
@@ -205,7 +199,7 @@ func (g *Group) Installing() bool { return g.appender.installing }
 
 // TellCommit tells the other replicas without delay when an index is committed. Otherwise they learn it with
 // the next entries or the next heartbeat. Only the group's StateMachine may call it, from one of its methods.
-func (g *Group) TellCommit(index uint64) { g.queue.tell = max(g.queue.tell, index) }
+func (g *Group) TellCommit(index uint64) { g.sender.queue.tell = max(g.sender.queue.tell, index) }
 
 // TransferLeader asks the group's leader to transfer its leadership to a voter. The voter must be up to date
 // within an election timeout. Any goroutine may call it.

@@ -69,7 +69,7 @@ type Host struct {
 
 	absentReplicas absentReplicas
 
-	elections  *pacing.Window[*Group]
+	elections  *pacing.Window[*inbox]
 	sleepers   pacing.Waiters[ids.NodeID, *Group] // sleeping leaders to wake once a node is alive
 	wakeUps    pacing.Budget                      // per tick; see wakeUpSpread
 	extraBeats pacing.Budget                      // per tick; see quiesce.ExtraMax
@@ -124,7 +124,7 @@ func New(cfg Config) (*Host, error) {
 	h.ticks.Store(1)
 	h.turns = make([]activity, cfg.Workers)
 	h.queue.init()
-	h.elections = pacing.NewWindow(electionsMax, h.electionTicks/2, func(g *Group) { g.inbox.enqueue(command{kind: commandAdmitted}) })
+	h.elections = pacing.NewWindow(electionsMax, h.electionTicks/2, func(b *inbox) { b.enqueue(command{kind: commandAdmitted}) })
 	h.writer = newLogWriter(h)
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	env := snapshot.Env{Engine: cfg.Engine, Logger: h.log, Count: h.metrics.snapshots, Bytes: h.metrics.snapshotBytes}
@@ -264,6 +264,8 @@ func (h *Host) assemble(s *storage.RangeState, sm StateMachine) *Group {
 	g.appender = appender{writer: h.writer, log: g.log, truncator: &g.truncator, members: &g.members, inbox: &g.inbox}
 	g.toApply = applyQueue{log: g.log, metrics: h.cfg.Etcd}
 	g.tracer = tracer{trace: h.cfg.Trace, members: &g.members}
+	g.sender = sender{members: &g.members, replicated: &g.truncator.Replicated}
+	g.election = elector{raft: &g.raft, members: &g.members, window: h.elections, inbox: &g.inbox}
 	return g
 }
 
@@ -357,7 +359,7 @@ func (h *Host) WakeNode(n ids.NodeID) {
 		switch l := ids.NodeID(g.leaderNode.Load()); {
 		case l == n || l == 0 && there:
 			led = append(led, g)
-		case l == h.cfg.Node && there && !h.hasQuorum(g.Descriptor()):
+		case l == h.cfg.Node && there && !g.members.hasQuorum():
 			h.sleepers.Add(l, g) // it has to step down
 		}
 	}
@@ -451,21 +453,6 @@ func (h *Host) wakeSleepers(n ids.NodeID) {
 	for _, g := range h.sleepers.Take(n, &h.wakeUps) {
 		g.Wake()
 	}
-}
-
-// hasQuorum reports whether a majority of a range's voters is on live nodes.
-func (h *Host) hasQuorum(d *ids.Descriptor) bool {
-	lead := 0
-	for _, r := range d.Replicas {
-		switch {
-		case r.Learner:
-		case h.alive(r.Node):
-			lead++
-		default:
-			lead--
-		}
-	}
-	return lead > 0
 }
 
 func (h *Host) alive(n ids.NodeID) bool {

@@ -75,7 +75,7 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	if carriesReplicated(m) {
 		g.truncator.Replicated = m.GetRejectHint()
 	}
-	g.heartbeats.Received(m)
+	g.sender.heartbeats.Received(m)
 	if m.GetType() == raftpb.MsgVoteResp && g.deferVote(m) {
 		return true
 	}
@@ -143,13 +143,13 @@ func (g *Group) handleNote(in inMessage) (woken bool) {
 		if g.status.Role == Leader {
 			g.assertLeadership()
 		} else if g.role() == Candidate && g.election.Scheduled() {
-			g.campaign() // the sender may have missed the request for its vote
+			g.election.campaign() // the sender may have missed the request for its vote
 		}
 		return true
 	case noteGone:
 		return g.dismissed(n)
 	case noteResigned:
-		g.leaderResigned(n)
+		g.election.leaderResigned(n, g.appender.hard.GetTerm())
 		return true
 	case noteSleep:
 		return !g.acceptSleep(n)
@@ -170,7 +170,7 @@ func (g *Group) handleCommand(c *command) (woken bool) {
 	switch c.kind {
 	case commandCampaign:
 		g.election.Schedule(0)
-		g.campaign()
+		g.election.campaign()
 	case commandTransfer:
 		if g.status.Role == Leader || g.status.Leader != 0 {
 			g.raft.TransferLeader(uint64(c.replica))
@@ -184,7 +184,7 @@ func (g *Group) handleCommand(c *command) (woken bool) {
 	case commandProbe:
 		g.probeVoters()
 	case commandAdmitted:
-		g.admitted()
+		g.election.resume()
 		return false // a candidate is awake
 	case commandCommitted:
 		g.hearCommitted(c.entry)

@@ -43,6 +43,21 @@ func (m *members) lives(id uint64) bool {
 
 func (m *members) dead(id uint64) bool { return !m.lives(id) }
 
+// hasQuorum reports whether a majority of the voters is on live nodes. Any goroutine may call it.
+func (m *members) hasQuorum() bool {
+	lead := 0
+	for _, r := range m.desc.Load().Replicas {
+		switch {
+		case r.Learner:
+		case m.alive(r.Node):
+			lead++
+		default:
+			lead--
+		}
+	}
+	return lead > 0
+}
+
 // saw records the node from which a replica has sent a message, and reports whether that replica was removed.
 func (m *members) saw(id ids.ReplicaID, node ids.NodeID) (removed bool) {
 	d := m.desc.Load()

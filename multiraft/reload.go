@@ -20,7 +20,7 @@ func (g *Group) reload() {
 		g.log.Cut(jobs[0].prevLast + 1)
 	}
 	g.early = nil
-	g.queue.outgoing, g.queue.held = nil, nil // they would leave without a stamp
+	g.sender.queue.outgoing, g.sender.queue.held = nil, nil // they would leave without a stamp
 	g.local = nil
 	g.toApply.abandon() // the new raft delivers them again
 	// The followers alone may have committed entries that this replica has just dropped.
@@ -42,21 +42,5 @@ func (g *Group) reload() {
 // would wait for an election timeout.
 func (g *Group) resign() {
 	n := note{kind: noteResigned, from: uint64(g.replica), term: g.early.Term, serial: g.raft.Successor()}
-	g.raft.Peers(func(id uint64, _ tracker.Progress) {
-		if p, ok := g.members.address(id, n.encode()); ok {
-			g.out.add(p)
-		}
-	})
-}
-
-// leaderResigned handles a noteResigned.
-func (g *Group) leaderResigned(n note) {
-	if n.term != g.appender.hard.GetTerm() || n.from != g.raft.Soft.Lead {
-		return
-	}
-	_ = g.raft.ForgetLeader()
-	if n.serial == uint64(g.replica) {
-		g.election.Schedule(0)
-		g.campaign()
-	}
+	g.raft.Peers(func(id uint64, _ tracker.Progress) { g.sender.send(id, n.encode()) })
 }

@@ -60,17 +60,17 @@ func (g *Group) quiet() bool {
 // sendNotices sends an idle leader's sleep notices. The leader sleeps as well if it has nothing to wait for, and
 // sendNotices reports whether it does.
 func (g *Group) sendNotices(v *quiesce.View) (sleeps bool) {
-	if !g.heartbeats.Idle(v) || !g.sm.Idle() {
+	if !g.sender.heartbeats.Idle(v) || !g.sm.Idle() {
 		return false
 	}
 	if g.log.Applied.Index < min(g.log.LastChange(), g.status.Commit) {
 		return false // the change may remove this leader
 	}
-	sleeps = g.maySleep() && g.heartbeats.Settled(v)
+	sleeps = g.maySleep() && g.sender.heartbeats.Settled(v)
 	g.updateReplicated()
 	for _, p := range v.Peers {
-		if g.heartbeats.NeedsNotice(v, p, sleeps) {
-			g.transmit(v.Notice(uint64(g.replica), p.ID, g.status.Term))
+		if g.sender.heartbeats.NeedsNotice(v, p, sleeps) {
+			g.sender.transmit(v.Notice(uint64(g.replica), p.ID, g.status.Term), g.status.Commit, g.early)
 		}
 	}
 	if sleeps {
@@ -85,7 +85,7 @@ func (g *Group) acceptNotice(m *raftpb.Message) {
 	if g.appender.hard.GetTerm() != m.GetTerm() || g.raft.Soft.Lead != m.GetFrom() {
 		return // the response tells a deposed leader so
 	}
-	g.queue.retract(raftpb.MsgHeartbeatResp)
+	g.sender.queue.retract(raftpb.MsgHeartbeatResp)
 	// The host reports a node's death only once, and may have done so while the notice was in the inbox.
 	g.sleep.notified = g.status.Last == m.GetIndex() && g.members.lives(m.GetFrom())
 }
@@ -104,7 +104,7 @@ func (g *Group) maySleep() bool {
 // fallAsleep ends the ticks, and releases the memory that a sleeping group does not need.
 func (g *Group) fallAsleep() {
 	if g.status.Role == Leader {
-		g.followersAsleep.Store(true)
+		g.sender.followersAsleep.Store(true)
 		g.awaitMissing()
 	}
 	g.updateReplicated()
@@ -113,7 +113,7 @@ func (g *Group) fallAsleep() {
 	g.log.DropTail(g.log.Applied.Index)
 	g.election.Sleep()
 	g.sleep.handshake.Reset()
-	g.sleep.awake, g.status.Asleep, g.queue.held = false, true, nil
+	g.sleep.awake, g.status.Asleep, g.sender.queue.held = false, true, nil
 	g.host.setAwake(g, false)
 }
 
@@ -143,7 +143,7 @@ func (g *Group) proposeSleep() {
 	if !due {
 		return
 	}
-	if v := g.raft.View(g.status.Last, g.status.Commit); g.heartbeats.NeedsHandshake(v) && g.maySleep() {
+	if v := g.raft.View(g.status.Last, g.status.Commit); g.sender.heartbeats.NeedsHandshake(v) && g.maySleep() {
 		for _, p := range v.Peers {
 			if p.Alive {
 				g.sendNote(p.ID, note{kind: noteSleep, commit: g.status.Commit, serial: serial})

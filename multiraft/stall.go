@@ -116,7 +116,7 @@ func (h *Host) watchStalls() {
 	}
 	n := min(len(w.led), max(1, int(h.cfg.HeartbeatInterval/handOverSpread)))
 	for _, g := range w.led[:n] {
-		if w.held && g.followersAsleep.Load() {
+		if w.held && g.sender.followersAsleep.Load() {
 			h.sendTimeoutNow(g.Status(), g.Descriptor().Replicas, w.round)
 		} else if w.stalled {
 			g.inbox.enqueue(command{kind: commandYield})

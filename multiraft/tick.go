@@ -42,7 +42,7 @@ func (g *Group) tickFollower() {
 			g.probeVoters()
 		}
 		if campaign {
-			g.campaign()
+			g.election.campaign()
 		}
 	}
 }
@@ -51,12 +51,12 @@ func (g *Group) tickFollower() {
 func (g *Group) tickLeader() {
 	g.post()
 	v := g.raft.View(g.status.Last, g.status.Commit)
-	g.heartbeats.Observe(v, g.host.ticks.Load(), g.host.pace.Linger() > 0)
+	g.sender.heartbeats.Observe(v, g.host.ticks.Load(), g.host.pace.Linger() > 0)
 	g.sleep.handshake.Tick()
 	if g.sendNotices(v) {
 		return // without a tick of Raft, which would count it against the followers in CheckQuorum
 	}
-	g.heartbeats.Schedule(v, g.host.electionTicks, &g.host.extraBeats)
+	g.sender.heartbeats.Schedule(v, g.host.electionTicks, &g.host.extraBeats)
 	g.raft.Tick()
 	g.raft.Transferring = g.raft.Transferring && g.raft.BasicStatus().LeadTransferee != 0
 	g.raft.LeaveJoint()
@@ -68,7 +68,7 @@ func (g *Group) tickLeader() {
 // step down.
 func (g *Group) assertLeadership() {
 	g.wake()
-	g.raft.Peers(func(id uint64, _ tracker.Progress) { g.heartbeats.Force(id) })
+	g.raft.Peers(func(id uint64, _ tracker.Progress) { g.sender.heartbeats.Force(id) })
 	if !g.sleep.asserted {
 		g.sleep.asserted = true
 		g.raft.Tick()

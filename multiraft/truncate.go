@@ -16,7 +16,7 @@ func (g *Group) hold() uint64 {
 	if g.status.Role != Leader {
 		return math.MaxUint64
 	}
-	return g.raft.LowestMatch(func(id uint64) bool { return g.heartbeats.Responsive(id, g.host.electionTicks) })
+	return g.raft.LowestMatch(func(id uint64) bool { return g.sender.heartbeats.Responsive(id, g.host.electionTicks) })
 }
 
 // mayTruncate reports whether applied entries may be deleted. Raft learns that entries are applied only when

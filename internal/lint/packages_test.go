@@ -15,7 +15,7 @@ const (
 
 // methodExceptions may only shrink: the types above methodsMax, and how many methods they have.
 var methodExceptions = map[string]int{
-	"multiraft.Group": 93,
+	"multiraft.Group": 87,
 }
 
 func TestMainSize(t *testing.T) {
