@@ -26,8 +26,8 @@ func (g *Group) apply() {
 			g.raft.Step(r)
 		}
 	}
-	if q.dropFinished() {
-		g.truncateReplicated()
+	if q.dropFinished() && g.mayTruncate() {
+		g.truncator.dropReplicated()
 	}
 }
 

@@ -48,10 +48,11 @@ type Group struct {
 	log         *raftlog.Log
 	appender    appender
 	sender      sender
+	snapshots   snapshotSource
 	toApply     applyQueue
 	status      Status
 	local       []*raftpb.Message // responses of this replica to itself
-	truncator   raftlog.Truncator
+	truncator   truncator
 	sleep       sleeper
 	election    elector
 	heardLeader bool                // in this turn

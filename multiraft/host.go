@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/spanindex"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
@@ -70,7 +71,7 @@ type Host struct {
 	absentReplicas absentReplicas
 
 	elections  *pacing.Window[*inbox]
-	sleepers   pacing.Waiters[ids.NodeID, *Group] // sleeping leaders to wake once a node is alive
+	sleepers   pacing.Waiters[ids.NodeID, *inbox] // sleeping leaders to wake once a node is alive
 	wakeUps    pacing.Budget                      // per tick; see wakeUpSpread
 	extraBeats pacing.Budget                      // per tick; see quiesce.ExtraMax
 
@@ -239,7 +240,6 @@ func (h *Host) newGroup(cfg GroupConfig) (g *Group, err error) {
 	if err := g.raft.Start(g.appender.hard); err != nil {
 		return nil, fmt.Errorf("multiraft: range %d: %w", g.r, err)
 	}
-	g.sleep.awake = true
 	g.authority.promised.Store(g.appender.hard.GetTerm())
 	g.status = Status{
 		Range: g.r, Replica: g.replica, Role: g.role(), Term: g.appender.hard.GetTerm(),
@@ -256,16 +256,22 @@ func (h *Host) assemble(s *storage.RangeState, sm StateMachine) *Group {
 	g.members = members{r: g.r, self: s.Replica, node: h.cfg.Node, dropped: h.metrics.droppedNoNode, alive: h.alive}
 	g.members.desc.Store(s.Descriptor)
 	g.log = raftlog.New(h.cfg.Engine, s, s.HardState)
-	g.truncator = raftlog.NewTruncator(g.log, h.metrics.truncations)
+	g.truncator = truncator{
+		Truncator: raftlog.NewTruncator(g.log, h.metrics.truncations),
+		raft:      &g.raft, heartbeats: &g.sender.heartbeats, role: &g.status.Role, electionTicks: h.electionTicks,
+	}
 	g.raft = raftnode.New(raftnode.Config{
 		ID: uint64(g.replica), ElectionTicks: h.electionTicks, Log: g.log, Alive: g.members.lives,
 		Logger: raftLogger{h.log.Sugar().With("range", uint64(g.r))},
 	})
-	g.appender = appender{writer: h.writer, log: g.log, truncator: &g.truncator, members: &g.members, inbox: &g.inbox}
+	g.appender = appender{writer: h.writer, log: g.log, truncator: &g.truncator.Truncator, members: &g.members, inbox: &g.inbox}
 	g.toApply = applyQueue{log: g.log, metrics: h.cfg.Etcd}
 	g.tracer = tracer{trace: h.cfg.Trace, members: &g.members}
 	g.sender = sender{members: &g.members, replicated: &g.truncator.Replicated}
 	g.election = elector{raft: &g.raft, members: &g.members, window: h.elections, inbox: &g.inbox}
+	g.sleep = sleeper{awake: true, waiters: &h.sleepers, inbox: &g.inbox}
+	g.snapshots = snapshotSource{sender: h.sender, members: &g.members, status: &g.published, inbox: &g.inbox}
+	g.snapshots.data, _ = sm.(optional.Quarantiner)
 	return g
 }
 
@@ -360,7 +366,7 @@ func (h *Host) WakeNode(n ids.NodeID) {
 		case l == n || l == 0 && there:
 			led = append(led, g)
 		case l == h.cfg.Node && there && !g.members.hasQuorum():
-			h.sleepers.Add(l, g) // it has to step down
+			h.sleepers.Add(l, &g.inbox) // it has to step down
 		}
 	}
 	spread := min(time.Duration(len(led))*wakeSpread, h.cfg.ElectionTimeout/2)
@@ -450,8 +456,8 @@ func (h *Host) watchNodes() {
 
 // wakeSleepers wakes some of the leaders that wait for a live node.
 func (h *Host) wakeSleepers(n ids.NodeID) {
-	for _, g := range h.sleepers.Take(n, &h.wakeUps) {
-		g.Wake()
+	for _, b := range h.sleepers.Take(n, &h.wakeUps) {
+		b.enqueue(command{kind: commandWake})
 	}
 }
 

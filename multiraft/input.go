@@ -133,7 +133,9 @@ func (g *Group) handleNote(in inMessage) (woken bool) {
 		return false
 	}
 	if n.kind == noteAbsent {
-		g.seed(ids.ReplicaID(n.from))
+		if g.role() == Candidate {
+			g.snapshots.seed(ids.ReplicaID(n.from))
+		}
 		return false
 	}
 	g.takeReady() // of earlier messages
@@ -244,7 +246,7 @@ func (g *Group) finishRemoval() bool {
 	g.published.store(&g.status)
 	g.host.trackPeers(g.Descriptor(), nil) // not earlier, because the replica may just have learned of others
 	g.host.setAwake(g, false)
-	g.stopWaiting()
+	g.sleep.stopWaiting()
 	close(g.done)
 	return true
 }

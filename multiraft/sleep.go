@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/raft/v3/raftpb"
@@ -20,6 +21,9 @@ const wakeUpSpread = 200 * time.Microsecond
 
 // sleeper is the sleep state of a group.
 type sleeper struct {
+	waiters *pacing.Waiters[ids.NodeID, *inbox] // the host's
+	inbox   *inbox                              // gets commandWake
+
 	awake bool
 	// notified means that the last message from the leader was a sleep notice. The follower then has no election
 	// timer, and sleeps whenever it has no work.
@@ -27,6 +31,20 @@ type sleeper struct {
 	missing   []ids.NodeID // dead nodes whose return wakes this leader
 	handshake quiesce.Handshake
 	asserted  bool // assertLeadership has ticked Raft since the last tick
+}
+
+// waitFor makes the host wake the group as soon as a node is alive.
+func (s *sleeper) waitFor(node ids.NodeID) {
+	s.missing = append(s.missing, node)
+	s.waiters.Add(node, s.inbox)
+}
+
+// stopWaiting undoes all calls of waitFor.
+func (s *sleeper) stopWaiting() {
+	for _, node := range s.missing {
+		s.waiters.Remove(node, s.inbox)
+	}
+	s.missing = nil
 }
 
 // wake ends the group's sleep, or delays the next one.
@@ -38,7 +56,7 @@ func (g *Group) wake() {
 	g.sleep.awake = true
 	g.status.Asleep, g.status.Incomplete = false, false
 	g.host.setAwake(g, true)
-	g.stopWaiting()
+	g.sleep.stopWaiting()
 	if !g.heardLeader && !g.sleep.notified {
 		g.wakeLeader() // otherwise the other replicas would soon miss the leader
 	}
@@ -67,7 +85,7 @@ func (g *Group) sendNotices(v *quiesce.View) (sleeps bool) {
 		return false // the change may remove this leader
 	}
 	sleeps = g.maySleep() && g.sender.heartbeats.Settled(v)
-	g.updateReplicated()
+	g.truncator.updateReplicated()
 	for _, p := range v.Peers {
 		if g.sender.heartbeats.NeedsNotice(v, p, sleeps) {
 			g.sender.transmit(v.Notice(uint64(g.replica), p.ID, g.status.Term), g.status.Commit, g.early)
@@ -107,7 +125,7 @@ func (g *Group) fallAsleep() {
 		g.sender.followersAsleep.Store(true)
 		g.awaitMissing()
 	}
-	g.updateReplicated()
+	g.truncator.updateReplicated()
 	g.truncator.TruncateIdle()
 	g.appender.flush()
 	g.log.DropTail(g.log.Applied.Index)
@@ -121,20 +139,10 @@ func (g *Group) fallAsleep() {
 func (g *Group) awaitMissing() {
 	g.raft.Peers(func(id uint64, pr tracker.Progress) {
 		if !quiesce.CaughtUp(pr, g.status.Last) {
-			node := g.members.nodeOf(ids.ReplicaID(id))
-			g.sleep.missing = append(g.sleep.missing, node)
-			g.host.sleepers.Add(node, g)
+			g.sleep.waitFor(g.members.nodeOf(ids.ReplicaID(id)))
 			g.status.Incomplete = true
 		}
 	})
-}
-
-// stopWaiting undoes awaitMissing.
-func (g *Group) stopWaiting() {
-	for _, node := range g.sleep.missing {
-		g.host.sleepers.Remove(node, g)
-	}
-	g.sleep.missing = nil
 }
 
 // proposeSleep starts the handshake with replicas of release 0.2 if the group is idle. A leader calls it once per tick.

@@ -1,11 +1,13 @@
 package multiraft
 
 import (
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -155,4 +157,18 @@ func TestLeaderReplicaGoneWhileAllSleep(t *testing.T) {
 			return false
 		})
 	})
+}
+
+func TestSleeperStopsWaiting(t *testing.T) {
+	s := sleeper{waiters: &pacing.Waiters[ids.NodeID, *inbox]{}, inbox: &inbox{}}
+	var budget pacing.Budget
+	budget.Refill(10)
+	s.waitFor(20)
+	s.waitFor(30)
+	if woken := s.waiters.Take(20, &budget); !slices.Equal(woken, []*inbox{s.inbox}) {
+		t.Errorf("node 20 wakes %v", woken)
+	}
+	if s.stopWaiting(); len(s.waiters.Take(30, &budget)) > 0 {
+		t.Error("node 30 wakes a group that has stopped waiting")
+	}
 }

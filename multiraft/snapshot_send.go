@@ -7,7 +7,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"go.etcd.io/raft/v3/raftpb"
 )
 
 // Sending is a snapshot that this node sends.
@@ -28,39 +27,47 @@ func (h *Host) Sending() []Sending {
 	return all
 }
 
-// sendSnapshot queues the snapshot that a MsgSnap of Raft stands for.
-func (g *Group) sendSnapshot(m *raftpb.Message) {
-	to, term := ids.ReplicaID(m.GetTo()), m.GetTerm()
-	g.raft.SnapshotQueued(m)
-	job := g.snapshotJob(to, func(s Status) bool { return s.Role == Leader && s.Term == term })
-	job.From, job.Term = g.replica, term
-	job.Done = func(err error) { g.inbox.enqueue(command{kind: commandReport, replica: to, err: err}) }
+// snapshotSource queues the snapshots that one replica sends. Its jobs run on other goroutines, so they read only
+// what the group publishes.
+type snapshotSource struct {
+	sender  *snapshot.Sender
+	members *members
+	status  *publishedStatus
+	inbox   *inbox               // gets commandReport
+	data    optional.Quarantiner // the state machine; may be nil
+}
+
+// send queues a leader's snapshot for a follower, and reports the result to the inbox.
+func (s *snapshotSource) send(to ids.ReplicaID, term uint64) {
+	job := s.job(to, func(now Status) bool { return now.Role == Leader && now.Term == term })
+	job.From, job.Term = s.members.self, term
+	job.Done = func(err error) { s.inbox.enqueue(command{kind: commandReport, replica: to, err: err}) }
 	if job.Node == 0 {
 		job.Done(errors.New("the replica's node is unknown"))
-	} else if err := g.host.sender.Enqueue(job); err != nil {
+	} else if err := s.sender.Enqueue(job); err != nil {
 		job.Done(err)
 	}
 }
 
 // seed queues a candidate's snapshot for a voter that has no replica yet. If that fails, the next pre-vote causes another.
-func (g *Group) seed(to ids.ReplicaID) {
-	if _, ok := g.Descriptor().NodeOf(to); ok && g.role() == Candidate {
-		_ = g.host.sender.Enqueue(g.snapshotJob(to, func(s Status) bool { return s.Leader == 0 }))
+func (s *snapshotSource) seed(to ids.ReplicaID) {
+	if _, ok := s.members.desc.Load().NodeOf(to); ok {
+		_ = s.sender.Enqueue(s.job(to, func(now Status) bool { return now.Leader == 0 }))
 	}
 }
 
-// snapshotJob returns a job that is sent only if wanted still holds for the replica's status.
-func (g *Group) snapshotJob(to ids.ReplicaID, wanted func(Status) bool) snapshot.Job {
+// job returns a job that is sent only if wanted still holds for the replica's status.
+func (s *snapshotSource) job(to ids.ReplicaID, wanted func(Status) bool) snapshot.Job {
 	return snapshot.Job{
-		Range: g.r, To: to, Node: g.members.nodeOf(to),
+		Range: s.members.r, To: to, Node: s.members.nodeOf(to),
 		Wanted: func() error {
-			if !wanted(g.Status()) || g.inbox.removing.Load() {
+			if !wanted(s.status.load()) || s.inbox.removing.Load() {
 				return errors.New("the replica's role has changed")
 			}
 			return nil
 		},
 		Sound: func() error {
-			if q, ok := g.sm.(optional.Quarantiner); ok && q.Quarantined() {
+			if s.data != nil && s.data.Quarantined() {
 				return errors.New("the replica is quarantined")
 			}
 			return nil

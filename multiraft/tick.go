@@ -13,7 +13,10 @@ func (g *Group) tick() {
 	if g.election.Paused(g.status.Leader != 0, g.appender.inFlight > 0, g.host.electionTicks) {
 		return
 	}
-	g.maybeTruncate()
+	g.truncator.Tick()
+	if g.mayTruncate() {
+		g.truncator.dropUnneeded()
+	}
 	g.sleep.asserted = false
 	if g.status.Role != Leader && !g.sleep.notified {
 		g.tickFollower()

@@ -3,6 +3,9 @@ package multiraft
 import (
 	"math"
 
+	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/raftnode"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -11,39 +14,48 @@ import (
 // tailTrimBytes is how much a leader keeps in memory between ticks without a check which followers need it.
 const tailTrimBytes = 64 << 10
 
-// hold returns the lowest index that a live replica has, as far as a leader knows, or the greatest number.
-func (g *Group) hold() uint64 {
-	if g.status.Role != Leader {
-		return math.MaxUint64
-	}
-	return g.raft.LowestMatch(func(id uint64) bool { return g.sender.heartbeats.Responsive(id, g.host.electionTicks) })
-}
-
 // mayTruncate reports whether applied entries may be deleted. Raft learns that entries are applied only when
 // their whole batch is. Until then it reads them before it campaigns, and panics if they are gone.
 func (g *Group) mayTruncate() bool { return len(g.toApply.batches) == 0 && !g.appender.installing }
 
-// maybeTruncate runs once per tick, and truncates the log if no replica needs its oldest entries.
-func (g *Group) maybeTruncate() {
-	g.truncator.Tick()
-	g.truncateReplicated()
-	if g.mayTruncate() && g.truncator.Due() {
-		g.truncator.TruncateOld(g.hold(), g.host.electionTicks)
+// truncator adds a leader's knowledge of its followers to raftlog.Truncator. It belongs to the worker that holds the
+// group, and only reads what it points to.
+type truncator struct {
+	raftlog.Truncator
+	raft          *raftnode.Node
+	heartbeats    *quiesce.Heartbeats
+	role          *Role
+	electionTicks int
+}
+
+// hold returns the lowest index that a live replica has, as far as a leader knows, or math.MaxUint64.
+func (t *truncator) hold() uint64 {
+	if *t.role != Leader {
+		return math.MaxUint64
+	}
+	return t.raft.LowestMatch(func(id uint64) bool { return t.heartbeats.Responsive(id, t.electionTicks) })
+}
+
+// dropUnneeded runs once per tick, and deletes the oldest entries if no replica needs them.
+func (t *truncator) dropUnneeded() {
+	t.dropReplicated()
+	if t.Due() {
+		t.TruncateOld(t.hold(), t.electionTicks)
 	}
 }
 
-// truncateReplicated deletes the entries that all replicas have, if they are large enough to be worth a write.
-func (g *Group) truncateReplicated() {
-	if g.truncator.Large() && g.mayTruncate() {
-		g.updateReplicated()
-		g.truncator.TruncateReplicated()
+// dropReplicated deletes the entries that all replicas have, if they are large enough to be worth a write.
+func (t *truncator) dropReplicated() {
+	if t.Large() {
+		t.updateReplicated()
+		t.TruncateReplicated()
 	}
 }
 
-// updateReplicated sets truncator.Replicated on a leader.
-func (g *Group) updateReplicated() {
-	if g.status.Role == Leader {
-		g.truncator.Replicated = g.raft.Replicated()
+// updateReplicated sets Replicated on a leader.
+func (t *truncator) updateReplicated() {
+	if *t.role == Leader {
+		t.Replicated = t.raft.Replicated()
 	}
 }
 

@@ -2,12 +2,15 @@ package multiraft
 
 import (
 	"fmt"
+	"math"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 // TestReplicatedEntriesAreDeleted checks that leaders and followers delete large entries promptly if all replicas
@@ -81,4 +84,25 @@ func TestCampaignDuringPartialApply(t *testing.T) {
 		c.eventually(10*time.Second, "converged", c.converged)
 		c.verify()
 	})
+}
+
+// TestTruncatorAsksRaftOnlyAsLeader: a follower has no progress of other replicas, and relies on its leader's hint.
+func TestTruncatorAsksRaftOnlyAsLeader(t *testing.T) {
+	l, role := testLog(), Follower
+	tr := truncator{
+		Truncator: raftlog.NewTruncator(l, testCounter()), raft: testRaft(t, l), heartbeats: &quiesce.Heartbeats{}, role: &role,
+	}
+	entries := []*raftpb.Entry{{Term: new(uint64(1)), Index: new(uint64(11)), Data: make([]byte, raftlog.MarkBytes)}}
+	l.Append(entries)
+	l.Applied.Index = 11
+	tr.Applied(entries)
+
+	role, tr.Replicated = Leader, 11
+	if tr.dropReplicated(); tr.HasPending() || tr.hold() != 0 {
+		t.Errorf("a leader deleted an entry that replica 2 lacks, or holds the log from %d", tr.hold())
+	}
+	role, tr.Replicated = Follower, 11
+	if tr.dropReplicated(); tr.TakePending().To.Index != 11 || tr.hold() != math.MaxUint64 {
+		t.Errorf("a follower ignored the hint, or holds the log from %d", tr.hold())
+	}
 }

@@ -14,9 +14,7 @@ const (
 )
 
 // methodExceptions may only shrink: the types above methodsMax, and how many methods they have.
-var methodExceptions = map[string]int{
-	"multiraft.Group": 87,
-}
+var methodExceptions = map[string]int{}
 
 func TestMainSize(t *testing.T) {
 	lines := 0
