@@ -12,7 +12,8 @@ import (
 // testLog returns an empty log after the applied entry 10 of term 1, with the voters 1 and 2. It has no engine.
 func testLog() *raftlog.Log {
 	s := &storage.RangeState{
-		Descriptor: &ids.Descriptor{}, ConfState: &raftpb.ConfState{Voters: []uint64{1, 2}}, Truncated: storage.EntryID{Term: 1, Index: 10},
+		Descriptor: &ids.Descriptor{}, ConfState: &raftpb.ConfState{Voters: []uint64{1, 2}},
+		Truncated: storage.EntryID{Term: 1, Index: 10},
 	}
 	l := raftlog.New(nil, s, nil)
 	l.Applied = s.Truncated
@@ -22,7 +23,8 @@ func testLog() *raftlog.Log {
 // testAppender returns an appender whose jobs stay in the log writer's queue.
 func testAppender() *appender {
 	l := testLog()
-	return &appender{writer: newLogWriter(&Host{}), log: l, truncator: new(raftlog.NewTruncator(l, testCounter())), hard: newHardState(1, 0, 10)}
+	t := raftlog.NewTruncator(l, testCounter())
+	return &appender{writer: newLogWriter(&Host{}), log: l, truncator: &t, hard: newHardState(1, 0, 10)}
 }
 
 func TestAppenderWritesTermAndVoteOnce(t *testing.T) {
@@ -35,7 +37,8 @@ func TestAppenderWritesTermAndVoteOnce(t *testing.T) {
 		sync := a.setHard(&raftpb.Message{Term: &c.term, Vote: &c.vote, Commit: &c.commit})
 		a.flush()
 		a.flush()
-		if jobs := a.writer.mu.jobs[before:]; sync != c.written || len(jobs) > 1 || (len(jobs) == 1 && jobs[0].hard == a.hard) != c.written {
+		jobs := a.writer.mu.jobs[before:]
+		if sync != c.written || len(jobs) > 1 || (len(jobs) == 1 && jobs[0].hard == a.hard) != c.written {
 			t.Errorf("step %d: sync %v, jobs %+v", i, sync, jobs)
 		}
 	}

@@ -38,8 +38,9 @@
 // # Where to start reading
 //
 //	api.go        Config, StateMachine and the order of its calls
-//	turn.go       a turn of a group; input.go reads the inbox
+//	turn.go       a turn of a group; input.go reads the inbox, apply.go applies entries, sender.go sends messages
 //	scheduler.go  the run queue and the workers
+//	appender.go   a group's hard state and log writes
 //	logwriter.go  writes the logs; internal/raftlog reads and truncates them, and recovers the commit index
 //	tick.go       the end of a heartbeat interval; internal/quiesce decides which heartbeats are sent
 //	sleep.go      groups without work: no ticks, no messages

@@ -24,18 +24,19 @@ var (
 	ErrDropped = errors.New("proposal dropped")
 )
 
-// Group is one replica of one Raft group on this node.
+// Group is one replica of one Raft group on this node. Its methods order the work of a turn and call the state
+// machine. The state is in its parts, which Host.assemble connects.
 type Group struct {
 	// These are set once.
 	host    *Host
 	r       ids.RangeID
 	replica ids.ReplicaID
 	sm      StateMachine
+	done    chan struct{} // closed when no worker will ever touch the group again
 
 	// These are atomic.
 	leaderNode atomic.Uint64 // node of the leader, 0 if unknown
 	ticks      atomic.Bool   // see ScheduleTicks
-	done       chan struct{} // closed when no worker will ever touch the group again
 
 	// These say which of their fields other goroutines may use.
 	inbox     inbox
@@ -44,27 +45,28 @@ type Group struct {
 	authority authority
 
 	// The worker that holds the group owns the rest.
-	raft        raftnode.Node
-	log         *raftlog.Log
-	appender    appender
-	sender      sender
-	snapshots   snapshotSource
-	toApply     applyQueue
+	raft      raftnode.Node
+	log       *raftlog.Log
+	appender  appender
+	sender    sender
+	toApply   applyQueue
+	truncator truncator
+	snapshots snapshotSource
+	sleep     sleeper
+	election  elector
+	early     *earlyEntries // nil unless this leader has unproven entries
+	pace      commitPace
+	guard     panicGuard
+	tracer    tracer
+
 	status      Status
-	local       []*raftpb.Message // responses of this replica to itself
-	truncator   truncator
-	sleep       sleeper
-	election    elector
+	local       []*raftpb.Message   // responses of this replica to itself
 	heardLeader bool                // in this turn
 	input       turnInput           // being read
 	again       bool                // Process should be called again
 	stopped     error               // why the replica has stopped for good
 	fresh       *storage.RangeState // from a snapshot; Restored has to be called
-	early       *earlyEntries       // nil unless this leader has unproven entries
 	reloading   bool                // Raft is new, and the log writer still has jobs of the old one; see reload
-	pace        commitPace
-	guard       panicGuard
-	tracer      tracer
 }
 
 // publishedStatus is the copy of a group's status that other goroutines read.

@@ -257,8 +257,11 @@ func (h *Host) assemble(s *storage.RangeState, sm StateMachine) *Group {
 	g.members.desc.Store(s.Descriptor)
 	g.log = raftlog.New(h.cfg.Engine, s, s.HardState)
 	g.truncator = truncator{
-		Truncator: raftlog.NewTruncator(g.log, h.metrics.truncations),
-		raft:      &g.raft, heartbeats: &g.sender.heartbeats, role: &g.status.Role, electionTicks: h.electionTicks,
+		Truncator:     raftlog.NewTruncator(g.log, h.metrics.truncations),
+		raft:          &g.raft,
+		heartbeats:    &g.sender.heartbeats,
+		role:          &g.status.Role,
+		electionTicks: h.electionTicks,
 	}
 	g.raft = raftnode.New(raftnode.Config{
 		ID: uint64(g.replica), ElectionTicks: h.electionTicks, Log: g.log, Alive: g.members.lives,

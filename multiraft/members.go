@@ -14,8 +14,8 @@ import (
 // seenMax bounds the replicas that are known only from their messages.
 const seenMax = 64
 
-// members maps the replicas of a group to their nodes, and knows which were removed. Any goroutine may load desc;
-// the rest belongs to the worker that holds the group.
+// members maps the replicas of a group to their nodes, and knows which were removed. Any goroutine may use the
+// fields up to desc; the rest belongs to the worker that holds the group.
 type members struct {
 	r       ids.RangeID
 	self    ids.ReplicaID

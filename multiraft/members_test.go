@@ -47,7 +47,8 @@ func TestMembersDismiss(t *testing.T) {
 			t.Error("removed disagrees with the configuration")
 		}
 		for i, from := range []uint64{2, 2, 3} {
-			if first, confirmed := m.dismiss(from, quorum, conf.Voters); first != (i == 0) || confirmed != (i == 2) || !m.removed(conf) {
+			first, confirmed := m.dismiss(from, quorum, conf.Voters)
+			if first != (i == 0) || confirmed != (i == 2) || !m.removed(conf) {
 				t.Errorf("quorum %d, report %d: first %v, confirmed %v", quorum, i, first, confirmed)
 			}
 		}

@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// earlyEntries is nil unless a leader has unproven entries.
+// earlyEntries has a leader's unproven entries. The methods of sender get nil if there are none.
 type earlyEntries = early.Entries[appendJob]
 
 // sender passes a group's messages to the outbox. It leaves out unneeded heartbeats, delays appends that can or must

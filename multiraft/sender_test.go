@@ -29,7 +29,7 @@ func TestSenderReplacesEmptyAppendByHeartbeat(t *testing.T) {
 	s.heartbeats.Force(2)
 	s.queue.add(heartbeat)
 	if sent := flush(); len(sent) != 1 || len(s.queue.held) != 0 || heartbeat.GetRejectHint() != 9 {
-		t.Errorf("sent %d messages and held %d, want only the heartbeat sent, with its hint: %v", len(sent), len(s.queue.held), heartbeat)
+		t.Errorf("sent %d messages and held %d, want the heartbeat, with a hint: %v", len(sent), len(s.queue.held), heartbeat)
 	}
 }
 
@@ -38,7 +38,9 @@ func TestSenderStampsOrParksEarlyEntries(t *testing.T) {
 		e := &earlyEntries{Term: 2}
 		e.Add(11, early.Stamp{Term: 5, Voters: []ids.ReplicaDesc{{Replica: 6, Node: voucher}}})
 		s, flush := testSender(&Status{Role: Leader, Last: 11, Commit: 10}, e)
-		s.queue.add(&raftpb.Message{Type: raftpb.MsgApp.Enum(), To: new(uint64(2)), Index: new(uint64(10)), Entries: []*raftpb.Entry{{}}})
+		s.queue.add(&raftpb.Message{
+			Type: raftpb.MsgApp.Enum(), To: new(uint64(2)), Index: new(uint64(10)), Entries: []*raftpb.Entry{{}},
+		})
 		vouches := voucher == 20
 		if sent := flush(); (len(sent) > 0) != vouches {
 			t.Errorf("voucher on node %d: sent %d messages before the proof", voucher, len(sent))

@@ -13,7 +13,8 @@ func TestTracerReportsEntryBeforeTerm(t *testing.T) {
 	if len(events) != 1 {
 		t.Fatalf("got %d events", len(events))
 	}
-	if e := events[0]; e.Point != rafttrace.Elected || e.Replica != 1 || e.Term != 3 || e.Entries[0].GetIndex() != 10 || e.Entries[0].GetTerm() != 1 {
+	e, before := events[0], events[0].Entries[0]
+	if e.Point != rafttrace.Elected || e.Replica != 1 || e.Term != 3 || before.GetIndex() != 10 || before.GetTerm() != 1 {
 		t.Errorf("got %+v, want replica 1 elected in term 3 after entry 10 of term 1", e)
 	}
 }
