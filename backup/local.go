@@ -19,7 +19,7 @@ func (s *Service) hasQuorum(ctx context.Context) bool {
 	}) == nil
 }
 
-// local passes a snapshot of this node's own replicas to use. The caller has the place in saving.
+// local passes a snapshot of this node's own replicas to use. The caller holds the saving semaphore.
 func (s *Service) local(ctx context.Context, progress func(int64), use func(*Snapshot) error) error {
 	if err := ctx.Err(); err != nil {
 		return err

@@ -174,7 +174,8 @@ func (c *Client) Report(ctx context.Context, m *pontoonpb.NodeReport) (*pontoonp
 }
 
 // Release is for a clean shutdown. If this node is the sequencer, it stops and persists its counter, so that its
-// successor skips no revision. After that, this node gets no revisions until it has a session with the successor.
+// successor skips no revision. After that, this node gets neither revisions nor confirmations until it has a session
+// with the successor.
 func (c *Client) Release(ctx context.Context) error {
 	if !c.local() {
 		return nil

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// PutHold creates or renews a hold, which protects history from compaction. Once it returns, no replica is told that it
-// may remove history above the returned revision. A hold that is not renewed expires after about ttl.
+// PutHold creates or renews a hold, which keeps history on disk even if it is compacted. Once it returns, no replica is
+// told that it may remove history above the returned revision. A hold that is not renewed expires after about ttl.
 //
 // Holds are unavailable until an upgrade is finished. The result is then the compaction floor, and history that a later
 // compaction releases stays on disk for only a few minutes.

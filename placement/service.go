@@ -202,7 +202,8 @@ func (s *Service) Accept(st storage.RangeState) (multiraft.StateMachine, error) 
 func (s *Service) Removed(replica ids.ReplicaID, remove func() error) {
 	s.mu.Lock()
 	g := s.seq.group.Load()
-	ours := g != nil && !s.mu.closed && g.Status().Replica == replica // it may already know of its removal
+	// Compare replica IDs instead of checking the voters: the replica may already have applied its own removal.
+	ours := g != nil && !s.mu.closed && g.Status().Replica == replica
 	if ours {
 		s.seq.group.Store(nil)
 		s.done.Add(1)

@@ -19,7 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// stateMachine is the Service's interface to its group's worker.
+// stateMachine adapts the Service to multiraft.StateMachine, which the group's worker calls.
 type stateMachine struct{ *Service }
 
 // StateMachine returns the state machine for multiraft.

@@ -24,9 +24,10 @@ import (
 //	    └────────── not in time ─────────► refused
 //
 // A change that gives keys away, or gets some, waits first until the pipeline is empty. From its append on, the leader
-// serves nothing: it evaluates no requests and makes no claims. It cannot know when the entry commits, and from that
-// moment the keys may have a leader in another range. Terms of different ranges are unrelated, so the sequencer's fence
-// would not stop the old leader. Waiting requests are told of the new ranges when the entry is applied.
+// serves nothing: it evaluates no requests, makes no claims and confirms no reads. It cannot know when the entry
+// commits, and from that moment the keys may have a leader in another range. Terms of different ranges are unrelated,
+// so the sequencer's fence would not stop the old leader. Waiting requests are told of the new ranges when the entry is
+// applied.
 const (
 	// changeWait is how long locks of transactions may hold up a change. New locks are refused meanwhile.
 	changeWait = 200 * time.Millisecond
@@ -162,8 +163,8 @@ func (r *Replica) maybeChange(g group, l *lead) {
 	g.TellCommit(index)
 }
 
-// pokeChange schedules another check of a waiting change. It also registers the leader with the sequencer if necessary,
-// because no earlier leader may still be able to serve when the keys move to another range.
+// pokeChange schedules another check of a waiting change. It also registers the leader with the sequencer if necessary.
+// That fences all earlier leaders of this range, which must happen before the keys move to another range.
 func (r *Replica) pokeChange(l *lead, now time.Time) {
 	l.pipeline.Register()
 	if now.After(l.change.poke) {
@@ -241,8 +242,9 @@ func (r *Replica) changedBy(g group, e *raftpb.Entry) error {
 	o := r.outcome
 	r.outcome = outcomeOfChange{}
 	if o.removed {
-		// The other replicas may need this one's vote until they know of the removal too, so it keeps running until one
-		// of them reports that (multiraft.Config.OnRemoved). But it will get no more events, so its feeds end now.
+		// The remaining voters may need this replica's vote until they have applied the removal, so it normally keeps
+		// running until a quorum of them has (see multiraft/dismiss.go). It will get no more events, so its feeds end
+		// now.
 		r.feeds.end(&ids.WrongRangeError{Range: r.id, Descriptors: o.ranges}, r.applied.Index, true)
 		return nil
 	}

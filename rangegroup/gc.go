@@ -190,8 +190,8 @@ func (c *collector) remove(r *Replica, w collection) {
 		return
 	}
 	turn, _ := r.inbox.push(event{run: func(r *Replica) {
-		// Record the progress only if the removal covered everything. A merge may have added keys meanwhile, or keys
-		// with older versions still to remove.
+		// Record the progress only if the removal covered everything. A merge may have added keys meanwhile, or an
+		// earlier merge may have added keys that still have versions to remove below w.from.
 		if s.desc.Span.Covers(r.desc.Span) && w.from <= r.applied.Collected && r.applied.Collected < w.to {
 			r.collected(w.to)
 		}

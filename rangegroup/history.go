@@ -52,8 +52,9 @@ func (h *Host) historyView(ctx context.Context, r *Replica, p *Past) (*storage.V
 	case r.quarantined.Load():
 		view.Close()
 		return nil, r.errQuarantined()
-	// Below the floor, only the last version of each key is kept. If it is a tombstone, it is kept only at
-	// the floor itself.
+	// Below the floor only each key's last version is kept, and a tombstone only if it is at the floor. So the events,
+	// which begin at From+1, are complete from the floor on, but the base state needs From itself to be at or above the
+	// floor.
 	case p.Base && p.From < s.gcFloor, p.From+1 < s.gcFloor:
 		view.Close()
 		return nil, &CompactedError{Range: r.id, Floor: s.gcFloor}

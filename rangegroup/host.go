@@ -45,8 +45,8 @@ type Deps struct {
 	Quotas       *quota.Table   // nil: there are none
 	Memory       *budget.Broker // for large responses of writes; nil: no limit
 	Heat         *heat.Sampler  // gets the keys of some requests; may be nil
-	// Full reports whether a node's disk is full. History is then removed as soon as a compaction allows it. Nil:
-	// never.
+	// Full reports whether any node is out of disk space or quota. History is then removed as soon as a compaction
+	// allows it. Nil: never.
 	Full func() bool
 	// OldestRead returns the least revision that a reader on any node still needs, or 0 if that is unknown.
 	// Nil: always unknown.

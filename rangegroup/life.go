@@ -90,8 +90,8 @@ func (h *Host) described(leads bool, ds ...*ids.Descriptor) {
 	}
 }
 
-// Removed is multiraft.Config.OnRemoved: another replica says that this one does not belong to the range any
-// more.
+// Removed is multiraft.Config.OnRemoved. It deletes a replica once a quorum of the remaining voters has applied its
+// removal, or a message has arrived for its successor on this node.
 func (h *Host) Removed(id ids.RangeID, replica ids.ReplicaID) {
 	if r := h.replicas.Get(id); r != nil && r.replica == replica {
 		h.remove(r)

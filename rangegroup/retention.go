@@ -10,12 +10,12 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// fullRetention replaces Config.Retention while a node's disk is full, or while a client waits for history to be
-// removed. It lets reads in progress finish.
+// fullRetention replaces Config.Retention while any node is out of disk space or quota, or while a client waits for
+// history to be removed. It lets reads in progress finish.
 const fullRetention = time.Second
 
 // beat is how often the collector checks the compaction floor. Ranges are asked to remove history less often, unless a
-// node's disk is full.
+// node is full.
 const beat = 250 * time.Millisecond
 
 // readGrace is how long compacted history always stays. Requests of one round trip do not register as

@@ -24,7 +24,7 @@ func (s *Server) newCarry(unary grpc.UnaryServerInterceptor) *carry.Server {
 // locate returns the range of a request and its leader, if that is not the node that the client has named.
 //
 // Range boundaries reveal keys. So the client only learns the bounds within the span in which it has the same
-// permissions as for the key of its request.
+// permissions as for the key of its request, which was permitted.
 func (rt *Router) locate(req any, leader uint64) *callspb.Range {
 	key := callspb.KeyOf(req)
 	if len(key) == 0 {

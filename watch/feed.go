@@ -180,7 +180,7 @@ type input struct {
 
 	node   *leaderNode     // the node whose node claims cover it; nil if it needs its own claims
 	listed nodeclaim.Range // its range's entry in that node's latest claims
-	parked bool            // it is not in byV, because it is resolved up to its node's revision
+	parked bool            // it is not in byV, and is resolved at least up to its node's revision
 }
 
 // take adds a batch to the fan-in's inbox.

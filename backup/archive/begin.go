@@ -32,7 +32,7 @@ func (a *Archive) locate(ctx context.Context, o *Options) (p *position, err erro
 	if p.evidence, err = readEvidence(ctx, o); err != nil {
 		return nil, err
 	}
-	var newest, signed *Manifest // the newest that can be read, and the newest with an origin
+	var newest, signed *Manifest // the newest readable manifest, and the newest that has a history ID
 	for i := len(p.refs) - 1; i >= max(len(p.refs)-lookBack, 0) && signed == nil; i-- {
 		m, err := a.Manifest(ctx, p.refs[i])
 		if isDamaged(err) {

@@ -13,8 +13,8 @@ import (
 // Gaps says what an incomplete backup lacks.
 type Gaps struct {
 	Keys []KeySpan `json:"keys,omitempty"` // in key order, and not adjacent
-	// Leases says that leases may be missing. Keys still name them, but the TTLs are unknown. LeaseGaps says which.
-	// Earlier releases do not write it, and then all leases are missing.
+	// Leases says that leases may be missing. Keys still name them, but the TTLs are unknown. LeaseGaps says which. If
+	// LeaseGaps is empty, as earlier releases leave it, all leases are missing.
 	Leases    bool       `json:"leases,omitempty"`
 	LeaseGaps []LeaseGap `json:"lease_gaps,omitempty"` // in key order, and not adjacent
 }

@@ -48,7 +48,7 @@ var ErrNotShared = errors.New("the nodes do not share the directory: mount the s
 	"file system on every node, or use an S3-compatible store")
 
 // Write writes the piece of a backup that this node was asked for, and reads it back. If the history since the last
-// backup was compacted, the piece has the whole remaining history instead, and the response says so.
+// backup has been removed, the piece has the whole remaining history instead, and the response says so.
 func (a *Archive) Write(
 	ctx context.Context, cl Cluster, log *zap.Logger, t *pontoonpb.BackupWrite,
 ) (*pontoonpb.BackupPiece, error) {

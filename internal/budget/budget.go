@@ -117,7 +117,7 @@ type Broker struct {
 		sync.Mutex
 		queues [classes][]*waiter // except for Lists, whose waiters are in lists
 		lists  fairQueue
-		above  int64          // bytes held by the one list that may exceed the share of lists
+		above  int64          // bytes of the one grant of class Lists that may exceed the class's share
 		held   map[Flow]int64 // bytes held by lists, which change only under this mutex
 	}
 }
@@ -158,7 +158,7 @@ type Grant struct {
 	class  Class
 	bytes  int64
 	flow   Flow
-	above  bool // it is the one list that may exceed the share of lists
+	above  bool // this is the one grant of class Lists that may exceed the class's share
 }
 
 // RefusedError means that the broker rejected a request. The request may be retried later, unless Large is set: then

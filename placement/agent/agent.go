@@ -34,7 +34,7 @@ type Agent struct {
 	alarms       alarms
 	scans        scans
 	compactAt    chan ids.Revision        // capacity 1: compact the engine once the history below this floor is removed
-	unreachable  atomic.Pointer[[]uint64] // see pontoonpb.PlacementReply
+	unreachable  atomic.Pointer[[]uint64] // live nodes that lead ranges and that this node cannot reach
 	features     atomic.Pointer[[]string] // the cluster's enabled features
 }
 

@@ -24,7 +24,7 @@ const (
 	// returnAfter is how long this node keeps a leadership that it got from the sequencer's node, which may have
 	// stepped down for a reason that only it can see.
 	returnAfter = 10 * time.Second
-	// newFor is how long a leadership counts as new on this node.
+	// newFor is how long a leadership that this node has gained counts as new; see colocateNew.
 	newFor = 30 * time.Second
 )
 

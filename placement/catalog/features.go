@@ -26,7 +26,7 @@ import (
 // Decisions depend on the record of the features in force, and never on Node.Features: a replica of an
 // earlier release drops that field, so replicas may differ there until the upgrade is finished.
 
-// The features, by the names that nodes register. A name must never change.
+// The features, by the names that nodes register. A name must never be changed or removed.
 const (
 	FeatureAuth     = "auth"
 	FeatureHolds    = "holds"

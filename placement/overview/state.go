@@ -28,7 +28,7 @@ type State struct {
 	// Leader is the placement leader's node. If it is 0, the State has only what the responding node knows itself,
 	// without the reports of other nodes.
 	Leader ids.NodeID
-	// Listening says that the placement leader is new and has not heard from all nodes, so it does not know all range
+	// Listening says that the placement leader is new and has not heard from all nodes, so it may not know all range
 	// leaders yet.
 	Listening bool
 	// Leaderless records since when each range has had no known leader, on the clock of Cluster.Now.

@@ -20,7 +20,8 @@ type fence struct {
 	since   time.Duration // when the wait for next began
 }
 
-// begin starts an epoch by enforcing the newest version in the log, because an earlier sequencer may have done so.
+// begin starts an epoch by enforcing coming (Fresh.AuthRevision) at once, because an earlier sequencer may have done
+// so.
 func (f *fence) begin(coming uint64) { *f = fence{version: coming} }
 
 // raise raises the fence towards the version coming, as far as all nodes have adopted it. After fenceWait it stops

@@ -27,8 +27,8 @@ type Config struct {
 //
 //  1. calls Changed when the replica's role or term changes, before any event of the new term,
 //  2. calls Applied after each entry of the placement log was applied,
-//  3. on the leader, calls Tick ten times per LeaseDuration and whenever Hungry returns true, and proposes the
-//     commands that Tick returns,
+//  3. on the leader, calls Tick at least ten times per LeaseDuration and whenever Hungry returns true, and proposes
+//     the commands that Tick returns,
 //  4. calls Submit for each request, then Flush with a time taken after Submit returned, and sends the
 //     replies.
 //

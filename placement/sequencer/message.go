@@ -100,7 +100,7 @@ type Answer struct {
 type Fresh struct {
 	Floor           ids.Revision // the compaction revision that clients see; -1 before the first compaction
 	Keep            ids.Revision // the oldest revision that a backup or snapshot holds; 0: none
-	AuthRevision    uint64       // the version of users and roles with the last revocation; see fence
+	AuthRevision    uint64       // the last version of users and roles that took access away; fence rises to it
 	AuthVersion     uint64       // the newest version of users and roles
 	SettingsVersion uint64
 	// KeepsReplaced says that a version of a key is stored even if a later write of the same revision overwrites it. It

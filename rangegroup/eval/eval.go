@@ -36,9 +36,8 @@ type Env struct {
 	// Fresh says that Current and Floor come from an exchange begun after the request arrived, and that
 	// nothing in State is pending.
 	Fresh bool
-	// Span is what the range owns. The caller has checked that the range owns the request's keys. If a span
-	// is not owned all the same, it is refused with WrongRangeError, and not answered in part. The zero Span
-	// owns everything.
+	// Span is the range's key span. The caller has checked that it covers the request's keys. If it nevertheless does
+	// not, the request is rejected with WrongRangeError rather than answered partially. The zero Span covers all keys.
 	Span ids.Span
 	// LeaseExists says whether a lease may be attached to a key; nil means that there are no leases.
 	LeaseExists func(id int64) bool

@@ -93,7 +93,8 @@ func (pl *Pipeline) Submit(p *Proposal) {
 // Confirm takes a request for a claim.
 func (pl *Pipeline) Confirm(c *Confirmation) { pl.confirms = append(pl.confirms, c) }
 
-// Register starts an exchange with the sequencer, unless one has succeeded in this term or is in flight.
+// Register queues an exchange with the sequencer, unless one has succeeded in this term, is queued, or awaits its
+// proof. An exchange that is still unanswered does not prevent another.
 func (pl *Pipeline) Register() {
 	// A local sequencer responds at once. Without the last condition, each response that waits for its proof would
 	// cause another exchange.

@@ -50,7 +50,7 @@ type Claim struct {
 	Index      uint64
 	Generation ids.Generation
 	Floor      ids.Revision // logical compaction floor F as of the claim
-	Keep       ids.Revision // the least revision that a hold on history keeps, or 0; not sent to other nodes
+	Keep       ids.Revision // the least revision that a hold on history keeps as of the claim, or 0; not sent
 	Fence      uint64       // the oldest valid version of users and roles when the claim was made
 	At         time.Time    // when it was made or received here; zero if unknown; not sent
 	// Locked are the exclusive locks of undecided transactions that the claim does not cover. Within such a

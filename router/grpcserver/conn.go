@@ -46,7 +46,7 @@ type conn struct {
 	block   block  // an incomplete header block
 	useless int
 	credit  uint32 // bytes of data that were read, but not yet returned in a WINDOW_UPDATE
-	wakes   bool   // the reader has queued output that has to be flushed
+	wakes   bool   // the reader has to request a flush before it waits for the client
 	pings   pingPolicy
 
 	mu       sync.Mutex
@@ -460,7 +460,8 @@ func (c *conn) forget(s *call) {
 			c.resets++
 		}
 	}
-	c.wakes = c.wakes || c.draining // it may have been the last call
+	// If this was the last call of a draining connection, a flush starts the timeout for closing it.
+	c.wakes = c.wakes || c.draining
 	c.mu.Unlock()
 	s.end(context.Canceled)
 	c.dropQueue(s)

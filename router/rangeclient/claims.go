@@ -77,8 +77,9 @@ func (c *Client) claimed(r *Route, by ids.NodeID, claim rangegroup.Claim, err er
 	done(&Claimed{Range: r.desc, By: by, Claim: claim, Err: err, route: r})
 }
 
-// Settle asks the leader to resolve all transaction locks that a claim lists, as of the claim's revision. Then a
-// replica that has applied index has every event up to that revision. If ok is false, some locks may be unresolved.
+// Settle asks the leader to resolve each transaction lock that a claim lists, or to move it above the claim's revision.
+// Then a replica that has applied index has every event up to that revision. If ok is false, a lock may still hold the
+// claim back.
 func (c *Client) Settle(ctx context.Context, cl *Claimed) (index uint64, ok bool) {
 	spans, _ := lockedBelow(&cl.Claim, []ids.Span{cl.Range.Span}, cl.Claim.Revision)
 	if len(spans) == 0 {

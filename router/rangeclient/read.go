@@ -295,7 +295,7 @@ func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err erro
 		}
 		node := rd.client.leaders.of(r, rd.t.attempts)
 		if node == rd.client.self {
-			return r, node, errNoLeader // the local replica is gone, so the other replicas are asked in turn
+			return r, node, errNoLeader // there is no local replica, so the other replicas are asked in turn
 		}
 		call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, rd.req, callPart{
 			auth: permittedBy(&rd.ctx), trace: rd.client.requests.traceOf(&rd.ctx), at: p.at, span: rd.sub(i),

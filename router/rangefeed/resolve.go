@@ -14,7 +14,7 @@ import (
 // the revision that is safe without the transaction.
 const settleWait = 100 * time.Millisecond
 
-// settling is a Settle in progress that resolves the transaction locks of a whole range for watchers.
+// settling is a Settle in progress for watchers, which covers the transaction locks of a whole range.
 type settling struct {
 	safe    ids.Revision // the greatest revision that was reported to watchers meanwhile
 	waiters []*settleWaiter
@@ -81,7 +81,7 @@ func (s *Source) claimed(c *rangeclient.Claimed, done func(watch.Claim)) {
 	}
 }
 
-// settle asks the leader to resolve all locks that a claim lists, as of the claim's revision.
+// settle asks the leader to resolve each lock that a claim lists, or to move it above the claim's revision.
 func (s *Source) settle(ctx context.Context, c *rangeclient.Claimed, st *settling) {
 	out := watch.Claim{Range: c.Range.ID}
 	if index, ok := s.client.Settle(ctx, c); ok {

@@ -65,8 +65,8 @@ type Result struct {
 	Session uint64 // rises with each session of this process
 	Current ids.Revision
 	First   ids.Revision // 0 if no revision was requested
-	Floor   ids.Revision // the compaction revision that clients see; -1 before the first compaction
-	Keep    ids.Revision // the oldest revision that a backup or snapshot holds; 0: none
+	Floor   ids.Revision // the compaction revision as of the exchange; -1 before the first compaction
+	Keep    ids.Revision // the oldest revision that a backup or snapshot holds, as of the exchange; 0: none
 	Fence   uint64       // the oldest version of users and roles that the sequencer accepted when it read Current
 	// Proof is nil if the sequencer has proven that it was not deposed. Until that is proven, a later sequencer may
 	// have issued greater revisions before the Join began. Revisions up to Current are final either way.

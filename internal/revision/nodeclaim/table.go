@@ -20,7 +20,8 @@ func (t Tenure) before(o Tenure) bool {
 	return t.Session < o.Session || t.Session == o.Session && t.Standings < o.Standings
 }
 
-// NoHold is the Progress.Hold of a leader that has no writes in progress, and so does not limit the node's claims.
+// NoHold is the Progress.Hold of a leader that has no batch in progress and no lock, and so does not limit the node's
+// claims.
 const NoHold ids.Revision = math.MaxInt64
 
 // Progress is what a leader publishes: every event that it has not applied at Index is above Hold, or gets its

@@ -1,8 +1,8 @@
 // Package vouch proves that a sequencer's response is current, on the node that needs the proof.
 //
-// A placement voter has "promised" a term once it has sent a vote or any other Raft message in it. It vouches for the
-// sequencer's term if it has promised no later one. The sequencer responds at once, with its own vouch and its
-// Authority. The requester collects the other vouches while its request is in flight:
+// A placement voter "promises" a Raft term when it enters it, before it sends a vote or any other message in that term.
+// It vouches for the sequencer's term if it has promised no later one. The sequencer responds at once, with its own
+// vouch and its Authority. The requester collects the other vouches while its request is in flight:
 //
 //	requester ──exchange──────────► sequencer: term 7, voters     with three voters these two are a majority
 //	    │ reads its own promise

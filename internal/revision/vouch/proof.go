@@ -62,8 +62,8 @@ func (p *Proof) Authority() *Authority {
 	return p.authority
 }
 
-// Promised records the greatest Raft term in which a replica has voted or sent a message. It is a vouch unless that is
-// later than the sequencer's. Replicas that are not voters are ignored.
+// Promised records the greatest Raft term that a replica has promised (entered). It is a vouch unless that is later
+// than the sequencer's. Replicas that are not voters are ignored.
 func (p *Proof) Promised(replica ids.ReplicaID, term uint64) {
 	if term > p.authority.Term {
 		p.Deny(replica)

@@ -18,8 +18,8 @@ const suspendFor = 10
 // Config configures a Prover.
 type Config struct {
 	Self ids.NodeID
-	// Promise returns this node's placement replica and the greatest Raft term in which it has voted or sent a message.
-	// ok is false if there is no replica.
+	// Promise returns this node's placement replica and the greatest Raft term that it has promised (entered). ok is
+	// false if there is no replica.
 	Promise func() (replica ids.ReplicaID, term uint64, ok bool)
 	// Ask gets the same from a voter on another node. It calls done exactly once.
 	Ask     func(v Voter, done func(term uint64, err error))

@@ -10,11 +10,11 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// A request of MethodProve has two varints: a range and one of its replicas. The response has the greatest term in
-// which the replica has voted or sent a message. A busy voter appends the least interval between calls in microseconds,
-// which earlier releases ignore.
+// A request of MethodProve has two varints: a range and one of its replicas. The response has the greatest Raft term
+// that the replica has promised (entered). A busy voter appends the least interval between calls in microseconds, which
+// earlier releases ignore.
 
-// EncodeRequest returns the request that asks a replica for the greatest term in which it has voted or sent a message.
+// EncodeRequest returns the request that asks a replica for the greatest term that it has promised.
 func EncodeRequest(r ids.RangeID, replica ids.ReplicaID) []byte {
 	b := binary.AppendUvarint(make([]byte, 0, 2*binary.MaxVarintLen64), uint64(r))
 	return binary.AppendUvarint(b, uint64(replica))

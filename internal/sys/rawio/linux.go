@@ -11,7 +11,8 @@ import (
 	"unsafe"
 )
 
-// bytesMax is the largest raw call. The garbage collector cannot stop a thread during one, so it must be short.
+// bytesMax limits the bytes of one raw system call. The garbage collector cannot preempt a goroutine during one, so it
+// must be short.
 const bytesMax = 64 << 10
 
 // Wrap returns a connection that uses raw calls, or conn itself if it is not a plain TCP connection.

@@ -44,8 +44,8 @@ type Local interface {
 	Present() bool
 	// Exchange serves a request without the network. It calls reply exactly once, possibly before it returns.
 	Exchange(req sequencer.Request, reply func(sequencer.Answer))
-	// Promise returns the replica and the greatest term in which it has voted or sent a message; see
-	// vouch.Config.Promise. It is also called while no replica is present.
+	// Promise returns the replica and the greatest Raft term that it has entered; see vouch.Config.Promise. It is also
+	// called while no replica is present.
 	Promise() (replica ids.ReplicaID, term uint64, ok bool)
 }
 

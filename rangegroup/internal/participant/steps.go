@@ -42,7 +42,7 @@ type Step struct {
 	queried  ids.Span // the span whose effects a Query wants
 
 	continues *preparedTxn         // the transaction whose deletion it advances without completing it
-	named     *storage.SpanDeleted // the keys that it deletes by name, as one piece of a large revocation
+	named     *storage.SpanDeleted // its progress in a multi-entry revocation whose entries list the keys
 
 	attaches *leasestate.Registration
 	drops    []*leasestate.Registration

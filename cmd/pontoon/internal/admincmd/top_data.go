@@ -73,7 +73,8 @@ func getTop(ctx context.Context, a *cli.Conn, s *topScreen) (*topData, error) {
 	return d, nil
 }
 
-// topOrError is top for a screen that stays when the cluster does not answer.
+// topOrError is like getTop, but returns an error as a note, so that the display keeps running while the cluster is
+// unreachable.
 func topOrError(ctx context.Context, a *cli.Conn, s *topScreen) *topData {
 	d, err := getTop(ctx, a, s)
 	if err != nil {

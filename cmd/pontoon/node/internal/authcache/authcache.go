@@ -22,7 +22,8 @@ import (
 //	an answer of the sequencer names a newer version ─► fetch ─► the copy is replaced ─► Replaced ─► promise
 //
 // In the last step, the node promises the sequencer that it no longer authorizes anything by an older version. A change
-// that revokes access is acknowledged once all nodes have promised, so it is then in force everywhere.
+// that revokes access is acknowledged once all nodes have promised, or after a short timeout. The sequencer then
+// rejects older versions, but a node that has missed the change still uses its old copy for purely local requests.
 type Cache struct {
 	client *placement.Client
 	log    *zap.Logger

@@ -13,9 +13,9 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// Gate is a transport that exchanges nothing with the other side of a split. The handshake is not enough: a
-// connection outlives a recovery if its peer was only paused. That peer would take the recovered sequencer and
-// catalog for its own.
+// Gate is a transport that exchanges nothing with the other side of a split brain. The handshake is not enough: a
+// connection outlives a recovery if its peer was only paused. That peer would take the recovered sequencer and catalog
+// for its own.
 type Gate struct {
 	mesh.Direct
 	separated func(ids.NodeID) bool
@@ -23,8 +23,9 @@ type Gate struct {
 	rejected  func(by ids.NodeID, err error)
 }
 
-// NewGate wraps a transport that has not been started. separated reports whether a peer is on the other side, and
-// reject returns the error for its calls. rejected gets such errors from peers. None of them may block.
+// NewGate wraps a transport that has not been started. separated reports whether a disaster recovery or a disputed
+// removal has separated a peer from this node, and reject returns the error for such a peer's calls. rejected is called
+// when a peer returns such an error. None of them may block.
 func NewGate(
 	t mesh.Direct, separated func(ids.NodeID) bool, reject func(ids.NodeID) error, rejected func(ids.NodeID, error),
 ) *Gate {
