@@ -384,7 +384,8 @@ func (c *client) complete() bool {
 	for _, l := range c.watches {
 		if l.floor == 0 && !l.finished {
 			want := c.m.c.expected(l.span, l.lo, l.flags)
-			if len(l.got) < len(want) && len(l.faults) == 0 {
+			// A watch that filters out all events wants none, but must still be created.
+			if (l.lo == 0 || len(l.got) < len(want)) && len(l.faults) == 0 {
 				if !c.m.deadline() {
 					return false
 				}
