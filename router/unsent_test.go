@@ -405,11 +405,13 @@ func TestSystemNeverWaits(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		a, err := n.router.admit(ctx, budget.System, 0, requestBytes)
-		if err != nil {
-			t.Error(err)
+		for range 2 { // two at once, because a class's only request may exceed its share
+			a, err := n.router.admit(ctx, budget.System, 0, requestBytes)
+			if err != nil {
+				t.Error(err)
+			}
+			defer a.done()
 		}
-		a.done()
 		if took := time.Since(begun); took > 0 {
 			t.Errorf("they waited for %v", took)
 		}
