@@ -10,7 +10,8 @@ type Work struct {
 	// Replicas is the number of replicas to add, move or remove. Bytes is the size of those to copy.
 	Replicas int
 	Bytes    uint64
-	// Leaders is the number of planned transfers, and Ranges that of planned splits and merges.
+	// Leaders is the number of planned transfers, and Ranges that of planned splits and merges, and of splits that a
+	// rule needs.
 	Leaders, Ranges int
 	// Active is set if replicas are being changed, or the plan starts to change some.
 	Active bool
@@ -59,6 +60,11 @@ func workOf(p *Planner) (w Work) {
 			w.Active = true
 			w.Replicas += b2i(s.Kind == AddLearner && s.Scheduler == MergeRanges)
 		}
+	}
+	// A split at the boundary of a rule remains to be done while it waits, for example for the range's leader to report.
+	for _, i := range p.survey.straddling {
+		id := p.ranges[i].Desc.ID
+		w.Ranges += b2i(!slices.ContainsFunc(p.draft.plan.Steps, func(s Step) bool { return s.Kind == Split && s.Range == id }))
 	}
 	w.Active = w.Active || len(p.draft.plan.Arriving) > 0
 	add := func(i int32, copies, removals int) {

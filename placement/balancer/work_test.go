@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/rule"
 )
 
 func workAfterPlan(c *Cluster) Work {
@@ -46,6 +48,17 @@ func TestWorkAfterCooldown(t *testing.T) {
 	c.Now += 4 * time.Minute
 	if w := workAfterPlan(c); w.Replicas == 0 || !w.Active || w.Cooldown != 0 {
 		t.Errorf("after the cooldown: %+v", w)
+	}
+}
+
+// TestWorkCountsRuleSplits: a split that a rule needs counts once, whether or not it can be planned yet.
+func TestWorkCountsRuleSplits(t *testing.T) {
+	for _, ranges := range []string{"a* b c", "a? b? c?"} {
+		c := parseCluster(t, "a b c", ranges)
+		c.Settings.Rules = rule.NewSet(&rule.Rule{Prefix: "0000001", Replicas: 3})
+		if w := workAfterPlan(c); w.Ranges != 1 {
+			t.Errorf("ranges %q: %+v, want one range to split", ranges, w)
+		}
 	}
 }
 
