@@ -219,6 +219,9 @@ func TestNodeClaimDuringSplit(t *testing.T) {
 	if w.stateAfterClaim() != nodeclaim.Uncovered {
 		t.Error("the node claim covers a range that is giving keys away")
 	}
+	if got := w.confirmMany(1); len(got) > 0 && got[0].Index < w.g.last() {
+		t.Errorf("a leader with a split at index %d claims %v", w.g.last(), got[0])
+	}
 }
 
 // TestNodeClaimOfLockedRange: a prepared transaction may still commit below the claim's revision.

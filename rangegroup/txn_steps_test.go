@@ -660,12 +660,16 @@ func TestSpanDeleteAtNewLeader(t *testing.T) {
 	}
 	w.elect(sr, 1-sr.real)
 	w.pump()
-	if got := len(ordinals()); got == 0 || got == n {
-		t.Fatalf("%d of %d keys were deleted before the election", got, n)
+	deleted, before := len(ordinals()), sr.leader().g.last()
+	if deleted == 0 || deleted == n {
+		t.Fatalf("%d of %d keys were deleted before the election", deleted, n)
 	}
 	p := w.begins(4, resolve)
 	w.pump()
 	w.answered(p)
+	if got := int(sr.leader().g.last() - before); got != n-deleted {
+		t.Errorf("the new leader appended %d entries for %d keys, want one for each", got, n-deleted)
+	}
 	if got, want := ordinals(), []uint32{0, 1, 2, 3, 4, 5}; !slices.Equal(got, want) {
 		t.Errorf("ordinals %v, want %v", got, want)
 	}

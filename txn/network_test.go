@@ -17,6 +17,8 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -97,7 +99,7 @@ func (n *node) Step(
 		err := n.stepOnce(ctx, key, req, reply)
 		var wrong *ids.WrongRangeError
 		switch {
-		case err == nil, errors.As(err, &wrong):
+		case err == nil, errors.As(err, &wrong), status.Code(err) == codes.ResourceExhausted:
 			n.w.mu.Lock()
 			n.bounds = n.w.bounds
 			n.w.mu.Unlock()

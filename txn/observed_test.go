@@ -37,16 +37,46 @@ func TestPlanShowsEnough(t *testing.T) {
 // TestPagesShowEnough does the same for the state that a coordinator reads itself, in pages.
 func TestPagesShowEnough(t *testing.T) {
 	compareEvaluations(t, func(g *generator, store *evaltest.Store, _ *eval.Plan, _ []*part) countingState {
-		state := func(s ids.Span, at ids.Revision) (kvs []*mvccpb.KeyValue) {
-			_ = store.ScanAt(s, cmp.Or(at, store.Revision()), true, func(key []byte, v *storage.Version) bool {
-				kvs = append(kvs, &mvccpb.KeyValue{Key: bytes.Clone(ids.EtcdKey(key)), CreateRevision: int64(v.Create),
-					ModRevision: int64(v.Mod), Version: v.Version, Lease: v.Lease, Value: bytes.Clone(v.Value)})
-				return true
-			})
-			return kvs
-		}
-		return eval.NewPaged(&pager{state: state, rnd: g.rnd, bound: ids.UserKey(g.key())})
+		return eval.NewPaged(&pager{state: contentsOf(store), rnd: g.rnd, bound: ids.UserKey(g.key())})
 	})
+}
+
+// TestLastKeysAfterOwnDeletes: a read of the last keys looks past those that its transaction has deleted.
+func TestLastKeysAfterOwnDeletes(t *testing.T) {
+	store, txn := evaltest.New(), &pb.TxnRequest{}
+	for _, key := range "abcdef" {
+		store.Do(&pb.PutRequest{Key: []byte{byte(key)}})
+	}
+	store.Flush()
+	for _, key := range "def" {
+		txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{
+			RequestDeleteRange: &pb.DeleteRangeRequest{Key: []byte{byte(key)}},
+		}})
+	}
+	txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{
+		Key: []byte("a"), RangeEnd: []byte("z"), Limit: 1, SortOrder: pb.RangeRequest_DESCEND,
+	}}})
+	state := eval.NewPaged(&pager{state: contentsOf(store), rnd: rand.New(rand.NewPCG(1, 0)), bound: ids.UserKey([]byte("b"))})
+	got, err := eval.Txn(&eval.Env{Self: self, Current: store.Revision(), Fresh: true, State: state}, txn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	last := got.Response.(*pb.TxnResponse).Responses[3].GetResponseRange()
+	if len(last.Kvs) != 1 || string(last.Kvs[0].Key) != "c" || !last.More {
+		t.Errorf("got %v, want key c and more", last)
+	}
+}
+
+// contentsOf lets a pager read a store.
+func contentsOf(store *evaltest.Store) func(ids.Span, ids.Revision) []*mvccpb.KeyValue {
+	return func(s ids.Span, at ids.Revision) (kvs []*mvccpb.KeyValue) {
+		_ = store.ScanAt(s, cmp.Or(at, store.Revision()), true, func(key []byte, v *storage.Version) bool {
+			kvs = append(kvs, &mvccpb.KeyValue{Key: bytes.Clone(ids.EtcdKey(key)), CreateRevision: int64(v.Create),
+				ModRevision: int64(v.Mod), Version: v.Version, Lease: v.Lease, Value: bytes.Clone(v.Value)})
+			return true
+		})
+		return kvs
+	}
 }
 
 func compareEvaluations(t *testing.T, stateOf func(*generator, *evaltest.Store, *eval.Plan, []*part) countingState) {

@@ -92,3 +92,17 @@ func TestWound(t *testing.T) {
 		}
 	})
 }
+
+// TestEarlierReleaseRejectsLargePart: the next attempt asks only for locks, and the coordinator reads the keys itself.
+func TestEarlierReleaseRejectsLargePart(t *testing.T) {
+	loaded(t, time.Millisecond, func(t *testing.T, w *world) {
+		w.mu.Lock()
+		w.faults.large = 1
+		w.mu.Unlock()
+		txn := putKeys("v", "a", "z")
+		txn.Compare = []*pb.Compare{{Key: []byte("a"), RangeEnd: []byte("zz"), Target: pb.Compare_VERSION}}
+		if resp, err := execute(t.Context(), w, 1, txn); err != nil || !resp.Succeeded {
+			t.Errorf("got %v, %v; want the transaction to succeed", resp, err)
+		}
+	})
+}
