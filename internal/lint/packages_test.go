@@ -13,9 +13,6 @@ const (
 	mainLinesMax = 200
 )
 
-// methodExceptions may only shrink: the types above methodsMax, and how many methods they have.
-var methodExceptions = map[string]int{}
-
 func TestMainSize(t *testing.T) {
 	lines := 0
 	for _, s := range sources(t) {
@@ -38,13 +35,8 @@ func TestMethodCounts(t *testing.T) {
 		}
 	}
 	for name, n := range methods {
-		if limit := max(methodsMax, methodExceptions[name]); n > limit {
-			t.Errorf("%s has %d methods, the limit is %d: give the new work a type of its own", name, n, limit)
-		}
-	}
-	for name, limit := range methodExceptions {
-		if n := methods[name]; n < limit || n <= methodsMax {
-			t.Errorf("%s has only %d methods now: lower or remove its exception of %d", name, n, limit)
+		if n > methodsMax {
+			t.Errorf("%s has %d methods, the limit is %d: give the new work a type of its own", name, n, methodsMax)
 		}
 	}
 }
