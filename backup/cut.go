@@ -56,7 +56,7 @@ const (
 )
 
 // cut is everything that happened between the compaction floor and a revision, over all ranges. What lies at
-// or below the revision does not change any more, so the ranges can be read one after the other, with any
+// or below the revision does not change any more, so the ranges can be read one at a time, with any
 // time between them. A hold keeps the history meanwhile.
 type cut struct {
 	cluster Cluster

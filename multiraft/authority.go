@@ -35,7 +35,7 @@ func (a *authority) update(s *Status, conf *raftpb.ConfState, m *members) {
 	a.electorate.Store(e)
 }
 
-// current returns the electorate, or nil if there is none or the replica has promised a later term.
+// current returns the term and the other voters as update published them, or nil once the replica is in a later term.
 func (a *authority) current() *vouch.Authority {
 	if e := a.electorate.Load(); e != nil && a.promised.Load() == e.Term {
 		return e

@@ -19,7 +19,7 @@ const (
 	stRunning uint32 = 1 << 31 // held by a worker
 )
 
-// turnsMax bounds the groups that a worker holds at once. The worker runs their turns one after the other. It
+// turnsMax bounds the groups that a worker holds at once. The worker runs their turns one at a time. It
 // then sends the messages of all of them, grouped by node. Only after that may another worker take the
 // groups, so that the messages of a group leave in order.
 const turnsMax = 16

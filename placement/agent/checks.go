@@ -14,7 +14,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// A node checks the consistency of the ranges that it leads, one after the other, by comparing hashes of their
+// A node checks the consistency of the ranges that it leads, one at a time, by comparing hashes of their
 // replicas. Background hashing is throttled to a tenth of a core, and three replicas take part in each check. So a node
 // spends less than a hundredth of a core if it rests for checkRest times the duration of the last check.
 const (
