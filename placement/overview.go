@@ -213,6 +213,12 @@ func (s *Service) knownAs(current bool) *overview.State {
 		s.stateAlone(out, nodes)
 	}
 	expectOnly(&c)
+	if leads && !out.Listening && out.Plan == nil {
+		// A new leader's first plan is up to a second away. Without one, the cluster would appear to be at rest.
+		var planner balancer.Planner
+		out.Plan = planner.Plan(&c)
+		out.Work = planner.Work()
+	}
 	for _, j := range jobs {
 		if _, _, over := jobStep(&c, j); over == "" { // a job that has ended is removed by the next plan
 			out.Jobs = append(out.Jobs, catalog.JobToProto(j))

@@ -38,7 +38,7 @@ type State struct {
 	Doing  []Doing // steps that placement waits for
 	// Begun has the step that added a new replica of a range.
 	Begun    map[ids.RangeID]Doing
-	Plan     *balancer.Plan // the last one; nil: none was made
+	Plan     *balancer.Plan // the latest; nil without a leader, or while it is Listening
 	Work     balancer.Work  // what remained after Plan
 	Done     Done           // the work completed under this placement leader, as of Plan
 	Jobs     []*pontoonpb.JobRecord
