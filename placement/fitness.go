@@ -51,7 +51,7 @@ type fitness struct {
 	broken   map[ids.NodeID][]*pontoonpb.LinkReport // replaced by each evaluation, so overviews may keep it
 	unfit    map[ids.NodeID]string                  // see balancer.Node.Unfit
 	remote   map[ids.NodeID]bool                    // see remoteNodes
-	short    map[ids.NodeID]bool                    // nodes that are low on disk space
+	short    map[ids.NodeID]string                  // nodes that are low on disk space, and how low
 }
 
 // slowness is the history of one node. Times are on the service's clock.
@@ -87,20 +87,21 @@ func (s *Service) judgeNodes() {
 // judgeSpace finds the nodes that are short of disk space. Such a node fails if its disk fills up completely, so it
 // should not lead until freeMin is free again. If half of the nodes are short, there is no better place for leaders.
 func (f *fitness) judgeSpace(freeMin float64, live map[ids.NodeID]*nodeReport) {
-	short := map[ids.NodeID]bool{}
+	short := map[ids.NodeID]string{}
 	for id, r := range live {
 		n := balancer.Node{CapacityBytes: r.report.GetCapacityBytes(), FreeBytes: r.report.GetFreeBytes(), Full: r.report.GetFull()}
-		if n.ShortOfSpace(freeMin) || f.short[id] && float64(n.FreeBytes) < freeMin*float64(n.CapacityBytes) {
-			short[id] = true
+		switch {
+		case n.Full:
+			short[id] = "is full"
+		case n.ShortOfSpace(freeMin):
+			short[id] = "is short of disk space"
+		case f.short[id] != "" && float64(n.FreeBytes) < freeMin*float64(n.CapacityBytes):
+			short[id] = "is still low on disk space"
 		}
 	}
 	if f.short = short; 2*len(short) < len(live) {
 		for id := range short {
-			why := "is short of disk space"
-			if live[id].report.GetFull() {
-				why = "is full"
-			}
-			f.unfit[id] = cmp.Or(f.unfit[id], why)
+			f.unfit[id] = cmp.Or(f.unfit[id], short[id])
 		}
 	}
 }

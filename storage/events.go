@@ -56,7 +56,7 @@ func (e *Engine) eventListener() *pebble.EventListener {
 				e.fail(err)
 				return
 			}
-			e.rare.Error("storage engine background job failed; will retry", zap.Error(e.wrap(err)))
+			e.rare.Error("storage engine background job failed; will retry", zap.Error(err))
 		},
 		FlushEnd: func(i pebble.FlushInfo) {
 			if i.Err == nil {

@@ -83,9 +83,11 @@ func (o *pool) improvable(voters []int32) bool {
 }
 
 // displaces reports whether a voter has to stay on a barred node because the eligible ones accept no replicas, although
-// there are enough of them.
+// there are enough of them. A surplus voter does not have to stay.
 func (o *pool) displaces(voters []int32) bool {
-	return o.keepSurplus == "" && o.misplaced(voters) > 0 && !o.places.findAmong(o.allowed, voters).exists()
+	misplaced := o.misplaced(voters)
+	return o.keepSurplus == "" && misplaced > 0 && len(voters)-misplaced < o.target &&
+		!o.places.findAmong(o.allowed, voters).exists()
 }
 
 // hasChoice reports whether the ranges could live on other eligible nodes than they do.

@@ -16,9 +16,10 @@ type RuleState struct {
 	Voters int
 	Nodes  []ids.NodeID
 	// Ranges are those with keys of the rule, and Bytes is their size. Pending ones have yet to be split, or to get
-	// the right voters. LedElsewhere counts those whose leader the rule does not prefer.
-	Ranges, Pending, LedElsewhere int
-	Bytes                         uint64
+	// the right voters. Displaced counts the pending ones that wait until an eligible node accepts replicas.
+	// LedElsewhere counts those whose leader the rule does not prefer.
+	Ranges, Pending, Displaced, LedElsewhere int
+	Bytes                                    uint64
 	// Unmet is why the rule cannot be met with the present nodes, or "".
 	Unmet string
 }
@@ -45,6 +46,7 @@ func Rules(c *Cluster) []RuleState {
 				s.Ranges++
 				s.Bytes += g.r.Bytes / uint64(len(rules))
 				s.Pending += b2i(len(rules) > 1 || len(g.voters) != g.target || len(g.lost) > 0 || g.pool.misplaced(g.voters) > 0)
+				s.Displaced += b2i(len(rules) == 1 && g.pool.displaces(g.voters))
 				s.LedElsewhere += b2i(r.HasLeaders() && (g.leader < 0 || !r.Prefers(p.ledger.nodes[g.leader].Labels)))
 			}
 		}

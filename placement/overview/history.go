@@ -113,7 +113,9 @@ func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 		if !known {
 			b.at = s.Cluster.Now - time.Duration(p.SinceMs)*time.Millisecond
 		}
-		if words, ok := problemEvents[p.Kind]; ok && !b.recorded && s.Cluster.Now-b.at >= eventAfter {
+		// A node sheds replicas as soon as it lacks space, which may end the problem within eventAfter.
+		due := s.Cluster.Now-b.at >= eventAfter || p.Kind == kindShortOfSpace || p.Kind == KindFull
+		if words, ok := problemEvents[p.Kind]; ok && !b.recorded && due {
 			b.recorded = true
 			record(p.Kind, p.Node, false, s.about(words[0], p.Node))
 			events[len(events)-1].TimeUnixMs -= (s.Cluster.Now - b.at).Milliseconds() // backdate to the problem's start

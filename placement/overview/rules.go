@@ -32,6 +32,8 @@ func Rules(c *balancer.Cluster) *pontoonpb.RuleReport {
 		switch {
 		case s.Unmet != "":
 			m.State, m.Unmet = "cannot be met", s.Unmet+"; "+ruleRemedy
+		case s.Displaced > 0:
+			m.State = humanize.GroupedCount(s.Displaced, "range") + " waiting for an eligible node"
 		case s.Pending > 0:
 			m.State = humanize.GroupedCount(s.Pending, "range") + " pending"
 		case s.LedElsewhere > 0:

@@ -69,7 +69,7 @@ func TestLackOfSpace(t *testing.T) {
 	}
 }
 
-// TestShortOfSpaceEvents: the shortage is logged before the node is full, and does not end when it is.
+// TestShortOfSpaceEvents: the shortage is recorded at once, and does not end when the node is full.
 func TestShortOfSpaceEvents(t *testing.T) {
 	var h History
 	var got []string
@@ -81,7 +81,7 @@ func TestShortOfSpaceEvents(t *testing.T) {
 		}
 	}
 	want := []string{
-		"0 n1 is the placement leader", "2 n1 is short of disk space", "4 n1 is full",
+		"0 n1 is the placement leader", "1 n1 is short of disk space", "3 n1 is full",
 		"5 n1 accepts writes again, after 2m", "5 n1 is no longer short of disk space, after 4m",
 	}
 	if slices.Sort(got); !slices.Equal(got, want) {
@@ -128,15 +128,28 @@ func TestRuleAndLabelEvents(t *testing.T) {
 	}
 }
 
-// TestDisplacedWarning: status mentions the rule while its third node cannot take the replica back.
+// TestDisplacedWarning: status mentions the rule while its third node cannot take the replica back, but not while the
+// replica is about to move or to be removed.
 func TestDisplacedWarning(t *testing.T) {
-	for free, want := range map[uint64]bool{9: true, 50: false} {
-		s := lackingSpace(t, "n1 zone=a\nn2 zone=a\nn3 zone=a\nn4 zone=b\nrange 3 - max n2* n3 n4", free)
+	for _, tc := range []struct {
+		voters string
+		free   uint64 // percent of n1's disk
+		warns  bool
+		state  string
+	}{
+		{"n2* n3 n4", 9, true, "1 range waiting for an eligible node"},
+		{"n2* n3 n4", 50, false, "1 range pending"},
+		{"n1 n2* n3 n4", 50, false, "1 range pending"},
+	} {
+		s := lackingSpace(t, "n1 zone=a\nn2 zone=a\nn3 zone=a\nn4 zone=b\nrange 3 - max "+tc.voters, tc.free)
 		s.Cluster.Settings.Rules = rule.NewSet(&rule.Rule{Require: []string{"zone=a"}})
 		s.Plan = balancer.MakePlan(s.Cluster)
 		o := Make(s, nil)
-		if got := slices.ContainsFunc(o.Warnings, func(p *pontoonpb.Problem) bool { return p.Kind == kindDisplaced }); got != want {
-			t.Errorf("with %d%% free: warnings %v", free, o.Warnings)
+		if got := slices.ContainsFunc(o.Warnings, func(p *pontoonpb.Problem) bool { return p.Kind == kindDisplaced }); got != tc.warns {
+			t.Errorf("%+v: warnings %v", tc, o.Warnings)
+		}
+		if got := Rules(s.Cluster).Rules[0].State; got != tc.state {
+			t.Errorf("%+v: the rule's state is %q", tc, got)
 		}
 	}
 }
