@@ -50,7 +50,7 @@ func (v *view) coming() (out []*pontoonpb.Coming) {
 		case !n.Live:
 			out = append(out, v.replacement(n, more, h))
 		case n.State == balancer.Leaving:
-			_, rest := more.moved(h.replicas, v.blocked)
+			_, rest := more.moved(h.replicas, v.progress)
 			last := "last replica"
 			if h.replicas > 1 {
 				last = "last " + humanize.GroupedCount(h.replicas, "replica")

@@ -15,7 +15,7 @@ import (
 // Make returns the overview of a cluster. h supplies the start times of problems, and may be nil.
 func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 	v, progress := s.view(), Rebalancing(s, h)
-	v.blocked = progress.GetBlocked()
+	v.progress = progress
 	out := &pontoonpb.OverviewResponse{
 		Leader: uint64(s.Leader), Sequencer: uint64(s.Leader), Problems: v.problems(), Next: v.coming(),
 		MayFail: uint32(v.mayFail), Small: v.small, Ranges: uint32(len(s.Cluster.Ranges)),
@@ -71,7 +71,7 @@ func (s *State) node(i int, h *standing) *pontoonpb.NodeOverview {
 		Version: more.Report.GetVersion(), Rates: more.Report.GetRates(), Full: more.Report.GetFull(),
 		UsedBytes: more.Report.GetDataBytes(), NearlyFull: s.nearlyFull(i),
 	}
-	part, rest := more.moved(h.replicas, s.view().blocked)
+	part, rest := more.moved(h.replicas, s.view().progress)
 	out.Moved, out.MovedInMs = part, rest.Milliseconds()
 	if n.Live {
 		out.Standing.SilentMs = 0
@@ -204,7 +204,7 @@ func (v *view) verdict(out *pontoonpb.OverviewResponse) string {
 		return "No problems, but some replicas are on nodes that their rule excludes."
 	case len(out.Warnings) > 0:
 		return "No problems, but a disk is nearly full."
-	case v.blocked:
+	case v.progress.GetBlocked():
 		return "No problems, but rebalancing is blocked."
 	case out.Rebalancing.GetReplicasLeft() > 0 || slices.ContainsFunc(v.Cluster.Nodes, leaving):
 		return "No problems; rebalancing is in progress."

@@ -254,8 +254,8 @@ type view struct {
 	// small is set if even a healthy cluster would tolerate no failure, because it has too few nodes or its replication
 	// factor is too low.
 	small bool
-	// blocked is set by Make if rebalancing makes no progress. Nothing then gets a time estimate.
-	blocked bool
+	// progress is set by Make. It is nil if nothing is rebalancing.
+	progress *pontoonpb.Rebalancing
 }
 
 func (s *State) view() *view {

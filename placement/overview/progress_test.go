@@ -211,3 +211,13 @@ func TestEventsBeforeFirstStart(t *testing.T) {
 		t.Errorf("events %q, want %q", events, want)
 	}
 }
+
+// TestNodeEstimateWithinWhole: a node whose first replicas left slowly does not take longer than the whole rebalancing.
+func TestNodeEstimateWithinWhole(t *testing.T) {
+	n := Node{Had: 20, LeavingFor: 20 * time.Second}
+	for wholeMs, want := range map[int64]time.Duration{0: time.Minute, 23_000: 23 * time.Second, 600_000: time.Minute} {
+		if _, got := n.moved(15, &pontoonpb.Rebalancing{RemainingMs: wholeMs}); got != want {
+			t.Errorf("with %d ms for all replicas: %v, want %v", wholeMs, got, want)
+		}
+	}
+}

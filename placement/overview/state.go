@@ -71,16 +71,20 @@ type Node struct {
 func (n *Node) unstarted() bool { return n.Record.GetDiskId() == 0 && n.Report == nil }
 
 // moved returns the fraction of a leaving node's replicas that have moved away, and an estimate of the time that the
-// rest will take. 0 means unknown.
-func (n *Node) moved(left int, blocked bool) (part float64, rest time.Duration) {
+// rest will take. 0 means unknown. Its replicas are part of the whole rebalancing, so they take no longer than that.
+func (n *Node) moved(left int, whole *pontoonpb.Rebalancing) (part float64, rest time.Duration) {
 	if n.Had <= left || n.LeavingFor <= 0 {
 		return 0, 0
 	}
 	part = 1 - float64(left)/float64(n.Had)
-	if blocked {
+	if whole.GetBlocked() {
 		return part, 0
 	}
-	return part, time.Duration(float64(n.LeavingFor) * (1 - part) / part)
+	rest = time.Duration(float64(n.LeavingFor) * (1 - part) / part)
+	if ms := whole.GetRemainingMs(); ms > 0 {
+		rest = min(rest, time.Duration(ms)*time.Millisecond)
+	}
+	return part, rest
 }
 
 // Doing is a step under way.
