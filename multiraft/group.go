@@ -224,6 +224,9 @@ func (g *Group) stopCorrupt(err error) {
 		return
 	}
 	g.stopped = err
+	if g.host.cfg.Engine.Err() != nil {
+		return // the engine has reported the cause, which says nothing about this replica's data
+	}
 	g.host.metrics.damaged.Inc()
 	g.host.log.Error("replica stopped: it is corrupt and must be rebuilt from its peers",
 		zap.Uint64("range", uint64(g.r)), zap.Uint64("replica", uint64(g.replica)), zap.Error(err), zap.Stack("stack"))

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"fmt"
 	"sync"
 	"time"
 
@@ -68,7 +69,7 @@ func (d *disk) critical(op func() error) bool {
 	}
 	err := op()
 	if err != nil {
-		d.e.fail(err)
+		d.e.fail(fmt.Errorf("failed to write to the data directory: %w", err)) // a failed sync names no file
 	}
 	return err == nil
 }

@@ -42,7 +42,7 @@ func TestEveryWriteFailsOnce(t *testing.T) {
 			}
 			if !done && strings.Contains(op.Path, "MANIFEST") && op.Kind != errorfs.OpRemove {
 				manifestErrors++
-				if !errors.Is(err, syscall.EIO) {
+				if !errors.Is(err, syscall.EIO) || !strings.Contains(err.Error(), "data directory") {
 					t.Errorf("%+v was not reported: %v", op, err)
 				}
 			}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -15,6 +16,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 )
 
 // anyRequest sends one kind of request, or a lease's whole life, through a node.
@@ -102,6 +105,12 @@ func testDiskErrors(t *testing.T, cause syscall.Errno) {
 			opens := op.Kind == errorfs.OpCreate || op.Kind == errorfs.OpReuseForWrite || op.Kind == errorfs.OpOpen
 			if sick.Load() == int64(i) && (cause == syscall.EIO || opens) {
 				return cause
+			}
+			return nil
+		}))
+		cfg.Logger = cfg.Logger.WithOptions(zap.Hooks(func(e zapcore.Entry) error {
+			if strings.Contains(e.Message, "corrupt") { // an operator would erase a node that only needs a restart
+				t.Errorf("node %d logs %q", i, e.Message)
 			}
 			return nil
 		}))
