@@ -107,6 +107,29 @@ func TestPromoteAtOnce(t *testing.T) {
 	})
 }
 
+// TestPromoteWaitsForConnection: a promotion waits for a started learner that the placement leader cannot reach yet.
+func TestPromoteWaitsForConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGrowing(t, 1, 2, 0)
+		startAll(g.ms[:1])
+		m := g.add(1, true)
+		m.ready(10 * time.Second)
+		id := m.n.ID()
+		m.stop()
+		time.Sleep(6 * time.Second) // until it counts as unreachable
+		var promotion sync.WaitGroup
+		promotion.Go(func() {
+			if err := g.ms[0].n.PromoteMember(t.Context(), id); err != nil {
+				t.Error(err)
+			}
+		})
+		time.Sleep(100 * time.Millisecond)
+		m.start()
+		m.ready(10 * time.Second)
+		promotion.Wait()
+	})
+}
+
 // TestMigrateByLearners: three learners are added at once, get the data, are promoted, and replace the old
 // members.
 func TestMigrateByLearners(t *testing.T) {

@@ -94,7 +94,8 @@ func (mg *Manager) beginPromotion(ctx context.Context, m placement.NodeInfo) err
 	wait, cancel := context.WithTimeout(ctx, catchUpWait)
 	defer cancel()
 	p, ok := mg.AwaitPending(wait, m.ID, func(p *pontoonpb.PlanReply) bool {
-		return learnerReady(p, m.ID) || !StandingOf(p, m.ID).GetLive()
+		// A learner that has started is worth waiting for: the placement leader may not be connected to it yet.
+		return learnerReady(p, m.ID) || StandingOf(p, m.ID).GetNode().GetDiskId() == 0
 	})
 	if !ok || !learnerReady(p, m.ID) {
 		return rpctypes.ErrGRPCLearnerNotReady
