@@ -134,7 +134,8 @@ func TestWithoutChecksumFile(t *testing.T) {
 	}
 	f := clone(stopped)
 	name, content := newest(f, isWAL)
-	overwrite(t, f, name, flipped(content, bytes.Index(content, numbered(38))))
+	// Pebble advances its sync offset after it acknowledges a write, so the last record may not prove that 38 was synced.
+	overwrite(t, f, name, flipped(content, bytes.Index(content, numbered(37))))
 	if n, err := countNumbered(t, f); !isCorrupt(err) {
 		t.Errorf("WAL: %d keys, %v", n, err)
 	}

@@ -97,9 +97,11 @@ func TestWideWindows(t *testing.T) {
 // TestUnreadErrors: the server stops reading from a client that does not even read its trailers.
 func TestUnreadErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		var writer sync.WaitGroup
+		t.Cleanup(writer.Wait) // runs last: the writer is blocked until the connection closes
 		s, _ := limited()
 		c := serveNetwork(t, s).raw(link{})
-		go func() {
+		writer.Go(func() {
 			for i := uint32(1); i < 40000; i += 2 {
 				block := c.fields("/" + strings.Repeat("x", 1000)) // the error repeats it
 				if c.fr.WriteHeaders(http2.HeadersFrameParam{
@@ -109,7 +111,7 @@ func TestUnreadErrors(t *testing.T) {
 				}
 				time.Sleep(time.Microsecond)
 			}
-		}()
+		})
 		time.Sleep(time.Second)
 		synctest.Wait()
 		if bytes, _ := s.Buffered(); bytes > 2*mib {
