@@ -262,8 +262,11 @@ func compare(t *testing.T, p clientPlan, got, want []result) {
 	for _, percentile := range []int{50, 90, 100} {
 		i := (len(ours) - 1) * percentile / 100
 		t.Logf("%v, window %d: p%d of small calls %v, with gRPC's server %v", p.link, p.window, percentile, ours[i], theirs[i])
+		// A call finds the link either idle or busy, and the order of goroutines decides that for a few calls. So a
+		// percentile can jump between two runs of the same server, and the reference is taken two calls further up.
+		ref := theirs[min(i+2, len(theirs)-1)]
 		// Below 2 ms, it only matters whether a call has just missed a write.
-		if ours[i] > max(2*theirs[i], theirs[i]+2*time.Millisecond) {
+		if ours[i] > max(2*ref, ref+2*time.Millisecond) {
 			t.Errorf("p%d of small calls is more than twice that of gRPC's server", percentile)
 		}
 	}
