@@ -275,5 +275,16 @@ func (a *assignment) nearest(i int32, overlap int, closed bool) int32 {
 }
 
 func (a *assignment) takes(set, i int32) bool {
-	return a.need[set] > 0 && a.queue.admits(i, a.index.sets[set].Nodes, false)
+	nodes := a.index.sets[set].Nodes
+	return a.need[set] > 0 && a.queue.admits(i, nodes, false) && !a.abandonsCopy(i, nodes)
+}
+
+// abandonsCopy reports whether moving range i to a set would drop its learner from a node that is nearly full, but not
+// short of space. That copy may be what closed the node: without it the node would open, and the previous layout would
+// be the better one again.
+func (a *assignment) abandonsCopy(i int32, nodes []int32) bool {
+	return slices.ContainsFunc(a.survey.replicasOf(i), func(s replica) bool {
+		n := &a.ledger.nodes[s.node()]
+		return s.learner() && n.member() && a.ledger.lacksSpace(n) && !n.short && !slices.Contains(nodes, s.node())
+	})
 }

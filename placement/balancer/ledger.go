@@ -62,6 +62,9 @@ type account struct {
 	streams int
 	// arriving is the number of learners on the node that have not caught up.
 	arriving int
+	// arrivingBytes is the size of those learners, and of the ones that this plan adds. The node's free space does not
+	// reflect them yet.
+	arrivingBytes uint64
 	// stalled is set if a learner on the node has failed to catch up for a long time.
 	stalled bool
 	// replicas is the number of replicas that the directory lists on the node.
@@ -79,6 +82,14 @@ func (a *account) member() bool {
 }
 
 func (a *account) hasRoom() bool { return a.headroom > a.added }
+
+// countLearner counts the node's learner of a range as arriving, unless it has caught up.
+func (a *account) countLearner(r *Range) {
+	if !slices.Contains(r.CaughtUp, a.ID) {
+		a.arriving++
+		a.arrivingBytes += r.Bytes
+	}
+}
 
 // ledger has an account for each node, and measures how full each is relative to the cluster's mean. A node is
 // identified by the index of its account.

@@ -100,7 +100,7 @@ func (q *moveQueue) accepts(i int32, nodes []int32, patient bool) bool {
 		if !a.member() || a.ineligible != "" && !q.survey.hasReplica(i, n) && !(patient && a.condition == unreachable) {
 			return false
 		}
-		if q.sheds(i, n) || !q.survey.fits(i, n, 1) && !q.survey.hasReplica(i, n) {
+		if q.sheds(i, n) || !q.survey.fits(i, n) && !q.survey.hasReplica(i, n) {
 			return false
 		}
 	}
@@ -296,7 +296,7 @@ func (p *Planner) startMove(i int32) {
 	g := p.queue.groupOf(i)
 	to := p.queue.nextTarget(g)
 	if to >= 0 && p.ledger.nodes[to].hasRoom() && p.survey.canCopy(i, to) && !(gradual && p.ledger.nodes[to].in > 0) &&
-		p.survey.fits(i, to, p.ledger.nodes[to].in+1) && !p.draft.plan.repairing[p.ledger.nodes[to].ID] {
+		p.survey.fitsNow(i, to) && !p.draft.plan.repairing[p.ledger.nodes[to].ID] {
 		p.addLearner(i, to, p.ledger.describeMove(g.goal))
 	}
 }

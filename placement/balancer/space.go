@@ -29,15 +29,23 @@ func (n *Node) freeBeyond(share float64) float64 {
 	return float64(n.FreeBytes) - share*float64(n.CapacityBytes)
 }
 
-// fits reports whether a node has space for the given number of copies of range i. Sizes are uncompressed, so it errs
-// on the safe side.
-func (s *survey) fits(i, n int32, copies int) bool {
+// fits reports whether a node has space for range i.
+func (s *survey) fits(i, n int32) bool { return s.hasSpace(n, s.ranges[i].Bytes) }
+
+// fitsNow reports whether a node has space for range i in addition to the replicas that it is receiving. Together they
+// must not make it short of space, or it would shed them again.
+func (s *survey) fitsNow(i, n int32) bool {
+	return s.hasSpace(n, s.ranges[i].Bytes+s.ledger.nodes[n].arrivingBytes)
+}
+
+// hasSpace reports whether a node can store more bytes. Range sizes are uncompressed, so it errs on the safe side.
+func (s *survey) hasSpace(n int32, bytes uint64) bool {
 	a := &s.ledger.nodes[n]
 	if a.CapacityBytes == 0 {
 		return true
 	}
 	keep := max(shortShare*s.set.FreeMin, min(fullShare, fullBytes/float64(a.CapacityBytes)))
-	return a.freeBeyond(keep) >= float64(copies)*float64(s.ranges[i].Bytes)
+	return a.freeBeyond(keep) >= float64(bytes)
 }
 
 // sheds reports whether range i is queued to leave a node that is short of space.
@@ -137,7 +145,7 @@ func (p *Planner) replacement(i int32, nodes []int32, n int32, force bool) spot 
 	var eligible, barred []int32
 	for m := range int32(len(p.c.Nodes)) {
 		switch {
-		case p.ledger.nodes[m].ineligible != "" || !p.survey.fits(i, m, 1):
+		case p.ledger.nodes[m].ineligible != "" || !p.survey.fits(i, m):
 		case p.survey.pools[i].bars(m):
 			barred = append(barred, m)
 		default:

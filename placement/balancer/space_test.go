@@ -2,6 +2,7 @@ package balancer
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -98,38 +99,48 @@ func TestLeaseRangeLeavesFirst(t *testing.T) {
 // replicas return when it has space again, and the cluster comes to rest each time.
 func TestLastResortShedding(t *testing.T) {
 	for seed := range *runsFlag {
-		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			zones := []string{"aabbc", "aaabbbc", "aabbcc", "aaabbbccc"}[seed%4]
-			d, n := newDisks(t, uint64(seed), zones, 40), len(zones)-1
-			if seed%4 >= 2 { // the rule allows one node of each zone
-				for i := len(zones)/3 - 1; i < len(zones); i += len(zones) / 3 {
-					d.Nodes[i].Labels["role"] = "events"
-				}
-				d.Settings.Rules = rule.NewSet(&rule.Rule{Require: []string{"role=events"}})
-				d.rest()
-			}
-			all := d.counts()[n]
-			if seed%3 == 2 { // it must come to rest even if it is full before it is short of space
-				d.Settings.FreeMin, d.other[n] = 0.02, d.Nodes[n].FreeBytes-diskBytes/25
-				d.rest()
-				d.Settings.FreeMin = 0
-				delete(d.other, n)
-				d.rest()
-			}
-			d.other[n] = d.Nodes[n].FreeBytes - uint64(d.IntN(diskBytes*7/100))
-			d.rest()
-			if free := float64(d.Nodes[n].FreeBytes) / diskBytes; free < 0.075 || free > 0.15 {
-				t.Errorf("%.1f%% of the disk is free", 100*free)
-			}
-			d.other[n] = diskBytes
-			if d.rest(); d.counts()[n] > 0 {
-				t.Errorf("%d replicas remain on a full disk", d.counts()[n])
-			}
-			delete(d.other, n)
-			if d.rest(); d.counts()[n] != all {
-				t.Errorf("the node has %d replicas, want its %d back", d.counts()[n], all)
-			}
-		})
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { shedAsLastResort(t, seed) })
+	}
+}
+
+// TestCopyThatClosesItsNodeIsKept: with these seeds, the only node of a zone is nearly full as soon as the replicas
+// that return to it have been copied. The planner must promote them, and not remove them and copy them again.
+func TestCopyThatClosesItsNodeIsKept(t *testing.T) {
+	for _, seed := range []int{365, 729, 1293} {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { shedAsLastResort(t, seed) })
+	}
+}
+
+func shedAsLastResort(t *testing.T, seed int) {
+	zones := []string{"aabbc", "aaabbbc", "aabbcc", "aaabbbccc"}[seed%4]
+	d, n := newDisks(t, uint64(seed), zones, 40), len(zones)-1
+	if seed%4 >= 2 { // the rule allows one node of each zone
+		for i := len(zones)/3 - 1; i < len(zones); i += len(zones) / 3 {
+			d.Nodes[i].Labels["role"] = "events"
+		}
+		d.Settings.Rules = rule.NewSet(&rule.Rule{Require: []string{"role=events"}})
+		d.rest()
+	}
+	all := d.counts()[n]
+	if seed%3 == 2 { // it must come to rest even if it is full before it is short of space
+		d.Settings.FreeMin, d.other[n] = 0.02, d.Nodes[n].FreeBytes-diskBytes/25
+		d.rest()
+		d.Settings.FreeMin = 0
+		delete(d.other, n)
+		d.rest()
+	}
+	d.other[n] = d.Nodes[n].FreeBytes - uint64(d.IntN(diskBytes*7/100))
+	d.rest()
+	if free := float64(d.Nodes[n].FreeBytes) / diskBytes; free < 0.075 || free > 0.15 {
+		t.Errorf("%.1f%% of the disk is free", 100*free)
+	}
+	d.other[n] = diskBytes
+	if d.rest(); d.counts()[n] > 0 {
+		t.Errorf("%d replicas remain on a full disk", d.counts()[n])
+	}
+	delete(d.other, n)
+	if d.rest(); d.counts()[n] != all {
+		t.Errorf("the node has %d replicas, want its %d back", d.counts()[n], all)
 	}
 }
 
@@ -153,6 +164,28 @@ func TestReplicaReturnsOnlyIfItFits(t *testing.T) {
 		if c.Nodes[0].FreeBytes = free; script(MakePlan(c)) != want {
 			t.Errorf("with %d GiB free: steps %q, want %q", free>>30, script(MakePlan(c)), want)
 		}
+	}
+}
+
+// TestReturningReplicasFitTogether: a small replica fits by itself, but not after a larger one that is on its way.
+func TestReturningReplicasFitTogether(t *testing.T) {
+	c := parseCluster(t, "a/1 b/2 c/3 d/2", "b* c d | b c* d")
+	c.Ranges[0].Bytes, c.Ranges[1].Bytes = 4<<30, 1<<30
+	c.Nodes[0].FreeBytes = 12 << 30
+	c.Settings = Settings{SplitBytes: 8 << 30, Paused: map[string]bool{Replicas: true, Leaders: true, MergeRanges: true}}
+	plan := MakePlan(c)
+	if got := script(plan); got != "10 add a" {
+		t.Fatalf("steps %q, want only the first range to move", got)
+	}
+	c.Ranges[0].Doing = &plan.Steps[0]
+	if got := script(MakePlan(c)); got != "" {
+		t.Errorf("while the learner is being added: steps %q, want none", got)
+	}
+	c.Ranges[0].Doing = nil
+	c.Ranges[0].applyStep(plan.Steps[0])
+	c.Ranges[0].CaughtUp = slices.DeleteFunc(c.Ranges[0].CaughtUp, func(n ids.NodeID) bool { return n == c.Nodes[0].ID })
+	if got := script(MakePlan(c)); got != "" {
+		t.Errorf("while the learner catches up: steps %q, want none", got)
 	}
 }
 

@@ -35,7 +35,7 @@ func (p *Planner) spreadOne(g *group) {
 	switch {
 	case !best.exists() || out == best.node:
 		p.draft.refuse(g.i, -1, "its replicas could be spread better, but no single move improves that")
-	case !p.survey.fits(g.i, best.node, p.ledger.nodes[best.node].in+1): // the node would shed the replica again
+	case !p.survey.fitsNow(g.i, best.node):
 		p.draft.refuse(g.i, best.node, "its placement could be better, but the node that would improve it has too little free space")
 	case !best.free() || !p.ledger.slotsLeft() || !p.survey.canSend(g.i):
 		p.draft.waits++

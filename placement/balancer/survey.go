@@ -158,7 +158,7 @@ func (s *survey) headcount(r *Range, buf []int32) headcount {
 		a := &s.ledger.nodes[n]
 		a.replicas++
 		if a.staysLearner(rep) {
-			a.arriving += b2i(!slices.Contains(r.CaughtUp, rep.Node))
+			a.countLearner(r)
 			continue
 		}
 		s.replicas = append(s.replicas, newReplica(n, rep.Learner))
@@ -172,7 +172,7 @@ func (s *survey) headcount(r *Range, buf []int32) headcount {
 		if rep.Learner {
 			h.learners++
 			a.stalled = a.stalled || !slices.Contains(r.CaughtUp, rep.Node) && s.copyStalled(r)
-			a.arriving += b2i(!slices.Contains(r.CaughtUp, rep.Node))
+			a.countLearner(r)
 			continue
 		}
 		h.voters = append(h.voters, n)
@@ -199,6 +199,7 @@ func (s *survey) countPendingLearner(r *Range) bool {
 	n := s.ledger.node(r.Doing.Node)
 	s.replicas = append(s.replicas, newReplica(n, true))
 	s.ledger.nodes[n].arriving++
+	s.ledger.nodes[n].arrivingBytes += r.Bytes
 	if r.Desc.ID != ids.PlacementRange {
 		s.ledger.hold(n, r, 1)
 	}
