@@ -83,14 +83,6 @@ func (a *account) member() bool {
 
 func (a *account) hasRoom() bool { return a.headroom > a.added }
 
-// countLearner counts the node's learner of a range as arriving, unless it has caught up.
-func (a *account) countLearner(r *Range) {
-	if !slices.Contains(r.CaughtUp, a.ID) {
-		a.arriving++
-		a.arrivingBytes += r.Bytes
-	}
-}
-
 // ledger has an account for each node, and measures how full each is relative to the cluster's mean. A node is
 // identified by the index of its account.
 type ledger struct {

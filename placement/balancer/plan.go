@@ -192,7 +192,7 @@ func inKeyOrder(ranges []Range) []Range {
 func (p *Planner) addLearner(i, to int32, reason string) {
 	p.draft.step(i, Step{Kind: AddLearner, Node: p.ledger.nodes[to].ID, Reason: reason})
 	p.ledger.nodes[to].in++
-	p.ledger.nodes[to].arrivingBytes += p.ranges[i].Bytes
+	p.ledger.nodes[to].arrivingBytes += p.survey.copyBytes(&p.ranges[i])
 	p.ledger.countSnapshot(p.survey.leaders[i], to)
 	p.ledger.nodes[to].added++
 	p.ledger.moves++

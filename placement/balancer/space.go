@@ -29,8 +29,22 @@ func (n *Node) freeBeyond(share float64) float64 {
 	return float64(n.FreeBytes) - share*float64(n.CapacityBytes)
 }
 
-// fits reports whether a node has space for range i.
-func (s *survey) fits(i, n int32) bool { return s.hasSpace(n, s.ranges[i].Bytes) }
+// copyBytes returns the space to reserve for a copy of a range that is in flight. An unmeasured range counts as full.
+func (s *survey) copyBytes(r *Range) uint64 {
+	if r.Unmeasured {
+		return max(r.Bytes, s.set.SplitBytes)
+	}
+	return r.Bytes
+}
+
+// fits reports whether a move of range i to a node is worth queueing. It ignores the replicas that the node is
+// receiving, because a later plan sees their real size, unless they have stalled: then the move could wait forever.
+func (s *survey) fits(i, n int32) bool {
+	if s.ledger.nodes[n].stalled {
+		return s.fitsNow(i, n)
+	}
+	return s.hasSpace(n, s.ranges[i].Bytes)
+}
 
 // fitsNow reports whether a node has space for range i in addition to the replicas that it is receiving. Together they
 // must not make it short of space, or it would shed them again.

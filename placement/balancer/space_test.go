@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -186,6 +187,35 @@ func TestReturningReplicasFitTogether(t *testing.T) {
 	c.Ranges[0].CaughtUp = slices.DeleteFunc(c.Ranges[0].CaughtUp, func(n ids.NodeID) bool { return n == c.Nodes[0].ID })
 	if got := script(MakePlan(c)); got != "" {
 		t.Errorf("while the learner catches up: steps %q, want none", got)
+	}
+}
+
+// TestUnmeasuredCopyReservesSpace: a replica in flight may be far larger than its range reports.
+func TestUnmeasuredCopyReservesSpace(t *testing.T) {
+	c := parseCluster(t, "a/1 b/2 c/3 d/2", "b* c d | b c* d")
+	c.Ranges[0].Bytes, c.Ranges[1].Bytes = 0, 1<<30
+	c.Nodes[0].FreeBytes = 12 << 30
+	c.Settings = Settings{SplitBytes: 8 << 30, Paused: map[string]bool{Replicas: true, Leaders: true, MergeRanges: true}}
+	c.Ranges[0].Doing = &Step{Kind: AddLearner, Node: c.Nodes[0].ID}
+	for unmeasured, want := range map[bool]string{false: "11 add a", true: ""} {
+		if c.Ranges[0].Unmeasured = unmeasured; script(MakePlan(c)) != want {
+			t.Errorf("unmeasured %v: steps %q, want %q", unmeasured, script(MakePlan(c)), want)
+		}
+	}
+}
+
+// TestShedAvoidsStalledCopies: a move off a full disk does not wait for space that a stalled learner has reserved.
+func TestShedAvoidsStalledCopies(t *testing.T) {
+	c := parseCluster(t, "a b c d e", "a b* c | b c* e | b c e* | b* c e | b c* e")
+	c.Ranges[0].Bytes, c.Ranges[1].Bytes, c.Ranges[2].Bytes = 3<<30, 4<<30, 7<<30
+	c.Nodes[0].FreeBytes, c.Nodes[3].FreeBytes = 7<<30, 12<<30
+	c.Settings = Settings{SplitBytes: 8 << 30, Paused: map[string]bool{Replicas: true, Leaders: true, MergeRanges: true}}
+	stalled := &c.Ranges[1]
+	stalled.applyStep(Step{Kind: AddLearner, Range: stalled.Desc.ID, Generation: stalled.Desc.Generation, Node: c.Nodes[3].ID})
+	stalled.Leader, stalled.CaughtUp, stalled.ChangedAt = 0, nil, c.Now
+	c.Now += time.Hour
+	if got := script(MakePlan(c)); got != "10 add e" {
+		t.Errorf("steps %q, want the range to move to e", got)
 	}
 }
 

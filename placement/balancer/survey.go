@@ -158,7 +158,7 @@ func (s *survey) headcount(r *Range, buf []int32) headcount {
 		a := &s.ledger.nodes[n]
 		a.replicas++
 		if a.staysLearner(rep) {
-			a.countLearner(r)
+			s.countLearner(a, r)
 			continue
 		}
 		s.replicas = append(s.replicas, newReplica(n, rep.Learner))
@@ -172,7 +172,7 @@ func (s *survey) headcount(r *Range, buf []int32) headcount {
 		if rep.Learner {
 			h.learners++
 			a.stalled = a.stalled || !slices.Contains(r.CaughtUp, rep.Node) && s.copyStalled(r)
-			a.countLearner(r)
+			s.countLearner(a, r)
 			continue
 		}
 		h.voters = append(h.voters, n)
@@ -191,6 +191,14 @@ func (s *survey) headcount(r *Range, buf []int32) headcount {
 	return h
 }
 
+// countLearner counts a node's learner of a range as arriving, unless it has caught up.
+func (s *survey) countLearner(a *account, r *Range) {
+	if !slices.Contains(r.CaughtUp, a.ID) {
+		a.arriving++
+		a.arrivingBytes += s.copyBytes(r)
+	}
+}
+
 // countPendingLearner counts a learner that is about to be added. It reports whether there is one.
 func (s *survey) countPendingLearner(r *Range) bool {
 	if _, there := r.Desc.On(r.Doing.Node); r.Doing.Kind != AddLearner || there {
@@ -199,7 +207,7 @@ func (s *survey) countPendingLearner(r *Range) bool {
 	n := s.ledger.node(r.Doing.Node)
 	s.replicas = append(s.replicas, newReplica(n, true))
 	s.ledger.nodes[n].arriving++
-	s.ledger.nodes[n].arrivingBytes += r.Bytes
+	s.ledger.nodes[n].arrivingBytes += s.copyBytes(r)
 	if r.Desc.ID != ids.PlacementRange {
 		s.ledger.hold(n, r, 1)
 	}
