@@ -185,7 +185,9 @@ func (k *raftChecker) ranges() (live []*ids.Descriptor) {
 		all = append(all, k.groups[id].newest)
 	}
 	for _, d := range all {
-		if d.ID == ids.PlacementRange || !slices.ContainsFunc(all, func(o *ids.Descriptor) bool { return o.Outlives(d) }) {
+		// The placement group's span overlaps those of the lease ranges, but it takes part in no merge.
+		absorbs := func(o *ids.Descriptor) bool { return o.ID != ids.PlacementRange && o.Outlives(d) }
+		if d.ID == ids.PlacementRange || !slices.ContainsFunc(all, absorbs) {
 			live = append(live, d)
 		}
 	}

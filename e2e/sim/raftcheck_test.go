@@ -41,3 +41,22 @@ func TestRaftChecker(t *testing.T) {
 		}
 	}
 }
+
+// TestRaftCheckerKeepsLeaseRanges: a lease range still counts when the placement group has a higher generation.
+func TestRaftCheckerKeepsLeaseRanges(t *testing.T) {
+	var checker raftChecker
+	for i, d := range []*ids.Descriptor{
+		{ID: ids.PlacementRange, Generation: 9, Span: ids.SystemSpan, Replicas: []ids.ReplicaDesc{{Node: 1}}},
+		{ID: 2, Generation: 1, Span: ids.SystemSpan, Replicas: []ids.ReplicaDesc{{Node: 2}}},
+	} {
+		if _, err := checker.observe(&Node{index: i + 1, id: d.Replicas[0].Node}, rafttrace.Event{Range: d}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if !checker.survives([]ids.NodeID{3}) {
+		t.Error("the ranges do not survive the loss of a node without replicas")
+	}
+	if checker.survives([]ids.NodeID{2}) {
+		t.Error("the lease range survives the loss of its only replica")
+	}
+}
