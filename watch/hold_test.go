@@ -257,7 +257,13 @@ func TestRevokeThenGrant(t *testing.T) {
 			}
 			var got []int64
 			for len(got) < 4 {
-				for _, e := range (<-slow.resps).Events {
+				var resp *pb.WatchResponse
+				select {
+				case resp = <-slow.resps:
+				case <-time.After(time.Minute):
+					t.Fatalf("got only revisions %v", got)
+				}
+				for _, e := range resp.Events {
 					got = append(got, e.Kv.ModRevision)
 					if prev != (e.PrevKv != nil) {
 						t.Errorf("got %v", e)

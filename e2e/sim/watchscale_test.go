@@ -214,7 +214,7 @@ func TestMovesDoNotStallWatchers(t *testing.T) {
 			longest = max(longest, time.Since(began))
 		}
 		moves.Wait()
-		if t.Logf("the longest delay was %v", longest); longest > 400*time.Millisecond {
+		if t.Logf("the longest delay was %v", longest); longest > 200*time.Millisecond {
 			t.Error("an event waited for a removed replica")
 		}
 	})
