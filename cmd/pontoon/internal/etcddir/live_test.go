@@ -225,7 +225,9 @@ func (w *workload) permissions(n int) {
 }
 
 func (w *workload) administer() {
-	ctx := w.t.Context()
+	// etcd may drop a membership change that closely follows another one, and then never responds.
+	ctx, cancel := context.WithTimeout(w.t.Context(), 10*time.Second)
+	defer cancel()
 	switch w.rng.IntN(9) {
 	case 0, 1:
 		if key := w.key(); key != "k9" {
