@@ -60,6 +60,22 @@ func (d *disks) rest() {
 	}
 }
 
+// fillAndFree lets other programs fill a node's disk, first nearly and then completely, and checks what the node sheds.
+// Then it frees that space again.
+func (d *disks) fillAndFree(n int) {
+	d.other[n] = d.Nodes[n].FreeBytes - uint64(d.IntN(diskBytes*7/100))
+	d.rest()
+	if free := float64(d.Nodes[n].FreeBytes) / diskBytes; free < 0.075 || free > 0.15 {
+		d.Errorf("%.1f%% of the disk is free", 100*free)
+	}
+	d.other[n] = diskBytes
+	if d.rest(); d.counts()[n] > 0 {
+		d.Errorf("%d replicas remain on a full disk", d.counts()[n])
+	}
+	delete(d.other, n)
+	d.rest()
+}
+
 // TestShortNodeSheds: a node sheds about as much as it must, gets it back when it has space again, and the cluster
 // comes to rest each time.
 func TestShortNodeSheds(t *testing.T) {
@@ -68,17 +84,7 @@ func TestShortNodeSheds(t *testing.T) {
 			pattern, nodes := []string{"-", "abc"}[seed%2], 6+seed%15
 			d := newDisks(t, uint64(seed), zonesOf(pattern, nodes), 12*nodes)
 			n := d.IntN(nodes)
-			d.other[n] = d.Nodes[n].FreeBytes - uint64(d.IntN(diskBytes*7/100))
-			d.rest()
-			if free := float64(d.Nodes[n].FreeBytes) / diskBytes; free < 0.075 || free > 0.15 {
-				t.Errorf("%.1f%% of the disk is free", 100*free)
-			}
-			d.other[n] = diskBytes
-			if d.rest(); d.counts()[n] > 0 {
-				t.Errorf("%d replicas remain on a full disk", d.counts()[n])
-			}
-			delete(d.other, n)
-			d.rest()
+			d.fillAndFree(n)
 			d.expectBalance(pattern != "-")
 		})
 	}
@@ -130,17 +136,8 @@ func shedAsLastResort(t *testing.T, seed int) {
 		delete(d.other, n)
 		d.rest()
 	}
-	d.other[n] = d.Nodes[n].FreeBytes - uint64(d.IntN(diskBytes*7/100))
-	d.rest()
-	if free := float64(d.Nodes[n].FreeBytes) / diskBytes; free < 0.075 || free > 0.15 {
-		t.Errorf("%.1f%% of the disk is free", 100*free)
-	}
-	d.other[n] = diskBytes
-	if d.rest(); d.counts()[n] > 0 {
-		t.Errorf("%d replicas remain on a full disk", d.counts()[n])
-	}
-	delete(d.other, n)
-	if d.rest(); d.counts()[n] != all {
+	d.fillAndFree(n)
+	if d.counts()[n] != all {
 		t.Errorf("the node has %d replicas, want its %d back", d.counts()[n], all)
 	}
 }
