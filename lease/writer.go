@@ -8,13 +8,12 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 const (
-	// The limit on calls in flight to a range is writesCrowd divided by the number of its writes in progress.
-	writesCrowd = 64
 	// A call has at most writeBatchMax writes, and takes no more once their spans have writeBytesMax bytes.
 	writeBatchMax = 2048
 	writeBytesMax = 256 << 10
@@ -23,6 +22,9 @@ const (
 	// A write whose batch was refused more than regroupsMax times is sent alone, which finds its range in any case.
 	regroupsMax = 3
 )
+
+// The limit on calls in flight to a range is writesCrowd divided by the number of its writes in progress.
+var writesCrowd = threshold.New("lease.writesCrowd", 64, 1)
 
 // writer sends grants and registrations to the ranges of their records, many with one call.
 type writer struct {
@@ -90,7 +92,7 @@ func (r *writer) submit(w *write) {
 		if len(r.queues) >= writeQueuesKept {
 			maps.DeleteFunc(r.queues, func(_ ids.RangeID, q *writeQueue) bool { return q.calls == 0 })
 		}
-		q = &writeQueue{crowd: pace.Crowd{Meter: pace.Of(r.s.records), Size: writesCrowd}}
+		q = &writeQueue{crowd: pace.Crowd{Meter: pace.Of(r.s.records), Size: writesCrowd.Get()}}
 		r.queues[id] = q
 	}
 	q.waiting = append(q.waiting, w)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -127,10 +128,9 @@ func (h *Host) Previous(ctx context.Context, id ids.RangeID, key []byte, rev ids
 }
 
 // The limits of recentWrites. With more changes than that, a scan costs little per event.
-const (
-	recentWritesMax   = 256
-	recentKeyBytesMax = 256
-)
+var recentWritesMax = threshold.New("rangegroup.recentWritesMax", 256, 16)
+
+const recentKeyBytesMax = 256
 
 // recentWrites has the keys that a replica wrote last, so that a read of recent history visits only these. A scan
 // skips the old blocks of tables, but steps through every key of the span in the memtables.
@@ -167,11 +167,11 @@ func (w *recentWrites) add(h *logentry.Header, writes []byte) error {
 		switch {
 		case len(key) > recentKeyBytesMax:
 			w.since = max(w.since, v.Mod)
-		case len(w.writes) < recentWritesMax:
+		case len(w.writes) < recentWritesMax.Get():
 			w.writes = append(w.writes, recentWrite{key: bytes.Clone(key), rev: v.Mod})
 		default:
 			old := &w.writes[w.next]
-			w.since, w.next = max(w.since, old.rev), (w.next+1)%recentWritesMax
+			w.since, w.next = max(w.since, old.rev), (w.next+1)%recentWritesMax.Get()
 			old.key, old.rev = append(old.key[:0], key...), v.Mod
 		}
 		return nil

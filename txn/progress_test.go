@@ -74,7 +74,7 @@ func inOneBatch(t *testing.T, w *world) {
 		b.flights += n
 		b.scheduleLocked()
 	}
-	addFlights(flightsCrowd)
+	addFlights(flightsCrowd.Get())
 	var wg sync.WaitGroup
 	for i := range 2 {
 		wg.Go(func() {
@@ -84,7 +84,7 @@ func inOneBatch(t *testing.T, w *world) {
 		})
 	}
 	synctest.Wait()
-	addFlights(-flightsCrowd)
+	addFlights(-flightsCrowd.Get())
 	wg.Wait()
 }
 

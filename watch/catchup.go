@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -29,13 +30,12 @@ type catchUp struct {
 // The bounds of a window, in revisions. Its size adapts to how much history the last one had. Each pass, or read of one
 // window, visits all ranges of the span, even if it finds little, so the passes of a watcher far behind grow as far as
 // the budget allows.
-const (
-	windowFirst = 1 << 15
-	windowMax   = 1 << 40
-)
+var windowFirst = threshold.New("watch.windowFirst", 1<<15, 8)
+
+const windowMax = 1 << 40
 
 func (h *Hub) newCatchUp(w *watcher) *catchUp {
-	c := &catchUp{w: w, begun: time.Now(), revisions: windowFirst}
+	c := &catchUp{w: w, begun: time.Now(), revisions: int64(windowFirst.Get())}
 	h.slow.Lock()
 	h.slow.catchUps[c] = struct{}{}
 	h.slow.Unlock()
@@ -233,12 +233,12 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 func (c *catchUp) credit(m *fanIn) {
 	if !c.credited {
 		c.credited = true
-		m.sharing.credit.Add(wideCredit)
+		m.sharing.credit.Add(int64(wideCredit.Get()))
 	}
 }
 
 // backlogScanMax is how many events of the backlog any watcher may scan.
-const backlogScanMax = 2048
+var backlogScanMax = threshold.New("watch.backlogScanMax", 2048, 8)
 
 // canJoin reports whether the ring has all that the watcher lacks. The backlog serves for what was released since the
 // watcher first needed history, and otherwise only for a short distance. Scanning more under the fan-in's lock would
@@ -248,7 +248,7 @@ func (c *catchUp) canJoin(r *ring, pos ids.Revision) bool {
 		return pos >= r.low
 	}
 	older := r.backlog.events
-	near := len(older) <= backlogScanMax || older[len(older)-backlogScanMax].Rev <= pos
+	near := len(older) <= backlogScanMax.Get() || older[len(older)-backlogScanMax.Get()].Rev <= pos
 	return c.goal > 0 && pos >= c.goal || near && c.w.flags&prevKV == 0
 }
 

@@ -93,7 +93,7 @@ func (h *Hub) newCollector(m *fanIn, pl *plan) (k *collector, lent bool) {
 	k = &collector{h: h, pl: pl, limit: 2 * h.cfg.WindowBytes}
 	k.most = max(k.limit, min(h.cfg.HistoryBytes/4, memory.Most(budget.CatchUps)/2))
 	if pl.series.wide() {
-		k.most = min(k.most, max(wideCredit, m.sharing.credit.Load()))
+		k.most = min(k.most, max(int64(wideCredit.Get()), m.sharing.credit.Load()))
 		k.limit = min(k.limit, k.most)
 	}
 	if h.borrow(k.limit) {

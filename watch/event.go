@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/retry"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
@@ -53,7 +54,7 @@ func cut(events []*released, f func(part []*released, bytes int64) bool) {
 		n := size(e.ev)
 		if i > from && e.ev.Rev != events[i-1].ev.Rev {
 			revisions++
-			if revisions >= responseRevisions || bytes+n > responseBytes {
+			if revisions >= responseRevisions || bytes+n > int64(responseBytes.Get()) {
 				if !f(events[from:i:i], bytes) {
 					return
 				}
@@ -69,7 +70,6 @@ func cut(events []*released, f func(part []*released, bytes int64) bool) {
 
 // The bounds of one response, unless a single revision is larger. The number of revisions is etcd's. The
 // bytes are far below a client's default limit.
-const (
-	responseRevisions = 1000
-	responseBytes     = 512 << 10
-)
+const responseRevisions = 1000
+
+var responseBytes = threshold.New("watch.responseBytes", 512<<10, 1000)

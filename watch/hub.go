@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -76,16 +77,24 @@ type Hub struct {
 // lingers is how long a fan-in without watchers continues, for clients that come back.
 const lingers = 5 * time.Second
 
+// The defaults of the Config fields with these names.
+var (
+	streamBytes  = threshold.New("watch.streamBytes", 4<<20, 4000)
+	fanInBytes   = threshold.New("watch.fanInBytes", 8<<20, 8000)
+	windowBytes  = threshold.New("watch.windowBytes", 1<<20, 2000)
+	historyBytes = threshold.New("watch.historyBytes", 64<<20, 40000)
+)
+
 // New checks the configuration. Nothing runs until Start.
 func New(cfg Config, src Source) (*Hub, error) {
 	if src == nil {
 		return nil, errors.New("watch: a source is required")
 	}
 	cfg.BufferBytes = cmp.Or(max(cfg.BufferBytes, 0), 256<<20)
-	cfg.StreamBytes = cmp.Or(max(cfg.StreamBytes, 0), 4<<20)
-	cfg.FanInBytes = cmp.Or(max(cfg.FanInBytes, 0), max(cfg.MergeBytes, 0), 8<<20)
-	cfg.WindowBytes = cmp.Or(max(cfg.WindowBytes, 0), 1<<20)
-	cfg.HistoryBytes = cmp.Or(max(cfg.HistoryBytes, 0), 64<<20)
+	cfg.StreamBytes = cmp.Or(max(cfg.StreamBytes, 0), int64(streamBytes.Get()))
+	cfg.FanInBytes = cmp.Or(max(cfg.FanInBytes, 0), max(cfg.MergeBytes, 0), int64(fanInBytes.Get()))
+	cfg.WindowBytes = cmp.Or(max(cfg.WindowBytes, 0), int64(windowBytes.Get()))
+	cfg.HistoryBytes = cmp.Or(max(cfg.HistoryBytes, 0), int64(historyBytes.Get()))
 	cfg.CatchUps = cmp.Or(max(cfg.CatchUps, 0), 4)
 	cfg.Workers = cmp.Or(max(cfg.Workers, 0), 4)
 	cfg.Joins = cmp.Or(max(cfg.Joins, 0), 256)

@@ -5,6 +5,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -19,13 +20,16 @@ import (
 // time are not asked at all if the sequencer says that they have written nothing since.
 
 const (
-	// nodeClaimsFrom is the number of inputs from which a fan-in uses node claims. A node's cost for one grows
-	// with the activity of all its ranges, so it is not worth it for a few.
-	nodeClaimsFrom = 5
-	// activityFrom is the number of nodes from which asking the sequencer first is worth its round trip.
-	activityFrom = 6
 	// nodeRetry is the pause after a node claim has failed, for example because the node runs an older release.
 	nodeRetry = time.Second
+)
+
+var (
+	// nodeClaimsFrom is the number of inputs from which a fan-in uses node claims. A node's cost for one grows
+	// with the activity of all its ranges, so it is not worth it for a few.
+	nodeClaimsFrom = threshold.New("watch.nodeClaimsFrom", 5, 3)
+	// activityFrom is the number of nodes from which asking the sequencer first is worth its round trip.
+	activityFrom = threshold.New("watch.activityFrom", 6, 2)
 )
 
 // leaderNode is what a fan-in knows of a node that leads some of its ranges. It is guarded by the fan-in's mu.
@@ -66,7 +70,7 @@ func (m *fanIn) askNodesLocked(need, to ids.Revision) (out []nodeRequest) {
 			// network, the requests for both overlap instead.
 			req.Need = min(to, max(n.v+1, events[0].Rev))
 		}
-		if n.quiet && !n.invited && len(mu.nodes) >= activityFrom {
+		if n.quiet && !n.invited && len(mu.nodes) >= activityFrom.Get() {
 			req.Have = n.v
 		}
 		out = append(out, nodeRequest{node: n, Request: req})
@@ -97,7 +101,7 @@ func (m *fanIn) askNode(r nodeRequest) {
 
 // inviteLocked notes that a node has made a claim for an input, so that its node claims take over.
 func (m *fanIn) inviteLocked(l *input, id ids.NodeID) {
-	if _, ok := m.h.src.(optional.NodeClaimSource); !ok || id == 0 || len(m.mu.inputs) < nodeClaimsFrom {
+	if _, ok := m.h.src.(optional.NodeClaimSource); !ok || id == 0 || len(m.mu.inputs) < nodeClaimsFrom.Get() {
 		return
 	}
 	n := m.mu.nodes[id]

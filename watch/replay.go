@@ -68,7 +68,7 @@ func (r *replay) add(x *content) bool {
 		if !w.wants(ev) || compacted(ev, floor) {
 			return true
 		}
-		if len(r.part) > 0 && r.bytes+size(ev) > responseBytes && ev.Rev != r.part[len(r.part)-1].ev.Rev {
+		if len(r.part) > 0 && r.bytes+size(ev) > int64(responseBytes.Get()) && ev.Rev != r.part[len(r.part)-1].ev.Rev {
 			room = r.flush(0)
 		}
 		// Do not use the window's shared wire form if the previous version has yet to be fetched. It would stay in the

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -13,9 +14,6 @@ import (
 // in a backlog, within a node-wide budget.
 
 const (
-	// The bounds of a ring without its backlog.
-	ringEvents = 256
-	ringBytes  = 32 << 10
 	// backlogsBytes bounds the backlogs of all fan-ins together.
 	backlogsBytes = 32 << 20
 	// backlogKept is how long a backlog outlasts a pass and its pause. The client reads the pass's events meanwhile.
@@ -24,6 +22,11 @@ const (
 	// withinReach.
 	reachMax = 1 << 16
 )
+
+// The bounds of a ring without its backlog.
+var ringEvents = threshold.New("watch.ringEvents", 256, 4)
+
+const ringBytes = 32 << 10
 
 // ring has the events that a fan-in released last. A watcher that catches up takes its final events from here, without
 // reading from storage. The fan-in's mu guards it.
@@ -48,7 +51,7 @@ func (r *ring) add(e *released) {
 	r.events = append(r.events, e)
 	r.bytes += size(e.ev)
 	drop := 0
-	for ; len(r.events)-drop > ringEvents || r.bytes > ringBytes && drop < len(r.events); drop++ {
+	for ; len(r.events)-drop > ringEvents.Get() || r.bytes > ringBytes && drop < len(r.events); drop++ {
 		old := r.events[drop]
 		r.low, r.bytes = old.ev.Rev, r.bytes-size(old.ev)
 		r.backlog.add(old.ev)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -28,12 +29,13 @@ const (
 	windowKept = 5 * time.Second
 	// windowOverhead is the approximate size of an empty window.
 	windowOverhead = 512
-	// wideCredit is the size of wide reads that one watcher pays for. Reading that much costs about as much as
-	// a few calls to another node.
-	wideCredit = 32 << 10
 	// Parameters of spareFor, which limits the history that a watcher reads for others.
 	spareMin, spareFactor = 256 << 10, 6
 )
+
+// wideCredit is the size of wide reads that one watcher pays for. Reading that much costs about as much as
+// a few calls to another node.
+var wideCredit = threshold.New("watch.wideCredit", 32<<10, 8000)
 
 // history is the hub's cache of windows. Its mutex is taken last, and guards all windows and sharing states.
 type history struct {
@@ -224,7 +226,7 @@ func (s *sharing) worthWide(own seriesKey) bool {
 	twin := own
 	twin.previous = !own.previous
 	return s.windows[own] == nil && s.windows[twin] == nil && len(s.windows) > 0 &&
-		s.credit.Load() >= max(s.needed, wideCredit)
+		s.credit.Load() >= max(s.needed, int64(wideCredit.Get()))
 }
 
 // endWindow ends the read of a window, and returns the watchers that waited for it. If x is not nil, it is cached,

@@ -5,6 +5,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -38,13 +39,13 @@ type countKey struct {
 	at         ids.Revision
 }
 
-const (
+var (
 	// pageKeysFirst is the least size of a first page, so that a small span takes one call even if it has to be
 	// counted. Pages then grow to about pageBytes.
-	pageKeysFirst = 64
-	pageBytes     = 1 << 20
+	pageKeysFirst = threshold.New("eval.pageKeysFirst", 64, 1)
+	pageBytes     = threshold.New("eval.pageBytes", 1<<20, 400)
 	// pageKeysMax limits the keys of a reverse page, because ranges do not limit its bytes.
-	pageKeysMax = 4096
+	pageKeysMax = threshold.New("eval.pageKeysMax", 4096, 3)
 )
 
 func keyOf(share ids.Span, at ids.Revision) countKey {
@@ -127,7 +128,7 @@ func (p *Paged) scan(spans []ids.Span, at ids.Revision, q Query, fn func([]byte,
 	if err != nil {
 		return err
 	}
-	q.Limit, q.Reverse = max(q.Limit, pageKeysFirst), false
+	q.Limit, q.Reverse = max(q.Limit, int64(pageKeysFirst.Get())), false
 	for _, rest := range shares {
 		for !rest.Empty() {
 			kvs, more, err := p.page(rest, at, q)
@@ -145,7 +146,7 @@ func (p *Paged) scan(spans []ids.Span, at ids.Revision, q Query, fn func([]byte,
 				break
 			}
 			rest.Start = ids.Next(ids.UserKey(kvs[len(kvs)-1].Key))
-			if q.Limit = int64(len(kvs)); size < pageBytes/2 {
+			if q.Limit = int64(len(kvs)); size < pageBytes.Get()/2 {
 				q.Limit *= 4
 			}
 		}
@@ -163,7 +164,7 @@ func (p *Paged) startOfLast(spans []ids.Span, at ids.Revision, q Query, n int64)
 	q.WithValue, q.KeysOnly, q.Reverse = false, true, true
 	for _, rest := range slices.Backward(shares) {
 		for more := true; more && !rest.Empty(); {
-			q.Limit = min(max(n, pageKeysFirst), pageKeysMax)
+			q.Limit = min(max(n, int64(pageKeysFirst.Get())), int64(pageKeysMax.Get()))
 			var kvs []*mvccpb.KeyValue
 			if kvs, more, err = p.page(rest, at, q); err != nil {
 				return nil, err

@@ -20,13 +20,12 @@ import (
 	"sort"
 	"sync"
 
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
 const (
-	// stepKeys is the number of keys from one note to the next. A shorter span is not noted at all.
-	stepKeys = 1024
 	// bytesMax bounds the memory of all notes.
 	bytesMax = 8 << 20
 	// revisionsMax bounds the revisions with notes.
@@ -39,6 +38,9 @@ const (
 	// grownMax is how many times too many keys there may be between two notes.
 	grownMax = 4
 )
+
+// stepKeys is the number of keys from one note to the next. A shorter span is not noted at all.
+var stepKeys = threshold.New("keycount.stepKeys", 1024, 4)
 
 // View is what a count reads.
 type View interface {
@@ -229,7 +231,7 @@ func (c *Counter) update(old []run, span ids.Span, since ids.Revision) (runs []r
 // were added there since. They are to be counted again, with new notes.
 func (r run) withoutGrown() (parts []run) {
 	last, from := len(r.keys)-1, 0
-	most := grownMax * max(stepKeys, r.before[last]/int64(last))
+	most := grownMax * max(int64(stepKeys.Get()), r.before[last]/int64(last))
 	part := func(to int) {
 		if from < to {
 			p := run{keys: r.keys[from : to+1 : to+1], before: slices.Clone(r.before[from : to+1])}
@@ -285,7 +287,7 @@ func (c *Counter) walk(span ids.Span) (n int64, err error) {
 	}
 	var r run
 	err = c.view.Keys(span, c.at, func(key []byte) bool {
-		if n > 0 && n%stepKeys == 0 {
+		if n > 0 && n%int64(stepKeys.Get()) == 0 {
 			if r.keys == nil {
 				r.note(span.Start, 0)
 			}

@@ -249,7 +249,7 @@ func TestPagesWalkLittle(t *testing.T) {
 			t.Fatalf("page %d: %d keys follow, not %d (%v)", page, want, n, err)
 		}
 		counter.Keep()
-		if page > 0 && m.walked > stepKeys {
+		if page > 0 && m.walked > stepKeys.Get() {
 			t.Fatalf("page %d walked over %d keys", page, m.walked)
 		}
 	}
@@ -269,7 +269,7 @@ func TestNewRevisionsReadChanges(t *testing.T) {
 			t.Fatalf("%d keys, not %d", m.count(ids.UserSpace, m.newest), got)
 		}
 		counter.Keep()
-		if round > 0 && m.walked > 100+stepKeys {
+		if round > 0 && m.walked > 100+stepKeys.Get() {
 			t.Fatalf("a count reads %d keys and versions after 100 changes", m.walked)
 		}
 		for range 100 {
@@ -302,7 +302,7 @@ func TestNotesFollowGrowth(t *testing.T) {
 		}
 		count(0)
 		m.walked = 0
-		if count(i - 1500); m.walked > (grownMax+1)*stepKeys {
+		if count(i - 1500); m.walked > (grownMax+1)*stepKeys.Get() {
 			t.Fatalf("with %d keys, a page walks over %d", i, m.walked)
 		}
 	}

@@ -6,17 +6,17 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-const (
-	// recentMax limits the revisions for which a Total remembers how they changed the count. A read of the current
-	// revision is behind its replica only by what was applied since its claim.
-	recentMax = 256
-	// outsideMax limits the versions that are read to count the keys outside a span.
-	outsideMax = stepKeys + stepKeys/4
-)
+// outsideMax limits the versions that are read to count the keys outside a span.
+func outsideMax() int { return stepKeys.Get() + stepKeys.Get()/4 }
+
+// recentMax limits the revisions for which a Total remembers how they changed the count. A read of the current
+// revision is behind its replica only by what was applied since its claim.
+var recentMax = threshold.New("keycount.recentMax", 256, 16)
 
 // Total is the number of live keys of one replica. It begins with a scan and then follows the applied writes, so
 // it is never stored. Its methods may be called concurrently.
@@ -94,8 +94,8 @@ func (t *Total) addLocked(rev ids.Revision, keys int64) {
 		t.recent[i-1].keys += keys
 		return
 	}
-	if t.recent = slices.Insert(t.recent, i, delta{rev, keys}); len(t.recent) >= recentMax {
-		const drop = recentMax / 4
+	if t.recent = slices.Insert(t.recent, i, delta{rev, keys}); len(t.recent) >= recentMax.Get() {
+		drop := recentMax.Get() / 4
 		t.since = max(t.since, t.recent[drop-1].rev)
 		t.recent = slices.Delete(t.recent, 0, drop)
 	}
@@ -134,20 +134,20 @@ func (c *Counter) fromTotal(span ids.Span) (keys int64, ok bool, err error) {
 		return 0, false, nil
 	}
 	total, ok := t.asOf(c.at, c.index)
-	if !ok || total <= stepKeys {
+	if !ok || total <= int64(stepKeys.Get()) {
 		return 0, false, nil
 	}
 	if !bytes.Equal(span.Start, t.span.Start) && !bytes.Equal(span.End, t.span.End) {
 		// Most spans in the middle of a range are short.
 		err := c.view.Keys(span, c.at, func([]byte) bool {
 			keys++
-			return keys < stepKeys
+			return keys < int64(stepKeys.Get())
 		})
-		if err != nil || keys < stepKeys {
+		if err != nil || keys < int64(stepKeys.Get()) {
 			return keys, true, err
 		}
 	}
-	left := outsideMax // versions, so that deleted keys count as well
+	left := outsideMax() // versions, so that deleted keys count as well
 	for _, outside := range []ids.Span{{Start: t.span.Start, End: span.Start}, {Start: span.End, End: t.span.End}} {
 		var last []byte
 		err := c.view.Versions(outside, 0, c.at, func(key []byte, v *storage.Version) bool {

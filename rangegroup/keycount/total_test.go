@@ -47,13 +47,13 @@ func TestTotal(t *testing.T) {
 		}
 		m.applyLast(total, a, 2*index, false)
 		m.applyLast(total, b, 2*index+1, true)
-		at := max(1, m.newest-ids.Revision(rng.IntN(2*recentMax)))
+		at := max(1, m.newest-ids.Revision(rng.IntN(2*recentMax.Get())))
 		got, ok := total.At(at)
-		if want := m.count(ids.UserSpace, at); ok && got != want || !ok && at >= max(began, m.newest-recentMax/2) {
+		if want := m.count(ids.UserSpace, at); ok && got != want || !ok && at >= max(began, m.newest-ids.Revision(recentMax.Get()/2)) {
 			t.Fatalf("at %d of %d: %d keys (known: %v), want %d", at, m.newest, got, ok, want)
 		}
 	}
-	if len(total.recent) >= recentMax {
+	if len(total.recent) >= recentMax.Get() {
 		t.Errorf("it remembers %d revisions", len(total.recent))
 	}
 }
@@ -83,7 +83,7 @@ func TestFirstCountFromTotal(t *testing.T) {
 	last := len(m.keys) - 1
 	rest := ids.Span{Start: m.keys[500], End: ids.UserSpace.End}
 	for _, span := range []ids.Span{rest, {Start: m.keys[100], End: m.keys[last-100]}} {
-		if walked := count(span, 0); walked > 2*stepKeys {
+		if walked := count(span, 0); walked > 2*stepKeys.Get() {
 			t.Errorf("%v: the count has read %d keys", span, walked)
 		}
 	}

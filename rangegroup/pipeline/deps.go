@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/participant"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -18,9 +19,12 @@ import (
 const (
 	retryPauseDefault        = 10 * time.Millisecond
 	cleanupDelayDefault      = 2 * time.Millisecond
-	leaseKeysDefault         = 1024
-	spanDeletionPieceDefault = 1024 // a few milliseconds of work
-	spanDeletionPauseDefault = 1.5  // leaves most of the time to other work
+	spanDeletionPauseDefault = 1.5 // leaves most of the time to other work
+)
+
+var (
+	leaseKeysDefault         = threshold.New("pipeline.leaseKeysDefault", 1024, 2)
+	spanDeletionPieceDefault = threshold.New("pipeline.spanDeletionPieceDefault", 1024, 2) // a few milliseconds of work
 )
 
 // Deps is what the pipelines of one node share.
@@ -59,7 +63,7 @@ type Deps struct {
 func NewDeps(e *storage.Engine, s Sequencer, c clock.Clock, m *Metrics, after func(time.Duration, func())) *Deps {
 	return &Deps{
 		Engine: e, Sequencer: s, Clock: c, Metrics: m, Now: time.Now, After: after, BatchMin: defaultBatchMin,
-		DeletionPiece: spanDeletionPieceDefault, LeaseKeys: leaseKeysDefault, RetryPause: retryPauseDefault,
+		DeletionPiece: int64(spanDeletionPieceDefault.Get()), LeaseKeys: leaseKeysDefault.Get(), RetryPause: retryPauseDefault,
 		CleanupDelay: cleanupDelayDefault, DeletionPause: spanDeletionPauseDefault, Pace: pace.Of(s),
 		Logger: zap.NewNop(),
 	}

@@ -12,7 +12,7 @@ import (
 func TestOwnTxns(t *testing.T) {
 	key := func(k string) []ids.Span { return []ids.Span{userSpan([]byte(k), nil)} }
 	var o ownTxns
-	for i := range txnsCrowd {
+	for i := range txnsCrowd.Get() {
 		if o.enter(eval.Spans{Writes: key(fmt.Sprint(i))}) {
 			t.Fatalf("%d transactions count as load", i)
 		}
@@ -31,7 +31,7 @@ func TestOwnTxns(t *testing.T) {
 		}
 		o.leave(c.spans)
 	}
-	if o.n != txnsCrowd || len(o.writers) != txnsCrowd {
+	if o.n != txnsCrowd.Get() || len(o.writers) != txnsCrowd.Get() {
 		t.Errorf("%d transactions and %d keys are left", o.n, len(o.writers))
 	}
 }

@@ -78,7 +78,7 @@ func (l *readLimit) ahead(n int) int {
 	if l.most == 0 || l.probe {
 		return n
 	}
-	return max(2, l.most/readAnswerBytes)
+	return max(2, l.most/readAnswerBytes.Get())
 }
 
 func sizeOf(kvs []*mvccpb.KeyValue) (bytes int) {

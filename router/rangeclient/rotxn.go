@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -200,7 +201,7 @@ func (x *roTxn) routeOf(key []byte) *Route {
 }
 
 // earlyBytes limits the prefetched responses that one Txn keeps.
-const earlyBytes = 4 << 20
+var earlyBytes = threshold.New("rangeclient.earlyBytes", 4<<20, 100)
 
 // errNotKept replaces a prefetched response beyond earlyBytes. The key is read again when it is needed.
 var errNotKept = errors.New("the answer was not kept")
@@ -217,7 +218,7 @@ func (x *roTxn) askEarly() {
 		}
 		if x.early == nil {
 			x.early, plan, room = make(map[string]*otherRead), eval.PlanOf(x.op), new(atomic.Int64)
-			room.Store(earlyBytes)
+			room.Store(int64(earlyBytes.Get()))
 		}
 		q := eval.Query{Limit: 1, WithValue: plan.WantsValue(s.Start)}
 		x.early[string(s.Start)] = x.askOther(r, s, x.at, q, room)
@@ -334,7 +335,7 @@ func (x *roTxn) Split(s ids.Span) (shares []ids.Span, _ error) {
 }
 
 // localPageBytes limits a page from a local replica. Other nodes limit their own.
-const localPageBytes = 2 << 20
+var localPageBytes = threshold.New("rangeclient.localPageBytes", 2<<20, 300)
 
 // Page implements eval.Pager.
 func (x *roTxn) Page(s ids.Span, at ids.Revision, q eval.Query) (kvs []*mvccpb.KeyValue, more bool, err error) {
@@ -347,7 +348,7 @@ func (x *roTxn) Page(s ids.Span, at ids.Revision, q eval.Query) (kvs []*mvccpb.K
 		resp, err := x.takeOther(r, x.askOther(r, s, at, q, nil))
 		return resp.GetKvs(), resp.GetMore() || int64(len(resp.GetKvs())) > q.Limit, err
 	}
-	q.Limit, q.SkipCount, q.Bytes = q.Limit+1, true, localPageBytes
+	q.Limit, q.SkipCount, q.Bytes = q.Limit+1, true, localPageBytes.Get()
 	part, err := x.client.ranges.Read(&x.ctx, r.desc.ID, s, at, q)
 	if err != nil {
 		return nil, false, x.fail(r, x.client.self, err)

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -117,7 +118,7 @@ func (c *Client) readPiece(
 
 // readAnswerBytes bounds an answer to another node, which must fit into a message. Only a single larger key
 // may exceed it.
-const readAnswerBytes = 8 << 20
+var readAnswerBytes = threshold.New("rangeclient.readAnswerBytes", 8<<20, 400)
 
 const (
 	// pieceCopies is how many copies of a piece (one response to another node's read) are in memory: as keys, encoded,
@@ -133,7 +134,7 @@ const (
 // pieceBytes returns the size limit of one response to another node's read. It is smaller if this node has little
 // memory for them.
 func (c *Client) pieceBytes() int {
-	return int(min(readAnswerBytes, c.memory.Most(budget.Pieces)/pieces/pieceCopies))
+	return int(min(int64(readAnswerBytes.Get()), c.memory.Most(budget.Pieces)/pieces/pieceCopies))
 }
 
 // pieceMemory returns the memory to reserve for a response to r of at most the given size.

@@ -121,7 +121,7 @@ func (f *servedFeed) Batch(b rangegroup.FeedBatch) {
 	}
 	f.index, f.resolved, f.unsent = b.Index, b.Resolved, len(b.Events) == 0
 	out.mu.due = out.mu.due || !f.unsent || !narrow || time.Now().Before(out.mu.hurryEnd)
-	if out.mu.bytes > servedBytesMax {
+	if out.mu.bytes > servedBytesMax.Get() {
 		out.failLocked(&ids.UnavailableError{Reason: "a subscriber on another node is too slow"})
 	}
 	out.sendLocked()
@@ -136,7 +136,7 @@ func (out *outStream) queueLocked(f *servedFeed, b rangegroup.FeedBatch) {
 		out.mu.bytes += size
 	}
 	for i, ev := range b.Events {
-		if size > 0 && size+eventSize(ev) > answerBytes {
+		if size > 0 && size+eventSize(ev) > answerBytes.Get() {
 			add(rangegroup.FeedBatch{Index: f.index, Events: b.Events[from:i]}, true)
 			size, from = 0, i
 		}
@@ -199,7 +199,7 @@ func (out *outStream) hurry() {
 func (out *outStream) sendLocked() {
 	for out.mu.due && len(out.mu.polls) > 0 {
 		pause := max(out.mu.pause, out.s.client.Pace().Spacing(1))
-		if wait := time.Until(out.mu.sent.Add(pause)); wait > 0 && out.mu.bytes < answerBytes/8 {
+		if wait := time.Until(out.mu.sent.Add(pause)); wait > 0 && out.mu.bytes < answerBytes.Get()/8 {
 			out.armLocked(wait)
 			return
 		}
@@ -244,7 +244,7 @@ func (out *outStream) answerLocked() {
 // queue is empty, because they must not overtake those feeds' events.
 func (out *outStream) takeLocked() []queued {
 	n, size := 0, 0
-	for ; n < len(out.mu.queue) && size < answerBytes && (out.token != 0 || out.mu.queue[n].ended == nil); n++ {
+	for ; n < len(out.mu.queue) && size < answerBytes.Get() && (out.token != 0 || out.mu.queue[n].ended == nil); n++ {
 		q := &out.mu.queue[n]
 		size, q.previous = size+q.bytes, q.feed.previous
 	}

@@ -66,7 +66,7 @@ func (s *Source) VersionsWithPrevious(
 
 // suppliedBytesMax is the response size beyond which no previous versions are added. It is well below the transport's
 // limit, and below what a fan-in accepts at once.
-const suppliedBytesMax = 3 * answerBytes
+func suppliedBytesMax() int { return 3 * answerBytes.Get() }
 
 // answer tracks the size of one response with events, and the time spent reading previous versions for it.
 type answer struct {
@@ -86,7 +86,7 @@ func (a *answer) add(ev *rangegroup.Event) *pontoonpb.FeedEvent {
 }
 
 // full reports whether a page of history should end.
-func (a *answer) full() bool { return a.bytes >= answerBytes || a.spent }
+func (a *answer) full() bool { return a.bytes >= answerBytes.Get() || a.spent }
 
 // supply sets the previous version of an event that the replica has applied, unless it cannot be read or does not
 // fit.
@@ -104,7 +104,7 @@ func (a *answer) supply(ctx context.Context, ev *pontoonpb.FeedEvent) {
 	case err != nil: // compacted, or the key has left the range
 	case prev == nil:
 		ev.Previous = &pontoonpb.FeedEvent{Tombstone: true}
-	case a.bytes+eventSize(prev) > suppliedBytesMax:
+	case a.bytes+eventSize(prev) > suppliedBytesMax():
 		a.spent = true
 	default:
 		ev.Previous = a.add(prev)

@@ -118,7 +118,7 @@ func TestPreviousFitsAnswer(t *testing.T) {
 			events = append(events, &rangegroup.Event{Key: ids.UserKey([]byte("a")), Rev: rev + 1, Tombstone: true})
 		}
 		got, size := c.encodeAll(events...)
-		if len(got) != 20 || got[0].Prev == nil || got[19].Prev != nil || size > suppliedBytesMax {
+		if len(got) != 20 || got[0].Prev == nil || got[19].Prev != nil || size > suppliedBytesMax() {
 			t.Errorf("%d events in %d bytes", len(got), size)
 		}
 	})

@@ -26,7 +26,7 @@ func TestVersionsAt(t *testing.T) {
 		calls      int64  // of batches
 	}{
 		"small":           {served: "abc", calls: 1},
-		"several pages":   {valueBytes: answerBytes / 2, served: "abc", calls: 3},
+		"several pages":   {valueBytes: answerBytes.Get() / 2, served: "abc", calls: 3},
 		"lagging replica": {lag: true, served: "ac", calls: 1},
 		"old node":        {old: true, calls: 1},
 	} {

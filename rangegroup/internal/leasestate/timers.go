@@ -3,6 +3,7 @@ package leasestate
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -19,11 +20,12 @@ import (
 // If the handover is lost, the leases restart from their checkpoint or with their full TTL.
 
 const (
-	// timersPerRequest limits the size of one handover request.
-	timersPerRequest = 16384
 	// timersWait is how long a new leader expects the next request. It cannot tell whether its predecessor has failed.
 	timersWait = time.Second
 )
+
+// timersPerRequest limits the size of one handover request.
+var timersPerRequest = threshold.New("leasestate.timersPerRequest", 16384, 2)
 
 // handover is a new leader's wait for the timers of its predecessor.
 type handover struct {
@@ -98,7 +100,7 @@ func (l *Timers) HandOver(span ids.Span, to Successor) {
 		if !span.Contains(ids.LeaseKey(timer.id)) {
 			continue
 		}
-		if req == nil || len(req.Ids) == timersPerRequest {
+		if req == nil || len(req.Ids) == timersPerRequest.Get() {
 			req = &pontoonpb.LeaseTimersRequest{
 				RangeId: uint64(to.Range), Generation: uint64(to.Generation), Term: to.Term, AfterTerm: to.AfterTerm,
 			}

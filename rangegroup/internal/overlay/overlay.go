@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -104,13 +105,14 @@ type State struct {
 type scanned struct{ keys, bytes int }
 
 const (
-	// scanKeysMax is how many keys a request may scan on the worker: a few milliseconds of work. Beyond that, or
-	// beyond ResponseBytesMax, it runs as a cross-range transaction, whose coordinator locks the keys and reads them
-	// off the worker.
-	scanKeysMax = 10_000
 	// batchScans is how many of the largest scans fill a batch.
 	batchScans = 8
 )
+
+// scanKeysMax is how many keys a request may scan on the worker: a few milliseconds of work. Beyond that, or
+// beyond ResponseBytesMax, it runs as a cross-range transaction, whose coordinator locks the keys and reads them
+// off the worker.
+var scanKeysMax = threshold.New("overlay.scanKeysMax", 10_000, 6)
 
 // ResponseBytesMax is the largest response that fits into a message to another node.
 const ResponseBytesMax = transport.MaxPayload - 1<<10
@@ -125,7 +127,9 @@ func (s *State) NextRequest() { s.request = scanned{} }
 func (s *State) BatchFull() bool { return s.batch.exceeds(batchScans) }
 
 // exceeds reports whether the work is more than that of the n largest scans.
-func (s scanned) exceeds(n int) bool { return s.keys > n*scanKeysMax || s.bytes > n*ResponseBytesMax }
+func (s scanned) exceeds(n int) bool {
+	return s.keys > n*scanKeysMax.Get() || s.bytes > n*ResponseBytesMax
+}
 
 // Charge adds work to the current request, and reports whether it may continue.
 func (s *State) Charge(keys, bytes int) bool {

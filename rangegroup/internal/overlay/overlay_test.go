@@ -51,8 +51,8 @@ func TestScansPayForTombstones(t *testing.T) {
 		"count":        func(s *State) error { _, err := s.Count(ids.UserSpace, true); return err },
 		"see":          func(s *State) error { return s.See(ids.UserSpace, true, true, all) },
 	} {
-		s := halfDeleted(t, 2*scanKeysMax, 1)
-		if err := scan(s); !errors.Is(err, eval.ErrManyWrites) || s.request.keys != scanKeysMax+1 {
+		s := halfDeleted(t, 2*scanKeysMax.Get(), 1)
+		if err := scan(s); !errors.Is(err, eval.ErrManyWrites) || s.request.keys != scanKeysMax.Get()+1 {
 			t.Errorf("%s: %v after %d keys", name, err, s.request.keys)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -26,10 +27,12 @@ const (
 	leaseBytesMax = 2 << 20
 	// leasePieceBytes limits the keys that each entry of a larger revocation deletes.
 	leasePieceBytes = 256 << 10
-	// The limits of one page of a key listing.
-	leasePageKeys  = 16384
-	leasePageBytes = 2 << 20
 )
+
+// The limits of one page of a key listing.
+var leasePageKeys = threshold.New("participant.leasePageKeys", 16384, 2)
+
+const leasePageBytes = 2 << 20
 
 // leaseLock returns the lock of a lease. Its key is the system key of the lease's record, which no request to a
 // range with user keys can touch.
@@ -206,7 +209,7 @@ func (p *Participant) evaluateLeaseKeys(r *Request, op *pontoonpb.LeaseKeysReque
 	}
 	reply := &pontoonpb.LeaseKeysReply{}
 	if op.Paged {
-		reply.Keys, reply.More = keys.In(span).Page(leasePageKeys, leasePageBytes)
+		reply.Keys, reply.More = keys.In(span).Page(leasePageKeys.Get(), leasePageBytes)
 	} else if reply.Keys, reply.More = keys.In(span).Page(unpagedBytesMax/8, unpagedBytesMax); reply.More {
 		p.finish(r, nil, errLeaseKeysTooMany)
 		return nil

@@ -5,17 +5,17 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 )
 
-const (
-	// lockedSpansMax bounds the spans that a claim lists, and lockedBytesMax the bytes of their keys. A
-	// single span is always listed. The claims of many ranges go to another node in one message.
-	lockedSpansMax = 256
-	lockedBytesMax = 64 << 10
-)
+// lockedSpansMax bounds the spans that a claim lists, and lockedBytesMax the bytes of their keys. A
+// single span is always listed. The claims of many ranges go to another node in one message.
+var lockedSpansMax = threshold.New("participant.lockedSpansMax", 256, 3)
+
+const lockedBytesMax = 64 << 10
 
 // Settler is a Settle that waits. Its reader wants to read spans at a revision, so it waits until every transaction
 // that may write there has ended, or is known to get a greater revision.
@@ -130,7 +130,7 @@ func (t *table) Locked(at ids.Revision) (out []LockedSpan) {
 		}
 	}
 	slices.SortFunc(out, func(a, b LockedSpan) int { return bytes.Compare(a.Span.Start, b.Span.Start) })
-	most := lockedSpansMax
+	most := lockedSpansMax.Get()
 	if size > lockedBytesMax {
 		most = max(1, min(most, len(out)*lockedBytesMax/size))
 	}

@@ -22,7 +22,7 @@ func TestLockedSpansAreMerged(t *testing.T) {
 		tab.unsettled[h.Attempt] = h
 	}
 	ls := tab.Locked(16)
-	if len(ls) > lockedSpansMax {
+	if len(ls) > lockedSpansMax.Get() {
 		t.Fatalf("%d spans", len(ls))
 	}
 	for i := range 1000 {

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -26,10 +27,11 @@ const (
 	// The pieces of all deletions on a node take turns, with a pause after each for other work. A turn times out after
 	// spanDeletionTurn, because its piece may have been lost with its leader.
 	spanDeletionTurn = 100 * time.Millisecond
-	// spanDeletionSmall is the number of keys up to which a deletion needs no turn.
-	spanDeletionSmall = 64
-	spanDeletionWait  = 2 * time.Millisecond // the least wait before the next attempt to get a turn
+	spanDeletionWait = 2 * time.Millisecond // the least wait before the next attempt to get a turn
 )
+
+// spanDeletionSmall is the number of keys up to which a deletion needs no turn.
+var spanDeletionSmall = threshold.New("participant.spanDeletionSmall", 64, 3)
 
 // spanDeletion is the progress of a transaction's span deletions.
 type spanDeletion struct {
@@ -76,7 +78,7 @@ func (p *Participant) evaluateSpanDeletion(
 	for i := range d.left {
 		left += d.left[i].Limit
 	}
-	if left > spanDeletionSmall && !p.takeDeletionTurn() {
+	if left > int64(spanDeletionSmall.Get()) && !p.takeDeletionTurn() {
 		p.pauseDeletion(h, r)
 		return nil
 	}
