@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -23,6 +24,9 @@ var etcdctl = flag.String("compat.etcdctl", "", "path of etcdctl; without it, on
 
 // initialCluster is recorded in the data, so these ports have to be free.
 const initialCluster = "n0=http://127.0.0.1:23800,n1=http://127.0.0.1:23801,n2=http://127.0.0.1:23802"
+
+// releaseFlags has the additional flags with which a release wrote its archives.
+var releaseFlags = map[string][]string{checkout.Release4: {"--feature-gates=LeaseCheckpoint=true"}}
 
 // TestReleasedData starts the current code on each archive, and compares what etcdctl reads with what it read from
 // the release.
@@ -42,13 +46,17 @@ func TestReleasedData(t *testing.T) {
 				if bin == "" {
 					t.Skip("needs -compat.etcdctl")
 				}
-				c := open(t, bin, archive)
+				c := open(t, bin, archive, releaseFlags[release])
 				c.compareData("now.json", "past.json", "lease.json")
 				c.run(*etcdctl, "put", "after/upgrade", "1")
 				if release == checkout.Release1 {
 					return // it had no users, quotas or backups
 				}
 				c.checkPermissionsAndQuota()
+				if release == checkout.Release4 {
+					c.checkRules()
+					c.checkLeases()
+				}
 				if stop == "clean" {
 					c.run(bin, "backup", "verify", filepath.Join(c.dir, "backup"))
 					c.restoreBackup()
@@ -68,7 +76,7 @@ type cluster struct {
 	user string // name:password, or empty
 }
 
-func open(t *testing.T, bin, archive string) *cluster {
+func open(t *testing.T, bin, archive string, flags []string) *cluster {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	t.Cleanup(cancel)
 	c := &cluster{t: t, ctx: ctx, bin: bin, dir: t.TempDir()}
@@ -87,6 +95,7 @@ func open(t *testing.T, bin, archive string) *cluster {
 		c.Nodes[i].AddFlags("--name", name, "--data-dir", filepath.Join(c.dir, name),
 			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
 			"--initial-cluster", initialCluster, "--initial-cluster-token", "etcd-cluster")
+		c.Nodes[i].AddFlags(flags...)
 	}
 	t.Cleanup(func() {
 		c.Stop()
@@ -150,6 +159,43 @@ func (c *cluster) checkPermissionsAndQuota() {
 	}
 	if _, err := c.runAs(reader, *etcdctl, "get", "big"); err == nil || !strings.Contains(err.Error(), "permission denied") {
 		c.t.Errorf("reading outside of k/: got %v, want permission denied", err)
+	}
+}
+
+// checkRules lists the rules as a viewer. Their eligible nodes depend on the labels.
+func (c *cluster) checkRules() {
+	var got, want struct {
+		Rules []struct {
+			Prefix                   string
+			Replicas                 int
+			Require, Forbid, Leaders []string
+			Status                   struct{ Nodes []string }
+		}
+	}
+	out, err := c.runAs("oncall:example", c.bin, "rule", "list", "-o", "json")
+	must(c.t, err)
+	must(c.t, json.Unmarshal(out, &got))
+	must(c.t, json.Unmarshal(c.read("rules.json"), &want))
+	if len(want.Rules) == 0 || !reflect.DeepEqual(got, want) {
+		c.t.Errorf("the rules differ:\n got %+v\nwant %+v", got, want)
+	}
+}
+
+// checkLeases checks the leases of all lease ranges, and that a TTL resumes from its checkpoint.
+func (c *cluster) checkLeases() {
+	list := slices.Sorted(strings.Lines(string(c.run(*etcdctl, "lease", "list"))))
+	if got, want := strings.Join(list, ""), string(c.read("leases.txt")); got != want {
+		c.t.Errorf("the leases differ:\n got %s\nwant %s", got, want)
+	}
+	var lease struct {
+		TTL     int64
+		Granted int64 `json:"granted-ttl"`
+	}
+	id := strconv.FormatInt(c.parse(c.read("lease.json")).ID, 16)
+	must(c.t, json.Unmarshal(c.run(*etcdctl, "lease", "timetolive", id, "-w", "json"), &lease))
+	const checkpointed = 280 // seconds: the release wrote its checkpoint about five minutes after the grant
+	if lease.Granted-lease.TTL < checkpointed {
+		c.t.Errorf("the checkpoint is lost: %d of %d s remain", lease.TTL, lease.Granted)
 	}
 }
 

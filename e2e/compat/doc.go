@@ -12,5 +12,9 @@
 //	backup      a full and an incremental backup (only in clean.tar.xz, and not in a434c06)
 //
 // The archives of daeb9e6 also have blob files with overwritten and deleted values, and a history with splits, a
-// merge and cross-range transactions.
+// merge and cross-range transactions. Those of 3423e6a add placement rules, a node label that was set online, four
+// lease ranges with checkpointed leases, and the user "oncall" with the viewer role:
+//
+//	rules.json  pontoon rule list -o json
+//	leases.txt  etcdctl lease list, sorted
 package compat

@@ -9,10 +9,10 @@ import (
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 )
 
-// TestUpgradeFromRelease3 is the rolling upgrade from the previous release. Old and new nodes write to one backup
+// TestRollingUpgrade is the rolling upgrade from the previous release. Old and new nodes write to one backup
 // location in turn, and it has to restore at every stage.
-func TestUpgradeFromRelease3(t *testing.T) {
-	c := start(t, checkout.Release3, 3, func(c *cluster) string { return c.last })
+func TestRollingUpgrade(t *testing.T) {
+	c := start(t, checkout.Latest, 3, func(c *cluster) string { return c.last })
 	location := filepath.Join(t.TempDir(), "backups")
 	backUp := func(at []*proc.Node) {
 		c.try(at, "backup", "create", location)

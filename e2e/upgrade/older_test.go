@@ -18,9 +18,9 @@ import (
 // remedy is part of the error with which a node rejects a peer that is older than 0.2.0.
 const remedy = "upgrade all nodes to 0.2.0 and run `pontoon cluster finish-upgrade` first, or stop all nodes"
 
-// olderReleases runs a test on a cluster of each release from which there is no rolling upgrade.
-func olderReleases(t *testing.T, test func(c *cluster, l *ledger)) {
-	for _, release := range []string{checkout.Release1, checkout.Release2} {
+// onReleases runs a test on a cluster of each release.
+func onReleases(t *testing.T, releases []string, test func(c *cluster, l *ledger)) {
+	for _, release := range releases {
 		t.Run(release, func(t *testing.T) {
 			c := start(t, release, 3, func(c *cluster) string { return c.last })
 			l := &ledger{c: c, acked: map[string]int64{}}
@@ -33,7 +33,7 @@ func olderReleases(t *testing.T, test func(c *cluster, l *ledger)) {
 // TestOlderPeerIsRejected attempts a rolling upgrade. Whichever release has the quorum keeps serving, both sides log
 // the remedy, and each node can still go back or forward with its data.
 func TestOlderPeerIsRejected(t *testing.T) {
-	olderReleases(t, func(c *cluster, l *ledger) {
+	onReleases(t, []string{checkout.Release1, checkout.Release2}, func(c *cluster, l *ledger) {
 		c.stop(c.Nodes[:1])
 		c.launch(c.Nodes[:1], c.now)
 		c.awaitRemedy(c.Nodes)
@@ -69,7 +69,7 @@ func TestOlderPeerIsRejected(t *testing.T) {
 // TestFullRestart kills all nodes under load, so that their logs have entries that are not applied, and starts
 // them on the current code.
 func TestFullRestart(t *testing.T) {
-	olderReleases(t, func(c *cluster, l *ledger) {
+	onReleases(t, checkout.Releases(), func(c *cluster, l *ledger) {
 		l.crashUnderLoad()
 		c.launch(c.Nodes, c.now)
 		c.awaitReady(c.Nodes)

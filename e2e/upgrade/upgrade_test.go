@@ -335,7 +335,7 @@ func (c *cluster) equal() {
 
 // TestNewCluster: a cluster that is new from this release needs no end of an upgrade.
 func TestNewCluster(t *testing.T) {
-	c := start(t, checkout.Release3, 1, func(c *cluster) string { return c.now })
+	c := start(t, checkout.Latest, 1, func(c *cluster) string { return c.now })
 	if out := c.must("cluster", "finish-upgrade"); !strings.Contains(out, "Nothing to finalize") {
 		t.Errorf("finish-upgrade says: %s", out)
 	}

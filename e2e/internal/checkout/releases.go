@@ -14,10 +14,14 @@ const (
 	Release1 = "a434c06"
 	Release2 = "9a48ee3"
 	Release3 = "daeb9e6"
+	Release4 = "3423e6a"
+
+	// Latest is the only release from which a rolling upgrade is supported.
+	Latest = Release4
 )
 
 // Releases returns all released commits, oldest first.
-func Releases() []string { return []string{Release1, Release2, Release3} }
+func Releases() []string { return []string{Release1, Release2, Release3, Release4} }
 
 // ErrNoHistory means that a released commit is missing from a shallow clone.
 var ErrNoHistory = errors.New("the commit is not in this clone: fetch it with git fetch --unshallow")
