@@ -44,6 +44,9 @@ func TestCompatible(t *testing.T) {
 					t.Error(c.Message)
 				}
 			}
+			if release == checkout.Latest {
+				checkClosed(t, changes)
+			}
 		})
 	}
 }
