@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -17,7 +18,7 @@ var earlySeeds = flag.Int("multiraft.early-seeds", 6, "random schedules of TestE
 // must agree, and no committed entry may be lost.
 func TestEarlyEntriesUnderFaults(t *testing.T) {
 	var reloads, proposals float64
-	for seed := range int64(*earlySeeds) {
+	for seed := range longtest.Seeds(int64(*earlySeeds)) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			runEarly(t, 3+2*int(seed%2), seed, func(e *earlyTest) {
 				var proofs sync.WaitGroup

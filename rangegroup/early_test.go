@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft"
 )
 
@@ -89,7 +90,7 @@ func TestWhenEntriesAreEarly(t *testing.T) {
 // TestEarlyModel runs the pipeline's model with early entries, whose proofs end late, out of order, or in failure.
 func TestEarlyModel(t *testing.T) {
 	reloads := 0
-	for seed := range int64(seedsOf(60, 10)) {
+	for seed := range longtest.Seeds(int64(seedsOf(60, 10))) {
 		w, rng := newPipelineWorld(t, seed), rand.New(rand.NewSource(seed))
 		w.slowNetwork()
 		w.h.pipelines.Sequencer = earlySequencer{w.h.pipelines.Sequencer}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -397,7 +398,7 @@ func (w *leaseSim) judgePuts(histories map[*simRange]map[string][]leaseVersion) 
 
 func TestLeaseModel(t *testing.T) {
 	seeds := seedsOf(300, 30)
-	first := uint64(1)
+	first := 1 + longtest.FirstSeed()
 	if *leaseSeed != 0 {
 		first, seeds = *leaseSeed, 1
 	}

@@ -578,7 +578,7 @@ func TestTransferWithoutSequencer(t *testing.T) {
 
 func TestPipelineModel(t *testing.T) {
 	seeds := int64(seedsOf(600, 50))
-	first := int64(1)
+	first := 1 + int64(longtest.FirstSeed())
 	if *pipelineSeed != 0 {
 		first, seeds = *pipelineSeed, 1
 	}

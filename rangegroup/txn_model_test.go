@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -716,7 +717,7 @@ func (w *txnSim) judgeRead(i int, rd *simRead, at stateAt) {
 
 func TestTxnModel(t *testing.T) {
 	seeds := seedsOf(300, 25)
-	first := uint64(1)
+	first := 1 + longtest.FirstSeed()
 	if *txnSeed != 0 {
 		first, seeds = *txnSeed, 1
 	}

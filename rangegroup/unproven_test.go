@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"
@@ -223,7 +224,7 @@ func TestUnprovenRevisionBelowBound(t *testing.T) {
 
 // The schedules of the pipeline's model, with proofs that end late, out of order, or in failure.
 func TestUnprovenModel(t *testing.T) {
-	for seed := range int64(seedsOf(60, 10)) {
+	for seed := range longtest.Seeds(int64(seedsOf(60, 10))) {
 		w, rng := newPipelineWorld(t, seed), rand.New(rand.NewSource(seed))
 		unproven := withoutProofs(w.h)
 		w.elect()

@@ -325,7 +325,7 @@ func TestRevokeSchedules(t *testing.T) {
 		t.Run(p.name, func(t *testing.T) {
 			f := p.faults
 			f.restless = false
-			for seed := range seeds {
+			for seed := range longtest.Seeds(seeds) {
 				if *seedFlag != 0 {
 					seed = *seedFlag
 				}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -201,7 +202,7 @@ func (r *fenceRun) step() {
 // forbids.
 func TestFenceLosesNoRevision(t *testing.T) {
 	written, changes := 0, uint64(0)
-	for seed := range *fenceSeedsFlag {
+	for seed := range longtest.Seeds(*fenceSeedsFlag) {
 		r := newFenceRun(seed)
 		for range 4000 {
 			r.step()

@@ -473,7 +473,7 @@ func testModel(t *testing.T, lane laneRules, quorum bool) {
 		seeds /= 10
 	}
 	var acks, serves, epochs, superseded, held, stale, unproven int
-	for seed := range seeds {
+	for seed := range longtest.Seeds(seeds) {
 		w := run(seed, modelSteps, lane, quorum, false)
 		if w.viol != "" {
 			w = run(seed, modelSteps, lane, quorum, true)

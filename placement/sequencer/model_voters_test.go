@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -127,7 +128,7 @@ func runVoters(seed uint64, unprovenJoint bool) *voterWorld {
 
 func testVoterChanges(t *testing.T) {
 	proven, broken := 0, 0
-	for seed := range *seedsFlag {
+	for seed := range longtest.Seeds(*seedsFlag) {
 		w := runVoters(seed, false)
 		if w.violation != "" {
 			t.Fatalf("seed %d: %s", seed, w.violation)
