@@ -79,7 +79,8 @@ type Source interface {
 	// those of Versions.
 	Previous(ctx context.Context, d *ids.Descriptor, key []byte, rev ids.Revision) (*Event, error)
 	// Resolve asks the leaders of ranges for claims that begin after the call. It calls done once for each
-	// range, from any goroutine, perhaps before Resolve returns. done does not block.
+	// range, from any goroutine, perhaps before Resolve returns. done does not block. A claim covers the whole span of
+	// the descriptor that it was requested with.
 	Resolve(ranges []*ids.Descriptor, done func(Claim))
 	// Confirm makes an exchange that begins after the call. It returns the current revision and the
 	// compaction floor.

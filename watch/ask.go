@@ -124,15 +124,24 @@ func (m *fanIn) ask(a asking) {
 	for _, r := range a.nodes {
 		m.askNode(r)
 	}
-	if len(a.ranges) == 0 {
-		return
+	for rest := a.ranges; len(rest) > 0; {
+		rest = m.askRanges(rest)
 	}
-	byRange := make(map[ids.RangeID][]request, len(a.ranges))
-	descs := make([]*ids.Descriptor, 0, len(a.ranges))
-	for _, r := range a.ranges {
+}
+
+// askRanges requests one claim per range, and returns the requests that cannot share it. After a merge, several inputs
+// have the same range, and each learns of its next split separately. A claim for one generation says nothing about
+// the keys of another.
+func (m *fanIn) askRanges(all []request) (rest []request) {
+	byRange := make(map[ids.RangeID][]request, len(all))
+	descs := make([]*ids.Descriptor, 0, len(all))
+	for _, r := range all {
 		d := r.input.desc
-		if byRange[d.ID] == nil {
+		if others := byRange[d.ID]; others == nil {
 			descs = append(descs, d)
+		} else if others[0].input.desc.Generation != d.Generation {
+			rest = append(rest, r)
+			continue
 		}
 		byRange[d.ID] = append(byRange[d.ID], r)
 	}
@@ -143,6 +152,7 @@ func (m *fanIn) ask(a asking) {
 		m.in.mu.Unlock()
 		m.h.dirty(m)
 	})
+	return rest
 }
 
 // answeredLocked handles the response to a request for the input's claim.

@@ -319,10 +319,7 @@ func (l *input) noteLocked(v ids.Revision) {
 // the pool.
 func (l *input) replace(ctx context.Context) {
 	m := l.m
-	descs, err := m.h.src.Locate(ctx, l.span)
-	if err == nil {
-		err = tiles(descs, l.span)
-	}
+	descs, err := l.successors(ctx)
 	m.mu.Lock()
 	if m.mu.ended {
 		m.mu.Unlock()
@@ -356,6 +353,23 @@ func (l *input) replace(ctx context.Context) {
 	for _, n := range inputs {
 		n.start(backoff.Delay(l.failures))
 	}
+}
+
+// successors returns the ranges that now own the input's span. They inherit its resolved revision, so they must not be
+// older than its range: a replica from before a split lacks what the other half has written since.
+func (l *input) successors(ctx context.Context) ([]*ids.Descriptor, error) {
+	src := l.m.h.src
+	descs, err := src.Locate(ctx, l.span)
+	if err != nil {
+		return nil, err
+	}
+	for i, d := range descs {
+		if d.Generation < l.desc.Generation {
+			src.Resolve(descs[i:i+1], func(Claim) {}) // the leader's rejection corrects the Source
+			return nil, &ids.WrongRangeError{Range: d.ID}
+		}
+	}
+	return descs, tiles(descs, l.span)
 }
 
 // start begins the input: at once for the first try, else after d.

@@ -434,6 +434,8 @@ func (m *fanIn) homeLocked(w *watcher) []*ids.Descriptor {
 	for _, l := range inputs {
 		if n := len(descs); n == 0 || descs[n-1].ID != l.desc.ID {
 			descs = append(descs, l.desc)
+		} else if l.desc.Generation > descs[n-1].Generation {
+			descs[n-1] = l.desc // a replica at the older generation may lack events below the frontier
 		}
 	}
 	if tiles(descs, w.span()) != nil || runOf(descs) == m.key.whole() {

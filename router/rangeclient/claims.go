@@ -12,6 +12,7 @@ import (
 
 // Claimed is a leader's claim for a range, or the error that it answered with.
 type Claimed struct {
+	// Range is the descriptor that the leader was asked with. Its span covers that of the caller's.
 	Range *ids.Descriptor
 	By    ids.NodeID // the node that was asked
 	Claim rangegroup.Claim
@@ -26,19 +27,18 @@ type Claimed struct {
 func (c *Client) Claims(ranges []*ids.Descriptor, done func(*Claimed)) {
 	type asked struct {
 		items  []confirmItem
-		routes []*Route
+		claims []*Claimed
 	}
 	var nodes map[ids.NodeID]*asked
 	for _, d := range ranges {
 		r := c.RouteOf(d)
 		leader := c.leaders.of(r, rand.IntN(len(d.Replicas)))
-		gen := d.Generation
-		if r.desc.Span.Covers(d.Span) {
-			gen = r.desc.Generation // a feed survives changes that keep the range's keys, so use the newer generation
+		if r.desc.Generation > d.Generation && r.desc.Span.Covers(d.Span) {
+			d = r.desc // a feed survives changes that keep the range's keys, so use the newer generation
 		}
+		item, cl := confirmItem{d.ID, d.Generation}, &Claimed{Range: d, By: leader, route: r}
 		if leader == c.self {
-			c.confirms.confirmLocal(confirmItem{d.ID, gen}, true,
-				func(claim rangegroup.Claim, err error) { c.claimed(r, leader, claim, err, done) })
+			c.confirms.confirmLocal(item, true, func(claim rangegroup.Claim, err error) { c.claimed(cl, claim, err, done) })
 			continue
 		}
 		if nodes == nil {
@@ -49,23 +49,24 @@ func (c *Client) Claims(ranges []*ids.Descriptor, done func(*Claimed)) {
 			a = &asked{}
 			nodes[leader] = a
 		}
-		a.items, a.routes = append(a.items, confirmItem{d.ID, gen}), append(a.routes, r)
+		a.items, a.claims = append(a.items, item), append(a.claims, cl)
 	}
 	for node, a := range nodes {
 		ok := c.served.Run(func(ctx context.Context) {
 			for i, t := range c.confirms.joinAll(a.items, node) {
 				claim, err := t.wait(ctx)
-				c.claimed(a.routes[i], node, claim, err, done)
+				c.claimed(a.claims[i], claim, err, done)
 			}
 		})
 		for i := 0; !ok && i < len(a.items); i++ {
 			err := &ids.UnavailableError{Reason: "closing, or overloaded"}
-			c.claimed(a.routes[i], node, rangegroup.Claim{}, err, done)
+			c.claimed(a.claims[i], rangegroup.Claim{}, err, done)
 		}
 	}
 }
 
-func (c *Client) claimed(r *Route, by ids.NodeID, claim rangegroup.Claim, err error, done func(*Claimed)) {
+func (c *Client) claimed(cl *Claimed, claim rangegroup.Claim, err error, done func(*Claimed)) {
+	r, by := cl.route, cl.By
 	if err != nil {
 		c.HandleError(err, r, by)
 		if errors.Is(err, errExpired) || by != c.self && !isResponse(err) {
@@ -74,7 +75,8 @@ func (c *Client) claimed(r *Route, by ids.NodeID, claim rangegroup.Claim, err er
 	} else {
 		r.leader.CompareAndSwap(0, uint64(by)) // if the leader was only a guess, its response has confirmed it
 	}
-	done(&Claimed{Range: r.desc, By: by, Claim: claim, Err: err, route: r})
+	cl.Claim, cl.Err = claim, err
+	done(cl)
 }
 
 // Settle asks the leader to resolve each transaction lock that a claim lists, or to move it above the claim's revision.

@@ -20,6 +20,14 @@ type settling struct {
 	waiters []*settleWaiter
 }
 
+// settleKey identifies the claims that can share a Settle. Another generation of the range may have other keys.
+type settleKey struct {
+	id         ids.RangeID
+	generation ids.Generation
+}
+
+func settleKeyOf(c *rangeclient.Claimed) settleKey { return settleKey{c.Range.ID, c.Range.Generation} }
+
 // settleWaiter is a watcher's request for a claim that waits for a Settle, because the revision below the locks is not
 // new.
 type settleWaiter struct {
@@ -57,11 +65,11 @@ func (s *Source) claimed(c *rangeclient.Claimed, done func(watch.Claim)) {
 		return
 	}
 	s.mu.Lock()
-	st := s.mu.settling[id]
+	st := s.mu.settling[settleKeyOf(c)]
 	begin := st == nil
 	if begin {
 		st = &settling{}
-		s.mu.settling[id] = st
+		s.mu.settling[settleKeyOf(c)] = st
 	}
 	var w *settleWaiter
 	if safe.Revision > st.safe {
@@ -77,7 +85,7 @@ func (s *Source) claimed(c *rangeclient.Claimed, done func(watch.Claim)) {
 		time.AfterFunc(settleWait, func() { w.answer(w.safe) })
 	}
 	if begin && !s.tasks.Run(func(ctx context.Context) { s.settle(ctx, c, st) }) {
-		s.settled(id, st, watch.Claim{Range: id})
+		s.settled(settleKeyOf(c), st, watch.Claim{Range: id})
 	}
 }
 
@@ -87,13 +95,13 @@ func (s *Source) settle(ctx context.Context, c *rangeclient.Claimed, st *settlin
 	if index, ok := s.client.Settle(ctx, c); ok {
 		out.Revision, out.Index = c.Claim.Revision, index
 	}
-	s.settled(out.Range, st, out)
+	s.settled(settleKeyOf(c), st, out)
 }
 
 // settled ends a Settle and answers its waiters. If the Settle has failed, c has revision 0.
-func (s *Source) settled(id ids.RangeID, st *settling, c watch.Claim) {
+func (s *Source) settled(key settleKey, st *settling, c watch.Claim) {
 	s.mu.Lock()
-	delete(s.mu.settling, id)
+	delete(s.mu.settling, key)
 	waiters := st.waiters
 	s.mu.Unlock()
 	for _, w := range waiters {
