@@ -2346,6 +2346,7 @@ type NodeReport struct {
 	SyncUs        int64                  `protobuf:"varint,41,opt,name=sync_us,json=syncUs,proto3" json:"sync_us,omitempty"`                 // median latency of its recent Raft log syncs; 0: too few
 	QueueUs       int64                  `protobuf:"varint,60,opt,name=queue_us,json=queueUs,proto3" json:"queue_us,omitempty"`              // mean time that its Raft groups waited for a worker since the last report
 	MachineBusy   float64                `protobuf:"fixed64,61,opt,name=machine_busy,json=machineBusy,proto3" json:"machine_busy,omitempty"` // share of its machine's CPU time that was not idle; 0: unknown
+	Failed        []*FailedReplica       `protobuf:"bytes,70,rep,name=failed,proto3" json:"failed,omitempty"`                                // all of them, in every report
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2527,6 +2528,82 @@ func (x *NodeReport) GetMachineBusy() float64 {
 	return 0
 }
 
+func (x *NodeReport) GetFailed() []*FailedReplica {
+	if x != nil {
+		return x.Failed
+	}
+	return nil
+}
+
+// FailedReplica is a replica that cannot vote, although its node is running.
+type FailedReplica struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	Replica       uint64                 `protobuf:"varint,2,opt,name=replica,proto3" json:"replica,omitempty"`
+	Stopped       bool                   `protobuf:"varint,3,opt,name=stopped,proto3" json:"stopped,omitempty"` // after an error; otherwise the directory lists it as a voter, but the node lacks it
+	SinceMs       int64                  `protobuf:"varint,4,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FailedReplica) Reset() {
+	*x = FailedReplica{}
+	mi := &file_placement_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailedReplica) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailedReplica) ProtoMessage() {}
+
+func (x *FailedReplica) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailedReplica.ProtoReflect.Descriptor instead.
+func (*FailedReplica) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *FailedReplica) GetRangeId() uint64 {
+	if x != nil {
+		return x.RangeId
+	}
+	return 0
+}
+
+func (x *FailedReplica) GetReplica() uint64 {
+	if x != nil {
+		return x.Replica
+	}
+	return 0
+}
+
+func (x *FailedReplica) GetStopped() bool {
+	if x != nil {
+		return x.Stopped
+	}
+	return false
+}
+
+func (x *FailedReplica) GetSinceMs() int64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
 // LinkReport is the state of the direct link from the reporting node to another.
 type LinkReport struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2540,7 +2617,7 @@ type LinkReport struct {
 
 func (x *LinkReport) Reset() {
 	*x = LinkReport{}
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2552,7 +2629,7 @@ func (x *LinkReport) String() string {
 func (*LinkReport) ProtoMessage() {}
 
 func (x *LinkReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2565,7 +2642,7 @@ func (x *LinkReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkReport.ProtoReflect.Descriptor instead.
 func (*LinkReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{24}
+	return file_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LinkReport) GetNode() uint64 {
@@ -2613,7 +2690,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2625,7 +2702,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2638,7 +2715,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{25}
+	return file_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Rates) GetWrites() float64 {
@@ -2711,7 +2788,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2723,7 +2800,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2736,7 +2813,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{26}
+	return file_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SnapshotProgress) GetRangeId() uint64 {
@@ -2787,7 +2864,7 @@ type QuotaDemand struct {
 
 func (x *QuotaDemand) Reset() {
 	*x = QuotaDemand{}
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2799,7 +2876,7 @@ func (x *QuotaDemand) String() string {
 func (*QuotaDemand) ProtoMessage() {}
 
 func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2812,7 +2889,7 @@ func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaDemand.ProtoReflect.Descriptor instead.
 func (*QuotaDemand) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{27}
+	return file_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *QuotaDemand) GetQuota() string {
@@ -2855,7 +2932,7 @@ type QuotaUse struct {
 
 func (x *QuotaUse) Reset() {
 	*x = QuotaUse{}
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2867,7 +2944,7 @@ func (x *QuotaUse) String() string {
 func (*QuotaUse) ProtoMessage() {}
 
 func (x *QuotaUse) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2880,7 +2957,7 @@ func (x *QuotaUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaUse.ProtoReflect.Descriptor instead.
 func (*QuotaUse) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{28}
+	return file_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *QuotaUse) GetQuota() string {
@@ -2924,7 +3001,7 @@ type QuotaState struct {
 
 func (x *QuotaState) Reset() {
 	*x = QuotaState{}
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2936,7 +3013,7 @@ func (x *QuotaState) String() string {
 func (*QuotaState) ProtoMessage() {}
 
 func (x *QuotaState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2949,7 +3026,7 @@ func (x *QuotaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaState.ProtoReflect.Descriptor instead.
 func (*QuotaState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{29}
+	return file_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *QuotaState) GetQuota() string {
@@ -3050,7 +3127,7 @@ type RangeReport struct {
 
 func (x *RangeReport) Reset() {
 	*x = RangeReport{}
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3062,7 +3139,7 @@ func (x *RangeReport) String() string {
 func (*RangeReport) ProtoMessage() {}
 
 func (x *RangeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3075,7 +3152,7 @@ func (x *RangeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeReport.ProtoReflect.Descriptor instead.
 func (*RangeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{30}
+	return file_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RangeReport) GetRangeId() uint64 {
@@ -3186,7 +3263,7 @@ type PlanQuery struct {
 
 func (x *PlanQuery) Reset() {
 	*x = PlanQuery{}
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3198,7 +3275,7 @@ func (x *PlanQuery) String() string {
 func (*PlanQuery) ProtoMessage() {}
 
 func (x *PlanQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3211,7 +3288,7 @@ func (x *PlanQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanQuery.ProtoReflect.Descriptor instead.
 func (*PlanQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{31}
+	return file_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PlanQuery) GetRangeId() uint64 {
@@ -3281,7 +3358,7 @@ type RuleQuery struct {
 
 func (x *RuleQuery) Reset() {
 	*x = RuleQuery{}
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3293,7 +3370,7 @@ func (x *RuleQuery) String() string {
 func (*RuleQuery) ProtoMessage() {}
 
 func (x *RuleQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3306,7 +3383,7 @@ func (x *RuleQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleQuery.ProtoReflect.Descriptor instead.
 func (*RuleQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{32}
+	return file_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RuleQuery) GetSuppose() []*SettingRecord {
@@ -3326,7 +3403,7 @@ type RuleReport struct {
 
 func (x *RuleReport) Reset() {
 	*x = RuleReport{}
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3338,7 +3415,7 @@ func (x *RuleReport) String() string {
 func (*RuleReport) ProtoMessage() {}
 
 func (x *RuleReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3351,7 +3428,7 @@ func (x *RuleReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleReport.ProtoReflect.Descriptor instead.
 func (*RuleReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{33}
+	return file_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RuleReport) GetRules() []*RuleStatus {
@@ -3390,7 +3467,7 @@ type RuleStatus struct {
 
 func (x *RuleStatus) Reset() {
 	*x = RuleStatus{}
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3402,7 +3479,7 @@ func (x *RuleStatus) String() string {
 func (*RuleStatus) ProtoMessage() {}
 
 func (x *RuleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3415,7 +3492,7 @@ func (x *RuleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleStatus.ProtoReflect.Descriptor instead.
 func (*RuleStatus) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{34}
+	return file_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RuleStatus) GetPrefix() string {
@@ -3538,7 +3615,7 @@ type PlanReply struct {
 
 func (x *PlanReply) Reset() {
 	*x = PlanReply{}
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3550,7 +3627,7 @@ func (x *PlanReply) String() string {
 func (*PlanReply) ProtoMessage() {}
 
 func (x *PlanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3563,7 +3640,7 @@ func (x *PlanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReply.ProtoReflect.Descriptor instead.
 func (*PlanReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{35}
+	return file_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PlanReply) GetRules() *RuleReport {
@@ -3725,7 +3802,7 @@ type FaultTolerance struct {
 
 func (x *FaultTolerance) Reset() {
 	*x = FaultTolerance{}
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3737,7 +3814,7 @@ func (x *FaultTolerance) String() string {
 func (*FaultTolerance) ProtoMessage() {}
 
 func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3750,7 +3827,7 @@ func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultTolerance.ProtoReflect.Descriptor instead.
 func (*FaultTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{36}
+	return file_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *FaultTolerance) GetNodes() uint32 {
@@ -3786,7 +3863,7 @@ type DomainTolerance struct {
 
 func (x *DomainTolerance) Reset() {
 	*x = DomainTolerance{}
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3798,7 +3875,7 @@ func (x *DomainTolerance) String() string {
 func (*DomainTolerance) ProtoMessage() {}
 
 func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3811,7 +3888,7 @@ func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainTolerance.ProtoReflect.Descriptor instead.
 func (*DomainTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{37}
+	return file_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DomainTolerance) GetLabel() string {
@@ -3857,7 +3934,7 @@ type Rebalancing struct {
 
 func (x *Rebalancing) Reset() {
 	*x = Rebalancing{}
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3869,7 +3946,7 @@ func (x *Rebalancing) String() string {
 func (*Rebalancing) ProtoMessage() {}
 
 func (x *Rebalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3882,7 +3959,7 @@ func (x *Rebalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalancing.ProtoReflect.Descriptor instead.
 func (*Rebalancing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{38}
+	return file_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Rebalancing) GetReplicasLeft() uint32 {
@@ -3989,7 +4066,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4001,7 +4078,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4014,7 +4091,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{39}
+	return file_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -4114,14 +4191,15 @@ type NodeStanding struct {
 	Bytes         uint64                 `protobuf:"varint,8,opt,name=bytes,proto3" json:"bytes,omitempty"` // of its replicas
 	Writes        float64                `protobuf:"fixed64,9,opt,name=writes,proto3" json:"writes,omitempty"`
 	Reads         float64                `protobuf:"fixed64,10,opt,name=reads,proto3" json:"reads,omitempty"`
-	Version       string                 `protobuf:"bytes,11,opt,name=version,proto3" json:"version,omitempty"` // of its program; empty: it has not reported, or is older than this field
+	Version       string                 `protobuf:"bytes,11,opt,name=version,proto3" json:"version,omitempty"`                                       // of its program; empty: it has not reported, or is older than this field
+	FailedRanges  []uint64               `protobuf:"varint,12,rep,packed,name=failed_ranges,json=failedRanges,proto3" json:"failed_ranges,omitempty"` // in a PlanReply: ranges whose replica on this node is stopped or missing
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4133,7 +4211,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4146,7 +4224,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{40}
+	return file_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -4226,29 +4304,38 @@ func (x *NodeStanding) GetVersion() string {
 	return ""
 }
 
+func (x *NodeStanding) GetFailedRanges() []uint64 {
+	if x != nil {
+		return x.FailedRanges
+	}
+	return nil
+}
+
 // BookQuery asks for parts of the catalog as the answering node has applied it.
 type BookQuery struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Nodes         bool                   `protobuf:"varint,1,opt,name=nodes,proto3" json:"nodes,omitempty"`
-	Ranges        bool                   `protobuf:"varint,2,opt,name=ranges,proto3" json:"ranges,omitempty"`
-	Settings      bool                   `protobuf:"varint,3,opt,name=settings,proto3" json:"settings,omitempty"`
-	Jobs          bool                   `protobuf:"varint,4,opt,name=jobs,proto3" json:"jobs,omitempty"`
-	RangeIds      []uint64               `protobuf:"varint,5,rep,packed,name=range_ids,json=rangeIds,proto3" json:"range_ids,omitempty"` // only these
-	Key           []byte                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`                                   // only the range that holds this addressed key
-	From          uint64                 `protobuf:"varint,7,opt,name=from,proto3" json:"from,omitempty"`                                // with ranges: only those of this id on, as many as a message holds; 0: all
-	Auth          bool                   `protobuf:"varint,8,opt,name=auth,proto3" json:"auth,omitempty"`                                // users and roles that have changed since a version
-	AuthSince     uint64                 `protobuf:"varint,9,opt,name=auth_since,json=authSince,proto3" json:"auth_since,omitempty"`
-	AuthChanges   bool                   `protobuf:"varint,10,opt,name=auth_changes,json=authChanges,proto3" json:"auth_changes,omitempty"` // the last changes of users and roles
-	AuthHave      bool                   `protobuf:"varint,11,opt,name=auth_have,json=authHave,proto3" json:"auth_have,omitempty"`          // the asker has auth_since, and needs only what has changed since
-	AuthFrom      uint64                 `protobuf:"varint,12,opt,name=auth_from,json=authFrom,proto3" json:"auth_from,omitempty"`          // AuthDelta.next of the part before
-	Spans         []*KeySpan             `protobuf:"bytes,13,rep,name=spans,proto3" json:"spans,omitempty"`                                 // the ranges that overlap one of these, or end at its start
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Nodes          bool                   `protobuf:"varint,1,opt,name=nodes,proto3" json:"nodes,omitempty"`
+	Ranges         bool                   `protobuf:"varint,2,opt,name=ranges,proto3" json:"ranges,omitempty"`
+	Settings       bool                   `protobuf:"varint,3,opt,name=settings,proto3" json:"settings,omitempty"`
+	Jobs           bool                   `protobuf:"varint,4,opt,name=jobs,proto3" json:"jobs,omitempty"`
+	RangeIds       []uint64               `protobuf:"varint,5,rep,packed,name=range_ids,json=rangeIds,proto3" json:"range_ids,omitempty"` // only these
+	Key            []byte                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`                                   // only the range that holds this addressed key
+	From           uint64                 `protobuf:"varint,7,opt,name=from,proto3" json:"from,omitempty"`                                // with ranges: only those of this id on, as many as a message holds; 0: all
+	Auth           bool                   `protobuf:"varint,8,opt,name=auth,proto3" json:"auth,omitempty"`                                // users and roles that have changed since a version
+	AuthSince      uint64                 `protobuf:"varint,9,opt,name=auth_since,json=authSince,proto3" json:"auth_since,omitempty"`
+	AuthChanges    bool                   `protobuf:"varint,10,opt,name=auth_changes,json=authChanges,proto3" json:"auth_changes,omitempty"`           // the last changes of users and roles
+	AuthHave       bool                   `protobuf:"varint,11,opt,name=auth_have,json=authHave,proto3" json:"auth_have,omitempty"`                    // the asker has auth_since, and needs only what has changed since
+	AuthFrom       uint64                 `protobuf:"varint,12,opt,name=auth_from,json=authFrom,proto3" json:"auth_from,omitempty"`                    // AuthDelta.next of the part before
+	Spans          []*KeySpan             `protobuf:"bytes,13,rep,name=spans,proto3" json:"spans,omitempty"`                                           // the ranges that overlap one of these, or end at its start
+	ReplicasOn     uint64                 `protobuf:"varint,14,opt,name=replicas_on,json=replicasOn,proto3" json:"replicas_on,omitempty"`              // the replicas of this node
+	ReplicasDigest uint64                 `protobuf:"fixed64,15,opt,name=replicas_digest,json=replicasDigest,proto3" json:"replicas_digest,omitempty"` // with replicas_on: the inventory.Digest of those that the node has
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4260,7 +4347,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4273,7 +4360,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{41}
+	return file_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -4367,6 +4454,89 @@ func (x *BookQuery) GetSpans() []*KeySpan {
 	return nil
 }
 
+func (x *BookQuery) GetReplicasOn() uint64 {
+	if x != nil {
+		return x.ReplicasOn
+	}
+	return 0
+}
+
+func (x *BookQuery) GetReplicasDigest() uint64 {
+	if x != nil {
+		return x.ReplicasDigest
+	}
+	return 0
+}
+
+// ReplicaListing has the replicas that the directory lists on one node, as parallel lists.
+type ReplicaListing struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Same          bool                   `protobuf:"varint,1,opt,name=same,proto3" json:"same,omitempty"` // they match the node's digest, so the lists are omitted
+	Ranges        []uint64               `protobuf:"varint,2,rep,packed,name=ranges,proto3" json:"ranges,omitempty"`
+	Generations   []uint64               `protobuf:"varint,3,rep,packed,name=generations,proto3" json:"generations,omitempty"`
+	Voters        []uint64               `protobuf:"varint,4,rep,packed,name=voters,proto3" json:"voters,omitempty"` // replica IDs; 0 for a learner
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplicaListing) Reset() {
+	*x = ReplicaListing{}
+	mi := &file_placement_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplicaListing) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplicaListing) ProtoMessage() {}
+
+func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplicaListing.ProtoReflect.Descriptor instead.
+func (*ReplicaListing) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *ReplicaListing) GetSame() bool {
+	if x != nil {
+		return x.Same
+	}
+	return false
+}
+
+func (x *ReplicaListing) GetRanges() []uint64 {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
+func (x *ReplicaListing) GetGenerations() []uint64 {
+	if x != nil {
+		return x.Generations
+	}
+	return nil
+}
+
+func (x *ReplicaListing) GetVoters() []uint64 {
+	if x != nil {
+		return x.Voters
+	}
+	return nil
+}
+
 type PlacementReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	FirstRange    uint64                 `protobuf:"varint,1,opt,name=first_range,json=firstRange,proto3" json:"first_range,omitempty"` // of allocate_ranges
@@ -4381,7 +4551,7 @@ type PlacementReply struct {
 	Job           uint64                 `protobuf:"varint,10,opt,name=job,proto3" json:"job,omitempty"`                                 // the id of the one that was put
 	SplitBytes    uint64                 `protobuf:"varint,11,opt,name=split_bytes,json=splitBytes,proto3" json:"split_bytes,omitempty"` // of a report: from which size and load on leaders are to say where their ranges can be cut
 	SplitLoad     float64                `protobuf:"fixed64,12,opt,name=split_load,json=splitLoad,proto3" json:"split_load,omitempty"`
-	Gone          []uint64               `protobuf:"varint,13,rep,packed,name=gone,proto3" json:"gone,omitempty"`    // of a report: ranges led by the node that do not count it any more
+	Gone          []uint64               `protobuf:"varint,13,rep,packed,name=gone,proto3" json:"gone,omitempty"`    // of a report: ranges led by the node that have removed it; only release 0.3 reads this
 	Full          []uint64               `protobuf:"varint,14,rep,packed,name=full,proto3" json:"full,omitempty"`    // of a report: nodes that have no room for more data
 	Next          uint64                 `protobuf:"varint,15,opt,name=next,proto3" json:"next,omitempty"`           // of a query for ranges from an id on: the id to go on from; 0: that is all
 	Listening     bool                   `protobuf:"varint,16,opt,name=listening,proto3" json:"listening,omitempty"` // of a report: the leader is new, and has not heard of all full nodes yet
@@ -4398,6 +4568,7 @@ type PlacementReply struct {
 	Features      []string               `protobuf:"bytes,60,rep,name=features,proto3" json:"features,omitempty"`                     // of a report: those in force
 	SpansDone     uint32                 `protobuf:"varint,70,opt,name=spans_done,json=spansDone,proto3" json:"spans_done,omitempty"` // of a query for spans: how many are answered completely
 	ResumeKey     []byte                 `protobuf:"bytes,71,opt,name=resume_key,json=resumeKey,proto3" json:"resume_key,omitempty"`  // and where to go on in the next one. An earlier release sets neither
+	Listing       *ReplicaListing        `protobuf:"bytes,80,opt,name=listing,proto3" json:"listing,omitempty"`                       // of a query for replicas_on; release 0.3 does not set it
 	Shown         []byte                 `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                           // OverviewResponse or RangesResponse
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4405,7 +4576,7 @@ type PlacementReply struct {
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4417,7 +4588,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4430,7 +4601,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{42}
+	return file_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -4636,6 +4807,13 @@ func (x *PlacementReply) GetResumeKey() []byte {
 	return nil
 }
 
+func (x *PlacementReply) GetListing() *ReplicaListing {
+	if x != nil {
+		return x.Listing
+	}
+	return nil
+}
+
 func (x *PlacementReply) GetShown() []byte {
 	if x != nil {
 		return x.Shown
@@ -4657,7 +4835,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4669,7 +4847,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4682,7 +4860,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{43}
+	return file_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -4914,7 +5092,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x0efinish_upgrade\x18\x10 \x01(\v2\x18.pontoonpb.FinishUpgradeH\x00R\rfinishUpgrade\x12\x1c\n" +
 	"\boverview\x18\x14 \x01(\fH\x00R\boverview\x12\x18\n" +
 	"\x06ranges\x18\x15 \x01(\fH\x00R\x06rangesB\x06\n" +
-	"\x04kind\"\xb0\x05\n" +
+	"\x04kind\"\xe2\x05\n" +
 	"\n" +
 	"NodeReport\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12%\n" +
@@ -4940,7 +5118,13 @@ const file_placement_proto_rawDesc = "" +
 	"\x05links\x18( \x03(\v2\x15.pontoonpb.LinkReportR\x05links\x12\x17\n" +
 	"\async_us\x18) \x01(\x03R\x06syncUs\x12\x19\n" +
 	"\bqueue_us\x18< \x01(\x03R\aqueueUs\x12!\n" +
-	"\fmachine_busy\x18= \x01(\x01R\vmachineBusy\"s\n" +
+	"\fmachine_busy\x18= \x01(\x01R\vmachineBusy\x120\n" +
+	"\x06failed\x18F \x03(\v2\x18.pontoonpb.FailedReplicaR\x06failed\"y\n" +
+	"\rFailedReplica\x12\x19\n" +
+	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x18\n" +
+	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x18\n" +
+	"\astopped\x18\x03 \x01(\bR\astopped\x12\x19\n" +
+	"\bsince_ms\x18\x04 \x01(\x03R\asinceMs\"s\n" +
 	"\n" +
 	"LinkReport\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\"\n" +
@@ -5107,7 +5291,7 @@ const file_placement_proto_rawDesc = "" +
 	" \x01(\x04R\tdoneBytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\v \x01(\x04R\n" +
 	"totalBytes\x12\x12\n" +
-	"\x04text\x18\f \x01(\tR\x04text\"\xc4\x02\n" +
+	"\x04text\x18\f \x01(\tR\x04text\"\xe9\x02\n" +
 	"\fNodeStanding\x12)\n" +
 	"\x04node\x18\x01 \x01(\v2\x15.pontoonpb.NodeRecordR\x04node\x12\x12\n" +
 	"\x04live\x18\x02 \x01(\bR\x04live\x12\x1b\n" +
@@ -5121,7 +5305,8 @@ const file_placement_proto_rawDesc = "" +
 	"\x06writes\x18\t \x01(\x01R\x06writes\x12\x14\n" +
 	"\x05reads\x18\n" +
 	" \x01(\x01R\x05reads\x12\x18\n" +
-	"\aversion\x18\v \x01(\tR\aversion\"\xe6\x02\n" +
+	"\aversion\x18\v \x01(\tR\aversion\x12#\n" +
+	"\rfailed_ranges\x18\f \x03(\x04R\ffailedRanges\"\xb0\x03\n" +
 	"\tBookQuery\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\bR\x05nodes\x12\x16\n" +
 	"\x06ranges\x18\x02 \x01(\bR\x06ranges\x12\x1a\n" +
@@ -5137,7 +5322,15 @@ const file_placement_proto_rawDesc = "" +
 	" \x01(\bR\vauthChanges\x12\x1b\n" +
 	"\tauth_have\x18\v \x01(\bR\bauthHave\x12\x1b\n" +
 	"\tauth_from\x18\f \x01(\x04R\bauthFrom\x12(\n" +
-	"\x05spans\x18\r \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\"\xf2\a\n" +
+	"\x05spans\x18\r \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12\x1f\n" +
+	"\vreplicas_on\x18\x0e \x01(\x04R\n" +
+	"replicasOn\x12'\n" +
+	"\x0freplicas_digest\x18\x0f \x01(\x06R\x0ereplicasDigest\"v\n" +
+	"\x0eReplicaListing\x12\x12\n" +
+	"\x04same\x18\x01 \x01(\bR\x04same\x12\x16\n" +
+	"\x06ranges\x18\x02 \x03(\x04R\x06ranges\x12 \n" +
+	"\vgenerations\x18\x03 \x03(\x04R\vgenerations\x12\x16\n" +
+	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xa7\b\n" +
 	"\x0ePlacementReply\x12\x1f\n" +
 	"\vfirst_range\x18\x01 \x01(\x04R\n" +
 	"firstRange\x12+\n" +
@@ -5175,7 +5368,8 @@ const file_placement_proto_rawDesc = "" +
 	"\n" +
 	"spans_done\x18F \x01(\rR\tspansDone\x12\x1d\n" +
 	"\n" +
-	"resume_key\x18G \x01(\fR\tresumeKey\x12\x14\n" +
+	"resume_key\x18G \x01(\fR\tresumeKey\x123\n" +
+	"\alisting\x18P \x01(\v2\x19.pontoonpb.ReplicaListingR\alisting\x12\x14\n" +
 	"\x05shown\x18( \x01(\fR\x05shown\"\xa7\x01\n" +
 	"\fGossipNotice\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x1b\n" +
@@ -5204,7 +5398,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -5232,36 +5426,38 @@ var file_placement_proto_goTypes = []any{
 	(*Standing)(nil),            // 23: pontoonpb.Standing
 	(*PlacementCall)(nil),       // 24: pontoonpb.PlacementCall
 	(*NodeReport)(nil),          // 25: pontoonpb.NodeReport
-	(*LinkReport)(nil),          // 26: pontoonpb.LinkReport
-	(*Rates)(nil),               // 27: pontoonpb.Rates
-	(*SnapshotProgress)(nil),    // 28: pontoonpb.SnapshotProgress
-	(*QuotaDemand)(nil),         // 29: pontoonpb.QuotaDemand
-	(*QuotaUse)(nil),            // 30: pontoonpb.QuotaUse
-	(*QuotaState)(nil),          // 31: pontoonpb.QuotaState
-	(*RangeReport)(nil),         // 32: pontoonpb.RangeReport
-	(*PlanQuery)(nil),           // 33: pontoonpb.PlanQuery
-	(*RuleQuery)(nil),           // 34: pontoonpb.RuleQuery
-	(*RuleReport)(nil),          // 35: pontoonpb.RuleReport
-	(*RuleStatus)(nil),          // 36: pontoonpb.RuleStatus
-	(*PlanReply)(nil),           // 37: pontoonpb.PlanReply
-	(*FaultTolerance)(nil),      // 38: pontoonpb.FaultTolerance
-	(*DomainTolerance)(nil),     // 39: pontoonpb.DomainTolerance
-	(*Rebalancing)(nil),         // 40: pontoonpb.Rebalancing
-	(*PlanStep)(nil),            // 41: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 42: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 43: pontoonpb.BookQuery
-	(*PlacementReply)(nil),      // 44: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 45: pontoonpb.GossipNotice
-	nil,                         // 46: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 47: pontoonpb.SetNodeState.LabelsEntry
-	nil,                         // 48: pontoonpb.SequencerActivity.LastEntry
-	(*Descriptor)(nil),          // 49: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 50: pontoonpb.AuthCommand
-	(*SequencerAuthority)(nil),  // 51: pontoonpb.SequencerAuthority
-	(*KeySpan)(nil),             // 52: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 53: pontoonpb.AuthDelta
-	(*Error)(nil),               // 54: pontoonpb.Error
-	(*AuthChange)(nil),          // 55: pontoonpb.AuthChange
+	(*FailedReplica)(nil),       // 26: pontoonpb.FailedReplica
+	(*LinkReport)(nil),          // 27: pontoonpb.LinkReport
+	(*Rates)(nil),               // 28: pontoonpb.Rates
+	(*SnapshotProgress)(nil),    // 29: pontoonpb.SnapshotProgress
+	(*QuotaDemand)(nil),         // 30: pontoonpb.QuotaDemand
+	(*QuotaUse)(nil),            // 31: pontoonpb.QuotaUse
+	(*QuotaState)(nil),          // 32: pontoonpb.QuotaState
+	(*RangeReport)(nil),         // 33: pontoonpb.RangeReport
+	(*PlanQuery)(nil),           // 34: pontoonpb.PlanQuery
+	(*RuleQuery)(nil),           // 35: pontoonpb.RuleQuery
+	(*RuleReport)(nil),          // 36: pontoonpb.RuleReport
+	(*RuleStatus)(nil),          // 37: pontoonpb.RuleStatus
+	(*PlanReply)(nil),           // 38: pontoonpb.PlanReply
+	(*FaultTolerance)(nil),      // 39: pontoonpb.FaultTolerance
+	(*DomainTolerance)(nil),     // 40: pontoonpb.DomainTolerance
+	(*Rebalancing)(nil),         // 41: pontoonpb.Rebalancing
+	(*PlanStep)(nil),            // 42: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 43: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 44: pontoonpb.BookQuery
+	(*ReplicaListing)(nil),      // 45: pontoonpb.ReplicaListing
+	(*PlacementReply)(nil),      // 46: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 47: pontoonpb.GossipNotice
+	nil,                         // 48: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 49: pontoonpb.SetNodeState.LabelsEntry
+	nil,                         // 50: pontoonpb.SequencerActivity.LastEntry
+	(*Descriptor)(nil),          // 51: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 52: pontoonpb.AuthCommand
+	(*SequencerAuthority)(nil),  // 53: pontoonpb.SequencerAuthority
+	(*KeySpan)(nil),             // 54: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 55: pontoonpb.AuthDelta
+	(*Error)(nil),               // 56: pontoonpb.Error
+	(*AuthChange)(nil),          // 57: pontoonpb.AuthChange
 }
 var file_placement_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -5269,7 +5465,7 @@ var file_placement_proto_depIdxs = []int32{
 	5,  // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,  // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	49, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	51, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	7,  // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	8,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
@@ -5278,75 +5474,77 @@ var file_placement_proto_depIdxs = []int32{
 	11, // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
 	12, // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	50, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	52, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
 	14, // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	46, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	48, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
 	0,  // 17: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
 	0,  // 18: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
-	47, // 19: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
+	49, // 19: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
 	12, // 20: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
 	20, // 21: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
 	1,  // 22: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
 	23, // 23: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	51, // 24: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	53, // 24: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
 	22, // 25: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	48, // 26: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	50, // 26: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
 	6,  // 27: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 28: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
 	7,  // 29: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 30: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	49, // 31: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	43, // 32: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	51, // 31: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	44, // 32: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
 	25, // 33: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
 	8,  // 34: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
 	9,  // 35: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
 	10, // 36: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
 	11, // 37: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	33, // 38: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	34, // 38: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
 	12, // 39: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 40: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	50, // 41: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	52, // 41: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
 	14, // 42: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	32, // 43: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	29, // 44: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	27, // 45: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	28, // 46: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	26, // 47: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
-	30, // 48: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	9,  // 49: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	10, // 50: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
-	34, // 51: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
-	16, // 52: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
-	16, // 53: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
-	36, // 54: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	35, // 55: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	41, // 56: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	41, // 57: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	10, // 58: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	42, // 59: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	41, // 60: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	31, // 61: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	41, // 62: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	38, // 63: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	38, // 64: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	40, // 65: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	39, // 66: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	8,  // 67: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	52, // 68: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	8,  // 69: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	49, // 70: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	16, // 71: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	37, // 72: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	10, // 73: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	53, // 74: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	54, // 75: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	55, // 76: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	31, // 77: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	78, // [78:78] is the sub-list for method output_type
-	78, // [78:78] is the sub-list for method input_type
-	78, // [78:78] is the sub-list for extension type_name
-	78, // [78:78] is the sub-list for extension extendee
-	0,  // [0:78] is the sub-list for field type_name
+	33, // 43: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	30, // 44: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	28, // 45: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	29, // 46: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	27, // 47: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	26, // 48: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
+	31, // 49: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	9,  // 50: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
+	10, // 51: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
+	35, // 52: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
+	16, // 53: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
+	16, // 54: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
+	37, // 55: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
+	36, // 56: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
+	42, // 57: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	42, // 58: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	10, // 59: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	43, // 60: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	42, // 61: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	32, // 62: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	42, // 63: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	39, // 64: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	39, // 65: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	41, // 66: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	40, // 67: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	8,  // 68: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	54, // 69: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	8,  // 70: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	51, // 71: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	16, // 72: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	38, // 73: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	10, // 74: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	55, // 75: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	56, // 76: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	57, // 77: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	32, // 78: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	45, // 79: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
+	80, // [80:80] is the sub-list for method output_type
+	80, // [80:80] is the sub-list for method input_type
+	80, // [80:80] is the sub-list for extension type_name
+	80, // [80:80] is the sub-list for extension extendee
+	0,  // [0:80] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -5401,7 +5599,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   47,
+			NumMessages:   49,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
