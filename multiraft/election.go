@@ -1,18 +1,20 @@
 package multiraft
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/multiraft/internal/election"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftnode"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// The followers of a sleeping group have no election timer. Their host checks each node once per tick, and wakes
-// the groups of one that has died. A replica must then forget its leader: with CheckQuorum, a replica that
+// The followers of a sleeping group have no election timer. When the failure detector reports a node, their host wakes
+// the groups that it led. A replica must then forget its leader: with CheckQuorum, a replica that
 // remembers a leader, and whose clock stood still, denies its vote to all candidates.
 //
 // Thousands of groups lose their leader at once, so a host limits its elections in flight. Without a limit they
@@ -32,13 +34,49 @@ const (
 type elector struct {
 	election.Timer
 	raft    *raftnode.Node
+	log     *raftlog.Log
 	members *members
 	window  *pacing.Window[*inbox] // the host's elections
 	inbox   *inbox                 // gets commandAdmitted
+	failover
+}
+
+// failover is the state that lets a group replace a dead leader in one round, without waiting for a timer. It only
+// delays, drops or sends pre-votes, so it cannot affect safety. A new leader resets it.
+type failover struct {
+	// premature is the last pre-vote that Raft ignored because this replica still had a leader. Nodes notice a death at
+	// different times, so it is handled again when this one does.
+	premature *raftpb.Message
+	orphaned  bool // the leader's node is down
+	yielding  bool // a better candidate is campaigning, so granted pre-votes are dropped until the next tick
+}
+
+// compete handles a rival's pre-vote during a failover. If the rival's log is behind, it may be unable to win, so this
+// replica campaigns too. Of several candidates, only the one with the newest log and then the lowest ID continues,
+// so that they do not split the vote.
+func (e *elector) compete(m *raftpb.Message, writing bool) {
+	s, last := e.raft.BasicStatus(), e.log.Last()
+	lastTerm, err := e.log.Term(last)
+	if err != nil || s.Lead != 0 || m.GetTerm() <= s.GetTerm() {
+		return
+	}
+	switch ahead := cmp.Or(cmp.Compare(lastTerm, m.GetLogTerm()), cmp.Compare(last, m.GetIndex())); {
+	case ahead < 0, ahead == 0 && m.GetFrom() < uint64(e.members.self):
+		e.yielding = true
+	case ahead > 0 && !e.yielding && !e.Scheduled() && !writing && s.RaftState != raft.StateCandidate && e.members.hasQuorum():
+		e.campaign()
+	}
+}
+
+// heardLeader records a message from the leader.
+func (e *elector) heardLeader() {
+	e.Heard()
+	e.premature = nil
 }
 
 // campaign starts an election, and schedules another one in case it fails.
 func (e *elector) campaign() {
+	e.yielding = false
 	_ = e.raft.Campaign()
 	e.Campaigned()
 }
@@ -94,17 +132,26 @@ func (g *Group) leaderDied(node ids.NodeID, delay int) {
 	if g.status.Role == Leader || g.status.Leader != 0 && g.members.nodeOf(g.status.Leader) != node {
 		return
 	}
-	slept := !g.sleep.awake
+	slept, down, premature := !g.sleep.awake, !g.host.alive(node), g.election.premature
+	// A follower without a leader may have just voted, and must give that election time.
+	undecided := g.status.Leader != 0 || g.raft.Soft.RaftState == raft.StatePreCandidate
 	g.sleep.notified = false
 	g.wake()
 	_ = g.raft.ForgetLeader()
 	g.takeReady()
 	g.changed() // a tick in the same turn must not see the dead leader
-	switch {
-	case g.members.preferred(g.log.Conf.GetVoters()):
+	g.election.failover = failover{orphaned: down}
+	switch preferred := g.members.preferred(g.log.Conf.GetVoters()); {
+	case preferred && down && undecided && delay == 0:
+		g.election.Schedule(0)
+		g.election.campaign()
+	case preferred:
 		g.election.Schedule(1 + delay)
 		g.election.Defer(0)
-	case slept && !g.host.alive(node):
+	case down && premature != nil:
+		g.election.compete(premature, g.appender.inFlight > 0)
+		g.raft.Step(premature)
+	case down && slept:
 		// The logs of a sleeping group are equal, so the preferred replica can win. In an awake group it may be
 		// behind, and after a restart it may be on the node that is still starting.
 		g.election.Defer(2 * int(g.host.spread.Load()))
@@ -122,7 +169,13 @@ func (g *Group) beforeStep(m *raftpb.Message) {
 	case l == 0 || g.raft.Soft.RaftState != raft.StateFollower:
 	case g.members.dead(uint64(l)):
 		_ = g.raft.ForgetLeader() // so that this replica can vote
+		g.election.orphaned = true
 	case g.sleep.notified && m.GetFrom() == uint64(l) && m.GetTerm() > g.status.Term:
 		_ = g.raft.ForgetLeader() // the leader has stepped down while this replica slept
+	case m.GetType() == raftpb.MsgPreVote:
+		g.election.premature = m
+	}
+	if m.GetType() == raftpb.MsgPreVote && g.election.orphaned {
+		g.election.compete(m, g.appender.inFlight > 0)
 	}
 }

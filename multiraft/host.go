@@ -14,6 +14,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/optional"
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/spanindex"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
@@ -84,9 +85,9 @@ type Host struct {
 	loops    sync.WaitGroup // ticker and snapshot sender
 	workers  sync.WaitGroup
 	writing  sync.WaitGroup
-	lived    map[ids.NodeID]bool // belongs to the ticker
-	ticked   []*Group            // belongs to the ticker: empty, for the next tick
-	tickedAt time.Time           // belongs to the ticker: the time of the last tick
+	lived    sync.Map  // has the ids.NodeID of each peer that the ticker has seen alive since its last nodeDown
+	ticked   []*Group  // belongs to the ticker: empty, for the next tick
+	tickedAt time.Time // belongs to the ticker: the time of the last tick
 }
 
 // New checks the configuration and makes a host. The host does nothing before Start.
@@ -104,7 +105,7 @@ func New(cfg Config) (*Host, error) {
 	if cfg.Etcd == nil {
 		cfg.Etcd = NewEtcdMetrics(nil)
 	}
-	h := &Host{cfg: cfg, log: cfg.Logger, lived: make(map[ids.NodeID]bool), pace: pace.Of(cfg.Transport)}
+	h := &Host{cfg: cfg, log: cfg.Logger, pace: pace.Of(cfg.Transport)}
 	h.metrics = newMetrics(cfg.HeartbeatInterval)
 	h.electionTicks = int(cfg.ElectionTimeout / cfg.HeartbeatInterval)
 	if o := cfg.TickWith; o != nil && o.cfg.HeartbeatInterval != cfg.HeartbeatInterval {
@@ -131,6 +132,7 @@ func New(cfg Config) (*Host, error) {
 	env := snapshot.Env{Engine: cfg.Engine, Logger: h.log, Count: h.metrics.snapshots, Bytes: h.metrics.snapshotBytes}
 	h.sender = snapshot.NewSender(env, cfg.Transport, cfg.SnapshotBytesPerSecond)
 	h.receiver = snapshot.NewReceiver(env, h.admitSnapshot, h.alive)
+	liveness.Subscribe(cfg.Transport, h.nodeDown)
 	return h, nil
 }
 
@@ -271,7 +273,7 @@ func (h *Host) assemble(s *storage.RangeState, sm StateMachine) *Group {
 	g.toApply = applyQueue{log: g.log, metrics: h.cfg.Etcd}
 	g.tracer = tracer{trace: h.cfg.Trace, members: &g.members}
 	g.sender = sender{members: &g.members, replicated: &g.truncator.Replicated}
-	g.election = elector{raft: &g.raft, members: &g.members, window: h.elections, inbox: &g.inbox}
+	g.election = elector{raft: &g.raft, log: g.log, members: &g.members, window: h.elections, inbox: &g.inbox}
 	g.sleep = sleeper{awake: true, waiters: &h.sleepers, inbox: &g.inbox}
 	g.snapshots = snapshotSource{sender: h.sender, members: &g.members, status: &g.published, inbox: &g.inbox}
 	g.snapshots.data, _ = sm.(optional.Quarantiner)
@@ -435,7 +437,25 @@ func (h *Host) tick() {
 	h.ticked = groups
 }
 
-// watchNodes notices nodes that died or returned. It checks each node once, however many groups there are.
+// nodeDown starts elections for the groups that an unreachable node has led.
+func (h *Host) nodeDown(n ids.NodeID) {
+	h.lived.Delete(n)
+	if h.alive(n) {
+		return // it is back already
+	}
+	h.mu.RLock()
+	shared := h.mu.peers[n] > 0 && !h.mu.closed
+	if shared { // under the lock, because Close waits for the goroutine that logs
+		h.mention(zap.InfoLevel, "node is unreachable; its ranges need new leaders", zap.Stringer("node", n))
+	}
+	h.mu.RUnlock()
+	if shared {
+		h.WakeNode(n)
+	}
+}
+
+// watchNodes wakes the leaders that wait for a node's return. It also catches the losses that come without an event:
+// those of fenced nodes, and all on a transport that is not a liveness.Source.
 func (h *Host) watchNodes() {
 	h.mu.RLock()
 	peers := make([]ids.NodeID, 0, len(h.mu.peers))
@@ -444,14 +464,14 @@ func (h *Host) watchNodes() {
 	}
 	h.mu.RUnlock()
 	for _, n := range peers {
-		lives := h.cfg.Transport.Alive(n)
-		if h.lived[n] && !lives {
-			h.mention(zap.InfoLevel, "node is unreachable; its ranges need new leaders",
-				zap.Stringer("node", n))
-			h.WakeNode(n)
-		}
-		if h.lived[n] = lives; lives {
+		switch _, lived := h.lived.Load(n); {
+		case h.alive(n):
+			if !lived {
+				h.lived.Store(n, nil)
+			}
 			h.wakeSleepers(n)
+		case lived:
+			h.nodeDown(n)
 		}
 	}
 	h.wakeSleepers(h.cfg.Node)

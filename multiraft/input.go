@@ -79,6 +79,9 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	if m.GetType() == raftpb.MsgVoteResp && g.deferVote(m) {
 		return true
 	}
+	if m.GetType() == raftpb.MsgPreVoteResp && !m.GetReject() && g.election.yielding {
+		return true
+	}
 	g.beforeStep(m)
 	if g.early != nil {
 		g.stepEarly(m)
@@ -90,7 +93,7 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 		g.raft.RememberTimeoutNow(m)
 	case raftpb.MsgHeartbeat:
 		g.heardLeader, g.sleep.notified = true, false
-		g.election.Heard()
+		g.election.heardLeader()
 		if quiesce.IsNotice(m) {
 			g.acceptNotice(m)
 		}
@@ -103,7 +106,7 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 		return false
 	case raftpb.MsgApp:
 		g.heardLeader = true
-		g.election.Heard()
+		g.election.heardLeader()
 	case raftpb.MsgPreVoteResp:
 		g.tellRejecter(m)
 	}

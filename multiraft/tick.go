@@ -10,6 +10,7 @@ func (g *Group) tick() {
 		return // it fell asleep after the tick was raised
 	}
 	g.appender.flush()
+	g.election.yielding = false
 	if g.election.Paused(g.status.Leader != 0, g.appender.inFlight > 0, g.host.electionTicks) {
 		return
 	}

@@ -47,7 +47,7 @@ func NewClient(cfg ClientConfig) (*Client, error) {
 	c.mu.diskSeen = map[ids.NodeID]uint64{}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	if cfg.Local != nil {
-		cfg.Local.prover.Store(c.session.Prover())
+		cfg.Local.session.Store(c.session)
 	}
 	return c, nil
 }

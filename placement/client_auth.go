@@ -149,10 +149,12 @@ func encodeNotice(version, term uint64) []byte {
 }
 
 // HandleAuthNotice serves transport.MethodAuthNotice: users and roles, the term or the compaction floor have changed.
-func (c *Client) HandleAuthNotice(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
+func (c *Client) HandleAuthNotice(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 	version, n := binary.Uvarint(payload)
 	if term, _ := binary.Uvarint(payload[max(n, 0):]); term != 0 {
-		c.NoteTerm(term)
+		if c.NoteTerm(term) == term {
+			c.session.Elected(from)
+		}
 		reply(nil, nil)
 		return
 	}

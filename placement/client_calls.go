@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/internal/session"
@@ -194,6 +195,9 @@ func (c *Client) call(ctx context.Context, call *pontoonpb.PlacementCall, repeat
 	payload, err := proto.Marshal(call)
 	if err != nil {
 		return nil, err
+	}
+	if repeatable {
+		ctx = liveness.Interruptible(ctx)
 	}
 	to := c.SequencerNode()
 	for attempt := 0; ; attempt++ {

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/internal/session"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -61,7 +61,7 @@ type Service struct {
 	}
 	reports  reports
 	findings findings
-	prover   atomic.Pointer[vouch.Prover] // of this node's client, if it has one
+	session  atomic.Pointer[session.Session] // of this node's client, if it has one
 
 	// The group's worker owns these.
 	state   storage.RangeState
@@ -464,8 +464,8 @@ func (s *Service) stopSequencer(ctx context.Context) (stopped bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("failed to release the sequencer: %w", err)
 	}
-	if p := s.prover.Load(); p != nil {
-		p.Drain(ctx) // the successor's election would fail these proofs, and their revisions would be skipped
+	if own := s.session.Load(); own != nil {
+		own.Prover().Drain(ctx) // the successor's election would fail these proofs, and their revisions would be skipped
 	}
 	return true, nil
 }

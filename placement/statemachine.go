@@ -159,8 +159,12 @@ func (s stateMachine) Changed(g *multiraft.Group, st multiraft.Status) {
 }
 
 // announce tells the other nodes of a new term or, if term is 0, of a compaction. Clients compare both between
-// nodes, and an idle node would otherwise learn of them only with its next keep-alive.
+// nodes, and an idle node would otherwise learn of them only with its next keep-alive. A term is announced again when
+// its sequencer starts to serve, so that nodes open their sessions at once.
 func (s stateMachine) announce(term uint64) {
+	if own := s.session.Load(); own != nil && term != 0 {
+		own.Elected(s.cfg.Node)
+	}
 	t := s.cfg.Transport
 	if t == nil {
 		return
@@ -192,9 +196,12 @@ func (s stateMachine) Apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 		}
 		results[i] = r
 	}
-	again := s.noteServingLocked()
+	started, again := s.noteServingLocked()
 	compacted := s.mu.leading && s.mu.catalog.Floor() > floor
 	s.mu.Unlock()
+	if started {
+		s.announce(s.term)
+	}
 	if compacted {
 		s.announce(0)
 	}
@@ -236,9 +243,9 @@ func (s stateMachine) Apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 	return nil
 }
 
-// noteServingLocked logs the start of an epoch. It reports whether the sequencer has a command to propose before the
-// next tick: a higher ceiling, or a new leader's lease.
-func (s stateMachine) noteServingLocked() (again bool) {
+// noteServingLocked logs and reports the start of an epoch. again means that the sequencer has a command to propose
+// before the next tick: a higher ceiling, or a new leader's lease.
+func (s stateMachine) noteServingLocked() (started, again bool) {
 	var epoch uint64
 	var counter ids.Revision
 	var serving bool
@@ -246,7 +253,7 @@ func (s stateMachine) noteServingLocked() (again bool) {
 		epoch, counter, serving = m.Serving()
 		again = m.Hungry()
 	})
-	if serving && epoch != s.mu.logged {
+	if started = serving && epoch != s.mu.logged; started {
 		s.mu.logged = epoch
 		s.log.Info(
 			"serving as the sequencer",
@@ -254,7 +261,7 @@ func (s stateMachine) noteServingLocked() (again bool) {
 			zap.Int64("counter", int64(counter)),
 		)
 	}
-	return again || s.mu.leading && !serving
+	return started, again || s.mu.leading && !serving
 }
 
 func (s stateMachine) applyLocked(

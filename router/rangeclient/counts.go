@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -74,7 +75,7 @@ func (c *remoteCounts) ask(rd *reader, at ids.Revision) {
 			answers <- answer{err: err}
 			continue
 		}
-		rd.client.sender.Go(ctx, node, CallRange, payload,
+		rd.client.sender.Go(liveness.Interruptible(ctx), node, CallRange, payload,
 			func(b []byte, err error) { answers <- answer{bytes: b, err: err} })
 	}
 }

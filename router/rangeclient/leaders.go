@@ -34,12 +34,14 @@ func (lt *leaderTracker) of(r *Route, attempt int) ids.NodeID {
 	return lt.guess(r, attempt)
 }
 
-// guess returns a different replica of a range for each attempt, in turn. The first round skips avoided nodes.
+// guess returns a different replica of a range for each attempt, in turn. The first round skips nodes that are avoided
+// or unreachable.
 func (lt *leaderTracker) guess(r *Route, attempt int) ids.NodeID {
 	replicas := r.desc.Replicas
-	if avoided := lt.avoided.Load(); avoided != nil && attempt < len(replicas) {
+	if avoided := lt.avoided.Load(); attempt < len(replicas) {
 		for i := range replicas {
-			if n := replicas[(attempt+i)%len(replicas)].Node; !slices.Contains(*avoided, n) {
+			n := replicas[(attempt+i)%len(replicas)].Node
+			if (avoided == nil || !slices.Contains(*avoided, n)) && (n == lt.self || lt.sender.Alive(n)) {
 				return n
 			}
 		}

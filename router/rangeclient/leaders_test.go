@@ -17,9 +17,17 @@ func (k knownLeader) Status(ids.RangeID) (rangegroup.Status, bool) {
 	return rangegroup.Status{Leader: k.leader}, true
 }
 
+// allAliveBut is a Sender that reaches all nodes but one.
+type allAliveBut struct {
+	Sender
+	dead ids.NodeID
+}
+
+func (s allAliveBut) Alive(n ids.NodeID) bool { return n != s.dead }
+
 // testTracker returns the tracker of a node, and the route of a range with replicas on nodes 1 to 3.
 func testTracker(self ids.NodeID, ranges Ranges) (*leaderTracker, *Route) {
-	lt := &leaderTracker{self: self, ranges: ranges, cache: newCache(self)}
+	lt := &leaderTracker{self: self, ranges: ranges, sender: allAliveBut{}, cache: newCache(self)}
 	lt.cache.learn([]*ids.Descriptor{{
 		ID: ids.FirstUserRange, Generation: 1, Span: ids.UserSpace,
 		Replicas: []ids.ReplicaDesc{{Node: 1, Replica: 1}, {Node: 2, Replica: 2}, {Node: 3, Replica: 3}},
@@ -47,6 +55,14 @@ func TestAvoidedNodeIsGuessedLast(t *testing.T) {
 		if got := lt.of(r, attempt); got != want {
 			t.Errorf("attempt %d goes to %v, want %v", attempt, got, want)
 		}
+	}
+}
+
+func TestUnreachableNodeIsGuessedLast(t *testing.T) {
+	lt, r := testTracker(4, nil)
+	lt.sender = allAliveBut{dead: 1}
+	if first, later := lt.of(r, 0), lt.of(r, 3); first != 2 || later != 1 {
+		t.Errorf("the rounds begin with %v and %v, want 2 and 1", first, later)
 	}
 }
 

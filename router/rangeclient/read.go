@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/invariants"
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -307,7 +308,7 @@ func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err erro
 		}
 		ch := make(chan answer, 1)
 		p.answers[i], p.asked[i] = ch, node
-		rd.client.sender.Go(rd.ctx.real(), node, CallRange, call,
+		rd.client.sender.Go(liveness.Interruptible(rd.ctx.real()), node, CallRange, call,
 			func(b []byte, err error) { ch <- answer{bytes: b, err: err} })
 	}
 	return nil, 0, nil
@@ -398,7 +399,7 @@ func (c *Client) readThere(
 		return nil, err
 	}
 	ch := make(chan answer, 1)
-	c.sender.Go(ctx.real(), node, CallRange, call,
+	c.sender.Go(liveness.Interruptible(ctx.real()), node, CallRange, call,
 		func(b []byte, err error) { ch <- answer{bytes: b, err: err} })
 	var a answer
 	select {

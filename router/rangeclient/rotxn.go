@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -264,7 +265,7 @@ func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, q eval.Query, ro
 		o.answer <- answer{err: err}
 		return o
 	}
-	x.client.sender.Go(x.ctx.real(), o.asked, CallRange, call, func(b []byte, err error) {
+	x.client.sender.Go(liveness.Interruptible(x.ctx.real()), o.asked, CallRange, call, func(b []byte, err error) {
 		if size := int64(len(b)); room != nil && err == nil && room.Add(-size) < 0 {
 			room.Add(size)
 			b, err = nil, errNotKept

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -71,7 +72,7 @@ func (c *Client) settle(
 		s.answer <- answer{err: err}
 		return s
 	}
-	c.sender.Go(ctx, leader, CallRange, call,
+	c.sender.Go(liveness.Interruptible(ctx), leader, CallRange, call,
 		func(b []byte, err error) { s.answer <- answer{bytes: b, err: err} })
 	return s
 }

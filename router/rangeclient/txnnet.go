@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -137,6 +138,9 @@ func (c *Client) send(
 		call, err := encodeCall(r.desc, kind, req, callPart{auth: permittedBy(ctx), trace: c.requests.traceOf(ctx)})
 		if err != nil {
 			return &ids.UnavailableError{Range: r.desc.ID, Reason: err.Error()}
+		}
+		if idempotent || kind == pontoonpb.RangeCall_PREPARE { // after a lost Prepare, the coordinator starts a new attempt
+			ctx = liveness.Interruptible(ctx)
 		}
 		c.sender.Go(ctx, to, CallRange, call, func(b []byte, err error) { ch <- answer{bytes: b, err: err} })
 	}

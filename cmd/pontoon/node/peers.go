@@ -205,7 +205,7 @@ func (p *peers) incomplete() bool {
 // gossiper connects a node to gossip.
 //
 // A node learns from gossip which addresses have changed before the catalog has them. It also learns of
-// deaths and restarts that it cannot see itself, and which nodes reach the sequencer. Gossip is a hint. It
+// restarts that it cannot see itself, and which nodes reach the sequencer. Gossip is a hint. It
 // only makes an action happen sooner, or delays it.
 type gossiper struct{ n *Node }
 
@@ -269,9 +269,6 @@ func (g gossiper) heard(old, now gossip.Member) {
 	g.n.client.NoteTerm(now.LeadsTerm)
 	switch {
 	case !now.Alive:
-		if !g.n.net.Alive(now.Node) { // a working connection overrules gossip
-			g.n.groups.WakeNode(now.Node)
-		}
 		return
 	case now.LeadsTerm > old.LeadsTerm:
 		g.n.client.Hint(now.Node)

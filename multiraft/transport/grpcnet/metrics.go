@@ -108,7 +108,7 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 		}
 		node := p.id.String()
 		up := 0.0
-		if heard := p.heard.Load(); heard != 0 && m.t.clock()-heard <= m.t.cfg.LivenessTimeout.Nanoseconds() {
+		if p.liveness.Alive() {
 			up = 1
 		}
 		gauge(m.alive, up, node)

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
@@ -21,11 +22,9 @@ type peer struct {
 	t  *Transport
 	id ids.NodeID
 
-	heard atomic.Int64 // clock when the node last sent anything; 0: never
-	gone  atomic.Int64 // value of heard when the node was last found dead
-	down  atomic.Bool  // it was alive once, and is not now
-	links [calls.NumClasses]atomic.Pointer[link]
-	stats [calls.NumClasses]linkStats
+	liveness *liveness.Peer
+	links    [calls.NumClasses]atomic.Pointer[link]
+	stats    [calls.NumClasses]linkStats
 
 	roundTrips prometheus.Histogram
 	pinging    atomic.Bool // a ping to measure the round trip is under way
@@ -61,7 +60,7 @@ func (p *peer) link(c calls.Class) *link {
 }
 
 // noteHeard records that the node has sent something.
-func (p *peer) noteHeard() { p.heard.Store(p.t.clock()) }
+func (p *peer) noteHeard() { p.liveness.Heard() }
 
 // incarnationsKept bounds the processes of a node that are remembered. A frame of an older process would have
 // to be under way during that many restarts.
@@ -146,28 +145,24 @@ func (p *peer) logRefusal(msg, reason string) bool {
 	return !again
 }
 
-// alive reports whether the node has sent something lately, and is not known to have died since.
-func (p *peer) alive(now int64) bool {
-	heard := p.heard.Load()
-	return heard > p.gone.Load() && now-heard <= p.t.cfg.LivenessTimeout.Nanoseconds()
-}
+// down reports whether calls should avoid the node. Without a Raft link, nothing pings the node, so it may just be idle.
+func (p *peer) down() bool { return p.liveness.Down() && p.links[calls.Raft].Load() != nil }
 
 // refused records that no process listens at the node's address. Unless the node still sends something, it
 // then counts as down before the liveness timeout.
 func (p *peer) refused() {
-	heard := p.heard.Load()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !slices.ContainsFunc(p.mu.inbound[:], func(in *inbound) bool { return in != nil }) {
-		p.gone.Store(heard)
+		p.liveness.Exited()
 	}
 }
 
-// checkLiveness is called every fifth of the liveness timeout.
-func (p *peer) checkLiveness(now int64) {
+// checkStreams runs at each tick of the failure detector. A connection can break while its node is alive.
+func (p *peer) checkStreams(now int64, ping bool) {
 	for c := range p.links {
 		if l := p.links[c].Load(); l != nil {
-			l.checkLiveness(now)
+			l.checkLiveness(now, ping)
 		}
 	}
 	p.mu.Lock()
@@ -177,22 +172,6 @@ func (p *peer) checkLiveness(now int64) {
 		}
 	}
 	p.mu.Unlock()
-	heard := p.heard.Load()
-	if heard == 0 {
-		return
-	}
-	down := !p.alive(now)
-	if p.down.Swap(down) == down {
-		return
-	}
-	if !down {
-		p.t.log.Info("node is reachable again", zap.Stringer("node", p.id))
-		return
-	}
-	p.t.log.Warn("node is unreachable", zap.Stringer("node", p.id), zap.Duration("for", time.Duration(now-heard)))
-	for _, f := range p.t.onDown {
-		p.t.finisher.Do(func() { f(p.id) })
-	}
 }
 
 // measure measures a round trip to the node, on the connection for the calls that clients wait for. Without

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/optional"
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -22,7 +23,7 @@ type Transport struct {
 	// New sets these once.
 	cfg      Config
 	log      *zap.Logger
-	awake    *clock.Awake // measures silence; ticked by watchLiveness
+	detector *liveness.Detector
 	wall     func() time.Time
 	boot     clock.Clock
 	finisher *calls.Finisher
@@ -35,7 +36,7 @@ type Transport struct {
 	handlers      map[transport.Method]transport.Handler
 	raftHandler   transport.RaftHandler
 	onIncarnation []func(ids.NodeID, uint64)
-	onDown        []func(ids.NodeID)
+	onDown        liveness.Subscribers
 
 	server  *grpc.Server   // set by Start
 	metrics *metrics       // set by Start
@@ -50,6 +51,7 @@ type Transport struct {
 
 var (
 	_ transport.Transport   = (*Transport)(nil)
+	_ liveness.Source       = (*Transport)(nil)
 	_ optional.Disconnecter = (*Transport)(nil)
 )
 
@@ -61,7 +63,6 @@ func New(cfg Config) (*Transport, error) {
 	t := &Transport{
 		cfg:         cfg,
 		log:         cfg.Logger.Named("transport"),
-		awake:       clock.NewAwake(cfg.LivenessTimeout / livenessTicks),
 		wall:        time.Now,
 		boot:        clock.Machine{},
 		finisher:    calls.NewFinisher(),
@@ -70,6 +71,7 @@ func New(cfg Config) (*Transport, error) {
 
 		plainTriesMax: plainTriesMax,
 	}
+	t.detector = liveness.New(cfg.LivenessTimeout, t.peerChanged)
 	t.handlers[transport.MethodPing] = func(_ ids.NodeID, _ []byte, reply func([]byte, error)) {
 		reply(nil, nil)
 	}
@@ -164,7 +166,7 @@ func (t *Transport) OnIncarnation(f func(n ids.NodeID, incarnation uint64)) {
 
 // OnDown registers a function that is called when a node becomes silent for the liveness timeout. It must not
 // block. Call OnDown before Start.
-func (t *Transport) OnDown(f func(n ids.NodeID)) { t.onDown = append(t.onDown, f) }
+func (t *Transport) OnDown(f func(n ids.NodeID)) { t.onDown.Add(f) }
 
 // SendRaft implements transport.Transport.
 func (t *Transport) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
@@ -179,6 +181,10 @@ func (t *Transport) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool 
 // Go implements transport.Transport.
 func (t *Transport) Go(ctx context.Context, to ids.NodeID, m transport.Method, payload []byte, done func([]byte, error)) {
 	if p := t.peer(to); p != nil {
+		if p.down() && calls.FailsFast(m) {
+			t.finisher.Do(func() { done(nil, calls.ErrDown) })
+			return
+		}
 		if l := p.link(calls.ClassOf(m)); l != nil {
 			if l.table.Add(ctx, m, payload, done) {
 				l.signal()
@@ -197,7 +203,7 @@ func (t *Transport) Alive(n ids.NodeID) bool {
 		return false
 	}
 	p.link(calls.Raft)
-	return p.alive(t.clock())
+	return p.liveness.Alive()
 }
 
 // peer returns the record of another node, or nil if the transport does not run. The first call makes the
@@ -218,7 +224,7 @@ func (t *Transport) peer(n ids.NodeID) *peer {
 		return nil
 	}
 	if p = t.mu.peers[n]; p == nil {
-		p = &peer{t: t, id: n, roundTrips: t.metrics.etcd.roundTripsTo(n)}
+		p = &peer{t: t, id: n, liveness: t.detector.Add(n), roundTrips: t.metrics.etcd.roundTripsTo(n)}
 		t.mu.peers[n] = p
 	}
 	return p
@@ -245,11 +251,8 @@ func (t *Transport) spawn(f func()) bool {
 	return true
 }
 
-// livenessTicks is how many times per liveness timeout the transport checks for silent nodes.
-const livenessTicks = 5
-
 // clock returns how many nanoseconds this transport has been running. It never returns 0.
-func (t *Transport) clock() int64 { return max(1, t.awake.Now().Nanoseconds()) }
+func (t *Transport) clock() int64 { return t.detector.Now().Nanoseconds() }
 
 // pausedFor returns a value that grows only by the time for which the process does not run. Only the wall
 // clock can show that a hypervisor has paused the machine, but a step of that clock looks the same and would fail
@@ -280,32 +283,39 @@ func (t *Transport) Disconnect(id ids.NodeID) {
 	}
 }
 
-// watchLiveness sends pings to silent nodes, closes streams that stay silent, and reports nodes that have
-// become silent.
+// watchLiveness runs the failure detector, sends pings, and closes streams that stay silent.
 func (t *Transport) watchLiveness() {
-	ticker := clock.NewTicker(max(t.cfg.LivenessTimeout/livenessTicks, time.Millisecond))
-	defer ticker.Stop()
-	var pinged time.Time
-	for {
-		select {
-		case <-t.ctx.Done():
-			return
-		case <-ticker.C:
-			ticker.Next()
-		}
-		t.awake.Tick()
+	var measured time.Time
+	t.detector.Run(t.ctx.Done(), func(ping bool) {
 		now := t.clock()
-		ping := time.Since(pinged) >= pingEvery
-		if ping {
-			pinged = time.Now()
+		measure := time.Since(measured) >= pingEvery
+		if measure {
+			measured = time.Now()
 		}
 		for _, p := range t.peers() {
-			p.checkLiveness(now)
-			if ping && p.alive(now) {
+			p.checkStreams(now, ping)
+			if measure && p.liveness.Alive() {
 				p.measure()
 			}
 		}
+	})
+}
+
+// peerChanged acts on a verdict of the failure detector.
+func (t *Transport) peerChanged(n ids.NodeID, down bool) {
+	if !down {
+		t.log.Info("node is reachable again", zap.Stringer("node", n))
+		return
 	}
+	t.finisher.Do(func() { t.onDown.Notify(n) })
+	if p := t.peer(n); p != nil && p.down() {
+		for c := range p.links {
+			if l := p.links[c].Load(); l != nil {
+				l.table.PeerDown()
+			}
+		}
+	}
+	t.log.Warn("node is unreachable", zap.Stringer("node", n))
 }
 
 // idlePing returns after how many nanoseconds of silence an idle stream of calls gets a ping. So it ends when

@@ -41,6 +41,7 @@ func (s *Session) tend() time.Duration {
 	patience := min(max(d/2, 2*k.late), 2*d)
 	switch {
 	case ready && s.mu.x.InFlight() > 0 && now-s.mu.answered > 2*d:
+		// The transport fails the exchanges with a node that is down. This one is alive, but stuck.
 		s.log.Warn("sequencer is unreachable; closing the session")
 		s.mu.x.Close()
 		s.lostLocked(0, now)
@@ -51,6 +52,9 @@ func (s *Session) tend() time.Duration {
 	case ready && s.mu.x.InFlight() == 0:
 		next = max(next, d-silent)
 	case ready:
+	case k.elected != 0 && (k.since == 0 || k.node != k.elected):
+		k.hint, k.elected = k.elected, 0
+		s.openLocked(now)
 	case k.since != 0 && now-k.since < patience:
 		next = k.since + patience - now // an opening request is in flight
 	case now >= k.notAt:

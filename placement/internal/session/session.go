@@ -102,15 +102,16 @@ type Session struct {
 
 // connection is the state of the search for the sequencer.
 type connection struct {
-	node   ids.NodeID // the sequencer of the open or opening session
-	opened bool
-	since  time.Duration // when the opening request in flight was sent; 0: none
-	hint   ids.NodeID    // the node to try next; 0: the next in turn
-	turn   int
-	epoch  uint64        // of the newest session
-	failed int           // consecutive failed attempts
-	notAt  time.Duration // no attempt before this
-	late   time.Duration // how long the last abandoned opening request took; 0 while there is a session
+	node    ids.NodeID // the sequencer of the open or opening session
+	opened  bool
+	since   time.Duration // when the opening request in flight was sent; 0: none
+	hint    ids.NodeID    // the node to try next; 0: the next in turn
+	elected ids.NodeID    // has announced that it leads, and has not been tried since; takes precedence over hint
+	turn    int
+	epoch   uint64        // of the newest session
+	failed  int           // consecutive failed attempts
+	notAt   time.Duration // no attempt before this
+	late    time.Duration // how long the last abandoned opening request took; 0 while there is a session
 }
 
 // referral records the redirects to a sequencer that other nodes have sent since this node last had a session.
@@ -264,6 +265,15 @@ func (s *Session) Hint(n ids.NodeID) {
 		s.mu.nodes = append(slices.Clone(s.mu.nodes), n)
 	}
 	s.mu.conn.hint = n
+}
+
+// Elected handles a node's announcement that it leads the placement group. That node is tried at once, without backoff,
+// or as soon as the open session is lost. The announcement may be stale, so it does not close a session.
+func (s *Session) Elected(n ids.NodeID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.conn.elected = n
+	s.signal()
 }
 
 // CutOff reports whether probably only this node cannot reach the sequencer: it has had no response for twice
@@ -478,6 +488,9 @@ func (s *Session) openedLocked(epoch uint64) {
 		k.epoch = epoch
 		s.metrics.leaderChanges.Inc()
 	}
+	if k.elected == k.node {
+		k.elected = 0
+	}
 	k.opened, k.failed, k.hint, k.late = true, 0, 0, 0
 	s.mu.referral = referral{}
 }
@@ -511,6 +524,11 @@ func (s *Session) lostLocked(hint ids.NodeID, now time.Duration) {
 		step := min(RetryMin<<min(k.failed-3, 4), RetryMax)
 		k.notAt = now + step/2 + time.Duration(rand.Int64N(int64(step)))
 	}
+	s.signal()
+}
+
+// signal wakes keepSession.
+func (s *Session) signal() {
 	select {
 	case s.wake <- struct{}{}:
 	default:

@@ -30,6 +30,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -73,6 +74,7 @@ type Mesh struct {
 	handlers      map[transport.Method]transport.Handler
 	raftHandler   transport.RaftHandler
 	onIncarnation []func(ids.NodeID, uint64)
+	onDown        liveness.Subscribers
 
 	// routes has the nodes that are reached through a relay. Every message looks here, so the map is replaced
 	// and never modified.
@@ -88,7 +90,10 @@ type Mesh struct {
 	}
 }
 
-var _ pace.Source = (*Mesh)(nil)
+var (
+	_ pace.Source     = (*Mesh)(nil)
+	_ liveness.Source = (*Mesh)(nil)
+)
 
 // route leads to a node through a relay. disk is the node's disk, which has passed CheckPeer.
 type route struct {
@@ -174,6 +179,16 @@ func (m *Mesh) route(to ids.NodeID) (r route, relayed bool) {
 func (m *Mesh) Alive(n ids.NodeID) bool {
 	_, relayed := m.route(n)
 	return m.Direct.Alive(n) || relayed
+}
+
+// OnDown implements liveness.Source. A node is down when it is reachable neither directly nor through a relay.
+func (m *Mesh) OnDown(f func(ids.NodeID)) { m.onDown.Add(f) }
+
+// RouteLost reports that the direct link to a node, or its relay, has stopped working.
+func (m *Mesh) RouteLost(n ids.NodeID) {
+	if !m.Alive(n) {
+		m.onDown.Notify(n)
+	}
 }
 
 // Go implements transport.Transport.

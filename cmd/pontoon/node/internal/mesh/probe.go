@@ -158,6 +158,8 @@ func (m *Mesh) update(probes map[ids.NodeID]*probe) {
 				zap.Stringer("node", n), zap.Stringer("via", via))
 		case p.direct:
 			m.cfg.Logger.Info("direct link to a node restored", zap.Stringer("node", n))
+		default:
+			m.RouteLost(n)
 		}
 	}
 }
