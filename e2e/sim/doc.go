@@ -11,9 +11,9 @@
 //
 // Time passes only while all goroutines wait. So a minute costs only the work that is done in it, and
 // timeouts cost nothing. Everything random comes from Options.Seed: the network's delays, the clocks' rates,
-// the duration of syncs, what a power failure leaves on a disk, the workload and the faults. The scheduler of
-// goroutines does not. So a seed repeats the plan of a run, not each of its steps, and a failed run leaves its
-// fault schedule and logs in a temporary directory.
+// the duration of syncs, what a power failure leaves on a disk, the workload and the faults. Under
+// e2e/internal/simulate, the seed also determines the order of goroutines, so that a run replays exactly. A failed
+// run leaves its fault schedule and logs in a temporary directory.
 //
 // Start reading with Cluster. faults.go has the faults of nodes and of the network. Clients is a workload,
 // and package history checks its answers. Nemesis injects random faults. A test of random faults combines the
@@ -29,5 +29,5 @@
 // The tests in this package take -sim.seed to repeat a run, -sim.seeds and -sim.duration for longer runs, and
 // -sim.log to print the nodes' logs:
 //
-//	go test ./e2e/sim -run TestFaults -sim.seeds=50 -sim.duration=2m
+//	go run ./e2e/internal/simulate -run TestFaults -sim.seeds=50 -sim.duration=2m
 package sim

@@ -128,11 +128,11 @@ func (c *Cluster) Starve(i int, runs, period time.Duration) (stop func()) {
 // DropRaft drops a share of the Raft messages.
 func (c *Cluster) DropRaft(share float64) { c.Logf("drop %v of Raft", share); c.net.SetDropRaft(share) }
 
-// Suspend makes the machine of a node sleep, as a paused virtual machine does. No message reaches it, its
-// clients wait, and its clock stands still.
+// Suspend pauses a node, as SIGSTOP or a hypervisor does. It runs nothing, no message reaches it, and its clients
+// wait. Its timers fire late, when it resumes.
 //
-// Its process continues with what it had, and with timers, which a real one would not have. So what it does
-// with the stopped clock is everything that it could do in the moment of waking up.
+// Only a replayed run can stop goroutines (see replay.Active). In others, the node is cut off with a stopped clock,
+// but its timers keep firing.
 func (c *Cluster) Suspend(i int) {
 	if c.Node(i).suspend() {
 		c.Logf("suspend %d", i)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -38,8 +39,8 @@ func (c *Cluster) Join() int {
 // introduce connects a new node to the cluster. Any node that is up can answer it.
 func (c *Cluster) introduce(ctx context.Context, _ string, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
 	for _, n := range c.staying() {
-		if p := n.Process(); p != nil {
-			return p.Introduce(ctx, req)
+		if resp, err := n.introduce(ctx, req); err != ErrDown {
+			return resp, err
 		}
 	}
 	return nil, errors.New("sim: nobody is up")
@@ -48,11 +49,19 @@ func (c *Cluster) introduce(ctx context.Context, _ string, req *pontoonpb.Introd
 // door asks the node at an address.
 func (c *Cluster) door(ctx context.Context, addr string, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
 	for _, n := range c.all() {
-		if p := n.Process(); p != nil && peerURL(n.index) == addr {
-			return p.Introduce(ctx, req)
+		if n.Up() && peerURL(n.index) == addr {
+			return n.introduce(ctx, req)
 		}
 	}
 	return nil, errors.New("sim: connection refused")
+}
+
+func (n *Node) introduce(ctx context.Context, req *pontoonpb.IntroduceRequest) (resp *pontoonpb.Introduction, err error) {
+	err = n.run(func(p *node.Node) error {
+		resp, err = p.Introduce(ctx, req)
+		return err
+	})
+	return resp, err
 }
 
 // SetState sets the state that an operator wants for a node. The request goes through another node.
@@ -64,8 +73,8 @@ func (c *Cluster) SetState(through, i int, s pontoonpb.NodeState) {
 }
 
 func (c *Cluster) trySetState(through, i int, s pontoonpb.NodeState) error {
-	n, p := c.Node(i), c.Node(through).Process()
-	if p == nil {
+	n := c.Node(i)
+	if !c.Node(through).Up() {
 		return ErrDown
 	}
 	if s >= pontoonpb.NodeState_NODE_LEAVING {
@@ -75,7 +84,7 @@ func (c *Cluster) trySetState(through, i int, s pontoonpb.NodeState) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	err := p.SetNodeState(ctx, n.id, s)
+	err := c.Node(through).run(func(p *node.Node) error { return p.SetNodeState(ctx, n.id, s) })
 	c.Logf("node %d is to be %v: %v", i, s, err)
 	return err
 }
@@ -106,13 +115,13 @@ func (c *Cluster) Settled(through, voters int) error {
 }
 
 func (c *Cluster) eachRange(through int, f func(d *ids.Descriptor) error) error {
-	p := c.Node(through).Process()
-	if p == nil {
-		return errors.New("sim: the node is down")
-	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	ds, err := p.Directory(ctx)
+	var ds []*ids.Descriptor
+	err := c.Node(through).run(func(p *node.Node) (err error) {
+		ds, err = p.Directory(ctx)
+		return err
+	})
 	for _, d := range ds {
 		if err == nil {
 			err = f(d)

@@ -74,6 +74,7 @@ func open[Req, Resp any](
 	serving, stop := context.WithCancel(d.ctx)
 	unhook := context.AfterFunc(p.ctx, stop)
 	n.c.wg.Go(func() {
+		p.group.Enter()
 		defer p.calls.Done()
 		defer unhook()
 		defer stop()

@@ -14,42 +14,44 @@ import (
 
 // Split splits the range of a key at that key. The request goes through a node.
 func (c *Cluster) Split(through int, key string) error {
-	p := c.Node(through).Process()
-	if p == nil {
+	if !c.Node(through).Up() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	_, err := p.Split(ctx, []byte(key))
-	c.Logf("split at %s: %v", key, err)
-	return err
+	return c.Node(through).run(func(p *node.Node) error {
+		_, err := p.Split(ctx, []byte(key))
+		c.Logf("split at %s: %v", key, err)
+		return err
+	})
 }
 
 // Merge merges the range of a key with its right neighbour. The request goes through a node.
 func (c *Cluster) Merge(through int, key string) error {
-	p := c.Node(through).Process()
-	if p == nil {
+	if !c.Node(through).Up() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	d, err := p.Merge(ctx, []byte(key))
-	c.Logf("merge at %s: %v, %v", key, d, err)
-	if err == nil {
-		c.merges.Add(1)
-	}
-	return err
+	return c.Node(through).run(func(p *node.Node) error {
+		d, err := p.Merge(ctx, []byte(key))
+		c.Logf("merge at %s: %v, %v", key, d, err)
+		if err == nil {
+			c.merges.Add(1)
+		}
+		return err
+	})
 }
 
 // Align prepares a Merge. It moves the replicas of the right neighbour to the nodes of the key's range. It
 // gives up after a while.
 func (c *Cluster) Align(through int, key string) {
 	for end := time.Now().Add(moveWithin); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		p := c.Node(through).Process()
-		if p == nil {
-			return
-		}
-		done, what, err := c.alignStep(p, key)
+		done, what := true, "connect"
+		err := c.Node(through).run(func(p *node.Node) (err error) {
+			done, what, err = c.alignStep(p, key)
+			return err
+		})
 		c.Logf("align at %s: %s: %v", key, what, err)
 		if done {
 			return
@@ -119,11 +121,11 @@ func (c *Cluster) Move(through int, key string, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	end := time.Now().Add(moveWithin)
 	for time.Now().Before(end) {
-		p := c.Node(through).Process()
-		if p == nil {
-			return
-		}
-		done, what, err := c.moveStep(p, key, rng)
+		done, what := true, "connect"
+		err := c.Node(through).run(func(p *node.Node) (err error) {
+			done, what, err = c.moveStep(p, key, rng)
+			return err
+		})
 		c.Logf("move %s: %s: %v", key, what, err)
 		if done {
 			return

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/testing/replay"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -39,8 +40,9 @@ type Node struct {
 
 // process is one run of a node.
 type process struct {
-	node *node.Node
-	dead chan struct{} // closed when it is killed; no message from it arrives after that
+	node  *node.Node
+	group replay.Group  // its goroutines
+	dead  chan struct{} // closed when it is killed; no message from it arrives after that
 	// calls are the requests that the process serves, all under ctx. They end before the node is closed, as
 	// in a server.
 	calls  sync.WaitGroup
@@ -65,19 +67,27 @@ func (n *Node) boot(mayFail bool) error {
 	if n.Up() {
 		return errors.New("it is up")
 	}
-	made, err := node.New(*n.c.config(n))
-	if err != nil {
+	p := &process{group: replay.NewGroup(), dead: make(chan struct{}), failed: make(chan struct{})}
+	if err := p.start(n.c.config(n)); err != nil {
 		return err
-	}
-	p := &process{node: made, dead: make(chan struct{}), failed: make(chan struct{})}
-	p.ctx, p.cancel = context.WithCancel(context.Background())
-	if err := made.Start(context.Background()); err != nil {
-		return errors.Join(err, made.Close())
 	}
 	n.mu.Lock()
 	n.proc = p
 	n.mu.Unlock()
 	n.c.wg.Go(func() { n.watch(p, mayFail) })
+	return nil
+}
+
+func (p *process) start(cfg *node.Config) (err error) {
+	outside := p.group.Enter()
+	defer outside.Enter()
+	if p.node, err = node.New(*cfg); err != nil {
+		return err
+	}
+	if err := p.node.Start(context.Background()); err != nil {
+		return errors.Join(err, p.node.Close())
+	}
+	p.ctx, p.cancel = context.WithCancel(context.Background())
 	return nil
 }
 
@@ -129,6 +139,19 @@ func (n *Node) Process() *node.Node {
 	return nil
 }
 
+// run calls f as a part of the node's process, so that f and the goroutines that it starts pause with the node. It
+// returns ErrDown if the node is down or suspended.
+func (n *Node) run(f func(*node.Node) error) (err error) {
+	n.mu.Lock()
+	p, suspended := n.proc, n.suspended != nil
+	n.mu.Unlock()
+	if p == nil || suspended {
+		return ErrDown
+	}
+	p.group.Do(func() { err = f(p.node) })
+	return err
+}
+
 // close ends the process's requests and then the process.
 func (p *process) close() error {
 	p.cancel()
@@ -145,6 +168,7 @@ func (n *Node) take() *process {
 	if p != nil {
 		n.points.deaths.Add(1)
 		close(p.dead)
+		p.group.SetPaused(false) // its goroutines have to end
 	}
 	return p
 }
@@ -226,7 +250,7 @@ func (n *Node) RestartToFail(within time.Duration) error {
 	}
 }
 
-// suspend stops the node's clock and clients. See Cluster.Suspend.
+// suspend stops the node's goroutines, clock and clients. See Cluster.Suspend.
 func (n *Node) suspend() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -235,6 +259,7 @@ func (n *Node) suspend() bool {
 	}
 	n.suspended, n.asleep = make(chan struct{}), time.Now()
 	n.clock.SetRate(0)
+	n.proc.group.SetPaused(true)
 	return true
 }
 
@@ -247,6 +272,9 @@ func (n *Node) resume() bool {
 	}
 	n.clock.Jump(time.Duration(float64(time.Since(n.asleep)) * n.rate))
 	n.clock.SetRate(n.rate)
+	if n.proc != nil {
+		n.proc.group.SetPaused(false)
+	}
 	close(n.suspended)
 	n.suspended = nil
 	return true

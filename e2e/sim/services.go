@@ -29,6 +29,7 @@ func call[T any](ctx context.Context, n *Node, f func(context.Context, *node.Nod
 	defer context.AfterFunc(p.ctx, cancel)()
 	defer cancel()
 	n.c.wg.Go(func() {
+		p.group.Enter()
 		defer p.calls.Done()
 		resp, err := f(serving, p.node)
 		ch <- answer{resp, err}

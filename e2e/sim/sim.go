@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/rafttrace"
+	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -229,6 +230,9 @@ func (c *Cluster) config(n *Node) *node.Config {
 	if c.opt.Configure != nil {
 		c.opt.Configure(n.index, &cfg)
 	}
+	if n.index == 1 {
+		cpu.Simulate(cfg.CPUs) // for the whole process
+	}
 	return &cfg
 }
 
@@ -363,6 +367,7 @@ func (c *Cluster) close() {
 	c.wg.Wait()
 	c.net.Close()
 	time.Sleep(linger)
+	cpu.Simulate(nil)
 	c.logs.finish(c.t)
 }
 

@@ -3,11 +3,9 @@ package sim
 import (
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"runtime/debug"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -40,24 +38,6 @@ func TestMain(m *testing.M) {
 		debug.SetGCPercent(400) // clusters have small heaps and allocate fast, so the default collects all the time
 	}
 	os.Exit(m.Run())
-}
-
-// seeds runs a test once per seed, each in a bubble of its own.
-func seeds(t *testing.T, f func(t *testing.T, seed uint64)) {
-	for k := range *seedsFlag {
-		seed := *seedFlag
-		if seed == 0 {
-			seed = rand.Uint64() >> 1
-		} else {
-			seed += uint64(k)
-		}
-		began := time.Now()
-		synctest.Test(t, func(t *testing.T) { f(t, seed) })
-		t.Logf("seed %d took %v", seed, time.Since(began))
-		if t.Failed() {
-			return
-		}
-	}
 }
 
 // TestDense: without faults no request fails, and revisions rise by exactly one, beginning with 2.

@@ -42,6 +42,7 @@ func (n *Node) Watch(ctx context.Context) (*WatchStream, error) {
 	serving, stop := context.WithCancel(s.ctx)
 	unhook := context.AfterFunc(p.ctx, stop)
 	n.c.wg.Go(func() {
+		p.group.Enter()
 		defer p.calls.Done()
 		defer unhook()
 		defer stop()

@@ -5,8 +5,24 @@ package cpu
 import (
 	"runtime/metrics"
 	"sync"
+	"sync/atomic"
 	"time"
 )
+
+var simulated atomic.Pointer[func() (used, cpus float64)]
+
+// Simulate makes Pressure follow read, so that a simulation does not depend on the load of its host.
+// It affects the whole process, until it is called with nil.
+func Simulate(read func() (used, cpus float64)) {
+	if read == nil {
+		simulated.Store(nil)
+	} else {
+		simulated.Store(&read)
+	}
+}
+
+// Simulated reports whether Simulate is in effect.
+func Simulated() bool { return simulated.Load() != nil }
 
 // Pressure detects CPU saturation from the Go scheduler's latency. The zero value is ready for concurrent use.
 type Pressure struct {
@@ -25,6 +41,10 @@ const (
 
 // Short reports whether the CPUs were recently saturated. It is cheap, because it caches its result briefly.
 func (p *Pressure) Short() bool {
+	if read := simulated.Load(); read != nil {
+		used, cpus := (*read)()
+		return cpus > 0 && used >= cpus
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()

@@ -7,5 +7,5 @@
 // no memory, because everything is copied.
 //
 // Each direction has a random generator with a seed of its own. So a run repeats as far as the scheduler of
-// goroutines allows. Start with Network.
+// goroutines allows. Every frame is part of the hash by which replayed runs are compared. Start with Network.
 package simnet

@@ -4,6 +4,7 @@ import (
 	"container/heap"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/replay"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -41,7 +42,7 @@ func (d *Node) linkLocked(from ids.NodeID) *link {
 	if l == nil {
 		l = &link{from: from, to: d, wake: make(chan struct{}, 1)}
 		d.in[from] = l
-		d.wg.Go(l.run)
+		d.group.Do(func() { d.wg.Go(l.run) }) // the caller may be the sender
 	}
 	return l
 }
@@ -68,6 +69,7 @@ func (l *link) pushLocked(conn *connection, c calls.Class, size int, deliver fun
 	l.bytes[c] += size
 	heap.Push(&l.frames, frame{at: at, seq: l.seq, class: c, size: size, conn: conn, deliver: deliver})
 	l.signal()
+	replay.Record(nil, uint64(l.from), uint64(l.to.id), uint64(c), uint64(at.UnixNano()))
 	return at
 }
 

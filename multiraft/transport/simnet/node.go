@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/replay"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -31,6 +32,7 @@ type Node struct {
 	finisher    *calls.Finisher
 	stop        chan struct{} // closed by Close
 	wg          sync.WaitGroup
+	group       replay.Group // of the process that joined
 
 	// These are set before Start.
 	handlers      map[transport.Method]transport.Handler
@@ -52,7 +54,7 @@ var _ transport.Transport = (*Node)(nil)
 
 func newNode(n *Network, id ids.NodeID, incarnation uint64) *Node {
 	return &Node{
-		net: n, id: id, incarnation: incarnation,
+		net: n, id: id, incarnation: incarnation, group: replay.CurrentGroup(),
 		check:       func(ids.NodeID, uint64) error { return nil },
 		onRejected:  func(ids.NodeID, error) {},
 		finisher:    calls.NewFinisher(),
@@ -170,6 +172,7 @@ func (d *Node) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
 		if muted != 0 && ids.RangeID(m.GetRangeId()) == muted {
 			continue
 		}
+		replay.Record(m.GetMessage(), m.GetRangeId())
 		copied = append(copied, &pontoonpb.RaftMessage{
 			RangeId: m.GetRangeId(), ToReplica: m.GetToReplica(), Message: bytes.Clone(m.GetMessage()),
 		})
@@ -205,6 +208,7 @@ func (d *Node) Go(ctx context.Context, to ids.NodeID, m transport.Method, payloa
 			continue // the node has crashed unnoticed: the call ends when the connection does
 		}
 		id, copied := call.ID, bytes.Clone(call.Payload)
+		replay.Record(copied, id, uint64(m))
 		l.pushLocked(c, class, len(copied), func() { c.to.handleCall(c, class, id, m, copied) })
 	}
 }
@@ -242,6 +246,7 @@ func (d *Node) reply(c *connection, class calls.Class, id uint64, payload []byte
 		return
 	}
 	if l := c.from.linkLocked(d.id); l != nil {
+		replay.Record(answer[0].Payload, id)
 		l.pushLocked(c, class, len(payload), func() { c.tables[class].Answer(answer) })
 	}
 }

@@ -76,6 +76,9 @@ func (s *Service) nodeMemory() *pontoonpb.NodeMemory {
 }
 
 func (s *Service) processUsage() *pontoonpb.ProcessUsage {
+	if cpu.Simulated() {
+		return &pontoonpb.ProcessUsage{UptimeMs: time.Since(s.started).Milliseconds()} // the rest differs in each replay
+	}
 	var size, resident uint64 // in pages
 	if statm, err := os.ReadFile("/proc/self/statm"); err == nil {
 		_, _ = fmt.Sscan(string(statm), &size, &resident) // resident stays 0, which means unknown

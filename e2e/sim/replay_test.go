@@ -1,0 +1,98 @@
+package sim
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"testing/cryptotest"
+	"testing/synctest"
+	"time"
+	_ "unsafe" // for go:linkname
+
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/internal/testing/replay"
+)
+
+var recheckFlag = flag.Uint64("sim.recheck", 20, "run one in this many seeds of TestSwarm twice, and compare the runs (0: none)")
+
+// fixProtoText stops protobuf from varying its text output with a hash of the binary.
+//
+//go:linkname fixProtoText google.golang.org/protobuf/internal/detrand.Disable
+func fixProtoText()
+
+// seeds runs a test once per seed, each in a bubble of its own.
+func seeds(t *testing.T, f func(t *testing.T, seed uint64)) {
+	for k := range *seedsFlag {
+		seed := *seedFlag
+		if seed == 0 {
+			seed = rand.Uint64() >> 1
+		} else {
+			seed += uint64(k)
+		}
+		first := runSeed(t, seed, f)
+		if every := *recheckFlag; replay.Enabled && t.Name() == "TestSwarm" && every != 0 && seed%every == 0 {
+			if second := runSeed(t, seed, f); second.Hash != first.Hash {
+				t.Errorf("seed %d does not replay: %+v, then %+v; compare the turns of GOREPLAYTRACE=1 %s",
+					seed, first, second, replayCommand(t, seed))
+			}
+		}
+		if t.Failed() {
+			return
+		}
+	}
+}
+
+func runSeed(t *testing.T, seed uint64, f func(t *testing.T, seed uint64)) (result replay.Result) {
+	if replay.Enabled {
+		fixProtoText()
+		cryptotest.SetGlobalRandom(t, seed) // Raft's election timeouts use crypto/rand
+	}
+	note := fmt.Sprintf("replay: at commit %s with %s %s/%s (tags invariants,replay), run: %s",
+		cmp.Or(os.Getenv("SIM_COMMIT"), "unknown"), runtime.Version(), runtime.GOOS, runtime.GOARCH, replayCommand(t, seed))
+	began, passed := time.Now(), false
+	replay.Begin(seed, note)
+	defer func() { // synctest.Test does not return from a failure
+		switch result = replay.End(); {
+		case passed && replay.Enabled:
+			t.Logf("seed %d took %v: hash %#x, %d turns", seed, time.Since(began), result.Hash, result.Turns)
+		case passed:
+			t.Logf("seed %d took %v", seed, time.Since(began))
+		case replay.Enabled:
+			t.Logf("replay: failed with hash %#x\n%s", result.Hash, note)
+		default:
+			t.Logf("this build does not replay exactly; to find a failure that does, run: %s -sim.seeds=100", replayCommand(t, seed))
+		}
+		if result.Leaks > 0 {
+			t.Logf("seed %d may not replay: it did not control %d wakeups or map iterations", seed, result.Leaks)
+		}
+	}()
+	synctest.Test(t, func(t *testing.T) {
+		clock.Align() // the previous seed has left its own origin
+		f(t, seed)
+	})
+	passed = !t.Failed()
+	return result
+}
+
+// replayCommand returns the shell command that runs one seed of the current test.
+func replayCommand(t *testing.T, seed uint64) string {
+	pattern := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
+	command := fmt.Sprintf("go run ./e2e/internal/simulate -run '%s' -sim.seed=%d", strings.ReplaceAll(pattern, "'", "."), seed)
+	flag.Visit(func(f *flag.Flag) {
+		if name, ok := strings.CutPrefix(f.Name, "sim."); ok && !slices.Contains([]string{"seed", "seeds", "for", "procs", "long"}, name) {
+			command += fmt.Sprintf(" -%s=%s", f.Name, f.Value)
+		}
+	})
+	if !longtest.Enabled() {
+		return longtest.Env + "=0 " + command
+	}
+	return command
+}
