@@ -32,6 +32,9 @@ func TestCICommands(t *testing.T) {
 			if strings.Contains(line, " e2e/peers ") {
 				dir = "e2e/peers/" + dir
 			}
+			if dir == "e2e/internal/simulate" {
+				dir = "e2e/sim" // which gets its flags
+			}
 			checked++
 			for _, name := range missingIn(t, dir, line) {
 				t.Errorf("%s: %s has no %s", script, dir, name)
