@@ -388,7 +388,7 @@ func TestSchedule13b(t *testing.T) {
 
 }
 
-// TestLeaseClockJump: the time in which the process does not run counts for no lease.
+// TestLeaseClockJump: the time in which the process does not run is an outage like any other.
 func TestLeaseClockJump(t *testing.T) {
 	w := newLeaseWorld(t)
 	w.grants(7, 1, 5)
@@ -396,8 +396,9 @@ func TestLeaseClockJump(t *testing.T) {
 	for _, r := range w.sys.replicas {
 		r.host.clock.(*clock.Virtual).Jump(time.Minute)
 	}
+	w.pump()
 	reply := w.do(2, &pontoonpb.LookupLeaseRequest{Id: 7}).(*pontoonpb.LookupLeaseReply)
-	if got := reply.RemainingMs; got < 900 || got > 1000 || reply.Ttl != 5 {
+	if got := reply.RemainingMs; got != 5000 || reply.Ttl != 5 {
 		t.Errorf("has %d ms after the jump; %v", got, reply)
 	}
 	w.do(2, &pontoonpb.RenewLeasesRequest{Ids: []int64{7}})
@@ -467,7 +468,7 @@ func TestLeaseTimersGoOn(t *testing.T) {
 		}
 		w.grants(7, 1, 5)
 		sys := w.sys.leader()
-		for i := range 140 {
+		for i := range 170 {
 			if i == 30 {
 				sys.host.clock.(*clock.Virtual).Jump(time.Minute)
 			}
@@ -476,7 +477,11 @@ func TestLeaseTimersGoOn(t *testing.T) {
 			if sys.g.scheduled.Swap(false) {
 				sys.process()
 			}
-			if told := len(w.expired) > 0; told && i < 100 {
+			for _, n := range w.nodes {
+				n.exchange(10)
+				n.deliver()
+			}
+			if told := len(w.expired) > 0; told && i < 130 {
 				t.Fatalf("told %v after %d ms", w.expired, 50*i)
 			}
 		}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -69,6 +70,58 @@ func TestLeaseTimersPause(t *testing.T) {
 	w.pass(time.Second)
 	if reply := w.do(2, &pontoonpb.LookupLeaseRequest{Id: 7}).(*pontoonpb.LookupLeaseReply); reply.RemainingMs != 2000 {
 		t.Errorf("%d ms are left, want 2000", reply.RemainingMs)
+	}
+}
+
+// TestLeaseTimersStopInOutage: a lease survives an outage that begins just before its deadline.
+func TestLeaseTimersStopInOutage(t *testing.T) {
+	for name, outage := range map[string]func(*leaseWorld){
+		"sequencer": func(w *leaseWorld) {
+			w.still = w.nodes[w.sys.real]
+			w.pass(30 * time.Second)
+			w.still = nil
+		},
+		"log": func(w *leaseWorld) {
+			leader, node := w.sys.leader(), w.nodes[w.sys.real]
+			w.submitted(leader, &pontoonpb.GrantLeaseRequest{Id: 8, Incarnation: 1, Ttl: 60})
+			for range 300 { // the grant is not committed
+				leader.process()
+				node.exchange(10)
+				node.deliver()
+				leader.host.clock.(*clock.Virtual).Jump(100 * time.Millisecond)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newLeaseWorld(t)
+			w.grants(7, 1, 5)
+			w.grants(9, 1, 20)
+			w.pass(4750 * time.Millisecond)
+			outage(w)
+			if w.pass(4 * time.Second); len(w.expired) > 0 {
+				t.Fatalf("expired before its client could reconnect: %v", w.expired)
+			}
+			if w.pass(2 * time.Second); !slices.Equal(slices.Compact(w.expired), []string{"2: 7.1"}) {
+				t.Errorf("expired after the grace period: %v", w.expired)
+			}
+		})
+	}
+}
+
+// TestLeaseExpiresBetweenOutages: repeated outages do not keep an abandoned lease alive.
+func TestLeaseExpiresBetweenOutages(t *testing.T) {
+	w := newLeaseWorld(t)
+	w.grants(7, 1, 5)
+	w.grants(8, 1, 5)
+	for range 8 {
+		w.still = w.nodes[w.sys.real]
+		w.pass(6 * time.Second)
+		w.still = nil
+		w.pass(time.Second)
+		w.do(2, &pontoonpb.RenewLeasesRequest{Ids: []int64{8}})
+	}
+	if !slices.Equal(slices.Compact(w.expired), []string{"2: 7.1"}) {
+		t.Errorf("expired: %v, want only the abandoned lease", w.expired)
 	}
 }
 

@@ -27,7 +27,7 @@ func newPipeline(d *Deps, o Owner, id ids.RangeID, term, last, proven uint64) *P
 	}
 	pl.unproven.pl, pl.queue, pl.worker = pl, queue{deps: d, owner: o}, worker{Owner: o}
 	shared := &leasestate.Deps{Queue: &pl.queue, Worker: &pl.worker, Clock: nodeClock{d}, Service: leaseService{d}}
-	pl.records = leasestate.NewRecords(shared, &d.leaseClock, id, term)
+	pl.records = leasestate.NewRecords(shared, id, term)
 	pl.leases = leasestate.NewAttachments(shared.Service, pl.overlay.Attachments)
 	pl.leaseWaits = leasestate.NewWaits(shared, pl.leases, d.Metrics.leaseWaits, d.Metrics.txns.Rejected)
 	pl.txns = participant.New(id, participant.Deps{

@@ -10,7 +10,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
-	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/participant"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
@@ -54,7 +53,6 @@ type Deps struct {
 	DeletionPause float64
 	LeaseKeys     int // keys of a lease that are locked and deleted one by one
 
-	leaseClock leasestate.RunClock
 	readSerial atomic.Uint64
 	deletions  participant.DeletionPacer
 }

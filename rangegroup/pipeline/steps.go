@@ -218,11 +218,13 @@ func (pl *Pipeline) tickLeases() {
 		})
 	}
 	if !pl.registered {
-		if !pl.eager {
-			pl.eager = true
-			pl.confirm(func(Claim, error) {})
-		}
+		pl.leaseProbe.start(pl)
 		return
 	}
-	pl.records.Tick()
+	if pl.leaseProbe.finish(pl.owner.Applied()) {
+		pl.records.Confirm()
+	}
+	if pl.records.Tick(); pl.records.NeedsProbe() {
+		pl.leaseProbe.start(pl)
+	}
 }

@@ -2,7 +2,6 @@ package leasestate
 
 import (
 	"container/heap"
-	"sync"
 	"time"
 )
 
@@ -11,10 +10,6 @@ import (
 // range with leases registers without waiting for a request, and does not sleep before that, so there is always a
 // leader whose timers run.
 const (
-	// leaseTick is how often the RunClock is read while timers run. If more than leaseJump passes between two reads,
-	// the process was suspended. It could not receive keep-alives then, so no lease is charged for that time.
-	leaseTick = 250 * time.Millisecond
-	leaseJump = time.Second
 	// reportInterval is the interval at which an expired lease is reported again. One Tick reports at most
 	// reportsMax leases, the most overdue first.
 	reportInterval = 500 * time.Millisecond
@@ -24,53 +19,19 @@ const (
 	checksMax = 16384
 )
 
-// RunClock is a node's monotonic clock, minus the time in which the process was suspended. The zero value is ready to
-// use, by any goroutine.
-type RunClock struct {
-	mu      sync.Mutex
-	last    time.Duration // guarded by mu: the last reading of the monotonic clock
-	skipped time.Duration // guarded by mu
-}
-
-// now returns the time. It must be called about every leaseTick while timers run.
-func (c *RunClock) now(host Clock) time.Duration {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	now := host.Monotonic()
-	if gap := now - c.last; gap > leaseJump {
-		c.skipped += gap
-	}
-	c.last = now
-	return now - c.skipped
-}
-
 // expiry holds the timers of a table of records.
 type expiry struct {
 	running bool          // the leader's registration is confirmed
 	queue   dueQueue      // all records, if running
 	wakeAt  time.Duration // when the pending timer schedules the worker, or 0
 
-	elapsed time.Duration // the clock that deadlines use, as of the last call of now
-	read    time.Duration // the RunClock at that call
-	paused  bool          // the range was paused at that call
-
+	clock       leaseClock
 	checkpoints checkpoints
 }
 
-// now returns the time in which deadlines are measured. It does not advance during a split, a merge or a leader
-// transfer, because keep-alives wait then, and a range can stay frozen for longer than a TTL.
-func (t *Records) now() time.Duration {
-	read := t.clock.now(t.deps.Clock)
-	if !t.paused {
-		t.elapsed += read - t.read
-	}
-	t.read, t.paused = read, t.deps.Worker.Paused()
-	return t.elapsed
-}
-
 // expired reports whether a lease has expired.
-func (e *expiry) expired(rec *leaseRecord, now time.Duration) bool {
-	return e.running && now >= rec.deadline
+func (e *expiry) expired(rec *leaseRecord) bool {
+	return e.running && e.clock.confirmed >= rec.deadline
 }
 
 // remaining returns the time until a lease expires, not below 0. It is never more than a new leader would give it,
@@ -111,7 +72,8 @@ func (t *Records) startTimers() {
 	if t.running {
 		return
 	}
-	now := t.now()
+	t.Confirm()
+	now := t.clock.value()
 	t.running = true
 	for _, rec := range t.records.Values() {
 		rec.deadline = max(rec.deadline, now+rec.duration()-rec.spent)
@@ -130,6 +92,9 @@ func (t *Records) Tick() {
 	now := t.now()
 	for reported, checked := 0, 0; len(t.queue) > 0 && t.queue[0].due <= now && reported < reportsMax && checked < checksMax; checked++ {
 		rec := t.queue[0]
+		if t.awaitsConfirmation(rec) {
+			break
+		}
 		if !rec.revoking && rec.deadline > now {
 			rec.due = t.noteCheckpoint(rec, now)
 		} else {
@@ -140,7 +105,7 @@ func (t *Records) Tick() {
 		heap.Fix(&t.queue, 0)
 	}
 	t.proposeCheckpoints(now)
-	wait := leaseTick
+	wait := probeInterval
 	if len(t.checkpoints.waiting) > 0 {
 		wait = checkpointPause
 	}
@@ -150,8 +115,7 @@ func (t *Records) Tick() {
 	if t.wakeAt == 0 || now+wait < t.wakeAt {
 		t.wakeAt = now + wait
 		t.deps.Clock.After(wait, func() {
-			t.clock.now(t.deps.Clock)
-			// The RunClock may not have reached the time that this timer was set for.
+			// The lease clock may not have reached the time that this timer was set for.
 			t.deps.Worker.Post(func() { t.wakeAt = 0 })
 		})
 	}

@@ -21,13 +21,12 @@ import (
 // Lease records are stored in the ranges of the system keyspace, and their requests pass through the leader's
 // pipeline. A request that changes a record makes a log entry. The others, mostly keep-alives, get their response once
 // everything ahead of them is committed and a later exchange with the sequencer has proven the leadership. So a
-// superseded leader never extends a lease. Deadlines are in expiry.go.
+// superseded leader never extends a lease. Deadlines are in expiry.go, and their clock in clock.go.
 
 // Records is what the leader of a range knows of the records in it, including the effects of everything
 // in the pipeline.
 type Records struct {
 	deps      *Deps
-	clock     *RunClock
 	id        ids.RangeID
 	term      uint64
 	afterTerm uint64 // term of the log entry before this leader's first; 0 after a split or a merge
@@ -50,6 +49,7 @@ type leaseRecord struct {
 	due         time.Duration // when Tick next checks it; not after the deadline
 	index       int           // its position in the dueQueue, or -1
 	spent       time.Duration // how much of the TTL passed under earlier leaders, if they handed that over
+	grace       time.Duration // how much outages have added to the deadline since the last renewal
 	promised    bool          // this leader may have told a client how long the lease lives
 	awaited     bool          // it was inherited, and the previous leader has not handed over its timer yet
 	checkpoint  int64         // the remaining seconds that are stored in its record, or 0
@@ -57,7 +57,7 @@ type leaseRecord struct {
 
 // extend restarts the TTL.
 func (rec *leaseRecord) extend(now time.Duration) {
-	rec.deadline, rec.spent, rec.promised = max(rec.deadline, now+rec.duration()), 0, true
+	rec.deadline, rec.spent, rec.grace, rec.promised = max(rec.deadline, now+rec.duration()), 0, 0, true
 }
 
 func (rec *leaseRecord) state() pontoonpb.LeaseState {
@@ -100,8 +100,8 @@ type recordChange struct {
 }
 
 // NewRecords returns the empty table of a range's leader in a term.
-func NewRecords(d *Deps, c *RunClock, id ids.RangeID, term uint64) *Records {
-	return &Records{deps: d, clock: c, id: id, term: term}
+func NewRecords(d *Deps, id ids.RangeID, term uint64) *Records {
+	return &Records{deps: d, id: id, term: term}
 }
 
 // Len returns the number of leases.
@@ -363,7 +363,7 @@ func (t *Records) mark(s *Step, op *pontoonpb.MarkLeaseRequest, now time.Duratio
 	}
 	reply.Incarnation = rec.incarnation
 	if reply.Already = rec.revoking; !reply.Already {
-		if op.Expired && !t.expired(rec, now) {
+		if op.Expired && !t.expired(rec) {
 			return
 		}
 		if reply.Changed = op.Checked && !rec.within(wire.SpansFromProto(op.Spans)); reply.Changed {
@@ -384,7 +384,7 @@ func (t *Records) renew(s *Step, op *pontoonpb.RenewLeasesRequest, now time.Dura
 		renewed := &pontoonpb.RenewedLease{State: rec.state()}
 		switch {
 		case rec == nil || rec.revoking:
-		case t.expired(rec, now):
+		case t.expired(rec):
 			renewed.State = pontoonpb.LeaseState_LEASE_REVOKING
 		default:
 			if renewed.Ttl = rec.ttl; rec.checkpoint > 0 {
@@ -400,10 +400,11 @@ func (t *Records) renew(s *Step, op *pontoonpb.RenewLeasesRequest, now time.Dura
 
 // Responded restarts the TTLs that a step's response reports, because the client counts them from when it gets it.
 func (t *Records) Responded(s *Step) {
-	if len(s.renews) == 0 {
+	if !s.Confirm {
 		return
 	}
-	now := t.now()
+	t.Confirm()
+	now := t.clock.value()
 	for _, rec := range s.renews {
 		rec.extend(now)
 	}

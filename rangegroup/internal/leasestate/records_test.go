@@ -46,11 +46,11 @@ func (w *world) Register(_ int64, _ ids.Span, done func(pontoonpb.LeaseState, ui
 }
 
 // TestExpiryModel grants, renews and ages leases. Each expires exactly when its TTL has run out, not counting the
-// time in which the range was paused or the process did not run. An undone grant leaves nothing behind.
+// time in which the range was paused. An undone grant leaves nothing behind.
 func TestExpiryModel(t *testing.T) {
 	for seed := range uint64(50) {
 		rng, w := rand.New(rand.NewPCG(seed, 0)), &world{expired: map[int64]bool{}}
-		table, left := NewRecords(w.deps(), &RunClock{}, 2, 1), map[int64]time.Duration{}
+		table, left := NewRecords(w.deps(), 2, 1), map[int64]time.Duration{}
 		evaluate := func(op proto.Message) *Step {
 			s, err := table.Evaluate(op)
 			if err != nil {
@@ -59,6 +59,7 @@ func TestExpiryModel(t *testing.T) {
 			return s
 		}
 		for range 200 {
+			table.Confirm()
 			table.Tick()
 			for id, d := range left {
 				if w.expired[id] != (d <= 0) || table.Len() != len(left) {
@@ -81,8 +82,8 @@ func TestExpiryModel(t *testing.T) {
 			case 2:
 				w.paused = rng.IntN(4) == 0
 			default:
-				passed := time.Duration(1+rng.IntN(5)) * leaseTick
-				if w.now += passed; !w.paused && passed <= leaseJump {
+				passed := time.Duration(1+rng.IntN(4)) * probeInterval
+				if w.now += passed; !w.paused {
 					for id := range left {
 						left[id] -= passed
 					}

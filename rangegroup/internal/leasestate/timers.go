@@ -49,7 +49,10 @@ func (t *Records) AwaitsTimers() bool {
 func (t *Records) ReceiveTimers(op *pontoonpb.LeaseTimersRequest) { t.takeOver(op, t.now()) }
 
 // Stop records that the leader has stopped serving, so that Timers is final.
-func (t *Records) Stop() { t.stopped = true }
+func (t *Records) Stop() {
+	t.grantGrace() // the successor does not know of the outage
+	t.stopped = true
+}
 
 // Successor identifies a leader by its range, the generation in which it loads the lease records, and a term.
 type Successor struct {
@@ -83,7 +86,7 @@ func (t *Records) Timers() *Timers {
 	}
 	out := &Timers{service: t.deps.Service, timers: make([]leaseTimer, 0, t.records.Len())}
 	t.records.Scan(func(id int64, rec *leaseRecord) bool {
-		out.timers = append(out.timers, leaseTimer{id, rec.incarnation, t.remaining(rec, t.elapsed)})
+		out.timers = append(out.timers, leaseTimer{id, rec.incarnation, t.remaining(rec, t.clock.value())})
 		return true
 	})
 	return out
