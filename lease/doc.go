@@ -9,8 +9,8 @@
 //   - The record is a system key. It holds the lease's incarnation, its time to live, whether it is being
 //     revoked, and the spans in which it may have keys. Records are ordered by ID, and split into ranges like
 //     user keys. The leader of a record's range decides whether the lease exists and whether it has expired.
-//   - The keys lie in any ranges of user keys. Before a range attaches its first key to a lease, it
-//     registers: its span is added to the record.
+//   - The keys lie in any ranges of user keys. Before a range attaches a key to a lease, it
+//     registers: a span around the key is added to the record.
 //
 // This package stands between the two, and holds no state that has to survive. If it forgets an expired
 // lease, the leader of the record's range reports the lease again.
@@ -43,6 +43,7 @@
 //   - A client's revocation is answered when the keys are deleted. So no request shows a marked lease as alive:
 //     it waits until the record is gone.
 //   - Only one revocation of a lease runs on a node. Other requests to end the lease wait for it.
+//   - Work that waits for one range holds nothing that other ranges need: see stalls.go and limit.go.
 //   - A client may use a lease if it has permission for all keys of the lease. Permitted finds that out, mostly without
 //     listing the keys.
 //

@@ -2,6 +2,7 @@ package lease
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
 	"go.uber.org/zap"
 )
 
@@ -17,18 +19,26 @@ const (
 	// expiredMax bounds the expired leases of one range that wait here to be revoked. A lease above the limit is
 	// dropped: the leader of its record's range reports it again.
 	expiredMax = 1 << 16
-	// An expired lease may have keys in a range that has no leader. If its revocation takes longer than slowAfter, it
-	// stops counting against RevokeConcurrency. At most slowMax revocations are exempt at a time.
+	// If a revocation takes longer than slowAfter, its ranges are probed, and it stops counting against
+	// RevokeConcurrency. At most slowMax revocations are exempt at a time.
 	slowAfter = 250 * time.Millisecond
 	slowMax   = 1024
 	// burstMax is how many revocations of expired leases may begin at once after a pause.
 	burstMax = 32
 )
 
-// expiredQueue holds the expired leases of one range. It exists while a goroutine runs pace for it.
+// expiredQueue holds the expired leases of one lease range, or those that are parked until a stall is over. It exists
+// while a goroutine runs pace for it.
 type expiredQueue struct {
 	id      ids.RangeID
-	waiting []name // guarded by revocations.mu: oldest first, including some that have moved to another queue
+	stall   *stall
+	waiting []expiry // guarded by revocations.mu: oldest first, including some that have moved to another queue
+}
+
+// expiry is a lease in an expiredQueue.
+type expiry struct {
+	name
+	report bool // this node has marked it, and has yet to call Config.Expired
 }
 
 // Expired implements rangegroup.Leases: a lease has expired, or its revocation was begun and has not ended.
@@ -38,7 +48,7 @@ func (s *Service) Expired(in ids.RangeID, lease int64, incarnation uint64) {
 	defer r.mu.Unlock()
 	q := r.queues[in]
 	// After a split or a merge, a waiting lease moves to the queue of its new range.
-	if current, known := r.known[n]; known && (current == nil || current == q) {
+	if current, known := r.known[n]; known && (current == nil || current == q || current.stall != nil) {
 		return
 	}
 	if q == nil {
@@ -49,8 +59,28 @@ func (s *Service) Expired(in ids.RangeID, lease int64, incarnation uint64) {
 		r.queues[in] = q
 	}
 	if len(q.waiting) < expiredMax {
-		r.known[n], q.waiting = q, append(q.waiting, n)
+		r.known[n], q.waiting = q, append(q.waiting, expiry{name: n})
 	}
+}
+
+// park sets a marked lease aside until a stall is over. Its repeated reports are ignored meanwhile, so it takes
+// neither a slot nor a share of the rate. A lease is parked at most once, and needs less memory than its record.
+func (r *revocations) park(e expiry, st *stall) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	q := r.parked[st]
+	if q == nil {
+		q = &expiredQueue{stall: st}
+		r.parked[st] = q
+		r.s.work.Start(func(ctx context.Context) {
+			select {
+			case <-st.over:
+				r.pace(ctx, q)
+			case <-ctx.Done():
+			}
+		})
+	}
+	r.known[e.name], q.waiting = q, append(q.waiting, e)
 }
 
 // pace begins the revocations of a range's expired leases. RevokeRate and RevokeConcurrency limit them, so that
@@ -58,7 +88,7 @@ func (s *Service) Expired(in ids.RangeID, lease int64, incarnation uint64) {
 func (r *revocations) pace(ctx context.Context, q *expiredQueue) {
 	due := time.Now() // when the next may begin
 	for {
-		n, each, ok := r.next(q)
+		e, each, ok := r.next(q)
 		if !ok {
 			return
 		}
@@ -77,10 +107,7 @@ func (r *revocations) pace(ctx context.Context, q *expiredQueue) {
 		}
 		started := r.s.work.Run(func(ctx context.Context) {
 			leave := r.stepAside()
-			if !r.s.expire(ctx, n) {
-				r.abandon(q)
-			}
-			r.forget(n)
+			r.expire(ctx, q, e)
 			leave()
 		})
 		if !started {
@@ -91,21 +118,25 @@ func (r *revocations) pace(ctx context.Context, q *expiredQueue) {
 
 // next removes the oldest waiting lease of a queue, and returns it with the pause before the one after it. If
 // none waits, it removes the queue.
-func (r *revocations) next(q *expiredQueue) (n name, pause time.Duration, ok bool) {
+func (r *revocations) next(q *expiredQueue) (e expiry, pause time.Duration, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	pause = time.Second / time.Duration(r.s.cfg.RevokeRate)
 	if saturated := pace.Of(r.s.records).Linger() > 0; saturated {
-		pause *= time.Duration(len(r.queues)) // clients need the CPUs, so all ranges share one rate
+		pause *= time.Duration(max(len(r.queues), 1)) // clients need the CPUs, so all ranges share one rate
 	}
 	for len(q.waiting) > 0 {
-		if n, q.waiting = q.waiting[0], q.waiting[1:]; r.known[n] == q {
-			r.known[n] = nil
-			return n, pause, true
+		if e, q.waiting = q.waiting[0], q.waiting[1:]; r.known[e.name] == q {
+			r.known[e.name] = nil
+			return e, pause, true
 		}
 	}
-	delete(r.queues, q.id)
-	return name{}, 0, false
+	if q.stall != nil {
+		delete(r.parked, q.stall)
+	} else {
+		delete(r.queues, q.id)
+	}
+	return expiry{}, 0, false
 }
 
 // abandon empties the queue of an unavailable range, whose leases would otherwise take the concurrency slots that other
@@ -113,9 +144,9 @@ func (r *revocations) next(q *expiredQueue) (n name, pause time.Duration, ok boo
 func (r *revocations) abandon(q *expiredQueue) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, n := range q.waiting {
-		if r.known[n] == q {
-			delete(r.known, n)
+	for _, e := range q.waiting {
+		if r.known[e.name] == q {
+			delete(r.known, e.name)
 		}
 	}
 	q.waiting = nil
@@ -123,6 +154,9 @@ func (r *revocations) abandon(q *expiredQueue) {
 
 func (r *revocations) waitingLocked() (n int) {
 	for _, q := range r.queues {
+		n += len(q.waiting)
+	}
+	for _, q := range r.parked {
 		n += len(q.waiting)
 	}
 	return n
@@ -165,27 +199,55 @@ func (r *revocations) stepAside() (leave func()) {
 	}
 }
 
-// expire ends a lease if it has really expired. If that fails, the leader of its record's range reports the
-// lease again. It returns false if that range did not respond.
-func (s *Service) expire(ctx context.Context, n name) (responded bool) {
-	marking, cancel := context.WithTimeout(auth.AsNode(ctx), s.cfg.Timeout)
-	defer cancel()
-	var reply pontoonpb.MarkLeaseReply
-	req := &pontoonpb.MarkLeaseRequest{Id: n.id, Incarnation: n.incarnation, Expired: true}
-	err := s.records.Step(marking, ids.LeaseKey(n.id), pontoonpb.RangeCall_MARK_LEASE, req, &reply, true)
-	if responded = err == nil; responded && reply.State == pontoonpb.LeaseState_LEASE_REVOKING {
-		f := s.ends.join(n, &reply)
-		<-f.done
-		if err = f.err; err == nil {
-			s.metrics.expired.Inc()
-		}
+// expire ends a lease of a queue if it has really expired. If that fails, the lease is parked, or the leader of its
+// record's range reports it again.
+func (r *revocations) expire(ctx context.Context, q *expiredQueue, e expiry) {
+	s := r.s
+	marked, err := s.markExpired(ctx, e.name)
+	revision := ids.Revision(marked.Revision)
+	switch {
+	case err != nil && q.stall == nil:
+		r.abandon(q)
+	case err == nil && marked.State == pontoonpb.LeaseState_LEASE_REVOKING:
 		// If the lease was marked already, this only completes what a client or an earlier attempt began.
-		if !reply.Already && s.cfg.Expired != nil {
-			s.cfg.Expired(n.id, f.revision, f.err)
+		e.report = e.report || !marked.Already
+		revision, err = r.endExpired(ctx, q, e.name, marked)
+		if st, stalled := errors.AsType[*stall](err); stalled {
+			r.park(e, st)
+			return
 		}
 	}
-	if err != nil && marking.Err() == nil {
-		s.log.Info("failed to revoke an expired lease; will retry", zap.Int64("lease", n.id), zap.Error(err))
+	r.forget(e.name)
+	if e.report && s.cfg.Expired != nil {
+		s.cfg.Expired(e.id, revision, err)
 	}
-	return responded
+	if _, stalled := errors.AsType[*stall](err); err != nil && !stalled && ctx.Err() == nil {
+		s.log.Info("failed to revoke an expired lease; will retry", zap.Int64("lease", e.id), zap.Error(err))
+	}
+}
+
+// markExpired begins the revocation of a lease, unless it was renewed in time.
+func (s *Service) markExpired(ctx context.Context, n name) (*pontoonpb.MarkLeaseReply, error) {
+	ctx, cancel := context.WithTimeout(auth.AsNode(ctx), s.cfg.Timeout)
+	defer cancel()
+	req, reply := &pontoonpb.MarkLeaseRequest{Id: n.id, Incarnation: n.incarnation, Expired: true}, &pontoonpb.MarkLeaseReply{}
+	return reply, s.stalls.try(ctx, []ids.Span{ids.LeaseRecordSpan(n.id)}, func(ctx context.Context) error {
+		return s.records.Step(ctx, ids.LeaseKey(n.id), pontoonpb.RangeCall_MARK_LEASE, req, reply, true)
+	})
+}
+
+// endExpired deletes the keys and the record of a marked lease.
+func (r *revocations) endExpired(
+	ctx context.Context, q *expiredQueue, n name, marked *pontoonpb.MarkLeaseReply,
+) (ids.Revision, error) {
+	if q.stall == nil {
+		if st := r.s.stalls.suspect(ctx, wire.SpansFromProto(marked.Spans)); st != nil {
+			return 0, st
+		}
+	}
+	f := r.join(n, marked)
+	if <-f.done; f.err == nil {
+		r.s.metrics.expired.Inc()
+	}
+	return f.revision, f.err
 }

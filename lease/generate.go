@@ -48,28 +48,33 @@ func (g *generator) next(ctx context.Context, records Records) int64 {
 // drawRun returns the high bits of a new run, preferably in a range that has quorum.
 func drawRun(ctx context.Context, records Records) (base int64) {
 	for range runDraws {
-		if base = rand.Int64N(math.MaxInt64) &^ runMask; !lacksQuorum(ctx, records, base) {
+		if base = rand.Int64N(math.MaxInt64) &^ runMask; !unavailable(ctx, records, base) {
 			break
 		}
 	}
 	return base
 }
 
-// lacksQuorum reports whether most voters of a lease's range are known to be unreachable.
-func lacksQuorum(ctx context.Context, records Records, id int64) bool {
+// unavailable reports whether the range of a lease is known to lack quorum.
+func unavailable(ctx context.Context, records Records, id int64) bool {
+	if _, ok := records.(optional.Liveness); !ok {
+		return false
+	}
+	ds, err := records.Locate(ctx, ids.LeaseRecordSpan(id))
+	return err == nil && lacksQuorum(records, ds[0]) // the grant reports the error
+}
+
+// lacksQuorum reports whether most voters of a range are known to be unreachable.
+func lacksQuorum(records Records, d *ids.Descriptor) bool {
 	nodes, ok := records.(optional.Liveness)
 	if !ok {
 		return false
 	}
-	ds, err := records.Locate(ctx, ids.LeaseRecordSpan(id))
-	if err != nil {
-		return false // the grant reports the error
-	}
 	alive := 0
-	for _, r := range ds[0].Replicas {
+	for _, r := range d.Replicas {
 		if !r.Learner && !r.Leaving && nodes.Alive(r.Node) {
 			alive++
 		}
 	}
-	return 2*alive <= ds[0].Voters()
+	return 2*alive <= d.Voters()
 }

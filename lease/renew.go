@@ -18,7 +18,7 @@ const (
 	// calls begin at the pace of renewQueue.window.
 	renewBatchMax = 4096
 	renewInFlight = 4
-	// renewalsMax bounds the renewals that are not answered yet.
+	// renewalsMax bounds the renewals for one range that are not answered yet.
 	renewalsMax = 1 << 17
 )
 
@@ -27,11 +27,11 @@ var revokingBackoff = retry.Backoff{Min: 5 * time.Millisecond, Max: 100 * time.M
 
 // renewer keeps leases alive, many with one call.
 type renewer struct {
-	s *Service
+	s       *Service
+	pending rangeLimit
 
 	mu     sync.Mutex
 	queues map[ids.RangeID]*renewQueue // guarded by mu: those that are not empty
-	count  int                         // guarded by mu: renewals that are not answered yet
 }
 
 // renewQueue holds the renewals for one range. Range 0 stands for leases whose range is not known.
@@ -62,36 +62,24 @@ func (r *renewer) init(s *Service) {
 // If the lease is being revoked, done is called with 0 when it is gone, as in etcd. If that takes longer than
 // Config.Timeout, done gets an error.
 func (s *Service) KeepAlive(id int64, done func(ttl int64, err error)) {
-	r := &s.renewals
-	r.mu.Lock()
-	full := r.count >= renewalsMax
-	if !full {
-		r.count++
-	}
-	r.mu.Unlock()
+	r, owner := &s.renewals, s.records.Owner(ids.LeaseKey(id))
 	switch {
-	case full:
+	case !r.pending.acquire(owner, renewalsMax):
 		done(0, &ids.UnavailableError{Reason: "too many leases are being kept alive"})
 		return
 	case !s.work.Enter():
-		r.forget()
+		r.pending.release(owner)
 		done(0, errClosing)
 		return
 	}
 	r.submit(&renewal{id: id, giveUp: time.Now().Add(s.cfg.Timeout), done: func(ttl int64, err error) {
-		r.forget()
+		r.pending.release(owner)
 		if err == nil && ttl > 0 {
 			s.metrics.renewed.Inc()
 		}
 		done(ttl, err)
 		s.work.Leave()
 	}})
-}
-
-func (r *renewer) forget() {
-	r.mu.Lock()
-	r.count--
-	r.mu.Unlock()
 }
 
 // submit queues renewals for the ranges that hold the records.

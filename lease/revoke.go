@@ -38,6 +38,7 @@ type revocations struct {
 	mu      sync.Mutex
 	queues  map[ids.RangeID]*expiredQueue // guarded by mu
 	known   map[name]*expiredQueue        // guarded by mu: the queue of each expired lease; nil while it is being revoked
+	parked  map[*stall]*expiredQueue      // guarded by mu: the marked leases that wait for each stall
 	flights map[name]*flight              // guarded by mu
 }
 
@@ -52,7 +53,7 @@ type flight struct {
 
 func (r *revocations) init(s *Service) {
 	r.s, r.slots, r.slow = s, make(chan struct{}, s.cfg.RevokeConcurrency), make(chan struct{}, slowMax)
-	r.queues = make(map[ids.RangeID]*expiredQueue)
+	r.queues, r.parked = make(map[ids.RangeID]*expiredQueue), make(map[*stall]*expiredQueue)
 	r.known, r.flights = make(map[name]*expiredQueue), make(map[name]*flight)
 }
 
@@ -121,15 +122,19 @@ func (s *Service) revoke(ctx context.Context, req *pontoonpb.MarkLeaseRequest) (
 	case reply.State == pontoonpb.LeaseState_LEASE_UNKNOWN:
 		return 0, rpctypes.ErrGRPCLeaseNotFound
 	}
-	f := s.ends.join(name{id, reply.Incarnation}, &reply)
-	select {
-	case <-f.decided:
-	case <-ctx.Done():
-		return 0, &ids.AmbiguousError{Reason: "the lease is being revoked: " + ctx.Err().Error()}
-	}
+	var f *flight
+	err = s.stalls.repeat(ctx, wire.SpansFromProto(reply.Spans), func() error {
+		f = s.ends.join(name{id, reply.Incarnation}, &reply)
+		select {
+		case <-f.decided:
+			return f.err
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	})
 	switch {
-	case f.err != nil:
-		return 0, &ids.AmbiguousError{Reason: "the lease is being revoked: " + f.err.Error()}
+	case err != nil:
+		return 0, &ids.AmbiguousError{Reason: "the lease is being revoked: " + err.Error()}
 	case reply.Already && lost == nil:
 		return 0, rpctypes.ErrGRPCLeaseNotFound // another request began the revocation first
 	}
@@ -147,19 +152,18 @@ func (r *revocations) join(n name, marked *pontoonpb.MarkLeaseReply) *flight {
 	f := &flight{done: make(chan struct{}), decided: make(chan struct{})}
 	r.flights[n] = f
 	r.mu.Unlock()
-	spans := make([]ids.Span, len(marked.Spans))
-	for i, s := range marked.Spans {
-		spans[i] = wire.SpanFromProto(s)
-	}
 	started := r.s.work.Run(func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, effortMax)
 		defer cancel()
-		r.s.end(ctx, n, spans, ids.Revision(marked.Revision), f)
-		r.land(n, f)
+		if err := r.s.end(ctx, n, wire.SpansFromProto(marked.Spans), ids.Revision(marked.Revision), f); err != nil {
+			r.fail(n, f, err)
+			return
+		}
+		r.land(n)
+		close(f.done)
 	})
 	if !started {
-		f.decide(0, errClosing)
-		r.land(n, f)
+		r.fail(n, f, errClosing)
 	}
 	return f
 }
@@ -169,30 +173,39 @@ func (f *flight) decide(revision ids.Revision, err error) {
 	close(f.decided)
 }
 
-func (r *revocations) land(n name, f *flight) {
+// fail ends an undecided flight. It lands first, so that a retry starts a new one.
+func (r *revocations) fail(n name, f *flight, err error) {
+	r.land(n)
+	f.decide(0, err)
+	close(f.done)
+}
+
+func (r *revocations) land(n name) {
 	r.mu.Lock()
 	delete(r.flights, n)
 	r.mu.Unlock()
-	close(f.done)
 }
 
 // end deletes the keys of a lease, then its record. The record goes last: as long as it exists, the leader of
 // its range reports the lease again, so that no keys are left behind. Clients need not wait for it, because
-// no request shows a marked lease as alive.
-func (s *Service) end(ctx context.Context, n name, spans []ids.Span, marked ids.Revision, f *flight) {
+// no request shows a marked lease as alive. If the keys cannot be deleted, end returns the error and leaves f undecided.
+func (s *Service) end(ctx context.Context, n name, spans []ids.Span, marked ids.Revision, f *flight) error {
 	begun := time.Now()
 	revision, deleted := marked, int64(0)
-	for attempt := 0; len(spans) > 0; attempt++ {
-		r, d, err := s.revoker.Revoke(ctx, n.id, n.incarnation, spans)
-		if err == nil {
-			revision, deleted = r, d
-			break
+	err := s.stalls.try(ctx, spans, func(ctx context.Context) (err error) {
+		for attempt := 0; len(spans) > 0; attempt++ {
+			if revision, deleted, err = s.revoker.Revoke(ctx, n.id, n.incarnation, spans); err == nil {
+				break
+			}
+			s.log.Debug("retrying lease revocation", zap.Int64("lease", n.id), zap.Error(err))
+			if !clock.Sleep(ctx, backoff.Delay(attempt)) {
+				break
+			}
 		}
-		s.log.Debug("retrying lease revocation", zap.Int64("lease", n.id), zap.Error(err))
-		if !clock.Sleep(ctx, backoff.Delay(attempt)) {
-			f.decide(0, err)
-			return
-		}
+		return err
+	})
+	if err != nil {
+		return err
 	}
 	s.metrics.keys.Add(float64(deleted))
 	early := s.cfg.EarlyRevoke != nil && s.cfg.EarlyRevoke()
@@ -201,7 +214,7 @@ func (s *Service) end(ctx context.Context, n name, spans []ids.Span, marked ids.
 	}
 	var reply pontoonpb.DropLeaseReply
 	req := &pontoonpb.DropLeaseRequest{Id: n.id, Incarnation: n.incarnation}
-	err := s.records.Step(ctx, ids.LeaseKey(n.id), pontoonpb.RangeCall_DROP_LEASE, req, &reply, true)
+	err = s.records.Step(ctx, ids.LeaseKey(n.id), pontoonpb.RangeCall_DROP_LEASE, req, &reply, true)
 	if err == nil {
 		s.metrics.ending.Observe(time.Since(begun).Seconds())
 	}
@@ -211,4 +224,5 @@ func (s *Service) end(ctx context.Context, n name, spans []ids.Span, marked ids.
 	if !early {
 		f.decide(revision, err)
 	}
+	return nil
 }

@@ -51,7 +51,8 @@ type Service struct {
 	writes   writer
 	ends     revocations
 	lookups  lookups
-	asking   chan struct{} // semaphore that limits the Register calls in progress
+	stalls   stalls
+	asking   rangeLimit // the Register calls in progress
 }
 
 var (
@@ -73,8 +74,9 @@ func New(cfg Config, records Records, revoker Revoker) (*Service, error) {
 	}
 	s := &Service{
 		cfg: cfg, records: records, revoker: revoker, log: cfg.Logger.Named("lease"), work: tasks.New(0),
-		minTTL: int64(math.Ceil((cfg.ElectionTimeout * 3 / 2).Seconds())), asking: make(chan struct{}, questionsMax),
+		minTTL: int64(math.Ceil((cfg.ElectionTimeout * 3 / 2).Seconds())),
 	}
+	s.stalls = stalls{s: s, probes: make(map[ids.RangeID]*stall)}
 	s.renewals.init(s)
 	s.writes.init(s)
 	s.ends.init(s)
@@ -143,7 +145,8 @@ func (s *Service) TimeToLive(ctx context.Context, id int64, keys bool) (Status, 
 	if !st.Exists || !keys || len(r.Spans) == 0 {
 		return st, nil
 	}
-	if err := s.keys(ctx, &st, r, id); err != nil {
+	list := func(ctx context.Context) error { return s.keys(ctx, &st, r, id) }
+	if err := s.stalls.await(ctx, wire.SpansFromProto(r.Spans), list); err != nil {
 		return Status{}, err
 	}
 	// The keys are listed in pages, so a concurrent revocation may have deleted only the later ones.
@@ -197,7 +200,7 @@ func (s *Service) awaitEnds(ctx context.Context, revoking []int64) (gone map[int
 	return gone, err
 }
 
-// keys adds the keys of a lease to its status.
+// keys sets the keys in the status of a lease.
 func (s *Service) keys(ctx context.Context, st *Status, r *pontoonpb.LookupLeaseReply, id int64) error {
 	memory := &listing{memory: s.cfg.Memory}
 	if err := memory.reserve(ctx); err != nil {
@@ -215,6 +218,7 @@ func (s *Service) keys(ctx context.Context, st *Status, r *pontoonpb.LookupLease
 		return nil
 	})
 	if err != nil {
+		st.Keys = nil
 		return err
 	}
 	slices.SortFunc(st.Keys, bytes.Compare)
