@@ -19,6 +19,7 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/internal/admin"
+	"github.com/pontoon-kv/pontoon/router/internal/keepalive"
 	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/prometheus/client_golang/prometheus"
@@ -58,10 +59,11 @@ type Router struct {
 		sync.Mutex
 		said map[ids.NodeID]time.Time // when a node last reported that it is full
 	}
-	served   *tasks.Group    // the status of this node's replicas, for other nodes
-	streams  *tasks.Group    // receivers of streams that keep leases alive
-	shutdown context.Context // ends when the node shuts down
-	endCalls context.CancelFunc
+	served        *tasks.Group // the status of this node's replicas, for other nodes
+	streams       *tasks.Group // receivers of streams that keep leases alive
+	renewalChecks *keepalive.Checks
+	shutdown      context.Context // ends when the node shuts down
+	endCalls      context.CancelFunc
 
 	memory        *budget.Broker
 	sizes         sizes
@@ -125,7 +127,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	rt.shutdown, rt.endCalls = context.WithCancel(context.Background())
 	rt.served = tasks.New(servedMax)
 	rt.admin = rt.newAdmin(deps)
-	rt.streams = tasks.New(streamsMax)
+	rt.streams, rt.renewalChecks = tasks.New(streamsMax), keepalive.NewChecks()
 	return rt, nil
 }
 
@@ -133,6 +135,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 func (rt *Router) Close() error {
 	rt.BeginShutdown()
 	rt.streams.Close()
+	rt.renewalChecks.Close()
 	rt.served.Close()
 	rt.guard.Close()
 	if rt.ownsClient {
