@@ -117,10 +117,8 @@ func Inspect(e *storage.Engine, id ids.RangeID) (c Content, err error) {
 		c.Undecided, c.Final = c.Undecided+1, min(c.Final, ids.Revision(lock.Floor))
 		return corrupt == nil
 	})
-	leases := map[int64]bool{}
-	err = errors.Join(err, corrupt, scanRegistrations(view, span, func(r *pontoonpb.LeaseRegistration) {
-		leases[r.Id] = true
-	}))
+	leases, scanErr := scanLeases(view, span)
+	err = errors.Join(err, corrupt, scanErr)
 	c.Leases = len(leases)
 	err = errors.Join(err, c.addLog(e, &s))
 	return c, err
@@ -145,18 +143,6 @@ func (c *Content) addLog(e *storage.Engine, s *storage.RangeState) error {
 		}
 		return nil
 	})
-}
-
-func scanRegistrations(view *storage.View, span ids.Span, fn func(*pontoonpb.LeaseRegistration)) error {
-	var corrupt error
-	err := view.ScanKeyed(storage.KeyedLease, span, func(_, _, value []byte) bool {
-		r := &pontoonpb.LeaseRegistration{}
-		if corrupt = proto.Unmarshal(value, r); corrupt == nil {
-			fn(r)
-		}
-		return corrupt == nil
-	})
-	return errors.Join(err, corrupt)
 }
 
 // entriesBytesMax limits the log entries that are in memory at once.
