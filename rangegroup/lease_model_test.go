@@ -46,11 +46,13 @@ func (w *leaseSim) client() {
 	if w.quiet || len(w.clients) > 60 {
 		return
 	}
-	switch w.rng.IntN(10) {
+	switch w.rng.IntN(12) {
 	case 0, 1, 2:
 		w.grant()
 	case 3:
 		w.list()
+	case 4, 5:
+		w.sweep(w.ranges[w.rng.IntN(2)])
 	default:
 		w.write(w.ranges[w.rng.IntN(2)])
 	}

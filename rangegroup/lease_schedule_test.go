@@ -187,7 +187,7 @@ func TestScheduleP4(t *testing.T) {
 		t.Fatalf("prepared: %v", reply)
 	}
 	free := []*pending{w.begins(3, putOf("l", "1")), w.begins(3, putOf("m-", "2")), w.begins(3, leasePutOf("l", 8))}
-	held := []*pending{w.begins(3, putOf("k03", "1")), w.begins(3, leasePutOf("l2", 7))}
+	held := []*pending{w.begins(3, putOf("k03", "1")), w.begins(3, leasePutOf("k20", 7))}
 	for i, p := range free {
 		if p.answers == 0 {
 			t.Errorf("request %d waits for a revocation that it has nothing to do with", i)
@@ -236,7 +236,7 @@ func TestScheduleP4(t *testing.T) {
 	}
 }
 
-// TestScheduleP5: a range adds its span to a lease's record once, whatever it attaches.
+// TestScheduleP5: a range registers the first key of a lease, and then the prefix of its keys.
 func TestScheduleP5(t *testing.T) {
 	w := newLeaseWorld(t)
 	w.grants(7, 1, 60)
@@ -246,7 +246,7 @@ func TestScheduleP5(t *testing.T) {
 		w.do(3, leasePutOf(fmt.Sprint("k", i), 7))
 		w.do(4, leasePutOf(fmt.Sprint("m", i), 7))
 	}
-	if n := g.last() - before; n != 2 {
+	if n := g.last() - before; n != 4 {
 		t.Errorf("%d entries about the lease of two ranges", n)
 	}
 	spans := w.do(2, &pontoonpb.LookupLeaseRequest{Id: 7}).(*pontoonpb.LookupLeaseReply).Spans

@@ -19,7 +19,7 @@ import (
 // forRecords reports whether a step is about lease records, and not about a transaction or the keys of a lease.
 func (p *Proposal) forRecords() bool {
 	switch p.Op.(type) {
-	case *pontoonpb.AttachRequest, *pontoonpb.RevokeHereRequest, *pontoonpb.LeaseKeysRequest:
+	case *pontoonpb.AttachRequest, *pontoonpb.RevokeHereRequest, *pontoonpb.LeaseKeysRequest, *pontoonpb.TrimLeasesRequest:
 		return false
 	}
 	return p.Kind.Class == request.Lease
@@ -29,6 +29,10 @@ func (p *Proposal) forRecords() bool {
 // already or has to wait.
 func (pl *Pipeline) evaluateStep(env *eval.Env, state *overlay.State, it *item) (admit bool) {
 	p := it.p
+	if op, ok := p.Op.(*pontoonpb.LeaseSpansRequest); ok {
+		pl.queue.finish(p, pl.records.Review(op), nil)
+		return false
+	}
 	if p.forRecords() {
 		var err error
 		if it.lease, err = pl.records.Evaluate(p.Op); err != nil {

@@ -132,6 +132,9 @@ var table = []*Kind{
 	row(pontoonpb.RangeCall_LEASE_TIMERS, Lease, func(s ids.Span, r *pontoonpb.LeaseTimersRequest) bool {
 		return len(r.Ids) == 0 || s.Covers(ids.LeaseRecordSpan(r.Ids[0])) // it ignores leases that it lacks
 	}),
+	row(pontoonpb.RangeCall_LEASE_SPANS, Lease, spanned[*pontoonpb.LeaseSpansRequest]),
+	row(pontoonpb.RangeCall_TRIM_LEASES, Lease, spanned[*pontoonpb.TrimLeasesRequest]),
+	row(pontoonpb.RangeCall_NARROW_LEASES, Lease, spanned[*pontoonpb.NarrowLeasesRequest]),
 	row(pontoonpb.RangeCall_LEASE_KEYS, Lease, spanned[*pontoonpb.LeaseKeysRequest]),
 	row(pontoonpb.RangeCall_REVOKE_HERE, Lease, spanned[*pontoonpb.RevokeHereRequest]),
 	row(pontoonpb.RangeCall_UNKNOWN, Lease, anywhere[*pontoonpb.CheckpointLeasesRequest]), // from the pipeline itself

@@ -15,8 +15,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A range can attach keys to a lease whose record is in another range. It first has to register, which adds its span
-// to the record:
+// A range can attach keys to a lease whose record is in another range. It first has to register, which adds a span
+// around the keys to the record:
 //
 //	put k, lease L ──► no registration ──► waits, Register(L, span) ──► L's record names the span
 //	                                                                               │

@@ -141,6 +141,23 @@ func (k Keys) all(yield func(string) bool) {
 	}
 }
 
+// bounds returns a span with all the keys, or the zero span if there are none. It may include keys that pending writes
+// remove.
+func (k Keys) bounds() (bounds ids.Span) {
+	add := func(key string) (more bool) {
+		if k.within(key) {
+			bounds = Hull(bounds, ids.Span{Start: []byte(key), End: ids.Next([]byte(key))})
+		}
+		return key == string(k.span.End)
+	}
+	k.applied.Ascend(string(k.span.Start), add)
+	k.applied.Descend(string(k.span.End), add)
+	for _, key := range k.added {
+		add(key)
+	}
+	return bounds
+}
+
 // Count returns the number of keys. It visits them only if the lease also has keys outside the span.
 func (k Keys) Count() (n int64) {
 	first, _ := k.applied.Min()

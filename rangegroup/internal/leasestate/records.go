@@ -35,6 +35,7 @@ type Records struct {
 	records  btree.Map[int64, *leaseRecord]
 	loadedIn ids.Generation // the range's generation when the records were loaded; 0 if there were none
 	handover handover
+	review   review
 	expiry
 }
 
@@ -93,8 +94,8 @@ type recordChange struct {
 	grants, drops bool
 	marks         bool
 	markedAt      time.Duration // in the time of Records.now
-	registers     *ids.Span
-	before, after []ids.Span // with registers: the record's spans before and after
+	setsSpans     bool
+	before, after []ids.Span // with setsSpans: the record's spans before and after
 	checkpoints   bool
 	from, to      int64 // with checkpoints: the old and the new remaining TTL, in seconds
 }
@@ -128,7 +129,7 @@ func (t *Records) do(c *recordChange) {
 		c.rec.revoking = true
 		// The node that marks a record usually completes the revocation too, so wait before reporting the lease.
 		t.checkAt(c.rec, c.markedAt+reportInterval)
-	case c.registers != nil:
+	case c.setsSpans:
 		c.rec.spans = c.after
 	case c.checkpoints:
 		c.rec.checkpoint = c.to
@@ -146,7 +147,7 @@ func (t *Records) undo(c *recordChange) {
 	case c.marks:
 		c.rec.revoking = false
 		t.checkAt(c.rec, c.rec.deadline)
-	case c.registers != nil:
+	case c.setsSpans:
 		c.rec.spans = c.before
 	case c.checkpoints:
 		c.rec.checkpoint = c.from
@@ -166,13 +167,8 @@ func (c *recordChange) write(ws *storage.WriteSet) {
 			ws.DeleteSystem(ids.LeaseSpanKey(rec.id, s.Start))
 		}
 		ws.DeleteSystem(ids.LeaseKey(rec.id))
-	case c.registers != nil:
-		for _, s := range c.before {
-			if c.registers.Covers(s) {
-				ws.DeleteSystem(ids.LeaseSpanKey(rec.id, s.Start))
-			}
-		}
-		ws.PutSystem(ids.LeaseSpanKey(rec.id, c.registers.Start), mustMarshal(wire.SpanToProto(*c.registers)))
+	case c.setsSpans:
+		c.writeSpans(ws)
 	}
 }
 
@@ -223,6 +219,8 @@ func (t *Records) Evaluate(op proto.Message) (*Step, error) {
 	case *pontoonpb.LeaseTimersRequest:
 		t.takeOver(op, now)
 		s.Reply = &pontoonpb.LeaseTimersReply{}
+	case *pontoonpb.NarrowLeasesRequest:
+		t.narrow(s, op)
 	case *pontoonpb.CheckpointLeasesRequest:
 		t.checkpoint(s, op, now)
 	}
@@ -339,17 +337,11 @@ func (t *Records) register(s *Step, op *pontoonpb.RegisterSpanRequest) {
 		return
 	}
 	reply.Incarnation = rec.incarnation
+	t.review.note(rec, span)
 	if slices.ContainsFunc(rec.spans, func(o ids.Span) bool { return o.Covers(span) }) {
 		return
 	}
-	c := &recordChange{rec: rec, registers: &span, before: rec.spans}
-	for _, o := range rec.spans {
-		if !span.Covers(o) {
-			c.after = append(c.after, o)
-		}
-	}
-	i, _ := slices.BinarySearchFunc(c.after, span, func(o, span ids.Span) int { return bytes.Compare(o.Start, span.Start) })
-	c.after = slices.Insert(c.after, i, span)
+	c := &recordChange{rec: rec, setsSpans: true, before: rec.spans, after: outermost(append(slices.Clip(rec.spans), span))}
 	s.record, s.Entry, s.Confirm = c, true, false
 }
 
@@ -427,19 +419,26 @@ func (t *Records) lookup(op *pontoonpb.LookupLeaseRequest, now time.Duration) *p
 	return reply
 }
 
-// list returns one page. Its cost depends on the size of the page, not of the table.
-func (t *Records) list(op *pontoonpb.ListLeasesRequest, now time.Duration) *pontoonpb.ListLeasesReply {
-	span, limit := wire.SpanFromProto(op.Span), op.Limit
-	reply := &pontoonpb.ListLeasesReply{}
+// ascend calls f for the records in a span, until it returns false.
+func (t *Records) ascend(span ids.Span, f func(id int64, rec *leaseRecord) bool) {
 	first := int64(math.MinInt64)
 	if id, _, ok := ids.ParseLeaseKey(span.Start[:min(len(span.Start), len(ids.LeaseKey(0)))]); ok {
 		first = id
 	}
-	var spans []ids.Span
 	t.records.Ascend(first, func(id int64, rec *leaseRecord) bool {
 		if key := ids.LeaseKey(id); !span.Contains(key) {
 			return bytes.Compare(key, span.End) < 0 // a later page starts just after the first record
 		}
+		return f(id, rec)
+	})
+}
+
+// list returns one page. Its cost depends on the size of the page, not of the table.
+func (t *Records) list(op *pontoonpb.ListLeasesRequest, now time.Duration) *pontoonpb.ListLeasesReply {
+	span, limit := wire.SpanFromProto(op.Span), op.Limit
+	reply := &pontoonpb.ListLeasesReply{}
+	var spans []ids.Span
+	t.ascend(span, func(id int64, rec *leaseRecord) bool {
 		if reply.More = limit > 0 && int64(len(reply.Ids)) == limit; reply.More {
 			return false
 		}

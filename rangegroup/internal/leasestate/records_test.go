@@ -26,6 +26,7 @@ type world struct {
 func (w *world) deps() *Deps { return &Deps{Queue: w, Worker: w, Clock: w, Service: w} }
 
 func (w *world) Descriptor() *ids.Descriptor               { return &ids.Descriptor{ID: 3, Span: ids.UserSpace} }
+func (w *world) Cover(ids.Span) ids.Span                   { return ids.UserSpace }
 func (w *world) Paused() bool                              { return w.paused }
 func (w *world) Post(f func())                             { f() }
 func (w *world) Turn(time.Duration)                        {}

@@ -14,10 +14,11 @@ import (
 // has registered or has learned that the lease does not exist.
 
 const (
-	// inFlightMax limits the Register calls that one range has in flight.
-	inFlightMax = 1024
-	// leaseSpansMax is how many spans a range registers with one lease. After that, it registers all of its keys.
-	leaseSpansMax   = 8
+	// The first narrowSpansMax spans that a range registers with a lease stay close to the keys, so that a split does not
+	// make the lease depend on another range. Each costs a round trip, so later ones are as wide as permissions allow.
+	// After leaseSpansMax, the range registers all of its keys.
+	narrowSpansMax  = 4
+	leaseSpansMax   = narrowSpansMax + 8
 	waitMax         = 5 * time.Second        // the router has given up by then
 	timeoutInterval = 250 * time.Millisecond // the interval of the check for timeouts
 	backoffMax      = 100 * time.Millisecond // the longest backoff between Register calls
@@ -30,10 +31,8 @@ type Waits struct {
 	waits, rejected prometheus.Counter
 
 	// pending has the registrations whose AttachRequest is not evaluated yet, at most one for each lease.
-	pending  map[int64]*registration
-	deferred []*registration // not sent yet, because too many are in flight
-	inFlight int             // Register calls in flight
-	timerAt  time.Time       // when the pending timer schedules the worker
+	pending map[int64]*registration
+	timerAt time.Time // when the pending timer schedules the worker
 }
 
 // NewWaits returns an empty set. The counters are for requests that wait, and for Prepares that it rejects.
@@ -66,11 +65,10 @@ type registration struct {
 	// arrived.
 	waiting, arrivedLater []*Request
 	inFlight              bool
-	deferred              bool          // not sent yet, because too many are in flight
 	retryAt               time.Time     // when to retry, unless it is in flight
 	backoff               time.Duration // the last backoff
 	attaching             bool          // Register has succeeded, and the AttachRequest is queued
-	void                  bool          // a revocation was evaluated since Register was called
+	void                  bool          // a revocation or a trim was evaluated since Register was called
 }
 
 // Add makes a request wait for the missing leases, and then returns it to the queue. keys spans the keys that it
@@ -102,21 +100,40 @@ func (w *Waits) Add(p *Request, missing []int64, keys ids.Span) {
 
 // toRegister returns the span of a new registration.
 func (w *Waits) toRegister(id int64, keys ids.Span) ids.Span {
-	all := w.deps.Worker.Descriptor().Span
-	if keys.Start == nil || len(w.leases.of(id)) >= leaseSpansMax {
+	all, earlier := w.deps.Worker.Descriptor().Span, w.leases.of(id)
+	if len(earlier) >= leaseSpansMax {
 		return all
 	}
-	return w.deps.Service.Cover(keys).Intersect(all)
+	if keys.Start == nil { // the request only needs to know that the lease exists
+		keys = ids.Span{Start: all.Start, End: ids.Next(all.Start)}
+	}
+	span := w.deps.Service.Cover(keys).Intersect(all)
+	if len(earlier) < narrowSpansMax {
+		return shorten(withSiblings(keys, earlier)).Intersect(span)
+	}
+	return span
 }
 
-// send calls Register, or defers that if too many calls are in flight.
-func (w *Waits) send(q *registration) {
-	if w.inFlight >= inFlightMax {
-		w.deferred, q.deferred = append(w.deferred, q), true
-		return
+// withSiblings widens a span to the longest prefix that it shares with an earlier registration, where the lease is
+// likely to get more keys.
+func withSiblings(keys ids.Span, earlier []*Registration) ids.Span {
+	longest := 0
+	for _, g := range earlier {
+		n := 0
+		for n < min(len(keys.Start), len(g.span.Start)) && keys.Start[n] == g.span.Start[n] {
+			n++
+		}
+		longest = max(longest, n)
 	}
-	w.inFlight++
-	q.inFlight, q.deferred, q.void = true, false, false
+	if longest <= len(ids.UserSpace.Start) {
+		return keys
+	}
+	return Hull(keys, prefixSpan(keys.Start[:longest]))
+}
+
+// send calls Register. The lease service limits the calls, separately for each lease range.
+func (w *Waits) send(q *registration) {
+	q.inFlight, q.void = true, false
 	q.waiting, q.arrivedLater = append(q.waiting, q.arrivedLater...), nil
 	w.deps.Service.Register(q.id, q.span, func(state pontoonpb.LeaseState, incarnation uint64, err error) {
 		w.deps.Worker.Post(func() { w.handleResult(q, state, incarnation, err) })
@@ -125,7 +142,6 @@ func (w *Waits) send(q *registration) {
 
 // handleResult handles the result of Register.
 func (w *Waits) handleResult(q *registration, state pontoonpb.LeaseState, incarnation uint64, err error) {
-	w.inFlight--
 	q.inFlight = false
 	switch {
 	case err != nil:
@@ -151,15 +167,6 @@ func (w *Waits) handleResult(q *registration, state pontoonpb.LeaseState, incarn
 		w.send(q)
 	default:
 		w.queueAttach(q, incarnation)
-	}
-	for w.inFlight < inFlightMax && len(w.deferred) > 0 {
-		next := w.deferred[0]
-		w.deferred = w.deferred[1:]
-		if next.deferred = false; len(next.waiting)+len(next.arrivedLater) == 0 {
-			delete(w.pending, next.id) // no request waits any more
-			continue
-		}
-		w.send(next)
 	}
 }
 
@@ -214,7 +221,7 @@ func (w *Waits) Tick() {
 			w.deps.Queue.Finish(p, nil, &ids.NotAppendedError{Range: w.deps.Worker.Descriptor().ID, Reason: "waited too long for its lease"})
 		})
 		switch {
-		case q.inFlight || q.attaching || q.deferred:
+		case q.inFlight || q.attaching:
 		case len(q.waiting)+len(q.arrivedLater) == 0:
 			delete(w.pending, q.id)
 		case !q.retryAt.After(now):
@@ -263,7 +270,7 @@ func (w *Waits) Abandon(why error) {
 	}
 }
 
-// Void voids the pending registration of a lease, because a revocation is being evaluated.
+// Void voids the pending registration of a lease, because a revocation or a trim is being evaluated.
 func (w *Waits) Void(id int64) {
 	if q := w.pending[id]; q != nil {
 		q.void = true

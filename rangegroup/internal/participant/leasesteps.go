@@ -189,7 +189,9 @@ func (p *Participant) evaluateRevokeHere(env *eval.Env, r *Request, op *pontoonp
 		})
 	}
 	s.Result.Mutates = len(s.Result.Writes) > 0
-	s.Entry, s.Confirm = len(s.drops) > 0 || s.Result.Mutates, !s.Result.Mutates
+	// Even an empty entry is needed. A newer leader may have a registration in flight, and the sequencer confirms this
+	// one until it hears from that leader.
+	s.Entry, s.Confirm = true, !s.Result.Mutates
 	return s
 }
 

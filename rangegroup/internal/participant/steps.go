@@ -78,6 +78,8 @@ func (p *Participant) Evaluate(env *eval.Env, state *overlay.State, r *Request) 
 		s = p.evaluateAttach(r, op)
 	case *pontoonpb.RevokeHereRequest:
 		s = p.evaluateRevokeHere(env, r, op)
+	case *pontoonpb.TrimLeasesRequest:
+		s = p.evaluateTrim(r, op)
 	case *pontoonpb.LeaseKeysRequest:
 		s = p.evaluateLeaseKeys(r, op)
 	default:
