@@ -46,8 +46,8 @@ type Config struct {
 	// other replicas.
 	Displace func(*ids.Descriptor) ([]ids.RangeID, error)
 	// OnRemoved is called when a replica on this node was removed from its group. The host knows that from a
-	// quorum that has applied the change, or from messages for a successor on this node. The removed replica
-	// itself usually does not learn it otherwise. OnRemoved must not block.
+	// quorum that has applied the change, or from messages for a successor on this node. Both can be lost;
+	// see Group.LearnChange. OnRemoved must not block.
 	OnRemoved func(ids.RangeID, ids.ReplicaID)
 	// Vouch reports whether a replica of the placement group is on this node and has promised no later term than
 	// the given one; see Group.ProposeEarly. It must not block. If it is nil, this node never vouches.
@@ -95,6 +95,8 @@ type Status struct {
 	Asleep    bool
 	// Incomplete means that a leader sleeps although a replica on an unreachable node lacks entries.
 	Incomplete bool
+	// Stopped means that the replica has stopped permanently after an error. It neither votes nor applies entries.
+	Stopped bool
 }
 
 // ReadState answers Group.ReadIndex.

@@ -217,8 +217,8 @@ func (g *Group) Campaign() { g.inbox.enqueue(command{kind: commandCampaign}) }
 // group does not respond.
 func (g *Group) Wake() { g.inbox.enqueue(command{kind: commandWake}) }
 
-// stopCorrupt stops the replica for good. It keeps its data but sends no messages and no votes. An operator has to
-// repair it.
+// stopCorrupt stops the replica for good. It keeps its data but sends no messages and no votes. Status.Stopped
+// lets the node have it replaced.
 func (g *Group) stopCorrupt(err error) {
 	if g.stopped != nil {
 		return

@@ -246,6 +246,10 @@ func (h *Host) Submit(req Request, done func(resp proto.Message, err error)) {
 	turn, ok := r.inbox.pushWrite(p)
 	if !ok {
 		h.metrics.pending.Dec()
+		if r.raft().Stopped {
+			done(nil, r.closing())
+			return
+		}
 		h.metrics.overloaded.Inc()
 		done(nil, &ids.UnavailableError{Range: req.Range, Reason: "the request queue is full"})
 		return
