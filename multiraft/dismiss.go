@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -19,8 +20,9 @@ import (
 // Every later quorum then includes a voter that knows of the change. That voter either wins the election, or
 // tells the voters with longer logs what is committed (tellRejecter).
 //
-// A removed replica may also go away without such a quorum, once the directory has the change. Voters without a
-// leader then learn of the commit from the directory (LearnChange).
+// A replica that sleeps sends no messages, and one that was away may know too few of the remaining voters. So the node
+// also compares its replicas with the directory, and passes on what they have missed (LearnChange). It deletes a removed
+// replica of a data range without such a quorum, because the remaining voters can learn of the commit in the same way.
 
 // fromRemoved records the sender of a message, and reports whether it was removed. Such a replica is ignored. It is told
 // that this one has applied its removal, and how many voters form a quorum.
@@ -54,11 +56,24 @@ func (g *Group) tellRejecter(m *raftpb.Message) {
 	}
 }
 
-// LearnChange tells the replica of a newer descriptor of its range. If it has no leader and its log has the
-// descriptor's replica change, it applies that change. Any goroutine may call it.
+// LearnChange tells the replica of a committed descriptor of its range. If it has no leader and its log has the
+// descriptor's replica change, it applies that change. If the descriptor has removed it, it asks that descriptor's
+// voters to confirm the removal. Any goroutine may call it.
 func (g *Group) LearnChange(d *ids.Descriptor) {
-	if d.ID == g.r && d.Generation > g.Descriptor().Generation {
-		g.inbox.enqueue(command{kind: commandCommitted, entry: storage.EntryID{Term: d.ChangeTerm, Index: d.ChangeIndex}})
+	if d.ID != g.r || d.Generation <= g.Descriptor().Generation {
+		return
+	}
+	g.inbox.enqueue(command{kind: commandCommitted, entry: storage.EntryID{Term: d.ChangeTerm, Index: d.ChangeIndex}})
+	if _, listed := d.NodeOf(g.replica); listed {
+		return
+	}
+	probe := note{kind: noteWake, from: uint64(g.replica)}
+	for _, r := range d.Replicas {
+		if !r.Learner && r.Node != g.host.cfg.Node {
+			g.host.cfg.Transport.SendRaft(r.Node, []*pontoonpb.RaftMessage{{
+				RangeId: uint64(g.r), ToReplica: uint64(r.Replica), Message: probe.encode(),
+			}})
+		}
 	}
 }
 
