@@ -216,6 +216,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 		}
 		st.mu.Unlock()
 	}
+	st.markFailed(c)
 	applyPins(c, jobs, time.Now())
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -233,13 +234,15 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 }
 
 // expectOnly clears the Expected flag of nodes that have replicas. The nodes that bootstrap a cluster have replicas
-// before they first start.
+// before they first start, which are replaced like those of any unreachable node.
 func expectOnly(c *balancer.Cluster) {
 	if slices.ContainsFunc(c.Nodes, func(n balancer.Node) bool { return n.Expected }) {
 		holds := holders(c)
 		for i := range c.Nodes {
 			n := &c.Nodes[i]
-			n.Expected = n.Expected && !holds[n.ID]
+			if n.Expected = n.Expected && !holds[n.ID]; n.Expected {
+				n.Silent = 0
+			}
 		}
 	}
 }
@@ -289,7 +292,7 @@ func (s *Service) nodeLocked(now time.Duration, n catalog.Node) balancer.Node {
 		out.Silent = 0 // other nodes hear from it, so it needs no replacement yet
 	}
 	if n.DiskID == 0 { // it was added and has not started yet
-		out.Expected, out.Live, out.Silent = true, false, 0
+		out.Expected, out.Live = true, false
 		out.State = max(out.State, balancer.Draining)
 	}
 	return out

@@ -29,7 +29,7 @@ func (s *Service) handleCall(_ ids.NodeID, payload []byte, reply func([]byte, er
 // call executes one call. Queries read this replica's copy of the catalog. Everything else goes through the leader's
 // log. done is called exactly once, possibly before call returns.
 func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.PlacementReply, error)) {
-	if !s.Present() {
+	if g := s.seq.group.Load(); !s.Present() || g != nil && g.Status().Stopped { // its catalog would stay stale
 		done(nil, s.notLeader())
 		return
 	}

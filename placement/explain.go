@@ -34,7 +34,7 @@ func (s *Service) report(r *pontoonpb.NodeReport) (*pontoonpb.PlacementReply, er
 		if d == nil || uint64(d.Generation) < rr.GetGeneration() {
 			reply.Wanted = append(reply.Wanted, rr.GetRangeId())
 		} else if _, counts := d.On(ids.NodeID(r.GetNode())); !counts && uint64(d.Generation) > rr.GetGeneration() {
-			reply.Gone = append(reply.Gone, rr.GetRangeId()) // the range has removed the reporting node's replica
+			reply.Gone = append(reply.Gone, rr.GetRangeId()) // for release 0.3, which does not reconcile its replicas
 		}
 	}
 	return reply, nil
@@ -191,6 +191,9 @@ func (s *Service) describeNodes(c *balancer.Cluster, out *pontoonpb.PlanReply) {
 			if st := byNode[rep.Node]; st != nil {
 				st.Replicas++
 				st.Bytes += r.Bytes
+				if r.Failed.On(rep.Node) {
+					st.FailedRanges = append(st.FailedRanges, uint64(r.Desc.ID))
+				}
 			}
 		}
 		if st := byNode[r.Leader]; st != nil {

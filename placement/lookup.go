@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/inventory"
 	"github.com/pontoon-kv/pontoon/placement/internal/directory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -87,6 +88,9 @@ func (p *page) full() bool { return p.size >= pageBytes }
 
 // queryRanges serves the part of a query that concerns the directory.
 func queryRanges(dir *directory.Directory, q *pontoonpb.BookQuery, reply *pontoonpb.PlacementReply) {
+	if node := ids.NodeID(q.GetReplicasOn()); node != 0 {
+		reply.Listing = listReplicas(dir, node, inventory.Digest(q.GetReplicasDigest()))
+	}
 	p := page{reply: reply}
 	if q.GetRanges() {
 		for d := range dir.From(ids.RangeID(q.GetFrom())) {

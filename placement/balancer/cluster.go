@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/inventory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -114,6 +115,8 @@ type Range struct {
 	// CaughtUp are the nodes whose replicas are up to date, learners included, as the leader reports. The
 	// leader's own replica always is.
 	CaughtUp []ids.NodeID
+	// Failed are the replicas that their own nodes report as stopped or missing. They count towards no quorum.
+	Failed inventory.Failures
 	// SplitKey is the addressed key at which the leader proposes a split, by load or size, or nil.
 	SplitKey []byte
 	// HotKey says that a single key causes the load, so that a split would not help. Kept says that an

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/inventory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -99,13 +100,14 @@ func Outcome(c *Cluster) *Cluster {
 	calm.Settings.Paused, calm.Ranges = nil, slices.Clone(c.Ranges)
 	for i := range calm.Ranges {
 		r, d := &calm.Ranges[i], *c.Ranges[i].Desc
-		if spare, _ := Spare(&d, func(n ids.NodeID) bool { return live[n] }); spare >= 0 {
+		works := func(n ids.NodeID) bool { return live[n] && !r.Failed.On(n) }
+		if spare, _ := Spare(&d, works); spare >= 0 {
 			d.Replicas = slices.DeleteFunc(slices.Clone(d.Replicas), func(rep ids.ReplicaDesc) bool { return rep.Leaving })
 		}
 		r.Desc, r.CaughtUp = &d, nil
 		for _, rep := range d.Replicas {
 			r.CaughtUp = append(r.CaughtUp, rep.Node)
-			if _, ok := d.On(r.Leader); !(ok && live[r.Leader]) && !rep.Learner {
+			if _, ok := d.On(r.Leader); !(ok && works(r.Leader)) && !rep.Learner {
 				r.Leader = rep.Node
 			}
 		}
@@ -126,6 +128,7 @@ func (r *Range) applyStep(s Step) {
 		return
 	}
 	r.Desc = d
+	r.Failed = slices.DeleteFunc(slices.Clone(r.Failed), func(f inventory.Failure) bool { return f.Node == s.Remove })
 	if s.Kind == AddLearner {
 		r.CaughtUp = append(slices.Clone(r.CaughtUp), s.Node)
 	}

@@ -40,7 +40,7 @@ func (s *survey) classify(i int32) *group {
 			continue
 		}
 		g.voters = append(g.voters, n)
-		g.live += b2i(a.Live)
+		g.live += b2i(a.Live && !g.r.Failed.On(a.ID))
 		switch a.condition {
 		case lost:
 			g.lost = append(g.lost, n)

@@ -309,7 +309,7 @@ func (l *ledger) sizes(r *Range) [measures]float64 {
 // caughtUp reports whether the replica on a node is live and up to date, as its leader reports.
 func (l *ledger) caughtUp(r *Range, n int32) bool {
 	id := l.nodes[n].ID
-	return l.nodes[n].Live && (id == r.Leader || slices.Contains(r.CaughtUp, id))
+	return l.nodes[n].Live && !r.Failed.On(id) && (id == r.Leader || slices.Contains(r.CaughtUp, id))
 }
 
 // safe reports whether a quorum of these voters is live and up to date.

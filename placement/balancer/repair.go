@@ -10,6 +10,7 @@ import (
 // surplus ones.
 func (p *Planner) repair() {
 	p.reportStuck()
+	p.dropFailed()
 	p.ledger.setKeys(p.ledger.fill)
 	p.eachUnsettled(func(g *group) {
 		if len(g.stay)+len(g.leave)+len(g.learners) < g.target {
@@ -23,6 +24,34 @@ func (p *Planner) repair() {
 			p.dropSurplus(g)
 		}
 	})
+}
+
+// dropFailed removes stopped replicas at once, and missing ones after Settings.RepairAfter. The range then lacks a
+// replica, and gets a new one. Removing first costs no fault tolerance, and lets the same node take the replacement.
+func (p *Planner) dropFailed() {
+	for _, i := range p.survey.unsettled {
+		for _, f := range p.ranges[i].Failed {
+			if p.draft.full() || p.survey.marks[i]&(hasStep|busy) != 0 {
+				break
+			}
+			g, out := p.queue.groupOf(i), p.ledger.node(f.Node)
+			reason := "the replica on " + p.ledger.nodes[out].title() + " is missing"
+			if f.Stopped {
+				reason = "the replica on " + p.ledger.nodes[out].title() + " has stopped"
+			}
+			switch {
+			case g.live < quorum(len(g.voters)): // a recovery may need its data
+			case !f.Stopped && f.For < p.set.RepairAfter:
+				p.draft.refuse(i, out, "the replica is missing: waiting for its snapshot")
+			case g.leader < 0:
+				// Sleeping followers do not notice that their leader has stopped. The step wakes them, and the
+				// new leader checks it.
+				p.draft.step(i, Step{Kind: RemoveReplica, Remove: f.Node, Reason: reason})
+			default:
+				p.remove(g, out, reason)
+			}
+		}
+	}
 }
 
 func (p *Planner) missing(g *group) string {

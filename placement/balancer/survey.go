@@ -56,7 +56,7 @@ const (
 	hasStep       mark = 1 << iota // a step is planned
 	busy                           // a change is in flight
 	learning                       // it has a learner
-	misreplicated                  // a voter is unreachable, lost or leaving, or their number is wrong
+	misreplicated                  // a voter is unreachable, failed, lost or leaving, or their number is wrong
 	leaderless                     // no leader is known that could execute a step
 	fresh                          // it changed within Settings.MoveAgainAfter
 	merging                        // it will be merged, with its left or right neighbour
@@ -106,13 +106,13 @@ func (s *survey) scanRange(i int32, ps *pools) {
 		f |= straddles | unplaced
 		s.straddling = append(s.straddling, i)
 	}
-	if len(h.voters) != wanted {
+	if len(h.voters) != wanted || len(r.Failed) > 0 {
 		f |= misreplicated
 	}
 	if h.learners > 0 {
 		f |= learning
 	}
-	if len(h.voters) != wanted || h.off || h.learners > 0 || spare < 0 {
+	if len(h.voters) != wanted || h.off || h.learners > 0 || len(r.Failed) > 0 || spare < 0 {
 		at := max(min(spare, spareMax)+1, 0)
 		s.bySpareVoters[at] = append(s.bySpareVoters[at], i)
 	}
@@ -176,7 +176,7 @@ func (s *survey) headcount(r *Range, buf []int32) headcount {
 			continue
 		}
 		h.voters = append(h.voters, n)
-		h.live += b2i(a.Live)
+		h.live += b2i(a.Live && !r.Failed.On(rep.Node))
 		if a.condition != healthy {
 			h.marks |= misreplicated
 			h.off = h.off || a.condition != unreachable

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/internal/inventory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -36,13 +37,14 @@ type Domain struct {
 // weakestMax bounds the weakest ranges that are listed.
 const weakestMax = 5
 
-// Tolerance computes the failures that the cluster tolerates. Unreachable and removed nodes count as failed.
+// Tolerance computes the failures that the cluster tolerates. Unreachable and removed nodes count as failed, and
+// so do stopped and missing replicas.
 func Tolerance(c *Cluster) *Margin {
 	m := &Margin{Nodes: -1}
 	t := newToleranceCount(c)
 	for i := range c.Ranges {
 		d := c.Ranges[i].Desc
-		spare := t.spare(d)
+		spare := t.spare(d, c.Ranges[i].Failed)
 		switch {
 		case spare < 0:
 			m.Lost++
@@ -162,14 +164,15 @@ func (t *toleranceCount) addDomains(nodes []Node, label string, paths []string) 
 }
 
 // spare returns the number of live voters that a range has beyond its quorum. It records their domains.
-func (t *toleranceCount) spare(d *ids.Descriptor) int {
+func (t *toleranceCount) spare(d *ids.Descriptor, failed inventory.Failures) int {
 	for _, at := range t.touched {
 		t.hit[at] = 0
 	}
 	t.touched = t.touched[:0]
-	spare, after := Spare(d, func(n ids.NodeID) bool { return t.live[n] })
+	live := func(n ids.NodeID) bool { return t.live[n] && !failed.On(n) }
+	spare, after := Spare(d, live)
 	for _, r := range d.Replicas {
-		if r.Learner || r.Leaving || !t.live[r.Node] {
+		if r.Learner || r.Leaving || !live(r.Node) {
 			continue
 		}
 		for _, at := range t.of[r.Node] {

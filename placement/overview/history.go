@@ -77,6 +77,8 @@ var problemEvents = map[string][2]string{
 	KindFull:         {"%s is full", "%s accepts writes again"},
 	kindShortOfSpace: {"%s is short of disk space", "%s is no longer short of disk space"},
 	KindCorrupt:      {"a range has inconsistent replicas", "all replicas are consistent again"},
+	kindStopped:      {"%s has stopped replicas", "%s no longer has stopped replicas"},
+	kindMissing:      {"%s is missing replicas", "%s is no longer missing replicas"},
 	KindSilent:       {"%s is unreachable", "%s is reachable again"},
 	KindLink:         {"%s has a broken link to another node", "the links of %s recovered"},
 	KindSlow:         {"%s is slow", "%s is no longer slow"},
@@ -113,8 +115,9 @@ func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 		if !known {
 			b.at = s.Cluster.Now - time.Duration(p.SinceMs)*time.Millisecond
 		}
-		// A node sheds replicas as soon as it lacks space, which may end the problem within eventAfter.
-		due := s.Cluster.Now-b.at >= eventAfter || p.Kind == kindShortOfSpace || p.Kind == KindFull
+		// A node sheds replicas as soon as it lacks space, and a stopped replica is removed at once. Either
+		// may end the problem within eventAfter.
+		due := s.Cluster.Now-b.at >= eventAfter || p.Kind == kindShortOfSpace || p.Kind == KindFull || p.Kind == kindStopped
 		if words, ok := problemEvents[p.Kind]; ok && !b.recorded && due {
 			b.recorded = true
 			record(p.Kind, p.Node, false, s.about(words[0], p.Node))

@@ -52,7 +52,7 @@ const (
 	fine       trouble = iota
 	fewer              // a voter is on an unreachable node
 	behind             // a voter on a live node is lagging
-	few                // it has fewer voters than its replication factor
+	few                // it has fewer voters than its replication factor, not counting failed ones
 	leaderless         // no leader is known
 	lost               // it has lost quorum
 )
@@ -77,6 +77,7 @@ type holding struct {
 	weakened          int // ranges that lack a voter because the node is unreachable
 	bytes             uint64
 	writes, reads     float64
+	stopped, missing  failedReplicas
 }
 
 func (s *State) newJudge() *judge {
@@ -99,7 +100,7 @@ func (j *judge) live(id ids.NodeID) bool {
 // spare returns how many more voter failures a range tolerates. It is negative if the range has lost quorum. The worst
 // case of a joint configuration alone does not make it negative.
 func (j *judge) spare(r *balancer.Range) int {
-	spare, after := balancer.Spare(r.Desc, j.live)
+	spare, after := balancer.Spare(r.Desc, func(n ids.NodeID) bool { return j.live(n) && !r.Failed.On(n) })
 	return max(spare, min(after, 0))
 }
 
@@ -114,7 +115,7 @@ func (j *judge) look(r *balancer.Range, spare int) (t trouble, missing time.Dura
 	wanted, voters := j.factors.Of(r.Desc), 0
 	for _, d := range r.Desc.Replicas {
 		n := j.nodes[d.Node]
-		if d.Learner || d.Leaving || n == nil || n.gone {
+		if d.Learner || d.Leaving || n == nil || n.gone || r.Failed.On(d.Node) {
 			continue
 		}
 		voters++
@@ -232,6 +233,11 @@ func (j *judge) hold(r *balancer.Range, troubled bool) {
 		n.bytes += r.Bytes
 		if troubled && !d.Learner && !d.Leaving && !n.live && !n.gone {
 			n.weakened++
+		}
+	}
+	for _, f := range r.Failed {
+		if n := j.nodes[f.Node]; n != nil {
+			n.addFailure(r.Desc.ID, f)
 		}
 	}
 	if n := j.nodes[r.Leader]; n != nil {
@@ -376,6 +382,7 @@ func (p *problems) nodes() {
 			}
 			continue
 		}
+		p.failed(n.ID)
 		if more.Report.GetFull() {
 			p.add(KindFull, p.full(n))
 		}
@@ -451,7 +458,8 @@ func fullIn(r *pontoonpb.NodeReport) (d time.Duration, known bool) {
 func rank(kind string) int {
 	return slices.Index([]string{
 		KindNoLeader, KindNoMajority, KindLeaderless, kindStalled, KindFull, KindCorrupt, KindSilent, KindExpected,
-		KindLink, KindSlow, KindFewReplicas, KindBehind, KindNoMargin, kindRuleUnmet, KindFills, KindDrained,
+		kindStopped, kindMissing, KindLink, KindSlow, KindFewReplicas, KindBehind, KindNoMargin, kindRuleUnmet,
+		KindFills, KindDrained,
 	}, kind)
 }
 

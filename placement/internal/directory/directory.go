@@ -1,4 +1,4 @@
-// Package directory indexes the range descriptors of the placement group's catalog by ID and by key.
+// Package directory indexes the range descriptors of the placement group's catalog by ID, by key and by node.
 //
 // Descriptors may overlap and leave gaps, because the two halves of a split are reported separately.
 package directory
@@ -20,7 +20,20 @@ type Directory struct {
 	byStart *btree.BTreeG[*ids.Descriptor]
 	// wide has the descriptors that extend past the start of their successor in byStart. A search by start key
 	// would miss them.
-	wide *btree.BTreeG[*ids.Descriptor]
+	wide   *btree.BTreeG[*ids.Descriptor]
+	byNode *btree.BTreeG[Replica]
+}
+
+// Replica is an entry of the index by node. It repeats parts of the descriptor, so that a scan follows no pointers.
+type Replica struct {
+	Node       ids.NodeID
+	Range      ids.RangeID
+	Generation ids.Generation
+	Voter      ids.ReplicaID // 0 for a learner
+}
+
+func replicaBefore(a, b Replica) bool {
+	return a.Node < b.Node || a.Node == b.Node && a.Range < b.Range
 }
 
 // New returns an empty directory.
@@ -30,6 +43,7 @@ func New() *Directory {
 		byID:    btree.NewBTreeGOptions(func(a, b *ids.Descriptor) bool { return a.ID < b.ID }, options),
 		byStart: btree.NewBTreeGOptions(startsBefore, options),
 		wide:    btree.NewBTreeGOptions(startsBefore, options),
+		byNode:  btree.NewBTreeGOptions(replicaBefore, options),
 	}
 }
 
@@ -40,7 +54,7 @@ func startsBefore(a, b *ids.Descriptor) bool {
 // Snapshot returns a copy in constant time. Taking it needs exclusive access to the directory. Reading it needs
 // no lock, even while the directory changes.
 func (t *Directory) Snapshot() *Directory {
-	return &Directory{byID: t.byID.Copy(), byStart: t.byStart.Copy(), wide: t.wide.Copy()}
+	return &Directory{byID: t.byID.Copy(), byStart: t.byStart.Copy(), wide: t.wide.Copy(), byNode: t.byNode.Copy()}
 }
 
 // Get returns the descriptor of a range, or nil.
@@ -61,6 +75,13 @@ func (t *Directory) Len() int { return t.byID.Len() }
 // From iterates over the descriptors by ID, starting at first.
 func (t *Directory) From(first ids.RangeID) iter.Seq[*ids.Descriptor] {
 	return func(yield func(*ids.Descriptor) bool) { t.byID.Ascend(&ids.Descriptor{ID: first}, yield) }
+}
+
+// On iterates over the replicas on a node, by range ID.
+func (t *Directory) On(node ids.NodeID) iter.Seq[Replica] {
+	return func(yield func(Replica) bool) {
+		t.byNode.Ascend(Replica{Node: node}, func(r Replica) bool { return r.Node == node && yield(r) })
+	}
 }
 
 // Touching iterates, by start key, over the descriptors that overlap a span or end at its start.
@@ -112,6 +133,13 @@ func (t *Directory) Update(d *ids.Descriptor) (stored bool, absorbed []ids.Range
 // Put stores a descriptor unconditionally, replacing the one with its ID.
 func (t *Directory) Put(d *ids.Descriptor) {
 	t.remove(d.ID)
+	for _, r := range d.Replicas {
+		entry := Replica{Node: r.Node, Range: d.ID, Generation: d.Generation}
+		if !r.Learner {
+			entry.Voter = r.Replica
+		}
+		t.byNode.Set(entry)
+	}
 	t.byID.Set(d)
 	t.byStart.Set(d)
 	t.classify(d)
@@ -120,6 +148,9 @@ func (t *Directory) Put(d *ids.Descriptor) {
 
 func (t *Directory) remove(id ids.RangeID) {
 	if d, ok := t.byID.Delete(&ids.Descriptor{ID: id}); ok {
+		for _, r := range d.Replicas {
+			t.byNode.Delete(Replica{Node: r.Node, Range: id})
+		}
 		t.byStart.Delete(d)
 		t.wide.Delete(d)
 		t.classify(t.predecessor(d))
