@@ -38,7 +38,7 @@ func probeContext(r *http.Request) (context.Context, context.CancelFunc) {
 //     fail.
 //   - /readyz is about what this node can serve. It succeeds if any range can be served, because other ranges
 //     may still have their majority.
-//   - /health is /readyz with alarms, in etcd's older form. A drained node stays healthy.
+//   - /health is /readyz with alarms and failed replicas, in etcd's older form. A drained node stays healthy.
 func (s *Server) handleOps(mux *http.ServeMux) {
 	mux.HandleFunc("/health", getOnly(s.serveHealth))
 	works := check{"serializable_read", s.works}
@@ -70,6 +70,13 @@ func (s *Server) works(context.Context) error {
 		return nil
 	}
 	return s.cfg.Stuck()
+}
+
+func (s *Server) notDegraded(context.Context) error {
+	if s.cfg.Degraded == nil {
+		return nil
+	}
+	return s.cfg.Degraded()
 }
 
 // reachesSequencer makes an exchange with the sequencer, as every linearizable read does. It reads no range,
@@ -152,7 +159,7 @@ func (s *Server) unhealthy(r *http.Request) string {
 			return "ALARM " + a.Alarm.String()
 		}
 	}
-	checks := []func(context.Context) error{s.works, s.reachesSequencer, s.caughtUp}
+	checks := []func(context.Context) error{s.works, s.reachesSequencer, s.caughtUp, s.notDegraded}
 	if query.Get("serializable") == "true" {
 		checks = checks[:1]
 	} else if s.rt.cluster.Raft().Leader == 0 {

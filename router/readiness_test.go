@@ -25,3 +25,13 @@ func TestNotReadyWithoutLeaders(t *testing.T) {
 		t.Errorf("/livez: %d %q", code, body)
 	}
 }
+
+func TestFailedReplicaFailsOnlyHealth(t *testing.T) {
+	r := runWith(t, func(_ *fakeNode, c *ServerConfig) { c.Degraded = func() error { return errors.New("stopped") } })
+	defer r.stop()
+	for path, want := range map[string]int{"/health": 503, "/health?serializable=true": 200, "/readyz": 200, "/livez": 200} {
+		if code, body := r.http(t, r.addr, path, ""); code != want {
+			t.Errorf("%s: %d %q, want %d", path, code, body, want)
+		}
+	}
+}

@@ -76,6 +76,9 @@ type ServerConfig struct {
 	// Stuck, if set, returns an error when the process has stopped making progress and a restart may help. /livez
 	// then fails.
 	Stuck func() error
+	// Degraded, if set, returns an error while replicas on this node have failed. /health then fails. /readyz does not,
+	// because the node serves their ranges from other replicas.
+	Degraded func() error
 	// Ready is closed once the node can serve clients; nil means immediately. Until then, only probes and metrics are
 	// served.
 	Ready <-chan struct{}

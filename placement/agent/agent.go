@@ -55,7 +55,7 @@ func (a *Agent) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	for _, loop := range []func(context.Context){
 		a.runLeaders, a.runDescriptions, a.runReports, a.runMerges,
-		a.runOrphans, a.runChecks, a.runSettings, a.runFlushes, a.runQuotas, a.runScans,
+		a.runChecks, a.runSettings, a.runFlushes, a.runQuotas, a.runScans,
 	} {
 		wg.Go(func() { loop(ctx) })
 	}

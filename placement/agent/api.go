@@ -63,6 +63,8 @@ type Deps struct {
 	// share of the machine's CPU time that was not idle. nil: unknown.
 	QueueWait   func() time.Duration
 	MachineBusy func() float64
+	// Failed returns the stopped and the missing replicas of this node. nil: unknown.
+	Failed func() []*pontoonpb.FailedReplica
 }
 
 // RangeClient sends requests to the leaders of ranges, wherever they are. Keys are addressed keys.

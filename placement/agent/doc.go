@@ -13,12 +13,12 @@
 //
 // # What it does
 //
-//   - It reports size and load of the ranges that this node leads, and where they can be split.
+//   - It reports size and load of the ranges that this node leads, and where they can be split. It also reports
+//     the replicas that have failed here.
 //   - It executes steps of the balance: splits, merges, transfers, changes of replicas. The placement leader
 //     calls the agent of its own node, which sends requests to the leaders of the ranges.
 //   - It hands over leaderships of this node; see the next section.
-//   - It finishes merges whose coordinator is silent, and removes replicas that were removed from their range
-//     without being told.
+//   - It finishes merges whose coordinator is silent.
 //   - It compares the replicas of ranges in the background.
 //   - It knows whether this node's disk is full, and the alarms of the cluster.
 //

@@ -130,9 +130,6 @@ type leadership struct {
 	fresh   map[ids.RangeID]struct{}     // guarded by mu: the subset of here that may still count as new
 	// Guarded by mu: the ranges led here, now or recently, whose leader or descriptor has changed, and when.
 	touched map[ids.RangeID]time.Time
-	// Guarded by mu: the ranges without a known leader, and since when. Ranges with a learner here are always
-	// among them, because a learner would not notice that it has lost its leader.
-	missing map[ids.RangeID]time.Time
 	rules   atomic.Pointer[rule.Set]
 }
 
@@ -144,8 +141,7 @@ type leaderChange struct {
 func newLeadership() *leadership {
 	return &leadership{
 		changes: map[ids.RangeID]leaderChange{}, here: map[ids.RangeID]struct{}{},
-		fresh: map[ids.RangeID]struct{}{}, missing: map[ids.RangeID]time.Time{},
-		touched: map[ids.RangeID]time.Time{},
+		fresh: map[ids.RangeID]struct{}{}, touched: map[ids.RangeID]time.Time{},
 	}
 }
 
@@ -160,16 +156,10 @@ func (l *leadership) note(self ids.NodeID, c rangegroup.Led) {
 	delete(l.fresh, c.Range)
 	if c.Gone {
 		delete(l.changes, c.Range)
-		delete(l.missing, c.Range)
 		return
 	}
 	if c.By == self {
 		l.here[c.Range], l.fresh[c.Range] = struct{}{}, struct{}{}
-	}
-	if c.By != 0 && !c.Learner {
-		delete(l.missing, c.Range)
-	} else if _, known := l.missing[c.Range]; !known {
-		l.missing[c.Range] = time.Now()
 	}
 	if t := l.changes[c.Range]; c.By != 0 && c.By != t.leader {
 		l.changes[c.Range] = leaderChange{leader: c.By, before: t.leader, since: time.Now()}
@@ -198,21 +188,6 @@ func (l *leadership) touchedWithin(d time.Duration) []ids.RangeID {
 	defer l.mu.Unlock()
 	maps.DeleteFunc(l.touched, func(_ ids.RangeID, at time.Time) bool { return time.Since(at) > d })
 	return slices.Collect(maps.Keys(l.touched))
-}
-
-// leaderless returns the ranges that have had no leader for the duration d. Each is returned again after the
-// same duration.
-func (l *leadership) leaderless(d time.Duration) (out []ids.RangeID) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	now := time.Now()
-	for id, since := range l.missing {
-		if now.Sub(since) > d {
-			out = append(out, id)
-			l.missing[id] = now
-		}
-	}
-	return out
 }
 
 // toColocate returns the ranges whose leadership this node transfers to the sequencer's node. With colocateNew, it

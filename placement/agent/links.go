@@ -8,8 +8,11 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// measurements adds to a report what placement needs to find broken links, and slow or saturated nodes.
+// measurements adds to a report what placement needs to find failed replicas, broken links, and slow or saturated nodes.
 func (a *Agent) measurements(m *pontoonpb.NodeReport) {
+	if a.deps.Failed != nil {
+		m.Failed = a.deps.Failed()
+	}
 	if a.deps.Links != nil {
 		m.Links = a.deps.Links()
 	}

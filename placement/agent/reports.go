@@ -43,7 +43,6 @@ type observed struct {
 	at            time.Time
 	writes, reads int64
 	leases        int64
-	replica       ids.ReplicaID // the replica that led
 	term          uint64
 	generation    ids.Generation
 	busy          bool         // the range had load
@@ -84,7 +83,6 @@ func (a *Agent) runReports(ctx context.Context) {
 		if reply.Whole {
 			soon, round = !m.Whole, -1
 		}
-		r.leave(reply.Gone)
 		a.alarms.setFull(reply.Full, reply.Listening)
 		a.takeVerdicts(reply)
 		a.upgradeEngine()
@@ -94,15 +92,6 @@ func (a *Agent) runReports(ctx context.Context) {
 			if s, ok := a.ranges.Status(ids.RangeID(id)); ok {
 				a.descriptions.add(s.Descriptor)
 			}
-		}
-	}
-}
-
-// leave removes local replicas that still act as leaders although their range has removed them.
-func (r *reporter) leave(gone []uint64) {
-	for _, id := range gone {
-		if o := r.seen[ids.RangeID(id)]; o != nil { // the node may have another replica of the range by now
-			r.a.ranges.Removed(ids.RangeID(id), o.replica)
 		}
 	}
 }
@@ -181,7 +170,7 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 		return nil
 	}
 	o.at, o.writes, o.reads, o.busy = now, s.Writes, s.Reads, busy
-	o.replica, o.term, o.generation = s.Raft.Replica, s.Raft.Term, s.Descriptor.Generation
+	o.term, o.generation = s.Raft.Term, s.Descriptor.Generation
 	p := &pontoonpb.RangeReport{
 		RangeId: uint64(id), Term: s.Raft.Term, Generation: uint64(s.Descriptor.Generation),
 		Writes: o.writeRate.add(writes), Reads: o.readRate.add(reads), Quotas: o.quotas, QuotasUnknown: o.quotasUnknown,

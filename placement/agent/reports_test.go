@@ -3,7 +3,6 @@ package agent
 import (
 	"errors"
 	"testing"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -12,20 +11,6 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/storage"
 )
-
-// TestDeposedHasSuccessor: a node has reported that it leads a range, but the range has continued without
-// this replica. When the node learns that, it has another replica of the range already. This one must stay.
-func TestDeposedHasSuccessor(t *testing.T) {
-	a := agentWithReplica(t)
-	r := newReporter(a)
-	old := multiraft.Status{Range: 3, Replica: 1}
-	r.describe(&rangegroup.Status{Descriptor: descriptor(5, 1), Raft: old}, false)
-	r.leave([]uint64{3})
-	time.Sleep(50 * time.Millisecond) // a removal would happen in the background
-	if _, here := a.ranges.Status(3); !here {
-		t.Error("the new replica was taken for the old one, and destroyed")
-	}
-}
 
 // measured returns the report on a range after the scans that it calls for.
 func measured(r *reporter, s *rangegroup.Status) *pontoonpb.RangeReport {

@@ -107,8 +107,10 @@ type Config struct {
 	Tracer Tracer
 	// ChunkBytes is the target size of the chunks of a stream (default: etcd's greatest request).
 	ChunkBytes int
-	Logger     *zap.Logger
-	Registerer prometheus.Registerer // nil: no metrics
+	// OnDescriptor, if set, is called with each descriptor that enters the range cache. It must not block.
+	OnDescriptor func(*ids.Descriptor)
+	Logger       *zap.Logger
+	Registerer   prometheus.Registerer // nil: no metrics
 }
 
 // Deps are the parts of the node that a Client uses.

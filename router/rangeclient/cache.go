@@ -25,6 +25,7 @@ type cache struct {
 	// still reports such a generation may be stale, so it must not refill the cache.
 	doubted map[ids.RangeID]*ids.Descriptor // guarded by mu
 	exposed exposed
+	learned func(*ids.Descriptor) // Config.OnDescriptor
 }
 
 // table holds routes by start key. They do not overlap, but may leave gaps.
@@ -161,12 +162,20 @@ func (c *cache) learn(ds []*ids.Descriptor) (changed bool) {
 		if !slices.ContainsFunc(part, c.lacks) {
 			continue // the usual case, which takes no lock
 		}
+		var inserted []*ids.Descriptor
 		c.mu.Lock()
 		for _, d := range part {
-			changed = c.insertLocked(d) || changed
+			if c.insertLocked(d) {
+				changed, inserted = true, append(inserted, d)
+			}
 		}
 		c.publishLocked()
 		c.mu.Unlock()
+		if c.learned != nil {
+			for _, d := range inserted {
+				c.learned(d)
+			}
+		}
 	}
 	return changed
 }

@@ -60,6 +60,7 @@ func New(cfg Config, deps Deps) (*Client, error) {
 	}
 	c.served, c.forwards = tasks.New(servedMax), tasks.New(forwardsMax)
 	c.cache, c.seen = newCache(cfg.Node), &watermarks{}
+	c.cache.learned = cfg.OnDescriptor
 	c.resolver = &resolver{
 		cache: c.cache, dir: deps.Directory, ranges: c.ranges, tasks: c.served, timeout: c.timeout, log: cfg.Logger,
 	}

@@ -141,6 +141,9 @@ func (c clusterView) Raft() router.RaftStatus {
 		term = s.Term
 	}
 	leader, _ := g.ReplicaNode(s.Leader)
+	if leader == 0 && (s.Stopped || c.n.peers.outsidePlacement(c.n.id.Node)) {
+		leader = client.Leader() // this replica will never hear from a leader again
+	}
 	return router.RaftStatus{Leader: leader, Term: client.NoteTerm(term), Commit: s.Commit, Applied: s.Applied}
 }
 

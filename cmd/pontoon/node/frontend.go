@@ -145,7 +145,8 @@ func (f *frontend) handlePeers() {
 func (f *frontend) newClient() (*rangeclient.Client, error) {
 	n, c := f.n, &f.n.cfg
 	cfg := rangeclient.Config{
-		Node: n.id.Node, ElectionTimeout: c.ElectionTimeout, SlowRequest: c.SlowRequest,
+		OnDescriptor: n.reconciler.Observe,
+		Node:         n.id.Node, ElectionTimeout: c.ElectionTimeout, SlowRequest: c.SlowRequest,
 		ChunkBytes: int(c.MaxRequestBytes), Logger: n.log, Registerer: c.Registerer,
 		// The router is created later than its client. Before that, there are no requests.
 		Caller: func(ctx context.Context) (string, string) { return f.router.Caller(ctx) },
@@ -262,7 +263,7 @@ func (f *frontend) newServer() (*router.Server, error) {
 		MaxConcurrentStreams: c.MaxConcurrentStreams, KeepAliveMinTime: c.KeepAliveMinTime,
 		KeepAliveInterval: c.KeepAliveInterval, KeepAliveTimeout: c.KeepAliveTimeout,
 		NoGateway: !c.Gateway, Origins: c.Origins, Hosts: c.Hosts, Handlers: handlers, Pages: pages,
-		Stuck: f.stuck, Ready: f.n.ready,
+		Stuck: f.stuck, Degraded: f.n.reconciler.Check, Ready: f.n.ready,
 		GRPCGo: c.ClientTransport == TransportGRPCGo,
 		Logger: f.n.log, Registerer: c.Registerer, ExtensiveMetrics: c.ExtensiveMetrics,
 	}

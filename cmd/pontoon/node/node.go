@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/mesh"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/reconcile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
@@ -64,6 +65,7 @@ type Node struct {
 	users           *authcache.Cache
 	groups          *multiraft.Host
 	ranges          *rangegroup.Host
+	reconciler      *reconcile.Reconciler
 	audit           *audit.Log
 	frontend        *frontend
 	agent           *agent.Agent
@@ -152,6 +154,7 @@ func New(cfg Config) (_ *Node, err error) {
 	if err := n.openRanges(); err != nil {
 		return nil, err
 	}
+	n.reconciler = newReconciler(n)
 	n.openAudit()
 	if err := n.openFrontend(); err != nil {
 		return nil, err
@@ -240,7 +243,12 @@ func (n *Node) handleSnapshot(from ids.NodeID, payload []byte, reply func([]byte
 			return
 		}
 	}
-	h.HandleSnapshot(from, payload, reply)
+	h.HandleSnapshot(from, payload, func(response []byte, err error) {
+		if err != nil {
+			n.reconciler.Kick() // an obsolete replica may be in the way
+		}
+		reply(response, err)
+	})
 }
 
 // proveHandler passes a request for a vouch (see the glossary) to the host that has the range.
@@ -323,10 +331,15 @@ func (n *Node) openRanges() (err error) {
 		Metrics: rangegroup.NewMetrics(c.Registerer), Quotas: &n.quotas, Heat: n.heat.Sampler, Memory: n.memory,
 		// The agent is created later than the ranges. Before Start, nothing calls these functions.
 		Changed: func(leads bool, ds ...*ids.Descriptor) { n.agent.Changed(leads, ds...) },
-		Led:     func(c rangegroup.Led) { n.agent.Led(c) },
-		Frozen:  func(d *ids.Descriptor) { n.agent.Frozen(d) },
-		Doomed:  func(d *ids.Descriptor) bool { return n.frontend.recovery.Doomed(d) },
-		Full:    func() bool { return n.agent.AnyFull() },
+		Led: func(c rangegroup.Led) {
+			n.agent.Led(c)
+			if c.By == 0 && !c.Gone {
+				n.reconciler.Kick() // the replica may have stopped, or missed a replica change
+			}
+		},
+		Frozen: func(d *ids.Descriptor) { n.agent.Frozen(d) },
+		Doomed: func(d *ids.Descriptor) bool { return n.frontend.recovery.Doomed(d) },
+		Full:   func() bool { return n.agent.AnyFull() },
 
 		OldestRead: func(ctx context.Context) ids.Revision { return n.frontend.router.OldestRead(ctx) },
 	})
@@ -349,6 +362,7 @@ func (n *Node) openAgent() {
 		Quotas: &n.quotas, CountWatchers: n.frontend.router.CountWatchers,
 		Rates: n.frontend.router.Rates, Sending: n.groups.Sending, CPUs: cpus,
 		Links: n.net.Links, SyncLatency: n.groups.SyncLatency, QueueWait: n.groups.QueueWait, MachineBusy: machineBusy,
+		Failed: func() []*pontoonpb.FailedReplica { return failedReplicas(n) },
 	})
 }
 
@@ -386,6 +400,7 @@ func (n *Node) startServices() error {
 		n.pace.Govern(ctx, cpus, n.cfg.HeartbeatInterval/4)
 	})
 	n.spawn(n.agent.Run)
+	n.spawn(n.reconciler.Run)
 	n.spawn(n.frontend.runAutoCompaction)
 	n.spawn(n.frontend.pieces.keeper.Run)
 	n.spawn(n.heat.Run)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/inventory"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -128,20 +129,12 @@ func StandingOf(p *pontoonpb.PlanReply, id ids.NodeID) *pontoonpb.NodeStanding {
 // for its majority.
 func (mg *Manager) removeSilent(ctx context.Context, p *pontoonpb.PlanReply, m *pontoonpb.NodeStanding) error {
 	id := ids.NodeID(m.GetNode().GetId())
-	live := map[ids.NodeID]bool{}
-	for _, o := range p.GetNodes() {
-		live[ids.NodeID(o.GetNode().GetId())] = o.GetLive()
-	}
 	for began := time.Now(); ; {
 		ds, err := mg.cfg.Client.Directory(ctx)
 		if err != nil {
 			return err
 		}
-		i := slices.IndexFunc(ds, func(d *ids.Descriptor) bool {
-			_, has := d.On(id)
-			spare, _ := balancer.Spare(d, func(o ids.NodeID) bool { return live[o] && o != id })
-			return has && spare < 0
-		})
+		i := firstNeeding(ds, p, id)
 		if i < 0 {
 			return mg.cfg.Client.SetNodeState(ctx, id, pontoonpb.NodeState_NODE_GONE)
 		}
@@ -152,6 +145,16 @@ func (mg *Manager) removeSilent(ctx context.Context, p *pontoonpb.PlanReply, m *
 				"another member that has a replica of the range", ds[i].ID, memberName(m))
 		}
 	}
+}
+
+// firstNeeding returns the index of the first range that has a replica on a node and no quorum without it, or -1.
+func firstNeeding(ds []*ids.Descriptor, p *pontoonpb.PlanReply, node ids.NodeID) int {
+	health := inventory.HealthOf(p)
+	return slices.IndexFunc(ds, func(d *ids.Descriptor) bool {
+		_, has := d.On(node)
+		spare, _ := balancer.Spare(d, func(o ids.NodeID) bool { return health.Works(d.ID, o) && o != node })
+		return has && spare < 0
+	})
 }
 
 // mayLeave refuses the removal of a serving member if too few others serve. The rule is etcd's: a majority of
@@ -296,15 +299,7 @@ func (mg *Manager) CheckRemoval(ctx context.Context, node ids.NodeID) error {
 		if err != nil {
 			return err
 		}
-		live := map[ids.NodeID]bool{}
-		for _, m := range p.GetNodes() {
-			live[ids.NodeID(m.GetNode().GetId())] = m.GetLive()
-		}
-		i := slices.IndexFunc(ds, func(d *ids.Descriptor) bool {
-			_, has := d.On(node)
-			spare, _ := balancer.Spare(d, func(o ids.NodeID) bool { return live[o] && o != node })
-			return has && spare < 0
-		})
+		i := firstNeeding(ds, p, node)
 		if i < 0 {
 			return nil
 		}

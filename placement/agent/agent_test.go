@@ -2,7 +2,6 @@ package agent
 
 import (
 	"testing"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/clock"
@@ -77,19 +76,4 @@ func descriptor(generation ids.Generation, mine ids.ReplicaID) *ids.Descriptor {
 		d.Replicas = append(d.Replicas, ids.ReplicaDesc{Node: 1, Replica: mine})
 	}
 	return d
-}
-
-// TestOrphanHasSuccessor: a node looks up a replica without a leader in the directory. Before the answer
-// comes, the node gets another replica of the range, which the directory does not know yet. This one must
-// stay.
-func TestOrphanHasSuccessor(t *testing.T) {
-	a := agentWithReplica(t)
-	lost := rangegroup.Status{Descriptor: descriptor(5, 1), Raft: multiraft.Status{Range: 3, Replica: 1}}
-	if err := a.checkOrphan(&lost, []*ids.Descriptor{descriptor(6, 0)}); err != nil {
-		t.Fatal(err)
-	}
-	time.Sleep(50 * time.Millisecond) // a removal would happen in the background
-	if _, here := a.ranges.Status(3); !here {
-		t.Error("the new replica was taken for the old one, and destroyed")
-	}
 }

@@ -1,0 +1,36 @@
+package node
+
+import (
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/reconcile"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// newReconciler connects the reconciler to the node's replicas. The range client is created later.
+func newReconciler(n *Node) *reconcile.Reconciler {
+	return reconcile.New(reconcile.Config{
+		Replicas:  reconcile.Hosts{Ranges: n.ranges, Placement: n.placement, PlacementGroups: n.placementGroups},
+		Directory: n.client,
+		Learn:     func(ds ...*ids.Descriptor) { n.frontend.client.Learn(ds...) },
+		Logger:    n.log,
+	})
+}
+
+// failedReplicas returns the replicas that placement should replace. A disk error stops replicas too, but the node
+// then exits, and they may be intact when it restarts.
+func failedReplicas(n *Node) []*pontoonpb.FailedReplica {
+	failed := n.reconciler.Failed()
+	if n.data.Err() != nil || n.placementEngine.Err() != nil {
+		return nil
+	}
+	return failed
+}
+
+// outsidePlacement reports whether the directory, when last read, listed the placement group without a node.
+func (p *peers) outsidePlacement(id ids.NodeID) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.placement != nil && !slices.Contains(p.placement, id)
+}
