@@ -20,6 +20,10 @@ type Claimed struct {
 	route *Route
 }
 
+// sharedClaimsFrom is the number of ranges from which local leaders make their claims as for a read. That waits for a
+// proof, but idle leaders then need no turn of their workers.
+const sharedClaimsFrom = 64
+
 // Claims asks the leaders of ranges for claims that are made after this call. Each other node gets one call
 // for all its ranges. done is called once for each range, from any goroutine, and must not block.
 //
@@ -37,7 +41,7 @@ func (c *Client) Claims(ranges []*ids.Descriptor, done func(*Claimed)) {
 			d = r.desc // a feed survives changes that keep the range's keys, so use the newer generation
 		}
 		item, cl := confirmItem{d.ID, d.Generation}, &Claimed{Range: d, By: leader, route: r}
-		if leader == c.self {
+		if leader == c.self && len(ranges) < sharedClaimsFrom {
 			c.confirms.confirmLocal(item, true, func(claim rangegroup.Claim, err error) { c.claimed(cl, claim, err, done) })
 			continue
 		}

@@ -25,6 +25,7 @@
 //
 //   - A subscription delivers every event after its index once, in order, or it ends. Its subscriber then
 //     reads the missed events from the history.
+//   - A subscription keeps reaching the index that its range's leader claims, or it ends.
 //   - All subscriptions to one other node share a stream of long polls. Its responses are handled in order, and
 //     losing one ends all the subscriptions.
 //   - The events queued for another node are limited. A node that is too slow loses its subscriptions.
@@ -37,6 +38,7 @@
 //
 //	source.go   Source, the feeds of local replicas, and replicas that are behind
 //	remote.go   subscriptions to other nodes; instream.go and outstream.go are the two ends of their stream
+//	progress.go the check that each feed makes progress
 //	serve.go    the calls of other nodes
 //	resolve.go  claims for watchers, and transactions that hold them back; nodeclaim.go: one claim per node
 //	activity.go idle nodes, which need not be asked for a claim

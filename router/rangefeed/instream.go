@@ -250,18 +250,13 @@ func (in *inStream) tellClosed(subscription uint64) {
 	}
 }
 
-// movable returns the feeds that may move to another node: those older than stay, and those that have lagged behind a
-// claimed index for behindMax. It also returns the time of the last response. claimed has the indexes that leaders
-// have claimed since the last call.
-func (in *inStream) movable(stay time.Duration, claimed map[ids.RangeID]uint64) (feeds []*remoteFeed, heard time.Time) {
+// movable returns the feeds that are older than stay, and the time of the last response.
+func (in *inStream) movable(stay time.Duration) (feeds []*remoteFeed, heard time.Time) {
 	now := time.Now()
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	for _, f := range in.mu.feeds {
-		if f.claimed <= f.index {
-			f.claimed, f.claimedAt = claimed[f.of], now
-		}
-		if now.Sub(f.opened) > stay || now.Sub(f.claimedAt) > behindMax {
+		if now.Sub(f.opened) > stay {
 			feeds = append(feeds, f)
 		}
 	}
@@ -275,12 +270,39 @@ func (in *inStream) opened(f *remoteFeed, index uint64) {
 	f.index = max(f.index, index)
 }
 
-// narrowID returns the stream's id if it filters events, and otherwise 0.
-func (in *inStream) narrowID() uint64 {
+// position returns the index that a feed has delivered, and whether it still runs.
+func (in *inStream) position(f *remoteFeed) (index uint64, open bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if !in.mu.narrow {
-		return 0
+	return f.index, in.mu.feeds[f.id] == f
+}
+
+// replace ends a feed that shows no progress. If the stream has not even responded to hurry, a poll or its response is
+// lost. Then the whole stream ends, or the next subscription would join it.
+func (in *inStream) replace(f *remoteFeed, why error) {
+	in.mu.Lock()
+	silent := time.Since(in.mu.heard) >= stuckMax
+	in.mu.Unlock()
+	if why == errStuck && silent {
+		in.end(why)
+	} else {
+		in.drop(f, why)
 	}
-	return in.mu.id
+}
+
+// narrow reports whether the stream filters events.
+func (in *inStream) narrow() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.mu.narrow
+}
+
+// hurry asks the other node to respond now, with the positions of its feeds.
+func (in *inStream) hurry() {
+	in.mu.Lock()
+	id := in.mu.id
+	in.mu.Unlock()
+	if id != 0 {
+		in.s.notify(in.node, &pontoonpb.FeedCall{Hurry: &pontoonpb.FeedHurry{Id: id}})
+	}
 }

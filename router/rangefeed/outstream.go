@@ -37,6 +37,7 @@ type outStream struct {
 		queue  []queued
 		bytes  int
 		behind []*servedFeed // feeds that have advanced beyond their last queued batch
+		stale  bool          // behind was not empty at the last keepAlive, and has not been sent since
 		due    bool          // there is something to send
 
 		polls    []func([]byte, error)
@@ -190,7 +191,7 @@ func (out *outStream) next(poll *pontoonpb.FeedNext, reply func([]byte, error)) 
 func (out *outStream) hurry() {
 	out.mu.Lock()
 	defer out.mu.Unlock()
-	out.mu.hurryEnd, out.mu.due = time.Now().Add(hurryFor), out.mu.due || len(out.mu.behind) > 0
+	out.mu.hurryEnd, out.mu.due = time.Now().Add(hurryFor), true
 	out.sendLocked()
 }
 
@@ -259,6 +260,7 @@ func (out *outStream) takeLocked() []queued {
 		}
 	}
 	out.mu.queue, out.mu.behind, out.mu.due = nil, nil, false // the old queue would keep the events in memory
+	out.mu.stale = false
 	return part
 }
 
@@ -352,11 +354,13 @@ func (out *outStream) end(err error) {
 	}
 }
 
-// keepAlive sends an empty response if a poll has waited for feedIdle. It returns false if the stream has failed or
-// is no longer polled.
+// keepAlive sends an empty response if a poll has waited for feedIdle, and the positions that narrow feeds have held
+// back since its last call, which show their progress. It returns false if the stream has failed or is no longer polled.
 func (out *outStream) keepAlive() bool {
 	out.mu.Lock()
 	defer out.mu.Unlock()
+	out.mu.due, out.mu.stale = out.mu.due || out.mu.stale, len(out.mu.behind) > 0
+	out.sendLocked()
 	idle := time.Since(out.mu.asked)
 	if len(out.mu.polls) > 0 && idle > feedIdle {
 		out.mu.asked = time.Now()

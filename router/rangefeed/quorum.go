@@ -6,8 +6,11 @@ import (
 	"github.com/pontoon-kv/pontoon/watch"
 )
 
-// MayLackQuorum gives the watch hub the hint of rangeclient.Client.MayLackQuorum.
-func (s *Source) MayLackQuorum(d *ids.Descriptor) bool { return s.client.MayLackQuorum(d) }
+// MayLackQuorum tells the watch hub that a range may be unavailable: too few of its replicas are reachable, or its
+// feeds lack evidence of progress.
+func (s *Source) MayLackQuorum(d *ids.Descriptor) bool {
+	return s.client.MayLackQuorum(d) || s.monitor.overdue(d.ID)
+}
 
 // localClaims is implemented by Feeds that remember the claims of their replicas.
 type localClaims interface {
@@ -20,7 +23,7 @@ var _ localClaims = (*rangegroup.Host)(nil)
 // the last claim that the local replica knows. So new watchers get the history up to there, as they do from an
 // etcd member without a leader.
 func (s *Source) withoutLeader(d *ids.Descriptor, err error) watch.Claim {
-	if local, ok := s.feeds.(localClaims); ok && s.MayLackQuorum(d) && s.serves(d) {
+	if local, ok := s.feeds.(localClaims); ok && s.client.MayLackQuorum(d) && s.serves(d) {
 		if c, ok := local.LocalClaim(d.ID); ok && c.Generation == d.Generation {
 			return watch.Claim{Range: d.ID, Revision: c.Safe(), Index: c.Index}
 		}

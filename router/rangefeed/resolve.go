@@ -58,7 +58,7 @@ func (s *Source) claimed(c *rangeclient.Claimed, done func(watch.Claim)) {
 		done(s.withoutLeader(c.Range, c.Err))
 		return
 	}
-	s.want(c.Range, c.By, c.Claim.Index)
+	s.monitor.observe(c)
 	safe := watch.Claim{Range: id, Revision: c.Claim.Safe(), Index: c.Claim.Index, By: c.By}
 	if safe.Revision == c.Claim.Revision {
 		done(safe)

@@ -133,30 +133,6 @@ func TestSinkIsUsedOnce(t *testing.T) {
 	})
 }
 
-// TestMovableFeeds: a feed may move before its time only if it has lacked a claimed index for a while.
-func TestMovableFeeds(t *testing.T) {
-	bubble(t, func(c *fakeCluster) {
-		in := c.nodes[5].feeds.source.newStream(1, 1)
-		defer in.cancel()
-		stuck, flowing := &remoteFeed{of: 3, opened: time.Now()}, &remoteFeed{of: 4, opened: time.Now()}
-		in.add(stuck, false)
-		in.add(flowing, false)
-		var feeds []*remoteFeed
-		for i := range uint64(behindMax/tellEvery + 2) {
-			if len(feeds) > 0 {
-				t.Fatalf("a feed may move after %d checks", i)
-			}
-			feeds, _ = in.movable(time.Minute, map[ids.RangeID]uint64{3: i + 1, 4: i + 1})
-			in.opened(flowing, i+1)
-			time.Sleep(tellEvery)
-		}
-		time.Sleep(time.Minute)
-		if all, _ := in.movable(time.Minute, nil); len(feeds) != 1 || feeds[0] != stuck || len(all) != 2 {
-			t.Errorf("%d feeds may move early, and %d in the end", len(feeds), len(all))
-		}
-	})
-}
-
 // TestFeedFollowsLeaderHere: a feed leaves the former leader when this node takes over, unless its replica is behind.
 func TestFeedFollowsLeaderHere(t *testing.T) {
 	for _, behind := range []bool{false, true} {
