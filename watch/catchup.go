@@ -24,6 +24,7 @@ type catchUp struct {
 	elastic   elastic
 	goal      ids.Revision // the frontier when it first needed history; 0: it has needed none
 	lookBack  ids.Revision // history up to here is not read on behalf of others: it is compacted, or too dense
+	starved   time.Time    // since when its next revision has lacked memory; zero: it has not
 	credited  bool         // it has added its share to sharing.credit
 }
 
@@ -131,7 +132,8 @@ func (c *catchUp) read(ctx context.Context, win *window) {
 		c.failed(win, err)
 		return
 	}
-	x := newContent(pl, events, k.bytes)
+	x := newContent(pl, events, k.bytes, k.large)
+	defer k.large.release()
 	if pl.series.wide() {
 		h.chargeWide(m, x.bytes, false)
 	} else {
@@ -146,7 +148,8 @@ func (c *catchUp) read(ctx context.Context, win *window) {
 	defer win.readers.Add(-1)
 	pause := c.elastic
 	for _, o := range append(h.endWindow(win, cached), c) {
-		if o.failures, o.elastic = 0, pause; o.send(win, x) {
+		o.failures, o.starved, o.elastic = 0, time.Time{}, pause
+		if o.send(win, x) {
 			h.catchUps.submit(o.run)
 		}
 	}
@@ -172,6 +175,9 @@ func (c *catchUp) failed(win *window, err error) {
 	gone, failures := errors.As(err, &compacted), c.failures+1
 	again := slices.DeleteFunc(append(h.endWindow(win, nil), c), func(o *catchUp) bool {
 		o.failures = failures
+		if large, ok := errors.AsType[*revisionError](err); ok {
+			return o.giveUp(large)
+		}
 		if !gone {
 			return false
 		}
@@ -184,6 +190,20 @@ func (c *catchUp) failed(win *window, err error) {
 		return true
 	})
 	h.after(backoff.Delay(failures), func() { h.resume(again) })
+}
+
+// giveUp cancels the watcher if its next revision is one that got no memory, and waiting does not help.
+func (c *catchUp) giveUp(err *revisionError) bool {
+	pos := ids.Revision(c.w.pos.Load())
+	if c.lookBack = max(c.lookBack, pos); pos+1 != err.rev {
+		return false
+	}
+	if c.starved = cmp.Or(c.starved, time.Now()); errors.Is(err.error, errAllowanceBusy) && time.Since(c.starved) < allowanceWait {
+		return false
+	}
+	c.w.st.cancelTooLarge(c.w, err.rev, err.error)
+	c.done()
+	return true
 }
 
 // enter adds the watcher to the fan-in's synced watchers if possible. If it needs history first, enter returns the
@@ -299,7 +319,7 @@ func (c *catchUp) missingLocked(m *fanIn, head []*released, pos ids.Revision) (e
 	w, floor, bytes := c.w, m.h.src.Floor(), int64(0)
 	events, all = head, true
 	m.mu.ring.above(pos, func(ev *Event, e *released) bool {
-		if !w.covers(ev.Key) || !w.wants(ev) || compacted(ev, floor) {
+		if !w.covers(ev.Key) || !w.wants(ev) || w.compacted(ev, floor) {
 			return true
 		}
 		if bytes > m.h.cfg.StreamBytes && ev.Rev != events[len(events)-1].ev.Rev {
@@ -316,5 +336,7 @@ func (c *catchUp) missingLocked(m *fanIn, head []*released, pos ids.Revision) (e
 }
 
 // compacted reports whether a compaction has removed an event although its revision can still be watched: at the floor,
-// only the last version of each key remains. A watcher that is still below the floor must get all events.
-func compacted(ev *Event, floor ids.Revision) bool { return ev.Replaced && ev.Rev == floor }
+// only the last version of each key remains.
+func (w *watcher) compacted(ev *Event, floor ids.Revision) bool {
+	return ev.Replaced && w.startsAtFloor(ev, floor)
+}

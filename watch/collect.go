@@ -72,6 +72,12 @@ var errTooWide = errors.New("watch: too much history for a wide window")
 // errTooDense ends a read that finds too many events before its reader's position. The next goes back half as far.
 var errTooDense = errors.New("watch: too much history before the watcher's position")
 
+// revisionError ends a read whose first revision gets no memory.
+type revisionError struct {
+	error
+	rev ids.Revision
+}
+
 // collector gathers the events of one window from its ranges, which are read concurrently.
 type collector struct {
 	h    *Hub
@@ -84,6 +90,11 @@ type collector struct {
 	events []*Event
 	bytes  int64
 	err    error
+
+	// These are for a revision that exceeds the limit by itself.
+	reserved int64          // from Hub.largeRevisions, during the read
+	bare     bool           // previous versions are dropped; streams fetch them piece by piece
+	large    *largeRevision // held for the caller of collect
 }
 
 // newCollector reserves the first memory for a window. lent says that it is borrowed from the budget for history;
@@ -127,6 +138,7 @@ func (k *collector) nextRevisions(allowed int64, cut bool) int64 {
 // collect returns the window's events in order. If they exceed the limit, the window is cut at half of it, but it
 // keeps at least one revision.
 func (k *collector) collect(ctx context.Context) ([]*Event, error) {
+	defer k.h.largeRevisions.release(&k.reserved)
 	k.cutAt = k.limit
 	from, previous := k.pl.from, k.pl.series.previous
 	single := k.readByNode(ctx)
@@ -137,6 +149,10 @@ func (k *collector) collect(ctx context.Context) ([]*Event, error) {
 	})
 	if k.err != nil {
 		return nil, k.err
+	}
+	if k.bytes > k.limit {
+		k.large = &largeRevision{from: k.h.largeRevisions, bytes: k.bytes}
+		k.large.hold()
 	}
 	slices.SortFunc(k.events, compare)
 	if previous {
@@ -209,8 +225,11 @@ func (k *collector) add(ev *Event) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	pl := k.pl
-	if ev.Rev > pl.to || k.err != nil {
+	if ev.Rev > pl.to || k.err != nil || ev.Tombstone && pl.series.noDelete {
 		return k.err == nil
+	}
+	if k.bare {
+		ev = withoutPrevious(ev)
 	}
 	k.events, k.bytes = append(k.events, ev), k.bytes+pl.size(ev)
 	if ev.Rev <= pl.needed {
@@ -222,13 +241,50 @@ func (k *collector) add(ev *Event) bool {
 	case k.bytes <= k.cutAt || k.growLocked():
 	case pl.series.wide():
 		k.err = errTooWide
-	case pl.to > pl.from+1:
+	default:
 		k.events, k.bytes, pl.to = pl.shorten(k.events, k.limit/2)
-		// A single revision may exceed the limit. Raise the threshold, so that not each of its events causes another
-		// sort.
-		k.cutAt = max(k.limit, 2*k.bytes)
+		if k.cutAt = k.limit; k.bytes > k.limit {
+			k.reserveLocked()
+		}
 	}
 	return k.err == nil
+}
+
+// reserveLocked finds memory for the window's only revision, which exceeds the limit. Without memory, the window ends
+// before that revision, because earlier ones may still turn up.
+func (k *collector) reserveLocked() {
+	pl, memory := k.pl, k.h.largeRevisions
+	k.h.evictLarge()
+	err := memory.grow(&k.reserved, k.bytes)
+	if err != nil && pl.series.previous && !k.bare {
+		k.dropPreviousLocked()
+		err = memory.grow(&k.reserved, k.bytes)
+	}
+	switch {
+	case err == nil:
+		k.cutAt = max(k.limit, k.reserved)
+		return
+	case pl.to > max(pl.from, pl.needed)+1:
+		pl.to--
+	default:
+		k.err = &revisionError{err, pl.to}
+	}
+	k.events, k.bytes = nil, 0
+	memory.release(&k.reserved)
+}
+
+func (k *collector) dropPreviousLocked() {
+	k.bare, k.bytes = true, 0
+	for i, ev := range k.events {
+		k.events[i] = withoutPrevious(ev)
+		k.bytes += k.pl.size(k.events[i])
+	}
+}
+
+func withoutPrevious(ev *Event) *Event {
+	bare := *ev
+	bare.Prev = nil
+	return &bare
 }
 
 // growLocked borrows memory for the events so far, and as much again if possible.

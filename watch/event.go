@@ -13,7 +13,8 @@ import (
 // released is an event on its way to watchers, in the form that is sent. All responses share it.
 type released struct {
 	ev    *Event
-	old   bool // read from history
+	old   bool           // read from history
+	large *largeRevision // nil unless its revision exceeds a window
 	plain mvccpb.Event
 	kv    mvccpb.KeyValue
 	// self and sent hold this event as one-element slices, which saves allocations for the many responses with one

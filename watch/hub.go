@@ -38,6 +38,8 @@ type Hub struct {
 	// watcherMemory is Config.Memory, except in tests whose buffers are too small for any watcher.
 	watcherMemory *budget.Broker
 
+	largeRevisions, largeResponses *allowance // see large.go
+
 	buffered atomic.Int64 // bytes that wait to be sent, all streams
 	helpers  atomic.Int32 // goroutines that overlap reads: see overlap.go
 	reads    atomic.Int32 // number of inputs that are reading the history from before their subscriptions
@@ -121,6 +123,7 @@ func New(cfg Config, src Source) (*Hub, error) {
 	h.mu.feeds = map[feedKey]*feed{}
 	h.slow.catchUps = map[*catchUp]struct{}{}
 	h.open.streams = map[*stream]struct{}{}
+	h.largeRevisions, h.largeResponses = newAllowance(cfg.Memory), newAllowance(cfg.Memory)
 	h.run.init()
 	h.pool, h.catchUps = pool{h: h, most: cfg.Joins}, pool{h: h, most: cfg.CatchUps}
 	h.metrics = newHubMetrics(h, cfg.Registerer)

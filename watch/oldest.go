@@ -14,9 +14,26 @@ func (h *Hub) Oldest() ids.Revision {
 		oldest = min(oldest, m.at())
 	}
 	h.slow.Lock()
-	defer h.slow.Unlock()
 	for c := range h.slow.catchUps {
 		oldest = min(oldest, ids.Revision(c.w.pos.Load()))
+	}
+	h.slow.Unlock()
+	// Streams come last, because events are queued before a position passes them.
+	h.eachStream(func(st *stream) { oldest = min(oldest, st.oldest()) })
+	return oldest
+}
+
+// oldest returns the least revision at which the stream may have to read a previous version for a queued event.
+func (st *stream) oldest() ids.Revision {
+	oldest := ids.Revision(math.MaxInt64)
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	for _, queue := range [][]item{st.mu.sending, st.mu.queue} {
+		for i := range queue {
+			if it := &queue[i]; len(it.events) > 0 && it.w.flags&prevKV != 0 {
+				oldest = min(oldest, it.events[0].ev.Rev-1)
+			}
+		}
 	}
 	return oldest
 }

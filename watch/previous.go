@@ -111,9 +111,21 @@ func linkPrevious(events []*Event) {
 	}
 }
 
-// prevCompacted reports whether an event is history whose previous version is compacted. As in etcd, it is sent
-// without, even if the version is still at hand.
-func (h *Hub) prevCompacted(e *released) bool { return e.old && e.ev.Rev <= h.src.Floor() }
+// startsAtFloor reports whether an event is at the compaction revision, and the watcher asked to start there. As in
+// etcd, it then sees only what the compaction leaves. A watcher that a compaction has overtaken gets everything, or is
+// canceled.
+func (w *watcher) startsAtFloor(ev *Event, floor ids.Revision) bool {
+	return ev.Rev == floor && w.start == floor
+}
+
+// forgetPrevious drops the previous versions that were fetched for events.
+func forgetPrevious(events []*released) {
+	for _, e := range events {
+		e.prev.Lock()
+		e.prev.event = nil
+		e.prev.Unlock()
+	}
+}
 
 // created reports whether the event made the key: no version was before it.
 func (e *released) created() bool { return !e.ev.Tombstone && e.ev.Create == e.ev.Rev }
@@ -184,11 +196,8 @@ func readPrevious(ctx context.Context, src Source, ev *Event) (*Event, error) {
 	for try := 0; ; try++ {
 		old, err := previousOnce(ctx, src, ev)
 		var compacted *CompactedError
-		switch {
-		case err == nil:
-			return old, nil
-		case errors.As(err, &compacted):
-			return nil, nil // as in etcd, a compacted previous version is omitted
+		if err == nil || errors.As(err, &compacted) {
+			return old, err
 		}
 		if !clock.Sleep(ctx, backoff.Delay(try)) {
 			return nil, ctx.Err()
@@ -224,15 +233,21 @@ type readAhead struct {
 	wg     sync.WaitGroup
 }
 
-// withPrev returns an event with its previous version. rest are the later events of its response.
-func (st *stream) withPrev(e *released, rest []*released) (*mvccpb.Event, error) {
+// withPrev returns an event with its previous version, or a *CompactedError. rest are the later events of its response.
+func (st *stream) withPrev(w *watcher, e *released, rest []*released) (*mvccpb.Event, error) {
 	a := &st.ahead
 	a.left--
+	if e.old && w.startsAtFloor(e.ev, st.h.src.Floor()) {
+		return &e.plain, nil
+	}
 	if ev := e.known(); ev != nil {
 		return ev, nil
 	}
 	begun := time.Now()
 	ev, err := e.fetch(st.ctx, st.h.src)
+	if compacted, ok := errors.AsType[*CompactedError](err); ok && w.startsAtFloor(e.ev, compacted.Floor) {
+		return &e.plain, nil // this node had not heard of the compaction
+	}
 	if err == nil && (a.left < 0 || a.spent.Load()) && time.Since(begun) >= slowRead {
 		st.readAhead(rest, int64(len(ev.PrevKv.GetValue())))
 	}
@@ -250,7 +265,7 @@ func (st *stream) readAhead(rest []*released, valueBytes int64) {
 	look := func(events []*released) {
 		for _, e := range events[:min(len(events), aheadEvents-a.left)] {
 			a.left++
-			if ev := e.known(); ev == nil && !h.prevCompacted(e) {
+			if ev := e.known(); ev == nil {
 				missing = append(missing, e)
 			} else if e.ev.Prev == nil {
 				fetched.Add(int64(len(ev.GetPrevKv().GetValue()))) // an earlier round has already fetched it

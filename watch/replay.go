@@ -65,15 +65,15 @@ func (c *catchUp) join(r *replay) bool {
 func (r *replay) add(x *content) bool {
 	w, floor, room := r.w, r.m.h.src.Floor(), true
 	x.each(w, r.at, func(ev *Event, e *released) bool {
-		if !w.wants(ev) || compacted(ev, floor) {
+		if !w.wants(ev) || w.compacted(ev, floor) {
 			return true
 		}
 		if len(r.part) > 0 && r.bytes+size(ev) > int64(responseBytes.Get()) && ev.Rev != r.part[len(r.part)-1].ev.Rev {
 			room = r.flush(0)
 		}
 		// Do not use the window's shared wire form if the previous version has yet to be fetched. It would stay in the
-		// cache, outside of its budget.
-		if e == nil || w.flags&prevKV != 0 && ev.Prev == nil && !e.created() {
+		// cache, outside of its budget. A large revision is too costly to copy, and its responses drop what they fetch.
+		if e == nil || w.flags&prevKV != 0 && ev.Prev == nil && !e.created() && e.large == nil {
 			e = newOld(ev)
 		}
 		r.m.h.reports.NoteEvent(ev)

@@ -53,10 +53,11 @@ type watcher struct {
 
 	misses uint32 // Hub.misses at creation
 
-	flags uint8
-	state watcherState // guarded by st.mu
-	due   bool         // guarded by st.mu: send a progress notification at the next tick
-	sent  rate         // the rate of events sent; guarded by st.mu
+	flags  uint8
+	state  watcherState // guarded by st.mu
+	due    bool         // guarded by st.mu: send a progress notification at the next tick
+	cutOff bool         // guarded by st.mu: it is dead, and its queued responses are dropped
+	sent   rate         // the rate of events sent; guarded by st.mu
 }
 
 func (w *watcher) span() ids.Span {

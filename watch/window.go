@@ -57,6 +57,7 @@ type sharing struct {
 type seriesKey struct {
 	key, end string
 	previous bool // events carry their previous versions
+	noDelete bool // deletions are left out, so that a large one does not affect watchers that filter them
 }
 
 func (k seriesKey) wide() bool { return k.key == "" }
@@ -81,19 +82,24 @@ type window struct {
 // content is the result of a pass. It is never modified.
 type content struct {
 	to     ids.Revision
-	events []*Event    // in the order in which they are sent
-	forms  []*released // the wire forms of events, unless the window is wide
-	byKey  []int32     // if it is wide: the indexes of events, ordered by key
+	events []*Event       // in the order in which they are sent
+	forms  []*released    // the wire forms of events, unless the window is wide
+	byKey  []int32        // if it is wide: the indexes of events, ordered by key
+	large  *largeRevision // the memory of events if they exceed a window; bytes then excludes it
 	bytes  int64
 	next   int64 // revisions that the following window should have
 }
 
-func newContent(pl *plan, events []*Event, size int64) *content {
+func newContent(pl *plan, events []*Event, size int64, large *largeRevision) *content {
 	x := &content{to: pl.to, events: events, bytes: size + windowOverhead + int64(len(pl.series.key)+len(pl.series.end))}
+	if large != nil {
+		x.large, x.bytes = large, x.bytes-size
+	}
 	if !pl.series.wide() {
 		x.forms = make([]*released, len(events))
 		for i, ev := range events {
 			x.forms[i] = newOld(ev)
+			x.forms[i].large = large
 		}
 		return x
 	}
@@ -136,7 +142,7 @@ func after(series []*window, pos ids.Revision) int {
 // seriesOf returns the series that can serve a watcher.
 func seriesOf(w *watcher) (own, wide seriesKey) {
 	previous := w.flags&prevKV != 0
-	return seriesKey{key: w.key, end: w.end, previous: previous}, seriesKey{previous: previous}
+	return seriesKey{key: w.key, end: w.end, previous: previous, noDelete: w.flags&noDelete != 0}, seriesKey{previous: previous}
 }
 
 // lookUpLocked returns a window for a watcher that contains the revision after pos, or nil.
@@ -245,6 +251,7 @@ func (h *Hub) endWindow(win *window, x *content) (waiters []*catchUp) {
 		win.to, win.content, win.used = x.to, x, time.Now()
 		win.place = hs.lru.PushBack(win)
 		hs.cached += x.bytes
+		x.large.hold()
 		// The rest of the node's memory for catch-ups is for reads in flight.
 		for hs.cached > h.cfg.Memory.Most(budget.CatchUps)/2 && h.evictLocked(false) {
 		}
@@ -278,6 +285,7 @@ func (h *Hub) dropLocked(win *window) {
 		h.history.lru.Remove(win.place)
 		h.history.cached -= x.bytes
 		win.content, win.place = nil, nil
+		x.large.release()
 		h.repay(x.bytes)
 	}
 }
@@ -298,6 +306,18 @@ func (h *Hub) evictLocked(force bool) bool {
 		}
 	}
 	return false
+}
+
+// evictLarge drops the windows that consist of a large revision.
+func (h *Hub) evictLarge() {
+	h.history.mu.Lock()
+	defer h.history.mu.Unlock()
+	for e := h.history.lru.Front(); e != nil; {
+		win := e.Value.(*window)
+		if e = e.Next(); win.content.large != nil {
+			h.dropLocked(win)
+		}
+	}
 }
 
 // expireWindows drops the windows that were last used at or before a time.

@@ -1,0 +1,177 @@
+package watch
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// fill writes keys below k, and returns the operations that delete them.
+func (s *service) fill(keys, valueBytes int) (deletes []op) {
+	var puts []op
+	value := strings.Repeat("v", valueBytes)
+	for i := range keys {
+		key := fmt.Sprintf("k%05d", i)
+		puts, deletes = append(puts, op{key: key, value: value}), append(deletes, op{key: key, del: true})
+	}
+	s.c.write(puts...)
+	time.Sleep(time.Second)
+	return deletes
+}
+
+// received sums up the responses of a stream.
+type received struct {
+	events, bare int // bare counts the updates and deletions without a previous version
+	largest      int // bytes of previous values in one response
+	last         *pb.WatchResponse
+}
+
+// drain reads a stream until it falls silent.
+func (s *service) drain(st *fakeStream) (got received) {
+	for {
+		select {
+		case r := <-st.resps:
+			bytes := 0
+			for _, ev := range r.Events {
+				if bytes += len(ev.PrevKv.GetValue()); ev.PrevKv == nil && ev.Kv.Version != 1 {
+					got.bare++
+				}
+			}
+			if last := got.last; len(last.GetEvents()) > 0 && len(r.Events) > 0 && !last.Fragment &&
+				r.Events[0].Kv.ModRevision <= last.Header.Revision {
+				s.t.Errorf("revision %d follows the header %d", r.Events[0].Kv.ModRevision, last.Header.Revision)
+			}
+			got.events, got.largest, got.last = got.events+len(r.Events), max(got.largest, bytes), r
+		case <-time.After(20 * time.Second):
+			return got
+		}
+	}
+}
+
+// withSmallAllowances runs f on a hub that allows 4 MiB for large revisions, and checks that they are returned.
+func withSmallAllowances(t *testing.T, wrap func(*fakeCluster) Source, f func(s *service)) {
+	cfg := Config{
+		Memory: budget.New(64 << 20), StreamBytes: 1 << 20, FanInBytes: 256 << 10, WindowBytes: 32 << 10, HistoryBytes: 256 << 10,
+	}
+	withSource(t, cfg, wrap, func(s *service) {
+		s.hub.largeRevisions.capacity, s.hub.largeResponses.capacity = 4<<20, 4<<20
+		f(s)
+		time.Sleep(2 * windowKept)
+		for _, a := range []*allowance{s.hub.largeRevisions, s.hub.largeResponses} {
+			a.mu.Lock()
+			if a.used != 0 {
+				s.t.Errorf("%d bytes are still reserved", a.used)
+			}
+			a.mu.Unlock()
+		}
+	})
+}
+
+// TestLargeRevision: a watcher gets a large deletion in full, or is canceled right before it. Another watcher of its
+// range is not affected.
+func TestLargeRevision(t *testing.T) {
+	for name, c := range map[string]struct {
+		keys, valueBytes                   int
+		prev, fragment, noDelete, canceled bool
+	}{
+		"values that fit":     {keys: 75, valueBytes: 20 << 10, prev: true},
+		"large values":        {keys: 500, valueBytes: 20 << 10, prev: true, canceled: true},
+		"values in fragments": {keys: 500, valueBytes: 20 << 10, prev: true, fragment: true},
+		"keys that fit":       {keys: 4000},
+		"many keys":           {keys: 13000, canceled: true},
+		"filtered keys":       {keys: 13000, noDelete: true},
+	} {
+		for source, wrap := range map[string]func(*fakeCluster) Source{"local": itself, "remote": (&distantSource{}).over} {
+			for _, live := range []bool{false, true} {
+				if live && c.valueBytes == 0 {
+					continue // a real feed ends instead of delivering that many events at once
+				}
+				t.Run(fmt.Sprintf("%s/%s/live=%v", name, source, live), func(t *testing.T) {
+					withSmallAllowances(t, wrap, func(s *service) {
+						deletes := s.fill(c.keys, c.valueBytes)
+						other := openStream(s.srv, 16)
+						other.create(&pb.WatchCreateRequest{Key: []byte("z")})
+						req, want := watchAll(s.c.Current()+1, c.prev), c.keys+2
+						if req.Fragment = c.fragment; c.noDelete {
+							req.Filters, want = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NODELETE}, 2
+						}
+						if live {
+							s.create(req)
+						}
+						time.Sleep(time.Second)
+						s.put("z", "before")
+						rev := s.c.write(deletes...)
+						s.put("z", "after")
+						if time.Sleep(time.Second); !live {
+							s.create(req)
+						}
+						got := s.drain(s.fakeStream)
+						if c.canceled {
+							want = 1
+							s.wantTooLarge(got.last, rev)
+						}
+						if got.events != want || c.prev && got.bare > 0 || got.largest > 2<<20 || got.last.Fragment {
+							s.t.Errorf("%d of %d events, %d bare, up to %d bytes at once", got.events, want, got.bare, got.largest)
+						}
+						if n := s.drain(other).events; n != 2 {
+							s.t.Errorf("the other watcher got %d of 2 events", n)
+						}
+					})
+				})
+			}
+		}
+	}
+}
+
+func (s *service) wantTooLarge(r *pb.WatchResponse, rev ids.Revision) {
+	s.t.Helper()
+	if !r.Canceled || r.CompactRevision != int64(rev)+1 || !strings.Contains(r.CancelReason, "--memory-limit") {
+		s.t.Errorf("got %.200s, want a cancellation at revision %d", short(r), rev)
+	}
+}
+
+// TestManyDeletionsOfLargeValues: small revisions are not joined into a response that their previous values make large.
+func TestManyDeletionsOfLargeValues(t *testing.T) {
+	withSmallAllowances(t, itself, func(s *service) {
+		deletes, from := s.fill(100, 100<<10), s.c.Current()+1
+		for _, d := range deletes {
+			s.c.write(d)
+		}
+		time.Sleep(time.Second)
+		s.create(watchAll(from, true))
+		if got := s.drain(s.fakeStream); got.events != 100 || got.bare > 0 || got.largest > 1<<20 {
+			t.Errorf("%d events, %d bare, up to %d bytes at once", got.events, got.bare, got.largest)
+		}
+	})
+}
+
+// TestLargeRevisionsTakeTurns: a watcher waits while a slow client holds the memory, but not forever.
+func TestLargeRevisionsTakeTurns(t *testing.T) {
+	for keys, valueBytes := range map[int]int{75: 20 << 10, 7000: 0} {
+		for _, pause := range []time.Duration{time.Second, allowanceWait} {
+			withSmallAllowances(t, itself, func(s *service) {
+				rev := s.c.write(s.fill(keys, valueBytes)...)
+				time.Sleep(time.Second)
+				slow := openStream(s.srv, 1)
+				slow.create(watchAll(rev, valueBytes > 0))
+				time.Sleep(2 * windowKept)
+				s.create(watchAll(rev, valueBytes > 0))
+				if time.Sleep(time.Second); len(s.resps) != 1 {
+					t.Errorf("%d keys: %d responses while the memory is in use", keys, len(s.resps))
+				}
+				time.Sleep(pause)
+				slow.cancel()
+				if got := s.drain(s.fakeStream); pause == allowanceWait {
+					s.wantTooLarge(got.last, rev)
+				} else if got.events != keys {
+					t.Errorf("%d of %d events", got.events, keys)
+				}
+			})
+		}
+	}
+}

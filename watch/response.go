@@ -1,0 +1,227 @@
+package watch
+
+import (
+	"errors"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// errRestCompacted ends a call whose client has only some fragments of a revision, like errCut.
+var errRestCompacted = status.Error(codes.Unavailable, "pontoon: the rest of a revision was compacted while it was being sent")
+
+// response is the next message of a queued item. An item is usually one message. But a deletion is queued without its
+// previous value, so its real size shows only now.
+type response struct {
+	st        *stream
+	it        *item
+	continued bool // the client has the first fragments of its revision
+
+	events   []*mvccpb.Event // a prefix of the item's events
+	bytes    int64           // their approximate size when encoded
+	unqueued int64           // by how much their fetched previous values exceed their own
+	reserved int64           // from Hub.largeResponses
+}
+
+// sendEvents sends an item's events, or cancels its watcher at the first revision that cannot be sent in full.
+func (st *stream) sendEvents(it *item) error {
+	for continued := false; ; {
+		r := response{st: st, it: it, continued: continued}
+		if err := r.build(); err != nil {
+			return r.failed(err)
+		}
+		// The watcher may have been put on hold while the response waited for previous versions or for memory.
+		wanted := continued || it.w.flags&prevKV == 0 && r.reserved == 0 || st.wanted(it)
+		var err error
+		if wanted {
+			err = r.send()
+		}
+		rest := it.events[len(r.events):]
+		continued = r.partial()
+		if r.release(); err != nil || !wanted || len(rest) == 0 {
+			return err
+		}
+		st.mu.Lock()
+		it.events = rest
+		st.mu.Unlock()
+		if !continued && !st.wanted(it) {
+			return nil
+		}
+	}
+}
+
+// build fills the response. If memory is short, it starts over: waiting with a part of it could deadlock two streams.
+func (r *response) build() error {
+	err := r.fill()
+	if err == nil {
+		return nil
+	}
+	for try, begun := 0, time.Now(); errors.Is(err, errAllowanceBusy) && time.Since(begun) < allowanceWait; try++ {
+		r.release()
+		if !clock.Sleep(r.st.ctx, backoff.Delay(try)) {
+			return r.st.ctx.Err()
+		}
+		if err = r.reserve(); err == nil {
+			err = r.fill()
+		}
+	}
+	if err != nil {
+		r.release()
+	}
+	return err
+}
+
+// fill takes whole revisions from the item, or a part of one if the watcher accepts fragments.
+func (r *response) fill() error {
+	st, w, all := r.st, r.it.w, r.it.events
+	if w.flags&prevKV == 0 && len(all) == 1 {
+		r.events = all[0].sent[:]
+		return nil
+	}
+	r.events, r.bytes, r.unqueued = make([]*mvccpb.Event, 0, min(len(all), responseRevisions)), 0, 0
+	whole := 0 // the events of complete revisions
+	for i, e := range all {
+		if i > 0 && !r.partial() {
+			if whole = i; r.continued || r.unqueued >= int64(responseBytes.Get()) {
+				return nil
+			}
+		}
+		err := r.add(e, all[i+1:])
+		if err == nil && r.large() {
+			if err = r.reserve(); w.flags&fragment != 0 && (err != nil || r.bytes > st.h.cfg.StreamBytes) {
+				return nil
+			}
+		}
+		if err != nil && whole == 0 {
+			return err
+		}
+		if err != nil {
+			forgetPrevious(all[whole : i+1])
+			r.events = r.events[:whole] // the next response meets the error again
+			return nil
+		}
+	}
+	return nil
+}
+
+func (r *response) add(e *released, rest []*released) (err error) {
+	ev := &e.plain
+	if w := r.it.w; w.flags&prevKV != 0 {
+		if ev, err = r.st.withPrev(w, e, rest); err != nil {
+			return err
+		}
+	}
+	r.events = append(r.events, ev)
+	r.bytes += ownSize(e.ev) + int64(len(ev.PrevKv.GetKey())+len(ev.PrevKv.GetValue()))
+	if e.ev.Prev == nil {
+		r.unqueued += int64(max(0, len(ev.PrevKv.GetValue())-len(e.ev.Value)))
+	}
+	return nil
+}
+
+// partial reports whether the response ends within a revision.
+func (r *response) partial() bool {
+	all, n := r.it.events, len(r.events)
+	return n < len(all) && all[n].ev.Rev == all[n-1].ev.Rev
+}
+
+// large reports whether the response needs much more memory than the stream's buffer accounts for.
+func (r *response) large() bool {
+	return r.bytes > r.st.h.cfg.StreamBytes || r.unqueued > 2*int64(responseBytes.Get())
+}
+
+// reserve takes memory for the previous values and for the encoded message.
+func (r *response) reserve() error {
+	return r.st.h.largeResponses.grow(&r.reserved, r.unqueued+r.bytes)
+}
+
+// release frees the response's memory. Its events may stay in the queues of other streams, which do not account for
+// large previous values.
+func (r *response) release() {
+	if r.unqueued >= int64(responseBytes.Get()) {
+		forgetPrevious(r.it.events[:len(r.events)])
+	}
+	r.events = nil
+	r.st.h.largeResponses.release(&r.reserved)
+}
+
+func (r *response) send() error {
+	st, it := r.st, r.it
+	header := it.events[len(r.events)-1].ev.Rev // no header may be ahead of events still to come
+	if header == it.events[len(it.events)-1].ev.Rev {
+		header = it.rev
+	}
+	resp := &pb.WatchResponse{Header: st.headerAt(header), WatchId: it.w.id, Events: r.events, Fragment: r.partial()}
+	st.h.metrics.sent.Add(float64(len(resp.Events)))
+	if it.w.flags&fragment == 0 {
+		return st.out.Send(resp)
+	}
+	first := !r.continued
+	return sendFragments(resp, st.h.cfg.MaxRequestBytes+requestOverhead, func(part *pb.WatchResponse) error {
+		if !first {
+			if err := st.awaitRest(it.w); err != nil {
+				return err
+			}
+		}
+		first = false
+		return st.out.Send(part)
+	})
+}
+
+// failed cancels the watcher of a response that could not be built. An error ends the call.
+func (r *response) failed(err error) error {
+	st, w, rev := r.st, r.it.w, r.it.events[0].ev.Rev
+	switch {
+	case st.ctx.Err() != nil:
+		return st.ctx.Err()
+	case r.continued:
+		return errRestCompacted // fragments never wait for memory
+	}
+	var compacted *CompactedError
+	if errors.As(err, &compacted) {
+		st.compact(w, max(compacted.Floor, st.h.src.Floor()))
+	} else {
+		st.cancelTooLarge(w, rev, err)
+	}
+	// Later events or progress would take the client past the missing revision.
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	w.cutOff = true
+	st.mu.holds++
+	return nil
+}
+
+// requestOverhead is what gRPC accepts above the largest request.
+const requestOverhead = 512 << 10
+
+// sendFragments cuts a large response into several. The last keeps its flag Fragment, and the others set it.
+func sendFragments(resp *pb.WatchResponse, limit int, send func(*pb.WatchResponse) error) error {
+	if len(resp.Events) < 2 || proto.Size(resp) < limit {
+		return send(resp)
+	}
+	empty := proto.Size(&pb.WatchResponse{Header: resp.Header, WatchId: resp.WatchId, Fragment: true})
+	for rest := resp.Events; len(rest) > 0; {
+		n, bytes := 0, empty
+		for n < len(rest) {
+			s := proto.Size(rest[n])
+			s += 1 + len(varint(s)) // adds the protobuf tag and length
+			if n > 0 && bytes+s >= limit {
+				break
+			}
+			n, bytes = n+1, bytes+s
+		}
+		part := &pb.WatchResponse{
+			Header: resp.Header, WatchId: resp.WatchId, Events: rest[:n:n], Fragment: resp.Fragment || n < len(rest),
+		}
+		if err := send(part); err != nil {
+			return err
+		}
+		rest = rest[n:]
+	}
+	return nil
+}
