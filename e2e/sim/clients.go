@@ -351,6 +351,7 @@ func kvs(in ...*mvccpb.KeyValue) (out []history.KV) {
 	for _, kv := range in {
 		out = append(out, history.KV{
 			Key: string(kv.Key), Value: string(kv.Value), Mod: kv.ModRevision, Create: kv.CreateRevision, Version: kv.Version,
+			Lease: kv.Lease,
 		})
 	}
 	return out

@@ -206,7 +206,7 @@ func TestBatchedGetsAreLinearizable(t *testing.T) {
 		stop := w.startGetters(40)
 		c.Nemesis(*durationFlag, Transfers|Splits|Merges|Moves|Kills|Partitions|Depose|SlowApply)
 		stop()
-		side.finish()
+		side.stop()
 		c.Verify(w)
 		if traffic.batched.Load() == 0 {
 			t.Errorf("seed %d: no gets shared a call", seed)

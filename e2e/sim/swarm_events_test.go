@@ -22,10 +22,10 @@ import (
 
 // loseQuorumAndRecover destroys a majority of some range's voters under load, and runs range recover. It waits
 // for a moment at which the survivors hold every committed entry, so the checkers need not tolerate any loss.
-func (s *swarm) loseQuorumAndRecover(c *Cluster, w *Clients, watchers *Watchers) {
-	rng := rand.New(rand.NewPCG(c.Seed(), 35))
+func (r *swarmRun) loseQuorumAndRecover() {
+	c, w, rng := r.c, r.w, r.rng
 	for range 20 {
-		time.Sleep(time.Duration(rng.Int64N(int64(500 * time.Millisecond))))
+		r.sleepUpTo(500 * time.Millisecond)
 		voters := oneOf(rng, c.raft.ranges()...).Replicas
 		var lost []ids.NodeID
 		for _, k := range rng.Perm(len(voters))[:(len(voters)+1)/2] {
@@ -37,14 +37,14 @@ func (s *swarm) loseQuorumAndRecover(c *Cluster, w *Clients, watchers *Watchers)
 		time.Sleep(noticed)
 		w.compactAsked.Store(math.MaxInt64) // the recovery compacts at a revision that is not known yet
 		w.recovered.Store(true)
-		s.archiving.Store(watchers)
+		r.archiving.Store(true)
 		var report *pontoonpb.RecoveryReport
 		c.Eventually(time.Minute, fmt.Sprintf("seed %d: range recover", c.Seed()), func() (err error) {
 			report, err = c.tryRecover(context.Background(), oneOf(rng, c.staying()...).index)
 			c.Logf("range recover: %v, %v", report, err)
 			return err
 		})
-		s.archiving.Store(nil)
+		r.archiving.Store(false)
 		w.compactAsked.Store(max(report.Compacted, w.seen()))
 		// If the voters were counted in the middle of a change, no quorum may have been lost after all. The
 		// recovery then removes no nodes.
@@ -145,14 +145,15 @@ func (c *Cluster) unfinishUpgrade() {
 }
 
 // upgrade restarts the old nodes one at a time, and then keeps trying to finish the upgrade in the background.
-func (s *swarm) upgrade(c *Cluster, side *sideLoads) {
+func (r *swarmRun) upgrade() {
+	c := r.c
 	var old []*Node
 	for _, n := range c.staying() {
-		if s.isOld(n.index) {
+		if r.isOld(n.index) {
 			old = append(old, n)
 		}
 	}
-	s.upgraded.Store(true)
+	r.upgraded.Store(true)
 	for _, n := range old {
 		c.Logf("upgrade %d", n.index)
 		c.must(n.Stop())
@@ -160,7 +161,7 @@ func (s *swarm) upgrade(c *Cluster, side *sideLoads) {
 		time.Sleep(500 * time.Millisecond)
 	}
 	finished := false
-	side.every(3*time.Second, func(ctx context.Context, n *Node, _ *rand.Rand) {
+	r.every(3*time.Second, func(ctx context.Context, n *Node, _ *rand.Rand) {
 		if finished {
 			return
 		}

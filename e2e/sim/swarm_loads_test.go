@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -14,15 +15,15 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// sideLoads are light workloads that check their own results. They run beside Clients, on keys outside its span,
-// and tolerate compaction.
+// sideLoads runs workloads in the background. Those in this file check their own results, and can run beside any other.
 type sideLoads struct {
 	c      *Cluster
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 	loops  uint64
-	leased bool
+	paused atomic.Bool  // no step begins
+	steps  atomic.Int64 // in progress
 }
 
 func newSideLoads(c *Cluster) *sideLoads {
@@ -42,11 +43,27 @@ func (s *sideLoads) every(most time.Duration, step func(ctx context.Context, n *
 	rng := rand.New(rand.NewPCG(s.c.Seed(), 3400+s.loops))
 	s.wg.Go(func() {
 		for clock.Sleep(s.ctx, time.Duration(rng.Int64N(int64(most)))) {
-			ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
-			step(ctx, oneOf(rng, s.c.staying()...), rng)
-			cancel()
+			if s.steps.Add(1); !s.paused.Load() {
+				ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
+				step(ctx, oneOf(rng, s.c.staying()...), rng)
+				cancel()
+			}
+			s.steps.Add(-1)
 		}
 	})
+}
+
+// pause keeps steps from beginning, until resume is called.
+func (s *sideLoads) pause() (resume func()) {
+	s.paused.Store(true)
+	return func() { s.paused.Store(false) }
+}
+
+// awaitSteps waits for the steps that began before a pause.
+func (s *sideLoads) awaitSteps() {
+	for s.steps.Load() > 0 {
+		time.Sleep(20 * time.Millisecond)
+	}
 }
 
 func (s *sideLoads) errorf(format string, args ...any) {
@@ -54,27 +71,9 @@ func (s *sideLoads) errorf(format string, args ...any) {
 	s.c.t.Errorf("seed %d: %s", s.c.Seed(), fmt.Sprintf(format, args...))
 }
 
-// finish stops the workloads, and waits until the abandoned leases have expired with their keys.
-func (s *sideLoads) finish() {
-	s.stop()
-	if !s.leased {
-		return
-	}
-	s.c.Eventually(time.Minute, fmt.Sprintf("seed %d: all leases expire", s.c.Seed()), func() error {
-		ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
-		defer cancel()
-		time.Sleep(200 * time.Millisecond)
-		keys, err := countLeased(ctx, s.c.staying()[0], "")
-		if keys > 0 {
-			return fmt.Errorf("%d keys are left", keys)
-		}
-		return err
-	})
-}
-
 // counts checks that a count equals the length of the list at its revision.
 func (s *sideLoads) counts() {
-	s.every(400*time.Millisecond, func(ctx context.Context, n *Node, rng *rand.Rand) {
+	s.every(time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
 		count, err := n.KV().Range(ctx, &pb.RangeRequest{
 			Key: []byte{0}, RangeEnd: []byte{0}, Limit: 2, Serializable: rng.IntN(3) == 0, CountOnly: rng.IntN(2) == 0,
 		})
@@ -104,42 +103,6 @@ func countLeased(ctx context.Context, n *Node, name string) (keys int64, err err
 		keys += r.GetResponseRange().GetCount()
 	}
 	return keys, err
-}
-
-// leases attaches keys in two ranges to short leases, which it then revokes or abandons. The keys must exist until
-// the TTL has passed, disappear together, and be gone once a revocation has been acknowledged.
-func (s *sideLoads) leases() {
-	const ttl = 3 * time.Second
-	s.leased = true
-	for range 2 {
-		s.every(500*time.Millisecond, func(ctx context.Context, n *Node, rng *rand.Rand) {
-			safeUntil := time.Now().Add(ttl * 9 / 10) // clocks drift
-			lease, err := n.Lease().LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: int64(ttl.Seconds())})
-			if err != nil {
-				return
-			}
-			name := fmt.Sprintf("%x/", lease.ID)
-			for _, prefix := range leasedPrefixes {
-				if _, err := n.KV().Put(ctx, &pb.PutRequest{Key: []byte(prefix + name), Lease: lease.ID}); err != nil {
-					return
-				}
-			}
-			revoking, revoked := false, false
-			for range 4 {
-				time.Sleep(time.Duration(rng.Int64N(int64(ttl / 4))))
-				n = oneOf(rng, s.c.staying()...)
-				if rng.IntN(3) == 0 {
-					_, err := n.Lease().LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: lease.ID})
-					revoking, revoked = true, revoked || err == nil
-				}
-				keys, err := countLeased(ctx, n, name)
-				alive := !revoking && time.Now().Before(safeUntil)
-				if err == nil && (keys == 1 || keys == 0 && alive || keys > 0 && revoked) {
-					s.errorf("lease %s has %d of its 2 keys; alive: %v, revoked: %v", name, keys, alive, revoked)
-				}
-			}
-		})
-	}
 }
 
 // revocations enables auth, logs the other workloads in as root, and keeps revoking and granting a user's role.

@@ -4,20 +4,20 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 var forFlag = flag.Duration("sim.for", 0, "run fresh seeds of TestSwarm for this much real time")
 
 // TestSwarm combines all faults and features. Each seed draws its own cluster and its own subset of them (swarm
 // testing): with everything on at once, some faults would always mask others. Raft's safety properties are checked
-// throughout, and the history, the watchers and the replicas at the end.
+// throughout, liveness during outages and after each episode, and the history at the end. Start reading at swarm.run.
 func TestSwarm(t *testing.T) {
 	for end := time.Now().Add(*forFlag); ; {
 		seeds(t, func(t *testing.T, seed uint64) { drawSwarm(seed).run(t) })
@@ -29,16 +29,15 @@ func TestSwarm(t *testing.T) {
 
 // swarm is the plan of one run.
 type swarm struct {
-	opt    Options
-	faults Faults
-	on     map[string]bool // the features in use
-	think  time.Duration
-	names  []string // of the faults and features in use
+	opt      Options
+	faults   Faults
+	on       map[string]bool // the features in use
+	think    time.Duration
+	lowered  float64  // the share of the size thresholds that are lowered
+	episodes []string // see swarmEpisodes
+	names    []string // of the faults and features in use
 
 	upgraded atomic.Bool // nodes start with the current release from now on
-	// archiving is set during a recovery, which discards history without a grace period. The watchers' archive is
-	// then updated with every sync.
-	archiving atomic.Pointer[Watchers]
 }
 
 // The odds of each fault and feature being in a run. Crashes, partitions and moves are more likely, because most
@@ -58,9 +57,10 @@ var (
 		name string
 		odds float64
 	}{
-		{"watchers", 0.5}, {"compaction", 0.5}, {"leases", 0.4}, {"auth", 0.25}, {"counts", 0.3}, {"membership", 0.3},
-		{"repair", 0.5}, {"recovery", 0.2}, {"upgrade", 0.15}, {"small-buffers", 0.5}, {"long-timeout", 0.4},
-		{"saturation", 0.3}, {"wide", 0.25},
+		{"watchers", 0.8}, {"compaction", 0.4}, {"leases", 0.65}, {"lease-ranges", 0.5}, {"checkpoints", 0.3}, {"bursts", 0.5},
+		{"counts", 0.3}, {"auth", 0.2}, {"upgrade", 0.1}, {"quotas", 0.15}, {"rules", 0.2}, {"invalid-settings", 0},
+		{"backups", 0.1}, {"snapshots", 0.1}, {"inspection", 0.25}, {"membership", 0.2}, {"repair", 0.4}, {"recovery", 0.1},
+		{"small-buffers", 0.4}, {"long-timeout", 0.25}, {"saturation", 0.2}, {"wide", 0.15},
 	}
 )
 
@@ -69,7 +69,7 @@ func oneOf[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(
 func drawSwarm(seed uint64) *swarm {
 	const ms = time.Millisecond
 	rng := rand.New(rand.NewPCG(seed, 34))
-	s := &swarm{faults: Targeted, on: map[string]bool{}, think: oneOf(rng, 40*ms, 100*ms, 100*ms, 300*ms)}
+	s := &swarm{faults: Targeted, on: map[string]bool{}, think: oneOf(rng, 100*ms, 200*ms, 200*ms, 400*ms)}
 	s.opt = Options{
 		Seed: seed, CheckRaft: true, ExitOnError: true, Configure: s.configure,
 		Nodes:    oneOf(rng, 1, 2, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 5, 6, 7),
@@ -91,10 +91,30 @@ func drawSwarm(seed uint64) *swarm {
 			s.on[f.name], s.names = true, append(s.names, f.name)
 		}
 	}
-	if s.on["wide"] { // enough leading nodes that watchers use the sequencer's record of activity
-		s.opt.Nodes, s.opt.Replicas, s.opt.Splits, s.opt.Policy = 8, 3, 11, node.LeadersSpread
+	if s.on["wide"] { // enough ranges and leading nodes that watchers use node claims and the sequencer's record of activity
+		s.opt.Nodes, s.opt.Replicas, s.opt.Splits, s.opt.Policy = 6, 3, 8, node.LeadersSpread
 	}
+	s.lowered = oneOf(rng, 0, 0.3, 0.6, 0.6, 1)
+	s.drawEpisodes(rng)
 	return s
+}
+
+// drawEpisodes combines a storm with one other episode. Those that involve a node without a replica, or a range that
+// fails alone, need a large enough cluster.
+func (s *swarm) drawEpisodes(rng *rand.Rand) {
+	other := oneOf(rng, "storm", "storm", "outage", "idle")
+	switch sharded := s.opt.Replicas > 0 && s.opt.Replicas < s.opt.Nodes; {
+	case s.on["recovery"]:
+		other = "recovery"
+	case sharded && s.opt.Nodes >= 5:
+		other = oneOf(rng, "storm", "outage", "outage", "outage", "idle", "reshape")
+	case sharded:
+		other = oneOf(rng, "storm", "idle", "reshape")
+	}
+	s.episodes = oneOf(rng, []string{"storm", other}, []string{other, "storm"})
+	if s.on["upgrade"] {
+		s.episodes = slices.Insert(s.episodes, 1, "upgrade")
+	}
 }
 
 // allows reports whether a feature can be combined with those drawn before it.
@@ -102,6 +122,10 @@ func (s *swarm) allows(feature string) bool {
 	switch feature {
 	case "upgrade":
 		return !s.on["auth"] // auth needs a finished upgrade
+	case "quotas", "rules", "backups":
+		return !s.on["upgrade"] // so do these
+	case "lease-ranges", "checkpoints":
+		return s.on["leases"]
 	case "wide":
 		return s.on["watchers"]
 	case "long-timeout":
@@ -112,19 +136,15 @@ func (s *swarm) allows(feature string) bool {
 
 func (s *swarm) String() string {
 	o := s.opt
-	return fmt.Sprintf("%d nodes, replicas %d, splits %d, delay %v+%v, sync %v, leaders %q, proof %q, think %v: %s",
-		o.Nodes, o.Replicas, o.Splits, o.Delay, o.Jitter, o.Sync, o.Policy, o.Proof, s.think, strings.Join(s.names, " "))
+	return fmt.Sprintf("%d nodes, replicas %d, splits %d, delay %v+%v, sync %v, leaders %q, proof %q, think %v, lowered %v, %v: %s",
+		o.Nodes, o.Replicas, o.Splits, o.Delay, o.Jitter, o.Sync, o.Policy, o.Proof, s.think, s.lowered, s.episodes, strings.Join(s.names, " "))
 }
 
 func (s *swarm) configure(i int, cfg *node.Config) {
 	watchConfig(s.on["small-buffers"])(i, cfg)
 	cfg.BcryptCost, cfg.AuthTokenTTL = 4, 3600
-	wait := cfg.SyncDelay
-	cfg.SyncDelay = func() {
-		if watchers := s.archiving.Load(); watchers != nil {
-			watchers.archiveSoon()
-		}
-		wait()
+	if s.on["checkpoints"] {
+		cfg.LeaseCheckpointInterval = time.Second
 	}
 	if s.on["repair"] {
 		cfg.Balance.RepairAfter = 3 * time.Second // a node is replaced, and comes back after all
@@ -138,81 +158,4 @@ func (s *swarm) configure(i int, cfg *node.Config) {
 	if s.on["upgrade"] && s.isOld(i) {
 		withoutForwarding(cfg)
 	}
-}
-
-func (s *swarm) run(t *testing.T) {
-	t.Log(s)
-	c := New(t, s.opt)
-	c.Logf("swarm: %v", s)
-	if s.on["upgrade"] {
-		c.unfinishUpgrade()
-	}
-	side := newSideLoads(c)
-	defer side.stop()
-	if s.on["auth"] {
-		side.revocations()
-	}
-	if s.on["leases"] {
-		side.leases()
-	}
-	if s.on["counts"] {
-		side.counts()
-	}
-	w := c.StartClients(ClientOptions{Clients: 4, Think: s.think, Compact: s.on["compaction"], Timeout: 2 * time.Second})
-	var watchers *Watchers
-	if s.on["watchers"] {
-		watchers = w.StartWatchers(WatchOptions{Streams: min(c.Size(), 4), Watchers: 2})
-	}
-
-	s.disturb(c)
-	if s.on["recovery"] {
-		s.loseQuorumAndRecover(c, w, watchers)
-	}
-	if s.on["upgrade"] {
-		s.upgrade(c, side)
-	}
-	s.disturb(c)
-
-	c.Eventually(3*time.Minute, fmt.Sprintf("seed %d: all replica changes end", c.Seed()), func() error { return s.settled(c) })
-	side.finish()
-	v := c.Verify(w)
-	if watchers != nil {
-		watchers.Verify(v.Revision)
-	}
-	c.compareReplicas(c.staying()[0].index)
-	c.awaitNoRecords(t, 90*time.Second) // outcomes outlive a removed coordinator by half a minute
-	t.Logf("%d writes acknowledged, %d nodes left", v.Acked, len(c.staying()))
-}
-
-// disturb injects faults, and changes the membership and the lease ranges meanwhile.
-func (s *swarm) disturb(c *Cluster) {
-	if s.on["leases"] {
-		stop := c.churnLeaseRanges()
-		defer func() {
-			splits, merges := stop()
-			c.t.Logf("%d splits and %d merges of lease ranges", splits, merges)
-		}()
-	}
-	if !s.on["membership"] {
-		c.Nemesis(*durationFlag, s.faults)
-		return
-	}
-	op := c.startOperator()
-	c.Nemesis(*durationFlag, s.faults)
-	op.finish()
-}
-
-// settled returns nil if every range is fully replicated on the remaining members, and has no change in flight.
-func (s *swarm) settled(c *Cluster) error {
-	members := c.staying()
-	want := s.opt.Replicas
-	if len(members) < want {
-		want = (len(members)-1)/2*2 + 1 // a joined node does not make an even number of replicas
-	}
-	return c.eachRange(members[0].index, func(d *ids.Descriptor) error {
-		if len(d.Replicas) != d.Voters() || d.ID != ids.PlacementRange && d.Voters() < want {
-			return fmt.Errorf("%v has the replicas %v", d, d.Replicas)
-		}
-		return nil
-	})
 }

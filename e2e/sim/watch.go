@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/e2e/history"
@@ -20,6 +21,9 @@ type WatchOptions struct {
 	Watchers int
 	// Life is the longest life of a stream. Its watchers then continue on another stream (default 10 s).
 	Life time.Duration
+	// Lasting is the number of streams that stay open for as long as their process runs, one on each node in turn. Their
+	// watchers are never recreated, and half of these streams never request progress: either could revive a dead feed.
+	Lasting int
 	// Slow makes the client of every n-th stream read slowly (default 8; negative: none).
 	Slow int
 
@@ -78,6 +82,9 @@ func (w *Clients) StartWatchers(opt WatchOptions) *Watchers {
 		u := &watchUser{
 			ws: ws, rng: rand.New(rand.NewPCG(w.c.opt.Seed, uint64(100_000+i))), slow: opt.Slow > 0 && i%opt.Slow == opt.Slow-1,
 		}
+		if u.node = 1 + u.rng.IntN(w.c.Size()); i < opt.Lasting {
+			u.node, u.lasting, u.quiet = 1+i%w.c.Size(), true, u.rng.IntN(2) == 0
+		}
 		for range opt.Watchers {
 			u.all = append(u.all, u.newWatcher())
 		}
@@ -85,6 +92,15 @@ func (w *Clients) StartWatchers(opt WatchOptions) *Watchers {
 		ws.wg.Go(u.run)
 	}
 	return ws
+}
+
+func isClosed(ch <-chan struct{}) bool {
+	select {
+	case <-ch:
+		return true
+	default:
+		return false
+	}
 }
 
 // stop ends all watchers in any state.
@@ -131,16 +147,43 @@ type watchUser struct {
 	all  []*watcher
 	node int
 
+	lasting, quiet bool                         // see WatchOptions.Lasting
+	status         atomic.Pointer[streamStatus] // of a lasting stream
+
 	// These belong to the present stream.
 	s    *WatchStream
 	live map[int64]*watcher
 	next int64
 }
 
+// streamStatus shows other goroutines the positions of a stream's watchers of puts.
+type streamStatus struct {
+	node     int
+	watchers []watchPosition
+}
+
+type watchPosition struct {
+	history.Span
+	position int64
+}
+
+func (u *watchUser) publish() {
+	if !u.lasting {
+		return
+	}
+	s := &streamStatus{node: u.node}
+	for _, w := range u.all {
+		if !w.over && !w.NoPut {
+			s.watchers = append(s.watchers, watchPosition{w.Span, w.position})
+		}
+	}
+	u.status.Store(s)
+}
+
 func (u *watchUser) newWatcher() *watcher {
 	rng := u.rng
 	a := rng.IntN(Keys)
-	w := &watcher{fragment: rng.IntN(2) == 0, notify: rng.IntN(2) == 0}
+	w := &watcher{fragment: rng.IntN(2) == 0, notify: rng.IntN(2) == 0 && !u.quiet}
 	w.PrevKV, w.NoPut, w.NoDelete = rng.IntN(2) == 0, rng.IntN(10) == 0, rng.IntN(10) == 0
 	w.Span = history.Span{Key: Key(a)}
 	switch rng.IntN(10) {
@@ -151,6 +194,8 @@ func (u *watchUser) newWatcher() *watcher {
 		w.Key, w.End = "\x00", everythingEnd
 	case 6:
 		w.Key, w.End = w.Key[:2], w.Key[:1]+string(w.Key[1]+1)
+	case 7:
+		w.End = Key(a + 1 + rng.IntN(3))
 	default:
 		w.End = Key(a + 1 + rng.IntN(Keys-a))
 	}
@@ -184,12 +229,14 @@ func (w *watcher) request(id int64) *pb.WatchCreateRequest {
 
 // run uses one stream after another until all watchers have everything, or the timeout has passed.
 func (u *watchUser) run() {
-	u.node = 1 + u.rng.IntN(u.ws.w.c.Size())
 	for u.session() {
-		if u.rng.IntN(3) > 0 {
+		if !u.lasting && u.rng.IntN(3) > 0 || u.ws.w.c.Node(u.node).leaves() {
 			u.node = 1 + u.rng.IntN(u.ws.w.c.Size())
 		}
 		u.pause(20 * time.Millisecond)
+		if isClosed(u.ws.halt) {
+			return
+		}
 	}
 }
 
@@ -203,16 +250,12 @@ func (u *watchUser) pause(most time.Duration) {
 // session uses one stream. It returns false if no other should follow.
 func (u *watchUser) session() (again bool) {
 	ws := u.ws
-	ctx, cancel := context.WithTimeout(context.Background(), time.Duration(u.rng.Int64N(int64(ws.opt.Life))))
+	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	final := ws.final
-	select {
-	case <-final:
-		// All faults have ended, so this stream may last.
-		ctx, cancel = context.WithCancel(context.Background())
-		defer cancel()
-	default:
+	if !u.lasting && !isClosed(ws.final) { // once all faults have ended, any stream may last
+		defer time.AfterFunc(time.Duration(u.rng.Int64N(int64(ws.opt.Life))), cancel).Stop()
 	}
+	u.publish()
 	s, err := ws.w.c.Node(u.node).Watch(ctx)
 	if err != nil {
 		return true
@@ -290,10 +333,10 @@ func (u *watchUser) send(r *pb.WatchRequest) bool {
 
 // act requests progress. Or it cancels a watcher and continues the watch on the same stream.
 func (u *watchUser) act() {
-	if len(u.s.reqs) > 4 {
+	if len(u.s.reqs) > 4 || u.quiet {
 		return
 	}
-	if u.rng.IntN(4) > 0 {
+	if u.lasting || u.rng.IntN(4) > 0 {
 		u.send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}})
 		return
 	}
@@ -308,6 +351,7 @@ func (u *watchUser) act() {
 }
 
 func (u *watchUser) receive(r *pb.WatchResponse) {
+	defer u.publish()
 	if u.ws.opt.tamper == nil {
 		u.take(r)
 		return
@@ -385,12 +429,7 @@ func (u *watchUser) give(id int64, w *watcher, h history.WatchResponse) {
 
 // complete reports whether all watchers have all their events.
 func (u *watchUser) complete() bool {
-	select {
-	case <-u.ws.final:
-	default:
-		return false
-	}
-	return !slices.ContainsFunc(u.all, func(w *watcher) bool {
+	return isClosed(u.ws.final) && !slices.ContainsFunc(u.all, func(w *watcher) bool {
 		return !w.over && (!w.created || w.position < u.ws.timeline.Last(&w.Watch))
 	})
 }

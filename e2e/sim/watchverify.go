@@ -50,8 +50,8 @@ func (a archive) collectFrom(ctx context.Context, n *Node) error {
 	return err
 }
 
-// timeline returns what has happened by the archive. With own, it has only the keys of the workload.
-func (a archive) timeline(own bool) *history.Timeline {
+// sorted returns the versions in the order of their events. With own, it has only the keys of the workload.
+func (a archive) sorted(own bool) []archived {
 	list := make([]archived, 0, len(a))
 	for _, e := range a {
 		if !own || e.Key >= keysStart && e.Key < keysEnd {
@@ -61,6 +61,12 @@ func (a archive) timeline(own bool) *history.Timeline {
 	slices.SortFunc(list, func(a, b archived) int {
 		return cmp.Or(cmp.Compare(a.Mod, b.Mod), cmp.Compare(a.op, b.op), cmp.Compare(a.Key, b.Key))
 	})
+	return list
+}
+
+// timeline returns what has happened by the archive. See sorted.
+func (a archive) timeline(own bool) *history.Timeline {
+	list := a.sorted(own)
 	events := make([]history.Event, len(list))
 	for i, e := range list {
 		events[i] = e.Event
@@ -137,6 +143,14 @@ func (ws *Watchers) Verify(end int64) WatchVerdict {
 }
 
 func (ws *Watchers) judge(end int64) WatchVerdict {
+	v := ws.judgeEvents(end)
+	ops, _ := ws.w.rec.Finish()
+	v.Violations = append(v.Violations, history.CheckTimeline(ws.archive.timeline(true), ops)...)
+	return v
+}
+
+// judgeEvents completes the archive, and compares it with what the watchers get.
+func (ws *Watchers) judgeEvents(end int64) WatchVerdict {
 	c := ws.w.c
 	close(ws.archived)
 	<-ws.kept
@@ -162,8 +176,6 @@ func (ws *Watchers) judge(end int64) WatchVerdict {
 			Rule: "timeline", Text: fmt.Sprintf("%d events became %d after all was calm", v.Happened, n),
 		})
 	}
-	ops, _ := ws.w.rec.Finish()
-	v.Violations = append(v.Violations, history.CheckTimeline(ws.archive.timeline(true), ops)...)
 	for _, w := range ws.watchers() {
 		v.count(w)
 		if found := history.CheckWatch(&w.Watch, ws.timeline, end); found != nil {

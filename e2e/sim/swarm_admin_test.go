@@ -1,0 +1,166 @@
+package sim
+
+// This file has the operator's routine work in TestSwarm: settings, rules, quotas, backups and inspection.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	backups "github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+func (r *swarmRun) putSetting(ctx context.Context, n *Node, name string, value []byte) error {
+	_, err := r.at(n).admin().SettingPut(ctx, &pontoonpb.SettingRecord{Name: name, Value: value})
+	r.c.Logf("set %s to %s: %v", name, value, err)
+	return err
+}
+
+func (r *swarmRun) mustPutSetting(name string, value []byte) {
+	r.expect(servedWithin, name+" is set", func(ctx context.Context) error { return r.putSetting(ctx, r.anyNode(), name, value) })
+}
+
+// changeRules keeps changing the replication factors of the cluster and of some prefixes.
+func (r *swarmRun) changeRules() {
+	prefixes := []string{"", "k0", "k1"}
+	r.every(5*time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
+		factor := min(oneOf(rng, 1, 2, 3, 3, 4, 5, 5), len(r.c.staying()))
+		if rng.IntN(4) == 0 {
+			_ = r.putSetting(ctx, n, "balance", fmt.Appendf(nil, `{%q:%d}`, oneOf(rng, "Replicas", "PlacementReplicas"), factor|1))
+			return
+		}
+		set := rule.Rule{Prefix: oneOf(rng, prefixes...), Replicas: factor}
+		_ = r.putSetting(ctx, n, set.Setting(), set.Value())
+	})
+	r.atEnd = append(r.atEnd, func() {
+		r.mustPutSetting("balance", []byte("{}"))
+		for _, prefix := range prefixes {
+			r.mustPutSetting((&rule.Rule{Prefix: prefix}).Setting(), nil)
+		}
+	})
+}
+
+// putInvalidSetting checks that the server rejects a setting that the command line would never send.
+func (r *swarmRun) putInvalidSetting(ctx context.Context, n *Node, rng *rand.Rand) {
+	field := oneOf(rng, "Replicas", "Replicas", "PlacementReplicas", "RepairAfter", "Tolerance", "MovesPerNode", "SplitLoad")
+	name, value := "balance", fmt.Sprintf(`{%q:%s}`, field, oneOf(rng, "-1", "-1", `"many"`, ""))
+	switch rng.IntN(6) {
+	case 0:
+		name, value = (&rule.Rule{Prefix: "k2"}).Setting(), oneOf(rng, `{"prefix":"k2","replicas":-1}`, `{"prefix":"k2","replicas":99}`, "[")
+	case 1:
+		name, value = (&quota.Quota{Prefix: "k2"}).Setting(), oneOf(rng, `{"keys":-1}`, "[")
+	}
+	if r.putSetting(ctx, n, name, []byte(value)) == nil {
+		r.errorf("node %d accepts the invalid setting %s = %s", n.index, name, value)
+	}
+}
+
+// limitPrefix puts a quota on a few keys. The ledger checks that it affects no others.
+func (r *swarmRun) limitPrefix() {
+	q := quota.Quota{Prefix: Key(r.rng.IntN(Keys)) + "/", Limits: oneOf(r.rng, quota.Limits{Keys: 2}, quota.Limits{Bytes: 100})}
+	q.Writes, q.Watchers = oneOf[int64](r.rng, 0, 50), oneOf[int64](r.rng, 0, 100)
+	r.ledger.quotaPrefix = q.Prefix
+	r.mustPutSetting(q.Setting(), q.Value())
+	r.atEnd = append(r.atEnd, func() {
+		r.expect(time.Minute, "the quota is enforced", func(ctx context.Context) error {
+			e := r.send(ctx, r.anyNode(), r.newPut(fmt.Sprint(q.Prefix, "new", r.rng.Uint32()), 0))
+			if same(e.err, rpctypes.ErrGRPCNoSpace) {
+				return nil
+			}
+			return fmt.Errorf("a put of a new key returns %v", e.err)
+		})
+	})
+}
+
+// scheduleBackups has the cluster back up to a store that sometimes fails. Each backup must restore exactly.
+func (r *swarmRun) scheduleBackups() {
+	s := job.ScheduleSetting(place, &job.Schedule{Since: time.Now(), Every: 10 * time.Second, Full: time.Hour, HoldMax: time.Hour})
+	r.mustPutSetting(s.Name, s.Value)
+	a := backups.New(r.store)
+	var refs []backups.Ref
+	r.atEnd = append(r.atEnd, func() {
+		r.store.healthy.Store(true)
+		seen, now := ids.Revision(r.w.seen()), job.RequestSetting(place, &job.Request{ID: 1})
+		r.mustPutSetting(now.Name, now.Value)
+		r.expect(repairedWithin, "a backup has all writes", func(ctx context.Context) (err error) {
+			if refs, err = a.Backups(ctx); err == nil && (len(refs) == 0 || refs[len(refs)-1].Revision < seen) {
+				err = fmt.Errorf("the cluster is at revision %d, and the backups are %v", seen, refs)
+			}
+			return err
+		})
+	})
+	r.copies = append(r.copies, func(events []string) error {
+		return compareRestored(context.Background(), a, refs[len(refs)-1].Revision, events)
+	})
+}
+
+// takeSnapshots saves snapshots, each of which must have exactly the history up to its revision.
+func (r *swarmRun) takeSnapshots() {
+	var files [][]byte
+	r.every(10*time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
+		if file, err := n.snapshot(ctx, rand.New(rand.NewPCG(rng.Uint64(), 0))); err == nil {
+			files = append(files, file)
+		}
+	})
+	r.copies = append(r.copies, func(events []string) (err error) {
+		for _, file := range files {
+			err = errors.Join(err, compareFile(file, events))
+		}
+		return err
+	})
+}
+
+// inspect makes a request that changes no key. Most of the results are approximate, but none may be an internal error.
+func (r *swarmRun) inspect(ctx context.Context, n *Node, rng *rand.Rand) {
+	admin, maintenance, id := r.at(n).admin(), r.at(n).maintenance(), uint64(oneOf(rng, r.c.raft.ranges()[1:]...).ID)
+	requests := []func() (any, error){
+		func() (any, error) { return admin.Overview(ctx, &pontoonpb.OverviewRequest{}) },
+		func() (any, error) { return admin.RangeList(ctx, &pontoonpb.RangeListRequest{CountKeys: true}) },
+		func() (any, error) { return admin.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: id}) },
+		func() (any, error) { return admin.RangeCheck(ctx, &pontoonpb.RangeCheckRequest{RangeId: id}) },
+		func() (any, error) { return admin.Keys(ctx, &pontoonpb.KeysRequest{}) },
+		func() (any, error) { return admin.Heat(ctx, &pontoonpb.HeatRequest{}) },
+		func() (any, error) { return admin.Memory(ctx, &pontoonpb.MemoryRequest{}) },
+		func() (any, error) { return admin.Watchers(ctx, &pontoonpb.ActivityRequest{}) },
+		func() (any, error) { return admin.Transactions(ctx, &pontoonpb.ActivityRequest{}) },
+		func() (any, error) { return maintenance.Alarm(ctx, &pb.AlarmRequest{}) },
+		func() (any, error) { return maintenance.Defragment(ctx, &pb.DefragmentRequest{}) },
+		func() (any, error) { return maintenance.HashKV(ctx, &pb.HashKVRequest{}) },
+		func() (any, error) {
+			return pb.NewClusterClient(r.at(n)).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
+		},
+		func() (any, error) { return nil, r.at(n).probe(ctx, "/metrics") },
+	}
+	resp, err := oneOf(rng, requests...)()
+	if status.Code(err) == codes.Internal || err == nil && !r.plausible(ctx, resp, oneOf(rng, r.c.staying()...)) {
+		r.errorf("node %d answers with the %T %v, %v", n.index, resp, resp, err)
+	}
+}
+
+// plausible checks the result of an inspection, if possible against another node.
+func (r *swarmRun) plausible(ctx context.Context, result any, other *Node) bool {
+	switch resp := result.(type) {
+	case *pontoonpb.RangeCheckResponse:
+		return resp.Verdict != pontoonpb.RangeCheckResponse_DIFFERENT
+	case *pb.AlarmResponse:
+		return len(resp.Alarms) == 0
+	case *pb.MemberListResponse:
+		return other.index > r.opt.Nodes || slices.ContainsFunc(resp.Members, func(m *pb.Member) bool { return m.ID == uint64(other.id) })
+	case *pb.HashKVResponse:
+		again, err := r.at(other).maintenance().HashKV(ctx, &pb.HashKVRequest{Revision: resp.HashRevision})
+		return err != nil || again.CompactRevision != resp.CompactRevision || again.Hash == resp.Hash
+	}
+	return true
+}

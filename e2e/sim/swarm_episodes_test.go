@@ -1,0 +1,272 @@
+package sim
+
+// A run of TestSwarm is a few episodes. Each injects one style of faults, and ends them before it returns.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+var swarmEpisodes = map[string]func(*swarmRun){
+	"storm": (*swarmRun).storm, "outage": (*swarmRun).outage, "idle": (*swarmRun).idle, "reshape": (*swarmRun).reshape,
+	"recovery": (*swarmRun).loseQuorumAndRecover, "upgrade": (*swarmRun).upgrade,
+}
+
+// storm injects short, overlapping faults, and changes the ranges and the membership meanwhile.
+func (r *swarmRun) storm() {
+	if r.on["lease-ranges"] {
+		defer r.c.churnLeaseRanges()()
+	}
+	if r.on["membership"] {
+		defer r.c.startOperator().finish()
+	}
+	r.c.Nemesis(*durationFlag, r.faults)
+}
+
+func (r *swarmRun) sleepUpTo(most time.Duration) {
+	time.Sleep(time.Duration(r.rng.Int64N(int64(most))))
+}
+
+// takeOut makes nodes unreachable in a random way, until the cluster is healed.
+func (r *swarmRun) takeOut(nodes []int) {
+	if r.rng.IntN(3) == 0 {
+		r.c.Partition(nodes)
+		return
+	}
+	fail := oneOf(r.rng, r.c.Kill, r.c.PowerOff, r.c.Suspend, r.c.Isolate)
+	for _, i := range nodes {
+		fail(i)
+	}
+}
+
+// outage takes out one node, or the quorum of a range or of the sequencer, for longer than any lease's TTL. Everything
+// that still has quorum must be served meanwhile.
+func (r *swarmRun) outage() {
+	defer r.pause()()
+	r.scatter()
+	abandoned := slices.DeleteFunc(r.keptLeases(), func(*ledgerLease) bool { return r.rng.IntN(2) == 0 })
+	r.ledger.locked(func() {
+		for _, l := range abandoned {
+			l.kept = false
+		}
+	})
+	r.awaitSteps()
+	r.expect(repairedWithin, "the replicas are in place", r.caughtUp)
+	v := r.drawOutage()
+	r.c.Logf("outage of the nodes %v, and the ranges %v", r.c.indexes(v.out), v.lost())
+	r.takeOut(r.c.indexes(v.out))
+	defer r.c.Heal()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { time.Sleep((keptTTL + 2) * time.Second) })
+	if len(v.nodes()) == 0 {
+		return
+	}
+	n := oneOf(r.rng, v.nodes()...)
+	time.Sleep(2 * time.Second)
+	wg.Go(func() { r.checkOutageReported(v, n) })
+	if locks, _, _ := txnRecordsOn(r.ctx, v.nodes()); locks > 0 && !v.serves(ids.UserSpace) {
+		r.c.Logf("a transaction may be in doubt until its anchor returns, so its keys need not be served")
+		return
+	}
+	for _, l := range abandoned {
+		if v.servesLease(l.id, l.keys...) {
+			wg.Go(func() { r.awaitExpiry(n, l) })
+		}
+	}
+	r.paused.Store(r.rng.IntN(2) == 0) // requests that wait for a lost range must not hold up the others
+	time.Sleep(3 * time.Second)
+	r.checkServed(v)
+	r.checkLeaseServed(v, n)
+}
+
+// caughtUp returns nil if each voter runs, so that any majority of them is a quorum.
+func (r *swarmRun) caughtUp(context.Context) error {
+	for _, d := range r.c.raft.ranges() {
+		for _, i := range r.c.votersOf(d) {
+			if n := r.c.Node(i); !n.Up() || !r.c.raft.holds(n.id, d) {
+				return fmt.Errorf("node %d lacks %v", i, d)
+			}
+		}
+	}
+	return nil
+}
+
+// holds reports whether a node has applied the change that made a descriptor.
+func (k *raftChecker) holds(n ids.NodeID, d *ids.Descriptor) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.groups[d.ID].held[n].generation >= d.Generation
+}
+
+// scatter splits a range and moves one half, so that keys which were neighbors can fail separately.
+func (r *swarmRun) scatter() {
+	key := Key(r.rng.IntN(Keys))
+	_ = r.c.Split(r.anyNode().index, key)
+	if d := r.rangeAt(key); d != nil {
+		r.replace(d.ID, oneOf(r.rng, d.Replicas...).Node)
+	}
+	if r.on["lease-ranges"] {
+		at := r.rng.Int64()
+		_ = splitLeases(r.anyNode(), at)
+		if d := r.findRange(func(d *ids.Descriptor) bool { return string(d.Span.Start) == string(ids.LeaseKey(at)) }); d != nil {
+			r.replace(d.ID, oneOf(r.rng, d.Replicas...).Node)
+		}
+	}
+}
+
+// drawOutage prefers an outage of some range that leaves the sequencer and other ranges available.
+func (r *swarmRun) drawOutage() (v reachable) {
+	ranges := r.c.raft.ranges()
+	majority := func(d *ids.Descriptor) reachable {
+		nodes := replicaNodes(d)
+		r.rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+		return r.c.without(nodes[:(len(nodes)+1)/2]...)
+	}
+	switch r.rng.IntN(6) {
+	case 0:
+		return r.c.without(r.anyNode().id)
+	case 1, 2:
+		return majority(ranges[0])
+	}
+	for range 10 {
+		if v = majority(oneOf(r.rng, ranges[1:]...)); v.servesLease(r.rng.Int64(), Key(r.rng.IntN(Keys))) {
+			break
+		}
+	}
+	return v
+}
+
+// checkLeaseServed checks that a new lease, whose record and key have quorum, can be used and then expires.
+func (r *swarmRun) checkLeaseServed(v reachable, n *Node) {
+	var l *ledgerLease
+	r.paused.Store(true) // or other clients would attach keys in lost ranges
+	r.expect(servedWithin, "a new lease is served", func(ctx context.Context) (err error) {
+		l = nil
+		for range 20 {
+			if id, key := r.rng.Int64(), Key(r.rng.IntN(Keys)); r.on["leases"] && v.servesLease(id, key) {
+				if l, err = r.grant(ctx, n, id, shortTTL); err != nil {
+					return err
+				}
+				return errors.Join(r.send(ctx, n, r.newPut(key, id)).err, r.renewOnce(ctx, n, l))
+			}
+		}
+		return nil
+	})
+	if l != nil {
+		r.awaitExpiry(n, l)
+	}
+}
+
+// idle stops the clients, so that the ranges sleep, and then replaces replicas on a node that does not hear of it.
+func (r *swarmRun) idle() {
+	defer r.pause()()
+	defer r.c.Heal()
+	time.Sleep(2 * time.Second)
+	victim, deaf := r.anyNode(), r.rng.IntN(2) == 0
+	mute := func(id ids.RangeID) {
+		for _, n := range r.c.all() {
+			if deaf && n != victim {
+				r.c.net.MuteRange(n.id, victim.id, id)
+			}
+		}
+	}
+	if r.c.Logf("node %d misses its removals", victim.index); !deaf {
+		r.takeOut([]int{victim.index})
+	}
+	ranges, end := r.c.raft.ranges(), time.Now().Add(4*time.Second)
+	for _, i := range r.rng.Perm(len(ranges)) {
+		d := ranges[i]
+		if _, has := d.On(victim.id); !has || time.Now().After(end) {
+			continue
+		}
+		mute(d.ID)
+		r.replace(d.ID, victim.id, victim.id)
+		if r.rng.IntN(2) == 0 { // the replicas that the victim knows may be gone as well
+			r.replace(d.ID, oneOf(r.rng, d.Replicas...).Node, victim.id)
+		}
+		r.sleepUpTo(500 * time.Millisecond)
+	}
+	mute(0)
+}
+
+// findRange returns the true descriptor of a range, or nil.
+func (r *swarmRun) findRange(match func(*ids.Descriptor) bool) *ids.Descriptor {
+	ranges := r.c.raft.ranges()
+	if i := slices.IndexFunc(ranges, match); i >= 0 {
+		return ranges[i]
+	}
+	return nil
+}
+
+func (r *swarmRun) rangeAt(key string) *ids.Descriptor {
+	return r.findRange(func(d *ids.Descriptor) bool { return d.Span.Contains(ids.UserKey([]byte(key))) })
+}
+
+// replace tries for a while to move a replica to any node but those to avoid. Without a free node, it only removes the
+// replica of an avoided node.
+func (r *swarmRun) replace(id ids.RangeID, from ids.NodeID, avoid ...ids.NodeID) {
+	nodes := r.c.without(avoid...).nodes()
+	for end := time.Now().Add(3 * time.Second); len(nodes) > 0 && time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+		d := r.findRange(func(d *ids.Descriptor) bool { return d.ID == id })
+		if d == nil || !slices.Contains(replicaNodes(d), from) {
+			return
+		}
+		wanted := slices.DeleteFunc(replicaNodes(d), func(n ids.NodeID) bool { return n == from })
+		switch free := r.c.without(append(replicaNodes(d), avoid...)...).nodes(); {
+		case len(d.Replicas) > d.Voters():
+			moveToward(oneOf(r.rng, nodes...), d, wanted)
+		case len(free) > 0:
+			moveToward(oneOf(r.rng, nodes...), d, append(wanted, oneOf(r.rng, free...).id))
+		case slices.Contains(avoid, from) && len(wanted) > 0:
+			_ = carry(oneOf(r.rng, nodes...), d, balancer.Step{Kind: balancer.RemoveReplica, Remove: from})
+		default:
+			return
+		}
+	}
+}
+
+// reshape splits and merges at one key again and again, and moves the leaders of both sides. Nothing fails, but one
+// replica at a time is slow to reach the nodes without a replica, so they learn of the changes out of order.
+func (r *swarmRun) reshape() {
+	at := 1 + r.rng.IntN(Keys-1)
+	left, right := Key(at-1), Key(at)
+	writers := newSideLoads(r.c)
+	defer writers.stop()
+	writers.every(200*time.Millisecond, func(ctx context.Context, n *Node, rng *rand.Rand) {
+		r.send(ctx, n, r.newPut(oneOf(rng, left, right), 0))
+	})
+	for end := time.Now().Add(*durationFlag * 2 / 3); time.Now().Before(end); r.sleepUpTo(300 * time.Millisecond) {
+		d := r.rangeAt(right)
+		if d == nil {
+			continue
+		}
+		voters := r.c.votersOf(d)
+		slow, through := oneOf(r.rng, voters...), oneOf(r.rng, voters...)
+		for _, n := range r.c.without(replicaNodes(d)...).nodes() {
+			r.c.SlowLink(slow, n.index, oneOf(r.rng, 100*time.Millisecond, 400*time.Millisecond), 0)
+		}
+		if d.Span.Contains(ids.UserKey([]byte(left))) {
+			_ = r.c.Split(through, right)
+		} else {
+			r.c.Align(through, left)
+			_ = r.c.Merge(through, left)
+		}
+		for range r.rng.IntN(3) {
+			r.sleepUpTo(200 * time.Millisecond)
+			if d := r.rangeAt(oneOf(r.rng, left, right, right)); d != nil {
+				r.c.Transfer(d.ID, oneOf(r.rng, voters...))
+			}
+		}
+		r.sleepUpTo(600 * time.Millisecond)
+		r.c.Heal()
+	}
+}

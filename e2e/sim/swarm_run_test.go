@@ -1,0 +1,163 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	backups "github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
+)
+
+// swarmRun is a run of TestSwarm in progress.
+type swarmRun struct {
+	*swarm
+	*sideLoads
+	rng      *rand.Rand // belongs to the test's goroutine
+	ports    clientPorts
+	store    *failingStore // of backups
+	ledger   ledger
+	w        *Clients // has no clients of its own, but tells the watchers of revisions and compactions
+	watchers *Watchers
+
+	atEnd  []func()                      // the last steps of workloads, after all faults
+	copies []func(events []string) error // compare backups and snapshots with the history
+
+	// archiving is set during a recovery, which discards history without a grace period. The watchers' archive is
+	// then updated with every sync.
+	archiving atomic.Bool
+}
+
+func (s *swarm) run(t *testing.T) {
+	r := &swarmRun{swarm: s, rng: rand.New(rand.NewPCG(s.opt.Seed, 35)), store: newFailingStore()}
+	r.ports.byNode = map[int]clientPort{}
+	lowered := threshold.Lower(rand.New(rand.NewPCG(s.opt.Seed, 37)), s.lowered)
+	t.Cleanup(threshold.Reset)
+	t.Cleanup(r.ports.close)
+	t.Log(s)
+	opt := s.opt
+	opt.Configure = r.attach
+	r.sideLoads = newSideLoads(New(t, opt))
+	defer r.stop()
+	r.c.Logf("swarm: %v; thresholds: %v", s, lowered)
+	if s.on["upgrade"] {
+		r.c.unfinishUpgrade()
+	}
+	r.startWorkloads()
+	for _, name := range s.episodes {
+		r.c.Logf("episode: %s", name)
+		swarmEpisodes[name](r)
+		if r.checkServed(r.c.without()); t.Failed() {
+			return
+		}
+	}
+	faulty := time.Since(r.c.start)
+	if r.checkConverges(); !t.Failed() {
+		r.checkHistory()
+	}
+	t.Logf("%d requests, %d leases, revision %d; faults until %.0f s of %.0f s",
+		len(r.ledger.requests), len(r.ledger.leases), r.w.seen(), faulty.Seconds(), time.Since(r.c.start).Seconds())
+}
+
+// attach configures a node, and connects it to the run.
+func (r *swarmRun) attach(i int, cfg *node.Config) {
+	r.configure(i, cfg)
+	r.ports.listen(i, cfg)
+	cfg.Archive = backups.New(r.store)
+	wait := cfg.SyncDelay
+	cfg.SyncDelay = func() {
+		if r.archiving.Load() {
+			r.watchers.archiveSoon()
+		}
+		wait()
+	}
+}
+
+func (r *swarmRun) at(n *Node) endpoint { return endpoint{n, &r.ports} }
+func (r *swarmRun) anyNode() *Node      { return oneOf(r.rng, r.c.staying()...) }
+
+func (r *swarmRun) startWorkloads() {
+	if r.on["auth"] {
+		r.revocations()
+	}
+	r.w = r.c.StartClients(ClientOptions{Clients: -1, Compact: r.on["compaction"]})
+	watch := WatchOptions{Streams: -1}
+	if r.on["watchers"] {
+		watch = WatchOptions{Streams: r.c.Size() + 2, Lasting: r.c.Size(), Watchers: oneOf(r.rng, 1, 2, 4), Slow: 3}
+	}
+	r.watchers = r.w.StartWatchers(watch)
+	for _, w := range []struct {
+		feature string
+		start   func()
+	}{
+		{"leases", func() { r.keepLeases(12); r.every(3*r.think, r.useLeases) }},
+		{"quotas", r.limitPrefix}, {"backups", r.scheduleBackups}, {"snapshots", r.takeSnapshots}, {"rules", r.changeRules},
+		{"counts", func() { r.counts(); r.every(3*time.Second, r.paginate) }},
+		{"bursts", func() { r.every(2*time.Second, r.burst) }},
+		{"compaction", func() { r.every(4*time.Second, r.compact) }},
+		{"invalid-settings", func() { r.every(3*time.Second, r.putInvalidSetting) }},
+		{"inspection", func() { r.every(time.Second, r.inspect) }},
+	} {
+		if r.on[w.feature] {
+			w.start()
+		}
+	}
+	for range 4 {
+		r.every(2*r.think, r.request)
+	}
+}
+
+// checkConverges checks that the faults have left nothing behind.
+func (r *swarmRun) checkConverges() {
+	r.c.Logf("the faults have ended")
+	r.pause()
+	r.c.slowAllLinks(100 * time.Microsecond) // waiting is most of the cost of a run
+	r.awaitSteps()
+	for _, step := range r.atEnd {
+		step()
+	}
+	r.endLeases()
+	r.stop()
+	r.expect(repairedWithin, "the replicas match the directory", r.converged)
+	r.expect(repairedWithin, "the cluster reports that it is healthy", r.healthy)
+	// Outcomes outlive a removed coordinator by half a minute.
+	r.expect(90*time.Second, "nothing is left of any transaction", func(ctx context.Context) error {
+		locks, outcomes, err := txnRecordsOn(ctx, r.c.staying())
+		if locks+outcomes > 0 {
+			return fmt.Errorf("the nodes hold %d locks and %d outcomes", locks, outcomes)
+		}
+		return err
+	})
+}
+
+// checkHistory compares all responses, events, replicas and backups with the versions that the nodes have stored.
+func (r *swarmRun) checkHistory() {
+	for _, n := range r.c.staying() {
+		past := listAllKeys()
+		past.Revision, past.Serializable = max(r.rng.Int64N(r.w.seen()), r.w.compactAsked.Load()), true
+		r.expect(servedWithin, fmt.Sprintf("node %d writes, and lists all keys", n.index), func(ctx context.Context) error {
+			return errors.Join(r.send(ctx, n, r.newPut(Key(r.rng.IntN(Keys)), 0)).err, r.send(ctx, n, listAllKeys()).err, r.send(ctx, n, past).err)
+		})
+	}
+	for _, violation := range r.watchers.judgeEvents(r.w.seen()).Violations {
+		r.errorf("%v", violation)
+	}
+	if err := r.ledger.check(newModelStore(r.watchers.archive)); err != nil {
+		r.errorf("%v", err)
+	}
+	for _, compare := range r.copies {
+		var events []string
+		for _, e := range r.watchers.archive.sorted(false) {
+			events = append(events, eventText(e.Mod, []byte(e.Key), e.Deleted, e.Create, e.Version, []byte(e.Value)))
+		}
+		if err := compare(events); err != nil {
+			r.errorf("a backup or snapshot differs from the history: %v", err)
+		}
+	}
+	r.c.compareReplicas(r.anyNode().index)
+}
