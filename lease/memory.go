@@ -6,14 +6,16 @@ import (
 	"sync"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
+// listingFree is how much a listing may take before it needs memory of the budget.
+var listingFree = threshold.New("lease.listingFree", 128<<10, 128)
+
 const (
-	// listingFree is how much a listing may take before it needs memory of the budget.
-	listingFree = 128 << 10
 	// listedBytes is what a listed key or lease takes besides the key's bytes, which are in memory keyCopies
 	// times: in a page, in the list, and in the encoded response.
 	listedBytes, keyCopies = 128, 3
@@ -55,7 +57,7 @@ func (l *listing) addKeys(keys [][]byte) error {
 func (l *listing) add(bytes int) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.need += int64(bytes); l.need <= max(listingFree, l.grant.Bytes()) {
+	if l.need += int64(bytes); l.need <= max(int64(listingFree.Get()), l.grant.Bytes()) {
 		return nil
 	}
 	if most := l.memory.Most(budget.Lists); l.need > most {

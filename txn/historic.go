@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/pontoon-kv/pontoon/internal/optional"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -14,7 +15,7 @@ import (
 )
 
 // historicFirstBytes is the size that a read at a past revision is first assumed to have.
-const historicFirstBytes = 64 << 10
+var historicFirstBytes = threshold.New("txn.historicFirstBytes", 64<<10, 100)
 
 // historic caches a transaction's reads at past revisions. They run before the locks are taken, because their results
 // cannot change.
@@ -69,7 +70,7 @@ func (h *historic) fetch(
 		return nil, err
 	}
 	room := memory.Most() - h.bytes
-	for read, most := bounded.ReadSome, int64(historicFirstBytes); ; read = bounded.ReadWithin {
+	for read, most := bounded.ReadSome, int64(historicFirstBytes.Get()); ; read = bounded.ReadWithin {
 		if err := memory.Reserve(h.bytes + most); err != nil {
 			return nil, err
 		}

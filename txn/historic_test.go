@@ -72,7 +72,7 @@ func TestPastReadsReserveFirst(t *testing.T) {
 	for size, want := range map[int]codes.Code{2500 << 10: codes.OK, 50 << 20: codes.ResourceExhausted} {
 		memory := &eval.Allowance{Broker: budget.New(12 << 20), Class: budget.Writes}
 		net := sizedReads{size: size, asked: func(most int) {
-			if most > 2*historicFirstBytes && int64(most) > memory.Grant.Bytes() {
+			if most > 2*historicFirstBytes.Get() && int64(most) > memory.Grant.Bytes() {
 				t.Errorf("a read of %d bytes with a grant of %d", most, memory.Grant.Bytes())
 			}
 		}}

@@ -2,17 +2,17 @@ package eval
 
 import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
-const (
-	// freeBytes is how large a response may get before it needs memory of the budget.
-	freeBytes = 128 << 10
-	// responseCopies is how many copies of a response are in memory: as keys, encoded, and as garbage.
-	responseCopies = 3
-)
+// freeBytes is how large a response may get before it needs memory of the budget.
+var freeBytes = threshold.New("eval.freeBytes", 128<<10, 100)
+
+// responseCopies is how many copies of a response are in memory: as keys, encoded, and as garbage.
+const responseCopies = 3
 
 // Allowance is the memory for the keys that requests return. Evaluation takes more as it reads, and fails instead of
 // waiting if there is none. A nil Allowance has no limit. It is not safe for concurrent use.
@@ -41,7 +41,7 @@ func (e *evaluator) keep(bytes int) error {
 	if e.kept += int64(bytes); e.env.ResponseMax > 0 && e.kept > int64(e.env.ResponseMax) {
 		return ErrLargeResponse
 	}
-	if a == nil || a.Broker.Limit() == 0 || e.kept <= freeBytes {
+	if a == nil || a.Broker.Limit() == 0 || e.kept <= int64(freeBytes.Get()) {
 		return nil
 	}
 	need := responseCopies * e.kept
@@ -63,7 +63,7 @@ func (a *Allowance) Most() int64 {
 // Reserve takes the memory for keys that are read before the evaluation, which then uses the same memory for
 // its response. bytes is the size of all such keys. The errors are those of an evaluation that lacks memory.
 func (a *Allowance) Reserve(bytes int64) error {
-	if a.Broker.Limit() == 0 || bytes <= freeBytes {
+	if a.Broker.Limit() == 0 || bytes <= int64(freeBytes.Get()) {
 		return nil
 	}
 	if err := a.check(bytes); err != nil {
@@ -91,7 +91,7 @@ func (a *Allowance) grow(total, need int64) error {
 	if a.Grant.Bytes() == 0 {
 		a.Grant = a.Broker.Hold(a.Class, budget.Flow{}, 0)
 	}
-	if a.Grant.More(more+freeBytes) || a.Grant.More(more) {
+	if a.Grant.More(more+int64(freeBytes.Get())) || a.Grant.More(more) {
 		return nil
 	}
 	a.Short = need
