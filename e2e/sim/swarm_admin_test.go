@@ -134,7 +134,6 @@ func (r *swarmRun) inspect(ctx context.Context, n *Node, rng *rand.Rand) {
 		func() (any, error) { return admin.Heat(ctx, &pontoonpb.HeatRequest{}) },
 		func() (any, error) { return admin.Memory(ctx, &pontoonpb.MemoryRequest{}) },
 		func() (any, error) { return admin.Watchers(ctx, &pontoonpb.ActivityRequest{}) },
-		func() (any, error) { return admin.Transactions(ctx, &pontoonpb.ActivityRequest{}) },
 		func() (any, error) { return maintenance.Alarm(ctx, &pb.AlarmRequest{}) },
 		func() (any, error) { return maintenance.Defragment(ctx, &pb.DefragmentRequest{}) },
 		func() (any, error) { return maintenance.HashKV(ctx, &pb.HashKVRequest{}) },
@@ -146,6 +145,16 @@ func (r *swarmRun) inspect(ctx context.Context, n *Node, rng *rand.Rand) {
 	resp, err := oneOf(rng, requests...)()
 	if status.Code(err) == codes.Internal || err == nil && !r.plausible(ctx, resp, oneOf(rng, r.c.staying()...)) {
 		r.errorf("node %d answers with the %T %v, %v", n.index, resp, resp, err)
+	}
+}
+
+// listTransactions checks that each transaction that holds locks comes with an explanation.
+func (r *swarmRun) listTransactions(ctx context.Context, n *Node, _ *rand.Rand) {
+	resp, _ := r.at(n).admin().Transactions(ctx, &pontoonpb.ActivityRequest{})
+	for _, row := range resp.GetTransactions() {
+		if row.State == "" {
+			r.errorf("node %d lists the transaction %v", n.index, row)
+		}
 	}
 }
 

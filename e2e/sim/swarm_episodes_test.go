@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -27,6 +28,14 @@ func (r *swarmRun) storm() {
 	}
 	if r.on["membership"] {
 		defer r.c.startOperator().finish()
+	}
+	if r.on["slow-coordinators"] {
+		var steps atomic.Uint64
+		defer r.atTxnSteps(func(string) {
+			if rng := rand.New(rand.NewPCG(r.opt.Seed, steps.Add(1))); rng.IntN(25) == 0 {
+				time.Sleep(oneOf(rng, 20*time.Millisecond, 300*time.Millisecond, 300*time.Millisecond, 3*time.Second))
+			}
+		})()
 	}
 	r.c.Nemesis(*durationFlag, r.faults)
 }

@@ -131,17 +131,24 @@ func (c *Cluster) unfinishUpgrade() {
 		c.must(n.Stop())
 	}
 	for _, n := range c.all() {
-		engine, err := storage.Open(storage.Config{Dir: c.config(n).PlacementDir(), FS: n.disk(), CacheBytes: 1 << 20, MemTableBytes: 1 << 20})
-		c.must(err)
-		writes, batch := storage.NewWriteSet(), engine.NewBatch()
-		writes.DeleteSystem([]byte{ids.SpaceSystem, 'f'}) // see catalog.Record
-		c.must(errors.Join(batch.ApplyWrites(writes.Bytes()), batch.Commit(true)))
-		writes.Release()
-		batch.Close()
-		c.must(engine.Close())
+		c.editEngine(n, c.config(n).PlacementDir(), func(w *storage.WriteSet) {
+			w.DeleteSystem([]byte{ids.SpaceSystem, 'f'}) // see catalog.Record
+		})
 	}
 	c.Heal()
 	c.AwaitReady(ProgressWithin)
+}
+
+// editEngine writes to an engine of a stopped node.
+func (c *Cluster) editEngine(n *Node, dir string, edit func(*storage.WriteSet)) {
+	engine, err := storage.Open(storage.Config{Dir: dir, FS: n.disk(), CacheBytes: 1 << 20, MemTableBytes: 1 << 20})
+	c.must(err)
+	writes, batch := storage.NewWriteSet(), engine.NewBatch()
+	edit(writes)
+	c.must(errors.Join(batch.ApplyWrites(writes.Bytes()), batch.Commit(true)))
+	writes.Release()
+	batch.Close()
+	c.must(engine.Close())
 }
 
 // upgrade restarts the old nodes one at a time, and then keeps trying to finish the upgrade in the background.

@@ -11,8 +11,6 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/metadata"
 )
 
 // sideLoads runs workloads in the background. Those in this file check their own results, and can run beside any other.
@@ -107,7 +105,7 @@ func countLeased(ctx context.Context, n *Node, name string) (keys int64, err err
 
 // revocations enables auth, logs the other workloads in as root, and keeps revoking and granting a user's role.
 // Each change must apply on all nodes once it has been acknowledged.
-func (s *sideLoads) revocations() {
+func (s *sideLoads) revocations() *worker {
 	user := s.c.addWorkers(1)[0]
 	s.c.changeAuth(0, func(ctx context.Context, a pb.AuthServer) error {
 		resp, err := a.Authenticate(ctx, &pb.AuthenticateRequest{Name: "root", Password: "r"})
@@ -122,7 +120,7 @@ func (s *sideLoads) revocations() {
 		user.setRole(s.c, n.index, granted)
 	})
 	s.every(200*time.Millisecond, func(ctx context.Context, n *Node, rng *rand.Rand) {
-		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(rpctypes.TokenFieldNameGRPC, user.token))
+		ctx = withToken(ctx, user.token)
 		key, write := []byte(oneOf(rng, "a/guarded", "z/guarded")), rng.IntN(2) == 0
 		before := user.changes.Load()
 		_, err := call(ctx, n, func(ctx context.Context, p *node.Node) (any, error) {
@@ -135,4 +133,5 @@ func (s *sideLoads) revocations() {
 			s.errorf("a request of %s at node %d: %v", user.name, n.index, why)
 		}
 	})
+	return user
 }

@@ -174,7 +174,7 @@ func (g requestSource) span(most int) (key, end []byte) {
 		return []byte(g.hotKey()), nil
 	}
 	i := g.IntN(swarmKeys)
-	return []byte(swarmKey(i)), []byte(swarmKey(i + 1 + g.IntN(most)))
+	return []byte(swarmKey(i)), []byte(swarmKey(i + g.IntN(most))) // sometimes empty
 }
 
 func (g requestSource) request() any {

@@ -12,6 +12,7 @@ import (
 	backups "github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // swarmRun is a run of TestSwarm in progress.
@@ -31,6 +32,7 @@ type swarmRun struct {
 	// archiving is set during a recovery, which discards history without a grace period. The watchers' archive is
 	// then updated with every sync.
 	archiving atomic.Bool
+	txnStep   atomic.Pointer[func(point string)] // see atTxnSteps
 }
 
 func (s *swarm) run(t *testing.T) {
@@ -42,6 +44,9 @@ func (s *swarm) run(t *testing.T) {
 	t.Log(s)
 	opt := s.opt
 	opt.Configure = r.attach
+	if s.on["lost-anchor"] {
+		opt.NoRelay = AllNodes
+	}
 	r.sideLoads = newSideLoads(New(t, opt))
 	defer r.stop()
 	r.c.Logf("swarm: %v; thresholds: %v", s, lowered)
@@ -60,6 +65,12 @@ func (s *swarm) run(t *testing.T) {
 	if r.checkConverges(); !t.Failed() {
 		r.checkHistory()
 	}
+	if s.on["corruption"] && !t.Failed() {
+		r.corruptReplica()
+	}
+	if s.on["lost-anchor"] && !t.Failed() {
+		r.loseAnchor()
+	}
 	t.Logf("%d requests, %d leases, revision %d; faults until %.0f s of %.0f s",
 		len(r.ledger.requests), len(r.ledger.leases), r.w.seen(), faulty.Seconds(), time.Since(r.c.start).Seconds())
 }
@@ -69,6 +80,11 @@ func (r *swarmRun) attach(i int, cfg *node.Config) {
 	r.configure(i, cfg)
 	r.ports.listen(i, cfg)
 	cfg.Archive = backups.New(r.store)
+	cfg.TxnStep = func(point string, _ ids.Attempt) {
+		if f := r.txnStep.Load(); f != nil {
+			(*f)(point)
+		}
+	}
 	wait := cfg.SyncDelay
 	cfg.SyncDelay = func() {
 		if r.archiving.Load() {
@@ -78,14 +94,21 @@ func (r *swarmRun) attach(i int, cfg *node.Config) {
 	}
 }
 
+// atTxnSteps has all coordinators call f between the steps of a transaction, until stop is called.
+func (r *swarmRun) atTxnSteps(f func(point string)) (stop func()) {
+	r.txnStep.Store(&f)
+	return func() { r.txnStep.Store(nil) }
+}
+
 func (r *swarmRun) at(n *Node) endpoint { return endpoint{n, &r.ports} }
 func (r *swarmRun) anyNode() *Node      { return oneOf(r.rng, r.c.staying()...) }
 
 func (r *swarmRun) startWorkloads() {
-	if r.on["auth"] {
-		r.revocations()
-	}
 	r.w = r.c.StartClients(ClientOptions{Clients: -1, Compact: r.on["compaction"]})
+	if r.on["auth"] {
+		r.watchGuarded(r.revocations())
+		r.guardLeases()
+	}
 	watch := WatchOptions{Streams: -1}
 	if r.on["watchers"] {
 		watch = WatchOptions{Streams: r.c.Size() + 2, Lasting: r.c.Size(), Watchers: oneOf(r.rng, 1, 2, 4), Slow: 3}
@@ -101,7 +124,7 @@ func (r *swarmRun) startWorkloads() {
 		{"bursts", func() { r.every(2*time.Second, r.burst) }},
 		{"compaction", func() { r.every(4*time.Second, r.compact) }},
 		{"invalid-settings", func() { r.every(3*time.Second, r.putInvalidSetting) }},
-		{"inspection", func() { r.every(time.Second, r.inspect) }},
+		{"inspection", func() { r.every(time.Second, r.inspect); r.every(time.Second, r.listTransactions) }},
 	} {
 		if r.on[w.feature] {
 			w.start()

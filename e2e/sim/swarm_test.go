@@ -60,7 +60,8 @@ var (
 		{"watchers", 0.8}, {"compaction", 0.4}, {"leases", 0.65}, {"lease-ranges", 0.5}, {"checkpoints", 0.3}, {"bursts", 0.5},
 		{"counts", 0.3}, {"auth", 0.2}, {"upgrade", 0.1}, {"quotas", 0.15}, {"rules", 0.2}, {"invalid-settings", 0},
 		{"backups", 0.1}, {"snapshots", 0.1}, {"inspection", 0.25}, {"membership", 0.2}, {"repair", 0.4}, {"recovery", 0.1},
-		{"small-buffers", 0.4}, {"long-timeout", 0.25}, {"saturation", 0.2}, {"wide", 0.15},
+		{"small-buffers", 0.4}, {"long-timeout", 0.25}, {"saturation", 0.2}, {"wide", 0.15}, {"memory-limit", 0.5},
+		{"slow-coordinators", 0.3}, {"small-ranges", 0.1}, {"corruption", 0.05}, {"lost-anchor", 0.3},
 	}
 )
 
@@ -126,6 +127,8 @@ func (s *swarm) allows(feature string) bool {
 		return !s.on["upgrade"] // so do these
 	case "lease-ranges", "checkpoints":
 		return s.on["leases"]
+	case "lost-anchor":
+		return s.on["wide"]
 	case "wide":
 		return s.on["watchers"]
 	case "long-timeout":
@@ -145,6 +148,12 @@ func (s *swarm) configure(i int, cfg *node.Config) {
 	cfg.BcryptCost, cfg.AuthTokenTTL = 4, 3600
 	if s.on["checkpoints"] {
 		cfg.LeaseCheckpointInterval = time.Second
+	}
+	if s.on["memory-limit"] {
+		cfg.MemoryLimit = 256 << 20
+	}
+	if s.on["small-ranges"] { // placement splits and merges on its own
+		cfg.Balance.SplitBytes, cfg.Balance.SplitLoad, cfg.Balance.MergeAfter = 8<<10, 10, 5*time.Second
 	}
 	if s.on["repair"] {
 		cfg.Balance.RepairAfter = 3 * time.Second // a node is replaced, and comes back after all

@@ -1,0 +1,106 @@
+package sim
+
+// This file has the faults of TestSwarm that destroy data. They follow the check of the history, which they would break.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/e2e/history"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/storage"
+	"github.com/pontoon-kv/pontoon/txn"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// corruptReplica adds a key to one replica, without the log. A check must find that, and get the replica replaced.
+func (r *swarmRun) corruptReplica() {
+	key := Key(r.rng.IntN(Keys)) + "-corrupt"
+	d := r.rangeAt(key)
+	n := r.c.Node(oneOf(r.rng, r.c.votersOf(d)...))
+	if d.Voters() < 3 || n.leaves() {
+		return
+	}
+	r.c.Logf("corrupt %v on node %d", d, n.index)
+	r.c.must(n.Stop())
+	r.c.editEngine(n, r.c.config(n).EngineDir(), func(w *storage.WriteSet) {
+		w.PutVersion(ids.UserKey([]byte(key)), &storage.Version{Mod: 2, Create: 2, Version: 1})
+	})
+	n.Restart()
+	r.expect(repairedWithin, "the corrupt replica is replaced", func(ctx context.Context) error {
+		resp, err := r.at(r.anyNode()).admin().RangeCheck(ctx, &pontoonpb.RangeCheckRequest{RangeId: uint64(r.rangeAt(key).ID)})
+		if err == nil && resp.Verdict != pontoonpb.RangeCheckResponse_SAME {
+			return fmt.Errorf("the check returns %v", resp)
+		}
+		got, readErr := r.at(n).kv().Range(ctx, &pb.RangeRequest{Key: []byte(key)})
+		if got.GetCount() > 0 {
+			return fmt.Errorf("node %d serves %v", n.index, got.Kvs)
+		}
+		return errors.Join(err, readErr, r.converged(ctx))
+	})
+	r.expect(repairedWithin, "the cluster reports that it is healthy again", r.healthy)
+}
+
+// loseAnchor recovers a transaction's anchor from a deposed leader, which alone has the commit. A watcher of the other
+// participant may have passed that revision meanwhile, and must then be canceled.
+func (r *swarmRun) loseAnchor() {
+	for range 50 {
+		anchor, other := Key(r.rng.IntN(Keys)), Key(r.rng.IntN(Keys))
+		d := r.rangeAt(anchor)
+		survivor := r.c.Node(max(r.c.Leader(d.ID), 1))
+		v := r.c.without(slices.DeleteFunc(replicaNodes(d), func(id ids.NodeID) bool { return id == survivor.id })...)
+		witness := r.c.Node(max(r.c.Leader(r.rangeAt(other).ID), 1))
+		if _, holds := d.On(witness.id); !holds && len(v.out) >= 2 && v.servesKeys(history.Span{Key: other}) {
+			r.commitInDoubt(d, survivor, witness, v.out, anchor, other)
+			return
+		}
+	}
+}
+
+func (r *swarmRun) commitInDoubt(d *ids.Descriptor, survivor, witness *Node, lost []ids.NodeID, anchor, other string) {
+	c, ctx := r.c, context.Background()
+	c.Logf("lose the anchor %v", d)
+	c.raftFailed.Do(func() {}) // the recovery discards committed entries
+	w := watchOne(c, witness.index, history.Span{Key: other, End: other + "0"}, 0)
+	depose := sync.OnceFunc(func() {
+		for _, id := range lost {
+			c.net.Cut(survivor.id, id)
+			c.net.Cut(id, survivor.id)
+		}
+	})
+	defer r.atTxnSteps(func(point string) {
+		if point == txn.PointBeforeCommit {
+			depose()
+		}
+	})()
+	r.wg.Go(func() { _ = putAll(c, survivor.index, anchor+"-doubt", other+"-doubt") })
+	time.Sleep(100 * time.Millisecond)
+	later := r.send(ctx, witness, r.newPut(other, 0)).revision
+	for range 200 {
+		if revisions, _, _ := w.seen(); slices.Contains(revisions, later) {
+			break
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+	c.lose(c.indexes(lost)...)
+	time.Sleep(noticed)
+	r.expect(time.Minute, "range recover", func(context.Context) error { return errorOf(c.tryRecover(ctx, survivor.index)) })
+	var first int64 // the revision of the key's first event
+	r.expect(2*servedWithin, "the key in doubt is unlocked", func(ctx context.Context) error {
+		resp, err := r.at(survivor).kv().Put(ctx, &pb.PutRequest{Key: []byte(other + "-doubt"), PrevKv: true})
+		first = cmp.Or(resp.GetPrevKv().GetCreateRevision(), resp.GetHeader().GetRevision())
+		return err
+	})
+	r.expect(servedWithin, "the watcher gets the transaction or is canceled", func(context.Context) error {
+		if revisions, _, canceled := w.seen(); canceled == nil && !slices.Contains(revisions, first) {
+			return fmt.Errorf("it has the revisions %v, without %d", revisions, first)
+		}
+		return nil
+	})
+}
