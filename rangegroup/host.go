@@ -215,10 +215,10 @@ type Request struct {
 	//
 	//   - a step of a transaction over several ranges: PrepareRequest, CommitRequest, FinishRequest,
 	//     ResolveRequest, QueryRequest, ForgetRequest, SettleRequest, YieldRequest;
-	//   - a step of leases: LeaseKeysRequest, RevokeHereRequest;
+	//   - a step of leases: LeaseKeysRequest, RevokeHereRequest, TrimLeasesRequest;
 	//   - a step of leases in ranges of the system space: GrantLeaseRequest, RegisterSpanRequest, LeaseBatchRequest,
 	//     MarkLeaseRequest, DropLeaseRequest, RenewLeasesRequest, LookupLeaseRequest, ListLeasesRequest,
-	//     LeaseTimersRequest;
+	//     LeaseTimersRequest, LeaseSpansRequest, NarrowLeasesRequest;
 	//   - a change of the range itself (see isChange), or a CheckRequest. Both get a ChangeReply.
 	//
 	// A step's response is the message of the same name that ends in Reply.

@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/compactor"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/goaway"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/leasesweep"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
 	"github.com/pontoon-kv/pontoon/internal/cmdline"
@@ -54,6 +55,7 @@ type frontend struct {
 	lns    []net.Listener
 
 	learning  learning
+	sweeper   *leasesweep.Sweeper
 	recovery  *recovery.Service
 	compactor *compactor.Compactor // nil: there is no automatic compaction
 }
@@ -125,8 +127,21 @@ func (n *Node) openFrontend() (err error) {
 	n.ranges.SetTransactions(f.txns)
 	n.ranges.SetLeases(f.leases)
 	f.handlePeers()
-	f.pieces, f.compactor = f.openArchiver(), f.newCompactor()
+	f.pieces, f.compactor, f.sweeper = f.openArchiver(), f.newCompactor(), f.startSweeper()
 	return nil
+}
+
+func (f *frontend) startSweeper() *leasesweep.Sweeper {
+	led := func() (ds []*ids.Descriptor) {
+		for _, st := range f.n.ranges.Statuses() {
+			if st.Leases > 0 {
+				f.client.Learn(st.Descriptor) // the cache may have missed a merge
+				ds = append(ds, st.Descriptor)
+			}
+		}
+		return ds
+	}
+	return leasesweep.Start(leasesweep.Deps{Ranges: f.client, Led: led, Logger: f.n.log.Named("lease")})
 }
 
 // handlePeers installs the handlers that other nodes call.
@@ -379,6 +394,7 @@ func (f *frontend) stopPeers() {
 // that are still being prepared are aborted through the client.
 func (f *frontend) close() error {
 	f.pieces.close()
+	f.sweeper.Close()
 	return errors.Join(f.backup.Close(), f.source.Close(), f.leases.Close(), f.txns.Close(),
 		f.router.Close(), f.client.Close(), f.tracer.Close())
 }
