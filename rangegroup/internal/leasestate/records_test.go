@@ -105,7 +105,7 @@ func TestRevocationVoidsRegistration(t *testing.T) {
 				waits.Void(7)
 			}
 		}
-		waits.Add(put, []int64{7}, ids.Span{})
+		waits.Add(put, []int64{7}, ids.UserSpace)
 		reach("in flight")
 		w.registers[0](pontoonpb.LeaseState_LEASE_ALIVE, 1, nil)
 		if stage == "in flight" {
