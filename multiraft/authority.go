@@ -16,12 +16,14 @@ import (
 type authority struct {
 	promised   atomic.Uint64                   // greatest term of any vote or message; set before it is sent
 	electorate atomic.Pointer[vouch.Authority] // nil unless this replica leads; replaced, never changed
+	stopped    atomic.Bool                     // the replica may have lost promises, so it must not vouch
 	quickest   atomic.Int32                    // index into electorate.Others; see Group.Prove
 }
 
 // update publishes the voters that can prove this replica's leadership. It publishes none unless the replica leads
 // and a single plain majority decides. Only the worker that holds the group may call it.
 func (a *authority) update(s *Status, conf *raftpb.ConfState, m *members) {
+	a.stopped.Store(s.Stopped)
 	if s.Role != Leader || len(conf.GetVotersOutgoing()) > 0 {
 		a.electorate.Store(nil)
 		return
@@ -54,9 +56,10 @@ func (g *Group) Authority() *vouch.Authority {
 	return e
 }
 
-// Promise returns the replica and the greatest term that it has promised. ok is false if it is being removed.
+// Promise returns the replica and the greatest term that it has promised. ok is false if it has stopped or is
+// being removed.
 func (g *Group) Promise() (replica ids.ReplicaID, term uint64, ok bool) {
-	return g.replica, g.authority.promised.Load(), !g.inbox.removing.Load()
+	return g.replica, g.authority.promised.Load(), !g.inbox.removing.Load() && !g.authority.stopped.Load()
 }
 
 // AskPromise gets the greatest term that a voter on another node has promised. Host.HandleProve responds.

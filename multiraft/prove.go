@@ -139,7 +139,7 @@ func (h *Host) HandleProve(_ ids.NodeID, payload []byte, reply func([]byte, erro
 		return
 	}
 	g := h.Group(r)
-	if g == nil || g.replica != replica || g.inbox.removing.Load() {
+	if g == nil || g.replica != replica || g.inbox.removing.Load() || g.authority.stopped.Load() {
 		reply(nil, &ids.WrongRangeError{Range: r})
 		return
 	}
