@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/inventory"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -36,10 +37,14 @@ func takeSurvey(ctx context.Context, a *cli.Conn) (*survey, error) {
 		return nil, err
 	}
 	s := &survey{ranges: list.Ranges}
-	live := map[uint64]bool{}
+	health := inventory.HealthOf(p)
+	for _, r := range s.ranges {
+		r.Replicas = slices.DeleteFunc(r.Replicas, func(rep *pontoonpb.ReplicaStatus) bool {
+			return health.Failed(ids.RangeID(r.GetRange().GetId()), ids.NodeID(rep.Node)) // it responds, but cannot vote
+		})
+	}
 	for _, n := range p.Nodes {
 		id, state := n.GetNode().GetId(), n.GetNode().GetState()
-		live[id] = n.Live
 		switch {
 		case !n.Live && state != pontoonpb.NodeState_NODE_GONE:
 			s.silent = append(s.silent, id)
@@ -57,7 +62,7 @@ func takeSurvey(ctx context.Context, a *cli.Conn) (*survey, error) {
 	info := placement.GetRange()
 	info.Replicas = nil // placement knows best which of its nodes are live
 	for _, d := range info.GetRange().GetReplicas() {
-		if live[d.Node] {
+		if health.Works(ids.PlacementRange, ids.NodeID(d.Node)) {
 			info.Replicas = append(info.Replicas, &pontoonpb.ReplicaStatus{Node: d.Node, Replica: d.Replica})
 		}
 	}

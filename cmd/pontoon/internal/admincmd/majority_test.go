@@ -1,10 +1,55 @@
 package admincmd
 
 import (
+	"context"
+	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc"
 )
+
+// stoppedOnNode3 has ranges 1 and 7 on three live nodes. All replicas respond, but one on node 3 has stopped.
+type stoppedOnNode3 struct {
+	pontoonpb.AdminClient
+	rangeID uint64
+}
+
+func (s stoppedOnNode3) Plan(context.Context, *pontoonpb.PlanQuery, ...grpc.CallOption) (*pontoonpb.PlanReply, error) {
+	p := &pontoonpb.PlanReply{}
+	for node := range uint64(3) {
+		p.Nodes = append(p.Nodes, &pontoonpb.NodeStanding{Node: &pontoonpb.NodeRecord{Id: node + 1}, Live: true})
+	}
+	p.Nodes[2].FailedRanges = []uint64{s.rangeID}
+	return p, nil
+}
+
+func (stoppedOnNode3) info(id uint64) *pontoonpb.RangeInfo {
+	var f fakeCluster
+	f.add(id, nil, nil, 1, 2, 3)
+	return f.info(f.ranges[0], false)
+}
+
+func (s stoppedOnNode3) RangeList(context.Context, *pontoonpb.RangeListRequest, ...grpc.CallOption) (*pontoonpb.RangeListResponse, error) {
+	return &pontoonpb.RangeListResponse{Ranges: []*pontoonpb.RangeInfo{s.info(7)}}, nil
+}
+
+func (s stoppedOnNode3) RangeShow(context.Context, *pontoonpb.RangeShowRequest, ...grpc.CallOption) (*pontoonpb.RangeShowResponse, error) {
+	return &pontoonpb.RangeShowResponse{Range: s.info(1)}, nil
+}
+
+func TestMayStopCountsFailedReplicas(t *testing.T) {
+	for _, id := range []uint64{1, 7} {
+		a := &cli.Conn{AdminClient: stoppedOnNode3{rangeID: id}, Names: map[uint64]string{}, Gone: map[uint64]bool{}}
+		if _, err := mayStop(t.Context(), a, 2); err == nil || !strings.Contains(err.Error(), "1 range has no quorum") {
+			t.Errorf("range %d, stopping a working replica: %v", id, err)
+		}
+		if _, err := mayStop(t.Context(), a, 3); err != nil {
+			t.Errorf("range %d, stopping the failed replica: %v", id, err)
+		}
+	}
+}
 
 // TestMajorityWhileVotersChange: node 5 replaces node 4, and nodes 3 and 4 are down. Of the new voters three
 // answer, but of the old ones only two of four.
