@@ -13,8 +13,7 @@ import (
 // removed replica keeps running until a quorum of the remaining voters has applied the change:
 //
 //	removed replica                  remaining voter
-//	  │── any message ────────────────►│ has applied the change, durably
-//	  │◄─ noteGone(quorum) ────────────│
+//	  │◄─ noteGone(quorum) ────────────│ once it has applied the change durably, and after any later message
 //	  │── noteWake to all voters ─────►│ with every tick, until a quorum has responded
 //
 // Every later quorum then includes a voter that knows of the change. That voter either wins the election, or
@@ -32,6 +31,20 @@ func (g *Group) fromRemoved(replica uint64, node ids.NodeID) bool {
 		g.sendNote(replica, note{kind: noteGone, commit: uint64(len(g.log.Conf.GetVoters())/2 + 1)})
 	}
 	return removed
+}
+
+// announceRemovals confirms their removal to the replicas that the next descriptor drops. The leader stops replicating to
+// them, perhaps before they know of the change. Until a timeout made them ask, their watchers would get no events.
+func (g *Group) announceRemovals(next *ids.Descriptor) {
+	if self, ok := next.On(g.members.node); !ok || self.Replica != g.replica || self.Learner || self.Leaving {
+		return // only the remaining voters count
+	}
+	for _, r := range g.Descriptor().Replicas {
+		if _, stays := next.NodeOf(r.Replica); !stays && r.Replica < next.NextReplica {
+			n := note{kind: noteGone, from: uint64(g.replica), term: g.appender.hard.GetTerm(), commit: uint64(next.Voters()/2 + 1)}
+			g.sender.send(uint64(r.Replica), n.encode())
+		}
+	}
 }
 
 // dismissed counts a noteGone. It reports whether the replica has to stay awake and ask other voters.

@@ -115,8 +115,10 @@ func (g *Group) ScheduleTicks(period time.Duration) bool {
 // Descriptor returns the newest descriptor that this replica knows. Any goroutine may call it.
 func (g *Group) Descriptor() *ids.Descriptor { return g.members.desc.Load() }
 
-// SetDescriptor sets the nodes of the replicas. StateMachine.Apply calls it when an entry changes them.
+// SetDescriptor sets the nodes of the replicas. StateMachine.Apply calls it when an entry changes them. A change
+// that removes a replica must be durable by then, because that replica is told.
 func (g *Group) SetDescriptor(d *ids.Descriptor) {
+	g.announceRemovals(d)
 	old := g.members.desc.Swap(d)
 	g.host.trackPeers(old, d)
 	g.authority.update(&g.status, g.log.Conf, &g.members)

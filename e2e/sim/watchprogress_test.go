@@ -92,6 +92,15 @@ func TestSilentFeedIsReplaced(t *testing.T) {
 	}
 }
 
+// TestMoveEndsFeedAtOnce: a leader stops replicating to a replica as soon as it is removed, so that replica may never
+// apply the entry that marks it as leaving. Its watchers must not wait for a timeout.
+func TestMoveEndsFeedAtOnce(t *testing.T) {
+	withWatchedFollower(t, func(t *testing.T, w *watchedFollower) {
+		w.moveAway(w.leader)
+		w.expectEvent(t, 100*time.Millisecond)
+	})
+}
+
 // TestWatchedRangeSleeps: checking a feed's progress does not wake its range.
 func TestWatchedRangeSleeps(t *testing.T) {
 	withWatchedFollower(t, func(t *testing.T, w *watchedFollower) {
