@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"go.etcd.io/raft/v3/raftpb"
@@ -20,7 +21,7 @@ import (
 //
 // Most entries are deleted while they and their tombstones are in the same memtable. Then they cost no table
 // anything.
-const pointDeletesMax = 1024
+var pointDeletesMax = threshold.New("storage.pointDeletesMax", 1024, 16)
 
 // Batch collects changes that become visible, and durable, together. Batches are committed in the order of
 // the Commit calls. A crash keeps a prefix of that order, which includes every batch committed with sync. If
@@ -264,7 +265,7 @@ func (b *Batch) deleteEntries(r ids.RangeID, first, last uint64) {
 	if last < first {
 		return
 	}
-	if last-first < pointDeletesMax {
+	if last-first < uint64(pointDeletesMax.Get()) {
 		for i := first; i <= last; i++ {
 			b.key = appendLogKey(b.key[:0], r, i)
 			b.delete(b.key)
@@ -349,7 +350,7 @@ func (b *Batch) deleteFew(bounds []pebble.KeyRange) (few bool, err error) {
 	found := 0
 	for _, k := range bounds {
 		it.SetBounds(k.Start, k.End)
-		for ok := it.First(); ok && found <= pointDeletesMax; ok = it.Next() {
+		for ok := it.First(); ok && found <= pointDeletesMax.Get(); ok = it.Next() {
 			b.delete(it.Key())
 			found++
 		}
@@ -358,7 +359,7 @@ func (b *Batch) deleteFew(bounds []pebble.KeyRange) (few bool, err error) {
 		}
 	}
 	err = b.e.wrap(it.Close())
-	return err == nil && found <= pointDeletesMax, err
+	return err == nil && found <= pointDeletesMax.Get(), err
 }
 
 // commitReplacing is Commit with sync for a batch that replaces all keys of a span.

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"go.etcd.io/raft/v3/raftpb"
@@ -52,7 +53,7 @@ const keyedBytesMax = 256 << 20
 
 // smallSnapshotBytes is the size up to which a snapshot is committed as a batch. An ingest writes and syncs
 // several files and flushes the memtable, which would dominate the cost of moving thousands of small ranges.
-const smallSnapshotBytes = 256 << 10
+var smallSnapshotBytes = threshold.New("storage.smallSnapshotBytes", 256<<10, 256)
 
 // NewImport starts to receive a snapshot of a range with the given span (empty for the placement group).
 // Abort or Finish ends the import.
@@ -63,7 +64,7 @@ func (e *Engine) NewImport(r ids.RangeID, span ids.Span) (*Import, error) {
 	if span.Empty() {
 		return nil, fmt.Errorf("storage: import of range %d with empty span %v", r, span)
 	}
-	i := &Import{e: e, r: r, span: span, keyed: new(bytes.Buffer), smallMax: smallSnapshotBytes}
+	i := &Import{e: e, r: r, span: span, keyed: new(bytes.Buffer), smallMax: smallSnapshotBytes.Get()}
 	i.dir = e.fs.PathJoin(e.importRoot(), fmt.Sprintf("%d-%d", r, e.imports.Add(1)))
 	return i, nil
 }

@@ -42,12 +42,12 @@ func fillReplica(t *testing.T, e *Engine, s RangeState, prefix string, keys int)
 // TestSmallReplicas: batches leave exactly the records that an ingest and range tombstones leave. They are used
 // only if few records are replaced.
 func TestSmallReplicas(t *testing.T) {
-	for _, oldKeys := range []int{3, pointDeletesMax} {
+	for _, oldKeys := range []int{3, pointDeletesMax.Get()} {
 		src, want, got := openTest(t, vfs.NewMem()), openTest(t, vfs.NewMem()), openTest(t, vfs.NewMem())
 		fillReplica(t, src, testState(3, userSpan("a", "d")), "a1", 5)
 		s, chunks := exportAll(t, src, 3)
 		s.Replica = 9
-		for e, smallMax := range map[*Engine]int{want: 0, got: smallSnapshotBytes} {
+		for e, smallMax := range map[*Engine]int{want: 0, got: smallSnapshotBytes.Get()} {
 			fillReplica(t, e, testState(3, userSpan("a", "b")), "a", oldKeys)
 			fillReplica(t, e, testState(4, userSpan("b", "f")), "e", 3)
 			fillReplica(t, e, testState(5, userSpan("f", "g")), "f", oldKeys)
@@ -64,7 +64,7 @@ func TestSmallReplicas(t *testing.T) {
 		if got, want := rawRecords(t, got), rawRecords(t, want); !slices.Equal(got, want) {
 			t.Errorf("%d old keys: the engine has\n%v\nwant\n%v", oldKeys, got, want)
 		}
-		if ingested := got.db.Metrics().Ingest.Count > 0; ingested != (oldKeys == pointDeletesMax) {
+		if ingested := got.db.Metrics().Ingest.Count > 0; ingested != (oldKeys == pointDeletesMax.Get()) {
 			t.Errorf("%d old keys: ingested: %v", oldKeys, ingested)
 		}
 		for _, e := range []*Engine{src, want, got} {

@@ -3,6 +3,7 @@ package sequencer
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -30,7 +31,7 @@ type foreign struct {
 
 // ceilingBlock is the smallest step by which the ceiling rises. A busy sequencer reserves about one second's worth of
 // revisions.
-const ceilingBlock = 1000
+var ceilingBlock = threshold.New("sequencer.ceilingBlock", 1000, 8)
 
 // If the ceiling has to rise again within ceilingRush, the last step was too small for the load.
 // ceilingBlockMax bounds the step, and so the numbers that a crash skips.
@@ -183,7 +184,7 @@ func (m *Machine) raise(now time.Duration) (Command, bool) {
 	if c.asked > m.state.Ceiling && c.asked >= need && now < c.at+m.cfg.LeaseDuration/3 {
 		return Command{}, false // a sufficient ceiling is already proposed
 	}
-	block := max(ceilingBlock, c.rate)
+	block := max(int64(ceilingBlock.Get()), c.rate)
 	if c.block > 0 && now < c.at+ceilingRush {
 		// A burst exceeds the last rate. So the step is doubled until proposals are rare again.
 		block = min(max(block, 2*c.block), ceilingBlockMax)
@@ -194,7 +195,9 @@ func (m *Machine) raise(now time.Duration) (Command, bool) {
 }
 
 // low is the number of unused revisions below the ceiling at which it is raised: half of the last step.
-func (m *Machine) low() ids.Revision { return ids.Revision(max(ceilingBlock, m.ceiling.block)) / 2 }
+func (m *Machine) low() ids.Revision {
+	return ids.Revision(max(int64(ceilingBlock.Get()), m.ceiling.block)) / 2
+}
 
 func (m *Machine) needed() ids.Revision {
 	n := m.counter
