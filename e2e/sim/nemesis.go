@@ -32,6 +32,7 @@ const (
 	CrashPoints                    // crashes at the points of package rafttrace
 	Majority                       // sometimes half of the nodes or more are faulty at once
 	Targeted                       // faults right after replica changes, splits, merges and elections; needs Options.CheckRaft
+	Stops                          // a replica that stops as if it were corrupt; needs Options.CheckRaft
 
 	AllFaults = Kills | PowerLoss | Restarts | Cuts | Suspends | SlowLinks | Transfers
 )
@@ -46,10 +47,11 @@ type harm struct {
 // nemesis injects random faults. Without Majority, only a minority of the nodes is faulty at the same time (one,
 // in a cluster of one or two), except after a power failure of all.
 type nemesis struct {
-	c      *Cluster
-	rng    *rand.Rand
-	faults Faults
-	active []harm
+	c       *Cluster
+	rng     *rand.Rand
+	faults  Faults
+	active  []harm
+	stopped *replicaStop // at most one
 	// changes waits for the range changes in flight.
 	changes sync.WaitGroup
 }
@@ -65,6 +67,7 @@ func (c *Cluster) Nemesis(d time.Duration, faults Faults) {
 	n.undoAll()
 	c.Heal()
 	n.changes.Wait()
+	n.awaitReplacement()
 }
 
 // pause waits, ends the faults that are due, and strikes at vulnerable moments.
@@ -167,7 +170,7 @@ func (n *nemesis) act() {
 		{Partitions, n.partition}, {Depose, n.cutSequencer}, {Depose, n.moveSequencer},
 		{SlowLinks, n.slowLink}, {SlowLinks, n.drop}, {Transfers, n.transfer}, {Transfers, n.transfer},
 		{Splits, n.split}, {Splits, n.split}, {Splits, n.split}, {Moves, n.move}, {Moves, n.move}, {Moves, n.move},
-		{Merges, n.merge}, {Merges, n.merge}, {Merges, n.merge},
+		{Merges, n.merge}, {Merges, n.merge}, {Merges, n.merge}, {Stops, n.stopReplica}, {Stops, n.stopReplica},
 	}, func(a action) bool { return n.faults&a.kind == 0 })
 	if len(actions) > 0 {
 		actions[n.rng.IntN(len(actions))].do()

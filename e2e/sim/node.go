@@ -19,13 +19,14 @@ import (
 
 // Node is a machine. It has a disk, a clock, and one process at a time.
 type Node struct {
-	c      *Cluster
-	index  int
-	id     ids.NodeID
-	rate   float64 // of the clock
-	clock  *clock.Virtual
-	syncs  syncs
-	points pointFaults
+	c        *Cluster
+	index    int
+	id       ids.NodeID
+	rate     float64 // of the clock
+	clock    *clock.Virtual
+	syncs    syncs
+	points   pointFaults
+	promises promises
 	// destroyed is set when the machine is lost permanently. Restart then does nothing.
 	destroyed atomic.Bool
 
@@ -67,6 +68,7 @@ func (n *Node) boot(mayFail bool) error {
 	if n.Up() {
 		return errors.New("it is up")
 	}
+	n.auditRestart()
 	p := &process{group: replay.NewGroup(), dead: make(chan struct{}), failed: make(chan struct{})}
 	if err := p.start(n.c.config(n)); err != nil {
 		return err

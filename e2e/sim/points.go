@@ -23,6 +23,7 @@ type pointFaults struct {
 	deaths     atomic.Int64 // processes of the node that have ended
 	trap       atomic.Pointer[crashTrap]
 	stall      atomic.Pointer[applyStall]
+	stop       atomic.Pointer[replicaStop]
 	applyDelay atomic.Int64
 }
 
@@ -55,6 +56,9 @@ func (n *Node) tracer() rafttrace.Func {
 		if e.Point == rafttrace.BeforeApply {
 			n.delayApply(e)
 		}
+		if e.Point == rafttrace.BeforeSend {
+			n.stopIfDue(e)
+		}
 		if t := n.points.trap.Load(); t != nil && t.point == e.Point && (t.r == 0 || e.Range == nil || t.r == e.Range.ID) {
 			// The crash waits for some of the node's goroutines, so it cannot run on this one. It takes no virtual
 			// time, so it is complete when the sleep ends.
@@ -68,15 +72,24 @@ func (n *Node) tracer() rafttrace.Func {
 func (c *Cluster) observe(n *Node, e rafttrace.Event) {
 	m, err := c.raft.observe(n, e)
 	if err != nil {
-		c.Logf("Raft is violated: %v", err)
-		c.raftFailed.Do(func() { c.t.Errorf("seed %d: Raft is violated: %v", c.opt.Seed, err) })
+		c.violated("Raft", err)
 	}
+	if e.Point == rafttrace.BeforeApply && e.Range.ID == ids.PlacementRange {
+		c.ceiling.commit(e.Entries)
+	}
+	n.notePromises(e)
 	if m.kind != "" {
 		select {
 		case c.moments <- m:
 		default:
 		}
 	}
+}
+
+// violated fails the test with the first violation of a safety property, and logs the others.
+func (c *Cluster) violated(property string, err error) {
+	c.Logf("%s is violated: %v", property, err)
+	c.raftFailed.Do(func() { c.t.Errorf("seed %d: %s is violated: %v", c.opt.Seed, property, err) })
 }
 
 func (n *Node) delayApply(e rafttrace.Event) {

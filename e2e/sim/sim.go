@@ -51,8 +51,8 @@ type Options struct {
 	// NoRelay reports whether node i neither relays nor accepts relayed messages. nil: all nodes do.
 	NoRelay func(i int) bool
 
-	// CheckRaft checks Raft's safety properties on all replicas at all times. A test that discards committed
-	// entries on purpose, by a recovery or a replaced disk, cannot use it.
+	// CheckRaft checks Raft's safety properties on all replicas at all times, and audits the disks (durability.go). A
+	// test that discards committed entries on purpose, by a recovery or a replaced disk, cannot use it.
 	CheckRaft bool
 
 	// ExitOnError ends a process that reports a fatal error, as pontoon server does, so that its clients move to other
@@ -122,6 +122,7 @@ type Cluster struct {
 	token  atomic.Pointer[string] // of the workloads, if auth is enabled
 
 	raft       raftChecker
+	ceiling    ceilingChecker
 	raftFailed sync.Once // one violation causes many more
 	moments    chan moment
 	nemeses    atomic.Uint64 // calls of Nemesis, each of which draws different faults
@@ -143,6 +144,7 @@ func New(t testing.TB, opt Options) *Cluster {
 	t.Logf("sim: seed %d", opt.Seed)
 	c := &Cluster{t: t, opt: opt, start: time.Now(), logs: newLogs(t, opt.Seed), moments: make(chan moment)}
 	c.mu.rng = rand.New(rand.NewPCG(opt.Seed, 1))
+	c.ceiling.usedBefore = map[uint64]ids.Revision{}
 	t.Cleanup(c.Close)
 	c.net = simnet.New(simnet.Options{
 		Seed: int64(opt.Seed), Delay: opt.Delay, Jitter: opt.Jitter, LivenessTimeout: node.Default().ElectionTimeout,
@@ -164,8 +166,9 @@ func (c *Cluster) newNode(i int) *Node {
 	rng := rand.New(rand.NewPCG(c.opt.Seed, uint64(1000+i)))
 	n := &Node{
 		c: c, index: i, fs: vfs.NewCrashableMem(),
-		rate:  1 + max(c.opt.Drift, 0)*(2*rng.Float64()-1),
-		syncs: syncs{mean: max(c.opt.Sync, 0), rng: rng},
+		rate:     1 + max(c.opt.Drift, 0)*(2*rng.Float64()-1),
+		syncs:    syncs{mean: max(c.opt.Sync, 0), rng: rng},
+		promises: promises{byReplica: map[replicaKey]promise{}},
 	}
 	if c.opt.Disk != nil {
 		n.fs = c.opt.Disk(i)
@@ -222,10 +225,14 @@ func (c *Cluster) config(n *Node) *node.Config {
 		n.id = p.Self
 		direct := c.net.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID), simnet.WithCheckPeer(p.CheckPeer),
 			simnet.WithOnRejected(p.OnRejected))
-		if c.opt.NoRelay != nil && c.opt.NoRelay(n.index) {
-			return withoutRelay{direct}, nil
+		var peers node.PeerTransport = direct
+		if c.opt.CheckRaft {
+			peers = auditedTransport{direct, n, n.points.deaths.Load()}
 		}
-		return direct, nil
+		if c.opt.NoRelay != nil && c.opt.NoRelay(n.index) {
+			return withoutRelay{peers}, nil
+		}
+		return peers, nil
 	}
 	if c.opt.Configure != nil {
 		c.opt.Configure(n.index, &cfg)

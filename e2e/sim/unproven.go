@@ -31,6 +31,11 @@ func (f *floors) begin(op *history.Op, seen int64) {
 
 // checkLogWrite is node.Config.OnLogWrite.
 func (n *Node) checkLogWrite(value []byte, revision ids.Revision) {
+	if n.c.opt.CheckRaft {
+		if err := n.c.ceiling.use(revision); err != nil {
+			n.c.violated("the sequencer's ceiling", err)
+		}
+	}
 	f := &n.c.floors
 	f.mu.Lock()
 	floor := f.byValue[string(value)]

@@ -1,0 +1,65 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/rafttrace"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// With Stops, one replica fails as a corrupt one does, while its node keeps running. Its data stays intact: a replica
+// with a reverted disk could vote twice or forget an acknowledgement, and no safety check would hold.
+
+// replacedWithin limits the repair of a stopped replica, once all other faults have ended.
+const replacedWithin = 2 * time.Minute
+
+// replicaStop is a replica that stops at the end of its next turn.
+type replicaStop struct {
+	replicaKey
+	node    *Node
+	process *process
+}
+
+// stopIfDue panics as the Raft library does when it finds a corrupt log.
+func (n *Node) stopIfDue(e rafttrace.Event) {
+	s := n.points.stop.Load()
+	if s != nil && s.replicaKey == (replicaKey{e.Range.ID, e.Replica}) && s.process == n.process() && n.points.stop.CompareAndSwap(s, nil) {
+		panic("sim: injected corruption")
+	}
+}
+
+func (n *nemesis) stopReplica() {
+	ranges := n.c.raft.ranges()
+	if n.stopped != nil || len(ranges) == 0 {
+		return
+	}
+	d, node := ranges[n.rng.IntN(len(ranges))], n.c.Node(1+n.rng.IntN(n.c.Size()))
+	if replica, has := d.On(node.id); has && node.Up() {
+		n.c.Logf("the replica of %v on node %d will stop", d, node.index)
+		n.stopped = &replicaStop{replicaKey{d.ID, replica.Replica}, node, node.process()}
+		node.points.stop.Store(n.stopped)
+	}
+}
+
+// awaitReplacement expects the cluster to remove the stopped replica by itself. If its range may lack quorum without
+// it, its node restarts instead.
+func (n *nemesis) awaitReplacement() {
+	s := n.stopped
+	if s == nil || s.node.points.stop.CompareAndSwap(s, nil) {
+		return
+	}
+	for began := time.Now(); s.node.process() == s.process; time.Sleep(100 * time.Millisecond) {
+		ranges := n.c.raft.ranges()
+		i := slices.IndexFunc(ranges, func(d *ids.Descriptor) bool { _, has := d.NodeOf(s.id); return has && d.ID == s.r })
+		switch {
+		case i < 0:
+			return
+		case ranges[i].Voters() < 3 || len(n.c.staying()) < n.c.Size() && time.Since(began) > ProgressWithin:
+			n.kill(s.node.index)()
+		case time.Since(began) > replacedWithin:
+			n.c.t.Errorf("seed %d: %v still has the stopped replica on node %d after %v", n.c.opt.Seed, ranges[i], s.node.index, replacedWithin)
+			return
+		}
+	}
+}
