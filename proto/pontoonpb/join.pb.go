@@ -33,7 +33,9 @@ type IntroduceRequest struct {
 	// With add: the node is listed in its own --initial-cluster, so it counts toward the replication factor.
 	Declared bool `protobuf:"varint,10,opt,name=declared,proto3" json:"declared,omitempty"`
 	// The node has the data of this member, and only asks whether the cluster knows it. If not, Introduction.node is 0.
-	Member        uint64 `protobuf:"varint,11,opt,name=member,proto3" json:"member,omitempty"`
+	Member uint64 `protobuf:"varint,11,opt,name=member,proto3" json:"member,omitempty"`
+	// With member: its disk ID. A node that would reject this disk in a handshake says so, even without a quorum.
+	Disk          uint64 `protobuf:"varint,12,opt,name=disk,proto3" json:"disk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -99,6 +101,13 @@ func (x *IntroduceRequest) GetDeclared() bool {
 func (x *IntroduceRequest) GetMember() uint64 {
 	if x != nil {
 		return x.Member
+	}
+	return 0
+}
+
+func (x *IntroduceRequest) GetDisk() uint64 {
+	if x != nil {
+		return x.Disk
 	}
 	return 0
 }
@@ -184,14 +193,15 @@ var File_join_proto protoreflect.FileDescriptor
 const file_join_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"join.proto\x12\tpontoonpb\x1a\x0fplacement.proto\"\x89\x01\n" +
+	"join.proto\x12\tpontoonpb\x1a\x0fplacement.proto\"\x9d\x01\n" +
 	"\x10IntroduceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tpeer_urls\x18\x02 \x03(\tR\bpeerUrls\x12\x10\n" +
 	"\x03add\x18\x03 \x01(\bR\x03add\x12\x1a\n" +
 	"\bdeclared\x18\n" +
 	" \x01(\bR\bdeclared\x12\x16\n" +
-	"\x06member\x18\v \x01(\x04R\x06member\"\xa4\x01\n" +
+	"\x06member\x18\v \x01(\x04R\x06member\x12\x12\n" +
+	"\x04disk\x18\f \x01(\x04R\x04disk\"\xa4\x01\n" +
 	"\fIntroduction\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x12\n" +

@@ -33,6 +33,7 @@ const (
 	Rejection_OTHER_CLUSTER Rejection_Reason = 4 // the two nodes belong to different clusters
 	Rejection_FENCED        Rejection_Reason = 5 // a range recovery has declared the rejected node lost, perhaps without its quorum's consent
 	Rejection_SPLIT         Rejection_Reason = 6 // the rejected node calls the sender removed, but the sender's quorum still lists it
+	Rejection_NO_CLUSTER    Rejection_Reason = 7 // the sender has never been part of a running cluster: it waits to bootstrap or to join
 )
 
 // Enum value maps for Rejection_Reason.
@@ -45,6 +46,7 @@ var (
 		4: "OTHER_CLUSTER",
 		5: "FENCED",
 		6: "SPLIT",
+		7: "NO_CLUSTER",
 	}
 	Rejection_Reason_value = map[string]int32{
 		"OTHER":         0,
@@ -54,6 +56,7 @@ var (
 		"OTHER_CLUSTER": 4,
 		"FENCED":        5,
 		"SPLIT":         6,
+		"NO_CLUSTER":    7,
 	}
 )
 
@@ -1615,13 +1618,13 @@ const file_transport_proto_rawDesc = "" +
 	"\arefused\x18\b \x01(\tR\arefused\x12!\n" +
 	"\fplain_frames\x18\t \x01(\bR\vplainFrames\x122\n" +
 	"\trejection\x18\n" +
-	" \x01(\v2\x14.pontoonpb.RejectionR\trejection\"\xfd\x01\n" +
+	" \x01(\v2\x14.pontoonpb.RejectionR\trejection\"\x8d\x02\n" +
 	"\tRejection\x123\n" +
 	"\x06reason\x18\x01 \x01(\x0e2\x1b.pontoonpb.Rejection.ReasonR\x06reason\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\x04R\x06member\x12\x1f\n" +
 	"\vmember_name\x18\x03 \x01(\tR\n" +
 	"memberName\x12\x18\n" +
-	"\alineage\x18\x04 \x01(\x04R\alineage\"h\n" +
+	"\alineage\x18\x04 \x01(\x04R\alineage\"x\n" +
 	"\x06Reason\x12\t\n" +
 	"\x05OTHER\x10\x00\x12\v\n" +
 	"\aREMOVED\x10\x01\x12\x0e\n" +
@@ -1631,7 +1634,9 @@ const file_transport_proto_rawDesc = "" +
 	"\rOTHER_CLUSTER\x10\x04\x12\n" +
 	"\n" +
 	"\x06FENCED\x10\x05\x12\t\n" +
-	"\x05SPLIT\x10\x06\"a\n" +
+	"\x05SPLIT\x10\x06\x12\x0e\n" +
+	"\n" +
+	"NO_CLUSTER\x10\a\"a\n" +
 	"\vRaftMessage\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1d\n" +
 	"\n" +

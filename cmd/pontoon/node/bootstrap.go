@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"crypto/tls"
+	"net"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
@@ -72,11 +73,15 @@ func (c *Config) bootstrapConfig() *bootstrap.Config {
 }
 
 func (c *Config) dialer() bootstrap.Dialer {
-	return bootstrap.Dialer{
+	d := bootstrap.Dialer{
 		TLS:      func() (*tls.Config, *tlsserve.Trust, error) { return c.peerDialTLS(zap.NewNop()) },
 		Secure:   len(c.AdvertisePeerURLs) > 0 && listener.Secure(c.AdvertisePeerURLs[0]),
 		Override: c.Introduce, NoAddresses: c.Introduce == nil && c.Transport != nil,
 	}
+	if c.Introduce == nil {
+		d.LookupHost = net.DefaultResolver.LookupHost
+	}
+	return d
 }
 
 // bootstrapCluster starts the services of a new cluster's node. If it has peers, that happens in the background, once

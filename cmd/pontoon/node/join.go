@@ -5,10 +5,12 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -26,7 +28,15 @@ func (s joinServer) Introduce(ctx context.Context, req *pontoonpb.IntroduceReque
 
 // Introduce serves the join request of a new node, and returns its identity.
 func (n *Node) Introduce(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+	if peer := ids.NodeID(req.GetMember()); req.GetDisk() != 0 {
+		if err := n.checkPeer(peer, req.GetDisk()); err != nil {
+			return nil, rejection.Status(codes.FailedPrecondition, err)
+		}
+	}
 	if !n.isReady() {
+		if !n.id.Joined && len(n.id.Peers) == 0 {
+			return nil, bootstrap.ErrNoCluster
+		}
 		return nil, rejection.Response(status.Error(codes.Unavailable, "pontoon: the node is starting"))
 	}
 	var m *pontoonpb.Introduction
@@ -55,4 +65,30 @@ func newJoinService(n *Node) *bootstrap.JoinService {
 		Self: n.id, Catalog: n.client, Alive: n.net.Alive, DefaultName: Default().Name,
 		PlacementVoters: func(ctx context.Context) ([]ids.NodeID, error) { return n.peers.lookupPlacement(ctx, n.client) },
 	}
+}
+
+// serveWhileJoining tells bootstrapping nodes that this one has no data, until stop is called.
+func serveWhileJoining(n *Node) (stop func()) {
+	if n.cfg.Transport != nil || len(n.cfg.Join) == 0 {
+		return func() {}
+	}
+	l, creds, err := lendPeerPort(n)
+	if err != nil {
+		n.log.Warn("failed to serve the peer port before joining; nodes that bootstrap the cluster may wait for this one", zap.Error(err))
+		return func() {}
+	}
+	return bootstrap.ServeNoCluster(l, creds)
+}
+
+// runTwinCheck raises an alarm while a --join address leads to a second cluster with this one's identity.
+func (r *registrar) runTwinCheck(ctx context.Context) {
+	n, flags := r.n, r.n.cfg.bootstrapConfig()
+	if !flags.SameForAll || flags.Dialer.NoAddresses {
+		return
+	}
+	bootstrap.WatchTwins(ctx, flags, n.id, func(addrs []string) {
+		if n.claims.SetTwins(addrs); len(addrs) > 0 {
+			n.logSplit(removal.Twins(addrs))
+		}
+	})
 }

@@ -3,6 +3,7 @@ package node
 import (
 	"crypto/tls"
 	"fmt"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/goaway"
@@ -138,5 +139,9 @@ func (n *Node) checkPeer(peer ids.NodeID, disk uint64) error {
 	if n.client == nil {
 		return nil
 	}
-	return claimChecker{n}.withLineage(n.client.CheckPeer(peer, disk))
+	err := claimChecker{n}.withLineage(n.client.CheckPeer(peer, disk))
+	if err == nil && slices.Contains(n.id.Former, peer) { // this process has not read the catalog yet
+		return rejection.Errorf(rejection.Other, "pontoon: node %v is no longer a member of the cluster of node %v", peer, n.id.Node)
+	}
+	return err
 }

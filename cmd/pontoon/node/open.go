@@ -109,12 +109,12 @@ func (n *Node) openFirst(e *engines) error {
 		urls = inherited.PeerURLs(urls, urlStrings(Default().AdvertisePeerURLs))
 		n.boot, err = e.prepareBootstrap(history)
 	case c.Joins():
+		stop := serveWhileJoining(n)
 		n.id, err = e.join(history)
+		stop()
 		n.saved = err == nil
 	default:
-		if err = bootstrap.CheckSoleMember(c.context(), c.bootstrapConfig()); err == nil {
-			n.boot, err = e.prepareBootstrap(history)
-		}
+		n.boot, err = e.prepareBootstrap(history)
 	}
 	if n.boot != nil {
 		n.id = n.boot.Identity
@@ -145,6 +145,9 @@ func (e *engines) join(h *bootstrap.History) (id bootstrap.Identity, err error) 
 	c := e.cfg
 	if h != nil && !c.SameForAll() {
 		return id, c.bootstrapConfig().ImportMismatch()
+	}
+	if h != nil {
+		c.Logger.Warn("discarding the import: this node joins an existing cluster and replicates its data")
 	}
 	if err := e.clearLeftovers(nil, h); err != nil {
 		return id, err

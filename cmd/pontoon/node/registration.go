@@ -170,6 +170,7 @@ func (r *registrar) runRegistration(ctx context.Context) {
 		switch {
 		case err == nil:
 			n.spawn(r.admitClients)
+			n.spawn(r.runTwinCheck)
 			r.runNodes(ctx)
 			return
 		case ctx.Err() != nil:
@@ -238,7 +239,7 @@ func (r *registrar) runNodes(ctx context.Context) {
 func (r *registrar) followCluster(ctx context.Context, nodes []placement.NodeInfo) error {
 	n := r.n
 	id := n.known
-	id.Peers = nil
+	id.Peers, id.Former = nil, nil
 	for _, m := range nodes {
 		switch {
 		case m.State != pontoonpb.NodeState_NODE_GONE:
@@ -249,6 +250,8 @@ func (r *registrar) followCluster(ctx context.Context, nodes []placement.NodeInf
 		case m.ID == n.id.Node:
 			n.known.Removed = true
 			return errors.Join(ErrRemoved, n.known.Save(n.data))
+		case slices.ContainsFunc(id.Members, func(first bootstrap.Member) bool { return first.ID == m.ID }):
+			id.Former = append(id.Former, m.ID)
 		}
 	}
 	if at, err := n.peers.lookupPlacement(ctx, n.client); err == nil {
@@ -257,7 +260,7 @@ func (r *registrar) followCluster(ctx context.Context, nodes []placement.NodeInf
 		n.peers.setPlacement(at)
 	}
 	if slices.Equal(id.Placement, n.known.Placement) && id.Rebuilds == n.known.Rebuilds &&
-		reflect.DeepEqual(id.Peers, n.known.Peers) {
+		reflect.DeepEqual(id.Peers, n.known.Peers) && slices.Equal(id.Former, n.known.Former) {
 		return nil
 	}
 	n.known = id

@@ -26,6 +26,7 @@ const (
 	OtherCluster = pontoonpb.Rejection_OTHER_CLUSTER
 	Fenced       = pontoonpb.Rejection_FENCED
 	Split        = pontoonpb.Rejection_SPLIT
+	NoCluster    = pontoonpb.Rejection_NO_CLUSTER
 )
 
 // typed is deliberately not a gRPC status: a transport may wrap it in the error of a call that was never sent,

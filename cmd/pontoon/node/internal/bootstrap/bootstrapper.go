@@ -30,7 +30,9 @@ func Prepare(c *Config, p *Plan, data, placementEngine *storage.Engine) (*Bootst
 			return nil, err
 		}
 	}
-	return &Bootstrapper{Plan: p, Identity: draft, cfg: c, data: data}, p.initPlacement(placementEngine)
+	b := &Bootstrapper{Plan: p, Identity: draft, cfg: c, data: data}
+	p.joinPeers = b.searches()
+	return b, p.initPlacement(placementEngine)
 }
 
 func (p *Plan) initPlacement(e *storage.Engine) (err error) {

@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
-	"sync"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
@@ -31,6 +30,8 @@ type Dialer struct {
 	Override func(context.Context, string, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error)
 	// NoAddresses is set if nodes reach each other only by ID, through an injected transport.
 	NoAddresses bool
+	// LookupHost resolves a host name. If it is nil, each address stands for one node.
+	LookupHost func(context.Context, string) ([]string, error)
 }
 
 // Introduce sends a request to the JoinService at a peer address.
@@ -47,43 +48,6 @@ func (d Dialer) Introduce(
 	defer func() { _ = conn.Close() }()
 	m, err := pontoonpb.NewDoorClient(conn).Introduce(ctx, req)
 	return m, d.Diagnose(ctx, addr, err)
-}
-
-// introduceAll calls Introduce at every IP address of addrs, and returns the results from the nodes that are running.
-// One name may resolve to all nodes, including this one, which does not respond yet.
-func (d Dialer) introduceAll(ctx context.Context, addrs []string, req *pontoonpb.IntroduceRequest) (responses []error) {
-	var (
-		mu sync.Mutex
-		wg sync.WaitGroup
-	)
-	call := func(addr string, opts ...grpc.DialOption) {
-		wg.Go(func() {
-			_, err := d.Introduce(ctx, addr, req, opts...)
-			// A node that rejects the handshake is running, and may have data.
-			if err != nil && rejection.Of(err) == nil && !rejection.TLSFailed(err) {
-				return // no node responded
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			responses = append(responses, err)
-		})
-	}
-	for _, addr := range addrs {
-		at, _ := d.hostOf(addr)
-		host, port, err := net.SplitHostPort(at)
-		if d.Override != nil || err != nil || strings.HasPrefix(at, listener.SocketPrefix) {
-			call(addr)
-			continue
-		}
-		ips, _ := net.DefaultResolver.LookupHost(ctx, host) // a name without addresses has no nodes
-		for _, ip := range ips {
-			call(addr, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-				return new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(ip, port))
-			}))
-		}
-	}
-	wg.Wait()
-	return responses
 }
 
 // hostOf returns host and port of a peer address, or its socket file, and whether it uses TLS.

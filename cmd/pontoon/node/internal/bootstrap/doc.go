@@ -30,8 +30,12 @@
 // With both --initial-cluster and --join, each node decides by its data directory:
 //
 //	has data               it restarts, whatever the flags are
-//	is empty               listed, and no other listed node has data: it bootstraps
+//	is empty               listed, and no other node has data: it bootstraps
 //	                       not listed, or removed: it joins as a new node
 //	                       registered with another disk: it fails until it is removed
 //	is a removed node's    it moves the data aside, and joins as a new node
+//
+// The nodes that joined later may be the only ones with data, so Wait also asks every IP address of --join
+// (survivorSearch). If they are all down for longer than Timeout, that looks like a first start; WatchTwins then
+// reports the second cluster once they return.
 package bootstrap

@@ -23,6 +23,8 @@ type Identity struct {
 	Rebuilds uint64 `json:"rebuilds,omitempty"`
 	// Peers are all nodes as last seen. The next start needs their addresses.
 	Peers []Member `json:"peers,omitempty"`
+	// Former are the Members that have been removed. A second bootstrap with the same flags reuses their IDs.
+	Former []ids.NodeID `json:"former,omitempty"`
 	// Advertised is the value of --initial-advertise-peer-urls at the last start. If the node has data, the
 	// flag applies only if it has changed since.
 	Advertised []string `json:"advertised,omitempty"`

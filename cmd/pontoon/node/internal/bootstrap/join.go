@@ -45,14 +45,15 @@ func Join(ctx context.Context, c *Config) (Identity, error) {
 	// A rejected handshake often shows only as a broken pipe, so the last TLS error is kept separately.
 	var last, lastTLS error
 	for {
-		for _, addr := range addrs {
+		for _, e := range c.Dialer.endpoints(ctx, addrs) {
 			attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
-			m, err := c.Dialer.Introduce(attempt, addr, req)
+			r := c.Dialer.ask(attempt, e, req)
 			cancel()
+			err := r.err
 			if err == nil {
-				return joinedIdentity(c, m), nil
+				return joinedIdentity(c, r.intro), nil
 			}
-			last = fmt.Errorf("%s: %s", addr, rejection.Text(err))
+			last = fmt.Errorf("%s: %s", e.addr, rejection.Text(err))
 			if rejection.TLSFailed(err) {
 				lastTLS = last
 			}

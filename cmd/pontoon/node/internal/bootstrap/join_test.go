@@ -87,20 +87,6 @@ func TestJoinAtClientAddress(t *testing.T) {
 	}
 }
 
-// TestRejectionIsAResponse: a node with an empty disk must not bootstrap a second cluster because the first one
-// rejects its certificate.
-func TestRejectionIsAResponse(t *testing.T) {
-	var d Dialer
-	for text, want := range map[string]int{"remote error: tls: bad certificate": 1, "connection refused": 0} {
-		d.Override = func(context.Context, string, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
-			return nil, status.Error(codes.Unavailable, text)
-		}
-		if responses := d.introduceAll(t.Context(), []string{"n2:2380"}, nil); len(responses) != want {
-			t.Errorf("%s: responses %v", text, responses)
-		}
-	}
-}
-
 type rejectingDoor struct {
 	pontoonpb.UnimplementedDoorServer
 	errs map[string]error // by the name of the asking node

@@ -56,7 +56,7 @@ func (s *JoinService) Recognize(ctx context.Context, id ids.NodeID) (*pontoonpb.
 	if !slices.ContainsFunc(nodes, func(m placement.NodeInfo) bool { return m.ID == id }) {
 		id = 0
 	}
-	return &pontoonpb.Introduction{Node: uint64(id)}, nil
+	return &pontoonpb.Introduction{ClusterId: s.Self.WireID(), Node: uint64(id)}, nil
 }
 
 // checkName rejects a name that a live node has. A replacement may take a dead node's name before that is removed.

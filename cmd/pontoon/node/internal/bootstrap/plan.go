@@ -46,12 +46,14 @@ type Plan struct {
 	factor, voters, placementVoters int
 	// salt makes the layout cover the history if the cluster ID is inherited, and so does not.
 	salt uint64
+	// joinPeers is set by Prepare if there may be nodes at the --join addresses.
+	joinPeers bool
 	// later are inherited members that join after the bootstrap.
 	later []placement.NodeInfo
 }
 
-// HasPeers reports whether the cluster starts with more than this node.
-func (p *Plan) HasPeers() bool { return len(p.Nodes) > 1 }
+// HasPeers reports whether there are other nodes to ask before the bootstrap.
+func (p *Plan) HasPeers() bool { return len(p.Nodes) > 1 || p.joinPeers }
 
 // Shares returns the number of shares into which an import is divided: one per node, or 0 if all nodes have all ranges.
 func (p *Plan) Shares() int {

@@ -27,6 +27,12 @@ const (
 	probeInterval = 100 * time.Millisecond
 )
 
+// searches reports whether the --join addresses are asked too. A migration or a restore in place is an operator's
+// decision to replace the earlier cluster.
+func (b *Bootstrapper) searches() bool {
+	return b.cfg.SameForAll && !b.cfg.Dialer.NoAddresses && b.Plan.history.Inheritance() == nil
+}
+
 // Wait returns nil once this node may take part in the cluster, or an error if it never may. net must be started,
 // and must record its rejections. register enters this node's disk in the catalog: in a cluster that has data, that
 // must precede its first vote.
@@ -35,7 +41,12 @@ func (b *Bootstrapper) Wait(
 ) error {
 	began := time.Now()
 	logged := began.Add(RequestTimeout - LogInterval)
+	survivors := survivorSearch{cfg: b.cfg, found: map[string]string{}}
 	for {
+		var existing error
+		if b.searches() {
+			existing = survivors.round(ctx)
+		}
 		missing, hasData, err := b.probePeers(ctx, net, rejections)
 		if err == nil {
 			err = b.checkRejections(rejections.all())
@@ -54,19 +65,29 @@ func (b *Bootstrapper) Wait(
 			} else if Permanent(err) {
 				return b.explain(err)
 			}
-		case len(missing) == 0:
+		case existing != nil: // after hasData: the listed nodes may have just bootstrapped the cluster that was found
+			return existing
+		case len(survivors.blockers()) > 0:
+		case len(missing) == 0 && (!b.searches() || survivors.allEmpty()):
 			return nil
 		case b.Plan.history.Inheritance() != nil && 2*len(missing) < len(b.Plan.Nodes):
 			return nil // as in etcd, a quorum of a migrated or restored cluster serves without the others
 		case time.Since(began) >= Timeout:
-			return b.proceedWithout(missing, rejections.all())
+			return b.proceedWithout(missing, survivors.down, rejections.all())
 		}
 		if time.Since(logged) >= LogInterval {
 			logged = time.Now()
-			if hasData {
+			switch {
+			case hasData:
 				b.cfg.Logger.Warn("the cluster has data, and a quorum is required to confirm that this node is new: start the other nodes",
 					zap.Error(err))
-			} else {
+			case len(survivors.blockers()) > 0:
+				b.cfg.Logger.Warn("not bootstrapping, because a node at a --join address may have data: restore the quorum of its "+
+					"cluster; or, for a new cluster, stop that node and restart this one", zap.Strings("nodes", survivors.blockers()))
+			case len(missing) == 0 && len(survivors.down) > 0:
+				b.cfg.Logger.Warn("waiting for the nodes in --join before bootstrapping, in case one of them has data",
+					zap.Strings("unreachable", survivors.down), zap.Duration("at-most", Timeout-time.Since(began).Round(time.Second)))
+			case len(missing) > 0:
 				b.cfg.Logger.Warn("waiting for the nodes in --initial-cluster before bootstrapping, in case one of them has data",
 					zap.Stringers("unreachable", missing), zap.Strings("why", causes(missing)),
 					zap.Duration("at-most", Timeout-time.Since(began).Round(time.Second)))
@@ -96,7 +117,7 @@ func causes(missing []unreachable) (out []string) {
 
 // proceedWithout decides on the nodes that are still unreachable after Timeout. One that is down is left out, as in
 // etcd. But another node at its address, or one that rejects this node, may have data, so that is an error.
-func (b *Bootstrapper) proceedWithout(missing []unreachable, rejections map[ids.NodeID]error) error {
+func (b *Bootstrapper) proceedWithout(missing []unreachable, joinDown []string, rejections map[ids.NodeID]error) error {
 	for _, m := range missing {
 		reason, rejected := rejections[m.ID]
 		if m.down && !rejected {
@@ -111,7 +132,8 @@ func (b *Bootstrapper) proceedWithout(missing []unreachable, rejections map[ids.
 			Fix("if this node belongs to a cluster that has data, start it with --join, or with --initial-cluster-state=existing after " +
 				"`etcdctl member add`")
 	}
-	b.cfg.Logger.Warn("bootstrapping the cluster without a response from some nodes", zap.Stringers("unreachable", missing))
+	b.cfg.Logger.Warn("bootstrapping the cluster without a response from some nodes", zap.Stringers("unreachable", missing),
+		zap.Strings("join", joinDown))
 	return nil
 }
 
@@ -233,32 +255,4 @@ func CatalogNodes(ctx context.Context, net transport.Transport, peer ids.NodeID)
 	r := &pontoonpb.PlacementReply{}
 	err = proto.Unmarshal(response, r)
 	return r.GetNodes(), err
-}
-
-// CheckSoleMember returns nil once the only node of --initial-cluster may bootstrap. All other nodes join it, so if
-// one of them responds at a --join address, the cluster has data and this node's disk was lost.
-func CheckSoleMember(ctx context.Context, c *Config) error {
-	if !c.SameForAll || len(c.InitialCluster) > 1 {
-		return nil
-	}
-	for {
-		round, cancel := context.WithTimeout(ctx, RequestTimeout)
-		responses := c.Dialer.introduceAll(round, c.Join, &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: c.PeerURLs})
-		cancel()
-		for _, err := range responses {
-			switch {
-			case Permanent(err):
-				return c.AlreadyBootstrapped(Identity{}, err)
-			case err == nil, status.Code(err) == codes.NotFound:
-				return ErrRejoin
-			}
-		}
-		if len(responses) == 0 {
-			return nil
-		}
-		c.Logger.Warn("a cluster exists, but cannot confirm yet whether this node is a member", zap.Errors("responses", responses))
-		if !clock.Sleep(ctx, time.Second) {
-			return ctx.Err()
-		}
-	}
 }

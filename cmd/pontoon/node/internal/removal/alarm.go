@@ -1,6 +1,7 @@
 package removal
 
 import (
+	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/overview"
@@ -17,7 +18,19 @@ func (cs *Claims) Problems(self ids.NodeID, name func(ids.NodeID) string) (out [
 	for _, node := range cs.Sighted() {
 		out = append(out, Running(node, name(node)))
 	}
+	if addrs := cs.twinAddrs(); len(addrs) > 0 {
+		out = append(out, Twins(addrs))
+	}
 	return out
+}
+
+// Twins describes a second cluster at these peer addresses.
+func Twins(addrs []string) *pontoonpb.Problem {
+	return &pontoonpb.Problem{
+		Kind: overview.KindSplit, Severe: true,
+		Text:   "a separate cluster with the same configuration runs at " + strings.Join(addrs, ", ") + ", and clients may reach both",
+		Remedy: "run pontoon cluster status on both sides, stop the one without your data, and rejoin its nodes with empty data directories",
+	}
 }
 
 // Problem describes a claim of the node named peer about the node named self.
@@ -54,5 +67,5 @@ func (cs *Claims) Register(reg prometheus.Registerer) {
 	reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pontoon_split_peers",
 		Help: "Peers that reject this node as removed, and running peers that a range recovery has declared lost.",
-	}, func() float64 { return float64(len(cs.All()) + len(cs.Sighted())) }))
+	}, func() float64 { return float64(len(cs.All()) + len(cs.Sighted()) + len(cs.twinAddrs())) }))
 }

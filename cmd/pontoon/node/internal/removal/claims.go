@@ -37,6 +37,7 @@ type Claims struct {
 	mu      sync.Mutex
 	by      map[ids.NodeID]*Claim    // guarded by mu
 	sighted map[ids.NodeID]time.Time // guarded by mu
+	twins   []string                 // guarded by mu
 }
 
 // Claim is one peer's claim.
@@ -141,6 +142,19 @@ func (cs *Claims) Sighted() []ids.NodeID {
 	defer cs.mu.Unlock()
 	cs.expireLocked()
 	return slices.Sorted(maps.Keys(cs.sighted))
+}
+
+// SetTwins records the addresses at which a second cluster with this one's identity responds.
+func (cs *Claims) SetTwins(addrs []string) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	cs.twins = addrs
+}
+
+func (cs *Claims) twinAddrs() []string {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return cs.twins
 }
 
 // Verdict is what claims prove to a node that reaches no quorum.

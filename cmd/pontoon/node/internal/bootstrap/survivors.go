@@ -1,0 +1,106 @@
+package bootstrap
+
+import (
+	"context"
+	"maps"
+	"net"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
+)
+
+// ErrNoCluster is the response to Introduce of a node that has never been part of a running cluster.
+var ErrNoCluster = rejection.Status(codes.Unavailable, rejection.Errorf(rejection.NoCluster, "pontoon: the node is starting"))
+
+// ServeNoCluster responds with ErrNoCluster on the peer port of a node that waits to join, until stop closes l.
+// Without a response, the bootstrapping nodes could not tell it from a stalled node that has data.
+func ServeNoCluster(l net.Listener, creds credentials.TransportCredentials) (stop func()) {
+	s := grpc.NewServer(grpc.Creds(creds), grpc.WaitForHandlers(true), grpc.ConnectionTimeout(RequestTimeout))
+	pontoonpb.RegisterDoorServer(s, noCluster{})
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		_ = s.Serve(l) // if the listener is broken, the transport reports that
+	}()
+	return func() {
+		s.Stop()
+		<-done
+	}
+}
+
+type noCluster struct {
+	pontoonpb.UnimplementedDoorServer
+}
+
+func (noCluster) Introduce(context.Context, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+	return nil, ErrNoCluster
+}
+
+// emptyRounds is how many consecutive rounds must find only new nodes at addresses that are not in --initial-cluster.
+// Such an address may be a load balancer, which leads to another node each time.
+const emptyRounds = 20
+
+// survivorSearch looks for an existing cluster at the --join addresses. All nodes of --initial-cluster may have lost
+// their disks, while the nodes that joined later still have the data.
+type survivorSearch struct {
+	cfg *Config
+	// found has the last response of each endpoint that has data. It is kept when the endpoint becomes unreachable.
+	found map[string]string
+	// running and down describe the endpoints that gave no response in the last round.
+	running, down []string
+	empty         int // see emptyRounds
+}
+
+// round asks every endpoint once. An error means that a cluster has confirmed that this node must not bootstrap.
+func (s *survivorSearch) round(ctx context.Context) error {
+	c := s.cfg
+	var urls []string
+	for _, m := range c.InitialCluster {
+		urls = append(urls, m.PeerURLs...)
+	}
+	listed, onlyListed := c.Dialer.endpoints(ctx, urls), true
+	s.running, s.down = nil, nil
+	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: c.PeerURLs}
+	for _, r := range c.Dialer.askAll(ctx, c.Dialer.endpoints(ctx, c.Join), req) {
+		isListed := slices.ContainsFunc(listed, func(e endpoint) bool { return e.target == r.target })
+		onlyListed = onlyListed && isListed
+		text := r.target + ": " + rejection.Text(r.err)
+		switch {
+		case r.stalled:
+			s.running = append(s.running, r.target+": accepts connections, but does not respond")
+		case isListed, rejection.Is(r.err, rejection.NoCluster): // probePeers judges the listed nodes
+		case Permanent(r.err):
+			return c.AlreadyBootstrapped(Identity{}, r.err)
+		case r.err == nil, status.Code(r.err) == codes.NotFound:
+			return ErrRejoin
+		case rejection.Of(r.err) != nil: // it is restarting, or has no quorum
+			s.found[r.target] = text
+		case rejection.TLSFailed(r.err):
+			s.running = append(s.running, text)
+		default:
+			s.down = append(s.down, text)
+		}
+	}
+	switch {
+	case len(s.down) > 0:
+		s.empty = 0
+	case onlyListed:
+		s.empty = emptyRounds
+	default:
+		s.empty++
+	}
+	return nil
+}
+
+// blockers describes the nodes that have data, or are running and may have some. No timeout overrides them.
+func (s *survivorSearch) blockers() []string {
+	return append(slices.Sorted(maps.Values(s.found)), s.running...)
+}
+
+// allEmpty reports whether only new nodes are behind the addresses, apart from any blockers.
+func (s *survivorSearch) allEmpty() bool { return s.empty >= emptyRounds }
