@@ -24,8 +24,10 @@ import (
 const (
 	// tokenKeySize is the size of the key by which simple tokens are signed.
 	tokenKeySize = 32
-	// clockSkew is how much the clocks of two nodes may differ.
+	// clockSkew is how much the wall clocks of two nodes may differ, for tokens without a cluster time.
 	clockSkew = time.Minute
+	// clusterSkew is how much their cluster times may differ.
+	clusterSkew = time.Second
 	// tokenLife is how long tokens are good if the configuration does not say.
 	tokenLife = 5 * time.Minute
 	// knownMax bounds what the known tokens take in memory, in bytes.
@@ -43,8 +45,11 @@ func NewTokenKey() []byte {
 type Tokens struct {
 	// Node is the name of this node. Its simple tokens carry it.
 	Node string
-	// Ahead, if not nil, is called for a simple token that a node issued too far in the future: the clocks of
-	// the nodes differ, and the token is refused. It must not block.
+	// ClusterTime, if not nil, returns a time on which all nodes agree and which never goes back. Simple tokens then
+	// expire by it instead of the wall clock. Set it before the first use.
+	ClusterTime func() time.Time
+	// Ahead, if not nil, is called when a simple token without a cluster time is rejected because it was issued too far
+	// in the future. It must not block.
 	Ahead func(node string, by time.Duration)
 
 	scheme scheme // nil: there are no tokens
@@ -83,7 +88,7 @@ func NewTokens(spec string, life time.Duration, now func() time.Time) (*Tokens, 
 	switch kind {
 	case "":
 	case "simple":
-		t.scheme = &simple{life: life}
+		t.scheme = &simple{life: life, owner: t}
 	case "jwt":
 		if t.scheme, err = newJWT(options, now); err != nil {
 			return nil, fmt.Errorf("auth token %q: %w", spec, err)
@@ -92,6 +97,14 @@ func NewTokens(spec string, life time.Duration, now func() time.Time) (*Tokens, 
 		return nil, fmt.Errorf("invalid auth token %q: expected type simple or jwt", spec)
 	}
 	return t, nil
+}
+
+// expiryTime returns the time by which tokens expire. That of a JWT is the wall time, which other programs check too.
+func (t *Tokens) expiryTime() time.Time {
+	if _, ok := t.scheme.(*simple); ok && t.ClusterTime != nil {
+		return t.ClusterTime()
+	}
+	return t.now()
 }
 
 // Warnings describes the options that were ignored.
@@ -126,7 +139,7 @@ func (t *Tokens) Issue(c *Copy, user string) (string, error) {
 	if u := c.User(user); t.scheme == nil || u == nil || u.GetNoPassword() {
 		return "", rpctypes.ErrGRPCAuthFailed
 	}
-	now := t.now()
+	now := t.expiryTime()
 	token, err := t.scheme.issue(c, user, t.Node, now)
 	if err != nil {
 		return "", err
@@ -147,7 +160,7 @@ func (t *Tokens) Identify(c *Copy, token string) (Identity, error) {
 	if t.scheme == nil {
 		return Identity{}, rpctypes.ErrGRPCInvalidAuthToken
 	}
-	now := t.now()
+	now := t.expiryTime()
 	g := t.known.get(token)
 	if g == nil || !bytes.Equal(g.key, t.scheme.key(c)) {
 		var err error
@@ -245,10 +258,14 @@ func (k *known) shrink(now time.Time) {
 // simple is etcd's kind "simple". A token has the user, the node, the auth revision and the time, and a
 // signature of these by a key that all nodes have:
 //
-//	base64(user).base64(node).revision.seconds.base64(HMAC-SHA256)
+//	base64(user).base64(node NUL cluster-time).revision.seconds.base64(HMAC-SHA256)
 //
-// So every node takes it, and none has to store it.
-type simple struct{ life time.Duration }
+// So every node takes it, and none has to store it. Release 0.3.0 issues no cluster time, takes it for part of the
+// node's name, and goes by the wall time in seconds.
+type simple struct {
+	life  time.Duration
+	owner *Tokens
+}
 
 var encoding = base64.RawURLEncoding
 
@@ -258,8 +275,11 @@ func (s *simple) issue(c *Copy, user, node string, now time.Time) (string, error
 	if len(s.key(c)) < tokenKeySize {
 		return "", status.Error(codes.Unavailable, "pontoon: the token signing key is not available yet: try again")
 	}
+	if s.owner.ClusterTime != nil {
+		node += "\x00" + strconv.FormatInt(now.UnixMilli(), 16)
+	}
 	names := encoding.EncodeToString([]byte(user)) + "." + encoding.EncodeToString([]byte(node))
-	text := fmt.Sprintf("%s.%x.%x", names, c.Revision(), now.Unix())
+	text := fmt.Sprintf("%s.%x.%x", names, c.Revision(), s.owner.now().Unix())
 	return text + "." + encoding.EncodeToString(s.sign(c, text)), nil
 }
 
@@ -304,14 +324,26 @@ func (s *simple) read(c *Copy, token string, now time.Time) (*grant, error) {
 	if err := errors.Join(err1, err2, err3, err4); err != nil {
 		return nil, err
 	}
-	issued := time.Unix(seconds, 0)
-	if early := issued.Sub(now); early > clockSkew {
-		return nil, &earlyError{string(node), early}
-	}
-	if now.After(issued.Add(s.life + clockSkew)) {
-		return nil, errOldToken
+	if err := s.checkAge(string(node), time.Unix(seconds, 0), now); err != nil {
+		return nil, err
 	}
 	g := &grant{Identity: Identity{string(user), revision}, key: s.key(c), extend: s.life}
 	g.until.Store(now.Add(s.life).UnixNano())
 	return g, nil
+}
+
+// checkAge returns an error if a token that this node has not seen yet has expired.
+func (s *simple) checkAge(issuer string, issuedWall, now time.Time) error {
+	node, stamp, _ := strings.Cut(issuer, "\x00")
+	age, skew := s.owner.now().Sub(issuedWall), clockSkew
+	if ms, err := strconv.ParseInt(stamp, 16, 64); err == nil && s.owner.ClusterTime != nil {
+		age, skew = max(0, now.Sub(time.UnixMilli(ms))), clusterSkew // a node that lags will catch up
+	}
+	switch {
+	case age < -skew:
+		return &earlyError{node, -age}
+	case age > s.life+skew:
+		return errOldToken
+	}
+	return nil
 }

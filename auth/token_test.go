@@ -218,6 +218,37 @@ func TestClocks(t *testing.T) {
 	}
 }
 
+// TestClusterTime: with a cluster time, neither the skew nor the steps of wall clocks affect simple tokens.
+func TestClusterTime(t *testing.T) {
+	c := copyOf(withUsers(t))
+	for _, skew := range []time.Duration{2 * time.Minute, -10 * time.Minute, 1e5 * time.Hour, -1e5 * time.Hour} {
+		shared, theirs, ours := newClock(), newClock(), newClock()
+		shared.pass(1000 * time.Hour)
+		node := func(wall *clock) *Tokens {
+			tokens := newTokens(t, "simple", wall)
+			tokens.ClusterTime = shared.now
+			return tokens
+		}
+		issuer, other, earlier := node(theirs), node(ours), newTokens(t, "simple", ours)
+		identify(t, earlier, c, issue(t, issuer, c, "root"), "root")
+		identify(t, other, c, issue(t, earlier, c, "root"), "root")
+
+		theirs.pass(skew)
+		token := issue(t, issuer, c, "u")
+		identify(t, other, c, token, "u")
+		for _, want := range []any{"u", rpctypes.ErrGRPCInvalidAuthToken} {
+			theirs.pass(skew)
+			ours.pass(-skew)
+			shared.pass(tokenLife - time.Second)
+			for _, tokens := range []*Tokens{issuer, other, node(ours)} {
+				identify(t, tokens, c, token, want)
+			}
+			shared.pass(3 * time.Second)
+			identify(t, node(ours), c, token, rpctypes.ErrGRPCInvalidAuthToken)
+		}
+	}
+}
+
 // TestRenewalByUse checks that each use makes a simple token good for its whole life again, but only on that
 // node.
 func TestRenewalByUse(t *testing.T) {

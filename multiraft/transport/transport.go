@@ -36,6 +36,7 @@ const (
 	MethodForward                      // rangeclient: pontoonpb.RangeCall with a whole request to coordinate
 	MethodGets                         // rangeclient: pontoonpb.GetsCall
 	MethodGoAway                       // goaway: the incarnation of a node that is stopping
+	MethodTokenClock                   // tokenclock: the time by which auth tokens expire, in both directions
 )
 
 // These are the errors of Call. Errors that the callee returned are typed errors of ids or gRPC status errors

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tokenclock"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -29,6 +30,8 @@ type registrar struct {
 	// Both belong to runRegistration. unsaved: this start has changed the identity. registered: this process may
 	// already be in the catalog.
 	unsaved, registered bool
+
+	tokenClock *tokenclock.Clock
 }
 
 // If the disk has data, the --initial-… flags have no effect, as in etcd: the cluster may have grown since. Only the
@@ -169,6 +172,8 @@ func (r *registrar) runRegistration(ctx context.Context) {
 		cancel()
 		switch {
 		case err == nil:
+			r.tokenClock.Join(ctx)
+			n.spawn(r.tokenClock.Run)
 			n.spawn(r.admitClients)
 			n.spawn(r.runTwinCheck)
 			r.runNodes(ctx)

@@ -2,10 +2,13 @@ package node
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/authcache"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tokenclock"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router"
 	"go.uber.org/zap"
 )
@@ -34,10 +37,23 @@ func (f *frontend) auth() (*router.Auth, error) {
 	for _, w := range t.Warnings() {
 		n.log.Warn("--auth-token: " + w)
 	}
-	t.Node = n.cfg.Name
+	if n.registrar.tokenClock, err = newTokenClock(n); err != nil {
+		return nil, err
+	}
+	t.Node, t.ClusterTime = n.cfg.Name, n.registrar.tokenClock.Now
 	t.Ahead = func(node string, by time.Duration) {
 		n.log.Warn("rejected a token because another node's clock is ahead; synchronize the clocks",
 			zap.String("node", node), zap.Duration("ahead", by))
 	}
 	return &router.Auth{Store: n.users, Tokens: t, Passwords: auth.NewPasswords(int(n.cfg.BcryptCost))}, nil
+}
+
+func newTokenClock(n *Node) (*tokenclock.Clock, error) {
+	return tokenclock.New(tokenclock.Deps{
+		Monotonic: n.cfg.Clock, Wall: time.Now, Store: n.data, Transport: n.net, Logger: n.log,
+		Enabled: func() bool { return n.users.Copy().Enabled() },
+		Voters: func() []ids.NodeID {
+			return slices.DeleteFunc(slices.Clone(n.placementVoters()), func(id ids.NodeID) bool { return id == n.id.Node || !n.net.Alive(id) })
+		},
+	})
 }
