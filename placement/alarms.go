@@ -2,6 +2,7 @@ package placement
 
 import (
 	"sync"
+	"sync/atomic"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/overview"
@@ -16,6 +17,8 @@ type findings struct {
 	counts overview.Counts // guarded by mu
 	paused map[string]bool // guarded by mu: the paused schedulers, by name
 	fatal  float64         // guarded by mu: share of the node pairs whose loss stops a range
+
+	panicked atomic.Pointer[plannerPanic]
 }
 
 var (

@@ -2,7 +2,6 @@ package placement
 
 import (
 	"context"
-	"encoding/json"
 	"maps"
 	"slices"
 	"time"
@@ -56,14 +55,17 @@ const (
 	hearsayMax = time.Hour
 )
 
-// BalanceSetting is the name of the setting that holds balancer.Settings, as JSON.
-const BalanceSetting = "balance"
-
 // runBalance runs the planner for as long as this replica leads and the service runs.
 func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 	var planner balancer.Planner
 	var chooser balancer.Chooser
-	advance := func() { s.advance(ctx, &planner) }
+	protected := func(f func()) {
+		if s.protect(func() error { f(); return nil }) != nil {
+			planner, chooser = balancer.Planner{}, balancer.Chooser{}
+			s.forgetPlan()
+		}
+	}
+	advance := func() { protected(func() { s.advance(ctx, &planner) }) }
 	for rest := planEvery; s.rest(ctx, rest, advance); {
 		rest = planEvery
 		if here, _ := s.keeps(g); !here {
@@ -74,16 +76,18 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 			chooser = balancer.Chooser{}
 			continue
 		}
-		began := time.Now()
-		s.judgeNodes()
-		c := s.cluster()
-		s.chooseLeaders(&chooser, c)
-		steps := s.jobSteps(c)
-		plan := planner.Plan(c)
-		s.look(c, plan, planner.Work())
-		rest = restAfter(plan, time.Since(began))
-		s.retire(c)
-		s.execute(ctx, append(steps, plan.Steps...))
+		protected(func() {
+			began := time.Now()
+			s.judgeNodes()
+			c := s.cluster()
+			s.chooseLeaders(&chooser, c)
+			steps := s.jobSteps(c)
+			plan := planner.Plan(c)
+			s.look(c, plan, planner.Work())
+			rest = restAfter(plan, time.Since(began))
+			s.retire(c)
+			s.execute(ctx, append(steps, plan.Steps...))
+		})
 	}
 }
 
@@ -145,32 +149,6 @@ func (s *Service) warmedUp() bool {
 		return s.reports.nodes[n.ID] == nil && n.State != pontoonpb.NodeState_NODE_GONE && n.DiskID != 0 &&
 			(n.ID == s.cfg.Node || s.cfg.Transport != nil && s.cfg.Transport.Alive(n.ID))
 	})
-}
-
-// SettingsOf returns the rebalancing settings, given the values of BalanceSetting and LeadersSetting. An operator's
-// settings take precedence over the configured ones.
-func SettingsOf(configured balancer.Settings, raw, choice []byte) (balancer.Settings, error) {
-	set := configured
-	if len(raw) == 0 {
-		return withChoice(set, choice), nil
-	}
-	set.Paused = maps.Clone(set.Paused) // decoding adds to an existing map
-	if err := json.Unmarshal(raw, &set); err != nil {
-		return withChoice(configured, choice), err
-	}
-	return withChoice(set, choice), nil
-}
-
-func (s *Service) settings(b *catalog.Catalog) balancer.Settings {
-	raw, _ := b.Setting(BalanceSetting)
-	choice, _ := b.Setting(LeadersSetting)
-	set, err := SettingsOf(s.cfg.Balance, raw, choice)
-	if err != nil {
-		s.log.Warn("failed to read the rebalancing settings; using the defaults", zap.Error(err))
-	}
-	set.Home, set.FollowMembers = s.cfg.Node, followsMembers(b)
-	set.Rules = b.Rules()
-	return set
 }
 
 // cluster returns the snapshot from which a plan is made.

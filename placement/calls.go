@@ -1,7 +1,6 @@
 package placement
 
 import (
-	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -42,15 +41,7 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		return
 	}
 	if q := c.GetPlan(); q != nil {
-		answer := func() {
-			p, err := s.answerPlan(q)
-			done(&pontoonpb.PlacementReply{Plan: p}, err)
-		}
-		if !isPreview(q) {
-			answer()
-		} else if err := s.calls.preview(answer); err != nil {
-			done(nil, err)
-		}
+		s.servePlan(q, done)
 		return
 	}
 	if shown, ok, err := s.show(c); ok {
@@ -65,8 +56,8 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		c = &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_FinishUpgrade{
 			FinishUpgrade: &pontoonpb.FinishUpgrade{Features: catalog.Features()}}}
 	}
-	if set := c.GetPutSetting(); rule.IsChange(set.GetName()) {
-		if err := s.checkRule(set); err != nil {
+	if set := c.GetPutSetting(); set != nil {
+		if err := s.checkSetting(set); err != nil {
 			done(nil, err)
 			return
 		}
@@ -95,6 +86,22 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		}
 		done(m, authAnswer(m, &r))
 	})
+}
+
+// servePlan answers a plan query, in the background if it is a preview.
+func (s *Service) servePlan(q *pontoonpb.PlanQuery, done func(*pontoonpb.PlacementReply, error)) {
+	answer := func() {
+		reply := &pontoonpb.PlacementReply{}
+		done(reply, s.protect(func() (err error) {
+			reply.Plan, err = s.answerPlan(q)
+			return err
+		}))
+	}
+	if !isPreview(q) {
+		answer()
+	} else if err := s.calls.preview(answer); err != nil {
+		done(nil, err)
+	}
 }
 
 // isPreview reports whether a query needs a forecast of the whole cluster, which costs up to a hundred plans.

@@ -113,14 +113,14 @@ func (s *Service) suppose(c *balancer.Cluster, q *pontoonpb.PlanQuery) (bool, er
 		}
 	}
 	for _, r := range q.GetSupposeSettings() {
+		if err := s.checkSetting(r); err != nil {
+			return false, err
+		}
 		switch r.GetName() {
 		case ReplicationSetting:
 			c.Settings.FollowMembers = string(r.GetValue()) == FollowMembers
 		case BalanceSetting:
-			set, err := SettingsOf(s.cfg.Balance, r.GetValue(), nil)
-			if err != nil {
-				return false, status.Errorf(codes.InvalidArgument, "pontoon: invalid rebalancing settings: %v", err)
-			}
+			set, _ := SettingsOf(s.cfg.Balance, r.GetValue(), nil) // checked above
 			now := &c.Settings
 			now.Replicas, now.PlacementReplicas, now.SpreadBy = set.Replicas, set.PlacementReplicas, set.SpreadBy
 		}

@@ -3,6 +3,7 @@ package placement
 import (
 	"encoding/json"
 
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -12,20 +13,13 @@ import (
 // LeadersSetting is the name of the setting that says where leaders belong with the policy `auto`. The
 // placement leader writes it, and all nodes read it. It is a setting, because a new placement leader goes on
 // from there, and earlier releases keep settings that they do not know.
-const LeadersSetting = "leaders"
-
-// leadersChoice is the value of LeadersSetting, as JSON. Without one, leaders are gathered.
-type leadersChoice struct {
-	Spread bool   `json:"spread"`
-	Why    string `json:"why"`
-	// See balancer.Settings.Overflow and SpreadLoad.
-	Overflow bool    `json:"overflow,omitempty"`
-	Load     float64 `json:"load,omitempty"`
-}
+const LeadersSetting = setting.Leaders
 
 // choiceOf reads the value of LeadersSetting. What cannot be read counts as no choice.
-func choiceOf(raw []byte) (c leadersChoice) {
-	_ = json.Unmarshal(raw, &c)
+func choiceOf(raw []byte) (c setting.LeadersChoice) {
+	if setting.Check(LeadersSetting, raw) == nil {
+		_ = json.Unmarshal(raw, &c) // it may be empty
+	}
 	return c
 }
 
@@ -59,14 +53,14 @@ func (s *Service) chooseLeaders(h *balancer.Chooser, c *balancer.Cluster) {
 
 // newChoice returns nil if nothing changes. While an operator's policy holds, the choice follows it. So the
 // policy `auto` begins with the leaders where they are.
-func (s *Service) newChoice(h *balancer.Chooser, c *balancer.Cluster) *leadersChoice {
+func (s *Service) newChoice(h *balancer.Chooser, c *balancer.Cluster) *setting.LeadersChoice {
 	policy, why := c.Settings.LeaderPolicy, "an operator had set it"
 	if c.Settings.Automatic {
 		policy, why = h.Choose(c)
 	} else {
 		*h = balancer.Chooser{}
 	}
-	choice := &leadersChoice{Spread: policy == balancer.LeadersSpread, Why: why}
+	choice := &setting.LeadersChoice{Spread: policy == balancer.LeadersSpread, Why: why}
 	if set := &c.Settings; set.Automatic && choice.Spread {
 		choice.Load, choice.Overflow = h.Load(), set.Overflow || h.ZoneSaturated(c)
 		if why == "" {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -24,7 +25,7 @@ func TestLeadersBeforeUpgrade(t *testing.T) {
 	for id, used := range map[uint64]float64{1: 0.1, 2: 0.01} {
 		s.reports.take(now, &pontoonpb.NodeReport{Node: id, Whole: true, Cpus: 0.1, UsedCpus: used})
 	}
-	choose := func() (out *leadersChoice) {
+	choose := func() (out *setting.LeadersChoice) {
 		var h balancer.Chooser
 		for i := 0; i < 60 && out == nil; i++ {
 			c := s.cluster()
@@ -75,7 +76,7 @@ func TestSettingsOf(t *testing.T) {
 	}{
 		{balancer.LeadersAuto, "", "", balancer.LeadersGathered, true},
 		{balancer.LeadersAuto, "", spread, balancer.LeadersSpread, true},
-		{balancer.LeadersAuto, `{"splitBytes": 5}`, spread, balancer.LeadersSpread, true},
+		{balancer.LeadersAuto, `{"splitBytes": 5000000}`, spread, balancer.LeadersSpread, true},
 		{balancer.LeadersAuto, `{"leaderPolicy": 0}`, spread, balancer.LeadersGathered, false},
 		{balancer.LeadersAuto, `{"leaderPolicy": 1}`, "", balancer.LeadersSpread, false},
 		{balancer.LeadersGathered, `{"leaderPolicy": null}`, spread, balancer.LeadersSpread, true},

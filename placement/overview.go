@@ -59,27 +59,8 @@ func (s *reports) executed(began time.Duration, step balancer.Step) {
 // look stores a plan and its snapshot for overviews, and records the events since the previous plan.
 func (s *Service) look(c *balancer.Cluster, plan *balancer.Plan, work balancer.Work) {
 	st := &s.reports
-	st.mu.Lock()
-	if st.seen.cluster != nil {
-		st.seen.done.Add(st.seen.cluster, c)
-	}
-	st.plan, st.seen.cluster, st.seen.work = plan, c, work
-	st.ended.expire(c.Now)
-	history := st.seen.history
-	arriving := map[ids.RangeID]bool{}
-	for _, a := range plan.Arriving {
-		arriving[a.Range] = true
-	}
-	for id, d := range st.seen.begun {
-		// Forget the step once its replica is no longer catching up. Keep it for at least planWithin, because this plan
-		// may predate the new learner.
-		if !arriving[id] && c.Now-d.For > planWithin {
-			delete(st.seen.begun, id)
-		}
-	}
-	st.seen.followLeaving(c)
-	st.seen.followRanges(c)
-	st.mu.Unlock()
+	st.storePlan(c, plan, work)
+	history := st.history()
 	if history == nil {
 		return // this replica does not lead any more
 	}
@@ -99,6 +80,29 @@ func (s *Service) look(c *balancer.Cluster, plan *balancer.Plan, work balancer.W
 			s.log.Info("failed to record cluster events", zap.Error(r.Err))
 		}
 	})
+}
+
+func (s *reports) storePlan(c *balancer.Cluster, plan *balancer.Plan, work balancer.Work) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.seen.cluster != nil {
+		s.seen.done.Add(s.seen.cluster, c)
+	}
+	s.plan, s.seen.cluster, s.seen.work = plan, c, work
+	s.ended.expire(c.Now)
+	arriving := map[ids.RangeID]bool{}
+	for _, a := range plan.Arriving {
+		arriving[a.Range] = true
+	}
+	for id, d := range s.seen.begun {
+		// Forget the step once its replica is no longer catching up. Keep it for at least planWithin, because this plan
+		// may predate the new learner.
+		if !arriving[id] && c.Now-d.For > planWithin {
+			delete(s.seen.begun, id)
+		}
+	}
+	s.seen.followLeaving(c)
+	s.seen.followRanges(c)
 }
 
 // addEvents appends events. It returns the setting value to persist, or nil if nothing is new or the last write was
@@ -215,9 +219,12 @@ func (s *Service) knownAs(current bool) *overview.State {
 	expectOnly(&c)
 	if leads && !out.Listening && out.Plan == nil {
 		// A new leader's first plan is up to a second away. Without one, the cluster would appear to be at rest.
-		var planner balancer.Planner
-		out.Plan = planner.Plan(&c)
-		out.Work = planner.Work()
+		_ = s.protect(func() error { // the rest of the state is still of use
+			var planner balancer.Planner
+			out.Plan = planner.Plan(&c)
+			out.Work = planner.Work()
+			return nil
+		})
 	}
 	for _, j := range jobs {
 		if _, _, over := jobStep(&c, j); over == "" { // a job that has ended is removed by the next plan
@@ -300,7 +307,12 @@ func (s *Service) show(c *pontoonpb.PlacementCall) (shown []byte, ok bool, err e
 		if !s.leads() {
 			return nil, true, s.notLeader()
 		}
-		out = overview.Make(s.knownAs(true), s.reports.history())
+		var made *pontoonpb.OverviewResponse
+		if err := s.protect(func() error { made = overview.Make(s.knownAs(true), s.reports.history()); return nil }); err != nil {
+			made = &pontoonpb.OverviewResponse{Errors: []string{"failed to compute the cluster's status"}}
+		}
+		s.findings.addPanic(made)
+		out = made
 	case *pontoonpb.PlacementCall_Ranges:
 		if !s.leads() {
 			return nil, true, s.notLeader()
@@ -308,7 +320,7 @@ func (s *Service) show(c *pontoonpb.PlacementCall) (shown []byte, ok bool, err e
 		if err := proto.Unmarshal(k.Ranges, &q); err != nil {
 			return nil, true, status.Error(codes.InvalidArgument, "pontoon: malformed request for ranges")
 		}
-		if out, err = overview.Rows(s.known(), &q); err != nil {
+		if err := s.protect(func() (err error) { out, err = overview.Rows(s.known(), &q); return err }); err != nil {
 			return nil, true, err
 		}
 	default:

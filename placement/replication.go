@@ -3,6 +3,7 @@ package placement
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -13,8 +14,8 @@ import (
 // leader of a new cluster sets it. Clusters from earlier releases lack it, and keep their factor until an
 // operator sets it. It is not part of BalanceSetting, because clients replace that value as a whole.
 const (
-	ReplicationSetting = "replication"
-	FollowMembers      = "members"
+	ReplicationSetting = setting.Replication
+	FollowMembers      = setting.FollowMembers
 )
 
 // followsMembers reports whether the replication factor follows the members. A new cluster does so even

@@ -1,23 +1,15 @@
 package placement
 
 import (
+	"fmt"
 	"maps"
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
-
-// checkRule returns an error if a change of a placement rule is rejected.
-func (s *Service) checkRule(set *pontoonpb.SettingRecord) error {
-	if !s.leads() { // a follower may not know yet that the upgrade is finished
-		return s.notLeader()
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.mu.catalog.CheckRule(set)
-}
 
 // ruleReport lists the placement rules, or previews changes of them. A preview fails if the changes would.
 func (s *Service) ruleReport(q *pontoonpb.RuleQuery) (*pontoonpb.PlanReply, error) {
@@ -32,7 +24,10 @@ func (s *Service) ruleReport(q *pontoonpb.RuleQuery) (*pontoonpb.PlanReply, erro
 		settings[r.Setting()] = r.Value()
 	}
 	for _, set := range q.GetSuppose() {
-		if err := s.checkRule(set); err != nil {
+		if !rule.IsChange(set.GetName()) {
+			return nil, setting.Invalid(fmt.Errorf("invalid preview: the setting %q is not a placement rule", set.GetName()))
+		}
+		if err := s.checkSetting(set); err != nil {
 			return nil, err
 		}
 		changes, _ := rule.Expand(set.GetName(), set.GetValue()) // checked above

@@ -9,8 +9,6 @@ import (
 )
 
 const (
-	// defaultReplicas is the replication factor that any cluster reaches as it grows, also by --join alone.
-	defaultReplicas = 3
 	// followedMembersMax limits how far members raise the replication factor. More voters slow down every
 	// write, so only an operator chooses that.
 	followedMembersMax = 5

@@ -2,9 +2,12 @@ package balancer
 
 import (
 	"encoding/json"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -89,26 +92,28 @@ type Settings struct {
 // Effective returns the settings with the defaults in the place of zero values.
 func (s Settings) Effective() Settings { return s.withDefaults() }
 
+var defaultSpreadBy = strings.Split(setting.SpreadBy.DefaultText, ",")
+
 // withDefaults replaces zero values by the defaults.
 func (s Settings) withDefaults() Settings {
-	def(&s.Replicas, defaultReplicas)
-	def(&s.PlacementReplicas, 5)
-	def(&s.SplitBytes, 256<<20)
+	def(&s.Replicas, int(setting.Replicas.Default))
+	def(&s.PlacementReplicas, int(setting.PlacementReplicas.Default))
+	def(&s.SplitBytes, uint64(setting.SplitBytes.Default))
 	def(&s.MergeBytes, s.SplitBytes/4)
 	s.MergeBytes = min(s.MergeBytes, s.SplitBytes/2)
-	def(&s.SplitLoad, 10_000)
-	def(&s.MergeAfter, time.Hour)
-	def(&s.RepairAfter, 5*time.Minute)
-	def(&s.MoveAgainAfter, 5*time.Minute)
-	def(&s.Tolerance, 0.04)
-	def(&s.HotTolerance, 0.3)
-	def(&s.LeaderTolerance, 0.1)
+	def(&s.SplitLoad, setting.SplitLoad.Default)
+	def(&s.MergeAfter, time.Duration(setting.MergeAfter.Default))
+	def(&s.RepairAfter, time.Duration(setting.RepairAfter.Default))
+	def(&s.MoveAgainAfter, time.Duration(setting.MoveAgainAfter.Default))
+	def(&s.Tolerance, setting.Tolerance.Default)
+	def(&s.HotTolerance, setting.HotTolerance.Default)
+	def(&s.LeaderTolerance, setting.LeaderTolerance.Default)
 	if s.SpreadBy == nil {
-		s.SpreadBy = []string{"region", "zone", "rack", "host"}
+		s.SpreadBy = slices.Clone(defaultSpreadBy)
 	}
-	def(&s.MovesPerNode, 4)
-	def(&s.StepsMax, 1000)
-	def(&s.FreeMin, 0.1)
+	def(&s.MovesPerNode, int(setting.MovesPerNode.Default))
+	def(&s.StepsMax, int(setting.StepsMax.Default))
+	def(&s.FreeMin, setting.FreeMin.Default)
 	return s
 }
 

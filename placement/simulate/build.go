@@ -100,9 +100,9 @@ func (s *simulation) addRanges() {
 		}
 		s.cluster.Ranges = append(s.cluster.Ranges, r)
 	}
-	wanted := s.Settings.Replicas
-	def(&wanted, 3)
-	add(ids.PlacementRange, ids.Span{}, d.most(5))
+	set := s.Settings.forBalancer().Effective()
+	wanted := set.Replicas
+	add(ids.PlacementRange, ids.Span{}, d.most(set.PlacementReplicas))
 	add(ids.SystemRange, ids.SystemSpan, d.most(wanted))
 	start := ids.UserSpace.Start
 	for i, end := range ends {

@@ -130,8 +130,7 @@ func (s *simulation) couldNotHelp(r *balancer.Range) bool {
 
 // firstLabel returns the widest label that has at least as many values as a range has replicas.
 func (s *simulation) firstLabel() string {
-	replicas := s.Settings.Replicas
-	def(&replicas, 3)
+	replicas := s.Settings.forBalancer().Effective().Replicas
 	for _, g := range s.Nodes {
 		for _, l := range g.Labels {
 			if len(l.Values) >= replicas {

@@ -3,6 +3,7 @@ package simulate
 import (
 	"cmp"
 	"embed"
+	"encoding/json"
 	"fmt"
 	"io/fs"
 	"path"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"sigs.k8s.io/yaml"
 )
@@ -222,13 +224,8 @@ func (s *Scenario) validate() error {
 	case s.PlanEvery < Duration(time.Second):
 		return fmt.Errorf("planEvery: must be at least 1s")
 	}
-	if _, ok := policies[s.Settings.Leaders]; !ok {
-		return fmt.Errorf("settings.leaders: invalid value %q: expected gathered, spread or auto", s.Settings.Leaders)
-	}
-	for _, name := range s.Settings.Paused {
-		if !slices.Contains(balancer.Schedulers(), name) {
-			return fmt.Errorf("settings.paused: unknown scheduler %q: expected one of %s", name, strings.Join(balancer.Schedulers(), ", "))
-		}
+	if err := s.Settings.check(); err != nil {
+		return err
 	}
 	for i, e := range s.Events {
 		if e.parts() != 1 {
@@ -246,6 +243,26 @@ func (e *Event) parts() (n int) {
 		}
 	}
 	return n
+}
+
+// check rejects the settings that a cluster would reject.
+func (s *Settings) check() error {
+	if _, ok := policies[s.Leaders]; !ok {
+		return fmt.Errorf("settings.leaders: invalid value %q: expected gathered, spread or auto", s.Leaders)
+	}
+	for _, name := range s.Paused {
+		if !slices.Contains(setting.Schedulers, name) {
+			return fmt.Errorf("settings.paused: unknown scheduler %q: expected one of %s", name, strings.Join(setting.Schedulers, ", "))
+		}
+	}
+	value, err := json.Marshal(s.forBalancer())
+	if err == nil {
+		err = setting.Check(setting.Balance, value)
+	}
+	if err != nil {
+		return fmt.Errorf("settings: %w", err)
+	}
+	return nil
 }
 
 // forBalancer returns the balancer's settings.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"math"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/settingcheck"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -27,8 +28,11 @@ func (n *Node) SetNodeState(ctx context.Context, id ids.NodeID, s pontoonpb.Node
 	return n.client.SetNodeState(ctx, id, s)
 }
 
-// PutSetting sets one of the cluster's settings.
+// PutSetting sets one of the cluster's settings. It rejects an invalid value.
 func (n *Node) PutSetting(ctx context.Context, name string, value []byte) error {
+	if err := settingcheck.Usable(name, value); err != nil {
+		return err
+	}
 	return n.client.PutSetting(ctx, name, value)
 }
 

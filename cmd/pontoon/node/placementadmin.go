@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/settingcheck"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -75,6 +76,9 @@ func (s placementAdmin) Settings(ctx context.Context) (map[string][]byte, error)
 }
 
 func (s placementAdmin) PutSetting(ctx context.Context, name string, value []byte) error {
+	if err := settingcheck.FromClient(name, value); err != nil {
+		return err
+	}
 	return s.n.PutSetting(ctx, name, value)
 }
 
@@ -99,7 +103,7 @@ var _ router.Overviews = placementAdmin{}
 func (s placementAdmin) Overview(ctx context.Context) (*pontoonpb.OverviewResponse, error) {
 	out, err := s.n.client.Overview(ctx)
 	if err == nil {
-		s.addBackupProblems(ctx, out)
+		s.addSettings(ctx, out)
 		overview.Add(out, s.n.claims.Problems(s.n.id.Node, s.peerName)...)
 	}
 	return out, err
@@ -137,7 +141,7 @@ func (s placementAdmin) NoteSetting(ctx context.Context, name string, value []by
 	}
 	set, err := placement.SettingsOf(balancer.Settings{}, value, nil)
 	if err != nil {
-		return nil // placement logs the error
+		return err
 	}
 	all, err := s.n.client.Settings(ctx)
 	if err != nil {
@@ -182,13 +186,14 @@ func leaderOf(n *Node, id ids.RangeID) ids.NodeID {
 // used again.
 const incompleteShown = 24 * time.Hour
 
-// addBackupProblems adds the state of backups, and their problems, to placement's overview.
-func (s placementAdmin) addBackupProblems(ctx context.Context, out *pontoonpb.OverviewResponse) {
+// addSettings adds invalid settings, and the state and problems of backups, to placement's overview.
+func (s placementAdmin) addSettings(ctx context.Context, out *pontoonpb.OverviewResponse) {
 	settings, err := s.n.client.Settings(ctx)
 	if err != nil {
 		out.Errors = append(out.Errors, "failed to read the state of backups: "+err.Error())
 		return
 	}
+	overview.Add(out, settingcheck.Problems(settings)...)
 	targets, now := job.Targets(settings), time.Now()
 	overview.Add(out, backupProblems(targets, now)...)
 	out.Backups = backupOverview(targets, now)

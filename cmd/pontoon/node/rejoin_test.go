@@ -75,6 +75,8 @@ func (p *pods) run(m *machine) error {
 		case <-n.Ready():
 			return nil
 		case err = <-n.Err():
+		case <-time.After(10 * time.Minute):
+			err = errors.New("the node does not become ready")
 		}
 		p.stop(m)
 		if !errors.Is(err, ErrAnew) {

@@ -2,13 +2,12 @@ package admin
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"slices"
 	"strings"
-	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -41,7 +40,7 @@ func (s *Service) RangeSplit(
 		return nil, err
 	}
 	key, err := namedKey(r.Key, r.Lease)
-	if err != nil {
+	if err = cmp.Or(err, checkPin(r.KeepSeconds)); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
@@ -182,6 +181,9 @@ func (s *Service) RangeMerge(
 func (s *Service) RangeTransfer(
 	ctx context.Context, r *pontoonpb.RangeTransferRequest,
 ) (*pontoonpb.RangeChangeResponse, error) {
+	if err := checkPin(r.PinSeconds); err != nil {
+		return nil, err
+	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
 	d, err := s.finder.rangeByID(ctx, r.RangeId)
@@ -228,6 +230,9 @@ func (s *Service) RangeTransfer(
 func (s *Service) RangeMove(
 	ctx context.Context, r *pontoonpb.RangeMoveRequest,
 ) (*pontoonpb.RangeChangeResponse, error) {
+	if err := checkPin(r.PinSeconds); err != nil {
+		return nil, err
+	}
 	p, err := s.needPlacement()
 	if err != nil {
 		return nil, err
@@ -274,67 +279,11 @@ func (s *Service) RangeMove(
 // Plan implements pontoonpb.AdminServer.
 func (s *Service) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
 	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.PlanReply, error) {
+		if err := checkState(q.GetSuppose().GetState()); err != nil {
+			return nil, err
+		}
 		return p.Plan(ctx, q)
 	})
-}
-
-// NodeState implements pontoonpb.AdminServer.
-func (s *Service) NodeState(ctx context.Context, r *pontoonpb.SetNodeState) (*pontoonpb.Recorded, error) {
-	node := ids.NodeID(r.Node)
-	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
-		if len(r.Others) > 0 {
-			return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: others is only for previews; send one request per node")
-		}
-		if len(r.Labels) > 0 {
-			l, ok := p.(optional.Labeler)
-			if !ok {
-				return nil, status.Error(codes.Unimplemented, "pontoon: labels cannot be changed online")
-			}
-			return &pontoonpb.Recorded{}, l.SetLabels(ctx, node, r.Labels)
-		}
-		if r.State == pontoonpb.NodeState_NODE_GONE && s.lives(ctx, p, node) {
-			ds, err := s.deps.Directory.Descriptors(ctx)
-			if err != nil {
-				return nil, err
-			}
-			for _, d := range ds {
-				if _, ok := d.On(node); ok {
-					return nil, status.Errorf(codes.FailedPrecondition,
-						"pontoon: node %v is live and has a replica of range %d: decommission it first", node, d.ID)
-				}
-			}
-		}
-		if c, ok := p.(optional.RemovalChecker); ok && r.State == pontoonpb.NodeState_NODE_GONE && !r.Force {
-			if err := c.CheckRemoval(ctx, node); err != nil {
-				return nil, err
-			}
-		}
-		return &pontoonpb.Recorded{}, p.SetNodeState(ctx, node, r.State)
-	})
-}
-
-// failedWithin is an upper bound on how long a node that has just failed may still appear connected.
-const failedWithin = 6 * time.Second
-
-// lives reports whether a node is up. If placement considers it down but this node is still connected, it waits up to
-// failedWithin for the connection to drop.
-func (s *Service) lives(ctx context.Context, p PlacementAdmin, node ids.NodeID) bool {
-	if node == s.deps.Node {
-		return true
-	}
-	for began := time.Now(); s.deps.Client.Alive(node); {
-		plan, err := p.Plan(ctx, &pontoonpb.PlanQuery{})
-		silent := slices.ContainsFunc(plan.GetNodes(), func(n *pontoonpb.NodeStanding) bool {
-			return n.Node.Id == uint64(node) && !n.Live
-		})
-		if err != nil || !silent || time.Since(began) > failedWithin {
-			return true
-		}
-		if !clock.Sleep(ctx, 200*time.Millisecond) {
-			return true
-		}
-	}
-	return false
 }
 
 // JobEnd implements pontoonpb.AdminServer.

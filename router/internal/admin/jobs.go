@@ -49,13 +49,21 @@ func (s *Service) checkJob(ctx context.Context, j *pontoonpb.JobRecord) (*pontoo
 	return s.Plan(ctx, &pontoonpb.PlanQuery{SupposeJob: j})
 }
 
-// expire makes a pin last for at least the given seconds, and returns that duration formatted for operators.
-func expire(pin *pontoonpb.JobRecord, seconds int64) (string, error) {
-	if seconds > int64(pinMax/time.Second) {
-		return "", status.Error(codes.InvalidArgument, "pontoon: invalid duration: expected at most a year; use pontoon rule set instead")
+// checkPin validates the duration of a pin, before the request changes anything.
+func checkPin(seconds int64) error {
+	switch {
+	case seconds < 0:
+		return status.Error(codes.InvalidArgument, "pontoon: invalid duration: expected a positive number of seconds, or 0 for none")
+	case seconds > int64(pinMax/time.Second):
+		return status.Error(codes.InvalidArgument, "pontoon: invalid duration: expected at most a year; use pontoon rule set instead")
 	}
+	return nil
+}
+
+// expire makes a pin last for at least the given seconds, and returns that duration formatted for operators.
+func expire(pin *pontoonpb.JobRecord, seconds int64) string {
 	pin.UntilUnix = pin.CreatedUnix + seconds + 1
-	return humanize.Duration(time.Duration(seconds) * time.Second), nil
+	return humanize.Duration(time.Duration(seconds) * time.Second)
 }
 
 // pin keeps the schedulers from undoing a move or a transfer, if check allows it, and adds a line to resp that says
@@ -65,10 +73,8 @@ func (s *Service) pin(
 	seconds int64, preview bool,
 ) error {
 	const unpinned = "so the schedulers may undo this at any time."
-	duration, err := expire(pin, seconds)
+	duration := expire(pin, seconds)
 	switch {
-	case err != nil:
-		return err
 	case len(check.GetSays()) > 0:
 		resp.Lines = append(resp.Lines, check.GetSays()...)
 	case seconds <= 0:
@@ -149,10 +155,7 @@ func (s *Service) keepSplit(ctx context.Context, r *pontoonpb.RangeSplitRequest)
 		return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: keep_seconds needs a key prefix, not a lease ID")
 	}
 	pin := newJob(jobKeepSplit, prefixSpan(r.Key))
-	duration, err := expire(pin, r.KeepSeconds)
-	if err != nil {
-		return nil, err
-	}
+	duration := expire(pin, r.KeepSeconds)
 	_, err = s.start(ctx, pin, r.Preview)
 	return []string{fmt.Sprintf("The ranges of the prefix %q stay split for %s.", r.Key, duration)}, err
 }

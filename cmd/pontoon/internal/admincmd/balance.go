@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -288,10 +288,12 @@ func newPauseCommand(cmd *cobra.Command, paused bool) *cobra.Command {
 			args = slices.DeleteFunc(schedulerNames(), func(name string) bool { return paused && name == "finish" })
 		}
 		return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-			set, err := getBalanceSettings(ctx, a)
+			r, err := getReplication(ctx, a)
 			if err != nil {
 				return err
 			}
+			r.printIgnored(cmd.OutOrStdout())
+			set := r.set
 			is := set.paused()
 			for _, name := range args {
 				is[name] = paused
@@ -333,8 +335,8 @@ func newBalanceSettingsCommand() *cobra.Command {
   pontoon balance settings splitBytes=128MiB repairAfter=10m
   pontoon balance settings splitBytes=             # reset to the default`,
 		ValidArgsFunction: func(*cobra.Command, []string, string) (words []string, _ cobra.ShellCompDirective) {
-			for _, s := range balanceSettings {
-				words = append(words, s.name+"=\t"+s.meaning)
+			for _, s := range setting.Fields {
+				words = append(words, s.Name+"=\t"+s.Help)
 			}
 			return words, cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveNoSpace
 		},
@@ -364,7 +366,8 @@ func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	if err != nil {
 		return err
 	}
-	old, _ := set.settings() // if they are invalid, the defaults apply, and this change may repair them
+	old, _ := set.settings() // it has only the valid ones
+	set.printIgnored(cmd.OutOrStdout())
 	for _, change := range changes {
 		name, value, ok := strings.Cut(change, "=")
 		if !ok {
@@ -376,9 +379,9 @@ func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 		}
 		before := set.text(s)
 		if err := set.change(s, value); err != nil {
-			return &cli.UsageError{Err: fmt.Errorf("%s: %w", s.name, err)}
+			return &cli.UsageError{Err: fmt.Errorf("%s: %w", s.Name, err)}
 		}
-		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %s (currently %s).\n", s.name, set.text(s), before)
+		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %s (currently %s).\n", s.Name, set.text(s), before)
 	}
 	if err := previewReplicas(ctx, a, cmd.OutOrStdout(), old, set); err != nil {
 		return err
@@ -401,11 +404,6 @@ func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	return nil
 }
 
-func getBalanceSettings(ctx context.Context, a *cli.Conn) (settingsOfBalance, error) {
-	r, err := getReplication(ctx, a)
-	return r.set, err
-}
-
 func getReplication(ctx context.Context, a *cli.Conn) (replication, error) {
 	r := replication{set: settingsOfBalance{}}
 	resp, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
@@ -414,8 +412,9 @@ func getReplication(ctx context.Context, a *cli.Conn) (replication, error) {
 	}
 	for _, s := range resp.Settings {
 		r.follows = r.follows || s.Name == placement.ReplicationSetting && string(s.Value) == placement.FollowMembers
-		if s.Name == cli.BalanceSetting && json.Unmarshal(s.Value, &r.set) != nil {
-			return r, errors.New("failed to parse the rebalancing settings; a newer release may have written them")
+		if s.Name == cli.BalanceSetting {
+			stored := setting.ParseBalance(s.Value)
+			r.set, r.ignored = stored.Valid, stored.Invalid
 		}
 	}
 	return r, nil

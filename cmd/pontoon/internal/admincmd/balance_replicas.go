@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/overview"
@@ -26,26 +27,34 @@ const (
 // replication is the configuration that determines the replication factor.
 type replication struct {
 	set     settingsOfBalance
-	follows bool // see placement.ReplicationSetting
+	ignored []error // the invalid stored values, which are not in set
+	follows bool    // see placement.ReplicationSetting
+}
+
+// printIgnored announces that writing the settings back removes the invalid ones.
+func (r replication) printIgnored(w io.Writer) {
+	for _, err := range r.ignored {
+		printLines(w, fmt.Sprintf("A stored value will be removed: %v.", err))
+	}
 }
 
 // text is like settingsOfBalance.text, but shows the default replication factor that applies to this cluster.
-func (r replication) text(info *balanceSettingInfo) string {
+func (r replication) text(info *setting.Field) string {
 	return r.set.text(r.withDefault(info))
 }
 
-func (r replication) withDefault(info *balanceSettingInfo) *balanceSettingInfo {
-	if info.name != replicasSetting || !r.follows {
+func (r replication) withDefault(info *setting.Field) *setting.Field {
+	if info.Name != replicasSetting || !r.follows {
 		return info
 	}
 	auto := *info
-	auto.standard = autoReplicas
+	auto.DefaultText = autoReplicas
 	return &auto
 }
 
 // change is settingsOfBalance.change, and also accepts replicas=auto.
-func (r *replication) change(info *balanceSettingInfo, text string) error {
-	if info.name == replicasSetting && text == autoReplicas {
+func (r *replication) change(info *setting.Field, text string) error {
+	if info.Name == replicasSetting && text == autoReplicas {
 		r.follows, text = true, ""
 	}
 	return r.set.change(info, text)

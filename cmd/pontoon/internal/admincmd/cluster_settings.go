@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -66,6 +67,9 @@ func setCluster(
 			}
 		case rule.IsChange(name):
 			rules = append(rules, &pontoonpb.SettingRecord{Name: name, Value: []byte(value)})
+		}
+		if err := setting.Check(name, []byte(value)); err != nil { // before any of the changes is made
+			return err
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %q.\n", name, value)
 	}

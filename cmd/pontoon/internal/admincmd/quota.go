@@ -74,8 +74,6 @@ removes a limit.`,
 				}
 				if old, ok := all[q.Setting()]; ok {
 					q = old
-				} else if len(all) >= quota.Max {
-					return fmt.Errorf("the maximum of %d quotas has been reached; remove one first", len(all))
 				}
 				for name, to := range map[string]struct {
 					limit *int64

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/internal/testing/golden"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 )
@@ -22,26 +23,21 @@ func TestSettingsReference(t *testing.T) {
 		"pontoon balance settings splitBytes=        # restore its default\n```")
 	page.Table("Setting", "Default", "Range", "Description")
 	fields := reflect.TypeFor[balancer.Settings]()
-	for _, s := range balanceSettings {
-		if _, ok := fields.FieldByNameFunc(func(name string) bool { return strings.EqualFold(name, s.name) }); !ok {
-			t.Errorf("the balancer has no setting %s", s.name)
+	for _, s := range setting.Fields {
+		if _, ok := fields.FieldByNameFunc(func(name string) bool { return strings.EqualFold(name, s.Name) }); !ok {
+			t.Errorf("the balancer has no setting %s", s.Name)
 		}
-		limits := ""
-		switch {
-		case s.kind == aDuration:
-			limits = "at least " + s.number(s.min)
-		case s.max > 0:
-			limits = s.number(s.min) + " to " + s.number(s.max)
+		standard := s.FormatDefault()
+		if s == setting.Replicas {
+			standard = "auto; " + standard + " in clusters from earlier releases"
 		}
-		if s.name == replicasSetting {
-			s.standard = "auto; " + s.standard + " in clusters from earlier releases"
-		}
-		page.Row(golden.Code(s.name), s.standard, limits, golden.Prose(s.meaning))
+		page.Row(golden.Code(s.Name), standard, s.Limits(), golden.Prose(s.Help))
 	}
 	page.Printf("`pontoon balance pause` and `pontoon balance resume` take the names of these schedulers: `%s`.",
 		strings.Join(balancer.Schedulers(), "`, `"))
 	page.Printf("[Quotas and rate limits](../operate/quotas-and-rate-limits.md) and " +
 		"[backup schedules](../operate/point-in-time-recovery.md) are cluster " +
 		"settings too, with commands of their own. `pontoon cluster settings` shows all of them as they are stored.")
+	page.Printf("The server rejects invalid values. It ignores any that an earlier release stored, and status reports `setting-invalid`.")
 	page.Check(t, "settings.md")
 }

@@ -45,9 +45,8 @@ func liveCluster(ctx context.Context, a *cli.Conn) (*balancer.Cluster, error) {
 	}
 	c := &balancer.Cluster{}
 	defaults := balancer.Settings{LeaderPolicy: balancer.LeadersAuto}
-	if c.Settings, err = placement.SettingsOf(defaults, all[placement.BalanceSetting], all[placement.LeadersSetting]); err != nil {
-		return nil, err
-	}
+	// The cluster ignores invalid values too.
+	c.Settings, _ = placement.SettingsOf(defaults, all[placement.BalanceSetting], all[placement.LeadersSetting])
 	c.Settings.Rules = rule.FromSettings(all)
 	c.Settings.FollowMembers = string(all[placement.ReplicationSetting]) == placement.FollowMembers
 	for q := (&pontoonpb.RangesRequest{Limit: 500}); ; {

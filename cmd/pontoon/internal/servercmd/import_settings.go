@@ -11,9 +11,9 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 )
 
@@ -32,10 +32,10 @@ func (s *pastSource) restoreSettings(
 	restored, quotas, rules := map[string][]byte{}, 0, 0
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		one := map[string][]byte{name: all[name]}
-		if _, ok, _ := quota.Parse(name, all[name]); ok {
+		if _, ok, _ := quota.Parse(name, all[name]); ok && quotas < quota.Max {
 			restored[name] = all[name]
 			quotas++
-		} else if _, err := rule.Parse(name, all[name]); err == nil {
+		} else if _, err := rule.Parse(name, all[name]); err == nil && rules < rule.Max {
 			restored[name] = all[name]
 			rules++
 		} else if value := s.balanceOf(name, all[name], replicas); value != nil {
@@ -45,7 +45,7 @@ func (s *pastSource) restoreSettings(
 			// The new cluster has another history, so it must not write to the same location.
 			s.omit("the backup schedule for %s (%s): schedule backups to a new location",
 				t[0].Location, backupcmd.ScheduleText(t[0].Schedule))
-		} else if name != cli.BalanceSetting || !json.Valid(all[name]) {
+		} else if name != setting.Balance {
 			s.omit("the cluster setting %q", name)
 		}
 	}
@@ -61,10 +61,14 @@ func (s *pastSource) restoreSettings(
 // balanceOf returns the value that the new cluster gets for the rebalancer's settings. It returns nil for any other
 // setting, and if nothing is left.
 func (s *pastSource) balanceOf(name string, value []byte, replicas int) []byte {
-	var set map[string]json.RawMessage
-	if name != cli.BalanceSetting || json.Unmarshal(value, &set) != nil {
+	if name != setting.Balance {
 		return nil
 	}
+	stored := setting.ParseBalance(value)
+	for _, err := range stored.Invalid {
+		s.omit("%v", err)
+	}
+	set := stored.Valid
 	for field, v := range set {
 		var paused map[string]bool
 		switch {
