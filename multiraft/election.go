@@ -44,7 +44,7 @@ type elector struct {
 // failover is the state that lets a group replace a dead leader in one round, without waiting for a timer. It only
 // delays, drops or sends pre-votes, so it cannot affect safety. A new leader resets it.
 type failover struct {
-	// premature is the last pre-vote that Raft ignored because this replica still had a leader. Nodes notice a death at
+	// premature is the last pre-vote that arrived before this replica was orphaned. Nodes notice a death at
 	// different times, so it is handled again when this one does.
 	premature *raftpb.Message
 	orphaned  bool // the leader's node is down
@@ -172,10 +172,12 @@ func (g *Group) beforeStep(m *raftpb.Message) {
 		g.election.orphaned = true
 	case g.sleep.notified && m.GetFrom() == uint64(l) && m.GetTerm() > g.status.Term:
 		_ = g.raft.ForgetLeader() // the leader has stepped down while this replica slept
-	case m.GetType() == raftpb.MsgPreVote:
-		g.election.premature = m
 	}
-	if m.GetType() == raftpb.MsgPreVote && g.election.orphaned {
+	switch {
+	case m.GetType() != raftpb.MsgPreVote || g.status.Role == Leader:
+	case g.election.orphaned:
 		g.election.compete(m, g.appender.inFlight > 0)
+	default:
+		g.election.premature = m
 	}
 }

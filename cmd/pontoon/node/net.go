@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/mesh"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
@@ -120,6 +121,7 @@ func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 		Timeout: p.LivenessTimeout, Pace: &n.pace, Logger: n.log.Named("mesh"), Registerer: n.cfg.Registerer,
 	})
 	calls.Listen(m)
+	liveness.Subscribe(direct, m.RouteLost)
 	return m, nil
 }
 

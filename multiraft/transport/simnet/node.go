@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/testing/replay"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
@@ -30,6 +31,7 @@ type Node struct {
 	check       func(ids.NodeID, uint64) error
 	onRejected  func(ids.NodeID, error)
 	finisher    *calls.Finisher
+	detector    *liveness.Detector
 	stop        chan struct{} // closed by Close
 	wg          sync.WaitGroup
 	group       replay.Group // of the process that joined
@@ -38,22 +40,24 @@ type Node struct {
 	handlers      map[transport.Method]transport.Handler
 	raftHandler   transport.RaftHandler
 	onIncarnation []func(ids.NodeID, uint64)
-	onDown        []func(ids.NodeID)
+	onDown        liveness.Subscribers
 
 	// The network's lock guards these.
 	up, closed bool
 	in         map[ids.NodeID]*link
 	out        map[ids.NodeID]*connection
 	wanted     map[ids.NodeID]bool // nodes for which it has ever had a message or a question
-	heard      map[ids.NodeID]time.Time
-	down       map[ids.NodeID]bool     // nodes that sent something once, but not within the liveness timeout
+	peers      map[ids.NodeID]*liveness.Peer
 	met        map[ids.NodeID][]uint64 // incarnations
 }
 
-var _ transport.Transport = (*Node)(nil)
+var (
+	_ transport.Transport = (*Node)(nil)
+	_ liveness.Source     = (*Node)(nil)
+)
 
 func newNode(n *Network, id ids.NodeID, incarnation uint64) *Node {
-	return &Node{
+	d := &Node{
 		net: n, id: id, incarnation: incarnation, group: replay.CurrentGroup(),
 		check:       func(ids.NodeID, uint64) error { return nil },
 		onRejected:  func(ids.NodeID, error) {},
@@ -64,10 +68,11 @@ func newNode(n *Network, id ids.NodeID, incarnation uint64) *Node {
 		in:          map[ids.NodeID]*link{},
 		out:         map[ids.NodeID]*connection{},
 		wanted:      map[ids.NodeID]bool{},
-		heard:       map[ids.NodeID]time.Time{},
-		down:        map[ids.NodeID]bool{},
+		peers:       map[ids.NodeID]*liveness.Peer{},
 		met:         map[ids.NodeID][]uint64{},
 	}
+	d.detector = liveness.New(n.opt.LivenessTimeout, d.peerChanged)
+	return d
 }
 
 // Start makes the node reachable. The handlers must be set before. It fails while another process of the node
@@ -80,7 +85,7 @@ func (d *Node) Start() error {
 	}
 	d.up = true
 	d.net.mu.nodes[d.id] = d
-	d.wg.Go(d.watchLiveness)
+	d.wg.Go(func() { d.detector.Run(d.stop, d.checkConnections) })
 	return nil
 }
 
@@ -127,7 +132,7 @@ func (d *Node) OnIncarnation(f func(n ids.NodeID, incarnation uint64)) {
 
 // OnDown registers a function that is called when a node becomes silent for the liveness timeout. It must not
 // block. Call OnDown before Start.
-func (d *Node) OnDown(f func(n ids.NodeID)) { d.onDown = append(d.onDown, f) }
+func (d *Node) OnDown(f func(n ids.NodeID)) { d.onDown.Add(f) }
 
 // Alive implements transport.Transport.
 func (d *Node) Alive(to ids.NodeID) bool {
@@ -137,8 +142,14 @@ func (d *Node) Alive(to ids.NodeID) bool {
 		return false
 	}
 	d.wanted[to] = true // the next check connects: a caller may hold locks that the other node's check needs
-	heard, ok := d.heard[to]
-	return ok && time.Since(heard) <= d.net.opt.LivenessTimeout
+	return d.peerLocked(to).Alive()
+}
+
+func (d *Node) peerLocked(id ids.NodeID) *liveness.Peer {
+	if d.peers[id] == nil {
+		d.peers[id] = d.detector.Add(id)
+	}
+	return d.peers[id]
 }
 
 // SendRaft implements transport.Transport.
@@ -187,7 +198,12 @@ func (d *Node) Go(ctx context.Context, to ids.NodeID, m transport.Method, payloa
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	class := calls.ClassOf(m)
+	down := d.wanted[to] && d.peerLocked(to).Down() // a node that was never pinged may just be idle
 	c, err := n.connectLocked(d, to)
+	if err == nil && down && calls.FailsFast(m) {
+		d.finisher.Do(func() { done(nil, calls.ErrDown) })
+		return
+	}
 	var l *link
 	if err == nil {
 		if l = c.to.linkLocked(d.id); l != nil && !l.roomLocked(class, len(payload)) {
@@ -293,27 +309,23 @@ func (d *Node) meet(other *Node) {
 	}
 }
 
-// watchLiveness keeps the connections to the wanted nodes. It pings silent nodes, closes connections that
-// stay silent, and reports nodes that have become silent.
-func (d *Node) watchLiveness() {
-	ticker := time.NewTicker(d.net.opt.LivenessTimeout / 5)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-d.stop:
-			return
-		case <-ticker.C:
-			for _, id := range d.checkLiveness() {
-				for _, f := range d.onDown {
-					f(id)
-				}
-			}
+// peerChanged acts on a verdict of the failure detector.
+func (d *Node) peerChanged(id ids.NodeID, down bool) {
+	if !down {
+		return
+	}
+	d.onDown.Notify(id)
+	d.net.mu.Lock()
+	defer d.net.mu.Unlock()
+	if c := d.out[id]; c != nil {
+		for _, t := range c.tables {
+			t.PeerDown()
 		}
 	}
 }
 
-// checkLiveness returns the nodes that have just become silent.
-func (d *Node) checkLiveness() (silent []ids.NodeID) {
+// checkConnections keeps the connections to the wanted nodes. It pings them, and closes those that stay silent.
+func (d *Node) checkConnections(ping bool) {
 	n := d.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -324,18 +336,10 @@ func (d *Node) checkLiveness() (silent []ids.NodeID) {
 		case err != nil:
 		case now.Sub(c.heard) > limit:
 			n.breakLocked(c, "nothing heard for the liveness timeout")
-		case now.Sub(c.heard) >= limit/2:
+		case ping || now.Sub(c.heard) >= limit/2:
 			d.pingLocked(c)
 		}
 	}
-	for _, id := range sortedKeys(d.heard) {
-		down := now.Sub(d.heard[id]) > limit
-		if down && !d.down[id] {
-			silent = append(silent, id)
-		}
-		d.down[id] = down
-	}
-	return silent
 }
 
 // pingLocked sends a message that gets an answer.
