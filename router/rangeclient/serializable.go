@@ -95,6 +95,9 @@ func (rd *reader) headerRevision(current ids.Revision) ids.Revision {
 
 // cutOff reports whether waiting for an election is unlikely to yield new claims for a span.
 func (c *Client) cutOff(span ids.Span) bool {
+	if by := c.seen.connectedBy.Load(); by != nil && time.Now().Before(*by) {
+		return false
+	}
 	routes, _ := c.cache.locate(nil, span)
 	if slices.ContainsFunc(routes, func(r *Route) bool { return c.MayLackQuorum(r.desc) }) {
 		return true

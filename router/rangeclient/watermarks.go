@@ -11,6 +11,8 @@ import (
 type watermarks struct {
 	revision atomic.Int64 // the greatest revision in the header of any response
 	floor    atomic.Int64 // the greatest compaction floor on which a response was based
+
+	connectedBy atomic.Pointer[time.Time] // when a restarted node should have reached its peers; see connectTimeouts
 }
 
 // fresh reports whether a serializable read may use a local claim without asking the leader. The claim must

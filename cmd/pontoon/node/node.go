@@ -543,6 +543,7 @@ func (n *Node) close() error {
 		errs = append(errs, n.audit.Close()) // before the engine closes, because the audit log asks it for the free disk space
 	}
 	if n.isReady() {
+		errs = append(errs, n.frontend.saveWatermarks())
 		release, cancel := context.WithTimeout(context.Background(), 2*n.cfg.ElectionTimeout)
 		if err := n.client.Release(release); err != nil {
 			n.log.Warn("failed to release the sequencer; its successor will skip some revisions", zap.Error(err))

@@ -169,6 +169,9 @@ func (r *registrar) runRegistration(ctx context.Context) {
 		if err == nil {
 			err = n.users.First(attempt)
 		}
+		if err == nil {
+			err = n.frontend.restoreWatermarks(attempt)
+		}
 		cancel()
 		switch {
 		case err == nil:
