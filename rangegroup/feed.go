@@ -46,8 +46,12 @@ type FeedSink interface {
 // memory.
 var errFeedOverflow = errors.New("one entry deletes more keys than a feed delivers")
 
-// spanDeleteEventsMax bounds the tombstones of one entry that a feed delivers.
-const spanDeleteEventsMax = 16384
+// spanDeleteEventsMax and spanDeleteBytesMax bound the tombstones of one entry that a feed delivers, and their keys.
+// Leaders keep their entries below both, but those of earlier releases do not.
+const (
+	spanDeleteEventsMax = 32768
+	spanDeleteBytesMax  = 4 << 20
+)
 
 // feeds are the subscriptions to one replica.
 type feeds struct {
@@ -264,21 +268,22 @@ func spanTombstones(
 ) error {
 	view := engine.View()
 	defer view.Close()
-	n := 0
+	n, size := 0, 0
+	fits := func() bool { return n <= spanDeleteEventsMax && size <= spanDeleteBytesMax }
 	for _, d := range deletes {
+		before := n
 		err := view.Versions(d.Span, d.At-1, d.At, func(key []byte, v *storage.Version) bool {
 			if v.Op < d.Op {
 				return true // this tombstone belongs to another deletion
 			}
-			if n++; n <= spanDeleteEventsMax {
-				_ = add(key, v)
-			}
-			return n <= spanDeleteEventsMax
+			n, size = n+1, size+len(key)
+			_ = add(key, v)
+			return fits() && int64(n-before) != d.Limit
 		})
 		if err != nil {
 			return err
 		}
-		if n > spanDeleteEventsMax {
+		if !fits() {
 			return errFeedOverflow
 		}
 	}

@@ -107,7 +107,9 @@ func (g *confirmGather) done(i int, c Claim, err error) {
 	}
 	locked := 0
 	for _, s := range c.Locked {
-		r.Locked = append(r.Locked, &pontoonpb.LockedSpan{Start: s.Span.Start, End: s.Span.End, Floor: int64(s.CommitAfter)})
+		r.Locked = append(r.Locked, &pontoonpb.LockedSpan{
+			Start: s.Span.Start, End: s.Span.End, Floor: int64(s.CommitAfter), Deleting: s.Deleting,
+		})
 		locked += len(s.Span.Start) + len(s.Span.End) + 32
 	}
 	g.mu.Lock()

@@ -47,9 +47,9 @@ type Deps struct {
 	// if a request is waiting for a lock or for a transaction's outcome. A coordinator under load asks for a longer
 	// delay.
 	CleanupDelay  time.Duration
-	DeletionPiece int64 // keys of a span that one entry deletes
-	// DeletionPause is the pause after each piece of a span deletion, as a multiple of the time from the piece's
-	// evaluation until it was applied. With 0, pieces are not paced.
+	DeletionPiece int64 // keys of a span that the first entry deletes; later ones may grow
+	// DeletionPause is the pause after each piece of a span deletion, as a multiple of the time that the piece kept
+	// the worker busy. With 0, pieces are not paced.
 	DeletionPause float64
 	LeaseKeys     int // keys of a lease that are locked and deleted one by one
 

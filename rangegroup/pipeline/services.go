@@ -67,6 +67,9 @@ type Claim struct {
 type LockedSpan struct {
 	Span        ids.Span
 	CommitAfter ids.Revision
+	// Deleting is set if the transaction has committed and the leader is applying its deletions, which may take many
+	// entries. A Settle cannot move such a lock.
+	Deleting bool
 }
 
 // Safe returns the greatest revision at or below which every event on the whole span is final.

@@ -158,7 +158,6 @@ func (pl *Pipeline) abandonDeletions(b *batch) {
 	if !b.steps {
 		return
 	}
-	pl.deps.deletions.Release()
 	b.items = slices.DeleteFunc(b.items, func(it item) bool {
 		if it.txn == nil || !it.txn.Partial() {
 			return false

@@ -256,7 +256,7 @@ func decodeLocked(list []*pontoonpb.LockedSpan) []rangegroup.LockedSpan {
 	out := make([]rangegroup.LockedSpan, len(list))
 	for i, l := range list {
 		out[i] = rangegroup.LockedSpan{
-			Span: ids.Span{Start: l.Start, End: l.End}, CommitAfter: ids.Revision(l.Floor),
+			Span: ids.Span{Start: l.Start, End: l.End}, CommitAfter: ids.Revision(l.Floor), Deleting: l.Deleting,
 		}
 	}
 	return out

@@ -285,19 +285,19 @@ func (s *State) Count(span ids.Span, metered bool) (n int64, err error) {
 	return n, err
 }
 
-// Head returns the longest prefix of a span that has at most n applied keys, live or deleted, and their number. n must
-// be positive.
-func (s *State) Head(span ids.Span, n int64) (head ids.Span, keys int64, err error) {
+// Head returns the longest prefix of a span that has at most n applied keys, live or deleted, with their number and
+// total length. Only its last key may exceed maxBytes. Both limits must be positive.
+func (s *State) Head(span ids.Span, n int64, maxBytes int) (head ids.Span, keys int64, size int, err error) {
 	head = span
 	step := func(key []byte) bool {
-		if keys >= n && bytes.Compare(key, span.Start) > 0 {
+		if (keys >= n || size >= maxBytes) && bytes.Compare(key, span.Start) > 0 {
 			head.End = bytes.Clone(key)
 			return false
 		}
-		keys++
+		keys, size = keys+1, size+len(key)
 		return true
 	}
 	err = s.view.ScanMetered(span, eval.PendingBase-1, storage.ScanOptions{KeysOnly: true}, step,
 		func(key []byte, _ *storage.Version) bool { return step(key) })
-	return head, keys, err
+	return head, keys, size, err
 }

@@ -25,8 +25,6 @@ const (
 	// A revocation within Limits.LeaseKeys and leaseBytesMax locks the keys individually, and deletes them in one
 	// entry. The entry has each key twice, for the tombstone and for the index, and may write 4 MiB.
 	leaseBytesMax = 2 << 20
-	// leasePieceBytes limits the keys that each entry of a larger revocation deletes.
-	leasePieceBytes = 256 << 10
 )
 
 // The limits of one page of a key listing.

@@ -57,8 +57,8 @@ type Node interface {
 
 // Limits divide large deletions into log entries.
 type Limits struct {
-	DeletionPiece int64   // keys that one entry deletes
-	DeletionPause float64 // the pause after each entry, as a multiple of the time that it took; 0: no pacing
+	DeletionPiece int64   // keys that the first entry deletes; later ones may grow
+	DeletionPause float64 // the pause after each entry, as a multiple of the work that it took; 0: no pacing
 	LeaseKeys     int     // keys of a lease that are locked individually
 }
 

@@ -208,9 +208,9 @@ func modelStep(w *world, p *Participant, rng *rand.Rand, txns []modelTxn, undo b
 
 // TestInheritedDeletionCountsInTurns: a new leader finds out in bounded steps where a deletion continues.
 func TestInheritedDeletionCountsInTurns(t *testing.T) {
-	const deleted, live, piece = 250, 750, 100
+	const deleted, live, piece = 200, 600, 5 << pieceGrowthMax
 	w := newWorld(t)
-	w.limits.DeletionPiece = piece
+	w.limits.DeletionPiece = piece >> pieceGrowthMax
 	s, p := w.halfDeleted(deleted, live), w.load()
 	d := &spanDeletion{uncounted: []storage.SpanDelete{{Span: ids.UserSpace, At: 5, Op: 7, Limit: deleted + live}}}
 	turns := 0
@@ -222,7 +222,7 @@ func TestInheritedDeletionCountsInTurns(t *testing.T) {
 	if turns != (deleted+live)/piece || len(d.left) != 1 {
 		t.Fatalf("after %d turns: %+v", turns, d.left)
 	}
-	if got := d.left[0]; got.Op != 7+deleted || got.Limit != live || string(got.Span.Start) != string(numberedKey(200)) {
+	if got := d.left[0]; got.Op != 7+deleted || got.Limit != live || string(got.Span.Start) != string(numberedKey(deleted)) {
 		t.Errorf("left: %+v", got)
 	}
 }

@@ -113,21 +113,36 @@ func (p *Participant) RaiseCommitAfter(a ids.Attempt, floor ids.Revision) {
 type LockedSpan struct {
 	Span        ids.Span
 	CommitAfter ids.Revision
+	Deleting    bool
 }
 
 // Locked returns the locks that a claim of revision at does not cover.
-func (t *table) Locked(at ids.Revision) (out []LockedSpan) {
+func (t *table) Locked(at ids.Revision) []LockedSpan {
 	if len(t.unsettled) == 0 {
 		return nil
 	}
-	size := 0
+	var undecided, deleting []LockedSpan
 	for _, h := range t.unsettled {
-		if h.commitAfter < at {
+		switch {
+		case h.commitAfter >= at:
+		case h.spanDeletion.running():
+			for _, s := range h.spanDeletion.spans {
+				deleting = append(deleting, LockedSpan{Span: s, CommitAfter: h.commitAfter, Deleting: true})
+			}
+		default:
 			for _, s := range h.spans {
-				out = append(out, LockedSpan{Span: s, CommitAfter: h.commitAfter})
-				size += len(s.Start) + len(s.End)
+				undecided = append(undecided, LockedSpan{Span: s, CommitAfter: h.commitAfter})
 			}
 		}
+	}
+	return append(fitLocked(undecided), fitLocked(deleting)...)
+}
+
+// fitLocked sorts locks, and merges them until they fit into a claim.
+func fitLocked(out []LockedSpan) []LockedSpan {
+	size := 0
+	for _, l := range out {
+		size += len(l.Span.Start) + len(l.Span.End)
 	}
 	slices.SortFunc(out, func(a, b LockedSpan) int { return bytes.Compare(a.Span.Start, b.Span.Start) })
 	most := lockedSpansMax.Get()

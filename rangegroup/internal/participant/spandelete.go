@@ -2,10 +2,8 @@ package participant
 
 import (
 	"slices"
-	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -22,23 +20,20 @@ import (
 //
 // The locks stay until the last piece is applied, so no reader sees the span half empty. If the leader changes, the
 // Resolve is sent to the new one, which resumes at the first key that is still live.
+//
+// Claims mark these locks as Deleting, so that the watchers of other keys need not wait for them.
 
-const (
-	// The pieces of all deletions on a node take turns, with a pause after each for other work. A turn times out after
-	// spanDeletionTurn, because its piece may have been lost with its leader.
-	spanDeletionTurn = 100 * time.Millisecond
-	spanDeletionWait = 2 * time.Millisecond // the least wait before the next attempt to get a turn
-)
-
-// spanDeletionSmall is the number of keys up to which a deletion needs no turn.
-var spanDeletionSmall = threshold.New("participant.spanDeletionSmall", 64, 3)
+// leaseCoverSpans is the number of spans by which claims describe the keys of a large revocation.
+const leaseCoverSpans = 64
 
 // spanDeletion is the progress of a transaction's span deletions.
 type spanDeletion struct {
 	driver  *Request             // the Resolve that is evaluated once for each piece
 	waiting []*Request           // other Resolves of the attempt
-	left    []storage.SpanDelete // Limit is the number of keys that still live in the span
-	began   time.Time            // when the current piece was evaluated
+	left    []storage.SpanDelete // what remains of the spans
+	spans   []ids.Span           // they cover all that the transaction has yet to write here
+	sizer   pieceSizer
+	paced   bool // it has been charged to the node's DeletionPacer
 
 	// uncounted are the spans that have yet to be counted and moved to left. The count of the first resumes at next,
 	// and has found live keys so far.
@@ -47,17 +42,29 @@ type spanDeletion struct {
 	live      int64
 }
 
+// running reports whether the deletion is in progress, and will complete without another Resolve.
+func (d *spanDeletion) running() bool { return d != nil && (d.driver != nil || len(d.waiting) > 0) }
+
+// beginSpanDeletion starts or resumes the deletions of a committed transaction.
+func (p *Participant) beginSpanDeletion(h *preparedTxn, deletes []storage.SpanDelete) {
+	h.spanDeletion = &spanDeletion{uncounted: deletes, spans: h.spans}
+	h.commitAfter = max(h.commitAfter, deletes[0].At-1)
+	if name := h.record.Revoke; name != nil {
+		// The lease's keys were applied before its Prepare, and its lock keeps further ones from being attached.
+		h.spanDeletion.spans = p.Leases.KeysOf(name.Id, name.Incarnation).Cover(leaseCoverSpans)
+	}
+}
+
 // evaluateSpanDeletion evaluates the next piece of a deletion. It returns nil if the piece has to wait for its turn,
 // or if another Resolve of the attempt drives the deletion.
 func (p *Participant) evaluateSpanDeletion(
 	state *overlay.State, r *Request, h *preparedTxn, writes []eval.Write, deletes []storage.SpanDelete,
 ) *Step {
 	r.drives = true
-	d := h.spanDeletion
-	if d == nil {
-		d = &spanDeletion{driver: r, uncounted: deletes}
-		h.spanDeletion = d
+	if h.spanDeletion == nil {
+		p.beginSpanDeletion(h, deletes)
 	}
+	d := h.spanDeletion
 	if d.driver == nil {
 		d.driver = r
 	}
@@ -65,45 +72,67 @@ func (p *Participant) evaluateSpanDeletion(
 		d.waiting = append(d.waiting, r)
 		return nil
 	}
-	if err := p.countSpanDeletion(state, h); err != nil {
+	d.sizer.began = p.Clock.Now()
+	var s *Step
+	err := p.countSpanDeletion(state, h)
+	switch {
+	case err != nil:
+	case len(d.uncounted) > 0:
+		p.pauseDeletion(h, r, p.Clock.Now().Sub(d.sizer.began))
+	case !d.paced && p.Node.Limits().DeletionPause > 0 && d.exceeds(p.Node.Limits().DeletionPiece):
+		p.pauseDeletion(h, r, firstPieceWork) // staggers the ranges of a wide deletion
+	case len(d.left) > 0 && d.left[0].Lease != 0:
+		s = p.deleteLeaseKeys(h)
+	default:
+		s, err = p.deleteSpans(state, h, writes)
+	}
+	d.sizer.evaluated = p.Clock.Now()
+	if err != nil {
 		p.finish(r, nil, err)
 		p.replaceDriver(r)
-		return nil
 	}
-	if len(d.uncounted) > 0 {
-		p.pauseDeletion(h, r)
-		return nil
-	}
-	left := int64(0)
+	return s
+}
+
+// exceeds reports whether more than n keys were counted.
+func (d *spanDeletion) exceeds(n int64) bool {
 	for i := range d.left {
-		left += d.left[i].Limit
+		n -= d.left[i].Limit
 	}
-	if left > int64(spanDeletionSmall.Get()) && !p.takeDeletionTurn() {
-		p.pauseDeletion(h, r)
-		return nil
-	}
-	d.began = p.Clock.Now()
-	if left > 0 && d.left[0].Lease != 0 {
-		return p.deleteLeaseKeys(h)
-	}
-	if left <= p.Node.Limits().DeletionPiece {
-		s := &Step{Reply: &pontoonpb.ResolveReply{}, Entry: true, ends: h, Deletes: slices.Clone(d.left), drops: p.revokesHere(h)}
-		s.Result.Writes = writes
-		for i := range s.Deletes {
-			s.Deletes[i].Limit = 0
+	return n < 0
+}
+
+// deleteSpans evaluates the next piece of the spans. The leader finds the piece's end, which bounds what replicas and
+// feeds scan and hold in memory, even among old tombstones or long keys. The last piece has the other writes.
+func (p *Participant) deleteSpans(state *overlay.State, h *preparedTxn, writes []eval.Write) (*Step, error) {
+	s := &Step{Entry: true, continues: h}
+	keysLeft, bytesLeft := h.spanDeletion.sizer.limits(p.Node.Limits())
+	for _, del := range h.spanDeletion.left {
+		if keysLeft <= 0 || bytesLeft <= 0 {
+			return s, nil
 		}
-		return s
+		head, keys, bytes, err := state.Head(del.Span, keysLeft, bytesLeft)
+		if err != nil {
+			return nil, err
+		}
+		keysLeft, bytesLeft = keysLeft-keys, bytesLeft-bytes
+		s.Deletes = append(s.Deletes, storage.SpanDelete{Span: head, At: del.At, Op: del.Op})
+		s.deletedBytes += bytes + int(keys)*pieceKeyOverhead
+		if !head.Covers(del.Span) {
+			return s, nil
+		}
 	}
-	piece := d.left[0]
-	piece.Limit = min(piece.Limit, p.Node.Limits().DeletionPiece)
-	return &Step{Entry: true, continues: h, Deletes: []storage.SpanDelete{piece}}
+	s.Reply, s.continues, s.ends, s.drops = &pontoonpb.ResolveReply{}, nil, h, p.revokesHere(h)
+	s.Result.Writes = writes
+	return s, nil
 }
 
 // deleteLeaseKeys evaluates the next piece of a revocation that takes several entries. The entry names the keys, so
 // that replicas need not search the span for them.
 func (p *Participant) deleteLeaseKeys(h *preparedTxn) *Step {
 	left := h.spanDeletion.left[0]
-	keys, more := p.Leases.KeysOf(left.Lease, left.Incarnation).In(left.Span).Page(int(p.Node.Limits().DeletionPiece), leasePieceBytes)
+	most, bytes := h.spanDeletion.sizer.limits(p.Node.Limits())
+	keys, more := p.Leases.KeysOf(left.Lease, left.Incarnation).In(left.Span).Page(int(most), bytes)
 	s := &Step{Entry: true, named: &storage.SpanDeleted{Keys: int64(len(keys))}}
 	s.Result.Writes = make([]eval.Write, len(keys))
 	for i, key := range keys {
@@ -122,10 +151,10 @@ func (p *Participant) deleteLeaseKeys(h *preparedTxn) *Step {
 func (s *Step) Partial() bool { return s.continues != nil }
 
 // countSpanDeletion counts the keys that are left to delete. A new leader needs the exact number to continue the order
-// of the events within the revision. One call scans no more keys than a piece deletes, and the next call resumes.
+// of the events within the revision. One call scans about as many keys as the largest piece, and the next resumes.
 func (p *Participant) countSpanDeletion(s *overlay.State, h *preparedTxn) error {
 	d := h.spanDeletion
-	for room := p.Node.Limits().DeletionPiece; len(d.uncounted) > 0 && room > 0; {
+	for room := p.Node.Limits().DeletionPiece << pieceGrowthMax; len(d.uncounted) > 0 && room > 0; {
 		del := &d.uncounted[0]
 		switch {
 		case del.Lease != 0:
@@ -137,7 +166,7 @@ func (p *Participant) countSpanDeletion(s *overlay.State, h *preparedTxn) error 
 			if d.next != nil {
 				rest.Start = d.next
 			}
-			head, keys, err := s.Head(rest, room)
+			head, keys, _, err := s.Head(rest, p.Node.Limits().DeletionPiece, pieceBytesMax)
 			if err != nil {
 				return err
 			}
@@ -150,7 +179,7 @@ func (p *Participant) countSpanDeletion(s *overlay.State, h *preparedTxn) error 
 				if d.next = head.End; d.live == 0 {
 					del.Span.Start = head.End // so that replicas need not step over what is deleted already
 				}
-				return nil
+				continue
 			}
 		}
 		del.Op += uint32(max(0, del.Limit-d.live)) // keys that an earlier leader's entries have deleted
@@ -162,34 +191,18 @@ func (p *Participant) countSpanDeletion(s *overlay.State, h *preparedTxn) error 
 	return nil
 }
 
-// DeletionPacer makes the pieces of all deletions on a node take turns. The zero value is ready to use.
-type DeletionPacer struct {
-	pausedUntil atomic.Int64 // on the monotonic clock: the end of the pause after the last piece
-	takenUntil  atomic.Int64 // until this time, one deletion has the node's turn
-}
-
-// Release frees the turn, whichever deletion has it. Call it when a piece may have been lost.
-func (d *DeletionPacer) Release() { d.takenUntil.Store(0) }
-
-// takeDeletionTurn takes the turn for a piece, and reports whether it was free.
-func (p *Participant) takeDeletionTurn() bool {
-	if p.Node.Limits().DeletionPause == 0 {
-		return true
-	}
-	now := int64(p.Clock.Monotonic())
-	until := p.Deletions.takenUntil.Load()
-	return until <= now && p.Deletions.takenUntil.CompareAndSwap(until, now+int64(spanDeletionTurn))
-}
-
-// pauseDeletion pauses a deletion until the node's next turn may be free.
-func (p *Participant) pauseDeletion(h *preparedTxn, driver *Request) {
-	h.spanDeletion.driver = nil
-	h.spanDeletion.waiting = slices.Insert(h.spanDeletion.waiting, 0, driver)
-	if p.Node.Limits().DeletionPause == 0 {
+// pauseDeletion pauses a deletion that has done some work until its next turn.
+func (p *Participant) pauseDeletion(h *preparedTxn, driver *Request, work time.Duration) {
+	d, pause := h.spanDeletion, p.Node.Limits().DeletionPause
+	d.driver, d.waiting, d.paced = nil, slices.Insert(d.waiting, 0, driver), true
+	if pause == 0 {
 		p.driveSpanDeletion(h)
 		return
 	}
-	wait := max(time.Duration(p.Deletions.pausedUntil.Load())-p.Clock.Monotonic(), spanDeletionWait)
+	if h.record.Revoke != nil || p.waitingFor(h) > 0 {
+		pause = 0 // clients wait for its end, or may: the keys of a lease are often locks
+	}
+	wait := p.Deletions.charge(p.Clock.Monotonic(), work, pause)
 	p.Clock.After(wait, func() { p.Worker.Post(func() { p.driveSpanDeletion(h) }) })
 }
 
@@ -211,28 +224,28 @@ func (p *Participant) pieceApplied(s *Step, done []storage.SpanDeleted) {
 		p.Leases.Deleted(done[i].Detached)
 	}
 	if s.named != nil {
-		done = []storage.SpanDeleted{*s.named}
 		p.locks.Wake() // its lock no longer covers these keys
 	}
 	h := s.continues
-	if h == nil || len(done) == 0 {
-		p.Deletions.Release()
+	if h == nil {
 		return
 	}
 	d := h.spanDeletion
-	took := min(p.Clock.Now().Sub(d.began), spanDeletionTurn)
 	if s.named != nil {
-		took = 0 // no pause: replicas need not scan for such a piece, and watchers wait for the last one
+		d.advance(s.named.Next, s.named.Keys)
 	}
-	until := int64(p.Clock.Monotonic()) + int64(p.Node.Limits().DeletionPause*float64(took))
-	p.Deletions.pausedUntil.Store(until)
-	p.Deletions.takenUntil.Store(until)
+	for i := range done {
+		d.advance(s.Deletes[i].Span.End, done[i].Keys)
+	}
+	p.pauseDeletion(h, s.request, d.sizer.applied(p.Clock.Now()))
+}
+
+// advance records that some keys of the first span are deleted, which are all below next.
+func (d *spanDeletion) advance(next []byte, keys int64) {
 	first := &d.left[0]
-	first.Span.Start, first.Op, first.Limit = done[0].Next, first.Op+uint32(done[0].Keys), first.Limit-done[0].Keys
-	if first.Limit <= 0 || first.Span.Empty() || done[0].Keys == 0 {
+	if first.Span.Start, first.Op = next, first.Op+uint32(keys); first.Span.Empty() {
 		d.left = d.left[1:]
 	}
-	p.pauseDeletion(h, s.request)
 }
 
 // replaceDriver lets another Resolve drive a deletion whose driver has failed.

@@ -43,18 +43,20 @@ type Step struct {
 
 	continues *preparedTxn         // the transaction whose deletion it advances without completing it
 	named     *storage.SpanDeleted // its progress in a multi-entry revocation whose entries list the keys
+	// deletedBytes is about the size of the tombstones that Deletes write.
+	deletedBytes int
 
 	attaches *leasestate.Registration
 	drops    []*leasestate.Registration
 }
 
 // Size returns what a step adds to its log entry beyond its request and its writes: the locks of a revocation, which
-// the range finds itself.
+// the range finds itself. Span deletions count as their tombstones, so that few pieces share an entry.
 func (s *Step) Size() int {
 	if h := s.prepares; h != nil && h.record.Revoke != nil {
 		return proto.Size(h.record)
 	}
-	return 0
+	return s.deletedBytes
 }
 
 // Evaluate evaluates a step and applies it to the tables. It returns nil if the step does not enter a batch, because
@@ -500,15 +502,18 @@ func (t *table) Appended(s *Step) {
 
 // Committed does the same for steps that have to be committed first. It reports whether a transaction has stopped
 // holding back claims.
-func (t *table) Committed(s *Step) (settled bool) {
+func (p *Participant) Committed(s *Step) (settled bool) {
+	if s.Partial() {
+		s.continues.spanDeletion.sizer.committed = p.Clock.Now()
+	}
 	if o := s.decides; o != nil {
 		o.committed = true
 	}
 	h := s.ends
-	if h == nil || s.Fixed == 0 || t.unsettled[h.Attempt] != h {
+	if h == nil || s.Fixed == 0 || p.unsettled[h.Attempt] != h {
 		return false
 	}
-	delete(t.unsettled, h.Attempt)
+	delete(p.unsettled, h.Attempt)
 	return true
 }
 

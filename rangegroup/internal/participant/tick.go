@@ -95,7 +95,7 @@ func (p *Participant) checkSettlers(now time.Time) {
 		s.notified = now
 		p.checkBy(now.Add(settleRepeat))
 		p.unsettledBelow(s, func(h *preparedTxn) bool {
-			if p.prepared[h.Attempt] != h {
+			if p.prepared[h.Attempt] != h || h.spanDeletion.running() {
 				return true // its Resolve is in the pipeline, so the anchor has nothing to add
 			}
 			if i := slices.Index(blockers, h); i >= 0 {
