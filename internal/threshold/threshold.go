@@ -51,3 +51,14 @@ func Reset() {
 		s.current.Store(int64(s.normal))
 	}
 }
+
+// Set changes one threshold until Reset, for a directed test. No node may be running.
+func Set(name string, value int) {
+	for _, s := range all {
+		if s.name == name {
+			s.current.Store(int64(value))
+			return
+		}
+	}
+	panic("threshold: unknown name " + name)
+}
