@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
@@ -48,6 +49,8 @@ type Claim struct {
 	Index    uint64
 	// By is the node that made the claim; 0: unknown.
 	By ids.NodeID
+	// Deleting is set while the range applies large deletions. It claims more than Revision for the other keys.
+	Deleting *deleting.Claim
 	// Err says why there is no claim. The hub may ask again.
 	Err error
 }

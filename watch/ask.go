@@ -163,6 +163,7 @@ func (l *input) answeredLocked(c Claim, before ids.Revision) {
 		l.restLocked(l.m, l.backoff())
 		return
 	}
+	c.Revision = l.finalLocked(c)
 	if c.Revision <= before && l.vp == before {
 		l.restLocked(l.m, l.backoff()) // an undecided transaction holds the range back
 	}

@@ -49,6 +49,9 @@ func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fan
 		if at := m.at(); !ok || s.frontier != at {
 			s = stall{at, now}
 		}
+		if held := m.heldByDeletion(); held.After(s.since) {
+			s.since = held // the range has a leader, however long the deletion takes
+		}
 		if stalls == nil {
 			stalls, blocked = map[*fanIn]stall{}, map[*fanIn]bool{}
 		}
@@ -75,19 +78,20 @@ func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fan
 	return stalls
 }
 
-// stalled reports whether the fan-in is waiting for a range. If a range may have lost quorum, it makes the fan-in
-// ask, so that a later call can tell.
+// stalled reports whether the fan-in is waiting for a range. If a range may have lost quorum or has no feed, it
+// makes the fan-in ask, so that a later call can tell.
 func (m *fanIn) stalled() bool {
 	src, canTell := m.h.src.(optional.QuorumSource)
 	current := m.h.src.Current()
 	m.mu.Lock()
 	waits := !m.mu.born || len(m.mu.waiting.events) > 0 || m.at() < max(m.mu.spillTo, m.mu.resolveTo)
 	var inputs []*input
+	unfed := !waits && m.at() < current && slices.ContainsFunc(m.mu.inputs, func(l *input) bool { return l.gone || !l.live })
 	if canTell && !waits && m.at() < current {
 		inputs = slices.Clone(m.mu.inputs)
 	}
 	m.mu.Unlock()
-	if slices.ContainsFunc(inputs, func(l *input) bool { return src.MayLackQuorum(l.desc) }) {
+	if unfed || slices.ContainsFunc(inputs, func(l *input) bool { return src.MayLackQuorum(l.desc) }) {
 		m.resolve(current, nil)
 	}
 	return waits

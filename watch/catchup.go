@@ -230,7 +230,11 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 		}
 		return 0, false
 	case pos >= p && mu.spillTo > 0:
-		if w.st.setState(w, catching) {
+		state := catching
+		if pos >= mu.spillTo {
+			state = joining // it needs none of the dropped events, so requests for progress wait for it
+		}
+		if w.st.setState(w, state) {
 			mu.parked = keep(mu.parked, c)
 		} else {
 			c.done()

@@ -67,7 +67,7 @@ func TestNodeClaimOfPartOfRange(t *testing.T) {
 
 func TestWatchersMoveToNewestGeneration(t *testing.T) {
 	m := halves(t, generationThree{}, rangeAt(1, "a", "zz"), rangeAt(3, "a", "zz"))
-	if descs := m.homeLocked(&watcher{key: m.key.start, end: m.key.end}); len(descs) != 1 || descs[0].Generation != 3 {
+	if descs := m.rangesLocked(&watcher{key: m.key.start, end: m.key.end}); len(descs) != 1 || descs[0].Generation != 3 {
 		t.Errorf("the watcher moves to %v, want generation 3", descs)
 	}
 }

@@ -57,6 +57,8 @@
 //     up to the newest of them, until one lists the input as changed.
 //   - A feed that has only a part of its range's events serves only inputs of exactly that part (narrow.go).
 //   - A claim (V, i) counts once the feed has delivered index i.
+//   - A frontier is final only in the span of its fan-in, because a claim can leave out a large deletion. The watchers
+//     that such a deletion does not concern move to a narrower fan-in until it is over (detour.go).
 //   - A subscription first joins the feed, whose events go into the heap. It then reads all versions above
 //     the input's v, as of at least the index at which it joined. Until then v does not rise. An event that
 //     comes both ways is dropped: it is next to its copy in the heap, or at or below P.

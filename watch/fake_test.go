@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -27,7 +28,8 @@ type fakeCluster struct {
 	history  []*Event              // everything that was committed, by (rev, op)
 	// locked has the keys of undecided transactions, each with a revision that the transaction will exceed.
 	locked   map[string]ids.Revision
-	ranges   []*fakeRange // by span; the ranges as their leaders know them
+	deleting map[string]bool // the locked keys that claims report as being deleted
+	ranges   []*fakeRange    // by span; the ranges as their leaders know them
 	nextID   ids.RangeID
 	changed  chan struct{} // closed, and made anew, when a replica has applied an entry
 	undecide int           // transactions that are not resolved everywhere
@@ -83,7 +85,7 @@ type fakeSub struct {
 func newFake(seed uint64, bounds ...string) *fakeCluster {
 	c := &fakeCluster{
 		rng: rand.New(rand.NewPCG(seed, 1)), current: 1, versions: map[string][]*version{}, locked: map[string]ids.Revision{},
-		nextID: 3, changed: make(chan struct{}), stop: make(chan struct{}),
+		deleting: map[string]bool{}, nextID: 3, changed: make(chan struct{}), stop: make(chan struct{}),
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -159,6 +161,24 @@ func (r *fakeRange) resolvedLocked() ids.Revision {
 		}
 	}
 	return v
+}
+
+// deletingLocked is what the leader may claim outside of its deletions, or nil if it has none.
+func (r *fakeRange) deletingLocked() *deleting.Claim {
+	claim := &deleting.Claim{Revision: r.c.current}
+	for k, p := range r.c.locked {
+		switch key := []byte(k); {
+		case !r.desc.Span.Contains(key):
+		case r.c.deleting[k]:
+			claim.Locks = append(claim.Locks, deleting.Lock{Span: ids.Span{Start: key, End: ids.Next(key)}, Final: p})
+		default:
+			claim.Revision = min(claim.Revision, p)
+		}
+	}
+	if len(claim.Locks) == 0 {
+		return nil
+	}
+	return claim
 }
 
 func (r *fakeRange) appendLocked(e *entry) {
@@ -264,6 +284,7 @@ func (c *fakeCluster) commit(ops []op) {
 	for i, o := range ops {
 		if !abort {
 			versions[i] = c.makeLocked(o, c.current+1, uint32(i))
+			c.deleting[string(ids.UserKey([]byte(o.key)))] = c.current%2 == 0
 			wrote = wrote || versions[i] != nil
 		}
 	}
@@ -301,6 +322,7 @@ func (c *fakeCluster) resolveOne(o op, v *version, left *int) bool {
 		return false
 	}
 	delete(c.locked, key)
+	delete(c.deleting, key)
 	e := &entry{}
 	if v != nil {
 		e.versions = []*version{v}
@@ -708,7 +730,7 @@ func (c *fakeCluster) claim(d *ids.Descriptor) Claim {
 	defer c.mu.Unlock()
 	for _, r := range c.ranges {
 		if r.desc.ID == d.ID && !r.leaderless {
-			return Claim{Range: d.ID, Revision: r.resolvedLocked(), Index: r.index()}
+			return Claim{Range: d.ID, Revision: r.resolvedLocked(), Index: r.index(), Deleting: r.deletingLocked()}
 		}
 	}
 	return Claim{Range: d.ID, Err: &ids.UnavailableError{Range: d.ID, Reason: "no leader"}}

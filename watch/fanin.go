@@ -6,6 +6,7 @@ import (
 	"sort"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
@@ -72,7 +73,8 @@ type fanInState struct {
 	window  pace.Window // paces the requests for claims
 	spacing bool        // node claims are paused until the next round
 
-	missed missed
+	missed    missed
+	deletions deletions
 
 	set      watcherSet
 	ring     ring
@@ -94,9 +96,10 @@ type gather struct {
 	events []*released
 }
 
-// start is what another fan-in over the same ranges knew: everything up to the frontier is final, once each
-// range has applied its index. The zero value knows nothing.
+// start is what another fan-in over the same ranges knew: in its span, everything up to the frontier is final, once
+// each range has applied its index. The zero value knows nothing.
 type start struct {
+	span     ids.Span
 	frontier ids.Revision
 	applied  map[ids.RangeID]uint64
 }
@@ -108,6 +111,7 @@ func newFanIn(h *Hub, key runKey, descs []*ids.Descriptor, s start) *fanIn {
 	m.several.Store(len(descs) > 1)
 	m.mu.nodes = map[ids.NodeID]*leaderNode{}
 	m.mu.window = pace.Window{Meter: h.cfg.Pace, Wake: func() { h.dirty(m) }}
+	m.mu.deletions.seen = time.Now()
 	m.mu.started = frontier > 0
 	m.mu.resolveTo = h.src.Floor() // an earlier fan-in may have lost its watchers before it reached the floor
 	m.frontier.Store(int64(frontier))

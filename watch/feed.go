@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/optional"
+	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -177,6 +178,8 @@ type input struct {
 	timed    bool         // the timer for claimTimeout runs
 	doubted  bool         // the timer has fired: request another claim
 	appended ids.Revision // the greatest revision in an entry of the range that the node has appended
+
+	deleting *deleting.Claim // of its last claim
 
 	node   *leaderNode     // the node whose node claims cover it; nil if it needs its own claims
 	listed nodeclaim.Range // its range's entry in that node's latest claims

@@ -260,7 +260,7 @@ func (h *Hub) attach(ctx context.Context, w *watcher) error {
 			err = tiles(descs, span)
 		}
 		if err == nil {
-			return h.enter(w, descs, start{})
+			return h.enter(mover{w: w, descs: descs}, start{})
 		}
 		h.log.Debug("no ranges for a watcher yet", zap.Error(err))
 		if !clock.Sleep(ctx, backoff.Delay(try)) {
@@ -271,10 +271,18 @@ func (h *Hub) attach(ctx context.Context, w *watcher) error {
 
 var errClosed = errors.New("watch: the hub is closed")
 
+// mover is a watcher on its way to a fan-in.
+type mover struct {
+	w     *watcher
+	descs []*ids.Descriptor // the ranges of its span
+	key   runKey            // set only for a detour
+}
+
 // enter makes a watcher a member of the fan-in over ranges, and removes it from its old one, if any. A new
 // fan-in begins with what is known.
-func (h *Hub) enter(w *watcher, descs []*ids.Descriptor, known start) error {
-	key, behind := h.narrowKey(w, descs), w.start > 0 && w.start <= h.src.Current()
+func (h *Hub) enter(mv mover, known start) error {
+	w, descs := mv.w, mv.descs
+	key, behind := cmp.Or(mv.key, h.narrowKey(w, descs)), w.start > 0 && w.start <= h.src.Current()
 	h.mu.Lock()
 	if h.mu.closed {
 		h.mu.Unlock()
@@ -283,6 +291,9 @@ func (h *Hub) enter(w *watcher, descs []*ids.Descriptor, known start) error {
 	key = h.chooseLocked(key, behind)
 	m, fresh := h.mu.fanIns[key], false
 	if m == nil {
+		if !known.span.Covers(key.span()) {
+			known = start{} // a deletion of the other keys may be incomplete below that frontier
+		}
 		m, fresh = newFanIn(h, key, descs, known), true
 		h.mu.fanIns[key] = m
 		h.countLocked(key, 1)
@@ -393,45 +404,54 @@ func (m *fanIn) end() {
 const rehomeAfter = time.Second
 
 func (m *fanIn) rehomeSoonLocked() {
-	if m.mu.foreign && !m.mu.moving {
+	if (m.mu.foreign || m.key.detour) && !m.mu.moving {
 		m.mu.moving = true
 		m.h.after(rehomeAfter, func() { m.h.pool.submit(m.rehome) })
 	}
 }
 
-// rehome moves watchers to other fan-ins if a split or merge has changed the ranges that they need. It runs in the
-// pool.
+// rehome moves watchers to other fan-ins if a split or merge has changed the ranges that they need, or if their
+// detour is over. It runs in the pool.
 func (m *fanIn) rehome(context.Context) {
-	type mover struct {
-		w     *watcher
-		descs []*ids.Descriptor
-	}
 	var movers []mover
+	current := m.h.src.Current()
 	m.mu.Lock()
-	known := start{frontier: m.at(), applied: make(map[ids.RangeID]uint64, len(m.mu.inputs))}
-	for _, l := range m.mu.inputs {
-		known.applied[l.desc.ID] = max(known.applied[l.desc.ID], l.delivered)
-	}
+	known, all := m.knownLocked(), m.detourOverLocked()
 	m.mu.moving = false
 	for _, w := range m.mu.set.all() {
-		if descs := m.homeLocked(w); descs != nil {
+		if descs := m.rangesLocked(w); descs != nil && (all || runOf(descs) != m.key.whole()) {
 			m.mu.set.remove(w)
 			w.pos.Store(max(w.pos.Load(), int64(known.frontier)))
 			if w.st.setState(w, joining) {
-				movers = append(movers, mover{w, descs})
+				movers = append(movers, mover{w: w, descs: descs})
 			}
 		}
 	}
+	m.tendDetourLocked(current)
 	m.mu.Unlock()
+	m.h.move(movers, known)
+}
+
+// knownLocked returns what a new fan-in can take over from this one.
+func (m *fanIn) knownLocked() start {
+	known := start{span: m.span, frontier: m.at(), applied: make(map[ids.RangeID]uint64, len(m.mu.inputs))}
+	for _, l := range m.mu.inputs {
+		known.applied[l.desc.ID] = max(known.applied[l.desc.ID], l.delivered)
+	}
+	return known
+}
+
+// move takes watchers to their new fan-ins.
+func (h *Hub) move(movers []mover, known start) {
 	for _, mv := range movers {
-		if m.h.enter(mv.w, mv.descs, known) != nil {
+		if h.enter(mv, known) != nil {
 			return
 		}
 	}
 }
 
-// homeLocked returns the ranges that a watcher needs, or nil if they are exactly the fan-in's.
-func (m *fanIn) homeLocked(w *watcher) []*ids.Descriptor {
+// rangesLocked returns the ranges that a watcher needs, or nil while the inputs disagree about them.
+func (m *fanIn) rangesLocked(w *watcher) []*ids.Descriptor {
 	inputs := m.inputsLocked(w.span())
 	descs := make([]*ids.Descriptor, 0, len(inputs))
 	for _, l := range inputs {
@@ -441,7 +461,7 @@ func (m *fanIn) homeLocked(w *watcher) []*ids.Descriptor {
 			descs[n-1] = l.desc // a replica at the older generation may lack events below the frontier
 		}
 	}
-	if tiles(descs, w.span()) != nil || runOf(descs) == m.key.whole() {
+	if tiles(descs, w.span()) != nil {
 		return nil
 	}
 	return descs

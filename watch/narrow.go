@@ -15,7 +15,10 @@ import (
 const narrowMax, narrowMaxBehind = 16, 2
 
 // runKey names a fan-in. start and end are those of a run of ranges. from and to are set if the fan-in is narrower.
-type runKey struct{ start, end, from, to string }
+type runKey struct {
+	start, end, from, to string
+	detour               bool // see detour.go
+}
 
 func runOf(descs []*ids.Descriptor) runKey {
 	return runKey{start: string(descs[0].Span.Start), end: string(descs[len(descs)-1].Span.End)}
@@ -46,6 +49,9 @@ func (h *Hub) narrowKey(w *watcher, descs []*ids.Descriptor) runKey {
 
 // chooseLocked returns the key of the fan-in that a watcher enters, given its narrowKey.
 func (h *Hub) chooseLocked(key runKey, behind bool) runKey {
+	if key.detour {
+		return key
+	}
 	whole, most := key.whole(), narrowMax
 	if behind {
 		most = narrowMaxBehind
@@ -58,7 +64,7 @@ func (h *Hub) chooseLocked(key runKey, behind bool) runKey {
 
 // countLocked notes that a fan-in was added (1) or removed (-1).
 func (h *Hub) countLocked(key runKey, n int) {
-	if whole := key.whole(); key != whole {
+	if whole := key.whole(); key != whole && !key.detour {
 		if h.mu.narrow[whole] += n; h.mu.narrow[whole] == 0 {
 			delete(h.mu.narrow, whole)
 		}

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/watch"
@@ -59,8 +60,10 @@ func (s *Source) claimed(c *rangeclient.Claimed, done func(watch.Claim)) {
 		return
 	}
 	s.monitor.observe(c)
-	safe := watch.Claim{Range: id, Revision: c.Claim.Safe(), Index: c.Claim.Index, By: c.By}
-	if safe.Revision == c.Claim.Revision {
+	c, deletions := withoutDeletions(c)
+	decided := c.Claim.Safe()
+	safe := withDeletions(watch.Claim{Range: id, Revision: decided, Index: c.Claim.Index, By: c.By}, deletions)
+	if decided == c.Claim.Revision {
 		done(safe)
 		return
 	}
@@ -72,8 +75,8 @@ func (s *Source) claimed(c *rangeclient.Claimed, done func(watch.Claim)) {
 		s.mu.settling[settleKeyOf(c)] = st
 	}
 	var w *settleWaiter
-	if safe.Revision > st.safe {
-		st.safe = safe.Revision
+	if decided > st.safe {
+		st.safe = decided
 	} else {
 		w = &settleWaiter{safe: safe, done: done}
 		st.waiters = append(st.waiters, w)
@@ -84,16 +87,43 @@ func (s *Source) claimed(c *rangeclient.Claimed, done func(watch.Claim)) {
 	} else {
 		time.AfterFunc(settleWait, func() { w.answer(w.safe) })
 	}
-	if begin && !s.tasks.Run(func(ctx context.Context) { s.settle(ctx, c, st) }) {
+	if begin && !s.tasks.Run(func(ctx context.Context) { s.settle(ctx, c, deletions, st) }) {
 		s.settled(settleKeyOf(c), st, watch.Claim{Range: id})
 	}
 }
 
+// withoutDeletions separates the locks of large deletions from a claim. A Settle would wait for their end.
+func withoutDeletions(c *rangeclient.Claimed) (_ *rangeclient.Claimed, deletions []deleting.Lock) {
+	if len(c.Claim.Locked) == 0 {
+		return c, nil
+	}
+	rest := *c
+	rest.Claim.Locked = nil
+	for _, l := range c.Claim.Locked {
+		if l.Deleting {
+			deletions = append(deletions, deleting.Lock{Span: l.Span, Final: l.CommitAfter})
+		} else {
+			rest.Claim.Locked = append(rest.Claim.Locked, l)
+		}
+	}
+	return &rest, deletions
+}
+
+// withDeletions turns a claim that holds only outside of some deletions into one for the whole range.
+func withDeletions(c watch.Claim, deletions []deleting.Lock) watch.Claim {
+	if len(deletions) > 0 {
+		c.Deleting = &deleting.Claim{Revision: c.Revision, Locks: deletions}
+		c.Revision = c.Deleting.Final(ids.UserSpace)
+	}
+	return c
+}
+
 // settle asks the leader to resolve each lock that a claim lists, or to move it above the claim's revision.
-func (s *Source) settle(ctx context.Context, c *rangeclient.Claimed, st *settling) {
+func (s *Source) settle(ctx context.Context, c *rangeclient.Claimed, deletions []deleting.Lock, st *settling) {
 	out := watch.Claim{Range: c.Range.ID}
 	if index, ok := s.client.Settle(ctx, c); ok {
 		out.Revision, out.Index = c.Claim.Revision, index
+		out = withDeletions(out, deletions)
 	}
 	s.settled(settleKeyOf(c), st, out)
 }

@@ -1,0 +1,91 @@
+package watch
+
+import (
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// beginDeletion commits the deletion of a key, which its range applies only when finish is called.
+func (s *service) beginDeletion(key string) (finish func()) {
+	c, o, addressed, left := s.c, op{key: key, del: true}, string(ids.UserKey([]byte(key))), 1
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.locked[addressed], c.deleting[addressed] = c.current, true
+	c.undecide++
+	c.current++
+	v := c.makeLocked(o, c.current, 0)
+	return func() { c.resolveOne(o, v, &left) }
+}
+
+// TestDetour: watchers on both sides of a deletion continue, also if their fan-in has spilled. A watcher of all keys
+// waits without counting as stalled, and gets everything in order. Afterwards they share one fan-in again.
+func TestDetour(t *testing.T) {
+	for _, cfg := range []Config{{}, {FanInBytes: 1}} {
+		inBubble(t, cfg, func(s *service) {
+			s.put("m", "1")
+			s.create(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte{0}})
+			s.want("0 @2 created")
+			s.create(&pb.WatchCreateRequest{Key: []byte("a")})
+			s.want("1 @2 created")
+			finish := s.beginDeletion("m")
+			s.put("a", "1")
+			s.want("1 @4 a@4=1")
+			s.create(&pb.WatchCreateRequest{Key: []byte("x")})
+			s.want("2 @4 created")
+			s.wantNothing()
+			s.put("x", "1")
+			s.want("2 @5 x@5=1")
+			if n, _ := s.hub.Stalled(); n > 0 {
+				t.Errorf("%d watchers count as stalled", n)
+			}
+			finish()
+			s.wantEvents("0", "!m@3 a@4=1 x@5=1")
+			s.wantNothing()
+			if n := len(s.hub.runs()); n != 1 {
+				t.Errorf("%d fan-ins after the deletion", n)
+			}
+		})
+	}
+}
+
+// TestDetourFrontierIsNotInherited: when a split moves the watchers of a detour to a new fan-in that includes the
+// deleted keys, that one begins below the deletion.
+func TestDetourFrontierIsNotInherited(t *testing.T) {
+	inBubble(t, Config{}, func(s *service) {
+		s.put("m", "1")
+		s.create(&pb.WatchCreateRequest{Key: []byte("a")})
+		s.want("0 @2 created")
+		finish := s.beginDeletion("m")
+		s.put("a", "1")
+		s.want("0 @4 a@4=1")
+		s.c.split("x")
+		time.Sleep(3 * rehomeAfter)
+		s.create(&pb.WatchCreateRequest{Key: []byte("m"), StartRevision: 3})
+		s.want("1 @4 created")
+		time.Sleep(time.Second)
+		finish()
+		s.wantEvents("1", "!m@3")
+	})
+}
+
+// TestDeletionDoesNotHideLostLeader: watchers count as stalled if the range loses its leader during a deletion.
+func TestDeletionDoesNotHideLostLeader(t *testing.T) {
+	inBubble(t, Config{}, func(s *service) {
+		s.put("m", "1")
+		s.create(&pb.WatchCreateRequest{Key: []byte("m")})
+		s.want("0 @2 created")
+		s.beginDeletion("m")
+		s.put("a", "1")
+		s.wantNothing()
+		s.c.mu.Lock()
+		s.c.ranges[0].leaderless = true
+		s.c.mu.Unlock()
+		s.wantNothing()
+		if n, _ := s.hub.Stalled(); n != 1 {
+			t.Errorf("%d watchers count as stalled, want 1", n)
+		}
+	})
+}
