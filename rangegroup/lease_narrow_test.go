@@ -151,3 +151,15 @@ func TestLeaseStepsOfDeposedLeader(t *testing.T) {
 		}
 	}
 }
+
+// TestLeaseListLimitsSpans: narrow spans do not merge, so their size has to end a page.
+func TestLeaseListLimitsSpans(t *testing.T) {
+	w := newLeaseWorld(t)
+	w.grants(7, 1, 60)
+	w.grants(8, 1, 60)
+	w.do(2, &pontoonpb.RegisterSpanRequest{Id: 7, Span: keys(strings.Repeat("k", 1<<19))[0]})
+	op := &pontoonpb.ListLeasesRequest{Span: wire.SpanToProto(ids.LeaseSpan), Limit: 10, Spans: true}
+	if page := w.do(2, op).(*pontoonpb.ListLeasesReply); len(page.Ids) != 1 || !page.More {
+		t.Errorf("the page has the leases %v, and more: %v", page.Ids, page.More)
+	}
+}

@@ -433,13 +433,17 @@ func (t *Records) ascend(span ids.Span, f func(id int64, rec *leaseRecord) bool)
 	})
 }
 
+// listSpanBytes is the size of spans at which a page ends early.
+const listSpanBytes = 1 << 20
+
 // list returns one page. Its cost depends on the size of the page, not of the table.
 func (t *Records) list(op *pontoonpb.ListLeasesRequest, now time.Duration) *pontoonpb.ListLeasesReply {
 	span, limit := wire.SpanFromProto(op.Span), op.Limit
 	reply := &pontoonpb.ListLeasesReply{}
 	var spans []ids.Span
+	size := 0
 	t.ascend(span, func(id int64, rec *leaseRecord) bool {
-		if reply.More = limit > 0 && int64(len(reply.Ids)) == limit; reply.More {
+		if reply.More = limit > 0 && (int64(len(reply.Ids)) == limit || size >= listSpanBytes); reply.More {
 			return false
 		}
 		reply.Ids, reply.Ttls = append(reply.Ids, id), append(reply.Ttls, rec.ttl)
@@ -448,7 +452,9 @@ func (t *Records) list(op *pontoonpb.ListLeasesRequest, now time.Duration) *pont
 			reply.Revoking = append(reply.Revoking, id)
 		}
 		if op.Spans {
-			spans = append(spans, rec.spans...)
+			for _, s := range rec.spans {
+				spans, size = append(spans, s), size+len(s.Start)+len(s.End)
+			}
 		}
 		return true
 	})
