@@ -136,6 +136,30 @@ func TestLeaseTimersWithoutSequencer(t *testing.T) {
 	})
 }
 
+// TestLeaseInSleepingRanges: probes and sweeps wake no range, and a lease survives the followers of its sleeping range.
+func TestLeaseInSleepingRanges(t *testing.T) {
+	withLeaseRig(t, func(t *testing.T, r *leaseRig) {
+		r.place(ids.LeaseKey(1), 5, 6, 7)
+		r.Transfer(ids.SystemRange, 5)
+		id := r.lease(0, 10, "a")
+		time.Sleep(3 * time.Second)
+		for range 100 {
+			for _, in := range []ids.RangeID{ids.SystemRange, ids.FirstUserRange} {
+				if !leadersOn(r.Node(r.Leader(in)))[in].asleep {
+					t.Fatalf("range %d is awake", in)
+				}
+			}
+			time.Sleep(23 * time.Millisecond)
+		}
+		r.failAside()
+		defer r.renew(r.ctx, 1, id)()
+		time.Sleep(15 * time.Second)
+		r.Heal()
+		time.Sleep(5 * time.Second)
+		r.expectKeys(time.Second, "a", 1)
+	})
+}
+
 // TestLeaseNeedsOnlyRangesOfItsKeys: leases are listed, revoked and expired without a range that their spans once overlapped.
 func TestLeaseNeedsOnlyRangesOfItsKeys(t *testing.T) {
 	withLeaseRig(t, func(t *testing.T, r *leaseRig) {
