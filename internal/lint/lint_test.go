@@ -437,16 +437,18 @@ func forbiddenCall(s *source, call *ast.CallExpr) string {
 // asNode lists the files that make requests as the node itself, with those requests. They need no permission,
 // whatever a client has asked for. So each new place is a decision.
 var asNode = map[string]string{
-	"cmd/pontoon/node/archive.go": "scheduled backups",
-	"cmd/pontoon/node/node.go":    "the node's own work, such as automatic compaction",
-	"e2e/sim/services.go":         "the simulated lease clients, which have no connection to authenticate",
-	"lease/permit.go":             "looking up the record of a lease, for that",
-	"lease/expire.go":             "ending leases that have expired",
-	"lease/timers.go":             "handing over the timers of leases",
-	"router/guard/guard.go":       "requests over the socket in the data directory",
-	"router/guard/identity.go":    "none: it recognizes them",
-	"router/guard/leases.go":      "looking up the keys of a lease, to find out what the client needs",
-	"txn/decide.go":               "ending leases whose record is marked",
+	"cmd/pontoon/node/archive.go":                   "scheduled backups",
+	"cmd/pontoon/node/node.go":                      "the node's own work, such as automatic compaction",
+	"e2e/sim/services.go":                           "the simulated lease clients, which have no connection to authenticate",
+	"lease/permit.go":                               "looking up the record of a lease, for that",
+	"lease/expire.go":                               "ending leases that have expired",
+	"lease/stalls.go":                               "probes of unresponsive ranges",
+	"cmd/pontoon/node/internal/leasesweep/sweep.go": "the narrowing of lease spans",
+	"lease/timers.go":                               "handing over the timers of leases",
+	"router/guard/guard.go":                         "requests over the socket in the data directory",
+	"router/guard/identity.go":                      "none: it recognizes them",
+	"router/guard/leases.go":                        "looking up the keys of a lease, to find out what the client needs",
+	"txn/decide.go":                                 "ending leases whose record is marked",
 }
 
 // TestAsNode finds the files that use auth.AsNode or auth.Internal.
