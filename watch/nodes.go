@@ -185,8 +185,7 @@ func (m *fanIn) eachInputLocked(r nodeclaim.Range, f func(*input)) {
 }
 
 // attachLocked lets a node's claims cover the input. The range may have been split or merged, and a claim says
-// nothing about keys outside its span. It must cover the input's whole range, because rehome passes the frontier on to
-// fan-ins over all of it.
+// nothing about keys outside its span. Like a range's own claim, it must cover the input's whole descriptor.
 func (l *input) attachLocked(n *leaderNode, r nodeclaim.Range) {
 	if l.gone || !r.Span.Covers(l.desc.Span) {
 		return
