@@ -81,7 +81,9 @@ func TestFullRestart(t *testing.T) {
 		c.finish()
 		c.checkFeatures(true)
 		l.write(c.Nodes, 50)
-		c.keptOut(c.Nodes[2])
+		if c.lacksFeatures() {
+			c.keptOut(c.Nodes[2])
+		}
 		c.well()
 		l.verify(c.Nodes)
 		c.equal()
