@@ -51,10 +51,9 @@ func (b *Bootstrapper) Wait(
 		if err == nil {
 			err = b.checkRejections(rejections.all())
 		}
-		if err != nil {
-			return err
-		}
 		switch {
+		case err != nil: // a peer may still reject the old disk of a member that the quorum has removed
+			return cmp.Or(existing, err)
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case hasData:
