@@ -35,6 +35,8 @@ func TestProtocolTexts(t *testing.T) {
 	urls := []string{"http://n1:2380"}
 	joins := bootstrap.JoinService{Catalog: fixedCatalog{nodes: []placement.NodeInfo{{ID: 10, Name: "n1", PeerURLs: urls, DiskID: 1}}}}
 	_, hasData := joins.Admit(t.Context(), &pontoonpb.IntroduceRequest{PeerUrls: urls})
+	_, empty := n.Introduce(t.Context(), &pontoonpb.IntroduceRequest{})
+	n.id.Joined = true
 	_, starting := n.Introduce(t.Context(), &pontoonpb.IntroduceRequest{})
 	k := catalog.New(catalog.Bootstrap{Nodes: []catalog.Node{{ID: 1, Name: "n1"}}})
 	register := func(disk uint64) error {
@@ -55,6 +57,7 @@ func TestProtocolTexts(t *testing.T) {
 		{register(6), codes.FailedPrecondition, oldOtherDisk, &pontoonpb.Rejection{Reason: rejection.OtherDisk}},
 		{rejection.Response(hasData), codes.FailedPrecondition, oldHasData,
 			&pontoonpb.Rejection{Reason: rejection.HasData, Member: 10, MemberName: "n1"}},
+		{empty, codes.Unavailable, "pontoon: ", &pontoonpb.Rejection{Reason: rejection.NoCluster}},
 		{starting, codes.Unavailable, "pontoon: ", &pontoonpb.Rejection{}},
 	} {
 		s := status.Convert(tc.err)
