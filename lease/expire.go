@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -22,9 +23,13 @@ const (
 	// If a revocation takes longer than slowAfter, its ranges are probed, and it stops counting against
 	// RevokeConcurrency. At most slowMax revocations are exempt at a time.
 	slowAfter = 250 * time.Millisecond
-	slowMax   = 1024
 	// burstMax is how many revocations of expired leases may begin at once after a pause.
 	burstMax = 32
+)
+
+var (
+	revokeConcurrencyDefault = threshold.New("lease.revokeConcurrencyDefault", 64, 1)
+	slowMax                  = threshold.New("lease.slowMax", 1024, 1)
 )
 
 // expiredQueue holds the expired leases of one lease range, or those that are parked until a stall is over. It exists

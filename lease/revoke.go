@@ -52,7 +52,7 @@ type flight struct {
 }
 
 func (r *revocations) init(s *Service) {
-	r.s, r.slots, r.slow = s, make(chan struct{}, s.cfg.RevokeConcurrency), make(chan struct{}, slowMax)
+	r.s, r.slots, r.slow = s, make(chan struct{}, s.cfg.RevokeConcurrency), make(chan struct{}, slowMax.Get())
 	r.queues, r.parked = make(map[ids.RangeID]*expiredQueue), make(map[*stall]*expiredQueue)
 	r.known, r.flights = make(map[name]*expiredQueue), make(map[name]*flight)
 }

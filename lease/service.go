@@ -68,7 +68,7 @@ func New(cfg Config, records Records, revoker Revoker) (*Service, error) {
 	cfg.ElectionTimeout = cmp.Or(cfg.ElectionTimeout, time.Second)
 	cfg.Timeout = cmp.Or(cfg.Timeout, 7*time.Second)
 	cfg.RevokeRate = cmp.Or(cfg.RevokeRate, 2000)
-	cfg.RevokeConcurrency = cmp.Or(cfg.RevokeConcurrency, 64)
+	cfg.RevokeConcurrency = cmp.Or(cfg.RevokeConcurrency, revokeConcurrencyDefault.Get())
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}

@@ -71,7 +71,7 @@ func (w *world) leasesLeft() int {
 // there too. They complete when the range returns.
 func TestStalledRangeHoldsNoSlots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const stuck = slowMax + 400
+		stuck := slowMax.Get() + 400
 		w := &outage{world: newWorld(t, nil, "m"), span: ids.UserSpan([]byte("m"), []byte{0}), until: time.Now().Add(time.Minute)}
 		var audited atomic.Int64
 		s := w.service(t, Config{Expired: func(_ int64, _ ids.Revision, err error) {
@@ -82,7 +82,7 @@ func TestStalledRangeHoldsNoSlots(t *testing.T) {
 		for id := range int64(stuck) {
 			w.expire(s, id+1, "a", "z")
 		}
-		w.expire(s, stuck+1, "a")
+		w.expire(s, int64(stuck)+1, "a")
 		if pass(2 * time.Second); w.leasesLeft() != stuck {
 			t.Error("the lease of the healthy range has not expired")
 		}
@@ -94,7 +94,7 @@ func TestStalledRangeHoldsNoSlots(t *testing.T) {
 			t.Errorf("%d transactions wait for the range", w.revoking.Load())
 		}
 		pass(time.Minute)
-		if err := <-revoked; err != nil || w.leasesLeft() > 0 || audited.Load() != stuck+1 {
+		if err := <-revoked; err != nil || w.leasesLeft() > 0 || audited.Load() != int64(stuck)+1 {
 			t.Errorf("revoke: %v; %d leases are left, and %d expiries were reported", err, w.leasesLeft(), audited.Load())
 		}
 	})
