@@ -12,13 +12,16 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 var swarmEpisodes = map[string]func(*swarmRun){
 	"storm": (*swarmRun).storm, "outage": (*swarmRun).outage, "idle": (*swarmRun).idle, "reshape": (*swarmRun).reshape,
-	"recovery": (*swarmRun).loseQuorumAndRecover, "upgrade": (*swarmRun).upgrade,
+	"recovery": (*swarmRun).loseQuorumAndRecover, "upgrade": (*swarmRun).upgrade, "bounce": (*swarmRun).bounce,
+	"stopped-replica": (*swarmRun).stopReplica,
 }
 
 // storm injects short, overlapping faults, and changes the ranges and the membership meanwhile.
@@ -60,8 +63,8 @@ func (r *swarmRun) takeOut(nodes []int) {
 // that still has quorum must be served meanwhile.
 func (r *swarmRun) outage() {
 	defer r.pause()()
-	r.scatter()
-	abandoned := slices.DeleteFunc(r.keptLeases(), func(*ledgerLease) bool { return r.rng.IntN(2) == 0 })
+	moved := r.scatter()
+	abandoned := slices.DeleteFunc(r.keptLeases(), func(*ledgerLease) bool { return r.rng.IntN(4) == 0 })
 	r.ledger.locked(func() {
 		for _, l := range abandoned {
 			l.kept = false
@@ -69,7 +72,7 @@ func (r *swarmRun) outage() {
 	})
 	r.awaitSteps()
 	r.expect(repairedWithin, "the replicas are in place", r.caughtUp)
-	v := r.drawOutage()
+	v := r.drawOutage(moved)
 	r.c.Logf("outage of the nodes %v, and the ranges %v", r.c.indexes(v.out), v.lost())
 	r.takeOut(r.c.indexes(v.out))
 	defer r.c.Heal()
@@ -116,9 +119,10 @@ func (k *raftChecker) holds(n ids.NodeID, d *ids.Descriptor) bool {
 	return k.groups[d.ID].held[n].generation >= d.Generation
 }
 
-// scatter splits a range and moves one half, so that keys which were neighbors can fail separately.
-func (r *swarmRun) scatter() {
-	key := Key(r.rng.IntN(Keys))
+// scatter splits a range and moves one half, so that keys which were neighbors can fail separately. It returns the
+// first key of that half.
+func (r *swarmRun) scatter() (key string) {
+	key = Key(r.rng.IntN(Keys))
 	_ = r.c.Split(r.anyNode().index, key)
 	if d := r.rangeAt(key); d != nil {
 		r.replace(d.ID, oneOf(r.rng, d.Replicas...).Node)
@@ -130,10 +134,11 @@ func (r *swarmRun) scatter() {
 			r.replace(d.ID, oneOf(r.rng, d.Replicas...).Node)
 		}
 	}
+	return key
 }
 
-// drawOutage prefers an outage of some range that leaves the sequencer and other ranges available.
-func (r *swarmRun) drawOutage() (v reachable) {
+// drawOutage prefers an outage of a key's range that leaves the sequencer and other ranges available.
+func (r *swarmRun) drawOutage(key string) (v reachable) {
 	ranges := r.c.raft.ranges()
 	majority := func(d *ids.Descriptor) reachable {
 		nodes := replicaNodes(d)
@@ -146,8 +151,12 @@ func (r *swarmRun) drawOutage() (v reachable) {
 	case 1, 2:
 		return majority(ranges[0])
 	}
-	for range 10 {
-		if v = majority(oneOf(r.rng, ranges[1:]...)); v.servesLease(r.rng.Int64(), Key(r.rng.IntN(Keys))) {
+	for try := range 20 {
+		d := r.rangeAt(key)
+		if d == nil || try >= 6 || r.rng.IntN(4) == 0 {
+			d = oneOf(r.rng, ranges[1:]...)
+		}
+		if v = majority(d); v.servesLease(r.rng.Int64(), Key(r.rng.IntN(Keys))) {
 			break
 		}
 	}
@@ -192,14 +201,14 @@ func (r *swarmRun) idle() {
 		r.takeOut([]int{victim.index})
 	}
 	ranges, end := r.c.raft.ranges(), time.Now().Add(4*time.Second)
-	for _, i := range r.rng.Perm(len(ranges)) {
+	for _, i := range append(oneOf(r.rng, nil, []int{0}), r.rng.Perm(len(ranges))...) { // often the placement group first
 		d := ranges[i]
 		if _, has := d.On(victim.id); !has || time.Now().After(end) {
 			continue
 		}
 		mute(d.ID)
 		r.replace(d.ID, victim.id, victim.id)
-		if r.rng.IntN(2) == 0 { // the replicas that the victim knows may be gone as well
+		for range r.rng.IntN(4) { // the replicas that the victim knows may be gone as well
 			r.replace(d.ID, oneOf(r.rng, d.Replicas...).Node, victim.id)
 		}
 		r.sleepUpTo(500 * time.Millisecond)
@@ -220,8 +229,8 @@ func (r *swarmRun) rangeAt(key string) *ids.Descriptor {
 	return r.findRange(func(d *ids.Descriptor) bool { return d.Span.Contains(ids.UserKey([]byte(key))) })
 }
 
-// replace tries for a while to move a replica to any node but those to avoid. Without a free node, it only removes the
-// replica of an avoided node.
+// replace tries for a while to move a replica to any node but those to avoid. Without a free node, it gives up, or only
+// removes the replica if there are nodes to avoid.
 func (r *swarmRun) replace(id ids.RangeID, from ids.NodeID, avoid ...ids.NodeID) {
 	nodes := r.c.without(avoid...).nodes()
 	for end := time.Now().Add(3 * time.Second); len(nodes) > 0 && time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
@@ -235,7 +244,7 @@ func (r *swarmRun) replace(id ids.RangeID, from ids.NodeID, avoid ...ids.NodeID)
 			moveToward(oneOf(r.rng, nodes...), d, wanted)
 		case len(free) > 0:
 			moveToward(oneOf(r.rng, nodes...), d, append(wanted, oneOf(r.rng, free...).id))
-		case slices.Contains(avoid, from) && len(wanted) > 0:
+		case len(avoid) > 0 && len(wanted) > 1:
 			_ = carry(oneOf(r.rng, nodes...), d, balancer.Step{Kind: balancer.RemoveReplica, Remove: from})
 		default:
 			return
@@ -243,39 +252,85 @@ func (r *swarmRun) replace(id ids.RangeID, from ids.NodeID, avoid ...ids.NodeID)
 	}
 }
 
-// reshape splits and merges at one key again and again, and moves the leaders of both sides. Nothing fails, but one
-// replica at a time is slow to reach the nodes without a replica, so they learn of the changes out of order.
+// reshape splits and merges at one key again and again, and moves the leader before and after. Nothing fails, but the
+// previous leader is slow to reach the nodes without a replica, so they learn of the changes out of order.
 func (r *swarmRun) reshape() {
-	at := 1 + r.rng.IntN(Keys-1)
+	defer r.pause()()
+	at := Keys/4 + r.rng.IntN(Keys/2)
 	left, right := Key(at-1), Key(at)
-	writers := newSideLoads(r.c)
-	defer writers.stop()
-	writers.every(200*time.Millisecond, func(ctx context.Context, n *Node, rng *rand.Rand) {
-		r.send(ctx, n, r.newPut(oneOf(rng, left, right), 0))
-	})
-	for end := time.Now().Add(*durationFlag * 2 / 3); time.Now().Before(end); r.sleepUpTo(300 * time.Millisecond) {
+	clients := newSideLoads(r.c)
+	defer clients.stop()
+	clients.every(3*r.think, r.request)
+	for end := time.Now().Add(*durationFlag); time.Now().Before(end); r.sleepUpTo(100 * time.Millisecond) {
+		if !r.sameRange(left, right) {
+			r.c.Align(r.anyNode().index, left)
+		}
 		d := r.rangeAt(right)
 		if d == nil {
 			continue
 		}
-		voters := r.c.votersOf(d)
-		slow, through := oneOf(r.rng, voters...), oneOf(r.rng, voters...)
-		for _, n := range r.c.without(replicaNodes(d)...).nodes() {
-			r.c.SlowLink(slow, n.index, oneOf(r.rng, 100*time.Millisecond, 400*time.Millisecond), 0)
+		leader, delay := r.c.Node(max(r.c.Leader(d.ID), 1)), oneOf(r.rng, 200*time.Millisecond, 400*time.Millisecond)
+		for _, n := range r.c.without(append(replicaNodes(d), leader.id)...).nodes() {
+			r.c.SlowLink(leader.index, n.index, delay, 0)
 		}
-		if d.Span.Contains(ids.UserKey([]byte(left))) {
-			_ = r.c.Split(through, right)
+		if r.moveLeaderOf(left); r.sameRange(left, right) {
+			_ = r.c.Split(leader.index, right)
 		} else {
-			r.c.Align(through, left)
-			_ = r.c.Merge(through, left)
+			_ = r.c.Merge(leader.index, left)
 		}
-		for range r.rng.IntN(3) {
-			r.sleepUpTo(200 * time.Millisecond)
-			if d := r.rangeAt(oneOf(r.rng, left, right, right)); d != nil {
-				r.c.Transfer(d.ID, oneOf(r.rng, voters...))
-			}
+		for _, key := range []string{right, left} {
+			r.wg.Go(func() { r.send(r.ctx, leader, r.newPut(key, 0)) })
+			time.Sleep(20*time.Millisecond + 4*r.opt.Delay)
 		}
-		r.sleepUpTo(600 * time.Millisecond)
+		r.moveLeaderOf(right)
+		time.Sleep(delay)
 		r.c.Heal()
+		r.send(r.ctx, leader, r.newPut(left, 0))
+		r.sleepUpTo(delay)
 	}
+}
+
+func (r *swarmRun) sameRange(a, b string) bool { return r.rangeAt(a) == r.rangeAt(b) }
+
+// moveLeaderOf has a random voter lead the range of a key.
+func (r *swarmRun) moveLeaderOf(key string) {
+	if d := r.rangeAt(key); d != nil {
+		r.c.Transfer(d.ID, oneOf(r.rng, r.c.votersOf(d)...))
+		time.Sleep(10*time.Millisecond + 6*r.opt.Delay)
+	}
+}
+
+// bounce restarts a node right after it has acknowledged a write, which its serializable reads must still include.
+func (r *swarmRun) bounce() {
+	ctx, cancel := context.WithTimeout(r.ctx, servedWithin)
+	defer cancel()
+	n, key := r.anyNode(), Key(r.rng.IntN(Keys))
+	r.c.SlowNetwork(n.index, 30*time.Millisecond)
+	defer r.c.Heal()
+	r.send(ctx, n, r.newPut(key, 0))
+	if r.rng.IntN(2) == 0 {
+		r.c.PowerOff(n.index)
+	}
+	r.c.must(n.Stop())
+	r.c.Restart(n.index)
+	r.send(ctx, n, &pb.RangeRequest{Key: []byte(key), Serializable: true})
+}
+
+// stopReplica has one replica fail while its node keeps running, as a panic of the Raft library does. Nothing restarts
+// the node, so the cluster has to replace the replica.
+func (r *swarmRun) stopReplica() {
+	r.expect(repairedWithin, "the replicas are in place", r.caughtUp)
+	if d := oneOf(r.rng, r.c.raft.ranges()[1:]...); d.Voters() >= 3 && d.Voters() == len(d.Replicas) {
+		n := r.c.Node(oneOf(r.rng, r.c.votersOf(d)...))
+		r.c.Logf("stop the replica of %v on node %d", d, n.index)
+		r.doomed.Store(&doomedReplica{n.index, d.ID})
+		_ = n.run(func(p *node.Node) error { p.Transfer(d.ID, n.id); return nil }) // gives it a turn
+		time.Sleep(time.Second)
+		r.doomed.Store(nil)
+	}
+}
+
+type doomedReplica struct {
+	node int
+	of   ids.RangeID
 }

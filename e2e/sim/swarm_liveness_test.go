@@ -222,7 +222,9 @@ func (r *swarmRun) converged(context.Context) error {
 		var running []ids.RangeID
 		if p := n.Process(); p != nil {
 			for _, s := range p.Statuses() {
-				running = append(running, s.Descriptor.ID)
+				if !s.Raft.Stopped {
+					running = append(running, s.Descriptor.ID)
+				}
 			}
 		}
 		want := slices.DeleteFunc(listed[n.id], func(id ids.RangeID) bool { return id == ids.PlacementRange })

@@ -11,6 +11,7 @@ import (
 
 	backups "github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -33,6 +34,7 @@ type swarmRun struct {
 	// then updated with every sync.
 	archiving atomic.Bool
 	txnStep   atomic.Pointer[func(point string)] // see atTxnSteps
+	doomed    atomic.Pointer[doomedReplica]      // see stopReplica
 }
 
 func (s *swarm) run(t *testing.T) {
@@ -85,6 +87,14 @@ func (r *swarmRun) attach(i int, cfg *node.Config) {
 			(*f)(point)
 		}
 	}
+	trace := cfg.RaftTrace
+	cfg.RaftTrace = func(e rafttrace.Event) {
+		if d := r.doomed.Load(); d != nil && e.Point == rafttrace.BeforeSend && *d == (doomedReplica{i, e.Range.ID}) {
+			r.doomed.Store(nil)
+			panic("injected replica failure")
+		}
+		trace(e)
+	}
 	wait := cfg.SyncDelay
 	cfg.SyncDelay = func() {
 		if r.archiving.Load() {
@@ -111,14 +121,14 @@ func (r *swarmRun) startWorkloads() {
 	}
 	watch := WatchOptions{Streams: -1}
 	if r.on["watchers"] {
-		watch = WatchOptions{Streams: r.c.Size() + 2, Lasting: r.c.Size(), Watchers: oneOf(r.rng, 1, 2, 4), Slow: 3}
+		watch = WatchOptions{Streams: r.c.Size() + 2, Lasting: r.c.Size(), Watchers: oneOf(r.rng, 1, 2, 4), Slow: 3, Stall: 3 * time.Second}
 	}
 	r.watchers = r.w.StartWatchers(watch)
 	for _, w := range []struct {
 		feature string
 		start   func()
 	}{
-		{"leases", func() { r.keepLeases(12); r.every(3*r.think, r.useLeases) }},
+		{"leases", func() { r.keepLeases(16); r.every(3*r.think, r.useLeases) }},
 		{"quotas", r.limitPrefix}, {"backups", r.scheduleBackups}, {"snapshots", r.takeSnapshots}, {"rules", r.changeRules},
 		{"counts", func() { r.counts(); r.every(3*time.Second, r.paginate) }},
 		{"bursts", func() { r.every(2*time.Second, r.burst) }},

@@ -61,7 +61,8 @@ var (
 		{"counts", 0.3}, {"auth", 0.2}, {"upgrade", 0.1}, {"quotas", 0.15}, {"rules", 0.2}, {"invalid-settings", 0},
 		{"backups", 0.1}, {"snapshots", 0.1}, {"inspection", 0.25}, {"membership", 0.2}, {"repair", 0.4}, {"recovery", 0.1},
 		{"small-buffers", 0.4}, {"long-timeout", 0.25}, {"saturation", 0.2}, {"wide", 0.15}, {"memory-limit", 0.5},
-		{"slow-coordinators", 0.3}, {"small-ranges", 0.1}, {"corruption", 0.05}, {"lost-anchor", 0.3},
+		{"slow-coordinators", 0.3}, {"small-ranges", 0.1}, {"corruption", 0.05}, {"lost-anchor", 0.3}, {"bounce", 0.25},
+		{"stopped-replica", 0.1},
 	}
 )
 
@@ -116,6 +117,11 @@ func (s *swarm) drawEpisodes(rng *rand.Rand) {
 	if s.on["upgrade"] {
 		s.episodes = slices.Insert(s.episodes, 1, "upgrade")
 	}
+	for _, name := range []string{"bounce", "stopped-replica"} {
+		if s.on[name] {
+			s.episodes = append(s.episodes, name)
+		}
+	}
 }
 
 // allows reports whether a feature can be combined with those drawn before it.
@@ -129,6 +135,8 @@ func (s *swarm) allows(feature string) bool {
 		return s.on["leases"]
 	case "lost-anchor":
 		return s.on["wide"]
+	case "stopped-replica":
+		return !s.on["rules"] // a rule could leave the range without a quorum of other replicas
 	case "wide":
 		return s.on["watchers"]
 	case "long-timeout":

@@ -26,6 +26,8 @@ type WatchOptions struct {
 	Lasting int
 	// Slow makes the client of every n-th stream read slowly (default 8; negative: none).
 	Slow int
+	// Stall is the longest time for which the clients of other than lasting streams sometimes read nothing (default 0).
+	Stall time.Duration
 
 	// tamper changes the responses that a user gets, to test the checker.
 	tamper func(rng *rand.Rand, r *pb.WatchResponse) []*pb.WatchResponse
@@ -282,6 +284,9 @@ func (u *watchUser) session() (again bool) {
 				return false
 			}
 			u.act()
+			if ws.opt.Stall > 0 && !u.lasting && !isClosed(ws.final) && u.rng.IntN(3) == 0 {
+				u.pause(ws.opt.Stall)
+			}
 		case <-s.Gone():
 			return true
 		case <-s.Done():

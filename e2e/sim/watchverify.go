@@ -178,11 +178,33 @@ func (ws *Watchers) judgeEvents(end int64) WatchVerdict {
 	}
 	for _, w := range ws.watchers() {
 		v.count(w)
-		if found := history.CheckWatch(&w.Watch, ws.timeline, end); found != nil {
+		if found := cmp.Or(history.CheckWatch(&w.Watch, ws.timeline, end), w.checkStrictly()); found != nil {
 			v.Violations = append(v.Violations, *found)
 		}
 	}
 	return v
+}
+
+// checkStrictly checks two guarantees beyond etcd's: a header never passes a later event, and a compaction takes the
+// previous versions only from the revision at which a call starts.
+func (w *watcher) checkStrictly() *history.Violation {
+	for _, call := range w.Calls {
+		header := int64(0)
+		for _, r := range call.Responses {
+			for _, e := range r.Events {
+				switch {
+				case e.Mod <= header:
+					return &history.Violation{Rule: "header", Text: fmt.Sprintf("watch %v on node %d: %v follows the header %d", w, call.Node, e, header)}
+				case w.PrevKV && e.Prev == nil && e.Version != 1 && e.Mod != cmp.Or(call.Start, call.Responses[0].Revision+1):
+					return &history.Violation{Rule: "exact", Text: fmt.Sprintf("watch %v on node %d: %v has no previous version", w, call.Node, e)}
+				}
+			}
+			if r.Kind == history.Events && !r.Fragment {
+				header = r.Revision
+			}
+		}
+	}
+	return nil
 }
 
 func (ws *Watchers) watchers() (all []*watcher) {
