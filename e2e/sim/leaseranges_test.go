@@ -55,7 +55,7 @@ func carry(n *Node, d *ids.Descriptor, s balancer.Step) error {
 	defer cancel()
 	s.Range, s.Generation = d.ID, d.Generation
 	_, err := call(ctx, n, func(ctx context.Context, p *node.Node) ([]*ids.Descriptor, error) { return p.Carry(ctx, s, d) })
-	n.c.Logf("%v of range %v: %v", s.Kind, d, err)
+	n.c.Logf("%v of %v: %v", s.Kind, d, err)
 	return err
 }
 

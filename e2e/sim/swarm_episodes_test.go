@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -21,7 +20,6 @@ import (
 var swarmEpisodes = map[string]func(*swarmRun){
 	"storm": (*swarmRun).storm, "outage": (*swarmRun).outage, "idle": (*swarmRun).idle, "reshape": (*swarmRun).reshape,
 	"recovery": (*swarmRun).loseQuorumAndRecover, "upgrade": (*swarmRun).upgrade, "bounce": (*swarmRun).bounce,
-	"stopped-replica": (*swarmRun).stopReplica,
 }
 
 // storm injects short, overlapping faults, and changes the ranges and the membership meanwhile.
@@ -64,13 +62,16 @@ func (r *swarmRun) takeOut(nodes []int) {
 func (r *swarmRun) outage() {
 	defer r.pause()()
 	moved := r.scatter()
+	r.awaitSteps()
+	if r.on["leases"] {
+		r.awaitSweep()
+	}
 	abandoned := slices.DeleteFunc(r.keptLeases(), func(*ledgerLease) bool { return r.rng.IntN(4) == 0 })
 	r.ledger.locked(func() {
 		for _, l := range abandoned {
 			l.kept = false
 		}
 	})
-	r.awaitSteps()
 	r.expect(repairedWithin, "the replicas are in place", r.caughtUp)
 	v := r.drawOutage(moved)
 	r.c.Logf("outage of the nodes %v, and the ranges %v", r.c.indexes(v.out), v.lost())
@@ -95,9 +96,23 @@ func (r *swarmRun) outage() {
 		}
 	}
 	r.paused.Store(r.rng.IntN(2) == 0) // requests that wait for a lost range must not hold up the others
+	rng := rand.New(rand.NewPCG(r.rng.Uint64(), 0))
+	wg.Go(func() { r.sendAtOnce(r.ctx, n, 8, requestSource{r, rng}.simpleTxn) })
 	time.Sleep(3 * time.Second)
 	r.checkServed(v)
 	r.checkLeaseServed(v, n)
+}
+
+// awaitSweep gives the lease records time to follow the last split. Until then, a lease may depend on both halves.
+func (r *swarmRun) awaitSweep() {
+	sameSpan := func(a, b *ids.Descriptor) bool { return a.Span.Covers(b.Span) && b.Span.Covers(a.Span) }
+	r.expect(repairedWithin, "idle ranges stop splitting and merging", func(context.Context) error {
+		before := r.c.raft.ranges()
+		if time.Sleep(4*time.Second + 400*r.opt.Delay); !slices.EqualFunc(before, r.c.raft.ranges(), sameSpan) {
+			return fmt.Errorf("the ranges %v have changed", before)
+		}
+		return nil
+	})
 }
 
 // caughtUp returns nil if each voter runs, so that any majority of them is a quorum.
@@ -314,23 +329,4 @@ func (r *swarmRun) bounce() {
 	r.c.must(n.Stop())
 	r.c.Restart(n.index)
 	r.send(ctx, n, &pb.RangeRequest{Key: []byte(key), Serializable: true})
-}
-
-// stopReplica has one replica fail while its node keeps running, as a panic of the Raft library does. Nothing restarts
-// the node, so the cluster has to replace the replica.
-func (r *swarmRun) stopReplica() {
-	r.expect(repairedWithin, "the replicas are in place", r.caughtUp)
-	if d := oneOf(r.rng, r.c.raft.ranges()[1:]...); d.Voters() >= 3 && d.Voters() == len(d.Replicas) {
-		n := r.c.Node(oneOf(r.rng, r.c.votersOf(d)...))
-		r.c.Logf("stop the replica of %v on node %d", d, n.index)
-		r.doomed.Store(&doomedReplica{n.index, d.ID})
-		_ = n.run(func(p *node.Node) error { p.Transfer(d.ID, n.id); return nil }) // gives it a turn
-		time.Sleep(time.Second)
-		r.doomed.Store(nil)
-	}
-}
-
-type doomedReplica struct {
-	node int
-	of   ids.RangeID
 }

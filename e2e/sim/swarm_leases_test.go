@@ -174,7 +174,7 @@ func (r *swarmRun) observeRenewal(n *Node, l *ledgerLease, sent time.Time, resp 
 	}
 }
 
-// keepLeases grants leases with one key each, and renews them through every node. Whichever side of a partition can
+// keepLeases grants leases with one or two keys each, and renews them through every node. Whichever side of a partition can
 // renew a lease is therefore asked to, and no fault excuses its expiry.
 func (r *swarmRun) keepLeases(count int) {
 	streams := map[int]chan struct{}{} // by node; closed when the stream has ended
@@ -192,10 +192,13 @@ func (r *swarmRun) keepLeases(count int) {
 	})
 	var wg sync.WaitGroup
 	for i := range count {
-		n, id, key := r.anyNode(), r.rng.Int64(), fmt.Sprintf("%s-lock%d", Key(r.rng.IntN(Keys)), i)
+		n, id, keys := r.anyNode(), r.rng.Int64(), r.rng.Perm(Keys)[:oneOf(r.rng, 1, 1, 2)]
 		wg.Go(func() {
-			if l, err := r.grant(r.ctx, n, id, keptTTL); err == nil {
-				r.send(r.ctx, n, r.newPut(key, l.id))
+			if _, err := r.grant(r.ctx, n, id, keptTTL); err != nil {
+				return
+			}
+			for _, k := range keys {
+				r.send(r.ctx, n, r.newPut(fmt.Sprintf("%s-lock%d", Key(k), i), id))
 			}
 		})
 	}

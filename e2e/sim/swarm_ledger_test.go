@@ -7,8 +7,10 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/e2e/history"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -301,4 +303,53 @@ func (c *ledgerCheck) keyListings() error {
 		}
 	}
 	return nil
+}
+
+// TestLedgerFindsViolations breaks a valid history in one way at a time. In it, a leased key is put at revision 2, read,
+// and expires at revision 3.
+func TestLedgerFindsViolations(t *testing.T) {
+	const put, get, getAfterExpiry = 0, 1, 2
+	second := func(s int64) time.Time { return time.Unix(s, 0) }
+	store := func(a archive, kv history.KV) {
+		a[archiveKey{key: kv.Key, rev: kv.Mod}] = archived{Event: history.Event{KV: kv}}
+	}
+	entry := func(at, revision int64, req, resp any) *ledgerEntry {
+		e := &ledgerEntry{
+			interval: interval{began: second(at), ended: second(at + 1)}, revision: revision,
+			req:  &pb.TxnRequest{Success: []*pb.RequestOp{asRequestOp(req)}},
+			resp: &pb.TxnResponse{Succeeded: true, Responses: []*pb.ResponseOp{asResponseOp(resp)}},
+		}
+		e.wrote = stripHeaders(e.resp)
+		return e
+	}
+	for want, tamper := range map[string]func(*ledger, archive){
+		"<nil>":             func(g *ledger, _ archive) { g.requests[put].err = ErrReset },
+		"wrong writes":      func(_ *ledger, a archive) { clear(a) },
+		"wrong response":    func(g *ledger, _ archive) { g.requests[get].revision = 3 },
+		"stale":             func(g *ledger, _ archive) { g.requests[get].seen = 3 },
+		"same revision":     func(g *ledger, _ archive) { g.requests[getAfterExpiry] = g.requests[put] },
+		"its rejection":     func(g *ledger, _ archive) { g.requests[put].err = ErrDown },
+		"unjustified error": func(g *ledger, _ archive) { g.requests[put].err = rpctypes.ErrGRPCLeaseNotFound },
+		"expired early":     func(g *ledger, _ archive) { g.leases[0].kept = true },
+		"outlive":           func(g *ledger, _ archive) { g.leases[0].goneAt = 2 },
+		"is missing":        func(g *ledger, _ archive) { g.listings = []keyListing{{interval{ended: second(1), seen: 2}, 7, nil}} },
+		"applied twice": func(g *ledger, a archive) {
+			g.requests[put].err = ErrReset
+			store(a, history.KV{Key: "k", Value: "v", Mod: 4, Create: 4, Version: 1, Lease: 7})
+			g.requests = append(g.requests, entry(0, 3, &pb.DeleteRangeRequest{Key: []byte("k")}, &pb.DeleteRangeResponse{Deleted: 1}))
+		},
+	} {
+		a, count := archive{}, &pb.RangeRequest{Key: []byte("k"), CountOnly: true}
+		store(a, history.KV{Key: "k", Value: "v", Mod: 2, Create: 2, Version: 1, Lease: 7})
+		store(a, history.KV{Key: "k", Mod: 3})
+		g := &ledger{leases: []*ledgerLease{{id: 7, expires: second(5)}}, requests: []*ledgerEntry{
+			put:            entry(0, 2, &pb.PutRequest{Key: []byte("k"), Value: []byte("v"), Lease: 7}, &pb.PutResponse{}),
+			get:            entry(2, 2, count, &pb.RangeResponse{Count: 1}),
+			getAfterExpiry: entry(6, 3, count, &pb.RangeResponse{}),
+		}}
+		tamper(g, a)
+		if err := g.check(newModelStore(a)); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
 }

@@ -103,8 +103,12 @@ func (r *swarmRun) burst(ctx context.Context, n *Node, rng *rand.Rand) {
 	g := requestSource{r, rng}
 	next := oneOf(rng, g.request, g.simpleTxn, g.simpleTxn,
 		func() any { return g.put(g.hotKey()) }, func() any { return &pb.RangeRequest{Key: []byte(g.hotKey())} })
+	r.sendAtOnce(ctx, n, 3+rng.IntN(10), next)
+}
+
+func (r *swarmRun) sendAtOnce(ctx context.Context, n *Node, count int, next func() any) {
 	var wg sync.WaitGroup
-	for range 3 + rng.IntN(10) {
+	for range count {
 		req := next()
 		wg.Go(func() { r.send(ctx, n, req) })
 	}

@@ -11,7 +11,6 @@ import (
 
 	backups "github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -34,7 +33,6 @@ type swarmRun struct {
 	// then updated with every sync.
 	archiving atomic.Bool
 	txnStep   atomic.Pointer[func(point string)] // see atTxnSteps
-	doomed    atomic.Pointer[doomedReplica]      // see stopReplica
 }
 
 func (s *swarm) run(t *testing.T) {
@@ -86,14 +84,6 @@ func (r *swarmRun) attach(i int, cfg *node.Config) {
 		if f := r.txnStep.Load(); f != nil {
 			(*f)(point)
 		}
-	}
-	trace := cfg.RaftTrace
-	cfg.RaftTrace = func(e rafttrace.Event) {
-		if d := r.doomed.Load(); d != nil && e.Point == rafttrace.BeforeSend && *d == (doomedReplica{i, e.Range.ID}) {
-			r.doomed.Store(nil)
-			panic("injected replica failure")
-		}
-		trace(e)
 	}
 	wait := cfg.SyncDelay
 	cfg.SyncDelay = func() {

@@ -52,6 +52,7 @@ var (
 		{"cuts", Cuts, 0.4}, {"partitions", Partitions, 0.8}, {"partial", Partial, 0.4}, {"suspends", Suspends, 0.3},
 		{"slow-links", SlowLinks, 0.4}, {"slow-apply", SlowApply, 0.7}, {"depose", Depose, 0.5}, {"majority", Majority, 0.6},
 		{"transfers", Transfers, 0.5}, {"splits", Splits, 0.5}, {"merges", Merges, 0.5}, {"moves", Moves, 0.8},
+		{"stops", Stops, 0.3},
 	}
 	swarmFeatures = []struct {
 		name string
@@ -62,7 +63,6 @@ var (
 		{"backups", 0.1}, {"snapshots", 0.1}, {"inspection", 0.25}, {"membership", 0.2}, {"repair", 0.4}, {"recovery", 0.1},
 		{"small-buffers", 0.4}, {"long-timeout", 0.25}, {"saturation", 0.2}, {"wide", 0.15}, {"memory-limit", 0.5},
 		{"slow-coordinators", 0.3}, {"small-ranges", 0.1}, {"corruption", 0.05}, {"lost-anchor", 0.3}, {"bounce", 0.25},
-		{"stopped-replica", 0.1},
 	}
 )
 
@@ -117,10 +117,8 @@ func (s *swarm) drawEpisodes(rng *rand.Rand) {
 	if s.on["upgrade"] {
 		s.episodes = slices.Insert(s.episodes, 1, "upgrade")
 	}
-	for _, name := range []string{"bounce", "stopped-replica"} {
-		if s.on[name] {
-			s.episodes = append(s.episodes, name)
-		}
+	if s.on["bounce"] {
+		s.episodes = append(s.episodes, "bounce")
 	}
 }
 
@@ -135,8 +133,6 @@ func (s *swarm) allows(feature string) bool {
 		return s.on["leases"]
 	case "lost-anchor":
 		return s.on["wide"]
-	case "stopped-replica":
-		return !s.on["rules"] // a rule could leave the range without a quorum of other replicas
 	case "wide":
 		return s.on["watchers"]
 	case "long-timeout":
