@@ -20,6 +20,7 @@ import (
 var swarmEpisodes = map[string]func(*swarmRun){
 	"storm": (*swarmRun).storm, "outage": (*swarmRun).outage, "idle": (*swarmRun).idle, "reshape": (*swarmRun).reshape,
 	"recovery": (*swarmRun).loseQuorumAndRecover, "upgrade": (*swarmRun).upgrade, "bounce": (*swarmRun).bounce,
+	"absence": (*swarmRun).absence, "no-sequencer": (*swarmRun).loseSequencer,
 }
 
 // storm injects short, overlapping faults, and changes the ranges and the membership meanwhile.
@@ -79,7 +80,7 @@ func (r *swarmRun) outage() {
 	defer r.c.Heal()
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { time.Sleep((keptTTL + 2) * time.Second) })
+	wg.Go(func() { time.Sleep((keptTTL + 5) * time.Second) })
 	if len(v.nodes()) == 0 {
 		return
 	}
@@ -101,6 +102,41 @@ func (r *swarmRun) outage() {
 	time.Sleep(3 * time.Second)
 	r.checkServed(v)
 	r.checkLeaseServed(v, n)
+}
+
+// loseSequencer keeps the placement group without a leader, while all other ranges keep theirs.
+func (r *swarmRun) loseSequencer() {
+	for _, n := range r.c.all() {
+		defer r.c.PartitionPlacement(n.index)()
+	}
+	time.Sleep(time.Second)
+	defer r.pause()()
+	time.Sleep((keptTTL + 3) * time.Second)
+	r.sleepUpTo(keptTTL * time.Second)
+}
+
+// absence keeps a node away while others join, until all its replicas have been replaced.
+func (r *swarmRun) absence() {
+	defer r.pause()()
+	r.awaitSteps()
+	r.expect(repairedWithin, "the replicas are in place", r.caughtUp)
+	absent := r.anyNode()
+	v := r.c.without(absent.id)
+	if !v.serves(ids.UserSpace) || !v.serves(ids.LeaseSpan) {
+		return
+	}
+	r.c.Kill(absent.index)
+	defer r.c.Heal()
+	for len(r.c.staying()) < nodesMost && !r.c.t.Failed() {
+		r.c.Join()
+	}
+	r.expect(repairedWithin, "the absent node is replaced", func(context.Context) error {
+		if d := r.findRange(func(d *ids.Descriptor) bool { return slices.Contains(replicaNodes(d), absent.id) }); d != nil && v.serves(d.Span) {
+			return fmt.Errorf("it has a replica of %v", d)
+		}
+		return nil
+	})
+	r.sleepUpTo(10 * time.Second)
 }
 
 // awaitSweep gives the lease records time to follow the last split. Until then, a lease may depend on both halves.
@@ -163,7 +199,7 @@ func (r *swarmRun) drawOutage(key string) (v reachable) {
 	switch r.rng.IntN(6) {
 	case 0:
 		return r.c.without(r.anyNode().id)
-	case 1, 2:
+	case 1:
 		return majority(ranges[0])
 	}
 	for try := range 20 {
@@ -202,9 +238,8 @@ func (r *swarmRun) checkLeaseServed(v reachable, n *Node) {
 // idle stops the clients, so that the ranges sleep, and then replaces replicas on a node that does not hear of it.
 func (r *swarmRun) idle() {
 	defer r.pause()()
-	defer r.c.Heal()
-	time.Sleep(2 * time.Second)
-	victim, deaf := r.anyNode(), r.rng.IntN(2) == 0
+	time.Sleep(4 * time.Second)
+	victim, deaf := r.anyNode(), r.rng.IntN(3) > 0
 	mute := func(id ids.RangeID) {
 		for _, n := range r.c.all() {
 			if deaf && n != victim {
@@ -216,19 +251,21 @@ func (r *swarmRun) idle() {
 		r.takeOut([]int{victim.index})
 	}
 	ranges, end := r.c.raft.ranges(), time.Now().Add(4*time.Second)
-	for _, i := range append(oneOf(r.rng, nil, []int{0}), r.rng.Perm(len(ranges))...) { // often the placement group first
+	for _, i := range r.rng.Perm(len(ranges)) {
 		d := ranges[i]
-		if _, has := d.On(victim.id); !has || time.Now().After(end) {
+		if _, has := d.On(victim.id); !has || time.Now().After(end) || deaf && r.c.Leader(d.ID) == victim.index {
 			continue
 		}
 		mute(d.ID)
 		r.replace(d.ID, victim.id, victim.id)
-		for range r.rng.IntN(4) { // the replicas that the victim knows may be gone as well
+		for range oneOf(r.rng, 0, 0, 1, 3) { // the replicas that the victim knows may be gone as well
 			r.replace(d.ID, oneOf(r.rng, d.Replicas...).Node, victim.id)
 		}
-		r.sleepUpTo(500 * time.Millisecond)
+		r.sleepUpTo(time.Second)
 	}
 	mute(0)
+	r.c.Heal()
+	r.expect(servedWithin, "the removed replicas are deleted", r.noStrays)
 }
 
 // findRange returns the true descriptor of a range, or nil.
@@ -271,6 +308,8 @@ func (r *swarmRun) replace(id ids.RangeID, from ids.NodeID, avoid ...ids.NodeID)
 // previous leader is slow to reach the nodes without a replica, so they learn of the changes out of order.
 func (r *swarmRun) reshape() {
 	defer r.pause()()
+	r.watchers.eager.Store(true)
+	defer r.watchers.eager.Store(false)
 	at := Keys/4 + r.rng.IntN(Keys/2)
 	left, right := Key(at-1), Key(at)
 	clients := newSideLoads(r.c)
@@ -284,11 +323,11 @@ func (r *swarmRun) reshape() {
 		if d == nil {
 			continue
 		}
-		leader, delay := r.c.Node(max(r.c.Leader(d.ID), 1)), oneOf(r.rng, 200*time.Millisecond, 400*time.Millisecond)
+		leader, delay := r.c.Node(max(r.c.Leader(d.ID), 1)), oneOf(r.rng, 300*time.Millisecond, 450*time.Millisecond)
 		for _, n := range r.c.without(append(replicaNodes(d), leader.id)...).nodes() {
 			r.c.SlowLink(leader.index, n.index, delay, 0)
 		}
-		if r.moveLeaderOf(left); r.sameRange(left, right) {
+		if r.moveLeaderOf(left, leader.index); r.sameRange(left, right) {
 			_ = r.c.Split(leader.index, right)
 		} else {
 			_ = r.c.Merge(leader.index, left)
@@ -297,21 +336,27 @@ func (r *swarmRun) reshape() {
 			r.wg.Go(func() { r.send(r.ctx, leader, r.newPut(key, 0)) })
 			time.Sleep(20*time.Millisecond + 4*r.opt.Delay)
 		}
-		r.moveLeaderOf(right)
+		if d = r.rangeAt(right); d != nil {
+			r.moveLeaderOf(right, r.c.Leader(d.ID))
+		}
 		time.Sleep(delay)
 		r.c.Heal()
 		r.send(r.ctx, leader, r.newPut(left, 0))
+		time.Sleep(delay / 2)
 		r.sleepUpTo(delay)
 	}
 }
 
 func (r *swarmRun) sameRange(a, b string) bool { return r.rangeAt(a) == r.rangeAt(b) }
 
-// moveLeaderOf has a random voter lead the range of a key.
-func (r *swarmRun) moveLeaderOf(key string) {
-	if d := r.rangeAt(key); d != nil {
-		r.c.Transfer(d.ID, oneOf(r.rng, r.c.votersOf(d)...))
-		time.Sleep(10*time.Millisecond + 6*r.opt.Delay)
+// moveLeaderOf has a random voter, other than one node, lead the range of a key.
+func (r *swarmRun) moveLeaderOf(key string, not int) {
+	if d := r.rangeAt(key); d != nil && len(r.c.votersOf(d)) > 1 {
+		to := oneOf(r.rng, slices.DeleteFunc(r.c.votersOf(d), func(i int) bool { return i == not })...)
+		for try := 0; try < 20 && r.c.Leader(d.ID) != to; try++ {
+			r.c.Transfer(d.ID, to)
+			time.Sleep(20 * time.Millisecond)
+		}
 	}
 }
 

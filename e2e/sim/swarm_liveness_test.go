@@ -194,6 +194,21 @@ func (r *swarmRun) checkOutageReported(v reachable, n *Node) {
 	})
 }
 
+// noStrays returns nil if no node runs a replica that its range has removed.
+func (r *swarmRun) noStrays(context.Context) (err error) {
+	for _, n := range r.c.staying() {
+		err = errors.Join(err, n.run(func(p *node.Node) error {
+			for _, s := range p.Statuses() {
+				if r.findRange(func(d *ids.Descriptor) bool { return d.ID == s.Descriptor.ID && slices.Contains(replicaNodes(d), n.id) }) == nil {
+					return fmt.Errorf("node %d runs %v", n.index, s.Descriptor)
+				}
+			}
+			return nil
+		}))
+	}
+	return err
+}
+
 // converged returns nil if the directory has the true descriptors, each range is fully replicated, and each node runs
 // exactly the replicas that they list.
 func (r *swarmRun) converged(context.Context) error {

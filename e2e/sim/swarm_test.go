@@ -59,10 +59,11 @@ var (
 		odds float64
 	}{
 		{"watchers", 0.8}, {"compaction", 0.4}, {"leases", 0.65}, {"lease-ranges", 0.5}, {"checkpoints", 0.3}, {"bursts", 0.5},
-		{"counts", 0.3}, {"auth", 0.2}, {"upgrade", 0.1}, {"quotas", 0.15}, {"rules", 0.2}, {"invalid-settings", 0},
+		{"counts", 0.3}, {"auth", 0.2}, {"upgrade", 0.1}, {"quotas", 0.15}, {"rules", 0.2}, {"invalid-settings", 0.2},
 		{"backups", 0.1}, {"snapshots", 0.1}, {"inspection", 0.25}, {"membership", 0.2}, {"repair", 0.4}, {"recovery", 0.1},
 		{"small-buffers", 0.4}, {"long-timeout", 0.25}, {"saturation", 0.2}, {"wide", 0.15}, {"memory-limit", 0.5},
 		{"slow-coordinators", 0.3}, {"small-ranges", 0.1}, {"corruption", 0.05}, {"lost-anchor", 0.3}, {"bounce", 0.25},
+		{"no-sequencer", 0.25},
 	}
 )
 
@@ -104,21 +105,29 @@ func drawSwarm(seed uint64) *swarm {
 // drawEpisodes combines a storm with one other episode. Those that involve a node without a replica, or a range that
 // fails alone, need a large enough cluster.
 func (s *swarm) drawEpisodes(rng *rand.Rand) {
-	other := oneOf(rng, "storm", "storm", "outage", "idle")
+	other := oneOf(rng, "storm", "storm", "storm", "outage", "idle", "absence")
 	switch sharded := s.opt.Replicas > 0 && s.opt.Replicas < s.opt.Nodes; {
 	case s.on["recovery"]:
 		other = "recovery"
 	case sharded && s.opt.Nodes >= 5:
 		other = oneOf(rng, "storm", "outage", "outage", "outage", "idle", "reshape")
 	case sharded:
-		other = oneOf(rng, "storm", "idle", "reshape")
+		other = oneOf(rng, "storm", "idle", "reshape", "reshape", "absence")
+	}
+	switch other {
+	case "absence":
+		s.on["repair"] = true
+	case "reshape": // enough ranges that watchers are fed by the leaders
+		s.opt.Splits = max(s.opt.Splits, 5)
 	}
 	s.episodes = oneOf(rng, []string{"storm", other}, []string{other, "storm"})
 	if s.on["upgrade"] {
 		s.episodes = slices.Insert(s.episodes, 1, "upgrade")
 	}
-	if s.on["bounce"] {
-		s.episodes = append(s.episodes, "bounce")
+	for _, name := range []string{"no-sequencer", "bounce"} {
+		if s.on[name] {
+			s.episodes = slices.Insert(s.episodes, rng.IntN(len(s.episodes)+1), name)
+		}
 	}
 }
 
@@ -129,7 +138,7 @@ func (s *swarm) allows(feature string) bool {
 		return !s.on["auth"] // auth needs a finished upgrade
 	case "quotas", "rules", "backups":
 		return !s.on["upgrade"] // so do these
-	case "lease-ranges", "checkpoints":
+	case "lease-ranges", "checkpoints", "no-sequencer":
 		return s.on["leases"]
 	case "lost-anchor":
 		return s.on["wide"]

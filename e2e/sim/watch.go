@@ -44,6 +44,7 @@ type Watchers struct {
 	final   chan struct{} // closed when the timeline below is set
 	halt    chan struct{}
 	halted  sync.Once
+	eager   atomic.Bool // lasting streams request progress as often as a busy kube-apiserver does
 
 	archived   chan struct{} // closed when Verify needs the archive
 	kept       chan struct{} // closed when Verify may use the archive
@@ -89,6 +90,9 @@ func (w *Clients) StartWatchers(opt WatchOptions) *Watchers {
 		}
 		for range opt.Watchers {
 			u.all = append(u.all, u.newWatcher())
+		}
+		if u.lasting && u.rng.IntN(2) == 0 {
+			u.all[0].Span = history.Span{Key: keysStart, End: keysEnd}
 		}
 		ws.streams = append(ws.streams, u)
 		ws.wg.Go(u.run)
@@ -270,7 +274,8 @@ func (u *watchUser) session() (again bool) {
 			return true
 		}
 	}
-	act := time.NewTicker(time.Duration(200+u.rng.IntN(600)) * time.Millisecond)
+	period := time.Duration(200+u.rng.IntN(600)) * time.Millisecond
+	act := time.NewTicker(period)
 	defer act.Stop()
 	for {
 		select {
@@ -282,6 +287,9 @@ func (u *watchUser) session() (again bool) {
 		case <-act.C:
 			if u.complete() {
 				return false
+			}
+			if act.Reset(period); u.lasting && ws.eager.Load() {
+				act.Reset(100 * time.Millisecond)
 			}
 			u.act()
 			if ws.opt.Stall > 0 && !u.lasting && !isClosed(ws.final) && u.rng.IntN(3) == 0 {
@@ -338,7 +346,7 @@ func (u *watchUser) send(r *pb.WatchRequest) bool {
 
 // act requests progress. Or it cancels a watcher and continues the watch on the same stream.
 func (u *watchUser) act() {
-	if len(u.s.reqs) > 4 || u.quiet {
+	if len(u.s.reqs) > 4 || u.quiet && !u.ws.eager.Load() {
 		return
 	}
 	if u.lasting || u.rng.IntN(4) > 0 {
