@@ -147,8 +147,10 @@ func (g *Group) handleNote(in inMessage) (woken bool) {
 		g.hearCommitted(storage.EntryID{Term: n.logTerm(), Index: n.commit})
 		if g.status.Role == Leader {
 			g.assertLeadership()
-		} else if g.role() == Candidate && g.election.Scheduled() {
-			g.election.campaign() // the sender may have missed the request for its vote
+		} else if g.role() == Candidate && g.election.Scheduled() && !g.election.orphaned {
+			// The sender may have missed the request for its vote. In a failover it is rather a rival that this replica has
+			// rejected, and a second campaign would depose the winner of the first.
+			g.election.campaign()
 		}
 		return true
 	case noteGone:
