@@ -54,7 +54,7 @@ func (s *leaseServer) receive(ctx context.Context, stream pb.Lease_LeaseKeepAliv
 			return nil
 		}
 		if err == nil {
-			err = s.rt.guard.Checked(ctx)
+			err = s.rt.guard.Checked(stream.Context()) // it carries the pass of this request, and ctx does not
 		}
 		if err == nil {
 			err = queue.Add(ctx, req.ID)

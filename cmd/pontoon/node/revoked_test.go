@@ -52,9 +52,14 @@ func TestLeasesOfUsers(t *testing.T) {
 		return l.ID
 	}
 	hers := grant(alice, "alice/1")
-	if spans := w.spansOf(hers); len(spans) != 1 || spans[0] != `["alice/","alice0")` {
+	wide := grant(alice, scatteredKeys[0])
+	for _, key := range scatteredKeys {
+		w.must(alice.Put(ctx, key, "", clientv3.WithLease(wide)))
+	}
+	if spans := w.spansOf(wide); len(spans) != 1 || spans[0] != `["alice/","alice0")` {
 		t.Errorf("the lease may have keys in %v", spans)
 	}
+	w.must(alice.Revoke(ctx, wide))
 	put := clientv3.OpPut("bob/1", "", clientv3.WithLease(hers))
 	never := clientv3.Compare(clientv3.Version("bob/1"), ">", 100)
 	calls := map[string]func(c *clientv3.Client) error{
@@ -126,7 +131,10 @@ func TestLeaseWithManyPermissions(t *testing.T) {
 	w.must(alice.Revoke(ctx, l.ID))
 }
 
-// TestLeasesFromBefore: the record of a lease from before there were permissions names whole ranges. So its
+// scatteredKeys each need a registration, so the last one gets the widest span that the permissions allow.
+var scatteredKeys = []string{"alice/aaaa", "alice/aaab", "alice/aab", "alice/ab", "alice/b"}
+
+// TestLeasesFromBefore: the record of a lease from before there were permissions may name whole ranges. So its
 // keys are listed.
 func TestLeasesFromBefore(t *testing.T) {
 	w := startWithUsers(t, "alice", "bob")
@@ -136,7 +144,9 @@ func TestLeasesFromBefore(t *testing.T) {
 	anyone := w.client("", "")
 	l, err := anyone.Grant(ctx, 600)
 	w.must(nil, err)
-	w.must(anyone.Put(ctx, "alice/1", "", clientv3.WithLease(l.ID)))
+	for _, key := range scatteredKeys {
+		w.must(anyone.Put(ctx, key, "", clientv3.WithLease(l.ID)))
+	}
 	w.must(anyone.AuthEnable(ctx))
 	if spans := w.spansOf(l.ID); len(spans) != 1 || spans[0] != ids.UserSpace.String() {
 		t.Errorf("the lease may have keys in %v", spans)
