@@ -76,17 +76,32 @@ func (t *Records) narrow(s *Step, op *pontoonpb.NarrowLeasesRequest) {
 	if op.Token != t.review.token {
 		return
 	}
+	// A lease can have thousands of spans, so each record changes only once.
+	var records []*leaseRecord
+	replacements := map[*leaseRecord]map[int][]ids.Span{} // by index in the record's spans
 	for _, n := range op.Spans {
 		rec := t.find(n.From.GetId(), n.From.GetIncarnation())
-		registered, listed := t.review.registered[rec]
-		if !listed || rec.revoking {
+		if _, listed := t.review.registered[rec]; !listed || rec.revoking {
 			continue
 		}
 		i, found := slices.BinarySearchFunc(rec.spans, wire.SpanFromProto(n.From.GetSpan()), compareSpans)
 		if !found {
 			continue
 		}
-		after := slices.Concat(rec.spans[:i], wire.SpansFromProto(n.To), registered, rec.spans[i+1:])
+		if replacements[rec] == nil {
+			records, replacements[rec] = append(records, rec), map[int][]ids.Span{}
+		}
+		replacements[rec][i] = wire.SpansFromProto(n.To)
+	}
+	for _, rec := range records {
+		after := slices.Clone(t.review.registered[rec])
+		for i, span := range rec.spans {
+			if to, replaced := replacements[rec][i]; replaced {
+				after = append(after, to...)
+			} else {
+				after = append(after, span)
+			}
+		}
 		c := &recordChange{rec: rec, setsSpans: true, before: rec.spans, after: outermost(after)}
 		t.do(c)
 		s.records, s.Entry = append(s.records, c), true
