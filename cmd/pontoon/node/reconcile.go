@@ -8,13 +8,14 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// newReconciler connects the reconciler to the node's replicas. The range client is created later.
+// newReconciler connects the reconciler to the node's replicas. The frontend is created later.
 func newReconciler(n *Node) *reconcile.Reconciler {
 	return reconcile.New(reconcile.Config{
-		Replicas:  reconcile.Hosts{Ranges: n.ranges, Placement: n.placement, PlacementGroups: n.placementGroups},
-		Directory: n.client,
-		Learn:     func(ds ...*ids.Descriptor) { n.frontend.client.Learn(ds...) },
-		Logger:    n.log,
+		Replicas:   reconcile.Hosts{Ranges: n.ranges, Placement: n.placement, PlacementGroups: n.placementGroups},
+		Directory:  n.client,
+		Learn:      func(ds ...*ids.Descriptor) { n.frontend.client.Learn(ds...) },
+		Recovering: func() bool { return n.frontend.recovery.Unfinished() },
+		Logger:     n.log,
 	})
 }
 

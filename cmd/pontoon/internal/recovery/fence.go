@@ -45,6 +45,9 @@ func pending(doomed []doom, d *ids.Descriptor) bool {
 	})
 }
 
+// Unfinished reports whether a recovery has begun on this node and has not finished.
+func (s *Service) Unfinished() bool { return s.fence.Load().Unfinished }
+
 // Doomed reports whether an unfinished recovery still has to rebuild a range, whose replicas may have applied log
 // entries that never committed.
 func (s *Service) Doomed(d *ids.Descriptor) bool { return pending(s.fence.Load().Doomed, d) }

@@ -12,7 +12,7 @@
 //	a voter that the node lacks               is reported as missing
 //
 // Only a committed descriptor can prove a removal, and replica IDs are never reused. So a stale response can delay a
-// deletion, but not cause one.
+// deletion, but not cause one. A recovery can undo a committed merge, so frozen replicas stay until it has finished.
 //
 // A replica of the placement group also waits until a quorum of the remaining voters has confirmed its removal.
 // Those voters could not ask the directory for a commit that they missed, because they are the directory.

@@ -58,8 +58,10 @@ type Config struct {
 	Replicas  Replicas
 	Directory Directory
 	// Learn updates the node's routes, so that the requests and feeds of a deleted replica find its successor.
-	Learn  func(...*ids.Descriptor)
-	Logger *zap.Logger
+	Learn func(...*ids.Descriptor)
+	// Recovering reports whether the node takes part in an unfinished `range recover`.
+	Recovering func() bool
+	Logger     *zap.Logger
 }
 
 // Reconciler compares a node's replicas with the directory. It is safe for concurrent use.
@@ -189,6 +191,10 @@ func (r *Reconciler) resolve(ctx context.Context, suspects []*ids.Descriptor) er
 			r.apply(d)
 		}
 	}
+	// A recovery undoes a merge that no survivor has in its log, and tells the directory last. Until then, the frozen
+	// replica looks absorbed, but may have the only copy of its keys.
+	recovering := r.cfg.Recovering()
+	mayRevive := func(own *ids.Descriptor) bool { return own.Frozen != nil && (recovering || r.cfg.Recovering()) }
 	found, err := r.cfg.Directory.Lookup(ctx, starts)
 	if err != nil {
 		return err
@@ -200,7 +206,7 @@ func (r *Reconciler) resolve(ctx context.Context, suspects []*ids.Descriptor) er
 			// The placement group's span is on its own engine, so no range can have absorbed it.
 			if own := suspects[i]; own.ID == d.ID {
 				r.apply(d)
-			} else if own.ID != ids.PlacementRange && d.Outlives(own) {
+			} else if own.ID != ids.PlacementRange && d.Outlives(own) && !mayRevive(own) {
 				err = errors.Join(err, r.cfg.Replicas.Outlived(own.ID, d))
 			}
 		}

@@ -21,11 +21,12 @@ const self ids.NodeID = 1
 
 // fake is a node's replicas and the directory. It records what the reconciler does.
 type fake struct {
-	local     map[ids.RangeID]Replica
-	listed    []*ids.Descriptor
-	noListing bool // as in release 0.3
-	err       error
-	onLookup  func()
+	local      map[ids.RangeID]Replica
+	listed     []*ids.Descriptor
+	noListing  bool // as in release 0.3
+	err        error
+	onLookup   func()
+	recovering bool
 
 	actions          []string
 	passes, lookedUp int
@@ -36,7 +37,10 @@ func newFake(local ...Replica) (*fake, *Reconciler) {
 	for _, own := range local {
 		f.local[own.Desc.ID] = own
 	}
-	return f, New(Config{Replicas: f, Directory: f, Learn: func(...*ids.Descriptor) {}, Logger: zap.NewNop()})
+	return f, New(Config{
+		Replicas: f, Directory: f, Learn: func(...*ids.Descriptor) {}, Logger: zap.NewNop(),
+		Recovering: func() bool { return f.recovering },
+	})
 }
 
 func (f *fake) All() []Replica { return slices.Collect(maps.Values(f.local)) }
@@ -157,6 +161,24 @@ func TestSuccessorStays(t *testing.T) {
 	f.onLookup = func() { f.local[3] = Replica{Desc: desc(3, "a-z", 8, 7), ID: 7} }
 	if mustPass(t, r); len(f.actions) > 0 || f.lookedUp != 1 {
 		t.Errorf("%d lookups led to %q", f.lookedUp, f.actions)
+	}
+}
+
+// TestRecoveryKeepsFrozenReplica: the directory has a merge that only lost nodes applied. Once a recovery has rebuilt
+// the left range, Outlived would delete the last replica of the right one.
+func TestRecoveryKeepsFrozenReplica(t *testing.T) {
+	right := desc(4, "m-z", 5, 7)
+	right.Frozen = &ids.Merge{Left: 3, Generation: 5}
+	for _, before := range []bool{false, true} {
+		for _, after := range []bool{false, true} {
+			f, r := newFake(Replica{Desc: right, ID: 7})
+			f.listed, f.recovering = []*ids.Descriptor{desc(3, "a-z", 6, 7)}, before
+			f.onLookup = func() { f.recovering = after }
+			mustPass(t, r)
+			if kept := len(f.actions) == 0; kept != (before || after) {
+				t.Errorf("recovering before the lookup: %v, after it: %v: got %q", before, after, f.actions)
+			}
+		}
 	}
 }
 
