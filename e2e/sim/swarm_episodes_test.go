@@ -239,7 +239,7 @@ func (r *swarmRun) checkLeaseServed(v reachable, n *Node) {
 func (r *swarmRun) idle() {
 	defer r.pause()()
 	time.Sleep(4 * time.Second)
-	victim, deaf := r.anyNode(), r.rng.IntN(3) > 0
+	victim, deaf := r.followerOf(Key(r.rng.IntN(Keys))), r.rng.IntN(3) > 0
 	mute := func(id ids.RangeID) {
 		for _, n := range r.c.all() {
 			if deaf && n != victim {
@@ -250,7 +250,7 @@ func (r *swarmRun) idle() {
 	if r.c.Logf("node %d misses its removals", victim.index); !deaf {
 		r.takeOut([]int{victim.index})
 	}
-	ranges, end := r.c.raft.ranges(), time.Now().Add(4*time.Second)
+	ranges, end := r.c.raft.ranges()[1:], time.Now().Add(4*time.Second)
 	for _, i := range r.rng.Perm(len(ranges)) {
 		d := ranges[i]
 		if _, has := d.On(victim.id); !has || time.Now().After(end) || deaf && r.c.Leader(d.ID) == victim.index {
@@ -266,6 +266,17 @@ func (r *swarmRun) idle() {
 	mute(0)
 	r.c.Heal()
 	r.expect(servedWithin, "the removed replicas are deleted", r.noStrays)
+}
+
+// followerOf returns a node that follows the range of a key, or any node if there is none.
+func (r *swarmRun) followerOf(key string) *Node {
+	if d := r.rangeAt(key); d != nil {
+		leader := r.c.Leader(d.ID)
+		if nodes := slices.DeleteFunc(r.c.votersOf(d), func(i int) bool { return i == leader || r.c.Node(i).leaves() }); len(nodes) > 0 {
+			return r.c.Node(oneOf(r.rng, nodes...))
+		}
+	}
+	return r.anyNode()
 }
 
 // findRange returns the true descriptor of a range, or nil.
@@ -314,7 +325,7 @@ func (r *swarmRun) reshape() {
 	left, right := Key(at-1), Key(at)
 	clients := newSideLoads(r.c)
 	defer clients.stop()
-	clients.every(3*r.think, r.request)
+	clients.every(time.Second, r.request)
 	for end := time.Now().Add(*durationFlag); time.Now().Before(end); r.sleepUpTo(100 * time.Millisecond) {
 		if !r.sameRange(left, right) {
 			r.c.Align(r.anyNode().index, left)
@@ -332,18 +343,17 @@ func (r *swarmRun) reshape() {
 		} else {
 			_ = r.c.Merge(leader.index, left)
 		}
-		for _, key := range []string{right, left} {
-			r.wg.Go(func() { r.send(r.ctx, leader, r.newPut(key, 0)) })
-			time.Sleep(20*time.Millisecond + 4*r.opt.Delay)
-		}
+		key := oneOf(r.rng, right, right, right, left) // the log of the other side ends with the change
+		r.wg.Go(func() { r.send(r.ctx, leader, r.newPut(key, 0)) })
+		time.Sleep(40*time.Millisecond + 8*r.opt.Delay)
 		if d = r.rangeAt(right); d != nil {
 			r.moveLeaderOf(right, r.c.Leader(d.ID))
 		}
 		time.Sleep(delay)
 		r.c.Heal()
-		r.send(r.ctx, leader, r.newPut(left, 0))
-		time.Sleep(delay / 2)
 		r.sleepUpTo(delay)
+		r.send(r.ctx, leader, r.newPut(Key(0), 0))
+		time.Sleep(delay / 2)
 	}
 }
 
@@ -360,18 +370,26 @@ func (r *swarmRun) moveLeaderOf(key string, not int) {
 	}
 }
 
-// bounce restarts a node right after it has acknowledged a write, which its serializable reads must still include.
+// bounce restarts a node that has acknowledged a write before its replica got it. Serializable reads must include it.
 func (r *swarmRun) bounce() {
 	ctx, cancel := context.WithTimeout(r.ctx, servedWithin)
 	defer cancel()
-	n, key := r.anyNode(), Key(r.rng.IntN(Keys))
-	r.c.SlowNetwork(n.index, 30*time.Millisecond)
-	defer r.c.Heal()
-	r.send(ctx, n, r.newPut(key, 0))
+	key := Key(r.rng.IntN(Keys))
+	n, d := r.followerOf(key), r.rangeAt(key)
+	if d == nil || r.c.Leader(d.ID) == 0 || r.c.Leader(d.ID) == n.index {
+		return
+	}
+	leader := r.c.Node(r.c.Leader(d.ID))
+	r.c.net.MuteRange(leader.id, n.id, d.ID)
+	time.AfterFunc(time.Second, func() { r.c.net.MuteRange(leader.id, n.id, 0) })
+	defer time.Sleep(time.Second)
+	put := r.send(ctx, n, r.newPut(key, 0))
 	if r.rng.IntN(2) == 0 {
 		r.c.PowerOff(n.index)
 	}
 	r.c.must(n.Stop())
 	r.c.Restart(n.index)
-	r.send(ctx, n, &pb.RangeRequest{Key: []byte(key), Serializable: true})
+	if get := r.send(ctx, n, &pb.RangeRequest{Key: []byte(key), Serializable: true}); get.err == nil && get.revision < put.revision {
+		r.errorf("node %d has acknowledged revision %d, and reads at %d after a restart", n.index, put.revision, get.revision)
+	}
 }

@@ -44,8 +44,9 @@ type interval struct {
 // ledgerEntry is a key-value request, as the only operation of a transaction.
 type ledgerEntry struct {
 	interval
-	node int
-	req  *pb.TxnRequest
+	node     int
+	restarts int64 // of the node, before the request
+	req      *pb.TxnRequest
 	// compacted is the highest compaction that was acknowledged before the request, and compacting the highest that
 	// was requested before its response.
 	compacted, compacting int64
@@ -171,8 +172,8 @@ func (c *ledgerCheck) order(e *ledgerEntry) error {
 	}
 	// This much holds even without quorum.
 	for _, w := range c.requests {
-		if w.wrote && w.node == e.node && w.ended.Before(e.began) && w.revision > e.revision && read != nil && read.Revision == 0 &&
-			len(modelState(c.m.writes[w.revision]).in(read.Key, read.RangeEnd)) > 0 {
+		if w.wrote && w.node == e.node && w.restarts == e.restarts && w.ended.Before(e.began) && w.revision > e.revision &&
+			read != nil && read.Revision == 0 && len(modelState(c.m.writes[w.revision]).in(read.Key, read.RangeEnd)) > 0 {
 			return fmt.Errorf("stale: it misses revision %d, which the same node had acknowledged", w.revision)
 		}
 	}

@@ -112,6 +112,7 @@ func (r *swarmRun) startWorkloads() {
 	watch := WatchOptions{Streams: -1}
 	if r.on["watchers"] {
 		watch = WatchOptions{Streams: r.c.Size() + 2, Lasting: r.c.Size(), Watchers: oneOf(r.rng, 1, 2, 4), Slow: 3, Stall: 3 * time.Second}
+		watch.Overtaken = r.on["compaction"]
 	}
 	r.watchers = r.w.StartWatchers(watch)
 	for _, w := range []struct {

@@ -117,8 +117,9 @@ func (s *swarm) drawEpisodes(rng *rand.Rand) {
 	switch other {
 	case "absence":
 		s.on["repair"] = true
-	case "reshape": // enough ranges that watchers are fed by the leaders
-		s.opt.Splits = max(s.opt.Splits, 5)
+	case "reshape": // watchers are fed by the leaders, which stay where they are put
+		s.opt.Splits, s.opt.Policy = max(s.opt.Splits, 5), node.LeadersSpread
+		s.opt.Delay, s.opt.Jitter = s.opt.Delay/5, s.opt.Jitter/5
 	}
 	s.episodes = oneOf(rng, []string{"storm", other}, []string{other, "storm"})
 	if s.on["upgrade"] {

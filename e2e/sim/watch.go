@@ -28,6 +28,9 @@ type WatchOptions struct {
 	Slow int
 	// Stall is the longest time for which the clients of other than lasting streams sometimes read nothing (default 0).
 	Stall time.Duration
+	// Overtaken allows a compaction to cancel a watcher that is behind it, as a recovery may. That happens if recent
+	// history is compacted during a long outage.
+	Overtaken bool
 
 	// tamper changes the responses that a user gets, to test the checker.
 	tamper func(rng *rand.Rand, r *pb.WatchResponse) []*pb.WatchResponse
@@ -378,7 +381,7 @@ func (u *watchUser) receive(r *pb.WatchResponse) {
 func (u *watchUser) take(r *pb.WatchResponse) {
 	h := history.WatchResponse{
 		Revision: r.Header.GetRevision(), Floor: u.ws.w.compactAsked.Load(), Fragment: r.Fragment, Reason: r.CancelReason,
-		Compact: r.CompactRevision, Recovered: u.ws.w.recovered.Load(),
+		Compact: r.CompactRevision, Recovered: u.ws.w.recovered.Load() || u.ws.opt.Overtaken,
 	}
 	switch {
 	case r.Created && !r.Canceled:

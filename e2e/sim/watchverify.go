@@ -178,19 +178,22 @@ func (ws *Watchers) judgeEvents(end int64) WatchVerdict {
 	}
 	for _, w := range ws.watchers() {
 		v.count(w)
-		if found := cmp.Or(history.CheckWatch(&w.Watch, ws.timeline, end), w.checkStrictly()); found != nil {
+		if found := cmp.Or(history.CheckWatch(&w.Watch, ws.timeline, end), w.checkStrictly(ws.w.recovered.Load())); found != nil {
 			v.Violations = append(v.Violations, *found)
 		}
 	}
 	return v
 }
 
-// checkStrictly checks two guarantees beyond etcd's: a header never passes a later event, and a compaction takes the
-// previous versions only from the revision at which a call starts.
-func (w *watcher) checkStrictly() *history.Violation {
+// checkStrictly checks guarantees beyond etcd's. A header never passes a later event. A compaction cancels no watcher
+// that has reached it, and takes the previous versions only from the revision at which a call starts.
+func (w *watcher) checkStrictly(recovered bool) *history.Violation {
 	for _, call := range w.Calls {
 		header := int64(0)
 		for _, r := range call.Responses {
+			if r.Kind == history.Compacted && r.Compact <= header && !recovered {
+				return &history.Violation{Rule: "floor", Text: fmt.Sprintf("watch %v on node %d: canceled at %d after the header %d", w, call.Node, r.Compact, header)}
+			}
 			for _, e := range r.Events {
 				switch {
 				case e.Mod <= header:
@@ -199,7 +202,7 @@ func (w *watcher) checkStrictly() *history.Violation {
 					return &history.Violation{Rule: "exact", Text: fmt.Sprintf("watch %v on node %d: %v has no previous version", w, call.Node, e)}
 				}
 			}
-			if r.Kind == history.Events && !r.Fragment {
+			if r.Kind == history.Events && !r.Fragment || r.Kind == history.Progress {
 				header = r.Revision
 			}
 		}
