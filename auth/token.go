@@ -336,7 +336,8 @@ func (s *simple) read(c *Copy, token string, now time.Time) (*grant, error) {
 func (s *simple) checkAge(issuer string, issuedWall, now time.Time) error {
 	node, stamp, _ := strings.Cut(issuer, "\x00")
 	age, skew := s.owner.now().Sub(issuedWall), clockSkew
-	if ms, err := strconv.ParseInt(stamp, 16, 64); err == nil && s.owner.ClusterTime != nil {
+	// A stamp far in the future says nothing about the age: its issuer may never have shared its time with this node.
+	if ms, err := strconv.ParseInt(stamp, 16, 64); err == nil && s.owner.ClusterTime != nil && time.UnixMilli(ms).Sub(now) <= clockSkew {
 		age, skew = max(0, now.Sub(time.UnixMilli(ms))), clusterSkew // a node that lags will catch up
 	}
 	switch {

@@ -249,6 +249,22 @@ func TestClusterTime(t *testing.T) {
 	}
 }
 
+// TestUnsharedClusterTime: nodes cannot exchange their times while the voters run release 0.3.0. The tokens of one whose
+// time is far ahead must still expire elsewhere.
+func TestUnsharedClusterTime(t *testing.T) {
+	c, wall, ahead := copyOf(withUsers(t)), newClock(), newClock()
+	ahead.pass(1000 * time.Hour)
+	node := func(cluster *clock) *Tokens {
+		tokens := newTokens(t, "simple", wall)
+		tokens.ClusterTime = cluster.now
+		return tokens
+	}
+	token := issue(t, node(ahead), c, "u")
+	identify(t, node(wall), c, token, "u")
+	wall.pass(time.Hour)
+	identify(t, node(wall), c, token, rpctypes.ErrGRPCInvalidAuthToken)
+}
+
 // TestRenewalByUse checks that each use makes a simple token good for its whole life again, but only on that
 // node.
 func TestRenewalByUse(t *testing.T) {
