@@ -48,8 +48,8 @@ func newAllowance(memory *budget.Broker) *allowance {
 	return a
 }
 
-// grow extends a reservation to at least need bytes, and to twice as much if possible.
-func (a *allowance) grow(reserved *int64, need int64) error {
+// grow extends a reservation to at least need bytes, and to want if possible.
+func (a *allowance) grow(reserved *int64, need, want int64) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	available := a.capacity - a.used + *reserved
@@ -61,7 +61,7 @@ func (a *allowance) grow(reserved *int64, need int64) error {
 	case need > available:
 		return errAllowanceBusy
 	}
-	more := min(2*need, available) - *reserved
+	more := min(want, available) - *reserved
 	*reserved += more
 	a.countLocked(more)
 	return nil

@@ -175,3 +175,21 @@ func TestLargeRevisionsTakeTurns(t *testing.T) {
 		}
 	}
 }
+
+// TestStalledClientHoldsOnlyItsResponse: if two large responses fit, a client that stops reading does not block the other.
+func TestStalledClientHoldsOnlyItsResponse(t *testing.T) {
+	withSmallAllowances(t, itself, func(s *service) {
+		const keys = 55 // a response needs about 2.2 MiB
+		s.hub.largeResponses.capacity = 5 << 20
+		rev := s.c.write(s.fill(keys, 20<<10)...)
+		time.Sleep(time.Second)
+		stalled := openStream(s.srv, 1)
+		defer stalled.cancel()
+		stalled.create(watchAll(rev, true))
+		time.Sleep(2 * windowKept)
+		s.create(watchAll(rev, true))
+		if got := s.drain(s.fakeStream); got.events != keys {
+			t.Errorf("%d of %d events", got.events, keys)
+		}
+	})
+}

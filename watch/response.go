@@ -135,9 +135,11 @@ func (r *response) large() bool {
 	return r.bytes > r.st.h.cfg.StreamBytes || r.unqueued > 2*int64(responseBytes.Get())
 }
 
-// reserve takes memory for the previous values and for the encoded message.
+// reserve takes memory for the previous values and for the encoded message. It takes no more, because a client that
+// stops reading keeps it.
 func (r *response) reserve() error {
-	return r.st.h.largeResponses.grow(&r.reserved, r.unqueued+r.bytes)
+	need := r.unqueued + r.bytes
+	return r.st.h.largeResponses.grow(&r.reserved, need, need)
 }
 
 // release frees the response's memory. Its events may stay in the queues of other streams, which do not account for
