@@ -426,6 +426,14 @@ func (r *run) replay(ctx context.Context, tails []*Range) error {
 func isUser(g *Range) bool { return ids.UserSpace.Covers(g.Span) }
 
 func (r *run) rebuildAndPublish(ctx context.Context, targets []*Range) error {
+	lookup, cancel := context.WithTimeout(ctx, surveyTimeout)
+	listed, err := r.s.cfg.Client.Directory(lookup)
+	if cancel(); err != nil {
+		return err
+	}
+	for _, g := range targets {
+		g.outrank(listed)
+	}
 	if err := r.rebuild(ctx, targets); err != nil {
 		return err
 	}

@@ -20,6 +20,8 @@ type Range struct {
 	Survivor, Newest *Replica
 	// Discarded is a quarantined replica whose log is longer than the survivor's, or nil.
 	Discarded *Replica
+
+	listed ids.Generation // see outrank
 }
 
 // Quorum reports whether the voters on the given nodes are a majority. A joint configuration needs one of
@@ -168,10 +170,20 @@ func gaps(ranges []*Range, space ids.Span) (out []ids.Span) {
 	return out
 }
 
+// outrank makes the rebuilt range newer than the directory's descriptors of its keys. A survivor that missed a merge
+// into a range that was recovered before lags by more than skip, and would be deleted as absorbed after its rebuild.
+func (r *Range) outrank(listed []*ids.Descriptor) {
+	for _, d := range listed {
+		if d.ID != ids.PlacementRange && d.Span.Overlaps(r.Span) {
+			r.listed = max(r.listed, d.Generation)
+		}
+	}
+}
+
 // Rebuilt returns the descriptor with which the survivor becomes the only replica of a range in the plan.
 func (p *Plan) Rebuilt(r *Range) *ids.Descriptor {
 	d := *r.Survivor.Desc
-	d.Generation = r.Newest.Desc.Generation + skip
+	d.Generation = max(r.Newest.Desc.Generation, r.listed) + skip
 	d.NextReplica = max(r.Newest.Desc.NewReplica(), r.Survivor.ID+1) + replicaSkip
 	d.Replicas = []ids.ReplicaDesc{{Node: r.Survivor.Node, Replica: r.Survivor.ID}}
 	if r == p.Placement {

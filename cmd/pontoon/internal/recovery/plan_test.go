@@ -60,6 +60,16 @@ func TestPlan(t *testing.T) {
 	}
 }
 
+// TestRebuiltOutranksDirectory: a recovered range absorbed range 4 and split again, and the survivor missed both.
+func TestRebuiltOutranksDirectory(t *testing.T) {
+	p := NewPlan([]*Replica{replicaOn(1, 4, "m-z", 2, 7, 20)})
+	successor := replicaOn(2, 5, "m-z", skip+9, 7, 20).Desc
+	p.Ranges[0].outrank([]*ids.Descriptor{successor})
+	if d := p.Rebuilt(p.Ranges[0]); !d.Outlives(successor) {
+		t.Errorf("%v does not displace %v", d, successor)
+	}
+}
+
 func TestJointQuorum(t *testing.T) {
 	r := replicaOn(1, 3, "a-z", 1, 7, 20)
 	r.Desc.Replicas = append(r.Desc.Replicas, ids.ReplicaDesc{Node: 4, Replica: 4})
