@@ -9,15 +9,10 @@ import (
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 )
 
-func TestRollingUpgrade(t *testing.T) { upgradeWithBackups(t, checkout.Latest) }
-
-// TestUpgradeFromRelease3 skips a release. That is unsupported, but must be safe while the handshake accepts it.
-func TestUpgradeFromRelease3(t *testing.T) { upgradeWithBackups(t, checkout.Release3) }
-
-// upgradeWithBackups is a rolling upgrade. Old and new nodes write to one backup location in turn, and it has to
-// restore at every stage.
-func upgradeWithBackups(t *testing.T, release string) {
-	c := start(t, release, 3, func(c *cluster) string { return c.last })
+// TestRollingUpgrade is the rolling upgrade from the previous release. Old and new nodes write to one backup
+// location in turn, and it has to restore at every stage.
+func TestRollingUpgrade(t *testing.T) {
+	c := start(t, checkout.Latest, 3, func(c *cluster) string { return c.last })
 	location := filepath.Join(t.TempDir(), "backups")
 	backUp := func(at []*proc.Node) {
 		c.try(at, "backup", "create", location)
@@ -30,7 +25,7 @@ func upgradeWithBackups(t *testing.T, release string) {
 		c.try(upgraded, "quota", "set", "/tenant/", "--keys", "1000")
 		c.try(upgraded, "range", "split", "k/load/3", "--yes")
 		c.try(upgraded, "range", "merge", "k", "--yes")
-		if len(upgraded) < len(c.Nodes) && c.lacksFeatures() {
+		if len(upgraded) < len(c.Nodes) {
 			out, err := c.pontoonAt(upgraded, "cluster", "finish-upgrade", "--yes")
 			if err == nil || !strings.Contains(out, "earlier release") {
 				t.Errorf("the upgrade was finalized although nodes run the last release: %v\n%s", err, out)

@@ -81,9 +81,7 @@ func TestFullRestart(t *testing.T) {
 		c.finish()
 		c.checkFeatures(true)
 		l.write(c.Nodes, 50)
-		if c.lacksFeatures() {
-			c.keptOut(c.Nodes[2])
-		}
+		c.keptOut(c.Nodes[2])
 		c.well()
 		l.verify(c.Nodes)
 		c.equal()

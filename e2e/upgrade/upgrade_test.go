@@ -16,7 +16,6 @@ import (
 	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 	"github.com/pontoon-kv/pontoon/e2e/recipes"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
@@ -292,28 +291,9 @@ func (c *cluster) upgradeUnderLoad(mixed func(upgraded []*proc.Node), finish fun
 	t.Log(l.summary())
 }
 
-// latestFeatures is the number of feature gates in checkout.Latest.
-const latestFeatures = 17
-
-// lacksFeatures reports whether an upgrade from the cluster's release has anything to finalize.
-func (c *cluster) lacksFeatures() bool {
-	return c.release != checkout.Latest || len(catalog.Features()) > latestFeatures
-}
-
-func (c *cluster) checkFinalized() {
-	c.t.Helper()
-	if out := c.must("cluster", "finish-upgrade"); !strings.Contains(out, "Nothing to finalize") {
-		c.t.Errorf("finish-upgrade says: %s", out)
-	}
-}
-
 // finish finalizes the upgrade.
 func (c *cluster) finish() {
 	c.t.Helper()
-	if !c.lacksFeatures() {
-		c.checkFinalized()
-		return
-	}
 	if out := c.must("cluster", "status"); !strings.Contains(out, "finish-upgrade") {
 		c.t.Errorf("the status does not say what the upgrade waits for:\n%s", out)
 	}
@@ -355,7 +335,9 @@ func (c *cluster) equal() {
 
 // TestNewCluster: a cluster that is new from this release needs no end of an upgrade.
 func TestNewCluster(t *testing.T) {
-	c := start(t, checkout.Release3, 1, func(c *cluster) string { return c.now })
-	c.checkFinalized()
+	c := start(t, checkout.Latest, 1, func(c *cluster) string { return c.now })
+	if out := c.must("cluster", "finish-upgrade"); !strings.Contains(out, "Nothing to finalize") {
+		t.Errorf("finish-upgrade says: %s", out)
+	}
 	c.keptOut(c.Nodes[0])
 }

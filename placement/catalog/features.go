@@ -50,6 +50,8 @@ const (
 
 	FeatureLeaseLocks       = "lease-locks"
 	FeatureLeaseCheckpoints = "lease-checkpoints"
+
+	FeatureLeaseNarrowing = "lease-narrowing"
 )
 
 type feature struct {
@@ -98,6 +100,8 @@ var features = []feature{
 	{FeatureLeaseLocks, "writes during the revocation of a large lease"},
 	// An earlier release would renew a lease and leave its checkpoint, so the next leader would expire it early.
 	{FeatureLeaseCheckpoints, "lease checkpoints"},
+	// A range recovery by an earlier release finds leased keys through their registrations, which narrowing removes.
+	{FeatureLeaseNarrowing, "narrowing of leases to the ranges of their keys"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:

@@ -134,7 +134,8 @@ func (n *Node) openFrontend() (err error) {
 func (f *frontend) startSweeper() *leasesweep.Sweeper {
 	led := func() (ds []*ids.Descriptor) {
 		for _, st := range f.n.ranges.Statuses() {
-			if st.Leases > 0 {
+			// The agent is created later, but before any range has a leader.
+			if st.Leases > 0 && f.n.agent.InForce(catalog.FeatureLeaseNarrowing) {
 				f.client.Learn(st.Descriptor) // the cache may have missed a merge
 				ds = append(ds, st.Descriptor)
 			}
