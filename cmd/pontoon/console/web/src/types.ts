@@ -252,6 +252,7 @@ export interface NodeStanding {
   writes?: number
   reads?: number
   version?: string
+  failed_ranges?: string[]
 }
 
 export type NodeState = 'NODE_UP' | 'NODE_DRAINING' | 'NODE_LEAVING' | 'NODE_GONE'
