@@ -15,7 +15,7 @@ test-long:        ## also the long tests, with the full seed counts
 ci:               ## everything that a change must pass
 	.ci/run
 
-ci-extended:      ## the slow checks, before a release
+ci-extended:      ## the slow checks; a release needs .ci/run full
 	.ci/run extended
 
 race:             ## the race detector on everything concurrent

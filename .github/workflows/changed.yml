@@ -31,3 +31,4 @@ jobs:
     uses: ./.github/workflows/stage.yml
     with:
       stage: ${{ matrix.stage }}
+      base: origin/${{ github.base_ref }}

@@ -33,3 +33,4 @@ jobs:
     uses: ./.github/workflows/stage.yml
     with:
       stage: ${{ matrix.stage }}
+      full: ${{ github.ref_type == 'tag' }} # a release

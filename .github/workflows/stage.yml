@@ -7,6 +7,12 @@ on:
         description: An argument of .ci/run
         type: string
         required: true
+      base:
+        description: The commit against which mutants and fuzz targets are selected (default is the latest release)
+        type: string
+      full:
+        description: Run the stage at its full size
+        type: boolean
 
 permissions:
   contents: read
@@ -38,6 +44,8 @@ jobs:
       - run: .ci/run "$STAGE"
         env:
           STAGE: ${{ inputs.stage }}
+          CI_BASE: ${{ inputs.base }}
+          CI_FULL: ${{ inputs.full && '1' || '' }}
       - name: Keep the inputs that failed a fuzz target
         if: failure() && inputs.stage == 'fuzz'
         uses: actions/upload-artifact@v4
