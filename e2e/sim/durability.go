@@ -7,6 +7,8 @@ import (
 	"maps"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -83,6 +85,9 @@ func (n *Node) promise(k replicaKey, oneIn int, update func(*promise)) {
 	update(&p)
 	n.promises.byReplica[k] = p
 	n.promises.mu.Unlock()
+	if k.r == ids.PlacementRange || n.syncs.extra.Load() > 0 {
+		oneIn = oneIn/4 + 1 // the placement group is rarely written, and a slow disk is easily overtaken
+	}
 	if p != old && rand.IntN(oneIn) == 0 {
 		n.audit("if it lost power now", k.r == ids.PlacementRange, vfs.CrashCloneCfg{})
 	}
@@ -119,9 +124,24 @@ type auditedTransport struct {
 	*simnet.Node
 	n      *Node
 	deaths int64 // of the node, before this process
+
+	second, batches atomic.Int64 // the current second, and the calls of SendRaft in it
 }
 
-func (t auditedTransport) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
+// batchesPerSecondMax is far above any simulated load. Replicas that answer each other endlessly exceed it, and would
+// otherwise slow the run down until it times out.
+const batchesPerSecondMax = 20_000
+
+func (t *auditedTransport) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
+	if now := time.Now().Unix(); t.second.Swap(now) != now {
+		t.batches.Store(0)
+	}
+	if sent := t.batches.Add(1); sent >= batchesPerSecondMax {
+		if sent == batchesPerSecondMax {
+			t.n.c.violated("the limit on Raft traffic", fmt.Errorf("node %d keeps sending %v", t.n.index, msgs))
+		}
+		return false
+	}
 	for _, sent := range msgs {
 		var m raftpb.Message
 		if t.n.points.deaths.Load() != t.deaths || proto.Unmarshal(sent.GetMessage(), &m) != nil || m.GetReject() {

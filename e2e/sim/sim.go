@@ -227,7 +227,7 @@ func (c *Cluster) config(n *Node) *node.Config {
 			simnet.WithOnRejected(p.OnRejected))
 		var peers node.PeerTransport = direct
 		if c.opt.CheckRaft {
-			peers = auditedTransport{direct, n, n.points.deaths.Load()}
+			peers = &auditedTransport{Node: direct, n: n, deaths: n.points.deaths.Load()}
 		}
 		if c.opt.NoRelay != nil && c.opt.NoRelay(n.index) {
 			return withoutRelay{peers}, nil
