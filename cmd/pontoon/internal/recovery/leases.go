@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
+	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -16,6 +18,9 @@ import (
 
 // leasesAtOnce limits the leases that a node checks concurrently.
 const leasesAtOnce = 32
+
+// revocationPoll is the interval at which a lease is checked while it is being revoked.
+const revocationPoll = 100 * time.Millisecond
 
 // reconcileLeases checks the leases of local replicas in the spans against the lease records, and
 // returns the number of keys that it deleted.
@@ -52,15 +57,8 @@ func (s *Service) reconcileLease(ctx context.Context, l *localLease) (deleted in
 		spans = append(spans, l.others)
 	}
 	for _, span := range spans {
-		if err := ctx.Err(); err != nil {
-			return 0, err
-		}
-		alive, done := false, make(chan error, 1)
-		s.cfg.Leases.Register(l.id, span, func(state pontoonpb.LeaseState, incarnation uint64, err error) {
-			alive = state == pontoonpb.LeaseState_LEASE_ALIVE && incarnation == l.incarnation
-			done <- err
-		})
-		if err := <-done; err != nil {
+		alive, err := s.register(ctx, l.leaseName, span)
+		if err != nil {
 			return 0, err
 		}
 		if !alive {
@@ -69,6 +67,24 @@ func (s *Service) reconcileLease(ctx context.Context, l *localLease) (deleted in
 		}
 	}
 	return 0, nil
+}
+
+// register adds a span to a lease's record, and reports whether the lease exists. It waits for a revocation in progress,
+// which deletes the keys of all ranges at one revision. Deleting the local ones first would split that revision.
+func (s *Service) register(ctx context.Context, l leaseName, span ids.Span) (alive bool, _ error) {
+	for ctx.Err() == nil {
+		revoking, done := false, make(chan error, 1)
+		s.cfg.Leases.Register(l.id, span, func(state pontoonpb.LeaseState, incarnation uint64, err error) {
+			alive = state == pontoonpb.LeaseState_LEASE_ALIVE && incarnation == l.incarnation
+			revoking = state == pontoonpb.LeaseState_LEASE_REVOKING
+			done <- err
+		})
+		if err := <-done; err != nil || !revoking {
+			return alive, err
+		}
+		clock.Sleep(ctx, revocationPoll)
+	}
+	return false, ctx.Err()
 }
 
 type leaseName struct {
