@@ -98,7 +98,11 @@ func (r *swarmRun) guardLeases() {
 		}
 		ctx, own := withToken(ctx, token), strings.HasPrefix(key, "t/")
 		check := func(what string, err error) {
-			if own && same(err, rpctypes.ErrGRPCPermissionDenied) || !own && err == nil && time.Now().Before(expires) {
+			valid := transient(err) || same(err, rpctypes.ErrGRPCLeaseNotFound) || !own && same(err, rpctypes.ErrGRPCPermissionDenied)
+			if err == nil {
+				valid = own || time.Now().After(expires)
+			}
+			if !valid {
 				r.errorf("node %d answers the tenant's %s for the lease of %s with %v", n.index, what, key, err)
 			}
 		}
@@ -110,16 +114,7 @@ func (r *swarmRun) guardLeases() {
 		wg.Go(func() {
 			check("LeaseTimeToLive", errorOf(leases.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: l.ID, Keys: true})))
 		})
-		wg.Go(func() {
-			check("LeaseKeepAlive", errorOf(atPort(ctx, r.at(n), func(ctx context.Context, p clientPort) (any, error) {
-				stream, err := pb.NewLeaseClient(p.conn).LeaseKeepAlive(ctx)
-				if err != nil {
-					return nil, err
-				}
-				_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: l.ID}) // Recv returns the error
-				return stream.Recv()
-			})))
-		})
+		wg.Go(func() { check("LeaseKeepAlive", errorOf(r.at(n).keepAliveOnce(ctx, l.ID))) })
 		wg.Wait()
 		check("LeaseRevoke", errorOf(leases.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: l.ID})))
 	})

@@ -120,6 +120,18 @@ func (e endpoint) rangeStream(ctx context.Context, req *pb.RangeRequest) (*pb.Ra
 	})
 }
 
+// keepAliveOnce renews a lease on a stream of its own.
+func (e endpoint) keepAliveOnce(ctx context.Context, id int64) (*pb.LeaseKeepAliveResponse, error) {
+	return atPort(ctx, e, func(ctx context.Context, p clientPort) (*pb.LeaseKeepAliveResponse, error) {
+		stream, err := pb.NewLeaseClient(p.conn).LeaseKeepAlive(ctx)
+		if err != nil {
+			return nil, err
+		}
+		_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: id}) // Recv returns the error
+		return stream.Recv()
+	})
+}
+
 // probe returns nil if an HTTP probe such as /health succeeds.
 func (e endpoint) probe(ctx context.Context, path string) error {
 	return errorOf(atPort(ctx, e, func(ctx context.Context, p clientPort) (any, error) {

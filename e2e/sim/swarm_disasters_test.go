@@ -52,14 +52,21 @@ func (r *swarmRun) corruptReplica() {
 func (r *swarmRun) loseAnchor() {
 	for range 50 {
 		anchor, other := Key(r.rng.IntN(Keys)), Key(r.rng.IntN(Keys))
-		d := r.rangeAt(anchor)
-		survivor := r.c.Node(max(r.c.Leader(d.ID), 1))
+		d, participant := r.rangeAt(anchor), r.rangeAt(other)
+		survivor, witness := r.c.Node(oneOf(r.rng, r.c.votersOf(d)...)), r.c.Node(oneOf(r.rng, r.c.votersOf(participant)...))
 		v := r.c.without(slices.DeleteFunc(replicaNodes(d), func(id ids.NodeID) bool { return id == survivor.id })...)
-		witness := r.c.Node(max(r.c.Leader(r.rangeAt(other).ID), 1))
-		if _, holds := d.On(witness.id); !holds && len(v.out) >= 2 && v.servesKeys(history.Span{Key: other}) {
-			r.commitInDoubt(d, survivor, witness, v.out, anchor, other)
-			return
+		if _, holds := d.On(witness.id); holds || len(v.out) < 2 || survivor.leaves() || witness.leaves() || !v.servesKeys(history.Span{Key: other}) {
+			continue
 		}
+		// Both leaders of the anchor must reach the sequencer and the participant.
+		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+		_, _ = r.at(r.c.Node(max(r.c.Sequencer(), 1))).maintenance().MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: uint64(witness.id)})
+		cancel()
+		r.c.Transfer(d.ID, survivor.index)
+		r.c.Transfer(participant.ID, witness.index)
+		time.Sleep(200 * time.Millisecond)
+		r.commitInDoubt(d, survivor, witness, v.out, anchor, other)
+		return
 	}
 }
 

@@ -344,7 +344,13 @@ func (r *swarmRun) reshape() {
 			_ = r.c.Merge(leader.index, left)
 		}
 		key := oneOf(r.rng, right, right, right, left) // the log of the other side ends with the change
-		r.wg.Go(func() { r.send(r.ctx, leader, r.newPut(key, 0)) })
+		pause := time.Duration(r.rng.Int64N(int64(delay / 2)))
+		r.wg.Go(func() {
+			for range 3 {
+				time.Sleep(pause)
+				r.send(r.ctx, leader, r.newPut(key, 0))
+			}
+		})
 		time.Sleep(40*time.Millisecond + 8*r.opt.Delay)
 		if d = r.rangeAt(right); d != nil {
 			r.moveLeaderOf(right, r.c.Leader(d.ID))

@@ -24,7 +24,7 @@ const shortTTL, keptTTL = 3, 7
 func (r *swarmRun) grant(ctx context.Context, n *Node, id, ttl int64) (*ledgerLease, error) {
 	sent := time.Now()
 	resp, err := r.at(n).lease().LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: ttl})
-	if same(err, rpctypes.ErrGRPCLeaseExist) || err == nil && (resp.TTL < ttl || id != 0 && resp.ID != id) {
+	if err != nil && !transient(err) || err == nil && (resp.TTL < ttl || id != 0 && resp.ID != id) {
 		r.errorf("node %d answers the first grant of lease %x for %d s with %v, %v", n.index, id, ttl, resp, err)
 	}
 	if err != nil {
@@ -77,6 +77,7 @@ func (r *swarmRun) observeLease(l *ledgerLease, exists bool, sent time.Time, by 
 
 // useLeases makes one random request of the Lease service.
 func (r *swarmRun) useLeases(ctx context.Context, n *Node, rng *rand.Rand) {
+	var err error
 	recent := r.recentLeases()
 	switch p := rng.IntN(12); {
 	case p < 3 || len(recent) == 0:
@@ -91,13 +92,16 @@ func (r *swarmRun) useLeases(ctx context.Context, n *Node, rng *rand.Rand) {
 		}
 		wg.Wait()
 	case p < 5:
-		_ = r.revoke(ctx, n, oneOf(rng, recent...))
+		err = r.revoke(ctx, n, oneOf(rng, recent...))
 	case p < 8:
-		_, _ = r.timeToLive(ctx, n, oneOf(rng, recent...), rng.IntN(4) > 0)
+		_, err = r.timeToLive(ctx, n, oneOf(rng, recent...), rng.IntN(4) > 0)
 	case p < 11:
-		_ = r.renewOnce(ctx, n, oneOf(rng, recent...))
+		err = r.renewOnce(ctx, n, oneOf(rng, recent...))
 	default:
-		_, _ = r.listLeases(ctx, n)
+		_, err = r.listLeases(ctx, n)
+	}
+	if err != nil && !transient(err) {
+		r.errorf("node %d rejects a valid lease request: %v", n.index, err)
 	}
 }
 
@@ -153,15 +157,8 @@ func (r *swarmRun) listLeases(ctx context.Context, n *Node) ([]*pb.LeaseStatus, 
 }
 
 func (r *swarmRun) renewOnce(ctx context.Context, n *Node, l *ledgerLease) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	sent := time.Now()
-	stream, err := n.KeepAlive(ctx)
-	if err != nil {
-		return err
-	}
-	_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: l.id}) // Recv returns the error
-	resp, err := stream.Recv()
+	resp, err := r.at(n).keepAliveOnce(ctx, l.id)
 	if err == nil {
 		r.observeRenewal(n, l, sent, resp)
 	}
@@ -256,7 +253,9 @@ func (r *swarmRun) awaitExpiry(n *Node, l *ledgerLease) {
 // endLeases revokes the kept leases, which must still exist, and waits until all others have expired.
 func (r *swarmRun) endLeases() {
 	for _, l := range r.keptLeases() {
-		r.expect(servedWithin, "a kept lease is revoked", func(ctx context.Context) error { return r.revoke(ctx, r.anyNode(), l) })
+		r.expect(servedWithin, "a kept lease is renewed and revoked", func(ctx context.Context) error {
+			return errors.Join(r.renewOnce(ctx, r.anyNode(), l), r.revoke(ctx, r.anyNode(), l))
+		})
 	}
 	r.expect(keptTTL*time.Second+servedWithin, "all abandoned leases expire", func(ctx context.Context) error {
 		left, err := r.listLeases(ctx, r.anyNode())

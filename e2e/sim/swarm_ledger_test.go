@@ -109,6 +109,11 @@ func unknownOutcome(err error) bool {
 	return err != ErrDown && (code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled)
 }
 
+// transient reports whether a fault or overload explains an error.
+func transient(err error) bool {
+	return unknownOutcome(err) || err == ErrDown || same(err, rpctypes.ErrGRPCRequestTooManyRequests)
+}
+
 // serializable reports whether the request may return a stale result.
 func (e *ledgerEntry) serializable() bool {
 	return !slices.ContainsFunc(leafOps(e.req), func(op *pb.RequestOp) bool { return !op.GetRequestRange().GetSerializable() })
@@ -213,7 +218,7 @@ func (c *ledgerCheck) justified(e *ledgerEntry) bool {
 			return c.m.evaluate(e.req, s, 0).keyNotFound
 		})
 	}
-	if e.err == ErrDown || same(e.err, rpctypes.ErrGRPCRequestTooManyRequests) {
+	if transient(e.err) {
 		return true
 	}
 	return slices.ContainsFunc(leafOps(e.req), func(op *pb.RequestOp) bool {

@@ -142,7 +142,7 @@ func (s *swarm) allows(feature string) bool {
 	case "lease-ranges", "checkpoints", "no-sequencer":
 		return s.on["leases"]
 	case "lost-anchor":
-		return s.on["wide"]
+		return s.on["wide"] || s.opt.Nodes >= 5 && s.opt.Replicas == 3 && s.opt.Policy == node.LeadersSpread
 	case "wide":
 		return s.on["watchers"]
 	case "long-timeout":
