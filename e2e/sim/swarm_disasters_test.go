@@ -15,7 +15,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
-	"github.com/pontoon-kv/pontoon/txn"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -82,7 +81,7 @@ func (r *swarmRun) commitInDoubt(d *ids.Descriptor, survivor, witness *Node, los
 		}
 	})
 	defer r.atTxnSteps(func(point string) {
-		if point == txn.PointBeforeCommit {
+		if point == "before-commit" {
 			depose()
 		}
 	})()

@@ -13,7 +13,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/e2e/history"
-	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -263,7 +262,7 @@ func (r *swarmRun) healthy(ctx context.Context) error {
 		tolerated = min(tolerated, (d.Voters()-1)/2)
 	}
 	for _, p := range o.Problems {
-		if p.Kind != overview.KindNoMargin || tolerated > 0 {
+		if p.Kind != "no-node-may-fail" || tolerated > 0 {
 			return fmt.Errorf("status reports %v", p)
 		}
 	}
