@@ -20,7 +20,7 @@ import (
 var swarmEpisodes = map[string]func(*swarmRun){
 	"storm": (*swarmRun).storm, "outage": (*swarmRun).outage, "idle": (*swarmRun).idle, "reshape": (*swarmRun).reshape,
 	"recovery": (*swarmRun).loseQuorumAndRecover, "upgrade": (*swarmRun).upgrade, "bounce": (*swarmRun).bounce,
-	"absence": (*swarmRun).absence, "no-sequencer": (*swarmRun).loseSequencer,
+	"absence": (*swarmRun).absence, "no-sequencer": (*swarmRun).loseSequencer, "stuck-leader": (*swarmRun).stallLeader,
 }
 
 // storm injects short, overlapping faults, and changes the ranges and the membership meanwhile.
@@ -113,6 +113,18 @@ func (r *swarmRun) loseSequencer() {
 	defer r.pause()()
 	time.Sleep((keptTTL + 3) * time.Second)
 	r.sleepUpTo(keptTTL * time.Second)
+}
+
+// stallLeader blocks the leader of a hot key while its node stays up, and sends transactions that share batches.
+func (r *swarmRun) stallLeader() {
+	d := r.rangeAt(Key(25))
+	if d == nil || r.c.Leader(d.ID) == 0 {
+		return
+	}
+	defer r.c.stallApply(r.c.Leader(d.ID), d.ID, 0)()
+	ctx, cancel := context.WithTimeout(r.ctx, 4*time.Second)
+	defer cancel()
+	r.sendAtOnce(ctx, r.anyNode(), 16, requestSource{r, r.rng}.simpleTxn)
 }
 
 // absence keeps a node away while others join, until all its replicas have been replaced.

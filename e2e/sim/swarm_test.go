@@ -130,6 +130,9 @@ func (s *swarm) drawEpisodes(rng *rand.Rand) {
 			s.episodes = slices.Insert(s.episodes, rng.IntN(len(s.episodes)+1), name)
 		}
 	}
+	if s.on["bursts"] && rng.IntN(4) == 0 {
+		s.episodes = append(s.episodes, "stuck-leader")
+	}
 }
 
 // allows reports whether a feature can be combined with those drawn before it.
