@@ -12,7 +12,8 @@ import (
 // with a reverted disk could vote twice or forget an acknowledgement, and no safety check would hold.
 
 // replacedWithin limits the repair of a stopped replica, once all other faults have ended.
-const replacedWithin = 2 * time.Minute
+// It is below the default of --repair-after, which a stopped replica must not wait for.
+const replacedWithin = time.Minute
 
 // replicaStop is a replica that stops at the end of its next turn.
 type replicaStop struct {
@@ -31,13 +32,18 @@ func (n *Node) stopIfDue(e rafttrace.Event) {
 
 func (n *nemesis) stopReplica() {
 	ranges := n.c.raft.ranges()
-	if n.stopped != nil || len(ranges) == 0 {
+	if s := n.stopped; s != nil && s.node.process() == s.process || len(ranges) == 0 {
 		return
 	}
-	d, node := ranges[n.rng.IntN(len(ranges))], n.c.Node(1+n.rng.IntN(n.c.Size()))
-	if replica, has := d.On(node.id); has && node.Up() {
+	d := ranges[n.rng.IntN(len(ranges))]
+	replica := d.Replicas[n.rng.IntN(len(d.Replicas))]
+	for _, node := range n.c.staying() {
+		p := node.process()
+		if p == nil || node.id != replica.Node {
+			continue
+		}
 		n.c.Logf("the replica of %v on node %d will stop", d, node.index)
-		n.stopped = &replicaStop{replicaKey{d.ID, replica.Replica}, node, node.process()}
+		n.stopped = &replicaStop{replicaKey{d.ID, replica.Replica}, node, p}
 		node.points.stop.Store(n.stopped)
 	}
 }
@@ -45,6 +51,11 @@ func (n *nemesis) stopReplica() {
 // awaitReplacement expects the cluster to remove the stopped replica by itself. If its range may lack quorum without
 // it, its node restarts instead.
 func (n *nemesis) awaitReplacement() {
+	if n.faults&Stops == 0 {
+		return
+	}
+	n.stopReplica() // a restart has usually revived the last one
+	time.Sleep(time.Second)
 	s := n.stopped
 	if s == nil || s.node.points.stop.CompareAndSwap(s, nil) {
 		return
