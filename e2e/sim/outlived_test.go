@@ -17,7 +17,7 @@ import (
 // The removed replica must stop all the same, and watchers on its node must not wait for it.
 func TestRemovedReplicaOutlivesRange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var slow atomic.Bool
+		var slow atomic.Int64
 		c := New(t, Options{Seed: 1, Nodes: 4, Splits: 1, Policy: node.LeadersSpread, Configure: func(i int, cfg *node.Config) {
 			cfg.Balance.Paused = map[string]bool{}
 			for _, name := range []string{"repair", "split", "spread", "replicas", "hot", "leaders", "merge"} {
@@ -25,7 +25,7 @@ func TestRemovedReplicaOutlivesRange(t *testing.T) {
 			}
 			wait := cfg.SyncDelay
 			cfg.SyncDelay = func() {
-				if wait(); slow.Load() && i != 4 {
+				if wait(); slow.Load() == int64(i) {
 					time.Sleep(50 * time.Millisecond)
 				}
 			}
@@ -53,8 +53,13 @@ func TestRemovedReplicaOutlivesRange(t *testing.T) {
 		f := c.follow(4, from)
 		defer func() { f.stop(); <-f.done }()
 		time.Sleep(2 * time.Second)
-		// Node 4 applies its removal before the others do, and their confirmations are lost.
-		slow.Store(true)
+		// The followers have the entry, and learn that it is committed, before the leader applies it.
+		slow.Store(int64(c.Leader(RangeID(1))))
+		for i := 1; i <= 3; i++ {
+			if int64(i) != slow.Load() { // or it would confirm the removal without being asked
+				c.net.MuteRange(c.Node(i).id, c.Node(4).id, RangeID(1))
+			}
+		}
 		before, removed := last(), make(chan struct{})
 		go func() {
 			defer close(removed)
@@ -65,10 +70,9 @@ func TestRemovedReplicaOutlivesRange(t *testing.T) {
 		}
 		for i := 1; i <= 3; i++ {
 			c.SlowLink(4, i, 700*time.Millisecond, 0)
-			c.net.MuteRange(c.Node(i).id, c.Node(4).id, RangeID(1))
 		}
 		<-removed
-		slow.Store(false)
+		slow.Store(0)
 		c.Eventually(600*time.Millisecond, "merged", func() error { return c.Merge(1, left) })
 		if last() <= before {
 			t.Fatal("not the case that was meant: the replica has gone already")
