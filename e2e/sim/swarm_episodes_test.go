@@ -64,9 +64,7 @@ func (r *swarmRun) outage() {
 	defer r.pause()()
 	moved := r.scatter()
 	r.awaitSteps()
-	if r.on["leases"] {
-		r.awaitSweep()
-	}
+	narrowed := r.on["leases"] && r.awaitSweep()
 	abandoned := slices.DeleteFunc(r.keptLeases(), func(*ledgerLease) bool { return r.rng.IntN(4) == 0 })
 	r.ledger.locked(func() {
 		for _, l := range abandoned {
@@ -92,7 +90,7 @@ func (r *swarmRun) outage() {
 		return
 	}
 	for _, l := range abandoned {
-		if v.servesLease(l.id, l.keys...) {
+		if v.servesLease(l.id, l.keys...) && (narrowed || v.serves(ids.UserSpace)) {
 			wg.Go(func() { r.awaitExpiry(n, l) })
 		}
 	}
@@ -152,7 +150,14 @@ func (r *swarmRun) absence() {
 }
 
 // awaitSweep gives the lease records time to follow the last split. Until then, a lease may depend on both halves.
-func (r *swarmRun) awaitSweep() {
+// It returns false before an upgrade, when there is no sweep.
+func (r *swarmRun) awaitSweep() bool {
+	if r.on["upgrade"] {
+		if !r.upgraded.Load() {
+			return false
+		}
+		r.expect(repairedWithin, "the upgrade is finalized", func(ctx context.Context) error { return r.finishUpgrade(ctx, r.anyNode()) })
+	}
 	sameSpan := func(a, b *ids.Descriptor) bool { return a.Span.Covers(b.Span) && b.Span.Covers(a.Span) }
 	r.expect(repairedWithin, "idle ranges stop splitting and merging", func(context.Context) error {
 		before := r.c.raft.ranges()
@@ -161,6 +166,7 @@ func (r *swarmRun) awaitSweep() {
 		}
 		return nil
 	})
+	return true
 }
 
 // caughtUp returns nil if each voter runs, so that any majority of them is a quorum.

@@ -169,13 +169,14 @@ func (r *swarmRun) upgrade() {
 	}
 	finished := false
 	r.every(3*time.Second, func(ctx context.Context, n *Node, _ *rand.Rand) {
-		if finished {
-			return
-		}
-		_, err := call(auth.AsNode(ctx), n, func(ctx context.Context, p *node.Node) (*pontoonpb.Recorded, error) {
-			return p.Admin().FinishUpgrade(ctx, &pontoonpb.FinishUpgrade{})
-		})
-		c.Logf("finish-upgrade: %v", err)
-		finished = err == nil
+		finished = finished || r.finishUpgrade(ctx, n) == nil
 	})
+}
+
+func (r *swarmRun) finishUpgrade(ctx context.Context, n *Node) error {
+	_, err := call(auth.AsNode(ctx), n, func(ctx context.Context, p *node.Node) (*pontoonpb.Recorded, error) {
+		return p.Admin().FinishUpgrade(ctx, &pontoonpb.FinishUpgrade{})
+	})
+	r.c.Logf("finish-upgrade: %v", err)
+	return err
 }
