@@ -14,6 +14,24 @@ import (
 // AdminPath is where the JSON form of the Admin service begins.
 const AdminPath = "/pontoon/v1/"
 
+// strictMethods are the Admin methods that can change the cluster. They reject unknown JSON fields, because ignoring a
+// misspelled one makes a different change: without "value" a setting is removed, and without "preview" a range is split.
+var strictMethods = map[string]bool{
+	pontoonpb.Admin_RangeSplit_FullMethodName:    true,
+	pontoonpb.Admin_RangeMerge_FullMethodName:    true,
+	pontoonpb.Admin_RangeTransfer_FullMethodName: true,
+	pontoonpb.Admin_RangeMove_FullMethodName:     true,
+	pontoonpb.Admin_RangeCheck_FullMethodName:    true,
+	pontoonpb.Admin_NodeState_FullMethodName:     true,
+	pontoonpb.Admin_NodeLog_FullMethodName:       true,
+	pontoonpb.Admin_JobEnd_FullMethodName:        true,
+	pontoonpb.Admin_SettingPut_FullMethodName:    true,
+	pontoonpb.Admin_FinishUpgrade_FullMethodName: true,
+}
+
+// strictJSON decodes the requests of strictMethods.
+var strictJSON = boundedJSON{&gw.JSONPb{}, jsonBytesMax}
+
 // handleAdmin serves the JSON form of the Admin service. The path of a method is made of its words:
 // RangeSplit is at /pontoon/v1/range/split. Streams have no JSON form.
 func handleAdmin(mux *gw.ServeMux, conn grpc.ClientConnInterface) error {
