@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/pflag"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
@@ -146,6 +147,9 @@ func (o *ConnOptions) WithConn(ctx context.Context, run func(ctx context.Context
 	switch {
 	case err != nil && cfg.Username != "":
 		reason := Plain(reasonOf(ctx, cfg, err))
+		if strings.Contains(reason, noAnswer) || reason == rpctypes.ErrNoLeader.Error() {
+			reason += "; " + loginNeedsQuorum
+		}
 		return fmt.Errorf("%s: %s", strings.Join(o.Endpoints, ","), o.Login.remedy(reason))
 	case err != nil:
 		return &UsageError{fmt.Errorf("--endpoints: %w", err)}

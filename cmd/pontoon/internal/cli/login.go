@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	xterm "golang.org/x/term"
@@ -44,6 +45,10 @@ func (l *Login) into(cfg *clientv3.Config) error {
 	}
 	return nil
 }
+
+// loginNeedsQuorum is the remedy for a login that timed out.
+const loginNeedsQuorum = "logins fail while the placement group has no quorum: run this command on a node, " +
+	"without --user and with --endpoints unix://DATA-DIR/" + node.OwnerSocketName
 
 // remedy says what to do if a command was refused because of its user.
 func (l *Login) remedy(text string) string {
