@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -117,6 +118,18 @@ func (s settingsOfBalance) text(info *setting.Field) string {
 		return info.FormatDefault()
 	}
 	return info.Format(f)
+}
+
+// warnOfMergeCap prints the effective mergeBytes, if it is lower than the configured one.
+func (s settingsOfBalance) warnOfMergeCap(w io.Writer) {
+	size := func(f *setting.Field) (n float64) {
+		_ = json.Unmarshal(s[f.Name], &n) // fails only if the setting is absent
+		return cmp.Or(n, f.Default)
+	}
+	if limit := size(setting.SplitBytes) / 2; size(setting.MergeBytes) > limit {
+		fmt.Fprintf(w, "Warning: mergeBytes is capped at half of splitBytes, so its effective value will be %s.\n",
+			setting.MergeBytes.Format(limit))
+	}
 }
 
 // paused returns the schedulers that are paused.

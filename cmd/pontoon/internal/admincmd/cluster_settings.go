@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -72,6 +73,7 @@ func setCluster(
 			return err
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %q.\n", name, value)
+		warnOfUnusedSetting(cmd.OutOrStdout(), name, value)
 	}
 	if rules != nil {
 		preview, err := queryRules(ctx, a, rules)
@@ -93,6 +95,22 @@ func setCluster(
 	}
 	fmt.Fprintln(cmd.OutOrStdout(), "Done.")
 	return nil
+}
+
+// ownSettings matches the names of the settings that Pontoon reads.
+var ownSettings = regexp.MustCompile(
+	`^(balance|replication|leaders|paused|events|events/recoveries|rules)$|^(quota/(prefix|user)|backup/[a-z]+|rule)/`)
+
+// warnOfUnusedSetting warns of a change that has no effect. The cluster stores a setting of any name.
+func warnOfUnusedSetting(w io.Writer, name, value string) {
+	if ownSettings.MatchString(name) {
+		return
+	}
+	text := fmt.Sprintf("Warning: Pontoon does not read the cluster setting %q, so this has no effect.", name)
+	if f := setting.Named(name); f != nil {
+		text += fmt.Sprintf(" Use pontoon balance settings %s=%s instead.", f.Name, value)
+	}
+	printLines(w, text)
 }
 
 // clusterSettings is the output of cluster settings. Values that are JSON are printed as JSON, others as

@@ -413,13 +413,21 @@ func newNodeUndrainCommand() *cobra.Command {
 				}
 				out, name := cmd.OutOrStdout(), a.NodeName(n.Node.Id)
 				if n.Node.State == pontoonpb.NodeState_NODE_UP {
-					fmt.Fprintf(out, "%s is already in service.\n", name)
+					if n.Live {
+						fmt.Fprintf(out, "%s is already in service.\n", name)
+					} else {
+						fmt.Fprintf(out, "%s is not drained, but it is unreachable. Check that it is running.\n", name)
+					}
 					return nil
 				}
 				if ok, err := wantState(ctx, &o, cmd, a, n, pontoonpb.NodeState_NODE_UP); !ok {
 					return err
 				}
-				fmt.Fprintf(out, "%s is back in service.\n", name)
+				if n.Live {
+					fmt.Fprintf(out, "%s is back in service.\n", name)
+				} else {
+					fmt.Fprintf(out, "%s is undrained, but it is unreachable. It returns to service when it reconnects.\n", name)
+				}
 				return nil
 			})
 		},
