@@ -29,7 +29,8 @@ func TestCompatible(t *testing.T) {
 		t.Fatal(err)
 	}
 	current := load(t, root)
-	for _, release := range checkout.Releases() {
+	// Newest first, because followMoves undoes the moves since a release in current.
+	for _, release := range slices.Backward(checkout.Releases()) {
 		t.Run(release, func(t *testing.T) {
 			source, err := checkout.Export(release, t.TempDir())
 			if err != nil {

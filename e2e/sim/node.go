@@ -26,7 +26,7 @@ type Node struct {
 	clock    *clock.Virtual
 	syncs    syncs
 	points   pointFaults
-	promises promises
+	promises *promises
 	// destroyed is set when the machine is lost permanently. Restart then does nothing.
 	destroyed atomic.Bool
 

@@ -168,7 +168,7 @@ func (c *Cluster) newNode(i int) *Node {
 		c: c, index: i, fs: vfs.NewCrashableMem(),
 		rate:     1 + max(c.opt.Drift, 0)*(2*rng.Float64()-1),
 		syncs:    syncs{mean: max(c.opt.Sync, 0), rng: rng},
-		promises: promises{byReplica: map[replicaKey]promise{}},
+		promises: &promises{byReplica: map[replicaKey]promise{}},
 	}
 	if c.opt.Disk != nil {
 		n.fs = c.opt.Disk(i)
