@@ -6,6 +6,7 @@ import (
 	gw "github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
@@ -13,24 +14,6 @@ import (
 
 // AdminPath is where the JSON form of the Admin service begins.
 const AdminPath = "/pontoon/v1/"
-
-// strictMethods are the Admin methods that can change the cluster. They reject unknown JSON fields, because ignoring a
-// misspelled one makes a different change: without "value" a setting is removed, and without "preview" a range is split.
-var strictMethods = map[string]bool{
-	pontoonpb.Admin_RangeSplit_FullMethodName:    true,
-	pontoonpb.Admin_RangeMerge_FullMethodName:    true,
-	pontoonpb.Admin_RangeTransfer_FullMethodName: true,
-	pontoonpb.Admin_RangeMove_FullMethodName:     true,
-	pontoonpb.Admin_RangeCheck_FullMethodName:    true,
-	pontoonpb.Admin_NodeState_FullMethodName:     true,
-	pontoonpb.Admin_NodeLog_FullMethodName:       true,
-	pontoonpb.Admin_JobEnd_FullMethodName:        true,
-	pontoonpb.Admin_SettingPut_FullMethodName:    true,
-	pontoonpb.Admin_FinishUpgrade_FullMethodName: true,
-}
-
-// strictJSON decodes the requests of strictMethods.
-var strictJSON = boundedJSON{&gw.JSONPb{}, jsonBytesMax}
 
 // handleAdmin serves the JSON form of the Admin service. The path of a method is made of its words:
 // RangeSplit is at /pontoon/v1/range/split. Streams have no JSON form.
@@ -53,6 +36,15 @@ func handleAdmin(mux *gw.ServeMux, conn grpc.ClientConnInterface) error {
 		if err := forward(mux, conn, string(service.FullName()), name, path, req, resp); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// checkRemoval rejects unknown fields in the removal of a setting. Other requests ignore them, as etcd's do. But a
+// removal is a request without a value, so a misspelled "value" would remove the setting.
+func checkRemoval(text []byte, req proto.Message) error {
+	if record, ok := req.(*pontoonpb.SettingRecord); ok && len(record.Value) == 0 {
+		return protojson.Unmarshal(text, record)
 	}
 	return nil
 }

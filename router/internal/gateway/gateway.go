@@ -113,7 +113,10 @@ func (j boundedJSON) NewDecoder(r io.Reader) gw.Decoder {
 		if err != nil {
 			return err
 		}
-		return j.UnmarshalOptions.Unmarshal(text, m)
+		if err := j.UnmarshalOptions.Unmarshal(text, m); err != nil {
+			return err
+		}
+		return checkRemoval(text, m)
 	})
 }
 

@@ -56,9 +56,6 @@ func handleJSON(
 		defer cancel()
 		c := &jsonCall{mux: mux, w: w, r: r}
 		c.in, c.out = gw.MarshalerForRequest(mux, r)
-		if strictMethods[method] {
-			c.in = strictJSON
-		}
 		var err error
 		if c.ctx, err = gw.AnnotateContext(ctx, mux, r, method, gw.WithHTTPPathPattern(path)); err != nil {
 			gw.HTTPError(ctx, mux, c.out, w, r, err)

@@ -41,7 +41,7 @@ func TestAdminReference(t *testing.T) {
 	checkRoutesListed(t)
 	page.Printf("## gRPC service pontoonpb.Admin")
 	page.Printf("Each method that does not stream also has a JSON route. As in etcd's JSON API, `bytes` fields are " +
-		"base64 and 64-bit numbers are strings. Methods that can change the cluster reject unknown fields. " +
+		"base64 and 64-bit numbers are strings. Unknown fields are ignored, except when a setting is removed. " +
 		"[admin.proto](../../proto/pontoonpb/admin.proto) defines the messages.")
 	page.Printf("```sh\ncurl http://127.0.0.1:2379%soverview -d '{}'\n```", AdminPath)
 	describeService(t, &page, pontoonpb.File_admin_proto, true)
