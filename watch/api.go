@@ -164,6 +164,9 @@ type Config struct {
 	Permit Permit
 	// Guard is for permissions that change: see PermissionsChanged. If it is set, Permit is not called.
 	Guard Guard
+	// AwaitPermissions is called before events up to a revision are sent. It returns nil once PermissionsChanged has
+	// returned for all revocations that precede the revision. It must fail soon otherwise, and is then retried. It may be nil.
+	AwaitPermissions func(context.Context, ids.Revision) error
 	// Pace lets requests for claims overlap on a slow network. nil: one at a time for each range or node.
 	Pace *pace.Meter
 	// Heat gets the keys of some events that are sent. It may be nil.

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -128,6 +129,27 @@ func (h *Hub) PermissionsChanged() {
 	if r.held {
 		h.after(holdMax, func() { h.eachStream((*stream).endHolds) })
 	}
+}
+
+// errFailed says that the sender has stopped waiting, because stream.failed has an error.
+var errFailed = errors.New("the stream has failed")
+
+// awaitPermissions waits until the holds are recent enough to send some events. A node that was unreachable during a
+// revocation can get later events from its replicas before it learns of the revocation.
+func (st *stream) awaitPermissions(events []*released) error {
+	await := st.h.cfg.AwaitPermissions
+	if await == nil || len(events) == 0 {
+		return nil
+	}
+	for try := 0; await(st.ctx, events[len(events)-1].ev.Rev) != nil; try++ {
+		if len(st.failed) > 0 {
+			return errFailed
+		}
+		if !clock.Sleep(st.ctx, backoff.Delay(try)) {
+			return st.ctx.Err()
+		}
+	}
+	return nil
 }
 
 // guarded reports whether a new watcher needs permission.

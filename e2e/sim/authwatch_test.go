@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
@@ -165,4 +166,57 @@ func TestRevokedWatches(t *testing.T) {
 		}
 		t.Logf("%d events", len(want))
 	})
+}
+
+type noAuthNotices struct{ node.PeerTransport }
+
+func (n noAuthNotices) Handle(m transport.Method, h transport.Handler) {
+	if m != transport.MethodAuthNotice {
+		n.PeerTransport.Handle(m, h)
+	}
+}
+
+// A node that is not told of a revocation still applies later writes. It must hold them until the user has a role again.
+func TestWatchOnNodeThatMissesRevocation(t *testing.T) { seeds(t, missRevocations) }
+
+func missRevocations(t *testing.T, seed uint64) {
+	c := New(t, Options{Seed: seed, Nodes: 3, Splits: -1, Configure: func(_ int, cfg *node.Config) {
+		cfg.BcryptCost = 4
+		newTransport := cfg.Transport
+		cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
+			t, err := newTransport(p)
+			return noAuthNotices{t}, err
+		}
+	}})
+	user := c.addWorkers(1)[0]
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	var barred atomic.Int64
+	var readers sync.WaitGroup
+	var watches []*guardedWatch
+	for _, n := range c.all() {
+		w := &guardedWatch{c: c, i: n.index, ctx: withToken(ctx, user.token), barred: &barred}
+		watches = append(watches, w)
+		readers.Go(w.run)
+	}
+	const rounds, settle = 5, 330 * time.Millisecond
+	time.Sleep(settle)
+	for range rounds {
+		user.setRole(c, 0, false)
+		barred.Store(1)
+		c.must(errorOf(call(auth.AsNode(ctx), c.Node(1), func(ctx context.Context, n *node.Node) (*pb.PutResponse, error) {
+			return n.KV().Put(ctx, &pb.PutRequest{Key: []byte("k")})
+		})))
+		time.Sleep(settle)
+		barred.Store(0)
+		user.setRole(c, 0, true)
+		time.Sleep(2 * time.Second) // until idle nodes have asked the sequencer
+	}
+	cancel()
+	readers.Wait()
+	for _, w := range watches {
+		if len(w.got) != rounds {
+			t.Errorf("node %d has sent %v, expected %d events", w.i, w.got, rounds)
+		}
+	}
 }

@@ -194,7 +194,7 @@ func (f *frontend) openWatch() (err error) {
 		BufferBytes: c.WatchBufferBytes, ProgressInterval: c.WatchProgressInterval,
 		MaxRequestBytes: int(c.MaxRequestBytes), Memory: n.memory, Heat: n.heat.Sampler, Pace: n.net.Pace(),
 		Logger: n.log, Registerer: c.Registerer,
-		Guard: router.WatchGuard(func() *router.Router { return f.router }),
+		Guard: router.WatchGuard(func() *router.Router { return f.router }), AwaitPermissions: n.users.AwaitRevocations,
 	}, f.source)
 	return err
 }

@@ -472,9 +472,9 @@ func (s *Session) receive(o outgoing, a sequencer.Answer) {
 func (s *Session) publishLocked() {
 	s.known.Store(s.mu.x.Known())
 	s.prover.Learn(s.mu.x.Authority())
+	s.authBar.Store(s.mu.x.AuthBar()) // first: whoever sees a revision must see the fence that came with it
 	s.current.Store(int64(s.mu.x.Current()))
 	s.floor.Store(int64(s.mu.x.Fresh().Floor))
-	s.authBar.Store(s.mu.x.AuthBar())
 	s.keeps.Store(s.mu.x.Fresh().KeepsReplaced)
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 )
@@ -36,6 +37,9 @@ type Cache struct {
 	wanted atomic.Uint64 // the newest version that was heard of
 	wake   chan struct{}
 
+	enforced atomic.Uint64 // the newest version for which Replaced has returned
+	waiting  chan struct{} // has a token while a call of AwaitRevocations waits on behalf of all
+
 	mu      sync.Mutex
 	renewed chan struct{} // guarded by mu; closed when the copy is replaced
 }
@@ -43,7 +47,7 @@ type Cache struct {
 // New returns a cache without a copy. If warning is not empty, it is logged when auth is enabled.
 func New(c *placement.Client, log *zap.Logger, warning string) *Cache {
 	u := &Cache{
-		client: c, log: log, warning: warning,
+		client: c, log: log, warning: warning, waiting: make(chan struct{}, 1),
 		Replaced: func() {}, wake: make(chan struct{}, 1), renewed: make(chan struct{}),
 	}
 	c.OnAuth(u.heard)
@@ -59,9 +63,10 @@ func (u *Cache) heard(version uint64) {
 	}
 }
 
+var backoff = retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
+
 // Run fetches each new version, until ctx ends.
 func (u *Cache) Run(ctx context.Context) {
-	backoff := retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
 	for {
 		select {
 		case <-ctx.Done():
@@ -101,6 +106,7 @@ func (u *Cache) fetch(ctx context.Context) error {
 	u.renewed = make(chan struct{})
 	u.mu.Unlock()
 	u.Replaced()
+	u.enforced.Store(next.Version())
 	u.client.PromiseAuth(next.Fence())
 	return nil
 }
@@ -152,6 +158,35 @@ func (u *Cache) Await(ctx context.Context, version uint64) (*auth.Copy, error) {
 			return nil, ctx.Err()
 		}
 	}
+}
+
+// AwaitRevocations waits up to a second until Replaced has returned for all revocations that were acknowledged before a
+// revision was assigned. Any response of the sequencer that includes the revision has a fence that covers them, so
+// a busy node rarely has to ask.
+func (u *Cache) AwaitRevocations(ctx context.Context, rev ids.Revision) error {
+	done := func() bool { return u.client.Current() >= rev && u.enforced.Load() >= u.client.AuthBar() }
+	if !u.Copy().Enabled() || done() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	select {
+	case u.waiting <- struct{}{}:
+		defer func() { <-u.waiting }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if u.client.Current() < rev {
+		if _, _, err := u.client.Confirm(ctx); err != nil {
+			return err
+		}
+	}
+	for try := 0; !done(); try++ {
+		if !clock.Sleep(ctx, backoff.Delay(try)) {
+			return ctx.Err()
+		}
+	}
+	return nil
 }
 
 // Confirm implements router.AuthStore.
