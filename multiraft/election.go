@@ -68,6 +68,13 @@ func (e *elector) compete(m *raftpb.Message, writing bool) {
 	}
 }
 
+// restartsOnProbe reports whether a candidate campaigns again when another replica probes it, which may have missed the
+// request for its vote. In a failover that is rather a rejected rival, and a second campaign would depose the winner of
+// the first. So it restarts only if the probe's commit index has ended its campaign (see hearCommitted).
+func (e *elector) restartsOnProbe() bool {
+	return e.Scheduled() && (!e.orphaned || e.raft.BasicStatus().RaftState == raft.StateFollower)
+}
+
 // heardLeader records a message from the leader.
 func (e *elector) heardLeader() {
 	e.Heard()

@@ -147,9 +147,7 @@ func (g *Group) handleNote(in inMessage) (woken bool) {
 		g.hearCommitted(storage.EntryID{Term: n.logTerm(), Index: n.commit})
 		if g.status.Role == Leader {
 			g.assertLeadership()
-		} else if g.role() == Candidate && g.election.Scheduled() && !g.election.orphaned {
-			// The sender may have missed the request for its vote. In a failover it is rather a rival that this replica has
-			// rejected, and a second campaign would depose the winner of the first.
+		} else if g.role() == Candidate && g.election.restartsOnProbe() {
 			g.election.campaign()
 		}
 		return true
