@@ -31,6 +31,7 @@ func (n *fakeNode) feedCalls(see func(*pontoonpb.FeedCall)) {
 // subscribeAt subscribes node 5 to the first range at node 1.
 func (c *fakeCluster) subscribeAt(t *testing.T, sink watch.Sink) watch.Subscription {
 	t.Helper()
+	c.nodes[5].feeds.source.client.Learn(c.Ranges()[0]) // as the hub's lookup does; only a cached route keeps its leader
 	sub, err := c.nodes[5].feeds.source.subscribeAt(context.Background(), 1, c.Ranges()[0], sink)
 	if err != nil {
 		t.Fatal(err)
