@@ -211,6 +211,7 @@ func (n *Node) Stop() error {
 	if p == nil {
 		return nil
 	}
+	n.points.stopped.Store(n.points.deaths.Load())
 	return p.close()
 }
 

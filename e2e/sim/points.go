@@ -21,6 +21,7 @@ var crashPoints = []rafttrace.Point{
 // pointFaults are the faults that wait for a node to pass a point.
 type pointFaults struct {
 	deaths     atomic.Int64 // processes of the node that have ended
+	stopped    atomic.Int64 // the value of deaths after the last graceful stop
 	trap       atomic.Pointer[crashTrap]
 	stall      atomic.Pointer[applyStall]
 	stop       atomic.Pointer[replicaStop]
@@ -48,6 +49,9 @@ func (n *Node) tracer() rafttrace.Func {
 	deaths := n.points.deaths.Load()
 	return func(e rafttrace.Event) {
 		if n.points.deaths.Load() != deaths {
+			if n.c.opt.CheckRaft && n.points.stopped.Load() == deaths+1 {
+				n.c.noteCeilings(e) // a sequencer that stops gracefully serves until it has handed over
+			}
 			return
 		}
 		if e.Range != nil && n.c.opt.CheckRaft {
@@ -74,15 +78,19 @@ func (c *Cluster) observe(n *Node, e rafttrace.Event) {
 	if err != nil {
 		c.violated("Raft", err)
 	}
-	if e.Point == rafttrace.BeforeApply && e.Range.ID == ids.PlacementRange {
-		c.ceiling.commit(e.Entries)
-	}
+	c.noteCeilings(e)
 	n.notePromises(e)
 	if m.kind != "" {
 		select {
 		case c.moments <- m:
 		default:
 		}
+	}
+}
+
+func (c *Cluster) noteCeilings(e rafttrace.Event) {
+	if e.Point == rafttrace.BeforeApply && e.Range.ID == ids.PlacementRange {
+		c.ceiling.commit(e.Entries)
 	}
 }
 
