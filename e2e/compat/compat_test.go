@@ -28,6 +28,9 @@ const initialCluster = "n0=http://127.0.0.1:23800,n1=http://127.0.0.1:23801,n2=h
 // releaseFlags has the additional flags with which a release wrote its archives.
 var releaseFlags = map[string][]string{checkout.Release4: {"--feature-gates=LeaseCheckpoint=true"}}
 
+// backupRevisions has the revision of the last backup, for the archives that have later writes.
+var backupRevisions = map[string]string{checkout.Release4: "33"}
+
 // TestReleasedData starts the current code on each archive, and compares what etcdctl reads with what it read from
 // the release.
 func TestReleasedData(t *testing.T) {
@@ -59,7 +62,7 @@ func TestReleasedData(t *testing.T) {
 				}
 				if stop == "clean" {
 					c.run(bin, "backup", "verify", filepath.Join(c.dir, "backup"))
-					c.restoreBackup()
+					c.restoreBackup(backupRevisions[release])
 				}
 			})
 		}
@@ -123,7 +126,11 @@ type contents struct {
 
 // restoreBackup stops the cluster, and compares the release's data with a cluster that is restored from its backups.
 // There are more nodes than replicas, so each restores a part.
-func (c *cluster) restoreBackup() {
+func (c *cluster) restoreBackup(revision string) {
+	if revision != "" {
+		backedUp := c.run(*etcdctl, "get", "", "--from-key", "--rev", revision, "-w", "json")
+		must(c.t, os.WriteFile(filepath.Join(c.dir, "now.json"), backedUp, 0o600))
+	}
 	c.Stop()
 	var err error
 	c.Cluster, err = proc.NewCluster(c.bin, c.t.TempDir(), 4, "--initial-splits", "k/3,m", "--replicas", "3",
