@@ -8,10 +8,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
-	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -31,11 +29,7 @@ type leaseRig struct {
 func withLeaseRig(t *testing.T, test func(*testing.T, *leaseRig)) {
 	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
-		c := New(t, Options{Seed: seed, Nodes: 7, Splits: -1, Drift: -1, Configure: func(_ int, cfg *node.Config) {
-			cfg.Balance.Paused = map[string]bool{
-				balancer.Replicas: true, balancer.Hot: true, balancer.Leaders: true, balancer.MergeRanges: true, balancer.SplitRanges: true,
-			}
-		}})
+		c := New(t, Options{Seed: seed, Nodes: 7, Splits: -1, Drift: -1, Configure: manualPlacement})
 		r := &leaseRig{c, c.Client(1, nil), t.Context()}
 		defer r.cl.Close()
 		r.place(ids.LeaseKey(1), 1, 2, 3)

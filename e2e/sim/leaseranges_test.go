@@ -59,6 +59,13 @@ func carry(n *Node, d *ids.Descriptor, s balancer.Step) error {
 	return err
 }
 
+// manualPlacement pauses the schedulers that would undo the test's own moves.
+func manualPlacement(_ int, cfg *node.Config) {
+	cfg.Balance.Paused = map[string]bool{
+		balancer.Replicas: true, balancer.Hot: true, balancer.Leaders: true, balancer.MergeRanges: true, balancer.SplitRanges: true,
+	}
+}
+
 // moveToward takes the next step that gives a range replicas on the wanted nodes. It reports whether it has them.
 func moveToward(n *Node, d *ids.Descriptor, wanted []ids.NodeID) (there bool) {
 	var missing, learner, spare, staying ids.NodeID
@@ -164,7 +171,7 @@ func TestLeaseTimersContinue(t *testing.T) { seeds(t, testLeaseTimersContinue) }
 
 func testLeaseTimersContinue(t *testing.T, seed uint64) {
 	const ttl, middle = 20, 1 << 62
-	c := New(t, Options{Seed: seed, Nodes: 5, Drift: -1, Policy: node.LeadersSpread})
+	c := New(t, Options{Seed: seed, Nodes: 5, Drift: -1, Policy: node.LeadersSpread, Configure: manualPlacement})
 	n := c.Node(5)
 	transfer := func() error {
 		d := leaseRanges(n)[1]
@@ -248,7 +255,10 @@ func TestLeaseRangeDown(t *testing.T) { seeds(t, testLeaseRangeDown) }
 func testLeaseRangeDown(t *testing.T, seed uint64) {
 	const middle = 1 << 62
 	a := backups.New(&storetest.Memory{})
-	c := New(t, Options{Seed: seed, Nodes: 7, Splits: -1, Drift: -1, Configure: func(_ int, cfg *node.Config) { cfg.Archive = a }})
+	c := New(t, Options{Seed: seed, Nodes: 7, Splits: -1, Drift: -1, Configure: func(i int, cfg *node.Config) {
+		manualPlacement(i, cfg)
+		cfg.Archive = a
+	}})
 	n, ctx := c.Node(1), context.Background()
 	c.must(splitLeases(n, middle))
 	wanted := []ids.NodeID{c.Node(5).id, c.Node(6).id, c.Node(7).id}

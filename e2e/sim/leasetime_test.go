@@ -39,7 +39,7 @@ func TestLeaseTimeSurvivesPlannedMoves(t *testing.T) { seeds(t, testLeaseTimeSur
 
 func testLeaseTimeSurvivesPlannedMoves(t *testing.T, seed uint64) {
 	const ttl, middle = 3600, 1 << 62
-	c := New(t, Options{Seed: seed, Nodes: 6, Drift: -1, Policy: node.LeadersSpread})
+	c := New(t, Options{Seed: seed, Nodes: 6, Drift: -1, Policy: node.LeadersSpread, Configure: manualPlacement})
 	n, rng, leases := c.Node(6), rand.New(rand.NewPCG(seed, 0)), []int64{middle - 1, middle}
 	begun := time.Now()
 	for _, id := range leases {
