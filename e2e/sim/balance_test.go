@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -34,7 +33,7 @@ func (c *Cluster) must(err error) {
 // TestDrainOfIdleRanges: an operator drains a node that leads ranges which were not used for minutes. Other
 // nodes take over the leadership.
 func TestDrainOfIdleRanges(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Policy: node.LeadersSpread})
 		time.Sleep(3 * time.Minute)
 		for i := 1; i <= 3; i++ {
@@ -56,7 +55,7 @@ func TestDrainOfIdleRanges(t *testing.T) {
 // TestLeaderPolicySetting: the nodes were started with gathered leaders, and an operator has them spread. The
 // leaders stay where placement puts them.
 func TestLeaderPolicySetting(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1})
 		time.Sleep(20 * time.Second)
 		c.must(c.Node(1).Process().PutSetting(context.Background(), "balance", []byte(`{"leaderPolicy": 1}`)))
@@ -86,7 +85,7 @@ func TestLeaderPolicySetting(t *testing.T) {
 // TestLeaderPolicySettingAfterRestart: leaders are set to be spread, and all nodes restart. The nodes must
 // not gather them meanwhile, although their flags say so.
 func TestLeaderPolicySettingAfterRestart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Splits: 20})
 		c.must(c.Node(1).Process().PutSetting(context.Background(), "balance", []byte(`{"leaderPolicy": 1}`)))
 		time.Sleep(time.Minute)

@@ -143,7 +143,7 @@ func stamp(ctx context.Context, c *Cluster, shared, own string) error {
 
 // TestBatchBehindStuckLock: a member that waits for a stuck lock delays the others once, and only briefly.
 func TestBatchBehindStuckLock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		f := newForwarding(t)
 		var wg sync.WaitGroup
 		f.trap.set("prepared-all", func(int) { time.Sleep(5 * time.Second) })
@@ -168,7 +168,7 @@ func TestBatchBehindStuckLock(t *testing.T) {
 
 // TestBatchPermissions: a member whose permission is revoked while it queues does not write with its batch.
 func TestBatchPermissions(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		f := newForwarding(t)
 		workers := f.addWorkers(2)
 		as := func(w *worker) context.Context {

@@ -3,7 +3,6 @@ package sim
 import (
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/e2e/history"
@@ -13,7 +12,7 @@ import (
 // TestBatchAdjacentKeys: a transaction reads a key and writes its immediate successor. That must not hide the key
 // from the transaction queued behind it, which would then create it again.
 func TestBatchAdjacentKeys(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		f := newForwarding(t)
 		mustPut(t, f.Cluster, 1, bystander, "kept")
 		var wg sync.WaitGroup

@@ -16,7 +16,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -36,7 +35,7 @@ func TestEarlierReleases(t *testing.T) {
 	for _, archive := range archives {
 		t.Run(strings.TrimSuffix(strings.TrimPrefix(archive, "testdata/"), ".tar.gz"), func(t *testing.T) {
 			disks, seen := unpack(t, archive)
-			synctest.Test(t, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
 				c := New(t, Options{Nodes: len(disks), Disk: func(i int) *vfs.MemFS { return disks[i-1] }})
 				for i := range disks {
 					compareWithThen(t, c.Node(i+1), seen)

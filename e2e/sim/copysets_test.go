@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -34,7 +33,7 @@ func TestCopysetsScaleOut(t *testing.T) {
 		}
 	}
 	for _, s := range sizes {
-		t.Run(fmt.Sprintf("nodes=%d,zones=%d", s.nodes, s.zones), func(t *testing.T) { synctest.Test(t, s.run) })
+		t.Run(fmt.Sprintf("nodes=%d,zones=%d", s.nodes, s.zones), func(t *testing.T) { runSeed(t, max(*seedFlag, 1), s.run) })
 	}
 }
 
@@ -51,8 +50,8 @@ func (s scaleOut) configure(i int, cfg *node.Config) {
 	}
 }
 
-func (s scaleOut) run(t *testing.T) {
-	c := New(t, Options{Seed: max(*seedFlag, 1), Replicas: 3, Splits: -1, Drift: -1, Configure: s.configure})
+func (s scaleOut) run(t *testing.T, seed uint64) {
+	c := New(t, Options{Seed: seed, Replicas: 3, Splits: -1, Drift: -1, Configure: s.configure})
 	for r := range s.ranges {
 		c.put(r, string(s.key(r)))
 	}

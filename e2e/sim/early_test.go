@@ -3,7 +3,6 @@ package sim
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -50,7 +49,7 @@ func TestDeposedSequencerProposesEarly(t *testing.T) {
 }
 
 func deposeAndPropose(t *testing.T) (elected bool) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		regs := map[int]*prometheus.Registry{2: prometheus.NewRegistry(), 3: prometheus.NewRegistry()}
 		c, counter := newEarlyCluster(t, Options{
 			Delay: roundTrip / 2, Configure: func(i int, cfg *node.Config) { cfg.Registerer = regs[i] },
@@ -95,7 +94,7 @@ func TestEarlyEntries(t *testing.T) {
 		"off on a fast link": {opt: Options{Delay: 50 * time.Microsecond}, trips: 2},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
 				c, counter := newEarlyCluster(t, tc.opt)
 				if tc.near {
 					c.SlowLink(1, 2, roundTrip/50, 0)

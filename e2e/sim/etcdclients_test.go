@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -44,7 +43,7 @@ func TestMemberWithoutQuorum(t *testing.T) {
 	for _, size := range []int{2, 3} {
 		for _, survivor := range []int{1, size} {
 			t.Run(fmt.Sprint(survivor, "of", size), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
+				bubble(t, func(t *testing.T) {
 					c := New(t, Options{Seed: 1, Nodes: size, Splits: 3})
 					rev := mustPut(t, c, survivor, Key(0), "v")
 					time.Sleep(time.Second)
@@ -82,7 +81,7 @@ func TestMemberWithoutQuorum(t *testing.T) {
 
 // TestWatchAfterTokenExpiry: etcd's grpc-proxy adds watches to a stream whose token it cannot renew.
 func TestWatchAfterTokenExpiry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Nodes: 3, Configure: func(_ int, cfg *node.Config) {
 			cfg.BcryptCost, cfg.AuthTokenTTL = 4, 4
 		}})
@@ -115,7 +114,7 @@ func TestWatchAfterTokenExpiry(t *testing.T) {
 
 // TestLeasesInOrderOfExpiry: neither the ids nor the order of the grants decide.
 func TestLeasesInOrderOfExpiry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Nodes: 3})
 		mustPut(t, c, 1, Key(0), "v")
 		leases := c.Node(2).Lease()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -14,7 +13,7 @@ import (
 // TestVersionsGoAfterOutage: the network fails just when compacted versions should be removed. They are
 // removed later, without another compaction.
 func TestVersionsGoAfterOutage(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1})
 		var rev int64
 		for range 2 {

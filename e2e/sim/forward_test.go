@@ -5,7 +5,6 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
@@ -102,7 +101,7 @@ func (f *forwarding) expectExecutions(want int64) {
 // TestForwarding: the anchor's leader coordinates after one hop. If it is too old for that, the client's node
 // does. The same holds for a revocation.
 func TestForwarding(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		f := newForwarding(t)
 		for _, want := range []int{f.leader, f.client} {
 			f.old.Store(want == f.client)
@@ -131,7 +130,7 @@ func TestForwarding(t *testing.T) {
 
 // TestForwardedReplyLost: the outcome is unknown, and the transaction does not run again.
 func TestForwardedReplyLost(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		f := newForwarding(t)
 		f.trap.set("committed", f.Kill)
 		if err := f.write(t.Context()); !errors.Is(err, rpctypes.ErrGRPCTimeoutDueToLeaderFail) {
@@ -143,7 +142,7 @@ func TestForwardedReplyLost(t *testing.T) {
 
 // TestForwardedPermission changes the client's permissions just before the Commit. Its own node decides again.
 func TestForwardedPermission(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		f := newForwarding(t)
 		workers := f.addWorkers(2)
 		ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs(rpctypes.TokenFieldNameGRPC, workers[0].token))

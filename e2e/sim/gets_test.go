@@ -6,7 +6,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -70,7 +69,7 @@ func (c *Cluster) holdLeaders() {
 // idle cluster. The same limits hold when every message becomes slow.
 func TestGetCosts(t *testing.T) {
 	const clientsPerNode, rounds = 100, 10
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		var traffic getTraffic
 		regs := map[int]*prometheus.Registry{}
 		c := New(t, Options{Seed: 1, Nodes: 6, Splits: 14, Policy: node.LeadersSpread,
@@ -148,7 +147,7 @@ func (c *Cluster) slowAllLinks(delay time.Duration) {
 // TestStuckRangeSparesOtherGets blocks the worker of one leader. Gets of another range that its node leads stay
 // fast through all nodes, although they share batches with gets of the stuck range.
 func TestStuckRangeSparesOtherGets(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Nodes: 5, Splits: 9, Policy: node.LeadersSpread,
 			Configure: func(_ int, cfg *node.Config) { cfg.Workers = 4 }})
 		c.holdLeaders()

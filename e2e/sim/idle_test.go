@@ -2,7 +2,6 @@ package sim
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -52,7 +51,7 @@ func TestIdleWithLosses(t *testing.T) {
 // TestFirstPutAfterIdleness: the followers' own data have the first put after a rest within a tick.
 func TestFirstPutAfterIdleness(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Sync: -1})
 		for i := range 20 {
 			time.Sleep(time.Minute + time.Duration(i)*17*time.Millisecond)

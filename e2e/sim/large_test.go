@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -17,7 +16,7 @@ import (
 // than a Raft message. The range must not get stuck.
 func TestDeleteMoreThanAnEntryHolds(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Splits: -1})
 		ctx := context.Background()
 		const keys, together = 300, 20
@@ -47,7 +46,7 @@ func TestDeleteMoreThanAnEntryHolds(t *testing.T) {
 // names would not fit into the anchor's entry, so the ranges have to delete them as spans.
 func TestDeleteMoreThanACommitHolds(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Splits: -1, Configure: func(_ int, cfg *node.Config) {
 			cfg.InitialSplits = [][]byte{[]byte("large/1"), []byte("large/2")}
 		}})
@@ -78,7 +77,7 @@ func TestDeleteMoreThanACommitHolds(t *testing.T) {
 // fit into an entry, but those of all ranges exceed the anchor's entry.
 func TestRevokeMoreThanACommitHolds(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		const ranges, keys, together = 9, 30, 15
 		c := New(t, Options{Seed: 1, Splits: -1, Configure: func(_ int, cfg *node.Config) {
 			cfg.MemTableBytes = 64 << 20 // with small memtables, compacting the long keys takes most of the time
@@ -119,7 +118,7 @@ func TestRevokeMoreThanACommitHolds(t *testing.T) {
 // have to fit into messages. The client's answer does not.
 func TestReadMoreThanAMessageHolds(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Nodes: 4, Splits: -1})
 		ctx := context.Background()
 		const keys = 20

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -15,7 +14,7 @@ import (
 // fallen.
 func TestBusyNodeGivesLeadersAway(t *testing.T) {
 	const ranges = 32 // with the system space
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		var (
 			started atomic.Pointer[Cluster]
 			busy    atomic.Bool

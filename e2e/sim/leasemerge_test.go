@@ -5,7 +5,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -14,7 +13,7 @@ import (
 
 // A follower can apply a merge before the leader does. Lease requests must not fail because of that.
 func TestLeaseRequestsSurviveMerges(t *testing.T) {
-	synctest.Test(t, leaseRequestsSurviveMerges)
+	bubble(t, leaseRequestsSurviveMerges)
 }
 
 func leaseRequestsSurviveMerges(t *testing.T) {

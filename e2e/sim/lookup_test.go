@@ -4,7 +4,6 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -35,7 +34,7 @@ func (t descriptorCounter) Go(
 // TestStaleRouteReadsFewDescriptors: a node's route leads to a replica that is gone. The node reads that range's
 // descriptor, not the directory.
 func TestStaleRouteReadsFewDescriptors(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		const reader = 6 // has no replica of the placement group
 		var received atomic.Int64
 		c := New(t, Options{Seed: 1, Nodes: 6, Splits: 30, Policy: node.LeadersSpread, Configure: func(i int, cfg *node.Config) {

@@ -7,7 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -153,7 +152,7 @@ func TestLukewarmPuts(t *testing.T) {
 	if *full {
 		ranges, puts = 1000, 10_000
 	}
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		l := newLukewarm(t, ranges)
 		l.put(ranges, 1)
 		for _, rate := range []float64{0.1, 1, 10} {
@@ -180,7 +179,7 @@ func TestLukewarmDeadNode(t *testing.T) {
 	if *full {
 		ranges = 10_000
 	}
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		l := newLukewarm(t, ranges)
 		normal := l.idleRate()
 		victim := l.Sequencer()%l.Size() + 1

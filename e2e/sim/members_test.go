@@ -3,7 +3,6 @@ package sim
 import (
 	"errors"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -13,7 +12,7 @@ import (
 // TestMembersOfTheCutOff: a node that is cut off does not return the members that it remembers as the current
 // ones.
 func TestMembersOfTheCutOff(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Nodes: 3})
 		c.AwaitReady(20 * time.Second)
 		s := c.Sequencer()

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -198,7 +197,7 @@ func TestTermNeverFalls(t *testing.T) {
 
 // TestIdleNodesLearnOfCompactions: a few round trips after a compaction, all nodes refuse the compacted history.
 func TestIdleNodesLearnOfCompactions(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Nodes: 7})
 		for i := 1; i <= c.Size(); i++ {
 			rev := mustPut(t, c, 1, Key(0), "1")

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -16,7 +15,7 @@ import (
 // other replicas whether they know, the neighbour absorbs the range. So no replica is left that could answer.
 // The removed replica must stop all the same, and watchers on its node must not wait for it.
 func TestRemovedReplicaOutlivesRange(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		var slow atomic.Int64
 		c := New(t, Options{Seed: 1, Nodes: 4, Splits: 1, Policy: node.LeadersSpread, Configure: func(i int, cfg *node.Config) {
 			cfg.Balance.Paused = map[string]bool{}

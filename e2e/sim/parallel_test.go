@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -38,6 +39,9 @@ func planJobs() ([]simJob, error) {
 		testFlag("memprofile") + testFlag("blockprofile") + testFlag("mutexprofile") + testing.CoverMode()
 	if *procsFlag <= 1 || *logFlag || oneOutput != "" || strings.Contains(testFlag("run"), "/") {
 		return nil, nil
+	}
+	if *entropyFlag != 0 && (*seedsFlag > 1 || testFlag("count") != "1") {
+		return nil, errors.New("-sim.entropy would repeat the same seeds in every process: use -sim.seed or -sim.procs=1")
 	}
 	self, err := os.Executable()
 	if err != nil {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -85,7 +84,7 @@ func (c *Cluster) always(during time.Duration, what string, f func() error) {
 // split and changes of leaders, also of placement. It ends by itself, and not before a twentieth is free.
 func TestQuotaKeys(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Splits: 1, Policy: node.LeadersSpread})
 		a, b := &tenant{c, "/a/"}, &tenant{c, "/b/"}
 		for i := range 100 {
@@ -134,7 +133,7 @@ func TestQuotaKeys(t *testing.T) {
 // TestQuotaBytes: a prefix has more bytes than it may. Changes go on until it has a tenth more, and deletes
 // always. When the history of deleted keys is gone, it takes data again.
 func TestQuotaBytes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(
 			t,
 			Options{Seed: 1, Configure: func(_ int, cfg *node.Config) { cfg.Retention = 5 * time.Second }},

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	backups "github.com/pontoon-kv/pontoon/backup/archive"
@@ -16,7 +15,7 @@ import (
 // TestBackupsAfterRecovery: a schedule continues with a new chain, although it held history that the recovery
 // has discarded.
 func TestBackupsAfterRecovery(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		a := backups.New(&storetest.Memory{})
 		c := New(t, Options{Splits: 1, Configure: func(_ int, cfg *node.Config) { cfg.Archive = a }})
 		c.must(c.set(1, job.ScheduleSetting(place, &job.Schedule{

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -104,7 +103,7 @@ func (l lossyCreate) Go(ctx context.Context, to ids.NodeID, m transport.Method, 
 // created and reported once, and the keys of the leases that were lost with it are deleted.
 func TestRecreateRetries(t *testing.T) {
 	for _, fault := range []string{"lost response", "lost request", "delayed request"} {
-		t.Run(fault, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { testRecreateRetries(t, fault) }) })
+		t.Run(fault, func(t *testing.T) { bubble(t, func(t *testing.T) { testRecreateRetries(t, fault) }) })
 	}
 }
 

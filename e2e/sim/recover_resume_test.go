@@ -6,7 +6,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -35,7 +34,7 @@ func (c *Cluster) interruptRecovery(through int, when func() bool, victims ...in
 // TestRecoverRemembersReplay: the survivor's tail removes the lost replica, so the replay alone restores a quorum.
 // The range must not serve before it is rebuilt, and a resumed recovery must still rebuild it.
 func TestRecoverRemembersReplay(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Nodes: 7, Splits: 6, Seed: 1, Policy: node.LeadersSpread, Configure: func(_ int, cfg *node.Config) {
 			cfg.Balance.Paused = map[string]bool{"leaders": true, "replicas": true, "repair": true}
 		}})
@@ -83,7 +82,7 @@ func TestRecoverRemembersReplay(t *testing.T) {
 // TestRecoverDoomsAllReplicas: the replay restores a quorum of two nodes, and the recovery is interrupted. Whichever of
 // them leads, the range must not serve before it is rebuilt.
 func TestRecoverDoomsAllReplicas(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Nodes: 7, Splits: 6, Seed: 1, Policy: node.LeadersSpread, NoRelay: AllNodes, Configure: func(_ int, cfg *node.Config) {
 			cfg.Balance.Paused = map[string]bool{"leaders": true, "replicas": true, "repair": true, "finish": true}
 		}})
@@ -172,7 +171,7 @@ func TestRecoverAllSurvivorsRestart(t *testing.T) {
 func TestRecoveredAnchorAndWatchers(t *testing.T) {
 	for range 10 {
 		replayed := false
-		if synctest.Test(t, func(t *testing.T) { replayed = testReplayedCommit(t) }); replayed || t.Failed() {
+		if bubble(t, func(t *testing.T) { replayed = testReplayedCommit(t) }); replayed || t.Failed() {
 			return
 		}
 	}

@@ -3,7 +3,6 @@ package sim
 import (
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
@@ -14,7 +13,7 @@ import (
 // recovery, each still loses all its keys at one revision, so none of them counts as orphaned.
 func TestRecoveryKeepsRevocationsAtomic(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c, _, survivor, lost := loneLeader(t, 1)
 		client := c.Client(survivor, nil)
 		defer client.Close()

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
@@ -88,7 +87,7 @@ func TestQuorumOutranksPeer(t *testing.T) {
 		"catalog":         rejection.Errorf(rejection.Removed, "pontoon: node 2 n2 was removed from the cluster"),
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
 				metrics := map[int]*prometheus.Registry{}
 				var mu sync.Mutex
 				c := recoveredMinority(t, func(i int, cfg *node.Config) {
@@ -131,7 +130,7 @@ func TestQuorumOutranksPeer(t *testing.T) {
 func TestMajorityRestartsBesideFence(t *testing.T) {
 	for _, when := range []string{"before the heal", "across the heal", "after the heal"} {
 		t.Run(when, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
 				c := recoveredMinority(t, func(_ int, cfg *node.Config) { cfg.WaitWhenFenced = when == "across the heal" })
 				if when == "after the heal" {
 					c.HealNetwork()
@@ -157,7 +156,7 @@ func TestMajorityRestartsBesideFence(t *testing.T) {
 // TestFenceStoresNothing: a node that has ended because of a fence keeps its identity and its data, even with the
 // flags of a StatefulSet, and serves again with its quorum.
 func TestFenceStoresNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := recoveredMinority(t, func(i int, cfg *node.Config) {
 			rewording(cfg, earlierFence)
 			if i == 2 {
@@ -182,7 +181,7 @@ func TestFenceStoresNothing(t *testing.T) {
 // TestFenceStoresNothingWhileWaiting is TestFenceStoresNothing as the server is configured: the node waits for its
 // quorum, however often it is restarted meanwhile.
 func TestFenceStoresNothingWhileWaiting(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := recoveredMinority(t, func(i int, cfg *node.Config) {
 			rewording(cfg, earlierFence)
 			if cfg.WaitWhenFenced = true; i == 2 {
@@ -206,7 +205,7 @@ func TestFenceStoresNothingWhileWaiting(t *testing.T) {
 // TestSplitOfSevenNodes recovers a minority with two of the placement group's voters. The majority keeps all its nodes,
 // including those without a placement replica.
 func TestSplitOfSevenNodes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Nodes: 7, Splits: 2})
 		var voters []int
 		c.must(c.eachRange(1, func(d *ids.Descriptor) error {
@@ -235,7 +234,7 @@ func TestSplitOfSevenNodes(t *testing.T) {
 // TestLostNodesWithoutQuorumEnd: nodes that were only cut off, and need the survivors for a quorum, end when they meet
 // the fence. That is not stored as a removal.
 func TestLostNodesWithoutQuorumEnd(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Nodes: 7, Splits: 6, Seed: 1, Configure: func(_ int, cfg *node.Config) {
 			rewording(cfg, earlierFence)
 			cfg.Balance.Paused = map[string]bool{"replicas": true}

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
@@ -360,7 +359,7 @@ func TestRecoverWhileReshaping(t *testing.T) {
 // TestBlockedWatchNeedsLeader: a stream that requires a leader fails if one of its ranges has no quorum. Status
 // reports the watchers of other streams as stalled.
 func TestBlockedWatchNeedsLeader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c, key, survivor, lost := loneLeader(t, 1)
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
@@ -417,7 +416,7 @@ func TestBlockedWatchNeedsLeader(t *testing.T) {
 // TestRecoverStaleSurvivor recovers the placement group and all ranges from a node that has missed elections, a
 // split, and more revisions than its ceiling allows for.
 func TestRecoverStaleSurvivor(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Splits: 1})
 		kept := mustPut(t, c, 1, Key(0), "kept")
 		time.Sleep(time.Second)
@@ -466,7 +465,7 @@ func TestRecoverStaleSurvivor(t *testing.T) {
 // TestRecoverPicksNewest: of two survivors, the one with the newer log is used, and the other is replaced.
 func TestRecoverPicksNewest(t *testing.T) {
 	for _, stale := range []int{1, 2} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble(t, func(t *testing.T) {
 			c := New(t, Options{Nodes: 5, Splits: -1, Configure: atFiveReplicas})
 			c.Eventually(time.Minute, "five replicas", func() error { return c.Settled(1, 5) })
 			c.Isolate(stale)
@@ -489,7 +488,7 @@ func TestRecoverPicksNewest(t *testing.T) {
 
 // TestRecoverFromLearner: a standby learner is all that is left, and becomes a voting member.
 func TestRecoverFromLearner(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Configure: func(i int, cfg *node.Config) {
 			if i == 4 {
 				cfg.Join, cfg.InitialClusterState = nil, node.ClusterExisting
@@ -544,7 +543,7 @@ func loneLeader(t *testing.T, seed uint64) (c *Cluster, key string, survivor int
 func TestRecoverLogTail(t *testing.T) {
 	for _, tail := range []string{"put", "split", "replicas"} {
 		t.Run(tail, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
 				c, key, survivor, lost := loneLeader(t, 1)
 				for _, i := range lost {
 					c.Cut(survivor, i)
@@ -585,7 +584,7 @@ func TestRecoverLogTail(t *testing.T) {
 
 // TestRecoverLostRevocation: a key does not outlive its lease because its deletion was lost.
 func TestRecoverLostRevocation(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c, key, survivor, lost := loneLeader(t, 1)
 		client, ctx := c.Client(c.holders(1, "")[0], nil), context.Background()
 		defer client.Close()
@@ -614,7 +613,7 @@ func TestRecoverLostRevocation(t *testing.T) {
 
 // TestRecoverFence: a lost node is rejected even by a node that has no catalog to check it against.
 func TestRecoverFence(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c, _, survivor, lost := loneLeader(t, 1)
 		withCatalog := map[ids.NodeID]bool{}
 		c.must(c.eachRange(survivor, func(d *ids.Descriptor) error {
@@ -683,7 +682,7 @@ func TestRecoverInterrupted(t *testing.T) {
 
 // TestRecoverRejected: whatever is rejected leaves the lost nodes able to return.
 func TestRecoverRejected(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c, key, survivor, lost := loneLeader(t, 1)
 		other, ctx := c.Sequencer(), context.Background()
 		p := c.Node(other).Process()

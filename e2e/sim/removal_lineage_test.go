@@ -3,7 +3,6 @@ package sim
 import (
 	"errors"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -17,7 +16,7 @@ func TestRemovedNodeEndsOnOneClaim(t *testing.T) {
 		"isolated": {}, "down": {down: true}, "down, long after a recovery": {down: true, recovered: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
 				c := New(t, Options{Seed: 1, Splits: 1, Configure: func(_ int, cfg *node.Config) { cfg.WaitWhenFenced = true }})
 				settle := func() {
 					time.Sleep(5 * time.Second)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -51,7 +50,7 @@ func awaitThere(c *Cluster, i int) {
 // single replica. The removed replica is destroyed, and then the power of the remaining node fails. The
 // remaining replica must not wait for the vote of the other one.
 func TestPowerOffAfterRemoval(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Splits: -1, Policy: node.LeadersSpread, Configure: withoutRepair})
 		mustPut(t, c, 1, "k", "there")
 		stays := c.Leader(RangeID(0))
@@ -82,7 +81,7 @@ func TestPowerOffAfterRemoval(t *testing.T) {
 // TestRemovedLeads: one of two replicas is removed, and leads when the removal is committed. It must not stop
 // before the other one knows.
 func TestRemovedLeads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Splits: -1, Policy: node.LeadersSpread, Configure: withoutRepair})
 		mustPut(t, c, 1, "k", "there")
 		stays, goes, other := 3, 1, 2
@@ -124,7 +123,7 @@ func TestRemovedLeads(t *testing.T) {
 // The replica that is removed learns that this is committed. The leader has a slow disk and has not applied
 // it. The replica must stop all the same: if another node dies, only its node can get a replica.
 func TestBookReplicaKnowsItWasRemoved(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		var slow atomic.Int64
 		c := New(t, Options{Seed: 1, Nodes: 4, Splits: -1, Configure: func(i int, cfg *node.Config) {
 			cfg.Balance.RepairAfter = 10 * time.Second
@@ -178,7 +177,7 @@ func TestBookReplicaKnowsItWasRemoved(t *testing.T) {
 // TestReadThroughNodeThatLostItsRanges: a node has led all ranges and then has no replicas, as before it
 // leaves. Its clients can still read there.
 func TestReadThroughNodeThatLostItsRanges(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Splits: -1, Policy: node.LeadersSpread, Configure: withoutRepair})
 		c.Transfer(RangeID(0), 1)
 		time.Sleep(time.Second)
@@ -216,7 +215,7 @@ func TestReadThroughNodeThatLostItsRanges(t *testing.T) {
 // TestRefusedKnowsItWasRemoved: a dead node was replaced, and learns that when it returns. Its next start
 // must know it without help, because the nodes that could tell may be gone by then.
 func TestRefusedKnowsItWasRemoved(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1})
 		c.Kill(3)
 		c.SetState(1, 3, pontoonpb.NodeState_NODE_GONE)

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -46,14 +45,7 @@ func TestReplaceMembers(t *testing.T) {
 	}
 	did := map[string]int{}
 	for k := range runs {
-		seed := *seedFlag + uint64(k)
-		if *seedFlag == 0 {
-			seed = rand.Uint64() >> 1
-		}
-		synctest.Test(t, func(t *testing.T) { replaceMembers(t, seed, did) })
-		if t.Failed() {
-			t.Fatalf("repeat it with -run TestReplaceMembers -sim.seed=%d", seed)
-		}
+		runSeed(t, nextSeed(t, k), func(t *testing.T, seed uint64) { replaceMembers(t, seed, did) })
 	}
 	t.Logf("%d sequences: %v", runs, did)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -56,7 +55,7 @@ func (s *pausedStream) Send(r *pb.RangeStreamResponse) error {
 // TestHistoryGoesWithItsLastReader: compacted history is removed within seconds, but not while a reader on
 // any node needs it.
 func TestHistoryGoesWithItsLastReader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()

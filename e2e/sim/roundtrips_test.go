@@ -8,7 +8,6 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -67,7 +66,7 @@ func TestRoundTrips(t *testing.T) {
 		{"five", Options{Policy: node.LeadersGathered, Nodes: 5, Replicas: -1}, 1},
 	} {
 		t.Run(layout.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
 				opt := layout.opt
 				opt.Seed, opt.Splits, opt.Delay, opt.Jitter, opt.Sync, opt.Drift = 1, 3, roundTrip/2, time.Microsecond, -1, -1
 				c := New(t, opt)

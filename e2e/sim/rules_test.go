@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
@@ -20,9 +19,9 @@ import (
 // TestEventsRules applies the manual's example under writes, with a leader preference, and then loses a node that
 // the rule needs.
 func TestEventsRules(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	runSeed(t, max(*seedFlag, 1), func(t *testing.T, seed uint64) {
 		const events = "/registry/events/"
-		c := New(t, Options{Seed: max(*seedFlag, 1), Nodes: 8, Splits: 1, Configure: func(i int, cfg *node.Config) {
+		c := New(t, Options{Seed: seed, Nodes: 8, Splits: 1, Configure: func(i int, cfg *node.Config) {
 			cfg.Balance.RepairAfter = 10 * time.Second
 			if i > 5 {
 				cfg.Labels = map[string]string{"role": "events", "name": fmt.Sprint(i)}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -87,8 +86,7 @@ func TestDeposedLeaderAfterSequencerFailover(t *testing.T) {
 	longtest.Skip(t)
 	telling := 0
 	for k := range 6 {
-		seed := *seedFlag + uint64(k) + 1
-		synctest.Test(t, func(t *testing.T) {
+		runSeed(t, max(*seedFlag, 1)+uint64(k), func(t *testing.T, seed uint64) {
 			c := New(t, Options{Seed: seed, Nodes: 5, Splits: 9, Policy: node.LeadersSpread, NoRelay: AllNodes})
 			s := c.Sequencer()
 			for r := range 10 { // until a range without a replica on the sequencer's node is found

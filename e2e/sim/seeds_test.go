@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"flag"
 	"fmt"
+	"hash/crc32"
 	"math/rand/v2"
 	"os"
 	"regexp"
@@ -21,22 +22,40 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/testing/replay"
 )
 
-var recheckFlag = flag.Uint64("sim.recheck", 20, "run one in this many seeds of TestSwarm twice, and compare the runs (0: none)")
+var (
+	recheckFlag = flag.Uint64("sim.recheck", 20, "run one in this many seeds of TestSwarm twice, and compare the runs (0: none)")
+	entropyFlag = flag.Uint64("sim.entropy", 0, "derive the random seeds of each test from this number and the test's name")
+)
 
 // fixProtoText stops protobuf from varying its text output with a hash of the binary.
 //
 //go:linkname fixProtoText google.golang.org/protobuf/internal/detrand.Disable
 func fixProtoText()
 
+// seedSources has a generator for each test, so that its seeds do not depend on which other tests share the process.
+var seedSources = map[string]*rand.PCG{}
+
+// nextSeed returns the seed of a test's k-th run.
+func nextSeed(t *testing.T, k int) uint64 {
+	if *seedFlag != 0 {
+		return *seedFlag + uint64(k)
+	}
+	name := t.Name()
+	if seedSources[name] == nil {
+		seedSources[name] = rand.NewPCG(cmp.Or(*entropyFlag, rand.Uint64()), uint64(crc32.ChecksumIEEE([]byte(name))))
+	}
+	return seedSources[name].Uint64() >> 1
+}
+
+// bubble runs a scripted test once. Unlike synctest.Test, it lets a seed replay the schedule.
+func bubble(t *testing.T, f func(t *testing.T)) {
+	runSeed(t, nextSeed(t, 0), func(t *testing.T, _ uint64) { f(t) })
+}
+
 // seeds runs a test once per seed, each in a bubble of its own.
 func seeds(t *testing.T, f func(t *testing.T, seed uint64)) {
 	for k := range *seedsFlag {
-		seed := *seedFlag
-		if seed == 0 {
-			seed = rand.Uint64() >> 1
-		} else {
-			seed += uint64(k)
-		}
+		seed := nextSeed(t, k)
 		first := runSeed(t, seed, f)
 		if every := *recheckFlag; replay.Enabled && t.Name() == "TestSwarm" && every != 0 && seed%every == 0 {
 			if second := runSeed(t, seed, f); second.Hash != first.Hash {
@@ -87,7 +106,7 @@ func replayCommand(t *testing.T, seed uint64) string {
 	pattern := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
 	command := fmt.Sprintf("go run ./e2e/internal/simulate -run '%s' -sim.seed=%d", strings.ReplaceAll(pattern, "'", "."), seed)
 	flag.Visit(func(f *flag.Flag) {
-		if name, ok := strings.CutPrefix(f.Name, "sim."); ok && !slices.Contains([]string{"seed", "seeds", "for", "procs", "long"}, name) {
+		if name, ok := strings.CutPrefix(f.Name, "sim."); ok && !slices.Contains([]string{"seed", "seeds", "entropy", "for", "procs", "long"}, name) {
 			command += fmt.Sprintf(" -%s=%s", f.Name, f.Value)
 		}
 	})

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -40,7 +39,7 @@ func TestSequencerFailoverWakesNoRange(t *testing.T) {
 	if *full {
 		nodes, ranges = 30, 6000
 	}
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		w := newSequencerWorld(t, nodes, ranges)
 		victim := w.Sequencer()
 		watcher := w.watch(victim%nodes + 1)
@@ -84,7 +83,7 @@ func TestSequencerFailoverWakesNoRange(t *testing.T) {
 // A sleeping leader has missed the election of its successor, which has written. The next sequencer knows of neither.
 // If the old leader could register with it, it would serve the old value.
 func TestDeposedSleeperCannotRegister(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		r, key := RangeID(1), []byte("k")
 		c := New(t, Options{
 			Seed: 1, Nodes: 5, Replicas: 5, Splits: -1, Policy: node.LeadersSpread,

@@ -9,7 +9,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -182,7 +181,7 @@ func TestSequencerLoadIsBounded(t *testing.T) {
 	if *full {
 		nodes, ranges, count = 100, 1000, 10_000
 	}
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		w := newSequencerWorld(t, nodes, ranges)
 		before := w.offer(50, 100, w.putAnywhere)()
 		hot := w.rangesOfOtherNodes(4)
@@ -250,7 +249,7 @@ func TestSequencerLoadWithWatchers(t *testing.T) {
 	if *full {
 		nodes, ranges, watching, count = 30, 300, 10, 20_000
 	}
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		w := newSequencerWorld(t, nodes, ranges)
 		var watchers []*lagWatcher
 		for i := range watching {

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -22,7 +21,7 @@ import (
 // to ranges on that node is refused, as etcd refuses it. What frees space succeeds. When there is space
 // again, everything succeeds.
 func TestFullDisk(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		const disk = 100 << 30
 		var free atomic.Uint64
 		free.Store(disk)
@@ -79,7 +78,7 @@ func TestFullDisk(t *testing.T) {
 // TestFullDiskOutlivesFailover: the placement leader dies, and its successor does not know yet which nodes
 // are full. Meanwhile the other nodes must not regard them as empty.
 func TestFullDiskOutlivesFailover(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		const disk = 100 << 30
 		c := New(t, Options{Seed: 1, Configure: func(i int, cfg *node.Config) {
 			cfg.DiskFree = func() (uint64, uint64, error) {
@@ -114,7 +113,7 @@ func TestFullDiskOutlivesFailover(t *testing.T) {
 // TestMovedFromFullDisk: a range gets a new replica in place of the one on a full node. Then it accepts data
 // again. This also holds for requests through nodes that have no replica of it and were not told of the move.
 func TestMovedFromFullDisk(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		const disk = 100 << 30
 		c := New(t, Options{Seed: 1, Nodes: 5, Configure: func(i int, cfg *node.Config) {
 			// The test itself moves the replica.
@@ -150,7 +149,7 @@ func TestMovedFromFullDisk(t *testing.T) {
 // TestFullNodeIsEvacuated: another program fills the disk of the sequencer's node. Its leaders and replicas leave,
 // and all ranges take writes again. The replicas return when the disk has space.
 func TestFullNodeIsEvacuated(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		const disk = 100 << 30
 		var free atomic.Uint64
 		free.Store(disk)
@@ -196,7 +195,7 @@ func TestFullNodeIsEvacuated(t *testing.T) {
 // TestRestartsPlanNoStep: ranges of compressible values are at rest, and stay so through a rolling restart. Their
 // reported size does not change either.
 func TestRestartsPlanNoStep(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		const keys, value = 400, 4000
 		c := New(t, Options{Seed: 1, Nodes: 4, Replicas: 3, Splits: -1, Configure: func(_ int, cfg *node.Config) {
 			cfg.Balance.SplitBytes, cfg.Balance.MergeAfter, cfg.Balance.MoveAgainAfter = 256<<10, time.Second, time.Second
@@ -234,7 +233,7 @@ func TestRestartsPlanNoStep(t *testing.T) {
 // TestRoomAfterDeletion: all nodes have reached their quota. After a deletion and a compaction there is space
 // again, although no other write would cause the engine to free it.
 func TestRoomAfterDeletion(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Configure: func(_ int, cfg *node.Config) { cfg.QuotaBytes = 4 << 20 }})
 		ctx, random := context.Background(), rand.NewChaCha8([32]byte{})
 		first, end := []byte(Key(0)), []byte(Key(1))
@@ -260,7 +259,7 @@ func TestRoomAfterDeletion(t *testing.T) {
 
 // TestQuotaOvershoot writes the whole quota every second. The node must notice promptly that it is full.
 func TestQuotaOvershoot(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		const limit = 8 << 20
 		c := New(t, Options{Seed: 1, Nodes: 1, Configure: func(_ int, cfg *node.Config) { cfg.QuotaBytes = limit }})
 		random, value := rand.NewChaCha8([32]byte{}), make([]byte, limit/100)

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -66,7 +65,7 @@ func TestMoveFaults(t *testing.T) {
 
 // TestSplitWithStaleRoute: a node that lacks a range can split it, although the range has moved since the node cached it.
 func TestSplitWithStaleRoute(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 3876475765050334957, Nodes: 4, Splits: -1})
 		for range 20 { // meanwhile the range moves from node 1 to the empty node 4
 			c.put(1, "a")

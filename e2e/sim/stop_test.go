@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
@@ -46,7 +45,7 @@ func anyRequest(ctx context.Context, n *Node, rng *rand.Rand, client int) error 
 func TestGracefulStop(t *testing.T) {
 	for _, policy := range []node.LeaderPolicy{node.LeadersGathered, node.LeadersSpread} {
 		t.Run(string(policy), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { testGracefulStop(t, policy) })
+			bubble(t, func(t *testing.T) { testGracefulStop(t, policy) })
 		})
 	}
 }
@@ -93,7 +92,7 @@ func testGracefulStop(t *testing.T, policy node.LeaderPolicy) {
 func TestDiskErrors(t *testing.T) {
 	for _, cause := range []syscall.Errno{syscall.EIO, syscall.EMFILE} {
 		t.Run(cause.Error(), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { testDiskErrors(t, cause) })
+			bubble(t, func(t *testing.T) { testDiskErrors(t, cause) })
 		})
 	}
 }

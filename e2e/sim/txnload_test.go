@@ -6,7 +6,6 @@ import (
 	"math/rand/v2"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -106,7 +105,7 @@ func (l *stepLoad) measure(t *testing.T, request loadRequest) map[string]float64
 
 // expectCounts checks the same limits on a fast cluster, and on one where every message is slow.
 func expectCounts(t *testing.T, slow time.Duration, limits map[string]float64, request loadRequest) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		l := newStepLoad(t)
 		for _, delay := range []time.Duration{0, slow} {
 			if delay > 0 {

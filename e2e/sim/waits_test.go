@@ -8,7 +8,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 )
 
@@ -23,7 +22,7 @@ func putAll(c *Cluster, i int, keys ...string) error {
 
 // TestReaderBehindQueuedTxn: a reader does not wait for a transaction that itself waits for another key.
 func TestReaderBehindQueuedTxn(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		r := newCrash(t, 1, "puts")
 		c := r.c
 		mustPut(t, c, 1, secondKey, "x")
@@ -49,7 +48,7 @@ func TestReaderBehindQueuedTxn(t *testing.T) {
 // TestNoQuorumForCommit: the anchor loses its quorum before the commit. A client without a deadline still
 // gets an answer.
 func TestNoQuorumForCommit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		r := newCrash(t, 1, "puts")
 		c := r.c
 		mustPut(t, c, 1, anchorKey, "x")
@@ -70,7 +69,7 @@ func TestNoQuorumForCommit(t *testing.T) {
 // TestLockedOut: requests that wait for a lock fill the inbox of the range. The request that ends the lock
 // must still be accepted.
 func TestLockedOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		r := newCrash(t, 1, "puts")
 		c := r.c
 		mustPut(t, c, 1, secondKey, "x")
@@ -118,7 +117,7 @@ func TestLockedOut(t *testing.T) {
 // withDead kills two of five nodes, so that one range has no quorum. It calls f with a key of that range, a
 // key of a healthy range, and a node that is up.
 func withDead(t *testing.T, f func(c *Cluster, dead, well string, up int)) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 3, Nodes: 5, Splits: 9, Policy: node.LeadersSpread})
 		left := func(r, a, b int) (n int) {
 			for i := 1; i <= 5; i++ {
@@ -192,7 +191,7 @@ func TestDeadRangeSpreads(t *testing.T) {
 // TestReadOnlyTxnWaitsForNobody: a transaction that only reads, in one range, does not wait for an undecided
 // one whose coordinator hangs.
 func TestReadOnlyTxnWaitsForNobody(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		r := newCrash(t, 1, "puts")
 		r.tr.set("prepared-all", func(int) { time.Sleep(6 * time.Second) })
 		done := make(chan error, 1)

@@ -3,7 +3,6 @@ package sim
 import (
 	"math/rand/v2"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -93,7 +92,7 @@ func TestTamperedWatches(t *testing.T) {
 		}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
 				c := New(t, Options{Seed: 1, Configure: watchConfig(false)})
 				w := c.StartClients(ClientOptions{})
 				ws := w.StartWatchers(WatchOptions{Streams: 6, Watchers: 20, Life: 2 * time.Second, Slow: -1, tamper: tc.tamper})

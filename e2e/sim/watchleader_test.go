@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -16,7 +15,7 @@ import (
 func TestFeedLeavesStalledLeader(t *testing.T) {
 	for name, toWatcher := range map[string]bool{"the watching node leads": true, "a third node leads": false} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
 				w := newScaleWorld(t, 5)
 				w.holdLeaders()
 				key, id := w.keys[3], ids.RangeID(0)

@@ -7,7 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -136,7 +135,7 @@ func TestWatchCostsPerPut(t *testing.T) {
 			if nodes > 8 {
 				longtest.Skip(t)
 			}
-			synctest.Test(t, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
 				w := newScaleWorld(t, nodes)
 				events, stop := w.watch(watchers, "/scale/", clientv3.WithPrefix())
 				defer stop()
@@ -164,7 +163,7 @@ func TestWatchCostsPerPut(t *testing.T) {
 
 // TestWatchOfOneKeyCostsOneKey: the other events of its range do not travel to the watcher's node.
 func TestWatchOfOneKeyCostsOneKey(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		w := newScaleWorld(t, 6)
 		key := w.keys[3] + "/watched"
 		events, stop := w.watch(w.Size(), key)
@@ -184,7 +183,7 @@ func TestWatchOfOneKeyCostsOneKey(t *testing.T) {
 // before that.
 func TestMovesDoNotStallWatchers(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		w := newScaleWorld(t, 6)
 		w.saturated.Store(true) // feeds then stay with their replicas when leaders move
 		events, stop := w.watch(w.Size(), w.keys[3]+"/watched")
@@ -223,7 +222,7 @@ func TestMovesDoNotStallWatchers(t *testing.T) {
 // TestSaturationGrowsBatches: saturated nodes put more requests into each log entry, but do not delay a lone writer.
 func TestSaturationGrowsBatches(t *testing.T) {
 	longtest.Skip(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		w := newScaleWorld(t, 6)
 		measure := func() (entries float64, lone time.Duration) {
 			before := w.entries()

@@ -6,7 +6,6 @@ import (
 	"math/rand/v2"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -21,7 +20,7 @@ import (
 // notification and one page over many ranges. Asking each range would take at least one of both for each range.
 func TestIdleRangesCostNothing(t *testing.T) {
 	const ranges, samples = 120, 5
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		regs := map[int]*prometheus.Registry{}
 		c := New(t, Options{Seed: 1, Nodes: 4, Splits: -1, Policy: node.LeadersSpread,
 			Configure: func(i int, cfg *node.Config) {

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
@@ -69,7 +68,7 @@ func (c *Cluster) staysAway(i int, d time.Duration, why string) {
 // TestPreferredZone: the sequencer and the leaders move to the zone. They yield to an operator and to a
 // failure, and return only after a minute of health.
 func TestPreferredZone(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := zoned(t, "abc", 1, nil)
 		c.prefer("rack=nowhere")
 		time.Sleep(3 * time.Second)
@@ -109,7 +108,7 @@ func TestPreferredZone(t *testing.T) {
 // TestPreferredZoneSpreads: leaders spread within the zone, and beyond it only if all its nodes are saturated.
 // A slow node hands over to another one in the zone.
 func TestPreferredZoneSpreads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		var busy [6]atomic.Bool
 		c := zoned(t, "aabcc", 9, func(i int) float64 {
 			if busy[i].Load() {
