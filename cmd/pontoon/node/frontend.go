@@ -55,7 +55,6 @@ type frontend struct {
 	lns    []net.Listener
 
 	learning  learning
-	sweeper   *leasesweep.Sweeper
 	recovery  *recovery.Service
 	compactor *compactor.Compactor // nil: there is no automatic compaction
 }
@@ -127,22 +126,21 @@ func (n *Node) openFrontend() (err error) {
 	n.ranges.SetTransactions(f.txns)
 	n.ranges.SetLeases(f.leases)
 	f.handlePeers()
-	f.pieces, f.compactor, f.sweeper = f.openArchiver(), f.newCompactor(), f.startSweeper()
+	f.pieces, f.compactor = f.openArchiver(), f.newCompactor()
 	return nil
 }
 
-func (f *frontend) startSweeper() *leasesweep.Sweeper {
+func (f *frontend) runLeaseSweeps(ctx context.Context) {
 	led := func() (ds []*ids.Descriptor) {
-		for _, st := range f.n.ranges.Statuses() {
-			// The agent is created later, but before any range has a leader.
-			if st.Leases > 0 && f.n.agent.InForce(catalog.FeatureLeaseNarrowing) {
+		for _, d := range f.n.ranges.DescriptorsAround(ids.LeaseSpan) {
+			if st, _ := f.n.ranges.Status(d.ID); st.Leases > 0 && f.n.agent.InForce(catalog.FeatureLeaseNarrowing) {
 				f.client.Learn(st.Descriptor) // the cache may have missed a merge
 				ds = append(ds, st.Descriptor)
 			}
 		}
 		return ds
 	}
-	return leasesweep.Start(leasesweep.Deps{Ranges: f.client, Led: led, Logger: f.n.log.Named("lease")})
+	leasesweep.Run(ctx, leasesweep.Deps{Ranges: f.client, Led: led, Logger: f.n.log.Named("lease")})
 }
 
 // handlePeers installs the handlers that other nodes call.
@@ -395,7 +393,6 @@ func (f *frontend) stopPeers() {
 // that are still being prepared are aborted through the client.
 func (f *frontend) close() error {
 	f.pieces.close()
-	f.sweeper.Close()
 	return errors.Join(f.backup.Close(), f.source.Close(), f.leases.Close(), f.txns.Close(),
 		f.router.Close(), f.client.Close(), f.tracer.Close())
 }

@@ -402,6 +402,7 @@ func (n *Node) startServices() error {
 	n.spawn(n.agent.Run)
 	n.spawn(n.reconciler.Run)
 	n.spawn(n.frontend.runAutoCompaction)
+	n.spawn(n.frontend.runLeaseSweeps)
 	n.spawn(n.frontend.pieces.keeper.Run)
 	n.spawn(n.heat.Run)
 	return nil

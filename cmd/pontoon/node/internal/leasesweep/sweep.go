@@ -34,7 +34,7 @@ const (
 	narrowBytes = 256 << 10
 )
 
-// Deps is what a Sweeper uses.
+// Deps is what Run uses.
 type Deps struct {
 	Ranges lease.Records
 	// Led returns the ranges with lease records that this node leads.
@@ -42,29 +42,23 @@ type Deps struct {
 	Logger *zap.Logger
 }
 
-// Sweeper runs the sweeps of one node.
-type Sweeper struct {
+type sweeper struct {
 	deps Deps
 	work *tasks.Group
 	// failed has the ranges that have not responded in the current sweep. It skips them, to get on with the others.
 	failed map[ids.RangeID]bool
 }
 
-// Start returns a running Sweeper.
-func Start(d Deps) *Sweeper {
-	s := &Sweeper{deps: d, work: tasks.New(0), failed: map[ids.RangeID]bool{}}
-	s.work.Run(func(ctx context.Context) {
-		for clock.Sleep(ctx, sweepPause) {
-			s.sweep(auth.AsNode(ctx))
-		}
-	})
-	return s
+// Run sweeps until ctx ends.
+func Run(ctx context.Context, d Deps) {
+	s := &sweeper{deps: d, work: tasks.New(0), failed: map[ids.RangeID]bool{}}
+	defer s.work.Close()
+	for clock.Sleep(ctx, sweepPause) {
+		s.sweep(auth.AsNode(ctx))
+	}
 }
 
-// Close stops the sweep and waits for it.
-func (s *Sweeper) Close() { s.work.Close() }
-
-func (s *Sweeper) sweep(ctx context.Context) {
+func (s *sweeper) sweep(ctx context.Context) {
 	clear(s.failed)
 	for _, d := range s.deps.Led() {
 		for records := d.Span; len(records.Start) > 0; {
@@ -93,7 +87,7 @@ type segment struct {
 }
 
 // page narrows the spans of the first leases in a span of records. It returns where to continue, or nil at the end.
-func (s *Sweeper) page(ctx context.Context, records ids.Span) (next []byte, err error) {
+func (s *sweeper) page(ctx context.Context, records ids.Span) (next []byte, err error) {
 	req, list := &pontoonpb.LeaseSpansRequest{Span: wire.SpanToProto(records)}, &pontoonpb.LeaseSpansReply{}
 	if err := s.call(ctx, records.Start, pontoonpb.RangeCall_LEASE_SPANS, req, list); err != nil {
 		return nil, err
@@ -122,7 +116,7 @@ func (s *Sweeper) page(ctx context.Context, records ids.Span) (next []byte, err 
 }
 
 // divide returns disjoint segments that cover the candidates, in key order, even if ranges change meanwhile.
-func (s *Sweeper) divide(ctx context.Context, rest []*candidate) (segments []segment, _ error) {
+func (s *sweeper) divide(ctx context.Context, rest []*candidate) (segments []segment, _ error) {
 	slices.SortStableFunc(rest, func(a, b *candidate) int { return bytes.Compare(a.span.Start, b.span.Start) })
 	var open []*candidate // those that continue at start
 	for start := []byte(nil); len(open)+len(rest) > 0; {
@@ -145,7 +139,7 @@ func (s *Sweeper) divide(ctx context.Context, rest []*candidate) (segments []seg
 
 // check keeps the candidates that have keys in their only range, or overlap a range that does not respond. It costs the
 // ranges no log entry, and does not wake them.
-func (s *Sweeper) check(ctx context.Context, segments []segment) {
+func (s *sweeper) check(ctx context.Context, segments []segment) {
 	results, errs := make([][]*pontoonpb.TrimmedLease, len(segments)), make([]error, len(segments))
 	s.work.Each(len(segments), checksAtOnce, func(i int) {
 		if !s.failed[segments[i].id] {
@@ -164,7 +158,7 @@ func (s *Sweeper) check(ctx context.Context, segments []segment) {
 
 // trim collects the bounds of the candidates' keys. It must go in key order: a registration is stored at the start of
 // its span, and until it is removed, a merge would let it attach keys further right.
-func (s *Sweeper) trim(ctx context.Context, segments []segment) {
+func (s *sweeper) trim(ctx context.Context, segments []segment) {
 	for _, seg := range segments {
 		if seg.candidates = slices.DeleteFunc(seg.candidates, func(c *candidate) bool { return c.keep }); len(seg.candidates) == 0 {
 			continue
@@ -179,7 +173,7 @@ func (s *Sweeper) trim(ctx context.Context, segments []segment) {
 }
 
 // send returns a result for each candidate of a segment.
-func (s *Sweeper) send(ctx context.Context, seg segment, checkOnly bool) ([]*pontoonpb.TrimmedLease, error) {
+func (s *sweeper) send(ctx context.Context, seg segment, checkOnly bool) ([]*pontoonpb.TrimmedLease, error) {
 	req, reply := &pontoonpb.TrimLeasesRequest{Span: wire.SpanToProto(seg.span), CheckOnly: checkOnly}, &pontoonpb.TrimLeasesReply{}
 	for _, c := range seg.candidates {
 		req.Leases = append(req.Leases, c.From)
@@ -193,7 +187,7 @@ func (s *Sweeper) send(ctx context.Context, seg segment, checkOnly bool) ([]*pon
 	return reply.Leases, nil
 }
 
-func (s *Sweeper) call(ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message) error {
+func (s *sweeper) call(ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return s.deps.Ranges.Step(ctx, key, kind, req, reply, true)

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -73,9 +72,10 @@ func TestSweep(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			w := &letters{span: want.span, keys: want.keys}
-			s := Start(Deps{Ranges: w, Logger: zap.NewNop(), Led: func() []*ids.Descriptor { return []*ids.Descriptor{{Span: ids.SystemSpan}} }})
-			time.Sleep(sweepPause * 3 / 2)
-			if s.Close(); w.trimmed != want.trimmed || w.narrowed != want.narrowed {
+			ctx, cancel := context.WithTimeout(t.Context(), sweepPause*3/2)
+			defer cancel()
+			Run(ctx, Deps{Ranges: w, Logger: zap.NewNop(), Led: func() []*ids.Descriptor { return []*ids.Descriptor{{Span: ids.SystemSpan}} }})
+			if w.trimmed != want.trimmed || w.narrowed != want.narrowed {
 				t.Errorf("%s: trimmed %q and narrowed to %q, want %q and %q", name, w.trimmed, w.narrowed, want.trimmed, want.narrowed)
 			}
 		})
