@@ -245,6 +245,9 @@ func (g *Group) finishRemoval() bool {
 	g.inbox.close()
 	g.toApply.abandon()
 	g.host.metrics.moved(g.status.Role, roleNone)
+	if g.status.Stopped {
+		g.host.metrics.stopped.Dec()
+	}
 	g.status.Role, g.status.Leader = Follower, 0
 	g.published.store(&g.status)
 	g.host.trackPeers(g.Descriptor(), nil) // not earlier, because the replica may just have learned of others

@@ -70,6 +70,7 @@ func (h *Host) countLate(groups []*Group) {
 type metrics struct {
 	groups           *prometheus.GaugeVec
 	awake            prometheus.Gauge
+	stopped          prometheus.Gauge
 	elections        prometheus.Counter
 	damaged          prometheus.Counter
 	turns            prometheus.Counter
@@ -113,6 +114,7 @@ func newMetrics(heartbeat time.Duration) *metrics {
 	}
 	m.groups = prometheus.NewGaugeVec(prometheus.GaugeOpts(opts("groups", "Replicas on this node by role.")), []string{"role"})
 	m.awake = prometheus.NewGauge(prometheus.GaugeOpts(opts("groups_awake", "Replicas that receive Raft ticks.")))
+	m.stopped = prometheus.NewGauge(prometheus.GaugeOpts(opts("replicas_stopped", "Stopped replicas that have yet to be replaced.")))
 	m.snapshots = prometheus.NewCounterVec(prometheus.CounterOpts(
 		opts("snapshots_total", "Range snapshots by direction and result.")), []string{"direction", "result"})
 	m.snapshotBytes = prometheus.NewCounterVec(prometheus.CounterOpts(
@@ -120,7 +122,7 @@ func newMetrics(heartbeat time.Duration) *metrics {
 	interval := prometheus.NewGauge(prometheus.GaugeOpts(
 		opts("heartbeat_interval_seconds", "Configured heartbeat interval.")))
 	interval.Set(heartbeat.Seconds())
-	m.all = append(m.all, m.groups, m.awake, m.snapshots, m.snapshotBytes, interval)
+	m.all = append(m.all, m.groups, m.awake, m.stopped, m.snapshots, m.snapshotBytes, interval)
 	m.elections = counter("elections_won_total", "Elections won by replicas on this node.")
 	m.damaged = counter("replicas_damaged_total", "Replicas that stopped permanently.")
 	m.turns = counter("turns_total", "Times that a worker processed a Raft group.")

@@ -31,3 +31,20 @@ func TestStoppedReplicaDoesNotVouch(t *testing.T) {
 		expect(false)
 	})
 }
+
+// TestStoppedReplicaGauge: an alert depends on it, and must resolve once the replica is gone.
+func TestStoppedReplicaGauge(t *testing.T) {
+	runDutyTest(t, 3, func(t *testing.T, c *dutyTest) {
+		n := c.followers[0]
+		n.inspect(c.r, func(g *Group, _ *machine) { g.stopCorrupt(errors.New("injected")) })
+		n.host.Group(c.r).Schedule()
+		time.Sleep(time.Second)
+		before := count(n.host.metrics.stopped)
+		if err := n.host.Remove(c.r); err != nil {
+			t.Fatal(err)
+		}
+		if after := count(n.host.metrics.stopped); before != 1 || after != 0 {
+			t.Errorf("%v stopped replicas before the removal and %v after it, want 1 and 0", before, after)
+		}
+	})
+}

@@ -64,7 +64,7 @@ groups:
           description: 'A replica on {{ $labels.instance }} was inconsistent with the majority of its range and was replaced.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#replicas-that-differ
       - alert: PontoonReplicaStopped
-        expr: pontoon_raft_replicas_damaged_total > 0
+        expr: pontoon_raft_replicas_stopped > 0
         labels:
           severity: critical
         annotations:

@@ -86,7 +86,7 @@ tests:
   - name: PontoonReplicaStopped
     interval: 1m
     input_series:
-      - series: 'pontoon_raft_replicas_damaged_total{job="pontoon-etcd", instance="n1", group="data"}'
+      - series: 'pontoon_raft_replicas_stopped{job="pontoon-etcd", instance="n1", group="data"}'
         values: 0x10 1x20
     alert_rule_test:
       - {alertname: PontoonReplicaStopped, eval_time: 9m}

@@ -78,7 +78,7 @@ spec:
           so its range tolerates one failure less.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-stopped-replica
         summary: a replica has stopped
-      expr: pontoon_raft_replicas_damaged_total > 0
+      expr: pontoon_raft_replicas_stopped > 0
       labels:
         severity: critical
     - alert: PontoonClusterSplit
