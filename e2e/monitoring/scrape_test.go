@@ -43,7 +43,8 @@ func scrape(t *testing.T, n int) (lines, bytes int, took time.Duration) {
 		}
 	})
 	took = time.Hour
-	for range 10 {
+	// Busy cores can only add time, so one quick scrape is proof enough. Other packages' tests may delay it for a while.
+	for i, deadline := 0, time.Now().Add(30*time.Second); i < 10 || took > scrapeTimeMax && time.Now().Before(deadline); i++ {
 		begun := time.Now()
 		resp, err := http.Get("http://" + nodes[0].clients + "/metrics")
 		if err != nil {
