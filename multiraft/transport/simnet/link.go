@@ -120,7 +120,7 @@ func (l *link) next() (deliver func(), wait time.Duration) {
 			if wait := f.at.Sub(now); wait > 0 {
 				return nil, wait
 			}
-			l.to.peerLocked(l.from).Heard()
+			l.to.peer(l.from).Heard()
 			if f.conn.from == l.to {
 				f.conn.heard = now
 			}

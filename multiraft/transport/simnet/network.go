@@ -245,7 +245,7 @@ func (n *Network) connectLocked(from *Node, to ids.NodeID) (*connection, error) 
 	if !from.up || to == from.id {
 		return nil, fmt.Errorf("this transport is closed, not started, or is node %v itself", to)
 	}
-	from.wanted[to] = true
+	from.want(to)
 	if c := from.out[to]; c != nil {
 		return c, nil
 	}

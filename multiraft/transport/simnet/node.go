@@ -46,9 +46,13 @@ type Node struct {
 	up, closed bool
 	in         map[ids.NodeID]*link
 	out        map[ids.NodeID]*connection
-	wanted     map[ids.NodeID]bool // nodes for which it has ever had a message or a question
-	peers      map[ids.NodeID]*liveness.Peer
 	met        map[ids.NodeID][]uint64 // incarnations
+
+	// Alive must not take the network's lock: check runs under it, and may wait for a lock that Alive's caller holds.
+	// So peersMu guards what Alive needs. It is taken after the network's lock, and up is written under both.
+	peersMu sync.Mutex
+	wanted  map[ids.NodeID]bool // nodes for which it has ever had a message or a question
+	peers   map[ids.NodeID]*liveness.Peer
 }
 
 var (
@@ -83,7 +87,7 @@ func (d *Node) Start() error {
 	if d.closed || d.up || d.net.mu.nodes[d.id] != nil {
 		return fmt.Errorf("simnet: node %v is up already, or was closed", d.id)
 	}
-	d.up = true
+	d.setUpLocked(true)
 	d.net.mu.nodes[d.id] = d
 	d.wg.Go(func() { d.detector.Run(d.stop, d.checkConnections) })
 	return nil
@@ -98,7 +102,7 @@ func (d *Node) Close() error {
 		close(d.stop)
 	}
 	if d.up {
-		d.up = false
+		d.setUpLocked(false)
 		delete(n.mu.nodes, d.id)
 		for _, e := range n.mu.nodes {
 			if c := e.out[d.id]; c != nil && c.to == d {
@@ -136,16 +140,38 @@ func (d *Node) OnDown(f func(n ids.NodeID)) { d.onDown.Add(f) }
 
 // Alive implements transport.Transport.
 func (d *Node) Alive(to ids.NodeID) bool {
-	d.net.mu.Lock()
-	defer d.net.mu.Unlock()
-	if !d.up || to == d.id {
+	d.peersMu.Lock()
+	up := d.up
+	d.peersMu.Unlock()
+	if !up || to == d.id {
 		return false
 	}
-	d.wanted[to] = true // the next check connects: a caller may hold locks that the other node's check needs
-	return d.peerLocked(to).Alive()
+	d.want(to)
+	return d.peer(to).Alive()
 }
 
-func (d *Node) peerLocked(id ids.NodeID) *liveness.Peer {
+func (d *Node) setUpLocked(up bool) {
+	d.peersMu.Lock()
+	defer d.peersMu.Unlock()
+	d.up = up
+}
+
+// want makes checkConnections keep a connection to a node.
+func (d *Node) want(id ids.NodeID) {
+	d.peersMu.Lock()
+	defer d.peersMu.Unlock()
+	d.wanted[id] = true
+}
+
+func (d *Node) wants(id ids.NodeID) bool {
+	d.peersMu.Lock()
+	defer d.peersMu.Unlock()
+	return d.wanted[id]
+}
+
+func (d *Node) peer(id ids.NodeID) *liveness.Peer {
+	d.peersMu.Lock()
+	defer d.peersMu.Unlock()
 	if d.peers[id] == nil {
 		d.peers[id] = d.detector.Add(id)
 	}
@@ -198,7 +224,7 @@ func (d *Node) Go(ctx context.Context, to ids.NodeID, m transport.Method, payloa
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	class := calls.ClassOf(m)
-	down := d.wanted[to] && d.peerLocked(to).Down() // a node that was never pinged may just be idle
+	down := d.wants(to) && d.peer(to).Down() // a node that was never pinged may just be idle
 	c, err := n.connectLocked(d, to)
 	if err == nil && down && calls.FailsFast(m) {
 		d.finisher.Do(func() { done(nil, calls.ErrDown) })
@@ -330,7 +356,10 @@ func (d *Node) checkConnections(ping bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	limit, now := n.opt.LivenessTimeout, time.Now()
-	for _, id := range sortedKeys(d.wanted) {
+	d.peersMu.Lock()
+	wanted := sortedKeys(d.wanted)
+	d.peersMu.Unlock()
+	for _, id := range wanted {
 		c, err := n.connectLocked(d, id)
 		switch {
 		case err != nil:

@@ -250,3 +250,27 @@ func TestDropRaft(t *testing.T) {
 		t.Errorf("the same seed gave %v", counts)
 	}
 }
+
+// TestAliveDuringPeerCheck: placement calls Alive under the lock that its peer check takes.
+func TestAliveDuringPeerCheck(t *testing.T) {
+	n := network{simnet.New(simnet.Options{})}
+	var d transporttest.Node
+	d = n.Join(t, transporttest.Config{ID: 1, Incarnation: 1, CheckPeer: func(ids.NodeID, uint64) error {
+		answered := make(chan bool, 1)
+		go func() { answered <- d.Alive(3) }()
+		select {
+		case <-answered:
+		case <-time.After(30 * time.Second):
+			t.Error("Alive waits for the peer check")
+		}
+		return nil
+	}})
+	other := n.Join(t, transporttest.Config{ID: 2, Incarnation: 1})
+	other.Handle(transport.MethodNode, func(_ ids.NodeID, _ []byte, reply func([]byte, error)) { reply(nil, nil) })
+	if err := errors.Join(d.Start(), other.Start()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := transport.Call(t.Context(), d, 2, transport.MethodNode, nil); err != nil {
+		t.Fatal(err)
+	}
+}
