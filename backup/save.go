@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
-	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 )
@@ -26,7 +25,6 @@ type Snapshot struct {
 	Versions int
 	Auth     etcdfile.Auth
 
-	disk    *diskio.Disk
 	sorted  *sorter
 	buckets []etcdfile.Bucket
 	layout  etcdfile.Layout
@@ -37,12 +35,10 @@ func (s *Service) save(
 	ctx context.Context, c *cut, sorted *sorter, progress func(read int64),
 ) (*Snapshot, error) {
 	collect := collector{sorted: sorted, attached: make(map[int64]struct{}), blank: []byte{0}}
-	job := beginJob(s.cfg.IO)
+	var slowly pace
 	err := c.read(ctx, func(ev *kvevent.Event) error {
 		progress(sorted.bytes)
-		if err := job.Pace(ctx, len(ev.Key)+len(ev.Value)); err != nil {
-			return err
-		}
+		slowly.did(len(ev.Key) + len(ev.Value))
 		return collect.add(ev)
 	})
 	if err == nil {
@@ -67,7 +63,7 @@ func (s *Service) save(
 	}
 	snap := &Snapshot{
 		ID: c.hold, Revision: c.at, Floor: c.floor, Versions: sorted.records,
-		Auth: meta.Auth, disk: s.cfg.IO, sorted: sorted, buckets: meta.Buckets(),
+		Auth: meta.Auth, sorted: sorted, buckets: meta.Buckets(),
 	}
 	if snap.layout, err = etcdfile.Measure(snap.buckets, sorted.lengths); err != nil {
 		return nil, err
@@ -90,7 +86,7 @@ func withOrphans(records []etcdfile.Lease, attached map[int64]struct{}) []etcdfi
 
 // WriteTo writes the file, with its checksum behind it. It may be called again.
 func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
-	out := &paced{w: w, job: beginJob(s.disk)}
+	out := &paced{w: w}
 	err := s.layout.Write(out, s.buckets, s.sorted.versions)
 	return out.n, err
 }

@@ -6,11 +6,9 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
-	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
 
@@ -25,13 +23,19 @@ type collector struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	queue  *gcQueue
-	work   chan struct{} // signaled when the queue changes
+	work   chan struct{} // signaled when mu.owed has a removal to run
+
+	mu struct {
+		sync.Mutex
+		owed map[*Replica]collection
+	}
 }
 
-// gcDepth is how many ranges are collected at once to catch up on cold data. Each has one read in flight, whereas
-// the writes that make the garbage have many.
-const gcDepth = 16
+// collection is what a replica has to remove: the versions that are not needed with G = to. Those that were
+// not needed with G = from are gone already.
+type collection struct {
+	from, to ids.Revision
+}
 
 const gcPeriod = 10 * time.Second
 
@@ -40,7 +44,9 @@ const confirmTimeout = time.Second
 
 func newCollector(h *Host) *collector {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &collector{h: h, ctx: ctx, cancel: cancel, queue: newGCQueue(), work: make(chan struct{}, 1)}
+	c := &collector{h: h, ctx: ctx, cancel: cancel, work: make(chan struct{}, 1)}
+	c.mu.owed = make(map[*Replica]collection)
+	return c
 }
 
 func (c *collector) start() {
@@ -68,7 +74,6 @@ func (c *collector) runFloors() {
 	period := min(gcPeriod, max(c.h.cfg.Retention/4, 100*time.Millisecond))
 	for clock.Rest(c.ctx, min(period, beat)) {
 		now := c.h.clock.Now()
-		c.reportBacklog()
 		keep, soon := c.retention()
 		expired, settled := floors.advance(now, c.h.seq.Floor(), keep)
 		// The same floor is proposed again periodically: last time, a range may have had a reader, no leader, or a
@@ -127,13 +132,13 @@ func (r *Replica) proposeFloor(g group, floor ids.Revision) {
 // stopped before an earlier removal was done. A replica also takes over the removals of a range that it
 // absorbs. It is called on the replica's worker, or before the replica has one.
 func (c *collector) enqueue(r *Replica) {
-	if w := (collection{r.desc.Span, r.applied.Collected, r.applied.GCFloor}); w.from < w.to {
-		c.queue.push(r, w, c.h.clock.Now())
-		c.wake()
+	w := collection{r.applied.Collected, r.applied.GCFloor}
+	if w.from >= w.to {
+		return
 	}
-}
-
-func (c *collector) wake() {
+	c.mu.Lock()
+	c.mu.owed[r] = w
+	c.mu.Unlock()
 	select {
 	case c.work <- struct{}{}:
 	default:
@@ -147,61 +152,33 @@ func (c *collector) runRemovals() {
 			return
 		case <-c.work:
 		}
-		c.reportBacklog()
 		for r, w := c.next(); r != nil && c.ctx.Err() == nil; r, w = c.next() {
-			c.wg.Go(func() { c.remove(r, w) })
+			c.remove(r, w)
 		}
 	}
 }
 
-func (c *collector) reportBacklog() {
-	pending, age := c.queue.backlog(c.h.clock.Now())
-	c.h.metrics.gcBacklog.Set(float64(pending))
-	c.h.metrics.gcLag.Set(age.Seconds())
-}
-
-// urgent reports whether collection takes precedence over the I/O budget: garbage accumulates, a node is full, or a
-// client waits.
-func (c *collector) urgent() bool {
-	_, soon := c.retention()
-	return soon || c.queue.lagging.Load()
-}
-
-// next takes the removal to start now; nil if there is none.
+// next takes any queued removal; nil if there is none.
 func (c *collector) next() (*Replica, collection) {
-	if c.urgent() && c.h.engine.IO.Cold() {
-		return c.queue.take(gcDepth)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for r, w := range c.mu.owed {
+		delete(c.mu.owed, r)
+		return r, w
 	}
-	return c.queue.take(1)
+	return nil, collection{}
 }
 
 func (c *collector) remove(r *Replica, w collection) {
-	defer c.wake()
-	defer c.queue.done(r)
 	s := r.shared.Load()
 	if s.gone {
 		return
 	}
-	w.span = w.span.Intersect(s.desc.Span)
-	job := c.h.engine.IO.Begin(diskio.Collection)
-	run := storage.Collection{
-		Span: w.span, From: w.from, To: w.to,
-		Pace: func(ctx context.Context, bytes int) error {
-			job.Behind = c.urgent()
-			return job.Pace(ctx, bytes)
-		},
-	}
-	if last := r.lastCollection; last.span.Covers(w.span) && last.from <= w.from {
-		run.From = max(w.from, last.to) // w may have been queued before the replica recorded that one
-	}
-	end := func() {}
-	if stats := r.stats.table.Load(); stats != nil {
-		run.Freed, end = stats.Freed, stats.Collect(run.From, run.To)
-	}
-	removed, lookups, err := run.Run(c.ctx, c.h.engine)
-	end()
-	c.h.metrics.gcVersions.Add(float64(removed))
-	c.h.metrics.gcLookups.Add(float64(lookups))
+	r.size.collections.Add(1)
+	n, bytes, err := c.h.engine.GCSized(c.ctx, s.desc.Span, w.from, w.to)
+	r.size.collected.Add(bytes)
+	r.size.collections.Add(1)
+	c.h.metrics.gcVersions.Add(float64(n))
 	if err != nil {
 		if c.ctx.Err() == nil {
 			c.h.log.Warn(
@@ -212,11 +189,10 @@ func (c *collector) remove(r *Replica, w collection) {
 		}
 		return
 	}
-	r.lastCollection = w
 	turn, _ := r.inbox.push(event{run: func(r *Replica) {
 		// Record the progress only if the removal covered everything. A merge may have added keys meanwhile, or an
 		// earlier merge may have added keys that still have versions to remove below w.from.
-		if w.span.Covers(r.desc.Span) && w.from <= r.applied.Collected && r.applied.Collected < w.to {
+		if s.desc.Span.Covers(r.desc.Span) && w.from <= r.applied.Collected && r.applied.Collected < w.to {
 			r.collected(w.to)
 		}
 	}})
@@ -225,9 +201,18 @@ func (c *collector) remove(r *Replica, w collection) {
 	}
 }
 
-// collected records up to where versions were removed.
+// collected records up to where versions were removed. It does not wait for the next entry, which may never
+// come: then each start would look for the versions again.
 func (r *Replica) collected(to ids.Revision) {
 	r.applied.Collected = to
 	r.load.collected.Store(int64(to))
-	r.saveProgress()
+	if g := r.group.Load(); g == nil || (*g).Installing() {
+		return // a snapshot may already have replaced the state on disk
+	}
+	b := r.host.engine.NewBatch()
+	defer b.Close()
+	b.SetApplied(r.id, r.applied)
+	if err := b.Commit(false); err != nil {
+		r.log.Warn("failed to record garbage collection progress; the next start will scan again", zap.Error(err))
+	}
 }

@@ -95,7 +95,7 @@ type Host struct {
 	gc         *collector
 	pipelines  *pipeline.Deps
 	counts     keycount.Counts
-	scanner    scanner
+	recounts   recounter
 	leaders    nodeclaim.Table
 	claimWaits pace.Patience // adaptive timeout of ConfirmAll's wait for the ranges' workers
 }
@@ -177,21 +177,25 @@ func (h *Host) Add(s storage.RangeState, campaign bool) error {
 	}
 	r.setGroup(g)
 	g.Schedule() // serves the requests that were queued before the group existed
-	h.scanner.add(r, scanLater)
+	if s.Applied.MaxRevision > 1 {
+		h.recounts.add(r, recountLater)
+	} else {
+		h.recounts.add(r, recountSoon) // it is empty, so counting its keys is cheap
+	}
 	return nil
 }
 
-// Start begins garbage collection and the scans for statistics.
+// Start begins garbage collection.
 func (h *Host) Start() error {
 	h.gc.start()
-	h.scanner.start(h.engine.IO)
+	h.recounts.start()
 	return nil
 }
 
 // Close fails all waiting requests. The groups must have been stopped before. It may be called twice.
 func (h *Host) Close() error {
 	h.gc.stop()
-	h.scanner.stop()
+	h.recounts.stop()
 	for _, r := range h.replicas.Close() {
 		r.stop(r.closing())
 	}
@@ -223,8 +227,6 @@ type Request struct {
 	Remote bool
 	// Auth is the version of users and roles that authorized the request, for kinds with request.Kind.Permitted.
 	Auth uint64
-	// Context, if set, ends when the client has gone. A request that waits for the disk is then dropped.
-	Context context.Context
 }
 
 // Submit passes a request through the pipeline of the range, if this node leads it. done is called exactly
@@ -237,7 +239,6 @@ func (h *Host) Submit(req Request, done func(resp proto.Message, err error)) {
 		return
 	}
 	p := h.pipelines.NewProposal(req.Op, req.Generation, req.Remote, done)
-	p.Context = req.Context
 	if p.Kind != nil && p.Kind.Permitted {
 		p.Auth = req.Auth
 	}

@@ -35,7 +35,7 @@ func (h *Host) openSplitChild(s storage.RangeState, campaign bool) error {
 	}
 	r.setGroup(g)
 	g.Schedule()
-	h.scanner.add(r, scanSoon)
+	h.recounts.add(r, recountSoon)
 	return nil
 }
 

@@ -346,7 +346,6 @@ func (w *pipelineWorld) step() {
 	case p < 43:
 		w.claimNode()
 	case p < 68:
-		diskOf(w.h).step()
 		w.r.process(w.g)
 	case p < 80:
 		w.seq.answer(nil, 1+w.rng.Intn(4)*(w.rng.Intn(4)/3))
@@ -396,7 +395,6 @@ func (w *pipelineWorld) settle() {
 			w.elect()
 		}
 		w.g.refuse = false
-		diskOf(w.h).step()
 		w.r.process(w.g)
 		for w.seq.answer(nil, 4) {
 			w.r.process(w.g)

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -39,9 +38,6 @@ type Batch struct {
 	versions bool
 	// versionBytes: see VersionBytes.
 	versionBytes int64
-	// See Track.
-	tracked ids.RangeID
-	stats   *rangestats.Table
 }
 
 var batchPool = sync.Pool{New: func() any { return new(Batch) }}
@@ -59,7 +55,7 @@ func (b *Batch) Close() {
 		return
 	}
 	_ = b.pb.Close() // fails only if closed twice
-	b.e, b.pb, b.err, b.stats = nil, nil, nil, nil
+	b.e, b.pb, b.err = nil, nil, nil
 	batchPool.Put(b)
 }
 
@@ -102,8 +98,8 @@ func (b *Batch) Commit(sync bool) error {
 
 func (b *Batch) commit(sync bool) error {
 	b.e.written.Add(uint64(b.pb.Len()))
+	start := time.Now()
 	if !sync {
-		start := time.Now()
 		err := b.e.guard(func() error { return b.pb.Commit(pebble.NoSync) })
 		if b.e.etcd != nil && err == nil {
 			b.e.etcd.observeCommit(time.Since(start))
@@ -115,15 +111,14 @@ func (b *Batch) commit(sync bool) error {
 			return err
 		}
 	}
-	write := func() error {
+	err := b.e.guard(func() error {
 		if b.e.delay != nil {
 			return b.writeSlowly()
 		}
 		return b.pb.Commit(pebble.Sync)
-	}
-	var err error
-	if took := b.e.IO.TimeSync(func() { err = b.e.guard(write) }); err == nil {
-		b.e.observeSync(took)
+	})
+	if err == nil {
+		b.e.observeSync(time.Since(start))
 	}
 	return err
 }
@@ -202,7 +197,7 @@ func (b *Batch) SetHardState(r ids.RangeID, hs *raftpb.HardState) {
 // SetApplied writes how far the state machine has applied the log. It has to be in the batch with the effects
 // of the entries.
 func (b *Batch) SetApplied(r ids.RangeID, a Applied) {
-	b.buf = b.appendStats(appendApplied(b.buf[:0], a), r, a)
+	b.buf = appendApplied(b.buf[:0], a)
 	b.setState(r, kindApplied, b.buf)
 }
 
@@ -385,13 +380,7 @@ func (b *Batch) ApplyWrites(writeSet []byte) error {
 		return nil
 	}
 	size, err := checkWriteSet(writeSet)
-	if err == nil && b.stats != nil {
-		err = countWrites(b.stats, writeSet)
-	}
 	if err != nil {
-		return err
-	}
-	if err := b.e.Format.admitWrites(writeSet); err != nil {
 		return err
 	}
 	if err := b.apply.SetRepr(writeSet); err != nil {

@@ -3,12 +3,10 @@ package storage
 import (
 	"fmt"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
-	"github.com/prometheus/client_golang/prometheus"
 )
 
 // disk is the file system that Pebble uses. It adds what Pebble leaves to its caller:
@@ -28,11 +26,6 @@ type disk struct {
 	e    *Engine
 	sums *sumsWriter
 
-	misses    missGuesser
-	reads     prometheus.Histogram
-	opened    atomic.Bool // e.db is set
-	measuring job
-
 	mu      sync.Mutex
 	pause   time.Duration   // guarded by mu: after the last failure; 0 if a table was written since
 	next    time.Time       // guarded by mu: no table is created before
@@ -47,10 +40,7 @@ const (
 )
 
 func newDisk(e *Engine, sums *sumsWriter) *disk {
-	d := &disk{FS: e.fs, e: e, sums: sums, orphans: map[string]bool{}, closing: make(chan struct{})}
-	d.measuring.run = d.measureDepth
-	e.IO.Device = d.device()
-	return d
+	return &disk{FS: e.fs, e: e, sums: sums, orphans: map[string]bool{}, closing: make(chan struct{})}
 }
 
 // Unwrap implements vfs.FS.
@@ -86,10 +76,11 @@ func (d *disk) critical(op func() error) bool {
 
 // Create implements vfs.FS.
 func (d *disk) Create(path string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	create := func() (vfs.File, error) { return d.FS.Create(path, category) }
 	if isTable(path) {
-		return d.createTable(path, category)
+		return d.createTable(path, create)
 	}
-	return d.createCritical(d.PathBase(path), func() (vfs.File, error) { return d.FS.Create(path, category) })
+	return d.createCritical(d.PathBase(path), create)
 }
 
 // ReuseForWrite implements vfs.FS. Pebble uses it for WALs only.
@@ -139,7 +130,7 @@ func (d *disk) Remove(path string) error {
 	return d.FS.Remove(path)
 }
 
-func (d *disk) createTable(path string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (d *disk) createTable(path string, create func() (vfs.File, error)) (vfs.File, error) {
 	d.mu.Lock()
 	wait := time.Until(d.next)
 	d.mu.Unlock()
@@ -149,7 +140,7 @@ func (d *disk) createTable(path string, category vfs.DiskWriteCategory) (vfs.Fil
 		case <-d.closing:
 		}
 	}
-	f, err := d.FS.Create(path, category)
+	f, err := create()
 	if err != nil {
 		return nil, err
 	}
@@ -158,7 +149,7 @@ func (d *disk) createTable(path string, category vfs.DiskWriteCategory) (vfs.Fil
 		defer d.mu.Unlock()
 		d.orphans[path] = true
 	}
-	return &tableFile{File: newPacedTable(d.e, f, category), d: d, path: path}, nil
+	return &tableFile{File: f, d: d, path: path}, nil
 }
 
 // tableFile is a table that is being written.
@@ -173,7 +164,6 @@ type tableFile struct {
 // Write implements vfs.File.
 func (f *tableFile) Write(p []byte) (int, error) {
 	f.synced = false
-	f.d.e.IO.ObserveTransfer(len(p))
 	return f.File.Write(p)
 }
 
@@ -229,7 +219,6 @@ type criticalFile struct {
 // Write implements vfs.File.
 func (f *criticalFile) Write(p []byte) (int, error) {
 	f.written.extend(p) // first, because Write may modify p
-	f.d.e.IO.ObserveTransfer(len(p))
 	f.d.critical(func() error { _, err := f.File.Write(p); return err })
 	return len(p), nil
 }

@@ -61,13 +61,10 @@ func (e *Engine) eventListener() *pebble.EventListener {
 		FlushEnd: func(i pebble.FlushInfo) {
 			if i.Err == nil {
 				e.disk.written()
-				e.disk.tablesChanged()
 			}
 		},
-		TableIngested: func(pebble.TableIngestInfo) { e.disk.tablesChanged() },
 		CompactionEnd: func(i pebble.CompactionInfo) {
-			e.disk.tablesChanged()
-			if i.Err == nil && e.Format.has(formatBlobs) {
+			if i.Err == nil && e.separating.Load() {
 				e.wake(&e.reclaiming)
 			}
 		},

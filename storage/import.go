@@ -13,7 +13,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -34,8 +33,6 @@ type Import struct {
 	span  ids.Span
 	dir   string
 	paths []string
-	// stats counts the versions as they arrive, so the sender needs no statistics.
-	stats *rangestats.Builder
 
 	// small has the records of the range's data until they exceed smallMax bytes. Then they move to a table.
 	small    []byte
@@ -68,7 +65,6 @@ func (e *Engine) NewImport(r ids.RangeID, span ids.Span) (*Import, error) {
 		return nil, fmt.Errorf("storage: import of range %d with empty span %v", r, span)
 	}
 	i := &Import{e: e, r: r, span: span, keyed: new(bytes.Buffer), smallMax: smallSnapshotBytes.Get()}
-	i.stats = rangestats.NewBuilder(span)
 	i.dir = e.fs.PathJoin(e.importRoot(), fmt.Sprintf("%d-%d", r, e.imports.Add(1)))
 	return i, nil
 }
@@ -122,7 +118,6 @@ func (i *Import) malformed(format string, args ...any) error {
 func (i *Import) add(k, value []byte) error {
 	var (
 		key []byte
-		rev ids.Revision
 		ok  bool
 	)
 	if len(k) > 0 {
@@ -130,7 +125,7 @@ func (i *Import) add(k, value []byte) error {
 		case classSystem:
 			key, ok = splitSystemKey(k)
 		case classUser:
-			key, rev, ok = splitVersionKey(k)
+			key, _, ok = splitVersionKey(k)
 		case classKeyed:
 			_, key, _, ok = splitKeyedKey(i.scratch[:0], k)
 			i.scratch = key
@@ -139,14 +134,8 @@ func (i *Import) add(k, value []byte) error {
 	if !ok || !i.span.Contains(key) || k[0] < i.class {
 		return i.malformed("unexpected key %x", k)
 	}
-	if err := i.e.Format.admit(k, value); err != nil {
-		return err
-	}
 	i.class = k[0]
 	i.records++
-	if k[0] == classUser {
-		i.stats.Add(key, rev, len(k)+len(value), isTombstone(value))
-	}
 	if k[0] == classKeyed {
 		if i.keyed.Len()+len(k)+len(value) > keyedBytesMax {
 			return i.malformed("more than %d bytes of state by user key", keyedBytesMax)
@@ -214,7 +203,6 @@ func (i *Import) newTable() (*sstable.Writer, error) {
 		return nil, i.e.wrap(err)
 	}
 	i.paths = append(i.paths, path)
-	f = vfs.NewSyncingFile(newPacedTable(i.e, f, byImport), vfs.SyncingFileOptions{BytesPerSync: i.e.opts.BytesPerSync})
 	return sstable.NewWriter(objstorageprovider.NewFileWritable(f), i.e.opts.MakeWriterOptions(0, i.e.db.TableFormat())), nil
 }
 
@@ -299,7 +287,7 @@ func (i *Import) commitSmall(s *RangeState, gone []RangeState, cleared ids.Span)
 		return false, err
 	}
 	set := func(k, value []byte) error { return b.pb.Set(k, value, nil) }
-	err = errors.Join(eachRecord(i.small, set), eachRecord(i.keyed.Bytes(), set), i.writeNewState(s, set))
+	err = errors.Join(eachRecord(i.small, set), eachRecord(i.keyed.Bytes(), set), writeNewState(s, set))
 	if err != nil {
 		return false, err
 	}
@@ -381,14 +369,14 @@ func (i *Import) writeState(s RangeState, gone []RangeState) error {
 		}
 		err = errors.Join(err, w.DeleteRange(appendRangeKey(nil, r, kindTombstone+1), appendRangeEnd(nil, r)))
 		if r == i.r {
-			err = errors.Join(err, i.writeNewState(&s, w.Set))
+			err = errors.Join(err, writeNewState(&s, w.Set))
 		}
 	}
 	return i.e.wrap(errors.Join(err, w.Close()))
 }
 
 // writeNewState writes the state of one range in key order.
-func (i *Import) writeNewState(s *RangeState, set func(k, value []byte) error) error {
+func writeNewState(s *RangeState, set func(k, value []byte) error) error {
 	hs := &raftpb.HardState{
 		Term:   proto.Uint64(max(s.HardState.GetTerm(), s.Applied.Term)),
 		Vote:   proto.Uint64(s.HardState.GetVote()),
@@ -403,17 +391,13 @@ func (i *Import) writeNewState(s *RangeState, set func(k, value []byte) error) e
 	if err != nil {
 		return err
 	}
-	applied, stats := appendApplied(nil, s.Applied), []byte(nil)
-	if ids.UserSpace.Covers(i.span) {
-		applied = i.stats.Table().Save(applied, false, func(_ uint64, checkpoint []byte) { stats = bytes.Clone(checkpoint) })
-	}
 	for _, p := range []struct {
 		kind  byte
 		value []byte
 	}{
 		{kindReplica, binary.AppendUvarint(nil, uint64(s.Replica))},
 		{kindHardState, appendHardState(nil, hs)},
-		{kindApplied, applied},
+		{kindApplied, appendApplied(nil, s.Applied)},
 		{kindTruncated, truncated},
 		{kindDescriptor, descriptor},
 		{kindConfState, configuration},
@@ -422,10 +406,7 @@ func (i *Import) writeNewState(s *RangeState, set func(k, value []byte) error) e
 			return err
 		}
 	}
-	if stats == nil {
-		return nil
-	}
-	return set(appendStatsKey(nil, i.r, 0), stats)
+	return nil
 }
 
 // Abort drops the received data. It may be called after Finish, and twice.

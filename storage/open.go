@@ -13,8 +13,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/internal/diskio"
-	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -23,14 +21,6 @@ import (
 // Engine is one Pebble engine. Any goroutine may call its methods. A Batch, View, WriteSet, Export or Import
 // may be used by one goroutine at a time.
 type Engine struct {
-	// Format says which kinds of records and files the directory may have.
-	Format *Format
-
-	// IO has the latency of the disk, and the budget for background work on it.
-	IO *diskio.Disk
-	// Reads runs the reads of requests while IO is cold.
-	Reads *diskread.Pool
-
 	dir      string
 	fs       vfs.FS
 	opts     *pebble.Options
@@ -51,6 +41,7 @@ type Engine struct {
 
 	compactions *compactions
 	index       *keyIndex
+	separating  atomic.Bool  // large values go to blob files
 	reclaims    atomic.Int32 // calls that need compactions to copy separated values
 
 	jobs                                           sync.WaitGroup
@@ -84,10 +75,9 @@ func Open(cfg Config) (*Engine, error) {
 	cfg = cfg.withDefaults()
 	e := &Engine{
 		dir: cfg.Dir, fs: cfg.FS, onFatal: cfg.OnFatal, diskFree: cfg.DiskFree, delay: cfg.SyncDelay,
-		etcd: cfg.Etcd, halted: make(chan struct{}), Reads: new(diskread.Pool), IO: diskio.New(),
+		etcd: cfg.Etcd, halted: make(chan struct{}),
 	}
 	e.log = cfg.Logger.With(zap.String("engine", cfg.Name), zap.String("dir", cfg.Dir))
-	e.Format = &Format{e: e, raising: make(chan struct{}, 1)}
 	e.rare = seldom(e.log)
 	e.index = newKeyIndex(cfg.CacheBytes / indexCacheShare)
 	e.filling.run, e.tidying.run = e.fillIndex, e.tidyIndex
@@ -110,7 +100,6 @@ func Open(cfg Config) (*Engine, error) {
 	}
 	cfg.fit(e.DiskFree)
 	e.disk = newDisk(e, sums)
-	e.disk.reads = newReadHistogram(cfg.Name)
 	e.opts = e.options(cfg)
 	e.opts.Lock = lock
 	if err = e.openPebble(); err == nil {
@@ -129,8 +118,6 @@ func Open(cfg Config) (*Engine, error) {
 		_ = e.Close() // it would repeat the cause
 		return nil, err
 	}
-	e.disk.opened.Store(true)
-	e.disk.tablesChanged()
 	e.compactions.release()
 	if !creating {
 		e.wake(&e.purging) // the last process may have stopped before it was idle
@@ -194,11 +181,11 @@ func (e *Engine) start(creating bool) error {
 		if found > formatVersion {
 			return &FormatError{Dir: e.dir, Found: found}
 		}
-		e.Format.version.Store(found)
+		e.separating.Store(found > formatInline)
 	case !creating:
 		return e.corrupt("the format version is missing")
 	default:
-		if err := e.Format.raise(formatInline); err != nil {
+		if err := e.SetNodeValue(formatName, binary.AppendUvarint(nil, formatInline)); err != nil {
 			return err
 		}
 	}
@@ -224,7 +211,6 @@ func (e *Engine) Close() error {
 	var err error
 	if e.db != nil {
 		_, err = e.unlessHalted(func() error {
-			e.Reads.Close()
 			e.jobs.Wait()
 			return e.db.Close()
 		})

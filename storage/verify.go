@@ -12,7 +12,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"go.uber.org/zap"
 )
 
@@ -180,19 +179,12 @@ func (v *verifier) checkTables() error {
 	for _, name := range v.names {
 		blobs[name] = isBlob(name)
 	}
-	nameOf := func(num uint64) string {
+	for _, num := range slices.Sorted(maps.Keys(v.sums.tables)) {
+		name := tableName(num)
 		if blobs[blobName(num)] {
-			return blobName(num)
+			name = blobName(num)
 		}
-		return tableName(num)
-	}
-	nums := slices.Sorted(maps.Keys(v.sums.tables))
-	found, errs := make([]uint32, len(nums)), make([]error, len(nums))
-	var reads diskread.Pool // a large store has thousands of tables
-	reads.Go(diskread.Flow{}, len(nums), func(i int) { found[i], errs[i] = tableSum(v.fs, v.path(nameOf(nums[i]))) }, nil)
-	reads.Close()
-	for i, num := range nums {
-		name, sum, err := nameOf(num), found[i], errs[i]
+		sum, err := tableSum(v.fs, v.path(name))
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			delete(v.sums.tables, num)

@@ -39,7 +39,6 @@ func (s *swarm) run(t *testing.T) {
 	r := &swarmRun{swarm: s, rng: rand.New(rand.NewPCG(s.opt.Seed, 35)), store: newFailingStore()}
 	r.ports.byNode = map[int]clientPort{}
 	lowered := threshold.Lower(rand.New(rand.NewPCG(s.opt.Seed, 37)), s.lowered)
-	threshold.Set("node.engineBytesMin", tinyEngineBytes)
 	t.Cleanup(threshold.Reset)
 	t.Cleanup(r.ports.close)
 	t.Log(s)
@@ -185,5 +184,4 @@ func (r *swarmRun) checkHistory() {
 		}
 	}
 	r.c.compareReplicas(r.anyNode().index)
-	r.c.checkGarbage(!r.on["recovery"])
 }

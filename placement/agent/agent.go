@@ -31,9 +31,8 @@ type Agent struct {
 	seeding      atomic.Int32  // number of early reports that are due because a range led here has a new learner
 	descriptions descriptions
 	frozen       descriptions // ranges that have long waited for the outcome of a merge
-	disk         diskMonitor
 	alarms       alarms
-	searches     chan splitSearch
+	scans        scans
 	compactAt    chan ids.Revision        // capacity 1: compact the engine once the history below this floor is removed
 	unreachable  atomic.Pointer[[]uint64] // live nodes that lead ranges and that this node cannot reach
 	features     atomic.Pointer[[]string] // the cluster's enabled features
@@ -44,11 +43,9 @@ func New(c Config, d Deps) *Agent {
 	a := &Agent{
 		cfg: c, deps: d, node: c.Node, log: c.Logger,
 		engine: d.Engine, ranges: d.Ranges, placement: d.Placement, client: d.Client, peers: d.Peers,
-		leadership: newLeadership(), compactAt: make(chan ids.Revision, 1),
-		searches: make(chan splitSearch, splitSearchesMax),
+		leadership: newLeadership(), compactAt: make(chan ids.Revision, 1), scans: newScans(),
 	}
 	a.descriptions.kick, a.frozen.kick = make(chan struct{}, 1), make(chan struct{}, 1)
-	a.disk.kick = make(chan struct{}, 1)
 	a.colocation.Store(colocationMode(&c.Balance))
 	return a
 }
@@ -57,8 +54,8 @@ func New(c Config, d Deps) *Agent {
 func (a *Agent) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	for _, loop := range []func(context.Context){
-		a.runLeaders, a.runDescriptions, a.runReports, a.runMerges, a.runProbes,
-		a.runChecks, a.runSettings, a.runFlushes, a.runSplitSearches,
+		a.runLeaders, a.runDescriptions, a.runReports, a.runMerges,
+		a.runChecks, a.runSettings, a.runFlushes, a.runQuotas, a.runScans,
 	} {
 		wg.Go(func() { loop(ctx) })
 	}

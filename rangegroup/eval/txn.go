@@ -334,9 +334,7 @@ func (e *evaluator) tombstone(key []byte, v *storage.Version, prevKV bool, resp 
 		resp.PrevKvs, err = append(resp.PrevKvs, kv), e.keep(KVSize(kv))
 	}
 	e.replace(key, v)
-	w := Write{Key: key, PrevLease: v.Lease, Version: storage.Version{Mod: e.env.Self, Tombstone: true}}
-	w.Version.Lineage.Link = v.Lineage.Next(v.Mod)
-	return w, err
+	return Write{Key: key, PrevLease: v.Lease, Version: storage.Version{Mod: e.env.Self, Tombstone: true}}, err
 }
 
 func (e *evaluator) deleteKey(etcdKey []byte, prevKV bool, resp *pb.DeleteRangeResponse) error {
@@ -448,7 +446,7 @@ func (e *evaluator) rangeOp(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	late := r.Revision <= 0 && e.env.Fresh && len(e.writes) > 0 && IsPending(e.env.Self) &&
 		q.Filtered() && q.maxNamed() > int64(e.env.Current)
 	if late {
-		q.deferFilter(len(e.writes))
+		q.MinMod, q.MaxMod, q.MinCreate, q.MaxCreate, q.Limit = 0, 0, 0, 0, 0
 	}
 	part, err := e.read(r, &q)
 	if err != nil {
@@ -497,9 +495,9 @@ func (e *evaluator) read(r *pb.RangeRequest, q *Query) (Part, error) {
 		n, err := e.count(state, span)
 		return Part{Count: n}, err
 	}
-	// A State cannot be scanned in reverse order, so the last keys are selected from all.
+	// A State cannot be scanned in reverse order, so everything is read if the last keys are wanted.
 	if q.Reverse {
-		q.Limit, q.Top = 0, orderOf(r, q.Limit)
+		q.Limit = 0
 	}
 	err := e.collect(&c, span, at)
 	if rest := (ids.Span{Start: ids.Next(c.lastKey), End: span.End}); err == nil && c.full {

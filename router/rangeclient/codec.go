@@ -26,7 +26,6 @@ const (
 	callBytes      protowire.Number = 11
 	callTrace      protowire.Number = 12
 	callTimeout    protowire.Number = 14
-	callTop        protowire.Number = 15
 	replyResponse  protowire.Number = 1
 )
 
@@ -72,7 +71,6 @@ func encodeCall(
 	}
 	if kind == pontoonpb.RangeCall_RANGE {
 		uint(callPieces, 1)
-		uint(callTop, 1)
 	}
 	if part.auth != 0 {
 		uint(callAuth, part.auth)

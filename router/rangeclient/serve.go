@@ -64,9 +64,6 @@ func (c *Client) serveRead(ctx context.Context, call *pontoonpb.RangeCall) (*pb.
 	}
 	q := eval.PlanRange(&req)
 	q.SkipCount = call.SkipCount
-	if !call.Top {
-		q.Top.Keep = 0
-	}
 	most := c.pieceBytes()
 	if call.Bytes > 0 {
 		most, q.Partial = int(min(call.Bytes, uint64(most))), true
@@ -105,7 +102,7 @@ func (c *Client) readPiece(
 	ctx context.Context, id ids.RangeID, span ids.Span, at ids.Revision, q eval.Query,
 ) (eval.Part, error) {
 	if !q.Reverse || q.Limit <= fewKeys+1 || !q.WithValue || q.Bytes == 0 || q.Partial {
-		return c.readReplica(ctx, budget.Pieces, id, span, at, q)
+		return c.ranges.Read(ctx, id, span, at, q)
 	}
 	bare := q
 	bare.WithValue, bare.KeysOnly = false, true
@@ -142,7 +139,7 @@ func (c *Client) pieceBytes() int {
 
 // pieceMemory returns the memory to reserve for a response to r of at most the given size.
 func pieceMemory(r *pb.RangeRequest, most int) int64 {
-	if len(r.RangeEnd) == 0 || r.CountOnly || r.Limit > 0 && r.Limit <= fewKeys && eval.PlanRange(r).Limit > 0 {
+	if len(r.RangeEnd) == 0 || r.CountOnly || r.Limit > 0 && r.Limit <= fewKeys {
 		return fewBytes
 	}
 	return pieceCopies * int64(most)

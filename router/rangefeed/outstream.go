@@ -285,7 +285,6 @@ func (s *Source) encode(ctx context.Context, part []queued) *pontoonpb.FeedBatch
 			}
 		}
 	}
-	a.supplyCold(ctx)
 	return out
 }
 

@@ -3,7 +3,6 @@ package participant
 import (
 	"errors"
 
-	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -23,22 +22,22 @@ var errObservedTooMuch = status.Error(codes.ResourceExhausted, "pontoon: a trans
 
 // observe reads the spans of a Prepare as evaluation sees them. It returns no observations if they are large
 // and the coordinator can read the keys itself.
-func observe(s *overlay.State, op *pontoonpb.PrepareRequest) ([]*pontoonpb.Observation, links, error) {
-	o := observer{state: s, optional: op.ObserveBytes > 0, room: observedBytesMax, spanRoom: int(op.ObserveBytes), links: links{}}
+func observe(s *overlay.State, op *pontoonpb.PrepareRequest) ([]*pontoonpb.Observation, error) {
+	o := observer{state: s, optional: op.ObserveBytes > 0, room: observedBytesMax, spanRoom: int(op.ObserveBytes)}
 	out := make([]*pontoonpb.Observation, len(op.Observe))
 	for i, want := range op.Observe {
 		var err error
 		switch out[i], err = o.observe(want); {
 		case err == nil:
 		case !errors.Is(err, eval.ErrManyWrites):
-			return nil, nil, err
+			return nil, err
 		case o.optional:
-			return nil, o.links, nil
+			return nil, nil
 		default:
-			return nil, nil, errObservedTooMuch
+			return nil, errObservedTooMuch
 		}
 	}
-	return out, o.links, nil
+	return out, nil
 }
 
 // observer collects the observations of one Prepare.
@@ -47,7 +46,6 @@ type observer struct {
 	optional bool // the coordinator can do without them
 	room     int  // bytes left for all records
 	spanRoom int  // if optional: bytes left for the records of spans with more than one key
-	links    links
 }
 
 // observe reads one span. It fails with eval.ErrManyWrites if there is too much.
@@ -59,12 +57,10 @@ func (o *observer) observe(want *pontoonpb.Observe) (seen *pontoonpb.Observation
 		return seen, err
 	}
 	fits, metered := true, o.optional && !span.Single()
-	link := lineage.First()
 	err = o.state.See(span, want.Want == pontoonpb.Observe_VALUES, metered, func(key []byte, v *storage.Version) bool {
 		seen.Records = append(seen.Records, &pontoonpb.Record{
 			Key: key, Create: int64(v.Create), Mod: int64(v.Mod), Version: v.Version, Lease: v.Lease, Value: v.Value,
 		})
-		link = v.Lineage.Next(v.Mod)
 		size := len(key) + len(v.Value) + 32
 		o.room -= size
 		if fits = o.room >= 0; fits && metered {
@@ -73,9 +69,6 @@ func (o *observer) observe(want *pontoonpb.Observe) (seen *pontoonpb.Observation
 		}
 		return fits
 	})
-	if err == nil && span.Single() {
-		o.links[string(span.Start)] = link
-	}
 	if err == nil && !fits {
 		err = eval.ErrManyWrites
 	}

@@ -12,7 +12,6 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/overlay"
-	"github.com/pontoon-kv/pontoon/rangegroup/internal/prefetch"
 	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -163,17 +162,14 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 		return reject("it is decided")
 	}
 	h := p.prepared[a]
-	if h != nil && h.cleanup || h == nil && (p.unsettled[a] != nil || r.aborted) {
+	if h != nil && h.cleanup || h == nil && p.unsettled[a] != nil {
 		return reject("it is decided")
 	}
 	if h != nil && !h.covers(op) {
 		return reject("it has locks of what was another range") // the attempt prepared in two ranges that have since merged
 	}
 	if h == nil {
-		switch failed, err := unmet(env, op); {
-		case err == prefetch.ErrCold:
-			return nil
-		case err != nil || failed:
+		if failed, err := unmet(env, op); err != nil || failed {
 			p.Metrics.Unmet.Inc()
 			p.locks.Wake()
 			p.finish(r, &pontoonpb.PrepareReply{Refused: true, Unmet: true, Reason: "it compares in vain"}, err)
@@ -187,10 +183,7 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 	if h == nil && p.prepareWaits(r, op, &part) {
 		return nil
 	}
-	seen, links, err := observe(state, op)
-	if err == prefetch.ErrCold {
-		return nil
-	}
+	seen, err := observe(state, op)
 	if err != nil {
 		p.locks.Wake()
 		p.finish(r, nil, err)
@@ -206,7 +199,7 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 			Locks: part.with(op.Locks), Token: newToken(), Floor: current,
 			Revoke: op.Revoke, RevokeSpan: op.RevokeSpan,
 		}, p.Clock.Now())
-		h.Only, h.links = p.revokedKeys(op.Revoke), links
+		h.Only = p.revokedKeys(op.Revoke)
 		s.prepares, s.Entry = h, true
 		p.Metrics.Prepared.Inc()
 	}
@@ -301,8 +294,6 @@ func (p *Participant) evaluateCommit(env *eval.Env, op *pontoonpb.CommitRequest)
 		// This entry commits the transaction. Its span deletions may need several entries, so a Resolve applies the
 		// effects, as in the other ranges.
 		writes, elsewhere, h = nil, op.Effects, nil
-	} else {
-		h.link(writes)
 	}
 	s := &Step{
 		Result: eval.Result{Writes: writes, Mutates: true}, Extra: int(op.ExtraRevisions),
@@ -343,7 +334,7 @@ func (p *Participant) abortedOutcome(a *pontoonpb.Attempt, anchor []byte, partic
 func (p *Participant) evaluateResolve(state *overlay.State, r *Request, op *pontoonpb.ResolveRequest) *Step {
 	a := wire.AttemptFromProto(op.Attempt)
 	reply := &pontoonpb.ResolveReply{}
-	p.abortWaiting(a)
+	p.rejectWaiting(a, "it was aborted")
 	h := p.prepared[a]
 	switch {
 	case h == nil || h.cleanup:
@@ -366,7 +357,6 @@ func (p *Participant) evaluateResolve(state *overlay.State, r *Request, op *pont
 	writes, deletes, _ := effectsWithin(effects, p.span(), rev)
 	p.Leases.SetTxnIncarnations(writes, h.locksLease)
 	if len(deletes) == 0 {
-		h.link(writes)
 		return &Step{Reply: reply, Entry: true, Result: eval.Result{Writes: writes}, Fixed: rev, ends: h, drops: p.revokesHere(h)}
 	}
 	s := p.evaluateSpanDeletion(state, r, h, writes, deletes)
@@ -404,7 +394,7 @@ func (p *Participant) evaluateQuery(op *pontoonpb.QueryRequest) *Step {
 		if h != nil && len(h.record.Participants) > 0 {
 			participants = h.record.Participants
 		}
-		p.abortWaiting(a)
+		p.rejectWaiting(a, "it was aborted")
 		s = &Step{Reply: reply, Entry: true, ends: h, decides: p.abortedOutcome(op.Attempt, op.Anchor, participants)}
 		s.reports = s.decides
 	}

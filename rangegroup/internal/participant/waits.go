@@ -140,14 +140,6 @@ func (p *Participant) rejectWaiting(a ids.Attempt, reason string) {
 	p.LeaseWaits.RejectPrepare(a, reason)
 }
 
-// abortWaiting is rejectWaiting for an attempt that has ended. Its Prepare may also be waiting for the disk.
-func (p *Participant) abortWaiting(a ids.Attempt) {
-	p.rejectWaiting(a, "it was aborted")
-	for _, r := range p.Reads.Prepares(a) {
-		r.aborted = true
-	}
-}
-
 // rejectWaiter rejects a request that will not get its locks.
 func (p *Participant) rejectWaiter(w *waiter, reason string) {
 	if w.Plain() {
