@@ -58,7 +58,6 @@ type logWriter struct {
 	host    *Host
 	backlog atomic.Int64 // bytes of mu.jobs and of the batch being written
 	writing activity     // a batch on its way to the disk
-	syncs   recentSyncs
 	mu      struct {
 		sync.Mutex
 		jobs    []appendJob
@@ -183,9 +182,7 @@ func (w *logWriter) write(jobs []appendJob) (size int64) {
 	err := b.Commit(sync)
 	w.writing.end()
 	if sync && err == nil {
-		took := time.Since(start)
-		w.syncs.observe(start, took)
-		m.syncSeconds.Observe(took.Seconds())
+		m.syncSeconds.Observe(time.Since(start).Seconds())
 		m.syncGroups.Observe(float64(len(jobs)))
 		m.syncEntries.Observe(float64(entries))
 	}
@@ -236,48 +233,6 @@ func (w *logWriter) unblock(a *appender) {
 	w.work.Signal()
 }
 
-const (
-	// The sync latency is the median of the last syncsKept samples that are younger than syncsMaxAge, if there
-	// are at least syncsMin. Samples are syncsApart apart, so that a busy log is judged over seconds.
-	syncsMin, syncsKept = 5, 15
-	syncsMaxAge         = 20 * time.Second
-	syncsApart          = 200 * time.Millisecond
-)
-
-// recentSyncs samples the duration of the log writer's syncs.
-type recentSyncs struct {
-	mu      sync.Mutex
-	samples []syncSample // guarded by mu: the oldest first
-}
-
-type syncSample struct {
-	began time.Time
-	took  time.Duration
-}
-
-func (r *recentSyncs) observe(began time.Time, took time.Duration) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if n := len(r.samples); n == 0 || began.Sub(r.samples[n-1].began) >= syncsApart {
-		r.samples = append(r.samples[max(n+1-syncsKept, 0):], syncSample{began, took})
-	}
-}
-
 // SyncLatency returns the median duration of recent syncs of the Raft log, or 0 if there were too few. Any
 // goroutine may call it.
-func (h *Host) SyncLatency() time.Duration {
-	r := &h.writer.syncs
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	var took []time.Duration
-	for _, s := range r.samples {
-		if time.Since(s.began) < syncsMaxAge {
-			took = append(took, s.took)
-		}
-	}
-	if len(took) < syncsMin {
-		return 0
-	}
-	slices.Sort(took)
-	return max(took[len(took)/2], time.Microsecond)
-}
+func (h *Host) SyncLatency() time.Duration { return h.cfg.Engine.IO.SyncLatency() }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
+	"github.com/prometheus/client_golang/prometheus"
 )
 
 // disk is the file system that Pebble uses. It adds what Pebble leaves to its caller:
@@ -25,6 +26,9 @@ type disk struct {
 	vfs.FS
 	e    *Engine
 	sums *sumsWriter
+
+	misses missGuesser
+	reads  prometheus.Histogram
 
 	mu      sync.Mutex
 	pause   time.Duration   // guarded by mu: after the last failure; 0 if a table was written since

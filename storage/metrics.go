@@ -118,6 +118,7 @@ func NewEtcdMetrics(reg prometheus.Registerer) *EtcdMetrics {
 
 func (e *Engine) observeSync(d time.Duration) {
 	e.syncs.observe(d)
+	e.IO.ObserveSync(d)
 	if e.etcd != nil {
 		e.etcd.syncs.Observe(d.Seconds())
 	}
@@ -210,6 +211,14 @@ type series struct {
 	get  func(m *Metrics) float64
 }
 
+func newReadHistogram(engine string) prometheus.Histogram {
+	return prometheus.NewHistogram(prometheus.HistogramOpts{
+		Name: "pontoon_storage_read_duration_seconds", ConstLabels: prometheus.Labels{"engine": engine},
+		Help:    "Duration of random reads that missed the block cache and the page cache.",
+		Buckets: prometheus.ExponentialBuckets(50e-6, 2, 17),
+	})
+}
+
 func newCollector(e *Engine, name string) *collector {
 	c := &collector{e: e}
 	labels := prometheus.Labels{"engine": name}
@@ -250,6 +259,7 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 		ch <- s.desc
 	}
 	c.syncs.Describe(ch)
+	c.e.disk.reads.Describe(ch)
 }
 
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
@@ -258,4 +268,5 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(s.desc, s.kind, s.get(&m))
 	}
 	c.syncs.Collect(ch)
+	c.e.disk.reads.Collect(ch)
 }

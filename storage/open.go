@@ -13,6 +13,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -21,6 +22,9 @@ import (
 // Engine is one Pebble engine. Any goroutine may call its methods. A Batch, View, WriteSet, Export or Import
 // may be used by one goroutine at a time.
 type Engine struct {
+	// IO has the latency of the disk, and the budget for background work on it.
+	IO *diskio.Disk
+
 	dir      string
 	fs       vfs.FS
 	opts     *pebble.Options
@@ -75,7 +79,7 @@ func Open(cfg Config) (*Engine, error) {
 	cfg = cfg.withDefaults()
 	e := &Engine{
 		dir: cfg.Dir, fs: cfg.FS, onFatal: cfg.OnFatal, diskFree: cfg.DiskFree, delay: cfg.SyncDelay,
-		etcd: cfg.Etcd, halted: make(chan struct{}),
+		etcd: cfg.Etcd, halted: make(chan struct{}), IO: diskio.New(),
 	}
 	e.log = cfg.Logger.With(zap.String("engine", cfg.Name), zap.String("dir", cfg.Dir))
 	e.rare = seldom(e.log)
@@ -100,6 +104,7 @@ func Open(cfg Config) (*Engine, error) {
 	}
 	cfg.fit(e.DiskFree)
 	e.disk = newDisk(e, sums)
+	e.disk.reads = newReadHistogram(cfg.Name)
 	e.opts = e.options(cfg)
 	e.opts.Lock = lock
 	if err = e.openPebble(); err == nil {

@@ -1,0 +1,128 @@
+package diskio
+
+import (
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
+)
+
+const (
+	// The budget is in bytes per second. At rateMax, nothing waits.
+	rateMin, rateMax = 4 << 20, 4 << 30
+
+	// The budget changes after windowMin if it has seen windowOps foreground operations, and otherwise after windowMax.
+	windowMin, windowMax = 100 * time.Millisecond, time.Second
+	windowOps            = 10
+
+	// An operation is slow if it takes twice the usual time, as it does behind one other, plus slowMargin. While the
+	// CPUs are saturated, it may also have waited for several time slices, which says nothing about the disk.
+	slowMargin = 2 * time.Millisecond
+	busyMargin = 50 * time.Millisecond
+
+	// If more than one operation in windowOps is slow, the budget shrinks to this share of what was used. Otherwise it
+	// grows: cautiously beside requests, and quickly without them.
+	shrinkTo     = 0.7
+	busyDoubling = 4 * time.Second
+	idleDoubling = 250 * time.Millisecond
+)
+
+// budget finds the rate of background I/O that requests do not notice, as congestion control does for a network.
+type budget struct {
+	rate   float64
+	window window
+	cpus   cpu.Pressure
+	shares [len(classes)]share
+}
+
+// window is what has happened since the rate was last adjusted.
+type window struct {
+	began                 time.Time
+	ops, slow, slowIfBusy int // of the foreground
+	bytes                 int // of the background
+}
+
+// share is the state of one class.
+type share struct {
+	pacer  Pacer
+	active time.Time // until then, the class counts when the budget is divided
+	bytes  int64
+	paused time.Duration
+}
+
+// observe counts a foreground operation.
+func (b *budget) observe(now time.Time, took, usual time.Duration) {
+	b.adjust(now)
+	b.window.ops++
+	if usual > 0 && took > 2*usual+slowMargin {
+		b.window.slow++
+		if took > 2*usual+busyMargin {
+			b.window.slowIfBusy++
+		}
+	}
+}
+
+// adjust ends the window if it is complete.
+func (b *budget) adjust(now time.Time) {
+	w := b.window
+	passed := now.Sub(w.began)
+	if passed < windowMin || passed < windowMax && w.ops < windowOps {
+		return
+	}
+	b.window = window{began: now}
+	if w.bytes > 0 && b.cpus.Short() {
+		w.slow = w.slowIfBusy
+	}
+	switch used := float64(w.bytes) / passed.Seconds(); {
+	case w.ops == 0 || passed > sampleAgeMax:
+		b.rate = min(b.rate*growth(passed, idleDoubling), rateMax)
+	case w.slow*windowOps <= w.ops:
+		b.rate = min(b.rate*growth(passed, busyDoubling), rateMax)
+	case used >= rateMin: // less than that is not the cause
+		b.rate = max(shrinkTo*min(b.rate, used), rateMin)
+	}
+}
+
+// rateOf returns a class's part of the budget, or 0 if there is no limit. The active classes share it by weight.
+func (b *budget) rateOf(now time.Time, c Class) float64 {
+	if b.rate == rateMax {
+		return 0
+	}
+	var weights float64
+	for i := range b.shares {
+		if Class(i) == c || now.Before(b.shares[i].active) {
+			weights += classes[i].weight
+		}
+	}
+	return max(b.rate*classes[c].weight/weights, classes[c].floor)
+}
+
+// spend counts background I/O, and returns how long its job has to pause.
+func (b *budget) spend(now time.Time, c Class, bytes int, behind bool) (pause time.Duration) {
+	b.adjust(now)
+	s := &b.shares[c]
+	if !behind {
+		pause = s.pacer.Reserve(now, bytes, b.rateOf(now, c))
+	}
+	b.window.bytes += bytes
+	s.bytes += int64(bytes)
+	s.paused += pause
+	s.active = now.Add(pause + 2*windowMin)
+	return pause
+}
+
+// Pacer spaces work evenly. Unlike a token bucket, it allows no bursts, and takes work of any size. The zero value is
+// ready for use by one goroutine at a time.
+type Pacer struct{ next time.Time }
+
+// Delay returns how long the next work has to wait.
+func (p *Pacer) Delay(now time.Time) time.Duration { return max(p.next.Sub(now), 0) }
+
+// Reserve books some bytes, and returns how long they have to wait. A rate of 0 means no limit.
+func (p *Pacer) Reserve(now time.Time, bytes int, perSecond float64) time.Duration {
+	if perSecond == 0 {
+		return 0
+	}
+	delay := p.Delay(now)
+	p.next = now.Add(delay + time.Duration(float64(bytes)/perSecond*float64(time.Second)))
+	return delay
+}

@@ -1,0 +1,86 @@
+package diskio
+
+import (
+	"context"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
+)
+
+// Class is a kind of background work.
+type Class int
+
+// The classes.
+const (
+	Snapshot   Class = iota // Raft snapshots, sent or received
+	Compaction              // the engine's flushes and compactions
+	Collection              // garbage collection
+	Backup
+	Requested // scans and replica checks that someone waits for
+	Scan      // those that nobody waits for
+)
+
+var classes = [...]struct {
+	name   string
+	weight float64
+	floor  float64 // bytes per second that the class gets however small the budget is
+	// A job rests for this multiple of its working time, always or while the CPUs are saturated. On cached data,
+	// nothing else limits its use of the CPU.
+	rest, restIfBusy time.Duration
+}{
+	Snapshot:   {name: "snapshot", weight: 4, floor: 8 << 20},
+	Compaction: {name: "compaction", weight: 4, floor: 4 << 20},
+	Collection: {name: "collection", weight: 2, floor: 4 << 20},
+	Backup:     {name: "backup", weight: 1, floor: 4 << 20, restIfBusy: 3},
+	Requested:  {name: "requested", weight: 2, floor: 8 << 20},
+	Scan:       {name: "scan", weight: 1, floor: 2 << 20, rest: 10},
+}
+
+const (
+	// SeekBytes is the cost of a random read. Cloud volumes offer about this much bandwidth per operation.
+	SeekBytes = 32 << 10
+	// StepBytes is the work between two pauses. It occupies a slow volume for about as long as a sync does.
+	StepBytes = 256 << 10
+	// busyRestMax limits a rest for busy CPUs, because the time before it may have been spent waiting, not computing.
+	busyRestMax = 20 * time.Millisecond
+)
+
+// Job paces one goroutine's background work. It holds no resources.
+type Job struct {
+	// Behind says that the work is not keeping up with the writes that cause it. It then uses up the budget of other
+	// jobs, and does not wait for its own.
+	Behind bool
+
+	disk    *Disk
+	class   Class
+	cpus    cpu.Pressure
+	bytes   int // since resumed
+	resumed time.Time
+}
+
+// Begin starts a job.
+func (d *Disk) Begin(c Class) *Job { return &Job{disk: d, class: c, resumed: time.Now()} }
+
+// Pace reports that the job has read or written some bytes, and pauses if it is ahead of its budget. It is cheap enough
+// to call for each key. It fails only if ctx has ended.
+func (j *Job) Pace(ctx context.Context, bytes int) error {
+	if j.bytes += bytes; j.bytes < StepBytes {
+		return nil
+	}
+	class, worked := &classes[j.class], time.Since(j.resumed)
+	pause := class.rest * worked
+	if class.restIfBusy > 0 && j.cpus.Short() {
+		pause = min(class.restIfBusy*worked, busyRestMax)
+	}
+	if d := j.disk; d != nil {
+		d.mu.Lock()
+		pause = max(pause, d.mu.budget.spend(time.Now(), j.class, j.bytes, j.Behind))
+		d.mu.Unlock()
+	}
+	if pause > 0 {
+		clock.Sleep(ctx, pause)
+	}
+	j.bytes, j.resumed = 0, time.Now()
+	return context.Cause(ctx)
+}

@@ -1,0 +1,5 @@
+//go:build !linux
+
+package storage
+
+func readCached(uintptr, []byte, int64) (hit, supported bool) { return false, false }
