@@ -1,0 +1,211 @@
+// Package diskread keeps reads that wait for the disk off goroutines that others depend on, such as Raft workers.
+// While an engine's reads are cold, its Pool runs them concurrently.
+package diskread
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+const (
+	// The number of concurrent reads adapts so that a read takes about latencyTarget. A deeper queue in the disk adds
+	// no throughput, and log syncs would wait in it.
+	depthMin, depthMax = 16, 256
+	latencyTarget      = 5 * time.Millisecond
+	// Reads faster than cachedMax say nothing about the disk's queue. Up to cachedRun of them count as one turn, so
+	// that a cached range is not slowed to the pace of a cold one.
+	cachedMax = 200 * time.Microsecond
+	cachedRun = 64
+
+	// backlogRounds times the depth is the backlog of an overloaded pool: about a second of work.
+	backlogRounds = 256
+	// burstMax is how long a larger backlog is tolerated, because its reads may turn out to be cached.
+	burstMax = 100 * time.Millisecond
+)
+
+// ErrClosed is returned by Each after Close.
+var ErrClosed = errors.New("failed to read: the node is shutting down")
+
+// Class is the purpose of a read.
+type Class uint8
+
+// The classes of reads.
+const (
+	Writes      Class = iota // evaluation of requests by a leader
+	Gets                     // clients' reads
+	Events                   // previous values for watchers
+	Replication              // log entries, and the keys that they delete
+)
+
+// Flow is the unit of fairness. Flows take turns, and the reads of one flow start in order.
+type Flow struct {
+	Range ids.RangeID
+	Class Class
+}
+
+// Pool limits the concurrent foreground reads of a node. The zero value is ready for use, and an idle pool has no
+// goroutines.
+type Pool struct {
+	readers sync.WaitGroup
+	mu      struct {
+		sync.Mutex
+		flows   map[Flow]*queue // those with reads that have not started
+		turns   []*queue        // the same, in the order of their turns
+		backlog int             // reads that have not started
+		readers int
+		extra   int // the depth above depthMin
+		closed  bool
+	}
+}
+
+type queue struct {
+	flow    Flow
+	jobs    []*job
+	backlog int
+}
+
+type job struct {
+	read                 func(i int)
+	done                 func()
+	since                time.Time
+	n, started, finished int
+}
+
+// Overloaded reports whether a flow has more than its share of a backlog that the disk cannot clear soon. Callers bound
+// the backlog by rejecting new requests meanwhile.
+func (p *Pool) Overloaded(f Flow) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	q, limit := p.mu.flows[f], backlogRounds*(depthMin+p.mu.extra)
+	return q != nil && p.mu.backlog >= limit && q.backlog >= limit/len(p.mu.turns) && time.Since(q.jobs[0].since) > burstMax
+}
+
+// Go calls read for 0 … n-1 concurrently, and then done, unless that is nil. It does not block. Neither function may
+// wait for anything but the disk. If the pool is closed, Go returns false and calls nothing.
+func (p *Pool) Go(f Flow, n int, read func(i int), done func()) bool {
+	if n == 0 {
+		n, read = 1, func(int) {}
+	}
+	j := &job{read: read, done: done, since: time.Now(), n: n}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.closed {
+		return false
+	}
+	q := p.mu.flows[f]
+	if q == nil {
+		if p.mu.flows == nil {
+			p.mu.flows = map[Flow]*queue{}
+		}
+		q = &queue{flow: f}
+		p.mu.flows[f], p.mu.turns = q, append(p.mu.turns, q)
+	}
+	q.jobs = append(q.jobs, j)
+	q.backlog += n
+	p.mu.backlog += n
+	p.addReadersLocked(n)
+	return true
+}
+
+// Each is like Go, but waits for the reads. Once ctx ends, it skips those that have not started. A read must not call
+// it.
+func (p *Pool) Each(ctx context.Context, f Flow, n int, read func(i int)) error {
+	done := make(chan struct{})
+	unlessCanceled := func(i int) {
+		if ctx.Err() == nil {
+			read(i)
+		}
+	}
+	if !p.Go(f, n, unlessCanceled, func() { close(done) }) {
+		return ErrClosed
+	}
+	<-done
+	return ctx.Err()
+}
+
+// Close rejects further reads, and waits for those that were accepted.
+func (p *Pool) Close() {
+	p.mu.Lock()
+	p.mu.closed = true
+	p.mu.Unlock()
+	p.readers.Wait()
+}
+
+func (p *Pool) addReadersLocked(n int) {
+	for range min(n, depthMin+p.mu.extra-p.mu.readers) {
+		p.mu.readers++
+		p.readers.Go(p.run)
+	}
+}
+
+func (p *Pool) run() {
+	for q := p.turn(); q != nil; q = p.turn() {
+		for range cachedRun {
+			j, i := p.take(q)
+			if j == nil {
+				break
+			}
+			began := time.Now()
+			j.read(i)
+			took := time.Since(began)
+			if p.finish(j, took) && j.done != nil {
+				j.done()
+			}
+			if took > cachedMax {
+				break
+			}
+		}
+	}
+}
+
+// turn returns the flow whose turn it is, or nil if the calling reader has to exit.
+func (p *Pool) turn() *queue {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.backlog == 0 || p.mu.readers > depthMin+p.mu.extra {
+		p.mu.readers--
+		return nil
+	}
+	q := p.mu.turns[0]
+	p.mu.turns = append(p.mu.turns[1:], q)
+	return q
+}
+
+// take returns the next read of a flow, or nil.
+func (p *Pool) take(q *queue) (_ *job, i int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if q.backlog == 0 {
+		return nil, 0
+	}
+	j := q.jobs[0]
+	if j.started++; j.started == j.n {
+		q.jobs[0], q.jobs = nil, q.jobs[1:]
+	}
+	p.mu.backlog--
+	if q.backlog--; q.backlog == 0 {
+		delete(p.mu.flows, q.flow)
+		p.mu.turns = slices.DeleteFunc(p.mu.turns, func(o *queue) bool { return o == q })
+	}
+	return j, j.started - 1
+}
+
+// finish adapts the depth to the duration of a read, and reports whether it was the last of its job.
+func (p *Pool) finish(j *job, took time.Duration) (last bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case took > latencyTarget:
+		p.mu.extra = max(p.mu.extra-1, 0)
+	case took > cachedMax && p.mu.backlog > 0 && p.mu.readers == depthMin+p.mu.extra:
+		p.mu.extra = min(p.mu.extra+1, depthMax-depthMin)
+		p.addReadersLocked(1)
+	}
+	j.finished++
+	return j.finished == j.n
+}
