@@ -34,8 +34,8 @@ var wholeReads = map[string]func(*pb.RangeRequest) proto.Message{
 		r.SortOrder, r.Limit = pb.RangeRequest_DESCEND, 1000
 		return r
 	},
-	"newest key": func(r *pb.RangeRequest) proto.Message {
-		r.SortTarget, r.SortOrder, r.Limit = pb.RangeRequest_MOD, pb.RangeRequest_DESCEND, 1
+	"newest keys": func(r *pb.RangeRequest) proto.Message {
+		r.SortTarget, r.SortOrder, r.Limit = pb.RangeRequest_MOD, pb.RangeRequest_DESCEND, 1000
 		return r
 	},
 	"txn": func(r *pb.RangeRequest) proto.Message { return txnOf(r) },
@@ -86,6 +86,33 @@ func TestReadingStopsAtGrant(t *testing.T) {
 				}
 				if held := heldBy(n.memory, budget.Lists); held != 0 {
 					t.Errorf("%s on node %d: %d bytes are still held", name, id, held)
+				}
+			}
+		}
+	})
+}
+
+// TestNewestKeyOfLargeStore: a sort with a limit succeeds on a span that does not fit into memory.
+func TestNewestKeyOfLargeStore(t *testing.T) {
+	const keys, size = 1200, 4 << 10 // 512 keys fit
+	bubble(t, 6, []string{"a0010", "a0700"}, func(c *fakeCluster) {
+		for i := range keys {
+			c.nodes[1].put(t, fmt.Sprintf("a%04d", i), strings.Repeat("v", size))
+		}
+		for _, n := range c.nodes {
+			n.memory = budget.New(8 * mib)
+			n.Memory = n.memory
+			n.Open(rangeclient.Config{})
+			n.open(t, Config{})
+		}
+		newest := &pb.RangeRequest{
+			Key: []byte{0}, RangeEnd: []byte{0}, SortTarget: pb.RangeRequest_MOD, SortOrder: pb.RangeRequest_DESCEND, Limit: 1,
+		}
+		for _, id := range []ids.NodeID{1, 3, 6} {
+			for _, req := range []proto.Message{newest, txnOf(newest)} {
+				resp, err := c.nodes[id].readKeys(req)
+				if err != nil || len(resp.Kvs) != 1 || string(resp.Kvs[0].Key) != "a1199" || resp.Count != keys || !resp.More {
+					t.Errorf("%T on node %d: %d keys of %d, %v", req, id, len(resp.GetKvs()), resp.GetCount(), err)
 				}
 			}
 		}

@@ -33,12 +33,12 @@ const (
 	chunkBytes = 4 << 20
 )
 
-// isSmall reports whether a read has few keys in memory. One that sorts before it applies its limit has all.
+// isSmall reports whether a read has few keys in memory. One that sorts first may hold more than its limit.
 func isSmall(r *pb.RangeRequest) bool {
 	return len(r.RangeEnd) == 0 || r.CountOnly || r.Limit > 0 && r.Limit <= smallKeys && !readsAll(r)
 }
 
-// readsAll reports whether a read needs all keys of its span, whatever its limit.
+// readsAll reports whether a read visits all keys of its span, whatever its limit.
 func readsAll(r *pb.RangeRequest) bool { return eval.PlanRange(r).Limit == 0 }
 
 // isList reports whether a request of any kind is a read that may have a large answer.
@@ -252,7 +252,8 @@ func (s *sizes) expect(r *pb.RangeRequest, each int64) int64 {
 	s.mu.Lock()
 	last, ratio := s.last[keyOfList(r)], s.ratio
 	s.mu.Unlock()
-	if last.bytes > 0 && time.Since(last.at) < sizeFor {
+	top := eval.PlanRange(r).Top // a selection holds more keys along the way than at its end
+	if top.Keep == 0 && last.bytes > 0 && time.Since(last.at) < sizeFor {
 		return last.bytes + last.bytes/16
 	}
 	bytes := s.least
@@ -261,6 +262,10 @@ func (s *sizes) expect(r *pb.RangeRequest, each int64) int64 {
 	}
 	if !readsAll(r) {
 		bytes = min(bytes, r.Limit*each)
+	}
+	if top.Keep > 0 {
+		// One range's selection is merged with that of the earlier ones.
+		bytes = min(max(bytes, 2*last.bytes), 2*top.PeakBytes(each))
 	}
 	return bytes
 }

@@ -11,6 +11,7 @@ import (
 	"sort"
 
 	"github.com/pontoon-kv/pontoon/e2e/history"
+	"github.com/pontoon-kv/pontoon/internal/topk"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
@@ -114,7 +115,11 @@ func (s modelState) list(r *pb.RangeRequest) *pb.RangeResponse {
 		return !r.CountOnly && within(kv.ModRevision, r.MinModRevision, r.MaxModRevision) &&
 			within(kv.CreateRevision, r.MinCreateRevision, r.MaxCreateRevision)
 	})}
-	slices.SortFunc(resp.Kvs, func(a, b *mvccpb.KeyValue) int { // etcd leaves ties to this algorithm, too
+	sortKeys := slices.SortFunc[[]*mvccpb.KeyValue] // etcd leaves ties to this algorithm, too
+	if r.Limit > 0 && int64(len(resp.Kvs)) > r.Limit && len(all) > topk.SmallKeys.Get() {
+		sortKeys = slices.SortStableFunc
+	}
+	sortKeys(resp.Kvs, func(a, b *mvccpb.KeyValue) int {
 		if r.SortOrder == pb.RangeRequest_DESCEND {
 			a, b = b, a
 		}

@@ -202,7 +202,10 @@ type RangeCall struct {
 	// release rejects the call, because its request has no key.
 	Counts []*CountPart `protobuf:"bytes,13,rep,name=counts,proto3" json:"counts,omitempty"`
 	// Of a forwarded transaction: how much longer its client waits. 0 means unknown.
-	TimeoutMs     uint64 `protobuf:"varint,14,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	TimeoutMs uint64 `protobuf:"varint,14,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	// RANGE only: the answer may leave out the keys that the request's sort and limit rule out. Release 0.3.0 needs them,
+	// because it lowers the limit when it asks for the next piece.
+	Top           bool `protobuf:"varint,15,opt,name=top,proto3" json:"top,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -333,6 +336,13 @@ func (x *RangeCall) GetTimeoutMs() uint64 {
 		return x.TimeoutMs
 	}
 	return 0
+}
+
+func (x *RangeCall) GetTop() bool {
+	if x != nil {
+		return x.Top
+	}
+	return false
 }
 
 // CountPart is a span within one range. A replica that has applied index has all its events up to the call's revision.
@@ -1734,7 +1744,7 @@ var File_range_proto protoreflect.FileDescriptor
 
 const file_range_proto_rawDesc = "" +
 	"\n" +
-	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xb0\a\n" +
+	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xc2\a\n" +
 	"\tRangeCall\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -1754,7 +1764,8 @@ const file_range_proto_rawDesc = "" +
 	"\x05trace\x18\f \x01(\fR\x05trace\x12,\n" +
 	"\x06counts\x18\r \x03(\v2\x14.pontoonpb.CountPartR\x06counts\x12\x1d\n" +
 	"\n" +
-	"timeout_ms\x18\x0e \x01(\x04R\ttimeoutMs\"\x8d\x04\n" +
+	"timeout_ms\x18\x0e \x01(\x04R\ttimeoutMs\x12\x10\n" +
+	"\x03top\x18\x0f \x01(\bR\x03top\"\x8d\x04\n" +
 	"\x04Kind\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\a\n" +
 	"\x03PUT\x10\x01\x12\x10\n" +

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// largeValues is a state with 1,000 keys of 64 KiB in every span. It counts those that are read.
+// largeValues is a state with 1,000 keys of 64 KiB. It counts those that are read.
 type largeValues struct {
 	eval.State
 	read int
@@ -27,8 +27,11 @@ func (s *largeValues) Latest([]byte, bool) (eval.Version, bool, error) {
 	return largeValue, true, nil
 }
 
-func (s *largeValues) Scan(_ ids.Span, _ bool, fn func([]byte, *eval.Version) bool) error {
-	for i := 0; i < 1000 && fn(ids.UserKey(fmt.Appendf(nil, "a%03d", i)), &largeValue); i++ {
+func (s *largeValues) Scan(span ids.Span, _ bool, fn func([]byte, *eval.Version) bool) error {
+	for i := range 1000 {
+		if key := ids.UserKey(fmt.Appendf(nil, "a%03d", i)); span.Contains(key) && !fn(key, &largeValue) {
+			break
+		}
 		s.read++
 	}
 	return nil

@@ -164,6 +164,7 @@ func (e *evaluator) scan(span ids.Span, at ids.Revision, q Query, fn func(key []
 	if len(own) == 0 || at > 0 {
 		return e.stored(span, at, q, fn)
 	}
+	q.Top.Keep = 0 // the own writes may hide the keys that the ranges would select
 	more := true
 	next := func() { // deliver own[0], if it is live
 		if v := &own[0].Version; !v.Tombstone {

@@ -19,6 +19,7 @@ type Pager interface {
 	Split(span ids.Span) ([]ids.Span, error)
 	// Page returns the first q.Limit+1 keys that pass q's filters, or the last ones with q.Reverse, in key order.
 	// If they are large, it may return only the first few of these. more is false if no key was left out.
+	// With q.Top, it may ignore q.Limit, and skip the keys that q.Top rules out as if they failed a filter.
 	Page(share ids.Span, at ids.Revision, q Query) (kvs []*mvccpb.KeyValue, more bool, err error)
 	// Count returns the number of live keys in each share.
 	Count(shares []ids.Span, at ids.Revision) ([]int64, error)
@@ -101,9 +102,12 @@ func (p *Paged) counted(share ids.Span, at ids.Revision, n int64) {
 	p.counts[keyOf(share, at)] = n
 }
 
+// skips reports whether pages may omit keys of their span.
+func (q *Query) skips() bool { return q.Filtered() || q.Top.Keep > 0 }
+
 // page is Pager.Page. It remembers the count if the page has all keys.
 func (p *Paged) page(share ids.Span, at ids.Revision, q Query) (kvs []*mvccpb.KeyValue, more bool, err error) {
-	if kvs, more, err = p.pager.Page(share, at, q); err == nil && !more && !q.Filtered() {
+	if kvs, more, err = p.pager.Page(share, at, q); err == nil && !more && !q.skips() {
 		p.counted(share, at, int64(len(kvs)))
 	}
 	return kvs, more, err

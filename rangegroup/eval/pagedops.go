@@ -36,7 +36,7 @@ func (e *evaluator) readPaged(p *Paged, span ids.Span, at ids.Revision, q *Query
 		}
 	}
 	switch {
-	case !q.CountOnly && !q.Filtered() && !c.full && bytes.Equal(keys.Start, span.Start):
+	case !q.CountOnly && !q.skips() && !c.full && bytes.Equal(keys.Start, span.Start):
 	case at > 0:
 		c.count, err = p.count(span, at)
 	default:

@@ -2,7 +2,6 @@ package eval
 
 import (
 	"bytes"
-	"cmp"
 	"math"
 	"slices"
 
@@ -10,6 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/pontoon-kv/pontoon/internal/topk"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -37,6 +37,11 @@ type Query struct {
 	Reverse bool
 	// Keys outside these inclusive bounds are left out; 0 is no bound.
 	MinMod, MaxMod, MinCreate, MaxCreate int64
+	// Top replaces Limit if the request sorts first. With a positive Top.Keep, a part may leave out any key that sorts
+	// after that many others. Bytes then applies to the keys that are kept.
+	Top topk.Order
+
+	deferred bool // keys pass a filter that is not decided yet; see deferredRange
 }
 
 // Part is what one range contributes: keys in key order, and how many there are in all, unfiltered.
@@ -56,22 +61,19 @@ func PlanRange(r *pb.RangeRequest) Query {
 		MaxCreate: r.MaxCreateRevision,
 	}
 	q.WithValue = !q.CountOnly && !q.KeysOnly
-	byKey := r.SortTarget == pb.RangeRequest_KEY
-	switch r.SortOrder {
-	case pb.RangeRequest_NONE:
-		if byKey || !q.Filtered() {
-			q.Limit = limitAndOne(r.Limit)
-		}
-	case pb.RangeRequest_ASCEND:
-		if byKey {
-			q.Limit = limitAndOne(r.Limit)
-		}
-	case pb.RangeRequest_DESCEND:
-		if byKey {
-			q.Limit, q.Reverse = limitAndOne(r.Limit), true
-		}
+	switch keep := limitAndOne(r.Limit); {
+	case r.SortTarget == pb.RangeRequest_KEY:
+		q.Limit, q.Reverse = keep, r.SortOrder == pb.RangeRequest_DESCEND
+	case r.SortOrder == pb.RangeRequest_NONE && !q.Filtered():
+		q.Limit = keep // etcd applies the limit first, and sorts what is left
+	case !r.CountOnly && len(r.RangeEnd) > 0:
+		q.Top = orderOf(r, keep)
 	}
 	return q
+}
+
+func orderOf(r *pb.RangeRequest, keep int64) topk.Order {
+	return topk.Order{Target: r.SortTarget, Descending: r.SortOrder == pb.RangeRequest_DESCEND, Keep: keep}
 }
 
 func limitAndOne(limit int64) int64 {
@@ -195,6 +197,7 @@ type collector struct {
 	env       *Env
 	kvs       []*mvccpb.KeyValue
 	chunk     []mvccpb.KeyValue // unused ones, allocated ahead
+	top       *topk.Selection   // replaces kvs if the query has Top
 	count     int64
 	size      int
 	lastKey   []byte // the last key that was added
@@ -204,7 +207,7 @@ type collector struct {
 
 // addCopy takes a key whose bytes are valid during the call only; false ends the scan.
 func (c *collector) addCopy(key []byte, v *storage.Version) bool {
-	if c.q.CountOnly || !c.wants(v) {
+	if c.q.CountOnly || !c.wants(v) || c.outranked(key, v) {
 		c.count++
 		return true
 	}
@@ -231,23 +234,41 @@ func (c *collector) add(key []byte, v *storage.Version) bool {
 	return c.take(key, v)
 }
 
+// outranked reports whether a key sorts after all that the limit leaves.
+func (c *collector) outranked(key []byte, v *storage.Version) bool {
+	if c.top == nil {
+		return false
+	}
+	var kv mvccpb.KeyValue
+	c.q.fill(&kv, key, v)
+	return c.top.Rejects(&kv)
+}
+
 func (c *collector) take(key []byte, v *storage.Version) bool {
 	c.count++
-	if len(c.chunk) == 0 {
+	if len(c.chunk) == 0 { // with Top, chunks have one key, so that a dropped key is freed
 		c.chunk = make([]mvccpb.KeyValue, min(max(len(c.kvs), 1), 64))
 	}
 	kv := &c.chunk[0]
 	c.chunk = c.chunk[1:]
 	c.q.fill(kv, key, v)
-	c.kvs = append(c.kvs, kv)
 	c.lastKey = key
-	c.size += KVSize(kv)
-	c.full = c.q.Limit > 0 && int64(len(c.kvs)) >= c.q.Limit || c.q.Bytes > 0 && len(c.kvs) > 1 && c.size > c.q.Bytes
+	held := len(c.kvs) + 1
+	if c.q.Top.Keep == 0 {
+		c.kvs, c.size = append(c.kvs, kv), c.size+KVSize(kv)
+	} else {
+		if c.top == nil {
+			c.top = topk.New(c.q.Top)
+		}
+		c.top.Add(kv)
+		held, c.size = c.top.Held()
+	}
+	c.full = c.q.Limit > 0 && int64(held) >= c.q.Limit || c.q.Bytes > 0 && held > 1 && c.size > c.q.Bytes
 	return !c.full
 }
 
 // KVSize is about what a key takes in an answer.
-func KVSize(kv *mvccpb.KeyValue) int { return len(kv.Key) + len(kv.Value) + 64 }
+func KVSize(kv *mvccpb.KeyValue) int { return topk.Size(kv) }
 
 // wants filters; a filter that is not decided is remembered.
 func (c *collector) wants(v *storage.Version) bool {
@@ -269,7 +290,7 @@ func (c *collector) wants(v *storage.Version) bool {
 	}
 	passes := bound(v.Mod, q.MaxMod, +1) && bound(v.Mod, q.MinMod, -1) &&
 		bound(v.Create, q.MaxCreate, +1) && bound(v.Create, q.MinCreate, -1)
-	if passes && !decided {
+	if passes && !decided && !q.deferred {
 		c.undecided = true
 	}
 	return passes
@@ -278,6 +299,9 @@ func (c *collector) wants(v *storage.Version) bool {
 func (c *collector) part() (Part, error) {
 	if c.undecided {
 		return Part{}, ErrUndecided
+	}
+	if c.top != nil {
+		c.kvs = c.top.Finish()
 	}
 	return Part{KVs: c.kvs, Count: c.count}, nil
 }
@@ -301,7 +325,7 @@ func Assemble(r *pb.RangeRequest, parts []Part) *pb.RangeResponse {
 			kvs = append(kvs, parts[i].KVs...)
 		}
 	}
-	kvs = sortKVs(r, kvs)
+	kvs = sortKVs(r, kvs, resp.Count)
 	if r.Limit > 0 && int64(len(kvs)) > r.Limit {
 		kvs = kvs[:r.Limit]
 		resp.More = true
@@ -315,42 +339,19 @@ func Assemble(r *pb.RangeRequest, parts []Part) *pb.RangeResponse {
 	return resp
 }
 
-// sortKVs brings keys from key order into the order asked for. Where several keys are equal in it, the result
-// is that of Go's unstable sort over key order, which is what etcd returns.
-func sortKVs(r *pb.RangeRequest, kvs []*mvccpb.KeyValue) []*mvccpb.KeyValue {
-	order := r.SortOrder
-	if order == pb.RangeRequest_NONE && r.SortTarget != pb.RangeRequest_KEY {
-		// Without an order the limit comes first; a target sorts what it has left, one key more than is
-		// returned.
-		q := PlanRange(r)
-		if q.Limit > 0 && int64(len(kvs)) > q.Limit {
-			kvs = kvs[:q.Limit]
-		}
-		order = pb.RangeRequest_ASCEND
-	}
-	var compare func(a, b *mvccpb.KeyValue) int
-	switch r.SortTarget {
-	case pb.RangeRequest_KEY:
-		if order == pb.RangeRequest_DESCEND {
+// sortKVs brings keys from key order into the order asked for. count is the number of keys in the request's span.
+func sortKVs(r *pb.RangeRequest, kvs []*mvccpb.KeyValue, count int64) []*mvccpb.KeyValue {
+	if r.SortTarget == pb.RangeRequest_KEY {
+		if r.SortOrder == pb.RangeRequest_DESCEND {
 			slices.Reverse(kvs)
 		}
 		return kvs
-	case pb.RangeRequest_VERSION:
-		compare = func(a, b *mvccpb.KeyValue) int { return cmp.Compare(a.Version, b.Version) }
-	case pb.RangeRequest_CREATE:
-		compare = func(a, b *mvccpb.KeyValue) int { return cmp.Compare(a.CreateRevision, b.CreateRevision) }
-	case pb.RangeRequest_MOD:
-		compare = func(a, b *mvccpb.KeyValue) int { return cmp.Compare(a.ModRevision, b.ModRevision) }
-	case pb.RangeRequest_VALUE:
-		compare = func(a, b *mvccpb.KeyValue) int { return bytes.Compare(a.Value, b.Value) }
-	default:
-		return kvs
 	}
-	if order == pb.RangeRequest_DESCEND {
-		slices.SortFunc(kvs, func(a, b *mvccpb.KeyValue) int { return compare(b, a) })
-	} else {
-		slices.SortFunc(kvs, compare)
+	q := PlanRange(r)
+	if q.Limit > 0 && int64(len(kvs)) > q.Limit {
+		kvs = kvs[:q.Limit]
 	}
+	orderOf(r, q.Top.Keep).Sort(kvs, count)
 	return kvs
 }
 
@@ -360,7 +361,7 @@ func SortChunk(r *pb.RangeRequest, kvs []*mvccpb.KeyValue) {
 	if r.SortOrder != pb.RangeRequest_NONE || r.SortTarget == pb.RangeRequest_KEY {
 		return
 	}
-	sortKVs(&pb.RangeRequest{SortTarget: r.SortTarget, SortOrder: pb.RangeRequest_ASCEND}, kvs)
+	slices.SortFunc(kvs, orderOf(r, 0).Compare)
 	if r.KeysOnly {
 		for _, kv := range kvs {
 			kv.Value = nil

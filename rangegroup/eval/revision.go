@@ -131,13 +131,25 @@ func (p patcher) txn(m *pb.TxnResponse) {
 }
 
 // deferredRange is a range within a txn that filters the txn's own writes by a revision. Even a fresh
-// exchange does not decide that filter, because the txn's own revision is still to come. So the unfiltered
-// keys are kept, and the response is assembled again when the revision is known. The outcome of a range never
+// exchange does not decide that filter, because the txn's own revision is still to come. So those
+// writes are kept, and the response is assembled again when the revision is known. The outcome of a range never
 // affects what its txn writes.
 type deferredRange struct {
 	req  *pb.RangeRequest
 	part Part
 	resp *pb.RangeResponse
+}
+
+// deferFilter changes a query for a deferredRange. Each own write may take a place within the limit, and then fail the
+// filter.
+func (q *Query) deferFilter(writes int) {
+	raise := func(limit int64) int64 {
+		if limit == 0 {
+			return 0
+		}
+		return max(limit, limit+int64(writes)) // the sum may overflow
+	}
+	q.deferred, q.Limit, q.Top.Keep = true, raise(q.Limit), raise(q.Top.Keep)
 }
 
 func (l *deferredRange) patch(rev func(ids.Revision) ids.Revision) {

@@ -446,7 +446,7 @@ func (e *evaluator) rangeOp(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	late := r.Revision <= 0 && e.env.Fresh && len(e.writes) > 0 && IsPending(e.env.Self) &&
 		q.Filtered() && q.maxNamed() > int64(e.env.Current)
 	if late {
-		q.MinMod, q.MaxMod, q.MinCreate, q.MaxCreate, q.Limit = 0, 0, 0, 0, 0
+		q.deferFilter(len(e.writes))
 	}
 	part, err := e.read(r, &q)
 	if err != nil {
@@ -495,9 +495,9 @@ func (e *evaluator) read(r *pb.RangeRequest, q *Query) (Part, error) {
 		n, err := e.count(state, span)
 		return Part{Count: n}, err
 	}
-	// A State cannot be scanned in reverse order, so everything is read if the last keys are wanted.
+	// A State cannot be scanned in reverse order, so the last keys are selected from all.
 	if q.Reverse {
-		q.Limit = 0
+		q.Limit, q.Top = 0, orderOf(r, q.Limit)
 	}
 	err := e.collect(&c, span, at)
 	if rest := (ids.Span{Start: ids.Next(c.lastKey), End: span.End}); err == nil && c.full {

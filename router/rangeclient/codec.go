@@ -26,6 +26,7 @@ const (
 	callBytes      protowire.Number = 11
 	callTrace      protowire.Number = 12
 	callTimeout    protowire.Number = 14
+	callTop        protowire.Number = 15
 	replyResponse  protowire.Number = 1
 )
 
@@ -71,6 +72,7 @@ func encodeCall(
 	}
 	if kind == pontoonpb.RangeCall_RANGE {
 		uint(callPieces, 1)
+		uint(callTop, 1)
 	}
 	if part.auth != 0 {
 		uint(callAuth, part.auth)

@@ -217,6 +217,9 @@ func (rd *reader) readParts(at ids.Revision) (*Route, ids.NodeID, error) {
 		if rd.limit.add(rd.parts[i].KVs) {
 			return nil, 0, nil
 		}
+		if q.Top.Keep > 0 && i > 0 {
+			rd.selectTop(&rd.parts[i-1], &rd.parts[i])
+		}
 		if rd.limit.most > 0 {
 			q.Bytes = max(1, rd.limit.most-rd.limit.have)
 		}

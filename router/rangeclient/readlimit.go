@@ -98,6 +98,13 @@ func (l *readLimit) add(kvs []*mvccpb.KeyValue) bool {
 	return l.exceeded
 }
 
+// selectTop merges the keys of a part into the next one, and drops those that the sort and the limit rule out.
+func (rd *reader) selectTop(part, next *eval.Part) {
+	part.KVs, next.KVs = nil, rd.q.Top.Select(append(part.KVs, next.KVs...))
+	rd.limit.have, rd.limit.keys = 0, 0
+	rd.limit.add(next.KVs)
+}
+
 // readRest fetches from another node the keys that did not fit into its first response, at the same revision. It
 // stops once the read's limit is exceeded.
 func (rd *reader) readRest(
@@ -106,21 +113,21 @@ func (rd *reader) readRest(
 ) error {
 	l, keysMax := &rd.limit, eval.PlanRange(req).Limit
 	// If each response holds only one large key, the other node always reports more, even beyond the request's limit.
-	for last, have := resp.Kvs, l.have; resp.More && (keysMax == 0 || int64(len(resp.Kvs)) < keysMax); {
-		if have += sizeOf(last); l.most > 0 && (l.probe || have > l.most) {
+	for last := resp.Kvs; resp.More && (keysMax == 0 || int64(len(resp.Kvs)) < keysMax); {
+		if l.most > 0 && (l.probe || l.have+sizeOf(resp.Kvs) > l.most) {
 			l.exceeded = true
 			return nil
 		}
 		next := proto.CloneOf(req)
-		if next.Limit > 0 {
+		if keysMax > 0 {
 			next.Limit = max(1, req.Limit-int64(len(resp.Kvs)))
 		}
-		span.Start = ids.Next(ids.UserKey(resp.Kvs[len(resp.Kvs)-1].Key))
+		span.Start = ids.Next(ids.UserKey(last[len(last)-1].Key))
 		more, err := rd.client.readThere(ctx, r, node, next, callPart{at: at, span: span, skipCount: true})
 		if err != nil {
 			return err
 		}
-		resp.Kvs, resp.More, last = append(resp.Kvs, more.Kvs...), more.More, more.Kvs
+		resp.Kvs, resp.More, last = rd.q.Top.Select(append(resp.Kvs, more.Kvs...)), more.More, more.Kvs
 	}
 	return nil
 }

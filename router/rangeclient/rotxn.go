@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"sort"
 	"sync"
@@ -244,7 +245,10 @@ func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, q eval.Query, ro
 		Key: []byte{0}, RangeEnd: []byte{0}, Limit: q.Limit, CountOnly: q.CountOnly, KeysOnly: q.KeysOnly,
 		MinModRevision: q.MinMod, MaxModRevision: q.MaxMod, MinCreateRevision: q.MinCreate, MaxCreateRevision: q.MaxCreate,
 	}
-	if q.Reverse {
+	if q.Top.Keep > 0 {
+		req.Limit, req.SortTarget, req.SortOrder = q.Top.Keep-1, q.Top.Target, pb.RangeRequest_ASCEND
+	}
+	if q.Reverse || q.Top.Keep > 0 && q.Top.Descending {
 		req.SortOrder = pb.RangeRequest_DESCEND
 	}
 	if s.Single() && !q.WithValue && !q.KeysOnly && !q.CountOnly {
@@ -345,6 +349,9 @@ func (x *roTxn) Page(s ids.Span, at ids.Revision, q eval.Query) (kvs []*mvccpb.K
 	}
 	r, at := x.routeOf(s.Start), cmp.Or(at, x.at)
 	q.Limit = min(q.Limit, chunkKeysMax)
+	if q.Top.Keep > 0 {
+		q.Limit = math.MaxInt64 - 1 // only its size ends a page of selected keys
+	}
 	if !x.here(r) {
 		resp, err := x.takeOther(r, x.askOther(r, s, at, q, nil))
 		return resp.GetKvs(), resp.GetMore() || int64(len(resp.GetKvs())) > q.Limit, err

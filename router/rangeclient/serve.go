@@ -64,6 +64,9 @@ func (c *Client) serveRead(ctx context.Context, call *pontoonpb.RangeCall) (*pb.
 	}
 	q := eval.PlanRange(&req)
 	q.SkipCount = call.SkipCount
+	if !call.Top {
+		q.Top.Keep = 0
+	}
 	most := c.pieceBytes()
 	if call.Bytes > 0 {
 		most, q.Partial = int(min(call.Bytes, uint64(most))), true
@@ -139,7 +142,7 @@ func (c *Client) pieceBytes() int {
 
 // pieceMemory returns the memory to reserve for a response to r of at most the given size.
 func pieceMemory(r *pb.RangeRequest, most int) int64 {
-	if len(r.RangeEnd) == 0 || r.CountOnly || r.Limit > 0 && r.Limit <= fewKeys {
+	if len(r.RangeEnd) == 0 || r.CountOnly || r.Limit > 0 && r.Limit <= fewKeys && eval.PlanRange(r).Limit > 0 {
 		return fewBytes
 	}
 	return pieceCopies * int64(most)
