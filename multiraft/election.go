@@ -39,6 +39,7 @@ type elector struct {
 	window  *pacing.Window[*inbox] // the host's elections
 	inbox   *inbox                 // gets commandAdmitted
 	failover
+	hadLeader bool // since the replica was opened
 }
 
 // failover is the state that lets a group replace a dead leader in one round, without waiting for a timer. It only

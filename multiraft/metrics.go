@@ -72,6 +72,7 @@ type metrics struct {
 	awake            prometheus.Gauge
 	stopped          prometheus.Gauge
 	elections        prometheus.Counter
+	failovers        prometheus.Counter
 	damaged          prometheus.Counter
 	turns            prometheus.Counter
 	proposals        prometheus.Counter
@@ -124,6 +125,8 @@ func newMetrics(heartbeat time.Duration) *metrics {
 	interval.Set(heartbeat.Seconds())
 	m.all = append(m.all, m.groups, m.awake, m.stopped, m.snapshots, m.snapshotBytes, interval)
 	m.elections = counter("elections_won_total", "Elections won by replicas on this node.")
+	m.failovers = counter("failover_elections_total",
+		"Elections started by replicas on this node that lost their leader. Excludes leadership transfers and new ranges.")
 	m.damaged = counter("replicas_damaged_total", "Replicas that stopped permanently.")
 	m.turns = counter("turns_total", "Times that a worker processed a Raft group.")
 	m.proposals = counter("proposals_total", "Entries appended by leaders on this node.")
