@@ -6,9 +6,11 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
+	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
 
@@ -23,19 +25,13 @@ type collector struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	work   chan struct{} // signaled when mu.owed has a removal to run
-
-	mu struct {
-		sync.Mutex
-		owed map[*Replica]collection
-	}
+	queue  *gcQueue
+	work   chan struct{} // signaled when the queue changes
 }
 
-// collection is what a replica has to remove: the versions that are not needed with G = to. Those that were
-// not needed with G = from are gone already.
-type collection struct {
-	from, to ids.Revision
-}
+// gcDepth is how many ranges are collected at once to catch up on cold data. Each has one read in flight, whereas
+// the writes that make the garbage have many.
+const gcDepth = 16
 
 const gcPeriod = 10 * time.Second
 
@@ -44,9 +40,7 @@ const confirmTimeout = time.Second
 
 func newCollector(h *Host) *collector {
 	ctx, cancel := context.WithCancel(context.Background())
-	c := &collector{h: h, ctx: ctx, cancel: cancel, work: make(chan struct{}, 1)}
-	c.mu.owed = make(map[*Replica]collection)
-	return c
+	return &collector{h: h, ctx: ctx, cancel: cancel, queue: newGCQueue(), work: make(chan struct{}, 1)}
 }
 
 func (c *collector) start() {
@@ -74,6 +68,9 @@ func (c *collector) runFloors() {
 	period := min(gcPeriod, max(c.h.cfg.Retention/4, 100*time.Millisecond))
 	for clock.Rest(c.ctx, min(period, beat)) {
 		now := c.h.clock.Now()
+		pending, age := c.queue.backlog(now)
+		c.h.metrics.gcBacklog.Set(float64(pending))
+		c.h.metrics.gcLag.Set(age.Seconds())
 		keep, soon := c.retention()
 		expired, settled := floors.advance(now, c.h.seq.Floor(), keep)
 		// The same floor is proposed again periodically: last time, a range may have had a reader, no leader, or a
@@ -132,13 +129,13 @@ func (r *Replica) proposeFloor(g group, floor ids.Revision) {
 // stopped before an earlier removal was done. A replica also takes over the removals of a range that it
 // absorbs. It is called on the replica's worker, or before the replica has one.
 func (c *collector) enqueue(r *Replica) {
-	w := collection{r.applied.Collected, r.applied.GCFloor}
-	if w.from >= w.to {
-		return
+	if w := (collection{r.desc.Span, r.applied.Collected, r.applied.GCFloor}); w.from < w.to {
+		c.queue.push(r, w, c.h.clock.Now())
+		c.wake()
 	}
-	c.mu.Lock()
-	c.mu.owed[r] = w
-	c.mu.Unlock()
+}
+
+func (c *collector) wake() {
 	select {
 	case c.work <- struct{}{}:
 	default:
@@ -153,32 +150,51 @@ func (c *collector) runRemovals() {
 		case <-c.work:
 		}
 		for r, w := c.next(); r != nil && c.ctx.Err() == nil; r, w = c.next() {
-			c.remove(r, w)
+			c.wg.Go(func() { c.remove(r, w) })
 		}
 	}
 }
 
-// next takes any queued removal; nil if there is none.
+// urgent reports whether collection takes precedence over the I/O budget: garbage accumulates, a node is full, or a
+// client waits.
+func (c *collector) urgent() bool {
+	_, soon := c.retention()
+	return soon || c.queue.lagging.Load()
+}
+
+// next takes the removal to start now; nil if there is none.
 func (c *collector) next() (*Replica, collection) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for r, w := range c.mu.owed {
-		delete(c.mu.owed, r)
-		return r, w
+	if c.urgent() && c.h.engine.IO.Cold() {
+		return c.queue.take(gcDepth)
 	}
-	return nil, collection{}
+	return c.queue.take(1)
 }
 
 func (c *collector) remove(r *Replica, w collection) {
+	defer c.wake()
+	defer c.queue.done(r)
 	s := r.shared.Load()
 	if s.gone {
 		return
 	}
+	w.span = w.span.Intersect(s.desc.Span)
+	job := c.h.engine.IO.Begin(diskio.Collection)
+	run := storage.Collection{
+		Span: w.span, From: w.from, To: w.to,
+		Freed: func(_ []byte, bytes int64) { r.size.collected.Add(bytes) },
+		Pace: func(ctx context.Context, bytes int) error {
+			job.Behind = c.urgent()
+			return job.Pace(ctx, bytes)
+		},
+	}
+	if last := r.lastCollection; last.span.Covers(w.span) && last.from <= w.from {
+		run.From = max(w.from, last.to) // w may have been queued before the replica recorded that one
+	}
 	r.size.collections.Add(1)
-	n, bytes, err := c.h.engine.GCSized(c.ctx, s.desc.Span, w.from, w.to)
-	r.size.collected.Add(bytes)
+	removed, lookups, err := run.Run(c.ctx, c.h.engine)
 	r.size.collections.Add(1)
-	c.h.metrics.gcVersions.Add(float64(n))
+	c.h.metrics.gcVersions.Add(float64(removed))
+	c.h.metrics.gcLookups.Add(float64(lookups))
 	if err != nil {
 		if c.ctx.Err() == nil {
 			c.h.log.Warn(
@@ -189,10 +205,11 @@ func (c *collector) remove(r *Replica, w collection) {
 		}
 		return
 	}
+	r.lastCollection = w
 	turn, _ := r.inbox.push(event{run: func(r *Replica) {
 		// Record the progress only if the removal covered everything. A merge may have added keys meanwhile, or an
 		// earlier merge may have added keys that still have versions to remove below w.from.
-		if s.desc.Span.Covers(r.desc.Span) && w.from <= r.applied.Collected && r.applied.Collected < w.to {
+		if w.span.Covers(r.desc.Span) && w.from <= r.applied.Collected && r.applied.Collected < w.to {
 			r.collected(w.to)
 		}
 	}})

@@ -68,7 +68,7 @@ func TestCollectionBesideMerge(t *testing.T) {
 	w.entry(logentry.Header{Kind: logentry.Writes, First: 5, Last: 5}, map[string]storage.Version{"x": live(5, 0, "1")})
 	w.entry(logentry.Header{Kind: logentry.Writes, First: 6, Last: 6}, map[string]storage.Version{"x": live(6, 0, "2")})
 	w.entry(logentry.Header{Kind: logentry.Floor, Last: 8}, nil)
-	w.h.gc.remove(w.r, collection{7, 8}) // the range itself had done everything up to 7
+	w.h.gc.remove(w.r, collection{w.r.desc.Span, 7, 8}) // the range itself had done everything up to 7
 	w.r.process(w.g)
 	w.entry(logentry.Header{Kind: logentry.Floor, Last: 9}, nil)
 	for r, owed := w.h.gc.next(); r != nil; r, owed = w.h.gc.next() {

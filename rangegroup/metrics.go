@@ -11,6 +11,9 @@ type Metrics struct {
 	terms      prometheus.Counter
 	overloaded prometheus.Counter
 	gcVersions prometheus.Counter
+	gcLookups  prometheus.Counter
+	gcBacklog  prometheus.Gauge
+	gcLag      prometheus.Gauge
 	feedEvents prometheus.Counter
 	scans      prometheus.Counter
 	fenced     prometheus.Counter
@@ -30,6 +33,15 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		gcVersions: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "pontoon_gc_versions_total", Help: "Versions removed below the physical compaction floor.",
 		}),
+		gcLookups: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pontoon_gc_lookups_total", Help: "Keys whose old versions garbage collection had to look up, at up to one disk read each.",
+		}),
+		gcBacklog: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: "pontoon_gc_backlog", Help: "Garbage collections of ranges that are waiting or running on this node.",
+		}),
+		gcLag: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: "pontoon_gc_backlog_age_seconds", Help: "Age of the oldest unfinished garbage collection on this node.",
+		}),
 		feedEvents: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "pontoon_feed_events_total", Help: "Events decoded for range feed subscribers.",
 		}),
@@ -46,6 +58,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		}),
 	}
 	if reg != nil {
+		reg.MustRegister(m.gcLookups, m.gcBacklog, m.gcLag)
 		reg.MustRegister(m.terms, m.overloaded, m.gcVersions, m.feedEvents, m.scans, m.fenced, m.pending)
 	}
 	return m

@@ -35,7 +35,7 @@ func TestDataSize(t *testing.T) {
 	}
 	w.entry(logentry.Header{Kind: logentry.Steps, First: 13, Last: 13, Deletes: []storage.SpanDelete{{Span: span("k", "l"), At: 13}}}, nil)
 	before := check("a deletion", true)
-	(&collector{h: w.h, ctx: t.Context()}).remove(w.r, collection{0, 14})
+	newCollector(w.h).remove(w.r, collection{w.r.desc.Span, 0, 14})
 	if after := check("a garbage collection", true); after.Bytes > before.Bytes/2 {
 		t.Errorf("%d of %d bytes remain", after.Bytes, before.Bytes)
 	}

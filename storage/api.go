@@ -2,6 +2,7 @@ package storage
 
 import (
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/raft/v3/raftpb"
@@ -92,6 +93,8 @@ type Version struct {
 	// that it puts, and the reverse. Only the history has such versions, and no read of a revision.
 	Replaced bool
 	Value    []byte
+	// Lineage is for garbage collection. A write may have a link only if Format.Links allows it.
+	Lineage lineage.Info
 }
 
 // ScanOptions are the options of a read. The zero value reads everything.

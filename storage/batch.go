@@ -383,6 +383,9 @@ func (b *Batch) ApplyWrites(writeSet []byte) error {
 	if err != nil {
 		return err
 	}
+	if err := b.e.Format.admitWrites(writeSet); err != nil {
+		return err
+	}
 	if err := b.apply.SetRepr(writeSet); err != nil {
 		return err
 	}

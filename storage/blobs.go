@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"io/fs"
 	"slices"
@@ -45,21 +44,12 @@ const (
 // SeparateValues makes the engine store large values in blob files from now on, also after a restart.
 // Existing values move there when their tables are compacted. It raises the format version, so earlier
 // releases refuse the directory.
-func (e *Engine) SeparateValues() error {
-	if e.separating.Load() {
-		return nil
-	}
-	if err := e.SetNodeValue(formatName, binary.AppendUvarint(nil, formatVersion)); err != nil {
-		return err
-	}
-	e.separating.Store(true)
-	return nil
-}
+func (e *Engine) SeparateValues() error { return e.Format.raise(formatBlobs) }
 
 // separationPolicy is called by Pebble for each flush and compaction.
 func (e *Engine) separationPolicy() pebble.ValueSeparationPolicy {
 	p := pebble.ValueSeparationPolicy{
-		Enabled: e.separating.Load(), MinimumSize: blobValueBytes, MaxBlobReferenceDepth: blobDepthMax,
+		Enabled: e.Format.has(formatBlobs), MinimumSize: blobValueBytes, MaxBlobReferenceDepth: blobDepthMax,
 		TargetGarbageRatio: 1, // Pebble never rewrites a blob file
 	}
 	if e.reclaims.Load() > 0 {

@@ -64,7 +64,7 @@ func (e *Engine) eventListener() *pebble.EventListener {
 			}
 		},
 		CompactionEnd: func(i pebble.CompactionInfo) {
-			if i.Err == nil && e.separating.Load() {
+			if i.Err == nil && e.Format.has(formatBlobs) {
 				e.wake(&e.reclaiming)
 			}
 		},

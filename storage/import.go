@@ -134,6 +134,9 @@ func (i *Import) add(k, value []byte) error {
 	if !ok || !i.span.Contains(key) || k[0] < i.class {
 		return i.malformed("unexpected key %x", k)
 	}
+	if err := i.e.Format.admit(k, value); err != nil {
+		return err
+	}
 	i.class = k[0]
 	i.records++
 	if k[0] == classKeyed {

@@ -70,14 +70,6 @@ const (
 	logKeyLen        = rangeKeyLen + 8
 )
 
-// formatVersion is the version of this layout and of its records. It is stored under nodeKey(formatName).
-// An engine keeps formatInline, which earlier releases can open, until SeparateValues allows blob files.
-const (
-	formatInline  = 1
-	formatVersion = 2
-	formatName    = "format"
-)
-
 func appendNodeKey(dst []byte, name string) []byte {
 	dst = append(dst, classNode)
 	dst = append(dst, name...)

@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
 )
 
 // Load fills a new engine with the data of many ranges. The data come in order and go into tables:
@@ -78,6 +79,7 @@ func (l *Load) AddVersion(key []byte, v *Version) error {
 		value = append(value, v.Value...)
 	}
 	l.last.Version, l.last.Value = *v, value
+	l.last.Lineage = lineage.Info{} // it describes the records of another engine
 	l.last.key = appendVersionKey(l.last.key[:0], key, v.Mod)
 	return nil
 }

@@ -83,7 +83,7 @@ func (m mvccModel) write(t testing.TB, rnd *rand.Rand, e *Engine, span ids.Span,
 		if !v.Tombstone {
 			v.Create, v.Version = rev-ids.Revision(rnd.Int64N(int64(rev))), 1+rnd.Int64N(1000)
 			v.Value = bytes.Repeat([]byte{byte(rev)}, rnd.IntN(300))
-			if e.separating.Load() && rnd.IntN(3) == 0 {
+			if e.Format.has(formatBlobs) && rnd.IntN(3) == 0 {
 				v.Value = bytes.Repeat([]byte{byte(rev), key[1]}, blobValueBytes)
 			}
 			v.Lease = []int64{0, 7, -1}[rnd.IntN(3)]
@@ -132,6 +132,7 @@ func (m mvccModel) compare(rnd *rand.Rand, e *Engine, now ids.Revision) error {
 			return fmt.Errorf("latest %q: found %v err %v, want %v", key, found, err, ok)
 		}
 		if found {
+			want.Lineage.Size = uint32(len(appendVersionHeader(nil, &want, nil)) + len(want.Value))
 			if err := equalVersion(got, want, false); err != nil {
 				return fmt.Errorf("latest %q: %w", key, err)
 			}

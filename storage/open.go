@@ -22,6 +22,9 @@ import (
 // Engine is one Pebble engine. Any goroutine may call its methods. A Batch, View, WriteSet, Export or Import
 // may be used by one goroutine at a time.
 type Engine struct {
+	// Format says which kinds of records and files the directory may have.
+	Format *Format
+
 	// IO has the latency of the disk, and the budget for background work on it.
 	IO *diskio.Disk
 
@@ -45,7 +48,6 @@ type Engine struct {
 
 	compactions *compactions
 	index       *keyIndex
-	separating  atomic.Bool  // large values go to blob files
 	reclaims    atomic.Int32 // calls that need compactions to copy separated values
 
 	jobs                                           sync.WaitGroup
@@ -82,6 +84,7 @@ func Open(cfg Config) (*Engine, error) {
 		etcd: cfg.Etcd, halted: make(chan struct{}), IO: diskio.New(),
 	}
 	e.log = cfg.Logger.With(zap.String("engine", cfg.Name), zap.String("dir", cfg.Dir))
+	e.Format = &Format{e: e, raising: make(chan struct{}, 1)}
 	e.rare = seldom(e.log)
 	e.index = newKeyIndex(cfg.CacheBytes / indexCacheShare)
 	e.filling.run, e.tidying.run = e.fillIndex, e.tidyIndex
@@ -186,11 +189,11 @@ func (e *Engine) start(creating bool) error {
 		if found > formatVersion {
 			return &FormatError{Dir: e.dir, Found: found}
 		}
-		e.separating.Store(found > formatInline)
+		e.Format.version.Store(found)
 	case !creating:
 		return e.corrupt("the format version is missing")
 	default:
-		if err := e.SetNodeValue(formatName, binary.AppendUvarint(nil, formatInline)); err != nil {
+		if err := e.Format.raise(formatInline); err != nil {
 			return err
 		}
 	}

@@ -4,15 +4,17 @@ import (
 	"encoding/binary"
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // A version record is
 //
-//	flags(1) [uvarint(mod - create) uvarint(version)] [lease(8)] [uvarint(op)] [uvarint(len) replaced] value
+//	flags(1) [uvarint(mod - create) uvarint(version)] [lease(8)] [uvarint(op)]
+//	[uvarint(mod - prev) uvarint(size of prev)] [uvarint(len) replaced] value
 //
 // A tombstone has neither the first bracket nor a value. The other brackets exist if their flag is set. The
-// revision itself is in the key.
+// revision itself is in the key. prev and flagUnbroken are the version's lineage.Link, and require formatLinks.
 //
 // replaced has the versions that this one has replaced at the same revision, from new to old:
 //
@@ -22,7 +24,9 @@ const (
 	flagLease
 	flagOp
 	flagReplaced
-	flagsKnown = flagTombstone | flagLease | flagOp | flagReplaced
+	flagPrev
+	flagUnbroken
+	flagsKnown = flagTombstone | flagLease | flagOp | flagReplaced | flagPrev | flagUnbroken
 )
 
 // appendVersionHeader appends the record of v up to its value.
@@ -44,6 +48,14 @@ func appendVersionHeader(dst []byte, v *Version, replaced []byte) []byte {
 		flags |= flagOp
 		dst = binary.AppendUvarint(dst, uint64(v.Op))
 	}
+	if v.Lineage.Prev != 0 {
+		flags |= flagPrev
+		dst = binary.AppendUvarint(dst, uint64(v.Mod-v.Lineage.Prev))
+		dst = binary.AppendUvarint(dst, uint64(v.Lineage.PrevSize))
+	}
+	if v.Lineage.Unbroken {
+		flags |= flagUnbroken
+	}
 	if len(replaced) > 0 {
 		flags |= flagReplaced
 		dst = append(binary.AppendUvarint(dst, uint64(len(replaced))), replaced...)
@@ -54,7 +66,9 @@ func appendVersionHeader(dst []byte, v *Version, replaced []byte) []byte {
 
 // appendReplaced appends a version to those that another one has replaced.
 func appendReplaced(dst []byte, v *Version) []byte {
-	record := appendVersionHeader(nil, v, nil)
+	unlinked := *v
+	unlinked.Lineage = lineage.Info{} // Format.admit sees only the outer record
+	record := appendVersionHeader(nil, &unlinked, nil)
 	if !v.Tombstone {
 		record = append(record, v.Value...)
 	}
@@ -143,6 +157,18 @@ func decodeVersions(record []byte, mod ids.Revision, v *Version) (replaced []byt
 		}
 		v.Op, p = uint32(op), p[n:]
 	}
+	if flags&flagPrev != 0 {
+		age, n := binary.Uvarint(p)
+		if n <= 0 || age == 0 || age >= uint64(mod) {
+			return nil, errBadVersion(mod)
+		}
+		size, m := binary.Uvarint(p[n:])
+		if m <= 0 || size > 1<<32-1 {
+			return nil, errBadVersion(mod)
+		}
+		v.Lineage.Prev, v.Lineage.PrevSize, p = mod-ids.Revision(age), uint32(size), p[n+m:]
+	}
+	v.Lineage.Unbroken = flags&flagUnbroken != 0
 	if flags&flagReplaced != 0 {
 		var ok bool
 		if replaced, p, ok = cutBytes(p); !ok {

@@ -159,6 +159,7 @@ func (v *View) Get(key []byte, at ids.Revision, opt ScanOptions) (ver Version, f
 	if err != nil || !found || ver.Tombstone {
 		return Version{}, false, err
 	}
+	ver.Lineage.Size = 0 // it may have a successor already
 	if opt.WithoutValue {
 		ver.Value = nil
 	} else {
@@ -221,6 +222,7 @@ func (v *View) first(it *pebble.Iterator, engineKey []byte, ver *Version) (bool,
 	if err := decodeVersion(record, rev, ver); err != nil {
 		return false, v.e.corrupt("%s: %w", ids.KeyString(engineKey), err)
 	}
+	ver.Lineage.Size = uint32(len(record))
 	return true, nil
 }
 

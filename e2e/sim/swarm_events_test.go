@@ -134,6 +134,9 @@ func (c *Cluster) unfinishUpgrade() {
 		c.editEngine(n, c.config(n).PlacementDir(), func(w *storage.WriteSet) {
 			w.DeleteSystem([]byte{ids.SpaceSystem, 'f'}) // see catalog.Record
 		})
+		engine, err := storage.Open(storage.Config{Dir: c.config(n).EngineDir(), FS: n.disk(), CacheBytes: 1 << 20, MemTableBytes: 1 << 20})
+		c.must(err)
+		c.must(errors.Join(engine.SetNodeValue("format", []byte{1}), engine.Close()))
 	}
 	c.Heal()
 	c.AwaitReady(ProgressWithin)

@@ -184,4 +184,5 @@ func (r *swarmRun) checkHistory() {
 		}
 	}
 	r.c.compareReplicas(r.anyNode().index)
+	r.c.checkGarbage(!r.on["recovery"])
 }

@@ -134,11 +134,15 @@ func (r *reporter) awaitReport(ctx context.Context) bool {
 
 // upgradeEngine lets the engine use the new on-disk format once no node can be rolled back.
 func (a *Agent) upgradeEngine() {
-	if !a.InForce(catalog.FeatureBlobFiles) {
-		return
+	var err error
+	switch {
+	case a.InForce(catalog.FeatureVersionLinks):
+		err = a.engine.Format.EnableLinks()
+	case a.InForce(catalog.FeatureBlobFiles):
+		err = a.engine.SeparateValues()
 	}
-	if err := a.engine.SeparateValues(); err != nil {
-		a.log.Warn("failed to enable value separation; retrying with the next report", zap.Error(err))
+	if err != nil {
+		a.log.Warn("failed to upgrade the storage format; retrying with the next report", zap.Error(err))
 	}
 }
 

@@ -52,6 +52,7 @@ const (
 	FeatureLeaseCheckpoints = "lease-checkpoints"
 
 	FeatureLeaseNarrowing = "lease-narrowing"
+	FeatureVersionLinks   = "version-links"
 )
 
 type feature struct {
@@ -102,6 +103,8 @@ var features = []feature{
 	{FeatureLeaseCheckpoints, "lease checkpoints"},
 	// A range recovery by an earlier release finds leased keys through their registrations, which narrowing removes.
 	{FeatureLeaseNarrowing, "narrowing of leases to the ranges of their keys"},
+	// An earlier release cannot read a record that names its predecessor, and refuses the format version.
+	{FeatureVersionLinks, "faster garbage collection"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -195,13 +196,15 @@ func putWrite(self ids.Revision, key []byte, r *pb.PutRequest, prev *storage.Ver
 	}}
 	if live {
 		w.Version.Create, w.Version.Version = prev.Create, prev.Version+1
-		w.PrevLease = prev.Lease
+		w.PrevLease, w.Version.Lineage.Link = prev.Lease, prev.Lineage.Next(prev.Mod)
 		if r.IgnoreValue {
 			w.Version.Value = prev.Value
 		}
 		if r.IgnoreLease {
 			w.Version.Lease = prev.Lease
 		}
+	} else if prev.Mod != self { // otherwise it replaces the request's own tombstone, which has a predecessor
+		w.Version.Lineage.Link = lineage.First()
 	}
 	return w
 }

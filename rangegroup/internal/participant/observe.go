@@ -3,6 +3,7 @@ package participant
 import (
 	"errors"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -22,22 +23,22 @@ var errObservedTooMuch = status.Error(codes.ResourceExhausted, "pontoon: a trans
 
 // observe reads the spans of a Prepare as evaluation sees them. It returns no observations if they are large
 // and the coordinator can read the keys itself.
-func observe(s *overlay.State, op *pontoonpb.PrepareRequest) ([]*pontoonpb.Observation, error) {
-	o := observer{state: s, optional: op.ObserveBytes > 0, room: observedBytesMax, spanRoom: int(op.ObserveBytes)}
+func observe(s *overlay.State, op *pontoonpb.PrepareRequest) ([]*pontoonpb.Observation, links, error) {
+	o := observer{state: s, optional: op.ObserveBytes > 0, room: observedBytesMax, spanRoom: int(op.ObserveBytes), links: links{}}
 	out := make([]*pontoonpb.Observation, len(op.Observe))
 	for i, want := range op.Observe {
 		var err error
 		switch out[i], err = o.observe(want); {
 		case err == nil:
 		case !errors.Is(err, eval.ErrManyWrites):
-			return nil, err
+			return nil, nil, err
 		case o.optional:
-			return nil, nil
+			return nil, o.links, nil
 		default:
-			return nil, errObservedTooMuch
+			return nil, nil, errObservedTooMuch
 		}
 	}
-	return out, nil
+	return out, o.links, nil
 }
 
 // observer collects the observations of one Prepare.
@@ -46,6 +47,7 @@ type observer struct {
 	optional bool // the coordinator can do without them
 	room     int  // bytes left for all records
 	spanRoom int  // if optional: bytes left for the records of spans with more than one key
+	links    links
 }
 
 // observe reads one span. It fails with eval.ErrManyWrites if there is too much.
@@ -57,10 +59,12 @@ func (o *observer) observe(want *pontoonpb.Observe) (seen *pontoonpb.Observation
 		return seen, err
 	}
 	fits, metered := true, o.optional && !span.Single()
+	link := lineage.First()
 	err = o.state.See(span, want.Want == pontoonpb.Observe_VALUES, metered, func(key []byte, v *storage.Version) bool {
 		seen.Records = append(seen.Records, &pontoonpb.Record{
 			Key: key, Create: int64(v.Create), Mod: int64(v.Mod), Version: v.Version, Lease: v.Lease, Value: v.Value,
 		})
+		link = v.Lineage.Next(v.Mod)
 		size := len(key) + len(v.Value) + 32
 		o.room -= size
 		if fits = o.room >= 0; fits && metered {
@@ -69,6 +73,9 @@ func (o *observer) observe(want *pontoonpb.Observe) (seen *pontoonpb.Observation
 		}
 		return fits
 	})
+	if err == nil && span.Single() {
+		o.links[string(span.Start)] = link
+	}
 	if err == nil && !fits {
 		err = eval.ErrManyWrites
 	}

@@ -36,6 +36,7 @@ type preparedTxn struct {
 	spans       []ids.Span   // those of its exclusive locks
 	since       time.Time    // when this leader first saw it
 	reportedAt  time.Time    // when it was last reported as expired
+	links       links
 	// cleanup is set once it is decided here, if its locks have to stay until that is applied.
 	cleanup      bool
 	spanDeletion *spanDeletion // its span deletion, if one is in progress

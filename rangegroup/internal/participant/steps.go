@@ -183,7 +183,7 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 	if h == nil && p.prepareWaits(r, op, &part) {
 		return nil
 	}
-	seen, err := observe(state, op)
+	seen, links, err := observe(state, op)
 	if err != nil {
 		p.locks.Wake()
 		p.finish(r, nil, err)
@@ -199,7 +199,7 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 			Locks: part.with(op.Locks), Token: newToken(), Floor: current,
 			Revoke: op.Revoke, RevokeSpan: op.RevokeSpan,
 		}, p.Clock.Now())
-		h.Only = p.revokedKeys(op.Revoke)
+		h.Only, h.links = p.revokedKeys(op.Revoke), links
 		s.prepares, s.Entry = h, true
 		p.Metrics.Prepared.Inc()
 	}
@@ -294,6 +294,8 @@ func (p *Participant) evaluateCommit(env *eval.Env, op *pontoonpb.CommitRequest)
 		// This entry commits the transaction. Its span deletions may need several entries, so a Resolve applies the
 		// effects, as in the other ranges.
 		writes, elsewhere, h = nil, op.Effects, nil
+	} else {
+		h.link(writes)
 	}
 	s := &Step{
 		Result: eval.Result{Writes: writes, Mutates: true}, Extra: int(op.ExtraRevisions),
@@ -357,6 +359,7 @@ func (p *Participant) evaluateResolve(state *overlay.State, r *Request, op *pont
 	writes, deletes, _ := effectsWithin(effects, p.span(), rev)
 	p.Leases.SetTxnIncarnations(writes, h.locksLease)
 	if len(deletes) == 0 {
+		h.link(writes)
 		return &Step{Reply: reply, Entry: true, Result: eval.Result{Writes: writes}, Fixed: rev, ends: h, drops: p.revokesHere(h)}
 	}
 	s := p.evaluateSpanDeletion(state, r, h, writes, deletes)

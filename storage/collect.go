@@ -1,0 +1,261 @@
+package storage
+
+import (
+	"bytes"
+	"context"
+	"errors"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+var (
+	// gcBatchBytes is the size at which a collection commits a batch of deletions.
+	gcBatchBytes = threshold.New("storage.gcBatchBytes", 256<<10, 64)
+	// gcLinksMax is the number of versions of one key after which a lookup is cheaper than loading their links.
+	gcLinksMax = threshold.New("storage.gcLinksMax", 16, 2)
+)
+
+// gcPaceSteps is the number of records that a collection visits between two calls of Pace.
+const gcPaceSteps = 64
+
+// Collection removes the versions in a span that the physical floor G = To makes unreachable. These are, for each
+// key, all versions below its last one at or below To. If that last one is a tombstone below To, it is removed too.
+// A tombstone exactly at To stays, for watchers that start there, and the next collection removes it.
+//
+// It scans only the blocks with revisions in [From, To]. Below From, a key has at most one version left, which is
+// usually in a cold block. The oldest scanned version has a link to it, so it is deleted unread.
+//
+// To must be part of a committed Applied of the range. A collection does not sync, so Applied.Collected rises in a
+// later batch. After a crash or an error, it has to be repeated with the same From.
+type Collection struct {
+	Span ids.Span
+	// From is a floor up to which all of Span has been collected. If it is too high, deleted keys can reappear.
+	From, To ids.Revision
+	// Freed, if set, is called with the size of each removed version, as View.KeySizes counts it. A collection that
+	// overlaps an earlier one may report a version again. The key is valid only during the call.
+	Freed func(key []byte, bytes int64)
+	// Pace, if set, is called regularly with the I/O since its last call. It may block.
+	Pace func(ctx context.Context, bytes int) error
+}
+
+// Run runs the collection. It returns the number of removed versions, and of the keys that it had to look up.
+func (c Collection) Run(ctx context.Context, e *Engine) (removed, lookups int64, err error) {
+	c.Span, c.From = c.Span.Intersect(ids.UserSpace), max(c.From, 1)
+	if c.Span.Empty() || c.To < c.From {
+		return 0, 0, nil
+	}
+	g := gc{Collection: c, v: e.View()}
+	defer g.v.Close()
+	if g.it, err = g.v.filtered(c.Span, c.From, c.To); err != nil {
+		return 0, 0, err
+	}
+	g.b = e.NewBatch()
+	err = errors.Join(g.run(ctx), g.it.Close())
+	g.b.Close()
+	if err == nil {
+		e.freed.Add(g.weight)
+		_, err = e.flushDeletions(e.opts.MemTableSize)
+	}
+	if g.removed > 0 {
+		e.wake(&e.purging)
+	}
+	return g.removed, g.lookups, e.wrap(err)
+}
+
+// GC runs a Collection at full speed.
+func (e *Engine) GC(ctx context.Context, span ids.Span, from, to ids.Revision) (removed int64, err error) {
+	removed, _, err = e.GCSized(ctx, span, from, to)
+	return removed, err
+}
+
+// GCSized is GC, and also returns the size of the removed versions, as View.KeySizes counts it.
+func (e *Engine) GCSized(ctx context.Context, span ids.Span, from, to ids.Revision) (removed, bytes int64, err error) {
+	removed, _, err = Collection{Span: span, From: from, To: to, Freed: func(_ []byte, n int64) { bytes += n }}.Run(ctx, e)
+	return removed, bytes, err
+}
+
+// gc is one run of a Collection.
+type gc struct {
+	Collection
+	v  *View
+	it *pebble.Iterator // is reliable only for revisions in [From, To]
+	b  *Batch
+
+	key     []byte // the current one
+	history keyHistory
+	scratch []byte
+
+	removed, lookups int64
+	weight           uint64 // of the removed versions
+	unpaced          int    // bytes of lookups and deletions since the last call of Pace
+}
+
+// keyHistory summarizes the versions of a key in [From, To] that were visited so far, from new to old.
+type keyHistory struct {
+	versions int
+	oldest   ids.Revision
+	link     lineage.Link // of oldest
+	deleted  bool         // one of them is a tombstone
+	swept    bool         // the versions below From are removed
+	// tombstone is the newest version if that is to be removed, or 0. It hides the others, so it goes last.
+	tombstone     ids.Revision
+	tombstoneSize int
+}
+
+func (g *gc) run(ctx context.Context) error {
+	for ok, steps := g.it.First(), 0; ok; steps++ {
+		if steps%gcPaceSteps == 0 {
+			if err := g.pace(ctx); err != nil {
+				return err
+			}
+		}
+		key, rev, valid := splitVersionKey(g.it.Key())
+		switch {
+		case !valid:
+			return g.v.e.corrupt("bad version key %x", g.it.Key())
+		case rev < g.From:
+			ok = g.it.NextPrefix()
+			continue
+		case rev <= g.To:
+			if err := g.visit(key, rev); err != nil {
+				return err
+			}
+		}
+		ok = g.it.Next()
+	}
+	if err := g.it.Error(); err != nil {
+		return err // the current key may have further versions, so its tombstone has to stay
+	}
+	if err := g.finishKey(); err != nil {
+		return err
+	}
+	return g.b.Commit(false)
+}
+
+// visit handles the iterator's version.
+func (g *gc) visit(key []byte, rev ids.Revision) error {
+	if !bytes.Equal(key, g.key) {
+		if err := g.finishKey(); err != nil {
+			return err
+		}
+		g.key, g.history = append(g.key[:0], key...), keyHistory{}
+	}
+	h, size := &g.history, recordLen(g.it)
+	if h.versions++; h.versions > 1 {
+		g.remove(rev, size)
+	}
+	if h.versions > gcLinksMax.Get() {
+		// After the sweep, a repetition needs none of the key's links. So a hot key may span batches.
+		if err := g.sweep(); err != nil {
+			return err
+		}
+		return g.commitIfFull()
+	}
+	var v Version
+	// A lookup costs less than loading a separated value, because tables without values are small.
+	if size < blobValueBytes || attributeAt(g.it) == 0 {
+		record, err := g.v.record(g.it)
+		if err != nil {
+			return err
+		}
+		if err := decodeVersion(record, rev, &v); err != nil {
+			return g.v.e.corrupt("%s: %w", ids.KeyString(key), err)
+		}
+	}
+	h.oldest, h.link, h.deleted = rev, v.Lineage.Link, h.deleted || v.Tombstone
+	if h.versions == 1 && v.Tombstone && rev < g.To {
+		h.tombstone, h.tombstoneSize = rev, size
+	}
+	return nil
+}
+
+// finishKey removes what the current key has below From, and then its tombstone.
+func (g *gc) finishKey() error {
+	h := &g.history
+	switch {
+	case h.versions == 0 || h.swept:
+	case !h.link.Known(), h.deleted && !h.link.Unbroken:
+		if err := g.sweep(); err != nil {
+			return err
+		}
+	case 0 < h.link.Prev && h.link.Prev < g.From && g.From < h.oldest: // an earlier collection removed any other
+		g.remove(h.link.Prev, int(h.link.PrevSize))
+	}
+	if h.tombstone != 0 {
+		g.remove(h.tombstone, h.tombstoneSize)
+	}
+	return g.commitIfFull()
+}
+
+// sweep looks up the versions of the current key below From, and removes them.
+func (g *gc) sweep() error {
+	if g.history.swept || g.From == 1 {
+		return nil
+	}
+	c, err := g.v.points()
+	if err != nil {
+		return err
+	}
+	g.history.swept = true
+	g.lookups++
+	g.v.key = appendVersionKey(g.v.key[:0], g.key, g.From-1)
+	for ok := c.it.SeekPrefixGE(g.v.key); ok; ok = c.it.Next() {
+		_, rev, valid := splitVersionKey(c.it.Key())
+		if !valid {
+			return g.v.e.corrupt("bad version key %x", c.it.Key())
+		}
+		g.remove(rev, recordLen(c.it))
+	}
+	if takeUncachedBytes(c.it) > 0 {
+		g.unpaced += diskio.SeekBytes
+	}
+	return c.it.Error()
+}
+
+// remove deletes a version of the current key. The size tells Pebble what a compaction would gain.
+func (g *gc) remove(rev ids.Revision, size int) {
+	g.scratch = appendVersionKey(g.scratch[:0], g.key, rev)
+	g.b.fail(g.b.pb.DeleteSized(g.scratch, uint32(size), nil))
+	g.removed++
+	g.weight += uint64(max(len(g.scratch)+size, deletionWeight))
+	g.unpaced += len(g.scratch)
+	if g.Freed != nil {
+		g.Freed(g.key, int64(len(g.scratch)+size))
+	}
+}
+
+func (g *gc) commitIfFull() error {
+	if g.b.Len() <= gcBatchBytes.Get() {
+		return nil
+	}
+	err := g.b.Commit(false)
+	g.b.Close()
+	g.b = g.v.e.NewBatch()
+	return err
+}
+
+func (g *gc) pace(ctx context.Context) error {
+	if err := ctx.Err(); err != nil || g.Pace == nil {
+		return err
+	}
+	n := g.unpaced + takeUncachedBytes(g.it)
+	g.unpaced = 0
+	return g.Pace(ctx, n)
+}
+
+// takeUncachedBytes returns what an iterator has read from files since the last call.
+func takeUncachedBytes(it *pebble.Iterator) int {
+	s := it.Stats().InternalStats
+	it.ResetStats()
+	return int(s.BlockBytes - s.BlockBytesInCache)
+}
+
+// recordLen returns the length of the iterator's record, without loading it.
+func recordLen(it *pebble.Iterator) int {
+	value := it.LazyValue()
+	return value.Len()
+}
