@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -27,6 +28,8 @@ type Engine struct {
 
 	// IO has the latency of the disk, and the budget for background work on it.
 	IO *diskio.Disk
+	// Reads runs the reads of requests while IO is cold.
+	Reads *diskread.Pool
 
 	dir      string
 	fs       vfs.FS
@@ -81,7 +84,7 @@ func Open(cfg Config) (*Engine, error) {
 	cfg = cfg.withDefaults()
 	e := &Engine{
 		dir: cfg.Dir, fs: cfg.FS, onFatal: cfg.OnFatal, diskFree: cfg.DiskFree, delay: cfg.SyncDelay,
-		etcd: cfg.Etcd, halted: make(chan struct{}), IO: diskio.New(),
+		etcd: cfg.Etcd, halted: make(chan struct{}), Reads: new(diskread.Pool), IO: diskio.New(),
 	}
 	e.log = cfg.Logger.With(zap.String("engine", cfg.Name), zap.String("dir", cfg.Dir))
 	e.Format = &Format{e: e, raising: make(chan struct{}, 1)}
@@ -219,6 +222,7 @@ func (e *Engine) Close() error {
 	var err error
 	if e.db != nil {
 		_, err = e.unlessHalted(func() error {
+			e.Reads.Close()
 			e.jobs.Wait()
 			return e.db.Close()
 		})

@@ -11,14 +11,15 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 )
 
 const (
 	// Reads are cold for coldFor after coldReads of them, or fewer that took coldWait together, have reached the
 	// device within that time.
-	coldFor   = 2 * time.Second
-	coldReads = 4
-	coldWait  = 10 * time.Millisecond
+	coldFor  = 2 * time.Second
+	coldWait = 10 * time.Millisecond
 
 	// A latency is the median of the last samplesKept samples that are younger than sampleAgeMax, if there are at
 	// least samplesMin. Samples are samplesApart apart, so that a busy disk is judged over seconds.
@@ -28,6 +29,9 @@ const (
 	// usualDoubling is how fast the usual latency follows a disk that has become slower for good.
 	usualDoubling = time.Minute
 )
+
+// With a coldReads of 0, all reads count as cold.
+var coldReads = threshold.New("diskio.coldReads", 4, 0)
 
 // Disk is the state of one disk. It is safe for concurrent use. A nil Disk is never cold and has no limits.
 type Disk struct {
@@ -70,7 +74,7 @@ func (d *Disk) ObserveRead(took time.Duration) {
 		*m = misses{since: now}
 	}
 	m.count++
-	if m.took += took; m.count >= coldReads || m.took >= coldWait {
+	if m.took += took; m.count >= coldReads.Get() || m.took >= coldWait {
 		d.coldUntil.Store(int64(now.Sub(d.opened) + coldFor))
 	}
 }
@@ -87,13 +91,13 @@ func (d *Disk) ObserveSync(took time.Duration) {
 	d.mu.syncs.observe(now, took)
 }
 
-// Cold reports whether reads are currently missing the caches. While they are not, it costs one atomic load.
+// Cold reports whether reads are currently missing the caches. While they are not, it costs two atomic loads.
 func (d *Disk) Cold() bool {
 	if d == nil {
 		return false
 	}
 	until := d.coldUntil.Load()
-	return until != 0 && (int64(time.Since(d.opened)) < until || !d.coldUntil.CompareAndSwap(until, 0))
+	return coldReads.Get() == 0 || until != 0 && (int64(time.Since(d.opened)) < until || !d.coldUntil.CompareAndSwap(until, 0))
 }
 
 // ReadLatency returns the median duration of recent reads that reached the device, or 0 if there were too few.

@@ -144,7 +144,7 @@ func TestColdAndLatencyExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := New()
 		for i := range samplesMin {
-			if d.Cold() != (i >= coldReads) || d.ReadLatency() != 0 {
+			if d.Cold() != (i >= coldReads.Get()) || d.ReadLatency() != 0 {
 				t.Fatalf("after %d misses: cold is %v, latency %v", i, d.Cold(), d.ReadLatency())
 			}
 			d.ObserveRead(time.Millisecond)
