@@ -1,50 +1,28 @@
 package backup
 
 import (
+	"context"
 	"io"
-	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
+	"github.com/pontoon-kv/pontoon/internal/diskio"
 )
 
-// pace gives priority to client requests: while the CPUs are saturated, a snapshot uses a quarter of one. It is used by
-// one goroutine.
-type pace struct {
-	cpus  cpu.Pressure
-	bytes int
-	since time.Time
+// beginJob paces the sorting or sending of a snapshot, which takes as much CPU as I/O.
+func beginJob(d *diskio.Disk) *diskio.Job {
+	job := d.Begin(diskio.Backup)
+	job.Yield = true
+	return job
 }
 
-const (
-	// paceBytes is the number of bytes processed between two checks of the CPU load.
-	paceBytes = 256 << 10
-	// pauseMax limits a pause, because the time before it may have been spent waiting, not computing.
-	pauseMax = 20 * time.Millisecond
-)
-
-// did reports work on some bytes. It may pause.
-func (p *pace) did(bytes int) {
-	if p.since.IsZero() {
-		p.since = time.Now()
-	}
-	if p.bytes += bytes; p.bytes < paceBytes {
-		return
-	}
-	if p.cpus.Short() {
-		time.Sleep(min(3*time.Since(p.since), pauseMax))
-	}
-	p.bytes, p.since = 0, time.Now()
-}
-
-// paced is a writer that pauses while the CPUs are saturated.
+// paced is a writer that stays within the background budget.
 type paced struct {
-	w io.Writer
-	n int64
-	p pace
+	w   io.Writer
+	n   int64
+	job *diskio.Job
 }
 
 func (w *paced) Write(b []byte) (int, error) {
-	w.p.did(len(b))
+	_ = w.job.Pace(context.Background(), len(b)) // pauses are short, and w fails once its reader has left
 	n, err := w.w.Write(b)
 	w.n += int64(n)
 	return n, err

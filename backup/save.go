@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 )
@@ -25,6 +26,7 @@ type Snapshot struct {
 	Versions int
 	Auth     etcdfile.Auth
 
+	disk    *diskio.Disk
 	sorted  *sorter
 	buckets []etcdfile.Bucket
 	layout  etcdfile.Layout
@@ -35,10 +37,12 @@ func (s *Service) save(
 	ctx context.Context, c *cut, sorted *sorter, progress func(read int64),
 ) (*Snapshot, error) {
 	collect := collector{sorted: sorted, attached: make(map[int64]struct{}), blank: []byte{0}}
-	var slowly pace
+	job := beginJob(s.cfg.IO)
 	err := c.read(ctx, func(ev *kvevent.Event) error {
 		progress(sorted.bytes)
-		slowly.did(len(ev.Key) + len(ev.Value))
+		if err := job.Pace(ctx, len(ev.Key)+len(ev.Value)); err != nil {
+			return err
+		}
 		return collect.add(ev)
 	})
 	if err == nil {
@@ -63,7 +67,7 @@ func (s *Service) save(
 	}
 	snap := &Snapshot{
 		ID: c.hold, Revision: c.at, Floor: c.floor, Versions: sorted.records,
-		Auth: meta.Auth, sorted: sorted, buckets: meta.Buckets(),
+		Auth: meta.Auth, disk: s.cfg.IO, sorted: sorted, buckets: meta.Buckets(),
 	}
 	if snap.layout, err = etcdfile.Measure(snap.buckets, sorted.lengths); err != nil {
 		return nil, err
@@ -86,7 +90,7 @@ func withOrphans(records []etcdfile.Lease, attached map[int64]struct{}) []etcdfi
 
 // WriteTo writes the file, with its checksum behind it. It may be called again.
 func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
-	out := &paced{w: w}
+	out := &paced{w: w, job: beginJob(s.disk)}
 	err := s.layout.Write(out, s.buckets, s.sorted.versions)
 	return out.n, err
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"github.com/prometheus/client_golang/prometheus"
@@ -32,6 +33,8 @@ type Config struct {
 	// Memory is the node's memory budget for requests. A snapshot waits for its part without a timeout. nil means no
 	// limit.
 	Memory *budget.Broker
+	// IO has the node's budget for background I/O. nil means no limit.
+	IO *diskio.Disk
 
 	Cluster Cluster
 	Leases  func(ctx context.Context) ([]etcdfile.Lease, error) // with their granted times to live

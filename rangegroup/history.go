@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
@@ -90,7 +91,11 @@ func (h *Host) Versions(ctx context.Context, p Past, fn func(*Event) bool) error
 	switch keys, known := r.written.keys(&p); {
 	case p.Base:
 		h.metrics.scans.Inc()
-		err = view.History(p.Span, p.From, p.To, each)
+		job := h.engine.IO.Begin(diskio.Backup)
+		err = view.History(p.Span, p.From, p.To, func(key []byte, v *storage.Version) bool {
+			_ = job.Pace(ctx, len(key)+len(v.Value)) // each checks ctx
+			return each(key, v)
+		})
 	case known:
 		err = view.VersionsOf(keys, p.From, p.To, each)
 	default:

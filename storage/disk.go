@@ -3,6 +3,7 @@ package storage
 import (
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -27,8 +28,10 @@ type disk struct {
 	e    *Engine
 	sums *sumsWriter
 
-	misses missGuesser
-	reads  prometheus.Histogram
+	misses    missGuesser
+	reads     prometheus.Histogram
+	opened    atomic.Bool // e.db is set
+	measuring job
 
 	mu      sync.Mutex
 	pause   time.Duration   // guarded by mu: after the last failure; 0 if a table was written since
@@ -44,7 +47,9 @@ const (
 )
 
 func newDisk(e *Engine, sums *sumsWriter) *disk {
-	return &disk{FS: e.fs, e: e, sums: sums, orphans: map[string]bool{}, closing: make(chan struct{})}
+	d := &disk{FS: e.fs, e: e, sums: sums, orphans: map[string]bool{}, closing: make(chan struct{})}
+	d.measuring.run = d.measureDepth
+	return d
 }
 
 // Unwrap implements vfs.FS.
@@ -80,11 +85,10 @@ func (d *disk) critical(op func() error) bool {
 
 // Create implements vfs.FS.
 func (d *disk) Create(path string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	create := func() (vfs.File, error) { return d.FS.Create(path, category) }
 	if isTable(path) {
-		return d.createTable(path, create)
+		return d.createTable(path, category)
 	}
-	return d.createCritical(d.PathBase(path), create)
+	return d.createCritical(d.PathBase(path), func() (vfs.File, error) { return d.FS.Create(path, category) })
 }
 
 // ReuseForWrite implements vfs.FS. Pebble uses it for WALs only.
@@ -134,7 +138,7 @@ func (d *disk) Remove(path string) error {
 	return d.FS.Remove(path)
 }
 
-func (d *disk) createTable(path string, create func() (vfs.File, error)) (vfs.File, error) {
+func (d *disk) createTable(path string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	d.mu.Lock()
 	wait := time.Until(d.next)
 	d.mu.Unlock()
@@ -144,7 +148,7 @@ func (d *disk) createTable(path string, create func() (vfs.File, error)) (vfs.Fi
 		case <-d.closing:
 		}
 	}
-	f, err := create()
+	f, err := d.FS.Create(path, category)
 	if err != nil {
 		return nil, err
 	}
@@ -153,7 +157,7 @@ func (d *disk) createTable(path string, create func() (vfs.File, error)) (vfs.Fi
 		defer d.mu.Unlock()
 		d.orphans[path] = true
 	}
-	return &tableFile{File: f, d: d, path: path}, nil
+	return &tableFile{File: newPacedTable(d.e, f, category), d: d, path: path}, nil
 }
 
 // tableFile is a table that is being written.

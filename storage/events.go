@@ -61,9 +61,12 @@ func (e *Engine) eventListener() *pebble.EventListener {
 		FlushEnd: func(i pebble.FlushInfo) {
 			if i.Err == nil {
 				e.disk.written()
+				e.disk.tablesChanged()
 			}
 		},
+		TableIngested: func(pebble.TableIngestInfo) { e.disk.tablesChanged() },
 		CompactionEnd: func(i pebble.CompactionInfo) {
+			e.disk.tablesChanged()
 			if i.Err == nil && e.Format.has(formatBlobs) {
 				e.wake(&e.reclaiming)
 			}

@@ -206,6 +206,7 @@ func (i *Import) newTable() (*sstable.Writer, error) {
 		return nil, i.e.wrap(err)
 	}
 	i.paths = append(i.paths, path)
+	f = vfs.NewSyncingFile(newPacedTable(i.e, f, byImport), vfs.SyncingFileOptions{BytesPerSync: i.e.opts.BytesPerSync})
 	return sstable.NewWriter(objstorageprovider.NewFileWritable(f), i.e.opts.MakeWriterOptions(0, i.e.db.TableFormat())), nil
 }
 

@@ -129,6 +129,8 @@ func Open(cfg Config) (*Engine, error) {
 		_ = e.Close() // it would repeat the cause
 		return nil, err
 	}
+	e.disk.opened.Store(true)
+	e.disk.tablesChanged()
 	e.compactions.release()
 	if !creating {
 		e.wake(&e.purging) // the last process may have stopped before it was idle

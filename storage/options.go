@@ -9,6 +9,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"go.uber.org/zap"
 )
 
@@ -26,6 +28,9 @@ const (
 	// slowDiskAfter is how long an operation on the disk may take before it is logged.
 	slowDiskAfter = 5 * time.Second
 )
+
+// baseLevelBytes is the least target size of the level below L0.
+var baseLevelBytes = threshold.New("storage.baseLevelBytes", 64<<20, 64<<10)
 
 // withDefaults sets the defaults.
 func (c Config) withDefaults() Config {
@@ -111,8 +116,8 @@ func (e *Engine) options(cfg Config) *pebble.Options {
 		// Reads search every sublevel of L0, so there should be few. Writers are stalled long before reads
 		// become too slow.
 		L0CompactionThreshold: 2,
-		L0StopWritesThreshold: 24,
-		LBaseMaxBytes:         max(64<<20, int64(cfg.MemTableBytes)),
+		L0StopWritesThreshold: diskio.StallDepth,
+		LBaseMaxBytes:         max(int64(baseLevelBytes.Get()), int64(cfg.MemTableBytes)),
 		MaxOpenFiles:          4096,
 		CompactionConcurrencyRange: func() (int, int) {
 			return 1, cfg.MaxCompactions

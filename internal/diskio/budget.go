@@ -22,13 +22,18 @@ const (
 	// If more than one operation in windowOps is slow, the budget shrinks to this share of what was used. Otherwise it
 	// grows: cautiously beside requests, and quickly without them.
 	shrinkTo     = 0.7
-	busyDoubling = 4 * time.Second
+	busyDoubling = 3 * time.Second
 	idleDoubling = 250 * time.Millisecond
+	// One window may have seen only the start of a job, which limits the factor of one step. And queues take a while to
+	// drain, which limits the frequency of steps once the budget is used up.
+	shrinkMax   = 8
+	shrinkEvery = 3 * windowMin
 )
 
 // budget finds the rate of background I/O that requests do not notice, as congestion control does for a network.
 type budget struct {
 	rate   float64
+	shrunk time.Time
 	window window
 	cpus   cpu.Pressure
 	shares [len(classes)]share
@@ -36,9 +41,29 @@ type budget struct {
 
 // window is what has happened since the rate was last adjusted.
 type window struct {
-	began                 time.Time
-	ops, slow, slowIfBusy int // of the foreground
-	bytes                 int // of the background
+	began        time.Time
+	reads, syncs tally // apart, or many fast reads would hide slow syncs
+	bytes        int   // of the background
+}
+
+// tally counts foreground operations.
+type tally struct{ all, slow, slowIfBusy int }
+
+func (t *tally) add(took, usual time.Duration) {
+	t.all++
+	if usual > 0 && took > 2*usual+slowMargin {
+		t.slow++
+		if took > 2*usual+busyMargin {
+			t.slowIfBusy++
+		}
+	}
+}
+
+func (t tally) congested(busyCPUs bool) bool {
+	if busyCPUs {
+		t.slow = t.slowIfBusy
+	}
+	return t.slow*windowOps > t.all && (t.slow > 1 || t.slowIfBusy > 0) // every disk has mild outliers
 }
 
 // share is the state of one class.
@@ -49,36 +74,33 @@ type share struct {
 	paused time.Duration
 }
 
-// observe counts a foreground operation.
-func (b *budget) observe(now time.Time, took, usual time.Duration) {
-	b.adjust(now)
-	b.window.ops++
-	if usual > 0 && took > 2*usual+slowMargin {
-		b.window.slow++
-		if took > 2*usual+busyMargin {
-			b.window.slowIfBusy++
-		}
-	}
+// Limited reports whether background work has recently slowed requests down.
+func (d *Disk) Limited() bool { return d.rate() < rateMax }
+
+func (d *Disk) rate() float64 {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.mu.budget.adjust(time.Now())
+	return d.mu.budget.rate
 }
 
 // adjust ends the window if it is complete.
 func (b *budget) adjust(now time.Time) {
 	w := b.window
-	passed := now.Sub(w.began)
-	if passed < windowMin || passed < windowMax && w.ops < windowOps {
+	passed, ops := now.Sub(w.began), w.reads.all+w.syncs.all
+	if passed < windowMin || passed < windowMax && ops < windowOps {
 		return
 	}
 	b.window = window{began: now}
-	if w.bytes > 0 && b.cpus.Short() {
-		w.slow = w.slowIfBusy
-	}
+	busy := (w.bytes > 0 || b.rate < rateMax) && b.cpus.Short()
 	switch used := float64(w.bytes) / passed.Seconds(); {
-	case w.ops == 0 || passed > sampleAgeMax:
+	case ops == 0 || passed > sampleAgeMax:
 		b.rate = min(b.rate*growth(passed, idleDoubling), rateMax)
-	case w.slow*windowOps <= w.ops:
+	case !w.reads.congested(busy) && !w.syncs.congested(busy):
 		b.rate = min(b.rate*growth(passed, busyDoubling), rateMax)
-	case used >= rateMin: // less than that is not the cause
-		b.rate = max(shrinkTo*min(b.rate, used), rateMin)
+	case used < rateMin: // so little is not the cause
+	case used < shrinkTo*b.rate || now.Sub(b.shrunk) >= shrinkEvery:
+		b.rate, b.shrunk = max(shrinkTo*min(b.rate, used), b.rate/shrinkMax, rateMin), now
 	}
 }
 

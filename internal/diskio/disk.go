@@ -2,6 +2,7 @@
 //
 // The storage engine reports the reads and syncs that requests wait for (disk.go). While those are slower than usual,
 // the budget for background work shrinks, and otherwise it grows (budget.go). Jobs pause to stay within it (job.go).
+// The depth of L0 and the budget also set the limits for client writes (writes.go), which package throttle applies.
 // Nothing here has a goroutine or a timer, so an idle node stays idle.
 package diskio
 
@@ -33,10 +34,11 @@ const (
 // With a coldReads of 0, all reads count as cold.
 var coldReads = threshold.New("diskio.coldReads", 4, 0)
 
-// Disk is the state of one disk. It is safe for concurrent use. A nil Disk is never cold and has no limits.
+// Disk is the state of one disk. It is safe for concurrent use. A nil Disk is never cold and has no budget.
 type Disk struct {
 	opened    time.Time
 	coldUntil atomic.Int64 // as a duration since opened; 0 while reads are cached
+	depth     atomic.Int64 // sublevels of L0
 
 	mu struct {
 		sync.Mutex
@@ -68,7 +70,8 @@ func (d *Disk) ObserveRead(took time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now, m := time.Now(), &d.mu.misses
-	d.mu.budget.observe(now, took, d.mu.reads.usual)
+	d.mu.budget.adjust(now)
+	d.mu.budget.window.reads.add(took, d.mu.reads.usual)
 	d.mu.reads.observe(now, took)
 	if now.Sub(m.since) > coldFor {
 		*m = misses{since: now}
@@ -87,7 +90,8 @@ func (d *Disk) ObserveSync(took time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now := time.Now()
-	d.mu.budget.observe(now, took, d.mu.syncs.usual)
+	d.mu.budget.adjust(now)
+	d.mu.budget.window.syncs.add(took, d.mu.syncs.usual)
 	d.mu.syncs.observe(now, took)
 }
 

@@ -39,6 +39,9 @@ func onVolume(t *testing.T, bandwidth float64, test func(t *testing.T, v *volume
 		go func() {
 			for clock.Sleep(t.Context(), 10*time.Millisecond) {
 				if !v.idle.Load() {
+					for range 10 { // fast reads must not hide slow syncs
+						v.ObserveRead(time.Millisecond)
+					}
 					v.ObserveSync(v.submit(0) + 2*time.Millisecond + time.Duration(v.extra.Load()))
 				}
 			}
@@ -91,7 +94,7 @@ func TestBudgetFollowsBandwidth(t *testing.T) {
 func TestBudgetOfSaturatedDisk(t *testing.T) {
 	onVolume(t, 125*mib, func(t *testing.T, v *volume) {
 		v.extra.Store(int64(100 * time.Millisecond))
-		v.run(2*time.Second, v.Begin(Snapshot))
+		v.run(4*time.Second, v.Begin(Snapshot))
 		jobs := []*Job{v.Begin(Snapshot)}
 		for range 20 {
 			jobs = append(jobs, v.Begin(Backup))
@@ -113,7 +116,7 @@ func TestBudgetIgnoresBusyCPUs(t *testing.T) {
 		v.extra.Store(int64(15 * time.Millisecond))
 		between(t, "with scheduling delays", v.run(5*time.Second, v.Begin(Snapshot))[0], 100, 130)
 		v.extra.Store(int64(200 * time.Millisecond))
-		between(t, "with a slow disk as well", v.run(5*time.Second, v.Begin(Snapshot))[0], 8, 25)
+		between(t, "with a slow disk as well", v.run(5*time.Second, v.Begin(Snapshot))[0], 8, 40)
 	})
 }
 
@@ -129,6 +132,7 @@ func TestJobsRestOnCachedData(t *testing.T) {
 	onVolume(t, 0, func(t *testing.T, v *volume) {
 		slowdown := func(c Class) float64 {
 			began, job := time.Now(), v.Begin(c)
+			job.Yield = true
 			time.Sleep(time.Millisecond)
 			_ = job.Pace(t.Context(), StepBytes)
 			return float64(time.Since(began) / time.Millisecond)

@@ -17,24 +17,25 @@ const (
 	Compaction              // the engine's flushes and compactions
 	Collection              // garbage collection
 	Backup
-	Requested // scans and replica checks that someone waits for
-	Scan      // those that nobody waits for
+	Requested  // scans and replica checks that someone waits for
+	Scan       // those that nobody waits for
+	bulkWrites // see WriteLimits
 )
 
 var classes = [...]struct {
 	name   string
 	weight float64
 	floor  float64 // bytes per second that the class gets however small the budget is
-	// A job rests for this multiple of its working time, always or while the CPUs are saturated. On cached data,
-	// nothing else limits its use of the CPU.
-	rest, restIfBusy time.Duration
+	// A job rests for this multiple of its working time. On cached data, nothing else limits its use of the CPU.
+	rest time.Duration
 }{
 	Snapshot:   {name: "snapshot", weight: 4, floor: 8 << 20},
 	Compaction: {name: "compaction", weight: 4, floor: 4 << 20},
 	Collection: {name: "collection", weight: 2, floor: 4 << 20},
-	Backup:     {name: "backup", weight: 1, floor: 4 << 20, restIfBusy: 3},
+	Backup:     {name: "backup", weight: 1, floor: 4 << 20},
 	Requested:  {name: "requested", weight: 2, floor: 8 << 20},
 	Scan:       {name: "scan", weight: 1, floor: 2 << 20, rest: 10},
+	bulkWrites: {name: "bulk-writes", weight: 2, floor: 16 << 20},
 }
 
 const (
@@ -51,6 +52,8 @@ type Job struct {
 	// Behind says that the work is not keeping up with the writes that cause it. It then uses up the budget of other
 	// jobs, and does not wait for its own.
 	Behind bool
+	// Yield limits the job to a quarter of a CPU while the CPUs are saturated.
+	Yield bool
 
 	disk    *Disk
 	class   Class
@@ -70,8 +73,8 @@ func (j *Job) Pace(ctx context.Context, bytes int) error {
 	}
 	class, worked := &classes[j.class], time.Since(j.resumed)
 	pause := class.rest * worked
-	if class.restIfBusy > 0 && j.cpus.Short() {
-		pause = min(class.restIfBusy*worked, busyRestMax)
+	if j.Yield && j.cpus.Short() {
+		pause = max(pause, min(3*worked, busyRestMax))
 	}
 	if d := j.disk; d != nil {
 		d.mu.Lock()

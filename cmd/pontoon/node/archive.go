@@ -15,12 +15,14 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	backupstore "github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -65,9 +67,24 @@ const (
 )
 
 // archiveView is what backups see of the cluster.
-type archiveView struct{ cutView }
+type archiveView struct {
+	cutView
+	disk *diskio.Disk
+}
 
 var _ archive.Cluster = archiveView{}
+
+// Versions paces an incremental backup. The replica paces a full one, but cannot tell this read from a watcher's.
+func (v archiveView) Versions(
+	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
+	fn func(*kvevent.Event) bool,
+) error {
+	job := v.disk.Begin(diskio.Backup)
+	return v.Source.Versions(ctx, d, span, from, to, index, func(ev *kvevent.Event) bool {
+		_ = job.Pace(ctx, len(ev.Key)+len(ev.Value)) // the read itself fails when ctx ends
+		return fn(ev)
+	})
+}
 
 func (v archiveView) MoveHold(
 	ctx context.Context, id uint64, to ids.Revision, ttl time.Duration, note string,
@@ -78,7 +95,7 @@ func (v archiveView) MoveHold(
 func (f *frontend) openArchiver() *archiver {
 	n := f.n
 	a := &archiver{n: n, locations: map[string]*backupLocation{}}
-	a.cluster = archiveView{cutView{Source: f.source, placement: n.client}}
+	a.cluster = archiveView{cutView{Source: f.source, placement: n.client}, n.data.IO}
 	a.ctx, a.cancel = context.WithCancel(auth.AsNode(context.Background()))
 	leasesIn := func(ctx context.Context, span ids.Span) (out []archive.Lease, err error) {
 		granted, err := f.leases.GrantsIn(ctx, span)

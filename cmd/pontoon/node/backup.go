@@ -41,7 +41,7 @@ func (f *frontend) backupConfig() backup.Config {
 		},
 		Members: clusterView{n}.memberRecords, Auth: n.users.Save, Local: localSnapshot(n),
 		Space:  func() (free, data int64) { return n.agent.SpareBytes() }, // the agent is made later
-		Memory: n.memory, Logger: n.log,
+		Memory: n.memory, IO: n.data.IO, Logger: n.log,
 	}
 }
 

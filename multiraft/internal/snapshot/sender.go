@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -54,7 +55,7 @@ type Sender struct {
 		jobs    []Job
 		seeds   map[seedKey]bool // queued or in flight
 		session uint64
-		next    time.Time // when the rate allows the next byte
+		rate    diskio.Pacer
 	}
 	work sync.Cond
 }
@@ -178,8 +179,9 @@ func (s *Sender) stream(
 	ctx context.Context, cancel context.CancelCauseFunc, node ids.NodeID, t Trailer, x *storage.Export,
 ) error {
 	window := make(chan struct{}, windowMax)
+	job := s.env.Engine.IO.Begin(diskio.Snapshot)
 	err := x.Send(ctx, func(chunk []byte) error {
-		if err := s.pace(ctx, len(chunk)); err != nil {
+		if err := s.pace(ctx, job, len(chunk)); err != nil {
 			return err
 		}
 		select {
@@ -215,19 +217,13 @@ func (s *Sender) call(ctx context.Context, node ids.NodeID, payload []byte, time
 	return err
 }
 
-// pace waits until the node's rate allows n more bytes.
-func (s *Sender) pace(ctx context.Context, n int) error {
-	cost := time.Duration(float64(n) / float64(s.bytesPerSecond) * float64(time.Second))
-	now := time.Now()
+// pace waits until the disk's budget and the configured rate, which protects the network, allow n more bytes.
+func (s *Sender) pace(ctx context.Context, job *diskio.Job, n int) error {
 	s.mu.Lock()
-	at := s.mu.next
-	if at.Before(now) {
-		at = now
-	}
-	s.mu.next = at.Add(cost)
+	wait := s.mu.rate.Reserve(time.Now(), n, float64(s.bytesPerSecond))
 	s.mu.Unlock()
-	if wait := at.Sub(now); wait > 0 && !clock.Sleep(ctx, wait) {
+	if wait > 0 && !clock.Sleep(ctx, wait) {
 		return context.Cause(ctx)
 	}
-	return nil
+	return job.Pace(ctx, n)
 }
