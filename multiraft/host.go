@@ -335,7 +335,8 @@ func (h *Host) all() []*Group {
 // if its replica is not on this node, or if the group's inbox is full.
 func (h *Host) HandleRaft(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
 	h.metrics.received.Add(float64(len(msgs)))
-	full := h.writer.backlog.Load() > backlogBytesMax
+	// Writers do not wait for a single follower. It falls behind, rather than stall all groups of its node.
+	full := h.writer.backlog.Load() > backlogBytesMax || h.cfg.Engine.IO.NearStall()
 	for _, m := range msgs {
 		g := h.Group(ids.RangeID(m.GetRangeId()))
 		switch {

@@ -6,6 +6,9 @@ import (
 	"net"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/throttle"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
@@ -73,6 +76,26 @@ func (rt *Router) admitNow(c budget.Class, size, bytes int64) (a admission, ok b
 		a.done()
 	}
 	return a, ok
+}
+
+// awaitDisks waits until the replicas of a write can absorb it, or rejects it.
+func (rt *Router) awaitDisks(ctx context.Context, m *rangeclient.Mutation, size int) error {
+	switch err := rt.throttle.Admit(ctx, writtenSpans(m), size); {
+	case errors.Is(err, throttle.ErrOverloaded):
+		rt.overloaded.Inc()
+		rt.limited.Warn("rejected a write; write more slowly, or add nodes or disk bandwidth", zap.Error(err))
+		return rpctypes.ErrGRPCRequestTooManyRequests
+	case err != nil:
+		return rangeclient.TimeoutError(ctx, err)
+	}
+	return nil
+}
+
+func writtenSpans(m *rangeclient.Mutation) []ids.Span {
+	if m.Kind == pontoonpb.RangeCall_TXN {
+		return m.Spans.Writes
+	}
+	return []ids.Span{m.Span}
 }
 
 // covers reports whether the admission has the memory for the response of a small read, or gets it at once.

@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/throttle"
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -169,6 +170,7 @@ type Deps struct {
 	Auth      *Auth             // nil: there are no users, and none can be added
 	Memory    *budget.Broker    // nil: requests may take any memory
 	Quotas    *quota.Table      // nil: there are none
+	Throttle  *throttle.Gate    // nil: writes do not wait for disks
 	Heat      *heat.Ring        // nil: this node cannot tell which keys were busy
 	Locks     Locks             // nil: no transaction is shown
 	Process   Process           // nil: nothing is known of it

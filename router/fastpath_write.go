@@ -81,7 +81,7 @@ func (f fastPathWrites) prepare(w *fastPathWrite, call grpcserver.Waiting, req p
 		return false
 	}
 	w.mutation.Txner = rt.txner
-	if !rt.client.Prepare(&w.mutation, &w.first) {
+	if !rt.client.Prepare(&w.mutation, &w.first) || !rt.throttle.AdmitNow(writtenSpans(&w.mutation), w.size) {
 		return false
 	}
 	w.admission, ok = rt.admitNow(budget.Writes, int64(w.size), requestBytes+writeCopies*int64(w.size))

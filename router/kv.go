@@ -73,6 +73,9 @@ func (rt *Router) mutate(ctx context.Context, m *rangeclient.Mutation, size int)
 		if err := rt.quotas.admitWrite(ctx, m.Op); err != nil {
 			return nil, err
 		}
+		if err := rt.awaitDisks(ctx, m, size); err != nil {
+			return nil, err
+		}
 	}
 	a, err := rt.admit(ctx, budget.Writes, int64(size), requestBytes+writeCopies*int64(size))
 	if err != nil {

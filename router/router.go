@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
+	"github.com/pontoon-kv/pontoon/internal/throttle"
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -49,6 +50,7 @@ type Router struct {
 	guard      *guard.Guard
 	audit      *audit.Log // nil: nothing is recorded
 	quotas     quotas
+	throttle   *throttle.Gate
 	pace       pace
 	admin      *admin.Service
 	log        *zap.Logger
@@ -93,7 +95,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 		client: deps.Client, cfg: cfg, self: cfg.Node, timeout: 5*time.Second + 2*cfg.ElectionTimeout,
 		ranges: deps.Ranges, dir: deps.Directory, cluster: deps.Cluster, store: deps.Store,
 		placement: deps.Placement, txner: deps.Txner, leases: deps.Leases, watch: watchServer{},
-		backup: deps.Backup, audit: deps.Audit,
+		backup: deps.Backup, audit: deps.Audit, throttle: deps.Throttle,
 		log: cfg.Logger, overloaded: newOverloaded(cfg.Registerer),
 		memory: deps.Memory, limited: tlsserve.Limited(cfg.Logger),
 	}

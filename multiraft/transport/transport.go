@@ -15,28 +15,29 @@ type Method uint32
 
 // These are the calls between nodes, each with the package that handles it.
 const (
-	MethodRange      Method = iota + 1 // rangegroup: pontoonpb.RangeCall
-	MethodConfirm                      // rangegroup: pontoonpb.ConfirmCall
-	MethodExchange                     // placement: sequencer exchange
-	MethodPlacement                    // placement: proposals and reads of the cluster's catalog
-	MethodSnapshot                     // multiraft: a chunk of a range snapshot
-	MethodNode                         // node: status for operators and etcd's Maintenance.Status
-	MethodResolve                      // rangegroup: resolved revisions for feeds and serializable reads
-	MethodTxn                          // txn: prepare, commit, resolve, query
-	MethodFeed                         // watch: feeds
-	MethodGossip                       // gossip: a packet, answered with nothing
-	MethodGossipSync                   // gossip: two nodes exchange everything that they know
-	MethodProve                        // multiraft: the term that a replica has promised
-	MethodBackup                       // cmd/pontoon/node: pontoonpb.BackupWrite
-	MethodAuthNotice                   // placement: users and roles, the term or the floor have changed
-	MethodPing                         // transport: measures the round trip; no content
-	MethodRelay                        // mesh: pontoonpb.Relayed
-	MethodRelayBulk                    // mesh: the same for snapshots, feeds and backups
-	MethodRecovery                     // recovery: one step of the recovery of ranges that lost quorum
-	MethodForward                      // rangeclient: pontoonpb.RangeCall with a whole request to coordinate
-	MethodGets                         // rangeclient: pontoonpb.GetsCall
-	MethodGoAway                       // goaway: the incarnation of a node that is stopping
-	MethodTokenClock                   // tokenclock: the time by which auth tokens expire, in both directions
+	MethodRange       Method = iota + 1 // rangegroup: pontoonpb.RangeCall
+	MethodConfirm                       // rangegroup: pontoonpb.ConfirmCall
+	MethodExchange                      // placement: sequencer exchange
+	MethodPlacement                     // placement: proposals and reads of the cluster's catalog
+	MethodSnapshot                      // multiraft: a chunk of a range snapshot
+	MethodNode                          // node: status for operators and etcd's Maintenance.Status
+	MethodResolve                       // rangegroup: resolved revisions for feeds and serializable reads
+	MethodTxn                           // txn: prepare, commit, resolve, query
+	MethodFeed                          // watch: feeds
+	MethodGossip                        // gossip: a packet, answered with nothing
+	MethodGossipSync                    // gossip: two nodes exchange everything that they know
+	MethodProve                         // multiraft: the term that a replica has promised
+	MethodBackup                        // cmd/pontoon/node: pontoonpb.BackupWrite
+	MethodAuthNotice                    // placement: users and roles, the term or the floor have changed
+	MethodPing                          // transport: measures the round trip; no content
+	MethodRelay                         // mesh: pontoonpb.Relayed
+	MethodRelayBulk                     // mesh: the same for snapshots, feeds and backups
+	MethodRecovery                      // recovery: one step of the recovery of ranges that lost quorum
+	MethodForward                       // rangeclient: pontoonpb.RangeCall with a whole request to coordinate
+	MethodGets                          // rangeclient: pontoonpb.GetsCall
+	MethodGoAway                        // goaway: the incarnation of a node that is stopping
+	MethodTokenClock                    // tokenclock: the time by which auth tokens expire, in both directions
+	MethodWriteLimits                   // throttle: the rates at which a node accepts writes
 )
 
 // These are the errors of Call. Errors that the callee returned are typed errors of ids or gRPC status errors

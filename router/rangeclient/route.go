@@ -30,19 +30,28 @@ func (expired) Code() codes.Code { return codes.DeadlineExceeded }
 // Leader returns the range that holds an addressed key and the node that probably leads it, or 0 if this node
 // does not know that. It asks no other node.
 func (c *Client) Leader(key []byte) (span ids.Span, leader ids.NodeID) {
-	r := c.cache.lookup(key)
-	if r == nil {
+	d, leader := c.Cached(key)
+	if d == nil {
 		return span, 0
 	}
+	return d.Span, leader
+}
+
+// Cached is like Leader, but returns the range's descriptor, or nil.
+func (c *Client) Cached(key []byte) (d *ids.Descriptor, leader ids.NodeID) {
+	r := c.cache.lookup(key)
+	if r == nil {
+		return nil, 0
+	}
 	if l := r.leader.Load(); l != 0 {
-		return r.desc.Span, ids.NodeID(l)
+		return r.desc, ids.NodeID(l)
 	}
 	if r.local {
 		if st, ok := c.ranges.Status(r.desc.ID); ok {
-			return r.desc.Span, st.Leader
+			return r.desc, st.Leader
 		}
 	}
-	return r.desc.Span, 0
+	return r.desc, 0
 }
 
 // Avoid sets the nodes that lead no range because they are slow or draining, and clears the leader hints that name

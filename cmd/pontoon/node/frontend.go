@@ -21,6 +21,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
 	"github.com/pontoon-kv/pontoon/internal/cmdline"
+	"github.com/pontoon-kv/pontoon/internal/throttle"
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -203,6 +204,14 @@ func (f *frontend) newRouter() (*router.Router, error) {
 	if err != nil {
 		return nil, err
 	}
+	n.data.IO.Register(c.Registerer)
+	gate := throttle.New(throttle.Deps{
+		Self: n.id.Node, Disk: n.data.IO, Route: f.client.Cached, Memory: n.memory, Registerer: c.Registerer,
+		Call: func(ctx context.Context, to ids.NodeID, payload []byte, done func([]byte, error)) {
+			n.net.Go(ctx, to, transport.MethodWriteLimits, payload, done)
+		},
+	})
+	n.net.Handle(transport.MethodWriteLimits, gate.Handle)
 	return router.New(router.Config{
 		ClusterID: n.id.ClusterID, Node: n.id.Node,
 		Limits:          eval.Limits{MaxTxnOps: int(c.MaxTxnOps), MaxRequestBytes: int(c.MaxRequestBytes)},
@@ -213,7 +222,7 @@ func (f *frontend) newRouter() (*router.Router, error) {
 		Client: f.client, Ranges: n.ranges, Directory: directory{n.client}, Cluster: clusterView{n},
 		Store: store{n}, Placement: placementAdmin{n}, Txner: f.txns, Leases: f.leases, Watch: f.hub,
 		Backup: f.backup, Auth: auth, Audit: n.audit, Quotas: &n.quotas, Memory: n.memory,
-		Heat: n.heat.History, Locks: locks{n}, Process: process{n},
+		Heat: n.heat.History, Locks: locks{n}, Process: process{n}, Throttle: gate,
 	})
 }
 
