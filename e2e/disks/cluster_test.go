@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/testing/diskmodel"
 	"github.com/pontoon-kv/pontoon/internal/testing/replay"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/prometheus/client_golang/prometheus"
 )
 
@@ -36,6 +37,8 @@ type setup struct {
 	keys   int // default: see -disks.keys
 	policy node.LeaderPolicy
 	speed  diskmodel.Speed // of a measurement; default diskmodel.Cloud
+	// pageCache is the least size of the page cache, in bytes.
+	pageCache int64
 	// unsettled starts the test as soon as the nodes are ready, with empty caches.
 	unsettled bool
 	// configure may change a node's configuration before each start, except while the data is loaded.
@@ -61,6 +64,8 @@ func (s setup) run(t *testing.T, f func(c *cluster)) {
 	s.nodes, s.ranges = cmp.Or(s.nodes, 3), cmp.Or(s.ranges, 4)
 	files := vfs.NewMem()
 	must(t, errOf(vfs.Clone(s.dataset(t), files, dataRoot, dataRoot)))
+	threshold.Set("storage.baseLevelBytes", 1<<20) // in proportion to the memtables
+	t.Cleanup(threshold.Reset)
 	s.start(t, files, func(c *cluster) {
 		if !s.unsettled {
 			c.unlimited(func() { // leaders find their places, and filters and index blocks get cached
@@ -109,7 +114,7 @@ func (c *cluster) attach(i int, cfg *node.Config) {
 	c.mu.Lock()
 	if c.disks[i] == nil {
 		c.disks[i] = diskmodel.New(diskmodel.Options{
-			Speed: c.speed, PageCacheBytes: max(1<<20, data/40), Attribute: true,
+			Speed: c.speed, PageCacheBytes: max(1<<20, data/40, c.pageCache), Attribute: true,
 			// A node of real size caches all of its placement engine.
 			Resident: func(path string) bool { return strings.HasPrefix(path, placementDir) },
 		})
