@@ -5,9 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -117,7 +116,7 @@ func (r *Replica) takeHash(e *raftpb.Entry) {
 	ctx := r.host.gc.ctx // ends when the host is closed
 	started := ctx.Err() == nil && r.host.replicas.Go(func() {
 		defer x.Close()
-		c.err = tasks.Protect(func() (err error) { c.sum, err = hash(ctx, x, slowly); return err })
+		c.err = tasks.Protect(func() (err error) { c.sum, err = hash(ctx, r, x, slowly); return err })
 		if p := (*tasks.PanicError)(nil); errors.As(c.err, &p) {
 			r.log.Error("failed to hash a replica", zap.Error(p), tasks.Stack(p))
 		}
@@ -130,22 +129,29 @@ func (r *Replica) takeHash(e *raftpb.Entry) {
 	}
 }
 
-// slowShare throttles a low-priority hash: it pauses this many times as long as it works. No request waits for such a
-// hash.
-const slowShare = 10
+// hashChunkBytes is about how much Export.Hash reads between two pauses.
+const hashChunkBytes = 1 << 20
 
-func hash(ctx context.Context, x *storage.Export, slowly bool) (uint64, error) {
-	began := time.Now()
-	return x.Hash(ctx, func() error {
-		if !slowly {
-			return nil
+// hash also verifies the replica's statistics, in the same pass. They are not part of the result.
+func hash(ctx context.Context, r *Replica, x *storage.Export, slowly bool) (sum uint64, err error) {
+	var audit *rangestats.Audit
+	if r.stats.table.Load() != nil {
+		if audit, err = x.Audit(); err != nil {
+			return 0, err
 		}
-		if !clock.Sleep(ctx, slowShare*time.Since(began)) {
-			return ctx.Err()
-		}
-		began = time.Now()
-		return nil
-	})
+	}
+	job := beginScan(r.host.engine.IO, slowly)
+	sum, err = x.Hash(ctx, func() error { return job.Pace(ctx, hashChunkBytes) })
+	if err != nil || audit == nil {
+		return sum, err
+	}
+	if mismatch := audit.Repair(r.stats.table.Load()); mismatch != nil {
+		r.host.metrics.statsMismatches.Inc()
+		r.log.Error("replica statistics differ from the data; repairing them", zap.Error(mismatch))
+		r.host.scanner.add(r, scanSoon)
+	}
+	r.host.scanner.add(r, scanLater) // for sizes that were estimates
+	return sum, nil
 }
 
 var errNoHash = errors.New("the replica was restored from a snapshot or reopened since")

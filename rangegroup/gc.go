@@ -181,7 +181,6 @@ func (c *collector) remove(r *Replica, w collection) {
 	job := c.h.engine.IO.Begin(diskio.Collection)
 	run := storage.Collection{
 		Span: w.span, From: w.from, To: w.to,
-		Freed: func(_ []byte, bytes int64) { r.size.collected.Add(bytes) },
 		Pace: func(ctx context.Context, bytes int) error {
 			job.Behind = c.urgent()
 			return job.Pace(ctx, bytes)
@@ -190,9 +189,12 @@ func (c *collector) remove(r *Replica, w collection) {
 	if last := r.lastCollection; last.span.Covers(w.span) && last.from <= w.from {
 		run.From = max(w.from, last.to) // w may have been queued before the replica recorded that one
 	}
-	r.size.collections.Add(1)
+	end := func() {}
+	if stats := r.stats.table.Load(); stats != nil {
+		run.Freed, end = stats.Freed, stats.Collect(run.From, run.To)
+	}
 	removed, lookups, err := run.Run(c.ctx, c.h.engine)
-	r.size.collections.Add(1)
+	end()
 	c.h.metrics.gcVersions.Add(float64(removed))
 	c.h.metrics.gcLookups.Add(float64(lookups))
 	if err != nil {
@@ -218,18 +220,9 @@ func (c *collector) remove(r *Replica, w collection) {
 	}
 }
 
-// collected records up to where versions were removed. It does not wait for the next entry, which may never
-// come: then each start would look for the versions again.
+// collected records up to where versions were removed.
 func (r *Replica) collected(to ids.Revision) {
 	r.applied.Collected = to
 	r.load.collected.Store(int64(to))
-	if g := r.group.Load(); g == nil || (*g).Installing() {
-		return // a snapshot may already have replaced the state on disk
-	}
-	b := r.host.engine.NewBatch()
-	defer b.Close()
-	b.SetApplied(r.id, r.applied)
-	if err := b.Commit(false); err != nil {
-		r.log.Warn("failed to record garbage collection progress; the next start will scan again", zap.Error(err))
-	}
+	r.saveProgress()
 }

@@ -95,7 +95,7 @@ type Host struct {
 	gc         *collector
 	pipelines  *pipeline.Deps
 	counts     keycount.Counts
-	recounts   recounter
+	scanner    scanner
 	leaders    nodeclaim.Table
 	claimWaits pace.Patience // adaptive timeout of ConfirmAll's wait for the ranges' workers
 }
@@ -177,25 +177,21 @@ func (h *Host) Add(s storage.RangeState, campaign bool) error {
 	}
 	r.setGroup(g)
 	g.Schedule() // serves the requests that were queued before the group existed
-	if s.Applied.MaxRevision > 1 {
-		h.recounts.add(r, recountLater)
-	} else {
-		h.recounts.add(r, recountSoon) // it is empty, so counting its keys is cheap
-	}
+	h.scanner.add(r, scanLater)
 	return nil
 }
 
-// Start begins garbage collection.
+// Start begins garbage collection and the scans for statistics.
 func (h *Host) Start() error {
 	h.gc.start()
-	h.recounts.start()
+	h.scanner.start(h.engine.IO)
 	return nil
 }
 
 // Close fails all waiting requests. The groups must have been stopped before. It may be called twice.
 func (h *Host) Close() error {
 	h.gc.stop()
-	h.recounts.stop()
+	h.scanner.stop()
 	for _, r := range h.replicas.Close() {
 		r.stop(r.closing())
 	}

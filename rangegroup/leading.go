@@ -63,7 +63,6 @@ func (r *Replica) stopLeading(why error) {
 	l := r.lead
 	r.lead = nil
 	l.unlist(r)
-	r.tally.Store(nil)
 	r.load.leases.Store(0)
 	if c := l.change; c != nil && c.index != 0 {
 		r.finish(c.p, nil, &ids.AmbiguousError{Range: r.id, Reason: "the leader changed before the range change was applied"})

@@ -35,7 +35,7 @@ func (h *Host) openSplitChild(s storage.RangeState, campaign bool) error {
 	}
 	r.setGroup(g)
 	g.Schedule()
-	h.recounts.add(r, recountSoon)
+	h.scanner.add(r, scanSoon)
 	return nil
 }
 

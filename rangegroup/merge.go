@@ -204,6 +204,10 @@ func (r *Replica) applyAbsorb(b *storage.Batch, op *pontoonpb.AbsorbRequest) err
 	b.SetDescriptor(r.id, &d, r.conf)
 	if other != nil {
 		r.applied.Collected = min(r.applied.Collected, other.applied.Collected)
+		if stats := r.stats.table.Load(); stats != nil {
+			stats.Absorb(other.stats.table.Load())
+			stats.Resume(r.applied.Collected, r.applied.GCFloor)
+		}
 		b.DissolveRange(right.ID, other.replica)
 		if other.quarantined.Load() {
 			b.SetQuarantined(r.id, r.replica)

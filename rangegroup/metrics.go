@@ -18,6 +18,8 @@ type Metrics struct {
 	scans      prometheus.Counter
 	fenced     prometheus.Counter
 	pending    prometheus.Gauge // exported under the name that etcd uses
+
+	statsScanned, statsMismatches prometheus.Counter
 }
 
 // NewMetrics registers the series; reg may be nil.
@@ -52,6 +54,12 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			Name: "pontoon_range_corrupt_total",
 			Help: "Replicas on this node found to be inconsistent with the majority of their range.",
 		}),
+		statsScanned: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pontoon_range_stats_scanned_bytes_total", Help: "Bytes scanned to build or subdivide the statistics of replicas.",
+		}),
+		statsMismatches: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pontoon_range_stats_mismatches_total", Help: "Replica checks that found and repaired a wrong key count or size.",
+		}),
 		pending: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "etcd_server_proposals_pending",
 			Help: "Requests in flight at the range leaders on this node.",
@@ -59,7 +67,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 	}
 	if reg != nil {
 		reg.MustRegister(m.gcLookups, m.gcBacklog, m.gcLag)
-		reg.MustRegister(m.terms, m.overloaded, m.gcVersions, m.feedEvents, m.scans, m.fenced, m.pending)
+		reg.MustRegister(m.terms, m.overloaded, m.gcVersions, m.feedEvents, m.scans, m.fenced, m.pending, m.statsScanned, m.statsMismatches)
 	}
 	return m
 }

@@ -3,6 +3,7 @@ package rangegroup
 import (
 	"bytes"
 
+	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -85,6 +86,10 @@ func (r *Replica) applySplit(b *storage.Batch, op *pontoonpb.SplitRequest) error
 	r.desc = left
 	b.SetDescriptor(r.id, left, r.conf)
 	r.outcome = outcomeOfChange{ranges: []*ids.Descriptor{left, right}, moved: true}
+	stats, bornStats := r.stats.table.Load(), (*rangestats.Table)(nil)
+	if stats != nil {
+		bornStats = stats.Split(op.Key)
+	}
 	if gone >= r.replica {
 		// The other replicas have split long ago, and this node's replica of the new range has been moved
 		// elsewhere. After a read, readers check whether the keys still belonged to the range. So the new
@@ -93,7 +98,9 @@ func (r *Replica) applySplit(b *storage.Batch, op *pontoonpb.SplitRequest) error
 		b.RemoveRange(right.ID, gone, right.Span)
 		return nil
 	}
+	b.Track(right.ID, bornStats)
 	b.CreateRange(born)
+	b.Track(r.id, stats)
 	if r.quarantined.Load() {
 		b.SetQuarantined(right.ID, r.replica)
 	}

@@ -85,7 +85,7 @@ func (h *Host) Size(id ids.RangeID) uint64 {
 	return n
 }
 
-// Usage measures a local replica. Counting keys reads all of them: it is for operators, not for loops.
+// Usage measures a local replica. Counting keys reads all of them if its statistics are not known yet.
 func (h *Host) Usage(id ids.RangeID, countKeys bool) (_ Usage, err error) {
 	r := h.replicas.Get(id)
 	if r == nil {
@@ -95,6 +95,12 @@ func (h *Host) Usage(id ids.RangeID, countKeys bool) (_ Usage, err error) {
 	u := Usage{Bytes: h.DataSize(id).Bytes}
 	if !countKeys || !ids.UserSpace.Covers(span) {
 		return u, nil
+	}
+	if t := r.stats.table.Load(); t != nil {
+		if total, known := t.Total(); known {
+			u.Keys = total.Keys
+			return u, nil
+		}
 	}
 	view := h.engine.View()
 	defer view.Close()

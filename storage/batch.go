@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -38,6 +39,9 @@ type Batch struct {
 	versions bool
 	// versionBytes: see VersionBytes.
 	versionBytes int64
+	// See Track.
+	tracked ids.RangeID
+	stats   *rangestats.Table
 }
 
 var batchPool = sync.Pool{New: func() any { return new(Batch) }}
@@ -55,7 +59,7 @@ func (b *Batch) Close() {
 		return
 	}
 	_ = b.pb.Close() // fails only if closed twice
-	b.e, b.pb, b.err = nil, nil, nil
+	b.e, b.pb, b.err, b.stats = nil, nil, nil, nil
 	batchPool.Put(b)
 }
 
@@ -197,7 +201,7 @@ func (b *Batch) SetHardState(r ids.RangeID, hs *raftpb.HardState) {
 // SetApplied writes how far the state machine has applied the log. It has to be in the batch with the effects
 // of the entries.
 func (b *Batch) SetApplied(r ids.RangeID, a Applied) {
-	b.buf = appendApplied(b.buf[:0], a)
+	b.buf = b.appendStats(appendApplied(b.buf[:0], a), r, a)
 	b.setState(r, kindApplied, b.buf)
 }
 
@@ -380,6 +384,9 @@ func (b *Batch) ApplyWrites(writeSet []byte) error {
 		return nil
 	}
 	size, err := checkWriteSet(writeSet)
+	if err == nil && b.stats != nil {
+		err = countWrites(b.stats, writeSet)
+	}
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"hash/crc32"
 
 	"github.com/cespare/xxhash/v2"
+	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -36,6 +37,7 @@ type Export struct {
 	sum     uint32
 	// common omits the tombstones at G, because only some replicas still have them; see Hash.
 	common bool
+	audit  *rangestats.Audit // may be nil
 }
 
 // NewExport pins the present state of a range.
@@ -128,6 +130,9 @@ func (x *Export) versionFilter(floor ids.Revision) func(k, value []byte) error {
 		if !ok {
 			return x.v.e.corrupt("bad version key %x", k)
 		}
+		if x.audit != nil {
+			x.audit.Add(key, rev, len(k)+len(value), isTombstone(value))
+		}
 		if rev > floor {
 			return x.add(k, value)
 		}
@@ -185,7 +190,7 @@ func (x *Export) Hash(ctx context.Context, pause func() error) (uint64, error) {
 	h := xxhash.New()
 	x.describe(h)
 	x.common = true
-	defer func() { x.common = false }()
+	defer func() { x.common, x.audit = false, nil }()
 	err := x.Send(ctx, func(chunk []byte) error {
 		_, _ = h.Write(chunk[1:]) // it never fails
 		return pause()

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -33,6 +34,8 @@ type Import struct {
 	span  ids.Span
 	dir   string
 	paths []string
+	// stats counts the versions as they arrive, so the sender needs no statistics.
+	stats *rangestats.Builder
 
 	// small has the records of the range's data until they exceed smallMax bytes. Then they move to a table.
 	small    []byte
@@ -65,6 +68,7 @@ func (e *Engine) NewImport(r ids.RangeID, span ids.Span) (*Import, error) {
 		return nil, fmt.Errorf("storage: import of range %d with empty span %v", r, span)
 	}
 	i := &Import{e: e, r: r, span: span, keyed: new(bytes.Buffer), smallMax: smallSnapshotBytes.Get()}
+	i.stats = rangestats.NewBuilder(span)
 	i.dir = e.fs.PathJoin(e.importRoot(), fmt.Sprintf("%d-%d", r, e.imports.Add(1)))
 	return i, nil
 }
@@ -118,6 +122,7 @@ func (i *Import) malformed(format string, args ...any) error {
 func (i *Import) add(k, value []byte) error {
 	var (
 		key []byte
+		rev ids.Revision
 		ok  bool
 	)
 	if len(k) > 0 {
@@ -125,7 +130,7 @@ func (i *Import) add(k, value []byte) error {
 		case classSystem:
 			key, ok = splitSystemKey(k)
 		case classUser:
-			key, _, ok = splitVersionKey(k)
+			key, rev, ok = splitVersionKey(k)
 		case classKeyed:
 			_, key, _, ok = splitKeyedKey(i.scratch[:0], k)
 			i.scratch = key
@@ -139,6 +144,9 @@ func (i *Import) add(k, value []byte) error {
 	}
 	i.class = k[0]
 	i.records++
+	if k[0] == classUser {
+		i.stats.Add(key, rev, len(k)+len(value), isTombstone(value))
+	}
 	if k[0] == classKeyed {
 		if i.keyed.Len()+len(k)+len(value) > keyedBytesMax {
 			return i.malformed("more than %d bytes of state by user key", keyedBytesMax)
@@ -291,7 +299,7 @@ func (i *Import) commitSmall(s *RangeState, gone []RangeState, cleared ids.Span)
 		return false, err
 	}
 	set := func(k, value []byte) error { return b.pb.Set(k, value, nil) }
-	err = errors.Join(eachRecord(i.small, set), eachRecord(i.keyed.Bytes(), set), writeNewState(s, set))
+	err = errors.Join(eachRecord(i.small, set), eachRecord(i.keyed.Bytes(), set), i.writeNewState(s, set))
 	if err != nil {
 		return false, err
 	}
@@ -373,14 +381,14 @@ func (i *Import) writeState(s RangeState, gone []RangeState) error {
 		}
 		err = errors.Join(err, w.DeleteRange(appendRangeKey(nil, r, kindTombstone+1), appendRangeEnd(nil, r)))
 		if r == i.r {
-			err = errors.Join(err, writeNewState(&s, w.Set))
+			err = errors.Join(err, i.writeNewState(&s, w.Set))
 		}
 	}
 	return i.e.wrap(errors.Join(err, w.Close()))
 }
 
 // writeNewState writes the state of one range in key order.
-func writeNewState(s *RangeState, set func(k, value []byte) error) error {
+func (i *Import) writeNewState(s *RangeState, set func(k, value []byte) error) error {
 	hs := &raftpb.HardState{
 		Term:   proto.Uint64(max(s.HardState.GetTerm(), s.Applied.Term)),
 		Vote:   proto.Uint64(s.HardState.GetVote()),
@@ -395,13 +403,17 @@ func writeNewState(s *RangeState, set func(k, value []byte) error) error {
 	if err != nil {
 		return err
 	}
+	applied, stats := appendApplied(nil, s.Applied), []byte(nil)
+	if ids.UserSpace.Covers(i.span) {
+		applied = i.stats.Table().Save(applied, false, func(_ uint64, checkpoint []byte) { stats = bytes.Clone(checkpoint) })
+	}
 	for _, p := range []struct {
 		kind  byte
 		value []byte
 	}{
 		{kindReplica, binary.AppendUvarint(nil, uint64(s.Replica))},
 		{kindHardState, appendHardState(nil, hs)},
-		{kindApplied, appendApplied(nil, s.Applied)},
+		{kindApplied, applied},
 		{kindTruncated, truncated},
 		{kindDescriptor, descriptor},
 		{kindConfState, configuration},
@@ -410,7 +422,10 @@ func writeNewState(s *RangeState, set func(k, value []byte) error) error {
 			return err
 		}
 	}
-	return nil
+	if stats == nil {
+		return nil
+	}
+	return set(appendStatsKey(nil, i.r, 0), stats)
 }
 
 // Abort drops the received data. It may be called after Finish, and twice.

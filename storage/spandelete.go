@@ -104,6 +104,7 @@ func (e *Engine) deleteSpan(d SpanDelete, last *Batch, chunk int) (out SpanDelet
 			if err := decodeVersion(old, rev, &own); err != nil || own.Op < d.Op {
 				return err
 			}
+			last.untrack(ids.Span{Start: user, End: ids.Next(user)}, nil)
 			return done(user)
 		case isTombstone(old):
 			return nil
@@ -113,6 +114,7 @@ func (e *Engine) deleteSpan(d SpanDelete, last *Batch, chunk int) (out SpanDelet
 			return err
 		}
 		if b.Len() >= chunk {
+			last.untrack(d.Span, b)
 			if err := b.Commit(false); err != nil {
 				return err
 			}
@@ -123,7 +125,7 @@ func (e *Engine) deleteSpan(d SpanDelete, last *Batch, chunk int) (out SpanDelet
 		tombstone := Version{Mod: d.At, Tombstone: true, Op: d.Op + uint32(out.Keys)}
 		record = appendVersionHeader(record[:0], &tombstone, nil)
 		b.set(key, record)
-		last.versionBytes += int64(len(key) + len(record))
+		last.countTombstone(user, d.At, len(key)+len(record))
 		if old[0]&flagLease != 0 {
 			if err := decodeVersion(old, rev, &was); err != nil {
 				return err

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -31,6 +32,9 @@ type logs struct {
 	lines []string // guarded by mu: the newest lines
 	// violation is the first line at level DPanic, with which a node reports a broken invariant that it survives.
 	violation string // guarded by mu
+
+	// tampered says that the test has changed a replica's data behind its back, so its statistics may be wrong.
+	tampered atomic.Bool
 }
 
 func newLogs(t testing.TB, seed uint64) *logs {
@@ -70,7 +74,9 @@ func (l *logs) add(node int, level zapcore.Level, at time.Time, text string) {
 	if node == 0 {
 		_, _ = fmt.Fprintln(l.schedule, line)
 	}
-	if level >= zapcore.DPanicLevel && l.violation == "" {
+	// Every replica check, including those of compareReplicas, compares the stored statistics with a scan.
+	wrongStats := strings.HasPrefix(text, "replica statistics differ") && !l.tampered.Load()
+	if (level >= zapcore.DPanicLevel || wrongStats) && l.violation == "" {
 		l.violation = line
 	}
 	if Verbose != zapcore.InvalidLevel && level >= Verbose {

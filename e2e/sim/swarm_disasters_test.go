@@ -28,6 +28,7 @@ func (r *swarmRun) corruptReplica() {
 	}
 	r.c.Logf("corrupt %v on node %d", d, n.index)
 	r.c.must(n.Stop())
+	r.c.logs.tampered.Store(true)
 	r.c.editEngine(n, r.c.config(n).EngineDir(), func(w *storage.WriteSet) {
 		w.PutVersion(ids.UserKey([]byte(key)), &storage.Version{Mod: 2, Create: 2, Version: 1})
 	})

@@ -30,7 +30,7 @@ func TestMainSize(t *testing.T) {
 var methodsAllowed = map[string]int{
 	"cmd/pontoon/node.Node": 151,
 	"placement.Service":     95,
-	"rangegroup.Replica":    104,
+	"rangegroup.Replica":    102,
 	"storage.Engine":        83,
 }
 

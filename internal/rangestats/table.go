@@ -10,6 +10,7 @@ package rangestats
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"sort"
 	"sync"
@@ -27,8 +28,7 @@ var bucketBytes = threshold.New("rangestats.bucketBytes", 1<<20, 256)
 type Sum struct {
 	Keys  int64 // live keys
 	Bytes int64 // of all versions and tombstones, before compression
-	// Live is the part of Bytes that no compaction can remove. Between scans, it assumes that updates keep the
-	// size of a value.
+	// Live is the part of Bytes that no compaction can remove. It is an estimate if writes do not say what they replace.
 	Live int64
 }
 
@@ -78,6 +78,7 @@ type Write struct {
 	Revision ids.Revision
 	Keys     int64 // 1 if it creates its key, and -1 if it deletes it
 	Bytes    int64
+	Replaces int64 // the size of the live version that it supersedes; 0 if unknown
 }
 
 // KeysAdded returns how a version with that number changes the count of live keys. Only a live key gets a tombstone.
@@ -94,14 +95,16 @@ func KeysAdded(tombstone bool, version int64) int64 {
 func (b *bucket) apply(w Write) {
 	b.Bytes += w.Bytes
 	switch {
-	case w.Keys == 0:
-		return
 	case w.Keys > 0:
 		b.Live += w.Bytes
-	case b.Keys > 0:
-		b.Live -= b.Live / b.Keys
+	case w.Keys == 0 && w.Replaces > 0:
+		b.Live += w.Bytes - min(w.Replaces, b.Live)
+	case w.Keys < 0 && b.Keys > 0:
+		b.Live -= min(cmp.Or(w.Replaces, b.Live/b.Keys), b.Live)
 	}
-	b.Keys, b.changed = b.Keys+w.Keys, max(b.changed, w.Revision)
+	if w.Keys != 0 {
+		b.Keys, b.changed = b.Keys+w.Keys, max(b.changed, w.Revision)
+	}
 }
 
 // find returns the index of the bucket that has a key, or -1 if the key precedes them all.

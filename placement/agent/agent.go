@@ -32,7 +32,7 @@ type Agent struct {
 	descriptions descriptions
 	frozen       descriptions // ranges that have long waited for the outcome of a merge
 	alarms       alarms
-	scans        scans
+	searches     chan splitSearch
 	compactAt    chan ids.Revision        // capacity 1: compact the engine once the history below this floor is removed
 	unreachable  atomic.Pointer[[]uint64] // live nodes that lead ranges and that this node cannot reach
 	features     atomic.Pointer[[]string] // the cluster's enabled features
@@ -43,7 +43,8 @@ func New(c Config, d Deps) *Agent {
 	a := &Agent{
 		cfg: c, deps: d, node: c.Node, log: c.Logger,
 		engine: d.Engine, ranges: d.Ranges, placement: d.Placement, client: d.Client, peers: d.Peers,
-		leadership: newLeadership(), compactAt: make(chan ids.Revision, 1), scans: newScans(),
+		leadership: newLeadership(), compactAt: make(chan ids.Revision, 1),
+		searches: make(chan splitSearch, splitSearchesMax),
 	}
 	a.descriptions.kick, a.frozen.kick = make(chan struct{}, 1), make(chan struct{}, 1)
 	a.colocation.Store(colocationMode(&c.Balance))
@@ -55,7 +56,7 @@ func (a *Agent) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	for _, loop := range []func(context.Context){
 		a.runLeaders, a.runDescriptions, a.runReports, a.runMerges,
-		a.runChecks, a.runSettings, a.runFlushes, a.runQuotas, a.runScans,
+		a.runChecks, a.runSettings, a.runFlushes, a.runSplitSearches,
 	} {
 		wg.Go(func() { loop(ctx) })
 	}

@@ -87,6 +87,9 @@ func (a *Agent) runReports(ctx context.Context) {
 		a.takeVerdicts(reply)
 		a.upgradeEngine()
 		a.deps.Quotas.Update(reply.Quotas)
+		if !r.partial() {
+			a.prepareQuotas()
+		}
 		r.splitBytes, r.splitLoad = reply.SplitBytes, reply.SplitLoad
 		for _, id := range reply.Wanted {
 			if s, ok := a.ranges.Status(ids.RangeID(id)); ok {

@@ -12,14 +12,9 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-// measured returns the report on a range after the scans that it calls for.
+// measured returns the report on a range after a search for its split key.
 func measured(r *reporter, s *rangegroup.Status) *pontoonpb.RangeReport {
-	r.describe(s, true)
-	for _, queue := range []chan scan{r.a.scans.splits, r.a.scans.leaders} {
-		for len(queue) > 0 {
-			r.a.scan(<-queue)
-		}
-	}
+	r.a.searchSplit(splitSearch{id: s.Descriptor.ID})
 	return r.describe(s, true)
 }
 
@@ -38,12 +33,12 @@ func TestNewLeaderReportsUncompressedSize(t *testing.T) {
 	if p := r.describe(s, true); !p.Unmeasured || p.Bytes > 20<<10 {
 		t.Fatalf("before the scan: %v", p)
 	}
-	a.scan(<-a.scans.leaders)
+	a.searchSplit(splitSearch{id: 3})
 	if p := r.describe(s, false); p.GetUnmeasured() || p.GetBytes() < 100<<10 {
 		t.Fatalf("after the scan: %v", p)
 	}
-	if p := r.describe(s, false); p != nil || len(a.scans.leaders) > 0 {
-		t.Errorf("at rest: %v, and %d scans", p, len(a.scans.leaders))
+	if p := r.describe(s, false); p != nil || len(a.searches) > 0 {
+		t.Errorf("at rest: %v, and %d scans", p, len(a.searches))
 	}
 }
 

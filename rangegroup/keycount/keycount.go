@@ -11,7 +11,7 @@
 // The first count at a new revision begins with the notes of an older one, and reads only what has changed
 // since then.
 //
-// A whole range needs no walk at all: each replica has a Total of its live keys.
+// Replicas store a count for each MiB of their data (internal/rangestats), so they walk only the ends of a span.
 package keycount
 
 import (
@@ -164,12 +164,12 @@ func (c *Counts) Counter(view View, at, floor ids.Revision) *Counter {
 // Oldest returns the revision since which the view must have had all history, for the counts to be right.
 func (c *Counter) Oldest() ids.Revision { return c.oldest }
 
-// Count returns how many keys of a span are live at the counter's revision.
-func (c *Counter) Count(span ids.Span) (n int64, err error) {
+// CountWithin is Count for a caller that knows that the view has total keys in a span around this one. 0 means unknown.
+func (c *Counter) CountWithin(span, around ids.Span, total int64) (n int64, err error) {
 	runs, from, forgotten := c.counts.find(span, c.at, c.floor)
 	c.forgotten = forgotten
 	if len(runs) == 0 {
-		if n, ok, err := c.fromTotal(span); ok || err != nil {
+		if n, ok, err := c.fromTotal(span, around, total); ok || err != nil {
 			return n, err
 		}
 	}

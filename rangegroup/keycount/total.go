@@ -18,8 +18,10 @@ func outsideMax() int { return stepKeys.Get() + stepKeys.Get()/4 }
 // revision is behind its replica only by what was applied since its claim.
 var recentMax = threshold.New("keycount.recentMax", 256, 16)
 
-// Total is the number of live keys of one replica. It begins with a scan and then follows the applied writes, so
-// it is never stored. Its methods may be called concurrently.
+// Total is the number of live keys of a span. It begins with a scan and then follows the applied writes. Its methods
+// may be called concurrently.
+//
+// Deprecated: replicas store their counts, and pass them to Counter.CountWithin.
 type Total struct {
 	span ids.Span
 
@@ -126,18 +128,23 @@ func (t *Total) asOf(at ids.Revision, index uint64) (keys int64, ok bool) {
 // view, and the replica must have applied index before the view was pinned.
 func (c *Counter) Use(t *Total, index uint64) { c.total, c.index = t, index }
 
-// fromTotal counts a span that has most keys of its range, by counting the others. Usually those lie before the
+// Count returns how many keys of a span are live at the counter's revision.
+func (c *Counter) Count(span ids.Span) (n int64, err error) {
+	if t := c.total; t != nil && t.span.Covers(span) {
+		if total, ok := t.asOf(c.at, c.index); ok {
+			return c.CountWithin(span, t.span, total)
+		}
+	}
+	return c.CountWithin(span, ids.Span{}, 0)
+}
+
+// fromTotal counts a span that has most keys of another, by counting the others. Usually those lie before the
 // rest of a list's first page, or beside a prefix.
-func (c *Counter) fromTotal(span ids.Span) (keys int64, ok bool, err error) {
-	t := c.total
-	if t == nil || !t.span.Covers(span) {
+func (c *Counter) fromTotal(span, around ids.Span, total int64) (keys int64, ok bool, err error) {
+	if total <= int64(stepKeys.Get()) {
 		return 0, false, nil
 	}
-	total, ok := t.asOf(c.at, c.index)
-	if !ok || total <= int64(stepKeys.Get()) {
-		return 0, false, nil
-	}
-	if !bytes.Equal(span.Start, t.span.Start) && !bytes.Equal(span.End, t.span.End) {
+	if !bytes.Equal(span.Start, around.Start) && !bytes.Equal(span.End, around.End) {
 		// Most spans in the middle of a range are short.
 		err := c.view.Keys(span, c.at, func([]byte) bool {
 			keys++
@@ -148,7 +155,7 @@ func (c *Counter) fromTotal(span ids.Span) (keys int64, ok bool, err error) {
 		}
 	}
 	left := outsideMax() // versions, so that deleted keys count as well
-	for _, outside := range []ids.Span{{Start: t.span.Start, End: span.Start}, {Start: span.End, End: t.span.End}} {
+	for _, outside := range []ids.Span{{Start: around.Start, End: span.Start}, {Start: span.End, End: around.End}} {
 		var last []byte
 		err := c.view.Versions(outside, 0, c.at, func(key []byte, v *storage.Version) bool {
 			if !bytes.Equal(key, last) && !v.Tombstone {
