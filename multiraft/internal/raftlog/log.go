@@ -36,6 +36,7 @@ type Log struct {
 	Hard    *raftpb.HardState // as of the start of Raft
 	Conf    *raftpb.ConfState // the last applied configuration
 	Applied storage.EntryID   // the last applied entry
+	Leads   func() bool       // whether Raft is the leader at this instant; nil: never
 
 	truncated  storage.EntryID
 	last       uint64 // last index that the log writer got; truncated.Index if the log is empty
@@ -46,6 +47,8 @@ type Log struct {
 	// runs has the terms of all indexes from runs[0].index to last. Each element is the first index of a
 	// term. Terms change rarely, so a lookup of a term hardly ever needs the engine.
 	runs []termRun
+
+	backlog backlog
 }
 
 // TailBytesMax bounds the applied entries in memory that are kept for followers.
@@ -181,18 +184,28 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		return nil, raft.ErrUnavailable
 	}
 	if len(l.tail) == 0 || lo < l.tail[0].GetIndex() {
+		// A leader reads applied entries only to send them, and can do without.
+		if lo <= l.Applied.Index && l.Leads != nil && l.engine.IO.Cold() && l.Leads() {
+			if ents, ok := l.backlog.entries(l, lo, hi, maxSize); ok {
+				return ents, nil
+			}
+		}
 		ents, err := l.engine.Entries(l.r, lo, hi, maxSize)
 		return ents, l.check(err)
 	}
 	from := lo - l.tail[0].GetIndex()
-	ents := l.tail[from : hi-l.tail[0].GetIndex()]
+	return limitSize(l.tail[from:hi-l.tail[0].GetIndex()], maxSize), nil
+}
+
+// limitSize returns a copy of the first entries that fit into maxSize, and at least one.
+func limitSize(ents []*raftpb.Entry, maxSize uint64) []*raftpb.Entry {
 	var size uint64
 	for i, e := range ents {
 		if size += uint64(EntryBytes(e)); size > maxSize && i > 0 {
-			return slices.Clone(ents[:i]), nil
+			return slices.Clone(ents[:i])
 		}
 	}
-	return slices.Clone(ents), nil
+	return slices.Clone(ents)
 }
 
 // Term implements raft.Storage.

@@ -52,6 +52,7 @@ func New(cfg Config) Node { return Node{cfg: cfg} }
 // Start creates a new RawNode, as a follower, from the log and a hard state. It drops the output of an earlier one.
 func (n *Node) Start(hard *raftpb.HardState) (err error) {
 	n.cfg.Log.Hard = hard
+	n.cfg.Log.Leads = func() bool { return n.BasicStatus().RaftState == raft.StateLeader }
 	n.RawNode, err = raft.NewRawNode(&raft.Config{
 		ID:                        n.cfg.ID,
 		ElectionTick:              n.cfg.ElectionTicks,
