@@ -24,7 +24,7 @@ func newTestHost(e *storage.Engine, seq Sequencer) *Host {
 	h.register().Seal()
 	h.gc = newCollector(h)
 	h.pipelines = pipeline.NewDeps(e, seq, h.clock, h.metrics.pipeline, func(d time.Duration, f func()) { h.replicas.After(d, f) })
-	h.pipelines.Logger = h.log
+	h.pipelines.Logger, h.pipelines.Disk = h.log, &fakeDisk{}
 	// Time passes with the calls, so that a busy machine makes no request too old.
 	at := time.Now()
 	h.pipelines.Now = func() time.Time {

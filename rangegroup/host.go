@@ -223,6 +223,8 @@ type Request struct {
 	Remote bool
 	// Auth is the version of users and roles that authorized the request, for kinds with request.Kind.Permitted.
 	Auth uint64
+	// Context, if set, ends when the client has gone. A request that waits for the disk is then dropped.
+	Context context.Context
 }
 
 // Submit passes a request through the pipeline of the range, if this node leads it. done is called exactly
@@ -235,6 +237,7 @@ func (h *Host) Submit(req Request, done func(resp proto.Message, err error)) {
 		return
 	}
 	p := h.pipelines.NewProposal(req.Op, req.Generation, req.Remote, done)
+	p.Context = req.Context
 	if p.Kind != nil && p.Kind.Permitted {
 		p.Auth = req.Auth
 	}

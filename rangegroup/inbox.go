@@ -99,6 +99,13 @@ func (b *inbox) take(spare []event) []event {
 	return e
 }
 
+// leave records that the worker ends its turn without another call of take.
+func (b *inbox) leave() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.mu.taking = false
+}
+
 func (b *inbox) empty() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

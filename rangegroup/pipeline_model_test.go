@@ -346,6 +346,7 @@ func (w *pipelineWorld) step() {
 	case p < 43:
 		w.claimNode()
 	case p < 68:
+		diskOf(w.h).step()
 		w.r.process(w.g)
 	case p < 80:
 		w.seq.answer(nil, 1+w.rng.Intn(4)*(w.rng.Intn(4)/3))
@@ -395,6 +396,7 @@ func (w *pipelineWorld) settle() {
 			w.elect()
 		}
 		w.g.refuse = false
+		diskOf(w.h).step()
 		w.r.process(w.g)
 		for w.seq.answer(nil, 4) {
 			w.r.process(w.g)

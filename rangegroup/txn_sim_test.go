@@ -102,7 +102,10 @@ type simReplica struct {
 
 func (r *simReplica) believes() bool { return r.g.status.Role == multiraft.Leader }
 
-func (r *simReplica) process() { r.Replica.process(r.g) }
+func (r *simReplica) process() {
+	diskOf(r.host).step()
+	r.Replica.process(r.g)
+}
 
 // applyTo applies the entries of the log up to an index.
 func (r *simReplica) applyTo(index uint64) error {

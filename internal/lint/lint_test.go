@@ -63,7 +63,7 @@ var packages = map[string][]string{
 	"rangegroup/pipeline": {
 		"rangegroup/request", "rangegroup/logentry", "rangegroup/eval",
 		"rangegroup/internal/participant", "rangegroup/internal/overlay", "rangegroup/internal/leasestate",
-		"storage", "proto",
+		"rangegroup/internal/prefetch", "storage", "proto",
 	},
 	"rangegroup/request":  {"rangegroup/eval", "proto"},
 	"rangegroup/logentry": {"storage", "proto"},
@@ -72,8 +72,9 @@ var packages = map[string][]string{
 
 	"rangegroup/internal/participant": {
 		"rangegroup/internal/overlay", "rangegroup/internal/leasestate", "rangegroup/internal/locktable", "rangegroup/eval",
-		"multiraft/transport", "storage", "proto",
+		"rangegroup/internal/prefetch", "multiraft/transport", "storage", "proto",
 	},
+	"rangegroup/internal/prefetch":   {"rangegroup/internal/overlay", "rangegroup/eval", "storage", "proto"},
 	"rangegroup/internal/overlay":    {"rangegroup/internal/leasestate", "rangegroup/eval", "multiraft/transport", "storage", "proto"},
 	"rangegroup/internal/leasestate": {"rangegroup/eval", "storage", "proto"},
 	"rangegroup/internal/locktable":  {"proto"},

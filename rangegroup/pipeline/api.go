@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/participant"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/prefetch"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
@@ -25,13 +26,15 @@ func newPipeline(d *Deps, o Owner, id ids.RangeID, term, last, proven uint64) *P
 		deps: d, owner: o, id: id, term: term, last: last, proven: proven,
 		window: pace.Window{Meter: d.Pace, Wake: func() { o.Turn(0) }},
 	}
-	pl.unproven.pl, pl.queue, pl.worker = pl, queue{deps: d, owner: o}, worker{Owner: o}
+	pl.unproven.pl, pl.queue, pl.worker = pl, queue{deps: d, owner: o, fetcher: &pl.fetcher}, worker{Owner: o}
+	pl.fetcher.pl, pl.fetcher.table = pl, prefetch.Table{Engine: d.Engine, Disk: d.Disk, Memory: d.Memory, Range: id}
 	shared := &leasestate.Deps{Queue: &pl.queue, Worker: &pl.worker, Clock: nodeClock{d}, Service: leaseService{d}}
 	pl.records = leasestate.NewRecords(shared, id, term)
 	pl.leases = leasestate.NewAttachments(shared.Service, pl.overlay.Attachments)
 	pl.leaseWaits = leasestate.NewWaits(shared, pl.leases, d.Metrics.leaseWaits, d.Metrics.txns.Rejected)
 	pl.txns = participant.New(id, participant.Deps{
 		Deps: shared, Node: node{d}, Leases: pl.leases, LeaseWaits: pl.leaseWaits, Metrics: &d.Metrics.txns, Deletions: &d.deletions,
+		Reads: &pl.fetcher,
 	})
 	return pl
 }
@@ -86,7 +89,7 @@ func (pl *Pipeline) Submit(p *Proposal) {
 			pl.queryUndecided(p, op)
 		}
 	default:
-		pl.queue.add(p)
+		pl.fetcher.submit(p)
 	}
 }
 
@@ -121,7 +124,7 @@ func (pl *Pipeline) Applied(index uint64, deleted []storage.SpanDeleted) {
 // Gather returns how many new requests must arrive before it is worth scheduling the worker. 0 means any.
 func (pl *Pipeline) Gather() int {
 	switch k, rest := pl.urgent(), pl.gather.missing(pl); {
-	case !pl.ready:
+	case !pl.ready, pl.deps.Disk.Cold(): // cold reads should overlap the batches in flight
 		return 0
 	case rest > 0:
 		return rest
@@ -158,7 +161,7 @@ func (pl *Pipeline) Idle() bool {
 // themselves, and each schedules the worker when it can continue.
 func (pl *Pipeline) MaySleep() bool {
 	return pl.queue.len() == 0 && !pl.Busy() && !pl.txns.HasSettlers() && (pl.txns.Quiet() || pl.txns.Dormant(pl.deps.Now())) &&
-		pl.leaseWaits.Quiet() && (pl.registered || pl.records.Len() == 0)
+		pl.leaseWaits.Quiet() && (pl.registered || pl.records.Len() == 0) && pl.fetcher.carriers.Len() == 0
 }
 
 // InDoubt is an appended batch whose leader lost its term before it learned of the commit. The batch took effect if
@@ -193,6 +196,7 @@ func (pl *Pipeline) Stop(why error) (inDoubt []*InDoubt) {
 	for _, p := range pl.queue.items {
 		pl.queue.finish(p, nil, why)
 	}
+	pl.fetcher.stop(why)
 	pl.txns.Stop(why)
 	pl.unproven.abandon(why)
 	for _, c := range pl.confirms {

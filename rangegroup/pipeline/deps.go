@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/participant"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/prefetch"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
@@ -29,6 +30,7 @@ var (
 // Deps is what the pipelines of one node share.
 type Deps struct {
 	Engine       *storage.Engine
+	Disk         prefetch.Disk // of Engine
 	Sequencer    Sequencer
 	Clock        clock.Clock
 	Metrics      *Metrics
@@ -63,7 +65,7 @@ func NewDeps(e *storage.Engine, s Sequencer, c clock.Clock, m *Metrics, after fu
 		Engine: e, Sequencer: s, Clock: c, Metrics: m, Now: time.Now, After: after, BatchMin: defaultBatchMin,
 		DeletionPiece: int64(spanDeletionPieceDefault.Get()), LeaseKeys: leaseKeysDefault.Get(), RetryPause: retryPauseDefault,
 		CleanupDelay: cleanupDelayDefault, DeletionPause: spanDeletionPauseDefault, Pace: pace.Of(s),
-		Logger: zap.NewNop(),
+		Logger: zap.NewNop(), Disk: prefetch.DiskOf(e),
 	}
 }
 

@@ -27,6 +27,7 @@
 //
 //	api.go        the calls above; owner.go has what a pipeline needs from its replica
 //	pipeline.go   batches and their evaluation; queue.go has the requests that wait for one
+//	fetch.go      requests whose keys are read off the worker, while the disk is cold
 //	exchange.go   exchanges with the sequencer, claims, log entries
 //	unproven.go   responses of the sequencer that arrive before their proofs
 //	steps.go      requests of cross-range transactions and leases

@@ -13,6 +13,8 @@ type Metrics struct {
 	entryItems   prometheus.Histogram
 	writeSeconds prometheus.Histogram
 	leaseWaits   prometheus.Counter
+	coldRequests prometheus.Counter
+	coldRejected prometheus.Counter
 	txns         participant.Metrics
 }
 
@@ -30,6 +32,12 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		leaseWaits: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "pontoon_lease_waits_total",
 			Help: "Requests that waited for a lease to be verified and their range to be registered with it.",
+		}),
+		coldRequests: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pontoon_cold_writes_total", Help: "Write requests whose keys were read in advance, because reads were missing the caches.",
+		}),
+		coldRejected: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pontoon_cold_writes_rejected_total", Help: "Write requests that were rejected because too many reads were waiting for the disk.",
 		}),
 		txns: participant.Metrics{
 			Prepared: prometheus.NewCounter(prometheus.CounterOpts{
@@ -56,7 +64,7 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			Help: "Age of the oldest cross-range transaction lock, or 0 if none is older than 2s.",
 		}, func() float64 { return m.txns.LockAges.Oldest(time.Now()).Seconds() })
 		reg.MustRegister(m.entryItems, m.writeSeconds, m.txns.Prepared, m.txns.Rejected, m.txns.Unmet, m.txns.LockWaits,
-			m.leaseWaits, m.txns.Wounds, oldest)
+			m.leaseWaits, m.txns.Wounds, oldest, m.coldRequests, m.coldRejected)
 	}
 	return m
 }

@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"context"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
@@ -24,7 +25,10 @@ type Proposal struct {
 	// needs no permission.
 	Auth uint64
 	Done func(proto.Message, error)
+	// Context, if set, ends when the client has gone.
+	Context context.Context
 
+	carried  *carried             // nil unless its keys are read off the worker
 	request  *participant.Request // nil until waitable is called
 	internal bool                 // the pipeline made it, so no client waits for it
 }

@@ -11,9 +11,10 @@ import (
 // queue holds the proposals that wait to be evaluated. Requests that had to wait for locks or leases return to it
 // through leasestate.Queue.
 type queue struct {
-	deps  *Deps
-	owner Owner
-	items []*Proposal
+	deps    *Deps
+	owner   Owner
+	fetcher *fetcher
+	items   []*Proposal
 }
 
 var _ leasestate.Queue = (*queue)(nil)
@@ -45,6 +46,7 @@ func (q *queue) dropFront(k int) {
 
 // finish responds to a proposal, unless it has no client.
 func (q *queue) finish(p *Proposal, resp proto.Message, err error) {
+	q.fetcher.release(p)
 	if !p.internal {
 		q.owner.Finish(p, resp, err)
 	}

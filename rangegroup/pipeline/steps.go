@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/overlay"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/participant"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/prefetch"
 	"github.com/pontoon-kv/pontoon/rangegroup/request"
 )
 
@@ -124,7 +125,7 @@ func (pl *Pipeline) queryUndecided(p *Proposal, op *pontoonpb.QueryRequest) {
 // yield handles a Yield, which bypasses the queue.
 func (pl *Pipeline) yield(p *Proposal, op *pontoonpb.YieldRequest) {
 	a := wire.AttemptFromProto(op.Attempt)
-	var queued []*participant.Request
+	queued := pl.fetcher.Prepares(a)
 	for _, o := range pl.queue.items {
 		if prepare, ok := o.Op.(*pontoonpb.PrepareRequest); ok && wire.AttemptFromProto(prepare.Attempt) == a {
 			queued = append(queued, o.waitable())
@@ -186,10 +187,14 @@ func (x *leaseNames) exists(id int64) bool {
 	return true
 }
 
-// evaluatePlain evaluates a client's single-range request. It returns false if that has to wait for leases.
+// evaluatePlain evaluates a client's single-range request. It returns false if that has to wait for leases or
+// the disk.
 func (pl *Pipeline) evaluatePlain(env *eval.Env, names *leaseNames, it *item) (admit bool) {
 	names.p, names.named = it.p, names.named[:0]
 	it.result, it.err = pl.evaluateOne(env, it.p)
+	if it.err == prefetch.ErrCold {
+		return false
+	}
 	if len(names.named) == 0 || it.err == eval.ErrUndecided {
 		return true
 	}

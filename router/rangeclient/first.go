@@ -49,7 +49,7 @@ func (f *First) Send(ctx context.Context, done func(resp proto.Message, err erro
 	c, m, d := f.client, f.mutation, f.route.desc
 	if f.asked == c.self {
 		c.ranges.Submit(rangegroup.Request{
-			Range: d.ID, Generation: d.Generation, Op: m.Op, Auth: permittedBy(ctx),
+			Range: d.ID, Generation: d.Generation, Op: m.Op, Auth: permittedBy(ctx), Context: ctx,
 		}, done)
 		return
 	}

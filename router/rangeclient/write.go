@@ -152,7 +152,7 @@ func (c *Client) attempt(
 ) (a answer, outstanding bool) {
 	if to == c.self {
 		c.ranges.Submit(rangegroup.Request{
-			Range: r.desc.ID, Generation: r.desc.Generation, Op: m.Op, Auth: permittedBy(ctx),
+			Range: r.desc.ID, Generation: r.desc.Generation, Op: m.Op, Auth: permittedBy(ctx), Context: ctx,
 		}, w.message)
 		return w.wait(ctx)
 	}

@@ -93,12 +93,22 @@ func (e *overlaid) lease() leasestate.Name {
 	return leasestate.Name{ID: e.version.Lease, Incarnation: e.incarnation}
 }
 
+// Source is the applied state: a storage.View, or versions that were read from one in advance.
+type Source interface {
+	Latest(key []byte) (storage.Version, bool, error)
+	LatestValue(key []byte) (storage.Version, bool, error)
+	ScanMetered(
+		span ids.Span, at ids.Revision, opt storage.ScanOptions, skipped func([]byte) bool, fn func([]byte, *storage.Version) bool,
+	) error
+}
+
 // State is what evaluation sees: eval.State over the applied state and the overlay.
 type State struct {
-	view    *storage.View
+	view    Source
 	overlay *Overlay
 	// request is what the current request has scanned, and batch what all requests of the batch have.
 	request, batch scanned
+	lookups        int // of single keys, by the batch
 }
 
 // scanned measures the work of scans, during which the range's worker serves no other request.
@@ -107,6 +117,8 @@ type scanned struct{ keys, bytes int }
 const (
 	// batchScans is how many of the largest scans fill a batch.
 	batchScans = 8
+	// batchLookups is how many reads of single keys fill a batch: about 10 ms of work.
+	batchLookups = 4096
 )
 
 // scanKeysMax is how many keys a request may scan on the worker: a few milliseconds of work. Beyond that, or
@@ -117,14 +129,17 @@ var scanKeysMax = threshold.New("overlay.scanKeysMax", 10_000, 6)
 // ResponseBytesMax is the largest response that fits into a message to another node.
 const ResponseBytesMax = transport.MaxPayload - 1<<10
 
-// Over returns the state of a batch's evaluation: the overlay on top of a view of the engine.
-func (o *Overlay) Over(view *storage.View) *State { return &State{view: view, overlay: o} }
+// Over returns the state of a batch's evaluation: the overlay on top of the applied state.
+func (o *Overlay) Over(view Source) *State { return &State{view: view, overlay: o} }
 
 // NextRequest gives the next request of the batch its own scan budget.
 func (s *State) NextRequest() { s.request = scanned{} }
 
-// BatchFull reports whether the batch has used up its scan budget.
-func (s *State) BatchFull() bool { return s.batch.exceeds(batchScans) }
+// BatchFull reports whether the batch has used up its read budget.
+func (s *State) BatchFull() bool { return s.batch.exceeds(batchScans) || s.lookups >= batchLookups }
+
+// ExceedsScan reports whether so many keys or bytes are more than one request may scan.
+func ExceedsScan(keys, bytes int) bool { return scanned{keys, bytes}.exceeds(1) }
 
 // exceeds reports whether the work is more than that of the n largest scans.
 func (s scanned) exceeds(n int) bool {
@@ -173,6 +188,7 @@ func (s *State) Latest(key []byte, withValue bool) (storage.Version, bool, error
 	if e := s.overlay.keys[string(key)]; e != nil {
 		return e.version, true, nil
 	}
+	s.lookups++
 	if withValue {
 		return s.view.LatestValue(key)
 	}
@@ -261,28 +277,11 @@ func (s *State) See(
 func (s *State) Count(span ids.Span, metered bool) (n int64, err error) {
 	opt := s.options(false, metered)
 	opt.KeysOnly = true
-	err = s.view.ScanMetered(span, eval.PendingBase-1, opt.ScanOptions, opt.skipped, func([]byte, *storage.Version) bool {
+	err = s.scan(span, opt, func([]byte, *storage.Version) bool {
 		n++
 		return !metered || s.Charge(1, 0)
 	})
-	err = s.scanError(err)
-	for k, e := range s.overlay.keys {
-		if err != nil {
-			break
-		}
-		if !span.Contains([]byte(k)) {
-			continue
-		}
-		below, ok, lerr := s.view.Latest([]byte(k))
-		if ok && !below.Tombstone {
-			n--
-		}
-		if !e.version.Tombstone {
-			n++
-		}
-		err = lerr
-	}
-	return n, err
+	return n, s.scanError(err)
 }
 
 // Head returns the longest prefix of a span that has at most n applied keys, live or deleted, with their number and

@@ -40,6 +40,17 @@ type Deps struct {
 	LeaseWaits *leasestate.Waits
 	Metrics    *Metrics
 	Deletions  *DeletionPacer
+	Reads      Reads
+}
+
+// Reads are the range's reads that run off the worker.
+type Reads interface {
+	// Prepares returns the unevaluated Prepares of an attempt that have left the queue to read their keys. Later
+	// requests may have overtaken them.
+	Prepares(ids.Attempt) []*Request
+	// Warm reads the first keys of some spans into the cache, and then calls done on the worker. It returns false if
+	// there is no need.
+	Warm(spans []ids.Span, keys int64, done func()) bool
 }
 
 // Node is what all participants of a node share.
@@ -109,6 +120,7 @@ type Request struct {
 	since     time.Time // when it first had to wait
 	woundedAt time.Time // when it last wounded the holders that block it
 	yields    bool      // set on a Prepare that is to be rejected instead of waiting for locks
+	aborted   bool      // set on a Prepare that the end of its attempt has overtaken
 	drives    bool      // set on a Resolve that may drive a span deletion; another takes over if it is dropped
 }
 
@@ -138,6 +150,13 @@ func (p *Participant) Dropped(r *Request) {
 	}
 	p.LeaseWaits.Dequeued(&r.Request)
 	if r.waited {
+		p.locks.Wake()
+	}
+}
+
+// Postponed lets other waiters have the locks that were granted to a request, which has to read its keys first.
+func (p *Participant) Postponed(r *Request) {
+	if r.Waited() {
 		p.locks.Wake()
 	}
 }

@@ -75,7 +75,7 @@ func (w *world) load() *Participant {
 	shared := &leasestate.Deps{Queue: w, Worker: w, Clock: w}
 	leases := leasestate.NewAttachments(nil, nil)
 	p := New(3, Deps{
-		Deps: shared, Node: w, Leases: leases, LeaseWaits: leasestate.NewWaits(shared, leases, c, c),
+		Deps: shared, Node: w, Reads: cached{}, Leases: leases, LeaseWaits: leasestate.NewWaits(shared, leases, c, c),
 		Metrics: &Metrics{Prepared: c, Rejected: c, Unmet: c, LockWaits: c, Wounds: c},
 	})
 	view := w.engine.View()
@@ -254,3 +254,9 @@ func TestObservePaysForTombstones(t *testing.T) {
 		}
 	}
 }
+
+// cached is the Reads of a range whose disk is never cold.
+type cached struct{}
+
+func (cached) Prepares(ids.Attempt) []*Request     { return nil }
+func (cached) Warm([]ids.Span, int64, func()) bool { return false }

@@ -34,6 +34,7 @@ type spanDeletion struct {
 	spans   []ids.Span           // they cover all that the transaction has yet to write here
 	sizer   pieceSizer
 	paced   bool // it has been charged to the node's DeletionPacer
+	warm    bool // the keys of the next piece were just read into the cache
 
 	// uncounted are the spans that have yet to be counted and moved to left. The count of the first resumes at next,
 	// and has found live keys so far.
@@ -72,7 +73,11 @@ func (p *Participant) evaluateSpanDeletion(
 		d.waiting = append(d.waiting, r)
 		return nil
 	}
-	d.sizer.began = p.Clock.Now()
+	if !d.warm && p.warmDeletion(h) {
+		d.driver, d.waiting = nil, slices.Insert(d.waiting, 0, r)
+		return nil
+	}
+	d.sizer.began, d.warm = p.Clock.Now(), false
 	var s *Step
 	err := p.countSpanDeletion(state, h)
 	switch {
@@ -92,6 +97,31 @@ func (p *Participant) evaluateSpanDeletion(
 		p.replaceDriver(r)
 	}
 	return s
+}
+
+// warmDeletion reports whether the keys that a deletion scans next are cold. If so, it continues when they are cached.
+func (p *Participant) warmDeletion(h *preparedTxn) bool {
+	d := h.spanDeletion
+	keys, _ := d.sizer.limits(p.Node.Limits())
+	next := d.left
+	if len(d.uncounted) > 0 {
+		if next = d.uncounted; h.inherited || next[0].Limit == 0 {
+			keys = p.Node.Limits().DeletionPiece << pieceGrowthMax // see countSpanDeletion
+		}
+	}
+	var spans []ids.Span
+	for i, del := range next {
+		if i == 0 && d.next != nil {
+			del.Span.Start = d.next
+		}
+		if del.Lease == 0 { // the keys of leases are in memory
+			spans = append(spans, del.Span)
+		}
+	}
+	return p.Reads.Warm(spans, keys, func() {
+		d.warm = true
+		p.driveSpanDeletion(h)
+	})
 }
 
 // exceeds reports whether more than n keys were counted.

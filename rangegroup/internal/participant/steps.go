@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/overlay"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/prefetch"
 	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -162,14 +163,17 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 		return reject("it is decided")
 	}
 	h := p.prepared[a]
-	if h != nil && h.cleanup || h == nil && p.unsettled[a] != nil {
+	if h != nil && h.cleanup || h == nil && (p.unsettled[a] != nil || r.aborted) {
 		return reject("it is decided")
 	}
 	if h != nil && !h.covers(op) {
 		return reject("it has locks of what was another range") // the attempt prepared in two ranges that have since merged
 	}
 	if h == nil {
-		if failed, err := unmet(env, op); err != nil || failed {
+		switch failed, err := unmet(env, op); {
+		case err == prefetch.ErrCold:
+			return nil
+		case err != nil || failed:
 			p.Metrics.Unmet.Inc()
 			p.locks.Wake()
 			p.finish(r, &pontoonpb.PrepareReply{Refused: true, Unmet: true, Reason: "it compares in vain"}, err)
@@ -184,6 +188,9 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 		return nil
 	}
 	seen, links, err := observe(state, op)
+	if err == prefetch.ErrCold {
+		return nil
+	}
 	if err != nil {
 		p.locks.Wake()
 		p.finish(r, nil, err)

@@ -132,12 +132,15 @@ func (p *Participant) RejectWaitingPrepares() {
 	}
 }
 
-// rejectWaiting rejects an attempt's Prepare if it waits for locks or for leases.
+// rejectWaiting rejects an attempt's Prepare if it waits for locks, leases or the disk.
 func (p *Participant) rejectWaiting(a ids.Attempt, reason string) {
 	for _, w := range p.locks.Leave(func(w *waiter) bool { return w.Attempt == a }) {
 		p.rejectWaiter(w, reason)
 	}
 	p.LeaseWaits.RejectPrepare(a, reason)
+	for _, r := range p.Reads.Prepares(a) {
+		r.aborted = true
+	}
 }
 
 // rejectWaiter rejects a request that will not get its locks.
