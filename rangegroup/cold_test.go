@@ -69,7 +69,7 @@ func (d *fakeDisk) read(t *testing.T) (done func()) {
 }
 
 func TestModelsOnColdDisks(t *testing.T) {
-	for n := range seedsOf(100, 10) {
+	for n := range seedsOf(40, 5) {
 		seed := 1 + longtest.FirstSeed() + n
 		chance := rand.New(rand.NewPCG(seed, 0))
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

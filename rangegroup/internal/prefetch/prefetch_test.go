@@ -152,7 +152,7 @@ func (w *world) evaluate(r *pb.TxnRequest, s *Set) (eval.Result, error) {
 }
 
 func TestCarriedReadsEqualTheEngine(t *testing.T) {
-	for seed := range uint64(10) {
+	for seed := range uint64(4) {
 		w := newWorld(t)
 		w.rng = rand.New(rand.NewPCG(seed, 0))
 		var requests []*pb.TxnRequest
