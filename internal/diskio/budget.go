@@ -111,7 +111,8 @@ func (b *budget) rateOf(now time.Time, c Class) float64 {
 	}
 	var weights float64
 	for i := range b.shares {
-		if Class(i) == c || now.Before(b.shares[i].active) {
+		// Bulk writers learn of a new limit too late to make room for the compactions that they cause.
+		if Class(i) == c || now.Before(b.shares[i].active) || c == bulkWrites && Class(i) == Compaction {
 			weights += classes[i].weight
 		}
 	}
@@ -124,6 +125,8 @@ func (b *budget) spend(now time.Time, c Class, bytes int, behind bool) (pause ti
 	s := &b.shares[c]
 	if !behind {
 		pause = s.pacer.Reserve(now, bytes, b.rateOf(now, c))
+	} else if s.pacer.Delay(now) < windowMax { // the other jobs of the class wait instead
+		s.pacer.Reserve(now, bytes, b.rateOf(now, c))
 	}
 	b.window.bytes += bytes
 	s.bytes += int64(bytes)
