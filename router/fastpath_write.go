@@ -81,13 +81,16 @@ func (f fastPathWrites) prepare(w *fastPathWrite, call grpcserver.Waiting, req p
 		return false
 	}
 	w.mutation.Txner = rt.txner
-	if !rt.client.Prepare(&w.mutation, &w.first) || !rt.throttle.AdmitNow(writtenSpans(&w.mutation), w.size) {
+	if !rt.client.Prepare(&w.mutation, &w.first) || !rt.throttle.Clear(writtenSpans(&w.mutation), w.size) {
 		return false
 	}
 	w.admission, ok = rt.admitNow(budget.Writes, int64(w.size), requestBytes+writeCopies*int64(w.size))
 	if ok && !rt.quotas.admitWriteNow(w.ctx, req) { // last, because it consumes quota
 		w.admission.done()
 		return false
+	}
+	if ok {
+		rt.throttle.Charge(writtenSpans(&w.mutation), w.size)
 	}
 	return ok
 }

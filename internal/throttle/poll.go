@@ -108,18 +108,38 @@ func (g *Gate) Handle(from ids.NodeID, payload []byte, reply func([]byte, error)
 		reply(nil, errors.New("malformed poll for write limits"))
 		return
 	}
-	var writers [kinds]float64
 	g.mu.Lock()
 	now := time.Now()
-	for k, seen := range g.mu.writers {
-		if sent[k] > 0 {
-			seen[from] = now
-		}
-		maps.DeleteFunc(seen, func(_ ids.NodeID, at time.Time) bool { return now.Sub(at) > writerFor })
-		writers[k] = float64(len(seen))
-	}
+	ofSmall, ofBulk := g.mu.writers[small].share(now, from, sent[small]), g.mu.writers[bulk].share(now, from, sent[bulk])
+	yield := len(g.mu.writers[small]) > 0 // a bulk load that is alone may saturate the disk
 	g.mu.Unlock()
-	// A bulk load that is alone delays only itself, and may saturate the disk.
-	forSmall, forBulk := g.deps.Disk.WriteLimits(int(min(sent[bulk], math.MaxInt32/2)), writers[small] > 0)
-	reply(message{uint64(forSmall / max(writers[small], 1)), uint64(forBulk / max(writers[bulk], 1))}.encode(), nil)
+	forSmall, forBulk := g.deps.Disk.WriteLimits(int(min(sent[bulk], math.MaxInt32/2)), yield)
+	reply(message{uint64(forSmall * ofSmall), uint64(forBulk * ofBulk)}.encode(), nil)
+}
+
+// writers are the nodes that have recently reported one kind of writes to this one.
+type writers map[ids.NodeID]writer
+
+type writer struct {
+	at    time.Time
+	bytes uint64
+}
+
+// recent returns the reported bytes, with a half-life of a second.
+func (w writer) recent(now time.Time) uint64 {
+	return uint64(float64(w.bytes) * math.Exp2(-now.Sub(w.at).Seconds()))
+}
+
+// share records a report, and returns the node's share of a limit. Each node may have an equal share, and a busy one
+// also gets what the others leave unused.
+func (ws writers) share(now time.Time, from ids.NodeID, bytes uint64) float64 {
+	if bytes > 0 {
+		ws[from] = writer{now, ws[from].recent(now) + bytes}
+	}
+	maps.DeleteFunc(ws, func(_ ids.NodeID, w writer) bool { return now.Sub(w.at) > writerFor })
+	var total uint64
+	for _, w := range ws {
+		total += w.recent(now)
+	}
+	return max(float64(ws[from].recent(now))/float64(max(total, 1)), 1/float64(max(len(ws), 1)))
 }

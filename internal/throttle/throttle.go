@@ -75,8 +75,8 @@ type Gate struct {
 	mu struct {
 		sync.Mutex
 		replicas     map[ids.NodeID]*replica
-		smallLimited time.Time                       // when a node last limited small writes
-		writers      [kinds]map[ids.NodeID]time.Time // when a node last reported writes to this one
+		smallLimited time.Time // when a node last limited small writes
+		writers      [kinds]writers
 	}
 }
 
@@ -88,7 +88,7 @@ func New(deps Deps) *Gate {
 	}, []string{"kind"})}
 	g.mu.replicas = map[ids.NodeID]*replica{}
 	for k, name := range kindNames {
-		g.mu.writers[k] = map[ids.NodeID]time.Time{}
+		g.mu.writers[k] = writers{}
 		g.delayed.WithLabelValues(name)
 	}
 	if deps.Registerer != nil {
@@ -97,15 +97,20 @@ func New(deps Deps) *Gate {
 	return g
 }
 
-// AdmitNow admits a write of some spans if it need not wait. size is that of the request.
-func (g *Gate) AdmitNow(spans []ids.Span, size int) bool {
+// Clear reports whether a write of some spans need not wait. size is that of the request.
+func (g *Gate) Clear(spans []ids.Span, size int) bool { return g.try(spans, size, -1) }
+
+// Charge counts a write that was Clear and is sent.
+func (g *Gate) Charge(spans []ids.Span, size int) { g.try(spans, size, waitMax) }
+
+func (g *Gate) try(spans []ids.Span, size int, patience time.Duration) bool {
 	k, cost := classify(spans, size)
-	return g == nil || k == small && g.open.Load() || g.reserve(k, spans, cost, 0) == 0
+	return g == nil || k == small && g.open.Load() || g.reserve(k, spans, cost, patience) == 0
 }
 
 // Admit waits until a write may be sent. Its error is ErrOverloaded or that of ctx.
 func (g *Gate) Admit(ctx context.Context, spans []ids.Span, size int) error {
-	if g.AdmitNow(spans, size) {
+	if g.try(spans, size, 0) {
 		return nil
 	}
 	k, cost := classify(spans, size)

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -100,10 +101,28 @@ func TestLimitsEnd(t *testing.T) {
 	})
 }
 
+func TestLightWritersLeaveTheirShare(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(15)
+		for _, g := range c.gates[1:4] {
+			go func() {
+				for clock.Sleep(t.Context(), time.Second) {
+					g.Charge(oneKey, 32<<10)
+				}
+			}()
+		}
+		c.offer(t, 64<<10, 2)
+	})
+}
+
 func TestExcessIsRejectedAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, began := newCluster(16).gates[1], time.Now() // 1 MiB/s
-		g.AdmitNow(oneKey, 1<<20)
+		for range 3 {
+			if !g.Clear(oneKey, 1<<20) {
+				t.Error("a write that was not sent has taken a turn")
+			}
+		}
 		var admitted atomic.Int64
 		var wg sync.WaitGroup
 		for range 20 {
@@ -124,7 +143,7 @@ func TestExcessIsRejectedAtOnce(t *testing.T) {
 func TestSmallWritesAreSampled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster()
-		allocs := testing.AllocsPerRun(100, func() { c.gates[4].AdmitNow([]ids.Span{oneKey[0]}, 100) })
+		allocs := testing.AllocsPerRun(100, func() { c.gates[4].Charge([]ids.Span{oneKey[0]}, 100) })
 		if time.Sleep(time.Minute); allocs > 0 || c.polls.Load() != 3 {
 			t.Errorf("%v allocations per write, and %d polls", allocs, c.polls.Load())
 		}
