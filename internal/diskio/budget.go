@@ -21,7 +21,7 @@ const (
 
 	// If more than one operation in windowOps is slow, the budget shrinks to this share of what was used. Otherwise it
 	// grows: cautiously beside requests, and quickly without them.
-	shrinkTo     = 0.7
+	shrinkTo     = 0.5
 	busyDoubling = 3 * time.Second
 	idleDoubling = 250 * time.Millisecond
 	// One window may have seen only the start of a job, which limits the factor of one step. And queues take a while to
