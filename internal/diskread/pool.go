@@ -39,6 +39,7 @@ const (
 	Writes      Class = iota // evaluation of requests by a leader
 	Gets                     // clients' reads
 	Events                   // previous values for watchers
+	Replays                  // the same, for watchers that are behind
 	Replication              // log entries, and the keys that they delete
 )
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -120,4 +121,5 @@ type Deps struct {
 	Directory Directory
 	Sequencer Sequencer
 	Memory    *budget.Broker // for what is read for other nodes; nil: no limit
+	Disk      diskread.Gate  // of the engine that has the replicas
 }

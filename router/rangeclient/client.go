@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -35,6 +36,7 @@ type Client struct {
 	streams  openStreams
 	confirms *confirmer
 	txns     ownTxns
+	disk     diskread.Gate
 	served   *tasks.Group // reads for other nodes, and directory look-ups
 	forwards *tasks.Group // requests that this node coordinates for others
 }
@@ -56,7 +58,7 @@ func New(cfg Config, deps Deps) (*Client, error) {
 	c := &Client{
 		cfg: cfg, self: cfg.Node, timeout: 5*time.Second + 2*cfg.ElectionTimeout,
 		ranges: deps.Ranges, sender: deps.Sender, sequencer: deps.Sequencer,
-		metrics: newMetrics(cfg.Registerer), memory: deps.Memory,
+		metrics: newMetrics(cfg.Registerer), memory: deps.Memory, disk: deps.Disk,
 	}
 	c.served, c.forwards = tasks.New(servedMax), tasks.New(forwardsMax)
 	c.cache, c.seen = newCache(cfg.Node), &watermarks{}
@@ -70,7 +72,7 @@ func New(cfg Config, deps Deps) (*Client, error) {
 		slowCount: c.metrics.slow,
 	}
 	gets := &getRunner{
-		self: c.self, ranges: c.ranges, sequencer: c.sequencer, tasks: c.served,
+		self: c.self, ranges: c.ranges, sequencer: c.sequencer, tasks: c.served, disk: c.disk, memory: c.memory,
 		electionTimeout: cfg.ElectionTimeout, timeout: c.timeout,
 		cache: c.cache, leaders: c.leaders, seen: c.seen, requests: c.requests,
 	}

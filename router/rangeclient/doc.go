@@ -76,6 +76,7 @@
 //	retry.go         the attempts of steps of transactions and leases, and of changes of ranges
 //	read.go          reads; confirm.go gets claims, settle.go resolves locks, serve.go reads for other nodes
 //	get.go           reads of one key; remoteget.go: on other nodes; queue.go batches them, and claims
+//	cold.go          reads of single keys that wait for the disk
 //	serializable.go  reads that need no leader; lagging.go: replicas that are behind; stream.go: large reads
 //	rotxn.go         a Txn over several ranges that only reads
 //	forward.go       has the leader of the deciding range coordinate a cross-range Txn or a revocation

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
@@ -79,6 +80,9 @@ func (c *Client) read(
 	rd.t.start = time.Now()
 	skip := 0
 	if g := resumed(ctx, req); g != nil {
+		if why := g.why.Load(); why != nil && errors.Is(*why, errOverloaded) {
+			return nil, rd.limit, errOverloaded
+		}
 		skip = rd.continueAfter(g)
 	}
 	rd.ctx = deadlineContext{Context: ctx, at: rd.t.start.Add(c.timeout)}
@@ -255,7 +259,7 @@ func (rd *reader) readLocal(i int, at ids.Revision, q eval.Query) (asked ids.Nod
 	if err != nil {
 		return client.self, err
 	}
-	rd.parts[i], err = client.ranges.Read(&rd.ctx, d.ID, rd.sub(i), at, q)
+	rd.parts[i], err = client.readReplica(&rd.ctx, budget.Reads, d.ID, rd.sub(i), at, q)
 	rd.t.read.add(time.Since(applied), rd.routes[i], client.self)
 	return client.self, err
 }

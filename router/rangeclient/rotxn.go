@@ -101,6 +101,8 @@ type roTxn struct {
 	// early has single keys that are being prefetched from other nodes, so that a Txn with many keys waits for one
 	// round trip instead of one per key.
 	early map[string]*otherRead
+	// local has those of local replicas. It is nil until the disk is found to be cold.
+	local map[string]*keyRead
 	// The range and the node that the error of a read comes from.
 	failed *Route
 	asked  ids.NodeID
@@ -210,7 +212,7 @@ var errNotKept = errors.New("the answer was not kept")
 
 // askEarly prefetches the single keys that have no local replica.
 func (x *roTxn) askEarly() {
-	x.early = nil
+	x.early, x.local = nil, nil
 	var plan eval.Plan
 	var room *atomic.Int64
 	for _, s := range x.spans {
@@ -309,9 +311,16 @@ func (x *roTxn) Latest(key []byte, withValue bool) (v eval.Version, ok bool, err
 	if r == nil {
 		return v, false, ErrNoRoute
 	}
+	if x.local == nil && x.client.disk.Cold() {
+		if err := x.readEarly(); err != nil {
+			return v, false, err
+		}
+	}
 	var kvs []*mvccpb.KeyValue
 	err = errNotKept
-	if o := x.early[string(key)]; o != nil && (o.values || !withValue) {
+	if l := x.local[string(key)]; l != nil && l.err == nil && (l.q.WithValue || !withValue) {
+		kvs, err = l.part.KVs, nil
+	} else if o := x.early[string(key)]; o != nil && (o.values || !withValue) {
 		var resp *pb.RangeResponse
 		resp, err = x.takeOther(r, o)
 		kvs = resp.GetKvs()
@@ -357,7 +366,7 @@ func (x *roTxn) Page(s ids.Span, at ids.Revision, q eval.Query) (kvs []*mvccpb.K
 		return resp.GetKvs(), resp.GetMore() || int64(len(resp.GetKvs())) > q.Limit, err
 	}
 	q.Limit, q.SkipCount, q.Bytes = q.Limit+1, true, localPageBytes.Get()
-	part, err := x.client.ranges.Read(&x.ctx, r.desc.ID, s, at, q)
+	part, err := x.client.readReplica(&x.ctx, budget.Writes, r.desc.ID, s, at, q)
 	if err != nil {
 		return nil, false, x.fail(r, x.client.self, err)
 	}

@@ -105,7 +105,7 @@ func (c *Client) readPiece(
 	ctx context.Context, id ids.RangeID, span ids.Span, at ids.Revision, q eval.Query,
 ) (eval.Part, error) {
 	if !q.Reverse || q.Limit <= fewKeys+1 || !q.WithValue || q.Bytes == 0 || q.Partial {
-		return c.ranges.Read(ctx, id, span, at, q)
+		return c.readReplica(ctx, budget.Pieces, id, span, at, q)
 	}
 	bare := q
 	bare.WithValue, bare.KeysOnly = false, true

@@ -21,6 +21,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
 	"github.com/pontoon-kv/pontoon/internal/cmdline"
+	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/internal/throttle"
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -171,7 +172,7 @@ func (f *frontend) newClient() (*rangeclient.Client, error) {
 	}
 	return rangeclient.New(cfg, rangeclient.Deps{
 		Ranges: n.ranges, Sender: sender{n.net}, Directory: directory{n.client}, Sequencer: n.client,
-		Memory: n.memory,
+		Memory: n.memory, Disk: diskread.Gate{IO: n.data.IO, Pool: n.data.Reads},
 	})
 }
 

@@ -1,0 +1,131 @@
+package rangeclient
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/diskread"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+)
+
+// Cached keys are cheapest to read in series, on the goroutine that needs them. While the disk is cold, reads of single
+// keys go through the node's pool instead, which overlaps them and lets ranges take turns. A range with too long a
+// backlog rejects them. Scans do not use the pool: the memory budget limits them.
+
+var (
+	errOverloaded       = rpctypes.ErrGRPCRequestTooManyRequests
+	errCongested  error = &ids.UnavailableError{Reason: "the read would delay its batch"}
+)
+
+// Disk returns Deps.Disk.
+func (c *Client) Disk() diskread.Gate { return c.disk }
+
+func getsOf(id ids.RangeID) diskread.Flow { return diskread.Flow{Range: id, Class: diskread.Gets} }
+
+// overloaded reports whether a range has to reject a read. Waiting reads hold memory of a class, and must leave some for
+// ranges without a backlog.
+func overloaded(disk diskread.Gate, memory *budget.Broker, class budget.Class, id ids.RangeID) bool {
+	return disk.Congested(getsOf(id)) && (disk.Overloaded(getsOf(id)) || !memory.Has(class, memory.Most(class)/4))
+}
+
+// readReplica is Ranges.Read, through the pool if necessary. class is that of the caller's memory.
+func (c *Client) readReplica(
+	ctx context.Context, class budget.Class, id ids.RangeID, span ids.Span, at ids.Revision, q eval.Query,
+) (eval.Part, error) {
+	if !c.disk.Cold() || !span.Single() {
+		return c.ranges.Read(ctx, id, span, at, q)
+	}
+	if overloaded(c.disk, c.memory, class, id) {
+		return eval.Part{}, errOverloaded
+	}
+	r := &keyRead{id: id, span: span, at: at, q: q}
+	done := make(chan struct{})
+	if !c.disk.Go(getsOf(id), 1, func(int) { r.run(ctx, c.ranges) }, func() { close(done) }) {
+		return eval.Part{}, errClosed
+	}
+	<-done
+	return r.part, r.err
+}
+
+// keyRead is the read of one key in the pool.
+type keyRead struct {
+	id   ids.RangeID
+	span ids.Span
+	at   ids.Revision
+	q    eval.Query
+
+	part eval.Part
+	err  error
+}
+
+func (r *keyRead) run(ctx context.Context, ranges Ranges) {
+	defer func() {
+		if p := recover(); p != nil { // as on the request's own goroutine, it fails only the request
+			r.err = fmt.Errorf("%w: %v", errPanicked, p)
+		}
+	}()
+	if r.err = ctx.Err(); r.err == nil {
+		r.part, r.err = ranges.Read(ctx, r.id, r.span, r.at, r.q)
+	}
+}
+
+// readCold hands the gets of a batch to the pool.
+func (gr *getRunner) readCold(b *batch, gets []*Get, applied time.Time) {
+	for same := range groupGets(gets) {
+		switch flow := getsOf(same[0].of.id); {
+		case same[0].route == nil && gr.disk.Congested(flow):
+			failGets(same, errCongested) // the other node repeats them in separate calls
+		case overloaded(gr.disk, gr.memory, budget.Reads, flow.Range):
+			failGets(same, errOverloaded)
+		case !gr.disk.Go(flow, len(same), func(i int) { gr.serve(b, same[i], applied) }, nil):
+			failGets(same, errClosed)
+		}
+	}
+}
+
+// readEarly prefetches the single keys of a Txn that have a local replica. A key that fails, or exceeds earlyBytes, is
+// read again when it is needed.
+func (x *roTxn) readEarly() error {
+	c, plan := x.client, eval.PlanOf(x.op)
+	var reads []*keyRead
+	for _, s := range x.spans {
+		r := x.routeOf(s.Start)
+		if !s.Single() || r == nil || !x.here(r) {
+			continue
+		}
+		if overloaded(c.disk, c.memory, budget.Writes, r.desc.ID) {
+			return errOverloaded
+		}
+		q := eval.Query{WithValue: plan.WantsValue(s.Start)}
+		reads = append(reads, &keyRead{id: r.desc.ID, span: s, at: x.at, q: q, err: errNotKept})
+	}
+	var wg sync.WaitGroup
+	var bytes atomic.Int64
+	ctx := x.ctx.real()
+	x.local = make(map[string]*keyRead, len(reads))
+	for _, r := range reads {
+		if x.local[string(r.span.Start)] != nil {
+			continue
+		}
+		x.local[string(r.span.Start)] = r
+		read := func(int) {
+			if bytes.Load() < int64(earlyBytes.Get()) {
+				r.run(ctx, c.ranges)
+			}
+			if bytes.Add(int64(sizeOf(r.part.KVs))) > int64(earlyBytes.Get()) {
+				r.part, r.err = eval.Part{}, errNotKept
+			}
+		}
+		if wg.Add(1); !c.disk.Go(getsOf(r.id), 1, read, wg.Done) {
+			wg.Done()
+		}
+	}
+	wg.Wait()
+	return nil
+}
