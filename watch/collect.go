@@ -61,7 +61,7 @@ func (pl *plan) size(ev *Event) int64 {
 	case pl.series.wide():
 		return n
 	case pl.series.previous:
-		return n + formOverhead + previousOverhead
+		return n + formOverhead + previousOverhead + previousRoom(ev)
 	}
 	return n + formOverhead
 }

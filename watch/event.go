@@ -15,8 +15,10 @@ type released struct {
 	ev    *Event
 	old   bool           // read from history
 	large *largeRevision // nil unless its revision exceeds a window
-	plain mvccpb.Event
-	kv    mvccpb.KeyValue
+	// origin is the same event in a cached window, through which watchers share its previous version. It may be nil.
+	origin *released
+	plain  mvccpb.Event
+	kv     mvccpb.KeyValue
 	// self and sent hold this event as one-element slices, which saves allocations for the many responses with one
 	// event.
 	self [1]*released

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -138,20 +139,20 @@ func (e *released) known() *mvccpb.Event {
 	e.prev.Lock()
 	defer e.prev.Unlock()
 	if e.prev.event == nil && e.ev.Prev != nil {
-		e.setPrevLocked(e.ev.Prev)
+		e.prev.event = e.after(e.ev.Prev)
 	}
 	return e.prev.event
 }
 
-// setPrevLocked records the previous version, which may be nil or a tombstone.
-func (e *released) setPrevLocked(old *Event) {
-	e.prev.event = &e.plain
-	if old != nil && !old.Tombstone {
-		e.prev.event = &mvccpb.Event{Type: e.plain.Type, Kv: &e.kv, PrevKv: &mvccpb.KeyValue{
-			Key: ids.EtcdKey(old.Key), ModRevision: int64(old.Rev), CreateRevision: int64(old.Create),
-			Version: old.Version, Lease: old.Lease, Value: old.Value,
-		}}
+// after returns the event with a previous version, which may be nil or a tombstone.
+func (e *released) after(old *Event) *mvccpb.Event {
+	if old == nil || old.Tombstone {
+		return &e.plain
 	}
+	return &mvccpb.Event{Type: e.plain.Type, Kv: &e.kv, PrevKv: &mvccpb.KeyValue{
+		Key: ids.EtcdKey(old.Key), ModRevision: int64(old.Rev), CreateRevision: int64(old.Create),
+		Version: old.Version, Lease: old.Lease, Value: old.Value,
+	}}
 }
 
 // fetch returns the event with its previous version, which is read once for all watchers. It retries after
@@ -180,16 +181,39 @@ func (e *released) fetch(ctx context.Context, src Source) (*mvccpb.Event, error)
 
 // readPrev reads the previous version for all waiting goroutines.
 func (e *released) readPrev(ctx context.Context, src Source) (*mvccpb.Event, error) {
-	old, err := readPrevious(ctx, src, e.ev)
+	ev, err := e.lookUp(ctx, src)
 	e.prev.Lock()
 	defer e.prev.Unlock()
 	close(e.prev.busy)
-	e.prev.busy = nil
+	e.prev.busy, e.prev.event = nil, ev
+	return ev, err
+}
+
+func (e *released) lookUp(ctx context.Context, src Source) (*mvccpb.Event, error) {
+	if e.origin != nil {
+		ev, err := e.origin.fetch(ctx, src)
+		if int64(len(ev.GetPrevKv().GetValue())) > previousRoom(e.ev) {
+			forgetPrevious(e.origin.self[:])
+		}
+		return ev, err
+	}
+	if e.old {
+		ctx = diskread.WithClass(ctx, diskread.Replays)
+	}
+	old, err := readPrevious(ctx, src, e.ev)
 	if err != nil {
 		return nil, err
 	}
-	e.setPrevLocked(old)
-	return e.prev.event, nil
+	return e.after(old), nil
+}
+
+// previousRoom is what a window reserves for a previous value that has to be fetched. Most updates barely change the
+// size of a value.
+func previousRoom(ev *Event) int64 {
+	if ev.Prev != nil || ev.Create == ev.Rev {
+		return 0
+	}
+	return int64(len(ev.Value) + len(ev.Value)/8)
 }
 
 func readPrevious(ctx context.Context, src Source, ev *Event) (*Event, error) {
@@ -283,6 +307,9 @@ func (st *stream) readAhead(rest []*released, valueBytes int64) {
 	a.spent.Store(fetched.Load() > h.cfg.StreamBytes)
 	each := valueBytes + itemOverhead
 	n := min(len(missing), aheadFetches, int(h.cfg.StreamBytes/each))
+	if n > 0 && missing[0].old {
+		n = min(n, helpersMax/2-int(h.helpers.Load())) // the other half is for live events
+	}
 	h.startHelpers(&a.wg, n, budget.Watches, each, func() {
 		for i := int(next.Add(1)); i <= len(missing) && !a.spent.Load(); i = int(next.Add(1)) {
 			ev, err := missing[i-1].fetch(ctx, h.src)

@@ -71,10 +71,13 @@ func (r *replay) add(x *content) bool {
 		if len(r.part) > 0 && r.bytes+size(ev) > int64(responseBytes.Get()) && ev.Rev != r.part[len(r.part)-1].ev.Rev {
 			room = r.flush(0)
 		}
-		// Do not use the window's shared wire form if the previous version has yet to be fetched. It would stay in the
-		// cache, outside of its budget. A large revision is too costly to copy, and its responses drop what they fetch.
+		// Do not use the window's shared wire form if the previous version has yet to be fetched. It may exceed what
+		// the cache has reserved. A large revision is too costly to copy, and its responses drop what they fetch.
 		if e == nil || w.flags&prevKV != 0 && ev.Prev == nil && !e.created() && e.large == nil {
-			e = newOld(ev)
+			origin := e
+			if e = newOld(ev); !ev.Tombstone {
+				e.origin = origin
+			}
 		}
 		r.m.h.reports.NoteEvent(ev)
 		r.part, r.bytes = append(r.part, e), r.bytes+size(ev)

@@ -202,3 +202,28 @@ func TestReadAheadIsBounded(t *testing.T) {
 		s.awaitAll(st, from, prevKV)
 	})
 }
+
+// TestReplaysShareFetches: watchers of one window fetch each previous version once, unless it is too large to cache.
+func TestReplaysShareFetches(t *testing.T) {
+	const keys, watchers = 50, 3
+	for was, want := range map[string]int64{"old": keys, "much larger": keys * watchers} {
+		d := &distantSource{old: true}
+		withSource(t, Config{}, d.over, func(s *service) {
+			var from ids.Revision
+			for _, value := range []string{was, "new"} {
+				from = s.c.Current() + 1
+				for i := range keys {
+					s.put(fmt.Sprint("k", i), value)
+				}
+			}
+			time.Sleep(time.Second)
+			for range watchers {
+				s.create(watchAll(from, true))
+				s.awaitAll(s.fakeStream, from, prevKV)
+			}
+			if got := d.fetches.Load(); got != want {
+				s.t.Errorf("previous value %q: %d fetches, want %d", was, got, want)
+			}
+		})
+	}
+}

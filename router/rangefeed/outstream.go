@@ -285,6 +285,7 @@ func (s *Source) encode(ctx context.Context, part []queued) *pontoonpb.FeedBatch
 			}
 		}
 	}
+	a.supplyCold(ctx)
 	return out
 }
 

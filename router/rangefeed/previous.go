@@ -2,11 +2,13 @@ package rangefeed
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"hash/maphash"
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -17,6 +19,13 @@ import (
 // Events for another node carry their previous versions if that node asks, which saves it a call for each. This is
 // best effort: the receiver fetches what was not supplied. Live events of local replicas never carry them, because the
 // hub can read them just as cheaply when it needs them.
+//
+// Feeds and passes over history are shared, so they must not wait for one watcher's disk reads. While the disk is cold,
+// history therefore has no previous versions, and a live response only those that are found within coldWait. The
+// watcher's own stream fetches the others concurrently, and only for the events that it sends.
+
+// coldWait is enough for a few rounds of reads on a healthy disk.
+const coldWait = 5 * time.Millisecond
 
 func previousSpan(sink watch.Sink) ids.Span {
 	if sink, ok := sink.(optional.PreviousSink); ok {
@@ -41,6 +50,19 @@ type cachedPrevious struct {
 }
 
 var cacheSeed = maphash.MakeSeed()
+
+// lookUpPrevious is readPrevious, through the node's pool while the disk is cold.
+func (s *Source) lookUpPrevious(ctx context.Context, id ids.RangeID, key []byte, rev ids.Revision) (*watch.Event, error) {
+	disk := s.client.Disk()
+	if !disk.Cold() {
+		return s.readPrevious(ctx, id, key, rev)
+	}
+	var prev *watch.Event
+	var err error
+	flow := diskread.Flow{Range: id, Class: diskread.ClassOf(ctx, diskread.Events)}
+	skipped := disk.Each(ctx, flow, 1, func(int) { prev, err = s.readPrevious(ctx, id, key, rev) })
+	return prev, cmp.Or(skipped, err)
+}
 
 // readPrevious is Feeds.Previous through the cache.
 func (s *Source) readPrevious(ctx context.Context, id ids.RangeID, key []byte, rev ids.Revision) (*watch.Event, error) {
@@ -73,8 +95,9 @@ type answer struct {
 	s        *Source
 	id       ids.RangeID
 	bytes    int
-	deadline time.Time // set by the first read
-	spent    bool      // no more previous versions are supplied
+	deadline time.Time     // set by the first read
+	spent    bool          // no more previous versions are supplied
+	cold     []*coldLookup // left for supplyCold
 }
 
 func (s *Source) newAnswer(id ids.RangeID) answer { return answer{s: s, id: id} }
@@ -89,10 +112,14 @@ func (a *answer) add(ev *rangegroup.Event) *pontoonpb.FeedEvent {
 func (a *answer) full() bool { return a.bytes >= answerBytes.Get() || a.spent }
 
 // supply sets the previous version of an event that the replica has applied, unless it cannot be read or does not
-// fit.
+// fit. While the disk is cold, it leaves the event to supplyCold.
 func (a *answer) supply(ctx context.Context, ev *pontoonpb.FeedEvent) {
 	created := !ev.Tombstone && !ev.Replaced && ev.Create == ev.Rev
 	if created || ev.Previous != nil || a.spent || ctx.Err() != nil {
+		return
+	}
+	if a.s.client.Disk().Cold() {
+		a.cold = append(a.cold, &coldLookup{id: a.id, ev: ev})
 		return
 	}
 	if a.deadline.IsZero() {
@@ -100,6 +127,11 @@ func (a *answer) supply(ctx context.Context, ev *pontoonpb.FeedEvent) {
 	}
 	prev, err := a.s.readPrevious(ctx, a.id, ev.Key, ids.Revision(ev.Rev))
 	a.spent = time.Now().After(a.deadline)
+	a.setPrevious(ev, prev, err)
+}
+
+// setPrevious records the result of a lookup.
+func (a *answer) setPrevious(ev *pontoonpb.FeedEvent, prev *watch.Event, err error) {
 	switch {
 	case err != nil: // compacted, or the key has left the range
 	case prev == nil:
@@ -109,5 +141,52 @@ func (a *answer) supply(ctx context.Context, ev *pontoonpb.FeedEvent) {
 	default:
 		ev.Previous = a.add(prev)
 		ev.Previous.Key = nil
+	}
+}
+
+// coldLookup is the read of one previous version in the pool.
+type coldLookup struct {
+	id   ids.RangeID
+	ev   *pontoonpb.FeedEvent
+	prev *watch.Event
+	err  error
+	done atomic.Bool // prev and err are set
+}
+
+// supplyCold makes the lookups that supply has left, concurrently. After coldWait, it skips those that have not
+// started. Those in flight still reach the cache, where the other node's fetch finds them.
+func (a *answer) supplyCold(parent context.Context) {
+	if len(a.cold) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(parent, coldWait)
+	defer cancel()
+	s, disk := a.s, a.s.client.Disk()
+	var left, size atomic.Int64
+	left.Store(int64(len(a.cold)))
+	done := func() {
+		if left.Add(-1) == 0 || size.Load() > int64(suppliedBytesMax()) {
+			cancel()
+		}
+	}
+	for _, l := range a.cold {
+		read := func(int) {
+			if ctx.Err() != nil {
+				return
+			}
+			if l.prev, l.err = s.readPrevious(parent, l.id, l.ev.Key, ids.Revision(l.ev.Rev)); l.prev != nil {
+				size.Add(int64(eventSize(l.prev)))
+			}
+			l.done.Store(true)
+		}
+		if flow := (diskread.Flow{Range: l.id, Class: diskread.Events}); disk.Overloaded(flow) || !disk.Go(flow, 1, read, done) {
+			done()
+		}
+	}
+	<-ctx.Done()
+	for _, l := range a.cold {
+		if l.done.Load() {
+			a.setPrevious(l.ev, l.prev, l.err)
+		}
 	}
 }

@@ -67,9 +67,9 @@ func (s *Source) versionsLocal(ctx context.Context, past rangegroup.Past, previo
 	return err
 }
 
-// withPrevious returns an event of a local replica with its previous version, unless that cannot be read.
+// withPrevious returns an event of a local replica with its previous version, unless that cannot be read cheaply.
 func (s *Source) withPrevious(ctx context.Context, id ids.RangeID, ev *watch.Event) *watch.Event {
-	if !ev.Tombstone && !ev.Replaced && ev.Create == ev.Rev {
+	if !ev.Tombstone && !ev.Replaced && ev.Create == ev.Rev || s.client.Disk().Cold() {
 		return ev
 	}
 	prev, err := s.feeds.Previous(ctx, id, ev.Key, ev.Rev)
@@ -146,7 +146,7 @@ func (s *Source) readPage(
 ) (*pontoonpb.FeedHistory, error) {
 	h := &pontoonpb.FeedHistory{}
 	endKey := func() {
-		if n := len(h.Events); v.Previous && n > 0 {
+		if n := len(h.Events); v.Previous && n > 0 && !s.client.Disk().Cold() {
 			a.supply(ctx, h.Events[n-1])
 		}
 	}
