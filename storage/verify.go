@@ -12,6 +12,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"go.uber.org/zap"
 )
 
@@ -179,12 +180,19 @@ func (v *verifier) checkTables() error {
 	for _, name := range v.names {
 		blobs[name] = isBlob(name)
 	}
-	for _, num := range slices.Sorted(maps.Keys(v.sums.tables)) {
-		name := tableName(num)
+	nameOf := func(num uint64) string {
 		if blobs[blobName(num)] {
-			name = blobName(num)
+			return blobName(num)
 		}
-		sum, err := tableSum(v.fs, v.path(name))
+		return tableName(num)
+	}
+	nums := slices.Sorted(maps.Keys(v.sums.tables))
+	found, errs := make([]uint32, len(nums)), make([]error, len(nums))
+	var reads diskread.Pool // a large store has thousands of tables
+	reads.Go(diskread.Flow{}, len(nums), func(i int) { found[i], errs[i] = tableSum(v.fs, v.path(nameOf(nums[i]))) }, nil)
+	reads.Close()
+	for i, num := range nums {
+		name, sum, err := nameOf(num), found[i], errs[i]
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			delete(v.sums.tables, num)
