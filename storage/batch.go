@@ -102,8 +102,8 @@ func (b *Batch) Commit(sync bool) error {
 
 func (b *Batch) commit(sync bool) error {
 	b.e.written.Add(uint64(b.pb.Len()))
-	start := time.Now()
 	if !sync {
+		start := time.Now()
 		err := b.e.guard(func() error { return b.pb.Commit(pebble.NoSync) })
 		if b.e.etcd != nil && err == nil {
 			b.e.etcd.observeCommit(time.Since(start))
@@ -115,14 +115,15 @@ func (b *Batch) commit(sync bool) error {
 			return err
 		}
 	}
-	err := b.e.guard(func() error {
+	write := func() error {
 		if b.e.delay != nil {
 			return b.writeSlowly()
 		}
 		return b.pb.Commit(pebble.Sync)
-	})
-	if err == nil {
-		b.e.observeSync(time.Since(start))
+	}
+	var err error
+	if took := b.e.IO.TimeSync(func() { err = b.e.guard(write) }); err == nil {
+		b.e.observeSync(took)
 	}
 	return err
 }

@@ -49,6 +49,7 @@ const (
 func newDisk(e *Engine, sums *sumsWriter) *disk {
 	d := &disk{FS: e.fs, e: e, sums: sums, orphans: map[string]bool{}, closing: make(chan struct{})}
 	d.measuring.run = d.measureDepth
+	e.IO.Device = d.device()
 	return d
 }
 
@@ -172,6 +173,7 @@ type tableFile struct {
 // Write implements vfs.File.
 func (f *tableFile) Write(p []byte) (int, error) {
 	f.synced = false
+	f.d.e.IO.ObserveTransfer(len(p))
 	return f.File.Write(p)
 }
 
@@ -227,6 +229,7 @@ type criticalFile struct {
 // Write implements vfs.File.
 func (f *criticalFile) Write(p []byte) (int, error) {
 	f.written.extend(p) // first, because Write may modify p
+	f.d.e.IO.ObserveTransfer(len(p))
 	f.d.critical(func() error { _, err := f.File.Write(p); return err })
 	return len(p), nil
 }

@@ -12,8 +12,11 @@ import (
 // readahead, so their duration is not the disk's latency.
 func (d *disk) Open(path string, opts ...vfs.OpenOption) (vfs.File, error) {
 	f, err := d.FS.Open(path, opts...)
-	if err != nil || !isTable(path) || slices.Contains(opts, vfs.SequentialReadsOption) {
+	if err != nil || !isTable(path) {
 		return f, err
+	}
+	if slices.Contains(opts, vfs.SequentialReadsOption) {
+		return scannedTable{f, d.e.IO}, nil
 	}
 	t := &tableReader{File: f, d: d, fd: vfs.InvalidFd}
 	if d.FS == vfs.Default { // any other file system has to see all reads
@@ -32,7 +35,7 @@ type tableReader struct {
 }
 
 // ReadAt implements vfs.File.
-func (t *tableReader) ReadAt(p []byte, off int64) (int, error) {
+func (t *tableReader) ReadAt(p []byte, off int64) (n int, err error) {
 	missed := false
 	if t.fd != vfs.InvalidFd && !t.opaque.Load() {
 		hit, supported := readCached(t.fd, p, off)
@@ -42,9 +45,8 @@ func (t *tableReader) ReadAt(p []byte, off int64) (int, error) {
 		missed = supported
 		t.opaque.Store(!supported)
 	}
-	began := time.Now()
-	n, err := t.File.ReadAt(p, off)
-	if took := time.Since(began); missed || t.d.misses.likely(took, len(p)) {
+	took := t.d.e.IO.TimeRead(func() { n, err = t.File.ReadAt(p, off) })
+	if missed || t.d.misses.likely(took, len(p)) {
 		t.d.e.IO.ObserveRead(took)
 		t.d.reads.Observe(took.Seconds())
 	}

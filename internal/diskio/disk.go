@@ -36,6 +36,10 @@ var coldReads = threshold.New("diskio.coldReads", 4, 0)
 
 // Disk is the state of one disk. It is safe for concurrent use. A nil Disk is never cold and has no budget.
 type Disk struct {
+	// Device is set by the engine, before the first Probe.
+	Device   Device
+	activity activity
+
 	opened    time.Time
 	coldUntil atomic.Int64 // as a duration since opened; 0 while reads are cached
 	depth     atomic.Int64 // sublevels of L0
@@ -73,6 +77,7 @@ func (d *Disk) ObserveRead(took time.Duration) {
 	d.mu.budget.adjust(now)
 	d.mu.budget.window.reads.add(took, d.mu.reads.usual)
 	d.mu.reads.observe(now, took)
+	d.ObserveTransfer(opBytes)
 	if now.Sub(m.since) > coldFor {
 		*m = misses{since: now}
 	}
